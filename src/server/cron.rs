@@ -26,7 +26,7 @@ const STEP_KEYS_MAX: u64 = 200;
 
 /// Runs until the server stops.
 pub(super) async fn run(server: Arc<Server>) {
-    let [looking, expiring, evicting] = [(); 3].map(|()| Arc::new(AtomicBool::new(false)));
+    let [checking, expiring, evicting] = [(); 3].map(|()| Arc::new(AtomicBool::new(false)));
     let mut timer = Interval::new(TICK);
     let mut before = [0; 3];
     for tick in 0_u64.. {
@@ -38,7 +38,7 @@ pub(super) async fn run(server: Arc<Server>) {
         let is_second = tick % TICKS_PER_SECOND == 0;
         let databases = server.backend.databases();
         if is_second || databases.stream().is_on() || databases.follows() {
-            start_unless_running("maintain", &server, &looking, move |server| run_blocking_checks(server, tick));
+            start_unless_running("maintain", &server, &checking, move |server| run_blocking_checks(server, tick));
         }
 
         if is_second || server.backend.may_have_expired(server.now_ms()) || server.publisher.has_unsent() {
@@ -66,11 +66,11 @@ pub(super) async fn run(server: Arc<Server>) {
             before = now;
             server.health();
             server.http.trends.sample(&server);
-            if server.settings.syncs_every_second() && !leaves_disk_to_rewrite(&server) || server.syncer.is_failing() {
+            if server.settings.syncs_every_second() && !rewrite_suspends_syncs(&server) || server.syncer.is_failing() {
                 server.syncer.tick();
             }
 
-            server.backend.appending().tend();
+            server.backend.appending().check_auto_rewrite();
             close_clients(&server);
             server.saves.check_save_points();
             server.backups.check_lateness();
@@ -125,7 +125,7 @@ fn note_stalls(server: &Server) {
 }
 
 /// Returns true if syncs are suspended during a rewrite of the append-only file (`no-appendfsync-on-rewrite`).
-fn leaves_disk_to_rewrite(server: &Server) -> bool {
+fn rewrite_suspends_syncs(server: &Server) -> bool {
     let config = server.config();
     config.engine == EngineKind::Memory
         && config.value(setting::NO_APPENDFSYNC_ON_REWRITE)
@@ -135,7 +135,7 @@ fn leaves_disk_to_rewrite(server: &Server) -> bool {
 /// Removes expired keys until none is left. Each step locks only its own keys.
 fn expire(server: &Arc<Server>) {
     let keys_max = server.env.limit("server.expiry_step", STEP_KEYS_MAX) as usize;
-    while server.expires_actively.load(Ordering::Relaxed) && !server.pause.holds_data(&server.env) {
+    while server.expires_actively.load(Ordering::Relaxed) && !server.pause.blocks_writes(&server.env) {
         let began = server.env.now();
         let context = Context { now_ms: server.now_ms(), seed: server.env.rand_u64() };
         let maintained = server
@@ -188,7 +188,7 @@ fn bound_buffers(server: &Server, bytes_max: u64) {
 /// Closes clients that are idle, or do not read their messages.
 fn close_clients(server: &Server) {
     let config = server.config();
-    let messages = config.value(setting::CLIENT_OUTPUT_BUFFER_LIMIT).of_listeners();
+    let messages = config.value(setting::CLIENT_OUTPUT_BUFFER_LIMIT).for_subscribers();
     for client in &server.clients.all() {
         client.check_outbox(messages);
     }

@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn an_included_file_counts_at_its_place() {
+    fn includes_apply_in_flag_order() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("shared.conf");
         crate::env::write_file_atomic(StdEnv.disk(), &path, b"maxclients 5\ntimeout 6\nuser app on\n").unwrap();

@@ -451,7 +451,7 @@ impl Server {
         self.scripts.connect(server.clone());
         self.settings.on_change(move |before, next| {
             if let Some(server) = server.upgrade() {
-                server.adopt_change(before, next);
+                server.apply_config_change(before, next);
             }
         });
         self.adopt(&config);
@@ -527,7 +527,7 @@ impl Server {
     }
 
     /// Applies changed settings and warns about any that are not honored.
-    fn adopt_change(&self, before: &Config, next: &Config) {
+    fn apply_config_change(&self, before: &Config, next: &Config) {
         let known = before.warnings();
         for warning in next.warnings().iter().filter(|warning| !known.contains(warning)) {
             tracing::warn!("{warning}");
@@ -574,7 +574,7 @@ impl Server {
             config.value(setting::COMMANDLOG_REPLY_LARGER_THAN),
             config.value(setting::COMMANDLOG_LARGE_REPLY_MAX_LEN),
         );
-        self.clients.set_outbox_bytes_max(config.value(setting::CLIENT_OUTPUT_BUFFER_LIMIT).of_listeners().hard);
+        self.clients.set_outbox_bytes_max(config.value(setting::CLIENT_OUTPUT_BUFFER_LIMIT).for_subscribers().hard);
         self.tracking.set_keys_max(config.value(setting::TRACKING_TABLE_MAX_KEYS));
         self.users.configure(config.rule_context(&COMMANDS).all_channels, config.value(setting::ACLLOG_MAX_LEN));
         self.scripts.set_threshold(config.busy_threshold());

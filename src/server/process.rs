@@ -178,7 +178,7 @@ async fn serve(config: Config) -> Result<(), ServerError> {
         let is_signalled = tokio::select! {
             biased;
             () = server.stopping.wait() => false,
-            () = obey(&mut signals, &server) => true,
+            () = shut_down_on_signal(&mut signals, &server) => true,
         };
         if is_signalled || !is_replaced() {
             service.stopping();
@@ -245,7 +245,7 @@ async fn ending(signals: &mut Signals, server: &Server) {
 }
 
 /// Shuts the server down after a signal. If its data cannot be saved, the server continues until the next signal.
-async fn obey(signals: &mut Signals, server: &Arc<Server>) {
+async fn shut_down_on_signal(signals: &mut Signals, server: &Arc<Server>) {
     loop {
         let setting = signals.received().await;
         let ending = server.clone();

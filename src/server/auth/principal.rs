@@ -21,7 +21,7 @@ use crate::server::user::selector::Denial;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Access {
     /// Not authenticated: only authentication commands are allowed.
-    Stranger,
+    Unauthenticated,
     /// Everything. Commands are not checked.
     Full,
     /// Everything that the rules of its user permit.
@@ -48,7 +48,7 @@ impl Principal {
     pub(crate) fn new(users: &Arc<Users>, client: Arc<Client>) -> Principal {
         let generation = users.generation();
         let user = users.default_user();
-        let access = if user.is_open() { access_of(&user) } else { Access::Stranger };
+        let access = if user.is_open() { access_of(&user) } else { Access::Unauthenticated };
         Principal { users: users.clone(), client, user, access, generation }
     }
 
@@ -58,7 +58,7 @@ impl Principal {
     }
 
     /// Shows the user to other clients, in `CLIENT LIST`.
-    pub(crate) fn introduce(&self) {
+    pub(crate) fn publish_user_name(&self) {
         self.client.notes(|notes| notes.user = String::from_utf8_lossy(&self.user.name).into_owned());
     }
 
@@ -90,7 +90,7 @@ impl Principal {
 
     /// Returns a principal with the user's current permissions, or `None` if the user was deleted.
     pub(crate) fn renewed(&self) -> Option<Principal> {
-        if self.access == Access::Stranger {
+        if self.access == Access::Unauthenticated {
             return Some(Principal::new(&self.users, self.client.clone()));
         }
         let generation = self.users.generation();
@@ -104,8 +104,8 @@ impl Principal {
         match self.access {
             Access::Full => Ok(()),
             Access::Limited => self.user.check(command, args),
-            Access::Stranger if command.has(NO_AUTH) => Ok(()),
-            Access::Stranger => Err(Denial::Command),
+            Access::Unauthenticated if command.has(NO_AUTH) => Ok(()),
+            Access::Unauthenticated => Err(Denial::Command),
         }
     }
 

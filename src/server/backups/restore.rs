@@ -47,7 +47,7 @@ pub(crate) fn prepare_dir(
     loading: &Loading,
 ) -> Result<Config, ServerError> {
     config.read_passwords(&HostEnv)?;
-    config.adopt_restored()?;
+    config.apply_restored_settings()?;
     if config.is_in_cluster() {
         Cluster::recover_at_start(commands, &config)?;
     }

@@ -62,14 +62,14 @@ enum Condition<'a> {
 pub(crate) struct ClientFilter<'a> {
     /// The conditions by option name, each with its required result (false for `NOT-` options).
     conditions: BTreeMap<Vec<u8>, (Condition<'a>, bool)>,
-    skips_asker: bool,
+    skips_caller: bool,
 }
 
 impl<'a> ClientFilter<'a> {
     /// Parses the options. The error is the reply.
     pub(crate) fn parse(scope: &FilterScope<'_>, mut options: &[&'a [u8]]) -> Result<ClientFilter<'a>, Vec<u8>> {
         let mut filter =
-            ClientFilter { conditions: BTreeMap::new(), skips_asker: scope.purpose == FilterPurpose::Kill };
+            ClientFilter { conditions: BTreeMap::new(), skips_caller: scope.purpose == FilterPurpose::Kill };
         while !options.is_empty() {
             let [option, value, rest @ ..] = options else { return Err(SYNTAX.into()) };
             let option = option.to_ascii_lowercase();
@@ -79,7 +79,7 @@ impl<'a> ClientFilter<'a> {
             let condition = match negated.unwrap_or(&option) {
                 b"skipme" | b"maxage" | b"idle" if negated.is_some() => return Err(SYNTAX.into()),
                 b"skipme" => {
-                    filter.skips_asker = yes_or_no(value)?;
+                    filter.skips_caller = yes_or_no(value)?;
                     continue;
                 }
                 b"id" => {
@@ -98,8 +98,8 @@ impl<'a> ClientFilter<'a> {
     }
 
     /// Returns whether `client` matches. `caller` is the calling client's ID. Killed clients never match.
-    pub(crate) fn matches(&self, client: &Client, asker: u64, now: Mono) -> bool {
-        if client.is_killed() || self.skips_asker && client.id == asker {
+    pub(crate) fn matches(&self, client: &Client, caller: u64, now: Mono) -> bool {
+        if client.is_killed() || self.skips_caller && client.id == caller {
             return false;
         }
         self.conditions.values().all(|(condition, must_hold)| condition.holds(client, now) == *must_hold)

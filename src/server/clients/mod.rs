@@ -635,7 +635,7 @@ mod tests {
     }
 
     #[test]
-    fn the_line_names_what_tools_parse() {
+    fn client_list_has_the_fields_that_tools_parse() {
         let clients = Arc::new(Clients::default());
         let one = clients.register("1.2.3.4:5".into(), "l".into(), Mono(0), 1).unwrap();
         one.client.notes(|notes| notes.name = "me".into());

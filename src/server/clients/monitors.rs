@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whatever_an_argument_holds_stays_on_its_line() {
+    fn arguments_are_escaped_onto_one_line() {
         let mut line = String::new();
         quote(&mut line, b"a \"b\"\\\r\n\t\x07\x08\0\xff");
         assert_eq!(line, r#" "a \"b\"\\\r\n\t\a\b\x00\xff""#);

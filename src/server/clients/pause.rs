@@ -20,7 +20,7 @@ use crate::server::host::{HostEnv, Mutex, timeout};
 
 /// The clients that are suspended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Whom {
+pub(crate) enum PauseScope {
     /// No client.
     Nobody,
     /// Clients that change data.
@@ -38,7 +38,7 @@ pub(crate) enum PauseCause {
     Shutdown,
 }
 
-const NO_PAUSE: (Whom, Mono) = (Whom::Nobody, Mono(0));
+const NO_PAUSE: (PauseScope, Mono) = (PauseScope::Nobody, Mono(0));
 
 /// The current pauses, if any.
 #[derive(Debug)]
@@ -48,7 +48,7 @@ pub(crate) struct Pause {
     /// Grows with each pause.
     epoch: AtomicU64,
     /// The scope and deadline of each pause, indexed by cause.
-    pauses: Mutex<[(Whom, Mono); 3]>,
+    pauses: Mutex<[(PauseScope, Mono); 3]>,
     over: Notify,
 }
 
@@ -61,7 +61,7 @@ impl Default for Pause {
 impl Pause {
     /// Suspends clients until the deadline. Overlapping pauses with the same cause use the later deadline and the wider
     /// scope.
-    pub(crate) fn begin(&self, cause: PauseCause, whom: Whom, until: Mono) {
+    pub(crate) fn begin(&self, cause: PauseCause, whom: PauseScope, until: Mono) {
         let mut pauses = self.pauses.lock();
         let own = &mut pauses[cause as usize];
         *own = if own.1 > HostEnv.now() { (own.0.max(whom), own.1.max(until)) } else { (whom, until) };
@@ -101,16 +101,16 @@ impl Pause {
     }
 
     /// Returns true if a pause forbids background changes to the data, such as expiry.
-    pub(crate) fn holds_data(&self, env: &HostEnv) -> bool {
-        self.is_on() && self.whom_at(env.now()) != Whom::Nobody
+    pub(crate) fn blocks_writes(&self, env: &HostEnv) -> bool {
+        self.is_on() && self.scope_at(env.now()) != PauseScope::Nobody
     }
 
     /// Returns true if a request has to wait. `writes` is true if it changes data.
     pub(crate) fn holds(&self, env: &HostEnv, writes: impl FnOnce() -> bool) -> bool {
-        match self.whom_at(env.now()) {
-            Whom::Nobody => false,
-            Whom::Writers => writes(),
-            Whom::All => true,
+        match self.scope_at(env.now()) {
+            PauseScope::Nobody => false,
+            PauseScope::Writers => writes(),
+            PauseScope::All => true,
         }
     }
 
@@ -119,11 +119,11 @@ impl Pause {
         self.pauses.lock()[PauseCause::Client as usize].1.since(env.now())
     }
 
-    fn whom_at(&self, now: Mono) -> Whom {
+    fn scope_at(&self, now: Mono) -> PauseScope {
         let pauses = self.pauses.lock();
         let whom = pauses.iter().filter(|(_, until)| *until > now).map(|(whom, _)| *whom).max();
         self.is_on.store(whom.is_some(), Ordering::SeqCst);
-        whom.unwrap_or(Whom::Nobody)
+        whom.unwrap_or(PauseScope::Nobody)
     }
 
     /// Completes when one of the pauses may be over. The session then checks its request again.
@@ -152,16 +152,16 @@ mod tests {
         let pause = Pause::default();
         let in_secs = |secs: u64| Mono(env.now().0 + secs * 1_000_000_000);
         assert!(!pause.is_on() && !pause.holds(&env, || true));
-        pause.begin(PauseCause::Client, Whom::All, in_secs(1000));
-        pause.begin(PauseCause::Client, Whom::Writers, in_secs(10));
-        assert!(pause.holds(&env, || false) && pause.holds_data(&env));
+        pause.begin(PauseCause::Client, PauseScope::All, in_secs(1000));
+        pause.begin(PauseCause::Client, PauseScope::Writers, in_secs(10));
+        assert!(pause.holds(&env, || false) && pause.blocks_writes(&env));
         assert!(pause.rest(&env) > Duration::from_secs(900));
         pause.end(PauseCause::Client);
         pause.over(&env).await;
-        pause.begin(PauseCause::Client, Whom::Writers, in_secs(1000));
+        pause.begin(PauseCause::Client, PauseScope::Writers, in_secs(1000));
         assert!(pause.holds(&env, || true) && !pause.holds(&env, || false));
         pause.end(PauseCause::Client);
-        pause.begin(PauseCause::Client, Whom::All, env.now());
+        pause.begin(PauseCause::Client, PauseScope::All, env.now());
         assert!(!pause.holds(&env, || true), "it is over already");
         assert!(!pause.is_on());
     }
@@ -169,8 +169,8 @@ mod tests {
     #[test]
     fn a_client_cannot_end_the_pause_of_a_failover() {
         let pause = Pause::default();
-        pause.begin(PauseCause::Failover, Whom::Writers, Mono(u64::MAX));
-        pause.begin(PauseCause::Client, Whom::All, Mono(u64::MAX));
+        pause.begin(PauseCause::Failover, PauseScope::Writers, Mono(u64::MAX));
+        pause.begin(PauseCause::Client, PauseScope::All, Mono(u64::MAX));
         pause.end(PauseCause::Client);
         assert!(pause.holds(&HostEnv, || true) && !pause.holds(&HostEnv, || false));
     }

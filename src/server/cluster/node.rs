@@ -98,12 +98,12 @@ pub(crate) struct Copied(Vec<(usize, u64)>);
 
 /// Debounces a status message, since nodes and groups change one at a time.
 #[derive(Default)]
-struct Steady {
+struct Debouncer {
     before: String,
     reported: String,
 }
 
-impl Steady {
+impl Debouncer {
     /// Returns the status once it has been the same for two calls, unless it was already reported.
     fn changed(&mut self, now: String) -> Option<&str> {
         let is_stable = std::mem::replace(&mut self.before, now) == self.before;
@@ -406,8 +406,8 @@ impl Cluster {
 
     /// Logs the leaders, or the nodes that this one waits for, and settings that differ.
     async fn log_changes(self: Arc<Self>) {
-        let mut status = Steady::default();
-        let mut disagreement = Steady::default();
+        let mut status = Debouncer::default();
+        let mut disagreement = Debouncer::default();
         while !self.node.has_ended() {
             self.check_end();
             let members = self.links.members();

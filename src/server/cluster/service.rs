@@ -60,7 +60,7 @@ impl Service<HostEnv> for Cluster {
         metadata: &ClusterMetadata,
         data: &dyn Store,
     ) -> crate::Result<()> {
-        self.adopt_shared(before, metadata, data)
+        self.apply_shared(before, metadata, data)
     }
 
     fn passwords(&self) -> Passwords {

@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_wait_where_a_majority_chooses_a_leader() {
+    fn leaderless_slots_route_to_a_node_with_a_majority() {
         let node = |connected| Peer { connected, ..Peer::default() };
         let leaders = [Some(0), None, Some(1), None].to_vec();
         let mut report = Report { leaders, nodes: vec![node(true), node(true), node(false)], ..Report::default() };

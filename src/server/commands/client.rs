@@ -9,7 +9,7 @@ use crate::command::registry::{ADMIN, CONNECTION, Flags, Keys, LOADING, NOSCRIPT
 use crate::env::{Env, Mono};
 use crate::server::Server;
 use crate::server::clients::filter::{ClientFilter, FilterPurpose, FilterScope};
-use crate::server::clients::pause::{PauseCause, Whom};
+use crate::server::clients::pause::{PauseCause, PauseScope};
 use crate::server::clients::{Client, call};
 
 const FLAGS: Flags = NOSCRIPT | LOADING | STALE;
@@ -129,9 +129,9 @@ fn pause(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     };
     let Ok(millis) = u64::try_from(millis) else { return state.refuse("ERR timeout is negative") };
     let whom = match args.get(3) {
-        None => Whom::All,
-        Some(word) if word.eq_ignore_ascii_case(b"all") => Whom::All,
-        Some(word) if word.eq_ignore_ascii_case(b"write") => Whom::Writers,
+        None => PauseScope::All,
+        Some(word) if word.eq_ignore_ascii_case(b"all") => PauseScope::All,
+        Some(word) if word.eq_ignore_ascii_case(b"write") => PauseScope::Writers,
         Some(_) => return state.refuse("ERR CLIENT PAUSE mode must be WRITE or ALL"),
     };
 

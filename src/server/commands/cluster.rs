@@ -39,7 +39,7 @@ const SUBCOMMANDS: &[Command] = &[
         .docs(CLUSTER, "7.0.0", "O(1)", "Behaves like CLUSTER ADDSLOTS."),
     Command::new("cluster|countkeysinslot", |server, state, args| keys_in_slot(server, state, args, false), "slot:integer", Keys::NONE, STALE)
         .docs(CLUSTER, "3.0.0", "O(keys in the slot)", "Counts the keys in a hash slot."),
-    Command::new("cluster|failover", keeps_leaders, "[FORCE|TAKEOVER]", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE)
+    Command::new("cluster|failover", reject_failover, "[FORCE|TAKEOVER]", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE)
         .docs(CLUSTER, "3.0.0", "O(1)", "Returns an error: failover is automatic."),
     Command::new("cluster|forget", forget, "node-id", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE)
         .docs(CLUSTER, "3.0.0", "O(1)", "Removes a node by its ID, its host or MYSELF: at once if it is down, else after its data has moved."),
@@ -76,7 +76,7 @@ const SUBCOMMANDS: &[Command] = &[
             "Has no effect on a node that is being removed. Returns an error on others.").arity(-2),
     Command::new("cluster|set-config-epoch", no_effect, "config-epoch:integer", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE)
         .docs(CLUSTER, "3.0.0", "O(1)", "Has no effect: epochs follow from elections."),
-    Command::new("cluster|setslot", keeps_slots, "slot:integer (IMPORTING node-id | MIGRATING node-id | NODE node-id | STABLE)", Keys::NONE,
+    Command::new("cluster|setslot", reject_slot_change, "slot:integer (IMPORTING node-id | MIGRATING node-id | NODE node-id | STABLE)", Keys::NONE,
         ADMIN | NO_ASYNC_LOADING | STALE)
         .docs(CLUSTER, "3.0.0", "O(1)", "Returns an error: a slot never leaves its Raft group."),
     Command::new("cluster|shards", shards, "", Keys::NONE, STALE)
@@ -95,7 +95,7 @@ fn cluster_of(server: &Server) -> Option<&Arc<Cluster>> {
 }
 
 /// Returns the cluster state. With one slot group, the cluster is visible only on the node's administration port.
-fn of(server: &Server, state: &mut SessionState) -> Option<Report> {
+fn cluster_report(server: &Server, state: &mut SessionState) -> Option<Report> {
     if let Some(idle) = server.idle.get() {
         return Some(idle.report(&server.config(), &state.client.local));
     }
@@ -107,19 +107,19 @@ fn of(server: &Server, state: &mut SessionState) -> Option<Report> {
 }
 
 fn no_effect(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
-    if of(server, state).is_some() {
+    if cluster_report(server, state).is_some() {
         state.out.ok();
     }
     Flow::Continue
 }
 
-fn keeps_leaders(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+fn reject_failover(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     refuse(server, state, "ERR failover is automatic: SHUTDOWN transfers a node's leadership")
 }
 
 /// Makes a change that may wait for other nodes, and replies.
 fn change(server: &Server, state: &mut SessionState, change: impl FnOnce() -> Result<(), ReplyError>) -> Flow {
-    if of(server, state).is_none() {
+    if cluster_report(server, state).is_none() {
         return Flow::Continue;
     }
     if state.messages.is_some() {
@@ -170,11 +170,11 @@ fn add_slots(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow 
             idle.give_slots();
             state.ok()
         }
-        None => keeps_slots(server, state, args),
+        None => reject_slot_change(server, state, args),
     }
 }
 
-fn keeps_slots(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+fn reject_slot_change(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     refuse(
         server,
         state,
@@ -185,7 +185,7 @@ fn keeps_slots(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
 
 /// Rejects an unsupported cluster operation.
 fn refuse(server: &Server, state: &mut SessionState, text: &str) -> Flow {
-    match of(server, state) {
+    match cluster_report(server, state) {
         Some(_) => state.refuse(text),
         None => Flow::Continue,
     }
@@ -197,7 +197,7 @@ fn help_cluster(_: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
 }
 
 fn info(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
-    let Some(report) = of(server, state) else { return Flow::Continue };
+    let Some(report) = cluster_report(server, state) else { return Flow::Continue };
     let mut list = FigureList::default();
     add_figures(server, &report, &mut list);
     state.out.verbatim("txt", list.lines().as_bytes());
@@ -255,21 +255,21 @@ pub(crate) fn add_figures(server: &Server, report: &Report, list: &mut FigureLis
 }
 
 fn keyslot(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
-    if of(server, state).is_some() {
+    if cluster_report(server, state).is_some() {
         state.out.integer(slot(args[2]).into());
     }
     Flow::Continue
 }
 
 fn myid(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
-    if let Some(report) = of(server, state) {
+    if let Some(report) = cluster_report(server, state) {
         state.out.bulk(report.nodes[report.own].name.as_bytes());
     }
     Flow::Continue
 }
 
 fn replicas(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
-    let Some(report) = of(server, state) else { return Flow::Continue };
+    let Some(report) = cluster_report(server, state) else { return Flow::Continue };
     if report.nodes.iter().all(|node| node.name.as_bytes() != args[2]) {
         return state.refuse([b"ERR Unknown node ", args[2]].concat());
     }
@@ -278,7 +278,7 @@ fn replicas(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
 }
 
 fn links(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
-    let Some(report) = of(server, state) else { return Flow::Continue };
+    let Some(report) = cluster_report(server, state) else { return Flow::Continue };
     let others = report.nodes.iter().enumerate().filter(|(at, node)| *at != report.own && node.connected);
     let links: Vec<_> = others.flat_map(|(_, node)| [("to", node), ("from", node)]).collect();
     let out = &mut state.out;
@@ -303,7 +303,7 @@ fn links(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
 }
 
 fn nodes(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
-    let Some(report) = of(server, state) else { return Flow::Continue };
+    let Some(report) = cluster_report(server, state) else { return Flow::Continue };
     let mut text = String::new();
     for (at, node) in report.nodes.iter().enumerate() {
         let flags = match (at == report.own, node.connected || node.is_behind_broken_link) {
@@ -329,7 +329,7 @@ fn nodes(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
 }
 
 fn slots(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
-    let Some(report) = of(server, state) else { return Flow::Continue };
+    let Some(report) = cluster_report(server, state) else { return Flow::Continue };
     let has_tls = state.client.has_tls();
     let out = &mut state.out;
     let ranges = report.routes();
@@ -360,7 +360,7 @@ fn slots(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
 }
 
 fn shards(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
-    let Some(report) = of(server, state) else { return Flow::Continue };
+    let Some(report) = cluster_report(server, state) else { return Flow::Continue };
     let out = &mut state.out;
     out.array(report.nodes.len());
     for (at, node) in report.nodes.iter().enumerate() {

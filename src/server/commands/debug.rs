@@ -237,7 +237,7 @@ fn call(server: &Server, state: &mut SessionState, group: usize, requests: &[Vec
             db: state.db,
             context,
             writes: None,
-            expenses: &mut Vec::new(),
+            costs: &mut Vec::new(),
             may_wait: false,
             turn: None,
             locks_all: false,

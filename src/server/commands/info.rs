@@ -136,7 +136,7 @@ fn clients_section(server: &Server, list: &mut FigureList) {
     list.gauge("cluster_connections", 0, "Always 0; see aidb_cluster_nodes_connected.");
     list.gauge("maxclients", server.config().maxclients, "Maximum number of connected clients.").named(&["max_clients", "config_maxclients"]);
     let clients = server.clients.all();
-    let notes = |look: fn(&ClientInfo) -> usize| clients.iter().map(move |client| client.notes(|notes| look(notes)));
+    let notes = |field: fn(&ClientInfo) -> usize| clients.iter().map(move |client| client.notes(|notes| field(notes)));
     list.gauge("client_recent_max_input_buffer", notes(|notes| notes.input_bytes).max().unwrap_or(0),
         "Bytes of the largest input buffer of a client.").named(&["client_recent_max_input_buffer_bytes"]);
     list.gauge("client_recent_max_output_buffer", notes(|notes| notes.buffer_bytes).max().unwrap_or(0),
@@ -304,11 +304,11 @@ fn error_section(server: &Server, list: &mut FigureList) {
 fn latency_section(server: &Server, list: &mut FigureList) {
     let percentiles = server.config().value(setting::LATENCY_TRACKING_INFO_PERCENTILES);
     for (name, calls) in server.stats.calls().into_iter().filter(|(_, calls)| calls.histogram.calls() > 0) {
-        let tell = |percent: &str| {
+        let format_percentile = |percent: &str| {
             let at = calls.histogram.percentile(percent.parse().unwrap_or_default());
             format!("p{percent}={at:.3}")
         };
-        let reported: Vec<String> = percentiles.split_whitespace().map(tell).collect();
+        let reported: Vec<String> = percentiles.split_whitespace().map(format_percentile).collect();
         list.field(format!("latency_percentiles_usec_{name}"), reported.join(","));
     }
 }

@@ -106,7 +106,7 @@ fn stats(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     ];
 
     let ratio = |a: u64, b: u64| a as f64 / b.max(1) as f64;
-    let broken = [
+    let ratios = [
         ("dataset.percentage", percent(used.data, used.total())),
         ("peak.percentage", percent(used.total(), peak)),
         ("allocator-fragmentation.ratio", ratio(allocator.active, allocator.allocated)),
@@ -114,13 +114,13 @@ fn stats(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
         ("rss-overhead.ratio", ratio(resident, allocator.resident)),
         ("fragmentation", ratio(resident, used.total())),
     ];
-    state.out.map(whole.len() + signed.len() + broken.len());
+    state.out.map(whole.len() + signed.len() + ratios.len());
     for (name, number) in whole.map(|(name, number)| (name, number as i64)).into_iter().chain(signed) {
         state.out.bulk(name.as_bytes());
         state.out.integer(number);
     }
 
-    for (name, number) in broken {
+    for (name, number) in ratios {
         state.out.bulk(name.as_bytes());
         state.out.double(number);
     }

@@ -44,7 +44,7 @@ const SUBCOMMANDS: &[Command] = &[
 ];
 
 /// Returns the cluster state and the leader, if any. The command exists only on the node's administration port.
-fn of(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Option<(Option<Peer>, Report)> {
+fn leader_and_report(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Option<(Option<Peer>, Report)> {
     let cluster = match &server.cluster {
         Some(cluster) if state.client.is_at_node() => cluster,
         _ => {
@@ -62,7 +62,7 @@ fn help_sentinel(_: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
 }
 
 fn address(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
-    match of(server, state, args) {
+    match leader_and_report(server, state, args) {
         Some((Some(leader), _)) => {
             state.out.array(2);
             state.out.bulk(leader.address().as_bytes());
@@ -117,14 +117,14 @@ fn put_master(state: &mut SessionState, (leader, report): &(Option<Peer>, Report
 }
 
 fn master(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
-    if let Some(found) = of(server, state, args) {
+    if let Some(found) = leader_and_report(server, state, args) {
         put_master(state, &found);
     }
     Flow::Continue
 }
 
 fn masters(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
-    if let Some(found) = of(server, state, args) {
+    if let Some(found) = leader_and_report(server, state, args) {
         state.out.array(1);
         put_master(state, &found);
     }
@@ -132,14 +132,14 @@ fn masters(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
 }
 
 fn replicas(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
-    if of(server, state, args).is_some() {
+    if leader_and_report(server, state, args).is_some() {
         state.out.array(0);
     }
     Flow::Continue
 }
 
 fn sentinels(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
-    let Some((_, report)) = of(server, state, args) else { return Flow::Continue };
+    let Some((_, report)) = leader_and_report(server, state, args) else { return Flow::Continue };
     let others: Vec<&Peer> =
         report.nodes.iter().enumerate().filter(|(at, _)| *at != report.own).map(|(_, node)| node).collect();
     state.out.array(others.len());
@@ -169,7 +169,7 @@ fn sentinels(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow 
 }
 
 fn quorum(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
-    let Some((_, report)) = of(server, state, args) else { return Flow::Continue };
+    let Some((_, report)) = leader_and_report(server, state, args) else { return Flow::Continue };
     let usable = report.nodes.iter().filter(|node| node.connected).count();
     if report.has_majority() {
         state.out.simple(&format!("OK {usable} usable Sentinels. Quorum and failover authorization can be reached"));
@@ -182,7 +182,7 @@ fn quorum(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
 }
 
 fn myid(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
-    if let Some((_, report)) = of(server, state, args) {
+    if let Some((_, report)) = leader_and_report(server, state, args) {
         state.out.bulk(report.nodes[report.own].name.as_bytes());
     }
     Flow::Continue

@@ -119,7 +119,7 @@ pub(crate) enum Flow {
 
 impl SessionState {
     pub(crate) fn new(client: Arc<Client>, principal: Principal, seed: u64) -> SessionState {
-        principal.introduce();
+        principal.publish_user_name();
         SessionState {
             client,
             db: 0,
@@ -151,12 +151,12 @@ impl SessionState {
 
     /// Returns true if the client has to log in first.
     pub(crate) fn needs_auth(&self) -> bool {
-        self.principal.access == Access::Stranger
+        self.principal.access == Access::Unauthenticated
     }
 
     /// Switches the session to another user.
     pub(crate) fn become_principal(&mut self, principal: Principal) {
-        principal.introduce();
+        principal.publish_user_name();
         self.principal = Arc::new(principal);
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::change_users::change_users;
 use super::{COMMANDS, Flow, SessionState};
 use crate::env::Env;
-use crate::server::clients::pause::{PauseCause, Whom};
+use crate::server::clients::pause::{PauseCause, PauseScope};
 use crate::server::config::value::Setting;
 use crate::server::config::{self, EngineKind};
 use crate::server::error::ReplyError;
@@ -76,7 +76,7 @@ pub(crate) fn carry_out(server: &Server, task: Task) -> Result<(), ReplyError> {
         Task::SaveUsers => auth::file::save(&server.config(), &server.users.all()),
         Task::Drain => {
             server.env.reached("server.pause_draining");
-            while server.pause.holds_data(&server.env) && !server.pause.is_drained(&server.clients) {
+            while server.pause.blocks_writes(&server.env) && !server.pause.is_drained(&server.clients) {
                 server.env.sleep(DRAIN_INTERVAL);
             }
             Ok(())
@@ -112,7 +112,7 @@ fn shut_down(server: &Server, force: bool, waits: bool) -> Result<(), ReplyError
 /// Writes the last snapshot while writers wait, then starts the shutdown. No client therefore gets a reply to a write
 /// that the snapshot lacks.
 fn save_and_stop(server: &Server, force: bool) -> Result<(), ReplyError> {
-    server.pause.begin(PauseCause::Shutdown, Whom::Writers, server.env.now().after(WRITERS_WAIT_MAX));
+    server.pause.begin(PauseCause::Shutdown, PauseScope::Writers, server.env.now().after(WRITERS_WAIT_MAX));
     let saved = server.saves.save_last();
     if !force && let Err(why) = &saved {
         server.pause.end(PauseCause::Shutdown);

@@ -93,7 +93,7 @@ impl Watching {
 }
 
 /// Returns true if a command runs immediately inside `MULTI` instead of being queued.
-pub(crate) fn is_about(command: &Registered) -> bool {
+pub(crate) fn bypasses_queue(command: &Registered) -> bool {
     matches!(command.name, "exec" | "discard" | "multi" | "watch" | "quit" | "reset")
 }
 
@@ -107,7 +107,7 @@ pub(crate) fn queue(
     let context = state.context(server);
     let Some(queue) = &mut state.queue else { return false };
     match command {
-        Ok(command) if is_about(command) => return false,
+        Ok(command) if bypasses_queue(command) => return false,
         Ok(command) if command.has(NO_MULTI) => {
             queue.broken = true;
             state.out.error("ERR Command not allowed inside a transaction");

@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_of_one_engine_are_named_beside_the_other() {
+    fn settings_for_the_other_engine_are_reported() {
         let both = [("save", "60 1"), ("key-file", "keys")];
         assert_eq!(names(&both), ["save"]);
         assert_eq!(names(&[both[0], both[1], ("engine", "memory")]), ["key-file"]);

@@ -39,7 +39,7 @@ impl OutputLimits {
     }
 
     /// Returns the limit for clients that are neither replicas nor subscribers.
-    pub(crate) fn of_others(&self) -> OutputLimit {
+    pub(crate) fn for_normal_clients(&self) -> OutputLimit {
         self.0[0]
     }
 
@@ -49,7 +49,7 @@ impl OutputLimits {
     }
 
     /// Returns the limit for clients that receive messages.
-    pub(crate) fn of_listeners(&self) -> OutputLimit {
+    pub(crate) fn for_subscribers(&self) -> OutputLimit {
         self.0[2]
     }
 }

@@ -47,7 +47,7 @@ impl Config {
     ///
     /// # Errors
     /// The settings would hide the restored data, or the disk fails.
-    pub(crate) fn adopt_restored(&mut self) -> Result<(), ServerError> {
+    pub(crate) fn apply_restored_settings(&mut self) -> Result<(), ServerError> {
         let disk = HostEnv.disk();
         let path = self.data_dir.join(SETTINGS_FILE);
         if self.is_in_cluster() || disk.open(&path, OpenMode::Read).is_err() || self.has_file(INCOMPLETE) {

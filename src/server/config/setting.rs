@@ -400,7 +400,7 @@ pub(crate) const LIMITS: &[(Setting<u64>, Limit)] = &[
 ];
 
 /// Applies `leave-out-types` and the Bloom filter defaults to the databases.
-pub(crate) fn adopt_for_modules(config: &Config, settings: &ModuleSettings) {
+pub(crate) fn configure_modules(config: &Config, settings: &ModuleSettings) {
     settings.leave_out(config.value(LEAVE_OUT_TYPES));
     settings.set_bloom_defaults(BloomDefaults {
         error_rate: config.value(BF_ERROR_RATE).0,

@@ -86,5 +86,5 @@ pub(super) fn serves_all(server: &Server) -> Verdict {
     unless(server.saves.refuses_writes(), "writes are refused, since the last snapshot has failed")?;
     unless(server.backend.databases().lacks_replicas(), "writes are refused by min-replicas-to-write")?;
     unless(server.memory.is_used_up(), UNREADY_BY_MAXMEMORY.0)?;
-    unless(server.pause.holds_data(&server.env), "writes are paused")
+    unless(server.pause.blocks_writes(&server.env), "writes are paused")
 }

@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_are_kept_and_cut_short() {
+    fn newest_entries_are_kept_with_truncated_arguments() {
         let log = SlowLog::default();
         assert!(!log.wants(9_000_000), "nothing is slow until somebody says what is");
         log.set(10, 2);

@@ -142,12 +142,12 @@ pub(super) fn bind_free(config: &Config) -> Result<Vec<(PortKind, TcpListener)>,
 
 /// Binds `wanted`, skipping optional addresses that fail. With `reports_overlap`, an optional address that is already
 /// in use is an error.
-fn bind_all(wanted: &[Endpoint], config: &Config, tells_overlap: bool) -> Result<Vec<Bound>, Refusal> {
+fn bind_all(wanted: &[Endpoint], config: &Config, reports_overlap: bool) -> Result<Vec<Bound>, Refusal> {
     let mut all = Vec::new();
     for endpoint in wanted {
         match bind_one(*endpoint, config) {
             Ok(listener) => all.push(Bound { endpoint: *endpoint, listener }),
-            Err(refusal) if endpoint.is_optional && !(tells_overlap && refusal.is_in_use) => {}
+            Err(refusal) if endpoint.is_optional && !(reports_overlap && refusal.is_in_use) => {}
             Err(refusal) => return Err(refusal),
         }
     }

@@ -14,7 +14,7 @@ use super::Replication;
 use super::replica::status::LinkState;
 use crate::env::{Env, Mono};
 use crate::planted;
-use crate::server::clients::pause::{PauseCause, Whom};
+use crate::server::clients::pause::{PauseCause, PauseScope};
 use crate::server::host::{HostEnv, Mutex};
 
 /// Writers wait this long without `TIMEOUT`.
@@ -98,7 +98,7 @@ impl Replication {
             return Err("ERR FAILOVER target HOST and PORT is not a replica.");
         }
 
-        self.pause.begin(PauseCause::Failover, Whom::Writers, self.env.now().after(DEFAULT_TIMEOUT));
+        self.pause.begin(PauseCause::Failover, PauseScope::Writers, self.env.now().after(DEFAULT_TIMEOUT));
         *step = Step::WaitingForSync(plan);
         drop(step);
         // Ignore the result: replicas acknowledge within a second even without `GETACK`.

@@ -54,7 +54,7 @@ impl Client {
                     db: 0,
                     context,
                     writes: None,
-                    expenses: &mut Vec::new(),
+                    costs: &mut Vec::new(),
                     may_wait: false,
                     turn: None,
                     locks_all: false,
@@ -407,7 +407,7 @@ async fn memory_has_a_limit() {
 }
 
 #[tokio::test]
-async fn what_ends_a_script_is_told_apart() {
+async fn script_failure_causes_are_distinguished() {
     let server = server(|_| {});
     let vm = server.scripts.vm().expect("memory for a state");
     vm.begin(1, None);

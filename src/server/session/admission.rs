@@ -101,7 +101,8 @@ fn authorize_one(
         |command| server.replication.admit_on_replica(server.loading.admit(check_permissions(state, command, args)?)?);
     let command = command.and_then(check);
     let command = cluster_routing::admit(server, state, command, has_lease);
-    let queued = state.queue.as_ref().and(command.as_ref().ok()).filter(|command| !transaction::is_about(command));
+    let queued =
+        state.queue.as_ref().and(command.as_ref().ok()).filter(|command| !transaction::bypasses_queue(command));
     let moved =
         queued.and_then(|command| cluster_routing::refusal_in_queue(server, state.client.has_tls(), command, args));
     let command = moved.map_or(command, |text| Err(text.into_bytes()));

@@ -45,7 +45,7 @@ pub(super) fn execute(
         Some("randomkey") => {
             let sizes: Vec<u64> = groups.iter().map(|group| server.backend.groups()[*group].size(state.db).0).collect();
             let chance = state.context(server).seed;
-            ask(state, groups[draw(&sizes, chance)])
+            ask(state, groups[weighted_index(&sizes, chance)])
         }
         _ => join(&groups.iter().map(|group| ask(state, *group)).collect::<Vec<_>>()),
     };
@@ -76,7 +76,7 @@ fn execute_in(
         db: state.db,
         context: state.context(server),
         writes: None,
-        expenses: &mut Vec::new(),
+        costs: &mut Vec::new(),
         may_wait: false,
         turn: None,
         locks_all: false,
@@ -93,7 +93,7 @@ fn execute_in(
 }
 
 /// Chooses an index with a probability in proportion to its weight.
-fn draw(weights: &[u64], chance: u64) -> usize {
+fn weighted_index(weights: &[u64], chance: u64) -> usize {
     let mut at = scatter(chance) % weights.iter().sum::<u64>().max(1);
     let found = weights.iter().position(|weight| {
         let is_here = at < *weight;
@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replies_of_groups_become_one() {
+    fn group_replies_are_merged() {
         let joined = |replies: &[&str]| {
             let replies: Vec<Vec<u8>> = replies.iter().map(|reply| reply.as_bytes().to_vec()).collect();
             String::from_utf8(join(&replies)).unwrap()
@@ -177,9 +177,9 @@ mod tests {
 
     #[test]
     fn larger_groups_are_sampled_more_often() {
-        let drawn: Vec<usize> = (0..1000).map(|chance| draw(&[0, 100, 0, 900], chance)).collect();
+        let drawn: Vec<usize> = (0..1000).map(|chance| weighted_index(&[0, 100, 0, 900], chance)).collect();
         let count = |index: usize| drawn.iter().filter(|drawn| **drawn == index).count();
         assert!((50..150).contains(&count(1)) && count(1) + count(3) == 1000);
-        assert_eq!(draw(&[0, 0], 7), 0);
+        assert_eq!(weighted_index(&[0, 0], 7), 0);
     }
 }

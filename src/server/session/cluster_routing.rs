@@ -294,7 +294,7 @@ impl PendingReplies {
             None => {
                 let is_led = cluster.is_led(group);
                 if is_led {
-                    state.leaderless.retain(|vain| *vain != group);
+                    state.leaderless.retain(|other| *other != group);
                 }
                 if cluster.has_one_group() && (is_led || state.leaderless.contains(&group)) {
                     return Err(RouteError::Ended);
@@ -501,19 +501,19 @@ impl PendingReplies {
         }
 
         let has_tls = state.client.has_tls();
-        let mut goes_on =
+        let mut stays_open =
             lost.is_empty() || self.correct(&mut state.out, &lost, ends, &|slot| cluster.moved(slot, has_tls));
         self.leads.clear();
         self.replies.clear();
         self.slots.clear();
         if let Some((was_unserved, waiting)) = stranded {
             // If the client was served meanwhile, the element may be lost, so close the connection.
-            goes_on &= was_unserved && !ends;
-            if goes_on && let Some(binding) = waiting.binding {
+            stays_open &= was_unserved && !ends;
+            if stays_open && let Some(binding) = waiting.binding {
                 state.out.error(cluster.moved(binding.slot, has_tls));
             }
         }
-        goes_on
+        stays_open
     }
 
     /// Replaces replies from `lost` groups with redirects. At the first such write, or the first such reply if `ends`

@@ -68,7 +68,7 @@ pub(super) struct Executor {
     plan: Option<Box<Plan>>,
     pub(super) last_command: &'static str,
     /// The cost of each request in a run.
-    expenses: Vec<RunCost>,
+    costs: Vec<RunCost>,
     /// The calls of this batch, for the statistics.
     calls: Vec<(&'static str, Calls)>,
     /// The number of error replies already added to the statistics.
@@ -311,7 +311,7 @@ impl Executor {
         let requests = &requests[..requests.len().min(room.requests_max)];
         let always = server.awaits_syncs();
         let client = state.client.id;
-        self.expenses.clear();
+        self.costs.clear();
         let run = CommandRun {
             requests,
             args,
@@ -319,7 +319,7 @@ impl Executor {
             db: state.db,
             context,
             writes: always.then_some(&mut self.writes),
-            expenses: &mut self.expenses,
+            costs: &mut self.costs,
             may_wait: true,
             turn: Some(&mut state.turn),
             locks_all: room.locks_all,
@@ -361,7 +361,7 @@ impl Executor {
             server.memory.evict_after(context, room);
         }
 
-        if self.expenses.iter().map(|expense| expense.time).sum::<Duration>() >= LONG {
+        if self.costs.iter().map(|cost| cost.time).sum::<Duration>() >= LONG {
             // Long commands may leave much memory to free.
             run_blocking(|| self.plan = None);
         }
@@ -427,7 +427,7 @@ impl Executor {
     ) {
         for (number, request) in requests[..report.requests].iter().enumerate() {
             if let Some(command) = request.command {
-                let RunCost { time: took, reply_bytes } = self.expenses[number];
+                let RunCost { time: took, reply_bytes } = self.costs[number];
                 self.count(server, command.name, report.failed.contains(&number), took);
                 let args = &args[request.args.clone()];
                 let waits = waits && number + 1 == report.requests;

@@ -53,7 +53,7 @@ impl Session {
             return self.free_memory();
         }
 
-        let limit = self.server.config().value(setting::CLIENT_OUTPUT_BUFFER_LIMIT).of_others();
+        let limit = self.server.config().value(setting::CLIENT_OUTPUT_BUFFER_LIMIT).for_normal_clients();
         let upkeep = &mut self.upkeep;
         let is_over = limit.soft != 0 && unsent > limit.soft && self.state.subscriptions.is_empty();
         upkeep.seconds_over_limit = if is_over { upkeep.seconds_over_limit + 1 } else { 0 };

@@ -255,7 +255,7 @@ impl AppendOnlyLog {
     }
 
     /// Requests a rewrite if the log has grown enough, and retries after a failure. Must be called each second.
-    pub(crate) fn tend(self: &Arc<Self>) {
+    pub(crate) fn check_auto_rewrite(self: &Arc<Self>) {
         let log = self.databases.command_log();
         self.note(|work| {
             let Settings { growth, bytes_min, .. } = work.settings;

@@ -413,7 +413,7 @@ impl Backend {
         }
 
         databases.limits().set_stream_node_bytes(config.value(setting::STREAM_NODE_MAX_BYTES));
-        setting::adopt_for_modules(config, databases.module_settings());
+        setting::configure_modules(config, databases.module_settings());
         databases.set_max_memory(if is_loaded {
             config.max_memory()
         } else {
@@ -450,13 +450,13 @@ impl Backend {
     }
 
     /// Charges server memory to the engine's budget. `overhead` covers clients and Lua. Called once a second.
-    pub(crate) fn charge_memory(&self, beside: u64, cluster: Option<&dyn Replicated>) {
+    pub(crate) fn charge_memory(&self, overhead: u64, cluster: Option<&dyn Replicated>) {
         let Some(store) = &self.engine else { return };
         if store.engine().memory_budget().is_some() {
             self.raft_log_bytes.store(cluster.map_or(0, Replicated::log_memory_bytes), Ordering::Relaxed);
             let active = allocator::figures().map(|figures| figures.active);
             let parts = self.parts_with(store, &store.engine().statistics());
-            store.engine().charge_memory(parts.charge(beside, active, self.allowed_bytes));
+            store.engine().charge_memory(parts.charge(overhead, active, self.allowed_bytes));
         }
         self.fit_caches(store);
     }

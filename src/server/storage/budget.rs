@@ -111,12 +111,12 @@ impl MemoryParts {
 
     /// Returns the memory to charge to the engine. `overhead` covers clients and Lua, and `active` is the size of the
     /// allocator's active pages.
-    pub(super) fn charge(self, beside: u64, active: Option<u64>, allowed: Option<u64>) -> u64 {
+    pub(super) fn charge(self, overhead: u64, active: Option<u64>, allowed: Option<u64>) -> u64 {
         // Memtables are mapped, so the allocator does not count them.
-        let known = self.total() - self.memtables + beside;
+        let known = self.total() - self.memtables + overhead;
         let unknown = active.map_or(0, |active| active.saturating_sub(known));
         let tolerated = allowed.map_or(u64::MAX, |allowed| allowed.saturating_sub(self.budget) / 4);
-        self.companions + self.raft_log + beside + unknown.saturating_sub(tolerated)
+        self.companions + self.raft_log + overhead + unknown.saturating_sub(tolerated)
     }
 }
 

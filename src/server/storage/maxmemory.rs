@@ -131,7 +131,7 @@ impl MemoryLimit {
 
     /// Returns `None` if the keys to evict are locked.
     fn make_room(&self, context: Context, coming: u64, bytes_max: u64) -> Option<Eviction> {
-        if self.pause.holds_data(&HostEnv) {
+        if self.pause.blocks_writes(&HostEnv) {
             // During a pause no key may be evicted.
             return Some(Eviction::Enough);
         }
@@ -169,7 +169,7 @@ impl MemoryLimit {
         self.note_memory_peak();
         self.backend.scripts.collect_garbage();
         databases.set_bytes_beside(self.bytes_beside());
-        if !self.pause.holds_data(&HostEnv) {
+        if !self.pause.blocks_writes(&HostEnv) {
             let context = Context { now_ms, seed: HostEnv.rand_u64() };
             // Ignore a failure of the log: the next commands meet the same failure and report it.
             let _ = databases.evict(context, 0, u64::MAX, &mut |plan| self.notifier.evicted(plan));

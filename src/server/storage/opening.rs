@@ -75,7 +75,9 @@ pub(super) fn open_engine(env: HostEnv, config: &Config) -> Result<Engine<HostEn
         None => open_patiently(&env, || false, open),
     });
     let opened = opened.and_then(|engine| match readable_quarantined_engine(&engine, &aside, &options) {
-        Some(number) => take_back(engine, &aside, number).and_then(|()| open_replica(&aside, config.databases, open)),
+        Some(number) => {
+            restore_quarantined(engine, &aside, number).and_then(|()| open_replica(&aside, config.databases, open))
+        }
         None => Ok(engine),
     });
     opened.and_then(|engine| engine.watch_damage().map(|()| engine)).map_err(|error| open_error(config, &error))
@@ -90,12 +92,13 @@ fn readable_quarantined_engine(present: &Engine<HostEnv>, aside: &SetAside<HostE
     }
     engines.into_iter().find(|number| {
         let (dir, options) = aside.locate(*number, options);
-        let Ok(former) = Engine::open_read_only_in(HostEnv, dir, options) else { return false };
-        former.range(..[Zone::Record as u8]).all(|entry| entry.is_ok()) && former.range(records()).next().is_some()
+        let Ok(quarantined) = Engine::open_read_only_in(HostEnv, dir, options) else { return false };
+        quarantined.range(..[Zone::Record as u8]).all(|entry| entry.is_ok())
+            && quarantined.range(records()).next().is_some()
     })
 }
 
-fn take_back(present: Engine<HostEnv>, aside: &SetAside<HostEnv>, number: u64) -> Result<()> {
+fn restore_quarantined(present: Engine<HostEnv>, aside: &SetAside<HostEnv>, number: u64) -> Result<()> {
     present.close()?;
     drop(present);
     tracing::warn!(path = %aside.path().display(), "the quarantined files are readable again: restoring them");

@@ -52,7 +52,7 @@ pub(crate) struct CommandRun<'a> {
     /// Collects the positions of replies to writes, if the caller needs them.
     pub(crate) writes: Option<&'a mut Vec<Range<usize>>>,
     /// Collects the expense of each request.
-    pub(crate) expenses: &'a mut Vec<RunCost>,
+    pub(crate) costs: &'a mut Vec<RunCost>,
     /// Whether a blocking command may block the client.
     pub(crate) may_wait: bool,
     /// The session's place in the lock queue. If `None`, the thread blocks on locked keys.
@@ -189,7 +189,7 @@ impl CommandRun<'_> {
             }
 
             batch.serve(changes);
-            self.expenses.push(RunCost { time: now.since(before), reply_bytes: out.len() - start });
+            self.costs.push(RunCost { time: now.since(before), reply_bytes: out.len() - start });
             before = now;
             if out.errors() > errors {
                 report.failed.push(report.requests);
@@ -327,7 +327,7 @@ pub(super) fn locked_out(run: &mut CommandRun<'_>, why: LockedOut, out: &mut Enc
         LockedOut::Queued => RunReport { is_locked_out: true, ..report },
         LockedOut::Busy(text) => {
             out.error(text);
-            run.expenses.push(RunCost::default());
+            run.costs.push(RunCost::default());
             RunReport { requests: 1, failed: vec![0], ..report }
         }
     }

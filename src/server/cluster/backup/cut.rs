@@ -71,7 +71,7 @@ impl Marks {
 }
 
 /// Generates a random cut ID.
-fn draw() -> CutId {
+fn random_cut_id() -> CutId {
     let mut id = Vec::new();
     for _ in 0..2 {
         put_u64(&mut id, HostEnv.rand_u64());
@@ -188,7 +188,7 @@ impl Cluster {
                 return Err(failure!("{count} of {} slot groups have no leader", groups.len()));
             }
 
-            let id = draw();
+            let id = random_cut_id();
             let ask_others = self.connect_for(id).await;
             let began = HostEnv.now();
             self.node.want_cut(id);

@@ -54,7 +54,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 const DATABASES: usize = 16;
 
 /// The data that `cluster-load` names.
-enum Found {
+enum LoadSource {
     File(PathBuf),
     /// A backup, and the backup origin that the new cluster will use.
     Backup(Box<OpenBackup<HostEnv>>, u64),
@@ -111,7 +111,7 @@ pub(crate) fn load(config: &Config, members: &NodeList, progress: Progress<'_>) 
         return Ok(());
     }
     open(config, Path::new(&name))
-        .and_then(|source| found(config, members, &name, source, progress))
+        .and_then(|source| bootstrap_from(config, members, &name, source, progress))
         .map_err(|why| failure!("cluster-load: {why}; the source is unchanged, and no cluster was created"))
 }
 
@@ -156,15 +156,15 @@ fn restore(
     let backup = repository.backup(Some(number))?;
     tracing::info!(backup = %backup.manifest, "all nodes are empty: restoring a backup");
     let origin = backup.manifest.origin;
-    found(config, members, &target, Found::Backup(Box::new(backup), origin), progress)
+    bootstrap_from(config, members, &target, LoadSource::Backup(Box::new(backup), origin), progress)
 }
 
 /// Bootstraps this node's data from `source`. `name` identifies the source in the log.
-fn found(
+fn bootstrap_from(
     config: &Config,
     members: &NodeList,
     name: &str,
-    source: Found,
+    source: LoadSource,
     progress: Progress<'_>,
 ) -> Result<(), ServerError> {
     let groups = groups_in(&NodeDir::within(&config.data_dir), config)?;
@@ -173,11 +173,11 @@ fn found(
 
     NodeDir::new(&new).clear(&[])?;
     note_groups(&NodeDir::new(&new), groups)?;
-    let founding = Bootstrap::begin(HostEnv, &new, engine_options(&HostEnv, config)?, groups + 1)?;
-    let loaded = fill(config, &founding, groups, &source, progress)?;
+    let bootstrap = Bootstrap::begin(HostEnv, &new, engine_options(&HostEnv, config)?, groups + 1)?;
+    let loaded = fill(config, &bootstrap, groups, &source, progress)?;
     let log_bytes = config.value(setting::CLUSTER_LOG_BYTES);
     let member = NodeConfig { number: members.own, nodes: members.len() as u64, lanes: 1, log_bytes };
-    founding.finish(member)?;
+    bootstrap.finish(member)?;
     let renamed = HostEnv.disk().rename(&new, &dir).and_then(|()| HostEnv.disk().sync_dir(&config.data_dir));
     renamed.map_err(|error| failure!("cannot rename {} to {}: {error}", new.display(), dir.display()))?;
     tracing::info!(keys = %loaded.keys, expired = %loaded.expired, source = %name, "loaded the initial cluster data");
@@ -187,37 +187,37 @@ fn found(
 /// Loads the data into the databases of all groups.
 fn fill(
     config: &Config,
-    founding: &Bootstrap<HostEnv>,
+    bootstrap: &Bootstrap<HostEnv>,
     groups: usize,
-    source: &Found,
+    source: &LoadSource,
     progress: Progress<'_>,
 ) -> Result<Loaded> {
     let common = Arc::<Common>::default();
     let count = if groups > 1 { 1 } else { config.databases };
-    let open = |group| Databases::open_part(founding.store(group), count, common.clone(), slots_of(group, groups));
+    let open = |group| Databases::open_part(bootstrap.store(group), count, common.clone(), slots_of(group, groups));
     let databases: Vec<Databases<HostEnv>> = (0..groups).map(open).collect::<Result<_>>()?;
     let limits = databases[0].limits();
     for (setting, limit) in setting::LIMITS {
         limits.set(*limit, config.value(*setting));
     }
 
-    setting::adopt_for_modules(config, databases[0].module_settings());
+    setting::configure_modules(config, databases[0].module_settings());
     let context = Context { now_ms: HostEnv.wall().millis(), seed: HostEnv.rand_u64() };
     let mut load = |source| dump::load_parts(&HostEnv, &databases, source, context, progress);
     let loaded = match source {
-        Found::File(path) => load(Source::File(path))?,
-        Found::Databases { snapshot, .. } => load(Source::Databases(snapshot))?,
-        Found::Backup(backup, origin) => {
+        LoadSource::File(path) => load(Source::File(path))?,
+        LoadSource::Databases { snapshot, .. } => load(Source::Databases(snapshot))?,
+        LoadSource::Backup(backup, origin) => {
             let mut first = WriteBatch::new();
             first.put(FIRST_USERS, &backup.users);
             first.put(FIRST_ORIGIN, format!("{origin:016x}"));
-            founding.store(groups).write(&mut first)?;
+            bootstrap.store(groups).write(&mut first)?;
             backup.load(&databases, context, &config.data_dir.join(NEW_DIR).join(SCRATCH_DIR), progress)?
         }
     };
 
     if groups > 1 {
-        move_libraries(&*founding.store(0), &*founding.store(groups))?;
+        move_libraries(&*bootstrap.store(0), &*bootstrap.store(groups))?;
     }
     Ok(loaded)
 }
@@ -237,7 +237,7 @@ fn move_libraries(from: &dyn Store, to: &dyn Store) -> Result<()> {
 }
 
 /// Finds the data at `path`, and opens it for reading.
-fn open(config: &Config, path: &Path) -> Result<Found, ServerError> {
+fn open(config: &Config, path: &Path) -> Result<LoadSource, ServerError> {
     let name = path.display();
     let number = Some(config.value(setting::CLUSTER_LOAD_BACKUP)).filter(|number| *number > 0);
     if is_repository(&HostEnv, &name.to_string()) && !exists(&path.join("CURRENT")) {
@@ -246,7 +246,7 @@ fn open(config: &Config, path: &Path) -> Result<Found, ServerError> {
         let backup = repository.backup(if number.is_some() { number } else { choose()? })?;
         let origin = backup.manifest.related_origin(HostEnv.rand_u64());
         tracing::info!(backup = %backup.manifest, "cluster-load: reading a backup");
-        return Ok(Found::Backup(Box::new(backup), origin));
+        return Ok(LoadSource::Backup(Box::new(backup), origin));
     }
 
     if number.is_some() {
@@ -254,7 +254,7 @@ fn open(config: &Config, path: &Path) -> Result<Found, ServerError> {
     }
     let Ok(entries) = HostEnv.disk().list(path) else {
         return match exists(path) {
-            true => Ok(Found::File(path.to_path_buf())),
+            true => Ok(LoadSource::File(path.to_path_buf())),
             false => Err(failure!("{name}: no such file or directory")),
         };
     };
@@ -275,7 +275,7 @@ fn open(config: &Config, path: &Path) -> Result<Found, ServerError> {
     match (manifest(&entries).is_some(), is_log(&log), exists(&dump)) {
         (true, ..) => open_log(config, path),
         (_, true, false) => open_log(config, &log),
-        (_, false, true) => Ok(Found::File(dump)),
+        (_, false, true) => Ok(LoadSource::File(dump)),
         (_, true, true) => {
             Err(failure!("both {} and {} exist: specify which one to load", log.display(), dump.display()))
         }
@@ -291,7 +291,7 @@ fn manifest(entries: &[crate::env::DirEntry]) -> Option<&str> {
 }
 
 /// Opens a stopped server's on-disk engine read-only.
-fn open_engine(config: &Config, dir: &Path) -> Result<Found, ServerError> {
+fn open_engine(config: &Config, dir: &Path) -> Result<LoadSource, ServerError> {
     let name = dir.display();
     let lock = match HostEnv.disk().lock_dir(dir) {
         Ok(lock) => Some(lock),
@@ -309,11 +309,11 @@ fn open_engine(config: &Config, dir: &Path) -> Result<Found, ServerError> {
         ErrorKind::Key => format!("{error}; set key-file to the encryption key file"),
         _ => format!("cannot read {name}: {error}"),
     })?;
-    Ok(Found::Databases { snapshot, _lock: lock })
+    Ok(LoadSource::Databases { snapshot, _lock: lock })
 }
 
 /// Executes the commands of an append-only directory in memory.
-fn open_log(config: &Config, dir: &Path) -> Result<Found, ServerError> {
+fn open_log(config: &Config, dir: &Path) -> Result<LoadSource, ServerError> {
     let dir = HostEnv.disk().absolute(dir);
     let files = HostEnv.disk().list(&dir).map_err(|error| failure!("cannot list {}: {error}", dir.display()))?;
     let paths = LogPaths {
@@ -323,7 +323,7 @@ fn open_log(config: &Config, dir: &Path) -> Result<Found, ServerError> {
     };
     let loaded = (|| {
         let databases = Databases::open(Arc::new(MemoryStore::<HostEnv>::new()), DATABASES)?;
-        setting::adopt_for_modules(config, databases.module_settings());
+        setting::configure_modules(config, databases.module_settings());
         let now_ms = HostEnv.wall().millis();
         let mut replayer = Replayer::new(HostEnv, &databases, now_ms);
         replayer.set_strict(true);
@@ -338,5 +338,5 @@ fn open_log(config: &Config, dir: &Path) -> Result<Found, ServerError> {
         }
         databases.freeze(now_ms)
     })();
-    loaded.map(|snapshot| Found::Databases { snapshot, _lock: None }).map_err(|error: Error| error.into())
+    loaded.map(|snapshot| LoadSource::Databases { snapshot, _lock: None }).map_err(|error: Error| error.into())
 }

@@ -20,18 +20,18 @@ impl Cluster {
         self: &Arc<Self>,
         kind: RequestKind,
         data: &[u8],
-        is_open: &mut bool,
+        is_in_doubt: &mut bool,
     ) -> Result<(), ReplyError> {
         let cluster = self.clone();
         let request = data.to_vec();
-        let mut was_open = *is_open;
-        let asked =
-            self.block_on(async move { (cluster.request_change(kind, &request, &mut was_open).await, was_open) });
+        let mut was_in_doubt = *is_in_doubt;
+        let asked = self
+            .block_on(async move { (cluster.request_change(kind, &request, &mut was_in_doubt).await, was_in_doubt) });
         let changed;
-        (changed, *is_open) = asked.unwrap_or((Err(Unanswered::NoLeader), *is_open || !data.is_empty()));
+        (changed, *is_in_doubt) = asked.unwrap_or((Err(Unanswered::NoLeader), *is_in_doubt || !data.is_empty()));
         changed.map_err(|why| match why {
             Unanswered::Refused(why) => ReplyError::because(why),
-            _ if *is_open => ReplyError::UnknownOutcome,
+            _ if *is_in_doubt => ReplyError::UnknownOutcome,
             _ if !self.node.has_begun(self.meta_group()) => ReplyError::because(NOT_UPGRADED),
             _ => ReplyError::because("a majority of the nodes must be running: see CLUSTER INFO"),
         })

@@ -66,7 +66,7 @@ fn bound_ips(config: &Config) -> impl Iterator<Item = IpAddr> {
 }
 
 /// Finds this node in the list.
-fn own_of(nodes: &[ListedNode], config: &Config, machine: &Machine<'_>) -> Result<NodeId, ServerError> {
+fn find_own_entry(nodes: &[ListedNode], config: &Config, machine: &Machine<'_>) -> Result<NodeId, ServerError> {
     let port = own_port(config);
     let announced = [setting::CLUSTER_ANNOUNCE_IP, setting::CLUSTER_ANNOUNCE_HOSTNAME]
         .map(|name| config.value(name).to_lowercase());
@@ -174,7 +174,7 @@ impl NodeSettings for Config {
         if nodes.is_empty() {
             return Ok(None);
         }
-        let own = own_of(&nodes, self, &Machine { addresses_of: &look_up, has: &Host::has_address });
+        let own = find_own_entry(&nodes, self, &Machine { addresses_of: &look_up, has: &Host::has_address });
         Ok(Some(first_of(nodes, own.map_err(|why| why.about("cluster-nodes"))?)))
     }
 
@@ -187,10 +187,10 @@ impl NodeSettings for Config {
         let announced = [setting::CLUSTER_ANNOUNCE_HOSTNAME, setting::CLUSTER_ANNOUNCE_IP].map(|name| self.value(name));
         let is_better = |ip: &IpAddr| !ip.is_loopback() && !ip.is_unspecified();
         // A connection within this machine comes from 127.0.0.1, wherever the server listens.
-        let is_deaf = reached.is_loopback() && bound_ips(self).all(|ip| ip != reached && !ip.is_unspecified());
+        let is_unbound = reached.is_loopback() && bound_ips(self).all(|ip| ip != reached && !ip.is_unspecified());
         let better = bound_ips(self).find(is_better);
         let first = bound_ips(self).next();
-        let bound = if is_deaf { better.or(first) } else { better };
+        let bound = if is_unbound { better.or(first) } else { better };
         let host = announced.into_iter().chain(bound.map(|ip| ip.to_string())).find(|host| !host.is_empty());
         let port = |settings: [Setting<u16>; 2], default: u64| {
             settings.into_iter().map(|setting| self.value(setting).into()).find(|port| *port != 0).unwrap_or(default)
@@ -271,7 +271,7 @@ impl Cluster {
         let Ok(guard) = guard_of(config) else { return };
         let Ok(applicant) = applicant(commands, config, &guard) else { return };
         let began = Instant::now();
-        let mut has_told = false;
+        let mut has_warned = false;
 
         while let Err(why) = applicant.find_own().await {
             let is_outsider =
@@ -279,7 +279,7 @@ impl Cluster {
             if is_outsider || began.elapsed() > NAME_TIME {
                 return;
             }
-            if !std::mem::replace(&mut has_told, true) {
+            if !std::mem::replace(&mut has_warned, true) {
                 tracing::warn!(reason = %why, "waiting for this server's host name to resolve");
             }
             sleep(START_PAUSE).await;
@@ -326,7 +326,7 @@ mod tests {
         };
         let has = |ip: IpAddr| ip.is_loopback() || ip.to_string() == own;
         let nodes = config.listed_nodes()?;
-        let own = own_of(&nodes, config, &Machine { addresses_of: &addresses_of, has: &has })?;
+        let own = find_own_entry(&nodes, config, &Machine { addresses_of: &addresses_of, has: &has })?;
         Ok(first_of(nodes, own))
     }
 

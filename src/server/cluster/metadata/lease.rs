@@ -85,9 +85,9 @@ impl Cluster {
             // No metadata exists until all initial members have started the meta group.
             return LeaseState::Held;
         }
-        let patience = if self.has_majority() { WAIT_TIMEOUT } else { WAIT_TIMEOUT_WITHOUT_QUORUM };
+        let wait_limit = if self.has_majority() { WAIT_TIMEOUT } else { WAIT_TIMEOUT_WITHOUT_QUORUM };
         let missed_at = *self.lease.missed_at.lock().get_or_insert(now);
-        if now.since(missed_at) < patience { LeaseState::Awaited } else { LeaseState::Missing }
+        if now.since(missed_at) < wait_limit { LeaseState::Awaited } else { LeaseState::Missing }
     }
 
     /// Waits until this node holds a lease, or its clients have waited long enough.
@@ -108,16 +108,17 @@ impl Cluster {
             // The client timeout starts when the lease expires, not when the first client arrives.
             self.lease_state();
             let began = HostEnv.now();
-            let way = self.way_to_meta_leader();
+            let next_hop = self.way_to_meta_leader();
             let mut request = Vec::new();
             for number in &[self.number.0, self.known_revision()] {
                 put_u64(&mut request, *number);
             }
 
-            let asked = async { self.ask_once(way?, RequestKind::Lease, &request, &mut connection, &mut false).await };
+            let asked =
+                async { self.ask_once(next_hop?, RequestKind::Lease, &request, &mut connection, &mut false).await };
             let outcome = tokio::select! {
                 biased;
-                () = self.changes.until(|| self.way_to_meta_leader() != way) => None,
+                () = self.changes.until(|| self.way_to_meta_leader() != next_hop) => None,
                 outcome = timeout(LEASE_TIME, asked) => outcome.ok().flatten(),
             };
             let revision = if let Some(Outcome::Done(reply)) = outcome { get_u64(&reply, 0) } else { None };
@@ -132,7 +133,7 @@ impl Cluster {
                     self.lease.changes.notify();
                     sleep(RENEW_PAUSE.saturating_sub(HostEnv.now().since(began))).await;
                 }
-                _ => sleep(if way.is_some() { PAUSE } else { 2 * PAUSE }).await,
+                _ => sleep(if next_hop.is_some() { PAUSE } else { 2 * PAUSE }).await,
             }
         }
     }

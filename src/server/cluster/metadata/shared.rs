@@ -72,10 +72,10 @@ impl Cluster {
         mut request: impl FnMut(&ClusterMetadata) -> Result<Option<Vec<u8>>, ReplyError>,
     ) -> Result<(), ReplyError> {
         let refusal = |why: &str| ReplyError::because(why);
-        let mut is_open = false;
-        let mut attempt = |is_open: &mut bool| {
+        let mut is_in_doubt = false;
+        let mut attempt = |is_in_doubt: &mut bool| {
             // An empty request changes nothing, and brings this node's copy up to date.
-            self.ask_meta_leader(kind, &[], is_open)?;
+            self.ask_meta_leader(kind, &[], is_in_doubt)?;
             let metadata =
                 self.known_metadata().ok_or_else(|| refusal("this node has no copy of the metadata yet: try again"))?;
             let Some((kind, request)) = together(request(&metadata)?.map(|request| (kind, request)), settings) else {
@@ -88,16 +88,16 @@ impl Cluster {
                 )));
             }
 
-            match self.ask_meta_leader(kind, &request, is_open) {
+            match self.ask_meta_leader(kind, &request, is_in_doubt) {
                 Err(why) if why == refusal(CONFLICT) => Ok(false),
                 done => done.map(|()| true),
             }
         };
-        let decided = (0..ATTEMPTS).map(|_| attempt(&mut is_open)).find(|done| *done != Ok(false));
+        let decided = (0..ATTEMPTS).map(|_| attempt(&mut is_in_doubt)).find(|done| *done != Ok(false));
         let decided = decided.unwrap_or_else(|| Err(refusal("too many concurrent metadata changes: try again")));
 
         // The conflict may have been with an earlier attempt of this very change.
-        decided.map(drop).map_err(|why| if is_open { ReplyError::UnknownOutcome } else { why })
+        decided.map(drop).map_err(|why| if is_in_doubt { ReplyError::UnknownOutcome } else { why })
     }
 
     /// Changes the cluster's function libraries. `change` computes the writes from this node's current libraries.
@@ -143,7 +143,7 @@ impl Cluster {
     }
 
     /// Applies the settings, users and libraries from the new metadata in `data`.
-    pub(crate) fn adopt_shared(
+    pub(crate) fn apply_shared(
         &self,
         before: Option<&ClusterMetadata>,
         metadata: &ClusterMetadata,
@@ -153,9 +153,9 @@ impl Cluster {
             events.settings_changed(&metadata.settings);
         }
         if let Some(users) = &metadata.users {
-            self.adopt_users(users);
+            self.apply_users(users);
         }
-        self.adopt_settings(metadata, before.is_none());
+        self.apply_settings(metadata, before.is_none());
         self.common.set_cluster_version(metadata.version.min(self.links.own_version()));
         if !self.has_one_group() && before.is_none_or(|before| before.libraries != metadata.libraries) {
             self.parts.scripts.read(data)?;
@@ -164,7 +164,7 @@ impl Cluster {
     }
 
     /// Applies the shared settings in `metadata`. `is_first` is true for the first metadata since startup.
-    fn adopt_settings(&self, metadata: &ClusterMetadata, is_first: bool) {
+    fn apply_settings(&self, metadata: &ClusterMetadata, is_first: bool) {
         let config = self.parts.settings.get();
         for (common, value) in
             self.common_settings().filter_map(|common| Some((common, metadata.settings.get(common.name)?)))

@@ -171,7 +171,7 @@ impl Cluster {
     }
 
     /// Applies the `shared` users unless this node already has a later revision. Blocks on disk I/O.
-    pub(super) fn adopt_users(&self, shared: &SharedUsers) {
+    pub(super) fn apply_users(&self, shared: &SharedUsers) {
         let revision = self.users_revision.load(Ordering::Relaxed);
         if shared.revision < revision.max(1)
             || shared.revision == revision && shared.lines == *self.users_lines.lock()

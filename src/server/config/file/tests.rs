@@ -284,7 +284,7 @@ fn a_rewrite_leaves_a_file_that_the_next_start_reads() {
 }
 
 #[test]
-fn a_file_that_has_become_something_else_stays_as_it_is() {
+fn an_invalid_file_is_not_rewritten() {
     let file = File::new("port 6379\n");
     let config = file.read().unwrap();
     fs::write(file.path(), "no settings").unwrap();
@@ -299,7 +299,7 @@ fn a_file_that_has_become_something_else_stays_as_it_is() {
 
 #[cfg(unix)]
 #[test]
-fn a_rewritten_file_is_as_secret_as_before() {
+fn a_rewrite_preserves_file_permissions() {
     use std::os::unix::fs::PermissionsExt as _;
     let file = File::new("requirepass x\n");
     fs::set_permissions(file.path(), fs::Permissions::from_mode(0o600)).unwrap();

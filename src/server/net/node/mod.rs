@@ -38,6 +38,6 @@ impl ClusterEvents for Server {
     }
 
     fn settings_changed(&self, settings: &BTreeMap<String, String>) {
-        self.replication.adopt_order(settings);
+        self.replication.apply_order(settings);
     }
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use crate::env::Env;
-use crate::server::clients::pause::{PauseCause, Whom};
+use crate::server::clients::pause::{PauseCause, PauseScope};
 use crate::server::config::setting;
 use crate::server::error::ReplyError;
 use crate::server::replication::Replication;
@@ -49,7 +49,7 @@ impl Replication {
         }
 
         let until = self.env.now().after(Duration::from_secs(seconds));
-        self.pause.begin(PauseCause::Shutdown, Whom::Writers, until);
+        self.pause.begin(PauseCause::Shutdown, PauseScope::Writers, until);
         pending.store(WAITS, Ordering::Release);
         // Ignore the result: replicas acknowledge within a second even without `GETACK`.
         let _ = databases.propagate(&["REPLCONF", "GETACK", "*"]);

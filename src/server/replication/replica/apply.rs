@@ -218,7 +218,7 @@ impl Applier {
         mut applier: StreamApplier<'_, HostEnv>,
         mut buffer: Vec<u8>,
     ) -> Result<(), ServerError> {
-        let mut others = Others::default();
+        let mut others = DeferredCommands::default();
         let mut is_first = true;
         while !applier.is_over() {
             let mut other = |args: &[&[u8]]| match args[0].eq_ignore_ascii_case(b"function") {
@@ -353,12 +353,12 @@ impl Applier {
 
 /// Replicated non-data commands, which are deferred until the batch commits.
 #[derive(Default)]
-struct Others {
+struct DeferredCommands {
     requests: Vec<Vec<Vec<u8>>>,
     acknowledges: bool,
 }
 
-impl Others {
+impl DeferredCommands {
     fn take(&mut self, args: &[&[u8]]) -> Result<(), String> {
         let words: Vec<Vec<u8>> = args.iter().take(2).map(|word| word.to_ascii_lowercase()).collect();
         match [words[0].as_slice(), words.get(1).map_or(&b""[..], Vec::as_slice)] {

@@ -156,7 +156,7 @@ impl Replication {
 
     /// Applies the `REPLICAOF` order in new metadata to the groups that this node leads.
     #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "this build has no cluster support"))]
-    pub(crate) fn adopt_order(&self, settings: &BTreeMap<String, String>) {
+    pub(crate) fn apply_order(&self, settings: &BTreeMap<String, String>) {
         let (Some(cluster), Some(order)) = (&self.cluster, settings.get(SETTING)) else { return };
         let (number, master) = order.split_once(' ').unwrap_or((order, ""));
         let number = number.parse().unwrap_or(0);

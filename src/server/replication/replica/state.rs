@@ -277,7 +277,7 @@ impl Replication {
 
     /// Returns whether a pause blocks replicated writes. A failover pause does not, because it waits for the link.
     pub(super) fn holds_stream(&self) -> bool {
-        self.pause.holds_data(&self.env) && !self.failover.is_on()
+        self.pause.blocks_writes(&self.env) && !self.failover.is_on()
     }
 
     /// Returns the command if a replica may execute it now.
