@@ -159,7 +159,7 @@ impl Case {
     }
 }
 
-/// Returns the commit of the working directory, or nothing.
+/// Returns the build-time value of `AIDB_COMMIT`, or an empty string.
 fn commit() -> String {
     option_env!("AIDB_COMMIT").unwrap_or_default().to_owned()
 }

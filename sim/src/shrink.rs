@@ -138,7 +138,7 @@ impl Shrinker<Case> {
         self.losses();
     }
 
-    /// Tries each change that `of` makes to the best workload. After a success it continues from the new one.
+    /// Tries each candidate derived from the best workload so far, continuing from any that still fails.
     fn each(&mut self, of: impl Fn(&Workload) -> Vec<Workload>) {
         let mut at = 0;
         while let Some(workload) = of(&self.best.workload).into_iter().nth(at) {

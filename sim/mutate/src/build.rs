@@ -37,7 +37,7 @@ struct SourceSpan {
 }
 
 impl Diagnostic {
-    /// Returns whether it, or one of its notes, points to these lines of a file.
+    /// Returns whether this diagnostic or one of its notes points to these lines of a file.
     fn points_to(&self, file: &str, lines: &RangeInclusive<usize>) -> bool {
         // The crate of `sim-node` names the server's files by a path with `..`.
         let overlaps = |span: &SourceSpan| {
@@ -73,7 +73,7 @@ pub fn build(root: &Path, store: &Store, mut draw: Draw) -> Result<()> {
     Ok(())
 }
 
-/// Returns the program, or the errors of the compiler.
+/// Returns the executable's path, or the compiler errors.
 fn compile(store: &Store, draw: &Draw) -> Result<Result<PathBuf, Vec<Diagnostic>>> {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo.args(["build", "--message-format=json", "--package", &format!("aidb-{}", draw.program_name())]);

@@ -59,7 +59,7 @@ impl Sources {
             written.insert(copy.join(file));
         }
 
-        // A file from an earlier copy could stand beside the folder that has replaced it.
+        // A file from an earlier copy could conflict with a module directory that replaced it.
         for entry in walkdir::WalkDir::new(copy) {
             let entry = entry?;
             if entry.file_type().is_file() && !written.contains(entry.path()) {

@@ -52,7 +52,7 @@ const HOOKS: [&str; 11] = [
 /// Maximum length of a code excerpt in the report.
 const SHOWN_CHARS_MAX: usize = 110;
 
-/// The change of a mutant. A condition is still evaluated, with its effects.
+/// The kind of mutation. A mutated condition is still evaluated for its side effects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
     NeverTrue,
@@ -62,7 +62,7 @@ pub enum Change {
     CallLeftOut,
 }
 
-/// One possible change of the product.
+/// A source location and a mutation that can be applied there.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Site {
     /// The path from the root of the repository.
@@ -91,7 +91,7 @@ impl Site {
             && self.file == other.file
     }
 
-    /// Returns the name of its module at the top of `src`.
+    /// Returns the top-level module that contains this site.
     pub fn module(&self) -> &str {
         self.file.split(['/', '.']).nth(1).unwrap_or_default()
     }
@@ -110,7 +110,7 @@ impl fmt::Display for Site {
     }
 }
 
-/// Returns the sites of the library, and perhaps those of the server, in a fixed order.
+/// Returns the library's mutation sites, plus the server's if `has_server` is set, in a fixed order.
 pub fn of_product(root: &Path, has_server: bool) -> Result<Vec<Site>> {
     // Each file comes with the directory of its modules.
     let mut files = vec![("src/lib.rs".to_owned(), "src".to_owned())];

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// How often the limits of a run are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// A run hangs if it gets no CPU time in this many checks: a minute. A suspended command loses one check only.
+/// A run hangs if it gets no CPU time for this many polls (one minute). Time spent suspended counts as one poll.
 const IDLE_POLLS_MAX: u32 = 3000;
 /// A mutant can allocate without end, and must not exhaust the machine.
 const RESIDENT_KIB_MAX: u64 = 3 << 20;
@@ -45,7 +45,7 @@ pub struct Simulator {
 }
 
 impl Simulator {
-    /// Starts `program` with one variable of `switches.rs`.
+    /// Starts `program` with one of the environment variables that `switches.rs` reads.
     pub fn start(program: &Path, variable: &str, value: impl AsRef<OsStr>) -> Result<Simulator> {
         let mut command = Command::new(program);
         command.arg("trials").env_remove("AIDB_MUTANT").env_remove("AIDB_MUTANT_HITS").env(variable, value);
@@ -63,7 +63,7 @@ impl Simulator {
         Ok(Simulator { child, requests, answers, cost: Duration::ZERO })
     }
 
-    /// Runs a seed for at most `limit`. Returns its end and its CPU time.
+    /// Runs a seed for at most `limit`. Returns the outcome and the CPU time used.
     pub fn run(&mut self, profile: &str, seed: u64, limit: Duration) -> Result<(RunOutcome, Duration)> {
         let before = self.cost;
         // If the process has died, the end of its output shows that.

@@ -21,7 +21,7 @@ use std::{fmt, io};
 /// The profiles, by the names that `sim sweep` has for them.
 pub const PROFILES: [&str; 8] = ["engine", "aof", "txn", "cluster", "replicated", "redis", "replica", "node"];
 const SERVER_PROFILES: [&str; 3] = ["redis", "replica", "node"];
-/// The file that marks a directory as that of a measurement. Its lock belongs to the running command.
+/// The file that marks a directory as a results directory. The running command holds a lock on it.
 const LOCK: &str = "mutation.lock";
 
 #[derive(Serialize, Deserialize)]
@@ -52,12 +52,12 @@ pub struct Mutant {
     pub place: Site,
 }
 
-/// The runs of one profile with no switch on.
+/// A profile's baseline runs, with no mutant enabled.
 #[derive(Serialize, Deserialize)]
 pub struct Survey {
     pub profile: String,
     pub passed: Vec<SurveyedSeed>,
-    /// The seeds that fail without a mutant, and why. They can kill none.
+    /// The seeds that fail without a mutant, and why. They are excluded from the trials.
     pub failed: Vec<(u64, String)>,
     pub cost: Duration,
 }

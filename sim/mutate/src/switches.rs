@@ -33,7 +33,7 @@ static HITS: LazyLock<&[AtomicU8]> = LazyLock::new(|| {
     unsafe { std::slice::from_raw_parts(start.cast(), length) }
 });
 
-/// Returns whether a mutant is on, and notes a hit. The code asks only where the answer changes its course.
+/// Returns whether a mutant is on, and records a hit. Called only where the result affects control flow.
 #[inline(never)]
 pub fn is_on(number: usize) -> bool {
     if let Some(hit) = HITS.get(number) {

@@ -19,8 +19,8 @@ use std::time::Duration;
 const SURVEY_RUN_MAX: Duration = Duration::from_secs(180);
 /// The survey gives up on a profile if this many seeds fail before one passes.
 const FIRST_FAILURES_MAX: usize = 20;
-/// Profile `node` has the runs of `redis` and `replica` among its own. So each profile gets a range of seeds of this
-/// length.
+/// Profile `node` includes the `redis` and `replica` runs. To avoid duplicates, each profile gets a disjoint range of
+/// seeds of this length.
 const SEEDS_PER_PROFILE: u64 = 1_000_000;
 /// A mutant hangs if a run takes this many times as long as in the survey, plus the mutant's whole time budget.
 const SLOWDOWN_MAX: u32 = 10;
@@ -44,7 +44,7 @@ pub fn in_parallel<T: Sync>(items: &[T], jobs: usize, work: impl Fn(&T) -> Resul
     })
 }
 
-/// Returns the surveys of all profiles. It makes the missing ones, with `budget` for each.
+/// Returns the surveys of all profiles. Runs any that are missing, with `budget` for each.
 pub fn survey_all(store: &Store, draw: &Draw, budget: Duration, jobs: usize) -> Result<Vec<Survey>> {
     in_parallel(&draw.profiles, jobs, |profile| {
         if store.survey(profile)?.is_none() {

@@ -201,7 +201,7 @@ fn finalize(mut z: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// A small generator over a salt, for the details of one fault.
+/// A small random number generator, seeded by a salt, that decides the details of one fault.
 #[derive(Clone, Debug)]
 pub(crate) struct Salted {
     salt: u64,

@@ -79,7 +79,7 @@ pub enum Event {
     Note,
     /// Operands: hash of key and operation, 1 if it succeeded; or 0 and the number of late requests that took effect.
     Remote,
-    /// A message of the program for readers of the trace. Neither counted nor hashed.
+    /// An application annotation. Neither counted nor hashed.
     Told,
     /// A violation. Neither counted nor hashed.
     Violation,

@@ -198,7 +198,7 @@ fn report(case: &Case) {
     }
 }
 
-/// Returns a progress line for a terminal, and nothing elsewhere.
+/// Returns a callback that prints a progress line if stderr is a terminal.
 fn progress(unit: &'static str) -> impl FnMut(Progress) {
     let terminal = std::io::stderr().is_terminal();
     move |progress| {

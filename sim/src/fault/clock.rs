@@ -10,11 +10,11 @@ const MILLION: u128 = 1_000_000;
 /// The clock of one node. It is exact until a fault changes it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Clock {
-    /// The time of the last change of its speed, and its reading at that time, in nanoseconds.
+    /// When the drift last changed, and the clock's reading at that time, in nanoseconds.
     changed: (u64, u64),
     /// Its speed since then, relative to real time, in parts per million.
     drift_ppm: i32,
-    /// How far its date is ahead, in microseconds.
+    /// The wall-clock offset, in microseconds.
     pub(crate) ahead_us: i64,
 }
 
@@ -26,7 +26,7 @@ impl Clock {
         self.changed.1 + if self.drift_ppm == 0 { passed } else { (u128::from(passed) * self.speed() / MILLION) as u64 }
     }
 
-    /// Returns the real time until its reading has advanced by `ns`.
+    /// Returns the simulated time this clock takes to advance by `ns`.
     #[inline]
     pub(crate) fn passes(&self, ns: u64) -> u64 {
         if self.drift_ppm == 0 {

@@ -411,7 +411,7 @@ pub struct FaultConfig {
     pub remote_lost: Rate,
     /// A put or delete that is executed late.
     pub remote_late: Rate,
-    /// A put that receives the answer that its object exists.
+    /// A put that fails with an "already exists" conflict.
     pub remote_conflict: Rate,
     /// A put that stores corrupted data.
     pub remote_damaged: Rate,
@@ -456,8 +456,8 @@ pub struct FaultConfig {
     pub frame_latency_ns_max: u64,
     /// Whether the disk never writes in place, like btrfs and ZFS: on a full disk, overwriting fails too.
     pub copy_on_write: bool,
-    /// Whether a file's length never exceeds its bytes on the disk, as on ext4 with ordered data. Of appended bytes, a
-    /// crash then leaves a prefix.
+    /// Whether a file's length never exceeds its bytes on the disk, as on ext4 with ordered data. A crash then
+    /// preserves a prefix of the appended bytes.
     pub grows_in_order: bool,
     /// The capacity of the disk in bytes; `None` for no limit. Removing files frees space.
     pub capacity_bytes: Option<u64>,
@@ -510,9 +510,9 @@ struct Sites {
 pub(crate) struct Faults {
     pub(crate) config: FaultConfig,
     seeded: bool,
-    /// False while the body wants no crashes.
+    /// False while the test has disabled crashes.
     pub(crate) crashes_on: bool,
-    /// False while the body wants a healthy disk.
+    /// False while the test has disabled faults.
     pub(crate) faults_on: bool,
     listed: BTreeMap<At, Vec<Fault>>,
     /// A fault that a workload has requested for the next applicable operation.
@@ -669,14 +669,14 @@ impl Faults {
         Loss { mode: modes[Salted::new(salt).below(modes.len() as u64) as usize], salt }
     }
 
-    /// Returns the failure of a sync; `io` is its mutating operation.
+    /// Returns the sync failure to inject at mutating operation `io`, if any.
     pub(crate) fn sync_fail(&mut self, io: u64) -> Option<Fault> {
         let salt = roll_at(self.sites.sync_fail ^ 1, io);
         let hits = self.hits(self.config.sync_fail, self.sites.sync_fail, io);
         self.inject(At::Io(io), Fault::SyncFail { no_space: salt.is_multiple_of(4), salt }, hits)
     }
 
-    /// Returns the salt of the failure of a write; `io` is its mutating operation.
+    /// Returns the fault's salt if the write at mutating operation `io` should fail.
     pub(crate) fn write_fail(&mut self, io: u64) -> Option<u64> {
         let generated = Fault::WriteFail { salt: roll_at(self.sites.write_fail ^ 1, io) };
         let hits = self.hits(self.config.write_fail, self.sites.write_fail, io);
@@ -697,7 +697,7 @@ impl Faults {
         Some(salt.wrapping_add(io))
     }
 
-    /// Returns the failure of a read; `op` is its disk operation.
+    /// Returns the read fault to inject at disk operation `op`, if any.
     pub(crate) fn read(&mut self, op: u64) -> Option<Fault> {
         let at = At::Op(op);
         let wanted = |fault: &Fault| matches!(fault, Fault::ReadError { .. } | Fault::ReadShort { .. });

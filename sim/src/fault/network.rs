@@ -137,8 +137,8 @@ impl Faults {
         self.send(link, now_ns, nodes, Some).first().copied()
     }
 
-    /// Returns the delays of the copies that arrive. `held` gets the time until a cut in the way ends, and returns the
-    /// delay of the frame.
+    /// Returns the delays of the copies that arrive. If a partition blocks the link, `held` maps the time until it
+    /// heals to the frame's delay, or to `None` to drop the frame.
     fn send(&mut self, (from, to): (u8, u8), now_ns: u64, nodes: u8, held: fn(u64) -> Option<u64>) -> Vec<u64> {
         let second = now_ns / 1_000_000_000;
         let sent = self.links.sent.entry((from, to)).or_default();

@@ -48,7 +48,7 @@ impl ThreadDelays {
         behind
     }
 
-    /// Returns the distance from `point` to the next point of the seed.
+    /// Returns the distance from `point` to the next seeded stall point.
     fn distance(&self, point: u64) -> u64 {
         1 + roll_at(self.site, 2 * point) % (2 * self.mean_distance)
     }

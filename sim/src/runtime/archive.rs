@@ -38,7 +38,7 @@ enum DelayedRequest {
 #[derive(Debug, Default)]
 pub(crate) struct ArchiveState {
     objects: BTreeMap<String, Vec<u8>>,
-    /// Each with the operation before which it lands.
+    /// Delayed requests, each with the operation index at which it takes effect.
     late: Vec<(u64, DelayedRequest)>,
     /// Objects of puts that landed after they were reported as failed.
     landed_late: BTreeSet<String>,

@@ -50,7 +50,7 @@ pub(crate) enum Cause {
 pub(crate) const DISK: &[Cause] = &[Cause::DiskError, Cause::Damage];
 /// The causes of a late or missing sync.
 pub(crate) const DISK_OR_STALL: &[Cause] = &[Cause::DiskError, Cause::Damage, Cause::Stall];
-/// The causes that may cost a reply, a leader or a link. Orderly stops and changes of members do not.
+/// Causes that may lose a reply, depose a leader or break a link. Excludes graceful shutdowns and membership changes.
 pub(crate) const ABRUPT: &[Cause] = &[
     Cause::Crash,
     Cause::Outage,
@@ -95,7 +95,7 @@ struct Exemption {
     cause: Cause,
     nodes: Nodes,
     lasts: Lasts,
-    /// It is never empty, and ends with [`OPEN`] until its end is known.
+    /// The exempt interval, which is never empty. Its end is [`OPEN`] until known.
     during_ns: Range<u64>,
 }
 
@@ -131,8 +131,8 @@ impl Exemptions {
         self.all.push(Exemption { cause, nodes, lasts, during_ns: now_ns..end_ns });
     }
 
-    /// Records a fault that has fired. `node` is that of the running thread, and `started` are all that have had a
-    /// process.
+    /// Records a fault that has fired. `node` is the running thread's node, and `started` lists every node started so
+    /// far.
     pub(crate) fn add_fault(&mut self, fault: Fault, node: u8, started: &[u8], now_ns: u64) {
         let mut add = |cause, nodes, lasts| {
             self.add(cause, nodes, lasts, now_ns);

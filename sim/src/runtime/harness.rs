@@ -167,7 +167,7 @@ impl Harness {
         self.world.core.borrow().trace.events.len()
     }
 
-    /// Discards the events recorded since `traced`, and any violation: the part was only an attempt.
+    /// Discards the events recorded since `traced`, and any violation, after a speculative check.
     pub(crate) fn forget(&mut self, traced: usize) {
         self.cut_trace(traced..usize::MAX);
         self.world.violation.borrow_mut().take();

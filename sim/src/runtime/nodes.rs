@@ -122,7 +122,7 @@ impl SimEnv {
         crate::runtime::world::current().map_or(Loss::ALL, |world| world.core.borrow().faults.loss(index))
     }
 
-    /// Reads the segments of the log in `dir` of `node`, with the least content that survives a power loss.
+    /// Reads the segments of the log in `dir` of `node`, limited to the data guaranteed to survive a power loss.
     pub(crate) fn durable_log_of<R>(&self, node: u8, dir: &Path, read: impl FnOnce(&[&[u8]]) -> R) -> R {
         match crate::runtime::world::current() {
             Some(world) => read(&world.disks[usize::from(node)].borrow().durable(dir, "log")),

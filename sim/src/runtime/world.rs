@@ -55,7 +55,7 @@ pub(crate) struct World {
     pub(crate) tasks: Tasks,
     killing: Cell<bool>,
     panicking: Cell<bool>,
-    /// The fibers within [`catch_panic`], and those of them that unwind.
+    /// The fibers inside [`catch_panic`]. Those that have panicked are also in `unwinding`.
     catching: RefCell<Vec<u32>>,
     unwinding: RefCell<Vec<u32>>,
     running: Cell<Option<u32>>,
@@ -357,7 +357,7 @@ impl World {
         self.block(me, reason);
     }
 
-    /// Kills the process at this operation of fiber `me`. Does not return.
+    /// Kills the running fiber's process at the current operation. Does not return.
     pub(crate) fn crash_now(&self, at: At, fault: Fault) -> ! {
         let node = {
             let mut core = self.core.borrow_mut();

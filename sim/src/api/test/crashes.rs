@@ -25,14 +25,14 @@ const CRASHES_MAX: usize = 8;
 pub(super) struct Crashes(Vec<(u64, DiskState, usize)>);
 
 impl Crashes {
-    /// Keeps the disk of the last process.
+    /// Snapshots the disk as the last process left it.
     pub(super) fn keep(&mut self, harness: &Harness) {
         if self.0.len() < CRASHES_MAX {
             self.0.push((harness.incarnations(), harness.copy_disk(), harness.traced()));
         }
     }
 
-    /// Reports a violation if one of them is broken. `state` is the test's state at the end.
+    /// Reports a violation if any snapshot is inconsistent. `state` is the test's state at the end.
     pub(super) fn verify<K>(self, harness: &mut Harness, program: &Phase<K>, check: &Phase<K>, state: &Rc<K>)
     where
         K: Default + 'static,

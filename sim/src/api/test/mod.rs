@@ -282,7 +282,7 @@ fn drive<K: Default + 'static>(
     }
 }
 
-/// Runs one part as a process.
+/// Runs the program or its check as a process.
 fn part<K: 'static>(harness: &mut Harness, part: &Phase<K>, state: &Rc<K>) -> (Exit, Option<Result<(), String>>) {
     let part = Rc::clone(part);
     let state = Rc::clone(state);

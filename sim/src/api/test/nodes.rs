@@ -137,12 +137,12 @@ impl SimNode {
         self.progress.count()
     }
 
-    /// Returns its disk, clock, threads and random numbers.
+    /// Returns this node's environment: its disk, clock, threads and random numbers.
     pub fn env(&self) -> SimEnv {
         self.env.clone()
     }
 
-    /// Returns its end of the network.
+    /// Returns this node's network endpoint.
     pub fn net(&self) -> SimNet {
         SimNet::new(self.number(), self.count())
     }
@@ -241,7 +241,7 @@ pub(crate) fn run_until_done(
     run_nodes(env, &Rc::new(Progress::new(seed, count)), &program, COMPLETION_TIMEOUT);
 }
 
-/// Runs outside the nodes, from their first start to their last end.
+/// Starts and supervises all nodes until they finish. Must be called outside the nodes.
 fn run_nodes(env: &SimEnv, progress: &Rc<Progress>, program: &Program, patience: Duration) {
     host::world().machines.borrow_mut().prepare(progress.count());
     let supervisor = |node| {

@@ -86,7 +86,7 @@ impl ProfileSeeds {
         ProfileSeeds { first_seed: replicated::FIRST_SEED, ..ProfileSeeds::of(Profile::Cluster) }
     }
 
-    /// Returns its profile and its seeds, which are `usual` unless it has its own.
+    /// Returns the profile and its seed range, which defaults to `usual`.
     pub(super) fn share(&self, usual: &Range<u64>) -> (Profile, Range<u64>) {
         let seeds = self.seeds.as_ref().unwrap_or(usual);
         (self.profile, seeds.start.saturating_add(self.first_seed)..seeds.end.saturating_add(self.first_seed))
@@ -323,7 +323,7 @@ struct Sweep {
 }
 
 impl Sweep {
-    /// Gives work to one worker after another. It never returns, since the sweep ends without it.
+    /// Feeds jobs to a worker process, replacing it if it dies. Returns only if a worker cannot be started.
     fn work(&self, slot: &Slot) {
         let mut worker = None;
         loop {

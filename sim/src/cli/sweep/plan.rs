@@ -47,11 +47,11 @@ pub(super) struct Trial {
 /// All violations of one signature.
 #[derive(Debug)]
 pub(super) struct Finding {
-    /// The seed that met it first, and its violation.
+    /// The first seed that failed with this signature, and its violation.
     pub(super) first: Trial,
     pub(super) violation: Violation,
     pub(super) count: u64,
-    /// Other seeds that have met it.
+    /// Other seeds with the same signature.
     pub(super) others: Vec<Trial>,
     pub(super) small: Shrunk,
 }
@@ -81,9 +81,9 @@ pub(super) struct Plan {
     pub(super) coverage: BTreeMap<Profile, Coverage>,
     signatures: BTreeMap<String, usize>,
     shrink_max: Duration,
-    /// Time that was spent on shrinking, or may still be.
+    /// Time spent shrinking, plus the time reserved for running shrink jobs.
     shrinking: Duration,
-    /// Whether seeds are assigned.
+    /// Whether new seeds may still be assigned.
     pub(super) is_open: bool,
 }
 

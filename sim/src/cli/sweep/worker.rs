@@ -154,7 +154,7 @@ impl Worker {
     /// Sends a request.
     ///
     /// # Errors
-    /// The worker died during the run; the violation describes how.
+    /// The worker died during the run. Call [`died`](Self::died) for the cause.
     pub(super) fn ask(&mut self, request: &Request) -> Result<Response, ()> {
         let request = serde_json::to_string(request).expect("names and numbers become JSON");
         let mut line = String::new();

@@ -109,7 +109,7 @@ pub fn page(title: &str, outcome: &Outcome) -> String {
     }
 
     run.story.extend(verdict.is_some().then_some(outcome.trace.len()));
-    // Within a script the browser interprets only the end of the element, which begins with this character.
+    // Escape `<` so that the data cannot close the enclosing script element.
     let data = serde_json::to_string(&run).expect("the trace serializes to JSON").replace('<', "\\u003c");
     PAGE.replacen("RUN", &data, 1)
 }

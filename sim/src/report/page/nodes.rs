@@ -66,7 +66,7 @@ fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 
-/// Returns a line as HTML. The flags of a start are folded.
+/// Returns a line as HTML. Command-line flags are collapsed.
 fn cell(text: &str) -> String {
     if text.starts_with("starts ")
         && let Some((start, flags)) = text.split_once(" with --")

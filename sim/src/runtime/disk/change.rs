@@ -51,7 +51,7 @@ pub(super) enum DirChange {
 }
 
 impl Change {
-    /// Applies the change to `image`; `old` receives the replaced bytes.
+    /// Applies the change to `image`.
     pub(super) fn apply(&self, image: &mut Vec<u8>) {
         match self {
             Change::Write { offset, bytes } => put(image, *offset, bytes),

@@ -44,7 +44,7 @@ use std::io;
 use std::path::Path;
 use std::rc::Rc;
 
-/// The error numbers of the system: a program sees the same kinds on a real disk.
+/// Native error codes, so that applications see the same error kinds as on a real disk.
 const EIO: i32 = if cfg!(windows) { 1117 } else { 5 };
 const EBADF: i32 = if cfg!(windows) { 6 } else { 9 };
 const ENOSPC: i32 = if cfg!(windows) { 112 } else { 28 };
@@ -114,7 +114,7 @@ pub struct SimDirLock {
 /// The context of a mutating operation, from which its faults follow.
 struct Mutation {
     process: Process,
-    /// Its number; `None` in the body, where no operation fails.
+    /// The operation index, or `None` in the test body, where no operation fails.
     io: Option<u64>,
 }
 
@@ -253,7 +253,7 @@ impl SimDisk {
         SimFile { inode, process: self.process, writable }
     }
 
-    /// Changes directories: `change` is the effect. It may meet a full disk.
+    /// Applies a directory mutation, which may fail on a full disk if `grows` is set.
     fn change(
         &self,
         event: Event,

@@ -114,7 +114,7 @@ impl DiskState {
         }
     }
 
-    /// Returns whether a process has run on it.
+    /// Returns whether any process has used this disk.
     pub(crate) fn is_used(&self) -> bool {
         self.incarnation > 0
     }

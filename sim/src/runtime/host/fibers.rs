@@ -72,7 +72,7 @@ impl Runtime for Fibers {
         Fibers
     }
 
-    /// A node has one Raft worker then, and several in a world with low limits.
+    /// Four threads give a node one Raft worker, or several if `low_limits` is enabled.
     fn threads() -> usize {
         4
     }

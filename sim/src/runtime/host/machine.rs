@@ -24,7 +24,7 @@ pub(crate) struct Machine {
     pub(crate) moves: u8,
     /// Whether it answers on the network.
     pub(crate) is_on: bool,
-    /// Its name has no address before this time of the world.
+    /// The hostname does not resolve before this simulated time.
     pub(crate) named_from_ns: u64,
     /// Values that [`Env::limit`] returns here.
     pub(crate) limits: BTreeMap<&'static str, u64>,
@@ -38,14 +38,14 @@ pub(crate) struct Machine {
     pub(crate) terminate: Option<Rc<dyn Fn()>>,
 }
 
-/// All machines, by the numbers of their nodes.
+/// All machines, indexed by node number.
 #[derive(Default)]
 pub(crate) struct Machines {
     all: Vec<Machine>,
     /// The number of nodes that faults may choose from.
     pub(crate) nodes: u8,
-    /// Whether their addresses are not those of the loopback interface. Nodes then encrypt, so that only lengths repeat
-    /// in a replay.
+    /// Whether nodes use non-loopback addresses. Their traffic is then encrypted, so only message lengths are
+    /// deterministic.
     pub(crate) are_apart: bool,
 }
 

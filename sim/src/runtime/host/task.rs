@@ -30,7 +30,7 @@ impl Wake for Parker {
     }
 }
 
-/// Blocks the running fiber until `future` completes. A future may call this again.
+/// Blocks the running fiber until `future` completes. Calls may be nested.
 ///
 /// # Panics
 /// Outside a fiber.

@@ -38,7 +38,7 @@ const SPLIT_ONE_IN: u64 = 8;
 const SHORT_ONE_IN: u64 = 32;
 /// The first ephemeral port.
 const FIRST_FREE_PORT: u16 = 32_768;
-/// The address of clients in the plan of faults.
+/// The address that represents clients in the fault plan.
 const CLIENTS: u8 = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,7 +107,7 @@ pub(crate) struct Tcp {
     numbers: usize,
     /// Counts reads and writes.
     transfers: u64,
-    /// The end of the cut from one node to another, for the cuts of a workload.
+    /// When each workload-requested partition heals, by sender and receiver.
     pub(crate) cuts: BTreeMap<(u8, u8), u64>,
     /// Maximum bytes accepted per write, if the workload sets a limit.
     pub(crate) segment_bytes_max: Option<u32>,
@@ -187,8 +187,7 @@ impl World {
         }
     }
 
-    /// Switches a machine on. It knows none of its earlier connections, and tells their peers so unless its address has
-    /// changed.
+    /// Powers a machine on. Traffic on its previous connections gets a reset unless its address has changed.
     pub(crate) fn boot(&self, node: u8) {
         self.machines.borrow_mut().get(node).is_on = true;
         let ip = self.machines.borrow().address(node);
