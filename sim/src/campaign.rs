@@ -182,11 +182,11 @@ fn run_all(
 
     std::thread::scope(|scope| {
         let workers: Vec<_> = (0..campaign.jobs.max(1)).map(|_| scope.spawn(work)).collect();
-        let mut told = Instant::now();
+        let mut last_progress = Instant::now();
         while !workers.iter().all(std::thread::ScopedJoinHandle::is_finished) {
             std::thread::sleep(Duration::from_millis(if start.elapsed().as_millis() < 500 { 2 } else { 50 }));
-            if told.elapsed() > Duration::from_millis(500) {
-                told = Instant::now();
+            if last_progress.elapsed() > Duration::from_millis(500) {
+                last_progress = Instant::now();
                 let totals = locked();
                 let done = totals.runs;
                 let failures = totals.failures.len() as u64;
@@ -320,12 +320,12 @@ pub fn enumerate(
 
         let number = number - single;
         let point = number / (RECOVERY_IOS * 2);
-        let behind = number % (RECOVERY_IOS * 2) / 2;
+        let offset = number % (RECOVERY_IOS * 2) / 2;
         let first = point * ios / points.max(1);
         let ways =
             (crate::roll(seed, "enum first", number) % ways, crate::roll(seed, "enum second", number / 2) % ways);
         let second = (ways.1 & !1) | (number % 2);
-        with(vec![crash(first, ways.0, number), crash(first + 1 + behind, second, number ^ 1 << 40)])
+        with(vec![crash(first, ways.0, number), crash(first + 1 + offset, second, number ^ 1 << 40)])
     };
 
     let all = 0..single + doubles + failing;
@@ -385,7 +385,7 @@ pub fn mutants(
     let next = AtomicU64::new(0);
     let work = || {
         while let Some((name, what)) = bugs.get(next.fetch_add(1, Ordering::Relaxed) as usize) {
-            let mutant = hunt(profile, name, what, seeds_max);
+            let mutant = find_planted_bug(profile, name, what, seeds_max);
             told(&mutant);
             results.lock().expect("lock poisoned").push(mutant);
         }
@@ -401,7 +401,7 @@ pub fn mutants(
     results
 }
 
-fn hunt(profile: Profile, name: &'static str, what: &'static str, seeds_max: u64) -> Mutant {
+fn find_planted_bug(profile: Profile, name: &'static str, what: &'static str, seeds_max: u64) -> Mutant {
     let planted = BTreeSet::from([name.to_owned()]);
     for seed in 0..seeds_max {
         let case = profile.case(seed, &planted);

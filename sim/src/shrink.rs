@@ -139,9 +139,9 @@ impl Shrinker<Case> {
     }
 
     /// Tries each candidate derived from the best workload so far, continuing from any that still fails.
-    fn each(&mut self, of: impl Fn(&Workload) -> Vec<Workload>) {
+    fn each(&mut self, candidates: impl Fn(&Workload) -> Vec<Workload>) {
         let mut at = 0;
-        while let Some(workload) = of(&self.best.workload).into_iter().nth(at) {
+        while let Some(workload) = candidates(&self.best.workload).into_iter().nth(at) {
             if !self.change(|case| case.workload = workload) {
                 at += 1;
             }

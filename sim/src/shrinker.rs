@@ -178,38 +178,38 @@ impl<T: Trial> Shrinker<T> {
 
     /// Tries to remove permanent conditions: latency, spurious wake-ups, a drifting clock.
     pub(crate) fn conditions(&mut self) {
-        self.change(|of| of.world_mut().schedule = Schedule::Calm);
-        self.change(|of| of.world_mut().faults.latency_ns_max = 0);
-        self.change(|of| of.world_mut().faults.remote_latency_ns_max = 0);
-        self.change(|of| of.world_mut().faults.spurious_wakeup = Rate(0));
-        self.change(|of| of.world_mut().faults.wall_drift_ppm = 0);
-        self.change(|of| of.world_mut().faults.buggify = false);
-        self.change(|of| of.world_mut().faults.low_limits = false);
-        self.change(|of| {
+        self.change(|trial| trial.world_mut().schedule = Schedule::Calm);
+        self.change(|trial| trial.world_mut().faults.latency_ns_max = 0);
+        self.change(|trial| trial.world_mut().faults.remote_latency_ns_max = 0);
+        self.change(|trial| trial.world_mut().faults.spurious_wakeup = Rate(0));
+        self.change(|trial| trial.world_mut().faults.wall_drift_ppm = 0);
+        self.change(|trial| trial.world_mut().faults.buggify = false);
+        self.change(|trial| trial.world_mut().faults.low_limits = false);
+        self.change(|trial| {
             // This is a guarantee of the disk, not a fault.
-            let grows_in_order = of.world().faults.grows_in_order;
-            of.world_mut().faults = FaultConfig { grows_in_order, ..FaultConfig::default() };
+            let grows_in_order = trial.world().faults.grows_in_order;
+            trial.world_mut().faults = FaultConfig { grows_in_order, ..FaultConfig::default() };
         });
     }
 
     /// Removes fault events.
     pub(crate) fn faults(&mut self) {
         self.remove(
-            |of| match &of.world().plan {
+            |trial| match &trial.world().plan {
                 FaultPlan::Explicit(events) => events.len(),
                 FaultPlan::Seeded => 0,
             },
-            |of, range| {
-                if let FaultPlan::Explicit(events) = &mut of.world_mut().plan {
+            |trial, range| {
+                if let FaultPlan::Explicit(events) = &mut trial.world_mut().plan {
                     events.drain(range);
                 }
             },
             false,
         );
         self.remove(
-            |of| of.world().also.len(),
-            |of, range| {
-                of.world_mut().also.drain(range);
+            |trial| trial.world().also.len(),
+            |trial, range| {
+                trial.world_mut().also.drain(range);
             },
             false,
         );
@@ -230,7 +230,7 @@ impl<T: Trial> Shrinker<T> {
             for mut event in events.iter().copied().rev() {
                 let (At::Io(index) | At::Op(index) | At::Frame { n: index, .. }) = &mut event.at else { continue };
                 *index = crate::roll(*index, "relocate", attempt) % (*index + 1);
-                if self.change(|of| of.world_mut().plan = FaultPlan::Explicit(vec![event])) {
+                if self.change(|trial| trial.world_mut().plan = FaultPlan::Explicit(vec![event])) {
                     return;
                 }
             }
@@ -240,8 +240,8 @@ impl<T: Trial> Shrinker<T> {
     /// Lets power losses discard all unsynced data, which is the simplest case.
     pub(crate) fn losses(&mut self) {
         for at in 0..events(self.best.world()).len() {
-            self.change(|of| {
-                if let FaultPlan::Explicit(events) = &mut of.world_mut().plan
+            self.change(|trial| {
+                if let FaultPlan::Explicit(events) = &mut trial.world_mut().plan
                     && let Some(FaultEvent { fault: Fault::Crash { loss, .. }, .. }) = events.get_mut(at)
                 {
                     *loss = Loss::ALL;
@@ -253,12 +253,12 @@ impl<T: Trial> Shrinker<T> {
     /// Removes scheduling decisions.
     pub(crate) fn preemptions(&mut self) {
         self.remove(
-            |of| match &of.world().schedule {
+            |trial| match &trial.world().schedule {
                 Schedule::Explicit(switches) => switches.len(),
                 _ => 0,
             },
-            |of, range| {
-                if let Schedule::Explicit(switches) = &mut of.world_mut().schedule {
+            |trial, range| {
+                if let Schedule::Explicit(switches) = &mut trial.world_mut().schedule {
                     switches.drain(range);
                 }
             },

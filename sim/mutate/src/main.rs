@@ -175,8 +175,8 @@ fn rebuild(root: &Path, store: &Store) -> Result<()> {
     let places = places::of_product(root, draw.has_server())?;
 
     for Mutant { number, place } in std::mem::take(&mut draw.mutants) {
-        match places.iter().find(|today| today.is_same_as(&place)) {
-            Some(today) => draw.mutants.push(Mutant { number, place: today.clone() }),
+        match places.iter().find(|current| current.is_same_as(&place)) {
+            Some(current) => draw.mutants.push(Mutant { number, place: current.clone() }),
             None => println!("dropped, since its code has changed: {number} {place}"),
         }
     }

@@ -37,36 +37,36 @@ impl Tally {
 
 pub fn print(store: &Store) -> Result<()> {
     let draw = store.draw()?;
-    let mut judged = Vec::new();
+    let mut verdicts = Vec::new();
     for mutant in &draw.mutants {
         if let Some(verdict) = store.verdict(mutant.number)? {
-            judged.push((mutant, verdict));
+            verdicts.push((mutant, verdict));
         }
     }
-    judged.sort_by_key(|(mutant, _)| (&mutant.place.file, mutant.place.bytes.start));
+    verdicts.sort_by_key(|(mutant, _)| (&mutant.place.file, mutant.place.bytes.start));
 
     println!("\nsurvivors:");
-    for (Mutant { number, place }, verdict) in &judged {
+    for (Mutant { number, place }, verdict) in &verdicts {
         if matches!(verdict, Verdict::Survived { .. }) {
             println!("{number:>4} {place}\n       {verdict}");
         }
     }
 
     println!("\nnot reached:");
-    for (Mutant { number, place }, verdict) in &judged {
+    for (Mutant { number, place }, verdict) in &verdicts {
         if matches!(verdict, Verdict::NotReached) {
             println!("{number:>4} {place}");
         }
     }
 
-    print_shares(&judged);
-    print_effort(store, &draw, &judged)
+    print_shares(&verdicts);
+    print_effort(store, &draw, &verdicts)
 }
 
-fn print_shares(judged: &[(&Mutant, Verdict)]) {
+fn print_shares(verdicts: &[(&Mutant, Verdict)]) {
     let mut modules: BTreeMap<&str, Tally> = BTreeMap::new();
     let mut all = Tally::default();
-    for (mutant, verdict) in judged {
+    for (mutant, verdict) in verdicts {
         modules.entry(mutant.place.module()).or_default().add(verdict);
         all.add(verdict);
     }
@@ -78,7 +78,7 @@ fn print_shares(judged: &[(&Mutant, Verdict)]) {
     all.print("all");
 }
 
-fn print_effort(store: &Store, draw: &Draw, judged: &[(&Mutant, Verdict)]) -> Result<()> {
+fn print_effort(store: &Store, draw: &Draw, verdicts: &[(&Mutant, Verdict)]) -> Result<()> {
     let build = if draw.is_debug { "a debug build" } else { "an optimised build" };
     println!("\nseed {}: {} mutants of {} places, in {build}", draw.seed, draw.count, draw.places);
 
@@ -95,10 +95,10 @@ fn print_effort(store: &Store, draw: &Draw, judged: &[(&Mutant, Verdict)]) -> Re
         Verdict::Killed { cost, .. } | Verdict::Survived { cost, .. } => *cost,
         Verdict::NotReached => Duration::ZERO,
     };
-    let cost: Duration = judged.iter().map(|(_, verdict)| cost_of(verdict)).sum();
+    let cost: Duration = verdicts.iter().map(|(_, verdict)| cost_of(verdict)).sum();
     println!("trials: {:.0} processor seconds", cost.as_secs_f64());
-    if judged.len() < draw.count {
-        println!("{} mutants have no verdict yet; `cargo mutate run` resumes", draw.count - judged.len());
+    if verdicts.len() < draw.count {
+        println!("{} mutants have no verdict yet; `cargo mutate run` resumes", draw.count - verdicts.len());
     }
     Ok(())
 }

@@ -74,11 +74,11 @@ impl Simulator {
 
     fn await_ending(&mut self, cost_max: Duration) -> Result<RunOutcome> {
         let failed = |why: &str| Ok(RunOutcome::Failed { why: why.chars().take(WHY_CHARS_MAX).collect() });
-        let mut idle_looks = 0;
+        let mut idle_polls = 0;
         loop {
             let answer = self.answers.recv_timeout(POLL_INTERVAL);
             let cost = self.read_cost()?;
-            idle_looks = if cost == self.cost { idle_looks + 1 } else { 0 };
+            idle_polls = if cost == self.cost { idle_polls + 1 } else { 0 };
             self.cost = cost;
 
             match answer {
@@ -92,7 +92,7 @@ impl Simulator {
                 Err(RecvTimeoutError::Timeout) => {}
             }
 
-            if cost > cost_max || idle_looks > IDLE_POLLS_MAX {
+            if cost > cost_max || idle_polls > IDLE_POLLS_MAX {
                 return failed("hangs");
             }
             if self.read_resident_kib()? > RESIDENT_KIB_MAX {

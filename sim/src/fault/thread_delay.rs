@@ -40,12 +40,12 @@ impl ThreadDelays {
         listed.sort_unstable_by_key(|point| Reverse(*point));
         let is_seeded = *plan == FaultPlan::Seeded && config.behind.0 > 0;
         let mean_distance = 1_000_000 / u64::from(config.behind.0.max(1));
-        let mut behind =
+        let mut delays =
             ThreadDelays { listed, next: u64::MAX, mean_distance, ns_max: config.behind_ns_max.max(1), site };
         if is_seeded {
-            behind.next = behind.distance(0);
+            delays.next = delays.distance(0);
         }
-        behind
+        delays
     }
 
     /// Returns the distance from `point` to the next seeded stall point.

@@ -147,7 +147,9 @@ impl Lock {
         core.event(mode.events().1, u64::from(lock), 0);
         if core.waiting_on_locks > 0 {
             core.wake_all(|reason| match reason {
-                Reason::Lock { lock: of, .. } | Reason::Read { lock: of } | Reason::Write { lock: of } => of == lock,
+                Reason::Lock { lock: awaited, .. }
+                | Reason::Read { lock: awaited }
+                | Reason::Write { lock: awaited } => awaited == lock,
                 _ => false,
             });
         }

@@ -290,13 +290,13 @@ impl World {
     /// Often delays fiber `me` long enough for others to replace the state that it is reading. Does not count as a
     /// switch point.
     pub(crate) fn race_point(&self, me: u32) {
-        let behind = {
+        let delay = {
             let mut core = self.core.borrow_mut();
             let point = core.points;
             core.faults.race_at(point);
             core.injected_delay(me)
         };
-        if let Some((ns, reason)) = behind {
+        if let Some((ns, reason)) = delay {
             self.delay_fiber(me, ns, reason);
         }
     }

@@ -170,7 +170,7 @@ fn three_segments(harness: &mut Harness, config: AofConfig) -> Rc<Known> {
 }
 
 #[test]
-fn a_crash_anywhere_in_a_life_without_archive_loses_nothing() {
+fn a_crash_anywhere_in_an_unarchived_log_loses_nothing() {
     crash_at_each(|harness| live(harness, small));
 }
 
@@ -264,7 +264,7 @@ fn footer_end(harness: &Harness, path: &Path) -> u64 {
 }
 
 #[test]
-fn rot_in_the_last_segment_below_a_mark_is_damage_and_never_a_shorter_log() {
+fn bit_rot_in_synced_records_is_reported_instead_of_truncating_the_log() {
     told(Vec::new(), |harness| {
         three_segments(harness, small());
         let path = segments(harness).pop().unwrap();
@@ -276,7 +276,7 @@ fn rot_in_the_last_segment_below_a_mark_is_damage_and_never_a_shorter_log() {
 }
 
 #[test]
-fn garbage_behind_the_last_durable_record_is_no_record() {
+fn garbage_after_the_last_durable_record_is_ignored() {
     for salt in 0..scaled(10, 20) {
         told(Vec::new(), |harness| {
             let known = noting(harness, |env, known: &Known| {

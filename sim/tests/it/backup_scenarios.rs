@@ -177,7 +177,7 @@ fn a_failing_disk_costs_no_backup_that_was_acknowledged() {
 }
 
 #[test]
-fn a_restore_cut_short_anywhere_is_no_database_or_refused_or_whole() {
+fn an_interrupted_restore_never_opens_with_partial_data() {
     for fault in faults() {
         at_each(fault, |harness| {
             let seen = noting(harness, |env, seen: &RefCell<(Option<[Content; 2]>, bool)>| {

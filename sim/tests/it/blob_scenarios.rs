@@ -78,7 +78,7 @@ fn a_crash_anywhere_in_a_collection_costs_no_value() {
 }
 
 #[test]
-fn a_sync_that_fails_anywhere_costs_no_value() {
+fn a_failed_sync_anywhere_loses_no_value() {
     at_each(sync_fails, |harness| {
         let known = noting(harness, collecting_life);
         harness.power_loss(Loss::ALL);

@@ -104,7 +104,7 @@ fn busy_threads(seed: u64, bug: Option<&str>) -> Option<Violation> {
 
 /// RocksDB, lsm-tree 42fd6e5e: two compactions shared an input, and deleted entries returned.
 #[test]
-fn compactions_beside_each_other_share_no_table() {
+fn concurrent_compactions_share_no_table() {
     for seed in 0..scaled(10, 40) {
         assert_eq!(busy_threads(seed, None), None, "seed {seed}");
     }

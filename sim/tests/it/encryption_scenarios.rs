@@ -79,7 +79,7 @@ fn rotation(harness: &mut Harness, from: u32, to: u32) {
 }
 
 #[test]
-fn a_rotation_that_is_interrupted_anywhere_goes_on_and_ends() {
+fn an_interrupted_key_rotation_resumes_and_completes() {
     crash_at_each(|harness| rotation(harness, 1, 2));
 }
 

@@ -156,7 +156,7 @@ fn an_ingest_beside_flushes_opens_again_and_changes_no_snapshot() {
 
 /// Under every schedule readers see none or all of an ingest, and the last of two writers of a key wins.
 #[test]
-fn writers_and_readers_beside_it_see_all_or_nothing() {
+fn an_ingest_is_atomic_for_concurrent_readers_and_writers() {
     for seed in 0..scaled(20, 60) {
         let outcome = run_once(&shuffled(seed, 3), |env| {
             let db = open(env)?;

@@ -150,13 +150,13 @@ fn hangs() {
 /// A hanging test ends its process, so a child process runs it.
 #[test]
 #[cfg(target_os = "linux")]
-fn a_lock_of_the_system_is_named_and_hangs_nobody() {
+fn blocking_on_an_os_lock_is_reported_instead_of_hanging() {
     const ASKED: &str = "AIDB_SIM_HANG";
     if std::env::var_os(ASKED).is_some() {
         return hangs();
     }
     let mut again = Command::new(std::env::current_exe().unwrap());
-    again.args(["--exact", "programs::a_lock_of_the_system_is_named_and_hangs_nobody"]).env(ASKED, "1");
+    again.args(["--exact", "programs::blocking_on_an_os_lock_is_reported_instead_of_hanging"]).env(ASKED, "1");
     let output = again.output().unwrap();
     let said = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(101), "{said}");

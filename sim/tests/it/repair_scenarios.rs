@@ -166,7 +166,7 @@ fn crash_everywhere(planted: Option<&str>) -> Option<String> {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn a_repair_cut_short_anywhere_is_ended_by_a_second_one() {
+fn a_second_repair_completes_an_interrupted_one() {
     assert_eq!(crash_everywhere(None), None);
 }
 

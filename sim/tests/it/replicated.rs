@@ -410,7 +410,7 @@ fn calls_are_linearizable_and_take_effect_once() {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn calls_stay_so_while_a_node_joins_and_one_leaves() {
+fn calls_stay_linearizable_during_membership_changes() {
     aidb_sim::test(seeds(0..scaled(2, 200))).nodes(NODES + 1).run(program, check);
 }
 

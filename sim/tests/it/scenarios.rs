@@ -564,7 +564,7 @@ fn a_keyspace_is_dropped_whole_or_not_at_all() {
 
 /// A keyspace begins after earlier writes, and so after writes that a power loss may take.
 #[test]
-fn a_keyspace_made_behind_writes_that_are_lost_keeps_its_own() {
+fn a_keyspace_created_after_lost_writes_keeps_its_data() {
     let late = |db: &Db| db.keyspace("late", KeyspaceOptions::default());
     for mode in [LossMode::All, LossMode::Prefix] {
         let loses = |io| FaultEvent::power_loss(io, true, Loss { mode, salt: io });
@@ -602,7 +602,7 @@ fn a_keyspace_made_behind_writes_that_are_lost_keeps_its_own() {
 /// An idle engine truncates the log up to its end. The MANIFEST must record this first, and no concurrent write may be
 /// lost with it.
 #[test]
-fn power_lost_anywhere_while_the_log_is_given_back_costs_nothing() {
+fn power_loss_during_log_reclamation_loses_nothing() {
     for mode in [LossMode::All, LossMode::Sectors] {
         let fault = |io| FaultEvent::power_loss(io, true, Loss { mode, salt: io });
         at_each(fault, |harness| {

@@ -43,7 +43,7 @@ fn tables(statistics: &Statistics) -> u64 {
 }
 
 #[test]
-fn tables_go_unread_when_all_in_them_has_expired() {
+fn fully_expired_tables_are_dropped_without_being_read() {
     with_engine(options(), |env, db| {
         for number in 0..KEYS {
             db.put_with_ttl(key(number), "x".repeat(100), HOUR)?;
@@ -85,7 +85,7 @@ fn tables_are_rewritten_when_much_of_them_has_expired() {
 }
 
 #[test]
-fn tables_go_unread_when_a_range_delete_covers_them() {
+fn range_deleted_tables_are_dropped_without_being_read() {
     with_engine(options(), |env, db| {
         for number in 0..KEYS {
             db.put(key(number), "x".repeat(100))?;

@@ -171,7 +171,7 @@ impl Command {
     /// Returns when the sweep is done, out of time, or stopped.
     fn wait(&self, sweep: &Sweep, start: Instant, stopped: &AtomicBool) {
         let is_terminal = std::io::stderr().is_terminal();
-        let mut told = start;
+        let mut last_progress = start;
         loop {
             std::thread::sleep(POLL_INTERVAL);
             let mut plan = sweep.plan.lock().expect("lock poisoned");
@@ -184,8 +184,8 @@ impl Command {
                 return;
             }
 
-            if is_terminal && told.elapsed() > Duration::from_millis(500) {
-                told = Instant::now();
+            if is_terminal && last_progress.elapsed() > Duration::from_millis(500) {
+                last_progress = Instant::now();
                 let done: u64 = plan.shares.iter().map(|share| share.done).sum();
                 let seconds = start.elapsed().as_secs_f64();
                 let rate = done as f64 / seconds;
@@ -331,17 +331,17 @@ impl Sweep {
                 std::thread::sleep(POLL_INTERVAL);
                 continue;
             };
-            let mut asked = match worker.take().map_or_else(|| start(slot), Ok) {
+            let mut active = match worker.take().map_or_else(|| start(slot), Ok) {
                 Ok(started) => started,
                 Err(message) => return drop(self.failure.set(message)),
             };
             let begun = Instant::now();
-            let response = match asked.ask(&Request::new(job, &self.planted, self.shrink, RUN_TIMEOUT)) {
+            let response = match active.ask(&Request::new(job, &self.planted, self.shrink, RUN_TIMEOUT)) {
                 Ok(response) => {
-                    worker = Some(asked);
+                    worker = Some(active);
                     Ok(response)
                 }
-                Err(()) => Err(asked.died()),
+                Err(()) => Err(active.died()),
             };
             self.note(job, begun.elapsed(), response);
         }
@@ -351,7 +351,7 @@ impl Sweep {
         let mut plan = self.plan.lock().expect("lock poisoned");
         match job {
             Job::Run(trial) => {
-                let met = match response {
+                let failure = match response {
                     Ok(Response::Ran(violation, own)) => {
                         let sum = plan.coverage.entry(trial.profile).or_default();
                         sum.operations += own.operations;
@@ -368,7 +368,7 @@ impl Sweep {
                     Err(died) => Some((died, Shrunk::Impossible("every attempt would kill the worker".into()))),
                 };
 
-                if let Some(finding) = plan.ran(trial, took, met) {
+                if let Some(finding) = plan.ran(trial, took, failure) {
                     clear_progress();
                     println!("new: {}", headline(finding));
                 }

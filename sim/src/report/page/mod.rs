@@ -118,16 +118,16 @@ pub fn page(title: &str, outcome: &Outcome) -> String {
 /// them; and the last message of the program, which names the key or commit concerned.
 fn story(trace: &[TraceEvent]) -> Vec<usize> {
     let mut story = Vec::new();
-    let mut told = None;
+    let mut last_annotation = None;
     let mut last_writes: Map<Option<u32>, usize> = Map::default();
     for (at, event) in trace.iter().enumerate() {
         match kind(event) {
-            Kind::Told if event.fiber.is_some() => told = Some(at),
+            Kind::Told if event.fiber.is_some() => last_annotation = Some(at),
             Kind::Write | Kind::Sync => {
                 last_writes.insert(event.fiber, at);
             }
             Kind::Fault | Kind::Violation => {
-                story.extend(told.take());
+                story.extend(last_annotation.take());
                 let last_change = last_writes.remove(&event.fiber);
                 if event.event == Event::Fault {
                     story.extend(last_change);

@@ -159,13 +159,13 @@ impl World {
         if let Err(error) = &result {
             let kind = traced_number(error);
             self.core.borrow_mut().event_named(Event::DiskError, kind as u64, 0, || error.to_string());
-            self.excuse_error(error);
+            self.record_error_exemption(error);
         }
         result
     }
 
     /// Records an exemption if the disk caused the error. Exceeding a quota outside the data directory grants none.
-    fn excuse_error(&self, error: &io::Error) {
+    fn record_error_exemption(&self, error: &io::Error) {
         let Some(me) = self.running() else { return };
         let node = self.core.borrow().threads[me as usize].node;
         let has_quota = self.disks[usize::from(node)].borrow().quota.is_some_and(|(dir, _)| dir != DATA_DIR);
@@ -218,7 +218,7 @@ fn mutate_in_two_steps<T, B>(
 }
 
 /// A sync takes time even on a disk without latency, so other fibers can run.
-fn others_meanwhile(world: &World, me: Option<u32>) {
+fn yield_during_sync(world: &World, me: Option<u32>) {
     if let Some(me) = me {
         world.switch_point(me);
     }
@@ -346,7 +346,7 @@ impl Disk for SimDisk {
             self.process,
             |world, me| {
                 let begun = world.disk(self.process).borrow_mut().begin_sync_dir(dir)?;
-                others_meanwhile(world, me);
+                yield_during_sync(world, me);
                 Ok(begun)
             },
             |world, (inode, until), mutation| sync_effect(world, (inode, until), mutation, Event::SyncDir),
@@ -491,7 +491,7 @@ impl DiskFile for SimFile {
             |world, me| {
                 let begun = world.disk(self.process).borrow_mut().begin_sync(self.inode);
                 world.delay_sync(self.process, me);
-                others_meanwhile(world, me);
+                yield_during_sync(world, me);
                 Ok((self.inode, begun))
             },
             |world, begun, mutation| sync_effect(world, begun, mutation, Event::Sync),

@@ -47,7 +47,7 @@ enum SocketState {
     /// Its machine answers segments with a reset.
     Closed,
     /// Its machine has lost power.
-    Dark,
+    PoweredOff,
 }
 
 /// One end of a connection, with the bytes on their way to it. The peer of socket `n` is `n ^ 1`.
@@ -181,7 +181,7 @@ impl World {
         tcp.listeners.retain(|_, listener| listener.node != node);
         for socket in tcp.of_node(node, SocketState::Open) {
             match has_lost_power {
-                true => tcp.sockets[socket].state = SocketState::Dark,
+                true => tcp.sockets[socket].state = SocketState::PoweredOff,
                 false => tcp.close(self, socket),
             }
         }
@@ -192,7 +192,7 @@ impl World {
         self.machines.borrow_mut().get(node).is_on = true;
         let ip = self.machines.borrow().address(node);
         let tcp = &mut *self.tcp.borrow_mut();
-        for socket in tcp.of_node(node, SocketState::Dark) {
+        for socket in tcp.of_node(node, SocketState::PoweredOff) {
             if tcp.sockets[socket].address.ip() == ip {
                 tcp.refuse(self, socket);
             }
@@ -222,7 +222,7 @@ impl Listener {
         if address.port() == 0 {
             address.set_port(tcp.free_port());
         }
-        if tcp.listeners.values().any(|other| other.takes(node, address)) {
+        if tcp.listeners.values().any(|other| other.listens_on(node, address)) {
             return Err(io::ErrorKind::AddrInUse.into());
         }
 
@@ -250,7 +250,7 @@ impl Listener {
 }
 
 impl Backlog {
-    fn takes(&self, node: u8, address: SocketAddr) -> bool {
+    fn listens_on(&self, node: u8, address: SocketAddr) -> bool {
         let own = self.address.ip();
         let other = address.ip();
         (self.node, self.address.port()) == (node, address.port())
@@ -300,7 +300,7 @@ impl Stream {
         let to = machines.owner(address.ip(), from).filter(|to| machines.get(*to).is_on)?;
         let local = SocketAddr::new(machines.address(from), tcp.free_port());
         let socket = tcp.sockets.len();
-        let Some(backlog) = tcp.listeners.values_mut().find(|listener| listener.takes(to, address)) else {
+        let Some(backlog) = tcp.listeners.values_mut().find(|listener| listener.listens_on(to, address)) else {
             return Some(Err(io::ErrorKind::ConnectionRefused.into()));
         };
         tcp.sockets.extend([Socket::new(from, local), Socket::new(to, address)]);

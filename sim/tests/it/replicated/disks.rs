@@ -327,7 +327,7 @@ fn tables_that_a_repair_by_hand_opens_return_unless_they_lack_entries() {
 }
 
 #[test]
-fn a_node_whose_repair_by_hand_loses_entries_takes_a_copy() {
+fn a_node_resyncs_if_a_manual_repair_loses_entries() {
     play(|stage, [leader, ..]| {
         stage.nodes.clear();
         stage.harm(leader, TABLE, Harm::Flip);
@@ -543,7 +543,7 @@ fn a_lost_directory_stays_without_a_majority() {
 }
 
 #[test]
-fn without_space_for_both_the_damage_goes_only_beside_a_healthy_majority() {
+fn corrupt_data_is_deleted_for_space_only_with_a_healthy_majority() {
     play(|stage, [_, node, other]| {
         let disk = stage.places[&node].0.disk();
         let free = disk.free_space("/db".as_ref()).unwrap();

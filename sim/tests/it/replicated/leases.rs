@@ -276,7 +276,7 @@ fn revisions_stay_exact_while_a_node_joins() {
 }
 
 #[test]
-fn new_forms_wait_for_the_last_node_and_then_keep_older_ones_out() {
+fn new_formats_wait_for_all_nodes_and_then_exclude_older_versions() {
     play(|places| {
         let former = || Options { compatible_with: Some(Release::V0_1_1), ..Options::default() };
         let nodes = [places.open(0), places.open(1), places.open_with(2, places.cluster(2), former())];
