@@ -38,7 +38,7 @@ use super::cut::CutId;
 use crate::base::coding::{Decoder, put_u32, put_u64};
 use crate::raft::{EntryId, Generation, Members, ReplicaId};
 
-/// Names of the first release.
+/// Aliases for names used in the first release.
 #[doc(hidden)]
 pub use self::{
     CUT as MOMENT, GENERATION_BYTES as LIFE_BYTES, decode_cut as decode_moment, encode_cut as encode_moment,

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! session  node.lead(group) -> run a batch on the group's databases, as on one node -> node.ask(group, lead, ..)
-//!          -> send the replies once the answer is good
+//!          -> send the replies once they are confirmed
 //! ```
 //!
 //! Worker threads run the [`raft`] rounds, one thread does their background work, and another reopens a group's
@@ -149,7 +149,7 @@ impl<E: Env> Node<E> {
         &self.groups[group].store
     }
 
-    /// Returns the replicas of all groups.
+    /// Returns the underlying Raft node.
     #[cfg(feature = "replicated")]
     pub(crate) fn raft(&self) -> &raft::Node<E> {
         &self.raft
@@ -350,10 +350,10 @@ impl<E: Env> Node<E> {
         assert!(databases.len() <= self.groups.len(), "more database sets than groups");
         let changed = Arc::new(changed);
         for worker in 0..self.raft.workers() {
-            let told = changed.clone();
+            let on_exit = changed.clone();
             self.spawn("aikv-raft", "runs Raft", move |node| {
                 node.note(node.raft.run(worker));
-                told();
+                on_exit();
                 Ok(())
             })?;
         }

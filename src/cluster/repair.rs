@@ -107,7 +107,7 @@ impl DamageSurvey {
     /// Drops the tables that are replaced, unless a snapshot still reads them. Blocks on disk I/O.
     pub(crate) fn drop_replaced<E: Env>(&mut self, node: &Node<E>) -> Result<()> {
         if self.deleted.is_none() && !self.replaced.is_empty() {
-            // The tombstones of earlier generations may go with the tables.
+            // Delete dead generations again, because their tombstones may be in the tables being dropped.
             let mut batch = WriteBatch::new();
             for gap in node.store(0).numbers.lock().gaps() {
                 batch.delete_range(gap);

@@ -301,7 +301,7 @@ impl<P: Platform> Membership<P> {
         self.links.close().await;
     }
 
-    /// Returns the time of the cluster, in milliseconds since 1970.
+    /// Returns cluster time, in milliseconds since 1970.
     pub fn now_ms(&self) -> u64 {
         self.now_us() / 1000
     }

@@ -59,7 +59,7 @@ const LAG_TIME: Duration = Duration::from_millis(400);
 /// The state of a node that follows the metadata.
 #[derive(Default)]
 pub(super) struct Reconciler<P: Platform> {
-    /// Held during a change.
+    /// Serializes metadata changes.
     pub(super) changing: tokio::sync::Mutex<()>,
     /// This node's copy.
     metadata: Mutex<P, Option<Arc<ClusterMetadata>>>,
@@ -142,8 +142,8 @@ impl<P: Platform> Membership<P> {
         while let Some(service) = self.service()
             && !self.node.has_ended()
         {
-            let looks = P::current().now() >= check_at;
-            if looks {
+            let is_check_due = P::current().now() >= check_at;
+            if is_check_due {
                 check_at = P::current().now().after(CHECK_INTERVAL);
                 run_blocking::<P, _>(|| self.measure_disk());
                 service.tick();
@@ -161,16 +161,16 @@ impl<P: Platform> Membership<P> {
             }
 
             let has_moved = placed.replace(members.clone()).is_none_or(|placed| !Arc::ptr_eq(&placed, &members));
-            if looks || has_moved {
+            if is_check_due || has_moved {
                 self.store_addresses(&*service.settings(), &mut addresses);
             }
 
             self.announce_state();
-            let goes_on = match self.metadata() {
+            let made_progress = match self.metadata() {
                 None => self.bootstrap_metadata().await,
-                Some(metadata) => (looks || self.is_changing(&metadata)) && self.follow_plan(&metadata).await,
+                Some(metadata) => (is_check_due || self.is_changing(&metadata)) && self.follow_plan(&metadata).await,
             };
-            if !goes_on {
+            if !made_progress {
                 self.pause().await;
             }
         }
@@ -436,7 +436,8 @@ impl<P: Platform> Membership<P> {
         let _alone = self.reconciler.changing.lock().await;
         let Some(lead) = self.node.lead(group) else { return false };
 
-        // Nodes of eaa727f report no recovery. They take entries only once they have all answers.
+        // Older nodes do not report recovery, but accept entries only after all peers have answered their recovery
+        // requests.
         let have_entries = self.node.copies(group, self.node.progress(group).1) + 1 == members.len();
         let have_recovered = have_entries && self.recovering_anywhere().is_some_and(|groups| groups.is_empty());
         planted!(P::current(), "cluster_changes_during_bootstrap" => let have_recovered = true);

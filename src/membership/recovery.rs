@@ -323,10 +323,10 @@ impl<P: Platform> Recovery<'_, P> {
         }
 
         let bootstrap = Bootstrap::begin(env.clone(), &new.0, self.options.clone(), copies.len() + 1)?;
-        let is_log_corruption = |key: &[u8]| key == APPLIED || key == CUT;
+        let is_log_position_key = |key: &[u8]| key == APPLIED || key == CUT;
         for (group, (store, _)) in copies.iter().enumerate() {
             let new_store = bootstrap.store(group);
-            copy(&**store, &*new_store, is_log_corruption).map_err(|error| self.with_remedy(error))?;
+            copy(&**store, &*new_store, is_log_position_key).map_err(|error| self.with_remedy(error))?;
             if self.applicant.settings.program() == Program::Server {
                 // `aidb repair` may have dropped keys of the survivor.
                 recount_copy(&env, &*new_store)?;
@@ -336,7 +336,7 @@ impl<P: Platform> Recovery<'_, P> {
         // The meta group also holds the function libraries.
         let new_meta = bootstrap.store(copies.len());
         copy(meta, &*new_meta, |key| {
-            is_log_corruption(key) || key.starts_with(format::KEYS.0) || key.starts_with(FIRST)
+            is_log_position_key(key) || key.starts_with(format::KEYS.0) || key.starts_with(FIRST)
         })?;
         let mut batch = WriteBatch::new();
         for (key, value) in format::encode(former) {

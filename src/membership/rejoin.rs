@@ -40,7 +40,7 @@ pub(super) fn is_log_corruption<P: Platform>(dir: &NodeDir<P>, error: &Error) ->
     error.damaged_file().is_some_and(|file| absolute(file).starts_with(absolute(&log)))
 }
 
-/// Returns why the directory is lost, if it is.
+/// Returns the reason, if any, why the node must abandon this directory and rejoin.
 pub(super) fn finding<P: Platform>(dir: &NodeDir<P>, stopping: &Latch) -> Option<String> {
     if dir.has(NodeFile::Lost) {
         let text = dir.read(NodeFile::Lost, |text| Some(text.to_owned()));
@@ -156,7 +156,8 @@ impl<P: Platform> Membership<P> {
         let Some(error) = self.node.failure().filter(|error| is_log_corruption(&self.dir, error)) else { return };
         let mut is_replaced = self.is_replaced.lock();
         if !*is_replaced && self.links.cluster() != 0 && self.links.members().len() > 1 {
-            // A log that has lost its end names no file, and opens as after a crash.
+            // A lost log tail is reported against the directory. Record it, because reopening would mistake it for a
+            // crash.
             if error.damaged_file().is_some_and(|file| file.ends_with(LOG_DIR)) {
                 let written =
                     run_blocking::<P, _>(|| self.dir.write(NodeFile::Lost, format!("{PERMANENT_PREFIX}{error}")));

@@ -372,7 +372,7 @@ impl<P: Platform> Membership<P> {
             return RepairOrder::Discard;
         }
 
-        // The next step surveys the marks that remain.
+        // The next step sees only the corruption that this recheck confirms.
         self.node.engine().check_damage_again();
         repair_run.is_confirmed = true;
         RepairOrder::Wait

@@ -29,7 +29,7 @@ pub(crate) struct SettingNames {
     pub(crate) alike: &'static str,
     /// Instructions for rescuing data after quorum loss.
     pub(crate) rescue: &'static str,
-    /// The setting of a recovery, and the one for its further directories.
+    /// The settings that request a recovery and that list other survivors' directories.
     pub(crate) recover: &'static str,
     pub(crate) recover_with: &'static str,
 }

@@ -6,7 +6,7 @@ use crate::base::{Error, Result};
 use ::bytes::Bytes;
 use std::sync::Arc;
 
-/// Names of the first release.
+/// Aliases for names used in the first release.
 #[doc(hidden)]
 pub use self::{
     Confirmation as Fate, LeaderTerm as Lead, OnConfirmed as Answer, SnapshotReader as Held, not_leader as lost,

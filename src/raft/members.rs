@@ -18,7 +18,7 @@ use crate::base::coding::{Decoder, put_u64};
 use ::bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Names of the first release.
+/// Aliases for names used in the first release.
 #[doc(hidden)]
 pub use self::TargetMembership as Wish;
 
@@ -300,7 +300,7 @@ pub enum MemberEvent {
     Applied(Members),
     /// This replica has received a whole snapshot.
     Restored(ReplicaId),
-    /// Its node has replaced it by this empty one.
+    /// The node replaced its replica with this empty one.
     Renewed(ReplicaId),
 }
 

@@ -95,7 +95,7 @@ pub use pin::LeadPin;
 pub use stopped::{StoppedGroup, StoppedLog};
 pub use types::{Entry, EntryId, Generation, GroupId, HardState, ReplicaId};
 
-/// Names of the first release.
+/// Aliases for names used in the first release.
 #[doc(hidden)]
 pub use self::{
     bootstrap::bootstrap as found,

@@ -55,7 +55,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Names of the first release.
+/// Aliases for names used in the first release.
 #[doc(hidden)]
 pub use self::NodeConfig as Member;
 
@@ -94,7 +94,7 @@ impl NodeConfig {
 /// use aidb::raft::{Node, NodeConfig, SnapshotReader, StateMachine};
 /// use std::sync::{Arc, OnceLock, atomic::{AtomicU64, Ordering}, mpsc};
 ///
-/// /// Counts the entries; what is staged is one number of them.
+/// /// A replicated counter. Each entry holds an increment.
 /// #[derive(Default)]
 /// struct Counter { applied: AtomicU64, count: AtomicU64, staged: AtomicU64 }
 ///
@@ -119,7 +119,7 @@ impl NodeConfig {
 ///     fn lost(&self, _: LeaderTerm) {
 ///         self.staged.store(0, Ordering::SeqCst);
 ///     }
-///     // Nothing of it is ever durable, so that the log is never cut, and nobody needs a snapshot.
+///     // The counter is never durable, so the log is never truncated and no snapshots are needed.
 ///     fn durable(&self) -> u64 {
 ///         0
 ///     }
@@ -140,7 +140,7 @@ impl NodeConfig {
 ///     }
 /// }
 ///
-/// /// All nodes, once they are there.
+/// /// An in-process network that delivers messages by calling the receiver.
 /// #[derive(Clone, Default)]
 /// struct Calls(Arc<OnceLock<Vec<Arc<Node<StdEnv>>>>>);
 ///
@@ -166,7 +166,7 @@ impl NodeConfig {
 /// net.0.set(nodes.clone()).unwrap();
 /// let threads: Vec<_> = nodes.iter().cloned().map(|node| std::thread::spawn(move || node.run(0))).collect();
 ///
-/// // Somebody is elected within two seconds. It may lose its lead again at any time, and then says so.
+/// // A leader is elected within two seconds. Retry if it loses leadership before the write is confirmed.
 /// let counted = loop {
 ///     let Some((node, lead)) = nodes.iter().find_map(|node| Some((node, node.lead(GROUP)?))) else { continue };
 ///     let counter = &counters[node.number().0 as usize - 1];

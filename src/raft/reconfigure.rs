@@ -19,7 +19,7 @@ use crate::planted;
 use std::sync::atomic::Ordering;
 
 impl<E: Env> GroupDriver<E> {
-    /// Takes the target with this number. Its first voter becomes the preferred leader.
+    /// Sets the target membership and its sequence number. Its first voter becomes the preferred leader.
     pub(super) fn set_target(&mut self, number: u64, target: TargetMembership) {
         if let Some(first) = target.voters.first() {
             self.prefer(first.node());

@@ -3,7 +3,7 @@
 use crate::env::NodeId;
 use ::bytes::Bytes;
 
-/// Names of the first release.
+/// Aliases for names used in the first release.
 #[doc(hidden)]
 pub use self::{EntryId as Mark, Generation as Life};
 

@@ -184,7 +184,7 @@ pub(crate) fn found<P: Platform>(shared: &Shared<P>, backup: &Path, nodes: usize
         Ok(())
     };
 
-    // It lies within the directory of the node, so only an earlier start has written there.
+    // The partial directory is inside the node's own, so it can only hold leftovers from an earlier start.
     let dir = node_dir::<P>(&shared.dir).0;
     partial_of::<P>(&dir).clear(&[])?;
     create::<P>(&dir, |partial| {

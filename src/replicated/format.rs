@@ -51,7 +51,7 @@
 //! | `r`, session (8), call number modulo 256 (1) | the call number (8) and its reply. Empty replies are not stored |
 //! | `o`, the key of a `call_once` | its reply |
 //! | `t`, time (8), the key of a `call_once` | empty |
-//! | `c` | the time of the cluster at the last write (8) |
+//! | `c` | cluster time at the last write (8) |
 //! | `d`, user key | its deadline (8), a hash of its value (8) |
 //! | `e`, deadline (8), user key | empty. Valid only while `d` has the same deadline |
 //! | `p`, user key | its deadline (8), if it was set during a clock dispute |

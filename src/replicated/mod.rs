@@ -459,7 +459,7 @@ impl<P: Platform> Replicated<P> {
     /// Returns the leader, the nodes and their lag, as this node knows them.
     ///
     /// # Errors
-    /// The node has ended, or opens its directory again.
+    /// Fails if the node has stopped or is reopening its directory.
     pub fn status(&self) -> Result<Status> {
         Ok(self.calls.shared.node()?.status())
     }
@@ -527,7 +527,7 @@ impl<P: Platform> Replicated<P> {
         }
     }
 
-    /// Ends the node, unless it has ended. Returns the outcome of its work.
+    /// Stops the node and returns its exit result, or `None` if it was already stopped.
     fn stop(&mut self) -> Option<Call<(), P>> {
         let (thread, ending) = self.running.take()?;
         self.calls.shared.close();

@@ -449,7 +449,7 @@ pub(crate) fn node_options(options: Options) -> Result<Options> {
     Ok(options)
 }
 
-/// Applies the options about an existing or missing node, before a cluster admits it.
+/// Enforces `error_if_exists` and `create_if_missing` before the node joins a cluster.
 pub(crate) fn check_presence<P: Platform>(dir: &Path, options: &Options) -> Result<()> {
     let what = match node_dir::<P>(dir).has_cluster() {
         true if options.error_if_exists => "already contains a node, and Options::error_if_exists is set",

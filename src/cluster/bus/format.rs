@@ -69,7 +69,7 @@ use crate::env::NodeId;
 use crate::raft::GroupId;
 use std::collections::BTreeMap;
 
-/// Names of the first release.
+/// Aliases for names used in the first release.
 #[doc(hidden)]
 pub use self::{decode_published as decode_news, encode_published as encode_news};
 
@@ -451,7 +451,7 @@ pub fn decode_ask(body: &[u8]) -> Option<(u64, u8, &[u8])> {
 /// Returns the body of PUBLISHED.
 ///
 /// # Panics
-/// The channel has 4 GiB.
+/// The channel name is 4 GiB or longer.
 pub fn encode_published(channel: &[u8], message: &[u8]) -> Vec<u8> {
     let mut out = vec![0];
     put_u32(&mut out, u32::try_from(channel.len()).expect("a channel below 4 GiB"));

@@ -69,7 +69,7 @@ struct Reports {
 /// Cluster time: the local monotonic clock plus an offset that tracks the median of all wall clocks.
 pub struct Clocks<P: Platform> {
     reports: Mutex<P, Reports>,
-    /// The milliseconds from the monotonic clock to the time of the cluster.
+    /// The milliseconds from the monotonic clock to cluster time.
     offset: AtomicI64,
     /// See [`dispute_ms`](Self::dispute_ms).
     dispute: AtomicU64,
@@ -85,7 +85,7 @@ impl<P: Platform> Clocks<P> {
         self.offset.load(Ordering::Relaxed)
     }
 
-    /// Returns the time of the cluster, in milliseconds since 1970.
+    /// Returns cluster time, in milliseconds since 1970.
     pub fn now_ms(&self) -> u64 {
         mono_ms::<P>().saturating_add_signed(self.offset())
     }
@@ -106,7 +106,7 @@ impl<P: Platform> Clocks<P> {
         Some(self.dispute.load(Ordering::SeqCst)).filter(|ms| *ms != NO_DISPUTE)
     }
 
-    /// Returns how far the time of the cluster is ahead of this node's wall clock. Differences that are too small to be
+    /// Returns how far cluster time is ahead of this node's wall clock. Differences that are too small to be
     /// corrected are 0.
     pub fn correction_ms(&self, own: Reading) -> i64 {
         Some(self.offset().saturating_sub(own.own_offset())).filter(|ms| ms.unsigned_abs() >= CHANGE_MIN).unwrap_or(0)

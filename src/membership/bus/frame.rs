@@ -31,7 +31,7 @@ pub const HELLO_TIME: Duration = Duration::from_secs(2);
 /// A peer's send queue.
 #[derive(Default)]
 pub(super) struct Outbox {
-    /// Raft messages and questions, each with its kind.
+    /// Queued RAFT, ASK and TOLD frames.
     pub(super) messages: VecDeque<(FrameKind, Bytes)>,
     pub(super) bytes: usize,
     pub(super) published: VecDeque<Bytes>,

@@ -155,7 +155,7 @@ struct Peer<P: Platform> {
     is_gone: Notify,
     /// The gossip of its last report on the current connection, and the time of that report.
     gossip: Mutex<P, Option<(Gossip, Instant<P>)>>,
-    /// The vitals of that report. Earlier releases have none.
+    /// The health data in the last report. Older releases send none.
     vitals: Mutex<P, Option<Vitals>>,
     /// The time at which the last connection broke.
     lost_at: Mutex<P, Option<Instant<P>>>,
@@ -213,7 +213,7 @@ impl<P: Platform> Links<P> {
         }
     }
 
-    /// Sends a question to a node, or an answer. It may get lost.
+    /// Sends an ASK or TOLD frame. Delivery is not guaranteed.
     pub fn ask(&self, to: NodeId, kind: FrameKind, body: Vec<u8>) {
         if self.takes_requests(to) {
             self.post(to, kind, body.into());
@@ -369,7 +369,7 @@ impl<P: Platform> Links<P> {
     pub fn announce(&self, now: impl FnOnce() -> (Status, Gossip)) {
         let mut own = self.own.lock();
         let mut before = std::mem::replace(&mut *own, now());
-        // No node waits for this.
+        // A new applied index alone does not trigger an immediate report.
         before.1.applied = own.1.applied;
         if (before.0.roster, &before.0.leads, &before.1) != (own.0.roster, &own.0.leads, &own.1) {
             self.own_changed.notify_waiters();
@@ -730,7 +730,7 @@ impl<P: Platform> Links<P> {
         }
     }
 
-    /// Records the report of a node. Returns whether it names other leaders than the last one.
+    /// Records a peer's status report. Returns whether its view of the groups changed.
     fn note_report(&self, node: NodeId, peer: &Peer<P>, (status, gossip): (Status, Gossip)) -> bool {
         if let Some(warning) = self.clocks.note(node, status.clock_ms, gossip.time_ms, Reading::now::<P>()) {
             tracing::warn!("{warning}");

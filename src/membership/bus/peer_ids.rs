@@ -91,7 +91,7 @@ impl<P: Platform> PeerIdentities<P> {
         }
     }
 
-    /// Records a further start of this node, and those that others have reported. Returns the last one of this node.
+    /// Records a new local incarnation and those reported by peers. Returns the latest local one.
     pub(super) fn renew(&self, reported: &[(NodeId, Start)]) -> Start {
         let mut starts = self.starts.lock();
         starts.renew(reported);

@@ -14,7 +14,7 @@ pub(super) const LARGE_BYTES: usize = 4 << 20;
 /// Assumed minimum disk throughput, in bytes per tick.
 const BYTES_PER_TICK: usize = 1 << 20;
 
-/// The last large entries of a node.
+/// Tracks the node's most recent write of large entries.
 #[derive(Default)]
 pub(super) struct LargeEntries {
     bytes: AtomicUsize,

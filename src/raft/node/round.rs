@@ -37,7 +37,7 @@ struct Round {
 }
 
 impl Round {
-    /// Returns whether all groups take part, and no request waits for more.
+    /// Returns whether the round includes idle groups and skips the batching delay.
     fn is_for_all(self) -> bool {
         self.is_tick || self.is_stopping
     }
@@ -153,7 +153,7 @@ impl<E: Env> Node<E> {
         Ok(has_space && unapplied_bytes < UNAPPLIED_BYTES_MAX)
     }
 
-    /// Begins a group, unless the disk is full: the caller asks again.
+    /// Starts a deferred group. Does nothing on a full disk, because the caller retries.
     fn begin_group(&self, worker: usize, driver: &mut GroupDriver<E>) -> Result<()> {
         if driver.core.has_begun() {
             return Ok(());
@@ -276,7 +276,7 @@ impl<E: Env> Node<E> {
         self.write_frame(pending, drivers)
     }
 
-    /// Replaces replicas, unless a frame waits for space: the caller asks again.
+    /// Replaces replicas with empty ones. Does nothing while a frame is waiting for space, because the caller retries.
     fn renew_replicas(&self, state: &mut WorkerState<E>, renewals: BTreeMap<GroupId, ReplicaId>) -> Result<()> {
         if state.pending_frame.is_some() {
             return Ok(());

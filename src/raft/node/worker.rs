@@ -131,7 +131,7 @@ impl<E: Env> WorkerState<E> {
 
     /// Returns when the next round is due, after one that has left new requests waiting.
     pub(super) fn batch_deadline(&self, now: Mono) -> Mono {
-        // That round may have answered requests in flight, so that the wait is over.
+        // That round may have answered requests in flight, which ends the batching delay.
         if self.is_batching(now) { self.proposed_at.after(BATCH_DELAY) } else { now }
     }
 }

@@ -42,7 +42,7 @@ use crate::raft::members::Members;
 use crate::raft::types::{Entry, EntryId, GroupId, ReplicaId};
 use ::bytes::Bytes;
 
-/// Names of the first release.
+/// Aliases for names used in the first release.
 #[doc(hidden)]
 pub use crate::path_aliases::frames::*;
 

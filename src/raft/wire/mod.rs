@@ -2,6 +2,6 @@
 
 pub mod format;
 
-/// Names of the first release.
+/// Aliases for names used in the first release.
 #[doc(hidden)]
 pub use crate::path_aliases::request;

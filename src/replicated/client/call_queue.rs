@@ -51,7 +51,7 @@ struct Calls {
     open_to: u64,
     /// The calls without an outcome: those with a deadline of their own, and the others.
     deadlines: BTreeSet<(Mono, u64)>,
-    patient: BTreeSet<u64>,
+    with_default_timeout: BTreeSet<u64>,
     /// When the leader last made progress. The default timeout does not run while earlier calls keep completing.
     progress_at: Mono,
     /// The time until which the timer sleeps.
@@ -63,12 +63,12 @@ struct Calls {
 impl Calls {
     /// Returns the next time at which a call times out, and its ticket.
     fn next_due(&self, default_timeout: Duration) -> Option<(Mono, u64)> {
-        let patient = self.patient.first().map(|ticket| {
+        let with_default_timeout = self.with_default_timeout.first().map(|ticket| {
             let waits_since = self.waiting[ticket].since.max(self.progress_at);
             (waits_since.after(default_timeout), *ticket)
         });
         let with_deadline = self.deadlines.first().copied();
-        [patient, with_deadline].into_iter().flatten().min()
+        [with_default_timeout, with_deadline].into_iter().flatten().min()
     }
 
     /// Stops the timeout of a call, and takes the receiver of its outcome. The call keeps its place.
@@ -76,7 +76,7 @@ impl Calls {
         let call = self.waiting.get_mut(&ticket)?;
         match call.time {
             Some(time) => self.deadlines.remove(&(call.since.after(time), ticket)),
-            None => self.patient.remove(&ticket),
+            None => self.with_default_timeout.remove(&ticket),
         };
         call.finish.take()
     }
@@ -92,7 +92,7 @@ pub(crate) struct CallQueue<P: Platform> {
     pub(crate) backlog: Arc<Backlog>,
     /// Signal a new call, a withdrawn call and an earlier alarm, respectively.
     filled: Changes,
-    thinned: Changes,
+    withdrawn: Changes,
     rearmed: Changes,
     /// The in-flight attempt's number, and the channel for its answer.
     pub(crate) awaited: Mutex<P, Option<(u64, oneshot::Sender<Answer>)>>,
@@ -121,7 +121,7 @@ impl<P: Platform> CallQueue<P> {
         if time.is_some() {
             calls.deadlines.insert((due, ticket));
         } else {
-            calls.patient.insert(ticket);
+            calls.with_default_timeout.insert(ticket);
         }
 
         if calls.alarm.is_some_and(|alarm| due < alarm) {
@@ -153,7 +153,7 @@ impl<P: Platform> CallQueue<P> {
             let lacks_outcome = call.finish.is_some();
             if lacks_outcome && call.time == Some(THROUGH_OUTAGES) {
                 calls.deadlines.remove(&(call.since.after(THROUGH_OUTAGES), *ticket));
-                calls.patient.insert(*ticket);
+                calls.with_default_timeout.insert(*ticket);
                 call.time = None;
                 calls.alarm = None;
             }
@@ -162,7 +162,7 @@ impl<P: Platform> CallQueue<P> {
 
         self.rearmed.notify();
         self.filled.notify();
-        self.thinned.notify();
+        self.withdrawn.notify();
     }
 
     /// Fails a call with an error that guarantees it had no effect. If that is uncertain, the call continues, or with
@@ -186,7 +186,7 @@ impl<P: Platform> CallQueue<P> {
 
         let error = if may_have_run { Error::unknown(error) } else { error };
         finish(Err(error));
-        self.thinned.notify();
+        self.withdrawn.notify();
         true
     }
 
@@ -239,8 +239,8 @@ impl<P: Platform> CallQueue<P> {
 
     /// Completes when the queue is closed, and no caller waits for an outcome.
     pub(crate) async fn closed_and_idle(&self) {
-        let is_deserted = |calls: &Calls| calls.closed.is_some() && calls.next_due(self.default_timeout).is_none();
-        self.thinned.until(|| is_deserted(&self.calls.lock())).await;
+        let is_idle = |calls: &Calls| calls.closed.is_some() && calls.next_due(self.default_timeout).is_none();
+        self.withdrawn.until(|| is_idle(&self.calls.lock())).await;
     }
 
     /// Begins an attempt with the first calls, as long as `take` accepts their requests.
@@ -284,7 +284,7 @@ impl<P: Platform> CallQueue<P> {
         calls.waiting.range(..=calls.open_to).map(|(ticket, _)| *ticket).collect()
     }
 
-    /// Removes the first call if its caller has an outcome. Returns whether it has.
+    /// Removes the first call if its caller already has a result. Returns whether a call was removed.
     pub(crate) fn pop_ended(&self) -> bool {
         let mut calls = self.calls.lock();
         debug_assert_eq!(calls.sent_to, 0, "calls must stay queued while their attempt is in flight");

@@ -78,8 +78,8 @@ impl<'s, P: Platform> Driver<'s, P> {
             } else if let Some(failure) = failure {
                 self.queue.withdraw(first, failure, true);
             } else if let Some((node, leader)) = route {
-                let goes_on = self.attempt(&node, leader, first).await;
-                if !goes_on {
+                let skips_backoff = self.attempt(&node, leader, first).await;
+                if !skips_backoff {
                     // A leader that is stepping down gives up each attempt at once.
                     sleep::<P>(PAUSE).await;
                 }
@@ -114,12 +114,12 @@ impl<'s, P: Platform> Driver<'s, P> {
             self.queue.leave_open();
         }
 
-        let goes_on = match answer {
+        let skips_backoff = match answer {
             Some(answer) => self.conclude(answer, first, &tickets),
             None => true,
         };
         self.queue.end_attempt();
-        goes_on
+        skips_backoff
     }
 
     /// Appends calls from the front of the queue to `body` and their tickets to `tickets`. If it stops at a call that a

@@ -45,7 +45,7 @@ impl RangedBatch {
                     ranged.has_range = true;
                     ranged.batch.delete_range(write.key..write.value);
                 }
-                // A stored reply goes with any call.
+                // Any call may delete stored replies, so this does not count as freeing space.
                 ValueKind::Delete if is_reply_key(write.key) => ranged.batch.delete(write.key),
                 ValueKind::Delete => {
                     ranged.has_delete = true;

@@ -198,13 +198,13 @@ pub(crate) fn begin_grant<P: Platform>(
     ttl: Duration,
     lock: Option<&LockOrder>,
 ) -> impl Future<Output = Result<Option<NewLease<P>>>> + Send + use<P> {
-    let patient = calls.without_limits();
+    let unlimited = calls.without_limits();
     let asked_at = P::current().uptime();
     let keep = move |reply: Option<Vec<u8>>| {
         let Some(reply) = reply else { return Ok(None) };
         let (granted, revision) = Granted::decode(&reply).ok_or_else(|| malformed("the reply to a grant"))?;
-        let held_lease = patient.shared.keeper.keep(granted.lease, ttl, asked_at);
-        Ok(Some(NewLease { lease: Lease { calls: patient, held_lease }, granted, revision }))
+        let held_lease = unlimited.shared.keeper.keep(granted.lease, ttl, asked_at);
+        Ok(Some(NewLease { lease: Lease { calls: unlimited, held_lease }, granted, revision }))
     };
 
     // The call outlives a caller that gives up. Only its reply names the lease, which would otherwise block its lock
@@ -215,19 +215,19 @@ pub(crate) fn begin_grant<P: Platform>(
     let has_deadline = calls.time.is_some();
 
     async move {
-        let patience = shared.cluster.timeout;
+        let stall_timeout = shared.cluster.timeout;
         let outcome = loop {
             tokio::select! {
                 biased;
                 outcome = &mut call.0 => break outcome,
-                () = shared.alarms.sleep(patience) => {}
+                () = shared.alarms.sleep(stall_timeout) => {}
             }
 
             if let Some(failure) = shared.failure() {
                 return Err(failure);
             }
-            if !has_deadline && shared.writes.stalled_for() >= patience {
-                return Err(shared.timed_out(patience));
+            if !has_deadline && shared.writes.stalled_for() >= stall_timeout {
+                return Err(shared.timed_out(stall_timeout));
             }
         };
 

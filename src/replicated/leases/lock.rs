@@ -109,22 +109,22 @@ pub(crate) fn acquire<P: Platform>(
 ) -> Wait<'static, Result<Lock<P>>, P> {
     let order = LockOrder { name: name.to_vec(), value: value.to_vec(), only_if_free: false };
     let entering = begin_grant(calls, ttl, Some(&order));
-    let patient = calls.without_limits();
+    let unlimited = calls.without_limits();
 
     calls.within_deadline(async move {
         let mut waiter = entering.await?;
         loop {
             if let Some(waiter) = waiter
-                && await_turn(&patient, &order.name, &waiter).await?
+                && await_turn(&unlimited, &order.name, &waiter).await?
             {
                 return Ok(Lock { lease: waiter.lease });
             }
 
             // The queue entry expired, for example during a partition, so rejoin at the back.
-            waiter = match begin_grant(&patient, ttl, Some(&order)).await {
+            waiter = match begin_grant(&unlimited, ttl, Some(&order)).await {
                 Ok(waiter) => waiter,
                 Err(error) => {
-                    pause_after(&patient, error).await?;
+                    pause_after(&unlimited, error).await?;
                     None
                 }
             };
@@ -165,16 +165,16 @@ async fn await_queue_front<P: Platform>(calls: &AsyncReplicated<P>, name: &[u8],
         planted!(P::current(), "replicated_lock_jumps_queue" => break);
 
         // The previous waiter may have given up while earlier ones still wait.
-        let look = |view: View| {
+        let find_predecessor = |view: View| {
             let last_earlier = queued(&*view.store?, name, earlier, true)?;
             Ok((last_earlier.unwrap_or(NO_LEASE), view.revision))
         };
 
         // Data from before the grant might be missing earlier queue entries.
-        let local = calls.shared.node().and_then(|node| node.view()).and_then(look);
+        let local = calls.shared.node().and_then(|node| node.view()).and_then(find_predecessor);
         let found = match local {
             Ok((previous, local_revision)) if local_revision > revision => Ok((previous, local_revision)),
-            _ => calls.snapshot().await.and_then(look),
+            _ => calls.snapshot().await.and_then(find_predecessor),
         };
         match found {
             Ok(found) => (previous, revision) = found,

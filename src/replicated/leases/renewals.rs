@@ -65,7 +65,7 @@ impl<P: Platform> Renewals<P> {
         });
     }
 
-    /// Lets the thread look at the leadership and the leases, unless it is about to.
+    /// Wakes the lease thread, unless it already has a timer running.
     pub(crate) fn wake_if_idle(&self) {
         let mut inbox = self.inbox.lock();
         if !inbox.has_timer {
@@ -98,7 +98,7 @@ impl<P: Platform> Renewals<P> {
         Some(std::mem::take(&mut *inbox))
     }
 
-    /// Works until it is closed.
+    /// Runs the lease thread until the inbox is closed.
     pub(crate) fn run(&self, node: &Arc<MapNode<P>>) {
         let mut in_flight: Option<Probe> = None;
         let mut wait = None;

@@ -71,7 +71,7 @@ pub(crate) fn queued(store: &dyn Store, name: &[u8], (from, to): (u64, u64), is_
 pub(crate) struct LastHolders(BTreeMap<Vec<u8>, u64>);
 
 impl LastHolders {
-    /// Adds a new lease to `batch`, unless it is only for a lock that is not free.
+    /// Adds a new lease to `batch`. Returns `None` if `only_if_free` is set and the lock is held.
     pub(crate) fn grant(
         &mut self,
         store: &dyn Store,

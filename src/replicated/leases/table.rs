@@ -136,7 +136,7 @@ impl LeaseTable {
         }
     }
 
-    /// Ends a lease, unless it has ended.
+    /// Queues a live lease for removal.
     pub(crate) fn end(&mut self, lease: u64, has_expired: bool) {
         if let Some(timer) = self.leases.remove(&lease) {
             self.agenda.remove(&(timer.due(), lease));

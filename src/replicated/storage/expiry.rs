@@ -120,15 +120,15 @@ impl ScheduleStart {
         let horizon = store.horizon(start, &due_end, EXPIRY_BATCH_ENTRIES + 1, EXPIRY_BATCH_TOMBSTONES)?;
 
         let mut walk = store.walk(start, horizon.as_ref().unwrap_or(&due_end), false)?;
-        let mut places = 0;
+        let mut scanned = 0;
         while let Some(place) = walk.key() {
-            if places == EXPIRY_BATCH_ENTRIES || staging.batch.bytes() >= bytes_max {
+            if scanned == EXPIRY_BATCH_ENTRIES || staging.batch.bytes() >= bytes_max {
                 return Ok(ScheduleStart(Some(place.to_vec())));
             }
 
             let (deadline_ms, key) = scheduled(place).ok_or_else(|| malformed("a deadline"))?;
             staging.expire(&format::user_key(key), deadline_ms)?;
-            places += 1;
+            scanned += 1;
             walk.next()?;
         }
 
@@ -153,7 +153,7 @@ pub(crate) fn settle_provisional(staging: &mut Staging<'_>, jump_ms: u64, bytes_
     let store = staging.store();
     let mut end = PROVISIONAL_KEYS.1.to_vec();
     let mut walk = store.walk(PROVISIONAL_KEYS.0, PROVISIONAL_KEYS.1, false)?;
-    let mut places = 0;
+    let mut scanned = 0;
 
     while jump_ms >= JUMP_MS_MIN
         && let Some(record) = walk.key()
@@ -164,8 +164,8 @@ pub(crate) fn settle_provisional(staging: &mut Staging<'_>, jump_ms: u64, bytes_
             staging.postpone(&key, deadline_ms, deadline_after(deadline_ms, jump_ms))?;
         }
 
-        places += 1;
-        if places == EXPIRY_BATCH_ENTRIES || staging.batch.bytes() >= bytes_max {
+        scanned += 1;
+        if scanned == EXPIRY_BATCH_ENTRIES || staging.batch.bytes() >= bytes_max {
             end = successor(record);
             break;
         }

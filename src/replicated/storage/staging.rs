@@ -59,7 +59,7 @@ struct StagedVersion {
     stored_lease: u64,
     /// None if the key does not exist.
     creation: Option<Creation>,
-    /// The number of its last put in the batch, and the lease of that.
+    /// The batch position and lease of the key's last put.
     put: u32,
     lease: u64,
 }
@@ -340,7 +340,7 @@ impl<'s> Staging<'s> {
         Ok(())
     }
 
-    /// Returns the version of a key, if the map records them. Only a put needs its creation.
+    /// Returns a key's staged version if revision tracking is on. Only puts need the creation revision.
     fn version(&mut self, key: &[u8], is_put: bool) -> Result<Option<&mut StagedVersion>> {
         let Some(recording) = self.rules.recording else { return Ok(None) };
         if !self.versions.0.contains_key(key) {

@@ -225,7 +225,7 @@ impl<P: Platform> CacheFollower<P> {
                         cached.apply(change);
                     }
                 });
-                // The links of the node share this thread.
+                // Yield, because the node's network tasks share this thread.
                 P::Runtime::yield_now().await;
             }
         }

@@ -51,7 +51,7 @@ pub(crate) fn logged_writes(entry: &Entry) -> impl Iterator<Item = Result<Logged
     })
 }
 
-/// Returns whether the delete of `record` makes the following one of `key` an expiry.
+/// Returns whether deleting `record` immediately before `key` marks that key as expired.
 fn announces_expiry(record: &[u8], key: &[u8]) -> bool {
     match scheduled(record) {
         Some((_, of_user)) => key.strip_prefix(USER_KEYS.0) == Some(of_user),

@@ -86,7 +86,7 @@ pub struct Watch<P: Platform = StdEnv> {
     read: Revision,
     /// The read of the log that is in progress.
     reading: Option<Call<Option<Vec<Entry>>, P>>,
-    /// Its place among the watches that wait for the node, and not for a change.
+    /// The waker registration used while the node is opening or the watch is catching up.
     waker: WakerKey,
     requires_leader: bool,
     has_ended: bool,
@@ -99,7 +99,7 @@ impl<P: Platform> Watch<P> {
         Watch::of_keys(shared, WatchedKeys { low, high }, after)
     }
 
-    /// Watches the keys of the group with a prefix.
+    /// Watches a raw store key prefix, such as a lock queue.
     pub(crate) fn of_group_prefix(shared: Arc<Shared<P>>, prefix: Vec<u8>, after: Revision) -> Watch<P> {
         let high = Bounds::from_prefix(&prefix).high.expect("no key of the group begins with ff");
         Watch::of_keys(shared, WatchedKeys { low: prefix, high }, after)
@@ -181,7 +181,7 @@ impl<P: Platform> Watch<P> {
         Poll::Ready(None)
     }
 
-    /// Gets further changes, or moves on by some entries.
+    /// Buffers more changes, or skips entries that have none for this watch.
     fn read_on(&mut self, context: &mut Context<'_>) -> Poll<Result<()>> {
         if let Poll::Ready(advanced) = self.advance(context) {
             return Poll::Ready(advanced);

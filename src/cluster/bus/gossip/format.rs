@@ -15,7 +15,7 @@
 //!
 //! | size | field |
 //! |---|---|
-//! | 8 | the time of the cluster in milliseconds since 1970; 0 if the sender has agreed on none yet |
+//! | 8 | cluster time in milliseconds since 1970; 0 if the sender has agreed on none yet |
 //! | 1 | group count; each: group (4), term (8), leader (2), then voters and outgoing voters as count (1), nodes (2) |
 //! | 1 | number of nodes that the sender is connected to; each: node (2), its address (2, ...) |
 //! | 1 | number of groups in which the sender's replica is recovering; each: group (4) |
