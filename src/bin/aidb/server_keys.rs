@@ -49,7 +49,7 @@ impl ServerKeys {
     /// Returns a string or a document verbatim, and other types with one element per line.
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, String> {
         let mut reply = Encoder::new(Protocol::Resp2);
-        let read = self.snapshot.open_view(self.db, key, &mut |ctx, key| {
+        let read = self.snapshot.look(self.db, key, &mut |ctx, key| {
             let request: &[&[u8]] = match ctx.header(key)?.map(|header| header.kind) {
                 None => return Ok(()),
                 Some(Kind::String) => &[b"get", key],
