@@ -91,11 +91,12 @@ fn filter(level: &str) -> LevelFilter {
 
 fn begin(level: &str, writer: BoxMakeWriter, colours: bool, syslog: Option<Syslog>) {
     let (filter, handle) = reload::Layer::new(filter(level));
-    let lines = tracing_subscriber::fmt::layer().with_writer(writer).with_ansi(colours).event_format(LineFormat);
+    let lines = tracing_subscriber::fmt::layer().with_writer(writer).with_ansi(colours);
+    let lines = lines.fmt_fields(log_format::plain_fields()).event_format(LineFormat);
     // The system's log has its own times and levels.
     let copies = syslog.map(|syslog| {
         let copies = tracing_subscriber::fmt::layer().with_writer(syslog).with_target(false).with_ansi(false);
-        copies.without_time().with_level(false)
+        copies.fmt_fields(log_format::plain_fields()).without_time().with_level(false)
     });
     if tracing_subscriber::registry().with(filter).with(lines).with(copies).try_init().is_ok() {
         let set_level = move |level: LevelFilter| {
