@@ -152,12 +152,12 @@ pub struct Progress {
     pub elapsed: Duration,
 }
 
-/// Runs the cases that `make` builds for 0..`of`; calls `progress` a few times a second.
+/// Runs the cases that `make_case` builds for 0..`total`; calls `progress` a few times a second.
 fn run_all(
     campaign: &Campaign,
-    of: u64,
+    total: u64,
     profile: Profile,
-    make: &(dyn Fn(u64) -> Case + Sync),
+    make_case: &(dyn Fn(u64) -> Case + Sync),
     progress: &mut dyn FnMut(Progress),
 ) -> Totals {
     let start = Instant::now();
@@ -168,15 +168,15 @@ fn run_all(
     let work = || {
         while !stop.load(Ordering::Relaxed) {
             let number = next.fetch_add(1, Ordering::Relaxed);
-            if number >= of {
+            if number >= total {
                 break;
             }
-            let case = make(number);
+            let case = make_case(number);
             let run = profile.run(&case);
             let mut totals = locked();
             totals.add(&case, &run);
-            let is_late = campaign.time_max.is_some_and(|max| start.elapsed() > max);
-            stop.fetch_or(is_late || totals.failures.len() >= campaign.failures_max.max(1), Ordering::Relaxed);
+            let timed_out = campaign.time_max.is_some_and(|max| start.elapsed() > max);
+            stop.fetch_or(timed_out || totals.failures.len() >= campaign.failures_max.max(1), Ordering::Relaxed);
         }
     };
 
@@ -191,7 +191,7 @@ fn run_all(
                 let done = totals.runs;
                 let failures = totals.failures.len() as u64;
                 drop(totals);
-                progress(Progress { done, of, failures, elapsed: start.elapsed() });
+                progress(Progress { done, of: total, failures, elapsed: start.elapsed() });
             }
         }
 
@@ -208,8 +208,8 @@ fn run_all(
 
 /// Runs each seed once.
 pub fn swarm(campaign: &Campaign, profile: Profile, seeds: Range<u64>, progress: &mut dyn FnMut(Progress)) -> Totals {
-    let make = |number| profile.case(seeds.start + number, &campaign.planted);
-    run_all(campaign, seeds.end.saturating_sub(seeds.start), profile, &make, progress)
+    let make_case = |number| profile.case(seeds.start + number, &campaign.planted);
+    run_all(campaign, seeds.end.saturating_sub(seeds.start), profile, &make_case, progress)
 }
 
 /// Runs each seed once and panics with the replay line of the first failure. For tests.
@@ -273,38 +273,38 @@ pub fn enumerate(
     double: u64,
     progress: &mut dyn FnMut(Progress),
 ) -> Enumeration {
-    let mut calm = profile.case(seed, &campaign.planted);
-    calm.world.plan = FaultPlan::Explicit(Vec::new());
-    let grows_in_order = calm.world.faults.grows_in_order;
-    calm.world.faults = crate::FaultConfig { grows_in_order, ..crate::FaultConfig::default() };
-    let base = profile.run(&calm);
-    let ios = base.outcome.mutating_ios;
-    if base.outcome.violation.is_some() {
-        let totals = Totals { runs: 1, failures: vec![finished(&calm, &base)], ..Totals::default() };
+    let mut fault_free = profile.case(seed, &campaign.planted);
+    fault_free.world.plan = FaultPlan::Explicit(Vec::new());
+    let grows_in_order = fault_free.world.faults.grows_in_order;
+    fault_free.world.faults = crate::FaultConfig { grows_in_order, ..crate::FaultConfig::default() };
+    let baseline = profile.run(&fault_free);
+    let ios = baseline.outcome.mutating_ios;
+    if baseline.outcome.violation.is_some() {
+        let totals = Totals { runs: 1, failures: vec![finished(&fault_free, &baseline)], ..Totals::default() };
         return Enumeration { ios, totals, ..Enumeration::default() };
     }
 
-    let ways = CRASHES.len() as u64 * 2;
-    let crash = |io: u64, way: u64, salt: u64| {
-        let after = way % 2 == 1;
-        match CRASHES[(way / 2) as usize] {
+    let variants = CRASHES.len() as u64 * 2;
+    let crash = |io: u64, variant: u64, salt: u64| {
+        let after = variant % 2 == 1;
+        match CRASHES[(variant / 2) as usize] {
             None => FaultEvent::process_crash(io, after),
             Some(mode) => FaultEvent::power_loss(io, after, Loss { mode, salt: crate::roll(seed, "enum", salt) }),
         }
     };
 
-    let with = |events: Vec<FaultEvent>| {
-        let mut case = calm.clone();
+    let with_faults = |events: Vec<FaultEvent>| {
+        let mut case = fault_free.clone();
         case.world.plan = FaultPlan::Explicit(events);
         case
     };
-    let single = ios * ways;
+    let single = ios * variants;
     let points = double.min(ios);
     let doubles = points * RECOVERY_IOS * 2;
     let failing = ios * 3;
-    let make = |number: u64| {
+    let make_case = |number: u64| {
         if number < single {
-            return with(vec![crash(number / ways, number % ways, number)]);
+            return with_faults(vec![crash(number / variants, number % variants, number)]);
         }
         if number >= single + doubles {
             let io = (number - single - doubles) / 3;
@@ -315,26 +315,28 @@ pub fn enumerate(
                 Fault::NoSpace { ios: 1 + salt % 8, salt },
             ];
             let fault = faults[(number % 3) as usize];
-            return with(vec![FaultEvent { at: At::Io(io), fault }]);
+            return with_faults(vec![FaultEvent { at: At::Io(io), fault }]);
         }
 
         let number = number - single;
         let point = number / (RECOVERY_IOS * 2);
         let offset = number % (RECOVERY_IOS * 2) / 2;
         let first = point * ios / points.max(1);
-        let ways =
-            (crate::roll(seed, "enum first", number) % ways, crate::roll(seed, "enum second", number / 2) % ways);
-        let second = (ways.1 & !1) | (number % 2);
-        with(vec![crash(first, ways.0, number), crash(first + 1 + offset, second, number ^ 1 << 40)])
+        let variants = (
+            crate::roll(seed, "enum first", number) % variants,
+            crate::roll(seed, "enum second", number / 2) % variants,
+        );
+        let second = (variants.1 & !1) | (number % 2);
+        with_faults(vec![crash(first, variants.0, number), crash(first + 1 + offset, second, number ^ 1 << 40)])
     };
 
     let all = 0..single + doubles + failing;
-    let taken: Vec<u64> = match campaign.part {
+    let selected: Vec<u64> = match campaign.part {
         None => all.collect(),
         Some(part) => crate::test_scale::sampled(all, part).collect(),
     };
-    let make = |at: u64| make(taken[at as usize]);
-    let totals = run_all(campaign, taken.len() as u64, profile, &make, progress);
+    let make_case = |at: u64| make_case(selected[at as usize]);
+    let totals = run_all(campaign, selected.len() as u64, profile, &make_case, progress);
     Enumeration { ios, single, double: doubles, failing, totals }
 }
 
@@ -368,13 +370,13 @@ pub struct Mutant {
     pub found: Option<Case>,
 }
 
-/// Runs seeds 0..`seeds_max` with each planted bug until one run fails. `told` receives each result at once.
+/// Runs seeds 0..`seeds_max` with each planted bug until one run fails. `on_result` receives each result at once.
 pub fn mutants(
     campaign: &Campaign,
     profile: Profile,
     names: &[String],
     seeds_max: u64,
-    told: &(dyn Fn(&Mutant) + Sync),
+    on_result: &(dyn Fn(&Mutant) + Sync),
 ) -> Vec<Mutant> {
     let bugs: Vec<_> = profile
         .planted_bugs()
@@ -386,7 +388,7 @@ pub fn mutants(
     let work = || {
         while let Some((name, what)) = bugs.get(next.fetch_add(1, Ordering::Relaxed) as usize) {
             let mutant = find_planted_bug(profile, name, what, seeds_max);
-            told(&mutant);
+            on_result(&mutant);
             results.lock().expect("lock poisoned").push(mutant);
         }
     };

@@ -92,19 +92,19 @@ impl Case {
     pub fn variant(&self, number: u64) -> Case {
         let mut case = self.clone();
         let world = &mut case.world;
-        let draw = |site, count| crate::roll(number, site, 0) % count;
+        let random = |site, count| crate::roll(number, site, 0) % count;
         world.seed = world.seed.wrapping_add(number);
-        if number > 0 && draw("schedule", 2) == 0 {
+        if number > 0 && random("schedule", 2) == 0 {
             world.schedule = crate::Schedule::BySeed;
         }
 
         if let crate::FaultPlan::Explicit(events) = &mut world.plan
             && number % 2 == 1
         {
-            let kept = draw("kept", events.len().max(1) as u64) as usize;
-            for event in events.iter_mut().skip(kept) {
+            let first_shifted = random("kept", events.len().max(1) as u64) as usize;
+            for event in events.iter_mut().skip(first_shifted) {
                 if let crate::At::Io(at) = &mut event.at {
-                    *at = (*at + draw("shift", 17)).saturating_sub(8);
+                    *at = (*at + random("shift", 17)).saturating_sub(8);
                 }
             }
         }

@@ -55,8 +55,8 @@
 //!     let outcome = run(&WorldConfig { faults, ..WorldConfig::calm(seed) }, |harness| {
 //!         let acknowledged = Rc::new(Cell::new(0));
 //!         loop {
-//!             let mine = Rc::clone(&acknowledged);
-//!             let exit = harness.run_process(move |env| append(&env, &mine).expect("no disk fault is switched on"));
+//!             let acked = Rc::clone(&acknowledged);
+//!             let exit = harness.run_process(move |env| append(&env, &acked).expect("no I/O errors are injected"));
 //!             let bytes = read_file(harness.env().disk(), Path::new("/db/log")).unwrap_or_default();
 //!             assert!(bytes.len() as u64 >= acknowledged.get(), "an acknowledged number is lost");
 //!             if !matches!(exit, Exit::Crashed { .. }) {

@@ -58,7 +58,7 @@ pub fn shrink(case: &Case, runs_max: u64) -> Result<(Case, u64), String> {
 /// # Errors
 /// As [`shrink`].
 pub fn shrink_for(case: &Case, time_max: Duration) -> Result<(Case, u64), String> {
-    shrink_within(case, Bounds { runs_max: u64::MAX, time_max, common: Violation::signature })
+    shrink_within(case, Bounds { runs_max: u64::MAX, time_max, failure_key: Violation::signature })
 }
 
 /// Like [`shrink`], and ends after `time_max` at the latest.
@@ -131,19 +131,19 @@ impl Shrinker<Case> {
     }
 
     fn magnitudes(&mut self) {
-        self.each(|workload| workload.plainer());
-        for at in 0..self.best.workload.steps() {
-            self.each(|workload| workload.smaller(at));
+        self.try_each(|workload| workload.plainer());
+        for index in 0..self.best.workload.steps() {
+            self.try_each(|workload| workload.smaller(index));
         }
         self.losses();
     }
 
     /// Tries each candidate derived from the best workload so far, continuing from any that still fails.
-    fn each(&mut self, candidates: impl Fn(&Workload) -> Vec<Workload>) {
-        let mut at = 0;
-        while let Some(workload) = candidates(&self.best.workload).into_iter().nth(at) {
+    fn try_each(&mut self, candidates: impl Fn(&Workload) -> Vec<Workload>) {
+        let mut index = 0;
+        while let Some(workload) = candidates(&self.best.workload).into_iter().nth(index) {
             if !self.change(|case| case.workload = workload) {
-                at += 1;
+                index += 1;
             }
         }
     }

@@ -31,20 +31,20 @@ pub(crate) struct Bounds {
     /// Real time since the first run.
     pub(crate) time_max: Duration,
     /// The property that a smaller trial must share with the first one.
-    pub(crate) common: fn(&Violation) -> String,
+    pub(crate) failure_key: fn(&Violation) -> String,
 }
 
 impl Bounds {
     /// Allows `runs_max` runs of any duration, and preserves the kind of violation.
     pub(crate) fn runs(runs_max: u64) -> Bounds {
-        Bounds { runs_max, time_max: Duration::MAX, common: |violation| violation.kind.clone() }
+        Bounds { runs_max, time_max: Duration::MAX, failure_key: |violation| violation.kind.clone() }
     }
 }
 
 /// Keeps the smallest trial that fails as the first one did.
 pub(crate) struct Shrinker<T> {
     bounds: Bounds,
-    common: String,
+    failure_key: String,
     runs: u64,
     start: Instant,
     pub(crate) best: T,
@@ -59,15 +59,15 @@ pub(crate) fn events(world: &WorldConfig) -> Vec<FaultEvent> {
     [planned, world.also.clone()].concat()
 }
 
-/// Removes parts of a list, large ones first; `removed` tries one and returns whether it was removed.
-pub(crate) fn parts(mut length: usize, mut removed: impl FnMut(Range<usize>) -> bool) {
+/// Removes parts of a list, large ones first; `try_remove` tries one and returns whether it was removed.
+pub(crate) fn parts(mut length: usize, mut try_remove: impl FnMut(Range<usize>) -> bool) {
     let mut size = length;
     while size > 0 {
         let mut at = 0;
         while at < length {
-            let part = at..(at + size).min(length);
-            if removed(part.clone()) {
-                length -= part.len();
+            let chunk = at..(at + size).min(length);
+            if try_remove(chunk.clone()) {
+                length -= chunk.len();
             } else {
                 at += size;
             }
@@ -95,12 +95,12 @@ impl<T: Trial> Shrinker<T> {
         explicit.world_mut().also.clear();
         let mut with_schedule = explicit.clone();
         with_schedule.world_mut().schedule = Schedule::Explicit(outcome.switches.clone());
-        let common = (bounds.common)(violation);
+        let failure_key = (bounds.failure_key)(violation);
         for candidate in [&with_schedule, &explicit, trial].into_iter().skip(trial.is_long().into()) {
-            let again = candidate.run();
-            if again.violation.as_ref().is_some_and(|again| (bounds.common)(again) == common) {
-                let best = candidate.finished(&again);
-                return Ok(Shrinker { bounds, common, runs: 0, start, best });
+            let rerun = candidate.run();
+            if rerun.violation.as_ref().is_some_and(|rerun| (bounds.failure_key)(rerun) == failure_key) {
+                let best = candidate.finished(&rerun);
+                return Ok(Shrinker { bounds, failure_key, runs: 0, start, best });
             }
         }
         Err(format!("the case fails with '{}' only sometimes: run `sim check`", violation.kind))
@@ -129,11 +129,14 @@ impl<T: Trial> Shrinker<T> {
         }
         self.runs += 1;
         let outcome = candidate.run();
-        let same = outcome.violation.as_ref().is_some_and(|violation| (self.bounds.common)(violation) == self.common);
-        if same {
+        let still_fails = outcome
+            .violation
+            .as_ref()
+            .is_some_and(|violation| (self.bounds.failure_key)(violation) == self.failure_key);
+        if still_fails {
             self.best = candidate.finished(&outcome);
         }
-        same
+        still_fails
     }
 
     /// Tries the best trial with a change.
@@ -145,11 +148,11 @@ impl<T: Trial> Shrinker<T> {
 
     /// Removes parts of a list of the best trial, large ones first; `length` returns its length, `drain` removes a
     /// range.
-    pub(crate) fn remove(&mut self, length: fn(&T) -> usize, drain: fn(&mut T, Range<usize>), retargeted: bool) {
-        parts(length(&self.best), |part| {
+    pub(crate) fn remove(&mut self, length: fn(&T) -> usize, drain: fn(&mut T, Range<usize>), retarget: bool) {
+        parts(length(&self.best), |chunk| {
             let mut candidate = self.best.clone();
-            drain(&mut candidate, part);
-            self.keep(&candidate) || (retargeted && self.retarget_crash(&candidate))
+            drain(&mut candidate, chunk);
+            self.keep(&candidate) || (retarget && self.retarget_crash(&candidate))
         });
     }
 

@@ -52,7 +52,7 @@ impl Diagnostic {
 /// Builds the mutants of `draw`, and stores it with the first `count` of them that compile.
 pub fn build(root: &Path, store: &Store, mut draw: Draw) -> Result<()> {
     let sources = Sources::read(root, store.dir())?;
-    store.forget_build(&draw)?;
+    store.remove_build(&draw)?;
 
     let executable = loop {
         // An interrupted build continues with the sites that are left.
@@ -117,8 +117,8 @@ fn drop_suspects(mutants: &mut Vec<Mutant>, errors: &[Diagnostic]) -> Result<()>
 /// Returns the mutants in the lines of an error. If there are none, returns those in the functions around these lines.
 fn suspects(mutants: &[Mutant], error: &Diagnostic) -> Vec<usize> {
     let within = |lines: fn(&Site) -> &RangeInclusive<usize>| -> Vec<usize> {
-        let named = mutants.iter().filter(|mutant| error.points_to(&mutant.place.file, lines(&mutant.place)));
-        named.map(|mutant| mutant.number).collect()
+        let matching = mutants.iter().filter(|mutant| error.points_to(&mutant.place.file, lines(&mutant.place)));
+        matching.map(|mutant| mutant.number).collect()
     };
 
     let in_lines = within(|place| &place.lines);

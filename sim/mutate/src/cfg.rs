@@ -9,10 +9,10 @@ const FEATURES: [&str; 6] = ["cluster", "command", "json", "replicated", "runtim
 /// Returns whether the simulator compiles code that has these attributes.
 pub fn is_compiled(attributes: &[Attribute]) -> bool {
     let mut conditions = attributes.iter().filter(|attribute| attribute.path().is_ident("cfg"));
-    conditions.all(|attribute| attribute.parse_args().is_ok_and(|condition| holds(&condition)))
+    conditions.all(|attribute| attribute.parse_args().is_ok_and(|condition| evaluate(&condition)))
 }
 
-fn holds(condition: &Meta) -> bool {
+fn evaluate(condition: &Meta) -> bool {
     let name = condition.path().get_ident().map(ToString::to_string).unwrap_or_default();
     match condition {
         Meta::Path(_) => name == "unix" || name == "debug_assertions",
@@ -28,9 +28,9 @@ fn holds(condition: &Meta) -> bool {
         Meta::List(list) => {
             let parts = list.parse_args_with(Punctuated::<Meta, Token![,]>::parse_terminated).unwrap_or_default();
             match name.as_str() {
-                "all" => parts.iter().all(holds),
-                "any" => parts.iter().any(holds),
-                "not" => !parts.iter().any(holds),
+                "all" => parts.iter().all(evaluate),
+                "any" => parts.iter().any(evaluate),
+                "not" => !parts.iter().any(evaluate),
                 _ => false,
             }
         }

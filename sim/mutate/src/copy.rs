@@ -16,8 +16,8 @@ const SWITCHES: &str = include_str!("switches.rs");
 
 fn git(dir: &Path, arguments: &[&str]) -> Result<String> {
     let output = Command::new("git").args(arguments).current_dir(dir).output().context("cannot start git")?;
-    let complaint = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "run this in a clone of the repository; git says: {}", complaint.trim());
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "run this in a clone of the repository; git says: {}", stderr.trim());
     String::from_utf8(output.stdout).context("a path in the repository is not UTF-8")
 }
 
@@ -30,14 +30,14 @@ pub fn repository_root() -> Result<PathBuf> {
 pub struct Sources(Vec<(String, Vec<u8>)>);
 
 impl Sources {
-    /// Reads all files that git does not ignore, except those below `own_dir`.
-    pub fn read(root: &Path, own_dir: &Path) -> Result<Sources> {
+    /// Reads all files that git does not ignore, except those below `store_dir`.
+    pub fn read(root: &Path, store_dir: &Path) -> Result<Sources> {
         let listed = git(root, &["ls-files", "-z", "--cached", "--others", "--exclude-standard"])?;
         let mut files = Vec::new();
         for file in listed.split_terminator('\0') {
             let path = root.join(file);
             // Git also lists files whose deletion is not staged.
-            if path.is_file() && !path.starts_with(own_dir) {
+            if path.is_file() && !path.starts_with(store_dir) {
                 files.push((file.to_owned(), fs::read(path).with_context(|| format!("cannot read {file}"))?));
             }
         }
@@ -50,8 +50,8 @@ impl Sources {
         write_if_changed(&copy.join(SWITCHES_FILE), SWITCHES.as_bytes())?;
 
         for (file, original) in &self.0 {
-            let own: Vec<&Mutant> = mutants.iter().filter(|mutant| mutant.place.file == *file).collect();
-            let mut content = with_switches(original, &own);
+            let file_mutants: Vec<&Mutant> = mutants.iter().filter(|mutant| mutant.place.file == *file).collect();
+            let mut content = with_switches(original, &file_mutants);
             if file == "src/lib.rs" {
                 content.extend(b"\npub mod mutant;\n");
             }
@@ -71,10 +71,10 @@ impl Sources {
 }
 
 fn write_if_changed(path: &Path, content: &[u8]) -> Result<()> {
-    if fs::read(path).is_ok_and(|present| present == content) {
+    if fs::read(path).is_ok_and(|existing| existing == content) {
         return Ok(());
     }
-    let dir = path.parent().expect("a file of the copy has a directory");
+    let dir = path.parent().expect("a copied file has a parent directory");
     let written = fs::create_dir_all(dir).and_then(|()| fs::write(path, content));
     written.with_context(|| format!("cannot write {}", path.display()))
 }
@@ -117,9 +117,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn switches_nest_and_keep_the_lines() {
+    fn nested_switches_preserve_line_numbers() {
         let source = "fn f() {\nif a || b { c(|| { d(); });e(); }\nif let X = y {}\n}";
-        let places = crate::places::of_file("a.rs", source).unwrap().places;
+        let places = crate::places::scan_file("a.rs", source).unwrap().places;
         let mutants: Vec<Mutant> = (1..).zip(places).map(|(number, place)| Mutant { number, place }).collect();
 
         let content = with_switches(source.as_bytes(), &Vec::from_iter(&mutants));

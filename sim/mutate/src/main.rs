@@ -152,7 +152,7 @@ fn draw(root: &Path, store: &Store, options: DrawOptions) -> Result<()> {
         places: 0,
         mutants: Vec::new(),
     };
-    let mut places = places::of_product(root, draw.has_server())?;
+    let mut places = places::find_sites(root, draw.has_server())?;
     if !options.only.is_empty() {
         places.retain(|place| options.only.iter().any(|path| place.file.starts_with(path)));
     }
@@ -165,14 +165,14 @@ fn draw(root: &Path, store: &Store, options: DrawOptions) -> Result<()> {
     places.truncate(draw.count.saturating_add(spares));
     draw.mutants = (1..).zip(places).map(|(number, place)| Mutant { number, place }).collect();
 
-    store.forget_verdicts()?;
+    store.remove_verdicts()?;
     build::build(root, store, draw)
 }
 
 /// Builds the mutants of the stored draw at their current source locations.
 fn rebuild(root: &Path, store: &Store) -> Result<()> {
     let mut draw = store.draw()?;
-    let places = places::of_product(root, draw.has_server())?;
+    let places = places::find_sites(root, draw.has_server())?;
 
     for Mutant { number, place } in std::mem::take(&mut draw.mutants) {
         match places.iter().find(|current| current.is_same_as(&place)) {
@@ -191,22 +191,22 @@ fn run(store: &Store, options: &RunOptions) -> Result<()> {
         mutant.with_context(|| format!("there is no mutant {number}; `cargo mutate report` lists the survivors"))?;
     }
 
-    let mut due = Vec::new();
+    let mut pending = Vec::new();
     for mutant in &draw.mutants {
-        let is_due = match store.verdict(mutant.number)? {
+        let should_run = match store.verdict(mutant.number)? {
             _ if !options.numbers.is_empty() => options.numbers.contains(&mutant.number),
             None => true,
             Some(Verdict::Killed { .. }) => false,
             Some(_) => options.survivors,
         };
-        if is_due {
-            due.push(mutant);
+        if should_run {
+            pending.push(mutant);
         }
     }
 
     let jobs = options.jobs.or_else(|| std::thread::available_parallelism().ok()).map_or(1, usize::from);
     let surveys = trials::survey_all(store, &draw, options.survey, jobs)?;
-    trials::in_parallel(&due, jobs, |mutant| {
+    trials::in_parallel(&pending, jobs, |mutant| {
         let verdict = trials::try_mutant(store, &draw, &surveys, mutant.number, options.seconds)?;
         store.save_verdict(mutant.number, &verdict)?;
         println!("{:>4} {}:{}: {verdict}", mutant.number, mutant.place.file, mutant.place.lines.start());

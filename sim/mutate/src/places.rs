@@ -50,7 +50,7 @@ const HOOKS: [&str; 11] = [
 ];
 
 /// Maximum length of a code excerpt in the report.
-const SHOWN_CHARS_MAX: usize = 110;
+const EXCERPT_CHARS_MAX: usize = 110;
 
 /// The kind of mutation. A mutated condition is still evaluated for its side effects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,10 +81,10 @@ pub struct Site {
 impl Site {
     /// Returns whether both are the same site, in versions of a file whose other lines may differ.
     pub fn is_same_as(&self, other: &Site) -> bool {
-        self.is_twin_of(other) && self.twins_before == other.twins_before
+        self.has_same_mutation(other) && self.twins_before == other.twins_before
     }
 
-    fn is_twin_of(&self, other: &Site) -> bool {
+    fn has_same_mutation(&self, other: &Site) -> bool {
         self.code == other.code
             && self.change == other.change
             && self.function == other.function
@@ -104,14 +104,14 @@ impl fmt::Display for Site {
             Change::AlwaysTrue => "always true",
             Change::CallLeftOut => "left out",
         };
-        let shown: String = self.code.chars().take(SHOWN_CHARS_MAX).collect();
-        let rest = if shown.len() < self.code.len() { " .." } else { "" };
-        write!(f, "{}:{} in {}, {change}: {shown}{rest}", self.file, self.lines.start(), self.function)
+        let excerpt: String = self.code.chars().take(EXCERPT_CHARS_MAX).collect();
+        let ellipsis = if excerpt.len() < self.code.len() { " .." } else { "" };
+        write!(f, "{}:{} in {}, {change}: {excerpt}{ellipsis}", self.file, self.lines.start(), self.function)
     }
 }
 
 /// Returns the library's mutation sites, plus the server's if `has_server` is set, in a fixed order.
-pub fn of_product(root: &Path, has_server: bool) -> Result<Vec<Site>> {
+pub fn find_sites(root: &Path, has_server: bool) -> Result<Vec<Site>> {
     // Each file comes with the directory of its modules.
     let mut files = vec![("src/lib.rs".to_owned(), "src".to_owned())];
     if has_server {
@@ -122,7 +122,7 @@ pub fn of_product(root: &Path, has_server: bool) -> Result<Vec<Site>> {
     let mut places = Vec::new();
     while let Some((file, dir)) = files.pop() {
         let source = std::fs::read_to_string(root.join(&file)).with_context(|| format!("cannot read {file}"))?;
-        let found = of_file(&file, &source)?;
+        let found = scan_file(&file, &source)?;
         places.extend(found.places);
 
         for name in found.modules {
@@ -140,20 +140,20 @@ pub fn of_product(root: &Path, has_server: bool) -> Result<Vec<Site>> {
 
 /// The findings in one file.
 #[derive(Default)]
-pub struct Found {
+pub struct FileScan {
     pub places: Vec<Site>,
     /// The modules that have files of their own, as paths from the directory of this file's modules.
     modules: Vec<String>,
 }
 
 /// Searches the `source` of one `file`.
-pub fn of_file(file: &str, source: &str) -> Result<Found> {
+pub fn scan_file(file: &str, source: &str) -> Result<FileScan> {
     let syntax: syn::File = syn::parse_str(source).with_context(|| format!("cannot parse {file}"))?;
-    let mut search = Search { file, source, inline_modules: Vec::new(), scope: None, found: Found::default() };
+    let mut visitor = SiteVisitor { file, source, inline_modules: Vec::new(), scope: None, found: FileScan::default() };
     if is_compiled(&syntax.attrs) {
-        search.visit_file(&syntax);
+        visitor.visit_file(&syntax);
     }
-    Ok(search.found)
+    Ok(visitor.found)
 }
 
 /// The function, constant or static around a site.
@@ -165,21 +165,21 @@ struct Scope {
     is_const: bool,
 }
 
-struct Search<'a> {
+struct SiteVisitor<'a> {
     file: &'a str,
     source: &'a str,
     inline_modules: Vec<String>,
     scope: Option<Scope>,
-    found: Found,
+    found: FileScan,
 }
 
-impl Search<'_> {
+impl SiteVisitor<'_> {
     fn add(&mut self, span: Span, change: Change) {
         let Some(scope) = self.scope.as_ref().filter(|scope| !scope.is_const) else { return };
         let bytes = span.byte_range();
         let words: Vec<&str> = self.source[bytes.clone()].split_whitespace().collect();
 
-        let mut place = Site {
+        let mut site = Site {
             file: self.file.to_owned(),
             bytes,
             lines: span.start().line..=span.end().line,
@@ -189,12 +189,12 @@ impl Search<'_> {
             code: words.join(" "),
             twins_before: 0,
         };
-        place.twins_before = self.found.places.iter().filter(|earlier| earlier.is_twin_of(&place)).count();
-        self.found.places.push(place);
+        site.twins_before = self.found.places.iter().filter(|earlier| earlier.has_same_mutation(&site)).count();
+        self.found.places.push(site);
     }
 
     fn add_condition(&mut self, condition: &Expr) {
-        if asks_hook(condition) {
+        if depends_on_hook(condition) {
             return;
         }
 
@@ -206,7 +206,7 @@ impl Search<'_> {
         }
     }
 
-    fn within(&mut self, scope: Option<Scope>, visit: impl FnOnce(&mut Self)) {
+    fn with_scope(&mut self, scope: Option<Scope>, visit: impl FnOnce(&mut Self)) {
         let outer = std::mem::replace(&mut self.scope, scope);
         visit(self);
         self.scope = outer;
@@ -220,14 +220,14 @@ impl Search<'_> {
 
         let lines = signature.ident.span().start().line..=body.brace_token.span.close().end().line;
         let scope = Scope { name, lines, is_const: signature.constness.is_some() };
-        self.within(Some(scope), |search| search.visit_block(body));
+        self.with_scope(Some(scope), |visitor| visitor.visit_block(body));
     }
 
     /// Visits the value of a constant or a static. Only its closures have sites.
     fn visit_constant(&mut self, name: &Ident, value: &Expr) {
         let lines = name.span().start().line..=value.span().end().line;
         let scope = Scope { name: name.to_string(), lines, is_const: true };
-        self.within(Some(scope), |search| search.visit_expr(value));
+        self.with_scope(Some(scope), |visitor| visitor.visit_expr(value));
     }
 
     fn scope_with(&self, is_const: bool) -> Option<Scope> {
@@ -235,7 +235,7 @@ impl Search<'_> {
     }
 }
 
-impl<'ast> Visit<'ast> for Search<'_> {
+impl<'ast> Visit<'ast> for SiteVisitor<'_> {
     fn visit_item(&mut self, item: &'ast syn::Item) {
         match item {
             syn::Item::Fn(item) if is_compiled(&item.attrs) => self.visit_function(&item.sig, &item.block),
@@ -272,11 +272,11 @@ impl<'ast> Visit<'ast> for Search<'_> {
     }
 
     fn visit_expr_const(&mut self, block: &'ast syn::ExprConst) {
-        self.within(self.scope_with(true), |search| visit::visit_expr_const(search, block));
+        self.with_scope(self.scope_with(true), |visitor| visit::visit_expr_const(visitor, block));
     }
 
     fn visit_expr_closure(&mut self, closure: &'ast syn::ExprClosure) {
-        self.within(self.scope_with(false), |search| visit::visit_expr_closure(search, closure));
+        self.with_scope(self.scope_with(false), |visitor| visit::visit_expr_closure(visitor, closure));
     }
 
     fn visit_expr_if(&mut self, branch: &'ast syn::ExprIf) {
@@ -354,16 +354,18 @@ fn called_name(expression: &Expr) -> Option<String> {
 fn has_let(condition: &Expr) -> bool {
     match condition {
         Expr::Let(_) => true,
-        Expr::Binary(both) if matches!(both.op, BinOp::And(_)) => has_let(&both.left) || has_let(&both.right),
+        Expr::Binary(binary) if matches!(binary.op, BinOp::And(_)) => has_let(&binary.left) || has_let(&binary.right),
         _ => false,
     }
 }
 
 /// Returns whether only the simulator can make a condition true.
-fn asks_hook(condition: &Expr) -> bool {
+fn depends_on_hook(condition: &Expr) -> bool {
     match condition {
-        Expr::Let(binding) => asks_hook(&binding.expr),
-        Expr::Binary(both) if matches!(both.op, BinOp::And(_)) => asks_hook(&both.left) || asks_hook(&both.right),
+        Expr::Let(binding) => depends_on_hook(&binding.expr),
+        Expr::Binary(binary) if matches!(binary.op, BinOp::And(_)) => {
+            depends_on_hook(&binary.left) || depends_on_hook(&binary.right)
+        }
         other => called_name(other).is_some_and(|name| HOOKS.contains(&name.as_str())),
     }
 }
@@ -372,12 +374,12 @@ fn asks_hook(condition: &Expr) -> bool {
 mod tests {
     use super::*;
 
-    fn shown(source: &str) -> Vec<String> {
-        of_file("a.rs", source).unwrap().places.iter().map(ToString::to_string).collect()
+    fn describe_sites(source: &str) -> Vec<String> {
+        scan_file("a.rs", source).unwrap().places.iter().map(ToString::to_string).collect()
     }
 
     #[test]
-    fn conditions_guards_and_calls_are_places() {
+    fn finds_conditions_guards_and_calls() {
         let source = "fn f() {
             // Größe
             if a  > 1 { log.sync()?; }
@@ -394,11 +396,11 @@ mod tests {
             "a.rs:5 in f, never true: n == 0",
             "a.rs:5 in f, always true: n == 0",
         ];
-        assert_eq!(shown(source), expected);
+        assert_eq!(describe_sites(source), expected);
     }
 
     #[test]
-    fn tests_constants_macros_and_hooks_have_no_places() {
+    fn skips_tests_constants_macros_and_hooks() {
         let source = r#"
             #[cfg(test)] mod tests { fn f() { a(); } }
             #[cfg(not(target_os = "linux"))] impl A { fn f() { a(); } }
@@ -414,32 +416,32 @@ mod tests {
                 drop(guard);
                 const { if a { b } else { c } };
             }"#;
-        assert_eq!(shown(source), [""; 0]);
+        assert_eq!(describe_sites(source), [""; 0]);
     }
 
     #[test]
-    fn closures_in_constants_have_places() {
-        assert_eq!(shown("const ALL: [F; 1] = [|| { a(); }];"), ["a.rs:1 in ALL, left out: a();"]);
+    fn finds_sites_in_const_closures() {
+        assert_eq!(describe_sites("const ALL: [F; 1] = [|| { a(); }];"), ["a.rs:1 in ALL, left out: a();"]);
     }
 
     #[test]
-    fn a_place_is_found_again_after_its_lines_have_moved() {
-        let before = of_file("a.rs", "fn f() { a(); a(); }").unwrap().places;
-        let after = of_file("a.rs", "fn g() { a(); }\nfn f() {\nb();\na();\na();\n}").unwrap().places;
-        let same: Vec<_> = after.iter().filter(|place| place.is_same_as(&before[1])).collect();
+    fn site_identity_survives_line_changes() {
+        let before = scan_file("a.rs", "fn f() { a(); a(); }").unwrap().places;
+        let after = scan_file("a.rs", "fn g() { a(); }\nfn f() {\nb();\na();\na();\n}").unwrap().places;
+        let same: Vec<_> = after.iter().filter(|site| site.is_same_as(&before[1])).collect();
         assert_eq!(same.len(), 1);
         assert_eq!(same[0].lines, 5..=5);
     }
 
     #[test]
-    fn the_product_has_places_in_all_its_layers_and_none_in_tests() {
+    fn finds_sites_in_every_layer_but_not_in_tests() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-        let places = of_product(&root, true).unwrap();
+        let places = find_sites(&root, true).unwrap();
 
         for module in ["log", "lsm", "raft", "command", "replicated", "server"] {
-            assert!(places.iter().any(|place| place.module() == module), "{module}");
+            assert!(places.iter().any(|site| site.module() == module), "{module}");
         }
-        let is_foreign = |file: &str| ["tests", "test_", "src/bin", "/s3/"].iter().any(|part| file.contains(part));
-        assert_eq!(places.iter().map(|place| &place.file).find(|file| is_foreign(file)), None);
+        let is_excluded = |file: &str| ["tests", "test_", "src/bin", "/s3/"].iter().any(|part| file.contains(part));
+        assert_eq!(places.iter().map(|site| &site.file).find(|file| is_excluded(file)), None);
     }
 }

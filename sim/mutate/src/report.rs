@@ -24,14 +24,14 @@ impl Tally {
     fn print(&self, name: &str) {
         let Tally { killed, survived, not_reached } = *self;
         let mutants = killed + survived + not_reached;
-        let share = |whole: usize| match whole {
+        let kill_rate = |total: usize| match total {
             0 => "-".to_owned(),
-            _ => format!("{:.0}%", 100.0 * killed as f64 / whole as f64),
+            _ => format!("{:.0}%", 100.0 * killed as f64 / total as f64),
         };
 
-        let of_all = share(mutants);
-        let of_reached = share(killed + survived);
-        println!("{name:12} {mutants:>7} {killed:>7} {survived:>9} {not_reached:>12} {of_all:>14} {of_reached:>11}");
+        let overall = kill_rate(mutants);
+        let reached = kill_rate(killed + survived);
+        println!("{name:12} {mutants:>7} {killed:>7} {survived:>9} {not_reached:>12} {overall:>14} {reached:>11}");
     }
 }
 
@@ -59,11 +59,11 @@ pub fn print(store: &Store) -> Result<()> {
         }
     }
 
-    print_shares(&verdicts);
-    print_effort(store, &draw, &verdicts)
+    print_kill_rates(&verdicts);
+    print_cpu_time(store, &draw, &verdicts)
 }
 
-fn print_shares(verdicts: &[(&Mutant, Verdict)]) {
+fn print_kill_rates(verdicts: &[(&Mutant, Verdict)]) {
     let mut modules: BTreeMap<&str, Tally> = BTreeMap::new();
     let mut all = Tally::default();
     for (mutant, verdict) in verdicts {
@@ -78,7 +78,7 @@ fn print_shares(verdicts: &[(&Mutant, Verdict)]) {
     all.print("all");
 }
 
-fn print_effort(store: &Store, draw: &Draw, verdicts: &[(&Mutant, Verdict)]) -> Result<()> {
+fn print_cpu_time(store: &Store, draw: &Draw, verdicts: &[(&Mutant, Verdict)]) -> Result<()> {
     let build = if draw.is_debug { "a debug build" } else { "an optimised build" };
     println!("\nseed {}: {} mutants of {} places, in {build}", draw.seed, draw.count, draw.places);
 
@@ -86,8 +86,8 @@ fn print_effort(store: &Store, draw: &Draw, verdicts: &[(&Mutant, Verdict)]) -> 
         let Some(survey) = store.survey(profile)? else { continue };
         let seconds = survey.cost.as_secs_f64();
         println!("survey of {profile}: {} seeds in {seconds:.0} processor seconds", survey.passed.len());
-        for (seed, why) in &survey.failed {
-            println!("  left out, since it fails without a mutant: {profile} {seed}: {why}");
+        for (seed, reason) in &survey.failed {
+            println!("  left out, since it fails without a mutant: {profile} {seed}: {reason}");
         }
     }
 

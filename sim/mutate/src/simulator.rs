@@ -22,7 +22,7 @@ const TICK: Duration = Duration::from_millis(10);
 /// SIGHUP, SIGINT and SIGTERM, which come from the user and not from a mutant.
 const STOP_SIGNALS: [i32; 3] = [1, 2, 15];
 /// Maximum length of the violation text in a verdict.
-const WHY_CHARS_MAX: usize = 160;
+const REASON_CHARS_MAX: usize = 160;
 
 /// The end of a run.
 pub enum RunOutcome {
@@ -39,9 +39,9 @@ pub enum RunOutcome {
 pub struct Simulator {
     child: Child,
     requests: ChildStdin,
-    answers: Receiver<String>,
+    responses: Receiver<String>,
     /// The CPU time of the process, when it was last read.
-    cost: Duration,
+    cpu_time: Duration,
 }
 
 impl Simulator {
@@ -54,34 +54,34 @@ impl Simulator {
 
         let requests = child.stdin.take().expect("piped");
         let output = BufReader::new(child.stdout.take().expect("piped"));
-        let (sender, answers) = channel();
+        let (sender, responses) = channel();
         std::thread::spawn(move || {
             for line in output.lines().map_while(Result::ok) {
                 let _ = sender.send(line);
             }
         });
-        Ok(Simulator { child, requests, answers, cost: Duration::ZERO })
+        Ok(Simulator { child, requests, responses, cpu_time: Duration::ZERO })
     }
 
     /// Runs a seed for at most `limit`. Returns the outcome and the CPU time used.
     pub fn run(&mut self, profile: &str, seed: u64, limit: Duration) -> Result<(RunOutcome, Duration)> {
-        let before = self.cost;
+        let before = self.cpu_time;
         // If the process has died, the end of its output shows that.
         let _ = self.requests.write_all(format!("{profile} {seed}\n").as_bytes());
-        let ending = self.await_ending(before + limit)?;
-        Ok((ending, self.cost - before))
+        let outcome = self.wait_for_outcome(before + limit)?;
+        Ok((outcome, self.cpu_time - before))
     }
 
-    fn await_ending(&mut self, cost_max: Duration) -> Result<RunOutcome> {
-        let failed = |why: &str| Ok(RunOutcome::Failed { why: why.chars().take(WHY_CHARS_MAX).collect() });
+    fn wait_for_outcome(&mut self, cpu_time_max: Duration) -> Result<RunOutcome> {
+        let failed = |why: &str| Ok(RunOutcome::Failed { why: why.chars().take(REASON_CHARS_MAX).collect() });
         let mut idle_polls = 0;
         loop {
-            let answer = self.answers.recv_timeout(POLL_INTERVAL);
-            let cost = self.read_cost()?;
-            idle_polls = if cost == self.cost { idle_polls + 1 } else { 0 };
-            self.cost = cost;
+            let response = self.responses.recv_timeout(POLL_INTERVAL);
+            let cpu_time = self.read_cpu_time()?;
+            idle_polls = if cpu_time == self.cpu_time { idle_polls + 1 } else { 0 };
+            self.cpu_time = cpu_time;
 
-            match answer {
+            match response {
                 Ok(line) => match line.split_once(' ') {
                     Some(("passed", hash)) => return Ok(RunOutcome::Passed { hash: hash.to_owned() }),
                     Some(("failed", why)) => return failed(why),
@@ -92,7 +92,7 @@ impl Simulator {
                 Err(RecvTimeoutError::Timeout) => {}
             }
 
-            if cost > cost_max || idle_polls > IDLE_POLLS_MAX {
+            if cpu_time > cpu_time_max || idle_polls > IDLE_POLLS_MAX {
                 return failed("hangs");
             }
             if self.read_resident_kib()? > RESIDENT_KIB_MAX {
@@ -114,7 +114,7 @@ impl Simulator {
         std::fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))
     }
 
-    fn read_cost(&self) -> Result<Duration> {
+    fn read_cpu_time(&self) -> Result<Duration> {
         let stat = self.read_proc("stat")?;
         // The times in user and kernel mode are the 12th and 13th field after the name, which may have blanks.
         let (_, fields) = stat.rsplit_once(") ").context("/proc/PID/stat has no name")?;

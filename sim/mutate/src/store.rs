@@ -117,11 +117,11 @@ impl fmt::Display for Store {
 impl Store {
     /// Opens or creates the directory. It refuses one with other files, since a build deletes files below it.
     pub fn open(dir: &Path) -> Result<Store> {
-        let failed = || format!("cannot use {}", dir.display());
-        fs::create_dir_all(dir).with_context(failed)?;
-        let is_empty = fs::read_dir(dir).with_context(failed)?.next().is_none();
+        let context = || format!("cannot use {}", dir.display());
+        fs::create_dir_all(dir).with_context(context)?;
+        let is_empty = fs::read_dir(dir).with_context(context)?.next().is_none();
         ensure!(is_empty || dir.join(LOCK).exists(), "{} has other files; give --dir a new directory", dir.display());
-        Ok(Store { dir: dir.canonicalize().with_context(failed)? })
+        Ok(Store { dir: dir.canonicalize().with_context(context)? })
     }
 
     /// Keeps other commands from changing the directory until the file is dropped.
@@ -144,7 +144,7 @@ impl Store {
     }
 
     pub fn save_program(&self, draw: &Draw, executable: &Path) -> Result<()> {
-        publish(&self.program(draw), |temporary| fs::copy(executable, temporary).map(drop))
+        write_atomically(&self.program(draw), |temporary| fs::copy(executable, temporary).map(drop))
     }
 
     pub fn draw(&self) -> Result<Draw> {
@@ -175,12 +175,12 @@ impl Store {
         self.dir.join("verdicts").exists()
     }
 
-    pub fn forget_verdicts(&self) -> Result<()> {
+    pub fn remove_verdicts(&self) -> Result<()> {
         remove(&self.dir.join("verdicts"))
     }
 
     /// Deletes the program, and the surveys, which are valid for one build only.
-    pub fn forget_build(&self, draw: &Draw) -> Result<()> {
+    pub fn remove_build(&self, draw: &Draw) -> Result<()> {
         remove(&self.program(draw))?;
         remove(&self.dir.join("surveys"))
     }
@@ -196,17 +196,17 @@ impl Store {
 
     fn write(&self, name: &str, value: &impl Serialize) -> Result<()> {
         let bytes = serde_json::to_vec(value)?;
-        publish(&self.dir.join(name), |temporary| fs::write(temporary, bytes))
+        write_atomically(&self.dir.join(name), |temporary| fs::write(temporary, bytes))
     }
 }
 
 /// Lets `fill` write a temporary file, and renames that to `path`.
-fn publish(path: &Path, fill: impl FnOnce(&Path) -> io::Result<()>) -> Result<()> {
-    let failed = || format!("cannot write {}", path.display());
+fn write_atomically(path: &Path, fill: impl FnOnce(&Path) -> io::Result<()>) -> Result<()> {
+    let context = || format!("cannot write {}", path.display());
     let temporary = path.with_extension("new");
-    fs::create_dir_all(path.parent().expect("a file of the store has a directory")).with_context(failed)?;
-    fill(&temporary).with_context(failed)?;
-    fs::rename(&temporary, path).with_context(failed)
+    fs::create_dir_all(path.parent().expect("a stored file has a parent directory")).with_context(context)?;
+    fill(&temporary).with_context(context)?;
+    fs::rename(&temporary, path).with_context(context)
 }
 
 fn remove(path: &Path) -> Result<()> {

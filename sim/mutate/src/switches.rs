@@ -16,19 +16,23 @@ unsafe extern "C" {
     fn mmap(address: *mut u8, length: usize, protection: i32, flags: i32, file: i32, offset: isize) -> *mut u8;
 }
 
-static ON: LazyLock<Option<usize>> = LazyLock::new(|| {
+static ENABLED_MUTANT: LazyLock<Option<usize>> = LazyLock::new(|| {
     let number = std::env::var("AIDB_MUTANT").ok()?;
-    Some(number.parse().expect("AIDB_MUTANT is the number of a mutant"))
+    Some(number.parse().expect("AIDB_MUTANT must be a mutant number"))
 });
 
 static HITS: LazyLock<&[AtomicU8]> = LazyLock::new(|| {
     let Some(path) = std::env::var_os("AIDB_MUTANT_HITS") else { return &[] };
-    let file = std::fs::File::options().read(true).write(true).open(path).expect("AIDB_MUTANT_HITS names a file");
+    let file = std::fs::File::options()
+        .read(true)
+        .write(true)
+        .open(path)
+        .expect("AIDB_MUTANT_HITS must be the path to a writable file");
     let length = file.metadata().expect("an open file has a length").len() as usize;
 
     // SAFETY: the system chooses an unused address.
     let start = unsafe { mmap(std::ptr::null_mut(), length, PROT_READ_WRITE, MAP_SHARED, file.as_raw_fd(), 0) };
-    assert!(start.addr() != usize::MAX, "cannot map the file of hits");
+    assert!(start.addr() != usize::MAX, "cannot map the hits file");
     // SAFETY: the mapping has this length and is never removed, and the file keeps its length.
     unsafe { std::slice::from_raw_parts(start.cast(), length) }
 });
@@ -39,5 +43,5 @@ pub fn is_on(number: usize) -> bool {
     if let Some(hit) = HITS.get(number) {
         hit.store(1, Ordering::Relaxed);
     }
-    *ON == Some(number)
+    *ENABLED_MUTANT == Some(number)
 }

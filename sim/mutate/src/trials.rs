@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// The time limit of a run in the survey, as in a sweep.
-const SURVEY_RUN_MAX: Duration = Duration::from_secs(180);
+const SURVEY_RUN_TIMEOUT: Duration = Duration::from_secs(180);
 /// The survey gives up on a profile if this many seeds fail before one passes.
 const FIRST_FAILURES_MAX: usize = 20;
 /// Profile `node` includes the `redis` and `replica` runs. To avoid duplicates, each profile gets a disjoint range of
@@ -28,7 +28,7 @@ const SLOWDOWN_MAX: u32 = 10;
 /// Does `work` for all items on `jobs` threads. After an error no further item is begun.
 pub fn in_parallel<T: Sync>(items: &[T], jobs: usize, work: impl Fn(&T) -> Result<()> + Sync) -> Result<()> {
     let next = AtomicUsize::new(0);
-    let work_off = || -> Result<()> {
+    let worker = || -> Result<()> {
         while let Some(item) = items.get(next.fetch_add(1, Ordering::Relaxed)) {
             work(item).inspect_err(|_| next.store(items.len(), Ordering::Relaxed))?;
         }
@@ -36,7 +36,7 @@ pub fn in_parallel<T: Sync>(items: &[T], jobs: usize, work: impl Fn(&T) -> Resul
     };
 
     std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..jobs.min(items.len())).map(|_| scope.spawn(work_off)).collect();
+        let threads: Vec<_> = (0..jobs.min(items.len())).map(|_| scope.spawn(worker)).collect();
         for thread in threads {
             thread.join().expect("no job panics")?;
         }
@@ -72,8 +72,8 @@ fn survey(store: &Store, draw: &Draw, profile: &str, budget: Duration) -> Result
     let first_seed = PROFILES.iter().take_while(|name| **name != profile).count() as u64 * SEEDS_PER_PROFILE;
 
     for seed in first_seed..first_seed + SEEDS_PER_PROFILE {
-        let (ending, cost) = simulator.run(profile, seed, SURVEY_RUN_MAX)?;
-        match ending {
+        let (outcome, cost) = simulator.run(profile, seed, SURVEY_RUN_TIMEOUT)?;
+        match outcome {
             RunOutcome::Passed { hash } => {
                 hits_file.read_exact_at(&mut hits, 0)?;
                 let reached = (0..hits.len()).filter(|number| hits[*number] != 0).collect();
@@ -126,17 +126,17 @@ pub fn try_mutant(store: &Store, draw: &Draw, surveys: &[Survey], number: usize,
     let mut changed_runs = 0;
     let mut cost = Duration::ZERO;
     while cost < budget {
-        let open = queues.iter_mut().filter(|queue| !queue.seeds.is_empty());
-        let Some(queue) = open.min_by_key(|queue| queue.cost) else { break };
+        let non_empty = queues.iter_mut().filter(|queue| !queue.seeds.is_empty());
+        let Some(queue) = non_empty.min_by_key(|queue| queue.cost) else { break };
         let surveyed = queue.seeds.pop_front().expect("the queue is not empty");
 
         let limit = budget + surveyed.cost * SLOWDOWN_MAX;
-        let (ending, run_cost) = simulator.run(queue.profile, surveyed.seed, limit)?;
+        let (outcome, run_cost) = simulator.run(queue.profile, surveyed.seed, limit)?;
         runs += 1;
         cost += run_cost;
         queue.cost += run_cost;
 
-        match ending {
+        match outcome {
             RunOutcome::Passed { hash } => changed_runs += usize::from(hash != surveyed.hash),
             RunOutcome::Failed { why } => {
                 return Ok(Verdict::Killed { profile: queue.profile.to_owned(), seed: surveyed.seed, why, cost });

@@ -91,7 +91,7 @@ fn mutate(root: &Path, arguments: &str) -> Result<String, String> {
 }
 
 #[track_caller]
-fn assert_has(text: &str, parts: &[&str]) {
+fn assert_contains_all(text: &str, parts: &[&str]) {
     let words: Vec<&str> = text.split_whitespace().collect();
     for part in parts {
         assert!(words.join(" ").contains(part), "'{part}' is not in:\n{text}");
@@ -102,12 +102,12 @@ fn assert_has(text: &str, parts: &[&str]) {
 fn each_mutant_gets_a_verdict_and_a_new_checker_kills_the_survivor() {
     let toy = toy();
     let root = toy.path();
-    let drawn = mutate(root, "draw --profile engine").unwrap();
-    assert_has(&drawn, &["since it does not compile", "src/toy.rs:12 in work", "5 mutants of 6 places"]);
+    let draw_output = mutate(root, "draw --profile engine").unwrap();
+    assert_contains_all(&draw_output, &["since it does not compile", "src/toy.rs:12 in work", "5 mutants of 6 places"]);
     assert_eq!(fs::read_to_string(root.join("src/toy.rs")).unwrap(), PRODUCT);
 
     let report = mutate(root, "run --survey 0.1 --seconds 0.3").unwrap();
-    let fates = [
+    let verdicts = [
         "src/toy.rs:2: killed by engine 0: lost-write",
         "src/toy.rs:6: killed by engine 0: hangs",
         "src/toy.rs:9: killed by engine 0: crashes",
@@ -116,12 +116,12 @@ fn each_mutant_gets_a_verdict_and_a_new_checker_kills_the_survivor() {
         "toy 5 3 1 1 60% 75%",
         "fails without a mutant: engine 1: lost-write",
     ];
-    assert_has(&report, &fates);
+    assert_contains_all(&report, &verdicts);
 
     // A repeated run has nothing left to do, and a new draw does not delete the results unasked.
     assert_eq!(mutate(root, "run").unwrap(), mutate(root, "report").unwrap());
-    assert_has(&mutate(root, "draw --profile engine").unwrap_err(), &["--replace"]);
-    assert_has(&mutate(root, "run 99").unwrap_err(), &["there is no mutant 99"]);
+    assert_contains_all(&mutate(root, "draw --profile engine").unwrap_err(), &["--replace"]);
+    assert_contains_all(&mutate(root, "run 99").unwrap_err(), &["there is no mutant 99"]);
 
     // The mutants keep their numbers in a product whose lines have moved.
     let survivor = report.lines().find(|line| line.contains("src/toy.rs:3:")).unwrap();
@@ -130,20 +130,20 @@ fn each_mutant_gets_a_verdict_and_a_new_checker_kills_the_survivor() {
     fs::write(root.join("sim/src/main.rs"), SIMULATOR.replace("log == [seed]", "log == notes")).unwrap();
     mutate(root, "build").unwrap();
     let report = mutate(root, &format!("run {number} --survey 0.1")).unwrap();
-    assert_has(&report, &[&format!("{number} src/toy.rs:4: killed by engine 0"), "all 5 4 0 1 80% 100%"]);
+    assert_contains_all(&report, &[&format!("{number} src/toy.rs:4: killed by engine 0"), "all 5 4 0 1 80% 100%"]);
 }
 
 #[test]
-fn an_error_outside_the_switches_is_shown_and_the_draw_continues_once_it_is_mended() {
+fn build_resumes_after_unrelated_compile_error_is_fixed() {
     let toy = toy();
     let root = toy.path();
     fs::write(root.join("sim/src/main.rs"), "fn main() { missing(); }").unwrap();
     let error = mutate(root, "draw --profile engine --count 2 --debug").unwrap_err();
-    assert_has(&error, &["no switch explains this error", "cannot find function `missing`"]);
-    assert_has(&mutate(root, "run").unwrap_err(), &["cargo mutate build"]);
+    assert_contains_all(&error, &["no switch explains this error", "cannot find function `missing`"]);
+    assert_contains_all(&mutate(root, "run").unwrap_err(), &["cargo mutate build"]);
 
     fs::write(root.join("sim/src/main.rs"), SIMULATOR).unwrap();
-    assert_has(&mutate(root, "build").unwrap(), &["2 mutants of 6 places"]);
+    assert_contains_all(&mutate(root, "build").unwrap(), &["2 mutants of 6 places"]);
 }
 
 #[test]
@@ -156,6 +156,6 @@ fn usage_errors_suggest_a_fix() {
         ("draw --dir src", "has other files"),
     ];
     for (arguments, advice) in cases {
-        assert_has(&mutate(toy.path(), arguments).unwrap_err(), &[advice]);
+        assert_contains_all(&mutate(toy.path(), arguments).unwrap_err(), &[advice]);
     }
 }

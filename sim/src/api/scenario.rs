@@ -52,7 +52,7 @@ pub fn told(events: Vec<FaultEvent>, body: impl FnOnce(&mut Harness)) -> Outcome
 }
 
 /// The number of fault positions, and of crash variants, sampled in a reduced test run.
-const FAULTS_PART: u64 = 10;
+const FAULT_SAMPLES: u64 = 10;
 
 /// Reruns a scenario for each disk write in its fault-free run, injecting `fault` at that write. Returns the number of
 /// writes.
@@ -63,7 +63,7 @@ const FAULTS_PART: u64 = 10;
 /// As [`told`].
 pub fn at_each(fault: impl Fn(u64) -> FaultEvent, scenario: impl Fn(&mut Harness)) -> u64 {
     let ios = told(Vec::new(), &scenario).mutating_ios;
-    for io in sampled(0..ios, FAULTS_PART) {
+    for io in sampled(0..ios, FAULT_SAMPLES) {
         told(vec![fault(io)], &scenario);
     }
     ios
@@ -78,7 +78,7 @@ pub fn at_each(fault: impl Fn(u64) -> FaultEvent, scenario: impl Fn(&mut Harness
 pub fn crash_at_each(scenario: impl Fn(&mut Harness)) {
     let ios = told(Vec::new(), &scenario).mutating_ios;
     assert!(ios > 5, "the scenario is too short: {ios} operations");
-    for crash in sampled(0..4 * ios, FAULTS_PART) {
+    for crash in sampled(0..4 * ios, FAULT_SAMPLES) {
         let io = crash / 4;
         let after = crash % 4 >= 2;
         let mode = [LossMode::All, LossMode::Sectors, LossMode::Prefix][(io % 3) as usize];
@@ -93,8 +93,8 @@ pub fn crash_at_each(scenario: impl Fn(&mut Harness)) {
 /// Runs one incarnation of the process; returns how it ended and its result, if it returned one.
 pub fn process<T: 'static>(harness: &mut Harness, scenario: impl FnOnce(&SimEnv) -> T + 'static) -> (Exit, Option<T>) {
     let result = Rc::new(RefCell::new(None));
-    let mine = Rc::clone(&result);
-    let exit = harness.run_process(move |env| *mine.borrow_mut() = Some(scenario(&env)));
+    let result_slot = Rc::clone(&result);
+    let exit = harness.run_process(move |env| *result_slot.borrow_mut() = Some(scenario(&env)));
     let result = result.borrow_mut().take();
     (exit, result)
 }

@@ -69,7 +69,7 @@ enum Source {
     Seeded([ChaCha8Rng; STREAMS]),
     Replay([std::vec::IntoIter<u64>; STREAMS]),
     Bytes(std::vec::IntoIter<u8>),
-    Answers(std::vec::IntoIter<u64>),
+    Exhaustive(std::vec::IntoIter<u64>),
 }
 
 /// A chooser without a source: every draw is 0.
@@ -89,11 +89,11 @@ impl Chooser {
                 rng
             })),
             ChooserConfig::Replay(draws) => Source::Replay(std::array::from_fn(|stream| {
-                let of_stream = draws.iter().filter(|draw| draw.stream as usize == stream);
-                of_stream.map(|draw| draw.value).collect::<Vec<_>>().into_iter()
+                let stream_draws = draws.iter().filter(|draw| draw.stream as usize == stream);
+                stream_draws.map(|draw| draw.value).collect::<Vec<_>>().into_iter()
             })),
             ChooserConfig::Bytes(bytes) => Source::Bytes(bytes.clone().into_iter()),
-            ChooserConfig::Exhaustive(answers) => Source::Answers(answers.clone().into_iter()),
+            ChooserConfig::Exhaustive(choices) => Source::Exhaustive(choices.clone().into_iter()),
         };
         let recorded = matches!(config, ChooserConfig::Exhaustive(_)).then(Vec::new);
         Chooser { source, recorded }
@@ -133,7 +133,7 @@ impl Chooser {
             _ if n == 1 => 0,
             Source::Replay(streams) => streams[stream as usize].next().filter(|value| *value < n).unwrap_or(0),
             Source::Bytes(bytes) => bytes_below(bytes, n),
-            Source::Answers(answers) => answers.next().filter(|value| *value < n).unwrap_or(0),
+            Source::Exhaustive(choices) => choices.next().filter(|value| *value < n).unwrap_or(0),
         };
 
         if n > 1
@@ -156,7 +156,7 @@ impl Chooser {
             }
             Source::Replay(streams) => streams[stream as usize].next().unwrap_or(0),
             Source::Bytes(bytes) => bytes_below(bytes, u64::MAX),
-            Source::Answers(_) => 0,
+            Source::Exhaustive(_) => 0,
         }
     }
 
@@ -241,12 +241,12 @@ impl Salted {
     /// Chooses an index of `weights` with a probability in proportion to its weight; returns the length if all weights
     /// are 0.
     pub(crate) fn weighted(&mut self, weights: &[u64]) -> usize {
-        let mut at = self.below(weights.iter().sum::<u64>().max(1));
+        let mut remaining = self.below(weights.iter().sum::<u64>().max(1));
         for (slot, weight) in weights.iter().enumerate() {
-            if at < *weight {
+            if remaining < *weight {
                 return slot;
             }
-            at -= weight;
+            remaining -= weight;
         }
         weights.len()
     }
@@ -257,12 +257,12 @@ impl Salted {
 /// Calls `below` once, so reordering or reweighting the rows changes what a seed generates.
 pub(crate) fn choose_by<T: Copy>(table: &[(T, u64)], below: impl FnOnce(u64) -> u64) -> T {
     let total: u64 = table.iter().map(|(_, weight)| weight).sum();
-    let mut drawn = below(total.max(1));
+    let mut remaining = below(total.max(1));
     for (choice, weight) in table {
-        if drawn < *weight {
+        if remaining < *weight {
             return *choice;
         }
-        drawn -= weight;
+        remaining -= weight;
     }
 
     let (last, _) = table.last().expect("cannot choose from an empty range");
@@ -285,11 +285,11 @@ pub(crate) fn choose_by<T: Copy>(table: &[(T, u64)], below: impl FnOnce(u64) -> 
 #[derive(Debug, Default)]
 pub struct Explorer {
     draws: Vec<Draw>,
-    state: Walk,
+    state: ExplorerState,
 }
 
 #[derive(Debug, Default, PartialEq)]
-enum Walk {
+enum ExplorerState {
     #[default]
     New,
     Ran,
@@ -300,19 +300,22 @@ impl Explorer {
     /// Returns the chooser of the next run, or `None` after the last one.
     #[expect(clippy::should_implement_trait, reason = "each answer needs the draws of the run before")]
     pub fn next(&mut self) -> Option<ChooserConfig> {
-        assert!(self.state != Walk::Running, "call `ran` with the previous run's draws before calling `next` again");
-        if self.state == Walk::Ran {
+        assert!(
+            self.state != ExplorerState::Running,
+            "call `ran` with the previous run's draws before calling `next` again"
+        );
+        if self.state == ExplorerState::Ran {
             while self.draws.pop_if(|draw| draw.value + 1 >= draw.n).is_some() {}
             self.draws.last_mut()?.value += 1;
         }
-        self.state = Walk::Running;
+        self.state = ExplorerState::Running;
         Some(ChooserConfig::Exhaustive(self.draws.iter().map(|draw| draw.value).collect()))
     }
 
     /// Records the draws of the run that [`next`](Self::next) requested.
     pub fn ran(&mut self, draws: &[Draw]) {
         self.draws = draws.to_vec();
-        self.state = Walk::Ran;
+        self.state = ExplorerState::Ran;
     }
 }
 
@@ -335,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_run_out_to_the_calm_choice() {
+    fn exhausted_input_yields_the_default_choice() {
         let mut chooser = Chooser::new(0, &ChooserConfig::Bytes(vec![3, 200]));
         assert_eq!(chooser.below(Stream::Scheduler, 4), 3);
         assert_eq!(chooser.below(Stream::Workload, 100), 0);

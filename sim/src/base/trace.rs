@@ -140,8 +140,8 @@ impl Trace {
         (a, b): (u64, u64),
         note: impl FnOnce() -> String,
     ) {
-        let who = u64::from(fiber.map_or(u32::MAX, |fiber| fiber));
-        let head = who | (event as u64) << 56;
+        let fiber_id = u64::from(fiber.map_or(u32::MAX, |fiber| fiber));
+        let head = fiber_id | (event as u64) << 56;
         self.hash = mix(mix(self.hash ^ head, a), b);
         self.count += 1;
         if self.recording {

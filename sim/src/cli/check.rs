@@ -25,7 +25,7 @@ impl Command {
         let profile = self.common.profile;
         if self.fingerprints {
             for seed in self.seeds.0 {
-                println!("{}", line(seed, &fingerprint(profile, seed)));
+                println!("{}", format_fingerprint(seed, &fingerprint(profile, seed)));
             }
             return Ok(true);
         }
@@ -40,31 +40,36 @@ impl Command {
             .spawn()
             .map_err(|error| format!("cannot start the second process: {error}"))?;
 
-        let here: Vec<(String, String)> = seeds
+        let local_runs: Vec<(String, String)> = seeds
             .clone()
-            .map(|seed| (line(seed, &fingerprint(profile, seed)), line(seed, &fingerprint(profile, seed))))
+            .map(|seed| {
+                (
+                    format_fingerprint(seed, &fingerprint(profile, seed)),
+                    format_fingerprint(seed, &fingerprint(profile, seed)),
+                )
+            })
             .collect();
         let output =
             child.wait_with_output().map_err(|error| format!("cannot wait for the second process: {error}"))?;
-        let there = String::from_utf8_lossy(&output.stdout);
-        let there: Vec<&str> = there.lines().collect();
-        let mut same = 0;
+        let child_runs = String::from_utf8_lossy(&output.stdout);
+        let child_runs: Vec<&str> = child_runs.lines().collect();
+        let mut deterministic = 0;
 
-        for (at, (first, second)) in here.iter().enumerate() {
-            let other = there.get(at).copied().unwrap_or("nothing");
+        for (index, (first, second)) in local_runs.iter().enumerate() {
+            let other = child_runs.get(index).copied().unwrap_or("nothing");
             if first != second {
                 println!("two runs in this process differ:\n  {first}\n  {second}");
             } else if first != other {
                 println!("runs in two processes differ:\n  {first}\n  {other}");
             } else {
-                same += 1;
+                deterministic += 1;
             }
         }
-        println!("{same} of {} seeds deterministic", here.len());
-        Ok(same == here.len())
+        println!("{deterministic} of {} seeds deterministic", local_runs.len());
+        Ok(deterministic == local_runs.len())
     }
 }
 
-fn line(seed: u64, print: &Fingerprint) -> String {
-    format!("seed {seed} hash {:016x} events {} state {:016x}", print.hash, print.events, print.state)
+fn format_fingerprint(seed: u64, fingerprint: &Fingerprint) -> String {
+    format!("seed {seed} hash {:016x} events {} state {:016x}", fingerprint.hash, fingerprint.events, fingerprint.state)
 }

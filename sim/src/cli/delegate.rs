@@ -25,7 +25,8 @@ pub(super) fn if_needed() -> Result<(), String> {
         return Ok(());
     }
 
-    let own = std::env::current_exe().map_err(|error| format!("cannot locate the current executable: {error}"))?;
+    let current_exe =
+        std::env::current_exe().map_err(|error| format!("cannot locate the current executable: {error}"))?;
     let is_run_by_cargo = std::env::var_os("CARGO_BIN_EXE_sim").is_none()
         && std::env::var_os("CARGO_MANIFEST_DIR").is_some_and(|dir| dir == env!("CARGO_MANIFEST_DIR"));
     let cargo = if is_run_by_cargo { std::env::var_os("CARGO") } else { None };
@@ -37,7 +38,7 @@ pub(super) fn if_needed() -> Result<(), String> {
             command.args((!cfg!(debug_assertions)).then_some("--release")).arg("--");
             command
         }
-        None => Command::new(own.with_file_name("sim-node")),
+        None => Command::new(current_exe.with_file_name("sim-node")),
     };
     let error = command.args(arguments).exec();
     Err(format!(

@@ -1,6 +1,6 @@
 //! `sim diff`: the first difference between two runs.
 
-use super::{Common, case_of};
+use super::{Common, load_case};
 use crate::TraceEvent;
 use clap::Args;
 
@@ -46,7 +46,7 @@ impl Command {
             };
             return lines.lines().enumerate().map(event).collect();
         }
-        let mut case = case_of(text, &self.common)?;
+        let mut case = load_case(text, &self.common)?;
         case.world.record_trace = true;
         Ok(case.profile()?.run(&case).outcome.trace)
     }

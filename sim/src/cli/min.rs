@@ -1,6 +1,6 @@
 //! `sim min`: shrinks a failing case while preserving its violation.
 
-use super::{Common, case_of, report};
+use super::{Common, load_case, report};
 use crate::FaultPlan;
 use crate::case::Case;
 use crate::shrink::{Size, shrink_in_time};
@@ -28,27 +28,27 @@ pub(crate) struct Command {
 
 impl Command {
     pub(crate) fn run(self) -> Result<bool, String> {
-        let case = case_of(&self.case, &self.common)?;
+        let case = load_case(&self.case, &self.common)?;
         let before = Size::of(&case);
-        let (mut small, runs) = shrink_in_time(&case, self.runs, self.time)?;
+        let (mut shrunk, runs) = shrink_in_time(&case, self.runs, self.time)?;
         if case.bites.is_empty() {
-            small.bites = small.world.planted.iter().cloned().collect();
+            shrunk.bites = shrunk.world.planted.iter().cloned().collect();
         }
 
         let path = self.output.unwrap_or_else(|| {
             let name = self.case.strip_suffix(".simcase").map_or(format!("failures/seed-{}", self.case), str::to_owned);
             format!("{name}.min.simcase").into()
         });
-        small.write(&path)?;
-        let after = Size::of(&small);
+        shrunk.write(&path)?;
+        let after = Size::of(&shrunk);
         println!(
             "shrunk in {} runs from {} steps and {} clients to {} steps and {} clients",
             runs, before.steps, before.clients, after.steps, after.clients
         );
-        print_details(&small, "  ", usize::MAX);
-        match &small.violation {
+        print_details(&shrunk, "  ", usize::MAX);
+        match &shrunk.violation {
             Some(violation) => println!("{violation}\n  case:    {}", path.display()),
-            None => report(&small),
+            None => report(&shrunk),
         }
         Ok(true)
     }

@@ -75,9 +75,9 @@ impl Common {
 }
 
 /// Returns the requested planted bugs, which must be among the `known` ones.
-fn planted(asked: &[String], known: &[(&str, &str)]) -> Result<BTreeSet<String>, String> {
-    match asked.iter().find(|name| !known.iter().any(|(known, _)| known == name)) {
-        None => Ok(asked.iter().cloned().collect()),
+fn planted(requested: &[String], known: &[(&str, &str)]) -> Result<BTreeSet<String>, String> {
+    match requested.iter().find(|name| !known.iter().any(|(known, _)| known == name)) {
+        None => Ok(requested.iter().cloned().collect()),
         Some(name) => {
             let names: Vec<_> = known.iter().map(|(name, _)| *name).collect();
             Err(format!("there is no planted bug '{name}'; available: {}", names.join(", ")))
@@ -174,13 +174,13 @@ pub fn main() -> ExitCode {
 
 /// Ends the program silently when its output is closed, as in `sim trace 1 | head`.
 fn exit_on_broken_pipe() {
-    let before = std::panic::take_hook();
+    let previous_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         let message = panic.payload().downcast_ref::<String>();
         if message.is_some_and(|message| message.starts_with("failed printing to stdout")) {
             std::process::exit(1);
         }
-        before(panic);
+        previous_hook(panic);
     }));
 }
 
@@ -200,9 +200,9 @@ fn report(case: &Case) {
 
 /// Returns a callback that prints a progress line if stderr is a terminal.
 fn progress(unit: &'static str) -> impl FnMut(Progress) {
-    let terminal = std::io::stderr().is_terminal();
+    let is_terminal = std::io::stderr().is_terminal();
     move |progress| {
-        if !terminal {
+        if !is_terminal {
             return;
         }
         let seconds = progress.elapsed.as_secs_f64();
@@ -224,7 +224,7 @@ fn clear_progress() {
 }
 
 /// A seed or a `.simcase` file.
-fn case_of(text: &str, common: &Common) -> Result<Case, String> {
+fn load_case(text: &str, common: &Common) -> Result<Case, String> {
     match text.parse::<u64>() {
         Ok(seed) => Ok(common.profile.case(seed, &common.planted()?)),
         Err(_) if text.ends_with(".simcase") => Case::read(text.as_ref()),

@@ -42,8 +42,8 @@ impl Command {
         }
 
         if self.list {
-            for (name, what) in &bugs {
-                println!("{name:40} {what}");
+            for (name, description) in &bugs {
+                println!("{name:40} {description}");
             }
             return Ok(true);
         }

@@ -1,6 +1,6 @@
 //! `sim trace`: prints every event of a run in a human- or machine-readable format.
 
-use super::{Common, case_of};
+use super::{Common, load_case};
 use crate::Event;
 use crate::report::page::{self, page};
 use clap::{Args, ValueEnum};
@@ -39,7 +39,7 @@ enum Format {
 impl Command {
     pub(crate) fn run(self) -> Result<bool, String> {
         let text = self.seed.map_or_else(|| self.file.clone().unwrap_or_default(), |seed| seed.to_string());
-        let mut case = case_of(&text, &self.common)?;
+        let mut case = load_case(&text, &self.common)?;
         case.world.record_trace = true;
         let outcome = case.profile()?.run(&case).outcome;
         let page = if case.profile()?.runs_server() { page::nodes::page } else { page };
@@ -50,8 +50,8 @@ impl Command {
             _ if self.html.is_some() => String::new(),
             Format::Text => events.map(|event| event.to_string() + "\n").collect(),
             Format::Story => {
-                let told = events.filter(|event| matches!(event.event, Event::Told | Event::Fault));
-                told.map(|event| format!("{:10.4} {}\n", event.ns as f64 / 1e9, event.note)).collect()
+                let highlights = events.filter(|event| matches!(event.event, Event::Told | Event::Fault));
+                highlights.map(|event| format!("{:10.4} {}\n", event.ns as f64 / 1e9, event.note)).collect()
             }
             Format::Jsonl => events.map(|event| serde_json::to_string(event).expect("plain data") + "\n").collect(),
             Format::Html => page(),

@@ -19,7 +19,7 @@ impl Command {
             let (name, seed) = line.split_once(' ').ok_or_else(malformed)?;
             let seed: u64 = seed.parse().map_err(|_| malformed())?;
 
-            let (profile, seeds) = name.parse::<ProfileSeeds>()?.share(&(seed..seed));
+            let (profile, seeds) = name.parse::<ProfileSeeds>()?.resolve(&(seed..seed));
             if !profile.can_run() {
                 return Err(format!("profile {profile} needs the program sim-node"));
             }

@@ -11,7 +11,7 @@ const MILLION: u128 = 1_000_000;
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Clock {
     /// When the drift last changed, and the clock's reading at that time, in nanoseconds.
-    changed: (u64, u64),
+    last_change: (u64, u64),
     /// Its speed since then, relative to real time, in parts per million.
     drift_ppm: i32,
     /// The wall-clock offset, in microseconds.
@@ -22,13 +22,14 @@ impl Clock {
     /// Returns its reading at `now_ns`. Readings never decrease.
     #[inline]
     pub(crate) fn shows(&self, now_ns: u64) -> u64 {
-        let passed = now_ns - self.changed.0;
-        self.changed.1 + if self.drift_ppm == 0 { passed } else { (u128::from(passed) * self.speed() / MILLION) as u64 }
+        let elapsed = now_ns - self.last_change.0;
+        self.last_change.1
+            + if self.drift_ppm == 0 { elapsed } else { (u128::from(elapsed) * self.speed() / MILLION) as u64 }
     }
 
     /// Returns the simulated time this clock takes to advance by `ns`.
     #[inline]
-    pub(crate) fn passes(&self, ns: u64) -> u64 {
+    pub(crate) fn sim_duration(&self, ns: u64) -> u64 {
         if self.drift_ppm == 0 {
             return ns;
         }
@@ -41,7 +42,7 @@ impl Clock {
     }
 
     fn change(&mut self, now_ns: u64, drift_ppm: i32, ahead_us: i64) {
-        self.changed = (now_ns, self.shows(now_ns));
+        self.last_change = (now_ns, self.shows(now_ns));
         self.drift_ppm = drift_ppm;
         self.ahead_us = self.ahead_us.saturating_add(ahead_us);
     }
@@ -49,14 +50,14 @@ impl Clock {
 
 impl Faults {
     /// Changes the clock of a node, if one changes in `second`.
-    pub(super) fn begin_clock(&mut self, second: u64, now_ns: u64, nodes: u8) {
+    pub(super) fn maybe_change_clock(&mut self, second: u64, now_ns: u64, nodes: u8) {
         let at = At::Second(second);
         let site = self.sites.second ^ 8;
         let bits = roll_at(site ^ 1, second);
-        let far = roll_at(site ^ 2, second);
+        let offset_bits = roll_at(site ^ 2, second);
         let drift_ppm = ((bits >> 8) % (2 * DRIFT_PPM_MAX + 1)) as i32 - DRIFT_PPM_MAX as i32;
-        let ahead_us = ((far >> 1) % self.config.wall_step_us_max.max(1)) as i64;
-        let ahead_us = if far & 1 == 0 { ahead_us } else { -ahead_us };
+        let ahead_us = ((offset_bits >> 1) % self.config.wall_step_us_max.max(1)) as i64;
+        let ahead_us = if offset_bits & 1 == 0 { ahead_us } else { -ahead_us };
         let node = 1 + bits as u8 % nodes;
         let clock =
             self.inject(at, Fault::Clock { node, drift_ppm, ahead_us }, self.hits(self.config.clock, site, second));
@@ -73,12 +74,15 @@ mod tests {
     #[test]
     fn a_clock_is_continuous_across_drift_changes() {
         let mut clock = Clock::default();
-        assert_eq!((clock.shows(5_000_000), clock.passes(7)), (5_000_000, 7));
+        assert_eq!((clock.shows(5_000_000), clock.sim_duration(7)), (5_000_000, 7));
         clock.change(5_000_000, 10_000, 3);
         assert_eq!((clock.shows(5_000_000), clock.shows(6_000_000)), (5_000_000, 6_010_000));
-        assert_eq!(clock.passes(1_010_000), 1_000_000);
+        assert_eq!(clock.sim_duration(1_010_000), 1_000_000);
         clock.change(6_000_000, -10_000, -1);
         assert_eq!((clock.shows(6_000_000), clock.shows(7_000_000)), (6_010_000, 7_000_000));
-        assert_eq!((clock.passes(990_000), clock.passes(u64::MAX), clock.ahead_us), (1_000_000, u64::MAX, 2));
+        assert_eq!(
+            (clock.sim_duration(990_000), clock.sim_duration(u64::MAX), clock.ahead_us),
+            (1_000_000, u64::MAX, 2)
+        );
     }
 }

@@ -79,8 +79,10 @@ impl FaultEvent {
 
         match self.fault {
             Fault::Crash { power: false, after, .. } => format!("process crash {} {at}", side(after)),
-            Fault::Crash { after, loss, .. } => format!("power loss {} {at}: {}", side(after), lost(loss)),
-            Fault::Outage { after, loss } => format!("power loss everywhere {} {at}: {}", side(after), lost(loss)),
+            Fault::Crash { after, loss, .. } => format!("power loss {} {at}: {}", side(after), describe_loss(loss)),
+            Fault::Outage { after, loss } => {
+                format!("power loss everywhere {} {at}: {}", side(after), describe_loss(loss))
+            }
             Fault::SyncFail { no_space: true, .. } => format!("sync runs out of space at {at}"),
             Fault::SyncFail { .. } => format!("sync fails at {at}"),
             Fault::WriteFail { .. } => format!("write fails partway at {at}"),
@@ -108,8 +110,8 @@ impl FaultEvent {
                 format!("the clock of {} {} at {at}, then drifts by {drift_ppm} ppm", names.node(node), jump(ahead_us))
             }
             Fault::Left { nodes, dead } => {
-                let how = if dead { "down" } else { "unreachable" };
-                format!("still {how} after {at}: {}", names.list((0..8).filter(|node| nodes >> node & 1 == 1)))
+                let status = if dead { "down" } else { "unreachable" };
+                format!("still {status} after {at}: {}", names.list((0..8).filter(|node| nodes >> node & 1 == 1)))
             }
             Fault::RemoteFail => format!("{at} fails"),
             Fault::RemoteLost => format!("the response to {at} is lost"),
@@ -124,7 +126,7 @@ impl FaultEvent {
 }
 
 /// Describes what a power loss does to unsynced data.
-fn lost(loss: Loss) -> &'static str {
+fn describe_loss(loss: Loss) -> &'static str {
     match loss.mode {
         LossMode::All => "all unsynced data is lost",
         LossMode::Nothing => "nothing is lost",

@@ -104,7 +104,7 @@ impl Loss {
 /// One fault with its parameters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Fault {
-    /// The process dies; with `power` the page cache is lost too. At [`At::Io`], or at a message of
+    /// The process dies; with `power` the page cache is lost too. Injected at [`At::Io`], or at a message of
     /// [`SimNet::send`](crate::SimNet::send).
     Crash {
         /// True for a power loss, false for a process crash, which keeps the page cache.
@@ -114,75 +114,75 @@ pub enum Fault {
         /// The surviving data, for a power loss.
         loss: Loss,
     },
-    /// All nodes of a cluster lose power. At [`At::Io`], of any of them.
+    /// All nodes of a cluster lose power. Injected at [`At::Io`], of any of them.
     Outage {
         /// True if the operation still took effect.
         after: bool,
         /// The surviving data.
         loss: Loss,
     },
-    /// A sync of a file or directory fails. Its pages are then clean but lost. At [`At::Io`].
+    /// A sync of a file or directory fails. Its pages are then clean but lost. Injected at [`At::Io`].
     SyncFail {
         /// True if the error is "no space" (delayed allocation), false for an I/O error.
         no_space: bool,
         /// Decides which sectors reached the disk despite the error.
         salt: u64,
     },
-    /// A write fails with an I/O error after a part of it. At [`At::Io`].
+    /// A write fails with an I/O error after a part of it. Injected at [`At::Io`].
     WriteFail {
         /// Decides how much is written.
         salt: u64,
     },
-    /// The disk is full for the next `ios` mutating operations; the first write is short. At [`At::Io`].
+    /// The disk is full for the next `ios` mutating operations; the first write is short. Injected at [`At::Io`].
     NoSpace {
         /// The number of mutating operations.
         ios: u64,
         /// Decides how much of each write fits.
         salt: u64,
     },
-    /// A read fails. At [`At::Op`].
+    /// A read fails. Injected at [`At::Op`].
     ReadError {
         /// True if these sectors stay unreadable until they are written again.
         sticky: bool,
     },
-    /// A read returns fewer bytes than requested, at least one. At [`At::Op`].
+    /// A read returns fewer bytes than requested, at least one. Injected at [`At::Op`].
     ReadShort {
         /// Decides how many bytes.
         salt: u64,
     },
-    /// An operation hangs. At [`At::Op`].
+    /// An operation hangs. Injected at [`At::Op`].
     Stall {
         /// The duration, in simulated nanoseconds.
         ns: u64,
     },
-    /// Bits flip in a file at rest. At [`At::Restart`].
+    /// Bits flip in a file at rest. Injected at [`At::Restart`].
     BitRot {
         /// Decides the file and the position.
         salt: u64,
         /// The number of flipped bits, within 64 bytes.
         bits: u8,
     },
-    /// A sector's content is also written to another sector. At [`At::Restart`].
+    /// A sector's content is also written to another sector. Injected at [`At::Restart`].
     Misdirected {
         /// Decides the sectors.
         salt: u64,
     },
-    /// A synced sector reverts to its previous contents or to zeros. At [`At::Restart`].
+    /// A synced sector reverts to its previous contents or to zeros. Injected at [`At::Restart`].
     LostWrite {
         /// Decides the sector.
         salt: u64,
     },
-    /// The wall clock jumps. At [`At::WallRead`].
+    /// The wall clock jumps. Injected at [`At::WallRead`].
     WallStep {
         /// The distance in microseconds, in either direction.
         micros: i64,
     },
-    /// A thread is delayed while the others run. At [`At::Point`].
+    /// A thread is delayed while the others run. Injected at [`At::Point`].
     Behind {
         /// The duration, in simulated nanoseconds.
         ns: u64,
     },
-    /// The archive does nothing and returns an error. At [`At::Remote`], like all that follow.
+    /// The archive does nothing and returns an error. Injected at [`At::Remote`], like all that follow.
     RemoteFail,
     /// The archive executes the request, but the answer is lost.
     RemoteLost,
@@ -215,7 +215,7 @@ pub enum Fault {
         /// The duration, in simulated nanoseconds.
         ns: u64,
     },
-    /// A frame is lost. At [`At::Frame`], like the next two.
+    /// A frame is lost. Injected at [`At::Frame`], like the next two.
     FrameLost,
     /// A frame arrives twice.
     FrameTwice {
@@ -227,7 +227,7 @@ pub enum Fault {
         /// The delay, in simulated nanoseconds.
         ns: u64,
     },
-    /// Nodes cannot reach each other. At [`At::Second`], like all that follow.
+    /// Nodes cannot reach each other. Injected at [`At::Second`], like all that follow.
     Cut {
         /// The affected links.
         cut: Cut,
@@ -252,7 +252,7 @@ pub enum Fault {
         /// The duration, in simulated nanoseconds.
         ns: u64,
     },
-    /// The clock of a node changes. At [`At::Second`].
+    /// The clock of a node changes. Injected at [`At::Second`].
     Clock {
         /// The node.
         node: u8,
@@ -261,7 +261,7 @@ pub enum Fault {
         /// How far its date jumps ahead, in microseconds.
         ahead_us: i64,
     },
-    /// A majority of the nodes recovers, and the others stay unavailable. At [`At::End`].
+    /// A majority of the nodes recovers, and the others stay unavailable. Injected at [`At::End`].
     Left {
         /// The unavailable nodes: bit `n` is that of node `n`.
         nodes: u8,
@@ -306,7 +306,7 @@ impl FaultEvent {
             At::End => (9, 0),
         };
 
-        let what = match self.fault {
+        let fault = match self.fault {
             Fault::Crash { power, after, loss } => {
                 (10 + u64::from(power) * 2 + u64::from(after), loss.salt ^ loss.mode as u64)
             }
@@ -341,7 +341,7 @@ impl FaultEvent {
             }
             Fault::Left { nodes, dead } => (280 + u64::from(dead), nodes.into()),
         };
-        [at.0, at.1, what.0, what.1].into_iter().fold(0, mix)
+        [at.0, at.1, fault.0, fault.1].into_iter().fold(0, mix)
     }
 
     /// A process crash at mutating operation `io`, before or after its effect: the page cache stays.
@@ -597,8 +597,8 @@ impl Faults {
         Some(ns)
     }
 
-    fn listed(&self, at: At, wanted: impl Fn(&Fault) -> bool) -> Option<Fault> {
-        if self.faults_on { self.listed.get(&at)?.iter().copied().find(wanted) } else { None }
+    fn listed(&self, at: At, is_match: impl Fn(&Fault) -> bool) -> Option<Fault> {
+        if self.faults_on { self.listed.get(&at)?.iter().copied().find(is_match) } else { None }
     }
 
     fn hits(&self, rate: Rate, site: u64, index: u64) -> bool {
@@ -663,9 +663,9 @@ impl Faults {
 
     /// Returns a loss in one of the configured modes.
     pub(crate) fn loss(&self, salt: u64) -> Loss {
-        const EVERY: [LossMode; 5] =
+        const ALL_MODES: [LossMode; 5] =
             [LossMode::All, LossMode::Prefix, LossMode::Sectors, LossMode::Garbage, LossMode::Nothing];
-        let modes = if self.config.loss_modes.is_empty() { &EVERY[..] } else { &self.config.loss_modes };
+        let modes = if self.config.loss_modes.is_empty() { &ALL_MODES[..] } else { &self.config.loss_modes };
         Loss { mode: modes[Salted::new(salt).below(modes.len() as u64) as usize], salt }
     }
 
@@ -700,8 +700,8 @@ impl Faults {
     /// Returns the read fault to inject at disk operation `op`, if any.
     pub(crate) fn read(&mut self, op: u64) -> Option<Fault> {
         let at = At::Op(op);
-        let wanted = |fault: &Fault| matches!(fault, Fault::ReadError { .. } | Fault::ReadShort { .. });
-        let fault = self.listed(at, wanted).or_else(|| {
+        let is_match = |fault: &Fault| matches!(fault, Fault::ReadError { .. } | Fault::ReadShort { .. });
+        let fault = self.listed(at, is_match).or_else(|| {
             if self.hits(self.config.read_error, self.sites.read_error, op) {
                 let sticky =
                     roll_at(self.sites.read_error ^ 1, op) % 100 < u64::from(self.config.read_error_sticky_percent);
@@ -777,7 +777,7 @@ impl Faults {
     /// Returns the fault of archive operation `op`; `exists` says whether its object exists.
     pub(crate) fn remote(&mut self, op: u64, kind: RemoteOp, exists: bool) -> Option<Fault> {
         use RemoteOp::{Delete, Head, Put, Read};
-        let possible = |fault: &Fault| match fault {
+        let is_applicable = |fault: &Fault| match fault {
             Fault::RemoteFail | Fault::RemoteLost => true,
             Fault::RemoteLate { .. } => matches!(kind, Put | Delete),
             Fault::RemoteConflict { .. } | Fault::RemoteDamaged { .. } => kind == Put,
@@ -788,7 +788,7 @@ impl Faults {
 
         let at = At::Remote(op);
         let config = &self.config;
-        let salt = |which: usize| roll_at(self.sites.remote[which] ^ 1, op);
+        let salt = |index: usize| roll_at(self.sites.remote[index] ^ 1, op);
         let seeded = [
             (config.remote_fail, Fault::RemoteFail),
             (config.remote_lost, Fault::RemoteLost),
@@ -799,10 +799,10 @@ impl Faults {
             (config.remote_rot, Fault::RemoteRot { salt: salt(6) }),
         ];
 
-        let listed = self.listed(at, possible);
+        let listed = self.listed(at, is_applicable);
         let fault = listed.or_else(|| {
-            let hit = |(which, (rate, fault)): (usize, &(Rate, Fault))| {
-                (possible(fault) && self.hits(*rate, self.sites.remote[which], op)).then_some(*fault)
+            let hit = |(index, (rate, fault)): (usize, &(Rate, Fault))| {
+                (is_applicable(fault) && self.hits(*rate, self.sites.remote[index], op)).then_some(*fault)
             };
             seeded.iter().enumerate().find_map(hit)
         })?;

@@ -42,7 +42,7 @@ impl Cut {
         }
     }
 
-    fn generated(bits: u64, nodes: u8) -> Cut {
+    fn random(bits: u64, nodes: u8) -> Cut {
         let node = 1 + (bits >> 8) as u8 % nodes;
         let cuts = [
             (Cut::Alone(node), 3),
@@ -78,15 +78,15 @@ impl FaultConfig {
         let mut faults = FaultConfig::survivable(seed);
         faults.stall_ns_max = faults.stall_ns_max.min(STALL_NS_MAX);
         faults.frame_latency_ns_max = [100_000, 2_000_000, 20_000_000][random.below(3) as usize];
-        let is_calm = faults.crash == Rate(0) && random.below(2) == 0;
-        if !is_calm {
-            let mut some = |rates: [u32; 4]| Rate::one_in(rates[random.below(4) as usize]);
-            faults.crash = some([0, 100, 400, 1500]);
-            faults.frame_lost = some([0, 0, 20, 100]);
-            faults.frame_twice = some([0, 0, 10, 100]);
-            faults.frame_late = some([0, 0, 10, 100]);
-            faults.cut = some([0, 2, 4, 10]);
-            faults.slow = some([0, 0, 4, 10]);
+        let is_fault_free = faults.crash == Rate(0) && random.below(2) == 0;
+        if !is_fault_free {
+            let mut pick_rate = |rates: [u32; 4]| Rate::one_in(rates[random.below(4) as usize]);
+            faults.crash = pick_rate([0, 100, 400, 1500]);
+            faults.frame_lost = pick_rate([0, 0, 20, 100]);
+            faults.frame_twice = pick_rate([0, 0, 10, 100]);
+            faults.frame_late = pick_rate([0, 0, 10, 100]);
+            faults.cut = pick_rate([0, 2, 4, 10]);
+            faults.slow = pick_rate([0, 0, 4, 10]);
             faults.frame_late_ns_max = [5_000_000, 300_000_000, 2_000_000_000][random.below(3) as usize];
             faults.cut_seconds_max = 1 + random.below(8);
             faults.outage_percent = [0, 10, 100][random.below(3) as usize];
@@ -112,7 +112,7 @@ pub(super) struct Links {
     /// The end of a slow period, the slow node, and the delay.
     slow: Option<(u64, u8, u64)>,
     /// The nodes that stay unreachable when the faults have ended; bit `n` is that of node `n`.
-    left: u8,
+    isolated_nodes: u8,
 }
 
 impl Faults {
@@ -137,31 +137,34 @@ impl Faults {
         self.send(link, now_ns, nodes, Some).first().copied()
     }
 
-    /// Returns the delays of the copies that arrive. If a partition blocks the link, `held` maps the time until it
+    /// Returns the delays of the copies that arrive. If a partition blocks the link, `on_partition` maps the time until it
     /// heals to the frame's delay, or to `None` to drop the frame.
-    fn send(&mut self, (from, to): (u8, u8), now_ns: u64, nodes: u8, held: fn(u64) -> Option<u64>) -> Vec<u64> {
+    fn send(&mut self, (from, to): (u8, u8), now_ns: u64, nodes: u8, on_partition: fn(u64) -> Option<u64>) -> Vec<u64> {
         let second = now_ns / 1_000_000_000;
         let sent = self.links.sent.entry((from, to)).or_default();
         let n = *sent;
         *sent += 1;
-        self.begin_seconds(second, now_ns, nodes);
+        self.start_due_faults(second, now_ns, nodes);
         let between_nodes = from <= nodes && to <= nodes;
         let site = self.sites.frame ^ (u64::from(from) << 8 | u64::from(to)) << 40;
         let mut ns = roll_at(site, n) % self.config.frame_latency_ns_max.max(1);
         if !self.faults_on {
-            let is_left = between_nodes && self.links.left != 0 && self.links.left & (1 << from | 1 << to) != 0;
-            return if is_left { Vec::new() } else { vec![ns] };
+            let is_isolated = between_nodes
+                && self.links.isolated_nodes != 0
+                && self.links.isolated_nodes & (1 << from | 1 << to) != 0;
+            return if is_isolated { Vec::new() } else { vec![ns] };
         }
 
-        if let Some((_, _, more)) = self.links.slow.filter(|(end, node, _)| second < *end && [from, to].contains(node))
+        if let Some((_, _, extra_ns)) =
+            self.links.slow.filter(|(end, node, _)| second < *end && [from, to].contains(node))
         {
-            ns += more;
+            ns += extra_ns;
         }
 
         if let Some((end, _)) =
             self.links.cut.filter(|(end, cut)| between_nodes && second < *end && cut.blocks(from, to, nodes))
         {
-            return held(end * 1_000_000_000 - now_ns + ns).into_iter().collect();
+            return on_partition(end * 1_000_000_000 - now_ns + ns).into_iter().collect();
         }
 
         let at = At::Frame { from, to, n };
@@ -170,66 +173,67 @@ impl Faults {
             Fault::FrameTwice { .. } => between_nodes,
             _ => false,
         };
-        let late = 1 + roll_at(site ^ 1, n) % self.config.frame_late_ns_max.max(1);
+        let late_ns = 1 + roll_at(site ^ 1, n) % self.config.frame_late_ns_max.max(1);
         let seeded = [
             (self.config.frame_lost, Fault::FrameLost),
-            (self.config.frame_twice, Fault::FrameTwice { ns: late }),
-            (self.config.frame_late, Fault::FrameLate { ns: late }),
+            (self.config.frame_twice, Fault::FrameTwice { ns: late_ns }),
+            (self.config.frame_late, Fault::FrameLate { ns: late_ns }),
         ];
         let fault = self.listed(at, is_applicable).or_else(|| {
-            let hit = |(which, (rate, fault)): (u64, &(_, Fault))| {
-                (is_applicable(fault) && self.hits(*rate, site ^ (2 + which), n)).then_some(*fault)
+            let hit = |(index, (rate, fault)): (u64, &(_, Fault))| {
+                (is_applicable(fault) && self.hits(*rate, site ^ (2 + index), n)).then_some(*fault)
             };
             (0..).zip(&seeded).find_map(hit)
         });
 
         match fault.map(|fault| self.fire(at, fault)) {
             Some(Fault::FrameLost) => Vec::new(),
-            Some(Fault::FrameTwice { ns: later }) => vec![ns, ns + later],
-            Some(Fault::FrameLate { ns: later }) => vec![ns + later],
+            Some(Fault::FrameTwice { ns: extra_ns }) => vec![ns, ns + extra_ns],
+            Some(Fault::FrameLate { ns: extra_ns }) => vec![ns + extra_ns],
             _ => vec![ns],
         }
     }
 
-    /// Ends all faults, but a minority of the nodes may stay unavailable until [`end_left`](Self::end_left). Returns
+    /// Ends all faults, but a minority of the nodes may stay unavailable until [`reconnect_all`](Self::reconnect_all). Returns
     /// those of them that the caller must kill.
     pub(crate) fn end(&mut self, nodes: u8) -> Vec<u8> {
-        let left_max = u32::from(nodes - 1) / 2;
+        let isolated_max = u32::from(nodes - 1) / 2;
         let is_applicable =
-            |fault: &Fault| matches!(fault, Fault::Left { nodes, .. } if nodes.count_ones() <= left_max);
-        let left = self.listed(At::End, is_applicable).or_else(|| {
+            |fault: &Fault| matches!(fault, Fault::Left { nodes, .. } if nodes.count_ones() <= isolated_max);
+        let fault = self.listed(At::End, is_applicable).or_else(|| {
             let mut random = Salted::new(self.sites.left);
             let dead = random.below(2) == 0;
-            let mut left: u8 = 0;
-            while left.count_ones() < left_max {
-                left |= 2 << random.below(nodes.into());
+            let mut isolated: u8 = 0;
+            while isolated.count_ones() < isolated_max {
+                isolated |= 2 << random.below(nodes.into());
             }
-            (left != 0 && self.hits(self.config.left, self.sites.left, 0)).then_some(Fault::Left { nodes: left, dead })
+            (isolated != 0 && self.hits(self.config.left, self.sites.left, 0))
+                .then_some(Fault::Left { nodes: isolated, dead })
         });
 
         self.faults_on = false;
         self.crashes_on = false;
-        let Some(Fault::Left { nodes: left, dead }) = left.map(|fault| self.fire(At::End, fault)) else {
+        let Some(Fault::Left { nodes: isolated, dead }) = fault.map(|fault| self.fire(At::End, fault)) else {
             return Vec::new();
         };
-        self.links.left = left;
-        (1..=nodes).filter(|node| dead && left >> node & 1 == 1).collect()
+        self.links.isolated_nodes = isolated;
+        (1..=nodes).filter(|node| dead && isolated >> node & 1 == 1).collect()
     }
 
     /// Reconnects all nodes.
-    pub(crate) fn end_left(&mut self) {
-        self.links.left = 0;
+    pub(crate) fn reconnect_all(&mut self) {
+        self.links.isolated_nodes = 0;
     }
 
     /// Starts every network event that is due up to `second`.
-    fn begin_seconds(&mut self, second: u64, now_ns: u64, nodes: u8) {
+    fn start_due_faults(&mut self, second: u64, now_ns: u64, nodes: u8) {
         while self.links.next_second <= second {
             let index = self.links.next_second;
             self.links.next_second += 1;
             let at = At::Second(index);
             let bits = roll_at(self.sites.second ^ 1, index);
             let seconds = 1 + (bits >> 32) % self.config.cut_seconds_max.max(1);
-            let cut = Cut::generated(bits, nodes);
+            let cut = Cut::random(bits, nodes);
             let hits = self.hits(self.config.cut, self.sites.second, index);
             if let Some(Fault::Cut { cut, seconds }) = self.inject(at, Fault::Cut { cut, seconds }, hits) {
                 self.links.cut = Some((index + seconds, cut));
@@ -241,8 +245,8 @@ impl Faults {
             if let Some(Fault::Slow { node, ns, seconds }) = self.inject(at, Fault::Slow { node, ns, seconds }, hits) {
                 self.links.slow = Some((index + seconds, node, ns));
             }
-            self.begin_pause(index, nodes);
-            self.begin_clock(index, now_ns, nodes);
+            self.maybe_schedule_pause(index, nodes);
+            self.maybe_change_clock(index, now_ns, nodes);
         }
     }
 }
@@ -254,40 +258,40 @@ mod tests {
 
     #[test]
     fn each_partition_blocks_the_expected_links() {
-        let reached = |cut: Cut, nodes: u8| -> String {
+        let reachable = |cut: Cut, nodes: u8| -> String {
             let pairs =
                 (1..=nodes).flat_map(|from| (1..=nodes).map(move |to| (from, to))).filter(|(from, to)| from != to);
-            let whole = pairs.filter(|(from, to)| !cut.blocks(*from, *to, nodes));
-            whole.map(|(from, to)| format!("{from}{to}")).collect::<Vec<_>>().join(" ")
+            let open_links = pairs.filter(|(from, to)| !cut.blocks(*from, *to, nodes));
+            open_links.map(|(from, to)| format!("{from}{to}")).collect::<Vec<_>>().join(" ")
         };
-        assert_eq!(reached(Cut::Alone(2), 3), "13 31");
-        assert_eq!(reached(Cut::Mute(2), 3), "12 13 31 32");
-        assert_eq!(reached(Cut::Deaf(2), 3), "13 21 23 31");
-        assert_eq!(reached(Cut::Halves(2), 5), "12 21 34 35 43 45 53 54");
-        assert_eq!(reached(Cut::Halves(3), 3), "12 13 21 23 31 32");
-        assert_eq!(reached(Cut::Bridge(2), 3), "12 21 23 32");
-        assert_eq!(reached(Cut::Ring, 4), "12 14 21 23 32 34 41 43");
+        assert_eq!(reachable(Cut::Alone(2), 3), "13 31");
+        assert_eq!(reachable(Cut::Mute(2), 3), "12 13 31 32");
+        assert_eq!(reachable(Cut::Deaf(2), 3), "13 21 23 31");
+        assert_eq!(reachable(Cut::Halves(2), 5), "12 21 34 35 43 45 53 54");
+        assert_eq!(reachable(Cut::Halves(3), 3), "12 13 21 23 31 32");
+        assert_eq!(reachable(Cut::Bridge(2), 3), "12 21 23 32");
+        assert_eq!(reachable(Cut::Ring, 4), "12 14 21 23 32 34 41 43");
     }
     #[test]
-    fn a_majority_does_without_the_others_until_they_come_back() {
+    fn minority_stays_isolated_until_reconnected() {
         let nodes = 1..=5;
-        let mut ways = [0; 2];
+        let mut runs_by_kind = [0; 2];
         for seed in 0..40 {
             let config = FaultConfig { left: Rate::one_in(1), ..FaultConfig::default() };
             let mut faults = Faults::new(seed, &config, &FaultPlan::Seeded, &[], 5);
-            let reached = |faults: &mut Faults, from| {
+            let reachable = |faults: &mut Faults, from| {
                 nodes.clone().filter(|to| *to != from && !faults.frame((from, *to), 0, 5).is_empty()).count()
             };
             let dead = faults.end(5);
-            let mut each: Vec<usize> = nodes.clone().map(|from| reached(&mut faults, from)).collect();
-            assert!(dead.iter().all(|node| each[usize::from(*node) - 1] == 0), "{dead:?}, {each:?}");
-            each.sort_unstable();
-            assert_eq!(each, [0, 0, 2, 2, 2]);
-            assert_eq!(reached(&mut faults, 100), 5, "clients reach all nodes");
-            faults.end_left();
-            assert_eq!(nodes.clone().map(|from| reached(&mut faults, from)).sum::<usize>(), 5 * 4);
-            ways[usize::from(dead.is_empty())] += 1;
+            let mut peer_counts: Vec<usize> = nodes.clone().map(|from| reachable(&mut faults, from)).collect();
+            assert!(dead.iter().all(|node| peer_counts[usize::from(*node) - 1] == 0), "{dead:?}, {peer_counts:?}");
+            peer_counts.sort_unstable();
+            assert_eq!(peer_counts, [0, 0, 2, 2, 2]);
+            assert_eq!(reachable(&mut faults, 100), 5, "clients reach all nodes");
+            faults.reconnect_all();
+            assert_eq!(nodes.clone().map(|from| reachable(&mut faults, from)).sum::<usize>(), 5 * 4);
+            runs_by_kind[usize::from(dead.is_empty())] += 1;
         }
-        assert!(ways.iter().all(|runs| *runs > 10), "{ways:?}");
+        assert!(runs_by_kind.iter().all(|runs| *runs > 10), "{runs_by_kind:?}");
     }
 }

@@ -7,7 +7,7 @@ use super::{At, Fault, Faults};
 use crate::base::chooser::roll_at;
 
 /// The shortest pause.
-const NS_MIN: u64 = 10_000_000;
+const PAUSE_NS_MIN: u64 = 10_000_000;
 
 /// A pause that has not begun.
 #[derive(Debug)]
@@ -20,7 +20,7 @@ pub(super) struct PendingPause {
 
 impl Faults {
     /// Schedules a pause, if one begins in `second`.
-    pub(super) fn begin_pause(&mut self, second: u64, nodes: u8) {
+    pub(super) fn maybe_schedule_pause(&mut self, second: u64, nodes: u8) {
         let at = At::Second(second);
         let site = self.sites.second ^ 4;
         let pause = self.listed(at, |fault| matches!(fault, Fault::Pause { .. })).or_else(|| {
@@ -29,7 +29,7 @@ impl Faults {
             let steps = (bits >> 32) as u32 % (1 << (bits % 12));
             let node = 1 + (bits >> 8) as u8 % nodes;
             let ns = roll_at(site ^ 2, second) % self.config.pause_ns_max.max(1);
-            self.hits(self.config.pause, site, second).then_some(Fault::Pause { node, steps, ns: NS_MIN + ns })
+            self.hits(self.config.pause, site, second).then_some(Fault::Pause { node, steps, ns: PAUSE_NS_MIN + ns })
         });
         if let Some(fault @ Fault::Pause { node, steps, .. }) = pause {
             self.pause = Some(PendingPause { at, fault, node, steps_left: steps });
@@ -45,7 +45,9 @@ impl Faults {
             return None;
         }
         let PendingPause { at, fault, .. } = self.pause.take()?;
-        let Fault::Pause { ns, .. } = self.fire(at, fault) else { unreachable!("made above") };
+        let Fault::Pause { ns, .. } = self.fire(at, fault) else {
+            unreachable!("a pending pause always holds `Fault::Pause`")
+        };
         Some(ns)
     }
 }

@@ -20,42 +20,42 @@ impl Violation {
     pub fn signature(&self) -> String {
         let Violation { kind, message } = self;
         let text = match kind.as_str() {
-            Violation::PANIC | Violation::BODY | Violation::DIES => panic(message),
-            Violation::DEADLOCK | Violation::LEAK => threads(message),
-            _ => clause(message.split_once(" explains it: ").map_or(message, |(_, error)| error)),
+            Violation::PANIC | Violation::BODY | Violation::DIES => panic_signature(message),
+            Violation::DEADLOCK | Violation::LEAK => threads_signature(message),
+            _ => normalize(message.split_once(" explains it: ").map_or(message, |(_, error)| error)),
         };
         format!("{kind}: {text}")
     }
 }
 
 /// `thread 3 'client 0': TEXT at FILE:LINE`
-fn panic(message: &str) -> String {
+fn panic_signature(message: &str) -> String {
     let message = match message.strip_prefix("thread ").and_then(|rest| rest.split_once("': ")) {
         Some((_, text)) => text,
         None => message,
     };
     match message.rsplit_once(" at ") {
-        Some((text, location)) if location.contains(".rs:") => format!("{} at {location}", clause(text)),
-        _ => clause(message),
+        Some((text, location)) if location.contains(".rs:") => format!("{} at {location}", normalize(text)),
+        _ => normalize(message),
     }
 }
 
 /// `3 'client 0' waits for this; 4 'client 1' waits for that`: sorted, without duplicates.
-fn threads(message: &str) -> String {
-    let mut threads: Vec<String> = message.split("; ").map(clause).collect();
+fn threads_signature(message: &str) -> String {
+    let mut threads: Vec<String> = message.split("; ").map(normalize).collect();
     threads.sort_unstable();
     threads.dedup();
     threads.join("; ")
 }
 
 /// Returns the first clause of a text, without the parts that differ.
-fn clause(text: &str) -> String {
+fn normalize(text: &str) -> String {
     let mut words: Vec<String> = Vec::new();
     for word in mask_literals(text).split_whitespace() {
         let bare = word.trim_end_matches([',', ':', '.']);
-        let end = if word.ends_with(':') { ":" } else { "" };
+        let suffix = if word.ends_with(':') { ":" } else { "" };
         let name = bare.rsplit('/').next().unwrap_or(bare);
-        let plain = if bare.contains('/') {
+        let masked = if bare.contains('/') {
             name.split(|c: char| c.is_ascii_digit())
                 .filter(|part| !part.is_empty())
                 .collect::<Vec<_>>()
@@ -65,12 +65,12 @@ fn clause(text: &str) -> String {
         } else {
             bare.to_owned()
         };
-        let word = plain + end;
+        let word = masked + suffix;
 
         // A list of values is one value.
         if !(word.starts_with(PLACEHOLDER) && words.last().is_some_and(|last| last == PLACEHOLDER)) {
             words.push(word);
-        } else if !end.is_empty() {
+        } else if !suffix.is_empty() {
             words.pop();
             words.push(word);
         }
@@ -118,7 +118,7 @@ mod tests {
     /// Each row has messages of one cause, and their common signature.
     #[test]
     fn one_cause_has_one_signature() {
-        for (kind, common, messages) in [
+        for (kind, expected, messages) in [
             (
                 "wrong-read",
                 "step .. read key ..: it has the value of step .. which is not there or has expired",
@@ -153,7 +153,7 @@ mod tests {
             ),
         ] {
             for message in messages {
-                assert_eq!(signature(kind, message), format!("{kind}: {common}"), "{message}");
+                assert_eq!(signature(kind, message), format!("{kind}: {expected}"), "{message}");
             }
         }
     }

@@ -39,7 +39,7 @@ enum DelayedRequest {
 pub(crate) struct ArchiveState {
     objects: BTreeMap<String, Vec<u8>>,
     /// Delayed requests, each with the operation index at which it takes effect.
-    late: Vec<(u64, DelayedRequest)>,
+    delayed: Vec<(u64, DelayedRequest)>,
     /// Objects of puts that landed after they were reported as failed.
     landed_late: BTreeSet<String>,
 }
@@ -47,16 +47,16 @@ pub(crate) struct ArchiveState {
 impl ArchiveState {
     /// Applies every late request that is due at operation `op`; returns how many had an effect.
     fn apply_delayed(&mut self, op: u64) -> u64 {
-        let due: Vec<_> = self.late.extract_if(.., |(at, _)| *at <= op).collect();
+        let due: Vec<_> = self.delayed.extract_if(.., |(at, _)| *at <= op).collect();
         let count = due.len() as u64;
-        for (_, late) in due {
-            self.apply(late);
+        for (_, delayed) in due {
+            self.apply(delayed);
         }
         count
     }
 
-    fn apply(&mut self, late: DelayedRequest) {
-        match late {
+    fn apply(&mut self, delayed: DelayedRequest) {
+        match delayed {
             DelayedRequest::Put(key, bytes) => {
                 self.landed_late.insert(key.clone());
                 self.objects.entry(key).or_insert(bytes);
@@ -93,7 +93,7 @@ impl ArchiveState {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SimArchive;
 
-fn failed(op: RemoteOp, key: &str, what: &str) -> Error {
+fn remote_error(op: RemoteOp, key: &str, what: &str) -> Error {
     let operation = match op {
         RemoteOp::Put => "put",
         RemoteOp::Head => "head",
@@ -104,24 +104,24 @@ fn failed(op: RemoteOp, key: &str, what: &str) -> Error {
     LogError::RemoteStorage { operation, key: key.to_owned(), what: what.to_owned(), retryable: true }.into()
 }
 
-fn absent(key: &str) -> Error {
+fn not_found(key: &str) -> Error {
     Error::wrap(ErrorKind::NotFound, std::io::Error::other(format!("the archive has no object {key}")))
 }
 
 /// Runs an operation. `prepare` builds the request; `effect` applies it and receives the fault that it meets.
-fn operate<S, T>(
+fn run_operation<S, T>(
     kind: RemoteOp,
     key: &str,
     prepare: impl FnOnce() -> Result<S>,
     effect: impl FnOnce(&mut ArchiveState, &S, Option<Fault>) -> Result<T>,
-    late: impl FnOnce(S) -> Option<DelayedRequest>,
+    to_delayed: impl FnOnce(S) -> Option<DelayedRequest>,
 ) -> Result<T> {
     let (world, me) = match caller() {
-        Caller::Outside | Caller::Dying => return Err(failed(kind, key, "the process is gone")),
+        Caller::Outside | Caller::Dying => return Err(remote_error(kind, key, "the process is gone")),
         Caller::Task(_) => refuse_blocking(),
         Caller::Body(world) => {
-            let sent = prepare()?;
-            return effect(&mut world.archive.borrow_mut(), &sent, None);
+            let request = prepare()?;
+            return effect(&mut world.archive.borrow_mut(), &request, None);
         }
         Caller::Fiber(world, me) => (world, me),
     };
@@ -129,7 +129,7 @@ fn operate<S, T>(
     let is_mutation = matches!(kind, RemoteOp::Put | RemoteOp::Delete);
     let mutation = if is_mutation { Some(world.core.borrow_mut().faults.begin_io()) } else { None };
     let crash = mutation.and_then(|(io, crash)| Some((io, crash?)));
-    let sent = prepare()?;
+    let request = prepare()?;
     let (op, delay) = world.core.borrow_mut().faults.begin_remote();
     world.core.borrow_mut().trace_faults();
     if delay > 0 {
@@ -141,20 +141,21 @@ fn operate<S, T>(
     let fault = world.core.borrow_mut().faults.remote(op, kind, exists);
     world.core.borrow_mut().trace_faults();
     if let Some(Fault::RemoteLate { after }) = fault {
-        if let Some(late) = late(sent) {
-            world.archive.borrow_mut().late.push((op + 1 + after, late));
+        if let Some(delayed) = to_delayed(request) {
+            world.archive.borrow_mut().delayed.push((op + 1 + after, delayed));
         }
         crash_if(&world, crash, |_| true);
         world.switch_point(me);
-        return Err(failed(kind, key, "no answer"));
+        return Err(remote_error(kind, key, "no answer"));
     }
 
     crash_if(&world, crash, |fault| !fault.crashes_after_operation());
     let result = match fault {
-        Some(Fault::RemoteFail) => Err(failed(kind, key, "service unavailable")),
-        _ => effect(&mut world.archive.borrow_mut(), &sent, fault),
+        Some(Fault::RemoteFail) => Err(remote_error(kind, key, "service unavailable")),
+        _ => effect(&mut world.archive.borrow_mut(), &request, fault),
     };
-    let result = if fault == Some(Fault::RemoteLost) { Err(failed(kind, key, "connection reset")) } else { result };
+    let result =
+        if fault == Some(Fault::RemoteLost) { Err(remote_error(kind, key, "connection reset")) } else { result };
     let outcome = u64::from(result.is_ok());
     let site = mix(hash64(key.as_bytes(), 0), kind as u64);
     world.core.borrow_mut().event_named(Event::Remote, site, outcome, || {
@@ -165,8 +166,8 @@ fn operate<S, T>(
     result
 }
 
-fn crash_if(world: &World, crash: Option<(u64, Fault)>, now: impl Fn(&Fault) -> bool) {
-    if let Some((io, fault)) = crash.filter(|(_, fault)| now(fault)) {
+fn crash_if(world: &World, crash: Option<(u64, Fault)>, is_due: impl Fn(&Fault) -> bool) {
+    if let Some((io, fault)) = crash.filter(|(_, fault)| is_due(fault)) {
         world.crash_now(At::Io(io), fault);
     }
 }
@@ -267,7 +268,7 @@ impl ArchiveStorage for SimArchive {
             state.objects.insert(key.to_owned(), stored);
             Ok(PutOutcome::Created)
         };
-        operate(RemoteOp::Put, key, read, put, |bytes| Some(DelayedRequest::Put(key.to_owned(), bytes)))
+        run_operation(RemoteOp::Put, key, read, put, |bytes| Some(DelayedRequest::Put(key.to_owned(), bytes)))
     }
 
     fn head(&self, key: &str) -> Result<Option<u64>> {
@@ -275,17 +276,17 @@ impl ArchiveStorage for SimArchive {
             state.apply_fault(key, fault);
             Ok(state.objects.get(key).map(|bytes| bytes.len() as u64))
         };
-        operate(RemoteOp::Head, key, || Ok(()), head, |()| None)
+        run_operation(RemoteOp::Head, key, || Ok(()), head, |()| None)
     }
 
     fn read(&self, key: &str, range: Range<u64>) -> Result<Vec<u8>> {
         let read = |state: &mut ArchiveState, (): &(), fault: Option<Fault>| {
             state.apply_fault(key, fault);
-            let bytes = state.objects.get(key).ok_or_else(|| absent(key))?;
+            let bytes = state.objects.get(key).ok_or_else(|| not_found(key))?;
             let part = bytes.get(range.start as usize..range.end as usize);
-            part.map(<[u8]>::to_vec).ok_or_else(|| failed(RemoteOp::Read, key, "range not satisfiable"))
+            part.map(<[u8]>::to_vec).ok_or_else(|| remote_error(RemoteOp::Read, key, "range not satisfiable"))
         };
-        operate(RemoteOp::Read, key, || Ok(()), read, |()| None)
+        run_operation(RemoteOp::Read, key, || Ok(()), read, |()| None)
     }
 
     fn list(&self, prefix: &str) -> Result<Vec<ObjectInfo>> {
@@ -293,7 +294,7 @@ impl ArchiveStorage for SimArchive {
             let matching = state.objects.iter().filter(|(key, _)| key.starts_with(prefix));
             Ok(matching.map(|(key, bytes)| ObjectInfo { key: key.clone(), bytes: bytes.len() as u64 }).collect())
         };
-        operate(RemoteOp::List, prefix, || Ok(()), list, |()| None)
+        run_operation(RemoteOp::List, prefix, || Ok(()), list, |()| None)
     }
 
     fn delete(&self, key: &str) -> Result<()> {
@@ -301,7 +302,7 @@ impl ArchiveStorage for SimArchive {
             state.objects.remove(key);
             Ok(())
         };
-        operate(RemoteOp::Delete, key, || Ok(()), delete, |()| Some(DelayedRequest::Delete(key.to_owned())))
+        run_operation(RemoteOp::Delete, key, || Ok(()), delete, |()| Some(DelayedRequest::Delete(key.to_owned())))
     }
 }
 
@@ -326,7 +327,7 @@ mod tests {
             let exit = harness.run_process(|_| {
                 assert_eq!(put("a", b"one").unwrap(), PutOutcome::Created);
                 put("b", b"two").unwrap();
-                unreachable!("it died behind the second put");
+                unreachable!("the process crashes after the second put");
             });
             assert_eq!(exit, Exit::Crashed { power: false });
             harness.run_process(|_| {
@@ -359,7 +360,7 @@ mod tests {
                 put("lost", b"x").unwrap_err();
                 put("late", b"x").unwrap_err();
                 assert_eq!(put("conflict", b"x").unwrap(), PutOutcome::Exists);
-                assert_eq!(SimArchive.head("late").unwrap(), Some(1), "it has landed by now");
+                assert_eq!(SimArchive.head("late").unwrap(), Some(1), "the delayed put was applied");
                 put("damaged", b"four").unwrap();
                 assert_ne!(SimArchive.read("lost", 0..1).unwrap_or_default(), b"x");
                 assert_eq!(SimArchive.head("late").unwrap(), None);

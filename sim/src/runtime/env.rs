@@ -27,7 +27,7 @@ pub struct SimEnv {
 }
 
 /// Rounding tolerance between two clock readings, in microseconds.
-const ROUNDED_US: u64 = 2;
+const ROUNDING_TOLERANCE_US: u64 = 2;
 
 /// Bounds on the expiry clock, in microseconds since 1970: the latest time the database has certainly seen, and the
 /// latest it may have reached.
@@ -45,7 +45,7 @@ pub(crate) fn expiry_clock_bounds() -> Shown {
             return Shown { since: core.expiry_seen_us, ever: core.wall_max_us() };
         };
         let now = time + (core.uptime_us() - at);
-        Shown { since: now.saturating_sub(ROUNDED_US), ever: now + ROUNDED_US }
+        Shown { since: now.saturating_sub(ROUNDING_TOLERANCE_US), ever: now + ROUNDING_TOLERANCE_US }
     })
 }
 
@@ -62,13 +62,13 @@ pub(crate) fn check_expiry_clock(time: u64) -> Result<(), String> {
     let mut core = world.core.borrow_mut();
     core.expiry_seen_us = core.expiry_seen_us.max(time);
     let now = core.uptime_us();
-    let (before, at) = core.expiry_read.replace((time, now)).unwrap_or((time, now));
-    let passed = i128::from(time) - i128::from(before);
-    let due = i128::from(now - at);
-    if (passed - due).unsigned_abs() <= ROUNDED_US.into() {
+    let (previous, at) = core.expiry_read.replace((time, now)).unwrap_or((time, now));
+    let advanced = i128::from(time) - i128::from(previous);
+    let elapsed = i128::from(now - at);
+    if (advanced - elapsed).unsigned_abs() <= ROUNDING_TOLERANCE_US.into() {
         Ok(())
     } else {
-        Err(format!("the expiry clock advanced by {passed} us in {due} us"))
+        Err(format!("the expiry clock advanced by {advanced} us in {elapsed} us"))
     }
 }
 
@@ -232,7 +232,7 @@ impl Env for SimEnv {
                 if let Some(micros) = core.faults.wall_step() {
                     let clock = &mut core.faults.clocks[usize::from(node)];
                     clock.ahead_us = clock.ahead_us.saturating_add(micros);
-                    core.wall_leaps_us += u64::try_from(micros).unwrap_or(0);
+                    core.wall_jumps_us += u64::try_from(micros).unwrap_or(0);
                     core.trace_faults();
                 }
                 let wall = core.wall_us(node);
@@ -249,12 +249,12 @@ impl Env for SimEnv {
         if let Some((world, me)) = blocking_fiber() {
             let ns = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
             let node = self.process().node;
-            let passes = {
+            let sleep_ns = {
                 let mut core = world.core.borrow_mut();
                 core.event(Event::Sleep, ns, 0);
-                core.faults.clocks[usize::from(node)].passes(ns)
+                core.faults.clocks[usize::from(node)].sim_duration(ns)
             };
-            world.block_for(me, passes, Reason::Sleep);
+            world.block_for(me, sleep_ns, Reason::Sleep);
         }
     }
 
@@ -316,21 +316,21 @@ impl Env for SimEnv {
         fires
     }
 
-    fn limit(&self, name: &'static str, usual: u64) -> u64 {
-        let Some(world) = live_world() else { return usual };
+    fn limit(&self, name: &'static str, default: u64) -> u64 {
+        let Some(world) = live_world() else { return default };
         if let Some(limit) = world.machines.borrow_mut().get(self.process().node).limits.get(name) {
             return *limit;
         }
         if !world.core.borrow().faults.config.low_limits {
-            return usual;
+            return default;
         }
 
-        let low = roll(world.seed(), name, 0);
+        let bits = roll(world.seed(), name, 0);
         // A quarter of the limits keep their usual value, so that low limits also meet usual ones.
-        if low.is_multiple_of(4) {
-            usual
+        if bits.is_multiple_of(4) {
+            default
         } else {
-            (usual >> ((low >> 8) % u64::from(u64::BITS - usual.leading_zeros()))).max(1)
+            (default >> ((bits >> 8) % u64::from(u64::BITS - default.leading_zeros()))).max(1)
         }
     }
 

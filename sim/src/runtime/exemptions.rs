@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// The time for which the effects of a fault may last: an election, a new connection, a replica that catches up.
-const AFTERMATH_NS: u64 = 10_000_000_000;
+const RECOVERY_WINDOW_NS: u64 = 10_000_000_000;
 const SECOND_NS: u64 = 1_000_000_000;
 
 /// The reason for an exemption.
@@ -122,8 +122,11 @@ impl Exemptions {
     /// Records an exemption starting at `now_ns`.
     pub(crate) fn add(&mut self, cause: Cause, nodes: Nodes, lasts: Lasts, now_ns: u64) {
         // A failing disk repeats its error thousands of times.
-        let is_same = |known: &Exemption| known.cause == cause && known.nodes == nodes && known.lasts == lasts;
-        if lasts == Lasts::UntilRestart && self.all.iter().any(|known| is_same(known) && known.during_ns.end == OPEN) {
+        let is_same =
+            |existing: &Exemption| existing.cause == cause && existing.nodes == nodes && existing.lasts == lasts;
+        if lasts == Lasts::UntilRestart
+            && self.all.iter().any(|existing| is_same(existing) && existing.during_ns.end == OPEN)
+        {
             return;
         }
 
@@ -170,9 +173,11 @@ impl Exemptions {
         self.end(now_ns, |exemption| exemption.lasts == Lasts::UntilRestart && exemption.nodes == Nodes::One(node));
     }
 
-    /// Ends the exemptions that last until all nodes are healthy. The health check started at `asked_ns`.
-    pub(crate) fn note_healthy(&mut self, asked_ns: u64, now_ns: u64) {
-        self.end(now_ns, |exemption| exemption.lasts == Lasts::UntilHealthy && exemption.during_ns.start < asked_ns);
+    /// Ends the exemptions that last until all nodes are healthy. The health check started at `check_start_ns`.
+    pub(crate) fn note_healthy(&mut self, check_start_ns: u64, now_ns: u64) {
+        self.end(now_ns, |exemption| {
+            exemption.lasts == Lasts::UntilHealthy && exemption.during_ns.start < check_start_ns
+        });
     }
 
     fn end(&mut self, now_ns: u64, is_over: impl Fn(&Exemption) -> bool) {
@@ -185,8 +190,9 @@ impl Exemptions {
 
     fn overlap(&self, causes: &[Cause], nodes: Nodes, during_ns: &Range<u64>) -> bool {
         self.all.iter().any(|exemption| {
-            let is_in_time = exemption.during_ns.start < during_ns.end && during_ns.start < exemption.during_ns.end;
-            is_in_time && exemption.nodes.overlap(nodes) && causes.contains(&exemption.cause)
+            let overlaps_in_time =
+                exemption.during_ns.start < during_ns.end && during_ns.start < exemption.during_ns.end;
+            overlaps_in_time && exemption.nodes.overlap(nodes) && causes.contains(&exemption.cause)
         })
     }
 
@@ -233,7 +239,7 @@ pub(crate) fn since(ns: u64) -> Range<u64> {
 
 /// Like [`since`], but extended backwards to cover earlier faults whose effects may linger.
 pub(crate) fn lately(ns: u64) -> Range<u64> {
-    since(ns.saturating_sub(AFTERMATH_NS))
+    since(ns.saturating_sub(RECOVERY_WINDOW_NS))
 }
 
 #[cfg(test)]

@@ -174,9 +174,9 @@ impl Harness {
     }
 
     /// Removes a part of the run from the trace.
-    pub(crate) fn cut_trace(&mut self, part: Range<usize>) {
+    pub(crate) fn cut_trace(&mut self, range: Range<usize>) {
         let events = &mut self.world.core.borrow_mut().trace.events;
-        events.drain(part.start..part.end.min(events.len()));
+        events.drain(range.start..range.end.min(events.len()));
     }
 
     /// Adds an explanation to the violation.
@@ -210,7 +210,7 @@ pub(crate) fn run_named(config: &WorldConfig, names: Vec<String>, body: impl FnO
     install_panic_hook();
     let world = Rc::new(World::new(config, names.len().max(NODES_MAX)));
     world.core.borrow_mut().names = names;
-    let entered = world::enter(&world);
+    let guard = world::enter(&world);
     if world.core.borrow().faults.keeps_history() {
         world.disks[0].borrow_mut().keep_history();
     }
@@ -221,9 +221,9 @@ pub(crate) fn run_named(config: &WorldConfig, names: Vec<String>, body: impl FnO
         world.violate(Violation::BODY, message);
     }
 
-    let (alone, nodes) = world.disks.split_first().expect("a world has a disk");
-    let mut state_hash = mix(mix(harness.state, alone.borrow().state_hash()), world.archive.borrow().state_hash());
-    for disk in nodes.iter().filter(|disk| disk.borrow().is_used()) {
+    let (main_disk, node_disks) = world.disks.split_first().expect("a world has a disk");
+    let mut state_hash = mix(mix(harness.state, main_disk.borrow().state_hash()), world.archive.borrow().state_hash());
+    for disk in node_disks.iter().filter(|disk| disk.borrow().is_used()) {
         state_hash = mix(state_hash, disk.borrow().state_hash());
     }
 
@@ -242,14 +242,14 @@ pub(crate) fn run_named(config: &WorldConfig, names: Vec<String>, body: impl FnO
         violation,
         marks: core.marks.iter().map(|mark| (*mark).to_owned()).collect(),
         fired: std::mem::take(&mut core.faults.fired),
-        damage: std::mem::take(&mut alone.borrow_mut().damage),
+        damage: std::mem::take(&mut main_disk.borrow_mut().damage),
         switches: std::mem::take(&mut core.switches),
         draws: core.chooser.take_recorded(),
         trace: std::mem::take(&mut core.trace.events),
     };
 
     drop(core);
-    drop(entered);
+    drop(guard);
     outcome
 }
 

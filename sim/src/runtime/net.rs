@@ -18,7 +18,7 @@ use std::time::Duration;
 /// Longer timeouts are cut to this, so that no deadline overflows.
 const WAIT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 /// Maximum number of message bytes shown in a trace.
-const SHOWN_BYTES: usize = 60;
+const PREVIEW_BYTES: usize = 60;
 
 /// Frames that were not received yet.
 #[derive(Debug, Default)]
@@ -72,7 +72,7 @@ impl SimNet {
         assert!((1..=nodes).contains(&to), "cannot send to node {to}: the nodes are 1 to {nodes}");
         let crash = world.core.borrow().faults.sender_crash((self.address, to));
         if crash.is_none_or(|(_, fault)| fault.crashes_after_operation()) {
-            tell(|| format!("node {}: sends to {to}: {}", self.address, shown(&message)));
+            tell(|| format!("node {}: sends to {to}: {}", self.address, preview(&message)));
             self.post(to, message);
         }
         if let Some((at, fault)) = crash {
@@ -86,7 +86,7 @@ impl SimNet {
     /// Another thread of this node waits for one too.
     pub fn receive(&self, timeout: Duration) -> Option<Message> {
         let message = self.wait(Some(timeout.min(WAIT_MAX)))?;
-        tell(|| format!("node {}: receives from {}: {}", self.address, message.from, shown(&message.bytes)));
+        tell(|| format!("node {}: receives from {}: {}", self.address, message.from, preview(&message.bytes)));
         Some(message)
     }
 
@@ -123,7 +123,7 @@ impl SimNet {
     pub(crate) fn wait(&self, timeout: Option<Duration>) -> Option<Message> {
         let Caller::Fiber(world, me) = caller() else { return None };
         world.switch_point(me);
-        let until = timeout.map(|timeout| world.core.borrow().now_ns + timeout.as_nanos() as u64);
+        let deadline = timeout.map(|timeout| world.core.borrow().now_ns + timeout.as_nanos() as u64);
         loop {
             {
                 let core = &mut *world.core.borrow_mut();
@@ -144,14 +144,14 @@ impl SimNet {
                     return Some(frame);
                 }
 
-                if until.is_some_and(|until| until <= core.now_ns) {
+                if deadline.is_some_and(|deadline| deadline <= core.now_ns) {
                     core.event(Event::Receive, 0, 0);
                     return None;
                 }
 
                 network.receivers.insert(self.address, me);
                 core.begin_wait(me);
-                if let Some(next) = due.into_iter().chain(until).min() {
+                if let Some(next) = due.into_iter().chain(deadline).min() {
                     core.set_timer(me, next - core.now_ns);
                 }
             }
@@ -167,8 +167,8 @@ impl Net for SimNet {
 }
 
 /// Returns the beginning of a message as text, with escapes for other bytes.
-pub(crate) fn shown(bytes: &[u8]) -> String {
-    let (first, rest) = bytes.split_at(bytes.len().min(SHOWN_BYTES));
+pub(crate) fn preview(bytes: &[u8]) -> String {
+    let (first, rest) = bytes.split_at(bytes.len().min(PREVIEW_BYTES));
     format!(
         "{}{}",
         first.escape_ascii(),

@@ -42,9 +42,9 @@ impl World {
 
     /// Kills nodes, and wakes the fibers that wait for them.
     pub(crate) fn crash_nodes(&self, crash: Crash) {
-        let dies = |node: u8| node > 0 && crash.node.is_none_or(|only| only == node);
-        self.kill_fibers(dies);
-        let nodes: Vec<u8> = self.core.borrow().nodes().filter(|node| dies(*node)).collect();
+        let is_victim = |node: u8| node > 0 && crash.node.is_none_or(|target| target == node);
+        self.kill_fibers(is_victim);
+        let nodes: Vec<u8> = self.core.borrow().nodes().filter(|node| is_victim(*node)).collect();
         for node in nodes {
             {
                 let mut core = self.core.borrow_mut();
@@ -146,7 +146,7 @@ impl SimEnv {
     /// Reconnects the nodes that stayed unavailable when the faults ended.
     pub(crate) fn end_left(&self) {
         if let Caller::Fiber(world, _) = caller() {
-            world.core.borrow_mut().faults.end_left();
+            world.core.borrow_mut().faults.reconnect_all();
         }
     }
 }

@@ -3,7 +3,7 @@
 //! It is plain data without control flow. [`crate::runtime::world`] owns it in a `RefCell` and never holds the borrow
 //! while fibers switch.
 //!
-//! **Invariants:** a fiber is in `runnable`, or in `held` while its node is paused, exactly if its state is `Runnable`.
+//! **Invariants:** a fiber is in `runnable`, or in `paused` while its node is paused, exactly if its state is `Runnable`.
 //! At most one fiber is `Running`. Every timer names its `wait` and is ignored once that wait is over. Time never
 //! decreases.
 
@@ -42,7 +42,7 @@ pub(crate) enum Reason {
     Sleep,
     Disk,
     Archive,
-    Behind,
+    InjectedDelay,
     /// Its node is paused.
     Pause,
     /// It waits for a frame of the network.
@@ -92,7 +92,7 @@ pub(crate) struct Thread {
     pub(crate) queued: Option<(u32, u64)>,
     pub(crate) timed_out: bool,
     /// The earliest deadline that its future has noted while it was polled.
-    pub(crate) polls_at_ns: Option<u64>,
+    pub(crate) poll_deadline_ns: Option<u64>,
     priority: u64,
 }
 
@@ -135,7 +135,7 @@ pub(crate) struct Core {
     pub(crate) live: Vec<u32>,
     runnable: Vec<u32>,
     /// For each paused node, the fibers that can run when it resumes.
-    held: Vec<Option<Vec<u32>>>,
+    paused: Vec<Option<Vec<u32>>>,
     pub(crate) current: Option<u32>,
     pub(crate) chosen: Option<u32>,
     timers: BinaryHeap<Timer>,
@@ -157,7 +157,7 @@ pub(crate) struct Core {
     pub(crate) wall_start_us: u64,
     pub(crate) wall_peak_us: u64,
     /// The sum of all forward wall-clock jumps.
-    pub(crate) wall_leaps_us: u64,
+    pub(crate) wall_jumps_us: u64,
     /// Lower bound on the database's expiry clock.
     pub(crate) expiry_seen_us: u64,
     /// The last reading of that clock since the database was opened, and the uptime then.
@@ -195,7 +195,7 @@ impl Core {
             trace: Trace::new(config.record_trace),
             chooser: Chooser::new(seed, &config.chooser),
             faults: Faults::new(seed, &config.faults, &config.plan, &config.also, nodes),
-            held: vec![None; nodes + 1],
+            paused: vec![None; nodes + 1],
             started: vec![0; nodes + 1],
             crashed: vec![None; nodes + 1],
             tick_ns: [40, 100, 250, 1000, 10_000][roll(seed, "tick", 0) as usize % 5],
@@ -275,17 +275,17 @@ impl Core {
             return None;
         }
 
-        let calm = if yields { Some(0) } else { None };
-        let Some(position) = self.decide(me, calm) else {
+        let default_choice = if yields { Some(0) } else { None };
+        let Some(position) = self.decide(me, default_choice) else {
             if yields {
-                self.record(me);
+                self.record_switch(me);
             }
             return None;
         };
 
         let to = self.take_runnable(position);
-        if Some(position) != calm {
-            self.record(to);
+        if Some(position) != default_choice {
+            self.record_switch(to);
         }
 
         self.threads[me as usize].state = State::Runnable;
@@ -306,45 +306,45 @@ impl Core {
         }
         let ns = self.faults.injected_delay(self.points)?;
         self.trace_faults();
-        Some((ns, Reason::Behind))
+        Some((ns, Reason::InjectedDelay))
     }
 
     /// Holds the fibers of `node` until the fiber that waits for [`Reason::Pause`] wakes.
     fn pause_node(&mut self, node: u8) {
         let threads = &self.threads;
-        let held = self.runnable.extract_if(.., |fiber| threads[*fiber as usize].node == node).collect();
-        self.held[usize::from(node)] = Some(held);
+        let paused = self.runnable.extract_if(.., |fiber| threads[*fiber as usize].node == node).collect();
+        self.paused[usize::from(node)] = Some(paused);
     }
 
-    /// Returns the runnable fiber that preempts the running one, `me`; `calm` is the choice of a calm schedule.
+    /// Returns the runnable fiber that preempts the running one, `me`; `default_choice` is the choice of a calm schedule.
     #[inline]
-    fn decide(&mut self, me: u32, calm: Option<usize>) -> Option<usize> {
+    fn decide(&mut self, me: u32, default_choice: Option<usize>) -> Option<usize> {
         match &mut self.policy {
-            Policy::Calm => calm,
+            Policy::Calm => default_choice,
             Policy::Random { one_in } => {
-                if *one_in > 1 && calm.is_none() && !self.chooser.one_in(Stream::Scheduler, *one_in) {
+                if *one_in > 1 && default_choice.is_none() && !self.chooser.one_in(Stream::Scheduler, *one_in) {
                     return None;
                 }
                 let others = self.runnable.len() as u64;
                 (self.chooser.below(Stream::Scheduler, others + 1) as usize).checked_sub(1)
             }
             Policy::Priority { changes, lowest } => {
-                let drops = changes.last().is_some_and(|at| *at <= self.points);
-                if drops {
+                let drops_priority = changes.last().is_some_and(|at| *at <= self.points);
+                if drops_priority {
                     changes.pop();
                 }
-                if drops || calm.is_some() {
+                if drops_priority || default_choice.is_some() {
                     *lowest -= 1;
                     self.threads[me as usize].priority = *lowest;
                 }
-                let position = self.highest();
+                let position = self.highest_priority();
                 let candidate = &self.threads[self.runnable[position] as usize];
                 (candidate.priority > self.threads[me as usize].priority).then_some(position)
             }
             Policy::Explicit { switches, next } => match explicit_choice(switches, next, self.points) {
-                None => calm,
+                None => default_choice,
                 Some(to) if to == me => None,
-                Some(to) => self.runnable.iter().position(|fiber| *fiber == to).or(calm),
+                Some(to) => self.runnable.iter().position(|fiber| *fiber == to).or(default_choice),
             },
         }
     }
@@ -373,19 +373,19 @@ impl Core {
         let position = match &mut self.policy {
             Policy::Calm => 0,
             Policy::Random { .. } => self.chooser.below(Stream::Scheduler, self.runnable.len() as u64) as usize,
-            Policy::Priority { .. } => self.highest(),
+            Policy::Priority { .. } => self.highest_priority(),
             Policy::Explicit { switches, next } => explicit_choice(switches, next, self.points)
                 .and_then(|to| self.runnable.iter().position(|fiber| *fiber == to))
                 .unwrap_or(0),
         };
         let to = self.take_runnable(position);
         if position != 0 {
-            self.record(to);
+            self.record_switch(to);
         }
         Some(to)
     }
 
-    fn highest(&self) -> usize {
+    fn highest_priority(&self) -> usize {
         let priority = |position: usize| self.threads[self.runnable[position] as usize].priority;
         (0..self.runnable.len()).max_by_key(|position| priority(*position)).expect("at least one fiber is runnable")
     }
@@ -396,7 +396,7 @@ impl Core {
         fiber
     }
 
-    fn record(&mut self, to: u32) {
+    fn record_switch(&mut self, to: u32) {
         if self.record_switches {
             self.switches.push(Switch { at: self.points, to });
         }
@@ -451,11 +451,11 @@ impl Core {
         if let State::Blocked(reason) = thread.state {
             self.waiting_on_locks -= u32::from(reason.is_lock());
             thread.state = State::Runnable;
-            let held = &mut self.held[usize::from(thread.node)];
+            let paused = &mut self.paused[usize::from(thread.node)];
             if reason == Reason::Pause {
-                self.runnable.append(&mut held.take().unwrap_or_default());
+                self.runnable.append(&mut paused.take().unwrap_or_default());
             }
-            held.as_mut().unwrap_or(&mut self.runnable).push(fiber);
+            paused.as_mut().unwrap_or(&mut self.runnable).push(fiber);
         }
     }
 
@@ -528,7 +528,7 @@ impl Core {
     pub(crate) fn wall_max_us(&self) -> u64 {
         let drift = self.uptime_us() * u64::try_from(self.faults.config.wall_drift_ppm).unwrap_or(0) / 1_000_000;
         // Times are rounded.
-        self.wall_start_us + self.uptime_us() + drift + self.wall_leaps_us + 2
+        self.wall_start_us + self.uptime_us() + drift + self.wall_jumps_us + 2
     }
 
     /// Counts the calls of a `buggify` site; the first is 1.
@@ -550,7 +550,7 @@ impl Core {
         for (id, thread) in self.threads.iter().enumerate() {
             let name =
                 |fiber: u32| self.threads.get(fiber as usize).map_or("the harness", |thread| &thread.name).to_owned();
-            let what = match thread.state {
+            let status = match thread.state {
                 State::Ended => continue,
                 State::Runnable | State::Running => "can run".to_owned(),
                 State::Blocked(Reason::Lock { lock, owner }) => {
@@ -562,14 +562,14 @@ impl Core {
                 State::Blocked(Reason::Join { fiber }) => format!("joins {fiber} '{}'", name(fiber)),
                 State::Blocked(Reason::Sleep) => "sleeps".to_owned(),
                 State::Blocked(Reason::Disk) => "waits for the disk".to_owned(),
-                State::Blocked(Reason::Behind) => "is delayed".to_owned(),
+                State::Blocked(Reason::InjectedDelay) => "is delayed".to_owned(),
                 State::Blocked(Reason::Pause) => "is paused with its node".to_owned(),
                 State::Blocked(Reason::Archive) => "waits for the archive".to_owned(),
                 State::Blocked(Reason::Frame) => "waits for a frame".to_owned(),
                 State::Blocked(Reason::Task) => "waits for its future".to_owned(),
                 State::Blocked(Reason::Node { node }) => format!("waits for node {node} to exit"),
             };
-            text.push(format!("{id} '{}' {what}", thread.name));
+            text.push(format!("{id} '{}' {status}", thread.name));
         }
         text.join("; ")
     }
@@ -607,8 +607,8 @@ impl Core {
             thread.queued = None;
         }
 
-        for node in (0..self.held.len() as u8).filter(|node| is_dead(*node)) {
-            self.held[usize::from(node)] = None;
+        for node in (0..self.paused.len() as u8).filter(|node| is_dead(*node)) {
+            self.paused[usize::from(node)] = None;
         }
         self.current = None;
         self.chosen = None;

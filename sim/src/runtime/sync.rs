@@ -23,10 +23,10 @@ const BODY: u32 = u32::MAX;
 /// The word of a read-write lock: this value for a writer, else the number of readers.
 const WRITER: u32 = 1 << 31;
 
-fn number(cell: &AtomicU32, world: &World) -> u32 {
-    let number = cell.load(Relaxed);
-    if number != 0 {
-        return number;
+fn get_or_assign_id(cell: &AtomicU32, world: &World) -> u32 {
+    let id = cell.load(Relaxed);
+    if id != 0 {
+        return id;
     }
     let mut core = world.core.borrow_mut();
     core.lock_ids_assigned += 1;
@@ -52,30 +52,30 @@ impl Mode {
 /// The state of a mutex or of a reader-writer lock.
 #[derive(Debug)]
 struct Lock {
-    word: AtomicU32,
-    number: AtomicU32,
+    state: AtomicU32,
+    id: AtomicU32,
 }
 
 impl Lock {
     const fn new() -> Lock {
-        Lock { word: AtomicU32::new(FREE), number: AtomicU32::new(0) }
+        Lock { state: AtomicU32::new(FREE), id: AtomicU32::new(0) }
     }
 
-    fn take(&self, mode: Mode, holder: u32) -> bool {
-        let (from, to) = match (mode, self.word.load(Relaxed)) {
+    fn try_acquire(&self, mode: Mode, holder: u32) -> bool {
+        let (from, to) = match (mode, self.state.load(Relaxed)) {
             (Mode::Mutex, _) => (FREE, holder),
             (Mode::Write, _) => (FREE, WRITER),
             (Mode::Read, readers) if readers < WRITER - 1 => (readers, readers + 1),
             (Mode::Read, _) => return false,
         };
-        self.word.compare_exchange(from, to, Acquire, Relaxed).is_ok()
+        self.state.compare_exchange(from, to, Acquire, Relaxed).is_ok()
     }
 
     /// Gives the lock to a dying fiber, whether it is free or not.
-    fn seize(&self, mode: Mode) {
+    fn force_acquire(&self, mode: Mode) {
         match mode {
-            Mode::Mutex => self.word.store(BODY, Relaxed),
-            Mode::Write => self.word.store(WRITER, Relaxed),
+            Mode::Mutex => self.state.store(BODY, Relaxed),
+            Mode::Write => self.state.store(WRITER, Relaxed),
             Mode::Read => {}
         }
     }
@@ -83,26 +83,26 @@ impl Lock {
     fn lock(&self, mode: Mode) {
         let (world, me) = match caller() {
             Caller::Fiber(world, me) => (world, me),
-            Caller::Dying => return self.seize(mode),
+            Caller::Dying => return self.force_acquire(mode),
             Caller::Task(_) => refuse_blocking(),
-            _ if self.take(mode, BODY) => return,
+            _ if self.try_acquire(mode, BODY) => return,
             Caller::Outside => panic!("{}", outside()),
             Caller::Body(_) => {
                 panic!("the test body cannot wait for a lock that a simulated thread holds")
             }
         };
         world.switch_point(me);
-        let lock = number(&self.number, &world);
-        let is_kept_out = || {
+        let lock = get_or_assign_id(&self.id, &world);
+        let must_yield_to_writer = || {
             let core = world.core.borrow();
             mode == Mode::Read && core.writers_first && core.writer_waits(lock)
         };
         let mut waited = 0;
 
-        while (is_kept_out() || !self.take(mode, me + 1)) && !world.killing() {
+        while (must_yield_to_writer() || !self.try_acquire(mode, me + 1)) && !world.killing() {
             waited = 1;
             let reason = match mode {
-                Mode::Mutex => Reason::Lock { lock, owner: self.word.load(Relaxed).wrapping_sub(1) },
+                Mode::Mutex => Reason::Lock { lock, owner: self.state.load(Relaxed).wrapping_sub(1) },
                 Mode::Read => Reason::Read { lock },
                 Mode::Write => Reason::Write { lock },
             };
@@ -116,33 +116,33 @@ impl Lock {
     fn try_lock(&self, mode: Mode) -> bool {
         match caller() {
             Caller::Dying => {
-                self.seize(mode);
+                self.force_acquire(mode);
                 true
             }
             Caller::Task(_) => refuse_blocking(),
-            Caller::Outside | Caller::Body(_) => self.take(mode, BODY),
+            Caller::Outside | Caller::Body(_) => self.try_acquire(mode, BODY),
             Caller::Fiber(world, me) => {
                 world.switch_point(me);
-                let lock = number(&self.number, &world);
-                let taken = self.take(mode, me + 1);
-                world.core.borrow_mut().event(mode.events().0, u64::from(lock), 2 + u64::from(taken));
-                taken
+                let lock = get_or_assign_id(&self.id, &world);
+                let acquired = self.try_acquire(mode, me + 1);
+                world.core.borrow_mut().event(mode.events().0, u64::from(lock), 2 + u64::from(acquired));
+                acquired
             }
         }
     }
 
     fn unlock(&self, mode: Mode) {
-        let word = self.word.load(Relaxed);
+        let state = self.state.load(Relaxed);
         if mode != Mode::Read {
-            self.word.store(FREE, Relaxed);
-        } else if word & WRITER == 0 {
+            self.state.store(FREE, Relaxed);
+        } else if state & WRITER == 0 {
             // Dying fibers skip unavailable locks, and later release locks that they never took: the word must not
             // underflow.
-            self.word.store(word.saturating_sub(1), Relaxed);
+            self.state.store(state.saturating_sub(1), Relaxed);
         }
 
         let Caller::Fiber(world, me) = caller() else { return };
-        let lock = number(&self.number, &world);
+        let lock = get_or_assign_id(&self.id, &world);
         let mut core = world.core.borrow_mut();
         core.event(mode.events().1, u64::from(lock), 0);
         if core.waiting_on_locks > 0 {
@@ -182,7 +182,7 @@ unsafe impl lock_api::RawMutex for SimRawMutex {
     }
 
     fn is_locked(&self) -> bool {
-        self.0.word.load(Relaxed) != FREE
+        self.0.state.load(Relaxed) != FREE
     }
 }
 
@@ -221,14 +221,14 @@ unsafe impl lock_api::RawRwLock for SimRawRwLock {
     }
 
     fn is_locked(&self) -> bool {
-        self.0.word.load(Relaxed) != FREE
+        self.0.state.load(Relaxed) != FREE
     }
 }
 
 /// The condition variable of a simulated world. In some seeds it has spurious wake-ups.
 #[derive(Debug, Default)]
 pub struct SimCondvar {
-    number: AtomicU32,
+    id: AtomicU32,
 }
 
 impl SimCondvar {
@@ -240,14 +240,14 @@ impl SimCondvar {
             Caller::Body(_) => panic!("only a simulated thread can wait for a condition variable"),
             Caller::Fiber(world, me) => (world, me),
         };
-        let condvar = number(&self.number, &world);
+        let condvar = get_or_assign_id(&self.id, &world);
         let timeout_ns = timeout.map(|timeout| u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX));
         let spurious = {
             let mut core = world.core.borrow_mut();
             core.enqueue(me, condvar);
             let spurious = core.faults.spurious_wakeup();
             let clock = core.faults.clocks[usize::from(core.threads[me as usize].node)];
-            let after_ns = spurious.into_iter().chain(timeout_ns.map(|ns| clock.passes(ns))).min();
+            let after_ns = spurious.into_iter().chain(timeout_ns.map(|ns| clock.sim_duration(ns))).min();
             core.event(Event::Wait, u64::from(condvar), after_ns.unwrap_or(u64::MAX));
             if let Some(after_ns) = after_ns {
                 core.set_timer(me, after_ns);
@@ -268,7 +268,7 @@ impl SimCondvar {
 
     fn wake(&self, all: bool) {
         let Some((world, me)) = blocking_fiber() else { return };
-        let condvar = number(&self.number, &world);
+        let condvar = get_or_assign_id(&self.id, &world);
         {
             let mut core = world.core.borrow_mut();
             let woken = core.notify(condvar, all);

@@ -20,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of checks: ten seconds.
 const IDLE_POLLS_MAX: u32 = 40;
 /// The exit code of a test program in which a test has failed.
-const FAILED: i32 = 101;
+const TEST_FAILURE_EXIT_CODE: i32 = 101;
 
 thread_local! {
     static HEARTBEAT: RefCell<Option<Arc<Heartbeat>>> = const { RefCell::new(None) };
@@ -38,7 +38,7 @@ pub(crate) struct Heartbeat {
 
 impl Heartbeat {
     /// Returns the heartbeat of this OS thread, if it is watched, for a new world.
-    pub(crate) fn of_world(seed: u64) -> Option<Arc<Heartbeat>> {
+    pub(crate) fn for_new_world(seed: u64) -> Option<Arc<Heartbeat>> {
         let heartbeat = HEARTBEAT.with(|heartbeat| heartbeat.borrow().clone())?;
         heartbeat.seed.store(seed, Relaxed);
         heartbeat.names.lock().expect("lock poisoned").clear();
@@ -49,7 +49,7 @@ impl Heartbeat {
         self.names.lock().expect("lock poisoned").push(name.to_owned());
     }
 
-    pub(crate) fn runs(&self, thread: u32) {
+    pub(crate) fn set_running(&self, thread: u32) {
         self.running.store(thread, Relaxed);
         self.step();
     }
@@ -80,43 +80,43 @@ impl Heartbeat {
 
 /// Watches the worlds of this OS thread until it is dropped.
 pub(crate) struct Watchdog {
-    _end: Sender<()>,
+    _stop_tx: Sender<()>,
 }
 
 impl Watchdog {
     pub(crate) fn begin(test: &str) -> Option<Watchdog> {
         // `PID/task/TID` of the calling thread.
         let thread = std::fs::read_link("/proc/thread-self").ok()?;
-        let state = PathBuf::from("/proc").join(thread).join("stat");
+        let stat_path = PathBuf::from("/proc").join(thread).join("stat");
         let heartbeat = Arc::new(Heartbeat::default());
         let test = test.to_owned();
-        HEARTBEAT.with(|mine| *mine.borrow_mut() = Some(Arc::clone(&heartbeat)));
-        let (end, ended) = channel();
+        HEARTBEAT.with(|slot| *slot.borrow_mut() = Some(Arc::clone(&heartbeat)));
+        let (stop_tx, stop_rx) = channel();
         std::thread::spawn(move || {
-            let mut asleep = 0;
-            let mut before = 0;
-            while ended.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            let mut idle_polls = 0;
+            let mut last_steps = 0;
+            while stop_rx.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 let steps = heartbeat.steps.load(Relaxed);
-                let sleeps = std::fs::read_to_string(&state).is_ok_and(|stat| sleeps(&stat));
-                asleep = if sleeps && steps == before { asleep + 1 } else { 0 };
-                before = steps;
-                if asleep >= IDLE_POLLS_MAX {
+                let is_idle = std::fs::read_to_string(&stat_path).is_ok_and(|stat| is_sleeping(&stat));
+                idle_polls = if is_idle && steps == last_steps { idle_polls + 1 } else { 0 };
+                last_steps = steps;
+                if idle_polls >= IDLE_POLLS_MAX {
                     heartbeat.report_hang(&test);
-                    std::process::exit(FAILED);
+                    std::process::exit(TEST_FAILURE_EXIT_CODE);
                 }
             }
         });
-        Some(Watchdog { _end: end })
+        Some(Watchdog { _stop_tx: stop_tx })
     }
 }
 
 impl Drop for Watchdog {
     fn drop(&mut self) {
-        HEARTBEAT.with(|mine| mine.borrow_mut().take());
+        HEARTBEAT.with(|slot| slot.borrow_mut().take());
     }
 }
 
 /// Reads the state of a thread: the letter after its name, which is in brackets.
-fn sleeps(stat: &str) -> bool {
+fn is_sleeping(stat: &str) -> bool {
     stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with('S'))
 }

@@ -121,7 +121,7 @@ pub(crate) fn was_called_from_outside() -> bool {
 /// Returns the context of the caller.
 #[inline]
 pub(crate) fn caller() -> Caller {
-    let mut give_up = false;
+    let mut must_abandon = false;
     let caller = current::WORLD.with(|world| match world.borrow().as_ref() {
         None => Caller::Outside,
         Some(world) => {
@@ -131,7 +131,7 @@ pub(crate) fn caller() -> Caller {
                 TaskMode::Polling | TaskMode::Dropping => return Caller::Dying,
             }
             if world.killing.get() || world.panicking.get() {
-                give_up = world.count_dying_op();
+                must_abandon = world.count_dying_op();
                 return Caller::Dying;
             }
             match world.running.get() {
@@ -141,7 +141,7 @@ pub(crate) fn caller() -> Caller {
         }
     });
 
-    if give_up {
+    if must_abandon {
         fiber::suspend_forever();
     }
     caller
@@ -203,18 +203,18 @@ pub(crate) fn take_body_panic() -> Option<String> {
 }
 
 /// Makes `world` the world of this OS thread until the guard is dropped.
-pub(crate) fn enter(world: &Rc<World>) -> Entered {
+pub(crate) fn enter(world: &Rc<World>) -> EnterGuard {
     current::WORLD.with(|current| {
         let previous = current.borrow_mut().replace(Rc::clone(world));
         assert!(previous.is_none(), "simulations cannot be nested");
     });
-    Entered
+    EnterGuard
 }
 
 /// See [`enter`].
-pub(crate) struct Entered;
+pub(crate) struct EnterGuard;
 
-impl Drop for Entered {
+impl Drop for EnterGuard {
     fn drop(&mut self) {
         current::WORLD.with(|current| current.borrow_mut().take());
     }
@@ -228,7 +228,7 @@ impl World {
             disks: (0..=nodes).map(|_| RefCell::new(DiskState::new(config.faults.grows_in_order))).collect(),
             planted: config.planted.iter().cloned().collect(),
             seed: config.seed,
-            heartbeat: Heartbeat::of_world(config.seed),
+            heartbeat: Heartbeat::for_new_world(config.seed),
             ..World::default()
         }
     }
@@ -266,11 +266,11 @@ impl World {
     /// Records a violation; the first one counts. Fibers stop at their next operation.
     pub(crate) fn violate(&self, kind: &str, message: String) {
         let mut violation = self.violation.borrow_mut();
-        let first = violation.is_none();
+        let is_first = violation.is_none();
         let violation = violation.get_or_insert_with(|| Violation { kind: kind.to_owned(), message });
         if let Ok(mut core) = self.core.try_borrow_mut() {
             core.stop = Some(Stop::Violation);
-            if first {
+            if is_first {
                 core.annotate(Event::Violation, || violation.to_string());
             }
         }
@@ -279,12 +279,12 @@ impl World {
     /// A point at which fiber `me` may be switched out.
     #[inline]
     pub(crate) fn switch_point(&self, me: u32) {
-        self.pass(me, false);
+        self.maybe_switch(me, false);
     }
 
     /// A point at which fiber `me` lets other fibers run first.
     pub(crate) fn yield_point(&self, me: u32) {
-        self.pass(me, true);
+        self.maybe_switch(me, true);
     }
 
     /// Often delays fiber `me` long enough for others to replace the state that it is reading. Does not count as a
@@ -302,7 +302,7 @@ impl World {
     }
 
     #[inline]
-    fn pass(&self, me: u32, yields: bool) {
+    fn maybe_switch(&self, me: u32, yields: bool) {
         if self.is_unwinding() {
             return;
         }
@@ -364,7 +364,7 @@ impl World {
             core.faults.fire(at, fault);
             core.trace_faults();
             core.faults.crashes += 1;
-            let me = core.current.expect("a fiber crashes");
+            let me = core.current.expect("only a running fiber can crash");
             core.threads[me as usize].node
         };
         self.begin_crash(Crash::of(fault, node));
@@ -429,8 +429,8 @@ impl World {
                 deadline = Some(core.now_ns + LINGER_NS);
             }
 
-            let late = deadline.is_some_and(|deadline| core.now_ns > deadline) || core.out_of_steps();
-            let next = if late { None } else { core.next() };
+            let timed_out = deadline.is_some_and(|deadline| core.now_ns > deadline) || core.out_of_steps();
+            let next = if timed_out { None } else { core.next() };
             if let Some(next) = next {
                 drop(core);
                 self.resume(next);
@@ -467,7 +467,7 @@ impl World {
 
         self.running.set(Some(id));
         if let Some(heartbeat) = &self.heartbeat {
-            heartbeat.runs(id);
+            heartbeat.set_running(id);
         }
 
         let status = fiber.resume();
@@ -502,14 +502,14 @@ impl World {
         }
     }
 
-    /// Kills the fibers of the nodes that `dies` accepts. Their destructors run, but operations in them have no effect.
-    pub(crate) fn kill_fibers(&self, dies: impl Fn(u8) -> bool) {
+    /// Kills the fibers of the nodes that `is_victim` accepts. Their destructors run, but operations in them have no effect.
+    pub(crate) fn kill_fibers(&self, is_victim: impl Fn(u8) -> bool) {
         self.killing.set(true);
         let live = self.core.borrow().live.clone();
         for id in live.into_iter().map(|id| id as usize) {
             let mut core = self.core.borrow_mut();
             let thread = &mut core.threads[id];
-            let fiber = thread.fiber.take_if(|_| dies(thread.node));
+            let fiber = thread.fiber.take_if(|_| is_victim(thread.node));
             let name = thread.name.clone();
             drop(core);
             if let Some(fiber) = fiber {
@@ -519,7 +519,7 @@ impl World {
 
         self.panicking.set(false);
         self.killing.set(false);
-        self.core.borrow_mut().forget(dies);
+        self.core.borrow_mut().forget(is_victim);
     }
 
     /// Drops the jobs that tasks have submitted for a dead process, each on a fiber that is killed before it starts.

@@ -24,7 +24,7 @@ fn recorded_plan_and_schedule_replay_the_run() {
             ..config
         };
         let json = serde_json::to_string(&replay).expect("a configuration is plain data");
-        let replay: WorldConfig = serde_json::from_str(&json).expect("what was written");
+        let replay: WorldConfig = serde_json::from_str(&json).expect("the configuration round-trips");
         let second = run(&replay, busy_body);
         assert_eq!(first.hash, second.hash, "seed {seed}");
         assert_eq!(first.state_hash, second.state_hash, "seed {seed}");
@@ -34,7 +34,7 @@ fn recorded_plan_and_schedule_replay_the_run() {
 }
 
 #[test]
-fn removing_a_fault_leaves_the_others_where_they_are() {
+fn removing_a_fault_does_not_move_the_others() {
     let faults = FaultConfig {
         read_short: Rate::one_in(4),
         stall: Rate::one_in(10),
@@ -44,20 +44,20 @@ fn removing_a_fault_leaves_the_others_where_they_are() {
     let config = WorldConfig { faults, schedule: Schedule::Calm, ..WorldConfig::calm(5) };
     let body = |harness: &mut Harness| {
         harness.run_process(|env| {
-            let file = env.disk().open(Path::new("/file"), OpenMode::CreateNew).expect("calm");
-            file.write_at(&[7; 100], 0).expect("calm");
+            let file = env.disk().open(Path::new("/file"), OpenMode::CreateNew).expect("no I/O errors are injected");
+            file.write_at(&[7; 100], 0).expect("no I/O errors are injected");
             for _ in 0..100 {
-                assert!(file.read_at(&mut [0; 100], 0).expect("calm") > 0);
+                assert!(file.read_at(&mut [0; 100], 0).expect("no I/O errors are injected") > 0);
             }
         });
     };
     let all = run(&config, body).fired;
     assert!(all.len() > 20);
-    for gone in 0..all.len() {
-        let mut fewer = all.clone();
-        fewer.remove(gone);
-        let outcome = run(&WorldConfig { plan: FaultPlan::Explicit(fewer.clone()), ..config.clone() }, body);
-        assert_eq!(outcome.fired, fewer);
+    for removed in 0..all.len() {
+        let mut remaining = all.clone();
+        remaining.remove(removed);
+        let outcome = run(&WorldConfig { plan: FaultPlan::Explicit(remaining.clone()), ..config.clone() }, body);
+        assert_eq!(outcome.fired, remaining);
     }
 }
 
@@ -68,11 +68,11 @@ fn exhaustive_search_finds_every_interleaving() {
     let mut runs = 0;
     while let Some(chooser) = explorer.next() {
         let order = Rc::new(RefCell::new(String::new()));
-        let theirs = Rc::clone(&order);
+        let shared = Rc::clone(&order);
         let config = WorldConfig { chooser, schedule: Schedule::Random { one_in: 1 }, ..WorldConfig::calm(0) };
         let outcome = process(&config, move |env| {
             let writers = ["a", "b", "c"].map(|name| {
-                let order = Rc::clone(&theirs);
+                let order = Rc::clone(&shared);
                 env.spawn_local(name, move || order.borrow_mut().push_str(name))
             });
             for writer in writers {
@@ -124,12 +124,12 @@ fn buggify_sites_are_active_in_a_quarter_of_the_runs() {
     let mut fired = 0;
     for seed in 0..400 {
         let count = Rc::new(Cell::new(0_usize));
-        let theirs = Rc::clone(&count);
+        let shared = Rc::clone(&count);
         let faults = FaultConfig { buggify: true, ..FaultConfig::default() };
         process(&WorldConfig { faults, ..WorldConfig::calm(seed) }, move |env| {
             for _ in 0..100 {
                 if env.buggify("site") {
-                    theirs.set(theirs.get() + 1);
+                    shared.set(shared.get() + 1);
                 }
             }
         });
@@ -171,30 +171,34 @@ fn wall_clock_drifts_and_steps_and_monotonic_never_goes_back() {
 }
 
 #[test]
-fn damage_at_rest_is_reported_and_real() {
+fn reported_corruption_matches_changed_bytes() {
     let mut seen = std::collections::BTreeSet::new();
     for seed in 0..100 {
-        let one = Rate::one_in(1);
-        let faults = FaultConfig { bit_rot: one, misdirected: one, lost_write: one, ..FaultConfig::default() };
+        let always = Rate::one_in(1);
+        let faults = FaultConfig { bit_rot: always, misdirected: always, lost_write: always, ..FaultConfig::default() };
         let outcome = run(&WorldConfig { faults, ..WorldConfig::calm(seed) }, |harness| {
             let content: Vec<u8> = (0..4000u32).flat_map(u32::to_be_bytes).collect();
             let written = content.clone();
             harness.run_process(move |env| {
-                let file = env.disk().open(Path::new("/file"), OpenMode::CreateNew).expect("calm");
+                let file =
+                    env.disk().open(Path::new("/file"), OpenMode::CreateNew).expect("no I/O errors are injected");
                 for chunk in 0..written.len() / 1000 {
-                    file.write_at(&written[chunk * 1000..][..1000], chunk as u64 * 1000).expect("calm");
-                    file.sync(SyncKind::All).expect("calm");
+                    file.write_at(&written[chunk * 1000..][..1000], chunk as u64 * 1000)
+                        .expect("no I/O errors are injected");
+                    file.sync(SyncKind::All).expect("no I/O errors are injected");
                 }
-                env.disk().sync_dir(Path::new("/")).expect("calm");
+                env.disk().sync_dir(Path::new("/")).expect("no I/O errors are injected");
             });
 
             harness.run_process(|_| ());
             let damage: Vec<Damage> = harness.damage();
-            let now = read_file(harness.env().disk(), Path::new("/file")).expect("no fault in the body");
-            let inside =
-                |at: usize| damage.iter().any(|hurt| (hurt.offset..hurt.offset + hurt.bytes).contains(&(at as u64)));
+            let now =
+                read_file(harness.env().disk(), Path::new("/file")).expect("the test body is not subject to faults");
+            let is_reported = |at: usize| {
+                damage.iter().any(|range| (range.offset..range.offset + range.bytes).contains(&(at as u64)))
+            };
             let differs = (0..now.len()).filter(|at| now[*at] != content[*at]).collect::<Vec<_>>();
-            assert!(!differs.is_empty() && differs.into_iter().all(inside));
+            assert!(!differs.is_empty() && differs.into_iter().all(is_reported));
         });
         assert_eq!(outcome.violation, None, "seed {seed}");
         seen.extend(outcome.damage.into_iter().map(|damage| damage.what));

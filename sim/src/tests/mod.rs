@@ -29,11 +29,11 @@ fn random(seed: u64) -> WorldConfig {
 }
 
 /// Runs `count` threads to their end; `body` gets the number of each.
-fn in_threads(env: &SimEnv, name: &str, count: u64, body: impl Fn(&SimEnv, u64) + Clone + 'static) {
+fn run_threads(env: &SimEnv, name: &str, count: u64, body: impl Fn(&SimEnv, u64) + Clone + 'static) {
     let spawn = |number| {
         let body = body.clone();
-        let mine = env.clone();
-        env.spawn_local(name, move || body(&mine, number))
+        let thread_env = env.clone();
+        env.spawn_local(name, move || body(&thread_env, number))
     };
     let threads: Vec<_> = (0..count).map(spawn).collect();
     for thread in threads {
@@ -45,8 +45,8 @@ fn in_threads(env: &SimEnv, name: &str, count: u64, body: impl Fn(&SimEnv, u64) 
 fn busy(env: &SimEnv) {
     let shared = Arc::new((SimMutex::new(0u64), SimCondvar::default()));
     env.disk().create_dir_all(Path::new("/db")).ok();
-    let theirs = Arc::clone(&shared);
-    in_threads(env, "worker", 4, move |env, number| {
+    let cloned = Arc::clone(&shared);
+    run_threads(env, "worker", 4, move |env, number| {
         let path = Path::new("/db").join(format!("file-{}-{number}", env.incarnation()));
         let Ok(file) = env.disk().open(&path, OpenMode::CreateNew) else { return };
         for round in 0..20 {
@@ -54,11 +54,11 @@ fn busy(env: &SimEnv) {
             if env.buggify("sleep") {
                 env.sleep(Duration::from_micros(number * 10));
             }
-            let mut count = theirs.0.lock();
+            let mut count = cloned.0.lock();
             *count += 1;
-            theirs.1.notify_one();
+            cloned.1.notify_one();
             while *count < round {
-                theirs.1.wait_for(&mut count, Duration::from_micros(50));
+                cloned.1.wait_for(&mut count, Duration::from_micros(50));
             }
             drop(count);
             let _ = file.sync(SyncKind::Data);
@@ -112,7 +112,7 @@ fn a_child_process_gives_the_same_hashes() {
     let child = std::process::Command::new(executable)
         .args(["--exact", "tests::print_hashes", "--ignored", "--nocapture"])
         .output()
-        .expect("the test starts again");
+        .expect("failed to rerun the test binary");
     let text = String::from_utf8_lossy(&child.stdout);
     for seed in 0..30 {
         let outcome = run(&WorldConfig::swarm(seed), busy_body);
@@ -122,7 +122,7 @@ fn a_child_process_gives_the_same_hashes() {
 }
 
 #[test]
-fn recording_changes_nothing_and_names_things() {
+fn recording_adds_notes_without_changing_the_run() {
     let config = WorldConfig::swarm(3);
     let plain = run(&config, busy_body);
     let recorded = run(&WorldConfig { record_trace: true, record_switches: true, ..config }, busy_body);
@@ -132,20 +132,20 @@ fn recording_changes_nothing_and_names_things() {
 }
 
 #[test]
-fn mutex_excludes_and_hands_over() {
+fn mutex_provides_mutual_exclusion() {
     for seed in 0..50 {
         let outcome = process(&random(seed), |env| {
-            let inside = Arc::new(SimMutex::new(0));
-            let theirs = Arc::clone(&inside);
-            in_threads(&env, "adder", 5, move |env, _| {
+            let counter = Arc::new(SimMutex::new(0));
+            let cloned = Arc::clone(&counter);
+            run_threads(&env, "adder", 5, move |env, _| {
                 for _ in 0..10 {
-                    let mut count = theirs.lock();
+                    let mut count = cloned.lock();
                     let before = *count;
                     env.yield_point();
                     *count = before + 1;
                 }
             });
-            assert_eq!(*inside.lock(), 50);
+            assert_eq!(*counter.lock(), 50);
         });
         assert_eq!(outcome.violation, None, "seed {seed}");
     }
@@ -155,11 +155,11 @@ fn mutex_excludes_and_hands_over() {
 fn racy_update_is_found() {
     let racy = |env: SimEnv| {
         let value = Rc::new(Cell::new(0));
-        let theirs = Rc::clone(&value);
-        in_threads(&env, "racer", 2, move |env, _| {
-            let before = theirs.get();
+        let cloned = Rc::clone(&value);
+        run_threads(&env, "racer", 2, move |env, _| {
+            let before = cloned.get();
             env.yield_point();
-            theirs.set(before + 1);
+            cloned.set(before + 1);
         });
         assert_eq!(value.get(), 2, "an update is lost");
     };
@@ -194,12 +194,12 @@ fn lost_wakeup_is_found() {
     // The flag is checked outside the lock that the wait uses, so a notification in between is lost.
     let program = |env: SimEnv| {
         let shared = Arc::new((SimMutex::new(()), SimCondvar::default(), std::sync::atomic::AtomicBool::new(false)));
-        let theirs = Arc::clone(&shared);
-        let mine = env.clone();
+        let cloned = Arc::clone(&shared);
+        let thread_env = env.clone();
         let thread = env.spawn("setter", move || {
-            mine.yield_point();
-            theirs.2.store(true, std::sync::atomic::Ordering::Relaxed);
-            theirs.1.notify_one();
+            thread_env.yield_point();
+            cloned.2.store(true, std::sync::atomic::Ordering::Relaxed);
+            cloned.1.notify_one();
         });
         if !shared.2.load(std::sync::atomic::Ordering::Relaxed) {
             let mut guard = shared.0.lock();
@@ -218,14 +218,14 @@ fn correct_condvar_never_loses_a_wakeup() {
         config.faults.spurious_wakeup = Rate::one_in(4);
         let outcome = process(&config, |env| {
             let queue = Arc::new((SimMutex::new(Vec::new()), Condvar::<SimEnv>::default()));
-            let theirs = Arc::clone(&queue);
+            let cloned = Arc::clone(&queue);
             let consumer = env.spawn("consumer", move || {
-                for wanted in 0..10 {
-                    let mut items = theirs.0.lock();
+                for expected in 0..10 {
+                    let mut items = cloned.0.lock();
                     while items.is_empty() {
-                        theirs.1.wait(&mut items);
+                        cloned.1.wait(&mut items);
                     }
-                    assert_eq!(items.remove(0), wanted);
+                    assert_eq!(items.remove(0), expected);
                 }
             });
 
@@ -240,7 +240,7 @@ fn correct_condvar_never_loses_a_wakeup() {
 }
 
 #[test]
-fn timed_wait_times_out_at_its_time() {
+fn timed_wait_expires_on_time() {
     let outcome = process(&WorldConfig::calm(1), |env| {
         let lock = SimMutex::new(());
         let condvar = SimCondvar::default();
@@ -260,16 +260,16 @@ fn readers_share_and_writers_exclude() {
     for seed in 0..50 {
         let outcome = process(&random(seed), |env| {
             let shared = Arc::new(RwLock::<SimEnv, _>::new((0, 0)));
-            let theirs = Arc::clone(&shared);
-            in_threads(&env, "thread", 6, move |env, number| {
+            let cloned = Arc::clone(&shared);
+            run_threads(&env, "thread", 6, move |env, number| {
                 for _ in 0..5 {
                     if number < 2 {
-                        let mut pair = theirs.write();
+                        let mut pair = cloned.write();
                         pair.0 += 1;
                         env.yield_point();
                         pair.1 += 1;
                     } else {
-                        let pair = theirs.read();
+                        let pair = cloned.read();
                         env.yield_point();
                         assert_eq!(pair.0, pair.1);
                     }
@@ -293,8 +293,8 @@ fn spinning_threads_make_progress_under_every_schedule() {
     for schedule in schedules {
         let outcome = process(&WorldConfig { schedule, ..WorldConfig::calm(2) }, |env| {
             let done = Rc::new(Cell::new(false));
-            let theirs = Rc::clone(&done);
-            let thread = env.spawn_local("setter", move || theirs.set(true));
+            let cloned = Rc::clone(&done);
+            let thread = env.spawn_local("setter", move || cloned.set(true));
             while !done.get() {
                 env.yield_point();
             }
@@ -326,17 +326,17 @@ fn thread_that_outlives_main_is_a_leak() {
     };
     let outcome = process(&WorldConfig::calm(1), blocked);
     assert_eq!(kind(&outcome), Violation::LEAK);
-    assert!(outcome.violation.expect("just seen").message.contains("'left behind'"));
+    assert!(outcome.violation.unwrap().message.contains("'left behind'"));
     assert_eq!(process(&WorldConfig { leak_check: false, ..WorldConfig::calm(1) }, blocked).violation, None);
-    let ends = |env: SimEnv| {
-        let mine = env.clone();
-        env.spawn_local("ends soon", move || mine.sleep(Duration::from_secs(1)));
+    let exits_soon = |env: SimEnv| {
+        let thread_env = env.clone();
+        env.spawn_local("ends soon", move || thread_env.sleep(Duration::from_secs(1)));
     };
-    assert_eq!(process(&WorldConfig::calm(1), ends).violation, None);
+    assert_eq!(process(&WorldConfig::calm(1), exits_soon).violation, None);
 }
 
 #[test]
-fn panic_of_a_thread_is_a_violation_with_message_and_position() {
+fn thread_panic_reports_message_and_location() {
     for seed in 0..20 {
         let outcome = process(&WorldConfig::calm(seed), |env| {
             let lock = Arc::new(SimMutex::new(0));
@@ -356,14 +356,14 @@ fn panic_of_a_thread_is_a_violation_with_message_and_position() {
 }
 
 #[test]
-fn panic_of_the_body_is_a_violation() {
+fn body_panic_is_a_violation() {
     let outcome = run(&WorldConfig::calm(0), |_| panic!("oracle disagrees"));
     assert_eq!(kind(&outcome), Violation::BODY);
-    assert!(outcome.violation.expect("just seen").message.contains("oracle disagrees"));
+    assert!(outcome.violation.unwrap().message.contains("oracle disagrees"));
 }
 
 #[test]
-fn first_violation_of_a_checker_ends_the_run() {
+fn first_checker_violation_ends_the_run() {
     let outcome = run(&WorldConfig::calm(0), |harness| {
         let exit = harness.run_process(|env| {
             env.spawn_local("other", || ()).join();
@@ -377,13 +377,13 @@ fn first_violation_of_a_checker_ends_the_run() {
 }
 
 /// Its destructor makes every call that an engine's destructor might make.
-struct Closes {
+struct FakeEngine {
     env: SimEnv,
     lock: Arc<SimMutex<u32>>,
     dropped: Rc<Cell<u32>>,
 }
 
-impl Drop for Closes {
+impl Drop for FakeEngine {
     fn drop(&mut self) {
         self.dropped.set(self.dropped.get() + 1);
         *self.lock.lock() += 1;
@@ -405,20 +405,23 @@ fn killed_threads_unwind_without_blocking() {
             let counter = Rc::clone(&dropped);
             let exit = harness.run_process(move |env| {
                 let lock = Arc::new(SimMutex::new(0));
-                let closes =
-                    |env: &SimEnv| Closes { env: env.clone(), lock: Arc::clone(&lock), dropped: Rc::clone(&counter) };
-                let one = closes(&env);
-                let two = closes(&env);
-                let mine = env.clone();
+                let new_engine = |env: &SimEnv| FakeEngine {
+                    env: env.clone(),
+                    lock: Arc::clone(&lock),
+                    dropped: Rc::clone(&counter),
+                };
+                let one = new_engine(&env);
+                let two = new_engine(&env);
+                let thread_env = env.clone();
                 env.spawn_local("holds the lock", move || {
                     let _guard = two.lock.lock();
-                    mine.sleep(Duration::from_secs(1000));
+                    thread_env.sleep(Duration::from_secs(1000));
                 });
-                let file = env.disk().open(Path::new("/f"), OpenMode::CreateNew).expect("calm");
+                let file = env.disk().open(Path::new("/f"), OpenMode::CreateNew).expect("no I/O errors are injected");
                 let other = one.lock.clone();
                 env.spawn_local("wants the lock", move || drop(other.lock()));
                 for byte in 0..10 {
-                    file.write_at(&[byte], u64::from(byte)).expect("calm");
+                    file.write_at(&[byte], u64::from(byte)).expect("no I/O errors are injected");
                 }
                 drop(one);
             });
@@ -432,9 +435,9 @@ fn killed_threads_unwind_without_blocking() {
 }
 
 #[test]
-fn destructor_that_waits_for_ever_is_a_violation_and_no_hang() {
-    struct Waits;
-    impl Drop for Waits {
+fn blocking_destructor_is_reported_without_hanging() {
+    struct BlocksOnDrop;
+    impl Drop for BlocksOnDrop {
         fn drop(&mut self) {
             let lock = SimMutex::new(());
             let condvar = SimCondvar::default();
@@ -450,12 +453,12 @@ fn destructor_that_waits_for_ever_is_a_violation_and_no_hang() {
     let config = WorldConfig { also: vec![FaultEvent::process_crash(0, false)], ..WorldConfig::calm(0) };
     let run = move || {
         let outcome = process(&config, |env| {
-            let _waits = Waits;
+            let _blocker = BlocksOnDrop;
             let _ = env.disk().open(Path::new("/f"), OpenMode::CreateNew);
         });
         assert_eq!(kind(&outcome), Violation::DROP_BLOCKS);
     };
-    std::thread::spawn(run).join().expect("found, not hung");
+    std::thread::spawn(run).join().expect("the blocking destructor is detected");
 }
 
 #[test]
@@ -465,14 +468,14 @@ fn locks_work_outside_a_world_and_in_the_body() {
     assert!(lock.try_lock().is_some());
     let rwlock = RwLock::<SimEnv, _>::new(1);
     assert_eq!((*rwlock.read(), *rwlock.read()), (1, 1));
-    let kept = Rc::new(RefCell::new(None));
+    let slot = Rc::new(RefCell::new(None));
     let outcome = run(&WorldConfig::calm(0), |harness| {
-        let theirs = Rc::clone(&kept);
-        harness.run_process(move |_| *theirs.borrow_mut() = Some(SimMutex::new(5)));
-        assert_eq!(*kept.borrow().as_ref().expect("left by the process").lock(), 5);
+        let cloned = Rc::clone(&slot);
+        harness.run_process(move |_| *cloned.borrow_mut() = Some(SimMutex::new(5)));
+        assert_eq!(*slot.borrow().as_ref().expect("the process stored a mutex").lock(), 5);
     });
     assert_eq!(outcome.violation, None);
-    assert_eq!(*kept.borrow().as_ref().expect("left by the process").lock(), 5);
+    assert_eq!(*slot.borrow().as_ref().expect("the process stored a mutex").lock(), 5);
 }
 
 #[test]
@@ -489,11 +492,11 @@ fn planted_bugs_and_marks_are_seen() {
 
 #[test]
 fn worlds_run_in_parallel_without_sharing() {
-    let alone: Vec<u64> = (0..8).map(|seed| run(&WorldConfig::swarm(seed), busy_body).hash).collect();
-    let together: Vec<u64> = std::thread::scope(|scope| {
+    let sequential: Vec<u64> = (0..8).map(|seed| run(&WorldConfig::swarm(seed), busy_body).hash).collect();
+    let parallel: Vec<u64> = std::thread::scope(|scope| {
         let worlds: Vec<_> =
             (0..8).map(|seed| scope.spawn(move || run(&WorldConfig::swarm(seed), busy_body).hash)).collect();
         worlds.into_iter().map(|world| world.join().expect("no panic")).collect()
     });
-    assert_eq!(alone, together);
+    assert_eq!(sequential, parallel);
 }

@@ -23,7 +23,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use tokio::runtime::Handle;
 
 /// Random faults stop at this simulated time, even if no client asks for it.
-const FAULT_TIME_NS: u64 = 30_000_000_000;
+const FAULT_PHASE_END_NS: u64 = 30_000_000_000;
 /// A host whose storage never goes idle counts as up after this long, not counting disk stalls.
 const STARTUP_MAX: Duration = Duration::from_secs(3);
 /// A host that keeps failing within this time of its start is in a crash loop, which keeps `settle` from returning.
@@ -155,11 +155,11 @@ impl Driver {
         with_state(|state| self.network.release(&self.turmoil, state, now_ns));
         self.enter(TaskMode::Polling, |turmoil| _ = turmoil.step().expect("only a panic fails a step"));
 
-        let planned = with_state(|state| self.network.collect(&self.turmoil, &self.world, state));
+        let planned_crash = with_state(|state| self.network.collect(&self.turmoil, &self.world, state));
         for (node, _) in &self.hosts {
             with_state(|state| self.supervise(state, *node));
         }
-        if let Some(crash) = planned {
+        if let Some(crash) = planned_crash {
             self.env.crash_nodes(crash.node, crash.loss);
         }
         for (node, loss) in with_state(|state| std::mem::take(&mut state.crashes)) {
@@ -274,7 +274,7 @@ impl Driver {
         with_state(|state| state.phase = phase);
 
         match self.deadline_ns {
-            None if self.now_ns() >= FAULT_TIME_NS => self.stop_faults(),
+            None if self.now_ns() >= FAULT_PHASE_END_NS => self.stop_faults(),
             Some(deadline_ns) if self.now_ns() >= deadline_ns => {
                 self.env.violation("no-progress", with_state(|state| describe_stall(state)))
             }
@@ -370,12 +370,12 @@ fn describe_error(error: &(dyn Error + 'static)) -> String {
 fn describe_stall(state: &State) -> String {
     let mut lines = vec![format!("the test has not finished {:?} after the faults stopped", state.timeout)];
     for Node { name, is_host, status, last_error, .. } in &state.nodes {
-        let is_at_work =
+        let is_running =
             matches!((state.phase, status), (Phase::Running, Status::Up) | (Phase::Settled, Status::Settling));
         match last_error {
             Some(error) => lines.push(format!("host {name} last failed with: {error}")),
             None if *is_host && *status == Status::Finished => lines.push(format!("host {name} has exited")),
-            None if !is_host && is_at_work => lines.push(format!("client {name} is still running")),
+            None if !is_host && is_running => lines.push(format!("client {name} is still running")),
             None => {}
         }
     }

@@ -183,6 +183,6 @@ fn preview(payload: &[u8]) -> String {
     let message = str::from_utf8(payload).ok().and_then(|text| text.split_once("\r\n\r\n"));
     match message.and_then(|(head, body)| Some((head.lines().next()?, body))) {
         Some((line, body)) if line.contains("HTTP/1.") => format!("{line:.100} {body:.100}"),
-        _ => net::shown(payload),
+        _ => net::preview(payload),
     }
 }

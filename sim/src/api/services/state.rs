@@ -96,20 +96,20 @@ pub(super) struct State {
 }
 
 /// Keeps the state of a run installed on this thread.
-pub(super) struct Installed;
+pub(super) struct StateGuard;
 
-impl Drop for Installed {
+impl Drop for StateGuard {
     fn drop(&mut self) {
         STATE.take();
     }
 }
 
 impl State {
-    pub(super) fn install(seed: u64) -> Installed {
+    pub(super) fn install(seed: u64) -> StateGuard {
         let state =
             State { seed, tick: Duration::from_millis(5), timeout: Duration::from_secs(60), ..State::default() };
         STATE.set(Some(state));
-        Installed
+        StateGuard
     }
 
     pub(super) fn in_setup(&mut self) -> &mut State {

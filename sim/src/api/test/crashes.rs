@@ -11,7 +11,7 @@
 //! 3. the check still fails after the program has started there once more, with no work left: it does not recover by
 //!    itself.
 
-use super::{Phase, part};
+use super::{Phase, run_phase};
 use crate::runtime::disk::DiskState;
 use crate::{Exit, Harness};
 use std::rc::Rc;
@@ -22,11 +22,11 @@ const CRASHES_MAX: usize = 8;
 /// The disks after the crashes of a run, each with the number of the crashed process and the length of the trace until
 /// then.
 #[derive(Default)]
-pub(super) struct Crashes(Vec<(u64, DiskState, usize)>);
+pub(super) struct CrashSnapshots(Vec<(u64, DiskState, usize)>);
 
-impl Crashes {
+impl CrashSnapshots {
     /// Snapshots the disk as the last process left it.
-    pub(super) fn keep(&mut self, harness: &Harness) {
+    pub(super) fn snapshot(&mut self, harness: &Harness) {
         if self.0.len() < CRASHES_MAX {
             self.0.push((harness.incarnations(), harness.copy_disk(), harness.traced()));
         }
@@ -38,34 +38,34 @@ impl Crashes {
         K: Default + 'static,
     {
         harness.bound_steps();
-        let last = harness.copy_disk();
-        let empty = DiskState::new(last.grows_in_order);
-        let holds = |harness: &mut Harness, disk: &DiskState| {
-            let traced = harness.traced();
+        let final_disk = harness.copy_disk();
+        let empty = DiskState::new(final_disk.grows_in_order);
+        let passes = |harness: &mut Harness, disk: &DiskState| {
+            let trace_len = harness.traced();
             harness.replace_disk(disk.clone());
-            let holds = succeeded(&part(harness, check, &Rc::default()));
-            harness.forget(traced);
-            holds
+            let passes = succeeded(&run_phase(harness, check, &Rc::default()));
+            harness.forget(trace_len);
+            passes
         };
 
-        for (process, disk, until) in self.0 {
-            if holds(harness, &disk) {
+        for (process, disk, crash_trace_len) in self.0 {
+            if passes(harness, &disk) {
                 continue;
             }
-            if !holds(harness, &last) || !holds(harness, &empty) {
+            if !passes(harness, &final_disk) || !passes(harness, &empty) {
                 return;
             }
 
-            let traced = harness.traced();
+            let trace_len = harness.traced();
             harness.replace_disk(disk);
             harness.annotate(|| format!("restarting on the disk that process {process} left, with no work pending"));
 
             // If the program fails because the test's state does not match this disk, the disk is not at fault.
-            if succeeded(&part(harness, program, state)) {
+            if succeeded(&run_phase(harness, program, state)) {
                 harness.annotate(|| "the check starts with empty test state".into());
-                let checked = part(harness, check, &Rc::default());
-                if !succeeded(&checked) {
-                    if let (_, Some(Err(error))) = checked {
+                let check_result = run_phase(harness, check, &Rc::default());
+                if !succeeded(&check_result) {
+                    if let (_, Some(Err(error))) = check_result {
                         harness.violation("check", error);
                     }
                     harness.explain(&format!(
@@ -74,10 +74,10 @@ impl Crashes {
                          state, use `only_at_the_end()`."
                     ));
                     // The trace then continues from the crash to its consequence.
-                    return harness.cut_trace(until..traced);
+                    return harness.cut_trace(crash_trace_len..trace_len);
                 }
             }
-            harness.forget(traced);
+            harness.forget(trace_len);
         }
     }
 }

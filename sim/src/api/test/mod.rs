@@ -19,7 +19,7 @@ use crate::shrinker::{Bounds, Shrinker, Trial};
 use crate::story::process;
 use crate::{Event, Exit, FaultConfig, Harness, Outcome, REPLAY, Schedule, SimEnv, Violation, WorldConfig, roll};
 use coverage::Coverage;
-use crashes::Crashes;
+use crashes::CrashSnapshots;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt::{Display, Write};
@@ -155,9 +155,9 @@ impl Test {
     {
         let program: Phase<K> = Rc::new(move |env, state| program(env, state).map_err(|error| error.to_string()));
         let check: Phase<K> = Rc::new(move |env, state| check(env, state).map_err(|error| error.to_string()));
-        let crashes = self.checks_each_crash;
+        let each_crash = self.checks_each_crash;
         let run =
-            |world: &WorldConfig| crate::run(world, |harness| drive(harness, world.seed, &program, &check, crashes));
+            |world: &WorldConfig| crate::run(world, |harness| drive(harness, world.seed, &program, &check, each_crash));
         self.search(&run, page::VIEW);
     }
 
@@ -166,20 +166,20 @@ impl Test {
     pub(crate) fn search(&self, run: &dyn Fn(&WorldConfig) -> Outcome, view: View) {
         let name = std::thread::current().name().unwrap_or("test").to_owned();
         let _watchdog = Watchdog::begin(&name);
-        if let Some(failure) = self.failure(&name, run, view) {
+        if let Some(failure) = self.first_failure(&name, run, view) {
             panic!("{failure}");
         }
     }
 
     /// Returns a description of the first failure.
-    fn failure(&self, name: &str, run: &dyn Fn(&WorldConfig) -> Outcome, view: View) -> Option<String> {
+    fn first_failure(&self, name: &str, run: &dyn Fn(&WorldConfig) -> Outcome, view: View) -> Option<String> {
         let world = |seed| WorldConfig {
             faults: self.faults.as_ref().map_or_else(|| FaultConfig::survivable(seed), |faults| faults(seed)),
             planted: self.planted.clone(),
             ..WorldConfig::calm(seed)
         };
-        let asked = std::env::var(REPLAY).ok();
-        let seeds = match asked.as_deref().map(|text| (text, text.parse())) {
+        let replay = std::env::var(REPLAY).ok();
+        let seeds = match replay.as_deref().map(|text| (text, text.parse())) {
             None => self.seeds.clone(),
             Some((_, Ok(seed))) => seed..seed + 1,
             Some((file, Err(_))) => {
@@ -218,7 +218,7 @@ impl Test {
         // Shrinking a long run takes minutes; `--nocapture` shows this meanwhile.
         eprintln!("seed {seed} failed, shrinking: {violation}");
         Some(match shrink(&TestTrial { world, run, violation: None }, self) {
-            Ok((small, runs)) => report(name, &small, Some((faults, runs)), view),
+            Ok((shrunk, runs)) => report(name, &shrunk, Some((faults, runs)), view),
             Err(_) => {
                 format!("seed {seed}: {violation}\n{NONDETERMINISM_HINT}\n  replay:  {REPLAY}={seed} cargo test {name}")
             }
@@ -243,7 +243,7 @@ fn drive<K: Default + 'static>(
     each_crash: bool,
 ) {
     let state = Rc::new(K::default());
-    let mut crashes = Crashes::default();
+    let mut crashes = CrashSnapshots::default();
     for start in 0.. {
         let is_fault_free = start >= STARTS_MAX;
         if is_fault_free {
@@ -251,7 +251,7 @@ fn drive<K: Default + 'static>(
             harness.set_faults(false);
         }
 
-        match part(harness, program, &state) {
+        match run_phase(harness, program, &state) {
             (Exit::Violated, _) => return,
             (Exit::Finished, Some(Ok(()))) => break,
             (Exit::Finished, Some(Err(error))) if is_fault_free => {
@@ -261,7 +261,7 @@ fn drive<K: Default + 'static>(
             (Exit::Finished, Some(Err(error))) => {
                 harness.annotate(|| format!("the program ended with an error: {error}"))
             }
-            (Exit::Crashed { .. }, _) if each_crash => crashes.keep(harness),
+            (Exit::Crashed { .. }, _) if each_crash => crashes.snapshot(harness),
             _ => {}
         }
     }
@@ -274,7 +274,7 @@ fn drive<K: Default + 'static>(
     harness.set_crashes(false);
     harness.set_faults(false);
     harness.annotate(|| "the check starts".into());
-    if let (Exit::Finished, Some(Err(error))) = part(harness, check, &state) {
+    if let (Exit::Finished, Some(Err(error))) = run_phase(harness, check, &state) {
         harness.violation("check", error);
     }
     if !harness.violated() {
@@ -283,10 +283,10 @@ fn drive<K: Default + 'static>(
 }
 
 /// Runs the program or its check as a process.
-fn part<K: 'static>(harness: &mut Harness, part: &Phase<K>, state: &Rc<K>) -> (Exit, Option<Result<(), String>>) {
-    let part = Rc::clone(part);
+fn run_phase<K: 'static>(harness: &mut Harness, phase: &Phase<K>, state: &Rc<K>) -> (Exit, Option<Result<(), String>>) {
+    let phase = Rc::clone(phase);
     let state = Rc::clone(state);
-    process(harness, move |env| part(env, &state))
+    process(harness, move |env| phase(env, &state))
 }
 
 /// A world and its program.
@@ -335,13 +335,13 @@ fn shrink<'a>(trial: &TestTrial<'a>, test: &Test) -> Result<(TestTrial<'a>, u64)
     }))
 }
 
-/// Describes a failure: its cause, its faults and how to run it again. `found` holds the original fault count and the
+/// Describes a failure: its cause, its faults and how to run it again. `shrink_stats` holds the original fault count and the
 /// number of shrinking runs.
-fn report(name: &str, trial: &TestTrial<'_>, found: Option<(usize, u64)>, view: View) -> String {
+fn report(name: &str, trial: &TestTrial<'_>, shrink_stats: Option<(usize, u64)>, view: View) -> String {
     let seed = trial.world.seed;
     let mut text = format!("seed {seed}: {}\n", trial.violation.as_ref().map(ToString::to_string).unwrap_or_default());
     let events = crate::shrinker::events(&trial.world);
-    match (events.is_empty(), found) {
+    match (events.is_empty(), shrink_stats) {
         (true, _) => text.push_str("  it fails without any random fault\n"),
         (false, Some((before, runs))) => {
             let _ = writeln!(text, "  shrunk from {before} faults to {} in {runs} runs:", events.len());
@@ -361,8 +361,8 @@ fn report(name: &str, trial: &TestTrial<'_>, found: Option<(usize, u64)>, view: 
         let _ = writeln!(text, "  and {} thread switches", switches.len());
     }
 
-    let short = name.rsplit("::").next().unwrap_or(name);
-    let file = |suffix: &str| PathBuf::from("failures").join(format!("{short}-{seed}.{suffix}"));
+    let short_name = name.rsplit("::").next().unwrap_or(name);
+    let file = |suffix: &str| PathBuf::from("failures").join(format!("{short_name}-{seed}.{suffix}"));
     text.push_str(&(view.summary)(&traced));
     if traced.hash != (trial.run)(&trial.world).hash {
         let _ = writeln!(text, "{NONDETERMINISM_HINT}");

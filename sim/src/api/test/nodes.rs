@@ -12,7 +12,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// The simulated time after which the faults end.
-const FAULT_TIME: Duration = Duration::from_secs(30);
+const FAULT_PHASE_DURATION: Duration = Duration::from_secs(30);
 /// Default simulated time allowed for the nodes to finish after faults stop.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval at which nodes are polled for completion.
@@ -40,7 +40,7 @@ impl Test {
     ///
     /// # Example
     /// ```
-    /// use std::time::Duration;
+    /// use std::duration::Duration;
     ///
     /// // Node 1 repeats its greeting until node 2 has answered.
     /// aidb_sim::test(0..20).nodes(2).run(
@@ -61,7 +61,7 @@ impl Test {
     pub fn nodes(mut self, count: u8) -> NodesTest {
         assert!((1..=NODES_MAX).contains(&count.into()), "a test has 1 to {NODES_MAX} nodes, not {count}");
         self.faults.get_or_insert_with(|| Box::new(FaultConfig::survivable_by_nodes));
-        NodesTest { test: self, count, patience: COMPLETION_TIMEOUT }
+        NodesTest { test: self, count, timeout: COMPLETION_TIMEOUT }
     }
 }
 
@@ -70,13 +70,13 @@ impl Test {
 pub struct NodesTest {
     test: Test,
     count: u8,
-    patience: Duration,
+    timeout: Duration,
 }
 
 impl NodesTest {
     /// Sets the simulated time in which all nodes must be done after the last fault. The default is a minute.
-    pub fn patience(mut self, patience: Duration) -> NodesTest {
-        self.patience = patience;
+    pub fn patience(mut self, timeout: Duration) -> NodesTest {
+        self.timeout = timeout;
         self
     }
 
@@ -95,7 +95,7 @@ impl NodesTest {
         K: Default + 'static,
         E: Display + 'static,
     {
-        let NodesTest { test, count, patience } = self;
+        let NodesTest { test, count, timeout } = self;
         let program = Rc::new(program);
         let check = Rc::new(check);
         let run = |world: &WorldConfig| {
@@ -105,14 +105,14 @@ impl NodesTest {
             let shared = state.clone();
             let program: Program = Rc::new(move |node| program(node, &shared).map_err(|error| error.to_string()));
             let progress = Rc::new(Progress::new(world.seed, count));
-            let outside = move |env: SimEnv| {
-                run_nodes(&env, &progress, &program, patience);
+            let driver = move |env: SimEnv| {
+                run_nodes(&env, &progress, &program, timeout);
                 if let Err(error) = check(&healthy_disks(&env, &progress), &state) {
                     env.violation("check", error.to_string());
                 }
             };
             crate::run(world, |harness| {
-                harness.run_process(outside);
+                harness.run_process(driver);
             })
         };
         test.search(&run, page::nodes::VIEW);
@@ -153,32 +153,32 @@ impl SimNode {
         host::block_on(future)
     }
 
-    /// Completes after `time` on this node's clock, within [`block_on`](Self::block_on).
-    pub fn sleep(&self, time: Duration) -> impl Future<Output = ()> + Send + use<> {
-        host::sleep_until(self.env.now().after(time).0)
+    /// Completes after `duration` on this node's clock, within [`block_on`](Self::block_on).
+    pub fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send + use<> {
+        host::sleep_until(self.env.now().after(duration).0)
     }
 
     /// Reports that this node has done its work, and blocks until all have. Its other threads go on meanwhile.
     pub fn done(&self) {
-        while self.awaits_others() {
+        while self.mark_done_and_keep_waiting() {
             self.env.sleep(POLL_INTERVAL);
         }
     }
 
-    /// As [`done`](Self::done), and passes each message to `answer` meanwhile.
+    /// As [`done`](Self::done), and passes each message to `handler` meanwhile.
     ///
     /// # Errors
-    /// The first error of `answer`.
-    pub fn serve<E>(&self, mut answer: impl FnMut(Message) -> Result<(), E>) -> Result<(), E> {
-        while self.awaits_others() {
-            self.net().receive(POLL_INTERVAL).map_or(Ok(()), &mut answer)?;
+    /// The first error of `handler`.
+    pub fn serve<E>(&self, mut handler: impl FnMut(Message) -> Result<(), E>) -> Result<(), E> {
+        while self.mark_done_and_keep_waiting() {
+            self.net().receive(POLL_INTERVAL).map_or(Ok(()), &mut handler)?;
         }
         Ok(())
     }
 
     /// Marks this node as done. Returns false once the run is over.
-    fn awaits_others(&self) -> bool {
-        if !self.progress.of(self.number()).is_done.replace(true) {
+    fn mark_done_and_keep_waiting(&self) -> bool {
+        if !self.progress.node(self.number()).is_done.replace(true) {
             self.env.tell(|| "is done".to_owned());
         }
         !self.progress.is_over.get()
@@ -211,17 +211,17 @@ impl Progress {
         self.nodes.len() as u8
     }
 
-    fn of(&self, node: u8) -> &NodeProgress {
+    fn node(&self, node: u8) -> &NodeProgress {
         &self.nodes[usize::from(node) - 1]
     }
 
-    /// Waits until all nodes are done, for `time` at most. Returns the first one that is not.
-    fn await_nodes(&self, env: &SimEnv, time: Duration) -> Option<u8> {
-        let until = env.now().after(time);
+    /// Waits until all nodes are done, for `timeout` at most. Returns the first one that is not.
+    fn wait_for_nodes(&self, env: &SimEnv, timeout: Duration) -> Option<u8> {
+        let deadline = env.now().after(timeout);
         loop {
-            let is_late = env.now() >= until;
-            match (1..=self.count()).find(|node| !self.of(*node).is_done.get()) {
-                Some(_) if !is_late => env.sleep(POLL_INTERVAL),
+            let timed_out = env.now() >= deadline;
+            match (1..=self.count()).find(|node| !self.node(*node).is_done.get()) {
+                Some(_) if !timed_out => env.sleep(POLL_INTERVAL),
                 waiting => return waiting,
             }
         }
@@ -242,22 +242,24 @@ pub(crate) fn run_until_done(
 }
 
 /// Starts and supervises all nodes until they finish. Must be called outside the nodes.
-fn run_nodes(env: &SimEnv, progress: &Rc<Progress>, program: &Program, patience: Duration) {
+fn run_nodes(env: &SimEnv, progress: &Rc<Progress>, program: &Program, timeout: Duration) {
     host::world().machines.borrow_mut().prepare(progress.count());
     let supervisor = |node| {
-        let mine = env.clone();
+        let supervisor_env = env.clone();
         let progress = progress.clone();
         let program = program.clone();
-        env.spawn_local(format!("supervisor of node {node}"), move || supervise(&mine, &progress, &program, node))
+        env.spawn_local(format!("supervisor of node {node}"), move || {
+            supervise(&supervisor_env, &progress, &program, node)
+        })
     };
     let supervisors: Vec<SimJoin> = (1..=progress.count()).map(supervisor).collect();
-    progress.await_nodes(env, FAULT_TIME);
+    progress.wait_for_nodes(env, FAULT_PHASE_DURATION);
     env.tell(|| "the faults end".to_owned());
     env.end_faults(1);
-    if let Some(node) = progress.await_nodes(env, patience) {
-        let error = progress.of(node).last_error.take().map(|error| format!("; its last error: {error}"));
+    if let Some(node) = progress.wait_for_nodes(env, timeout) {
+        let error = progress.node(node).last_error.take().map(|error| format!("; its last error: {error}"));
         let error = error.unwrap_or_default();
-        env.violation("no-progress", format!("node {node} is not done {patience:?} after the last fault{error}"));
+        env.violation("no-progress", format!("node {node} is not done {timeout:?} after the last fault{error}"));
     }
 
     progress.is_over.set(true);
@@ -268,17 +270,17 @@ fn run_nodes(env: &SimEnv, progress: &Rc<Progress>, program: &Program, patience:
 
 /// Starts the program on a node, and again after each crash or error.
 fn supervise(env: &SimEnv, progress: &Rc<Progress>, program: &Program, node: u8) {
-    let own = progress.of(node);
+    let node_progress = progress.node(node);
     let downtime_ms_max = DOWNTIME_MS_MAX[roll(progress.seed, "longest absence", 0) as usize % 3];
     for start in 0.. {
         let result = Rc::new(RefCell::new(None));
-        let own_result = result.clone();
-        let own_progress = progress.clone();
+        let result_slot = result.clone();
+        let shared_progress = progress.clone();
         let program = program.clone();
         let exit = env.run_node(node, move |env| {
             env.tell(|| "starts".to_owned());
-            let ended = program(&SimNode { env: env.clone(), progress: own_progress });
-            if own_result.borrow_mut().insert(ended).is_err() {
+            let program_result = program(&SimNode { env: env.clone(), progress: shared_progress });
+            if result_slot.borrow_mut().insert(program_result).is_err() {
                 // The other threads end with the process.
                 env.crash_nodes(Some(node), None);
             }
@@ -288,14 +290,14 @@ fn supervise(env: &SimEnv, progress: &Rc<Progress>, program: &Program, node: u8)
         match result.take() {
             Some(Ok(())) => {
                 tell("ends");
-                return own.is_done.set(true);
+                return node_progress.is_done.set(true);
             }
             Some(Err(error)) if progress.is_over.get() && env.fired().is_empty() => {
                 env.violation("gives-up", format!("node {node} ends with an error, without any fault: {error}"))
             }
             Some(Err(error)) => {
                 tell(&format!("ends with an error: {error}"));
-                own.last_error.replace(Some(error));
+                node_progress.last_error.replace(Some(error));
             }
             None => tell(if exit == (Exit::Crashed { power: true }) { "loses power" } else { "is killed" }),
         }
@@ -303,7 +305,7 @@ fn supervise(env: &SimEnv, progress: &Rc<Progress>, program: &Program, node: u8)
         if progress.is_over.get() {
             return;
         }
-        own.is_done.set(false);
+        node_progress.is_done.set(false);
         env.sleep(Duration::from_millis(
             1 + roll(progress.seed, "away", start << 8 | u64::from(node)) % downtime_ms_max,
         ));

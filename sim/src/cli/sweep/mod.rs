@@ -17,7 +17,7 @@ use crate::check::checker;
 use crate::profile::{Profile, replicated};
 use crate::shrink::Size;
 use clap::Args;
-use plan::{Coverage, Finding, Job, Plan, Shrunk, Trial};
+use plan::{Coverage, Finding, Job, Plan, ShrinkState, Trial};
 use std::collections::BTreeSet;
 use std::io::{IsTerminal, Write};
 use std::ops::Range;
@@ -86,9 +86,9 @@ impl ProfileSeeds {
         ProfileSeeds { first_seed: replicated::FIRST_SEED, ..ProfileSeeds::of(Profile::Cluster) }
     }
 
-    /// Returns the profile and its seed range, which defaults to `usual`.
-    pub(super) fn share(&self, usual: &Range<u64>) -> (Profile, Range<u64>) {
-        let seeds = self.seeds.as_ref().unwrap_or(usual);
+    /// Returns the profile and its seed range, which defaults to `default_seeds`.
+    pub(super) fn resolve(&self, default_seeds: &Range<u64>) -> (Profile, Range<u64>) {
+        let seeds = self.seeds.as_ref().unwrap_or(default_seeds);
         (self.profile, seeds.start.saturating_add(self.first_seed)..seeds.end.saturating_add(self.first_seed))
     }
 }
@@ -118,9 +118,9 @@ impl Command {
             [] => {
                 let runnable = Profile::ALL.iter().filter(|profile| profile.can_run() && !profile.is_part());
                 let all = runnable.copied().map(ProfileSeeds::of).chain([ProfileSeeds::replicated()]);
-                all.map(|selection| selection.share(&self.seeds)).collect()
+                all.map(|selection| selection.resolve(&self.seeds)).collect()
             }
-            selections => selections.iter().map(|selection| selection.share(&self.seeds)).collect(),
+            selections => selections.iter().map(|selection| selection.resolve(&self.seeds)).collect(),
         };
         let names = names(&selections);
         let known: Vec<_> = selections.iter().flat_map(|(profile, _)| profile.planted_bugs()).collect();
@@ -128,7 +128,7 @@ impl Command {
             planted: planted(&self.planted, &known)?,
             shrink: self.shrink,
             plan: Mutex::new(Plan::new(selections, self.shrink)),
-            failure: OnceLock::new(),
+            fatal_error: OnceLock::new(),
         });
 
         let stopped = Arc::new(AtomicBool::new(false));
@@ -157,7 +157,7 @@ impl Command {
             }
         }
 
-        if let Some(message) = sweep.failure.get() {
+        if let Some(message) = sweep.fatal_error.get() {
             return Err(message.clone());
         }
         self.report(&plan, &sweep.planted, start.elapsed());
@@ -175,18 +175,18 @@ impl Command {
         loop {
             std::thread::sleep(POLL_INTERVAL);
             let mut plan = sweep.plan.lock().expect("lock poisoned");
-            let is_late = |more| self.time.is_some_and(|time| start.elapsed() > time + more);
-            plan.is_open &= !is_late(Duration::ZERO);
-            let failed = sweep.failure.get().is_some();
+            let timed_out = |grace| self.time.is_some_and(|time| start.elapsed() > time + grace);
+            plan.accepts_new_runs &= !timed_out(Duration::ZERO);
+            let failed = sweep.fatal_error.get().is_some();
 
             // Work that was started in time, or a violation that was just found, may still be finished.
-            if stopped.load(Ordering::Relaxed) || plan.is_over() || failed || is_late(self.shrink) {
+            if stopped.load(Ordering::Relaxed) || plan.is_finished() || failed || timed_out(self.shrink) {
                 return;
             }
 
             if is_terminal && last_progress.elapsed() > Duration::from_millis(500) {
                 last_progress = Instant::now();
-                let done: u64 = plan.shares.iter().map(|share| share.done).sum();
+                let done: u64 = plan.profiles.iter().map(|progress| progress.done).sum();
                 let seconds = start.elapsed().as_secs_f64();
                 let rate = done as f64 / seconds;
                 let causes = plan.findings.len();
@@ -196,30 +196,30 @@ impl Command {
         }
     }
 
-    fn report(&self, plan: &Plan, planted: &BTreeSet<String>, took: Duration) {
+    fn report(&self, plan: &Plan, planted: &BTreeSet<String>, elapsed: Duration) {
         for (number, finding) in plan.findings.iter().enumerate() {
             println!("\n{} of {}: {}", number + 1, plan.findings.len(), headline(finding));
             self.print_details(finding, planted);
         }
 
         println!();
-        for (at, share) in plan.shares.iter().enumerate() {
-            let is_replicated = share.profile == Profile::Cluster && share.seeds.start >= replicated::FIRST_SEED;
-            let name = if is_replicated { "replicated" } else { share.profile.name() };
-            println!("{name:8} {:>8} seeds, {} violations", share.done, share.violations);
+        for (at, progress) in plan.profiles.iter().enumerate() {
+            let is_replicated = progress.profile == Profile::Cluster && progress.seeds.start >= replicated::FIRST_SEED;
+            let name = if is_replicated { "replicated" } else { progress.profile.name() };
+            println!("{name:8} {:>8} seeds, {} violations", progress.done, progress.violations);
 
             // Shares of the same profile have combined coverage.
-            if plan.shares[..at].iter().any(|earlier| earlier.profile == share.profile) {
+            if plan.profiles[..at].iter().any(|earlier| earlier.profile == progress.profile) {
                 continue;
             }
-            let Some(Coverage { operations, unjudged, marks, rules }) = plan.coverage.get(&share.profile) else {
+            let Some(Coverage { operations, unjudged, marks, rules }) = plan.coverage.get(&progress.profile) else {
                 continue;
             };
             println!(
                 "  {:.1}% of {operations} operations checked",
                 100.0 - 100.0 * *unjudged as f64 / (*operations).max(1) as f64
             );
-            let missed: Vec<_> = share.profile.marks().into_iter().filter(|mark| !marks.contains(*mark)).collect();
+            let missed: Vec<_> = progress.profile.marks().into_iter().filter(|mark| !marks.contains(*mark)).collect();
             if !missed.is_empty() {
                 println!("  never reached: {}", missed.join(", "));
             }
@@ -232,16 +232,16 @@ impl Command {
             }
         }
 
-        let seconds = took.as_secs_f64();
+        let seconds = elapsed.as_secs_f64();
         println!("{} distinct violations in {seconds:.0} s", plan.findings.len());
-        let rest = plan.rest();
-        if !rest.is_empty() {
-            println!("resume: {}", self.next_command(&rest, planted));
+        let remaining_seeds = plan.remaining_seeds();
+        if !remaining_seeds.is_empty() {
+            println!("resume: {}", self.resume_command(&remaining_seeds, planted));
         }
     }
 
     fn print_details(&self, finding: &Finding, planted: &BTreeSet<String>) {
-        let Finding { first, violation, count, others, small } = finding;
+        let Finding { first, violation, count, others, shrink_state } = finding;
         if *count > 1 {
             let names: Vec<String> = others.iter().map(|trial| format!("{} {}", trial.profile, trial.seed)).collect();
             let more = if names.len() as u64 + 1 < *count { ", .." } else { "" };
@@ -251,19 +251,19 @@ impl Command {
         let mut case = first.profile.case(first.seed, planted);
         println!("  replay:  {}", replay_line(&case));
         case.violation = Some(violation.clone());
-        let (case, name) = match small {
-            Shrunk::Done { case: small, runs } => {
+        let (case, name) = match shrink_state {
+            ShrinkState::Done { case: shrunk, runs } => {
                 let before = Size::of(&case);
-                let after = Size::of(small);
+                let after = Size::of(shrunk);
                 println!("  shrunk:  {} of {} steps after {runs} runs", after.steps, before.steps);
-                min::print_details(small, "    ", LINES_MAX);
-                (&**small, "min.simcase")
+                min::print_details(shrunk, "    ", LINES_MAX);
+                (&**shrunk, "min.simcase")
             }
-            Shrunk::Impossible(why) => {
-                println!("  not shrunk: {why}");
+            ShrinkState::Impossible(reason) => {
+                println!("  not shrunk: {reason}");
                 (&case, "simcase")
             }
-            Shrunk::Waiting | Shrunk::Running => {
+            ShrinkState::Waiting | ShrinkState::Running => {
                 println!("  not shrunk: out of time");
                 (&case, "simcase")
             }
@@ -276,14 +276,14 @@ impl Command {
         }
 
         if self.print_cases {
-            println!("{}", serde_json::to_string(case).expect("a case becomes JSON"));
+            println!("{}", serde_json::to_string(case).expect("a case serializes to JSON"));
         }
     }
 
-    /// Returns the command that runs `rest`.
-    fn next_command(&self, rest: &[(Profile, Range<u64>)], planted: &BTreeSet<String>) -> String {
-        let last = rest.iter().map(|(profile, _)| *profile).max().unwrap_or_default();
-        let mut line = format!("{} sweep --profile {}", last.command(), names(rest));
+    /// Returns the command that runs `remaining_seeds`.
+    fn resume_command(&self, remaining_seeds: &[(Profile, Range<u64>)], planted: &BTreeSet<String>) -> String {
+        let last = remaining_seeds.iter().map(|(profile, _)| *profile).max().unwrap_or_default();
+        let mut line = format!("{} sweep --profile {}", last.command(), names(remaining_seeds));
         if let Some(time) = self.time {
             line.push_str(&format!(" --time {}s", time.as_secs()));
         }
@@ -319,7 +319,7 @@ struct Sweep {
     shrink: Duration,
     plan: Mutex<Plan>,
     /// The error that makes a sweep impossible.
-    failure: OnceLock<String>,
+    fatal_error: OnceLock<String>,
 }
 
 impl Sweep {
@@ -333,54 +333,56 @@ impl Sweep {
             };
             let mut active = match worker.take().map_or_else(|| start(slot), Ok) {
                 Ok(started) => started,
-                Err(message) => return drop(self.failure.set(message)),
+                Err(message) => return drop(self.fatal_error.set(message)),
             };
-            let begun = Instant::now();
-            let response = match active.ask(&Request::new(job, &self.planted, self.shrink, RUN_TIMEOUT)) {
+            let started_at = Instant::now();
+            let response = match active.call(&Request::new(job, &self.planted, self.shrink, RUN_TIMEOUT)) {
                 Ok(response) => {
                     worker = Some(active);
                     Ok(response)
                 }
-                Err(()) => Err(active.died()),
+                Err(()) => Err(active.into_violation()),
             };
-            self.note(job, begun.elapsed(), response);
+            self.record_result(job, started_at.elapsed(), response);
         }
     }
 
-    fn note(&self, job: Job, took: Duration, response: Result<Response, Violation>) {
+    fn record_result(&self, job: Job, elapsed: Duration, response: Result<Response, Violation>) {
         let mut plan = self.plan.lock().expect("lock poisoned");
         match job {
             Job::Run(trial) => {
                 let failure = match response {
-                    Ok(Response::Ran(violation, own)) => {
+                    Ok(Response::Ran(violation, run_coverage)) => {
                         let sum = plan.coverage.entry(trial.profile).or_default();
-                        sum.operations += own.operations;
-                        sum.unjudged += own.unjudged;
-                        sum.marks.extend(own.marks);
-                        for (rule, count) in own.rules {
+                        sum.operations += run_coverage.operations;
+                        sum.unjudged += run_coverage.unjudged;
+                        sum.marks.extend(run_coverage.marks);
+                        for (rule, count) in run_coverage.rules {
                             let total = sum.rules.entry(rule).or_default();
                             total.applied += count.applied;
                             total.skipped += count.skipped;
                         }
-                        violation.map(|violation| (violation, Shrunk::Waiting))
+                        violation.map(|violation| (violation, ShrinkState::Waiting))
                     }
-                    Ok(_) => unreachable!("a run was asked for"),
-                    Err(died) => Some((died, Shrunk::Impossible("every attempt would kill the worker".into()))),
+                    Ok(_) => unreachable!("unexpected response to a run request"),
+                    Err(worker_failure) => {
+                        Some((worker_failure, ShrinkState::Impossible("every attempt would kill the worker".into())))
+                    }
                 };
 
-                if let Some(finding) = plan.ran(trial, took, failure) {
+                if let Some(finding) = plan.record_run(trial, elapsed, failure) {
                     clear_progress();
                     println!("new: {}", headline(finding));
                 }
             }
             Job::Shrink(number, _) => {
-                let small = match response {
-                    Ok(Response::Shrunk { case, runs }) => Shrunk::Done { case: with_required_bugs(case), runs },
-                    Ok(Response::Impossible(why)) => Shrunk::Impossible(why),
-                    Ok(Response::Ran(..)) => unreachable!("a small case was asked for"),
-                    Err(died) => Shrunk::Impossible(format!("the worker failed: {died}")),
+                let shrink_state = match response {
+                    Ok(Response::Shrunk { case, runs }) => ShrinkState::Done { case: with_required_bugs(case), runs },
+                    Ok(Response::Impossible(reason)) => ShrinkState::Impossible(reason),
+                    Ok(Response::Ran(..)) => unreachable!("unexpected response to a shrink request"),
+                    Err(worker_failure) => ShrinkState::Impossible(format!("the worker failed: {worker_failure}")),
                 };
-                plan.shrunk(number, took, small);
+                plan.record_shrink(number, elapsed, shrink_state);
             }
         }
     }
@@ -394,8 +396,8 @@ fn with_required_bugs(mut case: Box<Case>) -> Box<Case> {
 
 /// Starts the running version of this program, even if another one was built in its place since.
 fn start(slot: &Slot) -> Result<Worker, String> {
-    let itself = PathBuf::from("/proc/self/exe");
-    let program = if itself.exists() { Ok(itself) } else { std::env::current_exe() };
+    let proc_exe = PathBuf::from("/proc/self/exe");
+    let program = if proc_exe.exists() { Ok(proc_exe) } else { std::env::current_exe() };
     let mut command =
         std::process::Command::new(program.map_err(|error| format!("cannot locate the current executable: {error}"))?);
     command.args(["sweep", "--worker"]);

@@ -13,11 +13,11 @@ use std::ops::Range;
 use std::time::Duration;
 
 /// Maximum number of seeds stored per finding. The rest are only counted.
-const SEEDS_KEPT: usize = 8;
+const OTHER_SEEDS_MAX: usize = 8;
 
 /// The seeds of one profile.
 #[derive(Debug, Default)]
-pub(super) struct Share {
+pub(super) struct ProfileProgress {
     pub(super) profile: Profile,
     /// The seeds that were not assigned yet.
     pub(super) seeds: Range<u64>,
@@ -53,12 +53,12 @@ pub(super) struct Finding {
     pub(super) count: u64,
     /// Other seeds with the same signature.
     pub(super) others: Vec<Trial>,
-    pub(super) small: Shrunk,
+    pub(super) shrink_state: ShrinkState,
 }
 
 /// The shrunk case of a finding.
 #[derive(Debug)]
-pub(super) enum Shrunk {
+pub(super) enum ShrinkState {
     Waiting,
     Running,
     Done { case: Box<Case>, runs: u64 },
@@ -76,86 +76,101 @@ pub(super) enum Job {
 /// Assigns seeds and shrink jobs to workers, and collects their results.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
-    pub(super) shares: Vec<Share>,
+    pub(super) profiles: Vec<ProfileProgress>,
     pub(super) findings: Vec<Finding>,
     pub(super) coverage: BTreeMap<Profile, Coverage>,
     signatures: BTreeMap<String, usize>,
     shrink_max: Duration,
     /// Time spent shrinking, plus the time reserved for running shrink jobs.
-    shrinking: Duration,
+    shrink_time: Duration,
     /// Whether new seeds may still be assigned.
-    pub(super) is_open: bool,
+    pub(super) accepts_new_runs: bool,
 }
 
 impl Plan {
     /// Starts a sweep that spends at most `shrink_max` on each finding.
     pub(super) fn new(selections: impl IntoIterator<Item = (Profile, Range<u64>)>, shrink_max: Duration) -> Plan {
-        let share = |(profile, seeds)| Share { profile, seeds, ..Share::default() };
-        Plan { shares: selections.into_iter().map(share).collect(), shrink_max, is_open: true, ..Plan::default() }
+        let progress = |(profile, seeds)| ProfileProgress { profile, seeds, ..ProfileProgress::default() };
+        Plan {
+            profiles: selections.into_iter().map(progress).collect(),
+            shrink_max,
+            accepts_new_runs: true,
+            ..Plan::default()
+        }
     }
 
     /// Returns the next work; `None` if there is none until another worker finds a violation.
     pub(super) fn next(&mut self) -> Option<Job> {
-        let ran: Duration = self.shares.iter().map(|share| share.spent).sum();
-        let open = self.shares.iter_mut().filter(|share| self.is_open && !share.seeds.is_empty());
-        let share = open.min_by_key(|share| (share.spent, share.running.len()));
-        let waiting = self.findings.iter().position(|finding| matches!(finding.small, Shrunk::Waiting));
-        if let Some(number) = waiting
-            && (share.is_none() || self.shrinking <= ran)
+        let run_time: Duration = self.profiles.iter().map(|progress| progress.spent).sum();
+        let open = self.profiles.iter_mut().filter(|progress| self.accepts_new_runs && !progress.seeds.is_empty());
+        let progress = open.min_by_key(|progress| (progress.spent, progress.running.len()));
+        let waiting = self.findings.iter().position(|finding| matches!(finding.shrink_state, ShrinkState::Waiting));
+        if let Some(index) = waiting
+            && (progress.is_none() || self.shrink_time <= run_time)
         {
-            let finding = &mut self.findings[number];
-            finding.small = Shrunk::Running;
-            self.shrinking += self.shrink_max;
-            return Some(Job::Shrink(number, finding.first));
+            let finding = &mut self.findings[index];
+            finding.shrink_state = ShrinkState::Running;
+            self.shrink_time += self.shrink_max;
+            return Some(Job::Shrink(index, finding.first));
         }
 
-        let share = share?;
-        let seed = share.seeds.next()?;
-        share.running.insert(seed);
-        Some(Job::Run(Trial { profile: share.profile, seed }))
+        let progress = progress?;
+        let seed = progress.seeds.next()?;
+        progress.running.insert(seed);
+        Some(Job::Run(Trial { profile: progress.profile, seed }))
     }
 
     /// Records the result of a run. Returns the finding if its signature is new.
-    pub(super) fn ran(&mut self, trial: Trial, took: Duration, met: Option<(Violation, Shrunk)>) -> Option<&Finding> {
-        let ran = |share: &&mut Share| share.profile == trial.profile && share.running.contains(&trial.seed);
-        let share = self.shares.iter_mut().find(ran).expect("a run ends once");
-        share.running.remove(&trial.seed);
-        share.done += 1;
-        share.spent += took;
-        let (violation, small) = met?;
-        share.violations += 1;
-        let number = *self.signatures.entry(violation.signature()).or_insert(self.findings.len());
-        if let Some(known) = self.findings.get_mut(number) {
-            known.count += 1;
-            if known.others.len() < SEEDS_KEPT {
-                known.others.push(trial);
+    pub(super) fn record_run(
+        &mut self,
+        trial: Trial,
+        elapsed: Duration,
+        failure: Option<(Violation, ShrinkState)>,
+    ) -> Option<&Finding> {
+        let is_running = |progress: &&mut ProfileProgress| {
+            progress.profile == trial.profile && progress.running.contains(&trial.seed)
+        };
+        let progress = self.profiles.iter_mut().find(is_running).expect("the trial is running");
+        progress.running.remove(&trial.seed);
+        progress.done += 1;
+        progress.spent += elapsed;
+        let (violation, shrink_state) = failure?;
+        progress.violations += 1;
+        let index = *self.signatures.entry(violation.signature()).or_insert(self.findings.len());
+        if let Some(finding) = self.findings.get_mut(index) {
+            finding.count += 1;
+            if finding.others.len() < OTHER_SEEDS_MAX {
+                finding.others.push(trial);
             }
             return None;
         }
-        self.findings.push(Finding { first: trial, violation, count: 1, others: Vec::new(), small });
+        self.findings.push(Finding { first: trial, violation, count: 1, others: Vec::new(), shrink_state });
         self.findings.last()
     }
 
     /// Records the result of shrinking a finding.
-    pub(super) fn shrunk(&mut self, number: usize, took: Duration, small: Shrunk) {
-        self.findings[number].small = small;
-        self.shrinking = (self.shrinking + took).saturating_sub(self.shrink_max);
+    pub(super) fn record_shrink(&mut self, index: usize, elapsed: Duration, shrink_state: ShrinkState) {
+        self.findings[index].shrink_state = shrink_state;
+        self.shrink_time = (self.shrink_time + elapsed).saturating_sub(self.shrink_max);
     }
 
     /// Returns whether all work is done and every worker is idle.
-    pub(super) fn is_over(&self) -> bool {
-        let shrinks = |finding: &Finding| matches!(finding.small, Shrunk::Waiting | Shrunk::Running);
-        let runs = |share: &Share| !share.running.is_empty() || (self.is_open && !share.seeds.is_empty());
-        !self.findings.iter().any(shrinks) && !self.shares.iter().any(runs)
+    pub(super) fn is_finished(&self) -> bool {
+        let needs_shrinking =
+            |finding: &Finding| matches!(finding.shrink_state, ShrinkState::Waiting | ShrinkState::Running);
+        let has_work = |progress: &ProfileProgress| {
+            !progress.running.is_empty() || (self.accepts_new_runs && !progress.seeds.is_empty())
+        };
+        !self.findings.iter().any(needs_shrinking) && !self.profiles.iter().any(has_work)
     }
 
     /// Returns the seeds without a finished run, from the first one on.
-    pub(super) fn rest(&self) -> Vec<(Profile, Range<u64>)> {
-        let rest = |share: &Share| {
-            let from = share.running.first().copied().unwrap_or(share.seeds.start);
-            (share.profile, from..share.seeds.end)
+    pub(super) fn remaining_seeds(&self) -> Vec<(Profile, Range<u64>)> {
+        let remaining = |progress: &ProfileProgress| {
+            let from = progress.running.first().copied().unwrap_or(progress.seeds.start);
+            (progress.profile, from..progress.seeds.end)
         };
-        self.shares.iter().map(rest).filter(|(_, seeds)| !seeds.is_empty()).collect()
+        self.profiles.iter().map(remaining).filter(|(_, seeds)| !seeds.is_empty()).collect()
     }
 }
 
@@ -169,8 +184,8 @@ mod tests {
         Plan::new([(Profile::Engine, 0..ends[0]), (Profile::Cluster, 5..ends[1])], 10 * SECOND)
     }
 
-    fn violation(message: &str) -> Option<(Violation, Shrunk)> {
-        Some((Violation { kind: "lost-write".into(), message: message.into() }, Shrunk::Waiting))
+    fn violation(message: &str) -> Option<(Violation, ShrinkState)> {
+        Some((Violation { kind: "lost-write".into(), message: message.into() }, ShrinkState::Waiting))
     }
 
     fn run(plan: &mut Plan) -> Trial {
@@ -181,24 +196,24 @@ mod tests {
     }
 
     #[test]
-    fn profiles_share_the_time_and_not_the_seeds() {
+    fn profiles_get_equal_time() {
         let mut plan = plan([1000, 1000]);
         for _ in 0..220 {
             let trial = run(&mut plan);
-            let took = if trial.profile == Profile::Cluster { 10 * SECOND } else { SECOND };
-            plan.ran(trial, took, None);
+            let elapsed = if trial.profile == Profile::Cluster { 10 * SECOND } else { SECOND };
+            plan.record_run(trial, elapsed, None);
         }
-        let done: Vec<u64> = plan.shares.iter().map(|share| share.done).collect();
+        let done: Vec<u64> = plan.profiles.iter().map(|progress| progress.done).collect();
         assert_eq!(done, [200, 20]);
-        assert_eq!(plan.rest(), [(Profile::Engine, 200..1000), (Profile::Cluster, 25..1000)]);
+        assert_eq!(plan.remaining_seeds(), [(Profile::Engine, 200..1000), (Profile::Cluster, 25..1000)]);
     }
 
     #[test]
-    fn one_case_of_each_signature_is_shrunk_in_half_of_the_time() {
+    fn shrinks_one_case_per_signature() {
         let mut plan = plan([1000, 5]);
         for step in 0..30 {
             let trial = run(&mut plan);
-            let is_new = plan.ran(trial, SECOND, violation(&format!("step {step} is lost"))).is_some();
+            let is_new = plan.record_run(trial, SECOND, violation(&format!("step {step} is lost"))).is_some();
             assert_eq!(is_new, step == 0);
             if step == 0 {
                 assert_eq!(plan.next(), Some(Job::Shrink(0, trial)));
@@ -206,22 +221,22 @@ mod tests {
         }
 
         let trial = run(&mut plan);
-        plan.shrunk(0, 4 * SECOND, Shrunk::Impossible("a test".into()));
-        plan.ran(trial, SECOND, violation("something else is lost"));
+        plan.record_shrink(0, 4 * SECOND, ShrinkState::Impossible("a test".into()));
+        plan.record_run(trial, SECOND, violation("something else is lost"));
         assert_eq!(plan.next(), Some(Job::Shrink(1, trial)));
         assert_eq!(plan.findings.iter().map(|finding| finding.count).collect::<Vec<_>>(), [30, 1]);
     }
 
     #[test]
-    fn a_seed_that_did_not_end_is_run_again() {
+    fn resumes_from_first_unfinished_seed() {
         let mut plan = plan([4, 5]);
         let trials = [run(&mut plan), run(&mut plan), run(&mut plan)];
-        plan.ran(trials[0], SECOND, None);
-        plan.ran(trials[2], SECOND, None);
-        assert_eq!(plan.rest(), [(Profile::Engine, 1..4)]);
-        plan.is_open = false;
-        assert!(plan.next().is_none() && !plan.is_over());
-        plan.ran(trials[1], SECOND, None);
-        assert!(plan.is_over());
+        plan.record_run(trials[0], SECOND, None);
+        plan.record_run(trials[2], SECOND, None);
+        assert_eq!(plan.remaining_seeds(), [(Profile::Engine, 1..4)]);
+        plan.accepts_new_runs = false;
+        assert!(plan.next().is_none() && !plan.is_finished());
+        plan.record_run(trials[1], SECOND, None);
+        assert!(plan.is_finished());
     }
 }

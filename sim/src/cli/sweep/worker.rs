@@ -85,16 +85,16 @@ impl Request {
 
 /// Serves requests until there are no more: the main function of a worker.
 pub(super) fn serve() -> Result<(), String> {
-    let (watched, timeout) = mpsc::channel::<Option<Duration>>();
-    std::thread::spawn(move || watch(&timeout));
+    let (timeout_tx, timeout_rx) = mpsc::channel::<Option<Duration>>();
+    std::thread::spawn(move || run_watchdog(&timeout_rx));
     let mut out = std::io::stdout().lock();
     let lines = std::io::stdin().lock().lines();
     for line in lines {
         let line = line.map_err(|error| format!("the sweep is gone: {error}"))?;
         let request: Request = serde_json::from_str(&line).map_err(|error| format!("invalid request: {error}"))?;
-        let _ = watched.send(Some(Duration::from_millis(request.timeout_ms)));
+        let _ = timeout_tx.send(Some(Duration::from_millis(request.timeout_ms)));
         let response = request.response()?;
-        let _ = watched.send(None);
+        let _ = timeout_tx.send(None);
         let response = serde_json::to_string(&response).map_err(|error| format!("cannot encode an answer: {error}"))?;
         writeln!(out, "{response}")
             .and_then(|()| out.flush())
@@ -106,14 +106,13 @@ pub(super) fn serve() -> Result<(), String> {
 /// Ends the process when a run exceeds its time limit.
 ///
 /// The time is counted in ticks, so that a process that is suspended (Ctrl-Z, `SIGSTOP`) loses one tick only.
-fn watch(timeout: &mpsc::Receiver<Option<Duration>>) {
-    let mut left = None;
+fn run_watchdog(timeout_rx: &mpsc::Receiver<Option<Duration>>) {
+    let mut remaining = None;
     loop {
-        left = match timeout.recv_timeout(TICK) {
+        remaining = match timeout_rx.recv_timeout(TICK) {
             Ok(limit) => limit,
-            Err(RecvTimeoutError::Timeout) => {
-                left.map(|left| left.checked_sub(TICK).unwrap_or_else(|| std::process::exit(TIMEOUT_EXIT_CODE)))
-            }
+            Err(RecvTimeoutError::Timeout) => remaining
+                .map(|remaining| remaining.checked_sub(TICK).unwrap_or_else(|| std::process::exit(TIMEOUT_EXIT_CODE))),
             Err(RecvTimeoutError::Disconnected) => return,
         };
     }
@@ -125,8 +124,8 @@ pub(super) type Slot = Arc<Mutex<Option<Child>>>;
 /// A worker, seen from the sweep.
 pub(super) struct Worker {
     slot: Slot,
-    to: ChildStdin,
-    from: BufReader<ChildStdout>,
+    stdin: ChildStdin,
+    stdout: BufReader<ChildStdout>,
     stderr_reader: std::thread::JoinHandle<String>,
 }
 
@@ -137,8 +136,8 @@ impl Worker {
         // Ctrl-C must reach only the sweep, which then ends its workers.
         command.process_group(0);
         let mut child = command.spawn().map_err(|error| format!("cannot start a worker: {error}"))?;
-        let to = child.stdin.take().expect("piped");
-        let from = child.stdout.take().expect("piped");
+        let stdin = child.stdin.take().expect("piped");
+        let stdout = child.stdout.take().expect("piped");
         let stderr = child.stderr.take().expect("piped");
         let stderr_reader = std::thread::spawn(move || {
             let mut text = Vec::new();
@@ -148,25 +147,25 @@ impl Worker {
             String::from_utf8_lossy(&text).into_owned()
         });
         *slot.lock().expect("lock poisoned") = Some(child);
-        Ok(Worker { slot: Arc::clone(slot), to, from: BufReader::new(from), stderr_reader })
+        Ok(Worker { slot: Arc::clone(slot), stdin, stdout: BufReader::new(stdout), stderr_reader })
     }
 
     /// Sends a request.
     ///
     /// # Errors
-    /// The worker died during the run. Call [`died`](Self::died) for the cause.
-    pub(super) fn ask(&mut self, request: &Request) -> Result<Response, ()> {
-        let request = serde_json::to_string(request).expect("names and numbers become JSON");
+    /// The worker died during the run. Call [`into_violation`](Self::into_violation) for the cause.
+    pub(super) fn call(&mut self, request: &Request) -> Result<Response, ()> {
+        let request = serde_json::to_string(request).expect("a request serializes to JSON");
         let mut line = String::new();
-        let asked = writeln!(self.to, "{request}").and_then(|()| self.to.flush());
-        asked.and_then(|()| self.from.read_line(&mut line)).map_err(drop)?;
+        let sent = writeln!(self.stdin, "{request}").and_then(|()| self.stdin.flush());
+        sent.and_then(|()| self.stdout.read_line(&mut line)).map_err(drop)?;
         serde_json::from_str(&line).map_err(drop)
     }
 
     /// Describes how the worker died.
-    pub(super) fn died(self) -> Violation {
-        let Worker { slot, to, from, stderr_reader } = self;
-        drop((to, from));
+    pub(super) fn into_violation(self) -> Violation {
+        let Worker { slot, stdin, stdout, stderr_reader } = self;
+        drop((stdin, stdout));
         let child = slot.lock().expect("lock poisoned").take();
         let status = child.and_then(|mut child| child.wait().ok());
         if status.is_some_and(|status| status.code() == Some(TIMEOUT_EXIT_CODE)) {
@@ -174,16 +173,16 @@ impl Worker {
         }
         let text = stderr_reader.join().unwrap_or_default();
         let status = status.map_or_else(|| "its process is gone".into(), |status| status.to_string());
-        let cause = panicked(&text).map(|cause| format!(": {cause}")).unwrap_or_default();
+        let cause = find_panic(&text).map(|cause| format!(": {cause}")).unwrap_or_default();
         Violation { kind: Violation::DIES.into(), message: format!("the worker process died ({status}){cause}") }
     }
 }
 
 /// Finds the first panic in the standard error of a process.
-fn panicked(text: &str) -> Option<String> {
+fn find_panic(text: &str) -> Option<String> {
     let mut lines = text.lines().skip_while(|line| !line.contains(" panicked at "));
-    let trial = lines.next()?.rsplit_once(" panicked at ")?.1.trim_end_matches(':');
-    Some(format!("{} at {trial}", lines.next().unwrap_or_default()))
+    let location = lines.next()?.rsplit_once(" panicked at ")?.1.trim_end_matches(':');
+    Some(format!("{} at {location}", lines.next().unwrap_or_default()))
 }
 
 #[cfg(test)]
@@ -192,23 +191,23 @@ mod tests {
     use crate::profile::Profile;
 
     /// Asks a worker that is a shell script.
-    fn ask(script: &str) -> Result<Response, Violation> {
+    fn call(script: &str) -> Result<Response, Violation> {
         let mut command = Command::new("sh");
         command.args(["-c", script]);
         let mut worker = Worker::start(command, &Slot::default()).unwrap();
         let job = Job::Run(Trial { profile: Profile::Engine, seed: 1 });
         let request = Request::new(job, &BTreeSet::new(), Duration::ZERO, Duration::ZERO);
-        worker.ask(&request).map_err(|()| worker.died())
+        worker.call(&request).map_err(|()| worker.into_violation())
     }
 
     #[test]
-    fn a_worker_that_dies_says_how() {
-        assert!(matches!(ask("read line; echo '{\"Ran\":[null,[0,0,[]]]}'"), Ok(Response::Ran(None, _))));
-        assert_eq!(ask("read line; exit 86").unwrap_err().kind, Violation::HANGS);
-        let killed = ask("read line; kill -9 $$").unwrap_err();
+    fn reports_why_a_worker_died() {
+        assert!(matches!(call("read line; echo '{\"Ran\":[null,[0,0,[]]]}'"), Ok(Response::Ran(None, _))));
+        assert_eq!(call("read line; exit 86").unwrap_err().kind, Violation::HANGS);
+        let killed = call("read line; kill -9 $$").unwrap_err();
         assert_eq!((&*killed.kind, killed.message.contains("signal: 9")), (Violation::DIES, true), "{killed}");
         let panic = "read line; echo \"thread 'main' (7) panicked at src/a.rs:3:4:\" >&2; echo boom >&2; exit 101";
-        let panicked = ask(panic).unwrap_err();
+        let panicked = call(panic).unwrap_err();
         assert!(panicked.message.ends_with(": boom at src/a.rs:3:4"), "{panicked}");
     }
 }

@@ -68,11 +68,11 @@ struct Run<'a> {
 /// [`WorldConfig::record_trace`](crate::WorldConfig::record_trace).
 pub fn page(title: &str, outcome: &Outcome) -> String {
     let violation = outcome.violation.as_ref().map(ToString::to_string);
-    let mut run = Run { title, violation: violation.clone(), story: story(&outcome.trace), ..Run::default() };
+    let mut run = Run { title, violation: violation.clone(), story: summary_events(&outcome.trace), ..Run::default() };
     // Whole-run checkers report their violations after the last event.
     let is_in_trace = outcome.trace.iter().any(|event| event.event == Event::Violation);
-    let verdict = if is_in_trace { None } else { violation };
-    let verdict = verdict.map(|note| TraceEvent {
+    let final_violation = if is_in_trace { None } else { violation };
+    let final_violation = final_violation.map(|note| TraceEvent {
         index: outcome.events,
         ns: outcome.sim_ns,
         fiber: None,
@@ -82,9 +82,9 @@ pub fn page(title: &str, outcome: &Outcome) -> String {
         note,
     });
 
-    let mut known: Map<String, usize> = Map::default();
-    let mut before = 0;
-    for (at, event) in outcome.trace.iter().chain(&verdict).enumerate() {
+    let mut text_ids: Map<String, usize> = Map::default();
+    let mut previous_ns = 0;
+    for (index, event) in outcome.trace.iter().chain(&final_violation).enumerate() {
         if event.event == Event::Spawn {
             let number = event.a as usize;
             run.threads.resize(run.threads.len().max(number + 1), "");
@@ -92,23 +92,23 @@ pub fn page(title: &str, outcome: &Outcome) -> String {
         }
 
         if matches!(event.event, Event::Told | Event::Violation) {
-            run.annotations.push(at);
+            run.annotations.push(index);
         }
         if matches!(event.event, Event::Start | Event::Finish | Event::Crash) {
-            run.lines.push(at);
+            run.lines.push(index);
         }
 
-        run.after.push(event.ns.saturating_sub(before));
-        before = event.ns.max(before);
+        run.after.push(event.ns.saturating_sub(previous_ns));
+        previous_ns = event.ns.max(previous_ns);
         run.who.push(event.fiber.map_or(0, |fiber| fiber + 1));
         run.kind.push(kind(event) as u8);
-        run.text.push(*known.entry(describe(event)).or_insert_with_key(|text| {
+        run.text.push(*text_ids.entry(describe(event)).or_insert_with_key(|text| {
             run.texts.push(text.clone());
             run.texts.len() - 1
         }));
     }
 
-    run.story.extend(verdict.is_some().then_some(outcome.trace.len()));
+    run.story.extend(final_violation.is_some().then_some(outcome.trace.len()));
     // Escape `<` so that the data cannot close the enclosing script element.
     let data = serde_json::to_string(&run).expect("the trace serializes to JSON").replace('<', "\\u003c");
     PAGE.replacen("RUN", &data, 1)
@@ -116,35 +116,35 @@ pub fn page(title: &str, outcome: &Outcome) -> String {
 
 /// Returns the events that lead to the violation: starts and their ends; faults with the last change to the disk before
 /// them; and the last message of the program, which names the key or commit concerned.
-fn story(trace: &[TraceEvent]) -> Vec<usize> {
-    let mut story = Vec::new();
+fn summary_events(trace: &[TraceEvent]) -> Vec<usize> {
+    let mut summary = Vec::new();
     let mut last_annotation = None;
     let mut last_writes: Map<Option<u32>, usize> = Map::default();
-    for (at, event) in trace.iter().enumerate() {
+    for (index, event) in trace.iter().enumerate() {
         match kind(event) {
-            Kind::Told if event.fiber.is_some() => last_annotation = Some(at),
+            Kind::Told if event.fiber.is_some() => last_annotation = Some(index),
             Kind::Write | Kind::Sync => {
-                last_writes.insert(event.fiber, at);
+                last_writes.insert(event.fiber, index);
             }
             Kind::Fault | Kind::Violation => {
-                story.extend(last_annotation.take());
+                summary.extend(last_annotation.take());
                 let last_change = last_writes.remove(&event.fiber);
                 if event.event == Event::Fault {
-                    story.extend(last_change);
+                    summary.extend(last_change);
                 }
-                story.push(at);
+                summary.push(index);
                 if event.event == Event::Violation {
                     break;
                 }
             }
             // A message of the world says how the program ended.
-            Kind::Told => story.push(at),
-            Kind::Thread if matches!(event.event, Event::Start | Event::Finish) => story.push(at),
+            Kind::Told => summary.push(index),
+            Kind::Thread if matches!(event.event, Event::Start | Event::Finish) => summary.push(index),
             _ => {}
         }
     }
-    story.sort_unstable();
-    story.split_off(story.len().saturating_sub(SUMMARY_LINES_MAX))
+    summary.sort_unstable();
+    summary.split_off(summary.len().saturating_sub(SUMMARY_LINES_MAX))
 }
 
 /// Returns whether this coverage point belongs to the storage engine rather than the application.
@@ -224,8 +224,8 @@ fn describe(event: &TraceEvent) -> String {
         Event::Open => format!("opens {note}"),
         Event::Write => format!("writes {note}"),
         Event::Read => format!("reads {note}"),
-        Event::Sync => format!("syncs {note}: {}", changes(*b)),
-        Event::SyncDir => format!("syncs directory {note}: {}", changes(*b)),
+        Event::Sync => format!("syncs {note}: {}", describe_synced(*b)),
+        Event::SyncDir => format!("syncs directory {note}: {}", describe_synced(*b)),
         Event::Truncate => format!("truncates {note}"),
         Event::Rename => format!("renames {note}"),
         Event::Link => format!("links {note}"),
@@ -243,15 +243,15 @@ fn describe(event: &TraceEvent) -> String {
     }
 }
 
-fn changes(count: u64) -> String {
+fn describe_synced(count: u64) -> String {
     if count == 1 { "1 change is durable".into() } else { format!("{count} changes are durable") }
 }
 
-fn lock(what: &str, lock: u64, how: u64) -> String {
-    match how {
-        0 => format!("acquires {what} {lock}"),
-        1 => format!("acquires {what} {lock} after a wait"),
-        2 => format!("fails to acquire {what} {lock} with try_lock"),
-        _ => format!("acquires {what} {lock} with try_lock"),
+fn lock(lock_kind: &str, lock: u64, outcome: u64) -> String {
+    match outcome {
+        0 => format!("acquires {lock_kind} {lock}"),
+        1 => format!("acquires {lock_kind} {lock} after a wait"),
+        2 => format!("fails to acquire {lock_kind} {lock} with try_lock"),
+        _ => format!("acquires {lock_kind} {lock} with try_lock"),
     }
 }

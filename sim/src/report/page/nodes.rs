@@ -81,8 +81,8 @@ pub(crate) fn page(title: &str, outcome: &Outcome) -> String {
     let mut events: Vec<&TraceEvent> =
         outcome.trace.iter().filter(|event| matches!(event.event, Event::Told | Event::Fault)).collect();
     let nodes = events.iter().filter_map(|event| split(event)).map(|(node, _)| node).max().unwrap_or(1);
-    let left_out = events.len().saturating_sub(ROWS_MAX);
-    events.drain(events.len().min(ROWS_MAX / 2)..events.len().min(ROWS_MAX / 2) + left_out);
+    let omitted = events.len().saturating_sub(ROWS_MAX);
+    events.drain(events.len().min(ROWS_MAX / 2)..events.len().min(ROWS_MAX / 2) + omitted);
     let title = escape(title);
     let mut page = PAGE.to_owned();
     let verdict = outcome.violation.as_ref().map_or("<p class=good>no violation</p>".to_owned(), |violation| {
@@ -112,8 +112,8 @@ pub(crate) fn page(title: &str, outcome: &Outcome) -> String {
 
     page.push_str("<tbody>\n");
     for (at, event) in events.into_iter().enumerate() {
-        if at == ROWS_MAX / 2 && left_out > 0 {
-            let _ = writeln!(page, "<tr><td><td colspan={nodes}>{left_out} rows omitted");
+        if at == ROWS_MAX / 2 && omitted > 0 {
+            let _ = writeln!(page, "<tr><td><td colspan={nodes}>{omitted} rows omitted");
         }
         let seconds = event.ns as f64 / 1e9;
         let _ = match split(event) {
@@ -133,10 +133,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_stands_in_the_column_of_its_node_as_text() {
-        let told =
+    fn lines_are_escaped_and_placed_in_node_columns() {
+        let annotation =
             |note: &str| TraceEvent { index: 0, ns: 0, fiber: None, event: Event::Told, a: 0, b: 0, note: note.into() };
-        let trace = vec![told("node 2: client 1 sends GET <b>"), told("node 3: is killed"), told("the faults end")];
+        let trace = vec![
+            annotation("node 2: client 1 sends GET <b>"),
+            annotation("node 3: is killed"),
+            annotation("the faults end"),
+        ];
         let page = page("a <run>", &Outcome { trace, ..Outcome::default() });
         assert!(page.contains("<tr class='client'><td>0.0000<td><td>client 1 sends GET &lt;b&gt;<td>\n"), "{page}");
         assert!(page.contains("<td colspan=3>the faults end") && page.contains("<h1>a &lt;run&gt;</h1>"), "{page}");

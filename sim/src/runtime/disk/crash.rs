@@ -70,14 +70,14 @@ fn apply_partly(durable: &mut Vec<u8>, change: &Change, garbage: bool, salted: &
 
 /// Applies a change, or the part of it that the salt decides. Bytes beyond the end of a file survive as a prefix;
 /// otherwise there would be a gap. Returns false for other kinds of changes.
-fn grow(durable: &mut Vec<u8>, change: &Change, partly: bool, salted: &mut Salted) -> bool {
+fn apply_ordered_append(durable: &mut Vec<u8>, change: &Change, is_partial: bool, salted: &mut Salted) -> bool {
     let Change::Write { offset, bytes } = change else { return false };
     let end = *offset + bytes.len() as u64;
     if end <= durable.len() as u64 {
         return false;
     }
     if *offset <= durable.len() as u64 {
-        let kept = if partly { salted.below(bytes.len() as u64 + 1) as usize } else { bytes.len() };
+        let kept = if is_partial { salted.below(bytes.len() as u64 + 1) as usize } else { bytes.len() };
         put(durable, *offset, &bytes[..kept]);
     }
     true
@@ -96,13 +96,13 @@ impl DiskState {
                 Node::Dir(dir) => {
                     order.extend(dir.pending.iter().enumerate().map(|(index, pending)| (pending.seq, inode, index)));
                 }
-                Node::Gone => {}
+                Node::Freed => {}
             }
         }
 
         order.sort_unstable();
         let mut salted = Salted::new(loss.salt);
-        let (whole, partly) = match loss.mode {
+        let (intact_count, partial_count) = match loss.mode {
             LossMode::All => (0, 0),
             LossMode::Nothing => (order.len(), 0),
             LossMode::Prefix => (salted.below(order.len() as u64 + 1) as usize, 1),
@@ -111,16 +111,16 @@ impl DiskState {
 
         let mut lost_adds = BTreeSet::new();
         let in_order = self.grows_in_order;
-        for (position, (seq, inode, index)) in order.iter().take(whole + partly).enumerate() {
-            let partly = position >= whole;
+        for (position, (seq, inode, index)) in order.iter().take(intact_count + partial_count).enumerate() {
+            let is_partial = position >= intact_count;
             match &mut self.nodes[*inode] {
                 Node::File(file) => {
                     let change = &file.pending[*index].change;
-                    if in_order && grow(&mut file.durable, change, partly, &mut salted) {
+                    if in_order && apply_ordered_append(&mut file.durable, change, is_partial, &mut salted) {
                         continue;
                     }
 
-                    if !partly {
+                    if !is_partial {
                         change.apply(&mut file.durable);
                     } else if loss.mode == LossMode::Prefix {
                         if let Change::Write { offset, bytes } = change
@@ -135,20 +135,20 @@ impl DiskState {
                 Node::Dir(dir) => {
                     let change = dir.pending[*index].change.clone();
                     let orphaned = matches!(change, DirChange::RemoveMoved { added, .. } if lost_adds.contains(&added));
-                    let lost = partly && (loss.mode == LossMode::Prefix || salted.below(2) == 0);
+                    let lost = is_partial && (loss.mode == LossMode::Prefix || salted.below(2) == 0);
                     if orphaned || lost {
                         lost_adds.insert(*seq);
                     } else {
                         change.apply(&mut dir.durable);
                     }
                 }
-                Node::Gone => {}
+                Node::Freed => {}
             }
         }
 
         // Under `All`, and after the prefix, no removing half of a rename was applied either.
-        self.forget_cache();
-        (whole + partly).min(order.len()) as u64
+        self.drop_cache();
+        (intact_count + partial_count).min(order.len()) as u64
     }
 
     /// Fails the sync of `inode` that began at `until`. A file's pages are then clean but lost; a directory's changes
@@ -163,7 +163,7 @@ impl DiskState {
             Node::File(file) => {
                 let count = file.pending.partition_point(|pending| pending.seq <= until);
                 for pending in file.pending.drain(..count) {
-                    if !(in_order && grow(&mut file.durable, &pending.change, true, &mut salted)) {
+                    if !(in_order && apply_ordered_append(&mut file.durable, &pending.change, true, &mut salted)) {
                         apply_partly(&mut file.durable, &pending.change, false, &mut salted);
                     }
                 }
@@ -177,7 +177,7 @@ impl DiskState {
                     self.sync(inode, last);
                 }
             }
-            Node::Gone => {}
+            Node::Freed => {}
         }
     }
 
@@ -189,7 +189,7 @@ impl DiskState {
             return false;
         }
         match fault {
-            Fault::BitRot { salt, bits } => self.rot(&files, &mut Salted::new(salt), bits),
+            Fault::BitRot { salt, bits } => self.flip_bits(&files, &mut Salted::new(salt), bits),
             Fault::Misdirected { salt } => self.misdirect(&files, &mut Salted::new(salt)),
             Fault::LostWrite { salt } => self.lose_write(&files, &mut Salted::new(salt)),
             _ => false,
@@ -202,7 +202,7 @@ impl DiskState {
         let mut files = self.all_paths();
         files.retain(|(path, inode)| path.starts_with(prefix) && self.durable_bytes(*inode) > 0);
         if !files.is_empty() {
-            self.rot(&files, &mut Salted::new(salt), 1);
+            self.flip_bits(&files, &mut Salted::new(salt), 1);
         }
     }
 
@@ -213,7 +213,7 @@ impl DiskState {
         }
     }
 
-    fn rot(&mut self, files: &[(String, u32)], salted: &mut Salted, bits: u8) -> bool {
+    fn flip_bits(&mut self, files: &[(String, u32)], salted: &mut Salted, bits: u8) -> bool {
         let (path, inode) = &files[salted.below(files.len() as u64) as usize];
         let offset = salted.below(self.durable_bytes(*inode));
         let bytes = (self.durable_bytes(*inode) - offset).min(64);
@@ -243,7 +243,7 @@ impl DiskState {
     fn lose_write(&mut self, files: &[(String, u32)], salted: &mut Salted) -> bool {
         let Some(history) = self.history.as_ref().filter(|history| !history.is_empty()) else { return false };
         let (inode, offset, old) = history[salted.below(history.len() as u64) as usize].clone();
-        let Some((path, _)) = files.iter().find(|(_, of)| *of == inode) else { return false };
+        let Some((path, _)) = files.iter().find(|(_, candidate)| *candidate == inode) else { return false };
         let room = self.durable_bytes(inode).saturating_sub(offset).min(old.len() as u64);
         self.overlay((path, inode), offset, &old[..room as usize], "lost write")
     }
@@ -257,9 +257,9 @@ impl DiskState {
         }
 
         put(&mut file.durable, offset, content);
-        let cached = file.seen.len().saturating_sub(from).min(content.len());
+        let cached = file.cached.len().saturating_sub(from).min(content.len());
         if cached > 0 {
-            put(&mut file.seen, offset, &content[..cached]);
+            put(&mut file.cached, offset, &content[..cached]);
         }
 
         let path = path.to_owned();

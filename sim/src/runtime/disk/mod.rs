@@ -58,7 +58,7 @@ fn no_space() -> io::Error {
 }
 
 /// Returns the number of `error` in a trace, which is that of Linux on every system.
-fn traced_number(error: &io::Error) -> i32 {
+fn portable_errno(error: &io::Error) -> i32 {
     match error.raw_os_error() {
         Some(EIO) => 5,
         Some(EBADF) => 9,
@@ -67,7 +67,7 @@ fn traced_number(error: &io::Error) -> i32 {
     }
 }
 
-fn dead() -> io::Error {
+fn process_dead_error() -> io::Error {
     io::Error::other("the process is gone")
 }
 
@@ -75,7 +75,7 @@ fn dead() -> io::Error {
 fn live_world() -> io::Result<Rc<World>> {
     match caller() {
         Caller::Outside => Err(outside_error()),
-        Caller::Dying => Err(dead()),
+        Caller::Dying => Err(process_dead_error()),
         Caller::Task(_) => refuse_blocking(),
         Caller::Body(world) | Caller::Fiber(world, _) => Ok(world),
     }
@@ -154,10 +154,10 @@ impl World {
         op
     }
 
-    fn done<T>(&self, result: io::Result<T>) -> io::Result<T> {
+    fn trace_result<T>(&self, result: io::Result<T>) -> io::Result<T> {
         self.core.borrow_mut().trace_faults();
         if let Err(error) = &result {
-            let kind = traced_number(error);
+            let kind = portable_errno(error);
             self.core.borrow_mut().event_named(Event::DiskError, kind as u64, 0, || error.to_string());
             self.record_error_exemption(error);
         }
@@ -189,25 +189,25 @@ fn mutate_in_two_steps<T, B>(
 ) -> io::Result<T> {
     match caller() {
         Caller::Outside => Err(outside_error()),
-        Caller::Dying => Err(dead()),
+        Caller::Dying => Err(process_dead_error()),
         Caller::Task(_) => refuse_blocking(),
         Caller::Body(world) => {
-            let begun = begin(&world, None)?;
-            effect(&world, begun, &Mutation { process, io: None })
+            let prepared = begin(&world, None)?;
+            effect(&world, prepared, &Mutation { process, io: None })
         }
         Caller::Fiber(world, me) => {
             if !world.core.borrow().runs(process) {
-                return Err(dead());
+                return Err(process_dead_error());
             }
             world.switch_point(me);
             let (io, crash) = world.core.borrow_mut().faults.begin_io();
-            let begun = world.done(begin(&world, Some(me)))?;
+            let prepared = world.trace_result(begin(&world, Some(me)))?;
             world.begin_op(me);
             if let Some(fault) = crash.filter(|fault| !fault.crashes_after_operation()) {
                 world.crash_now(At::Io(io), fault);
             }
 
-            let result = world.done(effect(&world, begun, &Mutation { process, io: Some(io) }));
+            let result = world.trace_result(effect(&world, prepared, &Mutation { process, io: Some(io) }));
             if let Some(fault) = crash {
                 world.crash_now(At::Io(io), fault);
             }
@@ -225,19 +225,19 @@ fn yield_during_sync(world: &World, me: Option<u32>) {
 }
 
 /// Runs a read-only operation; `effect` receives its number, `None` in the body.
-fn observe<T>(process: Process, effect: impl FnOnce(&World, Option<u64>) -> io::Result<T>) -> io::Result<T> {
+fn read_only_op<T>(process: Process, effect: impl FnOnce(&World, Option<u64>) -> io::Result<T>) -> io::Result<T> {
     match caller() {
         Caller::Outside => Err(outside_error()),
-        Caller::Dying => Err(dead()),
+        Caller::Dying => Err(process_dead_error()),
         Caller::Task(_) => refuse_blocking(),
         Caller::Body(world) => effect(&world, None),
         Caller::Fiber(world, me) => {
             if !world.core.borrow().runs(process) {
-                return Err(dead());
+                return Err(process_dead_error());
             }
             world.switch_point(me);
             let op = world.begin_op(me);
-            let result = world.done(effect(&world, Some(op)));
+            let result = world.trace_result(effect(&world, Some(op)));
             world.switch_point(me);
             result
         }
@@ -253,16 +253,16 @@ impl SimDisk {
         SimFile { inode, process: self.process, writable }
     }
 
-    /// Applies a directory mutation, which may fail on a full disk if `grows` is set.
+    /// Applies a directory mutation, which may fail on a full disk if `needs_space` is set.
     fn change(
         &self,
         event: Event,
         (first, second): (&Path, Option<&Path>),
-        grows: bool,
+        needs_space: bool,
         change: impl FnOnce(&mut DiskState) -> io::Result<u32>,
     ) -> io::Result<u32> {
         mutate(self.process, |world, mutation| {
-            if grows && mutation.no_space(world).is_some_and(|salt| salt.is_multiple_of(2)) {
+            if needs_space && mutation.no_space(world).is_some_and(|salt| salt.is_multiple_of(2)) {
                 return Err(no_space());
             }
             let inode = change(&mut world.disk(self.process).borrow_mut())?;
@@ -285,11 +285,11 @@ impl Disk for SimDisk {
             let inode = self.change(Event::Open, (path, None), true, |disk| disk.create(path))?;
             return Ok(self.file(inode, true));
         }
-        observe(self.process, |world, _| {
+        read_only_op(self.process, |world, _| {
             let inode = world.disk(self.process).borrow_mut().open(path)?;
             world.disk(self.process).borrow_mut().targeted_faults.note_read(inode, 0..0, world.core.borrow().now_ns);
-            let named = || path.display().to_string();
-            world.core.borrow_mut().event_named(Event::Open, u64::from(inode), mode as u64, named);
+            let describe = || path.display().to_string();
+            world.core.borrow_mut().event_named(Event::Open, u64::from(inode), mode as u64, describe);
             Ok(self.file(inode, mode != OpenMode::Read))
         })
     }
@@ -307,10 +307,10 @@ impl Disk for SimDisk {
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
-        observe(self.process, |world, _| {
+        read_only_op(self.process, |world, _| {
             let (inode, entries) = world.disk(self.process).borrow().list(dir)?;
-            let named = || dir.display().to_string();
-            world.core.borrow_mut().event_named(Event::List, u64::from(inode), entries.len() as u64, named);
+            let describe = || dir.display().to_string();
+            world.core.borrow_mut().event_named(Event::List, u64::from(inode), entries.len() as u64, describe);
             Ok(entries)
         })
     }
@@ -345,9 +345,9 @@ impl Disk for SimDisk {
         mutate_in_two_steps(
             self.process,
             |world, me| {
-                let begun = world.disk(self.process).borrow_mut().begin_sync_dir(dir)?;
+                let prepared = world.disk(self.process).borrow_mut().begin_sync_dir(dir)?;
                 yield_during_sync(world, me);
-                Ok(begun)
+                Ok(prepared)
             },
             |world, (inode, until), mutation| sync_effect(world, (inode, until), mutation, Event::SyncDir),
         )
@@ -359,7 +359,7 @@ impl Disk for SimDisk {
     }
 
     fn free_space(&self, dir: &Path) -> io::Result<u64> {
-        observe(self.process, |world, _| {
+        read_only_op(self.process, |world, _| {
             let disk = world.disk(self.process).borrow();
             disk.is_dir(dir)?;
             let capacity = world.core.borrow().faults.config.capacity_bytes;
@@ -393,7 +393,7 @@ fn sync_effect(world: &World, (inode, until): (u32, u64), mutation: &Mutation, e
 
 impl SimFile {
     /// Returns how much of `bytes` can be written, and the error if not all.
-    fn fits(&self, world: &World, bytes: u64, offset: u64, mutation: &Mutation) -> (u64, Option<io::Error>) {
+    fn writable_bytes(&self, world: &World, bytes: u64, offset: u64, mutation: &Mutation) -> (u64, Option<io::Error>) {
         let Some(io) = mutation.io else { return (bytes, None) };
         let fail = world.core.borrow_mut().faults.write_fail(io);
         if let Some(salt) = fail {
@@ -404,19 +404,19 @@ impl SimFile {
         }
 
         let disk = world.disk(self.process).borrow();
-        let grows = (offset + bytes).saturating_sub(disk.file_bytes(self.inode));
-        let copies = world.core.borrow().faults.config.copy_on_write;
-        if grows == 0 && !copies {
+        let growth = (offset + bytes).saturating_sub(disk.file_bytes(self.inode));
+        let copy_on_write = world.core.borrow().faults.config.copy_on_write;
+        if growth == 0 && !copy_on_write {
             return (bytes, None);
         }
         if let Some(salt) = mutation.no_space(world) {
-            let missing = if copies { bytes } else { grows.min(bytes) };
+            let missing = if copy_on_write { bytes } else { growth.min(bytes) };
             return (bytes - missing + salt % missing.max(1), Some(no_space()));
         }
 
         let capacity = world.core.borrow().faults.config.capacity_bytes;
         let free = capacity.map_or(u64::MAX, |capacity| capacity.saturating_sub(disk.used_bytes()));
-        if grows <= free { (bytes, None) } else { (bytes.saturating_sub(grows - free), Some(no_space())) }
+        if growth <= free { (bytes, None) } else { (bytes.saturating_sub(growth - free), Some(no_space())) }
     }
 }
 
@@ -427,19 +427,19 @@ impl DiskFile for SimFile {
         }
         mutate(self.process, |world, mutation| {
             world.delay_by(Spell::WritesCrawl, self.process, self.inode);
-            let (fitting, error) = self.fits(world, bytes.len() as u64, offset, mutation);
-            let written = &bytes[..fitting as usize];
+            let (written_len, error) = self.writable_bytes(world, bytes.len() as u64, offset, mutation);
+            let written = &bytes[..written_len as usize];
             world.disk(self.process).borrow_mut().write(self.inode, offset, written);
             let hash = hash64(written, offset);
             world.core.borrow_mut().event_named(Event::Write, u64::from(self.inode), hash, || {
-                format!("{} {fitting} bytes at {offset}", mutation.disk(world).borrow().path_of(self.inode))
+                format!("{} {written_len} bytes at {offset}", mutation.disk(world).borrow().path_of(self.inode))
             });
             error.map_or(Ok(()), Err)
         })
     }
 
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
-        observe(self.process, |world, op| {
+        read_only_op(self.process, |world, op| {
             world.delay_by(Spell::ReadsHang, self.process, self.inode);
             let wanted = bytes.len();
             let available =
@@ -489,12 +489,12 @@ impl DiskFile for SimFile {
         mutate_in_two_steps(
             self.process,
             |world, me| {
-                let begun = world.disk(self.process).borrow_mut().begin_sync(self.inode);
+                let prepared = world.disk(self.process).borrow_mut().begin_sync(self.inode);
                 world.delay_sync(self.process, me);
                 yield_during_sync(world, me);
-                Ok((self.inode, begun))
+                Ok((self.inode, prepared))
             },
-            |world, begun, mutation| sync_effect(world, begun, mutation, Event::Sync),
+            |world, prepared, mutation| sync_effect(world, prepared, mutation, Event::Sync),
         )
     }
 
@@ -506,7 +506,7 @@ impl DiskFile for SimFile {
             let len = world.disk(self.process).borrow().file_bytes(self.inode);
             // Growing succeeds completely or not at all.
             if bytes > len
-                && let (_, Some(error)) = self.fits(world, bytes - len, len, mutation)
+                && let (_, Some(error)) = self.writable_bytes(world, bytes - len, len, mutation)
             {
                 return Err(error);
             }

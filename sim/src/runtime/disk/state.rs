@@ -35,7 +35,7 @@ pub struct FileContent {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct FileNode {
-    pub(super) seen: Vec<u8>,
+    pub(super) cached: Vec<u8>,
     pub(super) durable: Vec<u8>,
     pub(super) pending: Vec<Pending>,
     /// Writes up to here belong to a sync that has begun, so later writes do not merge with them.
@@ -50,7 +50,7 @@ pub(super) struct FileNode {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct DirNode {
-    pub(super) seen: BTreeMap<OsString, u32>,
+    pub(super) cached: BTreeMap<OsString, u32>,
     pub(super) durable: BTreeMap<OsString, u32>,
     pub(super) pending: Vec<DirPending>,
 }
@@ -59,7 +59,7 @@ pub(super) struct DirNode {
 pub(super) enum Node {
     File(FileNode),
     Dir(DirNode),
-    Gone,
+    Freed,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -95,15 +95,15 @@ impl DiskState {
     /// Returns the content that a process reads at `path`, if there is a file.
     pub(crate) fn content(&self, path: &Path) -> Option<Vec<u8>> {
         match &self.nodes[self.find(path).ok()? as usize] {
-            Node::File(file) => Some(file.seen.clone()),
+            Node::File(file) => Some(file.cached.clone()),
             _ => None,
         }
     }
 
     /// Returns whether any file whose path matches `is_match` has an unsynced change up to `seq`.
     pub(crate) fn has_unsynced(&self, seq: u64, is_match: impl Fn(&str) -> bool) -> bool {
-        let is_behind = |node: &Node| matches!(node, Node::File(file) if file.links > 0 && file.pending.first().is_some_and(|first| first.seq <= seq));
-        (0..).zip(&self.nodes).any(|(inode, node)| is_behind(node) && is_match(&self.path_of(inode)))
+        let is_dirty = |node: &Node| matches!(node, Node::File(file) if file.links > 0 && file.pending.first().is_some_and(|first| first.seq <= seq));
+        (0..).zip(&self.nodes).any(|(inode, node)| is_dirty(node) && is_match(&self.path_of(inode)))
     }
 
     /// Shortens a file durably, as an operator does.
@@ -131,15 +131,15 @@ impl DiskState {
             let Node::File(file) = node else { continue };
             file.handles = 0;
             if std::mem::take(&mut file.evict) {
-                let before = file.seen.len() as u64;
-                file.seen.clone_from(&file.durable);
+                let old_len = file.cached.len() as u64;
+                file.cached.clone_from(&file.durable);
                 for pending in &file.pending {
-                    pending.change.apply(&mut file.seen);
+                    pending.change.apply(&mut file.cached);
                 }
-                self.used = self.used - before + file.seen.len() as u64;
+                self.used = self.used - old_len + file.cached.len() as u64;
             }
         }
-        self.collect();
+        self.collect_garbage();
     }
 
     fn next_seq(&mut self) -> u64 {
@@ -176,22 +176,23 @@ impl DiskState {
     }
 
     /// Returns the entry of `dir` to which `name` leads.
-    fn mounted<'a>(&self, dir: u32, name: &'a OsStr) -> &'a OsStr {
+    fn resolve_mount<'a>(&self, dir: u32, name: &'a OsStr) -> &'a OsStr {
         if dir == ROOT && self.unmounted.is_some_and(|share| name == share) { "mount-point".as_ref() } else { name }
     }
 
     fn find(&self, path: &Path) -> io::Result<u32> {
-        let mut at = ROOT;
+        let mut inode = ROOT;
         for component in path.components() {
             match component {
                 Component::RootDir | Component::CurDir => {}
                 Component::Normal(name) => {
-                    at = *self.dir(at)?.seen.get(self.mounted(at, name)).ok_or(io::ErrorKind::NotFound)?;
+                    inode =
+                        *self.dir(inode)?.cached.get(self.resolve_mount(inode, name)).ok_or(io::ErrorKind::NotFound)?;
                 }
                 Component::ParentDir | Component::Prefix(_) => return Err(io::ErrorKind::InvalidInput.into()),
             }
         }
-        Ok(at)
+        Ok(inode)
     }
 
     /// Returns the directory of `path`, and the last part of its name.
@@ -199,21 +200,21 @@ impl DiskState {
         let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
         let dir = self.find(path.parent().unwrap_or(Path::new("/")))?;
         self.dir(dir)?;
-        Ok((dir, self.mounted(dir, name)))
+        Ok((dir, self.resolve_mount(dir, name)))
     }
 
     /// Changes the entries that a process sees in `dir`; returns the number of the pending change.
     fn change_dir(&mut self, dir: u32, change: DirChange) -> u64 {
         let seq = self.next_seq();
         let node = self.dir_mut(dir);
-        change.apply(&mut node.seen);
+        change.apply(&mut node.cached);
         node.pending.push(DirPending { seq, change });
         seq
     }
 
     fn new_node(&mut self, path: &Path, node: Node) -> io::Result<u32> {
         let (dir, name) = self.parent(path)?;
-        if self.dir(dir)?.seen.contains_key(name) {
+        if self.dir(dir)?.cached.contains_key(name) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
         let inode = u32::try_from(self.nodes.len()).map_err(io::Error::other)?;
@@ -256,8 +257,8 @@ impl DiskState {
             && file.links == 0
             && file.handles == 0
         {
-            self.used = self.used.saturating_sub(file.seen.len() as u64);
-            self.file_mut(inode).seen = Vec::new();
+            self.used = self.used.saturating_sub(file.cached.len() as u64);
+            self.file_mut(inode).cached = Vec::new();
             self.unlinked += 1;
         }
     }
@@ -286,7 +287,7 @@ impl DiskState {
     /// Removes an empty directory.
     pub(super) fn remove_dir(&mut self, path: &Path) -> io::Result<u32> {
         let inode = self.find(path)?;
-        if !self.dir(inode)?.seen.is_empty() {
+        if !self.dir(inode)?.cached.is_empty() {
             return Err(io::ErrorKind::DirectoryNotEmpty.into());
         }
         let (dir, name) = self.parent(path)?;
@@ -298,7 +299,7 @@ impl DiskState {
         let inode = self.find(from)?;
         let (from_dir, from_name) = self.parent(from)?;
         let (to_dir, to_name) = self.parent(to)?;
-        let replaced = self.dir(to_dir)?.seen.get(to_name).copied();
+        let replaced = self.dir(to_dir)?.cached.get(to_name).copied();
         if replaced == Some(inode) {
             return Ok(inode);
         }
@@ -322,7 +323,7 @@ impl DiskState {
     pub(super) fn link(&mut self, from: &Path, to: &Path) -> io::Result<u32> {
         let inode = self.find(from)?;
         let (dir, name) = self.parent(to)?;
-        if self.dir(dir)?.seen.contains_key(name) {
+        if self.dir(dir)?.cached.contains_key(name) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
         match &mut self.nodes[inode as usize] {
@@ -336,10 +337,10 @@ impl DiskState {
     pub(super) fn list(&self, dir: &Path) -> io::Result<(u32, Vec<DirEntry>)> {
         let inode = self.find(dir)?;
         let entry = |(name, inode): (&OsString, &u32)| match &self.nodes[*inode as usize] {
-            Node::File(file) => DirEntry { name: name.clone(), is_dir: false, bytes: file.seen.len() as u64 },
+            Node::File(file) => DirEntry { name: name.clone(), is_dir: false, bytes: file.cached.len() as u64 },
             _ => DirEntry { name: name.clone(), is_dir: true, bytes: 0 },
         };
-        Ok((inode, self.dir(inode)?.seen.iter().map(entry).collect()))
+        Ok((inode, self.dir(inode)?.cached.iter().map(entry).collect()))
     }
 
     pub(super) fn is_dir(&self, path: &Path) -> io::Result<bool> {
@@ -352,7 +353,7 @@ impl DiskState {
 
     pub(super) fn lock_dir(&mut self, path: &Path) -> io::Result<u32> {
         let inode = self.find(path)?;
-        if !self.dir(inode)?.seen.contains_key(OsStr::new("LOCK")) {
+        if !self.dir(inode)?.cached.contains_key(OsStr::new("LOCK")) {
             let lock = self.create(&path.join("LOCK"))?;
             self.file_mut(lock).handles = 0;
         }
@@ -374,12 +375,12 @@ impl DiskState {
     }
 
     pub(super) fn file_bytes(&self, inode: u32) -> u64 {
-        self.file(inode).seen.len() as u64
+        self.file(inode).cached.len() as u64
     }
 
     pub(super) fn read(&self, inode: u32, offset: u64, bytes: &mut [u8]) {
         if !bytes.is_empty() {
-            bytes.copy_from_slice(&self.file(inode).seen[offset as usize..][..bytes.len()]);
+            bytes.copy_from_slice(&self.file(inode).cached[offset as usize..][..bytes.len()]);
         }
     }
 
@@ -389,25 +390,25 @@ impl DiskState {
         }
         let last_seq = self.seq;
         let file = self.file_mut(inode);
-        let before = file.seen.len() as u64;
-        put(&mut file.seen, offset, bytes);
-        let after = file.seen.len() as u64;
+        let old_len = file.cached.len() as u64;
+        put(&mut file.cached, offset, bytes);
+        let new_len = file.cached.len() as u64;
         let end = offset + bytes.len() as u64;
         file.bad.retain(|(from, to)| *from >= end || *to <= offset);
 
         // Merge only if no other operation happened since, so that the order of operations remains.
         let sealed = file.sealed;
         let merged = match file.pending.last_mut() {
-            Some(Pending { seq, change: Change::Write { offset: start, bytes: held } })
-                if *seq == last_seq && *seq > sealed && *start + held.len() as u64 == offset =>
+            Some(Pending { seq, change: Change::Write { offset: start, bytes: buffered } })
+                if *seq == last_seq && *seq > sealed && *start + buffered.len() as u64 == offset =>
             {
-                held.extend_from_slice(bytes);
+                buffered.extend_from_slice(bytes);
                 true
             }
             _ => false,
         };
 
-        self.used += after - before;
+        self.used += new_len - old_len;
         if !merged {
             let seq = self.next_seq();
             let change = Change::Write { offset, bytes: bytes.to_vec() };
@@ -419,10 +420,10 @@ impl DiskState {
     pub(super) fn truncate(&mut self, inode: u32, bytes: u64) {
         let seq = self.next_seq();
         let file = self.file_mut(inode);
-        let before = file.seen.len() as u64;
-        file.seen.resize(bytes as usize, 0);
+        let old_len = file.cached.len() as u64;
+        file.cached.resize(bytes as usize, 0);
         file.pending.push(Pending { seq, change: Change::Truncate { bytes } });
-        self.used = self.used + bytes - before;
+        self.used = self.used + bytes - old_len;
         self.write_back(inode);
     }
 
@@ -454,7 +455,7 @@ impl DiskState {
             Node::File(file) => {
                 let count = file.pending.partition_point(|pending| pending.seq <= until);
                 for pending in file.pending.drain(..count) {
-                    remember(&mut self.history, inode, &file.durable, &pending.change);
+                    record_history(&mut self.history, inode, &file.durable, &pending.change);
                     pending.change.apply(&mut file.durable);
                 }
                 count
@@ -469,14 +470,14 @@ impl DiskState {
                 }
                 count
             }
-            Node::Gone => 0,
+            Node::Freed => 0,
         };
 
         for added in adds {
             self.make_add_durable(added);
         }
         if self.unlinked > 64 {
-            self.collect();
+            self.collect_garbage();
         }
         count as u64
     }
@@ -503,22 +504,22 @@ impl DiskState {
     }
 
     /// After a power loss only the durable state remains.
-    pub(super) fn forget_cache(&mut self) {
+    pub(super) fn drop_cache(&mut self) {
         self.locks.clear();
         for node in &mut self.nodes {
             match node {
                 Node::File(file) => {
                     file.pending.clear();
-                    file.seen.clone_from(&file.durable);
+                    file.cached.clone_from(&file.durable);
                     file.handles = 0;
                     file.links = 0;
                     file.evict = false;
                 }
                 Node::Dir(dir) => {
                     dir.pending.clear();
-                    dir.seen.clone_from(&dir.durable);
+                    dir.cached.clone_from(&dir.durable);
                 }
-                Node::Gone => {}
+                Node::Freed => {}
             }
         }
 
@@ -528,11 +529,11 @@ impl DiskState {
                 file.links += 1;
             }
         }
-        self.collect();
+        self.collect_garbage();
     }
 
     /// Frees unreferenced inodes: no visible or durable name, no pending change, no handle.
-    fn collect(&mut self) {
+    fn collect_garbage(&mut self) {
         let mut alive = BTreeSet::from([ROOT]);
         let mut queue = vec![ROOT];
         for (inode, node) in self.nodes.iter().enumerate() {
@@ -549,16 +550,16 @@ impl DiskState {
                 | DirChange::Rename { inode, .. }
                 | DirChange::RemoveMoved { inode, .. } => *inode,
             });
-            let names = dir.seen.values().chain(dir.durable.values()).copied().chain(pending);
+            let names = dir.cached.values().chain(dir.durable.values()).copied().chain(pending);
             queue.extend(names.filter(|inode| alive.insert(*inode)));
         }
 
         let mut used = 0;
         for (inode, node) in self.nodes.iter_mut().enumerate() {
             if !alive.contains(&(inode as u32)) {
-                *node = Node::Gone;
+                *node = Node::Freed;
             } else if let Node::File(file) = node {
-                used += file.seen.len() as u64;
+                used += file.cached.len() as u64;
             }
         }
         self.used = used;
@@ -571,7 +572,7 @@ impl DiskState {
         let mut queue = vec![(String::new(), ROOT)];
         while let Some((path, inode)) = queue.pop() {
             let Node::Dir(dir) = &self.nodes[inode as usize] else { continue };
-            for (name, inode) in &dir.seen {
+            for (name, inode) in &dir.cached {
                 let path = format!("{path}/{}", name.display());
                 queue.push((path.clone(), *inode));
                 found.push((path, *inode));
@@ -583,10 +584,12 @@ impl DiskState {
 
     /// Counts the growth of a file to `end` against the quota. Returns false if it does not fit.
     pub(super) fn take_quota(&mut self, inode: u32, end: u64) -> bool {
-        let Some((dir, left)) = self.quota.filter(|(dir, _)| self.path_of(inode).starts_with(dir)) else { return true };
-        let rest = left.checked_sub(end.saturating_sub(self.file_bytes(inode)));
-        self.quota = Some((dir, rest.unwrap_or(left)));
-        rest.is_some()
+        let Some((dir, available)) = self.quota.filter(|(dir, _)| self.path_of(inode).starts_with(dir)) else {
+            return true;
+        };
+        let remaining = available.checked_sub(end.saturating_sub(self.file_bytes(inode)));
+        self.quota = Some((dir, remaining.unwrap_or(available)));
+        remaining.is_some()
     }
 
     /// Returns a path of `inode`, for messages.
@@ -594,7 +597,7 @@ impl DiskState {
         if inode == ROOT {
             return "/".to_owned();
         }
-        let found = self.all_paths().into_iter().find(|(_, of)| *of == inode);
+        let found = self.all_paths().into_iter().find(|(_, candidate)| *candidate == inode);
         found.map_or_else(|| format!("(removed file {inode})"), |(path, _)| path)
     }
 
@@ -602,7 +605,7 @@ impl DiskState {
         let mut files = Vec::new();
         for (path, inode) in self.all_paths() {
             if let Node::File(file) = &self.nodes[inode as usize] {
-                files.push(FileContent { path, bytes: file.seen.clone(), durable: file.durable.clone() });
+                files.push(FileContent { path, bytes: file.cached.clone(), durable: file.durable.clone() });
             }
         }
         files
@@ -625,7 +628,7 @@ impl DiskState {
         for (path, inode) in self.all_paths() {
             hash = mix(hash, hash64(path.as_bytes(), 0));
             if let Node::File(file) = &self.nodes[inode as usize] {
-                hash = mix(mix(hash, hash64(&file.seen, 1)), hash64(&file.durable, 2));
+                hash = mix(mix(hash, hash64(&file.cached, 1)), hash64(&file.durable, 2));
             }
         }
         hash
@@ -633,7 +636,7 @@ impl DiskState {
 }
 
 /// Keeps the bytes in `durable` that `change` is about to replace, if the history is enabled.
-fn remember(history: &mut Option<VecDeque<(u32, u64, Vec<u8>)>>, inode: u32, durable: &[u8], change: &Change) {
+fn record_history(history: &mut Option<VecDeque<(u32, u64, Vec<u8>)>>, inode: u32, durable: &[u8], change: &Change) {
     let (Some(history), Change::Write { offset, bytes }) = (history, change) else { return };
     let from = *offset as usize;
     let to = (from + bytes.len()).min(from + SECTOR_BYTES as usize);

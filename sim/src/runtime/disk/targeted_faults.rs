@@ -57,7 +57,7 @@ struct Corruption {
 pub(crate) struct TargetedFaults {
     corruptions: Vec<Corruption>,
     /// The active transient fault, and the simulated time at which it ends.
-    spell: Option<(Spell, u64)>,
+    transient: Option<(Spell, u64)>,
     /// Times of the first and last failed reads, excluding those caused by targeted corruption.
     failed_reads_ns: Option<Range<u64>>,
     /// Whether a random fault has left an unreadable sector.
@@ -153,12 +153,12 @@ impl DiskState {
         }
     }
 
-    /// Repairs a corrupted file by durably restoring its `sound` contents.
-    pub(crate) fn mend(&mut self, path: &str, sound: &[u8]) {
+    /// Repairs a corrupted file by durably restoring its `original` contents.
+    pub(crate) fn mend(&mut self, path: &str, original: &[u8]) {
         let Ok(inode) = self.open(path.as_ref()) else { return };
         self.file_mut(inode).bad.clear();
         self.targeted_faults.corruptions.retain(|corruption| corruption.inode != inode);
-        self.write(inode, 0, sound);
+        self.write(inode, 0, original);
         self.sync(inode, self.seq);
     }
 
@@ -175,7 +175,7 @@ impl DiskState {
             if let Node::File(file) = &self.nodes[inode as usize]
                 && !is_match(&path)
             {
-                others.insert(inode, file.seen.len() as u64);
+                others.insert(inode, file.cached.len() as u64);
             }
         }
         self.used_bytes().saturating_sub(others.values().sum())
@@ -184,24 +184,24 @@ impl DiskState {
 
 impl World {
     /// Returns the transient fault affecting a file, and its remaining duration in nanoseconds.
-    fn spell(&self, process: Process, inode: u32) -> Option<(Spell, u64)> {
+    fn active_fault(&self, process: Process, inode: u32) -> Option<(Spell, u64)> {
         let disk = self.disk(process).borrow();
-        let (spell, until_ns) = disk.targeted_faults.spell?;
-        let left_ns = until_ns.checked_sub(self.core.borrow().now_ns).filter(|ns| *ns > 0)?;
+        let (fault, until_ns) = disk.targeted_faults.transient?;
+        let remaining_ns = until_ns.checked_sub(self.core.borrow().now_ns).filter(|ns| *ns > 0)?;
         let path = disk.path_of(inode);
         let is_affected =
-            if spell == Spell::AllReadsFail { path.starts_with(DATA_DIR) } else { path.ends_with(".sst") };
-        is_affected.then_some((spell, left_ns))
+            if fault == Spell::AllReadsFail { path.starts_with(DATA_DIR) } else { path.ends_with(".sst") };
+        is_affected.then_some((fault, remaining_ns))
     }
 
-    /// Delays the calling fiber's read or write if the active fault is `slowing`.
-    pub(super) fn delay_by(&self, slowing: Spell, process: Process, inode: u32) {
-        if let Some((spell, left_ns)) = self.spell(process, inode)
-            && spell == slowing
+    /// Delays the calling fiber's read or write if the active fault is `kind`.
+    pub(super) fn delay_by(&self, kind: Spell, process: Process, inode: u32) {
+        if let Some((fault, remaining_ns)) = self.active_fault(process, inode)
+            && fault == kind
             && let Some(me) = self.running()
         {
             self.disk(process).borrow_mut().targeted_faults.delayed_syncs += 1;
-            let ns = if spell == Spell::WritesCrawl { left_ns.min(SLOW_WRITE_NS) } else { left_ns };
+            let ns = if fault == Spell::WritesCrawl { remaining_ns.min(SLOW_WRITE_NS) } else { remaining_ns };
             add_exemption(Cause::Stall, Nodes::One(process.node), Lasts::For(ns));
             self.block_for(me, ns, Reason::Disk);
         }
@@ -209,14 +209,14 @@ impl World {
 
     /// Applies the active fault to the `bytes` being read. Returns whether the read fails.
     pub(super) fn inject_read_fault(&self, process: Process, inode: u32, bytes: &mut [u8]) -> bool {
-        let Some((spell, _)) = self.spell(process, inode) else { return false };
+        let Some((fault, _)) = self.active_fault(process, inode) else { return false };
         let targeted_faults = &mut self.disk(process).borrow_mut().targeted_faults;
-        if spell == Spell::OneReadGarbled && !bytes.is_empty() {
+        if fault == Spell::OneReadGarbled && !bytes.is_empty() {
             bytes[bytes.len() / 2] ^= 1;
-            targeted_faults.spell = None;
+            targeted_faults.transient = None;
         }
 
-        let fails = matches!(spell, Spell::ReadsFail | Spell::AllReadsFail);
+        let fails = matches!(fault, Spell::ReadsFail | Spell::AllReadsFail);
         if fails {
             targeted_faults.note_read_error(false, self.core.borrow().now_ns);
         }
@@ -238,13 +238,13 @@ impl World {
 
 #[doc(hidden)]
 impl SimEnv {
-    /// Corrupts a node's largest durable file whose path contains `part`, where `*` is a wildcard. The offset is given
+    /// Corrupts a node's largest durable file whose path contains `pattern`, where `*` is a wildcard. The offset is given
     /// in thousandths of the file length. Returns whether a file matched.
-    pub fn harm(&self, node: u8, part: &str, harm: Harm, thousandths: u16) -> bool {
+    pub fn harm(&self, node: u8, pattern: &str, harm: Harm, thousandths: u16) -> bool {
         let world = world();
         let disk = world.disks[usize::from(node)].borrow();
         let is_chosen = |(path, inode): &(String, u32)| {
-            part.split('*').all(|piece| path.contains(piece))
+            pattern.split('*').all(|fragment| path.contains(fragment))
                 && !path.contains("/damaged/")
                 && disk.durable_bytes(*inode) > 0
         };
@@ -261,16 +261,16 @@ impl SimEnv {
     pub fn harm_text(&self, node: u8, text: &[u8], thousandths: u16) -> bool {
         let world = world();
         let disk = world.disks[usize::from(node)].borrow();
-        let places = |inode| -> Vec<u64> {
+        let offsets = |inode| -> Vec<u64> {
             let windows = (0..).zip(disk.file(inode).durable.windows(text.len()));
             windows.filter(|(_, bytes)| *bytes == text).map(|(offset, _)| offset).collect()
         };
         let tables = disk.all_paths().into_iter().filter(|(path, _)| path.ends_with(".sst"));
-        let found = tables.map(|(path, inode)| (path, inode, places(inode))).max_by_key(|(.., places)| places.len());
+        let found = tables.map(|(path, inode)| (path, inode, offsets(inode))).max_by_key(|(.., offsets)| offsets.len());
         drop(disk);
 
-        let Some((path, inode, places)) = found else { return false };
-        let Some(offset) = places.get(places.len() * usize::from(thousandths) / 1000) else { return false };
+        let Some((path, inode, offsets)) = found else { return false };
+        let Some(offset) = offsets.get(offsets.len() * usize::from(thousandths) / 1000) else { return false };
         self.corrupt_at(node, (&path, inode), *offset, Harm::Flip);
         true
     }
@@ -302,12 +302,12 @@ impl SimEnv {
         self.tell(|| format!("node {node}: {path} is corrupted at offset {offset}: {harm:?}"));
     }
 
-    /// Injects a transient fault into a node's tables for the duration `time`.
-    pub fn cast(&self, node: u8, spell: Spell, time: Duration) {
-        self.tell(|| format!("node {node}: {spell:?}, for {time:?}"));
+    /// Injects a transient fault into a node's tables for the duration `duration`.
+    pub fn cast(&self, node: u8, fault: Spell, duration: Duration) {
+        self.tell(|| format!("node {node}: {fault:?}, for {duration:?}"));
         let world = world();
-        let until_ns = world.core.borrow().now_ns + time.as_nanos() as u64;
-        world.disks[usize::from(node)].borrow_mut().targeted_faults.spell = Some((spell, until_ns));
+        let until_ns = world.core.borrow().now_ns + duration.as_nanos() as u64;
+        world.disks[usize::from(node)].borrow_mut().targeted_faults.transient = Some((fault, until_ns));
     }
 
     /// Lists the corrupted files that remain on a node.
@@ -325,12 +325,12 @@ impl SimEnv {
         world().disks[usize::from(node)].borrow().targeted_faults.delayed_syncs
     }
 
-    /// Makes every file sync on a node take `each`, for the duration `time`.
-    pub fn delay_syncs(&self, node: u8, each: Duration, time: Duration) {
-        self.tell(|| format!("node {node}: each sync takes {each:?}, for {time:?}"));
+    /// Makes every file sync on a node take `latency`, for the duration `duration`.
+    pub fn delay_syncs(&self, node: u8, latency: Duration, duration: Duration) {
+        self.tell(|| format!("node {node}: each sync takes {latency:?}, for {duration:?}"));
         let world = world();
         let targeted_faults = &mut world.disks[usize::from(node)].borrow_mut().targeted_faults;
-        targeted_faults.sync_ns = each.as_nanos() as u64;
-        targeted_faults.until_ns = world.core.borrow().now_ns + time.as_nanos() as u64;
+        targeted_faults.sync_ns = latency.as_nanos() as u64;
+        targeted_faults.until_ns = world.core.borrow().now_ns + duration.as_nanos() as u64;
     }
 }

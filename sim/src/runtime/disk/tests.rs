@@ -9,25 +9,25 @@ use std::io;
 use std::path::Path;
 
 /// Runs `body` in a world that must end without a violation.
-fn passes(config: WorldConfig, body: impl FnOnce(&mut Harness)) -> Outcome {
+fn assert_passes(config: WorldConfig, body: impl FnOnce(&mut Harness)) -> Outcome {
     let outcome = run(&config, body);
     assert_eq!(outcome.violation, None);
     outcome
 }
 
-/// Like [`passes`], for a single process.
-fn process(config: WorldConfig, main: impl FnOnce(SimEnv) + 'static) -> Outcome {
-    passes(config, |harness| {
+/// Like [`assert_passes`], for a single process.
+fn run_single_process(config: WorldConfig, main: impl FnOnce(SimEnv) + 'static) -> Outcome {
+    assert_passes(config, |harness| {
         harness.run_process(main);
     })
 }
 
-fn calm() -> WorldConfig {
+fn fault_free() -> WorldConfig {
     WorldConfig::calm(1)
 }
 
-fn with(events: Vec<FaultEvent>) -> WorldConfig {
-    WorldConfig { plan: FaultPlan::Explicit(events), ..calm() }
+fn with_faults(events: Vec<FaultEvent>) -> WorldConfig {
+    WorldConfig { plan: FaultPlan::Explicit(events), ..fault_free() }
 }
 
 fn create(env: &SimEnv, path: &str) -> crate::SimFile {
@@ -35,9 +35,9 @@ fn create(env: &SimEnv, path: &str) -> crate::SimFile {
 }
 
 /// Creates a durable file with durable content.
-fn durable(env: &SimEnv, path: &str, bytes: &[u8]) -> crate::SimFile {
+fn create_durable(env: &SimEnv, path: &str, bytes: &[u8]) -> crate::SimFile {
     let file = create(env, path);
-    file.write_at(bytes, 0).expect("space");
+    file.write_at(bytes, 0).unwrap();
     file.sync(SyncKind::All).expect("no faults are enabled");
     env.disk().sync_dir(Path::new(path).parent().expect("a parent")).expect("no faults are enabled");
     file
@@ -55,7 +55,7 @@ fn content(harness: &Harness, path: &str) -> Option<Vec<u8>> {
 fn survivors(mode: LossMode, main: impl Fn(&SimEnv) + Copy + 'static) -> BTreeSet<Option<Vec<u8>>> {
     let mut seen = BTreeSet::new();
     for salt in 0..300 {
-        passes(calm(), |harness| {
+        assert_passes(fault_free(), |harness| {
             assert_eq!(harness.run_process(move |env| main(&env)), Exit::Finished);
             harness.power_loss(Loss { mode, salt });
             seen.insert(content(harness, "/f"));
@@ -69,40 +69,40 @@ fn unsynced_bytes_are_lost_on_power_loss_and_kept_on_process_crash() {
     for power in [true, false] {
         let crash = Fault::Crash { power, after: false, loss: Loss::ALL };
         let events = vec![FaultEvent { at: At::Io(5), fault: crash }];
-        passes(with(events), |harness| {
+        assert_passes(with_faults(events), |harness| {
             let exit = harness.run_process(|env| {
-                let file = durable(&env, "/f", b"synced"); // I/O 0 to 3.
-                file.write_at(b" and not", 6).expect("space"); // 4
+                let file = create_durable(&env, "/f", b"synced"); // I/O 0 to 3.
+                file.write_at(b" and not", 6).unwrap(); // 4
                 let _ = file.sync(SyncKind::Data); // 5: the crash comes before it.
                 unreachable!("killed in the sync");
             });
             assert_eq!(exit, Exit::Crashed { power });
             let expected: &[u8] = if power { b"synced" } else { b"synced and not" };
-            assert_eq!(content(harness, "/f").expect("a synced name"), expected);
+            assert_eq!(content(harness, "/f").expect("the directory entry was synced"), expected);
         });
     }
 }
 
 #[test]
-fn crash_after_the_sync_keeps_what_it_synced() {
-    passes(with(vec![FaultEvent::power_loss(2, true, Loss::ALL)]), |harness| {
+fn power_loss_keeps_synced_entry_but_not_unsynced_data() {
+    assert_passes(with_faults(vec![FaultEvent::power_loss(2, true, Loss::ALL)]), |harness| {
         harness.run_process(|env| {
             let file = create(&env, "/f");
-            env.disk().sync_dir(Path::new("/")).expect("well");
+            env.disk().sync_dir(Path::new("/")).unwrap();
             drop(file.write_at(b"lost", 0)); // 2: the crash comes after it, and it was never synced.
             unreachable!("killed in the write");
         });
-        assert_eq!(content(harness, "/f").expect("a synced name"), b"");
+        assert_eq!(content(harness, "/f").expect("the directory entry was synced"), b"");
     });
 }
 
 #[test]
-fn file_is_gone_until_its_directory_is_synced() {
-    passes(calm(), |harness| {
+fn new_file_is_lost_without_directory_sync() {
+    assert_passes(fault_free(), |harness| {
         harness.run_process(|env| {
             let file = create(&env, "/f");
-            file.write_at(b"bytes", 0).expect("space");
-            file.sync(SyncKind::All).expect("well");
+            file.write_at(b"bytes", 0).unwrap();
+            file.sync(SyncKind::All).unwrap();
         });
         assert_eq!(content(harness, "/f").expect("cached"), b"bytes");
         harness.power_loss(Loss::ALL);
@@ -113,12 +113,12 @@ fn file_is_gone_until_its_directory_is_synced() {
 #[test]
 fn removed_file_comes_back_unless_its_directory_was_synced() {
     for synced in [false, true] {
-        passes(calm(), |harness| {
+        assert_passes(fault_free(), |harness| {
             harness.run_process(move |env| {
-                durable(&env, "/f", b"x");
-                env.disk().remove(Path::new("/f")).expect("there");
+                create_durable(&env, "/f", b"x");
+                env.disk().remove(Path::new("/f")).unwrap();
                 if synced {
-                    env.disk().sync_dir(Path::new("/")).expect("well");
+                    env.disk().sync_dir(Path::new("/")).unwrap();
                 }
             });
             harness.power_loss(Loss::ALL);
@@ -133,14 +133,14 @@ fn sync_covers_what_was_written_before_it_began() {
     for seed in 0..100 {
         run(&WorldConfig::calm(seed), |harness| {
             harness.run_process(|env| {
-                let file = std::sync::Arc::new(durable(&env, "/f", b""));
-                let theirs = std::sync::Arc::clone(&file);
-                let writer = env.spawn_local("writer", move || theirs.write_at(b"late", 0).expect("space"));
-                file.sync(SyncKind::Data).expect("well");
+                let file = std::sync::Arc::new(create_durable(&env, "/f", b""));
+                let writer_file = std::sync::Arc::clone(&file);
+                let writer = env.spawn_local("writer", move || writer_file.write_at(b"late", 0).unwrap());
+                file.sync(SyncKind::Data).unwrap();
                 aidb::env::EnvJoin::join(writer);
             });
             harness.power_loss(Loss::ALL);
-            lost += usize::from(content(harness, "/f").expect("named").is_empty());
+            lost += usize::from(content(harness, "/f").expect("the directory entry was synced").is_empty());
         });
     }
     assert!((10..100).contains(&lost), "{lost}");
@@ -150,14 +150,14 @@ fn sync_covers_what_was_written_before_it_began() {
 fn renamed_file_is_old_or_new_and_never_neither() {
     for mode in [LossMode::All, LossMode::Nothing, LossMode::Prefix, LossMode::Sectors, LossMode::Garbage] {
         let mut seen = BTreeSet::new();
-        for (salt, across) in (0..100).flat_map(|salt| [(salt, false), (salt, true)]) {
-            passes(calm(), |harness| {
+        for (salt, cross_directory) in (0..100).flat_map(|salt| [(salt, false), (salt, true)]) {
+            assert_passes(fault_free(), |harness| {
                 harness.run_process(move |env| {
-                    env.disk().create_dir_all(Path::new("/d")).expect("space");
-                    durable(&env, "/f", b"old");
-                    durable(&env, "/tmp", b"new");
-                    let to = if across { "/d/f" } else { "/f" };
-                    env.disk().rename(Path::new("/tmp"), Path::new(to)).expect("there");
+                    env.disk().create_dir_all(Path::new("/d")).unwrap();
+                    create_durable(&env, "/f", b"old");
+                    create_durable(&env, "/tmp", b"new");
+                    let to = if cross_directory { "/d/f" } else { "/f" };
+                    env.disk().rename(Path::new("/tmp"), Path::new(to)).unwrap();
                 });
 
                 harness.power_loss(Loss { mode, salt });
@@ -170,19 +170,19 @@ fn renamed_file_is_old_or_new_and_never_neither() {
                 seen.insert(state);
             });
         }
-        let both = matches!(mode, LossMode::Prefix | LossMode::Sectors | LossMode::Garbage);
-        assert_eq!(seen.len() > 2, both, "{mode:?} {seen:?}");
+        let is_random = matches!(mode, LossMode::Prefix | LossMode::Sectors | LossMode::Garbage);
+        assert_eq!(seen.len() > 2, is_random, "{mode:?} {seen:?}");
     }
 }
 
 #[test]
 fn moved_file_survives_a_sync_of_the_old_directory_alone() {
-    passes(calm(), |harness| {
+    assert_passes(fault_free(), |harness| {
         harness.run_process(|env| {
-            env.disk().create_dir_all(Path::new("/d")).expect("space");
-            durable(&env, "/f", b"x");
-            env.disk().rename(Path::new("/f"), Path::new("/d/f")).expect("there");
-            env.disk().sync_dir(Path::new("/")).expect("well");
+            env.disk().create_dir_all(Path::new("/d")).unwrap();
+            create_durable(&env, "/f", b"x");
+            env.disk().rename(Path::new("/f"), Path::new("/d/f")).unwrap();
+            env.disk().sync_dir(Path::new("/")).unwrap();
         });
         harness.power_loss(Loss::ALL);
         assert_eq!((content(harness, "/f"), content(harness, "/d/f")), (None, Some(b"x".to_vec())));
@@ -194,18 +194,18 @@ fn atomic_replacement_is_old_or_new_at_every_crash() {
     for io in 0..30 {
         for (salt, after) in (0..20).flat_map(|salt| [(salt, false), (salt, true)]) {
             let loss = Loss { mode: LossMode::Sectors, salt };
-            passes(with(vec![FaultEvent::power_loss(io, after, loss)]), |harness| {
+            assert_passes(with_faults(vec![FaultEvent::power_loss(io, after, loss)]), |harness| {
                 let exit = harness.run_process(|env| {
                     let path = Path::new("/f");
-                    write_file_atomic(env.disk(), path, &[1; 3000]).expect("well");
-                    write_file_atomic(env.disk(), path, &[2; 2000]).expect("well");
+                    write_file_atomic(env.disk(), path, &[1; 3000]).unwrap();
+                    write_file_atomic(env.disk(), path, &[2; 2000]).unwrap();
                 });
                 match content(harness, "/f") {
-                    None => assert!(io < 6, "the first was durable"),
+                    None => assert!(io < 6, "the first version should be durable by now"),
                     Some(bytes) => assert!(bytes == [1; 3000] || bytes == [2; 2000], "torn: {} bytes", bytes.len()),
                 }
-                let more = exit != Exit::Finished;
-                assert!(!more || io < 12);
+                let crashed = exit != Exit::Finished;
+                assert!(!crashed || io < 12);
             });
         }
     }
@@ -214,15 +214,15 @@ fn atomic_replacement_is_old_or_new_at_every_crash() {
 #[test]
 fn prefix_loses_a_tail_and_tears_at_any_byte() {
     let lengths: BTreeSet<usize> = survivors(LossMode::Prefix, |env| {
-        let file = durable(env, "/f", b"");
+        let file = create_durable(env, "/f", b"");
         for chunk in 0..4u8 {
-            file.write_at(&[chunk + 1; 100], u64::from(chunk) * 100).expect("space");
-            create(env, &format!("/other-{chunk}")); // Keeps the writes apart.
+            file.write_at(&[chunk + 1; 100], u64::from(chunk) * 100).unwrap();
+            create(env, &format!("/other-{chunk}")); // Prevents the writes from being merged.
         }
     })
     .into_iter()
     .map(|bytes| {
-        let bytes = bytes.expect("a synced name");
+        let bytes = bytes.expect("the directory entry was synced");
         assert!(bytes.iter().enumerate().all(|(at, byte)| usize::from(*byte) == at / 100 + 1), "not a prefix");
         bytes.len()
     })
@@ -234,10 +234,10 @@ fn prefix_loses_a_tail_and_tears_at_any_byte() {
 #[test]
 fn sectors_survive_in_any_subset_and_order() {
     let seen = survivors(LossMode::Sectors, |env| {
-        let file = durable(env, "/f", &[0xff; 2048]);
-        file.write_at(&[1; 2048], 0).expect("space");
+        let file = create_durable(env, "/f", &[0xff; 2048]);
+        file.write_at(&[1; 2048], 0).unwrap();
         create(env, "/other");
-        file.write_at(&[2; 2048], 0).expect("space");
+        file.write_at(&[2; 2048], 0).unwrap();
     });
     let sectors: BTreeSet<Vec<u8>> =
         seen.into_iter().flatten().map(|bytes| bytes.chunks(512).map(|s| s[0]).collect()).collect();
@@ -248,7 +248,7 @@ fn sectors_survive_in_any_subset_and_order() {
 
 #[test]
 fn lost_data_may_leave_zeros_or_garbage_behind() {
-    let grow = |env: &SimEnv| durable(env, "/f", b"head").write_at(&[7; 4096], 4).expect("space");
+    let grow = |env: &SimEnv| create_durable(env, "/f", b"head").write_at(&[7; 4096], 4).unwrap();
     let zeros =
         survivors(LossMode::Sectors, grow).into_iter().flatten().any(|b| b.len() == 4100 && b[4..] == [0; 4096]);
     assert!(zeros, "never grown with zeros");
@@ -259,7 +259,7 @@ fn lost_data_may_leave_zeros_or_garbage_behind() {
 
 #[test]
 fn truncation_is_lost_or_kept_like_a_write() {
-    let seen = survivors(LossMode::Sectors, |env| durable(env, "/f", b"long content").truncate(4).expect("well"));
+    let seen = survivors(LossMode::Sectors, |env| create_durable(env, "/f", b"long content").truncate(4).unwrap());
     assert_eq!(seen, [Some(b"long".to_vec()), Some(b"long content".to_vec())].into());
 }
 
@@ -269,98 +269,98 @@ fn failed_sync_loses_pages_that_still_look_fine() {
     let mut on_disk = BTreeSet::new();
     for salt in 0..50 {
         let events = vec![FaultEvent { at: At::Io(5), fault: Fault::SyncFail { no_space: false, salt } }];
-        passes(with(events), |harness| {
+        assert_passes(with_faults(events), |harness| {
             harness.run_process(|env| {
-                let file = durable(&env, "/f", b"first"); // 0 to 3.
-                file.write_at(b"second", 5).expect("space"); // 4
+                let file = create_durable(&env, "/f", b"first"); // 0 to 3.
+                file.write_at(b"second", 5).unwrap(); // 4
                 assert!(file.sync(SyncKind::Data).is_err()); // 5
                 assert_eq!(read_file(env.disk(), Path::new("/f")).expect("readable"), b"firstsecond");
-                file.sync(SyncKind::Data).expect("the second sync lies");
+                file.sync(SyncKind::Data).expect("the second sync falsely reports success");
             });
             on_disk.insert(harness.files()[0].durable.clone());
             harness.run_process(|env| drop(env.disk().list(Path::new("/"))));
-            after_restart.insert(content(harness, "/f").expect("named"));
+            after_restart.insert(content(harness, "/f").expect("the directory entry was synced"));
             harness.power_loss(Loss { mode: LossMode::Nothing, salt: 0 });
         });
     }
-    assert!(on_disk.contains(&b"first"[..]), "lost although a later sync succeeded");
+    assert!(on_disk.contains(&b"first"[..]), "a later sync must not recover the lost pages");
     assert!(after_restart.contains(&b"first"[..]) && after_restart.contains(&b"firstsecond"[..]));
 }
 
 #[test]
 fn failed_directory_sync_writes_a_prefix_and_the_next_one_the_rest() {
     let mut names = BTreeSet::new();
-    for (salt, again) in (0..40).flat_map(|salt| [(salt, false), (salt, true)]) {
+    for (salt, retry) in (0..40).flat_map(|salt| [(salt, false), (salt, true)]) {
         let events = vec![FaultEvent { at: At::Io(3), fault: Fault::SyncFail { no_space: false, salt } }];
-        passes(with(events), |harness| {
+        assert_passes(with_faults(events), |harness| {
             harness.run_process(move |env| {
                 for path in ["/a", "/b", "/c"] {
                     create(&env, path);
                 }
                 assert!(env.disk().sync_dir(Path::new("/")).is_err());
-                if again {
-                    env.disk().sync_dir(Path::new("/")).expect("well again");
+                if retry {
+                    env.disk().sync_dir(Path::new("/")).expect("the retry succeeds");
                 }
             });
 
             harness.power_loss(Loss::ALL);
-            let left: Vec<String> = harness.files().into_iter().map(|file| file.path).collect();
-            assert!(["/a", "/b", "/c"].iter().zip(&left).all(|(wanted, found)| wanted == found), "{left:?}");
-            assert!(!again || left.len() == 3);
-            names.insert(left.len());
+            let surviving: Vec<String> = harness.files().into_iter().map(|file| file.path).collect();
+            assert!(["/a", "/b", "/c"].iter().zip(&surviving).all(|(wanted, found)| wanted == found), "{surviving:?}");
+            assert!(!retry || surviving.len() == 3);
+            names.insert(surviving.len());
         });
     }
     assert_eq!(names.len(), 4);
 }
 
 #[test]
-fn full_disk_writes_short_and_space_comes_back() {
+fn full_disk_causes_short_writes_until_space_is_freed() {
     let faults = FaultConfig { capacity_bytes: Some(1000), ..FaultConfig::default() };
-    process(WorldConfig { faults, ..calm() }, |env| {
+    run_single_process(WorldConfig { faults, ..fault_free() }, |env| {
         let file = create(&env, "/f");
-        file.write_at(&[1; 700], 0).expect("space");
+        file.write_at(&[1; 700], 0).unwrap();
         let error = create(&env, "/g").write_at(&[2; 700], 0).expect_err("no space");
         assert_eq!(error.kind(), io::ErrorKind::StorageFull);
         assert_eq!(read_file(env.disk(), Path::new("/g")).expect("readable").len(), 300);
-        assert_eq!(env.disk().free_space(Path::new("/")).expect("a number"), 0);
+        assert_eq!(env.disk().free_space(Path::new("/")).unwrap(), 0);
         file.write_at(&[3; 700], 0).expect("overwriting needs no space");
-        env.disk().remove(Path::new("/g")).expect("there");
-        create(&env, "/h").write_at(&[4; 300], 0).expect("space is back");
+        env.disk().remove(Path::new("/g")).unwrap();
+        create(&env, "/h").write_at(&[4; 300], 0).expect("the disk is no longer full");
     });
 }
 
 #[test]
-fn a_disk_that_never_writes_in_place_needs_space_for_that_too() {
+fn copy_on_write_overwrite_fails_on_full_disk() {
     let also = vec![FaultEvent { at: At::Io(2), fault: Fault::NoSpace { ios: 1, salt: 4 } }];
     let faults = FaultConfig { copy_on_write: true, ..FaultConfig::default() };
-    process(WorldConfig { faults, also, ..calm() }, |env| {
+    run_single_process(WorldConfig { faults, also, ..fault_free() }, |env| {
         let file = create(&env, "/f"); // 0
-        file.write_at(&[1; 10], 0).expect("space"); // 1
+        file.write_at(&[1; 10], 0).unwrap(); // 1
         assert_eq!(file.write_at(&[2; 10], 0).expect_err("full").kind(), io::ErrorKind::StorageFull);
         let found = read_file(env.disk(), Path::new("/f")).expect("readable");
-        assert!(found.len() == 10 && found[9] == 1, "a part was written over: {found:?}");
-        file.write_at(&[2; 10], 0).expect("space is back");
+        assert!(found.len() == 10 && found[9] == 1, "expected a partial overwrite: {found:?}");
+        file.write_at(&[2; 10], 0).expect("the disk is no longer full");
     });
 }
 
 #[test]
-fn episode_without_space_fails_growth_and_ends() {
+fn appends_fail_until_full_disk_fault_ends() {
     let events = vec![FaultEvent { at: At::Io(2), fault: Fault::NoSpace { ios: 3, salt: 1 } }];
-    process(with(events), |env| {
+    run_single_process(with_faults(events), |env| {
         let file = create(&env, "/f"); // 0
-        file.write_at(&[1; 10], 0).expect("space"); // 1
+        file.write_at(&[1; 10], 0).unwrap(); // 1
         for _ in 2..5 {
             assert_eq!(file.write_at(&[1; 10], 10).expect_err("full").kind(), io::ErrorKind::StorageFull);
         }
-        file.write_at(&[2; 10], 10).expect("space is back");
+        file.write_at(&[2; 10], 10).expect("the disk is no longer full");
     });
 }
 
 #[test]
-fn failed_write_may_have_written_a_part() {
+fn failed_write_may_be_partial() {
     let mut lengths = BTreeSet::new();
     for salt in 0..40 {
-        passes(with(vec![FaultEvent { at: At::Io(1), fault: Fault::WriteFail { salt } }]), |harness| {
+        assert_passes(with_faults(vec![FaultEvent { at: At::Io(1), fault: Fault::WriteFail { salt } }]), |harness| {
             harness.run_process(|env| assert!(create(&env, "/f").write_at(&[1; 20], 0).is_err()));
             lengths.insert(content(harness, "/f").expect("cached").len());
         });
@@ -372,14 +372,14 @@ fn failed_write_may_have_written_a_part() {
 fn read_errors_are_transient_or_stay_until_overwritten() {
     for sticky in [false, true] {
         let events = vec![FaultEvent { at: At::Op(2), fault: Fault::ReadError { sticky } }];
-        process(with(events), move |env| {
+        run_single_process(with_faults(events), move |env| {
             let file = create(&env, "/f"); // 0
-            file.write_at(&[9; 2000], 0).expect("space"); // 1
+            file.write_at(&[9; 2000], 0).unwrap(); // 1
             let mut bytes = [0; 10];
             assert!(file.read_at(&mut bytes, 600).is_err()); // 2
             assert_eq!(file.read_at(&mut bytes, 700).is_err(), sticky);
             assert!(file.read_at(&mut bytes, 0).is_ok());
-            file.write_at(&[8; 2000], 0).expect("space");
+            file.write_at(&[8; 2000], 0).unwrap();
             assert!(file.read_at(&mut bytes, 600).is_ok());
         });
     }
@@ -388,40 +388,40 @@ fn read_errors_are_transient_or_stay_until_overwritten() {
 #[test]
 fn short_read_returns_at_least_one_byte() {
     let events = (2..12).map(|op| FaultEvent { at: At::Op(op), fault: Fault::ReadShort { salt: op * 7 } }).collect();
-    process(with(events), |env| {
+    run_single_process(with_faults(events), |env| {
         let file = create(&env, "/f");
-        file.write_at(b"0123456789", 0).expect("space");
+        file.write_at(b"0123456789", 0).unwrap();
         let mut bytes = [0; 10];
-        let count = file.read_at(&mut bytes, 0).expect("short but well");
+        let count = file.read_at(&mut bytes, 0).expect("a short read is not an error");
         assert!((1..10).contains(&count));
-        file.read_exact_at(&mut bytes, 0).expect("joined");
+        file.read_exact_at(&mut bytes, 0).expect("short reads are retried");
         assert_eq!(&bytes, b"0123456789");
     });
 }
 
 #[test]
 fn handles_follow_inodes_across_rename_and_remove() {
-    process(calm(), |env| {
+    run_single_process(fault_free(), |env| {
         let disk = env.disk();
         let file = create(&env, "/a");
-        disk.rename(Path::new("/a"), Path::new("/b")).expect("there");
-        file.write_at(b"through the handle", 0).expect("space");
-        assert_eq!(read_file(disk, Path::new("/b")).expect("there"), b"through the handle");
-        disk.link(Path::new("/b"), Path::new("/c")).expect("there");
-        disk.remove(Path::new("/b")).expect("there");
-        file.write_at(b"THROUGH", 0).expect("space");
-        assert_eq!(read_file(disk, Path::new("/c")).expect("there"), b"THROUGH the handle");
-        disk.remove(Path::new("/c")).expect("there");
+        disk.rename(Path::new("/a"), Path::new("/b")).unwrap();
+        file.write_at(b"through the handle", 0).unwrap();
+        assert_eq!(read_file(disk, Path::new("/b")).unwrap(), b"through the handle");
+        disk.link(Path::new("/b"), Path::new("/c")).unwrap();
+        disk.remove(Path::new("/b")).unwrap();
+        file.write_at(b"THROUGH", 0).unwrap();
+        assert_eq!(read_file(disk, Path::new("/c")).unwrap(), b"THROUGH the handle");
+        disk.remove(Path::new("/c")).unwrap();
         assert_eq!(file.len().expect("open"), 18);
-        assert_eq!(disk.list(Path::new("/")).expect("a directory"), []);
+        assert_eq!(disk.list(Path::new("/")).unwrap(), []);
     });
 }
 
 #[test]
-fn directory_errors_have_their_kinds() {
-    process(calm(), |env| {
+fn directory_errors_have_posix_kinds() {
+    run_single_process(fault_free(), |env| {
         let disk = env.disk();
-        disk.create_dir_all(Path::new("/d/e")).expect("space");
+        disk.create_dir_all(Path::new("/d/e")).unwrap();
         create(&env, "/d/f");
         let kind = |result: io::Result<()>| result.expect_err("must fail").kind();
         assert_eq!(kind(disk.remove(Path::new("/none"))), io::ErrorKind::NotFound);
@@ -430,28 +430,27 @@ fn directory_errors_have_their_kinds() {
         assert_eq!(kind(disk.list(Path::new("/d/f")).map(drop)), io::ErrorKind::NotADirectory);
         assert_eq!(kind(disk.link(Path::new("/d/f"), Path::new("/d/e"))), io::ErrorKind::AlreadyExists);
         assert_eq!(kind(disk.sync_dir(Path::new("/none"))), io::ErrorKind::NotFound);
-        let read_only = disk.open(Path::new("/d/f"), OpenMode::Read).expect("there");
+        let read_only = disk.open(Path::new("/d/f"), OpenMode::Read).unwrap();
         assert!(read_only.write_at(b"x", 0).is_err());
-        let names: Vec<_> =
-            disk.list(Path::new("/d")).expect("a directory").into_iter().map(|e| (e.name, e.is_dir)).collect();
+        let names: Vec<_> = disk.list(Path::new("/d")).unwrap().into_iter().map(|e| (e.name, e.is_dir)).collect();
         assert_eq!(names, [("e".into(), true), ("f".into(), false)]);
     });
 }
 
 #[test]
-fn directory_lock_excludes_and_dies_with_its_process() {
-    passes(with(vec![FaultEvent::process_crash(1, true)]), |harness| {
+fn directory_lock_is_exclusive_and_released_on_crash() {
+    assert_passes(with_faults(vec![FaultEvent::process_crash(1, true)]), |harness| {
         let exit = harness.run_process(|env| {
             let _lock = env.disk().lock_dir(Path::new("/")).expect("free"); // 0
             create(&env, "/f"); // 1
         });
         assert_eq!(exit, Exit::Crashed { power: false });
         let exit = harness.run_process(|env| {
-            let lock = env.disk().lock_dir(Path::new("/")).expect("given back by the crash");
-            let again = env.disk().lock_dir(Path::new("/")).expect_err("held");
-            assert_eq!(again.kind(), io::ErrorKind::WouldBlock);
+            let lock = env.disk().lock_dir(Path::new("/")).expect("released by the crash");
+            let retry = env.disk().lock_dir(Path::new("/")).expect_err("held");
+            assert_eq!(retry.kind(), io::ErrorKind::WouldBlock);
             drop(lock);
-            drop(env.disk().lock_dir(Path::new("/")).expect("given back"));
+            drop(env.disk().lock_dir(Path::new("/")).expect("released on drop"));
         });
         assert_eq!(exit, Exit::Finished);
     });
@@ -461,29 +460,29 @@ fn directory_lock_excludes_and_dies_with_its_process() {
 fn slow_disk_takes_simulated_time() {
     let faults = FaultConfig { latency_ns_max: 10_000_000, ..FaultConfig::default() };
     let stall = FaultEvent { at: At::Op(3), fault: Fault::Stall { ns: 60_000_000_000 } };
-    let outcome = process(WorldConfig { faults, also: vec![stall], ..calm() }, |env| {
+    let outcome = run_single_process(WorldConfig { faults, also: vec![stall], ..fault_free() }, |env| {
         let file = create(&env, "/f");
         for at in 0..100 {
-            file.write_at(&[1], at).expect("space");
+            file.write_at(&[1], at).unwrap();
         }
     });
     assert!((60_200_000_000..61_000_000_000).contains(&outcome.sim_ns), "{}", outcome.sim_ns);
 }
 
 #[test]
-fn long_files_of_small_unsynced_writes_stay_bounded() {
-    passes(calm(), |harness| {
+fn writeback_bounds_pending_writes() {
+    assert_passes(fault_free(), |harness| {
         harness.run_process(|env| {
-            let file = durable(&env, "/f", b"");
+            let file = create_durable(&env, "/f", b"");
             let other = create(&env, "/g");
             for at in 0..5000u64 {
-                file.write_at(&[at as u8], at).expect("space");
-                other.write_at(&[1], 0).expect("space");
+                file.write_at(&[at as u8], at).unwrap();
+                other.write_at(&[1], 0).unwrap();
             }
         });
         harness.power_loss(Loss::ALL);
-        let bytes = content(harness, "/f").expect("named");
-        assert!(bytes.len() >= 3900, "written back from its old end: {}", bytes.len());
+        let bytes = content(harness, "/f").expect("the directory entry was synced");
+        assert!(bytes.len() >= 3900, "the oldest writes should have been written back: {}", bytes.len());
         assert!(bytes.iter().enumerate().all(|(at, byte)| *byte == at as u8));
     });
 }

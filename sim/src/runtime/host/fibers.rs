@@ -106,14 +106,14 @@ impl Runtime for Fibers {
         host::env().yield_point();
         // The other branches of the task's `select!` get their turn too.
         let mut has_yielded = false;
-        let once = |context: &mut Context<'_>| {
+        let yield_once = |context: &mut Context<'_>| {
             if std::mem::replace(&mut has_yielded, true) {
                 return Poll::Ready(());
             }
             context.waker().wake_by_ref();
             Poll::Pending
         };
-        poll_fn(once).await;
+        poll_fn(yield_once).await;
     }
 
     fn stack_bytes() -> usize {
@@ -201,8 +201,8 @@ const READ_BYTES_MAX: usize = 4 << 10;
 
 impl AsyncRead for Stream {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let room = buffer.initialize_unfilled_to(buffer.remaining().min(READ_BYTES_MAX));
-        self.0.poll_read(context, room).map_ok(|count| buffer.advance(count))
+        let unfilled = buffer.initialize_unfilled_to(buffer.remaining().min(READ_BYTES_MAX));
+        self.0.poll_read(context, unfilled).map_ok(|count| buffer.advance(count))
     }
 }
 

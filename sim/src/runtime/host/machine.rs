@@ -15,7 +15,7 @@ use std::time::Duration;
 /// The machine of clients and operators.
 pub(crate) const OUTSIDE: u8 = 0;
 /// The time that a name server needs for an answer.
-const LOOK_UP_TIME: Duration = Duration::from_micros(300);
+const DNS_LATENCY: Duration = Duration::from_micros(300);
 
 /// One machine.
 #[derive(Default)]
@@ -101,7 +101,7 @@ pub fn look_up(host: &str) -> io::Result<Vec<IpAddr>> {
     if let Ok(ip) = host.parse() {
         return Ok(vec![ip]);
     }
-    super::env().sleep(LOOK_UP_TIME);
+    super::env().sleep(DNS_LATENCY);
     let world = world();
     let mut machines = world.machines.borrow_mut();
     let now_ns = world.core.borrow().now_ns;

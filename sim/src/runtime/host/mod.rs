@@ -58,8 +58,8 @@ pub fn env() -> SimEnv {
 /// Returns the disk of the running fiber.
 pub fn disk() -> &'static SimDisk {
     let process = process(&world());
-    let make = || &*Box::leak(Box::new(SimDisk::new(process)));
-    DISKS.with_borrow_mut(|disks| *disks.entry((process.node, process.incarnation)).or_insert_with(make))
+    let leak_disk = || &*Box::leak(Box::new(SimDisk::new(process)));
+    DISKS.with_borrow_mut(|disks| *disks.entry((process.node, process.incarnation)).or_insert_with(leak_disk))
 }
 
 /// Adds a line of the running process to the trace, if one is recorded.

@@ -40,12 +40,13 @@ pub fn block_on<F: Future>(future: F) -> F::Output {
     let parker = Arc::new(Parker { fiber: me, is_woken: AtomicBool::new(false) });
     let waker = Waker::from(parker.clone());
     let mut future = pin!(future);
-    let swap_deadline = |next| std::mem::replace(&mut world.core.borrow_mut().threads[me as usize].polls_at_ns, next);
-    let outer = swap_deadline(None);
+    let swap_deadline =
+        |next| std::mem::replace(&mut world.core.borrow_mut().threads[me as usize].poll_deadline_ns, next);
+    let outer_deadline = swap_deadline(None);
 
     loop {
         if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
-            swap_deadline(outer);
+            swap_deadline(outer_deadline);
             return output;
         }
         let deadline = swap_deadline(None);
@@ -76,8 +77,8 @@ impl World {
     /// Makes the running fiber poll its future again when the time of the world is `at_ns`.
     pub(super) fn poll_again_at(&self, at_ns: u64) {
         let Some(me) = self.running() else { return };
-        let deadline = &mut self.core.borrow_mut().threads[me as usize].polls_at_ns;
-        *deadline = Some(deadline.map_or(at_ns, |known| known.min(at_ns)));
+        let deadline = &mut self.core.borrow_mut().threads[me as usize].poll_deadline_ns;
+        *deadline = Some(deadline.map_or(at_ns, |current| current.min(at_ns)));
     }
 }
 
@@ -92,12 +93,14 @@ pub fn now_ns() -> u64 {
 /// Completes when [`now_ns`] has reached `deadline_ns`.
 pub fn sleep_until(deadline_ns: u64) -> impl Future<Output = ()> + Send {
     poll_fn(move |_| {
-        let Some(left_ns) = deadline_ns.checked_sub(now_ns()).filter(|left| *left > 0) else { return Poll::Ready(()) };
+        let Some(remaining_ns) = deadline_ns.checked_sub(now_ns()).filter(|remaining| *remaining > 0) else {
+            return Poll::Ready(());
+        };
         let world = world();
         let node = usize::from(process(&world).node);
         let at_ns = {
             let core = world.core.borrow();
-            core.now_ns.saturating_add(core.faults.clocks[node].passes(left_ns))
+            core.now_ns.saturating_add(core.faults.clocks[node].sim_duration(remaining_ns))
         };
         world.poll_again_at(at_ns);
         Poll::Pending

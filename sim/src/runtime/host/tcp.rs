@@ -33,11 +33,11 @@ const LATENCY_NS_MIN: u64 = 30_000;
 const RETRY_NS: u64 = 1_000_000_000;
 const ATTEMPTS_MAX: u32 = 120;
 /// One read in this many returns only a part of a segment.
-const SPLIT_ONE_IN: u64 = 8;
+const SHORT_READ_ONE_IN: u64 = 8;
 /// One write in this many takes only a part of its bytes.
-const SHORT_ONE_IN: u64 = 32;
+const SHORT_WRITE_ONE_IN: u64 = 32;
 /// The first ephemeral port.
-const FIRST_FREE_PORT: u16 = 32_768;
+const FIRST_EPHEMERAL_PORT: u16 = 32_768;
 /// The address that represents clients in the fault plan.
 const CLIENTS: u8 = 100;
 
@@ -59,9 +59,9 @@ struct Socket {
     segments: VecDeque<(u64, Vec<u8>)>,
     bytes: usize,
     /// The latest arrival so far.
-    last_ns: u64,
-    ends_ns: Option<u64>,
-    resets_ns: Option<u64>,
+    last_arrival_ns: u64,
+    eof_at_ns: Option<u64>,
+    reset_at_ns: Option<u64>,
     reader: Option<Waker>,
     writer: Option<Waker>,
 }
@@ -70,11 +70,11 @@ impl Socket {
     fn new(node: u8, address: SocketAddr) -> Socket {
         let state = SocketState::Open;
         let segments = VecDeque::new();
-        let ends_ns = None;
-        let resets_ns = None;
+        let eof_at_ns = None;
+        let reset_at_ns = None;
         let reader = None;
         let writer = None;
-        Socket { node, address, state, segments, bytes: 0, last_ns: 0, ends_ns, resets_ns, reader, writer }
+        Socket { node, address, state, segments, bytes: 0, last_arrival_ns: 0, eof_at_ns, reset_at_ns, reader, writer }
     }
 
     fn wake(&mut self) {
@@ -85,7 +85,7 @@ impl Socket {
 
     /// Lets a reset arrive at `at_ns`, or after the segments before it.
     fn reset(&mut self, at_ns: u64) {
-        self.resets_ns.get_or_insert(at_ns.max(self.last_ns));
+        self.reset_at_ns.get_or_insert(at_ns.max(self.last_arrival_ns));
         self.wake();
     }
 }
@@ -104,7 +104,7 @@ pub(crate) struct Tcp {
     sockets: Vec<Socket>,
     listeners: BTreeMap<usize, Backlog>,
     /// Counts listeners and chosen ports.
-    numbers: usize,
+    last_id: usize,
     /// Counts reads and writes.
     transfers: u64,
     /// When each workload-requested partition heals, by sender and receiver.
@@ -115,8 +115,8 @@ pub(crate) struct Tcp {
 
 impl Tcp {
     fn free_port(&mut self) -> u16 {
-        self.numbers += 1;
-        FIRST_FREE_PORT + (self.numbers % 20_000) as u16
+        self.last_id += 1;
+        FIRST_EPHEMERAL_PORT + (self.last_id % 20_000) as u16
     }
 
     /// Returns the time at which a segment arrives that is sent now; `None` if it is lost.
@@ -130,18 +130,18 @@ impl Tcp {
 
     /// As [`arrival`](Self::arrival), for a segment to the peer of `socket` that is sent again if it is lost.
     fn arrival_at_peer(&self, world: &World, socket: usize) -> u64 {
-        let own = &self.sockets[socket];
+        let local = &self.sockets[socket];
         let peer = &self.sockets[socket ^ 1];
-        let again_ns = || world.core.borrow().now_ns + RETRY_NS;
-        self.arrival(world, (own.node, peer.node)).unwrap_or_else(again_ns).max(peer.last_ns)
+        let retransmit_ns = || world.core.borrow().now_ns + RETRY_NS;
+        self.arrival(world, (local.node, peer.node)).unwrap_or_else(retransmit_ns).max(peer.last_arrival_ns)
     }
 
     fn shut_down(&mut self, world: &World, socket: usize) {
-        if self.sockets[socket ^ 1].ends_ns.is_none() && self.sockets[socket].resets_ns.is_none() {
+        if self.sockets[socket ^ 1].eof_at_ns.is_none() && self.sockets[socket].reset_at_ns.is_none() {
             let at_ns = self.arrival_at_peer(world, socket);
             let peer = &mut self.sockets[socket ^ 1];
-            peer.ends_ns = Some(at_ns);
-            peer.last_ns = at_ns;
+            peer.eof_at_ns = Some(at_ns);
+            peer.last_arrival_ns = at_ns;
             peer.wake();
         }
     }
@@ -161,7 +161,7 @@ impl Tcp {
         }
     }
 
-    fn of_node(&self, node: u8, state: SocketState) -> Vec<usize> {
+    fn sockets_on(&self, node: u8, state: SocketState) -> Vec<usize> {
         (0..self.sockets.len())
             .filter(|at| (self.sockets[*at].node, self.sockets[*at].state) == (node, state))
             .collect()
@@ -179,7 +179,7 @@ impl World {
         drop(handler);
         let tcp = &mut *self.tcp.borrow_mut();
         tcp.listeners.retain(|_, listener| listener.node != node);
-        for socket in tcp.of_node(node, SocketState::Open) {
+        for socket in tcp.sockets_on(node, SocketState::Open) {
             match has_lost_power {
                 true => tcp.sockets[socket].state = SocketState::PoweredOff,
                 false => tcp.close(self, socket),
@@ -192,7 +192,7 @@ impl World {
         self.machines.borrow_mut().get(node).is_on = true;
         let ip = self.machines.borrow().address(node);
         let tcp = &mut *self.tcp.borrow_mut();
-        for socket in tcp.of_node(node, SocketState::PoweredOff) {
+        for socket in tcp.sockets_on(node, SocketState::PoweredOff) {
             if tcp.sockets[socket].address.ip() == ip {
                 tcp.refuse(self, socket);
             }
@@ -226,9 +226,9 @@ impl Listener {
             return Err(io::ErrorKind::AddrInUse.into());
         }
 
-        tcp.numbers += 1;
-        tcp.listeners.insert(tcp.numbers, Backlog { node, address, waiting: VecDeque::new(), acceptor: None });
-        Ok(Listener { number: tcp.numbers, address })
+        tcp.last_id += 1;
+        tcp.listeners.insert(tcp.last_id, Backlog { node, address, waiting: VecDeque::new(), acceptor: None });
+        Ok(Listener { number: tcp.last_id, address })
     }
 
     /// Returns the address that it listens at.
@@ -251,10 +251,10 @@ impl Listener {
 
 impl Backlog {
     fn listens_on(&self, node: u8, address: SocketAddr) -> bool {
-        let own = self.address.ip();
+        let local = self.address.ip();
         let other = address.ip();
         (self.node, self.address.port()) == (node, address.port())
-            && (own == other || own.is_unspecified() || other.is_unspecified())
+            && (local == other || local.is_unspecified() || other.is_unspecified())
     }
 }
 
@@ -325,40 +325,40 @@ impl Stream {
         world.switch_point(me);
         let now_ns = world.core.borrow().now_ns;
         let tcp = &mut *world.tcp.borrow_mut();
-        let own = &mut tcp.sockets[self.socket];
-        let due_ns = own.segments.front().map(|(at_ns, _)| *at_ns).or(own.ends_ns).or(own.resets_ns);
+        let local = &mut tcp.sockets[self.socket];
+        let due_ns = local.segments.front().map(|(at_ns, _)| *at_ns).or(local.eof_at_ns).or(local.reset_at_ns);
         if due_ns.is_none_or(|due_ns| due_ns > now_ns) {
             if let Some(due_ns) = due_ns {
                 world.poll_again_at(due_ns);
             }
-            own.reader = Some(context.waker().clone());
+            local.reader = Some(context.waker().clone());
             return Poll::Pending;
         }
 
-        if own.segments.is_empty() {
-            return Poll::Ready(own.ends_ns.map(|_| 0).ok_or_else(|| io::ErrorKind::ConnectionReset.into()));
+        if local.segments.is_empty() {
+            return Poll::Ready(local.eof_at_ns.map(|_| 0).ok_or_else(|| io::ErrorKind::ConnectionReset.into()));
         }
         tcp.transfers += 1;
         let bits = roll(world.seed(), "read", tcp.transfers);
         let mut count = 0;
 
         while let Some((_, bytes)) =
-            own.segments.front_mut().filter(|(at_ns, _)| *at_ns <= now_ns && count < buffer.len())
+            local.segments.front_mut().filter(|(at_ns, _)| *at_ns <= now_ns && count < buffer.len())
         {
-            let most = bytes.len().min(buffer.len() - count);
-            let is_split = bits.is_multiple_of(SPLIT_ONE_IN);
-            let part = if is_split { 1 + (bits >> 8) as usize % most } else { most };
-            buffer[count..count + part].copy_from_slice(bytes.drain(..part).as_slice());
-            count += part;
+            let available = bytes.len().min(buffer.len() - count);
+            let is_split = bits.is_multiple_of(SHORT_READ_ONE_IN);
+            let len = if is_split { 1 + (bits >> 8) as usize % available } else { available };
+            buffer[count..count + len].copy_from_slice(bytes.drain(..len).as_slice());
+            count += len;
             if bytes.is_empty() {
-                own.segments.pop_front();
+                local.segments.pop_front();
             }
             if is_split {
                 break;
             }
         }
 
-        own.bytes -= count;
+        local.bytes -= count;
         if let Some(writer) = tcp.sockets[self.socket ^ 1].writer.take() {
             writer.wake();
         }
@@ -374,52 +374,52 @@ impl Stream {
         world.switch_point(me);
         let now_ns = world.core.borrow().now_ns;
         let tcp = &mut *world.tcp.borrow_mut();
-        let own = self.socket;
+        let local = self.socket;
         let peer = self.socket ^ 1;
-        let resets_ns = tcp.sockets[own].resets_ns;
-        if resets_ns.is_some_and(|at_ns| at_ns <= now_ns) {
+        let reset_at_ns = tcp.sockets[local].reset_at_ns;
+        if reset_at_ns.is_some_and(|at_ns| at_ns <= now_ns) {
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }
 
         if tcp.sockets[peer].bytes >= WINDOW_BYTES {
-            if let Some(at_ns) = resets_ns {
+            if let Some(at_ns) = reset_at_ns {
                 world.poll_again_at(at_ns);
             }
-            tcp.sockets[own].writer = Some(context.waker().clone());
+            tcp.sockets[local].writer = Some(context.waker().clone());
             return Poll::Pending;
         }
 
         let bytes_max = tcp.segment_bytes_max.map_or(WINDOW_BYTES, |bytes| (bytes as usize).clamp(1, WINDOW_BYTES));
         let bytes = &bytes[..bytes.len().min(bytes_max)];
-        let link = (tcp.sockets[own].node, tcp.sockets[peer].node);
-        if bytes.is_empty() || resets_ns.is_some() {
+        let link = (tcp.sockets[local].node, tcp.sockets[peer].node);
+        if bytes.is_empty() || reset_at_ns.is_some() {
             return Poll::Ready(Ok(bytes.len()));
         }
 
         tcp.transfers += 1;
         let bits = roll(world.seed(), "write", tcp.transfers);
         let bytes =
-            if bits.is_multiple_of(SHORT_ONE_IN) { &bytes[..=(bits >> 8) as usize % bytes.len()] } else { bytes };
+            if bits.is_multiple_of(SHORT_WRITE_ONE_IN) { &bytes[..=(bits >> 8) as usize % bytes.len()] } else { bytes };
         let hash = if world.machines.borrow().are_apart { bytes.len() as u64 } else { hash64(bytes, 0) };
         let describe =
             || format!("{} bytes to {}: {}", bytes.len(), link.1, bytes[..bytes.len().min(40)].escape_ascii());
-        world.core.borrow_mut().event_named(Event::Send, own as u64, hash, describe);
+        world.core.borrow_mut().event_named(Event::Send, local as u64, hash, describe);
 
         match tcp.arrival(&world, link) {
             None => {
-                for socket in [own, peer] {
+                for socket in [local, peer] {
                     tcp.sockets[socket].reset(now_ns + LATENCY_NS_MIN);
                 }
             }
             Some(at_ns) if tcp.sockets[peer].state == SocketState::Closed => {
-                let back_ns = tcp.arrival_at_peer(&world, peer);
-                tcp.sockets[own].reset(at_ns.max(back_ns));
+                let reply_ns = tcp.arrival_at_peer(&world, peer);
+                tcp.sockets[local].reset(at_ns.max(reply_ns));
             }
             Some(at_ns) => {
                 let peer = &mut tcp.sockets[peer];
-                peer.last_ns = at_ns.max(peer.last_ns);
+                peer.last_arrival_ns = at_ns.max(peer.last_arrival_ns);
                 peer.bytes += bytes.len();
-                peer.segments.push_back((peer.last_ns, bytes.to_vec()));
+                peer.segments.push_back((peer.last_arrival_ns, bytes.to_vec()));
                 if let Some(reader) = peer.reader.take() {
                     reader.wake();
                 }
