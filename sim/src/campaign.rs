@@ -17,15 +17,15 @@ use std::time::{Duration, Instant};
 /// Campaign settings.
 #[derive(Clone, Debug)]
 pub struct Campaign {
-    /// How many worlds run at once.
+    /// The number of simulations to run in parallel.
     pub jobs: usize,
     /// The time limit.
     pub time_max: Option<Duration>,
-    /// The planted bugs that are switched on.
+    /// The planted bugs to enable.
     pub planted: BTreeSet<String>,
     /// The campaign ends after this many failures.
     pub failures_max: usize,
-    /// How many runs of [`enumerate`] to execute, spread evenly over all of them; `None` for all.
+    /// Limits [`enumerate`] to an evenly spread sample of this many runs. `None` executes every run.
     pub part: Option<u64>,
 }
 
@@ -39,11 +39,11 @@ impl Default for Campaign {
 /// The results of a campaign.
 #[derive(Clone, Debug, Default)]
 pub struct Totals {
-    /// Runs.
+    /// Number of completed runs.
     pub runs: u64,
     /// Runs in which the process crashed or lost power at least once.
     pub crash_runs: u64,
-    /// Crashes.
+    /// Total number of crashes.
     pub crashes: u64,
     /// Process starts.
     pub incarnations: u64,
@@ -55,7 +55,7 @@ pub struct Totals {
     pub unavailable: u64,
     /// Simulated time, in nanoseconds.
     pub sim_ns: u64,
-    /// Events.
+    /// Total number of trace events.
     pub events: u64,
     /// Number of runs that reached each coverage point.
     pub marks: BTreeMap<String, u64>,
@@ -63,7 +63,7 @@ pub struct Totals {
     pub faults: BTreeMap<String, u64>,
     /// The cases that failed, lowest seed first.
     pub failures: Vec<Case>,
-    /// Real time.
+    /// Elapsed wall-clock time.
     pub took: Duration,
 }
 
@@ -139,20 +139,20 @@ pub fn fault_kind(event: &FaultEvent) -> &'static str {
     }
 }
 
-/// The progress of a campaign, for a progress line.
+/// A progress update from a running campaign.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Progress {
-    /// Runs done.
+    /// Number of runs completed so far.
     pub done: u64,
     /// Total number of runs.
     pub of: u64,
     /// Failures so far.
     pub failures: u64,
-    /// Real time so far.
+    /// Elapsed wall-clock time.
     pub elapsed: Duration,
 }
 
-/// Runs the cases that `make_case` builds for 0..`total`; calls `progress` a few times a second.
+/// Runs `make_case(i)` for each `i` in `0..total`, calling `progress` about twice a second.
 fn run_all(
     campaign: &Campaign,
     total: u64,
@@ -212,10 +212,10 @@ pub fn swarm(campaign: &Campaign, profile: Profile, seeds: Range<u64>, progress:
     run_all(campaign, seeds.end.saturating_sub(seeds.start), profile, &make_case, progress)
 }
 
-/// Runs each seed once and panics with the replay line of the first failure. For tests.
+/// Test helper that runs each seed once and expects it to pass.
 ///
 /// # Panics
-/// If a run ends in a violation.
+/// Panics with the replay command for the first run that ends in a violation.
 pub fn check(profile: Profile, seeds: Range<u64>) -> Totals {
     let totals = swarm(&Campaign::default(), profile, seeds, &mut |_| {});
     if let Some(case) = totals.failures.first() {
@@ -225,7 +225,7 @@ pub fn check(profile: Profile, seeds: Range<u64>) -> Totals {
     totals
 }
 
-/// Returns the command that runs a case's seed again.
+/// Returns the command that replays a case's seed.
 pub fn replay_line(case: &Case) -> String {
     let mut line =
         format!("{} run --seed {} --profile {}", case.workload.profile().command(), case.world.seed, case.profile);
@@ -236,10 +236,10 @@ pub fn replay_line(case: &Case) -> String {
     line
 }
 
-/// The results of crashes at every disk operation. [`Campaign::part`] may skip some of the runs that are counted here.
+/// The results of [`enumerate`]. The run counts include any that [`Campaign::part`] skipped.
 #[derive(Clone, Debug, Default)]
 pub struct Enumeration {
-    /// Mutating disk operations of the run without a crash.
+    /// Number of mutating disk operations in the fault-free run.
     pub ios: u64,
     /// Runs with one crash.
     pub single: u64,
@@ -247,7 +247,7 @@ pub struct Enumeration {
     pub double: u64,
     /// Runs in which one operation fails instead: a failed sync, a failed write, or a full disk.
     pub failing: u64,
-    /// The sums over all runs.
+    /// Totals across all runs.
     pub totals: Totals,
 }
 
@@ -340,12 +340,12 @@ pub fn enumerate(
     Enumeration { ios, single, double: doubles, failing, totals }
 }
 
-/// Two runs are the same run if these values are equal.
+/// Identifies a run. Two runs with equal fingerprints are considered identical.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fingerprint {
     /// The rolling hash over all events.
     pub hash: u64,
-    /// How many events.
+    /// The number of events.
     pub events: u64,
     /// The hash of the final state.
     pub state: u64,
@@ -357,12 +357,12 @@ pub fn fingerprint(profile: Profile, seed: u64) -> Fingerprint {
     Fingerprint { hash: outcome.hash, events: outcome.events, state: outcome.state_hash }
 }
 
-/// A planted bug and how it was found.
+/// The result of searching for one planted bug.
 #[derive(Clone, Debug)]
 pub struct Mutant {
     /// The name of the bug.
     pub name: &'static str,
-    /// The fault that it causes.
+    /// A description of what the bug does.
     pub what: &'static str,
     /// How many seeds were run.
     pub seeds: u64,
@@ -370,7 +370,7 @@ pub struct Mutant {
     pub found: Option<Case>,
 }
 
-/// Runs seeds 0..`seeds_max` with each planted bug until one run fails. `on_result` receives each result at once.
+/// For each planted bug, runs seeds `0..seeds_max` until one fails. Calls `on_result` as each search finishes.
 pub fn mutants(
     campaign: &Campaign,
     profile: Profile,

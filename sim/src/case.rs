@@ -21,28 +21,28 @@ use crate::{Violation, WorldConfig};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
-/// The format version that is written.
+/// The current `.simcase` format version.
 pub const FORMAT: u32 = 1;
 
 /// Everything that determines a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Raw")]
 pub struct Case {
-    /// The version of the format.
+    /// The format version.
     pub format: u32,
-    /// The commit that wrote it.
+    /// The commit at which the case was recorded.
     pub commit: String,
-    /// The name of the profile.
+    /// The profile name.
     pub profile: String,
-    /// The world.
+    /// The simulation settings: seed, faults, schedule and planted bugs.
     pub world: WorldConfig,
     /// The workload.
     pub workload: Workload,
-    /// The violation when the case was written.
+    /// The violation observed when the case was recorded.
     pub violation: Option<Violation>,
-    /// The event hash of that run.
+    /// The event hash of the recorded run.
     pub hash: u64,
-    /// The planted bugs under which it must fail.
+    /// The planted bugs that must make this case fail when enabled.
     pub bites: Vec<String>,
 }
 
@@ -80,7 +80,7 @@ impl Case {
     /// Returns the profile.
     ///
     /// # Errors
-    /// No profile has this name.
+    /// Fails if the profile name is unknown.
     pub fn profile(&self) -> Result<Profile, String> {
         self.profile.parse()
     }
@@ -150,7 +150,7 @@ impl Case {
     /// Writes the case into `./failures/`, named after its profile, seed and violation; returns the path.
     ///
     /// # Errors
-    /// As [`write`](Self::write).
+    /// Same as [`write`](Self::write).
     pub fn write_failure(&self) -> Result<PathBuf, String> {
         let kind = self.violation.as_ref().map_or("ok", |violation| violation.kind.as_str());
         let path = PathBuf::from("failures").join(format!("{}-{}-{kind}.simcase", self.profile, self.world.seed));

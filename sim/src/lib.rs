@@ -1,11 +1,12 @@
 //! Deterministic simulation of AiDb: one seed determines every thread switch, crash and disk fault.
 //!
-//! A world is one OS thread. Every thread of the program under test is a stackful fiber. At every operation of its
-//! [`Env`](aidb::env::Env) the scheduler may switch fibers, fail the operation or crash the process. Time is simulated.
-//! The same [`WorldConfig`] gives the same run, event by event: [`Outcome::hash`] proves it.
+//! A simulated *world* runs on one OS thread, and each thread in the program under test is a stackful fiber. At every
+//! [`Env`](aidb::env::Env) operation, the scheduler may switch fibers, fail the operation or crash the process. Time is
+//! simulated too. The same [`WorldConfig`] always produces the same events, which you can verify by comparing
+//! [`Outcome::hash`].
 //!
-//! To test a program of your own, start with [`test`](test()): a test takes ten lines, and each failure comes with the
-//! command that replays it and a page that shows it.
+//! To test your own program, start with [`test`](test()). A test takes about ten lines, and each failure comes with a
+//! replay command and an HTML timeline.
 //!
 //! | to | see |
 //! |---|---|
@@ -23,8 +24,8 @@
 //! | store, replay and shrink a failure | [`case`](mod@case), [`shrink`](mod@shrink) |
 //!
 //! # Example
-//! A program appends numbers to a file and syncs each. The test crashes it at any point and checks that no acknowledged
-//! number is lost. The oracle belongs to the body, so it survives the process.
+//! This program appends numbers to a file, syncing after each one. The test crashes it at random points and checks that
+//! no acknowledged number is lost. The `acknowledged` counter is owned by the test body, so it survives the crashes.
 //!
 //! ```
 //! use aidb::env::{Disk, DiskFile, Env, OpenMode, SyncKind, read_file};
@@ -69,9 +70,9 @@
 //! ```
 //!
 //! # Rules for programs in a world
-//! Do not use thread-local storage, locks of another library, or OS threads across an operation: fibers share one OS
-//! thread. Destructors must not wait: a killed fiber unwinds, and each of its operations returns at once, with an error
-//! if it can.
+//! Because fibers share one OS thread, do not rely on thread-local storage, another library's locks or OS threads
+//! across an `Env` operation. Destructors must not block: while a killed fiber unwinds, every operation returns
+//! immediately, with an error where possible.
 //!
 //! Sources: FoundationDB's simulation (faults per run, `buggify`), TigerBeetle's VOPR (a faulty disk model), Burckhardt
 //! et al., "A Randomized Scheduler with Probabilistic Guarantees of Finding Bugs" (priorities).

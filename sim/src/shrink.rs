@@ -18,13 +18,13 @@ use std::time::Duration;
 /// The size of a case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Size {
-    /// Fault events.
+    /// The number of fault events.
     pub faults: usize,
-    /// Operations.
+    /// The number of workload operations.
     pub steps: usize,
-    /// Clients.
+    /// The number of clients.
     pub clients: usize,
-    /// Decisions of the scheduler that differ from the calm one; `None` if they come from the seed.
+    /// The number of explicit thread switches, or `None` if the schedule is derived from the seed.
     pub switches: Option<usize>,
 }
 
@@ -44,10 +44,10 @@ impl Size {
     }
 }
 
-/// Shrinks `case`, which must fail; returns the smallest case found, and the number of runs.
+/// Shrinks a failing `case`. Returns the smallest case found, and how many runs the search took.
 ///
 /// # Errors
-/// The case does not fail, or fails differently once its fault events are written out.
+/// Fails if the case passes, or if its failure changes when the seeded faults are replaced by an explicit list.
 pub fn shrink(case: &Case, runs_max: u64) -> Result<(Case, u64), String> {
     shrink_within(case, Bounds::runs(runs_max))
 }
@@ -56,12 +56,12 @@ pub fn shrink(case: &Case, runs_max: u64) -> Result<(Case, u64), String> {
 /// violation, not only its kind.
 ///
 /// # Errors
-/// As [`shrink`].
+/// Same as [`shrink`].
 pub fn shrink_for(case: &Case, time_max: Duration) -> Result<(Case, u64), String> {
     shrink_within(case, Bounds { runs_max: u64::MAX, time_max, failure_key: Violation::signature })
 }
 
-/// Like [`shrink`], and ends after `time_max` at the latest.
+/// Like [`shrink`], but also stops after `time_max`.
 #[cfg(feature = "cli")]
 pub(crate) fn shrink_in_time(case: &Case, runs_max: u64, time_max: Duration) -> Result<(Case, u64), String> {
     shrink_within(case, Bounds { time_max, ..Bounds::runs(runs_max) })
@@ -71,7 +71,7 @@ fn shrink_within(case: &Case, bounds: Bounds) -> Result<(Case, u64), String> {
     Ok(Shrinker::new(case, bounds)?.exhaust(|shrinker| {
         shrinker.conditions();
         if shrinker.best.is_long() {
-            // Fewer steps make every later run shorter.
+            // Remove steps first, because that speeds up every later run.
             shrinker.steps();
         }
         shrinker.faults();
@@ -82,7 +82,7 @@ fn shrink_within(case: &Case, bounds: Bounds) -> Result<(Case, u64), String> {
     }))
 }
 
-/// Returns `case` with the outcome of `run`.
+/// Returns a copy of `case` that records the hash and violation from `run`.
 pub fn finished(case: &Case, run: &Run) -> Case {
     Trial::finished(case, &run.outcome)
 }
@@ -114,7 +114,7 @@ impl Shrinker<Case> {
         let length = |case: &Case| case.workload.steps();
         let drain = |case: &mut Case, range| case.workload.remove(range);
         self.remove(length, drain, false);
-        // A run of whole servers is too long to try its crash at every operation.
+        // Full server runs are too slow to retry with the crash at every operation.
         if self.best.workload.steps() > 3 && !self.best.is_long() {
             self.remove(length, drain, true);
         }

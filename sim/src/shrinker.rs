@@ -1,7 +1,7 @@
 //! Workload-independent shrinking of faults, conditions and the schedule.
 //!
-//! [`shrink`](crate::shrink) uses it, and also reduces the operations of a case. [`test`](crate::test) uses it for
-//! programs without a list of operations.
+//! [`shrink`](crate::shrink) builds on this to also shrink a case's workload. [`test`](crate::test) uses it directly,
+//! because an arbitrary program has no operation list.
 
 use crate::{At, Fault, FaultConfig, FaultEvent, FaultPlan, Loss, Outcome, Rate, Schedule, Violation, WorldConfig};
 use std::ops::Range;
@@ -15,12 +15,12 @@ pub(crate) trait Trial: Clone + PartialEq {
 
     fn run(&self) -> Outcome;
 
-    /// Returns whether a run has so many scheduling decisions that a list of them cannot shrink.
+    /// Returns whether runs make too many scheduling decisions for an explicit schedule to be worth shrinking.
     fn is_long(&self) -> bool {
         false
     }
 
-    /// Returns the trial with this outcome.
+    /// Returns a copy of this trial that records `outcome`.
     fn finished(&self, outcome: &Outcome) -> Self;
 }
 
@@ -28,9 +28,9 @@ pub(crate) trait Trial: Clone + PartialEq {
 #[derive(Clone, Copy)]
 pub(crate) struct Bounds {
     pub(crate) runs_max: u64,
-    /// Real time since the first run.
+    /// The wall-clock time limit, measured from the first run.
     pub(crate) time_max: Duration,
-    /// The property that a smaller trial must share with the first one.
+    /// Maps a violation to a key. A candidate is accepted only if its key matches the original failure's.
     pub(crate) failure_key: fn(&Violation) -> String,
 }
 
@@ -41,7 +41,7 @@ impl Bounds {
     }
 }
 
-/// Keeps the smallest trial that fails as the first one did.
+/// Searches for the smallest trial that fails in the same way as the original.
 pub(crate) struct Shrinker<T> {
     bounds: Bounds,
     failure_key: String,
@@ -50,7 +50,7 @@ pub(crate) struct Shrinker<T> {
     pub(crate) best: T,
 }
 
-/// Returns the explicit fault events of a world.
+/// Returns the fault events that are listed explicitly in `world`.
 pub(crate) fn events(world: &WorldConfig) -> Vec<FaultEvent> {
     let planned = match &world.plan {
         FaultPlan::Explicit(events) => events.clone(),
@@ -59,7 +59,7 @@ pub(crate) fn events(world: &WorldConfig) -> Vec<FaultEvent> {
     [planned, world.also.clone()].concat()
 }
 
-/// Removes parts of a list, large ones first; `try_remove` tries one and returns whether it was removed.
+/// Tries to remove progressively smaller chunks from a list. `try_remove` returns whether it removed the given range.
 pub(crate) fn parts(mut length: usize, mut try_remove: impl FnMut(Range<usize>) -> bool) {
     let mut size = length;
     while size > 0 {
@@ -77,10 +77,10 @@ pub(crate) fn parts(mut length: usize, mut try_remove: impl FnMut(Range<usize>) 
 }
 
 impl<T: Trial> Shrinker<T> {
-    /// Starts with `trial`, and replaces the faults and schedule of its seed by explicit ones.
+    /// Creates a shrinker for `trial`, replacing its seeded faults and schedule with explicit lists where possible.
     ///
     /// # Errors
-    /// The trial does not fail, or fails only sometimes.
+    /// Fails if the trial passes, or if its failure is not reproducible.
     #[expect(clippy::disallowed_methods, reason = "the time of whoever waits, outside the simulated world")]
     pub(crate) fn new(trial: &T, bounds: Bounds) -> Result<Shrinker<T>, String> {
         let start = Instant::now();
@@ -106,8 +106,7 @@ impl<T: Trial> Shrinker<T> {
         Err(format!("the case fails with '{}' only sometimes: run `sim check`", violation.kind))
     }
 
-    /// Repeats `round` until it changes nothing or the budget is used up; returns the smallest trial, and the number of
-    /// runs.
+    /// Repeats `round` until it makes no progress or the budget runs out. Returns the smallest trial and the run count.
     pub(crate) fn exhaust(mut self, round: impl Fn(&mut Shrinker<T>)) -> (T, u64) {
         loop {
             let before = self.best.clone();
@@ -139,15 +138,15 @@ impl<T: Trial> Shrinker<T> {
         still_fails
     }
 
-    /// Tries the best trial with a change.
+    /// Applies `change` to a copy of the best trial, and keeps the result if it still fails.
     pub(crate) fn change(&mut self, change: impl FnOnce(&mut T)) -> bool {
         let mut candidate = self.best.clone();
         change(&mut candidate);
         self.keep(&candidate)
     }
 
-    /// Removes parts of a list of the best trial, large ones first; `length` returns its length, `drain` removes a
-    /// range.
+    /// Shrinks one of the best trial's lists, which `length` measures and `drain` removes a range from. If `retarget`
+    /// is set, a candidate that stops failing is retried with its crash moved.
     pub(crate) fn remove(&mut self, length: fn(&T) -> usize, drain: fn(&mut T, Range<usize>), retarget: bool) {
         parts(length(&self.best), |chunk| {
             let mut candidate = self.best.clone();
@@ -156,7 +155,7 @@ impl<T: Trial> Shrinker<T> {
         });
     }
 
-    /// Tries a candidate with its only crash at each disk operation.
+    /// If `candidate` has exactly one crash, tries moving it to earlier disk operations.
     fn retarget_crash(&mut self, candidate: &T) -> bool {
         let FaultPlan::Explicit(events) = &candidate.world().plan else { return false };
         let is_crash = |event: &&FaultEvent| matches!(event.fault, Fault::Crash { .. });
@@ -179,7 +178,7 @@ impl<T: Trial> Shrinker<T> {
         false
     }
 
-    /// Tries to remove permanent conditions: latency, spurious wake-ups, a drifting clock.
+    /// Tries to disable whole-run conditions such as latency, spurious wakeups and clock drift.
     pub(crate) fn conditions(&mut self) {
         self.change(|trial| trial.world_mut().schedule = Schedule::Calm);
         self.change(|trial| trial.world_mut().faults.latency_ns_max = 0);
@@ -189,13 +188,13 @@ impl<T: Trial> Shrinker<T> {
         self.change(|trial| trial.world_mut().faults.buggify = false);
         self.change(|trial| trial.world_mut().faults.low_limits = false);
         self.change(|trial| {
-            // This is a guarantee of the disk, not a fault.
+            // Keep `grows_in_order`, because it is a file system guarantee rather than a fault.
             let grows_in_order = trial.world().faults.grows_in_order;
             trial.world_mut().faults = FaultConfig { grows_in_order, ..FaultConfig::default() };
         });
     }
 
-    /// Removes fault events.
+    /// Removes the fault events that are not needed to reproduce the failure.
     pub(crate) fn faults(&mut self) {
         self.remove(
             |trial| match &trial.world().plan {
@@ -240,7 +239,7 @@ impl<T: Trial> Shrinker<T> {
         }
     }
 
-    /// Lets power losses discard all unsynced data, which is the simplest case.
+    /// Tries to simplify each power loss to one that discards all unsynced data.
     pub(crate) fn losses(&mut self) {
         for at in 0..events(self.best.world()).len() {
             self.change(|trial| {
@@ -253,7 +252,7 @@ impl<T: Trial> Shrinker<T> {
         }
     }
 
-    /// Removes scheduling decisions.
+    /// Removes the thread switches that are not needed to reproduce the failure.
     pub(crate) fn preemptions(&mut self) {
         self.remove(
             |trial| match &trial.world().schedule {

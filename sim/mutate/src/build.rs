@@ -1,8 +1,8 @@
 //! Builds the simulator from the instrumented copy, dropping mutants whose switches do not compile.
 //!
-//! A switch can hide from the compiler that a call never returns, or that a branch moves a value. Such a build fails
-//! before it generates code, and cargo keeps the crates that have succeeded. So the rounds cost no more than checks,
-//! and each crate is optimised once.
+//! A switch can break the build, by hiding from the compiler that a call never returns or that a branch moves a value.
+//! Such a build fails before code generation, and cargo caches the crates that succeeded, so each retry costs no more
+//! than a `cargo check` and every crate is optimised only once.
 
 use crate::copy::Sources;
 use crate::places::Site;
@@ -14,7 +14,7 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// A line that cargo prints.
+/// One line of cargo's JSON output.
 #[derive(Deserialize)]
 struct CargoLine {
     message: Option<Diagnostic>,
@@ -37,9 +37,9 @@ struct SourceSpan {
 }
 
 impl Diagnostic {
-    /// Returns whether this diagnostic or one of its notes points to these lines of a file.
+    /// Returns whether this diagnostic or one of its notes points to `lines` in `file`.
     fn points_to(&self, file: &str, lines: &RangeInclusive<usize>) -> bool {
-        // The crate of `sim-node` names the server's files by a path with `..`.
+        // `sim-node` includes the server's files through relative paths, so strip everything up to the last `../`.
         let overlaps = |span: &SourceSpan| {
             span.file_name.rsplit("../").next() == Some(file)
                 && span.line_start <= *lines.end()
@@ -49,13 +49,13 @@ impl Diagnostic {
     }
 }
 
-/// Builds the mutants of `draw`, and stores it with the first `count` of them that compile.
+/// Builds the simulator with the mutants in `draw`, and saves the first `draw.count` of them that compile.
 pub fn build(root: &Path, store: &Store, mut draw: Draw) -> Result<()> {
     let sources = Sources::read(root, store.dir())?;
     store.remove_build(&draw)?;
 
     let executable = loop {
-        // An interrupted build continues with the sites that are left.
+        // Save before each attempt, so that an interrupted build resumes with the remaining sites.
         store.save_draw(&draw)?;
         sources.write(&store.copy(), &draw.mutants)?;
         match compile(store, &draw)? {
@@ -64,7 +64,7 @@ pub fn build(root: &Path, store: &Store, mut draw: Draw) -> Result<()> {
         }
     };
 
-    // The spare switches stay in the program, and are never on.
+    // The spare mutants stay compiled into the binary, but are never enabled.
     draw.mutants.truncate(draw.count);
     draw.count = draw.mutants.len();
     store.save_draw(&draw)?;
@@ -114,7 +114,7 @@ fn drop_suspects(mutants: &mut Vec<Mutant>, errors: &[Diagnostic]) -> Result<()>
     Ok(())
 }
 
-/// Returns the mutants in the lines of an error. If there are none, returns those in the functions around these lines.
+/// Returns the mutants on the lines that `error` points to, falling back to all mutants in the enclosing functions.
 fn suspects(mutants: &[Mutant], error: &Diagnostic) -> Vec<usize> {
     let within = |lines: fn(&Site) -> &RangeInclusive<usize>| -> Vec<usize> {
         let matching = mutants.iter().filter(|mutant| error.points_to(&mutant.place.file, lines(&mutant.place)));

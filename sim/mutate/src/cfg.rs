@@ -1,9 +1,9 @@
-//! Evaluates `#[cfg]` attributes as the build of the simulator does.
+//! Evaluates `#[cfg]` attributes for the simulator's build configuration.
 
 use syn::punctuated::Punctuated;
 use syn::{Attribute, Expr, ExprLit, Lit, Meta, Token};
 
-/// The features of the product that `sim/Cargo.toml` and `sim/node/Cargo.toml` switch on.
+/// The `aidb` features enabled by `sim/Cargo.toml` and `sim/node/Cargo.toml`.
 const FEATURES: [&str; 6] = ["cluster", "command", "json", "replicated", "runtime", "zstd"];
 
 /// Returns whether the simulator compiles code that has these attributes.

@@ -1,7 +1,7 @@
 //! An instrumented copy of the repository, with a runtime switch at each sampled mutation site.
 //!
-//! **Invariants:** a switch only inserts text and no line break, so panics and errors of the compiler name the lines of
-//! the original. A file is written only if it changes, so cargo keeps what it has built.
+//! **Invariants:** a switch only inserts text and never adds a newline, so line numbers in panics and compiler errors
+//! match the original source. A file is rewritten only if it changes, so cargo's build cache stays valid.
 
 use crate::places::Change;
 use crate::store::Mutant;
@@ -21,12 +21,12 @@ fn git(dir: &Path, arguments: &[&str]) -> Result<String> {
     String::from_utf8(output.stdout).context("a path in the repository is not UTF-8")
 }
 
-/// Returns the root of the repository around the working directory.
+/// Returns the root of the repository that contains the current directory.
 pub fn repository_root() -> Result<PathBuf> {
     Ok(git(Path::new("."), &["rev-parse", "--show-toplevel"])?.trim_end().into())
 }
 
-/// The files of the working tree at one moment, so that edits during a build do not move the sites.
+/// A snapshot of the working tree, so that edits made during a build cannot move the mutation sites.
 pub struct Sources(Vec<(String, Vec<u8>)>);
 
 impl Sources {
@@ -44,7 +44,7 @@ impl Sources {
         Ok(Sources(files))
     }
 
-    /// Makes `copy` equal to these files with the switches of `mutants`.
+    /// Mirrors these files into `copy`, inserting a switch for each of `mutants`.
     pub fn write(&self, copy: &Path, mutants: &[Mutant]) -> Result<()> {
         let mut written = BTreeSet::from([copy.join(SWITCHES_FILE)]);
         write_if_changed(&copy.join(SWITCHES_FILE), SWITCHES.as_bytes())?;
@@ -79,7 +79,8 @@ fn write_if_changed(path: &Path, content: &[u8]) -> Result<()> {
     written.with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// At one offset, a site ends before the next one starts.
+/// Which end of a site an insertion belongs to. `End` sorts first, so that one site closes before an adjacent one
+/// opens.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Side {
     End,

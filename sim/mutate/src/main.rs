@@ -6,14 +6,14 @@
 //!
 //! | file | holds |
 //! |---|---|
-//! | `places.rs`, `cfg.rs` | the sites of the product; the parts of it that the simulator compiles |
-//! | `copy.rs`, `switches.rs` | the copy with its switches; their code, which only the copy compiles |
+//! | `places.rs`, `cfg.rs` | finding mutation sites in the code that the simulator compiles |
+//! | `copy.rs`, `switches.rs` | the instrumented copy, and the runtime support that is added to it |
 //! | `build.rs` | the build, which drops sites that do not compile |
-//! | `simulator.rs` | a process of the simulator, with its limits |
-//! | `trials.rs` | the survey, and the trial of a mutant |
-//! | `store.rs`, `report.rs` | the files of a measurement; its report |
+//! | `simulator.rs` | a simulator child process, with time and memory limits |
+//! | `trials.rs` | the survey, and testing each mutant |
+//! | `store.rs`, `report.rs` | storing and printing the results |
 //!
-//! **Limits:** Linux only, since the CPU time of a run comes from `/proc`.
+//! **Limits:** Linux only, because CPU time is read from `/proc`.
 
 mod build;
 mod cfg;
@@ -159,7 +159,7 @@ fn draw(root: &Path, store: &Store, options: DrawOptions) -> Result<()> {
     ensure!(!places.is_empty(), "these profiles compile no place there; give --only a path such as src/lsm");
     draw.places = places.len();
 
-    // The spare sites stand in for those that do not compile.
+    // Sample a few extra sites to replace any that do not compile.
     let spares = 5 + draw.count / 10;
     fastrand::Rng::with_seed(draw.seed).shuffle(&mut places);
     places.truncate(draw.count.saturating_add(spares));
@@ -169,7 +169,7 @@ fn draw(root: &Path, store: &Store, options: DrawOptions) -> Result<()> {
     build::build(root, store, draw)
 }
 
-/// Builds the mutants of the stored draw at their current source locations.
+/// Rebuilds the saved mutants at their current source locations.
 fn rebuild(root: &Path, store: &Store) -> Result<()> {
     let mut draw = store.draw()?;
     let places = places::find_sites(root, draw.has_server())?;

@@ -1,8 +1,8 @@
-//! Finds the sites that a mutant can change: conditions of `if` and of match arms, and calls that are statements.
+//! Finds mutation sites: `if` conditions, match guards and call statements.
 //!
-//! The search follows the `mod` items from the roots of the product. It skips code that the simulator does not compile
-//! or replaces, code that runs at compile time, and the hooks that report to the simulator. The arguments of macros are
-//! not parsed, so `planted!`, asserts, log lines and `select!` have no sites.
+//! The search follows `mod` items from the crate roots. It skips code that the simulator replaces or does not compile,
+//! code that runs at compile time, and the hooks that report to the simulator. Macro arguments are not parsed, so there
+//! are no sites inside `planted!`, assertions, log statements or `select!`.
 
 use crate::cfg::is_compiled;
 use anyhow::{Context, Result};
@@ -15,8 +15,8 @@ use syn::spanned::Spanned;
 use syn::visit::{self, Visit};
 use syn::{BinOp, Block, Expr, Ident, Pat, Signature, Stmt};
 
-/// The modules that call the operating system, which the simulator replaces, and those that only serve the compiler,
-/// tests or checkers.
+/// Modules that are not mutated: OS wrappers, which the simulator replaces, and support code for builds, tests and
+/// checkers.
 const SKIPPED_MODULES: [&str; 13] = [
     "src/command/db/batch/observed",
     "src/env/condvar",
@@ -57,7 +57,7 @@ const EXCERPT_CHARS_MAX: usize = 110;
 pub enum Change {
     NeverTrue,
     AlwaysTrue,
-    /// A condition with `let` is never true. It cannot be always true, since it binds names.
+    /// Forces a `let` condition to be false. It cannot be forced to be true, because it binds variables.
     NeverMatches,
     CallLeftOut,
 }
@@ -65,21 +65,21 @@ pub enum Change {
 /// A source location and a mutation that can be applied there.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Site {
-    /// The path from the root of the repository.
+    /// The path relative to the repository root.
     pub file: String,
     pub bytes: Range<usize>,
     pub lines: RangeInclusive<usize>,
     pub function: String,
     pub function_lines: RangeInclusive<usize>,
     pub change: Change,
-    /// The condition or the statement, on one line.
+    /// The source text of the condition or statement, collapsed onto one line.
     pub code: String,
     /// The number of earlier sites in the file with the same function name, change and code.
     pub twins_before: usize,
 }
 
 impl Site {
-    /// Returns whether both are the same site, in versions of a file whose other lines may differ.
+    /// Returns whether `other` is the same site, even if edits elsewhere in the file have moved it.
     pub fn is_same_as(&self, other: &Site) -> bool {
         self.has_same_mutation(other) && self.twins_before == other.twins_before
     }
@@ -112,10 +112,10 @@ impl fmt::Display for Site {
 
 /// Returns the library's mutation sites, plus the server's if `has_server` is set, in a fixed order.
 pub fn find_sites(root: &Path, has_server: bool) -> Result<Vec<Site>> {
-    // Each file comes with the directory of its modules.
+    // Each entry is a file to scan and the directory that holds its submodules.
     let mut files = vec![("src/lib.rs".to_owned(), "src".to_owned())];
     if has_server {
-        // The crate of `sim-node` compiles the server, so no feature of the library leads there.
+        // The server is compiled by `sim-node` rather than through a library feature, so add it as a separate root.
         files.push(("src/server/mod.rs".to_owned(), "src/server".to_owned()));
     }
 
@@ -138,15 +138,15 @@ pub fn find_sites(root: &Path, has_server: bool) -> Result<Vec<Site>> {
     Ok(places)
 }
 
-/// The findings in one file.
+/// The mutation sites and submodules found in one file.
 #[derive(Default)]
 pub struct FileScan {
     pub places: Vec<Site>,
-    /// The modules that have files of their own, as paths from the directory of this file's modules.
+    /// Out-of-line submodules, as paths relative to this file's module directory.
     modules: Vec<String>,
 }
 
-/// Searches the `source` of one `file`.
+/// Parses `source`, which is the text of `file`, and collects its sites and submodules.
 pub fn scan_file(file: &str, source: &str) -> Result<FileScan> {
     let syntax: syn::File = syn::parse_str(source).with_context(|| format!("cannot parse {file}"))?;
     let mut visitor = SiteVisitor { file, source, inline_modules: Vec::new(), scope: None, found: FileScan::default() };
@@ -156,12 +156,12 @@ pub fn scan_file(file: &str, source: &str) -> Result<FileScan> {
     Ok(visitor.found)
 }
 
-/// The function, constant or static around a site.
+/// The function, constant or static that encloses a site.
 #[derive(Clone)]
 struct Scope {
     name: String,
     lines: RangeInclusive<usize>,
-    /// Whether the compiler may evaluate the code. A switch cannot be read then.
+    /// Whether the code may run at compile time, where a runtime switch cannot be read.
     is_const: bool,
 }
 
@@ -223,7 +223,7 @@ impl SiteVisitor<'_> {
         self.with_scope(Some(scope), |visitor| visitor.visit_block(body));
     }
 
-    /// Visits the value of a constant or a static. Only its closures have sites.
+    /// Visits a `const` or `static` initializer. Only the closures inside it can contain sites.
     fn visit_constant(&mut self, name: &Ident, value: &Expr) {
         let lines = name.span().start().line..=value.span().end().line;
         let scope = Scope { name: name.to_string(), lines, is_const: true };
@@ -301,7 +301,7 @@ impl<'ast> Visit<'ast> for SiteVisitor<'_> {
 
         match discarded_value(statement).and_then(called_name) {
             Some(name) if HOOKS.contains(&name.as_str()) => return,
-            // Without its `drop`, a value lives longer than borrows of it may.
+            // Never remove a `drop` call, because extending a value's lifetime can cause borrow errors.
             Some(name) if name != "drop" => self.add(statement.span(), Change::CallLeftOut),
             _ => {}
         }
@@ -328,7 +328,7 @@ fn attributes(statement: &Stmt) -> &[syn::Attribute] {
     }
 }
 
-/// Returns the expression of `value;` or `let _ = value;`.
+/// Returns `value` if the statement is `value;` or `let _ = value;`.
 fn discarded_value(statement: &Stmt) -> Option<&Expr> {
     match statement {
         Stmt::Expr(value, Some(_)) => Some(value),
@@ -337,7 +337,7 @@ fn discarded_value(statement: &Stmt) -> Option<&Expr> {
     }
 }
 
-/// Returns the name of the function that an expression calls last. It is empty for a function without a name.
+/// If `expression` is a call, ignoring `?` and `.await`, returns the callee's name, or an empty string if it has none.
 fn called_name(expression: &Expr) -> Option<String> {
     match expression {
         Expr::Try(inner) => called_name(&inner.expr),

@@ -1,6 +1,6 @@
 //! Runs seeds in a `sim trials` child process, with time and memory limits.
 //!
-//! The limits count CPU time, so a busy machine changes no verdict.
+//! Time limits are measured in CPU time, so that machine load does not affect verdicts.
 
 use anyhow::{Context, Result, bail};
 use std::ffi::OsStr;
@@ -11,11 +11,11 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
-/// How often the limits of a run are checked.
+/// How often to check a run against its limits.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A run hangs if it gets no CPU time for this many polls (one minute). Time spent suspended counts as one poll.
 const IDLE_POLLS_MAX: u32 = 3000;
-/// A mutant can allocate without end, and must not exhaust the machine.
+/// The memory limit, which keeps a mutant that allocates forever from exhausting the machine.
 const RESIDENT_KIB_MAX: u64 = 3 << 20;
 /// The unit of CPU times in `/proc`.
 const TICK: Duration = Duration::from_millis(10);
@@ -24,12 +24,12 @@ const STOP_SIGNALS: [i32; 3] = [1, 2, 15];
 /// Maximum length of the violation text in a verdict.
 const REASON_CHARS_MAX: usize = 160;
 
-/// The end of a run.
+/// How a run ended.
 pub enum RunOutcome {
     Passed {
         hash: String,
     },
-    /// The run has met a violation, has crashed, or hangs. The process is not used again.
+    /// The run hit a violation, crashed or hung. The process must not be reused.
     Failed {
         why: String,
     },
@@ -40,7 +40,7 @@ pub struct Simulator {
     child: Child,
     requests: ChildStdin,
     responses: Receiver<String>,
-    /// The CPU time of the process, when it was last read.
+    /// The child's total CPU time as of the last poll.
     cpu_time: Duration,
 }
 
@@ -66,7 +66,7 @@ impl Simulator {
     /// Runs a seed for at most `limit`. Returns the outcome and the CPU time used.
     pub fn run(&mut self, profile: &str, seed: u64, limit: Duration) -> Result<(RunOutcome, Duration)> {
         let before = self.cpu_time;
-        // If the process has died, the end of its output shows that.
+        // Ignore write errors, because a dead child is detected by EOF on its stdout.
         let _ = self.requests.write_all(format!("{profile} {seed}\n").as_bytes());
         let outcome = self.wait_for_outcome(before + limit)?;
         Ok((outcome, self.cpu_time - before))
@@ -85,7 +85,7 @@ impl Simulator {
                 Ok(line) => match line.split_once(' ') {
                     Some(("passed", hash)) => return Ok(RunOutcome::Passed { hash: hash.to_owned() }),
                     Some(("failed", why)) => return failed(why),
-                    // Other lines are output of the product.
+                    // Any other line was printed by the code under test.
                     _ => {}
                 },
                 Err(RecvTimeoutError::Disconnected) => return failed(&self.describe_death()?),
@@ -116,13 +116,13 @@ impl Simulator {
 
     fn read_cpu_time(&self) -> Result<Duration> {
         let stat = self.read_proc("stat")?;
-        // The times in user and kernel mode are the 12th and 13th field after the name, which may have blanks.
+        // `utime` and `stime` are the 12th and 13th fields after the process name, which may itself contain spaces.
         let (_, fields) = stat.rsplit_once(") ").context("/proc/PID/stat has no name")?;
         let ticks: Result<u32, _> = fields.split(' ').skip(11).take(2).map(str::parse::<u32>).sum();
         Ok(TICK * ticks.context("/proc/PID/stat has no times")?)
     }
 
-    /// Returns 0 for a process that has ended.
+    /// Returns the child's resident set size, or 0 if it has exited.
     fn read_resident_kib(&self) -> Result<u64> {
         let status = self.read_proc("status")?;
         let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));

@@ -2,11 +2,11 @@
 //!
 //! | path | holds |
 //! |---|---|
-//! | `draw.json` | the options of the draw, and its mutants |
-//! | `copy`, `target` | the repository with its switches, and cargo's files |
-//! | `sim-node` or `sim` | the program, once its build has ended |
-//! | `surveys/PROFILE.json` | the seeds of a profile, and the mutants that each reaches |
-//! | `verdicts/NUMBER.json` | the last verdict of a mutant |
+//! | `draw.json` | the sampling options and the sampled mutants |
+//! | `copy`, `target` | the instrumented repository and its build output |
+//! | `sim-node` or `sim` | the simulator binary, once the build has finished |
+//! | `surveys/PROFILE.json` | a profile's seeds, and the mutants that each reaches |
+//! | `verdicts/NUMBER.json` | a mutant's latest verdict |
 
 use crate::places::Site;
 use anyhow::{Context, Result, ensure};
@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fmt, io};
 
-/// The profiles, by the names that `sim sweep` has for them.
+/// The profile names, as accepted by `sim sweep`.
 pub const PROFILES: [&str; 8] = ["engine", "aof", "txn", "cluster", "replicated", "redis", "replica", "node"];
 const SERVER_PROFILES: [&str; 3] = ["redis", "replica", "node"];
 /// The file that marks a directory as a results directory. The running command holds a lock on it.
@@ -27,11 +27,11 @@ const LOCK: &str = "mutation.lock";
 #[derive(Serialize, Deserialize)]
 pub struct Draw {
     pub seed: u64,
-    /// The number of mutants. Until the first build has ended, `mutants` has spare ones too.
+    /// The number of mutants to test. Until the first build finishes, `mutants` also contains spares.
     pub count: usize,
     pub profiles: Vec<String>,
     pub is_debug: bool,
-    /// The number of sites that were drawn from.
+    /// The total number of sites that the mutants were sampled from.
     pub places: usize,
     pub mutants: Vec<Mutant>,
 }
@@ -65,10 +65,10 @@ pub struct Survey {
 #[derive(Serialize, Deserialize)]
 pub struct SurveyedSeed {
     pub seed: u64,
-    /// The hash over the events of the run.
+    /// The run's event hash.
     pub hash: String,
     pub cost: Duration,
-    /// The mutants that would change the run, in rising order.
+    /// The mutants that would change this run, in ascending order.
     pub reached: Vec<usize>,
 }
 
@@ -81,7 +81,7 @@ pub enum Verdict {
         cost: Duration,
     },
     Survived {
-        /// The number of surveyed seeds that reach it.
+        /// The number of surveyed seeds that reach the mutant.
         seeds: usize,
         runs: usize,
         /// The number of runs whose events differ from those in the survey.
@@ -115,7 +115,8 @@ impl fmt::Display for Store {
 }
 
 impl Store {
-    /// Opens or creates the directory. It refuses one with other files, since a build deletes files below it.
+    /// Opens or creates the results directory. Refuses a directory with unrelated files, because a build deletes files
+    /// in it.
     pub fn open(dir: &Path) -> Result<Store> {
         let context = || format!("cannot use {}", dir.display());
         fs::create_dir_all(dir).with_context(context)?;
@@ -124,7 +125,7 @@ impl Store {
         Ok(Store { dir: dir.canonicalize().with_context(context)? })
     }
 
-    /// Keeps other commands from changing the directory until the file is dropped.
+    /// Locks the directory against other commands until the returned file is dropped.
     pub fn lock(&self) -> Result<File> {
         let file = File::create(self.dir.join(LOCK)).with_context(|| format!("cannot write into {self}"))?;
         file.try_lock().with_context(|| format!("another command is using {self}; wait, or choose another --dir"))?;
@@ -179,7 +180,7 @@ impl Store {
         remove(&self.dir.join("verdicts"))
     }
 
-    /// Deletes the program, and the surveys, which are valid for one build only.
+    /// Deletes the simulator binary along with the surveys, which are only valid for that build.
     pub fn remove_build(&self, draw: &Draw) -> Result<()> {
         remove(&self.program(draw))?;
         remove(&self.dir.join("surveys"))
@@ -200,7 +201,7 @@ impl Store {
     }
 }
 
-/// Lets `fill` write a temporary file, and renames that to `path`.
+/// Calls `fill` to write a temporary file, and then renames it to `path`.
 fn write_atomically(path: &Path, fill: impl FnOnce(&Path) -> io::Result<()>) -> Result<()> {
     let context = || format!("cannot write {}", path.display());
     let temporary = path.with_extension("new");

@@ -1,8 +1,8 @@
-//! The switches of mutants. `cargo mutate` adds this file to its copy of the product, as the module `mutant`.
+//! Runtime switches for mutants. `cargo mutate` adds this file to the instrumented copy as the `mutant` module.
 //!
-//! `AIDB_MUTANT` has the number of the mutant that is on. `AIDB_MUTANT_HITS` names a file with one byte for each
-//! mutant. The file is mapped into memory, so the survey can read and clear it between two seeds. Without both
-//! variables the program behaves like the original.
+//! `AIDB_MUTANT` selects the mutant to enable. `AIDB_MUTANT_HITS` is the path to a file with one hit byte per mutant,
+//! which is memory-mapped so that the survey can read and clear it between seeds. If neither variable is set, the
+//! program behaves like the original.
 #![allow(unsafe_code, reason = "maps a file")]
 
 use std::os::fd::AsRawFd;
@@ -30,10 +30,10 @@ static HITS: LazyLock<&[AtomicU8]> = LazyLock::new(|| {
         .expect("AIDB_MUTANT_HITS must be the path to a writable file");
     let length = file.metadata().expect("an open file has a length").len() as usize;
 
-    // SAFETY: the system chooses an unused address.
+    // SAFETY: with a null address, the kernel picks an unused range, so no existing mapping is replaced.
     let start = unsafe { mmap(std::ptr::null_mut(), length, PROT_READ_WRITE, MAP_SHARED, file.as_raw_fd(), 0) };
     assert!(start.addr() != usize::MAX, "cannot map the hits file");
-    // SAFETY: the mapping has this length and is never removed, and the file keeps its length.
+    // SAFETY: the mapping is `length` bytes long and is never unmapped, and the file is never resized.
     unsafe { std::slice::from_raw_parts(start.cast(), length) }
 });
 

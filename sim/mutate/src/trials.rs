@@ -1,10 +1,11 @@
 //! Surveys which seeds reach each mutant, then runs each mutant on those seeds.
 //!
-//! A seed reaches a mutant if the switch would change its control flow: a condition that is forced to false must have
-//! been true. Runs are deterministic, so every other seed makes the same run with the switch on.
+//! A seed reaches a mutant if enabling it would change the run's control flow. For example, a condition that the mutant
+//! forces to false must have been true at least once. Because runs are deterministic, the mutant cannot affect any
+//! other seed.
 //!
-//! **Limit:** code that runs once in a process, such as the building of a table, counts as reached by one seed of each
-//! profile.
+//! **Limit:** code that runs once per process, such as lazy table initialization, counts as reached by only one seed
+//! per profile.
 
 use crate::simulator::{RunOutcome, Simulator};
 use crate::store::{Draw, PROFILES, Store, Survey, SurveyedSeed, Verdict};
@@ -15,7 +16,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// The time limit of a run in the survey, as in a sweep.
+/// The timeout for one survey run, which matches the sweep's.
 const SURVEY_RUN_TIMEOUT: Duration = Duration::from_secs(180);
 /// The survey gives up on a profile if this many seeds fail before one passes.
 const FIRST_FAILURES_MAX: usize = 20;
@@ -25,7 +26,7 @@ const SEEDS_PER_PROFILE: u64 = 1_000_000;
 /// A mutant hangs if a run takes this many times as long as in the survey, plus the mutant's whole time budget.
 const SLOWDOWN_MAX: u32 = 10;
 
-/// Does `work` for all items on `jobs` threads. After an error no further item is begun.
+/// Calls `work` on each item, using `jobs` threads. No new items are started after an error.
 pub fn in_parallel<T: Sync>(items: &[T], jobs: usize, work: impl Fn(&T) -> Result<()> + Sync) -> Result<()> {
     let next = AtomicUsize::new(0);
     let worker = || -> Result<()> {
@@ -44,7 +45,7 @@ pub fn in_parallel<T: Sync>(items: &[T], jobs: usize, work: impl Fn(&T) -> Resul
     })
 }
 
-/// Returns the surveys of all profiles. Runs any that are missing, with `budget` for each.
+/// Returns every profile's survey, first running any missing ones for `budget` each.
 pub fn survey_all(store: &Store, draw: &Draw, budget: Duration, jobs: usize) -> Result<Vec<Survey>> {
     in_parallel(&draw.profiles, jobs, |profile| {
         if store.survey(profile)?.is_none() {
@@ -102,14 +103,15 @@ fn survey(store: &Store, draw: &Draw, profile: &str, budget: Duration) -> Result
     Ok(survey)
 }
 
-/// The seeds of one profile that a mutant has still to survive.
+/// One profile's seeds that have not been run against the mutant yet.
 struct Queue<'a> {
     profile: &'a str,
     seeds: VecDeque<&'a SurveyedSeed>,
     cost: Duration,
 }
 
-/// Runs the seeds that reach a mutant, until one fails or `budget` is spent. The profiles get equal shares of it.
+/// Runs the seeds that reach a mutant until one fails or `budget` is spent. The budget is split evenly between
+/// profiles.
 pub fn try_mutant(store: &Store, draw: &Draw, surveys: &[Survey], number: usize, budget: Duration) -> Result<Verdict> {
     let mut queues = Vec::new();
     for survey in surveys {

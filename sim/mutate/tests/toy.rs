@@ -1,4 +1,4 @@
-//! Measures a toy repository, whose product has one mutant of each fate, from the draw to the report.
+//! End-to-end tests that run `cargo mutate` on a toy repository with one mutant for each possible verdict.
 
 use std::fs;
 use std::path::Path;
@@ -45,7 +45,7 @@ pub fn work(seed: u64, log: &mut Vec<u64>, notes: &mut Vec<u64>) {
 }
 ";
 
-/// It checks the log and not the notes. Seed 1 fails by itself.
+/// A fake simulator that checks `log` but ignores `notes`. Seed 1 fails even without a mutant.
 const SIMULATOR: &str = r#"
 fn main() {
     for line in std::io::stdin().lines() {
@@ -80,7 +80,7 @@ fn toy() -> tempfile::TempDir {
     root
 }
 
-/// Returns the output of a command, or its errors.
+/// Runs `cargo mutate`, and returns its stdout on success or its stderr on failure.
 fn mutate(root: &Path, arguments: &str) -> Result<String, String> {
     let mut command = Command::new(env!("CARGO_BIN_EXE_mutate"));
     let output = command.args(arguments.split(' ')).current_dir(root).output().unwrap();
@@ -118,12 +118,12 @@ fn each_mutant_gets_a_verdict_and_a_new_checker_kills_the_survivor() {
     ];
     assert_contains_all(&report, &verdicts);
 
-    // A repeated run has nothing left to do, and a new draw does not delete the results unasked.
+    // A second run has nothing left to do, and a new draw refuses to delete the results without `--replace`.
     assert_eq!(mutate(root, "run").unwrap(), mutate(root, "report").unwrap());
     assert_contains_all(&mutate(root, "draw --profile engine").unwrap_err(), &["--replace"]);
     assert_contains_all(&mutate(root, "run 99").unwrap_err(), &["there is no mutant 99"]);
 
-    // The mutants keep their numbers in a product whose lines have moved.
+    // Mutants keep their numbers when their source lines move.
     let survivor = report.lines().find(|line| line.contains("src/toy.rs:3:")).unwrap();
     let number = survivor.split_whitespace().next().unwrap();
     fs::write(root.join("src/toy.rs"), format!("\n{PRODUCT}")).unwrap();

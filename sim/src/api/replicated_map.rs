@@ -5,7 +5,7 @@ use aidb::replicated::{View, load_stopped};
 use aidb::{Options, Result};
 use std::path::Path;
 
-/// Reads the map that the nodes of a test have left in `dir`, without starting them.
+/// Reads the map that the test's nodes left in `dir`, without starting them.
 ///
 /// The view contains every acknowledged write. It may also contain writes with an unknown outcome and keys that are due
 /// to expire.
@@ -19,7 +19,7 @@ pub fn map(disks: &[SimEnv], dir: impl AsRef<Path>) -> Result<View> {
 /// Like [`map`], for data that requires `options` to read, such as encryption keys.
 ///
 /// # Errors
-/// As [`map`].
+/// Same as [`map`].
 pub fn map_with(disks: &[SimEnv], dir: impl AsRef<Path>, options: Options) -> Result<View> {
     load_stopped(disks, dir.as_ref(), options)
 }

@@ -44,7 +44,7 @@ pub fn world(events: Vec<FaultEvent>) -> WorldConfig {
 /// Runs a scenario with these fault events.
 ///
 /// # Panics
-/// If the run ends in a violation, including a failed assertion in the scenario.
+/// Panics if the run ends in a violation, which includes a failed assertion in the scenario.
 pub fn told(events: Vec<FaultEvent>, body: impl FnOnce(&mut Harness)) -> Outcome {
     let outcome = run(&world(events.clone()), body);
     assert_eq!(outcome.violation, None, "{events:?}");
@@ -60,7 +60,7 @@ const FAULT_SAMPLES: u64 = 10;
 /// Plain `cargo test` tries only some of the writes, see [`test_scale`](crate::test_scale).
 ///
 /// # Panics
-/// As [`told`].
+/// Same as [`told`].
 pub fn at_each(fault: impl Fn(u64) -> FaultEvent, scenario: impl Fn(&mut Harness)) -> u64 {
     let ios = told(Vec::new(), &scenario).mutating_ios;
     for io in sampled(0..ios, FAULT_SAMPLES) {
@@ -74,7 +74,7 @@ pub fn at_each(fault: impl Fn(u64) -> FaultEvent, scenario: impl Fn(&mut Harness
 /// Plain `cargo test` tries only some of these crashes, see [`test_scale`](crate::test_scale).
 ///
 /// # Panics
-/// As [`told`].
+/// Same as [`told`].
 pub fn crash_at_each(scenario: impl Fn(&mut Harness)) {
     let ios = told(Vec::new(), &scenario).mutating_ios;
     assert!(ios > 5, "the scenario is too short: {ios} operations");
@@ -103,7 +103,7 @@ pub fn process<T: 'static>(harness: &mut Harness, scenario: impl FnOnce(&SimEnv)
 /// healthy disk.
 ///
 /// # Panics
-/// If the closure fails or does not finish.
+/// Panics if the closure fails or does not finish.
 pub fn healed<T: 'static>(harness: &mut Harness, scenario: impl FnOnce(&SimEnv) -> aidb::Result<T> + 'static) -> T {
     harness.set_faults(false);
     harness.set_crashes(false);
@@ -122,10 +122,10 @@ pub fn files(harness: &Harness, dir: &str, suffix: &str) -> Vec<PathBuf> {
     found
 }
 
-/// Flips a bit of a file, on the disk itself.
+/// Flips one bit in a file and syncs the change to disk.
 ///
 /// # Panics
-/// If the file has no such byte.
+/// Panics if the file has no byte at `offset`.
 pub fn flip(harness: &Harness, path: &Path, offset: u64) {
     let opened = harness.env().disk().open(path, OpenMode::ReadWrite);
     let flipped = opened.and_then(|file| {

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 /// An independent random stream for one component of the simulation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Stream {
-    /// The fiber to run, the waiter to wake.
+    /// Which fiber runs next, and which waiter is woken.
     Scheduler,
     /// The disk.
     Disk,
@@ -22,7 +22,7 @@ pub enum Stream {
     Network,
     /// Clocks.
     Clock,
-    /// Operations, keys and values of the test.
+    /// The test's operations, keys and values.
     Workload,
     /// [`aidb::env::Env::rand_u64`].
     Program,
@@ -44,7 +44,7 @@ pub struct Draw {
 /// Where random choices come from.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChooserConfig {
-    /// ChaCha8 from the seed, one generator for each stream: the same on every machine.
+    /// Uses one ChaCha8 generator per stream, derived from the seed. The output is the same on every machine.
     #[default]
     Seeded,
     /// Replays recorded choices per stream. Yields 0 when a stream is exhausted or a value is out of range.
@@ -72,7 +72,7 @@ enum Source {
     Exhaustive(std::vec::IntoIter<u64>),
 }
 
-/// A chooser without a source: every draw is 0.
+/// The default chooser has no source of randomness and always returns 0.
 impl Default for Chooser {
     fn default() -> Chooser {
         Chooser::new(0, &ChooserConfig::Bytes(Vec::new()))
@@ -80,7 +80,7 @@ impl Default for Chooser {
 }
 
 impl Chooser {
-    /// Builds the chooser of a run.
+    /// Creates the chooser for a run.
     pub fn new(seed: u64, config: &ChooserConfig) -> Chooser {
         let source = match config {
             ChooserConfig::Seeded => Source::Seeded(std::array::from_fn(|stream| {
@@ -117,7 +117,7 @@ impl Chooser {
     /// Returns a number below `n`.
     ///
     /// # Panics
-    /// If `n` is 0.
+    /// Panics if `n` is 0.
     #[inline]
     pub fn below(&mut self, stream: Stream, n: u64) -> u64 {
         assert!(n > 0, "cannot choose from an empty range");
@@ -144,7 +144,7 @@ impl Chooser {
         value
     }
 
-    /// Returns 64 random bits. Under `Exhaustive` always 0, because there would be too many choices.
+    /// Returns 64 random bits. Always returns 0 under `Exhaustive`, because there are too many values to enumerate.
     pub fn bits(&mut self, stream: Stream) -> u64 {
         match &mut self.source {
             Source::Seeded(rngs) => {
@@ -179,7 +179,7 @@ fn bytes_below(bytes: &mut std::vec::IntoIter<u8>, n: u64) -> u64 {
     value % n
 }
 
-/// Returns the pure random function of (`seed`, `site`, `index`) that decides every fault.
+/// Returns a pseudorandom number that depends only on `seed`, `site` and `index`. Every fault is decided this way.
 #[inline]
 pub fn roll(seed: u64, site: &str, index: u64) -> u64 {
     roll_at(seed ^ aidb::base::hash::hash64(site.as_bytes(), 0), index)
@@ -188,7 +188,7 @@ pub fn roll(seed: u64, site: &str, index: u64) -> u64 {
 /// [`roll`] with the site already mixed into the seed.
 #[inline]
 pub(crate) fn roll_at(site_seed: u64, index: u64) -> u64 {
-    // Two rounds of splitmix64's finalizer: neighbouring indices are independent.
+    // Apply splitmix64's finalizer twice, so that neighbouring indices give independent results.
     let mut z = finalize(site_seed.wrapping_add(index.wrapping_mul(0x9e37_79b9_7f4a_7c15)));
     z = finalize(z ^ site_seed.rotate_left(32));
     z
@@ -233,13 +233,13 @@ impl Salted {
         choices[self.below(choices.len() as u64) as usize]
     }
 
-    /// Draws a choice from a table of weights; see [`choose_by`].
+    /// Makes a weighted random choice from `table`. See [`choose_by`].
     pub(crate) fn choose<T: Copy>(&mut self, table: &[(T, u64)]) -> T {
         choose_by(table, |n| self.below(n))
     }
 
-    /// Chooses an index of `weights` with a probability in proportion to its weight; returns the length if all weights
-    /// are 0.
+    /// Returns a random index into `weights`, with probability proportional to its weight. Returns `weights.len()` if
+    /// all weights are 0.
     pub(crate) fn weighted(&mut self, weights: &[u64]) -> usize {
         let mut remaining = self.below(weights.iter().sum::<u64>().max(1));
         for (slot, weight) in weights.iter().enumerate() {
@@ -252,7 +252,7 @@ impl Salted {
     }
 }
 
-/// Returns a choice of `table` with a probability in proportion to its weight; the last one if all weights are 0.
+/// Picks an entry from `table` with probability proportional to its weight, or the last entry if all weights are 0.
 ///
 /// Calls `below` once, so reordering or reweighting the rows changes what a seed generates.
 pub(crate) fn choose_by<T: Copy>(table: &[(T, u64)], below: impl FnOnce(u64) -> u64) -> T {
@@ -297,7 +297,7 @@ enum ExplorerState {
 }
 
 impl Explorer {
-    /// Returns the chooser of the next run, or `None` after the last one.
+    /// Returns the chooser configuration for the next run, or `None` once every run has been explored.
     #[expect(clippy::should_implement_trait, reason = "each answer needs the draws of the run before")]
     pub fn next(&mut self) -> Option<ChooserConfig> {
         assert!(
@@ -312,7 +312,7 @@ impl Explorer {
         Some(ChooserConfig::Exhaustive(self.draws.iter().map(|draw| draw.value).collect()))
     }
 
-    /// Records the draws of the run that [`next`](Self::next) requested.
+    /// Records the choices made during the run returned by [`next`](Self::next).
     pub fn ran(&mut self, draws: &[Draw]) {
         self.draws = draws.to_vec();
         self.state = ExplorerState::Ran;

@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The kind of an event, with the meaning of its two operands.
+/// The event kind. Variants document what their two operands mean.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[repr(u8)]
 #[allow(missing_docs, reason = "the names say it")]
@@ -31,7 +31,7 @@ pub enum Event {
     Unlock,
     ReadLock,
     ReadUnlock,
-    /// Operands: condition variable, time-out in nanoseconds.
+    /// Operands: condition variable, timeout in nanoseconds.
     Wait,
     /// Operands: condition variable, 1 if timed out.
     Woken,
@@ -43,14 +43,14 @@ pub enum Event {
     /// Operands: nanoseconds, 0.
     Sleep,
     Yield,
-    /// Operands: the reading, 0.
+    /// Operands: clock value, 0.
     Now,
     Wall,
     /// Operands: the number, 0.
     Random,
     /// Operands: hash of the site, 1 if it fires.
     Buggify,
-    /// Operands: hash of the mark, 0.
+    /// Operands: hash of the coverage point, 0.
     Mark,
     /// Operands: inode, mode.
     Open,
@@ -94,17 +94,17 @@ pub enum Event {
 pub struct TraceEvent {
     /// The event's index in the run. Annotations take the index of the next event.
     pub index: u64,
-    /// Its time, in simulated nanoseconds.
+    /// When the event occurred, in simulated nanoseconds.
     pub ns: u64,
     /// The fiber that caused it; `None` for the world itself.
     pub fiber: Option<u32>,
-    /// Its kind.
+    /// The event kind.
     pub event: Event,
     /// First operand.
     pub a: u64,
     /// Second operand.
     pub b: u64,
-    /// The name of its object: a path, a thread, a mark.
+    /// What the event refers to, such as a path, a thread name or a coverage point.
     pub note: String,
 }
 
@@ -116,7 +116,7 @@ impl fmt::Display for TraceEvent {
     }
 }
 
-/// The hash, and the events if they are recorded.
+/// The rolling event hash, plus the events themselves if recording is enabled.
 #[derive(Debug, Default)]
 pub(crate) struct Trace {
     pub(crate) hash: u64,
@@ -157,7 +157,7 @@ impl Trace {
     }
 }
 
-/// Folds `value` into `state`: one wide multiplication.
+/// Folds `value` into `state` with a single 128-bit multiplication.
 #[inline]
 pub(crate) fn mix(state: u64, value: u64) -> u64 {
     let product = u128::from(state ^ 0xa076_1d64_78bd_642f) * u128::from(value ^ 0xe703_7ed1_a0b4_28db);

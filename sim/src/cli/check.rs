@@ -1,4 +1,4 @@
-//! `sim check`: is the simulation itself deterministic?
+//! `sim check`: verifies that the simulation is deterministic.
 
 use super::{Common, Seeds};
 use crate::campaign::{Fingerprint, fingerprint};

@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-/// Returns whether an argument names a profile or a case that this program cannot run.
+/// Returns whether `argument` refers to a profile or case that this binary cannot run.
 fn needs_server(argument: &str) -> bool {
     if argument.ends_with(".simcase") {
         return Case::read(argument.as_ref())
@@ -15,10 +15,10 @@ fn needs_server(argument: &str) -> bool {
     argument.split(['=', ',', ':']).any(|word| word.parse().is_ok_and(|profile: Profile| !profile.can_run()))
 }
 
-/// Replaces this process by `sim-node` if its arguments ask for that.
+/// Replaces this process with `sim-node` if any command-line argument requires the server.
 ///
 /// # Errors
-/// That program cannot be started.
+/// Fails if `sim-node` cannot be started.
 pub(super) fn if_needed() -> Result<(), String> {
     let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
     if !arguments.iter().filter_map(|argument| argument.to_str()).any(needs_server) {
@@ -31,7 +31,7 @@ pub(super) fn if_needed() -> Result<(), String> {
         && std::env::var_os("CARGO_MANIFEST_DIR").is_some_and(|dir| dir == env!("CARGO_MANIFEST_DIR"));
     let cargo = if is_run_by_cargo { std::env::var_os("CARGO") } else { None };
     let mut command = match cargo {
-        // The caller of `cargo run` expects the current source.
+        // Go through cargo, because someone using `cargo run` expects an up-to-date build.
         Some(cargo) => {
             let mut command = Command::new(cargo);
             command.args(["run", "--manifest-path", concat!(env!("CARGO_MANIFEST_DIR"), "/node/Cargo.toml")]);

@@ -1,4 +1,4 @@
-//! `sim meta`: does one operation log give the same answers under every set of options?
+//! `sim meta`: checks that an operation log gives the same results under different option sets.
 
 use super::{Common, Seeds};
 use crate::profile::Profile;

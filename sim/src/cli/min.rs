@@ -54,7 +54,7 @@ impl Command {
     }
 }
 
-/// Prints the faults, steps and schedule of a case, unless they are more than `lines_max`.
+/// Prints a case's faults, steps and schedule. The faults and steps are omitted if they exceed `lines_max` lines.
 pub(super) fn print_details(case: &Case, indent: &str, lines_max: usize) {
     let mut lines = case.workload.lines();
     if let FaultPlan::Explicit(events) = &case.world.plan {

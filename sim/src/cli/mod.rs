@@ -57,7 +57,7 @@ enum Command {
     Trials(trials::Command),
 }
 
-/// Options of every command that makes cases from seeds.
+/// Options shared by all commands that generate cases from seeds.
 #[derive(Args, Clone)]
 struct Common {
     /// The workload to simulate
@@ -106,7 +106,7 @@ impl Effort {
     }
 }
 
-/// `A..B`: the seeds from A to before B. A single number N stands for 0..N.
+/// A half-open seed range, written `A..B`. A single number N means `0..N`.
 #[derive(Clone, Debug)]
 struct Seeds(std::ops::Range<u64>);
 
@@ -172,7 +172,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Ends the program silently when its output is closed, as in `sim trace 1 | head`.
+/// Installs a panic hook that exits silently when stdout is closed, as in `sim trace 1 | head`.
 fn exit_on_broken_pipe() {
     let previous_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -184,7 +184,7 @@ fn exit_on_broken_pipe() {
     }));
 }
 
-/// Prints a failure with its replay line and writes its `.simcase`.
+/// Prints a failure with its replay command, and writes its `.simcase` file.
 fn report(case: &Case) {
     let Some(violation) = &case.violation else { return };
     println!("VIOLATION at seed {} ({}): {violation}", case.world.seed, checker(&violation.kind));
@@ -223,7 +223,7 @@ fn clear_progress() {
     }
 }
 
-/// A seed or a `.simcase` file.
+/// Returns the case for `text`, which is either a seed or the path to a `.simcase` file.
 fn load_case(text: &str, common: &Common) -> Result<Case, String> {
     match text.parse::<u64>() {
         Ok(seed) => Ok(common.profile.case(seed, &common.planted()?)),

@@ -1,4 +1,4 @@
-//! `sim mutants`: does the simulation find known bugs?
+//! `sim mutants`: checks that the simulation detects planted bugs.
 
 use super::{Common, Effort};
 use crate::campaign::{Mutant, mutants};
@@ -34,7 +34,7 @@ pub(crate) struct Command {
 impl Command {
     pub(crate) fn run(self) -> Result<bool, String> {
         let mut bugs = self.common.profile.planted_bugs();
-        // Bugs that only another profile reaches are planted there.
+        // Some bugs are unreachable from the engine profile, so search for them with the profile that can reach them.
         let other_profiles: &[ProfileBugs] = if self.common.profile == Profile::Engine { OTHER_PROFILES } else { &[] };
         bugs.extend(other_profiles.iter().flat_map(|(_, bugs)| *bugs));
         if let Some(name) = self.names.iter().find(|name| !bugs.iter().any(|(known, _)| known == name)) {

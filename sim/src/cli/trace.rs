@@ -61,7 +61,7 @@ impl Command {
             write(file, &page())?;
         }
 
-        // A closed pipe (`| head`) is no failure.
+        // Ignore write errors, because a closed pipe (as with `| head`) is not a failure.
         let _ = std::io::Write::write_all(&mut std::io::stdout().lock(), out.as_bytes());
         match &outcome.violation {
             Some(violation) => eprintln!("VIOLATION: {violation}"),

@@ -3,23 +3,23 @@
 use super::{At, Fault, Faults};
 use crate::base::chooser::roll_at;
 
-/// The maximum drift of a clock in parts per million: ten times that of a bad quartz.
+/// The maximum clock drift in parts per million, ten times worse than a poor quartz oscillator.
 const DRIFT_PPM_MAX: u64 = 10_000;
 const MILLION: u128 = 1_000_000;
 
-/// The clock of one node. It is exact until a fault changes it.
+/// A node's clock, which keeps exact time until a fault changes it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Clock {
     /// When the drift last changed, and the clock's reading at that time, in nanoseconds.
     last_change: (u64, u64),
-    /// Its speed since then, relative to real time, in parts per million.
+    /// The drift since `last_change`, in parts per million.
     drift_ppm: i32,
     /// The wall-clock offset, in microseconds.
     pub(crate) ahead_us: i64,
 }
 
 impl Clock {
-    /// Returns its reading at `now_ns`. Readings never decrease.
+    /// Returns the clock's reading at simulated time `now_ns`. Readings never decrease.
     #[inline]
     pub(crate) fn shows(&self, now_ns: u64) -> u64 {
         let elapsed = now_ns - self.last_change.0;
@@ -36,7 +36,7 @@ impl Clock {
         u64::try_from((u128::from(ns) * MILLION).div_ceil(self.speed())).unwrap_or(u64::MAX)
     }
 
-    /// Returns how far it advances in a million nanoseconds.
+    /// Returns how many nanoseconds the clock advances per million simulated nanoseconds.
     fn speed(&self) -> u128 {
         MILLION.saturating_add_signed(self.drift_ppm.into())
     }
@@ -49,7 +49,7 @@ impl Clock {
 }
 
 impl Faults {
-    /// Changes the clock of a node, if one changes in `second`.
+    /// Applies the clock fault scheduled for `second`, if any.
     pub(super) fn maybe_change_clock(&mut self, second: u64, now_ns: u64, nodes: u8) {
         let at = At::Second(second);
         let site = self.sites.second ^ 8;

@@ -1,10 +1,10 @@
-//! Descriptions of fault events, for the report of a failing run.
+//! Human-readable descriptions of fault events, for failure reports.
 
 use crate::{At, Cut, Fault, FaultEvent, Loss, LossMode};
 use std::fmt;
 use std::time::Duration;
 
-/// The names of the nodes from 1 up. A node without a name is shown by its number.
+/// Node names, starting with node 1. Unnamed nodes are shown by number.
 #[derive(Clone, Copy)]
 struct Names<'a>(&'a [String]);
 
@@ -58,7 +58,7 @@ impl fmt::Display for FaultEvent {
 }
 
 impl FaultEvent {
-    /// Describes a fault that a thread of `node` ran into, in a world whose nodes have `names`.
+    /// Describes a fault that hit a thread on `node`, using `names` to refer to nodes.
     pub(crate) fn describe(&self, node: u8, names: &[String]) -> String {
         let victim = match (self.at, self.fault) {
             (At::Frame { from, .. }, Fault::Crash { .. }) => from,

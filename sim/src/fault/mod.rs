@@ -1,12 +1,11 @@
 //! Faults: what can fail, when it fails, and how a run is configured.
 //!
-//! A fault is a pure function of (seed, kind, index). The index counts mutating disk operations, all disk operations,
-//! restarts or readings of the wall clock ([`At`]). No fault draws from a shared stream, so the removal of one does not
-//! affect the others, and a failing run shrinks. Every fault that had an effect is recorded in
-//! [`crate::Outcome::fired`] as a [`FaultEvent`]. A run driven by [`FaultPlan::Explicit`] with that list is the same
-//! run.
+//! A fault is a pure function of (seed, kind, index), where the index counts mutating disk operations, all disk
+//! operations, restarts or wall-clock reads (see [`At`]). Because faults share no random stream, removing one does not
+//! affect the others, which is what makes shrinking possible. Every fault that had an effect is recorded in
+//! [`crate::Outcome::fired`] as a [`FaultEvent`], and passing that list to [`FaultPlan::Explicit`] reproduces the run.
 //!
-//! The campaign builds it, usually with [`FaultConfig::swarm`]; the world reads it on its own thread.
+//! A campaign builds the configuration, usually with [`FaultConfig::swarm`], and the world reads it on its own thread.
 
 mod clock;
 mod describe;
@@ -25,12 +24,12 @@ use std::collections::BTreeMap;
 use std::mem::discriminant;
 use thread_delay::ThreadDelays;
 
-/// A probability in parts per million; 0 switches the fault off.
+/// A probability in parts per million. Zero disables the fault.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Rate(pub u32);
 
 impl Rate {
-    /// One in `n`.
+    /// Returns a probability of one in `n`.
     pub const fn one_in(n: u32) -> Rate {
         Rate(if n == 0 { 0 } else { 1_000_000u32.div_ceil(n) })
     }
@@ -51,24 +50,24 @@ pub enum At {
     Op(u64),
     /// Before the n-th restart of the process (the first restart is 0).
     Restart(u64),
-    /// The n-th reading of the wall clock.
+    /// The n-th wall-clock read.
     WallRead(u64),
-    /// The n-th operation of the archive.
+    /// The n-th archive operation.
     Remote(u64),
     /// The n-th switch point, or the first one after it that a thread reaches.
     Point(u64),
     /// The n-th frame that one node sends to another.
     Frame {
-        /// The number of the sender.
+        /// The sending node.
         from: u8,
-        /// The number of the receiver.
+        /// The receiving node.
         to: u8,
-        /// Counted for this pair.
+        /// The frame index, counted separately for each sender-receiver pair.
         n: u64,
     },
-    /// From the beginning of the n-th simulated second.
+    /// The start of the n-th simulated second.
     Second(u64),
-    /// When the other faults end.
+    /// The end of the fault phase.
     End,
 }
 
@@ -79,7 +78,8 @@ pub enum LossMode {
     All,
     /// No write is lost: the system wrote everything back just in time.
     Nothing,
-    /// The operations up to some moment survive, over all files and directories. The last one may be torn at any byte.
+    /// Operations up to some point in time survive, across all files and directories. The last one may be torn at any
+    /// byte.
     Prefix,
     /// Any subset of 512-byte sectors and of directory operations survives, in any order.
     Sectors,
@@ -90,9 +90,9 @@ pub enum LossMode {
 /// The outcome of one power loss: its mode, and a salt that decides the details.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Loss {
-    /// The mode.
+    /// The pattern of data loss.
     pub mode: LossMode,
-    /// Decides which sectors, which bytes, which prefix.
+    /// Determines exactly which sectors, bytes or prefix survive.
     pub salt: u64,
 }
 
@@ -104,38 +104,38 @@ impl Loss {
 /// One fault with its parameters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Fault {
-    /// The process dies; with `power` the page cache is lost too. Injected at [`At::Io`], or at a message of
-    /// [`SimNet::send`](crate::SimNet::send).
+    /// The process dies. If `power` is set, the page cache is lost too. Injected at [`At::Io`], or when a message is
+    /// sent with [`SimNet::send`](crate::SimNet::send).
     Crash {
         /// True for a power loss, false for a process crash, which keeps the page cache.
         power: bool,
         /// True if the operation still took effect.
         after: bool,
-        /// The surviving data, for a power loss.
+        /// Which unsynced data survives. Only used for a power loss.
         loss: Loss,
     },
-    /// All nodes of a cluster lose power. Injected at [`At::Io`], of any of them.
+    /// Every node in the cluster loses power. Injected at any node's [`At::Io`].
     Outage {
         /// True if the operation still took effect.
         after: bool,
-        /// The surviving data.
+        /// Which unsynced data survives.
         loss: Loss,
     },
-    /// A sync of a file or directory fails. Its pages are then clean but lost. Injected at [`At::Io`].
+    /// A file or directory sync fails, leaving its pages marked clean but not durable. Injected at [`At::Io`].
     SyncFail {
         /// True if the error is "no space" (delayed allocation), false for an I/O error.
         no_space: bool,
         /// Decides which sectors reached the disk despite the error.
         salt: u64,
     },
-    /// A write fails with an I/O error after a part of it. Injected at [`At::Io`].
+    /// A write fails partway with an I/O error. Injected at [`At::Io`].
     WriteFail {
         /// Decides how much is written.
         salt: u64,
     },
-    /// The disk is full for the next `ios` mutating operations; the first write is short. Injected at [`At::Io`].
+    /// The disk is full for the next `ios` mutating operations, and the first write is short. Injected at [`At::Io`].
     NoSpace {
-        /// The number of mutating operations.
+        /// How many mutating operations the disk stays full for.
         ios: u64,
         /// Decides how much of each write fits.
         salt: u64,
@@ -147,7 +147,7 @@ pub enum Fault {
     },
     /// A read returns fewer bytes than requested, at least one. Injected at [`At::Op`].
     ReadShort {
-        /// Decides how many bytes.
+        /// Decides how many bytes are returned.
         salt: u64,
     },
     /// An operation hangs. Injected at [`At::Op`].
@@ -174,7 +174,7 @@ pub enum Fault {
     },
     /// The wall clock jumps. Injected at [`At::WallRead`].
     WallStep {
-        /// The distance in microseconds, in either direction.
+        /// The size of the jump in microseconds, negative for a jump backwards.
         micros: i64,
     },
     /// A thread is delayed while the others run. Injected at [`At::Point`].
@@ -182,18 +182,18 @@ pub enum Fault {
         /// The duration, in simulated nanoseconds.
         ns: u64,
     },
-    /// The archive does nothing and returns an error. Injected at [`At::Remote`], like all that follow.
+    /// An archive request fails without taking effect. All `Remote*` faults are injected at [`At::Remote`].
     RemoteFail,
-    /// The archive executes the request, but the answer is lost.
+    /// The archive executes the request, but the response is lost.
     RemoteLost,
     /// A put or delete is reported as failed and executed later, perhaps after a restart.
     RemoteLate {
         /// The number of further archive operations before it is executed.
         after: u64,
     },
-    /// A put receives the answer that the object exists (409, 412).
+    /// A put fails with an "already exists" response (HTTP 409 or 412).
     RemoteConflict {
-        /// True if the object then exists, with other bytes; false if nothing was stored.
+        /// True if an object with different contents exists afterwards, false if nothing was stored.
         foreign: bool,
         /// Determines the stored bytes.
         salt: u64,
@@ -207,15 +207,15 @@ pub enum Fault {
     RemoteGone,
     /// An object is permanently corrupted when it is read.
     RemoteRot {
-        /// Decides which bytes.
+        /// Decides which bytes are corrupted.
         salt: u64,
     },
-    /// An operation of the archive hangs.
+    /// An archive operation hangs.
     RemoteStall {
         /// The duration, in simulated nanoseconds.
         ns: u64,
     },
-    /// A frame is lost. Injected at [`At::Frame`], like the next two.
+    /// A frame is lost. All `Frame*` faults are injected at [`At::Frame`].
     FrameLost,
     /// A frame arrives twice.
     FrameTwice {
@@ -227,43 +227,43 @@ pub enum Fault {
         /// The delay, in simulated nanoseconds.
         ns: u64,
     },
-    /// Nodes cannot reach each other. Injected at [`At::Second`], like all that follow.
+    /// The network is partitioned. Injected at [`At::Second`].
     Cut {
         /// The affected links.
         cut: Cut,
-        /// The duration.
+        /// How long the partition lasts.
         seconds: u64,
     },
-    /// Every message to or from a node is slow.
+    /// Every message to or from a node is delayed. Injected at [`At::Second`].
     Slow {
         /// The node.
         node: u8,
         /// The delay, in simulated nanoseconds.
         ns: u64,
-        /// The duration.
+        /// How long the node stays slow.
         seconds: u64,
     },
-    /// A whole node stops while time goes on.
+    /// All threads on a node are suspended while time keeps advancing. Injected at [`At::Second`].
     Pause {
         /// The node.
         node: u8,
-        /// The number of its steps before it stops.
+        /// How many steps the node takes before the pause begins.
         steps: u32,
         /// The duration, in simulated nanoseconds.
         ns: u64,
     },
-    /// The clock of a node changes. Injected at [`At::Second`].
+    /// A node's clock jumps and changes speed. Injected at [`At::Second`].
     Clock {
         /// The node.
         node: u8,
-        /// The clock's speed from then on, relative to real time, in parts per million.
+        /// The new clock drift, in parts per million.
         drift_ppm: i32,
-        /// How far its date jumps ahead, in microseconds.
+        /// How far the wall clock jumps ahead, in microseconds.
         ahead_us: i64,
     },
     /// A majority of the nodes recovers, and the others stay unavailable. Injected at [`At::End`].
     Left {
-        /// The unavailable nodes: bit `n` is that of node `n`.
+        /// A bitmask of the unavailable nodes, with bit `n` for node `n`.
         nodes: u8,
         /// True if they are dead, false if they are unreachable.
         dead: bool,
@@ -280,19 +280,19 @@ impl Fault {
 /// A fault and its position in the run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FaultEvent {
-    /// The position.
+    /// When the fault is injected.
     pub at: At,
-    /// The fault.
+    /// The fault to inject.
     pub fault: Fault,
 }
 
 impl FaultEvent {
-    /// A power loss at mutating operation `io`, before or after its effect.
+    /// Creates a power loss just before or after mutating operation `io` takes effect.
     pub const fn power_loss(io: u64, after: bool, loss: Loss) -> FaultEvent {
         FaultEvent { at: At::Io(io), fault: Fault::Crash { power: true, after, loss } }
     }
 
-    /// Returns a number that differs for different events.
+    /// Returns a hash that identifies this event in the trace.
     pub(crate) fn hash(&self) -> u64 {
         let at = match self.at {
             At::Io(index) => (1, index),
@@ -344,19 +344,19 @@ impl FaultEvent {
         [at.0, at.1, fault.0, fault.1].into_iter().fold(0, mix)
     }
 
-    /// A process crash at mutating operation `io`, before or after its effect: the page cache stays.
+    /// Creates a process crash just before or after mutating operation `io` takes effect. The page cache survives.
     pub const fn process_crash(io: u64, after: bool) -> FaultEvent {
         FaultEvent { at: At::Io(io), fault: Fault::Crash { power: false, after, loss: Loss::ALL } }
     }
 }
 
-/// The source of the fault events of a run.
+/// Where a run's faults come from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FaultPlan {
-    /// From the seed, with the rates of [`FaultConfig`].
+    /// Generates faults from the seed, at the rates in [`FaultConfig`].
     Seeded,
-    /// Exactly these events; the rates of [`FaultConfig`] do not apply. They come from [`crate::Outcome::fired`] of
-    /// another run, or are written by hand.
+    /// Injects exactly these events, ignoring the rates in [`FaultConfig`]. They can be taken from another run's
+    /// [`crate::Outcome::fired`] or written by hand.
     Explicit(Vec<FaultEvent>),
 }
 
@@ -364,106 +364,106 @@ pub enum FaultPlan {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FaultConfig {
-    // Rates. They apply under `FaultPlan::Seeded` only.
-    /// A crash, for each mutating operation.
+    // Fault rates, which apply only under `FaultPlan::Seeded`.
+    /// Probability of a crash, per mutating operation.
     pub crash: Rate,
     /// The maximum number of crashes in a run.
     pub crashes_max: u64,
     /// The percentage of crashes that are power losses; the others keep the page cache.
     pub crash_power_percent: u8,
-    /// The modes of loss to choose from; empty means all.
+    /// The loss modes to choose from. If empty, all modes are used.
     pub loss_modes: Vec<LossMode>,
-    /// A failing sync, for each sync of a file or directory.
+    /// Probability that a file or directory sync fails.
     pub sync_fail: Rate,
-    /// A failing write, for each write.
+    /// Probability that a write fails.
     pub write_fail: Rate,
-    /// A full-disk episode, for each mutating operation.
+    /// Probability that the disk becomes full, per mutating operation.
     pub no_space: Rate,
-    /// The maximum length of such an episode, in mutating operations.
+    /// The longest the disk stays full, in mutating operations.
     pub no_space_ios_max: u64,
-    /// A failing read, for each read.
+    /// Probability that a read fails.
     pub read_error: Rate,
     /// The percentage of failing reads that fail permanently.
     pub read_error_sticky_percent: u8,
-    /// A short read, for each read.
+    /// Probability that a read is short.
     pub read_short: Rate,
-    /// Flipped bits, for each restart.
+    /// Probability of bit rot, per restart.
     pub bit_rot: Rate,
-    /// A misdirected write, for each restart.
+    /// Probability of a misdirected write, per restart.
     pub misdirected: Rate,
-    /// A lost write, for each restart.
+    /// Probability of a lost write, per restart.
     pub lost_write: Rate,
-    /// A stall, for each disk operation.
+    /// Probability that a disk operation stalls.
     pub stall: Rate,
     /// The longest stall, in simulated nanoseconds.
     pub stall_ns_max: u64,
-    /// A step of the wall clock, for each reading.
+    /// Probability that the wall clock jumps, per clock read.
     pub wall_step: Rate,
-    /// The largest step, in microseconds.
+    /// The largest wall-clock jump, in microseconds.
     pub wall_step_us_max: u64,
-    /// A delayed thread, for each switch point.
+    /// Probability that a thread is delayed, per switch point.
     pub behind: Rate,
-    /// The longest delay, in simulated nanoseconds.
+    /// The longest thread delay, in simulated nanoseconds.
     pub behind_ns_max: u64,
-    /// An operation of the archive that fails without effect.
+    /// Probability that an archive operation fails without taking effect.
     pub remote_fail: Rate,
-    /// An operation of the archive whose answer is lost.
+    /// Probability that an archive response is lost.
     pub remote_lost: Rate,
-    /// A put or delete that is executed late.
+    /// Probability that a put or delete is executed late.
     pub remote_late: Rate,
-    /// A put that fails with an "already exists" conflict.
+    /// Probability that a put fails with an "already exists" conflict.
     pub remote_conflict: Rate,
-    /// A put that stores corrupted data.
+    /// Probability that a put stores corrupted data.
     pub remote_damaged: Rate,
-    /// An object that is lost, for each access.
+    /// Probability that an object is lost, per access.
     pub remote_gone: Rate,
-    /// Object corruption, per read.
+    /// Probability that an object is corrupted, per read.
     pub remote_rot: Rate,
-    /// A stall of the archive, for each operation.
+    /// Probability that an archive operation stalls.
     pub remote_stall: Rate,
     /// The percentage of power losses that affect every node of a cluster.
     pub outage_percent: u8,
-    /// A frame between nodes that is lost.
+    /// Probability that a frame is lost.
     pub frame_lost: Rate,
-    /// A frame between nodes that arrives twice.
+    /// Probability that a frame between nodes is duplicated.
     pub frame_twice: Rate,
-    /// A frame between nodes that is late.
+    /// Probability that a frame is delayed.
     pub frame_late: Rate,
-    /// The longest delay, in simulated nanoseconds.
+    /// The longest frame delay, in simulated nanoseconds.
     pub frame_late_ns_max: u64,
-    /// Nodes that cannot reach each other, for each simulated second.
+    /// Probability of a network partition, per simulated second.
     pub cut: Rate,
-    /// The longest cut, in seconds.
+    /// The longest partition, in seconds.
     pub cut_seconds_max: u64,
-    /// A node whose frames are slow, for each simulated second.
+    /// Probability that a node's network becomes slow, per simulated second.
     pub slow: Rate,
-    /// A node that stops for a while, for each simulated second.
+    /// Probability that a node is paused, per simulated second.
     pub pause: Rate,
     /// The longest pause, in simulated nanoseconds.
     pub pause_ns_max: u64,
-    /// A node whose clock changes its speed and its date, for each simulated second. The date jumps by up to
+    /// Probability that a node's clock jumps and changes speed, per simulated second. The jump is limited to
     /// `wall_step_us_max`.
     pub clock: Rate,
-    /// Nodes that stay unavailable when the other faults end, for each run.
+    /// Probability that some nodes stay unavailable after the fault phase, per run.
     pub left: Rate,
 
-    // Conditions. They apply under every plan.
-    /// The latency of a disk operation is uniform up to this many nanoseconds; 0 for none.
+    // Whole-run conditions, which apply under every plan.
+    /// The maximum disk latency in nanoseconds. Latencies are uniformly distributed, and 0 disables them.
     pub latency_ns_max: u64,
-    /// The latency of an operation of the archive is uniform up to this many nanoseconds; 0 for none.
+    /// The maximum archive latency in nanoseconds. Latencies are uniformly distributed, and 0 disables them.
     pub remote_latency_ns_max: u64,
-    /// The latency of a frame between nodes is uniform up to this many nanoseconds; 0 for none.
+    /// The maximum network latency in nanoseconds. Latencies are uniformly distributed, and 0 disables them.
     pub frame_latency_ns_max: u64,
-    /// Whether the disk never writes in place, like btrfs and ZFS: on a full disk, overwriting fails too.
+    /// Whether the file system is copy-on-write, like btrfs and ZFS. If so, even overwrites fail on a full disk.
     pub copy_on_write: bool,
-    /// Whether a file's length never exceeds its bytes on the disk, as on ext4 with ordered data. A crash then
-    /// preserves a prefix of the appended bytes.
+    /// Whether appended data reaches the disk before the new file length does, as on ext4 with `data=ordered`. If so, a
+    /// crash preserves a prefix of the appended bytes.
     pub grows_in_order: bool,
     /// The capacity of the disk in bytes; `None` for no limit. Removing files frees space.
     pub capacity_bytes: Option<u64>,
-    /// A wake-up without a notification, for each wait on a condition variable.
+    /// Probability of a spurious wakeup, per condition variable wait.
     pub spurious_wakeup: Rate,
-    /// The speed of the wall clock relative to real time, in parts per million.
+    /// The wall-clock drift, in parts per million.
     pub wall_drift_ppm: i32,
     /// Whether [`aidb::env::Env::buggify`] sites may fire.
     pub buggify: bool,
@@ -471,7 +471,7 @@ pub struct FaultConfig {
     pub low_limits: bool,
 }
 
-/// The kinds of archive operations that faults distinguish.
+/// The kind of archive operation, which determines the faults that can apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RemoteOp {
     Put,
@@ -505,7 +505,7 @@ struct Sites {
     left: u64,
 }
 
-/// The faults of one run: decides them, counts operations, and records the faults that fired.
+/// The fault injector for one run. It counts operations, decides which ones fail, and records the faults that fired.
 #[derive(Debug, Default)]
 pub(crate) struct Faults {
     pub(crate) config: FaultConfig,
@@ -529,7 +529,7 @@ pub(crate) struct Faults {
     thread_delays: ThreadDelays,
     links: network::Links,
     pause: Option<pause::PendingPause>,
-    /// By node.
+    /// Each node's clock, indexed by node number.
     pub(crate) clocks: Vec<clock::Clock>,
     no_space_until: u64,
     no_space_salt: u64,
@@ -581,12 +581,12 @@ impl Faults {
         }
     }
 
-    /// Records that the thread at switch point `point` reads shared state that others may replace meanwhile.
+    /// Records that the thread at switch point `point` is reading shared state that other threads may replace.
     pub(crate) fn race_at(&mut self, point: u64) {
         self.thread_delays.race_at(point);
     }
 
-    /// Returns the delay of a thread at switch point `point`.
+    /// Returns how long to delay the thread that reaches switch point `point`, if at all.
     #[inline]
     pub(crate) fn injected_delay(&mut self, point: u64) -> Option<u64> {
         let ns = self.thread_delays.at(point)?;
@@ -619,14 +619,15 @@ impl Faults {
         self.listed(at, is_match).or(ordered).or(hits.then_some(generated)).map(|fault| self.fire(at, fault))
     }
 
-    /// Counts a mutating operation; returns its number, and the crash at it, if any. The caller fires the crash.
+    /// Counts a mutating operation, and returns its index and any crash scheduled for it. The caller must fire the
+    /// crash.
     pub(crate) fn begin_io(&mut self) -> (u64, Option<Fault>) {
         let io = self.ios;
         self.ios += 1;
         (io, self.crash_at(At::Io(io), self.sites.crash, io))
     }
 
-    /// Returns the crash at `at`, which is number `index` of the operations that share the rolls of `site`.
+    /// Returns the crash scheduled for `at`, if any. A seeded crash is derived from `site` and `index`.
     fn crash_at(&self, at: At, site: u64, index: u64) -> Option<Fault> {
         if !self.crashes_on {
             return None;
@@ -661,7 +662,7 @@ impl Faults {
         Some(loss)
     }
 
-    /// Returns a loss in one of the configured modes.
+    /// Returns a [`Loss`] whose mode `salt` picks from the configured modes.
     pub(crate) fn loss(&self, salt: u64) -> Loss {
         const ALL_MODES: [LossMode; 5] =
             [LossMode::All, LossMode::Prefix, LossMode::Sectors, LossMode::Garbage, LossMode::Nothing];
@@ -683,7 +684,7 @@ impl Faults {
         if let Fault::WriteFail { salt } = self.inject(At::Io(io), generated, hits)? { Some(salt) } else { None }
     }
 
-    /// Returns the salt of the full-disk episode that contains mutating operation `io`.
+    /// Returns a salt for the failure if the disk is full at mutating operation `io`.
     pub(crate) fn no_space(&mut self, io: u64) -> Option<u64> {
         if io < self.no_space_until && self.faults_on {
             return Some(self.no_space_salt.wrapping_add(io));
@@ -749,7 +750,7 @@ impl Faults {
             || self.listed.values().flatten().any(|fault| matches!(fault, Fault::LostWrite { .. }))
     }
 
-    /// Returns the jump of the wall clock at this reading.
+    /// Counts a wall-clock read, and returns the jump to inject, if any, in microseconds.
     pub(crate) fn wall_step(&mut self) -> Option<i64> {
         let index = self.wall_reads;
         self.wall_reads += 1;
@@ -761,7 +762,7 @@ impl Faults {
         if let Fault::WallStep { micros } = fault { Some(micros) } else { None }
     }
 
-    /// Counts an operation of the archive; returns its number and its duration.
+    /// Counts an archive operation, and returns its index and its duration in nanoseconds.
     pub(crate) fn begin_remote(&mut self) -> (u64, u64) {
         let op = self.remote_ops;
         self.remote_ops += 1;
@@ -774,7 +775,7 @@ impl Faults {
         }
     }
 
-    /// Returns the fault of archive operation `op`; `exists` says whether its object exists.
+    /// Returns the fault to inject at archive operation `op`, if any. `exists` is whether the target object exists.
     pub(crate) fn remote(&mut self, op: u64, kind: RemoteOp, exists: bool) -> Option<Fault> {
         use RemoteOp::{Delete, Head, Put, Read};
         let is_applicable = |fault: &Fault| match fault {
@@ -809,7 +810,7 @@ impl Faults {
         Some(self.fire(at, fault))
     }
 
-    /// Returns after how many nanoseconds this wait ends without a notification, if it does.
+    /// If this wait should end in a spurious wakeup, returns the delay until then in nanoseconds.
     pub(crate) fn spurious_wakeup(&mut self) -> Option<u64> {
         let index = self.waits;
         self.waits += 1;
@@ -822,7 +823,7 @@ impl Faults {
     pub(crate) fn notified(&mut self, waiters: usize) -> usize {
         let index = self.notifications;
         self.notifications += 1;
-        // Usually the first waiter; a condition variable promises no order.
+        // Usually wake the first waiter, but not always, because condition variables do not guarantee any order.
         let bits = roll_at(self.sites.notify, index);
         if bits & 3 != 0 { 0 } else { ((bits >> 2) % waiters as u64) as usize }
     }

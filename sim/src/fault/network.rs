@@ -23,9 +23,9 @@ pub enum Cut {
     Deaf(u8),
     /// The nodes up to this one are separated from the rest.
     Halves(u8),
-    /// All nodes are connected to this node only.
+    /// The other nodes can reach this node, but not each other.
     Bridge(u8),
-    /// Each node is connected to its two neighbours only; the last and the first are neighbours.
+    /// The nodes form a ring in which each can reach only its two neighbours.
     Ring,
 }
 
@@ -71,8 +71,8 @@ impl fmt::Display for Cut {
 }
 
 impl FaultConfig {
-    /// The faults of [`survivable`](Self::survivable), and a random subset of those of several nodes: lost, duplicated
-    /// and late messages, partitions, slow links, pauses, wrong clocks, and power losses of all nodes at once.
+    /// Extends [`survivable`](Self::survivable) with a random subset of multi-node faults: lost, duplicated and delayed
+    /// messages, partitions, slow links, pauses, clock skew and cluster-wide power losses.
     pub fn survivable_by_nodes(seed: u64) -> FaultConfig {
         let mut random = Salted::new(seed ^ 0x006e_6574_776f_726b);
         let mut faults = FaultConfig::survivable(seed);
@@ -103,42 +103,43 @@ impl FaultConfig {
 /// The state of the network.
 #[derive(Debug, Default)]
 pub(super) struct Links {
-    /// The number of frames for each pair of sender and receiver.
+    /// The number of frames sent so far, keyed by sender and receiver.
     sent: BTreeMap<(u8, u8), u64>,
-    /// The first second whose events have not begun.
+    /// The first simulated second whose faults have not been started yet.
     next_second: u64,
-    /// The end of the current cut, and its kind.
+    /// The most recent partition, as (end second, shape).
     cut: Option<(u64, Cut)>,
-    /// The end of a slow period, the slow node, and the delay.
+    /// The most recent slowdown, as (end second, node, added delay in nanoseconds).
     slow: Option<(u64, u8, u64)>,
-    /// The nodes that stay unreachable when the faults have ended; bit `n` is that of node `n`.
+    /// A bitmask of the nodes that stay unreachable after the fault phase, with bit `n` for node `n`.
     isolated_nodes: u8,
 }
 
 impl Faults {
-    /// Counts a frame that is sent at `now_ns`; returns the delay of each copy that arrives: none, one or several.
+    /// Counts a frame sent at `now_ns`, and returns one delay per delivery: none if the frame is lost, and two if it is
+    /// duplicated.
     ///
-    /// Any fault may affect a frame between `nodes`. Other addresses are connected by streams, which break instead: a
-    /// frame arrives there at most once.
+    /// Frames between cluster nodes are subject to every fault. Addresses above `nodes` use stream connections, which
+    /// can break but never deliver a frame twice.
     pub(crate) fn frame(&mut self, link: (u8, u8), now_ns: u64, nodes: u8) -> Vec<u64> {
         self.send(link, now_ns, nodes, |_| None)
     }
 
-    /// Returns the crash of a sender at its next frame on a link, if any. The caller fires it.
+    /// Returns the sender crash, if any, that is scheduled for the next frame on `link`. The caller must fire it.
     pub(crate) fn sender_crash(&self, link @ (from, to): (u8, u8)) -> Option<(At, Fault)> {
         let n = self.links.sent.get(&link).copied().unwrap_or(0);
         let at = At::Frame { from, to, n };
         Some((at, self.crash_at(at, self.sites.crash ^ (u64::from(from) << 8 | u64::from(to)) << 40, n)?))
     }
 
-    /// As [`frame`](Self::frame), for a segment of TCP: returns its delay, or `None` if it is lost. A cut holds it
-    /// until the cut ends.
+    /// Like [`frame`](Self::frame), but for a TCP segment. Returns the delay, or `None` if the segment is lost. A
+    /// partition delays the segment until it heals.
     pub(crate) fn segment(&mut self, link: (u8, u8), now_ns: u64, nodes: u8) -> Option<u64> {
         self.send(link, now_ns, nodes, Some).first().copied()
     }
 
-    /// Returns the delays of the copies that arrive. If a partition blocks the link, `on_partition` maps the time until it
-    /// heals to the frame's delay, or to `None` to drop the frame.
+    /// Returns one delay per delivery. If a partition blocks the link, `on_partition` is given the time until it heals,
+    /// and returns either the frame's delay or `None` to drop the frame.
     fn send(&mut self, (from, to): (u8, u8), now_ns: u64, nodes: u8, on_partition: fn(u64) -> Option<u64>) -> Vec<u64> {
         let second = now_ns / 1_000_000_000;
         let sent = self.links.sent.entry((from, to)).or_default();
@@ -194,8 +195,8 @@ impl Faults {
         }
     }
 
-    /// Ends all faults, but a minority of the nodes may stay unavailable until [`reconnect_all`](Self::reconnect_all). Returns
-    /// those of them that the caller must kill.
+    /// Ends the fault phase. A minority of the nodes may stay isolated until [`reconnect_all`](Self::reconnect_all) is
+    /// called. Returns the isolated nodes that the caller must kill.
     pub(crate) fn end(&mut self, nodes: u8) -> Vec<u8> {
         let isolated_max = u32::from(nodes - 1) / 2;
         let is_applicable =
@@ -225,7 +226,7 @@ impl Faults {
         self.links.isolated_nodes = 0;
     }
 
-    /// Starts every network event that is due up to `second`.
+    /// Starts every partition, slowdown, pause and clock change that is due by `second`.
     fn start_due_faults(&mut self, second: u64, now_ns: u64, nodes: u8) {
         while self.links.next_second <= second {
             let index = self.links.next_second;

@@ -9,7 +9,7 @@ use crate::base::chooser::roll_at;
 /// The shortest pause.
 const PAUSE_NS_MIN: u64 = 10_000_000;
 
-/// A pause that has not begun.
+/// A pause that is scheduled but has not started yet.
 #[derive(Debug)]
 pub(super) struct PendingPause {
     at: At,
@@ -36,7 +36,7 @@ impl Faults {
         }
     }
 
-    /// Counts a step of `node`; returns the length of the pause that begins there.
+    /// Counts a step taken by `node`. If a pause starts at this step, returns its length in nanoseconds.
     #[inline]
     pub(crate) fn pause_at_step(&mut self, node: u8) -> Option<u64> {
         let pending = self.pause.as_mut().filter(|pending| pending.node == node && self.faults_on)?;

@@ -10,10 +10,10 @@ use std::cmp::Reverse;
 /// Inverse probability of stalling a thread during a multi-step read of shared state.
 const RACES_ONE_IN: u64 = 4;
 
-/// The switch points that delay a thread, and the delays in nanoseconds.
+/// Decides at which switch points a thread is stalled, and for how long.
 #[derive(Debug, Default)]
 pub(crate) struct ThreadDelays {
-    /// The points listed in the fault plan, the next one last.
+    /// The fault plan's (switch point, delay in nanoseconds) pairs, in descending order so that the next can be popped.
     listed: Vec<(u64, u64)>,
     /// The next seeded stall point, or the maximum value if there is none.
     next: u64,
@@ -53,14 +53,14 @@ impl ThreadDelays {
         1 + roll_at(self.site, 2 * point) % (2 * self.mean_distance)
     }
 
-    /// The thread at `point` reads shared state that others may replace meanwhile.
+    /// Makes a stall more likely at `point`, where a thread is reading shared state that other threads may replace.
     pub(crate) fn race_at(&mut self, point: u64) {
         if self.next != u64::MAX && roll_at(self.site ^ 1, point).is_multiple_of(RACES_ONE_IN) {
             self.next = self.next.min(point);
         }
     }
 
-    /// Returns the delay of a thread that reaches `point`.
+    /// Returns how long to stall the thread that reaches `point`, if at all.
     #[inline]
     pub(crate) fn at(&mut self, point: u64) -> Option<u64> {
         if point >= self.next {

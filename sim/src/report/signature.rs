@@ -2,17 +2,18 @@
 //!
 //! Thousands of seeds can hit the same bug with different keys, steps and offsets. A signature consists of the
 //! violation's kind and its message with the run-specific details removed:
-//! - only the first clause counts, up to a semicolon or the end of a line: the rest are details;
-//! - numbers, words with digits, quoted texts and anything in brackets become `..`; a path is reduced to its last name;
-//! - an error without a cause is identified by the error, not by the operation that returned it;
-//! - a panic is identified by its text and its place in the source, not by the thread.
+//! - only the first clause is kept, up to a semicolon or newline;
+//! - numbers, words containing digits, quoted strings and anything in brackets become `..`, and a path is reduced to
+//!   its last component;
+//! - an unexplained error is identified by its message, not by the operation that returned it;
+//! - a panic is identified by its message and source location, not by its thread.
 //!
-//! A signature may still split one cause, or join two causes with the same message. Fuzzers have the same limit with
-//! stack traces.
+//! One bug may still produce several signatures, and two bugs with the same message share one. Fuzzers that deduplicate
+//! by stack trace have the same limitation.
 
 use crate::Violation;
 
-/// Replaces every part that differs from run to run.
+/// Stands in for any text that varies between runs.
 const PLACEHOLDER: &str = "..";
 
 impl Violation {
@@ -28,7 +29,7 @@ impl Violation {
     }
 }
 
-/// `thread 3 'client 0': TEXT at FILE:LINE`
+/// Normalizes a panic message such as `thread 3 'client 0': TEXT at FILE:LINE`.
 fn panic_signature(message: &str) -> String {
     let message = match message.strip_prefix("thread ").and_then(|rest| rest.split_once("': ")) {
         Some((_, text)) => text,
@@ -40,7 +41,7 @@ fn panic_signature(message: &str) -> String {
     }
 }
 
-/// `3 'client 0' waits for this; 4 'client 1' waits for that`: sorted, without duplicates.
+/// Normalizes, sorts and deduplicates a thread list such as `3 'client 0' waits for X; 4 'client 1' waits for Y`.
 fn threads_signature(message: &str) -> String {
     let mut threads: Vec<String> = message.split("; ").map(normalize).collect();
     threads.sort_unstable();
@@ -48,7 +49,7 @@ fn threads_signature(message: &str) -> String {
     threads.join("; ")
 }
 
-/// Returns the first clause of a text, without the parts that differ.
+/// Returns the first clause of `text`, with run-specific details masked.
 fn normalize(text: &str) -> String {
     let mut words: Vec<String> = Vec::new();
     for word in mask_literals(text).split_whitespace() {
@@ -67,7 +68,7 @@ fn normalize(text: &str) -> String {
         };
         let word = masked + suffix;
 
-        // A list of values is one value.
+        // Collapse consecutive placeholders, so that the length of a list does not matter.
         if !(word.starts_with(PLACEHOLDER) && words.last().is_some_and(|last| last == PLACEHOLDER)) {
             words.push(word);
         } else if !suffix.is_empty() {
@@ -78,7 +79,7 @@ fn normalize(text: &str) -> String {
     words.join(" ")
 }
 
-/// Returns the first clause with a placeholder for each quoted text and each pair of brackets.
+/// Returns the first clause of `text`, with each quoted string and bracketed group replaced by `0`.
 fn mask_literals(text: &str) -> String {
     let mut out = String::new();
     let mut depth = 0_u32;
@@ -115,7 +116,7 @@ mod tests {
         Violation { kind: kind.into(), message: message.into() }.signature()
     }
 
-    /// Each row has messages of one cause, and their common signature.
+    /// Each row lists a violation kind, the expected signature, and messages that share one cause.
     #[test]
     fn one_cause_has_one_signature() {
         for (kind, expected, messages) in [

@@ -1,6 +1,6 @@
 //! [`SimArchive`]: a simulated object store for the log's archive.
 //!
-//! Objects survive process crashes and power losses. Operations fail on request.
+//! Objects survive process crashes and power losses. Operations fail as the fault plan dictates.
 //!
 //! It provides exactly the guarantees of an immutable object store. Barring injected faults, an object stays intact
 //! until it is deleted. A put never overwrites an object, and listings are complete and sorted.
@@ -27,25 +27,25 @@ use aidb::{Error, ErrorKind, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// A request that was reported as failed and still has its effect later.
+/// A request that was reported as failed, but will still take effect later.
 #[derive(Clone, Debug)]
 enum DelayedRequest {
     Put(String, Vec<u8>),
     Delete(String),
 }
 
-/// The objects, and the requests that have not landed yet.
+/// The stored objects, and the delayed requests that have not taken effect yet.
 #[derive(Debug, Default)]
 pub(crate) struct ArchiveState {
     objects: BTreeMap<String, Vec<u8>>,
     /// Delayed requests, each with the operation index at which it takes effect.
     delayed: Vec<(u64, DelayedRequest)>,
-    /// Objects of puts that landed after they were reported as failed.
+    /// Keys whose puts completed after being reported as failed.
     landed_late: BTreeSet<String>,
 }
 
 impl ArchiveState {
-    /// Applies every late request that is due at operation `op`; returns how many had an effect.
+    /// Applies every delayed request that is due by operation `op`, and returns how many there were.
     fn apply_delayed(&mut self, op: u64) -> u64 {
         let due: Vec<_> = self.delayed.extract_if(.., |(at, _)| *at <= op).collect();
         let count = due.len() as u64;
@@ -67,7 +67,7 @@ impl ArchiveState {
         }
     }
 
-    /// Applies the permanent effect of a fault on an object.
+    /// Deletes or corrupts the object at `key`, if `fault` calls for it.
     fn apply_fault(&mut self, key: &str, fault: Option<Fault>) {
         match fault {
             Some(Fault::RemoteGone) => {
@@ -108,7 +108,8 @@ fn not_found(key: &str) -> Error {
     Error::wrap(ErrorKind::NotFound, std::io::Error::other(format!("the archive has no object {key}")))
 }
 
-/// Runs an operation. `prepare` builds the request; `effect` applies it and receives the fault that it meets.
+/// Runs an archive operation with fault injection. `prepare` builds the request and `effect` applies it, given the
+/// injected fault if there is one. `to_delayed` converts the request if it is to be applied later instead.
 fn run_operation<S, T>(
     kind: RemoteOp,
     key: &str,
@@ -172,7 +173,7 @@ fn crash_if(world: &World, crash: Option<(u64, Fault)>, is_due: impl Fn(&Fault) 
     }
 }
 
-/// Changes a few bytes, or cuts the end off.
+/// Corrupts `bytes` by flipping a bit or truncating them.
 fn damage(bytes: &mut Vec<u8>, salt: u64) {
     let mut salted = Salted::new(salt);
     if bytes.is_empty() || salted.below(4) == 0 {
@@ -185,7 +186,7 @@ fn damage(bytes: &mut Vec<u8>, salt: u64) {
 }
 
 impl World {
-    /// Applies the late requests that are due at operation `op` of the archive.
+    /// Applies the delayed requests that are due by archive operation `op`, and records that in the trace.
     fn apply_delayed(&self, op: u64) {
         let landed = self.archive.borrow_mut().apply_delayed(op);
         if landed > 0 {
@@ -197,7 +198,7 @@ impl World {
 }
 
 impl SimArchive {
-    /// Returns every object. Call it from the body of a run.
+    /// Returns every stored object. Call this from the test body.
     pub fn objects(self) -> BTreeMap<String, Vec<u8>> {
         self.with(|state| state.objects.clone())
     }
@@ -207,7 +208,7 @@ impl SimArchive {
         self.with(|state| state.landed_late.clone())
     }
 
-    /// Applies all late requests.
+    /// Applies all delayed requests immediately.
     pub fn land_all(self) {
         self.with(|state| state.apply_delayed(u64::MAX));
     }
@@ -241,7 +242,7 @@ impl ArchiveStorage for SimArchive {
     fn put_new(&self, key: &str, source: &dyn ObjectSource) -> Result<PutOutcome> {
         let read = || {
             let mut bytes = vec![0; source.bytes() as usize];
-            // Copy in parts, as an upload does: the process may die between them.
+            // Read in chunks like a real upload, so that the process can crash partway through.
             for (at, part) in bytes.chunks_mut(16 << 10).enumerate() {
                 source.read_at(part, (at as u64) << 14)?;
             }

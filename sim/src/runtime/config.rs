@@ -1,4 +1,4 @@
-//! The input of a run ([`WorldConfig`]) and its result ([`Outcome`]).
+//! A run's configuration ([`WorldConfig`]) and result ([`Outcome`]).
 //!
 //! Both are plain data. A `.simcase` stores nothing else: the same configuration and the same body give the same
 //! outcome, in this process or another.
@@ -10,39 +10,39 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// The environment variable that replays one failure: a seed, or the file that a failure has written.
+/// The environment variable that selects a single run to replay. Set it to a seed or the path to a saved failure.
 pub const REPLAY: &str = "SIM_REPLAY";
 
 /// How the scheduler chooses among runnable fibers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Schedule {
-    /// One of the others, chosen by the seed.
+    /// Lets the seed choose between `Calm`, `Random` and `Priority`.
     BySeed,
-    /// A fiber runs until it blocks; then the one that has waited longest runs.
+    /// No preemption: a fiber runs until it blocks, and is followed by the one that has waited longest.
     Calm,
     /// At each switch point, with a probability of one in `one_in`, the scheduler switches to a random runnable fiber.
     Random {
-        /// 1 switches at every operation.
+        /// The inverse switch probability. With 1, a fiber is picked at every operation.
         one_in: u32,
     },
-    /// Each fiber has a random priority, and the highest runs. At `changes` points within the first `horizon` switch
-    /// points, the running fiber drops to the lowest priority.
+    /// Gives each fiber a random priority, and always runs the highest. At `changes` points within the first `horizon`
+    /// switch points, the running fiber drops to the lowest priority.
     Priority {
-        /// The number of changes: the depth of the bugs to find, less one.
+        /// The number of priority changes. Finding a bug of depth `d` takes `d - 1` changes.
         changes: u32,
         /// The number of switch points over which the changes are spread.
         horizon: u64,
     },
-    /// Calm, except for these decisions, taken from [`Outcome::switches`] of another run.
+    /// Like `Calm`, except for these decisions, which come from another run's [`Outcome::switches`].
     Explicit(Vec<Switch>),
 }
 
-/// A decision of the scheduler that differs from [`Schedule::Calm`].
+/// A scheduling decision that deviates from [`Schedule::Calm`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Switch {
-    /// The switch point, counted over the run.
+    /// The switch point's index within the run.
     pub at: u64,
-    /// The fiber that runs from there.
+    /// The fiber to switch to.
     pub to: u32,
 }
 
@@ -54,19 +54,19 @@ pub struct WorldConfig {
     pub seed: u64,
     /// The source of random choices for the scheduler, clock, random number generator and workload.
     pub chooser: ChooserConfig,
-    /// The schedule.
+    /// The scheduling policy.
     pub schedule: Schedule,
     /// The source of fault events.
     pub plan: FaultPlan,
-    /// More fault events in addition to the plan, such as one requested crash.
+    /// Extra fault events to inject on top of the plan, such as one specific crash.
     pub also: Vec<FaultEvent>,
     /// Fault rates and conditions that last for the whole run.
     pub faults: FaultConfig,
-    /// The planted bugs that are switched on.
+    /// The planted bugs to enable.
     pub planted: BTreeSet<String>,
-    /// A run with more steps counts as a livelock.
+    /// The step limit. A run that exceeds it is reported as a livelock.
     pub steps_max: u64,
-    /// Whether a thread is a violation if it outlives the main thread and does not end on its own.
+    /// Whether to report a violation if a thread fails to exit after the main thread has returned.
     pub leak_check: bool,
     /// Keep every event in [`Outcome::trace`]. Does not change the hash.
     pub record_trace: bool,
@@ -107,9 +107,10 @@ impl WorldConfig {
 /// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Violation {
-    /// The kind: one of the constants here, or the name of a checker. Shrinking keeps a step only if the kind recurs.
+    /// One of the associated constants, or a checker's name. The shrinker accepts only candidates that fail with the
+    /// same kind.
     pub kind: String,
-    /// The description.
+    /// A human-readable description.
     pub message: String,
 }
 
@@ -141,13 +142,13 @@ impl fmt::Display for Violation {
 /// A byte range corrupted at rest. Readers must detect the corruption.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Damage {
-    /// One path of the file.
+    /// The file's path, or one of them if it has hard links.
     pub path: String,
     /// Offset of the corrupted range.
     pub offset: u64,
     /// How many bytes may differ.
     pub bytes: u64,
-    /// The kind: `bit rot`, `misdirected`, `lost write`.
+    /// The kind of corruption: `bit rot`, `misdirected` or `lost write`.
     pub what: String,
 }
 
@@ -165,13 +166,13 @@ pub struct Outcome {
     pub steps: u64,
     /// The simulated time, in nanoseconds.
     pub sim_ns: u64,
-    /// The number of mutating disk operations: the range of `k` for crashes at each of them.
+    /// The number of mutating disk operations, each of which is a possible crash point.
     pub mutating_ios: u64,
     /// The number of disk operations.
     pub disk_ops: u64,
-    /// How often the process was started.
+    /// The number of process starts.
     pub incarnations: u64,
-    /// How often it crashed.
+    /// The number of crashes.
     pub crashes: u64,
     /// The first violation, if any.
     pub violation: Option<Violation>,

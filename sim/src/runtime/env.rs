@@ -22,7 +22,7 @@ use std::time::Duration;
 /// The simulated environment of the process under test.
 #[derive(Clone, Debug)]
 pub struct SimEnv {
-    /// The disk of the process; `None` stands for the process that runs at the time of each call.
+    /// The process's disk. If `None`, each call uses whichever process is currently running.
     disk: Option<SimDisk>,
 }
 
@@ -52,7 +52,7 @@ pub(crate) fn expiry_clock_bounds() -> Shown {
 /// Checks an expiry clock reading. `time` is 0 if no value has ever had a TTL.
 ///
 /// # Errors
-/// Since the last reading, the clock has not advanced by the time that has passed.
+/// Fails if the clock did not advance by the time that elapsed since the previous reading.
 pub(crate) fn check_expiry_clock(time: u64) -> Result<(), String> {
     if time == 0 {
         return Ok(());
@@ -72,8 +72,8 @@ pub(crate) fn check_expiry_clock(time: u64) -> Result<(), String> {
     }
 }
 
-/// Records that the database is about to be opened. If it was not `closed`, its clock may continue from an earlier
-/// time.
+/// Records that the database is about to be opened. Unless it was `closed` cleanly, its expiry clock may resume from an
+/// earlier time.
 pub(crate) fn clock_restarts(closed: bool) {
     if let Some(world) = world::current() {
         let mut core = world.core.borrow_mut();
@@ -84,7 +84,7 @@ pub(crate) fn clock_restarts(closed: bool) {
     }
 }
 
-/// Returns the world of the caller; `None` outside every world, and in a dying fiber.
+/// Returns the current world, or `None` if called outside a simulation or from a dying fiber.
 fn live_world() -> Option<Rc<World>> {
     if let Caller::Fiber(world, _) | Caller::Body(world) | Caller::Task(world) = caller() { Some(world) } else { None }
 }
@@ -108,8 +108,8 @@ pub(crate) fn has_bad_sectors() -> bool {
 }
 
 impl SimEnv {
-    /// The environment of whichever process calls it. It has no state, like `StdEnv`, so that the server can name it
-    /// anywhere.
+    /// An environment that refers to whichever process is calling it. Like `StdEnv` it is stateless, so the server can
+    /// use it anywhere.
     #[doc(hidden)]
     pub const RUNNING: SimEnv = SimEnv { disk: None };
 
@@ -129,7 +129,7 @@ impl SimEnv {
         self.process().incarnation
     }
 
-    /// Starts a thread of the workload. Unlike [`Env::spawn`] its body may hold an `Rc`: all fibers share one OS
+    /// Spawns a workload thread. Unlike with [`Env::spawn`], `body` need not be `Send`, because all fibers share one OS
     /// thread.
     pub fn spawn_local(&self, name: impl Into<String>, body: impl FnOnce() + 'static) -> SimJoin {
         let process = self.process();
@@ -156,16 +156,16 @@ impl SimEnv {
         live_world().map_or(0, |world| world.core.borrow_mut().chooser.bits(Stream::Workload))
     }
 
-    /// Adds an event of the workload to hash and trace.
+    /// Records a workload event in the run's hash and trace.
     pub fn note(&self, value: u64, text: impl FnOnce() -> String) {
         if let Some(world) = live_world() {
             world.core.borrow_mut().event_named(Event::Note, value, 0, text);
         }
     }
 
-    /// Describes an event in the trace of the run, such as a call or an acknowledgement.
+    /// Adds an annotation to the trace, for example to describe a call or an acknowledgement.
     ///
-    /// `text` is only called when a trace is recorded. The run is the same with and without it.
+    /// `text` is called only if a trace is being recorded. Annotations do not affect the run.
     pub fn tell(&self, text: impl FnOnce() -> String) {
         match self.process().node {
             0 => tell(text),
@@ -173,7 +173,7 @@ impl SimEnv {
         }
     }
 
-    /// Returns the latest time that the wall clock has shown, in microseconds since 1970; 0 if it was never read.
+    /// Returns the highest wall-clock reading so far in microseconds since 1970, or 0 if the clock was never read.
     pub fn wall_peak_us(&self) -> u64 {
         world::current().map_or(0, |world| world.core.borrow().wall_peak_us)
     }
@@ -183,7 +183,7 @@ impl SimEnv {
         world::current().map_or_else(Vec::new, |world| world.core.borrow().faults.fired.clone())
     }
 
-    /// Reports a violation and ends the run: every fiber is killed.
+    /// Reports a violation and ends the run by killing every fiber.
     pub fn violation(&self, kind: &str, message: impl Into<String>) -> ! {
         if let Some(world) = world::current() {
             world.violate(kind, message.into());
@@ -219,7 +219,7 @@ impl Env for SimEnv {
                 core.event(Event::Now, now, 0);
                 Mono(now)
             }
-            // Time stops for dying fibers, so the number of their operations is limited too: see `DYING_OPS_MAX`.
+            // Time does not advance for a dying fiber. `DYING_OPS_MAX` keeps it from polling the clock forever.
             Caller::Dying | Caller::Outside => Mono(world::current().map_or(0, |world| world.core.borrow().now_ns)),
         }
     }
@@ -326,7 +326,7 @@ impl Env for SimEnv {
         }
 
         let bits = roll(world.seed(), name, 0);
-        // A quarter of the limits keep their usual value, so that low limits also meet usual ones.
+        // Leave a quarter of the limits at their defaults, so that mixes of low and default limits are tested too.
         if bits.is_multiple_of(4) {
             default
         } else {

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// The time for which the effects of a fault may last: an election, a new connection, a replica that catches up.
+/// How long a fault's effects may linger, for example during an election, a reconnect or replica catch-up.
 const RECOVERY_WINDOW_NS: u64 = 10_000_000_000;
 const SECOND_NS: u64 = 1_000_000_000;
 
@@ -21,7 +21,7 @@ pub(crate) enum Cause {
     Crash,
     /// An operator action may have caused quorum loss.
     Outage,
-    /// An operation of the disk has failed.
+    /// A disk operation fails.
     DiskError,
     /// A file is corrupted.
     Damage,
@@ -31,9 +31,9 @@ pub(crate) enum Cause {
     Reset,
     /// The network randomly delays data.
     LateBytes,
-    /// An operator cuts links.
+    /// An operator partitions the network.
     Partition,
-    /// A clock changes its speed or its date.
+    /// A clock jumps or changes speed.
     Clock,
     /// A node's hostname does not resolve to its address yet.
     Move,
@@ -46,9 +46,9 @@ pub(crate) enum Cause {
     Unplanned,
 }
 
-/// The causes of errors of the storage.
+/// Causes that can explain a storage error.
 pub(crate) const DISK: &[Cause] = &[Cause::DiskError, Cause::Damage];
-/// The causes of a late or missing sync.
+/// Causes that can explain a late or missing sync.
 pub(crate) const DISK_OR_STALL: &[Cause] = &[Cause::DiskError, Cause::Damage, Cause::Stall];
 /// Causes that may lose a reply, depose a leader or break a link. Excludes graceful shutdowns and membership changes.
 pub(crate) const ABRUPT: &[Cause] = &[
@@ -82,7 +82,7 @@ impl Nodes {
 pub(crate) enum Lasts {
     /// A duration in nanoseconds.
     For(u64),
-    /// Until the next start of its node.
+    /// Until the affected node restarts.
     UntilRestart,
     /// Until an operator has confirmed that all nodes are healthy.
     UntilHealthy,
@@ -108,7 +108,7 @@ pub(crate) struct RuleCount {
     pub(crate) skipped: u64,
 }
 
-/// The counts of rules, by their names.
+/// Counters keyed by rule name.
 pub(crate) type RuleCounts = BTreeMap<String, RuleCount>;
 
 /// The exemptions recorded during a run.
@@ -121,7 +121,7 @@ pub(crate) struct Exemptions {
 impl Exemptions {
     /// Records an exemption starting at `now_ns`.
     pub(crate) fn add(&mut self, cause: Cause, nodes: Nodes, lasts: Lasts, now_ns: u64) {
-        // A failing disk repeats its error thousands of times.
+        // Skip duplicates, because a failing disk can report the same error thousands of times.
         let is_same =
             |existing: &Exemption| existing.cause == cause && existing.nodes == nodes && existing.lasts == lasts;
         if lasts == Lasts::UntilRestart
@@ -157,7 +157,7 @@ impl Exemptions {
             Fault::Pause { node, ns, .. } => add(Cause::Stall, Nodes::One(node), Lasts::For(ns)),
             Fault::Clock { node, .. } => add(Cause::Clock, Nodes::One(node), Lasts::For(0)),
 
-            // A fault of the network concerns both ends of its links.
+            // A network fault affects both ends of a link, so exempt all nodes.
             Fault::FrameLost => add(Cause::Reset, Nodes::All, Lasts::For(0)),
             Fault::FrameLate { ns } | Fault::FrameTwice { ns } => add(Cause::LateBytes, Nodes::All, Lasts::For(ns)),
             Fault::Cut { seconds, .. } => add(Cause::LateBytes, Nodes::All, Lasts::For(seconds * SECOND_NS)),
@@ -232,7 +232,7 @@ pub(crate) fn count(rule: &'static str, is_applied: bool) -> bool {
     is_applied
 }
 
-/// Returns the time from `ns` until now.
+/// Returns the open-ended interval that starts at `ns`.
 pub(crate) fn since(ns: u64) -> Range<u64> {
     ns..OPEN
 }

@@ -10,9 +10,9 @@ use corosensei::{Coroutine, CoroutineResult, Yielder};
 use std::cell::{Cell, RefCell};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-/// The size of a stack, as for a thread of Rust. The system provides only the pages that are used.
+/// The fiber stack size, which matches Rust's default for threads. Pages are committed only when they are used.
 pub const STACK_BYTES: usize = 2 << 20;
-/// The number of stacks that an OS thread keeps for later worlds.
+/// The maximum number of stacks that each OS thread keeps for reuse.
 const STACKS_POOLED_MAX: usize = 256;
 
 mod pool {
@@ -32,15 +32,15 @@ pub(crate) struct Killed;
 /// Why a fiber returned control.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum FiberStatus {
-    /// It suspended itself.
+    /// The fiber suspended itself and can be resumed.
     Suspended,
-    /// Its body returned.
+    /// The fiber's body returned, or finished unwinding after being killed.
     Returned,
-    /// Its body panicked.
+    /// The fiber's body panicked.
     Panicked,
 }
 
-/// A fiber, started or not.
+/// A coroutine that runs one simulated thread.
 pub(crate) struct Fiber {
     coroutine: Coroutine<(), (), FiberStatus, DefaultStack>,
     yielder: YielderPointer,
@@ -55,8 +55,8 @@ impl Fiber {
             let run = move || {
                 let body = body;
                 if world::current().is_some_and(|world| world.killing()) {
-                    // It was killed before it began. Its captured values are dropped while it unwinds, as in any killed
-                    // fiber.
+                    // The fiber was killed before it started. Unwind anyway, so that its captured values are dropped
+                    // the same way as in any other killed fiber.
                     resume_unwind(Box::new(Killed));
                 }
                 body();
@@ -82,7 +82,7 @@ impl Fiber {
         status
     }
 
-    /// Returns the stack of an ended fiber to the pool.
+    /// Returns a finished fiber's stack to the pool.
     pub(crate) fn recycle(self) {
         let stack = self.coroutine.into_stack();
         pool::STACKS.with(|stacks| {
@@ -93,7 +93,7 @@ impl Fiber {
         });
     }
 
-    /// Abandons a fiber that suspends itself while it is killed: its stack and all its values leak.
+    /// Abandons a fiber that blocked while it was being killed, leaking its stack and everything on it.
     #[expect(unsafe_code, reason = "the one way to give up a coroutine without unwinding it")]
     pub(crate) fn leak(mut self) {
         // SAFETY: the stack is forgotten with everything on it, so no value on it is used or freed again.
@@ -104,20 +104,20 @@ impl Fiber {
 
 /// Returns control to the world until the fiber is resumed.
 ///
-/// Unwinds if it was resumed to be killed, unless it does so already.
+/// If the fiber is resumed in order to be killed, this starts unwinding it, unless it is already unwinding.
 #[expect(unsafe_code, reason = "the yielder is only reachable by reference inside the coroutine's first function")]
 pub(crate) fn suspend(world: &World) {
     let yielder = pool::YIELDER.get();
     assert!(!yielder.is_null(), "only a fiber suspends itself");
-    // SAFETY: set by the fiber that is running (at its start, or by `resume`), whose first frame, which owns the
-    // yielder, is live as long as the fiber runs.
+    // SAFETY: `YIELDER` was set for the running fiber, either when it started or by `resume`. The yielder is owned by
+    // the fiber's first stack frame, which stays live for as long as the fiber runs.
     unsafe { (*yielder).suspend(()) };
     if world.killing() && !world.is_unwinding() {
         resume_unwind(Box::new(Killed));
     }
 }
 
-/// Suspends a fiber that is being killed, permanently. The world leaks it.
+/// Permanently suspends a fiber that is being killed. The world then leaks it.
 #[expect(unsafe_code, reason = "see `suspend`")]
 pub(crate) fn suspend_forever() -> ! {
     // SAFETY: as in `suspend`.
@@ -125,7 +125,8 @@ pub(crate) fn suspend_forever() -> ! {
     unreachable!("a leaked fiber is never resumed");
 }
 
-/// Records panics inside worlds instead of printing them. Installed once for the process, before the previous hook.
+/// Installs a process-wide hook, once, that records panics inside a simulation instead of printing them. Other panics
+/// are passed to the previous hook.
 pub(crate) fn install_panic_hook() {
     static ONCE: std::sync::Once = std::sync::Once::new();
     ONCE.call_once(|| {

@@ -1,4 +1,4 @@
-//! [`run`]: one run of a world, and the [`Harness`] through which its body controls it.
+//! [`run`] executes one simulation, and [`Harness`] lets the test body control it.
 
 use crate::base::chooser::{Stream, roll};
 use crate::base::trace::{Event, mix};
@@ -16,9 +16,9 @@ use std::rc::Rc;
 /// How an incarnation of the process ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// The main thread returned and all others ended.
+    /// The main thread returned and all other threads exited.
     Finished,
-    /// A fault killed it.
+    /// A fault killed the process.
     Crashed {
         /// True for a power loss, false for a process crash.
         power: bool,
@@ -29,8 +29,8 @@ pub enum Exit {
 
 /// Controls a run from the test body: starts the process, observes crashes and restarts it.
 ///
-/// The body runs outside every fiber. Its values, such as an `Rc<RefCell<Oracle>>`, survive crashes of the process.
-/// Clones of them may be moved into the process' fibers, and are dropped when the fibers are killed.
+/// The body runs outside any fiber, so the values it owns, such as an `Rc<RefCell<Oracle>>`, survive process crashes.
+/// Clones can be moved into the process's fibers, and are dropped when those fibers are killed.
 pub struct Harness {
     world: Rc<World>,
     leak_check: bool,
@@ -67,7 +67,7 @@ impl Harness {
         if self.violated() { Exit::Violated } else { exit }
     }
 
-    /// Cuts the power while no process runs: unsynced data is lost as `loss` decides.
+    /// Simulates a power loss while no process is running. `loss` determines which unsynced data survives.
     pub fn power_loss(&mut self, loss: Loss) {
         self.world.lose_power(0, loss);
     }
@@ -77,22 +77,22 @@ impl Harness {
         self.world.core.borrow().faults.loss(roll(self.world.seed(), "loss", index))
     }
 
-    /// Returns how often the process was started.
+    /// Returns how many times the process has been started.
     pub fn incarnations(&self) -> u64 {
         self.world.core.borrow().incarnations
     }
 
-    /// Disables or enables crashes, for instance for the last, verifying incarnation.
+    /// Enables or disables crashes, for example before a final verification pass.
     pub fn set_crashes(&mut self, on: bool) {
         self.world.core.borrow_mut().faults.crashes_on = on;
     }
 
-    /// Switches all faults of the plan off or on, for a healthy disk. Latency and capacity remain.
+    /// Enables or disables all faults in the plan. Disk latency and capacity limits still apply.
     pub fn set_faults(&mut self, on: bool) {
         self.world.core.borrow_mut().faults.faults_on = on;
     }
 
-    /// Returns an environment for the body: its disk has no faults and counts no operations.
+    /// Returns an environment for the test body. Its disk operations are not counted and are never hit by faults.
     pub fn env(&self) -> SimEnv {
         SimEnv::new(Process { node: 0, incarnation: self.incarnations() })
     }
@@ -112,7 +112,7 @@ impl Harness {
         self.world.core.borrow_mut().chooser.bits(Stream::Workload)
     }
 
-    /// Reports a violation found by a checker; the first one counts.
+    /// Reports a violation found by a checker. Only the first violation in a run is kept.
     pub fn violation(&mut self, kind: &str, message: impl Into<String>) {
         self.world.violate(kind, message.into());
     }
@@ -147,7 +147,7 @@ impl Harness {
         self.world.disks[0].borrow().clone()
     }
 
-    /// Replaces the disk between two starts.
+    /// Replaces the disk. No process may be running.
     pub(crate) fn replace_disk(&mut self, disk: DiskState) {
         *self.world.disks[0].borrow_mut() = disk;
     }
@@ -157,7 +157,7 @@ impl Harness {
         self.world.core.borrow_mut().annotate(Event::Told, text);
     }
 
-    /// Limits the remaining steps of the run, in case a program does not end on a state that it does not expect.
+    /// Tightens the step limit, in case the program loops forever on a disk state that it does not expect.
     pub(crate) fn bound_steps(&mut self) {
         self.world.core.borrow_mut().bound_steps();
     }
@@ -173,7 +173,7 @@ impl Harness {
         self.world.violation.borrow_mut().take();
     }
 
-    /// Removes a part of the run from the trace.
+    /// Removes the events in `range` from the trace.
     pub(crate) fn cut_trace(&mut self, range: Range<usize>) {
         let events = &mut self.world.core.borrow_mut().trace.events;
         events.drain(range.start..range.end.min(events.len()));
@@ -191,7 +191,7 @@ impl Harness {
         self.state = mix(self.state, hash);
     }
 
-    /// Adds an event of the body to hash and trace.
+    /// Records an event from the test body in the run's hash and trace.
     pub fn note(&mut self, value: u64, text: impl FnOnce() -> String) {
         self.world.core.borrow_mut().event_named(Event::Note, value, 0, text);
     }
@@ -200,7 +200,8 @@ impl Harness {
 /// Runs `body` in a new world on this OS thread, and returns the outcome.
 ///
 /// # Panics
-/// If this OS thread is already inside a world. A panic of `body` is a violation of kind [`Violation::BODY`].
+/// Panics if this OS thread is already running a simulation. A panic in `body` is caught and reported as
+/// [`Violation::BODY`].
 pub fn run(config: &WorldConfig, body: impl FnOnce(&mut Harness)) -> Outcome {
     run_named(config, Vec::new(), body)
 }

@@ -1,4 +1,4 @@
-//! [`SimNet`]: the network of a simulated world, as seen from one address.
+//! [`SimNet`]: one endpoint on the simulated network.
 //!
 //! Nodes use their node numbers as addresses, while clients and supervisors use higher ones. A frame stays queued at
 //! its destination until it is due and received, even if no fiber is waiting.
@@ -15,29 +15,29 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Longer timeouts are cut to this, so that no deadline overflows.
+/// Timeouts are clamped to this value so that deadlines cannot overflow.
 const WAIT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 /// Maximum number of message bytes shown in a trace.
 const PREVIEW_BYTES: usize = 60;
 
-/// Frames that were not received yet.
+/// Holds the frames that have been sent but not yet received.
 #[derive(Debug, Default)]
 pub(crate) struct Network {
-    /// The number of nodes; addresses up to here are theirs.
+    /// The number of nodes. Addresses up to this value belong to nodes.
     nodes: u8,
     sent: u64,
-    /// By receiver, then by due time and order of sending.
+    /// Queued frames, keyed by receiver and then by (due time, send order).
     waiting: BTreeMap<u8, BTreeMap<(u64, u64), Message>>,
-    /// The fiber that waits at each address.
+    /// The fiber waiting to receive at each address.
     receivers: BTreeMap<u8, u32>,
 }
 
 /// A message that a node has received.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
-    /// The number of the sender.
+    /// The sender's node number.
     pub from: u8,
-    /// The content.
+    /// The payload.
     pub bytes: Bytes,
 }
 
@@ -59,11 +59,11 @@ impl SimNet {
         SimNet { address }
     }
 
-    /// Sends a message to the node with the number `to`, and returns at once. The sender may crash here, as at a change
-    /// of its disk.
+    /// Sends a message to node `to` without waiting for delivery. Like a disk write, this is a point at which the
+    /// sender may crash.
     ///
     /// # Panics
-    /// There is no such node.
+    /// Panics if node `to` does not exist.
     #[track_caller]
     pub fn send(&self, to: u8, message: impl Into<Bytes>) {
         let Caller::Fiber(world, _) = caller() else { return };
@@ -80,10 +80,10 @@ impl SimNet {
         }
     }
 
-    /// Waits for the next message, at most for `timeout`.
+    /// Waits up to `timeout` for the next message.
     ///
     /// # Panics
-    /// Another thread of this node waits for one too.
+    /// Panics if another thread on this node is already waiting for a message.
     pub fn receive(&self, timeout: Duration) -> Option<Message> {
         let message = self.wait(Some(timeout.min(WAIT_MAX)))?;
         tell(|| format!("node {}: receives from {}: {}", self.address, message.from, preview(&message.bytes)));
@@ -119,7 +119,7 @@ impl SimNet {
         world.switch_point(me);
     }
 
-    /// Waits for a frame, at most for `timeout`. One fiber at a time may wait at an address.
+    /// Waits up to `timeout` for a frame. Only one fiber may wait on an address at a time.
     pub(crate) fn wait(&self, timeout: Option<Duration>) -> Option<Message> {
         let Caller::Fiber(world, me) = caller() else { return None };
         world.switch_point(me);
@@ -166,7 +166,7 @@ impl Net for SimNet {
     }
 }
 
-/// Returns the beginning of a message as text, with escapes for other bytes.
+/// Formats the start of a message for the trace, escaping unprintable bytes.
 pub(crate) fn preview(bytes: &[u8]) -> String {
     let (first, rest) = bytes.split_at(bytes.len().min(PREVIEW_BYTES));
     format!(
@@ -176,7 +176,7 @@ pub(crate) fn preview(bytes: &[u8]) -> String {
     )
 }
 
-/// The nodes of a replicated map use the simulated TCP, which has the same cuts, delays and losses.
+/// Replicated map nodes communicate over simulated TCP, which is subject to the same partitions, delays and losses.
 #[cfg(all(feature = "replicated", target_os = "linux"))]
 impl aidb::replicated::KnownNodes for SimNet {
     fn own_address(&self) -> String {

@@ -1,9 +1,9 @@
 //! Multi-node simulation. Each node is a process with its own fibers and disk, and crashes independently.
 //!
-//! The main thread of [`Harness::run_process`](crate::Harness::run_process) and its threads run outside the nodes.
-//! There [`SimEnv::run_node`] starts the program on a node, by its number from 1 up. The caller learns how the program
-//! ended, and may start it again. Nodes share only time and the network ([`SimNet`](crate::runtime::net::SimNet)). A
-//! value shared by both sides of a crash must not be a lock, because a dying fiber wakes no other.
+//! The main thread started by [`Harness::run_process`](crate::Harness::run_process), and any threads it spawns, run
+//! outside the nodes. They call [`SimEnv::run_node`] to run the program on a node (numbered from 1), see how it exited,
+//! and restart it if needed. Nodes share only time and the network ([`SimNet`](crate::runtime::net::SimNet)). Never
+//! share a lock between a node and fibers that survive its crash, because a dying fiber does not wake waiters.
 
 use crate::base::trace::Event;
 use crate::fault::Loss;
@@ -16,7 +16,7 @@ use crate::runtime::world::{Caller, Crash, LINGER_NS, World, caller};
 use std::path::Path;
 
 impl World {
-    /// Starts the next process of `node`.
+    /// Starts a new process on `node`, and returns its environment.
     pub(crate) fn begin(&self, node: u8) -> SimEnv {
         let process = {
             let mut core = self.core.borrow_mut();
@@ -35,7 +35,7 @@ impl World {
         SimEnv::new(process)
     }
 
-    /// Returns whether a live fiber remains that can report the effect of `crash`.
+    /// Returns whether `crash` kills only nodes, so that the fibers outside them survive to observe it.
     pub(crate) fn survives(&self, crash: Crash) -> bool {
         crash.node.map_or_else(|| self.core.borrow().nodes().next().is_some(), |node| node > 0)
     }
@@ -59,16 +59,16 @@ impl World {
             let mut core = self.core.borrow_mut();
             core.crashed[usize::from(node)] = Some(crash.loss.is_some());
 
-            // A joining thread checks again whether its target has ended.
+            // Waking every joiner is safe, because each one rechecks whether its target has exited.
             core.wake_all(|reason| matches!(reason, Reason::Node { .. } | Reason::Join { .. }));
         }
     }
 }
 
 impl SimEnv {
-    /// Runs the program on a node until it ends or a fault kills it. For fibers outside the nodes.
+    /// Runs the program on a node until it exits or a fault kills it. Must be called from outside the nodes.
     ///
-    /// When `main` has returned, its other threads have a minute to end.
+    /// Once `main` returns, the node's other threads have one simulated minute to exit.
     ///
     /// # Panics
     /// If called outside a fiber.
@@ -109,7 +109,8 @@ impl SimEnv {
         }
     }
 
-    /// Kills one node, or all of them; with a `loss` they lose power. For fibers outside the nodes.
+    /// Kills `node`, or every node if it is `None`. Passing a `loss` makes this a power loss. Does nothing unless
+    /// called from a live fiber.
     pub(crate) fn crash_nodes(&self, node: Option<u8>, loss: Option<Loss>) {
         if let Caller::Fiber(world, me) = caller() {
             world.begin_crash(Crash { node, loss });
@@ -122,7 +123,7 @@ impl SimEnv {
         crate::runtime::world::current().map_or(Loss::ALL, |world| world.core.borrow().faults.loss(index))
     }
 
-    /// Reads the segments of the log in `dir` of `node`, limited to the data guaranteed to survive a power loss.
+    /// Calls `read` with the log segments in `dir` on `node`, limited to the data guaranteed to survive a power loss.
     pub(crate) fn durable_log_of<R>(&self, node: u8, dir: &Path, read: impl FnOnce(&[&[u8]]) -> R) -> R {
         match crate::runtime::world::current() {
             Some(world) => read(&world.disks[usize::from(node)].borrow().durable(dir, "log")),
@@ -132,8 +133,8 @@ impl SimEnv {
 
     /// Ends all faults: crashes, disk errors, network faults and pauses.
     ///
-    /// A minority may stay unavailable until [`end_left`](Self::end_left); returns the nodes that the caller must kill
-    /// for that.
+    /// A minority of the nodes may stay unavailable until [`end_left`](Self::end_left) is called. Returns the
+    /// unavailable nodes that the caller must kill.
     pub(crate) fn end_faults(&self, nodes: u8) -> Vec<u8> {
         let Caller::Fiber(world, _) = caller() else { return Vec::new() };
         let mut core = world.core.borrow_mut();

@@ -3,9 +3,9 @@
 //! It is plain data without control flow. [`crate::runtime::world`] owns it in a `RefCell` and never holds the borrow
 //! while fibers switch.
 //!
-//! **Invariants:** a fiber is in `runnable`, or in `paused` while its node is paused, exactly if its state is `Runnable`.
-//! At most one fiber is `Running`. Every timer names its `wait` and is ignored once that wait is over. Time never
-//! decreases.
+//! **Invariants:** a fiber's state is `Runnable` if and only if it is in `runnable`, or in `paused` while its node is
+//! paused. At most one fiber is `Running`. Every timer records which `wait` it belongs to, and is ignored once that
+//! wait is over. Time never decreases.
 
 use crate::base::chooser::{Chooser, Stream, roll, roll_at};
 use crate::base::trace::{Event, Trace};
@@ -20,7 +20,7 @@ use std::collections::{BTreeSet, BinaryHeap};
 /// The number of nodes that every world has room for. Only a service test can have more.
 pub(crate) const NODES_MAX: usize = 7;
 
-/// The reason why a fiber blocks.
+/// Why a fiber is blocked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reason {
     Lock {
@@ -43,13 +43,13 @@ pub(crate) enum Reason {
     Disk,
     Archive,
     InjectedDelay,
-    /// Its node is paused.
+    /// The fiber's node is paused.
     Pause,
-    /// It waits for a frame of the network.
+    /// Waiting for a network frame.
     Frame,
-    /// It waits until its future can go on.
+    /// Waiting for its future to be woken.
     Task,
-    /// It waits for the end of the process on a node.
+    /// Waiting for the process on `node` to exit.
     Node {
         node: u8,
     },
@@ -70,7 +70,7 @@ pub(crate) enum State {
     Ended,
 }
 
-/// One start of the program: its node, and its number, counted over all nodes from 1.
+/// Identifies a process by its node and incarnation number. Incarnations are counted from 1 across all nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Process {
     /// 0 if there is only one node, and for fibers outside the nodes.
@@ -86,12 +86,13 @@ pub(crate) struct Thread {
     pub(crate) fiber: Option<Fiber>,
     pub(crate) state: State,
     pub(crate) panicked: bool,
-    /// Counts the fiber's waits; a timer of an earlier wait is stale.
+    /// A generation counter for the fiber's waits. A timer from an earlier generation is stale.
     pub(crate) wait: u64,
-    /// The condition variable that the fiber waits for, set before it unlocks, and its position in the queue.
+    /// The condition variable that the fiber is waiting on, and its ticket in the queue. Set before the mutex is
+    /// released.
     pub(crate) queued: Option<(u32, u64)>,
     pub(crate) timed_out: bool,
-    /// The earliest deadline that its future has noted while it was polled.
+    /// The earliest timer deadline registered while polling the fiber's future.
     pub(crate) poll_deadline_ns: Option<u64>,
     priority: u64,
 }
@@ -120,7 +121,7 @@ pub(crate) enum Stop {
     Violation,
 }
 
-/// A timer: its time, a tie-break, the fiber, and the fiber's wait.
+/// A timer, as (deadline, tie-breaker, fiber, wait generation).
 type Timer = Reverse<(u64, u64, u32, u64)>;
 
 #[derive(Default)]
@@ -131,7 +132,8 @@ pub(crate) struct Core {
     pub(crate) faults: Faults,
     pub(crate) exemptions: Exemptions,
     pub(crate) threads: Vec<Thread>,
-    /// The threads that have not ended, in the order of their start. A server starts thousands of short ones.
+    /// The threads that have not exited, in spawn order. This avoids scanning `threads`, because a server spawns
+    /// thousands of short-lived ones.
     pub(crate) live: Vec<u32>,
     runnable: Vec<u32>,
     /// For each paused node, the fibers that can run when it resumes.
@@ -150,7 +152,7 @@ pub(crate) struct Core {
     pub(crate) switches: Vec<Switch>,
     pub(crate) lock_ids_assigned: u32,
     queue_count: u64,
-    /// The number of fibers that block on a lock.
+    /// The number of fibers blocked on a lock.
     pub(crate) waiting_on_locks: u32,
     /// Whether a waiting writer blocks new readers.
     pub(crate) writers_first: bool,
@@ -160,16 +162,16 @@ pub(crate) struct Core {
     pub(crate) wall_jumps_us: u64,
     /// Lower bound on the database's expiry clock.
     pub(crate) expiry_seen_us: u64,
-    /// The last reading of that clock since the database was opened, and the uptime then.
+    /// The latest expiry clock reading since the database was opened, and the uptime at which it was taken.
     pub(crate) expiry_read: Option<(u64, u64)>,
     pub(crate) marks: BTreeSet<&'static str>,
     /// The number of processes started.
     pub(crate) incarnations: u64,
-    /// The last process of each node.
+    /// Each node's latest incarnation number, or 0 if it was never started.
     pub(crate) started: Vec<u64>,
-    /// Crashed nodes, and whether they lost power, until the fiber that started them learns of it.
+    /// Set for each crashed node until its supervisor notices. The value is true for a power loss.
     pub(crate) crashed: Vec<Option<bool>>,
-    /// The names of the nodes from 1 up, if they have any.
+    /// Node names, starting with node 1. Empty if the nodes are unnamed.
     pub(crate) names: Vec<String>,
     buggify_calls: Map<&'static str, u64>,
     faults_traced: usize,
@@ -208,24 +210,24 @@ impl Core {
         }
     }
 
-    /// Adds an event of the running fiber.
+    /// Records an event for the current fiber.
     #[inline]
     pub(crate) fn event(&mut self, event: Event, a: u64, b: u64) {
         self.trace.add(self.now_ns, self.current, event, (a, b), String::new);
     }
 
-    /// Adds an event with a name, for readers of the trace.
+    /// Records an event with a human-readable note.
     #[inline]
     pub(crate) fn event_named(&mut self, event: Event, a: u64, b: u64, note: impl FnOnce() -> String) {
         self.trace.add(self.now_ns, self.current, event, (a, b), note);
     }
 
-    /// Adds an entry for readers of the trace only.
+    /// Records an annotation, which appears in the trace but does not affect the hash.
     pub(crate) fn annotate(&mut self, event: Event, note: impl FnOnce() -> String) {
         self.trace.annotate(self.now_ns, self.current, event, note);
     }
 
-    /// Adds an event for each fault that fired since the last time.
+    /// Records an event for each fault that has fired since the previous call.
     #[inline]
     pub(crate) fn trace_faults(&mut self) {
         while let Some(fired) = self.faults.fired.get(self.faults_traced).copied() {
@@ -261,7 +263,7 @@ impl Core {
         self.live.iter().map(|fiber| (*fiber, &self.threads[*fiber as usize]))
     }
 
-    /// Advances time at a switch point of the running fiber `me`; returns another fiber if that one should run instead.
+    /// Advances time when the running fiber `me` reaches a switch point. Returns the fiber to switch to, if any.
     ///
     /// A fiber that `yields` is spinning, so by default the fiber that has waited longest runs first.
     #[inline]
@@ -294,8 +296,8 @@ impl Core {
         Some(to)
     }
 
-    /// Returns the delay of the running fiber `me` at this switch point, alone or with its whole node. A fiber that is
-    /// about to wait for a condition variable is not delayed, because its timer already runs.
+    /// Returns the delay, if any, to inject at this switch point, either for fiber `me` alone or for its whole node. A
+    /// fiber that is about to wait on a condition variable is never delayed, because its timer is already running.
     #[inline]
     pub(crate) fn injected_delay(&mut self, me: u32) -> Option<(u64, Reason)> {
         let Thread { node, queued: None, .. } = self.threads[me as usize] else { return None };
@@ -309,14 +311,15 @@ impl Core {
         Some((ns, Reason::InjectedDelay))
     }
 
-    /// Holds the fibers of `node` until the fiber that waits for [`Reason::Pause`] wakes.
+    /// Keeps the fibers on `node` from running until the one blocked on [`Reason::Pause`] wakes up.
     fn pause_node(&mut self, node: u8) {
         let threads = &self.threads;
         let paused = self.runnable.extract_if(.., |fiber| threads[*fiber as usize].node == node).collect();
         self.paused[usize::from(node)] = Some(paused);
     }
 
-    /// Returns the runnable fiber that preempts the running one, `me`; `default_choice` is the choice of a calm schedule.
+    /// Decides whether to preempt `me`, and returns the chosen fiber's index in `runnable`. `default_choice` is what a
+    /// non-preemptive schedule would return.
     #[inline]
     fn decide(&mut self, me: u32, default_choice: Option<usize>) -> Option<usize> {
         match &mut self.policy {
@@ -349,12 +352,12 @@ impl Core {
         }
     }
 
-    /// Returns the fiber to run after the last one blocked or ended, and advances time as needed; `None` if no fiber
-    /// will ever run.
+    /// Picks the next fiber after the previous one has blocked or exited, advancing time if necessary. Returns `None`
+    /// if no fiber can ever run again.
     pub(crate) fn next(&mut self) -> Option<u32> {
         loop {
             let picked = self.pick();
-            // A timer may wake a fiber of a paused node.
+            // Keep looping, because a timer may wake a fiber whose node is paused.
             if picked.is_some() || !self.advance() {
                 return picked;
             }
@@ -402,7 +405,7 @@ impl Core {
         }
     }
 
-    /// Begins a wait of `fiber`, which makes its earlier timers stale.
+    /// Starts a new wait for `fiber`, which invalidates its earlier timers.
     pub(crate) fn begin_wait(&mut self, fiber: u32) {
         let thread = &mut self.threads[fiber as usize];
         thread.wait += 1;
@@ -459,7 +462,7 @@ impl Core {
         }
     }
 
-    /// Wakes every fiber with a blocking reason that `is_match` accepts.
+    /// Wakes every blocked fiber whose reason satisfies `is_match`.
     pub(crate) fn wake_all(&mut self, is_match: impl Fn(Reason) -> bool) {
         for at in 0..self.live.len() {
             let fiber = self.live[at];
@@ -471,14 +474,14 @@ impl Core {
         }
     }
 
-    /// Puts `fiber` in the queue of `condvar`.
+    /// Adds `fiber` to the wait queue for `condvar`.
     pub(crate) fn enqueue(&mut self, fiber: u32, condvar: u32) {
         self.queue_count += 1;
         self.begin_wait(fiber);
         self.threads[fiber as usize].queued = Some((condvar, self.queue_count));
     }
 
-    /// Removes one fiber, or all, from the queue of `condvar`; returns the last one removed.
+    /// Wakes one or all of the fibers waiting on `condvar`, and returns the last one woken.
     pub(crate) fn notify(&mut self, condvar: u32, all: bool) -> Option<u32> {
         let ticket = |thread: &Thread| thread.queued.filter(|(queue, _)| *queue == condvar).map(|(_, ticket)| ticket);
         let mut waiting: Vec<_> = self.live_threads().filter_map(|(id, thread)| Some((ticket(thread)?, id))).collect();
@@ -510,7 +513,7 @@ impl Core {
         self.points > self.steps_max
     }
 
-    /// Returns the reading of the wall clock of `node`.
+    /// Returns the wall-clock time on `node`, in microseconds.
     pub(crate) fn wall_us(&self, node: u8) -> u64 {
         let clock = &self.faults.clocks[usize::from(node)];
         let elapsed = i128::from(clock.shows(self.now_ns) / 1000);
@@ -519,7 +522,7 @@ impl Core {
         u64::try_from(wall.max(0)).expect("dates fit 64 bits of microseconds")
     }
 
-    /// Returns the time since the start, by the clock of the process outside the nodes.
+    /// Returns the time since the run started, as measured by node 0's clock.
     pub(crate) fn uptime_us(&self) -> u64 {
         self.faults.clocks[0].shows(self.now_ns) / 1000
     }
@@ -527,24 +530,24 @@ impl Core {
     /// Returns an upper bound for a clock that is initialized from the wall clock and then advances monotonically.
     pub(crate) fn wall_max_us(&self) -> u64 {
         let drift = self.uptime_us() * u64::try_from(self.faults.config.wall_drift_ppm).unwrap_or(0) / 1_000_000;
-        // Times are rounded.
+        // The extra 2 us allow for rounding.
         self.wall_start_us + self.uptime_us() + drift + self.wall_jumps_us + 2
     }
 
-    /// Counts the calls of a `buggify` site; the first is 1.
+    /// Counts a call to a `buggify` site, and returns the number of calls so far.
     pub(crate) fn buggify_call(&mut self, site: &'static str) -> u64 {
         let calls = self.buggify_calls.entry(site).or_default();
         *calls += 1;
         *calls
     }
 
-    /// Returns whether any fiber waits for `lock` to write.
+    /// Returns whether any fiber is waiting to acquire `lock` for writing.
     pub(crate) fn writer_waits(&self, lock: u32) -> bool {
         self.waiting_on_locks > 0
             && self.live_threads().any(|(_, thread)| thread.state == State::Blocked(Reason::Write { lock }))
     }
 
-    /// Lists each fiber that has not ended, with the reason why it blocks.
+    /// Describes each live fiber and what it is blocked on.
     pub(crate) fn describe_alive(&self) -> String {
         let mut text = Vec::new();
         for (id, thread) in self.threads.iter().enumerate() {
@@ -574,7 +577,7 @@ impl Core {
         text.join("; ")
     }
 
-    /// Returns whether a fiber of `node` has not ended.
+    /// Returns whether `node` has any live fibers.
     pub(crate) fn is_alive(&self, node: u8) -> bool {
         self.live_threads().any(|(_, thread)| thread.node == node)
     }
@@ -596,7 +599,7 @@ impl Core {
         self.started[usize::from(process.node)] == process.incarnation
     }
 
-    /// Removes the killed fibers of the nodes that `is_dead` accepts.
+    /// Removes killed fibers from the scheduler, on every node for which `is_dead` returns true.
     pub(crate) fn forget(&mut self, is_dead: impl Fn(u8) -> bool) {
         let threads = &mut self.threads;
         self.runnable.retain(|fiber| !is_dead(threads[*fiber as usize].node));

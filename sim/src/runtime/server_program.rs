@@ -12,16 +12,16 @@ use std::sync::OnceLock;
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct Program {
-    /// Runs it with the arguments of a command line until it ends.
+    /// Runs the server with these command-line arguments until it exits.
     pub main: fn(&[String]) -> Result<(), String>,
-    /// Its planted bugs.
+    /// The server's planted bugs, as (name, description).
     pub planted_bugs: &'static [(&'static str, &'static str)],
-    /// Its coverage marks.
+    /// The server's coverage points.
     pub marks: &'static [&'static str],
-    /// Lists its commands.
+    /// Lists the server's commands.
     pub commands: fn() -> Vec<&'static Spec>,
-    /// Lists its settings with space-separated sample values (none for free text). Pass true to list only those that
-    /// `CONFIG SET` accepts.
+    /// Lists the server's settings with space-separated sample values (none for free text). Pass true to list only
+    /// those that `CONFIG SET` accepts.
     pub settings: fn(bool) -> Vec<(&'static str, String)>,
 }
 
@@ -38,7 +38,7 @@ impl Program {
     }
 }
 
-/// Returns the commands of the server by name.
+/// Returns the server's command specs, keyed by name.
 #[cfg(feature = "profiles")]
 pub(crate) fn specs() -> &'static BTreeMap<&'static str, &'static Spec> {
     static SPECS: OnceLock<BTreeMap<&str, &Spec>> = OnceLock::new();
@@ -46,7 +46,7 @@ pub(crate) fn specs() -> &'static BTreeMap<&'static str, &'static Spec> {
     SPECS.get_or_init(|| (program().commands)().into_iter().map(|spec| (spec.name, spec)).collect())
 }
 
-/// Names `aidb`'s `Spec` if the application enables `aidb/command`, and an empty type otherwise.
+/// Resolves to `aidb`'s `Spec` if the application enables `aidb/command`, and to an empty type otherwise.
 ///
 /// [`Program`] is public API in every configuration, and `cfg` cannot test a dependency's features.
 #[cfg(not(feature = "replicated"))]

@@ -1,12 +1,12 @@
 //! Simulated locks, condition variables and join handles.
 //!
-//! A lock's word contains its holder; the scheduler knows the waiters. Unlocking wakes every waiter, and the scheduler
-//! decides which one gets the lock, so that any order is explored. In half of the seeds a waiting writer blocks new
-//! readers, as in `parking_lot`, where a thread that reads twice can deadlock with itself. A condition variable
-//! enqueues the waiter before it unlocks.
+//! A lock stores only its holder, and the scheduler tracks the waiters. Unlocking wakes every waiter and lets the
+//! scheduler decide which one gets the lock, so that every order can be explored. For half of the seeds a waiting
+//! writer blocks new readers, as in `parking_lot`, where a recursive read lock can deadlock. A condition variable
+//! enqueues the waiter before releasing the mutex.
 //!
-//! Outside a world, and in the body of a run, a lock works as long as it is free. In a dying fiber locking always
-//! succeeds. Locks receive their numbers, for traces and reports, at first use: no address is ever hashed.
+//! Outside a simulation and in the test body, only uncontended locks can be acquired. In a dying fiber, locking always
+//! succeeds. Each lock is assigned an ID on first use, so that traces and hashes never depend on memory addresses.
 
 use crate::base::trace::Event;
 use crate::runtime::scheduler::{Process, Reason};
@@ -18,9 +18,9 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed};
 use std::time::Duration;
 
 const FREE: u32 = 0;
-/// The holder outside every fiber.
+/// The holder ID used when the caller is not a live fiber.
 const BODY: u32 = u32::MAX;
-/// The word of a read-write lock: this value for a writer, else the number of readers.
+/// A reader-writer lock's state while it is write-locked. Any other value is the number of readers.
 const WRITER: u32 = 1 << 31;
 
 fn get_or_assign_id(cell: &AtomicU32, world: &World) -> u32 {
@@ -34,7 +34,7 @@ fn get_or_assign_id(cell: &AtomicU32, world: &World) -> u32 {
     core.lock_ids_assigned
 }
 
-/// The way in which a thread holds a [`Lock`].
+/// How a [`Lock`] is held.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mode {
     Mutex,
@@ -43,13 +43,13 @@ enum Mode {
 }
 
 impl Mode {
-    /// Returns the events of locking and of unlocking.
+    /// Returns the trace events for locking and unlocking in this mode.
     fn events(self) -> (Event, Event) {
         if self == Mode::Read { (Event::ReadLock, Event::ReadUnlock) } else { (Event::Lock, Event::Unlock) }
     }
 }
 
-/// The state of a mutex or of a reader-writer lock.
+/// The shared implementation behind mutexes and reader-writer locks.
 #[derive(Debug)]
 struct Lock {
     state: AtomicU32,
@@ -106,7 +106,7 @@ impl Lock {
                 Mode::Read => Reason::Read { lock },
                 Mode::Write => Reason::Write { lock },
             };
-            // This number tells an unlock whether there may be waiters.
+            // This count lets `unlock` skip scanning for waiters when there are none.
             world.core.borrow_mut().waiting_on_locks += 1;
             world.block(me, reason);
         }
@@ -136,8 +136,7 @@ impl Lock {
         if mode != Mode::Read {
             self.state.store(FREE, Relaxed);
         } else if state & WRITER == 0 {
-            // Dying fibers skip unavailable locks, and later release locks that they never took: the word must not
-            // underflow.
+            // Saturate, because a dying fiber releases read locks that it never actually acquired.
             self.state.store(state.saturating_sub(1), Relaxed);
         }
 
@@ -158,13 +157,14 @@ impl Lock {
     }
 }
 
-/// The mutex of a simulated world.
+/// A simulated mutex.
 #[derive(Debug)]
 pub struct SimRawMutex(Lock);
 
 #[expect(unsafe_code, reason = "lock_api's contract: at most one holder")]
-// SAFETY: `lock` returns, and `try_lock` returns true, only after a compare-and-exchange from `FREE`. The exception is
-// a dying fiber: all others of its process are dead or dying, and none of them runs again except to be dropped.
+// SAFETY: `lock` returns, and `try_lock` returns true, only after a successful compare-and-exchange from `FREE`. The
+// exception is a dying fiber, but then every other fiber in its process is dead or dying too, and runs again only to be
+// dropped.
 unsafe impl lock_api::RawMutex for SimRawMutex {
     const INIT: SimRawMutex = SimRawMutex(Lock::new());
     type GuardMarker = lock_api::GuardNoSend;
@@ -186,12 +186,12 @@ unsafe impl lock_api::RawMutex for SimRawMutex {
     }
 }
 
-/// The reader-writer lock of a simulated world.
+/// A simulated reader-writer lock.
 #[derive(Debug)]
 pub struct SimRawRwLock(Lock);
 
 #[expect(unsafe_code, reason = "lock_api's contract: one writer or many readers")]
-// SAFETY: as for `SimRawMutex`: the word changes by compare-and-exchange from a state that allows it.
+// SAFETY: as with `SimRawMutex`, the lock is acquired by a compare-and-exchange from a compatible state.
 unsafe impl lock_api::RawRwLock for SimRawRwLock {
     const INIT: SimRawRwLock = SimRawRwLock(Lock::new());
     type GuardMarker = lock_api::GuardNoSend;
@@ -225,7 +225,7 @@ unsafe impl lock_api::RawRwLock for SimRawRwLock {
     }
 }
 
-/// The condition variable of a simulated world. In some seeds it has spurious wake-ups.
+/// A simulated condition variable. Some seeds inject spurious wakeups.
 #[derive(Debug, Default)]
 pub struct SimCondvar {
     id: AtomicU32,
@@ -297,7 +297,7 @@ impl EnvCondvar<SimRawMutex> for SimCondvar {
     }
 }
 
-/// A thread of a simulated world.
+/// A join handle for a simulated thread.
 #[derive(Debug)]
 pub struct SimJoin {
     pub(crate) fiber: u32,
@@ -305,7 +305,7 @@ pub struct SimJoin {
 }
 
 impl EnvJoin for SimJoin {
-    /// Blocks until the thread has ended. A dying fiber does not wait and receives no error.
+    /// Blocks until the thread exits. If the caller is being killed, reports success immediately instead.
     fn join(self) -> bool {
         let Some((world, me)) = blocking_fiber() else { return true };
         world.switch_point(me);

@@ -14,7 +14,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-/// The name of the threads that run the jobs of `Env::spawn_blocking`.
+/// The thread name for `Env::spawn_blocking` jobs.
 pub(crate) const JOB_THREAD: &str = "aidb-blocking";
 
 /// What the world is doing with tokio tasks.
@@ -68,7 +68,7 @@ impl World {
     }
 }
 
-/// Returns the live fiber that is calling an operation which tasks must not use.
+/// Returns the calling fiber if it is live, for an operation that may block. Panics if called from a tokio task.
 #[inline]
 pub(crate) fn blocking_fiber() -> Option<(Rc<World>, u32)> {
     match caller() {

@@ -1,9 +1,9 @@
 //! A watchdog that detects a simulated thread blocking on something outside the simulator's control.
 //!
-//! All threads of a world share one OS thread. If one of them waits for a `std::sync::Mutex` that another one holds,
-//! the other can never run to release it. The world itself cannot resolve this, so a separate thread watches it. When
-//! the OS thread has slept for [`IDLE_POLLS_MAX`] polls and the world has made no step, the watcher reports the cause
-//! and ends the process, as a stack overflow does.
+//! All simulated threads share one OS thread, so if one waits for a `std::sync::Mutex` that another holds, the holder
+//! can never run to release it. The simulator cannot detect this from the inside, so a separate thread watches it. If
+//! the OS thread sleeps for [`IDLE_POLLS_MAX`] polls without taking a step, the watchdog reports the cause and
+//! terminates the process.
 //!
 //! Long computations do not trigger it, because the thread is not asleep. The watchdog is active only on Linux.
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "looks at a world from the outside")]
@@ -17,27 +17,27 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The number of checks: ten seconds.
+/// How many consecutive idle polls count as a hang. This amounts to ten seconds.
 const IDLE_POLLS_MAX: u32 = 40;
-/// The exit code of a test program in which a test has failed.
+/// The exit code that Rust's test harness uses for a failed test.
 const TEST_FAILURE_EXIT_CODE: i32 = 101;
 
 thread_local! {
     static HEARTBEAT: RefCell<Option<Arc<Heartbeat>>> = const { RefCell::new(None) };
 }
 
-/// The progress of the world on an OS thread.
+/// Progress counters that the simulation updates and the watchdog reads.
 #[derive(Debug, Default)]
 pub(crate) struct Heartbeat {
     seed: AtomicU64,
     steps: AtomicU64,
     running: AtomicU32,
-    /// The names of the threads, by number.
+    /// Simulated thread names, indexed by thread number.
     names: Mutex<Vec<String>>,
 }
 
 impl Heartbeat {
-    /// Returns the heartbeat of this OS thread, if it is watched, for a new world.
+    /// Prepares this OS thread's heartbeat for a new world. Returns `None` if the thread has no watchdog.
     pub(crate) fn for_new_world(seed: u64) -> Option<Arc<Heartbeat>> {
         let heartbeat = HEARTBEAT.with(|heartbeat| heartbeat.borrow().clone())?;
         heartbeat.seed.store(seed, Relaxed);
@@ -73,19 +73,19 @@ impl Heartbeat {
             crate::REPLAY
         );
 
-        // Do not use a macro: a test's captured output is shown when it has ended, and this test does not end.
+        // Avoid `eprintln!`, because captured output is shown only when the test finishes, and this one never will.
         let _ = std::io::stderr().write_all(text.as_bytes());
     }
 }
 
-/// Watches the worlds of this OS thread until it is dropped.
+/// A guard that watches the simulations on this OS thread until it is dropped.
 pub(crate) struct Watchdog {
     _stop_tx: Sender<()>,
 }
 
 impl Watchdog {
     pub(crate) fn begin(test: &str) -> Option<Watchdog> {
-        // `PID/task/TID` of the calling thread.
+        // The link's target is `PID/task/TID` for the calling thread.
         let thread = std::fs::read_link("/proc/thread-self").ok()?;
         let stat_path = PathBuf::from("/proc").join(thread).join("stat");
         let heartbeat = Arc::new(Heartbeat::default());
@@ -116,7 +116,7 @@ impl Drop for Watchdog {
     }
 }
 
-/// Reads the state of a thread: the letter after its name, which is in brackets.
+/// Returns whether a `/proc` stat line shows a sleeping thread. The state letter follows the parenthesized name.
 fn is_sleeping(stat: &str) -> bool {
     stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with('S'))
 }

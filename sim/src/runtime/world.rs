@@ -2,11 +2,12 @@
 //!
 //! Environment calls find the world through a thread-local pointer, because `lock_api` raw locks have no field to store
 //! it in. Each call first uses [`caller`] to determine its context:
-//! - in a fiber: it may switch, block, and meet faults;
-//! - in the body of a run (the harness): it neither switches nor meets faults, and must not block;
-//! - in a tokio task: it may read clocks and start threads, and panics if it would block (see [`crate::runtime::tasks`]);
-//! - in a fiber that is being killed, or unwinds from a panic: it does nothing, fails if it can, and never blocks;
-//! - outside every world: locks work as long as nobody else holds them.
+//! - in a fiber, the call may switch fibers, block or hit a fault;
+//! - in the test body (the harness), it never switches or hits a fault, and must not block;
+//! - in a tokio task, it may read clocks and spawn threads, but panics if it would block (see
+//!   [`crate::runtime::tasks`]);
+//! - in a fiber that is being killed or is panicking, it does nothing, fails if it can, and never blocks;
+//! - outside a simulation, locks work as long as they are uncontended.
 //!
 //! **Invariant:** no borrow of `core`, `disk` or `archive` lives across a switch.
 
@@ -28,9 +29,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The maximum number of operations in the destructors of a killed fiber. After that the fiber is abandoned.
+/// A killed fiber is abandoned if its destructors perform more operations than this.
 const DYING_OPS_MAX: u32 = 100_000;
-/// The simulated time that threads have to end after the main one.
+/// How much simulated time the other threads have to exit after the main thread returns.
 pub(crate) const LINGER_NS: u64 = 60_000_000_000;
 
 mod current {
@@ -44,7 +45,7 @@ mod current {
 #[derive(Default)]
 pub(crate) struct World {
     pub(crate) core: RefCell<Core>,
-    /// One for each node; a program on a single node uses the first.
+    /// One disk per node. A single-node program uses index 0.
     pub(crate) disks: Vec<RefCell<DiskState>>,
     pub(crate) network: RefCell<Network>,
     pub(crate) machines: RefCell<Machines>,
@@ -66,15 +67,15 @@ pub(crate) struct World {
     heartbeat: Option<Arc<Heartbeat>>,
 }
 
-/// A checker that gets the events of [`Env::observe`](aidb::env::Env::observe).
+/// A checker callback that receives the events passed to [`Env::observe`](aidb::env::Env::observe).
 type Observer = Box<dyn Fn(&dyn std::any::Any)>;
 
 /// How a process dies.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Crash {
-    /// The node; `None` for all of them at once.
+    /// The node that crashes, or `None` if all nodes do.
     pub(crate) node: Option<u8>,
-    /// The surviving data after a power loss; `None` for a process crash.
+    /// Which unsynced data survives a power loss, or `None` for a process crash.
     pub(crate) loss: Option<Loss>,
 }
 
@@ -89,7 +90,7 @@ impl Crash {
     }
 }
 
-/// The context of an operation's caller.
+/// The context from which an environment call is made.
 pub(crate) enum Caller {
     Outside,
     Body(Rc<World>),
@@ -98,10 +99,10 @@ pub(crate) enum Caller {
     Fiber(Rc<World>, u32),
 }
 
-/// Whether a thread outside every world has called a simulated environment.
+/// Set when a thread outside any simulation calls into a simulated environment.
 static CALLED_FROM_OUTSIDE: AtomicBool = AtomicBool::new(false);
 
-/// Returns the explanation for a caller outside every world.
+/// Records a call from outside any simulation, and returns the error message for it.
 #[cold]
 pub(crate) fn outside() -> &'static str {
     CALLED_FROM_OUTSIDE.store(true, Ordering::Relaxed);
@@ -118,7 +119,7 @@ pub(crate) fn was_called_from_outside() -> bool {
     CALLED_FROM_OUTSIDE.swap(false, Ordering::Relaxed)
 }
 
-/// Returns the context of the caller.
+/// Determines which context the caller is running in.
 #[inline]
 pub(crate) fn caller() -> Caller {
     let mut must_abandon = false;
@@ -147,17 +148,17 @@ pub(crate) fn caller() -> Caller {
     caller
 }
 
-/// Returns the world of this OS thread.
+/// Returns the world running on this OS thread, if any.
 pub(crate) fn current() -> Option<Rc<World>> {
     current::WORLD.with(|world| world.borrow().clone())
 }
 
-/// Records the message of a panic within a world; returns false outside every world.
+/// Records a panic that occurred inside a simulation. Returns false if the previous panic hook should handle it.
 pub(crate) fn note_panic(message: String) -> bool {
     let Some(world) = current() else { return false };
     if world.killing.get() {
-        // A destructor panics while its thread unwinds. The process aborts, so this is the last chance to report the
-        // cause.
+        // A destructor panicked during unwinding. The process is about to abort, so this is the last chance to report
+        // the cause.
         eprintln!("seed {}: a destructor panics while its process is killed", world.seed);
         return false;
     }
@@ -184,8 +185,8 @@ pub(crate) fn note_panic(message: String) -> bool {
     true
 }
 
-/// Runs `work` without treating a panic as a violation. The process survives, so destructors work as usual, but the
-/// fiber is not preempted in them, since a kill could not unwind it a second time.
+/// Runs `work` without treating a panic as a violation. Because the process survives, destructors work as usual. The
+/// fiber is not preempted while they run, since killing it would require a second, nested unwind.
 pub(crate) fn catch_panic<T>(work: impl FnOnce() -> T) -> std::thread::Result<T> {
     let run = || std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
     let Caller::Fiber(world, me) = caller() else { return run() };
@@ -197,12 +198,12 @@ pub(crate) fn catch_panic<T>(work: impl FnOnce() -> T) -> std::thread::Result<T>
     if world.killing() { Err(Box::new(fiber::Killed)) } else { outcome }
 }
 
-/// Takes the recorded message of a panic in the body.
+/// Takes the panic message recorded for the test body, if any.
 pub(crate) fn take_body_panic() -> Option<String> {
     current::BODY_PANIC.take()
 }
 
-/// Makes `world` the world of this OS thread until the guard is dropped.
+/// Makes `world` current on this OS thread until the guard is dropped.
 pub(crate) fn enter(world: &Rc<World>) -> EnterGuard {
     current::WORLD.with(|current| {
         let previous = current.borrow_mut().replace(Rc::clone(world));
@@ -243,12 +244,12 @@ impl World {
         self.seed
     }
 
-    /// Returns the fiber that runs, also while it is being killed.
+    /// Returns the running fiber, even while it is being killed.
     pub(crate) fn running(&self) -> Option<u32> {
         self.running.get()
     }
 
-    /// Returns whether the running fiber unwinds towards a [`catch_panic`].
+    /// Returns whether the running fiber is unwinding inside [`catch_panic`].
     #[inline]
     pub(crate) fn is_unwinding(&self) -> bool {
         std::thread::panicking() && self.running().is_some_and(|fiber| self.unwinding.borrow().contains(&fiber))
@@ -263,7 +264,7 @@ impl World {
         !self.planted.is_empty() && self.planted.iter().any(|planted| planted == name)
     }
 
-    /// Records a violation; the first one counts. Fibers stop at their next operation.
+    /// Records a violation, unless there already is one. Fibers stop at their next operation.
     pub(crate) fn violate(&self, kind: &str, message: String) {
         let mut violation = self.violation.borrow_mut();
         let is_first = violation.is_none();
@@ -276,19 +277,19 @@ impl World {
         }
     }
 
-    /// A point at which fiber `me` may be switched out.
+    /// Gives the scheduler a chance to preempt fiber `me`.
     #[inline]
     pub(crate) fn switch_point(&self, me: u32) {
         self.maybe_switch(me, false);
     }
 
-    /// A point at which fiber `me` lets other fibers run first.
+    /// Yields from fiber `me` so that other fibers can run first.
     pub(crate) fn yield_point(&self, me: u32) {
         self.maybe_switch(me, true);
     }
 
-    /// Often delays fiber `me` long enough for others to replace the state that it is reading. Does not count as a
-    /// switch point.
+    /// May delay fiber `me` long enough for other fibers to replace the state that it is reading. This does not count
+    /// as a switch point.
     pub(crate) fn race_point(&self, me: u32) {
         let delay = {
             let mut core = self.core.borrow_mut();
@@ -326,7 +327,8 @@ impl World {
 
     #[cold]
     fn delay_fiber(&self, me: u32, ns: u64, reason: Reason) {
-        // The caller reads whether its last wait timed out after it has locked again, which may happen here.
+        // Preserve `timed_out`, because a condition variable reads it only after relocking the mutex, and this delay
+        // may occur during that relock.
         let timed_out = self.core.borrow().threads[me as usize].timed_out;
         self.block_for(me, ns, reason);
         self.core.borrow_mut().threads[me as usize].timed_out = timed_out;
@@ -378,13 +380,13 @@ impl World {
         self.crash.set(Some(crash));
     }
 
-    /// Stops the run at this operation of a fiber, after a violation. Does not return.
+    /// Suspends the current fiber after a violation, so that the run can end. Does not return.
     pub(crate) fn halt(&self) -> ! {
         fiber::suspend(self);
         unreachable!("a halted fiber is only resumed to be killed");
     }
 
-    /// Counts an operation of a dying fiber; returns true if there were too many and the fiber must be abandoned.
+    /// Counts an operation by a dying fiber. Returns true if it has exceeded the limit and must be abandoned.
     fn count_dying_op(&self) -> bool {
         self.dying_ops.set(self.dying_ops.get() + 1);
         self.dying_ops.get() > DYING_OPS_MAX && self.running.get().is_some()
@@ -403,8 +405,7 @@ impl World {
         fiber
     }
 
-    /// Runs fibers until the main one and all others have ended, the process has crashed, or the run has met a
-    /// violation.
+    /// Runs fibers until they have all exited, the process crashes, or a violation occurs.
     pub(crate) fn run_fibers(&self, main: u32, leak_check: bool) -> Exit {
         let mut deadline = None;
         loop {
@@ -502,7 +503,8 @@ impl World {
         }
     }
 
-    /// Kills the fibers of the nodes that `is_victim` accepts. Their destructors run, but operations in them have no effect.
+    /// Kills all fibers on the nodes selected by `is_victim`. Their destructors run, but any environment calls they
+    /// make have no effect.
     pub(crate) fn kill_fibers(&self, is_victim: impl Fn(u8) -> bool) {
         self.killing.set(true);
         let live = self.core.borrow().live.clone();

@@ -1,4 +1,4 @@
-//! Faults and decisions: rates, explicit plans, replay, search.
+//! Tests for fault rates, explicit fault plans, replay and exhaustive search.
 
 use super::{busy, busy_body, process};
 use crate::{

@@ -28,7 +28,7 @@ fn random(seed: u64) -> WorldConfig {
     WorldConfig { schedule: Schedule::Random { one_in: 2 }, ..WorldConfig::calm(seed) }
 }
 
-/// Runs `count` threads to their end; `body` gets the number of each.
+/// Spawns `count` threads and joins them. `body` receives each thread's index.
 fn run_threads(env: &SimEnv, name: &str, count: u64, body: impl Fn(&SimEnv, u64) + Clone + 'static) {
     let spawn = |number| {
         let body = body.clone();
@@ -41,7 +41,7 @@ fn run_threads(env: &SimEnv, name: &str, count: u64, body: impl Fn(&SimEnv, u64)
     }
 }
 
-/// A program with threads, locks, a condition variable, time and a disk, and a clean end.
+/// A workload that exercises threads, locks, a condition variable, clocks and the disk, and then exits cleanly.
 fn busy(env: &SimEnv) {
     let shared = Arc::new((SimMutex::new(0u64), SimCondvar::default()));
     env.disk().create_dir_all(Path::new("/db")).ok();
@@ -96,7 +96,7 @@ fn different_seeds_are_different_runs() {
     assert_eq!(hashes.len(), 50);
 }
 
-/// The child process of the next test: prints the hashes.
+/// Prints run hashes. The next test runs this in a child process.
 #[test]
 #[ignore = "run by a_child_process_gives_the_same_hashes"]
 fn print_hashes() {
@@ -376,7 +376,7 @@ fn first_checker_violation_ends_the_run() {
     assert_eq!(outcome.violation, Some(Violation { kind: "model".into(), message: "a wrong value".into() }));
 }
 
-/// Its destructor makes every call that an engine's destructor might make.
+/// A stand-in for an engine, whose destructor makes every kind of call that a real engine's might.
 struct FakeEngine {
     env: SimEnv,
     lock: Arc<SimMutex<u32>>,
@@ -448,8 +448,8 @@ fn blocking_destructor_is_reported_without_hanging() {
         }
     }
 
-    // Use a separate thread: the fiber is abandoned while it unwinds, and this OS thread counts as panicking from then
-    // on.
+    // Use a separate OS thread, because abandoning a fiber mid-unwind leaves its thread permanently marked as
+    // panicking.
     let config = WorldConfig { also: vec![FaultEvent::process_crash(0, false)], ..WorldConfig::calm(0) };
     let run = move || {
         let outcome = process(&config, |env| {

@@ -1,4 +1,4 @@
-//! Several nodes in one world: a fault of one does not affect the others.
+//! Multi-node tests, which check that a fault on one node does not affect the others.
 
 use crate::runtime::net::SimNet;
 use crate::{At, Fault, FaultEvent, Outcome, SimEnv, WorldConfig, run};
@@ -8,11 +8,11 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// The number of frames that each node sends, and their distance.
+/// The number of frames that each node sends.
 const FRAMES: usize = 500;
 const SEND_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A node's observations: its clock and its date at each frame that it sent, and the number of frames received.
+/// A node's monotonic and wall-clock time at each send, and the number of frames it received.
 #[derive(Clone, Debug, Default)]
 struct Observations {
     mono_times: Vec<Duration>,
@@ -20,12 +20,12 @@ struct Observations {
     frames: usize,
 }
 
-/// Returns the longest time between two consecutive moments.
+/// Returns the longest gap between consecutive timestamps.
 fn longest_gap(times: &[Duration]) -> Duration {
     times.windows(2).map(|pair| pair[1] - pair[0]).max().expect("several frames")
 }
 
-/// Sends frames to the other of two nodes for five seconds, and receives its frames.
+/// Exchanges frames with the other node for five seconds.
 fn exchange_frames(env: &SimEnv, node: u8, observed: &RefCell<Observations>) {
     let net = SimNet::new(node, 2);
     let start = env.now();

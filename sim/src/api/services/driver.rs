@@ -28,9 +28,9 @@ const FAULT_PHASE_END_NS: u64 = 30_000_000_000;
 const STARTUP_MAX: Duration = Duration::from_secs(3);
 /// A host that keeps failing within this time of its start is in a crash loop, which keeps `settle` from returning.
 const CRASH_LOOP_MAX: Duration = Duration::from_secs(5);
-/// The steps that delayed messages get to take effect before `settle` returns.
+/// How many steps `settle` waits for delayed messages to take effect.
 const SETTLE_STEPS: u32 = 10;
-/// The longest time that the supervisor takes to react, in milliseconds. Each seed uses one of these.
+/// Upper bounds on the supervisor's reaction time, in milliseconds. Each seed picks one.
 const REACTION_MS_MAX: [u64; 4] = [10, 50, 200, 1000];
 /// The accept backlog, and the number of unread segments per socket. Turmoil panics if a backlog overflows.
 const TCP_CAPACITY: usize = 4096;
@@ -71,7 +71,7 @@ struct Driver {
     turmoil: turmoil::Sim<'static>,
     network: Network,
     hosts: Vec<(u8, IpAddr)>,
-    /// When the clients must have finished. It is set when the faults stop.
+    /// The deadline for the clients to finish, which is set when fault injection stops.
     deadline_ns: Option<u64>,
     settle_steps: u32,
 }
@@ -207,7 +207,7 @@ impl Driver {
         }
     }
 
-    /// Returns when the supervisor reacts to something that happens now.
+    /// Returns the time at which the supervisor will react to an event that happens now.
     fn reaction_time(&self, node: u8, host: &Node) -> u64 {
         let seed = self.world.seed();
         let ms_max = REACTION_MS_MAX[roll(seed, "supervisor", 0) as usize % REACTION_MS_MAX.len()];
@@ -297,7 +297,7 @@ impl Driver {
                 let mut machines = self.world.machines.borrow_mut();
                 machines.get(*node).disk_full_until_ns = 0;
                 machines.get(*node).fails_next_sync = false;
-                // Wait for storage calls that a stalled disk still holds up.
+                // Wait for any storage calls that are still blocked on a stalled disk.
                 if state.node(*node).status == Status::Up {
                     state.node(*node).status = Status::Starting { deadline_ns: state::after(STARTUP_MAX) };
                 }
@@ -333,7 +333,7 @@ async fn run_host(node: u8, main: Rc<dyn Fn(SimEnv) -> Main>) -> turmoil::Result
         state.node(node).failed_after = started.elapsed();
         state.node(node).last_error = error;
     });
-    // Turmoil drops the other tasks of a host only if this one is still running.
+    // Never return, because turmoil drops a host's other tasks only if its main task is still running.
     std::future::pending().await
 }
 
@@ -366,7 +366,7 @@ fn describe_error(error: &(dyn Error + 'static)) -> String {
     }
 }
 
-/// Explains what a run that has timed out is waiting for.
+/// Describes what a timed-out run is still waiting for.
 fn describe_stall(state: &State) -> String {
     let mut lines = vec![format!("the test has not finished {:?} after the faults stopped", state.timeout)];
     for Node { name, is_host, status, last_error, .. } in &state.nodes {

@@ -86,7 +86,7 @@ impl Sim {
     ///
     /// `main` runs as if under a supervisor. It is restarted after a crash, after it returns an error, and shortly
     /// after a disk error, because a store whose sync has failed refuses writes until it is reopened. If it returns
-    /// `Ok`, the process exits for good.
+    /// `Ok`, the process exits and is not restarted.
     ///
     /// A host counts as up when it first waits for something other than its store, normally for a connection.
     /// A test can have 250 hosts and clients in total.
@@ -130,7 +130,7 @@ impl Sim {
         })
     }
 
-    /// Ends the faults, so that the calling client can verify the final state.
+    /// Stops injecting faults, so that the calling client can verify the final state.
     ///
     /// This waits until every client has called it or finished, then repairs the network and disks, and returns once
     /// all hosts are up. Some seeds cut the power one last time on the way, so open new connections afterwards.
@@ -162,7 +162,7 @@ impl Sim {
         });
     }
 
-    /// Makes the disk of `host` report that it is full for `duration`.
+    /// Simulates a full disk on `host` for `duration`.
     pub fn fill_disk(self, host: &str, duration: Duration) {
         let node = with_state(|state| state.find_host(host));
         host::world().machines.borrow_mut().get(node).disk_full_until_ns = state::after(duration);

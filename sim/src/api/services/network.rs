@@ -28,7 +28,7 @@ enum Kind {
     Datagram,
 }
 
-/// Recognizes a message from one step to the next.
+/// Identifies a message across steps.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Header {
     sockets: (SocketAddr, SocketAddr),
@@ -52,7 +52,7 @@ struct InFlight {
     link: (u8, u8),
     /// `None` if the message is lost.
     due_ns: Option<u64>,
-    /// Whether it closes a socket of a dead process.
+    /// Whether this message closes a socket that belonged to a dead process.
     is_teardown: bool,
 }
 

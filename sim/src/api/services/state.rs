@@ -68,12 +68,12 @@ pub(super) struct Node {
     pub(super) status: Status,
     pub(super) runtime: Option<runtime::Id>,
     pub(super) starts: u64,
-    /// Set when the main future of a host completes: true if it succeeded.
+    /// Set when the host's main future completes. The value is true if it returned `Ok`.
     pub(super) exit: Option<bool>,
     pub(super) last_error: Option<String>,
     /// How long the host had been running when it last returned an error.
     pub(super) failed_after: Duration,
-    /// When the host has outlived that failure, and so is not in a crash loop.
+    /// If the host is still running at this time, it has survived longer than before and is not in a crash loop.
     pub(super) stable_at_ns: u64,
     /// When the supervisor will restart this host because of a disk error.
     pub(super) restart_at_ns: Option<u64>,
@@ -86,16 +86,16 @@ pub(super) struct State {
     pub(super) timeout: Duration,
     pub(super) phase: Phase,
     pub(super) nodes: Vec<Node>,
-    /// The program of each node, until the driver takes them.
+    /// Each node's program. The driver takes these when it registers the nodes.
     pub(super) programs: Vec<Program>,
     /// The crashes that the test has requested during this step.
     pub(super) crashes: Vec<(u8, Option<Loss>)>,
-    /// When each partition that the test has requested ends, by sender and receiver.
+    /// The end time of each partition requested by the test, keyed by sender and receiver.
     pub(super) partitions: BTreeMap<(u8, u8), u64>,
     pub(super) random_calls: BTreeMap<u8, u64>,
 }
 
-/// Keeps the state of a run installed on this thread.
+/// Removes the run's thread-local state when dropped.
 pub(super) struct StateGuard;
 
 impl Drop for StateGuard {
@@ -191,7 +191,7 @@ pub(crate) fn check_name(name: &str) {
     with_state(|state| state.find(name));
 }
 
-/// Adds the node's name to the panic message of a task, and a remedy if the cause is a real socket.
+/// Prefixes a task's panic message with the node name, and appends a hint if the task used a real socket.
 pub(crate) fn describe_panic(message: &str) -> String {
     let name = STATE.with(|state| {
         // The panic may come from a method of `Sim`, which has borrowed the state.

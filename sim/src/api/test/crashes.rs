@@ -1,15 +1,15 @@
-//! Checks the state after a crash, before the next start can repair it.
+//! Checks the disk state after a crash, before a restart can repair it.
 //!
 //! A test's check normally runs after the program finishes. By then the program may have repaired an inconsistency
 //! using test state that a real crash would have destroyed. Each crash in a successful run is therefore checked again,
 //! on a snapshot of the disk taken at that crash.
 //!
 //! An intermediate state may be legal, so it is reported only if all of the following hold:
-//! 1. the check fails on it although nothing was promised, so that an interrupted operation does not matter;
-//! 2. the same check passes on an empty disk and on the final one, so it does not depend on the end of the program or
-//!    on promises;
-//! 3. the check still fails after the program has started there once more, with no work left: it does not recover by
-//!    itself.
+//! 1. the check fails on it with empty test state, which rules out an interrupted operation as the cause;
+//! 2. the same check passes on both an empty disk and the final disk, so it depends neither on the program having
+//!    finished nor on what was acknowledged;
+//! 3. the check still fails after the program is restarted on the snapshot with no work left, so the program does not
+//!    recover by itself.
 
 use super::{Phase, run_phase};
 use crate::runtime::disk::DiskState;
@@ -19,8 +19,7 @@ use std::rc::Rc;
 /// Maximum number of crashes checked per run.
 const CRASHES_MAX: usize = 8;
 
-/// The disks after the crashes of a run, each with the number of the crashed process and the length of the trace until
-/// then.
+/// A disk snapshot for each crash in a run, as (process number, disk, trace length at the crash).
 #[derive(Default)]
 pub(super) struct CrashSnapshots(Vec<(u64, DiskState, usize)>);
 
@@ -73,7 +72,7 @@ impl CrashSnapshots {
                          using test state that a real crash would lose.\n  If the check applies only to the final \
                          state, use `only_at_the_end()`."
                     ));
-                    // The trace then continues from the crash to its consequence.
+                    // Drop the events in between, so that the trace goes straight from the crash to the failed check.
                     return harness.cut_trace(crash_trace_len..trace_len);
                 }
             }

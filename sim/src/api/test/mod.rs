@@ -27,43 +27,43 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-/// The number of starts of a program before the faults stop.
+/// Fault injection stops once the program has been started this many times.
 const STARTS_MAX: u32 = 40;
-/// The maximum number of runs to shrink a failure, by default.
+/// The default limit on runs spent shrinking a failure.
 const SHRINK_RUNS: u64 = 1_000;
-/// The version of the file that a failure writes.
+/// The format version for saved failures.
 const FORMAT: u32 = 1;
 
 /// Creates a crash test over these seeds. Call [`Test::run`] to run it.
 ///
 /// # Phases of a run
-/// 1. The program runs as a process. If a fault kills it, or if it returns an error, it starts again, as under a
-///    supervisor.
-/// 2. When it returns `Ok`, it is done. After 40 starts the faults stop, and from then on an error is a violation.
-/// 3. For half of the seeds the power fails once more. Then the check runs, on a healthy disk.
-/// 4. Each crash is also checked on a copy of its disk, which finds bugs that the next start would hide. There the
-///    program first starts once more, with no work left. Then the check runs with a new `K`, as if nothing had been
-///    promised. Checks that fail on an empty disk are skipped there, like checks of promises: see
+/// 1. The program runs as a process. If a fault kills it or it returns an error, it is restarted as if by a supervisor.
+/// 2. The program is done when it returns `Ok`. Fault injection stops after 40 starts, and any later error is a
+///    violation.
+/// 3. Half of the seeds inject one final power loss. The check then runs on a healthy disk.
+/// 4. A disk snapshot from each crash is also checked, to find bugs that a restart would hide. The program is restarted
+///    on the snapshot with no work left, and the check then runs with a fresh `K`, as if nothing had been acknowledged.
+///    This phase is skipped if the check fails on an empty disk or depends on acknowledged writes. See also
 ///    [`Test::only_at_the_end`].
 ///
 /// [`Test::nodes`] runs a program on several nodes instead.
 ///
-/// A panic is a violation, except in a command or query of `Replicated`, whose call fails instead. So are a deadlock, a
-/// thread that does not end, and an error of the check.
+/// Panics, deadlocks, threads that never exit and errors returned by the check are all violations. The exception is a
+/// panic in a `Replicated` command or query, which only fails that call.
 ///
 /// # Rules for the program
-/// - Clocks, threads, locks, files and random numbers come from its `Env`, not from `std`.
-/// - No order depends on a `HashMap` of `std`, whose order differs in each run.
-/// - No thread-local storage, and no lock of another library held across a call of the store: all threads of a world
-///   share one OS thread.
-/// - Destructors do not wait.
+/// - Get clocks, threads, locks, files and random numbers from the `Env`, not from `std`.
+/// - Do not depend on the iteration order of `std`'s `HashMap`, which differs between runs.
+/// - Do not use thread-local storage or hold another library's lock across a call into the store, because all simulated
+///   threads share one OS thread.
+/// - Do not block in destructors.
 ///
 /// # Example
 /// ```
 /// use aidb::lsm::{Engine, Options};
 /// use std::cell::Cell;
 ///
-/// // Counts to ten in a database. The promises survive its crashes.
+/// // Counts to ten in a database. `promised` survives crashes.
 /// aidb_sim::test(0..50).run(
 ///     |env, promised: &Cell<u8>| {
 ///         let db = Engine::open_in(env.clone(), "/db", Options::default())?;
@@ -91,7 +91,7 @@ pub fn test(seeds: Range<u64>) -> Test {
     }
 }
 
-/// A test that was created by [`test`](test()).
+/// A crash test, created by [`test`](test()).
 #[must_use = "a test does nothing until it is run"]
 pub struct Test {
     seeds: Range<u64>,
@@ -107,7 +107,7 @@ pub struct Test {
 type Phase<K> = Rc<dyn Fn(&SimEnv, &K) -> Result<(), String>>;
 
 impl Test {
-    /// Replaces the faults of [`FaultConfig::survivable`]; `faults` returns those of a seed.
+    /// Sets the function that returns each seed's fault configuration. The default is [`FaultConfig::survivable`].
     pub fn faults(mut self, faults: impl Fn(u64) -> FaultConfig + 'static) -> Test {
         self.faults = Some(Box::new(faults));
         self
@@ -120,8 +120,8 @@ impl Test {
         self
     }
 
-    /// Limits the runs that shrink a failure. The default is 1,000. With fewer, the report comes sooner and may list
-    /// needless faults.
+    /// Limits the number of runs spent shrinking a failure. The default is 1,000. A lower limit produces the report
+    /// sooner, but it may list irrelevant faults.
     pub fn shrink_runs(mut self, runs: u64) -> Test {
         self.shrink_runs = runs;
         self
@@ -129,21 +129,21 @@ impl Test {
 
     /// Runs the check only when the program is done, not after each crash.
     ///
-    /// For programs that may leave partial data if their caller repeats the request after a crash.
+    /// Use this if the program is allowed to leave partial data behind because its caller retries after a crash.
     pub fn only_at_the_end(mut self) -> Test {
         self.checks_each_crash = false;
         self
     }
 
-    /// Runs `program` under each seed until it is done, and then `check`. Both receive the test's own state, which
-    /// survives every crash: record the program's promises there.
+    /// For each seed, runs `program` until it is done and then runs `check`. Both receive the test state, which
+    /// survives crashes, so use it to record what the program has acknowledged.
     ///
     /// If [`REPLAY`] is set, only that run is repeated.
     ///
     /// # Panics
-    /// If a run fails. The run is shrunk first. The message describes the failure, its faults and how to run it again,
-    /// and names a page that shows it. Also panics if the program opens a store on the real disk and never uses the
-    /// simulated one.
+    /// Panics if a run fails, after shrinking it. The message gives the failure, the faults that caused it, a replay
+    /// command and the path to an HTML report. Also panics if the program opens a store on the real disk and never uses
+    /// the simulated one.
     #[track_caller]
     pub fn run<K, E>(
         self,
@@ -215,7 +215,7 @@ impl Test {
         };
         let seed = world.seed;
 
-        // Shrinking a long run takes minutes; `--nocapture` shows this meanwhile.
+        // Shrinking a long run takes minutes, so print the failure now for anyone running with `--nocapture`.
         eprintln!("seed {seed} failed, shrinking: {violation}");
         Some(match shrink(&TestTrial { world, run, violation: None }, self) {
             Ok((shrunk, runs)) => report(name, &shrunk, Some((faults, runs)), view),
@@ -226,7 +226,7 @@ impl Test {
     }
 }
 
-/// The message for a failure that does not recur.
+/// Printed when a failure cannot be reproduced.
 const NONDETERMINISM_HINT: &str = "  The program differs from run to run with the same seed. The likely causes are:
     - tokio::select! or tokio::sync::watch, which are randomized: add `biased;`, or build with --cfg tokio_unstable
     - iterating over a std HashMap or HashSet: use a BTreeMap, or aidb::base::hash::Map
@@ -234,7 +234,7 @@ const NONDETERMINISM_HINT: &str = "  The program differs from run to run with th
     - std::thread, tokio's spawn_blocking or tokio::fs, which run outside the simulation
     - state that outlives a run, such as a static";
 
-/// Drives one run of a program; see [`test`](test()).
+/// Takes the program through the phases described in [`test`](test()).
 fn drive<K: Default + 'static>(
     harness: &mut Harness,
     seed: u64,
@@ -289,7 +289,7 @@ fn run_phase<K: 'static>(harness: &mut Harness, phase: &Phase<K>, state: &Rc<K>)
     process(harness, move |env| phase(env, &state))
 }
 
-/// A world and its program.
+/// A world configuration together with the program to run in it.
 #[derive(Clone)]
 struct TestTrial<'a> {
     world: WorldConfig,
@@ -321,7 +321,7 @@ impl Trial for TestTrial<'_> {
     }
 }
 
-/// Returns the smallest failing run, and the number of runs to find it.
+/// Returns the smallest failing trial found, and how many runs the search took.
 fn shrink<'a>(trial: &TestTrial<'a>, test: &Test) -> Result<(TestTrial<'a>, u64), String> {
     Ok(Shrinker::new(trial, Bounds::runs(test.shrink_runs))?.exhaust(|shrinker| {
         let before = shrinker.best.clone();
@@ -335,8 +335,8 @@ fn shrink<'a>(trial: &TestTrial<'a>, test: &Test) -> Result<(TestTrial<'a>, u64)
     }))
 }
 
-/// Describes a failure: its cause, its faults and how to run it again. `shrink_stats` holds the original fault count and the
-/// number of shrinking runs.
+/// Formats a failure report with the cause, the faults and a replay command. `shrink_stats` holds the original fault
+/// count and the number of shrinking runs.
 fn report(name: &str, trial: &TestTrial<'_>, shrink_stats: Option<(usize, u64)>, view: View) -> String {
     let seed = trial.world.seed;
     let mut text = format!("seed {seed}: {}\n", trial.violation.as_ref().map(ToString::to_string).unwrap_or_default());

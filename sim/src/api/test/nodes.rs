@@ -11,7 +11,7 @@ use std::fmt::Display;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// The simulated time after which the faults end.
+/// Fault injection stops after this much simulated time.
 const FAULT_PHASE_DURATION: Duration = Duration::from_secs(30);
 /// Default simulated time allowed for the nodes to finish after faults stop.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(60);
@@ -21,22 +21,23 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const DOWNTIME_MS_MAX: [u64; 3] = [20, 500, 4000];
 
 impl Test {
-    /// Runs the program on `count` nodes. Each has its own disk, clock and crashes, and sends messages by
-    /// [`SimNode::net`].
+    /// Runs the program on `count` nodes. Each node has its own disk and clock, crashes independently, and sends
+    /// messages through [`SimNode::net`].
     ///
     /// # Phases of a run
-    /// 1. Each node runs the program as a process. If a fault kills it, or if it returns an error, it starts again
-    ///    within four seconds.
+    /// 1. Each node runs the program as a process. If a fault kills it or it returns an error, it is restarted within
+    ///    four seconds.
     /// 2. A node is done while it waits in [`SimNode::done`] or [`SimNode::serve`], and once its program has returned
     ///    `Ok`.
-    /// 3. The faults end when all nodes are done, or after 30 simulated seconds. Then all must be done within a minute.
-    /// 4. For half of the seeds the power of all nodes fails once more. Then the check runs, on healthy disks.
+    /// 3. Fault injection stops when all nodes are done, or after 30 simulated seconds. Every node must then be done
+    ///    within a minute.
+    /// 4. Half of the seeds inject one final power loss on all nodes. The check then runs on healthy disks.
     ///
     /// Faults come from [`FaultConfig::survivable_by_nodes`]. The program must follow the rules listed under
     /// [`test`](super::test()).
     ///
     /// # Panics
-    /// `count` is not from 1 to 7.
+    /// Panics unless `count` is between 1 and 7.
     ///
     /// # Example
     /// ```
@@ -65,7 +66,7 @@ impl Test {
     }
 }
 
-/// A test that was created by [`Test::nodes`].
+/// A multi-node test, created by [`Test::nodes`].
 #[must_use = "a test does nothing until it is run"]
 pub struct NodesTest {
     test: Test,
@@ -74,7 +75,7 @@ pub struct NodesTest {
 }
 
 impl NodesTest {
-    /// Sets the simulated time in which all nodes must be done after the last fault. The default is a minute.
+    /// Sets how much simulated time the nodes have to finish after the last fault. The default is one minute.
     pub fn patience(mut self, timeout: Duration) -> NodesTest {
         self.timeout = timeout;
         self
@@ -85,7 +86,7 @@ impl NodesTest {
     /// survives crashes.
     ///
     /// # Panics
-    /// As [`Test::run`].
+    /// Same as [`Test::run`].
     #[track_caller]
     pub fn run<K, E>(
         self,
@@ -147,28 +148,28 @@ impl SimNode {
         SimNet::new(self.number(), self.count())
     }
 
-    /// Runs `async` code on the calling thread, until it completes. It may await calls and watches of `Replicated`,
-    /// channels and [`sleep`](Self::sleep). The timers, sockets and tasks of tokio do not exist in a simulation.
+    /// Runs a future to completion on the calling thread. The future may await `Replicated` calls and watches,
+    /// channels, and [`sleep`](Self::sleep). Tokio's timers, sockets and tasks are not available.
     pub fn block_on<F: Future>(&self, future: F) -> F::Output {
         host::block_on(future)
     }
 
-    /// Completes after `duration` on this node's clock, within [`block_on`](Self::block_on).
+    /// Waits until `duration` has elapsed on this node's clock. Use this inside [`block_on`](Self::block_on).
     pub fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send + use<> {
         host::sleep_until(self.env.now().after(duration).0)
     }
 
-    /// Reports that this node has done its work, and blocks until all have. Its other threads go on meanwhile.
+    /// Marks this node as done, and blocks until all nodes are done. The node's other threads keep running.
     pub fn done(&self) {
         while self.mark_done_and_keep_waiting() {
             self.env.sleep(POLL_INTERVAL);
         }
     }
 
-    /// As [`done`](Self::done), and passes each message to `handler` meanwhile.
+    /// Like [`done`](Self::done), but passes each incoming message to `handler` while waiting.
     ///
     /// # Errors
-    /// The first error of `handler`.
+    /// Returns the first error from `handler`.
     pub fn serve<E>(&self, mut handler: impl FnMut(Message) -> Result<(), E>) -> Result<(), E> {
         while self.mark_done_and_keep_waiting() {
             self.net().receive(POLL_INTERVAL).map_or(Ok(()), &mut handler)?;
@@ -185,14 +186,14 @@ impl SimNode {
     }
 }
 
-/// The program of a test. Errors are returned as text, because their values may belong to killed fibers.
+/// The program under test. Errors are returned as text, because their values may belong to killed fibers.
 type Program = Rc<dyn Fn(&SimNode) -> Result<(), String>>;
 
-/// The state of a run that survives its nodes.
+/// Per-run state that survives node crashes.
 struct Progress {
     seed: u64,
     nodes: Vec<NodeProgress>,
-    /// All nodes were done at the same time.
+    /// Set once all nodes are done at the same time.
     is_over: Cell<bool>,
 }
 
@@ -215,7 +216,7 @@ impl Progress {
         &self.nodes[usize::from(node) - 1]
     }
 
-    /// Waits until all nodes are done, for `timeout` at most. Returns the first one that is not.
+    /// Waits until all nodes are done. If `timeout` expires first, returns the first unfinished node.
     fn wait_for_nodes(&self, env: &SimEnv, timeout: Duration) -> Option<u8> {
         let deadline = env.now().after(timeout);
         loop {
@@ -228,8 +229,8 @@ impl Progress {
     }
 }
 
-/// Runs `program` on `count` nodes of the world with `seed`, as a test does, until all are done. Call it outside the
-/// nodes.
+/// Runs `program` on `count` nodes until all are done, as [`NodesTest`] does. `seed` is the world's seed. Must be
+/// called outside the nodes.
 #[cfg(all(feature = "profiles", target_os = "linux"))]
 pub(crate) fn run_until_done(
     env: &SimEnv,
@@ -268,7 +269,7 @@ fn run_nodes(env: &SimEnv, progress: &Rc<Progress>, program: &Program, timeout: 
     }
 }
 
-/// Starts the program on a node, and again after each crash or error.
+/// Starts the program on a node, and restarts it after each crash or error.
 fn supervise(env: &SimEnv, progress: &Rc<Progress>, program: &Program, node: u8) {
     let node_progress = progress.node(node);
     let downtime_ms_max = DOWNTIME_MS_MAX[roll(progress.seed, "longest absence", 0) as usize % 3];
@@ -281,7 +282,7 @@ fn supervise(env: &SimEnv, progress: &Rc<Progress>, program: &Program, node: u8)
             env.tell(|| "starts".to_owned());
             let program_result = program(&SimNode { env: env.clone(), progress: shared_progress });
             if result_slot.borrow_mut().insert(program_result).is_err() {
-                // The other threads end with the process.
+                // Kill the node's remaining threads, as a process exit would.
                 env.crash_nodes(Some(node), None);
             }
         });
@@ -312,7 +313,7 @@ fn supervise(env: &SimEnv, progress: &Rc<Progress>, program: &Program, node: u8)
     }
 }
 
-/// Returns an environment for each node, after one more power loss for half of the seeds.
+/// Returns each node's environment for the check phase. Half of the seeds inject a final power loss first.
 fn healthy_disks(env: &SimEnv, progress: &Progress) -> Vec<SimEnv> {
     if roll(progress.seed, "power loss at the end", 0).is_multiple_of(2) {
         env.tell(|| "all nodes lose power".to_owned());

@@ -28,9 +28,9 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 use worker::{Request, Response, Slot, Worker};
 
-/// The time limit of a run. The longest runs take seconds.
+/// The timeout for a single run. Even the longest runs normally take only seconds.
 const RUN_TIMEOUT: Duration = Duration::from_secs(180);
-/// The report omits longer cases.
+/// Cases longer than this many lines are left out of the report.
 const LINES_MAX: usize = 40;
 /// How often the sweep checks the clock and signals, and an idle worker checks for work.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -68,11 +68,12 @@ pub(crate) struct Command {
     worker: bool,
 }
 
-/// `engine`, or `engine:200..900`. The name `replicated` stands for the seeds of `cluster` that run a replicated map.
+/// A `--profile` value, such as `engine` or `engine:200..900`. The name `replicated` selects the `cluster` seeds that
+/// run a replicated map.
 #[derive(Clone, Debug)]
 pub(super) struct ProfileSeeds {
     profile: Profile,
-    /// The number that is added to its seeds.
+    /// An offset added to every seed in the range.
     first_seed: u64,
     seeds: Option<Range<u64>>,
 }
@@ -103,7 +104,7 @@ impl FromStr for ProfileSeeds {
     }
 }
 
-/// `A..B`, or `A..` for all from there on.
+/// Parses `A..B`, or the open-ended range `A..`.
 fn seeds(text: &str) -> Result<Range<u64>, String> {
     let closed = if text.ends_with("..") { format!("{text}{}", u64::MAX) } else { text.to_owned() };
     closed.parse().map(|Seeds(range)| range)
@@ -168,7 +169,7 @@ impl Command {
         Ok(is_clean)
     }
 
-    /// Returns when the sweep is done, out of time, or stopped.
+    /// Blocks until the sweep finishes, runs out of time or is interrupted.
     fn wait(&self, sweep: &Sweep, start: Instant, stopped: &AtomicBool) {
         let is_terminal = std::io::stderr().is_terminal();
         let mut last_progress = start;
@@ -179,7 +180,7 @@ impl Command {
             plan.accepts_new_runs &= !timed_out(Duration::ZERO);
             let failed = sweep.fatal_error.get().is_some();
 
-            // Work that was started in time, or a violation that was just found, may still be finished.
+            // Allow a grace period after the time limit, to finish running jobs and shrink any late violation.
             if stopped.load(Ordering::Relaxed) || plan.is_finished() || failed || timed_out(self.shrink) {
                 return;
             }
@@ -208,7 +209,7 @@ impl Command {
             let name = if is_replicated { "replicated" } else { progress.profile.name() };
             println!("{name:8} {:>8} seeds, {} violations", progress.done, progress.violations);
 
-            // Shares of the same profile have combined coverage.
+            // Coverage is tracked per profile, so print it only once if a profile has several seed ranges.
             if plan.profiles[..at].iter().any(|earlier| earlier.profile == progress.profile) {
                 continue;
             }
@@ -280,7 +281,7 @@ impl Command {
         }
     }
 
-    /// Returns the command that runs `remaining_seeds`.
+    /// Returns the command that resumes the sweep with `remaining_seeds`.
     fn resume_command(&self, remaining_seeds: &[(Profile, Range<u64>)], planted: &BTreeSet<String>) -> String {
         let last = remaining_seeds.iter().map(|(profile, _)| *profile).max().unwrap_or_default();
         let mut line = format!("{} sweep --profile {}", last.command(), names(remaining_seeds));
@@ -306,19 +307,19 @@ fn names(selections: &[(Profile, Range<u64>)]) -> String {
     selections.iter().map(name).collect::<Vec<_>>().join(",")
 }
 
-/// Returns one line with a violation and the seeds that met it.
+/// Returns a one-line summary with the violation and the number of seeds that hit it.
 fn headline(finding: &Finding) -> String {
     let Finding { first: Trial { profile, seed }, violation, count, .. } = finding;
     let seeds = if *count == 1 { "1 seed".into() } else { format!("{count} seeds") };
     format!("{seeds}, first {profile} {seed} ({}): {violation}", checker(&violation.kind))
 }
 
-/// The state that the threads of a sweep share.
+/// State shared between the sweep's threads.
 struct Sweep {
     planted: BTreeSet<String>,
     shrink: Duration,
     plan: Mutex<Plan>,
-    /// The error that makes a sweep impossible.
+    /// Set when a worker cannot be started, which aborts the sweep.
     fatal_error: OnceLock<String>,
 }
 
@@ -394,7 +395,7 @@ fn with_required_bugs(mut case: Box<Case>) -> Box<Case> {
     case
 }
 
-/// Starts the running version of this program, even if another one was built in its place since.
+/// Spawns a worker from the running executable, even if a rebuild has since replaced it on disk.
 fn start(slot: &Slot) -> Result<Worker, String> {
     let proc_exe = PathBuf::from("/proc/self/exe");
     let program = if proc_exe.exists() { Ok(proc_exe) } else { std::env::current_exe() };

@@ -15,11 +15,11 @@ use std::time::Duration;
 /// Maximum number of seeds stored per finding. The rest are only counted.
 const OTHER_SEEDS_MAX: usize = 8;
 
-/// The seeds of one profile.
+/// Tracks progress through one profile's seed range.
 #[derive(Debug, Default)]
 pub(super) struct ProfileProgress {
     pub(super) profile: Profile,
-    /// The seeds that were not assigned yet.
+    /// The seeds that have not been assigned to a worker yet.
     pub(super) seeds: Range<u64>,
     running: BTreeSet<u64>,
     pub(super) done: u64,
@@ -37,14 +37,14 @@ pub(super) struct Coverage {
     pub(super) rules: RuleCounts,
 }
 
-/// A seed of a profile.
+/// Identifies a single run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Trial {
     pub(super) profile: Profile,
     pub(super) seed: u64,
 }
 
-/// All violations of one signature.
+/// A group of violations that share a signature.
 #[derive(Debug)]
 pub(super) struct Finding {
     /// The first seed that failed with this signature, and its violation.
@@ -56,7 +56,7 @@ pub(super) struct Finding {
     pub(super) shrink_state: ShrinkState,
 }
 
-/// The shrunk case of a finding.
+/// How far shrinking has progressed for a finding.
 #[derive(Debug)]
 pub(super) enum ShrinkState {
     Waiting,
@@ -65,11 +65,11 @@ pub(super) enum ShrinkState {
     Impossible(String),
 }
 
-/// The next work of a worker.
+/// A unit of work for a worker process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Job {
     Run(Trial),
-    /// Shrinks the first case of the finding with this number.
+    /// Shrinks the first failing case for the finding at this index.
     Shrink(usize, Trial),
 }
 
@@ -88,7 +88,7 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// Starts a sweep that spends at most `shrink_max` on each finding.
+    /// Creates a plan that spends at most `shrink_max` shrinking each finding.
     pub(super) fn new(selections: impl IntoIterator<Item = (Profile, Range<u64>)>, shrink_max: Duration) -> Plan {
         let progress = |(profile, seeds)| ProfileProgress { profile, seeds, ..ProfileProgress::default() };
         Plan {
@@ -99,7 +99,7 @@ impl Plan {
         }
     }
 
-    /// Returns the next work; `None` if there is none until another worker finds a violation.
+    /// Returns the next job, or `None` if there is nothing to do unless another worker finds a violation.
     pub(super) fn next(&mut self) -> Option<Job> {
         let run_time: Duration = self.profiles.iter().map(|progress| progress.spent).sum();
         let open = self.profiles.iter_mut().filter(|progress| self.accepts_new_runs && !progress.seeds.is_empty());
@@ -164,7 +164,7 @@ impl Plan {
         !self.findings.iter().any(needs_shrinking) && !self.profiles.iter().any(has_work)
     }
 
-    /// Returns the seeds without a finished run, from the first one on.
+    /// Returns each profile's remaining seed range, starting at its first unfinished seed.
     pub(super) fn remaining_seeds(&self) -> Vec<(Profile, Range<u64>)> {
         let remaining = |progress: &ProfileProgress| {
             let from = progress.running.first().copied().unwrap_or(progress.seeds.start);

@@ -16,11 +16,11 @@ use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
-/// The exit code of a worker after a run that took too long.
+/// The code that a worker exits with when a run times out.
 const TIMEOUT_EXIT_CODE: i32 = 86;
-/// The unit in which a worker counts the time of a run.
+/// The resolution of the worker's timeout.
 const TICK: Duration = Duration::from_secs(1);
-/// The maximum length of a dead worker's output that is searched.
+/// How much of a worker's stderr is kept and searched for a panic message.
 const STDERR_BYTES_MAX: u64 = 64 << 10;
 
 /// A request to a worker.
@@ -29,14 +29,14 @@ pub(super) struct Request {
     profile: String,
     seed: u64,
     planted: BTreeSet<String>,
-    /// The time limit for shrinking the case; without it the seed is run once.
+    /// If set, the case is shrunk for up to this long. Otherwise the seed is run once.
     shrink_ms: Option<u64>,
-    /// The worker exits after this time.
+    /// The worker exits if the request takes longer than this.
     #[serde(rename = "patience_ms")]
     timeout_ms: u64,
 }
 
-/// The response.
+/// A worker's reply to a [`Request`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Response {
     Ran(Option<Violation>, Coverage),
@@ -83,7 +83,7 @@ impl Request {
     }
 }
 
-/// Serves requests until there are no more: the main function of a worker.
+/// The worker's main loop, which serves requests until stdin is closed.
 pub(super) fn serve() -> Result<(), String> {
     let (timeout_tx, timeout_rx) = mpsc::channel::<Option<Duration>>();
     std::thread::spawn(move || run_watchdog(&timeout_rx));
@@ -103,9 +103,9 @@ pub(super) fn serve() -> Result<(), String> {
     Ok(())
 }
 
-/// Ends the process when a run exceeds its time limit.
+/// Exits the process when a run exceeds its time limit.
 ///
-/// The time is counted in ticks, so that a process that is suspended (Ctrl-Z, `SIGSTOP`) loses one tick only.
+/// This counts ticks rather than elapsed time, so that suspending the process (Ctrl-Z, `SIGSTOP`) costs only one tick.
 fn run_watchdog(timeout_rx: &mpsc::Receiver<Option<Duration>>) {
     let mut remaining = None;
     loop {
@@ -118,10 +118,10 @@ fn run_watchdog(timeout_rx: &mpsc::Receiver<Option<Duration>>) {
     }
 }
 
-/// The process of a worker, while it exists. The thread that ends the sweep kills it through this slot.
+/// Holds a worker's child process, so that the main thread can kill it when the sweep ends.
 pub(super) type Slot = Arc<Mutex<Option<Child>>>;
 
-/// A worker, seen from the sweep.
+/// The sweep's handle to a worker process.
 pub(super) struct Worker {
     slot: Slot,
     stdin: ChildStdin,
@@ -133,7 +133,7 @@ impl Worker {
     /// Starts `command` as a worker in `slot`.
     pub(super) fn start(mut command: Command, slot: &Slot) -> Result<Worker, String> {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        // Ctrl-C must reach only the sweep, which then ends its workers.
+        // Use a separate process group so that Ctrl-C reaches only the sweep, which then kills its workers.
         command.process_group(0);
         let mut child = command.spawn().map_err(|error| format!("cannot start a worker: {error}"))?;
         let stdin = child.stdin.take().expect("piped");
@@ -150,10 +150,10 @@ impl Worker {
         Ok(Worker { slot: Arc::clone(slot), stdin, stdout: BufReader::new(stdout), stderr_reader })
     }
 
-    /// Sends a request.
+    /// Sends a request and waits for the response.
     ///
     /// # Errors
-    /// The worker died during the run. Call [`into_violation`](Self::into_violation) for the cause.
+    /// Fails if the worker died during the run. Call [`into_violation`](Self::into_violation) to get the cause.
     pub(super) fn call(&mut self, request: &Request) -> Result<Response, ()> {
         let request = serde_json::to_string(request).expect("a request serializes to JSON");
         let mut line = String::new();
@@ -162,7 +162,7 @@ impl Worker {
         serde_json::from_str(&line).map_err(drop)
     }
 
-    /// Describes how the worker died.
+    /// Reaps a dead worker, and returns a violation that describes how it died.
     pub(super) fn into_violation(self) -> Violation {
         let Worker { slot, stdin, stdout, stderr_reader } = self;
         drop((stdin, stdout));
@@ -178,7 +178,7 @@ impl Worker {
     }
 }
 
-/// Finds the first panic in the standard error of a process.
+/// Extracts the first panic message and its location from a worker's stderr.
 fn find_panic(text: &str) -> Option<String> {
     let mut lines = text.lines().skip_while(|line| !line.contains(" panicked at "));
     let location = lines.next()?.rsplit_once(" panicked at ")?.1.trim_end_matches(':');
@@ -190,7 +190,7 @@ mod tests {
     use super::*;
     use crate::profile::Profile;
 
-    /// Asks a worker that is a shell script.
+    /// Sends a request to a fake worker implemented by the shell script `script`.
     fn call(script: &str) -> Result<Response, Violation> {
         let mut command = Command::new("sh");
         command.args(["-c", script]);

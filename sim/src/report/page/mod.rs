@@ -11,19 +11,19 @@ use serde::Serialize;
 
 const PAGE: &str = include_str!("page.html");
 
-/// How a failed test shows its run, from the recorded trace.
+/// Renders a failed run's trace for the test report.
 #[derive(Clone, Copy)]
 pub(crate) struct View {
-    /// Returns lines for the message of the failure.
+    /// Returns extra lines to append to the failure message.
     pub(crate) summary: fn(&Outcome) -> String,
-    /// Returns the page with this title.
+    /// Renders the HTML page with the given title.
     pub(crate) page: fn(&str, &Outcome) -> String,
 }
 
-/// The view of a single process.
+/// The view for single-process tests.
 pub(crate) const VIEW: View = View { summary: |_| String::new(), page };
 
-/// How an event is drawn. If several share one spot, the last in this order is visible.
+/// How an event is drawn. Where events overlap, the variant declared last is drawn on top.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
     Thread,
@@ -42,25 +42,25 @@ enum Kind {
 /// Maximum number of lines in the page's failure summary.
 const SUMMARY_LINES_MAX: usize = 60;
 
-/// The data for the page's script: a column for each property of the events.
+/// The data passed to the page's script, with one column per event property.
 #[derive(Default, Serialize)]
 struct Run<'a> {
     title: &'a str,
     violation: Option<String>,
     /// The events that led to the violation.
     story: Vec<usize>,
-    /// Names, by number.
+    /// Thread names, indexed by thread number.
     threads: Vec<&'a str>,
     texts: Vec<String>,
     /// Nanoseconds since the previous event.
     after: Vec<u64>,
-    /// Number of the thread + 1; 0 for the world.
+    /// Each event's thread number plus one, or 0 for the world itself.
     who: Vec<u32>,
     kind: Vec<u8>,
     text: Vec<usize>,
-    /// Entries that do not count as events of the run.
+    /// Indices of the annotations, which do not count as events.
     annotations: Vec<usize>,
-    /// Events that concern every thread.
+    /// Indices of the events that affect every thread.
     lines: Vec<usize>,
 }
 
@@ -114,8 +114,8 @@ pub fn page(title: &str, outcome: &Outcome) -> String {
     PAGE.replacen("RUN", &data, 1)
 }
 
-/// Returns the events that lead to the violation: starts and their ends; faults with the last change to the disk before
-/// them; and the last message of the program, which names the key or commit concerned.
+/// Returns the indices of the events that explain the violation: process starts and exits, each fault with the disk
+/// change that preceded it, and the program's last message, which identifies the key or commit involved.
 fn summary_events(trace: &[TraceEvent]) -> Vec<usize> {
     let mut summary = Vec::new();
     let mut last_annotation = None;
@@ -137,7 +137,7 @@ fn summary_events(trace: &[TraceEvent]) -> Vec<usize> {
                     break;
                 }
             }
-            // A message of the world says how the program ended.
+            // Annotations made outside any fiber report how the program exited.
             Kind::Told => summary.push(index),
             Kind::Thread if matches!(event.event, Event::Start | Event::Finish) => summary.push(index),
             _ => {}
@@ -171,7 +171,8 @@ fn kind(event: &TraceEvent) -> Kind {
         | Event::Wall
         | Event::Random
         | Event::Buggify => Kind::Lock,
-        // A relevant error directly follows its fault. The others are attempts to open missing files.
+        // Disk errors are not highlighted: injected ones directly follow their fault event, and the rest are just
+        // attempts to open missing files.
         Event::DiskError | Event::Open | Event::Read | Event::List | Event::LockDir | Event::Receive => Kind::Read,
         Event::Write
         | Event::Truncate

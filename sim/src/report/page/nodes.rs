@@ -16,10 +16,11 @@ const ROWS_MAX: usize = 20_000;
 /// Maximum number of summary lines.
 const SUMMARY_LINES: usize = 16;
 
-/// The view of several nodes.
+/// The view for multi-node tests.
 pub(crate) const VIEW: View = View { summary, page };
 
-/// Lists the last lines of the nodes, without their starts. Messages are shown only if there is nothing else.
+/// Lists the most recent node events, excluding process starts. Network messages are shown only if there is nothing
+/// else.
 fn summary(outcome: &Outcome) -> String {
     let is_shown =
         |event: &&TraceEvent| split(event).is_some_and(|(_, text)| text != "starts" && class(text) != "client");
@@ -35,13 +36,13 @@ fn summary(outcome: &Outcome) -> String {
     format!("  the last events:\n{}", last.iter().filter_map(line).collect::<String>())
 }
 
-/// Returns the name under which a node first started, or else its number.
+/// Returns the name recorded when the node first started, or "node N" if it has none.
 fn name(outcome: &Outcome, node: usize) -> String {
     let start = outcome.trace.iter().find(|event| event.event == Event::Start && event.b == node as u64);
     start.filter(|start| !start.note.is_empty()).map_or_else(|| format!("node {node}"), |start| start.note.clone())
 }
 
-/// Returns the node that a line is about, and the rest of the line.
+/// Splits a `node N: text` annotation into the node number and the text.
 fn split(event: &TraceEvent) -> Option<(usize, &str)> {
     if event.event != Event::Told {
         return None;
@@ -50,7 +51,7 @@ fn split(event: &TraceEvent) -> Option<(usize, &str)> {
     Some((node.parse().ok().filter(|node| *node > 0)?, text))
 }
 
-/// Returns the class of a line in a node's column.
+/// Returns the CSS class for a line in a node's column.
 fn class(text: &str) -> &'static str {
     match text.split(' ').next().unwrap_or_default() {
         "client" | "sends" | "receives" => "client",
@@ -76,7 +77,7 @@ fn cell(text: &str) -> String {
     escape(text)
 }
 
-/// Returns the page of a run whose trace was recorded.
+/// Renders a run as an HTML page. The run must have recorded its trace.
 pub(crate) fn page(title: &str, outcome: &Outcome) -> String {
     let mut events: Vec<&TraceEvent> =
         outcome.trace.iter().filter(|event| matches!(event.event, Event::Told | Event::Fault)).collect();

@@ -1,7 +1,7 @@
 //! Unsynced file and directory changes, and how to apply them.
 //!
-//! **Invariant:** it is harmless to apply a change twice, or to remove bytes that the image never contained. So any
-//! subset of changes may survive a power loss, in order.
+//! **Invariant:** it is harmless to apply a change twice, or to remove bytes that the image never contained. A power
+//! loss can therefore keep any subset of the changes, applied in order.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -36,13 +36,14 @@ pub(super) enum DirChange {
         name: OsString,
         inode: u32,
     },
-    /// Within one directory: atomic.
+    /// A rename within one directory, which is atomic.
     Rename {
         from: OsString,
         to: OsString,
         inode: u32,
     },
-    /// The removing half of a rename to another directory. It is never durable without the adding half, `added`.
+    /// Removes the old name in a cross-directory rename. This never becomes durable without the matching `Add`, whose
+    /// sequence number is `added`.
     RemoveMoved {
         name: OsString,
         inode: u32,
@@ -60,7 +61,7 @@ impl Change {
     }
 }
 
-/// Writes `bytes` at `offset` of `image`, growing it with zeros.
+/// Writes `bytes` into `image` at `offset`, filling any gap with zeros.
 pub(super) fn put(image: &mut Vec<u8>, offset: u64, bytes: &[u8]) {
     let offset = offset as usize;
     if image.len() == offset {

@@ -9,7 +9,7 @@ use crate::fault::{Fault, Loss, LossMode};
 use crate::runtime::config::Damage;
 use std::collections::BTreeSet;
 
-/// Applies a part of a write, sector by sector, as the salt decides.
+/// Applies a random subset of a write's sectors. If `garbage` is set, some of the rest are filled with noise.
 fn apply_some_sectors(durable: &mut Vec<u8>, offset: u64, bytes: &[u8], garbage: bool, salted: &mut Salted) {
     let end = offset + bytes.len() as u64;
     let mut at = offset;
@@ -26,12 +26,12 @@ fn apply_some_sectors(durable: &mut Vec<u8>, offset: u64, bytes: &[u8], garbage:
     }
 }
 
-/// The part of an unsynced write that has reached the disk.
+/// How much of an unsynced write reached the disk.
 #[derive(Clone, Copy)]
 enum SurvivingData {
     All,
     Nothing,
-    /// The length is on the disk, but the data is not.
+    /// The new file length reached the disk, but the data did not.
     Length,
     Prefix,
     SomeSectors,
@@ -45,7 +45,7 @@ const SURVIVAL_WEIGHTS: [(SurvivingData, u64); 5] = [
     (SurvivingData::SomeSectors, 2),
 ];
 
-/// Applies any part of one change.
+/// Applies a randomly chosen part of `change`, which may be all or none of it.
 fn apply_partly(durable: &mut Vec<u8>, change: &Change, garbage: bool, salted: &mut Salted) {
     let Change::Write { offset, bytes } = change else {
         if salted.below(2) == 0 {
@@ -68,8 +68,8 @@ fn apply_partly(durable: &mut Vec<u8>, change: &Change, garbage: bool, salted: &
     }
 }
 
-/// Applies a change, or the part of it that the salt decides. Bytes beyond the end of a file survive as a prefix;
-/// otherwise there would be a gap. Returns false for other kinds of changes.
+/// Applies a write that extends the file, or a random prefix of it if `is_partial` is set. The write is dropped if it
+/// would leave a hole. Returns false, without applying it, if `change` is not an extending write.
 fn apply_ordered_append(durable: &mut Vec<u8>, change: &Change, is_partial: bool, salted: &mut Salted) -> bool {
     let Change::Write { offset, bytes } = change else { return false };
     let end = *offset + bytes.len() as u64;
@@ -84,7 +84,7 @@ fn apply_ordered_append(durable: &mut Vec<u8>, change: &Change, is_partial: bool
 }
 
 impl DiskState {
-    /// Cuts the power; returns how many pending changes survived in whole or in part.
+    /// Simulates a power loss, and returns how many pending changes may have survived, fully or in part.
     pub(crate) fn lose_power(&mut self, loss: Loss) -> u64 {
         self.losses += 1;
         let mut order: Vec<(u64, usize, usize)> = Vec::new();
@@ -146,13 +146,14 @@ impl DiskState {
             }
         }
 
-        // Under `All`, and after the prefix, no removing half of a rename was applied either.
+        // The remaining changes are lost. This cannot orphan a renamed file, because a `RemoveMoved` always comes after
+        // its `Add`.
         self.drop_cache();
         (intact_count + partial_count).min(order.len()) as u64
     }
 
-    /// Fails the sync of `inode` that began at `until`. A file's pages are then clean but lost; a directory's changes
-    /// remain pending.
+    /// Fails a sync that covers changes to `inode` up to sequence number `until`. A file's pages are marked clean even
+    /// if they were not written, whereas a directory's unwritten changes remain pending.
     pub(super) fn fail_sync(&mut self, inode: u32, until: u64, salt: u64) {
         self.losses += 1;
         self.has_failed_sync = true;
@@ -169,7 +170,8 @@ impl DiskState {
                 }
                 file.evict |= evict;
             }
-            // A journal writes changes in order and drops none: the rest waits for the next sync.
+            // The journal writes directory changes in order and never drops any, so the rest stay pending until the
+            // next sync.
             Node::Dir(dir) => {
                 let count = dir.pending.partition_point(|pending| pending.seq <= until);
                 let written = salted.below(count as u64 + 1) as usize;
@@ -248,7 +250,8 @@ impl DiskState {
         self.overlay((path, inode), offset, &old[..room as usize], "lost write")
     }
 
-    /// Replaces both durable and cached bytes; returns false if they were equal.
+    /// Overwrites both the durable and the cached bytes, and records the corruption. Returns false if the durable bytes
+    /// already equal `content`.
     pub(super) fn overlay(&mut self, (path, inode): (&str, u32), offset: u64, content: &[u8], what: &str) -> bool {
         let file = self.file_mut(inode);
         let from = offset as usize;

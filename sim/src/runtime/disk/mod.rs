@@ -4,12 +4,12 @@
 //! fail nor count. It provides exactly the POSIX guarantees:
 //! - a file's bytes and length survive a power loss after a successful sync of the file that began after the write;
 //! - a directory entry survives after a successful sync of its directory that began after the change;
-//! - everything else is lost, kept, torn or reordered as the [`Loss`](crate::Loss) of that power loss decides, down to
-//!   512-byte sectors. A write never damages durable bytes next to it (powersafe overwrite);
+//! - everything else may be lost, kept, torn or reordered, in 512-byte sectors, depending on the [`Loss`](crate::Loss).
+//!   A write never corrupts adjacent durable bytes (powersafe overwrite);
 //! - a rename keeps the old name or the new one;
-//! - after a failed sync of a file its pages are clean but lost: the process still reads them, no later sync writes
-//!   them, and a restart may or may not find them in the page cache. A directory's changes are partly written, and the
-//!   rest waits for the next sync;
+//! - a failed file sync marks pages clean without making them durable. The process can still read them, but no later
+//!   sync writes them, and they may be evicted from the page cache at a restart. A failed directory sync writes some of
+//!   the changes and leaves the rest for the next sync;
 //! - handles follow inodes across rename and remove. A process crash keeps the page cache and releases locks.
 //!
 //! **Each operation** passes a switch point, gets its index and latency, takes effect subject to faults, and passes
@@ -57,7 +57,7 @@ fn no_space() -> io::Error {
     io::Error::from_raw_os_error(ENOSPC)
 }
 
-/// Returns the number of `error` in a trace, which is that of Linux on every system.
+/// Returns the error number to record in the trace. Linux's numbers are used everywhere, so that hashes are portable.
 fn portable_errno(error: &io::Error) -> i32 {
     match error.raw_os_error() {
         Some(EIO) => 5,
@@ -71,7 +71,7 @@ fn process_dead_error() -> io::Error {
     io::Error::other("the process is gone")
 }
 
-/// Returns the world of a caller that may use a disk.
+/// Returns the current world, provided that the caller is allowed to perform disk I/O.
 fn live_world() -> io::Result<Rc<World>> {
     match caller() {
         Caller::Outside => Err(outside_error()),
@@ -96,7 +96,7 @@ pub struct SimDisk {
     pub(crate) process: Process,
 }
 
-/// An open file of a [`SimDisk`].
+/// An open file on a [`SimDisk`].
 #[derive(Debug)]
 pub struct SimFile {
     inode: u32,
@@ -104,14 +104,14 @@ pub struct SimFile {
     writable: bool,
 }
 
-/// A locked directory of a [`SimDisk`]. The lock is released when this value is dropped or its process dies.
+/// A directory lock on a [`SimDisk`], which is released when this value is dropped or its process dies.
 #[derive(Debug)]
 pub struct SimDirLock {
     inode: u32,
     process: Process,
 }
 
-/// The context of a mutating operation, from which its faults follow.
+/// Identifies a mutating operation for fault injection.
 struct Mutation {
     process: Process,
     /// The operation index, or `None` in the test body, where no operation fails.
@@ -123,7 +123,7 @@ impl Mutation {
         world.disk(self.process)
     }
 
-    /// Returns the salt of the full-disk episode that this operation meets.
+    /// Returns a salt for the failure if the disk is full during this operation.
     fn no_space(&self, world: &World) -> Option<u64> {
         let io = self.io?;
         if world.core.borrow().now_ns < world.machines.borrow_mut().get(self.process.node).disk_full_until_ns {
@@ -131,14 +131,14 @@ impl Mutation {
             return Some(0);
         }
         let salt = world.core.borrow_mut().faults.no_space(io)?;
-        // An episode spans the operations of all nodes.
+        // A full-disk fault affects every node, not only the one it first fired on.
         add_exemption(Cause::DiskError, Nodes::One(self.process.node), Lasts::UntilRestart);
         Some(salt)
     }
 }
 
 impl World {
-    /// Counts a disk operation of `me` and waits for its latency.
+    /// Counts a disk operation, blocks fiber `me` for its latency, and returns the operation's index.
     fn begin_op(&self, me: u32) -> u64 {
         let (op, delay) = {
             let mut core = self.core.borrow_mut();
@@ -176,12 +176,12 @@ impl World {
     }
 }
 
-/// Runs a mutating operation whose whole `effect` follows its delay.
+/// Runs a mutating operation that takes effect entirely after its latency.
 fn mutate<T>(process: Process, effect: impl FnOnce(&World, &Mutation) -> io::Result<T>) -> io::Result<T> {
     mutate_in_two_steps(process, |_, _| Ok(()), |world, (), mutation| effect(world, mutation))
 }
 
-/// Runs a mutating operation: `begin` before its delay, `effect` after.
+/// Runs a mutating operation, calling `begin` before its latency and `effect` afterwards.
 fn mutate_in_two_steps<T, B>(
     process: Process,
     begin: impl FnOnce(&World, Option<u32>) -> io::Result<B>,
@@ -217,14 +217,14 @@ fn mutate_in_two_steps<T, B>(
     }
 }
 
-/// A sync takes time even on a disk without latency, so other fibers can run.
+/// Lets other fibers run during a sync, even if the disk is configured with no latency.
 fn yield_during_sync(world: &World, me: Option<u32>) {
     if let Some(me) = me {
         world.switch_point(me);
     }
 }
 
-/// Runs a read-only operation; `effect` receives its number, `None` in the body.
+/// Runs a read-only operation. `effect` receives the operation index, or `None` if called from the test body.
 fn read_only_op<T>(process: Process, effect: impl FnOnce(&World, Option<u64>) -> io::Result<T>) -> io::Result<T> {
     match caller() {
         Caller::Outside => Err(outside_error()),
@@ -329,7 +329,7 @@ impl Disk for SimDisk {
 
         for dir in missing.into_iter().rev() {
             match self.change(Event::MakeDir, (dir, None), true, |disk| disk.make_dir(dir)) {
-                // Another thread created it first.
+                // `AlreadyExists` only means that another thread created the directory first.
                 Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
                 _ => {}
             }
@@ -368,7 +368,7 @@ impl Disk for SimDisk {
     }
 }
 
-/// Completes a sync of a file or directory that covers everything up to `until`, or fails it.
+/// Completes a file or directory sync that covers changes up to `until`, unless a fault makes it fail.
 fn sync_effect(world: &World, (inode, until): (u32, u64), mutation: &Mutation, event: Event) -> io::Result<()> {
     if let Some(io) = mutation.io {
         let fault = world.core.borrow_mut().faults.sync_fail(io);
@@ -376,7 +376,7 @@ fn sync_effect(world: &World, (inode, until): (u32, u64), mutation: &Mutation, e
         let failure = match fault {
             _ if is_requested => Some((io, io_error())),
             Some(Fault::SyncFail { no_space: full, salt }) => Some((salt, if full { no_space() } else { io_error() })),
-            // Delayed allocation: the lack of space appears only at the sync.
+            // With delayed allocation, a full disk may not be reported until the sync.
             _ => mutation.no_space(world).filter(|salt| salt.is_multiple_of(4)).map(|salt| (salt, no_space())),
         };
         if let Some((salt, error)) = failure {
@@ -392,7 +392,7 @@ fn sync_effect(world: &World, (inode, until): (u32, u64), mutation: &Mutation, e
 }
 
 impl SimFile {
-    /// Returns how much of `bytes` can be written, and the error if not all.
+    /// Returns how many bytes can be written at `offset`, and the error to report if the write fails.
     fn writable_bytes(&self, world: &World, bytes: u64, offset: u64, mutation: &Mutation) -> (u64, Option<io::Error>) {
         let Some(io) = mutation.io else { return (bytes, None) };
         let fail = world.core.borrow_mut().faults.write_fail(io);
@@ -504,7 +504,7 @@ impl DiskFile for SimFile {
         }
         mutate(self.process, |world, mutation| {
             let len = world.disk(self.process).borrow().file_bytes(self.inode);
-            // Growing succeeds completely or not at all.
+            // Extending a file is all-or-nothing.
             if bytes > len
                 && let (_, Some(error)) = self.writable_bytes(world, bytes - len, len, mutation)
             {

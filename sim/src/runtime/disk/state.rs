@@ -1,10 +1,10 @@
 //! Simulated disk state. Each inode has its visible contents, its durable contents, and the pending changes between the
 //! two.
 //!
-//! **Invariants:** applying all `pending` operations of a file, in order, to `durable` gives the content that a process
-//! sees. The exception is a failed sync: its lost pages exist only in the page cache. The same holds for a directory.
-//! Sequence numbers rise over the whole disk. A file's pending list is bounded: adjoining appends merge, and a long
-//! list is written back from its old end, as a kernel would.
+//! **Invariants:** applying an inode's `pending` changes to `durable`, in order, yields the `cached` contents that a
+//! process sees. The exception is after a failed sync, whose lost pages exist only in the page cache. Sequence numbers
+//! increase across the whole disk. A file's pending list is bounded, because adjacent appends are merged and the oldest
+//! changes are written back when the list gets long, as a kernel would.
 
 use aidb::base::hash::hash64;
 use aidb::env::DirEntry;
@@ -22,12 +22,12 @@ const PENDING_MAX: usize = 1024;
 const HISTORY_MAX: usize = 64;
 pub(super) const ROOT: u32 = 0;
 
-/// A file as tests see it.
+/// A snapshot of a file, for inspection by tests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileContent {
-    /// One of its paths.
+    /// The file's path, or one of them if it has hard links.
     pub path: String,
-    /// The content that a process reads.
+    /// The contents visible to a running process.
     pub bytes: Vec<u8>,
     /// The contents guaranteed to survive a power loss, provided that the directory entry does.
     pub durable: Vec<u8>,
@@ -38,13 +38,13 @@ pub(super) struct FileNode {
     pub(super) cached: Vec<u8>,
     pub(super) durable: Vec<u8>,
     pub(super) pending: Vec<Pending>,
-    /// Writes up to here belong to a sync that has begun, so later writes do not merge with them.
+    /// The last sequence number covered by a sync that has started. Later writes must not be merged into those.
     sealed: u64,
     links: u32,
     handles: u32,
     /// Unreadable ranges.
     pub(super) bad: Vec<(u64, u64)>,
-    /// The page cache drops pages lost by a failed sync when the process dies.
+    /// Whether the pages lost by a failed sync are evicted from the page cache when the process dies.
     pub(super) evict: bool,
 }
 
@@ -92,7 +92,7 @@ impl DiskState {
         DiskState { nodes: vec![Node::Dir(DirNode::default())], grows_in_order, ..DiskState::default() }
     }
 
-    /// Returns the content that a process reads at `path`, if there is a file.
+    /// Returns the visible contents of the file at `path`, if it exists.
     pub(crate) fn content(&self, path: &Path) -> Option<Vec<u8>> {
         match &self.nodes[self.find(path).ok()? as usize] {
             Node::File(file) => Some(file.cached.clone()),
@@ -106,7 +106,7 @@ impl DiskState {
         (0..).zip(&self.nodes).any(|(inode, node)| is_dirty(node) && is_match(&self.path_of(inode)))
     }
 
-    /// Shortens a file durably, as an operator does.
+    /// Truncates and syncs a file, as an operator would.
     pub(crate) fn cut_off(&mut self, path: &Path, bytes: u64) {
         if let Ok(inode) = self.find(path) {
             self.truncate(inode, bytes);
@@ -123,7 +123,7 @@ impl DiskState {
         self.history = Some(VecDeque::new());
     }
 
-    /// Starts a new process: it has no handle and no lock, and perhaps fewer cached pages.
+    /// Prepares the disk for a new process by dropping all handles and locks, and any pages marked for eviction.
     pub(crate) fn begin_incarnation(&mut self, incarnation: u64) {
         self.incarnation = incarnation;
         self.locks.clear();
@@ -175,7 +175,7 @@ impl DiskState {
         }
     }
 
-    /// Returns the entry of `dir` to which `name` leads.
+    /// Returns the entry name to look up in `dir`, redirecting an unmounted share to its mount point.
     fn resolve_mount<'a>(&self, dir: u32, name: &'a OsStr) -> &'a OsStr {
         if dir == ROOT && self.unmounted.is_some_and(|share| name == share) { "mount-point".as_ref() } else { name }
     }
@@ -195,7 +195,7 @@ impl DiskState {
         Ok(inode)
     }
 
-    /// Returns the directory of `path`, and the last part of its name.
+    /// Splits `path` into its parent directory's inode and its file name.
     fn parent<'a>(&self, path: &'a Path) -> io::Result<(u32, &'a OsStr)> {
         let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
         let dir = self.find(path.parent().unwrap_or(Path::new("/")))?;
@@ -203,7 +203,7 @@ impl DiskState {
         Ok((dir, self.resolve_mount(dir, name)))
     }
 
-    /// Changes the entries that a process sees in `dir`; returns the number of the pending change.
+    /// Applies `change` to the cached entries in `dir`, queues it for the next sync, and returns its sequence number.
     fn change_dir(&mut self, dir: u32, change: DirChange) -> u64 {
         let seq = self.next_seq();
         let node = self.dir_mut(dir);
@@ -251,7 +251,7 @@ impl DiskState {
         }
     }
 
-    /// Frees the space of a file that has neither a name nor a handle.
+    /// Frees a file's space if it has no links or open handles left.
     fn release(&mut self, inode: u32) {
         if let Node::File(file) = &self.nodes[inode as usize]
             && file.links == 0
@@ -396,7 +396,7 @@ impl DiskState {
         let end = offset + bytes.len() as u64;
         file.bad.retain(|(from, to)| *from >= end || *to <= offset);
 
-        // Merge only if no other operation happened since, so that the order of operations remains.
+        // Merge into the previous write only if nothing happened in between, to preserve the order of operations.
         let sealed = file.sealed;
         let merged = match file.pending.last_mut() {
             Some(Pending { seq, change: Change::Write { offset: start, bytes: buffered } })
@@ -435,7 +435,7 @@ impl DiskState {
         }
     }
 
-    /// Begins a sync; returns the last operation that it covers.
+    /// Starts a sync, and returns the last sequence number that it covers.
     pub(super) fn begin_sync(&mut self, inode: u32) -> u64 {
         let seq = self.seq;
         self.file_mut(inode).sealed = seq;
@@ -448,7 +448,7 @@ impl DiskState {
         Ok((inode, self.seq))
     }
 
-    /// Makes the changes of `inode` up to `until` durable; returns how many.
+    /// Makes the changes to `inode` durable up to sequence number `until`, and returns how many there were.
     pub(super) fn sync(&mut self, inode: u32, until: u64) -> u64 {
         let mut adds = Vec::new();
         let count = match &mut self.nodes[inode as usize] {
@@ -482,7 +482,8 @@ impl DiskState {
         count as u64
     }
 
-    /// A rename to another directory is one transaction: its adding half becomes durable with the removing half.
+    /// Makes the `Add` with sequence number `added` durable. A cross-directory rename is one transaction, so the new
+    /// name must become durable when the old name's removal does.
     fn make_add_durable(&mut self, added: u64) {
         for node in &mut self.nodes {
             let Node::Dir(dir) = node else { continue };
@@ -503,7 +504,7 @@ impl DiskState {
         self.file(inode).bad.iter().any(|(from, to)| *from < offset + bytes && offset < *to)
     }
 
-    /// After a power loss only the durable state remains.
+    /// Discards everything but the durable state, as a power loss does.
     pub(super) fn drop_cache(&mut self) {
         self.locks.clear();
         for node in &mut self.nodes {
@@ -532,7 +533,7 @@ impl DiskState {
         self.collect_garbage();
     }
 
-    /// Frees unreferenced inodes: no visible or durable name, no pending change, no handle.
+    /// Frees every inode that is not referenced by a cached or durable entry, a pending change or an open handle.
     fn collect_garbage(&mut self) {
         let mut alive = BTreeSet::from([ROOT]);
         let mut queue = vec![ROOT];
@@ -566,7 +567,7 @@ impl DiskState {
         self.unlinked = 0;
     }
 
-    /// Returns every name with its inode, sorted by path, directories too.
+    /// Returns the path and inode for every file and directory, sorted by path.
     pub(super) fn all_paths(&self) -> Vec<(String, u32)> {
         let mut found = Vec::new();
         let mut queue = vec![(String::new(), ROOT)];
@@ -582,7 +583,7 @@ impl DiskState {
         found
     }
 
-    /// Counts the growth of a file to `end` against the quota. Returns false if it does not fit.
+    /// Charges the quota for growing a file to `end` bytes. Returns false if that would exceed the quota.
     pub(super) fn take_quota(&mut self, inode: u32, end: u64) -> bool {
         let Some((dir, available)) = self.quota.filter(|(dir, _)| self.path_of(inode).starts_with(dir)) else {
             return true;
@@ -592,7 +593,7 @@ impl DiskState {
         remaining.is_some()
     }
 
-    /// Returns a path of `inode`, for messages.
+    /// Returns a path to `inode`, for use in messages.
     pub(crate) fn path_of(&self, inode: u32) -> String {
         if inode == ROOT {
             return "/".to_owned();
@@ -611,7 +612,7 @@ impl DiskState {
         files
     }
 
-    /// Returns the durable content of the files in a directory that have a durable name with this extension.
+    /// Returns the durable contents of each file with this extension that has a durable entry in `dir`.
     pub(crate) fn durable(&self, dir: &Path, extension: &str) -> Vec<&[u8]> {
         let Some(Node::Dir(dir)) = self.find(dir).ok().map(|inode| &self.nodes[inode as usize]) else {
             return Vec::new();
@@ -635,7 +636,7 @@ impl DiskState {
     }
 }
 
-/// Keeps the bytes in `durable` that `change` is about to replace, if the history is enabled.
+/// Saves the durable bytes that `change` is about to overwrite, if history is enabled.
 fn record_history(history: &mut Option<VecDeque<(u32, u64, Vec<u8>)>>, inode: u32, durable: &[u8], change: &Change) {
     let (Some(history), Change::Write { offset, bytes }) = (history, change) else { return };
     let from = *offset as usize;

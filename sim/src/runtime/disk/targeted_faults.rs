@@ -19,7 +19,7 @@ pub enum Harm {
     Flip,
     /// The file is truncated.
     Cut,
-    /// Reads of that sector fail.
+    /// Reads fail for the sector that contains the offset.
     BadSector,
 }
 
@@ -30,11 +30,11 @@ pub enum Spell {
     ReadsFail,
     /// All reads block until the fault ends.
     ReadsHang,
-    /// One read returns a wrong bit.
+    /// A single read returns data with a flipped bit.
     OneReadGarbled,
     /// Each write takes seconds.
     WritesCrawl,
-    /// The reads of all files in `/data` fail.
+    /// Reads fail for every file in `/data`, not only for tables.
     AllReadsFail,
 }
 
@@ -48,7 +48,7 @@ struct Corruption {
     inode: u32,
     /// The byte range in which a read exposes the corruption.
     bytes: Range<u64>,
-    /// The times of the first and of the last such read.
+    /// When the corrupt range was first and last read.
     read_ns: Option<Range<u64>>,
 }
 
@@ -62,7 +62,7 @@ pub(crate) struct TargetedFaults {
     failed_reads_ns: Option<Range<u64>>,
     /// Whether a random fault has left an unreadable sector.
     has_bad_sector: bool,
-    /// Sync latency, cut short at the deadline below.
+    /// Extra latency for each sync. No sync is delayed past `until_ns`.
     sync_ns: u64,
     until_ns: u64,
     delayed_syncs: u64,
@@ -95,7 +95,7 @@ impl TargetedFaults {
         longest_ns
     }
 
-    /// Records a read that fails by chance. If it `is_sticky`, its sector stays bad.
+    /// Records a read error that was not caused by targeted corruption. If `is_sticky`, the sector stays unreadable.
     pub(super) fn note_read_error(&mut self, is_sticky: bool, now_ns: u64) {
         self.has_bad_sector |= is_sticky;
         self.failed_reads_ns.get_or_insert(now_ns..now_ns).end = now_ns;
@@ -108,7 +108,7 @@ impl TargetedFaults {
         }
     }
 
-    /// Records a read, or with an empty range an open, of a file.
+    /// Records a read from a file. An empty range means that the file was opened.
     pub(super) fn note_read(&mut self, inode: u32, read: Range<u64>, now_ns: u64) {
         for corruption in self.corruptions.iter_mut().filter(|corruption| corruption.inode == inode) {
             if corruption.bytes.start <= read.end && read.start < corruption.bytes.end {
@@ -238,8 +238,8 @@ impl World {
 
 #[doc(hidden)]
 impl SimEnv {
-    /// Corrupts a node's largest durable file whose path contains `pattern`, where `*` is a wildcard. The offset is given
-    /// in thousandths of the file length. Returns whether a file matched.
+    /// Corrupts a node's largest durable file whose path contains `pattern`, where `*` is a wildcard. The offset is
+    /// given in thousandths of the file length. Returns whether a file matched.
     pub fn harm(&self, node: u8, pattern: &str, harm: Harm, thousandths: u16) -> bool {
         let world = world();
         let disk = world.disks[usize::from(node)].borrow();
@@ -302,7 +302,7 @@ impl SimEnv {
         self.tell(|| format!("node {node}: {path} is corrupted at offset {offset}: {harm:?}"));
     }
 
-    /// Injects a transient fault into a node's tables for the duration `duration`.
+    /// Injects a transient fault into a node's tables for `duration`.
     pub fn cast(&self, node: u8, fault: Spell, duration: Duration) {
         self.tell(|| format!("node {node}: {fault:?}, for {duration:?}"));
         let world = world();
@@ -325,7 +325,7 @@ impl SimEnv {
         world().disks[usize::from(node)].borrow().targeted_faults.delayed_syncs
     }
 
-    /// Makes every file sync on a node take `latency`, for the duration `duration`.
+    /// Delays every file sync on a node by `latency`, until `duration` has elapsed.
     pub fn delay_syncs(&self, node: u8, latency: Duration, duration: Duration) {
         self.tell(|| format!("node {node}: each sync takes {latency:?}, for {duration:?}"));
         let world = world();

@@ -51,7 +51,7 @@ fn content(harness: &Harness, path: &str) -> Option<Vec<u8>> {
     }
 }
 
-/// Runs `main`, cuts the power, and returns the surviving content of `/f` for many salts of `mode`.
+/// Runs `main` followed by a power loss in `mode`, with many salts. Returns every distinct state that `/f` was left in.
 fn survivors(mode: LossMode, main: impl Fn(&SimEnv) + Copy + 'static) -> BTreeSet<Option<Vec<u8>>> {
     let mut seen = BTreeSet::new();
     for salt in 0..300 {

@@ -104,7 +104,7 @@ impl Runtime for Fibers {
 
     async fn yield_now() {
         host::env().yield_point();
-        // The other branches of the task's `select!` get their turn too.
+        // Also return `Pending` once, so that the other branches of an enclosing `select!` get polled.
         let mut has_yielded = false;
         let yield_once = |context: &mut Context<'_>| {
             if std::mem::replace(&mut has_yielded, true) {
@@ -192,7 +192,7 @@ impl Listener for Socket {
     }
 }
 
-/// A connection.
+/// A simulated TCP connection.
 #[derive(Debug)]
 pub struct Stream(host::Stream);
 

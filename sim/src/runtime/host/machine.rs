@@ -12,29 +12,29 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// The machine of clients and operators.
+/// The node number for the machine that clients and operators run on.
 pub(crate) const OUTSIDE: u8 = 0;
-/// The time that a name server needs for an answer.
+/// How long a DNS lookup takes.
 const DNS_LATENCY: Duration = Duration::from_micros(300);
 
-/// One machine.
+/// Per-machine state, which outlives the processes that run on it.
 #[derive(Default)]
 pub(crate) struct Machine {
-    /// How often its address has changed.
+    /// How many times the machine's IP address has changed.
     pub(crate) moves: u8,
-    /// Whether it answers on the network.
+    /// Whether the machine is powered on and responds to network traffic.
     pub(crate) is_on: bool,
     /// The hostname does not resolve before this simulated time.
     pub(crate) named_from_ns: u64,
-    /// Values that [`Env::limit`] returns here.
+    /// Overrides for [`Env::limit`] on this machine.
     pub(crate) limits: BTreeMap<&'static str, u64>,
-    /// A test has filled its disk until this time.
+    /// The disk reports that it is full until this time, at the test's request.
     pub(crate) disk_full_until_ns: u64,
-    /// A test has asked for its next sync to fail.
+    /// Whether the test has requested that the next sync fail.
     pub(crate) fails_next_sync: bool,
-    /// Set whenever its disk returns an injected error.
+    /// Set whenever the disk returns an injected error.
     pub(crate) has_disk_error: bool,
-    /// The handler of SIGTERM, once its process has one.
+    /// The SIGTERM handler, if the process has installed one.
     pub(crate) terminate: Option<Rc<dyn Fn()>>,
 }
 
@@ -49,7 +49,7 @@ pub(crate) struct Machines {
     pub(crate) are_apart: bool,
 }
 
-/// Returns the name of a node's machine.
+/// Returns a node's hostname.
 pub(crate) fn name_of(node: u8) -> String {
     format!("db{node}")
 }
@@ -66,7 +66,7 @@ impl Machines {
     /// Prepares the first `count` machines for a user's program.
     pub(crate) fn prepare(&mut self, count: u8) {
         self.nodes = count;
-        // Otherwise a world with low limits would let them pose as an earlier release.
+        // Pin the cluster version, because `low_limits` could otherwise make the nodes act like an older release.
         for machine in &mut self.all {
             machine.limits.insert("cluster_version", u64::MAX);
         }
@@ -77,7 +77,7 @@ impl Machines {
         IpAddr::V4(if self.are_apart { Ipv4Addr::new(10, 0, moves, node) } else { Ipv4Addr::new(127, 0, 0, 10 + node) })
     }
 
-    /// Returns the node that has an address now, as seen from node `from`.
+    /// Returns the node that `ip` currently routes to from node `from`.
     pub(crate) fn owner(&self, ip: IpAddr, from: u8) -> Option<u8> {
         if ip == Ipv4Addr::LOCALHOST || ip == Ipv4Addr::UNSPECIFIED {
             return Some(from);
@@ -86,17 +86,17 @@ impl Machines {
     }
 }
 
-/// Returns whether the machine of the running fiber has an address.
+/// Returns whether `ip` belongs to the current fiber's machine.
 pub fn has_address(ip: IpAddr) -> bool {
     let world = world();
     let node = process(&world).node;
     !ip.is_unspecified() && world.machines.borrow().owner(ip, node) == Some(node)
 }
 
-/// Looks up the addresses of a name. Blocks.
+/// Resolves a hostname, blocking for the simulated lookup.
 ///
 /// # Errors
-/// No machine has the name now.
+/// Fails if the hostname does not currently resolve.
 pub fn look_up(host: &str) -> io::Result<Vec<IpAddr>> {
     if let Ok(ip) = host.parse() {
         return Ok(vec![ip]);
@@ -112,7 +112,7 @@ pub fn look_up(host: &str) -> io::Result<Vec<IpAddr>> {
     }
 }
 
-/// Sets the handler of SIGTERM for the process of the running fiber. The handler must not block.
+/// Sets the current process's SIGTERM handler, which must not block.
 pub fn on_terminate(handler: impl Fn() + 'static) {
     let world = world();
     world.machines.borrow_mut().get(process(&world).node).terminate = Some(Rc::new(handler));

@@ -7,7 +7,7 @@
 //! | `task.rs` | futures on fibers, and their timers |
 //! | `machine.rs` | a node's address, name, power and signals |
 //! | `tcp.rs` | connections |
-//! | `fibers.rs` | all of them as a runtime |
+//! | `fibers.rs` | the async runtime built from these parts |
 
 #[cfg(feature = "replicated")]
 mod fibers;
@@ -34,35 +34,35 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 thread_local! {
-    /// The disks that [`disk`] has handed out. Later worlds use them again.
+    /// The handles that [`disk`] has leaked. Later simulations on this thread reuse them, which bounds the leak.
     static DISKS: RefCell<BTreeMap<(u8, u64), &'static SimDisk>> = RefCell::default();
 }
 
-/// Returns the world of the caller, which must be in one.
+/// Returns the current simulation. Panics if called outside one.
 pub(crate) fn world() -> Rc<World> {
     world::current().unwrap_or_else(|| panic!("{}", world::outside()))
 }
 
-/// Returns the process of the running fiber, also while that is being killed.
+/// Returns the process that the current fiber belongs to, even while it is being killed.
 pub(crate) fn process(world: &World) -> Process {
     let core = world.core.borrow();
     let node = world.running().map_or(0, |fiber| core.threads[fiber as usize].node);
     Process { node, incarnation: core.started[usize::from(node)] }
 }
 
-/// Returns the environment of the running fiber.
+/// Returns the current fiber's environment.
 pub fn env() -> SimEnv {
     SimEnv::new(process(&world()))
 }
 
-/// Returns the disk of the running fiber.
+/// Returns the current fiber's disk.
 pub fn disk() -> &'static SimDisk {
     let process = process(&world());
     let leak_disk = || &*Box::leak(Box::new(SimDisk::new(process)));
     DISKS.with_borrow_mut(|disks| *disks.entry((process.node, process.incarnation)).or_insert_with(leak_disk))
 }
 
-/// Adds a line of the running process to the trace, if one is recorded.
+/// Adds a log line from the current process to the trace, if a trace is being recorded.
 pub fn log(line: impl FnOnce() -> String) {
     if let Some(world) = world::current().filter(|world| world.core.borrow().trace.recording) {
         let line = format!("node {}: {}", process(&world).node, line());

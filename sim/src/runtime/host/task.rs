@@ -3,7 +3,7 @@
 //! Timers do not use wakers. Polling a timer registers its deadline with the fiber, which parks until the earliest
 //! deadline.
 //!
-//! **Invariant:** a waker never switches fibers, since its caller may hold a lock that the world does not know.
+//! **Invariant:** a waker never switches fibers, because its caller may hold a lock that the simulator cannot see.
 
 use super::{process, world};
 use crate::runtime::scheduler::{Reason, State};
@@ -33,7 +33,7 @@ impl Wake for Parker {
 /// Blocks the running fiber until `future` completes. Calls may be nested.
 ///
 /// # Panics
-/// Outside a fiber.
+/// Panics if called outside a fiber.
 pub fn block_on<F: Future>(future: F) -> F::Output {
     let world = world();
     let me = world.running().expect("futures run on fibers");
@@ -53,7 +53,7 @@ pub fn block_on<F: Future>(future: F) -> F::Output {
         match caller() {
             Caller::Fiber(..) if parker.is_woken.load(Relaxed) => world.yield_point(me),
             Caller::Fiber(..) => world.park(me, deadline),
-            // `caller` abandons a dying fiber that waits in a destructor.
+            // A dying fiber that blocks in a destructor spins here until `caller` abandons it.
             _ => {}
         }
         parker.is_woken.store(false, Relaxed);
@@ -70,11 +70,11 @@ impl World {
             }
         }
         self.block(me, Reason::Task);
-        // If a waker was first, the timer must not end a later wait.
+        // Invalidate the timer in case a waker fired first, so that it cannot cut a later wait short.
         self.core.borrow_mut().begin_wait(me);
     }
 
-    /// Makes the running fiber poll its future again when the time of the world is `at_ns`.
+    /// Schedules the current fiber to poll its future again by simulated time `at_ns`.
     pub(super) fn poll_again_at(&self, at_ns: u64) {
         let Some(me) = self.running() else { return };
         let deadline = &mut self.core.borrow_mut().threads[me as usize].poll_deadline_ns;
@@ -82,7 +82,7 @@ impl World {
     }
 }
 
-/// Reads the monotonic clock of the running fiber's machine.
+/// Reads the monotonic clock on the current fiber's machine.
 pub fn now_ns() -> u64 {
     let world = world();
     let node = process(&world).node;

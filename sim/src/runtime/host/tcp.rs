@@ -32,9 +32,9 @@ const LATENCY_NS_MIN: u64 = 30_000;
 /// The connect retry interval, and the maximum number of attempts.
 const RETRY_NS: u64 = 1_000_000_000;
 const ATTEMPTS_MAX: u32 = 120;
-/// One read in this many returns only a part of a segment.
+/// One in this many reads returns only part of a segment.
 const SHORT_READ_ONE_IN: u64 = 8;
-/// One write in this many takes only a part of its bytes.
+/// One in this many writes is short.
 const SHORT_WRITE_ONE_IN: u64 = 32;
 /// The first ephemeral port.
 const FIRST_EPHEMERAL_PORT: u16 = 32_768;
@@ -44,21 +44,21 @@ const CLIENTS: u8 = 100;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SocketState {
     Open,
-    /// Its machine answers segments with a reset.
+    /// Incoming segments are answered with a reset.
     Closed,
-    /// Its machine has lost power.
+    /// The machine has lost power, so incoming segments get no response.
     PoweredOff,
 }
 
-/// One end of a connection, with the bytes on their way to it. The peer of socket `n` is `n ^ 1`.
+/// One end of a connection, including the data in flight towards it. Socket `n`'s peer is `n ^ 1`.
 struct Socket {
     node: u8,
     address: SocketAddr,
     state: SocketState,
-    /// Segments, each with the time of its arrival.
+    /// Incoming segments, each with its arrival time.
     segments: VecDeque<(u64, Vec<u8>)>,
     bytes: usize,
-    /// The latest arrival so far.
+    /// The latest arrival time scheduled so far, which is used to keep segments in order.
     last_arrival_ns: u64,
     eof_at_ns: Option<u64>,
     reset_at_ns: Option<u64>,
@@ -83,7 +83,7 @@ impl Socket {
         }
     }
 
-    /// Lets a reset arrive at `at_ns`, or after the segments before it.
+    /// Schedules a reset to arrive at `at_ns`, or after the segments already in flight if that is later.
     fn reset(&mut self, at_ns: u64) {
         self.reset_at_ns.get_or_insert(at_ns.max(self.last_arrival_ns));
         self.wake();
@@ -98,12 +98,12 @@ struct Backlog {
     acceptor: Option<Waker>,
 }
 
-/// All sockets of a world.
+/// The state of every socket in the simulation.
 #[derive(Default)]
 pub(crate) struct Tcp {
     sockets: Vec<Socket>,
     listeners: BTreeMap<usize, Backlog>,
-    /// Counts listeners and chosen ports.
+    /// A counter from which listener IDs and ephemeral ports are allocated.
     last_id: usize,
     /// Counts reads and writes.
     transfers: u64,
@@ -119,7 +119,7 @@ impl Tcp {
         FIRST_EPHEMERAL_PORT + (self.last_id % 20_000) as u16
     }
 
-    /// Returns the time at which a segment arrives that is sent now; `None` if it is lost.
+    /// Returns when a segment sent now will arrive, or `None` if it is lost.
     fn arrival(&self, world: &World, (from, to): (u8, u8)) -> Option<u64> {
         let core = &mut *world.core.borrow_mut();
         let address = |node| if node == OUTSIDE { CLIENTS } else { node };
@@ -128,7 +128,7 @@ impl Tcp {
         Some((core.now_ns + delay_ns?).max(self.cuts.get(&(from, to)).copied().unwrap_or(0)) + LATENCY_NS_MIN)
     }
 
-    /// As [`arrival`](Self::arrival), for a segment to the peer of `socket` that is sent again if it is lost.
+    /// Like [`arrival`](Self::arrival), for a segment from `socket` to its peer that is retransmitted if lost.
     fn arrival_at_peer(&self, world: &World, socket: usize) -> u64 {
         let local = &self.sockets[socket];
         let peer = &self.sockets[socket ^ 1];
@@ -151,7 +151,7 @@ impl Tcp {
         self.refuse(world, socket);
     }
 
-    /// Makes a socket answer with a reset, now if it has unread bytes.
+    /// Marks a socket as closed, so that further data triggers a reset. Sends the reset now if it has unread data.
     fn refuse(&mut self, world: &World, socket: usize) {
         self.sockets[socket].state = SocketState::Closed;
         if !std::mem::take(&mut self.sockets[socket].segments).is_empty() {
@@ -169,7 +169,7 @@ impl Tcp {
 }
 
 impl World {
-    /// Closes the sockets of a process that has ended. After a power loss its peers are not told.
+    /// Closes a dead process's sockets. After a power loss, the peers are not notified.
     pub(crate) fn close_sockets(&self, node: u8, has_lost_power: bool) {
         let handler = {
             let mut machines = self.machines.borrow_mut();
@@ -208,10 +208,10 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// Listens at `address`, on the machine of the running fiber.
+    /// Listens on `address` on the current fiber's machine.
     ///
     /// # Errors
-    /// The machine lacks the address, or another socket listens there.
+    /// Fails if the address does not belong to this machine or is already in use.
     pub fn bind(mut address: SocketAddr) -> io::Result<Listener> {
         let world = world();
         let node = process(&world).node;
@@ -231,12 +231,12 @@ impl Listener {
         Ok(Listener { number: tcp.last_id, address })
     }
 
-    /// Returns the address that it listens at.
+    /// Returns the local address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Returns the next connection, and the address of its peer.
+    /// Polls for the next connection, and returns it with the peer's address.
     pub fn poll_accept(&self, context: &mut Context<'_>) -> Poll<(Stream, SocketAddr)> {
         let world = world();
         let tcp = &mut *world.tcp.borrow_mut();
@@ -276,10 +276,10 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// Connects the machine of the running fiber to `address`.
+    /// Connects to `address` from the current fiber's machine.
     ///
     /// # Errors
-    /// No process listens there, or no machine answers for two minutes.
+    /// Fails if nothing is listening on `address`, or if the machine does not respond for two minutes.
     pub async fn connect(address: SocketAddr) -> io::Result<Stream> {
         for _ in 0..ATTEMPTS_MAX {
             sleep_until(now_ns() + round_trip_ns(address).unwrap_or(RETRY_NS)).await;
@@ -291,7 +291,7 @@ impl Stream {
         Err(io::ErrorKind::TimedOut.into())
     }
 
-    /// Completes a handshake; `None` if no machine answers.
+    /// Completes the handshake. Returns `None` if no machine responds.
     fn open(address: SocketAddr) -> Option<io::Result<Stream>> {
         let world = world();
         let from = process(&world).node;
@@ -311,12 +311,12 @@ impl Stream {
         Some(Ok(Stream { socket }))
     }
 
-    /// Returns the address of this end.
+    /// Returns the local address.
     pub fn address(&self) -> SocketAddr {
         world().tcp.borrow().sockets[self.socket].address
     }
 
-    /// Reads into `buffer`, and returns the number of bytes; 0 at the end.
+    /// Reads into `buffer`, and returns the number of bytes read, or 0 at EOF.
     ///
     /// # Errors
     /// The connection was reset.
@@ -365,7 +365,7 @@ impl Stream {
         Poll::Ready(Ok(count))
     }
 
-    /// Sends the first part of `bytes`, and returns its length.
+    /// Writes some or all of `bytes`, and returns the number of bytes written.
     ///
     /// # Errors
     /// The connection was reset.
@@ -428,7 +428,7 @@ impl Stream {
         Poll::Ready(Ok(bytes.len()))
     }
 
-    /// Tells the peer that no more bytes follow.
+    /// Shuts down the write half, so that the peer sees EOF.
     pub fn shut_down(&self) {
         if let Caller::Fiber(world, _) = caller() {
             world.tcp.borrow_mut().shut_down(&world, self.socket);
@@ -448,7 +448,7 @@ fn round_trip_ns(address: SocketAddr) -> Option<u64> {
 
 impl Drop for Stream {
     fn drop(&mut self) {
-        // The end of a process closes the sockets of its dying fibers.
+        // A dying fiber can skip this, because `close_sockets` cleans up after its process.
         if let Caller::Fiber(world, _) = caller() {
             world.tcp.borrow_mut().close(&world, self.socket);
         }
