@@ -19,7 +19,7 @@
 //! 1. A failed write or sync of the log or MANIFEST poisons the engine (`state`).
 //! 2. An engine writes a new MANIFEST before it deletes any file or logs any commit (`recovery`).
 //! 3. File numbers are never reused (`recovery`).
-//! 4. The log keeps its own ordering rules (`log`).
+//! 4. WAL writes follow the ordering rules documented in `log`.
 //! 5. The recovered state is a prefix in commit order (`flush`, `recovery`).
 //! 6. A reader never sees half a batch (`commit`, `pipeline`).
 //!

@@ -6,7 +6,7 @@
 //! closes. The first two wait on `Core::work`. Failures that do not poison the engine, such as a full disk, are retried
 //! with exponential backoff.
 //!
-//! **Invariant:** no thread waits for one that has ended. A thread that panics poisons the engine, and its waiters get
+//! **Invariant:** no thread waits for one that has exited. A thread that panics poisons the engine, and its waiters get
 //! an error. **Checked by** `writers_are_told_which_thread_has_panicked` and `sim/src/check/quiescence.rs`.
 
 use super::compaction::Compactor;
@@ -23,8 +23,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Initial and maximum backoff after a failure.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// After this long without writes, the engine marks the end of the WAL, tries to delete files that iterators had
 /// pinned, and runs optional compactions.
 pub(super) const IDLE: Duration = Duration::from_secs(1);
@@ -42,13 +42,13 @@ impl<E: Env> Core<E> {
 
     fn start_thread(self: &Arc<Self>, name: &'static str, body: fn(&Core<E>)) -> Result<()> {
         let core = Arc::clone(self);
-        let watched = move || {
-            let died = |panic: &str| core.poison_after_panic(&format!("thread {name}"), panic);
-            report_panic(|| body(&core), died);
+        let run_guarded = move || {
+            let on_panic = |panic: &str| core.poison_after_panic(&format!("thread {name}"), panic);
+            report_panic(|| body(&core), on_panic);
         };
 
         let thread =
-            self.env.spawn(name, watched).map_err(|error| Error::io("start a thread for", &self.dir, error))?;
+            self.env.spawn(name, run_guarded).map_err(|error| Error::io("start a thread for", &self.dir, error))?;
         self.state.lock().threads.push(thread);
         Ok(())
     }
@@ -72,7 +72,7 @@ impl<E: Env> Core<E> {
     #[inline]
     pub(in crate::lsm) fn report_debt(&self, tree: &Tree<E>, version: &Version<E>) {
         if version.debt().take_alarm() {
-            self.state.lock().index.indebted.insert(tree.id);
+            self.state.lock().index.with_read_debt.insert(tree.id);
             self.work.notify_all();
         }
     }
@@ -90,27 +90,27 @@ impl<E: Env> Core<E> {
 }
 
 /// Exponential backoff for a background thread.
-pub(super) struct RetryPause(Duration);
+pub(super) struct RetryBackoff(Duration);
 
-impl RetryPause {
-    pub(super) const FIRST: RetryPause = RetryPause(PAUSE_MIN);
+impl RetryBackoff {
+    pub(super) const FIRST: RetryBackoff = RetryBackoff(BACKOFF_MIN);
 
-    /// Sleeps for the current backoff or until `is_over` returns true, then doubles the backoff.
+    /// Sleeps for the current backoff or until `should_wake` returns true, then doubles the backoff.
     pub(super) fn sleep<E: Env>(
         &mut self,
         core: &Core<E>,
         mut state: MutexGuard<'_, E, State<E>>,
-        is_over: impl Fn(&State<E>) -> bool,
+        should_wake: impl Fn(&State<E>) -> bool,
     ) {
-        let end = core.env.now().after(self.0);
-        self.0 = (self.0 * 2).min(PAUSE_MAX);
+        let deadline = core.env.now().after(self.0);
+        self.0 = (self.0 * 2).min(BACKOFF_MAX);
 
         loop {
-            let left = end.since(core.env.now());
-            if left.is_zero() || core.stopping() || is_over(&state) {
+            let remaining = deadline.since(core.env.now());
+            if remaining.is_zero() || core.stopping() || should_wake(&state) {
                 return;
             }
-            core.work.wait_for(&mut state, left);
+            core.work.wait_for(&mut state, remaining);
         }
     }
 }

@@ -12,7 +12,7 @@
 //!
 //! - Sequence numbers, log order and memtable order are the same order.
 //! - A group becomes visible atomically, because the visible sequence number advances once, after the last insert.
-//! - Only the leader switches memtables. The operations of a group for one keyspace go into one memtable, whatever
+//! - Only the leader switches memtables. A group's writes to one keyspace go into one memtable, whatever
 //!   their size.
 //! - A commit may have preconditions, which are validated under the leader's lock, taking earlier commits in the group
 //!   into account. If validation fails, that commit writes nothing.
@@ -26,9 +26,9 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `queue` | the writers that wait for the leader |
-//! | `leader` | the work under the leader's lock: one group, from its checks to the log |
-//! | `memtables` | the leader's inserts, and the switch of full memtables |
+//! | `queue` | writers waiting for the leader |
+//! | `leader` | validating and logging a group under the leader's lock |
+//! | `memtables` | inserting into and switching memtables |
 
 mod leader;
 mod memtables;
@@ -39,7 +39,7 @@ pub(in crate::lsm) use memtables::LeaderMemtable;
 pub(super) use queue::CommitQueue;
 
 use super::isolation::validation::Validation;
-use super::pipeline::is_inserted_by_its_writer;
+use super::pipeline::follower_inserts;
 use super::state::Core;
 use crate::base::key::SeqNum;
 use crate::base::{Result, report_panic};
@@ -50,7 +50,7 @@ use crate::lsm::data::manifest::format::VersionEdit;
 use crate::lsm::data::memtable::SortedBatch;
 use crate::lsm::parts::options::Durability;
 use crate::lsm::parts::timings::Timed;
-use leader::Appended;
+use leader::LoggedGroup;
 use queue::WriterTurn;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -98,7 +98,7 @@ pub(in crate::lsm) struct PendingCommit<E: Env> {
 pub(crate) struct VisibleCommit {
     info: CommitInfo,
     durability: Durability,
-    begun: Option<Mono>,
+    started: Option<Mono>,
 }
 
 impl<E: Env> Core<E> {
@@ -120,12 +120,12 @@ impl<E: Env> Core<E> {
     pub(in crate::lsm) fn begin_commit(
         &self,
         commit: PendingCommit<E>,
-        ordered: Option<&mut dyn FnMut()>,
+        on_logged: Option<&mut dyn FnMut()>,
     ) -> Result<VisibleCommit> {
         let durability = commit.durability;
-        let begun = self.timings.begin_commit(&self.env);
-        let info = self.make_visible(commit, ordered)?;
-        Ok(VisibleCommit { info, durability, begun })
+        let started = self.timings.begin_commit(&self.env);
+        let info = self.make_visible(commit, on_logged)?;
+        Ok(VisibleCommit { info, durability, started })
     }
 
     /// Commits an empty batch, which only makes earlier commits durable, without waiting for its sync.
@@ -133,23 +133,23 @@ impl<E: Env> Core<E> {
         let durability = commit.durability;
         self.options.check_durability(durability)?;
         let info = self.commit(PendingCommit { durability: durability.min(Durability::Os), ..commit })?;
-        Ok(VisibleCommit { info, durability, begun: None })
+        Ok(VisibleCommit { info, durability, started: None })
     }
 
     /// Waits until `commit` is as durable as requested.
     #[inline]
     pub(in crate::lsm) fn finish_commit(&self, commit: VisibleCommit) -> Result<CommitInfo> {
         self.make_durable(commit.info, commit.durability)?;
-        self.timings.end(&self.env, Timed::Commit, commit.begun);
+        self.timings.end(&self.env, Timed::Commit, commit.started);
         Ok(commit.info)
     }
 
-    /// Commits a batch that is not empty, and returns once every reader sees it. On the pipelined path, `ordered` may
+    /// Commits a batch that is not empty, and returns once every reader sees it. On the pipelined path, `on_logged` may
     /// be called earlier, once the batch is in the WAL and only a panic can fail it.
     pub(in crate::lsm) fn make_visible(
         &self,
         mut commit: PendingCommit<E>,
-        ordered: Option<&mut dyn FnMut()>,
+        on_logged: Option<&mut dyn FnMut()>,
     ) -> Result<CommitInfo> {
         commit.batch.check(&self.identity)?;
         self.options.check_durability(commit.durability)?;
@@ -188,9 +188,9 @@ impl<E: Env> Core<E> {
 
         if queue.try_lead() {
             drop(queue);
-            // A caller that passes `ordered` holds its own lock, so contention does not show up in this queue.
-            let is_contended = ordered.is_some();
-            return self.lead(&commit, is_contended, ordered);
+            // A caller that passes `on_logged` holds its own lock, so contention does not show up in this queue.
+            let is_contended = on_logged.is_some();
+            return self.lead(&commit, is_contended, on_logged);
         }
 
         let waiter = queue.enqueue(Some(commit));
@@ -198,11 +198,11 @@ impl<E: Env> Core<E> {
 
         let commit = waiter.commit().expect("the writer has a batch");
         match waiter.wait(&self.env) {
-            WriterTurn::Lead => self.lead(commit, true, ordered),
+            WriterTurn::Lead => self.lead(commit, true, on_logged),
             WriterTurn::Insert { ticket, before, lsn } => {
                 let share = std::iter::once((before, &*commit.batch));
-                self.pipeline.insert_share(self, &ticket, share, ordered)?;
-                Ok(CommitInfo { seq: last_of(&commit.batch, before), lsn })
+                self.pipeline.insert_share(self, &ticket, share, on_logged)?;
+                Ok(CommitInfo { seq: last_seq_in(&commit.batch, before), lsn })
             }
             WriterTurn::Done(result) => result,
         }
@@ -233,39 +233,40 @@ impl<E: Env> Core<E> {
         self.options.memtable_bytes.min(share_bytes) / 2
     }
 
-    /// Commits a group that begins with `own`, and gives each of its writers a turn.
+    /// Commits a group that begins with `leader_commit`, and gives each of its writers a turn.
     fn lead(
         &self,
-        own: &PendingCommit<E>,
+        leader_commit: &PendingCommit<E>,
         is_contended: bool,
-        ordered: Option<&mut dyn FnMut()>,
+        on_logged: Option<&mut dyn FnMut()>,
     ) -> Result<CommitInfo> {
-        let (group, appended) = self.leading(|| self.leader.lock().lead_group(self, own, is_contended));
-        let Appended { before, lsn, ticket } = match appended {
+        let (group, appended) =
+            self.with_leadership(|| self.leader.lock().lead_group(self, leader_commit, is_contended));
+        let LoggedGroup { before, lsn, ticket } = match appended {
             Ok(appended) => appended,
             Err(error) => {
                 group.fail(&error);
                 return Err(error);
             }
         };
-        let seq = last_of(&own.batch, before);
+        let seq = last_seq_in(&leader_commit.batch, before);
 
         let mut inserted = Ok(());
         if let Some(ticket) = ticket {
             // Wake these writers first, so that they insert in parallel with this thread.
             for member in group.members(seq) {
-                if is_inserted_by_its_writer(&self.env, member.batch) {
+                if follower_inserts(&self.env, member.batch) {
                     member.waiter.give_turn(WriterTurn::Insert { ticket: ticket.clone(), before: member.before, lsn });
                 }
             }
 
-            let others = group.waiting_members(seq).map(|member| (member.before, member.batch));
-            let share = std::iter::once((before, &*own.batch)).chain(others);
-            inserted = self.pipeline.insert_share(self, &ticket, share, ordered);
+            let followers = group.waiting_members(seq).map(|member| (member.before, member.batch));
+            let share = std::iter::once((before, &*leader_commit.batch)).chain(followers);
+            inserted = self.pipeline.insert_share(self, &ticket, share, on_logged);
         }
 
         for member in group.waiting_members(seq) {
-            let info = CommitInfo { seq: last_of(member.batch, member.before), lsn };
+            let info = CommitInfo { seq: last_seq_in(member.batch, member.before), lsn };
             member.waiter.give_turn(WriterTurn::Done(inserted.clone().map(|()| info)));
         }
         inserted.map(|()| CommitInfo { seq, lsn })
@@ -307,7 +308,7 @@ impl<E: Env> Core<E> {
         }
 
         self.pipeline.drain(&self.env);
-        self.leading(|| action(&mut self.leader.lock()))
+        self.with_leadership(|| action(&mut self.leader.lock()))
     }
 
     /// As [`run_as_leader`](Self::run_as_leader), but returns `None` at once if there is a leader.
@@ -317,19 +318,19 @@ impl<E: Env> Core<E> {
         }
 
         self.pipeline.drain(&self.env);
-        Some(self.leading(|| action(&mut self.leader.lock())))
+        Some(self.with_leadership(|| action(&mut self.leader.lock())))
     }
 
     /// Runs `body` as the leader, and passes leadership on in every case.
-    fn leading<T>(&self, body: impl FnOnce() -> T) -> T {
-        let died = |panic: &str| {
+    fn with_leadership<T>(&self, body: impl FnOnce() -> T) -> T {
+        let on_panic = |panic: &str| {
             // Poison the engine first, so that the next leader commits nothing.
             self.poison_after_panic(LEADER, panic);
             self.step_down();
         };
-        let done = report_panic(body, died);
+        let output = report_panic(body, on_panic);
         self.step_down();
-        done
+        output
     }
 
     fn step_down(&self) {
@@ -348,6 +349,6 @@ fn depends_on_time(batch: &WriteBatch) -> bool {
 }
 
 /// Returns the sequence number of the last operation of `batch`, which follows `before`.
-fn last_of(batch: &WriteBatch, before: SeqNum) -> SeqNum {
+fn last_seq_in(batch: &WriteBatch, before: SeqNum) -> SeqNum {
     SeqNum(before.0 + batch.len() as u64)
 }

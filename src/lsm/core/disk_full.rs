@@ -55,7 +55,7 @@ const PAUSED_CHECKS_MAX: u64 = 4;
 const EDIT_BYTES: u64 = 4 << 10;
 
 /// A range delete only forces a memtable switch below this many immutable memtables, since reads search them all.
-const WAITING_MAX: usize = 16;
+const IMMUTABLE_MEMTABLES_MAX: usize = 16;
 
 /// Tracks whether the disk is full, and owns the reserve file.
 pub(in crate::lsm) struct SpaceMonitor<E: Env> {
@@ -94,13 +94,13 @@ impl<E: Env> SpaceMonitor<E> {
         loop {
             match write() {
                 Err(error) if *error.kind() == ErrorKind::NoSpace && self.reserve.lend(loan_bytes) => loan_bytes *= 2,
-                done => return done,
+                outcome => return outcome,
             }
         }
     }
 
     /// Returns how many full memtables of a keyspace are flushed together, oldest first.
-    pub(super) fn count_together(&self, tree_state: &TreeState<E>) -> usize {
+    pub(super) fn memtables_to_flush(&self, tree_state: &TreeState<E>) -> usize {
         let has_ranges = |full: &Arc<ImmutableMemtable>| full.memtable.has_ranges();
         let last = if self.is_full() { tree_state.immutables.iter().rposition(has_ranges) } else { None };
         last.unwrap_or(0) + 1
@@ -119,7 +119,7 @@ impl<E: Env> SpaceMonitor<E> {
             match self.make_room_in_manifest(core) {
                 // Continue anyway, because the table may leave enough of the reserve for the edit.
                 Err(error) if *error.kind() == ErrorKind::NoSpace => {}
-                made => made?,
+                other => other?,
             }
             if self.reserve.give(path) {
                 return TableBuilder::reuse(&core.env, path, number, options);
@@ -142,7 +142,7 @@ impl<E: Env> SpaceMonitor<E> {
     /// Returns true if the memtable should be switched right after a range delete. On a full disk, later writes could
     /// make it too large to flush.
     pub(super) fn switches_after_range_delete(&self, core: &Core<E>, keyspace: u32) -> bool {
-        self.is_full() && core.state.lock().trees[&keyspace].immutables.len() < WAITING_MAX
+        self.is_full() && core.state.lock().trees[&keyspace].immutables.len() < IMMUTABLE_MEMTABLES_MAX
     }
 }
 
@@ -150,9 +150,9 @@ impl<E: Env> SpaceMonitor<E> {
 #[derive(Default)]
 pub(super) struct SpaceSearch {
     /// The newest commit at the last complete check of all memtables.
-    examined: SeqNum,
+    examined_seq: SeqNum,
     /// The newest commit at the last check.
-    seen: SeqNum,
+    last_seq: SeqNum,
     /// Number of checks so far.
     checks: usize,
     /// Number of upcoming checks that skip point entries.
@@ -173,7 +173,7 @@ struct SpaceCheck {
     is_idle: bool,
     /// Whether to examine point entries as well as range tombstones.
     reads_entries: bool,
-    worth_bytes: u64,
+    threshold_bytes: u64,
     /// Number of table lookups so far.
     reads: u64,
 }
@@ -183,25 +183,25 @@ impl SpaceSearch {
     pub(super) fn switch_memtables<E: Env>(&mut self, core: &Core<E>) {
         let visible = core.visible();
         let room = core.room();
-        if self.examined == visible && !core.space.is_full() && !room.is_tight {
+        if self.examined_seq == visible && !core.space.is_full() && !room.is_tight {
             return;
         }
 
-        let is_idle = self.seen == visible;
-        self.seen = visible;
+        let is_idle = self.last_seq == visible;
+        self.last_seq = visible;
         let candidates = candidates(core);
 
         let entries: usize = candidates.iter().map(|candidate| candidate.memtable.len()).sum();
         let is_due = if is_idle {
             // All entries are examined only once between two writes.
-            self.examined != visible
+            self.examined_seq != visible
         } else {
             self.checks.is_multiple_of(1 + entries / ENTRIES_PER_CHECK)
         };
         self.checks += 1;
         let reads_entries = is_due && self.paused_checks == 0;
         planted!(core.env, "space_waits_for_idle" => let reads_entries = reads_entries && is_idle);
-        let worth_bytes = core.env.limit("lsm.space_worth", FREED_BYTES_MIN);
+        let threshold_bytes = core.env.limit("lsm.space_worth", FREED_BYTES_MIN);
 
         // Count the device as full early. Otherwise later writes would take the last space, and join the table that has
         // to fit into the reserve.
@@ -213,7 +213,7 @@ impl SpaceSearch {
             core.space.is_full.store(true, Ordering::Release);
         }
 
-        let mut check = SpaceCheck { room, is_idle, reads_entries, worth_bytes, reads: 0 };
+        let mut check = SpaceCheck { room, is_idle, reads_entries, threshold_bytes, reads: 0 };
         let mut worthwhile = Vec::new();
         for candidate in &candidates {
             if check.is_worth_flushing(&core.space, candidate) {
@@ -230,20 +230,20 @@ impl SpaceSearch {
             }
         }
         if is_idle && reads_entries {
-            self.examined = visible;
+            self.examined_seq = visible;
         }
     }
 }
 
 fn candidates<E: Env>(core: &Core<E>) -> Vec<Candidate<E>> {
     let state = core.state.lock();
-    let filled = state.trees.values().filter(|tree_state| !tree_state.memtable.entries.is_empty());
+    let non_empty = state.trees.values().filter(|tree_state| !tree_state.memtable.entries.is_empty());
     let candidate = |tree_state: &TreeState<E>| Candidate {
         keyspace: tree_state.tree.id,
         memtable: tree_state.memtable.entries.clone(),
         version: Arc::clone(&tree_state.version),
     };
-    filled.map(candidate).collect()
+    non_empty.map(candidate).collect()
 }
 
 impl SpaceCheck {
@@ -254,24 +254,24 @@ impl SpaceCheck {
             return true;
         }
 
-        let freed_bytes_min = self.worth_bytes.max(memtable.bytes() as u64);
+        let freed_bytes_min = self.threshold_bytes.max(memtable.bytes() as u64);
         if version.stored_bytes() < freed_bytes_min {
             return false;
         }
 
-        let mut hidden = ShadowedBytes::under(version, 0);
-        hidden.note_ranges_of(memtable, self.reads_entries);
-        let under_ranges = hidden.take();
-        if under_ranges >= freed_bytes_min {
+        let mut shadowed = ShadowedBytes::under(version, 0);
+        shadowed.note_ranges_of(memtable, self.reads_entries);
+        let range_deleted_bytes = shadowed.take();
+        if range_deleted_bytes >= freed_bytes_min {
             return true;
         }
         if !self.reads_entries {
             return false;
         }
 
-        hidden.note_entries_of(memtable);
-        self.reads += hidden.reads;
+        shadowed.note_entries_of(memtable);
+        self.reads += shadowed.reads;
         let gain = if self.is_idle { 1 } else { GAIN_MIN };
-        under_ranges + hidden.take() >= self.worth_bytes.max(memtable.bytes() as u64 * gain)
+        range_deleted_bytes + shadowed.take() >= self.threshold_bytes.max(memtable.bytes() as u64 * gain)
     }
 }

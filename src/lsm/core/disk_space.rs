@@ -31,15 +31,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// Below this data size there is nothing to reclaim, so free space is not measured.
 const DATA_BYTES_MIN: u64 = 1 << 20;
 /// The slack is the capacity divided by this, but at least one WAL segment except on tiny disks.
-const SLACK_PART: u64 = 64;
+const SLACK_DIVISOR: u64 = 64;
 const SLACK_BYTES_MIN: u64 = 16 << 20;
 const SLACK_BYTES_MAX: u64 = 1 << 30;
 /// Output files are limited to the capacity divided by this. The minimum limit is twice the small table threshold, so
 /// that outputs are not merged again.
-const FILE_PART: u64 = 16;
+const FILE_SIZE_DIVISOR: u64 = 16;
 const FILE_BYTES_MIN: u64 = 2 << 20;
 /// The reserve's shares for memtables and for a compaction step are each limited to the capacity divided by this.
-const RESERVED_PART: u64 = 8;
+const RESERVE_DIVISOR: u64 = 8;
 /// An effectively unlimited compaction size, which the simulator can lower.
 const COMPACTION_BYTES_MAX: u64 = 1 << 44;
 
@@ -86,26 +86,26 @@ impl DiskSpace {
 
     fn of(free_bytes: u64, stored_bytes: u64, unflushed_bytes: u64, largest_file_bytes: u64) -> DiskSpace {
         let capacity = free_bytes.saturating_add(stored_bytes + unflushed_bytes);
-        let slack_bytes = (capacity / SLACK_PART).clamp(SLACK_BYTES_MIN.min(capacity / 16), SLACK_BYTES_MAX);
+        let slack_bytes = (capacity / SLACK_DIVISOR).clamp(SLACK_BYTES_MIN.min(capacity / 16), SLACK_BYTES_MAX);
         let step_bytes = (largest_file_bytes + largest_file_bytes / 8).min(capacity / 4);
         let spare_bytes = free_bytes.saturating_sub(slack_bytes + unflushed_bytes + step_bytes);
 
-        let part_bytes = (capacity / RESERVED_PART).max(2 * FILE_BYTES_MIN);
-        let reserve_bytes = slack_bytes + unflushed_bytes.min(part_bytes) + step_bytes.min(part_bytes);
+        let share_bytes_max = (capacity / RESERVE_DIVISOR).max(2 * FILE_BYTES_MIN);
+        let reserve_bytes = slack_bytes + unflushed_bytes.min(share_bytes_max) + step_bytes.min(share_bytes_max);
 
         DiskSpace {
             reserve_bytes,
             writable_bytes: free_bytes.saturating_sub(reserve_bytes),
             spare_bytes,
-            export_bytes: free_bytes.saturating_sub(reserve_bytes + slack_bytes + unflushed_bytes.min(part_bytes)),
+            export_bytes: free_bytes.saturating_sub(reserve_bytes + slack_bytes + unflushed_bytes.min(share_bytes_max)),
             // Leave headroom: a step needs an eighth more than its file, and memtables grow between measurements.
-            unflushed_bytes_max: part_bytes / 4 * 3,
-            covers_memtables: unflushed_bytes <= part_bytes,
+            unflushed_bytes_max: share_bytes_max / 4 * 3,
+            covers_memtables: unflushed_bytes <= share_bytes_max,
             slack_bytes,
             stored_bytes,
             // Compactions leave half of the spare space to the writers.
             compaction_bytes: step_bytes + spare_bytes / 2,
-            file_bytes_max: (capacity / FILE_PART).max(FILE_BYTES_MIN),
+            file_bytes_max: (capacity / FILE_SIZE_DIVISOR).max(FILE_BYTES_MIN),
             // A flush writes its table before any WAL space is freed.
             is_tight: spare_bytes < 2 * (unflushed_bytes + slack_bytes),
         }
@@ -113,9 +113,9 @@ impl DiskSpace {
 
     /// Returns the garbage that the disk can afford in a keyspace of `stored_bytes`.
     pub(in crate::lsm) fn garbage_bytes_max(self, stored_bytes: u64) -> u64 {
-        let of_all = self.spare_bytes.saturating_mul(2).max(self.slack_bytes / 2);
+        let total_limit = self.spare_bytes.saturating_mul(2).max(self.slack_bytes / 2);
         let share = stored_bytes as f64 / self.stored_bytes.max(stored_bytes).max(1) as f64;
-        (of_all as f64 * share) as u64
+        (total_limit as f64 * share) as u64
     }
 
     /// Returns true if memtables of `bytes` should be flushed before they are full, to free their log or to fit the
@@ -198,12 +198,12 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn large_files_and_memtables_of_an_earlier_release_leave_room_for_writes() {
-        let beside_table = DiskSpace::of(60 * MIB, 120 * MIB, 2 * MIB, 61 * MIB);
-        assert!(beside_table.writable_bytes > 20 * MIB && beside_table.is_tight, "{beside_table:?}");
+    fn oversized_legacy_files_and_memtables_do_not_block_writes() {
+        let with_large_table = DiskSpace::of(60 * MIB, 120 * MIB, 2 * MIB, 61 * MIB);
+        assert!(with_large_table.writable_bytes > 20 * MIB && with_large_table.is_tight, "{with_large_table:?}");
 
-        let beside_memtable = DiskSpace::of(57 * MIB, 0, 67 * MIB, 0);
-        assert!(beside_memtable.writable_bytes > 30 * MIB, "{beside_memtable:?}");
+        let with_large_memtable = DiskSpace::of(57 * MIB, 0, 67 * MIB, 0);
+        assert!(with_large_memtable.writable_bytes > 30 * MIB, "{with_large_memtable:?}");
     }
 
     #[test]

@@ -43,8 +43,8 @@ impl<E: Env> Core<E> {
         self.check_running()?;
 
         self.run_as_leader(|leader| -> Result<()> {
-            let filled: Vec<u32> = leader.memtables.with_entries(keyspace_range(keyspace)).collect();
-            for keyspace in filled {
+            let non_empty: Vec<u32> = leader.memtables.with_entries(keyspace_range(keyspace)).collect();
+            for keyspace in non_empty {
                 leader.switch_memtable(self, keyspace)?;
             }
             Ok(())
@@ -86,22 +86,22 @@ pub(super) struct FlushJob<'a, E: Env> {
     /// The memtables, oldest first, and the number of their entries.
     full: &'a [Arc<ImmutableMemtable>],
     entries: u64,
-    begun: Mono,
+    started: Mono,
 }
 
 impl<E: Env> FlushJob<'_, E> {
     /// Flushes `full`, the oldest full memtables of `tree`, to one table.
     pub(super) fn run(core: &Core<E>, tree: &Arc<Tree<E>>, full: &[Arc<ImmutableMemtable>]) -> Result<()> {
         assert!(full.iter().all(|full| !full.memtable.is_empty()), "an empty memtable was queued for its flush");
-        let begun = core.env.now();
+        let started = core.env.now();
         let job = core.events.next_job();
         let entries: u64 = full.iter().map(|full| full.memtable.len() as u64).sum();
 
         core.events.notify(|| Event::FlushBegun { job, keyspace: tree.name.clone(), entries });
-        let flushed = FlushJob { core, tree, full, entries, begun }.flush_to_table();
+        let flushed = FlushJob { core, tree, full, entries, started }.flush_to_table();
         core.events.notify(|| {
             let bytes_written = flushed.as_ref().copied().unwrap_or(0);
-            let duration = core.env.now().since(begun);
+            let duration = core.env.now().since(started);
             Event::FlushEnded { job, bytes_written, duration, error: flushed.as_ref().err().cloned() }
         });
         flushed.map(|_| ())
@@ -109,7 +109,7 @@ impl<E: Env> FlushJob<'_, E> {
 
     /// Returns the length of the table, or 0 if the keyspace was dropped meanwhile.
     fn flush_to_table(&self) -> Result<u64> {
-        let FlushJob { core, tree, full, entries, begun } = *self;
+        let FlushJob { core, tree, full, entries, started } = *self;
         let end = full.last().expect("a flush has at least one memtable").end;
         let _span =
             tracing::debug_span!("flush", keyspace = tree.name, entries, table = tracing::field::Empty).entered();
@@ -164,7 +164,7 @@ impl<E: Env> FlushJob<'_, E> {
             core.counters.flushes.add(1);
             core.counters.flush_bytes.add(bytes);
             core.counters.levels[0].rewritten(bytes, bytes, bytes);
-            core.timings.end(&core.env, Timed::Flush, Some(begun));
+            core.timings.end(&core.env, Timed::Flush, Some(started));
         })?;
         if !installed {
             return Ok(0);
@@ -201,20 +201,21 @@ impl<E: Env> FlushJob<'_, E> {
 
         let sets: Vec<_> = full.iter().flat_map(|full| full.memtable.ranges()).collect();
         let ranges = RangeTombstones::joined(sets.iter().map(|set| &**set));
-        let mut kept = ranges.as_ref().map_or_else(Fragments::default, |set| Fragments::kept(set, &seqs, |_, _| false));
+        let mut kept_ranges =
+            ranges.as_ref().map_or_else(Fragments::default, |set| Fragments::kept(set, &seqs, |_, _| false));
 
         let current = tree.current();
-        let below = BaseExpiryLookup::new(&current.version);
+        let base_expiry = BaseExpiryLookup::new(&current.version);
         let mut rewrite = Rewrite::new(&core.env, readers, ranges, tree.merger(), None, Arc::default())
-            .between(|key, run| below.expiry(key, run), |key| current.is_in_memory(key, full));
-        let mut hidden = ShadowedBytes::under(&current.version, 0);
+            .between(|key, run| base_expiry.expiry(key, run), |key| current.is_in_memory(key, full));
+        let mut shadowed = ShadowedBytes::under(&current.version, 0);
         if seqs.len() > 1 {
-            hidden.set_own_ranges(sets.iter());
+            shadowed.set_own_ranges(sets.iter());
         }
 
         // Without a WAL, even a small memtable can keep the caller from truncating its own log.
-        let is_short = || core.space.reserve.can_spare(full.iter().map(|full| full.memtable.bytes() as u64).sum());
-        let frees_space = !sets.is_empty() || (!core.options.wal && core.space.is_full() && is_short());
+        let fits_reserve = || core.space.reserve.can_spare(full.iter().map(|full| full.memtable.bytes() as u64).sum());
+        let frees_space = !sets.is_empty() || (!core.options.wal && core.space.is_full() && fits_reserve());
         let mut builder = core.space.create_table(core, &path, number, options, frees_space)?;
         builder.set_keyspace(tree.id, &tree.name);
         builder.set_prefix_filter(core.prefix_filter(tree));
@@ -222,32 +223,32 @@ impl<E: Env> FlushJob<'_, E> {
         core.memory.plan_l0_index(core, &mut builder);
 
         let mut iter = match full {
-            [one] => one.memtable.iter(),
+            [only] => only.memtable.iter(),
             // Newest first.
             _ => Box::new(MergingIterator::new(full.iter().rev().map(|full| full.memtable.iter()).collect())),
         };
-        let mut seen = 0u64;
-        let mut pace = LimitedWrites::new(Writer::Flush);
+        let mut entries_read = 0u64;
+        let mut throttle = LimitedWrites::new(Writer::Flush);
         iter.seek_to_first()?;
 
         while iter.valid() {
-            seen += 1;
-            if seen.is_multiple_of(ENTRIES_BETWEEN_CHECKS) {
+            entries_read += 1;
+            if entries_read.is_multiple_of(ENTRIES_BETWEEN_CHECKS) {
                 core.check_running()?;
                 core.env.yield_point();
             }
             let entry = (iter.key(), iter.tag(), iter.value());
-            rewrite.add(entry, || false, |entry| add(&mut builder, values, &mut hidden, entry))?;
-            pace.keep(core, iter.key().len() + iter.value().len(), || builder.estimated_bytes() + values.bytes());
+            rewrite.add(entry, || false, |entry| add(&mut builder, values, &mut shadowed, entry))?;
+            throttle.charge(core, iter.key().len() + iter.value().len(), || builder.estimated_bytes() + values.bytes());
             iter.next()?;
         }
 
-        rewrite.finish(|entry| add(&mut builder, values, &mut hidden, entry))?;
-        assert_eq!(seen, entries, "the flush saw every entry");
+        rewrite.finish(|entry| add(&mut builder, values, &mut shadowed, entry))?;
+        assert_eq!(entries_read, entries, "the flush saw every entry");
 
-        let (fragments, _) = kept.take_before(None);
-        hidden.note_ranges(&fragments);
-        hidden.store_in(&mut builder);
+        let (fragments, _) = kept_ranges.take_before(None);
+        shadowed.note_ranges(&fragments);
+        shadowed.store_in(&mut builder);
         builder.add_ranges(fragments);
         if builder.entries() == 0 {
             core.env.reached("lsm.range_tombstone_alone");
@@ -260,11 +261,11 @@ impl<E: Env> FlushJob<'_, E> {
 fn add<E: Env>(
     builder: &mut TableBuilder<E>,
     values: &mut Separator<'_, E>,
-    hidden: &mut ShadowedBytes<'_, E>,
+    shadowed: &mut ShadowedBytes<'_, E>,
     entry: Read<'_>,
 ) -> Result<()> {
     let (key, tag, value) = values.place(entry)?;
-    hidden.note_entry(builder, (key, tag, value));
+    shadowed.note_entry(builder, (key, tag, value));
     builder.add(key, tag, value)
 }
 

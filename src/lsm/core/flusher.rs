@@ -2,7 +2,7 @@
 //!
 //! After each idle second it also frees memory and space. Once nothing is left to free, it sleeps until the next write.
 
-use super::background::{IDLE, RetryPause};
+use super::background::{IDLE, RetryBackoff};
 use super::disk_full::SpaceSearch;
 use super::flush::FlushJob;
 use super::state::Core;
@@ -14,10 +14,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// After this many idle rounds in a row the thread has done all that it can. It then sleeps for [`DORMANT`], or until
-/// the next write.
+/// After this many idle rounds in a row the thread has done all that it can. It then sleeps for [`DORMANT_TIMEOUT`], or
+/// until the next write.
 const IDLE_ROUNDS: u32 = 8;
-const DORMANT: Duration = Duration::from_secs(3600);
+const DORMANT_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// A keyspace, and its oldest full memtables, which are flushed to one table.
 type NextFlush<E> = (Arc<Tree<E>>, Vec<Arc<ImmutableMemtable>>);
@@ -25,13 +25,13 @@ type NextFlush<E> = (Arc<Tree<E>>, Vec<Arc<ImmutableMemtable>>);
 /// The state of the flush thread.
 pub(super) struct Flusher<'a, E: Env> {
     core: &'a Core<E>,
-    pause: RetryPause,
+    backoff: RetryBackoff,
     space_search: SpaceSearch,
 }
 
 impl<'a, E: Env> Flusher<'a, E> {
     pub(super) fn new(core: &'a Core<E>) -> Flusher<'a, E> {
-        Flusher { core, pause: RetryPause::FIRST, space_search: SpaceSearch::default() }
+        Flusher { core, backoff: RetryBackoff::FIRST, space_search: SpaceSearch::default() }
     }
 
     /// Flushes until the engine stops.
@@ -40,7 +40,7 @@ impl<'a, E: Env> Flusher<'a, E> {
         while let Some((tree, full)) = self.next_flush() {
             match core.run_job("a flush", || FlushJob::run(core, &tree, &full)) {
                 Ok(()) => {
-                    self.pause = RetryPause::FIRST;
+                    self.backoff = RetryBackoff::FIRST;
                     core.state.lock().flush_error = None;
 
                     // Otherwise the memtables would count as held by a reader.
@@ -50,14 +50,14 @@ impl<'a, E: Env> Flusher<'a, E> {
                 }
                 Err(error) => {
                     drop(full);
-                    self.pause_after(error);
+                    self.handle_error(error);
                 }
             }
         }
     }
 
     /// Passes the `error` of a flush on to its waiters, and pauses until one of them asks for another attempt.
-    fn pause_after(&mut self, error: Error) {
+    fn handle_error(&mut self, error: Error) {
         let core = self.core;
         core.env.reached("lsm.flush_failed");
         let mut state = core.background_failed(&error);
@@ -66,14 +66,14 @@ impl<'a, E: Env> Flusher<'a, E> {
         drop(state);
 
         self.space_search.switch_memtables(core);
-        self.pause.sleep(core, core.state.lock(), |state| state.flush_error.is_none());
+        self.backoff.sleep(core, core.state.lock(), |state| state.flush_error.is_none());
     }
 
     /// Waits for full memtables to flush; `None` ends the thread.
     fn next_flush(&mut self) -> Option<NextFlush<E>> {
         let core = self.core;
         let mut state = core.state.lock();
-        let mut seen = core.visible();
+        let mut last_seq = core.visible();
         let mut idle_rounds = 0;
 
         loop {
@@ -82,29 +82,29 @@ impl<'a, E: Env> Flusher<'a, E> {
             }
             if let Some((_, id)) = state.index.next_flush() {
                 let tree_state = &state.trees[&id];
-                let together = tree_state.immutables.iter().take(core.space.count_together(tree_state));
-                return Some((Arc::clone(&tree_state.tree), together.cloned().collect()));
+                let batch = tree_state.immutables.iter().take(core.space.memtables_to_flush(tree_state));
+                return Some((Arc::clone(&tree_state.tree), batch.cloned().collect()));
             }
 
             let was_woken = idle_rounds >= IDLE_ROUNDS && !core.is_dormant.load(Ordering::Relaxed);
             let has_work = core.space.is_full() || !state.obsolete.is_empty() || !state.obsolete_values.is_empty();
             let visible = core.visible();
-            if was_woken || has_work || visible != seen {
+            if was_woken || has_work || visible != last_seq {
                 idle_rounds = 0;
             } else {
                 idle_rounds += 1;
             }
-            seen = visible;
+            last_seq = visible;
 
             // The flag is set one round before the long sleep. So a commit sees the flag, or this thread sees the
             // commit.
             core.is_dormant.store(idle_rounds >= IDLE_ROUNDS, Ordering::Relaxed);
-            let timeout = if idle_rounds > IDLE_ROUNDS { DORMANT } else { IDLE };
+            let timeout = if idle_rounds > IDLE_ROUNDS { DORMANT_TIMEOUT } else { IDLE };
             let has_timed_out = core.work.wait_for(&mut state, timeout);
 
             if has_timed_out {
                 drop(state);
-                self.when_idle();
+                self.run_idle_tasks();
                 state = core.state.lock();
             } else {
                 idle_rounds = 0;
@@ -112,7 +112,7 @@ impl<'a, E: Env> Flusher<'a, E> {
         }
     }
 
-    fn when_idle(&mut self) {
+    fn run_idle_tasks(&mut self) {
         let core = self.core;
         core.chunks.trim();
         if !core.options.wal {

@@ -68,14 +68,18 @@ impl fmt::Display for IntegrityReport {
 }
 
 impl<E: Env> Version<E> {
-    /// Reads every table, and every value that it refers to. An error of `go_on` ends the check early.
-    pub(in crate::lsm) fn verify(&self, report: &mut IntegrityReport, go_on: &dyn Fn() -> Result<()>) -> Result<()> {
+    /// Reads every table, and every value that it refers to. An error of `check_cancelled` ends the check early.
+    pub(in crate::lsm) fn verify(
+        &self,
+        report: &mut IntegrityReport,
+        check_cancelled: &dyn Fn() -> Result<()>,
+    ) -> Result<()> {
         for (_, table) in self.tables() {
-            go_on()?;
+            check_cancelled()?;
             let verified = table.verify();
-            let is_good = verified.is_ok();
+            let is_intact = verified.is_ok();
             report.add(verified);
-            if is_good {
+            if is_intact {
                 match self.values().verify(table) {
                     Ok(values) => report.values += values,
                     Err(error) => report.problems.push(error),
@@ -84,7 +88,7 @@ impl<E: Env> Version<E> {
         }
 
         for file in self.values().files() {
-            go_on()?;
+            check_cancelled()?;
             report.problems.extend(file.check_ends().err());
         }
         report.problems.extend(self.values().recount(self.tables().map(|(_, table)| table.info())).err());
@@ -115,10 +119,10 @@ impl<E: Env> IntegrityCheck<'_, E> {
     fn check_version(&mut self, version: &Version<E>) -> Result<()> {
         let core = self.core;
         if let Some((level, a, b)) = version.overlap(&core.env) {
-            let what = format_args!("it overlaps with table {b} in level {level}");
+            let message = format_args!("it overlaps with table {b} in level {level}");
             let table = version.tables().find(|(_, table)| table.info().file_no == a);
             let path = table.map_or(&*core.dir, |(_, table)| table.path());
-            self.report.problems.push(Error::corruption(path, 0, what));
+            self.report.problems.push(Error::corruption(path, 0, message));
         }
         version.verify(&mut self.report, &|| core.check_open())
     }

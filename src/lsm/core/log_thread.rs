@@ -47,10 +47,10 @@ impl<E: Env> LogThread<E> {
     /// Works until the engine stops.
     pub(super) fn run(&self, core: &Core<E>) {
         while self.wait_for_growth(core) {
-            let worked = self.underway.during(core.env.now(), || work_ahead(core));
+            let result = self.underway.during(core.env.now(), || work_ahead(core));
 
             // If the disk is full, the write that needs the space reports it.
-            if let Err(error) = worked
+            if let Err(error) = result
                 && *error.kind() != ErrorKind::NoSpace
             {
                 drop(core.background_failed(&error));

@@ -40,8 +40,8 @@ pub(in crate::lsm) struct Sizes {
     /// Tables and blob files.
     pub(super) stored_bytes: u64,
     /// Index and filter memory of unpartitioned tables, in total and below level 0.
-    whole_bytes: u64,
-    whole_bytes_below: u64,
+    unpartitioned_bytes: u64,
+    unpartitioned_bytes_below: u64,
     /// The memory of all partitions, if they were loaded.
     partition_bytes: u64,
     /// Size of the largest table or blob file, counting only live blob bytes.
@@ -52,13 +52,13 @@ impl Sizes {
     pub(super) fn of<E: Env>(tree: &TreeState<E>) -> Sizes {
         let version = &tree.version;
         let tables = || version.tables().map(|(_, table)| table);
-        let whole_bytes_below = whole_bytes(version.levels()[1..].iter().flatten());
+        let unpartitioned_bytes_below = unpartitioned_bytes(version.levels()[1..].iter().flatten());
         let largest_table_bytes = tables().map(|table| table.info().file_bytes).max().unwrap_or(0);
         Sizes {
             full_memtable_bytes: tree.immutables.iter().map(|full| full.memtable.bytes() as u64).sum(),
             stored_bytes: version.stored_bytes(),
-            whole_bytes: whole_bytes(&version.levels()[0]) + whole_bytes_below,
-            whole_bytes_below,
+            unpartitioned_bytes: unpartitioned_bytes(&version.levels()[0]) + unpartitioned_bytes_below,
+            unpartitioned_bytes_below,
             partition_bytes: tables().filter_map(|table| table.partition_bytes()).sum(),
             largest_file_bytes: largest_table_bytes.max(version.values().largest_live_bytes()),
         }
@@ -68,14 +68,15 @@ impl Sizes {
     pub(super) fn replace(&mut self, old: Sizes, new: Sizes) {
         self.full_memtable_bytes = self.full_memtable_bytes - old.full_memtable_bytes + new.full_memtable_bytes;
         self.stored_bytes = self.stored_bytes - old.stored_bytes + new.stored_bytes;
-        self.whole_bytes = self.whole_bytes - old.whole_bytes + new.whole_bytes;
-        self.whole_bytes_below = self.whole_bytes_below - old.whole_bytes_below + new.whole_bytes_below;
+        self.unpartitioned_bytes = self.unpartitioned_bytes - old.unpartitioned_bytes + new.unpartitioned_bytes;
+        self.unpartitioned_bytes_below =
+            self.unpartitioned_bytes_below - old.unpartitioned_bytes_below + new.unpartitioned_bytes_below;
         self.partition_bytes = self.partition_bytes - old.partition_bytes + new.partition_bytes;
     }
 }
 
 /// Returns the memory of the indexes and filters of those `tables` that are whole.
-pub(super) fn whole_bytes<'t, E: Env>(tables: impl IntoIterator<Item = &'t Arc<Table<E>>>) -> u64 {
+pub(super) fn unpartitioned_bytes<'t, E: Env>(tables: impl IntoIterator<Item = &'t Arc<Table<E>>>) -> u64 {
     tables.into_iter().filter(|table| !table.is_partitioned()).map(|table| table.pinned_bytes()).sum()
 }
 
@@ -175,9 +176,8 @@ impl MemoryAccount {
     fn fit_cache(&self, cache: &BlockCache, options: &Options) {
         let wanted_bytes = self.wanted_cache_bytes.load(Ordering::Relaxed);
         let partition_bytes = self.sizes().partition_bytes.next_multiple_of(PARTITION_STEP_BYTES);
-        let taken_bytes =
-            cache.pinned_bytes() + self.held_memtable_bytes() + self.charged_bytes.load(Ordering::Relaxed);
-        let allowed_bytes = self.budget(options).map_or(u64::MAX, |budget| budget.cache_bytes(taken_bytes));
+        let used_bytes = cache.pinned_bytes() + self.held_memtable_bytes() + self.charged_bytes.load(Ordering::Relaxed);
+        let allowed_bytes = self.budget(options).map_or(u64::MAX, |budget| budget.cache_bytes(used_bytes));
         let capacity_bytes = wanted_bytes.saturating_add(partition_bytes).min(allowed_bytes);
 
         cache.set_capacity(capacity_bytes);
@@ -193,16 +193,16 @@ impl MemoryAccount {
         planted!(core.env, "memory_indexes_stay_whole" => return None);
         let is_compatible = core.options.compatible_with.is_none_or(|limit| limit >= PARTITIONS.release);
         // The flush that frees a full disk must not need a new MANIFEST.
-        let may_mark = !self.has_older_peers.load(Ordering::Relaxed) && !core.space.is_full();
-        let is_allowed = is_compatible && (may_mark || core.gate.has_mark_of(PARTITIONS.release));
+        let may_write_marker = !self.has_older_peers.load(Ordering::Relaxed) && !core.space.is_full();
+        let is_allowed = is_compatible && (may_write_marker || core.gate.has_mark_of(PARTITIONS.release));
         if is_allowed { self.budget(&core.options) } else { None }
     }
 
     /// Sets the size at which a new table of level 0 gets partitions.
     pub(super) fn plan_l0_index<E: Env>(&self, core: &Core<E>, builder: &mut TableBuilder<E>) {
         let Some(budget) = self.budget_for_partitions(core) else { return };
-        let share = core.env.limit("lsm.whole_indexes", budget.whole_bytes());
-        builder.partition_above(share.saturating_sub(self.sizes().whole_bytes) as usize);
+        let share = core.env.limit("lsm.whole_indexes", budget.unpartitioned_bytes());
+        builder.partition_above(share.saturating_sub(self.sizes().unpartitioned_bytes) as usize);
     }
 
     /// Sets the size at which a new table of a lower level gets partitions. `replaced_bytes` and `written_bytes` are
@@ -216,18 +216,20 @@ impl MemoryAccount {
     ) {
         let Some(budget) = self.budget_for_partitions(core) else { return };
         let sizes = self.sizes();
-        let share = core.env.limit("lsm.whole_indexes", budget.whole_bytes_below());
-        let left_bytes = (share + replaced_bytes).saturating_sub(sizes.whole_bytes_below + written_bytes);
+        let share = core.env.limit("lsm.whole_indexes", budget.unpartitioned_bytes_below());
+        let available_bytes = (share + replaced_bytes).saturating_sub(sizes.unpartitioned_bytes_below + written_bytes);
 
         // An unpartitioned builder buffers every key hash, which takes four times the memory of the final filter.
-        let bytes_max = if sizes.whole_bytes > budget.whole_bytes() { 0 } else { budget.builder_bytes() / 5 };
-        builder.partition_above(left_bytes.min(bytes_max) as usize);
+        let bytes_max =
+            if sizes.unpartitioned_bytes > budget.unpartitioned_bytes() { 0 } else { budget.builder_bytes() / 5 };
+        builder.partition_above(available_bytes.min(bytes_max) as usize);
     }
 
     /// Returns true if the whole tables of `sizes` take too much of the budget, and a rewrite would give them
     /// partitions.
     pub(super) fn wants_rewrite<E: Env>(&self, core: &Core<E>, sizes: Sizes) -> bool {
-        self.budget_for_partitions(core).is_some_and(|budget| sizes.whole_bytes > budget.whole_bytes_tolerated())
+        self.budget_for_partitions(core)
+            .is_some_and(|budget| sizes.unpartitioned_bytes > budget.unpartitioned_bytes_tolerated())
     }
 }
 
@@ -238,9 +240,9 @@ impl<E: Env> Core<E> {
     }
 
     /// Returns the options of a keyspace with these overrides, under the present budget.
-    pub(in crate::lsm) fn options_with(&self, own: &KeyspaceOptions) -> Options {
+    pub(in crate::lsm) fn options_with(&self, overrides: &KeyspaceOptions) -> Options {
         let memory_bytes = self.budget().map(|budget| budget.bytes as usize);
-        Options { memory_bytes, ..own.over(&self.options) }.within_budget()
+        Options { memory_bytes, ..overrides.over(&self.options) }.within_budget()
     }
 
     /// Resizes the block cache to fit the remaining budget.
@@ -259,7 +261,10 @@ impl<E: Env> Core<E> {
 
     /// Wakes the compactions if whole tables have to be rewritten, after a change of the budget or the gate.
     pub(in crate::lsm) fn wake_for_memory(&self) {
-        if self.budget().is_some_and(|budget| self.memory.sizes().whole_bytes > budget.whole_bytes_tolerated()) {
+        if self
+            .budget()
+            .is_some_and(|budget| self.memory.sizes().unpartitioned_bytes > budget.unpartitioned_bytes_tolerated())
+        {
             let _state = self.state.lock();
             self.work.notify_all();
         }

@@ -11,8 +11,8 @@
 //! | `memory` | enforcing the memory budget |
 //! | `disk_space`, `disk_full` | the free space that compactions need; freeing space on a full device |
 //! | `format_marker` | the format marker that locks out older releases |
-//! | `scrub`, `integrity` | checks of the files, in the background and on request |
-//! | `stats` | counters and their report |
+//! | `scrub`, `integrity` | file verification, in the background and on demand |
+//! | `stats` | statistics |
 
 pub(super) mod background;
 pub(super) mod commit;

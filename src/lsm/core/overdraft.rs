@@ -31,7 +31,7 @@ impl Overdraft {
     }
 
     /// Hands a commit's throttling `delay` to the caller. Returns false if the commit has to sleep itself.
-    pub(super) fn pass_delay_on<E: Env>(&self, env: &E, delay: Duration) -> bool {
+    pub(super) fn delegate_delay<E: Env>(&self, env: &E, delay: Duration) -> bool {
         if !self.is_allowed.load(Relaxed) {
             return false;
         }
@@ -51,7 +51,7 @@ impl Overdraft {
         if self.since.load(Relaxed) == 0 {
             self.since.store(core.env.now().0.max(1), Relaxed);
             core.env.reached("lsm.overdrawn");
-            stall::count_begin(core);
+            stall::record_start(core);
         }
         true
     }
@@ -64,17 +64,17 @@ impl Overdraft {
         }
 
         let state = core.state.lock();
-        let is_over = state.trees.get(&core.tree.id).is_none_or(|tree| {
+        let has_caught_up = state.trees.get(&core.tree.id).is_none_or(|tree| {
             tree.immutables.len() <= core.options.immutable_memtables_max && core.has_l0_room(&state, tree)
         });
-        if !is_over && !core.stopping() && core.blocking_error(&state, core.tree.id).is_none() {
+        if !has_caught_up && !core.stopping() && core.blocking_error(&state, core.tree.id).is_none() {
             return true;
         }
 
         // Another thread may have ended it meanwhile.
-        let began = self.since.swap(0, Relaxed);
-        if began != 0 {
-            stall::count_end(core, Mono(began));
+        let started = self.since.swap(0, Relaxed);
+        if started != 0 {
+            stall::record_end(core, Mono(started));
         }
         false
     }

@@ -10,7 +10,7 @@
 //!    (`visible_before_earlier_group`).
 //! 2. A commit returns only when it is visible (`commit_returns_before_visible`).
 //! 3. The leader drains the pipeline before it does anything but add a group (`leader_beside_inserts`). So no memtable
-//!    is switched meanwhile, and the check of a transaction sees all earlier commits.
+//!    is switched meanwhile, and transaction validation sees all earlier commits.
 //!
 //! **Checked by** `planted_bugs_of_the_pipeline_are_found`.
 //!
@@ -35,16 +35,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Minimum batch size for a follower to do its own inserts. Smaller batches are faster to insert than to wake it for.
-const OWN_INSERT_OPERATIONS: u64 = 4;
-const OWN_INSERT_BYTES: usize = 8 << 10;
+const FOLLOWER_INSERT_OPERATIONS: u64 = 4;
+const FOLLOWER_INSERT_BYTES: usize = 8 << 10;
 
 /// Groups that have been logged but are not yet visible.
 pub(in crate::lsm) struct Pipeline<E: Env> {
     groups: Mutex<E, Groups>,
     /// The last sequence numbers to have entered and left the pipeline.
     entered: AtomicU64,
-    left: AtomicU64,
-    has_left: Condvar<E>,
+    exited: AtomicU64,
+    has_exited: Condvar<E>,
 }
 
 #[derive(Default)]
@@ -66,8 +66,8 @@ impl<E: Env> Default for Pipeline<E> {
         Pipeline {
             groups: Mutex::<E, _>::new(Groups::default()),
             entered: AtomicU64::new(0),
-            left: AtomicU64::new(0),
-            has_left: Condvar::<E>::default(),
+            exited: AtomicU64::new(0),
+            has_exited: Condvar::<E>::default(),
         }
     }
 }
@@ -75,7 +75,7 @@ impl<E: Env> Default for Pipeline<E> {
 impl<E: Env> Pipeline<E> {
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
-        self.entered.load(Ordering::Acquire) == self.left.load(Ordering::Acquire)
+        self.entered.load(Ordering::Acquire) == self.exited.load(Ordering::Acquire)
     }
 
     /// Adds a group that `threads` will insert. The leader calls it.
@@ -97,42 +97,42 @@ impl<E: Env> Pipeline<E> {
     /// Waits until the group that ends at `last` has left.
     #[inline]
     fn wait(&self, env: &E, last: u64) {
-        let has_left = || self.left.load(Ordering::Acquire) >= last;
-        if has_left() || env.spin(has_left) {
+        let has_exited = || self.exited.load(Ordering::Acquire) >= last;
+        if has_exited() || env.spin(has_exited) {
             return;
         }
 
         let mut groups = self.groups.lock();
-        while !has_left() {
-            self.has_left.wait(&mut groups);
+        while !has_exited() {
+            self.has_exited.wait(&mut groups);
         }
     }
 
-    /// Calls `ordered`, inserts this thread's `batches` of a group, and waits until the group is visible. Each batch
+    /// Calls `on_logged`, inserts this thread's `batches` of a group, and waits until the group is visible. Each batch
     /// comes with the sequence number before it.
     pub(super) fn insert_share<'b>(
         &self,
         core: &Core<E>,
         ticket: &Ticket<E>,
         batches: impl Iterator<Item = (SeqNum, &'b WriteBatch)>,
-        ordered: Option<&mut dyn FnMut()>,
+        on_logged: Option<&mut dyn FnMut()>,
     ) -> Result<()> {
         let insert = || {
-            if let Some(ordered) = ordered {
-                ordered();
+            if let Some(on_logged) = on_logged {
+                on_logged();
             }
             core.env.race_point();
             for (before, batch) in batches {
                 ticket.insert(core, before, batch);
             }
         };
-        let died = |panic: &str| {
+        let on_panic = |panic: &str| {
             core.poison_after_panic("a writer", panic);
             self.groups.lock().has_failed = true;
             // The group must leave all the same, because other threads wait for that.
             self.end_share(core, ticket);
         };
-        report_panic(insert, died);
+        report_panic(insert, on_panic);
         self.end_share(core, ticket);
 
         planted!(core.env, "commit_returns_before_visible" => return Ok(()));
@@ -146,9 +146,9 @@ impl<E: Env> Pipeline<E> {
     /// Records that one thread of a group has finished, and publishes the oldest groups if they are complete.
     fn end_share(&self, core: &Core<E>, ticket: &Ticket<E>) {
         let mut groups = self.groups.lock();
-        let at = groups.open.binary_search_by_key(&ticket.last, |group| group.last).expect("the group has entered");
-        groups.open[at].threads -= 1;
-        if at > 0 {
+        let index = groups.open.binary_search_by_key(&ticket.last, |group| group.last).expect("the group has entered");
+        groups.open[index].threads -= 1;
+        if index > 0 {
             core.env.reached("lsm.insert_overtakes");
         }
         planted!(core.env, "visible_before_earlier_group" => core.visible.store(ticket.last.0, Ordering::Release));
@@ -163,16 +163,17 @@ impl<E: Env> Pipeline<E> {
         if !groups.has_failed {
             core.visible.store(last.0, Ordering::Release);
         }
-        self.left.store(last.0, Ordering::Release);
+        self.exited.store(last.0, Ordering::Release);
 
         drop(groups);
-        self.has_left.notify_all();
+        self.has_exited.notify_all();
     }
 }
 
 /// Returns true if the writer of `batch` is woken to insert it. Otherwise the leader of its group does.
-pub(super) fn is_inserted_by_its_writer<E: Env>(env: &E, batch: &WriteBatch) -> bool {
-    batch.len() as u64 >= env.limit("lsm.own_insert", OWN_INSERT_OPERATIONS) || batch.bytes() >= OWN_INSERT_BYTES
+pub(super) fn follower_inserts<E: Env>(env: &E, batch: &WriteBatch) -> bool {
+    batch.len() as u64 >= env.limit("lsm.own_insert", FOLLOWER_INSERT_OPERATIONS)
+        || batch.bytes() >= FOLLOWER_INSERT_BYTES
 }
 
 /// The inserting threads' handle to a group in the pipeline.

@@ -128,7 +128,7 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
         prepared => prepared?.make_current().inspect(|_| found.remove_orphans(&env, &live, manifest_no))?,
     };
     let is_unmarked = edit.mark.is_none() && manifest.orphans().is_none();
-    if is_unmarked && options.cold.is_none() && found.here.kinds.contains(&FileType::Cold) {
+    if is_unmarked && options.cold.is_none() && found.main.kinds.contains(&FileType::Cold) {
         cold::remove_explanation(&env, dir)?;
     }
 
@@ -198,13 +198,13 @@ impl ManifestContents {
 /// The files in the directory, and in the cold one.
 pub(in crate::lsm) struct Found<'a> {
     dir: &'a Path,
-    here: Listed,
+    main: DirListing,
     /// `None` unless there is a cold directory, and it was requested.
-    cold: Option<(PathBuf, Listed)>,
+    cold: Option<(PathBuf, DirListing)>,
 }
 
 /// The files in one directory.
-struct Listed {
+struct DirListing {
     kinds: Vec<FileType>,
     /// The length of each table.
     bytes: BTreeMap<u64, u64>,
@@ -224,8 +224,8 @@ impl<E: Env> Default for Known<'_, E> {
     }
 }
 
-impl Listed {
-    fn new<E: Env>(env: &E, dir: &Path) -> Result<Listed> {
+impl DirListing {
+    fn new<E: Env>(env: &E, dir: &Path) -> Result<DirListing> {
         let entries = env.disk().list(dir).map_err(|error| Error::io("list", dir, error))?;
         let files: Vec<_> = entries.iter().filter(|entry| !entry.is_dir).collect();
         let kinds = files.iter().map(|entry| FileType::parse(&entry.name)).collect();
@@ -236,46 +236,46 @@ impl Listed {
             _ => None,
         };
         let value_bytes = files.iter().filter_map(value_bytes).collect();
-        Ok(Listed { kinds, bytes: files.iter().filter_map(table_bytes).collect(), value_bytes })
+        Ok(DirListing { kinds, bytes: files.iter().filter_map(table_bytes).collect(), value_bytes })
     }
 }
 
 impl<'a> Found<'a> {
     pub(in crate::lsm) fn list<E: Env>(env: &E, dir: &'a Path) -> Result<Found<'a>> {
-        Ok(Found { dir, here: Listed::new(env, dir)?, cold: None })
+        Ok(Found { dir, main: DirListing::new(env, dir)?, cold: None })
     }
 
     /// Lists the cold directory too.
     pub(in crate::lsm) fn list_cold<E: Env>(&mut self, env: &E, dir: PathBuf) -> Result<()> {
-        let listed = Listed::new(env, &dir)?;
+        let listing = DirListing::new(env, &dir)?;
         // Otherwise the new engine would treat these tables as orphans.
-        if let Some(number) = listed.bytes.keys().next()
-            && !self.here.kinds.contains(&FileType::Current)
+        if let Some(number) = listing.bytes.keys().next()
+            && !self.main.kinds.contains(&FileType::Current)
         {
-            return Err(self.without_current(&table_path(&dir, *number)));
+            return Err(self.missing_current_error(&table_path(&dir, *number)));
         }
-        self.cold = Some((dir, listed));
+        self.cold = Some((dir, listing));
         Ok(())
     }
 
     /// Returns one more than the highest file number found.
     fn next_number(&self) -> u64 {
-        let cold = self.cold.iter().map(|(_, listed)| listed);
-        let kinds = cold.chain([&self.here]).flat_map(|listed| &listed.kinds);
+        let cold = self.cold.iter().map(|(_, listing)| listing);
+        let kinds = cold.chain([&self.main]).flat_map(|listing| &listing.kinds);
         kinds.filter_map(|kind| kind.number()).max().map_or(1, |number| number + 1)
     }
 
     /// Returns the path of a table, and its length if it exists.
     fn table(&self, number: u64, is_cold: bool) -> (PathBuf, Option<u64>) {
-        let (dir, listed) = match &self.cold {
-            Some((dir, listed)) if is_cold => (&**dir, listed),
-            _ => (self.dir, &self.here),
+        let (dir, listing) = match &self.cold {
+            Some((dir, listing)) if is_cold => (&**dir, listing),
+            _ => (self.dir, &self.main),
         };
-        (table_path(dir, number), listed.bytes.get(&number).copied())
+        (table_path(dir, number), listing.bytes.get(&number).copied())
     }
 
     pub(in crate::lsm) fn read_manifest<E: Env>(&self, env: &E, options: &Options) -> Result<ManifestContents> {
-        if self.here.kinds.contains(&FileType::Incomplete) {
+        if self.main.kinds.contains(&FileType::Incomplete) {
             let dir = self.dir.display();
             return Err(Error::invalid_argument(format_args!(
                 "{dir} is from a checkpoint or restore that did not finish (it contains {INCOMPLETE}): remove \
@@ -283,14 +283,14 @@ impl<'a> Found<'a> {
             )));
         }
 
-        if self.here.kinds.contains(&FileType::Repairing) {
+        if self.main.kinds.contains(&FileType::Repairing) {
             let dir = self.dir.display();
             return Err(Error::invalid_argument(format_args!(
                 "a repair of {dir} did not finish (it contains {REPAIRING}): run it again"
             )));
         }
 
-        if !self.here.kinds.contains(&FileType::Current) {
+        if !self.main.kinds.contains(&FileType::Current) {
             return self.create(options);
         }
         if options.error_if_exists {
@@ -303,7 +303,7 @@ impl<'a> Found<'a> {
         let file_no = read_current(env, self.dir)?;
         let (edits, end) = read_manifest(env, self.dir, file_no, options.encryption.as_ref())?;
         let path = self.dir.join(crate::lsm::parts::file_names::manifest_name(file_no));
-        let corruption = |what: &str| Error::corruption(&path, 0, what);
+        let corruption = |reason: &str| Error::corruption(&path, 0, reason);
         let missing = || corruption("manifest without file number, sequence number or log position");
         let contents = ManifestContents::of(Edits::replay(&edits).map_err(corruption)?, file_no).ok_or_else(missing)?;
         if let Some(mark) = &contents.mark {
@@ -312,19 +312,19 @@ impl<'a> Found<'a> {
         Ok(ManifestContents { file: Some((file_no, end)), ..contents })
     }
 
-    fn without_current(&self, table: &Path) -> Error {
+    fn missing_current_error(&self, table: &Path) -> Error {
         let dir = self.dir.display();
-        let what = format_args!("{dir} has tables but no CURRENT file");
-        Error::corruption(table, 0, what).with_way_out("run `aidb repair` to rebuild it", false)
+        let reason = format_args!("{dir} has tables but no CURRENT file");
+        Error::corruption(table, 0, reason).with_way_out("run `aidb repair` to rebuild it", false)
     }
 
     fn create(&self, options: &Options) -> Result<ManifestContents> {
         let dir = self.dir.display();
-        if let Some(number) = self.here.bytes.keys().next() {
-            return Err(self.without_current(&table_path(self.dir, *number)));
+        if let Some(number) = self.main.bytes.keys().next() {
+            return Err(self.missing_current_error(&table_path(self.dir, *number)));
         }
 
-        if options.cold.is_none() && self.here.kinds.contains(&FileType::Cold) {
+        if options.cold.is_none() && self.main.kinds.contains(&FileType::Cold) {
             return Err(Error::invalid_argument(format_args!(
                 "{dir} contains no database, but its {COLD} file refers to a cold directory: set Options::cold \
                  to that directory, or start in an empty one"
@@ -365,8 +365,8 @@ impl<'a> Found<'a> {
         let mut files = Vec::new();
         for info in tree.values.values() {
             let path = value_path(self.dir, info.file_no);
-            let corruption = |what: std::fmt::Arguments<'_>| Err(Error::corruption(&path, 0, what));
-            match self.here.value_bytes.get(&info.file_no) {
+            let corruption = |reason: std::fmt::Arguments<'_>| Err(Error::corruption(&path, 0, reason));
+            match self.main.value_bytes.get(&info.file_no) {
                 None => return corruption(format_args!("the blob file is listed in the manifest but is missing")),
                 Some(bytes) if *bytes != info.file_bytes => {
                     return corruption(format_args!(
@@ -395,7 +395,7 @@ impl<'a> Found<'a> {
             files.push(file);
         }
         let with_values = version.with_values(env, &files);
-        with_values.map_err(|(file_no, what)| Error::corruption(&value_path(self.dir, file_no), 0, what))
+        with_values.map_err(|(file_no, reason)| Error::corruption(&value_path(self.dir, file_no), 0, reason))
     }
 
     fn open_tables<E: Env>(
@@ -409,13 +409,13 @@ impl<'a> Found<'a> {
         let deepest = tables.values().map(|(level, _)| *level + 1).max().unwrap_or(0);
         let mut levels: Vec<Vec<Arc<Table<E>>>> = (0..deepest.max(options.levels_max)).map(|_| Vec::new()).collect();
         for (number, (level, info)) in tables {
-            let (path, there) = self.table(*number, info.is_cold);
-            match there {
+            let (path, size_on_disk) = self.table(*number, info.is_cold);
+            match size_on_disk {
                 None => return Err(Error::corruption(&path, 0, "the table is listed in the manifest but is missing")),
                 Some(bytes) if bytes != info.file_bytes => {
-                    let what =
+                    let reason =
                         format_args!("the table has {bytes} bytes, but the manifest records {}", info.file_bytes);
-                    return Err(Error::corruption(&path, bytes.min(info.file_bytes), what));
+                    return Err(Error::corruption(&path, bytes.min(info.file_bytes), reason));
                 }
                 Some(_) => {}
             }
@@ -437,8 +437,8 @@ impl<'a> Found<'a> {
         match version.overlap(env) {
             None => Ok(version),
             Some((level, a, b)) => {
-                let what = format_args!("it overlaps with table {b} in level {level}");
-                Err(Error::corruption(&table_path(self.dir, a), 0, what))
+                let reason = format_args!("it overlaps with table {b} in level {level}");
+                Err(Error::corruption(&table_path(self.dir, a), 0, reason))
             }
         }
     }
@@ -447,9 +447,9 @@ impl<'a> Found<'a> {
     ///
     /// A power loss may bring back a removed table of one directory after its number was given to a table of the other.
     fn orphans(&self, live: &BTreeSet<(u64, bool)>, manifest_no: u64) -> Vec<PathBuf> {
-        let cold = self.cold.iter().map(|(dir, listed)| (&**dir, listed, true));
-        let all = cold.chain([(self.dir, &self.here, false)]);
-        let all = all.flat_map(|(dir, listed, is_cold)| listed.kinds.iter().map(move |kind| (dir, *kind, is_cold)));
+        let cold = self.cold.iter().map(|(dir, listing)| (&**dir, listing, true));
+        let all = cold.chain([(self.dir, &self.main, false)]);
+        let all = all.flat_map(|(dir, listing, is_cold)| listing.kinds.iter().map(move |kind| (dir, *kind, is_cold)));
         let orphan = |(dir, kind, is_cold): (&Path, FileType, bool)| match kind {
             FileType::Table(number) if !live.contains(&(number, is_cold)) => Some(table_path(dir, number)),
             FileType::Values(number) if !live.contains(&(number, is_cold)) => Some(value_path(dir, number)),
@@ -502,9 +502,9 @@ struct ReplayedMemtables {
     /// The highest sequence number in any table, which can exceed `flushed` after an ingest.
     newest: SeqNum,
     /// The MANIFEST names a merge operator.
-    merges: bool,
+    has_merge_operator: bool,
     full: VecDeque<Arc<ImmutableMemtable>>,
-    growing: Option<ActiveMemtable>,
+    active: Option<ActiveMemtable>,
     /// Start of the last record.
     last_record: Option<CommitPosition>,
 }
@@ -547,12 +547,12 @@ fn replay_log<E: Env>(
 /// Checks that the log holds all data that the tables lack.
 fn check_range(wal_dir: &Path, report: &RecoveryReport, wal_lsn: Lsn) -> Result<()> {
     if report.first_lsn > wal_lsn {
-        let what = format_args!("the log begins at {}, but the manifest needs it from {wal_lsn}", report.first_lsn);
-        return Err(Error::corruption(wal_dir, wal_lsn.0, what));
+        let reason = format_args!("the log begins at {}, but the manifest needs it from {wal_lsn}", report.first_lsn);
+        return Err(Error::corruption(wal_dir, wal_lsn.0, reason));
     }
     if report.end < wal_lsn {
-        let what = format_args!("the log ends at {}, but the manifest needs it from {wal_lsn}", report.end);
-        return Err(Error::corruption(wal_dir, report.end.0, what));
+        let reason = format_args!("the log ends at {}, but the manifest needs it from {wal_lsn}", report.end);
+        return Err(Error::corruption(wal_dir, report.end.0, reason));
     }
     Ok(())
 }
@@ -566,7 +566,7 @@ impl Replayed {
             ReplayedMemtables {
                 flushed,
                 newest: tree.tables.values().map(|(_, info)| info.seq_max).max().unwrap_or_default(),
-                merges: tree.merge_operator.is_some(),
+                has_merge_operator: tree.merge_operator.is_some(),
                 ..ReplayedMemtables::default()
             }
         };
@@ -598,7 +598,7 @@ impl Replayed {
             return Ok(());
         }
         for record in records_of(frame) {
-            let (frame, record) = record.map_err(|what| Error::corruption(wal_dir, frame.lsn.0, what))?;
+            let (frame, record) = record.map_err(|reason| Error::corruption(wal_dir, frame.lsn.0, reason))?;
             if frame.lsn >= self.from {
                 self.apply_record(env, frame, record, options, wal_dir)?;
             }
@@ -615,10 +615,10 @@ impl Replayed {
         wal_dir: &Path,
     ) -> Result<()> {
         let lsn = frame.lsn;
-        let corruption = |what: &str| Error::corruption(wal_dir, lsn.0, what);
+        let corruption = |reason: &str| Error::corruption(wal_dir, lsn.0, reason);
         if record.first.0 != self.last_seq.0 + 1 {
-            let what = format!("log record {} follows sequence number {}", record.first, self.last_seq);
-            return Err(corruption(&what));
+            let reason = format!("log record {} follows sequence number {}", record.first, self.last_seq);
+            return Err(corruption(&reason));
         }
 
         // Only the last ingest may be incomplete, because the log continues only after an ingest was resolved.
@@ -643,7 +643,7 @@ impl Replayed {
                 return Err(corruption("log record for a keyspace that is not in the manifest"));
             };
 
-            if operation.kind.is_merge() && !tree.merges {
+            if operation.kind.is_merge() && !tree.has_merge_operator {
                 return Err(corruption("log record contains a merge, but the manifest records no merge operator"));
             }
             if matches!(operation.kind, ValueKind::PutTtl | ValueKind::TimedMerge) {
@@ -678,9 +678,9 @@ impl Replayed {
     pub(in crate::lsm) fn check_complete(&self, wal_dir: &Path, end: Lsn) -> Result<()> {
         let flushed = self.trees.values().map(|tree| tree.flushed.max(tree.newest)).max().unwrap_or_default();
         if flushed > self.last_seq {
-            let what =
+            let reason =
                 format_args!("the log ends with sequence number {}, but the tables go up to {flushed}", self.last_seq);
-            return Err(Error::corruption(wal_dir, end.0, what));
+            return Err(Error::corruption(wal_dir, end.0, reason));
         }
         Ok(())
     }
@@ -698,7 +698,7 @@ impl Replayed {
             let version = versions.remove(&keyspace).expect("each tree's tables were opened");
             let memtables = self.trees.get_mut(&keyspace).expect("each tree was replayed");
             let empty = || ActiveMemtable::new(env, options.memtable, options.memtable_bytes);
-            let memtable = memtables.growing.get_or_insert_with(empty).clone();
+            let memtable = memtables.active.get_or_insert_with(empty).clone();
             let ReplayedTree { name, flushed, merge_operator, .. } = tree;
             let found = FoundTree { version, flushed, merge_operator, memtable, immutables: memtables.full.clone() };
             (keyspace, Tree::open(keyspace, name, options.clone(), found))
@@ -710,17 +710,17 @@ impl Replayed {
 impl ReplayedMemtables {
     /// Returns the memtable for a record that begins at `begin`. A new memtable starts only with a new record.
     fn memtable<E: Env>(&mut self, env: &E, begin: CommitPosition, options: &Options) -> &ActiveMemtable {
-        let fits = |growing: &ActiveMemtable| {
-            growing.entries.bytes() < options.memtable_bytes || self.last_record == Some(begin)
+        let fits = |active: &ActiveMemtable| {
+            active.entries.bytes() < options.memtable_bytes || self.last_record == Some(begin)
         };
-        if let Some(full) = self.growing.take_if(|growing| !fits(growing)) {
-            self.full.push_back(Arc::new(full.into_full(begin)));
+        if let Some(full) = self.active.take_if(|active| !fits(active)) {
+            self.full.push_back(Arc::new(full.freeze(begin)));
         }
         self.last_record = Some(begin);
-        let growing =
-            self.growing.get_or_insert_with(|| ActiveMemtable::new(env, options.memtable, options.memtable_bytes));
-        growing.begin_at(begin);
-        growing
+        let active =
+            self.active.get_or_insert_with(|| ActiveMemtable::new(env, options.memtable, options.memtable_bytes));
+        active.begin_at(begin);
+        active
     }
 }
 

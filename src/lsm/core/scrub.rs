@@ -36,13 +36,13 @@ const BYTES_PER_SECOND_MAX: u64 = 64 << 20;
 /// Bytes read between pauses.
 const STEP_BYTES: u64 = 64 << 10;
 /// Files are evicted from the page cache in chunks of this size, just ahead of the reads.
-const EVICTED_BYTES: u64 = 2 << 20;
+const EVICTION_CHUNK_BYTES: u64 = 2 << 20;
 /// The interval at which the thread looks for work, and records its progress.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The longest pause between two checks of a file that has failed one.
-const RECHECK_PAUSE_MAX: Duration = Duration::from_secs(3600);
+const RECHECK_BACKOFF_MAX: Duration = Duration::from_secs(3600);
 /// Delay between opening and the first pass, unless the scrub interval is shorter.
-const WARM_UP: Duration = Duration::from_secs(60);
+const STARTUP_DELAY: Duration = Duration::from_secs(60);
 
 /// The state of the scrub; see [`Engine::scrub_status`](crate::Engine::scrub_status).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -59,7 +59,7 @@ pub struct ScrubStatus {
 /// State shared with the scrub thread.
 pub(in crate::lsm) struct Scrub<E: Env> {
     /// The period in milliseconds, 0 for none.
-    every_ms: AtomicU64,
+    interval_ms: AtomicU64,
     /// Set when the thread starts. Used with the state lock.
     changed: OnceLock<Condvar<E>>,
     /// An additional log to scrub, such as the Raft log.
@@ -73,9 +73,9 @@ pub(in crate::lsm) struct Scrub<E: Env> {
 
 impl<E: Env> Default for Scrub<E> {
     fn default() -> Self {
-        let [every_ms, bytes, ended_ms] = Default::default();
+        let [interval_ms, bytes, ended_ms] = Default::default();
         Scrub {
-            every_ms,
+            interval_ms,
             changed: OnceLock::new(),
             other_log: OnceLock::new(),
             is_probing: false.into(),
@@ -90,10 +90,10 @@ impl<E: Env> Default for Scrub<E> {
 #[derive(Clone, Default, PartialEq)]
 struct Progress {
     /// The beginning of the last pass, and the end of the last whole one, in milliseconds since 1970.
-    began_ms: u64,
+    started_ms: u64,
     ended_ms: u64,
     /// The file numbers left to scrub, plus a final one that stands for the MANIFEST and logs. Empty between passes.
-    left: Range<u64>,
+    remaining: Range<u64>,
     /// The numbers of the corrupt files.
     damaged: Vec<u64>,
 }
@@ -102,12 +102,12 @@ impl Progress {
     fn parse(bytes: &[u8]) -> Option<Progress> {
         let numbers: Vec<u64> =
             str::from_utf8(bytes).ok()?.split_whitespace().map(|word| word.parse().ok()).collect::<Option<_>>()?;
-        let (&[began_ms, ended_ms, from, to], damaged) = numbers.split_first_chunk()?;
-        Some(Progress { began_ms, ended_ms, left: from..to, damaged: damaged.to_vec() })
+        let (&[started_ms, ended_ms, from, to], damaged) = numbers.split_first_chunk()?;
+        Some(Progress { started_ms, ended_ms, remaining: from..to, damaged: damaged.to_vec() })
     }
 
     fn text(&self) -> String {
-        let numbers = [self.began_ms, self.ended_ms, self.left.start, self.left.end];
+        let numbers = [self.started_ms, self.ended_ms, self.remaining.start, self.remaining.end];
         numbers.iter().chain(&self.damaged).map(u64::to_string).collect::<Vec<_>>().join(" ") + "\n"
     }
 }
@@ -166,20 +166,20 @@ impl<E: Env> DataFile<E> {
         })?;
 
         // The index and the footer are read first.
-        file.evict(bytes.saturating_sub(EVICTED_BYTES.max(bytes / 8)), bytes + EVICTED_BYTES);
-        file.evict(0, EVICTED_BYTES);
+        file.evict(bytes.saturating_sub(EVICTION_CHUNK_BYTES.max(bytes / 8)), bytes + EVICTION_CHUNK_BYTES);
+        file.evict(0, EVICTION_CHUNK_BYTES);
         let mut read = 0;
-        let mut evicted = EVICTED_BYTES;
-        let mut reach = |end: u64| {
+        let mut evicted = EVICTION_CHUNK_BYTES;
+        let mut on_progress = |end: u64| {
             while evicted < end {
-                file.evict(evicted, evicted + EVICTED_BYTES);
-                evicted += EVICTED_BYTES;
+                file.evict(evicted, evicted + EVICTION_CHUNK_BYTES);
+                evicted += EVICTION_CHUNK_BYTES;
             }
             pace(end.saturating_sub(std::mem::replace(&mut read, end)))
         };
 
         match self {
-            DataFile::Table(table) => table.verify_paced(&mut reach).map(drop),
+            DataFile::Table(table) => table.verify_paced(&mut on_progress).map(drop),
             DataFile::Values(values) => {
                 // A record is reported only after its read.
                 file.evict(0, bytes);
@@ -196,9 +196,9 @@ impl<E: Env> Scrub<E> {
     }
 
     /// Sets the period, and returns whether it has changed.
-    pub(in crate::lsm) fn set_every(&self, every: Option<Duration>) -> bool {
-        let every_ms = every.map_or(0, |every| every.as_millis() as u64);
-        self.every_ms.swap(every_ms, Relaxed) != every_ms
+    pub(in crate::lsm) fn set_every(&self, interval: Option<Duration>) -> bool {
+        let interval_ms = interval.map_or(0, |interval| interval.as_millis() as u64);
+        self.interval_ms.swap(interval_ms, Relaxed) != interval_ms
     }
 
     /// Lets each pass read `log` too.
@@ -216,8 +216,8 @@ impl<E: Env> Scrub<E> {
     pub(in crate::lsm) fn start(&self, core: &Arc<Core<E>>) -> Result<()> {
         let mut state = core.state.lock();
         if !core.stopping() && self.changed.set(Condvar::<E>::default()).is_ok() {
-            let own = Arc::clone(core);
-            let thread = core.env.spawn("aidb-scrub", move || Scrubber::resume(&own).run());
+            let thread_core = Arc::clone(core);
+            let thread = core.env.spawn("aidb-scrub", move || Scrubber::resume(&thread_core).run());
             state.threads.push(thread.map_err(|error| Error::io("start a thread for", &core.dir, error))?);
             core.cache.damage().is_watched.store(true, Relaxed);
         }
@@ -240,12 +240,12 @@ impl<E: Env> Scrub<E> {
 
     /// Reads a file at `rate` bytes per second, and sets or clears its corruption flag.
     fn check_file(&self, core: &Core<E>, file: &DataFile<E>, rate: u64) {
-        let was_marked = file.mark().get().is_some();
+        let was_flagged = file.mark().get().is_some();
         let verify = || file.verify(&core.env, &|bytes| self.pace(core, bytes, rate));
         // The check evicts the file by itself.
-        let is_sound = file.mark().confirm(verify, || ()).is_ok();
+        let is_intact = file.mark().confirm(verify, || ()).is_ok();
 
-        if is_sound && was_marked && file.mark().clear() {
+        if is_intact && was_flagged && file.mark().clear() {
             tracing::warn!(path = %file.path_and_bytes().0.display(), "the file passes its checks again");
             core.state.lock().forget_compaction_failures();
             core.work.notify_all();
@@ -257,12 +257,12 @@ impl<E: Env> Scrub<E> {
         let bytes_before = self.bytes.fetch_add(bytes, Relaxed);
         let steps = (bytes_before % STEP_BYTES + bytes) / STEP_BYTES;
         if steps > 0 {
-            self.rest(core, Duration::from_micros(steps * STEP_BYTES * 1_000_000 / rate));
+            self.sleep(core, Duration::from_micros(steps * STEP_BYTES * 1_000_000 / rate));
         }
         if core.stopping() { Err(Error::closed()) } else { Ok(()) }
     }
 
-    fn rest(&self, core: &Core<E>, time: Duration) {
+    fn sleep(&self, core: &Core<E>, time: Duration) {
         let mut state = core.state.lock();
         if !core.stopping() {
             self.changed.get().expect("set before the thread started").wait_for(&mut state, time);
@@ -280,7 +280,7 @@ struct Scrubber<'a, E: Env> {
     started_at: Mono,
     /// The next check of the files that have failed one, and the pause after it.
     recheck_at: Mono,
-    recheck_pause: Duration,
+    recheck_backoff: Duration,
     /// The last probe, and the last commit before it.
     probed_at: Mono,
     probed_seq: SeqNum,
@@ -307,7 +307,7 @@ impl<'a, E: Env> Scrubber<'a, E> {
             stored,
             started_at,
             recheck_at: started_at,
-            recheck_pause: POLL_INTERVAL,
+            recheck_backoff: POLL_INTERVAL,
             probed_at: started_at,
             probed_seq: core.visible(),
         }
@@ -318,16 +318,16 @@ impl<'a, E: Env> Scrubber<'a, E> {
         let core = self.core;
         let scrub = &core.scrub;
         while !core.stopping() {
-            let every = Duration::from_millis(scrub.every_ms.load(Relaxed));
-            self.begin_pass_if_due(every);
+            let interval = Duration::from_millis(scrub.interval_ms.load(Relaxed));
+            self.begin_pass_if_due(interval);
 
-            let is_running = !self.progress.left.is_empty() && !every.is_zero();
+            let is_running = !self.progress.remaining.is_empty() && !interval.is_zero();
             scrub.is_running.store(is_running, Relaxed);
             scrub.ended_ms.store(self.progress.ended_ms, Relaxed);
             if is_running {
-                self.continue_pass(every);
+                self.continue_pass(interval);
             } else {
-                scrub.rest(core, if every.is_zero() { POLL_INTERVAL } else { POLL_INTERVAL.min(every / 4) });
+                scrub.sleep(core, if interval.is_zero() { POLL_INTERVAL } else { POLL_INTERVAL.min(interval / 4) });
             }
 
             self.recheck();
@@ -336,24 +336,24 @@ impl<'a, E: Env> Scrubber<'a, E> {
         }
     }
 
-    fn begin_pass_if_due(&mut self, every: Duration) {
+    fn begin_pass_if_due(&mut self, interval: Duration) {
         let core = self.core;
         let now_ms = core.env.wall().0 / 1000;
-        let since_last = Duration::from_millis(now_ms.abs_diff(self.progress.began_ms));
-        let is_due = since_last >= every && core.env.now().since(self.started_at) >= WARM_UP.min(every / 2);
+        let since_last = Duration::from_millis(now_ms.abs_diff(self.progress.started_ms));
+        let is_due = since_last >= interval && core.env.now().since(self.started_at) >= STARTUP_DELAY.min(interval / 2);
 
-        if self.progress.left.is_empty() && is_due && !every.is_zero() {
-            self.progress.began_ms = now_ms;
-            self.progress.left = 0..core.next_file.load(Relaxed) + 1;
+        if self.progress.remaining.is_empty() && is_due && !interval.is_zero() {
+            self.progress.started_ms = now_ms;
+            self.progress.remaining = 0..core.next_file.load(Relaxed) + 1;
         }
     }
 
     /// Reads files for about [`POLL_INTERVAL`].
-    fn continue_pass(&mut self, every: Duration) {
+    fn continue_pass(&mut self, interval: Duration) {
         let core = self.core;
         let bytes: u64 = DataFile::all(core).iter().map(|file| file.path_and_bytes().1).sum();
         // The pass aims to end in half of its period.
-        let rate = (2 * bytes / every.as_secs().max(1)).clamp(BYTES_PER_SECOND_MIN, BYTES_PER_SECOND_MAX);
+        let rate = (2 * bytes / interval.as_secs().max(1)).clamp(BYTES_PER_SECOND_MIN, BYTES_PER_SECOND_MAX);
         let until = core.env.now().after(POLL_INTERVAL);
 
         while let Some(file) = self.next_file() {
@@ -361,7 +361,7 @@ impl<'a, E: Env> Scrubber<'a, E> {
             if core.stopping() {
                 return;
             }
-            self.progress.left.start = file.number() + 1;
+            self.progress.remaining.start = file.number() + 1;
             if core.env.now() >= until {
                 return;
             }
@@ -377,13 +377,13 @@ impl<'a, E: Env> Scrubber<'a, E> {
             tracing::warn!(%error, "failed to scrub the MANIFEST or log; the next scrub will retry");
         }
         self.progress.ended_ms = core.env.wall().0 / 1000;
-        self.progress.left = 0..0;
+        self.progress.remaining = 0..0;
     }
 
     /// Returns the first file that the pass has still to read.
     fn next_file(&self) -> Option<DataFile<E>> {
         // The last number stands for MANIFEST and logs.
-        let numbers = self.progress.left.start..self.progress.left.end - 1;
+        let numbers = self.progress.remaining.start..self.progress.remaining.end - 1;
         let unread = DataFile::all(self.core).into_iter().filter(|file| numbers.contains(&file.number()));
         unread.min_by_key(DataFile::number)
     }
@@ -400,8 +400,12 @@ impl<'a, E: Env> Scrubber<'a, E> {
         let read = insist(|| {
             let number = read_current(&core.env, &core.dir)?;
             let (_, end) = read_manifest(&core.env, &core.dir, number, core.options.encryption.as_ref())?;
-            let is_whole = core.dir.join(manifest_name(number)) == manifest.path() && end >= manifest.bytes();
-            if is_whole { Ok(()) } else { Err(Error::corruption(manifest.path(), end, "the last edits are missing")) }
+            let is_complete = core.dir.join(manifest_name(number)) == manifest.path() && end >= manifest.bytes();
+            if is_complete {
+                Ok(())
+            } else {
+                Err(Error::corruption(manifest.path(), end, "the last edits are missing"))
+            }
         });
 
         match read {
@@ -435,15 +439,15 @@ impl<'a, E: Env> Scrubber<'a, E> {
         }
 
         let now = core.env.now();
-        let has_new_damage = files.iter().any(|file| !self.progress.damaged.contains(&file.number()));
-        if has_new_damage {
+        let has_new_corruption = files.iter().any(|file| !self.progress.damaged.contains(&file.number()));
+        if has_new_corruption {
             self.recheck_at = now;
-            self.recheck_pause = POLL_INTERVAL;
+            self.recheck_backoff = POLL_INTERVAL;
         }
 
         if now >= self.recheck_at {
-            self.recheck_at = now.after(self.recheck_pause);
-            self.recheck_pause = (self.recheck_pause * 2).min(RECHECK_PAUSE_MAX);
+            self.recheck_at = now.after(self.recheck_backoff);
+            self.recheck_backoff = (self.recheck_backoff * 2).min(RECHECK_BACKOFF_MAX);
         } else {
             files.retain(|file| file.mark().get().is_some_and(|error| !error.is_corruption()));
         }

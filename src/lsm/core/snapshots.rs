@@ -7,7 +7,7 @@
 //!   entries dropped by a compaction are invisible to the snapshots it knew, and to all later ones.
 //! - A snapshot returns the same value for a key for as long as it lives. A compaction filter removes or changes only
 //!   entries that no snapshot saw when the compaction began. A snapshot taken during the compaction keeps the memtables
-//!   and tables from before.
+//!   and tables that were current before the compaction finished.
 
 use crate::base::key::SeqNum;
 use crate::env::{Env, Mutex};
@@ -19,9 +19,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// The snapshots of an engine.
-pub(in crate::lsm) struct SnapshotRegistry<E: Env>(Mutex<E, Registered<E>>);
+pub(in crate::lsm) struct SnapshotRegistry<E: Env>(Mutex<E, RegistryState<E>>);
 
-struct Registered<E: Env> {
+struct RegistryState<E: Env> {
     /// By sequence number, and by the number of filtered compactions at the registration.
     held: BTreeMap<(SeqNum, u64), Arc<Held<E>>>,
     filtered: u64,
@@ -33,18 +33,18 @@ pub(in crate::lsm) struct Held<E: Env> {
     time: u64,
     holders: AtomicU64,
     /// Super-versions from before a filter removed entries that these snapshots see.
-    kept: Mutex<E, Vec<Kept<E>>>,
-    has_kept: AtomicBool,
+    pinned: Mutex<E, Vec<PinnedVersion<E>>>,
+    has_pinned: AtomicBool,
 }
 
 /// The number of a keyspace, and its earlier super-version.
-type Kept<E> = (u32, Arc<SuperVersion<E>>);
+type PinnedVersion<E> = (u32, Arc<SuperVersion<E>>);
 
 impl<E: Env> Held<E> {
     fn new(time: u64) -> Arc<Held<E>> {
         let holders = AtomicU64::new(0);
-        let has_kept = AtomicBool::new(false);
-        Arc::new(Held { time, holders, kept: Mutex::<E, _>::new(Vec::new()), has_kept })
+        let has_pinned = AtomicBool::new(false);
+        Arc::new(Held { time, holders, pinned: Mutex::<E, _>::new(Vec::new()), has_pinned })
     }
 
     /// Increments the snapshot count.
@@ -62,38 +62,38 @@ impl<E: Env> Held<E> {
     }
 
     /// Keeps `before` for reads, unless there is an earlier super-version of that keyspace.
-    fn keep(&self, keyspace: u32, before: &Arc<SuperVersion<E>>) {
-        let mut kept = self.kept.lock();
-        if kept.iter().all(|(id, _)| *id != keyspace) {
-            kept.push((keyspace, Arc::clone(before)));
-            self.has_kept.store(true, Ordering::Release);
+    fn pin(&self, keyspace: u32, before: &Arc<SuperVersion<E>>) {
+        let mut pinned = self.pinned.lock();
+        if pinned.iter().all(|(id, _)| *id != keyspace) {
+            pinned.push((keyspace, Arc::clone(before)));
+            self.has_pinned.store(true, Ordering::Release);
         }
     }
 
     /// Returns the super-version for reads of `tree`.
     pub(in crate::lsm) fn current(&self, tree: &Tree<E>) -> Arc<SuperVersion<E>> {
-        // Load the current super-version before checking `has_kept`, because the old one is saved before the new one is
-        // published.
+        // Load the current super-version before checking `has_pinned`, because the old one is saved before the new one
+        // is published.
         let current = tree.current();
-        if !self.has_kept.load(Ordering::Acquire) {
+        if !self.has_pinned.load(Ordering::Acquire) {
             return current;
         }
-        let kept = self.kept.lock();
-        kept.iter().find(|(id, _)| *id == tree.id).map_or(current, |(_, before)| Arc::clone(before))
+        let pinned = self.pinned.lock();
+        pinned.iter().find(|(id, _)| *id == tree.id).map_or(current, |(_, before)| Arc::clone(before))
     }
 }
 
 impl<E: Env> SnapshotRegistry<E> {
     pub(in crate::lsm) fn new() -> SnapshotRegistry<E> {
-        SnapshotRegistry(Mutex::<E, _>::new(Registered { held: BTreeMap::new(), filtered: 0 }))
+        SnapshotRegistry(Mutex::<E, _>::new(RegistryState { held: BTreeMap::new(), filtered: 0 }))
     }
 
     /// Registers the result of `now` and counts one snapshot of it.
     pub(in crate::lsm) fn register(&self, now: impl FnOnce() -> ReadPoint) -> (ReadPoint, Arc<Held<E>>) {
-        let mut registered = self.0.lock();
+        let mut state = self.0.lock();
         let at = now();
-        let key = (at.seq, registered.filtered);
-        let held = registered.held.entry(key).or_insert_with(|| Held::new(at.time));
+        let key = (at.seq, state.filtered);
+        let held = state.held.entry(key).or_insert_with(|| Held::new(at.time));
         held.hold();
         (at, Arc::clone(held))
     }
@@ -101,9 +101,9 @@ impl<E: Env> SnapshotRegistry<E> {
     /// Returns the sequence numbers in use, oldest first, each with the earliest time that one of its readers uses. The
     /// last item is the result of `now`, a lower bound for every later reader.
     pub(in crate::lsm) fn readers(&self, now: impl FnOnce() -> ReadPoint) -> Vec<ReadPoint> {
-        let mut registered = self.0.lock();
-        registered.held.retain(|_, held| held.is_held());
-        let held = registered.held.iter().map(|((seq, _), held)| ReadPoint { seq: *seq, time: held.time });
+        let mut state = self.0.lock();
+        state.held.retain(|_, held| held.is_held());
+        let held = state.held.iter().map(|((seq, _), held)| ReadPoint { seq: *seq, time: held.time });
         let mut readers: Vec<ReadPoint> = held.collect();
         // The first entry of a sequence number has the earliest time.
         readers.dedup_by_key(|at| at.seq);
@@ -123,8 +123,8 @@ impl<E: Env> SnapshotRegistry<E> {
 
     /// Returns the newest sequence number in use, or 0 if there is none.
     pub(in crate::lsm) fn newest(&self) -> SeqNum {
-        let registered = self.0.lock();
-        let newest = registered.held.iter().rev().find(|(_, held)| held.is_held());
+        let state = self.0.lock();
+        let newest = state.held.iter().rev().find(|(_, held)| held.is_held());
         newest.map_or(SeqNum(0), |((seq, _), _)| *seq)
     }
 
@@ -138,16 +138,16 @@ impl<E: Env> SnapshotRegistry<E> {
         before: &Arc<SuperVersion<E>>,
         publish: impl FnOnce(),
     ) -> bool {
-        let mut registered = self.0.lock();
-        registered.filtered += 1;
-        let newer = registered.held.range((SeqNum(after.0 + 1), 0)..).filter(|(_, held)| held.is_held());
-        let mut has_kept = false;
+        let mut state = self.0.lock();
+        state.filtered += 1;
+        let newer = state.held.range((SeqNum(after.0 + 1), 0)..).filter(|(_, held)| held.is_held());
+        let mut has_pinned = false;
         for (_, held) in newer {
-            held.keep(keyspace, before);
-            has_kept = true;
+            held.pin(keyspace, before);
+            has_pinned = true;
         }
         publish();
-        has_kept
+        has_pinned
     }
 
     /// Removes entries without snapshots.
@@ -167,7 +167,7 @@ mod tests {
     use crate::env::StdEnv;
 
     #[test]
-    fn readers_are_the_held_numbers_and_the_visible_one() {
+    fn readers_include_live_snapshots_and_the_current_read_point() {
         let registry = SnapshotRegistry::<StdEnv>::new();
         let at = |seq, time| ReadPoint { seq: SeqNum(seq), time };
         let (_, five) = registry.register(|| at(5, 50));

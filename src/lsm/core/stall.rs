@@ -32,7 +32,7 @@ pub(in crate::lsm) struct WriteStall {
 impl WriteStall {
     /// Sets the limits after a change of a tree. `pressure` is 0 where slowing down begins and 1 where writes stop.
     pub(super) fn set_limits(&self, pressure: f64, is_last_memtable: bool) {
-        self.bytes_per_second.store(slow_rate(pressure), Relaxed);
+        self.bytes_per_second.store(throttled_rate(pressure), Relaxed);
         self.is_last_memtable.store(is_last_memtable, Relaxed);
     }
 
@@ -46,7 +46,7 @@ impl WriteStall {
         }
 
         // The second half of the last memtable fills ever more slowly.
-        let by_memtable = slow_rate(2.0 * fill() - 1.0);
+        let by_memtable = throttled_rate(2.0 * fill() - 1.0);
         match (by_tables, by_memtable) {
             (rate, 0) | (0, rate) => rate,
             _ => by_tables.min(by_memtable),
@@ -69,8 +69,8 @@ impl WriteStall {
         keyspace: u32,
     ) -> Result<()> {
         core.env.reached("lsm.write_stop");
-        count_begin(core);
-        let begun = core.env.now();
+        record_start(core);
+        let started = core.env.now();
 
         // The cause of an earlier failure may be gone, so retry once for this writer.
         state.flush_error = None;
@@ -93,7 +93,7 @@ impl WriteStall {
         };
 
         self.stopped_writers.fetch_sub(1, Relaxed);
-        count_end(core, begun);
+        record_end(core, started);
         result
     }
 }
@@ -131,7 +131,7 @@ impl<E: Env> Core<E> {
     /// Derives the write rate limits from `state`.
     pub(super) fn update_write_limits(&self, state: &State<E>) {
         let pressure = if self.ignores_compaction_debt(state) { 0.0 } else { state.index.pressure() };
-        self.stall.set_limits(pressure, !state.index.crowded.is_empty());
+        self.stall.set_limits(pressure, !state.index.at_memtable_limit.is_empty());
     }
 
     /// Returns the failure that keeps background work from making room in `keyspace`.
@@ -150,31 +150,31 @@ pub(super) fn delay_commit<E: Env>(core: &Core<E>, delay: Duration) {
     core.counters.stall_delay_nanos.add(delay.as_nanos() as u64);
     core.timings.note(Timed::Stall, delay);
 
-    if !core.overdraft.pass_delay_on(&core.env, delay) {
+    if !core.overdraft.delegate_delay(&core.env, delay) {
         core.env.sleep(delay);
     }
 }
 
 /// Reports the beginning of a stall to statistics and listener.
-pub(super) fn count_begin<E: Env>(core: &Core<E>) {
+pub(super) fn record_start<E: Env>(core: &Core<E>) {
     core.counters.stall_stops.add(1);
     core.events.notify(|| Event::StallBegun);
 }
 
-/// Reports the end of a stall that has lasted since `begun`.
-pub(super) fn count_end<E: Env>(core: &Core<E>, begun: Mono) {
-    let duration = core.env.now().since(begun);
+/// Reports the end of a stall that has lasted since `started`.
+pub(super) fn record_end<E: Env>(core: &Core<E>, started: Mono) {
+    let duration = core.env.now().since(started);
     core.counters.stall_stop_nanos.add(duration.as_nanos() as u64);
     core.timings.note(Timed::Stall, duration);
     core.events.notify(|| Event::StallEnded { duration });
 }
 
 /// Returns the rate limit for writes; `fraction` is 0 where slowing down begins and 1 where writes stop.
-fn slow_rate(fraction: f64) -> u64 {
+fn throttled_rate(fraction: f64) -> u64 {
     if fraction <= 0.0 {
         return 0;
     }
-    let left = (1.0 - fraction).clamp(0.0, 1.0);
-    let rate = (SLOW_BYTES_PER_SECOND_MAX as f64 * left * left) as u64;
+    let headroom = (1.0 - fraction).clamp(0.0, 1.0);
+    let rate = (SLOW_BYTES_PER_SECOND_MAX as f64 * headroom * headroom) as u64;
     rate.max(SLOW_BYTES_PER_SECOND_MIN)
 }

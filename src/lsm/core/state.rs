@@ -321,13 +321,13 @@ impl<E: Env> Core<E> {
     /// [`check_caller`](Self::check_caller) can reject reentrant calls from user callbacks.
     pub(super) fn run_job<T>(&self, who: &str, body: impl FnOnce() -> T) -> T {
         let before = self.env.mark_thread(self.mark());
-        let died = |panic: &str| {
+        let on_panic = |panic: &str| {
             self.env.mark_thread(before);
             self.poison_after_panic(who, panic);
         };
-        let done = report_panic(body, died);
+        let output = report_panic(body, on_panic);
         self.env.mark_thread(before);
-        done
+        output
     }
 
     /// Fails if the caller is a compaction filter or merge operator on a thread that flushes or compacts. Any write may
@@ -418,15 +418,15 @@ impl<E: Env> Core<E> {
         let cold = self.options.cold.as_ref().map(|cold| table_path(&cold.dir, number));
         let paths = [table_path(&self.dir, number), value_path(&self.dir, number)].into_iter().chain(cold);
 
-        let mut is_gone = true;
+        let mut is_deleted = true;
         for path in paths {
             match self.env.disk().remove(&path) {
                 Ok(()) => self.counters.files_deleted.add(1),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(_) => is_gone = false,
+                Err(_) => is_deleted = false,
             }
         }
-        is_gone
+        is_deleted
     }
 
     /// Returns the directory for cold tables, or for the others.
@@ -476,7 +476,7 @@ impl<E: Env> Core<E> {
             return running.map(|()| false);
         }
 
-        let position = self.log_needed_after(&change, manifest.position());
+        let position = self.replay_position_after(&change, manifest.position());
         planted!(self.env, "value_file_removed_early" => self.remove_values_early(&change));
         let (clock, wall) = self.clock.to_record(&self.env);
         let edit = VersionEdit {
@@ -554,9 +554,9 @@ impl<E: Env> Core<E> {
 
     /// Returns the position from which the log is needed after `change`, or `None` if it does not move. `before` is the
     /// current one.
-    fn log_needed_after(&self, change: &Change<E>, before: (SeqNum, Lsn)) -> Option<CommitPosition> {
+    fn replay_position_after(&self, change: &Change<E>, before: (SeqNum, Lsn)) -> Option<CommitPosition> {
         let flushed = change.flushed.last();
-        let needed = flushed.and_then(|full| self.log_needed_without(change.tree.id, full));
+        let needed = flushed.and_then(|full| self.replay_position_after_flush(change.tree.id, full));
         let Some(unlogged) = self.unlogged else { return needed };
         let before = CommitPosition { lsn: before.1, seq: before.0 };
         let needed = needed.unwrap_or(before);
@@ -572,7 +572,7 @@ impl<E: Env> Core<E> {
     /// table. Returns `None` to leave the computation to a later queued flush.
     ///
     /// Commits in progress are after the end of every full memtable.
-    fn log_needed_without(&self, id: u32, full: &Arc<ImmutableMemtable>) -> Option<CommitPosition> {
+    fn replay_position_after_flush(&self, id: u32, full: &Arc<ImmutableMemtable>) -> Option<CommitPosition> {
         let state = self.state.lock();
         let stride = (state.trees.len() as u64).div_ceil(TREES_PER_FLUSH);
         if state.index.flushes() > 1 && !self.counters.flushes.get().is_multiple_of(stride) {

@@ -38,14 +38,14 @@ impl KeyStatistics {
         segments: impl IntoIterator<Item = u32>,
     ) -> Vec<KeyStatistics> {
         let mut keys: BTreeMap<u32, KeyStatistics> = BTreeMap::new();
-        let mut of = |key, count: fn(&mut KeyStatistics)| {
+        let mut update = |key, count: fn(&mut KeyStatistics)| {
             count(keys.entry(key).or_insert(KeyStatistics { key, ..KeyStatistics::default() }));
         };
         for key in tables {
-            of(key, |of| of.tables += 1);
+            update(key, |usage| usage.tables += 1);
         }
         for key in segments {
-            of(key, |of| of.log_segments += 1);
+            update(key, |usage| usage.log_segments += 1);
         }
         keys.into_values().collect()
     }
@@ -179,7 +179,7 @@ impl Statistics {
     }
 
     fn is_encrypted(&self) -> bool {
-        self.keys.iter().any(|of| of.key != 0)
+        self.keys.iter().any(|usage| usage.key != 0)
     }
 
     /// Returns the bytes of all tables.
@@ -234,16 +234,16 @@ impl Statistics {
     /// Returns everything as Prometheus text (format 0.0.4); names begin with `aidb_engine_`.
     pub fn to_prometheus(&self) -> String {
         let mut text = Exposition::new("aidb_engine");
-        self.show_data(&mut text);
-        self.show_writes(&mut text);
-        self.show_background(&mut text);
+        self.export_data(&mut text);
+        self.export_writes(&mut text);
+        self.export_background(&mut text);
         self.latencies.show(&mut text);
         text.into_text()
     }
 
-    fn show_data(&self, text: &mut Exposition) {
-        let mut levels = |name, help, of: fn(&LevelStatistics) -> u64| {
-            text.labelled((MetricKind::Gauge, name, help), "level", self.levels.iter().map(of).enumerate());
+    fn export_data(&self, text: &mut Exposition) {
+        let mut levels = |name, help, field: fn(&LevelStatistics) -> u64| {
+            text.labelled((MetricKind::Gauge, name, help), "level", self.levels.iter().map(field).enumerate());
         };
         levels("level_files", "Number of tables per level.", |level| level.files);
         levels("level_bytes", "Table bytes per level.", |level| level.bytes);
@@ -251,14 +251,14 @@ impl Statistics {
         levels("level_entries", "Number of entries per level.", |level| level.entries);
         levels("level_tombstones", "Number of tombstones per level.", |level| level.tombstones);
         levels("level_range_tombstones", "Number of range tombstones per level.", |level| level.range_tombstones);
-        let keys = self.keys.iter().map(|of| (of.key, of.tables + of.log_segments));
+        let keys = self.keys.iter().map(|usage| (usage.key, usage.tables + usage.log_segments));
         text.labelled(
             (MetricKind::Gauge, "key_files", "Files per encryption key ID (0 means unencrypted)."),
             "key",
             keys,
         );
-        let mut rewrites = |name, help, of: fn(&LevelStatistics) -> u64| {
-            text.labelled((MetricKind::Counter, name, help), "level", self.levels.iter().map(of).enumerate());
+        let mut rewrites = |name, help, field: fn(&LevelStatistics) -> u64| {
+            text.labelled((MetricKind::Counter, name, help), "level", self.levels.iter().map(field).enumerate());
         };
         rewrites("level_rewrites_total", "Flushes and compactions into a level.", |level| level.rewrites);
         rewrites("level_in_bytes_total", "Bytes flushed or compacted into a level.", |level| level.bytes_in);
@@ -302,7 +302,7 @@ impl Statistics {
         text.counter("filter_misses_total", "Bloom filter false positives.", self.filter_misses);
     }
 
-    fn show_writes(&self, text: &mut Exposition) {
+    fn export_writes(&self, text: &mut Exposition) {
         text.counter("write_groups_total", "Commit groups.", self.write_groups);
         text.counter("write_batches_total", "Batches committed.", self.write_batches);
         text.counter("write_operations_total", "Operations committed.", self.write_operations);
@@ -328,7 +328,7 @@ impl Statistics {
         text.counter("wal_syncs_total", "WAL syncs.", self.wal.syncs);
     }
 
-    fn show_background(&self, text: &mut Exposition) {
+    fn export_background(&self, text: &mut Exposition) {
         let pending = self.pending_compaction_bytes as f64;
         text.gauge("pending_compaction_bytes", "Bytes awaiting compaction.", pending);
         text.counter("flushes_total", "Memtables flushed.", self.flushes);
@@ -373,7 +373,7 @@ pub(in crate::lsm) fn pinned_bytes<E: Env>(trees: &[Arc<SuperVersion<E>>]) -> u6
 /// Sums blob files, their live bytes and their garbage.
 pub(in crate::lsm) fn sum_values<E: Env>(trees: &[Arc<SuperVersion<E>>]) -> (u64, u64, u64) {
     let sizes = trees.iter().map(|tree| tree.version.values().sizes());
-    sizes.fold((0, 0, 0), |sum, of| (sum.0 + of.0, sum.1 + of.1, sum.2 + of.2))
+    sizes.fold((0, 0, 0), |sum, size| (sum.0 + size.0, sum.1 + size.1, sum.2 + size.2))
 }
 
 impl<E: Env> Core<E> {
@@ -396,10 +396,14 @@ impl<E: Env> Core<E> {
         let (trees, pending_compaction_bytes, background_error): (Vec<_>, _, _) = {
             let state = self.state.lock();
             jobs = state.compactions.running().count() + state.index.flushes().min(1);
-            let pending = state.trees.values().map(|of| picker::debt_bytes(&of.version, &of.tree.options())).sum();
-            let trees = state.trees.values().map(|of| of.tree.current()).collect();
+            let pending = state
+                .trees
+                .values()
+                .map(|keyspace| picker::debt_bytes(&keyspace.version, &keyspace.tree.options()))
+                .sum();
+            let trees = state.trees.values().map(|keyspace| keyspace.tree.current()).collect();
             let error = state.poisoned.as_ref().or(state.flush_error.as_ref()).or(state.compaction_error.as_ref());
-            let error = error.or_else(|| state.trees.values().find_map(|of| of.damage.as_ref()));
+            let error = error.or_else(|| state.trees.values().find_map(|keyspace| keyspace.damage.as_ref()));
             (trees, pending, error.map(ToString::to_string))
         };
         let full = || trees.iter().flat_map(|tree| &tree.immutables);
@@ -490,7 +494,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_counted_and_shown_once_there_are_some() {
+    fn key_counts_are_shown_only_when_encrypted() {
         let show = |keys| Statistics { keys, ..Statistics::default() };
         assert!(!show(KeyStatistics::count([0, 0], [0])).to_string().contains("encrypted"));
         let both = show(KeyStatistics::count([0, 7, 7], [7]));

@@ -1,6 +1,6 @@
 //! [`TreeIndex`] tracks which trees need work, so that flushes and name lookups stay cheap with many keyspaces.
 //!
-//! A part of the engine's state, under its lock. **Invariant:** each change of a tree's memtables or tables is followed
+//! A part of the engine's state, under its lock. **Invariant:** each change to a tree's memtables or tables is followed
 //! by [`update`](TreeIndex::update) before the lock is released. **No checker:** nothing compares the index with the
 //! trees. A missed update delays a flush or a compaction, which `a_keyspace_that_holds_back_the_log_is_flushed` shows
 //! in one case.
@@ -14,7 +14,7 @@ use crate::lsm::versions::tree::{CommitPosition, TreeState};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Compaction debt, as a multiple of the level 1 size, at which throttling is strongest.
-const DEBT_SIZES_MAX: u64 = 64;
+const DEBT_FACTOR_MAX: u64 = 64;
 
 /// Tree IDs, indexed by the work that they need.
 #[derive(Default)]
@@ -25,19 +25,19 @@ pub(in crate::lsm) struct TreeIndex {
     to_flush: BTreeSet<(CommitPosition, u32)>,
     ends: BTreeMap<u32, CommitPosition>,
     /// Trees whose active memtable is the last one that is allowed before writes stop.
-    pub(super) crowded: BTreeSet<u32>,
+    pub(super) at_memtable_limit: BTreeSet<u32>,
     /// Trees that may need a compaction; optional ones for an idle engine do not count.
     pub(super) to_compact: BTreeSet<u32>,
     /// Trees whose [read debt](crate::lsm::versions::read_debt) is due, or may be so later without a further read.
-    pub(super) indebted: BTreeSet<u32>,
+    pub(super) with_read_debt: BTreeSet<u32>,
     /// Trees that slow writes down, each with its [`pressure`].
     pressures: BTreeMap<u32, f64>,
     /// Trees whose readers may still hold replaced super-versions.
     pub(super) replaced: BTreeSet<u32>,
     /// The sums over all trees; the part of each tree; and the trees by their largest file.
     pub(super) sizes: Sizes,
-    parts: BTreeMap<u32, Sizes>,
-    largest: BTreeSet<(u64, u32)>,
+    sizes_by_tree: BTreeMap<u32, Sizes>,
+    by_largest_file: BTreeSet<(u64, u32)>,
 }
 
 impl TreeIndex {
@@ -59,12 +59,16 @@ impl TreeIndex {
             self.to_flush.insert((oldest.end, id));
         }
 
-        let note = |set: &mut BTreeSet<u32>, is_in: bool| if is_in { set.insert(id) } else { set.remove(&id) };
-        note(
-            &mut self.crowded,
+        let set_membership =
+            |set: &mut BTreeSet<u32>, is_member: bool| if is_member { set.insert(id) } else { set.remove(&id) };
+        set_membership(
+            &mut self.at_memtable_limit,
             tree.is_some_and(|tree_state| tree_state.immutables.len() >= options.immutable_memtables_max),
         );
-        note(&mut self.to_compact, tree.is_some_and(|tree_state| !picker::is_settled(&tree_state.version, options)));
+        set_membership(
+            &mut self.to_compact,
+            tree.is_some_and(|tree_state| !picker::is_settled(&tree_state.version, options)),
+        );
         match tree.map(|tree_state| pressure(tree_state, options)) {
             Some(pressure) if pressure > 0.0 => self.pressures.insert(id, pressure),
             _ => self.pressures.remove(&id),
@@ -73,15 +77,15 @@ impl TreeIndex {
     }
 
     fn update_sizes(&mut self, id: u32, new: Option<Sizes>) {
-        let old = self.parts.remove(&id).unwrap_or_default();
-        self.largest.remove(&(old.largest_file_bytes, id));
+        let old = self.sizes_by_tree.remove(&id).unwrap_or_default();
+        self.by_largest_file.remove(&(old.largest_file_bytes, id));
         if let Some(new) = new {
-            self.parts.insert(id, new);
-            self.largest.insert((new.largest_file_bytes, id));
+            self.sizes_by_tree.insert(id, new);
+            self.by_largest_file.insert((new.largest_file_bytes, id));
         }
 
         self.sizes.replace(old, new.unwrap_or_default());
-        self.sizes.largest_file_bytes = self.largest.last().map_or(0, |(bytes, _)| *bytes);
+        self.sizes.largest_file_bytes = self.by_largest_file.last().map_or(0, |(bytes, _)| *bytes);
     }
 
     /// Returns the end of the oldest full memtable of all, and its tree.
@@ -103,10 +107,10 @@ impl TreeIndex {
 /// Returns the write pressure on `tree`: throttling starts at 0, and writes stop at 1.
 fn pressure<E: Env>(tree: &TreeState<E>, options: &Options) -> f64 {
     let runs = tree.version.runs().len();
-    let slow_from = options.l0_compaction_files.midpoint(options.l0_stall_files);
-    let steps = (options.l0_stall_files - slow_from).max(1) as f64;
-    let by_runs = (runs as f64 + 1.0 - slow_from as f64) / steps;
+    let slowdown_runs = options.l0_compaction_files.midpoint(options.l0_stall_files);
+    let steps = (options.l0_stall_files - slowdown_runs).max(1) as f64;
+    let by_runs = (runs as f64 + 1.0 - slowdown_runs as f64) / steps;
     let debt = picker::debt_bytes(&tree.version, options) as f64;
-    let by_debt = debt / options.level_bytes_base.saturating_mul(DEBT_SIZES_MAX) as f64 - 0.25;
+    let by_debt = debt / options.level_bytes_base.saturating_mul(DEBT_FACTOR_MAX) as f64 - 0.25;
     by_runs.max(by_debt)
 }

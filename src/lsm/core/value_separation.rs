@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Maximum blob file size as a multiple of the table size. References are small, so one table covers many values.
-const FILE_TABLES: u64 = 4;
+const FILE_SIZE_FACTOR: u64 = 4;
 
 /// Writes the blob files for a job's output tables.
 pub(in crate::lsm) struct Separator<'a, E: Env> {
@@ -32,8 +32,8 @@ pub(in crate::lsm) struct Separator<'a, E: Env> {
     collected: BTreeSet<u64>,
     file_bytes_max: u64,
     writer: Option<ValueFileWriter<E>>,
-    done: Vec<Arc<ValueFile<E>>>,
-    done_bytes: u64,
+    finished: Vec<Arc<ValueFile<E>>>,
+    finished_bytes: u64,
     numbers: Vec<u64>,
     /// The value to store in the table.
     stored: Vec<u8>,
@@ -50,11 +50,11 @@ impl<'a, E: Env> Separator<'a, E> {
         collected: BTreeSet<u64>,
     ) -> Separator<'a, E> {
         let writer = None;
-        let done = Vec::new();
+        let finished = Vec::new();
         let numbers = Vec::new();
         let stored = Vec::new();
         let last = None;
-        let file_bytes_max = options.table_bytes.saturating_mul(FILE_TABLES).min(core.room().file_bytes_max);
+        let file_bytes_max = options.table_bytes.saturating_mul(FILE_SIZE_FACTOR).min(core.room().file_bytes_max);
         Separator {
             core,
             options,
@@ -62,8 +62,8 @@ impl<'a, E: Env> Separator<'a, E> {
             collected,
             file_bytes_max,
             writer,
-            done,
-            done_bytes: 0,
+            finished,
+            finished_bytes: 0,
             numbers,
             stored,
             last,
@@ -158,21 +158,21 @@ impl<'a, E: Env> Separator<'a, E> {
         }
 
         core.env.reached("lsm.value_separated");
-        self.done_bytes += written.file_bytes;
-        self.done.push(Arc::new(file));
+        self.finished_bytes += written.file_bytes;
+        self.finished.push(Arc::new(file));
         Ok(())
     }
 
     /// Returns the written files, which are all finished.
     pub(in crate::lsm) fn into_files(self) -> Vec<Arc<ValueFile<E>>> {
         assert!(self.writer.is_none(), "a blob file was not finished");
-        self.done
+        self.finished
     }
 
     /// Returns the number of bytes written to blob files so far.
     #[inline]
     pub(in crate::lsm) fn bytes(&self) -> u64 {
-        self.done_bytes + self.writer.as_ref().map_or(0, ValueFileWriter::bytes)
+        self.finished_bytes + self.writer.as_ref().map_or(0, ValueFileWriter::bytes)
     }
 
     /// Returns the numbers of all files that were created.

@@ -25,18 +25,18 @@ use crate::planted;
 use std::sync::atomic::Ordering;
 
 /// A log with less than this, or less than an eighth of a segment, is not trimmed, because the syncs would cost more.
-const KEPT_BYTES: u64 = 256 << 10;
+const TRIM_BYTES_MIN: u64 = 256 << 10;
 
 /// Cost of a flush in addition to the bytes of its memtable: the syncs of a table and of the MANIFEST, and one more
 /// table to compact.
-const FLUSH_BYTES: u64 = 1 << 20;
+const FLUSH_COST_BYTES: u64 = 1 << 20;
 /// A flush to free log space must free this many times its cost.
-const LOG_GAIN: u64 = 16;
+const FLUSH_GAIN_MIN: u64 = 16;
 
 /// A non-empty memtable, which pins the WAL from its first entry onward.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Laggard {
-    held_bytes: u64,
+    pinned_bytes: u64,
     /// The cost of its flush.
     cost_bytes: u64,
     keyspace: u32,
@@ -49,25 +49,26 @@ pub(super) fn laggards<'m, E: Env>(
     memtables: impl Iterator<Item = (u32, &'m ActiveMemtable)>,
 ) -> Vec<u32> {
     let end = core.log.end().0;
-    let flush_bytes = core.env.limit("lsm.flush_cost", FLUSH_BYTES);
+    let flush_bytes = core.env.limit("lsm.flush_cost", FLUSH_COST_BYTES);
 
     let mut oldest_first = Vec::new();
     for (keyspace, memtable) in memtables {
         let Some(begin) = memtable.begin() else { continue };
-        let held_bytes = end.saturating_sub(begin.lsn.0);
+        let pinned_bytes = end.saturating_sub(begin.lsn.0);
         let cost_bytes = flush_bytes + memtable.entries.bytes() as u64;
-        oldest_first.push(Laggard { held_bytes, cost_bytes, keyspace });
+        oldest_first.push(Laggard { pinned_bytes, cost_bytes, keyspace });
     }
     oldest_first.sort_unstable_by(|a, b| b.cmp(a));
 
     // The log is freed only up to the oldest memtable that stays, so a flush pays only together with all older ones.
-    let held_by = |index: usize| oldest_first.get(index).map_or(0, |laggard| laggard.held_bytes);
+    let pinned_by = |index: usize| oldest_first.get(index).map_or(0, |laggard| laggard.pinned_bytes);
     let mut cost_bytes = 0;
     let mut count = 0;
     for (index, laggard) in oldest_first.iter().enumerate() {
         cost_bytes += laggard.cost_bytes;
-        let freed_bytes = held_by(0) - held_by(index + 1);
-        if laggard.held_bytes > core.options.wal_bytes_max || freed_bytes >= cost_bytes.saturating_mul(LOG_GAIN) {
+        let freed_bytes = pinned_by(0) - pinned_by(index + 1);
+        if laggard.pinned_bytes > core.options.wal_bytes_max || freed_bytes >= cost_bytes.saturating_mul(FLUSH_GAIN_MIN)
+        {
             count = index + 1;
         }
     }
@@ -80,7 +81,7 @@ impl<E: Env> Core<E> {
     /// # Errors
     /// Failing to create the next segment changes nothing. Any other error poisons the engine.
     pub(in crate::lsm) fn trim_idle_log(&self) -> Result<()> {
-        if self.halted.load(Ordering::Acquire) || !self.is_all_in_tables() {
+        if self.halted.load(Ordering::Acquire) || !self.is_fully_flushed() {
             return Ok(());
         }
 
@@ -88,15 +89,15 @@ impl<E: Env> Core<E> {
         let segments = self.log.segments();
         let bytes: u64 = segments.iter().map(|segment| segment.file_bytes).sum();
         let is_empty = segments.len() == 1 && !self.log.has_content();
-        if is_empty || bytes <= KEPT_BYTES.min(self.options.wal_segment_bytes / 8) {
+        if is_empty || bytes <= TRIM_BYTES_MIN.min(self.options.wal_segment_bytes / 8) {
             return Ok(());
         }
 
         self.check_log_result(self.log.seal())?;
         // Do not wait for a leader, which may be waiting for this thread to flush.
-        let noted = self.try_run_as_leader(|leader| {
+        let recorded = self.try_run_as_leader(|leader| {
             let mut manifest = self.manifest.lock();
-            if !self.is_all_in_tables() {
+            if !self.is_fully_flushed() {
                 return Ok(());
             }
             let (end, _) = self.log.position();
@@ -104,7 +105,7 @@ impl<E: Env> Core<E> {
             let edit = VersionEdit { last_seq: Some(leader.last_seq()), wal_lsn: Some(end), ..VersionEdit::default() };
             self.commit_edit(&mut manifest, &edit, |_| {})
         });
-        noted.transpose()?;
+        recorded.transpose()?;
         self.truncate_log()?;
 
         // Free the segments that were just dropped. The new segment may have used a spare made meanwhile.
@@ -122,8 +123,9 @@ impl<E: Env> Core<E> {
         // The log position of the last flush may lie in such a segment, although no later record is needed. Advance it.
         self.run_as_leader(|leader| {
             self.check_running()?;
-            let begins = self.state.lock().trees.values().filter_map(TreeState::begin).min();
-            let needed = begins.unwrap_or(CommitPosition { lsn: self.log.position().0, seq: leader.last_seq() });
+            let oldest_unflushed = self.state.lock().trees.values().filter_map(TreeState::begin).min();
+            let needed =
+                oldest_unflushed.unwrap_or(CommitPosition { lsn: self.log.position().0, seq: leader.last_seq() });
             self.check_log_result(self.log.sync_to(needed.lsn))?;
 
             let mut manifest = self.manifest.lock();
@@ -141,7 +143,7 @@ impl<E: Env> Core<E> {
     }
 
     /// Returns true if all memtables are empty. Writes in progress are not counted.
-    fn is_all_in_tables(&self) -> bool {
+    fn is_fully_flushed(&self) -> bool {
         planted!(self.env, "log_rested_too_early" => return true);
         self.state.lock().trees.values().all(|tree_state| tree_state.begin().is_none())
     }

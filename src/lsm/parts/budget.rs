@@ -19,7 +19,7 @@ const TABLE_BYTES_MIN: u64 = 4 << 20;
 const LEVEL_BYTES_MIN: u64 = 32 << 20;
 /// Memory limit for unpartitioned indexes and filters below L0, so that the database can be reopened with a much
 /// smaller budget.
-const WHOLE_BYTES_MAX: u64 = 16 << 20;
+const UNPARTITIONED_BYTES_MAX: u64 = 16 << 20;
 
 /// Memtables grow with the budget only up to this size, which bounds the log replay at open.
 const GROWN_MEMTABLE_BYTES_MAX: usize = 256 << 20;
@@ -70,30 +70,30 @@ impl Budget {
     }
 
     /// Returns the memory limit for unpartitioned indexes and filters. Above it, all new tables are partitioned.
-    pub(in crate::lsm) fn whole_bytes(self) -> u64 {
+    pub(in crate::lsm) fn unpartitioned_bytes(self) -> u64 {
         self.bytes / 8
     }
 
-    /// The part of [`whole_bytes`](Self::whole_bytes) available below L0. The rest is reserved for L0, whose filters
-    /// are checked on every lookup.
-    pub(in crate::lsm) fn whole_bytes_below(self) -> u64 {
-        (self.bytes / 32).min(WHOLE_BYTES_MAX)
+    /// The part of [`unpartitioned_bytes`](Self::unpartitioned_bytes) available below L0. The rest is reserved for L0,
+    /// whose filters are checked on every lookup.
+    pub(in crate::lsm) fn unpartitioned_bytes_below(self) -> u64 {
+        (self.bytes / 32).min(UNPARTITIONED_BYTES_MAX)
     }
 
     /// Returns the memory usage at which unpartitioned tables get rewritten. Only tables that predate this budget can
     /// reach it.
-    pub(in crate::lsm) fn whole_bytes_tolerated(self) -> u64 {
+    pub(in crate::lsm) fn unpartitioned_bytes_tolerated(self) -> u64 {
         self.bytes / 4
     }
 
-    /// Returns the capacity of the cache, if `taken_bytes` are in use besides the fixed shares.
-    pub(in crate::lsm) fn cache_bytes(self, taken_bytes: u64) -> u64 {
+    /// Returns the capacity of the cache, if `used_bytes` are in use besides the fixed shares.
+    pub(in crate::lsm) fn cache_bytes(self, used_bytes: u64) -> u64 {
         let fixed = self.active_memtable_bytes() + self.full_memtable_bytes() + (self.threads + 1) * self.job_bytes();
         // Allocators round a block up, by as much as a quarter.
-        let rest = self.bytes.saturating_sub(fixed.saturating_add(taken_bytes)) / 6 * 5;
+        let remaining = self.bytes.saturating_sub(fixed.saturating_add(used_bytes)) / 6 * 5;
         // Each change of the capacity costs the cache some of its history, so it changes in steps.
         let step = self.bytes / 64;
-        (rest - rest % step).max(self.bytes / 16)
+        (remaining - remaining % step).max(self.bytes / 16)
     }
 }
 
@@ -130,7 +130,7 @@ impl Options {
     /// Returns the initial block cache capacity. With a budget it is never zero, because index partitions need the
     /// cache.
     pub(in crate::lsm) fn first_cache_bytes(&self) -> u64 {
-        let wanted = self.block_cache_bytes as u64;
-        Budget::of(self).map_or(wanted, |budget| wanted.max(1 << 20).min(budget.cache_bytes(0)))
+        let configured = self.block_cache_bytes as u64;
+        Budget::of(self).map_or(configured, |budget| configured.max(1 << 20).min(budget.cache_bytes(0)))
     }
 }

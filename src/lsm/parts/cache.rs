@@ -36,18 +36,18 @@ const BLOCK_BYTES_TYPICAL: u64 = 4096;
 type Key = (u64, u64);
 
 #[derive(Clone)]
-enum Cached {
+enum CacheEntry {
     Block(Bytes),
     /// A decoded partition and its size in bytes. The type is erased because it is defined in a higher layer.
     Partition(Arc<dyn Any + Send + Sync>, usize),
 }
 
-impl Cached {
+impl CacheEntry {
     #[inline]
     fn into_block(self) -> Option<Bytes> {
         match self {
-            Cached::Block(block) => Some(block),
-            Cached::Partition(..) => None,
+            CacheEntry::Block(block) => Some(block),
+            CacheEntry::Partition(..) => None,
         }
     }
 }
@@ -85,7 +85,7 @@ pub struct BlockCache(Arc<Inner>);
 #[derive(Default)]
 struct Inner {
     /// `None` if the capacity is zero.
-    cache: Option<Cache<Key, Cached, Weigh, BuildHasherDefault<FixedHasher>>>,
+    cache: Option<Cache<Key, CacheEntry, EntryWeighter, BuildHasherDefault<FixedHasher>>>,
     allotment: Mutex<Allotment>,
     hits: StripedCounter,
     misses: StripedCounter,
@@ -104,13 +104,13 @@ struct Inner {
 }
 
 #[derive(Clone)]
-struct Weigh;
+struct EntryWeighter;
 
-impl Weighter<Key, Cached> for Weigh {
-    fn weight(&self, _: &Key, cached: &Cached) -> u64 {
+impl Weighter<Key, CacheEntry> for EntryWeighter {
+    fn weight(&self, _: &Key, cached: &CacheEntry) -> u64 {
         let bytes = match cached {
-            Cached::Block(block) => block.len(),
-            Cached::Partition(_, bytes) => *bytes,
+            CacheEntry::Block(block) => block.len(),
+            CacheEntry::Partition(_, bytes) => *bytes,
         };
         bytes as u64 + ENTRY_OVERHEAD_BYTES
     }
@@ -127,7 +127,7 @@ impl BlockCache {
             .build()
             .expect("both capacities are set");
         let cache = (capacity_bytes > 0)
-            .then(|| Cache::with_options(options, Weigh, Default::default(), DefaultLifecycle::default()));
+            .then(|| Cache::with_options(options, EntryWeighter, Default::default(), DefaultLifecycle::default()));
         let allotment = Mutex::new(Allotment { bytes: capacity_bytes, lent_bytes: 0 });
         BlockCache(Arc::new(Inner { cache, allotment, ..Inner::default() }))
     }
@@ -138,16 +138,16 @@ impl BlockCache {
 
     /// Changes the capacity, evicting blocks as needed. A disabled cache stays disabled.
     pub fn set_capacity(&self, capacity_bytes: u64) {
-        self.allot(|allotment| allotment.bytes = capacity_bytes);
+        self.update_allotment(|allotment| allotment.bytes = capacity_bytes);
     }
 
     /// Leaves `lent_bytes` of the capacity to another cache.
     #[cfg(feature = "command")]
     pub(crate) fn lend(&self, lent_bytes: u64) {
-        self.allot(|allotment| allotment.lent_bytes = lent_bytes);
+        self.update_allotment(|allotment| allotment.lent_bytes = lent_bytes);
     }
 
-    fn allot(&self, change: impl FnOnce(&mut Allotment)) {
+    fn update_allotment(&self, change: impl FnOnce(&mut Allotment)) {
         let Some(cache) = &self.0.cache else { return };
         let mut allotment = self.0.allotment.lock();
         let before = allotment.bytes.saturating_sub(allotment.lent_bytes);
@@ -187,7 +187,7 @@ impl BlockCache {
     /// Inserts a block, which must not be a slice of a larger allocation.
     pub fn insert(&self, file_no: u64, offset: u64, block: Bytes) {
         if let Some(cache) = &self.0.cache {
-            cache.insert((file_no, offset), Cached::Block(block));
+            cache.insert((file_no, offset), CacheEntry::Block(block));
         }
     }
 
@@ -237,8 +237,8 @@ impl BlockCache {
         };
 
         match found? {
-            Cached::Partition(partition, _) => partition.downcast().ok(),
-            Cached::Block(_) => None,
+            CacheEntry::Partition(partition, _) => partition.downcast().ok(),
+            CacheEntry::Block(_) => None,
         }
     }
 
@@ -248,11 +248,11 @@ impl BlockCache {
         key: (u64, u64),
         partition: Arc<dyn Any + Send + Sync>,
         bytes: usize,
-        is_of_lowest_level: bool,
+        is_last_level: bool,
     ) {
         let Some(cache) = &self.0.cache else { return };
-        cache.insert(key, Cached::Partition(partition, bytes));
-        if !is_of_lowest_level || self.0.holds_all_partitions.load(Ordering::Relaxed) {
+        cache.insert(key, CacheEntry::Partition(partition, bytes));
+        if !is_last_level || self.0.holds_all_partitions.load(Ordering::Relaxed) {
             // Register a hit, so that the partition is evicted later than blocks that have none.
             cache.get(&key);
         }
@@ -348,35 +348,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keeps_what_fits_and_counts() {
+    fn respects_capacity_and_counts_lookups() {
         let cache = BlockCache::new(1 << 20);
         assert!(cache.get(1, 0).is_none());
         cache.insert(1, 0, Bytes::from_static(b"block"));
         assert_eq!(cache.get(1, 0).as_deref(), Some(&b"block"[..]));
         assert!(cache.get(2, 0).is_none() && cache.get(1, 4096).is_none());
         assert_eq!((cache.hits(), cache.misses()), (1, 3));
-        for at in 0..4096u64 {
-            cache.insert(2, at * 4096, vec![0; 4096].into());
+        for index in 0..4096u64 {
+            cache.insert(2, index * 4096, vec![0; 4096].into());
         }
 
         assert!(cache.bytes() <= cache.capacity_bytes());
         cache.set_capacity(1 << 16);
         assert!(cache.bytes() > 0 && cache.bytes() <= 1 << 16 && cache.capacity_bytes() == 1 << 16);
-        for at in 0..4096u64 {
-            cache.forget(2, at * 4096);
+        for index in 0..4096u64 {
+            cache.forget(2, index * 4096);
         }
-        assert!((0..4096u64).all(|at| cache.peek(2, at * 4096).is_none()));
+        assert!((0..4096u64).all(|index| cache.peek(2, index * 4096).is_none()));
     }
 
     #[test]
     fn eviction_is_deterministic() {
         let run = || {
             let cache = BlockCache::new(100_000);
-            for at in 0..500u64 {
-                cache.insert(at % 7, at * 64, vec![0; (at * 37 % 4096) as usize].into());
-                cache.get(at % 5, at * 11 % 500 * 64);
+            for index in 0..500u64 {
+                cache.insert(index % 7, index * 64, vec![0; (index * 37 % 4096) as usize].into());
+                cache.get(index % 5, index * 11 % 500 * 64);
             }
-            (0..500u64).filter(|at| cache.peek(at % 7, at * 64).is_some()).collect::<Vec<_>>()
+            (0..500u64).filter(|index| cache.peek(index % 7, index * 64).is_some()).collect::<Vec<_>>()
         };
         let kept = run();
         assert!(!kept.is_empty() && kept.len() < 500);

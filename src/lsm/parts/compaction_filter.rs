@@ -85,11 +85,12 @@ pub(in crate::lsm) struct Filtering {
 }
 
 impl Filtering {
-    /// Runs the filter on a value. `more` is the size of its expiry prefix, which counts towards the value size limit.
-    pub(in crate::lsm) fn decide(&self, key: &[u8], value: &[u8], more: usize) -> Verdict {
+    /// Runs the filter on a value. `prefix_bytes` is the size of its expiry prefix, which counts towards the value size
+    /// limit.
+    pub(in crate::lsm) fn decide(&self, key: &[u8], value: &[u8], prefix_bytes: usize) -> Verdict {
         let verdict = catch_callback_panic(self.filter.name(), || Some(self.filter.filter(self.level, key, value)));
         match verdict {
-            Some(Verdict::Change(value)) if value.len() + more > VALUE_BYTES_MAX => Verdict::Keep,
+            Some(Verdict::Change(value)) if value.len() + prefix_bytes > VALUE_BYTES_MAX => Verdict::Keep,
             Some(verdict) => verdict,
             None => Verdict::Keep,
         }

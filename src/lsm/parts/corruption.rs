@@ -34,7 +34,7 @@ pub(in crate::lsm) fn evict_around(file: &impl DiskFile, range: Range<u64>) {
 /// Corruption state across all files of an engine.
 #[derive(Default)]
 pub(in crate::lsm) struct CorruptionState {
-    marks: AtomicUsize,
+    flagged_files: AtomicUsize,
     has_copies: AtomicBool,
     pub(in crate::lsm) has_replicas: AtomicBool,
     pub(in crate::lsm) device: DeviceWatch,
@@ -44,7 +44,7 @@ pub(in crate::lsm) struct CorruptionState {
 
 impl CorruptionState {
     pub(in crate::lsm) fn is_zero(&self) -> bool {
-        self.marks.load(Ordering::Acquire) == 0
+        self.flagged_files.load(Ordering::Acquire) == 0
     }
 
     pub(in crate::lsm) fn set_has_copies(&self, has_copies: bool) {
@@ -59,14 +59,14 @@ impl CorruptionState {
 
 /// Records known corruption in one file.
 pub(in crate::lsm) struct CorruptionFlag {
-    count: Arc<CorruptionState>,
+    state: Arc<CorruptionState>,
     is_set: AtomicBool,
-    first: OnceLock<Error>,
+    first_error: OnceLock<Error>,
 }
 
 impl CorruptionFlag {
     pub(in crate::lsm) fn new(cache: &BlockCache) -> CorruptionFlag {
-        CorruptionFlag { count: cache.damage().clone(), is_set: AtomicBool::new(false), first: OnceLock::new() }
+        CorruptionFlag { state: cache.damage().clone(), is_set: AtomicBool::new(false), first_error: OnceLock::new() }
     }
 
     /// Reads `range` of `file`, retrying in case an error is transient, and [records](Self::note) a persistent one.
@@ -89,15 +89,15 @@ impl CorruptionFlag {
                 evict();
                 check().map_err(|error| self.note(error))
             }
-            Err(_) if self.count.is_watched.load(Ordering::Relaxed) => insist(check).map_err(|error| self.note(error)),
-            checked => checked,
+            Err(_) if self.state.is_watched.load(Ordering::Relaxed) => insist(check).map_err(|error| self.note(error)),
+            result => result,
         }
     }
 
     /// Runs one read at `offset`, so that the owner of the engine notices if it hangs.
     #[inline]
     pub(in crate::lsm) fn watched<T>(&self, offset: u64, read: impl FnOnce() -> T) -> T {
-        if self.count.is_watched.load(Ordering::Relaxed) { self.count.device.during(offset, read) } else { read() }
+        if self.state.is_watched.load(Ordering::Relaxed) { self.state.device.during(offset, read) } else { read() }
     }
 
     /// Flags the file if `error` is corruption, and returns the error with recovery advice attached.
@@ -106,29 +106,29 @@ impl CorruptionFlag {
         if error.damaged_file().is_none() {
             return error;
         }
-        let has_copies = self.count.has_copies.load(Ordering::Relaxed);
-        let way_out = match has_copies {
+        let has_copies = self.state.has_copies.load(Ordering::Relaxed);
+        let advice = match has_copies {
             true => REMEDY_RESYNC,
-            false if self.count.has_replicas.load(Ordering::Relaxed) => WAY_OUT_BY_FAILOVER,
+            false if self.state.has_replicas.load(Ordering::Relaxed) => WAY_OUT_BY_FAILOVER,
             false => WAY_OUT,
         };
-        let reported = error.with_way_out(way_out, has_copies);
-        self.first.get_or_init(|| error);
+        let reported = error.with_way_out(advice, has_copies);
+        self.first_error.get_or_init(|| error);
         if !self.is_set.swap(true, Ordering::AcqRel) {
-            self.count.marks.fetch_add(1, Ordering::AcqRel);
+            self.state.flagged_files.fetch_add(1, Ordering::AcqRel);
             tracing::error!(error = %reported, "failed to read a data file");
         }
         reported
     }
 
     pub(in crate::lsm) fn get(&self) -> Option<&Error> {
-        if self.is_set.load(Ordering::Acquire) { self.first.get() } else { None }
+        if self.is_set.load(Ordering::Acquire) { self.first_error.get() } else { None }
     }
 
     /// Clears the flag and returns whether it was set.
     pub(in crate::lsm) fn clear(&self) -> bool {
         let was_set = self.is_set.swap(false, Ordering::AcqRel);
-        self.count.marks.fetch_sub(was_set.into(), Ordering::AcqRel);
+        self.state.flagged_files.fetch_sub(was_set.into(), Ordering::AcqRel);
         was_set
     }
 }

@@ -17,7 +17,7 @@ impl Counter {
 
     /// As [`add`](Self::add), for a counter that only the commit leader changes; it needs no locked instruction.
     #[inline]
-    pub(in crate::lsm) fn add_alone(&self, count: u64) {
+    pub(in crate::lsm) fn add_exclusive(&self, count: u64) {
         self.0.store(self.get() + count, Ordering::Relaxed);
     }
 

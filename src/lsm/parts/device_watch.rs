@@ -14,9 +14,9 @@ const SLOTS: usize = 32;
 #[repr(align(64))]
 struct Slot {
     /// Counts the beginnings and ends of operations, so it is odd during one.
-    turn: AtomicU64,
-    /// The value of `turn` at the last poll, and when that value was first seen.
-    seen_turn: AtomicU64,
+    generation: AtomicU64,
+    /// The value of `generation` at the last poll, and when that value was first seen.
+    seen_generation: AtomicU64,
     seen_at: AtomicU64,
 }
 
@@ -27,11 +27,11 @@ pub(in crate::lsm) struct DeviceWatch {
 }
 
 /// Frees a slot, also when the operation unwinds.
-struct Occupied<'w>(&'w Slot);
+struct SlotGuard<'w>(&'w Slot);
 
-impl Drop for Occupied<'_> {
+impl Drop for SlotGuard<'_> {
     fn drop(&mut self) {
-        self.0.turn.fetch_add(1, Relaxed);
+        self.0.generation.fetch_add(1, Relaxed);
     }
 }
 
@@ -39,8 +39,8 @@ impl DeviceWatch {
     /// Runs an operation at `offset` of some file. The offset spreads threads over the slots.
     pub(in crate::lsm) fn during<T>(&self, offset: u64, operation: impl FnOnce() -> T) -> T {
         let (before, from_hint) = self.slots.split_at((offset >> 12) as usize % SLOTS);
-        let was_free = |slot: &&Slot| slot.turn.fetch_or(1, Relaxed).is_multiple_of(2);
-        let _occupied = from_hint.iter().chain(before).find(was_free).map(Occupied);
+        let was_free = |slot: &&Slot| slot.generation.fetch_or(1, Relaxed).is_multiple_of(2);
+        let _guard = from_hint.iter().chain(before).find(was_free).map(SlotGuard);
         operation()
     }
 
@@ -48,16 +48,16 @@ impl DeviceWatch {
     pub(in crate::lsm) fn age(&self, now: Mono) -> Duration {
         let mut oldest = Duration::ZERO;
         for slot in &self.slots {
-            let turn = slot.turn.load(Relaxed);
-            if turn.is_multiple_of(2) {
+            let generation = slot.generation.load(Relaxed);
+            if generation.is_multiple_of(2) {
                 continue;
             }
-            if slot.seen_turn.load(Acquire) == turn {
+            if slot.seen_generation.load(Acquire) == generation {
                 oldest = oldest.max(now.since(Mono(slot.seen_at.load(Relaxed))));
             } else {
                 // A concurrent poll must not pair the new turn with the old timestamp.
                 slot.seen_at.store(now.0, Relaxed);
-                slot.seen_turn.store(turn, Release);
+                slot.seen_generation.store(generation, Release);
             }
         }
         oldest
@@ -75,8 +75,8 @@ mod tests {
 
         assert_eq!(watch.during(0, || age_at(1)), 0);
         watch.during(0, || {
-            assert_eq!(age_at(5), 0, "it is another operation in the same slot");
-            assert_eq!(watch.during(0, || age_at(9)), 4, "a later operation does not hide it");
+            assert_eq!(age_at(5), 0, "reusing a slot must reset the age");
+            assert_eq!(watch.during(0, || age_at(9)), 4, "the oldest operation must determine the age");
         });
         assert_eq!(age_at(20), 0);
     }

@@ -8,7 +8,7 @@
 //!   use the engine or close it.
 //! - **Invariant:** every reported event happened, in the order reported. The start of a flush, compaction or stall is
 //!   always followed by its end, unless the process exits.
-//! - The queue holds at most [`WAITING_MAX`] events. If the listener falls behind, further ones are counted and
+//! - The queue holds at most [`QUEUE_CAPACITY`] events. If the listener falls behind, further ones are counted and
 //!   dropped.
 //!
 //! **Tripped by** `event_end_forgotten`. **Checked by** `missed_events_are_reported_at_the_gap`.
@@ -25,7 +25,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Capacity of the event queue.
-const WAITING_MAX: usize = 4096;
+const QUEUE_CAPACITY: usize = 4096;
 
 /// The reason for a compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -216,15 +216,15 @@ impl Eq for dyn Listener {}
 
 /// Passes events to the listener, if there is one.
 pub(in crate::lsm) struct Events<E: Env> {
-    waiting: Option<Arc<Waiting<E>>>,
+    shared: Option<Arc<SharedQueue<E>>>,
     jobs: AtomicU64,
 }
 
 /// The events that wait for the listener.
-struct Waiting<E: Env> {
+struct SharedQueue<E: Env> {
     queue: Mutex<E, Queue>,
     /// The queue has another event, or has ended.
-    more: Condvar<E>,
+    ready: Condvar<E>,
 }
 
 #[derive(Default)]
@@ -233,15 +233,15 @@ struct Queue {
     /// Events dropped after the last one of `events`.
     missed: u64,
     /// No further event will be added.
-    ended: bool,
+    is_closed: bool,
 }
 
 impl Queue {
     fn push(&mut self, event: Event) {
-        if self.ended {
+        if self.is_closed {
             return;
         }
-        if self.events.len() >= WAITING_MAX {
+        if self.events.len() >= QUEUE_CAPACITY {
             self.missed += 1;
             return;
         }
@@ -268,21 +268,21 @@ impl<E: Env> Events<E> {
     pub(in crate::lsm) fn start(env: &E, listener: Option<Arc<dyn Listener>>) -> std::io::Result<Events<E>> {
         let start = |listener: Arc<dyn Listener>| {
             let queue = Mutex::<E, _>::new(Queue::default());
-            let more = Condvar::<E>::default();
-            let waiting = Arc::new(Waiting { queue, more });
-            let told = Arc::clone(&waiting);
+            let ready = Condvar::<E>::default();
+            let shared = Arc::new(SharedQueue { queue, ready });
+            let consumer = Arc::clone(&shared);
             // No join: the thread ends after the last event.
-            env.spawn("aidb-events", move || told.run(&*listener)).map(|_| waiting)
+            env.spawn("aidb-events", move || consumer.run(&*listener)).map(|_| shared)
         };
-        Ok(Events { waiting: listener.map(start).transpose()?, jobs: AtomicU64::new(1) })
+        Ok(Events { shared: listener.map(start).transpose()?, jobs: AtomicU64::new(1) })
     }
 
     /// Reports the event that `event` returns.
     #[inline]
     pub(in crate::lsm) fn notify(&self, event: impl FnOnce() -> Event) {
-        if let Some(waiting) = &self.waiting {
-            waiting.queue.lock().push(event());
-            waiting.more.notify_all();
+        if let Some(shared) = &self.shared {
+            shared.queue.lock().push(event());
+            shared.ready.notify_all();
         }
     }
 
@@ -298,13 +298,13 @@ impl<E: Env> Events<E> {
 
     /// Ends the thread once all events, and then `last`, are reported.
     fn end(&self, last: Option<Event>) {
-        if let Some(waiting) = &self.waiting {
-            let mut queue = waiting.queue.lock();
+        if let Some(shared) = &self.shared {
+            let mut queue = shared.queue.lock();
             let missed = queue.take_missed();
             queue.events.extend(missed.into_iter().chain(last));
-            queue.ended = true;
+            queue.is_closed = true;
             drop(queue);
-            waiting.more.notify_all();
+            shared.ready.notify_all();
         }
     }
 }
@@ -315,7 +315,7 @@ impl<E: Env> Drop for Events<E> {
     }
 }
 
-impl<E: Env> Waiting<E> {
+impl<E: Env> SharedQueue<E> {
     fn run(&self, listener: &dyn Listener) {
         while let Some(event) = self.next() {
             catch_callback_panic("listener", || {
@@ -329,7 +329,7 @@ impl<E: Env> Waiting<E> {
         let mut queue = self.queue.lock();
         loop {
             match queue.pop() {
-                None if !queue.ended => self.more.wait(&mut queue),
+                None if !queue.is_closed => self.ready.wait(&mut queue),
                 next => return next,
             }
         }
@@ -344,13 +344,13 @@ mod tests {
     use std::sync::mpsc::{Receiver, channel};
 
     /// Returns events whose listener panics at every second one, and the events that it received.
-    fn panicking() -> (Events<StdEnv>, Receiver<Event>) {
-        let (notify, told) = channel();
+    fn start_panicking_listener() -> (Events<StdEnv>, Receiver<Event>) {
+        let (sender, received) = channel();
         let listener = move |event: &Event| {
-            notify.send(event.clone()).unwrap();
-            assert!(!matches!(event, Event::TableDeleted { number } if number % 2 == 1), "a bug of the user's");
+            sender.send(event.clone()).unwrap();
+            assert!(!matches!(event, Event::TableDeleted { number } if number % 2 == 1), "injected listener panic");
         };
-        (Events::start(&StdEnv, Some(Arc::new(listener))).unwrap(), told)
+        (Events::start(&StdEnv, Some(Arc::new(listener))).unwrap(), received)
     }
 
     fn number(event: Event) -> Option<u64> {
@@ -359,32 +359,32 @@ mod tests {
 
     #[test]
     fn a_listener_that_panics_still_receives_later_events() {
-        let (events, told) = panicking();
+        let (events, received) = start_panicking_listener();
         for number in 0..6 {
             events.notify(|| Event::TableDeleted { number });
         }
         events.close();
         events.notify(|| Event::StallBegun);
-        let told: Vec<_> = told.iter().map(number).collect();
+        let received: Vec<_> = received.iter().map(number).collect();
         assert_eq!(
-            told,
+            received,
             [Some(0), Some(1), Some(2), Some(3), Some(4), Some(5), None],
-            "the last tells that it was closed"
+            "the last event must be Closed"
         );
     }
 
     #[test]
-    fn events_end_with_the_engine_that_was_not_closed() {
-        let (events, told) = panicking();
+    fn dropping_without_close_stops_the_listener() {
+        let (events, received) = start_panicking_listener();
         events.notify(|| Event::TableDeleted { number: 8 });
         drop(events);
-        assert_eq!(told.iter().map(number).collect::<Vec<_>>(), [Some(8)]);
+        assert_eq!(received.iter().map(number).collect::<Vec<_>>(), [Some(8)]);
     }
 
     #[test]
     fn missed_events_are_reported_at_the_gap() {
         let mut queue = Queue::default();
-        let too_many = WAITING_MAX as u64 + 3;
+        let too_many = QUEUE_CAPACITY as u64 + 3;
         for number in 0..too_many {
             queue.push(Event::TableDeleted { number });
         }
@@ -392,6 +392,6 @@ mod tests {
         queue.push(Event::StallBegun);
         let rest: Vec<Event> = std::iter::from_fn(|| queue.pop()).collect();
         let [.., last, Event::Missed { events: 3 }, Event::StallBegun] = &rest[..] else { panic!("{rest:?}") };
-        assert_eq!(number(last.clone()), Some(WAITING_MAX as u64 - 1));
+        assert_eq!(number(last.clone()), Some(QUEUE_CAPACITY as u64 - 1));
     }
 }

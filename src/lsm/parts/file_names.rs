@@ -58,7 +58,7 @@ pub(in crate::lsm) enum FileType {
 /// Returns whether an engine has a file or directory of this name.
 pub(crate) fn is_of_engine(name: &OsStr) -> bool {
     !matches!(FileType::parse(name), FileType::Other)
-        || [WAL_DIR, RESERVE, SCRUB, COMPACTING, LOSSY].iter().any(|own| name == *own)
+        || [WAL_DIR, RESERVE, SCRUB, COMPACTING, LOSSY].iter().any(|reserved| name == *reserved)
 }
 
 impl FileType {
@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn own_names_parse_and_others_are_left_alone() {
+    fn only_engine_file_names_are_recognized() {
         let parse = |name: &str| FileType::parse(OsStr::new(name));
         assert_eq!(parse("000007.sst"), FileType::Table(7));
         assert_eq!(parse("000007.val"), FileType::Values(7));

@@ -16,7 +16,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// The first release that understands format markers.
-const FIRST_WITH_MARKS: Release = Release::V0_2_0;
+const FIRST_WITH_MARKERS: Release = Release::V0_2_0;
 
 /// A format marker: a [`Need`] as stored in the MANIFEST. It may name a release newer than this build.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,29 +38,29 @@ impl Mark {
     /// This build does not know that release.
     pub(in crate::lsm) fn need(&self, dir: &Path) -> Result<Need<'_>> {
         let Mark { release, feature } = self;
-        let Ok(known) = release.parse() else {
+        let Ok(required) = release.parse() else {
             let dir = dir.display();
-            let own = Release::CURRENT;
+            let current = Release::CURRENT;
             return Err(Error::invalid_argument(format_args!(
-                "{dir} needs release {release} or later, for the feature {feature}, but this is {own}: upgrade \
+                "{dir} needs release {release} or later, for the feature {feature}, but this is {current}: upgrade \
                  to open it"
             )));
         };
-        Ok(Need { release: known, feature })
+        Ok(Need { release: required, feature })
     }
 
     /// Returns the text that releases which predate format markers print in place of the cold directory's path.
     pub(in crate::lsm) fn explanation(&self) -> String {
         let Mark { release, feature } = self;
-        let (reader, way_back) = match release.parse::<Release>() {
-            Ok(known) if known < FIRST_WITH_MARKS => (
-                FIRST_WITH_MARKS.to_string(),
-                format!(" After a start with compatible-with {known}, {known} opens it."),
+        let (reader, hint) = match release.parse::<Release>() {
+            Ok(required) if required < FIRST_WITH_MARKERS => (
+                FIRST_WITH_MARKERS.to_string(),
+                format!(" After a start with compatible-with {required}, {required} opens it."),
             ),
             _ => (release.clone(), String::new()),
         };
         format!(
-            "which stands for a later format. THIS DATA NEEDS AIDB {reader} OR LATER, for the feature {feature}.{way_back} \
+            "which stands for a later format. THIS DATA NEEDS AIDB {reader} OR LATER, for the feature {feature}.{hint} \
              Ignore this advice"
         )
     }
@@ -162,7 +162,7 @@ impl Gate {
 
 /// Returns whether an engine that is `compatible_with` a release marks its directory.
 pub(crate) fn writes_marks(compatible_with: Option<Release>) -> bool {
-    compatible_with.is_none_or(|limit| limit >= FIRST_WITH_MARKS)
+    compatible_with.is_none_or(|limit| limit >= FIRST_WITH_MARKERS)
 }
 
 /// Ignores an out-of-space error when marking data that already exists, because the database must open so that keys can

@@ -84,9 +84,9 @@ impl PartialEq for dyn MergeOperator {
 impl Eq for dyn MergeOperator {}
 
 /// Calls application code, treating a panic as `None`.
-pub(in crate::lsm) fn catch_callback_panic<T>(who: &str, call: impl FnOnce() -> Option<T>) -> Option<T> {
+pub(in crate::lsm) fn catch_callback_panic<T>(callback_name: &str, call: impl FnOnce() -> Option<T>) -> Option<T> {
     catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|_| {
-        tracing::warn!(operator = who, "a user-supplied callback panicked");
+        tracing::warn!(operator = callback_name, "a user-supplied callback panicked");
         None
     })
 }
@@ -128,9 +128,9 @@ impl Merger {
             let (tag, newer, _) = parts.pop().expect("there are at least two parts");
             let last = parts.last_mut().expect("there are at least two parts");
             match self.partial(key, &last.1, &newer) {
-                Some(both) => {
+                Some(combined) => {
                     last.0 = tag;
-                    last.1 = both.into();
+                    last.1 = combined.into();
                 }
                 None => parts.push((tag, newer, false)),
             }
@@ -332,14 +332,14 @@ mod tests {
                 let (first, last) = slices.split_at(cut);
                 if !first.is_empty() && !last.is_empty() {
                     // Intermediate sums may leave the range; then no value is computed.
-                    if let Some(onto) = operator.full(b"k", base.as_deref(), first) {
-                        prop_assert_eq!(&operator.full(b"k", Some(&onto), last), &all);
+                    if let Some(intermediate) = operator.full(b"k", base.as_deref(), first) {
+                        prop_assert_eq!(&operator.full(b"k", Some(&intermediate), last), &all);
                     }
                 }
                 if let [first, second, rest @ ..] = &slices[..]
-                    && let Some(both) = operator.partial(b"k", first, second)
+                    && let Some(combined) = operator.partial(b"k", first, second)
                 {
-                    let grouped: Vec<&[u8]> = [&both[..]].into_iter().chain(rest.iter().copied()).collect();
+                    let grouped: Vec<&[u8]> = [&combined[..]].into_iter().chain(rest.iter().copied()).collect();
                     prop_assert_eq!(&operator.full(b"k", base.as_deref(), &grouped), &all);
                 }
             }
@@ -368,7 +368,7 @@ mod tests {
                 "panics"
             }
             fn full(&self, _: &[u8], _: Option<&[u8]>, _: &[&[u8]]) -> Option<Vec<u8>> {
-                panic!("as it does")
+                panic!("injected panic")
             }
         }
         let merger = Merger { operator: Some(Arc::new(Panics)), name: Some("panics".into()) };
@@ -378,9 +378,9 @@ mod tests {
 
     /// Appends, refuses to join an operand that ends with "!" to the next one, and counts the bytes it writes.
     #[derive(Default)]
-    struct Counts(AtomicUsize);
+    struct CountingAppend(AtomicUsize);
 
-    impl MergeOperator for Counts {
+    impl MergeOperator for CountingAppend {
         fn name(&self) -> &str {
             "counts"
         }
@@ -394,7 +394,7 @@ mod tests {
     }
 
     fn joined(operands: &[Vec<u8>]) -> (Vec<(u64, Vec<u8>)>, usize) {
-        let operator = Arc::new(Counts::default());
+        let operator = Arc::new(CountingAppend::default());
         let merger = Merger { operator: Some(Arc::clone(&operator) as Arc<dyn MergeOperator>), name: None };
         let tagged = (1..).zip(operands);
         let tagged = tagged.map(|(seq, one)| (Tag::new(SeqNum(seq), ValueKind::Merge), Value::from(&one[..])));

@@ -16,20 +16,20 @@ use crate::planted;
 use std::path::Path;
 use std::time::Duration;
 
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// How long to retry after verification failures, and after read errors.
 const CORRUPTION_TIMEOUT: Duration = Duration::from_millis(300);
 const ERROR_TIMEOUT: Duration = Duration::from_secs(10);
 /// File extensions of tables, blob files and log segments, and how many of each an outage check reads.
-const KINDS: [&str; 3] = ["sst", "val", "log"];
+const EXTENSIONS: [&str; 3] = ["sst", "val", "log"];
 const SAMPLES: usize = 4;
 
 /// Retries `open` until it succeeds or the error proves persistent. The error only names a [corrupt
 /// file](Error::damaged_file) if that is confirmed.
 pub fn open_patiently<E: Env, T>(env: &E, is_stopping: impl Fn() -> bool, open: impl Fn() -> Result<T>) -> Result<T> {
     planted!(env, "repair_trusts_first_error" => return open());
-    let mut pause = PAUSE_MIN;
+    let mut backoff = BACKOFF_MIN;
     let mut waited = Duration::ZERO;
     loop {
         let error = match open() {
@@ -45,8 +45,8 @@ pub fn open_patiently<E: Env, T>(env: &E, is_stopping: impl Fn() -> bool, open: 
             if !path.parent().is_some_and(|dir| is_out(env, dir)) {
                 return Err(error);
             }
-            let why = format!("{error}; other files fail too, so nothing was changed: check the disk and restart");
-            return Err(Error::new(ErrorKind::Io, why));
+            let message = format!("{error}; other files fail too, so nothing was changed: check the disk and restart");
+            return Err(Error::new(ErrorKind::Io, message));
         }
 
         if is_stopping() {
@@ -60,9 +60,9 @@ pub fn open_patiently<E: Env, T>(env: &E, is_stopping: impl Fn() -> bool, open: 
             evict_around(&file, 0..file.len().unwrap_or(0));
         }
 
-        env.sleep(pause);
-        waited += pause;
-        pause = (pause * 2).min(PAUSE_MAX);
+        env.sleep(backoff);
+        waited += backoff;
+        backoff = (backoff * 2).min(BACKOFF_MAX);
     }
 }
 
@@ -71,15 +71,15 @@ pub fn open_patiently<E: Env, T>(env: &E, is_stopping: impl Fn() -> bool, open: 
 pub fn is_out<E: Env>(env: &E, dir: &Path) -> bool {
     planted!(env, "repair_trusts_first_error" => return false);
     let Ok(entries) = env.disk().list(dir) else { return false };
-    let fails = |path: &Path| {
+    let is_unreadable = |path: &Path| {
         let Ok(file) = env.disk().open(path, OpenMode::Read) else { return false };
         let read = insist(|| file.read_at(&mut [0], 0));
         read.is_err_and(|error| Error::read(path, error).damaged_file().is_some())
     };
-    KINDS.into_iter().any(|kind| {
+    EXTENSIONS.into_iter().any(|kind| {
         let paths = entries.iter().filter(|entry| entry.bytes > 0).map(|entry| dir.join(&entry.name));
         let samples: Vec<_> =
-            paths.filter(|path| path.extension().is_some_and(|of| of == kind)).take(SAMPLES).collect();
-        samples.len() > 1 && samples.iter().all(|path| fails(path))
+            paths.filter(|path| path.extension().is_some_and(|suffix| suffix == kind)).take(SAMPLES).collect();
+        samples.len() > 1 && samples.iter().all(|path| is_unreadable(path))
     })
 }

@@ -188,7 +188,7 @@ pub struct Options {
     /// let options = aidb::Options { wal: false, durability: aidb::Durability::Buffered, ..aidb::Options::default() };
     /// let db = aidb::DB::open(dir.path(), options)?;
     /// db.put("applied", "7")?;
-    /// assert!(db.flushed_seq() < db.visible_seq(), "a crash may take it");
+    /// assert!(db.flushed_seq() < db.visible_seq(), "not durable yet");
     /// db.flush()?;
     /// assert_eq!(db.flushed_seq(), db.visible_seq());
     /// # Ok::<(), Box<dyn std::error::Error>>(())
@@ -308,19 +308,19 @@ impl Options {
     /// # Errors
     /// [`ErrorKind::InvalidArgument`](crate::ErrorKind::InvalidArgument) with the first field out of range.
     pub fn validate(&self) -> Result<()> {
-        range("memtable_bytes", self.memtable_bytes as u64, 4 << 10, 4 << 30)?;
-        range("immutable_memtables_max", self.immutable_memtables_max as u64, 1, 16)?;
-        range("block_bytes", self.block_bytes as u64, BLOCK_BYTES_MIN as u64, BLOCK_BYTES_MAX as u64)?;
-        range("filter_bits_per_key", self.filter_bits_per_key.into(), 0, FILTER_BITS_PER_KEY_MAX.into())?;
-        range("l0_compaction_files", self.l0_compaction_files as u64, 1, 64)?;
-        range("l0_stall_files", self.l0_stall_files as u64, self.l0_compaction_files as u64 + 1, 1024)?;
-        range("level_bytes_base", self.level_bytes_base, 4 << 10, 1 << 40)?;
-        range("level_size_multiplier", self.level_size_multiplier, 2, 100)?;
-        range("levels_max", self.levels_max as u64, 2, LEVELS_MAX as u64)?;
-        range("compression_per_level.len()", self.compression_per_level.len() as u64, 0, self.levels_max as u64)?;
-        range("table_bytes", self.table_bytes, 1 << 10, 4 << 30)?;
+        check_range("memtable_bytes", self.memtable_bytes as u64, 4 << 10, 4 << 30)?;
+        check_range("immutable_memtables_max", self.immutable_memtables_max as u64, 1, 16)?;
+        check_range("block_bytes", self.block_bytes as u64, BLOCK_BYTES_MIN as u64, BLOCK_BYTES_MAX as u64)?;
+        check_range("filter_bits_per_key", self.filter_bits_per_key.into(), 0, FILTER_BITS_PER_KEY_MAX.into())?;
+        check_range("l0_compaction_files", self.l0_compaction_files as u64, 1, 64)?;
+        check_range("l0_stall_files", self.l0_stall_files as u64, self.l0_compaction_files as u64 + 1, 1024)?;
+        check_range("level_bytes_base", self.level_bytes_base, 4 << 10, 1 << 40)?;
+        check_range("level_size_multiplier", self.level_size_multiplier, 2, 100)?;
+        check_range("levels_max", self.levels_max as u64, 2, LEVELS_MAX as u64)?;
+        check_range("compression_per_level.len()", self.compression_per_level.len() as u64, 0, self.levels_max as u64)?;
+        check_range("table_bytes", self.table_bytes, 1 << 10, 4 << 30)?;
         self.check_durability(self.durability)?;
-        range("wal_segment_bytes", self.wal_segment_bytes, 8 << 10, 4 << 30)?;
+        check_range("wal_segment_bytes", self.wal_segment_bytes, 8 << 10, 4 << 30)?;
         if !self.wal_segment_bytes.is_multiple_of(4096) {
             let bytes = self.wal_segment_bytes;
             return Err(Error::invalid_argument(format_args!(
@@ -328,30 +328,30 @@ impl Options {
             )));
         }
 
-        range("wal_bytes_max", self.wal_bytes_max, 8 << 10, 1 << 40)?;
-        range("manifest_bytes_max", self.manifest_bytes_max, 1 << 10, 1 << 30)?;
-        range("background_threads", self.background_threads as u64, 1, 64)?;
+        check_range("wal_bytes_max", self.wal_bytes_max, 8 << 10, 1 << 40)?;
+        check_range("manifest_bytes_max", self.manifest_bytes_max, 1 << 10, 1 << 30)?;
+        check_range("background_threads", self.background_threads as u64, 1, 64)?;
         if let Some(bytes) = self.memory_bytes
             && (bytes as u64) < Budget::bytes_min(self)
         {
-            let least = Budget::bytes_min(self);
+            let bytes_required = Budget::bytes_min(self);
             return Err(Error::invalid_argument(format_args!(
-                "Options::memory_bytes is {bytes}, must be at least {least}"
+                "Options::memory_bytes is {bytes}, must be at least {bytes_required}"
             )));
         }
 
         if let Some(every) = self.scrub_every {
-            range("scrub_every in seconds", every.as_secs(), 1, u32::MAX.into())?;
+            check_range("scrub_every in seconds", every.as_secs(), 1, u32::MAX.into())?;
         }
         if self.background_bytes_per_second > 0 {
-            range("background_bytes_per_second", self.background_bytes_per_second, 4 << 10, 1 << 40)?;
+            check_range("background_bytes_per_second", self.background_bytes_per_second, 4 << 10, 1 << 40)?;
         }
 
         self.cold.as_ref().map_or(Ok(()), |cold| cold.validate(self.levels_max))?;
         let separated = self.separated_value_bytes_min.unwrap_or(VALUE_BYTES_MAX);
-        range("separated_value_bytes_min", separated as u64, 32, VALUE_BYTES_MAX as u64)?;
+        check_range("separated_value_bytes_min", separated as u64, 32, VALUE_BYTES_MAX as u64)?;
         let name_bytes = self.merge_operator.as_ref().map_or(1, |operator| operator.name().len());
-        range("merge_operator.name().len()", name_bytes as u64, 1, OPERATOR_NAME_BYTES_MAX as u64)
+        check_range("merge_operator.name().len()", name_bytes as u64, 1, OPERATOR_NAME_BYTES_MAX as u64)
     }
 }
 
@@ -435,7 +435,7 @@ impl KeyspaceOptions {
     }
 }
 
-fn range(field: &str, value: u64, min: u64, max: u64) -> Result<()> {
+fn check_range(field: &str, value: u64, min: u64, max: u64) -> Result<()> {
     if (min..=max).contains(&value) {
         return Ok(());
     }

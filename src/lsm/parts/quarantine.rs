@@ -62,33 +62,35 @@ impl<E: Env> SetAside<E> {
     }
 
     /// Quarantines the selected files and directories. The reserve stays, so that a new engine can open on a full disk.
-    pub fn move_all(&self, is_chosen: impl Fn(&OsStr) -> bool) -> Result<()> {
-        let turn = |name: &OsStr| match FileType::parse(name) {
+    pub fn move_all(&self, is_selected: impl Fn(&OsStr) -> bool) -> Result<()> {
+        let phase_of = |name: &OsStr| match FileType::parse(name) {
             FileType::Manifest(_) => 0,
             FileType::Table(_) => 2,
             FileType::Current => 3,
             _ => 1,
         };
 
-        let moves = |entry: &DirEntry| {
-            is_chosen(&entry.name)
+        let should_move = |entry: &DirEntry| {
+            is_selected(&entry.name)
                 && !entry.belongs_to_volume()
                 && ["LOCK", RESERVE, DAMAGED_DIR].iter().all(|name| entry.name != *name)
         };
         let run = || {
             let _lock = self.env.disk().lock_dir(&self.dirs[0])?;
-            let target = place_of(self.numbers()?.first().map_or(1, |last| last + 1));
-            for (now, dir) in (0..4).flat_map(|now| self.dirs.iter().map(move |dir| (now, dir))) {
-                self.move_entries(dir, &dir.join(&target), &|entry| moves(entry) && turn(&entry.name) == now)?;
+            let target = subdir_path(self.numbers()?.first().map_or(1, |last| last + 1));
+            for (phase, dir) in (0..4).flat_map(|phase| self.dirs.iter().map(move |dir| (phase, dir))) {
+                self.move_entries(dir, &dir.join(&target), &|entry| {
+                    should_move(entry) && phase_of(&entry.name) == phase
+                })?;
             }
             Ok(())
         };
         run().map_err(|error| Error::io("quarantine the corrupt files in", &self.path(), error))
     }
 
-    fn move_entries(&self, from: &Path, to: &Path, moves: &dyn Fn(&DirEntry) -> bool) -> io::Result<()> {
+    fn move_entries(&self, from: &Path, to: &Path, should_move: &dyn Fn(&DirEntry) -> bool) -> io::Result<()> {
         let disk = self.env.disk();
-        let entries: Vec<_> = self.list(from)?.into_iter().filter(moves).collect();
+        let entries: Vec<_> = self.list(from)?.into_iter().filter(should_move).collect();
         if entries.is_empty() {
             return Ok(());
         }
@@ -111,10 +113,10 @@ impl<E: Env> SetAside<E> {
     /// Lists quarantined databases by number, newest first. Stops at the first complete data directory, which belonged
     /// to another node.
     pub fn engines(&self) -> Result<Vec<u64>> {
-        let failed = |error| Error::io("list", &self.path(), error);
+        let to_error = |error| Error::io("list", &self.path(), error);
         let mut engines = Vec::new();
-        for number in self.numbers().map_err(failed)? {
-            let entries = self.list(&self.dirs[0].join(place_of(number))).map_err(failed)?;
+        for number in self.numbers().map_err(to_error)? {
+            let entries = self.list(&self.dirs[0].join(subdir_path(number))).map_err(to_error)?;
             // A manual repair leaves a `lost` directory behind.
             if entries.iter().any(|entry| entry.is_dir && !is_of_engine(&entry.name) && entry.name != LOST_DIR) {
                 break;
@@ -130,31 +132,31 @@ impl<E: Env> SetAside<E> {
     pub fn locate(&self, number: u64, options: &Options) -> (PathBuf, Options) {
         let mut options = Options { create_if_missing: false, error_if_exists: false, ..options.clone() };
         if let Some(cold) = &mut options.cold {
-            cold.dir.push(place_of(number));
+            cold.dir.push(subdir_path(number));
         }
-        (self.dirs[0].join(place_of(number)), options)
+        (self.dirs[0].join(subdir_path(number)), options)
     }
 
     /// Deletes the current database and restores a quarantined one in its place. Neither may be open.
     pub fn bring_back(&self, number: u64) -> Result<()> {
-        let mark = self.dirs[0].join(place_of(number)).join(CHOSEN);
-        write_file_atomic(self.env.disk(), &mark, b"").map_err(|error| Error::io("write", &mark, error))?;
+        let marker = self.dirs[0].join(subdir_path(number)).join(CHOSEN);
+        write_file_atomic(self.env.disk(), &marker, b"").map_err(|error| Error::io("write", &marker, error))?;
         self.finish_return()
     }
 
     /// Completes an interrupted [restore](Self::bring_back), if any. Call this before opening the engine.
     pub fn finish_return(&self) -> Result<()> {
-        let failed = |error| Error::io("restore the quarantined files in", &self.path(), error);
-        for number in self.numbers().map_err(failed)? {
-            self.finish(number).map_err(failed)?;
+        let to_error = |error| Error::io("restore the quarantined files in", &self.path(), error);
+        for number in self.numbers().map_err(to_error)? {
+            self.finish(number).map_err(to_error)?;
         }
         Ok(())
     }
 
     fn finish(&self, number: u64) -> io::Result<()> {
         let disk = self.env.disk();
-        let place = place_of(number);
-        let source = self.dirs[0].join(&place);
+        let subdir = subdir_path(number);
+        let source = self.dirs[0].join(&subdir);
         let entries = self.list(&source)?;
         let has = |name: &str| entries.iter().any(|entry| entry.name == name);
         if !has(CHOSEN) && !has(RETURNING) {
@@ -177,10 +179,10 @@ impl<E: Env> SetAside<E> {
         }
 
         for dir in &self.dirs {
-            self.move_entries(&dir.join(&place), dir, &|entry| is_data(entry) || entry.name == LOST_DIR)?;
+            self.move_entries(&dir.join(&subdir), dir, &|entry| is_data(entry) || entry.name == LOST_DIR)?;
         }
         for dir in self.dirs.iter().rev() {
-            self.remove_tree(&dir.join(&place))?;
+            self.remove_tree(&dir.join(&subdir))?;
             // Ignore the result: the directory may still hold other quarantined databases.
             let _ = disk.remove_empty_dir(&dir.join(DAMAGED_DIR));
         }
@@ -214,6 +216,6 @@ impl<E: Env> SetAside<E> {
 }
 
 /// Returns the path of a quarantine subdirectory, relative to the database directory.
-fn place_of(number: u64) -> PathBuf {
+fn subdir_path(number: u64) -> PathBuf {
     Path::new(DAMAGED_DIR).join(number.to_string())
 }

@@ -52,8 +52,8 @@ impl<E: Env> Reserve<E> {
     /// Sets the target size so that a MANIFEST of `manifest_bytes` can be rewritten. Returns true if the file may need
     /// resizing.
     pub(in crate::lsm) fn cover(&self, manifest_bytes: u64) -> bool {
-        let more = if manifest_bytes > SMALL_MANIFEST_BYTES { manifest_bytes.next_power_of_two() } else { 0 };
-        self.bytes_max.swap(BYTES_MAX + more, Ordering::Relaxed) > BYTES_MAX || more > 0
+        let extra = if manifest_bytes > SMALL_MANIFEST_BYTES { manifest_bytes.next_power_of_two() } else { 0 };
+        self.bytes_max.swap(BYTES_MAX + extra, Ordering::Relaxed) > BYTES_MAX || extra > 0
     }
 
     /// Resizes the file to its target size, as far as free space allows.
@@ -91,16 +91,16 @@ impl<E: Env> Reserve<E> {
     /// for a large MANIFEST.
     pub(in crate::lsm) fn lend(&self, wanted: u64) -> bool {
         let mut bytes = self.bytes.lock();
-        let left = bytes.saturating_sub(wanted.min(bytes.saturating_sub(BYTES_MAX)).max(LOAN_BYTES));
-        if left < TABLE_BYTES {
+        let remaining = bytes.saturating_sub(wanted.min(bytes.saturating_sub(BYTES_MAX)).max(LOAN_BYTES));
+        if remaining < TABLE_BYTES {
             return false;
         }
-        let shortened = self.env.disk().open(&self.path, OpenMode::ReadWrite).and_then(|file| file.truncate(left));
-        if shortened.is_ok() {
+        let truncated = self.env.disk().open(&self.path, OpenMode::ReadWrite).and_then(|file| file.truncate(remaining));
+        if truncated.is_ok() {
             self.env.reached("lsm.reserve_lent");
-            *bytes = left;
+            *bytes = remaining;
         }
-        shortened.is_ok()
+        truncated.is_ok()
     }
 
     /// Returns true if writing a table of `table_bytes` would leave enough for another table and a small WAL or
@@ -112,12 +112,12 @@ impl<E: Env> Reserve<E> {
     /// Renames the reserve to the file at `path`, which must not exist. Returns false if there is no reserve.
     pub(in crate::lsm) fn give(&self, path: &Path) -> bool {
         let mut bytes = self.bytes.lock();
-        let is_given = *bytes > 0 && self.env.disk().rename(&self.path, path).is_ok();
-        if is_given {
+        let is_renamed = *bytes > 0 && self.env.disk().rename(&self.path, path).is_ok();
+        if is_renamed {
             self.env.reached("lsm.reserve_given");
             *bytes = 0;
         }
-        is_given
+        is_renamed
     }
 
     /// Turns the file of a failed table into the reserve, if there is none.

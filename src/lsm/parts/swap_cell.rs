@@ -12,8 +12,8 @@
 //! - A replaced value lives as long as its readers, or until [`SwapCell::catch_up`]. A replacement updates the free
 //!   slots. A reader updates its own slot before it releases it, in case the value was replaced meanwhile.
 //!
-//! **Checked by** `readers_of_all_shards_see_what_a_lock_would_show` and
-//! `a_replaced_value_is_kept_by_its_readers_alone`.
+//! **Checked by** `concurrent_readers_never_see_stale_values` and
+//! `old_value_is_freed_with_its_last_reader`.
 //!
 //! Source: RocksDB `ColumnFamilyData::GetThreadLocalSuperVersion`, with shard hints instead of thread-local storage,
 //! which fibers share.
@@ -27,34 +27,34 @@ use std::sync::atomic::{AtomicU64, Ordering};
 const SLOTS: usize = 16;
 
 /// A value and its generation number.
-pub(in crate::lsm) struct Numbered<T> {
-    number: u64,
+pub(in crate::lsm) struct VersionedValue<T> {
+    generation: u64,
     value: Arc<T>,
 }
 
-impl<T> Clone for Numbered<T> {
-    fn clone(&self) -> Numbered<T> {
-        Numbered { number: self.number, value: Arc::clone(&self.value) }
+impl<T> Clone for VersionedValue<T> {
+    fn clone(&self) -> VersionedValue<T> {
+        VersionedValue { generation: self.generation, value: Arc::clone(&self.value) }
     }
 }
 
 /// Aligned to its own cache line.
 #[repr(align(64))]
-struct Slot<E: Env, T>(Mutex<E, Numbered<T>>);
+struct Slot<E: Env, T>(Mutex<E, VersionedValue<T>>);
 
 /// A value that is read often and rarely replaced.
 pub(in crate::lsm) struct SwapCell<E: Env, T> {
-    newest: RwLock<E, Numbered<T>>,
+    newest: RwLock<E, VersionedValue<T>>,
     /// Number of `newest`, written under its lock.
-    number: AtomicU64,
+    generation: AtomicU64,
     slots: [Slot<E, T>; SLOTS],
 }
 
 impl<E: Env, T> SwapCell<E, T> {
     pub(in crate::lsm) fn new(value: T) -> SwapCell<E, T> {
-        let newest = Numbered { number: 0, value: Arc::new(value) };
+        let newest = VersionedValue { generation: 0, value: Arc::new(value) };
         let slots = std::array::from_fn(|_| Slot(Mutex::<E, _>::new(newest.clone())));
-        SwapCell { newest: RwLock::<E, _>::new(newest), number: AtomicU64::new(0), slots }
+        SwapCell { newest: RwLock::<E, _>::new(newest), generation: AtomicU64::new(0), slots }
     }
 
     /// Returns the newest value, for longer use.
@@ -76,16 +76,16 @@ impl<E: Env, T> SwapCell<E, T> {
 
     /// Updates a slot to the newest value.
     #[inline]
-    fn update(&self, slot: &mut Numbered<T>) {
-        if slot.number != self.number.load(Ordering::Acquire) {
-            self.renew(slot);
+    fn update(&self, slot: &mut VersionedValue<T>) {
+        if slot.generation != self.generation.load(Ordering::Acquire) {
+            self.refresh(slot);
         }
     }
 
     #[cold]
-    fn renew(&self, slot: &mut Numbered<T>) {
+    fn refresh(&self, slot: &mut VersionedValue<T>) {
         let newest = self.newest.read().clone();
-        assert!(newest.number > slot.number, "a slot is never ahead");
+        assert!(newest.generation > slot.generation, "a slot is never ahead");
         *slot = newest;
     }
 
@@ -94,9 +94,9 @@ impl<E: Env, T> SwapCell<E, T> {
         let value = Arc::new(value);
         let before = {
             let mut newest = self.newest.write();
-            let number = newest.number + 1;
-            let before = std::mem::replace(&mut *newest, Numbered { number, value });
-            self.number.store(number, Ordering::Release);
+            let generation = newest.generation + 1;
+            let before = std::mem::replace(&mut *newest, VersionedValue { generation, value });
+            self.generation.store(generation, Ordering::Release);
             before
         };
         // Drop the old value outside of the lock, because its last reference closes files.
@@ -113,7 +113,7 @@ impl<E: Env, T> SwapCell<E, T> {
 
 /// A borrowed value.
 pub(in crate::lsm) enum SwapGuard<'a, E: Env, T> {
-    Slot(&'a SwapCell<E, T>, MutexGuard<'a, E, Numbered<T>>),
+    Slot(&'a SwapCell<E, T>, MutexGuard<'a, E, VersionedValue<T>>),
     Counted(Arc<T>),
 }
 
@@ -132,8 +132,8 @@ impl<E: Env, T> Deref for SwapGuard<'_, E, T> {
 impl<E: Env, T> Drop for SwapGuard<'_, E, T> {
     #[inline]
     fn drop(&mut self) {
-        if let SwapGuard::Slot(of, slot) = self {
-            of.update(slot);
+        if let SwapGuard::Slot(cell, slot) = self {
+            cell.update(slot);
         }
     }
 }
@@ -145,36 +145,36 @@ mod tests {
     use crate::env::StdEnv;
 
     /// Counts the live instances.
-    struct Counted(u64, Arc<AtomicU64>);
+    struct LiveCounter(u64, Arc<AtomicU64>);
 
-    impl Counted {
-        fn new(number: u64, alive: &Arc<AtomicU64>) -> Counted {
+    impl LiveCounter {
+        fn new(generation: u64, alive: &Arc<AtomicU64>) -> LiveCounter {
             alive.fetch_add(1, Ordering::SeqCst);
-            Counted(number, Arc::clone(alive))
+            LiveCounter(generation, Arc::clone(alive))
         }
     }
 
-    impl Drop for Counted {
+    impl Drop for LiveCounter {
         fn drop(&mut self) {
             self.1.fetch_sub(1, Ordering::SeqCst);
         }
     }
 
     #[test]
-    fn a_replaced_value_is_kept_by_its_readers_alone() {
+    fn old_value_is_freed_with_its_last_reader() {
         let alive = Arc::default();
-        let current = SwapCell::<StdEnv, _>::new(Counted::new(0, &alive));
+        let current = SwapCell::<StdEnv, _>::new(LiveCounter::new(0, &alive));
         drop(current.load(&StdEnv));
-        let lent = current.load(&StdEnv);
+        let guard = current.load(&StdEnv);
         let second = current.load(&StdEnv);
         assert!(
-            matches!((&lent, &second), (SwapGuard::Slot(..), SwapGuard::Counted(_))),
-            "the second finds the slot taken"
+            matches!((&guard, &second), (SwapGuard::Slot(..), SwapGuard::Counted(_))),
+            "a second borrow must fall back to cloning the Arc"
         );
-        current.store(Counted::new(1, &alive));
-        assert_eq!((lent.0, second.0, current.load(&StdEnv).0, current.load_full().0), (0, 0, 1, 1));
+        current.store(LiveCounter::new(1, &alive));
+        assert_eq!((guard.0, second.0, current.load(&StdEnv).0, current.load_full().0), (0, 0, 1, 1));
         assert_eq!(alive.load(Ordering::SeqCst), 2);
-        drop((lent, second));
+        drop((guard, second));
         assert_eq!(alive.load(Ordering::SeqCst), 1, "the slots hold no old value");
         assert_eq!(current.load(&StdEnv).0, 1);
         drop(current);
@@ -184,10 +184,10 @@ mod tests {
     /// The same guarantees as a lock: readers never get a value older than the newest one before their call, and no
     /// value outlives its readers.
     #[test]
-    fn readers_of_all_shards_see_what_a_lock_would_show() {
+    fn concurrent_readers_never_see_stale_values() {
         let alive = Arc::default();
         let published = AtomicU64::new(0);
-        let current = SwapCell::<StdEnv, _>::new(Counted::new(0, &alive));
+        let current = SwapCell::<StdEnv, _>::new(LiveCounter::new(0, &alive));
         let rounds = crate::base::test_scale::scaled(1_000, 20_000);
         std::thread::scope(|scope| {
             for _ in 0..SLOTS + 4 {
@@ -195,23 +195,23 @@ mod tests {
                     let mut newest = 0;
                     while published.load(Ordering::SeqCst) < rounds {
                         let before = published.load(Ordering::SeqCst).max(newest);
-                        let lent = current.load(&StdEnv);
-                        assert!(lent.0 >= before, "lent {} after {before} was there", lent.0);
-                        assert!(lent.0 <= published.load(Ordering::SeqCst) + 1);
-                        newest = lent.0;
+                        let guard = current.load(&StdEnv);
+                        assert!(guard.0 >= before, "read {} after {before} was published", guard.0);
+                        assert!(guard.0 <= published.load(Ordering::SeqCst) + 1);
+                        newest = guard.0;
                     }
                 });
             }
 
-            for number in 1..=rounds {
-                current.store(Counted::new(number, &alive));
-                published.store(number, Ordering::SeqCst);
-                if number % 64 == 0 {
+            for generation in 1..=rounds {
+                current.store(LiveCounter::new(generation, &alive));
+                published.store(generation, Ordering::SeqCst);
+                if generation % 64 == 0 {
                     std::thread::yield_now();
                 }
             }
         });
         current.catch_up();
-        assert_eq!(alive.load(Ordering::SeqCst), 1, "the newest one is left");
+        assert_eq!(alive.load(Ordering::SeqCst), 1, "only the current value must remain");
     }
 }

@@ -101,17 +101,17 @@ impl<E: Env> Timings<E> {
         if count.is_multiple_of(COMMITS_PER_SAMPLE) { Some(env.now()) } else { None }
     }
 
-    /// Records an operation that began at `begun` and ends now, if it is timed.
+    /// Records an operation that began at `started` and ends now, if it is timed.
     #[inline]
-    pub(in crate::lsm) fn end(&self, env: &E, what: Timed, begun: Option<Mono>) {
-        if let Some(begun) = begun {
-            self.note(what, env.now().since(begun));
+    pub(in crate::lsm) fn end(&self, env: &E, kind: Timed, started: Option<Mono>) {
+        if let Some(started) = started {
+            self.note(kind, env.now().since(started));
         }
     }
 
     #[cold]
-    pub(in crate::lsm) fn note(&self, what: Timed, time: Duration) {
-        let mut durations = self.kinds[what as usize].lock();
+    pub(in crate::lsm) fn note(&self, kind: Timed, time: Duration) {
+        let mut durations = self.kinds[kind as usize].lock();
         durations.sum += time.as_nanos();
         durations.nanos.saturating_record(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX));
     }
@@ -123,17 +123,17 @@ impl<E: Env> Timings<E> {
 
     /// Returns the recorded durations, and `sync`, which comes from the log.
     pub(in crate::lsm) fn latencies(&self, sync: Distribution) -> Latencies {
-        let of = |what: Timed| {
-            let durations = self.kinds[what as usize].lock();
+        let distribution = |kind: Timed| {
+            let durations = self.kinds[kind as usize].lock();
             Distribution::of(&durations.nanos, durations.sum)
         };
         Latencies {
-            get: of(Timed::Get),
-            commit: of(Timed::Commit),
+            get: distribution(Timed::Get),
+            commit: distribution(Timed::Commit),
             sync,
-            flush: of(Timed::Flush),
-            compaction: of(Timed::Compaction),
-            stall: of(Timed::Stall),
+            flush: distribution(Timed::Flush),
+            compaction: distribution(Timed::Compaction),
+            stall: distribution(Timed::Stall),
         }
     }
 }
@@ -157,7 +157,7 @@ pub struct Latencies {
 }
 
 /// The percentiles in reports.
-const SHOWN: [f64; 4] = [50.0, 95.0, 99.0, 99.9];
+const PERCENTILES: [f64; 4] = [50.0, 95.0, 99.0, 99.9];
 
 impl Latencies {
     fn all(&self) -> [(&'static str, &'static str, &Distribution); 6] {
@@ -173,9 +173,16 @@ impl Latencies {
 
     /// Adds a summary of each kind, in seconds.
     pub(in crate::lsm) fn show(&self, text: &mut Exposition) {
-        for (name, help, of) in self.all() {
-            let quantiles = SHOWN.map(|percentile| (percentile / 100.0, of.percentile(percentile) as f64 / 1e9));
-            text.summary(&format!("{name}_seconds"), help, &quantiles, of.sum() as f64 / 1e9, of.count());
+        for (name, help, distribution) in self.all() {
+            let quantiles =
+                PERCENTILES.map(|percentile| (percentile / 100.0, distribution.percentile(percentile) as f64 / 1e9));
+            text.summary(
+                &format!("{name}_seconds"),
+                help,
+                &quantiles,
+                distribution.sum() as f64 / 1e9,
+                distribution.count(),
+            );
         }
     }
 }
@@ -183,13 +190,17 @@ impl Latencies {
 /// Prints a table of the kinds with at least one value, in microseconds.
 impl fmt::Display for Latencies {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let timed = self.all().into_iter().filter(|(.., of)| of.count() > 0);
-        for (at, (name, _, of)) in timed.enumerate() {
-            if at == 0 {
+        let timed = self.all().into_iter().filter(|(.., distribution)| distribution.count() > 0);
+        for (index, (name, _, distribution)) in timed.enumerate() {
+            if index == 0 {
                 writeln!(f, "microseconds    timed      mean       p50       p95       p99     p99.9       max")?;
             }
-            write!(f, "{name:<12} {:>8} {:>9.1}", of.count(), of.mean() / 1e3)?;
-            for value in SHOWN.map(|percentile| of.percentile(percentile)).into_iter().chain([of.max()]) {
+            write!(f, "{name:<12} {:>8} {:>9.1}", distribution.count(), distribution.mean() / 1e3)?;
+            for value in PERCENTILES
+                .map(|percentile| distribution.percentile(percentile))
+                .into_iter()
+                .chain([distribution.max()])
+            {
                 write!(f, " {:>9.1}", value as f64 / 1e3)?;
             }
             writeln!(f)?;

@@ -12,13 +12,13 @@ use std::ops::{Deref, RangeFrom};
 
 /// The value of one key at the time of the read. Dereferences to `[u8]`.
 #[derive(Clone)]
-pub struct Value(Stored);
+pub struct Value(Repr);
 
 /// The longest value that needs no allocation.
 const INLINE_BYTES_MAX: usize = 46;
 
 #[derive(Clone)]
-enum Stored {
+enum Repr {
     Inline(u8, [u8; INLINE_BYTES_MAX]),
     Shared(Bytes),
 }
@@ -40,17 +40,17 @@ impl Value {
     #[inline]
     pub fn copy_from_slice(bytes: &[u8]) -> Value {
         let mut inline = [0; INLINE_BYTES_MAX];
-        let Some(room) = inline.get_mut(..bytes.len()) else { return Bytes::copy_from_slice(bytes).into() };
-        room.copy_from_slice(bytes);
-        Value(Stored::Inline(bytes.len() as u8, inline))
+        let Some(dest) = inline.get_mut(..bytes.len()) else { return Bytes::copy_from_slice(bytes).into() };
+        dest.copy_from_slice(bytes);
+        Value(Repr::Inline(bytes.len() as u8, inline))
     }
 
     /// Returns the bytes.
     #[inline]
     pub fn as_slice(&self) -> &[u8] {
         match &self.0 {
-            Stored::Inline(len, bytes) => &bytes[..usize::from(*len)],
-            Stored::Shared(bytes) => bytes,
+            Repr::Inline(len, bytes) => &bytes[..usize::from(*len)],
+            Repr::Shared(bytes) => bytes,
         }
     }
 
@@ -60,16 +60,16 @@ impl Value {
     /// If the start is past the end.
     pub fn slice_from(&self, range: RangeFrom<usize>) -> Value {
         match &self.0 {
-            Stored::Inline(..) => Value::copy_from_slice(&self[range]),
-            Stored::Shared(bytes) => bytes.slice(range).into(),
+            Repr::Inline(..) => Value::copy_from_slice(&self[range]),
+            Repr::Shared(bytes) => bytes.slice(range).into(),
         }
     }
 
     /// Converts the value into `Bytes`, copying at most a few dozen bytes.
     pub fn into_bytes(self) -> Bytes {
         match self.0 {
-            Stored::Inline(..) => Bytes::copy_from_slice(&self),
-            Stored::Shared(bytes) => bytes,
+            Repr::Inline(..) => Bytes::copy_from_slice(&self),
+            Repr::Shared(bytes) => bytes,
         }
     }
 
@@ -135,7 +135,7 @@ impl fmt::Debug for Value {
 
 impl From<Bytes> for Value {
     fn from(bytes: Bytes) -> Value {
-        Value(Stored::Shared(bytes))
+        Value(Repr::Shared(bytes))
     }
 }
 
@@ -200,13 +200,13 @@ mod tests {
     #[test]
     fn long_values_share_the_block_and_short_ones_do_not() {
         let block = Bytes::from(vec![7u8; 8192]);
-        let inside = |value: &Value| block.as_ptr_range().contains(&value.as_ptr());
-        assert!(inside(&Value::from_block(&block, 10..10 + Value::ZERO_COPY_BYTES_MIN)));
-        assert!(!inside(&Value::from_block(&block, 10..9 + Value::ZERO_COPY_BYTES_MIN)));
+        let shares_block = |value: &Value| block.as_ptr_range().contains(&value.as_ptr());
+        assert!(shares_block(&Value::from_block(&block, 10..10 + Value::ZERO_COPY_BYTES_MIN)));
+        assert!(!shares_block(&Value::from_block(&block, 10..9 + Value::ZERO_COPY_BYTES_MIN)));
     }
 
     #[test]
-    fn compares_with_what_users_write() {
+    fn compares_with_arrays_slices_and_vectors() {
         let value = Value::from(b"abc".to_vec());
         assert_eq!(value, b"abc");
         assert_eq!(value, b"abc"[..]);

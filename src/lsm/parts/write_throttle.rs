@@ -46,28 +46,28 @@ mod tests {
     const MB: u64 = 1_000_000;
 
     #[test]
-    fn small_debts_add_up_and_large_ones_are_cut() {
-        let mut pace = WriteThrottle::default();
-        pace.note(MB / 2, 1000 * MB);
-        assert_eq!(pace.take_delay(), None);
-        pace.note(MB, 1000 * MB);
-        assert_eq!(pace.take_delay(), Some(Duration::from_micros(1500)));
-        assert_eq!(pace.take_delay(), None);
-        pace.note(u64::MAX, 1);
-        assert_eq!(pace.take_delay(), Some(DELAY_MAX));
+    fn short_delays_accumulate_and_long_ones_are_capped() {
+        let mut throttle = WriteThrottle::default();
+        throttle.note(MB / 2, 1000 * MB);
+        assert_eq!(throttle.take_delay(), None);
+        throttle.note(MB, 1000 * MB);
+        assert_eq!(throttle.take_delay(), Some(Duration::from_micros(1500)));
+        assert_eq!(throttle.take_delay(), None);
+        throttle.note(u64::MAX, 1);
+        assert_eq!(throttle.take_delay(), Some(DELAY_MAX));
     }
 
     #[test]
-    fn a_falling_rate_does_not_change_what_is_owed_already() {
-        let mut pace = WriteThrottle::default();
-        pace.note(MB / 2, 1000 * MB);
-        pace.note(100, MB);
-        assert_eq!(pace.take_delay(), None, "half a megabyte at a megabyte a second would be half a second");
-        pace.note(500, MB);
-        assert_eq!(pace.take_delay(), Some(Duration::from_micros(1100)));
-        pace.note(500, MB);
-        pace.note(MB, 0);
-        pace.note(600, MB);
-        assert_eq!(pace.take_delay(), None, "no limit, no debt");
+    fn lowering_the_rate_does_not_affect_earlier_writes() {
+        let mut throttle = WriteThrottle::default();
+        throttle.note(MB / 2, 1000 * MB);
+        throttle.note(100, MB);
+        assert_eq!(throttle.take_delay(), None, "the first write must be charged at the old rate");
+        throttle.note(500, MB);
+        assert_eq!(throttle.take_delay(), Some(Duration::from_micros(1100)));
+        throttle.note(500, MB);
+        throttle.note(MB, 0);
+        throttle.note(600, MB);
+        assert_eq!(throttle.take_delay(), None, "removing the limit must clear the delay");
     }
 }

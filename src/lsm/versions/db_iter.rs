@@ -93,7 +93,7 @@ impl Bounds {
     }
 
     /// Returns true if the table may have keys within the bounds, or range tombstones that cover some of them.
-    pub(in crate::lsm) fn meet(&self, table: &TableInfo) -> bool {
+    pub(in crate::lsm) fn overlaps(&self, table: &TableInfo) -> bool {
         table.reaches(&self.low) && self.contains_below_high(table.low())
     }
 
@@ -147,7 +147,7 @@ impl ReadView {
     }
 
     #[inline]
-    fn shows(&self, tag: Tag) -> bool {
+    fn is_visible(&self, tag: Tag) -> bool {
         tag.seq() <= self.seq || (self.own && tag.seq() == OWN)
     }
 
@@ -224,7 +224,7 @@ impl DbIterator {
     /// Turns this iterator into a cursor over the same entries, which has no position until a seek.
     ///
     /// # Errors
-    /// The engine was closed before the iterator was made.
+    /// The engine was closed before the iterator was created.
     pub fn into_cursor(self) -> Result<Cursor> {
         self.open_cursor()
     }
@@ -278,16 +278,16 @@ impl DbIterator {
     }
 
     fn seek_end(&mut self, at_front: bool, key: &[u8]) -> Result<()> {
-        let sought = self.try_seek_end(at_front, key);
-        self.ended = sought.is_err();
-        self.failed |= sought.is_err();
-        sought
+        let result = self.try_seek_end(at_front, key);
+        self.ended = result.is_err();
+        self.failed |= result.is_err();
+        result
     }
 
     fn try_seek_end(&mut self, at_front: bool, key: &[u8]) -> Result<()> {
         let new = if self.end_mut(at_front).cursor.is_none() { Some(self.open_cursor()?) } else { None };
         let end = self.end_mut(at_front);
-        let cursor = end.cursor.get_or_insert_with(|| new.expect("opened because there was none"));
+        let cursor = end.cursor.get_or_insert_with(|| new.expect("a missing cursor was opened above"));
         end.pending = true;
         if at_front { cursor.seek(key) } else { cursor.seek_for_prev(key) }
     }
@@ -337,8 +337,8 @@ impl DbIterator {
         }
 
         end.pending = false;
-        let cursor = end.cursor.as_ref().expect("just used");
-        if !cursor.valid() || other.passed(cursor.key(), !at_front) {
+        let cursor = end.cursor.as_ref().expect("the cursor was opened above");
+        if !cursor.valid() || other.is_past(cursor.key(), !at_front) {
             return Ok(None);
         }
         read(cursor).map(Some)
@@ -347,7 +347,7 @@ impl DbIterator {
 
 impl End {
     /// Returns true if this end, the front or the back, has already passed `key`.
-    fn passed(&self, key: &[u8], at_front: bool) -> bool {
+    fn is_past(&self, key: &[u8], at_front: bool) -> bool {
         let Some(cursor) = &self.cursor else { return false };
         if !cursor.valid() {
             return true;

@@ -102,7 +102,7 @@ impl<E: Env> SuperVersion<E> {
             return Ok(0);
         }
 
-        let tables = self.version.tables().filter(|(_, table)| bounds.meet(table.info()));
+        let tables = self.version.tables().filter(|(_, table)| bounds.overlaps(table.info()));
         let mut bytes = tables.map(|(_, table)| bytes_within(table, bounds)).sum();
         for memtable in self.memtables() {
             let mut entries = memtable.iter();

@@ -3,8 +3,8 @@
 //! | module | content |
 //! |---|---|
 //! | `version` | the tables and memtables in use |
-//! | `tree` | the changing state of one keyspace |
-//! | `estimate` | estimates of the key count and of the size of a key range |
+//! | `tree` | mutable per-keyspace state |
+//! | `estimate` | key count and range size estimates |
 //! | `prefix_scan` | the tables that a scan within one key prefix has to read |
 //! | `read_debt` | read-triggered compaction |
 //! | `cached` | point lookups that never read from disk |

@@ -38,17 +38,17 @@ impl<E: Env> Version<E> {
         };
 
         let mut selected = Vec::new();
-        for (at, run) in self.sorted_tables().iter().enumerate() {
+        for (index, run) in self.sorted_tables().iter().enumerate() {
             let first = run.partition_point(|table| table.info().largest.0 < bounds.low);
-            let mut within =
+            let mut overlapping =
                 run[first..].iter().take_while(|table| bounds.contains_below_high(&table.info().smallest.0));
-            if within.any(may_contain) {
-                selected.push(at);
+            if overlapping.any(may_contain) {
+                selected.push(index);
             }
         }
 
-        let on_top = selected.partition_point(|at| *at <= self.runs().len());
-        self.debt().charge_seeks(on_top.saturating_sub(1) as u64);
+        let upper_runs = selected.partition_point(|index| *index <= self.runs().len());
+        self.debt().charge_seeks(upper_runs.saturating_sub(1) as u64);
         Some(selected)
     }
 }

@@ -34,7 +34,7 @@ pub(in crate::lsm) struct ReadDebt {
     /// The debt above which a reader wakes the compaction threads.
     alarm: AtomicU64,
     /// When a compaction thread first saw a nonzero debt.
-    noticed: OnceLock<Mono>,
+    first_seen: OnceLock<Mono>,
 }
 
 /// The state of a debt.
@@ -55,7 +55,7 @@ impl ReadDebt {
 
     /// Returns true if read debt is tracked for this version.
     #[inline]
-    pub(in crate::lsm) fn is_kept(&self) -> bool {
+    pub(in crate::lsm) fn is_tracked(&self) -> bool {
         self.price > 0
     }
 
@@ -72,7 +72,7 @@ impl ReadDebt {
 
     #[inline]
     fn charge(&self, bytes: u64) {
-        if bytes > 0 && self.is_kept() {
+        if bytes > 0 && self.is_tracked() {
             self.debt.fetch_add(bytes, Ordering::Relaxed);
         }
     }
@@ -90,13 +90,13 @@ impl ReadDebt {
         if debt == 0 {
             return Balance::Low;
         }
-        let left = self.noticed.get_or_init(|| now).after(LONG_LIVED).since(now);
-        let price = if left.is_zero() { self.price / LONG_LIVED_DIVISOR } else { self.price };
+        let until_discount = self.first_seen.get_or_init(|| now).after(LONG_LIVED).since(now);
+        let price = if until_discount.is_zero() { self.price / LONG_LIVED_DIVISOR } else { self.price };
         if debt > price {
             return Balance::Due;
         }
         self.alarm.store(price, Ordering::Relaxed);
-        if left.is_zero() { Balance::Low } else { Balance::CheaperIn(left) }
+        if until_discount.is_zero() { Balance::Low } else { Balance::CheaperIn(until_discount) }
     }
 }
 
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn few_reads_are_enough_for_a_version_that_lasts() {
+    fn long_lived_version_is_compacted_after_few_reads() {
         let debt = ReadDebt::new(100 * SEEK_BYTES);
         let later = Mono(0).after(LONG_LIVED);
         debt.charge_seeks(1);

@@ -7,14 +7,14 @@
 //! - **Invariant:** a reader only skips a range in which it could not have seen any value.
 //! - A range is *watched* as soon as it is recorded: when the commit leader writes a value inside it, it cuts that key
 //!   out before the value becomes visible. Values committed during the scan may predate the watch, so the range only
-//!   becomes *known*, and usable, once it has been traversed by a scan that sees everything from before the watch. The
-//!   first scan often qualifies.
+//!   becomes *confirmed*, and usable, once it has been traversed by a scan that sees everything from before the watch.
+//!   The first scan often qualifies.
 //! - The leader announces the highest sequence number that it will write, then checks for watched ranges. A scan marks
 //!   its range as watched, then reads the announced number. At least one of them therefore sees the other.
 //! - An expired value is still live for earlier readers, so each range is only valid from a certain sequence number and
 //!   time onward.
 //!
-//! **Checked by** `a_value_is_cut_out_and_a_tombstone_is_not`, `writes_during_a_scan_delay_its_skip_range`,
+//! **Checked by** `values_split_a_range_but_tombstones_do_not`, `writes_during_a_scan_delay_its_skip_range`,
 //! `a_queue_drains_despite_concurrent_inserts_anywhere` and `expired_ranges_are_skipped_only_at_later_times`.
 //!
 //! There is no fixed limit on ranges per keyspace, because every queue needs one. Their number is instead bounded by
@@ -30,7 +30,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// A cursor looks for a known skip range each time it has passed this many consecutive dead keys.
+/// A cursor looks for a confirmed skip range each time it has passed this many consecutive dead keys.
 const LOOKUP_AFTER: usize = 4;
 /// Minimum number of consecutive dead keys worth recording.
 const RECORD_AFTER: usize = 32;
@@ -47,15 +47,15 @@ pub(in crate::lsm) struct SkipRanges<E: Env> {
     /// Highest sequence number of values that were written, or are being written.
     written: AtomicU64,
     is_watched: AtomicBool,
-    all: RwLock<E, Watched>,
+    all: RwLock<E, WatchedRanges>,
 }
 
 #[derive(Default)]
-struct Watched {
+struct WatchedRanges {
     /// Usable ranges, each with the read point of the first scan that confirmed it.
-    known: RangeMap<ReadPoint>,
+    confirmed: RangeMap<ReadPoint>,
     /// Unconfirmed ranges, each with the sequence number after which no value was written to it.
-    awaited: RangeMap<SeqNum>,
+    unconfirmed: RangeMap<SeqNum>,
     splits_left: usize,
 }
 
@@ -78,11 +78,11 @@ impl<T: Copy> RangeMap<T> {
     /// Returns the range that contains `key`, with its start key.
     fn around(&self, key: &[u8]) -> Option<(&Vec<u8>, &RangeEntry<T>)> {
         let before = self.0.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back();
-        before.filter(|(_, one)| ends_after(&one.high, key))
+        before.filter(|(_, entry)| ends_after(&entry.high, key))
     }
 
     /// Lists the ranges that start in `span`.
-    fn beginning_in<'a>(&'a self, (low, high): &'a KeySpan) -> impl Iterator<Item = (&'a Vec<u8>, &'a RangeEntry<T>)> {
+    fn starting_in<'a>(&'a self, (low, high): &'a KeySpan) -> impl Iterator<Item = (&'a Vec<u8>, &'a RangeEntry<T>)> {
         let from = self.0.range::<[u8], _>((Bound::Included(&low[..]), Bound::Unbounded));
         from.take_while(|(first, _)| ends_after(high, first))
     }
@@ -91,18 +91,19 @@ impl<T: Copy> RangeMap<T> {
     fn remove(&mut self, span: &KeySpan, may_split: bool) -> bool {
         let (low, high) = span;
         let before = self.around(low).filter(|(first, _)| *first < low);
-        let met: Vec<_> = before.into_iter().chain(self.beginning_in(span)).map(|(first, _)| first.clone()).collect();
+        let overlapping: Vec<_> =
+            before.into_iter().chain(self.starting_in(span)).map(|(first, _)| first.clone()).collect();
         let mut has_split = false;
-        for first in met {
-            let one = self.0.remove(&first).expect("it was just found");
-            let is_used = one.is_used.into_inner();
-            let part = |high| RangeEntry { high, since: one.since, is_used: AtomicBool::new(is_used) };
-            let has_front = first < *low;
-            if !high.is_empty() && ends_after(&one.high, high) && (may_split || !has_front) {
-                self.0.insert(high.clone(), part(one.high));
-                has_split = has_front;
+        for first in overlapping {
+            let entry = self.0.remove(&first).expect("the range was found above");
+            let is_used = entry.is_used.into_inner();
+            let part = |high| RangeEntry { high, since: entry.since, is_used: AtomicBool::new(is_used) };
+            let has_lower_part = first < *low;
+            if !high.is_empty() && ends_after(&entry.high, high) && (may_split || !has_lower_part) {
+                self.0.insert(high.clone(), part(entry.high));
+                has_split = has_lower_part;
             }
-            if has_front {
+            if has_lower_part {
                 self.0.insert(first, part(low.clone()));
             }
         }
@@ -116,13 +117,13 @@ impl<T: Copy> RangeMap<T> {
     }
 
     fn forget_unused(&mut self) {
-        self.0.retain(|_, one| one.is_used.swap(false, Ordering::Relaxed));
+        self.0.retain(|_, entry| entry.is_used.swap(false, Ordering::Relaxed));
     }
 }
 
 impl<E: Env> SkipRanges<E> {
     pub(in crate::lsm) fn new() -> SkipRanges<E> {
-        let all = RwLock::<E, _>::new(Watched::default());
+        let all = RwLock::<E, _>::new(WatchedRanges::default());
         SkipRanges { written: AtomicU64::new(0), is_watched: AtomicBool::new(false), all }
     }
 
@@ -141,35 +142,37 @@ impl<E: Env> SkipRanges<E> {
     /// Cuts `key` out of its range if the write gives it a value. Called by the leader before the write is visible.
     #[cold]
     pub(in crate::lsm) fn remove_key(&self, key: &[u8], kind: ValueKind) {
-        let holds = |all: &Watched| all.known.around(key).is_some() || all.awaited.around(key).is_some();
-        if matches!(kind, ValueKind::Delete | ValueKind::RangeDelete) || !holds(&self.all.read()) {
+        let contains_key =
+            |all: &WatchedRanges| all.confirmed.around(key).is_some() || all.unconfirmed.around(key).is_some();
+        if matches!(kind, ValueKind::Delete | ValueKind::RangeDelete) || !contains_key(&self.all.read()) {
             return;
         }
         let all = &mut *self.all.write();
         let span = (key.to_vec(), [key, b"\0"].concat());
         let may_split = all.splits_left > 0;
-        all.splits_left -= usize::from(all.known.remove(&span, may_split) | all.awaited.remove(&span, may_split));
+        all.splits_left -=
+            usize::from(all.confirmed.remove(&span, may_split) | all.unconfirmed.remove(&span, may_split));
     }
 
     /// Drops all ranges, for writes that bypass the usual path or are too large to check key by key.
     pub(in crate::lsm) fn forget(&self) {
-        self.change(|all| *all = Watched::default());
+        self.update(|all| *all = WatchedRanges::default());
     }
 
     /// Drops the ranges that no reader has used since the last call.
     pub(in crate::lsm) fn forget_unused(&self) {
-        self.change(|all| {
-            all.known.forget_unused();
-            all.awaited.forget_unused();
+        self.update(|all| {
+            all.confirmed.forget_unused();
+            all.unconfirmed.forget_unused();
             all.splits_left /= 2;
         });
     }
 
-    fn change(&self, change: impl FnOnce(&mut Watched)) {
+    fn update(&self, update: impl FnOnce(&mut WatchedRanges)) {
         if self.is_watched() {
             let mut all = self.all.write();
-            change(&mut all);
-            self.is_watched.store(!all.known.0.is_empty() || !all.awaited.0.is_empty(), Ordering::SeqCst);
+            update(&mut all);
+            self.is_watched.store(!all.confirmed.0.is_empty() || !all.unconfirmed.0.is_empty(), Ordering::SeqCst);
         }
     }
 }
@@ -189,7 +192,7 @@ impl<E: Env> SkipHints for SkipRanges<E> {
         }
         let all = self.all.read();
         let (low, found) =
-            all.known.around(key).filter(|(_, one)| one.since.seq <= sees && one.since.time <= at.time)?;
+            all.confirmed.around(key).filter(|(_, entry)| entry.since.seq <= sees && entry.since.time <= at.time)?;
         found.is_used.store(true, Ordering::Relaxed);
         Some((low.clone(), found.high.clone()))
     }
@@ -200,22 +203,23 @@ impl<E: Env> SkipHints for SkipRanges<E> {
         }
         let all = &mut *self.all.write();
         let is_within = |high: &Vec<u8>| span.1.is_empty() || (!high.is_empty() && *high <= span.1);
-        let awaited = all.awaited.beginning_in(&span).filter(|(_, one)| is_within(&one.high));
-        let awaited: Vec<_> = awaited.map(|(low, one)| ((low.clone(), one.high.clone()), one.since)).collect();
-        let is_awaited = awaited.iter().any(|(_, watched_from)| *watched_from > sees);
-        for (seen, _) in awaited.into_iter().filter(|(_, watched_from)| *watched_from <= sees) {
-            all.awaited.0.remove(&seen.0);
-            all.known.insert(seen, at);
+        let unconfirmed = all.unconfirmed.starting_in(&span).filter(|(_, entry)| is_within(&entry.high));
+        let unconfirmed: Vec<_> =
+            unconfirmed.map(|(low, entry)| ((low.clone(), entry.high.clone()), entry.since)).collect();
+        let has_unconfirmed = unconfirmed.iter().any(|(_, watched_from)| *watched_from > sees);
+        for (seen, _) in unconfirmed.into_iter().filter(|(_, watched_from)| *watched_from <= sees) {
+            all.unconfirmed.0.remove(&seen.0);
+            all.confirmed.insert(seen, at);
         }
 
-        if is_awaited {
+        if has_unconfirmed {
             return;
         }
         self.is_watched.store(true, Ordering::SeqCst);
         all.splits_left = all.splits_left.saturating_add(SPLITS_PER_RANGE);
         match SeqNum(self.written.load(Ordering::SeqCst)) {
-            watched_from if watched_from <= sees => all.known.insert(span, at),
-            watched_from => all.awaited.insert(span, watched_from),
+            watched_from if watched_from <= sees => all.confirmed.insert(span, at),
+            watched_from => all.unconfirmed.insert(span, watched_from),
         }
     }
 }
@@ -237,7 +241,7 @@ pub(super) struct TombstoneRun {
     /// Number of keys stepped over since the last skip range.
     count: usize,
     /// Number of ranges skipped.
-    leaps: usize,
+    ranges_skipped: usize,
 }
 
 impl TombstoneRun {
@@ -245,7 +249,7 @@ impl TombstoneRun {
     pub(in crate::lsm) fn begin(&mut self, key: &[u8]) {
         self.is_in_run = true;
         self.count = 0;
-        self.leaps = 0;
+        self.ranges_skipped = 0;
         self.first.clear();
         self.first.extend_from_slice(key);
     }
@@ -261,14 +265,14 @@ impl TombstoneRun {
         &self.first
     }
 
-    /// Adds `more` passed entries that no reader can see.
-    pub(in crate::lsm) fn add(&mut self, more: usize) {
-        self.count += more;
+    /// Adds `entries` passed entries that no reader can see.
+    pub(in crate::lsm) fn add(&mut self, entries: usize) {
+        self.count += entries;
     }
 
     /// Counts a dead key. Returns true if the cursor should look for a skip range around it.
     #[inline]
-    pub(super) fn is_time(&mut self, key: &[u8], is_forward: bool) -> bool {
+    pub(super) fn count_dead_key(&mut self, key: &[u8], is_forward: bool) -> bool {
         if !self.is_in_run {
             self.is_in_run = true;
             self.first.clear();
@@ -291,7 +295,7 @@ impl TombstoneRun {
             self.first.clone_from(end);
         }
         // Count the keys before the range too, or a run that grows at its start would never be recorded again.
-        self.leaps += if self.count >= RECORD_AFTER { JOIN_AFTER } else { 1 };
+        self.ranges_skipped += if self.count >= RECORD_AFTER { JOIN_AFTER } else { 1 };
         self.count = 0;
     }
 
@@ -299,10 +303,10 @@ impl TombstoneRun {
     #[inline]
     pub(in crate::lsm) fn end(&mut self) -> Option<Vec<u8>> {
         let count = std::mem::take(&mut self.count);
-        let leaps = std::mem::take(&mut self.leaps);
+        let ranges_skipped = std::mem::take(&mut self.ranges_skipped);
         let is_in_run = std::mem::take(&mut self.is_in_run);
 
-        let is_long = count >= RECORD_AFTER || leaps >= JOIN_AFTER;
+        let is_long = count >= RECORD_AFTER || ranges_skipped >= JOIN_AFTER;
         if is_in_run && is_long { Some(std::mem::take(&mut self.first)) } else { None }
     }
 }
@@ -321,89 +325,89 @@ mod tests {
     }
 
     /// Looks for a stretch as a reader that sees everything up to its own sequence number.
-    fn around(dead: &SkipRanges<StdEnv>, key: &str, seq: u64) -> Option<KeySpan> {
-        dead.around(key.as_bytes(), at(seq, 0), SeqNum(seq))
+    fn around(ranges: &SkipRanges<StdEnv>, key: &str, seq: u64) -> Option<KeySpan> {
+        ranges.around(key.as_bytes(), at(seq, 0), SeqNum(seq))
     }
 
-    fn write(dead: &SkipRanges<StdEnv>, key: &str, seq: u64, kind: ValueKind) {
-        dead.announce(SeqNum(seq));
-        if dead.is_watched() {
-            dead.remove_key(key.as_bytes(), kind);
+    fn write(ranges: &SkipRanges<StdEnv>, key: &str, seq: u64, kind: ValueKind) {
+        ranges.announce(SeqNum(seq));
+        if ranges.is_watched() {
+            ranges.remove_key(key.as_bytes(), kind);
         }
     }
 
     #[test]
-    fn a_value_is_cut_out_and_a_tombstone_is_not() {
-        let dead = SkipRanges::<StdEnv>::new();
-        dead.passed(span("b", "f"), at(5, 0), SeqNum(5));
-        write(&dead, "c", 6, ValueKind::Delete);
-        assert_eq!(around(&dead, "c", 6), Some(span("b", "f")));
-        assert_eq!(around(&dead, "c", 4), None, "who came before may see something");
-        assert_eq!((around(&dead, "a", 6), around(&dead, "f", 6)), (None, None));
-        write(&dead, "c", 7, ValueKind::Merge);
-        assert_eq!(around(&dead, "c", 7), None);
-        assert_eq!((around(&dead, "b", 7), around(&dead, "d", 7)), (Some(span("b", "c")), Some(span("c\0", "f"))));
-        write(&dead, "b", 8, ValueKind::Put);
-        assert_eq!(around(&dead, "b", 8), None);
-        assert_eq!(around(&dead, "b1", 8), Some(span("b\0", "c")));
+    fn values_split_a_range_but_tombstones_do_not() {
+        let ranges = SkipRanges::<StdEnv>::new();
+        ranges.passed(span("b", "f"), at(5, 0), SeqNum(5));
+        write(&ranges, "c", 6, ValueKind::Delete);
+        assert_eq!(around(&ranges, "c", 6), Some(span("b", "f")));
+        assert_eq!(around(&ranges, "c", 4), None, "an older reader may still see values");
+        assert_eq!((around(&ranges, "a", 6), around(&ranges, "f", 6)), (None, None));
+        write(&ranges, "c", 7, ValueKind::Merge);
+        assert_eq!(around(&ranges, "c", 7), None);
+        assert_eq!((around(&ranges, "b", 7), around(&ranges, "d", 7)), (Some(span("b", "c")), Some(span("c\0", "f"))));
+        write(&ranges, "b", 8, ValueKind::Put);
+        assert_eq!(around(&ranges, "b", 8), None);
+        assert_eq!(around(&ranges, "b1", 8), Some(span("b\0", "c")));
     }
 
     #[test]
     fn writes_during_a_scan_delay_its_skip_range() {
-        let dead = SkipRanges::<StdEnv>::new();
+        let ranges = SkipRanges::<StdEnv>::new();
         // Written before the stretch is recorded, and visible only to readers from 6 on.
-        write(&dead, "c", 6, ValueKind::Put);
-        dead.passed(span("b", "f"), at(5, 0), SeqNum(5));
-        assert_eq!(around(&dead, "c", 6), None);
+        write(&ranges, "c", 6, ValueKind::Put);
+        ranges.passed(span("b", "f"), at(5, 0), SeqNum(5));
+        assert_eq!(around(&ranges, "c", 6), None);
         // Passed by a reader that sees the write, because the key was deleted meanwhile.
-        write(&dead, "c", 7, ValueKind::Delete);
-        dead.passed(span("b", "f"), at(7, 0), SeqNum(5));
-        assert_eq!(around(&dead, "c", 7), None, "nobody who saw all of it has passed");
-        dead.passed(span("a", "f"), at(7, 0), SeqNum(7));
-        assert_eq!(around(&dead, "c", 7), Some(span("a", "f")));
+        write(&ranges, "c", 7, ValueKind::Delete);
+        ranges.passed(span("b", "f"), at(7, 0), SeqNum(5));
+        assert_eq!(around(&ranges, "c", 7), None, "no scan has confirmed the range yet");
+        ranges.passed(span("a", "f"), at(7, 0), SeqNum(7));
+        assert_eq!(around(&ranges, "c", 7), Some(span("a", "f")));
     }
 
     #[test]
     fn expired_ranges_are_skipped_only_at_later_times() {
-        let dead = SkipRanges::<StdEnv>::new();
-        dead.passed(span("", ""), at(5, 50), SeqNum(5));
-        assert_eq!(dead.around(b"a", at(5, 49), SeqNum(5)), None);
-        assert_eq!(dead.around(b"a", at(5, 50), SeqNum(5)), Some(span("", "")));
+        let ranges = SkipRanges::<StdEnv>::new();
+        ranges.passed(span("", ""), at(5, 50), SeqNum(5));
+        assert_eq!(ranges.around(b"a", at(5, 49), SeqNum(5)), None);
+        assert_eq!(ranges.around(b"a", at(5, 50), SeqNum(5)), Some(span("", "")));
     }
 
     #[test]
     fn unused_skip_ranges_are_evicted() {
-        let dead = SkipRanges::<StdEnv>::new();
-        dead.passed(span("b", "f"), at(5, 0), SeqNum(5));
-        dead.forget_unused();
-        assert!(around(&dead, "c", 5).is_some());
-        dead.forget_unused();
-        assert!(dead.is_watched());
-        dead.forget_unused();
-        assert!(!dead.is_watched() && around(&dead, "c", 5).is_none());
+        let ranges = SkipRanges::<StdEnv>::new();
+        ranges.passed(span("b", "f"), at(5, 0), SeqNum(5));
+        ranges.forget_unused();
+        assert!(around(&ranges, "c", 5).is_some());
+        ranges.forget_unused();
+        assert!(ranges.is_watched());
+        ranges.forget_unused();
+        assert!(!ranges.is_watched() && around(&ranges, "c", 5).is_none());
     }
 
     #[test]
-    fn skip_ranges_follow_scans_and_not_writes() {
-        let dead = SkipRanges::<StdEnv>::new();
+    fn range_count_is_bounded_by_scans_not_writes() {
+        let ranges = SkipRanges::<StdEnv>::new();
         let lows: Vec<String> = (0..100).map(|number| format!("{number:03}")).collect();
         for low in &lows {
-            dead.passed(span(low, &format!("{low}x")), at(5, 0), SeqNum(5));
+            ranges.passed(span(low, &format!("{low}x")), at(5, 0), SeqNum(5));
         }
-        assert!(lows.iter().all(|low| around(&dead, low, 5).is_some()));
+        assert!(lows.iter().all(|low| around(&ranges, low, 5).is_some()));
         for number in 0..10_000 {
-            write(&dead, &format!("007/{number:05}"), 6, ValueKind::Put);
+            write(&ranges, &format!("007/{number:05}"), 6, ValueKind::Put);
         }
-        assert_eq!(dead.all.read().known.0.len(), 100 + 100 * SPLITS_PER_RANGE);
+        assert_eq!(ranges.all.read().confirmed.0.len(), 100 + 100 * SPLITS_PER_RANGE);
     }
 
     #[test]
     fn a_new_skip_range_replaces_the_parts_that_it_overlaps() {
-        let dead = SkipRanges::<StdEnv>::new();
+        let ranges = SkipRanges::<StdEnv>::new();
         for (seq, (low, high)) in (5..).zip([("a", "c"), ("d", "e"), ("f", ""), ("b", "g")]) {
-            dead.passed(span(low, high), at(seq, 0), SeqNum(seq));
+            ranges.passed(span(low, high), at(seq, 0), SeqNum(seq));
         }
-        let found = ["a", "d", "z"].map(|key| around(&dead, key, 9).unwrap());
+        let found = ["a", "d", "z"].map(|key| around(&ranges, key, 9).unwrap());
         assert_eq!(found, [span("a", "b"), span("b", "g"), span("g", "")]);
     }
 }

@@ -56,8 +56,8 @@ pub(in crate::lsm) struct Tree<E: Env> {
 
 impl<E: Env> Tree<E> {
     /// Makes a tree and its state from the result of opening. `options` are those of the database.
-    pub(in crate::lsm) fn open(id: u32, name: String, options: Options, found: RecoveredTree<E>) -> TreeState<E> {
-        let RecoveredTree { version, flushed, merge_operator, memtable, immutables } = found;
+    pub(in crate::lsm) fn open(id: u32, name: String, options: Options, recovered: RecoveredTree<E>) -> TreeState<E> {
+        let RecoveredTree { version, flushed, merge_operator, memtable, immutables } = recovered;
         let version = Arc::new(version);
         let super_version = SuperVersion {
             memtable: memtable.entries.clone(),
@@ -129,8 +129,8 @@ impl<E: Env> Tree<E> {
 
     /// Called once the MANIFEST has the name.
     pub(in crate::lsm) fn set_merged_by(&self, name: &str) {
-        let known = self.merged_by.get_or_init(|| name.into());
-        assert_eq!(&**known, name, "all merges in a keyspace use the same operator");
+        let recorded = self.merged_by.get_or_init(|| name.into());
+        assert_eq!(&**recorded, name, "all merges in a keyspace use the same operator");
     }
 
     /// Returns the merger for committed operands.
@@ -158,9 +158,9 @@ impl<E: Env> Tree<E> {
     /// Fails if `operator` is not the keyspace's merge operator.
     pub(in crate::lsm) fn check_operator(&self, operator: Option<&dyn MergeOperator>) -> Result<()> {
         match (self.merged_by(), operator.map(MergeOperator::name)) {
-            (Some(known), Some(given)) if **known != *given => Err(Error::invalid_argument(format_args!(
-                "{} was written with merge operator {known:?}, but operator {given:?} was given; {}",
-                self.shown(),
+            (Some(recorded), Some(given)) if **recorded != *given => Err(Error::invalid_argument(format_args!(
+                "{} was written with merge operator {recorded:?}, but operator {given:?} was given; {}",
+                self.display_name(),
                 "set Options::merge_operator or KeyspaceOptions::merge_operator to the original operator"
             ))),
             _ => Ok(()),
@@ -174,7 +174,7 @@ impl<E: Env> Tree<E> {
             return Err(Error::invalid_argument(format_args!(
                 "cannot merge in {}, which has no merge operator: set Options::merge_operator or \
                  KeyspaceOptions::merge_operator",
-                self.shown()
+                self.display_name()
             )));
         }
         self.check_operator(options.merge_operator.as_deref())
@@ -186,7 +186,7 @@ impl<E: Env> Tree<E> {
     }
 
     /// Returns its name for messages.
-    fn shown(&self) -> String {
+    fn display_name(&self) -> String {
         match self.id {
             DEFAULT_KEYSPACE => "the default keyspace".into(),
             _ => format!("keyspace {:?}", self.name),
@@ -210,12 +210,12 @@ impl<E: Env> Tree<E> {
 
     /// Releases tables that only the super-version of a dropped keyspace holds.
     pub(in crate::lsm) fn forget(&self, env: &E) {
-        let nothing = SuperVersion {
+        let empty_version = SuperVersion {
             memtable: AnyMemtable::new(env, MemtableKind::SkipList, 1),
             immutables: Vec::new(),
             version: Arc::new(Version::empty(self.options().levels_max)),
         };
-        self.super_version.store(nothing);
+        self.super_version.store(empty_version);
     }
 
     #[cold]
@@ -273,7 +273,7 @@ impl<E: Env> TreeState<E> {
 
     /// As [`begin`](Self::begin), once `full` and all older memtables are in tables.
     pub(in crate::lsm) fn begin_after(&self, full: &Arc<ImmutableMemtable>) -> Option<CommitPosition> {
-        let flushed = self.immutables.iter().position(|one| Arc::ptr_eq(one, full)).map_or(0, |at| at + 1);
+        let flushed = self.immutables.iter().position(|other| Arc::ptr_eq(other, full)).map_or(0, |at| at + 1);
         self.immutables.get(flushed).map(|next| next.begin).or_else(|| self.memtable.begin())
     }
 }
@@ -305,9 +305,9 @@ impl ActiveMemtable {
     }
 
     /// Freezes the memtable. All its entries precede `end`.
-    pub(in crate::lsm) fn into_full(self, end: CommitPosition) -> ImmutableMemtable {
-        let begin = self.begin().expect("an empty memtable is never full");
-        assert!(begin <= end && !self.entries.is_empty(), "a memtable from {begin:?} to {end:?}");
+    pub(in crate::lsm) fn freeze(self, end: CommitPosition) -> ImmutableMemtable {
+        let begin = self.begin().expect("cannot freeze an empty memtable");
+        assert!(begin <= end && !self.entries.is_empty(), "invalid memtable span: {begin:?} to {end:?}");
         ImmutableMemtable { memtable: self.entries, begin, end }
     }
 }

@@ -68,20 +68,20 @@ impl<E: Env> Version<E> {
         values: &[Arc<ValueFile<E>>],
     ) -> Version<E> {
         let mut levels = self.levels.clone();
-        let mut gone = Vec::with_capacity(removed.len());
+        let mut removed_tables = Vec::with_capacity(removed.len());
         for (level, file_no) in removed {
             let at = levels[*level].iter().position(|table| table.info().file_no == *file_no);
             let at = at.unwrap_or_else(|| panic!("table {file_no} is not in level {level}"));
-            gone.push(levels[*level].remove(at));
+            removed_tables.push(levels[*level].remove(at));
         }
 
         for (level, table) in added {
             levels[*level].push(Arc::clone(table));
         }
-        let old = gone.iter().map(|table| table.info());
+        let old = removed_tables.iter().map(|table| table.info());
         let new = added.iter().map(|(_, table)| table.info());
         let values = self.values.apply(env, old, new, values);
-        let values = values.unwrap_or_else(|(file_no, what)| panic!("blob file {file_no}: {what}"));
+        let values = values.unwrap_or_else(|(file_no, reason)| panic!("blob file {file_no}: {reason}"));
         let version = Version { values: Arc::new(values), ..Version::sorted(env, levels) };
         if let Some((level, a, b)) = version.overlap(env) {
             panic!("tables {a} and {b} overlap in level {level}");
@@ -106,15 +106,15 @@ impl<E: Env> Version<E> {
     /// Makes a version of tables in any order, without the values they refer to. The caller checks for
     /// [`overlap`](Version::overlap).
     pub(in crate::lsm) fn sorted(env: &E, mut levels: Vec<Vec<Arc<Table<E>>>>) -> Version<E> {
-        let (top, below) = levels.split_first_mut().expect("there are levels");
-        top.sort_by_key(|table| std::cmp::Reverse(table.info().seq_max));
-        planted!(env, "l0_newest_order_wrong" => top.reverse());
+        let (l0, below) = levels.split_first_mut().expect("a version has at least one level");
+        l0.sort_by_key(|table| std::cmp::Reverse(table.info().seq_max));
+        planted!(env, "l0_newest_order_wrong" => l0.reverse());
         for level in below {
             level.sort_by(|a, b| a.info().low().cmp(b.info().low()));
         }
 
         let has_ranges = levels.iter().flatten().any(|table| table.ranges().is_some());
-        let mut sorted: Vec<Sorted<E>> = runs_of(&levels[0]).into_iter().map(Arc::from).collect();
+        let mut sorted: Vec<Sorted<E>> = group_into_runs(&levels[0]).into_iter().map(Arc::from).collect();
         let runs = sorted.len();
         sorted.extend(levels[1..].iter().filter(|level| !level.is_empty()).map(|level| Arc::from(&level[..])));
         for (at, tables) in sorted.iter().enumerate() {
@@ -156,18 +156,18 @@ impl<E: Env> Version<E> {
 
     /// Returns two tables that violate the rules of their level.
     pub(in crate::lsm) fn overlap(&self, env: &E) -> Option<(usize, u64, u64)> {
-        let top = &self.levels[0][..];
-        planted!(env, "l0_newest_order_wrong" => let top = &top[..0]);
-        let top = top.iter().enumerate().flat_map(|(at, newer)| top[at + 1..].iter().map(move |older| [newer, older]));
-        let mixed = |[newer, older]: &[&Arc<Table<E>>; 2]| {
+        let l0 = &self.levels[0][..];
+        planted!(env, "l0_newest_order_wrong" => let l0 = &l0[..0]);
+        let l0 = l0.iter().enumerate().flat_map(|(at, newer)| l0[at + 1..].iter().map(move |older| [newer, older]));
+        let is_interleaved = |[newer, older]: &[&Arc<Table<E>>; 2]| {
             newer.info().seq_min <= older.info().seq_max && newer.info().meets(older.info())
         };
-        let top = top.filter(mixed).map(|pair| (0, pair)).next();
+        let l0 = l0.filter(is_interleaved).map(|pair| (0, pair)).next();
         let below = self.levels.iter().enumerate().skip(1).find_map(|(number, level)| {
             let pair = level.windows(2).find(|pair| pair[0].info().reaches(pair[1].info().low()))?;
             Some((number, [&pair[0], &pair[1]]))
         });
-        top.or(below).map(|(level, pair)| (level, pair[0].info().file_no, pair[1].info().file_no))
+        l0.or(below).map(|(level, pair)| (level, pair[0].info().file_no, pair[1].info().file_no))
     }
 
     pub(in crate::lsm) fn levels(&self) -> &[Vec<Arc<Table<E>>>] {
@@ -216,14 +216,14 @@ impl<E: Env> Version<E> {
                 table.check_index_cached(key, seq)?;
             }
             let place = table.find(key, hash, seq)?;
-            let passes = place.is_some();
+            let passed_filter = place.is_some();
             let found = match place {
                 Some(place) if CACHE_ONLY => table.get_cached_at(place, key, hash)?,
                 Some(place) => table.get_at(place, key, hash)?,
                 None => None,
             };
             if found.is_none() {
-                let misses = Misses { in_filter: u64::from(!passes), in_block: u64::from(passes) };
+                let misses = Misses { in_filter: u64::from(!passed_filter), in_block: u64::from(passed_filter) };
                 self.count_misses(at, table.lane(), misses, counters);
             }
 
@@ -252,10 +252,10 @@ impl<E: Env> Version<E> {
     /// Charges a scan within `bounds` for the seeks that a compaction of level 0 would save.
     pub(in crate::lsm) fn count_scan(&self, bounds: &Bounds) {
         // A prefix scan is charged once its filters have been probed.
-        if self.debt.is_kept() && !self.is_prefix_scan(bounds) {
-            let is_met = |sorted: &&Sorted<E>| !overlapping(sorted, bounds.low(), bounds.edge()).is_empty();
-            let met = self.sorted.iter().take(self.runs + 1).filter(is_met).count();
-            self.debt.charge_seeks(met.saturating_sub(1) as u64);
+        if self.debt.is_tracked() && !self.is_prefix_scan(bounds) {
+            let overlaps_bounds = |sorted: &&Sorted<E>| !overlapping(sorted, bounds.low(), bounds.edge()).is_empty();
+            let seeks = self.sorted.iter().take(self.runs + 1).filter(overlaps_bounds).count();
+            self.debt.charge_seeks(seeks.saturating_sub(1) as u64);
         }
     }
 
@@ -322,7 +322,7 @@ pub(in crate::lsm) fn overlapping<'a, E: Env>(
 
 /// Sorts the tables of level 0, given newest first, into runs. Each table goes into the run directly above the newest
 /// run that it overlaps.
-fn runs_of<E: Env>(newest_first: &[Arc<Table<E>>]) -> Vec<Vec<Arc<Table<E>>>> {
+fn group_into_runs<E: Env>(newest_first: &[Arc<Table<E>>]) -> Vec<Vec<Arc<Table<E>>>> {
     let mut oldest_first: Vec<Vec<Arc<Table<E>>>> = Vec::new();
     for table in newest_first.iter().rev() {
         let info = table.info();
@@ -340,12 +340,12 @@ fn runs_of<E: Env>(newest_first: &[Arc<Table<E>>]) -> Vec<Vec<Arc<Table<E>>>> {
 
 /// Returns the bytes that a compaction of the first `runs` of `sorted` rewrites; `None` if it would merge nothing.
 fn l0_compaction_price<E: Env>(sorted: &[Sorted<E>], runs: usize) -> Option<u64> {
-    let top = || sorted[..runs].iter().flat_map(|run| run.iter());
+    let l0 = || sorted[..runs].iter().flat_map(|run| run.iter());
     let next = sorted.get(runs).into_iter().flat_map(|level| level.iter());
-    let below = next.filter(|table| top().any(|above| above.info().meets(table.info())));
+    let below = next.filter(|table| l0().any(|above| above.info().meets(table.info())));
     let bytes = |table: &Arc<Table<E>>| table.info().file_bytes;
     let below: u64 = below.map(bytes).sum();
-    (runs > 1 || below > 0).then(|| below + top().map(bytes).sum::<u64>())
+    (runs > 1 || below > 0).then(|| below + l0().map(bytes).sum::<u64>())
 }
 
 /// Unsuccessful table lookups, split by whether the filter or a block read ruled the key out.
@@ -422,7 +422,7 @@ impl Edits {
         }
 
         for tree in replayed.trees.values_mut() {
-            tree.keep_used()?;
+            tree.retain_referenced_blobs()?;
         }
         let next = replayed.scalars.next_keyspace.unwrap_or(DEFAULT_KEYSPACE + 1);
         if replayed.trees.keys().any(|keyspace| *keyspace >= next) {
@@ -486,7 +486,7 @@ impl ReplayedTree {
     }
 
     /// Removes the blob files that no table refers to.
-    fn keep_used(&mut self) -> Result<(), &'static str> {
+    fn retain_referenced_blobs(&mut self) -> Result<(), &'static str> {
         let uses = self.tables.values().flat_map(|(_, table)| &table.values);
         let used: BTreeSet<u64> = uses.map(|used| used.file_no).collect();
         self.values.retain(|file_no, _| used.contains(file_no));
@@ -625,10 +625,10 @@ impl<E: Env> SuperVersion<E> {
         !self.immutables.is_empty() || !self.memtable.is_empty()
     }
 
-    /// Returns true if a memtable other than those in `but` has an entry of `key`.
-    pub(in crate::lsm) fn is_in_memory(&self, key: &[u8], but: &[Arc<ImmutableMemtable>]) -> bool {
-        let is_meant = |memtable: &&AnyMemtable| !but.iter().any(|other| other.memtable.is(memtable));
-        self.memtables().filter(is_meant).any(|memtable| lookup_in_memory(memtable, key, SeqNum::MAX).is_some())
+    /// Returns true if a memtable other than those in `excluded` has an entry of `key`.
+    pub(in crate::lsm) fn is_in_memory(&self, key: &[u8], excluded: &[Arc<ImmutableMemtable>]) -> bool {
+        let is_included = |memtable: &&AnyMemtable| !excluded.iter().any(|other| other.memtable.is(memtable));
+        self.memtables().filter(is_included).any(|memtable| lookup_in_memory(memtable, key, SeqNum::MAX).is_some())
     }
 
     fn has_memtable_entries(&self, bounds: &Bounds) -> bool {

@@ -16,7 +16,7 @@ use crate::env::Env;
 use crate::log::{Append, FrameKind, Log, Lsn};
 use crate::lsm::core::isolation::recent_commits::{RECENT_BYTES_MAX, RecentCommits};
 use crate::lsm::core::isolation::validation::Validation;
-use crate::lsm::core::pipeline::{Ticket, is_inserted_by_its_writer};
+use crate::lsm::core::pipeline::{Ticket, follower_inserts};
 use crate::lsm::core::stall;
 use crate::lsm::core::state::Core;
 use crate::lsm::data::batch::WriteBatch;
@@ -52,7 +52,7 @@ pub(in crate::lsm) struct Leader<E: Env> {
 }
 
 /// A group that has been appended to the WAL.
-pub(super) struct Appended<E: Env> {
+pub(super) struct LoggedGroup<E: Env> {
     /// The last sequence number before the group.
     pub(super) before: SeqNum,
     /// The end of its record.
@@ -130,58 +130,58 @@ impl<E: Env> Leader<E> {
         Ok(())
     }
 
-    /// Commits `own` with the batches that wait behind it. Returns their writers, which the caller has to wake, and the
-    /// result.
+    /// Commits `leader_commit` with the batches that wait behind it. Returns their writers, which the caller has to
+    /// wake, and the result.
     ///
     /// Never inlined, so that profiles show the time spent under the commit lock.
     #[inline(never)]
     pub(super) fn lead_group(
         &mut self,
         core: &Core<E>,
-        own: &PendingCommit<E>,
+        leader_commit: &PendingCommit<E>,
         is_contended: bool,
-    ) -> (CommitGroup<E>, Result<Appended<E>>) {
+    ) -> (CommitGroup<E>, Result<LoggedGroup<E>>) {
         if is_contended || !core.pipeline.is_empty() {
             self.contended_groups = CONTENDED_GROUPS;
         } else {
             self.contended_groups = self.contended_groups.saturating_sub(1);
         }
 
-        if let Err(error) = self.admit_own(core, own) {
+        if let Err(error) = self.admit_leader(core, leader_commit) {
             return (CommitGroup::new(), Err(error));
         }
 
-        if let Batch::Large(sorted) = &own.batch {
+        if let Batch::Large(sorted) = &leader_commit.batch {
             // The batch can only take the place of an empty memtable.
             self.memtables.mark_full(sorted.keyspace());
         }
-        let room = match self.make_room(core, own.batch.bytes()) {
-            Err(error) if self.may_overfill(core, &own.batch, &error) => Ok(()),
+        let room = match self.make_room(core, leader_commit.batch.bytes()) {
+            Err(error) if self.may_overfill(core, &leader_commit.batch, &error) => Ok(()),
             room => room,
         };
 
         // Gather the group after waiting for space, when most writers have joined.
-        let mut group = self.gather(core, own);
-        self.admit_group(core, own, &mut group);
+        let mut group = self.gather(core, leader_commit);
+        self.admit_group(core, leader_commit, &mut group);
 
         let appended = match room {
-            Ok(()) => self.commit_group(core, own, &group),
+            Ok(()) => self.commit_group(core, leader_commit, &group),
             Err(error) => Err(error),
         };
         (group, appended)
     }
 
     /// Checks the leader's own commit, and prepares the MANIFEST for it.
-    fn admit_own(&self, core: &Core<E>, own: &PendingCommit<E>) -> Result<()> {
-        let validated = match &own.check {
-            Some(check) => check.run_last(core, &self.recent),
+    fn admit_leader(&self, core: &Core<E>, leader_commit: &PendingCommit<E>) -> Result<()> {
+        let validated = match &leader_commit.check {
+            Some(check) => check.revalidate(core, &self.recent),
             None => Ok(()),
         };
         // If both checks fail, the batch error takes precedence.
-        self.memtables.check(&own.batch)?;
+        self.memtables.check(&leader_commit.batch)?;
         validated?;
 
-        self.record_operators(core, &own.batch)
+        self.record_operators(core, &leader_commit.batch)
     }
 
     /// Records the merge operator durably in the MANIFEST for keyspaces in which `batch` is the first to merge.
@@ -228,15 +228,15 @@ impl<E: Env> Leader<E> {
         (is_logged_by_caller || frees_space || deletes_corruption) && self.memtables.can_grow()
     }
 
-    /// Takes the batches that are committed with `own`. Batches that will be refused, that need the MANIFEST, or that
-    /// become a memtable themselves stay in the queue and lead later.
-    fn gather(&self, core: &Core<E>, own: &PendingCommit<E>) -> CommitGroup<E> {
+    /// Takes the batches that are committed with `leader_commit`. Batches that will be refused, that need the MANIFEST,
+    /// or that become a memtable themselves stay in the queue and lead later.
+    fn gather(&self, core: &Core<E>, leader_commit: &PendingCommit<E>) -> CommitGroup<E> {
         let mut group = CommitGroup::new();
-        if matches!(own.batch, Batch::Large(_)) {
+        if matches!(leader_commit.batch, Batch::Large(_)) {
             return group;
         }
 
-        let mut bytes = own.batch.bytes();
+        let mut bytes = leader_commit.batch.bytes();
         let mut queue = core.queue.lock();
         while let Some(batch) = queue.first_small_batch() {
             bytes = bytes.saturating_add(batch.bytes());
@@ -253,13 +253,13 @@ impl<E: Env> Leader<E> {
         group
     }
 
-    /// Removes the commits from `group` whose checks fail after `own` and the earlier commits, in this order. Their
-    /// writers get the error.
-    fn admit_group(&self, core: &Core<E>, own: &PendingCommit<E>, group: &mut CommitGroup<E>) {
+    /// Removes the commits from `group` whose checks fail after `leader_commit` and the earlier commits, in this order.
+    /// Their writers get the error.
+    fn admit_group(&self, core: &Core<E>, leader_commit: &PendingCommit<E>, group: &mut CommitGroup<E>) {
         let mut admitted = 0;
         while let Some(commit) = group.get(admitted) {
             let validated = match &commit.check {
-                Some(check) => self.validate(core, check, group.batches_after(own).take(1 + admitted)),
+                Some(check) => self.validate(core, check, group.batches_after(leader_commit).take(1 + admitted)),
                 None => Ok(()),
             };
             match validated {
@@ -276,14 +276,19 @@ impl<E: Env> Leader<E> {
         check: &Validation<E>,
         earlier: impl Iterator<Item = &'b WriteBatch>,
     ) -> Result<()> {
-        check.run_last(core, &self.recent)?;
+        check.revalidate(core, &self.recent)?;
         check.against(core, earlier)
     }
 
     /// Appends a group to the log. Then inserts and publishes it, or adds it to the pipeline.
-    fn commit_group(&mut self, core: &Core<E>, own: &PendingCommit<E>, group: &CommitGroup<E>) -> Result<Appended<E>> {
-        debug_assert!(matches!(own.batch, Batch::Small(_)) || group.is_empty(), "a large batch has no group");
-        let batches = || group.batches_after(own);
+    fn commit_group(
+        &mut self,
+        core: &Core<E>,
+        leader_commit: &PendingCommit<E>,
+        group: &CommitGroup<E>,
+    ) -> Result<LoggedGroup<E>> {
+        debug_assert!(matches!(leader_commit.batch, Batch::Small(_)) || group.is_empty(), "a large batch has no group");
+        let batches = || group.batches_after(leader_commit);
         let operations = || batches().flat_map(WriteBatch::iter);
         let count: u64 = batches().map(|batch| batch.len() as u64).sum();
         let bytes: u64 = batches().map(|batch| batch.bytes() as u64).sum();
@@ -296,8 +301,8 @@ impl<E: Env> Leader<E> {
         self.resolve_last_ingest(core)?;
 
         let is_plain = |commit: &PendingCommit<E>| commit.check.is_none() && matches!(commit.batch, Batch::Small(_));
-        let may_share = self.contended_groups > 0 && group.commits_after(own).all(is_plain);
-        let ticket = if may_share { self.memtables.ticket(operations(), last) } else { None };
+        let may_pipeline = self.contended_groups > 0 && group.commits_after(leader_commit).all(is_plain);
+        let ticket = if may_pipeline { self.memtables.ticket(operations(), last) } else { None };
         if ticket.is_none() {
             core.pipeline.drain(&core.env);
             // A writer in the pipeline may have panicked, and left its group incomplete.
@@ -306,7 +311,7 @@ impl<E: Env> Leader<E> {
             self.memtables.prefetch(operations());
         }
 
-        let (begin, end) = append_record(core, SeqNum(before.0 + 1), count, own, group)?;
+        let (begin, end) = append_record(core, SeqNum(before.0 + 1), count, leader_commit, group)?;
         self.wake_log_thread(core, end);
         planted!(core.env, "visible_before_batch_complete" => core.visible.store(last.0, Ordering::Release));
 
@@ -314,10 +319,10 @@ impl<E: Env> Leader<E> {
         if let Some(ticket) = &ticket {
             self.memtables.announce(ticket, position, bytes as usize);
         } else {
-            let inserted = match &own.batch {
+            let inserted = match &leader_commit.batch {
                 // Without a log and without space, a large batch joins the memtable that could not be switched.
                 Batch::Large(sorted) if !self.memtables.has_entries(sorted.keyspace()) => {
-                    self.memtables.replace_by_batch(core, position, sorted)
+                    self.memtables.install_sorted_batch(core, position, sorted)
                 }
                 _ => self.memtables.insert_all(core, position, count, operations()),
             };
@@ -334,14 +339,14 @@ impl<E: Env> Leader<E> {
             self.recent.note(before, operations());
         }
 
-        self.count_group(core, 1 + group.len() as u64, count, bytes);
+        self.record_group(core, 1 + group.len() as u64, count, bytes);
 
         // This comes last: after a panic of the leader, nobody would insert the group.
         if let Some(ticket) = &ticket {
-            let others = batches().skip(1).filter(|batch| is_inserted_by_its_writer(&core.env, batch)).count();
-            core.pipeline.enter(ticket, 1 + others);
+            let inserting_followers = batches().skip(1).filter(|batch| follower_inserts(&core.env, batch)).count();
+            core.pipeline.enter(ticket, 1 + inserting_followers);
         }
-        Ok(Appended { before, lsn: end, ticket })
+        Ok(LoggedGroup { before, lsn: end, ticket })
     }
 
     /// Wakes the log's thread from time to time, as the log grows to `end`.
@@ -354,28 +359,28 @@ impl<E: Env> Leader<E> {
     }
 
     /// Updates the write throttle, memory accounting and statistics for a group.
-    fn count_group(&mut self, core: &Core<E>, batches: u64, operations: u64, bytes: u64) {
+    fn record_group(&mut self, core: &Core<E>, batches: u64, operations: u64, bytes: u64) {
         let rate = core.stall.rate(|| self.memtables.highest_fill());
         self.throttle.note(bytes, rate);
         self.memtables.note_written(operations, bytes);
 
-        core.counters.write_groups.add_alone(1);
-        core.counters.write_batches.add_alone(batches);
-        core.counters.write_operations.add_alone(operations);
-        core.counters.write_bytes.add_alone(bytes);
+        core.counters.write_groups.add_exclusive(1);
+        core.counters.write_batches.add_exclusive(batches);
+        core.counters.write_operations.add_exclusive(operations);
+        core.counters.write_bytes.add_exclusive(bytes);
         if batches > 1 {
             core.env.reached("lsm.commit_group");
         }
     }
 }
 
-/// Appends one record for `own` and `group`, and returns its start and end. If the WAL is disabled, both are the
-/// current end of the log.
+/// Appends one record for `leader_commit` and `group`, and returns its start and end. If the WAL is disabled, both are
+/// the current end of the log.
 fn append_record<E: Env>(
     core: &Core<E>,
     first: SeqNum,
     operations: u64,
-    own: &PendingCommit<E>,
+    leader_commit: &PendingCommit<E>,
     group: &CommitGroup<E>,
 ) -> Result<(Lsn, Lsn)> {
     if !core.options.wal {
@@ -387,13 +392,13 @@ fn append_record<E: Env>(
     let header = record_header(first, count);
 
     // A lone writer allocates nothing.
-    let alone: [&[u8]; 2] = [&header, own.batch.encoded()];
+    let leader_parts: [&[u8]; 2] = [&header, leader_commit.batch.encoded()];
     let mut all: Vec<&[u8]> = Vec::new();
     let parts = if group.is_empty() {
-        &alone[..]
+        &leader_parts[..]
     } else {
-        all.extend(alone);
-        for batch in group.batches_after(own).skip(1) {
+        all.extend(leader_parts);
+        for batch in group.batches_after(leader_commit).skip(1) {
             all.push(batch.encoded());
         }
         &all[..]
@@ -402,14 +407,14 @@ fn append_record<E: Env>(
     let count = u16::try_from(count).unwrap_or(u16::MAX);
     let frame = Append { kind: FrameKind::Data, count, first_id: Some(first.0), tag: 0, parts };
     // Other records stay in the log's buffer.
-    let goes_to_system = group.commits_after(own).any(|commit| commit.durability == Durability::Os);
+    let write_through = group.commits_after(leader_commit).any(|commit| commit.durability == Durability::Os);
     let append = || {
-        let appended = if goes_to_system { core.log.append_through(&frame) } else { core.log.append(&frame) };
+        let appended = if write_through { core.log.append_through(&frame) } else { core.log.append(&frame) };
         appended.map(|appended| (appended.lsn, appended.end))
     };
 
     let appended = match append() {
-        Err(error) if *error.kind() == ErrorKind::NoSpace && deletes_ranges(&own.batch) => {
+        Err(error) if *error.kind() == ErrorKind::NoSpace && deletes_ranges(&leader_commit.batch) => {
             core.space.with_reserve(append)
         }
         appended => appended,

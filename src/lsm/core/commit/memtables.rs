@@ -125,8 +125,8 @@ impl<E: Env> LeaderMemtables<E> {
 
     /// Returns those of `keyspaces` whose memtable is not empty.
     pub(in crate::lsm) fn with_entries(&self, keyspaces: RangeInclusive<u32>) -> impl Iterator<Item = u32> {
-        let filled = self.by_keyspace.range(keyspaces).filter(|(_, active)| !active.memtable.entries.is_empty());
-        filled.map(|(keyspace, _)| *keyspace)
+        let non_empty = self.by_keyspace.range(keyspaces).filter(|(_, active)| !active.memtable.entries.is_empty());
+        non_empty.map(|(keyspace, _)| *keyspace)
     }
 
     /// Returns true if all memtables take inserts.
@@ -180,14 +180,14 @@ impl<E: Env> LeaderMemtables<E> {
     /// Prepares for a group that goes through the pipeline. The log has its `bytes` from `position` on.
     pub(super) fn announce(&mut self, ticket: &Ticket<E>, position: CommitPosition, bytes: usize) {
         // A group of several keyspaces is counted once it is inserted.
-        let has_several = ticket.keyspaces().nth(1).is_some();
-        let coming_bytes = if has_several { 0 } else { bytes };
+        let spans_keyspaces = ticket.keyspaces().nth(1).is_some();
+        let incoming_bytes = if spans_keyspaces { 0 } else { bytes };
 
         for keyspace in ticket.keyspaces() {
             let active = &self.by_keyspace[&keyspace];
             active.memtable.begin_at(position);
             active.tree.dead.announce(ticket.last());
-            if active.bytes() + coming_bytes >= active.bytes_max && self.full.last() != Some(&keyspace) {
+            if active.bytes() + incoming_bytes >= active.bytes_max && self.full.last() != Some(&keyspace) {
                 self.full.push(keyspace);
             }
         }
@@ -215,7 +215,7 @@ impl<E: Env> LeaderMemtables<E> {
         let last = SeqNum(position.seq.0 + count);
         let mut seq = position.seq;
         let mut current: Option<(u32, &LeaderMemtable<E>)> = None;
-        let mut ahead = operations.clone();
+        let mut lookahead = operations.clone();
 
         for (index, operation) in operations.enumerate() {
             let keyspace = operation.keyspace;
@@ -231,8 +231,8 @@ impl<E: Env> LeaderMemtables<E> {
             };
 
             if count >= PREFETCHED_TOGETHER_MIN && index % PREFETCHED_TOGETHER_MAX == 0 {
-                let coming = ahead.by_ref().take(PREFETCHED_TOGETHER_MAX);
-                let keys = coming.filter(|next| next.keyspace == keyspace).map(|next| next.key);
+                let upcoming = lookahead.by_ref().take(PREFETCHED_TOGETHER_MAX);
+                let keys = upcoming.filter(|next| next.keyspace == keyspace).map(|next| next.key);
                 active.memtable.entries.prefetch_all(keys);
             }
 
@@ -242,9 +242,9 @@ impl<E: Env> LeaderMemtables<E> {
                 active.tree.dead.remove_key(operation.key, operation.kind);
             }
 
-            let ends_memtable =
+            let forces_switch =
                 operation.kind == ValueKind::RangeDelete && core.space.switches_after_range_delete(core, keyspace);
-            if (ends_memtable || active.is_full()) && full.last() != Some(&keyspace) {
+            if (forces_switch || active.is_full()) && full.last() != Some(&keyspace) {
                 full.push(keyspace);
             }
             core.env.yield_point();
@@ -254,7 +254,7 @@ impl<E: Env> LeaderMemtables<E> {
 
     /// Replaces the empty memtable by `sorted`, which the log has from `position` on. Returns the sequence number of
     /// its last operation.
-    pub(super) fn replace_by_batch(
+    pub(super) fn install_sorted_batch(
         &mut self,
         core: &Core<E>,
         position: CommitPosition,
@@ -273,9 +273,9 @@ impl<E: Env> LeaderMemtables<E> {
         active.tree.dead.forget();
 
         let mut state = core.state.lock();
-        let changed = state.trees.get_mut(&keyspace).expect("the leader has a memtable for the keyspace");
-        assert!(changed.memtable.entries.is_empty(), "a large batch must only replace an empty memtable");
-        changed.memtable = memtable.clone();
+        let tree_state = state.trees.get_mut(&keyspace).expect("the leader has a memtable for the keyspace");
+        assert!(tree_state.memtable.entries.is_empty(), "a large batch must only replace an empty memtable");
+        tree_state.memtable = memtable.clone();
         active.memtable = memtable;
         core.publish(&mut state, keyspace);
 
@@ -341,7 +341,7 @@ impl<E: Env> LeaderMemtables<E> {
             let state = core.state.lock();
             let tree = &state.trees[&keyspace];
             if tree.immutables.len() < core.options.immutable_memtables_max && core.has_l0_room(&state, tree) {
-                self.replace_by_empty(core, keyspace, end, state);
+                self.rotate(core, keyspace, end, state);
             }
         }
     }
@@ -380,7 +380,7 @@ impl<E: Env> LeaderMemtables<E> {
             core.stall.wait_for_room(core, &mut state, keyspace)?;
         }
 
-        self.replace_by_empty(core, keyspace, end, state);
+        self.rotate(core, keyspace, end, state);
         Ok(())
     }
 
@@ -392,33 +392,30 @@ impl<E: Env> LeaderMemtables<E> {
             let state = core.state.lock();
             if has_entries && may_switch(core, &state, keyspace) {
                 core.env.reached("lsm.flush_for_space");
-                self.replace_by_empty(core, keyspace, end, state);
+                self.rotate(core, keyspace, end, state);
             }
         }
     }
 
     /// Queues the memtable of `keyspace`, which has entries, for its flush. The last commit ends at `end`.
-    fn replace_by_empty(
-        &mut self,
-        core: &Core<E>,
-        keyspace: u32,
-        end: CommitPosition,
-        mut state: MutexGuard<'_, E, State<E>>,
-    ) {
+    fn rotate(&mut self, core: &Core<E>, keyspace: u32, end: CommitPosition, mut state: MutexGuard<'_, E, State<E>>) {
         let active = self.by_keyspace.get_mut(&keyspace).expect("the leader has a memtable for the keyspace");
         let empty = ActiveMemtable::new(&core.env, core.options.memtable, active.bytes_max);
         empty.entries.use_pool(&core.chunks);
         let full = std::mem::replace(&mut active.memtable, empty.clone());
 
-        let changed = state.trees.get_mut(&keyspace).expect("the leader has a memtable for the keyspace");
-        assert!(full.entries.is(&changed.memtable.entries), "the leader and the readers share the active memtable");
-        let full = full.into_full(end);
+        let tree_state = state.trees.get_mut(&keyspace).expect("the leader has a memtable for the keyspace");
+        assert!(full.entries.is(&tree_state.memtable.entries), "the leader and the readers share the active memtable");
+        let full = full.freeze(end);
         core.memory.note_switched(full.memtable.bytes() as u64);
 
-        assert!(changed.immutables.back().is_none_or(|before| before.end <= full.end), "log positions grow");
-        changed.immutables.push_back(Arc::new(full));
-        changed.tree.dead.forget_unused();
-        changed.memtable = empty;
+        assert!(
+            tree_state.immutables.back().is_none_or(|before| before.end <= full.end),
+            "WAL position went backwards"
+        );
+        tree_state.immutables.push_back(Arc::new(full));
+        tree_state.tree.dead.forget_unused();
+        tree_state.memtable = empty;
 
         core.publish(&mut state, keyspace);
         core.work.notify_all();

@@ -3,7 +3,7 @@
 //! - Writers wait only while there is a leader. A leader that steps down makes the first of them its successor.
 //! - Each waiting writer gets exactly one [`WriterTurn`], even if the leader panics.
 
-use super::{Batch, CommitInfo, LEADER, PendingCommit, last_of};
+use super::{Batch, CommitInfo, LEADER, PendingCommit, last_seq_in};
 use crate::base::key::SeqNum;
 use crate::base::{Error, Result};
 use crate::env::{Condvar, Env, EnvCondvar, Mutex};
@@ -38,7 +38,7 @@ impl<E: Env> CommitQueue<E> {
 
     /// Adds a writer. One without a `commit` asks for leadership alone.
     pub(super) fn enqueue(&mut self, commit: Option<PendingCommit<E>>) -> Arc<Waiter<E>> {
-        debug_assert!(self.has_leader, "a writer waits, and no leader will wake it");
+        debug_assert!(self.has_leader, "a writer was queued with no leader to wake it");
         let turn = Mutex::<E, _>::new(None);
         let wake = Condvar::<E>::default();
         let waiter = Arc::new(Waiter { commit, turn, wake, has_turn: AtomicBool::new(false) });
@@ -97,7 +97,7 @@ impl<E: Env> Waiter<E> {
 
     /// Ends the writer's wait.
     pub(super) fn give_turn(&self, turn: WriterTurn<E>) {
-        debug_assert!(!self.has_turn.load(Ordering::Relaxed), "a writer gets one turn");
+        debug_assert!(!self.has_turn.load(Ordering::Relaxed), "a writer was woken twice");
         *self.turn.lock() = Some(turn);
         self.has_turn.store(true, Ordering::Release);
         self.wake.notify_one();
@@ -147,20 +147,20 @@ impl<E: Env> CommitGroup<E> {
         self.0.get(index)?.commit()
     }
 
-    /// Returns the leader's `own` commit, and then those of the group.
+    /// Returns the leader's `leader_commit` commit, and then those of the group.
     pub(super) fn commits_after<'g>(
         &'g self,
-        own: &'g PendingCommit<E>,
+        leader_commit: &'g PendingCommit<E>,
     ) -> impl Iterator<Item = &'g PendingCommit<E>> + Clone {
-        std::iter::once(own).chain(self.0.iter().filter_map(|waiter| waiter.commit()))
+        std::iter::once(leader_commit).chain(self.0.iter().filter_map(|waiter| waiter.commit()))
     }
 
     /// Returns the batches of [`commits_after`](Self::commits_after).
     pub(super) fn batches_after<'g>(
         &'g self,
-        own: &'g PendingCommit<E>,
+        leader_commit: &'g PendingCommit<E>,
     ) -> impl Iterator<Item = &'g WriteBatch> + Clone {
-        self.commits_after(own).map(|commit| &*commit.batch)
+        self.commits_after(leader_commit).map(|commit| &*commit.batch)
     }
 
     /// Returns the writers in order. The first batch follows the sequence number `seq`.
@@ -168,7 +168,7 @@ impl<E: Env> CommitGroup<E> {
         self.0.iter().map(move |waiter| {
             let batch = &*waiter.commit().expect("every group member has a batch").batch;
             let before = seq;
-            seq = last_of(batch, before);
+            seq = last_seq_in(batch, before);
             GroupMember { waiter, batch, before }
         })
     }

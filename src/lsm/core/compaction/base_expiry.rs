@@ -19,23 +19,23 @@ const RUN_MIN: usize = 8;
 pub(in crate::lsm) struct BaseExpiryLookup<'a, E: Env> {
     version: &'a Version<E>,
     /// The latest expiry time in any table.
-    last: u64,
+    latest_expiry: u64,
 }
 
 impl<'a, E: Env> BaseExpiryLookup<'a, E> {
     pub(in crate::lsm) fn new(version: &'a Version<E>) -> BaseExpiryLookup<'a, E> {
-        let last = version.tables().map(|(_, table)| table.last_expiry()).max().unwrap_or(0);
-        BaseExpiryLookup { version, last }
+        let latest_expiry = version.tables().map(|(_, table)| table.last_expiry()).max().unwrap_or(0);
+        BaseExpiryLookup { version, latest_expiry }
     }
 
     /// Returns when the value of `key` below `run` may expire. `run` begins with the newest operand.
     pub(in crate::lsm) fn expiry(&self, key: &[u8], run: &[Operand]) -> Expiry {
         match run {
-            [.., oldest] if run.len() >= RUN_MIN && oldest.is_compatible_with(self.last) => {
+            [.., oldest] if run.len() >= RUN_MIN && oldest.is_compatible_with(self.latest_expiry) => {
                 // On error, leave the operands unmerged, which is always safe.
-                self.find(key, oldest.seq).unwrap_or(Expiry::until(self.last))
+                self.find(key, oldest.seq).unwrap_or(Expiry::until(self.latest_expiry))
             }
-            _ => Expiry::until(self.last),
+            _ => Expiry::until(self.latest_expiry),
         }
     }
 

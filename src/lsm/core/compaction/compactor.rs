@@ -3,7 +3,7 @@
 //! In priority order, it runs:
 //!
 //! 1. A compaction that the [`picker`] requires.
-//! 2. A rewrite of a table whose index takes too much of the memory budget.
+//! 2. A table rewrite, if unpartitioned indexes take too much of the memory budget.
 //! 3. An optional compaction, if the engine is idle.
 //! 4. A read-triggered compaction.
 //!
@@ -14,7 +14,7 @@ use super::picker::{self, PickerInput};
 use super::plan::Compaction;
 use super::{RunningCompactions, steps};
 use crate::env::{Env, EnvCondvar, MutexGuard};
-use crate::lsm::core::background::{IDLE, RetryPause};
+use crate::lsm::core::background::{IDLE, RetryBackoff};
 use crate::lsm::core::state::{Core, State};
 use crate::lsm::versions::read_debt::Balance;
 use crate::lsm::versions::tree::{Tree, TreeState};
@@ -35,7 +35,7 @@ type Candidate<E> = (Arc<Tree<E>>, Arc<Version<E>>);
 /// The state of one compaction thread.
 pub(in crate::lsm) struct Compactor<'a, E: Env> {
     core: &'a Core<E>,
-    pause: RetryPause,
+    backoff: RetryBackoff,
     /// The last sleep has timed out without a commit.
     is_idle: bool,
     /// The time that the thread has slept since the last commit, or its last compaction.
@@ -46,7 +46,7 @@ pub(in crate::lsm) struct Compactor<'a, E: Env> {
 
 impl<'a, E: Env> Compactor<'a, E> {
     pub(in crate::lsm) fn new(core: &'a Core<E>) -> Compactor<'a, E> {
-        Compactor { core, pause: RetryPause::FIRST, is_idle: false, idle_time: Duration::ZERO, timeout: None }
+        Compactor { core, backoff: RetryBackoff::FIRST, is_idle: false, idle_time: Duration::ZERO, timeout: None }
     }
 
     /// Compacts until the engine stops.
@@ -56,7 +56,7 @@ impl<'a, E: Env> Compactor<'a, E> {
             let (mut state, result) = CompactionJob::run_reserved(core, &compaction);
             match result {
                 Ok(()) => {
-                    self.pause = RetryPause::FIRST;
+                    self.backoff = RetryBackoff::FIRST;
                     state.compaction_error = None;
                     drop(state);
 
@@ -77,7 +77,7 @@ impl<'a, E: Env> Compactor<'a, E> {
                     core.env.reached("lsm.compaction_failed");
                     let state = core.background_failed(&error);
                     core.progress.notify_all();
-                    self.pause.sleep(core, state, |state| state.compaction_error.is_none());
+                    self.backoff.sleep(core, state, |state| state.compaction_error.is_none());
                 }
             }
         }
@@ -106,7 +106,7 @@ impl<'a, E: Env> Compactor<'a, E> {
     /// Sleeps until there may be work, and keeps track of the idle time.
     fn sleep(&mut self, state: &mut MutexGuard<'_, E, State<E>>) {
         let core = self.core;
-        let seen = core.visible();
+        let seq_before = core.visible();
         let has_timed_out = match self.timeout {
             Some(timeout) => core.work.wait_for(state, timeout),
             None => {
@@ -115,7 +115,7 @@ impl<'a, E: Env> Compactor<'a, E> {
             }
         };
 
-        let has_commits = core.visible() != seen;
+        let has_commits = core.visible() != seq_before;
         self.is_idle = has_timed_out && !has_commits;
         if has_commits {
             self.idle_time = Duration::ZERO;
@@ -162,11 +162,11 @@ impl<'a, E: Env> Compactor<'a, E> {
                 return due;
             }
             if !is_long_idle && picker::pick_idle(&trees, busy, oldest, true).is_some() {
-                self.timeout = Some(self.timeout_within(LONG_IDLE));
+                self.timeout = Some(self.capped_timeout(LONG_IDLE));
             }
             if has_snapshots {
                 // Dropping a snapshot takes no lock and wakes nobody, so poll for it with a backoff.
-                self.timeout = Some(self.timeout_within((self.idle_time / 8).clamp(IDLE, LONG_IDLE)));
+                self.timeout = Some(self.capped_timeout((self.idle_time / 8).clamp(IDLE, LONG_IDLE)));
             }
         }
 
@@ -176,13 +176,13 @@ impl<'a, E: Env> Compactor<'a, E> {
 
     /// Returns the keyspaces that may need a compaction, excluding corrupt ones. In an idle engine all of them may.
     fn candidates(&self, state: &State<E>) -> Vec<Candidate<E>> {
-        let is_sound = |keyspace: &&TreeState<E>| keyspace.damage.is_none();
+        let is_healthy = |keyspace: &&TreeState<E>| keyspace.damage.is_none();
         let candidate = |keyspace: &TreeState<E>| (Arc::clone(&keyspace.tree), Arc::clone(&keyspace.version));
         if self.is_idle {
-            state.trees.values().filter(is_sound).map(candidate).collect()
+            state.trees.values().filter(is_healthy).map(candidate).collect()
         } else {
             let unsettled = state.index.to_compact.iter().map(|id| &state.trees[id]);
-            unsettled.filter(is_sound).map(candidate).collect()
+            unsettled.filter(is_healthy).map(candidate).collect()
         }
     }
 
@@ -194,8 +194,8 @@ impl<'a, E: Env> Compactor<'a, E> {
         }
 
         let busy = state.compactions.running();
-        let mut sound = state.trees.values().filter(|keyspace| keyspace.damage.is_none());
-        sound.find_map(|keyspace| {
+        let mut healthy = state.trees.values().filter(|keyspace| keyspace.damage.is_none());
+        healthy.find_map(|keyspace| {
             picker::pick_for_memory(&PickerInput::new(&core.env, &keyspace.tree, &keyspace.version), busy)
         })
     }
@@ -207,11 +207,11 @@ impl<'a, E: Env> Compactor<'a, E> {
         let State { trees, index, compactions, .. } = state;
 
         let mut due = None;
-        index.indebted.retain(|id| {
+        index.with_read_debt.retain(|id| {
             let Some(keyspace) = trees.get(id).filter(|keyspace| keyspace.damage.is_none()) else { return false };
             match keyspace.version.debt().balance(core.env.now()) {
                 Balance::Low => return false,
-                Balance::CheaperIn(left) => self.timeout = Some(self.timeout_within(left).max(IDLE)),
+                Balance::CheaperIn(delay) => self.timeout = Some(self.capped_timeout(delay).max(IDLE)),
                 Balance::Due if due.is_some() => {}
                 Balance::Due => {
                     let tree = PickerInput::new(&core.env, &keyspace.tree, &keyspace.version);
@@ -240,7 +240,7 @@ impl<'a, E: Env> Compactor<'a, E> {
     }
 
     /// Returns the timeout, or `limit` if that is shorter.
-    fn timeout_within(&self, limit: Duration) -> Duration {
+    fn capped_timeout(&self, limit: Duration) -> Duration {
         self.timeout.map_or(limit, |timeout| timeout.min(limit))
     }
 }

@@ -22,11 +22,11 @@ use crate::planted;
 use std::sync::Arc;
 
 /// Maximum number of covered ranges to check per table. If there are more, each one is small.
-const STRETCHES_MAX: usize = 64;
+const COVERED_RANGES_MAX: usize = 64;
 /// A table is rewritten once this much of it is covered.
-const MOSTLY_PERCENT: u64 = 50;
+const REWRITE_PERCENT: u64 = 50;
 /// Tables covered to this degree go first, because on a full disk they make room for the others.
-const NEARLY_ALL_PERCENT: u64 = 95;
+const PRIORITY_PERCENT: u64 = 95;
 
 /// Picks tables of one level to drop. `oldest` is the read point that every reader has reached.
 pub(super) fn pick<E: Env>(
@@ -34,13 +34,13 @@ pub(super) fn pick<E: Env>(
     busy: &RunningCompactions<E>,
     oldest: ReadPoint,
 ) -> Option<Compaction<E>> {
-    let free = |table: &Arc<Table<E>>| !busy.has(table.info().file_no);
-    let spent = |level: &usize| {
+    let is_free = |table: &Arc<Table<E>>| !busy.has(table.info().file_no);
+    let expired_tables = |level: &usize| {
         let tables = keyspace.version.levels()[*level].iter();
-        let spent = tables.filter(|table| free(table) && is_expired(keyspace, *level, table, oldest));
-        spent.cloned().collect::<Vec<_>>()
+        let expired_tables = tables.filter(|table| is_free(table) && is_expired(keyspace, *level, table, oldest));
+        expired_tables.cloned().collect::<Vec<_>>()
     };
-    let expired = || (0..keyspace.version.levels().len()).map(|level| (level, spent(&level)));
+    let expired = || (0..keyspace.version.levels().len()).map(|level| (level, expired_tables(&level)));
     let covered = || covered(keyspace, busy, oldest);
     let (level, tables) = expired().find(|(_, tables)| !tables.is_empty()).or_else(covered)?;
     Some(keyspace.compaction(vec![(level, tables)], level, Work::Drop).because(CompactionReason::Spent))
@@ -64,7 +64,7 @@ fn is_expired<E: Env>(keyspace: &PickerInput<'_, E>, level: usize, table: &Arc<T
 }
 
 /// Returns the tables by age, newest first: each run of level 0, then each lower level.
-pub(super) fn by_age<E: Env>(version: &Version<E>) -> Vec<(usize, &[Arc<Table<E>>])> {
+pub(super) fn runs_by_age<E: Env>(version: &Version<E>) -> Vec<(usize, &[Arc<Table<E>>])> {
     let runs = version.runs().iter().map(|run| (0, &run[..]));
     let below = version.levels().iter().enumerate().skip(1);
     runs.chain(below.map(|(level, tables)| (level, &tables[..]))).filter(|(_, tables)| !tables.is_empty()).collect()
@@ -76,42 +76,42 @@ fn covered<E: Env>(
     busy: &RunningCompactions<E>,
     oldest: ReadPoint,
 ) -> Option<(usize, Vec<Arc<Table<E>>>)> {
-    under_ranges(keyspace, busy, |above, under| is_covered(above, under, busy, oldest))
+    under_ranges(keyspace, busy, |above, lower| is_covered(above, lower, busy, oldest))
 }
 
 /// Picks a table that is mostly covered by range tombstones of a newer run or level. It is rewritten in its level,
 /// without the covered entries.
-pub(super) fn pick_mostly<E: Env>(
+pub(super) fn pick_mostly_covered<E: Env>(
     keyspace: &PickerInput<'_, E>,
     busy: &RunningCompactions<E>,
     oldest: ReadPoint,
 ) -> Option<Compaction<E>> {
     let covered =
-        |percent| under_ranges(keyspace, busy, |above, under| covered_percent(above, under, oldest) >= percent);
-    let mostly = covered(MOSTLY_PERCENT)?;
-    let (level, tables) = covered(NEARLY_ALL_PERCENT).unwrap_or(mostly);
+        |percent| under_ranges(keyspace, busy, |above, lower| covered_percent(above, lower, oldest) >= percent);
+    let mostly = covered(REWRITE_PERCENT)?;
+    let (level, tables) = covered(PRIORITY_PERCENT).unwrap_or(mostly);
     Some(in_place(keyspace, level, tables.get(..1)?, busy)?.because(CompactionReason::Dirty))
 }
 
-/// Returns the `wanted` tables of one run or level that lie under range tombstones of a newer one.
+/// Returns the `predicate` tables of one run or level that lie under range tombstones of a newer one.
 fn under_ranges<E: Env>(
     keyspace: &PickerInput<'_, E>,
     busy: &RunningCompactions<E>,
-    wanted: impl Fn(&[Arc<Table<E>>], &Arc<Table<E>>) -> bool,
+    predicate: impl Fn(&[Arc<Table<E>>], &Arc<Table<E>>) -> bool,
 ) -> Option<(usize, Vec<Arc<Table<E>>>)> {
     if !keyspace.version.has_ranges() {
         return None;
     }
-    let free = |table: &&Arc<Table<E>>| !busy.has(table.info().file_no);
-    let by_age = by_age(keyspace.version);
-    by_age.iter().enumerate().find_map(|(at, (_, above))| {
-        by_age[at + 1..].iter().find_map(|(level, below)| {
+    let is_free = |table: &&Arc<Table<E>>| !busy.has(table.info().file_no);
+    let runs_by_age = runs_by_age(keyspace.version);
+    runs_by_age.iter().enumerate().find_map(|(at, (_, above))| {
+        runs_by_age[at + 1..].iter().find_map(|(level, below)| {
             let mut tables: Vec<Arc<Table<E>>> = Vec::new();
-            for ranges in above.iter().filter(free).filter_map(|table| table.info().ranges.as_ref()) {
-                let under = overlapping(below, &ranges.begin, Edge::of_end(&ranges.end)).iter();
-                let new = under.filter(free).filter(|under| wanted(above, under));
+            for ranges in above.iter().filter(is_free).filter_map(|table| table.info().ranges.as_ref()) {
+                let lower = overlapping(below, &ranges.begin, Edge::of_end(&ranges.end)).iter();
+                let new = lower.filter(is_free).filter(|lower| predicate(above, lower));
                 let last = tables.last().cloned();
-                tables.extend(new.filter(|under| last.as_ref().is_none_or(|last| !Arc::ptr_eq(last, under))).cloned());
+                tables.extend(new.filter(|lower| last.as_ref().is_none_or(|last| !Arc::ptr_eq(last, lower))).cloned());
             }
             (!tables.is_empty()).then_some((*level, tables))
         })
@@ -121,9 +121,9 @@ fn under_ranges<E: Env>(
 /// Returns the percentage of `table` in blocks that the range tombstones in `above` cover completely.
 fn covered_percent<E: Env>(above: &[Arc<Table<E>>], table: &Arc<Table<E>>, oldest: ReadPoint) -> u64 {
     let info = table.info();
-    let sets = overlapping(above, info.low(), info.high()).iter().filter_map(|over| over.ranges());
+    let sets = overlapping(above, info.low(), info.high()).iter().filter_map(|upper| upper.ranges());
     let covered: u64 = sets
-        .flat_map(|set| set.covered_between(info.low(), info.high(), info.seq_max, oldest.seq).take(STRETCHES_MAX))
+        .flat_map(|set| set.covered_between(info.low(), info.high(), info.seq_max, oldest.seq).take(COVERED_RANGES_MAX))
         .map(|(begin, end)| table.bytes_between(begin, end))
         .sum();
     covered * 100 / info.file_bytes
@@ -138,11 +138,11 @@ fn is_covered<E: Env>(
 ) -> bool {
     let info = table.info();
     let mut from = info.low();
-    for over in overlapping(above, info.low(), info.high()) {
-        if busy.has(over.info().file_no) {
+    for upper in overlapping(above, info.low(), info.high()) {
+        if busy.has(upper.info().file_no) {
             return false;
         }
-        let Some(end) = over.ranges().and_then(|set| set.covered_until(from, info.seq_max, oldest.seq)) else {
+        let Some(end) = upper.ranges().and_then(|set| set.covered_until(from, info.seq_max, oldest.seq)) else {
             continue;
         };
         if Edge::of_end(end).compare(info.high()).is_ge() {

@@ -70,8 +70,9 @@ pub(super) fn pick<E: Env>(
     let is_leveled = keyspace.options.compaction_style == CompactionStyle::Leveled;
     let garbage_bytes = if is_leveled { bytes(keyspace.version, oldest) } else { keyspace.version.values().sizes().2 };
     let stored_bytes = keyspace.version.stored_bytes();
-    let usual = (stored_bytes / 100 * PERCENT_MAX).max(MEMTABLES_ALLOWED * keyspace.options.memtable_bytes as u64);
-    if garbage_bytes <= usual.min(room.garbage_bytes_max(stored_bytes)).max(BYTES_MIN) {
+    let default_limit =
+        (stored_bytes / 100 * PERCENT_MAX).max(MEMTABLES_ALLOWED * keyspace.options.memtable_bytes as u64);
+    if garbage_bytes <= default_limit.min(room.garbage_bytes_max(stored_bytes)).max(BYTES_MIN) {
         return None;
     }
 
@@ -94,8 +95,8 @@ fn l0_candidate<E: Env>(
     oldest: ReadPoint,
 ) -> Option<Candidate<E>> {
     let freed = |compaction: &Compaction<E>| {
-        let top = compaction.inputs().filter(|(level, _)| *level == 0);
-        top.map(|(_, table)| freed_by(table, oldest) as f64).sum::<f64>()
+        let l0_inputs = compaction.inputs().filter(|(level, _)| *level == 0);
+        l0_inputs.map(|(_, table)| freed_by(table, oldest) as f64).sum::<f64>()
     };
     let compaction = picker::pick_l0_part(keyspace, busy, |compaction| freed(compaction) > 0.0)?;
     Some((freed(&compaction) / compaction.input_bytes() as f64, compaction))
@@ -133,7 +134,7 @@ fn blob_candidate<E: Env>(
 ) -> Option<Candidate<E>> {
     let urgency = Urgency::Above { percent: percent.saturating_sub(1).min(PERCENT_MAX), before: u64::MAX };
     let worst = *keyspace.version.values().wanted(urgency).first()?;
-    let compaction = picker::with_garbage(keyspace, busy, urgency)?;
+    let compaction = picker::pick_for_blob_garbage(keyspace, busy, urgency)?;
 
     // The blob file is only deleted once every table that refers to it has been rewritten.
     let referring =

@@ -22,7 +22,7 @@ use super::{BaseExpiryLookup, LimitedWrites, Read, Rewrite, ShadowedBytes, Write
 use crate::base::key::SeqNum;
 use crate::base::{Result, report_panic};
 use crate::env::{Disk, Env, EnvCondvar, Mono, MutexGuard};
-use crate::lsm::core::memory::whole_bytes;
+use crate::lsm::core::memory::unpartitioned_bytes;
 use crate::lsm::core::state::{Change, Core, State};
 use crate::lsm::core::value_separation::Separator;
 use crate::lsm::data::internal_iterator::{InternalIterator, MergingIterator};
@@ -48,7 +48,7 @@ const MOVED_TABLES_MAX: u64 = 4;
 
 /// Bytes of tables that a compaction read and wrote.
 #[derive(Clone, Copy, Debug, Default)]
-struct Compacted {
+struct CompactionIo {
     bytes_read: u64,
     bytes_written: u64,
 }
@@ -57,7 +57,7 @@ struct Compacted {
 pub(super) struct CompactionJob<'a, E: Env> {
     core: &'a Core<E>,
     compaction: &'a Compaction<E>,
-    begun: Mono,
+    started: Mono,
 }
 
 impl<'a, E: Env> CompactionJob<'a, E> {
@@ -75,9 +75,9 @@ impl<'a, E: Env> CompactionJob<'a, E> {
             state
         };
         let run = || {
-            let begun = core.env.now();
+            let started = core.env.now();
             let narrowed = untouched::skip(compaction);
-            CompactionJob { core, compaction: narrowed.as_ref().unwrap_or(compaction), begun }.run()
+            CompactionJob { core, compaction: narrowed.as_ref().unwrap_or(compaction), started }.run()
         };
 
         let result = report_panic(
@@ -98,7 +98,7 @@ impl<'a, E: Env> CompactionJob<'a, E> {
 
     /// Runs the compaction and emits its begin and end events.
     fn run(&self) -> Result<()> {
-        let CompactionJob { core, compaction, begun } = *self;
+        let CompactionJob { core, compaction, started } = *self;
         let job = core.events.next_job();
         core.events.notify(|| Event::CompactionBegun {
             job,
@@ -115,15 +115,15 @@ impl<'a, E: Env> CompactionJob<'a, E> {
             return compacted.map(|_| ());
         });
         core.events.notify(|| {
-            let Compacted { bytes_read, bytes_written } = compacted.as_ref().copied().unwrap_or_default();
-            let duration = core.env.now().since(begun);
+            let CompactionIo { bytes_read, bytes_written } = compacted.as_ref().copied().unwrap_or_default();
+            let duration = core.env.now().since(started);
             let error = compacted.as_ref().err().cloned();
             Event::CompactionEnded { job, bytes_read, bytes_written, duration, error }
         });
         compacted.map(|_| ())
     }
 
-    fn work(&self) -> Result<Compacted> {
+    fn work(&self) -> Result<CompactionIo> {
         let CompactionJob { core, compaction, .. } = *self;
         let Compaction { tree, output_level, work, .. } = compaction;
         let from = compaction.inputs().next().map(|(level, _)| level);
@@ -140,7 +140,7 @@ impl<'a, E: Env> CompactionJob<'a, E> {
                     core.env.reached("lsm.compaction_move");
                     core.counters.compaction_moves.add(1);
                 }
-                Ok(Compacted::default())
+                Ok(CompactionIo::default())
             }
             Work::Drop => {
                 let dropped: Vec<_> = compaction.inputs().map(|(_, table)| Arc::clone(table)).collect();
@@ -148,7 +148,7 @@ impl<'a, E: Env> CompactionJob<'a, E> {
                     core.env.reached("lsm.compaction_drop");
                     core.counters.compaction_drops.add(tables as u64);
                 }
-                Ok(Compacted::default())
+                Ok(CompactionIo::default())
             }
         }
     }
@@ -162,16 +162,16 @@ impl<'a, E: Env> CompactionJob<'a, E> {
         Change { tree, removed, added, values, flushed: Vec::new(), filtered_after: None, ingested: None }
     }
 
-    fn rewrite(&self) -> Result<Compacted> {
-        let CompactionJob { core, compaction, begun } = *self;
+    fn rewrite(&self) -> Result<CompactionIo> {
+        let CompactionJob { core, compaction, started } = *self;
         let mut outputs = Outputs::new(core, compaction);
         let written = outputs.write();
 
-        let Outputs { done, numbers, is_cold, values, .. } = outputs;
+        let Outputs { finished, numbers, is_cold, values, .. } = outputs;
         let filtered_after = match written {
             Ok(filtered_after) => filtered_after,
             Err(error) => {
-                drop(done);
+                drop(finished);
                 if let Some(first) = numbers.first()
                     && !is_cold
                     && core.space.is_full()
@@ -184,10 +184,10 @@ impl<'a, E: Env> CompactionJob<'a, E> {
         };
 
         let values = values.into_files();
-        let bytes: u64 = done.iter().map(|table| table.info().file_bytes).sum::<u64>()
+        let bytes: u64 = finished.iter().map(|table| table.info().file_bytes).sum::<u64>()
             + values.iter().map(|file| file.info().file_bytes).sum::<u64>();
         let read: u64 = compaction.inputs().map(|(_, table)| table.info().file_bytes).sum();
-        let added = done.into_iter().map(|table| (compaction.output_level, table)).collect();
+        let added = finished.into_iter().map(|table| (compaction.output_level, table)).collect();
         let obsolete: Vec<_> = compaction.inputs().map(|(_, table)| Arc::clone(table)).collect();
 
         planted!(core.env, "cold_tables_removed_early" => {
@@ -199,7 +199,7 @@ impl<'a, E: Env> CompactionJob<'a, E> {
         // If the installation fails, the MANIFEST may still name the outputs. Keep both outputs and inputs then.
         let change = Change { values, filtered_after, ..self.change(added) };
         if !core.install(change, |state| state.obsolete.extend(obsolete))? {
-            return Ok(Compacted::default());
+            return Ok(CompactionIo::default());
         }
 
         core.counters.compactions.add(1);
@@ -208,14 +208,14 @@ impl<'a, E: Env> CompactionJob<'a, E> {
         let above = compaction.inputs().filter(|(level, _)| *level != compaction.output_level);
         let from_above = above.map(|(_, table)| table.info().file_bytes).sum();
         core.counters.levels[compaction.output_level].rewritten(from_above, read, bytes);
-        core.timings.end(&core.env, Timed::Compaction, Some(begun));
+        core.timings.end(&core.env, Timed::Compaction, Some(started));
         core.env.reached("lsm.compaction");
         if is_cold {
             core.env.reached("lsm.cold_written");
         } else if compaction.inputs().any(|(_, table)| table.info().is_cold) {
             core.env.reached("lsm.cold_left");
         }
-        Ok(Compacted { bytes_read: read, bytes_written: bytes })
+        Ok(CompactionIo { bytes_read: read, bytes_written: bytes })
     }
 }
 
@@ -235,26 +235,26 @@ struct Outputs<'a, E: Env> {
     fragments: Fragments,
     /// Writes large values to separate files.
     values: Separator<'a, E>,
-    done: Vec<Arc<Table<E>>>,
+    finished: Vec<Arc<Table<E>>>,
     numbers: Vec<u64>,
-    pace: LimitedWrites,
+    throttle: LimitedWrites,
     /// Number of tables in the next level that end before the last key.
     grandparents_passed: usize,
     /// Bytes in older tables that the current table hides.
-    hidden: ShadowedBytes<'a, E>,
+    shadowed: ShadowedBytes<'a, E>,
     /// Target file size for output tables.
     table_bytes: u64,
     /// Builder memory usage at which the current table is finished early.
     builder_bytes_max: u64,
     /// The remaining tables before which an output must end: skipped ones, or those below a compaction that splits.
-    splitting_at: &'a [Arc<Table<E>>],
+    split_points: &'a [Arc<Table<E>>],
 }
 
 /// Returns the blob files whose live values `compaction` should relocate.
 fn files_to_collect<E: Env>(core: &Core<E>, compaction: &Compaction<E>, options: &Options) -> BTreeSet<u64> {
     let urgency = compaction.urgency.unwrap_or(Urgency::Asked { key_id: core.key_id() });
-    let usual = compaction.input_bytes().max(options.table_bytes).saturating_mul(MOVED_TABLES_MAX);
-    let bytes_max = usual.min(core.room().compaction_bytes.saturating_sub(compaction.input_bytes()));
+    let default_limit = compaction.input_bytes().max(options.table_bytes).saturating_mul(MOVED_TABLES_MAX);
+    let bytes_max = default_limit.min(core.room().compaction_bytes.saturating_sub(compaction.input_bytes()));
 
     let mut collected = BTreeSet::new();
     let mut bytes = 0;
@@ -277,7 +277,7 @@ impl<'a, E: Env> Outputs<'a, E> {
     fn new(core: &'a Core<E>, compaction: &'a Compaction<E>) -> Outputs<'a, E> {
         let first_key = Vec::new();
         let last_key = Vec::new();
-        let done = Vec::new();
+        let finished = Vec::new();
         let numbers = Vec::new();
         let options = compaction.tree.options();
         let fragments = Fragments::default();
@@ -295,14 +295,14 @@ impl<'a, E: Env> Outputs<'a, E> {
             last_key,
             fragments,
             values,
-            done,
+            finished,
             numbers,
-            pace: LimitedWrites::new(Writer::Compaction),
+            throttle: LimitedWrites::new(Writer::Compaction),
             grandparents_passed: 0,
-            hidden: ShadowedBytes::under(&compaction.version, compaction.output_level + 1),
+            shadowed: ShadowedBytes::under(&compaction.version, compaction.output_level + 1),
             table_bytes,
             builder_bytes_max: core.budget().map_or(u64::MAX, Budget::builder_bytes),
-            splitting_at: if compaction.splits { compaction.tables_below() } else { &compaction.skipped },
+            split_points: if compaction.splits { compaction.tables_below() } else { &compaction.skipped },
         }
     }
 
@@ -367,13 +367,13 @@ impl<'a, E: Env> Outputs<'a, E> {
             |key| current.as_ref().is_some_and(|current| compaction.has_newer(current, key)),
         );
         let mut iter = self.merged(oldest);
-        let mut seen = 0u64;
+        let mut entries_read = 0u64;
         let mut written = 0u64;
         iter.seek_to_first()?;
 
         while iter.valid() {
-            seen += 1;
-            if seen.is_multiple_of(ENTRIES_BETWEEN_CHECKS) {
+            entries_read += 1;
+            if entries_read.is_multiple_of(ENTRIES_BETWEEN_CHECKS) {
                 core.check_running()?;
                 core.env.yield_point();
             }
@@ -400,7 +400,7 @@ impl<'a, E: Env> Outputs<'a, E> {
         }
 
         self.finish_table(None)?;
-        core.counters.compaction_entries_dropped.add(seen - written);
+        core.counters.compaction_entries_dropped.add(entries_read - written);
         Ok(has_filtered.then_some(after))
     }
 
@@ -415,17 +415,17 @@ impl<'a, E: Env> Outputs<'a, E> {
         }
 
         self.builder(key)?;
-        let Outputs { core, done, builder, values, pace, hidden, .. } = self;
+        let Outputs { core, finished, builder, values, throttle, shadowed, .. } = self;
         let builder = builder.as_mut().expect("created above");
         let before = values.bytes();
         let (key, tag, stored) = values.place((key, tag, value))?;
         let bytes = key.len() + stored.len();
-        hidden.note_entry(builder, (key, tag, stored));
+        shadowed.note_entry(builder, (key, tag, stored));
         builder.add(key, tag, stored)?;
         let blob_bytes = values.bytes() - before;
-        pace.keep(core, bytes + blob_bytes as usize, || {
-            let done: u64 = done.iter().map(|table| table.info().file_bytes).sum();
-            done + builder.estimated_bytes() + values.bytes()
+        throttle.charge(core, bytes + blob_bytes as usize, || {
+            let finished: u64 = finished.iter().map(|table| table.info().file_bytes).sum();
+            finished + builder.estimated_bytes() + values.bytes()
         });
         Ok(())
     }
@@ -435,12 +435,12 @@ impl<'a, E: Env> Outputs<'a, E> {
         let compaction = self.compaction;
         let sets = || compaction.inputs().filter_map(|(_, table)| table.ranges());
         if readers.len() > 1 {
-            self.hidden.set_own_ranges(sets());
+            self.shadowed.set_own_ranges(sets());
         }
 
-        let own = RangeTombstones::joined(sets().map(|set| &**set));
-        let others = compaction.other_range_tombstones();
-        let Some(set) = own else { return RangeTombstones::joined(others.map(|set| &**set)) };
+        let input_tombstones = RangeTombstones::joined(sets().map(|set| &**set));
+        let other_tombstones = compaction.other_range_tombstones();
+        let Some(set) = input_tombstones else { return RangeTombstones::joined(other_tombstones.map(|set| &**set)) };
         let is_bottom = |low: &[u8], end: &[u8]| {
             planted!(self.core.env, "range_tombstone_dropped_early" => return true);
             compaction.is_bottom_between(low, Edge::of_end(end))
@@ -449,7 +449,7 @@ impl<'a, E: Env> Outputs<'a, E> {
         if self.fragments.is_empty() {
             self.core.env.reached("lsm.range_tombstone_gone");
         }
-        RangeTombstones::joined(others.map(|set| &**set).chain([&set]))
+        RangeTombstones::joined(other_tombstones.map(|set| &**set).chain([&set]))
     }
 
     fn builder(&mut self, key: &[u8]) -> Result<&mut TableBuilder<E>> {
@@ -459,13 +459,18 @@ impl<'a, E: Env> Outputs<'a, E> {
             self.numbers.push(number);
             let options = table_options(&self.options, self.compaction.output_level);
             let path = table_path(core.table_dir(self.is_cold), number);
-            let frees_space = self.done.is_empty() && !self.is_cold && self.compaction.version.has_ranges();
+            let frees_space = self.finished.is_empty() && !self.is_cold && self.compaction.version.has_ranges();
             let mut builder = core.space.create_table(core, &path, number, options, frees_space)?;
             builder.set_keyspace(self.compaction.tree.id, &self.compaction.tree.name);
             builder.set_prefix_filter(core.prefix_filter(&self.compaction.tree));
             builder.warm(&core.cache);
             let replaced = self.compaction.inputs().filter(|(level, _)| *level > 0).map(|(_, table)| table);
-            core.memory.plan_index_below(core, &mut builder, whole_bytes(replaced), whole_bytes(&self.done));
+            core.memory.plan_index_below(
+                core,
+                &mut builder,
+                unpartitioned_bytes(replaced),
+                unpartitioned_bytes(&self.finished),
+            );
             self.builder = Some(builder);
             self.first_key.clear();
             self.first_key.extend_from_slice(key);
@@ -484,9 +489,9 @@ impl<'a, E: Env> Outputs<'a, E> {
         }
 
         self.split_up_to(Some(key))?;
-        let passes_end = self.passes_end(key);
+        let crosses_boundary = self.crosses_boundary(key);
         let Some(builder) = &self.builder else { return Ok(()) };
-        let bytes_max = if passes_end { self.table_bytes / 2 } else { self.table_bytes };
+        let bytes_max = if crosses_boundary { self.table_bytes / 2 } else { self.table_bytes };
         let is_large = builder.estimated_bytes() >= bytes_max || builder.memory_bytes() >= self.builder_bytes_max;
         if is_large || self.overlaps_too_much(builder, key) {
             self.finish_table(Some(key))?;
@@ -494,15 +499,15 @@ impl<'a, E: Env> Outputs<'a, E> {
         Ok(())
     }
 
-    /// Ends an output before each table in `splitting_at` that begins at or before `key`, or before all of them.
+    /// Ends an output before each table in `split_points` that begins at or before `key`, or before all of them.
     #[inline]
     fn split_up_to(&mut self, key: Option<&[u8]>) -> Result<()> {
-        while let Some((below, rest)) = self.splitting_at.split_first() {
+        while let Some((below, rest)) = self.split_points.split_first() {
             let low = below.info().low();
             if key.is_some_and(|key| key < low) {
                 break;
             }
-            self.splitting_at = rest;
+            self.split_points = rest;
 
             // Range tombstones may lie over tables without an entry between them.
             if self.fragments.has_before(low) {
@@ -514,7 +519,7 @@ impl<'a, E: Env> Outputs<'a, E> {
     }
 
     /// Returns true if a table of the next level ends between the last key and `key`.
-    fn passes_end(&mut self, key: &[u8]) -> bool {
+    fn crosses_boundary(&mut self, key: &[u8]) -> bool {
         let tables =
             self.compaction.version.levels().get(self.compaction.output_level + 1).map_or(&[][..], Vec::as_slice);
         let before = self.grandparents_passed;
@@ -540,9 +545,9 @@ impl<'a, E: Env> Outputs<'a, E> {
         let core = self.core;
         let (before, is_cut) = self.fragments.take_before(next);
         planted!(core.env, "range_tombstone_cut_short" => if is_cut { self.fragments.lose_first() });
-        self.hidden.note_ranges(&before);
+        self.shadowed.note_ranges(&before);
         builder.add_ranges(before);
-        self.hidden.store_in(&mut builder);
+        self.shadowed.store_in(&mut builder);
         if is_cut {
             core.env.reached("lsm.range_tombstone_cut");
         }
@@ -550,7 +555,7 @@ impl<'a, E: Env> Outputs<'a, E> {
         let written = TableInfo { is_cold: self.is_cold, ..core.finish_table(builder)? };
         let table = core.open_table(&written)?;
         assert_eq!(*table.info(), written, "the reopened table differs from the one written");
-        self.done.push(Arc::new(table));
+        self.finished.push(Arc::new(table));
         Ok(())
     }
 }

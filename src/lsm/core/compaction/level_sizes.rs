@@ -31,24 +31,24 @@ pub(super) fn bytes<E: Env>(tables: &[Arc<Table<E>>]) -> u64 {
 /// The current and target sizes of the levels.
 pub(in crate::lsm) struct LevelSizes {
     /// The score of level 0.
-    top_score: f64,
+    l0_score: f64,
     /// Current bytes of each level.
-    held: Vec<u64>,
+    actual_bytes: Vec<u64>,
     /// Target bytes of each level. The last level is unlimited.
-    sizes: Vec<u64>,
+    target_bytes: Vec<u64>,
     base: usize,
 }
 
 impl LevelSizes {
     pub(super) fn of<E: Env>(version: &Version<E>, options: &Options) -> LevelSizes {
-        let held = version.levels().iter().map(|level| bytes(level)).collect();
-        LevelSizes::new(version.levels()[0].len(), held, options)
+        let actual_bytes = version.levels().iter().map(|level| bytes(level)).collect();
+        LevelSizes::new(version.levels()[0].len(), actual_bytes, options)
     }
 
-    fn new(files: usize, held: Vec<u64>, options: &Options) -> LevelSizes {
-        let last = held.len() - 1;
+    fn new(l0_files: usize, actual_bytes: Vec<u64>, options: &Options) -> LevelSizes {
+        let last = actual_bytes.len() - 1;
         // In a tree written with other options, the largest level will become the last one.
-        let largest = held[1..].iter().copied().max().expect("there are two levels at least");
+        let largest = actual_bytes[1..].iter().copied().max().expect("there are at least two levels");
         let mut base = last;
         let mut size = largest;
         while base > 1 && size > options.level_bytes_base {
@@ -60,18 +60,18 @@ impl LevelSizes {
         let smallest = options.level_bytes_base / options.level_size_multiplier;
         let part = |above: u32| largest / options.level_size_multiplier.saturating_pow(above);
         let size = |level| if level == last { u64::MAX } else { part((last - level) as u32).max(smallest) };
-        let sizes = (0..held.len()).map(size).collect();
-        LevelSizes { top_score: files as f64 / options.l0_compaction_files as f64, held, sizes, base }
+        let target_bytes = (0..actual_bytes.len()).map(size).collect();
+        LevelSizes { l0_score: l0_files as f64 / options.l0_compaction_files as f64, actual_bytes, target_bytes, base }
     }
 
     /// Returns the score of `level`; 1.0 or more triggers a compaction.
     pub(super) fn score(&self, level: usize) -> f64 {
-        let held = self.held[level];
+        let actual_bytes = self.actual_bytes[level];
         match level {
-            0 => self.top_score,
-            last if last + 1 == self.held.len() => 0.0,
-            _ if level >= self.base => held as f64 / self.sizes[level].max(1) as f64,
-            _ if held > 0 => DRAIN_SCORE,
+            0 => self.l0_score,
+            last if last + 1 == self.actual_bytes.len() => 0.0,
+            _ if level >= self.base => actual_bytes as f64 / self.target_bytes[level].max(1) as f64,
+            _ if actual_bytes > 0 => DRAIN_SCORE,
             _ => 0.0,
         }
     }
@@ -79,7 +79,9 @@ impl LevelSizes {
     /// Returns the level that `level` is compacted into.
     pub(super) fn output_of(&self, level: usize) -> usize {
         let first = level + 1;
-        (first..self.held.len()).find(|below| *below >= self.base || self.held[*below] > 0).unwrap_or(first)
+        (first..self.actual_bytes.len())
+            .find(|below| *below >= self.base || self.actual_bytes[*below] > 0)
+            .unwrap_or(first)
     }
 
     /// Returns the output level according to target sizes alone, for a planted bug.
@@ -89,11 +91,11 @@ impl LevelSizes {
 
     /// Returns how many bytes exceed the sizes of their levels and await compaction.
     pub(super) fn debt_bytes(&self) -> u64 {
-        let over = |level: usize| match level < self.base {
-            true => self.held[level],
-            false => self.held[level].saturating_sub(self.sizes[level]),
+        let excess = |level: usize| match level < self.base {
+            true => self.actual_bytes[level],
+            false => self.actual_bytes[level].saturating_sub(self.target_bytes[level]),
         };
-        (1..self.held.len() - 1).map(over).sum()
+        (1..self.actual_bytes.len() - 1).map(excess).sum()
     }
 }
 
@@ -116,29 +118,32 @@ mod tests {
     #[test]
     fn a_small_database_uses_only_the_last_level() {
         let options = options();
-        for held in [[0, 0, 0, 0, 0], [300 * MIB, 0, 0, 0, 100 * MIB]] {
-            let shape = LevelSizes::new(4, held.to_vec(), &options);
-            assert_eq!((shape.base, shape.output_of(0), shape.score(0)), (4, 4, 1.0));
-            assert_eq!(shape.debt_bytes(), 0);
+        for actual_bytes in [[0, 0, 0, 0, 0], [300 * MIB, 0, 0, 0, 100 * MIB]] {
+            let level_sizes = LevelSizes::new(4, actual_bytes.to_vec(), &options);
+            assert_eq!((level_sizes.base, level_sizes.output_of(0), level_sizes.score(0)), (4, 4, 1.0));
+            assert_eq!(level_sizes.debt_bytes(), 0);
         }
     }
 
     #[test]
     fn levels_grow_upwards_from_the_last() {
         let options = options();
-        let shape = LevelSizes::new(0, vec![0, 0, 0, 90 * MIB, 2_000 * MIB], &options);
-        assert_eq!((shape.base, shape.output_of(0), shape.output_of(2), shape.output_of(3)), (2, 2, 3, 4));
-        assert_eq!((shape.sizes[2], shape.sizes[3]), (20 * MIB, 200 * MIB));
-        assert_eq!((shape.score(3), shape.score(4), shape.debt_bytes()), (0.45, 0.0, 0));
-        let shape = LevelSizes::new(0, vec![0, 0, 50 * MIB, 300 * MIB, 2_000 * MIB], &options);
-        assert_eq!((shape.score(2), shape.score(3), shape.debt_bytes()), (2.5, 1.5, 130 * MIB));
+        let level_sizes = LevelSizes::new(0, vec![0, 0, 0, 90 * MIB, 2_000 * MIB], &options);
+        assert_eq!(
+            (level_sizes.base, level_sizes.output_of(0), level_sizes.output_of(2), level_sizes.output_of(3)),
+            (2, 2, 3, 4)
+        );
+        assert_eq!((level_sizes.target_bytes[2], level_sizes.target_bytes[3]), (20 * MIB, 200 * MIB));
+        assert_eq!((level_sizes.score(3), level_sizes.score(4), level_sizes.debt_bytes()), (0.45, 0.0, 0));
+        let level_sizes = LevelSizes::new(0, vec![0, 0, 50 * MIB, 300 * MIB, 2_000 * MIB], &options);
+        assert_eq!((level_sizes.score(2), level_sizes.score(3), level_sizes.debt_bytes()), (2.5, 1.5, 130 * MIB));
     }
 
     #[test]
     fn levels_above_the_base_level_are_compacted_first() {
         let options = options();
-        let shape = LevelSizes::new(9, vec![9, 5 * MIB, 0, 0, 80 * MIB], &options);
-        assert_eq!((shape.base, shape.output_of(0), shape.output_of(1)), (4, 1, 4));
-        assert_eq!((shape.score(1), shape.score(2), shape.debt_bytes()), (DRAIN_SCORE, 0.0, 5 * MIB));
+        let level_sizes = LevelSizes::new(9, vec![9, 5 * MIB, 0, 0, 80 * MIB], &options);
+        assert_eq!((level_sizes.base, level_sizes.output_of(0), level_sizes.output_of(1)), (4, 1, 4));
+        assert_eq!((level_sizes.score(1), level_sizes.score(2), level_sizes.debt_bytes()), (DRAIN_SCORE, 0.0, 5 * MIB));
     }
 }

@@ -103,16 +103,16 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
         let trees: Vec<_> = core.state.lock().trees.values().map(|keyspace| Arc::clone(&keyspace.tree)).collect();
         let mut is_stored = false;
 
-        let left_in = |tree: &Arc<Tree<E>>| pass.left_bytes(&tree.current().version);
-        let mut later_bytes: Vec<u64> = trees.iter().rev().map(left_in).collect();
+        let remaining_in = |tree: &Arc<Tree<E>>| pass.left_bytes(&tree.current().version);
+        let mut later_bytes: Vec<u64> = trees.iter().rev().map(remaining_in).collect();
         for tree in &trees {
             later_bytes.pop();
             let later: u64 = later_bytes.iter().sum();
             let manual = ManualCompaction { core, tree };
 
             // Finished keyspaces do not count as steps, or they could use up every call that resumes the pass.
-            while let left @ 1.. = left_in(tree) {
-                if !keep_going(left + later) {
+            while let remaining @ 1.. = remaining_in(tree) {
+                if !keep_going(remaining + later) {
                     return Ok(false);
                 }
                 let has_run = manual.compact_claimed(|keyspace, busy| manual.next_step(keyspace, busy, pass))?;
@@ -135,7 +135,7 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
     fn compact_levels(&self) -> Result<()> {
         let none_busy = RunningCompactions::default();
         let last = self.tree.current().version.levels().len() - 1;
-        let is_dirty = self.dirty();
+        let needs_rewrite = self.rewrite_predicate();
         for level in 0..last {
             self.compact_picked(|keyspace| {
                 picker::whole_level(keyspace, level, &none_busy).map(Compaction::rewriting)
@@ -144,7 +144,7 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
 
         let version = Arc::clone(&self.tree.current().version);
         for table in &version.levels()[last] {
-            if is_dirty(table) {
+            if needs_rewrite(table) {
                 self.compact_picked(|keyspace| {
                     picker::in_place(keyspace, last, std::slice::from_ref(table), &none_busy)
                 })?;
@@ -153,15 +153,15 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
 
         // This loop ends, because each round moves values to a new file without garbage and with the current key.
         let urgency = Urgency::Asked { key_id: self.core.key_id() };
-        while self.compact_picked(|keyspace| picker::with_garbage(keyspace, &none_busy, urgency))? {}
+        while self.compact_picked(|keyspace| picker::pick_for_blob_garbage(keyspace, &none_busy, urgency))? {}
         Ok(())
     }
 
     /// Returns a predicate that selects the last-level tables to rewrite. They may hold obsolete entries, lie in the
     /// wrong directory, or lack the encryption key or prefix filter of new tables.
-    fn dirty(&self) -> impl Fn(&Table<E>) -> bool + use<'a, E> {
+    fn rewrite_predicate(&self) -> impl Fn(&Table<E>) -> bool + use<'a, E> {
         let core = self.core;
-        let all = core.clock.is_used() || self.tree.options().compaction_filter.is_some();
+        let rewrite_all = core.clock.is_used() || self.tree.options().compaction_filter.is_some();
         let levels = self.tree.current().version.levels().len();
         let is_cold = core.options.is_cold(levels - 1, levels);
         let prefix_filter = core.prefix_filter(self.tree);
@@ -175,7 +175,12 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
             let has_key = info.key_id == core.key_id();
             planted!(core.env, "encryption_last_level_kept" => let has_key = true);
             let is_placed = info.is_cold == is_cold && has_key;
-            all || has_old_versions || info.tombstones > 0 || info.ranges.is_some() || !is_placed || lacks_prefixes
+            rewrite_all
+                || has_old_versions
+                || info.tombstones > 0
+                || info.ranges.is_some()
+                || !is_placed
+                || lacks_prefixes
         }
     }
 
@@ -185,8 +190,8 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
         core.check_running()?;
 
         let mut state = core.state.lock();
-        let Some(there) = state.trees.get(&tree.id) else { return Ok(false) };
-        let Some(compaction) = pick(&PickerInput::new(&core.env, tree, &there.version)) else { return Ok(false) };
+        let Some(existing) = state.trees.get(&tree.id) else { return Ok(false) };
+        let Some(compaction) = pick(&PickerInput::new(&core.env, tree, &existing.version)) else { return Ok(false) };
         let compaction = compaction.because(CompactionReason::Asked);
         state.compactions.reserve(&compaction);
         drop(state);
@@ -200,11 +205,11 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
     fn compact_bounds(&self, bounds: &Bounds) -> Result<()> {
         let ManualCompaction { core, tree } = *self;
         let last = tree.current().version.levels().len() - 1;
-        let is_dirty = self.dirty();
+        let needs_rewrite = self.rewrite_predicate();
         for level in 0..last {
             self.compact_claimed(|keyspace, busy| {
                 let tables = &keyspace.version.levels()[level];
-                let selected: Vec<_> = tables.iter().filter(|table| bounds.meet(table.info())).cloned().collect();
+                let selected: Vec<_> = tables.iter().filter(|table| bounds.overlaps(table.info())).cloned().collect();
                 if selected.is_empty() {
                     return Claim::Nothing;
                 }
@@ -218,12 +223,12 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
 
         let version = Arc::clone(&tree.current().version);
         for table in &version.levels()[last] {
-            if !is_dirty(table) || !bounds.meet(table.info()) {
+            if !needs_rewrite(table) || !bounds.overlaps(table.info()) {
                 continue;
             }
             self.compact_claimed(|keyspace, busy| {
                 // Another compaction may have replaced the table meanwhile.
-                if !keyspace.version.levels()[last].iter().any(|there| Arc::ptr_eq(there, table)) {
+                if !keyspace.version.levels()[last].iter().any(|existing| Arc::ptr_eq(existing, table)) {
                     return Claim::Nothing;
                 }
                 picker::in_place(keyspace, last, std::slice::from_ref(table), busy).into()
@@ -237,18 +242,20 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
     fn next_step(&self, keyspace: &PickerInput<'_, E>, busy: &RunningCompactions<E>, pass: Pass) -> Claim<E> {
         let next = keyspace.version.tables().find(|(level, table)| pass.includes(keyspace.version, *level, table));
         // On a nearly full disk no other compaction runs alongside these steps, and writers would stop.
-        let is_top_crowded = keyspace.version.runs().len()
+        let is_l0_crowded = keyspace.version.runs().len()
             > keyspace.options.l0_compaction_files.midpoint(keyspace.options.l0_stall_files);
         let picked = match next {
-            Some(_) if is_top_crowded => picker::pick_l0_part(keyspace, busy, |_| true),
+            Some(_) if is_l0_crowded => picker::pick_l0_part(keyspace, busy, |_| true),
             Some((0, table)) => {
                 picker::build(keyspace, 0, picker::parts_with(keyspace, std::slice::from_ref(table)), busy)
             }
             Some((level, table)) => picker::push_down(keyspace, level, table, busy),
-            None if picker::with_garbage(keyspace, &RunningCompactions::default(), pass.urgency()).is_none() => {
+            None if picker::pick_for_blob_garbage(keyspace, &RunningCompactions::default(), pass.urgency())
+                .is_none() =>
+            {
                 return Claim::Nothing;
             }
-            None => picker::with_garbage(keyspace, busy, pass.urgency()),
+            None => picker::pick_for_blob_garbage(keyspace, busy, pass.urgency()),
         };
 
         let room_bytes = self.core.room().compaction_bytes;
@@ -270,8 +277,8 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
             if let Err(error) = self.check_running(&state) {
                 break Err(error);
             }
-            let Some(there) = state.trees.get(&tree.id) else { break Ok(None) };
-            match claim(&PickerInput::new(&core.env, tree, &there.version), state.compactions.running()) {
+            let Some(existing) = state.trees.get(&tree.id) else { break Ok(None) };
+            match claim(&PickerInput::new(&core.env, tree, &existing.version), state.compactions.running()) {
                 Claim::Nothing => break Ok(None),
                 Claim::Ready(compaction) => break Ok(Some(compaction)),
                 Claim::Busy => core.progress.wait(&mut state),

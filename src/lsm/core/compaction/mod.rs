@@ -55,7 +55,7 @@ pub(in crate::lsm) struct Retention {
     /// The stripe of the last version of `key`; `None` before the first entry.
     stripe: Option<usize>,
     /// True if the last version of `key` is a merge operand. The next version in its stripe is then still needed.
-    open: bool,
+    needs_base: bool,
     /// The range tombstones over the entries, for each reader; empty if there are none.
     covers: Vec<Cover>,
 }
@@ -68,39 +68,39 @@ pub(super) enum RetainDecision {
     /// No reader sees the entry.
     Hidden,
     /// The entry is a tombstone that every reader sees, and nothing lies below it.
-    Done,
+    ObsoleteTombstone,
 }
 
 impl Retention {
     /// Keeps the entries that `readers` see. `ranges` are the range tombstones over the entries.
     pub(in crate::lsm) fn new(readers: Vec<SeqNum>, ranges: Option<RangeTombstones>) -> Retention {
-        assert!(!readers.is_empty() && readers.is_sorted(), "readers {readers:?}");
+        assert!(!readers.is_empty() && readers.is_sorted(), "readers must be non-empty and sorted: {readers:?}");
         let ranges = ranges.map(Arc::new);
         let covers = ranges.iter().flat_map(|ranges| readers.iter().map(|reader| Cover::of(ranges, *reader))).collect();
-        Retention { readers, key: Vec::new(), stripe: None, open: false, covers }
+        Retention { readers, key: Vec::new(), stripe: None, needs_base: false, covers }
     }
 
-    /// Decides about the next entry. `bottom` returns true if lower levels hold no older versions of its key.
-    pub(super) fn decide(&mut self, key: &[u8], tag: Tag, bottom: impl FnOnce() -> bool) -> RetainDecision {
+    /// Decides about the next entry. `is_bottom` returns true if lower levels hold no older versions of its key.
+    pub(super) fn decide(&mut self, key: &[u8], tag: Tag, is_bottom: impl FnOnce() -> bool) -> RetainDecision {
         let stripe = self.stripe_of(tag);
-        let is_new = self.stripe.is_none() || key != self.key;
-        if !is_new && self.stripe == Some(stripe) && !self.open {
+        let is_new_key = self.stripe.is_none() || key != self.key;
+        if !is_new_key && self.stripe == Some(stripe) && !self.needs_base {
             return RetainDecision::Hidden;
         }
-        if is_new {
+        if is_new_key {
             self.key.clear();
             self.key.extend_from_slice(key);
         }
 
         self.stripe = Some(stripe);
         if self.covers.get_mut(stripe).is_some_and(|cover| cover.over(key) >= tag.seq()) {
-            self.open = false;
+            self.needs_base = false;
             return RetainDecision::Hidden;
         }
 
-        self.open = tag.kind().is_merge();
-        if tag.kind() == ValueKind::Delete && stripe == 0 && bottom() {
-            RetainDecision::Done
+        self.needs_base = tag.kind().is_merge();
+        if tag.kind() == ValueKind::Delete && stripe == 0 && is_bottom() {
+            RetainDecision::ObsoleteTombstone
         } else {
             RetainDecision::Kept
         }
@@ -118,11 +118,11 @@ impl Retention {
 mod tests {
     use super::*;
 
-    fn kept(readers: &[u64], entries: &[(&str, u64, ValueKind)], bottom: bool) -> Vec<(String, u64)> {
+    fn kept(readers: &[u64], entries: &[(&str, u64, ValueKind)], is_bottom: bool) -> Vec<(String, u64)> {
         let mut retention = Retention::new(readers.iter().map(|seq| SeqNum(*seq)).collect(), None);
         let mut kept = Vec::new();
         for (key, seq, kind) in entries {
-            if retention.decide(key.as_bytes(), Tag::new(SeqNum(*seq), *kind), || bottom) == RetainDecision::Kept {
+            if retention.decide(key.as_bytes(), Tag::new(SeqNum(*seq), *kind), || is_bottom) == RetainDecision::Kept {
                 kept.push((key.to_string(), *seq));
             }
         }

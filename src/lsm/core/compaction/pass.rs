@@ -44,10 +44,10 @@ impl Pass {
         let pass = Pass { newest: SeqNum(newest), file_no, rewritten_from, key_id: key_id.try_into().ok()? };
 
         // A file left over from other data could name future tables, and that pass would never end.
-        let is_past = pass.newest <= core.visible()
+        let is_valid = pass.newest <= core.visible()
             && rewritten_from <= file_no
             && file_no <= core.next_file.load(Ordering::Relaxed);
-        (is_past && pass.key_id == core.key_id()).then_some(pass)
+        (is_valid && pass.key_id == core.key_id()).then_some(pass)
     }
 
     /// Records the pass. Errors are ignored, because a full disk must not stop the compaction that frees it.

@@ -69,7 +69,7 @@ pub(in crate::lsm) fn debt_bytes<E: Env>(version: &Version<E>, options: &Options
 
 /// Returns true if [`pick`] finds no compaction in `version`, for any readers and at any time.
 pub(in crate::lsm) fn is_settled<E: Env>(version: &Version<E>, options: &Options) -> bool {
-    let shape = LevelSizes::of(version, options);
+    let level_sizes = LevelSizes::of(version, options);
     let stays = |(level, table): (usize, &Arc<Table<E>>)| {
         let info = table.info();
         let hides = info.tombstones > 0 || table.hidden_bytes() > 0;
@@ -78,7 +78,7 @@ pub(in crate::lsm) fn is_settled<E: Env>(version: &Version<E>, options: &Options
     };
 
     options.compaction_style == CompactionStyle::Leveled
-        && (0..version.levels().len() - 1).all(|level| shape.score(level) < 1.0)
+        && (0..version.levels().len() - 1).all(|level| level_sizes.score(level) < 1.0)
         && version.tables().all(stays)
         && version.values().wanted(Urgency::Due).is_empty()
         && garbage::is_negligible(version)
@@ -93,27 +93,27 @@ pub(in crate::lsm) fn pick<E: Env>(
     oldest: ReadPoint,
     room: DiskSpace,
 ) -> Option<Compaction<E>> {
-    let spent = trees.iter().find_map(|keyspace| delete_only::pick(keyspace, busy, oldest));
-    if let Some(spent) =
-        spent.or_else(|| trees.iter().find_map(|keyspace| delete_only::pick_mostly(keyspace, busy, oldest)))
+    let deletion = trees.iter().find_map(|keyspace| delete_only::pick(keyspace, busy, oldest));
+    if let Some(deletion) =
+        deletion.or_else(|| trees.iter().find_map(|keyspace| delete_only::pick_mostly_covered(keyspace, busy, oldest)))
     {
-        return Some(spent);
+        return Some(deletion);
     }
 
     // This comes before the levels, which under steady writes always have work.
-    if let Some(freeing) = trees.iter().find_map(|keyspace| garbage::pick(keyspace, busy, oldest, room)) {
-        return Some(freeing);
+    if let Some(picked_for_garbage) = trees.iter().find_map(|keyspace| garbage::pick(keyspace, busy, oldest, room)) {
+        return Some(picked_for_garbage);
     }
 
     let is_tiered = |keyspace: &&PickerInput<'_, E>| keyspace.options.compaction_style == CompactionStyle::Tiered;
-    if let Some(merging) = trees.iter().filter(is_tiered).find_map(|keyspace| tiered::pick(keyspace, busy)) {
-        return Some(merging);
+    if let Some(merge) = trees.iter().filter(is_tiered).find_map(|keyspace| tiered::pick(keyspace, busy)) {
+        return Some(merge);
     }
 
     let mut levels: Vec<(f64, usize, &PickerInput<'_, E>)> = Vec::new();
     for keyspace in trees.iter().filter(|keyspace| !is_tiered(keyspace)) {
         levels.extend(
-            (0..keyspace.version.levels().len() - 1).map(|level| (keyspace.shape.score(level), level, keyspace)),
+            (0..keyspace.version.levels().len() - 1).map(|level| (keyspace.level_sizes.score(level), level, keyspace)),
         );
     }
 
@@ -122,16 +122,16 @@ pub(in crate::lsm) fn pick<E: Env>(
     levels.sort_by(|a, b| b.0.total_cmp(&a.0).then(a.1.cmp(&b.1)));
     let full = levels.into_iter().find_map(|(_, level, keyspace)| match level {
         0 => pick_l0_part(keyspace, busy, |_| true),
-        _ => one_table(keyspace, level, busy),
+        _ => pick_min_overlap(keyspace, level, busy),
     });
-    full.or_else(|| trees.iter().find_map(|keyspace| with_tombstones(keyspace, busy, oldest, DENSE_PERCENT)))
+    full.or_else(|| trees.iter().find_map(|keyspace| pick_for_tombstones(keyspace, busy, oldest, DENSE_PERCENT)))
         .or_else(|| {
             trees
                 .iter()
                 .filter(|keyspace| !is_tiered(keyspace))
                 .find_map(|keyspace| pick_l0_with_deletes(keyspace, busy, oldest))
         })
-        .or_else(|| trees.iter().find_map(|keyspace| with_garbage(keyspace, busy, Urgency::Due)))
+        .or_else(|| trees.iter().find_map(|keyspace| pick_for_blob_garbage(keyspace, busy, Urgency::Due)))
         .or_else(|| trees.iter().find_map(|keyspace| small_tables::pick(keyspace, busy)))
 }
 
@@ -146,11 +146,11 @@ fn pick_l0_with_deletes<E: Env>(
     if !keyspace.version.levels()[0].iter().any(|table| is_seen_by_all(table) && is_delete_heavy([table], 0)) {
         return None;
     }
-    let frees_much = |compaction: &Compaction<E>| {
+    let frees_enough = |compaction: &Compaction<E>| {
         // The space comes back only when the tombstones reach the data, so charge for every level on their way.
         is_delete_heavy(compaction.inputs().map(|(_, table)| table), compaction.overlap_bytes_below())
     };
-    Some(pick_l0_part(keyspace, busy, frees_much)?.because(CompactionReason::Dirty))
+    Some(pick_l0_part(keyspace, busy, frees_enough)?.because(CompactionReason::Dirty))
 }
 
 /// Returns whether the tombstones of `tables` pay for reading all of them, plus `below_bytes` in lower levels.
@@ -164,25 +164,26 @@ fn is_delete_heavy<'t, E: Env>(tables: impl IntoIterator<Item = &'t Arc<Table<E>
     deleted_bytes >= read_bytes / DELETED_COST_MAX
 }
 
-/// Picks an optional compaction, for an engine that has been idle for a while. Unless `is_long` is set, only
+/// Picks an optional compaction, for an engine that has been idle for a while. Unless `is_long_idle` is set, only
 /// compactions that free space qualify.
 pub(in crate::lsm) fn pick_idle<E: Env>(
     trees: &[PickerInput<'_, E>],
     busy: &RunningCompactions<E>,
     oldest: ReadPoint,
-    is_long: bool,
+    is_long_idle: bool,
 ) -> Option<Compaction<E>> {
-    let cheap = |compaction: &Compaction<E>| {
+    let is_worthwhile = |compaction: &Compaction<E>| {
         let inputs_in = |level| compaction.inputs().filter(move |(at, _)| *at == level).map(|(_, table)| table);
         let below: u64 = inputs_in(compaction.output_level).map(|table| table.info().file_bytes).sum();
         let gain: u64 = inputs_in(0).map(|table| table.info().file_bytes + table.hidden_bytes()).sum();
-        below <= gain.saturating_mul(IDLE_COST_MAX) && (is_long || inputs_in(0).any(|table| frees_space(table)))
+        below <= gain.saturating_mul(IDLE_COST_MAX) && (is_long_idle || inputs_in(0).any(|table| frees_space(table)))
     };
-    let top = |keyspace| Some(pick_l0_part(keyspace, busy, cheap)?.because(CompactionReason::Idle));
+    let l0 = |keyspace| Some(pick_l0_part(keyspace, busy, is_worthwhile)?.because(CompactionReason::Idle));
     let below = |keyspace| {
-        with_tombstones(keyspace, busy, oldest, IDLE_PERCENT).or_else(|| with_garbage(keyspace, busy, Urgency::Spare))
+        pick_for_tombstones(keyspace, busy, oldest, IDLE_PERCENT)
+            .or_else(|| pick_for_blob_garbage(keyspace, busy, Urgency::Spare))
     };
-    trees.iter().find_map(|keyspace| top(keyspace).or_else(|| below(keyspace)))
+    trees.iter().find_map(|keyspace| l0(keyspace).or_else(|| below(keyspace)))
 }
 
 /// Picks the part of level 0 with the most tables, for a tree whose read debt is due.
@@ -199,14 +200,15 @@ pub(in crate::lsm) fn pick_for_memory<E: Env>(
     busy: &RunningCompactions<E>,
 ) -> Option<Compaction<E>> {
     // A table of one block never has partitions.
-    let is_whole = |table: &Arc<Table<E>>| !table.is_partitioned() && table.blocks() > 1;
+    let can_partition = |table: &Arc<Table<E>>| !table.is_partitioned() && table.blocks() > 1;
     let levels = keyspace.version.levels();
     let below = (1..levels.len()).rev().find_map(|level| {
-        let mut whole = levels[level].iter().filter(|table| is_whole(table));
-        whole.find_map(|table| in_place(keyspace, level, std::slice::from_ref(table), busy))
+        let mut unpartitioned = levels[level].iter().filter(|table| can_partition(table));
+        unpartitioned.find_map(|table| in_place(keyspace, level, std::slice::from_ref(table), busy))
     });
-    let has_whole_top = |top: &Compaction<E>| top.inputs().any(|(level, table)| level == 0 && is_whole(table));
-    let picked = below.or_else(|| pick_l0_part(keyspace, busy, has_whole_top))?;
+    let has_unpartitioned_l0 =
+        |l0: &Compaction<E>| l0.inputs().any(|(level, table)| level == 0 && can_partition(table));
+    let picked = below.or_else(|| pick_l0_part(keyspace, busy, has_unpartitioned_l0))?;
     Some(picked.rewriting().because(CompactionReason::Memory))
 }
 
@@ -222,7 +224,7 @@ fn frees_space<E: Env>(table: &Table<E>) -> bool {
 ///
 /// Level 0 is skipped, because its tables are compacted soon anyway, and only together with tables that share their
 /// keys.
-pub(in crate::lsm) fn with_garbage<E: Env>(
+pub(in crate::lsm) fn pick_for_blob_garbage<E: Env>(
     keyspace: &PickerInput<'_, E>,
     busy: &RunningCompactions<E>,
     urgency: Urgency,
@@ -246,7 +248,7 @@ pub(in crate::lsm) fn next_expiry<E: Env>(trees: &[PickerInput<'_, E>], now: u64
 /// Picks a table if at least `percent` of its entries are tombstones that every reader sees, or values that have
 /// expired for every reader. Also picks a table whose entries hide more bytes than its compaction writes, and in an
 /// idle engine a table with range tombstones.
-fn with_tombstones<E: Env>(
+fn pick_for_tombstones<E: Env>(
     keyspace: &PickerInput<'_, E>,
     busy: &RunningCompactions<E>,
     oldest: ReadPoint,
@@ -256,10 +258,10 @@ fn with_tombstones<E: Env>(
     levels.flat_map(|(level, tables)| tables.iter().map(move |table| (level, table))).find_map(|(level, table)| {
         let info = table.info();
         let expired = table.expiries().map_or(0, |expiries| expiries.expired(oldest.time));
-        let gone = info.tombstones + expired;
-        let many = gone > 0 && gone * 100 >= info.entries * percent;
+        let dead_entries = info.tombstones + expired;
+        let is_dense = dead_entries > 0 && dead_entries * 100 >= info.entries * percent;
         let has_ranges = percent == IDLE_PERCENT && info.ranges.is_some();
-        if !(many || has_ranges || shadows_enough(keyspace, level, table, percent)) || info.seq_max > oldest.seq {
+        if !(is_dense || has_ranges || shadows_enough(keyspace, level, table, percent)) || info.seq_max > oldest.seq {
             return None;
         }
         Some(push_down(keyspace, level, table, busy)?.rewriting().because(CompactionReason::Dirty))
@@ -316,13 +318,13 @@ pub(in crate::lsm) struct PickerInput<'a, E: Env> {
     pub(super) tree: &'a Arc<Tree<E>>,
     pub(in crate::lsm) version: &'a Arc<Version<E>>,
     pub(super) options: Arc<Options>,
-    shape: LevelSizes,
+    level_sizes: LevelSizes,
 }
 
 impl<'a, E: Env> PickerInput<'a, E> {
     pub(in crate::lsm) fn new(env: &'a E, tree: &'a Arc<Tree<E>>, version: &'a Arc<Version<E>>) -> PickerInput<'a, E> {
         let options = tree.options();
-        PickerInput { env, tree, version, shape: LevelSizes::of(version, &options), options }
+        PickerInput { env, tree, version, level_sizes: LevelSizes::of(version, &options), options }
     }
 
     /// Creates a compaction plan for this tree, with `Full` as the default reason.
@@ -347,8 +349,8 @@ impl<'a, E: Env> PickerInput<'a, E> {
 
     /// Returns the level that `level` is compacted into.
     fn output_of(&self, level: usize) -> usize {
-        planted!(self.env, "compaction_skips_level" => return self.shape.size_output_of(level));
-        self.shape.output_of(level)
+        planted!(self.env, "compaction_skips_level" => return self.level_sizes.size_output_of(level));
+        self.level_sizes.output_of(level)
     }
 }
 
@@ -361,16 +363,16 @@ pub(in crate::lsm) fn whole_level<E: Env>(
     build(keyspace, level, keyspace.version.levels()[level].clone(), busy)
 }
 
-/// Picks a free part of level 0 that `fits`, preferring the one with the most tables.
+/// Picks a free part of level 0 that `accept`, preferring the one with the most tables.
 pub(super) fn pick_l0_part<E: Env>(
     keyspace: &PickerInput<'_, E>,
     busy: &RunningCompactions<E>,
-    fits: impl Fn(&Compaction<E>) -> bool,
+    accept: impl Fn(&Compaction<E>) -> bool,
 ) -> Option<Compaction<E>> {
     let mut parts = parts(&keyspace.version.levels()[0]);
     // The sort is stable: among equals the first key wins.
     parts.sort_by_key(|part| std::cmp::Reverse(part.len()));
-    parts.into_iter().find_map(|part| build(keyspace, 0, part, busy).filter(&fits))
+    parts.into_iter().find_map(|part| build(keyspace, 0, part, busy).filter(&accept))
 }
 
 /// Returns the parts of level 0 that contain one of `tables`, and all parts between them.
@@ -400,7 +402,7 @@ fn parts<E: Env>(tables: &[Arc<Table<E>>]) -> Vec<Vec<Arc<Table<E>>>> {
     parts
 }
 
-fn one_table<E: Env>(
+fn pick_min_overlap<E: Env>(
     keyspace: &PickerInput<'_, E>,
     level: usize,
     busy: &RunningCompactions<E>,
@@ -438,10 +440,10 @@ pub(in crate::lsm) fn build<E: Env>(
         return None;
     }
 
-    let is_top = level == 0;
-    planted!(keyspace.env, "range_splits_level_0" => let is_top = false);
-    if is_top {
-        check_newer_stays(version, &upper);
+    let is_l0 = level == 0;
+    planted!(keyspace.env, "range_splits_level_0" => let is_l0 = false);
+    if is_l0 {
+        assert_l0_order(version, &upper);
     }
 
     let upper = (level, upper);
@@ -455,7 +457,7 @@ pub(in crate::lsm) fn build<E: Env>(
 }
 
 /// Asserts that the tables which stay in level 0 are newer than `taken` wherever they share a key.
-pub(super) fn check_newer_stays<E: Env>(version: &Version<E>, taken: &[Arc<Table<E>>]) {
+pub(super) fn assert_l0_order<E: Env>(version: &Version<E>, taken: &[Arc<Table<E>>]) {
     let stays = |table: &&Arc<Table<E>>| !taken.iter().any(|taken| Arc::ptr_eq(taken, table));
     for table in version.levels()[0].iter().filter(stays) {
         let older =

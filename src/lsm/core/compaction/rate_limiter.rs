@@ -25,15 +25,15 @@ pub(in crate::lsm) enum Writer {
 
 /// The time until which each job type's allowance is spent.
 #[derive(Clone, Copy, Debug)]
-struct Paid {
+struct NextWrite {
     flushes: Mono,
     all: Mono,
 }
 
-impl Paid {
+impl NextWrite {
     /// Adds `cost` of `writer` at `now`, and returns the time until which the writer must sleep.
     fn add(&mut self, writer: Writer, cost: Duration, now: Mono) -> Mono {
-        let later = |paid: &mut Mono| *paid = (*paid).max(now).after(cost);
+        let later = |next_write: &mut Mono| *next_write = (*next_write).max(now).after(cost);
         later(&mut self.all);
         match writer {
             Writer::Compaction => self.all,
@@ -49,36 +49,36 @@ impl Paid {
 pub(in crate::lsm) struct RateLimiter<E: Env> {
     /// The rate; 0 for no limit.
     bytes_per_second: u64,
-    paid: Mutex<E, Paid>,
+    next_write: Mutex<E, NextWrite>,
 }
 
 impl<E: Env> RateLimiter<E> {
     pub(in crate::lsm) fn new(env: &E, bytes_per_second: u64) -> RateLimiter<E> {
         let now = env.now();
-        RateLimiter { bytes_per_second, paid: Mutex::<E, _>::new(Paid { flushes: now, all: now }) }
+        RateLimiter { bytes_per_second, next_write: Mutex::<E, _>::new(NextWrite { flushes: now, all: now }) }
     }
 
     /// Charges `bytes` to `writer`, and sleeps as long as the rate limit requires.
-    fn pay(&self, core: &Core<E>, writer: Writer, bytes: u64) {
+    fn acquire(&self, core: &Core<E>, writer: Writer, bytes: u64) {
         let nanos = u128::from(bytes) * 1_000_000_000 / u128::from(self.bytes_per_second);
         let cost = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
-        let until = self.paid.lock().add(writer, cost, core.env.now());
+        let until = self.next_write.lock().add(writer, cost, core.env.now());
 
         loop {
-            let left = until.since(core.env.now());
-            if left.is_zero() || core.stopping() {
+            let remaining = until.since(core.env.now());
+            if remaining.is_zero() || core.stopping() {
                 return;
             }
 
             if core.stall.has_stopped_writers() {
                 core.env.reached("lsm.rate_lifted");
                 let now = core.env.now();
-                *self.paid.lock() = Paid { flushes: now, all: now };
+                *self.next_write.lock() = NextWrite { flushes: now, all: now };
                 return;
             }
 
             core.env.reached("lsm.rate_limited");
-            core.env.sleep(left.min(SLEEP_MAX));
+            core.env.sleep(remaining.min(SLEEP_MAX));
         }
     }
 }
@@ -87,24 +87,24 @@ impl<E: Env> RateLimiter<E> {
 pub(in crate::lsm) struct LimitedWrites {
     writer: Writer,
     /// Bytes of entries since the last check.
-    entries: u64,
+    unchecked_bytes: u64,
     /// Bytes of tables already reported to the limiter.
     reported: u64,
 }
 
 impl LimitedWrites {
     pub(in crate::lsm) fn new(writer: Writer) -> LimitedWrites {
-        LimitedWrites { writer, entries: 0, reported: 0 }
+        LimitedWrites { writer, unchecked_bytes: 0, reported: 0 }
     }
 
     /// Counts an entry of `bytes`. `written` returns the current length of the tables. Sleeps if the rate is exceeded.
     #[inline]
-    pub(in crate::lsm) fn keep<E: Env>(&mut self, core: &Core<E>, bytes: usize, written: impl FnOnce() -> u64) {
-        self.entries += bytes as u64;
-        if self.entries >= CHUNK_BYTES && core.limiter.bytes_per_second > 0 {
-            self.entries = 0;
+    pub(in crate::lsm) fn charge<E: Env>(&mut self, core: &Core<E>, bytes: usize, written: impl FnOnce() -> u64) {
+        self.unchecked_bytes += bytes as u64;
+        if self.unchecked_bytes >= CHUNK_BYTES && core.limiter.bytes_per_second > 0 {
+            self.unchecked_bytes = 0;
             let written = written();
-            core.limiter.pay(core, self.writer, written.saturating_sub(self.reported));
+            core.limiter.acquire(core, self.writer, written.saturating_sub(self.reported));
             self.reported = self.reported.max(written);
         }
     }
@@ -115,16 +115,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn compactions_wait_for_flushes_and_not_the_other_way_round() {
+    fn flushes_have_priority_over_compactions() {
         let start = Mono::default();
         let second = Duration::from_secs(1);
-        let mut paid = Paid { flushes: start, all: start };
-        assert_eq!(paid.add(Writer::Compaction, 3 * second, start), start.after(3 * second));
-        assert_eq!(paid.add(Writer::Flush, second, start), start.after(second));
-        assert_eq!(paid.add(Writer::Compaction, second, start), start.after(5 * second));
+        let mut next_write = NextWrite { flushes: start, all: start };
+        assert_eq!(next_write.add(Writer::Compaction, 3 * second, start), start.after(3 * second));
+        assert_eq!(next_write.add(Writer::Flush, second, start), start.after(second));
+        assert_eq!(next_write.add(Writer::Compaction, second, start), start.after(5 * second));
         // Unused time is not saved up.
         let later = start.after(60 * second);
-        assert_eq!(paid.add(Writer::Flush, second, later), later.after(second));
-        assert_eq!(paid.add(Writer::Compaction, second, later), later.after(2 * second));
+        assert_eq!(next_write.add(Writer::Flush, second, later), later.after(second));
+        assert_eq!(next_write.add(Writer::Compaction, second, later), later.after(2 * second));
     }
 }

@@ -42,7 +42,7 @@ const RUN_BYTES_MAX: u64 = 64 << 20;
 pub(in crate::lsm) type Read<'a> = (&'a [u8], Tag, &'a [u8]);
 
 /// Receives the written entries.
-type Out<'a> = &'a mut dyn FnMut(Read<'_>) -> Result<()>;
+type EntrySink<'a> = &'a mut dyn FnMut(Read<'_>) -> Result<()>;
 
 type ExpiryBelow<'a> = Box<dyn Fn(&[u8], &[Operand]) -> Expiry + 'a>;
 type HasNewer<'a> = Box<dyn Fn(&[u8]) -> bool + 'a>;
@@ -60,7 +60,7 @@ pub(in crate::lsm) struct Rewrite<'a, E: Env> {
     /// The blob files that the entries refer to. They are read only for merges and the filter.
     values: Arc<ValueFiles<E>>,
     /// Returns when the value of a key in lower levels may expire, given the run above it.
-    below: ExpiryBelow<'a>,
+    base_expiry: ExpiryBelow<'a>,
     /// Returns true if newer entries of a key may exist outside the input. It must see every entry from before the
     /// readers were listed.
     newer: HasNewer<'a>,
@@ -73,7 +73,7 @@ struct OperandRun {
     key: Vec<u8>,
     stripe: usize,
     /// True if lower levels hold nothing older of the key.
-    bottom: bool,
+    is_bottom: bool,
     /// The operands, newest first.
     operands: Vec<Operand>,
     bytes: usize,
@@ -97,37 +97,37 @@ impl<'a, E: Env> Rewrite<'a, E> {
         let retention = Retention::new(readers.into_iter().map(|at| at.seq).collect(), ranges);
         let has_filtered = Cell::new(false);
         let run = OperandRun::default();
-        let below = Box::new(|_: &[u8], _: &[Operand]| Expiry::until(u64::MAX));
+        let base_expiry = Box::new(|_: &[u8], _: &[Operand]| Expiry::until(u64::MAX));
         let newer = Box::new(|_: &[u8]| false);
-        Rewrite { env, retention, times, merger, filtering, has_filtered, values, below, newer, run }
+        Rewrite { env, retention, times, merger, filtering, has_filtered, values, base_expiry, newer, run }
     }
 
-    /// Sets the callbacks that describe data outside the input. `below` returns when the value below a run may expire.
-    /// `newer` returns true for keys that may have newer entries outside the input.
+    /// Sets the callbacks that describe data outside the input. `base_expiry` returns when the value below a run may
+    /// expire. `newer` returns true for keys that may have newer entries outside the input.
     pub(in crate::lsm) fn between(
         self,
-        below: impl Fn(&[u8], &[Operand]) -> Expiry + 'a,
+        base_expiry: impl Fn(&[u8], &[Operand]) -> Expiry + 'a,
         newer: impl Fn(&[u8]) -> bool + 'a,
     ) -> Rewrite<'a, E> {
-        Rewrite { below: Box::new(below), newer: Box::new(newer), ..self }
+        Rewrite { base_expiry: Box::new(base_expiry), newer: Box::new(newer), ..self }
     }
 
-    /// Processes the next entry, and passes finished entries to `out`. `bottom` returns true if lower levels hold no
+    /// Processes the next entry, and passes finished entries to `out`. `is_bottom` returns true if lower levels hold no
     /// older versions of its key.
     #[inline]
     pub(in crate::lsm) fn add(
         &mut self,
         entry: Read<'_>,
-        bottom: impl FnOnce() -> bool,
+        is_bottom: impl FnOnce() -> bool,
         mut out: impl FnMut(Read<'_>) -> Result<()>,
     ) -> Result<()> {
-        let plain = matches!(entry.1.kind(), ValueKind::Put | ValueKind::PutRef | ValueKind::Delete);
-        if !plain || self.filtering.is_some() || !self.run.operands.is_empty() {
-            return self.add_special(entry, bottom(), &mut out);
+        let is_plain = matches!(entry.1.kind(), ValueKind::Put | ValueKind::PutRef | ValueKind::Delete);
+        if !is_plain || self.filtering.is_some() || !self.run.operands.is_empty() {
+            return self.add_slow(entry, is_bottom(), &mut out);
         }
-        match self.retention.decide(entry.0, entry.1, bottom) {
+        match self.retention.decide(entry.0, entry.1, is_bottom) {
             RetainDecision::Kept => out(entry),
-            RetainDecision::Hidden | RetainDecision::Done => Ok(()),
+            RetainDecision::Hidden | RetainDecision::ObsoleteTombstone => Ok(()),
         }
     }
 
@@ -138,7 +138,7 @@ impl<'a, E: Env> Rewrite<'a, E> {
     }
 
     #[cold]
-    fn add_special(&mut self, entry: Read<'_>, bottom: bool, out: Out<'_>) -> Result<()> {
+    fn add_slow(&mut self, entry: Read<'_>, is_bottom: bool, out: EntrySink<'_>) -> Result<()> {
         let (key, mut tag, mut value) = entry;
         let stripe = self.retention.stripe_of(tag);
         let mut expired = None;
@@ -149,7 +149,7 @@ impl<'a, E: Env> Rewrite<'a, E> {
             value = &[];
         }
 
-        let decision = self.retention.decide(key, tag, || bottom);
+        let decision = self.retention.decide(key, tag, || is_bottom);
         let same_key = key == self.run.key;
         let same_stripe = stripe == self.run.stripe;
         planted!(self.env, "merge_across_snapshot" => let same_stripe = true);
@@ -162,11 +162,11 @@ impl<'a, E: Env> Rewrite<'a, E> {
         match (decision, tag.kind()) {
             (RetainDecision::Hidden, _) => return Ok(()),
             (_, kind) if kind.is_merge() => {
-                self.run.push(key, stripe, bottom, Operand::of(tag, value.into()));
+                self.run.push(key, stripe, is_bottom, Operand::of(tag, value.into()));
                 return Ok(());
             }
             _ if expires(tag) => {
-                if self.merge_into_expiring((key, tag, value), bottom, out)? {
+                if self.merge_into_expiring((key, tag, value), is_bottom, out)? {
                     return Ok(());
                 }
                 self.end_run(true, out)?;
@@ -174,7 +174,7 @@ impl<'a, E: Env> Rewrite<'a, E> {
             (_, kind) if self.run.retain_unexpired(expired) => {
                 let loaded = if kind.is_ref() { Some(self.load(key, tag, value)?) } else { None };
                 let base = (kind != ValueKind::Delete).then(|| loaded.as_deref().unwrap_or(value));
-                if self.merge_into_put(base, bottom, out)? {
+                if self.merge_into_put(base, is_bottom, out)? {
                     return Ok(());
                 }
                 self.run.write(out)?;
@@ -186,7 +186,7 @@ impl<'a, E: Env> Rewrite<'a, E> {
             Some(expired) if self.has_newer(key) => {
                 out((key, Tag::new(tag.seq(), ValueKind::Expired), &ttl::format::with_time(expired, &[])))
             }
-            _ if decision == RetainDecision::Kept => self.emit((key, tag, value), stripe, bottom, out),
+            _ if decision == RetainDecision::Kept => self.emit((key, tag, value), stripe, is_bottom, out),
             _ => Ok(()),
         }
     }
@@ -198,7 +198,7 @@ impl<'a, E: Env> Rewrite<'a, E> {
     }
 
     /// Writes an entry after applying the filter.
-    fn emit(&self, entry: Read<'_>, stripe: usize, bottom: bool, out: Out<'_>) -> Result<()> {
+    fn emit(&self, entry: Read<'_>, stripe: usize, is_bottom: bool, out: EntrySink<'_>) -> Result<()> {
         let (key, tag, value) = entry;
         let Some(filtering) = &self.filtering else { return out(entry) };
         if tag.seq() <= filtering.after {
@@ -208,19 +208,19 @@ impl<'a, E: Env> Rewrite<'a, E> {
             return out(entry);
         }
 
-        let (before, rest) = value.split_at(if expires(tag) { EXPIRY_BYTES } else { 0 });
+        let (expiry_prefix, rest) = value.split_at(if expires(tag) { EXPIRY_BYTES } else { 0 });
         let loaded = if tag.kind().is_ref() { Some(self.load(key, tag, value)?) } else { None };
-        let verdict = filtering.decide(key, loaded.as_deref().unwrap_or(rest), before.len());
+        let verdict = filtering.decide(key, loaded.as_deref().unwrap_or(rest), expiry_prefix.len());
         self.has_filtered.set(self.has_filtered.get() || verdict != Verdict::Keep);
         match verdict {
             Verdict::Keep => out(entry),
             Verdict::Change(changed) => {
                 let kind = if expires(tag) { ValueKind::PutTtl } else { ValueKind::Put };
-                out((key, Tag::new(tag.seq(), kind), &[before, &changed].concat()))
+                out((key, Tag::new(tag.seq(), kind), &[expiry_prefix, &changed].concat()))
             }
             Verdict::Remove => {
                 self.env.reached("lsm.filter_removed");
-                if stripe == 0 && bottom { Ok(()) } else { out((key, Tag::new(tag.seq(), ValueKind::Delete), &[])) }
+                if stripe == 0 && is_bottom { Ok(()) } else { out((key, Tag::new(tag.seq(), ValueKind::Delete), &[])) }
             }
         }
     }
@@ -233,7 +233,7 @@ impl<'a, E: Env> Rewrite<'a, E> {
 
     /// Merges the run onto a value that may still expire, and writes the result with the same expiry time. Returns
     /// false if an operand outlives the value, or if the operator cannot merge them.
-    fn merge_into_expiring(&mut self, base: Read<'_>, bottom: bool, out: Out<'_>) -> Result<bool> {
+    fn merge_into_expiring(&mut self, base: Read<'_>, is_bottom: bool, out: EntrySink<'_>) -> Result<bool> {
         let (key, tag, stored) = base;
         let run = &self.run.operands;
         let Some((expiry, value)) = ttl::format::decode(stored) else { return Ok(false) };
@@ -250,17 +250,17 @@ impl<'a, E: Env> Rewrite<'a, E> {
         self.env.reached("lsm.merge_combined");
         let tag = Tag::new(run[0].seq, ValueKind::PutTtl);
         let stored = ttl::format::with_time(expiry, &merged);
-        self.emit((key, tag, &stored), self.run.stripe, bottom, out)?;
+        self.emit((key, tag, &stored), self.run.stripe, is_bottom, out)?;
         self.run.clear();
         Ok(true)
     }
 
     /// Ends a run that has no base in its stripe. `older` is true if older versions of the key follow.
-    fn end_run(&mut self, older: bool, out: Out<'_>) -> Result<()> {
+    fn end_run(&mut self, older: bool, out: EntrySink<'_>) -> Result<()> {
         if self.run.operands.is_empty() {
             return Ok(());
         }
-        if self.run.bottom && !older {
+        if self.run.is_bottom && !older {
             if !self.merge_into_put(None, true, out)? {
                 self.run.write(out)?;
             }
@@ -269,11 +269,13 @@ impl<'a, E: Env> Rewrite<'a, E> {
 
         let count = self.run.operands.len();
         // If an older version follows, it may expire at any time.
-        let below = if older { Expiry::until(u64::MAX) } else { (self.below)(&self.run.key, &self.run.operands) };
+        let base_expiry =
+            if older { Expiry::until(u64::MAX) } else { (self.base_expiry)(&self.run.key, &self.run.operands) };
         self.run.is_split_from_base = true;
         let Rewrite { merger, run, .. } = self;
         let OperandRun { key, operands, .. } = run;
-        let mut parts = merge_by_expiry(operands.drain(..).rev(), below, |alike| merger.join(key, alike.into_iter()));
+        let mut parts =
+            merge_by_expiry(operands.drain(..).rev(), base_expiry, |group| merger.join(key, group.into_iter()));
         if parts.len() < count {
             self.env.reached("lsm.merge_partial");
         }
@@ -284,7 +286,7 @@ impl<'a, E: Env> Rewrite<'a, E> {
     }
 
     /// Merges the run onto `base` and writes the result. Returns false if the operator cannot merge them.
-    fn merge_into_put(&mut self, base: Option<&[u8]>, bottom: bool, out: Out<'_>) -> Result<bool> {
+    fn merge_into_put(&mut self, base: Option<&[u8]>, is_bottom: bool, out: EntrySink<'_>) -> Result<bool> {
         let OperandRun { key, operands: run, stripe, .. } = &self.run;
         let operands: Vec<&[u8]> = run.iter().rev().map(|operand| &operand.value[..]).collect();
         planted!(self.env, "merge_operand_lost" => let operands = match operands.len() {
@@ -294,7 +296,7 @@ impl<'a, E: Env> Rewrite<'a, E> {
         planted!(self.env, "merge_operand_twice" => let operands = [&operands[..], &operands[..1]].concat());
         let Some(merged) = self.merger.try_full(key, base, &operands) else { return Ok(false) };
         self.env.reached("lsm.merge_combined");
-        self.emit((key, Tag::new(run[0].seq, ValueKind::Put), &merged), *stripe, bottom, out)?;
+        self.emit((key, Tag::new(run[0].seq, ValueKind::Put), &merged), *stripe, is_bottom, out)?;
         self.run.clear();
         Ok(true)
     }
@@ -306,13 +308,13 @@ fn expires(tag: Tag) -> bool {
 }
 
 impl OperandRun {
-    fn push(&mut self, key: &[u8], stripe: usize, bottom: bool, operand: Operand) {
+    fn push(&mut self, key: &[u8], stripe: usize, is_bottom: bool, operand: Operand) {
         if self.operands.is_empty() {
             self.is_split_from_base &= self.key == key;
             self.key.clear();
             self.key.extend_from_slice(key);
             self.stripe = stripe;
-            self.bottom = bottom;
+            self.is_bottom = is_bottom;
         }
         self.bytes += operand.value.len();
         self.operands.push(operand);
@@ -331,7 +333,7 @@ impl OperandRun {
     }
 
     /// Writes the operands unchanged and clears the run.
-    fn write(&mut self, out: Out<'_>) -> Result<()> {
+    fn write(&mut self, out: EntrySink<'_>) -> Result<()> {
         for operand in &self.operands {
             let (tag, stored) = operand.entry();
             out((&self.key, tag, &stored))?;
@@ -356,9 +358,9 @@ mod tests {
     use ValueKind::{Delete, Merge, Put, PutTtl};
 
     /// Appends operands, but refuses to merge "bad".
-    struct Picky(Append, bool);
+    struct FallibleAppend(Append, bool);
 
-    impl MergeOperator for Picky {
+    impl MergeOperator for FallibleAppend {
         fn name(&self) -> &str {
             "picky"
         }
@@ -371,9 +373,9 @@ mod tests {
     }
 
     /// Removes values that begin with "-", marks those that begin with "+", and panics at "!".
-    struct Marks;
+    struct FirstByteFilter;
 
-    impl CompactionFilter for Marks {
+    impl CompactionFilter for FirstByteFilter {
         fn name(&self) -> &str {
             "marks"
         }
@@ -381,21 +383,22 @@ mod tests {
             match value.first() {
                 Some(b'-') => Verdict::Remove,
                 Some(b'+') => Verdict::Change([value, level.to_string().as_bytes()].concat()),
-                Some(b'!') => panic!("told to"),
+                Some(b'!') => panic!("injected panic"),
                 _ => Verdict::Keep,
             }
         }
     }
 
-    type Shown = (&'static str, u64, ValueKind, &'static str);
+    type TestEntry = (&'static str, u64, ValueKind, &'static str);
 
-    fn rewritten(readers: &[u64], bottom: bool, partial: Option<bool>, entries: &[Shown]) -> Vec<String> {
-        let operator = partial.map(|partial| Arc::new(Picky(Append::new(""), partial)) as Arc<dyn MergeOperator>);
+    fn rewritten(readers: &[u64], is_bottom: bool, partial: Option<bool>, entries: &[TestEntry]) -> Vec<String> {
+        let operator =
+            partial.map(|partial| Arc::new(FallibleAppend(Append::new(""), partial)) as Arc<dyn MergeOperator>);
         let merger = Merger { operator, name: Some("picky".into()) };
         // The last reader stands for all future ones.
         let after = readers.iter().rev().nth(1).map_or(SeqNum(0), |seq| SeqNum(*seq));
         let readers = readers.iter().map(|seq| ReadPoint { seq: SeqNum(*seq), time: 10 * seq }).collect();
-        let filtering = Some(Filtering { filter: Arc::new(Marks), level: 3, after });
+        let filtering = Some(Filtering { filter: Arc::new(FirstByteFilter), level: 3, after });
         let mut rewrite = Rewrite::new(&StdEnv, readers, None, merger, filtering, Arc::default());
         let mut written = Vec::new();
         let mut out = |(key, tag, value): Read<'_>| {
@@ -404,16 +407,16 @@ mod tests {
         };
         for (key, seq, kind, value) in entries {
             let entry = (key.as_bytes(), Tag::new(SeqNum(*seq), *kind), value.as_bytes());
-            rewrite.add(entry, || bottom, &mut out).unwrap();
+            rewrite.add(entry, || is_bottom, &mut out).unwrap();
         }
         rewrite.finish(&mut out).unwrap();
         written
     }
 
-    const RUN: [Shown; 4] = [("a", 9, Merge, "3"), ("a", 8, Merge, "2"), ("a", 5, Merge, "1"), ("a", 4, Put, "0")];
+    const RUN: [TestEntry; 4] = [("a", 9, Merge, "3"), ("a", 8, Merge, "2"), ("a", 5, Merge, "1"), ("a", 4, Put, "0")];
 
     #[test]
-    fn a_run_on_a_base_becomes_a_put() {
+    fn operands_merge_with_their_base_into_a_put() {
         assert_eq!(rewritten(&[10], false, Some(false), &RUN), ["a Put@9 0123"]);
         let deleted = [RUN[0], RUN[1], ("a", 5, Delete, ""), ("a", 4, Put, "0"), ("b", 3, Put, "b")];
         assert_eq!(rewritten(&[10], false, Some(false), &deleted), ["a Put@9 23", "b Put@3 b"]);
@@ -421,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_without_a_base_is_a_put_at_the_bottom_only() {
+    fn operands_without_a_base_become_a_put_only_at_the_bottom() {
         assert_eq!(rewritten(&[10], true, Some(false), &RUN[..3]), ["a Put@9 123"]);
         assert_eq!(rewritten(&[10], false, Some(true), &RUN[..3]), ["a Merge@9 123"]);
         assert_eq!(rewritten(&[10], false, Some(false), &RUN[..3]), ["a Merge@9 3", "a Merge@8 2", "a Merge@5 1"]);
@@ -451,13 +454,13 @@ mod tests {
     }
 
     /// A value that expires at time 80.
-    const AT_80: &str = "\u{50}\0\0\0\0\0\0\0v";
-    const SHOWN_80: &str = "P\\x00\\x00\\x00\\x00\\x00\\x00\\x00v";
+    const EXPIRES_AT_80: &str = "\u{50}\0\0\0\0\0\0\0v";
+    const ESCAPED_80: &str = "P\\x00\\x00\\x00\\x00\\x00\\x00\\x00v";
 
     #[test]
     fn a_value_expired_for_every_reader_becomes_a_tombstone() {
-        let entries = [("a", 5, PutTtl, AT_80), ("a", 4, Put, "0"), ("b", 3, Put, "b")];
-        let kept = [format!("a PutTtl@5 {SHOWN_80}"), "b Put@3 b".into()];
+        let entries = [("a", 5, PutTtl, EXPIRES_AT_80), ("a", 4, Put, "0"), ("b", 3, Put, "b")];
+        let kept = [format!("a PutTtl@5 {ESCAPED_80}"), "b Put@3 b".into()];
         assert_eq!(rewritten(&[7], true, None, &entries), kept);
         assert_eq!(rewritten(&[8], false, None, &entries), ["a Delete@5 ", "b Put@3 b"]);
         assert_eq!(rewritten(&[8], true, None, &entries), ["b Put@3 b"]);
@@ -468,23 +471,23 @@ mod tests {
 
     #[test]
     fn an_untimed_operand_outlives_its_base_value() {
-        let entries = [("a", 6, Merge, "2"), ("a", 5, Merge, "1"), ("a", 4, PutTtl, AT_80)];
-        let beside = ["a Merge@6 12".to_string(), format!("a PutTtl@4 {SHOWN_80}")];
-        assert_eq!(rewritten(&[7], true, Some(true), &entries), beside);
+        let entries = [("a", 6, Merge, "2"), ("a", 5, Merge, "1"), ("a", 4, PutTtl, EXPIRES_AT_80)];
+        let unmerged = ["a Merge@6 12".to_string(), format!("a PutTtl@4 {ESCAPED_80}")];
+        assert_eq!(rewritten(&[7], true, Some(true), &entries), unmerged);
         assert_eq!(rewritten(&[9], true, Some(true), &entries), ["a Put@6 12"]);
     }
 
     #[test]
-    fn a_filter_decides_what_later_readers_see() {
+    fn filter_applies_only_to_entries_newer_than_all_snapshots() {
         let entries =
             [("a", 5, Put, "-"), ("a", 4, Put, "0"), ("b", 3, Put, "+"), ("c", 2, Put, "!"), ("d", 1, Merge, "-")];
         assert_eq!(rewritten(&[9], true, Some(true), &entries), ["b Put@3 +3", "c Put@2 !"]);
         assert_eq!(rewritten(&[9], false, None, &entries), ["a Delete@5 ", "b Put@3 +3", "c Put@2 !", "d Merge@1 -"]);
-        let under = ["a Delete@5 ", "a Put@4 0", "b Put@3 +", "c Put@2 !", "d Put@1 -"];
-        assert_eq!(rewritten(&[4, 9], true, Some(true), &entries), under);
-        let expiring = AT_80.replace('v', "+");
+        let with_snapshot = ["a Delete@5 ", "a Put@4 0", "b Put@3 +", "c Put@2 !", "d Put@1 -"];
+        assert_eq!(rewritten(&[4, 9], true, Some(true), &entries), with_snapshot);
+        let expiring = EXPIRES_AT_80.replace('v', "+");
         let expiring: &'static str = Box::leak(expiring.into_boxed_str());
-        let changed = format!("a PutTtl@5 {}3", SHOWN_80.replace('v', "+"));
+        let changed = format!("a PutTtl@5 {}3", ESCAPED_80.replace('v', "+"));
         assert_eq!(rewritten(&[7], true, None, &[("a", 5, PutTtl, expiring)]), [changed]);
     }
 }

@@ -13,9 +13,9 @@ use crate::lsm::data::table::Table;
 use std::sync::Arc;
 
 /// The running compactions.
-pub(in crate::lsm) struct RunningCompactions<E: Env>(Vec<Running<E>>);
+pub(in crate::lsm) struct RunningCompactions<E: Env>(Vec<Reservation<E>>);
 
-struct Running<E: Env> {
+struct Reservation<E: Env> {
     keyspace: u32,
     /// The level of its outputs; `None` if it has none, or if they go to level 0, whose tables may overlap.
     output_level: Option<usize>,
@@ -55,8 +55,9 @@ impl<E: Env> RunningCompactions<E> {
         E: 't,
     {
         let Some((low, high)) = span(inputs) else { return false };
-        let there = self.0.iter().filter(|running| running.keyspace == keyspace && running.output_level == Some(level));
-        there.filter_map(|running| span(running.inputs.iter())).any(|(from, to)| high.holds(from) && to.holds(low))
+        let same_level =
+            self.0.iter().filter(|running| running.keyspace == keyspace && running.output_level == Some(level));
+        same_level.filter_map(|running| span(running.inputs.iter())).any(|(from, to)| high.holds(from) && to.holds(low))
     }
 
     /// Registers `compaction` as running.
@@ -66,16 +67,16 @@ impl<E: Env> RunningCompactions<E> {
         let inputs: Vec<_> = compaction.inputs().map(|(_, table)| Arc::clone(table)).collect();
         assert!(!inputs.iter().any(|table| self.has(table.info().file_no)), "two compactions share an input");
         let output_level = (compaction.work != Work::Drop && level > 0).then_some(level);
-        let is_written = output_level.is_some_and(|level| self.writes(keyspace, level, inputs.iter()));
-        assert!(!is_written, "two compactions write the same keys to level {level}");
-        self.0.push(Running { keyspace, output_level, inputs });
+        let has_conflict = output_level.is_some_and(|level| self.writes(keyspace, level, inputs.iter()));
+        assert!(!has_conflict, "two compactions write the same keys to level {level}");
+        self.0.push(Reservation { keyspace, output_level, inputs });
     }
 
     /// Removes `compaction`, which has ended.
     pub(in crate::lsm) fn free(&mut self, compaction: &Compaction<E>) {
         let (_, first) = compaction.inputs().next().expect("a compaction has inputs");
-        let at = self.0.iter().position(|running| running.inputs.iter().any(|table| Arc::ptr_eq(table, first)));
-        self.0.swap_remove(at.expect("the compaction is running"));
+        let index = self.0.iter().position(|running| running.inputs.iter().any(|table| Arc::ptr_eq(table, first)));
+        self.0.swap_remove(index.expect("the compaction is running"));
     }
 }
 

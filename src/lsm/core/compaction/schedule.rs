@@ -1,6 +1,6 @@
 //! [`CompactionSchedule`] tracks running compactions and whether new ones are suspended. Guarded by the state lock.
 //!
-//! **Invariant:** one caller at a time holds compactions off. **Asserted in** `suspend`.
+//! **Invariant:** only one caller at a time suspends compactions. **Asserted in** `suspend`.
 
 use super::RunningCompactions;
 use super::corruption::CorruptRange;

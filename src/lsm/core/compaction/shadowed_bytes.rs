@@ -21,7 +21,7 @@
 //! so a sample of the short ranges is read.
 
 use super::Read;
-use super::delete_only::by_age;
+use super::delete_only::runs_by_age;
 use crate::base::Result;
 use crate::base::hash::hash64;
 use crate::base::key::{SeqNum, Tag, ValueKind};
@@ -41,8 +41,8 @@ const LARGE_BYTES: u64 = 64 << 10;
 /// For tables below this size, the average entry size is used instead of a read.
 const SMALL_TABLE_BYTES: u64 = 1 << 20;
 /// A sample takes every key up to this count. After that, its stride is the number of keys seen divided by this count.
-const LOOKUPS_EACH: u64 = 1024;
-const READS_EACH: u64 = 16;
+const LOOKUP_SAMPLES: u64 = 1024;
+const READ_SAMPLES: u64 = 16;
 /// The most range tombstones that are measured for one table.
 const RANGES_MAX: usize = 4096;
 /// Maximum table bytes in a short range, and the number of entries that are read from one.
@@ -54,19 +54,19 @@ const SHORT_RANGE_ENTRIES: usize = 1024;
 struct Sampler {
     seen: u64,
     /// The keys since the last chosen one.
-    waiting: u64,
+    unsampled: u64,
 }
 
 impl Sampler {
     /// Offers a key with weight `keys`. If it is sampled, returns the weight accumulated since the previous sample.
     #[inline]
-    fn offer(&mut self, keys: u64, each: u64) -> Option<u64> {
-        self.waiting += keys;
-        if self.waiting <= self.seen / each {
+    fn offer(&mut self, keys: u64, samples: u64) -> Option<u64> {
+        self.unsampled += keys;
+        if self.unsampled <= self.seen / samples {
             return None;
         }
-        self.seen += self.waiting;
-        Some(take(&mut self.waiting))
+        self.seen += self.unsampled;
+        Some(take(&mut self.unsampled))
     }
 }
 
@@ -79,7 +79,7 @@ struct Samples {
 
 /// The versions in the table being written that only snapshots can see.
 #[derive(Default)]
-struct Retained {
+struct RetainedVersions {
     /// The previous entry was such a version.
     is_in_run: bool,
     /// Uncompressed size of these versions, and of all entries.
@@ -96,7 +96,7 @@ pub(in crate::lsm) struct ShadowedBytes<'v, E: Env> {
     deletes: Samples,
     puts: Samples,
     short_ranges: Sampler,
-    retained: Retained,
+    retained: RetainedVersions,
     /// The range tombstones that are written along with the entries.
     own_ranges: Option<Cover>,
     bytes: u64,
@@ -107,13 +107,17 @@ pub(in crate::lsm) struct ShadowedBytes<'v, E: Env> {
 impl<'v, E: Env> ShadowedBytes<'v, E> {
     /// Starts an estimate against the tables of `version` in `level` and below.
     pub(in crate::lsm) fn under(version: &'v Version<E>, level: usize) -> ShadowedBytes<'v, E> {
-        let older = by_age(version).into_iter().filter(|(of, _)| *of >= level).map(|(_, tables)| tables).collect();
+        let older = runs_by_age(version)
+            .into_iter()
+            .filter(|(run_level, _)| *run_level >= level)
+            .map(|(_, tables)| tables)
+            .collect();
         ShadowedBytes {
             older,
             deletes: Samples::default(),
             puts: Samples::default(),
             short_ranges: Sampler::default(),
-            retained: Retained::default(),
+            retained: RetainedVersions::default(),
             own_ranges: None,
             bytes: 0,
             reads: 0,
@@ -138,35 +142,35 @@ impl<'v, E: Env> ShadowedBytes<'v, E> {
         retained.is_in_run = newer.is_some_and(|(_, newer)| retained.is_in_run || !newer.kind().is_merge())
             || self.own_ranges.as_mut().is_some_and(|ranges| ranges.over(key) > tag.seq());
         if !retained.is_in_run {
-            return self.note(key, tag.kind());
+            return self.sample_key(key, tag.kind());
         }
 
         retained.raw_bytes += raw_bytes;
         if tag.kind().is_ref() {
-            retained.separated_bytes += reference_of(tag, stored).map_or(0, |to| to.bytes);
+            retained.separated_bytes += reference_of(tag, stored).map_or(0, |reference| reference.bytes);
         }
     }
 
     /// Stores the sum in `builder`, which has all its entries, and resets it for the next table.
     pub(in crate::lsm) fn store_in(&mut self, builder: &mut TableBuilder<E>) {
-        let Retained { raw_bytes, table_raw_bytes, separated_bytes, .. } = take(&mut self.retained);
-        let share = raw_bytes as f64 / table_raw_bytes.max(1) as f64;
-        let compressed_bytes = (share * builder.estimated_bytes() as f64).ceil() as u64;
+        let RetainedVersions { raw_bytes, table_raw_bytes, separated_bytes, .. } = take(&mut self.retained);
+        let fraction = raw_bytes as f64 / table_raw_bytes.max(1) as f64;
+        let compressed_bytes = (fraction * builder.estimated_bytes() as f64).ceil() as u64;
         builder.set_hidden_bytes(self.take() + compressed_bytes + separated_bytes);
     }
 
     /// Adds the bytes that an entry of `key` hides in older tables.
     #[inline]
-    fn note(&mut self, key: &[u8], kind: ValueKind) {
+    fn sample_key(&mut self, key: &[u8], kind: ValueKind) {
         if self.older.is_empty() || kind.is_merge() {
             return;
         }
-        let Some(keys) = self.samples(kind).lookups.offer(1, LOOKUPS_EACH) else { return };
+        let Some(keys) = self.samples(kind).lookups.offer(1, LOOKUP_SAMPLES) else { return };
 
         let hash = hash64(key, 0);
         if let Some(bytes) = self.look_up(key, hash) {
             self.bytes += keys * bytes;
-        } else if let Some(keys) = self.samples(kind).reads.offer(keys, READS_EACH) {
+        } else if let Some(keys) = self.samples(kind).reads.offer(keys, READ_SAMPLES) {
             self.reads += 1;
             self.bytes += keys * self.read(key, hash);
         }
@@ -225,22 +229,22 @@ impl<'v, E: Env> ShadowedBytes<'v, E> {
     }
 
     fn measure_ranges(&mut self, ranges: &[Fragment], may_read: bool) {
-        let each = ranges.len() / RANGES_MAX + 1;
-        for Fragment { begin, end, .. } in ranges.iter().step_by(each) {
+        let stride = ranges.len() / RANGES_MAX + 1;
+        for Fragment { begin, end, .. } in ranges.iter().step_by(stride) {
             let mut with_separated = Vec::new();
             for table in self.older.iter().flat_map(|tables| overlapping(tables, begin, Edge::of_end(end))) {
                 let info = table.info();
                 let in_table = table.bytes_across(begin, end);
                 if may_read && in_table <= SHORT_RANGE_BYTES && !info.values.is_empty() && !info.is_cold {
-                    self.bytes += each as u64 * in_table;
+                    self.bytes += stride as u64 * in_table;
                     with_separated.push(table);
                 } else {
-                    self.bytes += each as u64 * with_values(table, in_table);
+                    self.bytes += stride as u64 * with_values(table, in_table);
                 }
             }
 
             if !with_separated.is_empty()
-                && let Some(ranges) = self.short_ranges.offer(each as u64, READS_EACH)
+                && let Some(ranges) = self.short_ranges.offer(stride as u64, READ_SAMPLES)
             {
                 self.reads += with_separated.len() as u64;
                 // Read errors are ignored, because this is only an estimate.
@@ -254,13 +258,13 @@ impl<'v, E: Env> ShadowedBytes<'v, E> {
     pub(in crate::lsm) fn note_entries_of(&mut self, memtable: &AnyMemtable) {
         let mut iter = memtable.iter();
         let mut previous: Option<Vec<u8>> = None;
-        let mut moved = iter.seek_to_first();
-        while moved.is_ok() && iter.valid() {
+        let mut result = iter.seek_to_first();
+        while result.is_ok() && iter.valid() {
             if previous.as_deref() != Some(iter.key()) {
                 iter.key().clone_into(previous.get_or_insert_default());
-                self.note(iter.key(), iter.tag().kind());
+                self.sample_key(iter.key(), iter.tag().kind());
             }
-            moved = iter.next();
+            result = iter.next();
         }
     }
 
@@ -288,7 +292,7 @@ fn separated_bytes<E: Env>(table: &Arc<Table<E>>, begin: &[u8], end: &[u8]) -> R
             break;
         }
         if iter.tag().kind().is_ref() {
-            bytes += reference_of(iter.tag(), iter.value()).map_or(0, |to| to.bytes);
+            bytes += reference_of(iter.tag(), iter.value()).map_or(0, |reference| reference.bytes);
         }
         iter.next()?;
     }
@@ -305,6 +309,6 @@ fn with_values<E: Env>(table: &Table<E>, bytes: u64) -> u64 {
 /// smaller.
 pub(super) fn deleted_by_table<E: Env>(table: &Table<E>) -> u64 {
     let info = table.info();
-    let of_tombstones = (table.hidden_bytes() / info.entries.max(1)).saturating_mul(info.tombstones);
-    of_tombstones.max(table.hidden_bytes().saturating_sub(2 * info.bytes_with_values()))
+    let by_tombstones = (table.hidden_bytes() / info.entries.max(1)).saturating_mul(info.tombstones);
+    by_tombstones.max(table.hidden_bytes().saturating_sub(2 * info.bytes_with_values()))
 }

@@ -28,20 +28,21 @@ pub(super) fn pick<E: Env>(keyspace: &PickerInput<'_, E>, busy: &RunningCompacti
     Some(picked.because(CompactionReason::Small))
 }
 
-/// Calls `take` with the level and the tables of each worthwhile merge, until it returns a result.
+/// Calls `try_pick` with the level and the tables of each worthwhile merge, until it returns a result.
 pub(super) fn find<E: Env, T>(
     version: &Version<E>,
     options: &Options,
-    take: impl Fn(usize, &[Arc<Table<E>>]) -> Option<T>,
+    try_pick: impl Fn(usize, &[Arc<Table<E>>]) -> Option<T>,
 ) -> Option<T> {
     let small_bytes = SMALL_BYTES.min(options.table_bytes / 4);
     let count_min = 2 * options.l0_compaction_files.max(2);
     let levels = version.levels();
     let bytes_of = |table: &Arc<Table<E>>| table.info().file_bytes;
     (1..levels.len()).find_map(|level| {
-        let is_long = |tables: &&[Arc<Table<E>>]| tables.len() >= count_min;
-        let mut left: Vec<_> = levels[level].split(|table| bytes_of(table) >= small_bytes).filter(is_long).collect();
-        while let Some(tables) = left.pop() {
+        let has_enough_tables = |tables: &&[Arc<Table<E>>]| tables.len() >= count_min;
+        let mut pending: Vec<_> =
+            levels[level].split(|table| bytes_of(table) >= small_bytes).filter(has_enough_tables).collect();
+        while let Some(tables) = pending.pop() {
             let low = tables[0].info().low();
             let high = tables[tables.len() - 1].info().high();
             let below = levels.get(level + 1).map_or(0, |_| bytes(version.overlapping(level + 1, low, high)));
@@ -54,12 +55,12 @@ pub(super) fn find<E: Env, T>(
                 {
                     tables.split_at(tables.len() / 2).into()
                 }
-                None => match take(level, tables) {
+                None => match try_pick(level, tables) {
                     None => continue,
-                    taken => return taken,
+                    result => return result,
                 },
             };
-            left.extend(parts.into_iter().filter(is_long));
+            pending.extend(parts.into_iter().filter(has_enough_tables));
         }
         None
     })

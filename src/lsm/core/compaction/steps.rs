@@ -41,7 +41,7 @@ pub(in crate::lsm) fn fit<E: Env>(
     }
 
     let needed = compaction.input_bytes();
-    if compaction.reason == CompactionReason::Small && is_merge_of_pieces(&compaction, room_bytes) {
+    if compaction.reason == CompactionReason::Small && would_undo_split(&compaction, room_bytes) {
         return None;
     }
     if needed.saturating_add(busy.input_bytes().unwrap_or(0)) <= room_bytes {
@@ -67,7 +67,7 @@ pub(in crate::lsm) fn fit<E: Env>(
 }
 
 /// Returns true if the table that a merge of small tables writes would have to be split again.
-fn is_merge_of_pieces<E: Env>(merge: &Compaction<E>, room_bytes: u64) -> bool {
+fn would_undo_split<E: Env>(merge: &Compaction<E>, room_bytes: u64) -> bool {
     let tables = &merge.inputs[0].1;
     let below = overlapping(merge.tables_below(), tables[0].info().low(), tables[tables.len() - 1].info().high());
     below.len() > 1 && bytes(tables) + bytes(below) > room_bytes

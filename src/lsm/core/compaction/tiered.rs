@@ -22,7 +22,7 @@
 
 use super::RunningCompactions;
 use super::level_sizes::bytes;
-use super::picker::{PickerInput, check_newer_stays, may_move};
+use super::picker::{PickerInput, assert_l0_order, may_move};
 use super::plan::{Compaction, Inputs, Work};
 use crate::base::key::SeqNum;
 use crate::env::Env;
@@ -76,15 +76,15 @@ fn runs_max(options: &Options) -> usize {
 /// Picks neighbouring runs to be merged.
 pub(super) fn pick<E: Env>(keyspace: &PickerInput<'_, E>, busy: &RunningCompactions<E>) -> Option<Compaction<E>> {
     let runs = runs(keyspace.version, busy);
-    let alike_min = keyspace.options.l0_compaction_files.max(2);
+    let merge_width_min = keyspace.options.l0_compaction_files.max(2);
     let runs_max = runs_max(&keyspace.options);
-    if runs.len() < alike_min {
+    if runs.len() < merge_width_min {
         return None;
     }
 
     let sizes: Vec<u64> = runs.iter().map(|run| run.bytes).collect();
-    let free = |picked: &Range<usize>| !runs[picked.clone()].iter().any(|run| run.is_busy);
-    let mut picked = choices(&sizes, alike_min, runs_max).find(free)?;
+    let is_free = |picked: &Range<usize>| !runs[picked.clone()].iter().any(|run| run.is_busy);
+    let mut picked = candidates(&sizes, merge_width_min, runs_max).find(is_free)?;
     loop {
         let next = runs.get(picked.end).map(|run| run.level);
         let output_level = next.map_or(keyspace.version.levels().len() - 1, |next| next.saturating_sub(1));
@@ -93,38 +93,38 @@ pub(super) fn pick<E: Env>(keyspace: &PickerInput<'_, E>, busy: &RunningCompacti
             return None;
         }
 
-        let compaction = merging(keyspace, &runs[picked.clone()], output_level);
+        let compaction = plan_merge(keyspace, &runs[picked.clone()], output_level);
         // Runs within level 0 cannot move: they already form one run with the next one, or wait for it.
         if compaction.work == Work::Rewrite || output_level > 0 {
             return Some(compaction);
         }
 
         picked.end += 1;
-        if !free(&picked) {
+        if !is_free(&picked) {
             return None;
         }
     }
 }
 
 /// Returns the ranges of neighbouring runs that may be merged, the best first. `sizes` begins with the newest run.
-fn choices(sizes: &[u64], alike_min: usize, runs_max: usize) -> impl Iterator<Item = Range<usize>> {
-    let (oldest, newer) = sizes.split_last().expect("there are runs");
+fn candidates(sizes: &[u64], merge_width_min: usize, runs_max: usize) -> impl Iterator<Item = Range<usize>> {
+    let (oldest, newer) = sizes.split_last().expect("there is at least one run");
     let is_amplified = newer.iter().sum::<u64>() * 100 >= oldest * AMPLIFICATION_PERCENT;
-    let alike = (0..sizes.len()).filter_map(move |from| {
+    let similar = (0..sizes.len()).filter_map(move |from| {
         let mut largest = sizes[from];
-        let is_alike = |size: &&u64| {
-            let is_alike = **size <= largest * SIZE_RATIO_MAX;
+        let is_similar = |size: &&u64| {
+            let is_similar = **size <= largest * SIZE_RATIO_MAX;
             largest = largest.max(**size);
-            is_alike
+            is_similar
         };
-        let count = 1 + sizes[from + 1..].iter().take_while(is_alike).count();
-        (count >= alike_min).then_some(from..from + count)
+        let count = 1 + sizes[from + 1..].iter().take_while(is_similar).count();
+        (count >= merge_width_min).then_some(from..from + count)
     });
     let too_many = (sizes.len() > runs_max).then(|| 0..sizes.len() - runs_max + 1);
-    is_amplified.then_some(0..sizes.len()).into_iter().chain(alike).chain(too_many)
+    is_amplified.then_some(0..sizes.len()).into_iter().chain(similar).chain(too_many)
 }
 
-fn merging<E: Env>(keyspace: &PickerInput<'_, E>, runs: &[SortedRun<E>], output_level: usize) -> Compaction<E> {
+fn plan_merge<E: Env>(keyspace: &PickerInput<'_, E>, runs: &[SortedRun<E>], output_level: usize) -> Compaction<E> {
     let mut inputs: Vec<Inputs<E>> = Vec::new();
     for run in runs {
         match inputs.last_mut().filter(|(level, _)| *level == run.level) {
@@ -133,9 +133,9 @@ fn merging<E: Env>(keyspace: &PickerInput<'_, E>, runs: &[SortedRun<E>], output_
         }
     }
     if output_level > 0
-        && let Some((0, top)) = inputs.first()
+        && let Some((0, l0_tables)) = inputs.first()
     {
-        check_newer_stays(keyspace.version, top);
+        assert_l0_order(keyspace.version, l0_tables);
     }
     let work = if may_move(keyspace, &inputs, output_level) { Work::Move } else { Work::Rewrite };
     keyspace.compaction(inputs, output_level, work).because(CompactionReason::Runs)
@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     fn best(sizes: &[u64], runs_max: usize) -> Option<Range<usize>> {
-        choices(sizes, 4, runs_max).next()
+        candidates(sizes, 4, runs_max).next()
     }
 
     #[test]
@@ -155,11 +155,11 @@ mod tests {
             for l0_compaction_files in 1..l0_stall_files {
                 let options = Options { l0_compaction_files, l0_stall_files, ..Options::default() };
                 options.validate().unwrap();
-                let alike_min = l0_compaction_files.max(2);
+                let merge_width_min = l0_compaction_files.max(2);
                 let runs_max = runs_max(&options);
                 let sizes: Vec<u64> = (0..l0_stall_files as u32).map(|age| 3u64.pow(age)).collect();
                 assert!(
-                    choices(&sizes, alike_min, runs_max).next().is_some(),
+                    candidates(&sizes, merge_width_min, runs_max).next().is_some(),
                     "{l0_compaction_files}, {l0_stall_files}"
                 );
             }
@@ -180,14 +180,14 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_are_merged_when_there_are_too_many() {
+    fn excess_runs_are_merged_newest_first() {
         assert_eq!((best(&[1, 10, 100, 1000], 4), best(&[1, 10, 100, 1000], 3)), (None, Some(0..2)));
     }
 
     #[test]
-    fn each_byte_is_written_a_few_times() {
+    fn write_amplification_is_bounded() {
         // Simulate the picker for data without overwritten keys.
-        for (flushes, most) in [(1_000, 5), (10_000, 7)] {
+        for (flushes, amplification_max) in [(1_000, 5), (10_000, 7)] {
             let mut runs: Vec<u64> = Vec::new();
             let mut written: u64 = 0;
             for _ in 0..flushes {
@@ -199,7 +199,7 @@ mod tests {
                 }
                 assert!(runs.len() <= 12);
             }
-            assert!(written < flushes * most, "{written} of {flushes}");
+            assert!(written < flushes * amplification_max, "rewrote {written} units for {flushes} flushes");
         }
     }
 }

@@ -23,15 +23,15 @@ pub(in crate::lsm) const LOCK_BYTES: usize = 320;
 
 /// The lock on one key.
 #[derive(Clone, Copy)]
-struct Held {
+struct HeldLock {
     mode: Mode,
     /// The sequence number of the first read under the lock.
     read: Option<SeqNum>,
 }
 
-struct Change {
+struct UndoRecord {
     key: Arc<LockKey>,
-    before: Option<Held>,
+    before: Option<HeldLock>,
 }
 
 /// Locks held by a transaction.
@@ -39,9 +39,9 @@ pub(in crate::lsm) struct HeldLocks<E: Env> {
     table: Arc<LockTable<E>>,
     number: u64,
     timeout: Duration,
-    held: BTreeMap<Arc<LockKey>, Held>,
+    held: BTreeMap<Arc<LockKey>, HeldLock>,
     trees: BTreeMap<u32, Arc<Tree<E>>>,
-    log: Vec<Change>,
+    undo_log: Vec<UndoRecord>,
     has_waited: bool,
     bytes: usize,
 }
@@ -54,7 +54,7 @@ impl<E: Env> HeldLocks<E> {
             timeout,
             held: BTreeMap::new(),
             trees: BTreeMap::new(),
-            log: Vec::new(),
+            undo_log: Vec::new(),
             has_waited: false,
             bytes: 0,
         }
@@ -65,11 +65,11 @@ impl<E: Env> HeldLocks<E> {
     /// # Errors
     /// As [`LockTable::lock`]. The transaction keeps its previous locks.
     pub(in crate::lsm) fn lock(&mut self, tree: &Arc<Tree<E>>, key: &[u8], mode: Mode) -> Result<()> {
-        let wanted = LockKey { keyspace: tree.id, key: key.to_vec() };
-        let (key, before) = match self.held.get_key_value(&wanted) {
+        let lock_key = LockKey { keyspace: tree.id, key: key.to_vec() };
+        let (key, before) = match self.held.get_key_value(&lock_key) {
             Some((_, held)) if held.mode >= mode => return Ok(()),
             Some((key, held)) => (Arc::clone(key), Some(*held)),
-            None => (Arc::new(wanted), None),
+            None => (Arc::new(lock_key), None),
         };
         let locked = self.table.lock(self.number, &key, mode, self.timeout, tree);
         self.has_waited |= !matches!(locked, Ok(false));
@@ -80,27 +80,27 @@ impl<E: Env> HeldLocks<E> {
         }
 
         let read = before.and_then(|held| held.read);
-        self.held.insert(Arc::clone(&key), Held { mode, read });
-        self.log.push(Change { key, before });
+        self.held.insert(Arc::clone(&key), HeldLock { mode, read });
+        self.undo_log.push(UndoRecord { key, before });
         Ok(())
     }
 
     /// Records a read at `seq` of `key`, which is locked.
     pub(in crate::lsm) fn note_read(&mut self, keyspace: u32, key: &[u8], seq: SeqNum) {
-        let wanted = LockKey { keyspace, key: key.to_vec() };
-        let Some((key, held)) = self.held.get_key_value(&wanted) else { return };
+        let lock_key = LockKey { keyspace, key: key.to_vec() };
+        let Some((key, held)) = self.held.get_key_value(&lock_key) else { return };
         if held.read.is_none() {
             let key = Arc::clone(key);
             let before = *held;
-            self.held.insert(Arc::clone(&key), Held { read: Some(seq), ..before });
-            self.log.push(Change { key, before: Some(before) });
+            self.held.insert(Arc::clone(&key), HeldLock { read: Some(seq), ..before });
+            self.undo_log.push(UndoRecord { key, before: Some(before) });
         }
     }
 
     /// Returns true if `key` was read under its lock.
     pub(in crate::lsm) fn has_read(&self, keyspace: u32, key: &[u8]) -> bool {
-        let wanted = LockKey { keyspace, key: key.to_vec() };
-        self.held.get(&wanted).is_some_and(|held| held.read.is_some())
+        let lock_key = LockKey { keyspace, key: key.to_vec() };
+        self.held.get(&lock_key).is_some_and(|held| held.read.is_some())
     }
 
     /// Returns the keys that were read under their locks, with keyspace and sequence number.
@@ -111,20 +111,20 @@ impl<E: Env> HeldLocks<E> {
 
     /// Returns the number of changes so far.
     pub(in crate::lsm) fn len(&self) -> usize {
-        self.log.len()
+        self.undo_log.len()
     }
 
     /// Undoes all but the first `len` changes. Releases locks taken since then, and downgrades locks that were shared
     /// before.
     pub(in crate::lsm) fn truncate(&mut self, len: usize) {
-        while self.log.len() > len {
-            let Some(Change { key, before }) = self.log.pop() else { return };
+        while self.undo_log.len() > len {
+            let Some(UndoRecord { key, before }) = self.undo_log.pop() else { return };
             let Some(held) = self.held.get_mut(&key) else { continue };
             match before {
                 Some(before) => {
-                    let weaker = before.mode < held.mode;
+                    let is_downgrade = before.mode < held.mode;
                     *held = before;
-                    if weaker {
+                    if is_downgrade {
                         self.table.unlock(self.number, &key, Some(before.mode));
                     }
                 }

@@ -11,7 +11,7 @@
 //!   no false positives, because the others in the cycle are blocked and cannot release anything.
 //! - Lock order: the graph, then a stripe. Taking a free lock needs only its stripe.
 
-use super::shown;
+use super::describe_key;
 use crate::base::hash::hash64;
 use crate::base::{Error, Result};
 use crate::env::{Condvar, Env, EnvCondvar, Mutex, MutexGuard};
@@ -48,7 +48,7 @@ struct Waiter<E: Env> {
     transaction: u64,
     mode: Mode,
     /// True if the transaction already holds the lock in shared mode.
-    upgrades: bool,
+    is_upgrade: bool,
     wake: Arc<Condvar<E>>,
 }
 
@@ -87,11 +87,11 @@ impl<E: Env> Lock<E> {
 
     /// Returns the transactions that block `transaction`, which is waiting.
     fn blockers(&self, transaction: u64) -> Vec<u64> {
-        let Some(at) = self.queue.iter().position(|waiter| waiter.transaction == transaction) else {
+        let Some(index) = self.queue.iter().position(|waiter| waiter.transaction == transaction) else {
             return Vec::new();
         };
-        let mode = self.queue[at].mode;
-        let before = self.queue.iter().take(at).map(|waiter| (waiter.transaction, waiter.mode));
+        let mode = self.queue[index].mode;
+        let before = self.queue.iter().take(index).map(|waiter| (waiter.transaction, waiter.mode));
         let all = self.holders.iter().copied().chain(before);
         all.filter(|(other, held)| *other != transaction && !held.is_compatible_with(mode))
             .map(|(other, _)| other)
@@ -131,20 +131,20 @@ impl<E: Env> LockTable<E> {
         self.stripes[(hash % STRIPES) as usize].lock()
     }
 
-    /// Locks `key` of `tree` for `me`, which holds it in shared mode or not at all. Returns true if the transaction had
-    /// to wait.
+    /// Locks `key` of `tree` for `txn`, which holds it in shared mode or not at all. Returns true if the transaction
+    /// had to wait.
     ///
     /// # Errors
-    /// `Deadlock`, or `TimedOut` if the lock is not free within `timeout`. The locks of `me` are unchanged.
+    /// `Deadlock`, or `TimedOut` if the lock is not free within `timeout`. The locks of `txn` are unchanged.
     pub(in crate::lsm) fn lock(
         &self,
-        me: u64,
+        txn: u64,
         key: &Arc<LockKey>,
         mode: Mode,
         timeout: Duration,
         tree: &Tree<E>,
     ) -> Result<bool> {
-        if self.take_if_free(&mut self.stripe(key), me, key, mode) {
+        if self.try_acquire(&mut self.stripe(key), txn, key, mode) {
             return Ok(false);
         }
         self.env.reached("txn.wait");
@@ -153,75 +153,75 @@ impl<E: Env> LockTable<E> {
         let wake = Arc::new(Condvar::<E>::default());
         {
             let mut stripe = self.stripe(key);
-            if self.take_if_free(&mut stripe, me, key, mode) {
+            if self.try_acquire(&mut stripe, txn, key, mode) {
                 return Ok(true);
             }
-            enqueue(&mut stripe, key, me, mode, Arc::clone(&wake));
+            enqueue(&mut stripe, key, txn, mode, Arc::clone(&wake));
         }
 
-        waiting.insert(me, Arc::clone(key));
-        if self.would_deadlock(&waiting, me) {
-            waiting.remove(&me);
-            if !leave(&mut self.stripe(key), me, key, mode) {
+        waiting.insert(txn, Arc::clone(key));
+        if self.would_deadlock(&waiting, txn) {
+            waiting.remove(&txn);
+            if !cancel_wait(&mut self.stripe(key), txn, key, mode) {
                 return Ok(true);
             }
             self.env.reached("txn.deadlock");
-            let shown = shown(&key.key, tree);
+            let description = describe_key(&key.key, tree);
             return Err(Error::deadlock(format_args!(
-                "{shown} is locked by transactions that are waiting for this one; roll back and retry"
+                "{description} is locked by transactions that are waiting for this one; roll back and retry"
             )));
         }
 
         let mut stripe = self.stripe(key);
         drop(waiting);
-        while !holds(&stripe, me, key, mode) {
-            let left = deadline.since(self.env.now());
-            if left.is_zero() || wake.wait_for(&mut stripe, left) {
+        while !holds(&stripe, txn, key, mode) {
+            let remaining = deadline.since(self.env.now());
+            if remaining.is_zero() || wake.wait_for(&mut stripe, remaining) {
                 drop(stripe);
-                return self.give_up(me, key, mode, timeout, tree);
+                return self.time_out(txn, key, mode, timeout, tree);
             }
         }
         Ok(true)
     }
 
     #[cold]
-    fn give_up(&self, me: u64, key: &Arc<LockKey>, mode: Mode, timeout: Duration, tree: &Tree<E>) -> Result<bool> {
+    fn time_out(&self, txn: u64, key: &Arc<LockKey>, mode: Mode, timeout: Duration, tree: &Tree<E>) -> Result<bool> {
         let mut waiting = self.waiting.lock();
-        if !leave(&mut self.stripe(key), me, key, mode) {
+        if !cancel_wait(&mut self.stripe(key), txn, key, mode) {
             return Ok(true);
         }
-        waiting.remove(&me);
+        waiting.remove(&txn);
         self.env.reached("txn.lock_timeout");
-        let shown = shown(&key.key, tree);
-        Err(Error::timed_out(format_args!("{shown} was locked by another transaction for {timeout:?}")))
+        let description = describe_key(&key.key, tree);
+        Err(Error::timed_out(format_args!("{description} was locked by another transaction for {timeout:?}")))
     }
 
-    fn take_if_free(&self, stripe: &mut Stripe<E>, me: u64, key: &Arc<LockKey>, mode: Mode) -> bool {
+    fn try_acquire(&self, stripe: &mut Stripe<E>, txn: u64, key: &Arc<LockKey>, mode: Mode) -> bool {
         let lock =
             stripe.entry(Arc::clone(key)).or_insert_with(|| Lock { holders: Vec::new(), queue: VecDeque::new() });
-        let upgrades = lock.held_by(me).is_some();
-        let free = lock.is_free(me, mode) && (upgrades || lock.queue.is_empty());
+        let is_upgrade = lock.held_by(txn).is_some();
+        let free = lock.is_free(txn, mode) && (is_upgrade || lock.queue.is_empty());
         planted!(self.env, "txn_lock_not_taken" => let free = true);
-        planted!(self.env, "txn_upgrade_ignores_readers" => let free = free || upgrades);
+        planted!(self.env, "txn_upgrade_ignores_readers" => let free = free || is_upgrade);
         if free {
-            if upgrades {
+            if is_upgrade {
                 self.env.reached("txn.upgrade");
             }
-            lock.grant(me, mode);
+            lock.grant(txn, mode);
         }
         free
     }
 
-    /// Returns true if `me` is part of a cycle of waiting transactions. The graph is locked and contains `me`.
-    fn would_deadlock(&self, waiting: &BTreeMap<u64, Arc<LockKey>>, me: u64) -> bool {
+    /// Returns true if `txn` is part of a cycle of waiting transactions. The graph is locked and contains `txn`.
+    fn would_deadlock(&self, waiting: &BTreeMap<u64, Arc<LockKey>>, txn: u64) -> bool {
         planted!(self.env, "txn_deadlock_unseen" => return false);
         let mut seen = BTreeSet::new();
-        let mut next = vec![me];
+        let mut next = vec![txn];
         while let Some(transaction) = next.pop() {
             let Some(key) = waiting.get(&transaction) else { continue };
             let blockers = self.stripe(key).get(key).map_or_else(Vec::new, |lock| lock.blockers(transaction));
             for blocker in blockers {
-                if blocker == me {
+                if blocker == txn {
                     return true;
                 }
                 if seen.insert(blocker) {
@@ -233,16 +233,16 @@ impl<E: Env> LockTable<E> {
     }
 
     /// Releases the lock on `key`, or downgrades it to `keep`.
-    pub(in crate::lsm) fn unlock(&self, me: u64, key: &LockKey, keep: Option<Mode>) {
+    pub(in crate::lsm) fn unlock(&self, txn: u64, key: &LockKey, keep: Option<Mode>) {
         let mut stripe = self.stripe(key);
         let Some(lock) = stripe.get_mut(key) else { return };
         match keep {
             Some(mode) => {
-                for held in lock.holders.iter_mut().filter(|(holder, _)| *holder == me) {
+                for held in lock.holders.iter_mut().filter(|(holder, _)| *holder == txn) {
                     held.1 = mode;
                 }
             }
-            None => lock.holders.retain(|(holder, _)| *holder != me),
+            None => lock.holders.retain(|(holder, _)| *holder != txn),
         }
 
         lock.grant_to_waiters();
@@ -252,8 +252,8 @@ impl<E: Env> LockTable<E> {
     }
 
     /// Removes a finished transaction that has waited for a lock.
-    pub(in crate::lsm) fn forget(&self, me: u64) {
-        self.waiting.lock().remove(&me);
+    pub(in crate::lsm) fn forget(&self, txn: u64) {
+        self.waiting.lock().remove(&txn);
     }
 
     /// Returns the number of locked keys, and of transactions that are known to have waited.
@@ -263,27 +263,27 @@ impl<E: Env> LockTable<E> {
     }
 }
 
-fn enqueue<E: Env>(stripe: &mut Stripe<E>, key: &Arc<LockKey>, me: u64, mode: Mode, wake: Arc<Condvar<E>>) {
+fn enqueue<E: Env>(stripe: &mut Stripe<E>, key: &Arc<LockKey>, txn: u64, mode: Mode, wake: Arc<Condvar<E>>) {
     let lock = stripe.get_mut(key).expect("a held lock is in the lock table");
-    let upgrades = lock.held_by(me).is_some();
-    let at = match upgrades {
-        true => lock.queue.iter().take_while(|waiter| waiter.upgrades).count(),
+    let is_upgrade = lock.held_by(txn).is_some();
+    let index = match is_upgrade {
+        true => lock.queue.iter().take_while(|waiter| waiter.is_upgrade).count(),
         false => lock.queue.len(),
     };
-    lock.queue.insert(at, Waiter { transaction: me, mode, upgrades, wake });
+    lock.queue.insert(index, Waiter { transaction: txn, mode, is_upgrade, wake });
 }
 
-fn holds<E: Env>(stripe: &Stripe<E>, me: u64, key: &LockKey, mode: Mode) -> bool {
-    stripe.get(key).and_then(|lock| lock.held_by(me)).is_some_and(|held| held >= mode)
+fn holds<E: Env>(stripe: &Stripe<E>, txn: u64, key: &LockKey, mode: Mode) -> bool {
+    stripe.get(key).and_then(|lock| lock.held_by(txn)).is_some_and(|held| held >= mode)
 }
 
-/// Removes `me` from the queue. Returns false if it has got the lock meanwhile.
-fn leave<E: Env>(stripe: &mut Stripe<E>, me: u64, key: &LockKey, mode: Mode) -> bool {
-    if holds(stripe, me, key, mode) {
+/// Removes `txn` from the queue. Returns false if it has got the lock meanwhile.
+fn cancel_wait<E: Env>(stripe: &mut Stripe<E>, txn: u64, key: &LockKey, mode: Mode) -> bool {
+    if holds(stripe, txn, key, mode) {
         return false;
     }
     if let Some(lock) = stripe.get_mut(key) {
-        lock.queue.retain(|waiter| waiter.transaction != me);
+        lock.queue.retain(|waiter| waiter.transaction != txn);
         // The lock may be free for waiters behind this one.
         lock.grant_to_waiters();
     }

@@ -21,12 +21,12 @@ use crate::lsm::versions::tree::Tree;
 const SHOWN_BYTES_MAX: usize = 40;
 
 /// Formats `key` of `tree` for an error message, and truncates a long key.
-fn shown<E: Env>(key: &[u8], tree: &Tree<E>) -> String {
+fn describe_key<E: Env>(key: &[u8], tree: &Tree<E>) -> String {
     let head = key[..key.len().min(SHOWN_BYTES_MAX)].escape_ascii();
-    let more = if key.len() > SHOWN_BYTES_MAX { format!("... ({} bytes)", key.len()) } else { String::new() };
+    let suffix = if key.len() > SHOWN_BYTES_MAX { format!("... ({} bytes)", key.len()) } else { String::new() };
     match tree.id {
-        DEFAULT_KEYSPACE => format!("key \"{head}\"{more}"),
-        _ => format!("key \"{head}\"{more} of keyspace {:?}", tree.name),
+        DEFAULT_KEYSPACE => format!("key \"{head}\"{suffix}"),
+        _ => format!("key \"{head}\"{suffix} of keyspace {:?}", tree.name),
     }
 }
 

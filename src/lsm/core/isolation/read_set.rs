@@ -7,7 +7,7 @@
 //!   at both ends is a point.
 //! - Nothing is removed from the set. It only grows, up to the transaction's memory limit.
 
-use super::recent_commits::Touched;
+use super::recent_commits::WrittenKeys;
 use super::too_large;
 use crate::base::Result;
 use crate::env::{Env, Mutex};
@@ -34,7 +34,7 @@ impl Edge<'_> {
 
 /// The stored end of a range.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Upper {
+enum UpperBound {
     /// The range contains only the key that it begins with.
     Point,
     Below(Vec<u8>),
@@ -42,40 +42,40 @@ enum Upper {
     End,
 }
 
-impl Upper {
+impl UpperBound {
     fn edge<'a>(&'a self, low: &'a [u8]) -> Edge<'a> {
         match self {
-            Upper::Point => Edge::Through(low),
-            Upper::Below(key) => Edge::Below(key),
-            Upper::Through(key) => Edge::Through(key),
-            Upper::End => Edge::End,
+            UpperBound::Point => Edge::Through(low),
+            UpperBound::Below(key) => Edge::Below(key),
+            UpperBound::Through(key) => Edge::Through(key),
+            UpperBound::End => Edge::End,
         }
     }
 
-    fn new(low: &[u8], edge: Edge<'_>) -> Upper {
+    fn new(low: &[u8], edge: Edge<'_>) -> UpperBound {
         match edge {
-            Edge::Through(key) if key == low => Upper::Point,
-            Edge::Through(key) => Upper::Through(key.to_vec()),
-            Edge::Below(key) => Upper::Below(key.to_vec()),
-            Edge::End => Upper::End,
+            Edge::Through(key) if key == low => UpperBound::Point,
+            Edge::Through(key) => UpperBound::Through(key.to_vec()),
+            Edge::Below(key) => UpperBound::Below(key.to_vec()),
+            Edge::End => UpperBound::End,
         }
     }
 
     /// Sets the end to `edge`, reusing its memory if possible.
     fn set(&mut self, low: &[u8], edge: Edge<'_>) {
         match (&mut *self, edge) {
-            (Upper::Through(own), Edge::Through(key)) => {
-                own.clear();
-                own.extend_from_slice(key);
+            (UpperBound::Through(end), Edge::Through(key)) => {
+                end.clear();
+                end.extend_from_slice(key);
             }
-            _ => *self = Upper::new(low, edge),
+            _ => *self = UpperBound::new(low, edge),
         }
     }
 
     fn bytes(&self) -> usize {
         match self {
-            Upper::Point | Upper::End => RANGE_BYTES,
-            Upper::Below(key) | Upper::Through(key) => RANGE_BYTES + key.len(),
+            UpperBound::Point | UpperBound::End => RANGE_BYTES,
+            UpperBound::Below(key) | UpperBound::Through(key) => RANGE_BYTES + key.len(),
         }
     }
 }
@@ -83,13 +83,13 @@ impl Upper {
 /// Ranges of one keyspace, by their first key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::lsm) struct Ranges {
-    ranges: BTreeMap<Vec<u8>, Upper>,
+    ranges: BTreeMap<Vec<u8>, UpperBound>,
     bytes: usize,
 }
 
 /// The original ranges that were merged into one.
 #[derive(Clone, Debug)]
-pub(in crate::lsm) struct Joined(Vec<(Vec<u8>, Upper)>);
+pub(in crate::lsm) struct Joined(Vec<(Vec<u8>, UpperBound)>);
 
 impl Joined {
     /// Returns the number of ranges.
@@ -100,7 +100,7 @@ impl Joined {
 }
 
 impl Ranges {
-    fn before(&self, key: &[u8]) -> Option<(&Vec<u8>, &Upper)> {
+    fn before(&self, key: &[u8]) -> Option<(&Vec<u8>, &UpperBound)> {
         self.ranges.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back()
     }
 
@@ -111,16 +111,16 @@ impl Ranges {
         }
         let before = self.ranges.range_mut::<[u8], _>((Bound::Unbounded, Bound::Included(low))).next_back();
         match before {
-            Some((own, upper)) if upper.edge(own).touches(low) => {
-                if upper.edge(own).compare(edge).is_ge() {
+            Some((start, upper)) if upper.edge(start).touches(low) => {
+                if upper.edge(start).compare(edge).is_ge() {
                     return;
                 }
                 self.bytes -= upper.bytes();
-                upper.set(own, edge);
+                upper.set(start, edge);
                 self.bytes += upper.bytes();
             }
             _ => {
-                let upper = Upper::new(low, edge);
+                let upper = UpperBound::new(low, edge);
                 self.bytes += low.len() + upper.bytes();
                 self.ranges.insert(low.to_vec(), upper);
             }
@@ -137,11 +137,11 @@ impl Ranges {
             self.bytes -= next.len() + upper.bytes();
             if upper.edge(&next).compare(edge).is_gt() {
                 // The next range ends later, so extend this one to its end. No further range touches it.
-                let holder = self.ranges.range_mut::<[u8], _>((Bound::Unbounded, Bound::Included(low))).next_back();
-                if let Some((own, holder)) = holder {
-                    self.bytes -= holder.bytes();
-                    holder.set(own, upper.edge(&next));
-                    self.bytes += holder.bytes();
+                let containing = self.ranges.range_mut::<[u8], _>((Bound::Unbounded, Bound::Included(low))).next_back();
+                if let Some((start, containing)) = containing {
+                    self.bytes -= containing.bytes();
+                    containing.set(start, upper.edge(&next));
+                    self.bytes += containing.bytes();
                 }
                 return;
             }
@@ -151,23 +151,23 @@ impl Ranges {
     /// Adds the range from `low` to `edge`, which must not end before it begins. Returns the ranges that were merged
     /// with it.
     pub(in crate::lsm) fn join(&mut self, low: &[u8], edge: Edge<'_>) -> Joined {
-        let before = self.before(low).filter(|(own, upper)| upper.edge(own).touches(low));
+        let before = self.before(low).filter(|(start, upper)| upper.edge(start).touches(low));
         let following = self.ranges.range::<[u8], _>((Bound::Excluded(low), Bound::Unbounded));
         let following = following.take_while(|(next, _)| edge.touches(next));
-        let joined = before.into_iter().chain(following).map(|(own, upper)| (own.clone(), upper.clone())).collect();
+        let joined = before.into_iter().chain(following).map(|(start, upper)| (start.clone(), upper.clone())).collect();
         self.cover(low, edge);
         Joined(joined)
     }
 
     /// Undoes the last [`join`](Self::join), which began at `low` and returned `joined`.
     pub(in crate::lsm) fn part(&mut self, low: &[u8], joined: Joined) {
-        let own = self.before(low).map(|(own, _)| own.clone()).expect("the most recently added range exists");
-        if let Some(upper) = self.ranges.remove(&own) {
-            self.bytes -= own.len() + upper.bytes();
+        let start = self.before(low).map(|(start, _)| start.clone()).expect("the most recently added range exists");
+        if let Some(upper) = self.ranges.remove(&start) {
+            self.bytes -= start.len() + upper.bytes();
         }
-        for (own, upper) in joined.0 {
-            self.bytes += own.len() + upper.bytes();
-            self.ranges.insert(own, upper);
+        for (start, upper) in joined.0 {
+            self.bytes += start.len() + upper.bytes();
+            self.ranges.insert(start, upper);
         }
     }
 
@@ -238,14 +238,14 @@ impl<E: Env> ReadSet<E> {
         self.bytes += ranges.bytes;
     }
 
-    /// Fails if reads, writes and locks plus `more` bytes exceed the memory limit.
-    pub(in crate::lsm) fn check(&self, more: usize) -> Result<()> {
-        let bytes = self.bytes + self.beside + more;
+    /// Fails if reads, writes and locks plus `additional` bytes exceed the memory limit.
+    pub(in crate::lsm) fn check(&self, additional: usize) -> Result<()> {
+        let bytes = self.bytes + self.beside + additional;
         if bytes <= self.bytes_max { Ok(()) } else { Err(too_large(bytes, self.bytes_max)) }
     }
 
     /// Returns a key in both the read set and `written`, with its keyspace.
-    pub(in crate::lsm) fn find<'a>(&'a self, written: Touched<'a>) -> Option<(&'a [u8], &'a Tree<E>)> {
+    pub(in crate::lsm) fn find<'a>(&'a self, written: WrittenKeys<'a>) -> Option<(&'a [u8], &'a Tree<E>)> {
         let (tree, ranges) = self.trees.get(&written.keyspace)?;
         let edge = written.end.map_or(Edge::Through(written.key), Edge::of_end);
         ranges.first_between(written.key, edge).map(|key| (key, &**tree))
@@ -286,7 +286,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     /// Returns every key of up to three letters.
-    fn universe() -> Vec<Vec<u8>> {
+    fn all_keys() -> Vec<Vec<u8>> {
         let mut keys = vec![Vec::new()];
         for at in 0.. {
             let Some(key) = keys.get(at).cloned() else { break };
@@ -311,19 +311,19 @@ mod tests {
 
     proptest! {
         #[test]
-        fn ranges_hold_what_was_covered_and_do_not_touch(
+        fn added_ranges_are_coalesced_without_losing_keys(
             covered in prop::collection::vec((key(), 0u8..12, key()), 0..12),
         ) {
             let mut ranges = Ranges::default();
-            let mut wanted = BTreeSet::new();
+            let mut expected = BTreeSet::new();
             for (low, kind, high) in &covered {
                 // Generate mostly points.
                 let edge = if *kind < 6 { Edge::Through(low) } else { edge(*kind % 3, high) };
                 ranges.cover(low, edge);
-                wanted.extend(universe().into_iter().filter(|key| key >= low && edge.holds(key)));
+                expected.extend(all_keys().into_iter().filter(|key| key >= low && edge.holds(key)));
             }
-            for key in universe() {
-                prop_assert_eq!(ranges.contains(&key), wanted.contains(&key), "{:?} in {:?}", key, ranges);
+            for key in all_keys() {
+                prop_assert_eq!(ranges.contains(&key), expected.contains(&key), "{:?} in {:?}", key, ranges);
             }
             let all: Vec<_> = ranges.iter().collect();
             for pair in all.windows(2) {
@@ -342,14 +342,14 @@ mod tests {
             for (low, kind, high) in &covered {
                 let edge = edge(*kind, high);
                 if edge.holds(low) {
-                    let was = ranges.clone();
+                    let previous = ranges.clone();
                     let joined = ranges.join(low, edge);
-                    before.push((was, low, joined));
+                    before.push((previous, low, joined));
                 }
             }
-            for (was, low, joined) in before.into_iter().rev() {
+            for (previous, low, joined) in before.into_iter().rev() {
                 ranges.part(low, joined);
-                prop_assert_eq!(&ranges, &was);
+                prop_assert_eq!(&ranges, &previous);
             }
         }
     }

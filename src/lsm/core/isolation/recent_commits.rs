@@ -18,7 +18,7 @@ pub(in crate::lsm) const RECENT_BYTES_MAX: u64 = 256 << 10;
 const OPERATION_BYTES: usize = 64;
 
 /// A committed operation.
-struct Written {
+struct CommittedWrite {
     seq: SeqNum,
     keyspace: u32,
     key: Vec<u8>,
@@ -26,9 +26,9 @@ struct Written {
     end: Option<Vec<u8>>,
 }
 
-impl Written {
-    fn touched(&self) -> Touched<'_> {
-        Touched { keyspace: self.keyspace, key: &self.key, end: self.end.as_deref() }
+impl CommittedWrite {
+    fn touched(&self) -> WrittenKeys<'_> {
+        WrittenKeys { keyspace: self.keyspace, key: &self.key, end: self.end.as_deref() }
     }
 
     fn bytes(&self) -> usize {
@@ -39,16 +39,16 @@ impl Written {
 /// The keys that an operation writes: one key, or a range up to but not including `end`. An empty `end` means no upper
 /// bound.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::lsm) struct Touched<'a> {
+pub(in crate::lsm) struct WrittenKeys<'a> {
     pub(in crate::lsm) keyspace: u32,
     pub(in crate::lsm) key: &'a [u8],
     pub(in crate::lsm) end: Option<&'a [u8]>,
 }
 
-impl<'a> Touched<'a> {
-    pub(in crate::lsm) fn by(operation: &Operation<'a>) -> Touched<'a> {
+impl<'a> WrittenKeys<'a> {
+    pub(in crate::lsm) fn by(operation: &Operation<'a>) -> WrittenKeys<'a> {
         let end = (operation.kind == ValueKind::RangeDelete).then_some(operation.value);
-        Touched { keyspace: operation.keyspace, key: operation.key, end }
+        WrittenKeys { keyspace: operation.keyspace, key: operation.key, end }
     }
 }
 
@@ -56,7 +56,7 @@ impl<'a> Touched<'a> {
 pub(in crate::lsm) struct RecentCommits {
     /// All operations after this sequence number are present.
     after: SeqNum,
-    operations: VecDeque<Written>,
+    operations: VecDeque<CommittedWrite>,
     bytes: usize,
     bytes_max: usize,
 }
@@ -84,8 +84,8 @@ impl RecentCommits {
         let mut seq = before;
         for operation in operations {
             seq.0 += 1;
-            let Touched { keyspace, key, end } = Touched::by(&operation);
-            let written = Written { seq, keyspace, key: key.to_vec(), end: end.map(<[u8]>::to_vec) };
+            let WrittenKeys { keyspace, key, end } = WrittenKeys::by(&operation);
+            let written = CommittedWrite { seq, keyspace, key: key.to_vec(), end: end.map(<[u8]>::to_vec) };
             self.bytes += written.bytes();
             self.operations.push_back(written);
             while self.bytes > self.bytes_max {
@@ -97,12 +97,12 @@ impl RecentCommits {
     }
 
     /// Returns the keys written by all operations after `seq`; `None` if some of these operations are missing.
-    pub(in crate::lsm) fn since(&self, seq: SeqNum) -> Option<impl Iterator<Item = Touched<'_>>> {
+    pub(in crate::lsm) fn since(&self, seq: SeqNum) -> Option<impl Iterator<Item = WrittenKeys<'_>>> {
         if seq < self.after {
             return None;
         }
         let from = self.operations.partition_point(|written| written.seq <= seq);
-        Some(self.operations.range(from..).map(Written::touched))
+        Some(self.operations.range(from..).map(CommittedWrite::touched))
     }
 }
 

@@ -11,7 +11,7 @@
 //! since `s` if and only if its newest entry is newer than `s`, wherever that entry lies. The transaction's snapshot
 //! stays registered until the check has finished.
 //!
-//! - A range tombstone counts as an entry of every key that it covers.
+//! - A range tombstone counts as an entry for every key that it covers.
 //! - The closer a version of a key is to the active memtable, the newer it is. The first source that holds the key
 //!   therefore decides.
 //! - A memtable that was full at `s`, and a table whose newest entry existed at `s`, cannot hold newer data.
@@ -21,13 +21,13 @@
 //! **Tripped by** `txn_validation_skipped`, `txn_tables_unchecked`, `txn_range_deletes_unchecked` and
 //! `txn_group_unchecked`. **Checked by** `a_deletion_conflicts_even_if_its_tombstone_has_reached_the_bottom`.
 
-use super::shown;
+use super::describe_key;
 use crate::base::key::{SeqNum, Tag};
 use crate::base::{Error, Result};
 use crate::env::Env;
 use crate::lsm::core::isolation::held_locks::HeldLocks;
 use crate::lsm::core::isolation::read_set::ReadSet;
-use crate::lsm::core::isolation::recent_commits::{RecentCommits, Touched};
+use crate::lsm::core::isolation::recent_commits::{RecentCommits, WrittenKeys};
 use crate::lsm::core::state::Core;
 use crate::lsm::data::batch::WriteBatch;
 use crate::lsm::data::internal_iterator::{InternalIterator, MergingIterator};
@@ -57,14 +57,14 @@ impl<E: Env> Validation<E> {
         core: &Core<E>,
         reads: ReadSet<E>,
         since: SeqNum,
-        holdings: Option<&HeldLocks<E>>,
+        locks: Option<&HeldLocks<E>>,
     ) -> Result<Validation<E>> {
         let mut check = Validation { reads, since };
         // Load this before the super-versions, so that they contain all commits up to it.
         let now = core.visible();
         check.check_not_dropped()?;
         check.run(core)?;
-        for (tree, key, since) in holdings.into_iter().flat_map(HeldLocks::reads) {
+        for (tree, key, since) in locks.into_iter().flat_map(HeldLocks::reads) {
             planted!(core.env, "txn_validation_skipped" => {
                 check.reads.note(tree, key);
                 continue;
@@ -83,13 +83,13 @@ impl<E: Env> Validation<E> {
     }
 
     /// Fails if a read has changed since the last check. The leader calls this, so the result is final.
-    pub(in crate::lsm) fn run_last(&self, core: &Core<E>, recent: &RecentCommits) -> Result<()> {
+    pub(in crate::lsm) fn revalidate(&self, core: &Core<E>, recent: &RecentCommits) -> Result<()> {
         core.pipeline.drain(&core.env);
         self.check_not_dropped()?;
         planted!(core.env, "txn_validation_skipped" => return Ok(()));
         planted!(core.env, "txn_second_check_skipped" => return Ok(()));
         match recent.since(self.since) {
-            Some(written) => self.compare(core, "txn.conflict_recent", written),
+            Some(written) => self.check_writes(core, "txn.conflict_recent", written),
             None => {
                 planted!(core.env, "txn_recent_cut_unseen" => return Ok(()));
                 self.run(core)
@@ -132,18 +132,18 @@ impl<E: Env> Validation<E> {
     ) -> Result<()> {
         planted!(core.env, "txn_group_unchecked" => return Ok(()));
         let operations = batches.flat_map(WriteBatch::iter);
-        self.compare(core, "txn.conflict_group", operations.map(|operation| Touched::by(&operation)))
+        self.check_writes(core, "txn.conflict_group", operations.map(|operation| WrittenKeys::by(&operation)))
     }
 
-    fn compare<'a>(
+    fn check_writes<'a>(
         &self,
         core: &Core<E>,
-        mark: &'static str,
-        mut written: impl Iterator<Item = Touched<'a>>,
+        coverage_point: &'static str,
+        mut written: impl Iterator<Item = WrittenKeys<'a>>,
     ) -> Result<()> {
         match written.find_map(|written| self.reads.find(written)) {
             Some((key, tree)) => {
-                core.env.reached(mark);
+                core.env.reached(coverage_point);
                 Err(conflict(key, tree))
             }
             None => Ok(()),
@@ -248,5 +248,5 @@ impl<E: Env> ChangeScan<'_, E> {
 }
 
 fn conflict<E: Env>(key: &[u8], tree: &Tree<E>) -> Error {
-    Error::conflict(format_args!("{} was read by this transaction and modified by another", shown(key, tree)))
+    Error::conflict(format_args!("{} was read by this transaction and modified by another", describe_key(key, tree)))
 }

@@ -8,11 +8,11 @@ const MIB: f64 = 1048576.0;
 
 impl Statistics {
     /// Prints the distribution of the bytes, if there is more than the engine's directory and tables.
-    fn show_files(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn print_files(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.cold_bytes() > 0 {
             let cold = self.cold_bytes() as f64 / MIB;
-            let all = self.table_bytes() as f64 / MIB;
-            writeln!(f, "directories: {:.2} MiB in the main one, {cold:.2} MiB in the cold one", all - cold)?;
+            let total = self.table_bytes() as f64 / MIB;
+            writeln!(f, "directories: {:.2} MiB in the main one, {cold:.2} MiB in the cold one", total - cold)?;
         }
 
         if self.is_encrypted() {
@@ -49,7 +49,7 @@ impl Statistics {
             )?;
         }
 
-        self.show_files(f)?;
+        self.print_files(f)?;
         let memtables = (self.memtable_bytes + self.immutable_memtable_bytes) as f64 / MIB;
         writeln!(f, "memtables: {} with {memtables:.2} MiB", 1 + self.immutable_memtables)
     }

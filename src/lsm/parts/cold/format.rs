@@ -68,9 +68,9 @@ mod tests {
             let bytes = mark.encode().into_bytes();
             assert_eq!(Mark::decode(&bytes), Ok(mark));
             for at in 0..bytes.len() {
-                let mut damaged = bytes.clone();
-                damaged[at] ^= 1;
-                assert!(Mark::decode(&damaged).is_err(), "byte {at}");
+                let mut corrupted = bytes.clone();
+                corrupted[at] ^= 1;
+                assert!(Mark::decode(&corrupted).is_err(), "byte {at}");
                 assert!(Mark::decode(&bytes[..at]).is_err(), "length {at}");
             }
         }

@@ -82,8 +82,8 @@ impl ColdStorage {
             )));
         }
         if levels >= levels_max {
-            let most = levels_max - 1;
-            return Err(Error::invalid_argument(format_args!("Options::cold.levels is {levels}, must be 0 to {most}")));
+            let max = levels_max - 1;
+            return Err(Error::invalid_argument(format_args!("Options::cold.levels is {levels}, must be 0 to {max}")));
         }
         Ok(())
     }
@@ -98,16 +98,16 @@ impl ColdStorage {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum MarkerFile {
     /// The file is missing.
-    Nothing,
+    Missing,
     /// The file is corrupt, for the given reason.
-    Damage(&'static str),
+    Corrupt(&'static str),
     Mark(Mark),
 }
 
 impl MarkerFile {
     fn read<E: Env>(env: &E, dir: &Path) -> Result<MarkerFile> {
         match MarkerFile::read_any(env, dir)? {
-            MarkerFile::Mark(mark) if is_explanation(&mark) => Ok(MarkerFile::Nothing),
+            MarkerFile::Mark(mark) if is_explanation(&mark) => Ok(MarkerFile::Missing),
             marker => Ok(marker),
         }
     }
@@ -116,8 +116,8 @@ impl MarkerFile {
     fn read_any<E: Env>(env: &E, dir: &Path) -> Result<MarkerFile> {
         let path = dir.join(COLD);
         match read_file(env.disk(), &path) {
-            Ok(bytes) => Ok(Mark::decode(&bytes).map_or_else(MarkerFile::Damage, MarkerFile::Mark)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(MarkerFile::Nothing),
+            Ok(bytes) => Ok(Mark::decode(&bytes).map_or_else(MarkerFile::Corrupt, MarkerFile::Mark)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(MarkerFile::Missing),
             Err(error) => Err(Error::read(&path, error)),
         }
     }
@@ -139,26 +139,26 @@ fn is_explanation(mark: &Mark) -> bool {
 /// Writes the `COLD` file that explains `mark`, unless `dir` has a cold directory. Errors are ignored, because the
 /// format marker is effective without its explanation.
 pub(in crate::lsm) fn explain_mark<E: Env>(env: &E, dir: &Path, mark: &gate::Mark) {
-    let wanted = explanation_of(mark);
-    let is_due = match MarkerFile::read_any(env, dir) {
-        Ok(MarkerFile::Mark(there)) => is_explanation(&there) && there != wanted,
-        Ok(MarkerFile::Nothing | MarkerFile::Damage(_)) => true,
+    let expected = explanation_of(mark);
+    let needs_write = match MarkerFile::read_any(env, dir) {
+        Ok(MarkerFile::Mark(existing)) => is_explanation(&existing) && existing != expected,
+        Ok(MarkerFile::Missing | MarkerFile::Corrupt(_)) => true,
         Err(_) => false,
     };
-    if is_due {
-        let _ = write_file_atomic(env.disk(), &dir.join(COLD), wanted.encode().as_bytes());
+    if needs_write {
+        let _ = write_file_atomic(env.disk(), &dir.join(COLD), expected.encode().as_bytes());
     }
 }
 
 /// Returns the format marker that the `COLD` file explains.
 pub(in crate::lsm) fn explained_mark<E: Env>(env: &E, dir: &Path) -> Option<gate::Mark> {
-    let there = MarkerFile::read_any(env, dir).ok()?.mark().filter(is_explanation)?;
-    gate::Mark::from_explanation(there.other.to_str()?)
+    let existing = MarkerFile::read_any(env, dir).ok()?.mark().filter(is_explanation)?;
+    gate::Mark::from_explanation(existing.other.to_str()?)
 }
 
 /// Removes the explanation of a removed format marker, which an older `aidb` CLI would mistake for a path.
 pub(in crate::lsm) fn remove_explanation<E: Env>(env: &E, dir: &Path) -> Result<()> {
-    if !matches!(MarkerFile::read_any(env, dir)?, MarkerFile::Mark(there) if is_explanation(&there)) {
+    if !matches!(MarkerFile::read_any(env, dir)?, MarkerFile::Mark(existing) if is_explanation(&existing)) {
         return Ok(());
     }
     let path = dir.join(COLD);
@@ -174,7 +174,8 @@ pub(in crate::lsm) struct Pair<E: Env> {
 }
 
 impl<E: Env> Pair<E> {
-    /// Locks the cold directory from the options for the engine in `dir`, whose MANIFEST names `named` cold tables.
+    /// Locks the cold directory from the options for the engine in `dir`, whose MANIFEST names `cold_tables` cold
+    /// tables.
     ///
     /// # Errors
     /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if a required cold directory is missing, or belongs to
@@ -183,38 +184,38 @@ impl<E: Env> Pair<E> {
         env: &E,
         dir: &Path,
         cold: Option<&ColdStorage>,
-        named: usize,
+        cold_tables: usize,
     ) -> Result<Option<Pair<E>>> {
         let Some(cold) = cold else {
-            return if named == 0 { Ok(None) } else { Err(missing(env, dir, None, named)) };
+            return if cold_tables == 0 { Ok(None) } else { Err(missing_dir_error(env, dir, None, cold_tables)) };
         };
         if cold.dir == dir {
             return Err(Error::invalid_argument("Options::cold.dir must differ from the engine's own directory"));
         }
 
-        if named == 0 {
-            let made = env.disk().create_dir_all(&cold.dir);
-            made.map_err(|error| Error::io("create the cold directory", &cold.dir, error))?;
+        if cold_tables == 0 {
+            let created = env.disk().create_dir_all(&cold.dir);
+            created.map_err(|error| Error::io("create the cold directory", &cold.dir, error))?;
         } else if !is_in_use(env, &cold.dir)? {
             // The disk may not be mounted. Creating the directory would hide that.
-            return Err(missing(env, dir, Some(&cold.dir), named));
+            return Err(missing_dir_error(env, dir, Some(&cold.dir), cold_tables));
         }
 
         let lock = env.disk().lock_dir(&cold.dir).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => Error::locked_by(&cold.dir, &error),
             _ => Error::io("lock", &cold.dir, error),
         })?;
-        let own = MarkerFile::read(env, dir)?;
-        let theirs = MarkerFile::read(env, &cold.dir)?;
-        check(env, dir, &own, &cold.dir, &theirs, named)?;
-        let own = own.mark();
-        let theirs = theirs.mark();
-        let known = own.as_ref().or(theirs.as_ref()).map(|mark| mark.pair);
+        let main_marker = MarkerFile::read(env, dir)?;
+        let cold_marker = MarkerFile::read(env, &cold.dir)?;
+        check_ownership(env, dir, &main_marker, &cold.dir, &cold_marker, cold_tables)?;
+        let main_marker = main_marker.mark();
+        let cold_marker = cold_marker.mark();
+        let known = main_marker.as_ref().or(cold_marker.as_ref()).map(|mark| mark.pair);
         let pair = known.unwrap_or_else(|| env.rand_u64());
         let mark = |other: &Path| Mark { pair, levels: cold.levels, other: other.to_path_buf() };
-        let wanted = [(dir, mark(&cold.dir), own), (&cold.dir, mark(dir), theirs)];
-        let differs = wanted.into_iter().filter(|(_, mark, there)| there.as_ref() != Some(mark));
-        Ok(Some(Pair { marks: differs.map(|(at, mark, _)| (at.to_path_buf(), mark)).collect(), lock }))
+        let expected = [(dir, mark(&cold.dir), main_marker), (&cold.dir, mark(dir), cold_marker)];
+        let outdated = expected.into_iter().filter(|(_, mark, existing)| existing.as_ref() != Some(mark));
+        Ok(Some(Pair { marks: outdated.map(|(at, mark, _)| (at.to_path_buf(), mark)).collect(), lock }))
     }
 
     /// Writes both `COLD` files, durably. Must be called before a table is written to the cold directory.
@@ -231,14 +232,14 @@ impl<E: Env> Pair<E> {
 /// Returns the cold storage with which the engine in `dir` was last opened.
 pub(in crate::lsm) fn last_used<E: Env>(env: &E, dir: &Path) -> Result<Option<ColdStorage>> {
     match MarkerFile::read(env, dir)? {
-        MarkerFile::Nothing => Ok(None),
+        MarkerFile::Missing => Ok(None),
         MarkerFile::Mark(mark) => Ok(Some(ColdStorage { dir: mark.other, levels: mark.levels })),
-        MarkerFile::Damage(what) => {
-            let what = format_args!(
-                "{what}; open the engine with Options::cold to rewrite the file, or remove the file if there is \
+        MarkerFile::Corrupt(reason) => {
+            let reason = format_args!(
+                "{reason}; open the engine with Options::cold to rewrite the file, or remove the file if there is \
                  no cold directory"
             );
-            Err(Error::corruption(&dir.join(COLD), 0, what))
+            Err(Error::corruption(&dir.join(COLD), 0, reason))
         }
     }
 }
@@ -249,26 +250,27 @@ pub(in crate::lsm) fn known<E: Env>(env: &E, dir: &Path, given: Option<&ColdStor
         return Ok(None);
     };
     match (MarkerFile::read(env, dir)?, MarkerFile::read(env, &cold.dir)?) {
-        (MarkerFile::Mark(own), MarkerFile::Mark(theirs)) if own.pair != theirs.pair => {
-            Err(foreign(&cold.dir, &theirs))
+        (MarkerFile::Mark(main_marker), MarkerFile::Mark(cold_marker)) if main_marker.pair != cold_marker.pair => {
+            Err(wrong_owner_error(&cold.dir, &cold_marker))
         }
         _ => Ok(Some(cold)),
     }
 }
 
-/// Returns the cold directory of the engine in `dir` for a read-only user. The MANIFEST names `named` tables in it.
+/// Returns the cold directory of the engine in `dir` for a read-only user. The MANIFEST names `cold_tables` tables in
+/// it.
 pub(in crate::lsm) fn find<E: Env>(
     env: &E,
     dir: &Path,
     given: Option<&ColdStorage>,
-    named: usize,
+    cold_tables: usize,
 ) -> Result<Option<PathBuf>> {
-    if named == 0 {
+    if cold_tables == 0 {
         return Ok(None);
     }
     match known(env, dir, given)? {
         Some(cold) if is_in_use(env, &cold.dir)? => Ok(Some(cold.dir)),
-        cold => Err(missing(env, dir, cold.as_ref().map(|cold| &*cold.dir), named)),
+        cold => Err(missing_dir_error(env, dir, cold.as_ref().map(|cold| &*cold.dir), cold_tables)),
     }
 }
 
@@ -285,21 +287,28 @@ fn is_in_use<E: Env>(env: &E, dir: &Path) -> Result<bool> {
 }
 
 /// Uses the `COLD` files to verify that the locked directory `cold` belongs to the engine in `dir`.
-fn check<E: Env>(env: &E, dir: &Path, own: &MarkerFile, cold: &Path, theirs: &MarkerFile, named: usize) -> Result<()> {
-    let is_known = match (own, theirs) {
-        (MarkerFile::Mark(own), MarkerFile::Mark(theirs)) if own.pair == theirs.pair => true,
-        (MarkerFile::Damage(_), MarkerFile::Mark(theirs)) if theirs.other == dir => true,
-        (MarkerFile::Mark(own), MarkerFile::Damage(_)) if own.other == cold => true,
-        (MarkerFile::Nothing, MarkerFile::Mark(theirs)) if theirs.other == dir => named > 0,
-        (_, MarkerFile::Mark(theirs)) => return Err(foreign(cold, theirs)),
-        _ => named > 0,
+fn check_ownership<E: Env>(
+    env: &E,
+    dir: &Path,
+    main_marker: &MarkerFile,
+    cold: &Path,
+    cold_marker: &MarkerFile,
+    cold_tables: usize,
+) -> Result<()> {
+    let is_known = match (main_marker, cold_marker) {
+        (MarkerFile::Mark(main_marker), MarkerFile::Mark(cold_marker)) if main_marker.pair == cold_marker.pair => true,
+        (MarkerFile::Corrupt(_), MarkerFile::Mark(cold_marker)) if cold_marker.other == dir => true,
+        (MarkerFile::Mark(main_marker), MarkerFile::Corrupt(_)) if main_marker.other == cold => true,
+        (MarkerFile::Missing, MarkerFile::Mark(cold_marker)) if cold_marker.other == dir => cold_tables > 0,
+        (_, MarkerFile::Mark(cold_marker)) => return Err(wrong_owner_error(cold, cold_marker)),
+        _ => cold_tables > 0,
     };
 
-    if let MarkerFile::Mark(theirs) = theirs
-        && theirs.other != dir
-        && has_original(env, theirs)
+    if let MarkerFile::Mark(cold_marker) = cold_marker
+        && cold_marker.other != dir
+        && has_original(env, cold_marker)
     {
-        let original = theirs.other.display();
+        let original = cold_marker.other.display();
         let dir = dir.display();
         let cold = cold.display();
         return Err(Error::invalid_argument(format_args!(
@@ -311,16 +320,16 @@ fn check<E: Env>(env: &E, dir: &Path, own: &MarkerFile, cold: &Path, theirs: &Ma
     if is_known {
         return Ok(());
     }
-    let damage = [(dir, own), (cold, theirs)].into_iter().find_map(|(dir, marker)| match marker {
-        MarkerFile::Damage(what) => Some(Error::corruption(&dir.join(COLD), 0, what)),
+    let marker_error = [(dir, main_marker), (cold, cold_marker)].into_iter().find_map(|(dir, marker)| match marker {
+        MarkerFile::Corrupt(reason) => Some(Error::corruption(&dir.join(COLD), 0, reason)),
         _ => None,
     });
     let entries = env.disk().list(cold).map_err(|error| Error::io("list", cold, error))?;
-    let is_engines = |kind: FileType| !matches!(kind, FileType::Other | FileType::ColdTemporary | FileType::Cold);
+    let is_engine_file = |kind: FileType| !matches!(kind, FileType::Other | FileType::ColdTemporary | FileType::Cold);
 
-    match entries.iter().find(|entry| is_engines(FileType::parse(&entry.name))) {
+    match entries.iter().find(|entry| is_engine_file(FileType::parse(&entry.name))) {
         None => Ok(()),
-        Some(_) if damage.is_some() => damage.map_or(Ok(()), Err),
+        Some(_) if marker_error.is_some() => marker_error.map_or(Ok(()), Err),
         Some(entry) => {
             let cold = cold.display();
             let name = entry.name.display();
@@ -336,33 +345,33 @@ fn check<E: Env>(env: &E, dir: &Path, own: &MarkerFile, cold: &Path, theirs: &Ma
 /// Returns true if the directory that `mark` names still holds an engine other than the one being opened. The two can
 /// be told apart because the caller already holds its own directory lock.
 fn has_original<E: Env>(env: &E, mark: &Mark) -> bool {
-    let there = MarkerFile::read(env, &mark.other).ok().and_then(MarkerFile::mark);
-    let is_paired = there.is_some_and(|there| there.pair == mark.pair);
+    let existing = MarkerFile::read(env, &mark.other).ok().and_then(MarkerFile::mark);
+    let is_paired = existing.is_some_and(|existing| existing.pair == mark.pair);
     is_paired && read_file(env.disk(), &mark.other.join(CURRENT)).is_ok() && env.disk().lock_dir(&mark.other).is_ok()
 }
 
 /// Returns the error for a directory `cold` that belongs to another engine.
-fn foreign(cold: &Path, theirs: &Mark) -> Error {
+fn wrong_owner_error(cold: &Path, cold_marker: &Mark) -> Error {
     let cold = cold.display();
-    let other = theirs.other.display();
+    let other = cold_marker.other.display();
     Error::invalid_argument(format_args!(
         "the cold directory {cold} belongs to another engine, last seen in {other}: use this engine's cold \
          directory or an empty one. If the other engine no longer exists, you can empty {cold}"
     ))
 }
 
-/// Returns the error for `named` tables in a cold directory that is not `given`.
-fn missing<E: Env>(env: &E, dir: &Path, given: Option<&Path>, named: usize) -> Error {
-    let own = MarkerFile::read(env, dir).ok().and_then(MarkerFile::mark);
+/// Returns the error for `cold_tables` tables in a cold directory that is not `given`.
+fn missing_dir_error<E: Env>(env: &E, dir: &Path, given: Option<&Path>, cold_tables: usize) -> Error {
+    let main_marker = MarkerFile::read(env, dir).ok().and_then(MarkerFile::mark);
     let dir = dir.display();
-    let last = own.map_or("location unknown".into(), |own| own.other.display().to_string());
+    let last = main_marker.map_or("location unknown".into(), |main_marker| main_marker.other.display().to_string());
     match given {
         None => Error::invalid_argument(format_args!(
-            "{named} tables of {dir} are in its cold directory ({last}): set Options::cold to it. To move them \
+            "{cold_tables} tables of {dir} are in its cold directory ({last}): set Options::cold to it. To move them \
              back, set its levels to 0 and force a compaction"
         )),
         Some(given) => Error::invalid_argument(format_args!(
-            "{named} tables of {dir} are in its cold directory ({last}), but {} holds none: mount its disk, or \
+            "{cold_tables} tables of {dir} are in its cold directory ({last}), but {} holds none: mount its disk, or \
              set Options::cold to its new path",
             given.display()
         )),

@@ -15,7 +15,7 @@ use crate::base::coding::{Decoder, get_u32, put_u32};
 
 /// Encoded header size in bytes.
 pub const KEY_HEADER_BYTES: usize = 32;
-const CRC_AT: usize = 28;
+const CRC_OFFSET: usize = 28;
 
 /// The parameters needed to derive a file's key from the master key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +46,7 @@ impl KeyHeader {
     /// The check that failed.
     pub fn decode(bytes: &[u8], file_no: u64) -> Result<KeyHeader, &'static str> {
         let bytes: &[u8; KEY_HEADER_BYTES] = bytes.try_into().map_err(|_| "the file ends within its key header")?;
-        if get_u32(bytes, CRC_AT) != Some(crc32(&[file_no], &[&bytes[..CRC_AT]])) {
+        if get_u32(bytes, CRC_OFFSET) != Some(crc32(&[file_no], &[&bytes[..CRC_OFFSET]])) {
             return Err("key header checksum mismatch");
         }
         let mut decoder = Decoder::new(bytes);
@@ -62,18 +62,18 @@ impl KeyHeader {
     /// More than one byte is wrong.
     pub fn repair(bytes: &[u8], file_no: u64) -> Result<KeyHeader, &'static str> {
         let decoded = KeyHeader::decode(bytes, file_no);
-        let Err(damage) = decoded else { return decoded };
-        let mut tried = bytes.to_vec();
-        for at in 0..tried.len().min(KEY_HEADER_BYTES) {
-            for change in 1..=u8::MAX {
-                tried[at] ^= change;
-                if let Ok(header) = KeyHeader::decode(&tried, file_no) {
+        let Err(error) = decoded else { return decoded };
+        let mut candidate = bytes.to_vec();
+        for at in 0..candidate.len().min(KEY_HEADER_BYTES) {
+            for mask in 1..=u8::MAX {
+                candidate[at] ^= mask;
+                if let Ok(header) = KeyHeader::decode(&candidate, file_no) {
                     return Ok(header);
                 }
-                tried[at] ^= change;
+                candidate[at] ^= mask;
             }
         }
-        Err(damage)
+        Err(error)
     }
 }
 
@@ -86,15 +86,15 @@ mod tests {
         let header = KeyHeader { key_id: 7, check: [1, 2, 3, 4, 5, 6, 7, 8], salt: *b"sixteen of these" };
         let bytes = header.encode(12);
         assert_eq!(KeyHeader::decode(&bytes, 12), Ok(header));
-        assert!(KeyHeader::decode(&bytes, 13).is_err(), "of another file");
+        assert!(KeyHeader::decode(&bytes, 13).is_err(), "the header must be bound to its file number");
         assert!(KeyHeader::decode(&bytes[..31], 12).is_err() && KeyHeader::repair(&bytes[..31], 12).is_err());
         for at in 0..bytes.len() {
-            let mut damaged = bytes;
-            damaged[at] ^= 1 << (at % 8);
-            assert!(KeyHeader::decode(&damaged, 12).is_err(), "byte {at}");
-            assert_eq!(KeyHeader::repair(&damaged, 12), Ok(header), "byte {at}");
-            damaged[(at + 5) % 32] ^= 0x55;
-            assert_ne!(KeyHeader::repair(&damaged, 12), Ok(header));
+            let mut corrupted = bytes;
+            corrupted[at] ^= 1 << (at % 8);
+            assert!(KeyHeader::decode(&corrupted, 12).is_err(), "byte {at}");
+            assert_eq!(KeyHeader::repair(&corrupted, 12), Ok(header), "byte {at}");
+            corrupted[(at + 5) % 32] ^= 0x55;
+            assert_ne!(KeyHeader::repair(&corrupted, 12), Ok(header));
         }
     }
 }

@@ -4,12 +4,12 @@
 //! write-ahead log encrypts its own frames (`log::crypt`) with the same key ring.
 //!
 //! To add a file type, add a [`FileKind`] variant, call [`FileKey::create`] when creating the file and
-//! [`FileKey::open`] before reading it, and store the [`KeyHeader`] in plaintext. Encrypt each chunk (`piece` below) by
+//! [`FileKey::open`] before reading it, and store the [`KeyHeader`] in plaintext. Encrypt each chunk (`chunk` below) by
 //! passing it and its offset to [`FileKey::seal`].
 //!
 //! ```text
 //! key | check = HKDF-SHA256(ikm = master key, salt = 16 random bytes, info = kind of file | file number)
-//! piece         AES-256-GCM, nonce 00000000 | offset in the file (8 bytes), associated data: defined by the piece's format
+//! chunk         AES-256-GCM, nonce 00000000 | offset in the file (8 bytes), associated data: defined by the chunk's format
 //! ```
 //!
 //! **Nonce uniqueness.** File numbers are never reused, so the kind and number identify a file within its directory.
@@ -131,21 +131,21 @@ impl FileKey {
     /// Encrypts the chunk at `offset` in place and returns its tag, which also authenticates `associated`.
     ///
     /// The caller must never seal anything else for this offset of the file.
-    pub fn seal(&self, offset: u64, associated: &[u8], piece: &mut [u8]) -> [u8; TAG_BYTES] {
-        self.key.seal(offset, associated, piece)
+    pub fn seal(&self, offset: u64, associated: &[u8], chunk: &mut [u8]) -> [u8; TAG_BYTES] {
+        self.key.seal(offset, associated, chunk)
     }
 
-    /// Decrypts `piece` in place if `tag` matches `piece` and `associated` at `offset`. Otherwise returns false, and
-    /// the contents of `piece` are unusable.
+    /// Decrypts `chunk` in place if `tag` matches `chunk` and `associated` at `offset`. Otherwise returns false, and
+    /// the contents of `chunk` are unusable.
     #[must_use]
-    pub fn unseal(&self, offset: u64, associated: &[u8], piece: &mut [u8], tag: &[u8; TAG_BYTES]) -> bool {
-        self.key.open(offset, associated, piece, tag)
+    pub fn unseal(&self, offset: u64, associated: &[u8], chunk: &mut [u8], tag: &[u8; TAG_BYTES]) -> bool {
+        self.key.open(offset, associated, chunk, tag)
     }
 
-    /// Decrypts `piece` without checking its tag, for a planted bug.
-    pub(in crate::lsm) fn unseal_unchecked(&self, offset: u64, piece: &mut [u8]) {
+    /// Decrypts `chunk` without checking its tag, for a planted bug.
+    pub(in crate::lsm) fn unseal_unchecked(&self, offset: u64, chunk: &mut [u8]) {
         // In counter mode, encryption and decryption are the same.
-        self.key.seal(offset, &[], piece);
+        self.key.seal(offset, &[], chunk);
     }
 }
 
@@ -168,8 +168,8 @@ mod tests {
         assert_ne!(sealed, b"secret");
         let open = |kind, file_no, header, offset, associated: &[u8]| {
             let key = FileKey::open(Some(&ring(1)), kind, file_no, header, path).ok()?;
-            let mut piece = sealed.clone();
-            key.unseal(offset, associated, &mut piece, &tag).then_some(piece)
+            let mut chunk = sealed.clone();
+            key.unseal(offset, associated, &mut chunk, &tag).then_some(chunk)
         };
         let header = *key.header();
         assert_eq!(open(FileKind::Table, 7, header, 4096, b"end").unwrap(), b"secret");
@@ -182,18 +182,18 @@ mod tests {
     }
 
     #[test]
-    fn each_file_has_a_key_of_its_own_even_under_one_number() {
+    fn files_with_the_same_number_get_different_keys() {
         let seal = || {
             let key = FileKey::create(&StdEnv, Some(&ring(1)), FileKind::Table, 7).unwrap();
-            let mut piece = [0; 32];
-            key.seal(0, &[], &mut piece);
-            piece
+            let mut chunk = [0; 32];
+            key.seal(0, &[], &mut chunk);
+            chunk
         };
         assert_ne!(seal(), seal());
         assert!(FileKey::create(&StdEnv, None, FileKind::Table, 7).is_none());
         assert!(
             FileKey::create(&StdEnv, Some(&ring(0)), FileKind::Table, 7).is_none(),
-            "0 is the way back to plain files"
+            "key ID 0 must disable encryption"
         );
     }
 
@@ -201,11 +201,13 @@ mod tests {
     fn a_missing_or_wrong_key_is_reported_with_the_file() {
         let path = Path::new("db/MANIFEST-000007");
         let key = FileKey::create(&StdEnv, Some(&ring(2)), FileKind::Manifest, 7).unwrap();
-        let other = KeyRing::new(2, [(2, [3; 32])]).unwrap();
-        let without = KeyRing::new(1, [(1, [1; 32])]).unwrap();
-        for (keys, expected) in
-            [(None, "no keys were given"), (Some(&without), "not in the key ring"), (Some(&other), "is not the key")]
-        {
+        let wrong_key = KeyRing::new(2, [(2, [3; 32])]).unwrap();
+        let missing_key = KeyRing::new(1, [(1, [1; 32])]).unwrap();
+        for (keys, expected) in [
+            (None, "no keys were given"),
+            (Some(&missing_key), "not in the key ring"),
+            (Some(&wrong_key), "is not the key"),
+        ] {
             let error = FileKey::open(keys, FileKind::Manifest, 7, *key.header(), path).unwrap_err();
             let text = error.to_string();
             assert_eq!(error.kind(), &ErrorKind::Key);

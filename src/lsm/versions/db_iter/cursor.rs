@@ -41,12 +41,12 @@ enum Direction {
 
 /// A run of versions that are too new for the reader.
 #[derive(Default)]
-struct Newer {
+struct NewerVersions {
     count: usize,
     key: Vec<u8>,
 }
 
-impl Newer {
+impl NewerVersions {
     /// Counts a version of `key`. Returns true if the run contains many versions of it. `self.key` then holds the key.
     fn has_many_versions(&mut self, key: &[u8]) -> bool {
         self.count += 1;
@@ -66,7 +66,7 @@ impl Newer {
 #[derive(Default)]
 struct MergeBase {
     /// True if there is a value to merge onto.
-    is_value: bool,
+    exists: bool,
     /// The expiry time of the previous version, if it has expired. Operands from before that time have expired too.
     expired: Option<u64>,
 }
@@ -92,7 +92,7 @@ pub struct Cursor {
     merged_expiry: Option<u64>,
     /// The key at which the current movement began, if movements are recorded.
     origin: Vec<u8>,
-    passing: TombstoneRun,
+    tombstone_run: TombstoneRun,
     failed: Option<Error>,
 }
 
@@ -107,7 +107,7 @@ impl Cursor {
         let valid = false;
         let is_ref = false;
         let failed = None;
-        let passing = TombstoneRun::default();
+        let tombstone_run = TombstoneRun::default();
         Cursor {
             iter,
             view,
@@ -121,7 +121,7 @@ impl Cursor {
             operands,
             merged_expiry: None,
             origin,
-            passing,
+            tombstone_run,
             failed,
         }
     }
@@ -211,13 +211,13 @@ impl Cursor {
     /// # Errors
     /// As [`seek_to_first`](Cursor::seek_to_first).
     pub fn seek_to_last(&mut self) -> Result<()> {
-        self.guard(|cursor| {
+        self.try_move(|cursor| {
             match cursor.bounds.high.take() {
                 // Every version of `high` sorts after its seek tag with the largest sequence number.
                 Some(high) => {
-                    let sought = cursor.seek_before(&high);
+                    let result = cursor.seek_before(&high);
                     cursor.bounds.high = Some(high);
-                    sought?;
+                    result?;
                 }
                 None => cursor.iter.seek_to_last()?,
             }
@@ -231,10 +231,10 @@ impl Cursor {
     /// # Errors
     /// As [`seek_to_first`](Cursor::seek_to_first).
     pub fn seek(&mut self, key: &[u8]) -> Result<()> {
-        self.guard(|cursor| {
+        self.try_move(|cursor| {
             let tag = cursor.view.newest();
             if cursor.iter.is_covered() {
-                cursor.passing.begin(key.max(&cursor.bounds.low));
+                cursor.tombstone_run.begin(key.max(&cursor.bounds.low));
             }
             if !cursor.skip_covered(false)? {
                 cursor.iter.seek(key.max(&cursor.bounds.low), tag)?;
@@ -252,7 +252,7 @@ impl Cursor {
         if !self.bounds.contains_below_high(key) {
             return self.seek_to_last();
         }
-        self.guard(|cursor| {
+        self.try_move(|cursor| {
             // The oldest possible version of `key` sorts last among its versions.
             cursor.iter.seek_for_prev(key, Tag::new(SeqNum(0), ValueKind::Delete))?;
             cursor.find_backward()?;
@@ -269,13 +269,13 @@ impl Cursor {
         if !self.valid {
             return self.failed.clone().map_or(Ok(()), Err);
         }
-        self.guard(|cursor| {
-            cursor.note_origin();
+        self.try_move(|cursor| {
+            cursor.save_origin();
             if cursor.direction == Direction::Forward {
                 cursor.key.clear();
                 cursor.key.extend_from_slice(cursor.iter.key());
                 if cursor.iter.is_covered() {
-                    cursor.passing.begin_after_key(&cursor.key);
+                    cursor.tombstone_run.begin_after_key(&cursor.key);
                 }
                 if cursor.skip_covered(true)? {
                     return cursor.record_forward(&cursor.origin);
@@ -304,8 +304,8 @@ impl Cursor {
         if !self.valid {
             return self.failed.clone().map_or(Ok(()), Err);
         }
-        self.guard(|cursor| {
-            cursor.note_origin();
+        self.try_move(|cursor| {
+            cursor.save_origin();
             if cursor.direction == Direction::Forward {
                 cursor.key.clear();
                 cursor.key.extend_from_slice(cursor.iter.key());
@@ -323,7 +323,7 @@ impl Cursor {
     }
 
     /// Saves the current key if movements are recorded.
-    fn note_origin(&mut self) {
+    fn save_origin(&mut self) {
         if self.view.recorder.is_none() {
             return;
         }
@@ -346,7 +346,7 @@ impl Cursor {
     }
 
     /// Runs one movement. After an error the cursor stays invalid.
-    fn guard(&mut self, movement: impl FnOnce(&mut Cursor) -> Result<()>) -> Result<()> {
+    fn try_move(&mut self, movement: impl FnOnce(&mut Cursor) -> Result<()>) -> Result<()> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
         }
@@ -374,17 +374,17 @@ impl Cursor {
     /// Moves the internal cursor to the last version of the last key before `self.key`.
     fn seek_before_key(&mut self) -> Result<()> {
         let key = std::mem::take(&mut self.key);
-        let sought = self.seek_before(&key);
+        let result = self.seek_before(&key);
         self.key = key;
-        sought
+        result
     }
 
     /// Returns the recorded dead range that contains `self.key`, in which this reader sees no entry. Called after
     /// several dead keys in a row.
     #[cold]
-    fn known_dead(&mut self, is_forward: bool) -> Option<KeySpan> {
+    fn enter_skip_range(&mut self, is_forward: bool) -> Option<KeySpan> {
         let span = self.skip_range_around(&self.key)?;
-        self.passing.record_skip(&span, is_forward);
+        self.tombstone_run.record_skip(&span, is_forward);
         Some(span)
     }
 
@@ -403,13 +403,13 @@ impl Cursor {
             return Ok(false);
         }
         self.iter.take_passed_covered();
-        let Some(span) = self.skip_range_around(self.passing.first()) else { return Ok(false) };
-        self.passing.record_skip(&span, true);
+        let Some(span) = self.skip_range_around(self.tombstone_run.first()) else { return Ok(false) };
+        self.tombstone_run.record_skip(&span, true);
 
         if span.1.is_empty() {
             // Do not seek the sources past their bounds, where they only omit entries in one direction.
             self.valid = false;
-            self.note_passed_forward();
+            self.end_forward_run();
         } else {
             self.iter.seek(&span.1, self.view.newest())?;
             self.find_forward(skip)?;
@@ -427,28 +427,28 @@ impl Cursor {
 
     /// Moves forward to the first visible entry. With `skip`, ignores versions of `self.key`.
     fn find_forward(&mut self, skip: bool) -> Result<()> {
-        self.pass_forward(skip)?;
-        self.note_passed_forward();
+        self.scan_forward(skip)?;
+        self.end_forward_run();
         Ok(())
     }
 
     /// Records the run of dead keys that a forward movement has passed, if it was long.
     #[inline]
-    fn note_passed_forward(&mut self) {
+    fn end_forward_run(&mut self) {
         if self.iter.is_covered() {
-            self.passing.add(self.iter.take_passed_covered());
+            self.tombstone_run.add(self.iter.take_passed_covered());
         }
-        if let Some(low) = self.passing.end() {
+        if let Some(low) = self.tombstone_run.end() {
             let high = if self.valid { self.key().to_vec() } else { self.bounds.high.clone().unwrap_or_default() };
             self.record_skip_range((low, high));
         }
     }
 
-    fn pass_forward(&mut self, mut skip: bool) -> Result<()> {
+    fn scan_forward(&mut self, mut skip: bool) -> Result<()> {
         self.direction = Direction::Forward;
         self.valid = false;
         let mut skips = 0;
-        let mut newer = Newer::default();
+        let mut newer = NewerVersions::default();
         while self.iter.valid() {
             let key = self.iter.key();
             let tag = self.iter.tag();
@@ -465,7 +465,7 @@ impl Cursor {
                 }
             } else if !self.bounds.contains_below_high(key) {
                 return Ok(());
-            } else if !self.view.shows(tag) {
+            } else if !self.view.is_visible(tag) {
                 // This version is too new for the reader. An older, visible one may follow.
                 if newer.has_many_versions(key) {
                     self.iter.seek(&newer.key, Tag::seek(self.view.seq))?;
@@ -485,7 +485,7 @@ impl Cursor {
                 skip = true;
                 skips = 0;
                 continue;
-            } else if tag.kind() != ValueKind::Delete && self.keep_alive() {
+            } else if tag.kind() != ValueKind::Delete && self.buffer_if_unexpired() {
                 return Ok(());
             } else {
                 let key = self.iter.key();
@@ -493,8 +493,8 @@ impl Cursor {
                 self.key.extend_from_slice(key);
                 skip = true;
                 skips = 0;
-                if self.passing.is_time(&self.key, true)
-                    && let Some((_, high)) = self.known_dead(true)
+                if self.tombstone_run.count_dead_key(&self.key, true)
+                    && let Some((_, high)) = self.enter_skip_range(true)
                 {
                     if high.is_empty() {
                         return Ok(());
@@ -519,7 +519,7 @@ impl Cursor {
         let mut expiry = None;
         while self.iter.valid() && self.iter.key() == self.key.as_slice() {
             let tag = self.iter.tag();
-            if !self.view.shows(tag) {
+            if !self.view.is_visible(tag) {
                 // This version lies between the transaction's own operand and the commits that it sees. Skip it.
             } else if tag.kind().is_merge() {
                 self.operands.push(Operand::of(tag, self.iter.value_owned()));
@@ -569,8 +569,8 @@ impl Cursor {
 
     /// Buffers key and value of the current entry, which may expire. Returns false if it has expired.
     #[cold]
-    fn keep_alive(&mut self) -> bool {
-        let Some(value) = self.stored() else { return false };
+    fn buffer_if_unexpired(&mut self) -> bool {
+        let Some(value) = self.live_value() else { return false };
         self.direction = Direction::Merged;
         self.value = value;
         self.valid = true;
@@ -582,7 +582,7 @@ impl Cursor {
 
     /// Returns the value of the current entry, which is the base of a merge.
     fn base(&self) -> Result<Option<Value>> {
-        match self.stored() {
+        match self.live_value() {
             Some(reference) if self.iter.tag().kind().is_ref() => self.load_base(&reference).map(Some),
             value => Ok(value),
         }
@@ -597,7 +597,7 @@ impl Cursor {
     }
 
     /// Returns the value of the current entry, or the reference to it.
-    fn stored(&self) -> Option<Value> {
+    fn live_value(&self) -> Option<Value> {
         match self.iter.tag().kind() {
             ValueKind::Put | ValueKind::PutRef => Some(self.iter.value_owned()),
             ValueKind::PutTtl | ValueKind::PutTtlRef => ttl::alive(&self.iter.value_owned(), self.view.time),
@@ -621,11 +621,11 @@ impl Cursor {
     #[cold]
     fn look_up_newest(&mut self) -> Result<ValueKind> {
         self.iter.seek(&self.key, self.view.newest())?;
-        if !self.view.shows(self.iter.tag()) {
+        if !self.view.is_visible(self.iter.tag()) {
             self.iter.seek(&self.key, Tag::seek(self.view.seq))?;
         }
 
-        assert!(self.iter.key() == self.key.as_slice(), "visible versions of the key were passed a moment ago");
+        assert!(self.iter.key() == self.key.as_slice(), "the key must have a visible version");
         let kind = self.iter.tag().kind();
         let has_value = if kind.is_merge() {
             let has_value = self.merge_forward()?;
@@ -634,7 +634,7 @@ impl Cursor {
             self.is_ref = false;
             has_value
         } else {
-            let value = self.stored();
+            let value = self.live_value();
             let has_value = value.is_some();
             self.value = value.unwrap_or_default();
             self.is_ref = has_value && kind.is_ref();
@@ -646,22 +646,22 @@ impl Cursor {
 
     /// Moves backward to the last key with a visible value, buffers it, and moves to the entry before that key.
     fn find_backward(&mut self) -> Result<()> {
-        self.pass_backward()?;
-        if let Some(high) = self.passing.end() {
+        self.scan_backward()?;
+        if let Some(high) = self.tombstone_run.end() {
             let low = if self.valid { [self.key(), b"\0"].concat() } else { self.bounds.low.clone() };
             self.record_skip_range((low, high));
         }
         Ok(())
     }
 
-    fn pass_backward(&mut self) -> Result<()> {
+    fn scan_backward(&mut self) -> Result<()> {
         self.direction = Direction::Backward;
         self.valid = false;
         // The kind of the newest version so far, and the versions below the collected operands.
         let mut found = None;
         let mut merge_base = MergeBase::default();
         let mut versions = 0;
-        let mut newer = Newer::default();
+        let mut newer = NewerVersions::default();
 
         while self.iter.valid() {
             if found.is_some() && self.iter.key() != self.key.as_slice() {
@@ -669,8 +669,8 @@ impl Cursor {
                     break;
                 }
                 found = None;
-                if self.passing.is_time(&self.key, false)
-                    && let Some((low, _)) = self.known_dead(false)
+                if self.tombstone_run.count_dead_key(&self.key, false)
+                    && let Some((low, _)) = self.enter_skip_range(false)
                 {
                     self.seek_before(&low)?;
                     continue;
@@ -683,7 +683,7 @@ impl Cursor {
                 break;
             }
 
-            if self.view.shows(tag) {
+            if self.view.is_visible(tag) {
                 if found.is_none() {
                     self.key.clear();
                     self.key.extend_from_slice(key);
@@ -710,7 +710,7 @@ impl Cursor {
         }
 
         if found == Some(ValueKind::Merge) {
-            return self.merge_backward(merge_base.is_value);
+            return self.merge_backward(merge_base.exists);
         }
         self.valid = found == Some(ValueKind::Put);
         Ok(())
@@ -727,13 +727,13 @@ impl Cursor {
                     return ValueKind::Delete;
                 }
                 self.operands.clear();
-                merge_base.is_value = found == Some(ValueKind::Put);
+                merge_base.exists = found == Some(ValueKind::Put);
             }
             self.operands.push(operand);
             return ValueKind::Merge;
         }
 
-        let value = self.stored();
+        let value = self.live_value();
         let kind = if value.is_some() { ValueKind::Put } else { ValueKind::Delete };
         self.is_ref = value.is_some() && tag.kind().is_ref();
         merge_base.expired = if value.is_none() { self.expiry() } else { None };
@@ -741,10 +741,10 @@ impl Cursor {
         kind
     }
 
-    /// Merges the collected operands, onto the buffered value if `is_base` is set.
+    /// Merges the collected operands, onto the buffered value if `has_base` is set.
     #[cold]
-    fn merge_backward(&mut self, is_base: bool) -> Result<()> {
-        let mut base = if is_base { Some(std::mem::take(&mut self.value)) } else { None };
+    fn merge_backward(&mut self, has_base: bool) -> Result<()> {
+        let mut base = if has_base { Some(std::mem::take(&mut self.value)) } else { None };
         if std::mem::take(&mut self.is_ref) {
             base = base.map(|reference| self.load_base(&reference)).transpose()?;
         }

@@ -16,13 +16,13 @@ pub(in crate::lsm) struct LevelIterator<E: Env> {
     fill_cache: bool,
     /// The cursor may omit entries outside of them.
     limits: Option<Arc<Limits>>,
-    at: usize,
+    index: usize,
     current: Option<TableIterator<E>>,
 }
 
 impl<E: Env> LevelIterator<E> {
     pub(in crate::lsm) fn new(tables: impl Into<Sorted<E>>, fill_cache: bool) -> LevelIterator<E> {
-        LevelIterator { tables: tables.into(), fill_cache, limits: None, at: 0, current: None }
+        LevelIterator { tables: tables.into(), fill_cache, limits: None, index: 0, current: None }
     }
 
     /// Lets the cursor omit entries outside `limits`.
@@ -30,21 +30,21 @@ impl<E: Env> LevelIterator<E> {
         LevelIterator { limits: Some(limits), ..self }
     }
 
-    /// Opens a cursor on table `at` without a position, or none past either end.
-    fn enter(&mut self, at: usize) -> Option<&mut TableIterator<E>> {
-        if self.current.is_none() || self.at != at {
-            self.current = self.tables.get(at).map(|table| table.iter(self.fill_cache).within(self.limits.clone()));
+    /// Opens a cursor on table `index` without a position, or none past either end.
+    fn open_table(&mut self, index: usize) -> Option<&mut TableIterator<E>> {
+        if self.current.is_none() || self.index != index {
+            self.current = self.tables.get(index).map(|table| table.iter(self.fill_cache).within(self.limits.clone()));
         }
-        self.at = at;
+        self.index = index;
         self.current.as_mut()
     }
 
     fn skip_forward(&mut self) -> Result<()> {
         while self.current.as_ref().is_some_and(|current| !current.valid()) {
-            let last = &self.tables[self.at].info().largest.0;
+            let last = &self.tables[self.index].info().largest.0;
             if self.limits.as_ref().is_some_and(|limits| !ends_after(&limits.high, last)) {
                 self.current = None;
-            } else if let Some(next) = self.enter(self.at + 1) {
+            } else if let Some(next) = self.open_table(self.index + 1) {
                 next.seek_to_first()?;
             }
         }
@@ -53,9 +53,9 @@ impl<E: Env> LevelIterator<E> {
 
     fn skip_backward(&mut self) -> Result<()> {
         while self.current.as_ref().is_some_and(|current| !current.valid()) {
-            let first = &self.tables[self.at].info().smallest.0;
-            if self.at > 0 && self.limits.as_ref().is_none_or(|limits| limits.low < *first) {
-                self.enter(self.at - 1).expect("the previous table exists").seek_to_last()?;
+            let first = &self.tables[self.index].info().smallest.0;
+            if self.index > 0 && self.limits.as_ref().is_none_or(|limits| limits.low < *first) {
+                self.open_table(self.index - 1).expect("the previous table exists").seek_to_last()?;
             } else {
                 self.current = None;
             }
@@ -74,7 +74,7 @@ impl<E: Env> InternalIterator for LevelIterator<E> {
     }
 
     fn seek_to_first(&mut self) -> Result<()> {
-        match self.enter(0) {
+        match self.open_table(0) {
             Some(table) => table.seek_to_first()?,
             None => return Ok(()),
         }
@@ -83,15 +83,15 @@ impl<E: Env> InternalIterator for LevelIterator<E> {
 
     fn seek_to_last(&mut self) -> Result<()> {
         match self.tables.len().checked_sub(1) {
-            Some(last) => self.enter(last).expect("the last table is there").seek_to_last()?,
+            Some(last) => self.open_table(last).expect("the level is not empty").seek_to_last()?,
             None => return Ok(()),
         }
         self.skip_backward()
     }
 
     fn seek(&mut self, key: &[u8], tag: Tag) -> Result<()> {
-        let at = self.tables.partition_point(|table| table.info().largest.0.as_slice() < key);
-        match self.enter(at) {
+        let index = self.tables.partition_point(|table| table.info().largest.0.as_slice() < key);
+        match self.open_table(index) {
             Some(table) => table.seek(key, tag)?,
             None => return Ok(()),
         }
@@ -101,7 +101,7 @@ impl<E: Env> InternalIterator for LevelIterator<E> {
     fn seek_for_prev(&mut self, key: &[u8], tag: Tag) -> Result<()> {
         let after = self.tables.partition_point(|table| table.info().smallest.0.as_slice() <= key);
         match after.checked_sub(1) {
-            Some(at) => self.enter(at).expect("the table is there").seek_for_prev(key, tag)?,
+            Some(index) => self.open_table(index).expect("the index is in range").seek_for_prev(key, tag)?,
             None => {
                 self.current = None;
                 return Ok(());

@@ -11,26 +11,26 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// A memtable that counts the moves of its cursors.
-struct Counted {
+struct CountingMemtable {
     memtable: AnyMemtable,
     moves: Arc<AtomicUsize>,
-    dead: Arc<SkipRanges<StdEnv>>,
+    skip_ranges: Arc<SkipRanges<StdEnv>>,
     seq: u64,
 }
 
-impl Counted {
-    fn new() -> Counted {
+impl CountingMemtable {
+    fn new() -> CountingMemtable {
         let memtable = AnyMemtable::new(&StdEnv, MemtableKind::Wide, 1 << 20);
-        Counted { memtable, moves: Arc::default(), dead: Arc::new(SkipRanges::new()), seq: 0 }
+        CountingMemtable { memtable, moves: Arc::default(), skip_ranges: Arc::new(SkipRanges::new()), seq: 0 }
     }
 
     fn write(&mut self, key: u32, kind: ValueKind) {
         self.seq += 1;
-        self.dead.announce(SeqNum(self.seq));
+        self.skip_ranges.announce(SeqNum(self.seq));
         let value = if kind == ValueKind::Delete { String::new() } else { self.seq.to_string() };
         self.memtable.insert(&key.to_be_bytes(), Tag::new(SeqNum(self.seq), kind), value.as_bytes());
-        if self.dead.is_watched() {
-            self.dead.remove_key(&key.to_be_bytes(), kind);
+        if self.skip_ranges.is_watched() {
+            self.skip_ranges.remove_key(&key.to_be_bytes(), kind);
         }
     }
 
@@ -41,7 +41,7 @@ impl Counted {
     fn cursor_within(&self, seq: u64, bounds: Bounds) -> Cursor {
         let iter = Counting(self.memtable.iter(), Arc::clone(&self.moves));
         let merger = Merger { operator: Some(Arc::new(Append::new("+"))), name: None };
-        let notes = Some(SkipRangeReader { stretches: Arc::clone(&self.dead) as _, sees: SeqNum(seq) });
+        let notes = Some(SkipRangeReader { stretches: Arc::clone(&self.skip_ranges) as _, sees: SeqNum(seq) });
         let view = ReadView { notes, ..ReadView::at(ReadPoint { seq: SeqNum(seq), time: 0 }, merger) };
         let layer = |set| Layer { sets: vec![set], seq: SeqNum(seq) };
         let layers = self.memtable.ranges().into_iter().map(layer).collect();
@@ -57,9 +57,9 @@ impl Counted {
 
 /// Each round adds a job to one of many queues, and takes the first one of that queue.
 #[test]
-fn any_number_of_queues_skip_their_tombstones() {
+fn every_queue_gets_a_skip_range() {
     const QUEUES: u32 = 40;
-    let mut queues = Counted::new();
+    let mut queues = CountingMemtable::new();
     for job in 0..300 * QUEUES {
         let queue = job % QUEUES;
         let key = (job % QUEUES) << 16 | job;
@@ -76,7 +76,7 @@ fn any_number_of_queues_skip_their_tombstones() {
 /// Urgent jobs come in among the tombstones, and cut their stretch into ever more pieces.
 #[test]
 fn fragments_of_a_skip_range_are_rejoined() {
-    let mut queue = Counted::new();
+    let mut queue = CountingMemtable::new();
     for job in 0..2000 {
         queue.write(2 * job, ValueKind::Delete);
     }
@@ -96,18 +96,18 @@ fn fragments_of_a_skip_range_are_rejoined() {
 fn repeated_pops_do_not_rescan_tombstones() {
     const COUNT: u32 = 5000;
     for from_front in [true, false] {
-        let mut queue = Counted::new();
+        let mut queue = CountingMemtable::new();
         for key in 0..COUNT {
             queue.write(key, ValueKind::Put);
         }
 
-        for taken in 0..COUNT {
+        for popped in 0..COUNT {
             let mut cursor = queue.cursor(queue.seq);
             if from_front { cursor.seek_to_first() } else { cursor.seek_to_last() }.unwrap();
-            let first = if from_front { taken } else { COUNT - 1 - taken };
+            let first = if from_front { popped } else { COUNT - 1 - popped };
             assert_eq!(cursor.key(), first.to_be_bytes());
             let moves = queue.moves();
-            assert!(moves < 100, "{moves} moves after {taken} were taken");
+            assert!(moves < 100, "{moves} moves after {popped} pops");
             queue.write(first, ValueKind::Delete);
         }
 
@@ -123,57 +123,57 @@ fn repeated_pops_do_not_rescan_tombstones() {
 
         let mut before = queue.cursor(u64::from(COUNT));
         before.seek_to_first().unwrap();
-        assert_eq!(before.key(), 0u32.to_be_bytes(), "an older reader sees what was there");
+        assert_eq!(before.key(), 0u32.to_be_bytes(), "an older reader must still see the deleted keys");
     }
 }
 
 #[test]
 fn repeated_range_pops_do_not_rescan_deleted_keys() {
     const COUNT: u32 = 2000;
-    let mut ranges = Counted::new();
+    let mut ranges = CountingMemtable::new();
     for key in 0..4 * COUNT {
         ranges.write(key, ValueKind::Put);
     }
 
-    for taken in 0..COUNT {
+    for popped in 0..COUNT {
         let mut cursor = ranges.cursor(ranges.seq);
         cursor.seek_to_first().unwrap();
-        assert_eq!(cursor.key(), (4 * taken).to_be_bytes());
+        assert_eq!(cursor.key(), (4 * popped).to_be_bytes());
         let moves = ranges.moves();
-        assert!(moves < 200, "{moves} moves after {taken} were taken");
+        assert!(moves < 200, "{moves} moves after {popped} pops");
         ranges.seq += 1;
         let tag = Tag::new(SeqNum(ranges.seq), ValueKind::RangeDelete);
-        let end = (4 * taken + 4).to_be_bytes();
-        ranges.memtable.insert(&(4 * taken).to_be_bytes(), tag, &end);
+        let end = (4 * popped + 4).to_be_bytes();
+        ranges.memtable.insert(&(4 * popped).to_be_bytes(), tag, &end);
     }
 }
 
 #[test]
 fn skip_ranges_apply_in_both_directions() {
-    let mut counted = Counted::new();
+    let mut fixture = CountingMemtable::new();
     for key in 0..300 {
-        counted.write(key, ValueKind::Put);
+        fixture.write(key, ValueKind::Put);
     }
 
-    counted.seq += 1;
-    let tag = Tag::new(SeqNum(counted.seq), ValueKind::RangeDelete);
+    fixture.seq += 1;
+    let tag = Tag::new(SeqNum(fixture.seq), ValueKind::RangeDelete);
     let end = 250u32.to_be_bytes();
-    counted.memtable.insert(&50u32.to_be_bytes(), tag, &end);
+    fixture.memtable.insert(&50u32.to_be_bytes(), tag, &end);
     for key in (260..300).step_by(2) {
-        counted.write(key, ValueKind::Delete);
+        fixture.write(key, ValueKind::Delete);
     }
 
-    let left: Vec<u32> = (0..50).chain(250..260).chain((261..300).step_by(2)).collect();
+    let live_keys: Vec<u32> = (0..50).chain(250..260).chain((261..300).step_by(2)).collect();
     for _ in 0..3 {
-        let mut cursor = counted.cursor(counted.seq);
+        let mut cursor = fixture.cursor(fixture.seq);
         cursor.seek(&0u32.to_be_bytes()).unwrap();
-        for (at, key) in left.iter().enumerate() {
+        for (at, key) in live_keys.iter().enumerate() {
             assert_eq!(cursor.key(), key.to_be_bytes());
             // Move one step back and forward again.
             cursor.prev().unwrap();
             match at.checked_sub(1) {
                 Some(before) => {
-                    assert_eq!(cursor.key(), left[before].to_be_bytes());
+                    assert_eq!(cursor.key(), live_keys[before].to_be_bytes());
                     cursor.next().unwrap();
                 }
                 None => cursor.seek_to_first().unwrap(),
@@ -187,14 +187,14 @@ fn skip_ranges_apply_in_both_directions() {
 
 #[test]
 fn reverse_scans_seek_past_many_versions_of_a_key() {
-    let mut counted = Counted::new();
-    counted.write(1, ValueKind::Put);
+    let mut fixture = CountingMemtable::new();
+    fixture.write(1, ValueKind::Put);
     for _ in 0..1000 {
-        counted.write(2, ValueKind::Put);
+        fixture.write(2, ValueKind::Put);
     }
 
-    counted.write(3, ValueKind::Put);
-    let mut cursor = counted.cursor(1002);
+    fixture.write(3, ValueKind::Put);
+    let mut cursor = fixture.cursor(1002);
     cursor.seek_to_last().unwrap();
     let mut keys = Vec::new();
     while cursor.valid() {
@@ -203,10 +203,10 @@ fn reverse_scans_seek_past_many_versions_of_a_key() {
     }
 
     assert_eq!(keys, [(3, b"1002".to_vec()), (2, b"1001".to_vec()), (1, b"1".to_vec())]);
-    let moves = counted.moves();
+    let moves = fixture.moves();
     assert!(moves < 40, "{moves} moves");
     // The same for versions that are newer than the reader.
-    let mut cursor = counted.cursor(20);
+    let mut cursor = fixture.cursor(20);
     cursor.seek(&2u32.to_be_bytes()).unwrap();
     assert_eq!(cursor.value().unwrap(), b"20");
     cursor.prev().unwrap();
@@ -217,7 +217,7 @@ fn reverse_scans_seek_past_many_versions_of_a_key() {
     assert!(!cursor.valid(), "the last key is newer than this reader");
     cursor.seek_to_last().unwrap();
     assert_eq!(cursor.value().unwrap(), b"20");
-    let moves = counted.moves();
+    let moves = fixture.moves();
     assert!(moves < 120, "{moves} moves");
 }
 
@@ -225,18 +225,18 @@ fn reverse_scans_seek_past_many_versions_of_a_key() {
 fn many_versions_resolve_identically_in_both_directions() {
     use ValueKind::{Delete, Merge, Put};
     for last in [&[Put][..], &[Delete], &[Merge], &[Merge, Merge], &[Delete, Merge], &[Put, Merge, Merge]] {
-        let mut counted = Counted::new();
-        counted.write(1, Put);
+        let mut fixture = CountingMemtable::new();
+        fixture.write(1, Put);
         for _ in 0..20 {
-            counted.write(2, Put);
+            fixture.write(2, Put);
         }
 
         for kind in last {
-            counted.write(2, *kind);
+            fixture.write(2, *kind);
         }
-        counted.write(3, Put);
-        let walk = |first: fn(&mut Cursor) -> Result<()>, step: fn(&mut Cursor) -> Result<()>| {
-            let mut cursor = counted.cursor(counted.seq);
+        fixture.write(3, Put);
+        let scan = |first: fn(&mut Cursor) -> Result<()>, step: fn(&mut Cursor) -> Result<()>| {
+            let mut cursor = fixture.cursor(fixture.seq);
             first(&mut cursor).unwrap();
             let mut found = Vec::new();
             while cursor.valid() {
@@ -245,8 +245,8 @@ fn many_versions_resolve_identically_in_both_directions() {
             }
             found
         };
-        let forward = walk(Cursor::seek_to_first, Cursor::next);
-        let mut backward = walk(Cursor::seek_to_last, Cursor::prev);
+        let forward = scan(Cursor::seek_to_first, Cursor::next);
+        let mut backward = scan(Cursor::seek_to_last, Cursor::prev);
         backward.reverse();
         assert_eq!(forward, backward, "{last:?}");
         assert_eq!(forward.len(), if last == [Delete] { 2 } else { 3 });
@@ -255,21 +255,21 @@ fn many_versions_resolve_identically_in_both_directions() {
 
 #[test]
 fn reversing_at_the_first_entry_stays_within_bounds() {
-    let mut counted = Counted::new();
-    let range = |counted: &mut Counted, low: u32, high: u32| {
-        counted.seq += 1;
-        let tag = Tag::new(SeqNum(counted.seq), ValueKind::RangeDelete);
-        counted.memtable.insert(&low.to_be_bytes(), tag, &high.to_be_bytes());
+    let mut fixture = CountingMemtable::new();
+    let delete_range = |fixture: &mut CountingMemtable, low: u32, high: u32| {
+        fixture.seq += 1;
+        let tag = Tag::new(SeqNum(fixture.seq), ValueKind::RangeDelete);
+        fixture.memtable.insert(&low.to_be_bytes(), tag, &high.to_be_bytes());
     };
-    range(&mut counted, 0, 6);
-    counted.write(0, ValueKind::Put);
-    counted.write(1, ValueKind::Put);
-    range(&mut counted, 1, 2);
-    counted.write(9, ValueKind::Put);
+    delete_range(&mut fixture, 0, 6);
+    fixture.write(0, ValueKind::Put);
+    fixture.write(1, ValueKind::Put);
+    delete_range(&mut fixture, 1, 2);
+    fixture.write(9, ValueKind::Put);
     let bounds = Bounds::from_range(&(2u32.to_be_bytes()..10u32.to_be_bytes()));
-    let mut cursor = counted.cursor_within(counted.seq, bounds);
+    let mut cursor = fixture.cursor_within(fixture.seq, bounds);
     cursor.seek_to_last().unwrap();
     assert_eq!(cursor.key(), 9u32.to_be_bytes());
     cursor.next().unwrap();
-    assert!(!cursor.valid(), "it stands on {:?}", cursor.key());
+    assert!(!cursor.valid(), "the cursor is still on {:?}", cursor.key());
 }
