@@ -82,8 +82,7 @@ pub use self::parts::gate::{GateEvent, Mark};
 pub(crate) use self::parts::gate::{unless_full, writes_marks};
 pub use self::parts::merge;
 
-/// The modules that the server, the simulator and the fuzz targets use. They are re-exported without their layer
-/// directory.
+/// Modules used by the server, the simulator and the fuzz targets, re-exported without their layer prefix.
 #[doc(hidden)]
 pub use self::{
     core::{integrity, stats},
@@ -203,7 +202,7 @@ pub const REPAIR_PLANTED_BUGS: &[(&str, &str)] = &[
 pub const INGEST_PLANTED_BUGS: &[(&str, &str)] =
     &[("ingests_wake_each_other", "stalled ingests wake each other forever")];
 
-/// Bugs that the simulator can switch on in this layer: name and effect.
+/// Planted bugs, as (name, effect), that the simulator can enable in this layer.
 #[doc(hidden)]
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("manifest_not_synced", "the MANIFEST is written but never synced"),

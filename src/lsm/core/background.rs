@@ -30,7 +30,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(2);
 pub(super) const IDLE: Duration = Duration::from_secs(1);
 
 impl<E: Env> Core<E> {
-    /// Starts the threads.
+    /// Spawns the background threads.
     pub(in crate::lsm) fn start_threads(self: &Arc<Self>) -> Result<()> {
         self.start_thread("aidb-flush", |core| Flusher::new(core).run())?;
         self.start_thread("aidb-log", |core| core.log_thread.run(core))?;
@@ -53,12 +53,12 @@ impl<E: Env> Core<E> {
         Ok(())
     }
 
-    /// Returns true if the threads should end.
+    /// Returns true if the background threads should exit.
     pub(super) fn stopping(&self) -> bool {
         self.closing.load(Ordering::Acquire) || self.halted.load(Ordering::Acquire)
     }
 
-    /// Ends the long sleep of the flush thread. Called after each commit is visible, and for each requested sync.
+    /// Wakes the flush thread if it is dormant. Called whenever a commit becomes visible or a sync is requested.
     #[inline]
     pub(in crate::lsm) fn wake_flusher(&self) {
         if self.is_dormant.load(Ordering::Relaxed) {

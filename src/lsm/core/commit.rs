@@ -2,10 +2,10 @@
 //!
 //! Called by writers on their own threads; there is no writer thread.
 //!
-//! One writer at a time is the leader. It takes the batches that wait behind its own, assigns sequence numbers, and
-//! appends one log record for all of them. Then it inserts them into the memtable, publishes the last sequence number,
-//! passes leadership to the next writer in the queue, and wakes its group. Afterwards each writer that requested
-//! durability waits for the sync of the log, outside every lock, so that one sync serves all waiting writers.
+//! One writer at a time is the leader. It takes the batches queued behind its own, assigns sequence numbers, and
+//! appends one WAL record for all of them. It then inserts them into the memtable, publishes the last sequence number,
+//! hands leadership to the next writer in the queue, and wakes its group. Writers that asked for durability then wait
+//! for the WAL sync without holding any lock, so that one sync serves them all.
 //!
 //! Under contention, the leader hands off leadership before inserting, and its group goes through the
 //! [`pipeline`](super::pipeline).
@@ -55,7 +55,7 @@ use queue::WriterTurn;
 use std::ops::Deref;
 use std::sync::Arc;
 
-/// The name of the leader in errors.
+/// How error messages refer to the leader.
 const LEADER: &str = "the group commit leader";
 
 /// The position of a committed write.
@@ -68,10 +68,10 @@ pub struct CommitInfo {
     pub lsn: Lsn,
 }
 
-/// The operations of a commit.
+/// The operations to commit.
 pub(in crate::lsm) enum Batch {
     Small(WriteBatch),
-    /// A batch that becomes a memtable itself.
+    /// A batch so large that it is sorted and installed as a memtable.
     Large(Arc<SortedBatch>),
 }
 
@@ -86,15 +86,15 @@ impl Deref for Batch {
     }
 }
 
-/// A batch with its conditions.
+/// A batch waiting to be committed.
 pub(in crate::lsm) struct PendingCommit<E: Env> {
     pub(in crate::lsm) batch: Batch,
     pub(in crate::lsm) durability: Durability,
-    /// The condition for the commit.
+    /// A precondition that must hold for the commit to succeed.
     pub(in crate::lsm) check: Option<Box<Validation<E>>>,
 }
 
-/// A commit that readers see, and whose writer has not waited for its sync yet.
+/// A commit that is visible to readers but may not be durable yet.
 pub(crate) struct VisibleCommit {
     info: CommitInfo,
     durability: Durability,
@@ -115,7 +115,7 @@ impl<E: Env> Core<E> {
         self.finish_commit(visible)
     }
 
-    /// Commits a batch that is not empty, without waiting for its sync.
+    /// Commits a non-empty batch without waiting for the WAL sync.
     #[inline]
     pub(in crate::lsm) fn begin_commit(
         &self,
@@ -128,7 +128,7 @@ impl<E: Env> Core<E> {
         Ok(VisibleCommit { info, durability, started })
     }
 
-    /// Commits an empty batch, which only makes earlier commits durable, without waiting for its sync.
+    /// Commits an empty batch without waiting for the WAL sync. Its only effect is to make earlier commits durable.
     pub(in crate::lsm) fn begin_empty_commit(&self, commit: PendingCommit<E>) -> Result<VisibleCommit> {
         let durability = commit.durability;
         self.options.check_durability(durability)?;
@@ -144,8 +144,8 @@ impl<E: Env> Core<E> {
         Ok(commit.info)
     }
 
-    /// Commits a batch that is not empty, and returns once every reader sees it. On the pipelined path, `on_logged` may
-    /// be called earlier, once the batch is in the WAL and only a panic can fail it.
+    /// Commits a non-empty batch, and returns once it is visible. On the pipelined path, `on_logged` may be called
+    /// earlier, as soon as the batch is in the WAL and only a panic could fail it.
     pub(in crate::lsm) fn make_visible(
         &self,
         mut commit: PendingCommit<E>,
@@ -165,7 +165,7 @@ impl<E: Env> Core<E> {
             batch.set_time(self.clock.now(&self.env))?;
         }
 
-        // Sort before joining the queue, so that no other writer waits for it.
+        // Sort before joining the queue, so that the sort does not delay other writers.
         if let Batch::Small(batch) = &mut commit.batch
             && batch.bytes() >= self.large_batch_bytes()
         {
@@ -177,8 +177,8 @@ impl<E: Env> Core<E> {
 
         let mut queue = self.queue.lock();
         if !is_timed && !commit.batch.merged().is_empty() && self.clock.is_used() {
-            // The engine's first expiring value may be in the queue by now, and below these operands. They need their
-            // commit time.
+            // The engine's first value with a TTL may have been queued since the check above. These operands could be
+            // merged onto it, so they need a timestamp after all.
             drop(queue);
             let mut batch = WriteBatch::clone(&commit.batch);
             batch.set_time(self.clock.now(&self.env))?;
@@ -226,14 +226,14 @@ impl<E: Env> Core<E> {
         Ok(())
     }
 
-    /// Returns the size from which a batch becomes a memtable itself.
+    /// Returns the size at which a batch is installed as a memtable instead of being inserted into one.
     #[inline]
     fn large_batch_bytes(&self) -> usize {
         let share_bytes = self.budget().map_or(usize::MAX, |budget| budget.active_memtable_bytes() as usize);
         self.options.memtable_bytes.min(share_bytes) / 2
     }
 
-    /// Commits a group that begins with `leader_commit`, and gives each of its writers a turn.
+    /// Commits a group starting with `leader_commit`, and wakes each follower.
     fn lead(
         &self,
         leader_commit: &PendingCommit<E>,
@@ -272,7 +272,7 @@ impl<E: Env> Core<E> {
         inserted.map(|()| CommitInfo { seq, lsn })
     }
 
-    /// Waits for the sync of a commit, if one was requested. Its group has done everything else.
+    /// Waits for the WAL sync if `durability` requires it. The group commit has already satisfied the weaker modes.
     pub(in crate::lsm) fn make_durable(&self, info: CommitInfo, durability: Durability) -> Result<()> {
         if durability != Durability::Sync {
             return Ok(());
@@ -311,7 +311,7 @@ impl<E: Env> Core<E> {
         self.with_leadership(|| action(&mut self.leader.lock()))
     }
 
-    /// As [`run_as_leader`](Self::run_as_leader), but returns `None` at once if there is a leader.
+    /// Like [`run_as_leader`](Self::run_as_leader), but returns `None` instead of waiting for the current leader.
     pub(super) fn try_run_as_leader<T>(&self, action: impl FnOnce(&mut Leader<E>) -> T) -> Option<T> {
         if !self.queue.lock().try_lead() {
             return None;
@@ -321,7 +321,7 @@ impl<E: Env> Core<E> {
         Some(self.with_leadership(|| action(&mut self.leader.lock())))
     }
 
-    /// Runs `body` as the leader, and passes leadership on in every case.
+    /// Runs `body` as the leader and then hands off leadership, even if `body` panics.
     fn with_leadership<T>(&self, body: impl FnOnce() -> T) -> T {
         let on_panic = |panic: &str| {
             // Poison the engine first, so that the next leader commits nothing.
@@ -348,7 +348,7 @@ fn depends_on_time(batch: &WriteBatch) -> bool {
     batch.expires() || !batch.merged().is_empty()
 }
 
-/// Returns the sequence number of the last operation of `batch`, which follows `before`.
+/// Returns the last sequence number in `batch`, given that its first is `before + 1`.
 fn last_seq_in(batch: &WriteBatch, before: SeqNum) -> SeqNum {
     SeqNum(before.0 + batch.len() as u64)
 }

@@ -51,7 +51,7 @@ const GAIN_MIN: u64 = 2;
 /// For every this many table lookups in a check, one later check is skipped, up to a limit.
 const READS_PER_CHECK: u64 = 64;
 const PAUSED_CHECKS_MAX: u64 = 4;
-/// Space for one edit of the MANIFEST, unless keys are very long or tables very numerous.
+/// Enough space for one MANIFEST edit, unless it has very long keys or very many tables.
 const EDIT_BYTES: u64 = 4 << 10;
 
 /// A range delete only forces a memtable switch below this many immutable memtables, since reads search them all.
@@ -60,7 +60,7 @@ const IMMUTABLE_MEMTABLES_MAX: usize = 16;
 /// Tracks whether the disk is full, and owns the reserve file.
 pub(in crate::lsm) struct SpaceMonitor<E: Env> {
     pub(in crate::lsm) reserve: Reserve<E>,
-    /// A write found no space, and no flush has succeeded since.
+    /// Set when a write runs out of space, and cleared by the next successful flush.
     is_full: AtomicBool,
 }
 
@@ -69,7 +69,7 @@ impl<E: Env> SpaceMonitor<E> {
         SpaceMonitor { reserve: Reserve::open(env, dir), is_full: AtomicBool::new(false) }
     }
 
-    /// Records whether a write found no space.
+    /// Marks the disk as full if `result` is an out-of-space error.
     pub(in crate::lsm) fn note<T>(&self, result: &Result<T>) {
         if matches!(result, Err(error) if *error.kind() == ErrorKind::NoSpace) {
             self.is_full.store(true, Ordering::Release);
@@ -80,7 +80,7 @@ impl<E: Env> SpaceMonitor<E> {
         self.is_full.load(Ordering::Acquire)
     }
 
-    /// Called after a table was flushed and the log before it truncated.
+    /// Leaves full-disk mode. Called after a flush has succeeded and truncated the WAL.
     pub(in crate::lsm) fn flushed(&self, log: &Log<E>) {
         if self.is_full.swap(false, Ordering::AcqRel) {
             log.release_space();
@@ -99,14 +99,15 @@ impl<E: Env> SpaceMonitor<E> {
         }
     }
 
-    /// Returns how many full memtables of a keyspace are flushed together, oldest first.
+    /// Returns how many of the keyspace's oldest immutable memtables to flush into one table.
     pub(super) fn memtables_to_flush(&self, tree_state: &TreeState<E>) -> usize {
         let has_ranges = |full: &Arc<ImmutableMemtable>| full.memtable.has_ranges();
         let last = if self.is_full() { tree_state.immutables.iter().rposition(has_ranges) } else { None };
         last.unwrap_or(0) + 1
     }
 
-    /// Creates table `number` at `path`. If the device is full and the table `frees_space`, it overwrites the reserve.
+    /// Creates table `number` at `path`. If the disk is full and `frees_space` is set, the table overwrites the
+    /// reserve.
     pub(super) fn create_table(
         &self,
         core: &Core<E>,
@@ -128,13 +129,13 @@ impl<E: Env> SpaceMonitor<E> {
         TableBuilder::create(&core.env, path, number, options)
     }
 
-    /// Ensures space for an edit of the MANIFEST, before its table takes the rest of the reserve.
+    /// Preallocates space for a table's MANIFEST edit, before the table consumes the rest of the reserve.
     fn make_room_in_manifest(&self, core: &Core<E>) -> Result<()> {
         let mut manifest = core.manifest.lock();
         self.with_reserve(|| if manifest.is_unusable() { Ok(()) } else { manifest.make_room(EDIT_BYTES) })
     }
 
-    /// Returns true if the memtable of `keyspace` must be flushed even if there are already too many full ones.
+    /// Returns true if the active memtable must be switched even if `keyspace` already has too many immutable ones.
     pub(super) fn must_flush_for_space(&self, state: &State<E>, keyspace: u32) -> bool {
         self.is_full() && state.trees.get(&keyspace).is_some_and(|tree_state| tree_state.memtable.entries.has_ranges())
     }
@@ -146,12 +147,12 @@ impl<E: Env> SpaceMonitor<E> {
     }
 }
 
-/// The flush thread's search for memtables that free space once they are in a table.
+/// State for the flush thread's periodic search for memtables that would free space if flushed.
 #[derive(Default)]
 pub(super) struct SpaceSearch {
-    /// The newest commit at the last complete check of all memtables.
+    /// The visible sequence number when all memtables were last fully examined.
     examined_seq: SeqNum,
-    /// The newest commit at the last check.
+    /// The visible sequence number at the last check.
     last_seq: SeqNum,
     /// Number of checks so far.
     checks: usize,
@@ -159,17 +160,17 @@ pub(super) struct SpaceSearch {
     paused_checks: u64,
 }
 
-/// An active memtable with entries, and the tables below it.
+/// A non-empty active memtable and the tables below it.
 struct Candidate<E: Env> {
     keyspace: u32,
     memtable: AnyMemtable,
     version: Arc<Version<E>>,
 }
 
-/// One check of all memtables.
+/// State for one check across all memtables.
 struct SpaceCheck {
     room: DiskSpace,
-    /// There was no commit since the last check.
+    /// Whether nothing was committed since the last check.
     is_idle: bool,
     /// Whether to examine point entries as well as range tombstones.
     reads_entries: bool,
@@ -179,7 +180,8 @@ struct SpaceCheck {
 }
 
 impl SpaceSearch {
-    /// Switches the memtables that free space. It does not wait for a commit leader, but tries again at the next call.
+    /// Switches any memtables that would free space if flushed. If there is a commit leader, leaves that to the next
+    /// call instead of waiting.
     pub(super) fn switch_memtables<E: Env>(&mut self, core: &Core<E>) {
         let visible = core.visible();
         let room = core.room();
@@ -193,7 +195,7 @@ impl SpaceSearch {
 
         let entries: usize = candidates.iter().map(|candidate| candidate.memtable.len()).sum();
         let is_due = if is_idle {
-            // All entries are examined only once between two writes.
+            // Do not examine the entries again until something is written.
             self.examined_seq != visible
         } else {
             self.checks.is_multiple_of(1 + entries / ENTRIES_PER_CHECK)
@@ -203,8 +205,8 @@ impl SpaceSearch {
         planted!(core.env, "space_waits_for_idle" => let reads_entries = reads_entries && is_idle);
         let threshold_bytes = core.env.limit("lsm.space_worth", FREED_BYTES_MIN);
 
-        // Count the device as full early. Otherwise later writes would take the last space, and join the table that has
-        // to fit into the reserve.
+        // Treat the disk as full early. Otherwise later writes would use up the remaining space and enlarge the table
+        // that must fit in the reserve.
         let with_ranges = candidates.iter().filter(|candidate| candidate.memtable.has_ranges());
         let largest_bytes = with_ranges.map(|candidate| candidate.memtable.bytes() as u64).max().unwrap_or(0);
         if largest_bytes >= FREED_BYTES_MIN
@@ -247,7 +249,7 @@ fn candidates<E: Env>(core: &Core<E>) -> Vec<Candidate<E>> {
 }
 
 impl SpaceCheck {
-    /// Returns true if a flush of `candidate` frees enough of the log, or of the tables below it.
+    /// Returns true if flushing `candidate` would free enough WAL or table space.
     fn is_worth_flushing<E: Env>(&mut self, space: &SpaceMonitor<E>, candidate: &Candidate<E>) -> bool {
         let Candidate { memtable, version, .. } = candidate;
         if self.room.wants_flush_of(memtable.bytes() as u64) || (memtable.has_ranges() && space.is_full()) {

@@ -43,26 +43,26 @@ const RESERVE_DIVISOR: u64 = 8;
 /// An effectively unlimited compaction size, which the simulator can lower.
 const COMPACTION_BYTES_MAX: u64 = 1 << 44;
 
-/// One measurement of the disk.
+/// A free space measurement and the limits derived from it.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::lsm) struct DiskSpace {
     pub(in crate::lsm) reserve_bytes: u64,
-    /// The free bytes beyond the reserve.
+    /// Free space in excess of the reserve.
     writable_bytes: u64,
     /// Free bytes left after a flush and a compaction step. Less than `writable_bytes` only if a file or the memtables
     /// exceed their share of the reserve.
     spare_bytes: u64,
-    /// The bytes that an export may take. It leaves room beyond the reserve for concurrent writes and their flush.
+    /// How much space an export may use while leaving room for concurrent writes and their flush.
     #[cfg_attr(not(feature = "command"), expect(dead_code, reason = "only the server exports"))]
     pub(in crate::lsm) export_bytes: u64,
     /// The size at which the memtables are flushed, so that they and their tables fit the reserve.
     unflushed_bytes_max: u64,
-    /// The reserve has room for the tables of all memtables.
+    /// Whether the reserve is large enough to flush all memtables.
     covers_memtables: bool,
     slack_bytes: u64,
-    /// Tables and blob files of all keyspaces.
+    /// Total size of all tables and blob files.
     stored_bytes: u64,
-    /// The bytes that running compactions may write together.
+    /// Limit on the combined output of running compactions.
     pub(in crate::lsm) compaction_bytes: u64,
     /// Maximum size of a compaction output file.
     pub(in crate::lsm) file_bytes_max: u64,
@@ -111,14 +111,14 @@ impl DiskSpace {
         }
     }
 
-    /// Returns the garbage that the disk can afford in a keyspace of `stored_bytes`.
+    /// Returns how much garbage a keyspace of the given size may keep.
     pub(in crate::lsm) fn garbage_bytes_max(self, stored_bytes: u64) -> u64 {
         let total_limit = self.spare_bytes.saturating_mul(2).max(self.slack_bytes / 2);
         let share = stored_bytes as f64 / self.stored_bytes.max(stored_bytes).max(1) as f64;
         (total_limit as f64 * share) as u64
     }
 
-    /// Returns true if memtables of `bytes` should be flushed before they are full, to free their log or to fit the
+    /// Returns true if memtables totaling `bytes` should be flushed early, to free WAL space or stay within the
     /// reserve.
     pub(super) fn wants_flush_of(self, bytes: u64) -> bool {
         let is_large_for_tight_disk = self.is_tight && bytes >= (self.slack_bytes / 2).max(self.spare_bytes / 4);
@@ -145,7 +145,7 @@ impl Default for DiskSpaceGauge {
 }
 
 impl DiskSpaceGauge {
-    /// Returns the last measurement of the disk.
+    /// Returns the latest measurement.
     pub(super) fn last<E: Env>(&self, env: &E) -> DiskSpace {
         let room = *self.last.lock();
         let bytes_max = env.limit("lsm.compaction_room", COMPACTION_BYTES_MAX);
@@ -157,7 +157,7 @@ impl DiskSpaceGauge {
         Arc::clone(&self.is_nearly_full)
     }
 
-    /// Measures the disk of `dir`, for an engine with the data that `memory` has counted.
+    /// Measures the free space in `dir`, taking the engine's data sizes from `memory`.
     pub(super) fn measure<E: Env>(&self, env: &E, dir: &Path, memory: &MemoryAccount) -> DiskSpace {
         let sizes = memory.sizes();
         let unflushed_bytes = sizes.full_memtable_bytes + memory.active_memtable_bytes();
@@ -173,12 +173,12 @@ impl DiskSpaceGauge {
         room
     }
 
-    /// Keeps a measurement, and raises or lowers the flag.
+    /// Stores a measurement and updates the nearly-full flag.
     fn record(&self, room: DiskSpace, unflushed_bytes: u64) {
         let mut last = self.last.lock();
         *last = room;
 
-        // Active memtables count as empty until the commit leader has summed them up.
+        // Ignore a size of zero, which may just mean that the commit leader has not measured the memtables yet.
         if room.covers_memtables && unflushed_bytes > 0 {
             self.has_covered_memtables.store(true, Ordering::Relaxed);
         }

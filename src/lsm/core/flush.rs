@@ -1,6 +1,6 @@
-//! Flush: a full memtable becomes a table of level 0.
+//! Flushes immutable memtables to L0 tables.
 //!
-//! One thread flushes, oldest memtable first. So the tables always hold a prefix in commit order.
+//! A single thread flushes memtables oldest first, so the tables always hold a prefix of the commits.
 //!
 //! 1. The log is synced up to the memtable's end, because the MANIFEST must not refer to a position after the durable
 //!    log.
@@ -10,7 +10,7 @@
 //!    new table.
 //! 4. The log before that position is truncated.
 //!
-//! On a full device several memtables of a keyspace are flushed to one table, see [`disk_full`](super::disk_full).
+//! On a full disk, several memtables may be flushed into one table; see [`disk_full`](super::disk_full).
 //!
 //! A failure up to step 2 changes nothing. The flush is retried with backoff, or immediately on request.
 
@@ -32,11 +32,11 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-/// Entries between two checks whether the engine is closing.
+/// How many entries to process between checks for shutdown.
 const ENTRIES_BETWEEN_CHECKS: u64 = 256;
 
 impl<E: Env> Core<E> {
-    /// Switches the memtable of `keyspace`, or of each one, and waits until they are tables.
+    /// Flushes `keyspace`, or all keyspaces if it is `None`, and waits for that to finish.
     #[inline(never)]
     pub(in crate::lsm) fn flush_and_wait(&self, keyspace: Option<u32>) -> Result<()> {
         self.check_caller()?;
@@ -54,7 +54,7 @@ impl<E: Env> Core<E> {
         self.wait_for_flushes(keyspace)
     }
 
-    /// Waits until every current full memtable, of `keyspace` or of all keyspaces, is a table.
+    /// Waits until the memtables now queued in `keyspace`, or in all keyspaces if it is `None`, have been flushed.
     pub(in crate::lsm) fn wait_for_flushes(&self, keyspace: Option<u32>) -> Result<()> {
         let mut state = self.state.lock();
         let newest =
@@ -83,14 +83,14 @@ impl<E: Env> Core<E> {
 pub(super) struct FlushJob<'a, E: Env> {
     core: &'a Core<E>,
     tree: &'a Arc<Tree<E>>,
-    /// The memtables, oldest first, and the number of their entries.
+    /// The memtables to flush, oldest first.
     full: &'a [Arc<ImmutableMemtable>],
     entries: u64,
     started: Mono,
 }
 
 impl<E: Env> FlushJob<'_, E> {
-    /// Flushes `full`, the oldest full memtables of `tree`, to one table.
+    /// Flushes `full`, which must be the oldest memtables in `tree`, into one table.
     pub(super) fn run(core: &Core<E>, tree: &Arc<Tree<E>>, full: &[Arc<ImmutableMemtable>]) -> Result<()> {
         assert!(full.iter().all(|full| !full.memtable.is_empty()), "an empty memtable was queued for its flush");
         let started = core.env.now();
@@ -107,7 +107,7 @@ impl<E: Env> FlushJob<'_, E> {
         flushed.map(|_| ())
     }
 
-    /// Returns the length of the table, or 0 if the keyspace was dropped meanwhile.
+    /// Returns the number of bytes written, or 0 if the keyspace was dropped during the flush.
     fn flush_to_table(&self) -> Result<u64> {
         let FlushJob { core, tree, full, entries, started } = *self;
         let end = full.last().expect("a flush has at least one memtable").end;
@@ -160,7 +160,7 @@ impl<E: Env> FlushJob<'_, E> {
         };
 
         let installed = core.install(change, |_| {
-            // Count the flush before its waiters continue, because they may read the counters.
+            // Update the counters before waking any waiters, which may read them.
             core.counters.flushes.add(1);
             core.counters.flush_bytes.add(bytes);
             core.counters.levels[0].rewritten(bytes, bytes, bytes);
@@ -179,7 +179,7 @@ impl<E: Env> FlushJob<'_, E> {
         Ok(bytes)
     }
 
-    /// Writes table `number` and its file of `values`, durably.
+    /// Writes and syncs table `number` and its blob files.
     fn write_files(&self, number: u64, values: &mut Separator<'_, E>) -> Result<Table<E>> {
         let FlushJob { core, full, .. } = *self;
         let written = self.write_table(number, values)?;
@@ -224,7 +224,7 @@ impl<E: Env> FlushJob<'_, E> {
 
         let mut iter = match full {
             [only] => only.memtable.iter(),
-            // Newest first.
+            // The merging iterator expects the newest source first.
             _ => Box::new(MergingIterator::new(full.iter().rev().map(|full| full.memtable.iter()).collect())),
         };
         let mut entries_read = 0u64;
@@ -257,7 +257,7 @@ impl<E: Env> FlushJob<'_, E> {
     }
 }
 
-/// Writes an entry to a table, with its value in the blob file if it is large, and records what the entry hides.
+/// Adds an entry to the table, moving a large value to a blob file and updating the shadowed bytes estimate.
 fn add<E: Env>(
     builder: &mut TableBuilder<E>,
     values: &mut Separator<'_, E>,
@@ -269,7 +269,7 @@ fn add<E: Env>(
     builder.add(key, tag, value)
 }
 
-/// Returns the number of `keyspace` as a range, or all numbers.
+/// Returns the range containing only `keyspace`, or all keyspace IDs if it is `None`.
 fn keyspace_range(keyspace: Option<u32>) -> RangeInclusive<u32> {
     keyspace.map_or(0..=u32::MAX, |keyspace| keyspace..=keyspace)
 }

@@ -14,12 +14,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// After this many idle rounds in a row the thread has done all that it can. It then sleeps for [`DORMANT_TIMEOUT`], or
-/// until the next write.
+/// Number of consecutive idle rounds after which there is nothing left to free. The thread then sleeps for
+/// [`DORMANT_TIMEOUT`] or until the next write.
 const IDLE_ROUNDS: u32 = 8;
 const DORMANT_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// A keyspace, and its oldest full memtables, which are flushed to one table.
+/// A keyspace and the immutable memtables to flush into its next table.
 type NextFlush<E> = (Arc<Tree<E>>, Vec<Arc<ImmutableMemtable>>);
 
 /// The state of the flush thread.
@@ -43,7 +43,7 @@ impl<'a, E: Env> Flusher<'a, E> {
                     self.backoff = RetryBackoff::FIRST;
                     core.state.lock().flush_error = None;
 
-                    // Otherwise the memtables would count as held by a reader.
+                    // Drop the memtables first, or they would be counted as pinned by a reader.
                     drop(full);
                     core.purge_obsolete();
                     core.write_deferred_marker();
@@ -56,7 +56,7 @@ impl<'a, E: Env> Flusher<'a, E> {
         }
     }
 
-    /// Passes the `error` of a flush on to its waiters, and pauses until one of them asks for another attempt.
+    /// Reports a flush error to any waiters, then sleeps until the backoff ends or one of them requests a retry.
     fn handle_error(&mut self, error: Error) {
         let core = self.core;
         core.env.reached("lsm.flush_failed");
@@ -69,7 +69,7 @@ impl<'a, E: Env> Flusher<'a, E> {
         self.backoff.sleep(core, core.state.lock(), |state| state.flush_error.is_none());
     }
 
-    /// Waits for full memtables to flush; `None` ends the thread.
+    /// Waits until there is something to flush. Returns `None` if the thread should exit.
     fn next_flush(&mut self) -> Option<NextFlush<E>> {
         let core = self.core;
         let mut state = core.state.lock();
@@ -96,8 +96,8 @@ impl<'a, E: Env> Flusher<'a, E> {
             }
             last_seq = visible;
 
-            // The flag is set one round before the long sleep. So a commit sees the flag, or this thread sees the
-            // commit.
+            // Set the flag one round before the long sleep, so that either a commit sees the flag or this thread sees
+            // the commit.
             core.is_dormant.store(idle_rounds >= IDLE_ROUNDS, Ordering::Relaxed);
             let timeout = if idle_rounds > IDLE_ROUNDS { DORMANT_TIMEOUT } else { IDLE };
             let has_timed_out = core.work.wait_for(&mut state, timeout);
@@ -116,7 +116,7 @@ impl<'a, E: Env> Flusher<'a, E> {
         let core = self.core;
         core.chunks.trim();
         if !core.options.wal {
-            // The caller frees its own log some time after the flush that took the reserve.
+            // A flush may have consumed the reserve, and space only returns once the caller truncates its own log.
             core.space.reserve.fill();
         }
 
@@ -129,7 +129,7 @@ impl<'a, E: Env> Flusher<'a, E> {
         });
 
         core.write_deferred_marker();
-        // A failure poisons the log, and the next write returns it.
+        // Ignore the result, because a failure poisons the WAL and the next write reports it.
         let _ = core.check_log_result(core.log.mark());
 
         // Ignore the result: a full disk is harmless here, and other failures poison the engine.

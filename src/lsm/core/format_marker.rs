@@ -9,7 +9,8 @@ use crate::lsm::parts::gate::{GateEvent, Mark};
 use crate::planted;
 
 impl<E: Env> Core<E> {
-    /// Prepares the directory for data with this `need`; see [`Engine::require`](crate::Engine::require).
+    /// Enables the format feature `need`, writing a marker if necessary. See
+    /// [`Engine::require`](crate::Engine::require).
     pub(in crate::lsm) fn require(&self, need: Need<'_>) -> Result<()> {
         self.env.observe(&GateEvent::Needs(need.release));
         if self.gate.admit(&self.dir, need)? { self.write_format_marker(need) } else { Ok(()) }
@@ -20,7 +21,7 @@ impl<E: Env> Core<E> {
         planted!(self.env, "gate_mark_not_written" => return Ok(()));
         let mut manifest = self.manifest.lock();
         self.check_running()?;
-        // Another thread may have written it meanwhile.
+        // Check again, because another thread may have written the marker while we waited for the lock.
         if !self.gate.admit(&self.dir, need)? {
             return Ok(());
         }

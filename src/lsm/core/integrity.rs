@@ -1,4 +1,4 @@
-//! [`IntegrityReport`]: the result of a full check of an engine's files.
+//! Verifies all of an engine's files and produces an [`IntegrityReport`].
 //!
 //! Runs on the caller's thread. Flushes and compactions wait while the directory is compared. Tables are read without a
 //! lock, bypassing the cache.
@@ -17,11 +17,11 @@ use std::fmt;
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct IntegrityReport {
-    /// Tables that were read completely.
+    /// Number of tables verified.
     pub tables: u64,
-    /// Entries in these tables.
+    /// Number of entries in the verified tables.
     pub entries: u64,
-    /// Bytes of these tables.
+    /// Total size of the verified tables, in bytes.
     pub bytes: u64,
     /// Values read from blob files.
     pub values: u64,
@@ -68,7 +68,7 @@ impl fmt::Display for IntegrityReport {
 }
 
 impl<E: Env> Version<E> {
-    /// Reads every table, and every value that it refers to. An error of `check_cancelled` ends the check early.
+    /// Reads every table and referenced blob. Stops early if `check_cancelled` returns an error.
     pub(in crate::lsm) fn verify(
         &self,
         report: &mut IntegrityReport,
@@ -103,7 +103,8 @@ pub(in crate::lsm) struct IntegrityCheck<'a, E: Env> {
 }
 
 impl<E: Env> IntegrityCheck<'_, E> {
-    /// Checks the directory against the version, the version against its rules, and every block of every table.
+    /// Checks that the directory matches the current versions, that no tables overlap illegally, and that every block
+    /// is intact.
     pub(in crate::lsm) fn run(core: &Core<E>) -> Result<IntegrityReport> {
         core.check_open()?;
         core.purge_obsolete();

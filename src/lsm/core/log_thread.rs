@@ -8,12 +8,12 @@ use crate::env::{Condvar, Env, EnvCondvar, Mono, Underway};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Unsynced bytes of log at which the thread syncs, so that a later roll has little to wait for.
+/// The thread syncs the WAL once this many bytes are unsynced, so that the next segment roll is quick.
 const UNSYNCED_BYTES_MAX: u64 = 2 << 20;
 
 /// State shared with the WAL thread.
 pub(in crate::lsm) struct LogThread<E: Env> {
-    /// The log has grown since the thread last checked it. Changed under the state lock.
+    /// Whether the WAL has grown since the thread last checked. Only changed under the state lock.
     has_grown: AtomicBool,
     /// Signaled when there may be work. Used with the state lock.
     work: Condvar<E>,
@@ -32,7 +32,7 @@ impl<E: Env> LogThread<E> {
         self.underway.age(now)
     }
 
-    /// Makes the thread check the log.
+    /// Tells the thread that the WAL has grown.
     pub(super) fn note_growth(&self, core: &Core<E>) {
         let state = core.state.lock();
         self.has_grown.store(true, Ordering::Relaxed);
@@ -44,7 +44,7 @@ impl<E: Env> LogThread<E> {
         self.work.notify_all();
     }
 
-    /// Works until the engine stops.
+    /// Runs the WAL thread until the engine stops.
     pub(super) fn run(&self, core: &Core<E>) {
         while self.wait_for_growth(core) {
             let result = self.underway.during(core.env.now(), || work_ahead(core));
@@ -58,7 +58,7 @@ impl<E: Env> LogThread<E> {
         }
     }
 
-    /// Waits until the log has grown; returns false if the thread should end.
+    /// Waits for the WAL to grow. Returns false if the thread should exit.
     fn wait_for_growth(&self, core: &Core<E>) -> bool {
         let mut state = core.state.lock();
         while !core.stopping() {
@@ -78,7 +78,7 @@ fn work_ahead<E: Env>(core: &Core<E>) -> Result<()> {
         log.prepare_spare()?;
     }
 
-    // Read the two positions in this order, because the end may grow meanwhile.
+    // Read `durable` first, so that it cannot be ahead of `end`.
     let durable = log.durable();
     let end = log.end();
     if end.0 - durable.0 >= UNSYNCED_BYTES_MAX {

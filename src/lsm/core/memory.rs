@@ -1,4 +1,4 @@
-//! [`MemoryAccount`]: keeps the memory of an engine within its [`Budget`].
+//! [`MemoryAccount`] keeps an engine's memory usage within its [`Budget`].
 //!
 //! - The commit leader periodically totals the active memtables and switches the largest if they exceed their share.
 //!   So do a budget change and the idle flush thread, because there may be no further writes.
@@ -28,21 +28,21 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// Tables whose index and filter are in partitions.
+/// The format feature required for partitioned indexes and filters.
 const PARTITIONS: Need<'static> = Need { release: Release::V0_2_0, feature: "partitioned-indexes" };
-/// The cache grows for partitions in steps of this size.
+/// Cache space for partitions is added in steps of this size.
 const PARTITION_STEP_BYTES: u64 = 1 << 20;
 
 /// Size totals for one keyspace or for the whole engine.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::lsm) struct Sizes {
     pub(super) full_memtable_bytes: u64,
-    /// Tables and blob files.
+    /// Total size of the tables and blob files.
     pub(super) stored_bytes: u64,
     /// Index and filter memory of unpartitioned tables, in total and below level 0.
     unpartitioned_bytes: u64,
     unpartitioned_bytes_below: u64,
-    /// The memory of all partitions, if they were loaded.
+    /// How much memory it would take to load every partition.
     partition_bytes: u64,
     /// Size of the largest table or blob file, counting only live blob bytes.
     pub(super) largest_file_bytes: u64,
@@ -64,7 +64,7 @@ impl Sizes {
         }
     }
 
-    /// Replaces the part of one keyspace in the sums.
+    /// Updates the totals after one keyspace's sizes have changed from `old` to `new`.
     pub(super) fn replace(&mut self, old: Sizes, new: Sizes) {
         self.full_memtable_bytes = self.full_memtable_bytes - old.full_memtable_bytes + new.full_memtable_bytes;
         self.stored_bytes = self.stored_bytes - old.stored_bytes + new.stored_bytes;
@@ -75,17 +75,17 @@ impl Sizes {
     }
 }
 
-/// Returns the memory of the indexes and filters of those `tables` that are whole.
+/// Returns the index and filter memory used by the unpartitioned tables among `tables`.
 pub(super) fn unpartitioned_bytes<'t, E: Env>(tables: impl IntoIterator<Item = &'t Arc<Table<E>>>) -> u64 {
     tables.into_iter().filter(|table| !table.is_partitioned()).map(|table| table.pinned_bytes()).sum()
 }
 
-/// The budget and its use, for threads without the state lock.
+/// The memory budget and current usage, readable without the state lock.
 #[derive(Default)]
 pub(in crate::lsm) struct MemoryAccount {
     /// The memory budget, or 0 if there is none.
     budget_bytes: AtomicU64,
-    /// The size of the cache for blocks, if the budget allows it.
+    /// The configured block cache size, which the budget may reduce.
     wanted_cache_bytes: AtomicU64,
     /// The part of the cache that partitions do not need.
     spare_cache_bytes: AtomicU64,
@@ -95,7 +95,7 @@ pub(in crate::lsm) struct MemoryAccount {
     active_memtable_bytes: AtomicU64,
     /// Flushed memtables that readers still hold.
     held_memtable_bytes: AtomicU64,
-    /// The engine belongs to a cluster that may have nodes of an earlier release.
+    /// Whether the engine is part of a cluster in which some nodes may run an older release.
     has_older_peers: AtomicBool,
     /// Updated whenever a tree changes. The lock is never held during an `Env` operation.
     sizes: Mutex<Sizes>,
@@ -119,7 +119,7 @@ impl MemoryAccount {
         *self.sizes.lock() = sizes;
     }
 
-    /// Returns the budget of an engine with these `options`.
+    /// Returns the current budget, if there is one.
     #[inline]
     fn budget(&self, options: &Options) -> Option<Budget> {
         match self.budget_bytes.load(Ordering::Relaxed) {
@@ -136,12 +136,12 @@ impl MemoryAccount {
         self.wanted_cache_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// Sets the memory that the engine's owner takes from the budget.
+    /// Sets how much of the budget the embedding application is using.
     pub(in crate::lsm) fn charge(&self, bytes: u64) {
         self.charged_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// Sets whether the cluster may have nodes of an earlier release, and returns whether that has changed.
+    /// Sets whether any cluster node may run an older release. Returns true if the value changed.
     pub(in crate::lsm) fn set_has_older_peers(&self, has_older_peers: bool) -> bool {
         self.has_older_peers.swap(has_older_peers, Ordering::Relaxed) != has_older_peers
     }
@@ -159,7 +159,7 @@ impl MemoryAccount {
         self.active_memtable_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// Records that a memtable of `bytes` is no longer active. Only the leader calls it.
+    /// Subtracts a switched memtable from the active total. Only the commit leader may call this.
     pub(super) fn note_switched(&self, bytes: u64) {
         self.set_active_memtable_bytes(self.active_memtable_bytes().saturating_sub(bytes));
     }
@@ -188,25 +188,25 @@ impl MemoryAccount {
         self.spare_cache_bytes.store(spare_bytes.min(wanted_bytes), Ordering::Relaxed);
     }
 
-    /// Returns the budget, if new tables may have partitions.
+    /// Returns the budget, or `None` if new tables must not be partitioned.
     fn budget_for_partitions<E: Env>(&self, core: &Core<E>) -> Option<Budget> {
         planted!(core.env, "memory_indexes_stay_whole" => return None);
         let is_compatible = core.options.compatible_with.is_none_or(|limit| limit >= PARTITIONS.release);
-        // The flush that frees a full disk must not need a new MANIFEST.
+        // Writing a format marker takes a new MANIFEST, which could block the flush that frees a full disk.
         let may_write_marker = !self.has_older_peers.load(Ordering::Relaxed) && !core.space.is_full();
         let is_allowed = is_compatible && (may_write_marker || core.gate.has_mark_of(PARTITIONS.release));
         if is_allowed { self.budget(&core.options) } else { None }
     }
 
-    /// Sets the size at which a new table of level 0 gets partitions.
+    /// Sets the index size above which a new L0 table is partitioned.
     pub(super) fn plan_l0_index<E: Env>(&self, core: &Core<E>, builder: &mut TableBuilder<E>) {
         let Some(budget) = self.budget_for_partitions(core) else { return };
         let share = core.env.limit("lsm.whole_indexes", budget.unpartitioned_bytes());
         builder.partition_above(share.saturating_sub(self.sizes().unpartitioned_bytes) as usize);
     }
 
-    /// Sets the size at which a new table of a lower level gets partitions. `replaced_bytes` and `written_bytes` are
-    /// the unpartitioned index memory of the job's inputs and of its outputs so far.
+    /// Sets the index size above which a new table below L0 is partitioned. `replaced_bytes` and `written_bytes` are
+    /// the unpartitioned index memory in the job's inputs and in its outputs so far.
     pub(in crate::lsm) fn plan_index_below<E: Env>(
         &self,
         core: &Core<E>,
@@ -225,8 +225,7 @@ impl MemoryAccount {
         builder.partition_above(available_bytes.min(bytes_max) as usize);
     }
 
-    /// Returns true if the whole tables of `sizes` take too much of the budget, and a rewrite would give them
-    /// partitions.
+    /// Returns true if unpartitioned tables use too much of the budget and rewriting would partition them.
     pub(super) fn wants_rewrite<E: Env>(&self, core: &Core<E>, sizes: Sizes) -> bool {
         self.budget_for_partitions(core)
             .is_some_and(|budget| sizes.unpartitioned_bytes > budget.unpartitioned_bytes_tolerated())
@@ -239,7 +238,7 @@ impl<E: Env> Core<E> {
         self.memory.budget(&self.options)
     }
 
-    /// Returns the options of a keyspace with these overrides, under the present budget.
+    /// Returns the engine's options with `overrides` applied, scaled to the current budget.
     pub(in crate::lsm) fn options_with(&self, overrides: &KeyspaceOptions) -> Options {
         let memory_bytes = self.budget().map(|budget| budget.bytes as usize);
         Options { memory_bytes, ..overrides.over(&self.options) }.within_budget()
@@ -259,7 +258,8 @@ impl<E: Env> Core<E> {
         builder.finish()
     }
 
-    /// Wakes the compactions if whole tables have to be rewritten, after a change of the budget or the gate.
+    /// Wakes the compaction threads if tables need partitioning. Called when the budget or format compatibility
+    /// changes.
     pub(in crate::lsm) fn wake_for_memory(&self) {
         if self
             .budget()

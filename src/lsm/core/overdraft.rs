@@ -42,7 +42,7 @@ impl Overdraft {
         true
     }
 
-    /// Allows one more full memtable than there is room for. Returns false if the commit has to wait itself.
+    /// Lets `keyspace` exceed its immutable memtable limit. Returns false if the commit must stall instead.
     pub(super) fn overdraw<E: Env>(&self, core: &Core<E>, state: &State<E>, keyspace: u32) -> bool {
         if !self.is_allowed.load(Relaxed) || core.blocking_error(state, keyspace).is_some() {
             return false;
@@ -56,7 +56,7 @@ impl Overdraft {
         true
     }
 
-    /// Returns whether the default keyspace is overdrawn, and background work can end that.
+    /// Returns true if the default keyspace is overdrawn and background work is still able to catch up.
     #[cfg(all(feature = "cluster", target_os = "linux"))]
     pub(in crate::lsm) fn is_overdrawn<E: Env>(&self, core: &Core<E>) -> bool {
         if self.since.load(Relaxed) == 0 {
@@ -71,7 +71,7 @@ impl Overdraft {
             return true;
         }
 
-        // Another thread may have ended it meanwhile.
+        // Use a swap, so that only one thread reports the end of the stall.
         let started = self.since.swap(0, Relaxed);
         if started != 0 {
             stall::record_end(core, Mono(started));
@@ -79,7 +79,7 @@ impl Overdraft {
         false
     }
 
-    /// Returns for how long new writes should sleep.
+    /// Returns how long the caller should delay new writes.
     #[cfg(all(feature = "replicated", target_os = "linux"))]
     pub(in crate::lsm) fn write_delay<E: Env>(&self, env: &E) -> Duration {
         let until = self.delayed_until.load(Relaxed);

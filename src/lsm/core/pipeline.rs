@@ -34,7 +34,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Minimum batch size for a follower to do its own inserts. Smaller batches are faster to insert than to wake it for.
+/// Minimum batch size for a follower to do its own inserts. The leader can insert a smaller batch in less time than it
+/// takes to wake the follower.
 const FOLLOWER_INSERT_OPERATIONS: u64 = 4;
 const FOLLOWER_INSERT_BYTES: usize = 8 << 10;
 
@@ -49,15 +50,15 @@ pub(in crate::lsm) struct Pipeline<E: Env> {
 
 #[derive(Default)]
 struct Groups {
-    /// Oldest first.
+    /// The groups in the pipeline, oldest first.
     open: VecDeque<OpenGroup>,
-    /// A writer has panicked during its inserts.
+    /// Whether a writer panicked while inserting.
     has_failed: bool,
 }
 
 struct OpenGroup {
     last: SeqNum,
-    /// The number of threads that still insert it.
+    /// Number of threads still inserting this group.
     threads: usize,
 }
 
@@ -78,7 +79,7 @@ impl<E: Env> Pipeline<E> {
         self.entered.load(Ordering::Acquire) == self.exited.load(Ordering::Acquire)
     }
 
-    /// Adds a group that `threads` will insert. The leader calls it.
+    /// Adds a group to be inserted by the given number of threads. Only the leader may call this.
     pub(super) fn enter(&self, ticket: &Ticket<E>, threads: usize) {
         debug_assert!(threads > 0, "a commit group needs at least one thread");
         debug_assert!(self.entered.load(Ordering::Relaxed) <= ticket.last.0, "groups enter the pipeline in log order");
@@ -87,14 +88,14 @@ impl<E: Env> Pipeline<E> {
         self.entered.store(ticket.last.0, Ordering::Release);
     }
 
-    /// Waits until the groups that have entered so far have left.
+    /// Waits for every group now in the pipeline to finish.
     #[inline]
     pub(in crate::lsm) fn drain(&self, env: &E) {
         planted!(env, "leader_beside_inserts" => return);
         self.wait(env, self.entered.load(Ordering::Acquire));
     }
 
-    /// Waits until the group that ends at `last` has left.
+    /// Waits for the group ending at `last` to finish.
     #[inline]
     fn wait(&self, env: &E, last: u64) {
         let has_exited = || self.exited.load(Ordering::Acquire) >= last;
@@ -108,8 +109,8 @@ impl<E: Env> Pipeline<E> {
         }
     }
 
-    /// Calls `on_logged`, inserts this thread's `batches` of a group, and waits until the group is visible. Each batch
-    /// comes with the sequence number before it.
+    /// Calls `on_logged`, inserts this thread's share of a group, and waits until the whole group is visible. Each
+    /// batch is paired with the sequence number that precedes it.
     pub(super) fn insert_share<'b>(
         &self,
         core: &Core<E>,
@@ -129,7 +130,7 @@ impl<E: Env> Pipeline<E> {
         let on_panic = |panic: &str| {
             core.poison_after_panic("a writer", panic);
             self.groups.lock().has_failed = true;
-            // The group must leave all the same, because other threads wait for that.
+            // The group must still leave the pipeline, or other threads would wait forever.
             self.end_share(core, ticket);
         };
         report_panic(insert, on_panic);
@@ -143,7 +144,7 @@ impl<E: Env> Pipeline<E> {
         if core.visible() >= ticket.last { Ok(()) } else { core.check_running() }
     }
 
-    /// Records that one thread of a group has finished, and publishes the oldest groups if they are complete.
+    /// Records that this thread has finished inserting, and publishes any complete groups at the front of the pipeline.
     fn end_share(&self, core: &Core<E>, ticket: &Ticket<E>) {
         let mut groups = self.groups.lock();
         let index = groups.open.binary_search_by_key(&ticket.last, |group| group.last).expect("the group has entered");
@@ -170,7 +171,7 @@ impl<E: Env> Pipeline<E> {
     }
 }
 
-/// Returns true if the writer of `batch` is woken to insert it. Otherwise the leader of its group does.
+/// Returns true if a follower should be woken to insert `batch` itself, instead of the leader inserting it.
 pub(super) fn follower_inserts<E: Env>(env: &E, batch: &WriteBatch) -> bool {
     batch.len() as u64 >= env.limit("lsm.own_insert", FOLLOWER_INSERT_OPERATIONS)
         || batch.bytes() >= FOLLOWER_INSERT_BYTES
@@ -180,18 +181,18 @@ pub(super) fn follower_inserts<E: Env>(env: &E, batch: &WriteBatch) -> bool {
 #[derive(Clone)]
 pub(super) struct Ticket<E: Env> {
     last: SeqNum,
-    /// The keyspaces that the group writes to. Most groups have only the default one, and allocate nothing.
+    /// The default keyspace is tracked apart from the others, so that most groups need no allocation.
     has_default: bool,
     others: BTreeMap<u32, Arc<Tree<E>>>,
 }
 
 impl<E: Env> Ticket<E> {
-    /// Returns the ticket of a group that ends at `last`, still without keyspaces.
+    /// Creates a ticket, with no keyspaces yet, for the group ending at `last`.
     pub(super) fn new(last: SeqNum) -> Ticket<E> {
         Ticket { last, has_default: false, others: BTreeMap::new() }
     }
 
-    /// Records that the group writes to `keyspace`, whose tree `tree` returns.
+    /// Records that the group writes to `keyspace`, calling `tree` to look it up if necessary.
     pub(super) fn add_keyspace(&mut self, keyspace: u32, tree: impl FnOnce() -> Arc<Tree<E>>) {
         if keyspace == DEFAULT_KEYSPACE {
             self.has_default = true;
@@ -210,10 +211,10 @@ impl<E: Env> Ticket<E> {
         default.into_iter().chain(self.others.keys().copied())
     }
 
-    /// Inserts a `batch` of the group, which follows the sequence number `seq`.
+    /// Inserts `batch`, numbering its operations from `seq + 1`.
     fn insert(&self, core: &Core<E>, mut seq: SeqNum, batch: &WriteBatch) {
         let mut operations = batch.iter().peekable();
-        // Consecutive entries of one keyspace are inserted together, so that their cache misses overlap.
+        // Insert consecutive entries for the same keyspace together, so that their cache misses overlap.
         let mut entries = [(&[][..], Tag::seek(seq), &[][..]); PREFETCHED_TOGETHER_MAX];
 
         while let Some(keyspace) = operations.peek().map(|next| next.keyspace) {

@@ -156,19 +156,19 @@ pub(in crate::lsm) fn lock<E: Env>(env: &E, dir: &Path, options: &Options) -> Re
     })
 }
 
-/// The content of the MANIFEST.
+/// The state recorded in the MANIFEST.
 pub(in crate::lsm) struct ManifestContents {
     pub(in crate::lsm) trees: BTreeMap<u32, ReplayedTree>,
     pub(in crate::lsm) next_file: u64,
     pub(in crate::lsm) next_keyspace: u32,
-    /// The last reading of the clock by which values expire.
+    /// The last recorded TTL clock reading.
     pub(in crate::lsm) clock: Option<Reading>,
-    /// Ingests up to this commit are resolved; `None` if the MANIFEST has a version that does not record it.
+    /// The outcome of every ingest up to this sequence number is known. `None` for older MANIFEST formats.
     pub(in crate::lsm) settled: Option<SeqNum>,
     pub(in crate::lsm) position: CommitPosition,
     /// The format marker, which names the minimum release.
     pub(in crate::lsm) mark: Option<Mark>,
-    /// The number of the MANIFEST and the end of its edits, if it was read as the current one.
+    /// The MANIFEST's file number and the offset after its last edit, if it was found through `CURRENT`.
     pub(in crate::lsm) file: Option<(u64, u64)>,
 }
 
@@ -195,24 +195,24 @@ impl ManifestContents {
     }
 }
 
-/// The files in the directory, and in the cold one.
+/// Listings of the main and cold directories.
 pub(in crate::lsm) struct Found<'a> {
     dir: &'a Path,
     main: DirListing,
-    /// `None` unless there is a cold directory, and it was requested.
+    /// Set by [`list_cold`](Self::list_cold).
     cold: Option<(PathBuf, DirListing)>,
 }
 
 /// The files in one directory.
 struct DirListing {
     kinds: Vec<FileType>,
-    /// The length of each table.
+    /// Table sizes by file number.
     bytes: BTreeMap<u64, u64>,
-    /// Lengths of blob files.
+    /// Blob file sizes by file number.
     value_bytes: BTreeMap<u64, u64>,
 }
 
-/// Files that are already open.
+/// Callbacks that look up already open files by number.
 pub(in crate::lsm) struct Known<'a, E: Env> {
     pub(in crate::lsm) table: &'a dyn Fn(u64) -> Option<Arc<Table<E>>>,
     pub(in crate::lsm) values: &'a dyn Fn(u64) -> Option<Arc<ValueFile<E>>>,
@@ -248,7 +248,7 @@ impl<'a> Found<'a> {
     /// Lists the cold directory too.
     pub(in crate::lsm) fn list_cold<E: Env>(&mut self, env: &E, dir: PathBuf) -> Result<()> {
         let listing = DirListing::new(env, &dir)?;
-        // Otherwise the new engine would treat these tables as orphans.
+        // Refuse to create a new database here, because it would delete these tables as orphans.
         if let Some(number) = listing.bytes.keys().next()
             && !self.main.kinds.contains(&FileType::Current)
         {
@@ -265,7 +265,7 @@ impl<'a> Found<'a> {
         kinds.filter_map(|kind| kind.number()).max().map_or(1, |number| number + 1)
     }
 
-    /// Returns the path of a table, and its length if it exists.
+    /// Returns a table's path and, if the file exists, its size.
     fn table(&self, number: u64, is_cold: bool) -> (PathBuf, Option<u64>) {
         let (dir, listing) = match &self.cold {
             Some((dir, listing)) if is_cold => (&**dir, listing),
@@ -352,7 +352,7 @@ impl<'a> Found<'a> {
         })
     }
 
-    /// Opens tables and blob files of `tree`, except those already open in `known`.
+    /// Opens the tree's tables and blob files, reusing any that `known` already has open.
     pub(in crate::lsm) fn open_tree<E: Env>(
         &self,
         env: &E,
@@ -443,9 +443,10 @@ impl<'a> Found<'a> {
         }
     }
 
-    /// Returns the tables, blob files and MANIFESTs that the new MANIFEST does not name.
+    /// Returns the files that the new MANIFEST does not reference, including old MANIFESTs.
     ///
-    /// A power loss may bring back a removed table of one directory after its number was given to a table of the other.
+    /// Files are matched by both number and directory, because a power loss can bring back a deleted table after its
+    /// number has been assigned to a table in the other directory.
     fn orphans(&self, live: &BTreeSet<(u64, bool)>, manifest_no: u64) -> Vec<PathBuf> {
         let cold = self.cold.iter().map(|(dir, listing)| (&**dir, listing, true));
         let all = cold.chain([(self.dir, &self.main, false)]);
@@ -462,7 +463,7 @@ impl<'a> Found<'a> {
         all.filter_map(orphan).collect()
     }
 
-    /// Removes the [`orphans`](Self::orphans). If a removal fails, the next open repeats it.
+    /// Deletes the [`orphans`](Self::orphans). Failures are retried on the next open.
     pub(in crate::lsm) fn remove_orphans<E: Env>(&self, env: &E, live: &BTreeSet<(u64, bool)>, manifest_no: u64) {
         for path in self.orphans(live, manifest_no) {
             env.reached("lsm.orphan_removed");
@@ -477,31 +478,31 @@ impl<'a> Found<'a> {
 pub(in crate::lsm) struct Replayed {
     trees: BTreeMap<u32, ReplayedMemtables>,
     next_keyspace: u32,
-    /// The last reading of the clock by which values expire.
+    /// The last recorded TTL clock reading.
     pub(in crate::lsm) clock: Option<Reading>,
     pub(in crate::lsm) last_seq: SeqNum,
     /// Frames before this position were already applied, or are in tables.
     from: Lsn,
-    /// The last ingest that the replay has passed, whose tables the MANIFEST names.
+    /// The sequence number of the last ingest seen in the WAL.
     pub(in crate::lsm) ingested: Option<SeqNum>,
-    /// The last commit before that ingest.
+    /// The last sequence number before that ingest.
     before_ingest: SeqNum,
-    /// Ingests up to this commit are resolved, if that is known.
+    /// See [`ManifestContents::settled`].
     settled: Option<SeqNum>,
-    /// The log continues after an unresolved ingest.
+    /// Whether the WAL continues past an ingest that the MANIFEST does not record.
     pub(in crate::lsm) is_ingest_missing: bool,
-    /// Number of memtables that have become full.
+    /// Number of memtable switches during replay.
     pub(in crate::lsm) switches: usize,
 }
 
 /// One keyspace's memtables, as rebuilt by WAL replay.
 #[derive(Default)]
 struct ReplayedMemtables {
-    /// Operations up to this one are in tables.
+    /// Operations up to this sequence number are already in tables.
     flushed: SeqNum,
     /// The highest sequence number in any table, which can exceed `flushed` after an ingest.
     newest: SeqNum,
-    /// The MANIFEST names a merge operator.
+    /// Whether the MANIFEST records a merge operator.
     has_merge_operator: bool,
     full: VecDeque<Arc<ImmutableMemtable>>,
     active: Option<ActiveMemtable>,
@@ -521,7 +522,7 @@ fn replay_log<E: Env>(
     let wal_dir = dir.join(WAL_DIR);
     let segment_bytes = options.wal_segment_bytes;
     let keys = options.encryption.clone();
-    // A flush drops a memtable's worth of segments at once, and new segments are needed soon.
+    // A flush frees a memtable's worth of segments at once, so keep that many for the next memtable to reuse.
     let spare_segments = (options.memtable_bytes as u64 / segment_bytes).clamp(1, SPARE_SEGMENTS_MAX) as usize;
     let buffer_bytes = env.limit("aof.buffer", LogOptions::default().buffer_bytes as u64) as usize;
     let log_options = LogOptions {
@@ -544,7 +545,7 @@ fn replay_log<E: Env>(
     Ok((log, replayed))
 }
 
-/// Checks that the log holds all data that the tables lack.
+/// Checks that the WAL covers the replay position `wal_lsn`.
 fn check_range(wal_dir: &Path, report: &RecoveryReport, wal_lsn: Lsn) -> Result<()> {
     if report.first_lsn > wal_lsn {
         let reason = format_args!("the log begins at {}, but the manifest needs it from {wal_lsn}", report.first_lsn);
@@ -558,7 +559,7 @@ fn check_range(wal_dir: &Path, report: &RecoveryReport, wal_lsn: Lsn) -> Result<
 }
 
 impl Replayed {
-    /// Begins after the data in the tables of `durable`.
+    /// Prepares to replay the WAL from the position recorded in `durable`.
     pub(in crate::lsm) fn new<E: Env>(env: &E, durable: &ManifestContents) -> Replayed {
         let memtables = |tree: &ReplayedTree| {
             let flushed = tree.flushed;
@@ -585,7 +586,7 @@ impl Replayed {
         }
     }
 
-    /// Inserts the operations in a frame of the log that tables do not hold.
+    /// Replays one WAL frame, skipping operations that were already flushed.
     pub(in crate::lsm) fn apply<E: Env>(
         &mut self,
         env: &E,
@@ -621,7 +622,7 @@ impl Replayed {
             return Err(corruption(&reason));
         }
 
-        // Only the last ingest may be incomplete, because the log continues only after an ingest was resolved.
+        // Only the last record can be an unresolved ingest, because nothing more is logged until it is resolved.
         self.is_ingest_missing = self.is_unsettled();
         if self.is_ingest_missing {
             return Err(corruption("the log continues past an ingest that is not in the manifest"));
@@ -662,19 +663,20 @@ impl Replayed {
         Ok(())
     }
 
-    /// Returns true if the log ends with an ingest whose outcome the MANIFEST does not have.
+    /// Returns true if the WAL ends with an ingest whose outcome is not in the MANIFEST.
     pub(in crate::lsm) fn is_unsettled(&self) -> bool {
         self.settled.is_some() && self.ingested > self.settled
     }
 
-    /// Returns the newest existing commit. An unresolved ingest at the log's end may still be added.
+    /// Returns the last visible sequence number, which excludes an unresolved ingest at the end of the WAL.
     pub(in crate::lsm) fn seen(&self) -> SeqNum {
         if self.is_unsettled() { self.before_ingest } else { self.last_seq }
     }
 
-    /// Checks that the log, which ends at `end`, reaches as far as every keyspace's tables, which are written only from
-    /// durable log records. Otherwise a commit over several keyspaces could exist in part, and its sequence numbers
-    /// would be reused.
+    /// Checks that no table is ahead of the WAL, which ends at `end`.
+    ///
+    /// Tables are only written from durable WAL records, so that would mean records were lost. A commit spanning
+    /// keyspaces could then be partially recovered, and its sequence numbers reused.
     pub(in crate::lsm) fn check_complete(&self, wal_dir: &Path, end: Lsn) -> Result<()> {
         let flushed = self.trees.values().map(|tree| tree.flushed.max(tree.newest)).max().unwrap_or_default();
         if flushed > self.last_seq {
@@ -685,8 +687,8 @@ impl Replayed {
         Ok(())
     }
 
-    /// Combines memtables and tables. Frames that are applied later go to the same memtables, until one of them is
-    /// full.
+    /// Builds each tree from its replayed memtables and its tables. Frames applied later still go to the same
+    /// memtables, until one fills up.
     pub(in crate::lsm) fn join<E: Env>(
         &mut self,
         env: &E,
@@ -708,7 +710,7 @@ impl Replayed {
 }
 
 impl ReplayedMemtables {
-    /// Returns the memtable for a record that begins at `begin`. A new memtable starts only with a new record.
+    /// Returns the memtable for the record starting at `begin`. A record is never split across memtables.
     fn memtable<E: Env>(&mut self, env: &E, begin: CommitPosition, options: &Options) -> &ActiveMemtable {
         let fits = |active: &ActiveMemtable| {
             active.entries.bytes() < options.memtable_bytes || self.last_record == Some(begin)
@@ -724,7 +726,7 @@ impl ReplayedMemtables {
     }
 }
 
-/// The data gathered while opening.
+/// The components from which [`Core`] is assembled.
 struct Parts<'a, E: Env> {
     env: E,
     dir: &'a Path,
@@ -743,7 +745,8 @@ struct Parts<'a, E: Env> {
 
 impl<E: Env> Parts<'_, E> {
     fn into_core(self, next_keyspace: u32, last_seq: SeqNum, next_file: u64) -> Core<E> {
-        // The edit that settles ingests replaces an inherited MANIFEST before the log continues.
+        // With an inherited MANIFEST, make the first commit write an edit, so that the MANIFEST is replaced before the
+        // WAL grows.
         let is_settled = self.manifest.orphans().is_none();
         let leader = Leader::new(&self.env, &self.trees, &self.log, last_seq, is_settled);
 
@@ -818,7 +821,8 @@ impl<E: Env> Parts<'_, E> {
     }
 }
 
-/// Returns the error for keyspaces without a log, where commits over several keyspaces could be recovered in part.
+/// Returns the error for using named keyspaces without a WAL. This is not allowed because a commit spanning keyspaces
+/// could be partially recovered.
 pub(in crate::lsm) fn no_log_for_keyspaces() -> Error {
     Error::invalid_argument("named keyspaces require the write-ahead log, but Options::wal is off")
 }

@@ -37,9 +37,9 @@ const BYTES_PER_SECOND_MAX: u64 = 64 << 20;
 const STEP_BYTES: u64 = 64 << 10;
 /// Files are evicted from the page cache in chunks of this size, just ahead of the reads.
 const EVICTION_CHUNK_BYTES: u64 = 2 << 20;
-/// The interval at which the thread looks for work, and records its progress.
+/// How often the thread checks for work and saves its progress.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// The longest pause between two checks of a file that has failed one.
+/// Maximum backoff between rechecks of a corrupt file.
 const RECHECK_BACKOFF_MAX: Duration = Duration::from_secs(3600);
 /// Delay between opening and the first pass, unless the scrub interval is shorter.
 const STARTUP_DELAY: Duration = Duration::from_secs(60);
@@ -58,9 +58,9 @@ pub struct ScrubStatus {
 
 /// State shared with the scrub thread.
 pub(in crate::lsm) struct Scrub<E: Env> {
-    /// The period in milliseconds, 0 for none.
+    /// The scrub interval in milliseconds, or 0 if scrubbing is disabled.
     interval_ms: AtomicU64,
-    /// Set when the thread starts. Used with the state lock.
+    /// Wakes the scrub thread. Initialized when the thread starts, and used with the state lock.
     changed: OnceLock<Condvar<E>>,
     /// An additional log to scrub, such as the Raft log.
     other_log: OnceLock<Log<E>>,
@@ -89,12 +89,12 @@ impl<E: Env> Default for Scrub<E> {
 /// The contents of the `SCRUB` file.
 #[derive(Clone, Default, PartialEq)]
 struct Progress {
-    /// The beginning of the last pass, and the end of the last whole one, in milliseconds since 1970.
+    /// When the last pass started, and when the last complete pass finished, in Unix milliseconds.
     started_ms: u64,
     ended_ms: u64,
     /// The file numbers left to scrub, plus a final one that stands for the MANIFEST and logs. Empty between passes.
     remaining: Range<u64>,
-    /// The numbers of the corrupt files.
+    /// File numbers that are flagged as corrupt.
     damaged: Vec<u64>,
 }
 
@@ -165,7 +165,7 @@ impl<E: Env> DataFile<E> {
             _ => Error::io("open", path, error),
         })?;
 
-        // The index and the footer are read first.
+        // Evict the end of the file up front, because the footer and index are read first.
         file.evict(bytes.saturating_sub(EVICTION_CHUNK_BYTES.max(bytes / 8)), bytes + EVICTION_CHUNK_BYTES);
         file.evict(0, EVICTION_CHUNK_BYTES);
         let mut read = 0;
@@ -181,7 +181,7 @@ impl<E: Env> DataFile<E> {
         match self {
             DataFile::Table(table) => table.verify_paced(&mut on_progress).map(drop),
             DataFile::Values(values) => {
-                // A record is reported only after its read.
+                // Evict the whole file now, because the callback only runs after each record has been read.
                 file.evict(0, bytes);
                 values.records(&mut |record, _, _| pace(record.bytes))
             }
@@ -195,24 +195,24 @@ impl<E: Env> Scrub<E> {
         ScrubStatus { is_running: self.is_running.load(Relaxed), bytes: self.bytes.load(Relaxed), ended_seconds }
     }
 
-    /// Sets the period, and returns whether it has changed.
+    /// Sets the scrub interval. Returns true if it changed.
     pub(in crate::lsm) fn set_every(&self, interval: Option<Duration>) -> bool {
         let interval_ms = interval.map_or(0, |interval| interval.as_millis() as u64);
         self.interval_ms.swap(interval_ms, Relaxed) != interval_ms
     }
 
-    /// Lets each pass read `log` too.
+    /// Adds `log` to every scrub pass.
     #[cfg(all(feature = "replicated", target_os = "linux"))]
     pub(in crate::lsm) fn add_log(&self, log: Log<E>) {
         self.other_log.get_or_init(|| log);
     }
 
-    /// Makes the thread probe the device from now on.
+    /// Enables disk probes.
     pub(in crate::lsm) fn start_probing(&self) {
         self.is_probing.store(true, Relaxed);
     }
 
-    /// Starts the thread, or wakes it.
+    /// Starts the scrub thread, or wakes it if it is already running.
     pub(in crate::lsm) fn start(&self, core: &Arc<Core<E>>) -> Result<()> {
         let mut state = core.state.lock();
         if !core.stopping() && self.changed.set(Condvar::<E>::default()).is_ok() {
@@ -231,7 +231,7 @@ impl<E: Env> Scrub<E> {
         }
     }
 
-    /// Checks `files` at the highest rate, on the caller's thread.
+    /// Verifies `files` on the calling thread, at the maximum scrub rate.
     pub(in crate::lsm) fn check_again(&self, core: &Core<E>, files: Vec<DataFile<E>>) {
         for file in files {
             self.check_file(core, &file, BYTES_PER_SECOND_MAX);
@@ -242,7 +242,7 @@ impl<E: Env> Scrub<E> {
     fn check_file(&self, core: &Core<E>, file: &DataFile<E>, rate: u64) {
         let was_flagged = file.mark().get().is_some();
         let verify = || file.verify(&core.env, &|bytes| self.pace(core, bytes, rate));
-        // The check evicts the file by itself.
+        // No eviction callback is needed, because `verify` evicts the file itself.
         let is_intact = file.mark().confirm(verify, || ()).is_ok();
 
         if is_intact && was_flagged && file.mark().clear() {
@@ -252,7 +252,8 @@ impl<E: Env> Scrub<E> {
         }
     }
 
-    /// Counts `bytes`, and pauses to keep to `rate` bytes a second. Fails once the engine stops.
+    /// Counts `bytes` as read, and sleeps as needed to stay within `rate` bytes per second. Fails if the engine is
+    /// stopping.
     fn pace(&self, core: &Core<E>, bytes: u64, rate: u64) -> Result<()> {
         let bytes_before = self.bytes.fetch_add(bytes, Relaxed);
         let steps = (bytes_before % STEP_BYTES + bytes) / STEP_BYTES;
@@ -270,18 +271,18 @@ impl<E: Env> Scrub<E> {
     }
 }
 
-/// The state of the thread.
+/// The scrub thread's private state.
 struct Scrubber<'a, E: Env> {
     core: &'a Core<E>,
-    /// The file `SCRUB`, and its content.
+    /// Path to the `SCRUB` file, whose current contents are `stored`.
     path: PathBuf,
     stored: Progress,
     progress: Progress,
     started_at: Mono,
-    /// The next check of the files that have failed one, and the pause after it.
+    /// When to next recheck the corrupt files, and the backoff to apply after that.
     recheck_at: Mono,
     recheck_backoff: Duration,
-    /// The last probe, and the last commit before it.
+    /// The time and visible sequence number at the last disk probe.
     probed_at: Mono,
     probed_seq: SeqNum,
 }
@@ -352,7 +353,7 @@ impl<'a, E: Env> Scrubber<'a, E> {
     fn continue_pass(&mut self, interval: Duration) {
         let core = self.core;
         let bytes: u64 = DataFile::all(core).iter().map(|file| file.path_and_bytes().1).sum();
-        // The pass aims to end in half of its period.
+        // Aim to finish the pass in half the scrub interval.
         let rate = (2 * bytes / interval.as_secs().max(1)).clamp(BYTES_PER_SECOND_MIN, BYTES_PER_SECOND_MAX);
         let until = core.env.now().after(POLL_INTERVAL);
 
@@ -380,9 +381,9 @@ impl<'a, E: Env> Scrubber<'a, E> {
         self.progress.remaining = 0..0;
     }
 
-    /// Returns the first file that the pass has still to read.
+    /// Returns the next file to verify in this pass.
     fn next_file(&self) -> Option<DataFile<E>> {
-        // The last number stands for MANIFEST and logs.
+        // Exclude the last number, which represents the MANIFEST and logs.
         let numbers = self.progress.remaining.start..self.progress.remaining.end - 1;
         let unread = DataFile::all(self.core).into_iter().filter(|file| numbers.contains(&file.number()));
         unread.min_by_key(DataFile::number)
@@ -474,7 +475,7 @@ impl<'a, E: Env> Scrubber<'a, E> {
         let has_commits = seq != self.probed_seq;
         self.probed_seq = seq;
 
-        // A busy engine syncs anyway, and one more sync would wait behind all its writes.
+        // Only sync when idle. A busy engine syncs anyway, and an extra sync would queue behind its writes.
         if !has_commits && !core.state.lock().compactions.is_running() {
             let write = || write_file_atomic(core.env.disk(), &self.path, self.stored.text().as_bytes());
             // Ignore the result, because the probe only measures latency.

@@ -18,26 +18,26 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// The snapshots of an engine.
+/// Tracks an engine's live snapshots.
 pub(in crate::lsm) struct SnapshotRegistry<E: Env>(Mutex<E, RegistryState<E>>);
 
 struct RegistryState<E: Env> {
-    /// By sequence number, and by the number of filtered compactions at the registration.
+    /// Keyed by sequence number and by how many filtering compactions had finished when the snapshot was taken.
     held: BTreeMap<(SeqNum, u64), Arc<Held<E>>>,
     filtered: u64,
 }
 
-/// The state shared by the snapshots of one sequence number.
+/// State shared by all snapshots at one sequence number.
 pub(in crate::lsm) struct Held<E: Env> {
     /// The TTL clock reading of the earliest of these snapshots.
     time: u64,
     holders: AtomicU64,
-    /// Super-versions from before a filter removed entries that these snapshots see.
+    /// Old super-versions, pinned because a compaction filter has since removed entries that these snapshots see.
     pinned: Mutex<E, Vec<PinnedVersion<E>>>,
     has_pinned: AtomicBool,
 }
 
-/// The number of a keyspace, and its earlier super-version.
+/// A keyspace ID and its pinned super-version.
 type PinnedVersion<E> = (u32, Arc<SuperVersion<E>>);
 
 impl<E: Env> Held<E> {
@@ -61,7 +61,7 @@ impl<E: Env> Held<E> {
         self.holders.load(Ordering::Acquire) > 0
     }
 
-    /// Keeps `before` for reads, unless there is an earlier super-version of that keyspace.
+    /// Pins `before`, unless an older super-version is already pinned for `keyspace`.
     fn pin(&self, keyspace: u32, before: &Arc<SuperVersion<E>>) {
         let mut pinned = self.pinned.lock();
         if pinned.iter().all(|(id, _)| *id != keyspace) {
@@ -70,7 +70,7 @@ impl<E: Env> Held<E> {
         }
     }
 
-    /// Returns the super-version for reads of `tree`.
+    /// Returns the super-version that these snapshots must use to read `tree`.
     pub(in crate::lsm) fn current(&self, tree: &Tree<E>) -> Arc<SuperVersion<E>> {
         // Load the current super-version before checking `has_pinned`, because the old one is saved before the new one
         // is published.
@@ -88,7 +88,7 @@ impl<E: Env> SnapshotRegistry<E> {
         SnapshotRegistry(Mutex::<E, _>::new(RegistryState { held: BTreeMap::new(), filtered: 0 }))
     }
 
-    /// Registers the result of `now` and counts one snapshot of it.
+    /// Registers a snapshot at the read point that `now` returns. `now` is called under the registry lock.
     pub(in crate::lsm) fn register(&self, now: impl FnOnce() -> ReadPoint) -> (ReadPoint, Arc<Held<E>>) {
         let mut state = self.0.lock();
         let at = now();
@@ -98,14 +98,14 @@ impl<E: Env> SnapshotRegistry<E> {
         (at, Arc::clone(held))
     }
 
-    /// Returns the sequence numbers in use, oldest first, each with the earliest time that one of its readers uses. The
-    /// last item is the result of `now`, a lower bound for every later reader.
+    /// Returns the read points in use, oldest first, with the earliest time for each sequence number. The last one
+    /// comes from `now` and is a lower bound for all future readers.
     pub(in crate::lsm) fn readers(&self, now: impl FnOnce() -> ReadPoint) -> Vec<ReadPoint> {
         let mut state = self.0.lock();
         state.held.retain(|_, held| held.is_held());
         let held = state.held.iter().map(|((seq, _), held)| ReadPoint { seq: *seq, time: held.time });
         let mut readers: Vec<ReadPoint> = held.collect();
-        // The first entry of a sequence number has the earliest time.
+        // Keep the first entry for each sequence number, which has the earliest time.
         readers.dedup_by_key(|at| at.seq);
         let now = now();
         if readers.last().is_none_or(|last| last.seq != now.seq) {
@@ -114,7 +114,7 @@ impl<E: Env> SnapshotRegistry<E> {
         readers
     }
 
-    /// Returns the point that every current and later reader has reached.
+    /// Returns a lower bound on the read points of all current and future readers.
     pub(in crate::lsm) fn oldest(&self, now: impl FnOnce() -> ReadPoint) -> ReadPoint {
         let readers = self.readers(now);
         let time = readers.iter().map(|at| at.time).min().expect("the list includes future readers");
@@ -128,9 +128,10 @@ impl<E: Env> SnapshotRegistry<E> {
         newest.map_or(SeqNum(0), |((seq, _), _)| *seq)
     }
 
-    /// Runs `publish`, after which readers of `keyspace` see less than in `before`, because a filter removed entries
-    /// newer than `after`. Snapshots that see these entries continue to read `before`. No snapshot can be taken in
-    /// between. Returns true if there are such snapshots.
+    /// Calls `publish` to install a compaction that filtered entries newer than `after`.
+    ///
+    /// Snapshots that can see those entries first pin the old super-version `before`, and no new snapshot can be taken
+    /// until `publish` returns. Returns true if any snapshot was affected.
     pub(in crate::lsm) fn filtered(
         &self,
         after: SeqNum,
@@ -150,7 +151,7 @@ impl<E: Env> SnapshotRegistry<E> {
         has_pinned
     }
 
-    /// Removes entries without snapshots.
+    /// Removes entries whose snapshots have all been dropped.
     pub(in crate::lsm) fn forget(&self) {
         self.0.lock().held.retain(|_, held| held.is_held());
     }

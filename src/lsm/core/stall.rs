@@ -15,22 +15,22 @@ use crate::lsm::versions::tree::TreeState;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-/// Fastest and slowest rate limit for writes.
+/// The range of write rates used for throttling.
 const SLOW_BYTES_PER_SECOND_MAX: u64 = 256 << 20;
 const SLOW_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 
-/// The limits for writers. They change under the state lock, and are read without it.
+/// The current write limits. They are updated under the state lock but can be read without it.
 #[derive(Debug, Default)]
 pub(in crate::lsm) struct WriteStall {
     /// Rate limit for writes in bytes per second; 0 means no limit.
     bytes_per_second: AtomicU64,
-    /// An active memtable is the last one that is allowed before writes stop.
+    /// Whether writes to some keyspace will stall when its active memtable fills up.
     is_last_memtable: AtomicBool,
     stopped_writers: AtomicUsize,
 }
 
 impl WriteStall {
-    /// Sets the limits after a change of a tree. `pressure` is 0 where slowing down begins and 1 where writes stop.
+    /// Updates the limits after a tree changes. Throttling starts at a `pressure` of 0, and writes stop at 1.
     pub(super) fn set_limits(&self, pressure: f64, is_last_memtable: bool) {
         self.bytes_per_second.store(throttled_rate(pressure), Relaxed);
         self.is_last_memtable.store(is_last_memtable, Relaxed);
@@ -45,7 +45,7 @@ impl WriteStall {
             return by_tables;
         }
 
-        // The second half of the last memtable fills ever more slowly.
+        // Throttle progressively once the last memtable is half full.
         let by_memtable = throttled_rate(2.0 * fill() - 1.0);
         match (by_tables, by_memtable) {
             (rate, 0) | (0, rate) => rate,
@@ -57,10 +57,10 @@ impl WriteStall {
         self.stopped_writers.load(Relaxed) > 0
     }
 
-    /// Stops the calling writer until `keyspace` has room for another full memtable.
+    /// Blocks until `keyspace` has room for another immutable memtable.
     ///
     /// # Errors
-    /// The engine closes, or the work that would make room fails.
+    /// Fails if the engine closes, or if the flush or compaction that would make room fails.
     #[cold]
     pub(super) fn wait_for_room<E: Env>(
         &self,
@@ -100,13 +100,13 @@ impl WriteStall {
 
 /// Write stall conditions.
 impl<E: Env> Core<E> {
-    /// Returns true if `keyspace` may have another full memtable.
+    /// Returns true if `keyspace` has room for another immutable memtable.
     pub(in crate::lsm) fn has_room(&self, state: &State<E>, keyspace: u32) -> bool {
         let tree = state.trees.get(&keyspace).expect("only a leader drops a keyspace");
         !self.awaits_flush(state, tree) && self.has_l0_room(state, tree)
     }
 
-    /// Returns true if the full memtables leave no room for the active one of `tree`, by their number or by the budget.
+    /// Returns true if switching the tree's memtable would exceed the immutable memtable count or memory limit.
     fn awaits_flush(&self, state: &State<E>, tree: &TreeState<E>) -> bool {
         if tree.immutables.len() >= self.options.immutable_memtables_max {
             return true;
@@ -114,11 +114,11 @@ impl<E: Env> Core<E> {
 
         let Some(budget) = self.budget() else { return false };
         let full_bytes = state.index.sizes.full_memtable_bytes;
-        // One full memtable is always allowed: without it no flush would end the wait.
+        // Always allow one immutable memtable, or there would be no flush to wait for.
         full_bytes > 0 && full_bytes + tree.memtable.entries.bytes() as u64 > budget.full_memtable_bytes()
     }
 
-    /// Returns true if level 0 of `tree` may grow.
+    /// Returns true if the tree's L0 has room for another sorted run.
     pub(super) fn has_l0_room(&self, state: &State<E>, tree: &TreeState<E>) -> bool {
         tree.version.runs().len() < self.options.l0_stall_files || self.ignores_compaction_debt(state)
     }
@@ -155,13 +155,13 @@ pub(super) fn delay_commit<E: Env>(core: &Core<E>, delay: Duration) {
     }
 }
 
-/// Reports the beginning of a stall to statistics and listener.
+/// Reports that a stall has started, to the statistics and the listener.
 pub(super) fn record_start<E: Env>(core: &Core<E>) {
     core.counters.stall_stops.add(1);
     core.events.notify(|| Event::StallBegun);
 }
 
-/// Reports the end of a stall that has lasted since `started`.
+/// Reports that the stall which began at `started` has ended.
 pub(super) fn record_end<E: Env>(core: &Core<E>, started: Mono) {
     let duration = core.env.now().since(started);
     core.counters.stall_stop_nanos.add(duration.as_nanos() as u64);
@@ -169,7 +169,7 @@ pub(super) fn record_end<E: Env>(core: &Core<E>, started: Mono) {
     core.events.notify(|| Event::StallEnded { duration });
 }
 
-/// Returns the rate limit for writes; `fraction` is 0 where slowing down begins and 1 where writes stop.
+/// Returns the write rate limit. Throttling starts when `fraction` is 0, and writes stop at 1.
 fn throttled_rate(fraction: f64) -> u64 {
     if fraction <= 0.0 {
         return 0;

@@ -53,12 +53,12 @@ use std::sync::{Arc, Weak};
 /// The shared state of one engine.
 pub(in crate::lsm) struct Core<E: Env> {
     pub(in crate::lsm) env: E,
-    /// Fork count of the process that opened it.
+    /// The process's fork count when the engine was opened.
     pub(in crate::lsm) forks: u64,
     pub(in crate::lsm) dir: PathBuf,
     /// The options as the user supplied them. Each tree has its own copy, scaled to the memory budget.
     pub(in crate::lsm) options: Options,
-    /// By keyspace name.
+    /// The prefix filters for new tables, by keyspace name.
     pub(in crate::lsm) prefix_filters: BTreeMap<String, PrefixFilter>,
     pub(in crate::lsm) log: Log<E>,
     /// If the WAL is disabled, the position after its last record. Otherwise `None`.
@@ -73,7 +73,7 @@ pub(in crate::lsm) struct Core<E: Env> {
     pub(in crate::lsm) locks: Arc<LockTable<E>>,
     /// Number of transactions between the start of their validation and their commit.
     pub(in crate::lsm) checking: AtomicU64,
-    /// The newest sequence number whose whole group is in the memtable.
+    /// The newest sequence number visible to readers. Advances only once a whole group is in the memtables.
     pub(in crate::lsm) visible: AtomicU64,
     pub(in crate::lsm) clock: Clock,
     pub(in crate::lsm) next_file: AtomicU64,
@@ -88,9 +88,10 @@ pub(in crate::lsm) struct Core<E: Env> {
     pub(in crate::lsm) closing: AtomicBool,
     /// Mirrors `State::poisoned`, for checks without the lock.
     pub(in crate::lsm) halted: AtomicBool,
-    /// The flush thread sleeps, or is about to, until it is [woken](Self::wake_flusher). Changed under the state lock.
+    /// Whether the flush thread is in or near its long sleep and must be [woken](Self::wake_flusher). Only changed
+    /// under the state lock.
     pub(super) is_dormant: AtomicBool,
-    /// Distinguishes handles of this engine from those of another.
+    /// Identifies which engine a handle belongs to, by pointer equality.
     pub(in crate::lsm) identity: Arc<()>,
     /// The default keyspace.
     pub(in crate::lsm) tree: Arc<Tree<E>>,
@@ -104,7 +105,7 @@ pub(in crate::lsm) struct Core<E: Env> {
     pub(in crate::lsm) log_thread: LogThread<E>,
     /// Signaled when a flush or compaction ends, successfully or not.
     pub(in crate::lsm) progress: Condvar<E>,
-    /// The locks of its directories, until it is closed.
+    /// The directory locks, which are held until the engine closes.
     pub(in crate::lsm) dir_locks: Mutex<E, Vec<<E::Disk as Disk>::DirLock>>,
 }
 
@@ -112,20 +113,20 @@ pub(in crate::lsm) struct Core<E: Env> {
 pub(in crate::lsm) struct State<E: Env> {
     pub(in crate::lsm) trees: BTreeMap<u32, TreeState<E>>,
     pub(in crate::lsm) index: TreeIndex,
-    /// The engine's options under the present budget.
+    /// The engine's options, scaled to the current memory budget.
     pub(in crate::lsm) options: Options,
-    /// Flushed memtables that readers may still hold, each with its bytes.
+    /// Flushed memtables that readers may still be using, with their sizes.
     pub(super) flushed_memtables: Vec<(Weak<dyn Send + Sync>, u64)>,
-    /// The next unused keyspace number.
+    /// The next unused keyspace ID.
     pub(in crate::lsm) next_keyspace: u32,
     pub(in crate::lsm) compactions: CompactionSchedule<E>,
-    /// Numbers of tables and blob files that are not yet in a version, or whose removal failed.
+    /// File numbers that are not in a version yet, or whose files could not be deleted.
     pub(in crate::lsm) pending: BTreeSet<u64>,
     /// Tables that are not in any current version.
     pub(in crate::lsm) obsolete: Vec<Arc<Table<E>>>,
     /// Blob files that no current version refers to.
     pub(in crate::lsm) obsolete_values: Vec<Arc<ValueFile<E>>>,
-    /// The error of the last flush, until one succeeds.
+    /// The last flush error, cleared on success.
     pub(in crate::lsm) flush_error: Option<Error>,
     /// The last compaction error, cleared on success. [Corruption](TreeState::damage) is tracked per tree.
     pub(in crate::lsm) compaction_error: Option<Error>,
@@ -134,7 +135,7 @@ pub(in crate::lsm) struct State<E: Env> {
 }
 
 impl<E: Env> State<E> {
-    /// Returns the reason why compactions do not make room in `keyspace`.
+    /// Returns the error, if any, that is blocking compactions in `keyspace`.
     pub(in crate::lsm) fn compaction_failure(&self, keyspace: u32) -> &Option<Error> {
         match self.trees.get(&keyspace) {
             Some(TreeState { damage: damage @ Some(_), .. }) => damage,
@@ -152,7 +153,7 @@ impl<E: Env> State<E> {
     }
 }
 
-/// The error for user code that would wait for the flush or compaction that has called it.
+/// The error message for a callback that would deadlock with the flush or compaction that invoked it.
 const REENTRANT_CALL: &str = "a compaction filter or merge operator must not write to, flush, compact or close its \
      own engine, because that could deadlock with the flush or compaction that called it: use another thread";
 
@@ -160,7 +161,7 @@ const REENTRANT_CALL: &str = "a compaction filter or merge operator must not wri
 /// position.
 const TREES_PER_FLUSH: u64 = 256;
 
-/// Returns an edit for each tree that creates it from nothing.
+/// Returns edits that recreate each tree from scratch, for a new MANIFEST.
 pub(in crate::lsm) fn whole<E: Env>(trees: &BTreeMap<u32, TreeState<E>>) -> Vec<TreeEdit> {
     let edit = |state: &TreeState<E>| TreeEdit {
         keyspace: state.tree.id,
@@ -174,24 +175,24 @@ pub(in crate::lsm) fn whole<E: Env>(trees: &BTreeMap<u32, TreeState<E>>) -> Vec<
     trees.values().map(edit).collect()
 }
 
-/// A change of one tree's tables.
+/// A change to one tree's tables.
 pub(in crate::lsm) struct Change<E: Env> {
     pub(in crate::lsm) tree: Arc<Tree<E>>,
-    /// Level and file number.
+    /// The tables to remove, as `(level, file number)`.
     pub(in crate::lsm) removed: Vec<(usize, u64)>,
     pub(in crate::lsm) added: Vec<(usize, Arc<Table<E>>)>,
-    /// New blob files; the new tables refer to all of them.
+    /// New blob files, each referenced by at least one new table.
     pub(in crate::lsm) values: Vec<Arc<ValueFile<E>>>,
-    /// The memtables that one of the new tables contains, oldest first.
+    /// The memtables that this change flushes, oldest first.
     pub(in crate::lsm) flushed: Vec<Arc<ImmutableMemtable>>,
-    /// A filter removed or changed some entries newer than this.
+    /// Set if a compaction filter removed or changed entries newer than this sequence number.
     pub(in crate::lsm) filtered_after: Option<SeqNum>,
     /// The last sequence number of the ingest that added the new tables.
     pub(in crate::lsm) ingested: Option<SeqNum>,
 }
 
 impl<E: Env> Change<E> {
-    /// Returns the numbers of new files, without tables that were only moved.
+    /// Returns the newly written file numbers, which excludes tables that were only moved.
     fn new_numbers(&self) -> Vec<u64> {
         let moved = |number: &u64| self.removed.iter().any(|(_, removed)| removed == number);
         let numbers = self.added.iter().map(|(_, table)| table.info().file_no);
@@ -199,7 +200,7 @@ impl<E: Env> Change<E> {
         numbers.filter(|number| !moved(number)).chain(values).collect()
     }
 
-    /// Returns the edit for the MANIFEST.
+    /// Converts the change to a MANIFEST edit.
     fn edit(&self) -> TreeEdit {
         TreeEdit {
             keyspace: self.tree.id,
@@ -218,27 +219,26 @@ impl<E: Env> Core<E> {
         SeqNum(self.visible.load(Ordering::Acquire))
     }
 
-    /// Returns the read point of a reader that begins now.
+    /// Returns the read point for a reader that starts now.
     pub(in crate::lsm) fn at(&self) -> ReadPoint {
         let seq = self.visible();
         ReadPoint { seq, time: self.clock.now(&self.env) }
     }
 
-    /// Returns the read points of all present and future readers, oldest first, as a flush or compaction has to assume
-    /// them.
+    /// Returns the read points that a flush or compaction must preserve for current and future readers, oldest first.
     pub(in crate::lsm) fn readers(&self) -> Vec<ReadPoint> {
         let readers = self.snapshots.readers(|| self.at());
         let leap = self.clock.leap();
         readers.into_iter().map(|at| ReadPoint { time: at.time.saturating_sub(leap), ..at }).collect()
     }
 
-    /// Returns the read point that all of these [`readers`](Self::readers) have reached.
+    /// Returns a lower bound on all the [`readers`](Self::readers).
     pub(in crate::lsm) fn oldest_reader(&self) -> ReadPoint {
         let oldest = self.snapshots.oldest(|| self.at());
         ReadPoint { time: oldest.time.saturating_sub(self.clock.leap()), ..oldest }
     }
 
-    /// Returns the tables of every keyspace.
+    /// Returns every keyspace's current version.
     pub(super) fn versions(&self) -> Vec<Arc<Version<E>>> {
         self.state.lock().trees.values().map(|tree_state| Arc::clone(&tree_state.version)).collect()
     }
@@ -254,12 +254,12 @@ impl<E: Env> Core<E> {
         (tree.options().filter_bits_per_key > 0).then_some(filter)
     }
 
-    /// Returns the last measurement of the disk.
+    /// Returns the latest free space measurement.
     pub(super) fn room(&self) -> DiskSpace {
         self.gauge.last(&self.env)
     }
 
-    /// Measures the disk. The caller does not hold the state lock.
+    /// Measures free disk space. The caller must not hold the state lock.
     pub(in crate::lsm) fn measure_disk_space(&self) -> DiskSpace {
         self.gauge.measure(&self.env, &self.dir, &self.memory)
     }
@@ -273,8 +273,8 @@ impl<E: Env> Core<E> {
         Err(Error::forked(&self.dir))
     }
 
-    /// Called in a forked process. Releases the files that would prevent another open there after the parent has ended.
-    /// A lock that was held at the fork stays locked here.
+    /// Closes the directory locks inherited by a forked child, so that the database can be reopened after the parent
+    /// exits. Uses `try_lock` because a mutex that was held during the fork is never released in the child.
     #[cold]
     pub(in crate::lsm) fn leave_to_parent(&self) {
         if let Some(mut locks) = self.dir_locks.try_lock() {
@@ -282,13 +282,13 @@ impl<E: Env> Core<E> {
         }
     }
 
-    /// Fails if the engine was closed, or in a forked process.
+    /// Fails if the engine is closed or this process is a forked child.
     pub(in crate::lsm) fn check_open(&self) -> Result<()> {
         self.check_process()?;
         if self.closing.load(Ordering::Relaxed) { Err(Error::closed()) } else { Ok(()) }
     }
 
-    /// Fails if writes are refused.
+    /// Like [`check_open`](Self::check_open), but also fails if the engine is poisoned.
     pub(in crate::lsm) fn check_running(&self) -> Result<()> {
         self.check_open()?;
         if self.halted.load(Ordering::Acquire) {
@@ -311,8 +311,7 @@ impl<E: Env> Core<E> {
         self.wake_all();
     }
 
-    /// Poisons the engine because `who`, a thread that others rely on, has panicked with `message`. Its change may be
-    /// incomplete.
+    /// Poisons the engine because `who` panicked and may have left shared state partly updated.
     pub(super) fn poison_after_panic(&self, who: &str, message: &str) {
         self.poison(&Error::panicked(who, message));
     }
@@ -330,19 +329,19 @@ impl<E: Env> Core<E> {
         output
     }
 
-    /// Fails if the caller is a compaction filter or merge operator on a thread that flushes or compacts. Any write may
-    /// wait for such work, and the thread would wait for itself.
+    /// Fails if called from a compaction filter or merge operator during a flush or compaction. Any write can stall on
+    /// that job, which would deadlock.
     #[inline]
     pub(in crate::lsm) fn check_caller(&self) -> Result<()> {
         if self.env.thread_mark() == self.mark() { Err(Error::invalid_argument(REENTRANT_CALL)) } else { Ok(()) }
     }
 
-    /// Returns the mark of threads that work for this engine.
+    /// Returns the value that tags a thread as running one of this engine's jobs.
     fn mark(&self) -> usize {
         std::ptr::from_ref(self).addr()
     }
 
-    /// Wakes all threads and all their waiters after a final change of state.
+    /// Wakes all background threads and everything waiting on them, after the engine is closed or poisoned.
     pub(in crate::lsm) fn wake_all(&self) {
         self.work.notify_all();
         self.log_thread.wake();
@@ -362,7 +361,7 @@ impl<E: Env> Core<E> {
         }
     }
 
-    /// Returns `result`; a failure poisons the engine.
+    /// Passes `result` through, poisoning the engine if it is an error.
     fn or_poison<T>(&self, result: Result<T>) -> Result<T> {
         result.inspect_err(|error| self.poison(error))
     }
@@ -387,13 +386,13 @@ impl<E: Env> Core<E> {
         number
     }
 
-    /// Opens the table of `written`, which was just written.
+    /// Opens a newly written table.
     pub(in crate::lsm) fn open_table(&self, written: &TableInfo) -> Result<Table<E>> {
         let path = table_path(self.table_dir(written.is_cold), written.file_no);
         Table::open_named(&self.env, &path, written, self.options.encryption.as_ref(), self.cache.clone())
     }
 
-    /// Releases numbers whose files are gone.
+    /// Removes deleted files from the pending set.
     fn release_numbers(&self, numbers: &[u64]) {
         let mut state = self.state.lock();
         for number in numbers {
@@ -401,19 +400,19 @@ impl<E: Env> Core<E> {
         }
     }
 
-    /// Removes tables and blob files that were never in a version. If a removal fails, the next open repeats it.
+    /// Deletes tables and blob files that were never installed. Failures are retried on the next open.
     pub(in crate::lsm) fn remove_unused_files(&self, numbers: &[u64]) {
         self.remove_files(numbers);
     }
 
-    /// Removes files and returns the removed ones.
+    /// Deletes files by number, and returns those that were successfully deleted.
     fn remove_files(&self, numbers: &[u64]) -> Vec<u64> {
         let removed: Vec<u64> = numbers.iter().copied().filter(|number| self.remove_file(*number)).collect();
         self.release_numbers(&removed);
         removed
     }
 
-    /// Removes table or blob file `number`, from the directory that has it. Returns false if the file may still exist.
+    /// Deletes table or blob file `number` from whichever directory holds it. Returns false if it may still exist.
     fn remove_file(&self, number: u64) -> bool {
         let cold = self.options.cold.as_ref().map(|cold| table_path(&cold.dir, number));
         let paths = [table_path(&self.dir, number), value_path(&self.dir, number)].into_iter().chain(cold);
@@ -429,7 +428,7 @@ impl<E: Env> Core<E> {
         is_deleted
     }
 
-    /// Returns the directory for cold tables, or for the others.
+    /// Returns the cold directory if `is_cold` is set, and the main directory otherwise.
     pub(super) fn table_dir(&self, is_cold: bool) -> &Path {
         if is_cold {
             &self.options.cold.as_ref().expect("a cold table requires a cold directory").dir
@@ -438,9 +437,10 @@ impl<E: Env> Core<E> {
         }
     }
 
-    /// Syncs the engine's directory, or the cold one.
+    /// Syncs the main or cold directory.
     ///
-    /// A failure poisons the engine: the lost names may belong to tables that another thread is about to install.
+    /// A failure poisons the engine, because the lost directory entries may belong to tables that another thread is
+    /// about to install.
     pub(in crate::lsm) fn sync_dir(&self, is_cold: bool) -> Result<()> {
         planted!(self.env, "table_dir_not_synced" => return Ok(()));
         planted!(self.env, "cold_dir_not_synced" => if is_cold { return Ok(()) });
@@ -456,20 +456,20 @@ impl<E: Env> Core<E> {
         })
     }
 
-    /// Makes a change of a tree's tables durable, then visible. `finish` makes further changes of the state at the same
-    /// time.
+    /// Writes `change` to the MANIFEST and then publishes it. `finish` runs in the same critical section, so that it
+    /// can update other state atomically.
     ///
-    /// Returns false if the keyspace was dropped meanwhile: nothing has changed, and the new tables are removed.
+    /// If the keyspace has been dropped, deletes the new tables instead and returns false.
     ///
     /// # Errors
-    /// The MANIFEST could not be written. If space was lacking, nothing has changed, and the new tables are removed.
-    /// Otherwise the engine is poisoned, and it is unknown until the next open whether the change applies.
+    /// Fails if the MANIFEST cannot be written. If the disk was full, the new tables are deleted and nothing changes.
+    /// Otherwise the engine is poisoned, and only the next open shows whether the change took effect.
     pub(in crate::lsm) fn install(&self, change: Change<E>, finish: impl FnOnce(&mut State<E>)) -> Result<bool> {
         let mut manifest = self.manifest.lock();
         let new = change.new_numbers();
         let running = self.check_running();
         if running.is_err() || change.tree.is_dropped() {
-            // No edit names the new tables, so remove their files.
+            // The new tables are not in the MANIFEST, so they are safe to delete.
             drop(manifest);
             drop(change);
             self.remove_unused_files(&new);
@@ -502,7 +502,7 @@ impl<E: Env> Core<E> {
         Err(error)
     }
 
-    /// Makes `change`, which is durable, visible to readers and writers. Its new files have the numbers `new`.
+    /// Publishes a durable `change` to readers and writers. `new` lists its newly written file numbers.
     fn publish_change(&self, state: &mut State<E>, change: &Change<E>, new: &[u64]) {
         let Change { tree, removed, added, values, flushed, filtered_after, .. } = change;
         let changed = state.trees.get_mut(&tree.id).expect("dropping takes the manifest lock");
@@ -518,7 +518,8 @@ impl<E: Env> Core<E> {
             assert!(Arc::ptr_eq(&flushed, full), "memtables are flushed in order");
         }
 
-        // Do this here, not later: another thread may immediately make such a table obsolete, and its number pending.
+        // Clear the numbers before unlocking, because another thread may then make a table obsolete and mark it pending
+        // again.
         let numbers = added.iter().map(|(_, table)| table.info().file_no);
         for number in numbers.chain(values.iter().map(|file| file.info().file_no)) {
             state.pending.remove(&number);
@@ -542,7 +543,8 @@ impl<E: Env> Core<E> {
         }
     }
 
-    /// The planted bug `value_file_removed_early`: removes the files that become unnecessary by a change.
+    /// Implements the planted bug `value_file_removed_early` by deleting the blob files that `change` will make
+    /// obsolete.
     #[cold]
     fn remove_values_early(&self, change: &Change<E>) {
         let before = change.tree.current();
@@ -552,8 +554,7 @@ impl<E: Env> Core<E> {
         }
     }
 
-    /// Returns the position from which the log is needed after `change`, or `None` if it does not move. `before` is the
-    /// current one.
+    /// Returns the WAL replay position after `change`, or `None` if it stays at `before`.
     fn replay_position_after(&self, change: &Change<E>, before: (SeqNum, Lsn)) -> Option<CommitPosition> {
         let flushed = change.flushed.last();
         let needed = flushed.and_then(|full| self.replay_position_after_flush(change.tree.id, full));
@@ -563,15 +564,15 @@ impl<E: Env> Core<E> {
         if needed.lsn < unlogged {
             return Some(needed);
         }
-        // Nothing is logged, so the next open continues after the newest entry in the tables.
+        // Without a WAL, the next open must resume after the newest sequence number in the tables.
         let newest = flushed.map(|full| full.end.seq).max(change.ingested);
         Some(CommitPosition { lsn: needed.lsn, seq: before.seq.max(newest.unwrap_or_default()) })
     }
 
-    /// Returns the position from which the log is needed once `full` and all older memtables of keyspace `id` are in a
-    /// table. Returns `None` to leave the computation to a later queued flush.
+    /// Returns what the WAL replay position will be once keyspace `id` is flushed up to and including `full`. Returns
+    /// `None` to leave the computation to a later queued flush.
     ///
-    /// Commits in progress are after the end of every full memtable.
+    /// In-flight commits can be ignored, because they come after every immutable memtable.
     fn replay_position_after_flush(&self, id: u32, full: &Arc<ImmutableMemtable>) -> Option<CommitPosition> {
         let state = self.state.lock();
         let stride = (state.trees.len() as u64).div_ceil(TREES_PER_FLUSH);
@@ -586,10 +587,10 @@ impl<E: Env> Core<E> {
         state.trees.values().filter_map(begin).chain([full.end]).min()
     }
 
-    /// Appends `edit` to the MANIFEST, durably, and then calls `apply` to change the state accordingly.
+    /// Appends `edit` to the MANIFEST and syncs it, then calls `apply` to update the in-memory state.
     ///
     /// # Errors
-    /// As [`install`](Core::install).
+    /// Same as [`install`](Core::install).
     pub(in crate::lsm) fn commit_edit(
         &self,
         manifest: &mut MutexGuard<'_, E, Manifest<E>>,
@@ -611,8 +612,8 @@ impl<E: Env> Core<E> {
             self.progress.notify_all();
         }
 
-        // If a new MANIFEST cannot be made for lack of space or descriptors, the old one continues to grow, and the
-        // next edit tries again.
+        // If rolling fails for lack of space or file descriptors, keep using the old MANIFEST and retry on the next
+        // edit.
         if manifest.is_too_long(self.options.manifest_bytes_max)
             && let Err(error) = self.roll_manifest(manifest)
             && self.halted.load(Ordering::Acquire)
@@ -638,8 +639,7 @@ impl<E: Env> Core<E> {
         self.check_log_result(self.log.truncate_before(needed))
     }
 
-    /// Appends `edit`, to a new MANIFEST if the current one is full. If the device is full, uses space from the
-    /// reserve.
+    /// Appends `edit`, first rolling the MANIFEST if it is unusable. Draws on the reserve if the disk is full.
     fn append_edit(&self, manifest: &mut MutexGuard<'_, E, Manifest<E>>, edit: &VersionEdit) -> Result<()> {
         let mut append = || {
             if manifest.is_unusable() {
@@ -653,7 +653,7 @@ impl<E: Env> Core<E> {
         };
 
         let appended = self.space.with_reserve(|| match append() {
-            // More space does not solve this failure.
+            // Do not retry with more space once the engine is poisoned.
             Err(error) if self.halted.load(Ordering::Acquire) => Ok(Err(error)),
             appended => appended.map(Ok),
         });
@@ -661,15 +661,15 @@ impl<E: Env> Core<E> {
         appended?
     }
 
-    /// Replaces the MANIFEST by one with only the current state.
+    /// Replaces the MANIFEST with a new one that holds only the current state.
     ///
     /// # Errors
-    /// Unless the engine is poisoned, the old one stays current.
+    /// On failure, the old MANIFEST remains current unless the engine was poisoned.
     pub(super) fn roll_manifest(&self, manifest: &mut MutexGuard<'_, E, Manifest<E>>) -> Result<()> {
         self.roll_manifest_with(manifest, self.gate.mark())
     }
 
-    /// As [`roll_manifest`](Self::roll_manifest), with this `mark`.
+    /// Like [`roll_manifest`](Self::roll_manifest), but writes the given format marker.
     pub(in crate::lsm) fn roll_manifest_with(
         &self,
         manifest: &mut MutexGuard<'_, E, Manifest<E>>,
@@ -703,15 +703,14 @@ impl<E: Env> Core<E> {
         **manifest = self.or_poison(next.make_current())?;
         self.env.reached("lsm.manifest_roll");
 
-        // If this fails, the next open removes them.
+        // Ignore errors, because the next open deletes any leftover files.
         for path in &old {
             let _ = self.env.disk().remove(path);
         }
         Ok(())
     }
 
-    /// Removes obsolete tables and blob files without readers. Then resizes the block cache and measures free disk
-    /// space.
+    /// Deletes obsolete files that are no longer in use, then resizes the block cache and measures free disk space.
     pub(in crate::lsm) fn purge_obsolete(&self) {
         self.snapshots.forget();
         let (tables, unused) = {
@@ -755,7 +754,7 @@ impl<E: Env> Core<E> {
     }
 }
 
-/// Takes the items without other owners out of `obsolete`.
+/// Removes and returns the items in `obsolete` that have no other references.
 fn take_unused<T>(obsolete: &mut Vec<Arc<T>>) -> Vec<Arc<T>> {
     let (unused, used) = std::mem::take(obsolete).into_iter().partition(|file| Arc::strong_count(file) == 1);
     *obsolete = used;

@@ -32,7 +32,7 @@ pub struct KeyStatistics {
 }
 
 impl KeyStatistics {
-    /// Counts files by key. The arguments have the key of each table and of each log segment.
+    /// Counts files per encryption key, given the key ID for each table and WAL segment.
     pub(in crate::lsm) fn count(
         tables: impl IntoIterator<Item = u32>,
         segments: impl IntoIterator<Item = u32>,
@@ -62,7 +62,7 @@ pub struct Statistics {
     pub sstable_count: u64,
     /// Total size of all tables and blob files, in bytes.
     pub total_size: u64,
-    /// Reads of single keys, the same as [`gets`](Self::gets).
+    /// Number of point lookups. Same as [`gets`](Self::gets).
     pub read_operations: u64,
     /// The encryption keys in use, by ascending number. Other keys can be removed from the ring, unless backups need
     /// them.
@@ -79,7 +79,7 @@ pub struct Statistics {
     pub immutable_memtable_bytes: u64,
     /// Live snapshots.
     pub snapshots: u64,
-    /// Commit groups; each was one log frame.
+    /// Number of commit groups, each of which is one WAL frame.
     pub write_groups: u64,
     /// Batches committed.
     pub write_batches: u64,
@@ -89,11 +89,11 @@ pub struct Statistics {
     pub write_bytes: u64,
     /// Writes slowed down because of compaction debt.
     pub stall_delays: u64,
-    /// Total delay of these writes.
+    /// Total time that writes were delayed.
     pub stall_delay_time: Duration,
-    /// Writes stopped until a flush or compaction ended.
+    /// Writes that stalled waiting for a flush or compaction.
     pub stall_stops: u64,
-    /// Total wait of these writes.
+    /// Total time that writes were stalled.
     pub stall_stop_time: Duration,
     /// Memtables flushed.
     pub flushes: u64,
@@ -105,7 +105,7 @@ pub struct Statistics {
     pub compaction_moves: u64,
     /// Tables dropped without being read, because range deletes covered all their entries or all had expired.
     pub compaction_drops: u64,
-    /// Bytes of tables that compactions read.
+    /// Table bytes read by compactions.
     pub compaction_bytes_read: u64,
     /// Bytes written to tables and blob files by compactions.
     pub compaction_bytes_written: u64,
@@ -115,15 +115,15 @@ pub struct Statistics {
     pub background_errors: u64,
     /// The most recent background error. Cleared when a retry succeeds.
     pub background_error: Option<String>,
-    /// Block lookups answered by the cache.
+    /// Block cache hits.
     pub cache_hits: u64,
-    /// Block lookups that read the table.
+    /// Block cache misses.
     pub cache_misses: u64,
     /// Bytes in the cache.
     pub cache_bytes: u64,
-    /// Reads of data blocks from tables, one or several blocks each, by readers and compactions.
+    /// Number of disk reads for data blocks, including those by compactions. One read may cover several blocks.
     pub table_reads: u64,
-    /// Bytes in these reads.
+    /// Total size of the data block reads, in bytes.
     pub table_read_bytes: u64,
     /// Capacity of the cache in bytes.
     pub cache_capacity_bytes: u64,
@@ -133,19 +133,19 @@ pub struct Statistics {
     pub memory_budget_bytes: u64,
     /// Memory from flushed memtables that is still pinned by iterators or pooled for reuse.
     pub held_memtable_bytes: u64,
-    /// The share of the budget that running flushes and compactions have, in bytes.
+    /// Memory budgeted for running flushes and compactions, in bytes.
     pub background_memory_bytes: u64,
     /// Size of the cached index and filter partitions. Included in [`cache_bytes`](Self::cache_bytes).
     pub partition_bytes: u64,
-    /// Lookups of partitions answered by the cache.
+    /// Cache hits for index and filter partitions.
     pub partition_hits: u64,
-    /// Lookups of partitions that read the table.
+    /// Cache misses for index and filter partitions.
     pub partition_misses: u64,
     /// Estimated size of the deleted, overwritten and expired values in tables and blob files.
     pub garbage_bytes: u64,
     /// Free disk space that the engine needs for flushes and compactions.
     pub disk_reserve_bytes: u64,
-    /// Bytes that wait for a compaction because their level exceeds its size.
+    /// Bytes awaiting compaction because their level exceeds its target size.
     pub pending_compaction_bytes: u64,
     /// Number of point lookups.
     pub gets: u64,
@@ -161,7 +161,7 @@ pub struct Statistics {
     pub value_garbage_bytes: u64,
     /// Obsolete files deleted.
     pub files_deleted: u64,
-    /// The write-ahead log.
+    /// Write-ahead log statistics.
     pub wal: LogStats,
     /// Operation latencies.
     pub latencies: Latencies,
@@ -182,12 +182,12 @@ impl Statistics {
         self.keys.iter().any(|usage| usage.key != 0)
     }
 
-    /// Returns the bytes of all tables.
+    /// Returns the total size of all tables, in bytes.
     pub fn table_bytes(&self) -> u64 {
         self.levels.iter().map(|level| level.bytes).sum()
     }
 
-    /// Returns the bytes of the tables in the [cold directory](crate::ColdStorage).
+    /// Returns the total size of the tables in the [cold directory](crate::ColdStorage), in bytes.
     pub fn cold_bytes(&self) -> u64 {
         self.levels.iter().map(|level| level.cold_bytes).sum()
     }
@@ -197,7 +197,7 @@ impl Statistics {
         ratio(self.wal.bytes + self.flush_bytes + self.compaction_bytes_written, self.write_bytes)
     }
 
-    /// Returns the fraction of block lookups that the cache answered, 0 to 1.
+    /// Returns the block cache hit rate, from 0 to 1.
     pub fn cache_hit_rate(&self) -> f64 {
         ratio(self.cache_hits, self.cache_hits + self.cache_misses)
     }
@@ -207,8 +207,8 @@ impl Statistics {
         ratio(self.filter_misses, self.filter_hits + self.filter_misses)
     }
 
-    /// Returns the bytes of memory used by memtables, cache, indexes and filters, and under a budget by flushes and
-    /// compactions.
+    /// Returns the memory used by memtables, the block cache, indexes and filters, in bytes. With a memory budget, this
+    /// also includes running flushes and compactions.
     pub fn memory_bytes(&self) -> u64 {
         let memtable_bytes = self.memtable_bytes + self.immutable_memtable_bytes + self.held_memtable_bytes;
         memtable_bytes + self.cache_bytes + self.pinned_bytes + self.background_memory_bytes
@@ -222,8 +222,7 @@ impl Statistics {
         last.map_or(0.0, |last| all as f64 / (last + self.value_bytes) as f64)
     }
 
-    /// Returns the number of places that a get may have to search: memtables, level-0 tables, and one table of each
-    /// level below.
+    /// Returns how many places a point lookup may search: each memtable, each L0 table, and one table per lower level.
     pub fn read_amplification(&self) -> u64 {
         let below = self.levels.iter().skip(1).filter(|level| level.files > 0).count() as u64;
         1 + self.immutable_memtables + self.levels.first().map_or(0, |level| level.files) + below
@@ -231,7 +230,7 @@ impl Statistics {
 }
 
 impl Statistics {
-    /// Returns everything as Prometheus text (format 0.0.4); names begin with `aidb_engine_`.
+    /// Renders the statistics in Prometheus text format 0.0.4. Metric names start with `aidb_engine_`.
     pub fn to_prometheus(&self) -> String {
         let mut text = Exposition::new("aidb_engine");
         self.export_data(&mut text);
@@ -318,7 +317,7 @@ impl Statistics {
             let total = format!("{name}_total");
             text.head(&total, help, "counter");
             text.series(&total, &[], time.as_secs_f64());
-            // Release 0.1.0 has them as gauges.
+            // Also export a gauge, for compatibility with release 0.1.0.
             text.gauge(name, help, time.as_secs_f64());
         }
 
@@ -348,7 +347,7 @@ impl Statistics {
     }
 }
 
-/// Sums the levels of several keyspaces.
+/// Sums per-level statistics across keyspaces.
 pub(in crate::lsm) fn sum_levels(trees: impl Iterator<Item = Vec<LevelStatistics>>) -> Vec<LevelStatistics> {
     let mut sums: Vec<LevelStatistics> = Vec::new();
     for tree in trees {
@@ -365,19 +364,19 @@ pub(in crate::lsm) fn sum_levels(trees: impl Iterator<Item = Vec<LevelStatistics
     sums
 }
 
-/// Returns the bytes of memory used by the indexes and filters of all tables.
+/// Returns the memory pinned by table indexes and filters.
 pub(in crate::lsm) fn pinned_bytes<E: Env>(trees: &[Arc<SuperVersion<E>>]) -> u64 {
     trees.iter().flat_map(|tree| tree.version.tables()).map(|(_, table)| table.pinned_bytes()).sum()
 }
 
-/// Sums blob files, their live bytes and their garbage.
+/// Returns the blob file count, live bytes and garbage bytes across `trees`.
 pub(in crate::lsm) fn sum_values<E: Env>(trees: &[Arc<SuperVersion<E>>]) -> (u64, u64, u64) {
     let sizes = trees.iter().map(|tree| tree.version.values().sizes());
     sizes.fold((0, 0, 0), |sum, size| (sum.0 + size.0, sum.1 + size.1, sum.2 + size.2))
 }
 
 impl<E: Env> Core<E> {
-    /// Returns the content of each level over all `trees`, and the counters of its rewrites.
+    /// Returns each level's size and compaction counters, summed across `trees`.
     fn level_statistics(&self, trees: &[Arc<SuperVersion<E>>]) -> Vec<LevelStatistics> {
         let mut levels = sum_levels(trees.iter().map(|tree| tree.version.level_statistics()));
         for (level, counters) in levels.iter_mut().zip(&self.counters.levels) {
@@ -389,7 +388,7 @@ impl<E: Env> Core<E> {
         levels
     }
 
-    /// Reads every counter.
+    /// Collects the engine's statistics.
     pub(in crate::lsm) fn statistics(&self) -> Statistics {
         let counters = &self.counters;
         let jobs;

@@ -21,20 +21,20 @@ const DEBT_FACTOR_MAX: u64 = 64;
 pub(in crate::lsm) struct TreeIndex {
     /// Keyspace IDs by name, excluding the default keyspace.
     pub(in crate::lsm) names: BTreeMap<String, u32>,
-    /// Trees with full memtables, by the end of the oldest one; and the same by tree.
+    /// Trees with immutable memtables, ordered by where the oldest one ends. `ends` is the reverse mapping.
     to_flush: BTreeSet<(CommitPosition, u32)>,
     ends: BTreeMap<u32, CommitPosition>,
-    /// Trees whose active memtable is the last one that is allowed before writes stop.
+    /// Trees that will stall writes when their active memtable fills up.
     pub(super) at_memtable_limit: BTreeSet<u32>,
-    /// Trees that may need a compaction; optional ones for an idle engine do not count.
+    /// Trees that may need compacting, not counting idle-time compactions.
     pub(super) to_compact: BTreeSet<u32>,
-    /// Trees whose [read debt](crate::lsm::versions::read_debt) is due, or may be so later without a further read.
+    /// Trees whose [read debt](crate::lsm::versions::read_debt) is due, or may become due without further reads.
     pub(super) with_read_debt: BTreeSet<u32>,
-    /// Trees that slow writes down, each with its [`pressure`].
+    /// The [`pressure`] for each tree that is throttling writes.
     pressures: BTreeMap<u32, f64>,
     /// Trees whose readers may still hold replaced super-versions.
     pub(super) replaced: BTreeSet<u32>,
-    /// The sums over all trees; the part of each tree; and the trees by their largest file.
+    /// Totals across all trees, maintained from the two fields below.
     pub(super) sizes: Sizes,
     sizes_by_tree: BTreeMap<u32, Sizes>,
     by_largest_file: BTreeSet<(u64, u32)>,
@@ -88,12 +88,12 @@ impl TreeIndex {
         self.sizes.largest_file_bytes = self.by_largest_file.last().map_or(0, |(bytes, _)| *bytes);
     }
 
-    /// Returns the end of the oldest full memtable of all, and its tree.
+    /// Returns the oldest immutable memtable's end position and tree ID.
     pub(super) fn next_flush(&self) -> Option<(CommitPosition, u32)> {
         self.to_flush.first().copied()
     }
 
-    /// Returns the number of trees with full memtables.
+    /// Returns the number of trees waiting for a flush.
     pub(super) fn flushes(&self) -> usize {
         self.to_flush.len()
     }

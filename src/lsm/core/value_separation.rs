@@ -26,23 +26,22 @@ const FILE_SIZE_FACTOR: u64 = 4;
 pub(in crate::lsm) struct Separator<'a, E: Env> {
     core: &'a Core<E>,
     options: Arc<Options>,
-    /// The files to which the entries refer.
+    /// The blob files that input entries reference.
     sources: Arc<ValueFiles<E>>,
-    /// Files whose values must be moved.
+    /// The blob files being garbage collected, whose live values must be relocated.
     collected: BTreeSet<u64>,
     file_bytes_max: u64,
     writer: Option<ValueFileWriter<E>>,
     finished: Vec<Arc<ValueFile<E>>>,
     finished_bytes: u64,
     numbers: Vec<u64>,
-    /// The value to store in the table.
+    /// Scratch buffer for the value or reference to store in the table.
     stored: Vec<u8>,
     last: Option<Reference>,
 }
 
 impl<'a, E: Env> Separator<'a, E> {
-    /// Creates a separator for entries whose references lead to `sources`. It moves the values of the files
-    /// `collected`.
+    /// Creates a separator for entries that reference `sources`. Values in the `collected` files are relocated.
     pub(in crate::lsm) fn new(
         core: &'a Core<E>,
         options: Arc<Options>,
@@ -70,7 +69,7 @@ impl<'a, E: Env> Separator<'a, E> {
         }
     }
 
-    /// Returns the entry in the form that the table stores.
+    /// Writes the value to a blob file if necessary, and returns the entry to store in the table.
     ///
     /// # Errors
     /// A blob file cannot be written, or one that is being collected cannot be read.
@@ -89,7 +88,7 @@ impl<'a, E: Env> Separator<'a, E> {
         }
     }
 
-    /// Moves the value if its file has too much garbage.
+    /// Relocates the value if its blob file is being garbage collected.
     #[cold]
     fn collect<'b>(&'b mut self, entry: Read<'b>) -> Result<Read<'b>> {
         let (key, tag, stored) = entry;
@@ -163,7 +162,7 @@ impl<'a, E: Env> Separator<'a, E> {
         Ok(())
     }
 
-    /// Returns the written files, which are all finished.
+    /// Returns the written files. [`finish`](Self::finish) must have been called.
     pub(in crate::lsm) fn into_files(self) -> Vec<Arc<ValueFile<E>>> {
         assert!(self.writer.is_none(), "a blob file was not finished");
         self.finished
@@ -175,12 +174,12 @@ impl<'a, E: Env> Separator<'a, E> {
         self.finished_bytes + self.writer.as_ref().map_or(0, ValueFileWriter::bytes)
     }
 
-    /// Returns the numbers of all files that were created.
+    /// Returns the file numbers allocated so far.
     pub(in crate::lsm) fn numbers(&self) -> &[u64] {
         &self.numbers
     }
 
-    /// Closes all files, and returns the numbers of those to remove.
+    /// Closes all files and returns their numbers, so that the caller can delete them.
     pub(in crate::lsm) fn abandon(self) -> Vec<u64> {
         self.numbers
     }

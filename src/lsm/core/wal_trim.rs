@@ -24,26 +24,25 @@ use crate::lsm::versions::tree::{ActiveMemtable, CommitPosition, TreeState};
 use crate::planted;
 use std::sync::atomic::Ordering;
 
-/// A log with less than this, or less than an eighth of a segment, is not trimmed, because the syncs would cost more.
+/// The WAL is not worth the syncs to trim unless it exceeds this size or an eighth of a segment, whichever is smaller.
 const TRIM_BYTES_MIN: u64 = 256 << 10;
 
-/// Cost of a flush in addition to the bytes of its memtable: the syncs of a table and of the MANIFEST, and one more
-/// table to compact.
+/// Fixed cost of a flush, in bytes. It accounts for syncing the table and MANIFEST, and for one more table to compact.
 const FLUSH_COST_BYTES: u64 = 1 << 20;
-/// A flush to free log space must free this many times its cost.
+/// An early flush must free at least this many times its cost in WAL space.
 const FLUSH_GAIN_MIN: u64 = 16;
 
 /// A non-empty memtable, which pins the WAL from its first entry onward.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Laggard {
     pinned_bytes: u64,
-    /// The cost of its flush.
+    /// The cost of flushing the memtable.
     cost_bytes: u64,
     keyspace: u32,
 }
 
-/// Returns the keyspaces whose `memtables` hold back more of the log than
-/// [`wal_bytes_max`](crate::lsm::Options::wal_bytes_max), or more than justifies the cost of a flush.
+/// Returns the keyspaces to flush because their memtables pin more WAL than
+/// [`wal_bytes_max`](crate::lsm::Options::wal_bytes_max), or enough to make a flush worthwhile.
 pub(super) fn laggards<'m, E: Env>(
     core: &Core<E>,
     memtables: impl Iterator<Item = (u32, &'m ActiveMemtable)>,
@@ -60,7 +59,8 @@ pub(super) fn laggards<'m, E: Env>(
     }
     oldest_first.sort_unstable_by(|a, b| b.cmp(a));
 
-    // The log is freed only up to the oldest memtable that stays, so a flush pays only together with all older ones.
+    // The WAL can only be truncated up to the oldest remaining memtable, so flushing one only helps if all older ones
+    // are flushed too.
     let pinned_by = |index: usize| oldest_first.get(index).map_or(0, |laggard| laggard.pinned_bytes);
     let mut cost_bytes = 0;
     let mut count = 0;
@@ -76,7 +76,7 @@ pub(super) fn laggards<'m, E: Env>(
 }
 
 impl<E: Env> Core<E> {
-    /// Frees the log's space if that is worth its cost.
+    /// Frees WAL space if everything has been flushed and there is enough to be worthwhile.
     ///
     /// # Errors
     /// Failing to create the next segment changes nothing. Any other error poisons the engine.
@@ -108,19 +108,20 @@ impl<E: Env> Core<E> {
         recorded.transpose()?;
         self.truncate_log()?;
 
-        // Free the segments that were just dropped. The new segment may have used a spare made meanwhile.
+        // Release the truncated segments. The new segment may also have used a spare prepared in the meantime.
         self.log.release_space();
         self.env.reached("lsm.log_rested");
         Ok(())
     }
 
-    /// Truncates log segments with an old encryption key, once tables hold their commits.
+    /// Drops WAL segments that use an old encryption key, once their commits have been flushed.
     pub(in crate::lsm) fn drop_old_log_keys(&self) -> Result<()> {
         if self.log.segments().iter().all(|segment| segment.key_id == self.key_id()) {
             return Ok(());
         }
 
-        // The log position of the last flush may lie in such a segment, although no later record is needed. Advance it.
+        // The replay position may still point into such a segment even though none of its records is needed, so advance
+        // it.
         self.run_as_leader(|leader| {
             self.check_running()?;
             let oldest_unflushed = self.state.lock().trees.values().filter_map(TreeState::begin).min();

@@ -12,7 +12,7 @@ use super::options::Options;
 
 /// Minimum memory budget, enough for up to three flush and compaction threads.
 pub const MEMORY_BYTES_MIN: usize = 4 << 20;
-/// The write buffer and the blocks of one flush or compaction.
+/// Memory for one flush or compaction's write buffer and blocks.
 const JOB_BYTES: u64 = 320 << 10;
 /// Lower bounds on table and level sizes under a small budget, because every file costs syncs.
 const TABLE_BYTES_MIN: u64 = 4 << 20;
@@ -28,7 +28,7 @@ const GROWN_MEMTABLE_BYTES_MAX: usize = 256 << 20;
 #[derive(Clone, Copy, Debug)]
 pub(in crate::lsm) struct Budget {
     pub(in crate::lsm) bytes: u64,
-    /// The threads that compact.
+    /// Number of compaction threads.
     threads: u64,
 }
 
@@ -54,7 +54,7 @@ impl Budget {
         self.bytes / 32 * 9
     }
 
-    /// Returns the share of one flush or compaction.
+    /// Returns the memory budgeted for each flush or compaction.
     pub(in crate::lsm) fn job_bytes(self) -> u64 {
         JOB_BYTES + self.bytes / 16 / (self.threads + 1)
     }
@@ -64,7 +64,7 @@ impl Budget {
         self.bytes / 32 / self.threads
     }
 
-    /// Returns the read-ahead of one cursor. A compaction of level 0 has about a dozen.
+    /// Returns the read-ahead limit per cursor. An L0 compaction uses about a dozen cursors.
     pub(in crate::lsm) fn ahead_bytes(self) -> u64 {
         self.bytes / 512 / self.threads
     }
@@ -86,19 +86,19 @@ impl Budget {
         self.bytes / 4
     }
 
-    /// Returns the capacity of the cache, if `used_bytes` are in use besides the fixed shares.
+    /// Returns the block cache capacity that remains after the fixed shares and `used_bytes`.
     pub(in crate::lsm) fn cache_bytes(self, used_bytes: u64) -> u64 {
         let fixed = self.active_memtable_bytes() + self.full_memtable_bytes() + (self.threads + 1) * self.job_bytes();
-        // Allocators round a block up, by as much as a quarter.
+        // Allow for allocators rounding block sizes up by as much as a quarter.
         let remaining = self.bytes.saturating_sub(fixed.saturating_add(used_bytes)) / 6 * 5;
-        // Each change of the capacity costs the cache some of its history, so it changes in steps.
+        // Resize in coarse steps, because each resize discards some of the cache's access history.
         let step = self.bytes / 64;
         (remaining - remaining % step).max(self.bytes / 16)
     }
 }
 
 impl Options {
-    /// Returns these options under a budget of `bytes`, with the sizes that are at their defaults grown to use it.
+    /// Sets the memory budget to `bytes`, and scales up any sizes still at their defaults to make use of it.
     pub(in crate::lsm) fn sized_for(mut self, bytes: usize) -> Options {
         let default = Options::default();
         self.memory_bytes = Some(bytes);
@@ -114,8 +114,8 @@ impl Options {
         self
     }
 
-    /// Returns these options with the sizes that the budget allows. Tables and levels shrink with the memtables, so
-    /// that each compaction needs little space on the disk.
+    /// Scales the sizes down to fit the budget. Tables and levels shrink along with the memtables, so that each
+    /// compaction needs little disk space.
     pub(in crate::lsm) fn within_budget(self) -> Options {
         let Some(budget) = Budget::of(&self) else { return self };
         let memtable_bytes = budget.active_memtable_bytes();

@@ -28,9 +28,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Number of shards. A block larger than a shard is not cached.
 const SHARDS_MAX: usize = 16;
-/// Memory of an entry in addition to its bytes: key, handle, links.
+/// Per-entry memory overhead for the key, handle and list links.
 const ENTRY_OVERHEAD_BYTES: u64 = 96;
-/// A typical block, to estimate the number of blocks.
+/// Typical block size, used to estimate how many entries the cache will hold.
 const BLOCK_BYTES_TYPICAL: u64 = 4096;
 
 type Key = (u64, u64);
@@ -78,7 +78,7 @@ struct Allotment {
     lent_bytes: u64,
 }
 
-/// Caches decompressed blocks up to a number of bytes. Clones are the same cache.
+/// A size-limited cache of decompressed blocks. Clones share the same cache.
 #[derive(Clone)]
 pub struct BlockCache(Arc<Inner>);
 
@@ -97,7 +97,7 @@ struct Inner {
     /// Memory used by loaded partitions, and memory pinned by open tables outside the cache.
     partition_bytes: Arc<AtomicU64>,
     pinned_bytes: Arc<AtomicU64>,
-    /// The limit for the read-ahead of a cursor; 0 for the usual one.
+    /// Per-cursor read-ahead limit, or 0 for the default.
     ahead_bytes_max: AtomicU64,
     /// Corruption counters. They live here because the cache is the only state that all of an engine's files share.
     damage: Arc<CorruptionState>,
@@ -117,7 +117,7 @@ impl Weighter<Key, CacheEntry> for EntryWeighter {
 }
 
 impl BlockCache {
-    /// Makes a cache of at most `capacity_bytes`; 0 disables it.
+    /// Creates a cache with the given capacity. A capacity of 0 disables it.
     pub fn new(capacity_bytes: u64) -> BlockCache {
         let items = usize::try_from(capacity_bytes / BLOCK_BYTES_TYPICAL).unwrap_or(usize::MAX).max(1);
         let options = OptionsBuilder::new()
@@ -141,7 +141,7 @@ impl BlockCache {
         self.update_allotment(|allotment| allotment.bytes = capacity_bytes);
     }
 
-    /// Leaves `lent_bytes` of the capacity to another cache.
+    /// Gives up `lent_bytes` of the capacity to another cache.
     #[cfg(feature = "command")]
     pub(crate) fn lend(&self, lent_bytes: u64) {
         self.update_allotment(|allotment| allotment.lent_bytes = lent_bytes);
@@ -164,7 +164,7 @@ impl BlockCache {
         self.get_on(0, file_no, offset)
     }
 
-    /// As [`get`](Self::get), for a thread with the shard hint `lane`.
+    /// Like [`get`](Self::get), but counts the lookup in the counter shard for `lane`.
     pub(in crate::lsm) fn get_on(&self, lane: usize, file_no: u64, offset: u64) -> Option<Bytes> {
         let found = self.0.cache.as_ref()?.get(&(file_no, offset));
         let counter = if found.is_some() { &self.0.hits } else { &self.0.misses };
@@ -201,7 +201,7 @@ impl BlockCache {
         has_room
     }
 
-    /// Removes a block that is not needed again.
+    /// Evicts a block that will not be needed again.
     pub fn forget(&self, file_no: u64, offset: u64) {
         if let Some(cache) = &self.0.cache {
             cache.remove(&(file_no, offset));
@@ -217,7 +217,7 @@ impl BlockCache {
         }
     }
 
-    /// Returns a cached partition. With the `lane` of a reader, the lookup is counted and refreshes the entry.
+    /// Returns a cached partition. The lookup is only counted, and only refreshes the entry, if `lane` is given.
     #[inline]
     pub(in crate::lsm) fn partition<P: Any + Send + Sync>(
         &self,
@@ -258,7 +258,7 @@ impl BlockCache {
         }
     }
 
-    /// Sets whether the capacity is enough for the partitions of all tables.
+    /// Sets whether the cache is large enough to hold every table's partitions.
     pub(in crate::lsm) fn set_holds_all_partitions(&self, holds_all: bool) {
         self.0.holds_all_partitions.store(holds_all, Ordering::Relaxed);
     }
@@ -268,7 +268,7 @@ impl BlockCache {
         (self.0.partition_hits.get(), self.0.partition_misses.get())
     }
 
-    /// Counts the memory of a loaded partition.
+    /// Accounts for a loaded partition's memory until the returned charge is dropped.
     pub(in crate::lsm) fn charge_partition(&self, bytes: u64) -> Charge {
         Charge::new(&self.0.partition_bytes, bytes)
     }
@@ -277,7 +277,7 @@ impl BlockCache {
         self.0.partition_bytes.load(Ordering::Relaxed)
     }
 
-    /// Counts the memory that an open table keeps.
+    /// Accounts for memory pinned by an open table until the returned charge is dropped.
     pub(in crate::lsm) fn charge_pinned(&self, bytes: u64) -> Charge {
         Charge::new(&self.0.pinned_bytes, bytes)
     }
@@ -286,7 +286,7 @@ impl BlockCache {
         self.0.pinned_bytes.load(Ordering::Relaxed)
     }
 
-    /// Limits the read-ahead of each cursor over a table.
+    /// Sets the read-ahead limit for table cursors.
     pub(in crate::lsm) fn set_ahead_bytes_max(&self, bytes: Option<u64>) {
         self.0.ahead_bytes_max.store(bytes.unwrap_or(0), Ordering::Relaxed);
     }
@@ -305,18 +305,18 @@ impl BlockCache {
         self.0.misses.get()
     }
 
-    /// Counts a read of `bytes` of data blocks from a file.
+    /// Records one disk read that fetched `bytes` of data blocks.
     pub(in crate::lsm) fn count_read(&self, bytes: u64) {
         self.0.reads.fetch_add(1, Ordering::Relaxed);
         self.0.read_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Returns the number of reads of data blocks from files, by all readers.
+    /// Returns the number of disk reads for data blocks.
     pub fn reads(&self) -> u64 {
         self.0.reads.load(Ordering::Relaxed)
     }
 
-    /// Returns the number of bytes in these reads.
+    /// Returns the number of data block bytes read from disk.
     pub fn read_bytes(&self) -> u64 {
         self.0.read_bytes.load(Ordering::Relaxed)
     }

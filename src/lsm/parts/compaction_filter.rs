@@ -74,7 +74,7 @@ impl PartialEq for dyn CompactionFilter {
 
 impl Eq for dyn CompactionFilter {}
 
-/// The filter of one compaction.
+/// A compaction filter and its parameters for one compaction.
 #[derive(Clone)]
 pub(in crate::lsm) struct Filtering {
     pub(in crate::lsm) filter: Arc<dyn CompactionFilter>,

@@ -26,12 +26,12 @@ pub const WAY_OUT_BY_FAILOVER: &str =
 /// The page cache holds files in chunks of up to this size and only evicts whole chunks.
 const CACHED_CHUNK_BYTES: u64 = 2 << 20;
 
-/// Drops a range of a file from the system's cache, so that its next read comes from the device.
+/// Evicts `range` from the page cache, so that the next read goes to the disk.
 pub(in crate::lsm) fn evict_around(file: &impl DiskFile, range: Range<u64>) {
     file.evict(range.start - range.start % CACHED_CHUNK_BYTES, (range.end + 1).next_multiple_of(CACHED_CHUNK_BYTES));
 }
 
-/// Corruption state across all files of an engine.
+/// Engine-wide corruption state.
 #[derive(Default)]
 pub(in crate::lsm) struct CorruptionState {
     flagged_files: AtomicUsize,
@@ -81,7 +81,7 @@ impl CorruptionFlag {
         self.confirm(|| self.watched(offset, &mut read), || evict_around(file, range))
     }
 
-    /// Runs `check`. After a failure it calls `evict`, checks again, and notes the error that remains.
+    /// Runs `check`. If it reports corruption, calls `evict` and retries, and flags the file if the error persists.
     #[inline]
     pub(in crate::lsm) fn confirm<T>(&self, mut check: impl FnMut() -> Result<T>, evict: impl FnOnce()) -> Result<T> {
         match check() {
@@ -94,7 +94,7 @@ impl CorruptionFlag {
         }
     }
 
-    /// Runs one read at `offset`, so that the owner of the engine notices if it hangs.
+    /// Runs a read at `offset` with hung I/O detection.
     #[inline]
     pub(in crate::lsm) fn watched<T>(&self, offset: u64, read: impl FnOnce() -> T) -> T {
         if self.state.is_watched.load(Ordering::Relaxed) { self.state.device.during(offset, read) } else { read() }

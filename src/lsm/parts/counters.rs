@@ -5,7 +5,7 @@ use super::options::LEVELS_MAX;
 use super::striped::StripedCounter;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A counter that many threads add to.
+/// A counter shared between threads.
 #[derive(Debug, Default)]
 pub(in crate::lsm) struct Counter(AtomicU64);
 
@@ -15,7 +15,8 @@ impl Counter {
         self.0.fetch_add(count, Ordering::Relaxed);
     }
 
-    /// As [`add`](Self::add), for a counter that only the commit leader changes; it needs no locked instruction.
+    /// Like [`add`](Self::add), but avoids an atomic read-modify-write. Only for counters that the commit leader alone
+    /// updates.
     #[inline]
     pub(in crate::lsm) fn add_exclusive(&self, count: u64) {
         self.0.store(self.get() + count, Ordering::Relaxed);
@@ -27,7 +28,7 @@ impl Counter {
     }
 }
 
-/// Counters of the rewrites into one level.
+/// Counters for the flushes and compactions that write to one level.
 #[derive(Debug, Default)]
 pub(in crate::lsm) struct LevelCounters {
     pub(in crate::lsm) rewrites: Counter,
@@ -37,8 +38,7 @@ pub(in crate::lsm) struct LevelCounters {
 }
 
 impl LevelCounters {
-    /// Counts a flush or compaction that read `read` bytes, of which `bytes_in` came from above, and wrote `written`
-    /// bytes of tables.
+    /// Records a flush or compaction. `bytes_in` is the part of `read` that came from memtables or higher levels.
     pub(in crate::lsm) fn rewritten(&self, bytes_in: u64, read: u64, written: u64) {
         self.rewrites.add(1);
         self.bytes_in.add(bytes_in);
@@ -47,7 +47,7 @@ impl LevelCounters {
     }
 }
 
-/// The counters of a running engine.
+/// An engine's counters.
 #[derive(Debug, Default)]
 pub(in crate::lsm) struct Counters {
     pub(in crate::lsm) write_groups: Counter,
@@ -72,7 +72,7 @@ pub(in crate::lsm) struct Counters {
     pub(in crate::lsm) filter_hits_below: StripedCounter,
     pub(in crate::lsm) filter_misses: Counter,
     pub(in crate::lsm) files_deleted: Counter,
-    /// By output level.
+    /// Indexed by output level.
     pub(in crate::lsm) levels: [LevelCounters; LEVELS_MAX],
 }
 
@@ -108,7 +108,7 @@ pub struct LevelStatistics {
 }
 
 impl LevelStatistics {
-    /// Returns the number of bytes written to the level for each byte that came from above; 0 if none did.
+    /// Returns the bytes written to this level per byte received from above, or 0 if it has received none.
     pub fn write_amplification(&self) -> f64 {
         ratio(self.bytes_written, self.bytes_in)
     }

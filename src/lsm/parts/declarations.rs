@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, Default)]
 pub(in crate::lsm) struct Declarations {
     keyspaces: BTreeMap<String, KeyspaceOptions>,
-    /// The default keyspace has the empty name.
+    /// Keyed by keyspace name, which is empty for the default keyspace.
     prefix_filters: BTreeMap<String, PrefixFilter>,
 }
 

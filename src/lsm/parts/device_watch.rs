@@ -13,7 +13,7 @@ const SLOTS: usize = 32;
 #[derive(Default)]
 #[repr(align(64))]
 struct Slot {
-    /// Counts the beginnings and ends of operations, so it is odd during one.
+    /// Incremented when an operation starts and again when it ends, so it is odd while the slot is in use.
     generation: AtomicU64,
     /// The value of `generation` at the last poll, and when that value was first seen.
     seen_generation: AtomicU64,
@@ -26,7 +26,7 @@ pub(in crate::lsm) struct DeviceWatch {
     slots: [Slot; SLOTS],
 }
 
-/// Frees a slot, also when the operation unwinds.
+/// Frees a slot on drop, even if the operation panics.
 struct SlotGuard<'w>(&'w Slot);
 
 impl Drop for SlotGuard<'_> {
@@ -36,7 +36,7 @@ impl Drop for SlotGuard<'_> {
 }
 
 impl DeviceWatch {
-    /// Runs an operation at `offset` of some file. The offset spreads threads over the slots.
+    /// Tracks `operation` while it runs. The file `offset` is only used to spread threads across slots.
     pub(in crate::lsm) fn during<T>(&self, offset: u64, operation: impl FnOnce() -> T) -> T {
         let (before, from_hint) = self.slots.split_at((offset >> 12) as usize % SLOTS);
         let was_free = |slot: &&Slot| slot.generation.fetch_or(1, Relaxed).is_multiple_of(2);
@@ -55,7 +55,7 @@ impl DeviceWatch {
             if slot.seen_generation.load(Acquire) == generation {
                 oldest = oldest.max(now.since(Mono(slot.seen_at.load(Relaxed))));
             } else {
-                // A concurrent poll must not pair the new turn with the old timestamp.
+                // A concurrent poll must not pair the new generation with the old timestamp.
                 slot.seen_at.store(now.0, Relaxed);
                 slot.seen_generation.store(generation, Release);
             }

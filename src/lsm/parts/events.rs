@@ -38,9 +38,9 @@ pub enum CompactionReason {
     Runs,
     /// The tables contain no visible data, so they are dropped without being read.
     Spent,
-    /// Much of a table or of a keyspace is garbage: tombstones, and values that are deleted, overwritten or expired.
+    /// A table or keyspace holds a lot of garbage: tombstones, and deleted, overwritten or expired values.
     Dirty,
-    /// There are no writes, and the compaction frees space.
+    /// The engine is idle, and compacting would free space.
     Idle,
     /// The user requested it, by [`force_compaction`](crate::lsm::Engine::force_compaction) or
     /// [`compact_range`](crate::lsm::Engine::compact_range).
@@ -63,7 +63,7 @@ pub enum Event {
     FlushBegun {
         /// The job ID, unique across flushes and compactions. The matching end event has the same ID.
         job: u64,
-        /// Empty for the default keyspace.
+        /// The keyspace name, which is empty for the default keyspace.
         keyspace: String,
         /// Number of entries in the memtable.
         entries: u64,
@@ -71,9 +71,9 @@ pub enum Event {
     /// A flush has ended.
     #[non_exhaustive]
     FlushEnded {
-        /// As in [`FlushBegun`](Event::FlushBegun).
+        /// The job ID from [`FlushBegun`](Event::FlushBegun).
         job: u64,
-        /// Bytes of the new table; 0 if no entry had to be kept, or after an error.
+        /// Output size in bytes, or 0 if nothing needed to be kept or the flush failed.
         bytes_written: u64,
         /// Duration of the flush.
         duration: Duration,
@@ -85,9 +85,9 @@ pub enum Event {
     CompactionBegun {
         /// The job ID, unique across flushes and compactions. The matching end event has the same ID.
         job: u64,
-        /// Empty for the default keyspace.
+        /// The keyspace name, which is empty for the default keyspace.
         keyspace: String,
-        /// The reason.
+        /// Why the compaction was started.
         reason: CompactionReason,
         /// The levels of the input tables, ascending.
         levels: Vec<usize>,
@@ -95,37 +95,37 @@ pub enum Event {
         output_level: usize,
         /// Number of input tables.
         tables: usize,
-        /// Bytes of the input tables.
+        /// Total input size in bytes.
         bytes: u64,
     },
     /// A compaction has ended.
     #[non_exhaustive]
     CompactionEnded {
-        /// As in [`CompactionBegun`](Event::CompactionBegun).
+        /// The job ID from [`CompactionBegun`](Event::CompactionBegun).
         job: u64,
-        /// Bytes of the tables that were read; 0 if they were only moved or dropped, or after an error.
+        /// Input bytes read, or 0 if the tables were only moved or dropped, or the compaction failed.
         bytes_read: u64,
-        /// Bytes of the new tables.
+        /// Total output size in bytes.
         bytes_written: u64,
         /// Duration of the compaction.
         duration: Duration,
-        /// The failure, if there was one.
+        /// The error, if the compaction failed.
         error: Option<Error>,
     },
-    /// A table became part of the engine.
+    /// A new table was added to the database.
     #[non_exhaustive]
     TableCreated {
-        /// The number in its file name.
+        /// The table's file number.
         number: u64,
-        /// The level of the table.
+        /// The level that the table was added to.
         level: usize,
-        /// Its length.
+        /// The file size in bytes.
         bytes: u64,
     },
     /// An obsolete table file was deleted after its last reader finished.
     #[non_exhaustive]
     TableDeleted {
-        /// The number in its file name.
+        /// The table's file number.
         number: u64,
     },
     /// Writes are stalled because flushes or compactions cannot keep up.
@@ -133,7 +133,7 @@ pub enum Event {
     /// The write stall is over, and the waiting writes proceed or fail.
     #[non_exhaustive]
     StallEnded {
-        /// Duration of the wait.
+        /// How long the stall lasted.
         duration: Duration,
     },
     /// Background work failed and will be retried.
@@ -189,7 +189,7 @@ pub enum Event {
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub trait Listener: Send + Sync + 'static {
-    /// Called with the next `event`.
+    /// Handles an event.
     fn told(&self, event: &Event);
 }
 
@@ -220,19 +220,19 @@ pub(in crate::lsm) struct Events<E: Env> {
     jobs: AtomicU64,
 }
 
-/// The events that wait for the listener.
+/// The queue shared with the listener thread.
 struct SharedQueue<E: Env> {
     queue: Mutex<E, Queue>,
-    /// The queue has another event, or has ended.
+    /// Signaled when an event is queued or the queue is closed.
     ready: Condvar<E>,
 }
 
 #[derive(Default)]
 struct Queue {
     events: VecDeque<Event>,
-    /// Events dropped after the last one of `events`.
+    /// Number of events dropped since the last one was queued.
     missed: u64,
-    /// No further event will be added.
+    /// Whether the queue has stopped accepting events.
     is_closed: bool,
 }
 
@@ -271,13 +271,13 @@ impl<E: Env> Events<E> {
             let ready = Condvar::<E>::default();
             let shared = Arc::new(SharedQueue { queue, ready });
             let consumer = Arc::clone(&shared);
-            // No join: the thread ends after the last event.
+            // Detach the thread, which exits after delivering the last event.
             env.spawn("aidb-events", move || consumer.run(&*listener)).map(|_| shared)
         };
         Ok(Events { shared: listener.map(start).transpose()?, jobs: AtomicU64::new(1) })
     }
 
-    /// Reports the event that `event` returns.
+    /// Queues an event. The closure is only called if there is a listener.
     #[inline]
     pub(in crate::lsm) fn notify(&self, event: impl FnOnce() -> Event) {
         if let Some(shared) = &self.shared {
@@ -286,17 +286,17 @@ impl<E: Env> Events<E> {
         }
     }
 
-    /// Returns the number of the next flush or compaction.
+    /// Allocates a job ID for a flush or compaction.
     pub(in crate::lsm) fn next_job(&self) -> u64 {
         self.jobs.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Reports the close, which is the last event.
+    /// Sends the final [`Event::Closed`].
     pub(in crate::lsm) fn close(&self) {
         self.end(Some(Event::Closed));
     }
 
-    /// Ends the thread once all events, and then `last`, are reported.
+    /// Queues `last`, if given, and closes the queue. The thread exits once it has delivered everything.
     fn end(&self, last: Option<Event>) {
         if let Some(shared) = &self.shared {
             let mut queue = shared.queue.lock();
@@ -343,7 +343,7 @@ mod tests {
     use crate::env::StdEnv;
     use std::sync::mpsc::{Receiver, channel};
 
-    /// Returns events whose listener panics at every second one, and the events that it received.
+    /// Starts a listener that forwards each event to the returned receiver, and then panics on odd table numbers.
     fn start_panicking_listener() -> (Events<StdEnv>, Receiver<Event>) {
         let (sender, received) = channel();
         let listener = move |event: &Event| {

@@ -10,11 +10,11 @@
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
-/// The directory of the log.
+/// The WAL directory.
 pub(in crate::lsm) const WAL_DIR: &str = "wal";
-/// The pointer to the MANIFEST.
+/// The file that points to the current MANIFEST.
 pub(in crate::lsm) const CURRENT: &str = "CURRENT";
-/// Left by an interrupted switch of [`CURRENT`].
+/// Temporary file used to replace [`CURRENT`], which a crash may leave behind.
 const CURRENT_TEMPORARY: &str = "CURRENT.tmp";
 
 /// Marks a directory that is being filled and must not be opened.
@@ -27,19 +27,19 @@ pub(in crate::lsm) const LOST_DIR: &str = "lost";
 /// Marker file for a node whose tables lost entries in a repair. It moves with the tables.
 pub const LOSSY: &str = "LOSSY";
 
-/// Space for recovering from a full device, see `reserve`.
+/// Holds space for recovering from a full disk; see `reserve`.
 pub(in crate::lsm) const RESERVE: &str = "RESERVE";
 
-/// The progress of the scrub, see `scrub`.
+/// Records scrub progress; see `scrub`.
 pub(in crate::lsm) const SCRUB: &str = "SCRUB";
 /// An unfinished stepwise compaction, see `compaction::pass`.
 pub(in crate::lsm) const COMPACTING: &str = "COMPACTING";
-/// An engine with a cold directory has this file in both directories; each names the other directory.
+/// Present in both the main and the cold directory, each pointing to the other.
 pub(in crate::lsm) const COLD: &str = "COLD";
-/// Left by an interrupted replacement of [`COLD`].
+/// Temporary file used to replace [`COLD`], which a crash may leave behind.
 pub(in crate::lsm) const COLD_TEMPORARY: &str = "COLD.tmp";
 
-/// The kind of a file, by its name.
+/// A file's type, as determined from its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::lsm) enum FileType {
     Current,
@@ -55,7 +55,7 @@ pub(in crate::lsm) enum FileType {
     Other,
 }
 
-/// Returns whether an engine has a file or directory of this name.
+/// Returns true if `name` is one that the engine uses for its files or directories.
 pub(crate) fn is_of_engine(name: &OsStr) -> bool {
     !matches!(FileType::parse(name), FileType::Other)
         || [WAL_DIR, RESERVE, SCRUB, COMPACTING, LOSSY].iter().any(|reserved| name == *reserved)
@@ -87,17 +87,17 @@ impl FileType {
         }
     }
 
-    /// Returns the number of a table.
+    /// Returns the file number if this is a table.
     pub(in crate::lsm) fn table(self) -> Option<u64> {
         if let FileType::Table(number) = self { Some(number) } else { None }
     }
 
-    /// Returns the number of a MANIFEST.
+    /// Returns the file number if this is a MANIFEST.
     pub(in crate::lsm) fn manifest(self) -> Option<u64> {
         if let FileType::Manifest(number) = self { Some(number) } else { None }
     }
 
-    /// Returns the number in the name.
+    /// Returns the file number, if this type has one.
     pub(in crate::lsm) fn number(self) -> Option<u64> {
         match self {
             FileType::Manifest(number) | FileType::Table(number) | FileType::Values(number) => Some(number),
@@ -106,7 +106,7 @@ impl FileType {
     }
 }
 
-/// Parses the numbers that [`manifest_name`] and [`table_path`] print, and nothing else.
+/// Parses a file number, accepting only the exact format that [`manifest_name`] and [`table_path`] produce.
 pub(in crate::lsm) fn parse_number(digits: &str) -> Option<u64> {
     let number = digits.parse().ok()?;
     (format!("{number:06}") == digits && number < u64::MAX).then_some(number)

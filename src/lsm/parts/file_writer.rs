@@ -4,14 +4,14 @@ use crate::base::{Error, Result};
 use crate::env::DiskFile;
 use std::path::Path;
 
-/// Bytes gathered before they are written to the file.
+/// How many bytes to buffer before writing to the file.
 pub(in crate::lsm) const WRITE_BUFFER_BYTES: usize = 256 << 10;
 
-/// Writes `buffer` to the file at `path`, at `offset`, and advances `offset`. The device starts writing at once, so
-/// that the final sync is short.
+/// Drains `buffer` into `file` at `offset`, and advances `offset`. Starts writeback immediately, so that the final sync
+/// is quick.
 ///
 /// # Errors
-/// Errors of the write; `offset` is then unchanged.
+/// If the write fails, `offset` is left unchanged.
 pub(in crate::lsm) fn write_out<F: DiskFile>(
     file: &F,
     path: &Path,

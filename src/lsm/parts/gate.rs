@@ -35,7 +35,7 @@ impl Mark {
     /// Parses the marker into a format requirement. `dir` is used in the error message.
     ///
     /// # Errors
-    /// This build does not know that release.
+    /// Fails if the marker requires a release that is unknown to this build.
     pub(in crate::lsm) fn need(&self, dir: &Path) -> Result<Need<'_>> {
         let Mark { release, feature } = self;
         let Ok(required) = release.parse() else {
@@ -65,7 +65,7 @@ impl Mark {
         )
     }
 
-    /// Reads an [`explanation`](Self::explanation), for a directory that has lost its MANIFEST.
+    /// Parses an [`explanation`](Self::explanation), to recover the marker when the MANIFEST is lost.
     pub(in crate::lsm) fn from_explanation(text: &str) -> Option<Mark> {
         let word_after = |label: &str| Some(text.split_once(label)?.1.split_once(' ')?.0.trim_end_matches(['.', ',']));
         let release = word_after("compatible-with ").or_else(|| word_after("NEEDS AIDB "))?;
@@ -79,11 +79,11 @@ impl Mark {
 pub enum GateEvent {
     /// The engine opened a database that has a format marker.
     FoundMark,
-    /// The engine has data that needs this release, or is about to.
+    /// The engine has written, or is about to write, data that requires this release.
     Needs(Release),
 }
 
-/// The features that one engine may use, and those that it does use.
+/// Tracks which format features an engine is allowed to use and which it has used.
 pub(in crate::lsm) struct Gate {
     compatible_with: Option<Release>,
     /// The data's format requirements, which are recorded here before the marker is written.
@@ -93,10 +93,10 @@ pub(in crate::lsm) struct Gate {
 }
 
 impl Gate {
-    /// Creates the gate of the engine in `dir`, whose MANIFEST has `mark`.
+    /// Creates the gate for the database in `dir`, given the format marker from its MANIFEST.
     ///
     /// # Errors
-    /// The data needs a release after this one, or after `compatible_with`.
+    /// Fails if the data requires a release newer than this build or than `compatible_with`.
     pub(in crate::lsm) fn open(dir: &Path, mark: Option<&Mark>, compatible_with: Option<Release>) -> Result<Gate> {
         let gate = Gate { compatible_with, used: Arc::default(), marked: Needs::default() };
         if let Some(mark) = mark {
@@ -117,7 +117,7 @@ impl Gate {
     /// Records that the data in `dir` requires `need`. Returns true if the caller must write a format marker for it.
     ///
     /// # Errors
-    /// The engine is to stay compatible with an earlier release.
+    /// Fails if `compatible_with` is older than the release that `need` requires.
     pub(in crate::lsm) fn admit(&self, dir: &Path, need: Need<'_>) -> Result<bool> {
         if let Some(limit) = self.compatible_with
             && limit < need.release
@@ -134,7 +134,7 @@ impl Gate {
         Ok(writes_marks(self.compatible_with) && !self.marked.include(need.release))
     }
 
-    /// Records that the MANIFEST has a mark for `need`.
+    /// Records that the MANIFEST now has a format marker for `need`.
     pub(in crate::lsm) fn note_marked(&self, need: Need<'_>) {
         self.marked.note(need);
     }
@@ -160,7 +160,7 @@ impl Gate {
     }
 }
 
-/// Returns whether an engine that is `compatible_with` a release marks its directory.
+/// Returns true if format markers are written under this `compatible_with` setting.
 pub(crate) fn writes_marks(compatible_with: Option<Release>) -> bool {
     compatible_with.is_none_or(|limit| limit >= FIRST_WITH_MARKERS)
 }

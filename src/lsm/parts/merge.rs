@@ -53,8 +53,8 @@ pub const OPERATOR_NAME_BYTES_MAX: usize = 255;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub trait MergeOperator: Send + Sync + 'static {
-    /// Returns its name, 1 to 255 bytes, which is stored with the data. Change the name when the operator's behaviour
-    /// changes.
+    /// Returns the operator's name (1 to 255 bytes), which is stored with the data. Change it whenever the operator's
+    /// behavior changes.
     fn name(&self) -> &str;
 
     /// Applies `operands` (at least one, oldest first) to `base`, the key's previous value if it had one.
@@ -62,7 +62,7 @@ pub trait MergeOperator: Send + Sync + 'static {
     /// `None` means that they cannot be merged: reads of the key then fail, and the operands are kept.
     fn full(&self, key: &[u8], base: Option<&[u8]>, operands: &[&[u8]]) -> Option<Vec<u8>>;
 
-    /// Merges two neighbouring operands into one. `None`, the default, keeps them separate.
+    /// Combines two adjacent operands into one. The default returns `None`, which keeps them separate.
     fn partial(&self, _key: &[u8], _older: &[u8], _newer: &[u8]) -> Option<Vec<u8>> {
         None
     }
@@ -91,17 +91,17 @@ pub(in crate::lsm) fn catch_callback_panic<T>(callback_name: &str, call: impl Fn
     })
 }
 
-/// The merge operator of a keyspace.
+/// A keyspace's merge operator.
 #[derive(Clone, Default)]
 pub(in crate::lsm) struct Merger {
-    /// The operator for its operands; `None` if the options lack it.
+    /// The operator, or `None` if the options do not provide it.
     pub(in crate::lsm) operator: Option<Arc<dyn MergeOperator>>,
-    /// The operator's name; `None` if the keyspace never had a merge.
+    /// The operator's name, or `None` if no merge has ever been written to the keyspace.
     pub(in crate::lsm) name: Option<Arc<str>>,
 }
 
 impl Merger {
-    /// Merges `operands`, the oldest first, onto `base`; `None` if that is not possible.
+    /// Applies `operands`, oldest first, to `base`. Returns `None` if the merge fails.
     pub(in crate::lsm) fn try_full(&self, key: &[u8], base: Option<&[u8]>, operands: &[&[u8]]) -> Option<Vec<u8>> {
         assert!(!operands.is_empty(), "nothing to merge");
         let operator = self.operator.as_deref()?;
@@ -109,20 +109,20 @@ impl Merger {
         merged.filter(|merged| merged.len() <= VALUE_BYTES_MAX)
     }
 
-    /// Merges two neighbouring operands; `None` if that is not possible.
+    /// Combines two adjacent operands, or returns `None` if they cannot be combined.
     pub(in crate::lsm) fn partial(&self, key: &[u8], older: &[u8], newer: &[u8]) -> Option<Vec<u8>> {
         let operator = self.operator.as_deref()?;
         let merged = catch_callback_panic(operator.name(), || operator.partial(key, older, newer));
         merged.filter(|merged| merged.len() <= VALUE_BYTES_MAX)
     }
 
-    /// Merges neighbours among `operands`, oldest first, as far as the operator can. A merged operand has the tag of
-    /// its newest part.
+    /// Combines adjacent `operands`, given oldest first, wherever the operator allows. Each result takes the tag from
+    /// its newest input.
     ///
-    /// If merged operands grow, only neighbours of similar length are merged. So each byte is copied at most log2(n)
+    /// Operands of similar length are combined first, so that even if results grow, each byte is copied at most log2(n)
     /// times for n operands.
     pub(in crate::lsm) fn join(&self, key: &[u8], operands: impl Iterator<Item = (Tag, Value)>) -> Vec<(Tag, Value)> {
-        // Each part, with whether it can be merged with the one before.
+        // The flag is false once a part has failed to combine with its predecessor.
         let mut parts: Vec<(Tag, Value, bool)> = Vec::new();
         let join_last = |parts: &mut Vec<(Tag, Value, bool)>| {
             let (tag, newer, _) = parts.pop().expect("there are at least two parts");
@@ -157,7 +157,7 @@ impl Merger {
         joined
     }
 
-    /// Merges `operands`, the oldest first, onto `base`, for a reader.
+    /// Like [`try_full`](Self::try_full), but returns an error for the reader if the merge fails.
     ///
     /// # Errors
     /// There is no operator, it cannot merge them, or the value would exceed 1 GiB.
@@ -188,8 +188,8 @@ impl Merger {
 
 /// Adds numbers: values and operands are `i64`, 8 bytes little-endian; a missing value counts as 0.
 ///
-/// Overflow is checked. A sum outside of `i64` cannot be read until further operands bring it back into range;
-/// intermediate sums may exceed it. A value or operand of another length makes the key unreadable.
+/// Overflow is checked on the final sum only. If that does not fit in an `i64`, reads fail until further operands bring
+/// it back into range. A value or operand that is not 8 bytes long also makes the key unreadable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AddI64;
 
@@ -229,10 +229,10 @@ pub struct Append {
 }
 
 impl Append {
-    /// Returns the operator with `separator`, at most 32 bytes, which is part of its name.
+    /// Creates the operator. The separator becomes part of its name.
     ///
     /// # Panics
-    /// If the separator is longer.
+    /// If `separator` is longer than 32 bytes.
     pub fn new(separator: impl AsRef<[u8]>) -> Append {
         let separator = separator.as_ref().to_vec();
         assert!(separator.len() <= 32, "separator too long: {} bytes", separator.len());
@@ -268,7 +268,7 @@ impl MergeOperator for Append {
     }
 }
 
-/// Keeps the largest of value and operands, compared byte by byte, for example big-endian numbers.
+/// Keeps the bytewise largest value. Use big-endian encoding for numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Max;
 
@@ -286,7 +286,7 @@ impl MergeOperator for Max {
     }
 }
 
-/// Keeps the smallest of value and operands, compared byte by byte.
+/// Keeps the bytewise smallest value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Min;
 
@@ -331,7 +331,7 @@ mod tests {
                 let all = operator.full(b"k", base.as_deref(), &slices);
                 let (first, last) = slices.split_at(cut);
                 if !first.is_empty() && !last.is_empty() {
-                    // Intermediate sums may leave the range; then no value is computed.
+                    // Skip cases where the intermediate sum overflows.
                     if let Some(intermediate) = operator.full(b"k", base.as_deref(), first) {
                         prop_assert_eq!(&operator.full(b"k", Some(&intermediate), last), &all);
                     }
@@ -376,7 +376,7 @@ mod tests {
         assert!(error.to_string().contains("\"panics\" cannot merge the 1 operands of key \"key\""), "{error}");
     }
 
-    /// Appends, refuses to join an operand that ends with "!" to the next one, and counts the bytes it writes.
+    /// An append operator that counts the bytes it copies, and refuses a partial merge after an operand ending in "!".
     #[derive(Default)]
     struct CountingAppend(AtomicUsize);
 

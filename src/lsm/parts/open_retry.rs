@@ -21,7 +21,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// How long to retry after verification failures, and after read errors.
 const CORRUPTION_TIMEOUT: Duration = Duration::from_millis(300);
 const ERROR_TIMEOUT: Duration = Duration::from_secs(10);
-/// File extensions of tables, blob files and log segments, and how many of each an outage check reads.
+/// The file types that an outage check samples, and how many files it reads per type.
 const EXTENSIONS: [&str; 3] = ["sst", "val", "log"];
 const SAMPLES: usize = 4;
 
@@ -66,8 +66,8 @@ pub fn open_patiently<E: Env, T>(env: &E, is_stopping: impl Fn() -> bool, open: 
     }
 }
 
-/// Detects a disk outage: reads of several files of one type in `dir` fail and none succeeds. A bad sector would only
-/// affect one file.
+/// Returns true if the disk appears to be down, because reads fail on several files of one type and succeed on none. A
+/// bad sector would only affect one file.
 pub fn is_out<E: Env>(env: &E, dir: &Path) -> bool {
     planted!(env, "repair_trusts_first_error" => return false);
     let Ok(entries) = env.disk().list(dir) else { return false };

@@ -21,15 +21,15 @@ pub(in crate::lsm) const BLOCK_BYTES_MIN: usize = 64;
 pub(in crate::lsm) const BLOCK_BYTES_MAX: usize = 64 * 1024;
 pub(in crate::lsm) const FILTER_BITS_PER_KEY_MAX: u8 = 30;
 
-/// The data structure of a memtable.
+/// The data structure used for memtables.
 ///
 /// [`Options::default`](crate::Options::default) chooses [`Wide`](Self::Wide). `MemtableKind::default()` differs: it
 /// returns [`SkipList`](Self::SkipList), so name the variant that you want.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum MemtableKind {
-    /// A B+tree of wide nodes that contain the first bytes of their keys. A lookup causes few cache misses.
+    /// A B+tree with wide nodes that store key prefixes inline, so that lookups cause few cache misses.
     Wide,
-    /// A skip list: simpler, and about an eighth smaller with values of 100 bytes.
+    /// A skip list, which is simpler and uses about an eighth less memory with 100-byte values.
     #[default]
     SkipList,
 }
@@ -54,7 +54,7 @@ pub enum Compression {
 }
 
 impl Compression {
-    /// Decodes the stored number; `None` for an unknown one.
+    /// Decodes an on-disk discriminant. Returns `None` if it is unknown.
     pub fn from_u8(number: u8) -> Option<Compression> {
         match number {
             0 => Some(Compression::None),
@@ -132,7 +132,7 @@ pub struct Options {
     /// Size at which a memtable is flushed. 4 KiB to 4 GiB, default 64 MiB. Larger memtables produce fewer, larger
     /// tables but lengthen WAL replay on open.
     pub memtable_bytes: usize,
-    /// The implementation of memtables. Default [`MemtableKind::Wide`], which is faster than `MemtableKind::default()`.
+    /// The memtable implementation. Default [`MemtableKind::Wide`], which is faster than `MemtableKind::default()`.
     pub memtable: MemtableKind,
     /// Number of immutable memtables that can await a flush before writes stall. 1 to 16, default 2.
     pub immutable_memtables_max: usize,
@@ -154,8 +154,7 @@ pub struct Options {
     /// options.validate().unwrap();
     /// ```
     pub compression_per_level: Vec<Compression>,
-    /// Bloom filter bits for each key of a table. 0 (no filter) to 30, default 15: one false positive in about 1,100
-    /// reads.
+    /// Bloom filter bits per key. 0 (no filter) to 30, default 15, which gives about one false positive in 1,100 reads.
     pub filter_bits_per_key: u8,
     /// Number of level 0 tables that triggers a compaction or, with [tiered](CompactionStyle::Tiered) compaction, the
     /// number of similarly sized sorted runs. 1 to 64, default 8. Lower values speed up scans under write load but
@@ -367,7 +366,7 @@ impl Options {
         )))
     }
 
-    /// Returns the compression of tables of `level`.
+    /// Returns the compression to use for tables in `level`.
     pub(in crate::lsm) fn compression_of(&self, level: usize) -> Compression {
         let levels = &self.compression_per_level;
         levels.get(level).or(levels.last()).copied().unwrap_or(self.compression)
@@ -379,7 +378,7 @@ impl Options {
     }
 }
 
-/// Options of one keyspace; `None` uses the engine's [`Options`].
+/// Per-keyspace options. Fields left as `None` are inherited from the engine's [`Options`].
 ///
 /// These options are not stored. Declare them with [`Builder::keyspace`](crate::Builder::keyspace), so that they are in
 /// force from the moment the database opens.
@@ -397,7 +396,7 @@ pub struct KeyspaceOptions {
     pub merge_operator: Option<Arc<dyn MergeOperator>>,
     /// Overrides [`Options::compaction_filter`].
     pub compaction_filter: Option<Arc<dyn CompactionFilter>>,
-    /// Overrides [`Options::separated_value_bytes_min`]; with 1 GiB only the longest possible values are separated.
+    /// Overrides [`Options::separated_value_bytes_min`]. Set it to 1 GiB to separate only values of the maximum size.
     pub separated_value_bytes_min: Option<usize>,
 }
 
@@ -416,7 +415,7 @@ impl KeyspaceOptions {
         }
     }
 
-    /// Returns `base` with these overrides.
+    /// Returns `base` with these overrides applied.
     pub(in crate::lsm) fn over(&self, base: &Options) -> Options {
         Options {
             memtable_bytes: self.memtable_bytes.unwrap_or(base.memtable_bytes),

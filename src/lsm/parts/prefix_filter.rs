@@ -7,7 +7,7 @@
 use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::{Error, Result};
 
-/// Adds key prefixes to the Bloom filters of a keyspace, so that short scans skip the tables that lack their prefix.
+/// Adds key prefixes to a keyspace's Bloom filters, so that short scans can skip tables that lack their prefix.
 ///
 /// A scan normally seeks in every level, even if it finds nothing there. With a prefix filter, any scan whose bounds
 /// lie within a single prefix reads only the tables that may contain it, in either direction. Other scans work as
@@ -73,7 +73,7 @@ impl PrefixFilter {
         }
     }
 
-    /// Returns the prefix of `key`, unless it is also that of the `previous` key.
+    /// Returns the key's prefix if it differs from the `previous` key's.
     #[inline]
     pub(in crate::lsm) fn new_prefix<'k>(self, previous: &[u8], key: &'k [u8]) -> Option<&'k [u8]> {
         self.prefix_of(key).filter(|prefix| !previous.starts_with(prefix))

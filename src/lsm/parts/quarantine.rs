@@ -27,7 +27,7 @@ const RETURNING: &str = "RETURNING";
 /// The quarantine area for a database's corrupt files.
 pub struct SetAside<E: Env> {
     env: E,
-    /// The directory of the engine, and its cold one.
+    /// The main directory, followed by the cold directory if there is one.
     dirs: Vec<PathBuf>,
 }
 
@@ -102,7 +102,7 @@ impl<E: Env> SetAside<E> {
         disk.sync_dir(to).and_then(|()| disk.sync_dir(from))
     }
 
-    /// Lists the numbers of the directories, the newest first.
+    /// Lists the numbered quarantine subdirectories, newest first.
     fn numbers(&self) -> io::Result<Vec<u64>> {
         let entries = self.list(&self.path())?;
         let mut numbers: Vec<u64> = entries.iter().filter_map(|entry| entry.name.to_str()?.parse().ok()).collect();

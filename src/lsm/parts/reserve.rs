@@ -25,14 +25,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 const BYTES_MAX: u64 = 64 << 10;
 /// The part reserved for writing a table.
 const TABLE_BYTES: u64 = 32 << 10;
-/// The usual block of a file system.
+/// Typical file system block size.
 const BLOCK_BYTES: u64 = 4 << 10;
 /// The minimum amount of space released at a time.
 pub(in crate::lsm) const LOAN_BYTES: u64 = 8 << 10;
 /// Above this MANIFEST size, the reserve grows to cover a MANIFEST rewrite.
 const SMALL_MANIFEST_BYTES: u64 = 16 << 10;
 
-/// The file, and its length.
+/// The reserve file and its current size.
 pub(in crate::lsm) struct Reserve<E: Env> {
     env: E,
     path: PathBuf,
@@ -42,7 +42,7 @@ pub(in crate::lsm) struct Reserve<E: Env> {
 }
 
 impl<E: Env> Reserve<E> {
-    /// Opens the reserve of `dir` with its current length.
+    /// Opens the reserve in `dir` without resizing it.
     pub(in crate::lsm) fn open(env: &E, dir: &Path) -> Reserve<E> {
         let path = dir.join(RESERVE);
         let bytes = env.disk().open(&path, OpenMode::Read).and_then(|file| file.len()).unwrap_or(0);
@@ -73,10 +73,10 @@ impl<E: Env> Reserve<E> {
             opened => opened?,
         };
 
-        // After a failure a part of the zeros may exist.
+        // Ignore errors and return the actual size, because a failed write may still have extended the file.
         let _ = match file.len()? {
             bytes if bytes > bytes_max => file.truncate(bytes_max),
-            // A file system may refuse a long write altogether, although a part of it would fit.
+            // Fall back to single blocks, because a file system may reject a large write even if part of it would fit.
             bytes => write_zeros(&file, bytes, bytes_max).or_else(|_| {
                 for from in (file.len()?..bytes_max).step_by(BLOCK_BYTES as usize) {
                     write_zeros(&file, from, bytes_max.min(from + BLOCK_BYTES))?;
@@ -87,8 +87,8 @@ impl<E: Env> Reserve<E> {
         file.len()
     }
 
-    /// Frees some space on the device; returns false if no more can be lent. Up to `wanted` bytes come from the part
-    /// for a large MANIFEST.
+    /// Shrinks the reserve to free disk space, or returns false if it cannot shrink further. Frees [`LOAN_BYTES`], or
+    /// up to `wanted` bytes if the reserve has grown to cover a large MANIFEST.
     pub(in crate::lsm) fn lend(&self, wanted: u64) -> bool {
         let mut bytes = self.bytes.lock();
         let remaining = bytes.saturating_sub(wanted.min(bytes.saturating_sub(BYTES_MAX)).max(LOAN_BYTES));
@@ -109,7 +109,7 @@ impl<E: Env> Reserve<E> {
         *self.bytes.lock() >= table_bytes + TABLE_BYTES + LOAN_BYTES
     }
 
-    /// Renames the reserve to the file at `path`, which must not exist. Returns false if there is no reserve.
+    /// Renames the reserve to `path`, which must not exist. Returns false if there is no reserve.
     pub(in crate::lsm) fn give(&self, path: &Path) -> bool {
         let mut bytes = self.bytes.lock();
         let is_renamed = *bytes > 0 && self.env.disk().rename(&self.path, path).is_ok();
@@ -120,7 +120,7 @@ impl<E: Env> Reserve<E> {
         is_renamed
     }
 
-    /// Turns the file of a failed table into the reserve, if there is none.
+    /// If the reserve is used up, recreates it from the unfinished table at `path`.
     pub(in crate::lsm) fn take_back(&self, path: &Path) {
         let mut bytes = self.bytes.lock();
         if *bytes == 0 && self.env.disk().rename(path, &self.path).is_ok() {

@@ -8,12 +8,12 @@ const STRIPES: usize = 16;
 #[repr(align(64))]
 struct Stripe(AtomicU64);
 
-/// A sum with one part for each [shard hint](crate::env::Env::lane).
+/// A counter with one stripe per [shard hint](crate::env::Env::lane).
 #[derive(Debug, Default)]
 pub(in crate::lsm) struct StripedCounter([Stripe; STRIPES]);
 
 impl StripedCounter {
-    /// Adds `count` to the part of `lane`, and returns that part as it was before.
+    /// Adds `count` to the stripe for `lane`, and returns that stripe's previous value.
     #[inline]
     pub(in crate::lsm) fn add(&self, lane: usize, count: u64) -> u64 {
         self.0[lane % STRIPES].0.fetch_add(count, Ordering::Relaxed)

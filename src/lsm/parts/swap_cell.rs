@@ -45,7 +45,7 @@ struct Slot<E: Env, T>(Mutex<E, VersionedValue<T>>);
 /// A value that is read often and rarely replaced.
 pub(in crate::lsm) struct SwapCell<E: Env, T> {
     newest: RwLock<E, VersionedValue<T>>,
-    /// Number of `newest`, written under its lock.
+    /// The generation of `newest`. Only written under its lock.
     generation: AtomicU64,
     slots: [Slot<E, T>; SLOTS],
 }
@@ -57,12 +57,12 @@ impl<E: Env, T> SwapCell<E, T> {
         SwapCell { newest: RwLock::<E, _>::new(newest), generation: AtomicU64::new(0), slots }
     }
 
-    /// Returns the newest value, for longer use.
+    /// Returns an owned reference to the current value.
     pub(in crate::lsm) fn load_full(&self) -> Arc<T> {
         Arc::clone(&self.newest.read().value)
     }
 
-    /// Borrows the newest value, for a short time.
+    /// Borrows the current value. The guard should only be held briefly.
     #[inline]
     pub(in crate::lsm) fn load(&self, env: &E) -> SwapGuard<'_, E, T> {
         match self.slots[env.lane() % SLOTS].0.try_lock() {
@@ -74,7 +74,7 @@ impl<E: Env, T> SwapCell<E, T> {
         }
     }
 
-    /// Updates a slot to the newest value.
+    /// Refreshes `slot` if it is stale.
     #[inline]
     fn update(&self, slot: &mut VersionedValue<T>) {
         if slot.generation != self.generation.load(Ordering::Acquire) {
@@ -89,7 +89,7 @@ impl<E: Env, T> SwapCell<E, T> {
         *slot = newest;
     }
 
-    /// Replaces the value: later readers get `value`.
+    /// Replaces the value. Existing readers keep the old one.
     pub(in crate::lsm) fn store(&self, value: T) {
         let value = Arc::new(value);
         let before = {
@@ -99,12 +99,12 @@ impl<E: Env, T> SwapCell<E, T> {
             self.generation.store(generation, Ordering::Release);
             before
         };
-        // Drop the old value outside of the lock, because its last reference closes files.
+        // Drop the old value after unlocking, because dropping the last reference closes files.
         drop(before);
         self.catch_up();
     }
 
-    /// Releases replaced values, except those with readers; returns false if there may be such readers.
+    /// Refreshes every unlocked slot, so that old values are freed. Returns false if a reader was holding any slot.
     pub(in crate::lsm) fn catch_up(&self) -> bool {
         let free = self.slots.iter().filter_map(|slot| slot.0.try_lock());
         free.map(|mut slot| self.update(&mut slot)).count() == SLOTS
@@ -144,7 +144,7 @@ mod tests {
     use super::*;
     use crate::env::StdEnv;
 
-    /// Counts the live instances.
+    /// A value that counts its live instances.
     struct LiveCounter(u64, Arc<AtomicU64>);
 
     impl LiveCounter {
@@ -181,8 +181,8 @@ mod tests {
         assert_eq!(alive.load(Ordering::SeqCst), 0);
     }
 
-    /// The same guarantees as a lock: readers never get a value older than the newest one before their call, and no
-    /// value outlives its readers.
+    /// As with a lock, a reader must never see a value that was replaced before its call, and old values must not
+    /// outlive their readers.
     #[test]
     fn concurrent_readers_never_see_stale_values() {
         let alive = Arc::default();

@@ -24,12 +24,12 @@ const SHARDS: usize = 16;
 #[repr(align(64))]
 struct Shard(AtomicU64);
 
-/// A counter that many threads add to concurrently, each to the part of its [shard hint](Env::lane).
+/// A counter that is sharded by [shard hint](Env::lane) to avoid contention.
 #[derive(Debug, Default)]
 pub(super) struct ShardedCounter([Shard; SHARDS]);
 
 impl ShardedCounter {
-    /// Adds one, and returns the previous value of the part.
+    /// Increments the calling thread's shard and returns its previous value.
     #[inline]
     fn count<E: Env>(&self, env: &E) -> u64 {
         self.0[env.lane() % SHARDS].0.fetch_add(1, Ordering::Relaxed)
@@ -61,7 +61,7 @@ struct Durations {
     sum: u128,
 }
 
-/// All recorded durations.
+/// An engine's latency histograms.
 pub(in crate::lsm) struct Timings<E: Env> {
     gets: ShardedCounter,
     commits: ShardedCounter,
@@ -101,7 +101,7 @@ impl<E: Env> Timings<E> {
         if count.is_multiple_of(COMMITS_PER_SAMPLE) { Some(env.now()) } else { None }
     }
 
-    /// Records an operation that began at `started` and ends now, if it is timed.
+    /// Records the time elapsed since `started`. Does nothing if the operation was not sampled.
     #[inline]
     pub(in crate::lsm) fn end(&self, env: &E, kind: Timed, started: Option<Mono>) {
         if let Some(started) = started {
@@ -121,7 +121,7 @@ impl<E: Env> Timings<E> {
         self.gets.sum()
     }
 
-    /// Returns the recorded durations, and `sync`, which comes from the log.
+    /// Returns a snapshot of the histograms. The caller supplies `sync`, because the WAL times its own syncs.
     pub(in crate::lsm) fn latencies(&self, sync: Distribution) -> Latencies {
         let distribution = |kind: Timed| {
             let durations = self.kinds[kind as usize].lock();
@@ -156,7 +156,7 @@ pub struct Latencies {
     pub stall: Distribution,
 }
 
-/// The percentiles in reports.
+/// The percentiles to report.
 const PERCENTILES: [f64; 4] = [50.0, 95.0, 99.0, 99.9];
 
 impl Latencies {
@@ -171,7 +171,7 @@ impl Latencies {
         ]
     }
 
-    /// Adds a summary of each kind, in seconds.
+    /// Exports each histogram as a Prometheus summary, in seconds.
     pub(in crate::lsm) fn show(&self, text: &mut Exposition) {
         for (name, help, distribution) in self.all() {
             let quantiles =
@@ -187,7 +187,7 @@ impl Latencies {
     }
 }
 
-/// Prints a table of the kinds with at least one value, in microseconds.
+/// Prints the non-empty histograms as a table, in microseconds.
 impl fmt::Display for Latencies {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let timed = self.all().into_iter().filter(|(.., distribution)| distribution.count() > 0);

@@ -10,11 +10,11 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::ops::{Deref, RangeFrom};
 
-/// The value of one key at the time of the read. Dereferences to `[u8]`.
+/// A key's value at the time it was read. Dereferences to `[u8]`.
 #[derive(Clone)]
 pub struct Value(Repr);
 
-/// The longest value that needs no allocation.
+/// Maximum length that is stored inline, without allocating.
 const INLINE_BYTES_MAX: usize = 46;
 
 #[derive(Clone)]
@@ -27,7 +27,7 @@ impl Value {
     /// Values of at least this many bytes share the memory of their block; shorter ones are copied.
     pub const ZERO_COPY_BYTES_MIN: usize = 1024;
 
-    /// Makes a value from `range` of `block`: shared if it is long, copied if it is short.
+    /// Creates a value from `block[range]`. Long values share the block's memory, and short ones are copied.
     pub(crate) fn from_block(block: &Bytes, range: std::ops::Range<usize>) -> Value {
         if range.len() >= Value::ZERO_COPY_BYTES_MIN {
             block.slice(range).into()
@@ -73,7 +73,7 @@ impl Value {
         }
     }
 
-    /// Returns the bytes as a vector; copies unless this value is the only owner of all of its memory.
+    /// Converts the value into a vector, copying unless it is the sole owner of its whole allocation.
     pub fn into_vec(self) -> Vec<u8> {
         self.into_bytes().into()
     }

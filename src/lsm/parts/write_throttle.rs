@@ -5,20 +5,19 @@
 
 use std::time::Duration;
 
-/// Shortest sleep; smaller debts are added up first.
+/// Minimum sleep. Shorter delays accumulate until they reach it.
 const DELAY_MIN: Duration = Duration::from_millis(1);
-/// Longest sleep, whatever the debt.
+/// Maximum sleep. Any excess delay is discarded.
 const DELAY_MAX: Duration = Duration::from_millis(10);
 
-/// The accumulated time to sleep.
+/// Accumulates the delay that writes have incurred.
 #[derive(Debug, Default)]
 pub(in crate::lsm) struct WriteThrottle {
     owed: Duration,
 }
 
 impl WriteThrottle {
-    /// Adds a write of `bytes` at an allowed rate of `rate` bytes per second. A rate of 0 means no limit, and clears
-    /// the debt.
+    /// Charges for writing `bytes` at `rate` bytes per second. A rate of 0 means unlimited, and clears the delay.
     #[inline]
     pub(in crate::lsm) fn note(&mut self, bytes: u64, rate: u64) {
         self.owed = match rate {
@@ -27,7 +26,7 @@ impl WriteThrottle {
         };
     }
 
-    /// Returns the time to sleep and clears the debt, or returns `None` if the debt is still too small.
+    /// Takes the accumulated delay, or returns `None` if it is still too short to sleep for.
     #[inline]
     pub(in crate::lsm) fn take_delay(&mut self) -> Option<Duration> {
         let delay = self.owed.min(DELAY_MAX);

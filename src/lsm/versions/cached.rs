@@ -11,7 +11,7 @@ use crate::lsm::parts::counters::Counters;
 use crate::lsm::parts::value::Value;
 
 impl<E: Env> SuperVersion<E> {
-    /// Returns the value of `key` at `seq`. `time` returns the clock reading by which values expire.
+    /// Returns the value of `key` at `seq`. `time` supplies the current time for expiry checks.
     #[inline]
     pub(in crate::lsm) fn get_cached(
         &self,

@@ -1,4 +1,4 @@
-//! [`DbIterator`]: the user's iterator over keys in order, with their values at one sequence number.
+//! [`DbIterator`]: the public iterator, which yields keys in order with their values as of one sequence number.
 //!
 //! Owned by one thread at a time. It remains usable after the engine is closed, because it holds the memtables and
 //! tables that it reads. It does no I/O before the first step.
@@ -6,12 +6,12 @@
 //! - An entry is returned once, from the front or from the back. Deleted and hidden entries are never returned.
 //! - After an error the iterator stays ended, in both directions.
 //!
-//! Each end has its own [`Cursor`], made when first used, so that a walk in one direction costs one cursor.
+//! Each end opens its [`Cursor`] lazily, so a scan in one direction only pays for one cursor.
 //!
-//! The merge of the sources (`ranges`) already omits entries that range tombstones hide.
+//! The merging iterator already skips range-deleted entries (see `ranges`).
 //!
-//! A transaction's iterator reads its own writes as one more source, whose entries have the sequence number `OWN`. A
-//! `ReadObserver` records the key ranges that it has read.
+//! A transaction's iterator also merges in its uncommitted writes, which have the sequence number `OWN`, and reports
+//! the key ranges it reads to a `ReadObserver`.
 
 mod cursor;
 mod keys;
@@ -34,10 +34,10 @@ use std::cmp::Ordering;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
-/// The sequence number of a transaction's own writes. No commit ever has it.
+/// Sequence number reserved for a transaction's uncommitted writes. It is never assigned to a commit.
 pub(in crate::lsm) const OWN: SeqNum = SeqNum::MAX;
 
-/// One key and its value.
+/// A key-value pair.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     /// The key.
@@ -53,7 +53,7 @@ impl Entry {
     }
 }
 
-/// A key range: from `low` up to, but not including, `high`.
+/// The half-open key range `low..high`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Bounds {
     pub(crate) low: Vec<u8>,
@@ -76,14 +76,13 @@ impl Bounds {
         Bounds { low, high }
     }
 
-    /// Returns the bounds of `key` alone.
+    /// Returns the range that contains only `key`.
     pub(in crate::lsm) fn of_key(key: &[u8]) -> Bounds {
         Bounds { low: key.to_vec(), high: Some([key, b"\0"].concat()) }
     }
 
     pub(crate) fn from_prefix(prefix: &[u8]) -> Bounds {
-        // The first key after the prefix: the last byte that is not 0xff is incremented, and the bytes after it are
-        // removed.
+        // To find the first key after the prefix, strip any trailing 0xff bytes and increment the last byte.
         let high = prefix.iter().rposition(|byte| *byte != 0xff).map(|at| {
             let mut high = prefix[..=at].to_vec();
             high[at] += 1;
@@ -107,7 +106,7 @@ impl Bounds {
         self.high.as_deref().map_or(Edge::End, Edge::Below)
     }
 
-    /// Returns the bounds for cursors that omit entries covered by range tombstones.
+    /// Converts the bounds to the form used by the cursors that skip range-deleted entries.
     pub(in crate::lsm) fn limits(&self) -> Limits {
         Limits { low: self.low.clone(), high: self.high.clone().unwrap_or_default() }
     }
@@ -119,7 +118,7 @@ impl Bounds {
 
 /// Records the key ranges that a cursor has read.
 pub(in crate::lsm) trait ReadObserver: Send + Sync {
-    /// Called when the cursor has read every key from `low` to `edge`; if this fails, so does the cursor.
+    /// Records that the cursor has read every key from `low` to `edge`. An error here fails the cursor.
     fn passed(&self, low: &[u8], edge: Edge<'_>) -> Result<()>;
 }
 
@@ -129,15 +128,15 @@ pub(in crate::lsm) struct ReadView {
     pub(in crate::lsm) seq: SeqNum,
     /// Values that expire by this time are hidden.
     pub(in crate::lsm) time: u64,
-    /// The source has entries at [`OWN`].
+    /// Whether the source includes a transaction's uncommitted writes, at sequence number [`OWN`].
     pub(in crate::lsm) own: bool,
     pub(in crate::lsm) recorder: Option<Arc<dyn ReadObserver>>,
     pub(in crate::lsm) merger: Merger,
-    /// Key ranges in which earlier readers have found nothing.
+    /// Key ranges that earlier scans found to be empty.
     pub(in crate::lsm) notes: Option<SkipRangeReader>,
-    /// Blocks and blobs that are read from disk are added to the block cache.
+    /// Whether to cache blocks and blobs that are read from disk.
     pub(in crate::lsm) fill_cache: bool,
-    /// The reader never asks for a value, so merge operands need not be merged.
+    /// Whether the caller only reads keys, in which case the merge operator is not called.
     pub(in crate::lsm) keys_only: bool,
 }
 
@@ -157,13 +156,14 @@ impl ReadView {
     }
 }
 
-/// Makes cursors over everything that an iterator reads.
+/// The data behind an iterator.
 pub(in crate::lsm) trait Source: Send + Sync {
-    /// Entries that range tombstones hide from `view` are omitted. Entries outside of `bounds` may be omitted.
+    /// Opens a merging iterator that skips entries that are range-deleted in `view`. It may also skip entries outside
+    /// `bounds`.
     fn open(&self, view: &ReadView, bounds: &Bounds) -> Result<MergingIterator>;
 }
 
-/// The source for an iterator of a closed engine or a dropped keyspace.
+/// A source that always fails, used when the engine is closed or the keyspace has been dropped.
 struct FailedSource(Error);
 
 impl Source for FailedSource {
@@ -175,16 +175,16 @@ impl Source for FailedSource {
 /// One end of a [`DbIterator`].
 #[derive(Default)]
 struct End {
-    /// Made when first used.
+    /// Opened on first use.
     cursor: Option<Cursor>,
-    /// True if the cursor was positioned and its current entry was not returned yet.
+    /// Whether a seek left the cursor on an entry that has not been returned yet.
     pending: bool,
 }
 
 /// A double-ended iterator over entries in key order; see [`Engine::iter`](crate::lsm::Engine::iter).
 ///
-/// [`seek`](DbIterator::seek) moves the front, [`seek_for_prev`](DbIterator::seek_for_prev) the back. A [`Cursor`]
-/// moves freely and returns keys and values by reference, without a copy.
+/// [`seek`](DbIterator::seek) repositions the front, and [`seek_for_prev`](DbIterator::seek_for_prev) repositions the
+/// back. Use a [`Cursor`] to change direction freely or to borrow keys and values instead of copying them.
 pub struct DbIterator {
     source: Box<dyn Source>,
     view: ReadView,
@@ -221,7 +221,7 @@ impl DbIterator {
         self
     }
 
-    /// Turns this iterator into a cursor over the same entries, which has no position until a seek.
+    /// Converts this iterator into a cursor over the same entries. The cursor is invalid until the first seek.
     ///
     /// # Errors
     /// The engine was closed before the iterator was created.
@@ -229,9 +229,11 @@ impl DbIterator {
         self.open_cursor()
     }
 
-    /// Scans forward and returns the `dead_max`th deleted key, or `None` if it finds `live_max` live keys or reaches
-    /// the end first. The answer is an estimate, for callers that bound their work: it counts versions that this
-    /// iterator does not see.
+    /// Finds where a forward scan should stop to avoid stepping over too many tombstones.
+    ///
+    /// Returns the key at which `dead_max` tombstones have been seen, or `None` if `live_max` live keys or the end of
+    /// the range come first. This is only an estimate, because it also counts versions that are invisible to the
+    /// iterator.
     #[cfg(feature = "command")]
     pub(crate) fn horizon(&self, mut live_max: usize, mut dead_max: usize) -> Result<Option<Vec<u8>>> {
         use crate::base::key::ValueKind;
@@ -272,7 +274,7 @@ impl DbIterator {
     /// Moves the back, so that `next_back` returns the last entry at or before `key` that the front has not passed.
     ///
     /// # Errors
-    /// As [`seek`](DbIterator::seek).
+    /// Same as [`seek`](DbIterator::seek).
     pub fn seek_for_prev(&mut self, key: impl AsRef<[u8]>) -> Result<()> {
         self.seek_end(false, key.as_ref())
     }
@@ -300,7 +302,7 @@ impl DbIterator {
         if at_front { &mut self.front } else { &mut self.back }
     }
 
-    /// Advances one end, and returns what `read` takes from its entry.
+    /// Advances the front or the back, and calls `read` on the entry that it reaches.
     pub(crate) fn step<T>(&mut self, at_front: bool, read: impl FnOnce(&Cursor) -> Result<T>) -> Option<Result<T>> {
         if self.ended || self.failed {
             return None;
@@ -326,7 +328,7 @@ impl DbIterator {
             Some(cursor) => cursor.prev()?,
             None => {
                 let entries = self.source.open(&self.view, &self.bounds)?;
-                // A scan without sources needs no cursor, unless a transaction has to record that the range was empty.
+                // With nothing to read, a cursor is only needed if a transaction must record that the range was empty.
                 if !entries.has_children() && self.view.recorder.is_none() {
                     return Ok(None);
                 }
@@ -346,7 +348,7 @@ impl DbIterator {
 }
 
 impl End {
-    /// Returns true if this end, the front or the back, has already passed `key`.
+    /// Returns true if this end has already moved past `key`. `at_front` says which end it is.
     fn is_past(&self, key: &[u8], at_front: bool) -> bool {
         let Some(cursor) = &self.cursor else { return false };
         if !cursor.valid() {

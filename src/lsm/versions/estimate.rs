@@ -1,4 +1,4 @@
-//! Estimates the key count of a keyspace and the size of a key range, on the caller's thread.
+//! Estimates a keyspace's key count and a key range's size, on the caller's thread.
 //!
 //! Entry counts alone say little, because overwrites, range deletes and expiry leave obsolete entries behind. An entry
 //! is *live* if a get of its key finds that very entry and returns a value, so each key has exactly one. Live entries
@@ -21,7 +21,7 @@ const SAMPLES: u64 = 256;
 const COUNTED_ENTRIES_MAX: u64 = 4 * SAMPLES;
 
 impl<E: Env> SuperVersion<E> {
-    /// Estimates the number of keys that a reader sees `at` that point.
+    /// Estimates the number of keys visible at the given read point.
     pub(in crate::lsm) fn approximate_len(&self, at: ReadPoint, counters: &Counters) -> Result<u64> {
         let table_entries: u64 = self.version.tables().map(|(_, table)| table.info().entries).sum();
         if table_entries <= COUNTED_ENTRIES_MAX {
@@ -116,7 +116,7 @@ impl<E: Env> SuperVersion<E> {
     }
 }
 
-/// Returns true if a key whose newest entry is this one has a value. Merge operands are assumed not to have expired.
+/// Returns true if this entry gives its key a value. Merge operands are assumed not to have expired.
 fn has_value(tag: Tag, stored: &[u8], at: ReadPoint) -> bool {
     match tag.kind() {
         ValueKind::Put | ValueKind::PutRef | ValueKind::Merge | ValueKind::TimedMerge => true,
@@ -125,7 +125,7 @@ fn has_value(tag: Tag, stored: &[u8], at: ReadPoint) -> bool {
     }
 }
 
-/// Attributes the size of `table` and its blobs to `bounds` in proportion to the data blocks within them.
+/// Estimates how many bytes of `table` and its blobs fall within `bounds`, from the fraction of data blocks that do.
 fn bytes_within<E: Env>(table: &Table<E>, bounds: &Bounds) -> u64 {
     let within = table.bytes_across(bounds.low(), bounds.high.as_deref().unwrap_or_default());
     let fraction = within as f64 / table.bytes_across(&[], &[]) as f64;

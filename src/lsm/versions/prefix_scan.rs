@@ -13,14 +13,14 @@ use crate::planted;
 use std::sync::Arc;
 
 impl<E: Env> Version<E> {
-    /// Returns true if `bounds` lie within a single prefix under the rule of some table.
+    /// Returns true if `bounds` lie within a single prefix according to any table's prefix filter.
     #[inline]
     pub(super) fn is_prefix_scan(&self, bounds: &Bounds) -> bool {
         self.prefix_filters().iter().any(|filter| filter.prefix_of_range(&bounds.low, bounds.high.as_deref()).is_some())
     }
 
-    /// Returns the ascending positions of the [sorted runs](Self::sorted_tables) that may have entries within `bounds`,
-    /// or `None` if no prefix filter applies. Charges the read debt for the seeks that remain.
+    /// Returns the indexes, in ascending order, of the [sorted runs](Self::sorted_tables) that may have entries within
+    /// `bounds`, or `None` if no prefix filter applies. The seeks that are still needed are added to the read debt.
     #[inline]
     pub(super) fn runs_with_prefix(&self, bounds: &Bounds, fill_cache: bool) -> Option<Vec<usize>> {
         let probe_for = |filter| PrefixProbe::new(filter, &bounds.low, bounds.high.as_deref());

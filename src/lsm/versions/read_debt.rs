@@ -14,7 +14,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The cost of a block seek and of a filter probe.
+/// The cost of one block seek and one filter probe, in compacted bytes.
 const SEEK_BYTES: u64 = 1 << 10;
 const PROBE_BYTES: u64 = 16;
 /// Threads charge probes in batches of this size, so that gets rarely write to the shared counter.
@@ -25,10 +25,10 @@ pub(in crate::lsm) const PRICE_MIN: u64 = 1 << 20;
 const LONG_LIVED_DIVISOR: u64 = 32;
 const LONG_LIVED: Duration = Duration::from_secs(60);
 
-/// The debt of one version.
+/// The read debt accumulated against one version.
 #[derive(Default)]
 pub(in crate::lsm) struct ReadDebt {
-    /// 0 if a compaction of level 0 would save readers nothing.
+    /// The debt at which compacting L0 pays off, or 0 if it would not help readers.
     price: u64,
     debt: AtomicU64,
     /// The debt above which a reader wakes the compaction threads.
@@ -37,14 +37,14 @@ pub(in crate::lsm) struct ReadDebt {
     first_seen: OnceLock<Mono>,
 }
 
-/// The state of a debt.
+/// Whether the read debt calls for a compaction.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::lsm) enum Balance {
     /// The debt justifies a compaction.
     Due,
-    /// Not due yet, but the price drops after this time.
+    /// No compaction is due yet, but the price will drop after this delay.
     CheaperIn(Duration),
-    /// Only further reads make it due.
+    /// No compaction will be due unless there are more reads.
     Low,
 }
 
@@ -77,7 +77,8 @@ impl ReadDebt {
         }
     }
 
-    /// Returns true, to only one reader, when a compaction thread should check the [`balance`](Self::balance).
+    /// Returns true if the caller should wake a compaction thread to check the [`balance`](Self::balance). Each alarm
+    /// is delivered to only one reader.
     #[inline]
     pub(in crate::lsm) fn take_alarm(&self) -> bool {
         self.debt.load(Ordering::Relaxed) > self.alarm.load(Ordering::Relaxed)

@@ -39,12 +39,12 @@ const JOIN_AFTER: usize = 4;
 /// Splits allowed per recorded range. Once they are used up, a write keeps only the part before its key.
 const SPLITS_PER_RANGE: usize = 16;
 
-/// A key range: from `low` up to, but not including, `high`, or to the end if `high` is empty.
+/// The half-open key range `(low, high)`. An empty `high` means unbounded.
 pub(in crate::lsm) type KeySpan = (Vec<u8>, Vec<u8>);
 
 /// A keyspace's skip ranges.
 pub(in crate::lsm) struct SkipRanges<E: Env> {
-    /// Highest sequence number of values that were written, or are being written.
+    /// Highest sequence number that the commit leader has written or is about to write.
     written: AtomicU64,
     is_watched: AtomicBool,
     all: RwLock<E, WatchedRanges>,
@@ -54,7 +54,7 @@ pub(in crate::lsm) struct SkipRanges<E: Env> {
 struct WatchedRanges {
     /// Usable ranges, each with the read point of the first scan that confirmed it.
     confirmed: RangeMap<ReadPoint>,
-    /// Unconfirmed ranges, each with the sequence number after which no value was written to it.
+    /// Unconfirmed ranges, each with the sequence number at which it started being watched.
     unconfirmed: RangeMap<SeqNum>,
     splits_left: usize,
 }
@@ -177,11 +177,12 @@ impl<E: Env> SkipRanges<E> {
     }
 }
 
-/// The interface for cursors, independent of the environment.
+/// A cursor's interface to [`SkipRanges`], with the `Env` type erased.
 pub(in crate::lsm) trait SkipHints: Send + Sync {
-    /// Returns the known range around `key` for a reader at `at` that sees all commits up to `sees`.
+    /// Returns the confirmed range containing `key`, if it is valid for a reader at `at` that sees all commits up to
+    /// `sees`.
     fn around(&self, key: &[u8], at: ReadPoint, sees: SeqNum) -> Option<KeySpan>;
-    /// Records that such a reader has seen no value in `span`.
+    /// Records that `span` was empty for a reader at `at` that sees all commits up to `sees`.
     fn passed(&self, span: KeySpan, at: ReadPoint, sees: SeqNum);
 }
 
@@ -228,11 +229,11 @@ impl<E: Env> SkipHints for SkipRanges<E> {
 #[derive(Clone)]
 pub(in crate::lsm) struct SkipRangeReader {
     pub(in crate::lsm) stretches: Arc<dyn SkipHints>,
-    /// The reader sees all commits up to this one, and perhaps some later ones.
+    /// The reader sees every commit up to this sequence number, and possibly some later ones.
     pub(in crate::lsm) sees: SeqNum,
 }
 
-/// The dead keys that a cursor has passed in a row.
+/// A run of consecutive dead keys that a cursor has stepped over.
 #[derive(Default)]
 pub(super) struct TombstoneRun {
     /// Start of the run: its first key or, in a backward scan, the key after it.
@@ -265,7 +266,7 @@ impl TombstoneRun {
         &self.first
     }
 
-    /// Adds `entries` passed entries that no reader can see.
+    /// Counts `entries` range-deleted entries that the sources skipped.
     pub(in crate::lsm) fn add(&mut self, entries: usize) {
         self.count += entries;
     }
@@ -324,7 +325,7 @@ mod tests {
         (low.into(), high.into())
     }
 
-    /// Looks for a stretch as a reader that sees everything up to its own sequence number.
+    /// Looks up a skip range for a reader that sees every commit up to `seq`.
     fn around(ranges: &SkipRanges<StdEnv>, key: &str, seq: u64) -> Option<KeySpan> {
         ranges.around(key.as_bytes(), at(seq, 0), SeqNum(seq))
     }
@@ -355,11 +356,11 @@ mod tests {
     #[test]
     fn writes_during_a_scan_delay_its_skip_range() {
         let ranges = SkipRanges::<StdEnv>::new();
-        // Written before the stretch is recorded, and visible only to readers from 6 on.
+        // This write precedes the range being recorded, but is invisible to the scan that records it.
         write(&ranges, "c", 6, ValueKind::Put);
         ranges.passed(span("b", "f"), at(5, 0), SeqNum(5));
         assert_eq!(around(&ranges, "c", 6), None);
-        // Passed by a reader that sees the write, because the key was deleted meanwhile.
+        // Delete the key, so that a reader that sees the write also finds the range empty.
         write(&ranges, "c", 7, ValueKind::Delete);
         ranges.passed(span("b", "f"), at(7, 0), SeqNum(5));
         assert_eq!(around(&ranges, "c", 7), None, "no scan has confirmed the range yet");

@@ -6,7 +6,8 @@
 //! one continuous log rather than a file per memtable, switching memtables needs no I/O and a batch that spans trees is
 //! a single record.
 //!
-//! A tree is read without a lock through its super-version and changes under the engine's state lock ([`TreeState`]).
+//! Readers access a tree lock-free through its super-version. Changes go through [`TreeState`], under the engine's
+//! state lock.
 //!
 //! - Tree IDs are never reused, so WAL replay can recognize operations on a dropped keyspace.
 //! - Entries of a tree with a sequence number up to `TreeState::flushed` are in its tables, all others in its
@@ -31,14 +32,14 @@ use std::sync::{Arc, OnceLock};
 /// The internal keyspace that records the formats of typed maps. It is never given options, so it is never filtered.
 pub(crate) const CATALOG_KEYSPACE: &str = "__aidb_maps";
 
-/// A position in the order of commits: the log from `lsn` on holds everything after `seq`.
+/// A point in commit order. Every commit after `seq` is in the WAL at or after `lsn`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::lsm) struct CommitPosition {
     pub(in crate::lsm) lsn: Lsn,
     pub(in crate::lsm) seq: SeqNum,
 }
 
-/// The state shared by readers and writers of one keyspace.
+/// Per-keyspace state shared by readers and writers.
 pub(in crate::lsm) struct Tree<E: Env> {
     pub(in crate::lsm) id: u32,
     /// Empty for the default keyspace.
@@ -46,16 +47,16 @@ pub(in crate::lsm) struct Tree<E: Env> {
     options: RwLock<E, Arc<Options>>,
     super_version: SwapCell<E, SuperVersion<E>>,
     dropped: AtomicBool,
-    /// Number of ingests that readers may see.
+    /// Number of ingests published to readers.
     ingests: AtomicU64,
-    /// Key ranges in which scans have found nothing.
+    /// Key ranges that scans have found to be empty.
     pub(in crate::lsm) dead: Arc<SkipRanges<E>>,
-    /// The name of the keyspace's merge operator; set, durably, before the first merge.
+    /// The merge operator's name, which is recorded in the MANIFEST before the first merge.
     merged_by: OnceLock<Arc<str>>,
 }
 
 impl<E: Env> Tree<E> {
-    /// Makes a tree and its state from the result of opening. `options` are those of the database.
+    /// Creates a tree from its recovered state, using the database-wide `options`.
     pub(in crate::lsm) fn open(id: u32, name: String, options: Options, recovered: RecoveredTree<E>) -> TreeState<E> {
         let RecoveredTree { version, flushed, merge_operator, memtable, immutables } = recovered;
         let version = Arc::new(version);
@@ -77,37 +78,37 @@ impl<E: Env> Tree<E> {
         TreeState { tree, memtable, immutables, version, flushed, damage: None }
     }
 
-    /// Returns the current super-version, for longer use.
+    /// Returns an owned reference to the current super-version, for long-lived readers.
     pub(in crate::lsm) fn current(&self) -> Arc<SuperVersion<E>> {
         self.super_version.load_full()
     }
 
     /// Returns the skip ranges for a reader that sees everything up to `sees`.
     pub(in crate::lsm) fn notes(&self, sees: SeqNum) -> Option<SkipRangeReader> {
-        // After a filter removed an entry, an older snapshot still sees it, but other readers with the same sequence
-        // number do not.
+        // Skip ranges are unsafe with a compaction filter, because an older snapshot can still see a filtered entry
+        // that other readers at the same sequence number do not.
         let is_filtered = self.options.read().compaction_filter.is_some();
         (!is_filtered).then(|| SkipRangeReader { stretches: Arc::clone(&self.dead) as _, sees })
     }
 
-    /// Borrows the current super-version, for a get.
+    /// Borrows the current super-version for a point lookup.
     #[inline]
     pub(in crate::lsm) fn load(&self, env: &E) -> SwapGuard<'_, E, SuperVersion<E>> {
         self.super_version.load(env)
     }
 
-    /// Returns the number of ingests that readers may see.
+    /// Returns the number of ingests published to readers.
     #[inline]
     pub(in crate::lsm) fn ingests(&self) -> u64 {
         self.ingests.load(Ordering::Acquire)
     }
 
-    /// Called when the super-version has the tables of an ingest, before readers see its sequence number.
+    /// Counts an ingest. Must be called after its tables are published and before its sequence number becomes visible.
     pub(in crate::lsm) fn has_ingested(&self) {
         self.ingests.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Releases earlier super-versions without readers; returns false if one may still have readers.
+    /// Frees old super-versions that have no readers. Returns false if any may still be in use.
     pub(in crate::lsm) fn release_old(&self) -> bool {
         self.super_version.catch_up()
     }
@@ -117,17 +118,17 @@ impl<E: Env> Tree<E> {
         Arc::clone(&self.options.read())
     }
 
-    /// Sets other options for data written from now on.
+    /// Replaces the options. Existing data is not affected.
     pub(in crate::lsm) fn configure(&self, options: Options) {
         *self.options.write() = Arc::new(options);
     }
 
-    /// Returns the name of the keyspace's merge operator; `None` if it never had a merge.
+    /// Returns the merge operator's name, or `None` if no merge has ever been written to the keyspace.
     pub(in crate::lsm) fn merged_by(&self) -> Option<&Arc<str>> {
         self.merged_by.get()
     }
 
-    /// Called once the MANIFEST has the name.
+    /// Sets the merge operator's name, which must already be recorded in the MANIFEST.
     pub(in crate::lsm) fn set_merged_by(&self, name: &str) {
         let recorded = self.merged_by.get_or_init(|| name.into());
         assert_eq!(&**recorded, name, "all merges in a keyspace use the same operator");
@@ -167,7 +168,7 @@ impl<E: Env> Tree<E> {
         }
     }
 
-    /// Fails if the keyspace cannot merge, because it has no operator, or another one than before.
+    /// Fails if the keyspace has no merge operator, or if it was written with a different one.
     pub(in crate::lsm) fn check_merges(&self) -> Result<()> {
         let options = self.options();
         if options.merge_operator.is_none() {
@@ -180,12 +181,12 @@ impl<E: Env> Tree<E> {
         self.check_operator(options.merge_operator.as_deref())
     }
 
-    /// Returns true if this is a named keyspace of the application.
+    /// Returns true if this is a named keyspace created by the application.
     pub(in crate::lsm) fn is_listed(&self) -> bool {
         self.id != DEFAULT_KEYSPACE && self.name != CATALOG_KEYSPACE
     }
 
-    /// Returns its name for messages.
+    /// Describes the keyspace for error messages.
     fn display_name(&self) -> String {
         match self.id {
             DEFAULT_KEYSPACE => "the default keyspace".into(),
@@ -203,12 +204,13 @@ impl<E: Env> Tree<E> {
         self.dropped.load(Ordering::Acquire)
     }
 
-    /// Called with the engine's manifest lock, after the MANIFEST records the drop.
+    /// Marks the keyspace as dropped. The caller must hold the manifest lock and have recorded the drop in the
+    /// MANIFEST.
     pub(in crate::lsm) fn set_dropped(&self) {
         self.dropped.store(true, Ordering::Release);
     }
 
-    /// Releases tables that only the super-version of a dropped keyspace holds.
+    /// Replaces a dropped keyspace's super-version with an empty one, so that it no longer pins any tables.
     pub(in crate::lsm) fn forget(&self, env: &E) {
         let empty_version = SuperVersion {
             memtable: AnyMemtable::new(env, MemtableKind::SkipList, 1),
@@ -236,13 +238,13 @@ pub(in crate::lsm) fn provisional_options(keyspace: u32, database: Options) -> O
 pub(in crate::lsm) struct RecoveredTree<E: Env> {
     pub(in crate::lsm) version: Version<E>,
     pub(in crate::lsm) flushed: SeqNum,
-    /// The name of its merge operator.
+    /// The merge operator's name.
     pub(in crate::lsm) merge_operator: Option<String>,
     pub(in crate::lsm) memtable: ActiveMemtable,
     pub(in crate::lsm) immutables: VecDeque<Arc<ImmutableMemtable>>,
 }
 
-/// The state of a tree that the state lock protects.
+/// The part of a tree that is guarded by the state lock.
 pub(in crate::lsm) struct TreeState<E: Env> {
     pub(in crate::lsm) tree: Arc<Tree<E>>,
     /// The active memtable.
@@ -250,7 +252,7 @@ pub(in crate::lsm) struct TreeState<E: Env> {
     /// Full memtables, oldest first.
     pub(in crate::lsm) immutables: VecDeque<Arc<ImmutableMemtable>>,
     pub(in crate::lsm) version: Arc<Version<E>>,
-    /// The tables hold every entry of the tree up to this one.
+    /// Every entry up to this sequence number has been flushed.
     pub(in crate::lsm) flushed: SeqNum,
     /// Corruption found by a compaction. Suspends compactions in this tree, but not in others, until it is repaired.
     pub(in crate::lsm) damage: Option<Error>,
@@ -266,19 +268,19 @@ impl<E: Env> TreeState<E> {
         });
     }
 
-    /// Returns the start of the oldest memtable; `None` if all are empty.
+    /// Returns the position of the oldest unflushed entry, or `None` if all memtables are empty.
     pub(in crate::lsm) fn begin(&self) -> Option<CommitPosition> {
         self.immutables.front().map(|full| full.begin).or_else(|| self.memtable.begin())
     }
 
-    /// As [`begin`](Self::begin), once `full` and all older memtables are in tables.
+    /// Returns what [`begin`](Self::begin) will be once `full` and all older memtables have been flushed.
     pub(in crate::lsm) fn begin_after(&self, full: &Arc<ImmutableMemtable>) -> Option<CommitPosition> {
         let flushed = self.immutables.iter().position(|other| Arc::ptr_eq(other, full)).map_or(0, |at| at + 1);
         self.immutables.get(flushed).map(|next| next.begin).or_else(|| self.memtable.begin())
     }
 }
 
-/// An active memtable.
+/// The memtable that currently receives writes.
 #[derive(Clone)]
 pub(in crate::lsm) struct ActiveMemtable {
     pub(in crate::lsm) entries: AnyMemtable,
@@ -294,12 +296,12 @@ impl ActiveMemtable {
         ActiveMemtable { entries, begin: Arc::default() }
     }
 
-    /// Sets the log position of the first entry, before that entry is inserted.
+    /// Records the WAL position of the first entry. Must be called before that entry is inserted.
     pub(in crate::lsm) fn begin_at(&self, position: CommitPosition) {
         self.begin.get_or_init(|| position);
     }
 
-    /// Returns the log position of the first entry; `None` while there is none.
+    /// Returns the WAL position of the first entry, or `None` if the memtable is empty.
     pub(in crate::lsm) fn begin(&self) -> Option<CommitPosition> {
         self.begin.get().copied()
     }
@@ -312,10 +314,10 @@ impl ActiveMemtable {
     }
 }
 
-/// A full memtable that waits for its flush.
+/// A frozen memtable waiting to be flushed.
 pub(in crate::lsm) struct ImmutableMemtable {
     pub(in crate::lsm) memtable: AnyMemtable,
-    /// Log position of its first entry.
+    /// WAL position of the first entry.
     pub(in crate::lsm) begin: CommitPosition,
     /// The position at which the memtable was frozen. All later writes to the tree are at or after it.
     pub(in crate::lsm) end: CommitPosition,

@@ -1,4 +1,4 @@
-//! [`Version`]: an immutable set of tables by level. [`SuperVersion`]: a version with the memtables, which is
+//! A [`Version`] is an immutable set of tables, arranged by level. A [`SuperVersion`] adds the memtables, and so holds
 //! everything that a reader needs.
 //!
 //! Flushes and compactions create versions under the state lock. Readers share them through an `Arc` without locking.
@@ -9,7 +9,7 @@
 //! - Every other level: ascending and disjoint in user keys, so at most one of its tables has a key.
 //! - For one key, versions in an upper level are newer than those in a lower one.
 //!
-//! The first two rules are asserted whenever a version is made.
+//! The first two rules are asserted whenever a version is created.
 
 mod level_iterator;
 
@@ -44,22 +44,22 @@ pub(in crate::lsm) type Sorted<E> = Arc<[Arc<Table<E>>]>;
 /// A keyspace's tables at one point in time.
 pub(in crate::lsm) struct Version<E: Env> {
     levels: Vec<Vec<Arc<Table<E>>>>,
-    /// The tables in the order of reads: the runs of level 0, newest first, then each other level with tables.
+    /// All sorted runs in lookup order: the L0 runs, newest first, followed by each non-empty level.
     sorted: Vec<Sorted<E>>,
-    /// Number of runs.
+    /// Number of sorted runs in L0.
     runs: usize,
-    /// A table has range tombstones.
+    /// Whether any table has range tombstones.
     has_ranges: bool,
-    /// The distinct prefix filters of the tables, newest first.
+    /// The distinct prefix filters used by the tables, newest first.
     prefix_filters: Vec<PrefixFilter>,
-    /// The files with the values that the tables refer to.
+    /// The blob files referenced by the tables.
     values: Arc<ValueFiles<E>>,
     debt: ReadDebt,
 }
 
 impl<E: Env> Version<E> {
-    /// Returns the version after removing and adding tables. The new files `values` may have values of the added
-    /// tables.
+    /// Returns a new version with tables removed and added. `values` lists new blob files that the added tables may
+    /// reference.
     pub(in crate::lsm) fn apply(
         &self,
         env: &E,
@@ -89,7 +89,7 @@ impl<E: Env> Version<E> {
         version
     }
 
-    /// Returns the version without tables.
+    /// Creates a version with no tables.
     pub(in crate::lsm) fn empty(levels: usize) -> Version<E> {
         let levels = (0..levels).map(|_| Vec::new()).collect();
         Version {
@@ -103,7 +103,7 @@ impl<E: Env> Version<E> {
         }
     }
 
-    /// Makes a version of tables in any order, without the values they refer to. The caller checks for
+    /// Creates a version from unsorted tables, with no blob files attached. The caller must check for
     /// [`overlap`](Version::overlap).
     pub(in crate::lsm) fn sorted(env: &E, mut levels: Vec<Vec<Arc<Table<E>>>>) -> Version<E> {
         let (l0, below) = levels.split_first_mut().expect("a version has at least one level");
@@ -138,7 +138,7 @@ impl<E: Env> Version<E> {
     /// Attaches the blob files that the tables refer to. Other files in `files` are ignored.
     ///
     /// # Errors
-    /// The number of a file that lacks a value which tables refer to, and the problem.
+    /// Returns a blob file's number and a description of the problem if it lacks a referenced value.
     pub(in crate::lsm) fn with_values(
         self,
         env: &E,
@@ -154,7 +154,7 @@ impl<E: Env> Version<E> {
         &self.values
     }
 
-    /// Returns two tables that violate the rules of their level.
+    /// Looks for two tables that overlap illegally, and returns their level and file numbers.
     pub(in crate::lsm) fn overlap(&self, env: &E) -> Option<(usize, u64, u64)> {
         let l0 = &self.levels[0][..];
         planted!(env, "l0_newest_order_wrong" => let l0 = &l0[..0]);
@@ -174,17 +174,17 @@ impl<E: Env> Version<E> {
         &self.levels
     }
 
-    /// Returns the runs of level 0, newest first.
+    /// Returns the sorted runs in L0, newest first.
     pub(in crate::lsm) fn runs(&self) -> &[Sorted<E>] {
         &self.sorted[..self.runs]
     }
 
-    /// Returns all tables in the order of reads: if two have the same key, the first one is newer.
+    /// Returns all sorted runs in lookup order, so that newer versions of a key come first.
     pub(in crate::lsm) fn sorted_tables(&self) -> &[Sorted<E>] {
         &self.sorted
     }
 
-    /// Returns true if a table has range tombstones.
+    /// Returns true if any table has range tombstones.
     pub(in crate::lsm) fn has_ranges(&self) -> bool {
         self.has_ranges
     }
@@ -197,13 +197,13 @@ impl<E: Env> Version<E> {
         self.levels.iter().enumerate().flat_map(|(number, level)| level.iter().map(move |table| (number, table)))
     }
 
-    /// Returns the tables of `level` with keys from `low` to `edge`, or with range tombstones that cover some of them.
+    /// Returns the tables in `level` whose keys or range tombstones overlap the range from `low` to `edge`.
     pub(in crate::lsm) fn overlapping(&self, level: usize, low: &[u8], edge: Edge<'_>) -> &[Arc<Table<E>>] {
         assert!(level >= 1, "level 0 is not sorted by key");
         overlapping(&self.levels[level], low, edge)
     }
 
-    /// Returns the newest entry of `key` at or below `seq`, or that of a range tombstone over it.
+    /// Returns the newest entry or covering range tombstone for `key` that is visible at `seq`.
     pub(super) fn find<const CACHE_ONLY: bool>(
         &self,
         key: &[u8],
@@ -234,8 +234,8 @@ impl<E: Env> Version<E> {
         Ok(None)
     }
 
-    /// Counts lookups that found nothing in the [sorted tables](Self::sorted_tables) `at`, by a thread with the shard
-    /// hint `lane`.
+    /// Records unsuccessful lookups in the [sorted run](Self::sorted_tables) with index `at`. `lane` selects the
+    /// calling thread's counter shard.
     #[inline]
     pub(in crate::lsm) fn count_misses(&self, at: usize, lane: usize, misses: Misses, counters: &Counters) {
         if misses.in_block > 0 {
@@ -265,7 +265,7 @@ impl<E: Env> Version<E> {
         &self.debt
     }
 
-    /// Lists the tables whose range contains `key`, newest first, each with its index among the sorted tables.
+    /// Iterates over the tables whose range contains `key`, newest first, along with their sorted run indexes.
     #[inline]
     fn covering(&self, key: &[u8]) -> impl Iterator<Item = (usize, &Arc<Table<E>>)> {
         let reaching = |sorted: &[Arc<Table<E>>]| sorted.partition_point(|table| !table.info().reaches(key));
@@ -274,13 +274,13 @@ impl<E: Env> Version<E> {
         tables.filter(move |(_, table)| table.info().covers(key))
     }
 
-    /// Returns the length of all tables and blob files.
+    /// Returns the total size of all tables and blob files.
     pub(in crate::lsm) fn stored_bytes(&self) -> u64 {
         let (_, live_bytes, garbage_bytes) = self.values.sizes();
         self.tables().map(|(_, table)| table.info().file_bytes).sum::<u64>() + live_bytes + garbage_bytes
     }
 
-    /// Counts the tables of each level.
+    /// Returns per-level table statistics.
     pub(in crate::lsm) fn level_statistics(&self) -> Vec<LevelStatistics> {
         let level = |tables: &Vec<Arc<Table<E>>>| {
             let mut level = LevelStatistics { files: tables.len() as u64, ..LevelStatistics::default() };
@@ -296,20 +296,20 @@ impl<E: Env> Version<E> {
         self.levels.iter().map(level).collect()
     }
 
-    /// Returns the number of the encryption key of each table and blob file, 0 for none.
+    /// Returns the encryption key ID for each table and blob file, or 0 if it is unencrypted.
     pub(in crate::lsm) fn key_ids(&self) -> impl Iterator<Item = u32> {
         let tables = self.tables().map(|(_, table)| table.info().key_id);
         tables.chain(self.values.files().map(|file| file.key_id()))
     }
 
-    /// Returns the tables in the form of an edit.
+    /// Returns each table's level and metadata, as stored in a version edit.
     pub(in crate::lsm) fn infos(&self) -> Vec<(usize, TableInfo)> {
         self.tables().map(|(level, table)| (level, table.info().clone())).collect()
     }
 }
 
-/// Returns those of `tables`, ascending and disjoint, with keys from `low` to `edge`, or with range tombstones that
-/// cover some of them.
+/// Returns the tables whose keys or range tombstones overlap the range from `low` to `edge`. `tables` must be a sorted
+/// run.
 pub(in crate::lsm) fn overlapping<'a, E: Env>(
     tables: &'a [Arc<Table<E>>],
     low: &[u8],
@@ -320,8 +320,7 @@ pub(in crate::lsm) fn overlapping<'a, E: Env>(
     &tables[from..from + count]
 }
 
-/// Sorts the tables of level 0, given newest first, into runs. Each table goes into the run directly above the newest
-/// run that it overlaps.
+/// Groups L0 tables into sorted runs. Each table goes into the run directly above the newest run that it overlaps.
 fn group_into_runs<E: Env>(newest_first: &[Arc<Table<E>>]) -> Vec<Vec<Arc<Table<E>>>> {
     let mut oldest_first: Vec<Vec<Arc<Table<E>>>> = Vec::new();
     for table in newest_first.iter().rev() {
@@ -338,7 +337,7 @@ fn group_into_runs<E: Env>(newest_first: &[Arc<Table<E>>]) -> Vec<Vec<Arc<Table<
     oldest_first
 }
 
-/// Returns the bytes that a compaction of the first `runs` of `sorted` rewrites; `None` if it would merge nothing.
+/// Returns how many bytes compacting L0 would rewrite, or `None` if there is nothing to merge. L0 is `sorted[..runs]`.
 fn l0_compaction_price<E: Env>(sorted: &[Sorted<E>], runs: usize) -> Option<u64> {
     let l0 = || sorted[..runs].iter().flat_map(|run| run.iter());
     let next = sorted.get(runs).into_iter().flat_map(|level| level.iter());
@@ -376,7 +375,7 @@ pub(in crate::lsm) fn lookup_in_memory(memtable: &AnyMemtable, key: &[u8], seq: 
 /// Tables by file number, with their level.
 pub(in crate::lsm) type TableMap = BTreeMap<u64, (usize, TableInfo)>;
 
-/// The result of a sequence of edits.
+/// The state produced by replaying version edits.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(in crate::lsm) struct Edits {
     /// The latest value of each scalar field.
@@ -385,12 +384,12 @@ pub(in crate::lsm) struct Edits {
     pub(in crate::lsm) trees: BTreeMap<u32, ReplayedTree>,
 }
 
-/// The result of edits for one keyspace.
+/// One keyspace's state after replaying version edits.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(in crate::lsm) struct ReplayedTree {
     pub(in crate::lsm) name: String,
     pub(in crate::lsm) flushed: SeqNum,
-    /// The name of its merge operator.
+    /// The merge operator's name.
     pub(in crate::lsm) merge_operator: Option<String>,
     pub(in crate::lsm) tables: TableMap,
     /// The blob files that tables refer to, by number.
@@ -398,7 +397,7 @@ pub(in crate::lsm) struct ReplayedTree {
 }
 
 impl Edits {
-    /// Applies edits in order; the error describes the invalid one.
+    /// Replays `edits` in order, or explains why one is invalid.
     pub(in crate::lsm) fn replay(edits: &[VersionEdit]) -> Result<Edits, &'static str> {
         let mut replayed = Edits::default();
         replayed.trees.insert(DEFAULT_KEYSPACE, ReplayedTree::default());
@@ -431,7 +430,7 @@ impl Edits {
         Ok(replayed)
     }
 
-    /// Applies one edit. `names` are those of the existing keyspaces.
+    /// Applies one edit. `names` tracks the keyspace names in use.
     fn apply(&mut self, edit: &TreeEdit, names: &mut BTreeSet<String>) -> Result<(), &'static str> {
         if let Some(name) = &edit.created {
             let tree = ReplayedTree { name: name.clone(), ..ReplayedTree::default() };
@@ -479,7 +478,7 @@ impl Edits {
 }
 
 impl ReplayedTree {
-    /// Returns the number of each of its files, and whether that is in the cold directory.
+    /// Returns `(file number, is cold)` for each table and blob file.
     pub(in crate::lsm) fn files(&self) -> impl Iterator<Item = (u64, bool)> {
         let tables = self.tables.iter().map(|(number, (_, info))| (*number, info.is_cold));
         tables.chain(self.values.keys().map(|number| (*number, false)))
@@ -497,7 +496,7 @@ impl ReplayedTree {
     }
 }
 
-/// All sources of a reader, newest first.
+/// The memtables and tables that a reader searches, newest first.
 pub(in crate::lsm) struct SuperVersion<E: Env> {
     pub(in crate::lsm) memtable: AnyMemtable,
     /// Newest first.
@@ -506,8 +505,8 @@ pub(in crate::lsm) struct SuperVersion<E: Env> {
 }
 
 impl<E: Env> SuperVersion<E> {
-    /// Returns the newest entry of `key` at or below `seq`, or that of a range tombstone over it. The first source with
-    /// either of them decides.
+    /// Returns the newest entry or covering range tombstone for `key` that is visible at `seq`. The search stops at the
+    /// first source that has either.
     #[inline]
     pub(in crate::lsm) fn get(&self, key: &[u8], seq: SeqNum, counters: &Counters) -> Result<Option<(Tag, Value)>> {
         self.find::<false>(key, seq, counters)
@@ -529,8 +528,8 @@ impl<E: Env> SuperVersion<E> {
         self.version.find::<CACHE_ONLY>(key, seq, counters)
     }
 
-    /// Starts to read the first block or partition that a lookup of `key` needs. Returns false while the lookup would
-    /// wait for it.
+    /// Starts reading the first block or index partition needed to look up `key`. Returns false if a lookup would still
+    /// block on that read.
     pub(in crate::lsm) fn prefetch(&self, key: &[u8]) -> bool {
         if self.is_in_memory(key, &[]) {
             return true;
@@ -547,7 +546,7 @@ impl<E: Env> SuperVersion<E> {
         }
         let hash = hash64(key, 0);
         for sorted in &self.version.sorted {
-            // The last table needs no comparison, and most runs have only one.
+            // Leave the last table out of the search, which avoids all comparisons for the common single-table run.
             let at = sorted[..sorted.len() - 1].partition_point(|table| !table.info().reaches(key));
             sorted[at].warm_filter(hash);
         }
@@ -558,7 +557,7 @@ impl<E: Env> SuperVersion<E> {
         std::iter::once(&self.memtable).chain(self.immutables.iter().map(|full| &full.memtable))
     }
 
-    /// Returns the value of `key` for a reader with `view`; `found` is the newest entry that it sees.
+    /// Resolves `found`, the newest entry for `key` in `view`, to the value that the user sees.
     #[cold]
     pub(in crate::lsm) fn resolve(&self, key: &[u8], found: (Tag, Value), view: &ReadView) -> Result<Option<Value>> {
         let (tag, value) = found;
@@ -577,7 +576,7 @@ impl<E: Env> SuperVersion<E> {
         if cursor.valid() { cursor.value_owned().map(Some) } else { Ok(None) }
     }
 
-    /// Returns a cursor on `key`, which is not valid if the key has no value.
+    /// Returns a cursor positioned on `key`. The cursor is invalid if the key has no value.
     fn cursor_at(&self, key: &[u8], view: &ReadView) -> Result<Cursor> {
         let bounds = Bounds::of_key(key);
         let mut cursor = Cursor::new(self.merged(view, Vec::new(), &bounds), view.clone(), bounds);
@@ -585,8 +584,7 @@ impl<E: Env> SuperVersion<E> {
         Ok(cursor)
     }
 
-    /// Returns the expiry time of the value of `key`, if it has one; `found` is the newest entry that a reader with
-    /// `view` sees.
+    /// Returns when `key` expires, if ever. `found` is its newest entry in `view`.
     pub(in crate::lsm) fn expiry(&self, key: &[u8], found: (Tag, Value), view: &ReadView) -> Result<Option<u64>> {
         let (tag, value) = found;
         match tag.kind() {
@@ -596,8 +594,7 @@ impl<E: Env> SuperVersion<E> {
         }
     }
 
-    /// Returns true if a reader with `view` sees a value of `key`; `found` is the newest entry that it sees. Reads no
-    /// blob file.
+    /// Returns true if `key` has a value, without loading it from a blob file. `found` is its newest entry in `view`.
     pub(in crate::lsm) fn holds(&self, key: &[u8], found: (Tag, Value), view: &ReadView) -> Result<bool> {
         match found.0.kind() {
             ValueKind::Put | ValueKind::PutRef => Ok(true),
@@ -607,7 +604,7 @@ impl<E: Env> SuperVersion<E> {
         }
     }
 
-    /// Returns the cursors of [`cursors`](Self::cursors) merged into one, which follows references to values.
+    /// Merges the [`cursors`](Self::cursors) into one iterator that can also resolve blob references.
     pub(in crate::lsm) fn merged(&self, view: &ReadView, first: Vec<Covering>, bounds: &Bounds) -> MergingIterator {
         let selected = self.version.runs_with_prefix(bounds, view.fill_cache);
         if selected.as_ref().is_some_and(Vec::is_empty) && first.is_empty() && !self.has_memtable_entries(bounds) {
@@ -620,12 +617,12 @@ impl<E: Env> SuperVersion<E> {
 }
 
 impl<E: Env> SuperVersion<E> {
-    /// Returns true if a memtable has entries.
+    /// Returns true if any memtable is non-empty.
     pub(in crate::lsm) fn has_memtables(&self) -> bool {
         !self.immutables.is_empty() || !self.memtable.is_empty()
     }
 
-    /// Returns true if a memtable other than those in `excluded` has an entry of `key`.
+    /// Returns true if any memtable not in `excluded` has an entry for `key`.
     pub(in crate::lsm) fn is_in_memory(&self, key: &[u8], excluded: &[Arc<ImmutableMemtable>]) -> bool {
         let is_included = |memtable: &&AnyMemtable| !excluded.iter().any(|other| other.memtable.is(memtable));
         self.memtables().filter(is_included).any(|memtable| lookup_in_memory(memtable, key, SeqNum::MAX).is_some())
@@ -635,14 +632,14 @@ impl<E: Env> SuperVersion<E> {
         self.memtables().any(|memtable| memtable.has_entry_between(bounds.low(), bounds.edge()))
     }
 
-    /// Returns true if a memtable has an entry within `bounds`, or a range tombstone over some of these keys.
+    /// Returns true if any memtable has an entry or range tombstone that overlaps `bounds`.
     pub(in crate::lsm) fn memtables_overlap(&self, bounds: &Bounds) -> bool {
         let covers = |set: &Arc<RangeTombstones>| set.newest_between(bounds.low(), bounds.edge()) > SeqNum(0);
         self.memtables().any(|memtable| memtable.ranges().iter().any(covers)) || self.has_memtable_entries(bounds)
     }
 }
 
-/// Keeps a super-version for an iterator that reads it.
+/// An iterator source that pins a super-version.
 pub(in crate::lsm) struct SuperSource<E: Env>(pub(in crate::lsm) Arc<SuperVersion<E>>);
 
 impl<E: Env> Source for SuperSource<E> {
@@ -652,9 +649,11 @@ impl<E: Env> Source for SuperSource<E> {
 }
 
 impl<E: Env> SuperVersion<E> {
-    /// Returns cursors over all sources within `limits`, newest first. They omit entries that range tombstones hide
-    /// from `view`. The sources `first` come before them, each with its own range tombstones. If some sorted runs are
-    /// `selected`, the others contribute only their range tombstones.
+    /// Opens a cursor within `limits` on each source, newest first. The cursors skip entries that are range-deleted in
+    /// `view`.
+    ///
+    /// `first` holds additional, newer sources with their range tombstones. If `selected` is given, sorted runs that it
+    /// does not list contribute only their range tombstones.
     fn cursors(
         &self,
         view: &ReadView,

@@ -43,9 +43,9 @@ pub(in crate::lsm) struct Leader<E: Env> {
     last_seq: SeqNum,
     recent: RecentCommits,
     throttle: WriteThrottle,
-    /// Log position at the last wake-up of the log's thread.
+    /// The WAL position at which the WAL thread was last woken.
     log_woken_at: Lsn,
-    /// The MANIFEST records the outcome of the last ingest.
+    /// Whether the last ingest's outcome is recorded in the MANIFEST.
     is_settled: bool,
     /// Counts down from [`CONTENDED_GROUPS`] after contention was last seen.
     contended_groups: u32,
@@ -55,15 +55,15 @@ pub(in crate::lsm) struct Leader<E: Env> {
 pub(super) struct LoggedGroup<E: Env> {
     /// The last sequence number before the group.
     pub(super) before: SeqNum,
-    /// The end of its record.
+    /// The end of the group's WAL record.
     pub(super) lsn: Lsn,
     /// The pipeline ticket, or `None` if the group is already visible.
     pub(super) ticket: Option<Ticket<E>>,
 }
 
 impl<E: Env> Leader<E> {
-    /// Continues after `last_seq`, at the end of `log`. If `is_settled` is false, the first commit writes a MANIFEST
-    /// edit first.
+    /// Creates the leader state, resuming after `last_seq` at the end of `log`. Unless `is_settled` is set, the first
+    /// commit records the last ingest's outcome in the MANIFEST.
     pub(in crate::lsm) fn new(
         env: &E,
         trees: &BTreeMap<u32, TreeState<E>>,
@@ -82,17 +82,17 @@ impl<E: Env> Leader<E> {
         }
     }
 
-    /// Returns the last sequence number that is used.
+    /// Returns the last sequence number assigned.
     pub(in crate::lsm) fn last_seq(&self) -> SeqNum {
         self.last_seq
     }
 
-    /// Replaces the memtable of `keyspace` by an empty one, once another full memtable is allowed.
+    /// Switches `keyspace` to a new memtable, stalling until there is room for another immutable one.
     pub(in crate::lsm) fn switch_memtable(&mut self, core: &Core<E>, keyspace: u32) -> Result<()> {
         self.memtables.switch(core, keyspace, self.last_seq)
     }
 
-    /// Switches the memtables of those `keyspaces` that have entries and need not wait.
+    /// Switches the non-empty memtables in `keyspaces`, skipping any that would stall.
     pub(in crate::lsm) fn switch_without_waiting(&mut self, core: &Core<E>, keyspaces: &[u32]) {
         self.memtables.switch_without_waiting(core, keyspaces, self.last_seq);
     }
@@ -102,8 +102,7 @@ impl<E: Env> Leader<E> {
         self.memtables.shrink_to_budget(core, self.last_seq);
     }
 
-    /// Records that the log has an ingest with the sequence numbers up to `seq`, and that the MANIFEST lacks its
-    /// outcome.
+    /// Records that an ingest ending at `seq` is in the WAL but not yet in the MANIFEST.
     pub(in crate::lsm) fn begin_ingest(&mut self, env: &E, seq: SeqNum) {
         self.is_settled = false;
         planted!(env, "ingest_sequence_reused" => return);
@@ -111,7 +110,7 @@ impl<E: Env> Leader<E> {
         self.recent.forget(seq);
     }
 
-    /// Records that the MANIFEST names the tables of the last ingest.
+    /// Records that the last ingest's tables are now in the MANIFEST.
     pub(in crate::lsm) fn settle_ingest(&mut self) {
         self.is_settled = true;
     }
@@ -120,7 +119,7 @@ impl<E: Env> Leader<E> {
     /// else is appended to the WAL.
     ///
     /// # Errors
-    /// There is still no space for the edit.
+    /// Fails if the disk is still too full to write the edit.
     pub(in crate::lsm) fn resolve_last_ingest(&mut self, core: &Core<E>) -> Result<()> {
         if !self.is_settled {
             let edit = VersionEdit { settled: Some(self.last_seq), ..VersionEdit::default() };
@@ -130,7 +129,7 @@ impl<E: Env> Leader<E> {
         Ok(())
     }
 
-    /// Commits `leader_commit` with the batches that wait behind it. Returns their writers, which the caller has to
+    /// Commits `leader_commit` together with the batches queued behind it. Returns the followers, which the caller must
     /// wake, and the result.
     ///
     /// Never inlined, so that profiles show the time spent under the commit lock.
@@ -152,7 +151,7 @@ impl<E: Env> Leader<E> {
         }
 
         if let Batch::Large(sorted) = &leader_commit.batch {
-            // The batch can only take the place of an empty memtable.
+            // A large batch can only replace an empty memtable, so force a switch.
             self.memtables.mark_full(sorted.keyspace());
         }
         let room = match self.make_room(core, leader_commit.batch.bytes()) {
@@ -160,7 +159,7 @@ impl<E: Env> Leader<E> {
             room => room,
         };
 
-        // Gather the group after waiting for space, when most writers have joined.
+        // Gather the group only now, so that it includes writers that arrived during a stall.
         let mut group = self.gather(core, leader_commit);
         self.admit_group(core, leader_commit, &mut group);
 
@@ -171,7 +170,7 @@ impl<E: Env> Leader<E> {
         (group, appended)
     }
 
-    /// Checks the leader's own commit, and prepares the MANIFEST for it.
+    /// Validates the leader's commit, and records any new merge operators in the MANIFEST.
     fn admit_leader(&self, core: &Core<E>, leader_commit: &PendingCommit<E>) -> Result<()> {
         let validated = match &leader_commit.check {
             Some(check) => check.revalidate(core, &self.recent),
@@ -184,7 +183,7 @@ impl<E: Env> Leader<E> {
         self.record_operators(core, &leader_commit.batch)
     }
 
-    /// Records the merge operator durably in the MANIFEST for keyspaces in which `batch` is the first to merge.
+    /// Records the merge operator in the MANIFEST for each keyspace that gets its first merge from `batch`.
     fn record_operators(&self, core: &Core<E>, batch: &WriteBatch) -> Result<()> {
         for tree in self.memtables.merged_trees(batch) {
             if tree.merged_by().is_some() {
@@ -202,7 +201,7 @@ impl<E: Env> Leader<E> {
         Ok(())
     }
 
-    /// Slows the writer down, and switches memtables that are full or hold back too much of the log.
+    /// Applies write throttling, and switches memtables that are full or pin too much of the WAL.
     fn make_room(&mut self, core: &Core<E>, bytes: usize) -> Result<()> {
         core.check_running()?;
         assert!(bytes <= BATCH_BYTES_MAX - RECORD_HEADER_BYTES, "an oversized batch was admitted");
@@ -215,9 +214,9 @@ impl<E: Env> Leader<E> {
         self.memtables.switch_full(core, self.last_seq)
     }
 
-    /// Returns true if `batch` may make a memtable longer than allowed, after `error` has prevented the switch.
+    /// Returns true if `batch` may be inserted into a full memtable after switching it failed with `error`.
     fn may_overfill(&self, core: &Core<E>, batch: &Batch, error: &Error) -> bool {
-        // The caller's own log already has this batch, so a refusal would only delay it.
+        // The batch is already in the caller's own log, so rejecting it would only delay it.
         let is_logged_by_caller = !core.options.wal && error.is_transient();
         let frees_space =
             *error.kind() == ErrorKind::NoSpace && matches!(batch, Batch::Small(batch) if deletes_ranges(batch));
@@ -228,8 +227,8 @@ impl<E: Env> Leader<E> {
         (is_logged_by_caller || frees_space || deletes_corruption) && self.memtables.can_grow()
     }
 
-    /// Takes the batches that are committed with `leader_commit`. Batches that will be refused, that need the MANIFEST,
-    /// or that become a memtable themselves stay in the queue and lead later.
+    /// Dequeues the batches to commit along with `leader_commit`. Stops at a batch that is invalid, needs a MANIFEST
+    /// edit or is large. That batch's writer will lead a later group.
     fn gather(&self, core: &Core<E>, leader_commit: &PendingCommit<E>) -> CommitGroup<E> {
         let mut group = CommitGroup::new();
         if matches!(leader_commit.batch, Batch::Large(_)) {
@@ -253,8 +252,8 @@ impl<E: Env> Leader<E> {
         group
     }
 
-    /// Removes the commits from `group` whose checks fail after `leader_commit` and the earlier commits, in this order.
-    /// Their writers get the error.
+    /// Validates each follower's commit against those ahead of it. Any that fail are removed from `group`, and their
+    /// writers receive the error.
     fn admit_group(&self, core: &Core<E>, leader_commit: &PendingCommit<E>, group: &mut CommitGroup<E>) {
         let mut admitted = 0;
         while let Some(commit) = group.get(admitted) {
@@ -305,7 +304,7 @@ impl<E: Env> Leader<E> {
         let ticket = if may_pipeline { self.memtables.ticket(operations(), last) } else { None };
         if ticket.is_none() {
             core.pipeline.drain(&core.env);
-            // A writer in the pipeline may have panicked, and left its group incomplete.
+            // A pipelined writer may have panicked and left its group partly inserted.
             core.check_running()?;
             // Overlap the memtable cache misses with the WAL write.
             self.memtables.prefetch(operations());
@@ -320,7 +319,8 @@ impl<E: Env> Leader<E> {
             self.memtables.announce(ticket, position, bytes as usize);
         } else {
             let inserted = match &leader_commit.batch {
-                // Without a log and without space, a large batch joins the memtable that could not be switched.
+                // If the WAL is disabled and the disk is full, the switch may have failed. A large batch is then
+                // inserted like any other.
                 Batch::Large(sorted) if !self.memtables.has_entries(sorted.keyspace()) => {
                     self.memtables.install_sorted_batch(core, position, sorted)
                 }
@@ -341,7 +341,7 @@ impl<E: Env> Leader<E> {
 
         self.record_group(core, 1 + group.len() as u64, count, bytes);
 
-        // This comes last: after a panic of the leader, nobody would insert the group.
+        // Enter the pipeline last, because a panic after this point would leave the group there forever.
         if let Some(ticket) = &ticket {
             let inserting_followers = batches().skip(1).filter(|batch| follower_inserts(&core.env, batch)).count();
             core.pipeline.enter(ticket, 1 + inserting_followers);
@@ -349,7 +349,7 @@ impl<E: Env> Leader<E> {
         Ok(LoggedGroup { before, lsn: end, ticket })
     }
 
-    /// Wakes the log's thread from time to time, as the log grows to `end`.
+    /// Wakes the WAL thread if the log, which now ends at `end`, has grown enough since the last wakeup.
     fn wake_log_thread(&mut self, core: &Core<E>, end: Lsn) {
         let step_bytes = LOG_WAKE_BYTES.min(core.options.wal_segment_bytes / LOG_WAKES_PER_SEGMENT);
         if end.0 - self.log_woken_at.0 >= step_bytes {
@@ -391,7 +391,7 @@ fn append_record<E: Env>(
     let count = u32::try_from(operations).expect("an operation takes two bytes, and a group has less than 4 GiB");
     let header = record_header(first, count);
 
-    // A lone writer allocates nothing.
+    // Avoid allocating when there are no followers.
     let leader_parts: [&[u8]; 2] = [&header, leader_commit.batch.encoded()];
     let mut all: Vec<&[u8]> = Vec::new();
     let parts = if group.is_empty() {
@@ -406,7 +406,7 @@ fn append_record<E: Env>(
 
     let count = u16::try_from(count).unwrap_or(u16::MAX);
     let frame = Append { kind: FrameKind::Data, count, first_id: Some(first.0), tag: 0, parts };
-    // Other records stay in the log's buffer.
+    // Unless a commit asks for `Durability::Os`, the record can stay in the WAL buffer.
     let write_through = group.commits_after(leader_commit).any(|commit| commit.durability == Durability::Os);
     let append = || {
         let appended = if write_through { core.log.append_through(&frame) } else { core.log.append(&frame) };
@@ -422,7 +422,7 @@ fn append_record<E: Env>(
     core.check_log_result(appended)
 }
 
-/// Returns true if `batch` deletes ranges, which frees space later.
+/// Returns true if `batch` contains a range delete, and so will eventually free space.
 fn deletes_ranges(batch: &WriteBatch) -> bool {
     batch.iter().any(|operation| operation.kind == ValueKind::RangeDelete)
 }

@@ -25,9 +25,9 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-/// Number of a group's keys that the memtables prefetch before the log is written.
+/// Maximum number of keys to prefetch in the memtables before writing a group to the WAL.
 const PREFETCHED_MAX: usize = 64;
-/// In a group with at least this many operations, the searches of the memtable are prefetched together.
+/// Minimum number of operations for which memtable searches are prefetched in batches.
 const PREFETCHED_TOGETHER_MIN: u64 = 4;
 /// Approximate memtable overhead per operation.
 const OPERATION_BYTES: u64 = 48;
@@ -44,13 +44,13 @@ pub(in crate::lsm) struct LeaderMemtables<E: Env> {
     unchecked_bytes: u64,
 }
 
-/// The memtable of a keyspace, as the leader uses it.
+/// The leader's handle to a keyspace's active memtable.
 pub(in crate::lsm) struct LeaderMemtable<E: Env> {
     tree: Arc<Tree<E>>,
     memtable: ActiveMemtable,
     /// The size at which the memtable is full.
     bytes_max: usize,
-    /// `None` until the application has supplied the options of the keyspace.
+    /// The keyspace options, or `None` until the application supplies them.
     overrides: Option<KeyspaceOptions>,
 }
 
@@ -78,24 +78,24 @@ impl<E: Env> LeaderMemtable<E> {
     }
 }
 
-/// The keyspaces and their options.
+/// Managing keyspaces and their options.
 impl<E: Env> LeaderMemtables<E> {
     pub(super) fn new(trees: &BTreeMap<u32, TreeState<E>>) -> LeaderMemtables<E> {
         let by_keyspace = trees.iter().map(|(keyspace, state)| (*keyspace, LeaderMemtable::new(state))).collect();
         LeaderMemtables { by_keyspace, full: Vec::new(), unchecked_bytes: 0 }
     }
 
-    /// Adds the memtable of a new keyspace.
+    /// Registers a new keyspace's memtable.
     pub(in crate::lsm) fn add(&mut self, active: LeaderMemtable<E>) {
         self.by_keyspace.insert(active.tree.id, active);
     }
 
-    /// Removes the memtable of a dropped keyspace.
+    /// Removes a dropped keyspace's memtable.
     pub(in crate::lsm) fn remove(&mut self, keyspace: u32) {
         self.by_keyspace.remove(&keyspace);
     }
 
-    /// Gives `keyspace` its options, for data written from now on.
+    /// Sets the options for `keyspace`. Existing data is not affected.
     pub(in crate::lsm) fn configure(&mut self, core: &Core<E>, keyspace: u32, overrides: KeyspaceOptions) {
         let active = self.by_keyspace.get_mut(&keyspace).expect("the leader has a memtable for the keyspace");
         active.configure(core, Some(overrides));
@@ -106,7 +106,7 @@ impl<E: Env> LeaderMemtables<E> {
         self.by_keyspace.get(&keyspace)?.overrides.as_ref()
     }
 
-    /// Gives all keyspaces their options under a new budget.
+    /// Recomputes every keyspace's options after the memory budget has changed.
     pub(in crate::lsm) fn apply_budget(&mut self, core: &Core<E>) {
         for active in self.by_keyspace.values_mut() {
             active.configure(core, active.overrides.clone());
@@ -118,18 +118,18 @@ impl<E: Env> LeaderMemtables<E> {
         self.by_keyspace.iter().map(|(keyspace, active)| (*keyspace, &active.memtable))
     }
 
-    /// Returns true if `keyspace` exists, and its memtable is not empty.
+    /// Returns true if `keyspace` exists and its memtable is not empty.
     pub(in crate::lsm) fn has_entries(&self, keyspace: u32) -> bool {
         self.by_keyspace.get(&keyspace).is_some_and(|active| !active.memtable.entries.is_empty())
     }
 
-    /// Returns those of `keyspaces` whose memtable is not empty.
+    /// Returns the keyspaces in the given range that have a non-empty memtable.
     pub(in crate::lsm) fn with_entries(&self, keyspaces: RangeInclusive<u32>) -> impl Iterator<Item = u32> {
         let non_empty = self.by_keyspace.range(keyspaces).filter(|(_, active)| !active.memtable.entries.is_empty());
         non_empty.map(|(keyspace, _)| *keyspace)
     }
 
-    /// Returns true if all memtables take inserts.
+    /// Returns true if every memtable can accept inserts.
     pub(super) fn can_grow(&self) -> bool {
         self.by_keyspace.values().all(|active| active.memtable.entries.can_grow())
     }
@@ -140,7 +140,7 @@ impl<E: Env> LeaderMemtables<E> {
         fills.fold(0.0, f64::max)
     }
 
-    /// Fails if `batch` writes to a dropped keyspace, or merges in one that cannot.
+    /// Fails if `batch` writes to a dropped keyspace, or merges into one that lacks the right merge operator.
     pub(super) fn check(&self, batch: &WriteBatch) -> Result<()> {
         if !batch.keyspaces().iter().all(|keyspace| self.by_keyspace.contains_key(keyspace)) {
             return Err(Error::invalid_argument("the batch writes to a keyspace that was dropped"));
@@ -151,7 +151,7 @@ impl<E: Env> LeaderMemtables<E> {
         Ok(())
     }
 
-    /// Returns the keyspaces in which `batch` merges.
+    /// Returns the keyspaces that `batch` writes merge operands to.
     pub(super) fn merged_trees<'a>(&'a self, batch: &'a WriteBatch) -> impl Iterator<Item = &'a Arc<Tree<E>>> {
         batch.merged().iter().filter_map(|keyspace| self.by_keyspace.get(keyspace)).map(|active| &active.tree)
     }
@@ -159,7 +159,8 @@ impl<E: Env> LeaderMemtables<E> {
 
 /// Inserting a commit group.
 impl<E: Env> LeaderMemtables<E> {
-    /// Returns the ticket of a group that ends at `last`, or `None` if the leader has to insert it.
+    /// Creates a pipeline ticket for a group ending at `last`. Returns `None` if the leader must insert the group
+    /// itself.
     pub(super) fn ticket<'a>(
         &self,
         operations: impl Iterator<Item = Operation<'a>>,
@@ -177,9 +178,9 @@ impl<E: Env> LeaderMemtables<E> {
         is_sharable.then_some(ticket)
     }
 
-    /// Prepares for a group that goes through the pipeline. The log has its `bytes` from `position` on.
+    /// Prepares the memtables for a pipelined group that is `bytes` long and starts at `position`.
     pub(super) fn announce(&mut self, ticket: &Ticket<E>, position: CommitPosition, bytes: usize) {
-        // A group of several keyspaces is counted once it is inserted.
+        // If the group spans several keyspaces, its size only counts once it has been inserted.
         let spans_keyspaces = ticket.keyspaces().nth(1).is_some();
         let incoming_bytes = if spans_keyspaces { 0 } else { bytes };
 
@@ -193,7 +194,7 @@ impl<E: Env> LeaderMemtables<E> {
         }
     }
 
-    /// Prefetches memory for the first of `operations`.
+    /// Prefetches the memory needed to insert the first few operations.
     pub(super) fn prefetch<'a>(&self, operations: impl Iterator<Item = Operation<'a>>) {
         for operation in operations.take(PREFETCHED_MAX) {
             if let Some(active) = self.by_keyspace.get(&operation.keyspace) {
@@ -202,8 +203,7 @@ impl<E: Env> LeaderMemtables<E> {
         }
     }
 
-    /// Inserts `count` operations, which the log has from `position` on, and returns the sequence number of the last
-    /// one.
+    /// Inserts `count` operations logged at `position`, and returns the last sequence number used.
     pub(super) fn insert_all<'a>(
         &mut self,
         core: &Core<E>,
@@ -252,8 +252,8 @@ impl<E: Env> LeaderMemtables<E> {
         seq
     }
 
-    /// Replaces the empty memtable by `sorted`, which the log has from `position` on. Returns the sequence number of
-    /// its last operation.
+    /// Installs `sorted`, logged at `position`, in place of the empty active memtable. Returns the last sequence number
+    /// used.
     pub(super) fn install_sorted_batch(
         &mut self,
         core: &Core<E>,
@@ -267,7 +267,7 @@ impl<E: Env> LeaderMemtables<E> {
         let memtable = ActiveMemtable::of(AnyMemtable::of_batch::<E>(Arc::clone(sorted)));
         memtable.begin_at(position);
 
-        // The batch may revive any dead key.
+        // The batch could write into any skip range, so drop them all.
         let last = SeqNum(position.seq.0 + sorted.batch().len() as u64);
         active.tree.dead.announce(last);
         active.tree.dead.forget();
@@ -279,12 +279,12 @@ impl<E: Env> LeaderMemtables<E> {
         active.memtable = memtable;
         core.publish(&mut state, keyspace);
 
-        // A sorted batch takes no inserts, so the next group needs another memtable.
+        // A sorted batch is read-only, so the next group must switch to a new memtable.
         self.full.push(keyspace);
         last
     }
 
-    /// Counts a group towards the next check of memory and disk.
+    /// Counts a group towards the next memory and disk space check.
     pub(super) fn note_written(&mut self, operations: u64, bytes: u64) {
         self.unchecked_bytes += bytes + operations * OPERATION_BYTES;
     }
@@ -292,7 +292,7 @@ impl<E: Env> LeaderMemtables<E> {
 
 /// Switching memtables. `last_seq` is the sequence number of the last commit.
 impl<E: Env> LeaderMemtables<E> {
-    /// Marks the memtable of `keyspace` for a switch before the next group.
+    /// Schedules a memtable switch in `keyspace` before the next group.
     pub(super) fn mark_full(&mut self, keyspace: u32) {
         self.full.push(keyspace);
     }
@@ -346,7 +346,7 @@ impl<E: Env> LeaderMemtables<E> {
         }
     }
 
-    /// Switches the memtables that are marked as full. Those that hold back too much of the log are switched with them.
+    /// Switches the memtables marked as full, along with any that pin too much of the WAL.
     pub(super) fn switch_full(&mut self, core: &Core<E>, last_seq: SeqNum) -> Result<()> {
         if self.full.is_empty() {
             return Ok(());
@@ -371,7 +371,7 @@ impl<E: Env> LeaderMemtables<E> {
         Ok(())
     }
 
-    /// Replaces the memtable of `keyspace` by an empty one, once another full memtable is allowed.
+    /// Switches `keyspace` to a new memtable, stalling until there is room for another immutable one.
     pub(super) fn switch(&mut self, core: &Core<E>, keyspace: u32, last_seq: SeqNum) -> Result<()> {
         let end = CommitPosition { lsn: core.log.position().0, seq: last_seq };
 
@@ -384,7 +384,7 @@ impl<E: Env> LeaderMemtables<E> {
         Ok(())
     }
 
-    /// Switches the memtables of those `keyspaces` that have entries and need not wait.
+    /// Switches the non-empty memtables in `keyspaces`, skipping any that would stall.
     pub(super) fn switch_without_waiting(&mut self, core: &Core<E>, keyspaces: &[u32], last_seq: SeqNum) {
         let end = CommitPosition { lsn: core.log.position().0, seq: last_seq };
         for &keyspace in keyspaces {
@@ -397,7 +397,7 @@ impl<E: Env> LeaderMemtables<E> {
         }
     }
 
-    /// Queues the memtable of `keyspace`, which has entries, for its flush. The last commit ends at `end`.
+    /// Freezes the keyspace's non-empty memtable at `end`, queues it for flushing, and installs a new one.
     fn rotate(&mut self, core: &Core<E>, keyspace: u32, end: CommitPosition, mut state: MutexGuard<'_, E, State<E>>) {
         let active = self.by_keyspace.get_mut(&keyspace).expect("the leader has a memtable for the keyspace");
         let empty = ActiveMemtable::new(&core.env, core.options.memtable, active.bytes_max);
@@ -422,8 +422,8 @@ impl<E: Env> LeaderMemtables<E> {
     }
 }
 
-/// Returns the keyspaces to flush so that the active memtables fit their share of the budget, largest first. `sizes`
-/// has the size and the keyspace of each memtable.
+/// Returns the keyspaces to flush, largest first, to bring the active memtables within their budget. `sizes` holds
+/// `(bytes, keyspace)` pairs.
 fn over_budget<E: Env>(core: &Core<E>, mut sizes: Vec<(u64, u32)>) -> Vec<u32> {
     planted!(core.env, "memory_share_for_each_keyspace" => return Vec::new());
     let share_bytes = core.budget().map_or(u64::MAX, Budget::active_memtable_bytes);
@@ -445,8 +445,8 @@ fn over_budget<E: Env>(core: &Core<E>, mut sizes: Vec<(u64, u32)>) -> Vec<u32> {
     largest
 }
 
-/// Returns true if `keyspace` has room for another full memtable, or if this one frees a full device or deletes
-/// the corruption that has stopped compaction.
+/// Returns true if `keyspace` has room for another immutable memtable. The limit is waived if flushing would free space
+/// on a full disk, or delete corrupt data that is blocking compaction.
 fn may_switch<E: Env>(core: &Core<E>, state: &State<E>, keyspace: u32) -> bool {
     core.has_room(state, keyspace)
         || core.space.must_flush_for_space(state, keyspace)

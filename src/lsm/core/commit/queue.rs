@@ -1,4 +1,4 @@
-//! [`CommitQueue`]: the writers that wait for the leader, each on its own thread.
+//! [`CommitQueue`]: writer threads waiting for the group commit leader.
 //!
 //! - Writers wait only while there is a leader. A leader that steps down makes the first of them its successor.
 //! - Each waiting writer gets exactly one [`WriterTurn`], even if the leader panics.
@@ -36,7 +36,7 @@ impl<E: Env> CommitQueue<E> {
         true
     }
 
-    /// Adds a writer. One without a `commit` asks for leadership alone.
+    /// Queues a writer. If `commit` is `None`, the writer only wants to become the leader.
     pub(super) fn enqueue(&mut self, commit: Option<PendingCommit<E>>) -> Arc<Waiter<E>> {
         debug_assert!(self.has_leader, "a writer was queued with no leader to wake it");
         let turn = Mutex::<E, _>::new(None);
@@ -46,7 +46,7 @@ impl<E: Env> CommitQueue<E> {
         waiter
     }
 
-    /// Returns the batch of the first writer, if it has a small one.
+    /// Returns the first queued writer's batch, if it is a small one.
     pub(super) fn first_small_batch(&self) -> Option<&WriteBatch> {
         match &self.waiting.front()?.commit()?.batch {
             Batch::Small(batch) => Some(batch),
@@ -59,7 +59,7 @@ impl<E: Env> CommitQueue<E> {
         group.0.extend(self.waiting.pop_front());
     }
 
-    /// Ends the caller's leadership. Returns the next leader, which the caller has to wake.
+    /// Gives up leadership. Returns the next leader, which the caller must wake.
     pub(super) fn take_successor(&mut self) -> Option<Arc<Waiter<E>>> {
         debug_assert!(self.has_leader, "only a leader steps down");
         let successor = self.waiting.pop_front();
@@ -86,7 +86,7 @@ pub(super) struct Waiter<E: Env> {
     commit: Option<PendingCommit<E>>,
     turn: Mutex<E, Option<WriterTurn<E>>>,
     wake: Condvar<E>,
-    /// The writer's turn has come; read without the lock.
+    /// Set along with `turn`, so that the writer can spin without taking the lock.
     has_turn: AtomicBool,
 }
 
@@ -95,7 +95,7 @@ impl<E: Env> Waiter<E> {
         self.commit.as_ref()
     }
 
-    /// Ends the writer's wait.
+    /// Wakes the writer and tells it what to do.
     pub(super) fn give_turn(&self, turn: WriterTurn<E>) {
         debug_assert!(!self.has_turn.load(Ordering::Relaxed), "a writer was woken twice");
         *self.turn.lock() = Some(turn);
@@ -121,11 +121,11 @@ impl<E: Env> Waiter<E> {
 /// saying that the leader panicked.
 pub(super) struct CommitGroup<E: Env>(Vec<Arc<Waiter<E>>>);
 
-/// A writer of a group that has its sequence numbers.
+/// A follower whose batch has been assigned sequence numbers.
 pub(super) struct GroupMember<'g, E: Env> {
     pub(super) waiter: &'g Waiter<E>,
     pub(super) batch: &'g WriteBatch,
-    /// The sequence number before its batch.
+    /// The last sequence number before the batch.
     pub(super) before: SeqNum,
 }
 
@@ -147,7 +147,7 @@ impl<E: Env> CommitGroup<E> {
         self.0.get(index)?.commit()
     }
 
-    /// Returns the leader's `leader_commit` commit, and then those of the group.
+    /// Iterates over `leader_commit` followed by the followers' commits.
     pub(super) fn commits_after<'g>(
         &'g self,
         leader_commit: &'g PendingCommit<E>,
@@ -155,7 +155,7 @@ impl<E: Env> CommitGroup<E> {
         std::iter::once(leader_commit).chain(self.0.iter().filter_map(|waiter| waiter.commit()))
     }
 
-    /// Returns the batches of [`commits_after`](Self::commits_after).
+    /// Like [`commits_after`](Self::commits_after), but yields only the batches.
     pub(super) fn batches_after<'g>(
         &'g self,
         leader_commit: &'g PendingCommit<E>,
@@ -163,7 +163,7 @@ impl<E: Env> CommitGroup<E> {
         self.commits_after(leader_commit).map(|commit| &*commit.batch)
     }
 
-    /// Returns the writers in order. The first batch follows the sequence number `seq`.
+    /// Iterates over the followers in order, numbering their operations from `seq + 1`.
     pub(super) fn members(&self, mut seq: SeqNum) -> impl Iterator<Item = GroupMember<'_, E>> {
         self.0.iter().map(move |waiter| {
             let batch = &*waiter.commit().expect("every group member has a batch").batch;
@@ -173,7 +173,7 @@ impl<E: Env> CommitGroup<E> {
         })
     }
 
-    /// Returns those [`members`](Self::members) that have had no turn yet.
+    /// Iterates over the [`members`](Self::members) that have not been woken yet.
     pub(super) fn waiting_members(&self, seq: SeqNum) -> impl Iterator<Item = GroupMember<'_, E>> {
         self.members(seq).filter(|member| !member.waiter.has_turn.load(Ordering::Relaxed))
     }
@@ -183,7 +183,7 @@ impl<E: Env> CommitGroup<E> {
         self.0.remove(index).give_turn(WriterTurn::Done(Err(error)));
     }
 
-    /// Fails the commits of all writers.
+    /// Fails every follower's commit with `error`.
     pub(super) fn fail(&self, error: &Error) {
         for waiter in &self.0 {
             waiter.give_turn(WriterTurn::Done(Err(error.clone())));

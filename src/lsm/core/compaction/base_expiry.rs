@@ -12,7 +12,7 @@ use crate::lsm::data::ttl::{Expiry, Operand, format};
 use crate::lsm::versions::version::Version;
 use std::sync::Arc;
 
-/// Shorter runs are cheaper to keep than to look up.
+/// Minimum number of operands that justifies a lookup. Shorter runs are cheaper to leave unmerged.
 const RUN_MIN: usize = 8;
 
 /// Looks up base value expiry times in a version's tables.
@@ -28,7 +28,7 @@ impl<'a, E: Env> BaseExpiryLookup<'a, E> {
         BaseExpiryLookup { version, latest_expiry }
     }
 
-    /// Returns when the value of `key` below `run` may expire. `run` begins with the newest operand.
+    /// Returns when the base value under `run` may expire. `run` holds the operands for `key`, newest first.
     pub(in crate::lsm) fn expiry(&self, key: &[u8], run: &[Operand]) -> Expiry {
         match run {
             [.., oldest] if run.len() >= RUN_MIN && oldest.is_compatible_with(self.latest_expiry) => {
@@ -39,7 +39,7 @@ impl<'a, E: Env> BaseExpiryLookup<'a, E> {
         }
     }
 
-    /// Reads the newest value or tombstone of `key` older than `seq`.
+    /// Returns the expiry of the newest value or tombstone for `key` that is older than `seq`.
     fn find(&self, key: &[u8], seq: SeqNum) -> Result<Expiry> {
         let mut newest = (SeqNum(0), Expiry::NEVER);
         for (_, table) in self.version.tables() {

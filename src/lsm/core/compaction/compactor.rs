@@ -36,9 +36,9 @@ type Candidate<E> = (Arc<Tree<E>>, Arc<Version<E>>);
 pub(in crate::lsm) struct Compactor<'a, E: Env> {
     core: &'a Core<E>,
     backoff: RetryBackoff,
-    /// The last sleep has timed out without a commit.
+    /// Whether the last sleep timed out without any new commits.
     is_idle: bool,
-    /// The time that the thread has slept since the last commit, or its last compaction.
+    /// How long the thread has slept since the last commit or its last compaction.
     idle_time: Duration,
     /// Timeout for the next sleep. Without one the thread sleeps until it is woken.
     timeout: Option<Duration>,
@@ -60,12 +60,13 @@ impl<'a, E: Env> Compactor<'a, E> {
                     state.compaction_error = None;
                     drop(state);
 
-                    // The inputs are removed only once nothing holds them.
+                    // Drop our references first, because input files are not deleted while they are in use.
                     drop(compaction);
                     core.purge_obsolete();
                 }
                 Err(error) => {
-                    // Set it under this lock: a repair may drop the corrupt input at once, and clear the error.
+                    // Record the error before unlocking, because a repair may then immediately drop the corrupt input
+                    // and clear the error.
                     if !error.is_corruption() {
                         state.compaction_error = Some(error.clone());
                     } else if let Some(keyspace) = state.trees.get_mut(&compaction.tree.id) {
@@ -83,7 +84,7 @@ impl<'a, E: Env> Compactor<'a, E> {
         }
     }
 
-    /// Waits for a compaction and reserves its inputs; `None` ends the thread.
+    /// Waits for a compaction to become due and reserves its inputs. Returns `None` if the thread should exit.
     fn next_compaction(&mut self) -> Option<Compaction<E>> {
         let core = self.core;
         self.is_idle = false;
@@ -128,7 +129,7 @@ impl<'a, E: Env> Compactor<'a, E> {
     fn pick(&mut self, state: &mut State<E>) -> Option<Compaction<E>> {
         let core = self.core;
         self.timeout = Some(IDLE);
-        // Read this before `oldest`, so that a snapshot dropped in between still causes another look.
+        // Read this before `oldest`, so that we still check again if a snapshot is dropped in between.
         let has_snapshots = self.is_idle && core.snapshots.len() > 0;
         let oldest = core.oldest_reader();
         core.forget_deleted_corruption(state);
@@ -174,7 +175,7 @@ impl<'a, E: Env> Compactor<'a, E> {
         fit(picked, state.compactions.running())
     }
 
-    /// Returns the keyspaces that may need a compaction, excluding corrupt ones. In an idle engine all of them may.
+    /// Returns the keyspaces that may need compacting, or all of them if the engine is idle. Corrupt ones are excluded.
     fn candidates(&self, state: &State<E>) -> Vec<Candidate<E>> {
         let is_healthy = |keyspace: &&TreeState<E>| keyspace.damage.is_none();
         let candidate = |keyspace: &TreeState<E>| (Arc::clone(&keyspace.tree), Arc::clone(&keyspace.version));
@@ -227,7 +228,7 @@ impl<'a, E: Env> Compactor<'a, E> {
         due
     }
 
-    /// Returns the time to sleep until values of `trees` expire, if any do.
+    /// Returns how long to sleep until more values in `trees` expire, or `None` if none will.
     fn time_to_expiry(&self, trees: &[PickerInput<'_, E>]) -> Option<Duration> {
         let clock = &self.core.clock;
         let now = clock.now(&self.core.env).saturating_sub(clock.leap());
@@ -239,7 +240,7 @@ impl<'a, E: Env> Compactor<'a, E> {
         Some(Duration::from_micros(next - now).clamp(IDLE, EXPIRY_WAIT_MAX))
     }
 
-    /// Returns the timeout, or `limit` if that is shorter.
+    /// Returns the current timeout, capped at `limit`.
     fn capped_timeout(&self, limit: Duration) -> Duration {
         self.timeout.map_or(limit, |timeout| timeout.min(limit))
     }

@@ -27,7 +27,7 @@ use crate::lsm::versions::tree::TreeState;
 use crate::lsm::versions::version::{LevelIterator, Version};
 use std::sync::Arc;
 
-/// Inclusive bounds on the entries that a corruption makes unreadable.
+/// Inclusive bounds on the entries lost to corruption.
 pub(in crate::lsm) struct CorruptRange {
     first: Vec<u8>,
     last: Vec<u8>,
@@ -76,7 +76,7 @@ impl CorruptRange {
     }
 }
 
-/// How far the range deletes that cover a keyspace's corruption have come.
+/// Where the range deletes covering a keyspace's corrupt data currently are.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::lsm) enum DeleteProgress {
     InActiveMemtable,
@@ -85,7 +85,8 @@ pub(in crate::lsm) enum DeleteProgress {
 }
 
 impl<E: Env> State<E> {
-    /// Returns `None` unless `keyspace` is stopped by corruption that range deletes cover.
+    /// Returns the progress of deleting the corrupt data in `keyspace`, or `None` if there is none or range deletes do
+    /// not cover it.
     pub(in crate::lsm) fn corruption_delete(&self, keyspace: u32) -> Option<DeleteProgress> {
         let range = self.compactions.corrupt.get(&keyspace)?;
         let TreeState { version, memtable, immutables, .. } = self.trees.get(&keyspace)?;
@@ -101,7 +102,7 @@ impl<E: Env> State<E> {
         reached.map(|(stage, _)| stage)
     }
 
-    /// Returns true if `batch` has a range delete that overlaps corruption which is not deleted yet.
+    /// Returns true if a range delete in `batch` overlaps corrupt data that has not been deleted yet.
     pub(in crate::lsm) fn deletes_corruption(&self, batch: &WriteBatch) -> bool {
         batch.iter().filter(|operation| operation.kind == ValueKind::RangeDelete).any(|delete| {
             let overlaps =
@@ -113,7 +114,7 @@ impl<E: Env> State<E> {
 }
 
 impl<E: Env> Core<E> {
-    /// Resumes compaction in the keyspaces whose corrupt data no reader can see any more.
+    /// Resumes compaction in keyspaces whose corrupt data is no longer visible to any reader.
     pub(in crate::lsm) fn forget_deleted_corruption(&self, state: &mut State<E>) {
         let State { trees, compactions, .. } = state;
         compactions.corrupt.retain(|keyspace, range| {

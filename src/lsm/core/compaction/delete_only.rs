@@ -23,12 +23,12 @@ use std::sync::Arc;
 
 /// Maximum number of covered ranges to check per table. If there are more, each one is small.
 const COVERED_RANGES_MAX: usize = 64;
-/// A table is rewritten once this much of it is covered.
+/// A table is rewritten once this percentage of it is range-deleted.
 const REWRITE_PERCENT: u64 = 50;
-/// Tables covered to this degree go first, because on a full disk they make room for the others.
+/// Tables with this percentage deleted are rewritten first, because on a full disk they make room for the others.
 const PRIORITY_PERCENT: u64 = 95;
 
-/// Picks tables of one level to drop. `oldest` is the read point that every reader has reached.
+/// Picks tables to drop, all from the same level. `oldest` is the oldest reader's read point.
 pub(super) fn pick<E: Env>(
     keyspace: &PickerInput<'_, E>,
     busy: &RunningCompactions<E>,
@@ -63,14 +63,14 @@ fn is_expired<E: Env>(keyspace: &PickerInput<'_, E>, level: usize, table: &Arc<T
         && (level > 0 || !keyspace.version.levels()[0].iter().any(is_older))
 }
 
-/// Returns the tables by age, newest first: each run of level 0, then each lower level.
+/// Returns each sorted run with its level, newest first.
 pub(super) fn runs_by_age<E: Env>(version: &Version<E>) -> Vec<(usize, &[Arc<Table<E>>])> {
     let runs = version.runs().iter().map(|run| (0, &run[..]));
     let below = version.levels().iter().enumerate().skip(1);
     runs.chain(below.map(|(level, tables)| (level, &tables[..]))).filter(|(_, tables)| !tables.is_empty()).collect()
 }
 
-/// Returns tables of one level that are covered by range tombstones of a newer run or level.
+/// Returns tables from one level that are entirely covered by range tombstones in a newer run.
 fn covered<E: Env>(
     keyspace: &PickerInput<'_, E>,
     busy: &RunningCompactions<E>,
@@ -79,8 +79,8 @@ fn covered<E: Env>(
     under_ranges(keyspace, busy, |above, lower| is_covered(above, lower, busy, oldest))
 }
 
-/// Picks a table that is mostly covered by range tombstones of a newer run or level. It is rewritten in its level,
-/// without the covered entries.
+/// Picks a table that is mostly covered by range tombstones in a newer run, to be rewritten in place without the
+/// deleted entries.
 pub(super) fn pick_mostly_covered<E: Env>(
     keyspace: &PickerInput<'_, E>,
     busy: &RunningCompactions<E>,
@@ -93,7 +93,7 @@ pub(super) fn pick_mostly_covered<E: Env>(
     Some(in_place(keyspace, level, tables.get(..1)?, busy)?.because(CompactionReason::Dirty))
 }
 
-/// Returns the `predicate` tables of one run or level that lie under range tombstones of a newer one.
+/// Returns the tables from one run that overlap range tombstones in a newer run and satisfy `predicate`.
 fn under_ranges<E: Env>(
     keyspace: &PickerInput<'_, E>,
     busy: &RunningCompactions<E>,
@@ -129,7 +129,7 @@ fn covered_percent<E: Env>(above: &[Arc<Table<E>>], table: &Arc<Table<E>>, oldes
     covered * 100 / info.file_bytes
 }
 
-/// Returns true if range tombstones of `above` cover all of `table`. The tables of `above` are ascending and disjoint.
+/// Returns true if the range tombstones in the sorted run `above` cover all of `table`.
 fn is_covered<E: Env>(
     above: &[Arc<Table<E>>],
     table: &Arc<Table<E>>,

@@ -28,17 +28,17 @@ use crate::lsm::versions::version::Version;
 use crate::planted;
 use std::sync::Arc;
 
-/// The share of garbage that is allowed.
+/// Maximum garbage, as a percentage of the keyspace's size.
 const PERCENT_MAX: u64 = 25;
 /// Garbage allowed in a small keyspace, in memtables. With less, every flush would trigger a full rewrite.
 const MEMTABLES_ALLOWED: u64 = 4;
 /// Minimum amount of garbage that justifies a compaction.
 const BYTES_MIN: u64 = 1 << 20;
 
-/// Returns the estimated garbage of `version`, for readers that have all reached `oldest`.
+/// Estimates the garbage in `version`. `oldest` is the oldest reader's read point.
 pub(in crate::lsm) fn bytes<E: Env>(version: &Version<E>, oldest: ReadPoint) -> u64 {
     let in_tables = version.tables().map(|(_, table)| freed_by(table, oldest)).fold(0, u64::saturating_add);
-    // A table keeps its estimate when the tables below it are dropped.
+    // Cap the total, because a table's estimate is not updated when the tables it shadows are dropped.
     in_tables.saturating_add(version.values().sizes().2).min(version.stored_bytes())
 }
 
@@ -59,7 +59,7 @@ fn freed_by<E: Env>(table: &Table<E>, oldest: ReadPoint) -> u64 {
     table.hidden_bytes().saturating_add(expired_bytes)
 }
 
-/// Picks the most profitable compaction, if the keyspace has more garbage than it is allowed.
+/// Picks the most profitable compaction if the keyspace is over its garbage limit.
 pub(super) fn pick<E: Env>(
     keyspace: &PickerInput<'_, E>,
     busy: &RunningCompactions<E>,
@@ -86,7 +86,7 @@ pub(super) fn pick<E: Env>(
     Some(best.rewriting().because(CompactionReason::Dirty))
 }
 
-/// A compaction, with the bytes that it frees for each byte that it reads.
+/// A compaction and its score, in bytes freed per byte read.
 type Candidate<E> = (f64, Compaction<E>);
 
 fn l0_candidate<E: Env>(
@@ -102,7 +102,7 @@ fn l0_candidate<E: Env>(
     Some((freed(&compaction) / compaction.input_bytes() as f64, compaction))
 }
 
-/// Picks the most profitable table below level 0, in a keyspace with `percent` of garbage.
+/// Picks the most profitable table below L0. `percent` is the keyspace's garbage percentage.
 fn level_candidate<E: Env>(
     keyspace: &PickerInput<'_, E>,
     busy: &RunningCompactions<E>,

@@ -41,12 +41,12 @@ use crate::planted;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Entries between two checks whether the engine is closing.
+/// How many entries to process between checks for shutdown.
 const ENTRIES_BETWEEN_CHECKS: u64 = 256;
 /// Limit on the blob bytes that a compaction relocates, as a multiple of its input size or the table size.
 const MOVED_TABLES_MAX: u64 = 4;
 
-/// Bytes of tables that a compaction read and wrote.
+/// The number of bytes that a compaction read and wrote.
 #[derive(Clone, Copy, Debug, Default)]
 struct CompactionIo {
     bytes_read: u64,
@@ -61,8 +61,8 @@ pub(super) struct CompactionJob<'a, E: Env> {
 }
 
 impl<'a, E: Env> CompactionJob<'a, E> {
-    /// Runs `compaction`, whose inputs are reserved, and releases them in every case. Returns the state lock under
-    /// which they were released.
+    /// Runs `compaction` and releases its reserved inputs, even if it fails or panics. Returns with the state lock
+    /// still held from the release.
     pub(super) fn run_reserved(
         core: &'a Core<E>,
         compaction: &Compaction<E>,
@@ -196,7 +196,7 @@ impl<'a, E: Env> CompactionJob<'a, E> {
             }
         });
 
-        // If the installation fails, the MANIFEST may still name the outputs. Keep both outputs and inputs then.
+        // A failed install may still have reached the MANIFEST, so keep both the inputs and the outputs in that case.
         let change = Change { values, filtered_after, ..self.change(added) };
         if !core.install(change, |state| state.obsolete.extend(obsolete))? {
             return Ok(CompactionIo::default());
@@ -219,7 +219,7 @@ impl<'a, E: Env> CompactionJob<'a, E> {
     }
 }
 
-/// The output tables of a compaction.
+/// Writes a compaction's output tables.
 struct Outputs<'a, E: Env> {
     core: &'a Core<E>,
     compaction: &'a Compaction<E>,
@@ -231,22 +231,23 @@ struct Outputs<'a, E: Env> {
     first_key: Vec<u8>,
     /// The last key written.
     last_key: Vec<u8>,
-    /// Range tombstones that are in no output table yet.
+    /// Range tombstones not yet written to an output table.
     fragments: Fragments,
-    /// Writes large values to separate files.
+    /// Writes large values to blob files.
     values: Separator<'a, E>,
     finished: Vec<Arc<Table<E>>>,
     numbers: Vec<u64>,
     throttle: LimitedWrites,
     /// Number of tables in the next level that end before the last key.
     grandparents_passed: usize,
-    /// Bytes in older tables that the current table hides.
+    /// Estimates how much older data the current table shadows.
     shadowed: ShadowedBytes<'a, E>,
     /// Target file size for output tables.
     table_bytes: u64,
     /// Builder memory usage at which the current table is finished early.
     builder_bytes_max: u64,
-    /// The remaining tables before which an output must end: skipped ones, or those below a compaction that splits.
+    /// Upcoming tables that force an output boundary: the skipped tables or, for a splitting compaction, the level
+    /// below.
     split_points: &'a [Arc<Table<E>>],
 }
 
@@ -326,11 +327,11 @@ impl<'a, E: Env> Outputs<'a, E> {
         MergingIterator::new(children)
     }
 
-    /// Writes all outputs durably. If the filter removed or changed an entry, returns the sequence number after which
-    /// it filters.
+    /// Writes and syncs all outputs. If the compaction filter changed or removed anything, returns the sequence number
+    /// above which entries were filtered.
     fn write(&mut self) -> Result<Option<SeqNum>> {
         let written = self.write_all().and_then(|filtered_after| self.values.finish().map(|()| filtered_after));
-        // Close the file of an unfinished table, which is removed by its number.
+        // Close any unfinished table. The caller deletes it by file number.
         self.builder = None;
         let filtered_after = written?;
 
@@ -430,7 +431,7 @@ impl<'a, E: Env> Outputs<'a, E> {
         Ok(())
     }
 
-    /// Joins the range tombstones over the inputs, and selects those of the inputs that must be written again.
+    /// Returns all range tombstones that apply to the inputs, and queues the inputs' surviving tombstones for output.
     fn ranges(&mut self, readers: &[SeqNum]) -> Option<RangeTombstones> {
         let compaction = self.compaction;
         let sets = || compaction.inputs().filter_map(|(_, table)| table.ranges());
@@ -478,9 +479,9 @@ impl<'a, E: Env> Outputs<'a, E> {
         Ok(self.builder.as_mut().expect("created above"))
     }
 
-    /// Ends the current table before a new `key` if it is large enough, or if it would overlap too much of the next
-    /// level. From half of the size on, it also ends where a table of the next level ends. Its later compaction then
-    /// involves less of that level.
+    /// Finishes the current table before `key` if it has reached the target size or would overlap too much of the next
+    /// level. Once half full, it is also cut at table boundaries in the next level, which makes it cheaper to compact
+    /// later.
     fn cut_before(&mut self, key: &[u8]) -> Result<()> {
         if self.compaction.reason == CompactionReason::Small {
             // The picker has already bounded the output size. Splitting it could produce small tables that are merged
@@ -499,7 +500,8 @@ impl<'a, E: Env> Outputs<'a, E> {
         Ok(())
     }
 
-    /// Ends an output before each table in `split_points` that begins at or before `key`, or before all of them.
+    /// Cuts the output before each table in `split_points` that starts at or before `key`, or before all remaining ones
+    /// if `key` is `None`.
     #[inline]
     fn split_up_to(&mut self, key: Option<&[u8]>) -> Result<()> {
         while let Some((below, rest)) = self.split_points.split_first() {
@@ -509,7 +511,7 @@ impl<'a, E: Env> Outputs<'a, E> {
             }
             self.split_points = rest;
 
-            // Range tombstones may lie over tables without an entry between them.
+            // Start a table if this part of the key range has range tombstones but no entries.
             if self.fragments.has_before(low) {
                 self.builder(&[])?;
             }
@@ -518,7 +520,7 @@ impl<'a, E: Env> Outputs<'a, E> {
         Ok(())
     }
 
-    /// Returns true if a table of the next level ends between the last key and `key`.
+    /// Returns true if a table in the next level ends between the previous key and `key`.
     fn crosses_boundary(&mut self, key: &[u8]) -> bool {
         let tables =
             self.compaction.version.levels().get(self.compaction.output_level + 1).map_or(&[][..], Vec::as_slice);
@@ -531,7 +533,7 @@ impl<'a, E: Env> Outputs<'a, E> {
         if self.options.compaction_style == CompactionStyle::Tiered {
             return false;
         }
-        // Check only every 64 entries: a search of the next level for each entry would cost more than it saves.
+        // Only check every 64 entries, because searching the next level each time would cost more than it saves.
         if !builder.entries().is_multiple_of(64) {
             return false;
         }
@@ -539,7 +541,7 @@ impl<'a, E: Env> Outputs<'a, E> {
         self.compaction.grandparent_bytes(&self.first_key, Edge::Through(key)) > max
     }
 
-    /// Finishes the current table, with the range tombstones before `next`, the first key of the following table.
+    /// Finishes the current table, adding the range tombstones up to `next`, where the following table starts.
     fn finish_table(&mut self, next: Option<&[u8]>) -> Result<()> {
         let Some(mut builder) = self.builder.take() else { return Ok(()) };
         let core = self.core;

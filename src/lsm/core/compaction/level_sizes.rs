@@ -1,6 +1,6 @@
 //! [`LevelSizes`]: the target sizes of a tree's levels, and the output level of each.
 //!
-//! It is computed from the version and the options for each pick of a compaction and each check of the compaction debt.
+//! It is recomputed from the version and options whenever a compaction is picked or the compaction debt is checked.
 //!
 //! Targets are derived from the data size, bottom up. The last level holds almost all data, and each level above it is
 //! smaller by a factor of [`level_size_multiplier`](Options::level_size_multiplier), up to the *base* level, which is
@@ -23,18 +23,18 @@ use std::sync::Arc;
 /// Score of a non-empty level above the base level. It is more urgent than a level that is just full.
 const DRAIN_SCORE: f64 = 1.5;
 
-/// Returns the total length of `tables`.
+/// Returns the total file size of `tables`.
 pub(super) fn bytes<E: Env>(tables: &[Arc<Table<E>>]) -> u64 {
     tables.iter().map(|table| table.info().file_bytes).sum()
 }
 
 /// The current and target sizes of the levels.
 pub(in crate::lsm) struct LevelSizes {
-    /// The score of level 0.
+    /// The compaction score for L0.
     l0_score: f64,
-    /// Current bytes of each level.
+    /// Each level's current size.
     actual_bytes: Vec<u64>,
-    /// Target bytes of each level. The last level is unlimited.
+    /// Each level's target size. The last level is unlimited.
     target_bytes: Vec<u64>,
     base: usize,
 }
@@ -47,7 +47,7 @@ impl LevelSizes {
 
     fn new(l0_files: usize, actual_bytes: Vec<u64>, options: &Options) -> LevelSizes {
         let last = actual_bytes.len() - 1;
-        // In a tree written with other options, the largest level will become the last one.
+        // Use the largest level, which may not be the last one yet if the tree was written with different options.
         let largest = actual_bytes[1..].iter().copied().max().expect("there are at least two levels");
         let mut base = last;
         let mut size = largest;
@@ -56,7 +56,7 @@ impl LevelSizes {
             size /= options.level_size_multiplier;
         }
 
-        // Keep a minimal size, or each compaction of level 0 would overfill the level many times.
+        // Enforce a minimum size, or every L0 compaction would overfill the level many times over.
         let smallest = options.level_bytes_base / options.level_size_multiplier;
         let part = |above: u32| largest / options.level_size_multiplier.saturating_pow(above);
         let size = |level| if level == last { u64::MAX } else { part((last - level) as u32).max(smallest) };
@@ -64,7 +64,7 @@ impl LevelSizes {
         LevelSizes { l0_score: l0_files as f64 / options.l0_compaction_files as f64, actual_bytes, target_bytes, base }
     }
 
-    /// Returns the score of `level`; 1.0 or more triggers a compaction.
+    /// Returns the compaction score for `level`. A score of 1.0 or more triggers a compaction.
     pub(super) fn score(&self, level: usize) -> f64 {
         let actual_bytes = self.actual_bytes[level];
         match level {
@@ -89,7 +89,7 @@ impl LevelSizes {
         (level + 1).max(self.base)
     }
 
-    /// Returns how many bytes exceed the sizes of their levels and await compaction.
+    /// Returns the total number of bytes by which levels exceed their targets.
     pub(super) fn debt_bytes(&self) -> u64 {
         let excess = |level: usize| match level < self.base {
             true => self.actual_bytes[level],

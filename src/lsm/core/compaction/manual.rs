@@ -33,7 +33,7 @@ use crate::planted;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// The manual compaction of one keyspace.
+/// A manual compaction in one keyspace.
 pub(in crate::lsm) struct ManualCompaction<'a, E: Env> {
     core: &'a Core<E>,
     tree: &'a Arc<Tree<E>>,
@@ -131,7 +131,7 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
         Ok(keep_going(0))
     }
 
-    /// Compacts all tables down to the last level, while no other compaction runs.
+    /// Compacts all tables down to the last level. Background compactions must be suspended.
     fn compact_levels(&self) -> Result<()> {
         let none_busy = RunningCompactions::default();
         let last = self.tree.current().version.levels().len() - 1;
@@ -151,14 +151,14 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
             }
         }
 
-        // This loop ends, because each round moves values to a new file without garbage and with the current key.
+        // This terminates because each round moves values to a garbage-free file that uses the current encryption key.
         let urgency = Urgency::Asked { key_id: self.core.key_id() };
         while self.compact_picked(|keyspace| picker::pick_for_blob_garbage(keyspace, &none_busy, urgency))? {}
         Ok(())
     }
 
-    /// Returns a predicate that selects the last-level tables to rewrite. They may hold obsolete entries, lie in the
-    /// wrong directory, or lack the encryption key or prefix filter of new tables.
+    /// Returns a predicate for the last-level tables that need rewriting because they may hold obsolete entries, are in
+    /// the wrong directory, or have an outdated encryption key or prefix filter.
     fn rewrite_predicate(&self) -> impl Fn(&Table<E>) -> bool + use<'a, E> {
         let core = self.core;
         let rewrite_all = core.clock.is_used() || self.tree.options().compaction_filter.is_some();
@@ -241,7 +241,7 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
 
     fn next_step(&self, keyspace: &PickerInput<'_, E>, busy: &RunningCompactions<E>, pass: Pass) -> Claim<E> {
         let next = keyspace.version.tables().find(|(level, table)| pass.includes(keyspace.version, *level, table));
-        // On a nearly full disk no other compaction runs alongside these steps, and writers would stop.
+        // Keep L0 in check, because on a nearly full disk no other compaction can run and writers would stall.
         let is_l0_crowded = keyspace.version.runs().len()
             > keyspace.options.l0_compaction_files.midpoint(keyspace.options.l0_stall_files);
         let picked = match next {
@@ -262,8 +262,8 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
         picked.and_then(|picked| steps::fit(&self.core.env, picked.rewriting(), busy, room_bytes)).into()
     }
 
-    /// Runs the compaction that `claim` returns, once its inputs are free. No other compaction starts during the wait.
-    /// Returns false if there is none.
+    /// Runs the compaction that `claim` picks, keeping others from starting while it waits for its inputs. Returns
+    /// false if there is nothing to compact.
     fn compact_claimed(&self, claim: impl Fn(&PickerInput<'_, E>, &RunningCompactions<E>) -> Claim<E>) -> Result<bool> {
         let ManualCompaction { core, tree } = *self;
         let mut state = core.state.lock();
@@ -303,17 +303,17 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
         result.map(|()| true)
     }
 
-    /// As [`Core::check_running`], for a caller that holds the state lock.
+    /// Like [`Core::check_running`], but for callers that hold the state lock.
     fn check_running(&self, state: &State<E>) -> Result<()> {
         self.core.check_open()?;
         state.poisoned.clone().map_or(Ok(()), Err)
     }
 }
 
-/// The work for one step.
+/// The result of trying to claim a compaction's inputs.
 enum Claim<E: Env> {
     Nothing,
-    /// Another compaction uses some of the inputs.
+    /// Another compaction is using some of the inputs.
     Busy,
     Ready(Compaction<E>),
 }

@@ -45,22 +45,22 @@ use std::sync::Arc;
 
 /// Decides which entries a flush or compaction keeps, one by one in internal key order.
 ///
-/// The sequence numbers of readers divide the history into stripes. Within a stripe only the newest version of a key is
-/// visible, along with the versions that it is merged onto. Versions covered by a range tombstone of the stripe are not
-/// visible. A tombstone can go once every reader sees it and nothing older lies below it.
+/// Reader sequence numbers divide the history into stripes. Within a stripe, only a key's newest version is visible,
+/// along with any versions that it is merged onto, unless a range tombstone in the same stripe covers them. A tombstone
+/// can be dropped once every reader sees it and there is no older data below it.
 pub(in crate::lsm) struct Retention {
-    /// Ascending. The last one is the sequence number for all future readers.
+    /// Reader sequence numbers in ascending order. The last one represents all future readers.
     readers: Vec<SeqNum>,
     key: Vec<u8>,
-    /// The stripe of the last version of `key`; `None` before the first entry.
+    /// The previous entry's stripe, or `None` before the first entry.
     stripe: Option<usize>,
-    /// True if the last version of `key` is a merge operand. The next version in its stripe is then still needed.
+    /// Whether the previous entry was a merge operand, in which case the next version in its stripe is still needed.
     needs_base: bool,
-    /// The range tombstones over the entries, for each reader; empty if there are none.
+    /// The range tombstones visible to each reader. Empty if there are no range tombstones.
     covers: Vec<Cover>,
 }
 
-/// The decision about an entry.
+/// Whether to keep an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RetainDecision {
     /// Some current or future reader sees the entry.
@@ -72,7 +72,7 @@ pub(super) enum RetainDecision {
 }
 
 impl Retention {
-    /// Keeps the entries that `readers` see. `ranges` are the range tombstones over the entries.
+    /// Creates a policy that keeps whatever is visible to `readers`, given the range tombstones in `ranges`.
     pub(in crate::lsm) fn new(readers: Vec<SeqNum>, ranges: Option<RangeTombstones>) -> Retention {
         assert!(!readers.is_empty() && readers.is_sorted(), "readers must be non-empty and sorted: {readers:?}");
         let ranges = ranges.map(Arc::new);
@@ -80,7 +80,7 @@ impl Retention {
         Retention { readers, key: Vec::new(), stripe: None, needs_base: false, covers }
     }
 
-    /// Decides about the next entry. `is_bottom` returns true if lower levels hold no older versions of its key.
+    /// Decides whether to keep the next entry. `is_bottom` must return true if no lower level holds the key.
     pub(super) fn decide(&mut self, key: &[u8], tag: Tag, is_bottom: impl FnOnce() -> bool) -> RetainDecision {
         let stripe = self.stripe_of(tag);
         let is_new_key = self.stripe.is_none() || key != self.key;
@@ -106,7 +106,7 @@ impl Retention {
         }
     }
 
-    /// Returns the stripe of an entry, which is the index of the first reader that sees it.
+    /// Returns an entry's stripe, which is the index of the oldest reader that can see it.
     pub(super) fn stripe_of(&self, tag: Tag) -> usize {
         let stripe = self.readers.partition_point(|reader| *reader < tag.seq());
         assert!(stripe < self.readers.len(), "an entry newer than what is visible was flushed");

@@ -22,14 +22,14 @@ pub(super) struct Pass {
     newest: SeqNum,
     /// The next unused file number when the pass began.
     file_no: u64,
-    /// Last-level tables from this number on are done, unless they hold garbage.
+    /// Last-level tables with this file number or higher are only rewritten if they hold garbage.
     rewritten_from: u64,
     /// The encryption key for new files.
     key_id: u32,
 }
 
 impl Pass {
-    /// Begins a pass over the commits up to `newest`, which are flushed. It does not repeat the work of `previous`.
+    /// Starts a pass over the commits up to `newest`, which must be flushed. Work done by `previous` is not repeated.
     pub(super) fn begin<E: Env>(core: &Core<E>, newest: SeqNum, previous: Option<Pass>) -> Pass {
         let file_no = core.next_file.load(Ordering::Relaxed);
         let rewritten_from = previous.map_or(file_no, |previous| previous.rewritten_from);
@@ -43,14 +43,14 @@ impl Pass {
         let [newest, file_no, rewritten_from, key_id] = fields[..] else { return None };
         let pass = Pass { newest: SeqNum(newest), file_no, rewritten_from, key_id: key_id.try_into().ok()? };
 
-        // A file left over from other data could name future tables, and that pass would never end.
+        // A file left over from another database could cover tables that do not exist yet, so the pass would never end.
         let is_valid = pass.newest <= core.visible()
             && rewritten_from <= file_no
             && file_no <= core.next_file.load(Ordering::Relaxed);
         (is_valid && pass.key_id == core.key_id()).then_some(pass)
     }
 
-    /// Records the pass. Errors are ignored, because a full disk must not stop the compaction that frees it.
+    /// Saves the pass to disk. Errors are ignored, because a full disk must not stop the compaction that frees it.
     pub(super) fn store<E: Env>(self, core: &Core<E>) {
         let line = format!("{} {} {} {}\n", self.newest.0, self.file_no, self.rewritten_from, self.key_id);
         Pass::forget(core);
@@ -61,12 +61,12 @@ impl Pass {
         }
     }
 
-    /// Removes the record. If that fails, the next call finds nothing left in this pass and tries again.
+    /// Deletes the saved pass. If that fails, the next manual compaction finds it complete and deletes it then.
     pub(super) fn forget<E: Env>(core: &Core<E>) {
         let _ = core.env.disk().remove(&core.dir.join(COMPACTING));
     }
 
-    /// Returns true if `table` has data of this pass above the last level, or has yet to be rewritten there.
+    /// Returns true if this pass still needs to move `table` down or, in the last level, rewrite it.
     pub(super) fn includes<E: Env>(self, version: &Version<E>, level: usize, table: &Table<E>) -> bool {
         let info = table.info();
         if level + 1 < version.levels().len() {
@@ -80,7 +80,7 @@ impl Pass {
         Urgency::Above { percent: GARBAGE_PERCENT, before: self.file_no }
     }
 
-    /// Returns the bytes of tables and values that have yet to be rewritten.
+    /// Returns how many table and blob bytes remain to be rewritten.
     pub(super) fn left_bytes<E: Env>(self, version: &Version<E>) -> u64 {
         let tables = version.tables().filter(|(level, table)| self.includes(version, *level, table));
         let in_tables: u64 = tables.map(|(_, table)| table.info().file_bytes).sum();

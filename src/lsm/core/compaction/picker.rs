@@ -13,9 +13,9 @@
 //! 6. Many small neighbours ([`small_tables`]).
 //! 7. Level 0, if it has caused readers enough extra work ([`read_debt`](crate::lsm::versions::read_debt)).
 //!
-//! In an idle engine, level 0 and tables with fewer tombstones, or with range tombstones, are compacted too. This frees
-//! space without further writes, and later scans read one run instead of several. A level 0 that frees little waits for
-//! a long pause. Otherwise each burst of updates would rewrite ten times its size.
+//! An idle engine also compacts L0, tables with fewer tombstones, and tables with range tombstones. This frees space
+//! without further writes, and lets later scans read one run instead of several. If compacting L0 would free little, it
+//! waits for a long idle period, or else every burst of updates would rewrite ten times its size.
 //!
 //! - **Invariant:** where two tables share a key, the one that stays in level 0 is newer than the one that leaves it.
 //!   The tables of level 0 form *parts* that share no keys. A part is compacted whole, with every overlapping table of
@@ -51,15 +51,15 @@ use crate::lsm::versions::version::Version;
 use crate::planted;
 use std::sync::Arc;
 
-/// Percentage of tombstones in a table that triggers a compaction: in general, and in an idle engine.
+/// Percentage of tombstones that triggers a table's compaction, in a busy and in an idle engine respectively.
 const DENSE_PERCENT: u64 = 50;
 const IDLE_PERCENT: u64 = 10;
 /// Level 0 is compacted early if pushing its tombstones to the last level reads at most this many bytes per byte freed.
 const DELETED_COST_MAX: u64 = 3;
-/// An idle engine compacts level 0 if this rewrites at most this many times its bytes below it.
+/// An idle engine only compacts L0 if the data it overlaps in the output level is at most this many times larger.
 const IDLE_COST_MAX: u64 = 10;
 
-/// Returns how many bytes of `version` exceed the sizes of their levels and await compaction.
+/// Returns the total number of bytes by which levels exceed their targets.
 pub(in crate::lsm) fn debt_bytes<E: Env>(version: &Version<E>, options: &Options) -> u64 {
     match options.compaction_style {
         CompactionStyle::Leveled => LevelSizes::of(version, options).debt_bytes(),
@@ -67,7 +67,7 @@ pub(in crate::lsm) fn debt_bytes<E: Env>(version: &Version<E>, options: &Options
     }
 }
 
-/// Returns true if [`pick`] finds no compaction in `version`, for any readers and at any time.
+/// Returns true if [`pick`] will never find work in `version`, even as snapshots are released and time passes.
 pub(in crate::lsm) fn is_settled<E: Env>(version: &Version<E>, options: &Options) -> bool {
     let level_sizes = LevelSizes::of(version, options);
     let stays = |(level, table): (usize, &Arc<Table<E>>)| {
@@ -85,8 +85,8 @@ pub(in crate::lsm) fn is_settled<E: Env>(version: &Version<E>, options: &Options
         && small_tables::find(version, options, |_, _| Some(())).is_none()
 }
 
-/// Picks the most urgent compaction of any tree whose inputs are all free. `oldest` is the read point that every reader
-/// has reached.
+/// Picks the most urgent compaction whose inputs are not busy, across all trees. `oldest` is the oldest reader's read
+/// point.
 pub(in crate::lsm) fn pick<E: Env>(
     trees: &[PickerInput<'_, E>],
     busy: &RunningCompactions<E>,
@@ -100,7 +100,7 @@ pub(in crate::lsm) fn pick<E: Env>(
         return Some(deletion);
     }
 
-    // This comes before the levels, which under steady writes always have work.
+    // Check garbage before level sizes, or steady writes would starve garbage collection.
     if let Some(picked_for_garbage) = trees.iter().find_map(|keyspace| garbage::pick(keyspace, busy, oldest, room)) {
         return Some(picked_for_garbage);
     }
@@ -118,7 +118,7 @@ pub(in crate::lsm) fn pick<E: Env>(
     }
 
     levels.retain(|(score, ..)| *score >= 1.0);
-    // The sort is stable: among equals the upper level and the older keyspace win.
+    // Ties go to the upper level and then, because the sort is stable, to the older keyspace.
     levels.sort_by(|a, b| b.0.total_cmp(&a.0).then(a.1.cmp(&b.1)));
     let full = levels.into_iter().find_map(|(_, level, keyspace)| match level {
         0 => pick_l0_part(keyspace, busy, |_| true),
@@ -147,13 +147,13 @@ fn pick_l0_with_deletes<E: Env>(
         return None;
     }
     let frees_enough = |compaction: &Compaction<E>| {
-        // The space comes back only when the tombstones reach the data, so charge for every level on their way.
+        // Space is only freed when the tombstones reach the data, so count every level that they must pass through.
         is_delete_heavy(compaction.inputs().map(|(_, table)| table), compaction.overlap_bytes_below())
     };
     Some(pick_l0_part(keyspace, busy, frees_enough)?.because(CompactionReason::Dirty))
 }
 
-/// Returns whether the tombstones of `tables` pay for reading all of them, plus `below_bytes` in lower levels.
+/// Returns true if the tombstones in `tables` free enough space to justify reading the tables plus `below_bytes`.
 fn is_delete_heavy<'t, E: Env>(tables: impl IntoIterator<Item = &'t Arc<Table<E>>>, below_bytes: u64) -> bool {
     let mut deleted_bytes = 0u64;
     let mut read_bytes = below_bytes;
@@ -186,7 +186,7 @@ pub(in crate::lsm) fn pick_idle<E: Env>(
     trees.iter().find_map(|keyspace| l0(keyspace).or_else(|| below(keyspace)))
 }
 
-/// Picks the part of level 0 with the most tables, for a tree whose read debt is due.
+/// Picks the L0 part with the most tables, for a read-triggered compaction.
 pub(in crate::lsm) fn pick_for_readers<E: Env>(
     keyspace: &PickerInput<'_, E>,
     busy: &RunningCompactions<E>,
@@ -199,7 +199,7 @@ pub(in crate::lsm) fn pick_for_memory<E: Env>(
     keyspace: &PickerInput<'_, E>,
     busy: &RunningCompactions<E>,
 ) -> Option<Compaction<E>> {
-    // A table of one block never has partitions.
+    // A single-block table is never partitioned.
     let can_partition = |table: &Arc<Table<E>>| !table.is_partitioned() && table.blocks() > 1;
     let levels = keyspace.version.levels();
     let below = (1..levels.len()).rev().find_map(|level| {
@@ -239,15 +239,15 @@ pub(in crate::lsm) fn pick_for_blob_garbage<E: Env>(
     Some(Compaction { urgency, ..picked.because(CompactionReason::Dirty) })
 }
 
-/// Returns the next time after `now` at which more values of a table have expired.
+/// Returns the next time after `now` at which any table's expired value count increases.
 pub(in crate::lsm) fn next_expiry<E: Env>(trees: &[PickerInput<'_, E>], now: u64) -> Option<u64> {
     let tables = trees.iter().flat_map(|keyspace| keyspace.version.tables());
     tables.filter_map(|(_, table)| table.expiries()?.next(now)).min()
 }
 
-/// Picks a table if at least `percent` of its entries are tombstones that every reader sees, or values that have
-/// expired for every reader. Also picks a table whose entries hide more bytes than its compaction writes, and in an
-/// idle engine a table with range tombstones.
+/// Picks a table in which at least `percent` of the entries are tombstones or expired values for every reader. A table
+/// also qualifies if it shadows more bytes than compacting it would write or, when the engine is idle, if it has range
+/// tombstones.
 fn pick_for_tombstones<E: Env>(
     keyspace: &PickerInput<'_, E>,
     busy: &RunningCompactions<E>,
@@ -268,7 +268,7 @@ fn pick_for_tombstones<E: Env>(
     })
 }
 
-/// Picks `table` for a compaction into the next level. In the last level it is rewritten in place.
+/// Plans to compact `table` into the next level, or in place if it is in the last level.
 pub(super) fn push_down<E: Env>(
     keyspace: &PickerInput<'_, E>,
     level: usize,
@@ -282,8 +282,8 @@ pub(super) fn push_down<E: Env>(
     }
 }
 
-/// Returns true if `table` hides as many bytes as its compaction into the next level writes, or a fifth of that for
-/// [`IDLE_PERCENT`].
+/// Returns true if `table` shadows at least as many bytes as compacting it would write. With [`IDLE_PERCENT`], a fifth
+/// of that is enough.
 fn shadows_enough<E: Env>(keyspace: &PickerInput<'_, E>, level: usize, table: &Table<E>, percent: u64) -> bool {
     let hidden = table.hidden_bytes();
     let info = table.info();
@@ -298,7 +298,7 @@ fn shadows_enough<E: Env>(keyspace: &PickerInput<'_, E>, level: usize, table: &T
     hidden.saturating_mul(50) >= (info.file_bytes + below).saturating_mul(percent)
 }
 
-/// Rewrites neighbouring tables within their level.
+/// Plans to rewrite adjacent tables without changing their level.
 pub(in crate::lsm) fn in_place<E: Env>(
     keyspace: &PickerInput<'_, E>,
     level: usize,
@@ -312,7 +312,7 @@ pub(in crate::lsm) fn in_place<E: Env>(
     Some(keyspace.compaction(vec![(level, tables.to_vec())], level, Work::Rewrite))
 }
 
-/// The state of a tree for the picker.
+/// The picker's view of a tree.
 pub(in crate::lsm) struct PickerInput<'a, E: Env> {
     pub(super) env: &'a E,
     pub(super) tree: &'a Arc<Tree<E>>,
@@ -342,7 +342,7 @@ impl<'a, E: Env> PickerInput<'a, E> {
         }
     }
 
-    /// Returns the bytes that `table` of `level` overlaps in its output level.
+    /// Returns how many bytes `table` overlaps in the level that `level` compacts into.
     pub(super) fn bytes_below(&self, level: usize, table: &Table<E>) -> u64 {
         bytes(self.version.overlapping(self.output_of(level), table.info().low(), table.info().high()))
     }
@@ -354,7 +354,7 @@ impl<'a, E: Env> PickerInput<'a, E> {
     }
 }
 
-/// Picks all tables of `level` and those that they overlap in the output level.
+/// Plans to compact all of `level` into its output level.
 pub(in crate::lsm) fn whole_level<E: Env>(
     keyspace: &PickerInput<'_, E>,
     level: usize,
@@ -363,19 +363,19 @@ pub(in crate::lsm) fn whole_level<E: Env>(
     build(keyspace, level, keyspace.version.levels()[level].clone(), busy)
 }
 
-/// Picks a free part of level 0 that `accept`, preferring the one with the most tables.
+/// Picks the L0 part with the most tables that is not busy and satisfies `accept`.
 pub(super) fn pick_l0_part<E: Env>(
     keyspace: &PickerInput<'_, E>,
     busy: &RunningCompactions<E>,
     accept: impl Fn(&Compaction<E>) -> bool,
 ) -> Option<Compaction<E>> {
     let mut parts = parts(&keyspace.version.levels()[0]);
-    // The sort is stable: among equals the first key wins.
+    // The sort is stable, so ties go to the smallest key.
     parts.sort_by_key(|part| std::cmp::Reverse(part.len()));
     parts.into_iter().find_map(|part| build(keyspace, 0, part, busy).filter(&accept))
 }
 
-/// Returns the parts of level 0 that contain one of `tables`, and all parts between them.
+/// Returns the tables in every L0 part that contains one of `tables`, and in all parts in between.
 pub(in crate::lsm) fn parts_with<E: Env>(
     keyspace: &PickerInput<'_, E>,
     tables: &[Arc<Table<E>>],
@@ -416,13 +416,13 @@ fn pick_min_overlap<E: Env>(
     };
     let mut candidates: Vec<(f64, &Arc<Table<E>>)> =
         version.levels()[level].iter().map(|table| (ratio(table), table)).collect();
-    // The sort is stable: among equals the first key wins.
+    // The sort is stable, so ties go to the smallest key.
     candidates.sort_by(|a, b| a.0.total_cmp(&b.0));
     candidates.into_iter().find_map(|(_, table)| build(keyspace, level, vec![Arc::clone(table)], busy))
 }
 
-/// Picks the tables `upper` of `level` and those that they overlap in the output level. Returns `None` if there are
-/// none, or if one is busy.
+/// Plans to compact `upper`, from `level`, with the tables that it overlaps in the output level. Returns `None` if
+/// `upper` is empty or any input is busy.
 pub(in crate::lsm) fn build<E: Env>(
     keyspace: &PickerInput<'_, E>,
     level: usize,
@@ -456,7 +456,7 @@ pub(in crate::lsm) fn build<E: Env>(
     Some(Compaction { work: if movable { Work::Move } else { Work::Rewrite }, ..compaction })
 }
 
-/// Asserts that the tables which stay in level 0 are newer than `taken` wherever they share a key.
+/// Asserts that every table remaining in L0 is newer than any table in `taken` that it overlaps.
 pub(super) fn assert_l0_order<E: Env>(version: &Version<E>, taken: &[Arc<Table<E>>]) {
     let stays = |table: &&Arc<Table<E>>| !taken.iter().any(|taken| Arc::ptr_eq(taken, table));
     for table in version.levels()[0].iter().filter(stays) {
@@ -468,8 +468,8 @@ pub(super) fn assert_l0_order<E: Env>(version: &Version<E>, taken: &[Arc<Table<E
     }
 }
 
-/// Returns true if the tables of `inputs` can form one level unchanged. They must share no keys, and already have the
-/// directory and compression of `output_level`.
+/// Returns true if `inputs` can move to `output_level` without being rewritten. They must be disjoint, and already use
+/// that level's directory and compression.
 pub(super) fn may_move<E: Env>(keyspace: &PickerInput<'_, E>, inputs: &[Inputs<E>], output_level: usize) -> bool {
     let is_cold = keyspace.options.is_cold(output_level, keyspace.version.levels().len());
     let compression = keyspace.options.compression_of(output_level);

@@ -29,13 +29,13 @@ pub(in crate::lsm) enum Work {
     Drop,
 }
 
-/// Tables of one level.
+/// A level and the input tables taken from it.
 pub(in crate::lsm) type Inputs<E> = (usize, Vec<Arc<Table<E>>>);
 
-/// One unit of work.
+/// A planned compaction.
 pub(in crate::lsm) struct Compaction<E: Env> {
     pub(in crate::lsm) tree: Arc<Tree<E>>,
-    /// Upper levels first. Tables ascend by key, except in level 0.
+    /// The inputs, upper levels first. Except in L0, tables are sorted by key.
     pub(in crate::lsm) inputs: Vec<Inputs<E>>,
     pub(in crate::lsm) output_level: usize,
     /// The version from which the compaction was picked.
@@ -44,7 +44,7 @@ pub(in crate::lsm) struct Compaction<E: Env> {
     pub(in crate::lsm) reason: CompactionReason,
     /// Overrides the garbage threshold above which a blob file's live values are relocated.
     pub(in crate::lsm) urgency: Option<Urgency>,
-    /// Each output ends before a table of the [level below](Self::tables_below), so that it overlaps one at most.
+    /// Whether to cut the outputs so that each overlaps at most one table in the [level below](Self::tables_below).
     pub(in crate::lsm) splits: bool,
     /// Output-level tables between the inputs that [stay in place](super::untouched), in key order.
     pub(super) skipped: Vec<Arc<Table<E>>>,
@@ -56,7 +56,7 @@ impl<E: Env> Compaction<E> {
         self.inputs.iter().flat_map(|(level, tables)| tables.iter().map(|table| (*level, table)))
     }
 
-    /// Returns the total length of the inputs.
+    /// Returns the total input size.
     pub(in crate::lsm) fn input_bytes(&self) -> u64 {
         self.inputs.iter().map(|(_, tables)| bytes(tables)).sum()
     }
@@ -68,13 +68,13 @@ impl<E: Env> Compaction<E> {
         below.map(|level| bytes(self.version.overlapping(level, low, high))).sum()
     }
 
-    /// Returns the tables of the first level below the output level that has any.
+    /// Returns the tables in the first non-empty level below the output level.
     pub(in crate::lsm) fn tables_below(&self) -> &[Arc<Table<E>>] {
         let below = self.version.levels()[self.output_level + 1..].iter();
         below.map(Vec::as_slice).find(|tables| !tables.is_empty()).unwrap_or_default()
     }
 
-    /// Returns the range tombstones of other tables that may cover some of the inputs.
+    /// Returns the range tombstones in non-input tables that may cover input keys.
     pub(in crate::lsm) fn other_range_tombstones(&self) -> impl Iterator<Item = &Arc<RangeTombstones>> {
         let is_input = |table: &Arc<Table<E>>| self.inputs().any(|(_, input)| Arc::ptr_eq(input, table));
         let meets = |table: &Arc<Table<E>>| self.inputs().any(|(_, input)| input.info().meets(table.info()));
@@ -86,7 +86,7 @@ impl<E: Env> Compaction<E> {
         tables.filter(move |table| may_cover(table)).filter_map(|table| table.ranges())
     }
 
-    /// Turns the compaction into one that rewrites its inputs, which removes hidden entries.
+    /// Forces the inputs to be rewritten rather than moved, so that shadowed entries are removed.
     pub(in crate::lsm) fn rewriting(self) -> Compaction<E> {
         Compaction { work: Work::Rewrite, ..self }
     }
@@ -108,8 +108,7 @@ impl<E: Env> Compaction<E> {
             && (self.output_level > 0 || !self.has_older_l0_tables(low, edge))
     }
 
-    /// Returns true if newer data than the inputs may hold `key`: the memtables of `current`, or tables in upper
-    /// levels.
+    /// Returns true if the memtables or upper levels of `current` may hold a newer entry for `key`.
     pub(in crate::lsm) fn has_newer(&self, current: &SuperVersion<E>, key: &[u8]) -> bool {
         let first = self.inputs.first().map_or(0, |(level, _)| *level);
         let is_input = |table: &Arc<Table<E>>| self.inputs().any(|(_, input)| Arc::ptr_eq(input, table));
@@ -126,7 +125,7 @@ impl<E: Env> Compaction<E> {
         self.version.levels()[0].iter().any(|table| is_older(table.info()) && !is_input(table))
     }
 
-    /// Returns how many bytes between two keys the level below the output level holds.
+    /// Returns the size of the tables that overlap the key range in the level just below the output level.
     pub(in crate::lsm) fn grandparent_bytes(&self, low: &[u8], edge: Edge<'_>) -> u64 {
         match self.output_level + 1 {
             grandparent if grandparent < self.version.levels().len() => {
@@ -136,7 +135,7 @@ impl<E: Env> Compaction<E> {
         }
     }
 
-    /// Returns the maximal bytes in the level below the output level that one output table may overlap.
+    /// Returns the limit on [`grandparent_bytes`](Self::grandparent_bytes) for one output table.
     pub(in crate::lsm) fn grandparent_bytes_max(options: &Options) -> u64 {
         options.table_bytes.saturating_mul(GRANDPARENT_OVERLAP_MAX)
     }

@@ -11,19 +11,19 @@ use crate::env::{Env, Mono, Mutex};
 use crate::lsm::core::state::Core;
 use std::time::Duration;
 
-/// Bytes written between two checks.
+/// How many bytes a job writes between calls to the limiter.
 const CHUNK_BYTES: u64 = 64 << 10;
 /// Longest sleep before checking whether the limit was lifted.
 const SLEEP_MAX: Duration = Duration::from_millis(10);
 
-/// The source of a write.
+/// The kind of job that is writing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::lsm) enum Writer {
     Flush,
     Compaction,
 }
 
-/// The time until which each job type's allowance is spent.
+/// The earliest time at which each kind of job may write again.
 #[derive(Clone, Copy, Debug)]
 struct NextWrite {
     flushes: Mono,
@@ -31,7 +31,7 @@ struct NextWrite {
 }
 
 impl NextWrite {
-    /// Adds `cost` of `writer` at `now`, and returns the time until which the writer must sleep.
+    /// Charges `cost` to `writer`, and returns when it may continue.
     fn add(&mut self, writer: Writer, cost: Duration, now: Mono) -> Mono {
         let later = |next_write: &mut Mono| *next_write = (*next_write).max(now).after(cost);
         later(&mut self.all);
@@ -47,7 +47,7 @@ impl NextWrite {
 
 /// Limits the write rate of flushes and compactions.
 pub(in crate::lsm) struct RateLimiter<E: Env> {
-    /// The rate; 0 for no limit.
+    /// The rate limit, or 0 if unlimited.
     bytes_per_second: u64,
     next_write: Mutex<E, NextWrite>,
 }
@@ -83,12 +83,12 @@ impl<E: Env> RateLimiter<E> {
     }
 }
 
-/// The write progress of one flush or compaction.
+/// Applies the rate limit to one flush or compaction.
 pub(in crate::lsm) struct LimitedWrites {
     writer: Writer,
-    /// Bytes of entries since the last check.
+    /// Uncompressed bytes added since the last call to the limiter.
     unchecked_bytes: u64,
-    /// Bytes of tables already reported to the limiter.
+    /// Output bytes already reported to the limiter.
     reported: u64,
 }
 
@@ -97,7 +97,8 @@ impl LimitedWrites {
         LimitedWrites { writer, unchecked_bytes: 0, reported: 0 }
     }
 
-    /// Counts an entry of `bytes`. `written` returns the current length of the tables. Sleeps if the rate is exceeded.
+    /// Counts an entry that is `bytes` long, and sleeps if the job is over the rate limit. `written` must return the
+    /// total output size so far.
     #[inline]
     pub(in crate::lsm) fn charge<E: Env>(&mut self, core: &Core<E>, bytes: usize, written: impl FnOnce() -> u64) {
         self.unchecked_bytes += bytes as u64;
@@ -122,7 +123,7 @@ mod tests {
         assert_eq!(next_write.add(Writer::Compaction, 3 * second, start), start.after(3 * second));
         assert_eq!(next_write.add(Writer::Flush, second, start), start.after(second));
         assert_eq!(next_write.add(Writer::Compaction, second, start), start.after(5 * second));
-        // Unused time is not saved up.
+        // Idle time does not earn burst credit.
         let later = start.after(60 * second);
         assert_eq!(next_write.add(Writer::Flush, second, later), later.after(second));
         assert_eq!(next_write.add(Writer::Compaction, second, later), later.after(2 * second));

@@ -35,13 +35,13 @@ use crate::planted;
 use std::cell::Cell;
 use std::sync::Arc;
 
-/// Approximate limit for the operands held in memory at once.
+/// Approximate limit on the operand bytes buffered in memory.
 const RUN_BYTES_MAX: u64 = 64 << 20;
 
 /// One entry: key, tag and stored value.
 pub(in crate::lsm) type Read<'a> = (&'a [u8], Tag, &'a [u8]);
 
-/// Receives the written entries.
+/// A callback that receives output entries.
 type EntrySink<'a> = &'a mut dyn FnMut(Read<'_>) -> Result<()>;
 
 type ExpiryBelow<'a> = Box<dyn Fn(&[u8], &[Operand]) -> Expiry + 'a>;
@@ -59,31 +59,31 @@ pub(in crate::lsm) struct Rewrite<'a, E: Env> {
     has_filtered: Cell<bool>,
     /// The blob files that the entries refer to. They are read only for merges and the filter.
     values: Arc<ValueFiles<E>>,
-    /// Returns when the value of a key in lower levels may expire, given the run above it.
+    /// Given a key and its operands, returns when the base value in a lower level may expire.
     base_expiry: ExpiryBelow<'a>,
-    /// Returns true if newer entries of a key may exist outside the input. It must see every entry from before the
-    /// readers were listed.
+    /// Returns true if a key may have newer entries outside the input. This must account for everything committed
+    /// before the reader list was taken.
     newer: HasNewer<'a>,
     run: OperandRun,
 }
 
-/// Adjacent operands of one key and stripe.
+/// Consecutive merge operands with the same key and stripe.
 #[derive(Default)]
 struct OperandRun {
     key: Vec<u8>,
     stripe: usize,
-    /// True if lower levels hold nothing older of the key.
+    /// Whether no lower level holds an older version of the key.
     is_bottom: bool,
     /// The operands, newest first.
     operands: Vec<Operand>,
     bytes: usize,
-    /// True if operands of the key were written without their base.
+    /// Whether some of the key's operands were already written without being merged into their base value.
     is_split_from_base: bool,
 }
 
 impl<'a, E: Env> Rewrite<'a, E> {
-    /// Writes the entries that `readers`, the oldest first, can see. `ranges` are the range tombstones over the
-    /// entries.
+    /// Creates a rewrite that keeps whatever is visible to `readers`, given the range tombstones in `ranges`. `readers`
+    /// must be sorted oldest first.
     pub(in crate::lsm) fn new(
         env: &'a E,
         readers: Vec<ReadPoint>,
@@ -225,7 +225,7 @@ impl<'a, E: Env> Rewrite<'a, E> {
         }
     }
 
-    /// Returns the value that an entry refers to.
+    /// Loads an entry's value from its blob file.
     fn load(&self, key: &[u8], tag: Tag, stored: &[u8]) -> Result<Value> {
         let (_, reference) = self.values.split(tag, stored)?;
         self.values.get(key, reference, false)
@@ -255,7 +255,7 @@ impl<'a, E: Env> Rewrite<'a, E> {
         Ok(true)
     }
 
-    /// Ends a run that has no base in its stripe. `older` is true if older versions of the key follow.
+    /// Writes out a run that has no base value in its stripe. `older` is true if older versions of the key follow.
     fn end_run(&mut self, older: bool, out: EntrySink<'_>) -> Result<()> {
         if self.run.operands.is_empty() {
             return Ok(());
@@ -302,7 +302,7 @@ impl<'a, E: Env> Rewrite<'a, E> {
     }
 }
 
-/// Returns true if the value of an entry begins with its expiry time.
+/// Returns true if entries with this tag store an expiry time before the value.
 fn expires(tag: Tag) -> bool {
     matches!(tag.kind(), ValueKind::PutTtl | ValueKind::PutTtlRef)
 }
@@ -320,8 +320,7 @@ impl OperandRun {
         self.operands.push(operand);
     }
 
-    /// Removes the operands that expired with their value at `expiry`, if it has expired. Returns true if operands
-    /// remain.
+    /// Drops the operands that expired along with their base value at `expiry`, if given. Returns true if any remain.
     fn retain_unexpired(&mut self, expiry: Option<u64>) -> bool {
         if let Some(expiry) = expiry {
             self.operands.reverse();
@@ -372,7 +371,7 @@ mod tests {
         }
     }
 
-    /// Removes values that begin with "-", marks those that begin with "+", and panics at "!".
+    /// Acts on a value's first byte: "-" removes it, "+" appends the level, and "!" panics.
     struct FirstByteFilter;
 
     impl CompactionFilter for FirstByteFilter {
@@ -395,7 +394,7 @@ mod tests {
         let operator =
             partial.map(|partial| Arc::new(FallibleAppend(Append::new(""), partial)) as Arc<dyn MergeOperator>);
         let merger = Merger { operator, name: Some("picky".into()) };
-        // The last reader stands for all future ones.
+        // The last reader represents all future readers.
         let after = readers.iter().rev().nth(1).map_or(SeqNum(0), |seq| SeqNum(*seq));
         let readers = readers.iter().map(|seq| ReadPoint { seq: SeqNum(*seq), time: 10 * seq }).collect();
         let filtering = Some(Filtering { filter: Arc::new(FirstByteFilter), level: 3, after });

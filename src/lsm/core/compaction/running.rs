@@ -17,7 +17,7 @@ pub(in crate::lsm) struct RunningCompactions<E: Env>(Vec<Reservation<E>>);
 
 struct Reservation<E: Env> {
     keyspace: u32,
-    /// The level of its outputs; `None` if it has none, or if they go to level 0, whose tables may overlap.
+    /// The output level. `None` if there are no outputs or they go to L0, where tables may overlap.
     output_level: Option<usize>,
     inputs: Vec<Arc<Table<E>>>,
 }
@@ -38,7 +38,7 @@ impl<E: Env> RunningCompactions<E> {
         self.0.iter().flat_map(|running| &running.inputs).any(|table| table.info().file_no == file_no)
     }
 
-    /// Returns the total length of their inputs; `None` if no compaction runs.
+    /// Returns the total input size, or `None` if no compaction is running.
     pub(in crate::lsm) fn input_bytes(&self) -> Option<u64> {
         let inputs = self.0.iter().flat_map(|running| &running.inputs);
         (!self.0.is_empty()).then(|| inputs.map(|table| table.info().file_bytes).sum())
@@ -72,7 +72,7 @@ impl<E: Env> RunningCompactions<E> {
         self.0.push(Reservation { keyspace, output_level, inputs });
     }
 
-    /// Removes `compaction`, which has ended.
+    /// Unregisters a finished compaction.
     pub(in crate::lsm) fn free(&mut self, compaction: &Compaction<E>) {
         let (_, first) = compaction.inputs().next().expect("a compaction has inputs");
         let index = self.0.iter().position(|running| running.inputs.iter().any(|table| Arc::ptr_eq(table, first)));

@@ -19,13 +19,13 @@ pub(in crate::lsm) enum SuspendedBy {
     Ingest,
 }
 
-/// The compactions of an engine.
+/// An engine's compaction scheduling state.
 pub(in crate::lsm) struct CompactionSchedule<E: Env> {
     running: RunningCompactions<E>,
     suspended_by: Option<SuspendedBy>,
     /// The number of live [`CompactionPause`](crate::CompactionPause) guards.
     pauses: usize,
-    /// The location of the corruption that has stopped each keyspace, where it is known.
+    /// For each keyspace where corruption has stopped compaction, the affected key range if it is known.
     pub(in crate::lsm) corrupt: BTreeMap<u32, CorruptRange>,
 }
 
@@ -45,7 +45,7 @@ impl<E: Env> CompactionSchedule<E> {
         &self.running
     }
 
-    /// Returns true if a compaction runs.
+    /// Returns true if any compaction is running.
     pub(in crate::lsm) fn is_running(&self) -> bool {
         self.running.count() > 0
     }
@@ -73,7 +73,7 @@ impl<E: Env> CompactionSchedule<E> {
         self.running.take(compaction);
     }
 
-    /// Ends the reservation of `compaction`.
+    /// Releases the inputs and output range reserved for `compaction`.
     pub(super) fn release(&mut self, compaction: &Compaction<E>) {
         self.running.free(compaction);
     }
@@ -113,7 +113,7 @@ impl<E: Env> Core<E> {
         }
     }
 
-    /// Prevents new compactions, and waits until none runs.
+    /// Prevents new compactions from starting, and waits for running ones to finish.
     pub(in crate::lsm) fn suspend_compactions(&self, by: SuspendedBy) -> Result<()> {
         let mut state = self.state.lock();
         while state.compactions.is_suspended() {
@@ -129,7 +129,7 @@ impl<E: Env> Core<E> {
         Ok(())
     }
 
-    /// Ends [`suspend_compactions`](Self::suspend_compactions). Returns the state, still locked.
+    /// Undoes [`suspend_compactions`](Self::suspend_compactions), and returns with the state lock held.
     pub(in crate::lsm) fn resume_compactions(&self) -> MutexGuard<'_, E, State<E>> {
         let mut state = self.state.lock();
         state.compactions.resume();

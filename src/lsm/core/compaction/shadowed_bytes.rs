@@ -40,12 +40,12 @@ use std::sync::Arc;
 const LARGE_BYTES: u64 = 64 << 10;
 /// For tables below this size, the average entry size is used instead of a read.
 const SMALL_TABLE_BYTES: u64 = 1 << 20;
-/// A sample takes every key up to this count. After that, its stride is the number of keys seen divided by this count.
+/// Every key is sampled up to this count. After that, the stride is the number of keys seen divided by this count.
 const LOOKUP_SAMPLES: u64 = 1024;
 const READ_SAMPLES: u64 = 16;
-/// The most range tombstones that are measured for one table.
+/// Maximum number of range tombstones to measure per table.
 const RANGES_MAX: usize = 4096;
-/// Maximum table bytes in a short range, and the number of entries that are read from one.
+/// A range is short if it spans at most this many table bytes. Only a limited number of its entries are read.
 const SHORT_RANGE_BYTES: u64 = 16 << 10;
 const SHORT_RANGE_ENTRIES: usize = 1024;
 
@@ -53,7 +53,7 @@ const SHORT_RANGE_ENTRIES: usize = 1024;
 #[derive(Default)]
 struct Sampler {
     seen: u64,
-    /// The keys since the last chosen one.
+    /// Number of keys offered since the last sample.
     unsampled: u64,
 }
 
@@ -80,7 +80,7 @@ struct Samples {
 /// The versions in the table being written that only snapshots can see.
 #[derive(Default)]
 struct RetainedVersions {
-    /// The previous entry was such a version.
+    /// Whether the previous entry was visible only to snapshots.
     is_in_run: bool,
     /// Uncompressed size of these versions, and of all entries.
     raw_bytes: u64,
@@ -91,7 +91,7 @@ struct RetainedVersions {
 
 /// A running estimate of the bytes shadowed by the entries seen so far.
 pub(in crate::lsm) struct ShadowedBytes<'v, E: Env> {
-    /// Older tables: runs and levels, the newest first.
+    /// The older sorted runs, newest first.
     older: Vec<&'v [Arc<Table<E>>]>,
     deletes: Samples,
     puts: Samples,
@@ -151,7 +151,7 @@ impl<'v, E: Env> ShadowedBytes<'v, E> {
         }
     }
 
-    /// Stores the sum in `builder`, which has all its entries, and resets it for the next table.
+    /// Stores the estimate in `builder`, after its last entry, and resets it for the next table.
     pub(in crate::lsm) fn store_in(&mut self, builder: &mut TableBuilder<E>) {
         let RetainedVersions { raw_bytes, table_raw_bytes, separated_bytes, .. } = take(&mut self.retained);
         let fraction = raw_bytes as f64 / table_raw_bytes.max(1) as f64;
@@ -159,7 +159,7 @@ impl<'v, E: Env> ShadowedBytes<'v, E> {
         builder.set_hidden_bytes(self.take() + compressed_bytes + separated_bytes);
     }
 
-    /// Adds the bytes that an entry of `key` hides in older tables.
+    /// Adds the bytes that a new entry for `key` shadows in older tables.
     #[inline]
     fn sample_key(&mut self, key: &[u8], kind: ValueKind) {
         if self.older.is_empty() || kind.is_merge() {
@@ -180,12 +180,12 @@ impl<'v, E: Env> ShadowedBytes<'v, E> {
         if kind == ValueKind::Delete { &mut self.deletes } else { &mut self.puts }
     }
 
-    /// Lists the older tables whose range has `key`, the newest first.
+    /// Iterates over the older tables whose range contains `key`, newest first.
     fn tables(&self, key: &[u8]) -> impl Iterator<Item = &Arc<Table<E>>> {
         self.older.iter().flat_map(move |tables| overlapping(tables, key, Edge::Through(key)))
     }
 
-    /// Returns the bytes of the older version of `key`, or `None` if only a read can tell.
+    /// Estimates the size of the key's previous version without I/O. Returns `None` if that requires a read.
     fn look_up(&self, key: &[u8], hash: u64) -> Option<u64> {
         for table in self.tables(key) {
             if table.is_partitioned() {
@@ -202,7 +202,7 @@ impl<'v, E: Env> ShadowedBytes<'v, E> {
         Some(0)
     }
 
-    /// Returns the bytes of the older version of `key`. Read errors are ignored, because this is only an estimate.
+    /// Reads the size of the key's previous version. Errors are ignored, because this is only an estimate.
     fn read(&self, key: &[u8], hash: u64) -> u64 {
         let bytes_in = |table: &Arc<Table<E>>| {
             let place = table.peek_place(key, hash).ok()??;
@@ -215,7 +215,7 @@ impl<'v, E: Env> ShadowedBytes<'v, E> {
         self.tables(key).find_map(bytes_in).unwrap_or(0)
     }
 
-    /// Adds the bytes that range tombstones hide.
+    /// Adds the bytes shadowed by range tombstones.
     pub(in crate::lsm) fn note_ranges(&mut self, ranges: &[Fragment]) {
         self.measure_ranges(ranges, true);
     }
@@ -254,7 +254,7 @@ impl<'v, E: Env> ShadowedBytes<'v, E> {
         }
     }
 
-    /// Adds the bytes that the entries of `memtable` hide.
+    /// Adds the bytes shadowed by the entries in `memtable`.
     pub(in crate::lsm) fn note_entries_of(&mut self, memtable: &AnyMemtable) {
         let mut iter = memtable.iter();
         let mut previous: Option<Vec<u8>> = None;
@@ -268,7 +268,7 @@ impl<'v, E: Env> ShadowedBytes<'v, E> {
         }
     }
 
-    /// Returns the sum and resets it.
+    /// Returns the estimate and resets it.
     pub(in crate::lsm) fn take(&mut self) -> u64 {
         self.deletes = Samples::default();
         self.puts = Samples::default();
@@ -281,7 +281,7 @@ fn average_bytes<E: Env>(table: &Table<E>) -> u64 {
     table.info().bytes_with_values() / table.info().entries.max(1)
 }
 
-/// Returns the bytes of the separated values of `table` from `begin` to below `end`, which is empty for no limit.
+/// Returns the size of the blobs that `table` references in `begin..end`. An empty `end` means unbounded.
 fn separated_bytes<E: Env>(table: &Arc<Table<E>>, begin: &[u8], end: &[u8]) -> Result<u64> {
     let mut bytes = 0;
     let mut iter = table.iter(false);
@@ -305,8 +305,7 @@ fn with_values<E: Env>(table: &Table<E>, bytes: u64) -> u64 {
     (u128::from(bytes) * u128::from(info.bytes_with_values()) / u128::from(info.file_bytes)) as u64
 }
 
-/// Returns the hidden bytes that `table` does not replace: those of deleted keys, and of values that have become much
-/// smaller.
+/// Estimates the net space freed by `table`, through deletes and overwrites with much smaller values.
 pub(super) fn deleted_by_table<E: Env>(table: &Table<E>) -> u64 {
     let info = table.info();
     let by_tombstones = (table.hidden_bytes() / info.entries.max(1)).saturating_mul(info.tombstones);

@@ -19,7 +19,7 @@ use crate::lsm::parts::options::Options;
 use crate::lsm::versions::version::Version;
 use std::sync::Arc;
 
-/// A table is small below this length, and below a quarter of [`Options::table_bytes`].
+/// A table counts as small if it is under both this size and a quarter of [`Options::table_bytes`].
 const SMALL_BYTES: u64 = 1 << 20;
 
 /// Picks adjacent small tables that are not already being compacted.
@@ -28,7 +28,7 @@ pub(super) fn pick<E: Env>(keyspace: &PickerInput<'_, E>, busy: &RunningCompacti
     Some(picked.because(CompactionReason::Small))
 }
 
-/// Calls `try_pick` with the level and the tables of each worthwhile merge, until it returns a result.
+/// Calls `try_pick` with the level and tables for each worthwhile merge, and returns the first `Some`.
 pub(super) fn find<E: Env, T>(
     version: &Version<E>,
     options: &Options,
@@ -49,7 +49,7 @@ pub(super) fn find<E: Env, T>(
             let total = bytes(tables);
             let parts = match tables.iter().position(|table| 2 * bytes_of(table) > total) {
                 Some(largest) => [&tables[..largest], &tables[largest + 1..]],
-                // The output is one table, which must not be too large, or overlap too much.
+                // Halve the group if its single output table would be too large or overlap too much of the next level.
                 None if total > options.table_bytes.saturating_mul(2)
                     || below > Compaction::<E>::grandparent_bytes_max(options) =>
                 {

@@ -50,7 +50,7 @@ pub(in crate::lsm) fn fit<E: Env>(
 
     let keyspace = PickerInput::new(env, &compaction.tree, &compaction.version);
     if keyspace.options.is_cold(compaction.output_level, compaction.version.levels().len()) {
-        // The outputs go to another disk.
+        // Cold outputs go to another disk, so they need no space on this one.
         return Some(compaction);
     }
     if busy.input_bytes().is_some() {
@@ -66,7 +66,7 @@ pub(in crate::lsm) fn fit<E: Env>(
     Some(step.unwrap_or(compaction))
 }
 
-/// Returns true if the table that a merge of small tables writes would have to be split again.
+/// Returns true if merging these small tables would produce one that must be split again.
 fn would_undo_split<E: Env>(merge: &Compaction<E>, room_bytes: u64) -> bool {
     let tables = &merge.inputs[0].1;
     let below = overlapping(merge.tables_below(), tables[0].info().low(), tables[tables.len() - 1].info().high());
@@ -97,11 +97,11 @@ fn first_step<E: Env>(
         return Some(smaller);
     }
 
-    // All levels between level 0 and its output level are empty, and no other compaction runs.
+    // This is safe because the levels between L0 and its output level are empty and no other compaction is running.
     Some(Compaction { splits: true, ..keyspace.compaction(vec![(0, oldest)], smaller.output_level - 1, Work::Rewrite) })
 }
 
-/// Returns the oldest of `tables` with at most `room_bytes` in all, but at least one.
+/// Returns the oldest tables that together fit in `room_bytes`. Always returns at least one.
 fn oldest_within<E: Env>(tables: &[Arc<Table<E>>], room_bytes: u64) -> Vec<Arc<Table<E>>> {
     let mut oldest = tables.to_vec();
     oldest.sort_by_key(|table| table.info().seq_max);

@@ -2,8 +2,8 @@
 //! instead of a few times in each level. In return, reads search more runs, and merging all runs temporarily doubles
 //! the space.
 //!
-//! A run is the result of one flush or of one compaction within level 0, or a whole lower level. Runs are ordered by
-//! age, and only neighbours are merged. The picker tries in this order:
+//! A run is either a whole level below L0, or the L0 output from one flush or compaction. Runs are ordered by age, and
+//! only adjacent runs are merged. The picker tries the following, in order:
 //!
 //! 1. Merge everything if the newer runs reach [`AMPLIFICATION_PERCENT`] of the oldest run's size, which bounds space
 //!    amplification.
@@ -33,7 +33,7 @@ use crate::lsm::versions::version::Version;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Size of the newer runs, in percent of the oldest, that triggers a full merge.
+/// A full merge starts when the newer runs reach this percentage of the oldest run's size.
 const AMPLIFICATION_PERCENT: u64 = 200;
 /// A run counts as similar if it is at most this many times larger than the newer ones.
 const SIZE_RATIO_MAX: u64 = 2;
@@ -51,7 +51,7 @@ fn runs<E: Env>(version: &Version<E>, busy: &RunningCompactions<E>) -> Vec<Sorte
     let mut runs: Vec<Inputs<E>> = Vec::new();
     let mut oldest = SeqNum::MAX;
     for table in &version.levels()[0] {
-        // Tables written by one compaction overlap in their sequence numbers.
+        // Outputs from the same compaction have overlapping sequence number ranges.
         match runs.last_mut() {
             Some((_, run)) if table.info().seq_max >= oldest => run.push(Arc::clone(table)),
             _ => runs.push((0, vec![Arc::clone(table)])),
@@ -73,7 +73,7 @@ fn runs_max(options: &Options) -> usize {
     (options.l0_stall_files / 2).max(options.l0_compaction_files).clamp(1, options.l0_stall_files - 1)
 }
 
-/// Picks neighbouring runs to be merged.
+/// Picks adjacent runs to merge.
 pub(super) fn pick<E: Env>(keyspace: &PickerInput<'_, E>, busy: &RunningCompactions<E>) -> Option<Compaction<E>> {
     let runs = runs(keyspace.version, busy);
     let merge_width_min = keyspace.options.l0_compaction_files.max(2);
@@ -94,7 +94,7 @@ pub(super) fn pick<E: Env>(keyspace: &PickerInput<'_, E>, busy: &RunningCompacti
         }
 
         let compaction = plan_merge(keyspace, &runs[picked.clone()], output_level);
-        // Runs within level 0 cannot move: they already form one run with the next one, or wait for it.
+        // A move within L0 would change nothing, so extend the merge to the next run in that case.
         if compaction.work == Work::Rewrite || output_level > 0 {
             return Some(compaction);
         }
@@ -106,7 +106,7 @@ pub(super) fn pick<E: Env>(keyspace: &PickerInput<'_, E>, busy: &RunningCompacti
     }
 }
 
-/// Returns the ranges of neighbouring runs that may be merged, the best first. `sizes` begins with the newest run.
+/// Returns the ranges of adjacent runs that could be merged, best first. `sizes` is ordered newest first.
 fn candidates(sizes: &[u64], merge_width_min: usize, runs_max: usize) -> impl Iterator<Item = Range<usize>> {
     let (oldest, newer) = sizes.split_last().expect("there is at least one run");
     let is_amplified = newer.iter().sum::<u64>() * 100 >= oldest * AMPLIFICATION_PERCENT;

@@ -54,7 +54,7 @@ fn touches<E: Env>(upper: &Arc<Table<E>>, lower: &TableInfo) -> bool {
         return false;
     }
 
-    // Metadata in memory usually answers without a read.
+    // The in-memory metadata is usually enough, which avoids a read.
     if lower.covers(&info.smallest.0)
         || lower.covers(&info.largest.0)
         || upper.bytes_between(lower.low(), &lower.largest.0) > 0
@@ -63,7 +63,7 @@ fn touches<E: Env>(upper: &Arc<Table<E>>, lower: &TableInfo) -> bool {
         return true;
     }
 
-    // The merge reads this block again, and reports the error if it persists.
+    // Treat a read error as an overlap. The merge will reread the block and report the error if it persists.
     let mut iter = upper.iter(false);
     iter.seek(lower.low(), Tag::seek(SeqNum::MAX)).is_err() || (iter.valid() && lower.reaches(iter.key()))
 }

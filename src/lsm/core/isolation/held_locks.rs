@@ -1,4 +1,4 @@
-//! [`HeldLocks`]: the locks of one pessimistic transaction, and its reads under these locks.
+//! [`HeldLocks`] tracks the locks that a pessimistic transaction holds, and what it has read under them.
 //!
 //! The transaction owns it, and dropping it releases all locks.
 //!
@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Approximate memory of a lock besides its key, here and in the table.
+/// Approximate memory overhead per lock, including its lock table entry but not its key.
 pub(in crate::lsm) const LOCK_BYTES: usize = 320;
 
 /// The lock on one key.
@@ -63,7 +63,7 @@ impl<E: Env> HeldLocks<E> {
     /// Locks `key` of `tree`, unless the transaction already has a sufficient lock.
     ///
     /// # Errors
-    /// As [`LockTable::lock`]. The transaction keeps its previous locks.
+    /// Same as [`LockTable::lock`]. The transaction keeps the locks that it already holds.
     pub(in crate::lsm) fn lock(&mut self, tree: &Arc<Tree<E>>, key: &[u8], mode: Mode) -> Result<()> {
         let lock_key = LockKey { keyspace: tree.id, key: key.to_vec() };
         let (key, before) = match self.held.get_key_value(&lock_key) {
@@ -85,7 +85,7 @@ impl<E: Env> HeldLocks<E> {
         Ok(())
     }
 
-    /// Records a read at `seq` of `key`, which is locked.
+    /// Records that the locked `key` was read at `seq`.
     pub(in crate::lsm) fn note_read(&mut self, keyspace: u32, key: &[u8], seq: SeqNum) {
         let lock_key = LockKey { keyspace, key: key.to_vec() };
         let Some((key, held)) = self.held.get_key_value(&lock_key) else { return };
@@ -103,19 +103,18 @@ impl<E: Env> HeldLocks<E> {
         self.held.get(&lock_key).is_some_and(|held| held.read.is_some())
     }
 
-    /// Returns the keys that were read under their locks, with keyspace and sequence number.
+    /// Returns the keyspace, key and sequence number for each locked read.
     pub(in crate::lsm) fn reads(&self) -> impl Iterator<Item = (&Arc<Tree<E>>, &[u8], SeqNum)> {
         let read = self.held.iter().filter_map(|(key, held)| held.read.map(|seq| (key, seq)));
         read.filter_map(|(key, seq)| self.trees.get(&key.keyspace).map(|tree| (tree, key.key.as_slice(), seq)))
     }
 
-    /// Returns the number of changes so far.
+    /// Returns the length of the undo log.
     pub(in crate::lsm) fn len(&self) -> usize {
         self.undo_log.len()
     }
 
-    /// Undoes all but the first `len` changes. Releases locks taken since then, and downgrades locks that were shared
-    /// before.
+    /// Rolls the undo log back to `len`, releasing locks acquired since then and reverting upgrades.
     pub(in crate::lsm) fn truncate(&mut self, len: usize) {
         while self.undo_log.len() > len {
             let Some(UndoRecord { key, before }) = self.undo_log.pop() else { return };
@@ -138,7 +137,7 @@ impl<E: Env> HeldLocks<E> {
         }
     }
 
-    /// Returns the approximate memory of the locks.
+    /// Returns the approximate memory used by the locks.
     pub(in crate::lsm) fn bytes(&self) -> usize {
         self.bytes
     }

@@ -1,4 +1,4 @@
-//! [`LockTable`]: the key locks of an engine's pessimistic transactions.
+//! [`LockTable`]: key locks for pessimistic transactions.
 //!
 //! Transactions call it on their own threads, and wait here. The table identifies transactions by number and keys by
 //! name. A key need not exist to be locked.
@@ -24,7 +24,7 @@ use std::time::Duration;
 
 const STRIPES: u64 = 32;
 
-/// The mode of a lock.
+/// A lock mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::lsm) enum Mode {
     Shared,
@@ -37,7 +37,7 @@ impl Mode {
     }
 }
 
-/// A key of a keyspace.
+/// A key qualified by its keyspace.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::lsm) struct LockKey {
     pub(in crate::lsm) keyspace: u32,
@@ -74,7 +74,7 @@ impl<E: Env> Lock<E> {
         }
     }
 
-    /// Grants the lock to the waiters at the head of the queue, as long as it is free for them.
+    /// Grants the lock to waiters in queue order, stopping at the first that conflicts with a holder.
     fn grant_to_waiters(&mut self) {
         while let Some(first) = self.queue.front()
             && self.is_free(first.transaction, first.mode)
@@ -99,14 +99,14 @@ impl<E: Env> Lock<E> {
     }
 }
 
-/// The locks whose keys have the same hash, modulo the number of stripes.
+/// One hash partition of the lock table.
 type Stripe<E> = BTreeMap<Arc<LockKey>, Lock<E>>;
 
-/// The locks of an engine.
+/// An engine's key locks.
 pub(in crate::lsm) struct LockTable<E: Env> {
     pub(in crate::lsm) env: E,
     stripes: Vec<Mutex<E, Stripe<E>>>,
-    /// The lock that each transaction waits for, or waited for last.
+    /// The wait-for graph, which maps each transaction to the lock that it most recently waited for.
     waiting: Mutex<E, BTreeMap<u64, Arc<LockKey>>>,
     next_transaction: AtomicU64,
 }
@@ -131,11 +131,10 @@ impl<E: Env> LockTable<E> {
         self.stripes[(hash % STRIPES) as usize].lock()
     }
 
-    /// Locks `key` of `tree` for `txn`, which holds it in shared mode or not at all. Returns true if the transaction
-    /// had to wait.
+    /// Locks `key` for `txn`, upgrading its shared lock if it has one. Returns true if the transaction had to wait.
     ///
     /// # Errors
-    /// `Deadlock`, or `TimedOut` if the lock is not free within `timeout`. The locks of `txn` are unchanged.
+    /// Returns `Deadlock`, or `TimedOut` if the lock is not granted within `timeout`. Existing locks are unaffected.
     pub(in crate::lsm) fn lock(
         &self,
         txn: u64,
@@ -212,7 +211,7 @@ impl<E: Env> LockTable<E> {
         free
     }
 
-    /// Returns true if `txn` is part of a cycle of waiting transactions. The graph is locked and contains `txn`.
+    /// Returns true if `txn`, which must already be in the wait-for graph, is part of a cycle.
     fn would_deadlock(&self, waiting: &BTreeMap<u64, Arc<LockKey>>, txn: u64) -> bool {
         planted!(self.env, "txn_deadlock_unseen" => return false);
         let mut seen = BTreeSet::new();
@@ -251,12 +250,12 @@ impl<E: Env> LockTable<E> {
         }
     }
 
-    /// Removes a finished transaction that has waited for a lock.
+    /// Removes a finished transaction from the wait-for graph.
     pub(in crate::lsm) fn forget(&self, txn: u64) {
         self.waiting.lock().remove(&txn);
     }
 
-    /// Returns the number of locked keys, and of transactions that are known to have waited.
+    /// Returns the number of locked keys and the size of the wait-for graph.
     #[cfg(test)]
     pub(in crate::lsm) fn len(&self) -> (usize, usize) {
         (self.stripes.iter().map(|stripe| stripe.lock().len()).sum(), self.waiting.lock().len())
@@ -277,14 +276,14 @@ fn holds<E: Env>(stripe: &Stripe<E>, txn: u64, key: &LockKey, mode: Mode) -> boo
     stripe.get(key).and_then(|lock| lock.held_by(txn)).is_some_and(|held| held >= mode)
 }
 
-/// Removes `txn` from the queue. Returns false if it has got the lock meanwhile.
+/// Removes `txn` from the wait queue. Returns false if it has been granted the lock in the meantime.
 fn cancel_wait<E: Env>(stripe: &mut Stripe<E>, txn: u64, key: &LockKey, mode: Mode) -> bool {
     if holds(stripe, txn, key, mode) {
         return false;
     }
     if let Some(lock) = stripe.get_mut(key) {
         lock.queue.retain(|waiter| waiter.transaction != txn);
-        // The lock may be free for waiters behind this one.
+        // Removing this waiter may unblock the ones behind it.
         lock.grant_to_waiters();
     }
     true

@@ -20,7 +20,7 @@ use crate::lsm::versions::tree::Tree;
 /// Maximum number of key bytes shown in an error message.
 const SHOWN_BYTES_MAX: usize = 40;
 
-/// Formats `key` of `tree` for an error message, and truncates a long key.
+/// Formats a key and its keyspace for an error message, truncating long keys.
 fn describe_key<E: Env>(key: &[u8], tree: &Tree<E>) -> String {
     let head = key[..key.len().min(SHOWN_BYTES_MAX)].escape_ascii();
     let suffix = if key.len() > SHOWN_BYTES_MAX { format!("... ({} bytes)", key.len()) } else { String::new() };

@@ -18,11 +18,11 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// Approximate memory of a range besides its keys.
+/// Approximate memory overhead per range, excluding its keys.
 const RANGE_BYTES: usize = 64;
 
 impl Edge<'_> {
-    /// Returns true if there is no key between this end and a range that begins with `low`.
+    /// Returns true if a range ending here overlaps or adjoins one that starts at `low`.
     fn touches(self, low: &[u8]) -> bool {
         match self {
             Edge::Below(end) => low <= end,
@@ -32,10 +32,10 @@ impl Edge<'_> {
     }
 }
 
-/// The stored end of a range.
+/// An owned upper bound.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum UpperBound {
-    /// The range contains only the key that it begins with.
+    /// The range contains only its start key.
     Point,
     Below(Vec<u8>),
     Through(Vec<u8>),
@@ -80,7 +80,7 @@ impl UpperBound {
     }
 }
 
-/// Ranges of one keyspace, by their first key.
+/// Disjoint key ranges, indexed by start key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::lsm) struct Ranges {
     ranges: BTreeMap<Vec<u8>, UpperBound>,
@@ -176,7 +176,7 @@ impl Ranges {
         self.before(key).is_some_and(|(low, upper)| upper.edge(low).holds(key))
     }
 
-    /// Returns the first key from `low` to `edge` that lies in one of the ranges.
+    /// Returns the first key from `low` to `edge` that is in the set.
     fn first_between<'a>(&'a self, low: &'a [u8], edge: Edge<'_>) -> Option<&'a [u8]> {
         if self.contains(low) {
             return Some(low);
@@ -185,7 +185,7 @@ impl Ranges {
         next.map(|(next, _)| next.as_slice()).filter(|next| edge.holds(next))
     }
 
-    /// As [`iter`](Self::iter), for the ranges that may meet the one from `low` to `edge`.
+    /// Like [`iter`](Self::iter), but only yields ranges that may overlap the range from `low` to `edge`.
     pub(in crate::lsm) fn meeting<'a>(
         &'a self,
         low: &'a [u8],
@@ -196,17 +196,17 @@ impl Ranges {
         ranges.take_while(move |(low, _)| edge.holds(low)).map(|(low, upper)| (low.as_slice(), upper.edge(low)))
     }
 
-    /// Returns each range with its first key and its end, in order.
+    /// Iterates over the ranges in order, as `(start, end)`.
     pub(in crate::lsm) fn iter(&self) -> impl Iterator<Item = (&[u8], Edge<'_>)> {
         self.ranges.iter().map(|(low, upper)| (low.as_slice(), upper.edge(low)))
     }
 }
 
-/// All reads of a transaction.
+/// Everything that a transaction has read.
 pub(in crate::lsm) struct ReadSet<E: Env> {
     pub(in crate::lsm) trees: BTreeMap<u32, (Arc<Tree<E>>, Ranges)>,
     bytes: usize,
-    /// Memory of the transaction's writes and locks.
+    /// Memory used by the transaction's writes and locks.
     pub(in crate::lsm) beside: usize,
     /// Memory limit for reads, writes and locks together.
     bytes_max: usize,
@@ -217,16 +217,16 @@ impl<E: Env> ReadSet<E> {
         ReadSet { trees: BTreeMap::new(), bytes: 0, beside: 0, bytes_max }
     }
 
-    /// Adds the range from `low` to `edge` of `tree`.
+    /// Records a read from `low` to `edge` in `tree`.
     ///
     /// # Errors
-    /// The transaction has reached its limit.
+    /// Fails if the transaction now exceeds its memory limit.
     pub(in crate::lsm) fn cover(&mut self, tree: &Arc<Tree<E>>, low: &[u8], edge: Edge<'_>) -> Result<()> {
         self.add(tree, low, edge);
         self.check(0)
     }
 
-    /// Adds `key` of `tree`, ignoring the memory limit.
+    /// Records a point read, without checking the memory limit.
     pub(in crate::lsm) fn note(&mut self, tree: &Arc<Tree<E>>, key: &[u8]) {
         self.add(tree, key, Edge::Through(key));
     }
@@ -256,7 +256,7 @@ impl<E: Env> ReadSet<E> {
     }
 }
 
-/// Records the keys and gaps that an iterator over one keyspace passes.
+/// Adds the key ranges that an iterator scans to a read set.
 pub(in crate::lsm) struct Recorded<E: Env> {
     pub(in crate::lsm) reads: Arc<Mutex<E, ReadSet<E>>>,
     pub(in crate::lsm) tree: Arc<Tree<E>>,

@@ -12,9 +12,9 @@ use crate::lsm::data::batch::format::Operation;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Approximate memory limit for the keys. Beyond it the oldest are removed. A simulated world may set another limit.
+/// Approximate memory limit, above which the oldest operations are evicted. The simulator may override it.
 pub(in crate::lsm) const RECENT_BYTES_MAX: u64 = 256 << 10;
-/// Approximate memory of an operation besides its key.
+/// Approximate memory overhead per operation, excluding its key.
 const OPERATION_BYTES: usize = 64;
 
 /// A committed operation.
@@ -22,7 +22,7 @@ struct CommittedWrite {
     seq: SeqNum,
     keyspace: u32,
     key: Vec<u8>,
-    /// The end of a range delete.
+    /// The end key, if this is a range delete.
     end: Option<Vec<u8>>,
 }
 
@@ -52,7 +52,7 @@ impl<'a> WrittenKeys<'a> {
     }
 }
 
-/// The newest operations.
+/// A bounded history of recently committed operations.
 pub(in crate::lsm) struct RecentCommits {
     /// All operations after this sequence number are present.
     after: SeqNum,
@@ -67,7 +67,7 @@ impl RecentCommits {
         RecentCommits { after: last, operations: VecDeque::new(), bytes: 0, bytes_max: bytes_max as usize }
     }
 
-    /// Removes all operations up to `last`, the newest one.
+    /// Clears the history. `last` must be the latest sequence number.
     #[inline]
     pub(in crate::lsm) fn forget(&mut self, last: SeqNum) {
         self.after = last;
@@ -77,7 +77,7 @@ impl RecentCommits {
         }
     }
 
-    /// Adds the operations that follow `before`, which is the newest operation so far.
+    /// Appends `operations`, numbered from `before + 1`. There must be no gap in the history.
     pub(in crate::lsm) fn note<'a>(&mut self, before: SeqNum, operations: impl Iterator<Item = Operation<'a>>) {
         let newest = self.operations.back().map_or(self.after, |newest| newest.seq);
         assert_eq!(newest, before, "operations are recorded in order and without gaps");
@@ -96,7 +96,7 @@ impl RecentCommits {
         }
     }
 
-    /// Returns the keys written by all operations after `seq`; `None` if some of these operations are missing.
+    /// Returns the keys written after `seq`, or `None` if the history does not go back that far.
     pub(in crate::lsm) fn since(&self, seq: SeqNum) -> Option<impl Iterator<Item = WrittenKeys<'_>>> {
         if seq < self.after {
             return None;
@@ -106,7 +106,7 @@ impl RecentCommits {
     }
 }
 
-/// A guard that a transaction holds from before its first check until its commit is visible or refused.
+/// Counts a transaction as validating, from before its first check until its commit becomes visible or fails.
 pub(in crate::lsm) struct Checking<'a>(&'a AtomicU64);
 
 impl<'a> Checking<'a> {

@@ -40,19 +40,19 @@ use crate::planted;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The reads on which a commit depends.
+/// A commit precondition: nothing that the transaction read may have changed.
 pub(in crate::lsm) struct Validation<E: Env> {
     reads: ReadSet<E>,
-    /// The sequence number up to which none of the reads has changed.
+    /// The reads are known to be unchanged up to this sequence number.
     since: SeqNum,
 }
 
 impl<E: Env> Validation<E> {
-    /// Creates the check of `reads`, taken at `since`, and of the reads under locks. Runs it against all visible
-    /// commits.
+    /// Runs the first validation pass, which checks `reads` (taken at `since`) and all locked reads against every
+    /// visible commit.
     ///
     /// # Errors
-    /// [`Conflict`](crate::ErrorKind::Conflict), or the error of a table that could not be read.
+    /// Returns [`Conflict`](crate::ErrorKind::Conflict), or any error from reading a table.
     pub(in crate::lsm) fn new(
         core: &Core<E>,
         reads: ReadSet<E>,
@@ -77,12 +77,12 @@ impl<E: Env> Validation<E> {
         Ok(check)
     }
 
-    /// Returns the sequence number up to which none of the reads has changed.
+    /// Returns the sequence number up to which the reads are known to be unchanged.
     pub(in crate::lsm) fn since(&self) -> SeqNum {
         self.since
     }
 
-    /// Fails if a read has changed since the last check. The leader calls this, so the result is final.
+    /// Runs the second validation pass. Only the leader calls this, so the result is final.
     pub(in crate::lsm) fn revalidate(&self, core: &Core<E>, recent: &RecentCommits) -> Result<()> {
         core.pipeline.drain(&core.env);
         self.check_not_dropped()?;
@@ -191,8 +191,8 @@ impl<E: Env> ChangeScan<'_, E> {
         Ok(())
     }
 
-    /// Returns the sequence number of the newest entry of `key`, or of a range tombstone over it. Searches only sources
-    /// that may hold data newer than `since`. Returns 0 if they have neither.
+    /// Returns the sequence number at which `key` was last written or range-deleted. Only searches sources that may be
+    /// newer than `since`, and returns 0 if they have nothing.
     fn newest(&self, key: &[u8]) -> Result<SeqNum> {
         let covered_at = SeqNum::MAX;
         planted!(self.core.env, "txn_range_deletes_unchecked" => let covered_at = SeqNum(0));

@@ -1,4 +1,4 @@
-//! [`Statistics`] as text: the table of `Display` and the summary of `Debug`.
+//! Formats [`Statistics`] as a full table for `Display` and as a summary for `Debug`.
 
 use super::{KeyStatistics, Statistics};
 use std::fmt;
@@ -7,7 +7,7 @@ use std::fmt;
 const MIB: f64 = 1048576.0;
 
 impl Statistics {
-    /// Prints the distribution of the bytes, if there is more than the engine's directory and tables.
+    /// Prints cold storage, encryption key and blob file usage, for whichever of these are in use.
     fn print_files(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.cold_bytes() > 0 {
             let cold = self.cold_bytes() as f64 / MIB;
@@ -30,7 +30,7 @@ impl Statistics {
         Ok(())
     }
 
-    /// Prints the stored data.
+    /// Prints level, file and memtable sizes.
     fn print_data(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "level  files        MiB      entries   tombstones  rewrites     in MiB  written MiB  times")?;
         for (number, level) in self.levels.iter().enumerate() {
@@ -85,7 +85,7 @@ impl Statistics {
         )
     }
 
-    /// Prints the cost of reads, and memory.
+    /// Prints read statistics and memory usage.
     fn print_reads(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
@@ -145,7 +145,7 @@ impl fmt::Display for Statistics {
     }
 }
 
-/// A summary that fits a screen, also as `{:#?}`. All numbers are in the fields.
+/// Prints a summary that fits on one screen even with `{:#?}`. Use the fields for the full details.
 impl fmt::Debug for Statistics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Statistics")

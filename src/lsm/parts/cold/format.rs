@@ -29,12 +29,12 @@ pub struct Mark {
     pub pair: u64,
     /// Number of cold levels, counted from the last one up.
     pub levels: usize,
-    /// The other directory. If its path is not UTF-8, the stored text serves only human readers.
+    /// The other directory's path. A non-UTF-8 path is stored lossily, and is then only informational.
     pub other: PathBuf,
 }
 
 impl Mark {
-    /// Returns the content of the file.
+    /// Encodes the file contents.
     pub fn encode(&self) -> String {
         let Mark { pair, levels, other } = self;
         let rest = format!("{pair:016x} {levels} {}", Path::display(other));

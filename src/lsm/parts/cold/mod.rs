@@ -166,20 +166,21 @@ pub(in crate::lsm) fn remove_explanation<E: Env>(env: &E, dir: &Path) -> Result<
     removed.map_err(|error| Error::io("remove", &path, error))
 }
 
-/// An engine's directory and its cold directory, which is verified and locked.
+/// A verified pairing of a main directory with its locked cold directory.
 pub(in crate::lsm) struct Pair<E: Env> {
-    /// The correct contents of each `COLD` file that is missing or differs.
+    /// The `COLD` files to write because they are missing or out of date.
     marks: Vec<(PathBuf, Mark)>,
     pub(in crate::lsm) lock: <E::Disk as Disk>::DirLock,
 }
 
 impl<E: Env> Pair<E> {
-    /// Locks the cold directory from the options for the engine in `dir`, whose MANIFEST names `cold_tables` cold
-    /// tables.
+    /// Locks the cold directory and verifies that it belongs to the engine in `dir`. `cold_tables` is the number of
+    /// cold tables in the MANIFEST.
     ///
     /// # Errors
-    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if a required cold directory is missing, or belongs to
-    /// another engine: nothing has changed. [`Locked`](crate::ErrorKind::Locked), or an I/O error.
+    /// Returns [`InvalidArgument`](crate::ErrorKind::InvalidArgument), without changing anything, if a required cold
+    /// directory is missing or belongs to another engine. May also return [`Locked`](crate::ErrorKind::Locked) or an
+    /// I/O error.
     pub(in crate::lsm) fn lock(
         env: &E,
         dir: &Path,
@@ -218,7 +219,7 @@ impl<E: Env> Pair<E> {
         Ok(Some(Pair { marks: outdated.map(|(at, mark, _)| (at.to_path_buf(), mark)).collect(), lock }))
     }
 
-    /// Writes both `COLD` files, durably. Must be called before a table is written to the cold directory.
+    /// Writes and syncs any outdated `COLD` files. Must be called before a table is written to the cold directory.
     pub(in crate::lsm) fn settle(&self, env: &E) -> Result<()> {
         for (dir, mark) in &self.marks {
             let path = dir.join(COLD);
@@ -229,7 +230,7 @@ impl<E: Env> Pair<E> {
     }
 }
 
-/// Returns the cold storage with which the engine in `dir` was last opened.
+/// Returns the cold storage options that the engine in `dir` was last opened with.
 pub(in crate::lsm) fn last_used<E: Env>(env: &E, dir: &Path) -> Result<Option<ColdStorage>> {
     match MarkerFile::read(env, dir)? {
         MarkerFile::Missing => Ok(None),
@@ -244,7 +245,7 @@ pub(in crate::lsm) fn last_used<E: Env>(env: &E, dir: &Path) -> Result<Option<Co
     }
 }
 
-/// Returns the cold storage of the engine in `dir`: the given one, or else the one with which it was last opened.
+/// Returns `given`, or else the cold storage options that the engine in `dir` was last opened with.
 pub(in crate::lsm) fn known<E: Env>(env: &E, dir: &Path, given: Option<&ColdStorage>) -> Result<Option<ColdStorage>> {
     let Some(cold) = given.cloned().map_or_else(|| last_used(env, dir), |given| Ok(Some(given)))? else {
         return Ok(None);
@@ -257,8 +258,7 @@ pub(in crate::lsm) fn known<E: Env>(env: &E, dir: &Path, given: Option<&ColdStor
     }
 }
 
-/// Returns the cold directory of the engine in `dir` for a read-only user. The MANIFEST names `cold_tables` tables in
-/// it.
+/// Locates the cold directory for read-only access. `cold_tables` is the number of cold tables in the MANIFEST.
 pub(in crate::lsm) fn find<E: Env>(
     env: &E,
     dir: &Path,
@@ -342,7 +342,7 @@ fn check_ownership<E: Env>(
     }
 }
 
-/// Returns true if the directory that `mark` names still holds an engine other than the one being opened. The two can
+/// Returns true if `mark` points to a directory that still holds an engine other than the one being opened. The two can
 /// be told apart because the caller already holds its own directory lock.
 fn has_original<E: Env>(env: &E, mark: &Mark) -> bool {
     let existing = MarkerFile::read(env, &mark.other).ok().and_then(MarkerFile::mark);
@@ -350,7 +350,7 @@ fn has_original<E: Env>(env: &E, mark: &Mark) -> bool {
     is_paired && read_file(env.disk(), &mark.other.join(CURRENT)).is_ok() && env.disk().lock_dir(&mark.other).is_ok()
 }
 
-/// Returns the error for a directory `cold` that belongs to another engine.
+/// Returns the error for a cold directory that belongs to another engine.
 fn wrong_owner_error(cold: &Path, cold_marker: &Mark) -> Error {
     let cold = cold.display();
     let other = cold_marker.other.display();
@@ -360,7 +360,7 @@ fn wrong_owner_error(cold: &Path, cold_marker: &Mark) -> Error {
     ))
 }
 
-/// Returns the error for `cold_tables` tables in a cold directory that is not `given`.
+/// Returns the error for cold tables whose directory was not configured or is not at the `given` path.
 fn missing_dir_error<E: Env>(env: &E, dir: &Path, given: Option<&Path>, cold_tables: usize) -> Error {
     let main_marker = MarkerFile::read(env, dir).ok().and_then(MarkerFile::mark);
     let dir = dir.display();

@@ -29,7 +29,7 @@ pub struct KeyHeader {
 }
 
 impl KeyHeader {
-    /// Returns the bytes of the header in file `file_no`.
+    /// Encodes the header for file `file_no`.
     pub fn encode(&self, file_no: u64) -> [u8; KEY_HEADER_BYTES] {
         let mut out = Vec::with_capacity(KEY_HEADER_BYTES);
         put_u32(&mut out, self.key_id);
@@ -43,7 +43,7 @@ impl KeyHeader {
     /// Decodes the header of file `file_no`.
     ///
     /// # Errors
-    /// The check that failed.
+    /// Returns a description of the check that failed.
     pub fn decode(bytes: &[u8], file_no: u64) -> Result<KeyHeader, &'static str> {
         let bytes: &[u8; KEY_HEADER_BYTES] = bytes.try_into().map_err(|_| "the file ends within its key header")?;
         if get_u32(bytes, CRC_OFFSET) != Some(crc32(&[file_no], &[&bytes[..CRC_OFFSET]])) {
@@ -56,7 +56,7 @@ impl KeyHeader {
         Ok(KeyHeader { key_id, check: *check, salt: *salt })
     }
 
-    /// As [`decode`](Self::decode), but also corrects a single changed byte.
+    /// Like [`decode`](Self::decode), but can correct a single corrupt byte.
     ///
     /// # Errors
     /// More than one byte is wrong.

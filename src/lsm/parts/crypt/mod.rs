@@ -4,8 +4,8 @@
 //! write-ahead log encrypts its own frames (`log::crypt`) with the same key ring.
 //!
 //! To add a file type, add a [`FileKind`] variant, call [`FileKey::create`] when creating the file and
-//! [`FileKey::open`] before reading it, and store the [`KeyHeader`] in plaintext. Encrypt each chunk (`chunk` below) by
-//! passing it and its offset to [`FileKey::seal`].
+//! [`FileKey::open`] before reading it, and store the [`KeyHeader`] in plaintext. Encrypt each chunk by passing it and
+//! its offset to [`FileKey::seal`].
 //!
 //! ```text
 //! key | check = HKDF-SHA256(ikm = master key, salt = 16 random bytes, info = kind of file | file number)
@@ -51,12 +51,12 @@ use std::path::Path;
 /// Size of the authentication tag that follows each encrypted chunk.
 pub const TAG_BYTES: usize = 16;
 
-/// Kinds of files, which never share a key. Append-only, because the names are part of the key derivation.
+/// The type of an encrypted file. It is an input to key derivation, so existing variants must never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FileKind {
     /// A table.
     Table,
-    /// A MANIFEST, in an engine's directory or in the manifest of a backup.
+    /// A MANIFEST, either in a database directory or embedded in a backup manifest.
     Manifest,
     /// A backup log.
     BackupLog,
@@ -106,7 +106,7 @@ impl FileKey {
         Some(FileKey { key, header })
     }
 
-    /// Returns the key of file `file_no` at `path`, which holds `header`.
+    /// Derives the key for an existing file from its `header`.
     ///
     /// # Errors
     /// [`Key`](crate::ErrorKind::Key), naming the file and key ID, if that key is missing from `keys` or does not

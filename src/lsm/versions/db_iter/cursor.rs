@@ -26,7 +26,7 @@ use crate::lsm::parts::value::Value;
 use crate::lsm::versions::skip_ranges::{KeySpan, TombstoneRun};
 use std::cell::OnceCell;
 
-/// Number of versions of one key that are skipped one by one before a seek.
+/// Number of versions to step over before seeking past the key instead.
 pub(super) const SKIPS_MAX: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ enum Direction {
     Merged,
 }
 
-/// A run of versions that are too new for the reader.
+/// Tracks consecutive versions that are too new for the reader.
 #[derive(Default)]
 struct NewerVersions {
     count: usize,
@@ -47,7 +47,8 @@ struct NewerVersions {
 }
 
 impl NewerVersions {
-    /// Counts a version of `key`. Returns true if the run contains many versions of it. `self.key` then holds the key.
+    /// Counts one more version. Returns true if the cursor should seek instead of stepping, in which case `self.key` is
+    /// a copy of `key`.
     fn has_many_versions(&mut self, key: &[u8]) -> bool {
         self.count += 1;
         if self.count == SKIPS_MAX {
@@ -62,12 +63,12 @@ impl NewerVersions {
     }
 }
 
-/// The base under a key's merge operands, as found by backward iteration.
+/// What backward iteration found underneath a key's merge operands.
 #[derive(Default)]
 struct MergeBase {
     /// True if there is a value to merge onto.
     exists: bool,
-    /// The expiry time of the previous version, if it has expired. Operands from before that time have expired too.
+    /// When the base value expired, if it has. Operands written before that time expired with it.
     expired: Option<u64>,
 }
 
@@ -78,19 +79,19 @@ pub struct Cursor {
     bounds: Bounds,
     direction: Direction,
     valid: bool,
-    /// In forward direction a scratch buffer: the key whose other versions are skipped. Otherwise the current key.
+    /// The current key or, in [`Direction::Forward`], the key whose remaining versions are being skipped.
     key: Vec<u8>,
-    /// The current value or the reference to it. Unused in forward direction.
+    /// The current value or blob reference. Unused in [`Direction::Forward`].
     value: Value,
-    /// True if the current entry has a reference instead of its value.
+    /// Whether the current entry holds a blob reference instead of an inline value.
     is_ref: bool,
-    /// The separated value, once it has been read.
+    /// The blob value, once it has been loaded.
     loaded: OnceCell<Value>,
-    /// Scratch buffer for the operands of a merge.
+    /// Scratch buffer for merge operands.
     operands: Vec<Operand>,
-    /// The expiry time of the value that the last merge made in forward direction.
+    /// When the value produced by the last forward merge expires.
     merged_expiry: Option<u64>,
-    /// The key at which the current movement began, if movements are recorded.
+    /// The key where the current move started. Only set if there is a read observer.
     origin: Vec<u8>,
     tombstone_run: TombstoneRun,
     failed: Option<Error>,
@@ -126,7 +127,7 @@ impl Cursor {
         }
     }
 
-    /// Stops computing merged values, for a caller that reads only keys from now on.
+    /// Stops computing merged values. The caller must only read keys from now on.
     pub(super) fn skip_values(&mut self) {
         self.view.keys_only = true;
     }
@@ -164,7 +165,7 @@ impl Cursor {
         }
     }
 
-    /// Returns the stored value of the current entry, which may be a reference.
+    /// Returns the current value as stored, without resolving blob references.
     #[inline]
     fn stored_value(&self) -> &[u8] {
         match self.direction {
@@ -182,10 +183,10 @@ impl Cursor {
         Ok(self.loaded.get_or_init(|| value))
     }
 
-    /// Returns the current value as an owned one, which may outlive the cursor.
+    /// Returns the current value as an owned [`Value`] that can outlive the cursor.
     ///
     /// # Errors
-    /// As [`value`](Self::value).
+    /// Same as [`value`](Self::value).
     ///
     /// # Panics
     /// If the cursor is not valid.
@@ -209,11 +210,11 @@ impl Cursor {
     /// Moves to the last entry.
     ///
     /// # Errors
-    /// As [`seek_to_first`](Cursor::seek_to_first).
+    /// Same as [`seek_to_first`](Cursor::seek_to_first).
     pub fn seek_to_last(&mut self) -> Result<()> {
         self.try_move(|cursor| {
             match cursor.bounds.high.take() {
-                // Every version of `high` sorts after its seek tag with the largest sequence number.
+                // `high` is exclusive, so start before all of its versions.
                 Some(high) => {
                     let result = cursor.seek_before(&high);
                     cursor.bounds.high = Some(high);
@@ -229,7 +230,7 @@ impl Cursor {
     /// Moves to the first entry at or after `key`.
     ///
     /// # Errors
-    /// As [`seek_to_first`](Cursor::seek_to_first).
+    /// Same as [`seek_to_first`](Cursor::seek_to_first).
     pub fn seek(&mut self, key: &[u8]) -> Result<()> {
         self.try_move(|cursor| {
             let tag = cursor.view.newest();
@@ -247,13 +248,13 @@ impl Cursor {
     /// Moves to the last entry at or before `key`.
     ///
     /// # Errors
-    /// As [`seek_to_first`](Cursor::seek_to_first).
+    /// Same as [`seek_to_first`](Cursor::seek_to_first).
     pub fn seek_for_prev(&mut self, key: &[u8]) -> Result<()> {
         if !self.bounds.contains_below_high(key) {
             return self.seek_to_last();
         }
         self.try_move(|cursor| {
-            // The oldest possible version of `key` sorts last among its versions.
+            // Versions sort newest first, so seek to the oldest possible version to include them all.
             cursor.iter.seek_for_prev(key, Tag::new(SeqNum(0), ValueKind::Delete))?;
             cursor.find_backward()?;
             cursor.record_backward(Edge::Through(key))
@@ -263,7 +264,7 @@ impl Cursor {
     /// Moves to the next entry.
     ///
     /// # Errors
-    /// As [`seek_to_first`](Cursor::seek_to_first).
+    /// Same as [`seek_to_first`](Cursor::seek_to_first).
     #[expect(clippy::should_implement_trait, reason = "a cursor lends its entry, which Iterator cannot")]
     pub fn next(&mut self) -> Result<()> {
         if !self.valid {
@@ -282,12 +283,11 @@ impl Cursor {
                 }
                 cursor.iter.next()?;
             } else if cursor.direction == Direction::Merged {
-                // The next movement skips the remaining versions of the key, so the internal cursor need not move here.
+                // Nothing to do, because `find_forward` skips the key's remaining versions.
             } else if cursor.iter.valid() && cursor.iter.key() >= cursor.bounds.low.as_slice() {
                 cursor.iter.next()?;
             } else {
-                // No entry within the bounds precedes the current one. Entries outside the bounds may be omitted, so
-                // seek.
+                // The internal cursor has left the bounds, where sources may skip entries, so seek back in.
                 let tag = cursor.view.newest();
                 cursor.iter.seek(&cursor.bounds.low, tag)?;
             }
@@ -299,7 +299,7 @@ impl Cursor {
     /// Moves to the previous entry.
     ///
     /// # Errors
-    /// As [`seek_to_first`](Cursor::seek_to_first).
+    /// Same as [`seek_to_first`](Cursor::seek_to_first).
     pub fn prev(&mut self) -> Result<()> {
         if !self.valid {
             return self.failed.clone().map_or(Ok(()), Err);
@@ -311,7 +311,7 @@ impl Cursor {
                 cursor.key.extend_from_slice(cursor.iter.key());
                 cursor.iter.prev()?;
                 if cursor.iter.valid() && cursor.iter.key() == cursor.key.as_slice() {
-                    // The reader does not see these newer versions. There may be many, so seek.
+                    // These versions are too new for the reader. Seek past them, since there may be many.
                     cursor.seek_before_key()?;
                 }
             } else if cursor.direction == Direction::Merged {
@@ -322,7 +322,7 @@ impl Cursor {
         })
     }
 
-    /// Saves the current key if movements are recorded.
+    /// Saves the current key as the start of the next move, if there is a read observer.
     fn save_origin(&mut self) {
         if self.view.recorder.is_none() {
             return;
@@ -333,19 +333,19 @@ impl Cursor {
         self.origin = origin;
     }
 
-    /// Records a movement from `from` to the current entry, or to the end.
+    /// Tells the read observer that everything from `from` to the current entry or the upper bound was read.
     fn record_forward(&self, from: &[u8]) -> Result<()> {
         let Some(recorder) = &self.view.recorder else { return Ok(()) };
         recorder.passed(from, if self.valid { Edge::Through(self.key()) } else { self.bounds.edge() })
     }
 
-    /// Records a movement back from `from` to the current entry, or to the beginning.
+    /// Tells the read observer that everything from `from` back to the current entry or the lower bound was read.
     fn record_backward(&self, from: Edge<'_>) -> Result<()> {
         let Some(recorder) = &self.view.recorder else { return Ok(()) };
         recorder.passed(if self.valid { self.key() } else { &self.bounds.low }, from)
     }
 
-    /// Runs one movement. After an error the cursor stays invalid.
+    /// Moves the cursor by calling `movement`. An error invalidates the cursor permanently.
     fn try_move(&mut self, movement: impl FnOnce(&mut Cursor) -> Result<()>) -> Result<()> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
@@ -379,8 +379,8 @@ impl Cursor {
         result
     }
 
-    /// Returns the recorded dead range that contains `self.key`, in which this reader sees no entry. Called after
-    /// several dead keys in a row.
+    /// Looks for a skip range containing `self.key`, and adds it to the current tombstone run. Called after several
+    /// consecutive dead keys.
     #[cold]
     fn enter_skip_range(&mut self, is_forward: bool) -> Option<KeySpan> {
         let span = self.skip_range_around(&self.key)?;
@@ -388,15 +388,16 @@ impl Cursor {
         Some(span)
     }
 
-    /// Returns the recorded dead range that contains `key`, in which this reader sees no entry.
+    /// Returns the skip range containing `key`, if one is valid for this reader.
     fn skip_range_around(&self, key: &[u8]) -> Option<KeySpan> {
         let notes = self.view.notes.as_ref()?;
         notes.stretches.around(key, ReadPoint { seq: self.view.seq, time: self.view.time }, notes.sees)
     }
 
-    /// Jumps over a skip range at the start of the current run of dead keys and [finds](Self::find_forward) the next
-    /// entry. Needed with range tombstones, where the sources hide covered keys from this cursor. Returns false if it
-    /// did not move.
+    /// If the current tombstone run starts in a skip range, jumps over it and [finds](Self::find_forward) the next
+    /// entry. Returns false if the cursor did not move.
+    ///
+    /// The sources hide range-deleted keys from this cursor, so those keys never trigger the usual skip range lookup.
     #[inline]
     fn skip_covered(&mut self, skip: bool) -> Result<bool> {
         if !self.iter.is_covered() {
@@ -407,7 +408,7 @@ impl Cursor {
         self.tombstone_run.record_skip(&span, true);
 
         if span.1.is_empty() {
-            // Do not seek the sources past their bounds, where they only omit entries in one direction.
+            // Do not seek past the bounds, because out there the sources only skip entries in one direction.
             self.valid = false;
             self.end_forward_run();
         } else {
@@ -417,7 +418,7 @@ impl Cursor {
         Ok(true)
     }
 
-    /// Records `span`, in which this reader saw no entry, for later readers.
+    /// Records that `span` has no visible entries, so that later readers can skip it.
     #[cold]
     fn record_skip_range(&self, span: KeySpan) {
         if let Some(notes) = &self.view.notes {
@@ -425,14 +426,14 @@ impl Cursor {
         }
     }
 
-    /// Moves forward to the first visible entry. With `skip`, ignores versions of `self.key`.
+    /// Moves forward to the first visible entry, ignoring versions of `self.key` if `skip` is set.
     fn find_forward(&mut self, skip: bool) -> Result<()> {
         self.scan_forward(skip)?;
         self.end_forward_run();
         Ok(())
     }
 
-    /// Records the run of dead keys that a forward movement has passed, if it was long.
+    /// Ends the tombstone run after a forward move, and records it as a skip range if it was long enough.
     #[inline]
     fn end_forward_run(&mut self) {
         if self.iter.is_covered() {
@@ -508,8 +509,8 @@ impl Cursor {
         Ok(())
     }
 
-    /// Merges the versions of the current key, whose newest visible version is an operand. Returns false if all
-    /// operands have expired with the value below them. The iterator is then at that value.
+    /// Resolves a key whose newest visible version is a merge operand. Returns false, leaving the internal cursor on
+    /// the base value, if the base and all operands have expired.
     #[cold]
     fn merge_forward(&mut self) -> Result<bool> {
         self.key.clear();
@@ -520,7 +521,7 @@ impl Cursor {
         while self.iter.valid() && self.iter.key() == self.key.as_slice() {
             let tag = self.iter.tag();
             if !self.view.is_visible(tag) {
-                // This version lies between the transaction's own operand and the commits that it sees. Skip it.
+                // Skip versions committed after the transaction's snapshot, which sort below its own operand.
             } else if tag.kind().is_merge() {
                 self.operands.push(Operand::of(tag, self.iter.value_owned()));
             } else {
@@ -561,13 +562,12 @@ impl Cursor {
         }
     }
 
-    /// Returns the expiry time of the current value, which is the result of a merge. Returns `None` if operands outlive
-    /// the base.
+    /// Returns when the current merged value expires, or `None` if any operand outlives the base value.
     pub(in crate::lsm) fn merged_expiry(&self) -> Option<u64> {
         if self.valid { self.merged_expiry } else { None }
     }
 
-    /// Buffers key and value of the current entry, which may expire. Returns false if it has expired.
+    /// Buffers the current entry, which has a TTL. Returns false instead if it has expired.
     #[cold]
     fn buffer_if_unexpired(&mut self) -> bool {
         let Some(value) = self.live_value() else { return false };
@@ -580,7 +580,7 @@ impl Cursor {
         true
     }
 
-    /// Returns the value of the current entry, which is the base of a merge.
+    /// Loads the current entry's value for use as a merge base.
     fn base(&self) -> Result<Option<Value>> {
         match self.live_value() {
             Some(reference) if self.iter.tag().kind().is_ref() => self.load_base(&reference).map(Some),
@@ -588,7 +588,7 @@ impl Cursor {
         }
     }
 
-    /// Reads the base of a merge from its blob file, unless only keys are wanted.
+    /// Reads a merge base from its blob file. Key-only scans skip the read.
     fn load_base(&self, reference: &[u8]) -> Result<Value> {
         if self.view.keys_only {
             return Ok(Value::default());
@@ -596,7 +596,7 @@ impl Cursor {
         self.iter.load(&self.key, reference, self.view.fill_cache)
     }
 
-    /// Returns the value of the current entry, or the reference to it.
+    /// Returns the current entry's value or blob reference, or `None` if it has no live value.
     fn live_value(&self) -> Option<Value> {
         match self.iter.tag().kind() {
             ValueKind::Put | ValueKind::PutRef => Some(self.iter.value_owned()),
@@ -616,8 +616,9 @@ impl Cursor {
         Ok(())
     }
 
-    /// Buffers the value of `self.key`, which has many versions, and moves to the entry before that key. Returns
-    /// [`Put`](ValueKind::Put) if the key has a value, and [`Delete`](ValueKind::Delete) otherwise.
+    /// Seeks to the newest visible version of `self.key`, buffers its value, and moves to just before the key. Used for
+    /// keys with too many versions to step through. Returns [`Put`](ValueKind::Put) if the key has a value, and
+    /// [`Delete`](ValueKind::Delete) otherwise.
     #[cold]
     fn look_up_newest(&mut self) -> Result<ValueKind> {
         self.iter.seek(&self.key, self.view.newest())?;
@@ -657,7 +658,7 @@ impl Cursor {
     fn scan_backward(&mut self) -> Result<()> {
         self.direction = Direction::Backward;
         self.valid = false;
-        // The kind of the newest version so far, and the versions below the collected operands.
+        // What the key's versions resolve to so far: a put, a delete or a merge.
         let mut found = None;
         let mut merge_base = MergeBase::default();
         let mut versions = 0;
@@ -716,8 +717,8 @@ impl Cursor {
         Ok(())
     }
 
-    /// Adds the current visible version to the older ones of its key, whose combined kind is `found`. Returns the new
-    /// combined kind: a put, a delete or a merge.
+    /// Applies the current version on top of the key's older versions, which resolved to `found`. Returns what they
+    /// resolve to now: a put, a delete or a merge.
     fn add_version(&mut self, found: Option<ValueKind>, merge_base: &mut MergeBase) -> ValueKind {
         let tag = self.iter.tag();
         if tag.kind().is_merge() {
@@ -741,7 +742,7 @@ impl Cursor {
         kind
     }
 
-    /// Merges the collected operands, onto the buffered value if `has_base` is set.
+    /// Merges the collected operands, using the buffered value as the base if `has_base` is set.
     #[cold]
     fn merge_backward(&mut self, has_base: bool) -> Result<()> {
         let mut base = if has_base { Some(std::mem::take(&mut self.value)) } else { None };

@@ -24,7 +24,7 @@ impl DbIterator {
         KeyIterator(self)
     }
 
-    /// Stops computing values, for a caller that reads only keys from now on.
+    /// Stops computing values. The caller must only read keys from now on.
     pub(crate) fn skip_values(&mut self) {
         self.view.keys_only = true;
         for cursor in self.front.cursor.iter_mut().chain(&mut self.back.cursor) {

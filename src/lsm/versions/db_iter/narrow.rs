@@ -1,9 +1,9 @@
-//! Narrowing the range of an iterator, for pagination.
+//! Narrows an iterator's range for pagination.
 
 use super::{Bounds, DbIterator, End};
 use std::ops::Bound;
 
-/// The lower and upper bound of a key range.
+/// A key range with owned bounds.
 pub(crate) type OwnedRange = (Bound<Vec<u8>>, Bound<Vec<u8>>);
 
 impl Bounds {
@@ -11,7 +11,7 @@ impl Bounds {
         (Bound::Included(self.low), self.high.map_or(Bound::Unbounded, Bound::Excluded))
     }
 
-    /// Excludes the keys that are less than `key`, and `key` itself unless it is `inclusive`.
+    /// Raises the lower bound to `key`. Never widens the range.
     pub(crate) fn start_at(&mut self, key: &[u8], inclusive: bool) {
         let low = if inclusive { key.to_vec() } else { [key, b"\0"].concat() };
         if low > self.low {
@@ -19,7 +19,7 @@ impl Bounds {
         }
     }
 
-    /// Excludes the keys that are greater than `key`, and `key` itself unless it is `inclusive`.
+    /// Lowers the upper bound to `key`. Never widens the range.
     pub(crate) fn end_at(&mut self, key: &[u8], inclusive: bool) {
         let high = if inclusive { [key, b"\0"].concat() } else { key.to_vec() };
         if self.contains_below_high(&high) {
@@ -45,7 +45,8 @@ impl DbIterator {
         self
     }
 
-    /// Moves the progress of both ends into the bounds, because an open cursor has its own copy of them.
+    /// Closes both cursors and narrows the bounds to the entries not yet returned. This must precede a change to the
+    /// bounds, because each open cursor has its own copy of them.
     fn close_cursors(&mut self) {
         for at_front in [true, false] {
             let End { cursor, pending } = std::mem::take(self.end_mut(at_front));

@@ -10,11 +10,11 @@ use crate::lsm::data::table::TableIterator;
 use crate::lsm::parts::value::Value;
 use std::sync::Arc;
 
-/// Iterates over ascending, disjoint tables, with a cursor on one at a time.
+/// Iterates over a sorted run, keeping one table open at a time.
 pub(in crate::lsm) struct LevelIterator<E: Env> {
     tables: Sorted<E>,
     fill_cache: bool,
-    /// The cursor may omit entries outside of them.
+    /// Entries outside these limits may be skipped.
     limits: Option<Arc<Limits>>,
     index: usize,
     current: Option<TableIterator<E>>,
@@ -30,7 +30,7 @@ impl<E: Env> LevelIterator<E> {
         LevelIterator { limits: Some(limits), ..self }
     }
 
-    /// Opens a cursor on table `index` without a position, or none past either end.
+    /// Switches to the table at `index` without seeking in it. Returns `None` if the index is out of range.
     fn open_table(&mut self, index: usize) -> Option<&mut TableIterator<E>> {
         if self.current.is_none() || self.index != index {
             self.current = self.tables.get(index).map(|table| table.iter(self.fill_cache).within(self.limits.clone()));

@@ -1,4 +1,4 @@
-//! Tests of cursors over memtables, which count the moves of the internal cursor.
+//! Cursor tests that run over a memtable and count how often the internal cursor moves.
 
 use super::*;
 use crate::env::StdEnv;
@@ -10,7 +10,7 @@ use crate::lsm::versions::skip_ranges::{SkipRangeReader, SkipRanges};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// A memtable that counts the moves of its cursors.
+/// A memtable that counts cursor moves.
 struct CountingMemtable {
     memtable: AnyMemtable,
     moves: Arc<AtomicUsize>,
@@ -55,7 +55,7 @@ impl CountingMemtable {
     }
 }
 
-/// Each round adds a job to one of many queues, and takes the first one of that queue.
+/// Each round pushes a job onto one of many queues, then pops that queue's first job.
 #[test]
 fn every_queue_gets_a_skip_range() {
     const QUEUES: u32 = 40;
@@ -73,7 +73,7 @@ fn every_queue_gets_a_skip_range() {
     }
 }
 
-/// Urgent jobs come in among the tombstones, and cut their stretch into ever more pieces.
+/// High-priority jobs are inserted among the tombstones, which keeps splitting the skip range.
 #[test]
 fn fragments_of_a_skip_range_are_rejoined() {
     let mut queue = CountingMemtable::new();
@@ -205,7 +205,7 @@ fn reverse_scans_seek_past_many_versions_of_a_key() {
     assert_eq!(keys, [(3, b"1002".to_vec()), (2, b"1001".to_vec()), (1, b"1".to_vec())]);
     let moves = fixture.moves();
     assert!(moves < 40, "{moves} moves");
-    // The same for versions that are newer than the reader.
+    // Versions that are too new for the reader are also skipped by seeking.
     let mut cursor = fixture.cursor(20);
     cursor.seek(&2u32.to_be_bytes()).unwrap();
     assert_eq!(cursor.value().unwrap(), b"20");
