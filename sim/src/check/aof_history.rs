@@ -12,12 +12,12 @@ use crate::check::text::Text;
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// The known facts about a record.
+/// What the checker knows about an acknowledged record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Known {
     /// The content that was appended.
     pub stamp: Stamp,
-    /// Its position; for the first record of a batch, the position of the batch.
+    /// The record's log position. The first record in a batch has the batch's position.
     pub lsn: u64,
     /// The time at which its batch was appended, by the log's own clock.
     pub ts: u64,
@@ -25,18 +25,18 @@ pub struct Known {
     pub tag: u32,
 }
 
-/// A record as a reader received it.
+/// A record returned to a reader.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Got {
-    /// Its id.
+    /// The record ID.
     pub id: u64,
-    /// The position of its batch.
+    /// The log position of the record's batch.
     pub lsn: u64,
-    /// The time at which its batch was appended.
+    /// When the batch was appended.
     pub ts: u64,
     /// The caller's tag.
     pub tag: u32,
-    /// Its bytes.
+    /// The payload.
     pub bytes: Vec<u8>,
 }
 
@@ -53,14 +53,14 @@ impl fmt::Debug for Got {
     }
 }
 
-/// An append with an unknown result: it may be present, once and whole, or absent.
+/// An append whose outcome is unknown. It must be either absent, or present exactly once and in full.
 #[derive(Clone, Debug)]
 pub struct Open {
-    /// The lengths of its records.
+    /// The length of each record.
     pub records: Vec<u32>,
     /// The caller's tag.
     pub tag: u32,
-    /// When it was called.
+    /// When the append was called.
     pub called: Time,
 }
 
@@ -71,19 +71,19 @@ pub struct History {
     pub known: BTreeMap<u64, Known>,
     /// Records truncated before the last open, by ID.
     pub truncated: BTreeMap<u64, Known>,
-    /// Appends without an answer, by step.
+    /// Appends whose outcome is unknown, by step.
     pub open: BTreeMap<StepId, Open>,
-    /// All ids below this one were promised to survive a power loss.
+    /// All IDs below this one are guaranteed to survive a power loss.
     pub durable: u64,
-    /// All ids below this one were promised to survive a process crash.
+    /// All IDs below this one are guaranteed to survive a process crash.
     pub written: u64,
-    /// The oldest id that may exist: truncation below it was acknowledged.
+    /// Lower bound on the log's first ID: the highest acknowledged truncation point.
     pub first_min: u64,
-    /// The oldest id that must exist: no call asked to truncate further.
+    /// Upper bound on the log's first ID: the highest requested truncation point.
     pub first_max: u64,
     /// The highest fence that was acknowledged.
     pub fence: u64,
-    /// Pins by name: the id, from its acknowledgement until a call moves or removes the pin.
+    /// The pinned ID for each pin name. An entry is added on acknowledgement and dropped when the next call starts.
     pub pins: BTreeMap<u8, u64>,
     /// For each pin name: the number of calls so far, and how many of them have not returned.
     pin_calls: BTreeMap<u8, (u64, u64)>,
@@ -91,7 +91,7 @@ pub struct History {
 }
 
 impl History {
-    /// Starts with an empty log.
+    /// Creates the history for an empty log.
     pub fn new() -> History {
         History { durable: 1, written: 1, first_min: 1, first_max: 1, ..History::default() }
     }
@@ -112,24 +112,25 @@ impl History {
     /// number.
     pub fn pin_called(&mut self, name: u8) -> u64 {
         self.pins.remove(&name);
-        let (calls, running) = self.pin_calls.entry(name).or_default();
+        let (calls, in_flight) = self.pin_calls.entry(name).or_default();
         *calls += 1;
-        *running += 1;
+        *in_flight += 1;
         *calls
     }
 
-    /// Records the result of call `number`: `set` is the pin's position, if known. Concurrent calls prove nothing.
+    /// Records the result of call `number`, where `set` is the pin's new position, if known. The pin stays uncertain if
+    /// another call overlapped with this one.
     pub fn pin_returned(&mut self, name: u8, number: u64, set: Option<u64>) {
-        let (calls, running) = self.pin_calls.entry(name).or_default();
-        let alone = *calls == number && *running == 1;
-        *running -= 1;
+        let (calls, in_flight) = self.pin_calls.entry(name).or_default();
+        let is_only_call = *calls == number && *in_flight == 1;
+        *in_flight -= 1;
         match set {
-            Some(id) if alone => self.pins.insert(name, id),
+            Some(id) if is_only_call => self.pins.insert(name, id),
             _ => self.pins.remove(&name),
         };
     }
 
-    /// Forgets the calls of a process that has ended.
+    /// Discards the in-flight pin calls after the process has exited.
     pub fn pins_settled(&mut self) {
         self.pin_calls.clear();
     }
@@ -139,7 +140,7 @@ impl History {
         self.pins.values().copied().min().unwrap_or(u64::MAX)
     }
 
-    /// Returns the id after the last one known.
+    /// Returns one past the highest known ID.
     pub fn next_known(&self) -> u64 {
         self.known.last_key_value().map_or(1, |(id, _)| id + 1)
     }
@@ -148,57 +149,59 @@ impl History {
     ///
     /// # Errors
     /// The record differs from the one appended under its id.
-    pub fn judge(&self, got: &Got) -> Result<(), String> {
-        if let Some(known) = self.known.get(&got.id) {
-            return check_known(known, got);
+    pub fn judge(&self, record: &Got) -> Result<(), String> {
+        if let Some(known) = self.known.get(&record.id) {
+            return check_known(known, record);
         }
         let found = self.open.iter().any(|(step, open)| {
-            open.tag == got.tag
+            open.tag == record.tag
                 && (0..).zip(&open.records).any(|(index, bytes)| {
-                    *bytes as usize == got.bytes.len()
-                        && encode(Stamp { step: *step, index, bytes: *bytes }) == got.bytes
+                    *bytes as usize == record.bytes.len()
+                        && encode(Stamp { step: *step, index, bytes: *bytes }) == record.bytes
                 })
         });
         if found {
             Ok(())
         } else {
-            Err(format!("id {} has {} bytes that were never appended", got.id, got.bytes.len()))
+            Err(format!("id {} has {} bytes that were never appended", record.id, record.bytes.len()))
         }
     }
 
     /// Like [`judge`](Self::judge), for a reader that may return truncated records.
     ///
     /// # Errors
-    /// As for `judge`. If a record was truncated before its append returned, only the record itself can prove its
-    /// content.
-    pub fn judge_or_truncated(&self, got: &Got) -> Result<(), String> {
-        if got.id >= self.first_min || self.known.contains_key(&got.id) {
-            return self.judge(got);
+    /// Same as `judge`. If a record was truncated before its append returned, it can only be validated against its own
+    /// header.
+    pub fn judge_or_truncated(&self, record: &Got) -> Result<(), String> {
+        if record.id >= self.first_min || self.known.contains_key(&record.id) {
+            return self.judge(record);
         }
-        match self.truncated.get(&got.id) {
-            Some(known) => check_known(known, got),
-            None if got.bytes.is_empty() => Ok(()),
-            None if decode(&got.bytes).is_some_and(|stamp| encode(stamp) == got.bytes) => Ok(()),
-            None => {
-                Err(format!("id {} was truncated, and its {} bytes are not a valid record", got.id, got.bytes.len()))
-            }
+        match self.truncated.get(&record.id) {
+            Some(known) => check_known(known, record),
+            None if record.bytes.is_empty() => Ok(()),
+            None if decode(&record.bytes).is_some_and(|stamp| encode(stamp) == record.bytes) => Ok(()),
+            None => Err(format!(
+                "id {} was truncated, and its {} bytes are not a valid record",
+                record.id,
+                record.bytes.len()
+            )),
         }
     }
 }
 
-fn check_known(known: &Known, got: &Got) -> Result<(), String> {
+fn check_known(known: &Known, record: &Got) -> Result<(), String> {
     let expected = encode(known.stamp);
-    if expected != got.bytes {
-        let at = expected.iter().zip(&got.bytes).position(|(a, b)| a != b);
-        let at = at.map_or(format!("{} bytes", got.bytes.len()), |at| format!("byte {at}"));
+    if expected != record.bytes {
+        let at = expected.iter().zip(&record.bytes).position(|(a, b)| a != b);
+        let at = at.map_or(format!("{} bytes", record.bytes.len()), |at| format!("byte {at}"));
         let Stamp { step, index, bytes } = known.stamp;
-        return Err(format!("id {} is not record {index} of step {step} with {bytes} bytes: {at}", got.id));
+        return Err(format!("id {} is not record {index} of step {step} with {bytes} bytes: {at}", record.id));
     }
 
-    if (known.lsn, known.ts, known.tag) != (got.lsn, got.ts, got.tag) {
+    if (known.lsn, known.ts, known.tag) != (record.lsn, record.ts, record.tag) {
         return Err(format!(
             "id {} came with position {}, time {}, tag {}; it was appended with {}, {}, {}",
-            got.id, got.lsn, got.ts, got.tag, known.lsn, known.ts, known.tag
+            record.id, record.lsn, record.ts, record.tag, known.lsn, known.ts, known.tag
         ));
     }
     Ok(())

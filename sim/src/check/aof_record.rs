@@ -14,21 +14,21 @@ use aidb::base::coding::{Decoder, put_u32};
 use aidb::base::hash::hash64;
 use serde::{Deserialize, Serialize};
 
-/// The minimum length of the first record of a batch.
+/// Minimum length of a batch's first record, which must hold the header.
 pub const RECORD_BYTES_MIN: u32 = 8;
 
-/// A record in the oracle's form.
+/// Identifies a record and determines its contents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Stamp {
-    /// The operation that appended it.
+    /// The step that appended the record.
     pub step: StepId,
-    /// Its index in the batch.
+    /// The record's index in the batch.
     pub index: u32,
-    /// Its length in bytes.
+    /// The record length in bytes.
     pub bytes: u32,
 }
 
-/// Builds the bytes of a record.
+/// Generates the record that `stamp` identifies.
 pub fn encode(stamp: Stamp) -> Vec<u8> {
     let mut record = Vec::with_capacity(stamp.bytes as usize + 8);
     put_u32(&mut record, stamp.step);
@@ -37,10 +37,10 @@ pub fn encode(stamp: Stamp) -> Vec<u8> {
     pad(record, state, stamp.step, stamp.bytes)
 }
 
-/// Decodes the header of a record without trusting it: the caller compares every byte.
+/// Decodes a record's header. The caller must validate the result by re-encoding it and comparing every byte.
 pub fn decode(record: &[u8]) -> Option<Stamp> {
-    let mut head = Decoder::new(record);
-    Some(Stamp { step: head.u32()?, index: head.u32()?, bytes: record.len() as u32 })
+    let mut header = Decoder::new(record);
+    Some(Stamp { step: header.u32()?, index: header.u32()?, bytes: record.len() as u32 })
 }
 
 #[cfg(test)]
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_name_themselves_and_differ() {
+    fn records_round_trip_and_are_unique() {
         for bytes in [8, 9, 15, 16, 17, 200] {
             let stamp = Stamp { step: 77, index: 3, bytes };
             assert_eq!(decode(&encode(stamp)), Some(stamp));

@@ -1,12 +1,12 @@
 //! The recovery oracle of profile `aof`: acknowledged <= recovered <= issued.
 //!
-//! **Invariant.** A reopened log has contiguous ids. Each record is, whole and once, the one appended under its id, or
-//! it belongs to an append that never returned; then every record of that append is present. Positions and times never
-//! decrease. Every record promised before the stop is present: after a close, all appended records; after a power loss,
-//! all that were awaited, flushed, or seen by a reader; after a process crash, also those seen by a reader of written
-//! records. No record whose truncation was acknowledged returns, as long as the manifest is kept. Old records disappear
-//! only through a requested truncation, unless both the manifest and archived objects were lost. The next id follows
-//! the last record.
+//! **Invariant.** A reopened log has contiguous ids. Each record is intact and appears once. It is either the record
+//! acknowledged under its id, or part of an append that never returned, in which case that entire append is present.
+//! Positions and times never decrease. Every record promised before the stop is present: after a close, all appended
+//! records; after a power loss, all that were awaited, flushed, or seen by a reader; after a process crash, also those
+//! seen by a reader of written records. No record whose truncation was acknowledged reappears, as long as the manifest
+//! is kept. Old records disappear only through a requested truncation, unless both the manifest and archived objects
+//! were lost. The next id follows the last record.
 //!
 //! At-rest corruption may truncate the log because it is indistinguishable from a torn write. After a clean close, only
 //! records that share the final bytes with the MARK may be lost; otherwise any tail may be.
@@ -19,16 +19,16 @@ use std::collections::BTreeMap;
 /// Additional bytes at the end of the log that may be lost when the last MARK is corrupted.
 pub const ROT_BYTES: u64 = 64 + 48;
 
-/// The content of a reopened log.
+/// The contents read from a reopened log.
 #[derive(Clone, Debug, Default)]
 pub struct Recovered {
     /// The records, in order.
     pub records: Vec<Got>,
     /// Half-open ID ranges that were unreadable because the archive lost or corrupted them.
     pub unreadable: Vec<(u64, u64)>,
-    /// The log's oldest id, as it reports it.
+    /// The first ID, as reported by the log.
     pub first_id: u64,
-    /// The log's next id, as it reports it.
+    /// The next ID, as reported by the log.
     pub next_id: u64,
 }
 
@@ -41,21 +41,21 @@ pub struct Rules {
     pub damaged: bool,
     /// Bytes at the end of the log that may be lost to corruption after a clean close.
     pub rot_bytes: u64,
-    /// Whether the log still has the manifest that it wrote.
+    /// Whether the manifest survived.
     pub manifest_kept: bool,
     /// Whether the archive may have lost or corrupted objects. A lost manifest is rebuilt from them, down to the first
     /// missing one.
     pub archive_lost: bool,
-    /// The furthest id up to which retention may have truncated.
+    /// The highest ID to which the retention policy may have truncated the log.
     pub first_retained: u64,
 }
 
-/// The kinds of violation.
+/// A recovery violation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// A promised record is missing.
+    /// A record that was guaranteed to survive is missing.
     Lost(String),
-    /// A record exists that must not, or differs from the one appended.
+    /// A record is unexpected, or differs from what was appended.
     Wrong(String),
     /// A truncated record reappeared, or a record that must be retained was truncated.
     Front(String),
@@ -66,35 +66,35 @@ pub enum Fault {
 /// # Errors
 /// The recovery violates the invariant.
 pub fn check(history: &History, recovered: &Recovered, rules: Rules) -> Result<BTreeMap<u64, Known>, Fault> {
-    front(history, recovered, rules)?;
-    order(recovered)?;
+    check_first_id(history, recovered, rules)?;
+    check_order(recovered)?;
     let mut known = BTreeMap::new();
-    let mut answered: BTreeMap<StepId, (u64, u32)> = BTreeMap::new();
-    for got in &recovered.records {
-        let stamp = if got.id < history.first_min {
+    let mut matched: BTreeMap<StepId, (u64, u32)> = BTreeMap::new();
+    for record in &recovered.records {
+        let stamp = if record.id < history.first_min {
             // This truncated record reappeared because the manifest was lost. The history no longer has its stamp, so
             // decode the stamp from the record.
-            let none = Stamp { step: StepId::MAX, index: 0, bytes: 0 };
-            let stamp = decode(&got.bytes).unwrap_or(none);
-            if encode(stamp) != got.bytes {
+            let empty_stamp = Stamp { step: StepId::MAX, index: 0, bytes: 0 };
+            let stamp = decode(&record.bytes).unwrap_or(empty_stamp);
+            if encode(stamp) != record.bytes {
                 return Err(Fault::Wrong(format!(
                     "id {} was truncated but reappeared with different contents",
-                    got.id
+                    record.id
                 )));
             }
             stamp
         } else {
-            history.judge(got).map_err(Fault::Wrong)?;
-            match history.known.get(&got.id) {
+            history.judge(record).map_err(Fault::Wrong)?;
+            match history.known.get(&record.id) {
                 Some(known) => known.stamp,
-                None => unanswered(history, got, &mut answered).map_err(Fault::Wrong)?,
+                None => match_unacked_append(history, record, &mut matched).map_err(Fault::Wrong)?,
             }
         };
-        known.insert(got.id, Known { stamp, lsn: got.lsn, ts: got.ts, tag: got.tag });
+        known.insert(record.id, Known { stamp, lsn: record.lsn, ts: record.ts, tag: record.tag });
     }
 
-    whole(history, recovered, &answered)?;
-    promises(history, recovered, rules)?;
+    check_batch_atomicity(history, recovered, &matched)?;
+    check_durability(history, recovered, rules)?;
     // Unreadable records still exist.
     for (from, to) in &recovered.unreadable {
         known.extend(history.known.range(*from..*to).map(|(id, known)| (*id, *known)));
@@ -102,48 +102,51 @@ pub fn check(history: &History, recovered: &Recovered, rules: Rules) -> Result<B
     Ok(known)
 }
 
-fn front(history: &History, recovered: &Recovered, rules: Rules) -> Result<(), Fault> {
+fn check_first_id(history: &History, recovered: &Recovered, rules: Rules) -> Result<(), Fault> {
     let first = recovered.first_id;
     // A corrupted manifest may have lost its tail, and with it its pins or its only frame.
-    let is_manifest_whole = rules.manifest_kept && !rules.damaged;
-    if is_manifest_whole && first < history.first_min {
+    let is_manifest_intact = rules.manifest_kept && !rules.damaged;
+    if is_manifest_intact && first < history.first_min {
         return Err(Fault::Front(format!(
             "the log begins at id {first}, but was truncated up to {}",
             history.first_min
         )));
     }
-    if !is_manifest_whole && rules.archive_lost {
+    if !is_manifest_intact && rules.archive_lost {
         return Ok(());
     }
 
-    let pinned = if is_manifest_whole { history.pinned() } else { u64::MAX };
-    let most = history.first_max.max(rules.first_retained).min(pinned);
-    if first > most {
+    let pinned = if is_manifest_intact { history.pinned() } else { u64::MAX };
+    let max_first_id = history.first_max.max(rules.first_retained).min(pinned);
+    if first > max_first_id {
         return Err(Fault::Front(format!(
-            "the log begins at id {first}, but truncation was only requested up to {most}"
+            "the log begins at id {first}, but truncation was only requested up to {max_first_id}"
         )));
     }
     Ok(())
 }
 
-/// Checks that ids have no gap from the first to the next, and that positions and times never decrease.
-fn order(recovered: &Recovered) -> Result<(), Fault> {
+/// Checks that IDs are contiguous from `first_id` to `next_id`, and that positions and timestamps never decrease.
+fn check_order(recovered: &Recovered) -> Result<(), Fault> {
     let mut next = recovered.first_id;
     let mut gaps = recovered.unreadable.iter().peekable();
-    let mut before: Option<&Got> = None;
-    for got in &recovered.records {
+    let mut previous: Option<&Got> = None;
+    for record in &recovered.records {
         while let Some((_, to)) = gaps.next_if(|(from, _)| *from <= next) {
             next = next.max(*to);
         }
-        if got.id != next {
-            return Err(Fault::Wrong(format!("a full read returned id {}, expected {next}", got.id)));
+        if record.id != next {
+            return Err(Fault::Wrong(format!("a full read returned id {}, expected {next}", record.id)));
         }
-        if let Some(before) = before.filter(|before| before.lsn > got.lsn || before.ts > got.ts) {
+        if let Some(previous) = previous.filter(|previous| previous.lsn > record.lsn || previous.ts > record.ts) {
             let what = "the position or timestamp decreased";
-            return Err(Fault::Wrong(format!("from id {} to {}: {what}: {before:?} {got:?}", before.id, got.id)));
+            return Err(Fault::Wrong(format!(
+                "from id {} to {}: {what}: {previous:?} {record:?}",
+                previous.id, record.id
+            )));
         }
-        before = Some(got);
-        next = got.id + 1;
+        previous = Some(record);
+        next = record.id + 1;
     }
 
     for (_, to) in gaps {
@@ -156,32 +159,40 @@ fn order(recovered: &Recovered) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Finds the unanswered append of a record. Each append matches once, with every record in its place.
-fn unanswered(history: &History, got: &Got, answered: &mut BTreeMap<StepId, (u64, u32)>) -> Result<Stamp, String> {
-    let reported = decode(&got.bytes).map(|stamp| stamp.step).filter(|step| history.open.contains_key(step));
-    let continues = answered
+/// Matches a record to an unacknowledged append. Each append may appear only once, with its records in order.
+fn match_unacked_append(
+    history: &History,
+    record: &Got,
+    matched: &mut BTreeMap<StepId, (u64, u32)>,
+) -> Result<Stamp, String> {
+    let reported = decode(&record.bytes).map(|stamp| stamp.step).filter(|step| history.open.contains_key(step));
+    let unfinished_step = matched
         .iter()
-        .find(|(_, (first, count))| first + u64::from(*count) == got.id)
+        .find(|(_, (first, count))| first + u64::from(*count) == record.id)
         .map(|(step, _)| *step)
-        .filter(|step| answered[step].1 < history.open[step].records.len() as u32);
-    let step = continues.or(reported).ok_or_else(|| format!("id {} belongs to no append", got.id))?;
+        .filter(|step| matched[step].1 < history.open[step].records.len() as u32);
+    let step = unfinished_step.or(reported).ok_or_else(|| format!("id {} belongs to no append", record.id))?;
     let open = &history.open[&step];
-    let (first, count) = answered.entry(step).or_insert((got.id, 0));
+    let (first, count) = matched.entry(step).or_insert((record.id, 0));
     let index = *count;
     let Some(bytes) = open.records.get(index as usize) else {
-        return Err(format!("id {} is a duplicate or an extra record of step {step}", got.id));
+        return Err(format!("id {} is a duplicate or an extra record of step {step}", record.id));
     };
     let stamp = Stamp { step, index, bytes: *bytes };
-    if *first + u64::from(index) != got.id || encode(stamp) != got.bytes {
-        return Err(format!("id {} is not record {index} of step {step}", got.id));
+    if *first + u64::from(index) != record.id || encode(stamp) != record.bytes {
+        return Err(format!("id {} is not record {index} of step {step}", record.id));
     }
     *count += 1;
     Ok(stamp)
 }
 
-/// Checks that each batch is present whole or not at all.
-fn whole(history: &History, recovered: &Recovered, answered: &BTreeMap<StepId, (u64, u32)>) -> Result<(), Fault> {
-    for (step, (first, count)) in answered {
+/// Checks that no batch was partially recovered.
+fn check_batch_atomicity(
+    history: &History,
+    recovered: &Recovered,
+    matched: &BTreeMap<StepId, (u64, u32)>,
+) -> Result<(), Fault> {
+    for (step, (first, count)) in matched {
         let records = history.open[step].records.len();
         let readable = !recovered.unreadable.iter().any(|(from, to)| *from < first + records as u64 && *to > *first);
         if (*count as usize) < records && readable && *first > recovered.first_id {
@@ -204,7 +215,7 @@ fn whole(history: &History, recovered: &Recovered, answered: &BTreeMap<StepId, (
     Ok(())
 }
 
-fn promises(history: &History, recovered: &Recovered, rules: Rules) -> Result<(), Fault> {
+fn check_durability(history: &History, recovered: &Recovered, rules: Rules) -> Result<(), Fault> {
     let promised = match rules.stop {
         Stop::Power => history.durable,
         Stop::Process => history.written.max(history.durable),

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 /// The balance that each stamped value represents. Non-account keys are absent.
 pub type Amounts = BTreeMap<(KeyId, Stamp), i64>;
 
-/// Checks the values of all keys at one moment.
+/// Checks that the balances in a consistent view sum to zero.
 ///
 /// # Errors
 /// The sum is not zero.
@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn half_a_transfer_is_noticed() {
+    fn detects_partial_transfer() {
         let stamp = |step| Stamp::put(step, 20);
         let amounts = Amounts::from([((1, stamp(1)), 5), ((2, stamp(1)), -5), ((2, stamp(2)), -7)]);
         assert_eq!(check([(1, stamp(1)), (2, stamp(1)), (3, stamp(9))], &amounts), Ok(()));

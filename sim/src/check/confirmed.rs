@@ -21,8 +21,8 @@ use aidb::raft::{GroupId, ReplicaId};
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The number of terms for which a node's last acknowledgement is kept.
-const TERMS: u64 = 16;
+/// How many terms of acknowledgements are tracked per node.
+const TERMS_TRACKED: u64 = 16;
 /// Width of the logical timestamp, which is packed below the term.
 const TIME_BITS: u32 = 40;
 
@@ -31,16 +31,16 @@ const TIME_BITS: u32 = 40;
 pub struct Acknowledged {
     groups: usize,
     clock: AtomicU64,
-    /// By node, group and term.
+    /// The latest acknowledgement, indexed by node, group and term.
     last: Vec<AtomicU64>,
     disks_lost: Vec<AtomicU64>,
 }
 
 impl Acknowledged {
-    /// Starts with nodes that have acknowledged nothing.
+    /// Creates a tracker with no acknowledgements.
     pub fn new(nodes: usize, groups: usize) -> Acknowledged {
         let zeros = |count| (0..count).map(|_| AtomicU64::default()).collect();
-        let last = zeros(nodes * groups * TERMS as usize);
+        let last = zeros(nodes * groups * TERMS_TRACKED as usize);
         Acknowledged { groups, clock: AtomicU64::default(), last, disks_lost: zeros(nodes) }
     }
 
@@ -61,10 +61,10 @@ impl Acknowledged {
 
     fn at(&self, node: u64, group: usize, term: u64) -> &AtomicU64 {
         let slot = (node as usize - 1) * self.groups + group;
-        &self.last[slot * TERMS as usize + (term % TERMS) as usize]
+        &self.last[slot * TERMS_TRACKED as usize + (term % TERMS_TRACKED) as usize]
     }
 
-    /// Records a message when it is sent.
+    /// Records an outgoing message if it acknowledges a leader.
     pub fn sends(&self, group: GroupId, message: &Message) {
         if matches!(message.kind, MessageKind::Appended | MessageKind::HeartbeatHeard) {
             let last = self.at(ReplicaId(message.from.0).node().0, group.0 as usize - 1, message.term);
@@ -78,14 +78,14 @@ impl Acknowledged {
     /// No majority has acknowledged the term since then.
     pub fn proves(&self, group: usize, (leader, term): (NodeId, u64), since: u64, voters: &[u8]) -> Result<(), String> {
         let others = voters.iter().map(|node| u64::from(*node)).filter(|node| *node != leader.0);
-        let votes = voters.iter().any(|node| u64::from(*node) == leader.0);
-        let later = term << TIME_BITS | since;
+        let leader_is_voter = voters.iter().any(|node| u64::from(*node) == leader.0);
+        let request_stamp = term << TIME_BITS | since;
         let count = others.filter(|node| {
             let last = self.at(*node, group, term).load(Ordering::Relaxed);
-            last >> TIME_BITS == term && last > later
+            last >> TIME_BITS == term && last > request_stamp
         });
         let count = count.count();
-        if count + usize::from(votes) > voters.len() / 2 {
+        if count + usize::from(leader_is_voter) > voters.len() / 2 {
             return Ok(());
         }
         let what = format!("{count} other nodes out of {} have acknowledged its leadership", voters.len());
@@ -93,59 +93,57 @@ impl Acknowledged {
     }
 }
 
-/// The last write of a client's commands, as the log of a node shows it.
+/// Identifies a request's last write in a node's log.
 #[derive(Clone, PartialEq, Eq)]
 pub struct LastWrite {
     key: Vec<u8>,
-    /// The end of the value.
-    end: Vec<u8>,
+    /// The bytes that the written value ends with.
+    value_suffix: Vec<u8>,
 }
 
 impl fmt::Debug for LastWrite {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let LastWrite { key, end } = self;
-        f.debug_struct("LastWrite").field("key", &Text(key)).field("end", &Text(end)).finish()
+        let LastWrite { key, value_suffix } = self;
+        f.debug_struct("LastWrite").field("key", &Text(key)).field("end", &Text(value_suffix)).finish()
     }
 }
 
 impl LastWrite {
-    /// Returns the last write of `calls` to `key`; `None` if they write nothing, or if no value shows which call has
-    /// written it.
+    /// Returns the last write to `key` in `calls`, or `None` if there is none or its value does not identify it.
     pub fn of(key: &str, calls: &[Call]) -> Option<LastWrite> {
-        let end = match calls.iter().rfind(|call| !matches!(call, Call::Get))? {
+        let value_suffix = match calls.iter().rfind(|call| !matches!(call, Call::Get))? {
             Call::Set(number) => number.to_string(),
             Call::Append(number) => format!(",{number}"),
             Call::Get | Call::Incr | Call::Del => return None,
         };
-        Some(LastWrite { key: key.as_bytes().to_vec(), end: end.into_bytes() })
+        Some(LastWrite { key: key.as_bytes().to_vec(), value_suffix: value_suffix.into_bytes() })
     }
 
     fn is_in(&self, data: &[u8]) -> bool {
-        let is_it =
-            |write| matches!(write, Write::Put(key, value) if key.ends_with(&self.key) && value.ends_with(&self.end));
-        writes(data).flatten().any(is_it)
+        let is_match = |write| matches!(write, Write::Put(key, value) if key.ends_with(&self.key) && value.ends_with(&self.value_suffix));
+        writes(data).flatten().any(is_match)
     }
 
-    /// Returns whether the log in `files` holds the write in an entry of `group`, or has dropped entries after `last`.
-    /// The entry of the write comes after `last`.
+    /// Returns whether `group`'s log in `files` contains the write. The write's index is above `last`, so a log that
+    /// has been compacted beyond `last` counts too.
     pub fn is_held<'f>(&self, files: impl Iterator<Item = &'f [u8]>, group: usize, last: u64) -> bool {
-        let mut held = None;
+        let mut entry_index = None;
         let mut base = 0;
         each_frame(files, |payload| {
-            for (of, record) in decode(payload).expect("nodes write valid frames") {
+            for (record_group, record) in decode(payload).expect("nodes write valid frames") {
                 match record {
-                    _ if of.0 as usize != group + 1 => {}
+                    _ if record_group.0 as usize != group + 1 => {}
                     Record::State(state) => base = state.base.index,
                     Record::Entries { before, entries } => {
-                        // These entries replace all later ones.
-                        held = held.filter(|index| *index <= before.index);
+                        // These entries overwrite everything after `before`.
+                        entry_index = entry_index.filter(|index| *index <= before.index);
                         let found = entries.iter().rposition(|(_, at)| self.is_in(&payload[at.clone()]));
-                        held = found.map(|at| before.index + 1 + at as u64).or(held);
+                        entry_index = found.map(|at| before.index + 1 + at as u64).or(entry_index);
                     }
                 }
             }
         });
-        held.is_some() || base > last
+        entry_index.is_some() || base > last
     }
 }
 
@@ -154,27 +152,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_proof_is_later_than_the_request_and_of_the_same_term() {
+    fn quorum_needs_fresh_acks_from_same_term() {
         let acknowledged = Acknowledged::new(5, 2);
         let group = GroupId(2);
-        let hears = |from, term| {
+        let ack = |from, term| {
             acknowledged.sends(group, &Message::new(MessageKind::HeartbeatHeard, NodeId(from), NodeId(1), term));
         };
         let proves = |term, since| acknowledged.proves(1, (NodeId(1), term), since, &[1, 2, 3, 4, 5]).is_ok();
-        hears(2, 4);
+        ack(2, 4);
         let since = acknowledged.tick();
-        hears(3, 4);
+        ack(3, 4);
         assert!(proves(4, 0) && !proves(4, since), "one of the two acknowledgements predates the request");
-        hears(4, 5);
+        ack(4, 5);
         assert!(!proves(4, since));
-        hears(2, 4);
+        ack(2, 4);
         assert!(proves(4, since) && !proves(5, since));
     }
 
     #[test]
-    fn the_last_write_names_its_value() {
-        let write = LastWrite::of("key1", &[Call::Set(3), Call::Append(12), Call::Get]).expect("it writes");
-        assert_eq!(write, LastWrite { key: b"key1".to_vec(), end: b",12".to_vec() });
+    fn last_write_is_identified_by_value() {
+        let write =
+            LastWrite::of("key1", &[Call::Set(3), Call::Append(12), Call::Get]).expect("the calls include a write");
+        assert_eq!(write, LastWrite { key: b"key1".to_vec(), value_suffix: b",12".to_vec() });
         assert_eq!(
             (LastWrite::of("key1", &[Call::Get]), LastWrite::of("key1", &[Call::Set(3), Call::Del])),
             (None, None)

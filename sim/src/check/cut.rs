@@ -3,7 +3,7 @@
 //! Clients increment one counter per group. A backup contains an increment if its counter is at least the value that
 //! the increment returned.
 //!
-//! **Invariant (D15).** A backup contains every write that was acknowledged before the backup started, or before any
+//! **Invariant.** A backup contains every write that was acknowledged before the backup started, or before any
 //! write in the backup was issued.
 //!
 //! **Tripped by** `cluster_moment_not_held` and `cluster_moment_in_batch`.
@@ -11,16 +11,16 @@
 use super::evidence::Time;
 use std::collections::BTreeMap;
 
-/// An increment that was answered.
+/// An acknowledged increment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Increment {
-    /// The group of the counter.
+    /// The group that stores the counter.
     pub group: usize,
     /// The counter's value after this increment.
     pub value: u64,
-    /// The time of the call.
+    /// When the request was sent.
     pub called: Time,
-    /// The time of the reply.
+    /// When the reply arrived.
     pub answered: Time,
 }
 
@@ -33,20 +33,20 @@ pub struct Backup {
     pub counters: BTreeMap<usize, u64>,
 }
 
-/// Checks a backup against all increments of a run.
+/// Checks a backup against all increments in the run.
 ///
 /// # Errors
-/// The backup has a gap. The text names the write that it lacks.
+/// Describes the first required write that is missing from the backup.
 pub fn check(backup: &Backup, increments: &[Increment]) -> Result<(), String> {
     let known = increments.iter().filter(|write| backup.counters.contains_key(&write.group));
-    let (held, lacking): (Vec<&Increment>, Vec<_>) =
+    let (included, missing): (Vec<&Increment>, Vec<_>) =
         known.partition(|write| backup.counters[&write.group] >= write.value);
-    let Some(first) = lacking.into_iter().min_by_key(|write| write.answered) else { return Ok(()) };
+    let Some(first) = missing.into_iter().min_by_key(|write| write.answered) else { return Ok(()) };
     let gap = format!(
         "a backup is missing increment {} of group {}, which was acknowledged before",
         first.value, first.group
     );
-    match held.into_iter().find(|write| first.answered < write.called) {
+    match included.into_iter().find(|write| first.answered < write.called) {
         _ if first.answered < backup.began => Err(format!("{gap} the backup began")),
         Some(later) => Err(format!(
             "{gap} increment {} of group {} was sent; the backup contains the later one",
@@ -61,16 +61,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_backup_has_a_prefix_of_writes_that_follow_each_other() {
+    fn backup_must_respect_real_time_order() {
         let write = |group, value, called| Increment { group, value, called, answered: called + 2 };
         let increments = [write(0, 1, 10), write(1, 1, 20), write(0, 2, 30), write(1, 2, 31)];
-        let judge = |began, counters: &[(usize, u64)]| {
+        let check_backup = |began, counters: &[(usize, u64)]| {
             check(&Backup { began, counters: counters.iter().copied().collect() }, &increments)
         };
-        assert_eq!(judge(15, &[(0, 1), (1, 0)]), Ok(()));
-        assert_eq!(judge(15, &[(0, 1), (1, 2)]), Ok(()), "the last two writes overlap");
-        assert_eq!(judge(15, &[(0, 2)]), Ok(()), "the other group was not read");
-        assert!(judge(15, &[(0, 2), (1, 0)]).unwrap_err().contains("before increment 2 of group 0 was sent"));
-        assert!(judge(25, &[(0, 1), (1, 0)]).unwrap_err().ends_with("before the backup began"));
+        assert_eq!(check_backup(15, &[(0, 1), (1, 0)]), Ok(()));
+        assert_eq!(check_backup(15, &[(0, 1), (1, 2)]), Ok(()), "the last two writes overlap");
+        assert_eq!(check_backup(15, &[(0, 2)]), Ok(()), "the other group was not read");
+        assert!(check_backup(15, &[(0, 2), (1, 0)]).unwrap_err().contains("before increment 2 of group 0 was sent"));
+        assert!(check_backup(25, &[(0, 1), (1, 0)]).unwrap_err().ends_with("before the backup began"));
     }
 }

@@ -26,10 +26,10 @@ use super::txn_history::{Commits, Node, Txn, TxnEnd};
 use crate::check::value::{KeyId, Stamp};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// The node that stands for the initial content.
+/// The node that represents the initial database contents.
 const BASE: usize = 0;
 
-/// Checks `txns`, whose commits are in `history`, and every view of them.
+/// Checks that `txns` and the commits and views in `history` are serializable.
 ///
 /// # Errors
 /// No serial order explains the reads.
@@ -62,23 +62,28 @@ pub fn check(history: &History, txns: &[Txn]) -> Result<(), String> {
 
     let keys = keys(history, &nodes, &hidden_deletes)?;
     let mut graph = Graph::new(&nodes);
-    graph.time(&nodes);
-    graph.data(&keys);
+    graph.add_real_time_edges(&nodes);
+    graph.add_data_edges(&keys);
     graph.check(&nodes)
 }
 
-/// The writers of a key, and the readers of each of them.
+/// The nodes that wrote or read one key.
 #[derive(Default)]
-struct Key {
+struct KeyAccesses {
     writers: Vec<usize>,
-    /// (writer, reader).
+    /// A `(writer, reader)` pair for each read.
     reads: Vec<(usize, usize)>,
 }
 
-/// Sorts writes and reads by key.
-fn keys(history: &History, nodes: &[Node<'_>], hidden: &BTreeSet<KeyId>) -> Result<BTreeMap<KeyId, Key>, String> {
-    let mut keys: BTreeMap<KeyId, Key> = BTreeMap::new();
-    let mut writer: BTreeMap<(KeyId, Stamp), usize> = history.base.iter().map(|of| ((*of.0, *of.1), BASE)).collect();
+/// Groups writes and reads by key.
+fn keys(
+    history: &History,
+    nodes: &[Node<'_>],
+    hidden: &BTreeSet<KeyId>,
+) -> Result<BTreeMap<KeyId, KeyAccesses>, String> {
+    let mut keys: BTreeMap<KeyId, KeyAccesses> = BTreeMap::new();
+    let mut writer: BTreeMap<(KeyId, Stamp), usize> =
+        history.base.iter().map(|entry| ((*entry.0, *entry.1), BASE)).collect();
     let mut absent: BTreeMap<KeyId, Vec<usize>> = BTreeMap::new();
     for (at, node) in nodes.iter().enumerate() {
         for (key, stamp) in node.writes {
@@ -92,7 +97,7 @@ fn keys(history: &History, nodes: &[Node<'_>], hidden: &BTreeSet<KeyId>) -> Resu
         }
     }
 
-    let left_absent = |key: KeyId| {
+    let absence_source = |key: KeyId| {
         let deleted = absent.get(&key).into_iter().flatten().copied();
         let mut all = deleted.chain((!history.base.contains_key(&key)).then_some(BASE));
         let one = all.next();
@@ -101,13 +106,13 @@ fn keys(history: &History, nodes: &[Node<'_>], hidden: &BTreeSet<KeyId>) -> Resu
 
     for (at, node) in nodes.iter().enumerate() {
         for (key, stamp) in node.reads.iter().flat_map(each_key) {
-            let wrong = |seen: &str, why| format!("{} saw {seen} for key {key}, but {why}", node.name());
+            let violation = |seen: &str, why| format!("{} saw {seen} for key {key}, but {why}", node.name());
             let from = match stamp {
-                Some(stamp) => *writer
-                    .get(&(key, stamp))
-                    .ok_or_else(|| wrong(&format!("the value of step {}", stamp.step), "no commit wrote that value"))?,
-                None => match left_absent(key) {
-                    (from, false) => from.ok_or_else(|| wrong("nothing", "the key was never deleted"))?,
+                Some(stamp) => *writer.get(&(key, stamp)).ok_or_else(|| {
+                    violation(&format!("the value of step {}", stamp.step), "no commit wrote that value")
+                })?,
+                None => match absence_source(key) {
+                    (from, false) => from.ok_or_else(|| violation("nothing", "the key was never deleted"))?,
                     (_, true) => continue,
                 },
             };
@@ -123,8 +128,8 @@ fn keys(history: &History, nodes: &[Node<'_>], hidden: &BTreeSet<KeyId>) -> Resu
 fn each_key(sight: &Sight) -> impl Iterator<Item = (KeyId, Option<Stamp>)> {
     let mut found = sight.found.iter().peekable();
     (sight.start..sight.end).map(move |key| {
-        let is_it = found.next_if(|(at, _)| *at == key);
-        (key, is_it.map(|(_, stamp)| *stamp))
+        let hit = found.next_if(|(at, _)| *at == key);
+        (key, hit.map(|(_, stamp)| *stamp))
     })
 }
 
@@ -149,16 +154,16 @@ impl Graph {
         Graph { edges: vec![BTreeMap::new(); nodes.len()], reach }
     }
 
-    /// Adds an edge; returns whether it is new.
-    fn add(&mut self, from: usize, to: usize, why: Dependency) -> bool {
+    /// Adds an edge and returns whether it is new.
+    fn add(&mut self, from: usize, to: usize, dependency: Dependency) -> bool {
         let is_new = from != to && !self.edges[from].contains_key(&to);
         if is_new {
-            self.edges[from].insert(to, why);
+            self.edges[from].insert(to, dependency);
         }
         is_new
     }
 
-    fn time(&mut self, nodes: &[Node<'_>]) {
+    fn add_real_time_edges(&mut self, nodes: &[Node<'_>]) {
         for (from, earlier) in nodes.iter().enumerate() {
             for (to, later) in nodes.iter().enumerate() {
                 if earlier.returned.is_some_and(|returned| returned < later.called) {
@@ -168,25 +173,25 @@ impl Graph {
         }
     }
 
-    /// Adds the edges that reads and writes imply, until no more follow.
-    fn data(&mut self, keys: &BTreeMap<KeyId, Key>) {
-        for (key, of) in keys {
-            for (writer, reader) in &of.reads {
+    /// Adds the edges implied by reads and writes, iterating to a fixed point.
+    fn add_data_edges(&mut self, keys: &BTreeMap<KeyId, KeyAccesses>) {
+        for (key, accesses) in keys {
+            for (writer, reader) in &accesses.reads {
                 self.add(*writer, *reader, Dependency::Wr(*key));
             }
         }
 
-        let mut more = true;
-        while more && self.close() {
-            more = false;
-            for (key, of) in keys {
-                for (writer, reader) in &of.reads {
-                    for other in of.writers.iter().filter(|other| **other != *writer && **other != *reader) {
+        let mut changed = true;
+        while changed && self.compute_reachability() {
+            changed = false;
+            for (key, accesses) in keys {
+                for (writer, reader) in &accesses.reads {
+                    for other in accesses.writers.iter().filter(|other| **other != *writer && **other != *reader) {
                         if self.reaches(*writer, *other) {
-                            more |= self.add(*reader, *other, Dependency::Rw(*key));
+                            changed |= self.add(*reader, *other, Dependency::Rw(*key));
                         }
                         if self.reaches(*other, *reader) {
-                            more |= self.add(*other, *writer, Dependency::Ww(*key));
+                            changed |= self.add(*other, *writer, Dependency::Ww(*key));
                         }
                     }
                 }
@@ -198,15 +203,15 @@ impl Graph {
         self.reach[from][to / 64] >> (to % 64) & 1 == 1
     }
 
-    /// Computes which nodes are reachable from which; returns false if there is a cycle.
-    fn close(&mut self) -> bool {
+    /// Computes the transitive closure. Returns `false` if the graph has a cycle.
+    fn compute_reachability(&mut self) -> bool {
         let Some(order) = self.order() else { return false };
         for from in order.into_iter().rev() {
             let mut reach = vec![0; self.reach[from].len()];
             for to in self.edges[from].keys() {
                 reach[to / 64] |= 1 << (to % 64);
-                for (mine, theirs) in reach.iter_mut().zip(&self.reach[*to]) {
-                    *mine |= theirs;
+                for (word, successor_word) in reach.iter_mut().zip(&self.reach[*to]) {
+                    *word |= successor_word;
                 }
             }
             self.reach[from] = reach;
@@ -216,18 +221,18 @@ impl Graph {
 
     /// Returns a topological order of the nodes, if there is one.
     fn order(&self) -> Option<Vec<usize>> {
-        let mut before = vec![0_usize; self.edges.len()];
+        let mut in_degree = vec![0_usize; self.edges.len()];
         for to in self.edges.iter().flat_map(BTreeMap::keys) {
-            before[*to] += 1;
+            in_degree[*to] += 1;
         }
 
-        let mut order: Vec<usize> = (0..before.len()).filter(|at| before[*at] == 0).collect();
+        let mut order: Vec<usize> = (0..in_degree.len()).filter(|at| in_degree[*at] == 0).collect();
         let mut done = 0;
         while let Some(from) = order.get(done).copied() {
             done += 1;
             for to in self.edges[from].keys() {
-                before[*to] -= 1;
-                if before[*to] == 0 {
+                in_degree[*to] -= 1;
+                if in_degree[*to] == 0 {
                     order.push(*to);
                 }
             }
@@ -241,39 +246,39 @@ impl Graph {
         }
         let shortest =
             (0..nodes.len()).filter_map(|from| self.shortest_cycle(from)).min_by_key(Vec::len).unwrap_or_default();
-        let shown = shortest.iter().map(|(from, why)| {
-            let because = match why {
+        let hops = shortest.iter().map(|(from, why)| {
+            let relation = match why {
                 Dependency::Wr(key) => format!("whose value of key {key} was read by"),
                 Dependency::Rw(key) => format!("which read key {key} before it was written by"),
                 Dependency::Ww(key) => format!("whose value of key {key} was replaced by"),
                 Dependency::Time => "which finished before".into(),
             };
-            format!("{}, {because} ", nodes[*from].name())
+            format!("{}, {relation} ", nodes[*from].name())
         });
         let last = shortest.first().map_or(String::new(), |(from, _)| nodes[*from].name());
-        Err(format!("no serial order: {}{last}", shown.collect::<String>()))
+        Err(format!("no serial order: {}{last}", hops.collect::<String>()))
     }
 
     /// Returns the shortest cycle through a node.
     fn shortest_cycle(&self, from: usize) -> Option<Vec<(usize, Dependency)>> {
-        let mut came: BTreeMap<usize, usize> = BTreeMap::new();
+        let mut parents: BTreeMap<usize, usize> = BTreeMap::new();
         let mut next = VecDeque::from([from]);
         while let Some(at) = next.pop_front() {
             for to in self.edges[at].keys() {
                 if *to == from {
-                    let mut way = vec![(at, self.edges[at][to])];
+                    let mut cycle = vec![(at, self.edges[at][to])];
                     let mut at = at;
                     while at != from {
-                        let before = came[&at];
-                        way.push((before, self.edges[before][&at]));
-                        at = before;
+                        let parent = parents[&at];
+                        cycle.push((parent, self.edges[parent][&at]));
+                        at = parent;
                     }
-                    way.reverse();
-                    return Some(way);
+                    cycle.reverse();
+                    return Some(cycle);
                 }
 
-                if !came.contains_key(to) {
-                    came.insert(*to, at);
+                if !parents.contains_key(to) {
+                    parents.insert(*to, at);
                     next.push_back(*to);
                 }
             }
@@ -284,76 +289,76 @@ impl Graph {
 
 #[cfg(test)]
 mod tests {
-    use super::super::txn_history::tests::{Story, range, saw};
+    use super::super::txn_history::tests::{Scenario, range, saw};
 
-    fn check(story: &Story) -> Result<(), String> {
-        super::check(&story.history, &story.txns)
+    fn check(scenario: &Scenario) -> Result<(), String> {
+        super::check(&scenario.history, &scenario.txns)
     }
 
     #[test]
-    fn transactions_one_after_the_other_are_serial() {
-        let mut story = Story::default();
-        story.at_once(1, vec![saw(1, 0)], &[(1, true), (2, true)]);
-        story.at_once(2, vec![saw(1, 1), range(0, 9, &[(1, 1), (2, 1)])], &[(1, true)]);
-        let reader = story.begin(3, vec![range(0, 9, &[(1, 2), (2, 1)])]);
-        story.read_only(reader, 0);
-        assert_eq!(check(&story), Ok(()));
+    fn sequential_transactions_are_serializable() {
+        let mut scenario = Scenario::default();
+        scenario.autocommit(1, vec![saw(1, 0)], &[(1, true), (2, true)]);
+        scenario.autocommit(2, vec![saw(1, 1), range(0, 9, &[(1, 1), (2, 1)])], &[(1, true)]);
+        let reader = scenario.begin(3, vec![range(0, 9, &[(1, 2), (2, 1)])]);
+        scenario.read_only(reader, 0);
+        assert_eq!(check(&scenario), Ok(()));
     }
 
     #[test]
     fn a_lost_update_is_a_cycle() {
-        let story = Story::concurrent((saw(1, 0), 1), (saw(1, 0), 1));
-        assert!(check(&story).is_err());
+        let scenario = Scenario::concurrent((saw(1, 0), 1), (saw(1, 0), 1));
+        assert!(check(&scenario).is_err());
     }
 
     #[test]
     fn write_skew_is_a_cycle() {
-        let story = Story::concurrent((saw(2, 0), 1), (saw(1, 0), 2));
-        let message = check(&story).unwrap_err();
+        let scenario = Scenario::concurrent((saw(2, 0), 1), (saw(1, 0), 2));
+        let message = check(&scenario).unwrap_err();
         assert!(message.contains("step 1") && message.contains("step 2"), "{message}");
     }
 
     #[test]
     fn two_phantoms_are_a_cycle() {
-        let story = Story::concurrent((range(0, 9, &[]), 15), (range(10, 19, &[]), 5));
-        assert!(check(&story).is_err());
+        let scenario = Scenario::concurrent((range(0, 9, &[]), 15), (range(10, 19, &[]), 5));
+        assert!(check(&scenario).is_err());
     }
 
     #[test]
     fn a_long_fork_is_a_cycle() {
-        let mut story = Story::default();
-        let readers = (story.begin(3, vec![saw(1, 1), saw(2, 0)]), story.begin(4, vec![saw(1, 0), saw(2, 2)]));
-        story.at_once(1, vec![], &[(1, true)]);
-        story.at_once(2, vec![], &[(2, true)]);
-        story.read_only(readers.0, 1);
-        story.read_only(readers.1, 1);
-        assert!(check(&story).is_err());
+        let mut scenario = Scenario::default();
+        let readers = (scenario.begin(3, vec![saw(1, 1), saw(2, 0)]), scenario.begin(4, vec![saw(1, 0), saw(2, 2)]));
+        scenario.autocommit(1, vec![], &[(1, true)]);
+        scenario.autocommit(2, vec![], &[(2, true)]);
+        scenario.read_only(readers.0, 1);
+        scenario.read_only(readers.1, 1);
+        assert!(check(&scenario).is_err());
     }
 
     #[test]
-    fn an_old_read_is_a_cycle_with_time() {
-        let mut story = Story::default();
-        story.at_once(1, vec![], &[(1, true)]);
-        story.at_once(2, vec![saw(1, 0)], &[(2, true)]);
-        assert!(check(&story).is_err());
+    fn stale_read_violates_real_time_order() {
+        let mut scenario = Scenario::default();
+        scenario.autocommit(1, vec![], &[(1, true)]);
+        scenario.autocommit(2, vec![saw(1, 0)], &[(2, true)]);
+        assert!(check(&scenario).is_err());
     }
 
     #[test]
     fn rolled_back_writes_cannot_be_read() {
-        let mut story = Story::default();
-        story.begin(1, vec![]);
-        story.at_once(2, vec![saw(1, 1)], &[]);
-        assert!(check(&story).unwrap_err().contains("no commit wrote that value"));
+        let mut scenario = Scenario::default();
+        scenario.begin(1, vec![]);
+        scenario.autocommit(2, vec![saw(1, 1)], &[]);
+        assert!(check(&scenario).unwrap_err().contains("no commit wrote that value"));
     }
 
     #[test]
-    fn a_commit_without_an_answer_that_was_seen_takes_part() {
-        let mut story = Story::default();
-        let lost = story.begin(1, vec![]);
-        story.unanswered(lost, &[(1, true), (2, true)], true);
-        story.at_once(2, vec![saw(1, 1), saw(2, 1)], &[]);
-        assert_eq!(check(&story), Ok(()));
-        story.at_once(3, vec![saw(1, 0)], &[]);
-        assert!(check(&story).is_err());
+    fn observed_unacked_commit_joins_graph() {
+        let mut scenario = Scenario::default();
+        let lost = scenario.begin(1, vec![]);
+        scenario.unanswered(lost, &[(1, true), (2, true)], true);
+        scenario.autocommit(2, vec![saw(1, 1), saw(2, 1)], &[]);
+        assert_eq!(check(&scenario), Ok(()));
+        scenario.autocommit(3, vec![saw(1, 0)], &[]);
+        assert!(check(&scenario).is_err());
     }
 }

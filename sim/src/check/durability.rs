@@ -28,29 +28,29 @@ use std::collections::BTreeMap;
 /// Maximum number of synced commits that one corrupted sector can turn into a torn tail, given that the smallest record
 /// is 80 bytes.
 pub const DAMAGE_COMMITS: usize = 8;
-/// The number of orders of unanswered commits to try. After that the checker gives up and lets the run pass.
+/// How many orderings of unacknowledged commits the checker tries before it gives up and lets the run pass.
 const ARRANGEMENTS_MAX: usize = 20_000;
 
-/// The content of a database.
+/// The database contents.
 pub type Content = BTreeMap<KeyId, Stamp>;
 
-/// The kinds of violation. Shrinking keeps the kind of the original failure.
+/// A durability violation. Shrinking preserves the variant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// A commit that was promised to survive is missing.
+    /// A commit that was guaranteed to survive is missing.
     Lost(String),
-    /// The content matches no prefix of the commit order: a hole, half a batch, or a value from elsewhere.
+    /// The contents match no prefix of the commit order, because of a hole, a partial batch or an unexpected value.
     NotAPrefix(String),
-    /// The content contains commits whose sequence numbers the database will assign again.
+    /// The reported sequence number is behind the recovered commits, so the database would reuse their numbers.
     Behind(String),
 }
 
-/// The state of a database after it was opened.
+/// The database state after recovery.
 #[derive(Clone, Copy, Debug)]
 pub struct Recovered<'a> {
-    /// The content of the database.
+    /// The recovered contents.
     pub content: &'a Content,
-    /// The newest sequence number, as the database reports it.
+    /// The latest sequence number, as reported by the database.
     pub seq: u64,
 }
 
@@ -60,21 +60,22 @@ pub struct Recovered<'a> {
 /// Fails if a write is lost, the contents are not a prefix, or they include commits beyond the reported sequence
 /// number.
 pub fn check(history: &History, recovered: Recovered<'_>, stop: Stop, damages: usize) -> Result<(), Fault> {
-    let mut line: Vec<&Commit> = history.commits.iter().filter(|commit| commit.seqs().is_some()).collect();
-    line.sort_by_key(|commit| commit.seqs());
+    let mut acked: Vec<&Commit> = history.commits.iter().filter(|commit| commit.seqs().is_some()).collect();
+    acked.sort_by_key(|commit| commit.seqs());
     let unknown: Vec<&Commit> =
         history.commits.iter().filter(|commit| commit.ending == super::history::Ending::Unknown).collect();
-    let survivors = survivors(history, &line, stop, damages);
+    let survivors = survivors(history, &acked, stop, damages);
 
     let place = |survivors: usize, seq_max: u64| {
         let recovered = recovered.content;
-        let line = &line;
+        let acked = &acked;
         let (from, to) = history.fading.moments_of_opening();
         // Corruption may also affect the persisted clock.
-        let moments = (if damages > 0 { 0 } else { from }, to);
-        let mut search = Search { history, recovered, moments, line, seq_max, tried: 0, order: Vec::new(), best: None };
+        let clock_bounds = (if damages > 0 { 0 } else { from }, to);
+        let mut search =
+            Search { history, recovered, clock_bounds, acked, seq_max, tried: 0, order: Vec::new(), prefix_len: None };
         let placed = search.place(&unknown, survivors);
-        (placed || search.tried >= ARRANGEMENTS_MAX, search.best)
+        (placed || search.tried >= ARRANGEMENTS_MAX, search.prefix_len)
     };
     if place(survivors, recovered.seq).0 {
         return Ok(());
@@ -88,13 +89,13 @@ pub fn check(history: &History, recovered: Recovered<'_>, stop: Stop, damages: u
         return Ok(());
     }
 
-    // No legal cut. Repeat the search with weaker demands to find the reason.
+    // No valid prefix matches. Relax the constraints one at a time to classify the violation.
     if place(survivors, u64::MAX).0 {
         let seq = recovered.seq;
         return Err(Fault::Behind(format!("reopened at sequence {seq}, but the database contains later commits")));
     }
 
-    let describe = |cut: usize| match line.get(cut) {
+    let describe = |cut: usize| match acked.get(cut) {
         Some(commit) => format!("step {} (sequence {:?})", commit.step, commit.seqs()),
         None => "none".into(),
     };
@@ -105,11 +106,11 @@ pub fn check(history: &History, recovered: Recovered<'_>, stop: Stop, damages: u
             describe(cut.unwrap_or(0))
         )));
     }
-    Err(Fault::NotAPrefix(explain(history, recovered.content, &line, survivors)))
+    Err(Fault::NotAPrefix(explain(history, recovered.content, &acked, survivors)))
 }
 
-/// Returns how many commits of `line`, from its start, must have survived.
-fn survivors(history: &History, line: &[&Commit], stop: Stop, damages: usize) -> usize {
+/// Returns the length of the `acked` prefix that must have survived.
+fn survivors(history: &History, acked: &[&Commit], stop: Stop, damages: usize) -> usize {
     let needed = match stop {
         Stop::Close => Promise::None,
         Stop::Process => Promise::Process,
@@ -117,7 +118,7 @@ fn survivors(history: &History, line: &[&Commit], stop: Stop, damages: usize) ->
     };
     let promised = |commit: &Commit| history.promise(commit) >= needed;
     if damages == 0 {
-        return line.iter().rposition(|commit| promised(commit)).map_or(0, |at| at + 1);
+        return acked.iter().rposition(|commit| promised(commit)).map_or(0, |at| at + 1);
     }
 
     let is_synced_before = |commit: &Commit, moment| {
@@ -126,65 +127,65 @@ fn survivors(history: &History, line: &[&Commit], stop: Stop, damages: usize) ->
     // Walk back through non-overlapping synced commits to find how far the corruption can reach.
     let mut before = u64::MAX;
     for _ in 0..damages.saturating_mul(DAMAGE_COMMITS) {
-        let earlier = line.iter().filter(|commit| is_synced_before(commit, before));
+        let earlier = acked.iter().filter(|commit| is_synced_before(commit, before));
         match earlier.max_by_key(|commit| commit.acknowledged()) {
             Some(commit) => before = commit.called,
             None => return 0,
         }
     }
-    line.iter().rposition(|commit| is_synced_before(commit, before)).map_or(0, |at| at + 1)
+    acked.iter().rposition(|commit| is_synced_before(commit, before)).map_or(0, |at| at + 1)
 }
 
-/// Searches for positions of the unanswered commits within `line`, the acknowledged commits in sequence order.
+/// Searches for a way to interleave the unacknowledged commits with `acked`, which is in sequence order.
 struct Search<'a> {
     history: &'a History,
     recovered: &'a Content,
-    /// The earliest and latest moment of the read.
-    moments: (u64, u64),
-    line: &'a [&'a Commit],
+    /// Bounds on the expiry clock when the contents were read.
+    clock_bounds: (u64, u64),
+    acked: &'a [&'a Commit],
     /// Upper bound on the sequence numbers in the recovered database.
     seq_max: u64,
     tried: usize,
-    /// Unanswered commits, each with the position in `line` that it precedes.
+    /// The unacknowledged commits placed so far, each with the position in `acked` that it precedes.
     order: Vec<(usize, &'a Commit)>,
-    best: Option<usize>,
+    prefix_len: Option<usize>,
 }
 
 impl<'a> Search<'a> {
-    /// Places the commits of `rest` one after another; returns whether there is a legal cut.
-    fn place(&mut self, rest: &[&'a Commit], survivors: usize) -> bool {
+    /// Recursively places the commits in `rest`, and returns whether any placement yields a valid prefix.
+    fn place(&mut self, rest: &[&'a Commit], required: usize) -> bool {
         let Some((&commit, rest)) = rest.split_first() else {
             self.tried += 1;
-            return self.cut(survivors);
+            return self.find_prefix(required);
         };
         let visible =
             commit.writes.iter().any(|(key, stamp)| stamp.is_some() && self.recovered.get(key) == stamp.as_ref());
-        if !visible && self.place(rest, survivors) {
+        if !visible && self.place(rest, required) {
             return true;
         }
 
-        // Place it after every commit that was acknowledged before it was called, where sequence numbers are free, last
-        // places first.
-        let earliest = self.line.iter().rposition(|other| other.acknowledged().is_some_and(|at| at < commit.called));
+        // The commit must follow everything acknowledged before it was called, and needs enough free sequence numbers.
+        // Try the latest positions first.
+        let earliest = self.acked.iter().rposition(|other| other.acknowledged().is_some_and(|at| at < commit.called));
         let earliest = earliest.map_or(0, |at| at + 1);
-        for position in (earliest..=self.line.len()).rev() {
+        for position in (earliest..=self.acked.len()).rev() {
             if self.tried >= ARRANGEMENTS_MAX {
                 return false;
             }
-            if self.room(position) < commit.operations {
+            if self.free_seqs_before(position) < commit.operations {
                 continue;
             }
 
-            let same: Vec<usize> = (0..=self.order.len())
+            let insertion_points: Vec<usize> = (0..=self.order.len())
                 .filter(|&at| {
                     (at == 0 || self.order[at - 1].0 <= position)
                         && (at == self.order.len() || self.order[at].0 >= position)
                 })
                 .collect();
 
-            for at in same {
+            for at in insertion_points {
                 self.order.insert(at, (position, commit));
-                let found = self.place(rest, survivors);
+                let found = self.place(rest, required);
                 self.order.remove(at);
                 if found {
                     return true;
@@ -195,29 +196,29 @@ impl<'a> Search<'a> {
     }
 
     /// Returns how many sequence numbers are free before position `at`.
-    fn room(&self, at: usize) -> u64 {
-        let Some((first, _)) = self.line.get(at).and_then(|commit| commit.seqs()) else { return u64::MAX };
+    fn free_seqs_before(&self, at: usize) -> u64 {
+        let Some((first, _)) = self.acked.get(at).and_then(|commit| commit.seqs()) else { return u64::MAX };
         let previous =
-            if at == 0 { self.history.base_seq } else { self.line[at - 1].seqs().map_or(0, |(_, last)| last) };
+            if at == 0 { self.history.base_seq } else { self.acked[at - 1].seqs().map_or(0, |(_, last)| last) };
         let taken: u64 = self.order.iter().filter(|(p, _)| *p == at).map(|(_, commit)| commit.operations).sum();
         first.saturating_sub(previous + 1).saturating_sub(taken)
     }
 
-    /// Searches for a cut, at or after `survivors`, that matches the recovered content.
-    fn cut(&mut self, survivors: usize) -> bool {
-        let mut content = Diff::new(self.history, self.recovered, self.moments);
+    /// Searches for a prefix of at least `survivors` acknowledged commits that matches the recovered contents.
+    fn find_prefix(&mut self, survivors: usize) -> bool {
+        let mut content = Diff::new(self.history, self.recovered, self.clock_bounds);
         let mut extra = self.order.iter().peekable();
-        for position in 0..=self.line.len() {
+        for position in 0..=self.acked.len() {
             loop {
-                if position >= survivors && content.equal() {
-                    self.best = Some(position);
+                if position >= survivors && content.matches_target() {
+                    self.prefix_len = Some(position);
                     return true;
                 }
                 let Some((_, commit)) = extra.next_if(|(at, _)| *at == position) else { break };
                 content.apply(commit);
             }
 
-            if let Some(commit) = self.line.get(position) {
+            if let Some(commit) = self.acked.get(position) {
                 content.apply(commit);
                 if commit.seqs().is_some_and(|(_, last)| last > self.seq_max) {
                     return false;
@@ -232,22 +233,22 @@ impl<'a> Search<'a> {
 struct Diff<'a> {
     target: &'a Content,
     history: &'a History,
-    moments: (u64, u64),
+    clock_bounds: (u64, u64),
     changed: BTreeMap<KeyId, Option<Stamp>>,
     differing: usize,
 }
 
 impl<'a> Diff<'a> {
-    fn new(history: &'a History, target: &'a Content, moments: (u64, u64)) -> Diff<'a> {
-        let mut diff = Diff { target, history, moments, changed: BTreeMap::new(), differing: 0 };
+    fn new(history: &'a History, target: &'a Content, clock_bounds: (u64, u64)) -> Diff<'a> {
+        let mut diff = Diff { target, history, clock_bounds, changed: BTreeMap::new(), differing: 0 };
         let keys: std::collections::BTreeSet<&KeyId> = target.keys().chain(history.base.keys()).collect();
         diff.differing = keys.into_iter().filter(|key| !diff.same(**key, history.base.get(*key).copied())).count();
         diff
     }
 
-    /// Returns whether the found value of a key is legal if `held` was its last value.
-    fn same(&self, key: KeyId, held: Option<Stamp>) -> bool {
-        self.history.fading.same(key, held, self.target.get(&key).copied(), self.moments)
+    /// Returns whether the recovered value of `key` is valid, given that `latest` was written last.
+    fn same(&self, key: KeyId, latest: Option<Stamp>) -> bool {
+        self.history.fading.same(key, latest, self.target.get(&key).copied(), self.clock_bounds)
     }
 
     fn apply(&mut self, commit: &Commit) {
@@ -260,15 +261,15 @@ impl<'a> Diff<'a> {
         }
     }
 
-    fn equal(&self) -> bool {
+    fn matches_target(&self) -> bool {
         self.differing == 0
     }
 }
 
 /// Lists the keys that differ from the expected content.
-fn explain(history: &History, recovered: &Content, line: &[&Commit], survivors: usize) -> String {
+fn explain(history: &History, recovered: &Content, acked: &[&Commit], survivors: usize) -> String {
     let mut expected = history.base.clone();
-    for commit in &line[..survivors] {
+    for commit in &acked[..survivors] {
         apply(&mut expected, commit);
     }
 
@@ -334,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn every_prefix_from_the_last_promise_is_legal() {
+    fn accepts_any_prefix_containing_durable_commits() {
         let history = three_writes();
         let prefixes =
             [content(&[]), content(&[(1, 1)]), content(&[(1, 2), (2, 2)]), content(&[(1, 2), (2, 2), (3, 3)])];
@@ -348,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn half_a_batch_and_a_hole_are_no_prefix() {
+    fn rejects_partial_batches_and_holes() {
         let history = three_writes();
         for wrong in [content(&[(1, 2)]), content(&[(1, 1), (3, 3)]), content(&[(1, 1), (7, 7)])] {
             assert!(matches!(check(&history, &wrong, Stop::Power, 0), Err(Fault::NotAPrefix(_))), "{wrong:?}");
@@ -356,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unanswered_commit_fits_a_gap_or_the_end_or_nowhere() {
+    fn unacked_commit_needs_free_sequence_numbers() {
         let mut history = History::default();
         put(&mut history, 1, &[1], Promise::Power, Some(1));
         put(&mut history, 2, &[2], Promise::Power, None);
@@ -366,7 +367,7 @@ mod tests {
         for content in legal {
             assert!(check(&history, &content, Stop::Power, 0).is_ok(), "{content:?}");
         }
-        // Step 3 takes two numbers, and only one is free before step 4, so step 3 cannot lie below step 4.
+        // Step 3 needs two sequence numbers but only one is free before step 4, so it cannot precede step 4.
         let wrong = content(&[(1, 1), (2, 4), (3, 3)]);
         assert!(matches!(check(&history, &wrong, Stop::Power, 0), Err(Fault::NotAPrefix(_))));
     }
@@ -382,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn the_sequence_number_must_reach_the_content() {
+    fn sequence_number_must_cover_recovered_commits() {
         let history = three_writes();
         let content = content(&[(1, 2), (2, 2)]);
         let at = |seq| super::check(&history, Recovered { content: &content, seq }, Stop::Power, 0);
@@ -391,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn rot_may_cut_the_newest_commits_of_an_earlier_opening() {
+    fn corruption_may_lose_tail_of_previous_incarnation() {
         let mut history = History::default();
         for step in 1..=20 {
             put(&mut history, step, &[step as KeyId], Promise::Power, Some(u64::from(step)));
@@ -414,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn rot_may_cut_the_newest_commits_only() {
+    fn corruption_may_lose_only_newest_commits() {
         let mut history = History::default();
         for step in 1..=40 {
             put(&mut history, step, &[step as KeyId], Promise::Power, Some(u64::from(step)));

@@ -14,68 +14,68 @@ use aidb::{Error, ErrorKind};
 /// An error that the engine returned, and the call that returned it.
 #[derive(Clone, Debug)]
 pub struct Complaint {
-    what: String,
-    class: Class,
+    operation: String,
+    cause: Cause,
     message: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Class {
-    /// Only at-rest corruption explains the error.
-    Damage,
-    /// Only a failing disk operation explains it.
+enum Cause {
+    /// Requires at-rest corruption.
+    Corrupt,
+    /// Requires a failed disk operation.
     Disk,
-    /// Only a failing operation of the archive explains it.
+    /// Requires a failed archive operation.
     Archive,
-    /// A limit. The workload reaches limits on purpose.
+    /// Always allowed, because the workload hits limits on purpose.
     Limit,
-    /// No fault explains it.
-    Never,
+    /// Never allowed.
+    Unexpected,
 }
 
 impl Complaint {
-    /// Records `error`, which the call `what` returned.
-    pub fn new(what: String, error: &Error) -> Complaint {
-        let class = match error.kind() {
-            ErrorKind::Corruption { file, .. } if !file.as_os_str().is_empty() => Class::Damage,
-            ErrorKind::Io | ErrorKind::NoSpace | ErrorKind::Poisoned => Class::Disk,
+    /// Records that `operation` failed with `error`.
+    pub fn new(operation: String, error: &Error) -> Complaint {
+        let cause = match error.kind() {
+            ErrorKind::Corruption { file, .. } if !file.as_os_str().is_empty() => Cause::Corrupt,
+            ErrorKind::Io | ErrorKind::NoSpace | ErrorKind::Poisoned => Cause::Disk,
             // A file is missing or has another file's header, with a different encryption key or directory.
-            ErrorKind::NotFound | ErrorKind::Key | ErrorKind::InvalidArgument => Class::Damage,
-            ErrorKind::Remote => Class::Archive,
-            ErrorKind::WouldBlock => Class::Limit,
-            _ => Class::Never,
+            ErrorKind::NotFound | ErrorKind::Key | ErrorKind::InvalidArgument => Cause::Corrupt,
+            ErrorKind::Remote => Cause::Archive,
+            ErrorKind::WouldBlock => Cause::Limit,
+            _ => Cause::Unexpected,
         };
-        Complaint { what, class, message: error.to_string() }
+        Complaint { operation, cause, message: error.to_string() }
     }
 }
 
 impl std::fmt::Display for Complaint {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}: {}", self.what, self.message)
+        write!(f, "{}: {}", self.operation, self.message)
     }
 }
 
 /// Checks that the injected faults explain all `complaints`. `tampered` means that the workload corrupted files itself.
 pub fn check(complaints: &[Complaint], outcome: &Outcome, tampered: bool) -> Option<Violation> {
-    let archive = outcome.fired.iter().any(|event| matches!(event.at, At::Remote(_)));
+    let archive_failed = outcome.fired.iter().any(|event| matches!(event.at, At::Remote(_)));
     let lost = |event: &FaultEvent| matches!(event.fault, Fault::RemoteGone | Fault::RemoteRot { .. });
-    let damaged = !outcome.damage.is_empty() || tampered || outcome.fired.iter().any(lost);
-    let failed = outcome.fired.iter().any(|event| {
+    let corrupted = !outcome.damage.is_empty() || tampered || outcome.fired.iter().any(lost);
+    let disk_failed = outcome.fired.iter().any(|event| {
         matches!(
             event.fault,
             Fault::SyncFail { .. } | Fault::WriteFail { .. } | Fault::NoSpace { .. } | Fault::ReadError { .. }
         )
     });
 
-    let unexplained = complaints.iter().find(|complaint| match complaint.class {
-        Class::Damage => !damaged,
+    let unexplained = complaints.iter().find(|complaint| match complaint.cause {
+        Cause::Corrupt => !corrupted,
         // A background thread that reads corrupted data may poison the engine.
-        Class::Disk => !failed && !damaged,
-        Class::Archive => !archive,
-        Class::Limit => false,
-        Class::Never => true,
+        Cause::Disk => !disk_failed && !corrupted,
+        Cause::Archive => !archive_failed,
+        Cause::Limit => false,
+        Cause::Unexpected => true,
     })?;
-    let message = format!("{} failed, and no fault explains it: {}", unexplained.what, unexplained.message);
+    let message = format!("{} failed, and no fault explains it: {}", unexplained.operation, unexplained.message);
     Some(Violation { kind: "error-without-cause".into(), message })
 }
 
@@ -85,13 +85,13 @@ mod tests {
     use std::path::Path;
 
     #[test]
-    fn an_error_needs_its_cause() {
+    fn error_requires_matching_fault() {
         let corruption = Complaint::new("get".into(), &Error::corruption(Path::new("a"), 1, "x"));
         let io = Complaint::new("open".into(), &Error::io("read", Path::new("a"), std::io::Error::other("x")));
-        let calm = Outcome::default();
-        assert!(check(&[], &calm, false).is_none());
-        assert!(check(std::slice::from_ref(&corruption), &calm, false).is_some());
-        assert!(check(std::slice::from_ref(&io), &calm, false).is_some());
+        let no_faults = Outcome::default();
+        assert!(check(&[], &no_faults, false).is_none());
+        assert!(check(std::slice::from_ref(&corruption), &no_faults, false).is_some());
+        assert!(check(std::slice::from_ref(&io), &no_faults, false).is_some());
         let event = crate::FaultEvent { at: crate::At::Op(0), fault: Fault::ReadError { sticky: false } };
         let failing = Outcome { fired: vec![event], ..Outcome::default() };
         assert!(check(&[io], &failing, false).is_none());

@@ -1,10 +1,10 @@
 //! Event checker: verifies that engine events are consistent with each other and with the statistics.
 //!
 //! **Invariant.** Every start has one end, which follows it. A table is created once and deleted at most once. After a
-//! close every start has its end, no event follows, and sums and counts equal those of the engine's `Statistics`.
+//! close every start has its end, no event follows, and sums and counts match the engine's `Statistics`.
 //!
-//! The listener takes no lock of the simulated world. A process that is killed in such a lock unwinds through the
-//! listener, and the engine would treat that as a panic of the listener.
+//! The listener takes no simulated lock. A process that is killed in such a lock unwinds through the
+//! listener, and the engine would treat that as a listener panic.
 //!
 //! Byte sums of a poisoned engine are not checked: it may have counted work that it then failed to finish.
 //!
@@ -26,8 +26,8 @@ impl Told {
 
     /// Returns the listener that records the events.
     pub fn listener(&self) -> Arc<dyn Listener> {
-        let told = self.clone();
-        Arc::new(move |event: &Event| told.events().push(event.clone()))
+        let recorder = self.clone();
+        Arc::new(move |event: &Event| recorder.events().push(event.clone()))
     }
 
     /// Returns true once the engine has reported its close.
@@ -35,7 +35,7 @@ impl Told {
         matches!(self.events().last(), Some(Event::Closed))
     }
 
-    /// Checks the events of a closed engine, whose last statistics are `statistics`.
+    /// Checks a closed engine's events against its final `statistics`.
     ///
     /// # Errors
     /// The events violate the invariant.
@@ -44,9 +44,9 @@ impl Told {
     }
 }
 
-/// Sums over the events, for the fields that [`Statistics`] has too.
+/// Totals that can be computed from both the events and [`Statistics`].
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Sums {
+struct Totals {
     flush_bytes: u64,
     compaction_bytes_read: u64,
     compaction_bytes_written: u64,
@@ -54,9 +54,9 @@ struct Sums {
     background_errors: u64,
 }
 
-impl Sums {
-    fn of(statistics: &Statistics) -> Sums {
-        Sums {
+impl Totals {
+    fn from_statistics(statistics: &Statistics) -> Totals {
+        Totals {
             flush_bytes: statistics.flush_bytes,
             compaction_bytes_read: statistics.compaction_bytes_read,
             compaction_bytes_written: statistics.compaction_bytes_written,
@@ -67,44 +67,44 @@ impl Sums {
 }
 
 fn check(events: &[Event], statistics: &Statistics) -> Result<(), String> {
-    let mut jobs = BTreeSet::new();
+    let mut running_jobs = BTreeSet::new();
     let mut stalled = false;
     let mut poisoned = false;
-    let mut begun = BTreeSet::new();
+    let mut started = BTreeSet::new();
     let mut created = BTreeSet::new();
     let mut deleted = BTreeSet::new();
-    let mut sums = Sums::default();
+    let mut totals = Totals::default();
 
     for (at, event) in events.iter().enumerate() {
-        let good = match event {
+        let is_valid = match event {
             Event::FlushBegun { job, .. } | Event::CompactionBegun { job, .. } => {
-                jobs.insert(*job) && begun.insert(*job)
+                running_jobs.insert(*job) && started.insert(*job)
             }
             Event::FlushEnded { job, bytes_written, .. } => {
-                sums.flush_bytes += bytes_written;
-                jobs.remove(job)
+                totals.flush_bytes += bytes_written;
+                running_jobs.remove(job)
             }
             Event::CompactionEnded { job, bytes_read, bytes_written, .. } => {
-                sums.compaction_bytes_read += bytes_read;
-                sums.compaction_bytes_written += bytes_written;
-                jobs.remove(job)
+                totals.compaction_bytes_read += bytes_read;
+                totals.compaction_bytes_written += bytes_written;
+                running_jobs.remove(job)
             }
             Event::TableCreated { number, bytes, .. } => *bytes > 0 && created.insert(*number),
             Event::TableDeleted { number, .. } => deleted.insert(*number),
             Event::StallBegun => {
-                sums.stops += 1;
+                totals.stops += 1;
                 !std::mem::replace(&mut stalled, true)
             }
             Event::StallEnded { .. } => std::mem::take(&mut stalled),
             Event::BackgroundError { .. } => {
-                sums.background_errors += 1;
+                totals.background_errors += 1;
                 true
             }
             Event::Poisoned { .. } => !std::mem::replace(&mut poisoned, true),
-            Event::Closed => at + 1 == events.len() && jobs.is_empty() && !stalled,
+            Event::Closed => at + 1 == events.len() && running_jobs.is_empty() && !stalled,
             _ => false,
         };
-        if !good {
+        if !is_valid {
             return Err(format!(
                 "event {at}, {event:?}, is inconsistent with the preceding events: {:?}",
                 &events[..at]
@@ -112,9 +112,9 @@ fn check(events: &[Event], statistics: &Statistics) -> Result<(), String> {
         }
     }
 
-    let counted = Sums::of(statistics);
-    if sums != counted && !poisoned {
-        return Err(format!("events add up to {sums:?}, but the statistics report {counted:?}"));
+    let reported = Totals::from_statistics(statistics);
+    if totals != reported && !poisoned {
+        return Err(format!("events add up to {totals:?}, but the statistics report {reported:?}"));
     }
     Ok(())
 }

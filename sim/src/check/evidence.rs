@@ -8,7 +8,7 @@ pub type Time = u64;
 pub enum Stop {
     /// `close` returned without an error.
     Close,
-    /// The process died or dropped its handles; the page cache stayed.
+    /// The process crashed or dropped its handles, but the page cache survived.
     Process,
     /// The machine lost power.
     Power,

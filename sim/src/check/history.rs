@@ -13,25 +13,25 @@ use crate::check::value::{KeyId, Stamp, StepId, filtered_step};
 use crate::runtime::env::{Shown, clock_restarts, expiry_clock_bounds, is_damaged};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The durability that a write was promised, in increasing strength.
+/// A write's durability guarantee, from weakest to strongest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Promise {
-    /// None: it may be lost with the process.
+    /// The write may be lost in a process crash.
     None,
-    /// It survives a process crash.
+    /// The write survives a process crash.
     Process,
-    /// It survives a power loss.
+    /// The write survives a power loss.
     Power,
 }
 
-/// How a write ended.
+/// A write's outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ending {
-    /// The process died before the write returned, or it returned an error: it may be present or absent.
+    /// The write failed, or the process died before it returned, so it may be present or absent.
     Unknown,
-    /// It was refused before any byte was written: it must be absent.
+    /// The write was rejected before anything was written, so it must be absent.
     Refused,
-    /// It was acknowledged at `at` with these sequence numbers, both included.
+    /// The write was acknowledged with sequence numbers `first..=last`.
     Acknowledged {
         /// The time of the acknowledgement.
         at: Time,
@@ -45,22 +45,22 @@ pub enum Ending {
 /// One batch of writes.
 #[derive(Clone, Debug)]
 pub struct Commit {
-    /// Its number in the case.
+    /// The step that issued the batch.
     pub step: StepId,
-    /// Its writes, at most one for each key: a value or an operand, or `None` for a delete.
+    /// At most one write per key: a value, a merge operand, or `None` for a delete.
     pub writes: Vec<(KeyId, Option<Stamp>)>,
-    /// The number of its operations, including several on one key. It takes this many sequence numbers.
+    /// How many sequence numbers the batch consumes: one per operation, even if several affect the same key.
     pub operations: u64,
-    /// The durability that its acknowledgement promises.
+    /// The durability guaranteed once the batch is acknowledged.
     pub promise: Promise,
-    /// When it was called.
+    /// When the write was called.
     pub called: Time,
-    /// How it ended.
+    /// The outcome.
     pub ending: Ending,
 }
 
 impl Commit {
-    /// Returns (first, last) sequence number if it was acknowledged.
+    /// Returns the first and last sequence numbers if the commit was acknowledged.
     pub fn seqs(&self) -> Option<(u64, u64)> {
         match self.ending {
             Ending::Acknowledged { first, last, .. } => Some((first, last)),
@@ -68,7 +68,7 @@ impl Commit {
         }
     }
 
-    /// Returns when it was acknowledged.
+    /// Returns when the commit was acknowledged.
     pub fn acknowledged(&self) -> Option<Time> {
         match self.ending {
             Ending::Acknowledged { at, .. } => Some(at),
@@ -77,7 +77,7 @@ impl Commit {
     }
 }
 
-/// The complete result of one reader for the keys from `start` to before `end`.
+/// Everything that one read found in the key range `start..end`.
 #[derive(Clone, Debug)]
 pub struct Sight {
     /// The first key of the range.
@@ -91,17 +91,17 @@ pub struct Sight {
 /// One consistent view: a get, an iterator, or a snapshot with all reads through it.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// The operation that opened it, for the message.
+    /// The step that opened the view, for error messages.
     pub step: StepId,
-    /// The moment at which the open was called.
+    /// When the view was requested.
     pub called: Time,
-    /// The moment at which the open returned; for a get, when the get returned.
+    /// When the call that opened the view returned.
     pub opened: Time,
     /// The sequence number of the view, if it reports one.
     pub seq: Option<u64>,
     /// Whether a separate database instance served the read, so that its expiry clock is unknown.
     pub late: bool,
-    /// The reads through it.
+    /// The reads made through the view.
     pub sights: Vec<Sight>,
 }
 
@@ -116,11 +116,11 @@ pub struct History {
     pub commits: Vec<Commit>,
     /// All reads since the database was opened.
     pub views: Vec<View>,
-    /// Successful calls that make all earlier writes durable: the moment of the call, and the durability.
+    /// Successful calls that persisted all earlier writes, as `(call time, guarantee)`.
     pub persists: Vec<(Time, Promise)>,
     /// The values that may disappear without a delete.
     pub fading: Fading,
-    /// The history that led to the base, without the views.
+    /// The previous incarnation's history, without its views.
     pub former: Option<Box<History>>,
     clock: Time,
 }
@@ -128,36 +128,36 @@ pub struct History {
 /// Values subject to expiry or filtering, and the clock readings that determine their visibility.
 #[derive(Clone, Debug, Default)]
 pub struct Fading {
-    /// By key and step: the earliest and the latest moment at which the value may expire.
+    /// Bounds on each value's expiry time, by key and step.
     expiries: BTreeMap<(KeyId, StepId), (u64, u64)>,
     /// Values with a TTL that were absent after a reopen, but may reappear after a crash if they have not certainly
     /// expired.
-    limbo: BTreeSet<(KeyId, Stamp)>,
-    /// For each moment, the earliest and latest time that the clock has shown since.
-    shown: Vec<(Time, Shown)>,
+    may_reappear: BTreeSet<(KeyId, Stamp)>,
+    /// The expiry clock's bounds, recorded at each logical time when they changed.
+    clock_readings: Vec<(Time, Shown)>,
     /// When the database was last opened.
     opened: Time,
     /// Whether a filter removes values.
     pub filtered: bool,
 }
 
-/// Whether a reader may have seen a value that was the newest at some point, and whether it may have missed it.
+/// The valid outcomes of reading a value that can expire or be filtered out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct May {
-    /// It may have been present.
+    /// The reader may find the value.
     pub there: bool,
-    /// It may have been absent.
+    /// The reader may find nothing.
     pub absent: bool,
 }
 
 impl Fading {
-    /// Records that `step` writes a value of `key` that expires `ttl_us` after its commit, which is called now.
+    /// Records that `step` is about to commit a value for `key` with a TTL of `ttl_us`.
     pub fn expires(&mut self, key: KeyId, step: StepId, ttl_us: u64) {
         let from = expiry_clock_bounds().since.saturating_add(ttl_us);
         self.expiries.insert((key, step), (from, u64::MAX));
     }
 
-    /// Records that the commit has ended.
+    /// Records that the commit has returned, which puts an upper bound on the expiry time.
     pub fn committed(&mut self, key: KeyId, step: StepId, ttl_us: u64) {
         if let Some((_, to)) = self.expiries.get_mut(&(key, step)) {
             *to = expiry_clock_bounds().ever.saturating_add(ttl_us);
@@ -165,20 +165,20 @@ impl Fading {
     }
 
     fn tick(&mut self, now: Time) {
-        let shown = expiry_clock_bounds();
-        if self.shown.last().is_none_or(|(_, last)| *last != shown) {
-            self.shown.push((now, shown));
+        let bounds = expiry_clock_bounds();
+        if self.clock_readings.last().is_none_or(|(_, last)| *last != bounds) {
+            self.clock_readings.push((now, bounds));
         }
     }
 
-    fn shown_at(&self, time: Time) -> Shown {
-        let at = self.shown.partition_point(|(from, _)| *from <= time);
-        at.checked_sub(1).map_or_else(Shown::default, |at| self.shown[at].1)
+    fn clock_bounds_at(&self, time: Time) -> Shown {
+        let at = self.clock_readings.partition_point(|(from, _)| *from <= time);
+        at.checked_sub(1).map_or_else(Shown::default, |at| self.clock_readings[at].1)
     }
 
-    /// Returns bounds on the expiry time used by a reader that was requested at `called` and open by `there`.
-    pub fn moments(&self, called: Time, there: Time) -> (u64, u64) {
-        (self.shown_at(called).since, self.shown_at(there).ever)
+    /// Returns bounds on the expiry time used by a reader that was requested at `called` and open by `opened`.
+    pub fn moments(&self, called: Time, opened: Time) -> (u64, u64) {
+        (self.clock_bounds_at(called).since, self.clock_bounds_at(opened).ever)
     }
 
     /// Returns bounds on the expiry time used by the full scan after an open.
@@ -186,7 +186,7 @@ impl Fading {
         self.moments(self.opened, Time::MAX)
     }
 
-    /// Returns whether a reader between `moments` may find or miss `stamp`, the newest value of `key`.
+    /// Returns the valid outcomes of reading `stamp`, the latest value of `key`, with the clock within `moments`.
     pub fn may(&self, key: KeyId, stamp: Stamp, moments: (u64, u64)) -> May {
         let filtered = self.filtered && filtered_step(stamp.step);
         let expiry = if stamp.is_merged() { None } else { self.expiries.get(&(key, stamp.step)) };
@@ -196,17 +196,17 @@ impl Fading {
         }
     }
 
-    /// Returns whether `stamp` may have returned after a crash.
+    /// Returns whether `stamp` may have reappeared after a crash.
     pub fn may_be_back(&self, key: KeyId, stamp: Stamp, moments: (u64, u64)) -> bool {
-        self.limbo.contains(&(key, stamp)) && self.may(key, stamp, moments).there
+        self.may_reappear.contains(&(key, stamp)) && self.may(key, stamp, moments).there
     }
 
-    /// Returns whether a reader between `moments` may find `seen` in a key whose newest value is `held`.
-    pub fn same(&self, key: KeyId, held: Option<Stamp>, seen: Option<Stamp>, moments: (u64, u64)) -> bool {
-        match (held, seen) {
+    /// Returns whether a read may return `seen` when the key holds `latest` and the clock is within `moments`.
+    pub fn same(&self, key: KeyId, latest: Option<Stamp>, seen: Option<Stamp>, moments: (u64, u64)) -> bool {
+        match (latest, seen) {
             (None, Some(seen)) => self.may_be_back(key, seen, moments),
-            (Some(held), None) => self.may(key, held, moments).absent,
-            (Some(held), Some(seen)) => held == seen && self.may(key, held, moments).there,
+            (Some(latest), None) => self.may(key, latest, moments).absent,
+            (Some(latest), Some(seen)) => latest == seen && self.may(key, latest, moments).there,
             (None, None) => true,
         }
     }
@@ -225,17 +225,17 @@ impl History {
         let stamps = self.commits.iter().flat_map(|commit| &commit.writes);
         let stamps = stamps.filter_map(|(key, stamp)| Some((*key, (*stamp)?)));
         let before = self.base.iter().map(|(key, stamp)| (*key, *stamp));
-        let gone = stamps.chain(before).filter(|(key, stamp)| {
+        let vanished = stamps.chain(before).filter(|(key, stamp)| {
             self.fading.expiries.contains_key(&(*key, stamp.step)) && base.get(key) != Some(stamp)
         });
-        let gone: Vec<_> = gone.collect();
-        self.fading.limbo.extend(gone);
+        let vanished: Vec<_> = vanished.collect();
+        self.fading.may_reappear.extend(vanished);
         self.views.clear();
         let next = History { base, base_seq, fading: self.fading.clone(), clock: self.clock, ..History::default() };
-        let former = std::mem::replace(self, next);
+        let previous = std::mem::replace(self, next);
 
-        // Incarnations without commits change nothing.
-        self.former = if former.commits.is_empty() { former.former } else { Some(Box::new(former)) };
+        // Skip incarnations without commits, because they have nothing to lose.
+        self.former = if previous.commits.is_empty() { previous.former } else { Some(Box::new(previous)) };
     }
 
     /// Records that the database is being opened. After a clean close (`closed`), the expiry clock must not go

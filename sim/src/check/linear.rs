@@ -39,7 +39,7 @@ pub enum Call {
 }
 
 impl Call {
-    /// Returns the words of the command.
+    /// Returns the command name and arguments.
     pub fn words(self, key: &str) -> Vec<String> {
         match self {
             Call::Get => vec!["get".into(), key.into()],
@@ -50,7 +50,7 @@ impl Call {
         }
     }
 
-    /// Applies the command to a value; returns the reply in RESP.
+    /// Applies the command to `value` and returns the RESP-encoded reply.
     fn execute(self, value: &mut Option<String>) -> String {
         match self {
             Call::Get => value.as_ref().map_or("$-1\r\n".into(), |value| format!("${}\r\n{value}\r\n", value.len())),
@@ -75,16 +75,16 @@ impl Call {
     }
 }
 
-/// The commands that a client sent at once, on one key.
+/// A batch of commands on one key that a client sent together.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// The step of the case.
+    /// The step that sent the commands.
     pub step: u32,
     /// The commands.
     pub calls: Vec<Call>,
-    /// The time of the call.
+    /// When the commands were sent.
     pub called: Time,
-    /// The time of the replies, and their text.
+    /// When the replies arrived, and their contents.
     pub answer: Option<(Time, String)>,
 }
 
@@ -110,8 +110,8 @@ impl Set {
         set
     }
 
-    fn is_within(&self, other: &Set) -> bool {
-        self.0.iter().zip(&other.0).all(|(own, other)| own & !other == 0)
+    fn is_subset_of(&self, other: &Set) -> bool {
+        self.0.iter().zip(&other.0).all(|(word, other)| word & !other == 0)
     }
 }
 
@@ -119,45 +119,44 @@ struct Search<'h> {
     history: &'h [Operation],
     answered: usize,
     /// The unanswered operations that may have taken effect.
-    plausible: Set,
+    candidates: Set,
     /// For each visited state (the answered operations and the value): the unanswered operations that led to it.
-    seen: Map<(Set, Option<String>), Vec<Set>>,
+    visited: Map<(Set, Option<String>), Vec<Set>>,
     states: usize,
-    /// The order with the most answered operations so far, and its value.
+    /// The longest linearization so far: its number of answered operations, those operations, and the resulting value.
     best: (usize, Set, Option<String>),
 }
 
-/// A position in an order: the number of answered operations, which they are, which unanswered ones took part, and the
-/// value.
+/// A partial linearization: `(answered count, answered operations, unanswered operations, current value)`.
 type SearchState = (usize, Set, Set, Option<String>);
 
 /// Checks the operations on one key, which is initially absent.
 ///
 /// # Errors
-/// There is no such order; the text says how far the best one reaches.
+/// The history is not linearizable. The message describes the longest partial linearization.
 pub fn check(history: &[Operation]) -> Result<(), String> {
     verdict(history).map(drop)
 }
 
-/// As [`check`]. Returns false if the search has reached its limit.
+/// Like [`check`], but returns `Ok(false)` if the search reached its limit.
 pub(crate) fn verdict(history: &[Operation]) -> Result<bool, String> {
     let mut history: Vec<Operation> = history.to_vec();
     let returned = |operation: &Operation| operation.answer.as_ref().map_or(Time::MAX, |(returned, _)| *returned);
     history.sort_by_key(|operation| (returned(operation), operation.called));
     let answered = history.iter().filter(|operation| operation.answer.is_some()).count();
-    let none = Set(vec![0; history.len().div_ceil(64)]);
-    let every = (answered..history.len()).fold(none.clone(), |set, at| set.with(at));
+    let empty = Set(vec![0; history.len().div_ceil(64)]);
+    let all_unanswered = (answered..history.len()).fold(empty.clone(), |set, at| set.with(at));
 
-    // Try first without the unanswered writes that no reply shows: they need not have happened, and the search is short
-    // without them.
+    // First leave out the unanswered writes that no reply observed. They may never have happened, and the search is
+    // much faster without them.
     let was_read = |at: &usize| history[*at].numbers().all(|number| is_read(&history[..answered], number));
-    let read = (answered..history.len()).filter(was_read).fold(none.clone(), |set, at| set.with(at));
+    let read = (answered..history.len()).filter(was_read).fold(empty.clone(), |set, at| set.with(at));
     let mut failure = String::new();
-    for plausible in [read, every] {
-        let best = (0, none.clone(), None);
-        let seen = Map::default();
-        let mut search = Search { history: &history, answered, plausible, seen, states: 0, best };
-        if search.run(&none) {
+    for candidates in [read, all_unanswered] {
+        let best = (0, empty.clone(), None);
+        let visited = Map::default();
+        let mut search = Search { history: &history, answered, candidates, visited, states: 0, best };
+        if search.run(&empty) {
             return Ok(search.best.0 == answered);
         }
         let (count, done, value) = &search.best;
@@ -186,9 +185,9 @@ impl Operation {
 
 impl Search<'_> {
     /// Returns true if an order was found, or the search reached its limit.
-    fn run(&mut self, none: &Set) -> bool {
-        let mut open: Vec<SearchState> = vec![(0, none.clone(), none.clone(), None)];
-        while let Some(current) = open.pop() {
+    fn run(&mut self, empty: &Set) -> bool {
+        let mut stack: Vec<SearchState> = vec![(0, empty.clone(), empty.clone(), None)];
+        while let Some(current) = stack.pop() {
             if current.0 > self.best.0 {
                 self.best = (current.0, current.1.clone(), current.3.clone());
             }
@@ -198,17 +197,17 @@ impl Search<'_> {
 
             self.states += 1;
             for next in self.next(&current) {
-                let seen = self.seen.entry((next.1.clone(), next.3.clone())).or_default();
-                if !seen.iter().any(|seen| seen.is_within(&next.2)) {
-                    seen.push(next.2.clone());
-                    open.push(next);
+                let visited = self.visited.entry((next.1.clone(), next.3.clone())).or_default();
+                if !visited.iter().any(|visited| visited.is_subset_of(&next.2)) {
+                    visited.push(next.2.clone());
+                    stack.push(next);
                 }
             }
         }
         false
     }
 
-    /// Lists the possible next states, the likeliest last.
+    /// Returns the successor states, with the most likely one last.
     fn next(&self, (count, answered, unanswered, value): &SearchState) -> Vec<SearchState> {
         // The operation that was answered first must precede every operation that was called after that answer.
         let first = (0..self.answered).find(|at| !answered.has(*at)).expect("an operation is still pending");
@@ -229,7 +228,7 @@ impl Search<'_> {
                     return vec![(count + 1, answered.with(at), unanswered.clone(), after)];
                 }
                 Some(_) => all.push((count + 1, answered.with(at), unanswered.clone(), after)),
-                None if after == *value || !self.plausible.has(at) || self.has_twin(at, unanswered) => {}
+                None if after == *value || !self.candidates.has(at) || self.has_unused_duplicate(at, unanswered) => {}
                 None => all.push((*count, answered.clone(), unanswered.with(at), after)),
             }
         }
@@ -237,10 +236,10 @@ impl Search<'_> {
     }
 
     /// Returns whether an identical, earlier unanswered operation is still unused. That one is tried first.
-    fn has_twin(&self, at: usize, unanswered: &Set) -> bool {
-        let is_twin =
+    fn has_unused_duplicate(&self, at: usize, unanswered: &Set) -> bool {
+        let is_duplicate =
             |earlier: usize| self.history[earlier].calls == self.history[at].calls && !unanswered.has(earlier);
-        (self.answered..at).any(is_twin)
+        (self.answered..at).any(is_duplicate)
     }
 }
 
@@ -248,8 +247,8 @@ impl Search<'_> {
 mod tests {
     use super::*;
 
-    /// Each operation: when it was called, when it was answered (0 for never), the call, the reply.
-    fn judge(operations: &[(Time, Time, Call, &str)]) -> Result<(), String> {
+    /// Checks operations given as `(call time, reply time or 0 if unanswered, call, reply)`.
+    fn check_operations(operations: &[(Time, Time, Call, &str)]) -> Result<(), String> {
         let operation = |(step, (called, returned, call, reply)): (u32, &(Time, Time, Call, &str))| Operation {
             step,
             calls: vec![*call],
@@ -260,35 +259,37 @@ mod tests {
     }
 
     #[test]
-    fn a_read_sees_what_was_confirmed_before() {
+    fn read_sees_acknowledged_write() {
         let set = (1, 2, Call::Set(7), "+OK");
-        judge(&[set, (3, 4, Call::Get, "$1\r\n7")]).unwrap();
-        let stale = judge(&[set, (3, 4, Call::Get, "$-1")]).unwrap_err();
+        check_operations(&[set, (3, 4, Call::Get, "$1\r\n7")]).unwrap();
+        let stale = check_operations(&[set, (3, 4, Call::Get, "$-1")]).unwrap_err();
         assert!(stale.contains("1 of 2 replies") && stale.contains("step 1"), "{stale}");
-        judge(&[(1, 5, Call::Set(7), "+OK"), (3, 4, Call::Get, "$-1")]).unwrap();
+        check_operations(&[(1, 5, Call::Set(7), "+OK"), (3, 4, Call::Get, "$-1")]).unwrap();
     }
 
     #[test]
     fn unanswered_operations_take_effect_at_most_once() {
-        let open = (1, 0, Call::Incr, "");
-        judge(&[open, (2, 3, Call::Get, "$-1"), (4, 5, Call::Get, "$1\r\n1")]).unwrap();
-        judge(&[open, (2, 3, Call::Incr, ":1"), (4, 5, Call::Get, "$1\r\n1")]).unwrap();
-        judge(&[open, (2, 3, Call::Incr, ":2")]).unwrap();
-        judge(&[open, (2, 3, Call::Incr, ":3")]).unwrap_err();
-        judge(&[open, (2, 3, Call::Get, "$1\r\n1"), (4, 5, Call::Get, "$-1")]).unwrap_err();
+        let pending = (1, 0, Call::Incr, "");
+        check_operations(&[pending, (2, 3, Call::Get, "$-1"), (4, 5, Call::Get, "$1\r\n1")]).unwrap();
+        check_operations(&[pending, (2, 3, Call::Incr, ":1"), (4, 5, Call::Get, "$1\r\n1")]).unwrap();
+        check_operations(&[pending, (2, 3, Call::Incr, ":2")]).unwrap();
+        check_operations(&[pending, (2, 3, Call::Incr, ":3")]).unwrap_err();
+        check_operations(&[pending, (2, 3, Call::Get, "$1\r\n1"), (4, 5, Call::Get, "$-1")]).unwrap_err();
     }
 
     #[test]
-    fn operations_at_the_same_time_have_one_order() {
+    fn concurrent_operations_need_total_order() {
         let append = |number, length| (1, 9, Call::Append(number), length);
         let read = |value| (10, 11, Call::Get, value);
-        judge(&[append(1, ":2"), append(2, ":4"), append(3, ":6"), read("$6\r\n,1,2,3")]).unwrap();
-        let over =
+        check_operations(&[append(1, ":2"), append(2, ":4"), append(3, ":6"), read("$6\r\n,1,2,3")]).unwrap();
+        let overlapping =
             [(1, 9, Call::Set(1), "+OK"), (2, 8, Call::Set(1), "+OK"), (3, 7, Call::Incr, ":2"), read("$1\r\n1")];
-        judge(&over).unwrap();
-        judge(&[append(1, ":4"), append(2, ":2"), append(3, ":6"), read("$6\r\n,1,2,3")]).unwrap_err();
+        check_operations(&overlapping).unwrap();
+        check_operations(&[append(1, ":4"), append(2, ":2"), append(3, ":6"), read("$6\r\n,1,2,3")]).unwrap_err();
         let many = (3..8).map(|number| (1, 0, Call::Append(number), ""));
-        judge(&many.chain([(20, 21, Call::Get, "$4\r\n,7,3"), (22, 23, Call::Incr, ":1")]).collect::<Vec<_>>())
-            .unwrap_err();
+        check_operations(
+            &many.chain([(20, 21, Call::Get, "$4\r\n,7,3"), (22, 23, Call::Incr, ":1")]).collect::<Vec<_>>(),
+        )
+        .unwrap_err();
     }
 }

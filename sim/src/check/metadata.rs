@@ -8,12 +8,12 @@
 
 use std::collections::BTreeMap;
 
-/// The metadata of a node's process, and its lease.
+/// A node's current metadata revision and lease.
 #[derive(Clone, Copy, Default)]
 struct Holder {
     cluster: u64,
     revision: u64,
-    /// The end of the lease, by the node's own clock.
+    /// When the lease expires, by the node's clock.
     until_ns: u64,
 }
 
@@ -21,17 +21,17 @@ struct Holder {
 #[derive(Default)]
 pub(crate) struct MetadataLeases {
     holders: BTreeMap<u8, Holder>,
-    /// The latest acknowledged revision, by the number of the cluster.
+    /// The latest acknowledged revision, by cluster ID.
     acknowledged: BTreeMap<u64, u64>,
 }
 
 impl MetadataLeases {
-    /// Records that a node acts on a revision from now on.
+    /// Records that `node` has adopted `revision`.
     pub(crate) fn note_adopted(&mut self, node: u8, cluster: u64, revision: u64) {
         let holder = self.holders.entry(node).or_default();
         // A process that reopens its directory starts without a lease.
-        let goes_on = holder.cluster == cluster && holder.revision < revision;
-        *holder = Holder { cluster, revision, until_ns: if goes_on { holder.until_ns } else { 0 } };
+        let keeps_lease = holder.cluster == cluster && holder.revision < revision;
+        *holder = Holder { cluster, revision, until_ns: if keeps_lease { holder.until_ns } else { 0 } };
     }
 
     pub(crate) fn note_lease(&mut self, node: u8, until_ns: u64) {
@@ -43,7 +43,7 @@ impl MetadataLeases {
         *latest = revision.max(*latest);
     }
 
-    /// Records the end of a node's process.
+    /// Forgets a node's lease when its process exits.
     pub(crate) fn forget(&mut self, node: u8) {
         self.holders.remove(&node);
     }
@@ -67,12 +67,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_has_an_acknowledged_change_or_no_lease() {
+    fn lease_holder_must_have_acknowledged_changes() {
         let mut leases = MetadataLeases::default();
         leases.note_adopted(2, 7, 10);
         leases.note_lease(2, 100);
         leases.note_acknowledged(8, 11);
-        assert!(leases.check(|_| 99).is_ok(), "that is another cluster");
+        assert!(leases.check(|_| 99).is_ok(), "the change belongs to another cluster");
 
         leases.note_acknowledged(7, 11);
         assert!(leases.check(|_| 99).is_err() && leases.check(|_| 100).is_ok());

@@ -88,12 +88,12 @@ pub(crate) mod text;
 pub mod txn_history;
 pub mod value;
 
-/// The counts of a run, for the summary.
+/// Per-run counters for the summary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Operations of clients.
+    /// Client operations executed.
     pub operations: u64,
-    /// How many of them no checker could verify.
+    /// Operations that no checker could verify.
     pub unjudged: u64,
     /// Recoveries that were checked.
     pub recoveries: u64,

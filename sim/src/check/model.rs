@@ -27,62 +27,62 @@ use super::history::{Commit, Ending, History, Sight, Time, View};
 use crate::check::value::{KeyId, Stamp};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Sequence numbers, both ends included.
+/// An inclusive range of sequence numbers.
 type Interval = (u64, u64);
 
-/// A version of a key: visible from the sequence number `from` on.
+/// A key version that becomes visible at sequence number `from`.
 #[derive(Clone, Copy, Debug)]
 struct Version {
     from: u64,
     stamp: Option<Stamp>,
 }
 
-/// The kinds of violation. Shrinking keeps the kind of the original failure.
+/// A model violation. Shrinking preserves the variant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// A read that no moment of the commit order explains.
+    /// A read matches no permitted point in the commit order.
     Read(String),
-    /// Sequence numbers that contradict each other or the order of events.
+    /// Sequence numbers are inconsistent with each other or with real-time order.
     Sequence(String),
 }
 
 /// Checks the sequence numbers and every view of `history`.
 pub fn check(history: &History) -> Result<(), Fault> {
-    sequence_numbers(history)?;
+    check_sequence_numbers(history)?;
     let model = Model::new(history);
     let mut views: Vec<&View> = history.views.iter().filter(|view| !view.sights.is_empty()).collect();
     views.sort_by_key(|view| view.opened);
 
-    // (The moment a view was open, the least sequence number it contains), both ascending.
+    // `(open time, minimum sequence number)` for the views checked so far. Both components are ascending.
     let mut seen: Vec<(Time, u64)> = Vec::new();
     for view in views {
         let at = seen.partition_point(|(opened, _)| *opened < view.called);
         let seq_min = if at == 0 { history.base_seq } else { seen[at - 1].1 };
-        let least = model.check(view, seq_min)?;
-        if least > seen.last().map_or(history.base_seq, |(_, least)| *least) {
-            seen.push((view.opened, least));
+        let lower_bound = model.check(view, seq_min)?;
+        if lower_bound > seen.last().map_or(history.base_seq, |(_, lower_bound)| *lower_bound) {
+            seen.push((view.opened, lower_bound));
         }
     }
     Ok(())
 }
 
 /// Checks that sequence numbers are unique, grow in real time, and start after the recovered ones.
-fn sequence_numbers(history: &History) -> Result<(), Fault> {
-    let mut line: Vec<&Commit> = history.commits.iter().filter(|commit| commit.seqs().is_some()).collect();
-    line.sort_by_key(|commit| commit.seqs());
+fn check_sequence_numbers(history: &History) -> Result<(), Fault> {
+    let mut acked: Vec<&Commit> = history.commits.iter().filter(|commit| commit.seqs().is_some()).collect();
+    acked.sort_by_key(|commit| commit.seqs());
     let mut last = history.base_seq;
     let mut latest_call: Time = 0;
-    for commit in &line {
+    for commit in &acked {
         let Some((first, end)) = commit.seqs() else { continue };
-        let wrong = |what| Err(Fault::Sequence(format!("step {} {what}", commit.step)));
+        let violation = |what| Err(Fault::Sequence(format!("step {} {what}", commit.step)));
         if first <= last {
-            return wrong(format!("got sequence numbers {first}..={end}, but {last} was already assigned"));
+            return violation(format!("got sequence numbers {first}..={end}, but {last} was already assigned"));
         }
         if end + 1 - first != commit.operations {
-            return wrong(format!("has {} operations but got sequence numbers {first}..={end}", commit.operations));
+            return violation(format!("has {} operations but got sequence numbers {first}..={end}", commit.operations));
         }
         if commit.acknowledged().is_some_and(|at| at < latest_call) {
-            return wrong(format!(
+            return violation(format!(
                 "got sequence number {first}, higher than a commit that began after its acknowledgement"
             ));
         }
@@ -95,13 +95,13 @@ fn sequence_numbers(history: &History) -> Result<(), Fault> {
 struct Model<'a> {
     history: &'a History,
     versions: BTreeMap<KeyId, Vec<Version>>,
-    /// Writes of unanswered commits: the key, the stamp, the moment of the call.
+    /// Writes from unacknowledged commits, as `(key, stamp, call time)`.
     unknown: Vec<(KeyId, Option<Stamp>, Time)>,
-    /// (acknowledged at, largest sequence number acknowledged until then), ascending.
+    /// `(acknowledgement time, highest sequence number acknowledged so far)`, sorted by time.
     acknowledged: Vec<(Time, u64)>,
     /// Keys with merges.
     merged: BTreeSet<KeyId>,
-    /// (called at, first sequence number) of acknowledged commits, by call; with the minimum of all later ones.
+    /// `(call time, lowest sequence number of any acknowledged commit called then or later)`, sorted by time.
     called: Vec<(Time, u64)>,
 }
 
@@ -125,8 +125,8 @@ impl<'a> Model<'a> {
                     acknowledged.push((at, last));
                     called.push((commit.called, first));
                     for (key, stamp) in &commit.writes {
-                        let of_key = versions.entry(*key).or_default();
-                        of_key.push(Version { from: last, stamp: *stamp });
+                        let key_versions = versions.entry(*key).or_default();
+                        key_versions.push(Version { from: last, stamp: *stamp });
                     }
                 }
                 Ending::Unknown => {
@@ -136,15 +136,15 @@ impl<'a> Model<'a> {
             }
         }
 
-        for of_key in versions.values_mut() {
-            of_key.sort_by_key(|version| version.from);
+        for key_versions in versions.values_mut() {
+            key_versions.sort_by_key(|version| version.from);
             let mut before = None;
-            for version in of_key.iter_mut() {
+            for version in key_versions.iter_mut() {
                 version.stamp = version.stamp.map(|stamp| stamp.onto(before));
                 before = version.stamp;
             }
-            if of_key[0].from > 0 {
-                of_key.insert(0, Version { from: 0, stamp: None });
+            if key_versions[0].from > 0 {
+                key_versions.insert(0, Version { from: 0, stamp: None });
             }
         }
 
@@ -156,47 +156,49 @@ impl<'a> Model<'a> {
         }
 
         called.sort_unstable();
-        let mut least = u64::MAX;
+        let mut lower_bound = u64::MAX;
         for (_, first) in called.iter_mut().rev() {
-            least = least.min(*first);
-            *first = least;
+            lower_bound = lower_bound.min(*first);
+            *first = lower_bound;
         }
         Model { history, versions, unknown, acknowledged, merged, called }
     }
 
-    /// Checks one view; returns the least sequence number at which it can have been taken.
+    /// Checks a view and returns the lowest sequence number at which it could have been taken.
     fn check(&self, view: &View, seq_min: u64) -> Result<u64, Fault> {
         let at = self.acknowledged.partition_point(|(at, _)| *at < view.called);
-        let least = if at == 0 { self.history.base_seq } else { self.acknowledged[at - 1].1 }.max(seq_min);
+        let lower_bound = if at == 0 { self.history.base_seq } else { self.acknowledged[at - 1].1 }.max(seq_min);
         let at = self.called.partition_point(|(called, _)| *called <= view.opened);
-        let most = self.called.get(at).map_or(u64::MAX, |(_, first)| first - 1);
-        let mut allowed: Vec<Interval> = vec![(least, most)];
+        let upper_bound = self.called.get(at).map_or(u64::MAX, |(_, first)| first - 1);
+        let mut allowed: Vec<Interval> = vec![(lower_bound, upper_bound)];
         if let Some(seq) = view.seq {
-            if seq < least || seq > most {
-                let most = if most == u64::MAX { "now".into() } else { most.to_string() };
+            if seq < lower_bound || seq > upper_bound {
+                let upper_bound = if upper_bound == u64::MAX { "now".into() } else { upper_bound.to_string() };
                 return Err(Fault::Read(format!(
-                    "step {} opened a snapshot at sequence {seq}, expected {least} to {most}",
+                    "step {} opened a snapshot at sequence {seq}, expected {lower_bound} to {upper_bound}",
                     view.step
                 )));
             }
             allowed = vec![(seq, seq)];
         }
 
-        // Values expire only between views, so one view must repeat its reads.
-        let mut one: BTreeMap<KeyId, Option<Stamp>> = BTreeMap::new();
+        // A view's expiry time is fixed, so its reads must be repeatable.
+        let mut earlier_reads: BTreeMap<KeyId, Option<Stamp>> = BTreeMap::new();
         for sight in &view.sights {
-            self.order(view, sight)?;
+            self.check_key_order(view, sight)?;
             let mut found = sight.found.iter().peekable();
             for key in sight.start..sight.end {
                 let stamp = found.next_if(|(found, _)| *found == key).map(|(_, stamp)| *stamp);
-                let first = one.insert(key, stamp).unwrap_or(stamp);
+                let first = earlier_reads.insert(key, stamp).unwrap_or(stamp);
                 if first != stamp {
                     return Err(self.fault(view, key, "the same view returned a different result earlier"));
                 }
-                let Some(when) = self.visible(key, stamp, view).map_err(|what| self.fault(view, key, &what))? else {
+                let Some(intervals) =
+                    self.visible_intervals(key, stamp, view).map_err(|what| self.fault(view, key, &what))?
+                else {
                     continue;
                 };
-                let narrowed = intersect(&allowed, &when);
+                let narrowed = intersect(&allowed, &intervals);
                 if narrowed.is_empty() {
                     return Err(self.fault(view, key, &self.explain(key, stamp, &allowed)));
                 }
@@ -207,7 +209,7 @@ impl<'a> Model<'a> {
     }
 
     /// Checks that a read's entries are ascending and within its range.
-    fn order(&self, view: &View, sight: &Sight) -> Result<(), Fault> {
+    fn check_key_order(&self, view: &View, sight: &Sight) -> Result<(), Fault> {
         if let Some(pair) = sight.found.windows(2).find(|pair| pair[0].0 >= pair[1].0) {
             return Err(self.fault(view, pair[1].0, &format!("the iterator returned it after key {}", pair[0].0)));
         }
@@ -217,48 +219,57 @@ impl<'a> Model<'a> {
         }
     }
 
-    /// Returns the sequence numbers at which `key` had `stamp`; `None` if an unanswered commit may explain it.
-    fn visible(&self, key: KeyId, stamp: Option<Stamp>, view: &View) -> Result<Option<Vec<Interval>>, String> {
+    /// Returns the sequence ranges in which `key` held `stamp`, or `None` if the read does not constrain the view, for
+    /// example because an unacknowledged commit could explain it.
+    fn visible_intervals(
+        &self,
+        key: KeyId,
+        stamp: Option<Stamp>,
+        view: &View,
+    ) -> Result<Option<Vec<Interval>>, String> {
         let opened = view.opened;
         let fading = &self.history.fading;
-        let moments = if view.late { (0, u64::MAX) } else { fading.moments(view.called, opened) };
-        if stamp.is_some_and(|stamp| fading.may_be_back(key, stamp, moments)) {
+        let clock_bounds = if view.late { (0, u64::MAX) } else { fading.moments(view.called, opened) };
+        if stamp.is_some_and(|stamp| fading.may_be_back(key, stamp, clock_bounds)) {
             return Ok(None);
         }
 
         let merged = self.merged.contains(&key);
-        let explains = |s: &Option<Stamp>| merged || fading.same(key, *s, stamp, moments);
+        let explains = |s: &Option<Stamp>| merged || fading.same(key, *s, stamp, clock_bounds);
         let explained = self.unknown.iter().any(|(k, s, called)| *k == key && explains(s) && *called <= opened);
         if explained {
             return Ok(None);
         }
 
-        let never = [Version { from: 0, stamp: None }];
-        let versions = self.versions.get(&key).map_or(&never[..], Vec::as_slice);
-        let mut when = Vec::new();
+        let never_written = [Version { from: 0, stamp: None }];
+        let versions = self.versions.get(&key).map_or(&never_written[..], Vec::as_slice);
+        let mut intervals = Vec::new();
         for (at, version) in versions.iter().enumerate() {
-            if fading.same(key, version.stamp, stamp, moments) {
+            if fading.same(key, version.stamp, stamp, clock_bounds) {
                 let until = versions.get(at + 1).map_or(u64::MAX, |next| next.from - 1);
-                when.push((version.from, until));
+                intervals.push((version.from, until));
             }
         }
 
-        if when.is_empty() {
+        if intervals.is_empty() {
             return Err(match stamp {
                 Some(stamp) => format!("it has the value of step {}, which is not there or has expired", stamp.step),
                 None => "it is missing, but was never deleted".into(),
             });
         }
-        Ok(Some(when))
+        Ok(Some(intervals))
     }
 
     fn explain(&self, key: KeyId, stamp: Option<Stamp>, allowed: &[Interval]) -> String {
         let what = stamp.map_or("it is missing".into(), |stamp| format!("it has the value of step {}", stamp.step));
         let versions: Vec<String> = self.versions.get(&key).into_iter().flatten().map(show).collect();
-        let least = allowed[0].0;
-        let most = allowed[allowed.len() - 1].1;
-        let most = if most == u64::MAX { "now".into() } else { most.to_string() };
-        format!("{what}, but the view is between sequence {least} and {most}; versions: {}", versions.join(", "))
+        let lower_bound = allowed[0].0;
+        let upper_bound = allowed[allowed.len() - 1].1;
+        let upper_bound = if upper_bound == u64::MAX { "now".into() } else { upper_bound.to_string() };
+        format!(
+            "{what}, but the view is between sequence {lower_bound} and {upper_bound}; versions: {}",
+            versions.join(", ")
+        )
     }
 
     fn fault(&self, view: &View, key: KeyId, what: &str) -> Fault {
@@ -313,7 +324,7 @@ mod tests {
         history.views.push(View { step: 99, called, opened, seq: None, late: false, sights: vec![range(0, 9, found)] });
     }
 
-    fn three() -> History {
+    fn three_commits() -> History {
         let mut history = History::default();
         commit(&mut history, 1, &[(1, true), (2, true)], 1);
         commit(&mut history, 2, &[(1, true)], 3);
@@ -322,12 +333,12 @@ mod tests {
     }
 
     #[test]
-    fn a_sequential_read_sees_the_newest_only() {
-        let mut legal = three();
+    fn sequential_read_sees_latest_versions() {
+        let mut legal = three_commits();
         view(&mut legal, &[(1, 2), (3, 3)]);
         assert_eq!(check(&legal), Ok(()));
         for wrong in [&[(1, 1), (3, 3)][..], &[(1, 2), (2, 1), (3, 3)], &[(1, 2)], &[(1, 2), (3, 7)]] {
-            let mut history = three();
+            let mut history = three_commits();
             view(&mut history, wrong);
             assert!(matches!(check(&history), Err(Fault::Read(_))), "{wrong:?}");
         }
@@ -352,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_view_contains_what_an_earlier_one_contained() {
+    fn views_are_monotonic() {
         let read = |first: &[(KeyId, u32)], second: &[(KeyId, u32)]| {
             let mut history = History::default();
             let called = history.tick();

@@ -11,10 +11,10 @@
 //!
 //! **A wrong term or generation causes harm only after a second event,** so both are checked immediately. Within a log,
 //! a group's term and generation never decrease, and a vote never changes within its term. No two groups share a
-//! generation. A recovering replica's `past` term is at least the term of every promise it lost and of each node's
+//! generation. A recovering replica's term floor is at least the term of every promise it lost and of each node's
 //! first reply to it.
 //!
-//! **A dropped replica** also loses its promises, so its successor gets a different number (D7).
+//! **A dropped replica** also loses its promises, so its successor gets a different replica ID.
 //!
 //! **Tripped by** `raft_replica_number_reused`, `raft_vote_before_sync`, `raft_ack_before_sync`,
 //! `raft_vote_not_logged`, `raft_wiped_node_votes`, `raft_past_of_lowest_term`, `cluster_generation_reused`.
@@ -36,19 +36,19 @@ pub struct Durable {
     /// The last state of each group.
     states: BTreeMap<GroupId, State>,
     /// The first illegal state transition.
-    wrong_state: Option<String>,
+    invalid_transition: Option<String>,
 }
 
-/// The surviving state of a group.
+/// One group's durable state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Kept {
     /// The node's hard state.
     pub hard: HardState,
-    /// Its last entry.
+    /// The last log entry.
     pub last: EntryId,
-    /// The number of the replica.
+    /// The replica ID.
     pub replica: u64,
-    /// Whether a tombstone has dropped the promises of a replica, and kept its number.
+    /// Whether a tombstone discarded the replica's promises without changing its ID.
     pub has_forgotten: bool,
 }
 
@@ -63,7 +63,7 @@ impl Durable {
     fn replay(&mut self, payload: &[u8]) {
         for (group, record) in decode(payload).expect("nodes write valid frames") {
             if let Record::State(state) = record {
-                self.follow(group, state);
+                self.record_state(group, state);
             }
 
             let kept = self.groups.entry(group).or_default();
@@ -85,24 +85,25 @@ impl Durable {
         }
     }
 
-    /// Compares a state with the one before it, and with those of the other groups.
-    fn follow(&mut self, group: GroupId, state: State) {
-        let former = self.states.insert(group, state).unwrap_or(state);
-        let is_same_replica = former.replica == state.replica && !state.is_tombstone();
-        let is_same_term = is_same_replica && former.hard.term == state.hard.term;
+    /// Records a group's new state, checking it against the previous state and the other groups' generations.
+    fn record_state(&mut self, group: GroupId, state: State) {
+        let previous = self.states.insert(group, state).unwrap_or(state);
+        let is_same_replica = previous.replica == state.replica && !state.is_tombstone();
+        let is_same_term = is_same_replica && previous.hard.term == state.hard.term;
 
-        let wrong = if is_same_replica && state.hard.term < former.hard.term {
+        let problem = if is_same_replica && state.hard.term < previous.hard.term {
             "reverts to an earlier term"
-        } else if is_same_term && former.hard.vote != 0 && former.hard.vote != state.hard.vote {
+        } else if is_same_term && previous.hard.vote != 0 && previous.hard.vote != state.hard.vote {
             "changes its vote within a term"
-        } else if state.life < former.life {
+        } else if state.life < previous.life {
             "reverts to an earlier generation"
-        } else if self.states.iter().any(|(other, of)| *other != group && of.life == state.life) {
+        } else if self.states.iter().any(|(other, other_state)| *other != group && other_state.life == state.life) {
             "has the generation of another group"
         } else {
             return;
         };
-        self.wrong_state.get_or_insert_with(|| format!("a log {wrong}; group {}, {former:?}, then {state:?}", group.0));
+        self.invalid_transition
+            .get_or_insert_with(|| format!("a log {problem}; group {}, {previous:?}, then {state:?}", group.0));
     }
 
     /// Checks the log's internal consistency.
@@ -110,7 +111,7 @@ impl Durable {
     /// # Errors
     /// Fails on an invalid state transition, or if a replica dropped its promises but kept its number.
     pub fn is_sound(&self) -> Result<(), String> {
-        if let Some(why) = &self.wrong_state {
+        if let Some(why) = &self.invalid_transition {
             return Err(why.clone());
         }
 
@@ -141,21 +142,21 @@ impl Durable {
 
         let HardState { term: promised, vote: voted, .. } = kept.hard;
         if promised < *term || (promised == *term && vote.is_some_and(|vote| vote != voted)) {
-            let left = format!("a power loss would leave term {promised} and a vote for {voted}");
-            return Err(format!("node {from} sent {kind:?} in term {term} to {to}, but {left}"));
+            let durable_state = format!("a power loss would leave term {promised} and a vote for {voted}");
+            return Err(format!("node {from} sent {kind:?} in term {term} to {to}, but {durable_state}"));
         }
 
         // In the same round, a later leader may have replaced entries that the node acknowledged to an earlier one.
         if *kind == MessageKind::AppendEntriesReply && !refuses && promised == *term && kept.last.index < *index {
-            let left = format!("a power loss would leave the log up to entry {}", kept.last.index);
-            return Err(format!("node {from} acknowledged entry {index}, but {left}"));
+            let durable_state = format!("a power loss would leave the log up to entry {}", kept.last.index);
+            return Err(format!("node {from} acknowledged entry {index}, but {durable_state}"));
         }
         Ok(())
     }
 }
 
-/// Calls `see` with the payload of each frame in the files of a log, oldest first.
-pub(super) fn each_frame<'f>(files: impl Iterator<Item = &'f [u8]>, mut see: impl FnMut(&'f [u8])) {
+/// Calls `visit` with each data frame's payload in the log `files`, oldest first.
+pub(super) fn each_frame<'f>(files: impl Iterator<Item = &'f [u8]>, mut visit: impl FnMut(&'f [u8])) {
     let header = |file: &'f [u8]| Some((SegmentHeader::decode(file).ok()?, file));
     let mut segments: Vec<_> = files.filter_map(header).collect();
     segments.sort_by_key(|(header, _)| header.segment_no);
@@ -167,7 +168,7 @@ pub(super) fn each_frame<'f>(files: impl Iterator<Item = &'f [u8]>, mut see: imp
             let payload = frame.get(FRAME_BYTES..FRAME_BYTES + found.stored_bytes() as usize);
             let Some(payload) = payload.filter(|payload| found.payload_is_good(payload)) else { break };
             if found.kind == FrameKind::Data {
-                see(payload);
+                visit(payload);
             }
             at += found.frame_bytes() as usize;
         }
@@ -180,37 +181,37 @@ pub struct Lost {
     groups: usize,
     /// For each node and group: the term on the current disk, the term on lost disks.
     terms: Vec<[AtomicU64; 2]>,
-    /// In the same order.
+    /// Recovery progress, indexed like `terms`.
     recoveries: Vec<Recovery>,
 }
 
 /// The replies to a replica's latest recovery request, which asks its peers for their terms.
 #[derive(Debug, Default)]
 struct Recovery {
-    /// The hash of the context of its requests.
+    /// A hash of the request context, which identifies the recovery attempt.
     context: AtomicU64,
-    /// The nodes that have replied, with one bit for each.
+    /// A bitmask of the nodes that have replied.
     repliers: AtomicU64,
     /// The latest term among their first replies.
     term: AtomicU64,
 }
 
 impl Lost {
-    /// Starts with nodes that have promised nothing.
+    /// Creates a tracker with no recorded promises.
     pub fn new(nodes: usize, groups: usize) -> Lost {
         let terms = (0..nodes * groups).map(|_| Default::default()).collect();
         let recoveries = (0..nodes * groups).map(|_| Recovery::default()).collect();
         Lost { groups, terms, recoveries }
     }
 
-    fn first_of(&self, node: NodeId) -> usize {
+    fn first_slot(&self, node: NodeId) -> usize {
         (ReplicaId(node.0).node().0 as usize - 1) * self.groups
     }
 
     /// Records that a node has lost its disk.
     pub fn lose(&self, node: NodeId) {
-        for [given, lost] in &self.terms[self.first_of(node)..][..self.groups] {
-            lost.fetch_max(given.swap(0, Ordering::Relaxed), Ordering::Relaxed);
+        for [current, lost] in &self.terms[self.first_slot(node)..][..self.groups] {
+            lost.fetch_max(current.swap(0, Ordering::Relaxed), Ordering::Relaxed);
         }
     }
 
@@ -221,31 +222,31 @@ impl Lost {
     /// request underestimates the sender's last term.
     pub fn allows(&self, group: GroupId, message: &Message, durable: &Durable) -> Result<(), String> {
         let Message { kind, from, to, term, refuses, .. } = message;
-        let [given, lost] = &self.terms[self.first_of(*from) + group.0 as usize - 1];
+        let [current, lost] = &self.terms[self.first_slot(*from) + group.0 as usize - 1];
         let last = durable.groups.get(&group).map_or(0, |kept| kept.last.term);
         let lost = lost.load(Ordering::Relaxed);
         self.check_recovery_term(group, message, lost)?;
 
-        let votes = *kind == MessageKind::RequestVote || *kind == MessageKind::RequestVoteReply && !refuses;
-        if votes && lost > 0 && last <= lost {
+        let is_vote = *kind == MessageKind::RequestVote || *kind == MessageKind::RequestVoteReply && !refuses;
+        if is_vote && lost > 0 && last <= lost {
             let what = format!("it lost its persistent state from term {lost}, and its log ends in term {last}");
             return Err(format!("node {from} sent {kind:?} in term {term} to {to}, but {what}"));
         }
 
-        // The node's own candidacy binds no other node. Nor does a reply without an index: it only tells a stale leader
-        // the term.
+        // No other node relies on a candidacy, or on a reply without an index, which only tells a stale leader the
+        // current term.
         let acknowledges = *kind == MessageKind::AppendEntriesReply && message.index > 0;
         if (acknowledges || *kind == MessageKind::RequestVoteReply) && !refuses {
-            given.fetch_max(*term, Ordering::Relaxed);
+            current.fetch_max(*term, Ordering::Relaxed);
         }
         Ok(())
     }
 
-    /// Tracks a replica's recovery and checks the past term in its requests. The sender has lost promises up to term
+    /// Tracks a replica's recovery and checks the term floor in its requests. The sender has lost promises up to term
     /// `lost`.
     fn check_recovery_term(&self, group: GroupId, message: &Message, lost: u64) -> Result<(), String> {
-        let Message { kind, from, to, term, index: past, context, .. } = message;
-        let recovery_of = |node: &NodeId| &self.recoveries[self.first_of(*node) + group.0 as usize - 1];
+        let Message { kind, from, to, term, index: term_floor, context, .. } = message;
+        let recovery_of = |node: &NodeId| &self.recoveries[self.first_slot(*node) + group.0 as usize - 1];
 
         if *kind == MessageKind::RecoveryReply {
             let recovery = recovery_of(to);
@@ -261,11 +262,11 @@ impl Lost {
                 recovery.term.store(0, Ordering::Relaxed);
             }
 
-            // The past is 0 until all nodes have replied.
-            let least = lost.max(recovery.term.load(Ordering::Relaxed));
-            if *past != 0 && *past < least {
+            // The term floor is 0 until all nodes have replied.
+            let min_floor = lost.max(recovery.term.load(Ordering::Relaxed));
+            if *term_floor != 0 && *term_floor < min_floor {
                 return Err(format!(
-                    "a recovering replica underestimated its last term; node {from} chose {past}, minimum {least}"
+                    "a recovering replica underestimated its last term; node {from} chose {term_floor}, minimum {min_floor}"
                 ));
             }
         }
@@ -283,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn terms_votes_and_generations_never_go_back_along_a_log() {
+    fn terms_votes_and_generations_never_regress() {
         let state = |term, vote, life| State {
             replica: 1,
             life: Generation(life),
@@ -293,8 +294,8 @@ mod tests {
         };
         let is_sound = |group, next| {
             let mut durable = Durable::default();
-            durable.follow(GroupId(1), state(4, 2, 7));
-            durable.follow(GroupId(group), next);
+            durable.record_state(GroupId(1), state(4, 2, 7));
+            durable.record_state(GroupId(group), next);
             durable.is_sound().is_ok()
         };
         assert!(is_sound(1, state(5, 3, 8)) && is_sound(2, state(3, 1, 6)));
@@ -303,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn the_past_is_no_earlier_than_the_first_reply_of_any_node() {
+    fn term_floor_covers_every_first_reply() {
         let lost = Lost::new(3, 1);
         let sends = |kind, from, to, term, index| {
             let message =
@@ -319,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_with_a_new_disk_votes_when_its_log_has_a_later_term() {
+    fn wiped_node_votes_only_after_logging_later_term() {
         let lost = Lost::new(3, 2);
         let group = GroupId(2);
         let node = NodeId(1);
@@ -340,10 +341,10 @@ mod tests {
             let group = GroupId(1);
             let node = NodeId(1);
             let kept = durable(group, Kept { last: EntryId { index: 9, term: 7 }, ..Kept::default() });
-            let says = |kind, term| Message { index, ..Message::new(kind, node, NodeId(2), term) };
-            assert_eq!(lost.allows(group, &says(MessageKind::AppendEntriesReply, 7), &kept), Ok(()));
+            let message = |kind, term| Message { index, ..Message::new(kind, node, NodeId(2), term) };
+            assert_eq!(lost.allows(group, &message(MessageKind::AppendEntriesReply, 7), &kept), Ok(()));
             lost.lose(node);
-            assert_eq!(lost.allows(group, &says(MessageKind::RequestVote, 8), &kept).is_ok(), may_vote);
+            assert_eq!(lost.allows(group, &message(MessageKind::RequestVote, 8), &kept).is_ok(), may_vote);
         }
     }
 
@@ -355,16 +356,20 @@ mod tests {
             ..Kept::default()
         };
         let durable = durable(GroupId(2), kept);
-        let says = |kind, to, term, index, refuses| {
+        let accepts = |kind, to, term, index, refuses| {
             let message = Message { index, refuses, ..Message::new(kind, NodeId(1), NodeId(to), term) };
             durable.covers(GroupId(2), &message).is_ok()
         };
-        assert!(says(MessageKind::RequestVoteReply, 2, 4, 0, false));
-        assert!(!says(MessageKind::RequestVoteReply, 3, 4, 0, false));
-        assert!(says(MessageKind::RequestVoteReply, 3, 4, 0, true) && !says(MessageKind::RequestVote, 3, 5, 0, false));
-        assert!(says(MessageKind::AppendEntriesReply, 2, 4, 9, false));
-        assert!(!says(MessageKind::AppendEntriesReply, 2, 4, 10, false));
-        assert!(says(MessageKind::AppendEntriesReply, 2, 3, 10, false), "a later leader has replaced it");
-        assert!(says(MessageKind::AppendEntriesReply, 2, 4, 10, true) && says(MessageKind::PreVote, 2, 5, 0, false));
+        assert!(accepts(MessageKind::RequestVoteReply, 2, 4, 0, false));
+        assert!(!accepts(MessageKind::RequestVoteReply, 3, 4, 0, false));
+        assert!(
+            accepts(MessageKind::RequestVoteReply, 3, 4, 0, true) && !accepts(MessageKind::RequestVote, 3, 5, 0, false)
+        );
+        assert!(accepts(MessageKind::AppendEntriesReply, 2, 4, 9, false));
+        assert!(!accepts(MessageKind::AppendEntriesReply, 2, 4, 10, false));
+        assert!(accepts(MessageKind::AppendEntriesReply, 2, 3, 10, false), "a later leader has replaced it");
+        assert!(
+            accepts(MessageKind::AppendEntriesReply, 2, 4, 10, true) && accepts(MessageKind::PreVote, 2, 5, 0, false)
+        );
     }
 }

@@ -1,6 +1,6 @@
-//! Quiescence checker: the process never hangs, and ends completely.
+//! Quiescence checker: the process never hangs and shuts down completely.
 //!
-//! The world itself checks this, because it alone knows every thread, lock and timer.
+//! The simulator runtime checks this, because only it knows every thread, lock and timer.
 //!
 //! **Invariant.** At each moment some thread can run or a timer is set (else `deadlock`); a run takes a bounded number
 //! of steps (else `livelock`); when the main thread has closed the database and returned, every other thread ends on

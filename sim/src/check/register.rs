@@ -11,7 +11,7 @@
 
 use super::evidence::Time;
 
-/// The writes to one name. Each has a value of its own.
+/// The write history for one name. Every write has a unique value.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Register {
     writes: Vec<Write>,
@@ -35,7 +35,7 @@ impl Register {
         }
     }
 
-    /// Lists all values in the order of their writes.
+    /// Returns all written values, in call order.
     pub(crate) fn values(&self) -> Vec<u32> {
         self.writes.iter().map(|write| write.value).collect()
     }
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_acknowledged_write_replaces_those_acknowledged_before_it() {
+    fn acknowledged_write_supersedes_earlier_writes() {
         let mut register = Register::default();
         register.begin(1, 10);
         assert_eq!(register.allowed(11), [Some(1), None]);

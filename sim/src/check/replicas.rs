@@ -1,9 +1,9 @@
 //! Replica consistency checker for the `cluster` and `node` profiles.
 //!
-//! **Invariant.** No two nodes lead in the same term. The last applied entry determines the content of a node's engine:
-//! at the same entry all nodes have the same content, before and after crashes.
+//! **Invariant.** No two nodes lead in the same term. The last applied entry determines a node's data: all nodes have
+//! the same data at the same entry, before and after crashes.
 //!
-//! A replica votes only once it has data (D14). Its node keeps it until the group has removed that voter (D16).
+//! A replica votes only once it has data. Its node keeps it until the group has removed that voter.
 //!
 //! **Tripped by** `raft_learner_promoted_early` and `cluster_copy_dropped_early`.
 
@@ -16,14 +16,14 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Replicas {
     /// The leader of each term.
     leaders: BTreeMap<u64, u8>,
-    /// The content after each entry: its hash, and the first node that had it.
+    /// For each applied index, the data hash and the first node that reported it.
     contents: BTreeMap<u64, (u64, u8)>,
-    /// The latest members that any node has applied.
+    /// The latest membership applied by any node.
     members: Members,
-    /// The replicas that the group has removed at some time. A leader with an older target may have added one again.
+    /// Every replica that the group has ever removed. A leader with a stale target may have re-added some.
     removed: BTreeSet<ReplicaId>,
-    /// The replicas that have voted, or have received a snapshot.
-    filled: BTreeSet<ReplicaId>,
+    /// The replicas that have been voters or have received a snapshot.
+    initialized: BTreeSet<ReplicaId>,
 }
 
 impl Replicas {
@@ -36,7 +36,7 @@ impl Replicas {
         if leader == node { Ok(()) } else { Err(format!("nodes {leader} and {node} are both leaders in term {term}")) }
     }
 
-    /// Records the members as a node has applied them.
+    /// Records a membership that a node has applied.
     pub fn has_members(&mut self, members: &Members) {
         if self.members.is_empty() || members.changed_at() > self.members.changed_at() {
             self.removed.extend(self.members.all().filter(|replica| !members.contains(*replica)));
@@ -46,15 +46,15 @@ impl Replicas {
 
     /// Records that a replica has received a snapshot.
     pub(crate) fn has_data(&mut self, replica: ReplicaId) {
-        self.filled.insert(replica);
+        self.initialized.insert(replica);
     }
 
-    /// As [`has_members`](Self::has_members); fails if they promote a learner that never got data.
+    /// Like [`has_members`](Self::has_members), but fails if `members` promotes a learner that has no data.
     pub(crate) fn applied(&mut self, members: &Members) -> Result<(), String> {
         let is_later = members.changed_at() > self.members.changed_at();
         let was_learner = |voter: &ReplicaId| self.members.contains(*voter) && !self.members.votes(*voter);
-        let empty = members.voters().filter(was_learner).find(|voter| is_later && !self.filled.contains(voter));
-        self.filled.extend(members.voters().chain(members.former_voters()));
+        let empty = members.voters().filter(was_learner).find(|voter| is_later && !self.initialized.contains(voter));
+        self.initialized.extend(members.voters().chain(members.former_voters()));
         self.has_members(members);
         empty.map_or(Ok(()), |voter| Err(format!("replica {voter} is a voter but has not received any data")))
     }
@@ -62,7 +62,7 @@ impl Replicas {
     /// Checks that a node may run `replica`, which implies that it has dropped all earlier ones.
     ///
     /// # Errors
-    /// One of those is a voter.
+    /// A dropped replica is still a voter.
     pub fn runs(&self, replica: ReplicaId) -> Result<(), String> {
         let is_dropped = |voter: &ReplicaId| voter.node() == replica.node() && *voter < replica;
         let mut dropped = self.members.voters().chain(self.members.former_voters()).filter(is_dropped);
@@ -72,10 +72,10 @@ impl Replicas {
         }
     }
 
-    /// Records the content of `node` when `applied` is its last applied entry.
+    /// Records and checks the data on `node` at applied index `applied`.
     ///
     /// # Errors
-    /// Another node had a different content.
+    /// Another node had different data at the same index.
     pub fn holds<'a>(
         &mut self,
         node: u8,
@@ -83,10 +83,10 @@ impl Replicas {
         content: impl Iterator<Item = (&'a [u8], &'a [u8])>,
     ) -> Result<(), String> {
         let hash = content.fold(0, |hash, (key, value)| hash64(value, hash64(key, hash)));
-        let (first, by) = *self.contents.entry(applied).or_insert((hash, node));
-        if first == hash {
+        let (first_hash, first_node) = *self.contents.entry(applied).or_insert((hash, node));
+        if first_hash == hash {
             return Ok(());
         }
-        Err(format!("after entry {applied}, node {node} has different data than node {by}"))
+        Err(format!("after entry {applied}, node {node} has different data than node {first_node}"))
     }
 }

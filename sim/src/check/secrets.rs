@@ -17,12 +17,13 @@ use aidb::lsm::manifest::format::key_header;
 use aidb::lsm::table::format::{FOOTER_BYTES, Footer};
 use std::collections::BTreeMap;
 
-/// Checks all `files`. Those of the database in `dir` must have distinct salts. `sealed`: every write used a key.
+/// Checks that the database files in `dir` have distinct salts and, if `always_encrypted` is set, that none of the
+/// `files` contains plaintext.
 ///
 /// # Errors
-/// A violation, with the name of the file.
-pub fn check(files: &[FileContent], dir: &str, sealed: bool) -> Result<(), String> {
-    if sealed {
+/// Describes the violation and the offending file.
+pub fn check(files: &[FileContent], dir: &str, always_encrypted: bool) -> Result<(), String> {
+    if always_encrypted {
         for file in files {
             if let Some(at) = (0..file.bytes.len()).find(|at| begins_value(&file.bytes[*at..])) {
                 return Err(format!("{} contains a plaintext value at offset {at}", file.path));
@@ -68,9 +69,9 @@ mod tests {
 
     #[test]
     fn plaintext_and_reused_salts_are_detected() {
-        let hidden = [&[9; 77][..], &encode(3, Stamp::put(8, 40))].concat();
-        check(&[file("/db/wal/x", hidden.clone())], "/db", false).unwrap();
-        assert!(check(&[file("/backups/x", hidden)], "/db", true).unwrap_err().contains("offset 77"));
+        let plaintext = [&[9; 77][..], &encode(3, Stamp::put(8, 40))].concat();
+        check(&[file("/db/wal/x", plaintext.clone())], "/db", false).unwrap();
+        assert!(check(&[file("/backups/x", plaintext)], "/db", true).unwrap_err().contains("offset 77"));
         let manifest = |number: u64| {
             let ring = KeyRing::new(1, [(1, [1; 32])]).unwrap();
             let key = FileKey::create(&StdEnv, Some(&ring), FileKind::Manifest, number);
@@ -80,9 +81,13 @@ mod tests {
         };
 
         let path = "/db/MANIFEST-000004";
-        let one = manifest(4);
-        check(&[file(path, one.clone()), file("/db/MANIFEST-000005", manifest(5))], "/db", true).unwrap();
-        check(&[file(path, one.clone()), file("/copy/MANIFEST-000004", one.clone())], "/db", true).unwrap();
-        assert!(check(&[file(path, one.clone()), file(path, one)], "/db", true).unwrap_err().contains("the same salt"));
+        let original = manifest(4);
+        check(&[file(path, original.clone()), file("/db/MANIFEST-000005", manifest(5))], "/db", true).unwrap();
+        check(&[file(path, original.clone()), file("/copy/MANIFEST-000004", original.clone())], "/db", true).unwrap();
+        assert!(
+            check(&[file(path, original.clone()), file(path, original)], "/db", true)
+                .unwrap_err()
+                .contains("the same salt")
+        );
     }
 }

@@ -6,7 +6,7 @@
 //! it was given.
 //!
 //! **Invariant.** Every committed transaction read the same values as if it had run alone at its position in that
-//! order. A commit without an answer (the process died, or the disk failed) took effect completely or not at all. If a
+//! order. A commit without an acknowledgement (the process died, or the disk failed) took effect completely or not at all. If a
 //! reader saw it, it is placed where its numbers fit.
 //!
 //! **Tripped by** `txn_validation_skipped`, `txn_ranges_unchecked`, `txn_misses_unrecorded`,
@@ -26,14 +26,14 @@ const ARRANGEMENTS_MAX: u32 = 2_000;
 /// A transaction read a value that the serial order does not explain.
 pub fn check(history: &History, txns: &[Txn]) -> Result<(), String> {
     let commits = Commits::new(history, txns);
-    let mut line = Vec::new();
-    let mut free = Free { next: history.base_seq + 1, gaps: Vec::new() };
+    let mut schedule = Vec::new();
+    let mut free = FreeSeqs { next: history.base_seq + 1, gaps: Vec::new() };
     let mut answered = commits.ended(|ending| matches!(ending, Ending::Acknowledged { .. }));
     answered.sort_by_key(|at| history.commits[*at].seqs());
     for at in answered {
         let Some((first, last)) = history.commits[at].seqs() else { continue };
         free.take(first, last);
-        line.push(Item { seq: last, reads_only: false, node: commits.node(at) });
+        schedule.push(Item { seq: last, is_read_only: false, node: commits.node(at) });
     }
 
     for txn in txns {
@@ -42,18 +42,21 @@ pub fn check(history: &History, txns: &[Txn]) -> Result<(), String> {
             let reads = txn.reads.as_slice();
             let writes = [].as_slice();
             let node = Node { step: txn.step, called: txn.begun, returned, reads, writes };
-            line.push(Item { seq, reads_only: true, node });
+            schedule.push(Item { seq, is_read_only: true, node });
         }
     }
 
-    let reads = line.iter().flat_map(|item| item.node.reads).chain(history.views.iter().flat_map(|view| &view.sights));
+    let reads =
+        schedule.iter().flat_map(|item| item.node.reads).chain(history.views.iter().flat_map(|view| &view.sights));
     let seen = commits.seen(reads);
     let unknown = commits.ended(|ending| ending == Ending::Unknown);
     let unknown: Vec<(usize, bool)> = unknown.into_iter().map(|at| (at, seen.contains(&at))).collect();
-    let mut search = Search { commits: &commits, line, tries: 0, wrong: None };
+    let mut search = Search { commits: &commits, schedule, tries: 0, first_mismatch: None };
     match search.place(&unknown, &free) {
         true => Ok(()),
-        false => Err(search.wrong.unwrap_or_else(|| "an observed commit fits nowhere in the commit order".into())),
+        false => {
+            Err(search.first_mismatch.unwrap_or_else(|| "an observed commit fits nowhere in the commit order".into()))
+        }
     }
 }
 
@@ -61,22 +64,22 @@ pub fn check(history: &History, txns: &[Txn]) -> Result<(), String> {
 #[derive(Clone)]
 struct Item<'a> {
     seq: u64,
-    /// It reads after the commit with this number.
-    reads_only: bool,
+    /// A read-only item is ordered after the commit with the same `seq`.
+    is_read_only: bool,
     node: Node<'a>,
 }
 
-/// The sequence numbers that no acknowledged commit has.
+/// The sequence numbers that are not assigned to any acknowledged commit.
 #[derive(Clone)]
-struct Free {
-    /// The first number after all used ones.
+struct FreeSeqs {
+    /// One past the highest assigned number.
     next: u64,
     /// The first and last number of each gap.
     gaps: Vec<(u64, u64)>,
 }
 
-impl Free {
-    /// Marks numbers after all used ones as used.
+impl FreeSeqs {
+    /// Marks `first..=last` as assigned. Ranges must be passed in ascending order.
     fn take(&mut self, first: u64, last: u64) {
         if first > self.next {
             self.gaps.push((self.next, first - 1));
@@ -84,50 +87,50 @@ impl Free {
         self.next = self.next.max(last + 1);
     }
 
-    /// Returns each way to use `count` numbers: the last of them, and the numbers that remain free.
-    fn ways(&self, count: u64) -> Vec<(u64, Free)> {
-        let mut ways = Vec::new();
+    /// Lists the ways to allocate `count` consecutive numbers, as `(last allocated number, remaining free numbers)`.
+    fn placements(&self, count: u64) -> Vec<(u64, FreeSeqs)> {
+        let mut placements = Vec::new();
         for (at, (first, last)) in self.gaps.iter().enumerate() {
             if last + 1 - first >= count {
                 let mut free = self.clone();
                 free.gaps[at].0 += count;
-                ways.push((first + count - 1, free));
+                placements.push((first + count - 1, free));
             }
         }
         let end = self.next + count - 1;
-        ways.push((end, Free { next: end + 1, gaps: self.gaps.clone() }));
-        ways
+        placements.push((end, FreeSeqs { next: end + 1, gaps: self.gaps.clone() }));
+        placements
     }
 }
 
 struct Search<'a> {
     commits: &'a Commits<'a>,
-    line: Vec<Item<'a>>,
+    schedule: Vec<Item<'a>>,
     tries: u32,
-    /// The first read that the first order does not explain.
-    wrong: Option<String>,
+    /// The first mismatch found, for the error message.
+    first_mismatch: Option<String>,
 }
 
 impl Search<'_> {
-    /// Places those commits of `unknown` that were seen, and any of the others; returns whether some order explains
-    /// every read.
+    /// Inserts every observed commit in `unknown` into the schedule, along with any subset of the rest. Returns whether
+    /// some arrangement explains every read.
     ///
     /// Commits in the same gap are ordered as they are placed, so each of them is tried as the first.
-    fn place(&mut self, unknown: &[(usize, bool)], free: &Free) -> bool {
-        if !unknown.iter().any(|(_, seen)| *seen) && self.explains() {
+    fn place(&mut self, unknown: &[(usize, bool)], free: &FreeSeqs) -> bool {
+        if !unknown.iter().any(|(_, seen)| *seen) && self.replay_matches() {
             return true;
         }
-        for turn in 0..unknown.len() {
+        for index in 0..unknown.len() {
             let mut rest = unknown.to_vec();
-            let (at, _) = rest.remove(turn);
+            let (at, _) = rest.remove(index);
             let node = self.commits.node(at);
-            for (seq, free) in free.ways(self.commits.history.commits[at].operations) {
+            for (seq, free) in free.placements(self.commits.history.commits[at].operations) {
                 if self.tries >= ARRANGEMENTS_MAX {
                     return true;
                 }
-                self.line.push(Item { seq, reads_only: false, node: node.clone() });
+                self.schedule.push(Item { seq, is_read_only: false, node: node.clone() });
                 let found = self.place(&rest, &free);
-                self.line.pop();
+                self.schedule.pop();
                 if found {
                     return true;
                 }
@@ -136,15 +139,15 @@ impl Search<'_> {
         false
     }
 
-    fn explains(&mut self) -> bool {
+    fn replay_matches(&mut self) -> bool {
         self.tries += 1;
-        let mut order: Vec<&Item<'_>> = self.line.iter().collect();
-        order.sort_by_key(|item| (item.seq, item.reads_only));
+        let mut order: Vec<&Item<'_>> = self.schedule.iter().collect();
+        order.sort_by_key(|item| (item.seq, item.is_read_only));
         let mut content = self.commits.history.base.clone();
         for item in order {
             for sight in item.node.reads {
-                if let Err(message) = same(&content, item, sight) {
-                    self.wrong.get_or_insert(message);
+                if let Err(message) = check_read(&content, item, sight) {
+                    self.first_mismatch.get_or_insert(message);
                     return false;
                 }
             }
@@ -159,7 +162,7 @@ impl Search<'_> {
     }
 }
 
-fn same(content: &BTreeMap<KeyId, Stamp>, item: &Item<'_>, sight: &Sight) -> Result<(), String> {
+fn check_read(content: &BTreeMap<KeyId, Stamp>, item: &Item<'_>, sight: &Sight) -> Result<(), String> {
     let expected = content.range(sight.start..sight.end.max(sight.start)).map(|(key, stamp)| (*key, *stamp));
     if expected.clone().eq(sight.found.iter().copied()) {
         return Ok(());
@@ -169,7 +172,7 @@ fn same(content: &BTreeMap<KeyId, Stamp>, item: &Item<'_>, sight: &Sight) -> Res
     let found: BTreeMap<KeyId, Stamp> = sight.found.iter().copied().collect();
     let keys = (sight.start..sight.end).find(|key| expected.get(key) != found.get(key));
     let key = keys.unwrap_or(sight.start);
-    let show = |of: &BTreeMap<KeyId, Stamp>| match of.get(&key) {
+    let show = |values: &BTreeMap<KeyId, Stamp>| match values.get(&key) {
         Some(stamp) => format!("the value of step {}", stamp.step),
         None => "nothing".into(),
     };
@@ -184,76 +187,76 @@ fn same(content: &BTreeMap<KeyId, Stamp>, item: &Item<'_>, sight: &Sight) -> Res
 
 #[cfg(test)]
 mod tests {
-    use super::super::txn_history::tests::{Story, range, saw};
+    use super::super::txn_history::tests::{Scenario, range, saw};
 
-    fn check(story: &Story) -> Result<(), String> {
-        super::check(&story.history, &story.txns)
+    fn check(scenario: &Scenario) -> Result<(), String> {
+        super::check(&scenario.history, &scenario.txns)
     }
 
     #[test]
-    fn transactions_one_after_the_other_are_serial() {
-        let mut story = Story::default();
-        story.at_once(1, vec![saw(1, 0)], &[(1, true), (2, true)]);
-        story.at_once(2, vec![saw(1, 1), range(0, 9, &[(1, 1), (2, 1)])], &[(1, false)]);
-        let reader = story.begin(3, vec![range(0, 9, &[(2, 1)])]);
-        story.read_only(reader, 3);
-        assert_eq!(check(&story), Ok(()));
+    fn sequential_transactions_are_serializable() {
+        let mut scenario = Scenario::default();
+        scenario.autocommit(1, vec![saw(1, 0)], &[(1, true), (2, true)]);
+        scenario.autocommit(2, vec![saw(1, 1), range(0, 9, &[(1, 1), (2, 1)])], &[(1, false)]);
+        let reader = scenario.begin(3, vec![range(0, 9, &[(2, 1)])]);
+        scenario.read_only(reader, 3);
+        assert_eq!(check(&scenario), Ok(()));
     }
 
     #[test]
     fn a_lost_update_fails() {
-        let story = Story::concurrent((saw(1, 0), 1), (saw(1, 0), 1));
-        assert!(check(&story).unwrap_err().contains("step 2"));
+        let scenario = Scenario::concurrent((saw(1, 0), 1), (saw(1, 0), 1));
+        assert!(check(&scenario).unwrap_err().contains("step 2"));
     }
 
     #[test]
     fn write_skew_fails() {
-        let story = Story::concurrent((saw(2, 0), 1), (saw(1, 0), 2));
-        assert!(check(&story).is_err());
+        let scenario = Scenario::concurrent((saw(2, 0), 1), (saw(1, 0), 2));
+        assert!(check(&scenario).is_err());
     }
 
     #[test]
     fn a_phantom_fails() {
-        let mut story = Story::default();
-        let counter = story.begin(1, vec![range(0, 9, &[])]);
-        story.at_once(2, vec![], &[(5, true)]);
-        story.commit(counter, &[(20, true)]);
-        assert!(check(&story).unwrap_err().contains("key 5"));
+        let mut scenario = Scenario::default();
+        let counter = scenario.begin(1, vec![range(0, 9, &[])]);
+        scenario.autocommit(2, vec![], &[(5, true)]);
+        scenario.commit(counter, &[(20, true)]);
+        assert!(check(&scenario).unwrap_err().contains("key 5"));
     }
 
     #[test]
     fn a_reader_at_the_wrong_moment_fails() {
-        let mut story = Story::default();
-        story.at_once(1, vec![], &[(1, true)]);
-        story.at_once(2, vec![], &[(2, true)]);
-        let reader = story.begin(3, vec![range(0, 9, &[(2, 2)])]);
-        story.read_only(reader, 2);
-        assert!(check(&story).is_err());
+        let mut scenario = Scenario::default();
+        scenario.autocommit(1, vec![], &[(1, true)]);
+        scenario.autocommit(2, vec![], &[(2, true)]);
+        let reader = scenario.begin(3, vec![range(0, 9, &[(2, 2)])]);
+        scenario.read_only(reader, 2);
+        assert!(check(&scenario).is_err());
     }
 
     #[test]
-    fn a_commit_without_an_answer_is_in_as_a_whole_or_out() {
+    fn unacked_commit_is_atomic() {
         for (first, second, legal) in [(1, 1, true), (0, 0, true), (1, 0, false)] {
-            let mut story = Story::default();
-            let lost = story.begin(1, vec![]);
-            story.unanswered(lost, &[(1, true), (2, true)], true);
-            story.at_once(2, vec![saw(1, first), saw(2, second)], &[(3, true)]);
-            assert_eq!(check(&story).is_ok(), legal, "{first} {second}");
+            let mut scenario = Scenario::default();
+            let lost = scenario.begin(1, vec![]);
+            scenario.unanswered(lost, &[(1, true), (2, true)], true);
+            scenario.autocommit(2, vec![saw(1, first), saw(2, second)], &[(3, true)]);
+            assert_eq!(check(&scenario).is_ok(), legal, "{first} {second}");
         }
     }
 
     #[test]
-    fn a_commit_without_an_answer_that_nobody_saw_may_have_deleted() {
-        let story = |takes_numbers| {
-            let mut story = Story::default();
-            story.at_once(1, vec![], &[(1, true)]);
-            let lost = story.begin(2, vec![]);
-            story.unanswered(lost, &[(1, false)], takes_numbers);
-            story.at_once(3, vec![saw(1, 0)], &[(3, true)]);
-            story
+    fn unobserved_unacked_commit_may_explain_missing_key() {
+        let scenario = |takes_numbers| {
+            let mut scenario = Scenario::default();
+            scenario.autocommit(1, vec![], &[(1, true)]);
+            let lost = scenario.begin(2, vec![]);
+            scenario.unanswered(lost, &[(1, false)], takes_numbers);
+            scenario.autocommit(3, vec![saw(1, 0)], &[(3, true)]);
+            scenario
         };
-        assert_eq!(check(&story(true)), Ok(()));
-        // The commit can only have happened where numbers are free for it.
-        assert!(check(&story(false)).is_err());
+        assert_eq!(check(&scenario(true)), Ok(()));
+        // Without a gap in the sequence numbers, the commit cannot have happened.
+        assert!(check(&scenario(false)).is_err());
     }
 }

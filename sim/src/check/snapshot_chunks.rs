@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Default)]
 pub(crate) struct ChunkRequests {
     /// For each group, the start positions of the chunks requested from its latest snapshot, in request order.
-    asked: BTreeMap<GroupId, Vec<Bytes>>,
+    requested: BTreeMap<GroupId, Vec<Bytes>>,
     /// Indexes of the snapshots that the process has offered. It may forward requests for them in any order.
     offered: BTreeSet<(GroupId, u64)>,
 }
@@ -29,16 +29,16 @@ impl ChunkRequests {
         }
 
         // Every transfer starts from an empty position, including a retry after an error.
-        let asked = self.asked.entry(group).or_default();
+        let requested = self.requested.entry(group).or_default();
         if message.context.is_empty() {
-            asked.clear();
+            requested.clear();
         }
 
-        // A request without an answer is repeated.
-        if asked.last() == Some(&message.context) {
+        // Retrying the latest request is allowed, because its reply may have been lost.
+        if requested.last() == Some(&message.context) {
             return Ok(());
         }
-        if asked.contains(&message.context) {
+        if requested.contains(&message.context) {
             let index = message.index;
             return Err(format!(
                 "a replica requested a snapshot chunk that it already stored; group {}, snapshot {index}",
@@ -46,7 +46,7 @@ impl ChunkRequests {
             ));
         }
 
-        asked.push(message.context.clone());
+        requested.push(message.context.clone());
         Ok(())
     }
 }
@@ -56,15 +56,15 @@ mod tests {
     use super::*;
     use aidb::env::NodeId;
 
-    fn request(place: &'static str) -> Message {
-        Message { context: place.into(), ..Message::new(MessageKind::FetchSnapshot, NodeId(2), NodeId(1), 1) }
+    fn request(position: &'static str) -> Message {
+        Message { context: position.into(), ..Message::new(MessageKind::FetchSnapshot, NodeId(2), NodeId(1), 1) }
     }
 
     #[test]
     fn a_transfer_may_repeat_its_last_request_or_restart() {
         let mut requests = ChunkRequests::default();
-        for place in ["", "a", "a", "b", "", "a", "b"] {
-            requests.sends(GroupId(1), &request(place)).unwrap();
+        for position in ["", "a", "a", "b", "", "a", "b"] {
+            requests.sends(GroupId(1), &request(position)).unwrap();
         }
         assert!(requests.sends(GroupId(1), &request("a")).is_err());
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Bytes whose `Debug` form is an escaped text in quotes, and not a list of numbers.
+/// Formats bytes as an escaped, quoted string instead of a list of numbers.
 #[derive(Clone, Copy)]
 pub(crate) struct Text<'a>(pub(crate) &'a [u8]);
 
@@ -15,12 +15,12 @@ impl fmt::Debug for Text<'_> {
     }
 }
 
-/// Returns a list of keys or values as texts.
+/// Wraps each byte string in [`Text`].
 pub(crate) fn texts<'a>(all: impl IntoIterator<Item = &'a Vec<u8>>) -> Vec<Text<'a>> {
     all.into_iter().map(|bytes| Text(bytes)).collect()
 }
 
-/// A map whose `Debug` form has its keys as texts.
+/// Formats a map with its keys as [`Text`].
 pub(crate) struct ByText<'a, V>(pub(crate) &'a BTreeMap<Vec<u8>, V>);
 
 impl<V: fmt::Debug> fmt::Debug for ByText<'_, V> {
@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_are_printed_as_one_quoted_text() {
+    fn bytes_format_as_one_quoted_string() {
         assert_eq!(format!("{:?}", Text(b"a\"b\\\n\xff")), r#""a\x22b\\\n\xff""#);
     }
 }

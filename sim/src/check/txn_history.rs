@@ -10,44 +10,44 @@ use std::collections::{BTreeMap, BTreeSet};
 /// How a transaction ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TxnEnd {
-    /// It was rolled back, or its result is unknown: no other transaction may depend on its reads.
+    /// The transaction was rolled back or never finished, so nothing may depend on its reads.
     Undone,
-    /// It committed without a write. Its reads are at this sequence number.
+    /// The transaction committed without writing.
     Read {
-        /// The time of the answer.
+        /// When the commit returned.
         at: Time,
-        /// The number.
+        /// The sequence number at which it read.
         seq: u64,
     },
-    /// It called commit: the index of its commit in [`History::commits`].
+    /// The transaction called commit. Holds the index into [`History::commits`].
     Commit(usize),
 }
 
 /// One attempt at a transaction.
 #[derive(Clone, Debug)]
 pub struct Txn {
-    /// The step of the case.
+    /// The step that ran the transaction.
     pub step: StepId,
-    /// When it was begun.
+    /// When the transaction began.
     pub begun: Time,
-    /// Its reads of others' writes.
+    /// The reads, excluding any that saw the transaction's own writes.
     pub reads: Vec<Sight>,
-    /// How it ended.
+    /// The outcome.
     pub end: TxnEnd,
 }
 
 /// An event that appears atomic to others: a transaction, a batch, or a reader.
 #[derive(Clone, Debug)]
 pub struct Node<'a> {
-    /// The step, for the message.
+    /// The step, for error messages.
     pub step: StepId,
-    /// It happened after this moment.
+    /// When the operation started.
     pub called: Time,
-    /// It happened before this moment; `None` if there was no answer.
+    /// When the operation returned, or `None` if it was never acknowledged.
     pub returned: Option<Time>,
-    /// Its reads of others' writes.
+    /// The reads, excluding any that saw the node's own writes.
     pub reads: &'a [Sight],
-    /// Its writes, at most one for each key.
+    /// The writes, at most one per key.
     pub writes: &'a [(KeyId, Option<Stamp>)],
 }
 
@@ -82,7 +82,7 @@ impl<'a> Commits<'a> {
         Commits { history, txn_by_commit: txn_by_commit.collect() }
     }
 
-    /// Returns the node of a commit.
+    /// Returns the node for the commit at index `commit`.
     pub(super) fn node(&self, commit: usize) -> Node<'a> {
         Node::of_commit(&self.history.commits[commit], self.txn_by_commit.get(&commit).copied())
     }
@@ -93,7 +93,7 @@ impl<'a> Commits<'a> {
         commits.filter(|(_, commit)| ending(commit.ending)).map(|(at, _)| at).collect()
     }
 
-    /// Returns the unanswered commits that a reader saw, and those that one of these saw in turn.
+    /// Returns the unacknowledged commits that `reads` observed, directly or transitively.
     pub(super) fn seen(&self, reads: impl Iterator<Item = &'a Sight>) -> BTreeSet<usize> {
         let unknown = self.ended(|ending| ending == Ending::Unknown);
         let mut writer: BTreeMap<(KeyId, Stamp), usize> = BTreeMap::new();
@@ -122,9 +122,9 @@ pub(super) mod tests {
     use super::super::history::Promise;
     use super::*;
 
-    /// A history that a test writes: one transaction after another.
+    /// Builds a transaction history for a test.
     #[derive(Default)]
-    pub(in super::super) struct Story {
+    pub(in super::super) struct Scenario {
         pub(in super::super) history: History,
         pub(in super::super) txns: Vec<Txn>,
         next: u64,
@@ -134,7 +134,7 @@ pub(super) mod tests {
         Stamp::put(step, 20)
     }
 
-    /// A read of one key: the step that wrote it, 0 for an absent key.
+    /// Returns a point read that saw the value from `step`, or no value if `step` is 0.
     pub(in super::super) fn saw(key: KeyId, step: StepId) -> Sight {
         range(key, key + 1, &[(key, step)])
     }
@@ -144,15 +144,15 @@ pub(super) mod tests {
         Sight { start, end, found: found.collect() }
     }
 
-    impl Story {
+    impl Scenario {
         /// Two concurrent transactions, steps 1 and 2. Each reads once, and then puts one key.
-        pub(in super::super) fn concurrent(first: (Sight, KeyId), second: (Sight, KeyId)) -> Story {
-            let mut story = Story::default();
-            let a = story.begin(1, vec![first.0]);
-            let b = story.begin(2, vec![second.0]);
-            story.commit(a, &[(first.1, true)]);
-            story.commit(b, &[(second.1, true)]);
-            story
+        pub(in super::super) fn concurrent(first: (Sight, KeyId), second: (Sight, KeyId)) -> Scenario {
+            let mut scenario = Scenario::default();
+            let a = scenario.begin(1, vec![first.0]);
+            let b = scenario.begin(2, vec![second.0]);
+            scenario.commit(a, &[(first.1, true)]);
+            scenario.commit(b, &[(second.1, true)]);
+            scenario
         }
 
         /// Begins a transaction.
@@ -162,7 +162,7 @@ pub(super) mod tests {
             self.txns.len() - 1
         }
 
-        /// Commits it; `false` deletes a key.
+        /// Commits `txn`. Each write is a put if its flag is `true`, and a delete otherwise.
         pub(in super::super) fn commit(&mut self, txn: usize, writes: &[(KeyId, bool)]) {
             self.next += writes.len() as u64;
             let last = self.next;
@@ -173,7 +173,7 @@ pub(super) mod tests {
             self.history.commits[commit].ending = Ending::Acknowledged { at, first, last };
         }
 
-        /// Calls commit without an answer. The commit may or may not take its numbers.
+        /// Records an unacknowledged commit, which consumes sequence numbers if `takes_numbers` is set.
         pub(in super::super) fn unanswered(&mut self, txn: usize, writes: &[(KeyId, bool)], takes_numbers: bool) {
             self.next += if takes_numbers { writes.len() as u64 } else { 0 };
             self.called(txn, writes);
@@ -191,14 +191,14 @@ pub(super) mod tests {
             self.history.commits.len() - 1
         }
 
-        /// Commits it without a write.
+        /// Commits `txn` as a read-only transaction at `seq`.
         pub(in super::super) fn read_only(&mut self, txn: usize, seq: u64) {
             let at = self.history.tick();
             self.txns[txn].end = TxnEnd::Read { at, seq };
         }
 
-        /// Begins and commits a transaction at once.
-        pub(in super::super) fn at_once(&mut self, step: StepId, reads: Vec<Sight>, writes: &[(KeyId, bool)]) {
+        /// Begins a transaction and commits it immediately.
+        pub(in super::super) fn autocommit(&mut self, step: StepId, reads: Vec<Sight>, writes: &[(KeyId, bool)]) {
             let txn = self.begin(step, reads);
             self.commit(txn, writes);
         }

@@ -17,7 +17,7 @@ use aidb::base::hash::hash64;
 use aidb::lsm::{CompactionFilter, Verdict};
 use serde::{Deserialize, Serialize};
 
-/// The number of a step, which identifies its writes.
+/// Identifies a step and the values that it writes.
 pub type StepId = u32;
 
 /// A position in [`Keys`].
@@ -26,58 +26,58 @@ pub type KeyId = u16;
 /// The minimum length of a value.
 pub const VALUE_BYTES_MIN: u32 = 20;
 
-/// Distinguishes an operand from a value that was put.
-const OPERAND: u32 = 1 << 31;
-/// The base of an operand that was not merged yet.
-const ANYTHING: u64 = u64::MAX;
+/// Set in the length field to mark a merge operand.
+const OPERAND_FLAG: u32 = 1 << 31;
+/// Placeholder base for an operand that has not been merged yet.
+const UNKNOWN_BASE: u64 = u64::MAX;
 
-/// A value in the model's form.
+/// The model's compact representation of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Stamp {
-    /// The operation that wrote it, or its last operand.
+    /// The step that wrote the value, or its last merge operand.
     pub step: StepId,
-    /// The length in bytes of the value that this operation wrote.
+    /// The number of bytes that the step wrote.
     pub bytes: u32,
-    /// A hash of the value it was merged onto; 0 if it was put.
+    /// A hash of the merge base, or 0 for a put.
     pub under: u64,
 }
 
 impl Stamp {
-    /// Returns a value that is put.
+    /// Creates the stamp for a put.
     pub fn put(step: StepId, bytes: u32) -> Stamp {
         Stamp { step, bytes, under: 0 }
     }
 
     /// Returns an operand with an unknown base.
     pub fn operand(step: StepId, bytes: u32) -> Stamp {
-        Stamp { step, bytes, under: ANYTHING }
+        Stamp { step, bytes, under: UNKNOWN_BASE }
     }
 
-    /// Returns whether it is an operand that was not merged yet.
+    /// Returns whether this is an operand that has not been merged yet.
     pub fn is_operand(self) -> bool {
-        self.under == ANYTHING
+        self.under == UNKNOWN_BASE
     }
 
-    /// Returns the result of this write for a key that had the value `before`.
-    pub fn onto(self, before: Option<Stamp>) -> Stamp {
+    /// Returns the result of this write for a key that had the value `base`.
+    pub fn onto(self, base: Option<Stamp>) -> Stamp {
         if !self.is_operand() {
             return self;
         }
-        let under = before.map_or(1, |before| {
-            let mut bytes = before.step.to_le_bytes().to_vec();
-            put_u32(&mut bytes, before.bytes);
-            (hash64(&bytes, before.under) >> 1).max(2)
+        let under = base.map_or(1, |base| {
+            let mut bytes = base.step.to_le_bytes().to_vec();
+            put_u32(&mut bytes, base.bytes);
+            (hash64(&bytes, base.under) >> 1).max(2)
         });
         Stamp { under, ..self }
     }
 
-    /// Returns whether it was merged.
+    /// Returns whether this is a merge operand or a merge result.
     pub fn is_merged(self) -> bool {
         self.under != 0
     }
 }
 
-/// The form of the keys.
+/// The key format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeyShape {
     /// Five characters, `k0042`.
@@ -97,7 +97,7 @@ impl KeyShape {
     }
 }
 
-/// The sorted keys of a run.
+/// All keys used in a run, sorted.
 #[derive(Clone, Debug)]
 pub struct Keys(Vec<Vec<u8>>);
 
@@ -107,7 +107,7 @@ impl Keys {
         let mut keys: Vec<Vec<u8>> = (0..u32::from(count)).map(|number| key_of(shape, number)).collect();
         keys.sort();
         keys.dedup();
-        assert_eq!(keys.len(), usize::from(count), "keys differ");
+        assert_eq!(keys.len(), usize::from(count), "keys must be distinct");
         Keys(keys)
     }
 
@@ -141,7 +141,7 @@ fn key_of(shape: KeyShape, number: u32) -> Vec<u8> {
         KeyShape::Grouped => format!("g{}/{:04}", number % 7, number / 7).into_bytes(),
         KeyShape::Binary => {
             const BYTES: [u8; 5] = [0x00, 0x01, 0x7f, 0xfe, 0xff];
-            // Bijective base 5: 1, 2 .. 5, 11, 12 ..: no two numbers give the same digits.
+            // Use bijective base 5 (1, ..., 5, 11, 12, ...) so that every number gets a distinct key.
             let mut rest = number + 1;
             let mut key = Vec::new();
             while rest > 0 {
@@ -158,7 +158,7 @@ pub fn filtered_step(step: StepId) -> bool {
     step % 4 == 1
 }
 
-/// Removes values of some steps.
+/// A compaction filter that removes the values selected by [`filtered_step`].
 #[derive(Clone, Copy, Debug)]
 pub struct Filter;
 
@@ -181,16 +181,16 @@ pub fn encode(key: KeyId, stamp: Stamp) -> Vec<u8> {
     let mut value = Vec::with_capacity(stamp.bytes as usize + 8);
     put_u32(&mut value, stamp.step);
     put_u32(&mut value, key.into());
-    put_u32(&mut value, if stamp.is_merged() { stamp.bytes | OPERAND } else { stamp.bytes });
+    put_u32(&mut value, if stamp.is_merged() { stamp.bytes | OPERAND_FLAG } else { stamp.bytes });
     let state = hash64(&value, 1);
     pad(value, state, stamp.step, stamp.bytes)
 }
 
-/// Brings a value of `step` to a length of `bytes`, with a pattern that begins with `state`.
+/// Pads or truncates `value` to `bytes`, using a pattern seeded by `state`.
 pub(crate) fn pad(mut value: Vec<u8>, mut state: u64, step: StepId, bytes: u32) -> Vec<u8> {
     while value.len() < bytes as usize {
         put_u64(&mut value, state);
-        // Half of the patterns compress well, half do not.
+        // Only even steps vary the pattern, so that half of the values are compressible.
         if step.is_multiple_of(2) {
             state = state.wrapping_mul(0x5851_f42d_4c95_7f2d).rotate_left(23) ^ 0x1405_7b7e_f767_814f;
         }
@@ -201,48 +201,49 @@ pub(crate) fn pad(mut value: Vec<u8>, mut state: u64, step: StepId, bytes: u32) 
 
 /// Returns whether `bytes` begin like an encoded value, for any key.
 pub fn begins_value(bytes: &[u8]) -> bool {
-    // The upper half of the key rejects most positions in random bytes, and the length rejects those in zeros.
+    // Fast path: the key ID's upper half must be zero, which rules out most random data, and the length must be
+    // nonzero, which rules out zeroed regions.
     if !matches!(bytes, [_, _, _, _, _, _, 0, 0, ..]) || matches!(bytes, [_, _, _, _, _, _, _, _, 0, 0, 0, ..]) {
         return false;
     }
-    let mut head = Decoder::new(bytes);
-    let (Some(_), Some(key), Some(length)) = (head.u32(), head.u32(), head.u32()) else { return false };
-    let plausible = key <= KeyId::MAX.into() && (VALUE_BYTES_MIN..1 << 24).contains(&(length & !OPERAND));
-    plausible && head.u64() == Some(hash64(&bytes[..12], 1))
+    let mut header = Decoder::new(bytes);
+    let (Some(_), Some(key), Some(length)) = (header.u32(), header.u32(), header.u32()) else { return false };
+    let plausible = key <= KeyId::MAX.into() && (VALUE_BYTES_MIN..1 << 24).contains(&(length & !OPERAND_FLAG));
+    plausible && header.u64() == Some(hash64(&bytes[..12], 1))
 }
 
-/// Decodes a value and compares every byte of it; returns a description of the first difference.
+/// Decodes a value and verifies every byte. The error describes the first mismatch.
 pub fn decode(key: KeyId, value: &[u8]) -> Result<Stamp, String> {
     let mut rest = value;
-    let mut before = None;
+    let mut base = None;
     loop {
-        let stamp = decode_first(key, rest, before)?;
+        let stamp = decode_first(key, rest, base)?;
         rest = &rest[stamp.bytes as usize..];
         if rest.is_empty() {
             return Ok(stamp);
         }
-        before = Some(stamp);
+        base = Some(stamp);
     }
 }
 
-/// Decodes the first write in `value`, with `before` as its base.
-fn decode_first(key: KeyId, value: &[u8], before: Option<Stamp>) -> Result<Stamp, String> {
-    let mut head = Decoder::new(value);
-    let (Some(step), Some(written_to), Some(length)) = (head.u32(), head.u32(), head.u32()) else {
+/// Decodes the first write in `value`, with `base` as its base.
+fn decode_first(key: KeyId, value: &[u8], base: Option<Stamp>) -> Result<Stamp, String> {
+    let mut header = Decoder::new(value);
+    let (Some(step), Some(written_to), Some(length)) = (header.u32(), header.u32(), header.u32()) else {
         return Err(format!("at {} bytes, it is shorter than any value written", value.len()));
     };
     if written_to != u32::from(key) {
         return Err(format!("its header names key {written_to} (step {step})"));
     }
 
-    let bytes = length & !OPERAND;
-    let operand = length & OPERAND != 0;
+    let bytes = length & !OPERAND_FLAG;
+    let operand = length & OPERAND_FLAG != 0;
     let fits = bytes >= VALUE_BYTES_MIN && bytes as usize <= value.len();
-    if !fits || (!operand && before.is_some()) {
+    if !fits || (!operand && base.is_some()) {
         return Err(format!("it has {} bytes, but its header says {bytes} (step {step})", value.len()));
     }
 
-    let stamp = if operand { Stamp::operand(step, bytes).onto(before) } else { Stamp::put(step, bytes) };
+    let stamp = if operand { Stamp::operand(step, bytes).onto(base) } else { Stamp::put(step, bytes) };
     let expected = encode(key, stamp);
     match expected.iter().zip(value).position(|(a, b)| a != b) {
         Some(at) => Err(format!("byte {at} of {bytes} differs from what step {step} wrote")),
@@ -255,7 +256,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_round_trip_and_every_byte_counts() {
+    fn values_round_trip_and_detect_any_flipped_byte() {
         for bytes in [20, 21, 27, 28, 200] {
             let stamp = Stamp::put(77, bytes);
             let value = encode(3, stamp);
@@ -271,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn merged_values_tell_their_operands_in_order() {
+    fn merged_values_preserve_operand_order() {
         let put = Stamp::put(1, 20);
         let first = Stamp::operand(2, 31);
         let second = Stamp::operand(3, 20);

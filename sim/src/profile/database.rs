@@ -4,7 +4,7 @@
 
 use super::engine::case::COLD_DIR;
 use super::engine::value::{KeyId, Keys, Stamp, StepId, decode};
-use super::shared::{Shared, State, Subject, lasting};
+use super::shared::{Shared, State, Subject, is_permanent};
 use crate::check::durability::{self, Content, Recovered};
 use crate::check::history::{Commit, Ending, History, Promise, Sight, Stop, Time, View};
 use crate::check::{model, scrub};
@@ -15,40 +15,40 @@ use aidb::lsm::{CommitInfo, DbIterator, Durability, Engine, Statistics, WriteBat
 use aidb::{Error, ErrorKind};
 use std::path::Path;
 
-/// The directory of the database.
+/// The database directory.
 pub(super) const DIR: &str = "/db";
-/// The step number in messages for reads and writes that belong to no step.
-const OWN_STEP: StepId = StepId::MAX;
+/// The step ID reported for reads and writes that are not part of the workload.
+const INTERNAL_STEP: StepId = StepId::MAX;
 
-/// A subject that is a database with self-describing values.
+/// A system under test that is a database storing self-identifying values.
 pub(super) trait Database: Subject<Fixed = Keys, History = History> {
     /// Returns the run state that all database profiles share.
-    fn kept(own: &mut Self::Own) -> &mut Kept;
+    fn kept(own: &mut Self::Own) -> &mut DatabaseState;
 }
 
-/// The mutable state of a database's runs.
+/// Mutable run state common to the database profiles.
 #[derive(Default)]
-pub(super) struct Kept {
-    /// When a call first reported that writes are rejected, since the last open.
+pub(super) struct DatabaseState {
+    /// When the first `Poisoned` error since the last open was returned.
     pub(super) poisoned: Option<Time>,
-    /// A violation, unless at least this many locations were corrupted before the last open.
-    needs_damage: Option<(usize, Violation)>,
-    /// The engine's number of tables, as last reported.
+    /// A violation, and the number of corrupted locations that would explain it.
+    deferred_violation: Option<(usize, Violation)>,
+    /// The number of tables and blob files that the engine last reported.
     tables: u64,
 }
 
-impl Kept {
-    /// Records an error. After an error that reports refused writes, later calls count as refused.
+impl DatabaseState {
+    /// Records the time of the first `Poisoned` error, after which failed writes count as rejected.
     pub(super) fn on_error(&mut self, history: &mut History, error: &Error) {
         if *error.kind() == ErrorKind::Poisoned && self.poisoned.is_none() {
             self.poisoned = Some(history.tick());
         }
     }
 
-    /// Returns the violation, unless enough locations were corrupted to explain it.
+    /// Takes the deferred violation, unless enough locations were corrupted to explain it.
     pub(super) fn survived(&mut self, harness: &Harness) -> Option<Violation> {
         let damages = harness.damage().len();
-        self.needs_damage.take().filter(|(needed, _)| damages < *needed).map(|(_, violation)| violation)
+        self.deferred_violation.take().filter(|(needed, _)| damages < *needed).map(|(_, violation)| violation)
     }
 }
 
@@ -75,20 +75,19 @@ impl<S: Database> Shared<S> {
         self.with(|state| S::kept(&mut state.own).poisoned = poisoned);
     }
 
-    /// Opens the database and retries transient errors. If an attempt to open it reports refused writes, that does not
-    /// apply to the next attempt.
+    /// Opens the database, retrying transient errors. A `Poisoned` error from one attempt does not carry over.
     pub(super) fn open<T>(&self, env: &SimEnv, open: impl FnMut() -> aidb::Result<T>) -> Option<T> {
         self.with(|state| {
-            state.trouble = None;
+            state.write_failed_at = None;
             S::kept(&mut state.own).poisoned = None;
             state.history.opens(state.stop == Some(Stop::Close));
         });
-        let opened = self.try_again(env, "open", lasting, open);
+        let opened = self.retry(env, "open", is_permanent, open);
         self.with(|state| S::kept(&mut state.own).poisoned = None);
         opened
     }
 
-    /// Records that a commit is called; returns its index.
+    /// Records the start of a commit and returns its index in the history.
     pub(super) fn commit_called(
         &self,
         step: StepId,
@@ -114,8 +113,8 @@ impl<S: Database> Shared<S> {
         });
     }
 
-    /// Records that a commit failed. A commit counts as refused if it was called after an error that reports refused
-    /// writes.
+    /// Records that a commit failed. It counts as rejected only if the database was already known to be poisoned when
+    /// it started. Otherwise its outcome stays unknown.
     pub(super) fn commit_failed(&self, index: usize, error: &Error) {
         self.with(|state| {
             let at = state.history.tick();
@@ -125,11 +124,11 @@ impl<S: Database> Shared<S> {
             if refused && poisoned.is_some_and(|poisoned| poisoned < commit.called) {
                 commit.ending = Ending::Refused;
             }
-            state.trouble.get_or_insert(at);
+            state.write_failed_at.get_or_insert(at);
         });
     }
 
-    /// Records the result of the commit `index`, which `what` names.
+    /// Records the result of commit `index`. `what` describes it in error messages.
     pub(super) fn committed(&self, what: impl FnOnce() -> String, index: usize, result: aidb::Result<CommitInfo>) {
         match result {
             Ok(info) => self.commit_acknowledged(index, info.seq.0),
@@ -141,7 +140,13 @@ impl<S: Database> Shared<S> {
     }
 
     /// Runs `call` and, if it succeeds, raises the durability of all earlier commits to `promise`.
-    pub(super) fn safe_point(&self, id: StepId, name: &str, promise: Promise, call: impl FnOnce() -> aidb::Result<()>) {
+    pub(super) fn durability_barrier(
+        &self,
+        id: StepId,
+        name: &str,
+        promise: Promise,
+        call: impl FnOnce() -> aidb::Result<()>,
+    ) {
         let called = self.tick();
         match call() {
             Ok(()) => self.with(|state| state.history.persists.push((called, promise))),
@@ -152,7 +157,7 @@ impl<S: Database> Shared<S> {
         }
     }
 
-    /// Opens a view; returns its index.
+    /// Records a new view and returns its index in the history.
     pub(super) fn view(&self, step: StepId, called: Time, seq: Option<u64>) -> usize {
         self.with(|state| {
             let opened = state.history.tick();
@@ -161,18 +166,18 @@ impl<S: Database> Shared<S> {
         })
     }
 
-    /// Adds the reads through a view.
+    /// Records reads made through `view`.
     pub(super) fn saw(&self, view: usize, sights: impl IntoIterator<Item = Sight>) {
         self.with(|state| state.history.views[view].sights.extend(sights));
     }
 
-    /// Runs the standard checkers and `more` on a reopened database, and makes its contents the baseline for a new
-    /// history. Returns false on a violation.
-    pub(super) fn established(
+    /// Runs the standard checkers and `extra_check` on a reopened database, and makes its contents the baseline for a
+    /// new history. Returns false on a violation.
+    pub(super) fn verify_recovery(
         &self,
         content: Content,
         visible: u64,
-        more: impl FnOnce(&mut State<S>, &Content) -> Result<(), Violation>,
+        extra_check: impl FnOnce(&mut State<S>, &Content) -> Result<(), Violation>,
     ) -> bool {
         let verdict: Result<(), Violation> = self.with(|state| {
             let stop = state.stop.unwrap_or(Stop::Close);
@@ -180,12 +185,12 @@ impl<S: Database> Shared<S> {
             // The full scan evaluated expiry using a clock reading from before this point.
             state.history.tick();
             model::check(&state.history).map_err(model_violation)?;
-            more(state, &content)?;
+            extra_check(state, &content)?;
             let needed = check_recovery(&state.history, Recovered { content: &content, seq: visible }, stop)?;
-            let damages = |of: &Option<(usize, Violation)>| of.as_ref().map(|(damages, _)| *damages);
+            let damages = |deferred: &Option<(usize, Violation)>| deferred.as_ref().map(|(damages, _)| *damages);
             let kept = S::kept(&mut state.own);
-            if damages(&kept.needs_damage) < damages(&needed) {
-                kept.needs_damage = needed;
+            if damages(&kept.deferred_violation) < damages(&needed) {
+                kept.deferred_violation = needed;
             }
 
             state.history.restart(content, visible);
@@ -201,7 +206,7 @@ impl<S: Database> Shared<S> {
         if let Err(error) = engine.flush() {
             self.record_error(|| "flush in the final open".into(), &error);
         }
-        let index = self.commit_called(OWN_STEP, vec![(0, None)], batch.len() as u64, Promise::Power);
+        let index = self.commit_called(INTERNAL_STEP, vec![(0, None)], batch.len() as u64, Promise::Power);
         let written = engine.write_opt(batch, WriteOptions { durability: Some(Durability::Sync) });
         self.committed(|| "the final write".into(), index, written);
         self.verify(engine, "in the final open");
@@ -211,7 +216,7 @@ impl<S: Database> Shared<S> {
         self.with(|state| state.finished = true);
     }
 
-    /// Has the engine verify its structure, and records every error.
+    /// Runs the engine's integrity check and records every error.
     pub(super) fn verify(&self, engine: &Engine<SimEnv>, who: &str) {
         for problem in engine.validate_integrity().map_or_else(|error| vec![error], |report| report.problems) {
             self.record_error(|| format!("validate_integrity {who}"), &problem);
@@ -225,17 +230,17 @@ impl<S: Database> Shared<S> {
         read: impl Fn(bool) -> aidb::Result<Option<Content>>,
     ) -> Option<Content> {
         let backward = self.with(|state| state.counts.recoveries % 3 == 1);
-        self.try_again(env, "reading everything", Error::is_corruption, || read(backward)).flatten()
+        self.retry(env, "reading everything", Error::is_corruption, || read(backward)).flatten()
     }
 
-    /// Reads every entry; `None` if one was written by no client.
+    /// Reads every entry. Reports a violation and returns `None` if one is invalid or out of order.
     pub(super) fn read_once(&self, mut iterator: DbIterator, backward: bool) -> aidb::Result<Option<Content>> {
         let mut content = Content::new();
         let mut previous = None;
         loop {
             let Some(entry) = (if backward { iterator.next_back() } else { iterator.next() }) else { break };
             let entry = entry?;
-            let Some((key, stamp)) = self.entry(OWN_STEP, &entry.key, &entry.value) else { return Ok(None) };
+            let Some((key, stamp)) = self.entry(INTERNAL_STEP, &entry.key, &entry.value) else { return Ok(None) };
             if previous.is_some_and(|previous| (previous < key) == backward || previous == key) {
                 self.fail("wrong-read", format!("a full scan returned key {key} after {previous:?}"));
                 return Ok(None);
@@ -267,7 +272,7 @@ impl<S: Database> Shared<S> {
         // Read the clock before closing, because the next open resumes from the time saved during the close.
         self.check_expiry_clock(&engine);
         let closed = close(&engine);
-        self.left(closed, |state| {
+        self.record_shutdown(closed, |state| {
             let now = state.history.tick();
             state.history.persists.push((now, Promise::Power));
         });
@@ -312,14 +317,14 @@ fn check_recovery(
     recovered: Recovered<'_>,
     stop: Stop,
 ) -> Result<Option<(usize, Violation)>, Violation> {
-    let mut wrong = None;
+    let mut first_violation = None;
     for damages in [0, 1, 2, 4, 8] {
         match durability::check(history, recovered, stop, damages) {
-            Ok(()) => return Ok(wrong.map(|wrong| (damages, wrong))),
-            Err(fault) => wrong.get_or_insert(durability_violation(fault)),
+            Ok(()) => return Ok(first_violation.map(|first_violation| (damages, first_violation))),
+            Err(fault) => first_violation.get_or_insert(durability_violation(fault)),
         };
     }
-    Err(wrong.expect("every candidate failed the check"))
+    Err(first_violation.expect("every candidate failed the check"))
 }
 
 fn durability_violation(fault: durability::Fault) -> Violation {

@@ -10,7 +10,7 @@ use crate::check::errors;
 use crate::check::evidence::Stop;
 use crate::{Exit, Fault, FaultEvent, Harness, Violation, WorldConfig, roll};
 
-/// The number of starts before the faults stop.
+/// The maximum number of process starts with faults enabled.
 const STARTS_MAX: u32 = 40;
 
 /// Runs `workload` in `world`.
@@ -36,8 +36,8 @@ fn drive<S: Subject>(harness: &mut Harness, shared: &Shared<S>, seed: u64) {
             break;
         }
 
-        let mine = shared.clone();
-        let exit = harness.run_process(move |env| mine.serve(&env));
+        let process_shared = shared.clone();
+        let exit = harness.run_process(move |env| process_shared.serve(&env));
         if !survived(harness, shared, exit) {
             return;
         }
@@ -57,15 +57,15 @@ fn drive<S: Subject>(harness: &mut Harness, shared: &Shared<S>, seed: u64) {
     harness.set_crashes(false);
     harness.set_faults(false);
     S::before_last();
-    let mine = shared.clone();
-    let exit = harness.run_process(move |env| S::finish(&env, &mine));
+    let process_shared = shared.clone();
+    let exit = harness.run_process(move |env| S::finish(&env, &process_shared));
     let alive = survived(harness, shared, exit);
-    let (finished, excused) = shared.with(|state| (state.finished, S::excused(state)));
+    let (finished, is_exempt) = shared.with(|state| (state.finished, S::is_exempt(state)));
     let unreadable = |event: &FaultEvent| matches!(event.fault, Fault::ReadError { sticky: true });
-    let excused = excused || !harness.damage().is_empty() || harness.fired().iter().any(unreadable);
-    if !finished && !harness.violated() && !excused {
-        let complaint = shared.with(|state| state.complaints.last().map(ToString::to_string)).unwrap_or_default();
-        let message = format!("the {} did not recover on a healthy disk: {complaint}", S::NAME);
+    let is_exempt = is_exempt || !harness.damage().is_empty() || harness.fired().iter().any(unreadable);
+    if !finished && !harness.violated() && !is_exempt {
+        let last_error = shared.with(|state| state.complaints.last().map(ToString::to_string)).unwrap_or_default();
+        let message = format!("the {} did not recover on a healthy disk: {last_error}", S::NAME);
         harness.violation("unavailable", message);
     }
 
@@ -79,11 +79,11 @@ fn drive<S: Subject>(harness: &mut Harness, shared: &Shared<S>, seed: u64) {
 fn power_loss<S: Subject>(harness: &mut Harness, shared: &Shared<S>, index: u64) {
     let loss = harness.loss(index);
     harness.power_loss(loss);
-    // After a close a power loss has no effect.
+    // A power loss cannot lose anything after a clean close.
     shared.with(|state| state.stop = state.stop.map(|stop| if stop == Stop::Close { stop } else { Stop::Power }));
 }
 
-/// Records how an incarnation ended; returns whether the run continues.
+/// Records how an incarnation ended and returns whether the run should continue.
 fn survived<S: Subject>(harness: &mut Harness, shared: &Shared<S>, exit: Exit) -> bool {
     let sync_failures = harness.fired().iter().filter(may_fail_syncs).count();
     let (violation, unavailable) = shared.with(|state| {
@@ -91,12 +91,12 @@ fn survived<S: Subject>(harness: &mut Harness, shared: &Shared<S>, exit: Exit) -
             state.stop = state.stop.max(Some(if power { Stop::Power } else { Stop::Process }));
         }
         if sync_failures > state.sync_failures && state.stop == Some(Stop::Process) {
-            // Data of a failed sync may also leave the page cache.
+            // A failed sync may evict dirty data from the page cache, so treat the crash as a power loss.
             state.stop = Some(Stop::Power);
         }
         state.sync_failures = sync_failures;
-        let undamaged = S::survived(state, harness);
-        (state.violation.take().or(undamaged), state.unavailable)
+        let deferred = S::survived(state, harness);
+        (state.violation.take().or(deferred), state.unavailable)
     });
     if let Some(Violation { kind, message }) = violation {
         harness.violation(&kind, message);
@@ -104,7 +104,7 @@ fn survived<S: Subject>(harness: &mut Harness, shared: &Shared<S>, exit: Exit) -
     !harness.violated() && !unavailable
 }
 
-/// Returns whether an event may cause a failing sync.
+/// Returns whether an event may cause a sync to fail.
 fn may_fail_syncs(event: &&FaultEvent) -> bool {
     matches!(event.fault, Fault::SyncFail { .. } | Fault::NoSpace { .. })
 }

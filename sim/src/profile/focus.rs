@@ -6,7 +6,7 @@ use super::steps::Work;
 use crate::{FaultConfig, Rate, Schedule, WorldConfig, roll};
 use std::collections::BTreeSet;
 
-/// A run with more steps counts as a livelock; the longest legal runs take a tenth of it.
+/// The scheduler step limit, beyond which a run counts as a livelock. The longest valid runs need a tenth of it.
 const STEPS_MAX: u64 = 3_000_000;
 /// The number of equal shares into which the seeds are divided.
 const SHARES: usize = 10;
@@ -18,24 +18,25 @@ pub(super) enum Focus<Own> {
     DamageAtRest,
     /// Repeated power losses, mostly during recovery.
     PowerLosses,
-    /// Only threads, without faults.
+    /// Random thread scheduling without disk faults or crashes.
     Threads,
-    /// A disk that often fails in one way, and then loses power.
+    /// One frequent kind of disk failure, combined with power losses.
     FailingDisk,
-    /// A focus of one profile, which applies it itself.
+    /// A profile-specific focus, which the caller must apply.
     Own(Own),
-    /// Everything is mixed.
+    /// No focus: the usual random mix.
     Mixed,
 }
 
 #[derive(Clone, Copy)]
-enum DamageKind {
+enum CorruptionKind {
     BitRot,
     MisdirectedWrite,
     LostWrite,
 }
 
-const DAMAGES: [DamageKind; 3] = [DamageKind::BitRot, DamageKind::MisdirectedWrite, DamageKind::LostWrite];
+const CORRUPTIONS: [CorruptionKind; 3] =
+    [CorruptionKind::BitRot, CorruptionKind::MisdirectedWrite, CorruptionKind::LostWrite];
 
 #[derive(Clone, Copy)]
 enum FailureKind {
@@ -46,10 +47,10 @@ enum FailureKind {
 
 const FAILURES: [FailureKind; 3] = [FailureKind::Sync, FailureKind::Write, FailureKind::NoSpace];
 
-/// Builds the world of `seed`: a swarm of faults, with these planted bugs.
+/// Builds the world configuration for `seed`, with a random subset of faults and the `planted` bugs enabled.
 pub(super) fn world(seed: u64, planted: &BTreeSet<String>) -> WorldConfig {
     let world = WorldConfig::swarm(seed);
-    // Timers go on while a disk stalls, and minutes of stalls cost millions of steps.
+    // Timers keep firing while a disk stalls, so minutes of stalls cost millions of steps.
     let steps_max = if world.faults.stall == Rate(0) { STEPS_MAX } else { 4 * STEPS_MAX };
     WorldConfig { planted: planted.clone(), steps_max, ..world }
 }
@@ -73,10 +74,10 @@ pub(super) fn focus<W: Work, Own: Copy>(
         Focus::DamageAtRest => {
             *faults = FaultConfig { latency_ns_max: faults.latency_ns_max, ..FaultConfig::default() };
             let rate = one_of(seed, [1, 3, 6]);
-            match pick(seed, 2, &DAMAGES) {
-                DamageKind::BitRot => faults.bit_rot = rate,
-                DamageKind::MisdirectedWrite => faults.misdirected = rate,
-                DamageKind::LostWrite => faults.lost_write = rate,
+            match pick(seed, 2, &CORRUPTIONS) {
+                CorruptionKind::BitRot => faults.bit_rot = rate,
+                CorruptionKind::MisdirectedWrite => faults.misdirected = rate,
+                CorruptionKind::LostWrite => faults.lost_write = rate,
             }
             workload.reopen_often(seed);
         }

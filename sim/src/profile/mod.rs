@@ -1,13 +1,13 @@
 //! Profiles: the programs that run in the simulated world, and their checkers.
 //!
 //! A profile turns a seed into a [`Case`], which is plain data that determines everything, and a case into a [`Run`].
-//! All other code, such as swarms, shrinking, enumeration and replay, works on cases alone. Of a [`Workload`] it needs
-//! only the steps, the clients, and the ways to make it smaller.
+//! All other code, such as swarms, shrinking, enumeration and replay, works on cases alone. It only needs a
+//! [`Workload`]'s steps, clients and shrinking candidates.
 //!
 //! | file | shared by all profiles |
 //! |---|---|
-//! | `steps.rs` | steps of clients, barriers, the trait of a workload |
-//! | `focus.rs` | the focus of a seed |
+//! | `steps.rs` | client steps, barriers and the `Work` trait |
+//! | `focus.rs` | focused seeds |
 //! | `shared.rs` | state that survives a process: plan, progress, recorded errors; `Subject`, which a profile implements |
 //! | `drive.rs` | the run: starts, crashes, the last opening |
 //! | `database.rs` | history recording and checking for database profiles |
@@ -45,18 +45,16 @@ use steps::Work;
 /// The part of AiDb to simulate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Profile {
-    /// The LSM engine on its log: crashes, disk faults, concurrent clients.
+    /// The LSM engine and its WAL, under crashes, disk faults and concurrent clients.
     #[default]
     Engine,
-    /// The log as a store of records, with its archive: crashes, faults of disk and archive, concurrent clients and
-    /// readers.
+    /// The record log and its archive, under crashes, disk and archive faults, and concurrent clients and readers.
     Aof,
     /// Concurrent transactions on the engine.
     Txn,
     /// The single-server subset of [`Node`](Profile::Node).
     Redis,
-    /// Several nodes that hold the same data: crashes, disk faults, and a network with faults. It also runs the cases
-    /// of [`replicated`].
+    /// Raft replication under crashes, disk faults and network faults. Also runs the [`replicated`] cases.
     Cluster,
     /// The master-replica subset of [`Node`](Profile::Node).
     Replica,
@@ -112,7 +110,7 @@ impl Profile {
         }
     }
 
-    /// Builds the case of `seed`, with these planted bugs switched on.
+    /// Builds the case for `seed`, with the `planted` bugs enabled.
     pub fn case(self, seed: u64, planted: &BTreeSet<String>) -> Case {
         match self {
             Profile::Engine => engine::case(seed, planted),
@@ -141,7 +139,7 @@ impl Profile {
         if self.runs_server() { node::run_counting(case) } else { (self.run(case), RuleCounts::new()) }
     }
 
-    /// Returns the bugs that can be planted: the name and the effect of each.
+    /// Returns the available planted bugs as `(name, description)` pairs.
     pub fn planted_bugs(self) -> Vec<(&'static str, &'static str)> {
         match self {
             Profile::Engine => {
@@ -195,25 +193,25 @@ impl FromStr for Profile {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(untagged)]
 pub enum Workload {
-    /// Of [`Profile::Engine`].
+    /// A workload for [`Profile::Engine`].
     Engine(engine::case::Workload),
-    /// Of [`Profile::Aof`].
+    /// A workload for [`Profile::Aof`].
     Aof(aof::case::Workload),
-    /// Of [`Profile::Txn`].
+    /// A workload for [`Profile::Txn`].
     Txn(txn::case::Workload),
-    /// Of [`Profile::Cluster`].
+    /// A workload for [`Profile::Cluster`].
     Cluster(cluster::case::Workload),
-    /// Of [`Profile::Node`].
+    /// A workload for [`Profile::Node`].
     Node(node::case::Workload),
-    /// Of [`Profile::Redis`] in release 0.1.0. It runs as a workload of [`Profile::Node`].
+    /// A [`Profile::Redis`] workload in the 0.1.0 format, which is converted to run under [`Profile::Node`].
     #[doc(hidden)]
     Redis(redis::case::Workload),
-    /// The same for [`Profile::Replica`].
+    /// A [`Profile::Replica`] workload in the 0.1.0 format, which is converted to run under [`Profile::Node`].
     #[doc(hidden)]
     Replica(replica::case::Workload),
 }
 
-/// Evaluates an expression with the workload of any profile.
+/// Evaluates an expression on the inner workload, whichever variant it is.
 macro_rules! with {
     ($self:expr, $workload:ident => $body:expr) => {
         match $self {
@@ -228,7 +226,7 @@ macro_rules! with {
     };
 }
 
-/// Converts the workload of each module into its variant.
+/// Implements `From` for each profile's workload type.
 macro_rules! from_workloads {
     ($($module:ident => $variant:ident),*) => {$(
         impl From<$module::case::Workload> for Workload {
@@ -244,22 +242,22 @@ impl Workload {
     /// Parses a workload of `profile` from a case.
     ///
     /// # Errors
-    /// The value is no such workload; the text describes the error.
+    /// Fails if `value` is not a valid workload for `profile`.
     pub fn read(profile: Profile, value: serde_json::Value) -> Result<Workload, String> {
-        let is_of_first_release = value.get("topology").is_none();
+        let is_legacy_format = value.get("topology").is_none();
         let read = match profile {
             Profile::Engine => serde_json::from_value(value).map(Workload::Engine),
             Profile::Aof => serde_json::from_value(value).map(Workload::Aof),
             Profile::Txn => serde_json::from_value(value).map(Workload::Txn),
             Profile::Cluster => serde_json::from_value(value).map(Workload::Cluster),
-            Profile::Redis if is_of_first_release => serde_json::from_value(value).map(Workload::Redis),
-            Profile::Replica if is_of_first_release => serde_json::from_value(value).map(Workload::Replica),
+            Profile::Redis if is_legacy_format => serde_json::from_value(value).map(Workload::Redis),
+            Profile::Replica if is_legacy_format => serde_json::from_value(value).map(Workload::Replica),
             Profile::Redis | Profile::Replica | Profile::Node => serde_json::from_value(value).map(Workload::Node),
         };
         read.map_err(|error| format!("not a workload of profile {profile}: {error}"))
     }
 
-    /// Returns the profile that runs it.
+    /// Returns the profile that runs this workload.
     pub fn profile(&self) -> Profile {
         match self {
             Workload::Engine(_) => Profile::Engine,
@@ -300,12 +298,12 @@ impl Workload {
         with!(self, workload => workload.merge_client(from, to));
     }
 
-    /// Returns variants of this workload, each with a smaller step `at`.
+    /// Returns shrinking candidates, each with step `at` simplified.
     pub fn smaller(&self, at: usize) -> Vec<Workload> {
         with!(self, workload => workload.smaller(at).into_iter().map(Workload::from).collect())
     }
 
-    /// Returns variants of this workload, each with one plainer setting.
+    /// Returns shrinking candidates, each with one setting simplified.
     pub fn plainer(&self) -> Vec<Workload> {
         with!(self, workload => workload.plainer().into_iter().map(Workload::from).collect())
     }
@@ -315,18 +313,18 @@ impl Workload {
         with!(self, workload => workload.steps.iter().map(ToString::to_string).collect())
     }
 
-    /// Describes its subject in a few words.
+    /// Briefly describes the system under test.
     pub fn subject(&self) -> String {
         with!(self, workload => workload.subject())
     }
 }
 
-/// The result of a case.
+/// The result of running a case.
 #[derive(Clone, Debug, Default)]
 pub struct Run {
-    /// The outcome of the world. Its violation is the run's, from any checker.
+    /// The simulation outcome, including any checker's violation.
     pub outcome: Outcome,
-    /// The counts of the clients' work.
+    /// Operation and recovery counts.
     pub counts: Counts,
     /// Whether corruption legitimately prevented the final open.
     pub unavailable: bool,

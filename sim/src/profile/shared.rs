@@ -17,33 +17,33 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// The number of steps that a client still tries after a failed write.
+/// How many more steps a client attempts after a write has failed.
 const STEPS_AFTER_WRITE_FAILURE: u32 = 2;
-/// The number of attempts at an operation with transient errors.
+/// How many times to try an operation that fails with transient errors.
 pub(super) const ATTEMPTS: u32 = 6;
 
-/// How a process of `S` ends.
+/// The shutdown type in `S`'s workload.
 pub(super) type End<S> = <<S as Subject>::Workload as Work>::End;
-/// One operation of a client of `S`.
+/// The client operation type in `S`'s workload.
 pub(super) type Op<S> = <<S as Subject>::Workload as Work>::Op;
 
 /// The system under test, with its profile-specific run state.
 pub(super) trait Subject: Sized + 'static {
-    /// Its workload.
+    /// The workload type.
     type Workload: Work;
-    /// The calls of its clients and their results.
+    /// The record of client calls and their results.
     type History;
     /// Profile-specific constant data.
     type Fixed;
     /// Profile-specific mutable state.
     type Own;
 
-    /// Its name in messages.
+    /// The name used for the subject in messages.
     const NAME: &'static str;
     /// Maximum number of times that one process opens the subject.
     const OPENINGS_MAX: u32;
 
-    /// Returns the initial state of a run of `workload`.
+    /// Returns the initial state for running `workload`.
     fn begin(workload: &Self::Workload) -> (Self::Fixed, Self::History, Self::Own);
 
     /// Advances the logical clock and returns the new timestamp.
@@ -62,7 +62,7 @@ pub(super) trait Subject: Sized + 'static {
     /// Runs the last incarnation without faults: all data is read and checked, and `finished` is set.
     fn finish(env: &SimEnv, shared: &Shared<Self>);
 
-    /// Runs between a process that ended without a crash and the next one.
+    /// Called between two processes if the first one finished its segment.
     fn between(_harness: &mut Harness, _shared: &Shared<Self>, _end: End<Self>) {}
 
     /// Runs before the last incarnation, when the faults have stopped.
@@ -77,47 +77,47 @@ pub(super) trait Subject: Sized + 'static {
     }
 
     /// Returns whether something other than disk corruption explains a failure to open.
-    fn excused(_state: &State<Self>) -> bool {
+    fn is_exempt(_state: &State<Self>) -> bool {
         false
     }
 
-    /// Checks the files after the last incarnation, if that could read all data.
+    /// Checks the files on disk. Called only if the last incarnation was able to read all data.
     fn check_files(_harness: &mut Harness, _shared: &Shared<Self>) {}
 
     /// Returns a hash of the content.
     fn state_hash(state: &State<Self>) -> u64;
 }
 
-/// The constant data of a run.
+/// Data that stays constant during a run.
 pub(super) struct Plan<S: Subject> {
     pub(super) workload: S::Workload,
     pub(super) segments: Vec<Segment<Op<S>, End<S>>>,
     pub(super) fixed: S::Fixed,
 }
 
-/// The mutable state of a run.
+/// Mutable run state.
 pub(super) struct State<S: Subject> {
     pub(super) history: S::History,
     /// The most severe stop since the last verified recovery.
     pub(super) stop: Option<Stop>,
     pub(super) segment: usize,
-    /// The number of steps of the segment that each client has started.
-    begun: Vec<usize>,
+    /// How many steps each client has started in the current segment.
+    steps_started: Vec<usize>,
     pub(super) violation: Option<Violation>,
     /// When a write first failed since the last open.
-    pub(super) trouble: Option<Time>,
+    pub(super) write_failed_at: Option<Time>,
     pub(super) complaints: Vec<Complaint>,
     /// Whether corruption prevents the subject from being opened or read.
     pub(super) unavailable: bool,
     /// Whether the final open could read all data.
     pub(super) finished: bool,
-    /// The number of faults so far that cause failing syncs.
+    /// How many of the faults injected so far can make a sync fail.
     pub(super) sync_failures: usize,
     pub(super) counts: Counts,
     pub(super) own: S::Own,
 }
 
-/// The plan and the state of a run.
+/// The plan and mutable state that a run's fibers share.
 pub(super) struct Shared<S: Subject> {
     plan: Rc<Plan<S>>,
     state: Rc<RefCell<State<S>>>,
@@ -137,9 +137,9 @@ impl<S: Subject> Shared<S> {
             history,
             stop: None,
             segment: 0,
-            begun: vec![0; plan.segments[0].clients.len()],
+            steps_started: vec![0; plan.segments[0].clients.len()],
             violation: None,
-            trouble: None,
+            write_failed_at: None,
             complaints: Vec::new(),
             unavailable: false,
             finished: false,
@@ -163,7 +163,7 @@ impl<S: Subject> Shared<S> {
         self.with(|state| S::tick(&mut state.history))
     }
 
-    /// Records a violation; the first one counts.
+    /// Records a violation, unless there already is one.
     pub(super) fn fail(&self, kind: &str, message: String) {
         self.with(|state| {
             state.violation.get_or_insert_with(|| Violation { kind: kind.into(), message });
@@ -184,30 +184,31 @@ impl<S: Subject> Shared<S> {
         });
     }
 
-    /// Records that a write failed: the clients stop soon.
+    /// Records a write failure, after which each client attempts only a few more steps.
     pub(super) fn note_write_failure(&self) {
         self.with(|state| {
             let at = S::tick(&mut state.history);
-            state.trouble.get_or_insert(at);
+            state.write_failed_at.get_or_insert(at);
         });
     }
 
-    /// Runs one incarnation: the steps of the current segment that were not started.
+    /// Runs one incarnation, which executes the current segment's remaining steps.
     ///
     /// After a failed write the subject is closed and opened again, by another process or by the same one. The
-    /// difference matters: data of a failed sync remains visible to the process that met the failure, and is lost for
+    /// difference matters: data that failed to sync remains visible to the same process, but is lost for
     /// the next one.
     pub(super) fn serve(&self, env: &SimEnv) {
         for opening in 1.. {
             let done = S::serve_once(env, self);
-            let again = opening < S::OPENINGS_MAX && self.with(|state| S::same_process(state) && !state.unavailable);
-            if done || self.failed() || !again {
+            let should_reopen =
+                opening < S::OPENINGS_MAX && self.with(|state| S::same_process(state) && !state.unavailable);
+            if done || self.failed() || !should_reopen {
                 return;
             }
         }
     }
 
-    /// Runs every client in its own fiber; `client` builds one, and `step` runs one of its steps.
+    /// Runs each client on a separate fiber, using `client` to create it and `step` to execute its steps.
     pub(super) fn run_clients<C: 'static>(
         &self,
         env: &SimEnv,
@@ -226,7 +227,7 @@ impl<S: Subject> Shared<S> {
         }
     }
 
-    /// Runs the steps of a client in the current segment that were not started yet.
+    /// Runs `client`'s remaining steps in the current segment.
     fn each_step(&self, client: usize, mut step: impl FnMut(StepId, &Op<S>)) {
         let mut steps_since_failure = 0;
         loop {
@@ -234,9 +235,9 @@ impl<S: Subject> Shared<S> {
                 if state.violation.is_some() || steps_since_failure > STEPS_AFTER_WRITE_FAILURE {
                     return None;
                 }
-                steps_since_failure += u32::from(state.trouble.is_some());
-                let step = self.plan().segments[state.segment].clients[client].get(state.begun[client])?;
-                state.begun[client] += 1;
+                steps_since_failure += u32::from(state.write_failed_at.is_some());
+                let step = self.plan().segments[state.segment].clients[client].get(state.steps_started[client])?;
+                state.steps_started[client] += 1;
                 state.counts.operations += 1;
                 Some(step)
             });
@@ -253,24 +254,24 @@ impl<S: Subject> Shared<S> {
     /// started; the run then continues with the next segment.
     pub(super) fn end_opening(&self, leave: impl FnOnce(bool)) -> bool {
         let segment = &self.plan().segments[self.with(|state| state.segment)];
-        let begun = |(steps, begun): (&Vec<_>, &usize)| *begun >= steps.len();
-        let done = self.with(|state| segment.clients.iter().zip(&state.begun).all(begun));
+        let all_started = |(steps, started): (&Vec<_>, &usize)| *started >= steps.len();
+        let done = self.with(|state| segment.clients.iter().zip(&state.steps_started).all(all_started));
         leave(segment.end.close() || !done);
         if done {
             self.with(|state| {
                 state.segment += 1;
-                state.begun.fill(0);
+                state.steps_started.fill(0);
             });
         }
         done
     }
 
-    /// Repeats an operation until it succeeds. Errors are recorded, and a `lasting` one ends the attempts.
-    pub(super) fn try_again<T>(
+    /// Calls `call` up to [`ATTEMPTS`] times, recording each error. Gives up early on errors that satisfy `is_permanent`.
+    pub(super) fn retry<T>(
         &self,
         env: &SimEnv,
         what: &str,
-        lasting: impl Fn(&Error) -> bool,
+        is_permanent: impl Fn(&Error) -> bool,
         mut call: impl FnMut() -> Result<T>,
     ) -> Option<T> {
         for _ in 0..ATTEMPTS {
@@ -278,7 +279,7 @@ impl<S: Subject> Shared<S> {
                 Ok(done) => return Some(done),
                 Err(error) => {
                     self.record_error(|| what.into(), &error);
-                    if lasting(&error) {
+                    if is_permanent(&error) {
                         self.with(|state| state.unavailable = true);
                         return None;
                     }
@@ -290,12 +291,12 @@ impl<S: Subject> Shared<S> {
     }
 
     /// Records the result of closing the subject, or `None` if it was dropped. After a successful close, runs
-    /// `promised` and returns true.
-    pub(super) fn left(&self, closed: Option<Result<()>>, promised: impl FnOnce(&mut State<S>)) -> bool {
+    /// `on_close` and returns true.
+    pub(super) fn record_shutdown(&self, closed: Option<Result<()>>, on_close: impl FnOnce(&mut State<S>)) -> bool {
         let closed =
             closed.is_some_and(|closed| closed.map_err(|error| self.record_error(|| "close".into(), &error)).is_ok());
         if closed {
-            self.with(promised);
+            self.with(on_close);
         }
         self.with(|state| state.stop = state.stop.max(Some(if closed { Stop::Close } else { Stop::Process })));
         closed
@@ -303,6 +304,6 @@ impl<S: Subject> Shared<S> {
 }
 
 /// Returns whether an open error is permanent, meaning that no transient disk or archive fault explains it.
-pub(super) fn lasting(error: &Error) -> bool {
+pub(super) fn is_permanent(error: &Error) -> bool {
     !matches!(error.kind(), ErrorKind::Io | ErrorKind::NoSpace | ErrorKind::Poisoned | ErrorKind::Remote)
 }

@@ -13,19 +13,19 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::ops::Range;
 
-/// One line of a case.
+/// A workload step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Step<Op, End> {
-    /// An operation of a client.
+    /// A client operation.
     Client {
-        /// Its number, which does not change when other steps are removed.
+        /// The step ID, which stays the same when shrinking removes other steps.
         id: StepId,
         /// The client.
         client: u8,
         /// The operation.
         op: Op,
     },
-    /// All clients stop, and the process ends and restarts.
+    /// Waits for all clients and then restarts the process.
     Reopen(End),
 }
 
@@ -40,15 +40,15 @@ impl<Op: fmt::Debug, End: fmt::Debug> fmt::Display for Step<Op, End> {
 
 /// How a process ends if no fault kills it.
 pub trait Ending: Copy + Default + fmt::Debug {
-    /// Returns whether it closes its subject cleanly instead of dropping it.
+    /// Returns whether the system under test is closed cleanly instead of dropped.
     fn close(self) -> bool;
     /// Returns whether the machine loses power before the next start.
     fn power_loss(self) -> bool;
 }
 
-/// A profile's workload: its own options, and steps.
+/// A workload, consisting of steps and profile-specific options.
 pub trait Work: Clone + 'static {
-    /// One operation of a client.
+    /// A client operation.
     type Op: Clone + fmt::Debug;
     /// How a process ends.
     type End: Ending;
@@ -59,13 +59,13 @@ pub trait Work: Clone + 'static {
     /// Returns the steps for modification.
     fn steps_mut(&mut self) -> &mut Vec<Step<Self::Op, Self::End>>;
 
-    /// Returns variants of this workload, each with a smaller step `at`.
+    /// Returns shrinking candidates, each with step `at` simplified.
     fn smaller(&self, at: usize) -> Vec<Self>;
 
-    /// Returns variants of this workload, each with one plainer setting.
+    /// Returns shrinking candidates, each with one setting simplified.
     fn plainer(&self) -> Vec<Self>;
 
-    /// Describes its subject in a few words.
+    /// Briefly describes the system under test.
     fn subject(&self) -> String;
 
     /// Returns the number of clients.
@@ -87,17 +87,17 @@ pub trait Work: Clone + 'static {
         }
     }
 
-    /// Returns a copy with a change.
+    /// Returns a copy with `change` applied.
     fn with(&self, change: impl FnOnce(&mut Self)) -> Self {
         let mut workload = self.clone();
         change(&mut workload);
         workload
     }
 
-    /// Returns a copy with a changed operation in step `at`, if it is a client's step.
+    /// Returns a copy with `change` applied to step `at`, if that is a client operation.
     fn with_op(&self, at: usize, change: impl FnOnce(&mut Self::Op)) -> Self {
-        self.with(|of| {
-            if let Step::Client { op, .. } = &mut of.steps_mut()[at] {
+        self.with(|workload| {
+            if let Step::Client { op, .. } = &mut workload.steps_mut()[at] {
                 change(op);
             }
         })
@@ -114,7 +114,7 @@ pub trait Work: Clone + 'static {
     }
 }
 
-/// Implements the types and accessors of [`Work`] for a workload with a field `steps` of these operations and endings.
+/// Implements the associated types and accessors of [`Work`] for a struct with a `steps` field.
 macro_rules! accessors {
     ($op:ty, $end:ty) => {
         type Op = $op;
@@ -136,7 +136,7 @@ pub(super) fn ops_mut<Op, End>(steps: &mut [Step<Op, End>]) -> impl Iterator<Ite
     steps.iter_mut().filter_map(|step| if let Step::Client { op, .. } = step { Some(op) } else { None })
 }
 
-/// Disables some kinds of operations, and favours others.
+/// Randomizes the weights in `table`, disabling some operations and boosting others.
 pub(super) fn vary<T>(random: &mut Salted, table: &mut [(T, u64)]) {
     for (_, weight) in table {
         *weight *= random.pick(&[0, 4, 1, 1, 1]);
@@ -166,9 +166,9 @@ pub(super) fn generate<Op, End>(
 /// The steps between two barriers.
 #[derive(Clone, Debug)]
 pub struct Segment<Op, End> {
-    /// By client.
+    /// Each client's steps.
     pub clients: Vec<Vec<(StepId, Op)>>,
-    /// How it ends.
+    /// How the process exits after the segment.
     pub end: End,
 }
 
@@ -176,17 +176,17 @@ pub struct Segment<Op, End> {
 pub fn segments<W: Work>(workload: &W) -> Vec<Segment<W::Op, W::End>> {
     let clients = usize::from(workload.clients());
     let empty = || Segment { clients: vec![Vec::new(); clients], end: W::End::default() };
-    let mut done = Vec::new();
+    let mut finished = Vec::new();
     let mut current = empty();
     for step in workload.steps() {
         match step {
             Step::Client { id, client, op } => current.clients[usize::from(*client)].push((*id, op.clone())),
             Step::Reopen(end) => {
                 current.end = *end;
-                done.push(std::mem::replace(&mut current, empty()));
+                finished.push(std::mem::replace(&mut current, empty()));
             }
         }
     }
-    done.push(current);
-    done
+    finished.push(current);
+    finished
 }

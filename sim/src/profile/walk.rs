@@ -19,14 +19,14 @@ fn bound(keys: &Keys, key: KeyId) -> &[u8] {
     if key < keys.count() { keys.bytes(key) } else { &[0xff; 64] }
 }
 
-/// Returns the bounds of `range` for the engine: unbounded where no key follows.
+/// Converts a key ID range to engine bounds, which are unbounded at either end of the key set.
 pub(super) fn bounds(keys: &Keys, range: (KeyId, KeyId)) -> (Bound<&[u8]>, Bound<&[u8]>) {
     let start = if range.0 == 0 { Bound::Unbounded } else { Bound::Included(bound(keys, range.0)) };
     let end = if range.1 == keys.count() { Bound::Unbounded } else { Bound::Excluded(bound(keys, range.1)) };
     (start, end)
 }
 
-/// The iteration of step `id` over the keys of `range`.
+/// Executes step `id`'s scan over `range`.
 pub(super) struct Walker<'a, S: Database> {
     pub(super) env: &'a SimEnv,
     pub(super) shared: &'a Shared<S>,
@@ -35,7 +35,7 @@ pub(super) struct Walker<'a, S: Database> {
     pub(super) range: (KeyId, KeyId),
 }
 
-/// The result of one move of an iterator.
+/// The result of advancing an iterator.
 enum MoveResult {
     Entry(KeyId, Stamp),
     End,
@@ -43,14 +43,14 @@ enum MoveResult {
 }
 
 impl<S: Database> Walker<'_, S> {
-    /// Iterates; returns the entries it saw, with their ranges.
+    /// Runs the scan and returns the ranges covered, with the entries found in each.
     pub(super) fn walk(self, mut iterator: DbIterator) -> Vec<Sight> {
         let (start, end) = self.range;
         if let Walk::Cursor { seek, moves } = self.scan.walk {
             return self.cursor(iterator, seek, moves);
         }
 
-        // For each end: the position it has reached, and its entries.
+        // For each end of the iterator, track how far it has advanced and the entries it returned.
         let mut front = (start, Vec::new());
         let mut back = (end, Vec::new());
         let mut forward = self.scan.walk != Walk::Backward;
@@ -66,7 +66,7 @@ impl<S: Database> Walker<'_, S> {
                     back.0 = key;
                 }
                 MoveResult::End => {
-                    // Both ends have met: all other keys between them are absent.
+                    // The two ends have met, so any key in the range that was not returned is absent.
                     front.1.extend(back.1.into_iter().rev());
                     return vec![Sight { start, end, found: front.1 }];
                 }
@@ -96,11 +96,11 @@ impl<S: Database> Walker<'_, S> {
             },
             Some(Err(error)) => {
                 self.shared.record_error(|| format!("iterator in step {}", self.id), &error);
-                let more = (0..3).any(|at| {
+                let has_continued = (0..3).any(|at| {
                     let next = if (at % 2 == 0) == forward { iterator.next() } else { iterator.next_back() };
                     matches!(next, Some(Ok(_)))
                 });
-                if more {
+                if has_continued {
                     let message = format!("step {}: the iterator continued after an error: {error}", self.id);
                     self.shared.fail("iterator-after-error", message);
                 }
@@ -113,7 +113,7 @@ impl<S: Database> Walker<'_, S> {
         let shared = self.shared;
         let (start, end) = self.range;
         let mut sights = Vec::new();
-        let walked = (|| -> aidb::Result<()> {
+        let result = (|| -> aidb::Result<()> {
             let mut cursor = iterator.into_cursor()?;
             let seek = seek.clamp(start, end.max(start));
             let backward = moves & 1 == 1;
@@ -128,7 +128,7 @@ impl<S: Database> Walker<'_, S> {
                 cursor.seek(key)?
             }
 
-            // The iterator has passed the keys from `low` to below `high` since the last entry.
+            // The cursor's next entry must be in `low..high`, and any keys that it skips are absent.
             let (mut low, mut high) = if backward { (start, (seek + 1).min(end)) } else { (seek, end) };
             let mut back = backward;
             for at in 1..=self.scan.limit.min(40) {
@@ -152,7 +152,7 @@ impl<S: Database> Walker<'_, S> {
             }
             Ok(())
         })();
-        if let Err(error) = walked {
+        if let Err(error) = result {
             shared.record_error(|| format!("cursor in step {}", self.id), &error);
         }
         sights

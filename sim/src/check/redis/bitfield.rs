@@ -12,23 +12,23 @@ struct Field {
 }
 
 impl Field {
-    /// Parses `encoding offset`.
-    fn at(at: usize, call: Call<'_>) -> Result<Field, Code> {
+    /// Parses the `encoding offset` arguments starting at index `at`.
+    fn parse(at: usize, call: Call<'_>) -> Result<Field, Code> {
         let encoding = &call.args[at];
         let width = number(&encoding[1..])? as usize;
         Ok(Field { is_signed: encoding[0] == b'i', width, offset: call.number(at + 1)? as usize })
     }
 
-    fn lowest(&self) -> i128 {
+    fn min_value(&self) -> i128 {
         if self.is_signed { -(1 << (self.width - 1)) } else { 0 }
     }
 
-    fn highest(&self) -> i128 {
-        self.lowest() + (1 << self.width) - 1
+    fn max_value(&self) -> i128 {
+        self.min_value() + (1 << self.width) - 1
     }
 
     fn wrap(&self, value: i128) -> i128 {
-        (value - self.lowest()).rem_euclid(1 << self.width) + self.lowest()
+        (value - self.min_value()).rem_euclid(1 << self.width) + self.min_value()
     }
 
     fn read(&self, bytes: &[u8]) -> i128 {
@@ -41,7 +41,7 @@ impl Field {
     fn write(&self, bytes: &mut Vec<u8>, value: i128, overflow: &str) -> Option<i128> {
         bytes.resize(bytes.len().max((self.offset + self.width).div_ceil(8)), 0);
         let stored = match overflow {
-            "sat" => value.clamp(self.lowest(), self.highest()),
+            "sat" => value.clamp(self.min_value(), self.max_value()),
             "fail" if self.wrap(value) != value => return None,
             _ => self.wrap(value),
         };
@@ -72,7 +72,7 @@ fn bitfield(db: &mut Db, call: Call<'_>) -> Outcome {
             continue;
         }
 
-        let field = Field::at(at + 1, call)?;
+        let field = Field::parse(at + 1, call)?;
         let old = field.read(&bytes);
         if operation == "get" {
             results.push(Some(old));

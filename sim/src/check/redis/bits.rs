@@ -4,7 +4,7 @@ use super::model::{Call, Code, Db, ERR, Outcome};
 use super::reply::Reply;
 use std::ops::Range;
 
-/// Returns a bit. Those beyond the end are 0.
+/// Returns the bit at index `at`. Bits past the end read as 0.
 pub(super) fn bit(bytes: &[u8], at: usize) -> bool {
     bytes.get(at / 8).is_some_and(|byte| byte & 0x80 >> (at % 8) != 0)
 }
@@ -44,13 +44,13 @@ fn set(db: &mut Db, call: Call<'_>) -> Outcome {
     Ok(old)
 }
 
-/// Returns the bits in the range that the arguments from `at` on specify: `[start [end [BYTE|BIT]]]`.
-fn within(bytes: &[u8], call: Call<'_>, at: usize) -> Result<Range<usize>, Code> {
+/// Parses `[start [end [BYTE|BIT]]]`, starting at argument `at`, into a bit range.
+fn parse_bit_range(bytes: &[u8], call: Call<'_>, at: usize) -> Result<Range<usize>, Code> {
     let unit = if call.word(at + 2) == "bit" { 1 } else { 8 };
     let positions = (bytes.len() * 8 / unit) as i64;
-    let position = |at: usize, absent: i64| {
-        let position = if at < call.args.len() { call.number(at)? } else { absent };
-        // A position before the beginning means the first one.
+    let position = |at: usize, if_omitted: i64| {
+        let position = if at < call.args.len() { call.number(at)? } else { if_omitted };
+        // Negative positions count from the end and are clamped to the start.
         Ok::<_, Code>(if position < 0 { (position + positions).max(0) } else { position })
     };
 
@@ -65,14 +65,14 @@ fn count(db: &Db, call: Call<'_>) -> Outcome {
     if call.args.len() > 3 && call.number(3)? < call.number(2)? && call.number(2)? < 0 {
         return Ok(Reply::Integer(0));
     }
-    Ok(Reply::count(within(bytes, call, 2)?.filter(|at| bit(bytes, *at)).count()))
+    Ok(Reply::count(parse_bit_range(bytes, call, 2)?.filter(|at| bit(bytes, *at)).count()))
 }
 
 /// `BITPOS key bit [start [end [BYTE|BIT]]]`.
 fn position(db: &Db, call: Call<'_>) -> Outcome {
     let wanted = call.number(2)? == 1;
     let Some(bytes) = db.string(&call.args[1])? else { return Ok(Reply::Integer(if wanted { -1 } else { 0 })) };
-    let range = within(bytes, call, 3)?;
+    let range = parse_bit_range(bytes, call, 3)?;
     let found = range.clone().find(|at| bit(bytes, *at) == wanted);
 
     // A search for a zero continues past the end, unless the command specified the end.

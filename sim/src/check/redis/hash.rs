@@ -11,12 +11,12 @@ use std::fmt;
 /// Fields by name.
 pub type Hash = BTreeMap<Vec<u8>, Field>;
 
-/// A field of a hash.
+/// A hash field.
 #[derive(Clone, PartialEq)]
 pub struct Field {
-    /// Its value.
+    /// The field value.
     pub value: Vec<u8>,
-    /// When it expires.
+    /// The expiry time in milliseconds, if any.
     pub expiry: Option<u64>,
 }
 
@@ -30,7 +30,7 @@ impl fmt::Debug for Field {
 collection!(Hash);
 
 pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
-    let work: fn(&mut Hash, Call<'_>) -> Outcome = match name {
+    let handler: fn(&mut Hash, Call<'_>) -> Outcome = match name {
         "hset" => set,
         "hmset" => |hash, call| set(hash, call).map(|_| Reply::ok()),
         "hgetdel" => |hash, call| {
@@ -48,7 +48,7 @@ pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
         "hstrlen" => |hash, call| Ok(Reply::count(hash.get(&call.args[2]).map_or(0, |field| field.value.len()))),
         "hkeys" => |hash, _| Ok(Reply::bulks(hash.keys()).in_any_order()),
         "hvals" => |hash, _| Ok(Reply::bulks(hash.values().map(|field| &field.value)).in_any_order()),
-        "hgetall" => all,
+        "hgetall" => hgetall,
         "hrandfield" => |hash, call| sample(hash.len(), call),
         "hincrby" => |hash, call| {
             let old = hash.get(&call.args[2]);
@@ -59,7 +59,7 @@ pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
         },
         "hpexpire" => expire,
         "hpersist" => |hash, call| {
-            each(call, 2, |name| {
+            map_fields(call, 2, |name| {
                 let Some(field) = hash.get_mut(name) else { return -2 };
                 if field.expiry.take().is_some() { 1 } else { -1 }
             })
@@ -68,18 +68,18 @@ pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
             let base = if call.word(0).ends_with("ttl") { call.now_ms } else { 0 };
             let unit_ms = if call.word(0).starts_with("hp") { 1 } else { 1000 };
             let to_reply = |field: &Field| field.expiry.map_or(-1, |expiry| (expiry - base).div_ceil(unit_ms) as i64);
-            each(call, 2, |name| hash.get(name).map_or(-2, to_reply))
+            map_fields(call, 2, |name| hash.get(name).map_or(-2, to_reply))
         },
         _ => return None,
     };
-    Some(db.collection(&call.args[1], |hash: &mut Hash| work(hash, call)))
+    Some(db.collection(&call.args[1], |hash: &mut Hash| handler(hash, call)))
 }
 
 fn get(hash: &Hash, name: &[u8]) -> Reply {
     Reply::maybe(hash.get(name).map(|field| &field.value))
 }
 
-/// Sets the pairs of fields and values that follow the key; returns the number of new fields.
+/// Sets the field-value pairs that follow the key, and replies with the number of new fields.
 fn set(hash: &mut Hash, call: Call<'_>) -> Outcome {
     let before = hash.len();
     let field = |value: &Vec<u8>| Field { value: value.clone(), expiry: None };
@@ -87,27 +87,27 @@ fn set(hash: &mut Hash, call: Call<'_>) -> Outcome {
     Ok(Reply::count(hash.len() - before))
 }
 
-/// Returns all pairs, in the order of the given reply if it has the same pairs.
-fn all(hash: &mut Hash, call: Call<'_>) -> Outcome {
+/// `HGETALL key`. The order is unspecified, so the server's reply is adopted if it contains the right pairs.
+fn hgetall(hash: &mut Hash, call: Call<'_>) -> Outcome {
     let given = call.given.elements();
     let pairs = given.chunks(2).filter_map(|pair| Some((pair[0].bytes()?, pair.get(1)?.bytes()?)));
-    let own = hash.iter().map(|(name, field)| (&name[..], &field.value[..]));
-    if given.len() == 2 * hash.len() && pairs.collect::<BTreeMap<_, _>>() == own.clone().collect() {
+    let expected = hash.iter().map(|(name, field)| (&name[..], &field.value[..]));
+    if given.len() == 2 * hash.len() && pairs.collect::<BTreeMap<_, _>>() == expected.clone().collect() {
         return Ok(call.given.clone());
     }
-    Ok(Reply::bulks(own.flat_map(|(name, value)| [name, value])))
+    Ok(Reply::bulks(expected.flat_map(|(name, value)| [name, value])))
 }
 
 /// Replies with a number for each field after `FIELDS numfields`, which starts at argument `at`.
-fn each(call: Call<'_>, at: usize, work: impl FnMut(&Vec<u8>) -> i64) -> Outcome {
-    Ok(Reply::Array(call.args[at + 2..].iter().map(work).map(Reply::Integer).collect()))
+fn map_fields(call: Call<'_>, at: usize, handler: impl FnMut(&Vec<u8>) -> i64) -> Outcome {
+    Ok(Reply::Array(call.args[at + 2..].iter().map(handler).map(Reply::Integer).collect()))
 }
 
 /// `HPEXPIRE key milliseconds [NX|XX|GT|LT] FIELDS numfields (field)+`.
 fn expire(hash: &mut Hash, call: Call<'_>) -> Result<Reply, Code> {
     let at = call.now_ms + call.number(2)? as u64;
     let condition = call.word(3);
-    each(call, if condition == "fields" { 3 } else { 4 }, |name| {
+    map_fields(call, if condition == "fields" { 3 } else { 4 }, |name| {
         let Some(field) = hash.get_mut(name) else { return -2 };
         let applies = match condition.as_str() {
             "nx" => field.expiry.is_none(),

@@ -9,16 +9,18 @@ pub(super) fn run(model: &mut Model, at: usize, name: &str, call: Call<'_>) -> O
     Some(match name {
         "del" | "unlink" => Ok(Reply::count(args[1..].iter().filter(|key| db.keys.remove(*key).is_some()).count())),
         "exists" => Ok(Reply::count(args[1..].iter().filter(|key| db.keys.contains_key(*key)).count())),
-        "type" => Ok(Reply::Simple(db.keys.get(&args[1]).map_or("none", |entry| kind(&entry.value)).into())),
+        "type" => Ok(Reply::Simple(db.keys.get(&args[1]).map_or("none", |entry| type_name(&entry.value)).into())),
         "pexpire" => expire(db, call),
         "persist" => {
             let expiry = db.entry_mut(&args[1]).and_then(|entry| entry.expiry.take());
             Ok(Reply::Integer(expiry.is_some().into()))
         }
-        "ttl" => Ok(Reply::Integer(time(db, &args[1]).map_or_else(|code| code, |at| seconds(at - call.now_ms)))),
-        "expiretime" => Ok(Reply::Integer(time(db, &args[1]).map_or_else(|code| code, seconds))),
-        "pttl" => Ok(Reply::Integer(time(db, &args[1]).map_or_else(|code| code, |at| (at - call.now_ms) as i64))),
-        "pexpiretime" => Ok(Reply::Integer(time(db, &args[1]).map_or_else(|code| code, |at| at as i64))),
+        "ttl" => Ok(Reply::Integer(expiry_time(db, &args[1]).map_or_else(|code| code, |at| seconds(at - call.now_ms)))),
+        "expiretime" => Ok(Reply::Integer(expiry_time(db, &args[1]).map_or_else(|code| code, seconds))),
+        "pttl" => {
+            Ok(Reply::Integer(expiry_time(db, &args[1]).map_or_else(|code| code, |at| (at - call.now_ms) as i64)))
+        }
+        "pexpiretime" => Ok(Reply::Integer(expiry_time(db, &args[1]).map_or_else(|code| code, |at| at as i64))),
         "rename" | "renamenx" => rename(db, name == "renamenx", call),
         "copy" => copy(model, at, call),
         "move" => move_to(model, at, call),
@@ -41,8 +43,8 @@ pub(super) fn run(model: &mut Model, at: usize, name: &str, call: Call<'_>) -> O
     })
 }
 
-/// Returns the reply of `TYPE`.
-fn kind(value: &Value) -> &'static str {
+/// Returns the type name that `TYPE` reports.
+fn type_name(value: &Value) -> &'static str {
     match value {
         Value::String(_) | Value::Sketch(_) => "string",
         Value::List(_) => "list",
@@ -53,8 +55,8 @@ fn kind(value: &Value) -> &'static str {
     }
 }
 
-/// Returns when a key expires, or the reply if it does not.
-fn time(db: &Db, key: &[u8]) -> Result<u64, i64> {
+/// Returns a key's expiry time. The error is the integer reply: -2 for a missing key, or -1 for a key without a TTL.
+fn expiry_time(db: &Db, key: &[u8]) -> Result<u64, i64> {
     db.keys.get(key).ok_or(-2).and_then(|entry| entry.expiry.ok_or(-1))
 }
 

@@ -20,11 +20,11 @@ pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
             }
             Ok(Reply::count(list.len()))
         }),
-        "lpop" | "rpop" => db.collection(key, |list: &mut List| pops(list, name == "lpop", call)),
+        "lpop" | "rpop" => db.collection(key, |list: &mut List| pop_command(list, name == "lpop", call)),
         "llen" => db.collection(key, |list: &mut List| Ok(Reply::count(list.len()))),
-        "lrange" => db.collection(key, |list: &mut List| Ok(Reply::bulks(within(list, call)?))),
+        "lrange" => db.collection(key, |list: &mut List| Ok(Reply::bulks(slice_range(list, call)?))),
         "ltrim" => db.collection(key, |list: &mut List| {
-            *list = within(list, call)?;
+            *list = slice_range(list, call)?;
             Ok(Reply::ok())
         }),
         "lindex" => {
@@ -47,7 +47,7 @@ pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
         "lmpop" => pop_many(db, 1, call),
         "blmpop" => pop_many(db, 2, call),
         "lmove" | "blmove" => lmove(db, call),
-        "blpop" | "brpop" => first(db, name == "blpop", call),
+        "blpop" | "brpop" => blocking_pop(db, name == "blpop", call),
         _ => return None,
     })
 }
@@ -60,8 +60,8 @@ fn pop(list: &mut List, left: bool) -> Option<Vec<u8>> {
     if left && !list.is_empty() { Some(list.remove(0)) } else { list.pop() }
 }
 
-/// `LPOP key [count]`, or from the right.
-fn pops(list: &mut List, left: bool, call: Call<'_>) -> Outcome {
+/// `LPOP key [count]` and `RPOP`.
+fn pop_command(list: &mut List, left: bool, call: Call<'_>) -> Outcome {
     if call.args.len() < 3 || list.is_empty() {
         return Ok(Reply::maybe(pop(list, left)));
     }
@@ -69,8 +69,8 @@ fn pops(list: &mut List, left: bool, call: Call<'_>) -> Outcome {
     Ok(Reply::bulks((0..count).filter_map(|_| pop(list, left))))
 }
 
-/// `BLPOP (key)+ timeout`, or from the right: nothing if all lists are empty.
-fn first(db: &mut Db, left: bool, call: Call<'_>) -> Outcome {
+/// `BLPOP (key)+ timeout` and `BRPOP`. Replies with null if all lists are empty.
+fn blocking_pop(db: &mut Db, left: bool, call: Call<'_>) -> Outcome {
     for key in &call.args[1..call.args.len() - 1] {
         if let Some(element) = db.collection(key, |list: &mut List| Ok(pop(list, left)))? {
             return Ok(Reply::bulks([key.clone(), element]));
@@ -118,8 +118,8 @@ fn index(list: &List, index: i64) -> Option<usize> {
     usize::try_from(at).ok().filter(|at| *at < list.len())
 }
 
-/// Returns the elements between the indexes that follow the key.
-fn within(list: &List, call: Call<'_>) -> Result<List, Code> {
+/// Returns the elements in the command's `start stop` range.
+fn slice_range(list: &List, call: Call<'_>) -> Result<List, Code> {
     let start = call.number(2)?;
     let stop = call.number(3)?;
     let from_end = |at: i64| if at < 0 { at + list.len() as i64 } else { at };

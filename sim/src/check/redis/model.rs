@@ -1,7 +1,7 @@
 //! The model: numbered databases as plain maps. It is written from the documented behaviour of the commands, and shares
 //! no code with the product.
 //!
-//! **Limits:** it implements the common forms of the common commands; `known_form` tells them from the others.
+//! **Limits:** it implements the common forms of the common commands; `known_form` rejects everything else.
 
 use super::reply::Reply;
 use super::stream::Stream;
@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::rc::Rc;
 
-/// The value of a key.
+/// The value stored at a key.
 #[derive(Clone, PartialEq)]
 pub enum Value {
     /// A string.
@@ -44,12 +44,12 @@ impl fmt::Debug for Value {
     }
 }
 
-/// A key.
+/// A key's value and expiry time.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Entry {
-    /// Its value.
+    /// The stored value.
     pub value: Value,
-    /// When it expires.
+    /// The expiry time in milliseconds, if any.
     pub expiry: Option<u64>,
 }
 
@@ -63,7 +63,7 @@ pub struct Db {
 /// All databases.
 pub type Model = Vec<Db>;
 
-/// The code of an error.
+/// An error code, such as `WRONGTYPE`.
 pub type Code = &'static str;
 /// The result of a command.
 pub type Outcome = Result<Reply, Code>;
@@ -76,16 +76,16 @@ pub(super) const ERR: Code = "ERR";
 /// One command.
 #[derive(Clone, Copy, Debug)]
 pub struct Call<'a> {
-    /// Its name and arguments.
+    /// The command name and arguments.
     pub args: &'a [Vec<u8>],
-    /// The time.
+    /// The time at which the command runs.
     pub now_ms: u64,
-    /// The server's reply. Where the result is random, the model follows it if it is legal.
+    /// The server's reply. For commands with random results, the model adopts it if it is valid.
     pub given: &'a Reply,
 }
 
 impl Call<'_> {
-    /// Reads an argument as a word in lower case; empty if there is none.
+    /// Returns argument `at` in lowercase, or an empty string if it is missing.
     pub(super) fn word(&self, at: usize) -> String {
         self.args.get(at).map_or_else(String::new, |arg| String::from_utf8_lossy(arg).to_lowercase())
     }
@@ -95,12 +95,12 @@ impl Call<'_> {
         number(&self.args[at])
     }
 
-    /// Returns the position of the first argument from `from` on that is this option.
+    /// Returns the index of `option`, searching from argument `from`.
     pub(super) fn find(&self, option: &str, from: usize) -> Option<usize> {
         (from..self.args.len()).find(|at| self.args[*at] == option.as_bytes())
     }
 
-    /// Reads the number after an option from position `from` on; `None` without the option.
+    /// Parses the number after `option`, searching from argument `from`. Returns `None` if the option is absent.
     pub(super) fn option(&self, option: &str, from: usize) -> Result<Option<i64>, Code> {
         self.find(option, from).map(|at| self.number(at + 1)).transpose()
     }
@@ -112,14 +112,14 @@ impl Call<'_> {
     }
 }
 
-/// Reads a number as Redis writes it.
+/// Parses an integer in canonical decimal form, as Redis requires.
 pub(super) fn number(bytes: &[u8]) -> Result<i64, Code> {
     let text = std::str::from_utf8(bytes).map_err(|_| ERR)?;
     text.parse::<i64>().ok().filter(|number| number.to_string() == text).ok_or(ERR)
 }
 
-/// Checks the size of a random sample of `len` members for `key [count [option]]`. The option adds a value to each
-/// member, and a negative count allows repeats.
+/// Checks the reply length for a command `key [count [option]]` that samples a collection with `len` members. The
+/// option adds a value to each member, and a negative count allows repeats.
 pub(super) fn sample(len: usize, call: Call<'_>) -> Outcome {
     if call.args.len() == 2 {
         return Ok(if len == 0 { Reply::Null } else { Reply::maybe(call.given.bytes().or(Some(b"a member"))) });
@@ -128,19 +128,19 @@ pub(super) fn sample(len: usize, call: Call<'_>) -> Outcome {
     let count = call.number(2)?;
     let members = if count < 0 && len > 0 { count.unsigned_abs() as usize } else { len.min(count as usize) };
     let elements = members * (call.args.len() - 2);
-    let is_right = matches!(call.given, Reply::Array(given) if given.len() == elements);
-    Ok(if is_right { call.given.clone() } else { Reply::bulks(vec!["a member or its value"; elements]) })
+    let has_expected_len = matches!(call.given, Reply::Array(given) if given.len() == elements);
+    Ok(if has_expected_len { call.given.clone() } else { Reply::bulks(vec!["a member or its value"; elements]) })
 }
 
-/// A value of several elements. It is removed with its last element.
+/// A container type whose key is deleted when its last element is removed.
 pub(super) trait Collection: Default {
-    /// Returns the collection in a value; `None` if the value has another type.
+    /// Downcasts `value`, returning `None` if it has another type.
     fn of(value: &mut Value) -> Option<&mut Self>;
     fn into_value(self) -> Value;
     fn is_empty(&self) -> bool;
 }
 
-/// Implements [`Collection`] for a type that has the name of its variant of [`Value`].
+/// Implements [`Collection`] for a type named after its [`Value`] variant.
 macro_rules! collection {
     ($name:ident) => {
         impl super::model::Collection for $name {
@@ -183,19 +183,19 @@ impl Db {
         }
         let Some(entry) = self.entry_mut(key) else {
             let mut new = C::default();
-            let done = work(&mut new)?;
+            let result = work(&mut new)?;
             if !new.is_empty() {
                 self.insert(key, new.into_value(), None);
             }
-            return Ok(done);
+            return Ok(result);
         };
 
         let collection = C::of(&mut entry.value).ok_or(WRONG_TYPE)?;
-        let done = work(collection)?;
+        let result = work(collection)?;
         if collection.is_empty() {
             self.keys.remove(key);
         }
-        Ok(done)
+        Ok(result)
     }
 }
 
@@ -205,7 +205,7 @@ impl Db {
 /// The model does not know the command.
 pub fn run(model: &mut Model, db: usize, call: Call<'_>) -> Reply {
     let name = call.word(0);
-    let done = string::run(&mut model[db], &name, call)
+    let result = string::run(&mut model[db], &name, call)
         .or_else(|| list::run(&mut model[db], &name, call))
         .or_else(|| hash::run(&mut model[db], &name, call))
         .or_else(|| set::run(&mut model[db], &name, call))
@@ -217,7 +217,8 @@ pub fn run(model: &mut Model, db: usize, call: Call<'_>) -> Reply {
         .or_else(|| geo::run(&mut model[db], &name, call))
         .or_else(|| sketch::run(&mut model[db], &name, call))
         .or_else(|| keys::run(model, db, &name, call));
-    done.unwrap_or_else(|| panic!("the model does not implement {name}"))
+    result
+        .unwrap_or_else(|| panic!("the model does not implement {name}"))
         .unwrap_or_else(|code| Reply::Error(code.into()))
 }
 
@@ -235,10 +236,10 @@ pub fn expire(model: &mut Model, now_ms: u64) {
     }
 }
 
-const ALGEBRA: &[&str] = &["WEIGHTS", "AGGREGATE", "SUM", "MIN", "MAX", "WITHSCORES"];
+const ZSET_ALGEBRA_OPTIONS: &[&str] = &["WEIGHTS", "AGGREGATE", "SUM", "MIN", "MAX", "WITHSCORES"];
 
-/// The commands of the model, each with the options that it knows.
-const KNOWN: &[(&str, &[&str])] = &[
+/// The commands that the model supports, and their supported options.
+const SUPPORTED_COMMANDS: &[(&str, &[&str])] = &[
     // Strings.
     ("get", &[]),
     ("set", &["NX", "XX", "GET", "PX", "KEEPTTL"]),
@@ -340,11 +341,11 @@ const KNOWN: &[(&str, &[&str])] = &[
     ("zrandmember", &["WITHSCORES"]),
     ("zmpop", &["MIN", "MAX", "COUNT"]),
     ("bzmpop", &["MIN", "MAX", "COUNT"]),
-    ("zunion", ALGEBRA),
-    ("zinter", ALGEBRA),
-    ("zdiff", ALGEBRA),
-    ("zunionstore", ALGEBRA),
-    ("zinterstore", ALGEBRA),
+    ("zunion", ZSET_ALGEBRA_OPTIONS),
+    ("zinter", ZSET_ALGEBRA_OPTIONS),
+    ("zdiff", ZSET_ALGEBRA_OPTIONS),
+    ("zunionstore", ZSET_ALGEBRA_OPTIONS),
+    ("zinterstore", ZSET_ALGEBRA_OPTIONS),
     ("zdiffstore", &[]),
     ("zintercard", &["LIMIT"]),
     // Bits.
@@ -369,7 +370,7 @@ const KNOWN: &[(&str, &[&str])] = &[
     ("xpending", &[]),
     ("xclaim", &[]),
     ("xautoclaim", &["COUNT"]),
-    // Places.
+    // Geospatial indexes.
     ("geoadd", &[]),
     ("geopos", &[]),
     ("geodist", &[]),
@@ -400,18 +401,18 @@ const KNOWN: &[(&str, &[&str])] = &[
 ];
 
 /// Describes how to convert an expiry argument to a relative time in milliseconds.
-struct TimeForm {
+struct ExpiryFormat {
     unit_ms: i64,
-    /// Whether it counts from 1970.
+    /// Whether the argument is a Unix timestamp.
     is_absolute: bool,
-    /// The command or option that the model takes instead.
-    becomes: &'static str,
+    /// The equivalent command or option that takes relative milliseconds.
+    replacement: &'static str,
 }
 
-impl TimeForm {
-    /// Returns the form of the time that belongs to a command or an option.
-    fn of(word: &[u8]) -> Option<TimeForm> {
-        let (unit_ms, is_absolute, becomes) = match word {
+impl ExpiryFormat {
+    /// Returns the format that a command or option uses, or `None` if it needs no conversion.
+    fn of(word: &[u8]) -> Option<ExpiryFormat> {
+        let (unit_ms, is_absolute, replacement) = match word {
             b"EX" => (1000, false, "PX"),
             b"EXAT" => (1000, true, "PX"),
             b"PXAT" => (1, true, "PX"),
@@ -423,14 +424,14 @@ impl TimeForm {
             b"hpexpireat" => (1, true, "hpexpire"),
             _ => return None,
         };
-        Some(TimeForm { unit_ms, is_absolute, becomes })
+        Some(ExpiryFormat { unit_ms, is_absolute, replacement })
     }
 }
 
 /// Rewrites an alias such as `SETEX` to the equivalent command that the model implements.
-fn usual_form(args: &[Vec<u8>]) -> Vec<Vec<u8>> {
+fn resolve_alias(args: &[Vec<u8>]) -> Vec<Vec<u8>> {
     let words: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
-    let usual: Vec<&[u8]> = match words[..] {
+    let canonical: Vec<&[u8]> = match words[..] {
         [b"substr", key, start, end] => vec![b"getrange", key, start, end],
         [b"setnx", key, value] => vec![b"msetnx", key, value],
         [b"setex", key, time, value] => vec![b"set", key, value, b"EX", time],
@@ -439,25 +440,25 @@ fn usual_form(args: &[Vec<u8>]) -> Vec<Vec<u8>> {
         [b"touch", ..] => [&[&b"exists"[..]], &words[1..]].concat(),
         _ => return args.to_vec(),
     };
-    usual.into_iter().map(<[u8]>::to_vec).collect()
+    canonical.into_iter().map(<[u8]>::to_vec).collect()
 }
 
 /// Normalizes a valid request, converting expiry times to relative milliseconds. Returns `None` if the model does not
 /// support the command or one of its options. The name must be in lower case, and the options in capitals.
 pub(crate) fn known_form(args: &[Vec<u8>], now_ms: u64) -> Option<Vec<Vec<u8>>> {
-    let mut args = usual_form(args);
+    let mut args = resolve_alias(args);
     for at in 0..args.len() {
-        let Some(form) = TimeForm::of(&args[at]) else { continue };
-        // The time follows an option, or the key of a command.
+        let Some(expiry_format) = ExpiryFormat::of(&args[at]) else { continue };
+        // The time argument follows the option or, for a command, the key.
         let time = args.get_mut((at + 1).max(2))?;
-        let origin_ms = if form.is_absolute { now_ms as i64 } else { 0 };
-        let from_now_ms = number(time).ok()? * form.unit_ms - origin_ms;
+        let origin_ms = if expiry_format.is_absolute { now_ms as i64 } else { 0 };
+        let from_now_ms = number(time).ok()? * expiry_format.unit_ms - origin_ms;
         *time = from_now_ms.max(0).to_string().into();
-        args[at] = form.becomes.into();
+        args[at] = expiry_format.replacement.into();
     }
 
-    let (name, options) = KNOWN.iter().find(|(name, _)| name.as_bytes() == args[0])?;
-    let is_plain = match *name {
+    let (name, options) = SUPPORTED_COMMANDS.iter().find(|(name, _)| name.as_bytes() == args[0])?;
+    let is_supported = match *name {
         "zpopmin" | "zpopmax" => args.len() == 3,
         "copy" => args.len() > 4,
         "keys" => args[1] == b"*",
@@ -466,7 +467,7 @@ pub(crate) fn known_form(args: &[Vec<u8>], now_ms: u64) -> Option<Vec<Vec<u8>>> 
         "xautoclaim" | "geosearch" => args.len() == 8,
         _ => true,
     };
-    if !is_plain {
+    if !is_supported {
         return None;
     }
 

@@ -6,19 +6,19 @@ use std::fmt;
 /// The reply to a command. Null values and null arrays are equal here.
 #[derive(Clone, PartialEq)]
 pub enum Reply {
-    /// A short status text.
+    /// A simple string, such as `OK`.
     Simple(String),
-    /// An error; the model gives only its code.
+    /// An error. The model produces only the error code.
     Error(String),
     /// A number.
     Integer(i64),
-    /// Bytes.
+    /// A bulk string.
     Bulk(Vec<u8>),
     /// Null.
     Null,
     /// An array.
     Array(Vec<Reply>),
-    /// An array in any order. Only the model returns it; the wire format has none.
+    /// An array whose order is unspecified. Only the model produces this variant.
     Unordered(Vec<Reply>),
 }
 
@@ -28,26 +28,26 @@ impl Reply {
         Reply::Simple("OK".into())
     }
 
-    /// Returns bytes, or null.
+    /// Creates a bulk string, or null for `None`.
     pub fn maybe(bytes: Option<impl AsRef<[u8]>>) -> Reply {
         bytes.map_or(Reply::Null, |bytes| Reply::Bulk(bytes.as_ref().to_vec()))
     }
 
-    /// Returns a length or a count.
+    /// Creates an integer reply from a length or count.
     pub fn count(count: usize) -> Reply {
         Reply::Integer(count as i64)
     }
 
-    /// Returns a list of bytes.
-    pub fn bulks(all: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Reply {
-        Reply::Array(all.into_iter().map(|one| Reply::Bulk(one.as_ref().to_vec())).collect())
+    /// Creates an array of bulk strings.
+    pub fn bulks(items: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Reply {
+        Reply::Array(items.into_iter().map(|item| Reply::Bulk(item.as_ref().to_vec())).collect())
     }
 
-    /// Allows any order.
+    /// Marks an array's order as unspecified.
     #[must_use]
     pub fn in_any_order(self) -> Reply {
         match self {
-            Reply::Array(all) => Reply::Unordered(all),
+            Reply::Array(items) => Reply::Unordered(items),
             other => other,
         }
     }
@@ -80,15 +80,15 @@ impl Reply {
         }
     }
 
-    /// Returns the elements of an array.
+    /// Returns the elements, or an empty slice if the reply is not an array.
     pub fn elements(&self) -> &[Reply] {
         match self {
-            Reply::Array(all) | Reply::Unordered(all) => all,
+            Reply::Array(items) | Reply::Unordered(items) => items,
             _ => &[],
         }
     }
 
-    /// Returns the bytes.
+    /// Returns the contents if the reply is a bulk string.
     pub fn bytes(&self) -> Option<&[u8]> {
         match self {
             Reply::Bulk(bytes) => Some(bytes),
@@ -96,7 +96,7 @@ impl Reply {
         }
     }
 
-    /// Returns the text of an error.
+    /// Returns the message if the reply is an error.
     pub(crate) fn error(&self) -> Option<&str> {
         if let Reply::Error(text) = self { Some(text) } else { None }
     }
@@ -105,10 +105,10 @@ impl Reply {
     /// errors.
     pub(crate) fn is_like(&self, other: &Reply) -> bool {
         match (self, other) {
-            (Reply::Error(own), Reply::Error(other)) => own.split(' ').next() == other.split(' ').next(),
-            (Reply::Integer(own), Reply::Integer(other)) => *own as f64 == *other as f64,
-            (Reply::Array(own), Reply::Array(other)) => {
-                own.len() == other.len() && own.iter().zip(other).all(|(own, other)| own.is_like(other))
+            (Reply::Error(this), Reply::Error(other)) => this.split(' ').next() == other.split(' ').next(),
+            (Reply::Integer(this), Reply::Integer(other)) => *this as f64 == *other as f64,
+            (Reply::Array(this), Reply::Array(other)) => {
+                this.len() == other.len() && this.iter().zip(other).all(|(this, other)| this.is_like(other))
             }
             _ => self == other,
         }
@@ -123,18 +123,19 @@ impl Reply {
     pub fn allows(&self, given: &Reply) -> bool {
         match (self, given) {
             (Reply::Error(code), Reply::Error(text)) => text.split(' ').next() == Some(code),
-            (Reply::Array(all), Reply::Array(given)) => {
-                all.len() == given.len() && all.iter().zip(given).all(|(one, given)| one.allows(given))
+            (Reply::Array(items), Reply::Array(given)) => {
+                items.len() == given.len() && items.iter().zip(given).all(|(item, given)| item.allows(given))
             }
-            (Reply::Unordered(all), Reply::Array(given)) => {
-                let mut left: Vec<&Reply> = given.iter().collect();
-                let mut take =
-                    |one: &Reply| left.iter().position(|given| one.allows(given)).map(|at| left.swap_remove(at));
-                all.len() == given.len() && all.iter().all(|one| take(one).is_some())
+            (Reply::Unordered(items), Reply::Array(given)) => {
+                let mut unmatched: Vec<&Reply> = given.iter().collect();
+                let mut take = |item: &Reply| {
+                    unmatched.iter().position(|given| item.allows(given)).map(|at| unmatched.swap_remove(at))
+                };
+                items.len() == given.len() && items.iter().all(|item| take(item).is_some())
             }
             // Redis writes a score with many digits in scientific notation.
-            (Reply::Bulk(own), Reply::Bulk(given)) if own != given && given.contains(&b'e') => {
-                String::from_utf8_lossy(given).parse::<f64>().is_ok_and(|score| score.to_string().as_bytes() == own)
+            (Reply::Bulk(this), Reply::Bulk(given)) if this != given && given.contains(&b'e') => {
+                String::from_utf8_lossy(given).parse::<f64>().is_ok_and(|score| score.to_string().as_bytes() == this)
             }
             (expected, given) => expected.is_like(given),
         }
@@ -149,8 +150,8 @@ impl fmt::Debug for Reply {
             Reply::Integer(value) => write!(f, "Integer({value})"),
             Reply::Bulk(bytes) => write!(f, "Bulk({:?})", Text(bytes)),
             Reply::Null => write!(f, "Null"),
-            Reply::Array(all) => write!(f, "Array({all:?})"),
-            Reply::Unordered(all) => write!(f, "Unordered({all:?})"),
+            Reply::Array(items) => write!(f, "Array({items:?})"),
+            Reply::Unordered(items) => write!(f, "Unordered({items:?})"),
         }
     }
 }
@@ -166,9 +167,9 @@ impl fmt::Display for Reply {
             }
             Reply::Bulk(bytes) => write!(f, "\"{}\"", bytes.escape_ascii()),
             Reply::Null => write!(f, "nothing"),
-            Reply::Array(all) | Reply::Unordered(all) => {
-                let shown: Vec<String> = all.iter().take(100).map(ToString::to_string).collect();
-                write!(f, "{} [{}]", all.len(), shown.join(", "))
+            Reply::Array(items) | Reply::Unordered(items) => {
+                let shown: Vec<String> = items.iter().take(100).map(ToString::to_string).collect();
+                write!(f, "{} [{}]", items.len(), shown.join(", "))
             }
         }
     }

@@ -10,7 +10,7 @@ type Set = BTreeSet<Vec<u8>>;
 collection!(Set);
 
 pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
-    let work: fn(&mut Set, Call<'_>) -> Outcome = match name {
+    let handler: fn(&mut Set, Call<'_>) -> Outcome = match name {
         "sadd" => |set, call| Ok(Reply::count(call.args[2..].iter().filter(|new| set.insert(new.to_vec())).count())),
         "srem" => |set, call| Ok(Reply::count(call.args[2..].iter().filter(|old| set.remove(*old)).count())),
         "smembers" => |set, _| Ok(Reply::bulks(set.iter()).in_any_order()),
@@ -36,10 +36,10 @@ pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
         "sinterstore" | "sunionstore" | "sdiffstore" => return Some(store(db, name, call)),
         _ => return None,
     };
-    Some(db.collection(&call.args[1], |set: &mut Set| work(set, call)))
+    Some(db.collection(&call.args[1], |set: &mut Set| handler(set, call)))
 }
 
-/// Picks a member, or as many distinct ones as the argument after the key requests.
+/// `SRANDMEMBER key [count]`. Adopts the server's choice if it is valid.
 fn pick(set: &mut Set, call: Call<'_>) -> Outcome {
     if call.args.len() < 3 {
         let picked = call.given.bytes().filter(|member| set.contains(*member));
@@ -66,13 +66,13 @@ fn smove(db: &mut Db, call: Call<'_>) -> Outcome {
         return Ok(Reply::Integer(0));
     }
 
-    let has = db.collection(from, |set: &mut Set| Ok(set.contains(member)))?;
+    let is_member = db.collection(from, |set: &mut Set| Ok(set.contains(member)))?;
     db.collection(to, |_: &mut Set| Ok(()))?;
-    if has && from != to {
+    if is_member && from != to {
         db.collection(from, |set: &mut Set| Ok(set.remove(member)))?;
         db.collection(to, |set: &mut Set| Ok(set.insert(member.clone())))?;
     }
-    Ok(Reply::Integer(has.into()))
+    Ok(Reply::Integer(is_member.into()))
 }
 
 fn combine(db: &mut Db, name: &str, keys: &[Vec<u8>]) -> Result<Set, Code> {
@@ -93,7 +93,7 @@ fn count_common(db: &mut Db, call: Call<'_>) -> Outcome {
     Ok(Reply::count(combine(db, "sinter", keys)?.len().min(limit)))
 }
 
-/// `SINTERSTORE destination key ..` and its like.
+/// `SINTERSTORE destination (key)+`, `SUNIONSTORE` and `SDIFFSTORE`.
 fn store(db: &mut Db, name: &str, call: Call<'_>) -> Outcome {
     let set = combine(db, name, &call.args[2..])?;
     let count = set.len();

@@ -7,7 +7,7 @@ use super::model::{Call, Code, Db, Outcome, Value, WRONG_TYPE};
 use super::reply::Reply;
 use std::collections::BTreeMap;
 
-/// Registers by number.
+/// The nonzero registers, by index.
 pub type Sketch = BTreeMap<u16, u8>;
 
 const REGISTERS: u64 = 1 << 14;
@@ -33,7 +33,7 @@ fn hash(bytes: &[u8]) -> u64 {
     hash ^ hash >> 47
 }
 
-/// Raises a register; returns whether it was lower.
+/// Raises a register to at least `value`, and returns whether it changed.
 fn raise(sketch: &mut Sketch, register: u16, value: u8) -> bool {
     let old = sketch.entry(register).or_default();
     let is_higher = value > *old;
@@ -65,8 +65,8 @@ pub fn read(bytes: &[u8]) -> Option<Sketch> {
             for register in 0..REGISTERS as usize {
                 let byte = register * 6 / 8;
                 let bit = register * 6 % 8;
-                let two = u16::from(rest[byte]) | u16::from(rest.get(byte + 1).copied().unwrap_or(0)) << 8;
-                put(1, (two >> bit & 63) as u8);
+                let window = u16::from(rest[byte]) | u16::from(rest.get(byte + 1).copied().unwrap_or(0)) << 8;
+                put(1, (window >> bit & 63) as u8);
             }
         }
         _ => {
@@ -93,14 +93,14 @@ impl Db {
     }
 
     /// Returns the maximum of each register over several keys.
-    fn sketches(&self, keys: &[Vec<u8>]) -> Result<Sketch, Code> {
-        let mut all = Sketch::new();
+    fn merged_sketch(&self, keys: &[Vec<u8>]) -> Result<Sketch, Code> {
+        let mut merged = Sketch::new();
         for key in keys {
             for (register, value) in self.sketch(key)?.into_iter().flatten() {
-                raise(&mut all, *register, *value);
+                raise(&mut merged, *register, *value);
             }
         }
-        Ok(all)
+        Ok(merged)
     }
 
     fn put_sketch(&mut self, key: &[u8], sketch: Sketch) {
@@ -119,15 +119,15 @@ pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
             db.put_sketch(&keys[0], sketch);
             Reply::Integer((is_new || raised > 0).into())
         }),
-        "pfcount" => db.sketches(keys).map(|sketch| {
-            let all = REGISTERS as f64;
-            let estimate = all * (all / (all - sketch.len() as f64)).ln();
+        "pfcount" => db.merged_sketch(keys).map(|sketch| {
+            let registers = REGISTERS as f64;
+            let estimate = registers * (registers / (registers - sketch.len() as f64)).ln();
             match call.given {
                 Reply::Integer(given) if (*given as f64 - estimate).abs() < 2.0 + estimate / 50.0 => call.given.clone(),
                 _ => Reply::Integer(estimate as i64),
             }
         }),
-        "pfmerge" => db.sketches(keys).map(|sketch| {
+        "pfmerge" => db.merged_sketch(keys).map(|sketch| {
             db.put_sketch(&keys[0], sketch);
             Reply::ok()
         }),

@@ -8,9 +8,9 @@ use crate::check::text::{ByText, Text, texts};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// Milliseconds, and a sequence number within them.
+/// A stream entry ID: a timestamp in milliseconds and a sequence number.
 pub type Id = (u64, u64);
-/// Entries by id, each as it was added: fields and values in turn.
+/// Each entry's alternating field names and values, by ID.
 type Entries = BTreeMap<Id, Vec<Vec<u8>>>;
 
 const MAX: Id = (u64::MAX, u64::MAX);
@@ -22,9 +22,9 @@ const NO_GROUP: Code = "NOGROUP";
 pub struct Stream {
     /// Each entry's alternating field names and values.
     pub entries: BTreeMap<Id, Vec<Vec<u8>>>,
-    /// The last id; new ids are larger.
+    /// The last ID added. New IDs must be greater.
     pub last: Id,
-    /// By name.
+    /// Consumer groups, by name.
     pub groups: BTreeMap<Vec<u8>, Group>,
 }
 
@@ -45,9 +45,9 @@ impl fmt::Debug for Stream {
 pub struct Group {
     /// The id that was delivered last.
     pub last: Id,
-    /// Its consumers.
+    /// The consumer names.
     pub consumers: BTreeSet<Vec<u8>>,
-    /// The entries that were delivered and not acknowledged.
+    /// The pending entries list (PEL).
     pub pending: BTreeMap<Id, Pending>,
 }
 
@@ -67,7 +67,7 @@ impl fmt::Debug for Group {
 pub struct Pending {
     /// The consumer that received it.
     pub consumer: Vec<u8>,
-    /// The time of the delivery.
+    /// When the entry was last delivered.
     pub at_ms: u64,
     /// The number of deliveries.
     pub count: i64,
@@ -84,7 +84,7 @@ impl fmt::Debug for Pending {
     }
 }
 
-/// Parses an id of a reply or a command; `seq` replaces a missing second number.
+/// Parses an entry ID, using `seq` if the sequence part is omitted.
 pub fn id(text: &[u8], seq: u64) -> Option<Id> {
     let text = std::str::from_utf8(text).ok()?;
     let (ms, seq) = text.split_once('-').map_or((text, Ok(seq)), |(ms, seq)| (ms, seq.parse()));
@@ -111,14 +111,14 @@ fn entry(id: Id, fields: &[Vec<u8>]) -> Reply {
     Reply::Array(vec![id_reply(id), Reply::bulks(fields)])
 }
 
-/// Returns the number after the word `name`.
+/// Parses the number that follows the option `name`.
 fn option(call: Call<'_>, name: &str) -> Result<Option<usize>, Code> {
     let at = (1..call.args.len()).find(|at| call.word(*at) == name);
     at.map(|at| call.number(at + 1).map(|number| number as usize)).transpose()
 }
 
 impl Db {
-    /// Returns the stream of a key, for modification.
+    /// Returns a mutable reference to the stream at `key`.
     fn stream(&mut self, key: &[u8]) -> Result<Option<&mut Stream>, Code> {
         match self.entry_mut(key).map(|entry| &mut entry.value) {
             None => Ok(None),
@@ -162,7 +162,7 @@ pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
         },
         "xpending" => pending(db, call),
         "xclaim" => claim(db, call),
-        "xautoclaim" => claim_any(db, call),
+        "xautoclaim" => autoclaim(db, call),
         _ => return None,
     })
 }
@@ -173,9 +173,9 @@ fn add(db: &mut Db, call: Call<'_>) -> Outcome {
     let args = call.args;
     let mut at = 2 + usize::from(call.word(2) == "nomkstream");
     at += if ["maxlen", "minid"].contains(&call.word(at).as_str()) { 2 } else { 0 };
-    let least_ms = args[at].strip_suffix(b"-*").and_then(|ms| id(ms, 0)).map_or(call.now_ms, |id| id.0);
-    let given = if args[at].ends_with(b"*") { None } else { Some(id(&args[at], 0).ok_or(ERR)?) };
-    if given == Some((0, 0)) {
+    let min_ms = args[at].strip_suffix(b"-*").and_then(|ms| id(ms, 0)).map_or(call.now_ms, |id| id.0);
+    let explicit_id = if args[at].ends_with(b"*") { None } else { Some(id(&args[at], 0).ok_or(ERR)?) };
+    if explicit_id == Some((0, 0)) {
         return Err(ERR);
     }
 
@@ -184,7 +184,7 @@ fn add(db: &mut Db, call: Call<'_>) -> Outcome {
         None if call.word(2) == "nomkstream" => return Ok(Reply::Null),
         None => (0, 0),
     };
-    let new = given.unwrap_or_else(|| next(last).max((least_ms, 0)));
+    let new = explicit_id.unwrap_or_else(|| next(last).max((min_ms, 0)));
     if new <= last {
         return Err(ERR);
     }
@@ -200,7 +200,7 @@ fn add(db: &mut Db, call: Call<'_>) -> Outcome {
     Ok(id_reply(new))
 }
 
-/// Removes the oldest entries as `MAXLEN` or `MINID` requests, if the command has one of them.
+/// Applies the command's `MAXLEN` or `MINID` option, if any, and returns the number of entries removed.
 fn trim(stream: &mut Stream, call: Call<'_>) -> Result<usize, Code> {
     let before = stream.entries.len();
     if let Some(length) = option(call, "maxlen")? {
@@ -214,15 +214,15 @@ fn trim(stream: &mut Stream, call: Call<'_>) -> Result<usize, Code> {
     Ok(before - stream.entries.len())
 }
 
-/// `XRANGE key start end [COUNT count]`, or from the other end.
+/// `XRANGE key start end [COUNT count]` and `XREVRANGE`.
 fn range(db: &mut Db, backward: bool, call: Call<'_>) -> Outcome {
     let (start, end) = if backward { (3, 2) } else { (2, 3) };
     let start = bound(&call.args[start], 0)?;
     let end = bound(&call.args[end], u64::MAX)?;
     let count = option(call, "count")?.unwrap_or(usize::MAX);
     let Some(stream) = db.stream(&call.args[1])? else { return Ok(Reply::Array(Vec::new())) };
-    let inside = stream.entries.iter().filter(|(id, _)| (start..=end).contains(id));
-    let found = inside.map(|(id, fields)| entry(*id, fields));
+    let in_range = stream.entries.iter().filter(|(id, _)| (start..=end).contains(id));
+    let found = in_range.map(|(id, fields)| entry(*id, fields));
     Ok(Reply::Array(if backward { found.rev().take(count).collect() } else { found.take(count).collect() }))
 }
 
@@ -295,7 +295,7 @@ fn read_group(db: &mut Db, call: Call<'_>) -> Outcome {
     let name = &call.args[2];
     let consumer = &call.args[3];
     let count = option(call, "count")?.unwrap_or(usize::MAX);
-    let keeps = !call.args.iter().any(|arg| arg == b"noack");
+    let needs_ack = !call.args.iter().any(|arg| arg == b"noack");
     let (key, after) = streams(call.args).next().ok_or(ERR)?;
     let (entries, group) = db.group(key, name)?;
     let is_new = after == b">";
@@ -303,8 +303,8 @@ fn read_group(db: &mut Db, call: Call<'_>) -> Outcome {
         entries.range(next(group.last)..).map(|(id, _)| *id).take(count).collect()
     } else {
         let after = id(after, 0).ok_or(ERR)?;
-        let own = group.pending.range(next(after)..).filter(|(_, pending)| pending.consumer == *consumer);
-        own.map(|(id, _)| *id).take(count).collect()
+        let owned = group.pending.range(next(after)..).filter(|(_, pending)| pending.consumer == *consumer);
+        owned.map(|(id, _)| *id).take(count).collect()
     };
 
     group.consumers.insert(consumer.clone());
@@ -316,7 +316,7 @@ fn read_group(db: &mut Db, call: Call<'_>) -> Outcome {
         };
         found.push(entry(id, fields));
         let count = if is_new { 1 } else { group.pending.get(&id).map_or(0, |pending| pending.count) + 1 };
-        if keeps || !is_new {
+        if needs_ack || !is_new {
             group.pending.insert(id, Pending { consumer: consumer.clone(), at_ms: call.now_ms, count });
         }
         group.last = if is_new { id } else { group.last };
@@ -334,22 +334,27 @@ fn pending(db: &mut Db, call: Call<'_>) -> Outcome {
     if call.args.len() > 3 {
         let start = bound(&call.args[3], 0)?;
         let end = bound(&call.args[4], u64::MAX)?;
-        let to_reply = |(id, of): (&Id, &Pending)| {
-            let idle = call.now_ms.saturating_sub(of.at_ms) as i64;
-            let parts =
-                [id_reply(*id), Reply::Bulk(of.consumer.clone()), Reply::Integer(idle), Reply::Integer(of.count)];
+        let to_reply = |(id, delivery): (&Id, &Pending)| {
+            let idle = call.now_ms.saturating_sub(delivery.at_ms) as i64;
+            let parts = [
+                id_reply(*id),
+                Reply::Bulk(delivery.consumer.clone()),
+                Reply::Integer(idle),
+                Reply::Integer(delivery.count),
+            ];
             Reply::Array(parts.to_vec())
         };
-        let inside = group.pending.iter().filter(|(id, _)| (start..=end).contains(id));
-        return Ok(Reply::Array(inside.take(call.number(5)? as usize).map(to_reply).collect()));
+        let in_range = group.pending.iter().filter(|(id, _)| (start..=end).contains(id));
+        return Ok(Reply::Array(in_range.take(call.number(5)? as usize).map(to_reply).collect()));
     }
 
     let (Some(first), Some(last)) = (group.pending.keys().next(), group.pending.keys().last()) else {
         return Ok(Reply::Array(vec![Reply::Integer(0), Reply::Null, Reply::Null, Reply::Null]));
     };
-    let of = |name: &Vec<u8>| group.pending.values().filter(|pending| pending.consumer == *name).count();
-    let consumers = group.consumers.iter().filter(|name| of(name) > 0);
-    let consumers = consumers.map(|name| Reply::bulks([name.clone(), of(name).to_string().into_bytes()])).collect();
+    let pending_count = |name: &Vec<u8>| group.pending.values().filter(|pending| pending.consumer == *name).count();
+    let consumers = group.consumers.iter().filter(|name| pending_count(name) > 0);
+    let consumers =
+        consumers.map(|name| Reply::bulks([name.clone(), pending_count(name).to_string().into_bytes()])).collect();
     Ok(Reply::Array(vec![
         Reply::count(group.pending.len()),
         id_reply(*first),
@@ -381,26 +386,26 @@ fn claim(db: &mut Db, call: Call<'_>) -> Outcome {
 
 /// `XAUTOCLAIM key group consumer min-idle-time start COUNT count`: returns the next id, the claimed entries, and the
 /// deleted ones.
-fn claim_any(db: &mut Db, call: Call<'_>) -> Outcome {
+fn autoclaim(db: &mut Db, call: Call<'_>) -> Outcome {
     let (entries, group) = db.group(&call.args[1], &call.args[2])?;
     let idle_ms = call.number(4)? as u64;
     let start = bound(&call.args[5], 0)?;
     let count = option(call, "count")?.ok_or(ERR)?;
     group.consumers.insert(call.args[3].clone());
     let mut found = Vec::new();
-    let mut gone = Vec::new();
+    let mut deleted = Vec::new();
 
-    // The command examines this many entries for each one that it may return.
+    // Like Redis, scan at most ten pending entries per requested entry.
     let mut ids = group.pending.range(start..).map(|(id, _)| *id).collect::<Vec<_>>().into_iter();
     let mut attempts = count * 10;
-    while found.len() + gone.len() < count && attempts > 0 {
+    while found.len() + deleted.len() < count && attempts > 0 {
         attempts -= 1;
         let Some(id) = ids.next() else { break };
         match take(entries, group, id, idle_ms, call) {
             Some(entry) => found.push(entry),
-            None if !group.pending.contains_key(&id) => gone.push(id_reply(id)),
+            None if !group.pending.contains_key(&id) => deleted.push(id_reply(id)),
             None => {}
         }
     }
-    Ok(Reply::Array(vec![id_reply(ids.next().unwrap_or_default()), Reply::Array(found), Reply::Array(gone)]))
+    Ok(Reply::Array(vec![id_reply(ids.next().unwrap_or_default()), Reply::Array(found), Reply::Array(deleted)]))
 }

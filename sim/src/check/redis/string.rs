@@ -40,8 +40,8 @@ pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
             Reply::count(length)
         }),
         "strlen" => db.string(&args[1]).map(|old| Reply::count(old.map_or(0, Vec::len))),
-        "incrby" => call.number(2).and_then(|by| add(db, &args[1], by)),
-        "decrby" => call.number(2).and_then(|by| add(db, &args[1], -by)),
+        "incrby" => call.number(2).and_then(|delta| add(db, &args[1], delta)),
+        "decrby" => call.number(2).and_then(|delta| add(db, &args[1], -delta)),
         "incr" => add(db, &args[1], 1),
         "decr" => add(db, &args[1], -1),
         "getrange" => getrange(db, call),
@@ -54,13 +54,13 @@ pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
             Ok(Reply::ok())
         }
         "msetnx" => {
-            let free = args[1..].chunks(2).all(|pair| !db.keys.contains_key(&pair[0]));
-            if free {
+            let all_absent = args[1..].chunks(2).all(|pair| !db.keys.contains_key(&pair[0]));
+            if all_absent {
                 for pair in args[1..].chunks(2) {
                     db.set(&pair[0], pair[1].clone(), None);
                 }
             }
-            Ok(Reply::Integer(free.into()))
+            Ok(Reply::Integer(all_absent.into()))
         }
         _ => return None,
     })
@@ -86,9 +86,9 @@ fn set(db: &mut Db, call: Call<'_>) -> Outcome {
     Ok(old.unwrap_or_else(Reply::ok))
 }
 
-fn add(db: &mut Db, key: &[u8], by: i64) -> Outcome {
+fn add(db: &mut Db, key: &[u8], delta: i64) -> Outcome {
     let old = db.string(key)?.map_or(Ok(0), |old| number(old))?;
-    let new = old.checked_add(by).ok_or(ERR)?;
+    let new = old.checked_add(delta).ok_or(ERR)?;
     db.change(key, new.to_string().into_bytes());
     Ok(Reply::Integer(new))
 }
@@ -122,9 +122,10 @@ fn getrange(db: &Db, call: Call<'_>) -> Outcome {
     let value = db.string(&call.args[1])?.cloned().unwrap_or_default();
     let from_end = |at: i64| if at < 0 { at + value.len() as i64 } else { at };
     let inside = |at: &usize| (from_end(start)..=from_end(end)).contains(&(*at as i64));
-    // An end before the beginning means the first byte, unless the range is reversed.
-    let first = from_end(end) < 0 && from_end(start) <= 0 && !(start < 0 && end < 0 && start > end);
-    let part: Vec<u8> = (0..value.len()).filter(|at| inside(at) || first && *at == 0).map(|at| value[at]).collect();
+    // An end index before the start of the string is clamped to the first byte, unless the range is reversed.
+    let clamps_to_first = from_end(end) < 0 && from_end(start) <= 0 && !(start < 0 && end < 0 && start > end);
+    let part: Vec<u8> =
+        (0..value.len()).filter(|at| inside(at) || clamps_to_first && *at == 0).map(|at| value[at]).collect();
     Ok(Reply::Bulk(part))
 }
 

@@ -9,8 +9,8 @@ pub(super) type Zset = BTreeMap<Vec<u8>, f64>;
 collection!(Zset);
 
 pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
-    let work: fn(&mut Zset, Call<'_>) -> Outcome = match name {
-        "bzpopmin" | "bzpopmax" => return Some(first(db, name == "bzpopmax", call)),
+    let handler: fn(&mut Zset, Call<'_>) -> Outcome = match name {
+        "bzpopmin" | "bzpopmax" => return Some(blocking_pop(db, name == "bzpopmax", call)),
         "zmpop" => return Some(pop_many(db, 1, call)),
         "bzmpop" => return Some(pop_many(db, 2, call)),
         "zrangestore" => return Some(store_range(db, call)),
@@ -23,8 +23,8 @@ pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
         "zrem" => {
             |zset, call| Ok(Reply::count(call.args[2..].iter().filter(|old| zset.remove(*old).is_some()).count()))
         }
-        "zpopmin" => |zset, call| pops(zset, false, call),
-        "zpopmax" => |zset, call| pops(zset, true, call),
+        "zpopmin" => |zset, call| pop_command(zset, false, call),
+        "zpopmax" => |zset, call| pop_command(zset, true, call),
         "zrandmember" => |zset, call| sample(zset.len(), call),
         "zcard" => |zset, _| Ok(Reply::count(zset.len())),
         "zscore" => |zset, call| Ok(zset.get(&call.args[2]).map_or(Reply::Null, |score| score_reply(*score))),
@@ -48,7 +48,7 @@ pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
         },
         _ => return None,
     };
-    Some(db.collection(&call.args[1], |zset: &mut Zset| work(zset, call)))
+    Some(db.collection(&call.args[1], |zset: &mut Zset| handler(zset, call)))
 }
 
 pub(super) fn score(bytes: &[u8]) -> Result<f64, Code> {
@@ -85,9 +85,9 @@ fn add(zset: &mut Zset, call: Call<'_>) -> Outcome {
 }
 
 pub(super) fn sorted(zset: &Zset) -> Vec<(Vec<u8>, f64)> {
-    let mut all: Vec<(Vec<u8>, f64)> = zset.iter().map(|(member, score)| (member.clone(), *score)).collect();
-    all.sort_by(|(a, x), (b, y)| x.total_cmp(y).then_with(|| a.cmp(b)));
-    all
+    let mut members: Vec<(Vec<u8>, f64)> = zset.iter().map(|(member, score)| (member.clone(), *score)).collect();
+    members.sort_by(|(a, x), (b, y)| x.total_cmp(y).then_with(|| a.cmp(b)));
+    members
 }
 
 fn reversed(zset: &Zset) -> Vec<(Vec<u8>, f64)> {
@@ -104,14 +104,14 @@ fn pop(zset: &mut Zset, highest: bool, count: usize) -> Vec<(Vec<u8>, f64)> {
     popped
 }
 
-/// `ZPOPMIN key count`, or from the other end.
-fn pops(zset: &mut Zset, highest: bool, call: Call<'_>) -> Outcome {
+/// `ZPOPMIN key count` and `ZPOPMAX`.
+fn pop_command(zset: &mut Zset, highest: bool, call: Call<'_>) -> Outcome {
     let popped = pop(zset, highest, usize::try_from(call.number(2)?).unwrap_or(0)).into_iter();
     Ok(Reply::Array(popped.flat_map(|(member, score)| [Reply::Bulk(member), score_reply(score)]).collect()))
 }
 
-/// `BZPOPMIN (key)+ timeout`, or from the other end: nothing if all sets are empty.
-fn first(db: &mut Db, highest: bool, call: Call<'_>) -> Outcome {
+/// `BZPOPMIN (key)+ timeout` and `BZPOPMAX`. Replies with null if all sets are empty.
+fn blocking_pop(db: &mut Db, highest: bool, call: Call<'_>) -> Outcome {
     for key in &call.args[1..call.args.len() - 1] {
         if let Some((member, score)) = db.collection(key, |zset: &mut Zset| Ok(pop(zset, highest, 1).pop()))? {
             return Ok(Reply::Array(vec![Reply::Bulk(key.clone()), Reply::Bulk(member), score_reply(score)]));
@@ -137,12 +137,12 @@ fn pop_many(db: &mut Db, at: usize, call: Call<'_>) -> Outcome {
     Ok(Reply::Null)
 }
 
-fn rank(all: &[(Vec<u8>, f64)], member: &[u8]) -> Reply {
-    all.iter().position(|(other, _)| other == member).map_or(Reply::Null, Reply::count)
+fn rank(members: &[(Vec<u8>, f64)], member: &[u8]) -> Reply {
+    members.iter().position(|(other, _)| other == member).map_or(Reply::Null, Reply::count)
 }
 
 /// Returns members, and their scores if the request asks for them.
-pub(super) fn members_reply(all: &[(Vec<u8>, f64)], call: Call<'_>) -> Reply {
+pub(super) fn members_reply(members: &[(Vec<u8>, f64)], call: Call<'_>) -> Reply {
     let scores = call.find("withscores", 3).is_some();
     let pair = |(member, score): &(Vec<u8>, f64)| {
         [Some(Reply::Bulk(member.clone())), scores.then(|| score_reply(*score))]
@@ -150,43 +150,45 @@ pub(super) fn members_reply(all: &[(Vec<u8>, f64)], call: Call<'_>) -> Reply {
             .flatten()
             .collect::<Vec<_>>()
     };
-    Reply::Array(all.iter().flat_map(pair).collect())
+    Reply::Array(members.iter().flat_map(pair).collect())
 }
 
-/// Returns the members between the bounds at `at`. The name of the command and the options after the bounds say what
-/// those mean.
+/// Returns the members between the bounds at argument `at`. The command name and options determine the direction, and
+/// whether the bounds are ranks or scores.
 fn range(zset: &Zset, at: usize, call: Call<'_>) -> Result<Vec<(Vec<u8>, f64)>, Code> {
     let name = call.word(0);
     let options = at + 2;
     let is_reversed = name.starts_with("zrev") || call.find("rev", options).is_some();
     let is_by_score = name.ends_with("byscore") || name == "zcount" || call.find("byscore", options).is_some();
-    let mut all = if is_reversed { reversed(zset) } else { sorted(zset) };
+    let mut members = if is_reversed { reversed(zset) } else { sorted(zset) };
 
     if !is_by_score {
-        let len = all.len() as i64;
+        let len = members.len() as i64;
         let from_end = |rank: i64| if rank < 0 { rank + len } else { rank };
         let ranks = from_end(call.number(at)?)..=from_end(call.number(at + 1)?);
-        return Ok((0..).zip(all).filter(|(rank, _)| ranks.contains(rank)).map(|(_, one)| one).collect());
+        return Ok((0..).zip(members).filter(|(rank, _)| ranks.contains(rank)).map(|(_, one)| one).collect());
     }
 
-    let inside = if is_reversed { within(at + 1, at, call)? } else { within(at, at + 1, call)? };
-    all.retain(|(_, score)| inside(*score));
-    let Some(limit) = call.find("limit", options) else { return Ok(all) };
-    // A negative offset skips all, and a negative count takes all.
+    let inside = if is_reversed { parse_score_range(at + 1, at, call)? } else { parse_score_range(at, at + 1, call)? };
+    members.retain(|(_, score)| inside(*score));
+    let Some(limit) = call.find("limit", options) else { return Ok(members) };
+    // Negative values wrap, so a negative offset skips everything and a negative count means no limit.
     let skipped = call.number(limit + 1)? as usize;
     let taken = call.number(limit + 2)? as usize;
-    Ok(all.into_iter().skip(skipped).take(taken).collect())
+    Ok(members.into_iter().skip(skipped).take(taken).collect())
 }
 
-/// Parses the bounds of scores at these positions; `(` excludes a bound.
-fn within(low_at: usize, high_at: usize, call: Call<'_>) -> Result<impl Fn(f64) -> bool, Code> {
+/// Parses two score bounds into a predicate. A `(` prefix makes a bound exclusive.
+fn parse_score_range(low_at: usize, high_at: usize, call: Call<'_>) -> Result<impl Fn(f64) -> bool, Code> {
     let bound = |at: usize| match call.args[at].strip_prefix(b"(") {
         Some(rest) => Ok::<_, Code>((score(rest)?, true)),
         None => Ok((score(&call.args[at])?, false)),
     };
-    let (low, above) = bound(low_at)?;
-    let (high, below) = bound(high_at)?;
-    Ok(move |score: f64| (score > low || score == low && !above) && (score < high || score == high && !below))
+    let (low, excludes_low) = bound(low_at)?;
+    let (high, excludes_high) = bound(high_at)?;
+    Ok(move |score: f64| {
+        (score > low || score == low && !excludes_low) && (score < high || score == high && !excludes_high)
+    })
 }
 
 /// `ZRANGESTORE destination source min max [BYSCORE] [REV] [LIMIT offset count]`.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Names of the first release.
+/// Aliases for the names used in the first release.
 #[doc(hidden)]
 pub use self::{LogPosition as Place, ManifestOutcome as ManifestFate};
 
@@ -35,22 +35,22 @@ impl Strategy {
     }
 }
 
-/// A position in the log, relative to its content when it is used.
+/// A relative log position, resolved when the step runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LogPosition {
     /// The oldest record.
     First,
-    /// This many ids before the next one.
+    /// The record with ID `next_id - n`.
     Back(u64),
     /// This many records before the visible end.
     TailMinus(u64),
-    /// The time of the record this many ids before the next one, if its time is known.
+    /// The timestamp of record `next_id - n`, if known.
     TimeOf(u64),
-    /// The position of the record this many ids before the next one, if it is known.
+    /// The LSN of record `next_id - n`, if known.
     LsnOf(u64),
 }
 
-/// The end of a cursor.
+/// Where a cursor stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Bound {
     /// The visible end.
@@ -66,82 +66,82 @@ pub enum Bound {
 /// How a client uses a ticket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Wait {
-    /// Nothing.
+    /// Drops the ticket without waiting.
     Drop,
-    /// Waits for it.
+    /// Blocks until the append is durable.
     Wait,
     /// Uses `append_sync`, without a ticket.
     Sync,
-    /// Awaits it, as a task does.
+    /// Awaits the ticket as a future.
     Await,
     /// Uses `try_append`, which does not wait for buffer space, and drops the ticket.
     Try,
 }
 
-/// One operation of a client.
+/// A client operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Op {
-    /// Appends a batch of records of these lengths; a single record is not a batch.
+    /// Appends a single record or a batch.
     Append {
-        /// The lengths.
+        /// The length of each record.
         records: Vec<u32>,
-        /// The tag; only for one record.
+        /// The tag, which applies only to single records.
         tag: u32,
         /// How the client uses the ticket.
         wait: Wait,
     },
-    /// Appends a record if the next id is the last one seen, less `behind`, and no higher fence was seen.
+    /// Appends a record on condition that the log's next ID is as expected and no higher fence has been seen.
     AppendIf {
-        /// Its length.
+        /// The record length.
         bytes: u32,
-        /// The fence.
+        /// The fencing token.
         fence: u64,
-        /// The distance of the expected id from the last one seen.
+        /// Subtracted from the current next ID to get the expected ID, so a nonzero value provokes a conflict.
         behind: u64,
     },
-    /// Reads the record this many ids before the next one.
+    /// Reads one record by ID.
     Read {
-        /// The number of ids.
+        /// The distance back from the log's next ID.
         back: u64,
     },
     /// Reads with a cursor.
     Scan {
-        /// Where it starts.
+        /// The start position.
         from: LogPosition,
-        /// Where it ends.
+        /// Where the cursor stops.
         until: Bound,
-        /// Whether it also returns records that are written but not durable.
+        /// Whether to include records that are written but not yet durable.
         written: bool,
-        /// The position that it seeks to in the middle.
+        /// A position to seek to for a second pass.
         seek: Option<LogPosition>,
-        /// How long it sleeps after each record, in microseconds.
+        /// The delay after each record, in microseconds.
         pause_us: u32,
     },
     /// Truncates all but the newest `keep` records.
     Truncate {
-        /// The number of records.
+        /// The number of records to keep.
         keep: u64,
     },
-    /// Sets the retention.
+    /// Sets the retention policy.
     Retain {
-        /// In microseconds.
+        /// The maximum age, in microseconds.
         age_us: Option<u64>,
-        /// In bytes.
+        /// The maximum size, in bytes.
         bytes: Option<u64>,
     },
-    /// Pins the record `back` ids before the next one.
+    /// Pins a record to protect it from truncation.
     Pin {
-        /// The pin.
+        /// The pin name.
         name: u8,
-        /// The number of ids.
+        /// The distance back from the log's next ID.
         back: u64,
     },
     /// Removes a pin.
     Unpin {
-        /// The pin.
+        /// The pin name.
         name: u8,
     },
-    /// Ends the segment.
+    /// Seals the active segment.
     Seal,
     /// Makes every record durable.
     Flush,
@@ -151,34 +151,34 @@ pub enum Op {
     SecondOpen,
     /// Opens the directory read-only, concurrently, and reads all records.
     ReadOnly,
-    /// Waits until more records are durable, with a time limit.
+    /// Waits for the durable position to advance.
     WaitDurable {
-        /// In microseconds.
+        /// The timeout, in microseconds.
         us: u32,
     },
     /// Reads all metrics.
     Metrics,
-    /// Does nothing for a while.
+    /// Sleeps.
     Sleep {
-        /// In microseconds.
+        /// The duration, in microseconds.
         us: u32,
     },
 }
 
-/// One line of a case.
+/// A workload step.
 pub type Step = steps::Step<Op, End>;
 
-/// The outcome for the manifest while no process runs.
+/// What happens to the manifest between two processes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ManifestOutcome {
-    /// It is kept.
+    /// The manifest is left intact.
     #[default]
     Kept,
-    /// Its directory is removed.
+    /// The manifest files are deleted.
     Lost,
-    /// Its directory is moved aside.
+    /// The manifest files are moved to another directory.
     Renamed,
-    /// Its newest file is truncated.
+    /// The newest manifest file is truncated.
     Torn,
 }
 
@@ -189,7 +189,7 @@ pub struct End {
     pub close: bool,
     /// Whether the machine loses power before the next start.
     pub power_loss: bool,
-    /// The outcome for the manifest before the next start.
+    /// What happens to the manifest before the restart.
     pub manifest: ManifestOutcome,
 }
 
@@ -212,11 +212,11 @@ impl Default for End {
 /// A reader that tails the log from open to close.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Follower {
-    /// Where it starts.
+    /// The start position.
     pub from: LogPosition,
-    /// Whether it also returns records that are written but not durable.
+    /// Whether to include records that are written but not yet durable.
     pub written: bool,
-    /// How long it sleeps after each record, in microseconds.
+    /// The delay after each record, in microseconds.
     pub pause_us: u32,
 }
 
@@ -245,7 +245,7 @@ pub struct AofOptions {
 }
 
 /// The number of keys in a ring.
-const KEYS: u32 = 64;
+const KEY_RING_SIZE: u32 = 64;
 
 impl AofOptions {
     /// Returns the log configuration for open number `opening`.
@@ -256,7 +256,7 @@ impl AofOptions {
             buffer_bytes: self.buffer_bytes,
             pending_bytes_max: self.pending_bytes_max,
             unarchived_segments_max: if self.archive { self.unarchived_segments_max } else { 0 },
-            // Half a minute would take a million rounds of a background thread that wakes every millisecond.
+            // Keep the timeout short, because every background thread wakeup during the wait must be simulated.
             pressure_timeout: Duration::from_millis(300),
             preallocate: self.preallocate,
             spare_segments: self.spare_segments,
@@ -266,8 +266,8 @@ impl AofOptions {
             compression_level: self.compression_level,
             background_interval: Duration::from_micros(self.background_us),
             encryption: (self.key > 0).then(|| {
-                let keys = (1..=KEYS).map(|key| (key, [key as u8; 32]));
-                let current = 1 + (self.key + opening as u32) % KEYS;
+                let keys = (1..=KEY_RING_SIZE).map(|key| (key, [key as u8; 32]));
+                let current = 1 + (self.key + opening as u32) % KEY_RING_SIZE;
                 KeyRing::new(current, keys).expect("the encryption keys are valid")
             }),
             ..AofConfig::default()
@@ -283,12 +283,12 @@ impl AofOptions {
     }
 }
 
-/// Builds a retention.
+/// Creates a retention policy with the given limits.
 pub fn retention(age_us: Option<u64>, bytes: Option<u64>) -> Retention {
     Retention { age: age_us.map(Duration::from_micros), bytes }
 }
 
-/// The complete workload of the process under test.
+/// A complete workload for this profile.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Workload {
     /// The log's options.
@@ -303,25 +303,25 @@ impl Work for Workload {
     steps::accessors!(Op, End);
 
     fn smaller(&self, at: usize) -> Vec<Workload> {
-        let mut all = vec![self.with_op(at, simplify)];
+        let mut candidates = vec![self.with_op(at, simplify)];
         if let Step::Client { op: Op::Append { records, .. }, .. } = &self.steps[at]
             && records.len() > 1
         {
-            all.push(self.with_op(at, |op| {
+            candidates.push(self.with_op(at, |op| {
                 if let Op::Append { records, .. } = op {
                     records.truncate(1);
                 }
             }));
         }
-        all
+        candidates
     }
 
     fn plainer(&self) -> Vec<Workload> {
-        let option = |change: fn(&mut AofOptions)| self.with(|of| change(&mut of.options));
+        let option = |change: fn(&mut AofOptions)| self.with(|workload| change(&mut workload.options));
         vec![
-            self.with(|of| of.followers.clear()),
-            self.with(|of| {
-                of.followers.pop();
+            self.with(|workload| workload.followers.clear()),
+            self.with(|workload| {
+                workload.followers.pop();
             }),
             option(|options| options.key = 0),
             option(|options| options.compression_level = None),

@@ -36,7 +36,7 @@ impl Wake for Parker {
     }
 }
 
-/// Blocks the fiber until `future` is done, as an executor of one task would.
+/// A minimal single-task executor that blocks the fiber until `future` completes.
 fn block_on<T>(future: impl Future<Output = T>) -> T {
     let parker = Arc::new(Parker(Mutex::<SimEnv, _>::new(false), Condvar::<SimEnv>::default()));
     let waker = Waker::from(Arc::clone(&parker));
@@ -66,16 +66,16 @@ impl Client {
             Op::Truncate { keep } => self.truncate(id, *keep),
             Op::Retain { age_us, bytes } => {
                 self.shared.with(|state| state.own.limits.push((*age_us, *bytes)));
-                self.done(id, "retain", self.aof.retain(retention(*age_us, *bytes)));
+                self.record_result(id, "retain", self.aof.retain(retention(*age_us, *bytes)));
             }
             Op::Pin { name, back } => self.pin(id, *name, *back),
             Op::Unpin { name } => {
                 let call = self.shared.with(|state| state.history.pin_called(*name));
-                self.done(id, "unpin", self.aof.unpin(&pin_name(*name)).map(drop));
+                self.record_result(id, "unpin", self.aof.unpin(&pin_name(*name)).map(drop));
                 self.shared.with(|state| state.history.pin_returned(*name, call, None));
             }
             Op::Seal => {
-                self.done(id, "seal", self.aof.seal().map(drop));
+                self.record_result(id, "seal", self.aof.seal().map(drop));
             }
             Op::Flush => self.flush(id),
             Op::Verify => self.shared.verify(&self.aof, &format!("in step {id}")),
@@ -92,8 +92,8 @@ impl Client {
         }
     }
 
-    /// Records the result of an operation other than an append; returns whether it succeeded.
-    fn done(&self, id: StepId, name: &str, result: Result<()>) -> bool {
+    /// Records the result of a non-append operation and returns whether it succeeded.
+    fn record_result(&self, id: StepId, name: &str, result: Result<()>) -> bool {
         result.map_err(|error| self.shared.record_write_error(|| format!("{name} in step {id}"), &error)).is_ok()
     }
 
@@ -108,7 +108,7 @@ impl Client {
             ([record], _) => self.aof.append_tagged(tag, record),
             _ => self.aof.append_batch(&records),
         };
-        let Ok(mut ticket) = ticket.map_err(|error| self.refused(id, &error)) else { return };
+        let Ok(mut ticket) = ticket.map_err(|error| self.record_append_error(id, &error)) else { return };
         self.shared.append_returned(id, id_min, (&ticket).into());
         let waited = match wait {
             Wait::Wait | Wait::Sync => ticket.wait(),
@@ -134,7 +134,7 @@ impl Client {
         }
     }
 
-    fn refused(&self, id: StepId, error: &Error) {
+    fn record_append_error(&self, id: StepId, error: &Error) {
         if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Conflict) {
             self.shared.append_refused(id);
         }
@@ -142,13 +142,15 @@ impl Client {
     }
 
     fn append_sync(&self, id: StepId, id_min: u64, record: &[u8]) {
-        let Ok(ids) = self.aof.append_sync(record).map_err(|error| self.refused(id, &error)) else { return };
+        let Ok(ids) = self.aof.append_sync(record).map_err(|error| self.record_append_error(id, &error)) else {
+            return;
+        };
         self.shared.promise(ids.end);
-        // Learn its position and time from a read.
+        // `append_sync` returns only IDs, so read the record back to get its position and timestamp.
         match self.aof.read(ids.start).map(|record| (record.lsn.0, record.ts)) {
             Ok((lsn, ts)) => self.shared.append_returned(id, id_min, AppendPosition { ids, lsn, end: lsn, ts }),
-            // It was truncated before its position and time were known, with all records before it.
-            Err(error) if self.truncated(&error, ids.start) => {
+            // The log was truncated past the record before it could be read back.
+            Err(error) if self.is_expected_truncation(&error, ids.start) => {
                 self.shared.with(|state| state.history.first_max = state.history.first_max.max(ids.end));
             }
             Err(error) => self.shared.record_error(|| format!("reading back step {id}"), &error),
@@ -159,7 +161,7 @@ impl Client {
         let next = self.aof.next_id().saturating_sub(behind).max(1);
         let record = encode(Stamp { step: id, index: 0, bytes });
         let id_min = self.shared.append_called(id, vec![bytes], 0);
-        let before = self.shared.with(|state| state.history.fence);
+        let highest_fence = self.shared.with(|state| state.history.fence);
         match self.aof.append_if(next, fence, &record) {
             Ok(ticket) => {
                 let ids = ticket.ids();
@@ -167,10 +169,10 @@ impl Client {
                     let message = format!("step {id} asked for id {next} and got {ids:?}");
                     return self.shared.fail("fence", message);
                 }
-                if fence < before {
-                    // The disk may have lost the end of the manifest, which looks like a torn write.
+                if fence < highest_fence {
+                    // Corruption can roll the fence back, because a lost manifest tail looks like a torn write.
                     let message =
-                        format!("step {id} appended at fence {fence}; fence {before} had already been observed");
+                        format!("step {id} appended at fence {fence}; fence {highest_fence} had already been observed");
                     self.shared.fail_unless_damaged("fence", message);
                 }
                 self.shared.append_returned(id, id_min, (&ticket).into());
@@ -181,13 +183,13 @@ impl Client {
                     self.shared.with(|state| state.history.fence = state.history.fence.max(fence));
                     self.shared.append_refused(id);
                 }
-                Some(LogError::Fenced { fence: named, highest }) if *named == fence && *highest > fence => {
+                Some(LogError::Fenced { fence: rejected, highest }) if *rejected == fence && *highest > fence => {
                     self.shared.append_refused(id);
                 }
                 Some(LogError::NextId { .. } | LogError::Fenced { .. }) => {
                     self.shared.fail("fence", format!("step {id} was wrongly rejected: {error}"));
                 }
-                _ => self.refused(id, &error),
+                _ => self.record_append_error(id, &error),
             },
         }
     }
@@ -202,14 +204,14 @@ impl Client {
                 if got.id != id {
                     return self.shared.fail("wrong-read", format!("step {step} asked for id {id} and got {}", got.id));
                 }
-                let who = format!("read in step {step}");
-                if self.shared.check_record(&who, &got) {
-                    reader::seen(&self.shared, &self.aof, &who, &got, false);
+                let label = format!("read in step {step}");
+                if self.shared.check_record(&label, &got) {
+                    reader::seen(&self.shared, &self.aof, &label, &got, false);
                 }
             }
             Err(error) => {
                 let not_yet = matches!(LogError::of(&error), Some(LogError::NotYet { .. }));
-                if self.truncated(&error, id) || not_yet && id >= durable {
+                if self.is_expected_truncation(&error, id) || not_yet && id >= durable {
                     return;
                 }
                 self.shared.record_error(|| format!("read of id {id} in step {step}, where {durable} is next"), &error);
@@ -217,8 +219,8 @@ impl Client {
         }
     }
 
-    /// Returns whether `error` reports that `id` was truncated, and that is legal.
-    fn truncated(&self, error: &Error, id: u64) -> bool {
+    /// Returns whether `error` is a truncation error and the log was allowed to truncate `id`.
+    fn is_expected_truncation(&self, error: &Error, id: u64) -> bool {
         matches!(LogError::of(error), Some(LogError::Truncated { .. }))
             && id < self.shared.oldest_required_id(&self.env)
     }
@@ -227,7 +229,7 @@ impl Client {
         let id = self.shared.id_back(keep);
         self.shared.with(|state| state.history.first_max = state.history.first_max.max(id));
         match self.aof.truncate_before(id) {
-            // A pin may keep older records. Truncated records never return.
+            // A pin may have limited the truncation, but whatever was truncated must never reappear.
             Ok(first) => self.shared.with(|state| state.history.first_min = state.history.first_min.max(first.min(id))),
             Err(error) => self.shared.record_write_error(|| format!("truncate_before in step {step}"), &error),
         }
@@ -239,7 +241,7 @@ impl Client {
         let pinned = self.aof.pin(&pin_name(name), id);
         self.shared.with(|state| state.history.pin_returned(name, call, pinned.is_ok().then_some(id)));
         match pinned {
-            Err(error) if !self.truncated(&error, id) => {
+            Err(error) if !self.is_expected_truncation(&error, id) => {
                 self.shared.record_write_error(|| format!("pin in step {step}"), &error)
             }
             _ => {}
@@ -249,7 +251,7 @@ impl Client {
     fn flush(&self, step: StepId) {
         self.shared.tick();
         let next = self.shared.with(|state| state.history.next_known());
-        if self.done(step, "flush", self.aof.flush()) {
+        if self.record_result(step, "flush", self.aof.flush()) {
             self.shared.promise(next);
         }
     }
@@ -267,10 +269,12 @@ impl Client {
         let mut watch = self.aof.watch_durable();
         let durable = self.aof.durable();
         match watch.wait_past(durable, Some(Duration::from_micros(us.into()))) {
-            Ok(Some(said)) if said <= durable || said > self.aof.durable() => {
+            Ok(Some(reported)) if reported <= durable || reported > self.aof.durable() => {
                 let now = self.aof.durable();
-                self.shared
-                    .fail("watch", format!("a watch from {durable} returned {said}; the durable position is {now}"));
+                self.shared.fail(
+                    "watch",
+                    format!("a watch from {durable} returned {reported}; the durable position is {now}"),
+                );
             }
             Ok(_) => {}
             Err(error) => self.shared.record_error(|| "watch".into(), &error),
@@ -282,7 +286,7 @@ fn pin_name(name: u8) -> String {
     format!("pin-{name}")
 }
 
-/// Converts a position into the cursor's type, and returns the id that it refers to, if known.
+/// Resolves `position` to a [`CursorStart`] and, if known, the ID that it refers to.
 pub(super) fn position(shared: &Shared, position: LogPosition) -> (CursorStart, Option<u64>) {
     let known = |id| shared.with(|state| state.history.known.get(&id).copied());
     let start = match position {

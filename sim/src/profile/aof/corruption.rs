@@ -22,8 +22,8 @@ const EDGE_BYTES: u64 = 256;
 pub(super) fn check_detected(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) {
     let mut random = Salted::new(shared.with(|state| state.history.next_known() ^ (state.own.openings << 32)));
     // Earlier corruption may hide a segment from verification.
-    let is_sound = shared.with(|state| state.own.manifest_always_kept && !state.own.archive_lost);
-    if random.one_in(2) || !is_sound || is_damaged() || has_bad_sectors() {
+    let is_intact = shared.with(|state| state.own.manifest_always_kept && !state.own.archive_lost);
+    if random.one_in(2) || !is_intact || is_damaged() || has_bad_sectors() {
         return;
     }
 
@@ -35,25 +35,25 @@ pub(super) fn check_detected(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) {
     }
 
     let segment = &segments[random.below(segments.len() as u64) as usize];
-    let damaged = match segment.status {
+    let corrupted = match segment.status {
         SegmentStatus::Archived | SegmentStatus::LocalDeleted => corrupt_object(segment, &mut random),
         _ => corrupt_file(env, segment, &mut random).ok(),
     };
-    let Some((name, offset)) = damaged else { return };
+    let Some((name, offset)) = corrupted else { return };
 
-    let wrong = match Aof::verify_read_only(env.clone(), DIR, &process::config(shared)) {
+    let outcome = match Aof::verify_read_only(env.clone(), DIR, &process::config(shared)) {
         Ok(report) if report.faults.iter().any(|fault| fault.file.ends_with(&name)) => return,
         Ok(report) => format!("reports {:?}", report.faults),
         Err(error) => format!("fails: {error}"),
     };
-    shared.fail("damage-missed", format!("{name} is corrupted at offset {offset}, but verification {wrong}"));
+    shared.fail("damage-missed", format!("{name} is corrupted at offset {offset}, but verification {outcome}"));
 }
 
 /// Flips a bit in the segment's archived object, or truncates it. Returns its key and the offset.
 fn corrupt_object(segment: &SegmentEntry, random: &mut Salted) -> Option<(String, u64)> {
     let key = &segment.archived_key;
     let mut bytes = SimArchive.objects().remove(key)?;
-    let offset = place(random, bytes.len() as u64);
+    let offset = pick_offset(random, bytes.len() as u64);
     if random.one_in(8) {
         bytes.truncate(offset as usize);
     } else {
@@ -66,7 +66,7 @@ fn corrupt_object(segment: &SegmentEntry, random: &mut Salted) -> Option<(String
 /// Flips a bit in the segment file. Returns its name and the offset.
 fn corrupt_file(env: &SimEnv, segment: &SegmentEntry, random: &mut Salted) -> std::io::Result<(String, u64)> {
     let name = segment_name(segment.number);
-    let offset = place(random, HEADER_BYTES as u64 + segment.end_lsn.0 - segment.base_lsn.0);
+    let offset = pick_offset(random, HEADER_BYTES as u64 + segment.end_lsn.0 - segment.base_lsn.0);
     let file = env.disk().open(&Path::new(DIR).join(&name), OpenMode::ReadWrite)?;
 
     let mut byte = [0u8];
@@ -77,8 +77,8 @@ fn corrupt_file(env: &SimEnv, segment: &SegmentEntry, random: &mut Salted) -> st
 }
 
 /// Picks an offset below `bytes`: near the start, near the end, or anywhere.
-fn place(random: &mut Salted, bytes: u64) -> u64 {
-    let near = random.below(bytes.min(EDGE_BYTES));
+fn pick_offset(random: &mut Salted, bytes: u64) -> u64 {
+    let edge_distance = random.below(bytes.min(EDGE_BYTES));
     let anywhere = random.below(bytes);
-    random.pick(&[near, bytes - 1 - near, anywhere, anywhere])
+    random.pick(&[edge_distance, bytes - 1 - edge_distance, anywhere, anywhere])
 }

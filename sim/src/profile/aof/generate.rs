@@ -27,7 +27,7 @@ enum OpKind {
     WaitOrSleep,
 }
 
-/// The usual weights. The appends come first.
+/// The default operation weights. Appends must come first so that readers can skip them.
 const OPS: [(OpKind, u64); 15] = [
     (OpKind::AppendOne, 30),
     (OpKind::AppendBatch, 20),
@@ -45,13 +45,13 @@ const OPS: [(OpKind, u64); 15] = [
     (OpKind::ReadOnly, 2),
     (OpKind::WaitOrSleep, 6),
 ];
-/// The number of rows with appends.
+/// The number of leading entries in `OPS` that append.
 const APPEND_KINDS: usize = 3;
 
 /// Weights for what a client does with a ticket.
 type Waits = &'static [(Wait, u64)];
 
-/// The weighted mixes, of which each seed picks one.
+/// Each seed picks one of these mixes, by weight.
 const WAIT_MIXES: [(Waits, u64); 4] = [
     (&[(Wait::Drop, 1)], 1),
     (&[(Wait::Wait, 1), (Wait::Sync, 1)], 1),
@@ -72,7 +72,7 @@ enum StrategyKind {
 const STRATEGIES: [StrategyKind; 5] =
     [StrategyKind::Sync, StrategyKind::Async, StrategyKind::Batched, StrategyKind::Periodic, StrategyKind::Both];
 
-/// The limits by which a log drops its oldest records.
+/// The kinds of retention policy.
 #[derive(Clone, Copy)]
 enum Retention {
     Unlimited,
@@ -118,14 +118,14 @@ struct Mix {
     ops: Vec<(OpKind, u64)>,
     waits: Waits,
     bytes_max: u64,
-    /// Some records span several segments.
-    huge: bool,
+    /// Whether to generate occasional records that are larger than a segment.
+    has_huge_records: bool,
     batch_max: u64,
     written_percent: u64,
-    far: u64,
+    lookback_max: u64,
 }
 
-/// Builds the workload of `seed`.
+/// Builds the workload for `seed`.
 pub(super) fn workload(seed: u64, steps_max: u64) -> Workload {
     let mut random = Salted::new(seed ^ 0x616f_665f_6c6f_6164);
     let options = options(&mut random);
@@ -202,15 +202,15 @@ fn mix(random: &mut Salted, segment_bytes: u64) -> Mix {
         ops,
         waits: random.choose(&WAIT_MIXES),
         bytes_max: random.pick(&[20, 120, 600, segment_bytes / 3]),
-        huge: random.one_in(12),
+        has_huge_records: random.one_in(12),
         batch_max: 2 + random.below(8),
         written_percent: random.pick(&[0, 20, 100]),
-        far: random.pick(&[3, 20, 200]),
+        lookback_max: random.pick(&[3, 20, 200]),
     }
 }
 
-fn op(random: &mut Salted, mix: &Mix, reader: bool) -> Op {
-    let kinds = if reader { &mix.ops[APPEND_KINDS..] } else { &mix.ops[..] };
+fn op(random: &mut Salted, mix: &Mix, is_reader: bool) -> Op {
+    let kinds = if is_reader { &mix.ops[APPEND_KINDS..] } else { &mix.ops[..] };
     match random.choose(kinds) {
         OpKind::AppendOne => {
             let records = vec![bytes(random, mix)];
@@ -228,7 +228,7 @@ fn op(random: &mut Salted, mix: &Mix, reader: bool) -> Op {
             let behind = if random.one_in(4) { 1 + random.below(3) } else { 0 };
             Op::AppendIf { bytes: bytes(random, mix), fence: random.below(6), behind }
         }
-        OpKind::Read => Op::Read { back: random.below(mix.far) },
+        OpKind::Read => Op::Read { back: random.below(mix.lookback_max) },
         OpKind::Scan => Op::Scan {
             from: position(random, mix),
             until: bound(random, mix),
@@ -236,12 +236,12 @@ fn op(random: &mut Salted, mix: &Mix, reader: bool) -> Op {
             seek: if random.one_in(4) { Some(position(random, mix)) } else { None },
             pause_us: if random.one_in(3) { 1 << random.below(18) } else { 0 },
         },
-        OpKind::Truncate => Op::Truncate { keep: random.below(mix.far) },
+        OpKind::Truncate => Op::Truncate { keep: random.below(mix.lookback_max) },
         OpKind::Retain => Op::Retain {
             age_us: if random.one_in(2) { Some(1 + random.below(10_000_000)) } else { None },
             bytes: if random.one_in(2) { Some(1 + random.below(64 << 10)) } else { None },
         },
-        OpKind::Pin => Op::Pin { name: random.below(3) as u8, back: random.below(mix.far) },
+        OpKind::Pin => Op::Pin { name: random.below(3) as u8, back: random.below(mix.lookback_max) },
         OpKind::Unpin => Op::Unpin { name: random.below(3) as u8 },
         OpKind::Seal => Op::Seal,
         OpKind::Flush => Op::Flush,
@@ -256,9 +256,9 @@ fn op(random: &mut Salted, mix: &Mix, reader: bool) -> Op {
 
 fn bound(random: &mut Salted, mix: &Mix) -> Bound {
     match random.choose(&BOUNDS) {
-        BoundKind::Count => Bound::Count(1 + random.below(mix.far)),
+        BoundKind::Count => Bound::Count(1 + random.below(mix.lookback_max)),
         BoundKind::Bytes => Bound::Bytes(random.below(4000)),
-        BoundKind::Back => Bound::Back(random.below(mix.far)),
+        BoundKind::Back => Bound::Back(random.below(mix.lookback_max)),
         BoundKind::None => Bound::None,
     }
 }
@@ -266,18 +266,18 @@ fn bound(random: &mut Salted, mix: &Mix) -> Bound {
 fn position(random: &mut Salted, mix: &Mix) -> LogPosition {
     match random.choose(&POSITIONS) {
         PositionKind::First => LogPosition::First,
-        PositionKind::Back => LogPosition::Back(random.below(mix.far)),
-        PositionKind::TailMinus => LogPosition::TailMinus(random.below(mix.far)),
-        PositionKind::TimeOf => LogPosition::TimeOf(random.below(mix.far)),
-        PositionKind::LsnOf => LogPosition::LsnOf(random.below(mix.far)),
+        PositionKind::Back => LogPosition::Back(random.below(mix.lookback_max)),
+        PositionKind::TailMinus => LogPosition::TailMinus(random.below(mix.lookback_max)),
+        PositionKind::TimeOf => LogPosition::TimeOf(random.below(mix.lookback_max)),
+        PositionKind::LsnOf => LogPosition::LsnOf(random.below(mix.lookback_max)),
     }
 }
 
 fn bytes(random: &mut Salted, mix: &Mix) -> u32 {
-    if mix.huge && random.below(15) == 0 {
-        // Some are so long that the log writes them directly from the caller's memory.
-        let from = if random.below(6) == 0 { 256 << 10 } else { 20_000 };
-        return from + random.below(20_000) as u32;
+    if mix.has_huge_records && random.below(15) == 0 {
+        // Occasionally make the record large enough that the log writes it directly from the caller's buffer.
+        let min_bytes = if random.below(6) == 0 { 256 << 10 } else { 20_000 };
+        return min_bytes + random.below(20_000) as u32;
     }
     RECORD_BYTES_MIN + random.below(mix.bytes_max) as u32
 }

@@ -1,8 +1,8 @@
 //! Checks for leftover files during the final open, when the disk and archive are healthy.
 //!
 //! **Invariants.** Expired records are removed, except for pinned records and the segment that contains the oldest kept
-//! record. The directories of the log and of its manifest keep a reserve for a full disk (R9), and contain no file that
-//! the log would not adopt (R10). The manifest lists each object of the archive, as a segment or as an abandoned
+//! record. The log and manifest directories keep spare files in case the disk fills up, and contain no file that
+//! the log would not adopt. The manifest lists every archived object, as a segment or as an abandoned
 //! upload, unless the manifest was lost. One exception: a put that takes effect after its abandoned upload was
 //! collected twice leaves an unknown object.
 //!
@@ -18,24 +18,24 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-/// The longest round of the background thread, in seconds.
+/// How many seconds one background maintenance pass may take.
 const ROUND_SECONDS_MAX: u32 = 60;
-/// The number of spares that a log keeps for a full disk.
-const RESERVES: usize = 2;
+/// The number of spare files that a log reserves in case the disk fills up.
+const RESERVED_SPARES: usize = 2;
 
-/// Returns the id before which every record has expired by now. The next round of the background thread truncates them.
+/// Returns the ID below which all records have expired, and which the next maintenance pass should truncate to.
 pub(super) fn due(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) -> u64 {
     let Some(age) = shared.plan().workload.options.retention_age_us else { return 0 };
     let last_ts = shared.with(|state| state.history.known.last_key_value().map_or(0, |(_, last)| last.ts));
     let wall = env.wall().0;
-    // The age of records from the future follows the log's clock, that of records from the past the wall clock.
-    let passed = |ts: u64| if ts > wall { last_ts.saturating_sub(ts) } else { wall - ts };
+    // Age is measured on the wall clock, or on the log's own clock if the timestamp is in the future.
+    let age_of = |ts: u64| if ts > wall { last_ts.saturating_sub(ts) } else { wall - ts };
     let segments = aof.segments();
-    let expired = segments.windows(2).take_while(|pair| passed(pair[1].base_ts) > age).last();
+    let expired = segments.windows(2).take_while(|pair| age_of(pair[1].base_ts) > age).last();
     expired.map_or(0, |pair| pair[1].base_id)
 }
 
-/// Checks that the expired records are truncated soon: a round of the background thread may upload a lot.
+/// Checks that the log is truncated up to `due`. Polls, because the background thread may be busy with uploads.
 pub(super) fn check_truncated(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>, due: u64) {
     let pinned = aof.pins().into_values().min().unwrap_or(u64::MAX);
     let due = due.min(pinned);
@@ -47,7 +47,7 @@ pub(super) fn check_truncated(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>, 
     }
 
     let first = aof.first_id();
-    // A background thread that has failed permanently has stopped.
+    // The background thread stops truncating after a permanent error.
     if first < due && aof.background_errors().is_empty() {
         shared.fail_unless_damaged(
             "kept",
@@ -65,43 +65,43 @@ pub(super) fn check_no_strays(env: &SimEnv, shared: &Shared) {
         let is_spare = |name: &&String| name.ends_with(".spare");
         let spares = names.iter().filter(is_spare).count();
 
-        // One was created ahead, and one comes from the last dropped segment.
-        let most = RESERVES + shared.plan().workload.options.spare_segments.max(1) + 2;
-        if spares < RESERVES {
+        // Allow two extra spares: one created in advance, and one recycled from the last dropped segment.
+        let max_spares = RESERVED_SPARES + shared.plan().workload.options.spare_segments.max(1) + 2;
+        if spares < RESERVED_SPARES {
             shared
                 .fail_unless_damaged("reserve", format!("{} contains {spares} spare files: {names:?}", dir.display()));
         }
 
-        if spares > most {
+        if spares > max_spares {
             shared.fail_unless_damaged(
                 "stray-file",
-                format!("{} contains {spares} spare files, but the limit is {most}", dir.display()),
+                format!("{} contains {spares} spare files, but the limit is {max_spares}", dir.display()),
             );
         }
 
-        // The last one was moved aside by this profile.
+        // This profile creates `manifest.aside` when it tampers with the manifest.
         let known = ["LOCK", "manifest", "manifest.aside"];
         let is_numbered = |name: &str| [".log", ".spare", ".upload"].iter().any(|suffix| name.ends_with(suffix));
-        let strays = |name: &&String| !is_numbered(name) && !known.contains(&name.as_str());
-        if let Some(stray) = names.iter().find(strays) {
+        let is_stray = |name: &&String| !is_numbered(name) && !known.contains(&name.as_str());
+        if let Some(stray) = names.iter().find(is_stray) {
             shared.fail_unless_damaged("stray-file", format!("{} contains the stray file {stray}", dir.display()));
         }
     }
 
     if shared.with(|state| state.own.manifest_always_kept) {
-        objects(env, shared);
+        check_no_stray_objects(env, shared);
     }
 }
 
-fn objects(env: &SimEnv, shared: &Shared) {
+fn check_no_stray_objects(env: &SimEnv, shared: &Shared) {
     let state = match ManifestView::open(env.clone(), Path::new(DIR)) {
         Ok(view) => view.state(),
         Err(error) => return shared.record_error(|| "reading the manifest at the end".into(), &error),
     };
     let archived = state.entries.values().map(|entry| &entry.archived_key);
-    let named: BTreeSet<&String> = archived.chain(state.attempts.keys()).collect();
+    let referenced: BTreeSet<&String> = archived.chain(state.attempts.keys()).collect();
     let late = SimArchive.landed_late();
-    if let Some(key) = SimArchive.objects().keys().find(|key| !named.contains(key) && !late.contains(*key)) {
+    if let Some(key) = SimArchive.objects().keys().find(|key| !referenced.contains(key) && !late.contains(*key)) {
         shared.fail_unless_damaged("stray-object", format!("the archive contains {key}, which is not in the manifest"));
     }
 }

@@ -46,7 +46,7 @@ enum AofFocus {
     Expiry,
 }
 
-/// Builds the case of `seed`.
+/// Builds the case for `seed`.
 pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
     let mut world = world(seed, planted);
     let mut workload = generate::workload(seed, 100);
@@ -56,15 +56,16 @@ pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
         Focus::Own(AofFocus::Expiry) => focus_on_expiry(seed, &mut world, &mut workload),
         _ => {}
     }
-    // Limit a stall to a thousand rounds of the background thread; otherwise these would fill the run.
+    // Cap stalls at 1,000 background intervals, or the background thread's wakeups would dominate the run.
     world.faults.stall_ns_max = world.faults.stall_ns_max.min(workload.options.background_us * 1_000_000);
     Case::new(world, Workload::Aof(workload))
 }
 
-/// An archive that often fails in one way, with crashes.
+/// Enables crashes and one frequent kind of archive fault.
 fn focus_on_archive(seed: u64, world: &mut WorldConfig, workload: &mut case::Workload) {
     let faults = &mut world.faults;
-    *faults = FaultConfig { crash: Rate::one_in(100), crashes_max: 6, crash_power_percent: 50, ..calm(faults) };
+    *faults =
+        FaultConfig { crash: Rate::one_in(100), crashes_max: 6, crash_power_percent: 50, ..latencies_only(faults) };
     let rate = one_of(seed, [1, 2, 4]);
     let kinds = [
         &mut faults.remote_fail,
@@ -78,7 +79,7 @@ fn focus_on_archive(seed: u64, world: &mut WorldConfig, workload: &mut case::Wor
     workload.options.archive = true;
 }
 
-/// Records that expire while the wall clock jumps back and forth.
+/// Enables age-based retention and makes the wall clock jump in both directions.
 fn focus_on_expiry(seed: u64, world: &mut WorldConfig, workload: &mut case::Workload) {
     let faults = &mut world.faults;
     *faults = FaultConfig { latency_ns_max: faults.latency_ns_max, ..FaultConfig::default() };
@@ -88,7 +89,7 @@ fn focus_on_expiry(seed: u64, world: &mut WorldConfig, workload: &mut case::Work
 }
 
 /// Keeps the latencies in `faults` and disables everything else.
-fn calm(faults: &FaultConfig) -> FaultConfig {
+fn latencies_only(faults: &FaultConfig) -> FaultConfig {
     FaultConfig {
         latency_ns_max: faults.latency_ns_max,
         remote_latency_ns_max: faults.remote_latency_ns_max,
@@ -96,7 +97,7 @@ fn calm(faults: &FaultConfig) -> FaultConfig {
     }
 }
 
-/// A random subset of the archive's faults. One seed in three has none.
+/// Enables a random subset of archive faults. One seed in three gets none.
 fn archive_faults(faults: &mut FaultConfig, seed: u64) {
     let mut site = 0;
     let mut random_below = |n: u64| {
@@ -108,17 +109,17 @@ fn archive_faults(faults: &mut FaultConfig, seed: u64) {
         return;
     }
 
-    let mut some = |one_in: u64, rates: [u32; 3]| {
+    let mut maybe_rate = |one_in: u64, rates: [u32; 3]| {
         if random_below(one_in) == 0 { Rate::one_in(rates[random_below(3) as usize]) } else { Rate(0) }
     };
-    faults.remote_fail = some(3, [2, 6, 30]);
-    faults.remote_lost = some(3, [3, 10, 30]);
-    faults.remote_late = some(3, [2, 6, 30]);
-    faults.remote_conflict = some(4, [2, 6, 30]);
-    faults.remote_damaged = some(4, [2, 6, 30]);
-    faults.remote_gone = some(16, [10, 40, 200]);
-    faults.remote_rot = some(16, [10, 40, 200]);
-    faults.remote_stall = some(6, [10, 50, 200]);
+    faults.remote_fail = maybe_rate(3, [2, 6, 30]);
+    faults.remote_lost = maybe_rate(3, [3, 10, 30]);
+    faults.remote_late = maybe_rate(3, [2, 6, 30]);
+    faults.remote_conflict = maybe_rate(4, [2, 6, 30]);
+    faults.remote_damaged = maybe_rate(4, [2, 6, 30]);
+    faults.remote_gone = maybe_rate(16, [10, 40, 200]);
+    faults.remote_rot = maybe_rate(16, [10, 40, 200]);
+    faults.remote_stall = maybe_rate(6, [10, 50, 200]);
 }
 
 /// Runs a case.
@@ -127,10 +128,10 @@ pub fn run(case: &Case) -> Run {
     drive::run::<Subject>(&case.world, workload)
 }
 
-/// The log.
+/// Marker type for the log as the system under test.
 enum Subject {}
 
-/// Changes the manifest while no process runs, as an administrator might.
+/// Modifies the manifest between processes, as an administrator might.
 fn tamper(harness: &mut Harness, shared: &Shared, outcome: ManifestOutcome) {
     let env = harness.env();
     let disk = env.disk();
@@ -139,7 +140,7 @@ fn tamper(harness: &mut Harness, shared: &Shared, outcome: ManifestOutcome) {
         Ok(entries) => entries.into_iter().map(|entry| dir.join(entry.name)).collect(),
         Err(_) => return,
     };
-    let done = match outcome {
+    let result = match outcome {
         ManifestOutcome::Kept => return,
         ManifestOutcome::Lost => remove_files(disk, &files),
         ManifestOutcome::Renamed => move_files(disk, &files, &dir.with_extension("aside")),
@@ -153,7 +154,7 @@ fn tamper(harness: &mut Harness, shared: &Shared, outcome: ManifestOutcome) {
             })
         }
     };
-    let synced = done.and_then(|()| disk.sync_dir(&dir));
+    let synced = result.and_then(|()| disk.sync_dir(&dir));
     assert!(synced.is_ok(), "no faults are injected outside a process: {synced:?}");
     shared.with(|state| {
         state.own.manifest_kept = false;
@@ -180,7 +181,7 @@ fn move_files(disk: &impl Disk, files: &[PathBuf], to: &Path) -> std::io::Result
 fn damaged_bytes(event: &FaultEvent) -> u64 {
     match event.fault {
         Fault::Misdirected { .. } => 512,
-        // All bytes of one write.
+        // A lost write can be of any size.
         Fault::LostWrite { .. } => 1 << 40,
         _ => 0,
     }

@@ -8,7 +8,7 @@ use super::{Subject, corruption, leftover_files};
 use crate::check::aof_history::{History, Stop, Time};
 use crate::check::aof_record::Stamp;
 use crate::check::aof_recovery::{self, Fault, Recovered, Rules};
-use crate::profile::shared::{self as common, ATTEMPTS, lasting};
+use crate::profile::shared::{self as common, ATTEMPTS, is_permanent};
 use crate::{Harness, SimArchive, SimEnv, Violation};
 use aidb::ErrorKind;
 use aidb::aof::{Aof, AofConfig, CursorStart};
@@ -19,7 +19,7 @@ use std::time::Duration;
 /// The log's directory.
 pub(super) const DIR: &str = "/log";
 /// The step ID of the record appended during the final open.
-const OWN_STEP: u32 = 0;
+const FINAL_APPEND_STEP: u32 = 0;
 
 /// Returns the configuration of the currently open log.
 pub(super) fn config(shared: &Shared) -> AofConfig {
@@ -44,40 +44,40 @@ impl common::Subject for Subject {
         history.tick()
     }
 
-    /// Opens the log, serves the clients, and closes or drops the log; returns whether the process is done.
+    /// Opens the log, serves the clients, and then closes or drops the log. Returns whether the process should exit.
     fn serve_once(env: &SimEnv, shared: &Shared) -> bool {
         let Some(aof) = open(env, shared) else { return true };
-        if !establish(env, shared, &aof) {
-            leave(shared, &aof, false);
+        if !check_recovery(env, shared, &aof) {
+            shut_down(shared, &aof, false);
             return true;
         }
 
         shared.with(|state| state.own.followed.clear());
         let spawn = |(number, &Follower { from, written, pause_us }): (usize, &Follower)| {
-            let mine = env.clone();
+            let follower_env = env.clone();
             let aof = aof.clone();
             let shared = shared.clone();
             let who = format!("follower {number}");
             env.spawn_local(who.clone(), move || {
-                Reading { env: &mine, aof: &aof, shared: &shared, who, written, pause_us }.follow(from);
+                Reading { env: &follower_env, aof: &aof, shared: &shared, who, written, pause_us }.follow(from);
             })
         };
         let followers: Vec<_> = shared.plan().workload.followers.iter().enumerate().map(spawn).collect();
         let client = || Client { env: env.clone(), aof: aof.clone(), shared: shared.clone() };
         shared.run_clients(env, client, |client, id, op| client.step(id, op));
         if shared.failed() {
-            leave(shared, &aof, true);
+            shut_down(shared, &aof, true);
             return true;
         }
 
         shared.end_opening(|close| {
             // A follower ends only when the log is closed.
-            let is_closed = leave(shared, &aof, close || !followers.is_empty());
+            let is_closed = shut_down(shared, &aof, close || !followers.is_empty());
             for follower in followers {
                 follower.join();
             }
             if is_closed {
-                reader::followed_to_the_end(shared);
+                reader::check_followers_finished(shared);
             }
             drop(aof);
         })
@@ -90,19 +90,19 @@ impl common::Subject for Subject {
     /// Runs the last incarnation without faults: every record is read and verified, and one more is appended.
     fn finish(env: &SimEnv, shared: &Shared) {
         let Some(aof) = open(env, shared) else { return };
-        if !establish(env, shared, &aof) {
-            leave(shared, &aof, true);
+        if !check_recovery(env, shared, &aof) {
+            shut_down(shared, &aof, true);
             return;
         }
 
-        append_once_more(shared, &aof);
+        check_final_append(shared, &aof);
         shared.verify(&aof, "in the final open");
-        // Allow time for the background thread.
+        // Give the background thread time to apply the retention policy.
         let due = leftover_files::due(env, shared, &aof);
         env.sleep(Duration::from_micros(shared.plan().workload.options.background_us * 40));
         leftover_files::check_truncated(env, shared, &aof, due);
         shared.with(|state| state.finished = true);
-        if leave(shared, &aof, true) {
+        if shut_down(shared, &aof, true) {
             leftover_files::check_no_strays(env, shared);
             corruption::check_detected(env, shared, &aof);
         }
@@ -129,7 +129,7 @@ impl common::Subject for Subject {
         !state.own.manifest_always_kept
     }
 
-    fn excused(state: &State) -> bool {
+    fn is_exempt(state: &State) -> bool {
         !state.own.manifest_always_kept || state.own.archive_lost
     }
 
@@ -141,8 +141,8 @@ impl common::Subject for Subject {
 
 /// Opens the log. Errors are recorded, and transient ones retried.
 fn open(env: &SimEnv, shared: &Shared) -> Option<Aof<SimEnv>> {
-    shared.with(|state| state.trouble = None);
-    shared.try_again(env, "open", lasting, || {
+    shared.with(|state| state.write_failed_at = None);
+    shared.retry(env, "open", is_permanent, || {
         shared.with(|state| state.own.openings += 1);
         Aof::open(env.clone(), DIR, config(shared)).map(|(aof, _)| aof)
     })
@@ -150,7 +150,7 @@ fn open(env: &SimEnv, shared: &Shared) -> Option<Aof<SimEnv>> {
 
 /// Reads everything, checks it against the oracle, and makes it the baseline for a new history. Returns false if
 /// reading fails.
-fn establish(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) -> bool {
+fn check_recovery(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) -> bool {
     let Some(recovered) = read_all(env, shared, aof) else { return false };
     let peak = latest(env);
     let fired = env.fired();
@@ -173,8 +173,8 @@ fn establish(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) -> bool {
 
         verdict.map(|known| {
             let history = &mut state.history;
-            let before = std::mem::replace(&mut history.known, known);
-            history.truncated.extend(before.range(..recovered.first_id));
+            let previous = std::mem::replace(&mut history.known, known);
+            history.truncated.extend(previous.range(..recovered.first_id));
             history.pins_settled();
             history.open.clear();
             history.durable = recovered.next_id;
@@ -189,7 +189,7 @@ fn establish(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) -> bool {
             state.stop = None;
         })
     });
-    verdict.map_err(violation).map_err(|wrong| shared.fail(&wrong.kind, wrong.message)).is_ok()
+    verdict.map_err(violation).map_err(|failure| shared.fail(&failure.kind, failure.message)).is_ok()
 }
 
 fn violation(fault: Fault) -> Violation {
@@ -201,12 +201,12 @@ fn violation(fault: Fault) -> Violation {
     Violation { kind: kind.into(), message }
 }
 
-/// Reads every record. It retries after an error, and skips records that the archive has lost.
+/// Reads every record, retrying on errors and skipping records that the archive has lost.
 fn read_all(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) -> Option<Recovered> {
     let mut recovered = Recovered { first_id: aof.first_id(), ..Recovered::default() };
     let mut from = CursorStart::First;
     let mut attempts = 0;
-    while let Err(error) = read_on(aof, &mut recovered, from) {
+    while let Err(error) = read_from(aof, &mut recovered, from) {
         let truncated = matches!(LogError::of(&error), Some(LogError::Truncated { .. }));
         if !truncated {
             shared.record_error(|| "reading everything".into(), &error);
@@ -217,7 +217,7 @@ fn read_all(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) -> Option<Recovere
         attempts += 1;
         from = CursorStart::Id(next);
         if truncated {
-            // Retention truncated meanwhile: start over.
+            // Retention truncated the log during the scan, so start over.
             recovered = Recovered { first_id: aof.first_id(), ..Recovered::default() };
             from = CursorStart::First;
         } else if error.is_corruption() || *error.kind() == ErrorKind::NotFound {
@@ -241,15 +241,19 @@ fn read_all(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) -> Option<Recovere
         env.sleep(Duration::from_millis(10));
     }
 
-    // Retention truncates meanwhile: the records read count, if there were any.
-    let read =
-        recovered.records.first().map(|first| first.id).into_iter().chain(recovered.unreadable.first().map(|of| of.0));
+    // Retention may have advanced the first ID since the scan, so prefer the first ID that the scan saw.
+    let read = recovered
+        .records
+        .first()
+        .map(|first| first.id)
+        .into_iter()
+        .chain(recovered.unreadable.first().map(|range| range.0));
     recovered.first_id = read.min().unwrap_or_else(|| aof.first_id());
     recovered.next_id = aof.next_id();
     Some(recovered)
 }
 
-fn read_on(aof: &Aof<SimEnv>, recovered: &mut Recovered, from: CursorStart) -> aidb::Result<()> {
+fn read_from(aof: &Aof<SimEnv>, recovered: &mut Recovered, from: CursorStart) -> aidb::Result<()> {
     for record in aof.cursor(from)? {
         recovered.records.push(reader::got(&record?));
     }
@@ -257,21 +261,21 @@ fn read_on(aof: &Aof<SimEnv>, recovered: &mut Recovered, from: CursorStart) -> a
 }
 
 /// Checks that the recovered log accepts a record and gives it the highest id.
-fn append_once_more(shared: &Shared, aof: &Aof<SimEnv>) {
-    let stamp = Stamp { step: OWN_STEP, index: 0, bytes: 40 };
-    let id_min = shared.append_called(OWN_STEP, vec![stamp.bytes], 0);
+fn check_final_append(shared: &Shared, aof: &Aof<SimEnv>) {
+    let stamp = Stamp { step: FINAL_APPEND_STEP, index: 0, bytes: 40 };
+    let id_min = shared.append_called(FINAL_APPEND_STEP, vec![stamp.bytes], 0);
     let appended =
         aof.append(&crate::check::aof_record::encode(stamp)).and_then(|ticket| ticket.wait().map(|()| ticket));
     match appended {
-        Ok(ticket) => shared.append_returned(OWN_STEP, id_min, (&ticket).into()),
+        Ok(ticket) => shared.append_returned(FINAL_APPEND_STEP, id_min, (&ticket).into()),
         Err(error) => shared.record_error(|| "the final append".into(), &error),
     }
 }
 
-/// Closes or drops the log; returns whether it was closed.
-fn leave(shared: &Shared, aof: &Aof<SimEnv>, close: bool) -> bool {
+/// Closes the log if `close` is set, and returns whether it was closed cleanly.
+fn shut_down(shared: &Shared, aof: &Aof<SimEnv>, close: bool) -> bool {
     let closed = if close { Some(aof.close()) } else { None };
-    shared.left(closed, |state| {
+    shared.record_shutdown(closed, |state| {
         let next = state.history.next_known();
         state.history.promise(next);
     })

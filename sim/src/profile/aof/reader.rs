@@ -19,12 +19,12 @@ use aidb::log::{LogError, Visibility};
 use aidb::{Error, ErrorKind};
 use std::time::Duration;
 
-/// Copies a record into the oracle's form.
+/// Copies a record into the checker's representation.
 pub(super) fn got(record: &Record) -> Got {
     Got { id: record.id, lsn: record.lsn.0, ts: record.ts, tag: record.tag, bytes: record.bytes.to_vec() }
 }
 
-/// Records that a reader saw a record: it is durable, or at least written, from then on.
+/// Records that a reader saw `got`, which proves that it is durable or, if `written` is set, at least written.
 pub(super) fn seen(shared: &Shared, aof: &Aof<SimEnv>, who: &str, got: &Got, written: bool) {
     if written {
         return shared.with(|state| state.history.written = state.history.written.max(got.id + 1));
@@ -47,11 +47,11 @@ pub(super) struct Reading<'a> {
     pub(super) pause_us: u32,
 }
 
-/// How a walk through a cursor ended.
-enum Ended {
-    /// There were no more records. `next` would have been the next id, if one is known.
+/// How a cursor scan ended.
+enum ScanOutcome {
+    /// The scan finished. `next` is the ID after the last record returned, if any.
     End { next: Option<u64>, count: u64, bytes: u64 },
-    /// With an error that was handled.
+    /// The scan failed, and the error has already been handled.
     Error,
 }
 
@@ -60,11 +60,11 @@ impl Reading<'_> {
         if self.written { Visibility::Written } else { Visibility::Durable }
     }
 
-    /// Reads from `from` to `until`, and from `seek` if it is set.
+    /// Scans from `from` to `until`. If `seek` is set, seeks there and scans again.
     pub(super) fn scan(&self, from: LogPosition, until: Bound, seek: Option<LogPosition>) {
         let mut cursor = match self.aof.cursor(position(self.shared, from).0) {
             Ok(cursor) => cursor.visibility(self.visibility()),
-            Err(error) => return self.refused(&error),
+            Err(error) => return self.handle_open_error(&error),
         };
         let end = if let Bound::Back(back) = until { self.shared.id_back(back) } else { u64::MAX };
         cursor = match until {
@@ -80,15 +80,15 @@ impl Reading<'_> {
             }
             let durable = self.shared.with(|state| state.history.durable);
             let started = self.start(position);
-            let Ended::End { next, count, bytes } = self.walk(&mut cursor, &started, 400) else { return };
-            let stopped = match until {
+            let ScanOutcome::End { next, count, bytes } = self.walk(&mut cursor, &started, 400) else { return };
+            let reached_bound = match until {
                 Bound::None => false,
-                Bound::Count(most) => {
-                    self.check(count <= most, || format!("returned {count} records with a limit of {most}"));
-                    count == most
+                Bound::Count(limit) => {
+                    self.check(count <= limit, || format!("returned {count} records with a limit of {limit}"));
+                    count == limit
                 }
-                Bound::Bytes(most) => {
-                    self.check(bytes <= most, || format!("returned {bytes} bytes with a limit of {most}"));
+                Bound::Bytes(limit) => {
+                    self.check(bytes <= limit, || format!("returned {bytes} bytes with a limit of {limit}"));
                     true
                 }
                 Bound::Back(_) => {
@@ -97,51 +97,54 @@ impl Reading<'_> {
                 }
             };
 
-            let most = self.shared.oldest_required_id(self.env);
-            let behind = next.or(started.id.filter(|id| *id >= most)).is_some_and(|next| next < durable);
-            self.check(stopped || !behind || count >= 400, || {
+            let oldest_required = self.shared.oldest_required_id(self.env);
+            let ended_early =
+                next.or(started.id.filter(|id| *id >= oldest_required)).is_some_and(|next| next < durable);
+            self.check(reached_bound || !ended_early || count >= 400, || {
                 format!("ended before id {next:?}; all records before {durable} were durable when it began")
             });
         }
     }
 
-    /// Returns what is known about where a cursor at `position` must start.
-    fn start(&self, position_: LogPosition) -> Start {
-        let (from, id) = position(self.shared, position_);
+    /// Returns the constraints on the first record that a cursor at `log_position` returns.
+    fn start(&self, log_position: LogPosition) -> ExpectedStart {
+        let (from, id) = position(self.shared, log_position);
         let id_min = self.shared.with(|state| state.history.first_min);
-        Start { from, id, id_min }
+        ExpectedStart { from, id, id_min }
     }
 
-    fn check(&self, right: bool, what: impl FnOnce() -> String) {
-        if !right {
+    fn check(&self, is_valid: bool, what: impl FnOnce() -> String) {
+        if !is_valid {
             self.shared.fail("cursor", format!("{} {}", self.who, what()));
         }
     }
 
-    /// Reads up to `most` records.
-    fn walk(&self, cursor: &mut Cursor<SimEnv>, start: &Start, most: u64) -> Ended {
+    /// Reads up to `limit` records.
+    fn walk(&self, cursor: &mut Cursor<SimEnv>, start: &ExpectedStart, limit: u64) -> ScanOutcome {
         let mut next = None::<u64>;
         let mut count = 0;
         let mut bytes = 0;
-        while count < most {
+        while count < limit {
             let record = match cursor.next_ref() {
-                None => return Ended::End { next, count, bytes },
+                None => return ScanOutcome::End { next, count, bytes },
                 Some(Ok(record)) => got(&record.to_record()),
                 Some(Err(error)) => {
                     self.error(&error, next.or(start.id));
                     let more = (0..2).any(|_| cursor.next_ref().is_some());
                     self.check(!more, || format!("continued after an error: {error}"));
-                    return Ended::Error;
+                    return ScanOutcome::Error;
                 }
             };
 
             match next {
-                Some(due) => self.check(record.id == due, || format!("returned id {}, expected {due}", record.id)),
-                None => self.first(&record, start),
+                Some(expected) => {
+                    self.check(record.id == expected, || format!("returned id {}, expected {expected}", record.id))
+                }
+                None => self.check_first_record(&record, start),
             }
 
             if !self.shared.check_record(&self.who, &record) || self.shared.failed() {
-                return Ended::Error;
+                return ScanOutcome::Error;
             }
             seen(self.shared, self.aof, &self.who, &record, self.written);
             next = Some(record.id + 1);
@@ -151,30 +154,34 @@ impl Reading<'_> {
                 self.env.sleep(Duration::from_micros(self.pause_us.into()));
             }
         }
-        Ended::End { next, count, bytes }
+        ScanOutcome::End { next, count, bytes }
     }
 
     /// Checks a cursor's first record.
-    fn first(&self, record: &Got, start: &Start) {
+    fn check_first_record(&self, record: &Got, start: &ExpectedStart) {
         self.check(record.id >= start.id_min, || format!("began with id {}, which was truncated", record.id));
-        let most = self.shared.oldest_required_id(self.env);
-        let before = self.shared.with(|state| state.history.known.get(&(record.id - 1)).copied());
+        let oldest_required = self.shared.oldest_required_id(self.env);
+        let previous = self.shared.with(|state| state.history.known.get(&(record.id - 1)).copied());
         match start.from {
             CursorStart::First => {
-                self.check(record.id <= most, || format!("began with id {}; id {most} must be retained", record.id));
+                self.check(record.id <= oldest_required, || {
+                    format!("began with id {}; id {oldest_required} must be retained", record.id)
+                });
             }
             CursorStart::Id(id) => {
                 self.check(record.id == id, || format!("began with id {} instead of {id}", record.id))
             }
             CursorStart::Time(ts) => {
-                let skipped = before.is_some_and(|before| before.ts >= ts) && record.id > most;
-                let right = record.ts >= ts && !skipped;
-                self.check(right, || format!("began with id {} at {} when seeking to time {ts}", record.id, record.ts));
+                let skipped = previous.is_some_and(|previous| previous.ts >= ts) && record.id > oldest_required;
+                let is_valid = record.ts >= ts && !skipped;
+                self.check(is_valid, || {
+                    format!("began with id {} at {} when seeking to time {ts}", record.id, record.ts)
+                });
             }
             CursorStart::Lsn(lsn) => {
-                let skipped = before.is_some_and(|before| before.lsn >= lsn.0) && record.id > most;
-                let right = record.lsn >= lsn.0 && !skipped;
-                self.check(right, || format!("began with id {} at {} when seeking to {lsn}", record.id, record.lsn));
+                let skipped = previous.is_some_and(|previous| previous.lsn >= lsn.0) && record.id > oldest_required;
+                let is_valid = record.lsn >= lsn.0 && !skipped;
+                self.check(is_valid, || format!("began with id {} at {} when seeking to {lsn}", record.id, record.lsn));
             }
             CursorStart::TailMinus(_) => {}
         }
@@ -182,8 +189,8 @@ impl Reading<'_> {
 
     fn error(&self, error: &Error, next: Option<u64>) {
         let truncated = matches!(LogError::of(error), Some(LogError::Truncated { .. }));
-        let gone = truncated || *error.kind() == ErrorKind::NotFound;
-        if gone && next.is_none_or(|next| next < self.shared.oldest_required_id(self.env)) {
+        let is_missing = truncated || *error.kind() == ErrorKind::NotFound;
+        if is_missing && next.is_none_or(|next| next < self.shared.oldest_required_id(self.env)) {
             return;
         }
         if !matches!(error.kind(), ErrorKind::Closed) {
@@ -191,7 +198,7 @@ impl Reading<'_> {
         }
     }
 
-    fn refused(&self, error: &Error) {
+    fn handle_open_error(&self, error: &Error) {
         if !matches!(LogError::of(error), Some(LogError::ReaderLimitExceeded { .. })) {
             self.error(error, None);
         }
@@ -203,23 +210,23 @@ impl Reading<'_> {
             let start = self.start(from);
             let mut cursor = match self.aof.cursor(start.from) {
                 Ok(cursor) => cursor.visibility(self.visibility()).follow(true),
-                Err(error) => return self.refused(&error),
+                Err(error) => return self.handle_open_error(&error),
             };
-            let ended = self.walk(&mut cursor, &start, u64::MAX);
-            if let Ended::End { next: Some(next), .. } = ended {
+            let outcome = self.walk(&mut cursor, &start, u64::MAX);
+            if let ScanOutcome::End { next: Some(next), .. } = outcome {
                 self.shared.with(|state| state.own.followed.push((self.who.clone(), next)));
             }
-            if matches!(ended, Ended::End { .. }) || self.shared.failed() {
+            if matches!(outcome, ScanOutcome::End { .. }) || self.shared.failed() {
                 return;
             }
-            // Records below it were truncated, or the archive failed: continue with a new cursor.
+            // Truncation overtook the cursor or the archive failed, so retry with a new cursor.
             self.env.sleep(Duration::from_millis(3));
         }
     }
 }
 
-/// Checks that no follower has ended before the last record of the closed log.
-pub(super) fn followed_to_the_end(shared: &Shared) {
+/// Checks that every follower that finished had read up to the end of the closed log.
+pub(super) fn check_followers_finished(shared: &Shared) {
     let durable = shared.with(|state| state.history.durable);
     for (who, next) in shared.with(|state| std::mem::take(&mut state.own.followed)) {
         if next < durable {
@@ -229,16 +236,16 @@ pub(super) fn followed_to_the_end(shared: &Shared) {
     }
 }
 
-/// The start that a cursor was given.
-struct Start {
+/// Where a cursor is expected to start.
+struct ExpectedStart {
     from: CursorStart,
-    /// The id that it refers to.
+    /// The ID that `from` refers to, if known.
     id: Option<u64>,
-    /// Lower ids must not be returned.
+    /// The lowest ID that the cursor may return.
     id_min: u64,
 }
 
-/// Opens the directory read-only, beside the writer, and reads every record.
+/// Opens the directory read-only while the writer is running, and reads every record.
 ///
 /// Such a reader uses neither the manifest nor the archive: it starts at the first local segment. That may be before
 /// the first id, because truncated records remain in the segment of that id. With an archive it may be at any later id.
@@ -252,7 +259,8 @@ pub(super) fn read_only(env: &SimEnv, shared: &Shared, step: StepId) {
         Ok(cursor) => cursor,
         Err(error) => return shared.record_error(|| who, &error),
     };
-    let may_go = || if shared.plan().workload.options.archive { u64::MAX } else { shared.oldest_required_id(env) };
+    let max_first_id =
+        || if shared.plan().workload.options.archive { u64::MAX } else { shared.oldest_required_id(env) };
     let mut next = None;
 
     for record in cursor {
@@ -262,9 +270,11 @@ pub(super) fn read_only(env: &SimEnv, shared: &Shared, step: StepId) {
                 if next.is_some_and(|next| next != got.id) {
                     return shared.fail("cursor", format!("{who} returned id {}, expected {next:?}", got.id));
                 }
-                if next.is_none() && got.id > may_go() {
-                    return shared
-                        .fail("cursor", format!("{who} began with id {}; id {} must be retained", got.id, may_go()));
+                if next.is_none() && got.id > max_first_id() {
+                    return shared.fail(
+                        "cursor",
+                        format!("{who} began with id {}; id {} must be retained", got.id, max_first_id()),
+                    );
                 }
                 if let Err(message) = shared.with(|state| state.history.judge_or_truncated(&got)) {
                     return shared.fail("wrong-read", format!("{who}: {message}"));
@@ -273,8 +283,8 @@ pub(super) fn read_only(env: &SimEnv, shared: &Shared, step: StepId) {
             }
             Err(error) => {
                 let truncated = matches!(LogError::of(&error), Some(LogError::Truncated { .. }));
-                let gone = truncated || *error.kind() == ErrorKind::NotFound;
-                if !(gone && next.is_none_or(|next| next < may_go())) {
+                let is_missing = truncated || *error.kind() == ErrorKind::NotFound;
+                if !(is_missing && next.is_none_or(|next| next < max_first_id())) {
                     shared.record_error(|| format!("{who} before id {next:?}"), &error);
                 }
                 break;
@@ -282,6 +292,6 @@ pub(super) fn read_only(env: &SimEnv, shared: &Shared, step: StepId) {
         }
     }
 
-    // It returns only records that the log reports as durable.
+    // A read-only reader returns only durable records.
     shared.promise(next.unwrap_or(1));
 }

@@ -29,26 +29,27 @@ impl From<&Ticket<SimEnv>> for AppendPosition {
     }
 }
 
-/// The plan and the state of a run.
+/// The plan and mutable state that a run's fibers share.
 pub(super) type Shared = shared::Shared<Subject>;
-/// The mutable state of a run.
+/// Mutable run state.
 pub(super) type State = shared::State<Subject>;
 
-/// A retention: age in microseconds, and bytes.
+/// A retention policy, as `(maximum age in microseconds, maximum bytes)`.
 pub(super) type Limits = (Option<u64>, Option<u64>);
 
 /// Mutable run state specific to the log profile.
 #[derive(Default)]
 pub(super) struct Own {
-    /// A violation, unless data was corrupted at rest since the last open.
+    /// A deferred violation, which is dropped if at-rest corruption could explain it.
     pub(super) unless_damaged: Option<Violation>,
-    /// Every retention that was set.
+    /// Every retention policy set during the run.
     pub(super) limits: Vec<Limits>,
     /// How many times the log has been opened.
     pub(super) openings: u64,
     /// Whether the manifest is unchanged since the last open.
     pub(super) manifest_kept: bool,
-    /// Whether the manifest was never changed or refused. Otherwise abandoned uploads may be forgotten.
+    /// Whether the manifest has been left intact for the whole run. If not, the log may have lost track of abandoned
+    /// uploads.
     pub(super) manifest_always_kept: bool,
     /// Whether archived objects may be lost or corrupted.
     pub(super) archive_lost: bool,
@@ -71,7 +72,7 @@ impl Shared {
         });
     }
 
-    /// Like [`record_error`](Self::record_error), for an operation that changes the log: the clients stop soon.
+    /// Like [`record_error`](Self::record_error), but for writes, whose failure usually stops the clients.
     pub(super) fn record_write_error(&self, what: impl FnOnce() -> String, error: &Error) {
         self.record_error(what, error);
         if !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Remote) {
@@ -79,7 +80,7 @@ impl Shared {
         }
     }
 
-    /// Records that an append is called; returns the lowest possible id of its first record.
+    /// Records the start of an append and returns the lowest ID that it may be assigned.
     pub(super) fn append_called(&self, step: StepId, records: Vec<u32>, tag: u32) -> u64 {
         self.with(|state| {
             let called = state.history.tick();
@@ -89,8 +90,8 @@ impl Shared {
     }
 
     /// Records that an append returned.
-    pub(super) fn append_returned(&self, step: StepId, id_min: u64, went: AppendPosition) {
-        let AppendPosition { ids, lsn, end, ts } = went;
+    pub(super) fn append_returned(&self, step: StepId, id_min: u64, position: AppendPosition) {
+        let AppendPosition { ids, lsn, end, ts } = position;
         let fault = self.with(|state| {
             let history = &mut state.history;
             history.tick();
@@ -107,14 +108,14 @@ impl Shared {
                 ));
             }
 
-            let taken = |bytes: u32| varint_len(bytes.into()) as u64 + u64::from(bytes);
-            // An append that began a frame has the position of the frame's header; its records follow the header.
-            let shares_frame = end - lsn == records.iter().copied().map(taken).sum::<u64>();
+            let encoded_len = |bytes: u32| varint_len(bytes.into()) as u64 + u64::from(bytes);
+            // An append that starts a new frame reports the frame header's position, and its records follow the header.
+            let shares_frame = end - lsn == records.iter().copied().map(encoded_len).sum::<u64>();
             let mut next = if shares_frame { lsn } else { lsn + FRAME_BYTES as u64 };
             for (index, (id, bytes)) in ids.clone().zip(records).enumerate() {
                 let stamp = Stamp { step, index: index as u32, bytes };
                 let lsn = if index == 0 { lsn } else { next };
-                next += taken(bytes);
+                next += encoded_len(bytes);
                 if let Some(other) = history.known.insert(id, Known { stamp, lsn, ts, tag }) {
                     return Some(format!("steps {} and {step} both got id {id}", other.stamp.step));
                 }
@@ -126,7 +127,7 @@ impl Shared {
         }
     }
 
-    /// Records that an append changed nothing.
+    /// Records that an append was rejected without any effect.
     pub(super) fn append_refused(&self, step: StepId) {
         self.with(|state| state.history.open.remove(&step));
     }
@@ -142,7 +143,7 @@ impl Shared {
         verdict.map_err(|message| self.fail("wrong-read", format!("{who}: {message}"))).is_ok()
     }
 
-    /// Has the log verify its files, and records every error.
+    /// Runs the log's own verification and records every error.
     pub(super) fn verify(&self, aof: &Aof<SimEnv>, who: &str) {
         match aof.verify() {
             Ok(report) => {
@@ -155,7 +156,7 @@ impl Shared {
         }
     }
 
-    /// Returns the id that is `back` before the next known one.
+    /// Returns the next known ID minus `back`, but at least 1.
     pub(super) fn id_back(&self, back: u64) -> u64 {
         self.with(|state| state.history.next_known().saturating_sub(back).max(1))
     }
@@ -179,35 +180,35 @@ pub(super) fn latest(env: &SimEnv) -> u64 {
 
 /// Returns the id before which retention may have truncated every record.
 ///
-/// An append without an answer may lie between the known records or after them, and retention truncates it like the
-/// others. Its time is no earlier than that of the records before it, and its position is known no more precisely.
+/// An unacknowledged append may lie between the known records or after them, and retention truncates it like the
+/// others. Its timestamp and position are unknown, so the preceding record's serve as lower bounds.
 pub(super) fn retained(history: &History, limits: &[Limits], wall_peak_us: u64) -> u64 {
     let unanswered = history.open.values().flat_map(|open| &open.records).copied();
     let size = |bytes: u32| u64::from(bytes) + SLACK_RECORD_BYTES;
     let (count, open_bytes) =
         unanswered.fold((0, SLACK_BYTES), |(count, bytes), record| (count + 1, bytes + size(record)));
-    let all = history.next_known().max(history.first_max) + count;
+    let end_id = history.next_known().max(history.first_max) + count;
     let last = history.known.last_key_value().map(|(_, last)| *last);
     let (last_lsn, last_ts) = last.map_or((0, 0), |last| (last.lsn, last.ts));
-    let in_last = history.known.values().rev().take_while(|known| known.lsn == last_lsn);
-    let end = last_lsn + in_last.map(|known| size(known.stamp.bytes)).sum::<u64>() + open_bytes;
+    let last_batch = history.known.values().rev().take_while(|known| known.lsn == last_lsn);
+    let end = last_lsn + last_batch.map(|known| size(known.stamp.bytes)).sum::<u64>() + open_bytes;
     let peak = wall_peak_us.max(last_ts);
     let mut first = 1;
 
     for (age, bytes) in limits {
         let expired = |ts: u64| age.is_some_and(|age| ts.saturating_add(age) <= peak);
         if expired(last_ts) || bytes.is_some_and(|bytes| open_bytes >= bytes) {
-            first = first.max(all);
+            first = first.max(end_id);
         }
 
         // Unanswered appends may also precede the first known record. They may be as old as the log.
         let known = history.known.iter().map(|(id, known)| (*id, known.ts, known.lsn));
         let mut known = [(0, 0, 0)].into_iter().chain(known).peekable();
         while let Some((id, ts, lsn)) = known.next() {
-            // The records between it and the next known one have no answer yet, and may be as old as it.
+            // Any records between this one and the next known one are unacknowledged, and may share its timestamp.
             let next = known.peek().map(|(next, ..)| *next);
             if expired(ts) {
-                first = first.max(next.unwrap_or(all));
+                first = first.max(next.unwrap_or(end_id));
             }
             if bytes.is_some_and(|bytes| end - lsn >= bytes) {
                 first = first.max(next.map_or(id, |next| next - 1));
@@ -217,28 +218,29 @@ pub(super) fn retained(history: &History, limits: &[Limits], wall_peak_us: u64) 
     first
 }
 
-/// The bytes that a store may count beyond the frames of the known records: marks, footers, and frames of unknown
+/// Allowance for bytes that count towards retention but belong to no known record: MARK frames, footers and unknown
 /// records.
 const SLACK_BYTES: u64 = 4 << 10;
-/// The overhead of a record.
+/// Allowance for per-record overhead.
 const SLACK_RECORD_BYTES: u64 = 64;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Unanswered appends took the ids from `free` on; the record after them was appended at time 2,000.
-    fn history(free: u64, unanswered: u32) -> History {
+    /// Returns a history with `unanswered` unacknowledged records starting at `first_id`, followed by an acknowledged
+    /// record at time 2,000.
+    fn history(first_id: u64, unanswered: u32) -> History {
         let mut history = History::new();
         let open = Open { records: vec![8; unanswered as usize], tag: 0, called: 1 };
         history.open.insert(1, open);
         let stamp = Stamp { step: 2, index: 0, bytes: 8 };
-        history.known.insert(free + u64::from(unanswered), Known { stamp, lsn: 500, ts: 2_000, tag: 0 });
+        history.known.insert(first_id + u64::from(unanswered), Known { stamp, lsn: 500, ts: 2_000, tag: 0 });
         history
     }
 
     #[test]
-    fn an_unanswered_append_before_all_others_may_have_expired() {
+    fn leading_unacked_append_may_have_expired() {
         let limits = [(Some(1_000), None)];
         assert_eq!(retained(&history(1, 4), &limits, 2_500), 5);
         assert_eq!(retained(&history(1, 0), &limits, 2_500), 1, "an acknowledged append has a known timestamp");

@@ -5,12 +5,12 @@ use crate::profile::engine::case::End;
 use crate::profile::steps::{self, Work};
 use serde::{Deserialize, Serialize};
 
-/// One operation of a client: it pauses, and then sends commands.
+/// A client operation: a delay followed by a batch of commands.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Op {
-    /// The length of the pause.
+    /// The delay before sending the commands.
     pub pause_ms: u32,
-    /// The number of the key.
+    /// The key index.
     pub key: u8,
     /// The commands, sent as one batch.
     pub calls: Vec<Call>,
@@ -20,7 +20,7 @@ pub struct Op {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[doc(hidden)]
 pub struct Change {
-    /// The pause before it.
+    /// The delay before the change.
     pub pause_ms: u32,
     /// The change.
     pub kind: ChangeKind,
@@ -32,11 +32,11 @@ pub struct Change {
 pub enum ChangeKind {
     /// A new node joins.
     Join,
-    /// A node leaves, and then ends.
+    /// A node leaves the cluster and shuts down.
     Forget(u8),
     /// A node fails permanently and is replaced.
     Die(u8),
-    /// The groups get this number of copies.
+    /// Sets the replication factor.
     Copies(u8),
 }
 
@@ -44,22 +44,22 @@ pub enum ChangeKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[doc(hidden)]
 pub struct Save {
-    /// The pause before it.
+    /// The delay before the backup.
     pub pause_ms: u32,
     /// Has no effect: the network determines the skew between requests to different nodes.
     pub skew_ms: u32,
 }
 
-/// One line of a case.
+/// A workload step.
 pub type Step = steps::Step<Op, End>;
 
-/// The complete workload of a cluster.
+/// A complete workload for this profile.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Workload {
     /// The number of nodes.
     pub nodes: u8,
-    /// The number of groups; keys are assigned to them in turn. With 0 the nodes are those of a
-    /// [replicated map](crate::profile::replicated).
+    /// The number of groups, to which keys are assigned round-robin. 0 selects a [replicated
+    /// map](crate::profile::replicated) instead.
     #[serde(default = "one")]
     pub groups: u8,
     /// The size of each group's memtable in bytes.
@@ -70,7 +70,7 @@ pub struct Workload {
     /// A node's log size limit in bytes, small enough that the log is truncated and a lagging node needs a snapshot.
     #[serde(default = "mebibyte")]
     pub log_bytes: u64,
-    /// The percentage of starts with a new disk, if all other nodes have their data and can replace it.
+    /// The chance, in percent, that a node starts with an empty disk. Applies only if all other nodes have their data.
     #[serde(default)]
     pub new_disk_percent: u8,
     /// How long clients wait for a reply.
@@ -83,14 +83,14 @@ pub struct Workload {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changes: Vec<Change>,
-    /// The backups, likewise.
+    /// Backups, in order. Only present in cases from release 0.1.0.
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub saves: Vec<Save>,
 }
 
 impl Workload {
-    /// Returns whether its nodes are those of a replicated map.
+    /// Returns whether the workload tests a replicated map.
     pub(crate) fn is_of_map(&self) -> bool {
         self.groups == 0
     }
@@ -119,18 +119,18 @@ impl Work for Workload {
 
     fn plainer(&self) -> Vec<Workload> {
         vec![
-            self.with(|of| of.nodes = 3),
-            self.with(|of| of.groups = of.groups.min(1)),
-            self.with(|of| of.ballast_bytes = 0),
-            self.with(|of| of.memtable_bytes = 1 << 20),
-            self.with(|of| of.away_ms_max = 0),
-            self.with(|of| of.new_disk_percent = 0),
-            self.with(|of| of.changes.truncate(of.changes.len() / 2)),
-            self.with(|of| {
-                of.changes.pop();
+            self.with(|workload| workload.nodes = 3),
+            self.with(|workload| workload.groups = workload.groups.min(1)),
+            self.with(|workload| workload.ballast_bytes = 0),
+            self.with(|workload| workload.memtable_bytes = 1 << 20),
+            self.with(|workload| workload.away_ms_max = 0),
+            self.with(|workload| workload.new_disk_percent = 0),
+            self.with(|workload| workload.changes.truncate(workload.changes.len() / 2)),
+            self.with(|workload| {
+                workload.changes.pop();
             }),
-            self.with(|of| {
-                of.saves.pop();
+            self.with(|workload| {
+                workload.saves.pop();
             }),
         ]
     }

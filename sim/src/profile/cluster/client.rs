@@ -13,15 +13,15 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// How long a client searches for the leader before it skips a step.
-const SEARCH: Duration = Duration::from_secs(3);
-/// The pause before it tries another node.
-const PAUSE: Duration = Duration::from_millis(40);
+const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
+/// The delay before trying another node.
+const RETRY_DELAY: Duration = Duration::from_millis(40);
 
 pub(super) struct Client {
     env: SimEnv,
     shared: Rc<Shared>,
     net: SimNet,
-    /// The node that it tries next.
+    /// The node to try next.
     node: u8,
 }
 
@@ -37,25 +37,24 @@ impl Client {
     pub(super) fn step(&mut self, id: StepId, op: &Op) {
         self.env.sleep(Duration::from_millis(op.pause_ms.into()));
         let timeout = Duration::from_millis(self.shared.workload.patience_ms.into());
-        self.ask(id, op.key, &op.calls, SEARCH, timeout);
+        self.ask(id, op.key, &op.calls, LEADER_SEARCH_TIMEOUT, timeout);
     }
 
-    /// Tries until a node has executed the commands, or may have, or the time is over. Returns whether they were
-    /// executed.
+    /// Sends `calls`, following redirects for up to `search`. Returns whether all of them are known to have executed.
     pub(super) fn ask(&mut self, step: StepId, key: u8, calls: &[Call], search: Duration, timeout: Duration) -> bool {
         let called = self.shared.tick();
-        let until = self.env.now().after(search);
-        while !until.since(self.env.now()).is_zero() {
+        let deadline = self.env.now().after(search);
+        while !deadline.since(self.env.now()).is_zero() {
             let response = self.request(key, calls, timeout);
             if let Some(Response::Elsewhere(leader)) = response {
                 self.node = leader.map_or_else(|| self.shared.next_node(self.node), |leader| leader as u8);
-                self.env.sleep(PAUSE);
+                self.env.sleep(RETRY_DELAY);
                 continue;
             }
 
             let (executed, answer) = match response {
                 Some(Response::Done(replies)) => {
-                    let (executed, replies) = without_failed(calls, &replies);
+                    let (executed, replies) = drop_storage_errors(calls, &replies);
                     (executed, Some((self.shared.tick(), replies)))
                 }
                 _ => (calls.to_vec(), None),
@@ -72,29 +71,30 @@ impl Client {
         false
     }
 
-    /// Sends one request to one node. `None` if there is no reply in time.
+    /// Sends a request to the current node. Returns `None` on timeout.
     fn request(&mut self, key: u8, calls: &[Call], timeout: Duration) -> Option<Response> {
-        let sent = self.shared.tick();
-        let request = Request::Batch { number: sent, key, calls: calls.to_vec() };
+        let request_id = self.shared.tick();
+        let request = Request::Batch { number: request_id, key, calls: calls.to_vec() };
         self.net.post(self.node, encode(&request));
-        let until = self.env.now().after(timeout);
+        let deadline = self.env.now().after(timeout);
         loop {
-            let left = until.since(self.env.now());
-            let Some(frame) = self.net.wait(Some(left)) else {
+            let remaining = deadline.since(self.env.now());
+            let Some(frame) = self.net.wait(Some(remaining)) else {
                 self.node = self.shared.next_node(self.node);
                 return None;
             };
-            let (number, response): (u64, Response) = serde_json::from_slice(&frame.bytes).expect("an answer");
-            if number == sent {
+            let (number, response): (u64, Response) =
+                serde_json::from_slice(&frame.bytes).expect("nodes send valid responses");
+            if number == request_id {
                 return Some(response);
             }
         }
     }
 }
 
-/// Leaves out the commands whose read of the disk has failed, and their replies. They write nothing, and the rest of
-/// their batch counts.
-fn without_failed(calls: &[Call], replies: &str) -> (Vec<Call>, String) {
+/// Removes the commands that failed with a storage error, along with their replies. They wrote nothing, but the rest of
+/// the batch still took effect.
+fn drop_storage_errors(calls: &[Call], replies: &str) -> (Vec<Call>, String) {
     let mut rest = replies.as_bytes();
     let mut executed = Vec::new();
     let mut kept = String::new();
@@ -113,9 +113,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failed_read_costs_its_own_command_alone() {
+    fn storage_error_drops_only_the_failed_command() {
         let calls = [Call::Get, Call::Append(4), Call::Append(4), Call::Get];
-        let (executed, replies) = without_failed(&calls, "$-1\r\n-ERR storage: cannot read\r\n:2\r\n$2\r\n,4\r\n");
+        let (executed, replies) = drop_storage_errors(&calls, "$-1\r\n-ERR storage: cannot read\r\n:2\r\n$2\r\n,4\r\n");
         assert_eq!(executed, [Call::Get, Call::Append(4), Call::Get]);
         assert_eq!(replies, "$-1\r\n:2\r\n$2\r\n,4\r\n");
     }

@@ -21,8 +21,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The address of the fiber that starts the nodes; clients have higher ones.
-const OUTSIDE: u8 = 100;
+/// The driver fiber's network address. Clients use the addresses above it.
+const DRIVER_ADDRESS: u8 = 100;
 /// Time limit for a cluster to respond and converge after the last fault.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Client request timeout after the last fault.
@@ -35,10 +35,10 @@ const KILLS_MAX: u32 = 6;
 /// Runs `workload` in `world`.
 pub(super) fn run(world: &WorldConfig, workload: &Workload) -> Run {
     let shared = Shared::new(workload, world.seed);
-    let mine = shared.clone();
+    let process_shared = shared.clone();
     let seed = world.seed;
     let mut outcome = crate::run(world, |harness| {
-        harness.run_process(move |env| outside(&env, &mine, seed));
+        harness.run_process(move |env| drive_cluster(&env, &process_shared, seed));
     });
     shared.with(|state| {
         if outcome.violation.is_none() {
@@ -46,7 +46,7 @@ pub(super) fn run(world: &WorldConfig, workload: &Workload) -> Run {
         }
         for (key, history) in &state.histories {
             match linear::verdict(history) {
-                Ok(is_judged) => state.counts.unjudged += if is_judged { 0 } else { history.len() as u64 },
+                Ok(is_checked) => state.counts.unjudged += if is_checked { 0 } else { history.len() as u64 },
                 Err(why) => {
                     let message = format!("key {key}: {why}");
                     outcome.violation.get_or_insert(Violation { kind: "not-linearizable".into(), message });
@@ -57,18 +57,18 @@ pub(super) fn run(world: &WorldConfig, workload: &Workload) -> Run {
     })
 }
 
-/// Runs outside the nodes, from the first start to the last end.
-fn outside(env: &SimEnv, shared: &Rc<Shared>, seed: u64) {
+/// The driver fiber, which starts the nodes, runs the clients and shuts the cluster down.
+fn drive_cluster(env: &SimEnv, shared: &Rc<Shared>, seed: u64) {
     let nodes = 1..=shared.workload.nodes;
-    let net = SimNet::new(OUTSIDE, shared.workload.nodes);
+    let net = SimNet::new(DRIVER_ADDRESS, shared.workload.nodes);
     if has_small_chunks(seed) {
-        interrupt_copies(shared.clone(), seed);
+        interrupt_snapshots(shared.clone(), seed);
     }
 
     let supervisor = |node| {
-        let mine = env.clone();
+        let supervisor_env = env.clone();
         let shared = shared.clone();
-        env.spawn_local(format!("keeper of node {node}"), move || supervise(&mine, &shared, node))
+        env.spawn_local(format!("keeper of node {node}"), move || supervise(&supervisor_env, &shared, node))
     };
     let supervisors: Vec<SimJoin> = nodes.map(supervisor).collect();
 
@@ -83,7 +83,7 @@ fn outside(env: &SimEnv, shared: &Rc<Shared>, seed: u64) {
             };
             env.spawn_local(format!("client {address}"), work)
         };
-        let clients: Vec<SimJoin> = (OUTSIDE + 1..).zip(&segment.clients).map(client).collect();
+        let clients: Vec<SimJoin> = (DRIVER_ADDRESS + 1..).zip(&segment.clients).map(client).collect();
         for client in clients {
             client.join();
         }
@@ -108,9 +108,9 @@ fn outside(env: &SimEnv, shared: &Rc<Shared>, seed: u64) {
 }
 
 /// Splits snapshots into small chunks, and sometimes kills a node between two of them.
-fn interrupt_copies(shared: Rc<Shared>, seed: u64) {
+fn interrupt_snapshots(shared: Rc<Shared>, seed: u64) {
     let nodes = shared.workload.nodes;
-    let parts = Cell::new(0);
+    let chunks = Cell::new(0);
     let kills = Cell::new(0);
     for node in 1..=nodes {
         world()
@@ -123,7 +123,7 @@ fn interrupt_copies(shared: Rc<Shared>, seed: u64) {
 
     let observer = move |event: &dyn Any| {
         if event.downcast_ref() == Some(&"raft.snapshot_part_stored") && !shared.with(|state| state.is_healing) {
-            let node = 1 + roll(seed, "part", parts.replace(parts.get() + 1)) % (3 * u64::from(nodes));
+            let node = 1 + roll(seed, "part", chunks.replace(chunks.get() + 1)) % (3 * u64::from(nodes));
             if node <= nodes.into() && kills.replace(kills.get() + 1) < KILLS_MAX {
                 SimEnv::RUNNING.crash_nodes(Some(node as u8), None);
             }
@@ -132,15 +132,15 @@ fn interrupt_copies(shared: Rc<Shared>, seed: u64) {
     assert!(world().observer.set(Box::new(observer)).is_ok(), "a run has one observer");
 }
 
-/// Starts a node, and restarts it whenever it ends, until the run is over.
+/// Runs a node, restarting it whenever it exits, until the run is over.
 fn supervise(env: &SimEnv, shared: &Rc<Shared>, node: u8) {
     for starts in 0.. {
         while shared.with(|state| state.dead.contains(&node)) {
             env.sleep(POLL_INTERVAL);
         }
-        let mine = shared.clone();
+        let process_shared = shared.clone();
         let dir = shared.dir(node, starts << 8 | u64::from(node));
-        env.run_node(node, move |env| process::run(&env, &mine, node, &dir));
+        env.run_node(node, move |env| process::run(&env, &process_shared, node, &dir));
         if shared.with(|state| state.is_over) {
             return;
         }
@@ -148,20 +148,20 @@ fn supervise(env: &SimEnv, shared: &Rc<Shared>, node: u8) {
     }
 }
 
-/// Sends all nodes the request to close their data and end.
+/// Asks every node to shut down cleanly.
 fn close(net: &SimNet, shared: &Rc<Shared>) {
     for node in 1..=shared.workload.nodes {
         net.post(node, encode(&Request::Close));
     }
 }
 
-/// Ends the faults for a majority, which must work without the others, and then for all nodes.
+/// Stops the faults for a majority first, which must make progress alone, and then for the remaining nodes.
 fn heal(env: &SimEnv, shared: &Rc<Shared>) {
     let nodes = shared.workload.nodes;
     let mut dead = env.end_faults(nodes);
     shared.with(|state| state.is_healing = true);
     if shared.with(|state| state.sound.len()) < nodes.into() {
-        // A node without data needs all the others.
+        // A node that lost its disk needs all of its peers to recover.
         env.end_left();
         dead.clear();
     }
@@ -177,22 +177,22 @@ fn heal(env: &SimEnv, shared: &Rc<Shared>) {
     await_convergence(env, shared);
 }
 
-/// Checks that every key can soon be read and written.
+/// Checks that every key becomes readable and writable within the recovery timeout.
 fn await_available_keys(env: &SimEnv, shared: &Rc<Shared>) {
-    let until = env.now().after(RECOVERY_TIMEOUT);
-    let left = || until.since(env.now());
+    let deadline = env.now().after(RECOVERY_TIMEOUT);
+    let remaining = || deadline.since(env.now());
     let keys: Vec<u8> = shared.with(|state| state.histories.keys().copied().collect());
-    let mut client = Client::new(env, shared, OUTSIDE);
+    let mut client = Client::new(env, shared, DRIVER_ADDRESS);
     for (key, call) in
         keys.into_iter().chain([u8::MAX]).flat_map(|key| [(key, Call::Get), (key, Call::Set(StepId::MAX))])
     {
-        while !client.ask(StepId::MAX, key, &[call], left(), REPLY_TIMEOUT) {
-            if left().is_zero() {
+        while !client.ask(StepId::MAX, key, &[call], remaining(), REPLY_TIMEOUT) {
+            if remaining().is_zero() {
                 env.violation(
                     "no-progress",
                     format!(
                         "{call:?} on key {key} has not completed {RECOVERY_TIMEOUT:?} after the last fault{}",
-                        described(shared)
+                        describe_replicas(shared)
                     ),
                 );
             }
@@ -200,21 +200,22 @@ fn await_available_keys(env: &SimEnv, shared: &Rc<Shared>) {
     }
 }
 
-/// Checks that all members of each group soon have the same content.
+/// Checks that each group's members converge within the recovery timeout.
 fn await_convergence(env: &SimEnv, shared: &Rc<Shared>) {
-    let until = env.now().after(RECOVERY_TIMEOUT);
+    let deadline = env.now().after(RECOVERY_TIMEOUT);
     // For each member: its last applied index, and the end of its log.
     let progress = |group| -> Vec<Option<(u64, u64)>> {
         let running = running(shared);
-        let of = |member| running.iter().find(|(number, _)| *number == member).map(|(_, node)| node.progress(group));
-        (1..=shared.workload.nodes).map(of).collect()
+        let member_progress =
+            |member| running.iter().find(|(number, _)| *number == member).map(|(_, node)| node.progress(group));
+        (1..=shared.workload.nodes).map(member_progress).collect()
     };
-    let is_same = |all: &Vec<Option<(u64, u64)>>| {
+    let has_converged = |all: &Vec<Option<(u64, u64)>>| {
         all.iter().all(|at| *at == all[0] && at.is_some_and(|(applied, last)| applied == last))
     };
     let all = || (0..shared.workload.groups.into()).map(progress).collect::<Vec<_>>();
-    while !all().iter().all(is_same) {
-        if until.since(env.now()).is_zero() {
+    while !all().iter().all(has_converged) {
+        if deadline.since(env.now()).is_zero() {
             let what = format!(
                 "the groups have not converged {RECOVERY_TIMEOUT:?} after the last fault; log positions: {:?}",
                 all()
@@ -225,13 +226,14 @@ fn await_convergence(env: &SimEnv, shared: &Rc<Shared>) {
     }
 }
 
-/// Lists the nodes that run. Call it only once the faults have ended: the last owner of a crashed node waits forever.
+/// Returns the running nodes. Call this only after faults have stopped, because dropping the last reference to a
+/// crashed node blocks forever.
 fn running(shared: &Rc<Shared>) -> Vec<(u8, Arc<Node<SimEnv>>)> {
     shared.with(|state| state.running.iter().filter_map(|(number, node)| Some((*number, node.upgrade()?))).collect())
 }
 
-/// Describes the replicas of all running nodes, each on a line of its own.
-fn described(shared: &Rc<Shared>) -> String {
+/// Describes the replicas on all running nodes, one per line.
+fn describe_replicas(shared: &Rc<Shared>) -> String {
     let line = |group: usize, node: &Node<SimEnv>| {
         let replica = node.replica(group);
         let term = node.term(group);

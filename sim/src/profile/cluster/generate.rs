@@ -7,7 +7,7 @@ use crate::profile::engine::case::End;
 use crate::{FaultConfig, Rate, WorldConfig, roll};
 use std::collections::BTreeSet;
 
-/// A run with more steps counts as a livelock.
+/// The scheduler step limit, beyond which a run counts as a livelock.
 const STEPS_MAX: u64 = 20_000_000;
 
 /// The kinds of [`Call`].
@@ -20,7 +20,7 @@ enum CallKind {
     Del,
 }
 
-/// The weights of the calls. A seed takes one of these mixes.
+/// Call weights. Each seed picks one of these mixes.
 const MIXES: [&[(CallKind, u64)]; 4] = {
     use CallKind::{Append, Del, Get, Incr, Set};
     [
@@ -31,13 +31,13 @@ const MIXES: [&[(CallKind, u64)]; 4] = {
     ]
 };
 
-/// Builds the workload of `seed`.
+/// Builds the workload for `seed`.
 pub(super) fn workload(seed: u64) -> Workload {
     let mut random = Salted::new(seed ^ 0x0063_6c75_7374_6572);
     let keys = [1, 1, 2, 4][random.below(4) as usize];
     let clients = [1, 2, 3, 5][random.below(4) as usize];
     let pause_ms_max = [10, 100, 400, 1500][random.below(4) as usize];
-    let several_percent = [0, 0, 20][random.below(3) as usize];
+    let batch_percent = [0, 0, 20][random.below(3) as usize];
 
     let mix = random.pick(&MIXES);
     let count = 20 + random.below(130);
@@ -50,7 +50,7 @@ pub(super) fn workload(seed: u64) -> Workload {
         }
 
         let client = random.below(clients) as u8;
-        let several = if random.below(100) < several_percent { 1 + random.below(3) } else { 1 };
+        let batch_len = if random.below(100) < batch_percent { 1 + random.below(3) } else { 1 };
         let call = |_| match random.choose(mix) {
             CallKind::Get => Call::Get,
             CallKind::Set => Call::Set(id),
@@ -58,7 +58,7 @@ pub(super) fn workload(seed: u64) -> Workload {
             CallKind::Append => Call::Append(id),
             CallKind::Del => Call::Del,
         };
-        let calls = (0..several).map(call).collect();
+        let calls = (0..batch_len).map(call).collect();
         let key = random.below(keys) as u8;
         let pause_ms = random.below(pause_ms_max) as u32;
         steps.push(Step::Client { id, client, op: Op { pause_ms, key, calls } });
@@ -84,7 +84,7 @@ pub(super) fn has_small_chunks(seed: u64) -> bool {
     roll(seed, "copies", 0).is_multiple_of(3)
 }
 
-/// Builds the world of `seed`, with these planted bugs.
+/// Builds the world configuration for `seed`, with the `planted` bugs enabled.
 pub(super) fn world(seed: u64, planted: &BTreeSet<String>) -> WorldConfig {
     let mut faults = FaultConfig::survivable_by_nodes(seed);
     // Snapshot chunks are a small share of all frames, so few would be duplicated otherwise.

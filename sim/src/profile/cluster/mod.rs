@@ -38,7 +38,7 @@ use super::{Run, Workload, replicated};
 use crate::case::Case;
 use std::collections::BTreeSet;
 
-/// Builds the case of `seed`.
+/// Builds the case for `seed`.
 pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
     if seed >= replicated::FIRST_SEED || planted.iter().any(|bug| replicated::PLANTED.contains(&bug.as_str())) {
         return replicated::case(seed, planted);
@@ -67,9 +67,9 @@ pub fn run(case: &Case) -> Run {
     panic!("cannot run {} nodes: clusters require Linux", workload.nodes);
 }
 
-/// These bugs need a failing device, a crash at one moment of a snapshot or a change of members, a late refusal, or a
-/// lost replica that votes again. Tests of `aidb` find them.
-const BY_TESTS: [&str; 10] = [
+/// Planted bugs that are left to `aidb`'s own tests, because they require a failing device, a precisely timed crash
+/// during a snapshot or membership change, a delayed rejection, or a lost replica that votes again.
+const BUGS_COVERED_BY_TESTS: [&str; 10] = [
     "cluster_load_not_flushed",
     "raft_change_before_known",
     "raft_empty_replica_votes",
@@ -82,7 +82,7 @@ const BY_TESTS: [&str; 10] = [
     "raft_tombstone_not_synced",
 ];
 
-/// These bugs need a change of the members, or a backup. Profile `node` finds them.
+/// Planted bugs that are left to the `node` profile, because they require a membership change or a backup.
 pub(super) const BY_SERVERS: [&str; 6] = [
     "cluster_copy_dropped_early",
     "cluster_leader_opens_once",
@@ -103,7 +103,7 @@ pub(super) fn marks() -> Vec<&'static str> {
     Vec::new()
 }
 
-/// Returns the bugs of the Raft layer and of the cluster.
+/// Returns all planted bugs in the Raft and cluster layers.
 pub(super) fn all_planted_bugs() -> Vec<(&'static str, &'static str)> {
     #[cfg(target_os = "linux")]
     return [aidb::raft::PLANTED_BUGS, aidb::cluster::PLANTED_BUGS].concat();
@@ -111,10 +111,10 @@ pub(super) fn all_planted_bugs() -> Vec<(&'static str, &'static str)> {
     Vec::new()
 }
 
-/// Returns the bugs that can be planted.
+/// Returns the planted bugs that this profile must detect.
 pub(super) fn planted_bugs() -> Vec<(&'static str, &'static str)> {
     let mut bugs = all_planted_bugs();
-    bugs.retain(|(bug, _)| !BY_TESTS.contains(bug) && !BY_SERVERS.contains(bug));
+    bugs.retain(|(bug, _)| !BUGS_COVERED_BY_TESTS.contains(bug) && !BY_SERVERS.contains(bug));
     #[cfg(target_os = "linux")]
     bugs.extend(aidb::replicated::PLANTED_BUGS.iter().filter(|(bug, _)| replicated::PLANTED.contains(bug)));
     bugs

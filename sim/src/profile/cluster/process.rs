@@ -1,6 +1,6 @@
 //! A node process: the production cluster code behind a minimal client interface that stands in for the server.
 //!
-//! The main thread receives frames. It passes frames of other nodes to the node, and starts a thread for each client
+//! The main thread receives frames. It passes peer frames to the node, and starts a thread for each client
 //! request.
 #![expect(clippy::disallowed_types, reason = "a checker's lock must not be a scheduling point")]
 
@@ -31,39 +31,39 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::{Arc, LazyLock, Mutex, Weak};
 
-/// Every command by name.
+/// The command registry.
 static COMMANDS: LazyLock<Registry<CommandFn>> = LazyLock::new(|| Registry::new(command::COMMANDS));
 
-/// A request from outside.
+/// A message to a node that does not come from a peer.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Request {
-    /// Execute commands on a key, as one batch. The answer repeats the number.
+    /// Executes a batch of commands on one key. The response echoes `number`.
     Batch { number: u64, key: u8, calls: Vec<Call> },
-    /// Close the data and end.
+    /// Shuts the node down cleanly.
     Close,
-    /// Sent by the node to itself: check who leads.
+    /// Sent by the node to itself to trigger a leadership check.
     Look,
 }
 
-/// The answer to a batch.
+/// The response to a batch.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Response {
-    /// It was executed, with these replies.
+    /// The batch was executed and produced these replies.
     Done(String),
-    /// It had no effect: this node does not lead. The leader's number, if known.
+    /// The batch was not executed because this node is not the leader. Holds the leader's ID, if known.
     Elsewhere(Option<u64>),
-    /// It may have been executed, or may still be.
+    /// The outcome is unknown, and the batch may still take effect later.
     Unknown,
 }
 
-/// Encodes a request or an answer.
+/// Encodes a request or response.
 pub(super) fn encode(what: &impl Serialize) -> Bytes {
-    serde_json::to_vec(what).expect("plain data").into()
+    serde_json::to_vec(what).expect("messages are serializable").into()
 }
 
-/// The state that the threads of a node share.
+/// State shared by a node's threads.
 #[derive(Clone)]
-struct Opened {
+struct NodeProcess {
     env: SimEnv,
     shared: Rc<Shared>,
     net: SimNet,
@@ -85,8 +85,8 @@ pub(super) fn run(env: &SimEnv, shared: &Rc<Shared>, number: u8, dir: &Path) {
     });
     opened.compare_all();
     let net = opened.net;
-    let look = encode(&Request::Look);
-    let started = opened.node.start(opened.databases.clone(), move || net.post(number, look.clone()));
+    let wakeup = encode(&Request::Look);
+    let started = opened.node.start(opened.databases.clone(), move || net.post(number, wakeup.clone()));
     if let Err(error) = started {
         let error = Error::io("start threads of", dir, error);
         shared.record_error(format!("starting node {number}"), &error);
@@ -100,37 +100,37 @@ pub(super) fn run(env: &SimEnv, shared: &Rc<Shared>, number: u8, dir: &Path) {
     }
 }
 
-/// The number of threads that process rounds.
+/// The number of Raft worker threads.
 const WORKERS: usize = 2;
 
-fn open(env: &SimEnv, shared: &Rc<Shared>, number: u8, dir: &Path) -> Result<Opened> {
+fn open(env: &SimEnv, shared: &Rc<Shared>, number: u8, dir: &Path) -> Result<NodeProcess> {
     let Workload { nodes, groups, memtable_bytes, log_bytes, .. } = shared.workload;
     let groups = usize::from(groups);
     let net = SimNet::new(number, nodes);
     let options = Options { memtable_bytes, block_cache_bytes: 64 << 10, background_threads: 1, ..Options::default() };
-    let member = NodeConfig { number: NodeId(number.into()), nodes: nodes.into(), lanes: WORKERS, log_bytes };
+    let config = NodeConfig { number: NodeId(number.into()), nodes: nodes.into(), lanes: WORKERS, log_bytes };
     let promises = shared.promises.clone();
     let acknowledged = shared.acknowledged.clone();
-    let watched = CheckedTransport {
+    let transport = CheckedTransport {
         env: env.clone(),
         promises,
         acknowledged,
-        parts: Mutex::default(),
+        chunk_requests: Mutex::default(),
         net,
         log: dir.join("raft"),
     };
-    let node = Arc::new(Node::open(env.clone(), dir, options, groups, member, Arc::new(watched))?);
+    let node = Arc::new(Node::open(env.clone(), dir, options, groups, config, Arc::new(transport))?);
 
-    // These nodes have no metadata that would tell their version.
+    // These nodes have no cluster metadata to read the version from, so set it directly.
     let common = Arc::<Common>::default();
     common.set_cluster_version(aidb::Release::CURRENT.protocol());
     let open = |group| Databases::open_part(node.store(group).clone(), 1, common.clone(), 0..SLOTS).map(Arc::new);
     let databases = (0..groups).map(open).collect::<Result<_>>()?;
-    Ok(Opened { env: env.clone(), shared: shared.clone(), net, number, node, databases })
+    Ok(NodeProcess { env: env.clone(), shared: shared.clone(), net, number, node, databases })
 }
 
-impl Opened {
-    /// Receives frames until the node must end.
+impl NodeProcess {
+    /// Handles incoming frames until the node shuts down.
     fn serve(&self) {
         while let Some(frame) = self.net.wait(None) {
             if !self.node.is_new() {
@@ -160,7 +160,7 @@ impl Opened {
         }
     }
 
-    /// Records that the node leads a group, and has the databases compare their derived state with the records.
+    /// If this node leads `group`, checks that it is the term's only leader and runs the database self-check.
     fn check_leader(&self, group: usize) {
         let Some(lead) = self.node.lead(group) else { return };
         self.enforce("two-leaders", self.replicas(group, |replicas| replicas.leads(self.number, lead.0)));
@@ -169,18 +169,20 @@ impl Opened {
             return;
         }
         match checked {
-            Ok(wrong) => self.enforce("databases-apart", wrong.first().map_or(Ok(()), |first| Err(first.clone()))),
+            Ok(problems) => {
+                self.enforce("databases-apart", problems.first().map_or(Ok(()), |first| Err(first.clone())))
+            }
             Err(error) => self.shared.record_error(format!("database self-check on node {}", self.number), &error),
         }
     }
 
-    fn enforce(&self, kind: &str, good: std::result::Result<(), String>) {
-        if let Err(message) = good {
+    fn enforce(&self, kind: &str, verdict: std::result::Result<(), String>) {
+        if let Err(message) = verdict {
             self.env.violation(kind, message);
         }
     }
 
-    /// Runs `body` on the observed replicas of a group.
+    /// Runs `body` on the group's replica checker.
     fn replicas<R>(&self, group: usize, body: impl FnOnce(&mut Replicas) -> R) -> R {
         self.shared.with(|state| body(state.replicas.entry(group).or_default()))
     }
@@ -191,7 +193,7 @@ impl Opened {
         }
     }
 
-    /// Compares the engine's content for a group with that of other nodes.
+    /// Compares this node's data for `group` with what other nodes had at the same applied index.
     fn compare(&self, group: usize) {
         let generation = self.node.store(group).generation();
         let range = format::engine_key(generation, b"")..format::engine_end(generation);
@@ -209,22 +211,22 @@ impl Opened {
         );
     }
 
-    /// Executes a request of a client, and answers once the result is known.
+    /// Executes a client request and responds once the outcome is known.
     fn answer(&self, client: u8, number: u64, key: u8, calls: &[Call]) {
         let net = self.net;
         let group = usize::from(key) % self.node.groups();
         let respond = move |response: Response| net.post(client, encode(&(number, response)));
-        let elsewhere = || Response::Elsewhere(self.node.leader(group).map(|node| node.0));
-        let mut reply = Reply::to(self, group);
-        let Some(lead) = self.node.lead(group) else { return respond(elsewhere()) };
+        let redirect = || Response::Elsewhere(self.node.leader(group).map(|node| node.0));
+        let mut reply = PendingReply::to(self, group);
+        let Some(lead) = self.node.lead(group) else { return respond(redirect()) };
         self.enforce("two-leaders", self.replicas(group, |replicas| replicas.leads(self.number, lead.0)));
         let key = format!("key{key}");
         reply.term = lead.0;
-        let Some(replies) = self.execute(group, &key, calls) else { return respond(elsewhere()) };
+        let Some(replies) = self.execute(group, &key, calls) else { return respond(redirect()) };
 
-        // A command whose read of the disk has failed writes nothing.
-        let is_good = !replies.lines().any(|line| line.starts_with('-'));
-        reply.write = if is_good { LastWrite::of(&key, calls) } else { None };
+        // A command that hit a disk read error wrote nothing, so the last write is known only if none failed.
+        let has_no_errors = !replies.lines().any(|line| line.starts_with('-'));
+        reply.write = if has_no_errors { LastWrite::of(&key, calls) } else { None };
         let answer = move |outcome| match outcome {
             Confirmation::Reached => {
                 reply.check_quorum();
@@ -235,31 +237,31 @@ impl Opened {
         self.node.ask(group, lead, Box::new(answer));
     }
 
-    /// Returns the replies. The caller must confirm them with the node before it sends them. `None` if there was no
-    /// effect.
+    /// Executes `calls` and returns the replies, which must not be sent until a quorum confirms them. Returns `None` if
+    /// the batch had no effect.
     fn execute(&self, group: usize, key: &str, calls: &[Call]) -> Option<String> {
         let mut words: Vec<Vec<String>> = calls.iter().map(|call| call.words(key)).collect();
-        let ballast = self.shared.workload.ballast_bytes as usize;
-        if ballast > 0 && calls.iter().any(|call| !matches!(call, Call::Get)) {
-            // Each expiry time replaces a key of the index, so a copy that keeps deleted keys differs.
-            words.push(vec!["setex".into(), format!("{key}ballast"), "900000".into(), "x".repeat(ballast)]);
+        let padding_bytes = self.shared.workload.ballast_bytes as usize;
+        if padding_bytes > 0 && calls.iter().any(|call| !matches!(call, Call::Get)) {
+            // Each new TTL deletes an expiry index key, which exposes a replica that wrongly keeps deleted keys.
+            words.push(vec!["setex".into(), format!("{key}ballast"), "900000".into(), "x".repeat(padding_bytes)]);
         }
 
         let views: Vec<Vec<&[u8]>> = words.iter().map(|words| words.iter().map(String::as_bytes).collect()).collect();
-        let row = |args: &Vec<&[u8]>| COMMANDS.get(args[0])?.called(args).ok();
-        let rows: Vec<_> = views.iter().map(|args| row(args).expect("a known command with its arguments")).collect();
+        let spec = |args: &Vec<&[u8]>| COMMANDS.get(args[0])?.called(args).ok();
+        let specs: Vec<_> = views.iter().map(|args| spec(args).expect("a known command with its arguments")).collect();
         let mut plan = Plan::new();
         let mut out = Encoder::new(Protocol::Resp2);
-        for (row, args) in rows.iter().zip(&views) {
-            plan.add(row, args);
+        for (spec, args) in specs.iter().zip(&views) {
+            plan.add(spec, args);
         }
 
         let context = Context { now_ms: self.env.wall().0 / 1000, seed: self.env.rand_u64() };
         let mut batch = self.databases[group].begin(&mut plan, context);
         let mut discarded = Encoder::new(Protocol::Resp2);
-        for (number, (row, args)) in rows.iter().zip(&views).enumerate() {
+        for (number, (spec, args)) in specs.iter().zip(&views).enumerate() {
             let out = if number < calls.len() { &mut out } else { &mut discarded };
-            let executed = batch.execute(0, row.run, row, args, out);
+            let executed = batch.execute(0, spec.run, spec, args, out);
             assert_eq!(executed, Executed::Done, "no command here waits or needs other keys");
         }
         batch.commit().ok()?;
@@ -267,8 +269,8 @@ impl Opened {
     }
 }
 
-/// A reply that waits for its confirmation, and the state when the request arrived.
-struct Reply {
+/// A reply awaiting quorum confirmation, with the node's state from when the request arrived.
+struct PendingReply {
     env: SimEnv,
     acknowledged: Arc<Acknowledged>,
     number: NodeId,
@@ -283,10 +285,10 @@ struct Reply {
     voters: Vec<u8>,
 }
 
-impl Reply {
-    fn to(opened: &Opened, group: usize) -> Reply {
+impl PendingReply {
+    fn to(opened: &NodeProcess, group: usize) -> PendingReply {
         let acknowledged = opened.shared.acknowledged.clone();
-        Reply {
+        PendingReply {
             env: opened.env.clone(),
             number: NodeId(opened.number.into()),
             node: Arc::downgrade(&opened.node),
@@ -332,13 +334,13 @@ impl Reply {
     }
 }
 
-/// The transport of a node's messages. Each message is compared with the durable state of the disk.
+/// A transport that checks each outgoing message against the node's durable state.
 struct CheckedTransport {
     env: SimEnv,
     promises: Arc<Lost>,
     acknowledged: Arc<Acknowledged>,
     /// Never held across an `Env` call, which could switch fibers.
-    parts: Mutex<ChunkRequests>,
+    chunk_requests: Mutex<ChunkRequests>,
     net: SimNet,
     log: PathBuf,
 }
@@ -358,7 +360,7 @@ impl Net for CheckedTransport {
             }
             self.acknowledged.sends(group, &message);
 
-            let verdict = self.parts.lock().expect("the checker does not panic").sends(group, &message);
+            let verdict = self.chunk_requests.lock().expect("the checker does not panic").sends(group, &message);
             if let Err(what) = verdict {
                 self.env.violation("part-out-of-turn", what);
             }

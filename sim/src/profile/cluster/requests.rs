@@ -4,7 +4,7 @@ use super::case::{ChangeKind, Op, Step, Workload};
 use crate::profile::node::case::{self as node, Action, Form, Stop};
 use crate::profile::steps;
 
-/// The lower limit of the server for the sizes of memtable and log.
+/// The smallest memtable and log sizes that the server accepts.
 const MEMTABLE_BYTES_MIN: usize = 64 << 10;
 const LOG_BYTES_MIN: u64 = 1 << 20;
 
@@ -30,10 +30,11 @@ pub(in crate::profile) fn of(workload: &Workload) -> node::Workload {
         .iter()
         .map(|save| (1, node::Op { pause_ms: save.pause_ms, node: 1, action: Action::Save(false) }));
 
-    // The operators come after the clients in the list, so that no client waits for them.
-    let first = steps::Work::clients(workload);
+    // List the operator steps after the client steps, so that no client waits for them.
+    let first_operator = steps::Work::clients(workload);
     let operations = (0..u32::MAX).rev().zip(changes.chain(saves));
-    let operations = operations.map(|(id, (operator, op))| steps::Step::Client { id, client: first + operator, op });
+    let operations =
+        operations.map(|(id, (operator, op))| steps::Step::Client { id, client: first_operator + operator, op });
     node::Workload {
         flags: flags.map(|text| node::Flag { node: None, text }).to_vec(),
         patience_ms: workload.patience_ms,
@@ -43,16 +44,16 @@ pub(in crate::profile) fn of(workload: &Workload) -> node::Workload {
     }
 }
 
-/// Returns the steps of an operator for a change, each with its node.
+/// Returns the operator actions that carry out `change`, each with its target node.
 fn operations(change: ChangeKind) -> Vec<(u8, Action)> {
-    let node = |which: u8| 1 + which % (node::FOLLOWER - 1);
+    let node = |index: u8| 1 + index % (node::FOLLOWER - 1);
     match change {
         ChangeKind::Join => vec![(1, Action::Join(false))],
-        ChangeKind::Forget(which) => vec![(1, Action::Forget(node(which), false))],
-        ChangeKind::Die(which) => vec![
+        ChangeKind::Forget(index) => vec![(1, Action::Forget(node(index), false))],
+        ChangeKind::Die(index) => vec![
             (1, Action::Join(false)),
-            (node(which), Action::Stop(Stop::PowerLoss, None)),
-            (1, Action::Forget(node(which), true)),
+            (node(index), Action::Stop(Stop::PowerLoss, None)),
+            (1, Action::Forget(node(index), true)),
         ],
         ChangeKind::Copies(copies) => vec![(1, Action::Send(vec![format!("CONFIG SET cluster-copies {copies}")]))],
     }

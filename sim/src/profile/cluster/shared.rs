@@ -29,19 +29,19 @@ pub(super) fn disk(lost: u64) -> PathBuf {
     PathBuf::from(format!("/disk{lost}"))
 }
 
-/// The plan and the state of a run.
+/// The plan and mutable state that a run's fibers share.
 pub(super) struct Shared {
     pub(super) workload: Workload,
     pub(super) segments: Vec<Segment<Op, End>>,
     seed: u64,
-    /// The promises of the nodes, which outlive their disks.
+    /// Tracks each node's Raft promises, including those on lost disks.
     pub(super) promises: Arc<Lost>,
-    /// When the nodes have acknowledged their leaders.
+    /// Tracks when each node last acknowledged a leader.
     pub(super) acknowledged: Arc<Acknowledged>,
     state: RefCell<State>,
 }
 
-/// The mutable state of a run.
+/// Mutable run state.
 #[derive(Default)]
 pub(super) struct State {
     clock: Time,
@@ -53,13 +53,13 @@ pub(super) struct State {
     pub(super) counts: Counts,
     /// The running nodes.
     pub(super) running: BTreeMap<u8, Weak<Node<SimEnv>>>,
-    /// Nodes with all their promised data, on which the others can rely.
+    /// Nodes that are not recovering from a lost disk.
     pub(super) sound: BTreeSet<u8>,
-    /// Whether disks are no longer lost.
+    /// Set in the final recovery phase, when no more disks are lost.
     pub(super) is_healing: bool,
-    /// Nodes that must not start for now.
+    /// Nodes that are being kept down.
     pub(super) dead: Vec<u8>,
-    /// Whether ended nodes stay down.
+    /// Set at the end of the run, so that nodes are no longer restarted.
     pub(super) is_over: bool,
 }
 
@@ -90,15 +90,15 @@ impl Shared {
         })
     }
 
-    /// Returns the data directory of a node that is about to start. Sometimes it starts with a new disk, which is
-    /// another directory here.
+    /// Returns the data directory for a node that is about to start. Sometimes returns a fresh directory to simulate a
+    /// replaced disk.
     ///
-    /// A new disk requires that all others have theirs. Otherwise no node could tell which data was lost.
+    /// A disk is replaced only if all other nodes are intact, because otherwise no node could tell which data was lost.
     pub(super) fn dir(&self, node: u8, starts: u64) -> PathBuf {
-        let is_drawn = roll(self.seed, "new disk", starts) % 100 < u64::from(self.workload.new_disk_percent);
+        let is_selected = roll(self.seed, "new disk", starts) % 100 < u64::from(self.workload.new_disk_percent);
         self.with(|state| {
-            let are_others_sound = (1..=self.workload.nodes).all(|of| of == node || state.sound.contains(&of));
-            let is_lost = is_drawn && are_others_sound && !state.is_healing;
+            let are_peers_intact = (1..=self.workload.nodes).all(|peer| peer == node || state.sound.contains(&peer));
+            let is_lost = is_selected && are_peers_intact && !state.is_healing;
             if is_lost {
                 state.sound.remove(&node);
                 self.acknowledged.lose_disk(node);
@@ -108,7 +108,7 @@ impl Shared {
         disk(self.acknowledged.disks_lost()[usize::from(node) - 1])
     }
 
-    /// Returns how long a node stays down after it has ended: a pure function of the number of starts.
+    /// Returns a node's downtime before it restarts, derived deterministically from `starts`.
     pub(super) fn away(&self, starts: u64) -> Duration {
         let max = u64::from(self.workload.away_ms_max).max(1);
         Duration::from_millis(roll(self.seed, "away", starts) % max)

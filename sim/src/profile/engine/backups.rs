@@ -15,7 +15,7 @@ use crate::SimEnv;
 use crate::check::durability::Content;
 use crate::check::history::{Sight, Time, View};
 use crate::check::value::StepId;
-use crate::profile::shared::{ATTEMPTS, lasting};
+use crate::profile::shared::{ATTEMPTS, is_permanent};
 use crate::runtime::env::is_damaged;
 use aidb::backup::{list_in, purge_in, restore_in, verify_in};
 use aidb::env::{Disk, Env};
@@ -24,23 +24,23 @@ use aidb::{Error, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The directory of backups.
-const BACKUPS: &str = "/backups";
+/// The backup directory.
+const BACKUP_DIR: &str = "/backups";
 
-/// The copy that a step created.
+/// A checkpoint or backup started by a step.
 #[derive(Clone, Debug)]
 pub(super) struct Copy {
     step: StepId,
     called: Time,
-    /// The moment of its acknowledgement, and its sequence number.
-    made: Option<(Time, u64)>,
+    /// The acknowledgement time and the reported sequence number, once the call has succeeded.
+    completed: Option<(Time, u64)>,
     kind: Kind,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Checkpoint,
-    /// With its number, once known.
+    /// Holds the backup number, once known.
     Backup(Option<u64>),
 }
 
@@ -59,15 +59,15 @@ fn begin(shared: &Shared, step: StepId, kind: Kind) {
     shared.with(|state| {
         let called = state.history.tick();
         state.own.backups |= kind != Kind::Checkpoint;
-        state.own.copies.push(Copy { step, called, made: None, kind });
+        state.own.copies.push(Copy { step, called, completed: None, kind });
     });
 }
 
-fn made(shared: &Shared, step: StepId, seq: u64, kind: Kind) {
+fn record_completion(shared: &Shared, step: StepId, seq: u64, kind: Kind) {
     shared.with(|state| {
         let at = state.history.tick();
         if let Some(copy) = state.own.copies.iter_mut().find(|copy| copy.step == step) {
-            copy.made = Some((at, seq));
+            copy.completed = Some((at, seq));
             copy.kind = kind;
         }
     });
@@ -77,16 +77,17 @@ fn made(shared: &Shared, step: StepId, seq: u64, kind: Kind) {
 pub(super) fn checkpoint(engine: &Engine<SimEnv>, shared: &Shared, step: StepId) {
     begin(shared, step, Kind::Checkpoint);
     match engine.checkpoint(checkpoint_dir(step)) {
-        Ok(report) => made(shared, step, report.seq.0, Kind::Checkpoint),
+        Ok(report) => record_completion(shared, step, report.seq.0, Kind::Checkpoint),
         Err(error) => shared.record_side_error(|| format!("checkpoint in step {step}"), &error),
     }
 }
 
-/// Creates a backup, and after most steps removes all but the newest one. It fails while another client creates one.
+/// Creates a backup, and usually purges the older ones. A `Locked` error is expected if another client is also backing
+/// up.
 pub(super) fn backup(env: &SimEnv, engine: &Engine<SimEnv>, shared: &Shared, step: StepId) {
     begin(shared, step, Kind::Backup(None));
-    match engine.backup(BACKUPS) {
-        Ok(report) => made(shared, step, report.seq.0, Kind::Backup(Some(report.number))),
+    match engine.backup(BACKUP_DIR) {
+        Ok(report) => record_completion(shared, step, report.seq.0, Kind::Backup(Some(report.number))),
         Err(error) if *error.kind() == ErrorKind::Locked => {}
         Err(error) => shared.record_side_error(|| format!("backup in step {step}"), &error),
     }
@@ -97,9 +98,9 @@ pub(super) fn backup(env: &SimEnv, engine: &Engine<SimEnv>, shared: &Shared, ste
 
 /// Removes all backups but the newest.
 fn purge(env: &SimEnv, shared: &Shared) {
-    // Set before the removal, because a crash may interrupt it.
+    // Set the flag first, because a crash may interrupt the purge.
     shared.with(|state| state.own.purged = true);
-    match purge_in(env, BACKUPS, 1) {
+    match purge_in(env, BACKUP_DIR, 1) {
         Err(error) if *error.kind() != ErrorKind::Locked => {
             shared.record_side_error(|| "purging the backups".into(), &error)
         }
@@ -112,10 +113,10 @@ pub(super) fn check_all(env: &SimEnv, shared: &Shared) {
     while let Some(copy) = shared.with(|state| state.own.copies.last().cloned()) {
         match copy.kind {
             Kind::Checkpoint => check_checkpoint(env, shared, &copy),
-            Kind::Backup(number) if copy.made.is_none() || !is_kept(env, shared, number) => {}
+            Kind::Backup(number) if copy.completed.is_none() || !must_exist(env, shared, number) => {}
             Kind::Backup(number) => check_backup(env, shared, &copy, number),
         }
-        // Remove it from the list only here, because a crash may interrupt the removal of its files.
+        // Pop the copy after checking it but before deleting its files, because a crash may interrupt either.
         shared.with(|state| state.own.copies.pop());
         if copy.kind == Kind::Checkpoint {
             remove_all(env, &checkpoint_dir(copy.step));
@@ -128,17 +129,17 @@ pub(super) fn check_all(env: &SimEnv, shared: &Shared) {
 }
 
 /// Returns false if a purge may have removed the backup because there is a newer one.
-fn is_kept(env: &SimEnv, shared: &Shared, number: Option<u64>) -> bool {
+fn must_exist(env: &SimEnv, shared: &Shared, number: Option<u64>) -> bool {
     // An unreadable manifest may belong to a newer backup.
-    let newer = || {
-        list_in(env, BACKUPS).is_ok_and(|list| {
+    let has_newer = || {
+        list_in(env, BACKUP_DIR).is_ok_and(|list| {
             !list.problems.is_empty() || list.backups.iter().any(|backup| Some(backup.number) > number)
         })
     };
-    !shared.with(|state| state.own.purged) || !newer()
+    !shared.with(|state| state.own.purged) || !has_newer()
 }
 
-/// Repeats `read` until it succeeds, and adds the result to the history.
+/// Calls `read`, retrying transient errors, and adds the result to the history.
 fn check_one(
     env: &SimEnv,
     shared: &Shared,
@@ -147,11 +148,11 @@ fn check_one(
 ) {
     for attempt in 0..ATTEMPTS {
         match read(attempt) {
-            Ok(Some((content, seq))) => return saw(shared, copy, content, seq),
+            Ok(Some((content, seq))) => return record_view(shared, copy, content, seq),
             Ok(None) => return,
             Err(error) => {
                 shared.record_side_error(|| copy.name(), &error);
-                if lasting(&error) {
+                if is_permanent(&error) {
                     return;
                 }
             }
@@ -164,13 +165,13 @@ fn check_checkpoint(env: &SimEnv, shared: &Shared, copy: &Copy) {
     let dir = checkpoint_dir(copy.step);
     let entries = env.disk().list(&dir).unwrap_or_default();
     let has = |name: &str| entries.iter().any(|entry| entry.name == name);
-    // A checkpoint under repair was whole before, and may lack its CURRENT since.
+    // The repair test only modifies complete checkpoints, but it may have removed CURRENT.
     let is_changed = repair::is_changed(shared, copy.step);
-    let is_whole = is_changed || copy.made.is_some() || (has("CURRENT") && !has("INCOMPLETE"));
-    if is_whole && !is_changed {
+    let is_complete = is_changed || copy.completed.is_some() || (has("CURRENT") && !has("INCOMPLETE"));
+    if is_complete && !is_changed {
         check_one(env, shared, copy, |_| read(env, shared, copy, &dir));
     }
-    if is_whole && !shared.failed() {
+    if is_complete && !shared.failed() {
         repair::check(env, shared, copy.step, &dir);
     }
 }
@@ -179,7 +180,8 @@ fn check_backup(env: &SimEnv, shared: &Shared, copy: &Copy, number: Option<u64>)
     let keys = shared.plan().workload.options.keys(env.incarnation());
     check_one(env, shared, copy, |attempt| {
         let dir = PathBuf::from(format!("/restored-{}-{}-{attempt}", copy.step, env.rand_u64()));
-        let content = restore_in(env, BACKUPS, number, &dir, keys.as_ref()).and_then(|_| read(env, shared, copy, &dir));
+        let content =
+            restore_in(env, BACKUP_DIR, number, &dir, keys.as_ref()).and_then(|_| read(env, shared, copy, &dir));
         remove_all(env, &dir);
         content
     });
@@ -187,45 +189,45 @@ fn check_backup(env: &SimEnv, shared: &Shared, copy: &Copy, number: Option<u64>)
 
 /// Checks every existing backup, and keeps the newest.
 fn verify_and_purge_backups(env: &SimEnv, shared: &Shared) {
-    let nothing = |error: &Error| {
+    let is_dir_missing = |error: &Error| {
         // No backup got far enough to create the directory.
-        *error.kind() == ErrorKind::Io && env.disk().list(Path::new(BACKUPS)).is_err()
+        *error.kind() == ErrorKind::Io && env.disk().list(Path::new(BACKUP_DIR)).is_err()
     };
     let keys = shared.plan().workload.options.keys(env.incarnation());
-    match verify_in(env, BACKUPS, keys.as_ref()) {
+    match verify_in(env, BACKUP_DIR, keys.as_ref()) {
         Ok(report) => {
-            for problem in list_in(env, BACKUPS).iter().flat_map(|list| &list.problems).chain(&report.problems) {
+            for problem in list_in(env, BACKUP_DIR).iter().flat_map(|list| &list.problems).chain(&report.problems) {
                 shared.record_side_error(|| "verifying the backups".into(), problem);
             }
         }
-        Err(error) if nothing(&error) => return,
+        Err(error) if is_dir_missing(&error) => return,
         Err(error) => shared.record_side_error(|| "verifying the backups".into(), &error),
     }
     purge(env, shared);
 }
 
-fn saw(shared: &Shared, copy: &Copy, content: Content, seq: u64) {
-    if let Some((_, reported)) = copy.made.filter(|(_, reported)| *reported != seq) {
+fn record_view(shared: &Shared, copy: &Copy, content: Content, seq: u64) {
+    if let Some((_, reported)) = copy.completed.filter(|(_, reported)| *reported != seq) {
         // A corrupted log tail looks like a torn write.
         let what = format!("it opened at sequence {seq}, but its creation reported {reported}");
         return shared.record_side_error(|| copy.name(), &Error::corruption(&checkpoint_dir(copy.step), 0, what));
     }
 
     // Without an acknowledgement, there is no way to tell whether corruption truncated its log.
-    if copy.made.is_none() && is_damaged() {
+    if copy.completed.is_none() && is_damaged() {
         return;
     }
 
     let end = shared.keys().count();
     shared.with(|state| {
-        let opened = copy.made.map_or_else(|| state.history.tick(), |(at, _)| at);
+        let opened = copy.completed.map_or_else(|| state.history.tick(), |(at, _)| at);
         let sights = vec![Sight { start: 0, end, found: content.into_iter().collect() }];
         let Copy { step, called, .. } = *copy;
         state.history.views.push(View { step, called, opened, seq: Some(seq), late: true, sights });
     });
 }
 
-/// Reads the whole copy and its sequence number; `None` if it contains a value that no client wrote.
+/// Returns the copy's contents and sequence number, or `None` if it contains a value that no client wrote.
 fn read(env: &SimEnv, shared: &Shared, copy: &Copy, dir: &Path) -> aidb::Result<Option<(Content, u64)>> {
     let opened = Opened::open_copy(env, &shared.plan().workload.options, dir)?;
     let seq = opened.engine.visible_seq().0;
@@ -237,7 +239,7 @@ fn read(env: &SimEnv, shared: &Shared, copy: &Copy, dir: &Path) -> aidb::Result<
     Ok(content.map(|content| (content, seq)))
 }
 
-/// Removes the files to free their space, as far as possible.
+/// Recursively deletes the files in `dir` to free space, ignoring errors.
 fn remove_all(env: &SimEnv, dir: &Path) {
     let Ok(entries) = env.disk().list(dir) else { return };
     for entry in entries {

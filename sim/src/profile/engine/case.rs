@@ -27,7 +27,7 @@ impl Level {
         [Level::Buffered, Level::Os, Level::Sync][random.weighted(weights)]
     }
 
-    /// Returns the promise of a commit.
+    /// Returns the guarantee that a commit at this level provides.
     pub(in crate::profile) fn promise(self) -> Promise {
         match self {
             Level::Buffered => Promise::None,
@@ -36,7 +36,7 @@ impl Level {
         }
     }
 
-    /// Returns the engine's type.
+    /// Converts to the engine's [`Durability`].
     pub fn durability(self) -> Durability {
         match self {
             Level::Buffered => Durability::Buffered,
@@ -46,17 +46,17 @@ impl Level {
     }
 }
 
-/// A write within a batch: the key, and the length of its value, or a delete.
+/// A put, merge, delete or range delete within a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Write {
     /// The key.
     pub key: KeyId,
     /// The length of the value; `None` for a delete.
     pub bytes: Option<u32>,
-    /// Whether the value is an operand that is merged.
+    /// Whether the value is a merge operand.
     #[serde(default)]
     pub merge: bool,
-    /// For a delete of every key from `key` on: the key to stop before. The number of keys means an open end.
+    /// For a range delete, the exclusive end key. A value equal to the key count means unbounded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until: Option<KeyId>,
     /// The value expires after this many microseconds.
@@ -70,7 +70,7 @@ impl Write {
         Write { key, bytes, merge: false, until: None, ttl_us: None }
     }
 
-    /// Returns the keys that it writes, out of `count`.
+    /// Returns the affected keys, given `count` keys in total.
     pub fn keys(&self, count: KeyId) -> Range<KeyId> {
         self.key..self.until.unwrap_or(self.key + 1).min(count)
     }
@@ -83,7 +83,7 @@ pub enum Walk {
     Forward,
     /// Descending.
     Backward,
-    /// From both ends in turn.
+    /// Alternating between both ends.
     Inward,
     /// Like a cursor: seek to a key, then move back and forth.
     Cursor {
@@ -94,24 +94,24 @@ pub enum Walk {
     },
 }
 
-/// A read of the keys from `start` to below `end`.
+/// A scan over the keys in `start..end`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scan {
     /// The first key.
     pub start: KeyId,
-    /// The key to stop before. The number of keys means an open end.
+    /// The exclusive end key. A value equal to the key count means unbounded.
     pub end: KeyId,
-    /// If set, the scan reads the keys that share this many bytes with `start`, through the engine's prefix scan.
+    /// If set, runs a prefix scan on this many leading bytes of the `start` key instead.
     pub prefix: Option<u8>,
     /// The direction.
     pub walk: Walk,
     /// The maximum number of entries.
     pub limit: u16,
-    /// How long it sleeps in the middle, in microseconds.
+    /// How long to sleep partway through the scan, in microseconds.
     pub pause_us: u32,
 }
 
-/// One operation of a client.
+/// A client operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Op {
     /// Writes a batch, or a single put or delete.
@@ -121,25 +121,25 @@ pub enum Op {
         /// The durability.
         level: Level,
     },
-    /// Reads one key; through the client's snapshot if `snapshot` is set and it has one.
+    /// Reads one key.
     Get {
         /// The key.
         key: KeyId,
-        /// Whether to read through the snapshot.
+        /// Whether to read from the client's snapshot, if it holds one.
         snapshot: bool,
     },
-    /// Reads several keys together; through the client's snapshot if `snapshot` is set and it has one.
+    /// Reads several keys in one call.
     GetMany {
-        /// The keys, in any order, some of them twice.
+        /// The keys, unsorted and possibly with duplicates.
         keys: Vec<KeyId>,
-        /// Whether to read through the snapshot.
+        /// Whether to read from the client's snapshot, if it holds one.
         snapshot: bool,
     },
-    /// Reads a range; through the client's snapshot if `snapshot` is set and it has one.
+    /// Scans a range.
     Scan {
         /// The range.
         scan: Scan,
-        /// Whether to read through the snapshot.
+        /// Whether to read from the client's snapshot, if it holds one.
         snapshot: bool,
     },
     /// Takes a snapshot and keeps it, replacing an earlier one.
@@ -154,16 +154,16 @@ pub enum Op {
     CompactRange {
         /// The first key.
         key: KeyId,
-        /// The key to stop before. The number of keys means an open end.
+        /// The exclusive end key. A value equal to the key count means unbounded.
         until: KeyId,
     },
-    /// Ingests keys as tables, without the log. With a second keyspace it is a normal write.
+    /// Ingests keys as tables, bypassing the WAL. Falls back to a normal write if there is a second keyspace.
     Ingest {
         /// The first key.
         key: KeyId,
-        /// The key to stop before.
+        /// The exclusive end key.
         until: KeyId,
-        /// The distance between ingested keys.
+        /// The stride between ingested keys.
         every: KeyId,
         /// The length of the values.
         bytes: u32,
@@ -173,7 +173,7 @@ pub enum Op {
         /// The durability.
         level: Level,
     },
-    /// Checks the structure.
+    /// Runs the engine's integrity check.
     Verify,
     /// Creates a checkpoint, which is checked at the next open.
     Checkpoint,
@@ -181,14 +181,14 @@ pub enum Op {
     Backup,
     /// Reads every entry through a read-only view of the directory.
     Look,
-    /// Does nothing for a while.
+    /// Sleeps.
     Sleep {
-        /// In microseconds.
+        /// The duration, in microseconds.
         us: u32,
     },
 }
 
-/// One line of a case.
+/// A workload step.
 pub type Step = steps::Step<Op, End>;
 
 /// How a process ends if no fault kills it.
@@ -243,13 +243,13 @@ pub struct EngineOptions {
     pub background_threads: usize,
     #[serde(default = "wal_bytes_max")]
     pub wal_bytes_max: u64,
-    /// The memtable size of a second keyspace that receives every write too; 0 for no such keyspace.
+    /// The memtable size for a second keyspace that mirrors every write, or 0 to disable it.
     #[serde(default)]
     pub twin_memtable_bytes: usize,
     /// 0 for a skip list, 1 for wide nodes.
     #[serde(default)]
     pub memtable: u8,
-    /// Whether a compaction filter removes values of some steps.
+    /// Whether to install a compaction filter that removes some values.
     #[serde(default)]
     pub filter: bool,
     /// 0 disables the cold directory. Otherwise, each open uses a different number of cold levels.
@@ -267,15 +267,15 @@ pub struct EngineOptions {
     /// Minimum size of values stored in blob files, or 0 to disable them.
     #[serde(default)]
     pub separated: usize,
-    /// Whether a listener receives the events, which are then checked.
+    /// Whether to record and check engine events.
     #[serde(default)]
     pub listener: bool,
-    /// The memory budget, or 0 for none. With lowered limits, its tables are partitioned.
+    /// The memory budget, or 0 for none. Combined with lowered limits, a budget leads to partitioned tables.
     #[serde(default)]
     pub memory_bytes: usize,
 }
 
-/// The directory of cold tables.
+/// The cold storage directory.
 pub(in crate::profile) const COLD_DIR: &str = "/cold";
 
 fn wal_bytes_max() -> u64 {
@@ -292,7 +292,7 @@ impl EngineOptions {
         Options { cold, compaction_style, ..self.options(incarnation) }
     }
 
-    /// Returns the number of the encryption key of process `incarnation`, 0 for none.
+    /// Returns the encryption key ID that process `incarnation` writes with, or 0 for none.
     pub fn key(&self, incarnation: u64) -> u32 {
         match self.encryption {
             0 => 0,
@@ -302,14 +302,14 @@ impl EngineOptions {
         }
     }
 
-    /// Returns the keys of process `incarnation`.
+    /// Returns the key ring for process `incarnation`.
     pub fn keys(&self, incarnation: u64) -> Option<KeyRing> {
         let keys = (1..=3u8).map(|number| (number.into(), [number; 32]));
-        let ring = KeyRing::new(self.key(incarnation), keys).expect("three keys");
+        let ring = KeyRing::new(self.key(incarnation), keys).expect("the encryption keys are valid");
         (self.encryption > 0).then_some(ring)
     }
 
-    /// Returns the engine's own type, for any engine that process `incarnation` opens in a single directory.
+    /// Returns the engine [`Options`] for process `incarnation`, without cold storage.
     pub fn options(&self, incarnation: u64) -> Options {
         Options {
             scrub_every: None,
@@ -327,7 +327,7 @@ impl EngineOptions {
                 3 => Compression::Zstd,
                 _ => Compression::None,
             },
-            // With 4, each level has a different compression.
+            // Mode 4 uses a different codec on each level.
             compression_per_level: match self.compression {
                 4 => {
                     [Compression::None, Compression::Zstd, Compression::Lz4].into_iter().take(self.levels_max).collect()
@@ -365,7 +365,7 @@ impl EngineOptions {
         (self.twin_memtable_bytes > 0).then_some(options)
     }
 
-    /// Returns variants of these options, each with one option closer to its plain value.
+    /// Returns shrinking candidates, each with one option simplified.
     pub fn plainer(&self) -> Vec<EngineOptions> {
         let option = |change: fn(&mut EngineOptions)| {
             let mut options = self.clone();
@@ -395,12 +395,12 @@ impl EngineOptions {
     }
 }
 
-/// The complete workload of the process under test.
+/// A complete workload for this profile.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Workload {
     /// The engine's options.
     pub options: EngineOptions,
-    /// The form of the keys.
+    /// The key format.
     pub key_shape: KeyShape,
     /// The number of keys.
     pub keys: KeyId,
@@ -419,7 +419,8 @@ impl Work for Workload {
     steps::accessors!(Op, End);
 
     fn smaller(&self, at: usize) -> Vec<Workload> {
-        let mut all = vec![self.with_op(at, smallest_values), self.with_op(at, simplify), self.with_op(at, put_only)];
+        let mut candidates =
+            vec![self.with_op(at, smallest_values), self.with_op(at, simplify), self.with_op(at, put_only)];
         if let Step::Client { op: Op::Write { writes, .. }, .. } = &self.steps[at]
             && writes.len() > 1
         {
@@ -430,18 +431,23 @@ impl Work for Workload {
                     }
                 })
             };
-            all.extend((0..writes.len()).map(without));
+            candidates.extend((0..writes.len()).map(without));
         }
-        all
+        candidates
     }
 
     fn plainer(&self) -> Vec<Workload> {
-        let options = self.options.plainer().into_iter().map(|options| self.with(|of| of.options = options));
+        let options =
+            self.options.plainer().into_iter().map(|options| self.with(|workload| workload.options = options));
         let mut values = self.clone();
         for op in steps::ops_mut(&mut values.steps) {
             smallest_values(op);
         }
-        [values].into_iter().chain(options).chain([self.with(|of| of.key_shape = KeyShape::Short)]).collect()
+        [values]
+            .into_iter()
+            .chain(options)
+            .chain([self.with(|workload| workload.key_shape = KeyShape::Short)])
+            .collect()
     }
 
     fn subject(&self) -> String {

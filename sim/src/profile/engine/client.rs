@@ -53,12 +53,12 @@ impl Client {
                 self.snapshot = Some((snapshot, view));
             }
             Op::Release => self.snapshot = None,
-            Op::Flush => shared.safe_point(id, "flush", Promise::Power, || engine.flush()),
-            Op::Compact => shared.safe_point(id, "force_compaction", Promise::None, || {
+            Op::Flush => shared.durability_barrier(id, "flush", Promise::Power, || engine.flush()),
+            Op::Compact => shared.durability_barrier(id, "force_compaction", Promise::None, || {
                 let key = shared.plan().workload.options.key(self.env.incarnation());
                 engine.force_compaction()?;
                 let keys = engine.statistics().keys;
-                if keys.iter().any(|of| of.key != key) {
+                if keys.iter().any(|usage| usage.key != key) {
                     let message = format!(
                         "step {id}: a full compaction with encryption key {key} left other keys in use: {keys:?}"
                     );
@@ -68,14 +68,14 @@ impl Client {
             }),
             Op::CompactRange { key, until } => {
                 let range = bounds(shared.keys(), (*key, *until));
-                shared.safe_point(id, "compact_range", Promise::None, || self.opened.compact(id, range));
+                shared.durability_barrier(id, "compact_range", Promise::None, || self.opened.compact(id, range));
             }
             Op::Ingest { key, until, every, bytes } => {
                 let keys = (*key..(*until).min(shared.keys().count())).step_by((*every).max(1).into());
                 self.ingest(id, keys.collect(), *bytes);
             }
             Op::Persist { level } => {
-                shared.safe_point(id, "persist", level.promise(), || engine.persist(level.durability()))
+                shared.durability_barrier(id, "persist", level.promise(), || engine.persist(level.durability()))
             }
             Op::Verify => shared.verify(engine, &format!("in step {id}")),
             Op::Checkpoint => backups::checkpoint(engine, shared, id),
@@ -89,7 +89,7 @@ impl Client {
         let (changes, effects) = changes_of(self.shared.keys(), id, writes);
         let batch = self.opened.batch(changes);
 
-        note_ttls_begun(&self.shared, id, writes);
+        note_ttls_started(&self.shared, id, writes);
         let index = self.shared.commit_called(id, effects, batch.len() as u64, level.promise());
         let written = self.opened.engine.write_opt(batch, WriteOptions { durability: Some(level.durability()) });
         self.shared.committed(|| format!("write in step {id}"), index, written);
@@ -99,7 +99,7 @@ impl Client {
     fn ingest(&mut self, id: StepId, keys: Vec<KeyId>, bytes: u32) {
         let stamp = Stamp::put(id, bytes);
         if self.opened.twin.is_some() {
-            // The two keyspaces would ingest it at different moments.
+            // Ingestion is not atomic across the two keyspaces, so use a normal write.
             let writes: Vec<Write> = keys.iter().map(|key| Write::plain(*key, Some(bytes))).collect();
             return self.write(id, &writes, Level::Sync);
         }
@@ -110,26 +110,26 @@ impl Client {
         let shared = self.shared.clone();
         let entries = keys.iter().map(|key| (shared.keys().bytes(*key), encode(*key, stamp)));
 
-        // Each table takes a sequence number, and the number of tables is unknown, so the last one represents all.
+        // Each ingested table consumes a sequence number. The table count is unknown, so record only the last one.
         let writes = keys.iter().map(|key| (*key, Some(stamp))).collect();
         let index = shared.commit_called(id, writes, 1, Promise::Power);
         let ingested = self.opened.engine.ingest(entries);
         self.shared.committed(|| format!("ingest in step {id}"), index, ingested);
     }
 
-    /// Reads the keys with `multi_get` if `together` is set, and otherwise reads the first key with `get`.
-    fn get(&self, id: StepId, wanted: &[KeyId], together: bool, snapshot: bool) {
+    /// Reads the keys with `multi_get` if `use_multi_get` is set, and otherwise reads the first key with `get`.
+    fn get(&self, id: StepId, wanted: &[KeyId], use_multi_get: bool, snapshot: bool) {
         let shared = &self.shared;
         let name = |key: &KeyId| shared.keys().bytes(*key);
         let names = wanted.iter().map(name);
-        let alone = |value| vec![value];
+        let to_vec = |value| vec![value];
         let called = shared.tick();
         let held = if snapshot { self.snapshot.as_ref() } else { None };
-        let (call, result) = match (held.map(|(held, _)| self.opened.view(id, held)), together) {
-            (Some(view), true) => ("multi_get", view.and_then(|of| of.multi_get(names))),
-            (Some(view), false) => ("get", view.and_then(|of| of.get(name(&wanted[0]))).map(alone)),
+        let (call, result) = match (held.map(|(held, _)| self.opened.view(id, held)), use_multi_get) {
+            (Some(view), true) => ("multi_get", view.and_then(|reader| reader.multi_get(names))),
+            (Some(view), false) => ("get", view.and_then(|reader| reader.get(name(&wanted[0]))).map(to_vec)),
             (None, true) => ("multi_get", self.opened.multi_get(id, names)),
-            (None, false) => ("get", self.opened.get(id, name(&wanted[0])).map(alone)),
+            (None, false) => ("get", self.opened.get(id, name(&wanted[0])).map(to_vec)),
         };
         let Ok(values) = result.map_err(|error| shared.record_error(|| format!("{call} in step {id}"), &error)) else {
             return;
@@ -161,21 +161,21 @@ pub(super) fn changes_of<'k>(
     id: StepId,
     writes: &[Write],
 ) -> (Vec<Change<'k>>, Vec<(KeyId, Option<Stamp>)>) {
-    let mut last: BTreeMap<KeyId, Option<Stamp>> = BTreeMap::new();
+    let mut net_effects: BTreeMap<KeyId, Option<Stamp>> = BTreeMap::new();
     let changes = Vec::from_iter(writes.iter().map(|write| {
         if let Some(until) = write.until {
             let until = until.min(keys.count());
-            last.extend((write.key..until).map(|key| (key, None)));
+            net_effects.extend((write.key..until).map(|key| (key, None)));
             return Change::DeleteRange(bounds(keys, (write.key, until)));
         }
 
-        let before = last.get(&write.key).copied();
+        let before = net_effects.get(&write.key).copied();
         // The history cannot represent two operands merged onto an unknown value.
         let merge = write.merge && !before.flatten().is_some_and(Stamp::is_operand);
         let stamp = |bytes| if merge { Stamp::operand(id, bytes) } else { Stamp::put(id, bytes) };
         let stamp = write.bytes.map(stamp);
         let after = before.map_or(stamp, |before| stamp.map(|stamp| stamp.onto(before)));
-        last.insert(write.key, after);
+        net_effects.insert(write.key, after);
         let name = keys.bytes(write.key);
 
         match stamp.map(|stamp| encode(write.key, stamp)) {
@@ -188,23 +188,23 @@ pub(super) fn changes_of<'k>(
         }
     }));
 
-    (changes, last.into_iter().collect())
+    (changes, net_effects.into_iter().collect())
 }
 
-/// Returns the keys that expire, with their TTLs. If a batch writes a key several times, the last write counts.
+/// Returns the keys that expire, with their TTLs. If a batch writes a key several times, the last write wins.
 fn ttls_of(writes: &[Write]) -> impl Iterator<Item = (KeyId, u64)> {
     let ttls: BTreeMap<KeyId, Option<u32>> = writes.iter().map(|write| (write.key, write.ttl_us)).collect();
     ttls.into_iter().filter_map(|(key, ttl)| Some((key, u64::from(ttl?))))
 }
 
-/// Records the earliest expiry times of `writes`, which are about to be committed.
-pub(super) fn note_ttls_begun(shared: &Shared, id: StepId, writes: &[Write]) {
+/// Records lower bounds on the expiry times, just before `writes` are committed.
+pub(super) fn note_ttls_started(shared: &Shared, id: StepId, writes: &[Write]) {
     for (key, ttl) in ttls_of(writes) {
         shared.with(|state| state.history.fading.expires(key, id, ttl));
     }
 }
 
-/// Records the latest expiry times of `writes`, whose commit has ended.
+/// Records upper bounds on the expiry times, once the commit has returned.
 pub(super) fn note_ttls_committed(shared: &Shared, id: StepId, writes: &[Write]) {
     for (key, ttl) in ttls_of(writes) {
         shared.with(|state| state.history.fading.committed(key, id, ttl));
@@ -230,7 +230,7 @@ pub(super) fn sights_of(
     Some(sights)
 }
 
-/// The first key of a range, and the key after its last.
+/// A half-open range of key IDs.
 type KeyIdRange = (KeyId, KeyId);
 
 /// Returns the keys that `scan` covers, and its prefix if it has one. Returns `None` if its range is inverted.

@@ -10,10 +10,10 @@ use crate::check::value::{KeyId, KeyShape, StepId, VALUE_BYTES_MIN};
 use crate::profile::steps;
 use crate::profile::steps::Work;
 
-/// The length of a huge value.
+/// A value size that exceeds the WAL buffer.
 const HUGE_BYTES: u32 = 270_000;
-/// The longest operand.
-const MERGE_BYTES_MAX: u32 = VALUE_BYTES_MIN + 60;
+/// The maximum merge operand size.
+const OPERAND_BYTES_MAX: u32 = VALUE_BYTES_MIN + 60;
 
 /// The kinds of operations.
 #[derive(Clone, Copy)]
@@ -32,7 +32,7 @@ enum OpKind {
     SleepOrVerify,
 }
 
-/// The usual weights. The writes come first.
+/// The default operation weights. Writes must come first so that readers can skip them.
 const OPS: [(OpKind, u64); 12] = [
     (OpKind::Put, 40),
     (OpKind::Delete, 12),
@@ -47,10 +47,10 @@ const OPS: [(OpKind, u64); 12] = [
     (OpKind::Persist, 3),
     (OpKind::SleepOrVerify, 2),
 ];
-/// The number of rows with writes.
+/// The number of leading entries in `OPS` that write.
 const WRITE_KINDS: usize = 3;
 
-/// The widths of deleted ranges.
+/// How many keys a range delete covers.
 #[derive(Clone, Copy)]
 enum Width {
     OpenEnd,
@@ -60,7 +60,7 @@ enum Width {
 
 const WIDTHS: [(Width, u64); 3] = [(Width::OpenEnd, 1), (Width::Any, 1), (Width::Narrow, 6)];
 
-/// The operations on whole ranges of keys.
+/// Operations on a key range.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum RangeOp {
     Ingest,
@@ -70,7 +70,7 @@ enum RangeOp {
 /// Weights for choosing the dominant range operation in a workload.
 const ONLY_RANGE_OPS: [(RangeOp, u64); 2] = [(RangeOp::Compact, 1), (RangeOp::Ingest, 3)];
 
-/// The changes to a step in a workload with a filter.
+/// How a step is rewritten in a workload with a compaction filter.
 #[derive(Clone, Copy)]
 enum Rewrite {
     Compact,
@@ -98,13 +98,13 @@ struct Mix {
     keys: u64,
     hot_keys: u64,
     value_bytes_max: u64,
-    /// Some values are larger than the log's buffer.
-    huge: bool,
+    /// Whether to generate occasional values that exceed the WAL buffer.
+    has_huge_values: bool,
     batch_max: u64,
     delete_percent: u64,
 }
 
-/// Builds the workload of `seed`.
+/// Builds the workload for `seed`.
 pub(super) fn workload(seed: u64, steps_max: u64) -> Workload {
     let mut random = Salted::new(seed ^ 0x776f_726b_6c6f_6164);
     let key_shape = KeyShape::generate(&mut random);
@@ -129,7 +129,7 @@ fn writes_mut(steps: &mut [Step]) -> impl Iterator<Item = &mut Write> {
     steps::ops_mut(steps).filter_map(|op| if let Op::Write { writes, .. } = op { Some(writes) } else { None }).flatten()
 }
 
-/// Turns gets and scans into gets of many keys, in half of the workloads.
+/// In half of the workloads, turns gets and scans into multi-gets.
 fn make_multi_gets(steps: &mut [Step], mix: &Mix, seed: u64) {
     let mut random = Salted::new(seed ^ 0x6d61_6e79);
     let percent = [0, 0, 40, 100][random.below(4) as usize];
@@ -137,8 +137,8 @@ fn make_multi_gets(steps: &mut [Step], mix: &Mix, seed: u64) {
         if let Op::Get { snapshot, .. } | Op::Scan { snapshot, .. } = *op
             && random.below(100) < percent
         {
-            let most = [4, mix.keys][random.below(2) as usize];
-            let count = 2 + random.below(most);
+            let max_len = [4, mix.keys][random.below(2) as usize];
+            let count = 2 + random.below(max_len);
             *op = Op::GetMany { keys: (0..count).map(|_| key(&mut random, mix)).collect(), snapshot };
         }
     }
@@ -149,26 +149,26 @@ fn make_merges(workload: &mut Workload, seed: u64) {
     let mut random = Salted::new(seed ^ 0x006d_6572_6765);
     let percent = [0, 0, 0, 15, 50, 85][random.below(6) as usize];
     for write in writes_mut(&mut workload.steps) {
-        // Use short operands: a key with only merges keeps all of them.
+        // Keep operands short, because a key that only receives merges accumulates all of them.
         if let Some(bytes) = &mut write.bytes
             && random.below(100) < percent
         {
-            *bytes = (*bytes).min(MERGE_BYTES_MAX);
+            *bytes = (*bytes).min(OPERAND_BYTES_MAX);
             write.merge = true;
         }
     }
 }
 
-/// Turns deletes into deletes of ranges in half of the workloads, and other writes too in some.
+/// In half of the workloads, turns deletes, and sometimes other writes, into range deletes.
 fn delete_ranges(steps: &mut [Step], mix: &Mix, seed: u64) {
     let mut random = Salted::new(seed ^ 0x7261_6e67_6573);
     if random.below(2) == 0 {
         return;
     }
-    let deletes = [30, 100][random.below(2) as usize];
-    let others = [0, 0, 10, 40][random.below(4) as usize];
+    let delete_percent = [30, 100][random.below(2) as usize];
+    let other_percent = [0, 0, 10, 40][random.below(4) as usize];
     for write in writes_mut(steps) {
-        let percent = if write.bytes.is_none() { deletes } else { others };
+        let percent = if write.bytes.is_none() { delete_percent } else { other_percent };
         if random.below(100) < percent {
             *write = range(&mut random, mix);
         }
@@ -188,17 +188,17 @@ fn range(random: &mut Salted, mix: &Mix) -> Write {
     Write { until: Some(until), ..Write::plain(key, None) }
 }
 
-/// Adds a few ingests and range compactions to half of the workloads, and many of one kind to some. If `stacked`, there
-/// are many ingests, which overlap in as many levels, and flushed tables leave level 0 at once.
+/// Adds a few ingests and range compactions to half of the workloads, and many of one kind to some. If `stacked` is
+/// set, adds many overlapping ingests to fill several levels, and compacts level 0 after every flush.
 pub(super) fn make_ingests(workload: &mut Workload, seed: u64, stacked: bool) {
     let mut random = Salted::new(seed ^ 0x696e_6765_7374);
     if random.below(2) != 0 && !stacked {
         return;
     }
 
-    let mut only = if random.one_in(3) { Some(random.choose(&ONLY_RANGE_OPS)) } else { None };
+    let mut sole_op = if random.one_in(3) { Some(random.choose(&ONLY_RANGE_OPS)) } else { None };
     if stacked {
-        only = Some(RangeOp::Ingest);
+        sole_op = Some(RangeOp::Ingest);
         let options = &mut workload.options;
         options.levels_max = 7;
         options.l0_compaction_files = 1;
@@ -209,21 +209,23 @@ pub(super) fn make_ingests(workload: &mut Workload, seed: u64, stacked: bool) {
         }
     }
 
-    let more = if only.is_some() { 6 + random.below(20) } else { random.below(8) };
+    let extra_ops = if sole_op.is_some() { 6 + random.below(20) } else { random.below(8) };
     let keys = u64::from(workload.keys);
-    let longest = [8, 100, 600][random.below(3) as usize];
+    let max_extra_bytes = [8, 100, 600][random.below(3) as usize];
     let every = [1, 1, 2, 7][random.below(4) as usize];
-    if only == Some(RangeOp::Ingest) && random.below(2) == 0 {
+    if sole_op == Some(RangeOp::Ingest) && random.below(2) == 0 {
         // Ingests require a single keyspace.
         workload.options.twin_memtable_bytes = 0;
     }
 
-    let ops = (0..=more).map(|_| {
+    let ops = (0..=extra_ops).map(|_| {
         let key = random.below(keys) as KeyId;
-        let most = if random.below(3) == 0 { keys } else { 12 };
-        let until = (u64::from(key) + 1 + random.below(most)).min(keys) as KeyId;
-        match only.unwrap_or_else(|| random.pick(&[RangeOp::Ingest, RangeOp::Compact])) {
-            RangeOp::Ingest => Op::Ingest { key, until, every, bytes: VALUE_BYTES_MIN + random.below(longest) as u32 },
+        let max_len = if random.below(3) == 0 { keys } else { 12 };
+        let until = (u64::from(key) + 1 + random.below(max_len)).min(keys) as KeyId;
+        match sole_op.unwrap_or_else(|| random.pick(&[RangeOp::Ingest, RangeOp::Compact])) {
+            RangeOp::Ingest => {
+                Op::Ingest { key, until, every, bytes: VALUE_BYTES_MIN + random.below(max_extra_bytes) as u32 }
+            }
             RangeOp::Compact => Op::CompactRange { key, until },
         }
     });
@@ -231,7 +233,7 @@ pub(super) fn make_ingests(workload: &mut Workload, seed: u64, stacked: bool) {
     scatter(workload, &mut random, ops);
 }
 
-/// One client ingests repeatedly, while two others take one snapshot after another and read through each at once.
+/// Makes one client ingest repeatedly while two others alternate between taking a snapshot and scanning it.
 pub(super) fn watch_ingests(workload: &mut Workload) {
     let keys = workload.keys;
     // Ingests require a single keyspace.
@@ -239,8 +241,8 @@ pub(super) fn watch_ingests(workload: &mut Workload) {
     for step in &mut workload.steps {
         let Step::Client { id, client, op } = step else { continue };
         *client = (*id % 3) as u8;
-        let turn = *id / 3 % 2 == 0;
-        match (*client, turn) {
+        let is_even_round = *id / 3 % 2 == 0;
+        match (*client, is_even_round) {
             (0, true) => *op = Op::Ingest { key: 0, until: keys, every: 1, bytes: VALUE_BYTES_MIN },
             (0, false) => {}
             (_, true) => *op = Op::Snapshot,
@@ -253,7 +255,7 @@ pub(super) fn watch_ingests(workload: &mut Workload) {
     }
 }
 
-/// Assigns each of `ops` to a random client and place in the workload, as a step with a new number.
+/// Inserts each of `ops` as a new step, at a random position and for a random client.
 fn scatter(workload: &mut Workload, random: &mut Salted, ops: impl IntoIterator<Item = Op>) {
     scatter_as(StepMode::Blocking, workload, random, ops);
 }
@@ -286,9 +288,9 @@ pub(super) fn make_copies(workload: &mut Workload, seed: u64) {
     }
 
     let ops: Vec<Op> = if random.one_in(4) {
-        let only = random.choose(&[(&Op::Checkpoint, 1), (&Op::Backup, 2), (&Op::Look, 1)]).clone();
+        let sole_op = random.choose(&[(&Op::Checkpoint, 1), (&Op::Backup, 2), (&Op::Look, 1)]).clone();
         let count = 9 + random.below(16);
-        vec![only; count as usize]
+        vec![sole_op; count as usize]
     } else {
         let count = 1 + random.below(6);
         (0..count).map(|_| random.pick(&[&Op::Checkpoint, &Op::Backup, &Op::Look]).clone()).collect()
@@ -337,28 +339,28 @@ pub(super) fn use_unsynced_writes(workload: &mut Workload) {
     }
 }
 
-/// Lets the values of every third key, or of all keys, expire in a third of the workloads. In a sixth of the others a
-/// filter removes some values.
+/// In a third of the workloads, adds TTLs to writes on every third key or on all keys. A sixth of the remaining
+/// workloads get a compaction filter instead.
 ///
-/// Returns whether the clock matters. The moment at which values expire or are compacted depends on more than the
+/// Returns whether TTLs were added. The timing of expiry and compaction depends on more than the
 /// workload, so two runs with different options may give different answers.
 pub(super) fn add_expiry_or_filter(workload: &mut Workload, seed: u64) -> bool {
     let mut random = Salted::new(seed ^ 0x6661_6465);
     let expire = random.below(3) == 0;
     let filter = random.below(6) == 0;
-    let longest = 8 + random.below(16);
-    let every = [1, 3, 3][random.below(3) as usize];
+    let max_ttl_log2 = 8 + random.below(16);
+    let stride = [1, 3, 3][random.below(3) as usize];
     for write in writes_mut(&mut workload.steps) {
-        if expire && write.key % every == 0 {
+        if expire && write.key % stride == 0 {
             // The history cannot represent an operand that is merged onto an expiring value.
             write.merge = false;
-            write.ttl_us = if random.one_in(4) { None } else { Some(1 << random.below(longest)) };
+            write.ttl_us = if random.one_in(4) { None } else { Some(1 << random.below(max_ttl_log2)) };
         }
         write.merge &= expire || !filter;
     }
 
     if !expire && filter {
-        // Two keyspaces are compacted, and so filtered, at different times.
+        // Disable the mirror keyspace, which would be compacted and therefore filtered at different times.
         workload.options.filter = true;
         workload.options.twin_memtable_bytes = 0;
         read_through_snapshots(workload, &mut random);
@@ -435,7 +437,7 @@ fn mix(random: &mut Salted, keys: u64, memtable_bytes: u64) -> Mix {
         keys,
         hot_keys: 1 + random.below(keys),
         value_bytes_max,
-        huge: random.below(25) == 0,
+        has_huge_values: random.below(25) == 0,
         batch_max: 2 + random.below(10),
         delete_percent: [0, 10, 50][random.below(3) as usize],
     }
@@ -481,22 +483,22 @@ fn batch(random: &mut Salted, mix: &Mix) -> Vec<Write> {
 }
 
 fn key(random: &mut Salted, mix: &Mix) -> KeyId {
-    let among = if random.below(4) == 0 { mix.keys } else { mix.hot_keys };
-    random.below(among) as KeyId
+    let key_count = if random.below(4) == 0 { mix.keys } else { mix.hot_keys };
+    random.below(key_count) as KeyId
 }
 
 fn bytes(random: &mut Salted, mix: &Mix) -> u32 {
-    if mix.huge && random.below(12) == 0 {
+    if mix.has_huge_values && random.below(12) == 0 {
         return HUGE_BYTES;
     }
     VALUE_BYTES_MIN + random.below(mix.value_bytes_max) as u32
 }
 
 fn scan(random: &mut Salted, mix: &Mix) -> Scan {
-    let whole = random.below(3) == 0;
+    let is_full_scan = random.below(3) == 0;
     let a = random.below(mix.keys + 1);
     let b = random.below(mix.keys + 1);
-    let (start, end) = if whole { (0, mix.keys) } else { (a.min(b), a.max(b)) };
+    let (start, end) = if is_full_scan { (0, mix.keys) } else { (a.min(b), a.max(b)) };
     let walk = walk(random, mix.keys);
 
     Scan {
@@ -509,7 +511,7 @@ fn scan(random: &mut Salted, mix: &Mix) -> Scan {
     }
 }
 
-/// Generates a range iteration, given the number of `keys`.
+/// Generates an iteration pattern for a database with `keys` keys.
 pub(in crate::profile) fn walk(random: &mut Salted, keys: u64) -> Walk {
     match random.pick(&WALKS) {
         WalkKind::Forward => Walk::Forward,

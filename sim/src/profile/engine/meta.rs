@@ -1,10 +1,10 @@
 //! Metamorphic test: one operation log gives the same answers under every set of options.
 //!
 //! The engine is its own model. The test runs the log of one client: writes, batches, reads both ways, cursors,
-//! snapshots, flushes, compactions, reopenings, in order. The first run uses plain options, where next to nothing
-//! happens in the background. Further runs use random options: tiny blocks and memtables, few levels, compression,
-//! filters, limits of level 0. Every answer is compared: values, the results of iterators, sequence numbers, the
-//! content at each opening. Half of the logs are also written to a second keyspace.
+//! snapshots, flushes, compactions, reopenings, in order. The first run uses baseline options, which cause almost no
+//! background work. Further runs use random options: tiny blocks and memtables, few levels, compression, filters, level
+//! 0 limits. Every answer is compared: values, the results of iterators, sequence numbers, the content at each opening.
+//! Half of the logs are also written to a second keyspace.
 //!
 //! **Invariant.** Options change speed and space, never an answer. Without faults no call fails.
 //!
@@ -28,35 +28,36 @@ use crate::{Violation, WorldConfig};
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// The size of a memtable with plain options: it holds all data.
-const PLAIN_BYTES: usize = 1 << 20;
-/// The minimum memtable size of a second keyspace with other options.
+/// The baseline memtable size, large enough to hold all data.
+const BASELINE_MEMTABLE_BYTES: usize = 1 << 20;
+/// The minimum memtable size for the second keyspace under random options.
 const TWIN_BYTES_MIN: usize = 4 << 10;
 
-/// The values that are compared: the answers of a run, in order, and the violation of a checker.
+/// A run's results in order, and the checker violation, if any.
 type Answers = (Vec<String>, Option<Violation>);
 
-/// A log with different answers under two sets of options.
+/// An operation log whose results differ between two sets of options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
-    /// The seed of the log, the options and the world.
+    /// The seed that generated the log, the options and the world.
     pub seed: u64,
     /// The planted bugs.
     pub planted: BTreeSet<String>,
-    /// The log, with the plain options.
+    /// The operation log, with the baseline options.
     pub log: Workload,
-    /// The other options.
+    /// The options that produce different results.
     pub options: EngineOptions,
-    /// The first answer that differs, with the plain options and with the others; empty if one run has no such answer.
+    /// The first differing result, as `(baseline, other)`. A string is empty if that run produced fewer results.
     pub answers: (String, String),
 }
 
-/// Returns the options with the least background work: all data fits, and nothing is compressed or filtered.
+/// Returns the baseline options, which minimize background work: all data fits in the memtable, and compression and
+/// filters are off.
 ///
 /// A second keyspace changes sequence numbers, so `twin` decides whether there is one.
-fn plain(twin: bool) -> EngineOptions {
+fn baseline(twin: bool) -> EngineOptions {
     EngineOptions {
-        memtable_bytes: PLAIN_BYTES,
+        memtable_bytes: BASELINE_MEMTABLE_BYTES,
         immutable_memtables_max: 2,
         block_bytes: 4 << 10,
         block_cache_bytes: 1 << 20,
@@ -70,15 +71,16 @@ fn plain(twin: bool) -> EngineOptions {
         manifest_bytes_max: 4 << 20,
         background_threads: 1,
         wal_bytes_max: 1 << 30,
-        twin_memtable_bytes: if twin { PLAIN_BYTES } else { 0 },
+        twin_memtable_bytes: if twin { BASELINE_MEMTABLE_BYTES } else { 0 },
         ..EngineOptions::default()
     }
 }
 
-/// Runs the log of `seed` with plain options and with `sets` random sets; returns the first difference.
+/// Runs the log for `seed` with the baseline options and with `sets` random option sets, and returns the first
+/// difference.
 pub fn check(seed: u64, sets: u64, planted: &BTreeSet<String>) -> Option<Difference> {
     let log = log(seed);
-    let plain = answers(seed, planted, &log);
+    let baseline = answers(seed, planted, &log);
     let mut random = Salted::new(seed ^ 0x6d65_7461);
     (0..sets).find_map(|set| {
         let generated = generate::options(&mut random, seed ^ set);
@@ -87,22 +89,23 @@ pub fn check(seed: u64, sets: u64, planted: &BTreeSet<String>) -> Option<Differe
             _ => generated.twin_memtable_bytes.max(TWIN_BYTES_MIN),
         };
         let options = EngineOptions { twin_memtable_bytes, ..generated };
-        let other = answers(seed, planted, &log.with(|of| of.options = options.clone()));
-        let answers = first_difference(&plain, &other)?;
+        let other = answers(seed, planted, &log.with(|variant| variant.options = options.clone()));
+        let answers = first_difference(&baseline, &other)?;
         Some(Difference { seed, planted: planted.clone(), log: log.clone(), options, answers })
     })
 }
 
-/// Builds the log of `seed`: that of the profile, with one client that loses no write.
+/// Builds the operation log for `seed`: the profile's usual workload, but with one client and only clean closes.
 fn log(seed: u64) -> Workload {
     let mut log = generate::workload(seed, 120);
     generate::make_ingests(&mut log, seed, false);
-    log.options = plain(seed % 2 == 1);
+    log.options = baseline(seed % 2 == 1);
     for step in &mut log.steps {
         match step {
             Step::Client { client, op, .. } => {
                 *client = 0;
-                // Use one table under all options, because each table takes a sequence number.
+                // Keep each ingest small enough for one table under any options, because each table consumes a sequence
+                // number.
                 if let Op::Ingest { key, until, bytes, .. } = op {
                     *until = (*until).min(*key + 20);
                     *bytes = VALUE_BYTES_MIN;
@@ -125,7 +128,7 @@ fn answers(seed: u64, planted: &BTreeSet<String>, workload: &Workload) -> Answer
     (shared.with(|state| state.own.answers.take()).unwrap_or_default(), run.outcome.violation)
 }
 
-/// Records the clients' answers since the last opening, followed by `trailer`, if a comparison needs them.
+/// In a metamorphic run, records the results since the last open, followed by `trailer`.
 pub(super) fn note(state: &mut State, trailer: impl FnOnce() -> String) {
     let Some(answers) = &mut state.own.answers else { return };
     let history = &state.history;
@@ -155,58 +158,60 @@ fn sights(view: &crate::check::history::View) -> String {
     view.sights.iter().map(sight).collect::<Vec<_>>().join("; ")
 }
 
-fn first_difference(plain: &Answers, other: &Answers) -> Option<(String, String)> {
-    let count = plain.0.len().max(other.0.len());
-    let answer = |of: &Answers, at: usize| of.0.get(at).cloned().unwrap_or_default();
-    let differing = (0..count).find(|at| plain.0.get(*at) != other.0.get(*at));
-    let violation = |of: &Answers| of.1.as_ref().map(ToString::to_string).unwrap_or_default();
+fn first_difference(baseline: &Answers, other: &Answers) -> Option<(String, String)> {
+    let count = baseline.0.len().max(other.0.len());
+    let answer = |run: &Answers, at: usize| run.0.get(at).cloned().unwrap_or_default();
+    let differing = (0..count).find(|at| baseline.0.get(*at) != other.0.get(*at));
+    let violation = |run: &Answers| run.1.as_ref().map(ToString::to_string).unwrap_or_default();
     match differing {
-        Some(at) => Some((answer(plain, at), answer(other, at))),
-        None if plain.1.is_some() || other.1.is_some() => Some((violation(plain), violation(other))),
+        Some(at) => Some((answer(baseline, at), answer(other, at))),
+        None if baseline.1.is_some() || other.1.is_some() => Some((violation(baseline), violation(other))),
         None => None,
     }
 }
 
 impl Difference {
-    /// Runs both again; returns this difference with its new answers, if they still differ.
-    fn again(&self) -> Option<Difference> {
-        let plain = answers(self.seed, &self.planted, &self.log);
-        let other = answers(self.seed, &self.planted, &self.log.with(|of| of.options = self.options.clone()));
-        first_difference(&plain, &other).map(|answers| Difference { answers, ..self.clone() })
+    /// Reruns the log under both option sets, and returns the updated difference if there still is one.
+    fn rerun(&self) -> Option<Difference> {
+        let baseline = answers(self.seed, &self.planted, &self.log);
+        let other = answers(self.seed, &self.planted, &self.log.with(|variant| variant.options = self.options.clone()));
+        first_difference(&baseline, &other).map(|answers| Difference { answers, ..self.clone() })
     }
 
     /// Shrinks the difference in at most `runs_max` runs and returns the smallest one found.
     pub fn reduced(&self, runs_max: u64) -> Difference {
-        let mut reducer = Reducer { best: self.clone(), tries: runs_max };
+        let mut reducer = Reducer { best: self.clone(), runs_left: runs_max };
         loop {
             let before = reducer.best.clone();
             parts(before.log.steps.len(), |range| {
-                reducer.change(|of| {
-                    of.log.steps.drain(range);
+                reducer.change(|candidate| {
+                    candidate.log.steps.drain(range);
                 })
             });
             for at in 0..reducer.best.log.steps.len() {
-                reducer.each(|of| of.smaller(at));
+                reducer.try_variants(|candidate| candidate.smaller(at));
             }
-            reducer.each(|of| vec![of.with(|of| of.key_shape = crate::check::value::KeyShape::Short)]);
+            reducer.try_variants(|candidate| {
+                vec![candidate.with(|candidate| candidate.key_shape = crate::check::value::KeyShape::Short)]
+            });
             reducer.options();
-            if reducer.best == before || reducer.tries == 0 {
+            if reducer.best == before || reducer.runs_left == 0 {
                 return reducer.best;
             }
         }
     }
 
-    /// Returns the names of the options that differ from the plain ones.
+    /// Returns the names of the options that differ from the baseline.
     pub fn changed(&self) -> Vec<String> {
-        let plain = fields(&self.log.options);
+        let baseline = fields(&self.log.options);
         let other = fields(&self.options);
-        other.into_iter().filter(|(name, value)| plain.get(name) != Some(value)).map(|(name, _)| name).collect()
+        other.into_iter().filter(|(name, value)| baseline.get(name) != Some(value)).map(|(name, _)| name).collect()
     }
 }
 
 struct Reducer {
     best: Difference,
-    tries: u64,
+    runs_left: u64,
 }
 
 impl Reducer {
@@ -214,30 +219,30 @@ impl Reducer {
     fn change(&mut self, change: impl FnOnce(&mut Difference)) -> bool {
         let mut candidate = self.best.clone();
         change(&mut candidate);
-        if self.tries == 0 || candidate == self.best {
+        if self.runs_left == 0 || candidate == self.best {
             return false;
         }
-        self.tries -= 1;
-        candidate.again().map(|kept| self.best = kept).is_some()
+        self.runs_left -= 1;
+        candidate.rerun().map(|kept| self.best = kept).is_some()
     }
 
-    /// Tries each change that `of` makes to the log. After a success it continues from the new one.
-    fn each(&mut self, of: impl Fn(&Workload) -> Vec<Workload>) {
+    /// Tries each of the log's `variants`, keeping those that preserve the difference.
+    fn try_variants(&mut self, variants: impl Fn(&Workload) -> Vec<Workload>) {
         let mut at = 0;
-        while let Some(log) = of(&self.best.log).into_iter().nth(at) {
-            if !self.change(|of| of.log = log) {
+        while let Some(log) = variants(&self.best.log).into_iter().nth(at) {
+            if !self.change(|candidate| candidate.log = log) {
                 at += 1;
             }
         }
     }
 
-    /// Tries the plain value of each option.
+    /// Tries resetting each option to its baseline value.
     fn options(&mut self) {
         for (name, value) in fields(&self.best.log.options) {
             let mut changed = fields(&self.best.options);
             changed.insert(name, value);
             if let Ok(options) = serde_json::from_value(changed.into()) {
-                self.change(|of| of.options = options);
+                self.change(|candidate| candidate.options = options);
             }
         }
     }

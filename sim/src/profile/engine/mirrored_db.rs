@@ -19,7 +19,7 @@ use std::ops::Bound;
 use std::path::Path;
 use std::time::Duration;
 
-/// The open database of a process.
+/// Handles to the open database.
 #[derive(Clone)]
 pub(super) struct Opened {
     pub(super) engine: Engine<SimEnv>,
@@ -30,7 +30,7 @@ pub(super) struct Opened {
     pub(super) async_handles: Option<AsyncHandles>,
 }
 
-/// The effect of an operation.
+/// A single write operation.
 #[derive(Clone)]
 pub(super) enum Change<'a> {
     /// Sets a key.
@@ -41,21 +41,21 @@ pub(super) enum Change<'a> {
     Merge(&'a [u8], Vec<u8>),
     /// Deletes a key.
     Delete(&'a [u8]),
-    /// Deletes all keys of a range.
+    /// Deletes a key range.
     DeleteRange((Bound<&'a [u8]>, Bound<&'a [u8]>)),
 }
 
 impl Opened {
-    /// Opens the database, for opening number `opening`.
+    /// Opens the database. Some options vary with `opening`, the number of earlier recoveries.
     pub(super) fn open(env: &SimEnv, workload: &Workload, opening: u64) -> aidb::Result<Opened> {
         let options = &workload.options;
         let event_log = options.listener.then(Told::default);
         let listener = event_log.as_ref().map(Told::listener);
-        let own = Options { listener, ..options.opened(opening, env.incarnation()) };
+        let engine_options = Options { listener, ..options.opened(opening, env.incarnation()) };
 
-        let mut builder = DB::builder(DIR).options(own);
-        for (keyspace, turn) in [("", opening), ("twin", opening + 1)] {
-            if let Some(filter) = prefixes::filter(workload, turn) {
+        let mut builder = DB::builder(DIR).options(engine_options);
+        for (keyspace, rotation) in [("", opening), ("twin", opening + 1)] {
+            if let Some(filter) = prefixes::filter(workload, rotation) {
                 builder = builder.prefix_filter(keyspace, filter);
             }
         }
@@ -64,7 +64,7 @@ impl Opened {
         }
 
         let db = block_on(builder.open_async_in(env.clone()))?;
-        let twin = options.twin().map(|own| block_on(db.keyspace("twin", own))).transpose()?;
+        let twin = options.twin().map(|twin_options| block_on(db.keyspace("twin", twin_options))).transpose()?;
         Ok(Opened {
             engine: block_on(db.run(|engine| Ok(engine.clone())))?,
             twin: twin.as_ref().map(|twin| twin.as_ref().clone()),
@@ -73,14 +73,17 @@ impl Opened {
         })
     }
 
-    /// Opens the copy in `dir`.
+    /// Opens the checkpoint or restored backup in `dir`.
     pub(super) fn open_copy(env: &SimEnv, options: &EngineOptions, dir: &Path) -> aidb::Result<Opened> {
-        let own = options.options(env.incarnation());
-        Opened::with_twin(Engine::open_in(env.clone(), dir, Options { create_if_missing: false, ..own })?, options)
+        let engine_options = options.options(env.incarnation());
+        Opened::with_twin(
+            Engine::open_in(env.clone(), dir, Options { create_if_missing: false, ..engine_options })?,
+            options,
+        )
     }
 
     fn with_twin(engine: Engine<SimEnv>, options: &EngineOptions) -> aidb::Result<Opened> {
-        let twin = options.twin().map(|own| engine.keyspace("twin", own)).transpose()?;
+        let twin = options.twin().map(|twin_options| engine.keyspace("twin", twin_options)).transpose()?;
         Ok(Opened { engine, twin, event_log: None, async_handles: None })
     }
 
@@ -108,26 +111,26 @@ impl Opened {
         batch
     }
 
-    /// Returns the keyspace that step `id` reads; `None` is the default one.
-    fn read_by(&self, id: StepId) -> Option<&Keyspace<SimEnv>> {
+    /// Returns the keyspace that step `id` reads, or `None` for the default keyspace.
+    fn keyspace_for(&self, id: StepId) -> Option<&Keyspace<SimEnv>> {
         if id % 2 == 1 { self.twin.as_ref() } else { None }
     }
 
-    /// Returns the data of `snapshot` that step `id` reads.
+    /// Returns `snapshot`'s view of the keyspace that step `id` reads.
     pub(super) fn view(&self, id: StepId, snapshot: &Snapshot<SimEnv>) -> aidb::Result<Snapshot<SimEnv>> {
-        self.read_by(id).map_or_else(|| Ok(snapshot.clone()), |twin| snapshot.of(twin))
+        self.keyspace_for(id).map_or_else(|| Ok(snapshot.clone()), |twin| snapshot.of(twin))
     }
 
     /// Compacts a range of the keyspace that step `id` reads.
     pub(super) fn compact(&self, id: StepId, range: (Bound<&[u8]>, Bound<&[u8]>)) -> aidb::Result<()> {
-        match self.read_by(id) {
+        match self.keyspace_for(id) {
             Some(twin) => twin.compact_range::<&[u8]>(range),
             None => self.engine.compact_range::<&[u8]>(range),
         }
     }
 
     pub(super) fn get(&self, id: StepId, key: &[u8]) -> aidb::Result<Option<Value>> {
-        self.read_by(id).map_or_else(|| self.engine.get(key), |twin| twin.get(key))
+        self.keyspace_for(id).map_or_else(|| self.engine.get(key), |twin| twin.get(key))
     }
 
     pub(super) fn multi_get<'a>(
@@ -135,14 +138,14 @@ impl Opened {
         id: StepId,
         keys: impl Iterator<Item = &'a [u8]>,
     ) -> aidb::Result<Vec<Option<Value>>> {
-        match self.read_by(id) {
+        match self.keyspace_for(id) {
             Some(twin) => twin.multi_get(keys),
             None => self.engine.multi_get(keys),
         }
     }
 
     pub(super) fn prefix(&self, id: StepId, held: Option<&Snapshot<SimEnv>>, prefix: &[u8]) -> DbIterator {
-        match (held.and_then(|held| self.view(id, held).ok()), self.read_by(id)) {
+        match (held.and_then(|held| self.view(id, held).ok()), self.keyspace_for(id)) {
             (Some(view), _) => view.prefix(prefix),
             (None, Some(twin)) => twin.prefix(prefix),
             (None, None) => self.engine.prefix(prefix),
@@ -155,7 +158,7 @@ impl Opened {
         held: Option<&Snapshot<SimEnv>>,
         range: (Bound<&[u8]>, Bound<&[u8]>),
     ) -> DbIterator {
-        match (held.and_then(|held| self.view(id, held).ok()), self.read_by(id)) {
+        match (held.and_then(|held| self.view(id, held).ok()), self.keyspace_for(id)) {
             (Some(view), _) => view.range::<&[u8]>(range),
             (None, Some(twin)) => twin.range::<&[u8]>(range),
             (None, None) => self.engine.range::<&[u8]>(range),

@@ -11,7 +11,7 @@
 //! | `process.rs` | one incarnation |
 //! | `client.rs` | one client |
 //! | `async_client/` | its steps through `AsyncDb`, with cancellation |
-//! | `backups.rs`, `read_only.rs` | checkpoints and backups; reading beside the writer |
+//! | `backups.rs`, `read_only.rs` | checkpoints and backups; reading alongside the writer |
 //! | `repair.rs` | repair of corrupted checkpoints |
 //! | `trials.rs` | expiry under merges, the rate of flushes, and space, in a new database |
 //! | `meta.rs` | one log under many options |
@@ -34,7 +34,7 @@ mod trials;
 #[doc(hidden)]
 pub use crate::check::value;
 
-use super::database::Kept;
+use super::database::DatabaseState;
 use super::focus::{Focus, focus, one_of, world};
 use super::{Run, Workload, drive, shared as common};
 use crate::case::Case;
@@ -44,25 +44,25 @@ use std::collections::BTreeSet;
 /// Coverage points of library features that no server uses.
 pub(super) const LIBRARY_MARKS: &[&str] = &["async.cancelled", "async.transaction_retried", "lsm.prefix_filtered"];
 
-/// The plan and the state of a run.
+/// The plan and mutable state that a run's fibers share.
 type Shared = common::Shared<Subject>;
-/// The mutable state of a run.
+/// Mutable run state.
 type State = common::State<Subject>;
 
 /// Mutable run state specific to the engine profile.
 #[derive(Default)]
 struct Own {
-    /// The state that every database has.
-    kept: Kept,
+    /// State common to the database profiles.
+    kept: DatabaseState,
     /// Checkpoints and backups that have not been checked yet.
     copies: Vec<backups::Copy>,
     /// The repair being checked.
     trial: Option<repair::Trial>,
-    /// Whether a backup was ever begun.
+    /// Whether any backup has been started.
     backups: bool,
-    /// Whether backups before the newest may have been removed.
+    /// Whether a purge may have removed older backups.
     purged: bool,
-    /// The clients' answers, if they are compared with another run.
+    /// The clients' results, recorded only in metamorphic runs.
     answers: Option<Vec<String>>,
 }
 
@@ -73,14 +73,14 @@ enum EngineFocus {
     StackedIngests,
     /// Ingests concurrent with snapshot reads.
     WatchedIngests,
-    /// The process crashes often, and the machine does not lose power.
+    /// Frequent process crashes without power loss.
     ProcessCrashes,
 }
 
 const FOCUSES: [EngineFocus; 3] =
     [EngineFocus::StackedIngests, EngineFocus::WatchedIngests, EngineFocus::ProcessCrashes];
 
-/// Builds the case of `seed`.
+/// Builds the case for `seed`.
 pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
     let mut world = world(seed, planted);
     let mut workload = generate::workload(seed, 120);
@@ -118,5 +118,5 @@ pub fn run(case: &Case) -> Run {
     drive::run::<Subject>(&case.world, workload)
 }
 
-/// The database.
+/// Marker type for the engine as the system under test.
 enum Subject {}

@@ -12,7 +12,7 @@ const IDS_PER_MODE: StepId = 1_000_000;
 pub(super) enum StepMode {
     /// Calls the blocking API.
     Blocking = 0,
-    /// The same, in a database that is opened with prefix filters.
+    /// Calls the blocking API, and makes the workload open the database with prefix filters.
     PrefixFiltered = 1,
     /// Calls `AsyncDb`.
     Async = 2,

@@ -21,7 +21,7 @@ pub(super) fn add_scans(workload: &mut Workload, seed: u64) {
     let count = u64::from(keys.count());
     let mut ops = vec![Op::Flush; random.below(6) as usize];
     for _ in 0..10 + random.below(30) {
-        // Writes favor the low keys.
+        // Bias towards low keys, which receive most of the writes.
         let start = random.below(count).min(random.below(count)) as KeyId;
         let prefix_bytes = keys.bytes(start).len() as u8 - random.below(2) as u8;
         let scan = Scan {
@@ -37,8 +37,8 @@ pub(super) fn add_scans(workload: &mut Workload, seed: u64) {
     scatter_as(StepMode::PrefixFiltered, workload, &mut random, ops);
 }
 
-/// Returns the filter for the given `opening`, so that a database accumulates tables with different rules and with
-/// none.
+/// Returns the prefix filter for the given `opening`. It rotates, so that the database accumulates tables built with
+/// different filters or without one.
 pub(super) fn filter(workload: &Workload, opening: u64) -> Option<PrefixFilter> {
     if !StepMode::PrefixFiltered.occurs_in(workload) {
         return None;

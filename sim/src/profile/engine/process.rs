@@ -10,13 +10,13 @@ use crate::check::durability::Content;
 use crate::check::history::{History, Time};
 use crate::check::secrets;
 use crate::check::value::Keys;
-use crate::profile::database::{DIR, Database, Kept, state_hash};
+use crate::profile::database::{DIR, Database, DatabaseState, state_hash};
 use crate::{Harness, SimEnv, Violation};
 use aidb::env::Env;
 use std::time::Duration;
 
-/// Longest wait for a listener, in milliseconds.
-const POLLS_MAX: u32 = 10_000;
+/// How long to wait for the listener to receive the close event.
+const LISTENER_TIMEOUT_MS: u32 = 10_000;
 
 impl common::Subject for Subject {
     type Workload = Workload;
@@ -41,11 +41,11 @@ impl common::Subject for Subject {
         state.own.kept.on_error(&mut state.history, error);
     }
 
-    /// Opens the database, serves the clients, and closes or drops it; returns whether the process is done.
+    /// Opens the database, serves the clients, and then closes or drops it. Returns whether the process should exit.
     fn serve_once(env: &SimEnv, shared: &Shared) -> bool {
         let Some(opened) = open(env, shared) else { return true };
-        if !establish(env, shared, &opened) {
-            leave(env, shared, opened, false);
+        if !check_recovery(env, shared, &opened) {
+            shut_down(env, shared, opened, false);
             return true;
         }
         let client = || Client::new(env.clone(), opened.clone(), shared.clone());
@@ -53,7 +53,7 @@ impl common::Subject for Subject {
         if shared.failed() {
             return true;
         }
-        shared.end_opening(|close| leave(env, shared, opened, close))
+        shared.end_opening(|close| shut_down(env, shared, opened, close))
     }
 
     fn same_process(state: &State) -> bool {
@@ -63,15 +63,16 @@ impl common::Subject for Subject {
     /// Runs the last incarnation without faults: the whole database is read and verified, and receives one more write.
     fn finish(env: &SimEnv, shared: &Shared) {
         let Some(opened) = open(env, shared) else { return };
-        if !establish(env, shared, &opened) {
-            // There is no history for the write that precedes an async close.
-            return leave(env, shared, Opened { async_handles: None, ..opened }, true);
+        if !check_recovery(env, shared, &opened) {
+            // Use the blocking close, because an async close issues a write and there is no valid history to record it
+            // in.
+            return shut_down(env, shared, Opened { async_handles: None, ..opened }, true);
         }
         let engine = opened.engine.clone();
         shared.finish(&engine, opened.batch([Change::Delete(shared.keys().bytes(0))]));
         shared.with(|state| meta::note(state, || "the end".into()));
         drop(engine);
-        leave(env, shared, opened, true);
+        shut_down(env, shared, opened, true);
         // Metamorphic runs skip the trials, because shrinking the operation log cannot minimize a trial failure.
         if shared.with(|state| state.own.answers.is_none()) {
             trials::run(env, shared);
@@ -96,13 +97,13 @@ impl common::Subject for Subject {
 }
 
 impl Database for Subject {
-    fn kept(own: &mut Own) -> &mut Kept {
+    fn kept(own: &mut Own) -> &mut DatabaseState {
         &mut own.kept
     }
 }
 
-/// Closes or drops the database. After a close it waits until the listener has the last event, and checks all events.
-fn leave(env: &SimEnv, shared: &Shared, opened: Opened, close: bool) {
+/// Closes or drops the database. After a close, waits for the listener's final event and then checks all events.
+fn shut_down(env: &SimEnv, shared: &Shared, opened: Opened, close: bool) {
     let statistics = shared.leave_with(opened.engine.clone(), |_| {
         if close {
             return Some(async_client::close(shared, &opened));
@@ -117,7 +118,7 @@ fn leave(env: &SimEnv, shared: &Shared, opened: Opened, close: bool) {
     }
 
     let Some(event_log) = event_log else { return };
-    for _ in 0..POLLS_MAX {
+    for _ in 0..LISTENER_TIMEOUT_MS {
         if event_log.is_closed() {
             if let Err(message) = event_log.check(&statistics) {
                 shared.fail("events", message);
@@ -137,7 +138,7 @@ fn open(env: &SimEnv, shared: &Shared) -> Option<Opened> {
 
 /// Reads everything, checks it against the oracle, and makes it the baseline for a new history. Returns false if
 /// reading fails.
-fn establish(env: &SimEnv, shared: &Shared, opened: &Opened) -> bool {
+fn check_recovery(env: &SimEnv, shared: &Shared, opened: &Opened) -> bool {
     let Some(content) = shared.read_all(env, |backward| read_keyspaces(shared, opened, backward)) else { return false };
     backups::check_all(env, shared);
     if shared.failed() {
@@ -145,12 +146,12 @@ fn establish(env: &SimEnv, shared: &Shared, opened: &Opened) -> bool {
     }
     let visible = opened.engine.visible_seq().0;
     shared.with(|state| meta::note(state, || format!("opened at {visible} with {content:?}")));
-    shared.established(content, visible, |_, _| Ok(()))
+    shared.verify_recovery(content, visible, |_, _| Ok(()))
 }
 
-/// Reads the default keyspace, and its twin, which received every commit too.
+/// Reads the default keyspace and checks that the mirror keyspace, if any, matches it.
 pub(super) fn read_keyspaces(shared: &Shared, opened: &Opened, backward: bool) -> aidb::Result<Option<Content>> {
-    // One snapshot for both, so that values expire for both at once.
+    // Use one snapshot so that both keyspaces evaluate expiry at the same time.
     let snapshot = opened.engine.snapshot();
     let content = shared.read_once(snapshot.iter(), backward)?;
     if let Some(content) = &content

@@ -18,18 +18,18 @@ use aidb::lsm::Engine;
 
 /// Opens a view, reads every entry, and adds it to the history.
 pub(super) fn read_and_record(env: &SimEnv, shared: &Shared, step: StepId) {
-    let least = shared.with(|state| {
+    let min_seq = shared.with(|state| {
         state.history.tick();
-        let kept = |promise: Promise| promise >= Promise::Process;
-        let commits = state.history.commits.iter().filter(|commit| kept(state.history.promise(commit)));
+        let is_written = |promise: Promise| promise >= Promise::Process;
+        let commits = state.history.commits.iter().filter(|commit| is_written(state.history.promise(commit)));
         commits.filter_map(|commit| commit.seqs()).map(|(_, last)| last).max().unwrap_or(0)
     });
 
     match read(env, shared) {
         Ok(None) => {}
-        Ok(Some((_, seq))) if seq < least => {
+        Ok(Some((_, seq))) if seq < min_seq => {
             let message =
-                format!("step {step}: the read-only view ends at sequence {seq}, but {least} was acknowledged");
+                format!("step {step}: the read-only view ends at sequence {seq}, but {min_seq} was acknowledged");
             shared.fail("wrong-read", message);
         }
         Ok(Some((content, seq))) => {

@@ -30,31 +30,31 @@ use std::time::Duration;
 #[derive(Clone, Debug)]
 pub(super) struct Trial {
     step: StepId,
-    /// Its contents before corruption, or `None` while its history is being created.
+    /// The contents before corruption, or `None` while the checkpoint is still being prepared.
     before: Option<Content>,
-    /// Whether its log was corrupted.
+    /// Whether the checkpoint's WAL was corrupted.
     log_is_damaged: bool,
-    /// The losses that the repair announced before it began.
+    /// The losses reported by the dry run.
     losses: Option<Losses>,
 }
 
-/// A range between two keys; `None` for an open end.
-type Between = (Option<Vec<u8>>, Option<Vec<u8>>);
+/// An inclusive key range, where `None` means unbounded.
+type KeyRange = (Option<Vec<u8>>, Option<Vec<u8>>);
 
-/// The data that may be missing or older.
+/// The keys that may be missing or stale after a repair.
 #[derive(Clone, Default)]
 struct Losses {
-    /// All data.
+    /// Whether any key may be affected.
     any: bool,
-    /// The keys from one to another.
-    between: Vec<Between>,
+    /// The affected key ranges.
+    ranges: Vec<KeyRange>,
 }
 
 impl fmt::Debug for Losses {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let between: Vec<_> =
-            self.between.iter().map(|(from, to)| (from.as_deref().map(Text), to.as_deref().map(Text))).collect();
-        f.debug_struct("Losses").field("any", &self.any).field("between", &between).finish()
+        let ranges: Vec<_> =
+            self.ranges.iter().map(|(from, to)| (from.as_deref().map(Text), to.as_deref().map(Text))).collect();
+        f.debug_struct("Losses").field("any", &self.any).field("ranges", &ranges).finish()
     }
 }
 
@@ -63,19 +63,19 @@ impl Losses {
         let lost = report.lost.iter().filter(|lost| lost.loses_entries);
         Losses {
             any: log_is_damaged || !report.log_gaps.is_empty() || !report.lost_seqs.is_empty(),
-            between: lost.map(|lost| lost.keys.clone()).collect(),
+            ranges: lost.map(|lost| lost.keys.clone()).collect(),
         }
     }
 
     fn cover(&self, key: &[u8]) -> bool {
-        let between = |(before, upper): &Between| {
-            before.as_deref().is_none_or(|before| before <= key) && upper.as_deref().is_none_or(|upper| key <= upper)
+        let contains_key = |(lower, upper): &KeyRange| {
+            lower.as_deref().is_none_or(|lower| lower <= key) && upper.as_deref().is_none_or(|upper| key <= upper)
         };
-        self.any || self.between.iter().any(between)
+        self.any || self.ranges.iter().any(contains_key)
     }
 }
 
-/// Returns whether the checkpoint of `step` was changed after its creation.
+/// Returns whether a repair test has started to modify the checkpoint from `step`.
 pub(super) fn is_changed(shared: &Shared, step: StepId) -> bool {
     shared.with(|state| state.own.trial.as_ref().is_some_and(|trial| trial.step == step))
 }
@@ -108,12 +108,12 @@ fn has_injected_corruption() -> bool {
     crate::runtime::env::is_damaged() || crate::runtime::env::has_bad_sectors()
 }
 
-/// Returns the number of reads that faults have failed so far.
+/// Returns the number of read errors injected so far.
 fn failed_reads(env: &SimEnv) -> usize {
     env.fired().iter().filter(|event| matches!(event.fault, Fault::ReadError { .. })).count()
 }
 
-/// Returns whether values expire or are filtered, so that two reads differ.
+/// Returns whether values can expire or be filtered out, which would invalidate a before-and-after comparison.
 fn values_can_vanish(shared: &Shared) -> bool {
     let workload = &shared.plan().workload;
     let expires = |step: &super::case::Step| match step {
@@ -126,9 +126,9 @@ fn values_can_vanish(shared: &Shared) -> bool {
 fn resume(env: &SimEnv, shared: &Shared, step: StepId, dir: &Path) -> aidb::Result<()> {
     let options = shared.plan().workload.options.options(env.incarnation());
     let repair = |dry_run| repair_in(env, dir, RepairOptions { dry_run, options: options.clone() });
-    let begun = Trial { step, before: None, log_is_damaged: false, losses: None };
-    // Recorded first, here as below, because a crash may interrupt the next step.
-    let mut trial = shared.with(|state| state.own.trial.get_or_insert(begun).clone());
+    let new_trial = Trial { step, before: None, log_is_damaged: false, losses: None };
+    // Save the trial's progress before each stage, so that it can resume after a crash.
+    let mut trial = shared.with(|state| state.own.trial.get_or_insert(new_trial).clone());
     assert_eq!(trial.step, step, "a checkpoint's repair must finish before the next one is checked");
     if trial.before.is_none() {
         trial.before = read(env, shared, dir, &options, |engine| rewrite_contents(engine, step))?;
@@ -138,10 +138,10 @@ fn resume(env: &SimEnv, shared: &Shared, step: StepId, dir: &Path) -> aidb::Resu
     let losses = match trial.losses {
         Some(losses) => losses,
         None => {
-            let path = choose(env, step, dir)?;
+            let path = choose_file(env, step, dir)?;
             let log_is_damaged = trial.log_is_damaged || path.starts_with(dir.join("wal"));
             shared.with(|state| state.own.trial = Some(Trial { log_is_damaged, ..trial.clone() }));
-            damage(env, step, &path).map_err(|error| Error::io("damage", &path, error))?;
+            corrupt_file(env, step, &path).map_err(|error| Error::io("damage", &path, error))?;
             let losses = Losses::of(&repair(true)?, log_is_damaged);
             env.note(u64::from(step), || format!("corrupted {}: {losses:?}", path.display()));
             shared.with(|state| state.own.trial = Some(Trial { losses: Some(losses.clone()), ..trial.clone() }));
@@ -150,16 +150,16 @@ fn resume(env: &SimEnv, shared: &Shared, step: StepId, dir: &Path) -> aidb::Resu
     };
 
     let report = repair(false)?;
-    let again = loop {
-        // Unreadable data counts as corruption, so only runs without failed reads are checked.
+    let second_report = loop {
+        // Repair treats unreadable data as corrupt, so retry the dry run if a read error interfered with it.
         let failed = failed_reads(env);
-        let again = repair(true)?;
-        if !again.needed || failed_reads(env) == failed || has_injected_corruption() {
-            break again;
+        let second_report = repair(true)?;
+        if !second_report.needed || failed_reads(env) == failed || has_injected_corruption() {
+            break second_report;
         }
     };
-    if again.needed && !has_injected_corruption() {
-        shared.fail("repair", format!("step {step}: {report}; a second repair found: {again}"));
+    if second_report.needed && !has_injected_corruption() {
+        shared.fail("repair", format!("step {step}: {report}; a second repair found: {second_report}"));
     }
 
     let Some(after) = read(env, shared, dir, &options, |_| Ok(()))? else { return Ok(()) };
@@ -178,80 +178,80 @@ fn resume(env: &SimEnv, shared: &Shared, step: StepId, dir: &Path) -> aidb::Resu
     Ok(())
 }
 
-/// Gives the MANIFEST a history that can be lost. In most steps all entries are written again in order, one range after
-/// another, and their tables move down the levels unchanged. Otherwise the whole database is compacted.
+/// Builds up MANIFEST edits for the corruption to lose. Compacts the database, and then usually rewrites all entries
+/// one range at a time, so that their tables move down the levels unchanged.
 fn rewrite_contents(engine: &Engine<SimEnv>, step: StepId) -> aidb::Result<()> {
     engine.force_compaction()?;
     let entries = engine.iter().collect::<aidb::Result<Vec<_>>>()?;
     let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return Ok(()) };
-    if below(step, 5, 3) == 0 {
+    if random_below(step, 5, 3) == 0 {
         return Ok(());
     }
 
     engine.delete_range(&first.key[..]..=&last.key[..])?;
     engine.force_compaction()?;
-    for stretch in entries.chunks(entries.len().div_ceil(2 + below(step, 6, 6))) {
-        for entry in stretch {
+    for chunk in entries.chunks(entries.len().div_ceil(2 + random_below(step, 6, 6))) {
+        for entry in chunk {
             engine.put(&entry.key, &entry.value)?;
         }
         engine.flush()?;
-        engine.compact_range(&stretch[0].key[..]..=&stretch[stretch.len() - 1].key[..])?;
+        engine.compact_range(&chunk[0].key[..]..=&chunk[chunk.len() - 1].key[..])?;
     }
     Ok(())
 }
 
-/// Opens the database, runs `first`, then reads the default keyspace and validates its integrity.
+/// Opens the database, runs `prepare`, then reads the default keyspace and validates its integrity.
 fn read(
     env: &SimEnv,
     shared: &Shared,
     dir: &Path,
     options: &Options,
-    first: impl FnOnce(&Engine<SimEnv>) -> aidb::Result<()>,
+    prepare: impl FnOnce(&Engine<SimEnv>) -> aidb::Result<()>,
 ) -> aidb::Result<Option<Content>> {
     let engine = Engine::open_in(env.clone(), dir, Options { create_if_missing: false, ..options.clone() })?;
-    first(&engine)?;
+    prepare(&engine)?;
     let content = shared.read_once(engine.iter(), false)?;
     let report = engine.validate_integrity()?;
     engine.close()?;
     report.problems.into_iter().next().map_or(Ok(content), Err)
 }
 
-/// Returns one of the files in `dir`, chosen by the number of the step.
-fn choose(env: &SimEnv, step: StepId, dir: &Path) -> aidb::Result<PathBuf> {
+/// Picks a file in `dir` or its WAL directory, deterministically from `step`.
+fn choose_file(env: &SimEnv, step: StepId, dir: &Path) -> aidb::Result<PathBuf> {
     let mut paths = Vec::new();
     for dir in [dir.to_owned(), dir.join("wal")] {
         let entries = env.disk().list(&dir).map_err(|error| Error::io("list", &dir, error))?;
         let files = entries.into_iter().filter(|entry| !entry.is_dir && entry.bytes > 0 && entry.name != "LOCK");
         paths.extend(files.map(|entry| dir.join(entry.name)));
     }
-    let at = below(step, 1, paths.len());
+    let at = random_below(step, 1, paths.len());
     Ok(paths.swap_remove(at))
 }
 
 /// Ways to corrupt a file.
 #[derive(Clone, Copy)]
-enum FileDamage {
+enum Corruption {
     Remove,
     Truncate,
     FlipBit,
 }
 
-const FILE_DAMAGES: [FileDamage; 4] =
-    [FileDamage::Remove, FileDamage::Truncate, FileDamage::FlipBit, FileDamage::FlipBit];
+const CORRUPTIONS: [Corruption; 4] =
+    [Corruption::Remove, Corruption::Truncate, Corruption::FlipBit, Corruption::FlipBit];
 
-/// Removes, truncates or changes a file, chosen by the number of the step.
-fn damage(env: &SimEnv, step: StepId, path: &Path) -> std::io::Result<()> {
+/// Deletes the file, truncates it or flips a bit in it, depending on `step`.
+fn corrupt_file(env: &SimEnv, step: StepId, path: &Path) -> std::io::Result<()> {
     let mut bytes = read_file(env.disk(), path)?;
-    let at = below(step, 2, bytes.len());
-    match FILE_DAMAGES[below(step, 3, FILE_DAMAGES.len())] {
-        FileDamage::Remove => return env.disk().remove(path),
-        FileDamage::Truncate => bytes.truncate(at),
-        FileDamage::FlipBit => bytes[at] ^= 1 << below(step, 4, 8),
+    let at = random_below(step, 2, bytes.len());
+    match CORRUPTIONS[random_below(step, 3, CORRUPTIONS.len())] {
+        Corruption::Remove => return env.disk().remove(path),
+        Corruption::Truncate => bytes.truncate(at),
+        Corruption::FlipBit => bytes[at] ^= 1 << random_below(step, 4, 8),
     }
     // Replace the file instead of modifying it, because a checkpoint shares its tables with the live database.
     write_file_atomic(env.disk(), path, &bytes)
 }
 
-fn below(step: StepId, salt: u64, n: usize) -> usize {
+fn random_below(step: StepId, salt: u64, n: usize) -> usize {
     (hash64(&step.to_le_bytes(), salt) % n as u64) as usize
 }

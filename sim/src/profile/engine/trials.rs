@@ -3,7 +3,7 @@
 //!
 //! **Invariants.**
 //! - An operand expires with the value below it, and one that is merged later begins a new value. No flush or
-//!   compaction changes that, also for a snapshot.
+//!   compaction changes that, even for a snapshot.
 //! - Flushes respect the background write rate limit while no writer is stalled, even after earlier stalls.
 //! - With leveled compaction, deleted values count as garbage until their space is freed.
 //! - A close trims the log if every commit is in a table.
@@ -21,15 +21,15 @@ use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
-/// The directory of the new database.
+/// The trial database's directory.
 const DIR: &str = "/trial";
-/// A disk with less free space gets no trial.
+/// Trials are skipped if the disk has less free space than this.
 const FREE_BYTES_MIN: u64 = 64 << 20;
-/// The keys whose values expire.
+/// The keys used in the expiry trial.
 const KEYS: [&str; 3] = ["a", "b", "c"];
-/// The number of steps on them.
+/// The number of steps in the expiry trial.
 const STEPS: u32 = 50;
-/// The length of a large value. The rate is checked after each one.
+/// A value size large enough that the engine checks its rate limit after every value.
 const LARGE_BYTES: u64 = 70_000;
 /// The number of large values in the flush that is timed.
 const TIMED_VALUES: u64 = 4;
@@ -69,35 +69,35 @@ const ACTIONS: [(Action, u64); 9] = [
 ];
 
 /// Lower and upper bounds on an instant, by the engine's clock.
-type Span = (u64, u64);
+type TimeBounds = (u64, u64);
 
-/// The model of one key.
+/// A key's expected value and expiry time.
 #[derive(Clone, Default)]
-struct Held {
+struct KeyState {
     value: Option<Vec<u8>>,
-    expiry: Option<Span>,
+    expiry: Option<TimeBounds>,
 }
 
-/// The model of each key; `None` if the key was used too close to its expiry.
-type Model = Vec<Option<Held>>;
+/// Each key's expected state, or `None` if it is unknown because an operation raced with its expiry.
+type Model = Vec<Option<KeyState>>;
 
-impl Held {
-    /// Returns what is left at a moment; `None` if the value may or may not have expired.
-    fn at(&self, (from, to): Span) -> Option<Held> {
+impl KeyState {
+    /// Returns the state at a time between `from` and `to`, or `None` if the value may or may not have expired.
+    fn at(&self, (from, to): TimeBounds) -> Option<KeyState> {
         match self.expiry {
-            Some((_, latest)) if latest <= from => Some(Held::default()),
+            Some((_, latest)) if latest <= from => Some(KeyState::default()),
             Some((earliest, _)) if earliest <= to => None,
             _ => Some(self.clone()),
         }
     }
 
-    fn merged(mut self, operand: &[u8]) -> Held {
+    fn merged(mut self, operand: &[u8]) -> KeyState {
         self.value.get_or_insert_default().extend_from_slice(operand);
         self
     }
 }
 
-/// Makes the trial of this run, if it has one.
+/// Randomly picks a trial, or none, and runs it.
 pub(super) fn run(env: &SimEnv, shared: &Shared) {
     let workload = &shared.plan().workload;
     let salt = shared.with(|state| state_hash(&state.history)) ^ workload.steps.len() as u64;
@@ -107,8 +107,8 @@ pub(super) fn run(env: &SimEnv, shared: &Shared) {
         return;
     }
 
-    let own = Options { compaction_filter: None, ..workload.options.options(env.incarnation()) };
-    let tried = Engine::open_in(env.clone(), DIR, own).and_then(|engine| {
+    let engine_options = Options { compaction_filter: None, ..workload.options.options(env.incarnation()) };
+    let result = Engine::open_in(env.clone(), DIR, engine_options).and_then(|engine| {
         let mut trial = Trial { env, shared, options: &workload.options, engine, random };
         match kind {
             Kind::Expiry => trial.expiry()?,
@@ -117,7 +117,7 @@ pub(super) fn run(env: &SimEnv, shared: &Shared) {
         }
         trial.close()
     });
-    if let Err(error) = tried {
+    if let Err(error) = result {
         shared.record_side_error(|| "the trial in a new database".into(), &error);
     }
 }
@@ -128,12 +128,12 @@ fn may_lack_space(env: &SimEnv) -> bool {
     was_full || env.disk().free_space(Path::new("/")).unwrap_or(0) < FREE_BYTES_MIN
 }
 
-/// Returns the key of a large value.
+/// Returns the key for large value `number`.
 fn large_key(number: u64) -> String {
     format!("large {number:02}")
 }
 
-/// A trial while it runs.
+/// A running trial.
 struct Trial<'a> {
     env: &'a SimEnv,
     shared: &'a Shared,
@@ -147,10 +147,10 @@ impl Trial<'_> {
     fn expiry(&mut self) -> Result<()> {
         let ttl_us: u64 = self.random.pick(&[20_000, 300_000]);
         let ttl = Duration::from_micros(ttl_us);
-        // The clock shows 0 before the first value that expires.
+        // Start the expiry clock, which reads 0 until the first write with a TTL.
         self.engine.put_with_ttl("clock", "begins", ttl)?;
 
-        let mut model: Model = vec![Some(Held::default()); KEYS.len()];
+        let mut model: Model = vec![Some(KeyState::default()); KEYS.len()];
         let mut view: Option<(Snapshot<SimEnv>, Model)> = None;
         for step in 0..STEPS {
             let action = self.random.choose(&ACTIONS);
@@ -163,21 +163,24 @@ impl Trial<'_> {
             match action {
                 Action::Put => {
                     self.engine.put(key, &value)?;
-                    model[at] = Some(Held { value: Some(value), expiry: None });
+                    model[at] = Some(KeyState { value: Some(value), expiry: None });
                 }
                 Action::PutExpiring => {
                     self.engine.put_with_ttl(key, &value, ttl)?;
                     let expiry = Some((called + ttl_us, self.engine.clock() + ttl_us));
-                    model[at] = Some(Held { value: Some(value), expiry });
+                    model[at] = Some(KeyState { value: Some(value), expiry });
                 }
                 Action::Merge => {
                     self.engine.merge(key, &value)?;
                     let span = (called, self.engine.clock());
-                    model[at] = model[at].take().and_then(|held| held.at(span)).map(|held| held.merged(&value));
+                    model[at] = model[at]
+                        .take()
+                        .and_then(|key_state| key_state.at(span))
+                        .map(|key_state| key_state.merged(&value));
                 }
                 Action::Delete => {
                     self.engine.delete(key)?;
-                    model[at] = Some(Held::default());
+                    model[at] = Some(KeyState::default());
                 }
                 Action::Sleep => self.env.sleep(ttl * 2 / 3),
                 Action::Flush => self.engine.flush()?,
@@ -185,8 +188,8 @@ impl Trial<'_> {
                 Action::Snapshot => {
                     let snapshot = self.engine.snapshot();
                     let span = (called, self.engine.clock());
-                    let seen: Model = model.iter().map(|held| held.as_ref()?.at(span)).collect();
-                    view = Some((snapshot, seen));
+                    let snapshot_model: Model = model.iter().map(|key_state| key_state.as_ref()?.at(span)).collect();
+                    view = Some((snapshot, snapshot_model));
                 }
                 Action::Release => view = None,
             }
@@ -195,12 +198,17 @@ impl Trial<'_> {
                 let called = self.engine.clock();
                 let found = self.engine.get(key)?;
                 let span = (called, self.engine.clock());
-                let due = model[at].as_ref().and_then(|held| held.at(span));
-                self.compare(step, key, found.as_deref(), due.as_ref());
+                let expected = model[at].as_ref().and_then(|key_state| key_state.at(span));
+                self.compare(step, key, found.as_deref(), expected.as_ref());
 
-                if let Some((snapshot, seen)) = &view {
+                if let Some((snapshot, snapshot_model)) = &view {
                     let found = snapshot.get(key)?;
-                    self.compare(step, &format!("{key} of the snapshot"), found.as_deref(), seen[at].as_ref());
+                    self.compare(
+                        step,
+                        &format!("{key} of the snapshot"),
+                        found.as_deref(),
+                        snapshot_model[at].as_ref(),
+                    );
                 }
             }
         }
@@ -208,19 +216,19 @@ impl Trial<'_> {
     }
 
     /// Checks a read result, if the model knows the expected value.
-    fn compare(&self, step: u32, key: &str, found: Option<&[u8]>, due: Option<&Held>) {
-        let Some(due) = due else { return };
-        if found != due.value.as_deref() {
+    fn compare(&self, step: u32, key: &str, found: Option<&[u8]>, expected: Option<&KeyState>) {
+        let Some(expected) = expected else { return };
+        if found != expected.value.as_deref() {
             let found = found.map(String::from_utf8_lossy);
-            let due = due.value.as_deref().map(String::from_utf8_lossy);
+            let expected = expected.value.as_deref().map(String::from_utf8_lossy);
             self.shared
-                .fail("wrong-read", format!("after trial step {step}, key {key} has {found:?}, expected {due:?}"));
+                .fail("wrong-read", format!("after trial step {step}, key {key} has {found:?}, expected {expected:?}"));
         }
     }
 
-    /// Writes large values, and deletes them again.
+    /// Writes and then deletes large values, to check the rate limit and the garbage estimate.
     fn large_values(&mut self) -> Result<()> {
-        // Each fills a memtable, so that the writer stalls behind a slow flush.
+        // Each value fills a memtable, so the writer stalls behind a slow flush.
         let burst = self.options.immutable_memtables_max as u64 + 2;
         for number in 0..burst {
             self.write_large(number..number + 1)?;
@@ -245,29 +253,29 @@ impl Trial<'_> {
         self.engine.write(batch).map(drop)
     }
 
-    /// Writes and flushes large values. That takes at least the time of one of them at the engine's rate.
+    /// Writes and flushes large values, and checks that the rate limiter delayed this by at least one value's worth.
     fn time_flush(&mut self, numbers: Range<u64>) -> Result<()> {
         let stops = self.engine.statistics().stall_stops;
-        let begun = self.env.now();
+        let started = self.env.now();
         self.write_large(numbers)?;
         self.engine.flush()?;
-        let took = self.env.now().since(begun);
+        let elapsed = self.env.now().since(started);
 
         let rate = self.options.background_bytes_per_second;
         let is_limited = rate > 0 && self.engine.statistics().stall_stops == stops;
-        if is_limited && took < Duration::from_micros(LARGE_BYTES * 1_000_000 / rate) {
+        if is_limited && elapsed < Duration::from_micros(LARGE_BYTES * 1_000_000 / rate) {
             let bytes = TIMED_VALUES * LARGE_BYTES;
             self.shared.fail(
                 "rate",
-                format!("flushing {bytes} bytes took {took:?} with a rate limit of {rate} bytes per second"),
+                format!("flushing {bytes} bytes took {elapsed:?} with a rate limit of {rate} bytes per second"),
             );
         }
         Ok(())
     }
 
-    /// Deletes all `count` large values. At least half of their space is then free or counted as garbage.
+    /// Deletes all `count` large values, and checks that at least half of their space is freed or counted as garbage.
     fn check_garbage_estimate(&self, count: u64) -> Result<()> {
-        // With all values in one level, the estimate meets no other table.
+        // Move all values into one level, so that no other table skews the estimate.
         self.engine.force_compaction()?;
         let mut batch = WriteBatch::new();
         for number in 0..count {
@@ -276,7 +284,7 @@ impl Trial<'_> {
         self.engine.write(batch)?;
         self.engine.flush()?;
 
-        // A compaction may end between two fields of the statistics, so the best of a few readings counts.
+        // The statistics are not read atomically and can race with a compaction, so take the best of several readings.
         let reading = |_| {
             let statistics = self.engine.statistics();
             statistics.total_size.saturating_sub(statistics.garbage_bytes)
@@ -295,7 +303,7 @@ impl Trial<'_> {
         self.engine.close()?;
 
         let log = verify(self.env, &Path::new(DIR).join("wal"), false)?;
-        // A log of an eighth of a segment is not worth the syncs.
+        // To avoid extra syncs, the engine does not trim a WAL that fills at most an eighth of a segment.
         if log.records > 0 && log.bytes > self.options.wal_segment_bytes / 8 {
             let message = format!("all commits are flushed, but the closed WAL retains {} bytes", log.bytes);
             self.shared.fail("kept", message);

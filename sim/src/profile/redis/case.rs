@@ -16,22 +16,22 @@ use serde::{Deserialize, Serialize};
 /// The number of databases.
 pub const DATABASES: usize = 3;
 
-/// The storage of the data.
+/// The storage backend.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Storage {
     /// The engine, with everything on disk.
     #[default]
     Engine,
-    /// Memory, with a command log that is loaded at the start.
+    /// In memory, with an append-only file that is loaded at startup.
     Log {
         /// Whether the log begins with a snapshot instead of commands after a rewrite.
         snapshot: bool,
     },
-    /// Memory, with snapshots only.
+    /// In memory, with snapshots only.
     Snapshots,
 }
 
-/// One operation of a client.
+/// A client operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Op {
     /// Executes commands as one batch.
@@ -43,7 +43,7 @@ pub enum Op {
         /// Whether the client waits until its writes survive a power loss.
         sync: bool,
     },
-    /// Watches keys, and executes commands as one batch if none of the keys changes before it.
+    /// Watches keys, pauses, and then executes the commands unless a watched key has changed.
     Exec {
         /// The database.
         db: u8,
@@ -60,7 +60,7 @@ pub enum Op {
         db: u8,
         /// The command, with its timeout.
         command: String,
-        /// The time after which the client disconnects, in microseconds.
+        /// How long the client waits before disconnecting, in microseconds.
         patience_us: u32,
     },
     /// Writes a snapshot of all databases.
@@ -71,12 +71,12 @@ pub enum Op {
     Rewrite,
     /// Removes expired keys.
     Maintain {
-        /// The maximum number for each database.
+        /// The maximum number of keys to remove per database.
         limit: u8,
     },
     /// Advances the commands' clock.
     Clock {
-        /// By this many milliseconds.
+        /// The amount, in milliseconds.
         ms: u32,
     },
     /// Makes all earlier writes survive a power loss.
@@ -85,29 +85,29 @@ pub enum Op {
     Flush,
     /// Compacts the whole database.
     Compact,
-    /// Does nothing for a while.
+    /// Sleeps.
     Sleep {
-        /// In microseconds.
+        /// The duration, in microseconds.
         us: u32,
     },
 }
 
-/// One line of a case.
+/// A workload step.
 pub type Step = steps::Step<Op, End>;
 
-/// The complete workload of the process under test.
+/// A complete workload for this profile.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Workload {
-    /// The storage of the data.
+    /// The storage backend.
     #[serde(default)]
     pub storage: Storage,
-    /// The options of the engine, if the storage is an engine.
+    /// The options for [`Storage::Engine`].
     pub options: EngineOptions,
     /// The steps.
     pub steps: Vec<Step>,
 }
 
-/// Returns the words of a line, with its notations expanded.
+/// Splits a command line into arguments, expanding shorthands.
 pub fn words(line: &str) -> Vec<Vec<u8>> {
     line.split_ascii_whitespace().flat_map(expand).collect()
 }
@@ -120,7 +120,7 @@ fn expand(word: &str) -> Vec<Vec<u8>> {
         return vec![unit.bytes().cycle().take(length).collect()];
     }
 
-    let (range, beside) = match word.find(['@', '=']) {
+    let (range, suffix) = match word.find(['@', '=']) {
         Some(at) => (&word[..at], &word[at..]),
         None => (word, ""),
     };
@@ -129,19 +129,19 @@ fn expand(word: &str) -> Vec<Vec<u8>> {
     let (Ok(first), Ok(last)) = (first[name.len()..].parse::<u32>(), last.parse::<u32>()) else {
         return vec![word.into()];
     };
-    let one = |number: u32| {
+    let expand_one = |number: u32| {
         let name = format!("{name}{number}").into_bytes();
-        match (beside.strip_prefix('@').and_then(|score| score.parse::<u32>().ok()), beside.strip_prefix('=')) {
+        match (suffix.strip_prefix('@').and_then(|score| score.parse::<u32>().ok()), suffix.strip_prefix('=')) {
             (Some(score), _) => vec![(score + number - first).to_string().into_bytes(), name],
             (None, Some(value)) => vec![name, value.into()],
             (None, None) => vec![name],
         }
     };
-    (first..=last).flat_map(one).collect()
+    (first..=last).flat_map(expand_one).collect()
 }
 
 impl Op {
-    /// Returns its commands.
+    /// Returns the command list, if the operation has one.
     fn commands(&mut self) -> Option<&mut Vec<String>> {
         match self {
             Op::Batch { commands, .. } | Op::Exec { commands, .. } => Some(commands),
@@ -155,7 +155,7 @@ impl Work for Workload {
 
     fn smaller(&self, at: usize) -> Vec<Workload> {
         let change = |change: &dyn Fn(&mut Op)| self.with_op(at, change);
-        let mut all = vec![change(&|op| match op {
+        let mut candidates = vec![change(&|op| match op {
             Op::Exec { pause_us, .. } => *pause_us = 1,
             Op::Sleep { us } => *us = 1,
             Op::Batch { sync, .. } => *sync = false,
@@ -167,7 +167,7 @@ impl Work for Workload {
             let count = op.clone().commands().map_or(0, |commands| commands.len());
             if count > 1 {
                 for number in 0..count {
-                    all.push(change(&|op| {
+                    candidates.push(change(&|op| {
                         if let Some(commands) = op.commands() {
                             commands.remove(number);
                         }
@@ -175,11 +175,11 @@ impl Work for Workload {
                 }
             }
         }
-        all
+        candidates
     }
 
     fn plainer(&self) -> Vec<Workload> {
-        self.options.plainer().into_iter().map(|options| self.with(|of| of.options = options)).collect()
+        self.options.plainer().into_iter().map(|options| self.with(|workload| workload.options = options)).collect()
     }
 
     fn subject(&self) -> String {

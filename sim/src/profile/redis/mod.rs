@@ -10,7 +10,7 @@ use super::Profile;
 use crate::case::Case;
 use std::collections::BTreeSet;
 
-/// Builds the case of `seed`.
+/// Builds the case for `seed`.
 pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
     Profile::Redis.case(seed, planted)
 }

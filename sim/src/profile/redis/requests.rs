@@ -3,9 +3,9 @@
 use super::case::{Op, Step, Storage, Workload, words};
 use crate::profile::node::case::{self as node, Action, Round, Talk};
 
-/// The lower limit of the server for the size of a memtable.
+/// The smallest memtable size that the server accepts.
 const MEMTABLE_BYTES_MIN: usize = 64 << 10;
-/// A client that waits for a key disconnects after this time.
+/// How long a blocked client waits before disconnecting.
 const TIMEOUT_MS: u32 = 1000;
 
 pub(in crate::profile) fn of(workload: &Workload) -> node::Workload {
@@ -42,14 +42,14 @@ fn operation(op: &Op) -> node::Op {
             if *sync {
                 requests.push("waitaof 1 0 100".to_owned());
             }
-            after(0, talk(*db, vec![round(0, requests)]))
+            after(0, session(*db, vec![round(0, requests)]))
         }
         Op::Exec { db, watch, pause_us, commands } => {
             let mut requests = vec!["multi".to_owned()];
             requests.extend(commands.iter().map(|line| request(line)));
             requests.push("exec".to_owned());
             let watch = round(0, vec![format!("watch {}", watch.join(" "))]);
-            after(0, talk(*db, vec![watch, round(pause_us / 1000, requests)]))
+            after(0, session(*db, vec![watch, round(pause_us / 1000, requests)]))
         }
         Op::Wait { db, command, .. } => after(0, Action::Send(vec![format!("select {db}"), request(command)])),
         Op::Save => after(0, Action::Save(false)),
@@ -59,12 +59,12 @@ fn operation(op: &Op) -> node::Op {
         Op::Clock { ms } if *ms >= 1000 => after(0, Action::StepClock((ms / 1000) as i32)),
         Op::Clock { ms } => after(*ms, Action::Inspect),
         Op::Sleep { us } => after(us / 1000, Action::Inspect),
-        // The server does these by itself.
+        // The server runs these automatically in the background.
         Op::Maintain { .. } | Op::Flush | Op::Compact => after(0, Action::Inspect),
     }
 }
 
-fn talk(db: u8, mut rounds: Vec<Round>) -> Action {
+fn session(db: u8, mut rounds: Vec<Round>) -> Action {
     rounds.insert(0, round(0, vec![format!("select {db}")]));
     Action::Talk(Talk { key: None, rounds })
 }
@@ -73,7 +73,7 @@ fn round(pause_ms: u32, requests: Vec<String>) -> Round {
     Round { connection: 0, requests, waits: true, pause_ms }
 }
 
-/// Returns a command with its notations expanded.
+/// Expands the shorthands in a command line.
 fn request(line: &str) -> String {
     String::from_utf8_lossy(&words(line).join(&b' ')).into_owned()
 }

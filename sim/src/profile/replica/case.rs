@@ -3,19 +3,19 @@
 use crate::profile::steps::{self, Ending, Work};
 use serde::{Deserialize, Serialize};
 
-/// The number of nodes. They are counted from 1.
+/// The number of nodes. Node IDs start at 1.
 pub const NODES: u8 = 3;
 /// The number of databases.
 pub const DATABASES: usize = 2;
-/// A backlog of this size keeps the whole stream of a run.
+/// A backlog size large enough to hold a run's entire replication stream.
 pub const LARGE_BYTES: u64 = 1 << 20;
 
-/// One operation of a client: it pauses, and then acts.
+/// A client operation: a delay followed by an action.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Op {
-    /// The length of the pause.
+    /// The delay before the action.
     pub pause_ms: u32,
-    /// The node that it concerns; `None` for the master.
+    /// The target node, or `None` for the master.
     pub node: Option<u8>,
     /// The action.
     pub action: Action,
@@ -30,7 +30,7 @@ pub enum Action {
         db: u8,
         /// The requests.
         requests: Vec<String>,
-        /// Whether they are a transaction.
+        /// Whether to wrap the requests in `MULTI` and `EXEC`.
         is_transaction: bool,
     },
     /// Loads a version of a function library.
@@ -49,12 +49,12 @@ pub enum Action {
     Arrange(Roles),
 }
 
-/// The roles of the nodes.
+/// The replication topology.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Roles {
-    /// The master, and its replicas.
+    /// Node IDs, with the master first.
     pub order: [u8; NODES as usize],
-    /// Whether the last node follows the second one, and not the master.
+    /// Whether the last node replicates from the second instead of from the master.
     pub is_chain: bool,
 }
 
@@ -75,34 +75,34 @@ impl Ending for End {
     }
 }
 
-/// The storage of a node's data.
+/// A node's storage backend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Storage {
     /// The engine.
     Engine,
     /// Memory, with an append-only file.
     Log {
-        /// Whether its base is an RDB file.
+        /// Whether the AOF base file uses the RDB format.
         snapshot: bool,
     },
 }
 
-/// The settings of a node.
+/// A node's settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
-    /// The storage of its data.
+    /// The storage backend.
     pub storage: Storage,
-    /// The size of its backlog in memory.
+    /// The in-memory backlog size.
     pub backlog_bytes: u64,
-    /// The size of its backlog on disk; 0 for none.
+    /// The on-disk backlog size, or 0 to disable it.
     pub backlog_disk_bytes: u64,
     /// How far a replica may lag behind; 0 for no limit.
     pub lag_bytes_max: u64,
-    /// Whether it syncs each write (`appendfsync always`).
+    /// Whether to sync every write (`appendfsync always`).
     pub syncs_always: bool,
 }
 
-/// One line of a case.
+/// A workload step.
 pub type Step = steps::Step<Op, End>;
 
 /// The complete workload.
@@ -110,7 +110,7 @@ pub type Step = steps::Step<Op, End>;
 pub struct Workload {
     /// The settings of each node.
     pub nodes: [Settings; NODES as usize],
-    /// The first roles.
+    /// The initial topology.
     pub roles: Roles,
     /// The size of a memtable in bytes.
     pub memtable_bytes: usize,
@@ -139,8 +139,8 @@ impl Work for Workload {
 
     fn plainer(&self) -> Vec<Workload> {
         let each = |change: fn(&mut Settings)| {
-            self.with(|of| {
-                for node in &mut of.nodes {
+            self.with(|workload| {
+                for node in &mut workload.nodes {
                     change(node);
                 }
             })
@@ -151,10 +151,10 @@ impl Work for Workload {
             each(|node| node.backlog_disk_bytes = 0),
             each(|node| (node.backlog_bytes, node.lag_bytes_max) = (LARGE_BYTES, 0)),
             each(|node| node.syncs_always = false),
-            self.with(|of| of.memtable_bytes = 1 << 20),
-            self.with(|of| of.frame_bytes_max = u32::MAX),
-            self.with(|of| of.feed_pause_ms_max = 0),
-            self.with(|of| of.away_ms_max = 0),
+            self.with(|workload| workload.memtable_bytes = 1 << 20),
+            self.with(|workload| workload.frame_bytes_max = u32::MAX),
+            self.with(|workload| workload.feed_pause_ms_max = 0),
+            self.with(|workload| workload.away_ms_max = 0),
         ]
     }
 

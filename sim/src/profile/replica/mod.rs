@@ -11,7 +11,7 @@ use super::Profile;
 use crate::case::Case;
 use std::collections::BTreeSet;
 
-/// Builds the case of `seed`.
+/// Builds the case for `seed`.
 pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
     Profile::Replica.case(seed, planted)
 }

@@ -7,7 +7,7 @@ use crate::profile::steps;
 
 pub(in crate::profile) fn of(workload: &Workload) -> node::Workload {
     let memtable = node::Flag { node: None, text: format!("memtable-bytes {}", workload.memtable_bytes.max(64 << 10)) };
-    let own = (1..).zip(workload.nodes).flat_map(|(number, settings)| {
+    let node_flags = (1..).zip(workload.nodes).flat_map(|(number, settings)| {
         flags(settings).into_iter().map(move |text| node::Flag { node: Some(number), text })
     });
     let first = Op { pause_ms: 0, node: None, action: Action::Arrange(workload.roles) };
@@ -22,7 +22,7 @@ pub(in crate::profile) fn of(workload: &Workload) -> node::Workload {
     };
 
     node::Workload {
-        flags: own.chain([memtable]).collect(),
+        flags: node_flags.chain([memtable]).collect(),
         segment_bytes_max: Some(workload.frame_bytes_max),
         patience_ms: 1000,
         away_ms_max: workload.away_ms_max,
@@ -52,14 +52,16 @@ fn flags(settings: Settings) -> Vec<String> {
 fn action(action: &Action) -> node::Action {
     let send = |request: &str| node::Action::Send(vec![request.to_owned()]);
     match action {
-        // The counter pair and the text reads map to the transaction and reads whose lineage is checked.
+        // Map these two batches to the `node` profile's equivalent actions, so that the write history checker covers
+        // them.
         Action::Batch { requests, .. } if requests.iter().eq(["INCR left", "INCR right"]) => {
             node::Action::Extend(false)
         }
         Action::Batch { requests, .. } if requests.iter().eq(["STRLEN text"]) => node::Action::Trace,
         Action::Batch { db, requests, is_transaction } => {
-            let around = |word: &str| is_transaction.then(|| word.to_owned());
-            let requests = around("MULTI").into_iter().chain(requests.iter().cloned()).chain(around("EXEC"));
+            let if_transaction = |word: &str| is_transaction.then(|| word.to_owned());
+            let requests =
+                if_transaction("MULTI").into_iter().chain(requests.iter().cloned()).chain(if_transaction("EXEC"));
             node::Action::Send([format!("SELECT {db}")].into_iter().chain(requests).collect())
         }
         Action::Library(_) => node::Action::Change(node::Metadata::Library),

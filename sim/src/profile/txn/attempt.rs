@@ -29,14 +29,14 @@ use std::time::Duration;
 pub(super) enum Aborted {
     /// A conflict with another transaction.
     Conflict,
-    /// An error.
+    /// Any other error.
     Failed,
 }
 
-/// A savepoint.
-struct Mark {
+/// A savepoint, and the tracking state to restore when rolling back to it.
+struct SavepointState {
     savepoint: Savepoint,
-    own: usize,
+    write_count: usize,
     locked: usize,
     held: BTreeMap<KeyId, Mode>,
 }
@@ -47,18 +47,18 @@ struct LockedRead {
     sight: Sight,
 }
 
-/// The reads and writes of an attempt so far.
+/// Everything that the attempt has read and written so far.
 #[derive(Default)]
 struct Accesses {
-    /// Its writes, in order.
-    own: Vec<(KeyId, Option<Stamp>)>,
-    /// For each range delete, the indexes of its entries in `own`.
+    /// The transaction's own writes, in order.
+    writes: Vec<(KeyId, Option<Stamp>)>,
+    /// For each range delete, the indexes of its entries in `writes`.
     ranges: Vec<Range<usize>>,
-    savepoints: Vec<Mark>,
+    savepoints: Vec<SavepointState>,
     reads: Vec<Sight>,
     locked: Vec<LockedRead>,
-    /// Every range that it read without a lock.
-    asked: Vec<(KeyId, KeyId)>,
+    /// Every range read without a lock.
+    unlocked_ranges: Vec<(KeyId, KeyId)>,
     /// Full scans whose balances can be checked only after a successful commit.
     whole: Vec<Vec<(KeyId, Stamp)>>,
 }
@@ -71,10 +71,10 @@ pub(super) struct Attempt<'a> {
     id: StepId,
     number: u64,
     pessimistic: bool,
-    /// `None` once it has ended.
+    /// `None` after commit or rollback.
     txn: Option<Transaction<SimEnv>>,
     begun: Time,
-    /// The view of its snapshot.
+    /// The history index of the snapshot's view.
     view: usize,
     accesses: Accesses,
     /// The number of values that the step has written so far, in all attempts.
@@ -99,8 +99,8 @@ impl<'a> Attempt<'a> {
         let txn = opened.engine.transaction(options);
         let view = shared.view(id, begun, Some(txn.seq().0));
         let number = shared.with(|state| {
-            state.own.begun += 1;
-            state.own.begun
+            state.own.txns_started += 1;
+            state.own.txns_started
         });
         let pessimistic = options.pessimistic;
         let accesses = Accesses::default();
@@ -123,10 +123,10 @@ impl<'a> Attempt<'a> {
             Act::Delete { key, as_range: true } if !is_account(*key) => self.delete_range((*key, key + 1))?,
             Act::Delete { key, .. } if !is_account(*key) => self.write(*key, None)?,
             Act::Move { from, to, amount } if is_account(*from) && is_account(*to) && from != to => {
-                let had = self.amount(*from)?;
-                let has = self.amount(*to)?;
-                self.set(*from, had - i64::from(*amount))?;
-                self.set(*to, has + i64::from(*amount))?;
+                let from_balance = self.amount(*from)?;
+                let to_balance = self.amount(*to)?;
+                self.set_balance(*from, from_balance - i64::from(*amount))?;
+                self.set_balance(*to, to_balance + i64::from(*amount))?;
             }
             Act::Collect { start, end, into, back, clear } if is_account(*into) => {
                 let range = (*start.min(&count), *end.min(&count));
@@ -134,7 +134,7 @@ impl<'a> Attempt<'a> {
                 let inside = (*start..*end).contains(into);
                 let mut sum = if inside { 0 } else { self.amount(*into)? };
                 for (key, stamp) in found.into_iter().filter(|(key, _)| is_account(*key)) {
-                    sum += self.amount_of(key, stamp);
+                    sum += self.balance_of(key, stamp);
                     if !clear {
                         self.write(key, None)?;
                     }
@@ -143,13 +143,13 @@ impl<'a> Attempt<'a> {
                 if *clear {
                     self.delete_range(range)?;
                 }
-                self.set(*into, sum)?;
+                self.set_balance(*into, sum)?;
             }
             Act::Settle { key, back } if is_account(*key) => {
                 let found = self.all((0, count), *back)?;
                 let others = found.into_iter().filter(|(other, _)| other != key);
-                let sum: i64 = others.map(|(key, stamp)| self.amount_of(key, stamp)).sum();
-                self.set(*key, -sum)?;
+                let sum: i64 = others.map(|(key, stamp)| self.balance_of(key, stamp)).sum();
+                self.set_balance(*key, -sum)?;
             }
             Act::Savepoint => self.set_savepoint(),
             Act::RollBack { to } => self.roll_back(*to)?,
@@ -159,8 +159,8 @@ impl<'a> Attempt<'a> {
         Ok(())
     }
 
-    /// Records an error of a call.
-    fn failed(&self, what: &str, error: &aidb::Error) -> Aborted {
+    /// Classifies a failed call, and records the error unless it is a conflict.
+    fn abort_reason(&self, what: &str, error: &aidb::Error) -> Aborted {
         if error.is_retryable() {
             return Aborted::Conflict;
         }
@@ -168,24 +168,24 @@ impl<'a> Attempt<'a> {
         Aborted::Failed
     }
 
-    /// Makes a call that locks `key`, and reports the result to the checker of locks.
-    fn locking<T>(
+    /// Runs a call that may lock `key`, and reports the result to the lock checker.
+    fn with_lock<T>(
         &mut self,
         key: KeyId,
         mode: Mode,
         call: impl FnOnce(&mut Transaction<SimEnv>) -> aidb::Result<T>,
     ) -> aidb::Result<T> {
-        let me = self.number;
-        let held = self.shared.with(|state| state.own.locks.held(me).get(&key).copied());
+        let txn_id = self.number;
+        let held = self.shared.with(|state| state.own.locks.held(txn_id).get(&key).copied());
         let requests_lock = self.pessimistic && held < Some(mode);
         if requests_lock {
             let now_ns = self.env.now().0;
-            self.shared.with(|state| state.own.locks.called(me, key, mode, state.history.tick(), now_ns));
+            self.shared.with(|state| state.own.locks.called(txn_id, key, mode, state.history.tick(), now_ns));
         }
 
-        let done = call(self.txn.as_mut().expect("the transaction is active"));
+        let result = call(self.txn.as_mut().expect("the transaction is active"));
         if requests_lock {
-            let answer = match done.as_ref().map_err(aidb::Error::kind) {
+            let answer = match result.as_ref().map_err(aidb::Error::kind) {
                 Ok(_) => Answer::Given,
                 Err(ErrorKind::TimedOut) => Answer::TimedOut,
                 Err(ErrorKind::Deadlock) => Answer::Deadlock,
@@ -193,7 +193,8 @@ impl<'a> Attempt<'a> {
             };
 
             let now_ns = self.env.now().0;
-            let verdict = self.shared.with(|state| state.own.locks.answered(me, answer, state.history.tick(), now_ns));
+            let verdict =
+                self.shared.with(|state| state.own.locks.answered(txn_id, answer, state.history.tick(), now_ns));
             if let Err(fault) = verdict {
                 let (kind, message) = match fault {
                     Fault::TwoHolders(message) => ("two-holders", message),
@@ -203,7 +204,7 @@ impl<'a> Attempt<'a> {
                 self.shared.fail(kind, format!("step {}: {message}", self.id));
             }
         }
-        done
+        result
     }
 
     fn get(&mut self, key: KeyId, lock: Lock) -> Result<Option<Stamp>, Aborted> {
@@ -211,23 +212,23 @@ impl<'a> Attempt<'a> {
         let keyspace = self.opened.keyspace_of(key).cloned();
         let bytes = shared.keys().bytes(key);
         let lock = if self.pessimistic { lock } else { Lock::None };
-        let is_own = self.accesses.own.iter().any(|(own, _)| *own == key);
+        let is_own = self.accesses.writes.iter().any(|(own, _)| *own == key);
         let was_locked = self.accesses.locked.iter().any(|read| read.sight.start == key);
-        let newest = !is_own && (lock != Lock::None || was_locked);
+        let reads_latest = !is_own && (lock != Lock::None || was_locked);
         let called = shared.tick();
         let value = match (lock, &keyspace) {
             (Lock::None, None) => self.active_txn().get(bytes),
             (Lock::None, Some(keyspace)) => self.active_txn().get_in(keyspace, bytes),
-            (Lock::Share, None) => self.locking(key, Mode::Shared, |txn| txn.get_for_share(bytes)),
+            (Lock::Share, None) => self.with_lock(key, Mode::Shared, |txn| txn.get_for_share(bytes)),
             (Lock::Share, Some(keyspace)) => {
-                self.locking(key, Mode::Shared, |txn| txn.get_for_share_in(keyspace, bytes))
+                self.with_lock(key, Mode::Shared, |txn| txn.get_for_share_in(keyspace, bytes))
             }
-            (Lock::Update, None) => self.locking(key, Mode::Exclusive, |txn| txn.get_for_update(bytes)),
+            (Lock::Update, None) => self.with_lock(key, Mode::Exclusive, |txn| txn.get_for_update(bytes)),
             (Lock::Update, Some(keyspace)) => {
-                self.locking(key, Mode::Exclusive, |txn| txn.get_for_update_in(keyspace, bytes))
+                self.with_lock(key, Mode::Exclusive, |txn| txn.get_for_update_in(keyspace, bytes))
             }
         };
-        let value = value.map_err(|error| self.failed("get", &error))?;
+        let value = value.map_err(|error| self.abort_reason("get", &error))?;
         let found = match value {
             Some(value) => vec![shared.entry(self.id, bytes, &value).ok_or(Aborted::Failed)?],
             None => Vec::new(),
@@ -235,12 +236,12 @@ impl<'a> Attempt<'a> {
         let stamp = found.first().map(|(_, stamp)| *stamp);
         let sight = Sight { start: key, end: key + 1, found };
 
-        if newest {
+        if reads_latest {
             let view = shared.view(self.id, called, None);
             shared.saw(view, [sight.clone()]);
             self.accesses.locked.push(LockedRead { called, sight });
         } else {
-            self.accesses.asked.push((key, key + 1));
+            self.accesses.unlocked_ranges.push((key, key + 1));
             self.saw(sight);
         }
         Ok(stamp)
@@ -250,9 +251,9 @@ impl<'a> Attempt<'a> {
         self.txn.as_ref().expect("the transaction is active")
     }
 
-    /// Iterates over a range in one keyspace; returns the entries it saw.
+    /// Scans a range within one keyspace and returns the entries seen.
     fn walk(&mut self, scan: &Scan, part: (KeyId, KeyId)) -> Vec<Sight> {
-        self.accesses.asked.push(part);
+        self.accesses.unlocked_ranges.push(part);
         let iterator = self.opened.seen_by(self.shared, self.active_txn(), part);
         let sights = Walker { env: self.env, shared: self.shared, id: self.id, scan, range: part }.walk(iterator);
         for sight in &sights {
@@ -261,7 +262,7 @@ impl<'a> Attempt<'a> {
         sights
     }
 
-    /// Reads a whole range; fails if that was impossible.
+    /// Reads an entire range, failing if the scan stops early.
     fn all(&mut self, range: (KeyId, KeyId), back: bool) -> Result<Vec<(KeyId, Stamp)>, Aborted> {
         let mut all = Vec::new();
         for part in self.opened.parts(range) {
@@ -271,10 +272,13 @@ impl<'a> Attempt<'a> {
         }
 
         if range == (0, self.shared.keys().count()) {
-            // Reads under locks may be newer than the snapshot, until the commit confirms that they are equal.
+            // Locked reads may be newer than the snapshot, so defer the balance check until a commit confirms that they
+            // agree.
             match self.pessimistic {
                 true => self.accesses.whole.push(all.clone()),
-                false => self.shared.balanced(|| format!("the transaction of step {}", self.id), all.iter().copied()),
+                false => {
+                    self.shared.check_balance(|| format!("the transaction of step {}", self.id), all.iter().copied())
+                }
             }
         }
         Ok(all)
@@ -282,10 +286,10 @@ impl<'a> Attempt<'a> {
 
     /// Checks a read of the transaction's own writes, and records any other read.
     fn saw(&mut self, sight: Sight) {
-        let own: BTreeMap<KeyId, Option<Stamp>> = self.accesses.own.iter().copied().collect();
+        let own_writes: BTreeMap<KeyId, Option<Stamp>> = self.accesses.writes.iter().copied().collect();
         let mut start = sight.start;
         let mut others = Vec::new();
-        for (key, written) in own.range(sight.start..sight.end.max(sight.start)) {
+        for (key, written) in own_writes.range(sight.start..sight.end.max(sight.start)) {
             let found = sight.found.iter().find(|(found, _)| found == key).map(|(_, stamp)| *stamp);
             if found != *written {
                 let message =
@@ -307,20 +311,20 @@ impl<'a> Attempt<'a> {
 
     fn amount(&mut self, key: KeyId) -> Result<i64, Aborted> {
         let stamp = self.get(key, Lock::Update)?;
-        Ok(stamp.map_or(0, |stamp| self.amount_of(key, stamp)))
+        Ok(stamp.map_or(0, |stamp| self.balance_of(key, stamp)))
     }
 
-    fn amount_of(&self, key: KeyId, stamp: Stamp) -> i64 {
+    fn balance_of(&self, key: KeyId, stamp: Stamp) -> i64 {
         self.shared.with(|state| state.own.amounts.get(&(key, stamp)).copied().unwrap_or(0))
     }
 
-    /// Sets an account.
-    fn set(&mut self, key: KeyId, amount: i64) -> Result<(), Aborted> {
+    /// Sets an account's balance. A zero balance deletes the key.
+    fn set_balance(&mut self, key: KeyId, amount: i64) -> Result<(), Aborted> {
         if amount == 0 {
             return self.write(key, None);
         }
         self.write(key, Some(VALUE_BYTES_MIN))?;
-        if let Some((key, Some(stamp))) = self.accesses.own.last().copied() {
+        if let Some((key, Some(stamp))) = self.accesses.writes.last().copied() {
             self.shared.with(|state| state.own.amounts.insert((key, stamp), amount));
         }
         Ok(())
@@ -329,43 +333,44 @@ impl<'a> Attempt<'a> {
     /// Puts a value of about `bytes` bytes, or deletes the key.
     fn write(&mut self, key: KeyId, bytes: Option<u32>) -> Result<(), Aborted> {
         *self.written += 1;
-        // Values of one step differ in length.
+        // Vary the length so that each value written by this step is distinguishable.
         let stamp = bytes.map(|bytes| Stamp::put(self.id, bytes + *self.written));
         let name = self.shared.keys().bytes(key);
         let keyspace = self.opened.keyspace_of(key).cloned();
-        let done = self.locking(key, Mode::Exclusive, |txn| match (keyspace, stamp.map(|stamp| encode(key, stamp))) {
-            (None, Some(value)) => txn.put(name, value),
-            (None, None) => txn.delete(name),
-            (Some(keyspace), Some(value)) => txn.put_in(&keyspace, name, value),
-            (Some(keyspace), None) => txn.delete_in(&keyspace, name),
-        });
-        done.map_err(|error| self.failed("write", &error))?;
-        self.accesses.own.push((key, stamp));
+        let result =
+            self.with_lock(key, Mode::Exclusive, |txn| match (keyspace, stamp.map(|stamp| encode(key, stamp))) {
+                (None, Some(value)) => txn.put(name, value),
+                (None, None) => txn.delete(name),
+                (Some(keyspace), Some(value)) => txn.put_in(&keyspace, name, value),
+                (Some(keyspace), None) => txn.delete_in(&keyspace, name),
+            });
+        result.map_err(|error| self.abort_reason("write", &error))?;
+        self.accesses.writes.push((key, stamp));
         Ok(())
     }
 
-    /// Deletes a range of keys, in each keyspace at once.
+    /// Deletes a key range, using one range delete per keyspace.
     fn delete_range(&mut self, range: (KeyId, KeyId)) -> Result<(), Aborted> {
         for part in self.opened.parts(range) {
             let bounds = bounds(self.shared.keys(), part);
             let txn = self.txn.as_mut().expect("the transaction is active");
-            let done = match self.opened.keyspace_of(part.0) {
+            let result = match self.opened.keyspace_of(part.0) {
                 None => txn.delete_range::<&[u8]>(bounds),
                 Some(keyspace) => txn.delete_range_in::<&[u8]>(keyspace, bounds),
             };
-            done.map_err(|error| self.failed("delete_range", &error))?;
-            let first = self.accesses.own.len();
-            self.accesses.own.extend((part.0..part.1).map(|key| (key, None)));
-            self.accesses.ranges.push(first..self.accesses.own.len());
+            result.map_err(|error| self.abort_reason("delete_range", &error))?;
+            let first = self.accesses.writes.len();
+            self.accesses.writes.extend((part.0..part.1).map(|key| (key, None)));
+            self.accesses.ranges.push(first..self.accesses.writes.len());
         }
         Ok(())
     }
 
-    /// Returns the number of operations of its commit: each range delete, and each key whose last write is not a range
+    /// Returns the commit's operation count: one per range delete, plus one per key whose last write is not a range
     /// delete.
     fn operations(&self) -> u64 {
         let last: BTreeMap<KeyId, usize> =
-            self.accesses.own.iter().enumerate().map(|(at, (key, _))| (*key, at)).collect();
+            self.accesses.writes.iter().enumerate().map(|(at, (key, _))| (*key, at)).collect();
         let by_range = |at: &usize| self.accesses.ranges.iter().any(|range| range.contains(at));
         (self.accesses.ranges.len() + last.values().filter(|at| !by_range(at)).count()) as u64
     }
@@ -373,24 +378,24 @@ impl<'a> Attempt<'a> {
     fn set_savepoint(&mut self) {
         let savepoint = self.txn.as_mut().expect("the transaction is active").savepoint();
         let held = self.shared.with(|state| state.own.locks.held(self.number));
-        let own = self.accesses.own.len();
+        let write_count = self.accesses.writes.len();
         let locked = self.accesses.locked.len();
-        self.accesses.savepoints.push(Mark { savepoint, own, locked, held });
+        self.accesses.savepoints.push(SavepointState { savepoint, write_count, locked, held });
     }
 
     fn roll_back(&mut self, to: u8) -> Result<(), Aborted> {
         let Some(at) = self.accesses.savepoints.len().checked_sub(1 + usize::from(to)) else { return Ok(()) };
         self.accesses.savepoints.truncate(at + 1);
-        let mark = &self.accesses.savepoints[at];
-        let savepoint = mark.savepoint;
-        let own = mark.own;
-        let locked = mark.locked;
-        self.shared.with(|state| state.own.locks.letting_go(self.number, &mark.held));
-        let done = self.txn.as_mut().expect("the transaction is active").rollback_to(savepoint);
+        let saved = &self.accesses.savepoints[at];
+        let savepoint = saved.savepoint;
+        let write_count = saved.write_count;
+        let locked = saved.locked;
+        self.shared.with(|state| state.own.locks.letting_go(self.number, &saved.held));
+        let result = self.txn.as_mut().expect("the transaction is active").rollback_to(savepoint);
         self.release();
-        done.map_err(|error| self.failed("rollback_to", &error))?;
-        self.accesses.own.truncate(own);
-        self.accesses.ranges.retain(|range| range.end <= own);
+        result.map_err(|error| self.abort_reason("rollback_to", &error))?;
+        self.accesses.writes.truncate(write_count);
+        self.accesses.ranges.retain(|range| range.end <= write_count);
         self.accesses.locked.truncate(locked);
         self.accesses.whole.clear();
         Ok(())
@@ -400,27 +405,27 @@ impl<'a> Attempt<'a> {
         self.shared.with(|state| state.own.locks.release(self.number, state.history.tick()));
     }
 
-    /// Ends the transaction with `how`.
-    fn end<T>(&mut self, how: impl FnOnce(Transaction<SimEnv>) -> T) -> T {
+    /// Commits or rolls back by calling `finish`, and reports the lock release to the checker.
+    fn end<T>(&mut self, finish: impl FnOnce(Transaction<SimEnv>) -> T) -> T {
         self.shared.with(|state| state.own.locks.letting_go(self.number, &BTreeMap::new()));
-        let ended = how(self.txn.take().expect("the transaction is active"));
+        let ended = finish(self.txn.take().expect("the transaction is active"));
         self.release();
         ended
     }
 
-    /// Rolls it back, by a call or by dropping it.
+    /// Rolls the transaction back, explicitly if `call` is set and otherwise by dropping it.
     pub(super) fn undo(mut self, call: bool) {
         self.end(|txn| if call { txn.rollback() } else { drop(txn) });
     }
 
-    /// Commits.
+    /// Commits the transaction and records the outcome.
     pub(super) fn commit(mut self, level: Level) -> Result<(), Aborted> {
         let shared = self.shared;
         let id = self.id;
         let begun = self.begun;
         let operations = self.operations();
         let has_ranges = !self.accesses.ranges.is_empty();
-        let writes: BTreeMap<KeyId, Option<Stamp>> = self.accesses.own.drain(..).collect();
+        let writes: BTreeMap<KeyId, Option<Stamp>> = self.accesses.writes.drain(..).collect();
         let mut reads = std::mem::take(&mut self.accesses.reads);
         reads.extend(self.accesses.locked.iter().map(|read| read.sight.clone()));
         let index = if writes.is_empty() {
@@ -448,7 +453,7 @@ impl<'a> Attempt<'a> {
                 if let Some(index) = index {
                     shared.with(|state| state.history.commits[index].ending = Ending::Refused);
                 }
-                self.explain(&error);
+                self.check_conflict_cause(&error);
                 return Err(Aborted::Conflict);
             }
             (Err(error), index) => {
@@ -461,29 +466,30 @@ impl<'a> Attempt<'a> {
         }
 
         for found in self.accesses.whole.drain(..) {
-            shared.balanced(|| format!("the transaction of step {id}"), found);
+            shared.check_balance(|| format!("the transaction of step {id}"), found);
         }
         Ok(())
     }
 
-    /// Searches for the cause of a conflict.
-    fn explain(&self, error: &aidb::Error) {
+    /// Reports a violation unless a concurrent write explains the conflict.
+    fn check_conflict_cause(&self, error: &aidb::Error) {
         let has_cause = self.shared.with(|state| {
-            let asked = |key: KeyId| self.accesses.asked.iter().any(|(start, end)| (*start..*end).contains(&key));
-            let written = since(state, self.begun).flat_map(|(_, commit)| &commit.writes);
-            let by_others = written.map(|(key, _)| *key).any(asked);
+            let was_read =
+                |key: KeyId| self.accesses.unlocked_ranges.iter().any(|(start, end)| (*start..*end).contains(&key));
+            let written = commits_since(state, self.begun).flat_map(|(_, commit)| &commit.writes);
+            let has_read_conflict = written.map(|(key, _)| *key).any(was_read);
             let was_overwritten = |read: &LockedRead| {
-                let unlocked = since(state, read.called).filter(|(at, _)| !state.own.locked.contains(at));
+                let unlocked = commits_since(state, read.called).filter(|(at, _)| !state.own.locked.contains(at));
                 unlocked.flat_map(|(_, commit)| &commit.writes).any(|(key, _)| *key == read.sight.start)
             };
-            by_others || self.accesses.locked.iter().any(was_overwritten)
+            has_read_conflict || self.accesses.locked.iter().any(was_overwritten)
         });
 
         if !has_cause {
-            let asked = &self.accesses.asked;
+            let unlocked_ranges = &self.accesses.unlocked_ranges;
             let locked: Vec<KeyId> = self.accesses.locked.iter().map(|read| read.sight.start).collect();
             let message = format!(
-                "step {} requested {asked:?} and locked {locked:?}, but no other write explains the conflict: {error}",
+                "step {} requested {unlocked_ranges:?} and locked {locked:?}, but no other write explains the conflict: {error}",
                 self.id
             );
             self.shared.fail("conflict-without-cause", message);
@@ -499,8 +505,8 @@ impl Drop for Attempt<'_> {
     }
 }
 
-/// Returns the commits that may have happened after a moment.
-fn since(state: &State, moment: Time) -> impl Iterator<Item = (usize, &Commit)> {
+/// Returns the commits that may have taken effect after `moment`.
+fn commits_since(state: &State, moment: Time) -> impl Iterator<Item = (usize, &Commit)> {
     state.history.commits.iter().enumerate().filter(move |(_, commit)| match commit.ending {
         Ending::Acknowledged { at, .. } => at > moment,
         Ending::Unknown => true,
@@ -508,15 +514,15 @@ fn since(state: &State, moment: Time) -> impl Iterator<Item = (usize, &Commit)> 
     })
 }
 
-/// A scan of a whole range.
+/// Returns a scan that covers all of `part`.
 pub(super) fn whole(part: (KeyId, KeyId), back: bool) -> Scan {
     let walk = if back { Walk::Backward } else { Walk::Forward };
     Scan { start: part.0, end: part.1, prefix: None, walk, limit: u16::MAX, pause_us: 0 }
 }
 
 impl Shared {
-    /// Checks the sum of all accounts.
-    pub(super) fn balanced(&self, who: impl FnOnce() -> String, found: impl IntoIterator<Item = (KeyId, Stamp)>) {
+    /// Checks that the account balances sum to zero.
+    pub(super) fn check_balance(&self, who: impl FnOnce() -> String, found: impl IntoIterator<Item = (KeyId, Stamp)>) {
         if let Err(message) = self.with(|state| bank::check(found, &state.own.amounts)) {
             self.fail("bank", format!("{} sees: {message}", who()));
         }

@@ -6,19 +6,19 @@ use crate::profile::engine::case::{End, EngineOptions, Level, Scan, Walk, Write}
 use crate::profile::steps::{self, Work};
 use serde::{Deserialize, Serialize};
 
-/// Returns whether a key is an account: the sum over all accounts never changes. The other keys are plain.
+/// Returns whether `key` is an account, whose balance counts towards the constant total. Other keys are called plain.
 pub fn is_account(key: KeyId) -> bool {
     !key.is_multiple_of(3)
 }
 
-/// The concurrency control of a transaction.
+/// A transaction's concurrency control mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Manner {
-    /// It is validated when it commits.
+    /// Reads are validated at commit time.
     Optimistic,
-    /// It locks the keys that it writes, and those that it reads for writing.
+    /// Keys are locked when they are written or read for update.
     Pessimistic {
-        /// The timeout of a lock request, in microseconds.
+        /// The lock timeout, in microseconds.
         timeout_us: u32,
     },
 }
@@ -61,7 +61,7 @@ pub enum Act {
         #[serde(default)]
         as_range: bool,
     },
-    /// Reads two accounts and moves an amount between them. An account that is then empty is deleted.
+    /// Reads two accounts and transfers an amount between them. An account whose balance reaches zero is deleted.
     Move {
         /// The source.
         from: KeyId,
@@ -74,7 +74,7 @@ pub enum Act {
     Collect {
         /// The first key.
         start: KeyId,
-        /// The key to stop before.
+        /// The exclusive end key.
         end: KeyId,
         /// The account.
         into: KeyId,
@@ -84,7 +84,8 @@ pub enum Act {
         #[serde(default)]
         clear: bool,
     },
-    /// Reads all keys and sets an account so that the sum is zero. If all is consistent, it keeps its amount.
+    /// Reads all keys and sets one account so that the total is zero. If the reads are consistent, its balance is
+    /// unchanged.
     Settle {
         /// The account.
         key: KeyId,
@@ -98,39 +99,39 @@ pub enum Act {
         /// The savepoint, counted from the last one. A missing savepoint is ignored.
         to: u8,
     },
-    /// Does nothing for a while.
+    /// Sleeps.
     Sleep {
-        /// In microseconds.
+        /// The duration, in microseconds.
         us: u32,
     },
 }
 
-/// The intended end of a transaction.
+/// How the client finishes a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Close {
-    /// It commits.
+    /// Commits with the given durability.
     Commit(Level),
-    /// It is rolled back.
+    /// Rolls back explicitly.
     RollBack,
-    /// It is dropped.
+    /// Drops the transaction.
     Drop,
 }
 
-/// One operation of a client.
+/// A client operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Op {
     /// A transaction.
     Transaction {
         /// The concurrency control.
         manner: Manner,
-        /// Its operations.
+        /// The operations to run.
         acts: Vec<Act>,
-        /// How it ends.
+        /// How to finish the transaction.
         close: Close,
         /// The number of retries after a conflict.
         tries: u8,
     },
-    /// Writes a batch of plain keys, outside every transaction.
+    /// Writes a batch of plain keys without a transaction.
     Write {
         /// The writes. Accounts are ignored.
         writes: Vec<Write>,
@@ -139,12 +140,12 @@ pub enum Op {
     },
     /// Reads all keys through a snapshot and checks the bank's sum.
     Audit {
-        /// Whether it reads backwards.
+        /// Whether to scan backwards.
         back: bool,
     },
     /// Increments the counter.
     Count {
-        /// How.
+        /// The API to use.
         way: Way,
     },
     /// Flushes the memtables.
@@ -156,22 +157,22 @@ pub enum Op {
         /// The durability.
         level: Level,
     },
-    /// Does nothing for a while.
+    /// Sleeps.
     Sleep {
-        /// In microseconds.
+        /// The duration, in microseconds.
         us: u32,
     },
 }
 
-/// One line of a case.
+/// A workload step.
 pub type Step = steps::Step<Op, End>;
 
-/// The complete workload of the process under test.
+/// A complete workload for this profile.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Workload {
     /// The engine's options. If there is a second keyspace, it has the second half of the keys.
     pub options: EngineOptions,
-    /// The form of the keys.
+    /// The key format.
     pub key_shape: KeyShape,
     /// The number of keys.
     pub keys: KeyId,
@@ -190,7 +191,7 @@ impl Workload {
         self.steps.iter().any(|step| matches!(step, Step::Client { op: Op::Count { .. }, .. }))
     }
 
-    /// Returns the first key of the second keyspace; the number of keys if there is none.
+    /// Returns the first key in the second keyspace, or the key count if there is only one keyspace.
     pub fn border(&self) -> KeyId {
         if self.options.twin_memtable_bytes == 0 { self.keys } else { self.keys / 2 }
     }
@@ -220,8 +221,9 @@ impl Work for Workload {
     }
 
     fn plainer(&self) -> Vec<Workload> {
-        let options = self.options.plainer().into_iter().map(|options| self.with(|of| of.options = options));
-        options.chain([self.with(|of| of.key_shape = KeyShape::Short)]).collect()
+        let options =
+            self.options.plainer().into_iter().map(|options| self.with(|workload| workload.options = options));
+        options.chain([self.with(|workload| workload.key_shape = KeyShape::Short)]).collect()
     }
 
     fn subject(&self) -> String {

@@ -32,27 +32,27 @@ impl Client {
                     counter::increment(&self.shared, counter, id, *way);
                 }
             }
-            Op::Flush => self.shared.safe_point(id, "flush", Promise::Power, || self.opened.engine.flush()),
+            Op::Flush => self.shared.durability_barrier(id, "flush", Promise::Power, || self.opened.engine.flush()),
             Op::Compact => {
                 let compact = || self.opened.engine.force_compaction();
-                self.shared.safe_point(id, "force_compaction", Promise::None, compact);
+                self.shared.durability_barrier(id, "force_compaction", Promise::None, compact);
             }
             Op::Persist { level } => {
                 let persist = || self.opened.engine.persist(level.durability());
-                self.shared.safe_point(id, "persist", level.promise(), persist);
+                self.shared.durability_barrier(id, "persist", level.promise(), persist);
             }
             Op::Sleep { us } => self.env.sleep(Duration::from_micros((*us).into())),
         }
     }
 
-    fn transaction(&self, of: (StepId, Manner), acts: &[Act], close: Close, tries: u8) {
+    fn transaction(&self, params: (StepId, Manner), acts: &[Act], close: Close, tries: u8) {
         let mut written = 0;
         for _ in 0..=tries {
-            let mut attempt = Attempt::begin(&self.env, &self.opened, &self.shared, of, &mut written);
-            let mut done = Ok(());
+            let mut attempt = Attempt::begin(&self.env, &self.opened, &self.shared, params, &mut written);
+            let mut result = Ok(());
             for act in acts {
-                done = attempt.act(act);
-                if done.is_err() {
+                result = attempt.act(act);
+                if result.is_err() {
                     break;
                 }
             }
@@ -60,14 +60,14 @@ impl Client {
                 return;
             }
 
-            let done = done.and_then(|()| match close {
+            let result = result.and_then(|()| match close {
                 Close::Commit(level) => attempt.commit(level),
                 Close::RollBack | Close::Drop => {
                     attempt.undo(close == Close::RollBack);
                     Ok(())
                 }
             });
-            if !matches!(done, Err(Aborted::Conflict)) {
+            if !matches!(result, Err(Aborted::Conflict)) {
                 return;
             }
         }
@@ -75,7 +75,7 @@ impl Client {
 
     fn write(&self, id: StepId, writes: &[Write], level: Level) {
         let mut batch = WriteBatch::new();
-        let mut last: BTreeMap<KeyId, Option<Stamp>> = BTreeMap::new();
+        let mut net_effects: BTreeMap<KeyId, Option<Stamp>> = BTreeMap::new();
         for write in writes.iter().filter(|write| !is_account(write.key)) {
             let stamp = write.bytes.map(|bytes| Stamp::put(id, bytes));
             let keys = self.shared.keys();
@@ -84,7 +84,7 @@ impl Client {
                 Some(_) => self.opened.push_range(&mut batch, keys, write.key),
                 None => self.opened.push(&mut batch, keys, write.key, value.as_deref()),
             }
-            last.insert(write.key, stamp);
+            net_effects.insert(write.key, stamp);
         }
 
         let operations = batch.len() as u64;
@@ -92,7 +92,7 @@ impl Client {
             return;
         }
 
-        let index = self.shared.commit_called(id, last.into_iter().collect(), operations, level.promise());
+        let index = self.shared.commit_called(id, net_effects.into_iter().collect(), operations, level.promise());
         let written = self.opened.engine.write_opt(batch, WriteOptions { durability: Some(level.durability()) });
         self.shared.committed(|| format!("write in step {id}"), index, written);
     }
@@ -101,7 +101,7 @@ impl Client {
         let called = self.shared.tick();
         let snapshot = self.opened.engine.snapshot();
         let view = self.shared.view(id, called, Some(snapshot.seq().0));
-        let mut all = Vec::new();
+        let mut entries = Vec::new();
         for part in self.opened.parts((0, self.shared.keys().count())) {
             let iterator = match self.opened.seen(&self.shared, &snapshot, part) {
                 Ok(iterator) => iterator,
@@ -110,12 +110,12 @@ impl Client {
             let scan = &whole(part, back);
             let sights = Walker { env: &self.env, shared: &self.shared, id, scan, range: part }.walk(iterator);
             let complete = sights.iter().any(|sight| (sight.start, sight.end) == part);
-            all.extend(sights.iter().flat_map(|sight| sight.found.iter().copied()));
+            entries.extend(sights.iter().flat_map(|sight| sight.found.iter().copied()));
             self.shared.saw(view, sights);
             if !complete {
                 return;
             }
         }
-        self.shared.balanced(|| format!("the audit of step {id}"), all);
+        self.shared.check_balance(|| format!("the audit of step {id}"), entries);
     }
 }

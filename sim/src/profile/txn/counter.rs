@@ -1,4 +1,4 @@
-//! A counter in a database of its own, which clients increment with `transact`, `fetch_update` and `compare_and_set`.
+//! A counter in a separate database, which clients increment with `transact`, `fetch_update` and `compare_and_set`.
 //!
 //! **Invariant.** No increment is lost or applied twice: every successful increment starts from a distinct value. A
 //! reopened counter includes every successful increment and no more than were attempted.
@@ -17,56 +17,56 @@ use std::collections::BTreeSet;
 const DIR: &str = "/counter";
 const KEY: &str = "count";
 /// Maximum number of compare-and-set attempts.
-const TRIES: u32 = 20;
+const CAS_ATTEMPTS_MAX: u32 = 20;
 
 /// How a client increments the counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Way {
-    /// By a closure that runs in a transaction.
+    /// Calls `transact`.
     Transact {
-        /// Whether it locks the key.
+        /// Whether the transaction locks the key.
         pessimistic: bool,
     },
-    /// By a closure over the value.
+    /// Calls `fetch_update`.
     FetchUpdate,
-    /// By a read, and a write that requires the same value.
+    /// Reads the value and then calls `compare_and_set`.
     CompareAndSet,
 }
 
 /// The history since the last open.
 #[derive(Debug, Default)]
-pub(super) struct Counted {
+pub(super) struct CounterHistory {
     /// The value at open, or `None` if it could not be read.
     base: Option<u64>,
-    called: u64,
+    attempts: u64,
     /// The values read by successful increments.
     before: BTreeSet<u64>,
 }
 
-impl Counted {
+impl CounterHistory {
     /// Checks a successful increment from `before`.
-    fn counts(&mut self, before: u64) -> std::result::Result<(), String> {
+    fn check_increment(&mut self, before: u64) -> std::result::Result<(), String> {
         let Some(base) = self.base else { return Ok(()) };
-        if !(base..base + self.called).contains(&before) {
+        if !(base..base + self.attempts).contains(&before) {
             return Err(format!(
                 "an increment read the impossible value {before}, after {} calls starting from {base}",
-                self.called
+                self.attempts
             ));
         }
         if self.before.insert(before) { Ok(()) } else { Err(format!("two increments both read {before}")) }
     }
 
     /// Checks a reopened counter's value and makes it the new baseline.
-    fn reopens(&mut self, value: u64, damaged: bool) -> std::result::Result<(), String> {
-        let last = std::mem::replace(self, Counted { base: Some(value), ..Counted::default() });
+    fn check_reopen(&mut self, value: u64, damaged: bool) -> std::result::Result<(), String> {
+        let last = std::mem::replace(self, CounterHistory { base: Some(value), ..CounterHistory::default() });
         let Some(base) = last.base else { return Ok(()) };
-        let least = if damaged { 0 } else { last.before.last().map_or(base, |before| before + 1) };
-        if (least..=base + last.called).contains(&value) {
+        let min_value = if damaged { 0 } else { last.before.last().map_or(base, |before| before + 1) };
+        if (min_value..=base + last.attempts).contains(&value) {
             return Ok(());
         }
         Err(format!(
-            "the counter was at least {least}, but is {value} after {} calls starting from {base}",
-            last.called
+            "the counter was at least {min_value}, but is {value} after {} calls starting from {base}",
+            last.attempts
         ))
     }
 }
@@ -84,12 +84,12 @@ pub(super) fn open(env: &SimEnv, shared: &Shared) -> Option<Engine<SimEnv>> {
 
     match opened {
         Ok((engine, value)) => {
-            check_counter(shared, |counted| counted.reopens(value, is_damaged()));
+            check_counter(shared, |counted| counted.check_reopen(value, is_damaged()));
             Some(engine)
         }
         Err(error) => {
             shared.record_side_error(|| "opening the counter".into(), &error);
-            shared.with(|state| state.own.counted = Counted::default());
+            shared.with(|state| state.own.counted = CounterHistory::default());
             None
         }
     }
@@ -97,24 +97,24 @@ pub(super) fn open(env: &SimEnv, shared: &Shared) -> Option<Engine<SimEnv>> {
 
 /// Increments the counter once.
 pub(super) fn increment(shared: &Shared, engine: &Engine<SimEnv>, id: StepId, way: Way) {
-    shared.with(|state| state.own.counted.called += 1);
-    let done = match way {
+    shared.with(|state| state.own.counted.attempts += 1);
+    let result = match way {
         Way::Transact { pessimistic } => transact(engine, pessimistic).map(Some),
         Way::FetchUpdate => {
             let add = |value: Option<&[u8]>| Some((number(value).unwrap_or(0) + 1).to_string());
             engine.fetch_update(KEY, add).and_then(|before| number(before.as_deref())).map(Some)
         }
-        Way::CompareAndSet => compare(engine),
+        Way::CompareAndSet => increment_with_cas(engine),
     };
 
-    match done {
-        Ok(Some(before)) => check_counter(shared, |counted| counted.counts(before)),
+    match result {
+        Ok(Some(before)) => check_counter(shared, |counted| counted.check_increment(before)),
         Err(error) if !error.is_retryable() => shared.record_side_error(|| format!("{way:?} in step {id}"), &error),
         Ok(None) | Err(_) => {}
     }
 }
 
-fn check_counter(shared: &Shared, rule: impl FnOnce(&mut Counted) -> std::result::Result<(), String>) {
+fn check_counter(shared: &Shared, rule: impl FnOnce(&mut CounterHistory) -> std::result::Result<(), String>) {
     if let Err(message) = shared.with(|state| rule(&mut state.own.counted)) {
         shared.fail("lost-increment", message);
     }
@@ -133,9 +133,9 @@ fn transact(engine: &Engine<SimEnv>, pessimistic: bool) -> Result<u64> {
     })
 }
 
-/// Returns the value from which the increment began, or `None` if every attempt lost a race.
-fn compare(engine: &Engine<SimEnv>) -> Result<Option<u64>> {
-    for _ in 0..TRIES {
+/// Increments with compare-and-set. Returns the previous value, or `None` if every attempt lost a race.
+fn increment_with_cas(engine: &Engine<SimEnv>) -> Result<Option<u64>> {
+    for _ in 0..CAS_ATTEMPTS_MAX {
         let value = engine.get(KEY)?;
         let before = number(value.as_deref())?;
         if engine.compare_and_set(KEY, value.as_deref(), Some((before + 1).to_string().as_bytes()))? {
@@ -156,14 +156,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lost_and_repeated_increments_are_noticed() {
-        let mut counted = Counted::default();
-        assert_eq!(counted.reopens(7, false), Ok(()));
-        counted.called = 3;
-        assert_eq!((counted.counts(7), counted.counts(8)), (Ok(()), Ok(())));
-        assert!(counted.counts(8).is_err() && counted.counts(6).is_err() && counted.counts(10).is_err());
-        assert!(counted.reopens(8, false).is_err(), "9 was acknowledged");
-        assert!(counted.reopens(9, false).is_err(), "nothing was called");
-        assert_eq!(counted.reopens(9, true), Ok(()), "unless corruption explains it");
+    fn detects_lost_and_duplicate_increments() {
+        let mut counted = CounterHistory::default();
+        assert_eq!(counted.check_reopen(7, false), Ok(()));
+        counted.attempts = 3;
+        assert_eq!((counted.check_increment(7), counted.check_increment(8)), (Ok(()), Ok(())));
+        assert!(
+            counted.check_increment(8).is_err()
+                && counted.check_increment(6).is_err()
+                && counted.check_increment(10).is_err()
+        );
+        assert!(counted.check_reopen(8, false).is_err(), "9 was acknowledged");
+        assert!(counted.check_reopen(9, false).is_err(), "no increment was attempted");
+        assert_eq!(counted.check_reopen(9, true), Ok(()), "unless corruption explains it");
     }
 }

@@ -8,7 +8,7 @@ use crate::profile::engine::case::{End, Level, Scan, Write};
 use crate::profile::engine::generate::{options, walk};
 use crate::profile::steps;
 
-/// The kinds of operations of a client.
+/// The kinds of client operation.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OpKind {
     Transaction,
@@ -30,7 +30,7 @@ const OPS: [(OpKind, u64); 7] = [
     (OpKind::Sleep, 4),
 ];
 
-/// The kinds of operations of a transaction.
+/// The kinds of operation within a transaction.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ActKind {
     Get,
@@ -95,12 +95,12 @@ pub(super) fn workload(seed: u64, steps_max: u64) -> Workload {
         steps::generate(&mut random, 0..count as u32, clients, reopen_one_in, End::generate, |random, _| {
             op(random, &mix)
         });
-    count_instead(seed, &mut steps);
+    add_counter_increments(seed, &mut steps);
     Workload { options, key_shape, keys: keys as KeyId, steps }
 }
 
-/// Replaces some operations by increments of a counter, in a quarter of the seeds.
-fn count_instead(seed: u64, steps: &mut [Step]) {
+/// For a quarter of the seeds, replaces some operations with counter increments.
+fn add_counter_increments(seed: u64, steps: &mut [Step]) {
     let mut random = Salted::new(seed ^ 0x0063_6f75_6e74_6572);
     if random.below(4) != 0 {
         return;
@@ -123,7 +123,7 @@ fn mix(random: &mut Salted, keys: u64) -> Mix {
     let mut acts = ACTS.to_vec();
     steps::vary(random, &mut ops);
     steps::vary(random, &mut acts);
-    // Every seed has transactions, and moves between accounts.
+    // Never disable transactions or transfers.
     raise_weight(&mut ops, OpKind::Transaction, 20);
     raise_weight(&mut acts, ActKind::Move, 1);
 
@@ -142,11 +142,11 @@ fn mix(random: &mut Salted, keys: u64) -> Mix {
     }
 }
 
-/// Gives a kind at least the weight `least`.
-fn raise_weight<T: PartialEq>(table: &mut [(T, u64)], wanted: T, least: u64) {
+/// Raises the weight of `wanted` to at least `min_weight`.
+fn raise_weight<T: PartialEq>(table: &mut [(T, u64)], wanted: T, min_weight: u64) {
     for (kind, weight) in table {
         if *kind == wanted {
-            *weight = least.max(*weight);
+            *weight = min_weight.max(*weight);
         }
     }
 }
@@ -199,10 +199,10 @@ fn act(random: &mut Salted, mix: &Mix) -> Vec<Act> {
     let any_key = |random: &mut Salted| random.below(mix.keys) as KeyId;
     let sleep = |random: &mut Salted| Act::Sleep { us: 1 << random.below(12) };
 
-    let one = match random.choose(&mix.acts) {
+    let single = match random.choose(&mix.acts) {
         ActKind::Get if random.one_in(4) => {
-            // Read a key under a shared lock, then write it: the transactions wait for each other, or one upgrades its
-            // lock.
+            // Read a key under a shared lock and then write it, to exercise lock upgrades and the deadlocks that they
+            // cause.
             let key = plain_key(random, mix);
             let read = Act::Get { key, lock: Lock::Share };
             let write = Act::Put { key, bytes: bytes(random, mix) };
@@ -230,10 +230,10 @@ fn act(random: &mut Salted, mix: &Mix) -> Vec<Act> {
         ActKind::RollBack => Act::RollBack { to: random.below(2) as u8 },
         ActKind::Sleep => sleep(random),
     };
-    vec![one]
+    vec![single]
 }
 
-/// Picks a non-account key. Every third key is one.
+/// Picks a non-account key, meaning a multiple of three.
 fn plain_key(random: &mut Salted, mix: &Mix) -> KeyId {
     3 * (random.below(mix.keys / 3) as KeyId)
 }

@@ -23,38 +23,38 @@ mod generate;
 mod opened;
 mod process;
 
-use super::database::Kept;
+use super::database::DatabaseState;
 use super::focus::{focus, world};
 use super::{Run, Workload, drive, shared as common};
 use crate::case::Case;
 use crate::check::bank::Amounts;
 use crate::check::locks::Locks;
 use crate::check::txn_history::Txn;
-use counter::Counted;
+use counter::CounterHistory;
 use std::collections::BTreeSet;
 
-/// The plan and the state of a run.
+/// The plan and mutable state that a run's fibers share.
 type Shared = common::Shared<Subject>;
-/// The mutable state of a run.
+/// Mutable run state.
 type State = common::State<Subject>;
 
 /// Mutable run state specific to the transaction profile.
 #[derive(Default)]
 struct Own {
-    kept: Kept,
+    kept: DatabaseState,
     /// The transactions since the last open.
     txns: Vec<Txn>,
     /// Indexes of the commits since the last open that locked every key they wrote.
     locked: BTreeSet<usize>,
     locks: Locks,
     /// The number of transactions so far, across reopens.
-    begun: u64,
+    txns_started: u64,
     /// The balance that each account value represents.
     amounts: Amounts,
-    counted: Counted,
+    counted: CounterHistory,
 }
 
-/// Builds the case of `seed`.
+/// Builds the case for `seed`.
 pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
     let mut world = world(seed, planted);
     let mut workload = generate::workload(seed, 60);
@@ -69,5 +69,5 @@ pub fn run(case: &Case) -> Run {
     drive::run::<Subject>(&case.world, workload)
 }
 
-/// The database and its transactions.
+/// Marker type for the transactional engine as the system under test.
 enum Subject {}

@@ -8,24 +8,24 @@ use crate::profile::database::DIR;
 use crate::profile::walk::bounds;
 use aidb::lsm::{DbIterator, Engine, Keyspace, Snapshot, Transaction, WriteBatch};
 
-/// The open database of a process.
+/// Handles to the open database.
 #[derive(Clone)]
 pub(super) struct Opened {
     pub(super) engine: Engine<SimEnv>,
     second: Option<Keyspace<SimEnv>>,
     border: KeyId,
-    /// The database of the counter.
+    /// The separate database that stores the counter.
     pub(super) counter: Option<Engine<SimEnv>>,
 }
 
 impl Opened {
     pub(super) fn open(env: &SimEnv, workload: &Workload) -> aidb::Result<Opened> {
         let engine = Engine::open_in(env.clone(), DIR, workload.options.opened(0, env.incarnation()))?;
-        let second = workload.options.twin().map(|own| engine.keyspace("second", own)).transpose()?;
+        let second = workload.options.twin().map(|options| engine.keyspace("second", options)).transpose()?;
         Ok(Opened { engine, second, border: workload.border(), counter: None })
     }
 
-    /// Returns the keyspace that a key is in; `None` is the default one.
+    /// Returns the keyspace that holds `key`, or `None` for the default keyspace.
     pub(super) fn keyspace_of(&self, key: KeyId) -> Option<&Keyspace<SimEnv>> {
         if key >= self.border { self.second.as_ref() } else { None }
     }
@@ -41,7 +41,7 @@ impl Opened {
         }
     }
 
-    /// Adds a delete of the range that contains only `key` to a batch.
+    /// Adds a range delete covering only `key` to the batch.
     pub(super) fn push_range(&self, batch: &mut WriteBatch, keys: &Keys, key: KeyId) {
         let bounds = bounds(keys, (key, key + 1));
         match self.keyspace_of(key) {
@@ -50,13 +50,13 @@ impl Opened {
         }
     }
 
-    /// Splits a range at the border of the keyspaces.
+    /// Splits a range at the keyspace boundary.
     pub(super) fn parts(&self, (start, end): (KeyId, KeyId)) -> Vec<(KeyId, KeyId)> {
         let parts = [(start, end.min(self.border)), (start.max(self.border), end)];
         parts.into_iter().filter(|(start, end)| start < end).collect()
     }
 
-    /// Returns the entries of a range in one keyspace, as a snapshot shows them.
+    /// Returns a snapshot iterator over `range`, which must lie within one keyspace.
     pub(super) fn seen(
         &self,
         shared: &Shared,
@@ -70,7 +70,7 @@ impl Opened {
         })
     }
 
-    /// Returns the entries of a range in one keyspace, as a transaction shows them.
+    /// Returns a transaction iterator over `range`, which must lie within one keyspace.
     pub(super) fn seen_by(&self, shared: &Shared, txn: &Transaction<SimEnv>, range: (KeyId, KeyId)) -> DbIterator {
         let bounds = bounds(shared.keys(), range);
         match self.keyspace_of(range.0) {

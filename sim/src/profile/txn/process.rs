@@ -9,7 +9,7 @@ use crate::check::history::{History, Time};
 use crate::check::locks::Locks;
 use crate::check::value::Keys;
 use crate::check::{bank, cycles, serial};
-use crate::profile::database::{Database, Kept, state_hash};
+use crate::profile::database::{Database, DatabaseState, state_hash};
 use crate::{Harness, SimEnv, Violation};
 use aidb::lsm::{TransactionOptions, WriteBatch};
 use std::time::Duration;
@@ -35,10 +35,10 @@ impl common::Subject for Subject {
         state.own.kept.on_error(&mut state.history, error);
     }
 
-    /// Opens the database, serves the clients, and closes or drops it; returns whether the process is done.
+    /// Opens the database, serves the clients, and then closes or drops it. Returns whether the process should exit.
     fn serve_once(env: &SimEnv, shared: &Shared) -> bool {
         let Some(mut opened) = open(env, shared) else { return true };
-        if !establish(env, shared, &opened) {
+        if !check_recovery(env, shared, &opened) {
             shared.leave(opened.engine, false);
             return true;
         }
@@ -49,7 +49,7 @@ impl common::Subject for Subject {
         if shared.failed() {
             return true;
         }
-        nothing_is_locked(shared, &opened);
+        check_no_leaked_locks(shared, &opened);
         shared.end_opening(|close| {
             shared.leave(opened.engine, close);
         })
@@ -62,7 +62,7 @@ impl common::Subject for Subject {
     /// Runs the last incarnation without faults: the whole database is read and verified, and receives one more write.
     fn finish(env: &SimEnv, shared: &Shared) {
         let Some(opened) = open(env, shared) else { return };
-        if !establish(env, shared, &opened) {
+        if !check_recovery(env, shared, &opened) {
             shared.leave(opened.engine, true);
             return;
         }
@@ -88,7 +88,7 @@ impl common::Subject for Subject {
 }
 
 impl Database for Subject {
-    fn kept(own: &mut Own) -> &mut Kept {
+    fn kept(own: &mut Own) -> &mut DatabaseState {
         &mut own.kept
     }
 }
@@ -99,17 +99,17 @@ fn open(env: &SimEnv, shared: &Shared) -> Option<Opened> {
 }
 
 /// Reads and checks every entry, and makes them the baseline for a new history. Returns false on a violation.
-fn establish(env: &SimEnv, shared: &Shared, opened: &Opened) -> bool {
+fn check_recovery(env: &SimEnv, shared: &Shared, opened: &Opened) -> bool {
     let Some(content) = shared.read_all(env, |backward| read_all(shared, opened, backward)) else {
         return false;
     };
     let visible = opened.engine.visible_seq().0;
-    shared.established(content, visible, |state, content| {
-        let wrong = |kind: &'static str| move |message| Violation { kind: kind.into(), message };
+    shared.verify_recovery(content, visible, |state, content| {
+        let violation = |kind: &'static str| move |message| Violation { kind: kind.into(), message };
         let history = &state.history;
         let txns = &state.own.txns;
-        let replay = || serial::check(history, txns).map_err(wrong("not-serial"));
-        let no_cycle = || cycles::check(history, txns).map_err(wrong("cycle"));
+        let replay = || serial::check(history, txns).map_err(violation("not-serial"));
+        let no_cycle = || cycles::check(history, txns).map_err(violation("cycle"));
 
         // Both checkers may find the same violation. Alternate which one runs first, so that either can report it.
         if history.commits.len().is_multiple_of(2) {
@@ -121,7 +121,7 @@ fn establish(env: &SimEnv, shared: &Shared, opened: &Opened) -> bool {
         }
 
         let found = content.iter().map(|(key, stamp)| (*key, *stamp));
-        bank::check(found, &state.own.amounts).map_err(|message| wrong("bank")(format!("recovered: {message}")))?;
+        bank::check(found, &state.own.amounts).map_err(|message| violation("bank")(format!("recovered: {message}")))?;
         state.own.txns.clear();
         state.own.locked.clear();
         state.own.locks = Locks::default();
@@ -129,7 +129,7 @@ fn establish(env: &SimEnv, shared: &Shared, opened: &Opened) -> bool {
     })
 }
 
-/// Reads every keyspace; `None` if an entry was written by no client.
+/// Reads every keyspace. Returns `None` if an entry is invalid.
 fn read_all(shared: &Shared, opened: &Opened, backward: bool) -> aidb::Result<Option<Content>> {
     let snapshot = opened.engine.snapshot();
     let mut all = Content::new();
@@ -143,7 +143,7 @@ fn read_all(shared: &Shared, opened: &Opened, backward: bool) -> aidb::Result<Op
 }
 
 /// Checks that every key can be locked after all transactions have ended.
-fn nothing_is_locked(shared: &Shared, opened: &Opened) {
+fn check_no_leaked_locks(shared: &Shared, opened: &Opened) {
     let options =
         TransactionOptions { pessimistic: true, lock_timeout: Duration::ZERO, ..TransactionOptions::default() };
     let mut txn = opened.engine.transaction(options);

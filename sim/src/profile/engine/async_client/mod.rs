@@ -1,6 +1,6 @@
-//! Runs steps through [`AsyncDb`], beside clients that use the blocking API on the same database.
+//! Runs steps through [`AsyncDb`], alongside clients that use the blocking API on the same database.
 //!
-//! Each client fiber is the executor of its own futures. A [cancelled](StepMode::Cancelled) step drops its future at a
+//! Each client fiber polls its own futures. A [cancelled](StepMode::Cancelled) step drops its future at a
 //! random await point. Reads and writes enter the same history as blocking ones, so the versioned model and the
 //! durability checker apply unchanged.
 //!
@@ -47,7 +47,7 @@ pub(super) fn convert_clients(workload: &mut Workload, seed: u64) {
     }
 }
 
-/// The async handles of an open database.
+/// Async handles to the open database.
 #[derive(Clone)]
 pub(super) struct AsyncHandles {
     pub(super) db: AsyncDb<SimEnv>,
@@ -63,7 +63,7 @@ pub(super) struct AsyncStep<'a> {
     opened: &'a Opened,
     handles: &'a AsyncHandles,
     id: StepId,
-    /// Depends only on the step, so that it makes the same choices while a case is shrunk.
+    /// Seeded from the step ID, so that shrinking a case does not change the step's choices.
     random: Salted,
 }
 
@@ -76,19 +76,21 @@ impl<'a> AsyncStep<'a> {
         is_async.then_some(AsyncStep { shared, opened, handles, id, random })
     }
 
-    /// Runs `op`, or returns false if it is left to the blocking API.
+    /// Runs `op`, or returns `false` if the caller should run it through the blocking API.
     pub(super) fn run(mut self, op: &Op, held: &mut Option<HeldSnapshot>) -> bool {
         let AsyncStep { shared, handles, id, .. } = self;
-        let through = |snapshot: bool| if snapshot { held.as_ref() } else { None };
+        let snapshot_if = |snapshot: bool| if snapshot { held.as_ref() } else { None };
         match op {
             Op::Write { writes, level } => self.write(writes, *level),
-            Op::Get { key, snapshot } => self.get(&[*key], through(*snapshot)),
-            Op::GetMany { keys, snapshot } => self.get(keys, through(*snapshot)),
-            Op::Scan { scan, snapshot } => self.scan(scan, through(*snapshot)),
+            Op::Get { key, snapshot } => self.get(&[*key], snapshot_if(*snapshot)),
+            Op::GetMany { keys, snapshot } => self.get(keys, snapshot_if(*snapshot)),
+            Op::Scan { scan, snapshot } => self.scan(scan, snapshot_if(*snapshot)),
             Op::Snapshot => *held = self.snapshot(),
             Op::Release => *held = None,
             Op::Persist { level } => self.persist(*level),
-            Op::Flush => shared.safe_point(id, "flush", Promise::Power, || block_on(handles.db.run(|db| db.flush()))),
+            Op::Flush => {
+                shared.durability_barrier(id, "flush", Promise::Power, || block_on(handles.db.run(|db| db.flush())))
+            }
             _ => return false,
         }
         true
@@ -98,7 +100,7 @@ impl<'a> AsyncStep<'a> {
         self.opened.engine.env()
     }
 
-    /// Chooses after how many polls the step drops its next future. `None` lets it complete.
+    /// Chooses how many times to poll the next future before dropping it. `None` lets it complete.
     fn polls_max(&mut self) -> Option<u32> {
         (StepMode::of(self.id) == StepMode::Cancelled).then(|| self.random.pick(&[0, 1, 1, 1, 1, 2, 2, 3]))
     }
@@ -129,7 +131,7 @@ impl<'a> AsyncStep<'a> {
         output
     }
 
-    /// Makes a call whose cancellation must have no effect, and repeats it if it was cancelled.
+    /// Runs a cancel-safe call, and retries it if it was cancelled.
     fn repeat_if_cancelled<T>(&mut self, what: &str, mut call: impl AsyncFnMut() -> aidb::Result<T>) -> Option<T> {
         let polls_max = self.polls_max();
         let first = self.drive(call(), polls_max);

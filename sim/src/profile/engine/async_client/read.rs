@@ -50,7 +50,8 @@ impl AsyncStep<'_> {
             stream = stream.without_caching();
         }
 
-        // With the usual chunk size, nearly every scan of so small a database would have a single await point.
+        // The database is so small that, with the default chunk size, nearly every scan would have only one await
+        // point.
         let chunk_bytes = self.random.pick(&[1, 1, 300, 1 << 20]);
         world().machines.borrow_mut().get(self.env().process().node).limits.insert("async.chunk_bytes", chunk_bytes);
 

@@ -2,7 +2,7 @@
 //!
 //! The checkers order commits by sequence number, which puts, transactions and cancelled writes do not report. If no
 //! other commit overlaps such a write, the database's own sequence number reveals its outcome. Otherwise the outcome
-//! stays unknown, like that of a write interrupted by a crash: it may be present or absent, but only as a whole.
+//! stays unknown, as for a write interrupted by a crash: it may be present or absent, but only as a whole.
 //!
 //! **Invariant:** a cancelled write that was polled is applied before any later write or close, and one that was never
 //! polled is not applied. **Tripped by** `async_cancelled_write_overtaken` and `async_close_overtakes_writes`.
@@ -13,7 +13,7 @@ use crate::check::value::{StepId, VALUE_BYTES_MIN};
 use crate::host::block_on;
 use crate::profile::engine::Shared;
 use crate::profile::engine::case::{Level, Write};
-use crate::profile::engine::client::{changes_of, note_ttls_begun, note_ttls_committed, sights_of};
+use crate::profile::engine::client::{changes_of, note_ttls_committed, note_ttls_started, sights_of};
 use crate::profile::engine::mirrored_db::{Change, Opened};
 use crate::profile::engine::mode::StepMode;
 use crate::runtime::env::is_damaged;
@@ -21,23 +21,23 @@ use crate::{Fault, FaultEvent, SimEnv};
 use aidb::env::Env;
 use aidb::{AsyncKeyspace, ErrorKind, Transaction, WriteBatch, WriteOptions};
 
-/// The durability checker tries every order of the commits with unknown outcomes, so there must be few of them.
+/// Limit on commits with unknown outcomes, because the durability checker tries every ordering of them.
 const UNKNOWN_COMMITS_MAX: usize = 3;
-/// The writes before a close take their IDs from here on, above those of any workload.
-const CLOSING_IDS: StepId = 900_000;
+/// The first step ID for writes issued just before a close. It is higher than any workload step ID.
+const FIRST_CLOSING_ID: StepId = 900_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum WriteCall {
     Batch,
-    /// `put`, `delete` and the like.
+    /// A single-operation call such as `put` or `delete`.
     Single,
     Transaction,
 }
 
-/// A write that has entered the history.
-struct BegunWrite {
+/// A write that has been recorded in the history but not yet resolved.
+struct PendingWrite {
     index: usize,
-    /// The sequence number at the call, unless another commit was unresolved.
+    /// The sequence number when the write started, or `None` if another commit was unresolved.
     seq_before: Option<u64>,
 }
 
@@ -45,7 +45,7 @@ impl<'a> AsyncStep<'a> {
     pub(super) fn write(&mut self, writes: &[Write], level: Level) {
         let AsyncStep { shared, opened, handles, id, .. } = *self;
         let (call, polls_max) = self.choose_call(writes, level);
-        let (begun, mut changes) = self.begin(writes, call, level);
+        let (pending, mut changes) = self.begin(writes, call, level);
         let options = WriteOptions { durability: Some(level.durability()) };
         let write = async || match call {
             WriteCall::Batch => handles.db.write_opt(opened.batch(changes), options).await.map(Some),
@@ -55,29 +55,29 @@ impl<'a> AsyncStep<'a> {
 
         let result = match self.drive(write(), polls_max) {
             Some(Ok(Some(commit))) => {
-                shared.commit_acknowledged(begun.index, commit.seq.0);
+                shared.commit_acknowledged(pending.index, commit.seq.0);
                 Ok(())
             }
             Some(Ok(None)) => {
-                self.resolve(&begun, opened.engine.visible_seq().0, true);
+                self.resolve(&pending, opened.engine.visible_seq().0, true);
                 Ok(())
             }
             // Blocking writers can make a transaction run out of attempts.
-            Some(Err(error)) if *error.kind() == ErrorKind::Conflict => return self.mark_absent(&begun),
+            Some(Err(error)) if *error.kind() == ErrorKind::Conflict => return self.mark_absent(&pending),
             Some(Err(error)) => Err(error),
-            None if polls_max == Some(0) => return self.mark_absent(&begun),
+            None if polls_max == Some(0) => return self.mark_absent(&pending),
             // Some cancelled writes stay queued while the client moves on.
             None if self.random.one_in(8) => return,
             None => {
                 let barrier = block_on(handles.db.write_opt(WriteBatch::new(), options));
-                barrier.map(|end| self.resolve_cancelled(&begun, end.seq.0, call))
+                barrier.map(|end| self.resolve_cancelled(&pending, end.seq.0, call))
             }
         };
 
         note_ttls_committed(shared, id, writes);
         if let Err(error) = result {
             shared.record_error(|| format!("async write in step {id}"), &error);
-            shared.commit_failed(begun.index, &error);
+            shared.commit_failed(pending.index, &error);
         }
     }
 
@@ -86,11 +86,11 @@ impl<'a> AsyncStep<'a> {
         let db = &self.handles.db;
         if level != Level::Sync || self.random.one_in(2) {
             let persist = || block_on(db.persist(level.durability()));
-            return self.shared.safe_point(self.id, "async persist", level.promise(), persist);
+            return self.shared.durability_barrier(self.id, "async persist", level.promise(), persist);
         }
 
         let rollback = db.try_transact(|transaction| Err(transaction.delete_range::<&[u8]>(..).err()));
-        self.shared.safe_point(self.id, "async rollback", Promise::Power, || match block_on(rollback) {
+        self.shared.durability_barrier(self.id, "async rollback", Promise::Power, || match block_on(rollback) {
             Err(None) => Ok(()),
             Err(Some(error)) => Err(error),
             Ok(()) => unreachable!("the closure returns an error"),
@@ -104,7 +104,7 @@ impl<'a> AsyncStep<'a> {
         }
 
         let call = match self.random.pick(&[WriteCall::Batch, WriteCall::Single, WriteCall::Transaction]) {
-            // Only a batch can override the durability of the database.
+            // Only a batch can override the database's default durability.
             _ if level != Level::Sync => WriteCall::Batch,
             WriteCall::Single if writes.len() > 1 || self.handles.twin.is_some() => WriteCall::Batch,
             call => call,
@@ -116,40 +116,40 @@ impl<'a> AsyncStep<'a> {
         self.shared.with(|state| state.history.commits.iter().filter(|commit| commit.ending == Ending::Unknown).count())
     }
 
-    /// Derives the outcome of a write from the sequence number after it, unless another commit overlapped it.
-    fn resolve(&self, begun: &BegunWrite, seq_after: u64, must_apply: bool) {
-        let Some(seq_before) = begun.seq_before else { return };
-        if self.shared.with(|state| state.history.commits.len()) > begun.index + 1 {
+    /// Infers a write's outcome from `seq_after`. Leaves it unknown if another commit overlapped with it.
+    fn resolve(&self, pending: &PendingWrite, seq_after: u64, must_apply: bool) {
+        let Some(seq_before) = pending.seq_before else { return };
+        if self.shared.with(|state| state.history.commits.len()) > pending.index + 1 {
             return;
         }
 
         if seq_after > seq_before {
-            self.shared.commit_acknowledged(begun.index, seq_after);
+            self.shared.commit_acknowledged(pending.index, seq_after);
         } else if must_apply {
             let message = format!("step {}: the write was queued, but not applied before a later call", self.id);
             self.shared.fail("async-order", message);
         } else {
-            self.mark_absent(begun);
+            self.mark_absent(pending);
         }
     }
 
     /// Like [`resolve`](Self::resolve), unless a disk fault may have failed the write after its future was dropped.
-    fn resolve_cancelled(&self, begun: &BegunWrite, seq_after: u64, call: WriteCall) {
+    fn resolve_cancelled(&self, pending: &PendingWrite, seq_after: u64, call: WriteCall) {
         let fails_io = |event: &FaultEvent| {
             use Fault::{NoSpace, ReadError, SyncFail, WriteFail};
             matches!(event.fault, SyncFail { .. } | WriteFail { .. } | NoSpace { .. } | ReadError { .. })
         };
         if !is_damaged() && !self.env().fired().iter().any(fails_io) {
-            self.resolve(begun, seq_after, call != WriteCall::Transaction);
+            self.resolve(pending, seq_after, call != WriteCall::Transaction);
         }
     }
 
-    fn mark_absent(&self, begun: &BegunWrite) {
-        self.shared.with(|state| state.history.commits[begun.index].ending = Ending::Refused);
+    fn mark_absent(&self, pending: &PendingWrite) {
+        self.shared.with(|state| state.history.commits[pending.index].ending = Ending::Refused);
     }
 
-    /// Enters a write into the history, and returns its changes.
-    fn begin(&self, writes: &[Write], call: WriteCall, level: Level) -> (BegunWrite, Vec<Change<'a>>) {
+    /// Records the start of a write in the history and returns the changes to apply.
+    fn begin(&self, writes: &[Write], call: WriteCall, level: Level) -> (PendingWrite, Vec<Change<'a>>) {
         let (changes, effects) = changes_of(self.shared.keys(), self.id, writes);
         let operations = match call {
             // A transaction may combine operations, so its last sequence number stands for all of them.
@@ -157,29 +157,29 @@ impl<'a> AsyncStep<'a> {
             WriteCall::Batch | WriteCall::Single => self.opened.batch(changes.clone()).len() as u64,
         };
 
-        note_ttls_begun(self.shared, self.id, writes);
+        note_ttls_started(self.shared, self.id, writes);
         let seq_before = (self.unknown_commits() == 0).then(|| self.opened.engine.visible_seq().0);
         let index = self.shared.commit_called(self.id, effects, operations, level.promise());
-        (BegunWrite { index, seq_before }, changes)
+        (PendingWrite { index, seq_before }, changes)
     }
 
-    /// Returns the step that ends an opening, or `None` if the database has no async handles.
+    /// Returns the step that closes the database, or `None` if there are no async handles.
     fn closing(shared: &'a Shared, opened: &'a Opened) -> Option<AsyncStep<'a>> {
         let opening = shared.with(|state| state.counts.recoveries) as StepId;
-        AsyncStep::new(shared, opened, StepMode::Cancelled.tag(CLOSING_IDS + opening))
+        AsyncStep::new(shared, opened, StepMode::Cancelled.tag(FIRST_CLOSING_ID + opening))
     }
 }
 
-/// Closes the database. An async one first gets a cancelled, unsynced write, which the close has to make durable.
+/// Closes the database. With the async API, first cancels an unsynced write, which the close must still persist.
 pub(in crate::profile::engine) fn close(shared: &Shared, opened: &Opened) -> aidb::Result<()> {
     let Some(mut step) = AsyncStep::closing(shared, opened) else { return opened.engine.close() };
     let db = &step.handles.db;
-    let (begun, changes) = step.begin(&[Write::plain(0, Some(VALUE_BYTES_MIN))], WriteCall::Batch, Level::Buffered);
+    let (pending, changes) = step.begin(&[Write::plain(0, Some(VALUE_BYTES_MIN))], WriteCall::Batch, Level::Buffered);
     let options = WriteOptions { durability: Some(Level::Buffered.durability()) };
     step.drive(db.write_opt(opened.batch(changes), options), Some(1));
 
     block_on(db.close())?;
-    step.resolve_cancelled(&begun, opened.engine.visible_seq().0, WriteCall::Batch);
+    step.resolve_cancelled(&pending, opened.engine.visible_seq().0, WriteCall::Batch);
     Ok(())
 }
 
