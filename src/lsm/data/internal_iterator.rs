@@ -36,10 +36,10 @@ pub trait InternalIterator: Send {
     /// Moves to the last entry at or before `(key, tag)`.
     fn seek_for_prev(&mut self, key: &[u8], tag: Tag) -> Result<()>;
 
-    /// Moves to the entry after this one.
+    /// Moves to the next entry.
     fn next(&mut self) -> Result<()>;
 
-    /// Moves to the entry before this one.
+    /// Moves to the previous entry.
     fn prev(&mut self) -> Result<()>;
 
     /// Returns the user key. Panics if the cursor is not valid.
@@ -51,8 +51,8 @@ pub trait InternalIterator: Send {
     /// Returns the value, empty for a tombstone. Panics if the cursor is not valid.
     fn value(&self) -> &[u8];
 
-    /// Returns key and tag, or `None` if the cursor is not valid. A merge needs all of this after every step, so it is
-    /// one call.
+    /// Returns the key and tag, or `None` if the cursor is not valid. The merging iterator needs both after every step,
+    /// and this fetches them in a single call.
     fn peek(&self) -> Option<(&[u8], Tag)> {
         self.valid().then(|| (self.key(), self.tag()))
     }
@@ -62,7 +62,7 @@ pub trait InternalIterator: Send {
         None
     }
 
-    /// Returns the value for use after the cursor is gone. Large values share the block's memory.
+    /// Returns a value that can outlive the cursor. Large values share the block's memory.
     fn value_owned(&self) -> Value {
         Value::copy_from_slice(self.value())
     }
@@ -133,7 +133,7 @@ pub(crate) mod testing {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    /// The model: entries in a sorted vector.
+    /// A reference implementation backed by a sorted vector.
     pub(crate) struct VecIterator {
         entries: Vec<(Vec<u8>, Tag, Vec<u8>)>,
         at: Option<usize>,
@@ -146,8 +146,8 @@ pub(crate) mod testing {
             VecIterator { entries, at: None, fail_after: None }
         }
 
-        /// Makes entries from (key, sequence number, is a put), sorted and without duplicates; values name their
-        /// source.
+        /// Builds sorted, deduplicated entries from `(key, seq, is_put)` tuples. Values are filled with `source` so
+        /// that tests can tell where they came from.
         pub(crate) fn sorted(raw: Vec<(Vec<u8>, u64, bool)>, source: u8) -> Vec<(Vec<u8>, Tag, Vec<u8>)> {
             let entry = |(key, seq, put): (Vec<u8>, u64, bool)| {
                 let kind = if put { ValueKind::Put } else { ValueKind::Delete };
@@ -160,13 +160,13 @@ pub(crate) mod testing {
             entries
         }
 
-        fn moved(&mut self, at: Option<usize>) -> Result<()> {
-            if let Some(left) = &mut self.fail_after {
-                if *left == 0 {
+        fn move_to(&mut self, at: Option<usize>) -> Result<()> {
+            if let Some(remaining) = &mut self.fail_after {
+                if *remaining == 0 {
                     self.at = None;
                     return Err(Error::corruption(Path::new("vec"), 0, "fuse"));
                 }
-                *left -= 1;
+                *remaining -= 1;
             }
             self.at = at.filter(|at| *at < self.entries.len());
             Ok(())
@@ -182,24 +182,24 @@ pub(crate) mod testing {
             self.at.is_some()
         }
         fn seek_to_first(&mut self) -> Result<()> {
-            self.moved(Some(0))
+            self.move_to(Some(0))
         }
         fn seek_to_last(&mut self) -> Result<()> {
-            self.moved(self.entries.len().checked_sub(1))
+            self.move_to(self.entries.len().checked_sub(1))
         }
         fn seek(&mut self, key: &[u8], tag: Tag) -> Result<()> {
             let at = self.entries.partition_point(|entry| compare((&entry.0, entry.1), (key, tag)).is_lt());
-            self.moved(Some(at))
+            self.move_to(Some(at))
         }
         fn seek_for_prev(&mut self, key: &[u8], tag: Tag) -> Result<()> {
             let at = self.entries.partition_point(|entry| compare((&entry.0, entry.1), (key, tag)).is_le());
-            self.moved(at.checked_sub(1))
+            self.move_to(at.checked_sub(1))
         }
         fn next(&mut self) -> Result<()> {
-            self.moved(self.at.map(|at| at + 1))
+            self.move_to(self.at.map(|at| at + 1))
         }
         fn prev(&mut self) -> Result<()> {
-            self.moved(self.at.and_then(|at| at.checked_sub(1)))
+            self.move_to(self.at.and_then(|at| at.checked_sub(1)))
         }
         fn key(&self) -> &[u8] {
             &self.entry().0
@@ -212,7 +212,7 @@ pub(crate) mod testing {
         }
     }
 
-    /// Counts the moves of a cursor.
+    /// Wraps a cursor and counts how often it moves.
     pub(crate) struct Counting(pub(crate) Box<dyn InternalIterator>, pub(crate) Arc<AtomicUsize>);
 
     impl Counting {
@@ -279,7 +279,7 @@ pub(crate) mod testing {
         }
     }
 
-    /// Sequences of calls with keys of few letters.
+    /// Generates call sequences over short keys from a small alphabet.
     pub(crate) fn steps() -> impl Strategy<Value = Vec<Step>> {
         let key = || prop::collection::vec(0u8..3, 0..4);
         let step = prop_oneof![
@@ -302,8 +302,8 @@ pub(crate) mod testing {
             assert_eq!(cursor.valid(), model.valid(), "after {step:?}");
             if model.valid() {
                 let found = (cursor.key(), cursor.tag());
-                let wanted = (model.key(), model.tag());
-                assert_eq!((found, cursor.value()), (wanted, model.value()), "after {step:?}");
+                let expected = (model.key(), model.tag());
+                assert_eq!((found, cursor.value()), (expected, model.value()), "after {step:?}");
                 assert_eq!(&cursor.value_owned()[..], model.value());
             }
         }

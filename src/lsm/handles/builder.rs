@@ -1,4 +1,4 @@
-//! [`Builder`]: collects the settings of a database, and opens it.
+//! [`Builder`]: configures and opens a database.
 
 use super::db::{DB, Engine};
 use super::ops::read_only::ReadOnly;

@@ -25,7 +25,7 @@ impl<E: Env> Engine<E> {
 }
 
 impl<E: Env> Keyspace<E> {
-    /// Atomically removes every key. The handles of the keyspace remain valid.
+    /// Atomically removes every key. Existing handles to the keyspace remain valid.
     ///
     /// # Errors
     /// Those of [`delete_range`](Self::delete_range).

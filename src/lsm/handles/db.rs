@@ -88,7 +88,7 @@ impl<E: Env> Engine<E> {
         Self::open_dir(env, path.as_ref(), options, Declarations::default(), false)
     }
 
-    /// Opens the engine of a node, whose cluster may have nodes of an earlier release.
+    /// Opens the engine for a cluster node whose peers may be running an earlier release.
     #[cfg(all(feature = "cluster", target_os = "linux"))]
     pub(crate) fn open_among_peers(env: E, path: &Path, options: Options) -> Result<Engine<E>> {
         Self::open_dir(env, path, options, Declarations::default(), true)
@@ -109,7 +109,7 @@ impl<E: Env> Engine<E> {
         core.memory.set_has_older_peers(has_older_peers);
         core.fit_cache();
 
-        // From this point on, dropping the handle stops the started threads.
+        // From here on, dropping the handle stops any threads that have been started.
         let engine = Engine(Arc::new(EngineHandle::new(Arc::clone(&core), declarations)));
 
         // Existing keyspaces get their declared options before a flush or compaction can start.
@@ -125,7 +125,7 @@ impl<E: Env> Engine<E> {
 
         engine.set_scrub_every(core.options.scrub_every)?;
         if !core.options.wal {
-            // Flush the data of the existing log to tables, after which the log is not needed.
+            // Flush whatever an earlier run left in the WAL, so that the WAL is no longer needed.
             core.flush_and_wait(None)?;
         }
         Ok(engine)
@@ -136,7 +136,7 @@ impl<E: Env> Engine<E> {
         &self.own().env
     }
 
-    /// Returns the core that this handle was made with; in a forked child it refuses all calls.
+    /// Returns the core that this handle was created with. In a forked child, that core rejects all calls.
     #[inline]
     pub(in crate::lsm) fn own(&self) -> &Core<E> {
         &self.0.core
@@ -155,7 +155,7 @@ impl<E: Env> Engine<E> {
         self.here().own()
     }
 
-    /// Returns a reader of the default keyspace.
+    /// Returns a reader for the default keyspace.
     #[inline]
     pub(super) fn reader(&self) -> TreeReader<'_, E> {
         let core = self.core();
@@ -286,7 +286,7 @@ impl<E: Env> Engine<E> {
         self.reader().get(key.as_ref())
     }
 
-    /// Returns the value of each of `keys`, in their order, all as of one point in time.
+    /// Looks up all `keys` at a single point in time, and returns their values in the same order.
     ///
     /// This is faster than separate gets, because nearby keys share a search and adjacent blocks are read together.
     ///
@@ -324,7 +324,7 @@ impl<E: Env> Engine<E> {
         self.reader().contains(key.as_ref())
     }
 
-    /// Commits `batch` with the durability of [`Options::durability`].
+    /// Commits `batch` with the default [`Options::durability`].
     ///
     /// ```
     /// # let dir = tempfile::tempdir()?;
@@ -501,11 +501,11 @@ impl<E: Env> Engine<E> {
     /// [WAL](Options::wal).
     pub fn flushed_seq(&self) -> SeqNum {
         let core = self.core();
-        // Read this before the memtables, which also have later commits.
-        let seen = core.visible();
+        // Load this first, because the memtables may also hold later commits.
+        let visible_seq = core.visible();
         let state = core.state.lock();
-        let begins = state.trees.values().filter_map(TreeState::begin).map(|begin| begin.seq);
-        begins.min().map_or(seen, |begin| begin.min(seen))
+        let memtable_starts = state.trees.values().filter_map(TreeState::begin).map(|begin| begin.seq);
+        memtable_starts.min().map_or(visible_seq, |begin| begin.min(visible_seq))
     }
 
     /// Returns the TTL clock, in microseconds since 1970-01-01 UTC, or 0 if no value ever had a TTL. It never
@@ -531,11 +531,11 @@ impl<E: Env> Engine<E> {
     }
 }
 
-/// Calls for the command layer.
+/// Methods used by the command layer.
 #[cfg(feature = "command")]
 impl<E: Env> Engine<E> {
-    /// Commits a batch that is not empty, with [`Durability::Os`]. May call `ordered` before the batch is visible, once
-    /// its position in the WAL is fixed. `ordered` must not wait for a later commit.
+    /// Commits a non-empty batch with [`Durability::Os`]. May call `ordered` once the batch's WAL position is fixed,
+    /// before it becomes visible. `ordered` must not wait for a later commit.
     pub(crate) fn write_in_order(&self, batch: WriteBatch, ordered: &mut dyn FnMut()) -> Result<CommitInfo> {
         let commit = PendingCommit { batch: Batch::Small(batch), durability: Durability::Os, check: None };
         self.core().finish_commit(self.core().begin_commit(commit, Some(ordered))?)
@@ -558,7 +558,7 @@ impl<E: Env> Engine<E> {
     }
 }
 
-/// A write in two steps, so that one thread can apply many writes and then wait for one sync.
+/// Two-phase writes, which let one thread apply many batches and then wait for a single sync.
 impl<E: Env> Engine<E> {
     /// Makes `batch` visible to readers.
     #[inline(never)]

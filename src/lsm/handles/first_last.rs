@@ -13,20 +13,19 @@ use crate::env::Env;
 use crate::lsm::versions::db_iter::{DbIterator, Entry};
 
 /// Returns true if `entries` is empty, without loading a value.
-fn has_none(entries: DbIterator) -> Result<bool> {
+fn is_empty_scan(entries: DbIterator) -> Result<bool> {
     let mut cursor = entries.into_cursor()?;
     cursor.seek_to_first()?;
     Ok(!cursor.valid())
 }
 
 impl<E: Env> Engine<E> {
-    /// Returns true if the default keyspace has no key. There is no `len`, because counting the keys would read all of
-    /// them.
+    /// Returns true if the default keyspace is empty. There is no `len`, because counting keys requires a full scan.
     ///
     /// # Errors
     /// As [`Engine::get`].
     pub fn is_empty(&self) -> Result<bool> {
-        has_none(self.iter())
+        is_empty_scan(self.iter())
     }
 
     /// Returns the entry with the smallest key.
@@ -59,12 +58,12 @@ impl<E: Env> Engine<E> {
 }
 
 impl<E: Env> Keyspace<E> {
-    /// Returns true if the keyspace has no key.
+    /// Returns true if the keyspace is empty.
     ///
     /// # Errors
     /// As [`Keyspace::get`].
     pub fn is_empty(&self) -> Result<bool> {
-        has_none(self.iter())
+        is_empty_scan(self.iter())
     }
 
     /// Returns the entry with the smallest key; see [`Engine::first`].
@@ -85,12 +84,12 @@ impl<E: Env> Keyspace<E> {
 }
 
 impl<E: Env> Snapshot<E> {
-    /// Returns true if there was no key.
+    /// Returns true if the default keyspace was empty when the snapshot was taken.
     ///
     /// # Errors
     /// As [`Engine::get`].
     pub fn is_empty(&self) -> Result<bool> {
-        has_none(self.iter())
+        is_empty_scan(self.iter())
     }
 
     /// Returns the entry that had the smallest key; see [`Engine::first`].
@@ -116,7 +115,7 @@ impl<E: Env> ReadOnly<E> {
     /// # Errors
     /// As [`ReadOnly::get`].
     pub fn is_empty(&self) -> Result<bool> {
-        has_none(self.iter())
+        is_empty_scan(self.iter())
     }
 
     /// Returns the entry with the smallest key as of the last refresh; see [`Engine::first`].
@@ -143,15 +142,15 @@ impl<E: Env> Transaction<E> {
     /// # Errors
     /// As [`Transaction::get`].
     pub fn is_empty(&self) -> Result<bool> {
-        has_none(self.iter())
+        is_empty_scan(self.iter())
     }
 
-    /// Returns true if `keyspace` has no key; see [`is_empty`](Transaction::is_empty).
+    /// Returns true if `keyspace` is empty; see [`is_empty`](Transaction::is_empty).
     ///
     /// # Errors
     /// As [`Transaction::get_in`].
     pub fn is_empty_in(&self, keyspace: &Keyspace<E>) -> Result<bool> {
-        has_none(self.iter_in(keyspace))
+        is_empty_scan(self.iter_in(keyspace))
     }
 
     /// Returns the entry with the smallest key, taking this transaction's writes into account. The commit conflicts

@@ -1,5 +1,5 @@
-//! [`EngineHandle`]: shared by all clones of an engine. Dropping the last clone closes the engine, also during a panic.
-//! The background threads own only the core.
+//! [`EngineHandle`]: shared by all clones of an engine. Dropping the last clone closes the engine, even during a panic.
+//! Background threads only hold the core, so they do not keep the engine open.
 //!
 //! **After a fork**, the child has none of the engine's threads, and any lock that they held stays locked, so it uses
 //! nothing from the inherited core except the options. A service can still open its engine and then daemonize: the
@@ -35,8 +35,8 @@ impl<E: Env> EngineHandle<E> {
         EngineHandle { core, declarations, child: OnceLock::new(), has_waited: AtomicBool::new(false) }
     }
 
-    /// Returns the engine of a forked child, and opens it if the directory is free. Returns `None` while the parent has
-    /// the directory.
+    /// Returns the engine to use in a forked child, reopening the directory on first use. Returns `None` while the
+    /// parent still holds the lock.
     #[cold]
     #[inline(never)]
     pub(in crate::lsm) fn in_child(&self) -> Option<&Engine<E>> {
@@ -77,30 +77,30 @@ impl<E: Env> EngineHandle<E> {
             return Ok(());
         }
 
-        self.end_work();
+        self.join_workers();
         core.purge_obsolete();
         core.chunks.release();
-        let kept = self.persist_clock();
+        let clock_saved = self.persist_clock();
 
         // Ignore the result: a lack of space is harmless here, and closing the log reports other failures.
         let _ = core.trim_idle_log();
         let closed = core.log.close();
         core.dir_locks.lock().clear();
         core.events.close();
-        closed.and(kept).and(flushed)
+        closed.and(clock_saved).and(flushed)
     }
 
     /// Waits for a closing engine's commits, threads and compactions to finish.
-    fn end_work(&self) {
+    fn join_workers(&self) {
         let core = &*self.core;
         let threads = {
-            // Wake the threads under the lock, so that a thread which has checked its condition is already asleep.
+            // Hold the lock to avoid a lost wakeup between a thread checking its condition and going to sleep.
             let mut state = core.state.lock();
             core.wake_all();
             std::mem::take(&mut state.threads)
         };
 
-        // Wait for the last leader. Later ones see that the engine is closing.
+        // Wait for the current commit leader. Later leaders will see that the engine is closing.
         core.run_as_leader(|_| ());
         for thread in threads {
             thread.join();
@@ -113,7 +113,7 @@ impl<E: Env> EngineHandle<E> {
         }
     }
 
-    /// Stores the latest time of the clock in the MANIFEST, so that expired values stay expired.
+    /// Saves the TTL clock in the MANIFEST, so that expired values stay expired.
     fn persist_clock(&self) -> Result<()> {
         let core = &*self.core;
         let (clock @ Some(_), wall) = core.clock.to_record(&core.env) else { return Ok(()) };
@@ -133,14 +133,14 @@ impl<E: Env> Drop for EngineHandle<E> {
         if self.core.check_process().is_err() {
             return;
         }
-        // If the disk is gone, waiting is pointless: the threads are told to end and left alone. The same applies on a
-        // background thread, which cannot wait for itself.
+        // Signal the threads without joining them if the disk is unreachable, which makes waiting pointless, or if this
+        // is a background thread, which cannot join itself.
         if self.core.env.disk().free_space(&self.core.dir).is_err() || self.core.check_caller().is_err() {
             self.core.closing.store(true, Ordering::Release);
             self.core.wake_all();
         } else {
             while_dropping(|| {
-                // A drop cannot report a failure.
+                // `drop` has no way to report an error.
                 let _ = self.close();
             });
         }

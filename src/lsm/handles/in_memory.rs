@@ -1,4 +1,4 @@
-//! Databases in memory, mostly for tests.
+//! In-memory databases, mostly for tests.
 
 use super::db::{DB, Engine};
 use crate::base::Result;

@@ -92,12 +92,12 @@ impl<E: Env> Keyspace<E> {
         TreeReader::new(self.core(), &self.tree, None)
     }
 
-    /// Returns a reader of this keyspace as `snapshot` sees it, or of its current state.
+    /// Returns a reader for this keyspace as of `snapshot`, or for its latest state if that is `None`.
     #[inline]
     pub(crate) fn reader_at<'a>(&'a self, snapshot: Option<&'a Snapshot<E>>) -> Result<TreeReader<'a, E>> {
         match snapshot {
             Some(snapshot) => snapshot.check_engine(self)?,
-            // Unlike the others, the default keyspace follows the engine into a forked child.
+            // Only the default keyspace remains usable in a forked child.
             None if self.id() == DEFAULT_KEYSPACE => return Ok(self.engine.reader()),
             None => {}
         }
@@ -197,7 +197,7 @@ impl<E: Env> Keyspace<E> {
         self.reader().get(key.as_ref())
     }
 
-    /// Returns the value of each of `keys`, in their order, all as of one point in time; see [`Engine::multi_get`].
+    /// Looks up all `keys` at a single point in time; see [`Engine::multi_get`].
     ///
     /// # Errors
     /// Fails if [`get`](Keyspace::get) would fail for any of the keys.
@@ -267,7 +267,7 @@ impl<E: Env> Keyspace<E> {
 }
 
 impl<E: Env> Engine<E> {
-    /// Returns the keyspace `name`, creating it if there is none.
+    /// Returns the keyspace `name`, creating it if it does not exist.
     ///
     /// The fields that are set in `options` apply to all handles of the keyspace from now on. The others keep the value
     /// from an earlier call or from [`Builder::keyspace`](crate::Builder::keyspace), or else follow the database.
@@ -304,20 +304,20 @@ impl<E: Env> Engine<E> {
         let core = self.core();
         let tree = core.run_as_leader(|leader| {
             core.check_running()?;
-            let there = find(&core.state.lock(), CATALOG_KEYSPACE);
-            there.map_or_else(|| Keyspace::create(core, leader, CATALOG_KEYSPACE), Ok)
+            let existing = find(&core.state.lock(), CATALOG_KEYSPACE);
+            existing.map_or_else(|| Keyspace::create(core, leader, CATALOG_KEYSPACE), Ok)
         })?;
         Ok(Keyspace { engine: self.here().clone(), tree })
     }
 
-    /// Returns the names of all maps and keyspaces except the default one, in the order of their creation.
+    /// Returns the names of all maps and keyspaces except the default one, in creation order.
     pub fn keyspaces(&self) -> Vec<String> {
         let state = self.core().state.lock();
         let named = state.trees.values().filter(|state| state.tree.is_listed());
         named.map(|state| state.tree.name.clone()).collect()
     }
 
-    /// Removes the keyspace `name` with all its data; returns false if there is none.
+    /// Removes the keyspace `name` and all its data. Returns false if it does not exist.
     ///
     /// Its handles fail from then on. Existing iterators and values remain usable, and the space is freed once none of
     /// them uses it.
@@ -348,10 +348,10 @@ impl<E: Env> Keyspace<E> {
 
         let tree = core.run_as_leader(|leader| -> Result<_> {
             core.check_running()?;
-            let there = find(&core.state.lock(), name);
-            let supplied = there.as_ref().and_then(|tree| leader.memtables.overrides(tree.id));
+            let existing = find(&core.state.lock(), name);
+            let supplied = existing.as_ref().and_then(|tree| leader.memtables.overrides(tree.id));
             let options = options.or(supplied.or(engine.0.declarations.options(name)));
-            let tree = match there {
+            let tree = match existing {
                 Some(tree) => {
                     tree.check_operator(options.over(&core.options).merge_operator.as_deref())?;
                     tree
@@ -364,8 +364,7 @@ impl<E: Env> Keyspace<E> {
         Ok(Keyspace { engine: engine.clone(), tree })
     }
 
-    /// Makes the keyspace durable, then visible. Called by a commit leader, so no other thread creates one at the same
-    /// time.
+    /// Persists a new keyspace and then makes it visible. Running as the commit leader excludes concurrent creation.
     fn create(core: &Core<E>, leader: &mut Leader<E>, name: &str) -> Result<Arc<Tree<E>>> {
         if !core.options.wal {
             return Err(no_log_for_keyspaces());
@@ -379,16 +378,16 @@ impl<E: Env> Keyspace<E> {
 
         let last_seq = leader.last_seq();
         let options = core.options_with(&KeyspaceOptions::default());
-        let found = RecoveredTree {
+        let empty_tree = RecoveredTree {
             version: Version::empty(core.options.levels_max),
             flushed: last_seq,
             merge_operator: None,
             memtable: ActiveMemtable::new(&core.env, options.memtable, options.memtable_bytes),
             immutables: VecDeque::new(),
         };
-        let state = Tree::open(id, name.to_owned(), options, found);
+        let state = Tree::open(id, name.to_owned(), options, empty_tree);
         let tree = Arc::clone(&state.tree);
-        let writing = LeaderMemtable::new(&state);
+        let leader_memtable = LeaderMemtable::new(&state);
 
         // Sync the WAL first. The keyspace is recorded as flushed up to `last_seq`, and losing earlier commits would
         // let those sequence numbers be reused.
@@ -396,18 +395,18 @@ impl<E: Env> Keyspace<E> {
         let created =
             TreeEdit { keyspace: id, created: Some(name.to_owned()), flushed: Some(last_seq), ..TreeEdit::default() };
         let edit = VersionEdit { next_keyspace: Some(next), trees: vec![created], ..VersionEdit::default() };
-        core.commit_edit(&mut manifest, &edit, |all| {
-            all.next_keyspace = next;
-            all.index.add(&state, &all.options);
-            all.trees.insert(id, state);
+        core.commit_edit(&mut manifest, &edit, |engine_state| {
+            engine_state.next_keyspace = next;
+            engine_state.index.add(&state, &engine_state.options);
+            engine_state.trees.insert(id, state);
         })?;
 
         core.env.reached("lsm.keyspace_created");
-        leader.memtables.add(writing);
+        leader.memtables.add(leader_memtable);
         Ok(tree)
     }
 
-    /// Drops the keyspace `name` durably; returns false if there is none.
+    /// Durably drops the keyspace `name`. Returns false if it does not exist.
     #[inline(never)]
     fn remove(core: &Core<E>, name: &str) -> Result<bool> {
         core.check_caller()?;
@@ -415,8 +414,8 @@ impl<E: Env> Keyspace<E> {
         core.run_as_leader(|leader| {
             core.check_running()?;
             let mut manifest = core.manifest.lock();
-            let there = find(&core.state.lock(), name);
-            let Some(tree) = there else { return Ok(false) };
+            let existing = find(&core.state.lock(), name);
+            let Some(tree) = existing else { return Ok(false) };
             let dropped = TreeEdit { keyspace: tree.id, dropped: true, ..TreeEdit::default() };
             let edit = VersionEdit { trees: vec![dropped], ..VersionEdit::default() };
             core.commit_edit(&mut manifest, &edit, |state| {

@@ -16,35 +16,35 @@ use crate::lsm::parts::value::Value;
 use crate::lsm::versions::db_iter::ReadView;
 use crate::lsm::versions::version::{Misses, SuperVersion, lookup_in_memory, under};
 
-/// Keys, and the results so far.
+/// A batched lookup in progress.
 struct MultiGet<'k> {
     /// The unresolved keys, in ascending order.
-    open: Vec<LookupKey<'k>>,
+    pending: Vec<LookupKey<'k>>,
     /// Results, by the key's position in the request.
     found: Vec<Option<(Tag, Value)>>,
 }
 
 impl<'k> MultiGet<'k> {
     fn new<K: AsRef<[u8]>>(keys: &'k [K]) -> MultiGet<'k> {
-        let sought =
+        let lookup =
             |(index, key): (usize, &'k K)| LookupKey { key: key.as_ref(), hash: hash64(key.as_ref(), 0), index };
-        let mut open: Vec<LookupKey<'k>> = keys.iter().enumerate().map(sought).collect();
-        open.sort_unstable_by_key(|sought| (sought.key, sought.index));
-        MultiGet { open, found: vec![None; keys.len()] }
+        let mut pending: Vec<LookupKey<'k>> = keys.iter().enumerate().map(lookup).collect();
+        pending.sort_unstable_by_key(|lookup| (lookup.key, lookup.index));
+        MultiGet { pending, found: vec![None; keys.len()] }
     }
 
     /// Removes the keys that have been resolved.
-    fn close(&mut self) {
+    fn remove_resolved(&mut self) {
         let found = &self.found;
-        self.open.retain(|sought| found[sought.index].is_none());
+        self.pending.retain(|lookup| found[lookup.index].is_none());
     }
 
     /// Looks up the unresolved keys in the index range `keys` that fall within `table`.
     fn search_table<E: Env>(&mut self, table: &Table<E>, keys: (usize, usize), seq: SeqNum) -> Result<Misses> {
-        let MultiGet { open, found } = self;
-        let covered = || open[keys.0..keys.1].iter().filter(|sought| table.info().covers(sought.key));
-        for sought in &open[keys.0..keys.1] {
-            table.warm_filter(sought.hash);
+        let MultiGet { pending, found } = self;
+        let covered = || pending[keys.0..keys.1].iter().filter(|lookup| table.info().covers(lookup.key));
+        for lookup in &pending[keys.0..keys.1] {
+            table.warm_filter(lookup.hash);
         }
 
         let mut entries = 0;
@@ -54,8 +54,8 @@ impl<'k> MultiGet<'k> {
         })?;
         let misses = Misses { in_filter: covered().count() as u64 - passed, in_block: passed - entries };
         if table.ranges().is_some() {
-            for sought in covered() {
-                found[sought.index] = under(table.cover(sought.key, seq), found[sought.index].take());
+            for lookup in covered() {
+                found[lookup.index] = under(table.cover(lookup.key, seq), found[lookup.index].take());
             }
         }
         Ok(misses)
@@ -71,35 +71,35 @@ impl<E: Env> SuperVersion<E> {
         counters: &Counters,
         view: impl FnOnce() -> ReadView,
     ) -> Result<Vec<Option<Value>>> {
-        let mut many = MultiGet::new(keys);
+        let mut batch = MultiGet::new(keys);
         for memtable in self.memtables() {
-            for sought in &many.open {
-                many.found[sought.index] = lookup_in_memory(memtable, sought.key, seq);
+            for lookup in &batch.pending {
+                batch.found[lookup.index] = lookup_in_memory(memtable, lookup.key, seq);
             }
-            many.close();
+            batch.remove_resolved();
         }
 
         for (index, level) in self.version.sorted_tables().iter().enumerate() {
             let mut from = 0;
-            while let Some(first) = many.open.get(from) {
+            while let Some(first) = batch.pending.get(from) {
                 let at = level.partition_point(|table| !table.info().reaches(first.key));
                 let Some(table) = level.get(at) else { break };
-                let to = from + many.open[from..].partition_point(|sought| table.info().reaches(sought.key));
-                self.version.count_misses(index, table.lane(), many.search_table(table, (from, to), seq)?, counters);
+                let to = from + batch.pending[from..].partition_point(|lookup| table.info().reaches(lookup.key));
+                self.version.count_misses(index, table.lane(), batch.search_table(table, (from, to), seq)?, counters);
                 from = to;
             }
-            many.close();
+            batch.remove_resolved();
         }
 
-        let by_seq = |found: &Option<(Tag, Value)>| {
+        let is_plain = |found: &Option<(Tag, Value)>| {
             found.as_ref().is_none_or(|(tag, _)| matches!(tag.kind(), ValueKind::Put | ValueKind::Delete))
         };
-        let view = if many.found.iter().all(by_seq) { None } else { Some(view()) };
+        let view = if batch.found.iter().all(is_plain) { None } else { Some(view()) };
         let value = |(key, found): (&K, Option<(Tag, Value)>)| match (found, &view) {
             (None, _) => Ok(None),
             (Some(found), Some(view)) => self.resolve(key.as_ref(), found, view),
             (Some((tag, value)), None) => Ok((tag.kind() == ValueKind::Put).then_some(value)),
         };
-        keys.iter().zip(many.found).map(value).collect()
+        keys.iter().zip(batch.found).map(value).collect()
     }
 }

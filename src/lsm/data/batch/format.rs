@@ -13,7 +13,7 @@
 //! | varint | value length, at most 1 GiB (omitted for a delete) |
 //! | ... | value, merge operand, or exclusive range end, which is empty if unbounded (omitted for a delete) |
 //!
-//! The payload of one DATA frame of the log is a log record, or several back to back, little-endian:
+//! Each DATA frame in the log holds one or more consecutive records. Integers are little-endian:
 //!
 //! | offset | size | field |
 //! |---|---|---|
@@ -37,11 +37,11 @@ use std::ops::Range;
 pub const RECORD_HEADER_BYTES: usize = 12;
 const _: () = assert!(RECORD_HEADER_BYTES == size_of::<u64>() + size_of::<u32>());
 
-/// Number of the default keyspace, which always exists.
+/// ID of the default keyspace, which always exists.
 pub(in crate::lsm) const DEFAULT_KEYSPACE: u32 = 0;
-/// The keyspace number of an operation without effect. Such operations use up sequence numbers for ingested tables.
+/// The keyspace ID that marks a no-op. No-ops reserve sequence numbers for ingested tables.
 pub const NOWHERE: u32 = u32::MAX;
-/// Bit that marks a kind byte followed by a keyspace number.
+/// Set in the kind byte when a keyspace ID follows it.
 const KEYSPACE_FOLLOWS: u8 = 0x80;
 
 /// One operation in a batch. The value is empty for a delete, and is the exclusive end key for a range delete.
@@ -49,11 +49,11 @@ const KEYSPACE_FOLLOWS: u8 = 0x80;
 pub struct Operation<'a> {
     /// The keyspace ID, which is 0 for the default keyspace.
     pub keyspace: u32,
-    /// The kind of the operation.
+    /// The operation kind.
     pub kind: ValueKind,
     /// The key, or the start key of a range delete.
     pub key: &'a [u8],
-    /// The value of a put, the operand of a merge, the end of a range delete, else empty.
+    /// The value, merge operand or range end key, depending on `kind`. Empty for a delete.
     pub value: &'a [u8],
 }
 
@@ -72,7 +72,7 @@ pub fn put_operation(out: &mut Vec<u8>, operation: Operation<'_>) {
     }
 }
 
-/// Returns the header of a log record of `count` operations from sequence number `first`.
+/// Encodes the header for a log record that holds `count` operations, starting at sequence number `first`.
 pub fn record_header(first: SeqNum, count: u32) -> [u8; RECORD_HEADER_BYTES] {
     assert!(count > 0, "a log record without operations");
     let mut header = [0; RECORD_HEADER_BYTES];
@@ -81,7 +81,7 @@ pub fn record_header(first: SeqNum, count: u32) -> [u8; RECORD_HEADER_BYTES] {
     header
 }
 
-/// A decoded log record, whose operations are all checked.
+/// A decoded log record whose operations have all been validated.
 #[derive(Clone, Copy, Debug)]
 pub struct Record<'a> {
     /// Sequence number of the first operation.
@@ -104,7 +104,7 @@ pub fn decode_record(bytes: &[u8]) -> Result<Record<'_>, &'static str> {
     if at.end == bytes.len() { Ok(record) } else { Err("log record's operation count does not match its header") }
 }
 
-/// Iterates over the log records in the untrusted payload of a frame, each with its offset. Ends after an error.
+/// Iterates over the log records in an untrusted frame payload, along with their byte ranges. Stops after an error.
 #[derive(Clone, Debug)]
 pub struct LogRecords<'a> {
     payload: &'a [u8],
@@ -132,7 +132,7 @@ impl<'a> LogRecords<'a> {
         let mut operations = Operations::new(rest);
         for _ in 0..count {
             let operation = operations.next().ok_or("log record with fewer operations than its header says")??;
-            if is_timed(operation.kind) && !is_committed(operation.value) {
+            if has_timestamp(operation.kind) && !is_committed(operation.value) {
                 return Err("operation with an invalid expiry or commit time");
             }
         }
@@ -196,7 +196,7 @@ impl<'a> Operations<'a> {
         if kind == ValueKind::RangeDelete && (value.len() > KEY_BYTES_MAX || !ends_after(value, key)) {
             return Err("range delete whose end key is too long or not after its start key");
         }
-        if is_timed(kind) && value.len() < EXPIRY_BYTES {
+        if has_timestamp(kind) && value.len() < EXPIRY_BYTES {
             return Err("operation with a truncated timestamp");
         }
         Ok(Operation { keyspace, kind, key, value })
@@ -208,8 +208,8 @@ impl<'a> Operations<'a> {
     }
 }
 
-/// Returns true if the value of the operation begins with a time.
-fn is_timed(kind: ValueKind) -> bool {
+/// Returns true if values of this kind start with a timestamp.
+fn has_timestamp(kind: ValueKind) -> bool {
     matches!(kind, ValueKind::PutTtl | ValueKind::TimedMerge)
 }
 
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn every_truncation_is_refused() {
+    fn truncated_records_are_rejected() {
         let mut bytes = record_header(SeqNum(7), 3).to_vec();
         put_operation(&mut bytes, Operation { keyspace: 300, kind: ValueKind::Put, key: b"k", value: b"v" });
         put_operation(&mut bytes, Operation { keyspace: 0, kind: ValueKind::Delete, key: b"k2", value: b"" });
@@ -268,7 +268,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn decoder_survives_anything(bytes: Vec<u8>) {
+        fn decoder_never_panics(bytes: Vec<u8>) {
             let _ = decode_record(&bytes);
         }
     }

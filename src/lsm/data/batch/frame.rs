@@ -11,19 +11,19 @@ use super::format::{LogRecords, Record};
 use crate::log::format::position_in;
 use crate::log::{Frame, Lsn};
 
-/// Yields each record in `frame` as a frame of its own. Stops after an error, which describes the corruption.
+/// Yields each record in `frame` as a separate frame. Stops after an error, which describes the corruption.
 pub(crate) fn records_of(frame: Frame<'_>) -> impl Iterator<Item = Result<(Frame<'_>, Record<'_>), &'static str>> {
     LogRecords::new(frame.payload).map(move |record| {
-        let (at, record) = record?;
-        let end = if at.end == frame.payload.len() { frame.end } else { Lsn(position_in(frame.lsn.0, at.end)) };
-        let own = Frame {
-            lsn: Lsn(position_in(frame.lsn.0, at.start)),
+        let (range, record) = record?;
+        let end = if range.end == frame.payload.len() { frame.end } else { Lsn(position_in(frame.lsn.0, range.end)) };
+        let record_frame = Frame {
+            lsn: Lsn(position_in(frame.lsn.0, range.start)),
             end,
             count: u16::try_from(record.count).unwrap_or(u16::MAX),
             first_id: record.first.0,
-            payload: &frame.payload[at],
+            payload: &frame.payload[range],
             ..frame
         };
-        Ok((own, record))
+        Ok((record_frame, record))
     })
 }

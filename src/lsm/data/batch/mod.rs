@@ -32,14 +32,14 @@ use std::time::Duration;
 pub struct WriteBatch {
     operations: Vec<u8>,
     count: u32,
-    refused: Option<Error>,
+    first_error: Option<Error>,
     /// The IDs of the named keyspaces that this batch writes to, and the engine that they belong to.
     engine: Option<Arc<()>>,
     keyspaces: Vec<u32>,
-    /// Numbers of the keyspaces with merges.
+    /// IDs of the keyspaces that this batch merges into.
     merged: Vec<u32>,
     /// Offsets of the expiring values.
-    expiring: Vec<usize>,
+    expiry_offsets: Vec<usize>,
 }
 
 impl WriteBatch {
@@ -53,7 +53,7 @@ impl WriteBatch {
         WriteBatch { operations: Vec::with_capacity(bytes), ..WriteBatch::default() }
     }
 
-    /// Makes room for operations of `bytes` more bytes.
+    /// Reserves capacity for `bytes` more bytes of operations.
     #[cfg(feature = "command")]
     pub(crate) fn reserve(&mut self, bytes: usize) {
         self.operations.reserve(bytes);
@@ -99,11 +99,11 @@ impl WriteBatch {
         }
     }
 
-    /// Records that operations write to `keyspaces` of `engine`. Operations for two engines cannot commit together.
+    /// Records that the batch writes to `keyspaces` in `engine`. A batch that spans two engines will fail to commit.
     pub(in crate::lsm) fn join(&mut self, engine: &Arc<()>, keyspaces: &[u32]) {
         if !Arc::ptr_eq(self.engine.get_or_insert_with(|| Arc::clone(engine)), engine) {
             let error = Error::invalid_argument("the batch mixes keyspaces from two engines");
-            self.refused.get_or_insert(error);
+            self.first_error.get_or_insert(error);
             return;
         }
         for keyspace in keyspaces {
@@ -116,8 +116,8 @@ impl WriteBatch {
     #[inline]
     pub(in crate::lsm) fn push(&mut self, operation: Operation<'_>) {
         if !self.fits(&operation) {
-            let error = self.over_limit(&operation);
-            self.refused.get_or_insert(error);
+            let error = self.limit_error(&operation);
+            self.first_error.get_or_insert(error);
             return;
         }
 
@@ -126,7 +126,7 @@ impl WriteBatch {
         }
         put_operation(&mut self.operations, operation);
         if operation.kind == ValueKind::PutTtl {
-            self.expiring.push(self.operations.len() - operation.value.len());
+            self.expiry_offsets.push(self.operations.len() - operation.value.len());
         }
         self.count += 1;
     }
@@ -142,7 +142,7 @@ impl WriteBatch {
     }
 
     #[cold]
-    fn over_limit(&self, operation: &Operation<'_>) -> Error {
+    fn limit_error(&self, operation: &Operation<'_>) -> Error {
         let key = operation.key.len();
         let value = operation.value.len();
         if operation.kind == ValueKind::RangeDelete && key.max(value) > KEY_BYTES_MAX {
@@ -169,76 +169,76 @@ impl WriteBatch {
     /// Adds an operation on a keyspace of `engine`, and returns its offset. Fails if the operation exceeds a limit.
     pub(in crate::lsm) fn try_push(&mut self, engine: &Arc<()>, operation: Operation<'_>) -> Result<usize> {
         if !self.fits(&operation) {
-            return Err(self.over_limit(&operation));
+            return Err(self.limit_error(&operation));
         }
         self.join(engine, &[operation.keyspace]);
-        let at = self.operations.len();
+        let offset = self.operations.len();
         self.push(operation);
-        Ok(at)
+        Ok(offset)
     }
 
-    /// Returns the operation at offset `at`, which came from [`try_push`](Self::try_push) or
+    /// Returns the operation at offset `offset`, which came from [`try_push`](Self::try_push) or
     /// [`positions`](Self::positions).
-    pub(in crate::lsm) fn operation_at(&self, at: usize) -> Operation<'_> {
-        let operation = Operations::new(&self.operations[at..]).next().expect("an operation starts at this offset");
+    pub(in crate::lsm) fn operation_at(&self, offset: usize) -> Operation<'_> {
+        let operation = Operations::new(&self.operations[offset..]).next().expect("an operation starts at this offset");
         operation.expect("a batch can decode its own operations")
     }
 
-    /// Removes the last operation, whose offset is `at`.
-    pub(in crate::lsm) fn pop_at(&mut self, at: usize) {
-        assert!(self.count > 0 && at < self.operations.len(), "no operation at offset {at}");
-        self.operations.truncate(at);
-        self.expiring.retain(|value| *value < at);
+    /// Removes the last operation, whose offset is `offset`.
+    pub(in crate::lsm) fn pop_at(&mut self, offset: usize) {
+        assert!(self.count > 0 && offset < self.operations.len(), "no operation at offset {offset}");
+        self.operations.truncate(offset);
+        self.expiry_offsets.retain(|value| *value < offset);
         self.count -= 1;
     }
 
-    /// Fails if an operation exceeded a limit and is therefore missing.
+    /// Fails if an operation was left out of the batch because it exceeded a limit.
     pub(crate) fn accepted(&self) -> Result<()> {
-        self.refused.as_ref().map_or(Ok(()), |error| Err(error.clone()))
+        self.first_error.as_ref().map_or(Ok(()), |error| Err(error.clone()))
     }
 
     /// Fails if an operation exceeded a limit, or belongs to an engine other than `engine`.
     pub(in crate::lsm) fn check(&self, engine: &Arc<()>) -> Result<()> {
         self.accepted()?;
         match &self.engine {
-            Some(meant) if !Arc::ptr_eq(meant, engine) => {
+            Some(owner) if !Arc::ptr_eq(owner, engine) => {
                 Err(Error::invalid_argument("the batch uses keyspaces from another engine"))
             }
             _ => Ok(()),
         }
     }
 
-    /// Returns the numbers of the keyspaces with writes, besides the default one.
+    /// Returns the IDs of the non-default keyspaces that this batch writes to.
     pub(in crate::lsm) fn keyspaces(&self) -> &[u32] {
         &self.keyspaces
     }
 
-    /// Returns the numbers of the keyspaces with merges. Removed merges may still be included.
+    /// Returns the IDs of the keyspaces that this batch merges into, possibly counting merges that were since removed.
     pub(in crate::lsm) fn merged(&self) -> &[u32] {
         &self.merged
     }
 
     /// Returns true if the batch contains expiring values.
     pub(in crate::lsm) fn expires(&self) -> bool {
-        !self.expiring.is_empty()
+        !self.expiry_offsets.is_empty()
     }
 
     /// Stamps the batch with its commit time `now`: each time to live becomes an expiry time, and each merge operand
     /// stores `now`.
     ///
     /// # Errors
-    /// The operands or the batch exceed their size limit with the added bytes.
+    /// Fails if the added timestamps push an operand or the batch over its size limit.
     pub(in crate::lsm) fn set_time(&mut self, now: u64) -> Result<()> {
         if !self.merged.is_empty() {
-            self.time_merges(now)?;
+            self.timestamp_merges(now)?;
         }
-        for at in &self.expiring {
-            ttl::format::set_expiry(&mut self.operations[*at..], now);
+        for offset in &self.expiry_offsets {
+            ttl::format::set_expiry(&mut self.operations[*offset..], now);
         }
         Ok(())
     }
 
-    fn time_merges(&mut self, now: u64) -> Result<()> {
+    fn timestamp_merges(&mut self, now: u64) -> Result<()> {
         let engine = self.engine.clone();
         let keyspaces = self.keyspaces.clone();
         let merged = self.merged.clone();
@@ -278,14 +278,14 @@ impl WriteBatch {
     pub fn clear(&mut self) {
         self.operations.clear();
         self.count = 0;
-        self.refused = None;
+        self.first_error = None;
         self.engine = None;
         self.keyspaces.clear();
         self.merged.clear();
-        self.expiring.clear();
+        self.expiry_offsets.clear();
     }
 
-    /// Adds the operations of `other` after those of this batch.
+    /// Appends the operations in `other` to this batch.
     pub fn append(&mut self, other: &WriteBatch) {
         if let Some(engine) = &other.engine {
             self.join(engine, &other.keyspaces);
@@ -293,8 +293,8 @@ impl WriteBatch {
         for operation in other.iter() {
             self.push(operation);
         }
-        if let Some(error) = &other.refused {
-            self.refused.get_or_insert_with(|| error.clone());
+        if let Some(error) = &other.first_error {
+            self.first_error.get_or_insert_with(|| error.clone());
         }
     }
 
@@ -307,8 +307,8 @@ impl WriteBatch {
     pub(in crate::lsm) fn positions(&self) -> impl Iterator<Item = (usize, Operation<'_>)> {
         let mut operations = Operations::new(&self.operations);
         std::iter::from_fn(move || {
-            let at = operations.position();
-            Some((at, operations.next()?.expect("a batch can decode its own operations")))
+            let offset = operations.position();
+            Some((offset, operations.next()?.expect("a batch can decode its own operations")))
         })
     }
 
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_without_keys_is_no_operation_and_a_key_over_its_limit_is_refused() {
+    fn delete_range_ignores_empty_ranges_and_rejects_oversized_keys() {
         let mut batch = WriteBatch::new();
         batch.delete_range("b".."a");
         batch.delete_range("a".."a");
@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn one_operation_too_many_is_refused_by_check() {
+    fn check_enforces_the_operation_limit() {
         let mut batch = WriteBatch { count: BATCH_OPERATIONS_MAX as u32 - 1, ..WriteBatch::new() };
         batch.delete("last");
         batch.check(&Arc::default()).unwrap();

@@ -29,11 +29,11 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 use std::sync::atomic::{self, AtomicUsize};
 
-/// Bytes of a key in a head.
+/// Number of key bytes cached in a head.
 const HEAD_BYTES: usize = 8;
-/// Number of common bytes that stay in the heads, because later keys may share fewer.
+/// Number of shared bytes to leave out of the prefix, because later keys may have less in common.
 const SLACK_BYTES: usize = 4;
-/// Number of comparisons undecided by heads before the prefix is chosen again.
+/// Number of ties between heads after which the prefix is recomputed.
 const TIES_MAX: u32 = 64;
 
 /// Merges cursors into one, in internal key order.
@@ -43,13 +43,13 @@ pub struct MergingIterator {
     heap: Vec<HeapEntry>,
     /// A common prefix of all keys in the heap. Empty with a single key.
     prefix: Vec<u8>,
-    /// Comparisons undecided by heads since the prefix was chosen.
+    /// Number of comparisons that needed the full keys since the prefix was last computed.
     ties: Cell<u32>,
     backward: bool,
     error: Option<Error>,
     /// The current key during a change of direction.
     pivot: Vec<u8>,
-    /// Loads the separated values to which entries refer.
+    /// Resolves references to values in blob files.
     values: Option<Arc<dyn ValueLoader>>,
     /// Counts the entries that children skip because range tombstones cover them; `None` without range tombstones.
     passed_covered: Option<Arc<AtomicUsize>>,
@@ -92,7 +92,7 @@ impl MergingIterator {
         self
     }
 
-    /// Returns the value of `key` to which `reference` leads. The reference comes from an entry of that key.
+    /// Loads the separated value that `reference` points to. The reference must come from an entry for `key`.
     pub(in crate::lsm) fn load(&self, key: &[u8], reference: &[u8], fill_cache: bool) -> Result<Value> {
         self.values.as_ref().expect("an iterator over tables has a blob source").load(key, reference, fill_cache)
     }
@@ -138,7 +138,7 @@ impl MergingIterator {
 
     /// Returns true if `a` comes before `b` in the current direction.
     #[inline]
-    fn before(&self, a: &HeapEntry, b: &HeapEntry) -> bool {
+    fn precedes(&self, a: &HeapEntry, b: &HeapEntry) -> bool {
         let order = a.head.cmp(&b.head).then_with(|| self.compare_suffixes(a, b));
         let order = order.then_with(|| b.tag.cmp(&a.tag)).then(a.child.cmp(&b.child));
         order == if self.backward { Ordering::Greater } else { Ordering::Less }
@@ -148,7 +148,7 @@ impl MergingIterator {
     #[inline]
     fn compare_suffixes(&self, a: &HeapEntry, b: &HeapEntry) -> Ordering {
         if a.key_len.max(b.key_len) <= self.prefix.len() + HEAD_BYTES {
-            // The keys differ only in the number of trailing zeros, which the head pads. So the lengths decide.
+            // Heads are zero-padded, so the keys can differ only in trailing zeros. The shorter one sorts first.
             return a.key_len.cmp(&b.key_len);
         }
         self.ties.set(self.ties.get() + 1);
@@ -160,7 +160,7 @@ impl MergingIterator {
         key.get(..self.prefix.len()).is_some_and(|begin| same(begin, &self.prefix))
     }
 
-    /// Chooses the prefix and recomputes the heads, which keeps the order of the heap.
+    /// Recomputes the prefix and the heads. The heap order is unaffected.
     #[cold]
     fn choose_prefix(&mut self) {
         let MergingIterator { children, heap, prefix, ties, .. } = self;
@@ -185,10 +185,10 @@ impl MergingIterator {
             if first >= self.heap.len() {
                 return;
             }
-            if first + 1 < self.heap.len() && self.before(&self.heap[first + 1], &self.heap[first]) {
+            if first + 1 < self.heap.len() && self.precedes(&self.heap[first + 1], &self.heap[first]) {
                 first += 1;
             }
-            if !self.before(&self.heap[first], &self.heap[at]) {
+            if !self.precedes(&self.heap[first], &self.heap[at]) {
                 return;
             }
             self.heap.swap(first, at);
@@ -232,7 +232,7 @@ impl MergingIterator {
         }
         let Some(&HeapEntry { child: current, .. }) = self.heap.first() else { return Ok(()) };
         if self.backward != backward {
-            return self.turn(current, backward);
+            return self.reverse_direction(current, backward);
         }
 
         let child = &mut self.children[current];
@@ -262,7 +262,7 @@ impl MergingIterator {
     }
 
     /// Reverses the direction and moves one entry.
-    fn turn(&mut self, current: usize, backward: bool) -> Result<()> {
+    fn reverse_direction(&mut self, current: usize, backward: bool) -> Result<()> {
         let mut pivot = std::mem::take(&mut self.pivot);
         pivot.clear();
         pivot.extend_from_slice(self.children[current].key());
@@ -274,7 +274,7 @@ impl MergingIterator {
             (true, true) => child.prev(),
             (false, false) => {
                 child.seek(&pivot, tag)?;
-                // An equal entry of an earlier child sorts before the current one, so skip it.
+                // An equal entry in an earlier child sorts before the current one, so skip it.
                 if number < current && at_pivot(child) { child.next() } else { Ok(()) }
             }
             (false, true) => {
@@ -389,7 +389,7 @@ mod tests {
     }
 
     /// Repeats each letter of a key `times` times. This keeps the order, but lengthens common prefixes.
-    fn stretched(key: &mut Vec<u8>, times: usize) {
+    fn stretch(key: &mut Vec<u8>, times: usize) {
         *key = key.iter().flat_map(|letter| std::iter::repeat_n(*letter, times)).collect();
     }
 
@@ -399,25 +399,25 @@ mod tests {
         #[test]
         fn matches_a_sorted_vec(mut children in children(), mut steps in steps(), times in 1usize..9) {
             for entry in children.iter_mut().flatten() {
-                stretched(&mut entry.0, times);
+                stretch(&mut entry.0, times);
             }
             for step in &mut steps {
                 if let Step::Seek(key, _) | Step::SeekForPrev(key, _) = step {
-                    stretched(key, times);
+                    stretch(key, times);
                 }
             }
             let mut model = VecIterator::new(merged(&children));
-            // For equal keys, "last at or before" is the entry of the last child. The model has the same order.
+            // Among equal keys, `seek_for_prev` lands on the last child's entry. The model orders them the same way.
             walk(&mut merging(&children), &mut model, &steps);
         }
 
         #[test]
-        fn an_error_invalidates_the_iterator(children in children(), steps in steps(), fuse in 0usize..30) {
+        fn an_error_invalidates_the_iterator(children in children(), steps in steps(), moves_before_error in 0usize..30) {
             prop_assume!(!children.is_empty());
             let mut cursors: Vec<Box<dyn InternalIterator>> = Vec::new();
             for (number, child) in children.iter().enumerate() {
                 let mut cursor = VecIterator::new(child.clone());
-                cursor.fail_after = (number == children.len() / 2).then_some(fuse);
+                cursor.fail_after = (number == children.len() / 2).then_some(moves_before_error);
                 cursors.push(Box::new(cursor));
             }
             let mut merging = MergingIterator::new(cursors);

@@ -29,8 +29,8 @@ impl ColdStorage {
     }
 }
 
-/// Returns the cold storage `found` for `dir`. A corrupt `COLD` file is ignored if there are no cold tables, since it
-/// may only have explained a format marker.
+/// Returns `found`, the result of reading the `COLD` file in `dir`. Corruption is ignored if there are no cold tables,
+/// because the file may have held nothing but a format marker's explanation.
 pub(in crate::lsm) fn despite_corruption<E: Env>(
     env: &E,
     dir: &Path,

@@ -79,9 +79,9 @@ use crate::lsm::parts::merge::OPERATOR_NAME_BYTES_MAX;
 
 const MAGIC: &[u8; 8] = b"AIDBMANI";
 const VERSION: u32 = 4;
-/// Bit that marks an encrypted file, above the version.
+/// Set in the version word when the file is encrypted.
 const ENCRYPTED: u32 = 1 << 16;
-/// The version without keyspaces.
+/// The original format version, which predates keyspaces.
 const VERSION_1: u32 = 1;
 /// Bytes of the file header.
 pub const FILE_HEADER_BYTES: usize = 16;
@@ -92,41 +92,41 @@ const ALIGNMENT: usize = 8;
 pub const LEVELS_MAX: usize = 16;
 const _: () = assert!(FILE_HEADER_BYTES.is_multiple_of(ALIGNMENT) && RECORD_HEADER_BYTES.is_multiple_of(ALIGNMENT));
 
-/// A change of the set of tables, or in the first record the whole state.
+/// A change to the set of live tables. The first edit in a file holds the full state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VersionEdit {
-    /// All files have lower numbers.
+    /// The next unused file number.
     pub next_file: Option<u64>,
-    /// Tables hold every commit up to this one.
+    /// Every commit up to this sequence number has been flushed to tables.
     pub last_seq: Option<SeqNum>,
-    /// Log position from which the commits after `last_seq` are read.
+    /// The log position at which recovery starts replaying the commits after `last_seq`.
     pub wal_lsn: Option<Lsn>,
-    /// All keyspaces have lower numbers.
+    /// The next unused keyspace ID.
     pub next_keyspace: Option<u32>,
     /// The latest TTL clock reading, in microseconds since 1970-01-01 UTC.
     pub clock: Option<u64>,
     /// The wall clock at that reading, if it differed.
     pub wall: Option<u64>,
-    /// The outcome of all ingests up to this commit is known: a MANIFEST has named their tables, or never will.
+    /// Every ingest up to this sequence number has been either installed or abandoned.
     pub settled: Option<SeqNum>,
-    /// Changes of keyspaces.
+    /// The per-keyspace changes.
     pub trees: Vec<TreeEdit>,
-    /// The format marker, which names the minimum release. Only present in the first record.
+    /// The format marker, which records the minimum release. Only present in the first record.
     pub mark: Option<Mark>,
 }
 
-/// A change of one keyspace.
+/// The changes to one keyspace.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TreeEdit {
-    /// The number of the keyspace.
+    /// The keyspace ID.
     pub keyspace: u32,
     /// The name of a newly created keyspace.
     pub created: Option<String>,
     /// True if the keyspace was dropped with its tables.
     pub dropped: bool,
-    /// The keyspace's tables hold all of its commits up to this one.
+    /// The sequence number up to which the keyspace has been flushed.
     pub flushed: Option<SeqNum>,
-    /// The name of the merge operator for which the keyspace's merges were written.
+    /// The name of the merge operator that the keyspace's operands require.
     pub merge_operator: Option<String>,
     /// Tables removed: level and file number.
     pub removed: Vec<(usize, u64)>,
@@ -160,7 +160,7 @@ impl VersionEdit {
             tree.encode(out, at == 0);
         }
         if let Some(mark) = &self.mark {
-            TreeEdit::of_mark(mark).encode(out, false);
+            TreeEdit::from_marker(mark).encode(out, false);
         }
     }
 
@@ -169,7 +169,7 @@ impl VersionEdit {
         let mut edit = VersionEdit::default();
         let mut decoder = Decoder::new(bytes);
         while let Some(tag) = decoder.u8() {
-            let known = match tag {
+            let parsed = match tag {
                 1 => decoder.varint().map(|number| edit.next_file = Some(number)),
                 2 => decode_seq(&mut decoder).map(|seq| edit.last_seq = Some(seq)),
                 3 => decoder.varint().map(|lsn| edit.wal_lsn = Some(Lsn(lsn))),
@@ -212,17 +212,17 @@ impl VersionEdit {
                 20 => decode_seq(&mut decoder).map(|seq| edit.settled = Some(seq)),
                 _ => return Err("version edit with an unknown field"),
             };
-            known.ok_or("version edit with a malformed field")?;
+            parsed.ok_or("version edit with a malformed field")?;
         }
 
-        edit.mark = edit.trees.last().and_then(TreeEdit::as_mark);
+        edit.mark = edit.trees.last().and_then(TreeEdit::as_marker);
         if edit.mark.is_some() {
             edit.trees.pop();
         }
         Ok(edit)
     }
 
-    /// Returns the keyspace to which the current field belongs.
+    /// Returns the keyspace edit that the field being decoded applies to.
     fn tree(&mut self) -> &mut TreeEdit {
         if self.trees.is_empty() {
             self.trees.push(TreeEdit::default());
@@ -230,7 +230,7 @@ impl VersionEdit {
         self.trees.last_mut().expect("pushed above")
     }
 
-    /// Converts an edit of version 1, which has only one keyspace.
+    /// Upgrades a version 1 edit, which has only one keyspace.
     fn upgrade(mut self) -> VersionEdit {
         if self.last_seq.is_some() {
             self.tree().flushed = self.last_seq;
@@ -241,7 +241,7 @@ impl VersionEdit {
 
 impl TreeEdit {
     /// Encodes a format marker as a dummy table.
-    fn of_mark(mark: &Mark) -> TreeEdit {
+    fn from_marker(mark: &Mark) -> TreeEdit {
         let tag = Tag::new(SeqNum(0), ValueKind::Put);
         let table = TableInfo {
             file_no: 0,
@@ -263,16 +263,16 @@ impl TreeEdit {
     }
 
     /// Returns the format marker that this edit encodes, if any.
-    fn as_mark(&self) -> Option<Mark> {
+    fn as_marker(&self) -> Option<Mark> {
         let (_, table) = self.added.first().filter(|(_, table)| table.file_no == 0)?;
         let release = str::from_utf8(&table.smallest.0).ok()?.to_owned();
         let feature = str::from_utf8(&table.largest.0).ok()?.strip_prefix('~')?.to_owned();
         let mark = Mark { release, feature };
-        (TreeEdit::of_mark(&mark) == *self).then_some(mark)
+        (TreeEdit::from_marker(&mark) == *self).then_some(mark)
     }
 
     fn encode(&self, out: &mut Vec<u8>, first: bool) {
-        // Omit field 6 where a reader assumes its value.
+        // Omit the keyspace ID (field 6) when the decoder would infer it.
         if !first || self.keyspace != 0 || *self == TreeEdit::default() {
             out.push(6);
             put_varint(out, self.keyspace.into());
@@ -401,7 +401,7 @@ fn decode_values(decoder: &mut Decoder<'_>) -> Option<ValueFileInfo> {
     Some(ValueFileInfo { file_no: decoder.varint()?, file_bytes: decoder.varint()?, records: decoder.varint()? })
 }
 
-/// Appends the header of file `file_no` to an empty buffer. With `key` the records are encrypted.
+/// Writes the header for file `file_no` to an empty buffer. Passing a `key` marks the file as encrypted.
 pub fn put_file_header(out: &mut Vec<u8>, file_no: u64, key: Option<&FileKey>) {
     assert!(out.is_empty(), "the header must be at the start of the file");
     out.extend_from_slice(MAGIC);
@@ -411,7 +411,7 @@ pub fn put_file_header(out: &mut Vec<u8>, file_no: u64, key: Option<&FileKey>) {
     out.extend(key.iter().flat_map(|key| key.header().encode(file_no)));
 }
 
-/// Appends the record of `edit`, which will be at `offset` of file `file_no`. Encrypts it if there is a `key`.
+/// Appends `edit` as a record destined for `offset` in file `file_no`, encrypting it if `key` is given.
 pub fn put_record(out: &mut Vec<u8>, file_no: u64, offset: u64, edit: &VersionEdit, key: Option<&FileKey>) {
     assert!(offset.is_multiple_of(ALIGNMENT as u64), "record at offset {offset}");
     let mut payload = Vec::new();
@@ -432,7 +432,7 @@ pub fn put_record(out: &mut Vec<u8>, file_no: u64, offset: u64, edit: &VersionEd
     out.resize(out.len().next_multiple_of(ALIGNMENT), 0);
 }
 
-/// The decoded header of a file.
+/// A decoded MANIFEST header.
 struct FileHeader {
     version: u32,
     encrypted: bool,
@@ -469,7 +469,7 @@ pub fn key_header(bytes: &[u8], file_no: u64) -> Result<Option<KeyHeader>, Damag
         return Ok(None);
     }
     let stored = bytes.get(FILE_HEADER_BYTES..header.end()).unwrap_or_default();
-    KeyHeader::decode(stored, file_no).map(Some).map_err(|what| (FILE_HEADER_BYTES as u64, what))
+    KeyHeader::decode(stored, file_no).map(Some).map_err(|reason| (FILE_HEADER_BYTES as u64, reason))
 }
 
 /// Like [`key_header`], but salvages a corrupt header if possible.
@@ -521,8 +521,8 @@ fn record_at(bytes: &[u8], file_no: u64, offset: usize) -> Option<(&[u8], usize)
 /// Corruption found while decoding: the offset and a description.
 pub type Damage = (u64, &'static str);
 
-/// Decodes the whole of file `file_no`. Returns its edits in order and the offset where they end; a torn tail may
-/// follow. `key` belongs to its [`key_header`].
+/// Decodes MANIFEST `file_no`. Returns its edits in order and the offset where they end, which a torn tail may follow.
+/// `key` must match the file's [`key_header`].
 pub fn decode_file(bytes: &[u8], file_no: u64, key: Option<&FileKey>) -> Result<(Vec<VersionEdit>, u64), Damage> {
     let header = FileHeader::decode(bytes, file_no)?;
     if header.encrypted != key.is_some() {
@@ -532,7 +532,7 @@ pub fn decode_file(bytes: &[u8], file_no: u64, key: Option<&FileKey>) -> Result<
     let mut edits = Vec::new();
     let mut at = header.end();
     while let Some((payload, next)) = record_at(bytes, file_no, at) {
-        edits.push(decode_payload(payload, at as u64, header.version, key).map_err(|what| (at as u64, what))?);
+        edits.push(decode_payload(payload, at as u64, header.version, key).map_err(|reason| (at as u64, reason))?);
         at = next;
     }
 
@@ -545,12 +545,12 @@ pub fn decode_file(bytes: &[u8], file_no: u64, key: Option<&FileKey>) -> Result<
     Ok((edits, at as u64))
 }
 
-/// A part of a MANIFEST file.
+/// A region in a MANIFEST file: either one valid record or a run of invalid bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Part {
-    /// Offset of the part.
+    /// The offset at which the region starts.
     pub offset: u64,
-    /// Length of the part.
+    /// The region's length.
     pub bytes: u64,
     /// The edit, or a description of the corruption.
     pub content: Result<VersionEdit, &'static str>,
@@ -562,35 +562,35 @@ pub fn parts(bytes: &[u8], file_no: u64, key: Option<&FileKey>) -> Vec<Part> {
     let part = |from: usize, to: usize, content| Part { offset: from as u64, bytes: (to - from) as u64, content };
     let mut parts = Vec::new();
     let begin = FILE_HEADER_BYTES + if key.is_some() { KEY_HEADER_BYTES } else { 0 };
-    if let Err((_, what)) = key_header(bytes, file_no) {
-        parts.push(part(0, bytes.len().min(begin), Err(what)));
+    if let Err((_, reason)) = key_header(bytes, file_no) {
+        parts.push(part(0, bytes.len().min(begin), Err(reason)));
     }
 
     let version = FileHeader::decode(bytes, file_no).map_or(VERSION, |header| header.version);
     let mut at = begin;
-    let mut bad_from = begin;
-    let what = "no valid record";
+    let mut invalid_start = begin;
+    let reason = "no valid record";
     while at < bytes.len() {
         let Some((payload, next)) = record_at(bytes, file_no, at) else {
             at += ALIGNMENT;
             continue;
         };
-        if bad_from < at {
-            parts.push(part(bad_from, at, Err(what)));
+        if invalid_start < at {
+            parts.push(part(invalid_start, at, Err(reason)));
         }
         let edit = decode_payload(payload, at as u64, version, key);
         parts.push(part(at, next.min(bytes.len()), edit));
         at = next;
-        bad_from = next;
+        invalid_start = next;
     }
 
-    if bad_from < bytes.len() {
-        parts.push(part(bad_from, bytes.len(), Err(what)));
+    if invalid_start < bytes.len() {
+        parts.push(part(invalid_start, bytes.len(), Err(reason)));
     }
     parts
 }
 
-/// Returns a whole MANIFEST that has `state` as its only record.
+/// Encodes a complete MANIFEST with `state` as its only record.
 pub(crate) fn encode_file(file_no: u64, state: &VersionEdit, key: Option<&FileKey>) -> Vec<u8> {
     let mut bytes = Vec::new();
     put_file_header(&mut bytes, file_no, key);
@@ -677,7 +677,7 @@ mod tests {
         bytes
     }
 
-    /// Runs `check` without a key, and with the key of file 5.
+    /// Runs `check` twice: unencrypted, and then with a key for file 5.
     fn with_keys(check: impl Fn(Option<&FileKey>)) {
         check(None);
         let ring = KeyRing::new(1, [(1, [1; 32])]).unwrap();
@@ -691,11 +691,11 @@ mod tests {
             let bytes = file(5, &edits, key);
             assert_eq!(key_header(&bytes, 5), Ok(key.map(|key| *key.header())));
             assert_eq!(decode_file(&bytes, 5, key), Ok((edits.to_vec(), bytes.len() as u64)));
-            assert!(decode_file(&bytes, 6, key).is_err(), "the bytes of another file");
+            assert!(decode_file(&bytes, 6, key).is_err(), "the wrong file number must be rejected");
             let found = parts(&bytes, 5, key).into_iter().map(|part| part.content);
             assert_eq!(found.collect::<Result<Vec<_>, _>>(), Ok(edits.to_vec()));
-            let shows_names = bytes.windows(6).any(|window| window == b"events");
-            assert_eq!(shows_names, key.is_none());
+            let has_plaintext_names = bytes.windows(6).any(|window| window == b"events");
+            assert_eq!(has_plaintext_names, key.is_none());
             if key.is_some() {
                 assert!(decode_file(&bytes, 5, None).is_err());
             }
@@ -705,14 +705,14 @@ mod tests {
     #[test]
     fn last_record_may_be_torn_at_every_byte() {
         with_keys(|key| {
-            let whole = file(5, &[edit(7)], key).len();
+            let first_record_end = file(5, &[edit(7)], key).len();
             let bytes = file(5, &[edit(7), edit(8)], key);
             let payload_end = bytes.len() - bytes.iter().rev().take_while(|byte| **byte == 0).count();
-            for len in whole..payload_end {
+            for len in first_record_end..payload_end {
                 let (edits, end) = decode_file(&bytes[..len], 5, key).unwrap();
-                assert_eq!((edits.len(), end), (1, whole as u64), "cut at {len}");
+                assert_eq!((edits.len(), end), (1, first_record_end as u64), "cut at {len}");
             }
-            for len in 0..whole - ALIGNMENT {
+            for len in 0..first_record_end - ALIGNMENT {
                 assert!(decode_file(&bytes[..len], 5, key).is_err(), "cut at {len}");
             }
         });
@@ -724,13 +724,13 @@ mod tests {
             let bytes = file(5, &[edit(7), edit(8), edit(9)], key);
             let third = file(5, &[edit(7), edit(8)], key).len();
             for at in 0..third {
-                let mut damaged = bytes.clone();
-                damaged[at] ^= 0x10;
-                let decoded = key_header(&damaged, 5).and_then(|_| decode_file(&damaged, 5, key));
+                let mut corrupted = bytes.clone();
+                corrupted[at] ^= 0x10;
+                let decoded = key_header(&corrupted, 5).and_then(|_| decode_file(&corrupted, 5, key));
                 match decoded {
-                    Err((offset, _)) => assert!(offset <= at as u64, "damage at {at} reported at {offset}"),
-                    // The padding behind a record contains no data.
-                    Ok((edits, _)) => assert_eq!(edits.len(), 3, "damage at {at}"),
+                    Err((offset, _)) => assert!(offset <= at as u64, "corruption at {at} reported at {offset}"),
+                    // Corrupting the padding after a record is harmless.
+                    Ok((edits, _)) => assert_eq!(edits.len(), 3, "corruption at {at}"),
                 }
             }
         });
@@ -741,16 +741,16 @@ mod tests {
         let text = encode_current(12);
         assert_eq!(decode_current(text.as_bytes()), Ok(12));
         for at in 0..text.len() {
-            let mut damaged = text.clone().into_bytes();
-            damaged[at] ^= 1;
-            assert!(decode_current(&damaged).is_err(), "byte {at}");
+            let mut corrupted = text.clone().into_bytes();
+            corrupted[at] ^= 1;
+            assert!(decode_current(&corrupted).is_err(), "byte {at}");
             assert!(decode_current(&text.as_bytes()[..at]).is_err(), "length {at}");
         }
     }
 
     proptest! {
         #[test]
-        fn decoders_survive_anything(bytes: Vec<u8>) {
+        fn decoders_never_panic(bytes: Vec<u8>) {
             let _ = VersionEdit::decode(&bytes);
             let _ = decode_file(&bytes, 1, None);
             let _ = decode_current(&bytes);

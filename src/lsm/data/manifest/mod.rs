@@ -7,8 +7,8 @@
 //! - **On a full disk** an edit fails cleanly, because the file is extended with zeros before the record overwrites
 //!   them. A copy-on-write file system may still fail the write and leave part of the record, but never all of it.
 //!   Overwriting that part could reuse a nonce, so the next edit starts a new MANIFEST instead.
-//! - A MANIFEST and its directory entry are durable before `CURRENT` names it. The older one is removed afterwards.
-//! - An open without space for a new MANIFEST inherits the old one. The first edit then begins a new one.
+//! - A MANIFEST and its directory entry are durable before `CURRENT` points to it. The old one is removed afterwards.
+//! - If there is no space for a new MANIFEST on open, the old one is inherited until the first edit replaces it.
 
 pub(in crate::lsm) mod cold_tables;
 pub mod format;
@@ -38,14 +38,13 @@ pub(in crate::lsm) struct Manifest<E: Env> {
     end: u64,
     /// File length, including the zero padding after `end`.
     file_bytes: u64,
-    /// The last written sequence number up to which tables hold all commits, and the log position from which replay is
-    /// needed.
+    /// The flushed sequence number and the log position at which replay starts, as last recorded.
     position: (SeqNum, Lsn),
-    /// The last written sequence number up to which the outcome of ingests is known.
+    /// The sequence number up to which every ingest is installed or abandoned, as last recorded.
     settled: Option<SeqNum>,
-    /// Length of the content when the file was created.
-    first_end: u64,
-    /// True if the file may contain a part of a refused record, or is inherited.
+    /// The value of `end` when the file was created.
+    initial_end: u64,
+    /// True if appending is unsafe, because the file is inherited or may end in a partially written record.
     is_unusable: bool,
     /// For an inherited MANIFEST, the orphan files to delete once it has been replaced.
     orphans: Option<Vec<PathBuf>>,
@@ -92,7 +91,7 @@ impl<E: Env> Manifest<E> {
         let file = env.disk().open(&path, OpenMode::CreateNew).map_err(|error| Error::io("create", &path, error))?;
         let key = FileKey::create(env, keys, FileKind::Manifest, file_no);
         let bytes = encode_file(file_no, state, key.as_ref());
-        let current = write_whole(env, &path, &file, &bytes).and_then(|()| {
+        let current = write_and_sync(env, &path, &file, &bytes).and_then(|()| {
             let current = dir.join(CURRENT);
             let written = write_beside(env.disk(), &current, encode_current(file_no).as_bytes(), |_| Ok(()));
             let current = written.map_err(|error| Error::io("replace", &current, error))?;
@@ -110,7 +109,7 @@ impl<E: Env> Manifest<E> {
         let failed = None;
         let env = env.clone();
         let file_bytes = end;
-        let first_end = end;
+        let initial_end = end;
         let orphans = None;
         let manifest = Manifest {
             env,
@@ -122,7 +121,7 @@ impl<E: Env> Manifest<E> {
             file_bytes,
             position,
             settled,
-            first_end,
+            initial_end,
             is_unusable,
             orphans,
             failed,
@@ -130,8 +129,8 @@ impl<E: Env> Manifest<E> {
         Ok(Prepared { manifest, dir: dir.to_path_buf(), current })
     }
 
-    /// Keeps MANIFEST `file_no` of an earlier process current, for an engine that only reads until there is space for
-    /// a new one. `position` and `settled` are its last values.
+    /// Adopts MANIFEST `file_no` from an earlier process, so that the engine can serve reads until there is space for a
+    /// new one. `position` and `settled` are the last values that it recorded.
     ///
     /// A sync in that process may have failed, so the last edit may not be durable. No file may be deleted and no
     /// commit logged on the basis of this MANIFEST.
@@ -144,7 +143,8 @@ impl<E: Env> Manifest<E> {
     ) -> Result<Manifest<E>> {
         let path = dir.join(manifest_name(file_no));
         let file = env.disk().open(&path, OpenMode::ReadWrite).map_err(|error| Error::io("open", &path, error))?;
-        // The process may have died before its sync. Readers must not see an edit that the next power loss takes back.
+        // The earlier process may have crashed before syncing. Readers must not see an edit that a power loss could
+        // undo.
         let synced = file.sync(SyncKind::All).and_then(|()| env.disk().sync_dir(dir)).and_then(|()| file.len());
         let end = synced.map_err(|error| Error::io("sync", &path, error))?;
         orphans.retain(|orphan| *orphan != path);
@@ -154,7 +154,7 @@ impl<E: Env> Manifest<E> {
         let orphans = Some(orphans);
         let failed = None;
         let file_bytes = end;
-        let first_end = end;
+        let initial_end = end;
         Ok(Manifest {
             env,
             path,
@@ -165,7 +165,7 @@ impl<E: Env> Manifest<E> {
             file_bytes,
             position,
             settled,
-            first_end,
+            initial_end,
             is_unusable,
             orphans,
             failed,
@@ -181,14 +181,14 @@ impl<E: Env> Manifest<E> {
     /// Returns true if the file exceeds `bytes_max`, and edits are at least half of it. The second condition avoids a
     /// rewrite on every edit when the state alone exceeds the limit.
     pub(in crate::lsm) fn is_too_long(&self, bytes_max: u64) -> bool {
-        self.end > bytes_max && (self.first_end < REWRITE_BYTES_CHEAP || self.end >= 2 * self.first_end)
+        self.end > bytes_max && (self.initial_end < REWRITE_BYTES_CHEAP || self.end >= 2 * self.initial_end)
     }
 
     /// Appends `edit` and syncs it.
     ///
     /// # Errors
-    /// If the MANIFEST has not [`failed`](Self::has_failed), there was no space: nothing has changed, and a later edit
-    /// may succeed. Otherwise this or an earlier write or sync failed.
+    /// If [`has_failed`](Self::has_failed) is false afterwards, the disk was full: nothing has changed, and a later
+    /// edit may succeed. Otherwise a write or sync failed, in this call or an earlier one.
     pub(in crate::lsm) fn append(&mut self, edit: &VersionEdit) -> Result<()> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
@@ -198,7 +198,7 @@ impl<E: Env> Manifest<E> {
         put_record(&mut bytes, self.file_no, self.end, edit, self.key.as_ref());
         self.make_room(bytes.len() as u64)?;
         if let Err(error) = self.write_record(&bytes) {
-            let error = self.refuse("write", error);
+            let error = self.on_write_error("write", error);
             self.is_unusable = !self.has_failed();
             return Err(error);
         }
@@ -212,7 +212,7 @@ impl<E: Env> Manifest<E> {
         Ok(())
     }
 
-    /// Writes a record at the end. If its bytes are complete in the file, the write counts as successful.
+    /// Appends a record. An out-of-space error is ignored if the entire record reached the file anyway.
     fn write_record(&self, bytes: &[u8]) -> std::io::Result<()> {
         let written = self.file.write_at(bytes, self.end);
         planted!(self.env, "manifest_refused_edit_whole" => return written);
@@ -224,21 +224,21 @@ impl<E: Env> Manifest<E> {
         self.file.sync(SyncKind::Data)
     }
 
-    /// Extends the file so that it has space for a record of `bytes`.
+    /// Extends the file to fit a record that is `bytes` long.
     ///
     /// # Errors
     /// As [`append`](Self::append).
     pub(in crate::lsm) fn make_room(&mut self, bytes: u64) -> Result<()> {
         let end = self.end + bytes;
         if end > self.file_bytes {
-            write_zeros(&self.file, self.file_bytes, end).map_err(|error| self.refuse("write", error))?;
+            write_zeros(&self.file, self.file_bytes, end).map_err(|error| self.on_write_error("write", error))?;
             self.file_bytes = end;
         }
         Ok(())
     }
 
     /// Handles a failed write. If there was no space, the MANIFEST remains usable.
-    fn refuse(&mut self, what: &str, error: io::Error) -> Error {
+    fn on_write_error(&mut self, what: &str, error: io::Error) -> Error {
         let error = Error::io(what, &self.path, error);
         if *error.kind() == ErrorKind::NoSpace { error } else { self.fail(error) }
     }
@@ -263,13 +263,12 @@ impl<E: Env> Manifest<E> {
         self.end
     }
 
-    /// Returns the sequence number up to which tables hold all commits, and the log position from which replay is
-    /// needed.
+    /// Returns the flushed sequence number and the log position at which replay starts.
     pub(in crate::lsm) fn position(&self) -> (SeqNum, Lsn) {
         self.position
     }
 
-    /// Returns the sequence number up to which the outcome of ingests is known.
+    /// Returns the sequence number up to which every ingest has been installed or abandoned.
     pub(in crate::lsm) fn settled(&self) -> Option<SeqNum> {
         self.settled
     }
@@ -300,20 +299,20 @@ fn sync_dir<E: Env>(env: &E, dir: &Path) -> Result<()> {
 }
 
 /// Writes and syncs the contents of the new file at `path`.
-fn write_whole<E: Env>(env: &E, path: &Path, file: &<E::Disk as Disk>::File, bytes: &[u8]) -> Result<()> {
+fn write_and_sync<E: Env>(env: &E, path: &Path, file: &<E::Disk as Disk>::File, bytes: &[u8]) -> Result<()> {
     file.write_at(bytes, 0).map_err(|error| Error::io("write", path, error))?;
     planted!(env, "manifest_not_synced" => return Ok(()));
     file.sync(SyncKind::All).map_err(|error| Error::io("sync", path, error))
 }
 
-/// Returns the number of the MANIFEST that `CURRENT` names.
+/// Returns the file number that `CURRENT` points to.
 pub(in crate::lsm) fn read_current<E: Env>(env: &E, dir: &Path) -> Result<u64> {
     let path = dir.join(CURRENT);
     let bytes = read_file(env.disk(), &path).map_err(|error| Error::read(&path, error))?;
     decode_current(&bytes).map_err(|what| Error::corruption(&path, 0, what))
 }
 
-/// Returns true if MANIFEST `file_no` is still current, and no edit has begun at `end`.
+/// Returns true if MANIFEST `file_no` is still current and nothing has been appended at `end`.
 pub(in crate::lsm) fn is_unchanged<E: Env>(env: &E, dir: &Path, (file_no, end): (u64, u64)) -> bool {
     let mut next = [0; 16];
     let mut read = || {
@@ -324,8 +323,8 @@ pub(in crate::lsm) fn is_unchanged<E: Env>(env: &E, dir: &Path, (file_no, end): 
     read().is_ok() && next == [0; 16] && read_current(env, dir).is_ok_and(|current| current == file_no)
 }
 
-/// Reads the edits of MANIFEST `file_no`, and the offset where they end. `keys` must contain the key of an encrypted
-/// file.
+/// Reads MANIFEST `file_no`, returning its edits and the offset where they end. If the file is encrypted, `keys` must
+/// contain its key.
 pub(in crate::lsm) fn read_manifest<E: Env>(
     env: &E,
     dir: &Path,

@@ -1,8 +1,8 @@
 //! [`AnyMemtable`] wraps the configured memtable implementation, using static dispatch.
 //!
-//! Range tombstones are stored beside the entries ([`MemoryRanges`]), and a read of a key checks both.
+//! Range tombstones are stored separately from point entries, in [`MemoryRanges`], so a lookup checks both.
 //!
-//! The commit leader, the state and the super-versions hold it. A clone is another handle of the same memtable.
+//! The commit leader, the engine state and the super-versions all hold clones, which share the same memtable.
 
 use super::filter::MemtableFilter;
 use super::{ChunkPool, Memtable, NewEntry, SkipList, SortedBatch, WideTable};
@@ -21,10 +21,10 @@ pub(super) struct Planted {
     pub(super) stops_at_leaf_end: bool,
     /// A node skips one byte more than its keys have in common.
     pub(super) prefix_too_long: bool,
-    /// A reader takes a child without checking the order again; only under the model checker.
+    /// A reader descends into a child without rechecking the order. Only used under loom.
     #[cfg_attr(not(all(loom, test)), expect(dead_code, reason = "its race is between two instructions"))]
     pub(super) chooses_once: bool,
-    /// Other writers add to a new leaf before its split is complete; only under the model checker.
+    /// Other writers can insert into a new leaf before its split is complete. Only used under loom.
     #[cfg(all(loom, test))]
     pub(super) new_leaves_open: bool,
     /// Backward iteration returns entries that range tombstones cover.
@@ -47,7 +47,7 @@ enum Entries {
 }
 
 impl AnyMemtable {
-    /// Creates an empty memtable with a filter for `bytes` of entries.
+    /// Creates an empty memtable whose filter is sized for `bytes` of entries.
     pub fn new<E: Env>(env: &E, kind: MemtableKind, bytes: usize) -> AnyMemtable {
         let planted = Planted::default();
         planted!(env, "memtable_lookup_stops_at_leaf_end" => let planted =
@@ -69,7 +69,7 @@ impl AnyMemtable {
         AnyMemtable { entries: Entries::Sorted(batch), ranges, planted: Planted::default() }
     }
 
-    /// Lets a wide memtable take its memory from `pool`, and return it there.
+    /// Makes a wide memtable recycle its chunks through `pool`.
     pub(in crate::lsm) fn use_pool(&self, pool: &Arc<ChunkPool>) {
         if let Entries::Wide(table) = &self.entries {
             table.use_pool(pool);
@@ -81,7 +81,7 @@ impl AnyMemtable {
         !matches!(self.entries, Entries::Sorted(_))
     }
 
-    /// Prefetches memory for an [`insert`](Self::insert) of `key` that follows soon. Changes nothing.
+    /// Prefetches the memory that an upcoming [`insert`](Self::insert) of `key` will touch.
     #[inline]
     pub fn prefetch(&self, key: &[u8]) {
         match &self.entries {
@@ -96,7 +96,7 @@ impl AnyMemtable {
         self.prefetch(key);
     }
 
-    /// As [`prefetch`](Self::prefetch) for several keys, and for the nodes on their paths.
+    /// Like [`prefetch`](Self::prefetch), but takes several keys and also prefetches the nodes on their search paths.
     pub(in crate::lsm) fn prefetch_all<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         if let Entries::Wide(table) = &self.entries {
             table.prefetch_all(keys);
@@ -116,11 +116,11 @@ impl AnyMemtable {
         match &self.entries {
             Entries::Wide(table) => insert(table, &table.filter, key, tag, value),
             Entries::SkipList(list) => insert(list, &list.filter, key, tag, value),
-            Entries::Sorted(_) => unreachable!("a batch is full: the leader puts another memtable in its place first"),
+            Entries::Sorted(_) => unreachable!("the leader must replace a batch memtable before inserting"),
         }
     }
 
-    /// Returns true if the memtable takes [shared inserts](Self::insert_shared) from now on.
+    /// Returns true if the memtable is ready for [concurrent inserts](Self::insert_shared).
     pub(in crate::lsm) fn is_sharable(&self) -> bool {
         matches!(&self.entries, Entries::Wide(table) if table.filter.as_ref().is_none_or(MemtableFilter::is_filled))
     }
@@ -134,7 +134,7 @@ impl AnyMemtable {
         table.insert_shared(entries, relax);
     }
 
-    /// Returns the newest entry of `key` with a sequence number of at most `seq`, tombstones included.
+    /// Returns the newest entry for `key` that is visible at `seq`, which may be a tombstone.
     #[inline]
     pub fn get(&self, key: &[u8], seq: SeqNum) -> Option<(Tag, &[u8])> {
         match &self.entries {
@@ -144,8 +144,7 @@ impl AnyMemtable {
         }
     }
 
-    /// Returns the sequence number of the newest range tombstone over `key` that is visible at `seq`; 0 if there is
-    /// none.
+    /// Returns the sequence number of the newest range tombstone that covers `key` at `seq`, or 0 if there is none.
     #[inline]
     pub(in crate::lsm) fn cover(&self, key: &[u8], seq: SeqNum) -> SeqNum {
         self.ranges.newest(key, seq)
@@ -157,17 +156,17 @@ impl AnyMemtable {
         self.ranges.len() > 0
     }
 
-    /// Returns the sets that together hold all range tombstones.
+    /// Returns all range tombstones, grouped into sets.
     pub(in crate::lsm) fn ranges(&self) -> Vec<Arc<RangeTombstones>> {
         self.ranges.sets()
     }
 
-    /// Returns the places where entries were inserted under a range tombstone; `None` if there are no range tombstones.
+    /// Returns the key ranges that were written again after a range delete, or `None` if there are no range tombstones.
     pub(in crate::lsm) fn rewritten(&self) -> Option<Arc<Rewritten>> {
         self.ranges.rewritten()
     }
 
-    /// Returns true if a planted bug shows covered keys to backward iteration.
+    /// Returns true if the planted bug that exposes range-deleted keys to reverse scans is enabled.
     pub(in crate::lsm) fn shows_covered_backward(&self) -> bool {
         self.planted.covered_shown_backward
     }
@@ -181,21 +180,21 @@ impl AnyMemtable {
         }
     }
 
-    /// Returns true if there is an entry from `low` to `edge`, without allocating a cursor.
+    /// Returns true if any entry lies between `low` and `edge`. Does not allocate.
     pub(in crate::lsm) fn has_entry_between(&self, low: &[u8], edge: Edge<'_>) -> bool {
-        let finds = |entries: &mut dyn InternalIterator| {
+        let has_entry = |entries: &mut dyn InternalIterator| {
             entries.seek(low, Tag::seek(SeqNum::MAX)).expect("memtable reads cannot fail");
             entries.valid() && edge.holds(entries.key())
         };
         match &self.entries {
             _ if self.is_empty() => false,
-            Entries::Wide(table) => finds(&mut table.iter()),
-            Entries::SkipList(list) => finds(&mut list.iter()),
-            Entries::Sorted(batch) => finds(&mut batch.iter()),
+            Entries::Wide(table) => has_entry(&mut table.iter()),
+            Entries::SkipList(list) => has_entry(&mut list.iter()),
+            Entries::Sorted(batch) => has_entry(&mut batch.iter()),
         }
     }
 
-    /// Returns the bytes of entries, range tombstones and their links.
+    /// Returns the memory used by entries, range tombstones and their indexes, in bytes.
     #[inline]
     pub fn bytes(&self) -> usize {
         let bytes = match &self.entries {
@@ -206,7 +205,7 @@ impl AnyMemtable {
         bytes + self.ranges.bytes()
     }
 
-    /// Returns the number of entries, without range tombstones.
+    /// Returns the number of entries, excluding range tombstones.
     pub fn len(&self) -> usize {
         match &self.entries {
             Entries::Wide(table) => table.len(),
@@ -220,7 +219,7 @@ impl AnyMemtable {
         self.len() == 0 && self.ranges.len() == 0
     }
 
-    /// Returns a reference that has a strong count as long as the entries take memory.
+    /// Returns a weak reference that lets the caller detect when the entries have been freed.
     pub(in crate::lsm) fn downgrade(&self) -> Weak<dyn Send + Sync> {
         match &self.entries {
             Entries::Wide(table) => Arc::<WideTable>::downgrade(table),
@@ -229,13 +228,13 @@ impl AnyMemtable {
         }
     }
 
-    /// Returns true if both are handles of the same memtable.
+    /// Returns true if both handles refer to the same memtable.
     pub fn is(&self, other: &AnyMemtable) -> bool {
         Arc::ptr_eq(&self.ranges, &other.ranges)
     }
 }
 
-/// Adds an entry to `memtable`, whose filter is `filter`.
+/// Inserts an entry into `memtable`, and builds its deferred `filter` once the memtable is large enough.
 #[inline]
 fn insert<M: Memtable>(memtable: &Arc<M>, filter: &Option<MemtableFilter>, key: &[u8], tag: Tag, value: &[u8]) {
     memtable.insert(key, tag, value);

@@ -1,24 +1,24 @@
-//! [`Arena`]: the memory for the nodes of one memtable, freed all at once.
+//! [`Arena`]: a bump allocator for one memtable's nodes, which are all freed together.
 //!
-//! The memtable's writer allocates, and readers use the allocations. Chunks are never moved or freed before the arena is dropped. A pointer
-//! into a chunk is therefore valid as long as the arena is borrowed or shared.
+//! The memtable's writer allocates while readers use earlier allocations. Chunks are never moved or freed before the
+//! arena is dropped, so a pointer into one stays valid as long as the arena is alive.
 //!
 //! - One thread allocates at a time. [`Arena::alloc`] and [`Arena::alloc_at`] are unsafe for this reason only.
-//! - Chunks double from 4 KiB to 1 MiB, so that a tiny memtable takes little memory. An allocation of more than a quarter of a chunk gets a
-//!   chunk of its own, without waste.
-//! - Large chunks are mapped, so that dropping the arena returns them to the system. An allocator might keep them, which can amount to a
-//!   whole memtable or more. While writes are fast, a [`ChunkPool`] passes them on instead.
-//! - A [`ArenaRef`] names an allocation in 4 bytes instead of 8, by the number of its chunk and the offset there in units of 8 bytes. A
-//!   directory maps chunk numbers to chunks. A full directory is replaced by one twice as long. The old ones stay, because a reader may
-//!   still use them.
+//! - Chunk sizes double from 4 KiB to 1 MiB, so that a tiny memtable uses little memory. An allocation larger than a
+//!   quarter of a chunk gets a dedicated chunk to avoid waste.
+//! - Large chunks use `mmap`, so that dropping the arena returns them to the OS. The global allocator might hold on to
+//!   a memtable's worth of memory or more. Under heavy writes, a [`ChunkPool`] recycles them instead.
+//! - An [`ArenaRef`] is a 4-byte pointer, made of a chunk number and an offset in 8-byte units. A directory maps chunk
+//!   numbers to chunks, and doubles in size when it fills up. Old directories are kept because readers may still be
+//!   using them.
 //!
-//! **Why a reader finds its chunk.** The writer adds a chunk to the directory, and stores a new directory, before it allocates from the
-//! chunk. A reader gets an address through an acquiring load of a reference that the writer published later. It therefore sees a directory
-//! that contains the chunk. It loads the directory with `Acquire`, because an even newer one may be there.
+//! **Why a reader always finds its chunk.** The writer adds a chunk to the current directory before allocating from it.
+//! A reader obtains an address from an `Acquire` load of a reference that was published later, so it sees a directory
+//! that contains the chunk. It also loads the directory with `Acquire`, in case it has been replaced since.
 //!
-//! Limit: 32,767 chunks, each of at least a quarter of 1 MiB once the first few are full.
+//! An arena holds at most 32,767 chunks. After the first few, each is at least 256 KiB.
 //!
-//! Both memtables test the arena, differentially and with concurrent readers.
+//! The differential and concurrency tests for both memtables also exercise the arena.
 #![expect(unsafe_code, reason = "a leaf type: memory whose lifetime is the arena's, not a single owner's")]
 
 use super::ChunkPool;
@@ -31,13 +31,13 @@ use std::sync::{Arc, OnceLock};
 
 const CHUNK_BYTES_MIN: usize = 4 * 1024;
 const CHUNK_BYTES_MAX: usize = 1024 * 1024;
-/// Minimal size of a mapped chunk.
+/// Chunks at least this large are allocated with `mmap`.
 const MAPPED_BYTES_MIN: usize = CHUNK_BYTES_MAX / 4;
 /// Every allocation starts at a multiple of this.
 pub(super) const ALIGN: usize = 8;
-/// Alignment of chunks, and the maximal alignment for [`Arena::alloc_at`]: a cache line.
+/// Chunks are aligned to a cache line, which is also the largest alignment that [`Arena::alloc_at`] supports.
 const ALIGN_MAX: usize = 64;
-/// Low bits of a [`ArenaRef`]: the offset in the chunk.
+/// Number of low bits in an [`ArenaRef`] that hold the offset within the chunk.
 const OFFSET_BITS: u32 = 17;
 const OFFSET_MASK: u32 = (1 << OFFSET_BITS) - 1;
 const CHUNKS_MAX: usize = 1 << (u32::BITS - OFFSET_BITS);
@@ -46,15 +46,15 @@ const DIRECTORY_LEN_MIN: usize = 8;
 const _: () = assert!(CHUNK_BYTES_MAX / ALIGN == 1 << OFFSET_BITS);
 const _: () = assert!(CHUNKS_MAX == 32_768);
 
-/// The position of an allocation in its arena. Never 0.
+/// A compact pointer to an allocation within an arena. Never 0.
 pub(super) type ArenaRef = u32;
 
-/// Memory that is allocated piece by piece and freed as a whole.
+/// A bump allocator that frees all of its memory on drop.
 pub(super) struct Arena {
-    /// Start of each chunk by number; number 0 is unused.
+    /// Maps each chunk number to the chunk's start address. Entry 0 is unused.
     directory: AtomicPtr<*mut u8>,
     chunks: UnsafeCell<Chunks>,
-    bytes: Allocated,
+    bytes: ByteCount,
     pool: OnceLock<Arc<ChunkPool>>,
 }
 
@@ -62,7 +62,7 @@ pub(super) struct Arena {
 /// false sharing with the directory.
 #[derive(Default)]
 #[repr(align(64))]
-struct Allocated(AtomicUsize);
+struct ByteCount(AtomicUsize);
 
 #[repr(align(64))]
 struct Chunks {
@@ -70,10 +70,10 @@ struct Chunks {
     /// The newest directory and the older ones that it replaced.
     directories: Vec<Memory>,
     directory_len: usize,
-    /// Number and start of the newest shared chunk.
-    shared: u32,
-    shared_start: *mut u8,
-    /// The free part of the newest shared chunk.
+    /// The number and start address of the chunk that small allocations currently come from.
+    current: u32,
+    current_start: *mut u8,
+    /// The unallocated remainder of that chunk.
     free: *mut u8,
     free_bytes: usize,
     next_chunk_bytes: usize,
@@ -82,7 +82,7 @@ struct Chunks {
 // SAFETY: `chunks` is touched only by `alloc_at`, whose contract allows one thread at a time, and by `drop`, which has
 // exclusive access. The raw pointers are owned by the arena and not tied to a thread.
 unsafe impl Send for Arena {}
-// SAFETY: as above. Through a shared reference, other threads reach only atomics, `alloc_at` (one thread at a time by contract), and
+// SAFETY: as above. A shared reference only exposes atomics, `alloc_at` (one thread at a time by contract), and
 // directory entries that were written before any reference to their chunk was published.
 unsafe impl Sync for Arena {}
 
@@ -92,8 +92,8 @@ impl Arena {
             all: Vec::new(),
             directories: Vec::new(),
             directory_len: 0,
-            shared: 0,
-            shared_start: null_mut(),
+            current: 0,
+            current_start: null_mut(),
             free: null_mut(),
             free_bytes: 0,
             next_chunk_bytes: CHUNK_BYTES_MIN,
@@ -102,12 +102,12 @@ impl Arena {
         Arena {
             directory: AtomicPtr::new(null_mut()),
             chunks: UnsafeCell::new(chunks),
-            bytes: Allocated::default(),
+            bytes: ByteCount::default(),
             pool: OnceLock::new(),
         }
     }
 
-    /// Takes further chunks of full size from `pool`, and returns all of them there in the end.
+    /// Takes future full-size chunks from `pool`, and returns all full-size chunks to it on drop.
     pub(super) fn use_pool(&self, pool: &Arc<ChunkPool>) {
         self.pool.get_or_init(|| Arc::clone(pool));
     }
@@ -117,27 +117,27 @@ impl Arena {
         self.bytes.0.load(Ordering::Relaxed)
     }
 
-    /// Returns `bytes` bytes, uninitialised, aligned to [`ALIGN`], valid until the arena is dropped and disjoint from all
-    /// other allocations.
+    /// Allocates `bytes` of uninitialised memory aligned to [`ALIGN`], which stays valid until the arena is dropped.
     ///
     /// # Safety
-    /// No other call of `alloc` or `alloc_at` on this arena runs at the same time, and each happens after the one before.
+    /// Calls to `alloc` and `alloc_at` on this arena must not overlap: each must happen after the previous one.
     pub(super) unsafe fn alloc(&self, bytes: usize) -> NonNull<u8> {
-        // SAFETY: the caller keeps the same promise.
+        // SAFETY: `alloc_at` has the same contract as this function.
         unsafe { self.alloc_at(bytes, ALIGN) }.1
     }
 
-    /// As [`alloc`](Self::alloc), aligned to `align`. Also returns the address, with which [`at`](Self::at) finds the allocation.
+    /// Like [`alloc`](Self::alloc), but aligns to `align` and also returns an address that [`at`](Self::at) can
+    /// resolve.
     ///
     /// # Safety
-    /// As for `alloc`.
+    /// Same as `alloc`.
     pub(super) unsafe fn alloc_at(&self, bytes: usize, align: usize) -> (ArenaRef, NonNull<u8>) {
         assert!((ALIGN..=ALIGN_MAX).contains(&align) && align.is_power_of_two());
         let bytes = bytes.max(1).next_multiple_of(ALIGN);
         // SAFETY: no other thread runs this function, and only it uses the chunks while the arena is shared.
         let chunks = unsafe { &mut *self.chunks.get() };
-        let mut gap = chunks.free.addr().next_multiple_of(align) - chunks.free.addr();
-        if gap + bytes > chunks.free_bytes {
+        let mut padding = chunks.free.addr().next_multiple_of(align) - chunks.free.addr();
+        if padding + bytes > chunks.free_bytes {
             let chunk_bytes = chunks.next_chunk_bytes;
             chunks.next_chunk_bytes = (2 * chunk_bytes).min(CHUNK_BYTES_MAX);
             if bytes > chunk_bytes / 4 {
@@ -147,29 +147,29 @@ impl Arena {
             }
 
             let (number, start) = self.new_chunk(chunks, chunk_bytes);
-            chunks.shared = number;
-            chunks.shared_start = start.as_ptr();
+            chunks.current = number;
+            chunks.current_start = start.as_ptr();
             chunks.free = start.as_ptr();
             chunks.free_bytes = chunk_bytes;
-            gap = 0;
+            padding = 0;
         }
 
-        self.bytes.0.store(self.bytes() + gap + bytes, Ordering::Relaxed);
-        // SAFETY: `gap + bytes` is at most `free_bytes`, so both sums stay within the chunk or one past its end.
-        let start = unsafe { chunks.free.add(gap) };
+        self.bytes.0.store(self.bytes() + padding + bytes, Ordering::Relaxed);
+        // SAFETY: `padding + bytes` is at most `free_bytes`, so both sums stay within the chunk or one past its end.
+        let start = unsafe { chunks.free.add(padding) };
         // SAFETY: as above.
         chunks.free = unsafe { start.add(bytes) };
-        chunks.free_bytes -= gap + bytes;
-        let offset = (start.addr() - chunks.shared_start.addr()) / ALIGN;
-        let address = chunks.shared << OFFSET_BITS | offset as u32;
+        chunks.free_bytes -= padding + bytes;
+        let offset = (start.addr() - chunks.current_start.addr()) / ALIGN;
+        let address = chunks.current << OFFSET_BITS | offset as u32;
         (address, NonNull::new(start).expect("a chunk does not start at null"))
     }
 
     /// Returns the start of the allocation at `address`.
     ///
     /// # Safety
-    /// `address` came from [`alloc_at`](Self::alloc_at) of this arena, by way of a release store and an acquiring load if it
-    /// came from another thread.
+    /// `address` must come from [`alloc_at`](Self::alloc_at) on this arena. If another thread allocated it, it must
+    /// have been passed through a `Release` store and an `Acquire` load.
     #[inline]
     pub(super) unsafe fn at(&self, address: ArenaRef) -> *mut u8 {
         // SAFETY: the loaded directory contains the chunk (see the top of the file), and the offset lies within the chunk.
@@ -181,11 +181,11 @@ impl Arena {
 
     fn new_chunk(&self, chunks: &mut Chunks, bytes: usize) -> (u32, NonNull<u8>) {
         assert!(bytes > 0);
-        let used = match self.pool.get() {
+        let recycled = match self.pool.get() {
             Some(pool) if bytes == CHUNK_BYTES_MAX => pool.take(),
             _ => None,
         };
-        let memory = used.map_or_else(|| Memory::new(bytes), Memory::Mapped);
+        let memory = recycled.map_or_else(|| Memory::new(bytes), Memory::Mapped);
         let chunk = memory.start();
         chunks.all.push(memory);
         let number = chunks.all.len();
@@ -228,14 +228,14 @@ impl Drop for Arena {
     }
 }
 
-/// A piece of memory aligned to [`ALIGN_MAX`], freed on drop.
+/// A memory region that is aligned to [`ALIGN_MAX`] and freed on drop.
 enum Memory {
     Allocated(Allocation),
     Mapped(MmapRaw),
 }
 
 impl Memory {
-    /// Allocates `bytes` bytes, at least one.
+    /// Allocates `bytes` bytes, which must not be zero.
     fn new(bytes: usize) -> Memory {
         let layout = Layout::from_size_align(bytes, ALIGN_MAX).expect("limits keep an entry far below isize::MAX");
         let memory = if bytes >= MAPPED_BYTES_MIN {
@@ -272,26 +272,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn allocations_are_aligned_and_disjoint_and_found_again() {
+    fn allocations_are_aligned_disjoint_and_addressable() {
         let arena = Arena::new();
-        let mut pieces = Vec::new();
+        let mut allocations = Vec::new();
         for round in 0..2000usize {
             let bytes = if round % 500 == 7 { 3 << 20 } else { round % 97 };
             let align = if round % 3 == 0 { ALIGN_MAX } else { ALIGN };
-            // SAFETY: one thread.
-            let (address, piece) = unsafe { arena.alloc_at(bytes, align) };
-            assert_eq!(piece.as_ptr() as usize % align, 0);
+            // SAFETY: the test is single-threaded.
+            let (address, pointer) = unsafe { arena.alloc_at(bytes, align) };
+            assert_eq!(pointer.as_ptr() as usize % align, 0);
             assert_ne!(address, 0);
             // SAFETY: the arena allocated that many bytes, and nothing else uses them.
-            unsafe { piece.as_ptr().write_bytes(round as u8, bytes) };
-            pieces.push((address, piece, bytes, round as u8));
+            unsafe { pointer.as_ptr().write_bytes(round as u8, bytes) };
+            allocations.push((address, pointer, bytes, round as u8));
         }
 
-        for (address, piece, bytes, fill) in pieces {
-            // SAFETY: the address is this arena's.
-            assert_eq!(unsafe { arena.at(address) }, piece.as_ptr());
+        for (address, pointer, bytes, fill) in allocations {
+            // SAFETY: the address came from this arena.
+            assert_eq!(unsafe { arena.at(address) }, pointer.as_ptr());
             // SAFETY: written above, and the arena is alive.
-            let bytes = unsafe { std::slice::from_raw_parts(piece.as_ptr(), bytes) };
+            let bytes = unsafe { std::slice::from_raw_parts(pointer.as_ptr(), bytes) };
             // Miri compares whole slices much faster than it runs a loop.
             assert!(bytes == vec![fill; bytes.len()]);
         }
@@ -304,7 +304,7 @@ mod tests {
         let count_use = || {
             let arena = Arena::new();
             arena.use_pool(&pool);
-            // SAFETY: one thread. The chunk is mapped, so its first byte is initialised.
+            // SAFETY: the test is single-threaded. The chunk is mapped, so its first byte is initialised.
             let uses = unsafe { arena.alloc(CHUNK_BYTES_MAX).as_mut() };
             *uses += 1;
             *uses
@@ -321,10 +321,10 @@ mod tests {
     fn values_of_a_few_kilobytes_share_chunks() {
         let arena = Arena::new();
         for _ in 0..4000 {
-            // SAFETY: one thread.
+            // SAFETY: the test is single-threaded.
             unsafe { arena.alloc(3000) };
         }
-        // SAFETY: one thread.
+        // SAFETY: the test is single-threaded.
         let chunks = unsafe { (*arena.chunks.get()).all.len() };
         assert!(chunks < 30, "{chunks} chunks for 12 MB");
     }

@@ -16,10 +16,10 @@ use crate::lsm::data::internal_iterator::InternalIterator;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Bits set for a key.
+/// Number of bits set per key.
 const PROBES: u32 = 6;
 const WORDS_PER_BLOCK: usize = 8;
-/// Memtable bytes for each byte of filter: 8 bits for each 64 bytes of entries and their links.
+/// The ratio of memtable size to filter size.
 const BYTES_PER_FILTER_BYTE: usize = 64;
 const SEED: u64 = 0x6d65_6d74_6162_6c65;
 
@@ -28,22 +28,22 @@ const SEED: u64 = 0x6d65_6d74_6162_6c65;
 #[repr(align(64))]
 struct Block([AtomicU64; WORDS_PER_BLOCK]);
 
-/// The filter of one memtable.
+/// A Bloom filter over one memtable's keys.
 pub(super) struct MemtableFilter {
     blocks: OnceLock<Box<[Block]>>,
-    /// The number of blocks, once there are any.
+    /// The number of blocks to allocate.
     len: usize,
 }
 
 impl MemtableFilter {
-    /// Creates an empty filter for a memtable of `memtable_bytes`.
+    /// Creates an empty filter sized for `memtable_bytes` of entries.
     pub(super) fn new(memtable_bytes: usize) -> MemtableFilter {
         let filter = MemtableFilter::deferred(memtable_bytes);
         filter.blocks.get_or_init(|| filter.empty_blocks());
         filter
     }
 
-    /// As [`new`](Self::new), without memory until it is [filled](Self::fill_if_due).
+    /// Like [`new`](Self::new), but does not allocate until the filter is [filled](Self::fill_if_due).
     pub(super) fn deferred(memtable_bytes: usize) -> MemtableFilter {
         let len = memtable_bytes / BYTES_PER_FILTER_BYTE / size_of::<Block>();
         MemtableFilter { blocks: OnceLock::new(), len: len.max(1) }
@@ -67,17 +67,17 @@ impl MemtableFilter {
         let blocks = self.empty_blocks();
         entries.seek_to_first().expect("memtable reads cannot fail");
         while entries.valid() {
-            set(&blocks, entries.key());
+            set_bits(&blocks, entries.key());
             entries.next().expect("memtable reads cannot fail");
         }
         self.blocks.get_or_init(|| blocks);
     }
 
-    /// Adds `key`; one writer at a time.
+    /// Adds `key`. Only one thread may call this at a time.
     #[inline]
     pub(super) fn insert(&self, key: &[u8]) {
         if let Some(blocks) = self.blocks.get() {
-            set(blocks, key);
+            set_bits(blocks, key);
         }
     }
 
@@ -90,7 +90,7 @@ impl MemtableFilter {
     #[inline]
     pub(super) fn insert_shared(&self, key: &[u8]) {
         let hash = hash64(key, SEED);
-        let block = block(self.blocks.get().expect("a lone writer has filled the filter"), hash);
+        let block = block(self.blocks.get().expect("the filter is built before concurrent inserts"), hash);
         for (word, bit) in probes(hash) {
             if block.0[word].load(Ordering::Relaxed) & bit == 0 {
                 block.0[word].fetch_or(bit, Ordering::Relaxed);
@@ -98,7 +98,7 @@ impl MemtableFilter {
         }
     }
 
-    /// Prefetches the block that [`insert`](Self::insert) of `key` will change, without waiting for it.
+    /// Prefetches the block that [`insert`](Self::insert) will modify for `key`.
     #[inline]
     pub(super) fn fetch(&self, key: &[u8]) {
         if let Some(blocks) = self.blocks.get() {
@@ -124,7 +124,7 @@ fn block(blocks: &[Block], hash: u64) -> &Block {
 
 /// Sets the bits of `key`.
 #[inline]
-fn set(blocks: &[Block], key: &[u8]) {
+fn set_bits(blocks: &[Block], key: &[u8]) {
     let hash = hash64(key, SEED);
     let block = block(blocks, hash);
     for (word, bit) in probes(hash) {
@@ -133,8 +133,7 @@ fn set(blocks: &[Block], key: &[u8]) {
     }
 }
 
-/// Returns word and bit of each probe. Each probe takes nine bits of the low half of the hash, which is multiplied in
-/// between.
+/// Yields a word index and a bit mask for each probe. Every probe remixes the hash's low half and takes nine bits.
 #[inline]
 fn probes(hash: u64) -> impl Iterator<Item = (usize, u64)> {
     let mut state = hash as u32;
@@ -157,7 +156,7 @@ mod tests {
             filter.insert(&number.to_be_bytes());
         }
         assert!((0..entries).all(|number| filter.may_contain(&number.to_be_bytes())));
-        let passed = (entries..11 * entries).filter(|number| filter.may_contain(&number.to_be_bytes())).count() as u64;
-        assert!(passed * 100 < 3 * 10 * entries, "{passed} of {} strangers pass", 10 * entries);
+        let false_positives = (entries..11 * entries).filter(|number| filter.may_contain(&number.to_be_bytes())).count() as u64;
+        assert!(false_positives * 100 < 3 * 10 * entries, "{false_positives} of {} absent keys matched", 10 * entries);
     }
 }

@@ -34,15 +34,15 @@ use std::sync::Arc;
 /// Maximum number of searches prefetched together, which is about how many cache misses a CPU can overlap.
 pub(in crate::lsm) const PREFETCHED_TOGETHER_MAX: usize = 16;
 
-/// Key, tag and value.
+/// The key, tag and value to insert.
 pub(super) type NewEntry<'a> = (&'a [u8], Tag, &'a [u8]);
 
 /// An ordered map of internal keys with one writer and any number of readers.
 pub trait Memtable: Send + Sync + 'static {
-    /// The cursor over the map, which it keeps alive.
+    /// The cursor type. A cursor keeps the memtable alive.
     type Iter: InternalIterator + 'static;
 
-    /// Prefetches memory for an [`insert`](Self::insert) of `key` that follows soon. Changes nothing.
+    /// Prefetches the memory that an upcoming [`insert`](Self::insert) of `key` will touch.
     fn prefetch(&self, _key: &[u8]) {}
 
     #[doc(hidden)]
@@ -57,7 +57,7 @@ pub trait Memtable: Send + Sync + 'static {
     /// [`limits`](crate::base::limits).
     fn insert(&self, key: &[u8], tag: Tag, value: &[u8]);
 
-    /// Returns the newest entry of `key` with a sequence number of at most `seq`, tombstones included.
+    /// Returns the newest entry for `key` that is visible at `seq`, which may be a tombstone.
     fn get(&self, key: &[u8], seq: SeqNum) -> Option<(Tag, &[u8])>;
 
     /// Returns a cursor. It also sees entries inserted after its creation.

@@ -10,7 +10,7 @@
 use memmap2::MmapRaw;
 use parking_lot::Mutex;
 
-/// Unused chunks of one size.
+/// A free list of equally sized chunks.
 #[derive(Default)]
 pub(in crate::lsm) struct ChunkPool(Mutex<Chunks>);
 
@@ -18,7 +18,7 @@ pub(in crate::lsm) struct ChunkPool(Mutex<Chunks>);
 struct Chunks {
     /// `None` until a writer asks for a chunk.
     free: Option<Vec<MmapRaw>>,
-    /// A writer has asked since the last [`trim`](ChunkPool::trim).
+    /// True if a writer has requested a chunk since the last [`trim`](ChunkPool::trim).
     is_used: bool,
 }
 
@@ -35,7 +35,7 @@ impl ChunkPool {
         }
     }
 
-    /// Returns the memory of the unused chunks in bytes.
+    /// Returns the total size of the pooled chunks in bytes.
     pub(in crate::lsm) fn bytes(&self) -> u64 {
         self.0.lock().free.iter().flatten().map(|chunk| chunk.len() as u64).sum()
     }
@@ -50,7 +50,7 @@ impl ChunkPool {
     /// Unmaps all pooled chunks, and disables pooling until a writer requests another chunk.
     pub(in crate::lsm) fn release(&self) {
         let free = self.0.lock().free.take();
-        // Unmap them without the lock.
+        // Unmap the chunks after releasing the lock.
         drop(free);
     }
 }

@@ -1,20 +1,21 @@
 //! [`SkipList`]: the reference memtable, a skip list in an arena with one writer and wait-free readers.
 //!
-//! **Invariants.** A node is complete before it is linked. Afterwards only its links change. Level 0 links every node in internal key
-//! order, and each higher level links a subsequence of the level below. Nodes are freed with the list. **Checked by**
-//! `matches_a_sorted_vec` and `readers_see_whole_entries_in_order_while_one_writes`.
+//! **Invariants.** A node is fully initialised before it is linked, and only its links change afterwards. Level 0 links
+//! every node in internal key order, and each higher level links a subsequence of the level below. Nodes are freed with
+//! the list. **Checked by** `matches_a_sorted_vec` and `readers_see_whole_entries_in_order_while_one_writes`.
 //!
-//! **Why readers need no lock.** The writer fills a node, then stores its address into the links of its predecessors with `Release`, level
-//! 0 first. A reader loads each link with `Acquire`, so every node that it reaches is complete. A link only changes to a node in between. A
-//! reader of the old link is therefore still on a sorted path, and at worst misses an entry that is being inserted. Nodes are never
-//! removed, hence there is no reclamation and no ABA problem. The two orderings are the whole proof; a model checker would only explore a
-//! single store against single loads. The tests compare with a `BTreeMap` and run readers against the writer.
+//! **Why readers need no lock.** The writer initialises a node and then links it from its predecessors with `Release`
+//! stores, starting at level 0. Readers load links with `Acquire`, so every node they reach is complete. A link is only
+//! ever redirected to a closer node, so a reader that follows a stale link stays on a sorted path and at worst misses a
+//! concurrent insert. Nodes are never removed, which rules out reclamation and ABA problems. There is no loom model,
+//! because correctness rests on this single release-acquire pair. The tests compare against a sorted vector and run
+//! readers concurrently with the writer.
 //!
-//! **Writer.** There is one at a time. A flag ensures this and panics on a second writer; a lock is unnecessary, because the engine's
-//! commit leader is alone. The writer remembers its last insertion, so ascending keys are appended without a search.
+//! **Writer.** Only the commit leader writes, so no lock is needed. A flag detects a second writer and panics. The
+//! writer remembers its last insertion, so ascending keys are appended without a search.
 //!
-//! A node stores the first 8 bytes of its key as an integer, which decides most comparisons. Heights come from a xorshift generator in the
-//! list with a fixed seed, so the same inserts produce the same list.
+//! A node caches the first 8 key bytes as an integer, which settles most comparisons. Heights come from a xorshift
+//! generator with a fixed seed, so the same inserts always produce the same list.
 #![expect(unsafe_code, reason = "a leaf type: nodes of variable length, linked while others read")]
 
 use super::Memtable;
@@ -31,14 +32,14 @@ use std::ptr::{null, null_mut};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicUsize, Ordering};
 
-/// Maximal number of levels. A quarter of each level's nodes reach the next one, so this suits 4^12 entries.
+/// Maximum number of levels. With a branching factor of 4, this is enough for 4^12 entries.
 const HEIGHT_MAX: usize = 12;
 const SEED: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// The header of a node. Its `height` links, key and value follow in memory.
 #[repr(C)]
 struct Node {
-    /// The first 8 bytes of the key, padded with zeros, as a number in key order.
+    /// The first 8 key bytes, zero-padded, as an order-preserving integer.
     head: u64,
     tag: Tag,
     key_len: u32,
@@ -72,7 +73,7 @@ pub struct SkipList {
     arena: Arena,
     /// Rules out most absent keys; `None` in a list without a filter.
     pub(super) filter: Option<MemtableFilter>,
-    /// The links of the list's start.
+    /// Links to the first node on each level.
     first: [Link; HEIGHT_MAX],
     height: AtomicUsize,
     len: AtomicUsize,
@@ -83,8 +84,7 @@ pub struct SkipList {
 /// The state that only the writer uses.
 struct Writer {
     random: u64,
-    /// The predecessors of the last insertion on each level, replaced by the inserted node on the levels that it reaches. Null is the
-    /// list's start.
+    /// For each level, the last node at or before the most recent insertion. Null stands for the start of the list.
     last: [*const Node; HEIGHT_MAX],
 }
 
@@ -122,14 +122,14 @@ impl SkipList {
         }
     }
 
-    /// Returns the link of `node` (null: the list's start) on `level`.
+    /// Returns the link from `node` on `level`. A null `node` stands for the start of the list.
     #[inline]
     fn link(&self, node: *const Node, level: usize) -> &Link {
         if node.is_null() {
             return &self.first[level];
         }
-        // SAFETY: `node` is one of this list's, alive as long as `self` is borrowed; it was reached on `level` or below, so
-        // it has that link, which `new_node` initialised right behind the header.
+        // SAFETY: `node` belongs to this list, so it lives as long as `self`. It was reached on `level` or above, so it
+        // has that link, which `new_node` initialised right after the header.
         unsafe {
             debug_assert!(level < (*node).height);
             &*node.add(1).cast::<Link>().add(level)
@@ -137,11 +137,11 @@ impl SkipList {
     }
 
     #[inline]
-    fn following(&self, node: *const Node, level: usize) -> *const Node {
+    fn next_node(&self, node: *const Node, level: usize) -> *const Node {
         self.link(node, level).load(Ordering::Acquire)
     }
 
-    /// Returns the key of `node`, which is not null.
+    /// Returns the key of `node`, which must not be null.
     #[inline]
     fn key(&self, node: *const Node) -> &[u8] {
         // SAFETY: as for `link`; the key's bytes follow the links and were written before the node was linked.
@@ -151,7 +151,7 @@ impl SkipList {
         }
     }
 
-    /// Returns the value of `node`, which is not null.
+    /// Returns the value of `node`, which must not be null.
     #[inline]
     fn value(&self, node: *const Node) -> &[u8] {
         // SAFETY: as for `key`: the value's bytes follow the key's in the same allocation.
@@ -163,11 +163,11 @@ impl SkipList {
 
     #[inline]
     fn tag(&self, node: *const Node) -> Tag {
-        // SAFETY: as for `link`: a node of this list, filled before it was linked.
+        // SAFETY: `node` belongs to this list and was initialised before it was linked.
         unsafe { (*node).tag }
     }
 
-    /// Compares the internal key of `node`, which is not null, with the target's.
+    /// Compares the internal key of `node`, which must not be null, with the target's.
     #[inline]
     fn compare(&self, node: *const Node, target: &Target<'_>) -> Order {
         // SAFETY: as for `link`.
@@ -185,13 +185,13 @@ impl SkipList {
         let mut known_after = null();
         let mut level = self.height.load(Ordering::Relaxed) - 1;
         loop {
-            let after = self.following(before, level);
+            let after = self.next_node(before, level);
             if level > 0 {
                 // Prefetch the next node on the level below, in case the search continues there.
-                prefetch(self.following(before, level - 1));
+                prefetch(self.next_node(before, level - 1));
             }
 
-            // A node that was too far on the level above is too far here too.
+            // Skip the comparison if the level above already showed that this node is not before the target.
             if after != known_after && !after.is_null() && self.compare(after, target).is_lt() {
                 before = after;
                 continue;
@@ -210,7 +210,7 @@ impl SkipList {
         let mut node = null();
         for level in (0..self.height.load(Ordering::Relaxed)).rev() {
             loop {
-                let after = self.following(node, level);
+                let after = self.next_node(node, level);
                 if after.is_null() {
                     break;
                 }
@@ -220,15 +220,15 @@ impl SkipList {
         node
     }
 
-    /// Writes a node that is not linked yet.
+    /// Allocates and initialises a node without linking it.
     ///
     /// # Safety
     /// The caller holds `writing`.
     unsafe fn new_node(&self, target: &Target<'_>, value: &[u8], height: usize) -> *mut Node {
         let links_bytes = height * size_of::<Link>();
         let bytes = size_of::<Node>() + links_bytes + target.key.len() + value.len();
-        // SAFETY: the caller is the only writer. All writes below stay within the allocated `bytes`, which no other thread can reach.
-        // Header and links are aligned because the allocation and their sizes are.
+        // SAFETY: the caller is the only writer. All writes stay within the allocation, which no other thread can
+        // reach. The header and links are aligned because the allocation and their sizes are.
         unsafe {
             let node = self.arena.alloc(bytes).cast::<Node>().as_ptr();
             let key_len = target.key.len() as u32;
@@ -238,17 +238,17 @@ impl SkipList {
             for level in 0..height {
                 links.add(level).write(Link::new(null_mut()));
             }
-            let key_at = links.add(height).cast::<u8>();
-            key_at.copy_from_nonoverlapping(target.key.as_ptr(), target.key.len());
-            key_at.add(target.key.len()).copy_from_nonoverlapping(value.as_ptr(), value.len());
+            let key_ptr = links.add(height).cast::<u8>();
+            key_ptr.copy_from_nonoverlapping(target.key.as_ptr(), target.key.len());
+            key_ptr.add(target.key.len()).copy_from_nonoverlapping(value.as_ptr(), value.len());
             node
         }
     }
 
     /// Finds the target's predecessor on each level.
     fn predecessors(&self, target: &Target<'_>, last: &mut [*const Node; HEIGHT_MAX]) {
-        // Ascending inserts: the target follows the last inserted node on every level.
-        let after_last = self.following(last[0], 0);
+        // Fast path for ascending inserts: if the target goes at the very end, `last` already holds its predecessors.
+        let after_last = self.next_node(last[0], 0);
         if !last[0].is_null() && after_last.is_null() && self.compare(last[0], target).is_lt() {
             return;
         }
@@ -259,7 +259,7 @@ impl SkipList {
 }
 
 impl Writer {
-    /// Generates a random height. Each further level has a probability of a quarter.
+    /// Picks a random height, adding each extra level with probability 1/4.
     fn random_height(&mut self) -> usize {
         self.random ^= self.random << 13;
         self.random ^= self.random >> 7;
@@ -291,7 +291,7 @@ impl Memtable for SkipList {
         self.predecessors(&target, &mut writer.last);
         let height = writer.random_height();
         if let Some(filter) = &self.filter {
-            // Update the filter before the entry is linked, and so before a reader can look for it.
+            // Update the filter first, so that it never rejects an entry that readers can see.
             filter.insert(key);
         }
 
@@ -358,7 +358,7 @@ impl InternalIterator for SkipListIterator {
     }
 
     fn seek_to_first(&mut self) -> Result<()> {
-        self.node = self.list.following(null(), 0);
+        self.node = self.list.next_node(null(), 0);
         Ok(())
     }
 
@@ -383,7 +383,7 @@ impl InternalIterator for SkipListIterator {
     #[inline]
     fn next(&mut self) -> Result<()> {
         if !self.node.is_null() {
-            self.node = self.list.following(self.node, 0);
+            self.node = self.list.next_node(self.node, 0);
         }
         Ok(())
     }
@@ -517,10 +517,10 @@ mod tests {
                             let mut seen = 0;
                             let mut last = None::<(Vec<u8>, Tag)>;
                             while iter.valid() {
-                                let here = (iter.key().to_vec(), iter.tag());
-                                assert_eq!(iter.value(), value_of(&here.0, here.1.seq().0));
-                                assert!(last.is_none_or(|last| compare((&last.0, last.1), (&here.0, here.1)).is_lt()));
-                                last = Some(here);
+                                let current = (iter.key().to_vec(), iter.tag());
+                                assert_eq!(iter.value(), value_of(&current.0, current.1.seq().0));
+                                assert!(last.is_none_or(|last| compare((&last.0, last.1), (&current.0, current.1)).is_lt()));
+                                last = Some(current);
                                 seen += 1;
                                 iter.next().unwrap();
                             }

@@ -26,36 +26,35 @@ pub(in crate::lsm) struct SortedBatch {
     /// The operations in internal key order.
     positions: Vec<OperationRef>,
     /// Length of the common prefix of all keys.
-    shared: usize,
+    prefix_len: usize,
     before: OnceLock<SeqNum>,
 }
 
-/// The position of an operation.
+/// Locates one operation within the batch.
 #[derive(Clone, Copy)]
 struct OperationRef {
     /// The eight key bytes after the common prefix, as an order-preserving integer.
     head: u64,
     /// Offset of the operation's first byte in the batch, which is at most 2 GiB long.
     at: u32,
-    /// Number of operations before it in the batch.
+    /// The operation's index in the original batch order.
     number: u32,
 }
 
 impl SortedBatch {
-    /// Sorts `batch`, which must not be empty. Returns it as the error if it writes to several keyspaces or deletes
-    /// ranges.
+    /// Sorts `batch`, which must not be empty. Hands it back as the error if it spans keyspaces or has range deletes.
     pub(in crate::lsm) fn new(batch: WriteBatch) -> std::result::Result<SortedBatch, WriteBatch> {
         let keyspace = batch.operation_at(0).keyspace;
-        let fits =
+        let is_supported =
             |operation: &Operation<'_>| operation.keyspace == keyspace && operation.kind != ValueKind::RangeDelete;
-        if !batch.iter().all(|operation| fits(&operation)) {
+        if !batch.iter().all(|operation| is_supported(&operation)) {
             return Err(batch);
         }
 
         let first = batch.operation_at(0).key;
-        let shared = batch.iter().fold(first.len(), |shared, operation| common_len(&first[..shared], operation.key));
+        let prefix_len = batch.iter().fold(first.len(), |prefix_len, operation| common_len(&first[..prefix_len], operation.key));
         let position = |(number, (at, operation)): (usize, (usize, Operation<'_>))| OperationRef {
-            head: head_behind(operation.key, shared),
+            head: head_behind(operation.key, prefix_len),
             at: at as u32,
             number: number as u32,
         };
@@ -65,7 +64,7 @@ impl SortedBatch {
             let keys = a.head.cmp(&b.head).then_with(|| key(a).cmp(key(b)));
             keys.then(b.number.cmp(&a.number))
         });
-        Ok(SortedBatch { batch, positions, shared, before: OnceLock::new() })
+        Ok(SortedBatch { batch, positions, prefix_len, before: OnceLock::new() })
     }
 
     /// Returns the batch.
@@ -73,12 +72,12 @@ impl SortedBatch {
         &self.batch
     }
 
-    /// Returns the keyspace of the operations.
+    /// Returns the keyspace that the batch writes to.
     pub(in crate::lsm) fn keyspace(&self) -> u32 {
         self.operation(0).keyspace
     }
 
-    /// Assigns the sequence numbers after `before` to the operations.
+    /// Assigns consecutive sequence numbers to the operations, starting at `before + 1`.
     pub(in crate::lsm) fn number(&self, before: SeqNum) {
         self.before.set(before).expect("a batch is committed once");
     }
@@ -100,17 +99,17 @@ impl SortedBatch {
         Tag::new(SeqNum(before.0 + 1 + u64::from(self.positions[at].number)), kind)
     }
 
-    /// Returns how many entries sort before `(key, tag)`, or up to it if `or_equal`.
+    /// Counts the entries that sort before `(key, tag)`, including an equal entry if `or_equal` is set.
     fn rank(&self, key: &[u8], tag: Tag, or_equal: bool) -> usize {
         let (mut low, mut high) = (0, self.positions.len());
-        let beginning = &self.operation(0).key[..self.shared];
-        match key[..key.len().min(self.shared)].cmp(beginning) {
+        let prefix = &self.operation(0).key[..self.prefix_len];
+        match key[..key.len().min(self.prefix_len)].cmp(prefix) {
             Ordering::Less => return low,
             Ordering::Greater => return high,
             Ordering::Equal => {}
         }
 
-        let head = head_behind(key, self.shared);
+        let head = head_behind(key, self.prefix_len);
         while low < high {
             let middle = low.midpoint(high);
             let order = self.positions[middle].head.cmp(&head).then_with(|| {
@@ -148,13 +147,13 @@ pub(super) struct SortedIterator {
 }
 
 impl SortedIterator {
-    fn positioned(&self) -> Operation<'_> {
+    fn current(&self) -> Operation<'_> {
         assert!(self.valid(), "the cursor is on an entry");
         self.batch.operation(self.at)
     }
 
     /// Moves to the last entry before `end`.
-    fn before(&mut self, end: usize) {
+    fn move_before(&mut self, end: usize) {
         self.at = end.checked_sub(1).unwrap_or(self.batch.positions.len());
     }
 }
@@ -170,7 +169,7 @@ impl InternalIterator for SortedIterator {
     }
 
     fn seek_to_last(&mut self) -> Result<()> {
-        self.before(self.batch.positions.len());
+        self.move_before(self.batch.positions.len());
         Ok(())
     }
 
@@ -180,7 +179,7 @@ impl InternalIterator for SortedIterator {
     }
 
     fn seek_for_prev(&mut self, key: &[u8], tag: Tag) -> Result<()> {
-        self.before(self.batch.rank(key, tag, true));
+        self.move_before(self.batch.rank(key, tag, true));
         Ok(())
     }
 
@@ -191,21 +190,21 @@ impl InternalIterator for SortedIterator {
 
     fn prev(&mut self) -> Result<()> {
         if self.valid() {
-            self.before(self.at);
+            self.move_before(self.at);
         }
         Ok(())
     }
 
     fn key(&self) -> &[u8] {
-        self.positioned().key
+        self.current().key
     }
 
     fn tag(&self) -> Tag {
-        self.batch.tag(self.at, self.positioned().kind)
+        self.batch.tag(self.at, self.current().kind)
     }
 
     fn value(&self) -> &[u8] {
-        self.positioned().value
+        self.current().value
     }
 }
 
@@ -228,11 +227,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_reads_like_a_sorted_vector(
+        fn matches_a_sorted_vec(
             operations in prop::collection::vec((prop::collection::vec(0u8..3, 0..12), any::<bool>()), 1..40),
             steps in steps(),
         ) {
-            let sorted = Arc::new(SortedBatch::new(batch_of(&operations)).unwrap_or_else(|_| panic!("it is of one keyspace")));
+            let sorted = Arc::new(SortedBatch::new(batch_of(&operations)).unwrap_or_else(|_| panic!("batch was rejected")));
             sorted.number(SeqNum(0));
             let entries = operations.iter().enumerate();
             let mut model: Vec<_> = entries
@@ -256,9 +255,9 @@ mod tests {
     }
 
     #[test]
-    fn range_deletes_are_left_to_other_memtables() {
+    fn batches_with_range_deletes_are_rejected() {
         let mut batch = batch_of(&[(b"a".to_vec(), true)]);
         batch.delete_range("a".."b");
-        assert_eq!(SortedBatch::new(batch).err().expect("given back").len(), 2);
+        assert_eq!(SortedBatch::new(batch).err().expect("the batch is returned").len(), 2);
     }
 }

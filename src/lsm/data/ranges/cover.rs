@@ -1,17 +1,16 @@
 //! [`Uncovered`]: a cursor over one source that omits entries covered by range tombstones.
 //!
-//! It sits between a source and the merge, in both directions, and only if there are range tombstones. Otherwise
-//! reading has no extra cost. No reader at the cursor's sequence number or later sees the omitted entries in any
-//! version.
+//! It wraps a source below the merging iterator and works in both directions. It is only used when there are range
+//! tombstones, so other reads pay nothing. The omitted entries are invisible at the cursor's sequence number and later.
 //!
-//! - Entries covered by a tombstone of a newer source are skipped with a seek, because all of them are older. Whole
-//!   blocks and tables are never read.
+//! - Entries covered by a newer source's tombstone are all older than it, so a single seek skips them without reading
+//!   their blocks or tables.
 //! - For tombstones of the same source, sequence numbers are compared and covered entries are skipped one by one. After
 //!   several in a row in a memtable, the cursor seeks to the next keys written after the tombstone ([`Rewritten`]).
 //! - An iteration over a part of the key space reads no covered entries outside that part ([`Limits`]).
 
 use super::ends_after;
-use super::rewritten::{Rewritten, Stretch, index_of};
+use super::rewritten::{Rewritten, Interval, index_of};
 use super::tombstones::{RangeTombstones, TombstoneSpan};
 use crate::base::Result;
 use crate::base::key::{SeqNum, Tag};
@@ -21,7 +20,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// The range tombstones of one source, as visible at `seq`, in ascending sets that do not overlap.
+/// One source's range tombstones as of `seq`, in sorted, non-overlapping sets.
 pub(in crate::lsm) struct Layer {
     pub(in crate::lsm) sets: Vec<Arc<RangeTombstones>>,
     pub(in crate::lsm) seq: SeqNum,
@@ -41,14 +40,14 @@ impl Layer {
     }
 }
 
-/// The newest tombstone of several layers over a key, cached for the span that contains the key.
+/// Finds the newest tombstone that covers a key across several layers, caching the result for the surrounding span.
 pub(in crate::lsm) struct Cover {
     layers: Arc<[Layer]>,
-    which: Range<usize>,
+    layer_range: Range<usize>,
     low: Vec<u8>,
     high: Vec<u8>,
     newest: SeqNum,
-    known: bool,
+    is_cached: bool,
 }
 
 impl Cover {
@@ -57,16 +56,16 @@ impl Cover {
         Cover::new(&[Layer { sets: vec![Arc::clone(set)], seq }].into(), 0..1)
     }
 
-    fn new(layers: &Arc<[Layer]>, which: Range<usize>) -> Cover {
+    fn new(layers: &Arc<[Layer]>, layer_range: Range<usize>) -> Cover {
         let (low, high) = (Vec::new(), Vec::new());
-        Cover { layers: Arc::clone(layers), which, low, high, newest: SeqNum(0), known: false }
+        Cover { layers: Arc::clone(layers), layer_range, low, high, newest: SeqNum(0), is_cached: false }
     }
 
-    /// Returns the newest tombstone over `key`, 0 if there is none. Afterwards `low` and `high` bound the span that
-    /// contains `key`.
+    /// Returns the sequence number of the newest tombstone that covers `key`, or 0 if there is none. Leaves `low` and
+    /// `high` set to the span that contains `key`.
     #[inline]
     pub(in crate::lsm) fn over(&mut self, key: &[u8]) -> SeqNum {
-        if !self.known || key < self.low.as_slice() || !ends_after(&self.high, key) {
+        if !self.is_cached || key < self.low.as_slice() || !ends_after(&self.high, key) {
             self.look_up(key);
         }
         self.newest
@@ -74,7 +73,7 @@ impl Cover {
 
     fn look_up(&mut self, key: &[u8]) {
         let mut all = TombstoneSpan { low: &[], high: &[], newest: SeqNum(0) };
-        for layer in &self.layers[self.which.clone()] {
+        for layer in &self.layers[self.layer_range.clone()] {
             let span = layer.span(key);
             all.low = all.low.max(span.low);
             if !span.high.is_empty() && ends_after(all.high, span.high) {
@@ -88,30 +87,30 @@ impl Cover {
         self.high.clear();
         self.high.extend_from_slice(all.high);
         self.newest = all.newest;
-        self.known = true;
+        self.is_cached = true;
     }
 }
 
-/// Number of covered entries of the same source that are skipped one by one before a seek.
-const PASSED_BY_STEPS: usize = 8;
+/// How many consecutive entries covered by their own source to step over before trying a seek.
+const STEPS_BEFORE_SEEK: usize = 8;
 
-/// The keys written to a memtable under one of its tombstones, as last loaded.
-struct Newer {
+/// Caches the key ranges that were written again after one of a memtable's range deletes.
+struct RewriteCache {
     rewritten: Arc<Rewritten>,
     /// The tombstone that these ranges belong to.
-    of: SeqNum,
-    stretches: Vec<Stretch>,
+    tombstone: SeqNum,
+    intervals: Vec<Interval>,
 }
 
-impl Newer {
-    /// Returns the key ranges written under `tombstone`. Keys recorded after the first call are too new for this
-    /// reader.
-    fn under(&mut self, tombstone: SeqNum) -> &[Stretch] {
-        if self.of != tombstone {
-            self.of = tombstone;
-            self.stretches = self.rewritten.under(tombstone);
+impl RewriteCache {
+    /// Returns the key ranges that were written again after `tombstone`. Caching is safe because keys recorded later
+    /// are too new for this reader.
+    fn under(&mut self, tombstone: SeqNum) -> &[Interval] {
+        if self.tombstone != tombstone {
+            self.tombstone = tombstone;
+            self.intervals = self.rewritten.under(tombstone);
         }
-        &self.stretches
+        &self.intervals
     }
 }
 
@@ -130,22 +129,22 @@ struct Uncovered {
     above: Cover,
     /// The tombstones of the same source.
     own: Cover,
-    newer: Option<Newer>,
-    /// Number of skipped entries in a row that are covered by the same source.
-    passed: usize,
-    /// Steps and seeks over covered entries, for all sources of a merge.
-    passed_in_all: Arc<AtomicUsize>,
+    rewrites: Option<RewriteCache>,
+    /// Number of consecutive entries skipped because of this source's own tombstones.
+    skipped: usize,
+    /// Total steps and seeks over covered entries, shared by all sources in the merge.
+    total_skipped: Arc<AtomicUsize>,
     /// True if all entries up to the limit are covered.
-    ended: bool,
+    exhausted: bool,
     limits: Arc<Limits>,
     shown_backward: bool,
 }
 
-/// A cursor over one source, and the range tombstones of that source. For a memtable, also the keys written under them.
+/// A source's cursor, its range tombstones and, for a memtable, the keys that were written again after them.
 pub(in crate::lsm) type Covering = (Box<dyn InternalIterator>, Vec<Layer>, Option<Arc<Rewritten>>);
 
-/// Wraps cursors so that they omit covered entries. The newest source comes first, and the iteration stays within
-/// `limits`. With `shown_backward` a planted bug returns covered entries in backward iteration.
+/// Wraps each cursor so that it skips covered entries. `sources` must be ordered newest first, and the caller must stay
+/// within `limits`. `shown_backward` enables a planted bug that exposes covered entries to reverse scans.
 pub(in crate::lsm) fn uncovered(
     sources: Vec<Covering>,
     limits: Arc<Limits>,
@@ -170,12 +169,12 @@ pub(in crate::lsm) fn uncovered(
         }
         let above = Cover::new(&layers, 0..own.start);
         let own = Cover::new(&layers, own);
-        let newer = rewritten.map(|rewritten| Newer { rewritten, of: SeqNum(0), stretches: Vec::new() });
+        let rewrites = rewritten.map(|rewritten| RewriteCache { rewritten, tombstone: SeqNum(0), intervals: Vec::new() });
         let limits = Arc::clone(&limits);
-        let passed = 0;
-        let passed_in_all = Arc::clone(&all);
-        let ended = false;
-        Box::new(Uncovered { inner, above, own, newer, passed, passed_in_all, ended, limits, shown_backward }) as _
+        let skipped = 0;
+        let total_skipped = Arc::clone(&all);
+        let exhausted = false;
+        Box::new(Uncovered { inner, above, own, rewrites, skipped, total_skipped, exhausted, limits, shown_backward }) as _
     };
     cursors.into_iter().map(wrap).collect()
 }
@@ -186,20 +185,20 @@ impl Uncovered {
         while self.inner.valid() {
             let key = self.inner.key();
             if self.above.over(key) > SeqNum(0) {
-                self.passed_in_all.fetch_add(1, Ordering::Relaxed);
+                self.total_skipped.fetch_add(1, Ordering::Relaxed);
                 if !ends_after(&self.limits.high, &self.above.high) || self.above.high.is_empty() {
-                    self.ended = true;
+                    self.exhausted = true;
                     return Ok(());
                 }
                 self.inner.seek(&self.above.high, Tag::seek(SeqNum::MAX))?;
             } else if self.own.over(key) >= self.inner.tag().seq() {
-                self.passed_in_all.fetch_add(1, Ordering::Relaxed);
-                self.pass_forward()?;
-                if self.ended {
+                self.total_skipped.fetch_add(1, Ordering::Relaxed);
+                self.advance_past_covered()?;
+                if self.exhausted {
                     return Ok(());
                 }
             } else {
-                self.passed = 0;
+                self.skipped = 0;
                 return Ok(());
             }
         }
@@ -207,25 +206,25 @@ impl Uncovered {
     }
 
     /// Moves forward past an entry that is covered by the same source.
-    fn pass_forward(&mut self) -> Result<()> {
-        self.passed += 1;
+    fn advance_past_covered(&mut self) -> Result<()> {
+        self.skipped += 1;
         let own = &self.own;
         let key = self.inner.key();
         if !ends_after(&self.limits.high, key) {
-            self.ended = true;
+            self.exhausted = true;
             return Ok(());
         }
 
-        let newer = match &mut self.newer {
-            Some(newer) if self.passed > PASSED_BY_STEPS => newer,
+        let rewrites = match &mut self.rewrites {
+            Some(rewrites) if self.skipped > STEPS_BEFORE_SEEK => rewrites,
             _ => return self.inner.next(),
         };
-        let stretches = newer.under(own.newest);
-        let to = match index_of(stretches, key).map_err(|behind| stretches.get(behind)) {
+        let intervals = rewrites.under(own.newest);
+        let to = match index_of(intervals, key).map_err(|next_index| intervals.get(next_index)) {
             Ok(_) => return self.inner.next(),
             Err(Some((low, _))) if ends_after(&own.high, low) => low,
             Err(_) if own.high.is_empty() => {
-                self.ended = true;
+                self.exhausted = true;
                 return Ok(());
             }
             Err(_) => &own.high,
@@ -234,27 +233,27 @@ impl Uncovered {
     }
 
     /// Moves backward past an entry that is covered by the same source.
-    fn pass_backward(&mut self) -> Result<()> {
-        self.passed += 1;
+    fn retreat_past_covered(&mut self) -> Result<()> {
+        self.skipped += 1;
         let own = &self.own;
         let key = self.inner.key();
         if key < self.limits.low.as_slice() {
-            self.ended = true;
+            self.exhausted = true;
             return Ok(());
         }
 
-        let newer = match &mut self.newer {
-            Some(newer) if self.passed > PASSED_BY_STEPS => newer,
+        let rewrites = match &mut self.rewrites {
+            Some(rewrites) if self.skipped > STEPS_BEFORE_SEEK => rewrites,
             _ => return self.inner.prev(),
         };
-        let stretches = newer.under(own.newest);
+        let intervals = rewrites.under(own.newest);
 
-        match index_of(stretches, key).map_err(|behind| stretches[..behind].last()) {
+        match index_of(intervals, key).map_err(|next_index| intervals[..next_index].last()) {
             Ok(_) => self.inner.prev(),
             // This tag sorts after all entries of that key.
             Err(Some((_, high))) if *high >= own.low => self.inner.seek_for_prev(high, Tag::seek(SeqNum(0))),
             Err(_) if own.low.is_empty() => {
-                self.ended = true;
+                self.exhausted = true;
                 Ok(())
             }
             Err(_) => self.inner.seek_for_prev(&own.low, Tag::seek(SeqNum::MAX)),
@@ -267,18 +266,18 @@ impl Uncovered {
             let key = self.inner.key();
             if self.above.over(key) > SeqNum(0) {
                 if self.above.low <= self.limits.low {
-                    self.ended = true;
+                    self.exhausted = true;
                     return Ok(());
                 }
                 // No entry of a key sorts at or before this tag.
                 self.inner.seek_for_prev(&self.above.low, Tag::seek(SeqNum::MAX))?;
             } else if self.own.over(key) >= self.inner.tag().seq() {
-                self.pass_backward()?;
-                if self.ended {
+                self.retreat_past_covered()?;
+                if self.exhausted {
                     return Ok(());
                 }
             } else {
-                self.passed = 0;
+                self.skipped = 0;
                 return Ok(());
             }
         }
@@ -288,7 +287,7 @@ impl Uncovered {
 
 impl InternalIterator for Uncovered {
     fn valid(&self) -> bool {
-        !self.ended && self.inner.valid()
+        !self.exhausted && self.inner.valid()
     }
 
     fn seek_to_first(&mut self) -> Result<()> {
@@ -296,17 +295,17 @@ impl InternalIterator for Uncovered {
     }
 
     fn seek_to_last(&mut self) -> Result<()> {
-        self.ended = false;
+        self.exhausted = false;
         self.inner.seek_to_last()?;
         self.skip_backward()
     }
 
     fn seek(&mut self, key: &[u8], tag: Tag) -> Result<()> {
-        self.ended = false;
+        self.exhausted = false;
         // Skip covered entries without reading them.
         if self.above.over(key) > SeqNum(0) && !self.above.high.is_empty() {
             if !ends_after(&self.limits.high, &self.above.high) {
-                self.ended = true;
+                self.exhausted = true;
                 return Ok(());
             }
             self.inner.seek(&self.above.high, Tag::seek(SeqNum::MAX))?;
@@ -317,7 +316,7 @@ impl InternalIterator for Uncovered {
     }
 
     fn seek_for_prev(&mut self, key: &[u8], tag: Tag) -> Result<()> {
-        self.ended = false;
+        self.exhausted = false;
         if self.above.over(key) > SeqNum(0) && !self.above.low.is_empty() {
             self.inner.seek_for_prev(&self.above.low, Tag::seek(SeqNum::MAX))?;
         } else {
@@ -327,7 +326,7 @@ impl InternalIterator for Uncovered {
     }
 
     fn next(&mut self) -> Result<()> {
-        if self.ended {
+        if self.exhausted {
             return Ok(());
         }
         self.inner.next()?;
@@ -335,7 +334,7 @@ impl InternalIterator for Uncovered {
     }
 
     fn prev(&mut self) -> Result<()> {
-        if self.ended {
+        if self.exhausted {
             return Ok(());
         }
         self.inner.prev()?;
@@ -355,11 +354,11 @@ impl InternalIterator for Uncovered {
     }
 
     fn passed_covered(&self) -> Option<&Arc<AtomicUsize>> {
-        Some(&self.passed_in_all)
+        Some(&self.total_skipped)
     }
 
     fn peek(&self) -> Option<(&[u8], Tag)> {
-        if self.ended { None } else { self.inner.peek() }
+        if self.exhausted { None } else { self.inner.peek() }
     }
 
     fn value_owned(&self) -> Value {
@@ -384,9 +383,8 @@ mod tests {
         memtable.insert(&key(range.start), Tag::new(SeqNum(seq), ValueKind::RangeDelete), &key(range.end));
     }
 
-    /// Returns a cursor over the entries of `memtable` within `limits` that are visible at `seq`, and the counter of
-    /// its moves.
-    fn walk(memtable: &AnyMemtable, seq: u64, limits: Limits) -> (Box<dyn InternalIterator>, Arc<AtomicUsize>) {
+    /// Returns a cursor over `memtable` as of `seq` and within `limits`, along with a counter of its moves.
+    fn counting_cursor(memtable: &AnyMemtable, seq: u64, limits: Limits) -> (Box<dyn InternalIterator>, Arc<AtomicUsize>) {
         let moves = Arc::new(AtomicUsize::new(0));
         let layers = memtable.ranges().into_iter().map(|set| Layer { sets: vec![set], seq: SeqNum(seq) }).collect();
         let cursor = Box::new(Counting(memtable.iter(), Arc::clone(&moves)));
@@ -394,8 +392,8 @@ mod tests {
     }
 
     /// Returns the entries of `memtable` that are visible at `seq`, and the number of moves needed.
-    fn shown(memtable: &AnyMemtable, seq: u64, backward: bool) -> (Vec<(Vec<u8>, u64)>, usize) {
-        let (mut cursor, moves) = walk(memtable, seq, Limits::default());
+    fn visible_entries(memtable: &AnyMemtable, seq: u64, backward: bool) -> (Vec<(Vec<u8>, u64)>, usize) {
+        let (mut cursor, moves) = counting_cursor(memtable, seq, Limits::default());
         let mut found = Vec::new();
         if backward { cursor.seek_to_last() } else { cursor.seek_to_first() }.unwrap();
         while cursor.valid() {
@@ -423,7 +421,7 @@ mod tests {
             delete(&memtable, 100..9_900, 10_001);
             put(20, 10_002);
             for backward in [false, true] {
-                let (found, moves) = shown(&memtable, 10_002, backward);
+                let (found, moves) = visible_entries(&memtable, 10_002, backward);
                 assert!(found.len() == 201 && moves < 201 + 20, "{moves} moves for {} entries", found.len());
             }
 
@@ -431,15 +429,15 @@ mod tests {
                 put(number, number + 5_003);
             }
             for backward in [false, true] {
-                let (found, moves) = shown(&memtable, 10_005, backward);
+                let (found, moves) = visible_entries(&memtable, 10_005, backward);
                 assert!(found.len() == 204 && moves < 204 + 40, "{moves} moves for {} entries", found.len());
-                assert_eq!(shown(&memtable, 10_000, backward).0.len(), 10_000, "an older reader sees them all");
+                assert_eq!(visible_entries(&memtable, 10_000, backward).0.len(), 10_000, "an older reader sees them all");
             }
 
             put(101, 10_006);
             put(9_898, 10_007);
             for backward in [false, true] {
-                let (found, moves) = shown(&memtable, 10_007, backward);
+                let (found, moves) = visible_entries(&memtable, 10_007, backward);
                 assert!(found.len() == 206 && moves < 206 + 80, "{moves} moves for {} entries", found.len());
             }
         }
@@ -454,14 +452,14 @@ mod tests {
         }
 
         delete(&memtable, 0..10_000, 10_001);
-        // Write more keys than there are stretches, so that the entries between some of them are skipped one by one.
+        // Write more keys than `Rewritten` has intervals, so that some covered entries have to be stepped over.
         for number in 0..100 {
             put(number * 100, 10_002 + number);
         }
 
         for part in 0..99 {
             let (low, high) = (key(part * 100), key(part * 100 + 1));
-            let (mut cursor, moves) = walk(&memtable, 20_000, Limits { low: low.clone(), high: high.clone() });
+            let (mut cursor, moves) = counting_cursor(&memtable, 20_000, Limits { low: low.clone(), high: high.clone() });
             cursor.seek(&low, Tag::seek(SeqNum::MAX)).unwrap();
             assert_eq!(cursor.key(), low);
             cursor.next().unwrap();
@@ -494,13 +492,13 @@ mod tests {
             }
             for reader in readers.into_iter().chain([400]) {
                 let covered = |(number, seq): &(u64, u64)| {
-                    deletes.iter().any(|(range, of)| range.contains(number) && of > seq && *of <= reader)
+                    deletes.iter().any(|(range, del_seq)| range.contains(number) && del_seq > seq && *del_seq <= reader)
                 };
                 let seen = puts.iter().filter(|put| put.1 <= reader && !covered(put));
-                let mut wanted: Vec<_> = seen.map(|(number, seq)| (key(*number), *seq)).collect();
-                wanted.sort_by(|a, b| a.0.cmp(&b.0).then(b.1.cmp(&a.1)));
+                let mut expected: Vec<_> = seen.map(|(number, seq)| (key(*number), *seq)).collect();
+                expected.sort_by(|a, b| a.0.cmp(&b.0).then(b.1.cmp(&a.1)));
                 for backward in [false, true] {
-                    prop_assert_eq!(&shown(&memtable, reader, backward).0, &wanted, "reader {}, {}", reader, backward);
+                    prop_assert_eq!(&visible_entries(&memtable, reader, backward).0, &expected, "reader {}, {}", reader, backward);
                 }
             }
         }

@@ -25,7 +25,7 @@ use crate::base::coding::{Decoder, put_slice, put_varint};
 use crate::base::key::SeqNum;
 use crate::base::limits::KEY_BYTES_MAX;
 
-/// A part of the key space, and the range tombstones that cover it completely.
+/// A key range, along with the range tombstones that cover all of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fragment {
     /// The first key.
@@ -36,7 +36,7 @@ pub struct Fragment {
     pub seqs: Vec<SeqNum>,
 }
 
-/// Appends `fragments`, which ascend and do not overlap.
+/// Encodes `fragments`, which must be sorted and must not overlap.
 pub fn encode(out: &mut Vec<u8>, fragments: &[Fragment]) {
     put_varint(out, fragments.len() as u64);
     for fragment in fragments {
@@ -52,7 +52,7 @@ pub fn encode(out: &mut Vec<u8>, fragments: &[Fragment]) {
 /// Decodes and checks a whole block.
 ///
 /// # Errors
-/// The check that failed.
+/// Returns a description of the corruption.
 pub fn decode(bytes: &[u8]) -> Result<Vec<Fragment>, &'static str> {
     let mut decoder = Decoder::new(bytes);
     let count = decoder.varint().ok_or("the range tombstone count is missing")?;
@@ -128,8 +128,8 @@ mod tests {
     }
 
     #[test]
-    fn contradictions_are_refused() {
-        let breaks: [fn(&mut Vec<Fragment>); 6] = [
+    fn inconsistent_fragments_are_rejected() {
+        let mutations: [fn(&mut Vec<Fragment>); 6] = [
             |fragments| fragments.clear(),
             |fragments| fragments.swap(0, 1),
             |fragments| fragments[1].begin = b"b".to_vec(),
@@ -138,18 +138,18 @@ mod tests {
             |fragments| fragments[1].seqs = vec![SeqNum(0)],
         ];
 
-        for (number, break_it) in breaks.iter().enumerate() {
+        for (number, mutate) in mutations.iter().enumerate() {
             let mut broken = fragments();
             let mut bytes = Vec::new();
-            break_it(&mut broken);
+            mutate(&mut broken);
             encode(&mut bytes, &broken);
-            assert!(decode(&bytes).is_err(), "break {number}");
+            assert!(decode(&bytes).is_err(), "mutation {number}");
         }
     }
 
     proptest! {
         #[test]
-        fn decoder_survives_anything(bytes: Vec<u8>) {
+        fn decoder_never_panics(bytes: Vec<u8>) {
             let _ = decode(&bytes);
         }
     }

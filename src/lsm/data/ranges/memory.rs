@@ -4,7 +4,7 @@
 //! one load.
 //!
 //! - A read sees every tombstone that was added before it began.
-//! - Tombstones are grouped into chunks, each at least twice as large as the next until they reach [`PIECE_MAX`].
+//! - Tombstones are grouped into chunks, each at least twice as large as the next until they reach [`CHUNK_LEN_MAX`].
 //!   Adding a tombstone merges equally sized chunks, like carries in a binary counter, and a chunk's first reader
 //!   builds its index. Each tombstone is therefore processed a logarithmic number of times under any mix of reads and
 //!   writes.
@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 /// Maximum tombstones per chunk, which bounds the wait for an index build. A memtable holds only a few full chunks.
-const PIECE_MAX: usize = 1 << 13;
+const CHUNK_LEN_MAX: usize = 1 << 13;
 /// Approximate memory per tombstone, excluding keys but including its index entries in every chunk that held it.
 const TOMBSTONE_BYTES: usize = 512;
 
@@ -25,38 +25,38 @@ const TOMBSTONE_BYTES: usize = 512;
 pub(in crate::lsm) struct MemoryRanges {
     count: AtomicUsize,
     bytes: AtomicUsize,
-    pieces: Box<dyn Shared>,
+    chunks: Box<dyn ChunkCell>,
     rewritten: Arc<Rewritten>,
 }
 
 /// The chunks, largest first.
-type Pieces = Arc<Vec<Arc<Piece>>>;
+type Chunks = Arc<Vec<Arc<Chunk>>>;
 
-/// A cell for [`Pieces`] that one thread sets and others read.
-trait Shared: Send + Sync {
-    fn read(&self) -> Pieces;
-    fn set(&self, pieces: Pieces);
+/// A cell for [`Chunks`] that one thread sets and others read.
+trait ChunkCell: Send + Sync {
+    fn read(&self) -> Chunks;
+    fn set(&self, chunks: Chunks);
 }
 
-/// The cell behind a lock. The trait hides the environment's type from the memtable.
-struct Locked<E: Env>(RwLock<E, Pieces>);
+/// A lock-based [`ChunkCell`]. The trait erases the `Env` type, so that the memtable need not be generic.
+struct LockedCell<E: Env>(RwLock<E, Chunks>);
 
-impl<E: Env> Shared for Locked<E> {
-    fn read(&self) -> Pieces {
+impl<E: Env> ChunkCell for LockedCell<E> {
+    fn read(&self) -> Chunks {
         Arc::clone(&self.0.read())
     }
 
-    fn set(&self, pieces: Pieces) {
-        *self.0.write() = pieces;
+    fn set(&self, chunks: Chunks) {
+        *self.0.write() = chunks;
     }
 }
 
-struct Piece {
+struct Chunk {
     all: Vec<Tombstone>,
     set: OnceLock<Arc<RangeTombstones>>,
 }
 
-impl Piece {
+impl Chunk {
     fn set(&self) -> &Arc<RangeTombstones> {
         self.set.get_or_init(|| Arc::new(RangeTombstones::new(self.all.clone())))
     }
@@ -64,41 +64,41 @@ impl Piece {
 
 impl MemoryRanges {
     pub(in crate::lsm) fn new<E: Env>() -> MemoryRanges {
-        let pieces = Box::new(Locked::<E>(RwLock::<E, _>::new(Pieces::default())));
+        let chunks = Box::new(LockedCell::<E>(RwLock::<E, _>::new(Chunks::default())));
         let rewritten = Arc::new(Rewritten::new::<E>());
-        MemoryRanges { count: AtomicUsize::new(0), bytes: AtomicUsize::new(0), pieces, rewritten }
+        MemoryRanges { count: AtomicUsize::new(0), bytes: AtomicUsize::new(0), chunks, rewritten }
     }
 
     /// Adds a tombstone. Only one thread may call this at a time.
     pub(in crate::lsm) fn add(&self, begin: &[u8], end: &[u8], seq: SeqNum) {
-        let mut pieces = (*self.pieces.read()).clone();
+        let mut chunks = (*self.chunks.read()).clone();
         let mut all = vec![Tombstone { begin: begin.into(), end: end.into(), seq }];
-        while let Some(last) = pieces.pop_if(|last| last.all.len() <= all.len() && all.len() < PIECE_MAX) {
+        while let Some(last) = chunks.pop_if(|last| last.all.len() <= all.len() && all.len() < CHUNK_LEN_MAX) {
             all.extend_from_slice(&last.all);
         }
-        pieces.push(Arc::new(Piece { all, set: OnceLock::new() }));
-        self.pieces.set(Arc::new(pieces));
+        chunks.push(Arc::new(Chunk { all, set: OnceLock::new() }));
+        self.chunks.set(Arc::new(chunks));
         self.bytes.fetch_add(begin.len() + end.len() + TOMBSTONE_BYTES, Ordering::Relaxed);
         self.count.fetch_add(1, Ordering::Release);
     }
 
-    /// Records an entry of `key` that is about to be added. The adding thread calls this.
+    /// Records `key` if a tombstone covers it. The inserting thread must call this before it adds the entry.
     #[inline]
     pub(in crate::lsm) fn before_entry(&self, key: &[u8]) {
         if self.len() > 0 {
-            self.note(key);
+            self.record_write(key);
         }
     }
 
     #[cold]
-    fn note(&self, key: &[u8]) {
-        let newest = self.newest_of(key, SeqNum::MAX);
+    fn record_write(&self, key: &[u8]) {
+        let newest = self.newest_slow(key, SeqNum::MAX);
         if newest > SeqNum(0) {
-            self.rewritten.note(newest, key);
+            self.rewritten.record_write(newest, key);
         }
     }
 
-    /// Returns the keys of entries that were added under tombstones; `None` if there are no tombstones.
+    /// Returns the key ranges that were written again after a range delete, or `None` if there are no tombstones.
     pub(in crate::lsm) fn rewritten(&self) -> Option<Arc<Rewritten>> {
         (self.len() > 0).then(|| Arc::clone(&self.rewritten))
     }
@@ -109,29 +109,29 @@ impl MemoryRanges {
         self.count.load(Ordering::Acquire)
     }
 
-    /// Returns the approximate memory of the tombstones.
+    /// Returns the approximate memory usage in bytes.
     #[inline]
     pub(in crate::lsm) fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Returns the newest tombstone over `key` that is visible at `seq`; 0 if there is none.
+    /// Returns the sequence number of the newest tombstone that covers `key` at `seq`, or 0 if there is none.
     #[inline]
     pub(in crate::lsm) fn newest(&self, key: &[u8], seq: SeqNum) -> SeqNum {
-        if self.len() == 0 { SeqNum(0) } else { self.newest_of(key, seq) }
+        if self.len() == 0 { SeqNum(0) } else { self.newest_slow(key, seq) }
     }
 
     #[cold]
-    fn newest_of(&self, key: &[u8], seq: SeqNum) -> SeqNum {
-        self.pieces.read().iter().map(|piece| piece.set().newest(key, seq)).max().unwrap_or_default()
+    fn newest_slow(&self, key: &[u8], seq: SeqNum) -> SeqNum {
+        self.chunks.read().iter().map(|chunk| chunk.set().newest(key, seq)).max().unwrap_or_default()
     }
 
-    /// Returns the sets that together hold all tombstones.
+    /// Returns all tombstones, as one set per chunk.
     pub(in crate::lsm) fn sets(&self) -> Vec<Arc<RangeTombstones>> {
         if self.len() == 0 {
             return Vec::new();
         }
-        self.pieces.read().iter().map(|piece| Arc::clone(piece.set())).collect()
+        self.chunks.read().iter().map(|chunk| Arc::clone(chunk.set())).collect()
     }
 }
 
@@ -146,8 +146,8 @@ mod tests {
         #[test]
         fn readers_see_what_was_added(all in tombstones(), look_at in 0usize..12) {
             let ranges = MemoryRanges::new::<StdEnv>();
-            for (at, one) in all.iter().enumerate() {
-                ranges.add(&one.begin, &one.end, one.seq);
+            for (at, tombstone) in all.iter().enumerate() {
+                ranges.add(&tombstone.begin, &tombstone.end, tombstone.seq);
                 if at % 3 == look_at % 3 {
                     for key in universe() {
                         prop_assert_eq!(ranges.newest(&key, SeqNum::MAX), newest(&all[..=at], &key, u64::MAX));

@@ -41,21 +41,21 @@ use std::ops::{Bound, RangeBounds};
 /// The upper bound of a key range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::lsm) enum Edge<'a> {
-    /// Before this key.
+    /// An exclusive bound.
     Below(&'a [u8]),
-    /// After this key.
+    /// An inclusive bound.
     Through(&'a [u8]),
     /// Unbounded.
     End,
 }
 
 impl<'a> Edge<'a> {
-    /// Returns the edge before `end`. An empty `end` means no upper bound.
+    /// Converts an exclusive end key to a bound. An empty `end` means unbounded.
     pub(in crate::lsm) fn of_end(end: &'a [u8]) -> Edge<'a> {
         if end.is_empty() { Edge::End } else { Edge::Below(end) }
     }
 
-    /// Returns the edge's key, and whether the edge comes after that key.
+    /// Returns the bound's key and whether it is inclusive.
     fn position(self) -> Option<(&'a [u8], bool)> {
         match self {
             Edge::Below(key) => Some((key, false)),
@@ -66,12 +66,12 @@ impl<'a> Edge<'a> {
 
     pub(in crate::lsm) fn compare(self, other: Edge<'_>) -> Ordering {
         match (self.position(), other.position()) {
-            (Some(own), Some(other)) => own.cmp(&other),
-            (own, other) => own.is_none().cmp(&other.is_none()),
+            (Some(this), Some(other)) => this.cmp(&other),
+            (this, other) => this.is_none().cmp(&other.is_none()),
         }
     }
 
-    /// Returns true if a range with this end contains `key`. The range must begin at or before `key`.
+    /// Returns true if `key` is within this upper bound.
     #[inline]
     pub(in crate::lsm) fn holds(self, key: &[u8]) -> bool {
         match self {
@@ -94,7 +94,7 @@ pub struct RangeInfo {
 }
 
 impl RangeInfo {
-    /// Returns the summary of `fragments`, which ascend; `None` if there are none.
+    /// Summarizes the sorted `fragments`, or returns `None` if there are none.
     pub(in crate::lsm) fn of(fragments: &[format::Fragment]) -> Option<RangeInfo> {
         let (first, last) = fragments.first().zip(fragments.last())?;
         let count = fragments.iter().map(|fragment| fragment.seqs.len() as u64).sum();
@@ -102,13 +102,13 @@ impl RangeInfo {
     }
 }
 
-/// Returns true if a range that ends before `end` contains `key`. The range must begin at or before `key`.
+/// Returns true if `key` is below the exclusive bound `end`. An empty `end` means unbounded.
 #[inline]
 pub(in crate::lsm) fn ends_after(end: &[u8], key: &[u8]) -> bool {
     end.is_empty() || key < end
 }
 
-/// Returns begin and end of a key range; `None` if it contains no key. Does not check the length of keys.
+/// Converts `range` to half-open start and end keys, or returns `None` if it is empty. Key lengths are not checked.
 pub(in crate::lsm) fn span_of<K: AsRef<[u8]>>(range: &impl RangeBounds<K>) -> Option<(Vec<u8>, Vec<u8>)> {
     let begin = match range.start_bound() {
         Bound::Included(key) => key.as_ref().to_vec(),
@@ -130,7 +130,7 @@ fn successor(key: &[u8]) -> Option<Vec<u8>> {
     if key.len() != KEY_BYTES_MAX {
         return Some([key, b"\0"].concat());
     }
-    // No key extends one of maximal length. The next key therefore differs before its end.
+    // A maximum-length key cannot be extended, so increment its last byte that is not 0xff.
     let at = key.iter().rposition(|byte| *byte != 0xff)?;
     let mut next = key[..=at].to_vec();
     next[at] += 1;
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_keys_have_successors_of_a_legal_length() {
+    fn successor_respects_the_key_length_limit() {
         let mut longest = vec![0xff; KEY_BYTES_MAX];
         assert_eq!(successor(&longest), None);
         longest[0] = b'a';

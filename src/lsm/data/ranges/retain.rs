@@ -13,14 +13,13 @@ use super::tombstones::RangeTombstones;
 use crate::base::key::SeqNum;
 use std::collections::VecDeque;
 
-/// The remaining fragments, ascending.
+/// The fragments that have yet to be written, in key order.
 #[derive(Debug, Default)]
 pub(in crate::lsm) struct Fragments(VecDeque<Fragment>);
 
 impl Fragments {
-    /// Returns the tombstones of `set` that `readers` need; the readers ascend as in `Retention`. `is_bottom` returns
-    /// true if lower levels hold no older versions of the keys from its first argument up to but not including its
-    /// second.
+    /// Returns the tombstones in `set` that `readers` still need. As in `Retention`, `readers` must be ascending.
+    /// `is_bottom(begin, end)` must return true if lower levels hold no older data in `begin..end`.
     pub(in crate::lsm) fn kept(
         set: &RangeTombstones,
         readers: &[SeqNum],
@@ -51,7 +50,7 @@ impl Fragments {
         Fragments(kept)
     }
 
-    /// Returns the tombstones of several sets that the newest reader sees.
+    /// Merges `sets`, keeping only the tombstones that the newest reader needs.
     pub(in crate::lsm) fn of_all<'a>(sets: impl Iterator<Item = &'a RangeTombstones>) -> Fragments {
         match RangeTombstones::joined(sets) {
             Some(set) => Fragments::kept(&set, &[SeqNum::MAX], |_, _| false),
@@ -69,7 +68,7 @@ impl Fragments {
         self.0.front().is_some_and(|first| first.begin.as_slice() < key)
     }
 
-    /// Takes the fragments before `key`, or all, and returns whether one was cut.
+    /// Removes the fragments before `key`, or all of them if it is `None`. Also returns whether one had to be split.
     pub(in crate::lsm) fn take_before(&mut self, key: Option<&[u8]>) -> (Vec<Fragment>, bool) {
         let Some(key) = key else { return (std::mem::take(&mut self.0).into(), false) };
         let mut taken = Vec::new();
@@ -109,13 +108,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_reader_sees_the_same_after_cuts(
+        fn splitting_preserves_every_snapshot(
             all in tombstones(),
-            held in prop::collection::btree_set(1u64..12, 0..4),
+            snapshots in prop::collection::btree_set(1u64..12, 0..4),
             cuts in prop::collection::btree_set(0u8..12, 0..4),
         ) {
-            let held: Vec<u64> = held.into_iter().chain([12]).collect();
-            let mut fragments = Fragments::kept(&RangeTombstones::new(all.clone()), &readers(&held), |_, _| false);
+            let snapshots: Vec<u64> = snapshots.into_iter().chain([12]).collect();
+            let mut fragments = Fragments::kept(&RangeTombstones::new(all.clone()), &readers(&snapshots), |_, _| false);
             let mut written = Vec::new();
             let mut low = Vec::new();
             for cut in cuts {
@@ -131,10 +130,10 @@ mod tests {
             prop_assert!(fragments.is_empty());
             let kept = as_tombstones(&written);
             for key in universe() {
-                for reader in &held {
-                    let wanted = newest(&all, &key, *reader);
+                for reader in &snapshots {
+                    let expected = newest(&all, &key, *reader);
                     let found = newest(&kept, &key, *reader);
-                    prop_assert_eq!(found, wanted, "{:?} at {}", key, reader);
+                    prop_assert_eq!(found, expected, "{:?} at {}", key, reader);
                 }
             }
         }

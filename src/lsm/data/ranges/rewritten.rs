@@ -4,11 +4,11 @@
 //! The commit leader therefore summarizes the keys written under each tombstone as a few inclusive ranges. Readers
 //! check every entry within those ranges and seek past everything else that the tombstone covers.
 //!
-//! - A tombstone has at most [`STRETCHES_MAX`] ranges. Beyond that, a new key extends the adjacent range with which it
+//! - A tombstone has at most [`INTERVALS_MAX`] ranges. Beyond that, a new key extends the adjacent range with which it
 //!   shares the longer prefix.
 //! - A key is recorded before its entry is inserted, so the ranges contain every entry that a reader can see.
-//! - A key is recorded only for the newest tombstone over it. A reader for which that is the newest tombstone sees no
-//!   key recorded for others.
+//! - A key is only recorded for the newest tombstone that covers it. This is enough because a reader cannot see writes
+//!   recorded for any tombstone other than the newest one visible to it.
 
 use crate::base::key::SeqNum;
 use crate::env::{Env, RwLock};
@@ -16,21 +16,21 @@ use crate::lsm::data::table::format::common_len;
 use std::collections::BTreeMap;
 
 /// An inclusive key range.
-pub(super) type Stretch = (Vec<u8>, Vec<u8>);
+pub(super) type Interval = (Vec<u8>, Vec<u8>);
 
 /// Maximum number of ranges per tombstone.
-const STRETCHES_MAX: usize = 16;
+const INTERVALS_MAX: usize = 16;
 
 /// Searches the sorted `intervals` for the range that contains `key`. `Err` holds the index of the next range.
-pub(super) fn index_of(intervals: &[Stretch], key: &[u8]) -> Result<usize, usize> {
+pub(super) fn index_of(intervals: &[Interval], key: &[u8]) -> Result<usize, usize> {
     let at = intervals.partition_point(|(_, high)| high.as_slice() < key);
     if intervals.get(at).is_some_and(|(low, _)| low.as_slice() <= key) { Ok(at) } else { Err(at) }
 }
 
 /// Adds `key` to `intervals`.
-fn add_key(intervals: &mut Vec<Stretch>, key: &[u8]) {
+fn add_key(intervals: &mut Vec<Interval>, key: &[u8]) {
     let Err(at) = index_of(intervals, key) else { return };
-    if intervals.len() < STRETCHES_MAX {
+    if intervals.len() < INTERVALS_MAX {
         intervals.insert(at, (key.to_vec(), key.to_vec()));
         return;
     }
@@ -42,41 +42,41 @@ fn add_key(intervals: &mut Vec<Stretch>, key: &[u8]) {
     }
 }
 
-/// The keys written under each range tombstone.
-pub(in crate::lsm) struct Rewritten(Box<dyn Shared>);
+/// Tracks which keys were written again after each range delete.
+pub(in crate::lsm) struct Rewritten(Box<dyn IntervalMap>);
 
 /// Erases the lock's `Env` type parameter, so that the memtable need not be generic.
-trait Shared: Send + Sync {
-    fn note(&self, under: SeqNum, key: &[u8]);
-    fn under(&self, tombstone: SeqNum) -> Vec<Stretch>;
+trait IntervalMap: Send + Sync {
+    fn record_write(&self, under: SeqNum, key: &[u8]);
+    fn under(&self, tombstone: SeqNum) -> Vec<Interval>;
 }
 
-struct Locked<E: Env>(RwLock<E, BTreeMap<SeqNum, Vec<Stretch>>>);
+struct LockedMap<E: Env>(RwLock<E, BTreeMap<SeqNum, Vec<Interval>>>);
 
-impl<E: Env> Shared for Locked<E> {
-    fn note(&self, under: SeqNum, key: &[u8]) {
+impl<E: Env> IntervalMap for LockedMap<E> {
+    fn record_write(&self, under: SeqNum, key: &[u8]) {
         if self.0.read().get(&under).is_none_or(|intervals| index_of(intervals, key).is_err()) {
             add_key(self.0.write().entry(under).or_default(), key);
         }
     }
 
-    fn under(&self, tombstone: SeqNum) -> Vec<Stretch> {
+    fn under(&self, tombstone: SeqNum) -> Vec<Interval> {
         self.0.read().get(&tombstone).cloned().unwrap_or_default()
     }
 }
 
 impl Rewritten {
     pub(super) fn new<E: Env>() -> Rewritten {
-        Rewritten(Box::new(Locked::<E>(RwLock::<E, _>::new(BTreeMap::new()))))
+        Rewritten(Box::new(LockedMap::<E>(RwLock::<E, _>::new(BTreeMap::new()))))
     }
 
-    /// Records a write of `key`. `under` is the newest tombstone over it.
-    pub(super) fn note(&self, under: SeqNum, key: &[u8]) {
-        self.0.note(under, key);
+    /// Records a write to `key`. `under` is the newest tombstone that covers it.
+    pub(super) fn record_write(&self, under: SeqNum, key: &[u8]) {
+        self.0.record_write(under, key);
     }
 
-    /// Returns the key ranges written under `tombstone`, ascending.
-    pub(super) fn under(&self, tombstone: SeqNum) -> Vec<Stretch> {
+    /// Returns the key ranges that were written again after `tombstone`, in key order.
+    pub(super) fn under(&self, tombstone: SeqNum) -> Vec<Interval> {
         self.0.under(tombstone)
     }
 }
@@ -92,7 +92,7 @@ mod tests {
             let mut intervals = Vec::new();
             for (at, key) in keys.iter().enumerate() {
                 add_key(&mut intervals, key);
-                prop_assert!(intervals.len() <= STRETCHES_MAX);
+                prop_assert!(intervals.len() <= INTERVALS_MAX);
                 prop_assert!(intervals.iter().all(|(low, high)| low <= high));
                 prop_assert!(intervals.windows(2).all(|pair| pair[0].1 < pair[1].0));
                 prop_assert!(keys[..=at].iter().all(|key| index_of(&intervals, key).is_ok()));

@@ -1,4 +1,4 @@
-//! [`RangeTombstones`]: an immutable set of range tombstones that finds the newest one over a key.
+//! [`RangeTombstones`]: an immutable set of range tombstones, indexed to find the newest one that covers a key.
 //!
 //! It is built from the tombstones of a table, a memtable chunk or a compaction's inputs, and shared between readers.
 //!
@@ -27,7 +27,7 @@ pub(in crate::lsm) struct Tombstone {
 pub(super) struct TombstoneSpan<'a> {
     pub(super) low: &'a [u8],
     pub(super) high: &'a [u8],
-    /// The newest tombstone over it; 0 if there is none.
+    /// The newest tombstone that covers the span, or 0 if there is none.
     pub(super) newest: SeqNum,
 }
 
@@ -50,16 +50,16 @@ impl Bounds {
     }
 
     /// Returns the number of keys at or before `key`.
-    fn count_to(&self, key: &[u8]) -> usize {
+    fn count_at_or_before(&self, key: &[u8]) -> usize {
         let Some(first) = self.keys.first() else { return 0 };
         let shared = &first[..self.shared_len];
         if !key.starts_with(shared) {
             return if key < shared { 0 } else { self.keys.len() };
         }
         let head = head_behind(key, self.shared_len);
-        let from = self.heads.partition_point(|one| *one < head);
-        let alike = self.heads[from..].partition_point(|one| *one == head);
-        from + self.keys[from..from + alike].partition_point(|one| **one <= *key)
+        let from = self.heads.partition_point(|item| *item < head);
+        let ties = self.heads[from..].partition_point(|item| *item == head);
+        from + self.keys[from..from + ties].partition_point(|item| **item <= *key)
     }
 }
 
@@ -70,44 +70,44 @@ pub(in crate::lsm) struct RangeTombstones {
     /// Leaf `i` begins at bound `i` and ends before the next one.
     bounds: Bounds,
     leaves: usize,
-    /// Node `leaves + i` is leaf `i`; the parent of node `i` is node `i / 2`. Newest first.
+    /// The segment tree. Leaf `i` is node `leaves + i`, and node `i` has parent `i / 2`. Each list is newest first.
     nodes: Vec<Vec<SeqNum>>,
-    /// The newest tombstone over each leaf, which is the answer for most readers.
+    /// Caches the newest tombstone that covers each leaf, which saves most readers from walking the tree.
     newest: Vec<SeqNum>,
 }
 
 impl RangeTombstones {
-    /// Creates a set of `all`.
+    /// Builds a set from the given tombstones.
     ///
     /// # Panics
     /// If `all` is empty, or if a tombstone covers no keys.
     pub(in crate::lsm) fn new(mut all: Vec<Tombstone>) -> RangeTombstones {
         assert!(!all.is_empty(), "a range tombstone set must not be empty");
-        // The input mostly consists of sorted sets. Without overlaps the bounds are then sorted too, and both sorts are
-        // cheap.
+        // Both sorts are usually cheap, because the input is mostly sorted already, and so are the bounds unless
+        // tombstones overlap.
         all.sort_by(|a, b| a.begin.cmp(&b.begin));
-        let is_endless = all.iter().any(|one| one.end.is_empty());
-        let ends = |one: &Tombstone| Some(Arc::clone(&one.end)).filter(|end| !end.is_empty());
-        let bounds = all.iter().flat_map(|one| std::iter::once(Arc::clone(&one.begin)).chain(ends(one)));
+        let is_unbounded = all.iter().any(|item| item.end.is_empty());
+        let ends = |item: &Tombstone| Some(Arc::clone(&item.end)).filter(|end| !end.is_empty());
+        let bounds = all.iter().flat_map(|item| std::iter::once(Arc::clone(&item.begin)).chain(ends(item)));
         let bounds = Bounds::new(bounds.collect());
-        let leaves = if is_endless { bounds.keys.len() } else { bounds.keys.len() - 1 };
+        let leaves = if is_unbounded { bounds.keys.len() } else { bounds.keys.len() - 1 };
         let mut nodes = vec![Vec::new(); 2 * leaves];
         let mut newest_first: Vec<&Tombstone> = all.iter().collect();
-        newest_first.sort_unstable_by_key(|one| std::cmp::Reverse(one.seq));
+        newest_first.sort_unstable_by_key(|item| std::cmp::Reverse(item.seq));
 
-        for one in newest_first {
-            assert!(ends_after(&one.end, &one.begin) && one.seq > SeqNum(0), "{one:?} covers nothing");
-            let index_of = |key: &Arc<[u8]>| bounds.count_to(key) - 1;
-            let end = if one.end.is_empty() { leaves } else { index_of(&one.end) };
-            let (mut low, mut high) = (leaves + index_of(&one.begin), leaves + end);
+        for item in newest_first {
+            assert!(ends_after(&item.end, &item.begin) && item.seq > SeqNum(0), "{item:?} covers nothing");
+            let index_of = |key: &Arc<[u8]>| bounds.count_at_or_before(key) - 1;
+            let end = if item.end.is_empty() { leaves } else { index_of(&item.end) };
+            let (mut low, mut high) = (leaves + index_of(&item.begin), leaves + end);
             while low < high {
                 if low % 2 == 1 {
-                    nodes[low].push(one.seq);
+                    nodes[low].push(item.seq);
                     low += 1;
                 }
                 if high % 2 == 1 {
                     high -= 1;
-                    nodes[high].push(one.seq);
+                    nodes[high].push(item.seq);
                 }
                 low /= 2;
                 high /= 2;
@@ -123,7 +123,7 @@ impl RangeTombstones {
         RangeTombstones { all, bounds, leaves, nodes, newest }
     }
 
-    /// Joins several sets into one; `None` if there are none.
+    /// Merges several sets into one. Returns `None` if `sets` is empty.
     pub(in crate::lsm) fn joined<'a>(sets: impl Iterator<Item = &'a RangeTombstones>) -> Option<RangeTombstones> {
         let all: Vec<Tombstone> = sets.flat_map(|set| &set.all).cloned().collect();
         (!all.is_empty()).then(|| RangeTombstones::new(all))
@@ -144,40 +144,38 @@ impl RangeTombstones {
         &self.bounds.keys[0]
     }
 
-    /// Returns the key before which the last tombstone ends; empty if it has no end.
+    /// Returns the last tombstone's exclusive end key, which is empty if it is unbounded.
     pub(super) fn end(&self) -> &[u8] {
         self.bounds.keys.get(self.leaves).map_or(&[], |end| end)
     }
 
-    /// Returns the newest tombstone over `key` that is visible at `seq`; 0 if there is none.
+    /// Returns the sequence number of the newest tombstone that covers `key` at `seq`, or 0 if there is none.
     pub(in crate::lsm) fn newest(&self, key: &[u8], seq: SeqNum) -> SeqNum {
-        match self.bounds.count_to(key).checked_sub(1) {
+        match self.bounds.count_at_or_before(key).checked_sub(1) {
             Some(leaf) if leaf < self.leaves => self.newest_over(leaf, seq),
             _ => SeqNum(0),
         }
     }
 
-    /// Returns the newest tombstone over any key from `low` to `edge`; 0 if there is none.
+    /// Returns the newest tombstone that overlaps the range from `low` to `edge`, or 0 if there is none.
     pub(in crate::lsm) fn newest_between(&self, low: &[u8], edge: Edge<'_>) -> SeqNum {
-        let first = self.bounds.count_to(low).saturating_sub(1);
+        let first = self.bounds.count_at_or_before(low).saturating_sub(1);
         let spans = (first..self.leaves).map(|leaf| (leaf, self.leaf(leaf)));
-        let held =
+        let overlapping =
             spans.skip_while(|(_, (_, end))| !ends_after(end, low)).take_while(|(_, (begin, _))| edge.holds(begin));
-        held.map(|(leaf, _)| self.newest_over(leaf, SeqNum::MAX)).max().unwrap_or_default()
+        overlapping.map(|(leaf, _)| self.newest_over(leaf, SeqNum::MAX)).max().unwrap_or_default()
     }
 
-    /// Returns the end of the covered range that contains `key`. All keys from `key` up to this end are under
-    /// tombstones that are visible at `seq` and newer than `older`. An empty end means no upper bound; `None` means
-    /// that `key` is not covered.
+    /// Returns where the deleted range that contains `key` ends, or `None` if `key` is not covered. Only tombstones
+    /// that are newer than `older` and visible at `seq` count. An empty end key means unbounded.
     pub(in crate::lsm) fn covered_until(&self, key: &[u8], older: SeqNum, seq: SeqNum) -> Option<&[u8]> {
-        let first = self.bounds.count_to(key).checked_sub(1)?;
+        let first = self.bounds.count_at_or_before(key).checked_sub(1)?;
         let covered = (first..self.leaves).take_while(|leaf| self.newest_over(*leaf, seq) > older);
         covered.last().map(|leaf| self.leaf(leaf).1)
     }
 
-    /// Returns the covered ranges between `low` and `edge`, ascending, each with begin and end. Their keys are under
-    /// tombstones that are visible at `seq` and newer than `older`. The first and last range may extend beyond `low`
-    /// and `edge`.
+    /// Yields the deleted ranges between `low` and `edge` in key order. Only tombstones that are newer than `older` and
+    /// visible at `seq` count. The first and last ranges may extend past the bounds.
     pub(in crate::lsm) fn covered_between(
         &self,
         low: &[u8],
@@ -185,19 +183,19 @@ impl RangeTombstones {
         older: SeqNum,
         seq: SeqNum,
     ) -> impl Iterator<Item = (&[u8], &[u8])> {
-        let mut leaf = self.bounds.count_to(low).saturating_sub(1);
-        let stretches = std::iter::from_fn(move || {
+        let mut leaf = self.bounds.count_at_or_before(low).saturating_sub(1);
+        let runs = std::iter::from_fn(move || {
             let is_covered = |leaf: &usize| self.newest_over(*leaf, seq) > older;
             let first = (leaf..self.leaves).find(is_covered)?;
             leaf = (first..self.leaves).find(|leaf| !is_covered(leaf)).unwrap_or(self.leaves);
             Some((self.leaf(first).0, self.leaf(leaf - 1).1))
         });
-        stretches.take_while(move |(begin, _)| edge.holds(begin))
+        runs.take_while(move |(begin, _)| edge.holds(begin))
     }
 
     /// Returns the span that contains `key`, as visible at `seq`.
     pub(super) fn span(&self, key: &[u8], seq: SeqNum) -> TombstoneSpan<'_> {
-        match self.bounds.count_to(key).checked_sub(1) {
+        match self.bounds.count_at_or_before(key).checked_sub(1) {
             None => TombstoneSpan { low: &[], high: self.begin(), newest: SeqNum(0) },
             Some(leaf) if leaf < self.leaves => {
                 let (low, high) = self.leaf(leaf);
@@ -212,12 +210,12 @@ impl RangeTombstones {
         self.leaves
     }
 
-    /// Returns begin and end of a leaf.
+    /// Returns a leaf's start and end keys.
     pub(super) fn leaf(&self, leaf: usize) -> (&[u8], &[u8]) {
         (&self.bounds.keys[leaf], self.bounds.keys.get(leaf + 1).map_or(&[], |end| end))
     }
 
-    /// Returns the newest tombstone over a leaf that is visible at `seq`; 0 if there is none.
+    /// Returns the newest tombstone that covers `leaf` at `seq`, or 0 if there is none.
     pub(super) fn newest_over(&self, leaf: usize, seq: SeqNum) -> SeqNum {
         if self.newest[leaf] <= seq {
             return self.newest[leaf];
@@ -226,7 +224,7 @@ impl RangeTombstones {
         let mut node = self.leaves + leaf;
         while node > 0 {
             let seqs = &self.nodes[node];
-            let at = seqs.partition_point(|one| *one > seq);
+            let at = seqs.partition_point(|item| *item > seq);
             newest = newest.max(seqs.get(at).copied().unwrap_or_default());
             node /= 2;
         }
@@ -234,25 +232,25 @@ impl RangeTombstones {
     }
 }
 
-/// Returns the set of `fragments`; `None` if there are none.
+/// Builds a tombstone set from `fragments`, or returns `None` if there are none.
 pub(in crate::lsm) fn set_of(fragments: &[Fragment]) -> Option<RangeTombstones> {
     let mut all = Vec::new();
     for fragment in fragments {
         let begin: Arc<[u8]> = fragment.begin.as_slice().into();
         let end: Arc<[u8]> = fragment.end.as_slice().into();
-        let one = |seq: &SeqNum| Tombstone { begin: Arc::clone(&begin), end: Arc::clone(&end), seq: *seq };
-        all.extend(fragment.seqs.iter().map(one));
+        let item = |seq: &SeqNum| Tombstone { begin: Arc::clone(&begin), end: Arc::clone(&end), seq: *seq };
+        all.extend(fragment.seqs.iter().map(item));
     }
     (!all.is_empty()).then(|| RangeTombstones::new(all))
 }
 
-/// Tombstones over keys of one letter, for the tests of this module.
+/// Test helpers that generate tombstones with single-letter bounds.
 #[cfg(test)]
 pub(super) mod testing {
     use super::*;
     use proptest::prelude::*;
 
-    /// Returns every key that can distinguish tombstones of one letter.
+    /// Returns probe keys on and between the single-letter bounds.
     pub(crate) fn universe() -> impl Iterator<Item = Vec<u8>> {
         (b'a'..=b'j').flat_map(|letter| [vec![letter], vec![letter, b'x']]).chain([vec![]])
     }
@@ -262,22 +260,22 @@ pub(super) mod testing {
     }
 
     pub(crate) fn tombstones() -> impl Strategy<Value = Vec<Tombstone>> {
-        let one = (0u8..10, 1u8..6, 0u8..8).prop_map(|(begin, len, kind)| {
+        let item = (0u8..10, 1u8..6, 0u8..8).prop_map(|(begin, len, kind)| {
             let end = [b'a' + begin + len];
             let begin = if kind == 0 { vec![] } else { vec![b'a' + begin] };
             let end = if kind == 1 { vec![] } else { end.to_vec() };
             (begin, end)
         });
-        prop::collection::vec(one, 1..12).prop_map(|all| {
+        prop::collection::vec(item, 1..12).prop_map(|all| {
             let numbered = all.into_iter().enumerate();
             numbered.map(|(seq, (begin, end))| tombstone(&begin, &end, 1 + seq as u64)).collect()
         })
     }
 
-    /// Returns the newest of `all` over `key` that is visible at `seq`.
+    /// Finds the newest tombstone that covers `key` at `seq` by linear search.
     pub(crate) fn newest(all: &[Tombstone], key: &[u8], seq: u64) -> SeqNum {
-        let over = all.iter().filter(|one| &*one.begin <= key && ends_after(&one.end, key) && one.seq.0 <= seq);
-        over.map(|one| one.seq).max().unwrap_or_default()
+        let over = all.iter().filter(|item| &*item.begin <= key && ends_after(&item.end, key) && item.seq.0 <= seq);
+        over.map(|item| item.seq).max().unwrap_or_default()
     }
 }
 
@@ -292,13 +290,13 @@ mod tests {
         fn newest_tombstone_matches_the_model(all in tombstones(), seq in 0u64..14) {
             let set = RangeTombstones::new(all.clone());
             for key in universe() {
-                let wanted = newest(&all, &key, seq);
-                prop_assert_eq!(set.newest(&key, SeqNum(seq)), wanted, "{:?}", key);
+                let expected = newest(&all, &key, seq);
+                prop_assert_eq!(set.newest(&key, SeqNum(seq)), expected, "{:?}", key);
                 let span = set.span(&key, SeqNum(seq));
-                prop_assert_eq!(span.newest, wanted);
+                prop_assert_eq!(span.newest, expected);
                 prop_assert!(span.low <= &key[..] && ends_after(span.high, &key));
                 for other in universe().filter(|other| span.low <= &other[..] && ends_after(span.high, other)) {
-                    prop_assert_eq!(newest(&all, &other, seq), wanted, "{:?} as {:?}", other, key);
+                    prop_assert_eq!(newest(&all, &other, seq), expected, "{:?} as {:?}", other, key);
                 }
             }
         }
@@ -313,7 +311,7 @@ mod tests {
                 let Some(end) = end else { continue };
                 let within = |other: &Vec<u8>| *other >= key && ends_after(end, other);
                 prop_assert!(universe().filter(within).all(|other| is_covered(&other)));
-                prop_assert!(end.is_empty() || !is_covered(end), "{:?} goes on behind {:?}", key, end);
+                prop_assert!(end.is_empty() || !is_covered(end), "{:?} is still covered at {:?}", key, end);
             }
         }
 
@@ -321,13 +319,13 @@ mod tests {
         fn newest_tombstone_between_keys_matches_the_model(all in tombstones(), low in 0u8..12, len in 0u8..5, through: bool) {
             let (low, high) = ([b'a' + low], [b'a' + low + len]);
             let edge = if through { Edge::Through(&high) } else { Edge::Below(&high) };
-            let held = all.iter().filter(|one| {
-                ends_after(&one.end, &low) && (edge.holds(&one.begin) || *one.begin <= low[..])
+            let overlapping = all.iter().filter(|item| {
+                ends_after(&item.end, &low) && (edge.holds(&item.begin) || *item.begin <= low[..])
             });
-            let wanted = held.map(|one| one.seq).max().unwrap_or_default();
+            let expected = overlapping.map(|item| item.seq).max().unwrap_or_default();
             // Callers never query an empty range.
             prop_assume!(edge.holds(&low));
-            prop_assert_eq!(RangeTombstones::new(all.clone()).newest_between(&low, edge), wanted);
+            prop_assert_eq!(RangeTombstones::new(all.clone()).newest_between(&low, edge), expected);
         }
     }
 
@@ -335,8 +333,8 @@ mod tests {
     fn size_scales_with_the_tombstone_count_regardless_of_overlap() {
         let below = |number: u64| tombstone(b"", &number.to_string().into_bytes(), number);
         let set = RangeTombstones::new((1..=1000).map(below).collect());
-        let notes: usize = set.nodes.iter().map(Vec::len).sum();
-        assert!(notes < 20_000, "{notes} notes");
+        let tree_entries: usize = set.nodes.iter().map(Vec::len).sum();
+        assert!(tree_entries < 20_000, "{tree_entries} entries");
         assert_eq!(set.newest(b"", SeqNum::MAX), SeqNum(1000));
         assert_eq!(set.newest(b"", SeqNum(17)), SeqNum(17));
     }

@@ -22,9 +22,9 @@ use std::ops::Range;
 const HEADER_BYTES: usize = 8;
 const TAG_BYTES: usize = 8;
 const HEAD_BYTES_MAX: usize = 8;
-/// Bytes of an entry besides key and value: tag, length, fingerprint, offset.
+/// Per-entry overhead: the tag, suffix length, fingerprint and offset.
 const ENTRY_OVERHEAD_BYTES: usize = TAG_BYTES + 1 + 1 + 2;
-const ENTRY_OUTSIDE: Damage = "an entry lies outside its block";
+const ENTRY_OUT_OF_BOUNDS: Damage = "an entry lies outside its block";
 
 /// Returns the byte of `hash64(user key, 0)` that the fingerprint column keeps.
 #[inline]
@@ -37,12 +37,12 @@ pub(super) fn fingerprint(hash: u64) -> u8 {
 pub struct BlockBuilder {
     keys: Vec<u8>,
     values: Vec<u8>,
-    entries: Vec<Pending>,
+    entries: Vec<PendingEntry>,
     prefix_len: usize,
 }
 
 #[derive(Debug)]
-struct Pending {
+struct PendingEntry {
     key_end: usize,
     value_end: usize,
     tag: Tag,
@@ -55,7 +55,7 @@ impl BlockBuilder {
         self.add_hashed(key, hash64(key, 0), tag, value);
     }
 
-    /// [`add`](Self::add) with `hash` = `hash64(key, 0)`.
+    /// Like [`add`](Self::add), but takes a precomputed `hash64(key, 0)`.
     pub(super) fn add_hashed(&mut self, key: &[u8], hash: u64, tag: Tag, value: &[u8]) {
         assert!(key.len() <= KEY_BYTES_MAX, "key of {} bytes", key.len());
         self.prefix_len = match self.entries.first() {
@@ -64,7 +64,7 @@ impl BlockBuilder {
         };
         self.keys.extend_from_slice(key);
         self.values.extend_from_slice(value);
-        self.entries.push(Pending {
+        self.entries.push(PendingEntry {
             key_end: self.keys.len(),
             value_end: self.values.len(),
             tag,
@@ -93,8 +93,8 @@ impl BlockBuilder {
         self.bytes_sharing(self.prefix_len)
     }
 
-    /// Returns the approximate length of the entries so far if `key` joins the block. A shorter common prefix makes
-    /// every suffix longer.
+    /// Estimates how large the existing entries would be if `key` were added. It may shorten the common prefix, which
+    /// lengthens every suffix.
     pub(super) fn bytes_beside(&self, key: &[u8]) -> usize {
         let first = self.entries.first().map_or(&[][..], |first| &self.keys[..first.key_end.min(self.prefix_len)]);
         self.bytes_sharing(common_len(first, key))
@@ -174,7 +174,7 @@ pub(super) fn entry_bytes_max(key: &[u8], value: &[u8]) -> usize {
     HEADER_BYTES + ENTRY_OVERHEAD_BYTES + varint_len(key.len() as u64) + key.len() + value.len()
 }
 
-/// Offsets of the parts of a block. A cursor keeps them beside the block's bytes.
+/// A decoded block header, which cursors cache alongside the block's bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Layout {
     count: usize,
@@ -211,7 +211,7 @@ impl<'a> Block<'a> {
     /// Decodes an unsealed block.
     ///
     /// # Errors
-    /// The check that failed: the header's columns must lie within the block.
+    /// Fails if the header is invalid or its columns do not fit in the block.
     #[inline]
     pub fn decode(bytes: &'a [u8]) -> Result<Block<'a>, Damage> {
         let (Some(count), Some(prefix_len), Some(width)) = (get_u16(bytes, 0), get_u16(bytes, 2), bytes.get(4)) else {
@@ -224,7 +224,7 @@ impl<'a> Block<'a> {
         }
 
         let block = Block { bytes, layout };
-        // The last head is loaded as eight bytes, which run into what follows: at least one offset and one entry.
+        // Heads are loaded eight bytes at a time, so the last load spills into the offsets and entries that follow.
         if bytes.len() < block.entries_at() + TAG_BYTES + 1 {
             return Err("the block is shorter than its columns");
         }
@@ -237,7 +237,7 @@ impl<'a> Block<'a> {
         Block { bytes, layout }
     }
 
-    /// Returns the offsets of the parts.
+    /// Returns the decoded header.
     #[inline]
     pub(super) fn layout(&self) -> Layout {
         self.layout
@@ -250,7 +250,7 @@ impl<'a> Block<'a> {
         self.layout.count
     }
 
-    /// Returns the block's bytes. The ranges of values refer to them.
+    /// Returns the block's bytes, which the value ranges returned by other methods index into.
     pub fn bytes(&self) -> &'a [u8] {
         self.bytes
     }
@@ -288,7 +288,7 @@ impl<'a> Block<'a> {
 
     #[inline]
     fn entry_start(&self, at: usize) -> Result<usize, Damage> {
-        let offset = get_u16(self.bytes, self.offsets_at() + 2 * at).ok_or(ENTRY_OUTSIDE)?;
+        let offset = get_u16(self.bytes, self.offsets_at() + 2 * at).ok_or(ENTRY_OUT_OF_BOUNDS)?;
         Ok(self.entries_at() + usize::from(offset))
     }
 
@@ -296,7 +296,7 @@ impl<'a> Block<'a> {
     fn entry(&self, at: usize) -> Result<BlockEntry<'a>, Damage> {
         let start = self.entry_start(at)?;
         let end = if at + 1 < self.layout.count { self.entry_start(at + 1)? } else { self.bytes.len() };
-        let bytes = self.bytes.get(start..end).ok_or(ENTRY_OUTSIDE)?;
+        let bytes = self.bytes.get(start..end).ok_or(ENTRY_OUT_OF_BOUNDS)?;
         let tag = get_u64(bytes, 0).and_then(Tag::from_u64).ok_or("an entry has no tag")?;
         let (suffix_len, rest_at) = match bytes.get(TAG_BYTES) {
             Some(len) if *len < 0x80 => (usize::from(*len), TAG_BYTES + 1),
@@ -330,11 +330,11 @@ impl<'a> Block<'a> {
         order.then_with(|| entry.rest.cmp(target.rest)).then_with(|| entry.suffix_len.cmp(&target.suffix_len))
     }
 
-    /// Returns the newest entry of `key` at or below `tag` (see [`Tag::seek`]) with the range of its value; `hash` is
-    /// `hash64(key, 0)`. If there is none, the next block may hold an older version.
+    /// Finds the newest entry for `key` at or below `tag` (see [`Tag::seek`]), and returns its tag and value range.
+    /// `hash` must be `hash64(key, 0)`. If there is no match, the next block may still hold an older version.
     ///
     /// # Errors
-    /// A failed check of an entry that was read.
+    /// Fails if the search encounters a corrupt entry.
     #[inline]
     pub fn get(&self, key: &[u8], hash: u64, tag: Tag) -> Result<Option<(Tag, Range<usize>)>, Damage> {
         let Some(suffix) = key.strip_prefix(self.prefix()) else { return Ok(None) };
@@ -355,10 +355,10 @@ impl<'a> Block<'a> {
         Ok(None)
     }
 
-    /// Returns the number of the first entry at or after `(key, tag)`, or the number of entries.
+    /// Returns the index of the first entry at or after `(key, tag)`, or the entry count if there is none.
     ///
     /// # Errors
-    /// A failed check of an entry that was read.
+    /// Fails if the search encounters a corrupt entry.
     pub fn lower_bound(&self, key: &[u8], tag: Tag) -> Result<usize, Damage> {
         let Some(suffix) = key.strip_prefix(self.prefix()) else {
             return Ok(if key < self.prefix() { 0 } else { self.len() });
@@ -392,7 +392,7 @@ impl<'a> Block<'a> {
         self.read_next(at, key)
     }
 
-    /// As [`read`](Self::read), if `key` already holds the key of another entry of this block.
+    /// Like [`read`](Self::read), but assumes that `key` already starts with this block's prefix.
     #[inline]
     pub(super) fn read_next(&self, at: usize, key: &mut Vec<u8>) -> Result<(Tag, Range<usize>), Damage> {
         let entry = self.entry(at)?;
@@ -428,9 +428,9 @@ impl<'a> Block<'a> {
             before = Some((key.clone(), tag));
         }
 
-        // One entry's value must not hide others. The size limit holds wherever offsets are used.
+        // The last entry must start inside the block.
         if self.len() > 1 && self.entry_start(self.len() - 1)? >= self.bytes.len() {
-            return Err(ENTRY_OUTSIDE);
+            return Err(ENTRY_OUT_OF_BOUNDS);
         }
         Ok(())
     }
@@ -442,9 +442,9 @@ fn find_byte(column: &[u8], mut from: usize, byte: u8) -> Option<usize> {
     const LOW: u64 = 0x7f7f_7f7f_7f7f_7f7f;
     let pattern = u64::from(byte) * 0x0101_0101_0101_0101;
     while let Some(word) = get_u64(column, from) {
-        let differs = word ^ pattern;
-        // Sets exactly the high bit of each byte that is zero in `differs`.
-        let zeros = !(((differs & LOW) + LOW) | differs | LOW);
+        let diff = word ^ pattern;
+        // Sets exactly the high bit of each byte that is zero in `diff`.
+        let zeros = !(((diff & LOW) + LOW) | diff | LOW);
         if zeros != 0 {
             return Some(from + zeros.trailing_zeros() as usize / 8);
         }
@@ -493,24 +493,24 @@ mod tests {
             block.check().unwrap();
             prop_assert_eq!(block.len(), model.len());
             let mut key = Vec::new();
-            for (at, ((wanted, packed), value)) in model.iter().enumerate() {
+            for (at, ((probe, packed), value)) in model.iter().enumerate() {
                 let (found, range) = block.read(at, &mut key).unwrap();
-                prop_assert_eq!((&key, found, &bytes[range]), (wanted, tag(*packed), &value[..]));
+                prop_assert_eq!((&key, found, &bytes[range]), (probe, tag(*packed), &value[..]));
             }
-            for (wanted, packed) in probes.keys().chain(model.keys()) {
-                let at = block.lower_bound(wanted, tag(*packed)).unwrap();
-                let before = model.range(..(wanted.clone(), *packed)).count();
+            for (probe, packed) in probes.keys().chain(model.keys()) {
+                let at = block.lower_bound(probe, tag(*packed)).unwrap();
+                let before = model.range(..(probe.clone(), *packed)).count();
                 prop_assert_eq!(at, before);
                 let seek = Tag::seek(tag(*packed).seq());
-                let expected = model.range((wanted.clone(), std::cmp::Reverse(seek.to_u64()))..).next();
-                let expected = expected.filter(|((key, _), _)| key == wanted).map(|((_, packed), value)| (tag(*packed), &value[..]));
-                let found = block.get(wanted, hash64(wanted, 0), seek).unwrap();
+                let expected = model.range((probe.clone(), std::cmp::Reverse(seek.to_u64()))..).next();
+                let expected = expected.filter(|((key, _), _)| key == probe).map(|((_, packed), value)| (tag(*packed), &value[..]));
+                let found = block.get(probe, hash64(probe, 0), seek).unwrap();
                 prop_assert_eq!(found.map(|(tag, range)| (tag, &bytes[range])), expected);
             }
         }
 
         #[test]
-        fn survives_anything(mut bytes: Vec<u8>, model in entries(), flips in prop::collection::vec((any::<usize>(), any::<u8>()), 1..8)) {
+        fn corrupt_blocks_never_panic(mut bytes: Vec<u8>, model in entries(), flips in prop::collection::vec((any::<usize>(), any::<u8>()), 1..8)) {
             exercise(&bytes);
             if bytes.len() > 16 {
                 bytes[0] = 1;

@@ -5,12 +5,12 @@
 //! - Entries come in strictly ascending internal key order (asserted). Keys and values are within `base::limits`. Range
 //!   tombstones come in order of their keys.
 //! - Bytes go to the file in order, through one buffer. Nothing is written twice.
-//! - [`TableBuilder::finish`] returns once the file is synced. The caller syncs the directory before it names the table
-//!   anywhere.
+//! - [`TableBuilder::finish`] returns once the file is synced. The caller must sync the directory before anything
+//!   refers to the table.
 //! - After an error every call returns the same error, and the caller abandons the file.
 //!
-//! A block is cut when it is full, before an entry that would make it a quarter too large, and before and after a jumbo
-//! entry (over 64 KiB), which has a block of its own. The separator of a block is known once the next key arrives.
+//! A block ends when it is full, or when the next entry would put it more than 25% over its target size. A jumbo entry
+//! (over 64 KiB) gets its own block. A block's separator cannot be chosen until the next key arrives.
 
 use super::block::{BlockBuilder, entry_bytes_max};
 use super::compress::Backoff;
@@ -39,14 +39,14 @@ use crate::planted;
 use std::mem::take;
 use std::path::{Path, PathBuf};
 
-/// Maximum size of a block's entries, since their offsets have 16 bits. A larger entry gets a block of its own.
+/// Entry offsets are 16 bits wide, so an entry larger than this needs its own block.
 const JUMBO_BYTES_MIN: usize = 64 * 1024;
 
 /// Writes one table, entry by entry.
 pub struct TableBuilder<E: Env> {
     env: E,
     file: <E::Disk as Disk>::File,
-    /// The file had other contents before, and may be longer than the table.
+    /// True when overwriting an existing file, which may need to be truncated afterwards.
     is_reused: bool,
     path: PathBuf,
     file_no: u64,
@@ -64,9 +64,9 @@ pub struct TableBuilder<E: Env> {
     block: BlockBuilder,
     payload: Vec<u8>,
     index: IndexWriter,
-    /// End of the last cut block, which waits for its separator.
+    /// The end offset of the last finished block, if it is still waiting for its index entry.
     unindexed_end: Option<u64>,
-    /// That block has one jumbo entry.
+    /// True if the block that is waiting for its index entry holds a single jumbo entry.
     is_jumbo: bool,
     smallest: Option<(Vec<u8>, Tag)>,
     last_key: Vec<u8>,
@@ -147,18 +147,18 @@ impl<E: Env> TableBuilder<E> {
         })
     }
 
-    /// Sets the approximate number of bytes of older versions that this table's entries hide.
+    /// Records roughly how many bytes of older versions this table's entries shadow.
     pub(in crate::lsm) fn set_hidden_bytes(&mut self, bytes: u64) {
         self.hidden_bytes = bytes;
     }
 
-    /// Offers the blocks to `cache`, so that the first reads of the table need not read and decompress them.
+    /// Adds blocks to `cache` as they are written, which saves the first readers from loading them.
     pub(in crate::lsm) fn warm(&mut self, cache: &BlockCache) {
         self.cache = Some(cache.clone());
     }
 
-    /// Writes index and filter in partitions if together they exceed `whole_bytes_max`. Releases before 0.2.0 cannot
-    /// read such a table.
+    /// Partitions the index and filter if their combined size exceeds `whole_bytes_max`. Releases before 0.2.0 cannot
+    /// read partitioned tables.
     ///
     /// # Panics
     /// If there are entries already.
@@ -168,7 +168,7 @@ impl<E: Env> TableBuilder<E> {
         self.index.limits = Some(PartitionLimits { whole_bytes_max, partition_bytes });
     }
 
-    /// Returns whether the table has partitions. [`finish`](Self::finish) does not change that.
+    /// Returns true if the table is partitioned. [`finish`](Self::finish) never changes the answer.
     pub(in crate::lsm) fn is_partitioned(&self) -> bool {
         self.index.is_partitioned()
     }
@@ -191,7 +191,7 @@ impl<E: Env> TableBuilder<E> {
         }
     }
 
-    /// Marks the table as ingested: entries have the sequence number 0, and later get one higher than `seq`.
+    /// Marks the table as ingested. Its entries are stored with sequence number 0 and later assigned one above `seq`.
     pub fn set_ingested_after(&mut self, seq: SeqNum) {
         self.ingested_after = Some(seq);
     }
@@ -228,18 +228,18 @@ impl<E: Env> TableBuilder<E> {
         let entry_bytes = entry_bytes_max(key, value);
         let jumbo = entry_bytes > JUMBO_BYTES_MIN;
         let bytes_max = (self.options.block_bytes / 4 * 5).min(JUMBO_BYTES_MIN);
-        let is_over = |bytes: usize| bytes + entry_bytes > bytes_max;
+        let would_overflow = |bytes: usize| bytes + entry_bytes > bytes_max;
 
         // The first check is cheap and usually avoids the key comparison in the second.
-        let full = is_over(self.block.bytes_sharing(0)) && is_over(self.block.bytes_beside(key));
+        let full = would_overflow(self.block.bytes_sharing(0)) && would_overflow(self.block.bytes_beside(key));
         if !self.block.is_empty() && (jumbo || full) {
-            self.cut_block()?;
+            self.finish_block()?;
         }
 
         self.index_block(Some((key, tag)));
         let hash = hash64(key, 0);
         if new_key {
-            // The prefix goes first, because a new partition repeats the last hash, which must be that of the key.
+            // Add the prefix first. A new partition repeats the last hash, so that must be the key's.
             let prefix = self.prefix_filter.and_then(|filter| filter.new_prefix(&self.last_key, key));
             planted!(self.env, "prefix_filter_omits_tombstones" => let prefix =
                 if tag.kind() == ValueKind::Delete { None } else { prefix });
@@ -272,7 +272,7 @@ impl<E: Env> TableBuilder<E> {
             return self.seal_block();
         }
         self.block.add_hashed(key, hash, tag, value);
-        if self.block.estimated_bytes() >= self.options.block_bytes { self.cut_block() } else { Ok(()) }
+        if self.block.estimated_bytes() >= self.options.block_bytes { self.finish_block() } else { Ok(()) }
     }
 
     /// Appends range tombstones. They can be added at any point relative to the point entries.
@@ -294,9 +294,9 @@ impl<E: Env> TableBuilder<E> {
         }
     }
 
-    /// Adds a point tombstone for the first key of a table that has only range tombstones. It hides nothing more, but
-    /// every table needs an entry.
-    fn add_first(&mut self) -> Result<()> {
+    /// Every table needs a point entry, so this gives one that has only range tombstones a redundant point tombstone at
+    /// its first key.
+    fn add_placeholder_entry(&mut self) -> Result<()> {
         let first = self.ranges.first().expect("a table has an entry or a range tombstone");
         let key = first.begin.clone();
         let seq = first.seqs[0];
@@ -318,26 +318,25 @@ impl<E: Env> TableBuilder<E> {
         (self.entries > 0).then_some((&self.last_key, self.last_tag))
     }
 
-    /// Writes index, filter, range tombstones and footer and syncs the file.
+    /// Writes the index, filter, range tombstones and footer, and then syncs the file.
     ///
     /// # Errors
     /// The file could not be written or synced. Its contents are then unknown, and the caller must remove it.
     ///
     /// # Durability
-    /// Once this method returns, the file's bytes survive a power loss. Its name survives only after a sync of the
-    /// directory.
+    /// Once this returns, the file's contents survive a power loss. The caller must still sync the directory.
     ///
     /// # Panics
     /// If there are no entries and no range tombstones.
     pub fn finish(mut self) -> Result<TableInfo> {
         if self.entries == 0 {
-            self.add_first()?;
+            self.add_placeholder_entry()?;
         }
         if let Some(error) = &self.failed {
             return Err(error.clone());
         }
 
-        self.cut_block()?;
+        self.finish_block()?;
         self.index_block(None);
         let data_bytes = self.offset();
         let bits_per_key = self.options.filter_bits_per_key;
@@ -345,7 +344,7 @@ impl<E: Env> TableBuilder<E> {
         let (filter, index) = if self.is_partitioned() { self.put_partitions()? } else { self.put_filter_and_index() };
         let range_tombstones = match self.ranges.is_empty() {
             true => BlockHandle { offset: self.offset(), bytes: 0 },
-            false => self.put_part(|builder, out| ranges::encode(out, &builder.ranges)),
+            false => self.put_meta_block(|builder, out| ranges::encode(out, &builder.ranges)),
         };
         let smallest = self.smallest.take().expect("set with the first entry");
         let largest = (take(&mut self.last_key), self.last_tag);
@@ -357,7 +356,7 @@ impl<E: Env> TableBuilder<E> {
         let last_expired = self.last_expired;
         let parts =
             Properties { smallest, largest, keyspace, ingested_after, values, expiries, hidden_bytes, last_expired };
-        let properties = self.put_part(|builder, out| {
+        let properties = self.put_meta_block(|builder, out| {
             parts.encode(out);
             if let Some(filter) = builder.prefix_filter {
                 put_prefix_filter(out, filter);
@@ -412,7 +411,7 @@ impl<E: Env> TableBuilder<E> {
     }
 
     /// Seals the current block, if it has entries.
-    fn cut_block(&mut self) -> Result<()> {
+    fn finish_block(&mut self) -> Result<()> {
         if self.block.is_empty() {
             return Ok(());
         }
@@ -430,12 +429,12 @@ impl<E: Env> TableBuilder<E> {
         seal.seal(&mut self.buffer, offset, self.backoff.choose(self.options.compression), &self.payload);
         self.backoff.note(self.payload.len(), self.offset() - offset);
         self.unindexed_end = Some(self.offset());
-        // Free the memory of a jumbo value, which the rest of the table does not need.
+        // Release the extra capacity that a jumbo value may have left behind.
         self.payload.shrink_to(WRITE_BUFFER_BYTES);
         if self.buffer.len() >= WRITE_BUFFER_BYTES { self.write_out() } else { Ok(()) }
     }
 
-    /// Adds the last cut block to the index. `next` is the entry after it; `None` stands for the end of the table.
+    /// Adds the last finished block to the index. `next` is the following entry, or `None` at the end of the table.
     fn index_block(&mut self, next: Option<(&[u8], Tag)>) {
         let Some(end) = self.unindexed_end.take() else { return };
         let last = (&self.last_key[..], self.last_tag);
@@ -447,13 +446,13 @@ impl<E: Env> TableBuilder<E> {
         }
     }
 
-    /// Writes the filter and the index of a whole table, and returns their positions.
+    /// Writes an unpartitioned filter and index, and returns their positions.
     fn put_filter_and_index(&mut self) -> (BlockHandle, BlockHandle) {
         let filter = match self.options.filter_bits_per_key {
             0 => BlockHandle { offset: self.offset(), bytes: 0 },
-            bits_per_key => self.put_part(|builder, out| builder.index.filter.finish(bits_per_key, out)),
+            bits_per_key => self.put_meta_block(|builder, out| builder.index.filter.finish(bits_per_key, out)),
         };
-        (filter, self.put_part(|builder, out| builder.index.index.finish(out)))
+        (filter, self.put_meta_block(|builder, out| builder.index.index.finish(out)))
     }
 
     /// Writes the partitions and the top index, and returns their positions.
@@ -462,18 +461,18 @@ impl<E: Env> TableBuilder<E> {
         let partitions = self.index.take_partitions();
         let mut ends = Vec::with_capacity(partitions.len());
         for partition in &partitions {
-            ends.push(self.put_part(|_, out| out.extend_from_slice(&partition.payload)).end());
+            ends.push(self.put_meta_block(|_, out| out.extend_from_slice(&partition.payload)).end());
             if self.buffer.len() >= WRITE_BUFFER_BYTES {
                 self.write_out()?;
             }
         }
 
         let all = BlockHandle { offset, bytes: self.offset() - offset };
-        Ok((all, self.put_part(|_, out| put_top_index(out, &partitions, &ends))))
+        Ok((all, self.put_meta_block(|_, out| put_top_index(out, &partitions, &ends))))
     }
 
     /// Appends the bytes that `fill` writes as an uncompressed metadata block.
-    fn put_part(&mut self, fill: impl FnOnce(&TableBuilder<E>, &mut Vec<u8>)) -> BlockHandle {
+    fn put_meta_block(&mut self, fill: impl FnOnce(&TableBuilder<E>, &mut Vec<u8>)) -> BlockHandle {
         let mut payload = take(&mut self.payload);
         payload.clear();
         fill(self, &mut payload);

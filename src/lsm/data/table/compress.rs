@@ -4,35 +4,36 @@
 //! eighth, the block is stored as is, and reading it is a plain slice. Decompression never writes or allocates past the
 //! stated length. That length is bounded by the maximum that the codec can produce from the payload.
 //!
-//! Tables of level 0 are compressed too, although most are rewritten soon. This reduces writes, and a table that
-//! overlaps no other can move down unchanged.
+//! Level 0 is compressed too, even though most of its tables are soon rewritten. This reduces write volume, and lets a
+//! table that overlaps no others move down unchanged.
 
 use super::format::Damage;
 use super::zstandard;
 use crate::base::zstandard::{COMPRESSES, compressed_len_max, content_len};
 use crate::lsm::parts::options::Compression;
 
-/// After this many incompressible blocks in a row, only one of [`RETRY_EVERY`] is tried.
+/// After this many consecutive incompressible blocks, only one block in every [`RETRY_EVERY`] is tried.
 const FAILURES_MAX: u64 = 8;
 const RETRY_EVERY: u64 = 16;
 
-/// Pauses LZ4 while the blocks of a file do not shrink. The other codecs are chosen for size, and try every block.
+/// Backs off from LZ4 while a file's blocks are incompressible. The other codecs are chosen to save space, so they are
+/// always tried.
 #[derive(Default)]
 pub(in crate::lsm) struct Backoff {
-    /// Blocks in a row that were stored as they are.
-    plain: u64,
+    /// Number of consecutive blocks that were stored uncompressed.
+    uncompressed_streak: u64,
 }
 
 impl Backoff {
     /// Returns the compression to try on the next block.
-    pub(in crate::lsm) fn choose(&self, wanted: Compression) -> Compression {
-        let pauses = self.plain >= FAILURES_MAX && !self.plain.is_multiple_of(RETRY_EVERY);
-        if pauses && wanted == Compression::Lz4 { Compression::None } else { wanted }
+    pub(in crate::lsm) fn choose(&self, configured: Compression) -> Compression {
+        let is_paused = self.uncompressed_streak >= FAILURES_MAX && !self.uncompressed_streak.is_multiple_of(RETRY_EVERY);
+        if is_paused && configured == Compression::Lz4 { Compression::None } else { configured }
     }
 
     /// Records that a block of `raw_len` bytes takes `stored_bytes` in its file.
     pub(in crate::lsm) fn note(&mut self, raw_len: usize, stored_bytes: u64) {
-        self.plain = if stored_bytes < raw_len as u64 { 0 } else { self.plain + 1 };
+        self.uncompressed_streak = if stored_bytes < raw_len as u64 { 0 } else { self.uncompressed_streak + 1 };
     }
 }
 
@@ -40,7 +41,7 @@ impl Backoff {
 pub(super) fn raw_len_max(compression: Compression, stored_len: usize) -> usize {
     match compression {
         Compression::None => stored_len,
-        // Each further byte extends a match by 255.
+        // Each extra length byte extends a match by up to 255 bytes.
         Compression::Lz4 => stored_len.saturating_mul(255),
         // A copy of 64 bytes takes at least two bytes.
         Compression::Snappy => stored_len.saturating_mul(32),
@@ -80,7 +81,7 @@ pub(super) fn compress(compression: Compression, raw: &[u8], out: &mut Vec<u8>) 
     Compression::None
 }
 
-/// Decompresses `stored` to exactly `raw_len` bytes. The caller has bounded this length.
+/// Decompresses `stored` to exactly `raw_len` bytes. The caller must have validated `raw_len`.
 pub(super) fn decompress(compression: Compression, stored: &[u8], raw_len: usize) -> Result<Vec<u8>, Damage> {
     let stated_len = match compression {
         Compression::Snappy => snap::raw::decompress_len(stored).ok(),
@@ -130,9 +131,9 @@ mod tests {
     }
 
     #[test]
-    fn lz4_pauses_among_incompressible_blocks_and_resumes_after_them() {
+    fn lz4_backs_off_and_resumes() {
         let mut backoff = Backoff::default();
-        let mut tried_of_1000 = |compressed_bytes| {
+        let mut attempts_per_1000 = |compressed_bytes| {
             let tries = |_: &u32| {
                 let tries = backoff.choose(Compression::Lz4) == Compression::Lz4;
                 backoff.note(4096, if tries { compressed_bytes } else { 4096 });
@@ -140,7 +141,7 @@ mod tests {
             };
             (0..1000).filter(tries).count()
         };
-        assert_eq!([2000, 4096, 2000].map(&mut tried_of_1000), [1000, 70, 992]);
+        assert_eq!([2000, 4096, 2000].map(&mut attempts_per_1000), [1000, 70, 992]);
     }
 
     #[test]
@@ -170,7 +171,7 @@ mod tests {
         }
 
         #[test]
-        fn survives_anything(stored: Vec<u8>, raw_len in 0usize..10_000) {
+        fn decompress_never_panics(stored: Vec<u8>, raw_len in 0usize..10_000) {
             for compression in [Compression::None, Compression::Lz4, Compression::Snappy, Compression::Zstd] {
                 let _ = decompress(compression, &stored, raw_len);
             }

@@ -1,4 +1,4 @@
-//! The Bloom filter of a table: rules out most absent keys without a read.
+//! A table's Bloom filter, which rules out most absent keys without a disk read.
 //!
 //! The table's writer builds it from the hash of each user key. Every point lookup consults it, from any thread.
 //!
@@ -17,8 +17,8 @@ use bytes::Bytes;
 const BLOCK_BYTES: usize = 256;
 const HEADER_BYTES: usize = 8;
 const FIELD_BITS: u32 = 11;
-/// Probes taken from one product.
-const FIELDS: u8 = 5;
+/// Number of probes extracted from each multiplication.
+const PROBES_PER_ROUND: u8 = 5;
 const PROBES_MAX: u8 = 30;
 const MIX: u64 = 0x9e37_79b9_7f4a_7c15;
 
@@ -35,33 +35,33 @@ fn block_of(hash: u64, blocks: usize) -> usize {
     (((hash >> 32) * blocks as u64) >> 32) as usize
 }
 
-/// Calls `visit` with each bit number of `hash`, and returns true if every call did. Stops after a group of five that
-/// contained a false: a branch for each bit would cost more in mispredictions than reading the bits.
+/// Calls `visit` with each bit position for `hash`, and returns true if every call did. It only exits early between
+/// groups of five, because mispredicting a branch per bit would cost more than the extra reads.
 #[inline]
 fn probe(hash: u64, probes: u8, mut visit: impl FnMut(usize) -> bool) -> bool {
     let mut product = hash;
-    let mut left = probes;
-    while left > 0 {
+    let mut remaining = probes;
+    while remaining > 0 {
         product = (product ^ (product >> 32)).wrapping_mul(MIX);
         let mut fields = product;
-        let mut go_on = true;
-        for _ in 0..left.min(FIELDS) {
-            go_on &= visit((fields >> (64 - FIELD_BITS)) as usize);
+        let mut all_true = true;
+        for _ in 0..remaining.min(PROBES_PER_ROUND) {
+            all_true &= visit((fields >> (64 - FIELD_BITS)) as usize);
             fields <<= FIELD_BITS;
         }
-        if !go_on {
+        if !all_true {
             return false;
         }
-        left -= left.min(FIELDS);
+        remaining -= remaining.min(PROBES_PER_ROUND);
     }
     true
 }
 
-/// Collects the keys of a filter.
+/// Collects key hashes and builds a filter from them.
 #[derive(Debug, Default)]
 pub struct FilterBuilder {
     /// Full chunks of hashes.
-    pieces: Vec<Vec<u64>>,
+    full_chunks: Vec<Vec<u64>>,
     /// The chunk being filled.
     hashes: Vec<u64>,
 }
@@ -70,19 +70,19 @@ impl FilterBuilder {
     /// Adds a user key by its `hash64(key, 0)`. One call suffices for all versions of a key.
     pub fn add(&mut self, hash: u64) {
         if self.hashes.len() == CHUNK_HASHES {
-            self.pieces.push(std::mem::replace(&mut self.hashes, Vec::with_capacity(CHUNK_HASHES)));
+            self.full_chunks.push(std::mem::replace(&mut self.hashes, Vec::with_capacity(CHUNK_HASHES)));
         }
         self.hashes.push(hash);
     }
 
     /// Returns the number of keys.
     pub(super) fn keys(&self) -> usize {
-        self.pieces.len() * CHUNK_HASHES + self.hashes.len()
+        self.full_chunks.len() * CHUNK_HASHES + self.hashes.len()
     }
 
     /// Returns the hashes in the order in which they were added.
     pub(super) fn into_hashes(self) -> impl Iterator<Item = u64> {
-        self.pieces.into_iter().flatten().chain(self.hashes)
+        self.full_chunks.into_iter().flatten().chain(self.hashes)
     }
 
     /// Returns the length of the filter.
@@ -98,7 +98,7 @@ impl FilterBuilder {
     /// Appends the filter with `bits_per_key` (1 to 30) bits for each key.
     pub fn finish(&self, bits_per_key: u8, out: &mut Vec<u8>) {
         assert!((1..=PROBES_MAX).contains(&bits_per_key), "invalid filter size: {bits_per_key} bits per key");
-        // The false positive rate is lowest at ln 2 times the bits.
+        // The optimal number of probes is `bits_per_key * ln 2`.
         let probes = ((u32::from(bits_per_key) * 693 + 500) / 1000).max(1) as u8;
         let blocks = self.blocks(bits_per_key);
         put_u32(out, blocks as u32);
@@ -106,7 +106,7 @@ impl FilterBuilder {
         let start = out.len();
         out.resize(start + blocks * BLOCK_BYTES, 0);
 
-        for hash in self.pieces.iter().flatten().chain(&self.hashes) {
+        for hash in self.full_chunks.iter().flatten().chain(&self.hashes) {
             let at = start + block_of(*hash, blocks) * BLOCK_BYTES;
             let block = &mut out[at..at + BLOCK_BYTES];
             probe(*hash, probes, |bit| {
@@ -182,9 +182,9 @@ mod tests {
         Filter::decode(out.into()).unwrap()
     }
 
-    fn false_positives(filter: &Filter, asked: u64) -> f64 {
-        let found = (0..asked).filter(|key| filter.may_contain(hash64(format!("not{key:08}").as_bytes(), 0))).count();
-        found as f64 / asked as f64
+    fn false_positives(filter: &Filter, lookups: u64) -> f64 {
+        let found = (0..lookups).filter(|key| filter.may_contain(hash64(format!("not{key:08}").as_bytes(), 0))).count();
+        found as f64 / lookups as f64
     }
 
     #[test]
@@ -204,7 +204,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn decoder_survives_anything(bytes: Vec<u8>, mutate: bool, hash: u64) {
+        fn decoder_never_panics(bytes: Vec<u8>, mutate: bool, hash: u64) {
             let mut bytes = bytes;
             if mutate {
                 bytes.resize(HEADER_BYTES + BLOCK_BYTES, 0x5a);

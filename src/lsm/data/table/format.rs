@@ -3,7 +3,7 @@
 //! ```text
 //! file        := data blocks | filter? | index | range tombstones? | properties | key header? | footer  (no gap between them)
 //!              | data blocks | partitions | top index | range tombstones? | properties | key header? | footer  (versions 3 and 4)
-//! the key header is there if the table is encrypted: see `crypt::format`. All before it are sealed blocks:
+//! Only encrypted tables have a key header (see `crypt::format`). Everything before it is a sealed block:
 //!   payload   possibly compressed, then possibly encrypted
 //!   u8        compression of the payload: 0 none, 1 LZ4 block, 2 Snappy raw, 3 zstd frame
 //!   u32       length of the payload once decompressed
@@ -13,7 +13,7 @@
 //! data block (decompressed), n entries in internal key order, which take at most 65,536 bytes unless n = 1:
 //!   0  u16    n, at least 1
 //!   2  u16    p, length of the common prefix of all its user keys
-//!   4  u8     w, 0 to 8: bytes a key has in the head column
+//!   4  u8     w, 0 to 8: width of the head column
 //!   5  [u8;3] zero
 //!   8  [p]    the common prefix
 //!      [n]    fingerprints: bits 56..64 of hash64(user key, 0)
@@ -28,13 +28,13 @@
 //!      [8*n]  u64 tag of each separator
 //!      [4*n]  u32 end of each separator's suffix, then the suffixes
 //!   Separator i is at or after the last internal key of block i and before the first of block i+1.
-//!   One with the tag of a put at sequence number 0 has the key of the only entry of its block, unless that is the last of an ingested table.
+//!   A separator tagged as a put at sequence 0 is its block's only key, except in an ingested table's last block.
 //!
-//! filter (never compressed): u32 number of 256-byte blocks | u8 probes a key, 1 to 30 | [u8;3] zero | the blocks
-//!   h = hash64(user key, 0); block = (h >> 32) * blocks >> 32; bits from ten 11-bit fields a multiplication: see Filter
+//! filter (never compressed): u32 number of 256-byte blocks | u8 probes per key, 1 to 30 | [u8;3] zero | the blocks
+//!   h = hash64(user key, 0); block = (h >> 32) * blocks >> 32; five 11-bit probes per multiplication: see Filter
 //!   With property 23 it also holds h = hash64(prefix, 1) for each key prefix, in the partition of the prefix's first key.
 //!
-//! partition (never compressed): index | filter? | u32 length of the index. Its first block begins where those of the one before end.
+//! partition (never compressed): index | filter? | u32 length of the index. Partitions cover consecutive data blocks.
 //! top index (never compressed), n partitions: index whose blocks are the sealed partitions, each with the separator of its last block
 //!   | [8*n] u64 end of its data blocks | [4*n] u32 number of data blocks up to that end | u32 length of the index
 //!   In the footer, "filter" then spans all partitions, and "index" is the top index.
@@ -43,10 +43,10 @@
 //!
 //! properties: (varint id | varint length | bytes)*, ids ascending; unknown ids are skipped
 //!   1 smallest: u64 tag, user key     2 largest: the same
-//!   3 keyspace: varint number, its name; not there for the default keyspace
+//!   3 keyspace: varint number, its name; omitted for the default keyspace
 //!   4 ingested: varint sequence number, older than the one that the MANIFEST gives every entry; those stored are 0
-//!   5 references to values: varint number of files; of each, ascending: varint file number, varint values, varint bytes
-//!   20 when values expire, if some do: varint number of these, varint time by which about half have, varint by which all have
+//!   5 blob references: varint file count; then per file, ascending: varint file number, varint values, varint bytes
+//!   20 expiring values, if any: varint count, varint approximate median expiry time, varint latest expiry time
 //!   21 varint, about how many bytes its entries hid when it was written, in older tables and in this one, if any
 //!   22 varint, the latest expiry time of its entries of kind 8 (tombstones of expired values), if there are any
 //!   23 prefix filter, if there is one: u8 1 and a varint length, or u8 2 and the delimiter byte. A reader that does not know
@@ -59,7 +59,7 @@
 //!   64   u64  properties offset, 72 u64 length
 //!   80   u64  entries                         88   u64  tombstones
 //!   96   u64  bytes of all keys and values    104  u64  smallest, 112 u64 largest sequence number, range tombstones too
-//!   120  u64  data blocks                     128  u32  bits of filter a key, 132 u32 zero
+//!   120  u64  data blocks                     128  u32  filter bits per key, 132 u32 zero
 //!   136  u32  format version                  140  u32  CRC-32 over u64 file number, u64 footer offset, bytes 0..140
 //!   144  [8]  "AiDbSST" and a zero byte
 //! ```
@@ -95,7 +95,7 @@ use crate::lsm::parts::crypt::KEY_HEADER_BYTES;
 use crate::lsm::parts::prefix_filter::{Extractor, PrefixFilter};
 use std::cmp::Ordering;
 
-/// A description of the failed check. The caller adds file and offset.
+/// A description of the corruption. The caller adds the file and offset.
 pub type Damage = &'static str;
 
 /// The last eight bytes of every table.
@@ -129,9 +129,9 @@ pub enum FormatVersion {
     V1 = 1,
     /// Blocks are encrypted, and there is a key header.
     V2 = 2,
-    /// As version 1, with partitions. Requires release 0.2.0, so it is only written after the format marker.
+    /// Version 1 plus partitions. Requires release 0.2.0, so it is only written after the format marker.
     V3 = 3,
-    /// As version 2, with partitions.
+    /// Version 2 plus partitions.
     V4 = 4,
 }
 
@@ -155,8 +155,8 @@ impl FormatVersion {
     }
 }
 
-/// Reads `width` bytes (at most 8) at `at` as a big-endian number whose first byte is the most significant of eight.
-/// Needs 8 readable bytes at `at`.
+/// Loads `width` bytes (at most 8) at `at` into the high bytes of a big-endian integer. Returns `None` unless 8 bytes
+/// are readable there.
 #[inline]
 pub(super) fn load_head(bytes: &[u8], at: usize, width: usize) -> Option<u64> {
     let word = u64::from_be_bytes(*bytes.get(at..)?.first_chunk()?);
@@ -195,7 +195,7 @@ pub(crate) fn common_len(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 
-/// Returns the bytes of a head.
+/// Converts a head back to key bytes.
 #[inline]
 pub(super) fn head_bytes(head: u64) -> [u8; 8] {
     head.to_be_bytes()
@@ -211,7 +211,7 @@ pub(super) fn set_u16(out: &mut [u8], at: usize, value: u16) {
     out[at..at + 2].copy_from_slice(&value.to_le_bytes());
 }
 
-/// A range of the file; `bytes` is 0 for a part that the table lacks.
+/// A byte range in the file. `bytes` is 0 if the section is absent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BlockHandle {
     /// Offset of the first byte.
@@ -232,7 +232,7 @@ impl BlockHandle {
     }
 }
 
-/// The footer of a table, which has a fixed length.
+/// The fixed-size table footer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Footer {
     /// The file number under which the table was written.
@@ -249,7 +249,7 @@ pub struct Footer {
     pub properties: BlockHandle,
     /// Number of entries.
     pub entries: u64,
-    /// Number of tombstones among them.
+    /// Number of entries that are tombstones.
     pub tombstones: u64,
     /// Bytes of all keys and values.
     pub raw_bytes: u64,
@@ -261,7 +261,7 @@ pub struct Footer {
     pub blocks: u64,
     /// Configured filter bits for each key.
     pub filter_bits_per_key: u32,
-    /// True if the parts are encrypted, and a key header lies before the footer.
+    /// True if the blocks are encrypted, in which case a key header precedes the footer.
     pub encrypted: bool,
 }
 
@@ -272,7 +272,7 @@ impl Footer {
         self.encrypted.then(|| BlockHandle { offset: footer_offset - bytes, bytes })
     }
 
-    /// Appends the footer of a table without partitions, which will lie at `offset`.
+    /// Appends the footer for an unpartitioned table. `offset` is its position in the file.
     pub fn encode(&self, out: &mut Vec<u8>, offset: u64) {
         self.encode_as(FormatVersion::of(self.encrypted, false), out, offset);
     }
@@ -298,9 +298,9 @@ impl Footer {
         out.extend_from_slice(&MAGIC);
     }
 
-    /// Decodes the last [`FOOTER_BYTES`] of a file of `file_bytes` bytes that should be `file_no`.
+    /// Decodes the last [`FOOTER_BYTES`] of table `file_no`, which is `file_bytes` long.
     ///
-    /// The returned footer is consistent: the parts follow one another without a gap up to the footer.
+    /// On success, the sections that the footer lists are known to be contiguous and to fill the file.
     ///
     /// # Errors
     /// The check that failed.
@@ -393,7 +393,7 @@ impl Footer {
         Ok(())
     }
 
-    /// Combines footer, key, properties and range tombstones into the public description.
+    /// Builds a [`TableInfo`] from the footer and the remaining metadata.
     pub(super) fn info(
         &self,
         file_bytes: u64,
@@ -419,23 +419,23 @@ impl Footer {
     }
 }
 
-/// The parts of a table's description that have no fixed length.
+/// Variable-length table metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Properties {
     /// The first internal key.
     pub smallest: (Vec<u8>, Tag),
     /// The last internal key.
     pub largest: (Vec<u8>, Tag),
-    /// Number and name of the keyspace, if it is not the default one. Repair uses them when no MANIFEST is readable.
+    /// The keyspace ID and name, or `None` for the default keyspace. Repair uses them when no MANIFEST is readable.
     pub keyspace: Option<(u32, String)>,
     /// For an ingested table, whose entries have no stored sequence number, the last commit before the ingest. Used by
     /// repair.
     pub ingested_after: Option<SeqNum>,
     /// Blob file references, by ascending file number.
     pub values: Vec<ValueUse>,
-    /// When values expire, if some do. The oldest tables with expiring values lack this property.
+    /// When the table's values expire, if any do. Missing from tables that predate this property.
     pub expiries: Option<Expiries>,
-    /// Approximate number of bytes that the entries hid when the table was written, in older tables and in this one.
+    /// Roughly how many bytes the entries shadowed when the table was written, both here and in older tables.
     pub hidden_bytes: u64,
     /// The latest expiry time of entries of kind [`Expired`](crate::base::key::ValueKind::Expired), or 0 if there are
     /// none.
@@ -532,7 +532,7 @@ impl Properties {
             match id {
                 PROPERTY_SMALLEST => smallest = Some(internal_key(field)?),
                 PROPERTY_LARGEST => largest = Some(internal_key(field)?),
-                PROPERTY_KEYSPACE => keyspace = Some(keyspace_of(field).ok_or("the keyspace property is malformed")?),
+                PROPERTY_KEYSPACE => keyspace = Some(decode_keyspace(field).ok_or("the keyspace property is malformed")?),
                 PROPERTY_INGESTED => {
                     let seq = Decoder::new(field).varint().map(SeqNum).filter(|seq| *seq <= SeqNum::MAX);
                     ingested_after = Some(seq.ok_or("the sequence number property is malformed")?);
@@ -545,7 +545,7 @@ impl Properties {
                     };
                 }
                 PROPERTY_EXPIRIES => {
-                    expiries = Some(expiries_of(field).ok_or("the expiry times property is malformed")?)
+                    expiries = Some(decode_expiries(field).ok_or("the expiry times property is malformed")?)
                 }
                 PROPERTY_HIDDEN => {
                     hidden_bytes = Decoder::new(field).varint().ok_or("a byte count property is malformed")?;
@@ -568,7 +568,7 @@ impl Properties {
     }
 }
 
-/// Returns the hash of a key prefix in the filter. It has its own seed, so that a get does not mistake it for a key.
+/// Hashes a key prefix for the filter. The seed differs so that point lookups do not mistake a prefix for a key.
 #[inline]
 pub(super) fn prefix_hash(prefix: &[u8]) -> u64 {
     hash64(prefix, 1)
@@ -619,20 +619,20 @@ pub(in crate::lsm) fn decode_uses(decoder: &mut Decoder<'_>) -> Option<Vec<Value
     let mut uses: Vec<ValueUse> = Vec::new();
     for _ in 0..count {
         let used = ValueUse { file_no: decoder.varint()?, records: decoder.varint()?, bytes: decoder.varint()? };
-        let is_next = uses.last().is_none_or(|last| last.file_no < used.file_no);
-        uses.push(Some(used).filter(|used| is_next && used.records > 0 && used.bytes >= used.records)?);
+        let is_ascending = uses.last().is_none_or(|last| last.file_no < used.file_no);
+        uses.push(Some(used).filter(|used| is_ascending && used.records > 0 && used.bytes >= used.records)?);
     }
     Some(uses)
 }
 
-fn keyspace_of(field: &[u8]) -> Option<(u32, String)> {
+fn decode_keyspace(field: &[u8]) -> Option<(u32, String)> {
     let mut decoder = Decoder::new(field);
     let number = decoder.varint().and_then(|number| u32::try_from(number).ok()).filter(|number| *number > 0)?;
     let name = str::from_utf8(decoder.rest()).ok()?;
     (1..=KEYSPACE_NAME_BYTES_MAX).contains(&name.len()).then(|| (number, name.to_owned()))
 }
 
-fn expiries_of(field: &[u8]) -> Option<Expiries> {
+fn decode_expiries(field: &[u8]) -> Option<Expiries> {
     let mut decoder = Decoder::new(field);
     let expiries = Expiries { count: decoder.varint()?, half: decoder.varint()?, last: decoder.varint()? };
     (expiries.count > 0 && expiries.half <= expiries.last).then_some(expiries)
@@ -673,11 +673,11 @@ mod tests {
     }
 
     #[test]
-    fn the_head_after_a_prefix_equals_the_head_of_the_suffix() {
+    fn skipping_a_prefix_yields_the_suffix_head() {
         let key: Vec<u8> = (1..=20).collect();
         for len in 0..=key.len() {
             for skip in 0..=len {
-                assert_eq!(head_behind(&key[..len], skip), head_of(&key[skip..len], 8), "{len} behind {skip}");
+                assert_eq!(head_behind(&key[..len], skip), head_of(&key[skip..len], 8), "length {len}, skip {skip}");
             }
         }
     }
@@ -704,8 +704,8 @@ mod tests {
             footer.encode(&mut bytes, offset);
             let file_bytes = offset + FOOTER_BYTES as u64;
             assert_eq!(Footer::decode(&bytes, 7, file_bytes).as_ref(), Ok(&footer));
-            assert!(Footer::decode(&bytes, 8, file_bytes).is_err(), "another file's");
-            assert!(Footer::decode(&bytes, 7, file_bytes + 1).is_err(), "at another place");
+            assert!(Footer::decode(&bytes, 8, file_bytes).is_err(), "wrong file number");
+            assert!(Footer::decode(&bytes, 7, file_bytes + 1).is_err(), "wrong offset");
             for bit in 0..bytes.len() * 8 {
                 bytes[bit / 8] ^= 1 << (bit % 8);
                 assert!(Footer::decode(&bytes, 7, file_bytes).is_err(), "bit {bit}");
@@ -716,7 +716,7 @@ mod tests {
 
     #[test]
     fn footer_with_a_gap_is_refused() {
-        for break_it in [
+        for mutate in [
             |footer: &mut Footer| footer.data_bytes -= 1,
             |footer: &mut Footer| footer.index.bytes = u64::MAX,
             |footer: &mut Footer| footer.properties.bytes += 1,
@@ -724,7 +724,7 @@ mod tests {
             |footer: &mut Footer| footer.seq_min = SeqNum(10),
         ] {
             let mut broken = footer();
-            break_it(&mut broken);
+            mutate(&mut broken);
             let mut bytes = Vec::new();
             broken.encode(&mut bytes, 180);
             assert!(Footer::decode(&bytes, 7, 180 + FOOTER_BYTES as u64).is_err());
@@ -758,7 +758,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn decoders_survive_anything(bytes: Vec<u8>) {
+        fn decoders_never_panic(bytes: Vec<u8>) {
             let _ = Properties::decode(&bytes);
             let _ = Footer::decode(&bytes, 1, bytes.len() as u64);
         }

@@ -22,8 +22,8 @@ const HEADER_BYTES: usize = 8;
 const ENTRY_BYTES: usize = 8 + 8 + 4;
 const HEAD_BYTES: usize = 8;
 
-/// The tag of a separator that has the key of the only entry in its block. A scan then knows the key without reading a
-/// large value.
+/// The separator tag for a single-entry block. Such a separator holds the entry's exact key, which lets a scan check
+/// the key without reading a large value.
 pub(super) fn sole_tag() -> Tag {
     Tag::new(SeqNum(0), ValueKind::Put)
 }
@@ -36,15 +36,15 @@ pub(super) fn separator<'k>(last: (&'k [u8], Tag), next: (&'k [u8], Tag)) -> (&'
     }
     let oldest = Tag::from_u64(0).expect("kind 0 is a tombstone");
     let common = last.0.iter().zip(next.0).take_while(|(a, b)| a == b).count();
-    // At the first difference the next key has the greater byte. Its prefix up to that byte separates the two, unless
-    // that is the whole key.
+    // The next key is greater at the first differing byte, so truncating it there gives a separator, provided that this
+    // actually shortens it.
     if common < last.0.len() && common + 1 < next.0.len() {
         return (&next.0[..=common], oldest);
     }
     (last.0, oldest)
 }
 
-/// Collects the blocks of a table.
+/// Builds a block index.
 #[derive(Debug, Default)]
 pub struct IndexBuilder {
     keys: Vec<u8>,
@@ -52,7 +52,7 @@ pub struct IndexBuilder {
 }
 
 impl IndexBuilder {
-    /// Adds the next block: its separator, and the end of its sealed bytes in the file.
+    /// Adds the next block, given its separator and its end offset in the file.
     pub fn add(&mut self, key: &[u8], tag: Tag, end: u64) {
         self.keys.extend_from_slice(key);
         self.entries.push((self.keys.len(), tag, end));
@@ -134,7 +134,7 @@ pub struct Index {
 }
 
 impl Index {
-    /// Decodes an unsealed index of a file whose data blocks end at `data_bytes`.
+    /// Decodes an unsealed index for data blocks that end at offset `data_bytes`.
     ///
     /// # Errors
     /// The check that failed. Allocates less than three times the length of `bytes`.
@@ -142,7 +142,7 @@ impl Index {
         Index::decode_between(&bytes, 0, data_bytes)
     }
 
-    /// As [`decode`](Self::decode), for blocks that fill the file from `start` up to `data_end`.
+    /// Like [`decode`](Self::decode), but for blocks that span `start..data_end`.
     pub(super) fn decode_between(bytes: &[u8], mut start: u64, data_end: u64) -> Result<Index, Damage> {
         let index = Index::parse(bytes, start).ok_or("the index's length does not match its header")?;
         for at in 0..index.len() {
@@ -292,7 +292,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn finds_what_a_sorted_set_finds(keys in keys(), shared: bool, probes in keys()) {
+        fn matches_a_sorted_set(keys in keys(), shared: bool, probes in keys()) {
             let full = |key: &[u8]| if shared { [b"pre".as_slice(), key].concat() } else { key.to_vec() };
             let tag = |packed: Reverse<u64>| Tag::from_u64(packed.0).unwrap();
             let mut builder = IndexBuilder::default();
@@ -328,7 +328,7 @@ mod tests {
         }
 
         #[test]
-        fn decoder_survives_anything(bytes: Vec<u8>, keys in keys(), flips in prop::collection::vec((any::<usize>(), any::<u8>()), 1..4)) {
+        fn decoder_never_panics(bytes: Vec<u8>, keys in keys(), flips in prop::collection::vec((any::<usize>(), any::<u8>()), 1..4)) {
             let _ = Index::decode(bytes.into(), 100);
             let mut builder = IndexBuilder::default();
             for (at, (key, packed)) in keys.iter().enumerate() {
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shorter_key_between_is_found() {
+    fn separators_are_shortened() {
         let tag = Tag::new(SeqNum(9), ValueKind::Put);
         assert_eq!(separator((b"apple", tag), (b"banana", tag)).0, b"b");
         assert_eq!(separator((b"apple", tag), (b"b", tag)).0, b"apple");

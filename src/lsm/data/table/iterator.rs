@@ -26,8 +26,8 @@ use bytes::Bytes;
 use std::ops::Range;
 use std::sync::Arc;
 
-const AHEAD_BYTES_MIN: u64 = 16 * 1024;
-const AHEAD_BYTES_MAX: u64 = 256 * 1024;
+const READAHEAD_BYTES_MIN: u64 = 16 * 1024;
+const READAHEAD_BYTES_MAX: u64 = 256 * 1024;
 /// Consecutive moves to the neighbouring block before read-ahead begins.
 const READAHEAD_AFTER_MOVES: u32 = 2;
 
@@ -40,7 +40,7 @@ pub struct TableIterator<E: Env> {
     valid: bool,
     /// In a partitioned table, the partition that was [loaded](Self::load) last.
     loaded: Option<Arc<TablePartition>>,
-    /// The current block: its number, its offset, its bytes (empty before the first move) and the current entry.
+    /// The current block and the entry within it. `block` is empty before the first move.
     block_at: usize,
     block_offset: u64,
     block: Bytes,
@@ -49,10 +49,10 @@ pub struct TableIterator<E: Env> {
     key: Vec<u8>,
     tag: Tag,
     value: Range<usize>,
-    /// Blocks read ahead, in stored form, and their offset in the file.
-    ahead: Vec<u8>,
-    ahead_offset: u64,
-    ahead_bytes: u64,
+    /// The read-ahead buffer, which holds sealed blocks, and its offset in the file.
+    readahead: Vec<u8>,
+    readahead_offset: u64,
+    readahead_bytes: u64,
     /// The direction of the last move between blocks, and the number of consecutive moves in that direction.
     backward: bool,
     moves: u32,
@@ -61,7 +61,7 @@ pub struct TableIterator<E: Env> {
 impl<E: Env> TableIterator<E> {
     pub(super) fn new(table: Arc<Table<E>>, fill_cache: bool) -> TableIterator<E> {
         let tag = table.info().smallest.1;
-        let ahead_bytes = if fill_cache { AHEAD_BYTES_MIN } else { ahead_bytes_max(&table) };
+        let readahead_bytes = if fill_cache { READAHEAD_BYTES_MIN } else { ahead_bytes_max(&table) };
         TableIterator {
             table,
             fill_cache,
@@ -77,9 +77,9 @@ impl<E: Env> TableIterator<E> {
             key: Vec::new(),
             tag,
             value: 0..0,
-            ahead: Vec::new(),
-            ahead_offset: 0,
-            ahead_bytes,
+            readahead: Vec::new(),
+            readahead_offset: 0,
+            readahead_bytes,
             backward: false,
             moves: if fill_cache { 0 } else { READAHEAD_AFTER_MOVES },
         }
@@ -89,7 +89,7 @@ impl<E: Env> TableIterator<E> {
     pub(in crate::lsm) fn within(self, limits: Option<Arc<Limits>>) -> TableIterator<E> {
         match limits {
             // A user's scan may be short or run backward, so its read-ahead adapts even if it bypasses the cache.
-            Some(_) => TableIterator { limits, ahead_bytes: AHEAD_BYTES_MIN, moves: 0, ..self },
+            Some(_) => TableIterator { limits, readahead_bytes: READAHEAD_BYTES_MIN, moves: 0, ..self },
             None => self,
         }
     }
@@ -123,9 +123,9 @@ impl<E: Env> TableIterator<E> {
         Ok(Some(at))
     }
 
-    /// As [`find`](Self::find), for the key that `limit` takes from the limits.
+    /// Calls [`find`](Self::find) with the bound that `limit` selects.
     fn find_limit(&mut self, limit: fn(&Limits) -> &[u8]) -> Result<Option<usize>> {
-        let limits = self.limits.clone().expect("the cursor has met a limit");
+        let limits = self.limits.clone().expect("the cursor has limits");
         self.find(limit(&limits), Tag::seek(SeqNum::MAX))
     }
 
@@ -154,9 +154,9 @@ impl<E: Env> TableIterator<E> {
         }
 
         let (index, position) = self.partition().separator(at);
-        let names_its_key =
-            index.has_sole_tag(position) && (at + 1 < self.table.blocks() || self.table.given().is_none());
-        let (index, position) = match names_its_key {
+        let has_exact_key =
+            index.has_sole_tag(position) && (at + 1 < self.table.blocks() || self.table.global_seq().is_none());
+        let (index, position) = match has_exact_key {
             true => (index, position),
             false => self.table.resident().separator_before(self.partition(), at),
         };
@@ -164,7 +164,7 @@ impl<E: Env> TableIterator<E> {
     }
 
     #[inline]
-    fn is_omitted(&self, at: usize) -> bool {
+    fn is_outside_limits(&self, at: usize) -> bool {
         self.is_below_limits(at) || self.is_above_limits(at)
     }
 
@@ -198,10 +198,10 @@ impl<E: Env> TableIterator<E> {
             return Ok(());
         }
         if self.fill_cache || self.limits.is_some() {
-            self.note_move(at);
+            self.record_move(at);
         }
 
-        // If the read fails, the cursor has no block.
+        // Clear the block first, so that a failed read does not leave a stale one.
         self.block = Bytes::new();
         let handle = self.partition().block(at);
         let block = self.fetch(at, handle)?;
@@ -212,14 +212,14 @@ impl<E: Env> TableIterator<E> {
         Ok(())
     }
 
-    /// Counts a move to block `at` for the read-ahead.
-    fn note_move(&mut self, at: usize) {
+    /// Updates the read-ahead state for a move to block `at`.
+    fn record_move(&mut self, at: usize) {
         let next = at == self.block_at + 1;
         let before = at + 1 == self.block_at;
         let is_neighbour = !self.block.is_empty() && (next || before);
         if !is_neighbour || before != self.backward {
             self.moves = 0;
-            self.ahead_bytes = AHEAD_BYTES_MIN;
+            self.readahead_bytes = READAHEAD_BYTES_MIN;
             self.backward = before;
         }
         self.moves = self.moves.saturating_add(u32::from(is_neighbour));
@@ -230,70 +230,70 @@ impl<E: Env> TableIterator<E> {
         if let Some(block) = self.table.cached(handle, self.fill_cache) {
             return Ok(block);
         }
-        if let Some(block) = self.take_ahead(handle) {
+        if let Some(block) = self.buffered_block(handle) {
             return block;
         }
         if self.moves < READAHEAD_AFTER_MOVES {
             return self.table.read_block(handle, self.fill_cache);
         }
 
-        let Some(stretch) = self.stretch(at, handle) else { return self.table.read_block(handle, self.fill_cache) };
-        // If the read fails, nothing counts as read ahead.
-        let mut ahead = std::mem::take(&mut self.ahead);
-        self.table.read_stored_into(stretch, &mut ahead)?;
-        self.ahead = ahead;
-        self.ahead_offset = stretch.offset;
-        self.ahead_bytes = (self.ahead_bytes * 2).min(ahead_bytes_max(&self.table));
-        self.take_ahead(handle).expect("just read")
+        let Some(readahead_range) = self.readahead_range(at, handle) else { return self.table.read_block(handle, self.fill_cache) };
+        // Take the buffer, so that a failed read leaves it empty.
+        let mut readahead = std::mem::take(&mut self.readahead);
+        self.table.read_stored_into(readahead_range, &mut readahead)?;
+        self.readahead = readahead;
+        self.readahead_offset = readahead_range.offset;
+        self.readahead_bytes = (self.readahead_bytes * 2).min(ahead_bytes_max(&self.table));
+        self.buffered_block(handle).expect("just read")
     }
 
-    /// Returns the range to read together with block `at`; `None` if the block alone exceeds the limit.
-    fn stretch(&self, at: usize, handle: BlockHandle) -> Option<BlockHandle> {
+    /// Returns the byte range to read along with block `at`, or `None` if the block alone exceeds the read-ahead size.
+    fn readahead_range(&self, at: usize, handle: BlockHandle) -> Option<BlockHandle> {
         let index = self.partition();
         let (begin, end) = if self.backward {
             let begins = (index.blocks().start..=at).rev().map(|block| index.block(block).offset);
-            (begins.take_while(|begin| handle.end() - begin <= self.ahead_bytes).last()?, handle.end())
+            (begins.take_while(|begin| handle.end() - begin <= self.readahead_bytes).last()?, handle.end())
         } else {
             let ends = (at..index.blocks().end).map(|block| index.block(block).end());
-            (handle.offset, ends.take_while(|end| end - handle.offset <= self.ahead_bytes).last()?)
+            (handle.offset, ends.take_while(|end| end - handle.offset <= self.readahead_bytes).last()?)
         };
         Some(BlockHandle { offset: begin, bytes: end - begin })
     }
 
-    /// Returns a block if it was read ahead.
-    fn take_ahead(&self, handle: BlockHandle) -> Option<Result<Bytes>> {
-        let start = usize::try_from(handle.offset.checked_sub(self.ahead_offset)?).ok()?;
-        let stored = self.ahead.get(start..start.checked_add(usize::try_from(handle.bytes).ok()?)?)?;
+    /// Decodes a block from the read-ahead buffer, if it is there.
+    fn buffered_block(&self, handle: BlockHandle) -> Option<Result<Bytes>> {
+        let start = usize::try_from(handle.offset.checked_sub(self.readahead_offset)?).ok()?;
+        let stored = self.readahead.get(start..start.checked_add(usize::try_from(handle.bytes).ok()?)?)?;
         Some(self.table.decode(handle, stored, self.fill_cache))
     }
 
-    /// Moves to entry `at` of the current block. `key` may still hold a key of another block.
+    /// Moves to entry `at` in the current block, rebuilding `key` from scratch.
     fn position_on(&mut self, at: usize) -> Result<bool> {
         let mut key = std::mem::take(&mut self.key);
         let read = self.view().read(at, &mut key);
         self.key = key;
-        self.take_entry(at, read)
+        self.set_entry(at, read)
     }
 
-    /// Moves to entry `at` of the current block. `key` must hold a key of the same block.
+    /// Moves to entry `at` in the current block, reusing the block prefix that `key` must already hold.
     #[inline]
     fn step_to(&mut self, at: usize) -> Result<bool> {
         let mut key = std::mem::take(&mut self.key);
         let read = self.view().read_next(at, &mut key);
         self.key = key;
-        self.take_entry(at, read)
+        self.set_entry(at, read)
     }
 
     #[inline]
-    fn take_entry(&mut self, at: usize, read: Result<(Tag, Range<usize>), super::format::Damage>) -> Result<bool> {
+    fn set_entry(&mut self, at: usize, read: Result<(Tag, Range<usize>), super::format::Damage>) -> Result<bool> {
         let (tag, value) = read.map_err(|damage| self.table.damaged(self.block_offset, damage))?;
         self.entry_at = at;
-        self.tag = self.table.given().map_or(tag, |given| Tag::new(given, tag.kind()));
+        self.tag = self.table.global_seq().map_or(tag, |global_seq| Tag::new(global_seq, tag.kind()));
         self.value = value;
         Ok(true)
     }
 
-    fn first_of(&mut self, mut block_at: usize) -> Result<bool> {
+    fn seek_to_block_start(&mut self, mut block_at: usize) -> Result<bool> {
         if block_at == self.table.blocks() {
             return Ok(false);
         }
@@ -310,7 +310,7 @@ impl<E: Env> TableIterator<E> {
         self.position_on(0)
     }
 
-    fn last_of(&mut self, mut last: Option<usize>) -> Result<bool> {
+    fn seek_to_block_end(&mut self, mut last: Option<usize>) -> Result<bool> {
         // This may take a second iteration, to skip the block that the upper limit falls into.
         let block_at = loop {
             let Some(at) = last else { return Ok(false) };
@@ -329,14 +329,13 @@ impl<E: Env> TableIterator<E> {
         self.position_on(self.view().len() - 1)
     }
 
-    /// Returns the tag to search for. If the table stores its entries without their sequence number, the result sorts
-    /// before or after all stored versions of a key. It sorts before them if `is_before` is true for `tag` and the
-    /// actual tag of the entries.
+    /// Translates `tag` for searching the stored entries. An ingested table stores sequence number 0, so the result
+    /// sorts before the stored entry if `is_before(tag, assigned_tag)` is true, and after it otherwise.
     #[inline]
-    fn stored(&self, tag: Tag, is_before: fn(&Tag, &Tag) -> bool) -> Tag {
-        match self.table.given() {
+    fn search_tag(&self, tag: Tag, is_before: fn(&Tag, &Tag) -> bool) -> Tag {
+        match self.table.global_seq() {
             None => tag,
-            Some(given) if is_before(&tag, &Tag::new(given, ValueKind::Put)) => Tag::seek(SeqNum(0)),
+            Some(global_seq) if is_before(&tag, &Tag::new(global_seq, ValueKind::Put)) => Tag::seek(SeqNum(0)),
             Some(_) => Tag::new(SeqNum(0), ValueKind::Delete),
         }
     }
@@ -348,7 +347,7 @@ impl<E: Env> TableIterator<E> {
 }
 
 fn ahead_bytes_max<E: Env>(table: &Table<E>) -> u64 {
-    table.cache.ahead_bytes_max().map_or(AHEAD_BYTES_MAX, |bytes| bytes.clamp(AHEAD_BYTES_MIN, AHEAD_BYTES_MAX))
+    table.cache.ahead_bytes_max().map_or(READAHEAD_BYTES_MAX, |bytes| bytes.clamp(READAHEAD_BYTES_MIN, READAHEAD_BYTES_MAX))
 }
 
 impl<E: Env> InternalIterator for TableIterator<E> {
@@ -357,39 +356,39 @@ impl<E: Env> InternalIterator for TableIterator<E> {
     }
 
     fn seek_to_first(&mut self) -> Result<()> {
-        self.run(|this| this.first_of(0))
+        self.run(|this| this.seek_to_block_start(0))
     }
 
     fn seek_to_last(&mut self) -> Result<()> {
-        self.run(|this| this.last_of(this.table.blocks().checked_sub(1)))
+        self.run(|this| this.seek_to_block_end(this.table.blocks().checked_sub(1)))
     }
 
     fn seek(&mut self, key: &[u8], tag: Tag) -> Result<()> {
-        let tag = self.stored(tag, Tag::ge);
+        let tag = self.search_tag(tag, Tag::ge);
         self.run(|this| {
             let Some(block_at) = this.find(key, tag)? else { return Ok(false) };
-            if this.is_omitted(block_at) {
-                return this.first_of(block_at);
+            if this.is_outside_limits(block_at) {
+                return this.seek_to_block_start(block_at);
             }
             let at = this.lower_bound(block_at, key, tag)?;
-            if at < this.view().len() { this.position_on(at) } else { this.first_of(block_at + 1) }
+            if at < this.view().len() { this.position_on(at) } else { this.seek_to_block_start(block_at + 1) }
         })
     }
 
     fn seek_for_prev(&mut self, key: &[u8], tag: Tag) -> Result<()> {
-        let tag = self.stored(tag, Tag::gt);
+        let tag = self.search_tag(tag, Tag::gt);
         self.run(|this| {
             let Some(block_at) = this.find(key, tag)? else {
-                return this.last_of(this.table.blocks().checked_sub(1));
+                return this.seek_to_block_end(this.table.blocks().checked_sub(1));
             };
-            if this.is_omitted(block_at) {
-                return this.last_of(Some(block_at));
+            if this.is_outside_limits(block_at) {
+                return this.seek_to_block_end(Some(block_at));
             }
             let at = this.lower_bound(block_at, key, tag)?;
             if at < this.view().len() && this.position_on(at)? && compare((&this.key, this.tag), (key, tag)).is_eq() {
                 return Ok(true);
             }
-            if at > 0 { this.position_on(at - 1) } else { this.last_of(block_at.checked_sub(1)) }
+            if at > 0 { this.position_on(at - 1) } else { this.seek_to_block_end(block_at.checked_sub(1)) }
         })
     }
 
@@ -401,7 +400,7 @@ impl<E: Env> InternalIterator for TableIterator<E> {
             match valid {
                 false => Ok(false),
                 true if at < this.view().len() => this.step_to(at),
-                true => this.first_of(this.block_at + 1),
+                true => this.seek_to_block_start(this.block_at + 1),
             }
         })
     }
@@ -412,7 +411,7 @@ impl<E: Env> InternalIterator for TableIterator<E> {
         self.run(|this| match (valid, this.entry_at.checked_sub(1)) {
             (false, _) => Ok(false),
             (true, Some(at)) => this.step_to(at),
-            (true, None) => this.last_of(this.block_at.checked_sub(1)),
+            (true, None) => this.seek_to_block_end(this.block_at.checked_sub(1)),
         })
     }
 

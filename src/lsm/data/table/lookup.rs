@@ -22,14 +22,14 @@ use std::sync::atomic::Ordering;
 /// Per-entry overhead in a block, in bytes.
 const ENTRY_OVERHEAD_BYTES: usize = 12;
 
-/// The part of index and filter that stays in memory.
+/// The index and filter data that stays in memory.
 pub(super) enum Resident {
     Whole(TablePartition),
     Top(TopIndex),
 }
 
 impl Resident {
-    /// Returns the index that is in memory: that of the blocks, or that of the partitions.
+    /// Returns the in-memory index: the block index, or the top index if the table is partitioned.
     pub(super) fn index(&self) -> &Index {
         match self {
             Resident::Whole(whole) => whole.separator(0).0,
@@ -37,7 +37,7 @@ impl Resident {
         }
     }
 
-    /// Returns the range of the file with the data blocks under entry `at` of that index.
+    /// Returns the file range of the data blocks that entry `at` in the in-memory index covers.
     fn data(&self, at: usize) -> Range<u64> {
         match self {
             Resident::Whole(whole) => whole.block(at).offset..whole.block(at).end(),
@@ -45,8 +45,8 @@ impl Resident {
         }
     }
 
-    /// Returns an index, and the position in it, of the separator before block `at` of `partition`. `at` must not be
-    /// the table's first block.
+    /// Locates the separator that precedes block `at` in `partition`, as an index and a position within it. `at` must
+    /// not be the table's first block.
     #[inline]
     pub(super) fn separator_before<'a>(&'a self, partition: &'a TablePartition, at: usize) -> (&'a Index, usize) {
         match self {
@@ -71,7 +71,7 @@ pub(in crate::lsm) struct SampledEntry {
 }
 
 impl<E: Env> Table<E> {
-    /// Returns the newest entry of `key` with a sequence number of at most `seq`, tombstones included.
+    /// Returns the newest entry for `key` that is visible at `seq`, which may be a tombstone.
     ///
     /// # Errors
     /// The block is unreadable or corrupt.
@@ -83,8 +83,8 @@ impl<E: Env> Table<E> {
         }
     }
 
-    /// Returns the place of the newest entry of `key` at or below `seq`, unless filter or index rule it out. `hash` is
-    /// `hash64(key, 0)`.
+    /// Locates the block that may hold `key` as of `seq`, or returns `None` if the filter or index rules it out. `hash`
+    /// must be `hash64(key, 0)`.
     #[inline]
     pub(in crate::lsm) fn find(&self, key: &[u8], hash: u64, seq: SeqNum) -> Result<Option<EntryPlace>> {
         match self.resident() {
@@ -93,11 +93,11 @@ impl<E: Env> Table<E> {
         }
     }
 
-    /// As [`find`](Self::find), for a key that has passed the filter in memory, if there is one.
+    /// Like [`find`](Self::find), but skips the in-memory filter.
     fn find_after_filter(&self, key: &[u8], hash: u64, seq: SeqNum, fill_cache: bool) -> Result<Option<EntryPlace>> {
-        let tag = match self.given() {
+        let tag = match self.global_seq() {
             None => Tag::seek(seq),
-            Some(given) if given > seq => return Ok(None),
+            Some(global_seq) if global_seq > seq => return Ok(None),
             Some(_) => Tag::seek(SeqNum(0)),
         };
         let top = match self.resident() {
@@ -116,7 +116,7 @@ impl<E: Env> Table<E> {
         Ok(Some(EntryPlace { block: partition.block(at), tag }))
     }
 
-    /// Returns the block for an internal key in the `partition` to which the top index has led.
+    /// Finds the block for an internal key within `partition`, which the top index must have selected for that key.
     pub(super) fn find_in(&self, top: &TopIndex, partition: &TablePartition, key: &[u8], tag: Tag) -> Result<usize> {
         partition.find(key, tag).ok_or_else(|| {
             let number = top.partition_of_block(partition.blocks().start);
@@ -143,17 +143,18 @@ impl<E: Env> Table<E> {
         self.search(place, &bytes.ok_or_else(not_cached)?, key, hash)
     }
 
-    /// Fails if [`find`](Self::find) would have to read a partition, short of an eviction in between.
+    /// Fails if [`find`](Self::find) would have to read a partition from disk. The partition may still be evicted
+    /// later.
     #[inline]
     pub(in crate::lsm) fn check_index_cached(&self, key: &[u8], seq: SeqNum) -> Result<()> {
         let Resident::Top(top) = self.resident() else { return Ok(()) };
-        let tag = Tag::seek(if self.given().is_some() { SeqNum(0) } else { seq });
+        let tag = Tag::seek(if self.global_seq().is_some() { SeqNum(0) } else { seq });
         let Some(number) = top.index.find(key, tag) else { return Ok(()) };
         let cached = self.cache.partition::<TablePartition>(None, self.info().file_no, top.index.block(number).offset);
         cached.map(drop).ok_or_else(not_cached)
     }
 
-    /// As [`get_at`](Self::get_at), in the `bytes` of its block.
+    /// Like [`get_at`](Self::get_at), but takes the block's already loaded `bytes`.
     #[inline]
     pub(super) fn search(
         &self,
@@ -164,8 +165,8 @@ impl<E: Env> Table<E> {
     ) -> Result<Option<(Tag, Value)>> {
         let found = Block::decode(bytes).and_then(|block| block.get(key, hash, place.tag));
         let found = found.map_err(|damage| self.damaged(place.block.offset, damage))?;
-        let real = |tag: Tag| self.given().map_or(tag, |given| Tag::new(given, tag.kind()));
-        Ok(found.map(|(tag, range)| (real(tag), Value::from_block(bytes, range))))
+        let with_global_seq = |tag: Tag| self.global_seq().map_or(tag, |global_seq| Tag::new(global_seq, tag.kind()));
+        Ok(found.map(|(tag, range)| (with_global_seq(tag), Value::from_block(bytes, range))))
     }
 
     /// Returns false if the filter rules out `key`. A filter that cannot be read rules out nothing.
@@ -185,7 +186,7 @@ impl<E: Env> Table<E> {
         }
     }
 
-    /// Returns the place of the newest entry of `key`, and leaves the cache as it is.
+    /// Locates the block that may hold the newest entry for `key`, without filling the cache.
     pub(in crate::lsm) fn peek_place(&self, key: &[u8], hash: u64) -> Result<Option<EntryPlace>> {
         match self.resident() {
             Resident::Whole(whole) if !whole.may_contain(hash) => Ok(None),
@@ -205,7 +206,7 @@ impl<E: Env> Table<E> {
         Ok(Some(in_table + blob_bytes))
     }
 
-    /// Returns the entry of block `at` that the number `random` selects.
+    /// Picks an entry from block `at`, using `random` to choose it.
     pub(in crate::lsm) fn sample(&self, at: usize, random: u64) -> Result<SampledEntry> {
         let handle = match self.resident() {
             Resident::Whole(whole) => whole.block(at),
@@ -217,11 +218,11 @@ impl<E: Env> Table<E> {
 
         let mut key = Vec::new();
         let (tag, _) = block.read(random as usize % block.len(), &mut key).map_err(damaged)?;
-        Ok(SampledEntry { key, seq: self.given().unwrap_or(tag.seq()), block_entries: block.len() })
+        Ok(SampledEntry { key, seq: self.global_seq().unwrap_or(tag.seq()), block_entries: block.len() })
     }
 
-    /// Starts the next read that a lookup of `key` needs, and returns false while the lookup would wait for it. Returns
-    /// `None` if the table lacks the key. Errors are left to the lookup.
+    /// Starts the next read that looking up `key` will need. Returns whether the lookup can proceed without blocking,
+    /// or `None` if the key is not in this table. Errors are left for the lookup to report.
     pub(in crate::lsm) fn prefetch(&self, key: &[u8], hash: u64) -> Option<bool> {
         if let Resident::Top(top) = self.resident() {
             let stored = top.index.block(top.index.find(key, Tag::seek(SeqNum::MAX))?);
@@ -308,7 +309,8 @@ impl<E: Env> Table<E> {
         self.bytes_from(self.position_of(begin), end)
     }
 
-    /// Returns the bytes from entry `first` of the index in memory up to the entry in which `end` lies.
+    /// Returns the size of the data from in-memory index entry `first` up to, but excluding, the one that contains
+    /// `end`.
     fn bytes_from(&self, first: usize, end: &[u8]) -> u64 {
         let resident = self.resident();
         let end_at = if end.is_empty() { resident.index().len() } else { self.position_of(end) };

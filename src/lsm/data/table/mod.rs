@@ -33,14 +33,14 @@ use crate::base::key::{SeqNum, Tag};
 use crate::lsm::parts::crypt::KeyRing;
 use crate::lsm::parts::options;
 
-/// The layout of a table.
+/// Options for writing a table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableOptions {
-    /// Bytes of a data block before compression, 64 to 65,536, default 4,096. This is the unit of reading and caching.
+    /// The uncompressed data block size, from 64 to 65,536 (default 4,096). Blocks are the unit of reading and caching.
     pub block_bytes: usize,
     /// Compression of data blocks, default LZ4.
     pub compression: Compression,
-    /// Filter bits for each key, 0 (no filter) to 30, default 15: one in 1,100 lookups of an absent key reads a block.
+    /// Bloom filter bits per key, from 0 (no filter) to 30. The default of 15 gives one false positive in 1,100.
     pub filter_bits_per_key: u8,
     /// The key ring whose current key encrypts the table, default none.
     pub encryption: Option<KeyRing>,
@@ -89,19 +89,19 @@ pub struct TableInfo {
     pub seq_min: SeqNum,
     /// The largest sequence number.
     pub seq_max: SeqNum,
-    /// Its range tombstones, whose sequence numbers count towards `seq_min` and `seq_max`; `None` if it has none.
+    /// A summary of the table's range tombstones, if any. They count towards `seq_min` and `seq_max`.
     pub ranges: Option<RangeInfo>,
     /// True if the table is in the [cold directory](crate::ColdStorage). This comes from the MANIFEST, not from the
     /// file.
     pub is_cold: bool,
-    /// The number of the table's encryption key, 0 for none.
+    /// The encryption key ID, or 0 if the table is not encrypted.
     pub key_id: u32,
     /// Blob file references, by ascending file number.
     pub values: Vec<ValueUse>,
 }
 
 impl TableInfo {
-    /// Returns the bytes of the file and of its values in blob files.
+    /// Returns the file size plus the size of the blob values that the table refers to.
     pub(in crate::lsm) fn bytes_with_values(&self) -> u64 {
         self.file_bytes + self.values.iter().map(|used| used.bytes).sum::<u64>()
     }
@@ -127,7 +127,7 @@ impl TableInfo {
         }
     }
 
-    /// Returns true if `key` lies before the upper bound.
+    /// Returns true if `key` is within the table's upper bound.
     #[inline]
     pub(in crate::lsm) fn reaches(&self, key: &[u8]) -> bool {
         key <= self.largest.0.as_slice() || self.ranges.as_ref().is_some_and(|ranges| ends_after(&ranges.end, key))
@@ -147,7 +147,7 @@ impl TableInfo {
 
 impl TableInfo {
     /// Sets the sequence number of every entry to `seq`.
-    fn give(&mut self, seq: SeqNum) {
+    fn assign_seq(&mut self, seq: SeqNum) {
         self.seq_min = seq;
         self.seq_max = seq;
         for (_, tag) in [&mut self.smallest, &mut self.largest] {

@@ -1,4 +1,4 @@
-//! Looks up many keys of one table together, for `multi_get`.
+//! Batched lookups within one table, for `multi_get`.
 //!
 //! Keys come in ascending order, so that keys of one block are adjacent. Each block is looked up in the cache once.
 //! Missing blocks are read from the file, and blocks that lie close together share one read. The result is the same as
@@ -16,7 +16,7 @@ use crate::env::Env;
 use crate::lsm::parts::value::Value;
 
 /// Maximum size of a coalesced read.
-const JOINED_BYTES_MAX: u64 = 256 * 1024;
+const COALESCED_BYTES_MAX: u64 = 256 * 1024;
 /// Maximum gap between two blocks in a coalesced read.
 const GAP_BYTES_MAX: u64 = 8 * 1024;
 
@@ -26,34 +26,34 @@ pub(in crate::lsm) struct LookupKey<'k> {
     pub(in crate::lsm) key: &'k [u8],
     /// `hash64(key, 0)`.
     pub(in crate::lsm) hash: u64,
-    /// Its position among the requested keys.
+    /// The key's position in the caller's request.
     pub(in crate::lsm) index: usize,
 }
 
 /// A key together with its block.
-struct InBlock<'k> {
+struct BlockLookup<'k> {
     place: EntryPlace,
     sought: &'k LookupKey<'k>,
 }
 
 impl<E: Env> Table<E> {
-    /// Calls `found` with the newest entry at or below `seq` of each of `keys` that has one, and with the key's
-    /// position. The keys ascend. Returns how many of them have passed the filter.
+    /// Looks up the sorted `keys` as of `seq`, calling `found` with the position and newest entry for each match.
+    /// Returns how many keys passed the filter.
     pub(in crate::lsm) fn get_many(
         &self,
         keys: &mut dyn Iterator<Item = &LookupKey<'_>>,
         seq: SeqNum,
         mut found: impl FnMut(usize, (Tag, Value)),
     ) -> Result<u64> {
-        let mut wanted = Vec::new();
+        let mut lookups = Vec::new();
         for sought in keys {
             if let Some(place) = self.find(sought.key, sought.hash, seq)? {
-                wanted.push(InBlock { place, sought });
+                lookups.push(BlockLookup { place, sought });
             }
         }
 
-        let mut search = |keys: &[InBlock<'_>], block: &bytes::Bytes| {
-            for InBlock { place, sought } in keys {
+        let mut search = |keys: &[BlockLookup<'_>], block: &bytes::Bytes| {
+            for BlockLookup { place, sought } in keys {
                 if let Some(entry) = self.search(*place, block, sought.key, sought.hash)? {
                     found(sought.index, entry);
                 }
@@ -62,7 +62,7 @@ impl<E: Env> Table<E> {
         };
 
         let mut missing = Vec::new();
-        for keys in wanted.chunk_by(|one, next| one.place.block == next.place.block) {
+        for keys in lookups.chunk_by(|previous, next| previous.place.block == next.place.block) {
             match self.cached(keys[0].place.block, true) {
                 Some(block) => search(keys, &block)?,
                 None => missing.push(keys),
@@ -71,29 +71,29 @@ impl<E: Env> Table<E> {
 
         let mut rest = &missing[..];
         while !rest.is_empty() {
-            let (together, later) = rest.split_at(self.count_joined(rest));
-            self.read_many(together, &mut search)?;
+            let (batch, later) = rest.split_at(self.count_coalesced(rest));
+            self.read_many(batch, &mut search)?;
             rest = later;
         }
-        Ok(wanted.len() as u64)
+        Ok(lookups.len() as u64)
     }
 
-    /// Returns how many of `blocks`, starting with the first, one read covers.
-    fn count_joined(&self, blocks: &[&[InBlock<'_>]]) -> usize {
-        let stretch = |keys: &[InBlock<'_>]| keys[0].place.block;
-        let begin = stretch(blocks[0]).offset;
-        let joined = |pair: &&[&[InBlock<'_>]]| {
-            let one = stretch(pair[0]);
-            let next = stretch(pair[1]);
-            next.offset - one.end() <= GAP_BYTES_MAX && next.end() - begin <= JOINED_BYTES_MAX
+    /// Returns how many leading `blocks` can be coalesced into one read.
+    fn count_coalesced(&self, blocks: &[&[BlockLookup<'_>]]) -> usize {
+        let handle_of = |keys: &[BlockLookup<'_>]| keys[0].place.block;
+        let begin = handle_of(blocks[0]).offset;
+        let can_coalesce = |pair: &&[&[BlockLookup<'_>]]| {
+            let previous = handle_of(pair[0]);
+            let next = handle_of(pair[1]);
+            next.offset - previous.end() <= GAP_BYTES_MAX && next.end() - begin <= COALESCED_BYTES_MAX
         };
-        1 + blocks.windows(2).take_while(joined).count()
+        1 + blocks.windows(2).take_while(can_coalesce).count()
     }
 
     fn read_many(
         &self,
-        blocks: &[&[InBlock<'_>]],
-        search: &mut impl FnMut(&[InBlock<'_>], &bytes::Bytes) -> Result<()>,
+        blocks: &[&[BlockLookup<'_>]],
+        search: &mut impl FnMut(&[BlockLookup<'_>], &bytes::Bytes) -> Result<()>,
     ) -> Result<()> {
         let [first, .., last] = blocks else {
             return search(blocks[0], &self.read_block(blocks[0][0].place.block, true)?);

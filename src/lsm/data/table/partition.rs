@@ -8,7 +8,7 @@
 //! [`IndexWriter`] starts every table unpartitioned and switches once the index and filter exceed their limit.
 //!
 //! - Blocks are numbered across the whole table, not per partition.
-//! - The separator of a partition is that of its last block.
+//! - A partition uses its last block's separator.
 //! - A partition's filter contains every key in its blocks, even one whose newer versions are in the previous
 //!   partition.
 //!
@@ -30,16 +30,16 @@ use std::ops::Range;
 pub(super) const PARTITION_BYTES: u64 = 3840;
 /// Minimum blocks per partition. Without it, very long keys would make the top index as large as a full index.
 const BLOCKS_MIN: usize = 4;
-/// The memory of a loaded partition in addition to its arrays.
+/// A loaded partition's memory overhead, excluding its arrays.
 const OVERHEAD_BYTES: usize = 320;
-/// The end of a partition's data and the end of its block numbers, in the top index.
+/// Extra bytes per partition in the top index: its data end offset and its cumulative block count.
 const TOP_ENTRY_BYTES: usize = 8 + 4;
 
-/// The index and the filter of consecutive blocks.
+/// The index and filter for a run of consecutive blocks.
 pub(super) struct TablePartition {
     index: Index,
     filter: Option<Filter>,
-    /// The number of its first block.
+    /// The table-wide number of the partition's first block.
     first: usize,
     /// Accounts for the partition's memory while it is loaded.
     pub(super) charge: Option<Charge>,
@@ -51,7 +51,7 @@ impl TablePartition {
         TablePartition { index, filter, first: 0, charge: None }
     }
 
-    /// Returns the numbers of its blocks.
+    /// Returns the range of block numbers in this partition.
     #[inline]
     pub(super) fn blocks(&self) -> Range<usize> {
         self.first..self.first + self.index.len()
@@ -75,7 +75,7 @@ impl TablePartition {
         (&self.index, at - self.first)
     }
 
-    /// Returns false if no key of its blocks has this hash.
+    /// Returns false if the filter rules out `hash`.
     #[inline]
     pub(super) fn may_contain(&self, hash: u64) -> bool {
         self.filter.as_ref().is_none_or(|filter| filter.may_contain(hash))
@@ -89,18 +89,18 @@ impl TablePartition {
         }
     }
 
-    /// Returns the memory of index and filter in bytes.
+    /// Returns the memory used by the index and filter, in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.index.bytes() + self.filter.as_ref().map_or(0, Filter::bytes)
     }
 
-    /// Returns all its memory in bytes.
+    /// Returns the total memory usage in bytes, including overhead.
     pub(super) fn loaded_bytes(&self) -> usize {
         self.bytes() + OVERHEAD_BYTES
     }
 }
 
-/// Finds the partition of a key or of a block.
+/// Maps a key or a block number to its partition.
 pub(super) struct TopIndex {
     /// An index with one entry per partition.
     pub(super) index: Index,
@@ -145,7 +145,7 @@ impl TopIndex {
             return Err("the partition does not match the top index");
         }
 
-        // A slice would keep the stored index in memory too.
+        // Copy the filter, because a slice would keep the encoded index alive too.
         let filter = match filter {
             [] => None,
             filter => Some(Filter::decode(Bytes::copy_from_slice(filter))?),
@@ -163,7 +163,7 @@ impl TopIndex {
         self.block_ends.partition_point(|end| *end as usize <= at)
     }
 
-    /// Returns the range of the file with the blocks of partition `number`.
+    /// Returns the file range that holds the data blocks for partition `number`.
     pub(super) fn data(&self, number: usize) -> Range<u64> {
         number.checked_sub(1).map_or(0, |before| self.data_ends[before])..self.data_ends[number]
     }
@@ -172,7 +172,7 @@ impl TopIndex {
         number.checked_sub(1).map_or(0, |before| self.block_ends[before] as usize)..self.block_ends[number] as usize
     }
 
-    /// Returns its memory in bytes.
+    /// Returns the memory usage in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.index.bytes() + self.len() * TOP_ENTRY_BYTES
     }
@@ -180,13 +180,13 @@ impl TopIndex {
     /// Returns the approximate memory that all partitions take when they are loaded.
     pub(super) fn partition_bytes(&self) -> u64 {
         let stored_bytes = self.index.block(self.len() - 1).end() - self.index.block(0).offset;
-        // A loaded index has the head of each separator too.
+        // Loading an index adds an 8-byte head per separator.
         let head_bytes = 8 * self.blocks(self.len() - 1).end;
         stored_bytes + (head_bytes + self.len() * OVERHEAD_BYTES) as u64
     }
 }
 
-/// Splits a payload into its index and the rest. Its last four bytes have the length of the index.
+/// Splits a payload into its index and the rest, using the index length stored in the last four bytes.
 fn split_at_index_end(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let end = bytes.len().checked_sub(4)?;
     bytes[..end].split_at_checked(get_u32(bytes, end)? as usize)
@@ -204,7 +204,7 @@ pub(super) struct FinishedPartition {
     block_end: usize,
 }
 
-/// Appends the top index of `partitions`, whose sealed forms have these `ends` in the file.
+/// Appends the top index for `partitions`. `ends` holds each sealed partition's end offset in the file.
 pub(super) fn put_top_index(out: &mut Vec<u8>, partitions: &[FinishedPartition], ends: &[u64]) {
     let mut index = IndexBuilder::default();
     for (partition, end) in partitions.iter().zip(ends) {
@@ -232,17 +232,17 @@ pub(super) struct PartitionLimits {
     pub(super) partition_bytes: usize,
 }
 
-/// Collects the index and the filter of a table, whole or in partitions.
+/// Builds a table's index and filter, partitioning them if they grow too large.
 #[derive(Default)]
 pub(super) struct IndexWriter {
     /// 0 for no filter.
     bits_per_key: u8,
     /// `None` disables partitioning.
     pub(super) limits: Option<PartitionLimits>,
-    /// The blocks and keys that are in no finished partition.
+    /// The blocks and keys added since the last finished partition.
     pub(super) index: IndexBuilder,
     pub(super) filter: FilterBuilder,
-    /// For each of these blocks, the number of keys up to its end. Kept while the table is whole and has limits.
+    /// The cumulative key count after each block. Only tracked while the table may still switch to partitions.
     key_ends: Vec<usize>,
     last_hash: u64,
     is_partitioned: bool,
@@ -255,7 +255,7 @@ impl IndexWriter {
         IndexWriter { bits_per_key, ..IndexWriter::default() }
     }
 
-    /// Adds a user key of the current block by its hash.
+    /// Adds the hash for a user key in the current block.
     #[inline]
     pub(super) fn add_key(&mut self, hash: u64) {
         if self.bits_per_key > 0 {
@@ -264,17 +264,17 @@ impl IndexWriter {
         }
     }
 
-    /// Ends a block that is not the last one: its separator, and the end of its sealed bytes in the file.
+    /// Adds any block but the last, given its separator and its end offset in the file.
     pub(super) fn add_block(&mut self, key: &[u8], tag: Tag, end: u64) {
         self.index.add(key, tag, end);
         let Some(limits) = self.limits else { return };
 
         if !self.is_partitioned {
             self.key_ends.push(self.filter.keys());
-            if self.open_bytes() > limits.whole_bytes_max {
-                self.change_to_partitions();
+            if self.pending_bytes() > limits.whole_bytes_max {
+                self.switch_to_partitions();
             }
-        } else if self.open_bytes() >= limits.partition_bytes && self.index.len() >= BLOCKS_MIN {
+        } else if self.pending_bytes() >= limits.partition_bytes && self.index.len() >= BLOCKS_MIN {
             self.finish_partition();
             // The next block may begin with an older version of the last key.
             self.add_key(self.last_hash);
@@ -291,7 +291,7 @@ impl IndexWriter {
 
     /// Redistributes the blocks added so far into partitions.
     #[cold]
-    fn change_to_partitions(&mut self) {
+    fn switch_to_partitions(&mut self) {
         self.is_partitioned = true;
         let index = take(&mut self.index);
         let mut hashes = take(&mut self.filter).into_hashes();
@@ -308,7 +308,7 @@ impl IndexWriter {
     }
 
     fn finish_partition(&mut self) {
-        let mut payload = Vec::with_capacity(self.open_bytes() + 4);
+        let mut payload = Vec::with_capacity(self.pending_bytes() + 4);
         self.index.finish(&mut payload);
         let index_bytes = payload.len();
         if self.bits_per_key > 0 {
@@ -331,7 +331,7 @@ impl IndexWriter {
         self.is_partitioned
     }
 
-    /// Takes the finished partitions; none if the table is whole.
+    /// Takes the finished partitions. The result is empty for an unpartitioned table.
     pub(super) fn take_partitions(&mut self) -> Vec<FinishedPartition> {
         take(&mut self.partitions)
     }
@@ -341,18 +341,18 @@ impl IndexWriter {
         self.partitions.last().map_or(0, |last| last.block_end) + self.index.len()
     }
 
-    /// Returns the approximate bytes that it will take in the file.
+    /// Estimates the on-disk size of the index and filter.
     pub(super) fn stored_bytes(&self) -> usize {
-        self.partition_bytes + self.open_bytes()
+        self.partition_bytes + self.pending_bytes()
     }
 
-    /// Returns its approximate memory in bytes.
+    /// Estimates the memory usage in bytes.
     pub(super) fn memory_bytes(&self) -> usize {
         // Count the index three times: its vectors grow by doubling, and encoding makes another copy.
         self.partition_bytes + 3 * self.index.bytes() + self.filter.keys() * size_of::<u64>()
     }
 
-    fn open_bytes(&self) -> usize {
+    fn pending_bytes(&self) -> usize {
         self.index.bytes() + self.filter.bytes(self.bits_per_key)
     }
 }

@@ -13,7 +13,7 @@ use crate::base::key::{SeqNum, Tag};
 use crate::env::Env;
 use crate::lsm::parts::prefix_filter::PrefixFilter;
 
-/// The prefix that all keys of a scan share under one extraction rule.
+/// A filter query for the prefix that every key in a scan shares.
 #[derive(Clone, Copy)]
 pub(in crate::lsm) struct PrefixProbe<'a> {
     pub(in crate::lsm) filter: PrefixFilter,
@@ -33,7 +33,7 @@ impl<'a> PrefixProbe<'a> {
 impl<E: Env> Table<E> {
     /// Returns false if no entry has the prefix. `probe` must use the table's own [rule](Self::prefix_filter).
     ///
-    /// A partition that cannot be read excludes nothing, which leaves the error to the scan.
+    /// Returns true if a partition cannot be read, leaving the scan to report the error.
     #[inline]
     pub(in crate::lsm) fn may_contain_prefix(&self, probe: PrefixProbe<'_>, fill_cache: bool) -> bool {
         let top = match self.resident() {

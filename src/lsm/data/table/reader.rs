@@ -24,10 +24,10 @@ use crate::lsm::data::ranges::format as ranges;
 use crate::lsm::data::ranges::{RangeTombstones, set_of};
 use crate::lsm::data::ttl::expiries::{Expiries, Sample};
 use crate::lsm::data::values::Uses;
-use crate::lsm::parts::cache::{BlockCache, Charge};
-use crate::lsm::parts::corruption::{CorruptionFlag, evict_around};
-use crate::lsm::parts::crypt::{FileKey, FileKind, KeyHeader, KeyRing};
-use crate::lsm::parts::prefix_filter::PrefixFilter;
+use crate::lsm::meta::cache::{BlockCache, Charge};
+use crate::lsm::meta::corruption::{CorruptionFlag, evict_around};
+use crate::lsm::meta::crypt::{FileKey, FileKind, KeyHeader, KeyRing};
+use crate::lsm::meta::prefix_filter::PrefixFilter;
 use crate::planted;
 use bytes::Bytes;
 use std::fmt;
@@ -36,9 +36,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The memory of an open table in addition to its index, filter and keys.
+/// An open table's memory overhead, excluding its index, filter and keys.
 const OVERHEAD_BYTES: usize = 1024;
-/// The approximate memory of a range tombstone.
+/// Approximate memory usage per range tombstone.
 const RANGE_BYTES: u64 = 256;
 
 /// An open table.
@@ -49,17 +49,17 @@ pub struct Table<E: Env> {
     pub(super) cache: BlockCache,
     footer_offset: u64,
     key: Option<FileKey>,
-    parts: Parts,
-    /// The sequence number of every entry of an ingested table. It replaces the stored 0.
-    given: Option<SeqNum>,
+    meta: Metadata,
+    /// For an ingested table, the sequence number that replaces the stored 0 in every entry.
+    global_seq: Option<SeqNum>,
     pub(in crate::lsm) mark: CorruptionFlag,
     /// True if the table is in the oldest sorted run.
     pub(super) is_lowest: AtomicBool,
     _memory: Charge,
 }
 
-/// The parts of a table that stay in memory.
-struct Parts {
+/// The table metadata that stays in memory.
+struct Metadata {
     info: TableInfo,
     resident: Resident,
     blocks: usize,
@@ -70,7 +70,7 @@ struct Parts {
     prefix_filter: Option<PrefixFilter>,
 }
 
-impl Parts {
+impl Metadata {
     fn resident_bytes(&self) -> usize {
         match &self.resident {
             Resident::Whole(whole) => whole.bytes(),
@@ -78,7 +78,7 @@ impl Parts {
         }
     }
 
-    /// Returns all the memory of the open table.
+    /// Returns the open table's total memory usage in bytes.
     fn memory_bytes(&self) -> u64 {
         let key_bytes = self.info.smallest.0.len() + self.info.largest.0.len();
         let ranges = self.info.ranges.as_ref().map_or(0, |ranges| ranges.count);
@@ -87,8 +87,8 @@ impl Parts {
 }
 
 impl<E: Env> Table<E> {
-    /// Opens the table at `path`: reads and checks footer, index, filter and range tombstones, which stay in memory.
-    /// `keys` must contain the key of an encrypted table.
+    /// Opens the table at `path`, loading and verifying its footer, index, filter and range tombstones. If the table is
+    /// encrypted, `keys` must contain its key.
     ///
     /// # Errors
     /// The file is unreadable, corrupt or was written under another number, or [`Key`](crate::ErrorKind::Key) if its
@@ -98,8 +98,8 @@ impl<E: Env> Table<E> {
         let (footer, version, footer_offset) = read_footer(&file, path, file_no)?;
         let header = read_key_header(&file, path, &footer, footer_offset)?;
         let key = header.map(|header| FileKey::open(keys, FileKind::Table, file_no, header, path)).transpose()?;
-        let parts = read_parts(&file, path, (&footer, version), footer_offset, seal_of(env, file_no, key.as_ref()))?;
-        let memory = cache.charge_pinned(parts.memory_bytes());
+        let meta = read_metadata(&file, path, (&footer, version), footer_offset, seal_of(env, file_no, key.as_ref()))?;
+        let memory = cache.charge_pinned(meta.memory_bytes());
         let mark = CorruptionFlag::new(&cache);
         Ok(Table {
             env: env.clone(),
@@ -108,8 +108,8 @@ impl<E: Env> Table<E> {
             cache,
             footer_offset,
             key,
-            parts,
-            given: None,
+            meta,
+            global_seq: None,
             mark,
             is_lowest: AtomicBool::new(false),
             _memory: memory,
@@ -128,40 +128,39 @@ impl<E: Env> Table<E> {
         cache: BlockCache,
     ) -> Result<Table<E>> {
         let mut table = Table::open(env, path, info.file_no, keys, cache)?.with_seq(info.seq_max);
-        table.parts.info.is_cold = info.is_cold;
+        table.meta.info.is_cold = info.is_cold;
         Ok(table)
     }
 
-    /// Sets the sequence number of every entry to `seq`, if the table was written before that number was known. Each
-    /// key has one entry in such a table.
+    /// Assigns `seq` to every entry if this is an ingested table, which was written before its sequence number was
+    /// known. Such a table has only one entry per key.
     pub fn with_seq(mut self, seq: SeqNum) -> Table<E> {
-        if self.parts.info.seq_max == SeqNum(0) && seq > SeqNum(0) {
-            self.given = Some(seq);
-            self.parts.info.give(seq);
+        if self.meta.info.seq_max == SeqNum(0) && seq > SeqNum(0) {
+            self.global_seq = Some(seq);
+            self.meta.info.assign_seq(seq);
         }
         self
     }
 
-    pub(super) fn given(&self) -> Option<SeqNum> {
-        self.given
+    pub(super) fn global_seq(&self) -> Option<SeqNum> {
+        self.global_seq
     }
 
-    /// Returns the sequence number of the newest range tombstone over `key` that is visible at `seq`; 0 if there is
-    /// none.
+    /// Returns the sequence number of the newest range tombstone that covers `key` at `seq`, or 0 if there is none.
     #[inline]
     pub(in crate::lsm) fn cover(&self, key: &[u8], seq: SeqNum) -> SeqNum {
-        self.parts.ranges.as_ref().map_or(SeqNum(0), |ranges| ranges.newest(key, seq))
+        self.meta.ranges.as_ref().map_or(SeqNum(0), |ranges| ranges.newest(key, seq))
     }
 
     /// Returns the range tombstones.
     pub(in crate::lsm) fn ranges(&self) -> Option<&Arc<RangeTombstones>> {
-        self.parts.ranges.as_ref()
+        self.meta.ranges.as_ref()
     }
 
     /// Returns the rule by which key prefixes were added to the table's filter.
     #[inline]
     pub(in crate::lsm) fn prefix_filter(&self) -> Option<PrefixFilter> {
-        self.parts.prefix_filter
+        self.meta.prefix_filter
     }
 
     #[inline]
@@ -175,29 +174,29 @@ impl<E: Env> Table<E> {
         self.env.lane()
     }
 
-    /// Returns a cursor. With `fill_cache` it offers the blocks that it reads to the cache.
+    /// Returns a cursor over the table. If `fill_cache` is set, the blocks that it reads may be cached.
     pub fn iter(self: &Arc<Self>, fill_cache: bool) -> TableIterator<E> {
         TableIterator::new(self.clone(), fill_cache)
     }
 
-    /// Returns the description of the table.
+    /// Returns the table's metadata.
     pub fn info(&self) -> &TableInfo {
-        &self.parts.info
+        &self.meta.info
     }
 
     /// Returns when the table's values expire; `None` if none does, or if the table does not record it.
     pub fn expiries(&self) -> Option<Expiries> {
-        self.parts.expiries
+        self.meta.expiries
     }
 
-    /// Returns the approximate size of the versions that the entries hid when the table was written; 0 if unknown.
+    /// Returns roughly how many bytes of older versions the table shadowed when it was written, or 0 if unknown.
     pub(in crate::lsm) fn hidden_bytes(&self) -> u64 {
-        self.parts.hidden_bytes
+        self.meta.hidden_bytes
     }
 
-    /// Returns the latest expiry time of its values and of its tombstones for expired values, or 0 if there are none.
+    /// Returns the latest expiry time among the table's values and expiry tombstones, or 0 if there are none.
     pub(in crate::lsm) fn last_expiry(&self) -> u64 {
-        self.parts.expiries.map_or(0, |expiries| expiries.last).max(self.parts.last_expired)
+        self.meta.expiries.map_or(0, |expiries| expiries.last).max(self.meta.last_expired)
     }
 
     /// Returns the file's path.
@@ -207,12 +206,12 @@ impl<E: Env> Table<E> {
 
     /// Returns the bytes of index and filter that stay in memory.
     pub fn pinned_bytes(&self) -> u64 {
-        self.parts.resident_bytes() as u64
+        self.meta.resident_bytes() as u64
     }
 
-    /// Returns the approximate memory of all its partitions, if they were loaded; `None` for a whole table.
+    /// Estimates the memory needed to load every partition. Returns `None` for an unpartitioned table.
     pub(in crate::lsm) fn partition_bytes(&self) -> Option<u64> {
-        match &self.parts.resident {
+        match &self.meta.resident {
             Resident::Whole(_) => None,
             Resident::Top(top) => Some(top.partition_bytes()),
         }
@@ -220,13 +219,13 @@ impl<E: Env> Table<E> {
 
     #[inline]
     pub(in crate::lsm) fn is_partitioned(&self) -> bool {
-        matches!(self.parts.resident, Resident::Top(_))
+        matches!(self.meta.resident, Resident::Top(_))
     }
 
     /// Returns the number of data blocks.
     #[inline]
     pub(in crate::lsm) fn blocks(&self) -> usize {
-        self.parts.blocks
+        self.meta.blocks
     }
 
     /// Records whether the table is in the lowest level, where its partitions have no priority in the cache.
@@ -248,7 +247,7 @@ impl<E: Env> Table<E> {
         let file = &self.file;
         let path = self.path.as_path();
         let (footer, version, footer_offset) =
-            self.mark.watched(0, || read_footer(file, path, self.parts.info.file_no))?;
+            self.mark.watched(0, || read_footer(file, path, self.meta.info.file_no))?;
         let header = read_key_header(file, path, &footer, footer_offset)?;
         if header.as_ref() != self.key.as_ref().map(FileKey::header) {
             return Err(Error::corruption(
@@ -258,8 +257,8 @@ impl<E: Env> Table<E> {
             ));
         }
 
-        let mut parts = read_parts(file, path, (&footer, version), footer_offset, self.seal())?;
-        let mut seen = Seen { info: None, last: None, values: Uses::default(), expiring: Sample::default() };
+        let mut meta = read_metadata(file, path, (&footer, version), footer_offset, self.seal())?;
+        let mut verifier = Verifier { info: None, last: None, values: Uses::default(), expiring: Sample::default() };
         let unsealed = |handle: BlockHandle| {
             let stored = self.mark.watched(handle.offset, || read(file, path, handle))?;
             let unsealed = self.seal().unseal_owned(stored, handle.offset);
@@ -269,13 +268,13 @@ impl<E: Env> Table<E> {
             for at in partition.blocks() {
                 let handle = partition.block(at);
                 before(handle.end())?;
-                let checked = seen.check_block(&parts, partition, at, &unsealed(handle)?);
+                let checked = verifier.check_block(&meta, partition, at, &unsealed(handle)?);
                 checked.map_err(|damage| Error::corruption(path, handle.offset, damage))?;
             }
             Ok::<(), Error>(())
         };
 
-        match &parts.resident {
+        match &meta.resident {
             Resident::Whole(whole) => check_blocks(whole)?,
             Resident::Top(top) => {
                 for number in 0..top.len() {
@@ -286,33 +285,33 @@ impl<E: Env> Table<E> {
             }
         }
 
-        if let (Some(info), Some(ranges)) = (&mut seen.info, &parts.ranges) {
-            let seqs = || ranges.all().iter().map(|one| one.seq);
+        if let (Some(info), Some(ranges)) = (&mut verifier.info, &meta.ranges) {
+            let seqs = || ranges.all().iter().map(|tombstone| tombstone.seq);
             info.seq_min = seqs().fold(info.seq_min, SeqNum::min);
             info.seq_max = seqs().fold(info.seq_max, SeqNum::max);
             info.ranges = Some(ranges.info());
         }
 
-        if let Some(info) = &mut seen.info {
-            info.values = seen.values.to_vec();
+        if let Some(info) = &mut verifier.info {
+            info.values = verifier.values.to_vec();
         }
-        let expiries_match = parts.expiries.is_none() || parts.expiries == seen.expiring.finish();
-        let as_stored = expiries_match && seen.info.as_ref() == Some(&parts.info);
-        if let Some(given) = self.given {
-            parts.info.give(given);
+        let expiries_match = meta.expiries.is_none() || meta.expiries == verifier.expiring.finish();
+        let matches_data = expiries_match && verifier.info.as_ref() == Some(&meta.info);
+        if let Some(global_seq) = self.global_seq {
+            meta.info.assign_seq(global_seq);
         }
 
-        parts.info.is_cold = self.parts.info.is_cold;
-        if !as_stored || parts.info != self.parts.info {
+        meta.info.is_cold = self.meta.info.is_cold;
+        if !matches_data || meta.info != self.meta.info {
             let damage = "the footer's counts or keys do not match the data";
             return Err(Error::corruption(&self.path, self.footer_offset, damage));
         }
-        Ok(parts.info)
+        Ok(meta.info)
     }
 
     #[inline]
     pub(super) fn resident(&self) -> &Resident {
-        &self.parts.resident
+        &self.meta.resident
     }
 
     /// Returns a data block from the cache or the file. With `fill_cache` the access is counted and the block is
@@ -328,7 +327,7 @@ impl<E: Env> Table<E> {
     pub(super) fn read_block(&self, handle: BlockHandle, fill_cache: bool) -> Result<Bytes> {
         self.cache.count_read(handle.bytes);
         let block = self.read_part(handle)?;
-        self.offer(handle, fill_cache, &block);
+        self.maybe_cache(handle, fill_cache, &block);
         Ok(block)
     }
 
@@ -336,13 +335,13 @@ impl<E: Env> Table<E> {
     pub(super) fn read_part(&self, handle: BlockHandle) -> Result<Bytes> {
         let stored =
             self.mark.read(&self.file, handle.offset..handle.end(), || read(&self.file, &self.path, handle))?;
-        self.seal().unseal_owned(stored, handle.offset).or_else(|_| self.read_again(handle))
+        self.seal().unseal_owned(stored, handle.offset).or_else(|_| self.reread_uncached(handle))
     }
 
     /// Rereads a block that failed verification, bypassing the page cache, in case a cable or controller flipped a bit
     /// in transit.
     #[cold]
-    fn read_again(&self, handle: BlockHandle) -> Result<Bytes> {
+    fn reread_uncached(&self, handle: BlockHandle) -> Result<Bytes> {
         evict_around(&self.file, handle.offset..handle.end());
         let stored = self.read_stored(handle)?;
         self.seal().unseal_owned(stored, handle.offset).map_err(|damage| self.damaged(handle.offset, damage))
@@ -351,14 +350,14 @@ impl<E: Env> Table<E> {
     /// Checks that the device responds by reading the first block or partition from it.
     pub(in crate::lsm) fn probe(&self) {
         const CHUNK_BYTES: u64 = 64 << 10;
-        let handle = self.parts.resident.index().block(0);
+        let handle = self.meta.resident.index().block(0);
         self.file.evict(handle.offset - handle.offset % CHUNK_BYTES, handle.end().next_multiple_of(CHUNK_BYTES));
         // Ignore the result: readers and the scrub report errors.
         let _ = self.mark.watched(handle.offset, || read(&self.file, &self.path, handle));
     }
 
     pub(super) fn cached(&self, handle: BlockHandle, fill_cache: bool) -> Option<Bytes> {
-        let file_no = self.parts.info.file_no;
+        let file_no = self.meta.info.file_no;
         if fill_cache {
             self.cache.get_on(self.lane(), file_no, handle.offset)
         } else {
@@ -369,42 +368,42 @@ impl<E: Env> Table<E> {
     /// Evicts an obsolete table's blocks from the cache. Returns false for a partitioned table, whose blocks are
     /// unknown.
     pub(in crate::lsm) fn forget_blocks(&self) -> bool {
-        let Resident::Whole(whole) = &self.parts.resident else { return false };
+        let Resident::Whole(whole) = &self.meta.resident else { return false };
         for at in whole.blocks() {
-            self.cache.forget(self.parts.info.file_no, whole.block(at).offset);
+            self.cache.forget(self.meta.info.file_no, whole.block(at).offset);
         }
         true
     }
 
-    fn offer(&self, handle: BlockHandle, fill_cache: bool, block: &Bytes) {
+    fn maybe_cache(&self, handle: BlockHandle, fill_cache: bool, block: &Bytes) {
         if fill_cache {
-            self.cache.insert(self.parts.info.file_no, handle.offset, block.clone());
+            self.cache.insert(self.meta.info.file_no, handle.offset, block.clone());
         }
     }
 
     /// Reads a range of data blocks in stored form.
-    pub(super) fn read_stored(&self, stretch: BlockHandle) -> Result<Vec<u8>> {
+    pub(super) fn read_stored(&self, extent: BlockHandle) -> Result<Vec<u8>> {
         let mut stored = Vec::new();
-        self.read_stored_into(stretch, &mut stored)?;
+        self.read_stored_into(extent, &mut stored)?;
         Ok(stored)
     }
 
     /// As [`read_stored`](Self::read_stored), but reuses the buffer `stored`.
-    pub(super) fn read_stored_into(&self, stretch: BlockHandle, stored: &mut Vec<u8>) -> Result<()> {
-        self.cache.count_read(stretch.bytes);
-        self.mark.read(&self.file, stretch.offset..stretch.end(), || read_into(&self.file, &self.path, stretch, stored))
+    pub(super) fn read_stored_into(&self, extent: BlockHandle, stored: &mut Vec<u8>) -> Result<()> {
+        self.cache.count_read(extent.bytes);
+        self.mark.read(&self.file, extent.offset..extent.end(), || read_into(&self.file, &self.path, extent, stored))
     }
 
     /// Checks and decodes a block from its bytes in the file, `stored`. With `fill_cache` the block is cached.
     pub(super) fn decode(&self, handle: BlockHandle, stored: &[u8], fill_cache: bool) -> Result<Bytes> {
-        let block = self.seal().unseal(stored, handle.offset).or_else(|_| self.read_again(handle))?;
-        self.offer(handle, fill_cache, &block);
+        let block = self.seal().unseal(stored, handle.offset).or_else(|_| self.reread_uncached(handle))?;
+        self.maybe_cache(handle, fill_cache, &block);
         Ok(block)
     }
 
     /// Returns the seal of the table's blocks.
     fn seal(&self) -> Seal<'_> {
-        seal_of(&self.env, self.parts.info.file_no, self.key.as_ref())
+        seal_of(&self.env, self.meta.info.file_no, self.key.as_ref())
     }
 
     /// Reports corruption in the block at `offset`.
@@ -415,28 +414,28 @@ impl<E: Env> Table<E> {
 
 impl<E: Env> fmt::Debug for Table<E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Table").field("path", &self.path).field("info", &self.parts.info).finish_non_exhaustive()
+        f.debug_struct("Table").field("path", &self.path).field("info", &self.meta.info).finish_non_exhaustive()
     }
 }
 
 /// Reads a range of the file. Its length was checked against the file's, so the allocation is bounded.
-fn read(file: &impl DiskFile, path: &Path, stretch: BlockHandle) -> Result<Vec<u8>> {
+fn read(file: &impl DiskFile, path: &Path, extent: BlockHandle) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    read_into(file, path, stretch, &mut bytes)?;
+    read_into(file, path, extent, &mut bytes)?;
     Ok(bytes)
 }
 
-fn read_into(file: &impl DiskFile, path: &Path, stretch: BlockHandle, bytes: &mut Vec<u8>) -> Result<()> {
-    let len = usize::try_from(stretch.bytes).map_err(|_| Error::corruption(path, stretch.offset, "invalid length"))?;
+fn read_into(file: &impl DiskFile, path: &Path, extent: BlockHandle, bytes: &mut Vec<u8>) -> Result<()> {
+    let len = usize::try_from(extent.bytes).map_err(|_| Error::corruption(path, extent.offset, "invalid length"))?;
     if bytes.capacity() < len {
         *bytes = vec![0; len];
     }
 
     bytes.resize(len, 0);
-    match file.read_exact_at(bytes, stretch.offset) {
+    match file.read_exact_at(bytes, extent.offset) {
         Ok(()) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-            Err(Error::corruption(path, stretch.offset, "the file ends within this block"))
+            Err(Error::corruption(path, extent.offset, "the file ends within this block"))
         }
         Err(error) => Err(Error::read(path, error)),
     }
@@ -473,14 +472,14 @@ fn read_key_header(
     header.map(Some).map_err(|damage| Error::corruption(path, handle.offset, damage))
 }
 
-/// Reads and checks everything but footer, key header, data blocks and partitions.
-fn read_parts(
+/// Reads and verifies the metadata blocks that stay in memory.
+fn read_metadata(
     file: &impl DiskFile,
     path: &Path,
     (footer, version): (&Footer, FormatVersion),
     footer_offset: u64,
     seal: Seal<'_>,
-) -> Result<Parts> {
+) -> Result<Metadata> {
     let part = |handle: BlockHandle| {
         let unsealed = seal.unseal_owned(read(file, path, handle)?, handle.offset);
         unsealed.map_err(|damage| Error::corruption(path, handle.offset, damage))
@@ -525,7 +524,7 @@ fn read_parts(
     let hidden_bytes = properties.hidden_bytes;
     let last_expired = properties.last_expired;
     let info = footer.info(file_bytes, key_id, properties, ranges.as_ref().map(|ranges| ranges.info()));
-    Ok(Parts {
+    Ok(Metadata {
         info,
         resident,
         blocks: footer.blocks as usize,
@@ -537,18 +536,18 @@ fn read_parts(
     })
 }
 
-/// The state of a verification.
-struct Seen {
+/// Checks data blocks in order, and recomputes the table's metadata from them.
+struct Verifier {
     info: Option<TableInfo>,
     last: Option<(Vec<u8>, Tag)>,
     values: Uses,
     expiring: Sample,
 }
 
-impl Seen {
+impl Verifier {
     fn check_block(
         &mut self,
-        parts: &Parts,
+        meta: &Metadata,
         partition: &TablePartition,
         at: usize,
         bytes: &[u8],
@@ -556,8 +555,8 @@ impl Seen {
         let block = Block::decode(bytes)?;
         block.check()?;
         let own = partition.separator(at);
-        let before = (at > 0).then(|| parts.resident.separator_before(partition, at));
-        let above = match &parts.resident {
+        let before = (at > 0).then(|| meta.resident.separator_before(partition, at));
+        let top_separator = match &meta.resident {
             Resident::Whole(_) => own,
             Resident::Top(top) => (&top.index, top.partition_of_block(at)),
         };
@@ -570,7 +569,7 @@ impl Seen {
             }
 
             let covers = |(index, at): (&Index, usize)| index.covers(at, &key, tag);
-            if !covers(own) || !covers(above) || before.is_some_and(covers) {
+            if !covers(own) || !covers(top_separator) || before.is_some_and(covers) {
                 return Err("the index points to another block for one of this block's entries");
             }
             if !partition.may_contain(hash64(&key, 0)) {
@@ -578,7 +577,7 @@ impl Seen {
             }
 
             let previous = self.last.as_ref().map_or(&[][..], |(last, _)| last);
-            let prefix = parts.prefix_filter.and_then(|filter| filter.new_prefix(previous, &key));
+            let prefix = meta.prefix_filter.and_then(|filter| filter.new_prefix(previous, &key));
             if prefix.is_some_and(|prefix| !partition.may_contain(prefix_hash(prefix))) {
                 return Err("the filter lacks a key prefix of this block");
             }
@@ -587,16 +586,16 @@ impl Seen {
             if matches!(tag.kind(), ValueKind::PutTtl | ValueKind::PutTtlRef) {
                 self.expiring.note(&bytes[value.clone()]);
             }
-            self.count(parts, &key, tag, value.len());
+            self.count(meta, &key, tag, value.len());
             self.last = Some((key.clone(), tag));
         }
         Ok(())
     }
 
-    fn count(&mut self, parts: &Parts, key: &[u8], tag: Tag, value_len: usize) {
+    fn count(&mut self, meta: &Metadata, key: &[u8], tag: Tag, value_len: usize) {
         let info = self.info.get_or_insert_with(|| TableInfo {
-            file_no: parts.info.file_no,
-            file_bytes: parts.info.file_bytes,
+            file_no: meta.info.file_no,
+            file_bytes: meta.info.file_bytes,
             entries: 0,
             tombstones: 0,
             raw_bytes: 0,
@@ -606,7 +605,7 @@ impl Seen {
             seq_max: tag.seq(),
             ranges: None,
             is_cold: false,
-            key_id: parts.info.key_id,
+            key_id: meta.info.key_id,
             values: Vec::new(),
         });
         info.entries += 1;

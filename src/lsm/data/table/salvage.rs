@@ -37,7 +37,7 @@ pub struct Problem {
     pub after: Option<Vec<u8>>,
     /// The first readable key after lost entries, if there is one.
     pub before: Option<Vec<u8>>,
-    /// True if entries are lost, and not only data that speeds up reading.
+    /// True if entries were lost, as opposed to metadata such as the index or filter.
     pub loses_entries: bool,
 }
 
@@ -81,7 +81,7 @@ impl<E: Env> Salvage<E> {
         };
         salvage.read_footer();
         salvage.read_key(keys)?;
-        salvage.read_parts();
+        salvage.read_metadata();
         Ok(salvage)
     }
 
@@ -96,7 +96,7 @@ impl<E: Env> Salvage<E> {
         self.properties.as_ref()
     }
 
-    /// Returns the description of the table, if footer and properties are readable.
+    /// Returns the table's metadata, if the footer and properties are readable.
     pub fn info(&self) -> Option<TableInfo> {
         let ranges = set_of(&self.ranges).map(|set| set.info());
         let key_id = self.key.as_ref().map_or(0, |key| key.header().key_id);
@@ -119,16 +119,16 @@ impl<E: Env> Salvage<E> {
         self.file_bytes
     }
 
-    /// Calls `see` with each readable block and its position, in order.
+    /// Calls `visit` with each readable block and its position, in order.
     ///
     /// # Errors
-    /// An error of `see`.
-    pub fn blocks(&mut self, see: &mut dyn FnMut(BlockHandle, &Block<'_>) -> Result<()>) -> Result<()> {
+    /// Propagates any error from `visit`.
+    pub fn blocks(&mut self, visit: &mut dyn FnMut(BlockHandle, &Block<'_>) -> Result<()>) -> Result<()> {
         let mut walk = Walk::default();
-        let Some(index) = self.index.take() else { return self.search(&mut walk, see) };
+        let Some(index) = self.index.take() else { return self.scan_without_index(&mut walk, visit) };
         for handle in index.iter().copied() {
             match self.unsealed(handle) {
-                Ok(payload) => walk.block(&mut self.problems, handle, &payload, see)?,
+                Ok(payload) => walk.block(&mut self.problems, handle, &payload, visit)?,
                 Err(what) => walk.lost(&mut self.problems, handle, &what),
             }
         }
@@ -211,8 +211,8 @@ impl<E: Env> Salvage<E> {
         Ok(())
     }
 
-    /// Reads properties and index, each if it is valid.
-    fn read_parts(&mut self) {
+    /// Reads whichever metadata blocks are intact, and records a problem for each of the others.
+    fn read_metadata(&mut self) {
         let Some(footer) = self.footer.clone() else { return };
         let index = if self.is_partitioned { self.read_partitions(&footer) } else { self.read_index(&footer) };
         let part = |handle: BlockHandle| self.unsealed(handle);
@@ -245,7 +245,7 @@ impl<E: Env> Salvage<E> {
         }
     }
 
-    /// Returns the positions of the data blocks of a whole table.
+    /// Returns the data block positions for an unpartitioned table.
     fn read_index(&self, footer: &Footer) -> std::result::Result<Vec<BlockHandle>, String> {
         let index = Index::decode(self.unsealed(footer.index)?, footer.data_bytes)?;
         Ok((0..index.len()).map(|at| index.block(at)).collect())
@@ -283,7 +283,7 @@ impl<E: Env> Salvage<E> {
     }
 
     /// Finds blocks without an index.
-    fn search(&mut self, walk: &mut Walk, see: &mut dyn FnMut(BlockHandle, &Block<'_>) -> Result<()>) -> Result<()> {
+    fn scan_without_index(&mut self, walk: &mut Walk, visit: &mut dyn FnMut(BlockHandle, &Block<'_>) -> Result<()>) -> Result<()> {
         let bytes = match self.read(BlockHandle { offset: 0, bytes: self.file_bytes }) {
             Ok(bytes) => bytes,
             Err(what) => {
@@ -301,15 +301,15 @@ impl<E: Env> Salvage<E> {
             let payload = self.seal().unseal(&bytes[at..at + len], handle.offset);
             let is_data = |payload: &&[u8]| Block::decode(payload).is_ok_and(|block| block.check().is_ok());
             match payload.as_deref().ok().filter(|payload| in_data && is_data(payload)) {
-                Some(payload) => walk.block(&mut self.problems, handle, payload, see)?,
+                Some(payload) => walk.block(&mut self.problems, handle, payload, visit)?,
                 // The data blocks have ended, so this is a metadata block.
                 None => {
                     in_data = false;
                     let payload = payload.unwrap_or_default();
                     self.properties = self.properties.take().or(Properties::decode(&payload).ok());
-                    // Filter, index and properties never decode as range tombstones: their first bytes would yield a
-                    // fragment without a sequence number, or with the number 0. Partitions and the top index begin with
-                    // an index.
+                    // No other metadata block can be mistaken for range tombstones. The filter, index and properties
+                    // would decode to a fragment whose sequence number is missing or 0, and partitions and the top
+                    // index start with an index.
                     if let Ok(ranges) = ranges::decode(&payload) {
                         self.ranges = ranges;
                     }
@@ -318,7 +318,7 @@ impl<E: Env> Salvage<E> {
             at += len;
         }
 
-        // Without a footer, the data has ended only if another part follows.
+        // Without a footer, only finding a metadata block proves that no data blocks were lost.
         let end = known_end.unwrap_or(self.file_bytes);
         if in_data && (known_end.is_none() || (at as u64) < end) {
             let lost = BlockHandle { offset: at as u64, bytes: end - at as u64 };
@@ -336,7 +336,7 @@ impl<E: Env> Salvage<E> {
 #[derive(Default)]
 struct Walk {
     last: Option<(Vec<u8>, Tag)>,
-    /// Index of the first problem that no readable key has followed yet.
+    /// The first problem whose `before` key is still unknown.
     open: Option<usize>,
 }
 
@@ -346,9 +346,9 @@ impl Walk {
         problems: &mut Vec<Problem>,
         handle: BlockHandle,
         payload: &[u8],
-        see: &mut dyn FnMut(BlockHandle, &Block<'_>) -> Result<()>,
+        visit: &mut dyn FnMut(BlockHandle, &Block<'_>) -> Result<()>,
     ) -> Result<()> {
-        let block = match self.checked(payload) {
+        let block = match self.decode_checked(payload) {
             Ok(block) => block,
             Err(what) => {
                 self.lost(problems, handle, what);
@@ -367,11 +367,11 @@ impl Walk {
         if let Ok((tag, _)) = block.read(block.len() - 1, &mut last) {
             self.last = Some((last, tag));
         }
-        see(handle, &block)
+        visit(handle, &block)
     }
 
     /// Decodes a block, and checks that its entries are in order and follow the previous block.
-    fn checked<'a>(&self, payload: &'a [u8]) -> std::result::Result<Block<'a>, Damage> {
+    fn decode_checked<'a>(&self, payload: &'a [u8]) -> std::result::Result<Block<'a>, Damage> {
         let block = Block::decode(payload)?;
         block.check()?;
         let mut key = Vec::new();

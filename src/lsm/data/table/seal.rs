@@ -19,7 +19,7 @@ use bytes::Bytes;
 pub const SEAL_BYTES: usize = FIELD_BYTES + 4;
 /// Bytes that sealing adds to an encrypted payload.
 pub const SEAL_ENCRYPTED_BYTES: usize = FIELD_BYTES + TAG_BYTES;
-/// Compression and decompressed length.
+/// Size of the compression type and decompressed length fields.
 const FIELD_BYTES: usize = 5;
 
 /// Seals and unseals the blocks of one table.
@@ -29,19 +29,19 @@ pub struct Seal<'a> {
     pub file_no: u64,
     /// The table's key, if it is encrypted.
     pub key: Option<&'a FileKey>,
-    /// False only for planted bugs: the seal then accepts blocks whose check fails.
+    /// Whether to verify blocks. Only planted bugs turn this off.
     pub checks: bool,
 }
 
-/// A block that passed its check.
-struct Opened {
+/// The decoded trailer of a verified block.
+struct Trailer {
     payload_len: usize,
     compression: Compression,
     raw_len: usize,
 }
 
 impl<'a> Seal<'a> {
-    /// Returns the seal of table `file_no`. `key` is the key of an encrypted table.
+    /// Creates a seal for table `file_no`, which encrypts if `key` is given.
     pub fn new(file_no: u64, key: Option<&'a FileKey>) -> Seal<'a> {
         Seal { file_no, key, checks: true }
     }
@@ -50,14 +50,14 @@ impl<'a> Seal<'a> {
     pub fn seal(&self, out: &mut Vec<u8>, offset: u64, compression: Compression, payload: &[u8]) {
         assert!(payload.len() <= BLOCK_RAW_BYTES_MAX, "block of {} bytes", payload.len());
         let start = out.len();
-        let used = compress::compress(compression, payload, out);
-        self.seal_stored(out, start, offset, used, payload.len());
+        let codec = compress::compress(compression, payload, out);
+        self.seal_stored(out, start, offset, codec, payload.len());
     }
 
     /// Seals the stored payload `out[start..]`, whose decompressed length is `raw_len`.
-    fn seal_stored(&self, out: &mut Vec<u8>, start: usize, offset: u64, used: Compression, raw_len: usize) {
+    fn seal_stored(&self, out: &mut Vec<u8>, start: usize, offset: u64, codec: Compression, raw_len: usize) {
         let fields_at = out.len();
-        out.push(used as u8);
+        out.push(codec as u8);
         put_u32(out, u32::try_from(raw_len).expect("bounded by BLOCK_RAW_BYTES_MAX"));
         match self.key {
             None => {
@@ -72,7 +72,7 @@ impl<'a> Seal<'a> {
         }
     }
 
-    /// Returns the bytes of a sealed block besides its payload.
+    /// Returns how many bytes sealing adds to a payload.
     fn bytes(&self) -> usize {
         if self.key.is_some() { SEAL_ENCRYPTED_BYTES } else { SEAL_BYTES }
     }
@@ -80,38 +80,37 @@ impl<'a> Seal<'a> {
     /// Checks the sealed block `stored`, which was read at `offset`, and returns its decompressed payload.
     ///
     /// # Errors
-    /// The check that failed. The allocation is bounded by the maximum that the compression can produce from the
-    /// payload.
+    /// Returns a description of the corruption. Never allocates more than the payload could decompress to.
     pub fn unseal(&self, stored: &[u8], offset: u64) -> Result<Bytes, Damage> {
         if self.key.is_some() {
             return self.unseal_owned(stored.to_vec(), offset);
         }
-        let Opened { payload_len, compression, raw_len } = self.open_plain(stored, offset)?;
+        let Trailer { payload_len, compression, raw_len } = self.open_plain(stored, offset)?;
         match compression {
             Compression::None => Ok(Bytes::copy_from_slice(&stored[..payload_len])),
             _ => compress::decompress(compression, &stored[..payload_len], raw_len).map(Bytes::from),
         }
     }
 
-    /// As [`unseal`](Self::unseal), but reuses the memory of a block that is stored as is.
+    /// Like [`unseal`](Self::unseal), but reuses the buffer if the block is uncompressed.
     ///
     /// # Errors
     /// As [`unseal`](Self::unseal).
     pub fn unseal_owned(&self, mut stored: Vec<u8>, offset: u64) -> Result<Bytes, Damage> {
-        let opened = match self.key {
+        let trailer = match self.key {
             None => self.open_plain(&stored, offset)?,
             Some(key) => self.decrypt(key, &mut stored, offset)?,
         };
-        match opened.compression {
+        match trailer.compression {
             Compression::None => {
-                stored.truncate(opened.payload_len);
+                stored.truncate(trailer.payload_len);
                 Ok(Bytes::from(stored))
             }
-            used => compress::decompress(used, &stored[..opened.payload_len], opened.raw_len).map(Bytes::from),
+            codec => compress::decompress(codec, &stored[..trailer.payload_len], trailer.raw_len).map(Bytes::from),
         }
     }
 
-    fn open_plain(&self, stored: &[u8], offset: u64) -> Result<Opened, Damage> {
+    fn open_plain(&self, stored: &[u8], offset: u64) -> Result<Trailer, Damage> {
         let crc_at = stored.len().checked_sub(4).ok_or("the block is shorter than its checksum")?;
         let payload_len = stored.len().checked_sub(SEAL_BYTES).ok_or("the block is shorter than its seal")?;
         let crc = get_u32(stored, crc_at).ok_or("the block has no checksum")?;
@@ -122,7 +121,7 @@ impl<'a> Seal<'a> {
     }
 
     /// Decrypts the payload in place.
-    fn decrypt(&self, key: &FileKey, stored: &mut [u8], offset: u64) -> Result<Opened, Damage> {
+    fn decrypt(&self, key: &FileKey, stored: &mut [u8], offset: u64) -> Result<Trailer, Damage> {
         let payload_len = stored.len().checked_sub(SEAL_ENCRYPTED_BYTES).ok_or("the block is shorter than its seal")?;
         let (payload, seal) = stored.split_at_mut(payload_len);
         let (associated, tag) = seal.split_at(FIELD_BYTES);
@@ -135,30 +134,30 @@ impl<'a> Seal<'a> {
         fields(stored, payload_len)
     }
 
-    /// Returns the length of the sealed block at the start of `bytes`, which lie at `offset`. The block ends where its
-    /// check passes.
+    /// Finds the length of the sealed block at the start of `bytes`, by trying lengths until one verifies. `offset` is
+    /// the block's position in the file.
     pub fn find_end(&self, bytes: &[u8], offset: u64) -> Option<usize> {
         let payload_len_max = bytes.len().checked_sub(self.bytes())?.min(BLOCK_RAW_BYTES_MAX);
-        // Compute the check only where the fields before it are plausible.
+        // Verification is expensive, so only try lengths at which the trailer looks plausible.
         let plausible = |len: &usize| match (Compression::from_u8(bytes[*len]), get_u32(bytes, len + 1)) {
             (Some(Compression::None), Some(raw_len)) => raw_len as usize == *len,
-            (Some(used), Some(raw_len)) => {
-                (*len..=compress::raw_len_max(used, *len).min(BLOCK_RAW_BYTES_MAX)).contains(&(raw_len as usize))
+            (Some(codec), Some(raw_len)) => {
+                (*len..=compress::raw_len_max(codec, *len).min(BLOCK_RAW_BYTES_MAX)).contains(&(raw_len as usize))
             }
             _ => false,
         };
 
         let end = |len: usize| len + self.bytes();
-        let is_good = |len: &usize| match self.key {
+        let verifies = |len: &usize| match self.key {
             None => get_u32(bytes, len + 5) == Some(crc32(&[self.file_no, offset], &[&bytes[..len + 5]])),
             Some(key) => self.decrypt(key, &mut bytes[..end(*len)].to_vec(), offset).is_ok(),
         };
-        (1..=payload_len_max).find(|len| plausible(len) && is_good(len)).map(end)
+        (1..=payload_len_max).find(|len| plausible(len) && verifies(len)).map(end)
     }
 }
 
 /// Reads the trailer of a verified block.
-fn fields(stored: &[u8], payload_len: usize) -> Result<Opened, Damage> {
+fn fields(stored: &[u8], payload_len: usize) -> Result<Trailer, Damage> {
     let compression = Compression::from_u8(stored[payload_len]).ok_or("unknown block compression")?;
     let raw_len = get_u32(stored, payload_len + 1).ok_or("the block has no length")? as usize;
     if raw_len > compress::raw_len_max(compression, payload_len).min(BLOCK_RAW_BYTES_MAX) {
@@ -167,7 +166,7 @@ fn fields(stored: &[u8], payload_len: usize) -> Result<Opened, Damage> {
     if compression == Compression::None && raw_len != payload_len {
         return Err("the block's length differs from its payload's");
     }
-    Ok(Opened { payload_len, compression, raw_len })
+    Ok(Trailer { payload_len, compression, raw_len })
 }
 
 /// Appends `payload`, sealed for `offset` of the plain table `file_no`; see [`Seal::seal`].
@@ -175,7 +174,7 @@ pub fn seal(out: &mut Vec<u8>, file_no: u64, offset: u64, compression: Compressi
     Seal::new(file_no, None).seal(out, offset, compression, payload);
 }
 
-/// Returns the payload of a block of the plain table `file_no`.
+/// Verifies and decompresses a block from the unencrypted table `file_no`.
 ///
 /// # Errors
 /// As [`Seal::unseal`].
@@ -221,17 +220,17 @@ mod tests {
 
         let mut stored = Vec::new();
         seal(&mut stored, 3, 4096, Compression::None, b"block");
-        assert!(unseal(&stored, 4, 4096).is_err(), "of another table");
+        assert!(unseal(&stored, 4, 4096).is_err(), "wrong file number");
     }
 
     #[test]
     fn an_invalid_length_is_rejected_before_allocation() {
         let key = key();
         for key in [None, Some(&key)] {
-            for used in [Compression::None, Compression::Lz4, Compression::Snappy, Compression::Zstd] {
+            for codec in [Compression::None, Compression::Lz4, Compression::Snappy, Compression::Zstd] {
                 let mut stored = vec![0; 40];
                 let seal = Seal::new(3, key);
-                seal.seal_stored(&mut stored, 0, 0, used, 1 << 30);
+                seal.seal_stored(&mut stored, 0, 0, codec, 1 << 30);
                 assert!(seal.unseal(&stored, 0).unwrap_err().contains("length is invalid"));
             }
         }
@@ -239,7 +238,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn unsealing_survives_anything(bytes: Vec<u8>) {
+        fn unseal_never_panics(bytes: Vec<u8>) {
             let key = key();
             for key in [None, Some(&key)] {
                 for checks in [true, false] {

@@ -32,11 +32,11 @@ fn path(dir: &TempDir) -> PathBuf {
 }
 
 fn write(path: &Path, options: TableOptions, entries: &Entries) -> TableInfo {
-    write_within(path, options, None, entries)
+    write_partitioned(path, options, None, entries)
 }
 
 /// Writes a table that has partitions if its index and filter exceed `whole_bytes_max`.
-fn write_within(path: &Path, options: TableOptions, whole_bytes_max: Option<usize>, entries: &Entries) -> TableInfo {
+fn write_partitioned(path: &Path, options: TableOptions, whole_bytes_max: Option<usize>, entries: &Entries) -> TableInfo {
     let mut builder = TableBuilder::create(&StdEnv, path, 7, options).unwrap();
     if let Some(bytes_max) = whole_bytes_max {
         builder.partition_above(bytes_max);
@@ -57,7 +57,7 @@ fn blocks(table: &Table<StdEnv>) -> Vec<BlockHandle> {
 
 /// Returns the position of each partition.
 fn partitions(table: &Table<StdEnv>) -> Vec<BlockHandle> {
-    let Resident::Top(top) = table.resident() else { panic!("the table is whole") };
+    let Resident::Top(top) = table.resident() else { panic!("the table is not partitioned") };
     (0..top.len()).map(|number| top.index.block(number)).collect()
 }
 
@@ -70,7 +70,7 @@ fn open(path: &Path, cache_bytes: u64) -> Result<Arc<Table<StdEnv>>, Error> {
 }
 
 /// Entries whose keys have long common prefixes. Some keys have several versions, and values vary in length.
-fn some_entries(count: u64) -> Entries {
+fn sample_entries(count: u64) -> Entries {
     let mut entries = Entries::new();
     for number in 0..count {
         let hash = hash64(&[number as u8, (number >> 8) as u8], 1);
@@ -104,7 +104,7 @@ proptest! {
     ) {
         let entries = VecIterator::sorted(raw, 3);
         let dir = TempDir::new().unwrap();
-        let written = write_within(&path(&dir), options, whole_bytes_max, &entries);
+        let written = write_partitioned(&path(&dir), options, whole_bytes_max, &entries);
         let table = open(&path(&dir), cache_bytes).unwrap();
         prop_assert_eq!(table.info(), &written);
         prop_assert_eq!(&table.verify().unwrap(), &written);
@@ -126,7 +126,7 @@ proptest! {
 
 #[test]
 fn scans_read_ahead_and_see_everything_both_ways() {
-    let entries = some_entries(6000);
+    let entries = sample_entries(6000);
     let dir = TempDir::new().unwrap();
     let options = TableOptions { block_bytes: 512, ..TableOptions::default() };
     write(&path(&dir), options, &entries);
@@ -165,7 +165,7 @@ fn versions_of_one_key_span_blocks() {
 }
 
 #[test]
-fn blocks_of_each_size_hold_entries_of_each_length() {
+fn all_block_and_value_sizes_round_trip() {
     for block_bytes in [TableOptions::BLOCK_BYTES_MIN, 4096, 48 << 10, TableOptions::BLOCK_BYTES_MAX] {
         for value_bytes in [0, 100, 1000, 13_000, 40_000] {
             let count = 150_000 / (value_bytes as u64 + 50);
@@ -181,7 +181,7 @@ fn blocks_of_each_size_hold_entries_of_each_length() {
 }
 
 #[test]
-fn a_key_that_shares_nothing_with_long_ones_before_begins_a_block() {
+fn losing_a_long_common_prefix_starts_a_new_block() {
     let long = |number: u64| [&[b'a'; 900][..], format!("{number:04}").as_bytes()].concat();
     let mut entries: Entries = (0..150).map(|number| (long(number), put(1), Vec::new())).collect();
     entries.push((b"b".to_vec(), put(2), Vec::new()));
@@ -228,7 +228,7 @@ fn jumbo_entries_have_a_block_each_and_are_not_copied() {
 
 #[test]
 fn every_flipped_byte_is_found_and_never_returned() {
-    let entries = some_entries(40);
+    let entries = sample_entries(40);
     for (compression, encryption) in
         [(Compression::None, None), (Compression::Lz4, None), (Compression::Lz4, Some(ring()))]
     {
@@ -237,23 +237,22 @@ fn every_flipped_byte_is_found_and_never_returned() {
         write(&path, TableOptions { block_bytes: 256, compression, encryption, ..TableOptions::default() }, &entries);
         let intact = std::fs::read(&path).unwrap();
 
-        // Change the file in place. Some file systems flush a file that was rewritten whole when it is closed.
+        // Modify the file in place, because some file systems flush a fully rewritten file on close.
         let file = StdEnv.disk().open(&path, OpenMode::ReadWrite).unwrap();
         for at in crate::base::test_scale::sampled(0..intact.len() as u64, 120) {
             let byte = &intact[at as usize];
             let flip = 1 << (hash64(&[at as u8, (at >> 8) as u8], 5) % 8);
             file.write_at(&[byte ^ flip], at).unwrap();
-            check_damaged(&path, at, &entries);
+            assert_corruption_detected(&path, at, &entries);
             file.write_at(&[*byte], at).unwrap();
         }
         open(&path, 0).unwrap().verify().unwrap();
     }
 }
 
-/// Opens a table whose byte `at` is corrupt. Its answers must be correct, and some operation must report the
-/// corruption.
-fn check_damaged(path: &Path, at: u64, entries: &Entries) {
-    let named = |error: &Error| match error.kind() {
+/// Checks that a table with a corrupt byte at `at` reports the corruption and never returns wrong data.
+fn assert_corruption_detected(path: &Path, at: u64, entries: &Entries) {
+    let reported_offset = |error: &Error| match error.kind() {
         ErrorKind::Corruption { file, offset } => {
             assert_eq!(file, path);
             assert!(*offset <= at, "byte {at} blamed on a later block at {offset}");
@@ -265,11 +264,11 @@ fn check_damaged(path: &Path, at: u64, entries: &Entries) {
     let table = match open(path, 0) {
         Ok(table) => table,
         Err(error) => {
-            named(&error);
+            reported_offset(&error);
             return;
         }
     };
-    let offset = named(&table.verify().expect_err("verify reads every byte"));
+    let offset = reported_offset(&table.verify().expect_err("verify reads every byte"));
     let block = blocks(&table).into_iter().find(|block| block.offset == offset);
     assert!(block.is_some_and(|block| at < block.offset + block.bytes), "byte {at} blamed on the block at {offset}");
     let mut failed = 0;
@@ -278,32 +277,32 @@ fn check_damaged(path: &Path, at: u64, entries: &Entries) {
         match table.get(key, tag.seq()) {
             Ok(found) => assert_eq!(found, Some((*tag, Value::from(&value[..])))),
             Err(error) => {
-                assert_eq!(named(&error), offset);
+                assert_eq!(reported_offset(&error), offset);
                 failed += 1;
             }
         }
     }
 
-    assert!(failed > 0, "byte {at}: no lookup met the damage");
+    assert!(failed > 0, "byte {at}: no lookup reported the corruption");
     let mut iter = table.iter(true);
     let mut moved = iter.seek_to_first();
     for (key, tag, value) in entries {
         if let Err(error) = &moved {
-            assert_eq!(named(error), offset);
+            assert_eq!(reported_offset(error), offset);
             assert!(!iter.valid() && iter.seek_to_first().is_err() && iter.prev().is_err());
             return;
         }
         assert_eq!((iter.key(), iter.tag(), iter.value()), (&key[..], *tag, &value[..]));
         moved = iter.next();
     }
-    panic!("byte {at}: the scan did not meet the damage");
+    panic!("byte {at}: the scan did not report the corruption");
 }
 
 #[test]
 fn a_truncated_extended_or_renamed_file_is_rejected() {
     let dir = TempDir::new().unwrap();
     let path = path(&dir);
-    write(&path, TableOptions::default(), &some_entries(100));
+    write(&path, TableOptions::default(), &sample_entries(100));
     let intact = std::fs::read(&path).unwrap();
     let file = StdEnv.disk().open(&path, OpenMode::ReadWrite).unwrap();
     for len in (0..intact.len()).rev().step_by(7) {
@@ -323,7 +322,7 @@ fn a_truncated_extended_or_renamed_file_is_rejected() {
 }
 
 #[test]
-fn blocks_that_changed_positions_are_refused() {
+fn swapped_blocks_are_rejected() {
     let dir = TempDir::new().unwrap();
     let path = path(&dir);
     let entries: Entries = (0..64u8).map(|key| (vec![key; 8], put(1), vec![key; 50])).collect();
@@ -352,7 +351,7 @@ proptest! {
     fn a_corrupt_file_never_panics(edits in prop::collection::vec((any::<usize>(), any::<u8>()), 1..6), cut in prop::option::of(any::<usize>()), encrypted: bool) {
         let dir = TempDir::new().unwrap();
         let path = path(&dir);
-        let entries = some_entries(30);
+        let entries = sample_entries(30);
         let encryption = encrypted.then(ring);
         write(&path, TableOptions { block_bytes: 256, encryption, ..TableOptions::default() }, &entries);
         let file = StdEnv.disk().open(&path, OpenMode::ReadWrite).unwrap();
@@ -403,7 +402,7 @@ fn out_of_order_entries_panic() {
 #[test]
 fn compaction_reads_do_not_fill_the_cache() {
     let dir = TempDir::new().unwrap();
-    write(&path(&dir), TableOptions::default(), &some_entries(2000));
+    write(&path(&dir), TableOptions::default(), &sample_entries(2000));
     let cache = BlockCache::new(1 << 20);
     let table = Arc::new(Table::open(&StdEnv, &path(&dir), 7, None, cache.clone()).unwrap());
     let mut iter = table.iter(false);
@@ -421,7 +420,7 @@ fn compaction_reads_do_not_fill_the_cache() {
 #[test]
 fn readahead_does_not_decode_cached_blocks() {
     let dir = TempDir::new().unwrap();
-    write(&path(&dir), TableOptions::default(), &some_entries(20_000));
+    write(&path(&dir), TableOptions::default(), &sample_entries(20_000));
     let cache = BlockCache::new(16 << 20);
     let table = Arc::new(Table::open(&StdEnv, &path(&dir), 7, None, cache.clone()).unwrap());
     let scan = || {
@@ -441,25 +440,25 @@ fn readahead_does_not_decode_cached_blocks() {
     assert_eq!(cache.bytes(), 0);
 }
 
-/// Entries for several partitions of small blocks. The versions of one key span more than a partition.
-fn entries_of_partitions() -> (Entries, TableOptions) {
-    let mut entries = some_entries(1000);
+/// Returns enough entries to fill several partitions, including one key whose versions span partitions.
+fn multi_partition_entries() -> (Entries, TableOptions) {
+    let mut entries = sample_entries(1000);
     entries.extend((1..500).rev().map(|seq| (b"versions".to_vec(), put(seq), vec![7; 50])));
     (entries, TableOptions { block_bytes: 128, ..TableOptions::default() })
 }
 
 #[test]
-fn partitions_answer_as_a_whole_index_does() {
-    let (entries, options) = entries_of_partitions();
+fn partitioned_index_matches_unpartitioned() {
+    let (entries, options) = multi_partition_entries();
     let dir = TempDir::new().unwrap();
     write(&dir.path().join("whole"), options.clone(), &entries);
     let whole = open(&dir.path().join("whole"), 0).unwrap();
 
-    // The second table changes to partitions in the middle.
+    // The second table switches to partitions partway through.
     for (whole_bytes_max, encryption) in [(0, None), (10_000, Some(ring()))] {
         let path = dir.path().join(whole_bytes_max.to_string());
         let options = TableOptions { encryption, ..options.clone() };
-        let written = write_within(&path, options, Some(whole_bytes_max), &entries);
+        let written = write_partitioned(&path, options, Some(whole_bytes_max), &entries);
         let table = open(&path, 1 << 20).unwrap();
         assert_eq!(table.verify().unwrap(), written);
         assert!(partitions(&table).len() > 5 && table.pinned_bytes() < whole.pinned_bytes() / 20);
@@ -467,7 +466,7 @@ fn partitions_answer_as_a_whole_index_does() {
             assert_eq!(table.get(key, tag.seq()).unwrap(), Some((*tag, Value::from(&value[..]))));
         }
 
-        // Each cursor crosses the ends of partitions, or has its limits beside them.
+        // Use ranges that cross partition boundaries or end near them.
         for range in entries.windows(300).step_by(211) {
             let limits = Arc::new(Limits { low: range[0].0.clone(), high: range[299].0.clone() });
             let walked = |table: &Arc<Table<StdEnv>>| {
@@ -493,9 +492,9 @@ fn partitions_answer_as_a_whole_index_does() {
 
 #[test]
 fn a_cold_lookup_reads_one_partition_and_one_block() {
-    let (entries, options) = entries_of_partitions();
+    let (entries, options) = multi_partition_entries();
     let dir = TempDir::new().unwrap();
-    write_within(&path(&dir), options, Some(0), &entries);
+    write_partitioned(&path(&dir), options, Some(0), &entries);
     let cache = BlockCache::new(1 << 20);
     let table = Table::open(&StdEnv, &path(&dir), 7, None, cache.clone()).unwrap();
     let reads_after = |key: &[u8]| {
@@ -512,27 +511,27 @@ fn a_cold_lookup_reads_one_partition_and_one_block() {
 }
 
 #[test]
-fn a_corrupt_partition_fails_its_keys_and_loses_none_in_a_salvage() {
-    let (entries, options) = entries_of_partitions();
+fn corrupt_partition_fails_lookups_but_is_salvageable() {
+    let (entries, options) = multi_partition_entries();
     let dir = TempDir::new().unwrap();
     let path = path(&dir);
-    write_within(&path, options, Some(0), &entries);
+    write_partitioned(&path, options, Some(0), &entries);
     let table = open(&path, 0).unwrap();
-    let damaged = partitions(&table)[2];
+    let corrupt = partitions(&table)[2];
     let mut bytes = std::fs::read(&path).unwrap();
-    bytes[damaged.offset as usize + 100] ^= 1;
+    bytes[corrupt.offset as usize + 100] ^= 1;
     std::fs::write(&path, bytes).unwrap();
 
-    let is_named =
-        |error: &Error| matches!(error.kind(), ErrorKind::Corruption { offset, .. } if *offset == damaged.offset);
-    assert!(is_named(&table.verify().unwrap_err()));
+    let blames_partition =
+        |error: &Error| matches!(error.kind(), ErrorKind::Corruption { offset, .. } if *offset == corrupt.offset);
+    assert!(blames_partition(&table.verify().unwrap_err()));
     let mut failed = 0;
     for (key, tag, value) in entries.iter().step_by(7) {
         assert!(table.may_contain(key));
         match table.get(key, tag.seq()) {
             Ok(found) => assert_eq!(found, Some((*tag, Value::from(&value[..])))),
             Err(error) => {
-                assert!(is_named(&error), "{error}");
+                assert!(blames_partition(&error), "{error}");
                 failed += 1;
             }
         }
@@ -548,13 +547,13 @@ fn a_corrupt_partition_fails_its_keys_and_loses_none_in_a_salvage() {
     };
     salvage.blocks(&mut count).unwrap();
     assert_eq!(found, entries.len());
-    assert!(matches!(salvage.problems(), [problem] if !problem.loses_entries && problem.offset == damaged.offset));
+    assert!(matches!(salvage.problems(), [problem] if !problem.loses_entries && problem.offset == corrupt.offset));
 }
 
-/// Compares length and checksum of today's output with those of version 1.
+/// Checks the output's length and checksum against golden values from format version 1.
 #[test]
 fn version_1_encoding_is_unchanged() {
-    let entries = some_entries(100);
+    let entries = sample_entries(100);
     assert!(entries.windows(2).all(|pair| compare((&pair[0].0, pair[0].1), (&pair[1].0, pair[1].1)).is_lt()));
     let dir = TempDir::new().unwrap();
     write(&path(&dir), TableOptions { compression: Compression::None, ..TableOptions::default() }, &entries);

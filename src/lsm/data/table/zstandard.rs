@@ -12,24 +12,24 @@ use std::io;
 static COMPRESSORS: Mutex<Vec<Compressor<'static>>> = Mutex::new(Vec::new());
 static DECOMPRESSORS: Mutex<Vec<Decompressor<'static>>> = Mutex::new(Vec::new());
 
-/// Compresses `raw` into `out` at the usual level, and returns the compressed length.
+/// Compresses `raw` into `out` at the default level, and returns the compressed length.
 pub(super) fn compress(raw: &[u8], out: &mut [u8]) -> io::Result<usize> {
-    with(&COMPRESSORS, || Compressor::new(USUAL_LEVEL), |codec| codec.compress_to_buffer(raw, out))
+    with_pooled(&COMPRESSORS, || Compressor::new(USUAL_LEVEL), |codec| codec.compress_to_buffer(raw, out))
 }
 
 /// Decompresses `stored` into `raw`, and returns the decompressed length.
 pub(super) fn decompress(stored: &[u8], raw: &mut [u8]) -> io::Result<usize> {
-    with(&DECOMPRESSORS, Decompressor::new, |codec| codec.decompress_to_buffer(stored, raw))
+    with_pooled(&DECOMPRESSORS, Decompressor::new, |codec| codec.decompress_to_buffer(stored, raw))
 }
 
-fn with<T, R>(
-    kept: &Mutex<Vec<T>>,
+fn with_pooled<T, R>(
+    pool: &Mutex<Vec<T>>,
     make: impl FnOnce() -> io::Result<T>,
     work: impl FnOnce(&mut T) -> io::Result<R>,
 ) -> io::Result<R> {
-    let free = kept.lock().pop();
-    let mut codec = free.map_or_else(make, Ok)?;
+    let pooled = pool.lock().pop();
+    let mut codec = pooled.map_or_else(make, Ok)?;
     let result = work(&mut codec);
-    kept.lock().push(codec);
+    pool.lock().push(codec);
     result
 }

@@ -34,7 +34,7 @@ const SKEW_MIN: u64 = 1_000_000;
 /// Simultaneous readings of the TTL clock and the wall clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::lsm) struct Reading {
-    /// 0 if it is unknown.
+    /// The TTL clock reading, or 0 if unknown.
     time: u64,
     wall: u64,
 }
@@ -55,17 +55,17 @@ impl Reading {
         (Some(self.time), (self.time.abs_diff(self.wall) >= SKEW_MIN).then_some(self.wall))
     }
 
-    /// Returns the time at the next opening, when the wall clock shows `wall`, and the part of it that is a leap.
-    fn later(self, wall: u64) -> (u64, u64) {
-        let away = wall.saturating_sub(self.wall);
+    /// Returns the time to resume from if the wall clock shows `wall` on open, and how much of that is a leap.
+    fn resume_at(self, wall: u64) -> (u64, u64) {
+        let downtime = wall.saturating_sub(self.wall);
         match self.time {
             0 => (wall, 0),
             // The wall clock may have been behind at the last reading and corrected since, so never leap past it.
-            time if away > DOWNTIME_MAX => {
-                let leap = away.min(wall.saturating_sub(time));
+            time if downtime > DOWNTIME_MAX => {
+                let leap = downtime.min(wall.saturating_sub(time));
                 (time + leap, leap)
             }
-            time => (time + away, 0),
+            time => (time + downtime, 0),
         }
     }
 }
@@ -73,28 +73,28 @@ impl Reading {
 /// The clock of an open engine.
 #[derive(Debug, Default)]
 pub(in crate::lsm) struct Clock {
-    /// The time at which the uptime was 0. It wraps around.
+    /// The offset from uptime to TTL time, using wrapping arithmetic.
     origin: AtomicU64,
-    /// True if there may be expiring values. Without them the clock is not read, and shows 0.
+    /// True if there may be expiring values. Until then, the clock always returns 0.
     used: AtomicBool,
-    /// The length of the leap at the opening, until it is trusted.
+    /// The size of the leap detected on open, or 0 once it has been accepted.
     leap: AtomicU64,
-    /// The wall clock minus the time, at the reading before the leap. It wraps around.
+    /// How far the wall clock was ahead of the TTL clock before the leap, using wrapping arithmetic.
     wall_ahead: u64,
 }
 
 impl Clock {
-    /// Creates a clock that continues from the last reading. There is none if no value ever had a time to live.
+    /// Creates a clock that resumes from `last`, which is `None` if no value has ever had a TTL.
     pub(in crate::lsm) fn new<E: Env>(env: &E, last: Option<Reading>) -> Clock {
         let Some(last) = last else { return Clock::default() };
-        let (time, leap) = last.later(env.wall().0);
+        let (time, leap) = last.resume_at(env.wall().0);
         let clock = Clock { leap: leap.into(), wall_ahead: last.wall.wrapping_sub(last.time), ..Clock::default() };
         clock.set(env, time);
         clock
     }
 
-    /// Returns the part of the current time that may be an error of the wall clock. Values that expire within it must
-    /// not be removed.
+    /// Returns how far the clock may have jumped because of a wrong wall clock. Values that expired within that
+    /// interval must not be deleted.
     pub(in crate::lsm) fn leap(&self) -> u64 {
         self.leap.load(Ordering::Acquire)
     }
@@ -104,11 +104,11 @@ impl Clock {
         self.leap.store(0, Ordering::Release);
     }
 
-    /// Enables the clock, once `record` has stored the reading from which it begins. Called before the first expiring
+    /// Starts the clock after calling `record` to persist its first reading. Must be called before the first expiring
     /// value is written.
     ///
     /// # Errors
-    /// Those of `record`. The clock is as before.
+    /// Propagates any error from `record`, leaving the clock unchanged.
     pub(in crate::lsm) fn start<E: Env>(
         &self,
         env: &E,
@@ -179,7 +179,7 @@ mod tests {
     const YEAR: u64 = 365 * 86_400 * SECOND;
     const NOW: u64 = 56 * YEAR;
 
-    /// Returns the time after `seconds`, when the wall clock shows `wall`.
+    /// Advances the uptime by `seconds`, sets the wall clock to `wall`, and reads the TTL clock.
     fn after(clock: &Clock, env: &TestEnv, seconds: u64, wall: u64) -> u64 {
         env.advance(seconds * 1_000_000_000);
         env.set_wall(wall);
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn the_wall_clock_tells_how_long_the_engine_was_closed() {
+    fn downtime_is_measured_by_the_wall_clock() {
         let env = TestEnv::below();
         let opened = |last: Reading, wall: u64| {
             env.set_wall(wall);
@@ -214,9 +214,9 @@ mod tests {
         };
         let closed = Reading::begin(NOW);
         assert_eq!(opened(closed, NOW + 60 * SECOND), NOW + 60 * SECOND);
-        assert_eq!(opened(closed, 7 * SECOND), NOW, "a board begins in 1970");
+        assert_eq!(opened(closed, 7 * SECOND), NOW, "the machine booted in 1970");
         assert_eq!(opened(closed, NOW + 10 * YEAR), NOW + 10 * YEAR, "a leap");
-        assert_eq!(opened(Reading { time: NOW, wall: 7 }, NOW + SECOND), NOW + SECOND, "the board has its time again");
+        assert_eq!(opened(Reading { time: NOW, wall: 7 }, NOW + SECOND), NOW + SECOND, "the wall clock was corrected");
         let behind = Reading { time: 17 * SECOND, wall: NOW };
         assert_eq!(opened(behind, NOW + 60 * SECOND), 77 * SECOND, "the clock was set while the engine was open");
         assert_eq!(opened(Reading::begin(0), NOW), NOW, "unknown");

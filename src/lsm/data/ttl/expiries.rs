@@ -10,7 +10,7 @@ use super::format;
 /// Maximum sample size.
 const SAMPLE_MAX: usize = 1024;
 
-/// When the values of a table expire, in microseconds since 1970-01-01 UTC.
+/// Summarizes when a table's values expire. Times are in microseconds since 1970-01-01 UTC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Expiries {
     /// Number of values that expire.
@@ -22,7 +22,7 @@ pub struct Expiries {
 }
 
 impl Expiries {
-    /// Returns a lower estimate of the number of values that have expired at `time`.
+    /// Conservatively estimates how many values have expired by `time`.
     pub(in crate::lsm) fn expired(&self, time: u64) -> u64 {
         match time {
             _ if time >= self.last => self.count,
@@ -42,8 +42,8 @@ impl Expiries {
 pub(in crate::lsm) struct Sample {
     count: u64,
     last: u64,
-    /// The sample contains one of `1 << thinned` values.
-    thinned: u32,
+    /// One in every `1 << stride_log2` values is sampled.
+    stride_log2: u32,
     times: Vec<u64>,
 }
 
@@ -51,13 +51,13 @@ impl Sample {
     /// Records a value that begins with its expiry time.
     pub(in crate::lsm) fn note(&mut self, value: &[u8]) {
         let Some((time, _)) = format::decode(value) else { return };
-        if self.count.is_multiple_of(1 << self.thinned) {
+        if self.count.is_multiple_of(1 << self.stride_log2) {
             if self.times.len() == SAMPLE_MAX {
                 let mut at = 0..;
                 self.times.retain(|_| at.next().is_some_and(|at: u32| at.is_multiple_of(2)));
-                self.thinned += 1;
+                self.stride_log2 += 1;
             }
-            if self.count.is_multiple_of(1 << self.thinned) {
+            if self.count.is_multiple_of(1 << self.stride_log2) {
                 self.times.push(time);
             }
         }
@@ -65,7 +65,7 @@ impl Sample {
         self.last = self.last.max(time);
     }
 
-    /// Returns the result; `None` if no value expires.
+    /// Returns the summary, or `None` if no values expire.
     pub(in crate::lsm) fn finish(mut self) -> Option<Expiries> {
         let Sample { count, last, .. } = self;
         self.times.sort_unstable();
@@ -77,7 +77,7 @@ impl Sample {
 mod tests {
     use super::*;
 
-    fn of(times: impl Iterator<Item = u64>) -> Option<Expiries> {
+    fn summarize(times: impl Iterator<Item = u64>) -> Option<Expiries> {
         let mut sample = Sample::default();
         for time in times {
             sample.note(&time.to_le_bytes());
@@ -88,17 +88,17 @@ mod tests {
 
     #[test]
     fn small_samples_are_exact() {
-        assert_eq!(of([].into_iter()), None);
-        assert_eq!(of([7].into_iter()), Some(Expiries { count: 1, half: 7, last: 7 }));
-        let three = of([9, 1, 5].into_iter()).unwrap();
+        assert_eq!(summarize([].into_iter()), None);
+        assert_eq!(summarize([7].into_iter()), Some(Expiries { count: 1, half: 7, last: 7 }));
+        let three = summarize([9, 1, 5].into_iter()).unwrap();
         assert_eq!(three, Expiries { count: 3, half: 5, last: 9 });
         assert_eq!([0, 4, 5, 8, 9].map(|time| three.expired(time)), [0, 0, 1, 1, 3]);
         assert_eq!([0, 5, 9].map(|time| three.next(time)), [Some(5), Some(9), None]);
     }
 
     #[test]
-    fn the_median_of_a_large_sample_is_approximately_right() {
-        let many = of((0..100_000).map(|at| at * 7919 % 100_000)).unwrap();
+    fn sampled_median_is_close() {
+        let many = summarize((0..100_000).map(|at| at * 7919 % 100_000)).unwrap();
         assert_eq!((many.count, many.last), (100_000, 99_999));
         assert!((45_000..55_000).contains(&many.half), "{many:?}");
     }

@@ -25,14 +25,14 @@ pub use self::with_time as with_moment;
 pub const EXPIRY_BYTES: usize = 8;
 const _: () = assert!(EXPIRY_BYTES == size_of::<u64>());
 
-/// Bit that distinguishes a time to live from an expiry time.
-const TO_LIVE: u64 = 1 << 63;
+/// Set when the prefix holds a relative TTL instead of an absolute expiry time.
+const RELATIVE_FLAG: u64 = 1 << 63;
 
 /// Returns the stored form of `value`, which will expire `ttl` after its commit.
 pub fn encode(ttl: Duration, value: &[u8]) -> Vec<u8> {
-    let micros = u64::try_from(ttl.as_micros()).map_or(TO_LIVE - 1, |micros| micros.min(TO_LIVE - 1));
+    let micros = u64::try_from(ttl.as_micros()).map_or(RELATIVE_FLAG - 1, |micros| micros.min(RELATIVE_FLAG - 1));
     let mut bytes = Vec::with_capacity(EXPIRY_BYTES + value.len());
-    bytes.extend_from_slice(&(micros | TO_LIVE).to_le_bytes());
+    bytes.extend_from_slice(&(micros | RELATIVE_FLAG).to_le_bytes());
     bytes.extend_from_slice(value);
     bytes
 }
@@ -43,19 +43,19 @@ pub fn encode(ttl: Duration, value: &[u8]) -> Vec<u8> {
 /// If there are fewer than 8 bytes.
 pub fn set_expiry(bytes: &mut [u8], now: u64) {
     let expiry = get_u64(bytes, 0).expect("the value starts with its expiry time");
-    if expiry & TO_LIVE != 0 {
-        let expiry = now.saturating_add(expiry & !TO_LIVE).min(TO_LIVE - 1);
+    if expiry & RELATIVE_FLAG != 0 {
+        let expiry = now.saturating_add(expiry & !RELATIVE_FLAG).min(RELATIVE_FLAG - 1);
         bytes[..EXPIRY_BYTES].copy_from_slice(&expiry.to_le_bytes());
     }
 }
 
-/// Returns `value` with `time` in front of it.
+/// Returns `value` prefixed with `time`.
 pub fn with_time(time: u64, value: &[u8]) -> Vec<u8> {
-    [&time.min(TO_LIVE - 1).to_le_bytes()[..], value].concat()
+    [&time.min(RELATIVE_FLAG - 1).to_le_bytes()[..], value].concat()
 }
 
-/// Returns the expiry time of `bytes`, and the value. For an uncommitted value the time is at least 2^63. Returns
-/// `None` if there are fewer than 8 bytes.
+/// Splits `bytes` into the expiry time and the value, or returns `None` if there are fewer than 8 bytes. The time is at
+/// least 2^63 for an uncommitted value.
 pub fn decode(bytes: &[u8]) -> Option<(u64, &[u8])> {
     Some((get_u64(bytes, 0)?, &bytes[EXPIRY_BYTES..]))
 }
@@ -63,12 +63,12 @@ pub fn decode(bytes: &[u8]) -> Option<(u64, &[u8])> {
 /// Returns the time from `now` until a [decoded](decode) `expiry`. An uncommitted value has its whole time to live
 /// left.
 pub(in crate::lsm) fn time_left(expiry: u64, now: u64) -> Duration {
-    Duration::from_micros(if expiry & TO_LIVE == 0 { expiry.saturating_sub(now) } else { expiry & !TO_LIVE })
+    Duration::from_micros(if expiry & RELATIVE_FLAG == 0 { expiry.saturating_sub(now) } else { expiry & !RELATIVE_FLAG })
 }
 
 /// Returns true if `bytes` holds an absolute expiry time, as required in the WAL.
 pub fn is_committed(bytes: &[u8]) -> bool {
-    get_u64(bytes, 0).is_some_and(|expiry| expiry & TO_LIVE == 0)
+    get_u64(bytes, 0).is_some_and(|expiry| expiry & RELATIVE_FLAG == 0)
 }
 
 #[cfg(test)]
@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn worked_example() {
         let mut bytes = encode(Duration::from_nanos(1999), b"v");
-        assert!(!is_committed(&bytes) && decode(&bytes).is_some_and(|(expiry, _)| expiry > TO_LIVE));
+        assert!(!is_committed(&bytes) && decode(&bytes).is_some_and(|(expiry, _)| expiry > RELATIVE_FLAG));
         set_expiry(&mut bytes, 1);
         assert_eq!(bytes, b"\x02\0\0\0\0\0\0\0v");
         set_expiry(&mut bytes, 77);
@@ -90,6 +90,6 @@ mod tests {
     fn the_longest_ttl_saturates() {
         let mut bytes = encode(Duration::MAX, b"");
         set_expiry(&mut bytes, u64::MAX);
-        assert_eq!(decode(&bytes), Some((TO_LIVE - 1, &b""[..])));
+        assert_eq!(decode(&bytes), Some((RELATIVE_FLAG - 1, &b""[..])));
     }
 }

@@ -35,8 +35,7 @@ pub(in crate::lsm) fn alive(bytes: &Value, time: u64) -> Option<Value> {
     (expiry > time).then(|| bytes.slice_from(EXPIRY_BYTES..))
 }
 
-/// The read point of a reader: it sees all commits up to a sequence number, except values that have expired at a given
-/// time.
+/// Determines what a reader sees: every commit up to `seq`, minus the values that have expired by `time`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::lsm) struct ReadPoint {
     pub(in crate::lsm) seq: SeqNum,

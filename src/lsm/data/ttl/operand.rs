@@ -1,4 +1,4 @@
-//! [`Operand`]: a merge operand, which expires with the value below it.
+//! [`Operand`]: a merge operand, which expires along with its base value.
 //!
 //! Once an engine has expiring values, each operand is stored with its commit time. Consider a value that expires at
 //! `e`, and its operands from oldest to newest:
@@ -17,7 +17,7 @@ use super::format::{EXPIRY_BYTES, decode, with_time};
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::lsm::parts::value::Value;
 
-/// Stands for the missing commit time of an operand. It is later than any expiry time.
+/// The placeholder for an operand that has no commit time. It is later than any expiry time.
 const NO_TIME: u64 = u64::MAX;
 
 /// A merge operand, with its commit time.
@@ -29,7 +29,7 @@ pub(in crate::lsm) struct Operand {
 }
 
 impl Operand {
-    /// Decodes the operand of an entry. The entry must be a merge.
+    /// Decodes a merge entry.
     pub(in crate::lsm) fn of(tag: Tag, stored: Value) -> Operand {
         let timed = if tag.kind() == ValueKind::TimedMerge { decode(&stored).map(|(time, _)| time) } else { None };
         match timed {
@@ -46,13 +46,13 @@ impl Operand {
         }
     }
 
-    /// Returns true if the operand expires with a value below it that expires at `expiry`.
+    /// Returns true if the operand expires along with a base value that expires at `expiry`.
     pub(in crate::lsm) fn is_compatible_with(&self, expiry: u64) -> bool {
         self.time < expiry
     }
 }
 
-/// The possible expiry times of the value below some operands. The value may also not expire.
+/// The range of times at which a merge's base value might expire, if it expires at all.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::lsm) struct Expiry {
     first: u64,
@@ -75,35 +75,35 @@ impl Expiry {
 
     /// Returns true if an operand committed at `next` always expires together with older operands committed up to
     /// `before`.
-    fn joins(self, before: u64, next: u64) -> bool {
+    fn expire_together(self, before: u64, next: u64) -> bool {
         next <= before || next < self.first || self.last <= before
     }
 }
 
-/// Removes the operands that expired with the value below them at `expiry`. `operands` begin with the oldest.
+/// Removes the operands that expired along with their base value at `expiry`. `operands` must be oldest first.
 pub(in crate::lsm) fn forget_expired(operands: &mut Vec<Operand>, expiry: u64) {
-    let gone = operands.iter().take_while(|operand| operand.is_compatible_with(expiry)).count();
-    operands.drain(..gone);
+    let expired = operands.iter().take_while(|operand| operand.is_compatible_with(expiry)).count();
+    operands.drain(..expired);
 }
 
-/// Merges adjacent `operands`, oldest first, with `join`. It merges only operands that expire together, for each
-/// possible expiry time of the value `below`.
+/// Combines adjacent `operands`, oldest first, using `join`. Operands are only combined if they expire together for
+/// every base value expiry time that `below` allows.
 pub(in crate::lsm) fn merge_by_expiry(
     operands: impl Iterator<Item = Operand>,
     below: Expiry,
     mut join: impl FnMut(Vec<(Tag, Value)>) -> Vec<(Tag, Value)>,
 ) -> Vec<Operand> {
-    let plain = |operand: Operand| (Tag::new(operand.seq, ValueKind::Merge), operand.value);
+    let untimed = |operand: Operand| (Tag::new(operand.seq, ValueKind::Merge), operand.value);
     let mut joined = Vec::new();
     let mut operands = operands.peekable();
     while let Some(first) = operands.next() {
         let mut time = first.time;
-        let mut alike = vec![plain(first)];
-        while let Some(next) = operands.next_if(|next| below.joins(time, next.time)) {
+        let mut group = vec![untimed(first)];
+        while let Some(next) = operands.next_if(|next| below.expire_together(time, next.time)) {
             time = time.max(next.time);
-            alike.push(plain(next));
+            group.push(untimed(next));
         }
-        joined.extend(join(alike).into_iter().map(|(tag, value)| Operand { seq: tag.seq(), time, value }));
+        joined.extend(join(group).into_iter().map(|(tag, value)| Operand { seq: tag.seq(), time, value }));
     }
     joined
 }

@@ -22,30 +22,30 @@ enum Step {
 
 type Entries = Vec<(Vec<u8>, Tag, Vec<u8>)>;
 /// The value of the key and its expiry time.
-type Held = Option<(String, u64)>;
+type KeyState = Option<(String, u64)>;
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     let step = prop_oneof![
         1 => (0u64..5).prop_map(Step::Put),
         1 => (0u64..5).prop_map(Step::Delete),
-        3 => (0u64..5, 0u64..12).prop_map(|(passes, ttl)| Step::Expire(passes, ttl)),
+        3 => (0u64..5, 0u64..12).prop_map(|(elapsed, ttl)| Step::Expire(elapsed, ttl)),
         9 => (0u64..5).prop_map(Step::Merge),
     ];
     prop::collection::vec(step, 1..14)
 }
 
-/// Returns the entries of the steps, newest first, the time of each step, and the value and expiry time of the key after each step.
-fn model(steps: &[Step]) -> (Entries, Vec<u64>, Vec<Held>) {
+/// Runs the model. Returns the entries (newest first), each step's time, and the key's state after each step.
+fn model(steps: &[Step]) -> (Entries, Vec<u64>, Vec<KeyState>) {
     let mut now = 100;
     let mut entries = Entries::new();
     let mut times = Vec::new();
-    let mut held: Held = None;
+    let mut state: KeyState = None;
     let mut after: Vec<_> = Vec::new();
     for (seq, step) in (1u8..).zip(steps) {
         let letter = char::from(b'a' + seq - 1).to_string();
-        let (Step::Put(passes) | Step::Delete(passes) | Step::Expire(passes, _) | Step::Merge(passes)) = step;
-        now += passes;
-        held = held.filter(|(_, expiry)| *expiry > now);
+        let (Step::Put(elapsed) | Step::Delete(elapsed) | Step::Expire(elapsed, _) | Step::Merge(elapsed)) = step;
+        now += elapsed;
+        state = state.filter(|(_, expiry)| *expiry > now);
         let (kind, value) = match step {
             Step::Put(_) => (ValueKind::Put, letter.clone().into_bytes()),
             Step::Delete(_) => (ValueKind::Delete, Vec::new()),
@@ -53,19 +53,19 @@ fn model(steps: &[Step]) -> (Entries, Vec<u64>, Vec<Held>) {
             Step::Merge(_) => (ValueKind::TimedMerge, format::with_time(now, letter.as_bytes())),
         };
 
-        held = match step {
+        state = match step {
             Step::Put(_) => Some((letter, u64::MAX)),
             Step::Delete(_) => None,
             Step::Expire(_, ttl) => Some((letter, now + ttl)),
             Step::Merge(_) => {
-                let (before, expiry) = held.unwrap_or((String::new(), u64::MAX));
+                let (before, expiry) = state.unwrap_or((String::new(), u64::MAX));
                 Some((before + &letter, expiry))
             }
         };
 
         entries.insert(0, (b"key".to_vec(), Tag::new(SeqNum(seq.into()), kind), value));
         times.push(now);
-        after.push(held.clone());
+        after.push(state.clone());
     }
     (entries, times, after)
 }
@@ -79,7 +79,7 @@ fn iterator(layers: &[Entries]) -> MergingIterator {
     MergingIterator::new(layers.iter().map(cursor).collect())
 }
 
-/// Returns the value that a reader finds in forward and in backward direction.
+/// Reads the key with a forward scan and with a reverse scan.
 fn read(layers: &[Entries], at: ReadPoint) -> [Option<String>; 2] {
     [Cursor::seek_to_first, Cursor::seek_to_last].map(|seek| {
         let mut cursor = Cursor::new(iterator(layers), ReadView::at(at, merger()), Bounds::default());
@@ -88,9 +88,9 @@ fn read(layers: &[Entries], at: ReadPoint) -> [Option<String>; 2] {
     })
 }
 
-/// Rewrites `layers` into one, for `readers`. There are no newer layers if `top` is set, and no older ones if `bottom` is set. A value in older
-/// layers expires as `below` tells.
-fn rewritten(layers: &[Entries], readers: &[ReadPoint], top: bool, bottom: bool, below: Expiry) -> Entries {
+/// Compacts `layers` into one while preserving what `readers` see. `top` and `bottom` mean that no newer or older
+/// layers exist, respectively. `below` describes when a value in an older layer may expire.
+fn compact(layers: &[Entries], readers: &[ReadPoint], top: bool, bottom: bool, below: Expiry) -> Entries {
     let mut iter = iterator(layers);
     let mut written = Entries::new();
     let mut rewrite =
@@ -108,7 +108,7 @@ fn rewritten(layers: &[Entries], readers: &[ReadPoint], top: bool, bottom: bool,
     written
 }
 
-/// Returns when the value in `layers` may expire: exactly, or the latest expiry time of all entries.
+/// Returns when the value in `layers` expires: the exact time if `exactly` is set, or else an upper bound.
 fn expiry_in(layers: &[Entries], exactly: bool) -> Expiry {
     let expiry = |(_, tag, value): &(Vec<u8>, Tag, Vec<u8>)| {
         let expires = matches!(tag.kind(), ValueKind::PutTtl | ValueKind::Expired);
@@ -136,42 +136,42 @@ proptest! {
         let at = |step: usize, later: u64| ReadPoint { seq: SeqNum(step as u64 + 1), time: times[step] + later };
         let mut readers: Vec<ReadPoint> = snapshot.iter().map(|step| at((*step).min(newest), 0)).collect();
         readers.push(at(newest, later));
-        let wanted = |reader: &ReadPoint| {
-            let held = after[reader.seq.0 as usize - 1].clone();
-            held.filter(|(_, expiry)| *expiry > reader.time).map(|(value, _)| value)
+        let expected = |reader: &ReadPoint| {
+            let state = after[reader.seq.0 as usize - 1].clone();
+            state.filter(|(_, expiry)| *expiry > reader.time).map(|(value, _)| value)
         };
         let check = |layers: &[Entries], when: &str| {
             for reader in &readers {
-                assert_eq!(read(layers, *reader), [wanted(reader), wanted(reader)], "{when}, {reader:?}: {layers:?}");
+                assert_eq!(read(layers, *reader), [expected(reader), expected(reader)], "{when}, {reader:?}: {layers:?}");
             }
         };
         // Newest first, as memtables and tables are.
         let mut layers = Vec::new();
         let mut rest = &entries[..];
         for cut in cuts {
-            let (layer, behind) = rest.split_at(cut.min(rest.len()));
+            let (layer, tail) = rest.split_at(cut.min(rest.len()));
             layers.push(layer.to_vec());
-            rest = behind;
+            rest = tail;
         }
         layers.push(rest.to_vec());
         check(&layers, "as written");
         for layer in (0..layers.len()).rev() {
             let below = expiry_in(&layers[layer + 1..], exactly);
             let bottom = layer + 1 == layers.len();
-            layers[layer] = rewritten(&layers[layer..=layer], &readers,layer == 0, bottom, below);
+            layers[layer] = compact(&layers[layer..=layer], &readers,layer == 0, bottom, below);
             check(&layers, "flushed");
         }
         let upper = layers.len().min(2);
         let below = expiry_in(&layers[upper..], exactly);
         let bottom = layers.len() == upper;
-        let joined = rewritten(&layers[..upper], &readers,true, bottom, below);
+        let joined = compact(&layers[..upper], &readers,true, bottom, below);
         layers.splice(..upper, [joined]);
         check(&layers, "compacted in part");
-        check(&[rewritten(&layers, &readers,true, true, Expiry::NEVER)], "compacted");
+        check(&[compact(&layers, &readers,true, true, Expiry::NEVER)], "compacted");
     }
 }
 
-/// Operands of earlier versions have no commit time, and outlive the value below them.
+/// Operands written by earlier releases have no commit time, so they outlive their base value.
 #[test]
 fn an_operand_without_a_time_outlives_the_value() {
     let entry = |seq, kind, value: &[u8]| (b"key".to_vec(), Tag::new(SeqNum(seq), kind), value.to_vec());
@@ -183,10 +183,10 @@ fn an_operand_without_a_time_outlives_the_value() {
         entry(1, ValueKind::PutTtl, &timed(50, "a")),
     ];
 
-    for (time, wanted) in [(49, "abcd"), (50, "cd")] {
+    for (time, expected) in [(49, "abcd"), (50, "cd")] {
         let at = ReadPoint { seq: SeqNum(4), time };
-        let wanted = [Some(wanted.to_owned()), Some(wanted.to_owned())];
-        assert_eq!(read(std::slice::from_ref(&entries), at), wanted);
-        assert_eq!(read(&[rewritten(std::slice::from_ref(&entries), &[at], true, true, Expiry::NEVER)], at), wanted);
+        let expected = [Some(expected.to_owned()), Some(expected.to_owned())];
+        assert_eq!(read(std::slice::from_ref(&entries), at), expected);
+        assert_eq!(read(&[compact(std::slice::from_ref(&entries), &[at], true, true, Expiry::NEVER)], at), expected);
     }
 }

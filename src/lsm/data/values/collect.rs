@@ -9,24 +9,24 @@
 //! twice their size. Under write load a single file may reach three quarters, but `compaction::garbage` enforces a
 //! tighter limit on the keyspace as a whole.
 //!
-//! The selection is by garbage, not by age as in RocksDB's default (the oldest quarter). Values that never change are
-//! therefore never rewritten. [`Options::separated_value_bytes_min`](crate::Options::separated_value_bytes_min)
-//! documents the benefit of separation.
+//! Files are selected by their garbage ratio, so values that never change are never rewritten. (By default, RocksDB
+//! takes the oldest quarter instead.) See
+//! [`Options::separated_value_bytes_min`](crate::Options::separated_value_bytes_min) for why values are separated.
 
-use super::{Live, ValueFiles};
+use super::{LiveBlobFile, ValueFiles};
 use crate::env::Env;
 
-/// The amount of garbage that makes a file eligible.
+/// The threshold at which a blob file is garbage collected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::lsm) enum Urgency {
-    /// For a compaction in an idle engine: more than half.
+    /// More than half garbage. Used when the engine is idle.
     Spare,
-    /// For a manual compaction, and for any compaction that encounters the file: more than half, or any amount if the
-    /// file's encryption key differs from that of new files.
+    /// More than half garbage, or not using encryption key `key_id`. Used by manual compactions, and by any compaction
+    /// that encounters the file.
     Asked { key_id: u32 },
-    /// For a separate compaction while there are writes: more than three quarters.
+    /// More than three quarters garbage, which justifies a dedicated compaction even under write load.
     Due,
-    /// More than this percentage, in a file whose number is below `before`.
+    /// More than `percent` garbage, considering only file numbers below `before`.
     Above { percent: u64, before: u64 },
 }
 
@@ -38,31 +38,31 @@ pub(in crate::lsm) struct WastefulFile {
     pub(in crate::lsm) garbage_bytes: u64,
 }
 
-impl<E: Env> Live<E> {
-    fn is_collected(&self, urgency: Urgency) -> bool {
+impl<E: Env> LiveBlobFile<E> {
+    fn needs_collection(&self, urgency: Urgency) -> bool {
         let garbage = self.garbage_bytes();
-        let all = self.file.info().record_bytes();
+        let total = self.file.info().record_bytes();
         match urgency {
-            Urgency::Spare => garbage > all / 2,
-            Urgency::Asked { key_id } => garbage > all / 2 || self.file.key_id() != key_id,
-            Urgency::Due => garbage > all / 4 * 3,
-            Urgency::Above { percent, before } => garbage * 100 > all * percent && self.used.file_no < before,
+            Urgency::Spare => garbage > total / 2,
+            Urgency::Asked { key_id } => garbage > total / 2 || self.file.key_id() != key_id,
+            Urgency::Due => garbage > total / 4 * 3,
+            Urgency::Above { percent, before } => garbage * 100 > total * percent && self.used.file_no < before,
         }
     }
 }
 
 impl<E: Env> ValueFiles<E> {
-    /// Returns the files whose values must be moved, those with the largest share of garbage first.
+    /// Returns the files to garbage collect, highest garbage ratio first.
     pub(in crate::lsm) fn wanted(&self, urgency: Urgency) -> Vec<WastefulFile> {
-        let wasteful = |blob: &Live<E>| WastefulFile {
+        let wasteful = |blob: &LiveBlobFile<E>| WastefulFile {
             file_no: blob.used.file_no,
             live_bytes: blob.used.bytes,
             garbage_bytes: blob.garbage_bytes(),
         };
-        let mut files: Vec<_> = self.0.values().filter(|blob| blob.is_collected(urgency)).map(wasteful).collect();
+        let mut files: Vec<_> = self.0.values().filter(|blob| blob.needs_collection(urgency)).map(wasteful).collect();
 
-        let gain = |file: &WastefulFile| file.garbage_bytes as f64 / file.live_bytes.max(1) as f64;
-        files.sort_by(|a, b| gain(b).total_cmp(&gain(a)));
+        let garbage_ratio = |file: &WastefulFile| file.garbage_bytes as f64 / file.live_bytes.max(1) as f64;
+        files.sort_by(|a, b| garbage_ratio(b).total_cmp(&garbage_ratio(a)));
         files
     }
 

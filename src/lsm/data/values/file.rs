@@ -42,7 +42,7 @@ impl ValueFileInfo {
     }
 }
 
-/// Receives records: reference, key and value.
+/// A callback that receives each record's reference, key and value.
 pub type SeeRecord<'a> = &'a mut dyn FnMut(Reference, &[u8], &[u8]) -> Result<()>;
 
 /// An open blob file.
@@ -64,14 +64,14 @@ impl<E: Env> ValueFile<E> {
     /// The file is unreadable or has a corrupt header or footer, or [`Key`](crate::ErrorKind::Key) if its key is
     /// missing.
     pub fn open(env: &E, path: &Path, file_no: u64, keys: Option<&KeyRing>, cache: BlockCache) -> Result<ValueFile<E>> {
-        let mut opened = ValueFile::unchecked(env, path, file_no, cache)?;
+        let mut opened = ValueFile::open_unchecked(env, path, file_no, cache)?;
         opened.info.records = opened.check_ends()?.records;
         opened.read_key(keys)?;
         Ok(opened)
     }
 
-    /// Opens the file without reading it. Its key and its number of records are still unknown.
-    fn unchecked(env: &E, path: &Path, file_no: u64, cache: BlockCache) -> Result<ValueFile<E>> {
+    /// Opens the file without reading it, leaving the encryption key and record count unset.
+    fn open_unchecked(env: &E, path: &Path, file_no: u64, cache: BlockCache) -> Result<ValueFile<E>> {
         let file = env.disk().open(path, OpenMode::Read).map_err(|error| Error::io("open", path, error))?;
         let file_bytes = file.len().map_err(|error| Error::io("read the length of", path, error))?;
         let info = ValueFileInfo { file_no, file_bytes, records: 0 };
@@ -102,7 +102,7 @@ impl<E: Env> ValueFile<E> {
             Err(error) if *error.kind() != ErrorKind::Key => error,
             opened => return opened.map(|file| (file, None)),
         };
-        let mut opened = ValueFile::unchecked(env, path, file_no, cache)?;
+        let mut opened = ValueFile::open_unchecked(env, path, file_no, cache)?;
         match insist(|| opened.read_key(keys)) {
             Err(error) if *error.kind() == ErrorKind::Key => Err(error),
             // With a corrupt header, encrypted records are unreadable, which the returned error reports.
@@ -110,7 +110,7 @@ impl<E: Env> ValueFile<E> {
         }
     }
 
-    /// Loads the key that the header names.
+    /// Loads the encryption key that the header refers to.
     fn read_key(&mut self, keys: Option<&KeyRing>) -> Result<()> {
         let header = self.read(0, HEADER_BYTES)?;
         let header = decode_header(&header, self.info.file_no);
@@ -120,12 +120,12 @@ impl<E: Env> ValueFile<E> {
         Ok(())
     }
 
-    /// Returns the number of the file's encryption key, 0 for none.
+    /// Returns the encryption key ID, or 0 if the file is not encrypted.
     pub fn key_id(&self) -> u32 {
         self.key.as_ref().map_or(0, |key| key.header().key_id)
     }
 
-    /// Reads header and footer and checks them.
+    /// Reads and verifies the header and footer.
     ///
     /// # Errors
     /// As [`open`](Self::open).
@@ -140,7 +140,7 @@ impl<E: Env> ValueFile<E> {
         Footer::decode(&footer, file_no, file_bytes).map_err(|damage| Error::corruption(&self.path, footer_at, damage))
     }
 
-    /// Returns the description of the file.
+    /// Returns the file's metadata.
     pub fn info(&self) -> &ValueFileInfo {
         &self.info
     }
@@ -150,8 +150,8 @@ impl<E: Env> ValueFile<E> {
         &self.path
     }
 
-    /// Returns the value of `key` to which `reference` leads. With `fill_cache` the access is counted and the value is
-    /// cached.
+    /// Reads the value that `reference` points to, which must belong to `key`. If `fill_cache` is set, the access is
+    /// counted and the value is cached.
     ///
     /// # Errors
     /// The record is unreadable, corrupt or belongs to another key.
@@ -189,7 +189,7 @@ impl<E: Env> ValueFile<E> {
         self.cache.peek(reference.file_no, reference.offset).is_some()
     }
 
-    /// Checks the record of `key` to which `reference` leads. Always reads from the disk.
+    /// Verifies that `reference` points to an intact record for `key`, bypassing the block cache.
     ///
     /// # Errors
     /// As [`get`](Self::get).
@@ -213,40 +213,40 @@ impl<E: Env> ValueFile<E> {
             ));
         }
         let at = offset + LENGTH_BYTES as u64;
-        let stretch = self.read(at, bytes as usize - LENGTH_BYTES)?;
-        self.unseal(stretch, at)
+        let stored = self.read(at, bytes as usize - LENGTH_BYTES)?;
+        self.unseal(stored, at)
     }
 
-    fn unseal(&self, stretch: Vec<u8>, at: u64) -> Result<Bytes> {
+    fn unseal(&self, stored: Vec<u8>, at: u64) -> Result<Bytes> {
         let seal = Seal::new(self.info.file_no, self.key.as_ref());
         planted!(self.env, "block_crc_unchecked" => let seal = Seal { checks: false, ..seal });
-        seal.unseal_owned(stretch, at).map_err(|damage| Error::corruption(&self.path, at, damage))
+        seal.unseal_owned(stored, at).map_err(|damage| Error::corruption(&self.path, at, damage))
     }
 
-    /// Reads every record in order, and calls `see` with reference, key and value.
+    /// Reads every record in order, calling `visit` with its reference, key and value.
     ///
     /// # Errors
-    /// The first corruption found, or an error from `see`.
-    pub fn records(&self, see: SeeRecord<'_>) -> Result<()> {
+    /// The first corruption found, or an error from `visit`.
+    pub fn records(&self, visit: SeeRecord<'_>) -> Result<()> {
         let footer = self.check_ends()?;
         let mut at = HEADER_BYTES as u64;
-        let mut seen = 0;
+        let mut count = 0;
         while at < footer.end {
             let damaged = |damage: Damage| Error::corruption(&self.path, at, damage);
-            let stretch = self.read(at, LENGTH_BYTES)?;
-            let bytes = stretch_bytes(&stretch).unwrap_or_default() + LENGTH_BYTES;
+            let stored = self.read(at, LENGTH_BYTES)?;
+            let bytes = stretch_bytes(&stored).unwrap_or_default() + LENGTH_BYTES;
             let reference = Reference { file_no: self.info.file_no, offset: at, bytes: bytes as u64 };
             if bytes == LENGTH_BYTES || at + bytes as u64 > footer.end {
                 return Err(damaged("a blob record has an invalid length"));
             }
             let payload = self.payload(reference)?;
             let (key, value) = decode_payload(&payload).map_err(damaged)?;
-            see(reference, key, &payload[value])?;
-            seen += 1;
+            visit(reference, key, &payload[value])?;
+            count += 1;
             at += bytes as u64;
         }
 
-        match seen == footer.records {
+        match count == footer.records {
             true => Ok(()),
             false => {
                 Err(Error::corruption(&self.path, footer.end, "the footer's record count does not match the file"))
@@ -342,7 +342,7 @@ impl<E: Env> ValueFileWriter<E> {
         let reference = put_record(&mut self.buffer, position, compression, (key, value), &mut self.payload);
         self.backoff.note(self.payload.len(), reference.bytes);
         self.records += 1;
-        // Free the memory of a huge value, which the rest of the file does not need.
+        // Release the extra capacity that a huge value may have left behind.
         self.payload.shrink_to(WRITE_BUFFER_BYTES);
         if self.buffer.len() >= WRITE_BUFFER_BYTES {
             self.write_out()?;
@@ -356,8 +356,7 @@ impl<E: Env> ValueFileWriter<E> {
     /// The file could not be written or synced. The caller must remove it.
     ///
     /// # Durability
-    /// Once this method returns, the file's bytes survive a power loss. Its name survives only after a sync of the
-    /// directory.
+    /// Once this returns, the file's contents survive a power loss. The caller must still sync the directory.
     pub fn finish(mut self) -> Result<ValueFileInfo> {
         assert!(self.records > 0, "a blob file must not be empty");
         let footer = Footer { records: self.records, end: self.bytes() };

@@ -51,15 +51,15 @@ pub const HEADER_BYTES: usize = 48;
 const KEY_AT: usize = 16;
 /// Length of the footer.
 pub const FOOTER_BYTES: usize = 32;
-/// Bytes of a record before its sealed part.
+/// Size of the length prefix that starts each record.
 pub const LENGTH_BYTES: usize = 4;
 const _: () = assert!(HEADER_BYTES == MAGIC.len() + 4 + 4 + KEY_HEADER_BYTES);
 const _: () = assert!(FOOTER_BYTES == 8 + 8 + 4 + 4 + MAGIC.len());
 
-/// The position of a value.
+/// A pointer to a value in a blob file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Reference {
-    /// The number of the file.
+    /// The blob file number.
     pub file_no: u64,
     /// Offset of the record.
     pub offset: u64,
@@ -83,17 +83,17 @@ impl Reference {
         let mut decoder = Decoder::new(bytes);
         let mut number = || decoder.varint().ok_or("truncated blob reference");
         let reference = Reference { file_no: number()?, offset: number()?, bytes: number()? };
-        let is_possible = reference.offset >= HEADER_BYTES as u64
+        let is_plausible = reference.offset >= HEADER_BYTES as u64
             && reference.bytes > (LENGTH_BYTES + SEAL_BYTES) as u64
             && reference.offset.checked_add(reference.bytes).is_some();
-        match decoder.is_empty() && is_possible {
+        match decoder.is_empty() && is_plausible {
             true => Ok(reference),
             false => Err("invalid blob reference"),
         }
     }
 }
 
-/// Appends the header of file `file_no` to an empty buffer. `key` is the key header of an encrypted file.
+/// Writes the header for file `file_no` to an empty buffer. `key` is only given if the file is encrypted.
 pub fn put_header(out: &mut Vec<u8>, file_no: u64, key: Option<&KeyHeader>) {
     assert!(out.is_empty(), "the header must be at the start of the file");
     out.extend_from_slice(&MAGIC);
@@ -104,8 +104,7 @@ pub fn put_header(out: &mut Vec<u8>, file_no: u64, key: Option<&KeyHeader>) {
     assert_eq!(out.len(), HEADER_BYTES);
 }
 
-/// Decodes the header of file `file_no`. Returns the key header of an encrypted file; together with the master keys it
-/// is enough to read the file.
+/// Decodes the header for file `file_no`. If the file is encrypted, returns the key header needed to decrypt it.
 ///
 /// # Errors
 /// The check that failed.
@@ -123,8 +122,7 @@ pub fn decode_header(header: &[u8], file_no: u64) -> Result<Option<KeyHeader>, D
     }
 }
 
-/// Appends the record of `value`, which will be at `offset` of the file that `seal` belongs to. `payload` is a scratch
-/// buffer.
+/// Appends a record for `key` and `value`, sealed for position `offset` in the file. `payload` is a scratch buffer.
 pub fn put_record(
     out: &mut Vec<u8>,
     (seal, offset): (Seal<'_>, u64),
@@ -138,12 +136,12 @@ pub fn put_record(
     let start = out.len();
     put_u32(out, 0);
     seal.seal(out, offset + LENGTH_BYTES as u64, compression, payload);
-    let stretch = u32::try_from(out.len() - start - LENGTH_BYTES).expect("key and value are within their limits");
-    out[start..start + LENGTH_BYTES].copy_from_slice(&stretch.to_le_bytes());
+    let sealed_len = u32::try_from(out.len() - start - LENGTH_BYTES).expect("key and value are within their limits");
+    out[start..start + LENGTH_BYTES].copy_from_slice(&sealed_len.to_le_bytes());
     Reference { file_no: seal.file_no, offset, bytes: (out.len() - start) as u64 }
 }
 
-/// Returns the key in the payload of a record, and the range of the value.
+/// Splits a record's payload into the key and the value's byte range.
 ///
 /// # Errors
 /// The payload has no key.
@@ -190,15 +188,15 @@ impl Footer {
 
         let footer = get_u64(bytes, 0).zip(get_u64(bytes, 8)).map(|(records, end)| Footer { records, end });
         let record_bytes_min = (LENGTH_BYTES + SEAL_BYTES + 1) as u64;
-        let is_sound = |footer: &Footer| {
-            let most = (offset - HEADER_BYTES as u64) / record_bytes_min;
-            footer.end == offset && (1..=most).contains(&footer.records)
+        let is_consistent = |footer: &Footer| {
+            let records_max = (offset - HEADER_BYTES as u64) / record_bytes_min;
+            footer.end == offset && (1..=records_max).contains(&footer.records)
         };
-        footer.filter(is_sound).ok_or("the blob file footer is inconsistent")
+        footer.filter(is_consistent).ok_or("the blob file footer is inconsistent")
     }
 }
 
-/// Returns the length of the sealed part of the record at the start of `bytes`.
+/// Decodes the length prefix at the start of a record.
 pub fn stretch_bytes(bytes: &[u8]) -> Option<usize> {
     get_u32(bytes, 0).and_then(|len| usize::try_from(len).ok())
 }
@@ -234,8 +232,8 @@ mod tests {
         footer.encode(&mut bytes, 7);
         assert_eq!(decode_header(&header, 7), Ok(None));
         assert_eq!(Footer::decode(&bytes, 7, 432), Ok(footer));
-        assert!(decode_header(&header, 8).is_err() && Footer::decode(&bytes, 8, 432).is_err(), "another file's");
-        assert!(Footer::decode(&bytes, 7, 433).is_err(), "at another place");
+        assert!(decode_header(&header, 8).is_err() && Footer::decode(&bytes, 8, 432).is_err(), "wrong file number");
+        assert!(Footer::decode(&bytes, 7, 433).is_err(), "wrong offset");
         for bit in 0..bytes.len() * 8 {
             bytes[bit / 8] ^= 1 << (bit % 8);
             assert!(Footer::decode(&bytes, 7, 432).is_err(), "bit {bit}");
@@ -251,14 +249,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn decoders_survive_anything(bytes: Vec<u8>) {
+        fn decoders_never_panic(bytes: Vec<u8>) {
             let _ = decode_header(&bytes, 1);
             let _ = Footer::decode(&bytes, 1, bytes.len() as u64);
             let _ = decode_payload(&bytes);
             if let Ok(reference) = Reference::decode(&bytes) {
-                let mut again = Vec::new();
-                reference.encode(&mut again);
-                prop_assert_eq!(again, bytes);
+                let mut reencoded = Vec::new();
+                reference.encode(&mut reencoded);
+                prop_assert_eq!(reencoded, bytes);
             }
         }
     }

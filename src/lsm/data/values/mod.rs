@@ -18,8 +18,8 @@
 //!
 //! - A reference points to a file in the same version (`ValueFiles`), and both are added in one MANIFEST edit.
 //! - The file and its directory entry are synced before that edit. Its number comes from the counter for tables.
-//! - At most one entry in the tables of a version refers to a value. The referenced bytes of a file therefore never
-//!   exceed its length.
+//! - Within a version, each value is referenced by at most one entry, so a file's referenced bytes never exceed its
+//!   length.
 //! - A file is removed once no version in use refers to it. Iterators, snapshots and checkpoints keep versions in use.
 //!
 //! [`validate_integrity`](crate::lsm::Engine::validate_integrity) checks all of these except the last, by following
@@ -53,7 +53,7 @@ use std::sync::Arc;
 /// One table's references to one blob file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ValueUse {
-    /// The number of the file.
+    /// The blob file number.
     pub file_no: u64,
     /// Number of referenced values.
     pub records: u64,
@@ -66,7 +66,7 @@ pub struct ValueUse {
 pub(in crate::lsm) struct Uses(BTreeMap<u64, ValueUse>);
 
 impl Uses {
-    /// Counts the reference of an entry, if it has one.
+    /// Counts the entry's blob reference, if it has one.
     #[inline]
     pub(in crate::lsm) fn count(&mut self, tag: Tag, stored: &[u8]) -> Result<(), Damage> {
         if tag.kind().is_ref() { self.count_ref(tag, stored) } else { Ok(()) }
@@ -87,45 +87,45 @@ impl Uses {
     }
 }
 
-/// Returns the reference in `stored`, the value of an entry with `tag`.
+/// Decodes the blob reference from an entry's `stored` value.
 pub(in crate::lsm) fn reference_of(tag: Tag, stored: &[u8]) -> Result<Reference, Damage> {
     let skip = if tag.kind() == ValueKind::PutTtlRef { EXPIRY_BYTES } else { 0 };
     Reference::decode(stored.get(skip..).ok_or("an entry has a truncated expiry time")?)
 }
 
-/// Splits `stored`, the value of an entry with a reference, into its expiry time, if it has one, and the reference.
+/// Splits an entry's `stored` value into its expiry prefix, which may be empty, and its blob reference.
 pub(in crate::lsm) fn split_stored(tag: Tag, stored: &[u8]) -> Result<(&[u8], Reference), Damage> {
     let reference = reference_of(tag, stored)?;
     Ok((if tag.kind() == ValueKind::PutTtlRef { &stored[..EXPIRY_BYTES] } else { &[] }, reference))
 }
 
-/// Loads separated values, for a cursor.
+/// Lets a cursor load values from blob files.
 pub(in crate::lsm) trait ValueLoader: Send + Sync {
     /// Loads the value of `key` that the encoded `reference` points to.
     fn load(&self, key: &[u8], reference: &[u8], fill_cache: bool) -> Result<Value>;
 }
 
-/// A file and its referenced part.
-struct Live<E: Env> {
+/// A blob file, along with how much of it is still referenced.
+struct LiveBlobFile<E: Env> {
     file: Arc<ValueFile<E>>,
-    /// The references of all tables to the file.
+    /// The total references from all tables.
     used: ValueUse,
 }
 
-impl<E: Env> Clone for Live<E> {
-    fn clone(&self) -> Live<E> {
-        Live { file: Arc::clone(&self.file), used: self.used }
+impl<E: Env> Clone for LiveBlobFile<E> {
+    fn clone(&self) -> LiveBlobFile<E> {
+        LiveBlobFile { file: Arc::clone(&self.file), used: self.used }
     }
 }
 
-impl<E: Env> Live<E> {
+impl<E: Env> LiveBlobFile<E> {
     fn garbage_bytes(&self) -> u64 {
         self.file.info().record_bytes().saturating_sub(self.used.bytes)
     }
 }
 
 /// The blob files that a version's tables refer to.
-pub(in crate::lsm) struct ValueFiles<E: Env>(BTreeMap<u64, Live<E>>);
+pub(in crate::lsm) struct ValueFiles<E: Env>(BTreeMap<u64, LiveBlobFile<E>>);
 
 impl<E: Env> Default for ValueFiles<E> {
     fn default() -> ValueFiles<E> {
@@ -134,11 +134,11 @@ impl<E: Env> Default for ValueFiles<E> {
 }
 
 impl<E: Env> ValueFiles<E> {
-    /// Returns the files after `removed` tables are replaced by `added` ones. The values of the added tables lie in
-    /// these files or in `new`.
+    /// Returns the blob files that are live after replacing the `removed` tables with the `added` ones, which may refer
+    /// to existing files or to those in `new`.
     ///
     /// # Errors
-    /// The number of a missing file to which a table refers, or of a file with more references than records.
+    /// Fails with the file number if a referenced file is missing or has more references than records.
     pub(in crate::lsm) fn apply<'a>(
         &self,
         env: &E,
@@ -149,7 +149,7 @@ impl<E: Env> ValueFiles<E> {
         let mut files = self.0.clone();
         for file in new {
             let file_no = file.info().file_no;
-            files.insert(file_no, Live { file: Arc::clone(file), used: ValueUse { file_no, ..ValueUse::default() } });
+            files.insert(file_no, LiveBlobFile { file: Arc::clone(file), used: ValueUse { file_no, ..ValueUse::default() } });
         }
 
         for used in added.flat_map(|table| &table.values) {
@@ -170,22 +170,22 @@ impl<E: Env> ValueFiles<E> {
         }
 
         files.retain(|_, blob| blob.used.records > 0);
-        let too_much = files.values().find(|blob| {
+        let overcounted = files.values().find(|blob| {
             let info = blob.file.info();
             blob.used.records > info.records || blob.used.bytes > info.record_bytes()
         });
-        match too_much {
+        match overcounted {
             None => Ok(ValueFiles(files)),
             Some(blob) => Err((blob.used.file_no, "tables reference more data than the blob file contains")),
         }
     }
 
-    /// Returns each file.
+    /// Iterates over the blob files.
     pub(in crate::lsm) fn files(&self) -> impl Iterator<Item = &Arc<ValueFile<E>>> {
         self.0.values().map(|blob| &blob.file)
     }
 
-    /// Returns the description of each file, for a version edit.
+    /// Returns each file's metadata, for a version edit.
     pub(in crate::lsm) fn infos(&self) -> Vec<ValueFileInfo> {
         self.files().map(|file| *file.info()).collect()
     }
@@ -206,12 +206,12 @@ impl<E: Env> ValueFiles<E> {
     /// Returns the number of files, the bytes of live values, and the bytes of garbage.
     pub(in crate::lsm) fn sizes(&self) -> (u64, u64, u64) {
         let live = self.0.values().map(|blob| blob.used.bytes).sum();
-        (self.0.len() as u64, live, self.0.values().map(Live::garbage_bytes).sum())
+        (self.0.len() as u64, live, self.0.values().map(LiveBlobFile::garbage_bytes).sum())
     }
 
-    /// Splits `stored`, the value of an entry with `tag`, into its expiry time, if it has one, and its reference.
+    /// Splits an entry's `stored` value into its expiry prefix, which may be empty, and its blob reference.
     pub(in crate::lsm) fn split<'b>(&self, tag: Tag, stored: &'b [u8]) -> Result<(&'b [u8], Reference)> {
-        split_stored(tag, stored).map_err(|damage| self.missing(0, damage))
+        split_stored(tag, stored).map_err(|damage| self.corruption(0, damage))
     }
 
     /// Loads the value of `key` that `reference` points to.
@@ -228,16 +228,16 @@ impl<E: Env> ValueFiles<E> {
         self.file(reference.file_no).filter(|file| file.is_cached(reference))?.get(reference, key, true).ok()
     }
 
-    /// Returns the file to which `reference` leads.
+    /// Returns the file that `reference` points into.
     fn source(&self, reference: Reference) -> Result<&Arc<ValueFile<E>>> {
-        let missing = || self.missing(reference.file_no, "the blob file that holds the value is missing");
-        self.file(reference.file_no).ok_or_else(missing)
+        let corruption = || self.corruption(reference.file_no, "the blob file that holds the value is missing");
+        self.file(reference.file_no).ok_or_else(corruption)
     }
 
     /// Checks the recorded references to each file against `tables`.
     ///
     /// # Errors
-    /// Names the first file with a difference.
+    /// Reports the first file whose counts do not match.
     pub(in crate::lsm) fn recount<'a>(&self, tables: impl Iterator<Item = &'a TableInfo>) -> Result<()> {
         let mut sums: BTreeMap<u64, ValueUse> = BTreeMap::new();
         for used in tables.flat_map(|table| &table.values) {
@@ -245,12 +245,12 @@ impl<E: Env> ValueFiles<E> {
             sum.records += used.records;
             sum.bytes += used.bytes;
         }
-        let known: BTreeMap<u64, ValueUse> = self.0.iter().map(|(file_no, blob)| (*file_no, blob.used)).collect();
-        let differs = |file_no: &&u64| sums.get(file_no) != known.get(file_no);
-        match sums.keys().chain(known.keys()).find(differs) {
+        let recorded: BTreeMap<u64, ValueUse> = self.0.iter().map(|(file_no, blob)| (*file_no, blob.used)).collect();
+        let differs = |file_no: &&u64| sums.get(file_no) != recorded.get(file_no);
+        match sums.keys().chain(recorded.keys()).find(differs) {
             None => Ok(()),
             Some(file_no) => {
-                Err(self.missing(*file_no, "the blob file's live data does not match the references in the tables"))
+                Err(self.corruption(*file_no, "the blob file's live data does not match the references in the tables"))
             }
         }
     }
@@ -280,7 +280,7 @@ impl<E: Env> ValueFiles<E> {
     }
 
     #[cold]
-    fn missing(&self, file_no: u64, damage: Damage) -> Error {
+    fn corruption(&self, file_no: u64, damage: Damage) -> Error {
         let dir = self.files().next().and_then(|file| file.path().parent()).map(PathBuf::from).unwrap_or_default();
         Error::corruption(&crate::lsm::parts::file_names::value_path(&dir, file_no), 0, damage)
     }
@@ -288,7 +288,7 @@ impl<E: Env> ValueFiles<E> {
 
 impl<E: Env> ValueLoader for ValueFiles<E> {
     fn load(&self, key: &[u8], reference: &[u8], fill_cache: bool) -> Result<Value> {
-        let reference = Reference::decode(reference).map_err(|damage| self.missing(0, damage))?;
+        let reference = Reference::decode(reference).map_err(|damage| self.corruption(0, damage))?;
         self.get(key, reference, fill_cache)
     }
 }

@@ -11,7 +11,7 @@
 //! Tables keep their keys. The new log and MANIFEST use the engine's current key.
 
 use super::dir_builder::EngineDirBuilder;
-use super::files::{Shared, link_or_copy};
+use super::files::{LinkOutcome, link_or_copy};
 use super::live_files::LiveFiles;
 use crate::base::Result;
 use crate::base::key::SeqNum;
@@ -33,11 +33,11 @@ pub struct CheckpointReport {
     pub tables: u64,
     /// Number of blob files in the checkpoint.
     pub values: u64,
-    /// Bytes of these tables and files.
+    /// Total size of the tables and blob files.
     pub bytes: u64,
     /// Number of tables and blob files that were copied because they could not be hard-linked.
     pub copied: u64,
-    /// Log records that were copied because no table holds them yet.
+    /// Number of unflushed WAL records that were copied.
     pub records: u64,
 }
 
@@ -89,32 +89,32 @@ impl<E: Env> Engine<E> {
         let core = self.core();
         core.check_running()?;
         let dir = core.env.disk().absolute(dir);
-        let made = EngineDirBuilder::fill(&core.env, &dir, core.options.encryption.as_ref(), |fresh| {
-            CheckpointWriter::new(core, fresh)?.write()
+        let result = EngineDirBuilder::fill(&core.env, &dir, core.options.encryption.as_ref(), |builder| {
+            CheckpointWriter::new(core, builder)?.write()
         });
-        // Compacted tables were kept until the links existed.
+        // Delete any tables that became obsolete while the checkpoint had them pinned.
         core.purge_obsolete();
-        made
+        result
     }
 }
 
-/// Fills the directory of a checkpoint.
+/// Populates a checkpoint directory.
 struct CheckpointWriter<'a, E: Env> {
     core: &'a Core<E>,
-    fresh: &'a EngineDirBuilder<'a, E>,
+    builder: &'a EngineDirBuilder<'a, E>,
     live: LiveFiles<E>,
 }
 
 impl<'a, E: Env> CheckpointWriter<'a, E> {
     /// Captures the live files, which fixes the checkpoint's point in time.
-    fn new(core: &'a Core<E>, fresh: &'a EngineDirBuilder<'a, E>) -> Result<CheckpointWriter<'a, E>> {
-        Ok(CheckpointWriter { core, fresh, live: LiveFiles::take(core)? })
+    fn new(core: &'a Core<E>, builder: &'a EngineDirBuilder<'a, E>) -> Result<CheckpointWriter<'a, E>> {
+        Ok(CheckpointWriter { core, builder, live: LiveFiles::take(core)? })
     }
 
     fn write(self) -> Result<CheckpointReport> {
-        let CheckpointWriter { core, fresh, ref live } = self;
+        let CheckpointWriter { core, builder, ref live } = self;
         planted!(core.env, "checkpoint_current_first" => {
-            fresh.finish(live.next_file, &live.as_edit())?;
+            builder.finish(live.next_file, &live.as_edit())?;
             return self.link_files();
         });
         let mut report = self.link_files()?;
@@ -122,7 +122,7 @@ impl<'a, E: Env> CheckpointWriter<'a, E> {
         let has_records = live.has_records();
         planted!(core.env, "checkpoint_without_log" => let has_records = false);
         if has_records {
-            fresh.write_log(core.options.wal_segment_bytes, |take| {
+            builder.write_log(core.options.wal_segment_bytes, |take| {
                 live.records(&mut |frame| {
                     report.records += 1;
                     core.check_open()?;
@@ -131,14 +131,14 @@ impl<'a, E: Env> CheckpointWriter<'a, E> {
             })?;
         }
 
-        fresh.finish(live.next_file, &live.as_edit())?;
+        builder.finish(live.next_file, &live.as_edit())?;
         core.env.reached("lsm.checkpoint");
         Ok(report)
     }
 
     /// Links or copies the tables and blob files.
     fn link_files(&self) -> Result<CheckpointReport> {
-        let dir = self.fresh.dir();
+        let dir = self.builder.dir();
         let mut report = CheckpointReport { seq: self.live.seq, ..CheckpointReport::default() };
 
         for table in self.live.tables() {
@@ -157,7 +157,7 @@ impl<'a, E: Env> CheckpointWriter<'a, E> {
 
     fn link(&self, from: &Path, to: &Path, bytes: u64, report: &mut CheckpointReport) -> Result<()> {
         self.core.check_open()?;
-        if link_or_copy(&self.core.env, from, to, bytes)? == Shared::Copied {
+        if link_or_copy(&self.core.env, from, to, bytes)? == LinkOutcome::Copied {
             self.core.env.reached("lsm.checkpoint_copied");
             report.copied += 1;
         }

@@ -6,7 +6,7 @@
 //! 3. Write and sync the MANIFEST and the directory, and point `CURRENT` to it.
 //! 4. Remove `INCOMPLETE` durably.
 //!
-//! - The log of the new directory begins at 0, as in a new engine, wherever the source log began.
+//! The new WAL always starts at position 0, regardless of where the source's WAL started.
 
 use crate::base::{Error, Result};
 use crate::env::{DirEntry, Disk, Env, read_file, write_file_atomic};
@@ -19,16 +19,16 @@ use crate::planted;
 use std::io;
 use std::path::Path;
 
-/// Text of the file `INCOMPLETE`, for a user who finds it.
+/// The contents of the `INCOMPLETE` marker, which explain it to anyone who finds it.
 const INCOMPLETE_TEXT: &[u8] = b"This directory was being filled by a checkpoint or restore that did not finish.\n";
 
-/// Name of the temporary file that an interrupted write of `INCOMPLETE` leaves.
+/// The temporary file left behind if writing `INCOMPLETE` is interrupted.
 const INCOMPLETE_TEMPORARY: &str = "INCOMPLETE.tmp";
 
-/// Receives the frames of a log.
+/// A callback that receives WAL frames.
 pub(super) type TakeFrame<'a> = &'a mut dyn FnMut(Frame<'_>) -> Result<()>;
 
-/// A directory being filled.
+/// A database directory under construction.
 pub(super) struct EngineDirBuilder<'a, E: Env> {
     env: &'a E,
     dir: &'a Path,
@@ -37,8 +37,8 @@ pub(super) struct EngineDirBuilder<'a, E: Env> {
 }
 
 impl<'a, E: Env> EngineDirBuilder<'a, E> {
-    /// Calls `fill` to create an engine's directory in `dir`, and removes the new files if it fails. Log and MANIFEST
-    /// are encrypted with the current key of `keys`.
+    /// Calls `fill` to build a database in `dir`, and removes the new files if it fails. If `keys` is given, its
+    /// current key encrypts the WAL and MANIFEST.
     ///
     /// # Errors
     /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if `dir` is not empty,
@@ -49,10 +49,10 @@ impl<'a, E: Env> EngineDirBuilder<'a, E> {
         keys: Option<&'a KeyRing>,
         fill: impl FnOnce(&EngineDirBuilder<'a, E>) -> Result<T>,
     ) -> Result<T> {
-        let fresh = EngineDirBuilder::prepare(env, dir, keys)?;
-        let filled = fresh.mark_incomplete().and_then(|()| fill(&fresh));
+        let builder = EngineDirBuilder::prepare(env, dir, keys)?;
+        let filled = builder.mark_incomplete().and_then(|()| fill(&builder));
         if filled.is_err() {
-            fresh.discard();
+            builder.discard();
         }
         filled
     }
@@ -64,21 +64,21 @@ impl<'a, E: Env> EngineDirBuilder<'a, E> {
             io::ErrorKind::WouldBlock => Error::locked_by(dir, &error),
             _ => Error::io("lock", dir, error),
         })?;
-        let fresh = EngineDirBuilder { env, dir, keys, _lock: lock };
+        let builder = EngineDirBuilder { env, dir, keys, _lock: lock };
         let list = || disk.list(dir).map_err(|error| Error::io("list", dir, error));
         let mut entries = list()?;
-        if fresh.are_leftovers(&entries) {
-            fresh.discard();
+        if builder.are_leftovers(&entries) {
+            builder.discard();
             entries = list()?;
         }
 
         let is_empty_log = |entry: &DirEntry| {
             entry.name == WAL_DIR && disk.list(&dir.join(WAL_DIR)).is_ok_and(|listed| listed.is_empty())
         };
-        let is_nothing =
+        let is_ignorable =
             |entry: &DirEntry| entry.name == "LOCK" || entry.name == INCOMPLETE_TEMPORARY || is_empty_log(entry);
-        match entries.iter().find(|entry| !is_nothing(entry) && !entry.belongs_to_volume()) {
-            None => Ok(fresh),
+        match entries.iter().find(|entry| !is_ignorable(entry) && !entry.belongs_to_volume()) {
+            None => Ok(builder),
             Some(entry) => {
                 let dir = dir.display();
                 let name = entry.name.display();
@@ -89,7 +89,7 @@ impl<'a, E: Env> EngineDirBuilder<'a, E> {
         }
     }
 
-    /// Returns whether an interrupted checkpoint or restore has left all these `entries`.
+    /// Returns true if `entries` are just leftovers from an interrupted checkpoint or restore.
     fn are_leftovers(&self, entries: &[DirEntry]) -> bool {
         entries.iter().any(|entry| entry.name == INCOMPLETE)
             && entries
@@ -109,7 +109,7 @@ impl<'a, E: Env> EngineDirBuilder<'a, E> {
         self.dir
     }
 
-    /// Writes a log of the frames that `frames` passes on, with segments of `segment_bytes`.
+    /// Creates a WAL with segments of `segment_bytes`, and appends every frame that `frames` produces.
     pub(super) fn write_log(&self, segment_bytes: u64, frames: impl FnOnce(TakeFrame<'_>) -> Result<()>) -> Result<()> {
         let options = LogOptions { segment_bytes, keys: self.keys.cloned(), ..LogOptions::default() };
         let (log, _) = Log::open(self.env.clone(), &self.dir.join(WAL_DIR), options, &mut |_| Ok(()))?;
@@ -124,10 +124,9 @@ impl<'a, E: Env> EngineDirBuilder<'a, E> {
         log.close()
     }
 
-    /// Completes the directory: writes the MANIFEST of number `file_no` with the contents of `edit`, and removes
-    /// `INCOMPLETE`.
+    /// Completes the directory by writing `edit` as MANIFEST `file_no` and removing `INCOMPLETE`.
     pub(super) fn finish(&self, file_no: u64, edit: &VersionEdit) -> Result<()> {
-        assert_eq!(edit.wal_lsn, Some(Lsn(0)), "the log begins here");
+        assert_eq!(edit.wal_lsn, Some(Lsn(0)), "the new WAL starts at position 0");
         drop(Manifest::create(self.env, self.dir, file_no, edit, self.keys)?);
         let disk = self.env.disk();
         let path = self.dir.join(INCOMPLETE);
@@ -138,15 +137,15 @@ impl<'a, E: Env> EngineDirBuilder<'a, E> {
         disk.sync_dir(self.dir).map_err(|error| Error::io("sync directory", self.dir, error))
     }
 
-    /// Removes the new files, as far as possible. `INCOMPLETE`, which marks the directory as unfinished, goes last.
+    /// Removes the new files on a best-effort basis. `INCOMPLETE` goes last, so that any leftovers stay marked.
     fn discard(&self) {
         let disk = self.env.disk();
-        // Remove `CURRENT` first: no engine opens without it, and it may have replaced `INCOMPLETE` already.
-        let gone = match disk.remove(&self.dir.join(CURRENT)) {
+        // Remove `CURRENT` first so that the database cannot be opened, even if `INCOMPLETE` was already removed.
+        let current_removed = match disk.remove(&self.dir.join(CURRENT)) {
             Ok(()) => disk.sync_dir(self.dir).is_ok(),
             Err(error) => error.kind() == io::ErrorKind::NotFound,
         };
-        if !gone {
+        if !current_removed {
             return;
         }
 
@@ -156,8 +155,8 @@ impl<'a, E: Env> EngineDirBuilder<'a, E> {
         }
 
         let entries = disk.list(self.dir).unwrap_or_default();
-        let ours = |entry: &&DirEntry| !matches!(FileType::parse(&entry.name), FileType::Other | FileType::Incomplete);
-        for entry in entries.iter().filter(ours) {
+        let is_engine_file = |entry: &&DirEntry| !matches!(FileType::parse(&entry.name), FileType::Other | FileType::Incomplete);
+        for entry in entries.iter().filter(is_engine_file) {
             let _ = disk.remove(&self.dir.join(&entry.name));
         }
 

@@ -7,12 +7,11 @@
 //!    Writers and readers continue.
 //! 2. Flush memtables that hold any of the keys, since reads search memtables first. Wait for running compactions and
 //!    start no others, so that only flushes change the levels.
-//! 3. As commit leader, flush writes to these keys that arrived meanwhile. Append a log record that uses up one
-//!    sequence number for each table, and sync it. Then name the tables in the MANIFEST, with these numbers, in one
-//!    edit.
+//! 3. As commit leader, flush any writes to these keys that arrived meanwhile. Append and sync a log record that
+//!    reserves one sequence number per table. Then add all the tables to the MANIFEST in a single edit.
 //!
-//! - **Atomic:** before that edit is durable, a crash leaves only orphans and a record without effect. Afterwards all
-//!   entries are there.
+//! - **Atomic:** a crash before that edit is durable leaves only orphan files and a no-op record. After that point,
+//!   every entry survives.
 //! - Each table goes to the deepest level that it can reach without overlapping another table, so data below it is
 //!   older and no level above holds its keys. Only compactions move tables to cold levels. In level 0, its sequence
 //!   number must not fall within another table's range, so memtables are flushed first.
@@ -47,7 +46,7 @@ use crate::planted;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Entries between two checks whether the engine is closing.
+/// How many entries to write between checks for shutdown.
 const ENTRIES_BETWEEN_CHECKS: usize = 256;
 
 impl<E: Env> Engine<E> {
@@ -107,10 +106,10 @@ fn ingest<E: Env, K: AsRef<[u8]>, V: AsRef<[u8]>>(
     tree.check_not_dropped()?;
 
     let values = Separator::new(core, tree.options(), Arc::default(), Default::default());
-    let mut staged =
-        Staged { core, tree, builder: None, last_key: None, values, tables: Vec::new(), numbers: Vec::new() };
-    let written = staged.write(entries);
-    let Staged { builder, tables, mut numbers, values, .. } = staged;
+    let mut writer =
+        IngestWriter { core, tree, builder: None, last_key: None, values, tables: Vec::new(), numbers: Vec::new() };
+    let written = writer.write(entries);
+    let IngestWriter { builder, tables, mut numbers, values, .. } = writer;
 
     // Close any unfinished table, so that it can be removed by its number below.
     drop(builder);
@@ -138,14 +137,14 @@ fn ingest<E: Env, K: AsRef<[u8]>, V: AsRef<[u8]>>(
         }
     };
 
-    // After a failed write the MANIFEST may still name these files, so a poisoned engine keeps them.
+    // After a failed write the MANIFEST may still refer to these files, so a poisoned engine keeps them.
     if installed.is_err() && core.check_running().is_ok() {
         core.remove_unused_files(&numbers);
     }
     installed
 }
 
-/// An ingest whose files are written.
+/// An ingest whose files have been written but not yet installed.
 struct Ingest<'a, E: Env> {
     core: &'a Core<E>,
     tree: &'a Arc<Tree<E>>,
@@ -156,17 +155,17 @@ struct Ingest<'a, E: Env> {
 }
 
 impl<E: Env> Ingest<'_, E> {
-    /// Makes `tables` visible, with as many attempts as it takes.
+    /// Makes `tables` visible, retrying until it succeeds or hits an error.
     #[inline(never)]
     fn install(&self, mut tables: Vec<Table<E>>) -> Result<CommitInfo> {
         loop {
             tables = match self.try_install(tables)? {
-                Step::Again(tables) => tables,
-                Step::NoRoom(tables) => {
+                Attempt::Retry(tables) => tables,
+                Attempt::NoRoom(tables) => {
                     self.wait_for_flush_room()?;
                     tables
                 }
-                Step::Done(info) => {
+                Attempt::Done(info) => {
                     self.core.env.reached("lsm.ingest");
                     return Ok(info);
                 }
@@ -174,7 +173,7 @@ impl<E: Env> Ingest<'_, E> {
         }
     }
 
-    fn try_install(&self, tables: Vec<Table<E>>) -> Result<Step<E>> {
+    fn try_install(&self, tables: Vec<Table<E>>) -> Result<Attempt<E>> {
         let core = self.core;
         self.flush_overlap()?;
         core.env.race_point();
@@ -184,12 +183,12 @@ impl<E: Env> Ingest<'_, E> {
             let _state = core.resume_compactions();
         };
         let install = || core.run_as_leader(|leader| self.install_as_leader(leader, tables));
-        let step = report_panic(install, |_| resume());
+        let attempt = report_panic(install, |_| resume());
         resume();
-        step
+        attempt
     }
 
-    /// Flushes the memtables if they have keys within the bounds.
+    /// Flushes the memtables if they overlap the ingested range.
     fn flush_overlap(&self) -> Result<()> {
         planted!(self.core.env, "ingest_over_memtable" => return Ok(()));
         if self.tree.current().memtables_overlap(&self.bounds) {
@@ -198,8 +197,8 @@ impl<E: Env> Ingest<'_, E> {
         Ok(())
     }
 
-    /// Waits until the keyspace may flush another memtable. Compactions continue, because flushes of other writers may
-    /// have filled level 0.
+    /// Waits until the keyspace can flush another memtable. Compactions must keep running meanwhile, because other
+    /// writers may have filled level 0.
     fn wait_for_flush_room(&self) -> Result<()> {
         let Ingest { core, tree, .. } = *self;
         let mut state = core.state.lock();
@@ -217,19 +216,19 @@ impl<E: Env> Ingest<'_, E> {
     }
 
     /// Installs the tables. Runs as the commit leader, with compactions suspended.
-    fn install_as_leader(&self, leader: &mut Leader<E>, tables: Vec<Table<E>>) -> Result<Step<E>> {
+    fn install_as_leader(&self, leader: &mut Leader<E>, tables: Vec<Table<E>>) -> Result<Attempt<E>> {
         let Ingest { core, tree, .. } = *self;
         core.check_running()?;
         tree.check_not_dropped()?;
 
         let mut current = tree.current();
         let in_l0 = tables.iter().any(|table| lowest_level(&current.version, table.info(), &core.options) == 0);
-        let in_memory = current.has_memtables() && (in_l0 || current.memtables_overlap(&self.bounds));
-        planted!(core.env, "ingest_checked_early" => let in_memory = false);
-        planted!(core.env, "ingest_over_memtable" => let in_memory = false);
-        if in_memory {
+        let needs_flush = current.has_memtables() && (in_l0 || current.memtables_overlap(&self.bounds));
+        planted!(core.env, "ingest_checked_early" => let needs_flush = false);
+        planted!(core.env, "ingest_over_memtable" => let needs_flush = false);
+        if needs_flush {
             if !core.has_room(&core.state.lock(), tree.id) {
-                return Ok(Step::NoRoom(tables));
+                return Ok(Attempt::NoRoom(tables));
             }
             if leader.memtables.has_entries(tree.id) {
                 leader.switch_memtable(core, tree.id)?;
@@ -240,7 +239,7 @@ impl<E: Env> Ingest<'_, E> {
 
         if core.state.lock().compactions.is_running() {
             // A stalled writer needed a compaction. Its outputs may go where these tables would, so retry.
-            return Ok(Step::Again(tables));
+            return Ok(Attempt::Retry(tables));
         }
 
         // Each table takes one sequence number.
@@ -254,8 +253,7 @@ impl<E: Env> Ingest<'_, E> {
         let end = self.append_noop_record(SeqNum(before.0 + 1), count)?;
         leader.begin_ingest(&core.env, seq);
 
-        // Use the version from the time of the memtable check. Tables flushed since then are older than these and share
-        // no key.
+        // Reuse the version from the memtable check. Tables flushed since then are older and share no keys with these.
         let place = |(number, table): (u64, Table<E>)| {
             let level = lowest_level(&current.version, table.info(), &core.options);
             (level, Arc::new(table.with_seq(SeqNum(before.0 + number))))
@@ -277,14 +275,14 @@ impl<E: Env> Ingest<'_, E> {
         // Advance the visible sequence number once the tables are in place, but before another thread can lock the
         // MANIFEST and read both.
         let installed = self.sync_log(end).and_then(|()| core.install(change, |_| self.publish(seq)));
-        // The numbers are used even if the tables are not installed.
+        // The sequence numbers are consumed even if the tables were not installed.
         self.publish(seq);
         if !installed? {
             return Err(Error::invalid_argument("the keyspace was dropped"));
         }
 
         leader.settle_ingest();
-        Ok(Step::Done(CommitInfo { seq, lsn: end }))
+        Ok(Attempt::Done(CommitInfo { seq, lsn: end }))
     }
 
     fn sync_log(&self, end: Lsn) -> Result<()> {
@@ -298,11 +296,11 @@ impl<E: Env> Ingest<'_, E> {
         self.core.visible.store(seq.0, Ordering::Release);
     }
 
-    /// Appends a record of `count` operations without effect, and returns its end.
+    /// Appends a record with `count` no-ops, and returns its end position.
     fn append_noop_record(&self, first: SeqNum, count: u64) -> Result<Lsn> {
         let core = self.core;
         if !core.options.wal {
-            // Without a log no replay could assign these numbers again.
+            // Without a WAL, there is no replay that could reassign these sequence numbers.
             return Ok(core.log.end());
         }
 
@@ -321,35 +319,35 @@ impl<E: Env> Ingest<'_, E> {
         let count = u16::try_from(count).unwrap_or(u16::MAX);
         let append = Append { kind: FrameKind::Data, count, first_id: Some(first.0), tag: 0, parts };
 
-        // Append it alone: a refused record that stayed in the log would share the sequence numbers of the next commit.
+        // Use a separate frame. If a rejected record stayed in the log, the next commit would reuse its sequence
+        // numbers.
         Ok(core.check_log_result(core.log.append_alone(&append))?.end)
     }
 }
 
 /// The outcome of an attempt to install the tables.
-enum Step<E: Env> {
-    /// Retry at once.
-    Again(Vec<Table<E>>),
+enum Attempt<E: Env> {
+    /// Retry immediately.
+    Retry(Vec<Table<E>>),
     /// There was no room for a flush. Retry once there is.
     NoRoom(Vec<Table<E>>),
     Done(CommitInfo),
 }
 
-/// Returns the lowest level that the table of `info` can go to: neither this level nor a higher one overlaps its
-/// entries or range tombstones, and the level does not belong in the cold directory. Returns 0 if there is no such
-/// level.
+/// Returns the deepest non-cold level that a table can go to without overlapping anything in or above that level. Falls
+/// back to level 0.
 fn lowest_level<E: Env>(version: &Version<E>, info: &TableInfo, options: &Options) -> usize {
     let (top, below) = version.levels().split_first().expect("there are levels");
     if top.iter().any(|table| info.meets(table.info())) {
         return 0;
     }
     let is_free = |level: &usize| version.overlapping(*level, info.low(), info.high()).is_empty();
-    let is_here = |level: &usize| !options.is_cold(*level, version.levels().len());
-    (1..=below.len()).take_while(is_here).take_while(is_free).last().unwrap_or(0)
+    let is_hot = |level: &usize| !options.is_cold(*level, version.levels().len());
+    (1..=below.len()).take_while(is_hot).take_while(is_free).last().unwrap_or(0)
 }
 
-/// The tables that the ingest writes.
-struct Staged<'a, E: Env> {
+/// Writes the tables for an ingest.
+struct IngestWriter<'a, E: Env> {
     core: &'a Core<E>,
     tree: &'a Tree<E>,
     builder: Option<TableBuilder<E>>,
@@ -360,7 +358,7 @@ struct Staged<'a, E: Env> {
     numbers: Vec<u64>,
 }
 
-impl<E: Env> Staged<'_, E> {
+impl<E: Env> IngestWriter<'_, E> {
     /// Durably writes `entries` to tables and blob files.
     fn write<K: AsRef<[u8]>, V: AsRef<[u8]>>(&mut self, entries: impl IntoIterator<Item = (K, V)>) -> Result<()> {
         let options = self.tree.options();
@@ -374,10 +372,10 @@ impl<E: Env> Staged<'_, E> {
                 self.core.env.yield_point();
             }
 
-            let is_large = |builder: &TableBuilder<E>| {
+            let is_full = |builder: &TableBuilder<E>| {
                 builder.estimated_bytes() >= options.table_bytes || builder.memory_bytes() >= builder_bytes_max
             };
-            if self.builder.as_ref().is_some_and(is_large) {
+            if self.builder.as_ref().is_some_and(is_full) {
                 self.finish_table()?;
             }
 
@@ -426,8 +424,8 @@ impl<E: Env> Staged<'_, E> {
             builder.set_keyspace(tree.id, &tree.name);
             builder.set_prefix_filter(core.prefix_filter(tree));
             builder.set_ingested_after(core.visible());
-            let whole = self.tables.iter().filter(|table| !table.is_partitioned());
-            core.memory.plan_index_below(core, &mut builder, 0, whole.map(Table::pinned_bytes).sum());
+            let unpartitioned = self.tables.iter().filter(|table| !table.is_partitioned());
+            core.memory.plan_index_below(core, &mut builder, 0, unpartitioned.map(Table::pinned_bytes).sum());
             self.builder = Some(builder);
         }
         Ok(self.builder.as_mut().expect("created above"))

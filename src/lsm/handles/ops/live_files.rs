@@ -28,16 +28,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// All data committed at one moment.
+/// A point-in-time view of all committed data.
 pub(super) struct LiveFiles<E: Env> {
     /// The newest commit in the snapshot.
     pub(super) seq: SeqNum,
-    /// All files of the engine have lower numbers.
+    /// The next unused file number.
     pub(super) next_file: u64,
     /// The log position before which all commits are in tables.
     position: CommitPosition,
     next_keyspace: u32,
-    /// The fields `clock` and `wall` of its MANIFEST.
+    /// The `clock` and `wall` fields for the copy's MANIFEST.
     clock: (Option<u64>, Option<u64>),
     pub(super) mark: Option<Mark>,
     trees: Vec<TreeEdit>,
@@ -94,7 +94,7 @@ impl<E: Env> LiveFiles<E> {
         })
     }
 
-    /// As [`take`](Self::take) after a flush, without the commits that have followed it.
+    /// Like [`take`](Self::take), but flushes first and excludes any commits made after the flush.
     #[cfg(feature = "command")]
     pub(super) fn take_flushed(core: &Core<E>) -> Result<LiveFiles<E>> {
         if core.options.wal {

@@ -51,14 +51,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Attempts to scan a directory that changes during the scan.
+/// How many times to try scanning a directory that keeps changing.
 const ATTEMPTS: u32 = 20;
-/// First pause between two scans; doubled each time.
-const PAUSE_MIN: Duration = Duration::from_micros(100);
-const PAUSE_MAX: Duration = Duration::from_millis(20);
+/// The initial delay between attempts, which doubles each time.
+const RETRY_DELAY_MIN: Duration = Duration::from_micros(100);
+const RETRY_DELAY_MAX: Duration = Duration::from_millis(20);
 
-/// A read-only view of an engine's directory. Cheap to clone. Clones share one state, and a refresh of one refreshes
-/// all.
+/// A read-only view of a database directory. Clones are cheap and share their state, so refreshing one refreshes all.
 ///
 /// ```
 /// # let dir = tempfile::tempdir()?;
@@ -76,7 +75,7 @@ pub struct ReadOnly<E: Env = StdEnv> {
     inner: Arc<Inner<E>>,
     /// The keyspace that this view reads.
     keyspace: u32,
-    /// Hides the commits after this one.
+    /// If set, commits after this sequence number are hidden.
     until: Option<SeqNum>,
 }
 
@@ -87,26 +86,26 @@ struct Inner<E: Env> {
     declarations: Declarations,
     cache: BlockCache,
     counters: Counters,
-    seen: RwLock<E, Arc<Seen<E>>>,
+    seen: RwLock<E, Arc<ScanState<E>>>,
     /// Serializes scans, so that an older result never replaces a newer one. Holds the last scan's resume point, if
     /// any.
-    resume_point: Mutex<E, Option<ScanEnd<E>>>,
+    resume_point: Mutex<E, Option<ResumePoint<E>>>,
 }
 
 /// The state needed to resume a scan from the end of the WAL.
-struct ScanEnd<E: Env> {
-    /// The number of the MANIFEST, and the end of its edits.
+struct ResumePoint<E: Env> {
+    /// The MANIFEST's file number, and the offset where its edits end.
     manifest: (u64, u64),
     replayed: Replayed,
     chain: ReadOnlyChain<E>,
     end: Lsn,
 }
 
-/// The result of a scan, and its end if it can be continued.
-type Scan<E> = (Seen<E>, Option<ScanEnd<E>>);
+/// A scan's result, along with its resume point if it has one.
+type Scan<E> = (ScanState<E>, Option<ResumePoint<E>>);
 
-/// The result of one scan.
-struct Seen<E: Env> {
+/// The database state as of one scan.
+struct ScanState<E: Env> {
     trees: Arc<BTreeMap<u32, Arc<Tree<E>>>>,
     /// Keyspace IDs by name, excluding the default keyspace.
     names: Arc<BTreeMap<String, u32>>,
@@ -116,16 +115,16 @@ struct Seen<E: Env> {
     log_keys: Vec<u32>,
 }
 
-impl<E: Env> Seen<E> {
+impl<E: Env> ScanState<E> {
     /// Returns the memtables and tables of every keyspace.
-    fn all(&self) -> impl Iterator<Item = Arc<SuperVersion<E>>> {
+    fn super_versions(&self) -> impl Iterator<Item = Arc<SuperVersion<E>>> {
         self.trees.values().map(|tree| tree.current())
     }
 
     /// Returns the open tables by number.
     fn tables(&self) -> BTreeMap<u64, Arc<Table<E>>> {
         let mut tables = BTreeMap::new();
-        for current in self.all() {
+        for current in self.super_versions() {
             tables.extend(current.version.tables().map(|(_, table)| (table.info().file_no, Arc::clone(table))));
         }
         tables
@@ -134,7 +133,7 @@ impl<E: Env> Seen<E> {
     /// Returns the open blob files by number.
     fn values(&self) -> BTreeMap<u64, Arc<ValueFile<E>>> {
         let mut files = BTreeMap::new();
-        for current in self.all() {
+        for current in self.super_versions() {
             files.extend(current.version.values().files().map(|file| (file.info().file_no, Arc::clone(file))));
         }
         files
@@ -198,7 +197,7 @@ impl<E: Env> Engine<E> {
             cache: &cache,
             known: None,
         };
-        let (seen, end) = context.settled()?;
+        let (seen, end) = context.scan_until_stable()?;
         let inner = Inner {
             dir,
             options,
@@ -229,7 +228,7 @@ impl<E: Env> ReadOnly<E> {
         let known = self.seen();
         let context = ScanContext { env, dir, options, declarations, cache, known: Some(&known) };
         let (seen, end) =
-            last_end.take().and_then(|end| context.continued(&known, end)).map_or_else(|| context.settled(), Ok)?;
+            last_end.take().and_then(|end| context.resume(&known, end)).map_or_else(|| context.scan_until_stable(), Ok)?;
         *last_end = end;
         let seq = seen.at.seq;
         let before = std::mem::replace(&mut *self.inner.seen.write(), Arc::new(seen));
@@ -265,7 +264,7 @@ impl<E: Env> ReadOnly<E> {
         self.keyspace
     }
 
-    fn seen(&self) -> Arc<Seen<E>> {
+    fn seen(&self) -> Arc<ScanState<E>> {
         Arc::clone(&self.inner.seen.read())
     }
 
@@ -293,7 +292,7 @@ impl<E: Env> ReadOnly<E> {
         }
     }
 
-    /// Returns the names of all keyspaces but the default one, in the order of their creation.
+    /// Returns the names of all keyspaces except the default one, in creation order.
     pub fn keyspaces(&self) -> Vec<String> {
         let seen = self.seen();
         let named = seen.trees.values().filter(|tree| tree.is_listed());
@@ -314,7 +313,7 @@ impl<E: Env> ReadOnly<E> {
         }
     }
 
-    /// Returns the value of each of `keys`, in their order, all as of one moment; see [`Engine::multi_get`].
+    /// Looks up all `keys` at a single point in time; see [`Engine::multi_get`].
     ///
     /// # Errors
     /// Fails if [`get`](Self::get) would fail for any of the keys.
@@ -337,7 +336,7 @@ impl<E: Env> ReadOnly<E> {
     }
 
     #[inline(never)]
-    fn walk(&self, bounds: Bounds) -> DbIterator {
+    fn iter_within(&self, bounds: Bounds) -> DbIterator {
         match self.current() {
             Ok((current, view)) => DbIterator::new(Box::new(SuperSource(current)), view, bounds),
             Err(error) => DbIterator::failed(error, bounds),
@@ -351,7 +350,7 @@ impl<E: Env> ReadOnly<E> {
 
     /// Iterates over the keys in `range`.
     pub fn range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> DbIterator {
-        self.walk(Bounds::from_range(&range))
+        self.iter_within(Bounds::from_range(&range))
     }
 
     /// Iterates over the keys from `low` up to but not including `high`.
@@ -361,7 +360,7 @@ impl<E: Env> ReadOnly<E> {
 
     /// Iterates over the keys that begin with `prefix`.
     pub fn prefix(&self, prefix: impl AsRef<[u8]>) -> DbIterator {
-        self.walk(Bounds::from_prefix(prefix.as_ref()))
+        self.iter_within(Bounds::from_prefix(prefix.as_ref()))
     }
 
     /// Returns the newest visible sequence number.
@@ -386,19 +385,19 @@ impl<E: Env> ReadOnly<E> {
     #[inline(never)]
     pub fn verify(&self) -> IntegrityReport {
         let mut report = IntegrityReport::default();
-        for current in self.seen().all() {
+        for current in self.seen().super_versions() {
             current.version.verify(&mut report, &|| Ok(())).expect("the check is never cancelled");
         }
         report
     }
 
-    /// Returns sizes of all keyspaces and counters of this view's reads. The writer's counters are not known here.
+    /// Returns sizes for all keyspaces and this view's read counters. The writer's counters are not available.
     #[inline(never)]
     pub fn statistics(&self) -> Statistics {
         let seen = self.seen();
         let cache = &self.inner.cache;
         let counters = &self.inner.counters;
-        let trees: Vec<_> = seen.all().collect();
+        let trees: Vec<_> = seen.super_versions().collect();
         let (value_files, value_bytes, value_garbage_bytes) = sum_values(&trees);
         let full = || trees.iter().flat_map(|current| &current.immutables);
         let table_keys = trees.iter().flat_map(|current| current.version.key_ids());
@@ -452,14 +451,14 @@ struct ScanContext<'a, E: Env> {
     options: &'a Options,
     declarations: &'a Declarations,
     cache: &'a BlockCache,
-    /// Tables that a previous scan opened.
-    known: Option<&'a Seen<E>>,
+    /// The previous scan's result, whose open files can be reused.
+    known: Option<&'a ScanState<E>>,
 }
 
 impl<E: Env> ScanContext<'_, E> {
     /// Resumes the scan that produced `known` if only the WAL has grown. Returns `None` if a full scan is needed.
-    fn continued(&self, known: &Seen<E>, last: ScanEnd<E>) -> Option<Scan<E>> {
-        let ScanEnd { manifest, mut replayed, chain, end } = last;
+    fn resume(&self, known: &ScanState<E>, last: ResumePoint<E>) -> Option<Scan<E>> {
+        let ResumePoint { manifest, mut replayed, chain, end } = last;
         let wal_dir = self.dir.join(WAL_DIR);
         if !is_unchanged(self.env, self.dir, manifest) {
             return None;
@@ -472,20 +471,20 @@ impl<E: Env> ScanContext<'_, E> {
         let trees = Arc::clone(&known.trees);
         let names = Arc::clone(&known.names);
         let clock = Arc::clone(&known.clock);
-        let seen = Seen { trees, names, at, clock, log_keys: chain.key_ids() };
-        (metadata(&replayed) == before).then(|| (seen, Some(ScanEnd { manifest, replayed, chain, end })))
+        let seen = ScanState { trees, names, at, clock, log_keys: chain.key_ids() };
+        (metadata(&replayed) == before).then(|| (seen, Some(ResumePoint { manifest, replayed, chain, end })))
     }
 
     /// Retries until a scan completes without the directory changing.
-    fn settled(&self) -> Result<Scan<E>> {
-        let mut pause = PAUSE_MIN;
+    fn scan_until_stable(&self) -> Result<Scan<E>> {
+        let mut delay = RETRY_DELAY_MIN;
         // The MANIFEST that was current before the scan. Only read after a failure that a concurrent change could
         // explain.
         let mut before = None;
         let mut last = None;
         let mut has_changed = false;
         for _ in 0..ATTEMPTS {
-            let scanned = self.once();
+            let scanned = self.scan_once();
             if let Ok((seen, false)) = scanned {
                 return Ok(seen);
             }
@@ -497,9 +496,9 @@ impl<E: Env> ScanContext<'_, E> {
             before = Some(after);
             let error = match scanned {
                 Ok((seen, _)) if is_same => return Ok(seen),
-                // The log contains an ingest that may be missing from the MANIFEST read before it.
+                // The WAL has an ingest that may have been installed after the MANIFEST was read.
                 Ok(_) => Error::invalid_argument("tables were ingested"),
-                // A log that is being opened for writing may lack a segment for a moment.
+                // Missing files are retried, because a segment can be briefly absent while a writer opens the WAL.
                 Err(error) if is_same && *error.kind() != ErrorKind::NotFound && !is_missing_file(&error) => {
                     return Err(error);
                 }
@@ -508,8 +507,8 @@ impl<E: Env> ScanContext<'_, E> {
 
             self.env.reached("lsm.read_only_retry");
             last = Some(error);
-            self.env.sleep(pause);
-            pause = (2 * pause).min(PAUSE_MAX);
+            self.env.sleep(delay);
+            delay = (2 * delay).min(RETRY_DELAY_MAX);
         }
 
         if let Some(error) = last.take_if(|error| !has_changed && is_missing_file(error)) {
@@ -530,7 +529,7 @@ impl<E: Env> ScanContext<'_, E> {
     }
 
     /// Scans once. Also returns whether the log contains an ingest.
-    fn once(&self) -> Result<(Scan<E>, bool)> {
+    fn scan_once(&self) -> Result<(Scan<E>, bool)> {
         let mut found = Found::list(self.env, self.dir)?;
         let mut durable = found.read_manifest(self.env, self.options)?;
         if let Some(cold) = cold::find(self.env, self.dir, self.options.cold.as_ref(), durable.cold_tables())? {
@@ -569,14 +568,14 @@ impl<E: Env> ScanContext<'_, E> {
         let clock = before.map_or_else(|| Arc::new(Clock::new(self.env, replayed.clock)), Arc::clone);
         let at = ReadPoint { seq: replayed.seen(), time: clock.now(self.env) };
         let log_keys = log.as_ref().map(|(chain, _)| chain.key_ids()).unwrap_or_default();
-        let seen = Seen { trees: Arc::new(trees), names, at, clock, log_keys };
+        let seen = ScanState { trees: Arc::new(trees), names, at, clock, log_keys };
         let has_ingest = replayed.ingested.is_some();
         let end = if replayed.is_unsettled() { None } else { log.zip(durable.file) };
-        Ok(((seen, end.map(|((chain, end), manifest)| ScanEnd { manifest, replayed, chain, end })), has_ingest))
+        Ok(((seen, end.map(|((chain, end), manifest)| ResumePoint { manifest, replayed, chain, end })), has_ingest))
     }
 }
 
-/// Replays the log of `dir` read-only, and returns it with its end; `None` if there is no log yet.
+/// Replays the WAL in `dir` without modifying it. Returns the WAL and its end position, or `None` if there is no WAL.
 pub(super) fn replay<E: Env>(
     env: &E,
     dir: &Path,

@@ -52,7 +52,7 @@ impl WideIterator {
     }
 
     /// Prefetches the memory for the next forward steps, after entering a leaf.
-    fn look_ahead(&self, found: Found) {
+    fn prefetch_ahead(&self, found: Found) {
         let leaf = self.table.store.leaf(found.leaf);
         for at in found.position + 1..found.order.len() {
             self.table.store.prefetch_entry(leaf.keys.entry(found.order, at));
@@ -62,9 +62,9 @@ impl WideIterator {
         }
     }
 
-    /// Returns the current position of the entry, or `None` if its leaf was replaced.
+    /// Updates `found` to account for concurrent inserts. Returns `None` if its leaf has been replaced.
     #[inline]
-    fn here(&self, mut found: Found) -> Option<Found> {
+    fn refresh(&self, mut found: Found) -> Option<Found> {
         let order = self.table.store.leaf(found.leaf).keys.order();
         if order != found.order {
             if order.is_replaced() {
@@ -78,9 +78,9 @@ impl WideIterator {
 
     /// Finds the entry after the current one, whose last known position is `found`.
     #[inline]
-    fn after(&self, found: Found) -> Option<Found> {
-        let here = match self.here(found) {
-            Some(here) => here,
+    fn successor(&self, found: Found) -> Option<Found> {
+        let refreshed = match self.refresh(found) {
+            Some(refreshed) => refreshed,
             None => {
                 let entry = self.entry();
                 let found = self.table.at_or_after(&Target { key: entry.key(), tag: entry.tag() })?;
@@ -88,14 +88,14 @@ impl WideIterator {
                 found
             }
         };
-        if here.position + 1 < here.order.len() {
-            return Some(Found { position: here.position + 1, ..here });
+        if refreshed.position + 1 < refreshed.order.len() {
+            return Some(Found { position: refreshed.position + 1, ..refreshed });
         }
 
-        let leaf = self.table.store.leaf(here.leaf).next()?;
+        let leaf = self.table.store.leaf(refreshed.leaf).next()?;
         let order = self.table.store.leaf(leaf).keys.order();
         let found = Found { leaf, order, position: 0 };
-        self.look_ahead(found);
+        self.prefetch_ahead(found);
         Some(found)
     }
 
@@ -106,11 +106,11 @@ impl WideIterator {
         })
     }
 
-    fn before(&self, found: Found) -> Option<Found> {
-        if let Some(here) = self.here(found)
-            && let Some(position) = here.position.checked_sub(1)
+    fn predecessor(&self, found: Found) -> Option<Found> {
+        if let Some(refreshed) = self.refresh(found)
+            && let Some(position) = refreshed.position.checked_sub(1)
         {
-            return Some(Found { position, ..here });
+            return Some(Found { position, ..refreshed });
         }
         let entry = self.entry();
         self.table.last_before(&Target { key: entry.key(), tag: entry.tag() }, Count::Before)
@@ -135,7 +135,7 @@ impl InternalIterator for WideIterator {
     fn seek(&mut self, key: &[u8], tag: Tag) -> Result<()> {
         let found = self.table.at_or_after(&Target { key, tag });
         if let Some(found) = found {
-            self.look_ahead(found);
+            self.prefetch_ahead(found);
         }
         self.position_on(found);
         Ok(())
@@ -149,7 +149,7 @@ impl InternalIterator for WideIterator {
     #[inline]
     fn next(&mut self) -> Result<()> {
         if let Some(current) = self.current {
-            self.position_on(self.after(current.found));
+            self.position_on(self.successor(current.found));
         }
         Ok(())
     }
@@ -157,7 +157,7 @@ impl InternalIterator for WideIterator {
     #[inline]
     fn prev(&mut self) -> Result<()> {
         if let Some(current) = self.current {
-            self.position_on(self.before(current.found));
+            self.position_on(self.predecessor(current.found));
         }
         Ok(())
     }

@@ -23,13 +23,13 @@ impl Latch {
         self.0.compare_exchange(0, 1, Ordering::Acquire, Ordering::Relaxed).is_ok().then(|| Held(self))
     }
 
-    /// Waits for the latch. `relax` lets other threads run.
+    /// Spins until it acquires the latch, periodically calling `relax` to yield to other threads.
     #[inline]
     pub(super) fn lock(&self, relax: &dyn Fn()) -> Held<'_> {
         loop {
             for _ in 0..SPINS {
-                if let Some(held) = self.try_lock() {
-                    return held;
+                if let Some(guard) = self.try_lock() {
+                    return guard;
                 }
                 std::hint::spin_loop();
             }

@@ -76,7 +76,7 @@ pub struct WideTable {
     /// Rules out most absent keys; `None` in a table without a filter.
     pub(super) filter: Option<MemtableFilter>,
     planted: Planted,
-    /// Low half: the root's address. High half: the number of levels of inner nodes.
+    /// The root's address in the low 32 bits, and the number of inner levels in the high 32 bits.
     root: AtomicU64,
     writing: Writing,
 }
@@ -157,7 +157,7 @@ impl WideTable {
         }
     }
 
-    /// Finds the leaf whose range contains the target, or with [`Count::Before`] the position right before it.
+    /// Finds the leaf whose range contains the target. With [`Count::Before`], looks for the position just before it.
     #[inline]
     fn leaf_of(&self, target: &Target<'_>, count: Count) -> Ref<Leaf> {
         self.descend(|inner, order| inner.keys.rank(&self.store, order, head(target.key, inner.skip), target, count))
@@ -168,14 +168,14 @@ impl WideTable {
         leaf.keys.rank(&self.store, order, head(target.key, leaf.skip), target, count)
     }
 
-    /// Returns the position in `leaf` for a new entry, whose head is `head`.
+    /// Returns the position at which to insert `target` into `leaf`. `head` is the target's head.
     #[inline]
     fn position_for(&self, leaf: &Leaf, order: Permutation, head: u64, target: &Target<'_>) -> usize {
         let position = leaf.keys.rank(&self.store, order, head, target, Count::Before);
-        let twice = position < order.len()
+        let is_duplicate = position < order.len()
             && leaf.keys.head(order, position) == head
             && self.entry(&leaf.keys, order, position).compare(target) == Order::Equal;
-        assert!(!twice, "internal key inserted twice");
+        assert!(!is_duplicate, "internal key inserted twice");
         position
     }
 
@@ -200,8 +200,8 @@ impl WideTable {
         while let Some(found) = at {
             let leaf = self.store.leaf(found);
             let order = leaf.keys.order();
-            let far = |at: usize| self.entry(&leaf.keys, order, at).compare(target) != Order::Less;
-            if let Some(position) = (0..order.len()).find(|at| far(*at)) {
+            let is_at_or_after = |at: usize| self.entry(&leaf.keys, order, at).compare(target) != Order::Less;
+            if let Some(position) = (0..order.len()).find(|at| is_at_or_after(*at)) {
                 return Some(Found { leaf: found, order, position });
             }
             at = leaf.next();
@@ -209,7 +209,7 @@ impl WideTable {
         None
     }
 
-    /// Finds the last entry before the target, or up to it.
+    /// Finds the last entry before the target. With [`Count::UpTo`], the target itself also qualifies.
     fn last_before(&self, target: &Target<'_>, count: Count) -> Option<Found> {
         let at = self.leaf_of(target, count);
         let leaf = self.store.leaf(at);
@@ -237,7 +237,7 @@ impl WideTable {
     }
 }
 
-/// The position of an entry: its leaf, and the order in which it was found.
+/// An entry's position within a leaf, along with the permutation that the position refers to.
 #[derive(Clone, Copy)]
 struct Found {
     leaf: Ref<Leaf>,
@@ -266,7 +266,7 @@ impl Memtable for WideTable {
 
     fn insert(&self, key: &[u8], tag: Tag, value: &[u8]) {
         if let Some(filter) = &self.filter {
-            // Update the filter before the entry is published, and so before a reader can look for it.
+            // Update the filter first, so that it never rejects an entry that readers can see.
             filter.insert(key);
         }
         Writer::begin(self).insert(&Target { key, tag }, value);

@@ -14,7 +14,7 @@ use crate::lsm::data::memtable::any::Planted;
 use loom::sync::atomic::AtomicUsize as Counter;
 use std::sync::atomic::AtomicUsize;
 
-/// Reads the table. It must find at least the given keys.
+/// Reads the table and asserts that the given keys are present.
 type Reader = fn(&Arc<WideTable>, &[&str]);
 
 fn insert(table: &WideTable, key: &str, seq: usize) {
@@ -30,11 +30,11 @@ fn check(before: &'static [&str], during: &'static [&str], read: Reader) {
 /// Runs a writer and a reader in every interleaving. Returns the number of interleavings.
 fn explore(planted: Planted, before: &'static [&str], during: &'static [&str], read: Reader) -> usize {
     let runs = std::sync::Arc::new(AtomicUsize::new(0));
-    let counted = runs.clone();
+    let run_counter = runs.clone();
     let mut model = loom::model::Builder::new();
     model.max_branches = 20_000;
     model.check(move || {
-        counted.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        run_counter.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let table = Arc::new(WideTable::build(None, planted));
         for (seq, key) in before.iter().enumerate() {
             insert(&table, key, seq);
@@ -52,8 +52,8 @@ fn explore(planted: Planted, before: &'static [&str], during: &'static [&str], r
             }
         });
 
-        let certain = returned.load(Ordering::Acquire);
-        let known: Vec<&str> = before.iter().chain(&during[..certain]).copied().collect();
+        let completed = returned.load(Ordering::Acquire);
+        let known: Vec<&str> = before.iter().chain(&during[..completed]).copied().collect();
         read(&table, &known);
         writer.join().unwrap();
     });
@@ -97,50 +97,50 @@ fn walk_backwards(table: &Arc<WideTable>, known: &[&str]) {
     walk(table, known, true);
 }
 
-const ALL: [Reader; 4] = [get_last, get_largest, walk_forwards, walk_backwards];
+const READERS: [Reader; 4] = [get_last, get_largest, walk_forwards, walk_backwards];
 
 #[test]
-fn a_leaf_with_room() {
-    for read in ALL {
+fn insert_without_split() {
+    for read in READERS {
         check(&["c"], &["b", "a"], read);
     }
 }
 
 #[test]
 fn the_root_leaf_is_split() {
-    for read in ALL {
+    for read in READERS {
         check(&["d", "b", "f"], &["c", "e"], read);
     }
 }
 
 #[test]
-fn the_last_leaf_gets_a_neighbour() {
-    for read in ALL {
+fn append_to_full_last_leaf() {
+    for read in READERS {
         check(&["a", "b", "c"], &["d", "e"], read);
     }
 }
 
 #[test]
-fn a_leaf_between_others_is_split() {
+fn middle_leaf_split() {
     // The leaves are a b | c d e | g h with the same long prefix, which the middle one skips.
     const FILLED: &[&str] = &["prefix/a", "prefix/c", "prefix/g", "prefix/b", "prefix/h", "prefix/d", "prefix/e"];
-    for read in ALL {
+    for read in READERS {
         check(FILLED, &["prefix/da"], read);
     }
 }
 
 #[test]
 #[should_panic(expected = "prefix/")]
-fn a_reader_that_chooses_a_child_once_misses_entries() {
+fn skipping_the_order_recheck_misses_entries() {
     const FILLED: &[&str] = &["prefix/a", "prefix/c", "prefix/g", "prefix/b", "prefix/h", "prefix/d", "prefix/e"];
     explore(Planted { chooses_once: true, ..Planted::default() }, FILLED, &["prefix/da"], walk_backwards);
 }
 
 #[test]
 #[should_panic(expected = "inserted before")]
-fn a_lookup_that_stops_at_the_end_of_a_leaf_misses_entries() {
+fn stopping_at_leaf_end_misses_entries() {
     let planted = Planted { stops_at_leaf_end: true, ..Planted::default() };
-    // The right half begins with `d`. A lookup of `d` passes the left half.
+    // The right half starts at `d`, but a lookup for `d` lands in the left half first.
     explore(planted, &["b", "f", "d"], &["c"], get_last);
 }
 
@@ -149,7 +149,7 @@ fn a_range_with_its_own_prefix_is_split_off() {
     // The left half of the last leaf is replaced by a leaf that skips a prefix, while the target lies in the right
     // half.
     const FILLED: &[&str] = &["k/aaaaaa", "k/bbbbb1", "k/bbbbb2", "k/bbbbb3", "k/bbbbb4"];
-    for read in ALL {
+    for read in READERS {
         check(FILLED, &["k/bbbbb5", "k/bbbbb35"], read);
     }
 }
@@ -157,20 +157,20 @@ fn a_range_with_its_own_prefix_is_split_off() {
 #[test]
 fn an_inner_node_is_split() {
     const FILLED: &[&str] = &["c", "g", "k", "o", "a", "e", "i", "m", "q", "b", "d"];
-    for read in ALL {
+    for read in READERS {
         check(FILLED, &["da", "ca"], read);
     }
 }
 
 #[test]
-fn the_last_inner_node_gets_a_neighbour() {
+fn append_to_full_last_inner_node() {
     const FILLED: &[&str] = &["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"];
-    for read in ALL {
+    for read in READERS {
         check(FILLED, &["m"], read);
     }
 }
 
-/// Runs two writers with one key each. Each then reads: it must find its own key, however far the other one is.
+/// Runs two writers that insert one key each. Each must then find its own key, regardless of the other's progress.
 fn two_writers(planted: Planted, before: &'static [&str], keys: [&'static str; 2]) {
     let mut model = loom::model::Builder::new();
     model.max_branches = 20_000;
@@ -186,11 +186,11 @@ fn two_writers(planted: Planted, before: &'static [&str], keys: [&'static str; 2
             table.insert_shared(&[entry], &loom::thread::yield_now);
             walk_forwards(table, &[before, &[key]].concat());
         };
-        let theirs = table.clone();
-        let first = loom::thread::spawn(move || add(&theirs, keys[0]));
+        let thread_table = table.clone();
+        let first = loom::thread::spawn(move || add(&thread_table, keys[0]));
         add(&table, keys[1]);
         first.join().unwrap();
-        for read in ALL {
+        for read in READERS {
             read(&table, &[before, &keys].concat());
         }
     });
@@ -210,6 +210,6 @@ fn two_writers_fill_and_split_leaves() {
 
 #[test]
 #[should_panic(expected = "] in [")]
-fn an_insert_into_a_leaf_of_an_unfinished_split_is_missed() {
+fn unlatched_split_hides_concurrent_inserts() {
     two_writers(Planted { new_leaves_open: true, ..Planted::default() }, MIDDLE_IS_FULL, ["da", "db"]);
 }

@@ -34,7 +34,7 @@ use std::ptr::NonNull;
 pub(super) const WIDTH: usize = if cfg!(all(loom, test)) { 3 } else { SLOTS_MAX };
 const CACHE_LINE: usize = 64;
 
-/// A reference to a `T` in the store of one table.
+/// A typed reference into one table's store.
 pub(super) struct Ref<T> {
     address: ArenaRef,
     kind: PhantomData<fn() -> T>,
@@ -63,7 +63,7 @@ impl<T> Ref<T> {
     /// Restores a reference from the result of [`address`](Self::address).
     ///
     /// # Safety
-    /// The address belongs to a `T`, in the store with which the reference will be used.
+    /// `address` must point to a `T` in the store that the reference will be used with.
     #[inline]
     pub(super) unsafe fn from_address(address: ArenaRef) -> Ref<T> {
         debug_assert_ne!(address, 0);
@@ -81,7 +81,7 @@ pub(super) struct Header {
 
 const _: () = assert!(size_of::<Header>() == 16 && align_of::<Header>() <= ALIGN);
 
-/// An entry of a store that is borrowed for `'s`.
+/// A reference to an entry, which borrows its store for `'s`.
 #[derive(Clone, Copy)]
 pub(super) struct EntryRef<'s> {
     header: *const Header,
@@ -92,7 +92,7 @@ impl<'s> EntryRef<'s> {
     /// Restores an entry from its header pointer.
     ///
     /// # Safety
-    /// The pointer came from [`header`](Self::header) of an entry whose store outlives `'s`.
+    /// The pointer must come from calling [`header`](Self::header) on an entry whose store outlives `'s`.
     #[inline]
     pub(super) unsafe fn from_header(header: *const Header) -> EntryRef<'s> {
         EntryRef { header, store: PhantomData }
@@ -112,7 +112,7 @@ impl<'s> EntryRef<'s> {
 
     #[inline]
     pub(super) fn key(self) -> &'s [u8] {
-        // SAFETY: as for `tag`; the key was written right behind the header, in the same allocation.
+        // SAFETY: as for `tag`; the key was written right after the header, in the same allocation.
         unsafe {
             let start = self.header.add(1).cast::<u8>();
             std::slice::from_raw_parts(start, (*self.header).key_len as usize)
@@ -135,7 +135,7 @@ impl<'s> EntryRef<'s> {
     }
 }
 
-/// The memory for an entry, which only its owner can reach.
+/// An allocated but uninitialised entry, which no other thread can reach yet.
 pub(super) struct BlankEntry<'s> {
     address: ArenaRef,
     start: NonNull<u8>,
@@ -154,9 +154,9 @@ impl BlankEntry<'_> {
         // the allocation is.
         unsafe {
             self.start.cast::<Header>().write(Header { tag: target.tag, key_len, value_len });
-            let key_at = self.start.add(size_of::<Header>()).as_ptr();
-            key_at.copy_from_nonoverlapping(target.key.as_ptr(), target.key.len());
-            key_at.add(target.key.len()).copy_from_nonoverlapping(value.as_ptr(), value.len());
+            let key_ptr = self.start.add(size_of::<Header>()).as_ptr();
+            key_ptr.copy_from_nonoverlapping(target.key.as_ptr(), target.key.len());
+            key_ptr.add(target.key.len()).copy_from_nonoverlapping(value.as_ptr(), value.len());
             Ref::from_address(self.address)
         }
     }
@@ -236,8 +236,8 @@ impl Keys {
             to += usize::from(other <= head);
         }
 
-        // The heads in this range are equal, so compare the entries, each at the cost of a cache miss. Begin with the
-        // first: they are often versions of one key, and most searches are for the newest.
+        // The heads in this range are equal, so compare full entries, which costs a cache miss each. Probe the first
+        // one first, because they are often versions of the same key and most searches want the newest.
         let mut middle = from;
         while from < to {
             match (store.entry(self.entry(order, middle)).compare(target), count) {
@@ -249,7 +249,7 @@ impl Keys {
         from
     }
 
-    /// Writes the next free slot, which `order.with(..)` then adds.
+    /// Initialises the next free slot. The caller then publishes it using `order.with(..)`.
     ///
     /// # Safety
     /// The caller is the only writer of this node, and `order` is its latest order.
@@ -263,13 +263,13 @@ impl Keys {
         slot
     }
 
-    /// Publishes `order`, and with it the slots that were written before.
+    /// Publishes `order`, which makes all previously written slots visible to readers.
     fn publish(&self, order: Permutation) {
         self.order.store(order.word(), Ordering::Release);
     }
 }
 
-/// A leaf with the entries of one range.
+/// A leaf node, which holds the entries in one key range.
 #[repr(C, align(64))]
 pub(super) struct Leaf {
     pub(super) keys: Keys,
@@ -279,7 +279,7 @@ pub(super) struct Leaf {
     pub(super) latch: Latch,
 }
 
-/// An inner node: the children of one range, and their separators.
+/// An inner node, which divides a key range among its children.
 #[repr(C, align(64))]
 pub(super) struct Inner {
     pub(super) keys: Keys,
@@ -377,8 +377,8 @@ impl Store {
 
     #[inline]
     pub(super) fn entry(&self, at: Ref<Header>) -> EntryRef<'_> {
-        // SAFETY: the reference was created for an entry of this store, and reached this thread by a release store and
-        // an acquiring load.
+        // SAFETY: the reference points to an entry in this store, and reached this thread through a `Release` store and
+        // an `Acquire` load.
         EntryRef { header: unsafe { self.arena.at(at.address) }.cast(), store: PhantomData }
     }
 
@@ -395,7 +395,7 @@ impl Store {
         unsafe { &*self.arena.at(at.address).cast::<Inner>() }
     }
 
-    /// Allocates an entry whose key and value have `bytes` together.
+    /// Allocates an entry with `bytes` of space for its key and value combined.
     ///
     /// # Safety
     /// The caller is the only writer.

@@ -1,4 +1,4 @@
-//! [`Permutation`]: the word through which a node of the wide memtable publishes its slots.
+//! [`Permutation`]: the word that a wide memtable node uses to publish its slots.
 //!
 //! Slots are filled in ascending order and never emptied, so a word with `n` positions contains the slots `0..n`. The
 //! word defines the position of each. The writer stores it and readers load it; here it is a plain value.
@@ -14,13 +14,13 @@ pub(super) struct Permutation(u64);
 
 const LEN_SHIFT: u32 = 56;
 const NIBBLES: u64 = (1 << LEN_SHIFT) - 1;
-/// Set in a leaf that was replaced by other leaves.
+/// Set once a leaf has been replaced by a split.
 const REPLACED: u64 = 1 << 60;
 
 const _: () = assert!(4 * SLOTS_MAX == LEN_SHIFT as usize);
 
 impl Permutation {
-    /// Returns the order of `len` slots in which each slot has its own position.
+    /// Returns the permutation of `len` slots that puts slot `i` at position `i`.
     pub(super) fn identity(len: usize) -> Permutation {
         (0..len).fold(Permutation::default(), Permutation::with)
     }
@@ -52,13 +52,13 @@ impl Permutation {
         (0..self.len()).find(|at| self.slot(*at) == slot).expect("a slot never leaves the order")
     }
 
-    /// Returns the order with the next free slot at position `at`. The slots from there on move one position further.
+    /// Returns a copy with the next free slot inserted at position `at`, shifting later slots to the right.
     pub(super) fn with(self, at: usize) -> Permutation {
         let len = self.len();
         assert!(at <= len && len < SLOTS_MAX && !self.is_replaced());
-        let before = (1 << (4 * at)) - 1;
-        let behind = (self.0 & NIBBLES & !before) << 4;
-        Permutation((self.0 & before) | (len as u64) << (4 * at) | behind | (len as u64 + 1) << LEN_SHIFT)
+        let low_mask = (1 << (4 * at)) - 1;
+        let shifted = (self.0 & NIBBLES & !low_mask) << 4;
+        Permutation((self.0 & low_mask) | (len as u64) << (4 * at) | shifted | (len as u64 + 1) << LEN_SHIFT)
     }
 
     /// Returns this order with the "replaced" flag set.

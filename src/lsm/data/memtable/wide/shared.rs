@@ -23,31 +23,31 @@ impl WideTable {
     pub(in crate::lsm::data::memtable) fn insert_shared(&self, entries: &[NewEntry<'_>], relax: &dyn Fn()) {
         assert!(entries.len() <= PREFETCHED_TOGETHER_MAX);
         let writer = Writer::wait(self, relax);
-        let places: [_; PREFETCHED_TOGETHER_MAX] =
+        let blanks: [_; PREFETCHED_TOGETHER_MAX] =
             std::array::from_fn(|at| entries.get(at).map(|(key, _, value)| writer.allocate(key, value)));
         drop(writer);
 
-        // By itself the model checker never lets two writers allocate before one of them splits.
+        // Without this yield, loom never lets both writers allocate before one of them splits.
         #[cfg(all(loom, test))]
         relax();
         if entries.len() > 1 {
             self.prefetch_all(entries.iter().map(|(key, ..)| *key));
         }
 
-        for (&(key, tag, value), place) in entries.iter().zip(places.into_iter().flatten()) {
+        for (&(key, tag, value), blank) in entries.iter().zip(blanks.into_iter().flatten()) {
             let target = Target { key, tag };
             if let Some(filter) = &self.filter {
                 filter.insert_shared(key);
             }
-            let entry = place.fill(&target, value);
+            let entry = blank.fill(&target, value);
             while !self.add_to_leaf(&target, entry, relax) && !Writer::wait(self, relax).split_for(&target, entry) {}
         }
     }
 
-    /// Adds `entry` to its leaf. Returns false if that is full.
+    /// Adds `entry` to its leaf. Returns false if the leaf is full.
     fn add_to_leaf(&self, target: &Target<'_>, entry: Ref<Header>, relax: &dyn Fn()) -> bool {
         let leaf = self.store.leaf(self.leaf_of(target, Count::UpTo));
-        let _held = leaf.latch.lock(relax);
+        let _guard = leaf.latch.lock(relax);
         let order = leaf.keys.order();
         let head = head(target.key, leaf.skip);
         if order.len() < WIDTH {

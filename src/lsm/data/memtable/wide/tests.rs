@@ -11,20 +11,20 @@ fn put(seq: u64) -> Tag {
     Tag::new(SeqNum(seq), ValueKind::Put)
 }
 
-/// A random number generator with a seed.
-struct Draw(u64);
+/// A seeded random number generator.
+struct Rng(u64);
 
-impl Draw {
+impl Rng {
     fn below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_add(1);
         hash64(b"draw", self.0) % bound
     }
 }
 
-/// The kind of keys in a test. Each shape tests another part of heads and prefixes.
+/// A key distribution. Each one exercises a different aspect of head and prefix handling.
 #[derive(Clone, Copy, Debug)]
-enum Shape {
-    /// A few letters, including the zero that pads heads, and the empty key.
+enum KeyShape {
+    /// Short, possibly empty keys over a small alphabet that includes the zero byte used for padding.
     Letters,
     /// Sixteen digits, most of them leading zeros.
     Padded,
@@ -40,22 +40,22 @@ enum Shape {
     Descending,
 }
 
-const SHAPES: [Shape; 7] =
-    [Shape::Letters, Shape::Padded, Shape::Prefixed, Shape::Scattered, Shape::Hot, Shape::Ascending, Shape::Descending];
+const SHAPES: [KeyShape; 7] =
+    [KeyShape::Letters, KeyShape::Padded, KeyShape::Prefixed, KeyShape::Scattered, KeyShape::Hot, KeyShape::Ascending, KeyShape::Descending];
 
-impl Shape {
-    fn key(self, draw: &mut Draw, inserted: u64) -> Vec<u8> {
+impl KeyShape {
+    fn key(self, rng: &mut Rng, inserted: u64) -> Vec<u8> {
         match self {
-            Shape::Letters => (0..draw.below(12)).map(|_| [0, 1, 255][draw.below(3) as usize]).collect(),
-            Shape::Padded => format!("{:016}", draw.below(2000)).into_bytes(),
-            Shape::Prefixed => {
-                let name = format!("a name that goes on and on and on/{}/{}", draw.below(3), draw.below(500));
-                name.as_bytes()[..name.len() - draw.below(8) as usize].to_vec()
+            KeyShape::Letters => (0..rng.below(12)).map(|_| [0, 1, 255][rng.below(3) as usize]).collect(),
+            KeyShape::Padded => format!("{:016}", rng.below(2000)).into_bytes(),
+            KeyShape::Prefixed => {
+                let name = format!("a name that goes on and on and on/{}/{}", rng.below(3), rng.below(500));
+                name.as_bytes()[..name.len() - rng.below(8) as usize].to_vec()
             }
-            Shape::Scattered => [draw.below(u64::MAX), draw.below(u64::MAX)].map(u64::to_be_bytes).concat(),
-            Shape::Hot => vec![b'k'; draw.below(3) as usize],
-            Shape::Ascending => format!("entry{:09}", inserted + draw.below(2)).into_bytes(),
-            Shape::Descending => format!("entry{:09}", 1_000_000 - inserted).into_bytes(),
+            KeyShape::Scattered => [rng.below(u64::MAX), rng.below(u64::MAX)].map(u64::to_be_bytes).concat(),
+            KeyShape::Hot => vec![b'k'; rng.below(3) as usize],
+            KeyShape::Ascending => format!("entry{:09}", inserted + rng.below(2)).into_bytes(),
+            KeyShape::Descending => format!("entry{:09}", 1_000_000 - inserted).into_bytes(),
         }
     }
 }
@@ -67,26 +67,26 @@ struct Pair {
 }
 
 impl Pair {
-    fn insert(&mut self, shape: Shape, draw: &mut Draw) {
+    fn insert(&mut self, shape: KeyShape, rng: &mut Rng) {
         let seq = self.keys.len() as u64 + 1;
-        let kind = if draw.below(8) == 0 { ValueKind::Delete } else { ValueKind::Put };
-        let key = shape.key(draw, seq);
+        let kind = if rng.below(8) == 0 { ValueKind::Delete } else { ValueKind::Put };
+        let key = shape.key(rng, seq);
         let tag = Tag::new(SeqNum(seq), kind);
-        let value = vec![seq as u8; draw.below(20) as usize];
+        let value = vec![seq as u8; rng.below(20) as usize];
         self.wide.insert(&key, tag, &value);
         self.list.insert(&key, tag, &value);
         self.keys.push(key);
     }
 
-    /// Draws a key that may or may not be in the table.
-    fn any_key(&self, shape: Shape, draw: &mut Draw) -> Vec<u8> {
-        match (self.keys.len() as u64, draw.below(4)) {
-            (0, _) | (_, 0) => shape.key(draw, draw.0 % 3000),
-            (len, _) => self.keys[draw.below(len) as usize].clone(),
+    /// Picks a random key that may or may not be in the table.
+    fn random_key(&self, shape: KeyShape, rng: &mut Rng) -> Vec<u8> {
+        match (self.keys.len() as u64, rng.below(4)) {
+            (0, _) | (_, 0) => shape.key(rng, rng.0 % 3000),
+            (len, _) => self.keys[rng.below(len) as usize].clone(),
         }
     }
 
-    fn agree_on_everything(&self) {
+    fn assert_same_contents(&self) {
         let mut wide = self.wide.iter();
         let mut list = self.list.iter();
         for backwards in [false, true] {
@@ -96,7 +96,7 @@ impl Pair {
             start(&mut wide);
             start(&mut list);
             let mut seen = 0;
-            while same(&wide, &list) {
+            while assert_same_entry(&wide, &list) {
                 seen += 1;
                 if backwards { wide.prev() } else { wide.next() }.unwrap();
                 if backwards { list.prev() } else { list.next() }.unwrap();
@@ -114,7 +114,7 @@ impl Pair {
 }
 
 /// Asserts that two cursors are on the same entry. Returns false if both are invalid.
-fn same(a: &dyn InternalIterator, b: &dyn InternalIterator) -> bool {
+fn assert_same_entry(a: &dyn InternalIterator, b: &dyn InternalIterator) -> bool {
     assert_eq!(a.valid(), b.valid());
     if a.valid() {
         assert_eq!((a.key(), a.tag(), a.value()), (b.key(), b.tag(), b.value()));
@@ -127,33 +127,33 @@ fn agrees_with_the_skip_list_at_every_step() {
     const STEPS_MIN: u64 = if cfg!(miri) { 150 } else { 1500 };
     for seed in 0..crate::base::test_scale::scaled(14, 84) {
         let shape = SHAPES[seed as usize % SHAPES.len()];
-        let mut draw = Draw(seed << 32);
+        let mut rng = Rng(seed << 32);
         let mut pair = Pair { wide: Arc::default(), list: Arc::default(), keys: Vec::new() };
         let mut cursors: Vec<_> = (0..3).map(|_| (pair.wide.iter(), pair.list.iter())).collect();
-        for _ in 0..STEPS_MIN + draw.below(STEPS_MIN) {
-            let number = draw.below(3) as usize;
-            let key = pair.any_key(shape, &mut draw);
-            let seq = SeqNum(draw.below(pair.keys.len() as u64 + 2));
+        for _ in 0..STEPS_MIN + rng.below(STEPS_MIN) {
+            let number = rng.below(3) as usize;
+            let key = pair.random_key(shape, &mut rng);
+            let seq = SeqNum(rng.below(pair.keys.len() as u64 + 2));
             let (wide, list) = &mut cursors[number];
             let mut both = |step: &dyn Fn(&mut dyn InternalIterator)| {
                 step(wide);
                 step(list);
             };
 
-            match draw.below(24) {
+            match rng.below(24) {
                 0 => both(&|iter| iter.seek(&key, Tag::seek(seq)).unwrap()),
                 1 => both(&|iter| iter.seek_for_prev(&key, put(seq.0)).unwrap()),
-                2 if draw.below(8) == 0 => both(&|iter| iter.seek_to_first().unwrap()),
-                3 if draw.below(8) == 0 => both(&|iter| iter.seek_to_last().unwrap()),
+                2 if rng.below(8) == 0 => both(&|iter| iter.seek_to_first().unwrap()),
+                3 if rng.below(8) == 0 => both(&|iter| iter.seek_to_last().unwrap()),
                 4..=7 => both(&|iter| iter.next().unwrap()),
                 8..=10 => both(&|iter| iter.prev().unwrap()),
                 11 => assert_eq!(pair.wide.get(&key, seq), pair.list.get(&key, seq), "{shape:?}: {key:?} at {seq}"),
-                _ => pair.insert(shape, &mut draw),
+                _ => pair.insert(shape, &mut rng),
             }
             let (wide, list) = &cursors[number];
-            same(wide, list);
+            assert_same_entry(wide, list);
         }
-        pair.agree_on_everything();
+        pair.assert_same_contents();
     }
 }
 
@@ -161,25 +161,25 @@ fn agrees_with_the_skip_list_at_every_step() {
 #[ignore = "long: run with --ignored"]
 fn agrees_with_the_skip_list_when_deep() {
     for shape in SHAPES {
-        let mut draw = Draw(7 << 40);
+        let mut rng = Rng(7 << 40);
         let mut pair = Pair { wide: Arc::default(), list: Arc::default(), keys: Vec::new() };
         for _ in 0..12_000 {
-            pair.insert(shape, &mut draw);
+            pair.insert(shape, &mut rng);
         }
         let (_, height) = unpack(pair.wide.root.load(Ordering::Relaxed));
         assert!(height >= 3, "{shape:?}: height {height}");
-        pair.agree_on_everything();
+        pair.assert_same_contents();
     }
 }
 
 #[test]
 fn takes_little_more_memory_than_the_skip_list() {
-    for shape in [Shape::Scattered, Shape::Ascending] {
+    for shape in [KeyShape::Scattered, KeyShape::Ascending] {
         let wide = WideTable::new();
         let list = SkipList::new();
-        let mut draw = Draw(3);
+        let mut rng = Rng(3);
         for seq in 1..=20_000 {
-            let key = shape.key(&mut draw, seq);
+            let key = shape.key(&mut rng, seq);
             wide.insert(&key, put(seq), &[7; 100]);
             list.insert(&key, put(seq), &[7; 100]);
         }
@@ -208,7 +208,7 @@ fn long_values_and_empty_keys() {
     assert!(table.bytes() > value.len());
 }
 
-/// Returns the key of an insert by its number: in any order, with a few frequent keys.
+/// Returns the key for insert `number`. Keys come in random order, and some repeat.
 fn key_of(number: u64) -> Vec<u8> {
     format!("key{:010}", hash64(&number.to_le_bytes(), 0) % 20_000).into_bytes()
 }
@@ -218,20 +218,20 @@ fn value_of(key: &[u8], seq: u64) -> Vec<u8> {
 }
 
 /// Iterates over the whole table in one direction. Returns the number of entries.
-fn walk_whole(table: &Arc<WideTable>, backwards: bool) -> u64 {
+fn scan_all(table: &Arc<WideTable>, backwards: bool) -> u64 {
     let mut iter = table.iter();
     if backwards { iter.seek_to_last() } else { iter.seek_to_first() }.unwrap();
     let mut seen = 0;
     let mut last = None::<(Vec<u8>, Tag)>;
     while iter.valid() {
-        let here = (iter.key().to_vec(), iter.tag());
-        assert_eq!(iter.value(), value_of(&here.0, here.1.seq().0));
+        let current = (iter.key().to_vec(), iter.tag());
+        assert_eq!(iter.value(), value_of(&current.0, current.1.seq().0));
         let ordered = |last: &(Vec<u8>, Tag)| {
-            let order = compare((&last.0, last.1), (&here.0, here.1));
+            let order = compare((&last.0, last.1), (&current.0, current.1));
             if backwards { order.is_gt() } else { order.is_lt() }
         };
-        assert!(last.as_ref().is_none_or(ordered), "{last:?} and then {here:?}");
-        last = Some(here);
+        assert!(last.as_ref().is_none_or(ordered), "{last:?} and then {current:?}");
+        last = Some(current);
         seen += 1;
         if backwards { iter.prev() } else { iter.next() }.unwrap();
     }
@@ -264,7 +264,7 @@ fn readers_miss_nothing_while_one_writes() {
             }
 
             if round % 256 == 0 {
-                assert!(walk_whole(&table, round % 512 == 0) >= done);
+                assert!(scan_all(&table, round % 512 == 0) >= done);
             }
             if done == ENTRIES {
                 return;
@@ -296,15 +296,15 @@ fn readers_miss_nothing_while_one_writes() {
 fn several_writers_lose_no_entry() {
     for shape in SHAPES {
         let table = Arc::new(WideTable::with_filter(1 << 16));
-        let mut draw = Draw(7);
+        let mut rng = Rng(7);
         let count = if cfg!(miri) { 200 } else { 6000 };
-        let keys: Vec<_> = (0..count).map(|inserted| shape.key(&mut draw, inserted)).collect();
+        let keys: Vec<_> = (0..count).map(|inserted| shape.key(&mut rng, inserted)).collect();
         let mut entries: Vec<_> = keys.iter().zip(1..).map(|(key, seq)| (&key[..], put(seq), &key[..])).collect();
         let next = AtomicUsize::new(0);
         let write = || {
-            while let Some(lot) = entries.chunks(5).nth(next.fetch_add(1, Plain::Relaxed)) {
-                table.insert_shared(lot, &std::thread::yield_now);
-                assert!(lot.iter().all(|(key, tag, value)| table.get(key, tag.seq()) == Some((*tag, *value))));
+            while let Some(chunk) = entries.chunks(5).nth(next.fetch_add(1, Plain::Relaxed)) {
+                table.insert_shared(chunk, &std::thread::yield_now);
+                assert!(chunk.iter().all(|(key, tag, value)| table.get(key, tag.seq()) == Some((*tag, *value))));
             }
         };
 

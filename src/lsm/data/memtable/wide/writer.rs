@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering as Plain};
 
 /// Maximum number of inner levels. With a fanout of at least seven, this covers more entries than fit in an arena.
 const HEIGHT_MAX: usize = 16;
-/// Minimum number of bytes by which a prefix grows.
+/// A prefix must grow by at least this many bytes to be worth recomputing the heads.
 const SKIP_GAIN_MIN: u32 = 4;
 
 /// A head and its entry.
@@ -42,11 +42,11 @@ impl Writing {
     }
 }
 
-/// The only thread that allocates in a table and splits its nodes, until this is dropped.
+/// A guard that grants the exclusive right to allocate in a table and split its nodes.
 pub(super) struct Writer<'t> {
     table: &'t WideTable,
     store: &'t Store,
-    _held: Held<'t>,
+    _guard: Held<'t>,
 }
 
 /// The inner nodes from the root down to a leaf, each with the number of separators before the chosen child.
@@ -57,7 +57,7 @@ struct Path {
 
 /// The result of splitting a full child.
 struct Split {
-    /// Replaces the child; `None` if the child stays.
+    /// The node that replaces the child, or `None` if the child is kept.
     left: Option<ArenaRef>,
     /// The first entry of `right`.
     separator: Ref<Header>,
@@ -71,20 +71,20 @@ struct Fences {
     high: Option<Ref<Header>>,
 }
 
-/// Creates the only node of an empty table.
+/// Creates the root leaf for an empty table.
 pub(super) fn first_leaf(store: &Store) -> Ref<Leaf> {
     // SAFETY: the table is under construction, so no other thread has the store.
     unsafe { store.new_node(Leaf::new(0, &[], None)) }
 }
 
-/// Returns the inner node at `address`: the root of a tree with inner nodes, or a child above the lowest level.
+/// Interprets `address` as an inner node. It must refer to a node above the leaf level.
 #[inline]
 pub(super) fn inner_at(address: ArenaRef) -> Ref<Inner> {
     // SAFETY: all leaves have the same depth. Callers count levels from the root's word, which holds the height.
     unsafe { Ref::from_address(address) }
 }
 
-/// Returns the leaf at `address`: a child of the lowest inner nodes, or the root of a tree without inner nodes.
+/// Interprets `address` as a leaf. It must refer to a node at the leaf level.
 #[inline]
 pub(super) fn leaf_at(address: ArenaRef) -> Ref<Leaf> {
     // SAFETY: as for `inner_at`.
@@ -96,13 +96,13 @@ impl<'t> Writer<'t> {
         Writer {
             table,
             store: &table.store,
-            _held: table.writing.latch.try_lock().expect("two writers in one memtable"),
+            _guard: table.writing.latch.try_lock().expect("two writers in one memtable"),
         }
     }
 
-    /// As [`begin`](Self::begin), but waits for another writer.
+    /// Like [`begin`](Self::begin), but waits if another writer is active.
     pub(super) fn wait(table: &'t WideTable, relax: &dyn Fn()) -> Writer<'t> {
-        Writer { table, store: &table.store, _held: table.writing.latch.lock(relax) }
+        Writer { table, store: &table.store, _guard: table.writing.latch.lock(relax) }
     }
 
     /// Allocates and counts an entry.
@@ -130,7 +130,7 @@ impl<'t> Writer<'t> {
         order.len() == WIDTH
     }
 
-    /// Adds an entry while no other thread adds any.
+    /// Inserts an entry. No other thread may be inserting.
     pub(super) fn insert(&self, target: &Target<'_>, value: &[u8]) {
         if self.append(target, value) {
             return;
@@ -189,7 +189,7 @@ impl<'t> Writer<'t> {
         (path, leaf_at(address))
     }
 
-    /// Returns the range of the node below the first `steps` of the path.
+    /// Returns the bounds of the node reached after following `path` for `steps` steps.
     fn fences(&self, path: &Path, steps: usize) -> Fences {
         let (mut low, mut high) = (None, None);
         for (address, at) in path.steps[..steps].iter().rev() {
@@ -205,7 +205,7 @@ impl<'t> Writer<'t> {
         Fences { low, high }
     }
 
-    /// Returns the length of the prefix that a new node of this range skips. The old node skipped `skip` bytes.
+    /// Returns the prefix length for a new node bounded by `fences`. `skip` is the old node's prefix length.
     fn skip(&self, fences: Fences, skip: u32) -> u32 {
         let (Some(low), Some(high)) = (fences.low, fences.high) else {
             assert!(skip == 0, "an unbounded range cannot be part of a bounded one");
@@ -213,8 +213,8 @@ impl<'t> Writer<'t> {
         };
         let prefix = shared(self.entry(low), self.entry(high));
         assert!(prefix >= skip, "the range of a new node is part of the old one's");
-        let grown = if prefix >= skip + SKIP_GAIN_MIN { prefix } else { skip };
-        grown + u32::from(self.table.planted.prefix_too_long && grown > 0)
+        let new_skip = if prefix >= skip + SKIP_GAIN_MIN { prefix } else { skip };
+        new_skip + u32::from(self.table.planted.prefix_too_long && new_skip > 0)
     }
 
     /// Recomputes the heads of `items` for a node that skips `to` bytes instead of `from`.
@@ -230,14 +230,14 @@ impl<'t> Writer<'t> {
         }
     }
 
-    /// Finds the leaf before the one at the end of the path.
+    /// Finds the left neighbour of the leaf that `path` leads to.
     fn leaf_before(&self, path: &Path) -> Option<Ref<Leaf>> {
         let steps = &path.steps[..path.height];
-        let turn = steps.iter().rposition(|(_, at)| *at > 0)?;
-        let (address, at) = steps[turn];
+        let branch_depth = steps.iter().rposition(|(_, at)| *at > 0)?;
+        let (address, at) = steps[branch_depth];
         let inner = self.store.inner(inner_at(address));
         let mut address = inner.child(inner.keys.order(), at - 1);
-        for _ in turn + 1..path.height {
+        for _ in branch_depth + 1..path.height {
             let inner = self.store.inner(inner_at(address));
             let order = inner.keys.order();
             address = inner.child(order, order.len());
@@ -245,33 +245,33 @@ impl<'t> Writer<'t> {
         Some(leaf_at(address))
     }
 
-    /// Inserts `new` at `position` of a full leaf.
+    /// Splits a full leaf while inserting `new` at `position`.
     fn split_leaf(&self, path: &Path, at: Ref<Leaf>, position: usize, new: Item) {
         let leaf = self.store.leaf(at);
         let mut items = self.items(&leaf.keys, leaf.keys.order(), position, new);
         let next = leaf.next();
         let fences = self.fences(path, path.height);
         let is_last = next.is_none();
-        let cut = if is_last && position == WIDTH { WIDTH } else { items.len().div_ceil(2) };
-        let separator = items[cut].1;
+        let split_at = if is_last && position == WIDTH { WIDTH } else { items.len().div_ceil(2) };
+        let separator = items[split_at].1;
         let left_skip = self.skip(Fences { high: Some(separator), ..fences }, leaf.skip);
         let right_skip = self.skip(Fences { low: Some(separator), ..fences }, leaf.skip);
-        let (left_items, right_items) = items.split_at_mut(cut);
+        let (left_items, right_items) = items.split_at_mut(split_at);
         self.rebase(left_items, leaf.skip, left_skip);
         self.rebase(right_items, leaf.skip, right_skip);
-        let (right, _held) = self.new_leaf(Leaf::new(right_skip, right_items, next));
+        let (right, _guard) = self.new_leaf(Leaf::new(right_skip, right_items, next));
         if is_last {
             self.table.writing.tail.store(right.address(), Plain::Relaxed);
         }
 
-        if cut == WIDTH && left_skip == leaf.skip {
+        if split_at == WIDTH && left_skip == leaf.skip {
             leaf.set_next(right);
             self.propagate_split(path, Split { left: None, separator, right: right.address() });
             return;
         }
 
         let before = self.leaf_before(path);
-        let (left, _held) = self.new_leaf(Leaf::new(left_skip, left_items, Some(right)));
+        let (left, _guard) = self.new_leaf(Leaf::new(left_skip, left_items, Some(right)));
         self.propagate_split(path, Split { left: Some(left.address()), separator, right: right.address() });
         if let Some(before) = before {
             self.store.leaf(before).set_next(left);
@@ -301,7 +301,7 @@ impl<'t> Writer<'t> {
         })
     }
 
-    /// Updates the parents after a split of the leaf at the end of the path.
+    /// Updates the ancestors along `path` after its leaf has been split.
     fn propagate_split(&self, path: &Path, mut split: Split) {
         for step in (0..path.height).rev() {
             let (address, at) = path.steps[step];
@@ -346,23 +346,23 @@ impl<'t> Writer<'t> {
         });
         children[at] = child.left.unwrap_or(children[at]);
         let fences = self.fences(path, step);
-        let cut = if fences.high.is_none() && at == WIDTH { WIDTH } else { WIDTH / 2 };
-        let separator = items[cut].1;
+        let split_at = if fences.high.is_none() && at == WIDTH { WIDTH } else { WIDTH / 2 };
+        let separator = items[split_at].1;
         let left_skip = self.skip(Fences { high: Some(separator), ..fences }, inner.skip);
         let right_skip = self.skip(Fences { low: Some(separator), ..fences }, inner.skip);
-        let (left_items, right_items) = items.split_at_mut(cut);
+        let (left_items, right_items) = items.split_at_mut(split_at);
         let right_items = &mut right_items[1..];
         self.rebase(left_items, inner.skip, left_skip);
         self.rebase(right_items, inner.skip, right_skip);
 
         // SAFETY: this is the only writer.
-        let right = unsafe { self.store.new_node(Inner::new(right_skip, right_items, &children[cut + 1..])) };
-        let stays = cut == WIDTH && child.left.is_none() && left_skip == inner.skip;
-        let left = if stays {
+        let right = unsafe { self.store.new_node(Inner::new(right_skip, right_items, &children[split_at + 1..])) };
+        let keep_node = split_at == WIDTH && child.left.is_none() && left_skip == inner.skip;
+        let left = if keep_node {
             None
         } else {
             // SAFETY: as above.
-            let left = unsafe { self.store.new_node(Inner::new(left_skip, left_items, &children[..=cut])) };
+            let left = unsafe { self.store.new_node(Inner::new(left_skip, left_items, &children[..=split_at])) };
             Some(left.address())
         };
         Split { left, separator, right: right.address() }

@@ -38,7 +38,7 @@ pub struct BackupReport {
     pub seq: SeqNum,
     /// Number of tables in the backup.
     pub tables: u64,
-    /// Tables that no earlier backup had.
+    /// Number of tables that were copied because no earlier backup had them.
     pub tables_new: u64,
     /// Total size of the backup's tables, blob files and log.
     pub bytes: u64,
@@ -98,14 +98,14 @@ impl<E: Env> Engine<E> {
     fn backup_to(&self, dir: &Path) -> Result<BackupReport> {
         let core = self.core();
         core.check_running()?;
-        let made = BackupWriter::add(core, &Store::new(&core.env, &core.env.disk().absolute(dir)));
-        // Compacted tables were kept until the copy was complete.
+        let result = BackupWriter::add(core, &Store::new(&core.env, &core.env.disk().absolute(dir)));
+        // Delete any tables that became obsolete while the backup had them pinned.
         core.purge_obsolete();
-        made
+        result
     }
 }
 
-/// Writes one backup into a store that is locked.
+/// Writes one backup to a locked store.
 struct BackupWriter<'a, E: Env> {
     core: &'a Core<E>,
     store: &'a Store<'a, E>,
@@ -117,8 +117,8 @@ impl<E: Env> BackupWriter<'_, E> {
     /// Adds the current state of `core` to `store`.
     fn add(core: &Core<E>, store: &Store<'_, E>) -> Result<BackupReport> {
         for dir in [store.dir(), &store.tables_dir(), &store.logs_dir()] {
-            let made = core.env.disk().create_dir_all(dir);
-            made.map_err(|error| Error::io("create directory", dir, error))?;
+            let result = core.env.disk().create_dir_all(dir);
+            result.map_err(|error| Error::io("create directory", dir, error))?;
         }
 
         let _lock = store.lock()?;
@@ -137,12 +137,12 @@ impl<E: Env> BackupWriter<'_, E> {
         let core = self.core;
         planted!(core.env, "backup_manifest_first" => {
             let tables = self.checksums()?;
-            let values = self.value_checksums()?;
+            let values = self.blob_checksums()?;
             self.write_manifest(None, tables, values)?;
         });
 
         let tables = self.add_tables()?;
-        let values = self.add_values()?;
+        let values = self.add_blob_files()?;
         let log = if self.live.has_records() { Some(self.write_log()?) } else { None };
         if let Some(log) = log {
             self.report.records = log.records;
@@ -150,7 +150,7 @@ impl<E: Env> BackupWriter<'_, E> {
             self.report.bytes_new += log.bytes;
         }
 
-        // The manifest comes last, so that it names only durable files.
+        // Write the manifest last, so that it only refers to durable files.
         self.sync_tables()?;
         self.store.sync_dir(&self.store.logs_dir())?;
         self.write_manifest(log, tables, values)?;
@@ -196,7 +196,7 @@ impl<E: Env> BackupWriter<'_, E> {
         Ok(tables)
     }
 
-    fn value_checksums(&self) -> Result<Vec<TableFile>> {
+    fn blob_checksums(&self) -> Result<Vec<TableFile>> {
         let file = |file: &Arc<ValueFile<E>>| {
             let file_no = file.info().file_no;
             let bytes = file.info().file_bytes;
@@ -208,30 +208,30 @@ impl<E: Env> BackupWriter<'_, E> {
     }
 
     /// Copies the blob files that the store does not have yet.
-    fn add_values(&mut self) -> Result<Vec<TableFile>> {
-        let there = self.store.values()?;
-        let files = self.value_checksums()?;
+    fn add_blob_files(&mut self) -> Result<Vec<TableFile>> {
+        let existing = self.store.values()?;
+        let files = self.blob_checksums()?;
         for file in &files {
             self.core.check_open()?;
             self.report.bytes += file.bytes;
-            if there.contains(file) {
+            if existing.contains(file) {
                 continue;
             }
             let source = self.live.values().find(|source| source.info().file_no == file.file_no);
-            self.copy_values(source.expect("the checksum belongs to a live blob file"), file)?;
+            self.copy_blob_file(source.expect("the checksum belongs to a live blob file"), file)?;
             self.report.bytes_new += file.bytes;
         }
         Ok(files)
     }
 
-    fn copy_values(&self, source: &ValueFile<E>, file: &TableFile) -> Result<()> {
+    fn copy_blob_file(&self, source: &ValueFile<E>, file: &TableFile) -> Result<()> {
         let temporary = self.store.temporary_path(file.file_no);
         copy(&self.core.env, source.path(), &temporary, file.bytes, &mut |_| ())?;
         let keys = self.core.options.encryption.as_ref();
         let copied = ValueFile::open(&self.core.env, &temporary, file.file_no, keys, BlockCache::new(0));
         if let Err(error) = copied.and_then(|copied| copied.records(&mut |_, _, _| Ok(()))) {
             self.store.remove(&temporary)?;
-            // The source file is corrupt too, unless only the copy went bad.
+            // If the source is also corrupt, report that instead.
             source.records(&mut |_, _, _| Ok(()))?;
             return Err(error);
         }
@@ -244,21 +244,21 @@ impl<E: Env> BackupWriter<'_, E> {
         self.core.env.disk().rename(&temporary, &path).map_err(|error| Error::io("rename to", &path, error))
     }
 
-    /// Copies the tables that the store lacks.
+    /// Copies the tables that the store does not have yet.
     fn add_tables(&mut self) -> Result<Vec<TableFile>> {
-        let there = self.store.tables()?;
+        let existing = self.store.tables()?;
         let mut tables = Vec::new();
         for table in self.live.tables() {
             self.core.check_open()?;
             let file_no = table.info().file_no;
             let bytes = table.info().file_bytes;
-            // If the directory has no table with this number, the copy yields the checksum.
-            let known = match there.iter().any(|there| there.file_no == file_no) {
+            // Only compute the checksum up front if the store might have this table. Otherwise copying computes it.
+            let candidate = match existing.iter().any(|file| file.file_no == file_no) {
                 true => Some(TableFile { file_no, bytes, crc: checksum(&self.core.env, table.path(), bytes)? }),
                 false => None,
             };
-            let file = match known.filter(|known| there.contains(known)) {
-                Some(known) => known,
+            let file = match candidate.filter(|candidate| existing.contains(candidate)) {
+                Some(candidate) => candidate,
                 None => {
                     self.report.tables_new += 1;
                     self.report.bytes_new += bytes;
@@ -279,12 +279,12 @@ impl<E: Env> BackupWriter<'_, E> {
         let bytes = table.info().file_bytes;
         let temporary = self.store.temporary_path(file_no);
         let mut crc = Crc64::new();
-        copy(&self.core.env, table.path(), &temporary, bytes, &mut |piece| crc.update(piece))?;
+        copy(&self.core.env, table.path(), &temporary, bytes, &mut |chunk| crc.update(chunk))?;
         let keys = self.core.options.encryption.as_ref();
         let copied = Table::open_named(&self.core.env, &temporary, table.info(), keys, BlockCache::new(0));
         let copied = copied.and_then(|copy| copy.verify());
 
-        // The source table is corrupt too, unless only the copy went bad.
+        // If the source is also corrupt, report that instead.
         if !copied.as_ref().is_ok_and(|info| info == table.info()) {
             self.store.remove(&temporary)?;
             table.verify()?;
@@ -311,8 +311,8 @@ impl<E: Env> BackupWriter<'_, E> {
 /// Returns the checksum of the first `bytes` of a file.
 pub(super) fn checksum<E: Env>(env: &E, path: &Path, bytes: u64) -> Result<u64> {
     let mut crc = Crc64::new();
-    read_chunks(env, path, bytes, &mut |piece| {
-        crc.update(piece);
+    read_chunks(env, path, bytes, &mut |chunk| {
+        crc.update(chunk);
         Ok(())
     })?;
     Ok(crc.value())

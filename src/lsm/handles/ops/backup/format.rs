@@ -57,7 +57,7 @@ use crate::lsm::versions::version::Edits;
 const MAGIC: &[u8; 8] = b"AIDBBKUP";
 const LOG_MAGIC: &[u8; 8] = b"AIDBBLOG";
 const VERSION: u32 = 1;
-/// The version of an encrypted log.
+/// The format version used for encrypted logs.
 const LOG_VERSION_ENCRYPTED: u32 = 2;
 /// Size of the manifest header.
 pub const HEADER_BYTES: usize = 32;
@@ -79,7 +79,7 @@ pub struct TableFile {
     pub crc: u64,
 }
 
-/// The log of a backup.
+/// Describes a backup's log file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogFile {
     /// The file's length.
@@ -90,7 +90,7 @@ pub struct LogFile {
     pub records: u64,
 }
 
-/// The contents of a backup.
+/// A backup manifest, which lists everything in one backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manifest {
     /// Creation time in microseconds since 1970.
@@ -127,13 +127,12 @@ pub struct Outline {
     pub values: Vec<TableFile>,
     /// Number of the MANIFEST that a restore writes.
     pub manifest_no: u64,
-    /// The bytes of this MANIFEST, encrypted if the engine is.
+    /// The encoded MANIFEST, which is encrypted if the database is.
     pub state: Vec<u8>,
 }
 
 impl Manifest {
-    /// Returns the manifest file of backup `number`. The state is encrypted with `key`, the key of the MANIFEST, if one
-    /// is given.
+    /// Encodes the manifest for backup `number`. If `key` is given, it encrypts the embedded MANIFEST.
     pub fn encode(&self, number: u64, key: Option<&FileKey>) -> Vec<u8> {
         let mut payload = Vec::new();
         payload.push(1);
@@ -162,7 +161,7 @@ impl Manifest {
         seal(number, &payload)
     }
 
-    /// Decodes the whole manifest file of backup `number`, which is not encrypted.
+    /// Decodes the manifest for an unencrypted backup.
     ///
     /// # Errors
     /// Returns the offset and a description of the corruption.
@@ -198,7 +197,7 @@ impl Outline {
         decode_payload(payload).map_err(|what| (HEADER_BYTES as u64, what))
     }
 
-    /// Returns the key header of an encrypted state. Together with the master keys it is enough to read the state.
+    /// Returns the key header needed to decrypt the embedded MANIFEST, or `None` if it is not encrypted.
     ///
     /// # Errors
     /// Returns the offset and a description of the corruption.
@@ -224,16 +223,16 @@ impl Outline {
         }
 
         check_state(manifest_no, &state)?;
-        let named = state.trees.iter().flat_map(|tree| &tree.added).map(|(_, info)| (info.file_no, info.file_bytes));
-        let of_values = state.trees.iter().flat_map(|tree| &tree.values).map(|info| (info.file_no, info.file_bytes));
-        if !are_named(named, &tables) || !are_named(of_values, &values) {
+        let listed = state.trees.iter().flat_map(|tree| &tree.added).map(|(_, info)| (info.file_no, info.file_bytes));
+        let listed_blobs = state.trees.iter().flat_map(|tree| &tree.values).map(|info| (info.file_no, info.file_bytes));
+        if !lists_match(listed, &tables) || !lists_match(listed_blobs, &values) {
             return Err("backup manifest's table list does not match its state");
         }
         Ok(Manifest { created, seq, log, tables, values, manifest_no, state })
     }
 }
 
-/// Returns the manifest file of backup `number` with this payload.
+/// Prepends the manifest header for backup `number` to `payload`.
 pub fn seal(number: u64, payload: &[u8]) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
     put_u32(&mut bytes, VERSION);
@@ -262,16 +261,16 @@ fn decode_payload(payload: &[u8]) -> Result<Outline, &'static str> {
     let mut fields = Fields::default();
     let mut decoder = Decoder::new(payload);
     while let Some(tag) = decoder.u8() {
-        let known = match tag {
-            1 => once(&mut fields.created, decoder.varint()),
-            2 => once(&mut fields.seq, decoder.varint().map(SeqNum).filter(|seq| *seq <= SeqNum::MAX)),
-            3 => once(&mut fields.log, decode_log_file(&mut decoder)),
+        let parsed = match tag {
+            1 => set_once(&mut fields.created, decoder.varint()),
+            2 => set_once(&mut fields.seq, decoder.varint().map(SeqNum).filter(|seq| *seq <= SeqNum::MAX)),
+            3 => set_once(&mut fields.log, decode_log_file(&mut decoder)),
             4 => decode_table(&mut decoder).map(|table| fields.tables.push(table)),
-            5 => once(&mut fields.state, decode_state(&mut decoder)),
+            5 => set_once(&mut fields.state, decode_state(&mut decoder)),
             6 => decode_table(&mut decoder).map(|file| fields.values.push(file)),
             _ => return Err("backup manifest with an unknown field"),
         };
-        known.ok_or("backup manifest with a malformed field")?;
+        parsed.ok_or("backup manifest with a malformed field")?;
     }
 
     let missing = "backup manifest without time, sequence number or state";
@@ -287,12 +286,12 @@ fn decode_payload(payload: &[u8]) -> Result<Outline, &'static str> {
     })
 }
 
-/// Returns true if `files` have exactly the numbers and lengths in `named`, in ascending order and each once.
-fn are_named(named: impl Iterator<Item = (u64, u64)>, files: &[TableFile]) -> bool {
-    let mut named: Vec<(u64, u64)> = named.collect();
-    named.sort_unstable();
-    let is_once = named.windows(2).all(|pair| pair[0].0 != pair[1].0);
-    is_once && named.into_iter().eq(files.iter().map(|file| (file.file_no, file.bytes)))
+/// Returns true if `files` is sorted, has no duplicates, and matches the `(number, length)` pairs in `listed`.
+fn lists_match(listed: impl Iterator<Item = (u64, u64)>, files: &[TableFile]) -> bool {
+    let mut listed: Vec<(u64, u64)> = listed.collect();
+    listed.sort_unstable();
+    let is_unique = listed.windows(2).all(|pair| pair[0].0 != pair[1].0);
+    is_unique && listed.into_iter().eq(files.iter().map(|file| (file.file_no, file.bytes)))
 }
 
 /// Checks that `state` describes a whole directory whose log begins at 0.
@@ -310,7 +309,7 @@ fn check_state(manifest_no: u64, state: &VersionEdit) -> Result<(), &'static str
 }
 
 /// Stores a field that may occur at most once.
-fn once<T>(field: &mut Option<T>, value: Option<T>) -> Option<()> {
+fn set_once<T>(field: &mut Option<T>, value: Option<T>) -> Option<()> {
     if field.is_some() {
         return None;
     }
@@ -330,7 +329,7 @@ fn decode_state(decoder: &mut Decoder<'_>) -> Option<(u64, Vec<u8>)> {
     Some((decoder.varint()?, decoder.slice()?.to_vec()))
 }
 
-/// Appends the header of the log of backup `number` to an empty buffer. With `key` the records are encrypted.
+/// Writes the log header for backup `number` to an empty buffer. Passing a `key` marks the log as encrypted.
 pub fn put_log_header(out: &mut Vec<u8>, number: u64, key: Option<&FileKey>) {
     assert!(out.is_empty(), "the header must be at the start of the file");
     out.extend_from_slice(LOG_MAGIC);
@@ -340,7 +339,7 @@ pub fn put_log_header(out: &mut Vec<u8>, number: u64, key: Option<&FileKey>) {
     out.extend(key.iter().flat_map(|key| key.header().encode(number)));
 }
 
-/// Returns the header of `payload` in the log of backup `number`, for a record at `offset`.
+/// Returns the record header for writing `payload` at `offset` in backup `number`'s log.
 pub fn log_record_header(number: u64, offset: u64, payload: &[u8]) -> [u8; LOG_RECORD_BYTES] {
     assert!(!payload.is_empty(), "a record must not be empty");
     let len = u32::try_from(payload.len()).expect("a record of the engine's log is below 4 GiB");
@@ -363,7 +362,7 @@ pub fn unseal_log_record(payload: &mut Vec<u8>, offset: u64, key: &FileKey) -> R
     Ok(())
 }
 
-/// Checks the header of the log of backup `number`, and returns whether a key header follows.
+/// Verifies backup `number`'s log header, and returns whether a key header follows it.
 ///
 /// # Errors
 /// Returns the offset and a description of the corruption.
@@ -379,7 +378,7 @@ pub fn check_log_header(header: &[u8], number: u64) -> Result<bool, Damage> {
     }
 }
 
-/// Returns the key header of the log of backup `number`, if the log is encrypted.
+/// Returns the key header from backup `number`'s log, if the log is encrypted.
 ///
 /// # Errors
 /// Returns the offset and a description of the corruption.
@@ -396,7 +395,7 @@ pub fn log_payload_bytes(header: [u8; LOG_RECORD_BYTES]) -> u64 {
     get_u32(&header, 0).map_or(0, u64::from)
 }
 
-/// Checks the payload of a record at `offset` of the log of backup `number`.
+/// Verifies the record at `offset` in backup `number`'s log.
 ///
 /// # Errors
 /// Returns the offset and a description of the corruption.
@@ -409,8 +408,8 @@ pub fn check_log_record(
     if payload.is_empty() || log_payload_bytes(header) != payload.len() as u64 {
         return Err((offset, "invalid backup log record length"));
     }
-    let is_good = get_u32(&header, 4) == Some(crc32(&[number, offset], &[payload]));
-    if is_good { Ok(()) } else { Err((offset, "backup log record checksum mismatch")) }
+    let crc_matches = get_u32(&header, 4) == Some(crc32(&[number, offset], &[payload]));
+    if crc_matches { Ok(()) } else { Err((offset, "backup log record checksum mismatch")) }
 }
 
 #[cfg(test)]
@@ -463,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn manifest_round_trips_and_no_changed_byte_passes() {
+    fn manifest_round_trips_and_detects_corruption() {
         for log in [None, Some(LogFile { bytes: 400, crc: 77, records: 2 })] {
             let manifest = manifest(log);
             let bytes = manifest.encode(4, None);

@@ -9,10 +9,10 @@
 //! | `store`, `log`, [`mod@format`] | directory layout, backup logs, file formats |
 //!
 //! ```text
-//! BACKUP-000001              what backup 1 is made of
-//! tables/000007-CRC.sst      table 7 with that checksum, shared by all backups that name it
+//! BACKUP-000001              the manifest for backup 1
+//! tables/000007-CRC.sst      table 7 with that checksum, shared by all backups that refer to it
 //! tables/000008-CRC.val      blob file 8, likewise
-//! logs/000001.log            the commits of backup 1 that no table holds
+//! logs/000001.log            unflushed commits in backup 1
 //! ```
 //!
 //! - A backup exists once its manifest does. The manifest is written last, after every file that it lists is durable.

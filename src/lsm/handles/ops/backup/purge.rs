@@ -55,8 +55,7 @@ fn purge_dir<E: Env>(env: &E, dir: &Path, keep: usize) -> Result<PurgeReport> {
     }
     let store = Store::new(env, dir);
 
-    // Return early for a directory without backups. Taking the lock would create a file in a directory that belongs to
-    // something else.
+    // Check for backups before locking, so that a wrong path does not leave a lock file in an unrelated directory.
     let numbers = store.numbers()?;
     if numbers.is_empty() {
         return Ok(PurgeReport::default());
@@ -66,12 +65,12 @@ fn purge_dir<E: Env>(env: &E, dir: &Path, keep: usize) -> Result<PurgeReport> {
     let numbers = store.numbers()?;
     let (old, kept) = numbers.split_at(numbers.len().saturating_sub(keep));
     let mut tables = BTreeSet::new();
-    let mut values = BTreeSet::new();
+    let mut blobs = BTreeSet::new();
     let mut logs = BTreeSet::new();
     for number in kept {
         let manifest = store.read(*number)?;
         tables.extend(manifest.tables.iter().map(|table| (table.file_no, table.crc)));
-        values.extend(manifest.values.iter().map(|file| (file.file_no, file.crc)));
+        blobs.extend(manifest.values.iter().map(|file| (file.file_no, file.crc)));
         logs.extend(manifest.log.map(|_| *number));
     }
 
@@ -81,7 +80,7 @@ fn purge_dir<E: Env>(env: &E, dir: &Path, keep: usize) -> Result<PurgeReport> {
     }
 
     store.sync_dir(store.dir())?;
-    remove_unnamed(&store, &tables, &values, &logs, &mut report)?;
+    remove_unreferenced(&store, &tables, &blobs, &logs, &mut report)?;
     store.remove_temporary()?;
     if report.backups > 0 {
         env.reached("lsm.backup_purged");
@@ -89,25 +88,25 @@ fn purge_dir<E: Env>(env: &E, dir: &Path, keep: usize) -> Result<PurgeReport> {
     Ok(report)
 }
 
-/// Number and checksum of each file of one kind that a backup names.
-type Named = BTreeSet<(u64, u64)>;
+/// The files referenced by the remaining backups, as `(file number, checksum)` pairs.
+type FileSet = BTreeSet<(u64, u64)>;
 
 /// Removes the tables, blob files and logs that are not in these sets.
-fn remove_unnamed<E: Env>(
+fn remove_unreferenced<E: Env>(
     store: &Store<'_, E>,
-    tables: &Named,
-    values: &Named,
+    tables: &FileSet,
+    blobs: &FileSet,
     logs: &BTreeSet<u64>,
     report: &mut PurgeReport,
 ) -> Result<()> {
     for number in store.logs()?.into_iter().filter(|number| !logs.contains(number)) {
         report.files += u64::from(store.remove(&store.log_path(number))?);
     }
-    let unnamed = |file: &TableFile, named: &Named| !named.contains(&(file.file_no, file.crc));
-    let tables = store.tables()?.into_iter().filter(|table| unnamed(table, tables));
+    let is_unreferenced = |file: &TableFile, referenced: &FileSet| !referenced.contains(&(file.file_no, file.crc));
+    let tables = store.tables()?.into_iter().filter(|table| is_unreferenced(table, tables));
     let tables = tables.map(|table| (store.table_path(&table), table.bytes));
-    let values = store.values()?.into_iter().filter(|file| unnamed(file, values));
-    for (path, bytes) in tables.chain(values.map(|file| (store.value_path(&file), file.bytes))) {
+    let blobs = store.values()?.into_iter().filter(|file| is_unreferenced(file, blobs));
+    for (path, bytes) in tables.chain(blobs.map(|file| (store.value_path(&file), file.bytes))) {
         if store.remove(&path)? {
             report.files += 1;
             report.bytes += bytes;

@@ -94,25 +94,25 @@ fn restore_dir<E: Env>(
     };
     let number = number.map_or_else(newest, Ok)?;
     let manifest = store.open(number, keys)?;
-    EngineDirBuilder::fill(env, &target, keys, |fresh| {
+    EngineDirBuilder::fill(env, &target, keys, |builder| {
         let mut report = RestoreReport { number, seq: manifest.seq, ..RestoreReport::default() };
         for table in &manifest.tables {
-            restore_table(&store, table, fresh, keys)?;
+            restore_table(&store, table, builder, keys)?;
             report.tables += 1;
             report.bytes += table.bytes;
         }
 
         for file in &manifest.values {
-            restore_values(&store, file, fresh, keys)?;
+            restore_blob_file(&store, file, builder, keys)?;
             report.bytes += file.bytes;
         }
 
         if let Some(log) = &manifest.log {
-            restore_log(&store, number, &manifest, fresh, keys)?;
+            restore_log(&store, number, &manifest, builder, keys)?;
             report.records = log.records;
         }
 
-        fresh.finish(manifest.manifest_no, &manifest.state)?;
+        builder.finish(manifest.manifest_no, &manifest.state)?;
         env.reached("lsm.restore");
         Ok(report)
     })
@@ -121,36 +121,36 @@ fn restore_dir<E: Env>(
 fn restore_table<E: Env>(
     store: &Store<'_, E>,
     table: &TableFile,
-    fresh: &EngineDirBuilder<'_, E>,
+    builder: &EngineDirBuilder<'_, E>,
     keys: Option<&KeyRing>,
 ) -> Result<()> {
     let from = store.table_path(table);
-    let to = table_path(fresh.dir(), table.file_no);
+    let to = table_path(builder.dir(), table.file_no);
     let mut crc = Crc64::new();
-    let copied = copy(store.env, &from, &to, table.bytes, &mut |piece| crc.update(piece));
+    let copied = copy(store.env, &from, &to, table.bytes, &mut |chunk| crc.update(chunk));
     if copied.is_ok() && crc.value() == table.crc {
         return Ok(());
     }
-    // Locate the corruption.
+    // Verify the source to get an error that pinpoints the corruption.
     verify_table(store, table, None, keys)?;
     copied?;
     Err(Error::corruption(&from, 0, "the table's checksum does not match the backup manifest"))
 }
 
-fn restore_values<E: Env>(
+fn restore_blob_file<E: Env>(
     store: &Store<'_, E>,
     file: &TableFile,
-    fresh: &EngineDirBuilder<'_, E>,
+    builder: &EngineDirBuilder<'_, E>,
     keys: Option<&KeyRing>,
 ) -> Result<()> {
     let from = store.value_path(file);
-    let to = value_path(fresh.dir(), file.file_no);
+    let to = value_path(builder.dir(), file.file_no);
     let mut crc = Crc64::new();
-    copy(store.env, &from, &to, file.bytes, &mut |piece| crc.update(piece))?;
+    copy(store.env, &from, &to, file.bytes, &mut |chunk| crc.update(chunk))?;
     if crc.value() == file.crc {
         return Ok(());
     }
-    // Locate the corruption.
+    // Verify the source to get an error that pinpoints the corruption.
     verify_values(store, file, keys)?;
     Err(Error::corruption(&from, 0, "the blob file's checksum does not match the backup manifest"))
 }
@@ -159,15 +159,15 @@ fn restore_log<E: Env>(
     store: &Store<'_, E>,
     number: u64,
     manifest: &Manifest,
-    fresh: &EngineDirBuilder<'_, E>,
+    builder: &EngineDirBuilder<'_, E>,
     keys: Option<&KeyRing>,
 ) -> Result<()> {
     let Some(log) = &manifest.log else { return Ok(()) };
     let path = store.log_path(number);
-    fresh.write_log(Options::default().wal_segment_bytes, |take| {
+    builder.write_log(Options::default().wal_segment_bytes, |append| {
         read_log(store, number, log, keys, &mut |offset, payload| {
             let record = decode_record(payload).map_err(|what| Error::corruption(&path, offset, what))?;
-            take(Frame {
+            append(Frame {
                 lsn: Lsn(offset),
                 end: Lsn(offset),
                 kind: FrameKind::Data,

@@ -54,7 +54,7 @@ impl<'a, E: Env> Store<'a, E> {
         self.logs_dir().join(format!("{number:06}.log"))
     }
 
-    /// Locks the directory for changes.
+    /// Takes the exclusive lock needed to add or remove backups.
     pub(super) fn lock(&self) -> Result<<E::Disk as Disk>::DirLock> {
         self.env.disk().lock_dir(self.dir).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => Error::locked_by(self.dir, &error),
@@ -83,7 +83,7 @@ impl<'a, E: Env> Store<'a, E> {
         Outline::decode(&bytes, number).map_err(|(offset, what)| Error::corruption(&path, offset, what))
     }
 
-    /// Reads the manifest of backup `number` with its state. `keys` must contain the key of an encrypted state.
+    /// Reads backup `number`'s full manifest. If the backup is encrypted, `keys` must contain its key.
     pub(super) fn open(&self, number: u64, keys: Option<&KeyRing>) -> Result<Manifest> {
         let path = self.manifest_path(number);
         let corruption = |(offset, what)| Error::corruption(&path, offset, what);
@@ -113,7 +113,7 @@ impl<'a, E: Env> Store<'a, E> {
         Ok(entries.iter().filter_map(|entry| parse_table(&entry.name, ".val", entry.bytes)).collect())
     }
 
-    /// Lists the numbers of the logs.
+    /// Lists the backup numbers that have a log file.
     pub(super) fn logs(&self) -> Result<Vec<u64>> {
         let entries = self.entries(&self.logs_dir())?;
         Ok(entries.iter().filter_map(|entry| parse_number(entry.name.to_str()?.strip_suffix(".log")?)).collect())
@@ -123,7 +123,7 @@ impl<'a, E: Env> Store<'a, E> {
         self.env.disk().sync_dir(dir).map_err(|error| Error::io("sync directory", dir, error))
     }
 
-    /// Removes a file that may be missing.
+    /// Removes a file, returning false if it did not exist.
     pub(super) fn remove(&self, path: &Path) -> Result<bool> {
         match self.env.disk().remove(path) {
             Ok(()) => Ok(true),
@@ -132,7 +132,7 @@ impl<'a, E: Env> Store<'a, E> {
         }
     }
 
-    /// Removes the temporary files of an interrupted backup.
+    /// Removes temporary files left by an interrupted backup.
     pub(super) fn remove_temporary(&self) -> Result<()> {
         for entry in self.entries(&self.tables_dir())? {
             let number = entry.name.to_str().and_then(|name| parse_number(name.strip_suffix(".tmp")?));
@@ -143,14 +143,14 @@ impl<'a, E: Env> Store<'a, E> {
         Ok(())
     }
 
-    /// Returns the temporary path of table `number` during the copy.
+    /// Returns the temporary path used while copying file `number`.
     pub(super) fn temporary_path(&self, number: u64) -> PathBuf {
         self.tables_dir().join(format!("{number:06}.tmp"))
     }
 }
 
-fn parse_table(name: &OsStr, end: &str, bytes: u64) -> Option<TableFile> {
-    let (number, crc) = name.to_str()?.strip_suffix(end)?.split_once('-')?;
+fn parse_table(name: &OsStr, extension: &str, bytes: u64) -> Option<TableFile> {
+    let (number, crc) = name.to_str()?.strip_suffix(extension)?.split_once('-')?;
     let file_no = parse_number(number)?;
     let crc = u64::from_str_radix(crc, 16).ok().filter(|value| format!("{value:016x}") == crc)?;
     Some(TableFile { file_no, bytes, crc })
@@ -162,7 +162,7 @@ mod tests {
     use crate::env::StdEnv;
 
     #[test]
-    fn names_of_tables_parse_and_others_are_left_alone() {
+    fn only_canonical_table_names_parse() {
         let store = Store::new(&StdEnv, Path::new("/backups"));
         let table = TableFile { file_no: 7, bytes: 9, crc: 0xab };
         let path = store.table_path(&table);

@@ -23,11 +23,11 @@ use std::path::Path;
 pub struct VerifyReport {
     /// Backups with a valid manifest.
     pub backups: u64,
-    /// Tables read, each once.
+    /// Number of distinct tables verified.
     pub tables: u64,
     /// Log records read.
     pub records: u64,
-    /// Bytes of these tables and logs.
+    /// Total size of the verified files.
     pub bytes: u64,
     /// Number of unreferenced tables and logs left by an interrupted backup or purge. The next [`purge`](super::purge)
     /// removes them.
@@ -42,7 +42,7 @@ impl VerifyReport {
         self.problems.is_empty()
     }
 
-    fn note<T>(&mut self, result: Result<T>) -> Option<T> {
+    fn record_error<T>(&mut self, result: Result<T>) -> Option<T> {
         result.map_err(|error| self.problems.push(error)).ok()
     }
 }
@@ -74,8 +74,8 @@ pub fn verify(dir: impl AsRef<Path>) -> Result<VerifyReport> {
     verify_in(&StdEnv, dir, None)
 }
 
-/// As [`verify`], in directory `dir` of `env`, with the `keys` of encrypted backups. A missing key is one of the
-/// reported problems.
+/// Like [`verify`], but runs in `env` and takes the `keys` for encrypted backups. A missing key is reported as a
+/// problem.
 ///
 /// # Errors
 /// As [`verify`].
@@ -87,42 +87,42 @@ pub fn verify_in<E: Env>(env: &E, dir: impl AsRef<Path>, keys: Option<&KeyRing>)
 fn verify_dir<E: Env>(env: &E, dir: &Path, keys: Option<&KeyRing>) -> Result<VerifyReport> {
     let store = Store::new(env, dir);
     let mut report = VerifyReport::default();
-    let mut named = BTreeSet::new();
+    let mut listed = BTreeSet::new();
     let mut tables = BTreeSet::new();
     let mut logs = BTreeSet::new();
-    let mut named_values = BTreeSet::new();
+    let mut listed_blobs = BTreeSet::new();
     let mut values = BTreeSet::new();
 
     for number in store.numbers()? {
-        let Some(outline) = report.note(store.read(number)) else { continue };
-        named.extend(outline.tables);
-        named_values.extend(outline.values);
+        let Some(outline) = report.record_error(store.read(number)) else { continue };
+        listed.extend(outline.tables);
+        listed_blobs.extend(outline.values);
         logs.extend(outline.log.map(|_| number));
-        let Some(manifest) = report.note(store.open(number, keys)) else { continue };
+        let Some(manifest) = report.record_error(store.open(number, keys)) else { continue };
         report.backups += 1;
         if let Some(log) = &manifest.log
-            && report.note(verify_log(&store, number, &manifest, keys)).is_some()
+            && report.record_error(verify_log(&store, number, &manifest, keys)).is_some()
         {
             report.records += log.records;
             report.bytes += log.bytes;
         }
 
         for table in &manifest.tables {
-            if tables.insert(*table) && report.note(verify_table(&store, table, Some(&manifest), keys)).is_some() {
+            if tables.insert(*table) && report.record_error(verify_table(&store, table, Some(&manifest), keys)).is_some() {
                 report.tables += 1;
                 report.bytes += table.bytes;
             }
         }
 
         for file in &manifest.values {
-            if values.insert(*file) && report.note(verify_values(&store, file, keys)).is_some() {
+            if values.insert(*file) && report.record_error(verify_values(&store, file, keys)).is_some() {
                 report.bytes += file.bytes;
             }
         }
     }
 
-    report.unused = store.tables()?.iter().filter(|table| !named.contains(table)).count() as u64
-        + store.values()?.iter().filter(|file| !named_values.contains(file)).count() as u64
+    report.unused = store.tables()?.iter().filter(|table| !listed.contains(table)).count() as u64
+        + store.values()?.iter().filter(|file| !listed_blobs.contains(file)).count() as u64
         + store.logs()?.iter().filter(|log| !logs.contains(log)).count() as u64;
     Ok(report)
 }
@@ -146,11 +146,11 @@ pub(super) fn verify_table<E: Env>(
     }
 
     drop(file);
-    let mut named = manifest.iter().flat_map(|manifest| &manifest.state.trees).flat_map(|tree| &tree.added);
-    let named = named.find(|(_, named)| named.file_no == table.file_no).map(|(_, named)| named);
-    let seq = named.map_or(SeqNum(0), |named| named.seq_max);
+    let mut listed = manifest.iter().flat_map(|manifest| &manifest.state.trees).flat_map(|tree| &tree.added);
+    let listed = listed.find(|(_, listed)| listed.file_no == table.file_no).map(|(_, listed)| listed);
+    let seq = listed.map_or(SeqNum(0), |listed| listed.seq_max);
     let info = Table::open(store.env, &path, table.file_no, keys, BlockCache::new(0))?.with_seq(seq).verify()?;
-    if named.is_some_and(|named| *named != info) {
+    if listed.is_some_and(|listed| *listed != info) {
         return Err(Error::corruption(&path, 0, "the table's properties do not match the backup manifest"));
     }
 

@@ -1,4 +1,4 @@
-//! [`Dirs`]: the engine's directory and its cold directory, both locked, and the set of tables in the cold one.
+//! [`Dirs`]: locks the main and cold directories, and tracks which one holds each table.
 
 use crate::base::{Error, Result};
 use crate::env::{DirEntry, Disk, Env};
@@ -65,7 +65,7 @@ impl<'a, E: Env> Dirs<'a, E> {
         }
     }
 
-    /// Chooses the directory of the new table `number`: that of the other tables in its level.
+    /// Assigns the new table `number` to the directory that its level belongs in.
     pub(super) fn place(&mut self, number: u64, level: usize, levels: usize) {
         if self.cold.as_ref().is_some_and(|cold| cold.has_level(level, levels)) {
             self.cold_tables.insert(number);

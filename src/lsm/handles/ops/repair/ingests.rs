@@ -17,9 +17,9 @@ use crate::lsm::parts::file_names::WAL_DIR;
 use std::io;
 use std::path::Path;
 
-/// The ingest records of the log. Read on first use.
+/// The WAL's ingest records, loaded lazily.
 pub(super) struct Ingests {
-    /// The keys of an encrypted log.
+    /// The keys needed if the WAL is encrypted.
     keys: Option<KeyRing>,
     logged: Option<LoggedIngests>,
 }
@@ -27,8 +27,8 @@ pub(super) struct Ingests {
 #[derive(Clone, Copy)]
 struct LoggedIngests {
     /// The first sequence number from which the log is complete; `None` if the log has gaps or is empty.
-    whole_from: Option<SeqNum>,
-    /// The last sequence number that an ingest has taken.
+    complete_from: Option<SeqNum>,
+    /// The highest sequence number reserved by an ingest.
     last: SeqNum,
 }
 
@@ -37,9 +37,9 @@ impl Ingests {
         Ingests { keys, logged: None }
     }
 
-    /// Returns false if the ingest of table `number` certainly never installed it. The table was begun when `after` was
-    /// the last commit. The report gets a note in both cases.
-    pub(super) fn counts<E: Env>(
+    /// Returns false if ingested table `number` was definitely never installed, and adds a note to the report either
+    /// way. `after` is the last commit before the table was started.
+    pub(super) fn may_be_installed<E: Env>(
         &mut self,
         env: &E,
         dir: &Path,
@@ -49,26 +49,26 @@ impl Ingests {
     ) -> Result<bool> {
         let logged = match self.logged {
             Some(logged) => logged,
-            None => *self.logged.insert(LoggedIngests::by_log(env, &dir.join(WAL_DIR), self.keys.as_ref())?),
+            None => *self.logged.insert(LoggedIngests::from_log(env, &dir.join(WAL_DIR), self.keys.as_ref())?),
         };
-        let never = logged.last <= after && logged.whole_from.is_some_and(|first| first.0 <= after.0 + 1);
-        report.notes.push(match never {
+        let never_installed = logged.last <= after && logged.complete_from.is_some_and(|first| first.0 <= after.0 + 1);
+        report.notes.push(match never_installed {
             true => format!("{number:06}.sst is from an unfinished ingest and is quarantined"),
             false => format!("{number:06}.sst is from an ingest that may not have finished: its entries are kept"),
         });
-        Ok(!never)
+        Ok(!never_installed)
     }
 }
 
 impl LoggedIngests {
-    fn by_log<E: Env>(env: &E, wal_dir: &Path, keys: Option<&KeyRing>) -> Result<LoggedIngests> {
+    fn from_log<E: Env>(env: &E, wal_dir: &Path, keys: Option<&KeyRing>) -> Result<LoggedIngests> {
         let mut first = None;
         let mut last = SeqNum(0);
         let mut next = None;
-        let mut is_whole = true;
+        let mut is_complete = true;
         match env.disk().list(wal_dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Ok(LoggedIngests { whole_from: None, last });
+                return Ok(LoggedIngests { complete_from: None, last });
             }
             listed => listed.map_err(|error| Error::io("list", wal_dir, error))?,
         };
@@ -76,11 +76,11 @@ impl LoggedIngests {
         let gaps = salvage(env, wal_dir, keys, &mut |frame| {
             for record in records_of(frame) {
                 let Ok((_, record)) = record else {
-                    is_whole = false;
+                    is_complete = false;
                     break;
                 };
                 first.get_or_insert(record.first);
-                is_whole &= next.is_none_or(|next| next == record.first.0);
+                is_complete &= next.is_none_or(|next| next == record.first.0);
                 let end = record.first.0 + u64::from(record.count);
                 next = Some(end);
                 if record.operations().any(|operation| operation.is_ok_and(|operation| operation.keyspace == NOWHERE)) {
@@ -89,7 +89,7 @@ impl LoggedIngests {
             }
             Ok(())
         })?;
-        let whole_from = if is_whole && gaps.is_empty() { first } else { None };
-        Ok(LoggedIngests { whole_from, last })
+        let complete_from = if is_complete && gaps.is_empty() { first } else { None };
+        Ok(LoggedIngests { complete_from, last })
     }
 }

@@ -17,7 +17,7 @@ pub struct Lost {
     pub bytes: u64,
     /// A description of the corruption.
     pub what: String,
-    /// True if entries are lost, and not only data that speeds up reading.
+    /// True if entries were lost, as opposed to metadata such as an index or filter.
     pub loses_entries: bool,
     /// The lost keys lie between these two. If a whole table is missing, these are its first and last key. `None`
     /// stands for either end of the file.
@@ -36,7 +36,7 @@ pub struct RepairReport {
     pub lost: Vec<Lost>,
     /// Unreadable parts of the log.
     pub log_gaps: Vec<Gap>,
-    /// First and last sequence number of each run of operations that may be missing from both log and tables.
+    /// Inclusive sequence number ranges that may be missing from both the WAL and the tables.
     pub lost_seqs: Vec<(SeqNum, SeqNum)>,
     /// Tables kept unchanged.
     pub tables_kept: u64,

@@ -4,7 +4,7 @@ use super::dirs::Dirs;
 use super::ingests::Ingests;
 use super::report::{Lost, RepairReport};
 use super::state::State;
-use super::values::SavedValues;
+use super::values::SalvageBlobs;
 use crate::base::key::SeqNum;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, Env, OpenMode, insist};
@@ -34,56 +34,56 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// A table to salvage.
-pub(super) struct Saved {
+pub(super) struct SalvageTable {
     pub(super) number: u64,
-    /// Its level in the MANIFEST. Used only if the MANIFEST is exact.
+    /// The table's level according to the MANIFEST. Only used if the MANIFEST is exact.
     pub(super) level: usize,
-    /// Its entry in the MANIFEST.
+    /// The table's metadata, if known.
     pub(super) info: Option<TableInfo>,
-    /// The sequence number of its entries, if they are stored without one.
+    /// The sequence number to assign to entries that are stored without one.
     pub(super) seq: SeqNum,
-    /// The table can stay unchanged.
-    pub(super) is_good: bool,
+    /// True if the table can be kept unchanged.
+    pub(super) is_intact: bool,
 }
 
 /// A keyspace to salvage.
 #[derive(Default)]
-pub(super) struct SavedTree {
+pub(super) struct SalvageTree {
     pub(super) name: String,
     pub(super) flushed: SeqNum,
     pub(super) merge_operator: Option<String>,
-    pub(super) tables: Vec<Saved>,
+    pub(super) tables: Vec<SalvageTable>,
     /// True if the tables must be merged, because their levels are unknown or tables within a level overlap.
     pub(super) merge: bool,
 }
 
-impl SavedTree {
-    fn of(tree: &ReplayedTree, merge: bool) -> SavedTree {
+impl SalvageTree {
+    fn of(tree: &ReplayedTree, merge: bool) -> SalvageTree {
         let name = tree.name.clone();
         let merge_operator = tree.merge_operator.clone();
-        SavedTree { name, merge_operator, merge, ..SavedTree::default() }
+        SalvageTree { name, merge_operator, merge, ..SalvageTree::default() }
     }
 }
 
 /// The result of scanning a directory.
 pub(super) struct RepairScan {
-    pub(super) trees: BTreeMap<u32, SavedTree>,
+    pub(super) trees: BTreeMap<u32, SalvageTree>,
     pub(super) next_keyspace: u32,
     /// The format marker, if one was found.
     pub(super) mark: Option<Mark>,
-    /// Keyspaces below this number that are not among the trees were dropped, according to the MANIFEST.
+    /// The MANIFEST's next keyspace ID. Any lower ID that is missing from `trees` was dropped.
     pub(super) known_below: u32,
-    /// The latest known clock time, by which values expire.
+    /// The latest known TTL clock reading.
     pub(super) clock: Option<Reading>,
     /// The sequence number up to which the MANIFEST records the outcome of ingests.
     pub(super) settled: Option<SeqNum>,
-    /// All files have lower numbers.
+    /// The next unused file number.
     pub(super) next_file: u64,
     pub(super) position: CommitPosition,
     /// The highest sequence number in tables and MANIFEST.
     pub(super) last_seq: SeqNum,
-    /// The log is complete and continues where the tables end.
-    pub(super) log_is_good: bool,
+    /// True if the WAL is complete and picks up where the tables end.
+    pub(super) log_is_intact: bool,
     pub(super) current_is_bad: bool,
     pub(super) exact: bool,
     unfinished: bool,
@@ -128,14 +128,14 @@ impl RepairScan {
             planted!(env, "repair_trusts_damaged_manifest" => state.exact = true);
         }
 
-        let set_aside: Vec<_> =
+        let quarantined: Vec<_> =
             dirs.all().flat_map(|dir| env.disk().list(&dir.join(LOST_DIR)).unwrap_or_default()).collect();
-        let numbered = entries.iter().chain(&set_aside).filter_map(|entry| {
+        let numbered = entries.iter().chain(&quarantined).filter_map(|entry| {
             let copy = || parse_number(entry.name.to_str()?.strip_prefix("CURRENT-")?);
             FileType::parse(&entry.name).number().or_else(copy)
         });
         let highest = numbered.max().unwrap_or(0);
-        let named = state.durable.as_ref().map_or(0, |durable| durable.next_file);
+        let in_manifest = state.durable.as_ref().map_or(0, |durable| durable.next_file);
         let known_below = state.durable.as_ref().map_or(DEFAULT_KEYSPACE + 1, |durable| durable.next_keyspace);
         let mark = state.durable.as_ref().and_then(|durable| durable.mark.clone());
         let mark = mark.or_else(|| explained_mark(env, dir));
@@ -146,71 +146,71 @@ impl RepairScan {
 
         let mut scan = RepairScan {
             mark,
-            trees: BTreeMap::from([(DEFAULT_KEYSPACE, SavedTree::default())]),
+            trees: BTreeMap::from([(DEFAULT_KEYSPACE, SalvageTree::default())]),
             next_keyspace: known_below,
             known_below,
             clock: state.durable.as_ref().and_then(|durable| durable.clock),
             settled: state.durable.as_ref().and_then(|durable| durable.settled),
-            next_file: named.max(highest + 1),
+            next_file: in_manifest.max(highest + 1),
             position: state.durable.as_ref().map(|durable| durable.position).unwrap_or_default(),
             last_seq: state.durable.as_ref().map(|durable| durable.position.seq).unwrap_or_default(),
-            log_is_good: false,
+            log_is_intact: false,
             current_is_bad: state.current_is_bad,
             exact: state.exact,
             unfinished: kinds.contains(&FileType::Repairing),
         };
 
-        let values = SavedValues::open(env, dir, options.encryption.as_ref())?;
+        let values = SalvageBlobs::open(env, dir, options.encryption.as_ref())?;
         values.describe(report);
         match (&state.durable, state.exact) {
-            (Some(durable), true) => scan.take_named(env, dirs, options, durable, &values, report)?,
-            _ => scan.take_all(env, dirs, options, (&state, &tables), &values, report)?,
+            (Some(durable), true) => scan.add_listed_tables(env, dirs, options, durable, &values, report)?,
+            _ => scan.add_all_tables(env, dirs, options, (&state, &tables), &values, report)?,
         }
 
         if state.exact
             && let Some(durable) = state.durable
         {
-            scan.log_is_good = scan.check_log(env, dir, options, &durable)?;
+            scan.log_is_intact = scan.check_log(env, dir, options, &durable)?;
         }
-        if !scan.log_is_good {
-            scan.describe_log(env, dir, options, report)?;
+        if !scan.log_is_intact {
+            scan.report_log_gaps(env, dir, options, report)?;
         }
         Ok(scan)
     }
 
     pub(super) fn needs_repair(&self) -> bool {
-        let bad = |tree: &SavedTree| tree.merge || tree.tables.iter().any(|table| !table.is_good);
-        self.unfinished || self.current_is_bad || !self.exact || !self.log_is_good || self.trees.values().any(bad)
+        let bad = |tree: &SalvageTree| tree.merge || tree.tables.iter().any(|table| !table.is_intact);
+        self.unfinished || self.current_is_bad || !self.exact || !self.log_is_intact || self.trees.values().any(bad)
     }
 
-    /// Adds the tables that an exact MANIFEST names.
-    fn take_named<E: Env>(
+    /// Adds the tables listed in an exact MANIFEST.
+    fn add_listed_tables<E: Env>(
         &mut self,
         env: &E,
         dirs: &Dirs<'_, E>,
         options: &Options,
         durable: &ManifestContents,
-        values: &SavedValues<E>,
+        values: &SalvageBlobs<E>,
         report: &mut RepairReport,
     ) -> Result<()> {
         for (keyspace, tree) in &durable.trees {
-            let mut saved = SavedTree { flushed: tree.flushed, ..SavedTree::of(tree, false) };
+            let mut saved = SalvageTree { flushed: tree.flushed, ..SalvageTree::of(tree, false) };
             let deepest = tree.tables.values().map(|(level, _)| *level + 1).max().unwrap_or(0);
             let mut levels: Vec<Vec<Arc<Table<E>>>> =
                 (0..deepest.max(options.levels_max)).map(|_| Vec::new()).collect();
             for (number, (level, info)) in &tree.tables {
                 let path = dirs.table(*number);
-                let good = check_table(env, &path, *number, Some(info), options, report)?;
+                let intact = check_table(env, &path, *number, Some(info), options, report)?;
                 let has_values = info.values.is_empty() || values.check(env, &path, *number, report)?;
                 self.last_seq = self.last_seq.max(info.seq_max);
-                saved.tables.push(Saved {
+                saved.tables.push(SalvageTable {
                     number: *number,
                     level: *level,
                     info: Some(info.clone()),
                     seq: info.seq_max,
-                    is_good: good.is_some() && has_values,
+                    is_intact: intact.is_some() && has_values,
                 });
-                levels[*level].extend(good);
+                levels[*level].extend(intact);
             }
 
             if let Some((level, a, b)) = Version::sorted(env, levels).overlap(env) {
@@ -225,8 +225,8 @@ impl RepairScan {
         Ok(())
     }
 
-    /// Adds the keyspaces that the readable part of the MANIFEST names, without their tables.
-    fn take_known_trees<E: Env>(
+    /// Adds the keyspaces listed in the MANIFEST's readable part, but not their tables.
+    fn add_known_trees<E: Env>(
         &mut self,
         dirs: &Dirs<'_, E>,
         state: &State,
@@ -234,7 +234,7 @@ impl RepairScan {
         report: &mut RepairReport,
     ) {
         for (keyspace, tree) in state.durable.iter().flat_map(|durable| &durable.trees) {
-            self.trees.insert(*keyspace, SavedTree::of(tree, true));
+            self.trees.insert(*keyspace, SalvageTree::of(tree, true));
             for (number, (_, info)) in tree.tables.iter().filter(|(number, _)| !tables.contains(*number)) {
                 let what = "the table is listed in the readable part of the MANIFEST but is missing: it was either \
                      compacted or lost";
@@ -245,26 +245,26 @@ impl RepairScan {
     }
 
     /// Adds every table that is not known to be removed.
-    fn take_all<E: Env>(
+    fn add_all_tables<E: Env>(
         &mut self,
         env: &E,
         dirs: &Dirs<'_, E>,
         options: &Options,
         (state, tables): (&State, &BTreeSet<u64>),
-        values: &SavedValues<E>,
+        values: &SalvageBlobs<E>,
         report: &mut RepairReport,
     ) -> Result<()> {
         report.notes.extend(initial_notes(state, options));
         let mut ingests = Ingests::new(options.encryption.clone());
-        let mut nameless = Vec::new();
-        self.take_known_trees(dirs, state, tables, report);
+        let mut without_keyspace = Vec::new();
+        self.add_known_trees(dirs, state, tables, report);
         for number in tables.iter().filter(|number| !state.removed.contains(number)) {
-            let named = state.durable.iter().flat_map(|durable| &durable.trees);
+            let in_manifest = state.durable.iter().flat_map(|durable| &durable.trees);
             let listed_in =
-                named.filter(|(_, tree)| tree.tables.contains_key(number)).map(|(keyspace, _)| *keyspace).next();
+                in_manifest.filter(|(_, tree)| tree.tables.contains_key(number)).map(|(keyspace, _)| *keyspace).next();
             planted!(env, "salvage_takes_named_tables_only" => if listed_in.is_none() { continue });
             let path = dirs.table(*number);
-            let good = check_table(env, &path, *number, None, options, report)?;
+            let intact = check_table(env, &path, *number, None, options, report)?;
             let mut salvage = Salvage::open(env, &path, *number, options.encryption.as_ref())?;
             if salvage.properties().is_none() {
                 salvage.blocks(&mut |_, _| Ok(()))?;
@@ -282,31 +282,31 @@ impl RepairScan {
                 None => report.notes.push(format!(
                     "{number:06}.sst does not record its keyspace: its entries go to the default keyspace"
                 )),
-                Some(_) if listed_in.is_none() && recorded.is_none() => nameless.push(format!("{number:06}.sst")),
+                Some(_) if listed_in.is_none() && recorded.is_none() => without_keyspace.push(format!("{number:06}.sst")),
                 Some(_) => {}
             }
 
-            let named = named_seq(state, *number);
+            let in_manifest = listed_seq(state, *number);
             let ingested = salvage.properties().and_then(|properties| properties.ingested_after);
-            if named.is_none()
+            if in_manifest.is_none()
                 && let Some(after) = ingested
-                && !ingests.counts(env, dirs.main, *number, after, report)?
+                && !ingests.may_be_installed(env, dirs.main, *number, after, report)?
             {
                 continue;
             }
 
-            let seq = named.unwrap_or_else(|| ingested.map_or(SeqNum(0), |after| SeqNum(after.0 + 1)));
+            let seq = in_manifest.unwrap_or_else(|| ingested.map_or(SeqNum(0), |after| SeqNum(after.0 + 1)));
             self.last_seq = self.last_seq.max(seq);
             let info = salvage.info();
             values.check(env, &path, *number, report)?;
             let tree = self.tree(keyspace, recorded.map(|(_, name)| name));
-            tree.tables.push(Saved { number: *number, level: 0, info, seq, is_good: good.is_some() });
+            tree.tables.push(SalvageTable { number: *number, level: 0, info, seq, is_intact: intact.is_some() });
         }
 
-        if !nameless.is_empty() && (self.trees.len() > 1 || self.known_below > DEFAULT_KEYSPACE + 1) {
-            let nameless = nameless.join(", ");
+        if !without_keyspace.is_empty() && (self.trees.len() > 1 || self.known_below > DEFAULT_KEYSPACE + 1) {
+            let without_keyspace = without_keyspace.join(", ");
             report.notes.push(format!(
-                "{nameless}: no keyspace is recorded, so their entries go to the default keyspace. Early \
+                "{without_keyspace}: no keyspace is recorded, so their entries go to the default keyspace. Early \
                  versions did not record the keyspace in any table"
             ));
         }
@@ -317,14 +317,14 @@ impl RepairScan {
         Ok(())
     }
 
-    /// Returns a keyspace. If it is unknown, adds it under `name`, unless another keyspace has that name.
-    pub(super) fn tree(&mut self, keyspace: u32, name: Option<String>) -> &mut SavedTree {
+    /// Returns the entry for `keyspace`, creating it if necessary. A name is generated if `name` is missing or taken.
+    pub(super) fn tree(&mut self, keyspace: u32, name: Option<String>) -> &mut SalvageTree {
         if !self.trees.contains_key(&keyspace) {
-            let wanted = name.unwrap_or_else(|| format!("keyspace-{keyspace}"));
-            let is_taken = self.trees.values().any(|tree| tree.name == wanted);
-            let name = if is_taken { format!("keyspace-{keyspace}") } else { wanted };
+            let preferred = name.unwrap_or_else(|| format!("keyspace-{keyspace}"));
+            let is_taken = self.trees.values().any(|tree| tree.name == preferred);
+            let name = if is_taken { format!("keyspace-{keyspace}") } else { preferred };
             self.next_keyspace = self.next_keyspace.max(keyspace + 1);
-            self.trees.insert(keyspace, SavedTree { name, merge: true, ..SavedTree::default() });
+            self.trees.insert(keyspace, SalvageTree { name, merge: true, ..SalvageTree::default() });
         }
         self.trees.get_mut(&keyspace).expect("created above")
     }
@@ -337,16 +337,16 @@ impl RepairScan {
         if !is_missing && !is_clean() {
             return Ok(false);
         }
-        let whole = match insist(|| replay(env, dir, options, durable, &mut Replayed::new(env, durable))) {
+        let is_complete = match insist(|| replay(env, dir, options, durable, &mut Replayed::new(env, durable))) {
             // A wrong key is a caller error, not corruption. The WAL may be intact.
             Err(error) if *error.kind() == ErrorKind::Key => return Err(error),
             replayed => replayed.is_ok(),
         };
-        Ok(whole && (!is_missing || durable.position.lsn == Lsn(0) && self.last_seq <= durable.position.seq))
+        Ok(is_complete && (!is_missing || durable.position.lsn == Lsn(0) && self.last_seq <= durable.position.seq))
     }
 
-    /// Reports gaps of the log, and the commits that may therefore be missing from all tables.
-    fn describe_log<E: Env>(&self, env: &E, dir: &Path, options: &Options, report: &mut RepairReport) -> Result<()> {
+    /// Reports gaps in the WAL, and the commits that may have been lost in them.
+    fn report_log_gaps<E: Env>(&self, env: &E, dir: &Path, options: &Options, report: &mut RepairReport) -> Result<()> {
         let wal_dir = dir.join(WAL_DIR);
         let listed = env.disk().list(&wal_dir);
         let has_segments = listed.is_ok_and(|entries| {
@@ -385,7 +385,7 @@ impl RepairScan {
             Ok(())
         })?;
 
-        // The end of the log is lost if tables hold later commits.
+        // If the tables hold later commits than the WAL does, its tail has been lost.
         if let Some(last) = last.filter(|last| self.exact && *last < self.last_seq) {
             seqs.push((SeqNum(last.0 + 1), self.last_seq));
         }
@@ -414,8 +414,8 @@ fn initial_notes(state: &State, options: &Options) -> Vec<String> {
     let what = "no MANIFEST is readable: all tables are merged by sequence number. If obsolete tables were still on \
          disk, deleted keys and dropped keyspaces may reappear";
     let operators = match &options.merge_operator {
-        Some(given) => {
-            format!("the merge operators are unknown: assuming {:?}, which was passed to the repair", given.name())
+        Some(operator) => {
+            format!("the merge operators are unknown: assuming {:?}, which was passed to the repair", operator.name())
         }
         None => "the merge operators are unknown and none was passed to the repair \
              (RepairOptions::options.merge_operator): merged values are unreadable"
@@ -435,12 +435,12 @@ fn is_manifest_truncated<E: Env>(
     tables: &BTreeSet<u64>,
 ) -> bool {
     let Some(durable) = &state.durable else { return false };
-    let named: BTreeSet<u64> = durable.trees.values().flat_map(|tree| tree.tables.keys().copied()).collect();
+    let in_manifest: BTreeSet<u64> = durable.trees.values().flat_map(|tree| tree.tables.keys().copied()).collect();
     // An unlisted table older than this MANIFEST was obsolete. A newer MANIFEST left by an interrupted open or repair
     // never took effect and proves nothing.
-    let came_after =
-        |number: &u64| *number > state.manifest && !named.contains(number) && !state.removed.contains(number);
-    if !tables.iter().any(came_after) {
+    let is_newer_orphan =
+        |number: &u64| *number > state.manifest && !in_manifest.contains(number) && !state.removed.contains(number);
+    if !tables.iter().any(is_newer_orphan) {
         return false;
     }
 
@@ -453,13 +453,13 @@ fn is_manifest_truncated<E: Env>(
             _ => Ok(replayed.is_ingest_missing),
         }
     };
-    !named.is_subset(tables)
+    !in_manifest.is_subset(tables)
         || first.is_ok_and(|first| first.lsn > durable.position.lsn)
         || insist(is_ingest_missing).is_ok_and(|lacks| lacks)
 }
 
 /// Returns the newest sequence number of table `number`, according to the readable part of the MANIFEST.
-fn named_seq(state: &State, number: u64) -> Option<SeqNum> {
+fn listed_seq(state: &State, number: u64) -> Option<SeqNum> {
     let trees = state.durable.iter().flat_map(|durable| durable.trees.values());
     trees.filter_map(|tree| tree.tables.get(&number)).map(|(_, info)| info.seq_max).next()
 }

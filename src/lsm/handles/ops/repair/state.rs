@@ -17,17 +17,17 @@ use crate::planted;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// The contents of the MANIFESTs.
+/// What repair could learn from the MANIFEST files.
 #[derive(Default)]
 pub(super) struct State {
-    /// The state after the newest readable MANIFEST; `None` if no MANIFEST is readable.
+    /// The result of replaying the newest readable MANIFEST, or `None` if none is readable.
     pub(super) durable: Option<ManifestContents>,
     pub(super) exact: bool,
     /// The number of that MANIFEST.
     pub(super) manifest: u64,
     /// Tables that were removed, or belong to keyspaces that were dropped.
     pub(super) removed: BTreeSet<u64>,
-    /// CURRENT must be rewritten.
+    /// True if `CURRENT` must be rewritten.
     pub(super) current_is_bad: bool,
 }
 
@@ -44,7 +44,7 @@ impl State {
         let path = dir.join(CURRENT);
         let bytes = insist(|| read_file(env.disk(), &path)).map_err(|error| error.to_string());
         let current = bytes.and_then(|bytes| decode_current(&bytes).map_err(str::to_owned));
-        let named = match current {
+        let current_no = match current {
             Ok(number) => Some(number),
             Err(what) => {
                 report.lost.push(Lost { file: path, what, ..Lost::default() });
@@ -53,26 +53,26 @@ impl State {
             }
         };
 
-        if let Some(number) = named
-            && state.take_whole(env, dir, number, keys)?
+        if let Some(number) = current_no
+            && state.load_complete(env, dir, number, keys)?
         {
             return Ok(state);
         }
 
         let mut order: Vec<u64> = manifests.to_vec();
-        order.sort_unstable_by_key(|number| (Some(*number) != named, std::cmp::Reverse(*number)));
+        order.sort_unstable_by_key(|number| (Some(*number) != current_no, std::cmp::Reverse(*number)));
         // A skipped MANIFEST may have been the current one, so the next one may be stale.
-        let mut is_newest = named.is_none_or(|named| manifests.contains(&named));
-        if !is_newest && let Some(missing) = named {
+        let mut is_newest = current_no.is_none_or(|current_no| manifests.contains(&current_no));
+        if !is_newest && let Some(missing) = current_no {
             let what = "the manifest that CURRENT points to is missing".to_owned();
             report.lost.push(Lost { file: dir.join(manifest_name(missing)), what, ..Lost::default() });
         }
 
         for number in order {
-            if is_newest && state.take_whole(env, dir, number, keys)? {
+            if is_newest && state.load_complete(env, dir, number, keys)? {
                 return Ok(state);
             }
-            if state.take_beginning(env, dir, number, keys, report)? {
+            if state.load_valid_prefix(env, dir, number, keys, report)? {
                 break;
             }
             is_newest = false;
@@ -84,8 +84,8 @@ impl State {
         Ok(state)
     }
 
-    /// Uses MANIFEST `number` if it is complete.
-    fn take_whole<E: Env>(&mut self, env: &E, dir: &Path, number: u64, keys: Option<&KeyRing>) -> Result<bool> {
+    /// Loads MANIFEST `number` if it is complete, and returns whether it was.
+    fn load_complete<E: Env>(&mut self, env: &E, dir: &Path, number: u64, keys: Option<&KeyRing>) -> Result<bool> {
         let path = dir.join(manifest_name(number));
         let Ok(bytes) = insist(|| read_file(env.disk(), &path)) else { return Ok(false) };
         let edits = match decode(&bytes, number, keys, &path) {
@@ -102,8 +102,8 @@ impl State {
         Ok(self.exact)
     }
 
-    /// Uses MANIFEST `number` up to the first corruption, if anything is readable.
-    fn take_beginning<E: Env>(
+    /// Loads MANIFEST `number` up to its first corruption. Returns false if nothing is readable.
+    fn load_valid_prefix<E: Env>(
         &mut self,
         env: &E,
         dir: &Path,

@@ -1,4 +1,4 @@
-//! [`SavedValues`] salvages blob files, both for tables that are kept and for those that are rewritten.
+//! [`SalvageBlobs`] salvages blob files, both for tables that are kept and for those that are rewritten.
 //!
 //! - A file with a valid header and footer stays. Unreadable values are dropped with their entries, and become garbage.
 //! - If the header or footer is corrupt, readable values are inlined into the new tables and the file moves to `lost/`.
@@ -18,19 +18,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 /// The blob files in a database directory.
-pub(super) struct SavedValues<E: Env> {
+pub(super) struct SalvageBlobs<E: Env> {
     dir: PathBuf,
     keys: Option<KeyRing>,
-    /// Each file, with the error that prevents keeping it.
+    /// The files by number, each with the error that prevents keeping it, if any.
     files: BTreeMap<u64, (ValueFile<E>, Option<Error>)>,
 }
 
-impl<E: Env> SavedValues<E> {
+impl<E: Env> SalvageBlobs<E> {
     /// Opens the blob files in `dir`.
     ///
     /// # Errors
     /// The directory cannot be listed, or a file cannot be opened. Corruption is not an error.
-    pub(super) fn open(env: &E, dir: &Path, keys: Option<&KeyRing>) -> Result<SavedValues<E>> {
+    pub(super) fn open(env: &E, dir: &Path, keys: Option<&KeyRing>) -> Result<SalvageBlobs<E>> {
         let entries = env.disk().list(dir).map_err(|error| Error::io("list", dir, error))?;
         let mut files = BTreeMap::new();
         for entry in entries.iter().filter(|entry| !entry.is_dir) {
@@ -38,7 +38,7 @@ impl<E: Env> SavedValues<E> {
                 files.insert(number, ValueFile::open_damaged(env, &value_path(dir, number), number, keys)?);
             }
         }
-        Ok(SavedValues { dir: dir.to_path_buf(), keys: keys.cloned(), files })
+        Ok(SalvageBlobs { dir: dir.to_path_buf(), keys: keys.cloned(), files })
     }
 
     /// Reports the files that cannot be kept.
@@ -52,7 +52,7 @@ impl<E: Env> SavedValues<E> {
         }
     }
 
-    /// Returns the entry in the form that a new table stores.
+    /// Returns the entry to write to a new table, inlining the value if its blob file cannot be kept.
     ///
     /// # Errors
     /// The value is not readable.
@@ -72,11 +72,11 @@ impl<E: Env> SavedValues<E> {
         Ok((Tag::new(tag.seq(), kind), Cow::Owned([expiry, &value].concat())))
     }
 
-    /// Reads table `number` at `path` as far as possible, and reports unreadable values by their keys. Returns true if
-    /// the table can stay nevertheless.
+    /// Checks the blob references in table `number`, and reports the keys whose values are unreadable. Returns true if
+    /// the table can be kept unchanged.
     pub(super) fn check(&self, env: &E, path: &Path, number: u64, report: &mut RepairReport) -> Result<bool> {
-        let mut is_good = true;
-        // A missing table was reported before.
+        let mut is_intact = true;
+        // A missing table has already been reported.
         let Ok(mut salvage) = Salvage::open(env, path, number, self.keys.as_ref()) else { return Ok(false) };
         let mut key = Vec::new();
         salvage.blocks(&mut |_, block| {
@@ -84,16 +84,16 @@ impl<E: Env> SavedValues<E> {
                 let Ok((tag, value)) = block.read(at, &mut key) else { return Ok(()) };
                 let stored = &block.bytes()[value];
                 match self.keep(&key, tag, stored) {
-                    Ok((kept, _)) => is_good &= kept == tag,
+                    Ok((kept, _)) => is_intact &= kept == tag,
                     Err(error) => {
-                        is_good = false;
+                        is_intact = false;
                         report.lost.push(self.lost(&key, tag, stored, &error));
                     }
                 }
             }
             Ok(())
         })?;
-        Ok(is_good)
+        Ok(is_intact)
     }
 
     fn lost(&self, key: &[u8], tag: Tag, stored: &[u8], error: &Error) -> Lost {

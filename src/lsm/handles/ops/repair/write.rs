@@ -3,12 +3,12 @@
 //! 1. Write `REPAIRING`, durably.
 //! 2. Durably write the new tables, under file numbers that were never used.
 //! 3. Durably write a new MANIFEST and point CURRENT to it. This is the commit point.
-//! 4. Move all files that the MANIFEST does not name to `lost/`, including a replaced log. Then remove `REPAIRING`.
+//! 4. Move all files that the MANIFEST does not list to `lost/`, including a replaced log. Then remove `REPAIRING`.
 
 use super::dirs::Dirs;
 use super::report::RepairReport;
-use super::scan::{RepairScan, Saved, SavedTree};
-use super::values::SavedValues;
+use super::scan::{RepairScan, SalvageTable, SalvageTree};
+use super::values::SalvageBlobs;
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::base::{Error, Result};
 use crate::env::{DirEntry, Disk, Env, write_file_atomic};
@@ -36,19 +36,19 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Text of the file `REPAIRING`, for a user who finds it.
+/// The contents of the `REPAIRING` marker, which explain it to anyone who finds it.
 const REPAIRING_TEXT: &[u8] = b"A repair of this directory did not finish: run it again.\n";
 
-/// The log's operations of each keyspace, in memtables of the usual size, oldest first.
+/// The salvaged WAL operations for each keyspace, as regular-size memtables, oldest first.
 type Operations = BTreeMap<u32, Vec<AnyMemtable>>;
 
 /// Entries in order, and their range tombstones.
 type Entries<'a> = (&'a mut dyn InternalIterator, Vec<Arc<RangeTombstones>>);
 
 /// New tables with their levels, as in a version edit.
-type Added = Vec<(usize, TableInfo)>;
+type AddedTables = Vec<(usize, TableInfo)>;
 
-/// Writes the data that `scan` found.
+/// Writes the data that `scan` chose to salvage.
 pub(super) fn write<E: Env>(
     env: &E,
     dirs: Dirs<'_, E>,
@@ -59,29 +59,29 @@ pub(super) fn write<E: Env>(
     let dir = dirs.main;
     let mark = dir.join(REPAIRING);
     write_file_atomic(env.disk(), &mark, REPAIRING_TEXT).map_err(|error| Error::io("write", &mark, error))?;
-    let values = SavedValues::open(env, dir, options.encryption.as_ref())?;
-    let mut work = Work { env, dir, dirs, options, next_file: scan.next_file, temporary: Vec::new(), values, report };
-    let mut operations = if scan.log_is_good { Operations::new() } else { work.read_log(&mut scan)? };
+    let values = SalvageBlobs::open(env, dir, options.encryption.as_ref())?;
+    let mut writer = RepairWriter { env, dir, dirs, options, next_file: scan.next_file, temporary: Vec::new(), values, report };
+    let mut operations = if scan.log_is_intact { Operations::new() } else { writer.read_log(&mut scan)? };
     let last_seq = scan.last_seq;
-    let log_is_good = scan.log_is_good;
+    let log_is_intact = scan.log_is_intact;
 
     // If the MANIFEST is lost, assume that merges were written for the given operator, and that values may expire.
-    let given = match &options.merge_operator {
+    let assumed_operator = match &options.merge_operator {
         Some(operator) if !scan.exact => Some(operator.name().to_owned()),
         _ => None,
     };
-    let clock = scan.clock.or((!scan.exact || !log_is_good).then_some(Reading::begin(0)));
+    let clock = scan.clock.or((!scan.exact || !log_is_intact).then_some(Reading::begin(0)));
     let (clock, wall) = clock.map_or((None, None), Reading::fields);
     let mut trees = Vec::new();
     for (keyspace, tree) in &scan.trees {
         let operations = operations.remove(keyspace).unwrap_or_default();
-        let added = work.save_tree(*keyspace, tree, &operations)?;
+        let added = writer.salvage_tree(*keyspace, tree, &operations)?;
         trees.push(TreeEdit {
             keyspace: *keyspace,
             created: (*keyspace != DEFAULT_KEYSPACE).then(|| tree.name.clone()),
-            flushed: Some(if log_is_good { tree.flushed } else { last_seq }),
-            merge_operator: tree.merge_operator.clone().or_else(|| given.clone()),
-            values: work.values.infos(added.iter().map(|(_, info)| info)),
+            flushed: Some(if log_is_intact { tree.flushed } else { last_seq }),
+            merge_operator: tree.merge_operator.clone().or_else(|| assumed_operator.clone()),
+            values: writer.values.infos(added.iter().map(|(_, info)| info)),
             added,
             ..TreeEdit::default()
         });
@@ -89,35 +89,35 @@ pub(super) fn write<E: Env>(
 
     let tables = trees.iter().flat_map(|tree| &tree.added).map(|(_, info)| info.file_no);
     let live = tables.chain(trees.iter().flat_map(|tree| &tree.values).map(|info| info.file_no)).collect();
-    let manifest_no = work.allocate();
+    let manifest_no = writer.next_file_number();
     let edit = VersionEdit {
         next_file: Some(manifest_no + 1),
-        last_seq: Some(if log_is_good { scan.position.seq } else { last_seq }),
-        wal_lsn: Some(if log_is_good { scan.position.lsn } else { Lsn(0) }),
+        last_seq: Some(if log_is_intact { scan.position.seq } else { last_seq }),
+        wal_lsn: Some(if log_is_intact { scan.position.lsn } else { Lsn(0) }),
         next_keyspace: Some(scan.next_keyspace),
         clock,
         wall,
-        settled: if log_is_good { scan.settled } else { Some(last_seq) },
+        settled: if log_is_intact { scan.settled } else { Some(last_seq) },
         trees,
         mark: scan.mark.clone(),
     };
 
-    for dir in work.dirs.all() {
-        work.sync_dir(dir)?;
+    for dir in writer.dirs.all() {
+        writer.sync_dir(dir)?;
     }
-    work.keep_current(manifest_no)?;
-    planted!(env, "repair_moves_log_first" => if !log_is_good { work.quarantine_log(manifest_no)? });
+    writer.back_up_current(manifest_no)?;
+    planted!(env, "repair_moves_log_first" => if !log_is_intact { writer.quarantine_log(manifest_no)? });
     drop(Manifest::create(env, dir, manifest_no, &edit, options.encryption.as_ref())?);
-    work.remove_temporary();
-    work.set_aside(&live, manifest_no)?;
-    if !log_is_good {
-        work.quarantine_log(manifest_no)?;
+    writer.remove_temporary();
+    writer.quarantine_obsolete(&live, manifest_no)?;
+    if !log_is_intact {
+        writer.quarantine_log(manifest_no)?;
     }
     env.disk().remove(&mark).map_err(|error| Error::io("remove", &mark, error))?;
-    work.sync_dir(dir)
+    writer.sync_dir(dir)
 }
 
-struct Work<'a, E: Env> {
+struct RepairWriter<'a, E: Env> {
     env: &'a E,
     dir: &'a Path,
     dirs: Dirs<'a, E>,
@@ -125,12 +125,12 @@ struct Work<'a, E: Env> {
     next_file: u64,
     /// Intermediate tables, which are merged into others.
     temporary: Vec<u64>,
-    values: SavedValues<E>,
+    values: SalvageBlobs<E>,
     report: &'a mut RepairReport,
 }
 
-impl<E: Env> Work<'_, E> {
-    fn allocate(&mut self) -> u64 {
+impl<E: Env> RepairWriter<'_, E> {
+    fn next_file_number(&mut self) -> u64 {
         self.next_file += 1;
         self.next_file - 1
     }
@@ -188,18 +188,18 @@ impl<E: Env> Work<'_, E> {
         Ok(operations)
     }
 
-    /// Returns the new and kept tables with the readable data of a keyspace.
-    fn save_tree(&mut self, keyspace: u32, tree: &SavedTree, operations: &[AnyMemtable]) -> Result<Added> {
+    /// Salvages a keyspace and returns its tables, both kept and newly written.
+    fn salvage_tree(&mut self, keyspace: u32, tree: &SalvageTree, operations: &[AnyMemtable]) -> Result<AddedTables> {
         if tree.merge {
             return self.merge(keyspace, tree, operations);
         }
-        let mut added = Added::new();
+        let mut added = AddedTables::new();
         for table in &tree.tables {
-            if table.is_good {
+            if table.is_intact {
                 self.report.tables_kept += 1;
                 added.extend(table.info.clone().map(|info| (table.level, info)));
             } else if let Some(info) = self.salvage_table(keyspace, tree, table)? {
-                self.wrote(&info);
+                self.record_written(&info);
                 added.push((table.level, info));
             }
         }
@@ -213,13 +213,13 @@ impl<E: Env> Work<'_, E> {
         Ok(added)
     }
 
-    fn wrote(&mut self, info: &TableInfo) {
+    fn record_written(&mut self, info: &TableInfo) {
         self.report.tables_written += 1;
         self.report.entries_written += info.entries;
     }
 
-    fn builder(&mut self, keyspace: u32, tree: &SavedTree, level: usize) -> Result<TableBuilder<E>> {
-        let number = self.allocate();
+    fn builder(&mut self, keyspace: u32, tree: &SalvageTree, level: usize) -> Result<TableBuilder<E>> {
+        let number = self.next_file_number();
         self.dirs.place(number, level, self.options.levels_max);
         let path = self.dirs.table(number);
         let mut builder = TableBuilder::create(self.env, &path, number, table_options(self.options, level))?;
@@ -228,11 +228,11 @@ impl<E: Env> Work<'_, E> {
     }
 
     /// Copies a corrupt table's readable entries and range tombstones to a new table. Returns `None` if there are none.
-    fn salvage_table(&mut self, keyspace: u32, tree: &SavedTree, table: &Saved) -> Result<Option<TableInfo>> {
+    fn salvage_table(&mut self, keyspace: u32, tree: &SalvageTree, table: &SalvageTable) -> Result<Option<TableInfo>> {
         let path = self.dirs.table(table.number);
         let mut salvage = match Salvage::open(self.env, &path, table.number, self.options.encryption.as_ref()) {
             Ok(salvage) => salvage,
-            // The table is missing, which was reported before.
+            // The missing table has already been reported.
             Err(_) if self.is_missing(&path)? => return Ok(None),
             Err(error) => return Err(error),
         };
@@ -242,7 +242,7 @@ impl<E: Env> Work<'_, E> {
         salvage.blocks(&mut |_, block| {
             for at in 0..block.len() {
                 let Ok((tag, value)) = block.read(at, &mut key) else { return Ok(()) };
-                // Lost values were reported before.
+                // Lost values have already been reported.
                 let Ok((tag, value)) = self.values.keep(&key, tag, &block.bytes()[value]) else { continue };
                 let builder = match &mut builder {
                     Some(builder) => builder,
@@ -275,12 +275,12 @@ impl<E: Env> Work<'_, E> {
         Ok(!listed.iter().any(|entry| path.file_name() == Some(&entry.name)))
     }
 
-    /// Merges all data of a keyspace into tables of the last level.
-    fn merge(&mut self, keyspace: u32, tree: &SavedTree, operations: &[AnyMemtable]) -> Result<Added> {
+    /// Merges all of a keyspace's data into new last-level tables.
+    fn merge(&mut self, keyspace: u32, tree: &SalvageTree, operations: &[AnyMemtable]) -> Result<AddedTables> {
         let mut children: Vec<Box<dyn InternalIterator>> = operations.iter().map(AnyMemtable::iter).collect();
         let mut ranges: Vec<_> = operations.iter().flat_map(AnyMemtable::ranges).collect();
         for table in &tree.tables {
-            let mut number = table.is_good.then_some(table.number);
+            let mut number = table.is_intact.then_some(table.number);
             if number.is_none() {
                 number = self.salvage_table(keyspace, tree, table)?.map(|info| info.file_no);
                 self.temporary.extend(number);
@@ -301,19 +301,19 @@ impl<E: Env> Work<'_, E> {
         self.write_sorted(keyspace, tree, from, level, self.options.table_bytes)
     }
 
-    /// Writes every entry once, with the newest range tombstones, to tables of about `table_bytes` whose key ranges are
-    /// disjoint.
+    /// Writes the deduplicated entries and the newest range tombstones to non-overlapping tables of about
+    /// `table_bytes`.
     fn write_sorted(
         &mut self,
         keyspace: u32,
-        tree: &SavedTree,
+        tree: &SalvageTree,
         (iter, ranges): Entries<'_>,
         level: usize,
         table_bytes: u64,
-    ) -> Result<Added> {
-        let mut added = Added::new();
+    ) -> Result<AddedTables> {
+        let mut added = AddedTables::new();
         let mut builder: Option<TableBuilder<E>> = None;
-        let mut left = Fragments::of_all(ranges.iter().map(|set| &**set));
+        let mut fragments = Fragments::of_all(ranges.iter().map(|set| &**set));
         iter.seek_to_first()?;
         while iter.valid() {
             let key = &iter.key().to_vec()[..];
@@ -322,14 +322,14 @@ impl<E: Env> Work<'_, E> {
             iter.next()?;
             let is_combined = tag.kind().is_merge() && precedes_result(iter, key, tag)?;
             let last = builder.as_ref().and_then(TableBuilder::last_key);
-            let (same_key, again) =
-                last.map_or((false, false), |(last, last_tag)| (last == key, last == key && is_same(last_tag, tag)));
-            let kept = if again || is_combined { None } else { self.values.keep(key, tag, &value).ok() };
+            let (same_key, is_duplicate) =
+                last.map_or((false, false), |(last, last_tag)| (last == key, last == key && is_same_commit(last_tag, tag)));
+            let kept = if is_duplicate || is_combined { None } else { self.values.keep(key, tag, &value).ok() };
 
             if let Some((tag, value)) = kept {
                 let full = builder.take_if(|builder| !same_key && builder.estimated_bytes() >= table_bytes);
                 if let Some(mut full) = full {
-                    full.add_ranges(left.take_before(Some(key)).0);
+                    full.add_ranges(fragments.take_before(Some(key)).0);
                     added.push((level, self.finish(full)?));
                 }
                 let into = match &mut builder {
@@ -340,22 +340,22 @@ impl<E: Env> Work<'_, E> {
             }
         }
 
-        if builder.is_none() && !left.is_empty() {
+        if builder.is_none() && !fragments.is_empty() {
             builder = Some(self.builder(keyspace, tree, level)?);
         }
         if let Some(mut last) = builder {
-            last.add_ranges(left.take_before(None).0);
+            last.add_ranges(fragments.take_before(None).0);
             added.push((level, self.finish(last)?));
         }
 
         for (_, info) in &added {
-            self.wrote(info);
+            self.record_written(info);
         }
         Ok(added)
     }
 
     /// Saves a copy of CURRENT before it is replaced.
-    fn keep_current(&self, manifest_no: u64) -> Result<()> {
+    fn back_up_current(&self, manifest_no: u64) -> Result<()> {
         let lost = self.lost_dir(self.dir)?;
         let path = self.dir.join(CURRENT);
         let listed = self.env.disk().list(self.dir).map_err(|error| Error::io("list", self.dir, error))?;
@@ -382,7 +382,7 @@ impl<E: Env> Work<'_, E> {
     }
 
     /// Quarantines every table, blob file and MANIFEST that is no longer live.
-    fn set_aside(&mut self, live: &BTreeSet<u64>, manifest_no: u64) -> Result<()> {
+    fn quarantine_obsolete(&mut self, live: &BTreeSet<u64>, manifest_no: u64) -> Result<()> {
         let dirs: Vec<PathBuf> = self.dirs.all().map(Path::to_path_buf).collect();
         for dir in dirs {
             let listed = self.env.disk().list(&dir).map_err(|error| Error::io("list", &dir, error))?;
@@ -445,7 +445,7 @@ fn precedes_result(iter: &mut dyn InternalIterator, key: &[u8], operand: Tag) ->
 
 /// Returns true if two entries for a key come from the same commit. Their tags may differ, because a value can move
 /// between a table and a blob file.
-fn is_same(a: Tag, b: Tag) -> bool {
+fn is_same_commit(a: Tag, b: Tag) -> bool {
     let is_value = |tag: Tag| tag.kind() != ValueKind::Delete && !tag.kind().is_merge();
     a == b || (a.seq() == b.seq() && is_value(a) && is_value(b))
 }
