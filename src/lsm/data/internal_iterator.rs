@@ -58,7 +58,7 @@ pub trait InternalIterator: Send {
     }
 
     /// Returns the counter of entries skipped because range tombstones cover them, or `None` if the cursor has none.
-    fn passed_covered(&self) -> Option<&Arc<AtomicUsize>> {
+    fn covered_skips(&self) -> Option<&Arc<AtomicUsize>> {
         None
     }
 
@@ -113,8 +113,8 @@ impl InternalIterator for Box<dyn InternalIterator> {
         (**self).peek()
     }
 
-    fn passed_covered(&self) -> Option<&Arc<AtomicUsize>> {
-        (**self).passed_covered()
+    fn covered_skips(&self) -> Option<&Arc<AtomicUsize>> {
+        (**self).covered_skips()
     }
 
     fn value_owned(&self) -> Value {

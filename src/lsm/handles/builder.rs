@@ -108,7 +108,7 @@ impl Builder {
     /// Opens the database for blocking use.
     ///
     /// # Errors
-    /// Those of [`DB::open`], and of [`Engine::keyspace`] for each declared keyspace.
+    /// Same as [`DB::open`] and [`Engine::keyspace`] for each declared keyspace.
     pub fn open(self) -> Result<DB> {
         self.open_in(StdEnv)
     }
@@ -116,7 +116,7 @@ impl Builder {
     /// Opens the database in another environment, such as the simulator.
     ///
     /// # Errors
-    /// Those of [`open`](Self::open).
+    /// Same as [`open`](Self::open).
     pub fn open_in<E: Env>(self, env: E) -> Result<Engine<E>> {
         Engine::open_dir(env, &self.path, self.effective_options(), self.declarations, false)
     }
@@ -124,7 +124,7 @@ impl Builder {
     /// Opens the database for reading, even while another process writes to it. This creates and changes nothing.
     ///
     /// # Errors
-    /// Those of [`DB::open_read_only`].
+    /// Same as [`DB::open_read_only`].
     pub fn open_read_only(self) -> Result<ReadOnly> {
         self.open_read_only_in(StdEnv)
     }
@@ -132,7 +132,7 @@ impl Builder {
     /// Opens the database for reading in another environment, such as the simulator.
     ///
     /// # Errors
-    /// Those of [`DB::open_read_only`].
+    /// Same as [`DB::open_read_only`].
     pub fn open_read_only_in<E: Env>(self, env: E) -> Result<ReadOnly<E>> {
         Engine::open_dir_read_only(env, &self.path, self.effective_options(), self.declarations)
     }

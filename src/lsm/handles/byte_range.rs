@@ -1,7 +1,7 @@
 //! [`ByteRange`]: range arguments that need no type annotations.
 //!
 //! `impl RangeBounds<K>` leaves `K` ambiguous for `..`, for a range of references and for a pair of `Bound<&[u8]>`.
-//! Here the type of the range determines the type of its ends.
+//! With this trait, the range type determines the key type.
 
 use std::ops::{Bound, Range, RangeBounds, RangeFrom, RangeFull, RangeInclusive, RangeTo, RangeToInclusive};
 

@@ -10,7 +10,7 @@ impl<E: Env> Engine<E> {
     /// Atomically removes every key of the default keyspace. Maps and other keyspaces are not affected.
     ///
     /// # Errors
-    /// Those of [`delete_range`](Self::delete_range).
+    /// Same as [`delete_range`](Self::delete_range).
     pub fn clear(&self) -> Result<()> {
         self.delete_prefix([])
     }
@@ -18,7 +18,7 @@ impl<E: Env> Engine<E> {
     /// Atomically removes every key that starts with `prefix`. The cost does not depend on the number of keys.
     ///
     /// # Errors
-    /// Those of [`delete_range`](Self::delete_range).
+    /// Same as [`delete_range`](Self::delete_range).
     pub fn delete_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<()> {
         self.delete_range(Bounds::from_prefix(prefix.as_ref()).into_range())
     }
@@ -28,7 +28,7 @@ impl<E: Env> Keyspace<E> {
     /// Atomically removes every key. Existing handles to the keyspace remain valid.
     ///
     /// # Errors
-    /// Those of [`delete_range`](Self::delete_range).
+    /// Same as [`delete_range`](Self::delete_range).
     pub fn clear(&self) -> Result<()> {
         self.delete_prefix([])
     }
@@ -36,7 +36,7 @@ impl<E: Env> Keyspace<E> {
     /// Atomically removes every key that starts with `prefix`. The cost does not depend on the number of keys.
     ///
     /// # Errors
-    /// Those of [`delete_range`](Self::delete_range).
+    /// Same as [`delete_range`](Self::delete_range).
     pub fn delete_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<()> {
         self.delete_range(Bounds::from_prefix(prefix.as_ref()).into_range())
     }

@@ -83,7 +83,7 @@ impl<E: Env> Engine<E> {
     /// Opens the engine in directory `path` of `env`.
     ///
     /// # Errors
-    /// As [`Engine::open`].
+    /// Same as [`Engine::open`].
     pub fn open_in(env: E, path: impl AsRef<Path>, options: Options) -> Result<Engine<E>> {
         Self::open_dir(env, path.as_ref(), options, Declarations::default(), false)
     }
@@ -165,7 +165,7 @@ impl<E: Env> Engine<E> {
     /// Sets `key` to `value`.
     ///
     /// # Errors
-    /// As [`Engine::write_opt`].
+    /// Same as [`Engine::write_opt`].
     ///
     /// # Durability
     /// Determined by [`Options::durability`].
@@ -181,7 +181,7 @@ impl<E: Env> Engine<E> {
     /// Removes `key`, whether it exists or not.
     ///
     /// # Errors
-    /// As [`Engine::write_opt`].
+    /// Same as [`Engine::write_opt`].
     ///
     /// # Durability
     /// Determined by [`Options::durability`].
@@ -214,7 +214,7 @@ impl<E: Env> Engine<E> {
     /// ```
     ///
     /// # Errors
-    /// As [`Engine::write_opt`]; the maximum length of the value is 8 bytes less than usual.
+    /// Same as [`Engine::write_opt`]; the maximum length of the value is 8 bytes less than usual.
     ///
     /// # Durability
     /// Determined by [`Options::durability`]. Expired values stay expired after a clean shutdown. After a crash they
@@ -239,9 +239,9 @@ impl<E: Env> Engine<E> {
     /// ```
     ///
     /// # Errors
-    /// As [`Engine::write_opt`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if there is no operator, or a
-    /// different one than for earlier merges: nothing was written. If the operator cannot merge the operand, reads of
-    /// the key report it.
+    /// Same as [`Engine::write_opt`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if there is no operator,
+    /// or a different one than for earlier merges: nothing was written. If the operator cannot merge the operand, reads
+    /// of the key report it.
     ///
     /// # Durability
     /// Determined by [`Options::durability`].
@@ -267,7 +267,7 @@ impl<E: Env> Engine<E> {
     /// ```
     ///
     /// # Errors
-    /// As [`Engine::write_opt`]. The key length limit applies to both bounds.
+    /// Same as [`Engine::write_opt`]. The key length limit applies to both bounds.
     ///
     /// # Durability
     /// Determined by [`Options::durability`].
@@ -319,7 +319,7 @@ impl<E: Env> Engine<E> {
     /// Returns true if `key` has a value.
     ///
     /// # Errors
-    /// As [`Engine::get`].
+    /// Same as [`Engine::get`].
     pub fn contains_key(&self, key: impl AsRef<[u8]>) -> Result<bool> {
         self.reader().contains(key.as_ref())
     }
@@ -337,7 +337,7 @@ impl<E: Env> Engine<E> {
     /// ```
     ///
     /// # Errors
-    /// As [`Engine::write_opt`].
+    /// Same as [`Engine::write_opt`].
     pub fn write(&self, batch: WriteBatch) -> Result<CommitInfo> {
         self.write_opt(batch, WriteOptions::default())
     }
@@ -371,7 +371,7 @@ impl<E: Env> Engine<E> {
     /// Returns once the log is durable up to `lsn`, a [`CommitInfo::lsn`]. One sync serves all waiting callers.
     ///
     /// # Errors
-    /// As [`Engine::persist`].
+    /// Same as [`Engine::persist`].
     #[inline(never)]
     pub fn sync_to(&self, lsn: Lsn) -> Result<()> {
         let core = self.core();
@@ -429,7 +429,7 @@ impl<E: Env> Engine<E> {
     /// The active segment is kept.
     ///
     /// # Errors
-    /// As [`flush`](Engine::flush).
+    /// Same as [`flush`](Engine::flush).
     pub fn cleanup_wal(&self) -> Result<u64> {
         let bytes = || self.core().log.segments().iter().map(|segment| segment.file_bytes).sum::<u64>();
         let before = bytes();
@@ -460,7 +460,7 @@ impl<E: Env> Engine<E> {
     /// compactions continue meanwhile, and closing the database cancels it.
     ///
     /// # Errors
-    /// As [`Engine::force_compaction`].
+    /// Same as [`Engine::force_compaction`].
     pub fn compact_range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> Result<()> {
         let core = self.core();
         ManualCompaction::of_range(core, &core.tree, &Bounds::from_range(&range))

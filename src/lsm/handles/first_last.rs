@@ -23,7 +23,7 @@ impl<E: Env> Engine<E> {
     /// Returns true if the default keyspace is empty. There is no `len`, because counting keys requires a full scan.
     ///
     /// # Errors
-    /// As [`Engine::get`].
+    /// Same as [`Engine::get`].
     pub fn is_empty(&self) -> Result<bool> {
         is_empty_scan(self.iter())
     }
@@ -43,7 +43,7 @@ impl<E: Env> Engine<E> {
     /// ```
     ///
     /// # Errors
-    /// As [`Engine::get`].
+    /// Same as [`Engine::get`].
     pub fn first(&self) -> Result<Option<Entry>> {
         self.iter().next().transpose()
     }
@@ -51,7 +51,7 @@ impl<E: Env> Engine<E> {
     /// Returns the entry with the largest key; see [`first`](Engine::first).
     ///
     /// # Errors
-    /// As [`Engine::get`].
+    /// Same as [`Engine::get`].
     pub fn last(&self) -> Result<Option<Entry>> {
         self.iter().next_back().transpose()
     }
@@ -61,7 +61,7 @@ impl<E: Env> Keyspace<E> {
     /// Returns true if the keyspace is empty.
     ///
     /// # Errors
-    /// As [`Keyspace::get`].
+    /// Same as [`Keyspace::get`].
     pub fn is_empty(&self) -> Result<bool> {
         is_empty_scan(self.iter())
     }
@@ -69,7 +69,7 @@ impl<E: Env> Keyspace<E> {
     /// Returns the entry with the smallest key; see [`Engine::first`].
     ///
     /// # Errors
-    /// As [`Keyspace::get`].
+    /// Same as [`Keyspace::get`].
     pub fn first(&self) -> Result<Option<Entry>> {
         self.iter().next().transpose()
     }
@@ -77,7 +77,7 @@ impl<E: Env> Keyspace<E> {
     /// Returns the entry with the largest key; see [`Engine::first`].
     ///
     /// # Errors
-    /// As [`Keyspace::get`].
+    /// Same as [`Keyspace::get`].
     pub fn last(&self) -> Result<Option<Entry>> {
         self.iter().next_back().transpose()
     }
@@ -87,7 +87,7 @@ impl<E: Env> Snapshot<E> {
     /// Returns true if the default keyspace was empty when the snapshot was taken.
     ///
     /// # Errors
-    /// As [`Engine::get`].
+    /// Same as [`Engine::get`].
     pub fn is_empty(&self) -> Result<bool> {
         is_empty_scan(self.iter())
     }
@@ -95,7 +95,7 @@ impl<E: Env> Snapshot<E> {
     /// Returns the entry that had the smallest key; see [`Engine::first`].
     ///
     /// # Errors
-    /// As [`Engine::get`].
+    /// Same as [`Engine::get`].
     pub fn first(&self) -> Result<Option<Entry>> {
         self.iter().next().transpose()
     }
@@ -103,7 +103,7 @@ impl<E: Env> Snapshot<E> {
     /// Returns the entry that had the largest key; see [`Engine::first`].
     ///
     /// # Errors
-    /// As [`Engine::get`].
+    /// Same as [`Engine::get`].
     pub fn last(&self) -> Result<Option<Entry>> {
         self.iter().next_back().transpose()
     }
@@ -113,7 +113,7 @@ impl<E: Env> ReadOnly<E> {
     /// Returns true if the keyspace was empty as of the last refresh.
     ///
     /// # Errors
-    /// As [`ReadOnly::get`].
+    /// Same as [`ReadOnly::get`].
     pub fn is_empty(&self) -> Result<bool> {
         is_empty_scan(self.iter())
     }
@@ -121,7 +121,7 @@ impl<E: Env> ReadOnly<E> {
     /// Returns the entry with the smallest key as of the last refresh; see [`Engine::first`].
     ///
     /// # Errors
-    /// As [`ReadOnly::get`].
+    /// Same as [`ReadOnly::get`].
     pub fn first(&self) -> Result<Option<Entry>> {
         self.iter().next().transpose()
     }
@@ -129,7 +129,7 @@ impl<E: Env> ReadOnly<E> {
     /// Returns the entry with the largest key as of the last refresh; see [`Engine::first`].
     ///
     /// # Errors
-    /// As [`ReadOnly::get`].
+    /// Same as [`ReadOnly::get`].
     pub fn last(&self) -> Result<Option<Entry>> {
         self.iter().next_back().transpose()
     }
@@ -140,7 +140,7 @@ impl<E: Env> Transaction<E> {
     /// concurrent write at or before the first key found.
     ///
     /// # Errors
-    /// As [`Transaction::get`].
+    /// Same as [`Transaction::get`].
     pub fn is_empty(&self) -> Result<bool> {
         is_empty_scan(self.iter())
     }
@@ -148,7 +148,7 @@ impl<E: Env> Transaction<E> {
     /// Returns true if `keyspace` is empty; see [`is_empty`](Transaction::is_empty).
     ///
     /// # Errors
-    /// As [`Transaction::get_in`].
+    /// Same as [`Transaction::get_in`].
     pub fn is_empty_in(&self, keyspace: &Keyspace<E>) -> Result<bool> {
         is_empty_scan(self.iter_in(keyspace))
     }
@@ -157,7 +157,7 @@ impl<E: Env> Transaction<E> {
     /// with any concurrent write at or before that key.
     ///
     /// # Errors
-    /// As [`Transaction::get`].
+    /// Same as [`Transaction::get`].
     pub fn first(&self) -> Result<Option<Entry>> {
         self.iter().next().transpose()
     }
@@ -165,7 +165,7 @@ impl<E: Env> Transaction<E> {
     /// Returns the entry of `keyspace` with the smallest key; see [`first`](Transaction::first).
     ///
     /// # Errors
-    /// As [`Transaction::get_in`].
+    /// Same as [`Transaction::get_in`].
     pub fn first_in(&self, keyspace: &Keyspace<E>) -> Result<Option<Entry>> {
         self.iter_in(keyspace).next().transpose()
     }
@@ -174,7 +174,7 @@ impl<E: Env> Transaction<E> {
     /// any concurrent write at or after that key, so if two transactions append after the last key, only one commits.
     ///
     /// # Errors
-    /// As [`Transaction::get`].
+    /// Same as [`Transaction::get`].
     pub fn last(&self) -> Result<Option<Entry>> {
         self.iter().next_back().transpose()
     }
@@ -182,7 +182,7 @@ impl<E: Env> Transaction<E> {
     /// Returns the entry of `keyspace` with the largest key; see [`last`](Transaction::last).
     ///
     /// # Errors
-    /// As [`Transaction::get_in`].
+    /// Same as [`Transaction::get_in`].
     pub fn last_in(&self, keyspace: &Keyspace<E>) -> Result<Option<Entry>> {
         self.iter_in(keyspace).next_back().transpose()
     }

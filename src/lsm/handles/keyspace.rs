@@ -127,7 +127,8 @@ impl<E: Env> Keyspace<E> {
     /// Sets `key` to `value`.
     ///
     /// # Errors
-    /// As [`Engine::write_opt`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the keyspace was dropped.
+    /// Same as [`Engine::write_opt`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the keyspace was
+    /// dropped.
     ///
     /// # Durability
     /// Determined by [`Options::durability`](crate::lsm::Options::durability).
@@ -140,10 +141,10 @@ impl<E: Env> Keyspace<E> {
     /// Removes `key`, whether it exists or not.
     ///
     /// # Errors
-    /// As [`put`](Keyspace::put).
+    /// Same as [`put`](Keyspace::put).
     ///
     /// # Durability
-    /// As [`put`](Keyspace::put).
+    /// Same as [`put`](Keyspace::put).
     pub fn delete(&self, key: impl AsRef<[u8]>) -> Result<()> {
         let mut batch = WriteBatch::new();
         batch.delete_in(self, key);
@@ -153,10 +154,10 @@ impl<E: Env> Keyspace<E> {
     /// Sets `key` to `value` until `ttl` after the commit; see [`Engine::put_with_ttl`].
     ///
     /// # Errors
-    /// As [`put`](Keyspace::put); the maximum length of the value is 8 bytes less than usual.
+    /// Same as [`put`](Keyspace::put); the maximum length of the value is 8 bytes less than usual.
     ///
     /// # Durability
-    /// As [`Engine::put_with_ttl`].
+    /// Same as [`Engine::put_with_ttl`].
     pub fn put_with_ttl(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) -> Result<()> {
         let mut batch = WriteBatch::new();
         batch.put_with_ttl_in(self, key, value, ttl);
@@ -166,10 +167,10 @@ impl<E: Env> Keyspace<E> {
     /// Merges `operand` onto the value of `key`; see [`Engine::merge`].
     ///
     /// # Errors
-    /// As [`Engine::merge`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the keyspace was dropped.
+    /// Same as [`Engine::merge`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the keyspace was dropped.
     ///
     /// # Durability
-    /// As [`put`](Keyspace::put).
+    /// Same as [`put`](Keyspace::put).
     pub fn merge(&self, key: impl AsRef<[u8]>, operand: impl AsRef<[u8]>) -> Result<()> {
         let mut batch = WriteBatch::new();
         batch.merge_in(self, key, operand);
@@ -179,7 +180,7 @@ impl<E: Env> Keyspace<E> {
     /// Removes every key in `range` with one operation; see [`Engine::delete_range`].
     ///
     /// # Errors
-    /// As [`Keyspace::put`]. The key length limit applies to both bounds.
+    /// Same as [`Keyspace::put`]. The key length limit applies to both bounds.
     ///
     /// # Durability
     /// Determined by [`Options::durability`](crate::lsm::Options::durability).
@@ -192,7 +193,7 @@ impl<E: Env> Keyspace<E> {
     /// Returns the value of `key`.
     ///
     /// # Errors
-    /// As [`Engine::get`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the keyspace was dropped.
+    /// Same as [`Engine::get`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the keyspace was dropped.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
         self.reader().get(key.as_ref())
     }
@@ -208,7 +209,7 @@ impl<E: Env> Keyspace<E> {
     /// Returns true if `key` has a value.
     ///
     /// # Errors
-    /// As [`get`](Keyspace::get).
+    /// Same as [`get`](Keyspace::get).
     pub fn contains_key(&self, key: impl AsRef<[u8]>) -> Result<bool> {
         self.reader().contains(key.as_ref())
     }
@@ -236,7 +237,7 @@ impl<E: Env> Keyspace<E> {
     /// Flushes this keyspace's memtables and waits for completion.
     ///
     /// # Errors
-    /// As [`Engine::flush`].
+    /// Same as [`Engine::flush`].
     pub fn flush(&self) -> Result<()> {
         self.engine.own().flush_and_wait(Some(self.tree.id))
     }
@@ -244,17 +245,17 @@ impl<E: Env> Keyspace<E> {
     /// Flushes, then compacts every table down to the last level in use, and waits for it.
     ///
     /// # Errors
-    /// As [`Engine::force_compaction`].
+    /// Same as [`Engine::force_compaction`].
     #[inline(never)]
     pub fn force_compaction(&self) -> Result<()> {
         self.flush()?;
         ManualCompaction::of_all(self.core(), std::slice::from_ref(&self.tree))
     }
 
-    /// As [`Engine::compact_range`], for this keyspace.
+    /// Like [`Engine::compact_range`], for this keyspace.
     ///
     /// # Errors
-    /// As [`Engine::compact_range`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the keyspace was
+    /// Same as [`Engine::compact_range`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the keyspace was
     /// dropped.
     pub fn compact_range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> Result<()> {
         ManualCompaction::of_range(self.core(), &self.tree, &Bounds::from_range(&range))

@@ -19,11 +19,11 @@ use crate::planted;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A keyspace, and the moment at which it is read.
+/// Reads one keyspace at one point in time.
 pub(crate) struct TreeReader<'a, E: Env> {
     core: &'a Core<E>,
     tree: &'a Tree<E>,
-    /// `None` reads the newest commits.
+    /// The snapshot to read at, or `None` for the latest state.
     snapshot: Option<&'a Snapshot<E>>,
 }
 
@@ -37,9 +37,9 @@ impl<'a, E: Env> TreeReader<'a, E> {
     #[inline(never)]
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Value>> {
         let core = self.core;
-        let begun = core.timings.begin_get(&core.env);
+        let started = core.timings.begin_get(&core.env);
         let value = self.look_up(key);
-        core.timings.end(&core.env, Timed::Get, begun);
+        core.timings.end(&core.env, Timed::Get, started);
         value
     }
 
@@ -51,33 +51,33 @@ impl<'a, E: Env> TreeReader<'a, E> {
 
         match current.get(key, seq, &core.counters)? {
             None => Ok(None),
-            // A plain value needs no clock.
+            // Fast path: a plain value cannot expire, so skip reading the clock.
             Some((tag, value)) if tag.kind() == ValueKind::Put => Ok(Some(value)),
             Some(found) => current.resolve(key, found, &self.view_at(seq)),
         }
     }
 
-    /// Returns the value of `key`, or `None` if the memtables and the block cache cannot answer.
+    /// Looks up `key` without any I/O. The outer `None` means that a disk read is needed.
     #[inline(never)]
     pub(crate) fn get_cached(&self, key: &[u8]) -> Option<Option<Value>> {
         let core = self.core;
         self.check_open().ok()?;
-        let begun = core.timings.begin_uncounted_get(&core.env);
+        let started = core.timings.begin_uncounted_get(&core.env);
         let (current, seq) = self.borrow_current();
         let value = current.get_cached(key, seq, &core.counters, || self.time())?;
 
         core.timings.count_get(&core.env);
-        core.timings.end(&core.env, Timed::Get, begun);
+        core.timings.end(&core.env, Timed::Get, started);
         Some(value)
     }
 
-    /// Like [`current`](Self::current) for a point lookup, which only borrows the super-version.
+    /// Like [`current`](Self::current), but only borrows the super-version, which is cheaper for point lookups.
     #[inline(always)]
     fn borrow_current(&self) -> (SwapGuard<'a, E, SuperVersion<E>>, SeqNum) {
         let TreeReader { core, tree, snapshot } = *self;
         let (current, seq) = match snapshot {
             Some(snapshot) => (SwapGuard::Counted(snapshot.current(tree)), snapshot.at().seq),
-            None => self.newest(|| tree.load(&core.env)),
+            None => self.load_latest(|| tree.load(&core.env)),
         };
         core.report_debt(tree, &current.version);
         (current, seq)
@@ -104,7 +104,7 @@ impl<'a, E: Env> TreeReader<'a, E> {
         current.holds(key, found, &self.view_at(seq))
     }
 
-    /// Returns the expiry time of the value of `key`, or `None` if it does not expire or does not exist.
+    /// Returns when `key` expires, or `None` if it has no TTL or does not exist.
     pub(super) fn expiry(&self, key: &[u8]) -> Result<Option<u64>> {
         self.check_open()?;
         let (current, seq) = self.current();
@@ -118,8 +118,8 @@ impl<'a, E: Env> TreeReader<'a, E> {
     pub(crate) fn ttl(&self, key: &[u8]) -> Result<Option<Duration>> {
         let Some(expiry) = self.expiry(key)? else { return Ok(None) };
         let now = self.core.clock.now(&self.core.env);
-        let seen_at = self.snapshot.map_or(now, |snapshot| snapshot.at().time);
-        Ok((expiry > seen_at).then(|| time_left(expiry, now)))
+        let read_time = self.snapshot.map_or(now, |snapshot| snapshot.at().time);
+        Ok((expiry > read_time).then(|| time_left(expiry, now)))
     }
 
     /// Returns an iterator over the entries within `bounds`.
@@ -130,12 +130,12 @@ impl<'a, E: Env> TreeReader<'a, E> {
             return DbIterator::failed(error, bounds);
         }
 
-        // Read this first, because later commits may be in a memtable that `current` lacks.
-        let sees = snapshot.map_or_else(|| core.visible(), |snapshot| snapshot.at().seq);
+        // Load this first, because later commits may go to a memtable that is not part of `current`.
+        let visible_seq = snapshot.map_or_else(|| core.visible(), |snapshot| snapshot.at().seq);
         let open = |current: Arc<SuperVersion<E>>, at| {
             current.version.count_scan(&bounds);
             core.report_debt(tree, &current.version);
-            let view = ReadView { notes: tree.notes(sees), ..ReadView::at(at, tree.merger()) };
+            let view = ReadView { skip_ranges: tree.skip_range_reader(visible_seq), ..ReadView::at(at, tree.merger()) };
             DbIterator::new(Box::new(SuperSource(current)), view, bounds)
         };
 
@@ -174,17 +174,17 @@ impl<'a, E: Env> TreeReader<'a, E> {
     fn current(&self) -> (Arc<SuperVersion<E>>, SeqNum) {
         match self.snapshot {
             Some(snapshot) => (snapshot.current(self.tree), snapshot.at().seq),
-            None => self.newest(|| self.tree.current()),
+            None => self.load_latest(|| self.tree.current()),
         }
     }
 
-    /// Returns the newest super-version, which `load` returns, and the sequence number to read it at.
+    /// Calls `load` to get the latest super-version, and returns it with the sequence number to read at.
     ///
     /// The super-version is loaded first, because a compaction could otherwise drop entries that are visible at the
     /// chosen sequence number. If an ingest happens in between, the super-version would have later commits but not the
     /// ingested tables, so the load is retried.
     #[inline]
-    fn newest<C>(&self, load: impl Fn() -> C) -> (C, SeqNum) {
+    fn load_latest<C>(&self, load: impl Fn() -> C) -> (C, SeqNum) {
         let TreeReader { core, tree, .. } = *self;
         loop {
             let ingests = tree.ingests();
@@ -199,7 +199,7 @@ impl<'a, E: Env> TreeReader<'a, E> {
         }
     }
 
-    /// Returns the time by which values expire for this reader.
+    /// Returns the time against which this reader checks expiry.
     fn time(&self) -> u64 {
         match self.snapshot {
             Some(snapshot) => snapshot.at().time,

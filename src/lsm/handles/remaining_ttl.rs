@@ -19,13 +19,13 @@ impl<E: Env> Engine<E> {
     /// # let db = aidb::DB::open(dir.path(), aidb::Options::default())?;
     /// db.put_with_ttl("session", "ada", Duration::from_secs(3600))?;
     /// assert!(db.ttl("session")?.unwrap() > Duration::from_secs(3500));
-    /// db.put("session", "ada")?; // for good
+    /// db.put("session", "ada")?; // clears the TTL
     /// assert_eq!(db.ttl("session")?, None);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
     /// # Errors
-    /// As [`Engine::get`].
+    /// Same as [`Engine::get`].
     pub fn ttl(&self, key: impl AsRef<[u8]>) -> Result<Option<Duration>> {
         self.reader().ttl(key.as_ref())
     }
@@ -35,7 +35,7 @@ impl<E: Env> Keyspace<E> {
     /// Returns the remaining time before the value of `key` expires; see [`Engine::ttl`].
     ///
     /// # Errors
-    /// As [`Keyspace::get`].
+    /// Same as [`Keyspace::get`].
     pub fn ttl(&self, key: impl AsRef<[u8]>) -> Result<Option<Duration>> {
         self.reader().ttl(key.as_ref())
     }
@@ -47,7 +47,7 @@ impl<E: Env> Snapshot<E> {
     /// A value that has expired but is still visible here has zero time left.
     ///
     /// # Errors
-    /// Those of [`get`](Self::get).
+    /// Same as [`get`](Self::get).
     pub fn ttl(&self, key: impl AsRef<[u8]>) -> Result<Option<Duration>> {
         self.reader().ttl(key.as_ref())
     }

@@ -25,9 +25,9 @@ use std::time::Duration;
 /// A table that is corrupt or refers to a corrupt blob file.
 #[derive(Clone, Debug)]
 pub struct DamagedTable {
-    /// The number in its file name.
+    /// The table's file number.
     pub number: u64,
-    /// The first key of its entries and range tombstones.
+    /// The inclusive lower bound of its key range, including range tombstones.
     pub from: Vec<u8>,
     /// The exclusive upper bound of its key range, or `None` if unbounded.
     pub to: Option<Vec<u8>>,
@@ -77,7 +77,7 @@ impl<E: Env> Engine<E> {
         self.core().scrub.add_log(log);
     }
 
-    /// Returns whether a write has found no space, and no flush has succeeded since.
+    /// Returns true if a write ran out of disk space and no flush has succeeded since.
     #[cfg(feature = "replicated")]
     pub(crate) fn lacks_space(&self) -> bool {
         self.core().space.is_full()
@@ -100,7 +100,7 @@ impl<E: Env> Engine<E> {
         core.overdraft.is_overdrawn(core)
     }
 
-    /// Returns for how long new writes should sleep, so that compactions keep up.
+    /// Returns how long new writes should sleep so that compaction can keep up.
     #[cfg(all(feature = "replicated", target_os = "linux"))]
     pub(crate) fn write_delay(&self) -> Duration {
         let core = self.core();
@@ -150,7 +150,7 @@ impl<E: Env> Engine<E> {
             return Vec::new();
         }
 
-        let is_damaged = |info: &&TableInfo| {
+        let is_corrupt = |info: &&TableInfo| {
             files.contains(&info.file_no) || info.values.iter().any(|used| files.contains(&used.file_no))
         };
         core.tree
@@ -158,12 +158,12 @@ impl<E: Env> Engine<E> {
             .version
             .tables()
             .map(|(_, table)| table.info())
-            .filter(is_damaged)
+            .filter(is_corrupt)
             .map(DamagedTable::of)
             .collect()
     }
 
-    /// Returns the last key of any entry in a table, even a deleted one. It reads no file.
+    /// Returns the largest key in any table, even if it has been deleted. Does no I/O.
     #[cfg(all(feature = "cluster", target_os = "linux"))]
     pub(crate) fn last_stored_key(&self) -> Option<Vec<u8>> {
         self.core().tree.current().version.tables().map(|(_, table)| &table.info().largest.0).max().cloned()
@@ -175,8 +175,8 @@ impl<E: Env> Engine<E> {
         let current = self.core().tree.current();
         let bytes = current.version.tables().map(|(_, table)| {
             let info = table.info();
-            let own = table.bytes_between(from, to);
-            own + info.values.iter().map(|used| used.bytes).sum::<u64>() / info.file_bytes * own
+            let table_bytes = table.bytes_between(from, to);
+            table_bytes + info.values.iter().map(|used| used.bytes).sum::<u64>() / info.file_bytes * table_bytes
         });
         bytes.sum()
     }

@@ -20,15 +20,15 @@ impl<E: Env> Engine<E> {
     /// [`Options::memtable_bytes`], or the engine is closed.
     pub fn set_memory(&self, memtable_bytes: usize, block_cache_bytes: usize) -> Result<()> {
         let core = self.core();
-        let own = KeyspaceOptions { memtable_bytes: Some(memtable_bytes), ..KeyspaceOptions::default() };
-        own.over(&core.options).validate()?;
+        let overrides = KeyspaceOptions { memtable_bytes: Some(memtable_bytes), ..KeyspaceOptions::default() };
+        overrides.over(&core.options).validate()?;
         core.memory.set_wanted_cache_bytes(block_cache_bytes as u64);
         core.fit_cache();
 
         core.check_caller()?;
         core.run_as_leader(|leader| {
             core.check_running()?;
-            leader.memtables.configure(core, core.tree.id, own);
+            leader.memtables.configure(core, core.tree.id, overrides);
             Ok(())
         })
     }
@@ -52,7 +52,7 @@ impl<E: Env> Engine<E> {
             core.memory.set_budget(memory_bytes);
             leader.memtables.apply_budget(core);
 
-            // The sizes of the levels have changed with the budget.
+            // Level size targets depend on the budget, so recompute them.
             let mut state = core.state.lock();
             state.options = core.options_with(&KeyspaceOptions::default());
             for (keyspace, _) in leader.memtables.iter() {
@@ -90,7 +90,7 @@ impl<E: Env> Engine<E> {
         &self.core().cache
     }
 
-    /// Returns the capacity of the cache that the partitions of indexes do not need, in bytes.
+    /// Returns the cache capacity left over after index partitions, in bytes.
     #[cfg(feature = "command")]
     pub(crate) fn spare_cache_bytes(&self) -> usize {
         self.core().memory.spare_cache_bytes() as usize
@@ -112,16 +112,16 @@ impl<E: Env> Engine<E> {
     }
 
     /// Flushes, then rewrites every table, one at a time. Unlike [`force_compaction`](Self::force_compaction), this
-    /// lets other compactions run and needs little free space. Before each step, `goes_on` receives the number of bytes
-    /// remaining and can return false to stop.
+    /// lets other compactions run and needs little free space. Before each step, `keep_going` receives the number of
+    /// bytes remaining and can return false to stop.
     ///
-    /// After a stop, an error or a restart, the next call resumes the work. Once `goes_on` has accepted 0 bytes left,
-    /// that call goes on to compact what was written in the meantime, so the count may rise once more.
+    /// After a stop, an error or a restart, the next call resumes the work. Once `keep_going` has accepted 0 bytes
+    /// left, that call goes on to compact what was written in the meantime, so the count may rise once more.
     ///
     /// # Errors
     /// A flush or compaction failed; nothing is lost.
     #[inline(never)]
-    pub fn compact_in_steps(&self, goes_on: &mut dyn FnMut(u64) -> bool) -> Result<()> {
-        ManualCompaction::in_steps(self.core(), goes_on)
+    pub fn compact_in_steps(&self, keep_going: &mut dyn FnMut(u64) -> bool) -> Result<()> {
+        ManualCompaction::in_steps(self.core(), keep_going)
     }
 }

@@ -30,7 +30,7 @@ use std::sync::Arc;
 /// ```
 pub struct Snapshot<E: Env = StdEnv> {
     engine: Engine<E>,
-    /// The keyspace that it reads.
+    /// The keyspace that this snapshot reads.
     tree: Arc<Tree<E>>,
     at: ReadPoint,
     held: Arc<Held<E>>,
@@ -91,12 +91,12 @@ impl<E: Env> Snapshot<E> {
     /// Returns the value of `key`.
     ///
     /// # Errors
-    /// As [`Engine::get`].
+    /// Same as [`Engine::get`].
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
         self.reader().get(key.as_ref())
     }
 
-    /// Returns the value of each of `keys`, in their order; see [`Engine::multi_get`].
+    /// Looks up all `keys`, and returns their values in the same order; see [`Engine::multi_get`].
     ///
     /// # Errors
     /// Fails if [`Engine::get`] would fail for any of the keys.
@@ -107,7 +107,7 @@ impl<E: Env> Snapshot<E> {
     /// Returns true if `key` has a value.
     ///
     /// # Errors
-    /// As [`Engine::get`].
+    /// Same as [`Engine::get`].
     pub fn contains_key(&self, key: impl AsRef<[u8]>) -> Result<bool> {
         self.reader().contains(key.as_ref())
     }

@@ -10,7 +10,7 @@
 //!
 //! The merging iterator already skips range-deleted entries (see `ranges`).
 //!
-//! A transaction's iterator also merges in its uncommitted writes, which have the sequence number `OWN`, and reports
+//! A transaction's iterator also merges in its uncommitted writes, which have the sequence number `TXN_SEQ`, and reports
 //! the key ranges it reads to a `ReadObserver`.
 
 mod cursor;
@@ -35,7 +35,7 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
 /// Sequence number reserved for a transaction's uncommitted writes. It is never assigned to a commit.
-pub(in crate::lsm) const OWN: SeqNum = SeqNum::MAX;
+pub(in crate::lsm) const TXN_SEQ: SeqNum = SeqNum::MAX;
 
 /// A key-value pair.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -102,7 +102,7 @@ impl Bounds {
     }
 
     /// Returns the upper bound.
-    pub(in crate::lsm) fn edge(&self) -> Edge<'_> {
+    pub(in crate::lsm) fn upper_bound(&self) -> Edge<'_> {
         self.high.as_deref().map_or(Edge::End, Edge::Below)
     }
 
@@ -119,7 +119,7 @@ impl Bounds {
 /// Records the key ranges that a cursor has read.
 pub(in crate::lsm) trait ReadObserver: Send + Sync {
     /// Records that the cursor has read every key from `low` to `edge`. An error here fails the cursor.
-    fn passed(&self, low: &[u8], edge: Edge<'_>) -> Result<()>;
+    fn record_range(&self, low: &[u8], edge: Edge<'_>) -> Result<()>;
 }
 
 /// Determines which entries an iterator sees, and how it reads them.
@@ -128,12 +128,12 @@ pub(in crate::lsm) struct ReadView {
     pub(in crate::lsm) seq: SeqNum,
     /// Values that expire by this time are hidden.
     pub(in crate::lsm) time: u64,
-    /// Whether the source includes a transaction's uncommitted writes, at sequence number [`OWN`].
+    /// Whether the source includes a transaction's uncommitted writes, at sequence number [`TXN_SEQ`].
     pub(in crate::lsm) own: bool,
     pub(in crate::lsm) recorder: Option<Arc<dyn ReadObserver>>,
     pub(in crate::lsm) merger: Merger,
     /// Key ranges that earlier scans found to be empty.
-    pub(in crate::lsm) notes: Option<SkipRangeReader>,
+    pub(in crate::lsm) skip_ranges: Option<SkipRangeReader>,
     /// Whether to cache blocks and blobs that are read from disk.
     pub(in crate::lsm) fill_cache: bool,
     /// Whether the caller only reads keys, in which case the merge operator is not called.
@@ -142,17 +142,26 @@ pub(in crate::lsm) struct ReadView {
 
 impl ReadView {
     pub(in crate::lsm) fn at(ReadPoint { seq, time }: ReadPoint, merger: Merger) -> ReadView {
-        ReadView { seq, time, own: false, recorder: None, merger, notes: None, fill_cache: true, keys_only: false }
+        ReadView {
+            seq,
+            time,
+            own: false,
+            recorder: None,
+            merger,
+            skip_ranges: None,
+            fill_cache: true,
+            keys_only: false,
+        }
     }
 
     #[inline]
     fn is_visible(&self, tag: Tag) -> bool {
-        tag.seq() <= self.seq || (self.own && tag.seq() == OWN)
+        tag.seq() <= self.seq || (self.own && tag.seq() == TXN_SEQ)
     }
 
     /// Returns the tag that sorts before every visible version of a key.
     fn newest(&self) -> Tag {
-        Tag::seek(if self.own { OWN } else { self.seq })
+        Tag::seek(if self.own { TXN_SEQ } else { self.seq })
     }
 }
 

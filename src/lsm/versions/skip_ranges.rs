@@ -180,25 +180,27 @@ impl<E: Env> SkipRanges<E> {
 /// A cursor's interface to [`SkipRanges`], with the `Env` type erased.
 pub(in crate::lsm) trait SkipHints: Send + Sync {
     /// Returns the confirmed range containing `key`, if it is valid for a reader at `at` that sees all commits up to
-    /// `sees`.
-    fn around(&self, key: &[u8], at: ReadPoint, sees: SeqNum) -> Option<KeySpan>;
-    /// Records that `span` was empty for a reader at `at` that sees all commits up to `sees`.
-    fn passed(&self, span: KeySpan, at: ReadPoint, sees: SeqNum);
+    /// `visible_seq`.
+    fn around(&self, key: &[u8], at: ReadPoint, visible_seq: SeqNum) -> Option<KeySpan>;
+    /// Records that `span` was empty for a reader at `at` that sees all commits up to `visible_seq`.
+    fn record_empty(&self, span: KeySpan, at: ReadPoint, visible_seq: SeqNum);
 }
 
 impl<E: Env> SkipHints for SkipRanges<E> {
-    fn around(&self, key: &[u8], at: ReadPoint, sees: SeqNum) -> Option<KeySpan> {
+    fn around(&self, key: &[u8], at: ReadPoint, visible_seq: SeqNum) -> Option<KeySpan> {
         if !self.is_watched() {
             return None;
         }
         let all = self.all.read();
-        let (low, found) =
-            all.confirmed.around(key).filter(|(_, entry)| entry.since.seq <= sees && entry.since.time <= at.time)?;
+        let (low, found) = all
+            .confirmed
+            .around(key)
+            .filter(|(_, entry)| entry.since.seq <= visible_seq && entry.since.time <= at.time)?;
         found.is_used.store(true, Ordering::Relaxed);
         Some((low.clone(), found.high.clone()))
     }
 
-    fn passed(&self, span: KeySpan, at: ReadPoint, sees: SeqNum) {
+    fn record_empty(&self, span: KeySpan, at: ReadPoint, visible_seq: SeqNum) {
         if !ends_after(&span.1, &span.0) {
             return;
         }
@@ -207,8 +209,8 @@ impl<E: Env> SkipHints for SkipRanges<E> {
         let unconfirmed = all.unconfirmed.starting_in(&span).filter(|(_, entry)| is_within(&entry.high));
         let unconfirmed: Vec<_> =
             unconfirmed.map(|(low, entry)| ((low.clone(), entry.high.clone()), entry.since)).collect();
-        let has_unconfirmed = unconfirmed.iter().any(|(_, watched_from)| *watched_from > sees);
-        for (seen, _) in unconfirmed.into_iter().filter(|(_, watched_from)| *watched_from <= sees) {
+        let has_unconfirmed = unconfirmed.iter().any(|(_, watched_from)| *watched_from > visible_seq);
+        for (seen, _) in unconfirmed.into_iter().filter(|(_, watched_from)| *watched_from <= visible_seq) {
             all.unconfirmed.0.remove(&seen.0);
             all.confirmed.insert(seen, at);
         }
@@ -219,7 +221,7 @@ impl<E: Env> SkipHints for SkipRanges<E> {
         self.is_watched.store(true, Ordering::SeqCst);
         all.splits_left = all.splits_left.saturating_add(SPLITS_PER_RANGE);
         match SeqNum(self.written.load(Ordering::SeqCst)) {
-            watched_from if watched_from <= sees => all.confirmed.insert(span, at),
+            watched_from if watched_from <= visible_seq => all.confirmed.insert(span, at),
             watched_from => all.unconfirmed.insert(span, watched_from),
         }
     }
@@ -228,9 +230,9 @@ impl<E: Env> SkipHints for SkipRanges<E> {
 /// A reader's handle to the skip ranges.
 #[derive(Clone)]
 pub(in crate::lsm) struct SkipRangeReader {
-    pub(in crate::lsm) stretches: Arc<dyn SkipHints>,
+    pub(in crate::lsm) hints: Arc<dyn SkipHints>,
     /// The reader sees every commit up to this sequence number, and possibly some later ones.
-    pub(in crate::lsm) sees: SeqNum,
+    pub(in crate::lsm) visible_seq: SeqNum,
 }
 
 /// A run of consecutive dead keys that a cursor has stepped over.
@@ -340,7 +342,7 @@ mod tests {
     #[test]
     fn values_split_a_range_but_tombstones_do_not() {
         let ranges = SkipRanges::<StdEnv>::new();
-        ranges.passed(span("b", "f"), at(5, 0), SeqNum(5));
+        ranges.record_empty(span("b", "f"), at(5, 0), SeqNum(5));
         write(&ranges, "c", 6, ValueKind::Delete);
         assert_eq!(around(&ranges, "c", 6), Some(span("b", "f")));
         assert_eq!(around(&ranges, "c", 4), None, "an older reader may still see values");
@@ -358,20 +360,20 @@ mod tests {
         let ranges = SkipRanges::<StdEnv>::new();
         // This write precedes the range being recorded, but is invisible to the scan that records it.
         write(&ranges, "c", 6, ValueKind::Put);
-        ranges.passed(span("b", "f"), at(5, 0), SeqNum(5));
+        ranges.record_empty(span("b", "f"), at(5, 0), SeqNum(5));
         assert_eq!(around(&ranges, "c", 6), None);
         // Delete the key, so that a reader that sees the write also finds the range empty.
         write(&ranges, "c", 7, ValueKind::Delete);
-        ranges.passed(span("b", "f"), at(7, 0), SeqNum(5));
+        ranges.record_empty(span("b", "f"), at(7, 0), SeqNum(5));
         assert_eq!(around(&ranges, "c", 7), None, "no scan has confirmed the range yet");
-        ranges.passed(span("a", "f"), at(7, 0), SeqNum(7));
+        ranges.record_empty(span("a", "f"), at(7, 0), SeqNum(7));
         assert_eq!(around(&ranges, "c", 7), Some(span("a", "f")));
     }
 
     #[test]
     fn expired_ranges_are_skipped_only_at_later_times() {
         let ranges = SkipRanges::<StdEnv>::new();
-        ranges.passed(span("", ""), at(5, 50), SeqNum(5));
+        ranges.record_empty(span("", ""), at(5, 50), SeqNum(5));
         assert_eq!(ranges.around(b"a", at(5, 49), SeqNum(5)), None);
         assert_eq!(ranges.around(b"a", at(5, 50), SeqNum(5)), Some(span("", "")));
     }
@@ -379,7 +381,7 @@ mod tests {
     #[test]
     fn unused_skip_ranges_are_evicted() {
         let ranges = SkipRanges::<StdEnv>::new();
-        ranges.passed(span("b", "f"), at(5, 0), SeqNum(5));
+        ranges.record_empty(span("b", "f"), at(5, 0), SeqNum(5));
         ranges.forget_unused();
         assert!(around(&ranges, "c", 5).is_some());
         ranges.forget_unused();
@@ -393,7 +395,7 @@ mod tests {
         let ranges = SkipRanges::<StdEnv>::new();
         let lows: Vec<String> = (0..100).map(|number| format!("{number:03}")).collect();
         for low in &lows {
-            ranges.passed(span(low, &format!("{low}x")), at(5, 0), SeqNum(5));
+            ranges.record_empty(span(low, &format!("{low}x")), at(5, 0), SeqNum(5));
         }
         assert!(lows.iter().all(|low| around(&ranges, low, 5).is_some()));
         for number in 0..10_000 {
@@ -406,7 +408,7 @@ mod tests {
     fn a_new_skip_range_replaces_the_parts_that_it_overlaps() {
         let ranges = SkipRanges::<StdEnv>::new();
         for (seq, (low, high)) in (5..).zip([("a", "c"), ("d", "e"), ("f", ""), ("b", "g")]) {
-            ranges.passed(span(low, high), at(seq, 0), SeqNum(seq));
+            ranges.record_empty(span(low, high), at(seq, 0), SeqNum(seq));
         }
         let found = ["a", "d", "z"].map(|key| around(&ranges, key, 9).unwrap());
         assert_eq!(found, [span("a", "b"), span("b", "g"), span("g", "")]);

@@ -83,12 +83,12 @@ impl<E: Env> Tree<E> {
         self.super_version.load_full()
     }
 
-    /// Returns the skip ranges for a reader that sees everything up to `sees`.
-    pub(in crate::lsm) fn notes(&self, sees: SeqNum) -> Option<SkipRangeReader> {
+    /// Returns the skip ranges for a reader that sees everything up to `visible_seq`.
+    pub(in crate::lsm) fn skip_range_reader(&self, visible_seq: SeqNum) -> Option<SkipRangeReader> {
         // Skip ranges are unsafe with a compaction filter, because an older snapshot can still see a filtered entry
         // that other readers at the same sequence number do not.
         let is_filtered = self.options.read().compaction_filter.is_some();
-        (!is_filtered).then(|| SkipRangeReader { stretches: Arc::clone(&self.dead) as _, sees })
+        (!is_filtered).then(|| SkipRangeReader { hints: Arc::clone(&self.dead) as _, visible_seq })
     }
 
     /// Borrows the current super-version for a point lookup.

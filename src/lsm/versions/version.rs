@@ -25,7 +25,7 @@ use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
 use crate::lsm::data::internal_iterator::{InternalIterator, MergingIterator};
 use crate::lsm::data::manifest::format::{TreeEdit, VersionEdit};
 use crate::lsm::data::memtable::AnyMemtable;
-use crate::lsm::data::ranges::{Covering, Edge, Layer, Limits, RangeTombstones, uncovered};
+use crate::lsm::data::ranges::{CoverSource, Edge, Layer, Limits, RangeTombstones, uncovered};
 use crate::lsm::data::table::{Table, TableInfo};
 use crate::lsm::data::ttl;
 use crate::lsm::data::values::{ValueFile, ValueFileInfo, ValueFiles, ValueLoader};
@@ -253,7 +253,8 @@ impl<E: Env> Version<E> {
     pub(in crate::lsm) fn count_scan(&self, bounds: &Bounds) {
         // A prefix scan is charged once its filters have been probed.
         if self.debt.is_tracked() && !self.is_prefix_scan(bounds) {
-            let overlaps_bounds = |sorted: &&Sorted<E>| !overlapping(sorted, bounds.low(), bounds.edge()).is_empty();
+            let overlaps_bounds =
+                |sorted: &&Sorted<E>| !overlapping(sorted, bounds.low(), bounds.upper_bound()).is_empty();
             let seeks = self.sorted.iter().take(self.runs + 1).filter(overlaps_bounds).count();
             self.debt.charge_seeks(seeks.saturating_sub(1) as u64);
         }
@@ -605,7 +606,7 @@ impl<E: Env> SuperVersion<E> {
     }
 
     /// Merges the [`cursors`](Self::cursors) into one iterator that can also resolve blob references.
-    pub(in crate::lsm) fn merged(&self, view: &ReadView, first: Vec<Covering>, bounds: &Bounds) -> MergingIterator {
+    pub(in crate::lsm) fn merged(&self, view: &ReadView, first: Vec<CoverSource>, bounds: &Bounds) -> MergingIterator {
         let selected = self.version.runs_with_prefix(bounds, view.fill_cache);
         if selected.as_ref().is_some_and(Vec::is_empty) && first.is_empty() && !self.has_memtable_entries(bounds) {
             return MergingIterator::new(Vec::new());
@@ -629,12 +630,12 @@ impl<E: Env> SuperVersion<E> {
     }
 
     fn has_memtable_entries(&self, bounds: &Bounds) -> bool {
-        self.memtables().any(|memtable| memtable.has_entry_between(bounds.low(), bounds.edge()))
+        self.memtables().any(|memtable| memtable.has_entry_between(bounds.low(), bounds.upper_bound()))
     }
 
     /// Returns true if any memtable has an entry or range tombstone that overlaps `bounds`.
     pub(in crate::lsm) fn memtables_overlap(&self, bounds: &Bounds) -> bool {
-        let covers = |set: &Arc<RangeTombstones>| set.newest_between(bounds.low(), bounds.edge()) > SeqNum(0);
+        let covers = |set: &Arc<RangeTombstones>| set.newest_between(bounds.low(), bounds.upper_bound()) > SeqNum(0);
         self.memtables().any(|memtable| memtable.ranges().iter().any(covers)) || self.has_memtable_entries(bounds)
     }
 }
@@ -657,7 +658,7 @@ impl<E: Env> SuperVersion<E> {
     fn cursors(
         &self,
         view: &ReadView,
-        first: Vec<Covering>,
+        first: Vec<CoverSource>,
         selected: Option<&[usize]>,
         limits: Limits,
     ) -> Vec<Box<dyn InternalIterator>> {

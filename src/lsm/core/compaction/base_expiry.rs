@@ -31,7 +31,7 @@ impl<'a, E: Env> BaseExpiryLookup<'a, E> {
     /// Returns when the base value under `run` may expire. `run` holds the operands for `key`, newest first.
     pub(in crate::lsm) fn expiry(&self, key: &[u8], run: &[Operand]) -> Expiry {
         match run {
-            [.., oldest] if run.len() >= RUN_MIN && oldest.is_compatible_with(self.latest_expiry) => {
+            [.., oldest] if run.len() >= RUN_MIN && oldest.expires_with_base(self.latest_expiry) => {
                 // On error, leave the operands unmerged, which is always safe.
                 self.find(key, oldest.seq).unwrap_or(Expiry::until(self.latest_expiry))
             }

@@ -21,7 +21,7 @@ use crate::env::Env;
 use crate::lsm::core::disk_space::DiskSpace;
 use crate::lsm::data::table::Table;
 use crate::lsm::data::ttl::ReadPoint;
-use crate::lsm::data::values::Urgency;
+use crate::lsm::data::values::GcThreshold;
 use crate::lsm::parts::events::CompactionReason;
 use crate::lsm::parts::options::CompactionStyle;
 use crate::lsm::versions::version::Version;
@@ -132,7 +132,7 @@ fn blob_candidate<E: Env>(
     busy: &RunningCompactions<E>,
     percent: u64,
 ) -> Option<Candidate<E>> {
-    let urgency = Urgency::Above { percent: percent.saturating_sub(1).min(PERCENT_MAX), before: u64::MAX };
+    let urgency = GcThreshold::Above { percent: percent.saturating_sub(1).min(PERCENT_MAX), before: u64::MAX };
     let worst = *keyspace.version.values().wanted(urgency).first()?;
     let compaction = picker::pick_for_blob_garbage(keyspace, busy, urgency)?;
 

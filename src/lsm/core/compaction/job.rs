@@ -28,7 +28,7 @@ use crate::lsm::core::value_separation::Separator;
 use crate::lsm::data::internal_iterator::{InternalIterator, MergingIterator};
 use crate::lsm::data::ranges::{Edge, Fragments, RangeTombstones};
 use crate::lsm::data::table::{Table, TableBuilder, TableInfo};
-use crate::lsm::data::values::Urgency;
+use crate::lsm::data::values::GcThreshold;
 use crate::lsm::parts::budget::Budget;
 use crate::lsm::parts::compaction_filter::Filtering;
 use crate::lsm::parts::events::CompactionReason;
@@ -253,7 +253,7 @@ struct Outputs<'a, E: Env> {
 
 /// Returns the blob files whose live values `compaction` should relocate.
 fn files_to_collect<E: Env>(core: &Core<E>, compaction: &Compaction<E>, options: &Options) -> BTreeSet<u64> {
-    let urgency = compaction.urgency.unwrap_or(Urgency::Asked { key_id: core.key_id() });
+    let urgency = compaction.urgency.unwrap_or(GcThreshold::Eager { key_id: core.key_id() });
     let default_limit = compaction.input_bytes().max(options.table_bytes).saturating_mul(MOVED_TABLES_MAX);
     let bytes_max = default_limit.min(core.room().compaction_bytes.saturating_sub(compaction.input_bytes()));
 

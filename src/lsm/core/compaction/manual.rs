@@ -25,7 +25,7 @@ use crate::base::{Result, report_panic};
 use crate::env::{Env, EnvCondvar};
 use crate::lsm::core::state::{Core, State};
 use crate::lsm::data::table::Table;
-use crate::lsm::data::values::Urgency;
+use crate::lsm::data::values::GcThreshold;
 use crate::lsm::parts::events::CompactionReason;
 use crate::lsm::versions::db_iter::Bounds;
 use crate::lsm::versions::tree::Tree;
@@ -152,7 +152,7 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
         }
 
         // This terminates because each round moves values to a garbage-free file that uses the current encryption key.
-        let urgency = Urgency::Asked { key_id: self.core.key_id() };
+        let urgency = GcThreshold::Eager { key_id: self.core.key_id() };
         while self.compact_picked(|keyspace| picker::pick_for_blob_garbage(keyspace, &none_busy, urgency))? {}
         Ok(())
     }

@@ -8,7 +8,7 @@ use crate::base::key::SeqNum;
 use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind, read_file};
 use crate::lsm::core::state::Core;
 use crate::lsm::data::table::Table;
-use crate::lsm::data::values::Urgency;
+use crate::lsm::data::values::GcThreshold;
 use crate::lsm::parts::file_names::COMPACTING;
 use crate::lsm::versions::version::Version;
 use std::sync::atomic::Ordering;
@@ -76,8 +76,8 @@ impl Pass {
         info.file_no < if has_garbage { self.file_no } else { self.rewritten_from }
     }
 
-    pub(super) fn urgency(self) -> Urgency {
-        Urgency::Above { percent: GARBAGE_PERCENT, before: self.file_no }
+    pub(super) fn urgency(self) -> GcThreshold {
+        GcThreshold::Above { percent: GARBAGE_PERCENT, before: self.file_no }
     }
 
     /// Returns how many table and blob bytes remain to be rewritten.

@@ -43,7 +43,7 @@ use crate::env::Env;
 use crate::lsm::core::disk_space::DiskSpace;
 use crate::lsm::data::table::{Table, TableOptions};
 use crate::lsm::data::ttl::ReadPoint;
-use crate::lsm::data::values::Urgency;
+use crate::lsm::data::values::GcThreshold;
 use crate::lsm::parts::events::CompactionReason;
 use crate::lsm::parts::options::{CompactionStyle, Options};
 use crate::lsm::versions::tree::Tree;
@@ -80,7 +80,7 @@ pub(in crate::lsm) fn is_settled<E: Env>(version: &Version<E>, options: &Options
     options.compaction_style == CompactionStyle::Leveled
         && (0..version.levels().len() - 1).all(|level| level_sizes.score(level) < 1.0)
         && version.tables().all(stays)
-        && version.values().wanted(Urgency::Due).is_empty()
+        && version.values().wanted(GcThreshold::Urgent).is_empty()
         && garbage::is_negligible(version)
         && small_tables::find(version, options, |_, _| Some(())).is_none()
 }
@@ -131,7 +131,7 @@ pub(in crate::lsm) fn pick<E: Env>(
                 .filter(|keyspace| !is_tiered(keyspace))
                 .find_map(|keyspace| pick_l0_with_deletes(keyspace, busy, oldest))
         })
-        .or_else(|| trees.iter().find_map(|keyspace| pick_for_blob_garbage(keyspace, busy, Urgency::Due)))
+        .or_else(|| trees.iter().find_map(|keyspace| pick_for_blob_garbage(keyspace, busy, GcThreshold::Urgent)))
         .or_else(|| trees.iter().find_map(|keyspace| small_tables::pick(keyspace, busy)))
 }
 
@@ -181,7 +181,7 @@ pub(in crate::lsm) fn pick_idle<E: Env>(
     let l0 = |keyspace| Some(pick_l0_part(keyspace, busy, is_worthwhile)?.because(CompactionReason::Idle));
     let below = |keyspace| {
         pick_for_tombstones(keyspace, busy, oldest, IDLE_PERCENT)
-            .or_else(|| pick_for_blob_garbage(keyspace, busy, Urgency::Spare))
+            .or_else(|| pick_for_blob_garbage(keyspace, busy, GcThreshold::Idle))
     };
     trees.iter().find_map(|keyspace| l0(keyspace).or_else(|| below(keyspace)))
 }
@@ -227,7 +227,7 @@ fn frees_space<E: Env>(table: &Table<E>) -> bool {
 pub(in crate::lsm) fn pick_for_blob_garbage<E: Env>(
     keyspace: &PickerInput<'_, E>,
     busy: &RunningCompactions<E>,
-    urgency: Urgency,
+    urgency: GcThreshold,
 ) -> Option<Compaction<E>> {
     let picked = keyspace.version.values().wanted(urgency).into_iter().find_map(|file| {
         let mut tables =
@@ -235,7 +235,7 @@ pub(in crate::lsm) fn pick_for_blob_garbage<E: Env>(
         tables.find_map(|(level, table)| in_place(keyspace, level, std::slice::from_ref(table), busy))
     })?;
     // At the other urgency levels, every compaction collects these files anyway.
-    let urgency = matches!(urgency, Urgency::Above { .. }).then_some(urgency);
+    let urgency = matches!(urgency, GcThreshold::Above { .. }).then_some(urgency);
     Some(Compaction { urgency, ..picked.because(CompactionReason::Dirty) })
 }
 

@@ -8,7 +8,7 @@ use super::running::span;
 use crate::env::Env;
 use crate::lsm::data::ranges::{Edge, RangeTombstones};
 use crate::lsm::data::table::{Table, TableInfo};
-use crate::lsm::data::values::Urgency;
+use crate::lsm::data::values::GcThreshold;
 use crate::lsm::parts::events::CompactionReason;
 use crate::lsm::parts::options::Options;
 use crate::lsm::versions::tree::Tree;
@@ -43,7 +43,7 @@ pub(in crate::lsm) struct Compaction<E: Env> {
     pub(in crate::lsm) work: Work,
     pub(in crate::lsm) reason: CompactionReason,
     /// Overrides the garbage threshold above which a blob file's live values are relocated.
-    pub(in crate::lsm) urgency: Option<Urgency>,
+    pub(in crate::lsm) urgency: Option<GcThreshold>,
     /// Whether to cut the outputs so that each overlaps at most one table in the [level below](Self::tables_below).
     pub(in crate::lsm) splits: bool,
     /// Output-level tables between the inputs that [stay in place](super::untouched), in key order.

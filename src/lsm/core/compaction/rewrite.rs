@@ -237,7 +237,7 @@ impl<'a, E: Env> Rewrite<'a, E> {
         let (key, tag, stored) = base;
         let run = &self.run.operands;
         let Some((expiry, value)) = ttl::format::decode(stored) else { return Ok(false) };
-        if run.is_empty() || !run.iter().all(|operand| operand.is_compatible_with(expiry)) {
+        if run.is_empty() || !run.iter().all(|operand| operand.expires_with_base(expiry)) {
             return Ok(false);
         }
 

@@ -191,7 +191,7 @@ impl<'v, E: Env> ShadowedBytes<'v, E> {
             if table.is_partitioned() {
                 return None;
             }
-            let Ok(Some(place)) = table.peek_place(key, hash) else { continue };
+            let Ok(Some(place)) = table.locate_uncached(key, hash) else { continue };
             if place.block.bytes >= LARGE_BYTES {
                 return Some(place.block.bytes);
             }
@@ -205,7 +205,7 @@ impl<'v, E: Env> ShadowedBytes<'v, E> {
     /// Reads the size of the key's previous version. Errors are ignored, because this is only an estimate.
     fn read(&self, key: &[u8], hash: u64) -> u64 {
         let bytes_in = |table: &Arc<Table<E>>| {
-            let place = table.peek_place(key, hash).ok()??;
+            let place = table.locate_uncached(key, hash).ok()??;
             match place.block.bytes {
                 bytes @ LARGE_BYTES.. => Some(bytes),
                 _ if table.info().is_cold => Some(average_bytes(table)),

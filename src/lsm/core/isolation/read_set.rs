@@ -263,7 +263,7 @@ pub(in crate::lsm) struct Recorded<E: Env> {
 }
 
 impl<E: Env> ReadObserver for Recorded<E> {
-    fn passed(&self, low: &[u8], edge: Edge<'_>) -> Result<()> {
+    fn record_range(&self, low: &[u8], edge: Edge<'_>) -> Result<()> {
         self.reads.lock().cover(&self.tree, low, edge)
     }
 }
@@ -272,8 +272,8 @@ impl<E: Env> ReadObserver for Recorded<E> {
 pub(in crate::lsm) fn without_ends(recorder: Arc<dyn ReadObserver>) -> Arc<dyn ReadObserver> {
     struct WithoutEnds(Arc<dyn ReadObserver>);
     impl ReadObserver for WithoutEnds {
-        fn passed(&self, low: &[u8], edge: Edge<'_>) -> Result<()> {
-            if matches!(edge, Edge::Through(_)) { self.0.passed(low, edge) } else { Ok(()) }
+        fn record_range(&self, low: &[u8], edge: Edge<'_>) -> Result<()> {
+            if matches!(edge, Edge::Through(_)) { self.0.record_range(low, edge) } else { Ok(()) }
         }
     }
     Arc::new(WithoutEnds(recorder))

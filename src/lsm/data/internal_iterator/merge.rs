@@ -52,7 +52,7 @@ pub struct MergingIterator {
     /// Resolves references to values in blob files.
     values: Option<Arc<dyn ValueLoader>>,
     /// Counts the entries that children skip because range tombstones cover them; `None` without range tombstones.
-    passed_covered: Option<Arc<AtomicUsize>>,
+    covered_skips: Option<Arc<AtomicUsize>>,
 }
 
 /// A valid child, with the data that decides most comparisons.
@@ -75,7 +75,7 @@ impl HeapEntry {
 impl MergingIterator {
     /// Merges `children`. For equal internal keys, the child that is earlier in the list comes first.
     pub fn new(children: Vec<Box<dyn InternalIterator>>) -> MergingIterator {
-        let passed_covered = children.iter().find_map(|child| child.passed_covered()).cloned();
+        let covered_skips = children.iter().find_map(|child| child.covered_skips()).cloned();
         let heap = Vec::with_capacity(if children.len() > 1 { children.len() } else { 0 });
         let prefix = Vec::new();
         let ties = Cell::new(0);
@@ -83,7 +83,7 @@ impl MergingIterator {
         let backward = false;
         let error = None;
         let values = None;
-        MergingIterator { children, heap, prefix, ties, backward, error, pivot, values, passed_covered }
+        MergingIterator { children, heap, prefix, ties, backward, error, pivot, values, covered_skips }
     }
 
     /// Sets the source from which [`load`](Self::load) reads separated values.
@@ -106,13 +106,13 @@ impl MergingIterator {
     /// Returns true if range tombstones may hide some entries.
     #[inline]
     pub(in crate::lsm) fn is_covered(&self) -> bool {
-        self.passed_covered.is_some()
+        self.covered_skips.is_some()
     }
 
     /// Returns how many covered entries were skipped since the last call.
     #[inline]
-    pub(in crate::lsm) fn take_passed_covered(&mut self) -> usize {
-        match &self.passed_covered {
+    pub(in crate::lsm) fn take_covered_skips(&mut self) -> usize {
+        match &self.covered_skips {
             Some(passed) if passed.load(atomic::Ordering::Relaxed) > 0 => passed.swap(0, atomic::Ordering::Relaxed),
             _ => 0,
         }

@@ -19,19 +19,19 @@ impl ColdStorage {
         ColdStorage::of_in(&StdEnv, path)
     }
 
-    /// As [`of`](Self::of), in directory `path` of `env`.
+    /// Like [`of`](Self::of), but runs in `env`.
     ///
     /// # Errors
-    /// As [`of`](Self::of).
+    /// Same as [`of`](Self::of).
     pub fn of_in<E: Env>(env: &E, path: impl AsRef<Path>) -> Result<Option<ColdStorage>> {
         let dir = path.as_ref();
-        despite_corruption(env, dir, None, last_used(env, dir))
+        ignore_harmless_corruption(env, dir, None, last_used(env, dir))
     }
 }
 
 /// Returns `found`, the result of reading the `COLD` file in `dir`. Corruption is ignored if there are no cold tables,
 /// because the file may have held nothing but a format marker's explanation.
-pub(in crate::lsm) fn despite_corruption<E: Env>(
+pub(in crate::lsm) fn ignore_harmless_corruption<E: Env>(
     env: &E,
     dir: &Path,
     keys: Option<&KeyRing>,

@@ -52,7 +52,7 @@ pub(in crate::lsm) struct Manifest<E: Env> {
 }
 
 /// A complete MANIFEST that is not current yet.
-pub(in crate::lsm) struct Prepared<E: Env> {
+pub(in crate::lsm) struct PendingManifest<E: Env> {
     manifest: Manifest<E>,
     dir: PathBuf,
     /// The file that will replace `CURRENT`.
@@ -82,7 +82,7 @@ impl<E: Env> Manifest<E> {
         file_no: u64,
         state: &VersionEdit,
         keys: Option<&KeyRing>,
-    ) -> Result<Prepared<E>> {
+    ) -> Result<PendingManifest<E>> {
         if let Some(mark) = &state.mark {
             cold::explain_mark(env, dir, mark);
         }
@@ -126,7 +126,7 @@ impl<E: Env> Manifest<E> {
             orphans,
             failed,
         };
-        Ok(Prepared { manifest, dir: dir.to_path_buf(), current })
+        Ok(PendingManifest { manifest, dir: dir.to_path_buf(), current })
     }
 
     /// Adopts MANIFEST `file_no` from an earlier process, so that the engine can serve reads until there is space for a
@@ -227,7 +227,7 @@ impl<E: Env> Manifest<E> {
     /// Extends the file to fit a record that is `bytes` long.
     ///
     /// # Errors
-    /// As [`append`](Self::append).
+    /// Same as [`append`](Self::append).
     pub(in crate::lsm) fn make_room(&mut self, bytes: u64) -> Result<()> {
         let end = self.end + bytes;
         if end > self.file_bytes {
@@ -279,13 +279,13 @@ impl<E: Env> Manifest<E> {
     }
 }
 
-impl<E: Env> Prepared<E> {
+impl<E: Env> PendingManifest<E> {
     /// Points `CURRENT` to this MANIFEST, durably.
     ///
     /// # Errors
     /// Until the directory is opened again, it is unknown which MANIFEST is current.
     pub(in crate::lsm) fn make_current(self) -> Result<Manifest<E>> {
-        let Prepared { manifest, dir, current } = self;
+        let PendingManifest { manifest, dir, current } = self;
         let path = dir.join(CURRENT);
         manifest.env.disk().rename(&current, &path).map_err(|error| Error::io("replace", &path, error))?;
         planted!(manifest.env, "current_rename_without_dir_sync" => return Ok(manifest));

@@ -16,7 +16,7 @@ use std::sync::{Arc, Weak};
 
 /// Bugs that the simulator can switch on in a memtable.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Planted {
+pub(super) struct PlantedBugs {
     /// A lookup that finds nothing in its leaf skips the next leaf.
     pub(super) stops_at_leaf_end: bool,
     /// A node skips one byte more than its keys have in common.
@@ -36,7 +36,7 @@ pub(super) struct Planted {
 pub struct AnyMemtable {
     entries: Entries,
     ranges: Arc<MemoryRanges>,
-    planted: Planted,
+    planted: PlantedBugs,
 }
 
 #[derive(Clone)]
@@ -49,12 +49,12 @@ enum Entries {
 impl AnyMemtable {
     /// Creates an empty memtable whose filter is sized for `bytes` of entries.
     pub fn new<E: Env>(env: &E, kind: MemtableKind, bytes: usize) -> AnyMemtable {
-        let planted = Planted::default();
+        let planted = PlantedBugs::default();
         planted!(env, "memtable_lookup_stops_at_leaf_end" => let planted =
-            Planted { stops_at_leaf_end: true, ..planted });
-        planted!(env, "memtable_prefix_too_long" => let planted = Planted { prefix_too_long: true, ..planted });
+            PlantedBugs { stops_at_leaf_end: true, ..planted });
+        planted!(env, "memtable_prefix_too_long" => let planted = PlantedBugs { prefix_too_long: true, ..planted });
         planted!(env, "range_covered_shown_backward" => let planted =
-            Planted { covered_shown_backward: true, ..planted });
+            PlantedBugs { covered_shown_backward: true, ..planted });
         let filter = Some(MemtableFilter::deferred(bytes));
         let entries = match kind {
             MemtableKind::Wide => Entries::Wide(Arc::new(WideTable::build(filter, planted))),
@@ -66,7 +66,7 @@ impl AnyMemtable {
     /// Creates a memtable from `batch`. It accepts no further entries.
     pub(in crate::lsm) fn of_batch<E: Env>(batch: Arc<SortedBatch>) -> AnyMemtable {
         let ranges = Arc::new(MemoryRanges::new::<E>());
-        AnyMemtable { entries: Entries::Sorted(batch), ranges, planted: Planted::default() }
+        AnyMemtable { entries: Entries::Sorted(batch), ranges, planted: PlantedBugs::default() }
     }
 
     /// Makes a wide memtable recycle its chunks through `pool`.
@@ -106,7 +106,7 @@ impl AnyMemtable {
     /// Adds an entry, or a range tombstone from `key` to the key in `value`.
     ///
     /// # Panics
-    /// As [`Memtable::insert`].
+    /// Same as [`Memtable::insert`].
     #[inline]
     pub fn insert(&self, key: &[u8], tag: Tag, value: &[u8]) {
         if tag.kind() == ValueKind::RangeDelete {

@@ -156,7 +156,8 @@ mod tests {
             filter.insert(&number.to_be_bytes());
         }
         assert!((0..entries).all(|number| filter.may_contain(&number.to_be_bytes())));
-        let false_positives = (entries..11 * entries).filter(|number| filter.may_contain(&number.to_be_bytes())).count() as u64;
+        let false_positives =
+            (entries..11 * entries).filter(|number| filter.may_contain(&number.to_be_bytes())).count() as u64;
         assert!(false_positives * 100 < 3 * 10 * entries, "{false_positives} of {} absent keys matched", 10 * entries);
     }
 }

@@ -519,7 +519,9 @@ mod tests {
                             while iter.valid() {
                                 let current = (iter.key().to_vec(), iter.tag());
                                 assert_eq!(iter.value(), value_of(&current.0, current.1.seq().0));
-                                assert!(last.is_none_or(|last| compare((&last.0, last.1), (&current.0, current.1)).is_lt()));
+                                assert!(
+                                    last.is_none_or(|last| compare((&last.0, last.1), (&current.0, current.1)).is_lt())
+                                );
                                 last = Some(current);
                                 seen += 1;
                                 iter.next().unwrap();

@@ -52,7 +52,8 @@ impl SortedBatch {
         }
 
         let first = batch.operation_at(0).key;
-        let prefix_len = batch.iter().fold(first.len(), |prefix_len, operation| common_len(&first[..prefix_len], operation.key));
+        let prefix_len =
+            batch.iter().fold(first.len(), |prefix_len, operation| common_len(&first[..prefix_len], operation.key));
         let position = |(number, (at, operation)): (usize, (usize, Operation<'_>))| OperationRef {
             head: head_behind(operation.key, prefix_len),
             at: at as u32,

@@ -30,10 +30,10 @@ impl<T: Copy> Slot<T> {
     #[inline]
     pub(super) unsafe fn get(&self) -> T {
         #[cfg(all(loom, test))]
-        // SAFETY: the caller promises this, and loom checks it.
+        // SAFETY: guaranteed by the caller and checked by loom.
         return self.0.with(|value| unsafe { *value });
         #[cfg(not(all(loom, test)))]
-        // SAFETY: the caller promises this.
+        // SAFETY: guaranteed by the caller.
         return unsafe { *self.0.get() };
     }
 
@@ -44,10 +44,10 @@ impl<T: Copy> Slot<T> {
     #[inline]
     pub(super) unsafe fn set(&self, value: T) {
         #[cfg(all(loom, test))]
-        // SAFETY: the caller promises this, and loom checks it.
+        // SAFETY: guaranteed by the caller and checked by loom.
         self.0.with_mut(|cell| unsafe { *cell = value });
         #[cfg(not(all(loom, test)))]
-        // SAFETY: the caller promises this.
+        // SAFETY: guaranteed by the caller.
         unsafe {
             *self.0.get() = value;
         }

@@ -1,4 +1,4 @@
-//! [`Uncovered`]: a cursor over one source that omits entries covered by range tombstones.
+//! [`RangeDeleteFilter`]: a cursor over one source that omits entries covered by range tombstones.
 //!
 //! It wraps a source below the merging iterator and works in both directions. It is only used when there are range
 //! tombstones, so other reads pay nothing. The omitted entries are invisible at the cursor's sequence number and later.
@@ -10,7 +10,7 @@
 //! - An iteration over a part of the key space reads no covered entries outside that part ([`Limits`]).
 
 use super::ends_after;
-use super::rewritten::{Rewritten, Interval, index_of};
+use super::rewritten::{Interval, Rewritten, index_of};
 use super::tombstones::{RangeTombstones, TombstoneSpan};
 use crate::base::Result;
 use crate::base::key::{SeqNum, Tag};
@@ -123,12 +123,12 @@ pub(in crate::lsm) struct Limits {
 }
 
 /// A cursor over the entries of `inner` that are not covered.
-struct Uncovered {
+struct RangeDeleteFilter {
     inner: Box<dyn InternalIterator>,
     /// The tombstones of newer sources.
-    above: Cover,
+    newer_sources: Cover,
     /// The tombstones of the same source.
-    own: Cover,
+    same_source: Cover,
     rewrites: Option<RewriteCache>,
     /// Number of consecutive entries skipped because of this source's own tombstones.
     skipped: usize,
@@ -141,57 +141,68 @@ struct Uncovered {
 }
 
 /// A source's cursor, its range tombstones and, for a memtable, the keys that were written again after them.
-pub(in crate::lsm) type Covering = (Box<dyn InternalIterator>, Vec<Layer>, Option<Arc<Rewritten>>);
+pub(in crate::lsm) type CoverSource = (Box<dyn InternalIterator>, Vec<Layer>, Option<Arc<Rewritten>>);
 
 /// Wraps each cursor so that it skips covered entries. `sources` must be ordered newest first, and the caller must stay
 /// within `limits`. `shown_backward` enables a planted bug that exposes covered entries to reverse scans.
 pub(in crate::lsm) fn uncovered(
-    sources: Vec<Covering>,
+    sources: Vec<CoverSource>,
     limits: Arc<Limits>,
     shown_backward: bool,
 ) -> Vec<Box<dyn InternalIterator>> {
-    if sources.iter().all(|(_, own, _)| own.is_empty()) {
+    if sources.iter().all(|(_, same_source, _)| same_source.is_empty()) {
         return sources.into_iter().map(|(inner, ..)| inner).collect();
     }
     let mut layers = Vec::new();
     let mut cursors = Vec::with_capacity(sources.len());
-    for (inner, own, rewritten) in sources {
-        let above = layers.len();
-        layers.extend(own);
-        cursors.push((inner, above..layers.len(), rewritten));
+    for (inner, same_source, rewritten) in sources {
+        let newer_sources = layers.len();
+        layers.extend(same_source);
+        cursors.push((inner, newer_sources..layers.len(), rewritten));
     }
 
     let layers: Arc<[Layer]> = layers.into();
     let all = Arc::new(AtomicUsize::new(0));
-    let wrap = |(inner, own, rewritten): (Box<dyn InternalIterator>, Range<usize>, Option<Arc<Rewritten>>)| {
-        if own.end == 0 {
+    let wrap = |(inner, same_source, rewritten): (Box<dyn InternalIterator>, Range<usize>, Option<Arc<Rewritten>>)| {
+        if same_source.end == 0 {
             return inner;
         }
-        let above = Cover::new(&layers, 0..own.start);
-        let own = Cover::new(&layers, own);
-        let rewrites = rewritten.map(|rewritten| RewriteCache { rewritten, tombstone: SeqNum(0), intervals: Vec::new() });
+        let newer_sources = Cover::new(&layers, 0..same_source.start);
+        let same_source = Cover::new(&layers, same_source);
+        let rewrites =
+            rewritten.map(|rewritten| RewriteCache { rewritten, tombstone: SeqNum(0), intervals: Vec::new() });
         let limits = Arc::clone(&limits);
         let skipped = 0;
         let total_skipped = Arc::clone(&all);
         let exhausted = false;
-        Box::new(Uncovered { inner, above, own, rewrites, skipped, total_skipped, exhausted, limits, shown_backward }) as _
+        Box::new(RangeDeleteFilter {
+            inner,
+            newer_sources,
+            same_source,
+            rewrites,
+            skipped,
+            total_skipped,
+            exhausted,
+            limits,
+            shown_backward,
+        }) as _
     };
     cursors.into_iter().map(wrap).collect()
 }
 
-impl Uncovered {
+impl RangeDeleteFilter {
     /// Moves forward to the first entry that is not covered.
     fn skip_forward(&mut self) -> Result<()> {
         while self.inner.valid() {
             let key = self.inner.key();
-            if self.above.over(key) > SeqNum(0) {
+            if self.newer_sources.over(key) > SeqNum(0) {
                 self.total_skipped.fetch_add(1, Ordering::Relaxed);
-                if !ends_after(&self.limits.high, &self.above.high) || self.above.high.is_empty() {
+                if !ends_after(&self.limits.high, &self.newer_sources.high) || self.newer_sources.high.is_empty() {
                     self.exhausted = true;
                     return Ok(());
                 }
-                self.inner.seek(&self.above.high, Tag::seek(SeqNum::MAX))?;
-            } else if self.own.over(key) >= self.inner.tag().seq() {
+                self.inner.seek(&self.newer_sources.high, Tag::seek(SeqNum::MAX))?;
+            } else if self.same_source.over(key) >= self.inner.tag().seq() {
                 self.total_skipped.fetch_add(1, Ordering::Relaxed);
                 self.advance_past_covered()?;
                 if self.exhausted {
@@ -208,7 +219,7 @@ impl Uncovered {
     /// Moves forward past an entry that is covered by the same source.
     fn advance_past_covered(&mut self) -> Result<()> {
         self.skipped += 1;
-        let own = &self.own;
+        let same_source = &self.same_source;
         let key = self.inner.key();
         if !ends_after(&self.limits.high, key) {
             self.exhausted = true;
@@ -219,15 +230,15 @@ impl Uncovered {
             Some(rewrites) if self.skipped > STEPS_BEFORE_SEEK => rewrites,
             _ => return self.inner.next(),
         };
-        let intervals = rewrites.under(own.newest);
+        let intervals = rewrites.under(same_source.newest);
         let to = match index_of(intervals, key).map_err(|next_index| intervals.get(next_index)) {
             Ok(_) => return self.inner.next(),
-            Err(Some((low, _))) if ends_after(&own.high, low) => low,
-            Err(_) if own.high.is_empty() => {
+            Err(Some((low, _))) if ends_after(&same_source.high, low) => low,
+            Err(_) if same_source.high.is_empty() => {
                 self.exhausted = true;
                 return Ok(());
             }
-            Err(_) => &own.high,
+            Err(_) => &same_source.high,
         };
         self.inner.seek(to, Tag::seek(SeqNum::MAX))
     }
@@ -235,7 +246,7 @@ impl Uncovered {
     /// Moves backward past an entry that is covered by the same source.
     fn retreat_past_covered(&mut self) -> Result<()> {
         self.skipped += 1;
-        let own = &self.own;
+        let same_source = &self.same_source;
         let key = self.inner.key();
         if key < self.limits.low.as_slice() {
             self.exhausted = true;
@@ -246,17 +257,17 @@ impl Uncovered {
             Some(rewrites) if self.skipped > STEPS_BEFORE_SEEK => rewrites,
             _ => return self.inner.prev(),
         };
-        let intervals = rewrites.under(own.newest);
+        let intervals = rewrites.under(same_source.newest);
 
         match index_of(intervals, key).map_err(|next_index| intervals[..next_index].last()) {
             Ok(_) => self.inner.prev(),
             // This tag sorts after all entries of that key.
-            Err(Some((_, high))) if *high >= own.low => self.inner.seek_for_prev(high, Tag::seek(SeqNum(0))),
-            Err(_) if own.low.is_empty() => {
+            Err(Some((_, high))) if *high >= same_source.low => self.inner.seek_for_prev(high, Tag::seek(SeqNum(0))),
+            Err(_) if same_source.low.is_empty() => {
                 self.exhausted = true;
                 Ok(())
             }
-            Err(_) => self.inner.seek_for_prev(&own.low, Tag::seek(SeqNum::MAX)),
+            Err(_) => self.inner.seek_for_prev(&same_source.low, Tag::seek(SeqNum::MAX)),
         }
     }
 
@@ -264,14 +275,14 @@ impl Uncovered {
     fn skip_backward(&mut self) -> Result<()> {
         while self.inner.valid() && !self.shown_backward {
             let key = self.inner.key();
-            if self.above.over(key) > SeqNum(0) {
-                if self.above.low <= self.limits.low {
+            if self.newer_sources.over(key) > SeqNum(0) {
+                if self.newer_sources.low <= self.limits.low {
                     self.exhausted = true;
                     return Ok(());
                 }
                 // No entry of a key sorts at or before this tag.
-                self.inner.seek_for_prev(&self.above.low, Tag::seek(SeqNum::MAX))?;
-            } else if self.own.over(key) >= self.inner.tag().seq() {
+                self.inner.seek_for_prev(&self.newer_sources.low, Tag::seek(SeqNum::MAX))?;
+            } else if self.same_source.over(key) >= self.inner.tag().seq() {
                 self.retreat_past_covered()?;
                 if self.exhausted {
                     return Ok(());
@@ -285,7 +296,7 @@ impl Uncovered {
     }
 }
 
-impl InternalIterator for Uncovered {
+impl InternalIterator for RangeDeleteFilter {
     fn valid(&self) -> bool {
         !self.exhausted && self.inner.valid()
     }
@@ -303,12 +314,12 @@ impl InternalIterator for Uncovered {
     fn seek(&mut self, key: &[u8], tag: Tag) -> Result<()> {
         self.exhausted = false;
         // Skip covered entries without reading them.
-        if self.above.over(key) > SeqNum(0) && !self.above.high.is_empty() {
-            if !ends_after(&self.limits.high, &self.above.high) {
+        if self.newer_sources.over(key) > SeqNum(0) && !self.newer_sources.high.is_empty() {
+            if !ends_after(&self.limits.high, &self.newer_sources.high) {
                 self.exhausted = true;
                 return Ok(());
             }
-            self.inner.seek(&self.above.high, Tag::seek(SeqNum::MAX))?;
+            self.inner.seek(&self.newer_sources.high, Tag::seek(SeqNum::MAX))?;
         } else {
             self.inner.seek(key, tag)?;
         }
@@ -317,8 +328,8 @@ impl InternalIterator for Uncovered {
 
     fn seek_for_prev(&mut self, key: &[u8], tag: Tag) -> Result<()> {
         self.exhausted = false;
-        if self.above.over(key) > SeqNum(0) && !self.above.low.is_empty() {
-            self.inner.seek_for_prev(&self.above.low, Tag::seek(SeqNum::MAX))?;
+        if self.newer_sources.over(key) > SeqNum(0) && !self.newer_sources.low.is_empty() {
+            self.inner.seek_for_prev(&self.newer_sources.low, Tag::seek(SeqNum::MAX))?;
         } else {
             self.inner.seek_for_prev(key, tag)?;
         }
@@ -353,7 +364,7 @@ impl InternalIterator for Uncovered {
         self.inner.value()
     }
 
-    fn passed_covered(&self) -> Option<&Arc<AtomicUsize>> {
+    fn covered_skips(&self) -> Option<&Arc<AtomicUsize>> {
         Some(&self.total_skipped)
     }
 
@@ -384,7 +395,11 @@ mod tests {
     }
 
     /// Returns a cursor over `memtable` as of `seq` and within `limits`, along with a counter of its moves.
-    fn counting_cursor(memtable: &AnyMemtable, seq: u64, limits: Limits) -> (Box<dyn InternalIterator>, Arc<AtomicUsize>) {
+    fn counting_cursor(
+        memtable: &AnyMemtable,
+        seq: u64,
+        limits: Limits,
+    ) -> (Box<dyn InternalIterator>, Arc<AtomicUsize>) {
         let moves = Arc::new(AtomicUsize::new(0));
         let layers = memtable.ranges().into_iter().map(|set| Layer { sets: vec![set], seq: SeqNum(seq) }).collect();
         let cursor = Box::new(Counting(memtable.iter(), Arc::clone(&moves)));
@@ -431,7 +446,11 @@ mod tests {
             for backward in [false, true] {
                 let (found, moves) = visible_entries(&memtable, 10_005, backward);
                 assert!(found.len() == 204 && moves < 204 + 40, "{moves} moves for {} entries", found.len());
-                assert_eq!(visible_entries(&memtable, 10_000, backward).0.len(), 10_000, "an older reader sees them all");
+                assert_eq!(
+                    visible_entries(&memtable, 10_000, backward).0.len(),
+                    10_000,
+                    "an older reader sees them all"
+                );
             }
 
             put(101, 10_006);
@@ -459,7 +478,8 @@ mod tests {
 
         for part in 0..99 {
             let (low, high) = (key(part * 100), key(part * 100 + 1));
-            let (mut cursor, moves) = counting_cursor(&memtable, 20_000, Limits { low: low.clone(), high: high.clone() });
+            let (mut cursor, moves) =
+                counting_cursor(&memtable, 20_000, Limits { low: low.clone(), high: high.clone() });
             cursor.seek(&low, Tag::seek(SeqNum::MAX)).unwrap();
             assert_eq!(cursor.key(), low);
             cursor.next().unwrap();

@@ -28,7 +28,7 @@ mod retain;
 mod rewritten;
 mod tombstones;
 
-pub(in crate::lsm) use cover::{Cover, Covering, Layer, Limits, uncovered};
+pub(in crate::lsm) use cover::{Cover, CoverSource, Layer, Limits, uncovered};
 pub(in crate::lsm) use memory::MemoryRanges;
 pub(in crate::lsm) use retain::Fragments;
 pub(in crate::lsm) use rewritten::Rewritten;
@@ -125,7 +125,7 @@ pub(in crate::lsm) fn span_of<K: AsRef<[u8]>>(range: &impl RangeBounds<K>) -> Op
     ends_after(&end, &begin).then_some((begin, end))
 }
 
-/// Returns the first key after `key`; `None` if there is none.
+/// Returns the first key after `key`, or `None` if there is none.
 fn successor(key: &[u8]) -> Option<Vec<u8>> {
     if key.len() != KEY_BYTES_MAX {
         return Some([key, b"\0"].concat());

@@ -90,18 +90,18 @@ impl BlockBuilder {
 
     /// Returns the approximate length of the block; short suffixes take a few more bytes.
     pub fn estimated_bytes(&self) -> usize {
-        self.bytes_sharing(self.prefix_len)
+        self.bytes_with_prefix(self.prefix_len)
     }
 
     /// Estimates how large the existing entries would be if `key` were added. It may shorten the common prefix, which
     /// lengthens every suffix.
-    pub(super) fn bytes_beside(&self, key: &[u8]) -> usize {
+    pub(super) fn bytes_if_added(&self, key: &[u8]) -> usize {
         let first = self.entries.first().map_or(&[][..], |first| &self.keys[..first.key_end.min(self.prefix_len)]);
-        self.bytes_sharing(common_len(first, key))
+        self.bytes_with_prefix(common_len(first, key))
     }
 
     /// Returns the approximate length of the block if all its keys shared `prefix_len` bytes.
-    pub(super) fn bytes_sharing(&self, prefix_len: usize) -> usize {
+    pub(super) fn bytes_with_prefix(&self, prefix_len: usize) -> usize {
         let shared = prefix_len * self.entries.len().saturating_sub(1);
         HEADER_BYTES + self.keys.len() - shared + self.values.len() + ENTRY_OVERHEAD_BYTES * self.entries.len()
     }
@@ -385,7 +385,7 @@ impl<'a> Block<'a> {
     /// value.
     ///
     /// # Errors
-    /// The check that failed.
+    /// Returns a description of the corruption.
     pub fn read(&self, at: usize, key: &mut Vec<u8>) -> Result<(Tag, Range<usize>), Damage> {
         key.clear();
         key.extend_from_slice(self.prefix());
@@ -406,7 +406,7 @@ impl<'a> Block<'a> {
     /// Checks the whole block: the offset and order of each entry, unused bytes, and each fingerprint.
     ///
     /// # Errors
-    /// The check that failed.
+    /// Returns a description of the corruption.
     pub fn check(&self) -> Result<(), Damage> {
         if self.bytes[5..HEADER_BYTES] != [0; 3] || self.entry_start(0)? != self.entries_at() {
             return Err("the block's header or first entry is invalid for this format version");

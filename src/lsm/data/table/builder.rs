@@ -96,7 +96,7 @@ impl<E: Env> TableBuilder<E> {
         TableBuilder::open(env, path, file_no, options, OpenMode::CreateNew)
     }
 
-    /// As [`create`](Self::create), but overwrites an existing file and reuses its space.
+    /// Like [`create`](Self::create), but overwrites an existing file and reuses its space.
     ///
     /// # Errors
     /// The file cannot be opened.
@@ -231,7 +231,7 @@ impl<E: Env> TableBuilder<E> {
         let would_overflow = |bytes: usize| bytes + entry_bytes > bytes_max;
 
         // The first check is cheap and usually avoids the key comparison in the second.
-        let full = would_overflow(self.block.bytes_sharing(0)) && would_overflow(self.block.bytes_beside(key));
+        let full = would_overflow(self.block.bytes_with_prefix(0)) && would_overflow(self.block.bytes_if_added(key));
         if !self.block.is_empty() && (jumbo || full) {
             self.finish_block()?;
         }

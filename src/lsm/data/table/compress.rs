@@ -27,7 +27,8 @@ pub(in crate::lsm) struct Backoff {
 impl Backoff {
     /// Returns the compression to try on the next block.
     pub(in crate::lsm) fn choose(&self, configured: Compression) -> Compression {
-        let is_paused = self.uncompressed_streak >= FAILURES_MAX && !self.uncompressed_streak.is_multiple_of(RETRY_EVERY);
+        let is_paused =
+            self.uncompressed_streak >= FAILURES_MAX && !self.uncompressed_streak.is_multiple_of(RETRY_EVERY);
         if is_paused && configured == Compression::Lz4 { Compression::None } else { configured }
     }
 

@@ -129,7 +129,7 @@ impl Filter {
     /// Decodes an unsealed filter.
     ///
     /// # Errors
-    /// The check that failed.
+    /// Returns a description of the corruption.
     pub fn decode(bytes: Bytes) -> Result<Filter, Damage> {
         let blocks = get_u32(&bytes, 0).ok_or("the filter is shorter than its header")? as usize;
         if blocks == 0 || blocks > BLOCKS_MAX || bytes.len() != HEADER_BYTES + blocks * BLOCK_BYTES {

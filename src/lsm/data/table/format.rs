@@ -74,7 +74,7 @@
 //! tombstones or blob files reject tables that use them. Properties can be added without a new version. A new version
 //! may change anything except the magic and the meaning of the last 16 bytes. Readers reject unknown versions.
 //!
-//! **Example.** `a = "1"` at sequence 5 in a block of its own: `0100 0100 00 000000 | 61 | 6c | (no heads) | 0000 |
+//! **Example.** `a = "1"` at sequence 5 alone in a block: `0100 0100 00 000000 | 61 | 6c | (no heads) | 0000 |
 //! 0105000000000000 00 31`, then `00 16000000` and the CRC: prefix "a", an empty suffix, one entry of ten bytes.
 
 pub use super::block::{Block, BlockBuilder};
@@ -303,7 +303,7 @@ impl Footer {
     /// On success, the sections that the footer lists are known to be contiguous and to fill the file.
     ///
     /// # Errors
-    /// The check that failed.
+    /// Returns a description of the corruption.
     pub fn decode(bytes: &[u8], file_no: u64, file_bytes: u64) -> Result<Footer, Damage> {
         Ok(Footer::decode_with_version(bytes, file_no, file_bytes)?.0)
     }
@@ -503,7 +503,7 @@ impl Properties {
     /// Decodes unsealed properties.
     ///
     /// # Errors
-    /// The check that failed.
+    /// Returns a description of the corruption.
     pub fn decode(bytes: &[u8]) -> Result<Properties, Damage> {
         Ok(Properties::decode_with_prefix_filter(bytes)?.0)
     }
@@ -532,7 +532,9 @@ impl Properties {
             match id {
                 PROPERTY_SMALLEST => smallest = Some(internal_key(field)?),
                 PROPERTY_LARGEST => largest = Some(internal_key(field)?),
-                PROPERTY_KEYSPACE => keyspace = Some(decode_keyspace(field).ok_or("the keyspace property is malformed")?),
+                PROPERTY_KEYSPACE => {
+                    keyspace = Some(decode_keyspace(field).ok_or("the keyspace property is malformed")?)
+                }
                 PROPERTY_INGESTED => {
                     let seq = Decoder::new(field).varint().map(SeqNum).filter(|seq| *seq <= SeqNum::MAX);
                     ingested_after = Some(seq.ok_or("the sequence number property is malformed")?);

@@ -137,7 +137,7 @@ impl Index {
     /// Decodes an unsealed index for data blocks that end at offset `data_bytes`.
     ///
     /// # Errors
-    /// The check that failed. Allocates less than three times the length of `bytes`.
+    /// Returns a description of the corruption. Allocates less than three times the length of `bytes`.
     pub fn decode(bytes: Bytes, data_bytes: u64) -> Result<Index, Damage> {
         Index::decode_between(&bytes, 0, data_bytes)
     }

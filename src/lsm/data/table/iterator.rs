@@ -237,7 +237,9 @@ impl<E: Env> TableIterator<E> {
             return self.table.read_block(handle, self.fill_cache);
         }
 
-        let Some(readahead_range) = self.readahead_range(at, handle) else { return self.table.read_block(handle, self.fill_cache) };
+        let Some(readahead_range) = self.readahead_range(at, handle) else {
+            return self.table.read_block(handle, self.fill_cache);
+        };
         // Take the buffer, so that a failed read leaves it empty.
         let mut readahead = std::mem::take(&mut self.readahead);
         self.table.read_stored_into(readahead_range, &mut readahead)?;
@@ -347,7 +349,10 @@ impl<E: Env> TableIterator<E> {
 }
 
 fn ahead_bytes_max<E: Env>(table: &Table<E>) -> u64 {
-    table.cache.ahead_bytes_max().map_or(READAHEAD_BYTES_MAX, |bytes| bytes.clamp(READAHEAD_BYTES_MIN, READAHEAD_BYTES_MAX))
+    table
+        .cache
+        .ahead_bytes_max()
+        .map_or(READAHEAD_BYTES_MAX, |bytes| bytes.clamp(READAHEAD_BYTES_MIN, READAHEAD_BYTES_MAX))
 }
 
 impl<E: Env> InternalIterator for TableIterator<E> {

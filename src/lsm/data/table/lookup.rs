@@ -58,7 +58,7 @@ impl Resident {
 
 /// The block that may hold an entry, and the tag to search for there.
 #[derive(Clone, Copy)]
-pub(in crate::lsm) struct EntryPlace {
+pub(in crate::lsm) struct EntryLocation {
     pub(in crate::lsm) block: BlockHandle,
     tag: Tag,
 }
@@ -78,7 +78,7 @@ impl<E: Env> Table<E> {
     pub fn get(&self, key: &[u8], seq: SeqNum) -> Result<Option<(Tag, Value)>> {
         let hash = hash64(key, 0);
         match self.find(key, hash, seq)? {
-            Some(place) => self.get_at(place, key, hash),
+            Some(location) => self.get_at(location, key, hash),
             None => Ok(None),
         }
     }
@@ -86,7 +86,7 @@ impl<E: Env> Table<E> {
     /// Locates the block that may hold `key` as of `seq`, or returns `None` if the filter or index rules it out. `hash`
     /// must be `hash64(key, 0)`.
     #[inline]
-    pub(in crate::lsm) fn find(&self, key: &[u8], hash: u64, seq: SeqNum) -> Result<Option<EntryPlace>> {
+    pub(in crate::lsm) fn find(&self, key: &[u8], hash: u64, seq: SeqNum) -> Result<Option<EntryLocation>> {
         match self.resident() {
             Resident::Whole(whole) if !whole.may_contain(hash) => Ok(None),
             _ => self.find_after_filter(key, hash, seq, true),
@@ -94,7 +94,7 @@ impl<E: Env> Table<E> {
     }
 
     /// Like [`find`](Self::find), but skips the in-memory filter.
-    fn find_after_filter(&self, key: &[u8], hash: u64, seq: SeqNum, fill_cache: bool) -> Result<Option<EntryPlace>> {
+    fn find_after_filter(&self, key: &[u8], hash: u64, seq: SeqNum, fill_cache: bool) -> Result<Option<EntryLocation>> {
         let tag = match self.global_seq() {
             None => Tag::seek(seq),
             Some(global_seq) if global_seq > seq => return Ok(None),
@@ -102,7 +102,7 @@ impl<E: Env> Table<E> {
         };
         let top = match self.resident() {
             Resident::Whole(whole) => {
-                return Ok(whole.find(key, tag).map(|at| EntryPlace { block: whole.block(at), tag }));
+                return Ok(whole.find(key, tag).map(|at| EntryLocation { block: whole.block(at), tag }));
             }
             Resident::Top(top) => top,
         };
@@ -113,7 +113,7 @@ impl<E: Env> Table<E> {
             return Ok(None);
         }
         let at = self.find_in(top, &partition, key, tag)?;
-        Ok(Some(EntryPlace { block: partition.block(at), tag }))
+        Ok(Some(EntryLocation { block: partition.block(at), tag }))
     }
 
     /// Finds the block for an internal key within `partition`, which the top index must have selected for that key.
@@ -124,23 +124,28 @@ impl<E: Env> Table<E> {
         })
     }
 
-    /// Returns the entry of `key` at `place`, if there is one.
+    /// Returns the entry of `key` at `location`, if there is one.
     #[inline]
-    pub(in crate::lsm) fn get_at(&self, place: EntryPlace, key: &[u8], hash: u64) -> Result<Option<(Tag, Value)>> {
-        let bytes = self.block(place.block, true)?;
-        self.search(place, &bytes, key, hash)
+    pub(in crate::lsm) fn get_at(
+        &self,
+        location: EntryLocation,
+        key: &[u8],
+        hash: u64,
+    ) -> Result<Option<(Tag, Value)>> {
+        let bytes = self.block(location.block, true)?;
+        self.search(location, &bytes, key, hash)
     }
 
     /// Like [`get_at`](Self::get_at), but fails if the block is not cached.
     #[inline]
     pub(in crate::lsm) fn get_cached_at(
         &self,
-        place: EntryPlace,
+        location: EntryLocation,
         key: &[u8],
         hash: u64,
     ) -> Result<Option<(Tag, Value)>> {
-        let bytes = self.cache.get_if_cached(self.lane(), self.info().file_no, place.block.offset);
-        self.search(place, &bytes.ok_or_else(not_cached)?, key, hash)
+        let bytes = self.cache.get_if_cached(self.lane(), self.info().file_no, location.block.offset);
+        self.search(location, &bytes.ok_or_else(not_cached)?, key, hash)
     }
 
     /// Fails if [`find`](Self::find) would have to read a partition from disk. The partition may still be evicted
@@ -158,13 +163,13 @@ impl<E: Env> Table<E> {
     #[inline]
     pub(super) fn search(
         &self,
-        place: EntryPlace,
+        location: EntryLocation,
         bytes: &Bytes,
         key: &[u8],
         hash: u64,
     ) -> Result<Option<(Tag, Value)>> {
-        let found = Block::decode(bytes).and_then(|block| block.get(key, hash, place.tag));
-        let found = found.map_err(|damage| self.damaged(place.block.offset, damage))?;
+        let found = Block::decode(bytes).and_then(|block| block.get(key, hash, location.tag));
+        let found = found.map_err(|damage| self.damaged(location.block.offset, damage))?;
         let with_global_seq = |tag: Tag| self.global_seq().map_or(tag, |global_seq| Tag::new(global_seq, tag.kind()));
         Ok(found.map(|(tag, range)| (with_global_seq(tag), Value::from_block(bytes, range))))
     }
@@ -187,21 +192,21 @@ impl<E: Env> Table<E> {
     }
 
     /// Locates the block that may hold the newest entry for `key`, without filling the cache.
-    pub(in crate::lsm) fn peek_place(&self, key: &[u8], hash: u64) -> Result<Option<EntryPlace>> {
+    pub(in crate::lsm) fn locate_uncached(&self, key: &[u8], hash: u64) -> Result<Option<EntryLocation>> {
         match self.resident() {
             Resident::Whole(whole) if !whole.may_contain(hash) => Ok(None),
             _ => self.find_after_filter(key, hash, SeqNum::MAX, false),
         }
     }
 
-    /// Estimates the on-disk size of the entry for `key` at `place`, including its separated value. Does not fill the
-    /// cache.
-    pub(in crate::lsm) fn entry_bytes(&self, place: EntryPlace, key: &[u8], hash: u64) -> Result<Option<u64>> {
-        let block = self.block(place.block, false)?;
-        let Some((tag, value)) = self.search(place, &block, key, hash)? else { return Ok(None) };
+    /// Estimates the on-disk size of the entry for `key` at `location`, including its separated value. Does not fill
+    /// the cache.
+    pub(in crate::lsm) fn entry_bytes(&self, location: EntryLocation, key: &[u8], hash: u64) -> Result<Option<u64>> {
+        let block = self.block(location.block, false)?;
+        let Some((tag, value)) = self.search(location, &block, key, hash)? else { return Ok(None) };
 
         let raw_bytes = (key.len() + value.len() + ENTRY_OVERHEAD_BYTES).min(block.len()) as u64;
-        let in_table = raw_bytes * place.block.bytes / block.len() as u64;
+        let in_table = raw_bytes * location.block.bytes / block.len() as u64;
         let blob_bytes = if tag.kind().is_ref() { reference_of(tag, &value).map_or(0, |to| to.bytes) } else { 0 };
         Ok(Some(in_table + blob_bytes))
     }
@@ -232,8 +237,8 @@ impl<E: Env> Table<E> {
             }
         }
 
-        let Ok(place) = self.find(key, hash, SeqNum::MAX) else { return Some(true) };
-        let block = place?.block;
+        let Ok(location) = self.find(key, hash, SeqNum::MAX) else { return Some(true) };
+        let block = location?.block;
         Some(self.cached(block, false).is_some() || self.file.prefetch(block.offset, block.end()))
     }
 

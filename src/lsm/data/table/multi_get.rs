@@ -9,7 +9,7 @@
 
 use super::Table;
 use super::format::BlockHandle;
-use super::lookup::EntryPlace;
+use super::lookup::EntryLocation;
 use crate::base::Result;
 use crate::base::key::{SeqNum, Tag};
 use crate::env::Env;
@@ -32,8 +32,8 @@ pub(in crate::lsm) struct LookupKey<'k> {
 
 /// A key together with its block.
 struct BlockLookup<'k> {
-    place: EntryPlace,
-    sought: &'k LookupKey<'k>,
+    location: EntryLocation,
+    request: &'k LookupKey<'k>,
 }
 
 impl<E: Env> Table<E> {
@@ -46,24 +46,24 @@ impl<E: Env> Table<E> {
         mut found: impl FnMut(usize, (Tag, Value)),
     ) -> Result<u64> {
         let mut lookups = Vec::new();
-        for sought in keys {
-            if let Some(place) = self.find(sought.key, sought.hash, seq)? {
-                lookups.push(BlockLookup { place, sought });
+        for request in keys {
+            if let Some(location) = self.find(request.key, request.hash, seq)? {
+                lookups.push(BlockLookup { location, request });
             }
         }
 
         let mut search = |keys: &[BlockLookup<'_>], block: &bytes::Bytes| {
-            for BlockLookup { place, sought } in keys {
-                if let Some(entry) = self.search(*place, block, sought.key, sought.hash)? {
-                    found(sought.index, entry);
+            for BlockLookup { location, request } in keys {
+                if let Some(entry) = self.search(*location, block, request.key, request.hash)? {
+                    found(request.index, entry);
                 }
             }
             Ok(())
         };
 
         let mut missing = Vec::new();
-        for keys in lookups.chunk_by(|previous, next| previous.place.block == next.place.block) {
-            match self.cached(keys[0].place.block, true) {
+        for keys in lookups.chunk_by(|previous, next| previous.location.block == next.location.block) {
+            match self.cached(keys[0].location.block, true) {
                 Some(block) => search(keys, &block)?,
                 None => missing.push(keys),
             }
@@ -80,7 +80,7 @@ impl<E: Env> Table<E> {
 
     /// Returns how many leading `blocks` can be coalesced into one read.
     fn count_coalesced(&self, blocks: &[&[BlockLookup<'_>]]) -> usize {
-        let handle_of = |keys: &[BlockLookup<'_>]| keys[0].place.block;
+        let handle_of = |keys: &[BlockLookup<'_>]| keys[0].location.block;
         let begin = handle_of(blocks[0]).offset;
         let can_coalesce = |pair: &&[&[BlockLookup<'_>]]| {
             let previous = handle_of(pair[0]);
@@ -96,14 +96,14 @@ impl<E: Env> Table<E> {
         search: &mut impl FnMut(&[BlockLookup<'_>], &bytes::Bytes) -> Result<()>,
     ) -> Result<()> {
         let [first, .., last] = blocks else {
-            return search(blocks[0], &self.read_block(blocks[0][0].place.block, true)?);
+            return search(blocks[0], &self.read_block(blocks[0][0].location.block, true)?);
         };
         self.env().reached("lsm.multi_get_joined");
-        let begin = first[0].place.block.offset;
-        let end = last[0].place.block.end();
+        let begin = first[0].location.block.offset;
+        let end = last[0].location.block.end();
         let stored = self.read_stored(BlockHandle { offset: begin, bytes: end - begin })?;
         for keys in blocks {
-            let handle = keys[0].place.block;
+            let handle = keys[0].location.block;
             let at = (handle.offset - begin) as usize;
             let block = self.decode(handle, &stored[at..at + handle.bytes as usize], true)?;
             search(keys, &block)?;

@@ -63,7 +63,7 @@ impl TablePartition {
         self.index.block(at - self.first)
     }
 
-    /// As [`Index::find`].
+    /// Like [`Index::find`].
     #[inline]
     pub(super) fn find(&self, key: &[u8], tag: Tag) -> Option<usize> {
         Some(self.first + self.index.find(key, tag)?)
@@ -81,7 +81,7 @@ impl TablePartition {
         self.filter.as_ref().is_none_or(|filter| filter.may_contain(hash))
     }
 
-    /// As [`Filter::warm`].
+    /// Like [`Filter::warm`].
     #[inline]
     pub(super) fn warm_filter(&self, hash: u64) {
         if let Some(filter) = &self.filter {

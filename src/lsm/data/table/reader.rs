@@ -24,10 +24,10 @@ use crate::lsm::data::ranges::format as ranges;
 use crate::lsm::data::ranges::{RangeTombstones, set_of};
 use crate::lsm::data::ttl::expiries::{Expiries, Sample};
 use crate::lsm::data::values::Uses;
-use crate::lsm::meta::cache::{BlockCache, Charge};
-use crate::lsm::meta::corruption::{CorruptionFlag, evict_around};
-use crate::lsm::meta::crypt::{FileKey, FileKind, KeyHeader, KeyRing};
-use crate::lsm::meta::prefix_filter::PrefixFilter;
+use crate::lsm::parts::cache::{BlockCache, Charge};
+use crate::lsm::parts::corruption::{CorruptionFlag, evict_around};
+use crate::lsm::parts::crypt::{FileKey, FileKind, KeyHeader, KeyRing};
+use crate::lsm::parts::prefix_filter::PrefixFilter;
 use crate::planted;
 use bytes::Bytes;
 use std::fmt;
@@ -119,7 +119,7 @@ impl<E: Env> Table<E> {
     /// Opens the table that a MANIFEST describes as `info`.
     ///
     /// # Errors
-    /// As [`open`](Self::open).
+    /// Same as [`open`](Self::open).
     pub fn open_named(
         env: &E,
         path: &Path,
@@ -184,7 +184,7 @@ impl<E: Env> Table<E> {
         &self.meta.info
     }
 
-    /// Returns when the table's values expire; `None` if none does, or if the table does not record it.
+    /// Returns when the table's values expire, or `None` if none does, or if the table does not record it.
     pub fn expiries(&self) -> Option<Expiries> {
         self.meta.expiries
     }
@@ -241,7 +241,7 @@ impl<E: Env> Table<E> {
         self.verify_paced(&mut |_| Ok(()))
     }
 
-    /// As [`verify`](Self::verify). Calls `before` with each data block's end offset before reading it, so that the
+    /// Like [`verify`](Self::verify). Calls `before` with each data block's end offset before reading it, so that the
     /// caller can throttle or cancel the check.
     pub(in crate::lsm) fn verify_paced(&self, before: &mut dyn FnMut(u64) -> Result<()>) -> Result<TableInfo> {
         let file = &self.file;
@@ -388,7 +388,7 @@ impl<E: Env> Table<E> {
         Ok(stored)
     }
 
-    /// As [`read_stored`](Self::read_stored), but reuses the buffer `stored`.
+    /// Like [`read_stored`](Self::read_stored), but reuses the buffer `stored`.
     pub(super) fn read_stored_into(&self, extent: BlockHandle, stored: &mut Vec<u8>) -> Result<()> {
         self.cache.count_read(extent.bytes);
         self.mark.read(&self.file, extent.offset..extent.end(), || read_into(&self.file, &self.path, extent, stored))
@@ -554,10 +554,10 @@ impl Verifier {
     ) -> Result<(), Damage> {
         let block = Block::decode(bytes)?;
         block.check()?;
-        let own = partition.separator(at);
+        let block_separator = partition.separator(at);
         let before = (at > 0).then(|| meta.resident.separator_before(partition, at));
         let top_separator = match &meta.resident {
-            Resident::Whole(_) => own,
+            Resident::Whole(_) => block_separator,
             Resident::Top(top) => (&top.index, top.partition_of_block(at)),
         };
 
@@ -569,7 +569,7 @@ impl Verifier {
             }
 
             let covers = |(index, at): (&Index, usize)| index.covers(at, &key, tag);
-            if !covers(own) || !covers(top_separator) || before.is_some_and(covers) {
+            if !covers(block_separator) || !covers(top_separator) || before.is_some_and(covers) {
                 return Err("the index points to another block for one of this block's entries");
             }
             if !partition.may_contain(hash64(&key, 0)) {

@@ -29,7 +29,7 @@ use std::path::{Path, PathBuf};
 pub struct Problem {
     /// Offset of the first unreadable byte.
     pub offset: u64,
-    /// Length in bytes; 0 if unknown.
+    /// Length in bytes, or 0 if unknown.
     pub bytes: u64,
     /// A description of the corruption.
     pub what: String,
@@ -283,7 +283,11 @@ impl<E: Env> Salvage<E> {
     }
 
     /// Finds blocks without an index.
-    fn scan_without_index(&mut self, walk: &mut Walk, visit: &mut dyn FnMut(BlockHandle, &Block<'_>) -> Result<()>) -> Result<()> {
+    fn scan_without_index(
+        &mut self,
+        walk: &mut Walk,
+        visit: &mut dyn FnMut(BlockHandle, &Block<'_>) -> Result<()>,
+    ) -> Result<()> {
         let bytes = match self.read(BlockHandle { offset: 0, bytes: self.file_bytes }) {
             Ok(bytes) => bytes,
             Err(what) => {

@@ -95,7 +95,7 @@ impl<'a> Seal<'a> {
     /// Like [`unseal`](Self::unseal), but reuses the buffer if the block is uncompressed.
     ///
     /// # Errors
-    /// As [`unseal`](Self::unseal).
+    /// Same as [`unseal`](Self::unseal).
     pub fn unseal_owned(&self, mut stored: Vec<u8>, offset: u64) -> Result<Bytes, Damage> {
         let trailer = match self.key {
             None => self.open_plain(&stored, offset)?,
@@ -177,7 +177,7 @@ pub fn seal(out: &mut Vec<u8>, file_no: u64, offset: u64, compression: Compressi
 /// Verifies and decompresses a block from the unencrypted table `file_no`.
 ///
 /// # Errors
-/// As [`Seal::unseal`].
+/// Same as [`Seal::unseal`].
 pub fn unseal(stored: &[u8], file_no: u64, offset: u64) -> Result<Bytes, Damage> {
     Seal::new(file_no, None).unseal(stored, offset)
 }

@@ -36,7 +36,12 @@ fn write(path: &Path, options: TableOptions, entries: &Entries) -> TableInfo {
 }
 
 /// Writes a table that has partitions if its index and filter exceed `whole_bytes_max`.
-fn write_partitioned(path: &Path, options: TableOptions, whole_bytes_max: Option<usize>, entries: &Entries) -> TableInfo {
+fn write_partitioned(
+    path: &Path,
+    options: TableOptions,
+    whole_bytes_max: Option<usize>,
+    entries: &Entries,
+) -> TableInfo {
     let mut builder = TableBuilder::create(&StdEnv, path, 7, options).unwrap();
     if let Some(bytes_max) = whole_bytes_max {
         builder.partition_above(bytes_max);

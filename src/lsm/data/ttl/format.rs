@@ -63,7 +63,11 @@ pub fn decode(bytes: &[u8]) -> Option<(u64, &[u8])> {
 /// Returns the time from `now` until a [decoded](decode) `expiry`. An uncommitted value has its whole time to live
 /// left.
 pub(in crate::lsm) fn time_left(expiry: u64, now: u64) -> Duration {
-    Duration::from_micros(if expiry & RELATIVE_FLAG == 0 { expiry.saturating_sub(now) } else { expiry & !RELATIVE_FLAG })
+    Duration::from_micros(if expiry & RELATIVE_FLAG == 0 {
+        expiry.saturating_sub(now)
+    } else {
+        expiry & !RELATIVE_FLAG
+    })
 }
 
 /// Returns true if `bytes` holds an absolute expiry time, as required in the WAL.

@@ -47,7 +47,7 @@ impl Operand {
     }
 
     /// Returns true if the operand expires along with a base value that expires at `expiry`.
-    pub(in crate::lsm) fn is_compatible_with(&self, expiry: u64) -> bool {
+    pub(in crate::lsm) fn expires_with_base(&self, expiry: u64) -> bool {
         self.time < expiry
     }
 }
@@ -68,7 +68,7 @@ impl Expiry {
         Expiry { first: time, last: time }
     }
 
-    /// The value expires at `time` or before.
+    /// The value expires no later than `time`.
     pub(in crate::lsm) fn until(time: u64) -> Expiry {
         Expiry { first: 0, last: time }
     }
@@ -82,7 +82,7 @@ impl Expiry {
 
 /// Removes the operands that expired along with their base value at `expiry`. `operands` must be oldest first.
 pub(in crate::lsm) fn forget_expired(operands: &mut Vec<Operand>, expiry: u64) {
-    let expired = operands.iter().take_while(|operand| operand.is_compatible_with(expiry)).count();
+    let expired = operands.iter().take_while(|operand| operand.expires_with_base(expiry)).count();
     operands.drain(..expired);
 }
 

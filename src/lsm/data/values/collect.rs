@@ -18,14 +18,14 @@ use crate::env::Env;
 
 /// The threshold at which a blob file is garbage collected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::lsm) enum Urgency {
+pub(in crate::lsm) enum GcThreshold {
     /// More than half garbage. Used when the engine is idle.
-    Spare,
+    Idle,
     /// More than half garbage, or not using encryption key `key_id`. Used by manual compactions, and by any compaction
     /// that encounters the file.
-    Asked { key_id: u32 },
+    Eager { key_id: u32 },
     /// More than three quarters garbage, which justifies a dedicated compaction even under write load.
-    Due,
+    Urgent,
     /// More than `percent` garbage, considering only file numbers below `before`.
     Above { percent: u64, before: u64 },
 }
@@ -39,27 +39,27 @@ pub(in crate::lsm) struct WastefulFile {
 }
 
 impl<E: Env> LiveBlobFile<E> {
-    fn needs_collection(&self, urgency: Urgency) -> bool {
+    fn needs_collection(&self, threshold: GcThreshold) -> bool {
         let garbage = self.garbage_bytes();
         let total = self.file.info().record_bytes();
-        match urgency {
-            Urgency::Spare => garbage > total / 2,
-            Urgency::Asked { key_id } => garbage > total / 2 || self.file.key_id() != key_id,
-            Urgency::Due => garbage > total / 4 * 3,
-            Urgency::Above { percent, before } => garbage * 100 > total * percent && self.used.file_no < before,
+        match threshold {
+            GcThreshold::Idle => garbage > total / 2,
+            GcThreshold::Eager { key_id } => garbage > total / 2 || self.file.key_id() != key_id,
+            GcThreshold::Urgent => garbage > total / 4 * 3,
+            GcThreshold::Above { percent, before } => garbage * 100 > total * percent && self.used.file_no < before,
         }
     }
 }
 
 impl<E: Env> ValueFiles<E> {
     /// Returns the files to garbage collect, highest garbage ratio first.
-    pub(in crate::lsm) fn wanted(&self, urgency: Urgency) -> Vec<WastefulFile> {
+    pub(in crate::lsm) fn wanted(&self, threshold: GcThreshold) -> Vec<WastefulFile> {
         let wasteful = |blob: &LiveBlobFile<E>| WastefulFile {
             file_no: blob.used.file_no,
             live_bytes: blob.used.bytes,
             garbage_bytes: blob.garbage_bytes(),
         };
-        let mut files: Vec<_> = self.0.values().filter(|blob| blob.needs_collection(urgency)).map(wasteful).collect();
+        let mut files: Vec<_> = self.0.values().filter(|blob| blob.needs_collection(threshold)).map(wasteful).collect();
 
         let garbage_ratio = |file: &WastefulFile| file.garbage_bytes as f64 / file.live_bytes.max(1) as f64;
         files.sort_by(|a, b| garbage_ratio(b).total_cmp(&garbage_ratio(a)));

@@ -128,7 +128,7 @@ impl<E: Env> ValueFile<E> {
     /// Reads and verifies the header and footer.
     ///
     /// # Errors
-    /// As [`open`](Self::open).
+    /// Same as [`open`](Self::open).
     pub fn check_ends(&self) -> Result<Footer> {
         let ValueFileInfo { file_no, file_bytes, .. } = self.info;
         let Some(footer_at) = file_bytes.checked_sub(FOOTER_BYTES as u64) else {
@@ -192,7 +192,7 @@ impl<E: Env> ValueFile<E> {
     /// Verifies that `reference` points to an intact record for `key`, bypassing the block cache.
     ///
     /// # Errors
-    /// As [`get`](Self::get).
+    /// Same as [`get`](Self::get).
     pub fn verify(&self, reference: Reference, key: &[u8]) -> Result<()> {
         let payload = self.payload(reference)?;
         let damaged = |damage: Damage| Error::corruption(&self.path, reference.offset, damage);

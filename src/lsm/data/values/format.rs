@@ -24,7 +24,7 @@
 //!   24  [8]  magic "AIDBVALS"
 //!
 //! reference, stored in place of a separated value, after the expiry time if there is one
-//!   varint file number | varint offset of the record | varint length of the record
+//!   varint file number | varint record offset | varint record length
 //! ```
 //!
 //! **Validity.** A reference is valid if it points into the record area of a live file, the record verifies at that
@@ -107,7 +107,7 @@ pub fn put_header(out: &mut Vec<u8>, file_no: u64, key: Option<&KeyHeader>) {
 /// Decodes the header for file `file_no`. If the file is encrypted, returns the key header needed to decrypt it.
 ///
 /// # Errors
-/// The check that failed.
+/// Returns a description of the corruption.
 pub fn decode_header(header: &[u8], file_no: u64) -> Result<Option<KeyHeader>, Damage> {
     let header = header.get(..HEADER_BYTES).ok_or("the blob file is shorter than its header")?;
     if header[..MAGIC.len()] != MAGIC
@@ -176,7 +176,7 @@ impl Footer {
     /// Decodes the last [`FOOTER_BYTES`] of file `file_no`, which has `file_bytes` bytes.
     ///
     /// # Errors
-    /// The check that failed.
+    /// Returns a description of the corruption.
     pub fn decode(bytes: &[u8], file_no: u64, file_bytes: u64) -> Result<Footer, Damage> {
         let bytes: &[u8; FOOTER_BYTES] = bytes.try_into().map_err(|_| "the blob file is shorter than a footer")?;
         let offset = file_bytes.checked_sub(FOOTER_BYTES as u64).filter(|offset| *offset >= HEADER_BYTES as u64);

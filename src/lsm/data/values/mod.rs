@@ -34,7 +34,7 @@ pub mod format;
 
 pub use file::{SeeRecord, ValueFile, ValueFileInfo, ValueFileWriter};
 
-pub(in crate::lsm) use collect::Urgency;
+pub(in crate::lsm) use collect::GcThreshold;
 
 use self::format::Reference;
 use super::internal_iterator::InternalIterator;
@@ -149,7 +149,10 @@ impl<E: Env> ValueFiles<E> {
         let mut files = self.0.clone();
         for file in new {
             let file_no = file.info().file_no;
-            files.insert(file_no, LiveBlobFile { file: Arc::clone(file), used: ValueUse { file_no, ..ValueUse::default() } });
+            files.insert(
+                file_no,
+                LiveBlobFile { file: Arc::clone(file), used: ValueUse { file_no, ..ValueUse::default() } },
+            );
         }
 
         for used in added.flat_map(|table| &table.values) {

@@ -155,7 +155,8 @@ impl<'a, E: Env> EngineDirBuilder<'a, E> {
         }
 
         let entries = disk.list(self.dir).unwrap_or_default();
-        let is_engine_file = |entry: &&DirEntry| !matches!(FileType::parse(&entry.name), FileType::Other | FileType::Incomplete);
+        let is_engine_file =
+            |entry: &&DirEntry| !matches!(FileType::parse(&entry.name), FileType::Other | FileType::Incomplete);
         for entry in entries.iter().filter(is_engine_file) {
             let _ = disk.remove(&self.dir.join(&entry.name));
         }

@@ -28,7 +28,9 @@ pub(super) fn link_or_copy<E: Env>(env: &E, from: &Path, to: &Path, bytes: u64) 
     };
     match linked {
         Ok(()) => Ok(LinkOutcome::Linked),
-        Err(error) if is_link_unsupported(&error) => copy(env, from, to, bytes, &mut |_| ()).map(|()| LinkOutcome::Copied),
+        Err(error) if is_link_unsupported(&error) => {
+            copy(env, from, to, bytes, &mut |_| ()).map(|()| LinkOutcome::Copied)
+        }
         Err(error) => Err(Error::io("link a table to", to, error)),
     }
 }

@@ -83,10 +83,10 @@ impl<E: Env> Engine<E> {
 }
 
 impl<E: Env> Keyspace<E> {
-    /// As [`Engine::ingest`], into this keyspace.
+    /// Like [`Engine::ingest`], into this keyspace.
     ///
     /// # Errors
-    /// As [`Engine::ingest`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the keyspace was dropped.
+    /// Same as [`Engine::ingest`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the keyspace was dropped.
     pub fn ingest<K: AsRef<[u8]>, V: AsRef<[u8]>>(
         &self,
         entries: impl IntoIterator<Item = (K, V)>,

@@ -169,10 +169,10 @@ impl Engine<StdEnv> {
 }
 
 impl<E: Env> Engine<E> {
-    /// As [`open_read_only`](Engine::open_read_only), in directory `path` of `env`.
+    /// Like [`open_read_only`](Engine::open_read_only), but runs in `env`.
     ///
     /// # Errors
-    /// As [`open_read_only`](Engine::open_read_only).
+    /// Same as [`open_read_only`](Engine::open_read_only).
     pub fn open_read_only_in(env: E, path: impl AsRef<Path>, options: Options) -> Result<ReadOnly<E>> {
         Self::open_dir_read_only(env, path.as_ref(), options, Declarations::default())
     }
@@ -220,15 +220,17 @@ impl<E: Env> ReadOnly<E> {
     /// be lower than before, because unsynced commits are lost.
     ///
     /// # Errors
-    /// As [`Engine::open_read_only`]. The view then keeps its previous state.
+    /// Same as [`Engine::open_read_only`]. The view then keeps its previous state.
     #[inline(never)]
     pub fn refresh(&self) -> Result<SeqNum> {
         let Inner { env, dir, options, declarations, cache, .. } = &*self.inner;
         let mut last_end = self.inner.resume_point.lock();
         let known = self.seen();
         let context = ScanContext { env, dir, options, declarations, cache, known: Some(&known) };
-        let (seen, end) =
-            last_end.take().and_then(|end| context.resume(&known, end)).map_or_else(|| context.scan_until_stable(), Ok)?;
+        let (seen, end) = last_end
+            .take()
+            .and_then(|end| context.resume(&known, end))
+            .map_or_else(|| context.scan_until_stable(), Ok)?;
         *last_end = end;
         let seq = seen.at.seq;
         let before = std::mem::replace(&mut *self.inner.seen.write(), Arc::new(seen));
@@ -253,7 +255,7 @@ impl<E: Env> ReadOnly<E> {
     /// A value that has expired but is still visible here has zero time left.
     ///
     /// # Errors
-    /// Those of [`get`](Self::get).
+    /// Same as [`get`](Self::get).
     pub fn ttl(&self, key: impl AsRef<[u8]>) -> Result<Option<Duration>> {
         let seen = self.seen();
         let expiry = self.expiry(key.as_ref())?.filter(|expiry| *expiry > seen.at.time);
@@ -325,7 +327,7 @@ impl<E: Env> ReadOnly<E> {
     /// Returns true if `key` has a value.
     ///
     /// # Errors
-    /// As [`get`](Self::get).
+    /// Same as [`get`](Self::get).
     pub fn contains_key(&self, key: impl AsRef<[u8]>) -> Result<bool> {
         let (current, view) = self.current()?;
         let key = key.as_ref();

@@ -53,23 +53,23 @@ use crate::lsm::core::state::Core;
 use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
 use crate::lsm::data::batch::format::Operation;
 use crate::lsm::data::internal_iterator::MergingIterator;
-use crate::lsm::data::ranges::{Covering, Edge, Layer, RangeTombstones, span_of};
+use crate::lsm::data::ranges::{CoverSource, Edge, Layer, RangeTombstones, span_of};
 use crate::lsm::data::ttl;
 use crate::lsm::parts::options::Durability;
 use crate::lsm::parts::value::Value;
-use crate::lsm::versions::db_iter::{Bounds, DbIterator, OWN, ReadObserver, ReadView, Source};
+use crate::lsm::versions::db_iter::{Bounds, DbIterator, ReadObserver, ReadView, Source, TXN_SEQ};
 use crate::lsm::versions::skip_ranges::{SkipRangeReader, SkipRanges};
 use crate::lsm::versions::tree::Tree;
 use crate::lsm::versions::version::SuperVersion;
 use crate::planted;
-use own_hints::OwnHints;
+use own_hints::TxnSkipHints;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::RangeBounds;
 use std::sync::Arc;
 use std::time::Duration;
 use write_set::WriteSet;
-use write_view::{OwnWrites, WriteView};
+use write_view::{WriteView, WriteViewCursor};
 
 /// Coverage points that simulations with transactions should reach.
 pub const TXN_MARKS: &[&str] = &[
@@ -103,7 +103,7 @@ pub const TXN_PLANTED_BUGS: &[(&str, &str)] = &[
     ("txn_validation_skipped", "transactions commit without validation"),
 ];
 
-/// Options of one transaction; see [`Engine::transaction`].
+/// Options for [`Engine::transaction`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TransactionOptions {
     /// Lock keys that are written, or read for update or for share, so that other transactions wait instead of failing.
@@ -148,7 +148,7 @@ pub struct Savepoint {
 ///     transaction.put("stock", (stock - 1).to_string())?;
 /// }
 /// buyer.commit()?;
-/// let error = other.commit().unwrap_err(); // it has read what is no longer so
+/// let error = other.commit().unwrap_err(); // the stock changed after it was read
 /// assert_eq!(*error.kind(), aidb::ErrorKind::Conflict);
 /// assert_eq!(db.get("stock")?.unwrap(), b"2");
 /// # Ok::<(), Box<dyn std::error::Error>>(())
@@ -157,21 +157,21 @@ pub struct Transaction<E: Env = StdEnv> {
     engine: Engine<E>,
     snapshot: Snapshot<E>,
     writes: WriteSet,
-    /// Ranges of deleted keys that its iterators have found, for each keyspace that it has written to.
-    dead: BTreeMap<u32, Arc<SkipRanges<E>>>,
+    /// Private skip ranges for each keyspace that the transaction has written to.
+    private_skips: BTreeMap<u32, Arc<SkipRanges<E>>>,
     /// Number of writes so far, which acts as the sequence number for those ranges.
     changes: SeqNum,
     reads: Arc<Mutex<E, ReadSet<E>>>,
-    /// Numbers of the savepoints that are still valid, in the order of their creation.
+    /// The IDs of the savepoints that are still valid, oldest first.
     savepoints: Vec<u64>,
-    /// The transaction's locks; `None` if it is optimistic.
-    holdings: Option<HeldLocks<E>>,
+    /// The transaction's locks, or `None` if it is optimistic.
+    held_locks: Option<HeldLocks<E>>,
     /// The last deadlock error, kept so that the transaction is retried even if its closure swallows the error.
     deadlock: Option<Error>,
 }
 
 impl<E: Env> Engine<E> {
-    /// Begins a transaction. It reads the engine's state at this moment.
+    /// Begins a transaction that reads from a snapshot taken now.
     ///
     /// ```
     /// # let dir = tempfile::tempdir()?;
@@ -192,11 +192,21 @@ impl<E: Env> Engine<E> {
         let engine = self.here().clone();
         let snapshot = engine.snapshot();
         let reads = Arc::new(Mutex::<E, _>::new(ReadSet::new(bytes_max)));
-        let holdings = pessimistic.then(|| HeldLocks::new(&engine.own().locks, lock_timeout));
+        let held_locks = pessimistic.then(|| HeldLocks::new(&engine.own().locks, lock_timeout));
         let writes = WriteSet::default();
-        let dead = BTreeMap::new();
+        let private_skips = BTreeMap::new();
         let savepoints = Vec::new();
-        Transaction { engine, snapshot, writes, dead, changes: SeqNum(0), reads, savepoints, holdings, deadlock: None }
+        Transaction {
+            engine,
+            snapshot,
+            writes,
+            private_skips,
+            changes: SeqNum(0),
+            reads,
+            savepoints,
+            held_locks,
+            deadlock: None,
+        }
     }
 }
 
@@ -210,8 +220,8 @@ impl<E: Env> Transaction<E> {
     /// that was read under a lock, returns the latest committed value instead of the snapshot's.
     ///
     /// # Errors
-    /// As [`Engine::get`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the transaction would take more
-    /// memory than [`TransactionOptions::bytes_max`].
+    /// Same as [`Engine::get`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the transaction would take
+    /// more memory than [`TransactionOptions::bytes_max`].
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
         self.get_at(self.default_tree(), key.as_ref())
     }
@@ -219,13 +229,12 @@ impl<E: Env> Transaction<E> {
     /// Returns the value of `key` in `keyspace`; see [`get`](Transaction::get).
     ///
     /// # Errors
-    /// As [`get`](Transaction::get), and if the keyspace was dropped or belongs to another engine.
+    /// Same as [`get`](Transaction::get), and if the keyspace was dropped or belongs to another engine.
     pub fn get_in(&self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
         self.get_at(self.tree_of(keyspace)?, key.as_ref())
     }
 
-    /// Returns the value of each of `keys`, in their order, like a [`get`](Transaction::get) for each; see
-    /// [`Engine::multi_get`].
+    /// Like calling [`get`](Transaction::get) for each key in order, but faster; see [`Engine::multi_get`].
     ///
     /// # Errors
     /// Fails if [`get`](Transaction::get) would fail for any of the keys.
@@ -273,7 +282,7 @@ impl<E: Env> Transaction<E> {
     /// Locks `key` of `keyspace`; see [`get_for_update`](Transaction::get_for_update).
     ///
     /// # Errors
-    /// As [`get_for_update`](Transaction::get_for_update) and [`get_in`](Transaction::get_in).
+    /// Same as [`get_for_update`](Transaction::get_for_update) and [`get_in`](Transaction::get_in).
     pub fn get_for_update_in(&mut self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
         self.get_locked(self.tree_of(keyspace)?, key.as_ref(), Mode::Exclusive)
     }
@@ -285,7 +294,7 @@ impl<E: Env> Transaction<E> {
     /// the key, they deadlock. Read keys that you will write with [`get_for_update`](Transaction::get_for_update).
     ///
     /// # Errors
-    /// As [`get_for_update`](Transaction::get_for_update).
+    /// Same as [`get_for_update`](Transaction::get_for_update).
     pub fn get_for_share(&mut self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
         self.get_locked(&self.default_tree().clone(), key.as_ref(), Mode::Shared)
     }
@@ -293,7 +302,7 @@ impl<E: Env> Transaction<E> {
     /// Locks `key` of `keyspace`; see [`get_for_share`](Transaction::get_for_share).
     ///
     /// # Errors
-    /// As [`get_for_update_in`](Transaction::get_for_update_in).
+    /// Same as [`get_for_update_in`](Transaction::get_for_update_in).
     pub fn get_for_share_in(&mut self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
         self.get_locked(self.tree_of(keyspace)?, key.as_ref(), Mode::Shared)
     }
@@ -301,7 +310,7 @@ impl<E: Env> Transaction<E> {
     /// Returns true if `key` has a value.
     ///
     /// # Errors
-    /// As [`get`](Transaction::get).
+    /// Same as [`get`](Transaction::get).
     pub fn contains_key(&self, key: impl AsRef<[u8]>) -> Result<bool> {
         Ok(self.get(key)?.is_some())
     }
@@ -309,7 +318,7 @@ impl<E: Env> Transaction<E> {
     /// Returns true if `key` has a value in `keyspace`.
     ///
     /// # Errors
-    /// As [`get_in`](Transaction::get_in).
+    /// Same as [`get_in`](Transaction::get_in).
     pub fn contains_key_in(&self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>) -> Result<bool> {
         Ok(self.get_in(keyspace, key)?.is_some())
     }
@@ -367,7 +376,7 @@ impl<E: Env> Transaction<E> {
     /// Sets `key` to `value` in `keyspace`; see [`put`](Transaction::put).
     ///
     /// # Errors
-    /// As [`put`](Transaction::put), and if the keyspace was dropped or belongs to another engine.
+    /// Same as [`put`](Transaction::put), and if the keyspace was dropped or belongs to another engine.
     pub fn put_in(&mut self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
         let key = key.as_ref();
         let value = value.as_ref();
@@ -378,7 +387,7 @@ impl<E: Env> Transaction<E> {
     /// Removes `key`, whether it exists or not. Other readers see the removal after the commit.
     ///
     /// # Errors
-    /// As [`put`](Transaction::put).
+    /// Same as [`put`](Transaction::put).
     pub fn delete(&mut self, key: impl AsRef<[u8]>) -> Result<()> {
         let key = key.as_ref();
         let value = &[][..];
@@ -389,7 +398,7 @@ impl<E: Env> Transaction<E> {
     /// Removes `key` in `keyspace`; see [`delete`](Transaction::delete).
     ///
     /// # Errors
-    /// As [`put_in`](Transaction::put_in).
+    /// Same as [`put_in`](Transaction::put_in).
     pub fn delete_in(&mut self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>) -> Result<()> {
         let key = key.as_ref();
         let value = &[][..];
@@ -401,7 +410,7 @@ impl<E: Env> Transaction<E> {
     /// does not expire.
     ///
     /// # Errors
-    /// As [`put`](Transaction::put).
+    /// Same as [`put`](Transaction::put).
     pub fn put_with_ttl(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) -> Result<()> {
         let keyspace = DEFAULT_KEYSPACE;
         let kind = ValueKind::PutTtl;
@@ -413,7 +422,7 @@ impl<E: Env> Transaction<E> {
     /// Sets `key` to `value` in `keyspace`, with expiry; see [`put_with_ttl`](Transaction::put_with_ttl).
     ///
     /// # Errors
-    /// As [`put_in`](Transaction::put_in).
+    /// Same as [`put_in`](Transaction::put_in).
     pub fn put_with_ttl_in(
         &mut self,
         keyspace: &Keyspace<E>,
@@ -433,8 +442,8 @@ impl<E: Env> Transaction<E> {
     /// operator does not combine. Reading the key afterwards counts as a read of the committed value.
     ///
     /// # Errors
-    /// As [`put`](Transaction::put) and [`Engine::merge`]. If the transaction has written the key before, the operator
-    /// runs at once, and the merge fails if the operator does.
+    /// Same as [`put`](Transaction::put) and [`Engine::merge`]. If the transaction has written the key before, the
+    /// operator runs at once, and the merge fails if the operator does.
     pub fn merge(&mut self, key: impl AsRef<[u8]>, operand: impl AsRef<[u8]>) -> Result<()> {
         self.merge_at(&self.default_tree().clone(), key.as_ref(), operand.as_ref())
     }
@@ -442,7 +451,7 @@ impl<E: Env> Transaction<E> {
     /// Merges `operand` onto the value of `key` in `keyspace`; see [`merge`](Transaction::merge).
     ///
     /// # Errors
-    /// As [`merge`](Transaction::merge) and [`put_in`](Transaction::put_in).
+    /// Same as [`merge`](Transaction::merge) and [`put_in`](Transaction::put_in).
     pub fn merge_in(&mut self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>, operand: impl AsRef<[u8]>) -> Result<()> {
         self.merge_at(self.tree_of(keyspace)?, key.as_ref(), operand.as_ref())
     }
@@ -463,7 +472,8 @@ impl<E: Env> Transaction<E> {
     /// Removes every key of `keyspace` in `range`; see [`delete_range`](Transaction::delete_range).
     ///
     /// # Errors
-    /// As [`delete_range`](Transaction::delete_range), and if the keyspace was dropped or belongs to another engine.
+    /// Same as [`delete_range`](Transaction::delete_range), and if the keyspace was dropped or belongs to another
+    /// engine.
     pub fn delete_range_in<K: AsRef<[u8]>>(
         &mut self,
         keyspace: &Keyspace<E>,
@@ -476,7 +486,7 @@ impl<E: Env> Transaction<E> {
     pub fn savepoint(&mut self) -> Savepoint {
         let number = self.engine.own().locks.number();
         self.savepoints.push(number);
-        let locks = self.holdings.as_ref().map_or(0, HeldLocks::len);
+        let locks = self.held_locks.as_ref().map_or(0, HeldLocks::len);
         Savepoint { number, operations: self.writes.len(), locks }
     }
 
@@ -496,15 +506,15 @@ impl<E: Env> Transaction<E> {
         if self.writes.len() > savepoint.operations {
             self.writes.truncate(savepoint.operations);
             // The rollback may bring deleted keys back. Existing iterators keep the old skip ranges.
-            for dead in self.dead.values_mut() {
-                *dead = Arc::new(SkipRanges::new());
+            for private_skips in self.private_skips.values_mut() {
+                *private_skips = Arc::new(SkipRanges::new());
             }
         }
 
-        if let Some(holdings) = &mut self.holdings {
-            holdings.truncate(savepoint.locks);
+        if let Some(held_locks) = &mut self.held_locks {
+            held_locks.truncate(savepoint.locks);
         }
-        self.note_bytes();
+        self.update_memory_usage();
         Ok(())
     }
 
@@ -513,10 +523,10 @@ impl<E: Env> Transaction<E> {
         drop(self);
     }
 
-    /// Commits with the durability of [`Options::durability`](crate::lsm::Options::durability).
+    /// Commits with the default [`Options::durability`](crate::lsm::Options::durability).
     ///
     /// # Errors
-    /// As [`commit_with`](Transaction::commit_with).
+    /// Same as [`commit_with`](Transaction::commit_with).
     pub fn commit(self) -> Result<CommitInfo> {
         let durability = self.engine.own().options.durability;
         self.commit_with(durability)
@@ -534,7 +544,7 @@ impl<E: Env> Transaction<E> {
     /// as [`Engine::write_opt`], or an I/O error of a table that the check reads.
     ///
     /// # Durability
-    /// As [`Engine::write_opt`].
+    /// Same as [`Engine::write_opt`].
     #[inline(never)]
     pub fn commit_with(self, durability: Durability) -> Result<CommitInfo> {
         self.commit_then(durability, Core::make_durable)
@@ -547,9 +557,9 @@ impl<E: Env> Transaction<E> {
         durability: Durability,
         sync: fn(&Core<E>, CommitInfo, Durability) -> Result<()>,
     ) -> Result<CommitInfo> {
-        let Transaction { engine, snapshot, writes, reads, holdings, .. } = self;
+        let Transaction { engine, snapshot, writes, reads, held_locks, .. } = self;
         let core = engine.own();
-        let has_locked = holdings.as_ref().is_some_and(|holdings| holdings.reads().next().is_some());
+        let has_locked = held_locks.as_ref().is_some_and(|held_locks| held_locks.reads().next().is_some());
         if writes.len() == 0 && !has_locked {
             core.check_open()?;
             core.env.reached("txn.read_only");
@@ -557,10 +567,10 @@ impl<E: Env> Transaction<E> {
         }
 
         let checking = Checking::begin(&core.checking);
-        // Iterators that are still alive may continue, but their further reads do not count.
+        // Take the read set. Live iterators can continue, but what they read from now on is not validated.
         let reads = std::mem::replace(&mut *reads.lock(), ReadSet::new(usize::MAX));
         let check = match has_locked || !reads.is_empty() {
-            true => Some(Box::new(Validation::new(core, reads, snapshot.seq(), holdings.as_ref())?)),
+            true => Some(Box::new(Validation::new(core, reads, snapshot.seq(), held_locks.as_ref())?)),
             false => None,
         };
         if writes.len() == 0 {
@@ -571,14 +581,14 @@ impl<E: Env> Transaction<E> {
 
         let batch = writes.into_batch(&core.identity)?;
         planted!(core.env, "txn_lock_released_early" => {
-            drop(holdings);
+            drop(held_locks);
             let info = core.make_visible(PendingCommit { batch: Batch::Small(batch), durability, check }, None)?;
             drop((checking, snapshot));
             return sync(core, info, durability).map(|()| info);
         });
 
         let info = core.make_visible(PendingCommit { batch: Batch::Small(batch), durability, check }, None)?;
-        drop((checking, holdings, snapshot));
+        drop((checking, held_locks, snapshot));
         sync(core, info, durability)?;
         core.env.reached("txn.commit");
         Ok(info)
@@ -589,7 +599,7 @@ impl<E: Env> Transaction<E> {
     /// A value that has expired but is still visible here has zero time left.
     ///
     /// # Errors
-    /// Those of [`get`](Self::get).
+    /// Same as [`get`](Self::get).
     pub fn ttl(&self, key: impl AsRef<[u8]>) -> Result<Option<Duration>> {
         self.ttl_at(self.default_tree(), key.as_ref())
     }
@@ -597,7 +607,7 @@ impl<E: Env> Transaction<E> {
     /// Like [`ttl`](Self::ttl), in `keyspace`.
     ///
     /// # Errors
-    /// Those of [`get_in`](Self::get_in).
+    /// Same as [`get_in`](Self::get_in).
     pub fn ttl_in(&self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>) -> Result<Option<Duration>> {
         self.ttl_at(self.tree_of(keyspace)?, key.as_ref())
     }
@@ -624,25 +634,25 @@ impl<E: Env> Transaction<E> {
         Ok(keyspace.tree())
     }
 
-    /// Returns the value of `key` after the transaction's own writes. `below` reads the committed value if it is
+    /// Reads `key` with the transaction's buffered writes applied, calling `read_committed` if the committed value is
     /// needed.
-    fn own_or(
+    fn get_with_writes(
         &self,
         tree: &Arc<Tree<E>>,
         key: &[u8],
-        below: impl FnOnce() -> Result<Option<Value>>,
+        read_committed: impl FnOnce() -> Result<Option<Value>>,
     ) -> Result<Option<Value>> {
-        let below = || if self.writes.is_deleted(tree.id, key) { Ok(None) } else { below() };
-        let Some(own) = self.writes.get(tree.id, key) else { return below() };
+        let read_committed = || if self.writes.is_deleted(tree.id, key) { Ok(None) } else { read_committed() };
+        let Some(own) = self.writes.get(tree.id, key) else { return read_committed() };
         let value = Value::copy_from_slice(own.value);
         match own.kind {
             ValueKind::Put => Ok(Some(value)),
             ValueKind::Delete | ValueKind::RangeDelete => Ok(None),
             // An uncommitted value does not expire.
             ValueKind::PutTtl => Ok(Some(value.slice_from(ttl::format::EXPIRY_BYTES..))),
-            ValueKind::Merge => tree.given_merger().full(key, below()?.as_deref(), &[value]).map(Some),
+            ValueKind::Merge => tree.given_merger().full(key, read_committed()?.as_deref(), &[value]).map(Some),
             ValueKind::PutRef | ValueKind::PutTtlRef | ValueKind::TimedMerge | ValueKind::Expired => {
-                unreachable!("only tables refer to values, and only a commit notes its time")
+                unreachable!("this entry kind never appears in an uncommitted write")
             }
         }
     }
@@ -665,7 +675,7 @@ impl<E: Env> Transaction<E> {
                     (ValueKind::Put, merger.full(key, None, &[operand.into()])?)
                 }
                 ValueKind::Merge => match merger.partial(key, own.value, operand) {
-                    Some(both) => (ValueKind::Merge, both.into()),
+                    Some(combined) => (ValueKind::Merge, combined.into()),
                     None => {
                         let (base, expiry) = match self.writes.is_deleted(tree.id, key) {
                             true => (None, None),
@@ -680,7 +690,7 @@ impl<E: Env> Transaction<E> {
                     }
                 },
                 ValueKind::PutRef | ValueKind::PutTtlRef | ValueKind::TimedMerge | ValueKind::Expired => {
-                    unreachable!("only tables refer to values, and only a commit notes its time")
+                    unreachable!("this entry kind never appears in an uncommitted write")
                 }
             },
         };
@@ -690,14 +700,14 @@ impl<E: Env> Transaction<E> {
     #[inline(never)]
     fn get_at(&self, tree: &Arc<Tree<E>>, key: &[u8]) -> Result<Option<Value>> {
         tree.check_not_dropped()?;
-        self.own_or(tree, key, || self.get_committed(tree, key))
+        self.get_with_writes(tree, key, || self.get_committed(tree, key))
     }
 
     /// Returns the committed value of `key`, and its expiry time if it has one.
     fn get_expiring(&self, tree: &Arc<Tree<E>>, key: &[u8]) -> Result<(Option<Value>, Option<u64>)> {
-        let is_current = self.holdings.as_ref().is_some_and(|holdings| holdings.has_read(tree.id, key));
+        let is_current = self.held_locks.as_ref().is_some_and(|held_locks| held_locks.has_read(tree.id, key));
         let held = (!is_current).then_some(&self.snapshot);
-        // Read the expiry time first: the value may expire before the second read, and is then absent.
+        // Read the expiry time first, so that a value that expires between the two reads is treated as absent.
         let expiry = TreeReader::new(self.engine.own(), tree, held).expiry(key)?;
         let value = self.get_committed(tree, key)?;
         let expiry = if value.is_some() { expiry } else { None };
@@ -706,7 +716,7 @@ impl<E: Env> Transaction<E> {
 
     fn get_committed(&self, tree: &Arc<Tree<E>>, key: &[u8]) -> Result<Option<Value>> {
         let core = self.engine.own();
-        if self.holdings.as_ref().is_some_and(|holdings| holdings.has_read(tree.id, key)) {
+        if self.held_locks.as_ref().is_some_and(|held_locks| held_locks.has_read(tree.id, key)) {
             return TreeReader::new(core, tree, None).get(key);
         }
         let value = TreeReader::new(core, tree, Some(&self.snapshot)).get(key)?;
@@ -721,7 +731,7 @@ impl<E: Env> Transaction<E> {
         // Look up keys together if the transaction has neither written them nor read them under a lock.
         let is_plain = |key: &&[u8]| {
             let has_written = self.writes.get(tree.id, key).is_some() || self.writes.is_deleted(tree.id, key);
-            !has_written && !self.holdings.as_ref().is_some_and(|holdings| holdings.has_read(tree.id, key))
+            !has_written && !self.held_locks.as_ref().is_some_and(|held_locks| held_locks.has_read(tree.id, key))
         };
         let plain: Vec<&[u8]> = keys.iter().map(AsRef::as_ref).filter(is_plain).collect();
         let committed = TreeReader::new(core, tree, Some(&self.snapshot)).get_many(&plain)?;
@@ -741,21 +751,21 @@ impl<E: Env> Transaction<E> {
 
     #[inline(never)]
     fn get_locked(&mut self, tree: &Arc<Tree<E>>, key: &[u8], mode: Mode) -> Result<Option<Value>> {
-        if self.holdings.is_none() {
+        if self.held_locks.is_none() {
             return self.get_at(tree, key);
         }
         self.lock(tree, key, mode)?;
         let core = self.engine.own();
 
-        // Load this before reading the value, so that the check detects every later write.
+        // Load this before reading the value, so that validation detects every later write.
         let seq = core.visible();
         let mut has_read = false;
-        let value = self.own_or(tree, key, || {
+        let value = self.get_with_writes(tree, key, || {
             has_read = true;
             TreeReader::new(core, tree, None).get(key)
         })?;
-        if has_read && let Some(holdings) = &mut self.holdings {
-            holdings.note_read(tree.id, key, seq);
+        if has_read && let Some(held_locks) = &mut self.held_locks {
+            held_locks.note_read(tree.id, key, seq);
         }
         Ok(value)
     }
@@ -763,26 +773,26 @@ impl<E: Env> Transaction<E> {
     /// Locks `key`, if this is a pessimistic transaction.
     fn lock(&mut self, tree: &Arc<Tree<E>>, key: &[u8], mode: Mode) -> Result<()> {
         tree.check_not_dropped()?;
-        if self.holdings.is_none() {
+        if self.held_locks.is_none() {
             return Ok(());
         }
-        self.check_room(key.len() + LOCK_BYTES)?;
-        if let Some(holdings) = &mut self.holdings {
-            holdings.lock(tree, key, mode).inspect_err(|error| {
+        self.check_memory_limit(key.len() + LOCK_BYTES)?;
+        if let Some(held_locks) = &mut self.held_locks {
+            held_locks.lock(tree, key, mode).inspect_err(|error| {
                 if *error.kind() == ErrorKind::Deadlock {
                     self.deadlock = Some(error.clone());
                 }
             })?;
         }
-        self.note_bytes();
+        self.update_memory_usage();
         Ok(())
     }
 
     #[inline(never)]
     fn iter_at(&self, tree: Result<&Arc<Tree<E>>>, bounds: Bounds) -> DbIterator {
         let core = self.engine.own();
-        let there = tree.and_then(|tree| core.check_open().and_then(|()| tree.check_not_dropped()).map(|()| tree));
-        let tree = match there {
+        let checked = tree.and_then(|tree| core.check_open().and_then(|()| tree.check_not_dropped()).map(|()| tree));
+        let tree = match checked {
             Ok(tree) => tree,
             Err(error) => return DbIterator::failed(error, bounds),
         };
@@ -792,16 +802,22 @@ impl<E: Env> Transaction<E> {
         let merger = if self.writes.merges(tree.id) { tree.given_merger() } else { tree.merger() };
         let at = self.snapshot.at();
         let writes = self.writes.view(tree.id);
-        let mut notes = tree.notes(at.seq);
+        let mut skip_ranges = tree.skip_range_reader(at.seq);
         if let Some(writes) = writes.clone() {
-            let shared = notes.map(|notes| notes.stretches);
-            let own = Arc::clone(&self.dead[&tree.id]);
-            let hints =
-                OwnHints { writes, has_ranges: self.writes.has_ranges(tree.id), shared, own, changes: self.changes };
-            notes = Some(SkipRangeReader { stretches: Arc::new(hints), sees: at.seq });
+            let shared = skip_ranges.map(|skip_ranges| skip_ranges.hints);
+            let own = Arc::clone(&self.private_skips[&tree.id]);
+            let hints = TxnSkipHints {
+                writes,
+                has_ranges: self.writes.has_ranges(tree.id),
+                shared,
+                own,
+                changes: self.changes,
+            };
+            skip_ranges = Some(SkipRangeReader { hints: Arc::new(hints), visible_seq: at.seq });
         }
 
-        let view = ReadView { own: writes.is_some(), recorder: Some(recorder), notes, ..ReadView::at(at, merger) };
+        let view =
+            ReadView { own: writes.is_some(), recorder: Some(recorder), skip_ranges, ..ReadView::at(at, merger) };
         let tombstones = self.writes.tombstones(tree.id, &bounds).map(Arc::new);
         let source =
             MergedSource { current: self.snapshot.current(tree), writes: writes.unwrap_or_default(), tombstones };
@@ -823,26 +839,26 @@ impl<E: Env> Transaction<E> {
     }
 
     fn add(&mut self, operation: Operation<'_>) -> Result<()> {
-        self.check_room(WriteSet::cost(&operation))?;
+        self.check_memory_limit(WriteSet::cost(&operation))?;
         self.writes.push(&self.engine.own().identity, operation)?;
-        let dead = self.dead.entry(operation.keyspace).or_insert_with(|| Arc::new(SkipRanges::new()));
+        let private_skips = self.private_skips.entry(operation.keyspace).or_insert_with(|| Arc::new(SkipRanges::new()));
         self.changes.0 += 1;
-        dead.announce(self.changes);
-        if dead.is_watched() {
-            dead.remove_key(operation.key, operation.kind);
+        private_skips.announce(self.changes);
+        if private_skips.is_watched() {
+            private_skips.remove_key(operation.key, operation.kind);
         }
-        self.note_bytes();
+        self.update_memory_usage();
         Ok(())
     }
 
     /// Fails if `more` bytes would exceed the memory limit.
-    fn check_room(&self, more: usize) -> Result<()> {
+    fn check_memory_limit(&self, more: usize) -> Result<()> {
         self.reads.lock().check(more)
     }
 
     /// Updates the memory accounting for writes and locks.
-    fn note_bytes(&self) {
-        let bytes = self.writes.bytes() + self.holdings.as_ref().map_or(0, HeldLocks::bytes);
+    fn update_memory_usage(&self) {
+        let bytes = self.writes.bytes() + self.held_locks.as_ref().map_or(0, HeldLocks::bytes);
         self.reads.lock().beside = bytes;
     }
 }
@@ -854,7 +870,7 @@ impl<E: Env> fmt::Debug for Transaction<E> {
     }
 }
 
-/// The data source of a transaction's iterator: its own writes, then memtables and tables.
+/// The source for a transaction's iterators, which layers its buffered writes over the memtables and tables.
 struct MergedSource<E: Env> {
     current: Arc<SuperVersion<E>>,
     writes: WriteView,
@@ -864,11 +880,11 @@ struct MergedSource<E: Env> {
 
 impl<E: Env> Source for MergedSource<E> {
     fn open(&self, view: &ReadView, bounds: &Bounds) -> Result<MergingIterator> {
-        let own = OwnWrites::new(self.writes.clone());
-        let mut first: Vec<Covering> = vec![(Box::new(own), Vec::new(), None)];
+        let own = WriteViewCursor::new(self.writes.clone());
+        let mut first: Vec<CoverSource> = vec![(Box::new(own), Vec::new(), None)];
         if let Some(tombstones) = &self.tombstones {
             // Place the range deletes below the indexed writes, which are all newer.
-            let layer = Layer { sets: vec![Arc::clone(tombstones)], seq: OWN };
+            let layer = Layer { sets: vec![Arc::clone(tombstones)], seq: TXN_SEQ };
             first.push((Box::new(MergingIterator::new(Vec::new())), vec![layer], None));
         }
         Ok(self.current.merged(view, first, bounds))

@@ -1,4 +1,4 @@
-//! [`OwnHints`]: [skip ranges](crate::lsm::versions::skip_ranges) for iterators in a transaction with buffered writes.
+//! [`TxnSkipHints`]: [skip ranges](crate::lsm::versions::skip_ranges) for iterators in a transaction with buffered writes.
 //!
 //! Such an iterator sees different keys from other readers, so it records private skip ranges for the transaction's
 //! later iterators, and the transaction's writes split them. It only shares ranges with the keyspace in the gaps
@@ -16,18 +16,18 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 /// Combines a transaction's private skip ranges with those of its keyspace.
-pub(super) struct OwnHints {
+pub(super) struct TxnSkipHints {
     pub(super) writes: WriteView,
-    /// Range deletes of the transaction may hide keys that other readers see.
+    /// True if the transaction has range deletes, which may hide keys that other readers can see.
     pub(super) has_ranges: bool,
     pub(super) shared: Option<Arc<dyn SkipHints>>,
     /// The private skip ranges, which use the transaction's write count as their sequence number.
     pub(super) own: Arc<dyn SkipHints>,
-    /// The changes that the iterator sees.
+    /// The transaction's write count when the iterator was created.
     pub(super) changes: SeqNum,
 }
 
-impl OwnHints {
+impl TxnSkipHints {
     /// Returns the first key in `low..high` that the transaction has written.
     fn first_key(&self, low: &[u8], high: &[u8]) -> Option<&[u8]> {
         self.writes.key_from(Bound::Included(low)).filter(|key| ends_after(high, key))
@@ -41,10 +41,10 @@ impl OwnHints {
     }
 }
 
-impl SkipHints for OwnHints {
-    fn around(&self, key: &[u8], at: ReadPoint, sees: SeqNum) -> Option<KeySpan> {
+impl SkipHints for TxnSkipHints {
+    fn around(&self, key: &[u8], at: ReadPoint, visible_seq: SeqNum) -> Option<KeySpan> {
         self.own.around(key, ReadPoint { seq: self.changes, ..at }, self.changes).or_else(|| {
-            let (low, high) = self.shared.as_ref()?.around(key, at, sees)?;
+            let (low, high) = self.shared.as_ref()?.around(key, at, visible_seq)?;
             let high = match self.first_key(key, &high) {
                 Some(own) if own == key => return None,
                 Some(own) => own.to_vec(),
@@ -54,9 +54,9 @@ impl SkipHints for OwnHints {
         })
     }
 
-    fn passed(&self, span: KeySpan, at: ReadPoint, sees: SeqNum) {
+    fn record_empty(&self, span: KeySpan, at: ReadPoint, visible_seq: SeqNum) {
         let (low, high) = span.clone();
-        self.own.passed(span, ReadPoint { seq: self.changes, ..at }, self.changes);
+        self.own.record_empty(span, ReadPoint { seq: self.changes, ..at }, self.changes);
         if self.has_ranges {
             return;
         }
@@ -64,8 +64,8 @@ impl SkipHints for OwnHints {
 
         // Share only the gaps at both ends, which is where later scans will start.
         if let Some(own) = self.first_key(&low, &high).filter(|own| **own > *low) {
-            shared.passed((low.clone(), own.to_vec()), at, sees);
+            shared.record_empty((low.clone(), own.to_vec()), at, visible_seq);
         }
-        shared.passed((self.after_last_key(low, &high), high), at, sees);
+        shared.record_empty((self.after_last_key(low, &high), high), at, visible_seq);
     }
 }

@@ -12,14 +12,14 @@ use std::time::Duration;
 
 /// Maximum number of attempts in [`Engine::transact`].
 pub(super) const ATTEMPTS_MAX: u32 = 20;
-/// Maximum backoff after the first attempt. It doubles with each further attempt, up to `PAUSE_MAX`.
-const PAUSE_MIN: Duration = Duration::from_micros(100);
-const PAUSE_MAX: Duration = Duration::from_millis(20);
+/// Maximum backoff after the first attempt. It doubles with each further attempt, up to `BACKOFF_MAX`.
+const BACKOFF_MIN: Duration = Duration::from_micros(100);
+const BACKOFF_MAX: Duration = Duration::from_millis(20);
 
 /// Backs off after a conflict. `attempt` starts at 1.
-pub(super) fn pause<E: Env>(env: &E, attempt: u32) {
-    let longest = PAUSE_MIN.saturating_mul(1 << (attempt - 1).min(16)).min(PAUSE_MAX);
-    env.sleep(Duration::from_nanos(env.rand_u64() % (1 + longest.as_nanos() as u64)));
+pub(super) fn back_off<E: Env>(env: &E, attempt: u32) {
+    let max_delay = BACKOFF_MIN.saturating_mul(1 << (attempt - 1).min(16)).min(BACKOFF_MAX);
+    env.sleep(Duration::from_nanos(env.rand_u64() % (1 + max_delay.as_nanos() as u64)));
 }
 
 impl<E: Env> Engine<E> {
@@ -61,8 +61,8 @@ impl<E: Env> Engine<E> {
         let mut attempt = 1;
         loop {
             let mut transaction = self.transaction(options);
-            let (conflict, done) = match body(&mut transaction) {
-                Ok(done) => (ErrorKind::Conflict, transaction.commit().map(|_| done)),
+            let (retryable, result) = match body(&mut transaction) {
+                Ok(result) => (ErrorKind::Conflict, transaction.commit().map(|_| result)),
                 Err(error) => {
                     // Release the locks before backing off, because other transactions are waiting for them.
                     drop(transaction);
@@ -70,9 +70,9 @@ impl<E: Env> Engine<E> {
                 }
             };
 
-            match done {
-                Err(error) if *error.kind() == conflict && attempt < ATTEMPTS_MAX => pause(self.env(), attempt),
-                done => return done,
+            match result {
+                Err(error) if *error.kind() == retryable && attempt < ATTEMPTS_MAX => back_off(self.env(), attempt),
+                result => return result,
             }
             attempt += 1;
         }
@@ -98,7 +98,7 @@ impl<E: Env> Engine<E> {
     /// ```
     ///
     /// # Errors
-    /// As [`Engine::get`] and [`Engine::write_opt`]. The key is left unchanged.
+    /// Same as [`Engine::get`] and [`Engine::write_opt`]. The key is left unchanged.
     ///
     /// # Durability
     /// Determined by [`Options::durability`](crate::Options::durability).
@@ -107,7 +107,7 @@ impl<E: Env> Engine<E> {
         key: impl AsRef<[u8]>,
         mut update: impl FnMut(Option<&[u8]>) -> Option<V>,
     ) -> Result<Option<Value>> {
-        self.replace(None, key.as_ref(), |value| Some(update(value))).map(|(before, _)| before)
+        self.replace(None, key.as_ref(), |value| Some(update(value))).map(|(previous, _)| previous)
     }
 
     /// Sets `key` to `new` if its value is `expected`, atomically with respect to all other writes. Returns true if it
@@ -127,7 +127,7 @@ impl<E: Env> Engine<E> {
     /// ```
     ///
     /// # Errors
-    /// As [`Engine::get`] and [`Engine::write_opt`]. The key is left unchanged.
+    /// Same as [`Engine::get`] and [`Engine::write_opt`]. The key is left unchanged.
     ///
     /// # Durability
     /// Determined by [`Options::durability`](crate::Options::durability). If it returns false, nothing was written, and
@@ -136,8 +136,8 @@ impl<E: Env> Engine<E> {
         self.replace(None, key.as_ref(), |value| (value == expected).then_some(new)).map(|(_, is_set)| is_set)
     }
 
-    /// Replaces the value of `key` with the result of `decide`, unless that is `None`. Tries again after a conflict.
-    /// Returns the previous value, and true if it was replaced.
+    /// Replaces the value of `key` with the result of `decide` unless that is `None`, retrying on conflict. Returns the
+    /// previous value and whether it was replaced.
     ///
     /// Every conflict means that another write of the key succeeded, so there is always progress.
     fn replace<V: AsRef<[u8]>>(
@@ -149,22 +149,22 @@ impl<E: Env> Engine<E> {
         let mut attempt = 1;
         loop {
             let mut transaction = self.transaction(TransactionOptions::default());
-            let before = match keyspace {
+            let previous = match keyspace {
                 None => transaction.get(key)?,
                 Some(keyspace) => transaction.get_in(keyspace, key)?,
             };
-            let Some(new) = decide(before.as_deref()) else { return Ok((before, false)) };
+            let Some(new) = decide(previous.as_deref()) else { return Ok((previous, false)) };
             match (new, keyspace) {
                 (Some(new), None) => transaction.put(key, new)?,
                 (Some(new), Some(keyspace)) => transaction.put_in(keyspace, key, new)?,
-                (None, _) if before.is_none() => {}
+                (None, _) if previous.is_none() => {}
                 (None, None) => transaction.delete(key)?,
                 (None, Some(keyspace)) => transaction.delete_in(keyspace, key)?,
             }
 
             match transaction.commit() {
-                Err(error) if *error.kind() == ErrorKind::Conflict => pause(self.env(), attempt),
-                committed => return committed.map(|_| (before, true)),
+                Err(error) if *error.kind() == ErrorKind::Conflict => back_off(self.env(), attempt),
+                committed => return committed.map(|_| (previous, true)),
             }
             attempt = attempt.saturating_add(1);
         }
@@ -176,10 +176,10 @@ impl<E: Env> Keyspace<E> {
     /// [`Engine::fetch_update`].
     ///
     /// # Errors
-    /// As [`Engine::fetch_update`]; [`InvalidArgument`](ErrorKind::InvalidArgument) if the keyspace was dropped.
+    /// Same as [`Engine::fetch_update`]; [`InvalidArgument`](ErrorKind::InvalidArgument) if the keyspace was dropped.
     ///
     /// # Durability
-    /// As [`Keyspace::put`].
+    /// Same as [`Keyspace::put`].
     pub fn fetch_update<V: AsRef<[u8]>>(
         &self,
         key: impl AsRef<[u8]>,
@@ -187,16 +187,17 @@ impl<E: Env> Keyspace<E> {
     ) -> Result<Option<Value>> {
         self.core().check_process()?;
         let replaced = self.engine().replace(Some(self), key.as_ref(), |value| Some(update(value)));
-        replaced.map(|(before, _)| before)
+        replaced.map(|(previous, _)| previous)
     }
 
     /// Sets `key` to `new` if its value is `expected`, and returns true if it was; see [`Engine::compare_and_set`].
     ///
     /// # Errors
-    /// As [`Engine::compare_and_set`]; [`InvalidArgument`](ErrorKind::InvalidArgument) if the keyspace was dropped.
+    /// Same as [`Engine::compare_and_set`]; [`InvalidArgument`](ErrorKind::InvalidArgument) if the keyspace was
+    /// dropped.
     ///
     /// # Durability
-    /// As [`Engine::compare_and_set`].
+    /// Same as [`Engine::compare_and_set`].
     pub fn compare_and_set(&self, key: impl AsRef<[u8]>, expected: Option<&[u8]>, new: Option<&[u8]>) -> Result<bool> {
         self.core().check_process()?;
         let decide = |value: Option<&[u8]>| (value == expected).then_some(new);

@@ -3,7 +3,7 @@
 //! It has three steps, which the async API runs on different threads: run the closure, commit (running the closure
 //! again after a conflict), and wait for the sync.
 
-use super::retry::{ATTEMPTS_MAX, pause};
+use super::retry::{ATTEMPTS_MAX, back_off};
 use super::{Transaction, TransactionOptions};
 use crate::base::panics::catch_panic;
 use crate::base::{Error, ErrorKind, Result};
@@ -67,7 +67,7 @@ impl<E: Env> Engine<E> {
     /// Like [`try_transact`](Self::try_transact), with `options`. A deadlock is retried like a conflict.
     ///
     /// # Errors
-    /// Those of [`try_transact`](Self::try_transact).
+    /// Same as [`try_transact`](Self::try_transact).
     pub fn try_transact_with<T, X: From<Error>>(
         &self,
         options: TransactionOptions,
@@ -88,7 +88,7 @@ impl<E: Env, T, X> TxnAttempt<E, T, X> {
         Ok(TxnAttempt { transaction, outcome })
     }
 
-    /// Returns the memory of the buffered writes.
+    /// Returns the memory used by the buffered writes, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.transaction.writes.bytes()
     }
@@ -107,7 +107,7 @@ impl<E: Env, T, X> TxnAttempt<E, T, X> {
             }
             // The first retry is immediate, because an async transaction holds up the write queue here.
             if retries > 0 {
-                pause(engine.env(), retries);
+                back_off(engine.env(), retries);
             }
             self = TxnAttempt::run(engine, options, body)?;
         }

@@ -16,47 +16,47 @@ use crate::lsm::core::isolation::read_set::{Joined, Ranges};
 use crate::lsm::data::batch::WriteBatch;
 use crate::lsm::data::batch::format::Operation;
 use crate::lsm::data::ranges::{Edge, RangeTombstones, Tombstone};
-use crate::lsm::versions::db_iter::{Bounds, OWN};
+use crate::lsm::versions::db_iter::{Bounds, TXN_SEQ};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
 
-/// Approximate memory of an entry of index and history besides its key.
-const ENTRY_BYTES: usize = 96;
+/// Approximate index and history overhead per operation, excluding the key.
+const ENTRY_OVERHEAD_BYTES: usize = 96;
 
-/// The operations of a transaction, indexed by key.
+/// A transaction's buffered operations, indexed by key.
 #[derive(Debug, Default)]
 pub(super) struct WriteSet {
     batch: WriteBatch,
-    /// By keyspace and key, the offset of the last operation in the batch.
+    /// Maps each keyspace and key to its latest operation's offset in the batch.
     index: BTreeMap<u32, BTreeMap<Vec<u8>, usize>>,
-    /// The keyspaces of the index, each with its view once an iterator has needed it.
+    /// A view for each indexed keyspace, built when an iterator first needs it.
     views: BTreeMap<u32, OnceLock<WriteView>>,
-    deleted: BTreeMap<u32, Deleted>,
-    history: Vec<Step>,
+    deleted: BTreeMap<u32, RangeDeletes>,
+    history: Vec<UndoRecord>,
     bytes: usize,
-    /// True if the batch may contain operations that are not in the index, or name keyspaces without writes.
-    untidy: bool,
+    /// True if the batch may hold superseded operations, or list keyspaces whose writes were rolled back.
+    needs_rebuild: bool,
 }
 
 #[derive(Clone, Debug)]
-struct Step {
+struct UndoRecord {
     at: usize,
-    replaced: Replaced,
+    replaced: PriorEntries,
 }
 
 /// The index entries that an operation replaced.
 #[derive(Clone, Debug)]
-enum Replaced {
+enum PriorEntries {
     /// The offset of the previous operation on the key, if there was one.
     Key(Option<usize>),
     /// The offsets of the previous operations in the range, and the deleted ranges that were merged with this one.
     Range(Vec<(Vec<u8>, usize)>, Joined),
 }
 
-/// The range deletes of a keyspace: their offsets, and the union of their ranges.
+/// One keyspace's range deletes: their offsets in the batch, and the union of their ranges.
 #[derive(Clone, Debug, Default)]
-struct Deleted {
+struct RangeDeletes {
     at: Vec<usize>,
     ranges: Ranges,
 }
@@ -73,19 +73,19 @@ impl WriteSet {
             let deleted = self.deleted.entry(operation.keyspace).or_default();
             deleted.at.push(at);
             let joined = deleted.ranges.join(operation.key, Edge::of_end(operation.value));
-            let range = (Bound::Included(operation.key.to_vec()), above(operation.value));
+            let range = (Bound::Included(operation.key.to_vec()), end_bound(operation.value));
             let covered = keys.extract_if(range, |_, _| true);
-            Replaced::Range(covered.collect(), joined)
+            PriorEntries::Range(covered.collect(), joined)
         } else {
-            Replaced::Key(match keys.get_mut(operation.key) {
+            PriorEntries::Key(match keys.get_mut(operation.key) {
                 Some(last) => Some(std::mem::replace(last, at)),
                 None => keys.insert(operation.key.to_vec(), at),
             })
         };
 
         match (self.views.entry(operation.keyspace).or_default().get_mut(), &replaced) {
-            (Some(view), Replaced::Key(_)) => view.insert(operation),
-            (Some(view), Replaced::Range(covered, _)) => {
+            (Some(view), PriorEntries::Key(_)) => view.insert(operation),
+            (Some(view), PriorEntries::Range(covered, _)) => {
                 for (key, _) in covered {
                     view.remove(key);
                 }
@@ -93,14 +93,14 @@ impl WriteSet {
             (None, _) => {}
         }
 
-        self.untidy |= !matches!(&replaced, Replaced::Key(None))
-            && !matches!(&replaced, Replaced::Range(none, _) if none.is_empty());
+        self.needs_rebuild |= !matches!(&replaced, PriorEntries::Key(None))
+            && !matches!(&replaced, PriorEntries::Range(none, _) if none.is_empty());
         self.bytes += WriteSet::cost(&operation);
-        self.history.push(Step { at, replaced });
+        self.history.push(UndoRecord { at, replaced });
         Ok(())
     }
 
-    /// Returns true if a range delete covers `key`, which must have no later operation.
+    /// Returns true if a range delete covers `key`. The caller must check for later operations on the key.
     pub(super) fn is_deleted(&self, keyspace: u32, key: &[u8]) -> bool {
         self.deleted.get(&keyspace).is_some_and(|deleted| deleted.ranges.contains(key))
     }
@@ -122,24 +122,23 @@ impl WriteSet {
         self.deleted.get(&keyspace).is_some_and(|deleted| !deleted.at.is_empty())
     }
 
-    /// Returns the range deletes of a keyspace that may meet `bounds`, as tombstones that are newer than all committed
-    /// data.
+    /// Returns the keyspace's range deletes that may overlap `bounds`, as tombstones newer than all committed data.
     pub(super) fn tombstones(&self, keyspace: u32, bounds: &Bounds) -> Option<RangeTombstones> {
-        let ranges = self.deleted.get(&keyspace)?.ranges.meeting(bounds.low(), bounds.edge());
+        let ranges = self.deleted.get(&keyspace)?.ranges.meeting(bounds.low(), bounds.upper_bound());
         let tombstone = |(low, edge): (&[u8], Edge<'_>)| {
             let end = match edge {
                 Edge::Below(end) => end,
                 Edge::Through(_) | Edge::End => &[],
             };
-            Tombstone { begin: low.into(), end: end.into(), seq: OWN }
+            Tombstone { begin: low.into(), end: end.into(), seq: TXN_SEQ }
         };
         let all: Vec<Tombstone> = ranges.map(tombstone).collect();
         (!all.is_empty()).then(|| RangeTombstones::new(all))
     }
 
-    /// Returns the approximate memory of `operation`.
+    /// Estimates the memory needed to buffer `operation`.
     pub(super) fn cost(operation: &Operation<'_>) -> usize {
-        2 * operation.key.len() + operation.value.len() + ENTRY_BYTES
+        2 * operation.key.len() + operation.value.len() + ENTRY_OVERHEAD_BYTES
     }
 
     /// Returns the last operation on `key`.
@@ -162,14 +161,14 @@ impl WriteSet {
     pub(super) fn truncate(&mut self, len: usize) {
         assert!(len <= self.history.len(), "cannot truncate to {len} operations: the write set has fewer");
         while self.history.len() > len {
-            let Some(Step { at, replaced }) = self.history.pop() else { return };
+            let Some(UndoRecord { at, replaced }) = self.history.pop() else { return };
             let operation = self.batch.operation_at(at);
             self.bytes -= WriteSet::cost(&operation);
             let keys = self.index.get_mut(&operation.keyspace).expect("the operation was indexed");
             match (self.views.get_mut(&operation.keyspace).and_then(OnceLock::get_mut), &replaced) {
-                (Some(view), Replaced::Key(Some(before))) => view.insert(self.batch.operation_at(*before)),
-                (Some(view), Replaced::Key(None)) => view.remove(operation.key),
-                (Some(view), Replaced::Range(covered, _)) => {
+                (Some(view), PriorEntries::Key(Some(before))) => view.insert(self.batch.operation_at(*before)),
+                (Some(view), PriorEntries::Key(None)) => view.remove(operation.key),
+                (Some(view), PriorEntries::Range(covered, _)) => {
                     for (_, at) in covered {
                         view.insert(self.batch.operation_at(*at));
                     }
@@ -178,13 +177,13 @@ impl WriteSet {
             }
 
             match replaced {
-                Replaced::Key(Some(before)) => {
+                PriorEntries::Key(Some(before)) => {
                     *keys.get_mut(operation.key).expect("the operation was indexed") = before;
                 }
-                Replaced::Key(None) => {
+                PriorEntries::Key(None) => {
                     keys.remove(operation.key);
                 }
-                Replaced::Range(covered, joined) => {
+                PriorEntries::Range(covered, joined) => {
                     keys.extend(covered);
                     let deleted = self.deleted.get_mut(&operation.keyspace).expect("the operation was recorded");
                     deleted.at.pop();
@@ -192,18 +191,18 @@ impl WriteSet {
                 }
             }
             self.batch.pop_at(at);
-            self.untidy = true;
+            self.needs_rebuild = true;
         }
     }
 
-    /// Returns the approximate memory of the writes.
+    /// Returns the approximate memory usage in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Returns a batch for `engine` with the range deletes, followed by the last operation of each key.
+    /// Returns the batch to commit, without any superseded operations.
     pub(super) fn into_batch(self, engine: &Arc<()>) -> Result<WriteBatch> {
-        if !self.untidy {
+        if !self.needs_rebuild {
             return Ok(self.batch);
         }
         let mut last = WriteBatch::with_capacity(self.batch.bytes());
@@ -215,8 +214,8 @@ impl WriteSet {
     }
 }
 
-/// Returns the upper bound of a range that ends before `end`. An empty `end` means no upper bound.
-fn above(end: &[u8]) -> Bound<Vec<u8>> {
+/// Converts an exclusive end key to a `Bound`. An empty `end` means unbounded.
+fn end_bound(end: &[u8]) -> Bound<Vec<u8>> {
     if end.is_empty() { Bound::Unbounded } else { Bound::Excluded(end.to_vec()) }
 }
 
@@ -225,7 +224,7 @@ mod tests {
     use super::*;
     use crate::base::key::Tag;
     use crate::lsm::data::internal_iterator::testing::{VecIterator, steps, walk};
-    use crate::lsm::handles::txn::write_view::OwnWrites;
+    use crate::lsm::handles::txn::write_view::WriteViewCursor;
     use proptest::prelude::*;
 
     fn operation<'a>(key: &'a [u8], value: Option<&'a [u8]>) -> Operation<'a> {
@@ -278,8 +277,8 @@ mod tests {
 
             // A rollback restores the merged ranges one by one, so count them as its steps.
             let steps = writes.history.iter().map(|step| match &step.replaced {
-                Replaced::Range(covered, joined) => 1 + covered.len() + joined.len(),
-                Replaced::Key(_) => 1,
+                PriorEntries::Range(covered, joined) => 1 + covered.len() + joined.len(),
+                PriorEntries::Key(_) => 1,
             });
             let steps: usize = steps.sum();
             assert!(steps <= 3 * COUNT, "{steps} steps for {COUNT} range deletes");
@@ -297,17 +296,17 @@ mod tests {
             let mut writes = written(&raw);
             writes.truncate(keep);
             let kept = raw[..keep].to_vec();
-            let wanted = model(&kept);
+            let expected = model(&kept);
             for (key, _) in &raw {
                 let found = writes.get(0, key).map(|op| (op.kind == ValueKind::Put).then(|| op.value.to_vec()));
-                prop_assert_eq!(found.as_ref(), wanted.get(key));
+                prop_assert_eq!(found.as_ref(), expected.get(key));
             }
             prop_assert_eq!(writes.bytes(), written(&kept).bytes());
             let batch = writes.into_batch(&Arc::default()).unwrap();
             let committed: BTreeMap<_, _> =
                 batch.iter().map(|op| (op.key.to_vec(), (op.kind == ValueKind::Put).then(|| op.value.to_vec()))).collect();
             prop_assert_eq!(batch.len(), committed.len(), "each key is committed once");
-            prop_assert_eq!(committed, wanted);
+            prop_assert_eq!(committed, expected);
         }
 
         #[test]
@@ -315,23 +314,23 @@ mod tests {
             let mut writes = WriteSet::default();
             let engine = Arc::default();
             let mut views = Vec::new();
-            let mut look = |writes: &WriteSet, len: usize| views.push((writes.view(0).unwrap_or_default(), len));
+            let mut capture_view = |writes: &WriteSet, len: usize| views.push((writes.view(0).unwrap_or_default(), len));
             for (at, (key, value)) in raw.iter().enumerate() {
                 writes.push(&engine, operation(key, value.as_deref())).unwrap();
                 if at % 7 == 3 {
-                    look(&writes, at + 1);
+                    capture_view(&writes, at + 1);
                 }
             }
             writes.push(&engine, Operation { keyspace: 0, kind: ValueKind::RangeDelete, key: &[], value: &[] }).unwrap();
-            look(&writes, 0);
+            capture_view(&writes, 0);
             writes.truncate(keep.min(raw.len()));
-            look(&writes, writes.len());
+            capture_view(&writes, writes.len());
             for (view, len) in views {
                 let entries = model(&raw[..len].to_vec()).into_iter().map(|(key, value)| {
                     let kind = if value.is_some() { ValueKind::Put } else { ValueKind::Delete };
-                    (key, Tag::new(OWN, kind), value.unwrap_or_default())
+                    (key, Tag::new(TXN_SEQ, kind), value.unwrap_or_default())
                 });
-                walk(&mut OwnWrites::new(view), &mut VecIterator::new(entries.collect()), &steps);
+                walk(&mut WriteViewCursor::new(view), &mut VecIterator::new(entries.collect()), &steps);
             }
         }
     }

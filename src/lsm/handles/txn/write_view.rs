@@ -15,7 +15,7 @@ use crate::base::hash::hash64;
 use crate::base::key::{Tag, ValueKind};
 use crate::lsm::data::batch::format::Operation;
 use crate::lsm::data::internal_iterator::InternalIterator;
-use crate::lsm::versions::db_iter::OWN;
+use crate::lsm::versions::db_iter::TXN_SEQ;
 use std::cmp::Ordering;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ pub(super) struct WriteView {
 struct Node {
     write: Write,
     priority: u64,
-    /// The nodes with lower keys, and those with higher ones.
+    /// The left and right subtrees.
     children: [Link; 2],
 }
 
@@ -53,7 +53,7 @@ impl Write {
 }
 
 impl WriteView {
-    /// Sets the last operation on its key.
+    /// Inserts an operation, replacing any earlier one on the same key.
     pub(super) fn insert(&mut self, Operation { key, value, kind, .. }: Operation<'_>) {
         self.inserted += 1;
         let write = Write { bytes: [key, value].concat().into(), key_len: key.len(), kind };
@@ -84,7 +84,7 @@ impl WriteView {
         self.nearest(to, Ordering::Less).map(Write::key)
     }
 
-    /// Returns the write that is nearest to `bound` among those on its `side`.
+    /// Returns the closest write above or below `bound`, depending on `side`.
     fn nearest(&self, bound: Bound<&[u8]>, side: Ordering) -> Option<&Write> {
         let mut link = &self.root;
         let mut found = None;
@@ -137,15 +137,15 @@ fn join(lower: Link, higher: Link) -> Link {
     }
 }
 
-/// A cursor over a view, with entries at [`OWN`].
-pub(super) struct OwnWrites {
+/// A cursor over a view, with entries at [`TXN_SEQ`].
+pub(super) struct WriteViewCursor {
     view: WriteView,
     current: Option<Write>,
 }
 
-impl OwnWrites {
-    pub(super) fn new(view: WriteView) -> OwnWrites {
-        OwnWrites { view, current: None }
+impl WriteViewCursor {
+    pub(super) fn new(view: WriteView) -> WriteViewCursor {
+        WriteViewCursor { view, current: None }
     }
 
     fn position(&mut self, bound: Bound<&[u8]>, side: Ordering) -> Result<()> {
@@ -170,7 +170,7 @@ impl OwnWrites {
     }
 }
 
-impl InternalIterator for OwnWrites {
+impl InternalIterator for WriteViewCursor {
     fn valid(&self) -> bool {
         self.current.is_some()
     }
@@ -204,7 +204,7 @@ impl InternalIterator for OwnWrites {
     }
 
     fn tag(&self) -> Tag {
-        Tag::new(OWN, self.write().kind)
+        Tag::new(TXN_SEQ, self.write().kind)
     }
 
     fn value(&self) -> &[u8] {

@@ -223,7 +223,7 @@ impl Cursor {
                 None => cursor.iter.seek_to_last()?,
             }
             cursor.find_backward()?;
-            cursor.record_backward(cursor.bounds.edge())
+            cursor.record_backward(cursor.bounds.upper_bound())
         })
     }
 
@@ -336,13 +336,13 @@ impl Cursor {
     /// Tells the read observer that everything from `from` to the current entry or the upper bound was read.
     fn record_forward(&self, from: &[u8]) -> Result<()> {
         let Some(recorder) = &self.view.recorder else { return Ok(()) };
-        recorder.passed(from, if self.valid { Edge::Through(self.key()) } else { self.bounds.edge() })
+        recorder.record_range(from, if self.valid { Edge::Through(self.key()) } else { self.bounds.upper_bound() })
     }
 
     /// Tells the read observer that everything from `from` back to the current entry or the lower bound was read.
     fn record_backward(&self, from: Edge<'_>) -> Result<()> {
         let Some(recorder) = &self.view.recorder else { return Ok(()) };
-        recorder.passed(if self.valid { self.key() } else { &self.bounds.low }, from)
+        recorder.record_range(if self.valid { self.key() } else { &self.bounds.low }, from)
     }
 
     /// Moves the cursor by calling `movement`. An error invalidates the cursor permanently.
@@ -390,8 +390,8 @@ impl Cursor {
 
     /// Returns the skip range containing `key`, if one is valid for this reader.
     fn skip_range_around(&self, key: &[u8]) -> Option<KeySpan> {
-        let notes = self.view.notes.as_ref()?;
-        notes.stretches.around(key, ReadPoint { seq: self.view.seq, time: self.view.time }, notes.sees)
+        let skip_ranges = self.view.skip_ranges.as_ref()?;
+        skip_ranges.hints.around(key, ReadPoint { seq: self.view.seq, time: self.view.time }, skip_ranges.visible_seq)
     }
 
     /// If the current tombstone run starts in a skip range, jumps over it and [finds](Self::find_forward) the next
@@ -403,7 +403,7 @@ impl Cursor {
         if !self.iter.is_covered() {
             return Ok(false);
         }
-        self.iter.take_passed_covered();
+        self.iter.take_covered_skips();
         let Some(span) = self.skip_range_around(self.tombstone_run.first()) else { return Ok(false) };
         self.tombstone_run.record_skip(&span, true);
 
@@ -421,8 +421,12 @@ impl Cursor {
     /// Records that `span` has no visible entries, so that later readers can skip it.
     #[cold]
     fn record_skip_range(&self, span: KeySpan) {
-        if let Some(notes) = &self.view.notes {
-            notes.stretches.passed(span, ReadPoint { seq: self.view.seq, time: self.view.time }, notes.sees);
+        if let Some(skip_ranges) = &self.view.skip_ranges {
+            skip_ranges.hints.record_empty(
+                span,
+                ReadPoint { seq: self.view.seq, time: self.view.time },
+                skip_ranges.visible_seq,
+            );
         }
     }
 
@@ -437,7 +441,7 @@ impl Cursor {
     #[inline]
     fn end_forward_run(&mut self) {
         if self.iter.is_covered() {
-            self.tombstone_run.add(self.iter.take_passed_covered());
+            self.tombstone_run.add(self.iter.take_covered_skips());
         }
         if let Some(low) = self.tombstone_run.end() {
             let high = if self.valid { self.key().to_vec() } else { self.bounds.high.clone().unwrap_or_default() };
@@ -543,7 +547,7 @@ impl Cursor {
             }
             _ => {
                 self.merged_expiry =
-                    expiry.filter(|at| self.operands.iter().all(|operand| operand.is_compatible_with(*at)))
+                    expiry.filter(|at| self.operands.iter().all(|operand| operand.expires_with_base(*at)))
             }
         }
 
@@ -724,7 +728,7 @@ impl Cursor {
         if tag.kind().is_merge() {
             let operand = Operand::of(tag, self.iter.value_owned());
             if found != Some(ValueKind::Merge) {
-                if merge_base.expired.is_some_and(|expired| operand.is_compatible_with(expired)) {
+                if merge_base.expired.is_some_and(|expired| operand.expires_with_base(expired)) {
                     return ValueKind::Delete;
                 }
                 self.operands.clear();

@@ -9,7 +9,7 @@
 #![expect(unsafe_code, reason = "an entry pointer is valid while its memtable is alive")]
 
 use super::node::{Count, EntryRef, Header, Target};
-use super::{Found, WideTable};
+use super::{EntryPosition, WideTable};
 use crate::base::Result;
 use crate::base::key::Tag;
 use crate::lsm::data::internal_iterator::InternalIterator;
@@ -24,7 +24,7 @@ pub struct WideIterator {
 /// The position of a cursor.
 #[derive(Clone, Copy)]
 struct LeafPosition {
-    found: Found,
+    found: EntryPosition,
     entry: *const Header,
 }
 
@@ -44,7 +44,7 @@ impl WideIterator {
     }
 
     #[inline]
-    fn position_on(&mut self, found: Option<Found>) {
+    fn position_on(&mut self, found: Option<EntryPosition>) {
         self.current = found.map(|found| {
             let leaf = self.table.store.leaf(found.leaf);
             LeafPosition { found, entry: self.table.entry(&leaf.keys, found.order, found.position).header() }
@@ -52,7 +52,7 @@ impl WideIterator {
     }
 
     /// Prefetches the memory for the next forward steps, after entering a leaf.
-    fn prefetch_ahead(&self, found: Found) {
+    fn prefetch_ahead(&self, found: EntryPosition) {
         let leaf = self.table.store.leaf(found.leaf);
         for at in found.position + 1..found.order.len() {
             self.table.store.prefetch_entry(leaf.keys.entry(found.order, at));
@@ -64,7 +64,7 @@ impl WideIterator {
 
     /// Updates `found` to account for concurrent inserts. Returns `None` if its leaf has been replaced.
     #[inline]
-    fn refresh(&self, mut found: Found) -> Option<Found> {
+    fn refresh(&self, mut found: EntryPosition) -> Option<EntryPosition> {
         let order = self.table.store.leaf(found.leaf).keys.order();
         if order != found.order {
             if order.is_replaced() {
@@ -78,7 +78,7 @@ impl WideIterator {
 
     /// Finds the entry after the current one, whose last known position is `found`.
     #[inline]
-    fn successor(&self, found: Found) -> Option<Found> {
+    fn successor(&self, found: EntryPosition) -> Option<EntryPosition> {
         let refreshed = match self.refresh(found) {
             Some(refreshed) => refreshed,
             None => {
@@ -89,28 +89,28 @@ impl WideIterator {
             }
         };
         if refreshed.position + 1 < refreshed.order.len() {
-            return Some(Found { position: refreshed.position + 1, ..refreshed });
+            return Some(EntryPosition { position: refreshed.position + 1, ..refreshed });
         }
 
         let leaf = self.table.store.leaf(refreshed.leaf).next()?;
         let order = self.table.store.leaf(leaf).keys.order();
-        let found = Found { leaf, order, position: 0 };
+        let found = EntryPosition { leaf, order, position: 0 };
         self.prefetch_ahead(found);
         Some(found)
     }
 
-    fn is_current(&self, found: Found) -> bool {
+    fn is_current(&self, found: EntryPosition) -> bool {
         let leaf = self.table.store.leaf(found.leaf);
         self.current.is_some_and(|current| {
             std::ptr::eq(current.entry, self.table.entry(&leaf.keys, found.order, found.position).header())
         })
     }
 
-    fn predecessor(&self, found: Found) -> Option<Found> {
+    fn predecessor(&self, found: EntryPosition) -> Option<EntryPosition> {
         if let Some(refreshed) = self.refresh(found)
             && let Some(position) = refreshed.position.checked_sub(1)
         {
-            return Some(Found { position, ..refreshed });
+            return Some(EntryPosition { position, ..refreshed });
         }
         let entry = self.entry();
         self.table.last_before(&Target { key: entry.key(), tag: entry.tag() }, Count::Before)

@@ -11,7 +11,7 @@ const SPINS: u32 = if cfg!(all(loom, test)) { 1 } else { 64 };
 pub(super) struct Latch(AtomicU32);
 
 /// Releases its latch when it is dropped.
-pub(super) struct Held<'l>(&'l Latch);
+pub(super) struct LatchGuard<'l>(&'l Latch);
 
 impl Latch {
     pub(super) fn new() -> Latch {
@@ -19,13 +19,13 @@ impl Latch {
     }
 
     #[inline]
-    pub(super) fn try_lock(&self) -> Option<Held<'_>> {
-        self.0.compare_exchange(0, 1, Ordering::Acquire, Ordering::Relaxed).is_ok().then(|| Held(self))
+    pub(super) fn try_lock(&self) -> Option<LatchGuard<'_>> {
+        self.0.compare_exchange(0, 1, Ordering::Acquire, Ordering::Relaxed).is_ok().then(|| LatchGuard(self))
     }
 
     /// Spins until it acquires the latch, periodically calling `relax` to yield to other threads.
     #[inline]
-    pub(super) fn lock(&self, relax: &dyn Fn()) -> Held<'_> {
+    pub(super) fn lock(&self, relax: &dyn Fn()) -> LatchGuard<'_> {
         loop {
             for _ in 0..SPINS {
                 if let Some(guard) = self.try_lock() {
@@ -39,13 +39,13 @@ impl Latch {
 
     /// Takes a latch that no other thread can reach yet.
     #[inline]
-    pub(super) fn lock_new(&self) -> Held<'_> {
+    pub(super) fn lock_new(&self) -> LatchGuard<'_> {
         self.0.store(1, Ordering::Relaxed);
-        Held(self)
+        LatchGuard(self)
     }
 }
 
-impl Drop for Held<'_> {
+impl Drop for LatchGuard<'_> {
     #[inline]
     fn drop(&mut self) {
         self.0.0.store(0, Ordering::Release);

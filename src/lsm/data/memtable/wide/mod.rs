@@ -55,7 +55,7 @@ mod writer;
 
 pub use cursor::WideIterator;
 
-use super::any::Planted;
+use super::any::PlantedBugs;
 use super::filter::MemtableFilter;
 use super::sync::{AtomicU64, Ordering};
 use super::{ChunkPool, Memtable, PREFETCHED_TOGETHER_MAX};
@@ -65,7 +65,7 @@ use node::{Count, EntryRef, Inner, Keys, Leaf, Ref, Store, Target, head};
 use order::Permutation;
 use std::cmp::Ordering as Order;
 use std::sync::Arc;
-use writer::{Writer, Writing};
+use writer::{Writer, WriterState};
 
 const _: () = assert!(KEY_BYTES_MAX <= u32::MAX as usize);
 const _: () = assert!(VALUE_BYTES_MAX <= u32::MAX as usize);
@@ -75,10 +75,10 @@ pub struct WideTable {
     store: Store,
     /// Rules out most absent keys; `None` in a table without a filter.
     pub(super) filter: Option<MemtableFilter>,
-    planted: Planted,
+    planted: PlantedBugs,
     /// The root's address in the low 32 bits, and the number of inner levels in the high 32 bits.
     root: AtomicU64,
-    writing: Writing,
+    writing: WriterState,
 }
 
 impl Default for WideTable {
@@ -90,18 +90,24 @@ impl Default for WideTable {
 impl WideTable {
     /// Creates an empty table.
     pub fn new() -> WideTable {
-        WideTable::build(None, Planted::default())
+        WideTable::build(None, PlantedBugs::default())
     }
 
     /// Creates an empty table with a filter for absent keys, sized for `memtable_bytes` of entries.
     pub fn with_filter(memtable_bytes: usize) -> WideTable {
-        WideTable::build(Some(MemtableFilter::new(memtable_bytes)), Planted::default())
+        WideTable::build(Some(MemtableFilter::new(memtable_bytes)), PlantedBugs::default())
     }
 
-    pub(super) fn build(filter: Option<MemtableFilter>, planted: Planted) -> WideTable {
+    pub(super) fn build(filter: Option<MemtableFilter>, planted: PlantedBugs) -> WideTable {
         let store = Store::new();
         let root = writer::first_leaf(&store);
-        WideTable { store, filter, planted, root: AtomicU64::new(pack(root.address(), 0)), writing: Writing::new(root) }
+        WideTable {
+            store,
+            filter,
+            planted,
+            root: AtomicU64::new(pack(root.address(), 0)),
+            writing: WriterState::new(root),
+        }
     }
 
     pub(super) fn use_pool(&self, pool: &Arc<ChunkPool>) {
@@ -181,13 +187,13 @@ impl WideTable {
 
     /// Finds the first entry at or after the target.
     #[inline]
-    fn at_or_after(&self, target: &Target<'_>) -> Option<Found> {
+    fn at_or_after(&self, target: &Target<'_>) -> Option<EntryPosition> {
         let at = self.leaf_of(target, Count::UpTo);
         let leaf = self.store.leaf(at);
         let order = leaf.keys.order();
         let position = self.rank(leaf, order, target, Count::Before);
         if position < order.len() {
-            return Some(Found { leaf: at, order, position });
+            return Some(EntryPosition { leaf: at, order, position });
         }
         if self.planted.stops_at_leaf_end {
             return None;
@@ -196,13 +202,13 @@ impl WideTable {
     }
 
     /// Finds the first entry at or after the target in `at` and the leaves that follow.
-    fn at_or_after_in(&self, mut at: Option<Ref<Leaf>>, target: &Target<'_>) -> Option<Found> {
+    fn at_or_after_in(&self, mut at: Option<Ref<Leaf>>, target: &Target<'_>) -> Option<EntryPosition> {
         while let Some(found) = at {
             let leaf = self.store.leaf(found);
             let order = leaf.keys.order();
             let is_at_or_after = |at: usize| self.entry(&leaf.keys, order, at).compare(target) != Order::Less;
             if let Some(position) = (0..order.len()).find(|at| is_at_or_after(*at)) {
-                return Some(Found { leaf: found, order, position });
+                return Some(EntryPosition { leaf: found, order, position });
             }
             at = leaf.next();
         }
@@ -210,25 +216,25 @@ impl WideTable {
     }
 
     /// Finds the last entry before the target. With [`Count::UpTo`], the target itself also qualifies.
-    fn last_before(&self, target: &Target<'_>, count: Count) -> Option<Found> {
+    fn last_before(&self, target: &Target<'_>, count: Count) -> Option<EntryPosition> {
         let at = self.leaf_of(target, count);
         let leaf = self.store.leaf(at);
         let order = leaf.keys.order();
         // Every leaf except the first begins with the separator that led to it, so the result exists.
         let position = self.rank(leaf, order, target, count).checked_sub(1)?;
-        Some(Found { leaf: at, order, position })
+        Some(EntryPosition { leaf: at, order, position })
     }
 
-    fn first(&self) -> Option<Found> {
+    fn first(&self) -> Option<EntryPosition> {
         let leaf = self.descend(|_, _| 0);
         let order = self.store.leaf(leaf).keys.order();
-        (order.len() > 0).then_some(Found { leaf, order, position: 0 })
+        (order.len() > 0).then_some(EntryPosition { leaf, order, position: 0 })
     }
 
-    fn last(&self) -> Option<Found> {
+    fn last(&self) -> Option<EntryPosition> {
         let leaf = self.descend(|_, order| order.len());
         let order = self.store.leaf(leaf).keys.order();
-        Some(Found { leaf, order, position: order.len().checked_sub(1)? })
+        Some(EntryPosition { leaf, order, position: order.len().checked_sub(1)? })
     }
 
     #[inline]
@@ -239,7 +245,7 @@ impl WideTable {
 
 /// An entry's position within a leaf, along with the permutation that the position refers to.
 #[derive(Clone, Copy)]
-struct Found {
+struct EntryPosition {
     leaf: Ref<Leaf>,
     order: Permutation,
     position: usize,

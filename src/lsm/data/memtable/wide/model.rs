@@ -10,7 +10,7 @@
 use super::*;
 use crate::base::key::ValueKind;
 use crate::lsm::data::internal_iterator::InternalIterator;
-use crate::lsm::data::memtable::any::Planted;
+use crate::lsm::data::memtable::any::PlantedBugs;
 use loom::sync::atomic::AtomicUsize as Counter;
 use std::sync::atomic::AtomicUsize;
 
@@ -22,13 +22,13 @@ fn insert(table: &WideTable, key: &str, seq: usize) {
 }
 
 fn check(before: &'static [&str], during: &'static [&str], read: Reader) {
-    let runs = explore(Planted::default(), before, during, read);
+    let runs = explore(PlantedBugs::default(), before, during, read);
     println!("{} keys, then {during:?}: {runs} runs", before.len());
     assert!(runs > 1, "only one interleaving was explored");
 }
 
 /// Runs a writer and a reader in every interleaving. Returns the number of interleavings.
-fn explore(planted: Planted, before: &'static [&str], during: &'static [&str], read: Reader) -> usize {
+fn explore(planted: PlantedBugs, before: &'static [&str], during: &'static [&str], read: Reader) -> usize {
     let runs = std::sync::Arc::new(AtomicUsize::new(0));
     let run_counter = runs.clone();
     let mut model = loom::model::Builder::new();
@@ -133,13 +133,13 @@ fn middle_leaf_split() {
 #[should_panic(expected = "prefix/")]
 fn skipping_the_order_recheck_misses_entries() {
     const FILLED: &[&str] = &["prefix/a", "prefix/c", "prefix/g", "prefix/b", "prefix/h", "prefix/d", "prefix/e"];
-    explore(Planted { chooses_once: true, ..Planted::default() }, FILLED, &["prefix/da"], walk_backwards);
+    explore(PlantedBugs { chooses_once: true, ..PlantedBugs::default() }, FILLED, &["prefix/da"], walk_backwards);
 }
 
 #[test]
 #[should_panic(expected = "inserted before")]
 fn stopping_at_leaf_end_misses_entries() {
-    let planted = Planted { stops_at_leaf_end: true, ..Planted::default() };
+    let planted = PlantedBugs { stops_at_leaf_end: true, ..PlantedBugs::default() };
     // The right half starts at `d`, but a lookup for `d` lands in the left half first.
     explore(planted, &["b", "f", "d"], &["c"], get_last);
 }
@@ -171,7 +171,7 @@ fn append_to_full_last_inner_node() {
 }
 
 /// Runs two writers that insert one key each. Each must then find its own key, regardless of the other's progress.
-fn two_writers(planted: Planted, before: &'static [&str], keys: [&'static str; 2]) {
+fn two_writers(planted: PlantedBugs, before: &'static [&str], keys: [&'static str; 2]) {
     let mut model = loom::model::Builder::new();
     model.max_branches = 20_000;
     model.preemption_bound = Some(2);
@@ -201,15 +201,15 @@ const MIDDLE_IS_FULL: &[&str] = &["a", "c", "g", "b", "h", "d", "e"];
 
 #[test]
 fn two_writers_fill_and_split_leaves() {
-    two_writers(Planted::default(), &["c"], ["a", "b"]);
-    two_writers(Planted::default(), &["b", "d"], ["a", "c"]);
-    two_writers(Planted::default(), &["a", "b", "c"], ["d", "e"]);
-    two_writers(Planted::default(), MIDDLE_IS_FULL, ["da", "db"]);
-    two_writers(Planted::default(), &["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"], ["m", "ka"]);
+    two_writers(PlantedBugs::default(), &["c"], ["a", "b"]);
+    two_writers(PlantedBugs::default(), &["b", "d"], ["a", "c"]);
+    two_writers(PlantedBugs::default(), &["a", "b", "c"], ["d", "e"]);
+    two_writers(PlantedBugs::default(), MIDDLE_IS_FULL, ["da", "db"]);
+    two_writers(PlantedBugs::default(), &["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"], ["m", "ka"]);
 }
 
 #[test]
 #[should_panic(expected = "] in [")]
 fn unlatched_split_hides_concurrent_inserts() {
-    two_writers(Planted { new_leaves_open: true, ..Planted::default() }, MIDDLE_IS_FULL, ["da", "db"]);
+    two_writers(PlantedBugs { new_leaves_open: true, ..PlantedBugs::default() }, MIDDLE_IS_FULL, ["da", "db"]);
 }

@@ -274,7 +274,7 @@ impl Keys {
 pub(super) struct Leaf {
     pub(super) keys: Keys,
     pub(super) skip: u32,
-    /// Address of the next leaf; 0 if there is none.
+    /// Address of the next leaf, or 0 if there is none.
     next: AtomicU32,
     pub(super) latch: Latch,
 }
@@ -313,7 +313,7 @@ impl Leaf {
     /// # Safety
     /// The caller is the only writer of this leaf, and `order` is its latest order.
     pub(super) unsafe fn insert(&self, order: Permutation, at: usize, head: u64, entry: Ref<Header>) {
-        // SAFETY: the caller promises this.
+        // SAFETY: guaranteed by the caller.
         unsafe { self.keys.fill(order, head, entry) };
         self.keys.publish(order.with(at));
     }
@@ -349,7 +349,7 @@ impl Inner {
     /// # Safety
     /// The caller is the only writer, and `order` is the order that it stored last.
     pub(super) unsafe fn insert(&self, order: Permutation, at: usize, separator: (u64, Ref<Header>), child: ArenaRef) {
-        // SAFETY: the caller promises this.
+        // SAFETY: guaranteed by the caller.
         let slot = unsafe { self.keys.fill(order, separator.0, separator.1) };
         self.children[slot + 1].store(child, Ordering::Relaxed);
         self.keys.publish(order.with(at));
@@ -401,7 +401,7 @@ impl Store {
     /// The caller is the only writer.
     #[inline]
     pub(super) unsafe fn new_entry(&self, bytes: usize) -> BlankEntry<'_> {
-        // SAFETY: the caller promises this.
+        // SAFETY: guaranteed by the caller.
         let (address, start) = unsafe { self.arena.alloc_at(size_of::<Header>() + bytes, ALIGN) };
         BlankEntry { address, start, bytes, store: PhantomData }
     }

@@ -40,8 +40,15 @@ enum KeyShape {
     Descending,
 }
 
-const SHAPES: [KeyShape; 7] =
-    [KeyShape::Letters, KeyShape::Padded, KeyShape::Prefixed, KeyShape::Scattered, KeyShape::Hot, KeyShape::Ascending, KeyShape::Descending];
+const SHAPES: [KeyShape; 7] = [
+    KeyShape::Letters,
+    KeyShape::Padded,
+    KeyShape::Prefixed,
+    KeyShape::Scattered,
+    KeyShape::Hot,
+    KeyShape::Ascending,
+    KeyShape::Descending,
+];
 
 impl KeyShape {
     fn key(self, rng: &mut Rng, inserted: u64) -> Vec<u8> {

@@ -11,7 +11,7 @@
 //! - Nodes at the edges of the tree have a range that is open on one side, so they skip nothing.
 #![expect(unsafe_code, reason = "calls functions that require a single writer")]
 
-use super::latch::{Held, Latch};
+use super::latch::{Latch, LatchGuard};
 use super::node::{BlankEntry, Count, EntryRef, Header, Inner, Leaf, Ref, Store, Target, WIDTH, head, shared};
 use super::order::Permutation;
 use super::{Order, Ordering, WideTable, pack, unpack};
@@ -29,16 +29,16 @@ type Item = (u64, Ref<Header>);
 
 /// Fields that the writer modifies, kept on a separate cache line from those that every search reads.
 #[repr(align(64))]
-pub(super) struct Writing {
+pub(super) struct WriterState {
     latch: Latch,
     pub(super) len: AtomicUsize,
     /// Address of the last leaf.
     tail: AtomicU32,
 }
 
-impl Writing {
-    pub(super) fn new(first: Ref<Leaf>) -> Writing {
-        Writing { latch: Latch::new(), len: AtomicUsize::new(0), tail: AtomicU32::new(first.address()) }
+impl WriterState {
+    pub(super) fn new(first: Ref<Leaf>) -> WriterState {
+        WriterState { latch: Latch::new(), len: AtomicUsize::new(0), tail: AtomicU32::new(first.address()) }
     }
 }
 
@@ -46,7 +46,7 @@ impl Writing {
 pub(super) struct Writer<'t> {
     table: &'t WideTable,
     store: &'t Store,
-    _guard: Held<'t>,
+    _guard: LatchGuard<'t>,
 }
 
 /// The inner nodes from the root down to a leaf, each with the number of separators before the chosen child.
@@ -281,7 +281,7 @@ impl<'t> Writer<'t> {
 
     /// Moves a leaf into the store, and takes its latch.
     #[inline]
-    fn new_leaf(&self, leaf: Leaf) -> (Ref<Leaf>, Held<'t>) {
+    fn new_leaf(&self, leaf: Leaf) -> (Ref<Leaf>, LatchGuard<'t>) {
         // SAFETY: this is the only writer.
         let at = unsafe { self.store.new_node(leaf) };
         #[cfg(all(loom, test))]

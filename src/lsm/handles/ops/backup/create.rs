@@ -308,7 +308,7 @@ impl<E: Env> BackupWriter<'_, E> {
     }
 }
 
-/// Returns the checksum of the first `bytes` of a file.
+/// Checksums a file's first `bytes` bytes.
 pub(super) fn checksum<E: Env>(env: &E, path: &Path, bytes: u64) -> Result<u64> {
     let mut crc = Crc64::new();
     read_chunks(env, path, bytes, &mut |chunk| {

@@ -88,10 +88,10 @@ pub fn list(dir: impl AsRef<Path>) -> Result<Backups> {
     list_in(&StdEnv, dir)
 }
 
-/// As [`list`], in directory `dir` of `env`.
+/// Like [`list`], but runs in `env`.
 ///
 /// # Errors
-/// As [`list`].
+/// Same as [`list`].
 pub fn list_in<E: Env>(env: &E, dir: impl AsRef<Path>) -> Result<Backups> {
     let store = Store::new(env, dir.as_ref());
     let mut backups = Backups::default();

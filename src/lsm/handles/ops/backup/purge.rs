@@ -40,10 +40,10 @@ pub fn purge(dir: impl AsRef<Path>, keep: usize) -> Result<PurgeReport> {
     purge_in(&StdEnv, dir, keep)
 }
 
-/// As [`purge`], in directory `dir` of `env`.
+/// Like [`purge`], but runs in `env`.
 ///
 /// # Errors
-/// As [`purge`].
+/// Same as [`purge`].
 pub fn purge_in<E: Env>(env: &E, dir: impl AsRef<Path>, keep: usize) -> Result<PurgeReport> {
     purge_dir(env, dir.as_ref(), keep)
 }

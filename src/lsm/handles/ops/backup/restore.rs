@@ -66,7 +66,7 @@ pub fn restore(dir: impl AsRef<Path>, number: Option<u64>, target: impl AsRef<Pa
 /// current key, while tables keep theirs.
 ///
 /// # Errors
-/// As [`restore`]; [`Key`](crate::ErrorKind::Key) if a key is missing or wrong.
+/// Same as [`restore`]; [`Key`](crate::ErrorKind::Key) if a key is missing or wrong.
 pub fn restore_in<E: Env>(
     env: &E,
     dir: impl AsRef<Path>,

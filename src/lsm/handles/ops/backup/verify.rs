@@ -78,7 +78,7 @@ pub fn verify(dir: impl AsRef<Path>) -> Result<VerifyReport> {
 /// problem.
 ///
 /// # Errors
-/// As [`verify`].
+/// Same as [`verify`].
 pub fn verify_in<E: Env>(env: &E, dir: impl AsRef<Path>, keys: Option<&KeyRing>) -> Result<VerifyReport> {
     verify_dir(env, dir.as_ref(), keys)
 }
@@ -108,7 +108,9 @@ fn verify_dir<E: Env>(env: &E, dir: &Path, keys: Option<&KeyRing>) -> Result<Ver
         }
 
         for table in &manifest.tables {
-            if tables.insert(*table) && report.record_error(verify_table(&store, table, Some(&manifest), keys)).is_some() {
+            if tables.insert(*table)
+                && report.record_error(verify_table(&store, table, Some(&manifest), keys)).is_some()
+            {
                 report.tables += 1;
                 report.bytes += table.bytes;
             }

@@ -3,7 +3,7 @@
 use crate::base::{Error, Result};
 use crate::env::{DirEntry, Disk, Env};
 use crate::lsm::core::recovery::lock;
-use crate::lsm::data::manifest::cold_tables::despite_corruption;
+use crate::lsm::data::manifest::cold_tables::ignore_harmless_corruption;
 use crate::lsm::parts::cold::{self, ColdStorage};
 use crate::lsm::parts::file_names::{FileType, table_path};
 use crate::lsm::parts::options::Options;
@@ -24,7 +24,7 @@ impl<'a, E: Env> Dirs<'a, E> {
     pub(super) fn lock(env: &E, main: &'a Path, options: &Options) -> Result<Dirs<'a, E>> {
         let mut locks = vec![lock(env, main, options)?];
         let known = cold::known(env, main, options.cold.as_ref());
-        let cold = despite_corruption(env, main, options.encryption.as_ref(), known)?;
+        let cold = ignore_harmless_corruption(env, main, options.encryption.as_ref(), known)?;
         let mut cold_tables = BTreeSet::new();
         if let Some(ColdStorage { dir, .. }) = &cold {
             let entries = env.disk().list(dir).map_err(|error| match error.kind() {

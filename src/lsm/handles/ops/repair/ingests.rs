@@ -26,7 +26,7 @@ pub(super) struct Ingests {
 
 #[derive(Clone, Copy)]
 struct LoggedIngests {
-    /// The first sequence number from which the log is complete; `None` if the log has gaps or is empty.
+    /// The first sequence number from which the log is complete, or `None` if the log has gaps or is empty.
     complete_from: Option<SeqNum>,
     /// The highest sequence number reserved by an ingest.
     last: SeqNum,

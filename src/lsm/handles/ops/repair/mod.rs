@@ -87,7 +87,7 @@ pub fn repair(path: impl AsRef<Path>, options: RepairOptions) -> Result<RepairRe
 /// Like [`repair`], but runs in `env`.
 ///
 /// # Errors
-/// As [`repair`].
+/// Same as [`repair`].
 pub fn repair_in<E: Env>(env: &E, path: impl AsRef<Path>, options: RepairOptions) -> Result<RepairReport> {
     repair_dir(env, path.as_ref(), options)
 }

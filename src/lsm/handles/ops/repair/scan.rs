@@ -282,7 +282,9 @@ impl RepairScan {
                 None => report.notes.push(format!(
                     "{number:06}.sst does not record its keyspace: its entries go to the default keyspace"
                 )),
-                Some(_) if listed_in.is_none() && recorded.is_none() => without_keyspace.push(format!("{number:06}.sst")),
+                Some(_) if listed_in.is_none() && recorded.is_none() => {
+                    without_keyspace.push(format!("{number:06}.sst"))
+                }
                 Some(_) => {}
             }
 

@@ -60,7 +60,8 @@ pub(super) fn write<E: Env>(
     let mark = dir.join(REPAIRING);
     write_file_atomic(env.disk(), &mark, REPAIRING_TEXT).map_err(|error| Error::io("write", &mark, error))?;
     let values = SalvageBlobs::open(env, dir, options.encryption.as_ref())?;
-    let mut writer = RepairWriter { env, dir, dirs, options, next_file: scan.next_file, temporary: Vec::new(), values, report };
+    let mut writer =
+        RepairWriter { env, dir, dirs, options, next_file: scan.next_file, temporary: Vec::new(), values, report };
     let mut operations = if scan.log_is_intact { Operations::new() } else { writer.read_log(&mut scan)? };
     let last_seq = scan.last_seq;
     let log_is_intact = scan.log_is_intact;
@@ -322,8 +323,8 @@ impl<E: Env> RepairWriter<'_, E> {
             iter.next()?;
             let is_combined = tag.kind().is_merge() && precedes_result(iter, key, tag)?;
             let last = builder.as_ref().and_then(TableBuilder::last_key);
-            let (same_key, is_duplicate) =
-                last.map_or((false, false), |(last, last_tag)| (last == key, last == key && is_same_commit(last_tag, tag)));
+            let (same_key, is_duplicate) = last
+                .map_or((false, false), |(last, last_tag)| (last == key, last == key && is_same_commit(last_tag, tag)));
             let kept = if is_duplicate || is_combined { None } else { self.values.keep(key, tag, &value).ok() };
 
             if let Some((tag, value)) = kept {

@@ -41,8 +41,8 @@ impl CountingMemtable {
     fn cursor_within(&self, seq: u64, bounds: Bounds) -> Cursor {
         let iter = Counting(self.memtable.iter(), Arc::clone(&self.moves));
         let merger = Merger { operator: Some(Arc::new(Append::new("+"))), name: None };
-        let notes = Some(SkipRangeReader { stretches: Arc::clone(&self.skip_ranges) as _, sees: SeqNum(seq) });
-        let view = ReadView { notes, ..ReadView::at(ReadPoint { seq: SeqNum(seq), time: 0 }, merger) };
+        let skip_ranges = Some(SkipRangeReader { hints: Arc::clone(&self.skip_ranges) as _, visible_seq: SeqNum(seq) });
+        let view = ReadView { skip_ranges, ..ReadView::at(ReadPoint { seq: SeqNum(seq), time: 0 }, merger) };
         let layer = |set| Layer { sets: vec![set], seq: SeqNum(seq) };
         let layers = self.memtable.ranges().into_iter().map(layer).collect();
         let sources =
