@@ -27,7 +27,7 @@ pub struct LocalFileSystem {
 pub type AsyncFileSystem = LocalFileSystem;
 
 impl LocalFileSystem {
-    /// Uses directory `dir`, creating it if there is none.
+    /// Uses directory `dir`, creating it if necessary.
     ///
     /// # Errors
     /// Any I/O error.
@@ -50,7 +50,7 @@ pub struct FilesystemArchiveStorage {
 }
 
 impl FilesystemArchiveStorage {
-    /// Opens the archive in folder `name` of `fs`, creating it if there is none. Several logs may share it.
+    /// Opens or creates an archive in the subdirectory `name` under `fs`. Several logs may share it.
     ///
     /// # Errors
     /// Any I/O error.
@@ -61,18 +61,18 @@ impl FilesystemArchiveStorage {
     }
 }
 
-/// When the log syncs records without a call of `flush`; as [`aof::FlushStrategy`].
+/// When the log syncs records without an explicit `flush`. Mirrors [`aof::FlushStrategy`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FlushStrategy {
     /// After every append.
     Sync,
-    /// Within a second, or when 8 MiB wait.
+    /// Within a second, or once 8 MiB are pending.
     Async,
-    /// When this many records wait, at least 1.
+    /// Once this many records are pending. Must be at least 1.
     Batched(usize),
-    /// This many milliseconds after the first waiting record, at least 1.
+    /// This many milliseconds after the first pending record was appended. Must be at least 1.
     Periodic(u64),
-    /// As `Batched` or `Periodic`, whichever is due first.
+    /// Combines `Batched` and `Periodic`, syncing at whichever comes first.
     BatchedOrPeriodic {
         /// As in [`FlushStrategy::Batched`].
         batch_size: usize,
@@ -95,17 +95,18 @@ impl From<FlushStrategy> for aof::FlushStrategy {
     }
 }
 
-/// Options for opening a log. The other options of [`aof::AofConfig`] have their defaults.
+/// Options for opening a log. All other [`aof::AofConfig`] options keep their defaults.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AofConfig {
-    /// Bytes of a segment file: a multiple of 4096 in 8 KiB..=4 GiB, default 64 MiB. As
+    /// Segment file size in bytes, which must be a multiple of 4096 between 8 KiB and 4 GiB. Default 64 MiB. See
     /// [`aof::AofConfig::segment_bytes`].
     pub segment_size: u64,
-    /// When the log syncs on its own. Default every 1,000 records or 100 ms.
+    /// When the log syncs automatically. Defaults to every 1,000 records or 100 ms.
     pub flush_strategy: FlushStrategy,
-    /// Segment files kept open for reading, at least 1, default 64. As [`aof::AofConfig::open_segments_max`].
+    /// Number of segment files to keep open for reading, at least 1. Default 64. See
+    /// [`aof::AofConfig::open_segments_max`].
     pub segment_cache_size: usize,
-    /// Whether the next segment's file is made in advance. Default true.
+    /// Whether to preallocate the next segment file. Default true.
     pub pre_allocate_enabled: bool,
     /// Ignored. The next segment is always preallocated in the background once the active one is a quarter full.
     pub pre_allocate_threshold: f64,
@@ -113,7 +114,7 @@ pub struct AofConfig {
     pub archive_enabled: bool,
     /// Number of most recently archived segments to keep on the local disk. Default 1.
     pub archive_threshold: usize,
-    /// Compression level of zstd for archived segments, 1 (fast) to 22; 0 archives them uncompressed. Default 3.
+    /// The zstd level for archived segments, from 1 (fastest) to 22, or 0 to disable compression. Default 3.
     pub archive_compression_level: i32,
     /// Ignored, because each segment contains its own index.
     pub index_path: Option<String>,
@@ -137,7 +138,7 @@ impl Default for AofConfig {
 }
 
 impl AofConfig {
-    fn over(self, storage: Arc<dyn ArchiveStorage>) -> aof::AofConfig {
+    fn into_log_config(self, storage: Arc<dyn ArchiveStorage>) -> aof::AofConfig {
         let archive = ArchiveConfig { local_segments: self.archive_threshold, ..ArchiveConfig::new(storage) };
         aof::AofConfig {
             segment_bytes: self.segment_size,
@@ -154,7 +155,7 @@ impl AofConfig {
 /// A snapshot of the flush counters since the log was opened. The fields are atomic only for compatibility.
 #[derive(Debug, Default)]
 pub struct FlushMetrics {
-    /// All flushes.
+    /// Total number of flushes.
     pub total_flushes: AtomicU64,
     /// Flushes that made their records durable.
     pub successful_flushes: AtomicU64,
@@ -167,7 +168,7 @@ pub struct FlushMetrics {
 }
 
 impl FlushMetrics {
-    /// Returns the percentage of successful flushes: 0 to 100, and 100 if there was none.
+    /// Returns the percentage of flushes that succeeded, or 100 if there have been none.
     pub fn flush_success_rate(&self) -> f64 {
         match self.total_flushes.load(Ordering::Relaxed) {
             0 => 100.0,
@@ -188,7 +189,7 @@ impl From<FlushControllerMetrics> for FlushMetrics {
     }
 }
 
-/// A log whose calls are futures if they may wait for the disk. Cheap to clone; clones are the same log.
+/// A record log with async methods for operations that wait for the disk. Clones are cheap and share the same log.
 ///
 /// ```
 /// use aidb::async_aof::{Aof, AofConfig, FilesystemArchiveStorage, LocalFileSystem};
@@ -212,25 +213,25 @@ pub struct Aof<E: Env = StdEnv> {
 }
 
 impl Aof {
-    /// Opens the log in the directory of `fs`, creating it if there is none. Full segments are moved to `archive`,
-    /// unless `config` disables that.
+    /// Opens or creates the log in the directory given by `fs`. Full segments are moved to `archive`, unless `config`
+    /// disables archiving.
     ///
     /// # Errors
-    /// As [`aof::Aof::open`]; an option out of range is reported with its name in [`aof::AofConfig`].
+    /// Same as [`aof::Aof::open`]. An out-of-range option is reported under its name in [`aof::AofConfig`].
     pub async fn open_with_fs_and_config(
         fs: LocalFileSystem,
         archive: Arc<FilesystemArchiveStorage>,
         config: AofConfig,
     ) -> Result<Aof> {
-        Aof::open_in(StdEnv, fs.dir, config.over(archive.storage.clone())).await
+        Aof::open_in(StdEnv, fs.dir, config.into_log_config(archive.storage.clone())).await
     }
 }
 
 impl<E: Env> Aof<E> {
-    /// Opens or creates the log in `dir` of any environment, such as a simulated host.
+    /// Opens or creates the log in `dir` using `env`, which may be a simulated host.
     ///
     /// # Errors
-    /// As [`aof::Aof::open`].
+    /// Same as [`aof::Aof::open`].
     pub async fn open_in(env: E, dir: impl AsRef<Path>, config: aof::AofConfig) -> Result<Aof<E>> {
         let dir = env.disk().absolute(dir.as_ref());
         let log = Offloaded::open(env.clone(), &dir.clone(), move || Ok(aof::Aof::open(env, dir, config)?.0)).await?;
@@ -244,11 +245,11 @@ impl<E: Env> Aof<E> {
 
     /// Appends a record and returns its id.
     ///
-    /// Copies the record into memory. It waits, on the calling thread, only if
-    /// [`pending_bytes_max`](aof::AofConfig::pending_bytes_max) bytes are not yet durable.
+    /// This copies the record into memory, and only blocks the calling thread if
+    /// [`pending_bytes_max`](aof::AofConfig::pending_bytes_max) bytes are already waiting to be synced.
     ///
     /// # Errors
-    /// As [`aof::Aof::append`].
+    /// Same as [`aof::Aof::append`].
     ///
     /// # Durability
     /// The record survives a power loss after the next [`flush`](Self::flush), or after a sync by the flush strategy.
@@ -260,7 +261,7 @@ impl<E: Env> Aof<E> {
     /// ordered by the first poll of each future.
     ///
     /// # Errors
-    /// As [`aof::Aof::append`] and [`aof::Ticket::wait`].
+    /// Same as [`aof::Aof::append`] and [`aof::Ticket::wait`].
     ///
     /// # Cancellation
     /// The record is still appended, unless 16 MiB of cancelled appends are already queued.
@@ -273,10 +274,10 @@ impl<E: Env> Aof<E> {
     /// Runs `call` with the blocking log on a worker thread, for example to read records without blocking the task.
     ///
     /// # Errors
-    /// The error of `call`. A panic in it also becomes an error.
+    /// Returns any error from `call`. A panic in `call` is also returned as an error.
     ///
     /// # Cancellation
-    /// `call` runs to its end if it has started, and is skipped otherwise.
+    /// `call` runs to completion if it has started, and is skipped otherwise.
     pub async fn run<T: Send + 'static>(
         &self,
         call: impl FnOnce(&aof::Aof<E>) -> Result<T> + Send + 'static,
@@ -287,15 +288,15 @@ impl<E: Env> Aof<E> {
     /// Makes everything appended before the call durable.
     ///
     /// # Errors
-    /// As [`aof::Aof::flush`].
+    /// Same as [`aof::Aof::flush`].
     pub async fn flush(&self) -> Result<()> {
         self.log.in_order(aof::Aof::flush).await
     }
 
-    /// Returns record `id`, on the calling thread; `None` if it is not durable yet, or was truncated.
+    /// Reads record `id` on the calling thread. Returns `None` if it is not durable yet or has been truncated.
     ///
     /// # Errors
-    /// As [`aof::Aof::read`].
+    /// Same as [`aof::Aof::read`].
     pub fn read(&self, id: u64) -> Result<Option<Vec<u8>>> {
         match self.log().read(id) {
             Ok(record) => Ok(Some(record.bytes.to_vec())),
@@ -304,7 +305,7 @@ impl<E: Env> Aof<E> {
         }
     }
 
-    /// Returns the counters of flushes so far.
+    /// Returns a snapshot of the flush counters.
     pub fn flush_metrics(&self) -> FlushMetrics {
         self.log().flush_metrics().into()
     }
@@ -312,7 +313,7 @@ impl<E: Env> Aof<E> {
     /// Makes everything durable and closes the log for all clones.
     ///
     /// # Errors
-    /// As [`aof::Aof::close`].
+    /// Same as [`aof::Aof::close`].
     pub async fn close(&self) -> Result<()> {
         self.log.in_order(aof::Aof::close).await
     }

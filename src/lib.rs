@@ -66,7 +66,7 @@
 //! | `s3` | no | `aof::archive::s3`, which archives the record log to S3 |
 //!
 //! # Stability
-//! Every public path of a release keeps compiling. Items hidden from this documentation exist for the simulator and the
+//! Every released public path keeps compiling. Items hidden from this documentation exist for the simulator and the
 //! fuzz targets, and those added after 0.1.0 may change in any release.
 
 #![allow(
@@ -142,11 +142,11 @@ pub use typed::Json;
 pub use typed::Postcard;
 pub use typed::{Map, MapDef, Plain};
 
-// The server of this crate runs on the operating system; see `runtime`.
+// This crate builds the server against the real operating system; see `runtime`.
 #[cfg(feature = "server")]
 use {env::StdEnv as HostEnv, runtime::Tokio as Host};
 
-/// Compiles the examples of the README and of the library's manual.
+/// Compiles the examples in the README and the library manual as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 #[doc = include_str!("../docs/library/getting-started.md")]

@@ -14,7 +14,7 @@ impl crate::server::NodeList {
     /// Reads the node list from `config`, if it has one. May block to resolve host names.
     ///
     /// # Errors
-    /// The list is invalid, or lacks this server; the text gives the reason.
+    /// Fails if the list is invalid or does not include this server.
     pub fn of(config: &crate::server::config::Config) -> Result<Option<Self>, String> {
         Ok(crate::membership::NodeSettings::find_own(config)?)
     }

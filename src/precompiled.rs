@@ -1,11 +1,11 @@
 //! Instantiates the engine and the record log for [`StdEnv`], so that applications do not have to compile them.
 //!
-//! Both are generic over their environment, and generic code is compiled by the crate that calls it. An optimised build
-//! makes one exception: it links to a function with `#[inline(never)]`, if a dependency has compiled it for the same
-//! types. So each large operation passes through such a function, whose only type parameter is the environment, and
-//! this file calls them all.
+//! Both are generic over their environment, and generic code is normally compiled by the calling crate. Optimized
+//! builds make one exception: they reuse an `#[inline(never)]` function that a dependency has already instantiated for
+//! the same types. Every large operation therefore goes through such a function, whose only type parameter is the
+//! environment, and this file calls them all.
 //!
-//! Nothing here ever runs. The linker drops it, with all operations that a program does not use.
+//! None of this code ever runs. The linker discards it, along with any operations that the application does not use.
 
 use crate::aof::{Aof, AofConfig, CursorStart};
 use crate::env::StdEnv;
@@ -13,11 +13,11 @@ use crate::{DB, Durability, KeyspaceOptions, Options, Result, TransactionOptions
 use std::path::Path;
 use std::time::Duration;
 
-type Calls = fn(&Path, &[u8]) -> Result<()>;
+type Instantiation = fn(&Path, &[u8]) -> Result<()>;
 
-/// The compiler emits every static, and the functions that it names.
+/// Forces code generation, because the compiler emits every static and the functions that it references.
 #[expect(dead_code, reason = "only the compiler reads it")]
-static ALL: &[Calls] = &[
+static INSTANTIATIONS: &[Instantiation] = &[
     engine,
     transactions,
     record_log,

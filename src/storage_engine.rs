@@ -13,9 +13,9 @@ use std::path::PathBuf;
 /// Compaction thresholds, for applications that need no other [`Options`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CompactionConfig {
-    /// Tables in level 0 at which writes stop, as [`Options::l0_stall_files`]. Default 24.
+    /// Number of L0 tables at which writes stall; see [`Options::l0_stall_files`]. Default 24.
     pub max_sstables: usize,
-    /// Tables in level 0 that start a compaction, as [`Options::l0_compaction_files`]. Default 8.
+    /// Number of L0 tables that triggers a compaction; see [`Options::l0_compaction_files`]. Default 8.
     pub min_compaction_files: usize,
 }
 
@@ -26,8 +26,7 @@ impl Default for CompactionConfig {
     }
 }
 
-/// A database whose calls are futures. Cheap to clone. All clones are the same database, which closes when the last one
-/// is dropped.
+/// An async database handle. Clones are cheap and share the same database, which closes when the last one is dropped.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -48,44 +47,44 @@ pub struct LSMStorageEngine {
 }
 
 impl LSMStorageEngine {
-    /// As [`open`](Self::open).
+    /// Same as [`open`](Self::open).
     ///
     /// # Errors
-    /// As [`DB::open`].
+    /// Same as [`DB::open`].
     pub async fn new(path: impl Into<PathBuf>) -> Result<LSMStorageEngine> {
         LSMStorageEngine::open(path).await
     }
 
-    /// As [`with_compaction`](Self::with_compaction).
+    /// Same as [`with_compaction`](Self::with_compaction).
     ///
     /// # Errors
-    /// As [`with_compaction`](Self::with_compaction).
+    /// Same as [`with_compaction`](Self::with_compaction).
     pub async fn with_config(path: impl Into<PathBuf>, config: CompactionConfig) -> Result<LSMStorageEngine> {
         LSMStorageEngine::with_compaction(path, config).await
     }
 
-    /// Opens the database in directory `path` with default options, creating it if there is none.
+    /// Opens or creates a database in directory `path`, with default options.
     ///
     /// # Errors
-    /// As [`DB::open`].
+    /// Same as [`DB::open`].
     pub async fn open(path: impl Into<PathBuf>) -> Result<LSMStorageEngine> {
         LSMStorageEngine::open_with(path, Options::default()).await
     }
 
-    /// As [`open`](Self::open), with the thresholds in `config`.
+    /// Like [`open`](Self::open), but uses the thresholds in `config`.
     ///
     /// # Errors
-    /// As [`DB::open`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) with the name of the option that
-    /// corresponds to a field out of range.
+    /// Same as [`DB::open`]. An out-of-range field causes an [`InvalidArgument`](crate::ErrorKind::InvalidArgument)
+    /// error that mentions the corresponding option.
     pub async fn with_compaction(path: impl Into<PathBuf>, config: CompactionConfig) -> Result<LSMStorageEngine> {
         let CompactionConfig { max_sstables: l0_stall_files, min_compaction_files: l0_compaction_files } = config;
         LSMStorageEngine::open_with(path, Options { l0_stall_files, l0_compaction_files, ..Options::default() }).await
     }
 
-    /// As [`open`](Self::open), with `options`.
+    /// Like [`open`](Self::open), but uses `options`.
     ///
     /// # Errors
-    /// As [`DB::open`].
+    /// Same as [`DB::open`].
     pub async fn open_with(path: impl Into<PathBuf>, options: Options) -> Result<LSMStorageEngine> {
         let builder = DB::builder(path.into()).options(options);
         let db = builder.open_async().await?;
@@ -100,7 +99,7 @@ impl LSMStorageEngine {
     /// Sets `key` to `value`.
     ///
     /// # Errors
-    /// As [`DB::put`].
+    /// Same as [`DB::put`].
     ///
     /// # Durability
     /// Determined by [`Options::durability`]; by default the write is on disk once the future is ready.
@@ -113,29 +112,29 @@ impl LSMStorageEngine {
     /// Returns the value of `key`.
     ///
     /// # Errors
-    /// As [`DB::get`].
+    /// Same as [`DB::get`].
     pub async fn get(&self, key: impl Into<Vec<u8>>) -> Result<Option<Vec<u8>>> {
         let key = key.into();
         Ok(self.keyspace.get(key).await?.map(|value| value.to_vec()))
     }
 
-    /// Removes `key`, whether it exists or not.
+    /// Removes `key`. It is not an error if the key does not exist.
     ///
     /// # Errors
-    /// As [`DB::delete`].
+    /// Same as [`DB::delete`].
     ///
     /// # Durability
-    /// As [`put`](Self::put).
+    /// Same as [`put`](Self::put).
     pub async fn delete(&self, key: impl Into<Vec<u8>>) -> Result<()> {
         let key = key.into();
         self.write(move |batch| batch.delete(key)).await
     }
 
-    /// Returns every entry whose key begins with `prefix`, in key order, as of one point in time. All of them are in
-    /// memory at once.
+    /// Returns every entry whose key starts with `prefix`, in key order, from a consistent snapshot. The whole result
+    /// is collected in memory.
     ///
     /// # Errors
-    /// As [`DB::get`].
+    /// Same as [`DB::get`].
     pub async fn scan(&self, prefix: impl Into<Vec<u8>>) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
         let prefix = prefix.into();
         self.db
@@ -145,7 +144,7 @@ impl LSMStorageEngine {
             .await
     }
 
-    /// Returns the counters and sizes of the engine.
+    /// Returns the engine's statistics.
     ///
     /// # Errors
     /// Never fails at present; future errors would come from the disk.
@@ -156,15 +155,15 @@ impl LSMStorageEngine {
     /// Flushes, then compacts every table down to the last level in use.
     ///
     /// # Errors
-    /// As [`DB::force_compaction`].
+    /// Same as [`DB::force_compaction`].
     pub async fn force_compaction(&self) -> Result<()> {
         self.db.after_writes(DB::force_compaction).await
     }
 
-    /// Frees the log's space; see [`DB::cleanup_wal`].
+    /// Reclaims WAL space; see [`DB::cleanup_wal`].
     ///
     /// # Errors
-    /// As [`DB::flush`].
+    /// Same as [`DB::flush`].
     pub async fn cleanup_wal(&self) -> Result<u64> {
         self.db.after_writes(DB::cleanup_wal).await
     }
@@ -172,7 +171,7 @@ impl LSMStorageEngine {
     /// Reads every table and verifies its integrity.
     ///
     /// # Errors
-    /// As [`DB::validate_integrity`].
+    /// Same as [`DB::validate_integrity`].
     pub async fn validate_integrity(&self) -> Result<IntegrityReport> {
         self.db.run(DB::validate_integrity).await
     }
@@ -180,7 +179,7 @@ impl LSMStorageEngine {
     /// Closes the database for all clones.
     ///
     /// # Errors
-    /// As [`DB::close`].
+    /// Same as [`DB::close`].
     pub async fn close(&self) -> Result<()> {
         self.db.close().await
     }

@@ -11,35 +11,35 @@ use crc_fast::{CrcAlgorithm, Digest};
 
 /// Computes CRC-32C over `words` (little-endian) followed by `parts`.
 ///
-/// Short parts are gathered first, because setting up and feeding a digest costs more than checking a few bytes.
+/// Short parts are buffered first, because creating and updating a digest costs more than checksumming a few bytes.
 pub fn crc32c(words: &[u64], parts: &[&[u8]]) -> u32 {
     if let ([], [part]) = (words, parts) {
         return crc_fast::crc32_iscsi(part);
     }
-    let mut gathered = Gathered { bytes: [0; GATHERED_BYTES], used: 0, digest: None };
+    let mut buffered = BufferedCrc { bytes: [0; BUFFER_BYTES], used: 0, digest: None };
     for word in words {
-        gathered.push(&word.to_le_bytes());
+        buffered.push(&word.to_le_bytes());
     }
     for part in parts {
-        gathered.push(part);
+        buffered.push(part);
     }
-    gathered.value()
+    buffered.value()
 }
 
-/// Parts up to this length are gathered.
-const GATHERED_BYTES: usize = 256;
+/// Size of the buffer in which short parts are coalesced.
+const BUFFER_BYTES: usize = 256;
 
-/// A CRC-32C of the gathered bytes, after the bytes already digested.
-struct Gathered {
-    bytes: [u8; GATHERED_BYTES],
+/// An incremental CRC-32C that buffers short inputs before passing them to the digest.
+struct BufferedCrc {
+    bytes: [u8; BUFFER_BYTES],
     used: usize,
     digest: Option<Digest>,
 }
 
-impl Gathered {
+impl BufferedCrc {
     #[inline]
     fn push(&mut self, part: &[u8]) {
-        if part.len() > GATHERED_BYTES - self.used {
+        if part.len() > BUFFER_BYTES - self.used {
             return self.digest(part);
         }
         self.bytes[self.used..self.used + part.len()].copy_from_slice(part);
@@ -51,7 +51,7 @@ impl Gathered {
         let digest = self.digest.get_or_insert_with(|| Digest::new(CrcAlgorithm::Crc32Iscsi));
         digest.update(&self.bytes[..self.used]);
         self.used = 0;
-        if part.len() > GATHERED_BYTES / 2 {
+        if part.len() > BUFFER_BYTES / 2 {
             digest.update(part);
         } else {
             self.bytes[..part.len()].copy_from_slice(part);
@@ -99,7 +99,7 @@ impl Crc64 {
 
     /// Resumes a digest whose checksum so far is `value`.
     pub fn of(value: u64) -> Crc64 {
-        // The state of the computation is the checksum, inverted.
+        // The digest's internal state is the bitwise complement of the checksum.
         Crc64(Digest::new_with_init_state(CrcAlgorithm::Crc64Nvme, !value))
     }
 
@@ -120,27 +120,27 @@ impl Default for Crc64 {
     }
 }
 
-/// One changed byte that would explain a failed checksum.
+/// A single-byte error that would explain a checksum mismatch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Flip {
     /// Index of the byte.
     pub at: usize,
-    /// The change: the correct byte is the current one exclusive-or `mask`.
+    /// The flipped bits. XOR the byte with `mask` to correct it.
     pub mask: u8,
 }
 
-/// Tables that follow the change of one byte through a reflected CRC.
-struct Steps {
+/// Lookup tables for tracing a single-byte error backward through a reflected CRC.
+struct ErrorLocator {
     table: [u64; 256],
-    /// The byte whose table entry has this top byte.
-    by_top: [u8; 256],
+    /// Maps the top byte of each `table` entry back to its index.
+    index_by_top_byte: [u8; 256],
     bits: u32,
 }
 
-impl Steps {
-    const fn new(reflected_polynomial: u64, bits: u32) -> Steps {
+impl ErrorLocator {
+    const fn new(reflected_polynomial: u64, bits: u32) -> ErrorLocator {
         let mut table = [0; 256];
-        let mut by_top = [0; 256];
+        let mut index_by_top_byte = [0; 256];
         let mut byte = 0;
         while byte < 256 {
             let mut crc = byte as u64;
@@ -150,10 +150,10 @@ impl Steps {
                 bit += 1;
             }
             table[byte] = crc;
-            by_top[(crc >> (bits - 8)) as usize] = byte as u8;
+            index_by_top_byte[(crc >> (bits - 8)) as usize] = byte as u8;
             byte += 1;
         }
-        Steps { table, by_top, bits }
+        ErrorLocator { table, index_by_top_byte, bits }
     }
 
     /// Finds up to `max` single-byte errors in `len` bytes that would change the checksum by `syndrome`, searching
@@ -162,14 +162,14 @@ impl Steps {
         let mut flips = Vec::new();
         let mut change = syndrome;
         for at in (0..len).rev() {
-            let byte = self.by_top[(change >> (self.bits - 8)) as usize];
+            let byte = self.index_by_top_byte[(change >> (self.bits - 8)) as usize];
             if self.table[usize::from(byte)] == change && byte != 0 {
                 flips.push(Flip { at, mask: byte });
                 if flips.len() == max {
                     break;
                 }
             }
-            // Undo a zero byte.
+            // Step the CRC backward over one zero byte.
             change = ((change ^ self.table[usize::from(byte)]) << 8) | u64::from(byte);
             change &= u64::MAX >> (64 - self.bits);
         }
@@ -177,20 +177,20 @@ impl Steps {
     }
 }
 
-static STEPS_32C: Steps = Steps::new(0x82f6_3b78, 32);
-static STEPS_64: Steps = Steps::new(0x9a6c_9329_ac4b_c9b5, 64);
+static CRC32C_LOCATOR: ErrorLocator = ErrorLocator::new(0x82f6_3b78, 32);
+static CRC64_LOCATOR: ErrorLocator = ErrorLocator::new(0x9a6c_9329_ac4b_c9b5, 64);
 
 /// Finds up to four single-byte errors in `len` bytes that would explain a CRC-32C of `found` instead of `stored`.
 ///
 /// In a few kilobytes the result is almost always unique. In a megabyte about one in twenty is not.
 pub fn locate_crc32c(stored: u32, found: u32, len: usize) -> Vec<Flip> {
-    if stored == found { Vec::new() } else { STEPS_32C.locate(u64::from(stored ^ found), len, 4) }
+    if stored == found { Vec::new() } else { CRC32C_LOCATOR.locate(u64::from(stored ^ found), len, 4) }
 }
 
-/// As [`locate_crc32c`] for CRC-64/NVME, where the result is always unique in practice.
+/// Like [`locate_crc32c`], but for CRC-64/NVME, where the result is always unique in practice.
 pub fn locate_crc64(stored: u64, found: u64, len: usize) -> Option<Flip> {
     let syndrome = stored ^ found;
-    if syndrome == 0 { None } else { STEPS_64.locate(syndrome, len, 1).pop() }
+    if syndrome == 0 { None } else { CRC64_LOCATOR.locate(syndrome, len, 1).pop() }
 }
 
 #[cfg(test)]
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_of_every_length_are_one_stream() {
+    fn checksum_is_independent_of_chunking() {
         let bytes: Vec<u8> = (0..2000u32).map(|at| (at * 7) as u8).collect();
         for step in [1, 3, 64, 127, 128, 129, 255, 256, 257, 600] {
             let parts: Vec<&[u8]> = bytes.chunks(step).collect();
@@ -229,14 +229,14 @@ mod tests {
     }
 
     #[test]
-    fn words_and_parts_are_one_stream() {
+    fn words_are_checksummed_as_a_prefix() {
         let word = u64::from_le_bytes(*b"12345678");
         assert_eq!(crc32c(&[word], &[b"9"]), crc32c(&[], &[b"1234", b"56789"]));
         assert_eq!(crc32(&[word], &[b"9"]), crc32(&[], &[b"1234", b"56789"]));
     }
 
     #[test]
-    fn one_changed_byte_is_located() {
+    fn locates_single_byte_errors() {
         let good: Vec<u8> = (0..5000u32).map(|at| (at * 7 % 251) as u8).collect();
         let crc64 = |bytes: &[u8]| {
             let mut crc = Crc64::new();

@@ -35,22 +35,22 @@ pub fn put_slice(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// Returns how many bytes [`put_varint`] takes for `value`.
+/// Returns the encoded length of `value` under [`put_varint`].
 pub const fn varint_len(value: u64) -> usize {
     (70 - (value | 1).leading_zeros() as usize) / 7
 }
 
-/// Reads the 2 bytes at `at`, or `None` past the end.
+/// Reads a `u16` at offset `at`. Returns `None` if it is out of bounds.
 pub fn get_u16(bytes: &[u8], at: usize) -> Option<u16> {
     Some(u16::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
 }
 
-/// Reads the 4 bytes at `at`, or `None` past the end.
+/// Reads a `u32` at offset `at`. Returns `None` if it is out of bounds.
 pub fn get_u32(bytes: &[u8], at: usize) -> Option<u32> {
     Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
 }
 
-/// Reads the 8 bytes at `at`, or `None` past the end.
+/// Reads a `u64` at offset `at`. Returns `None` if it is out of bounds.
 #[inline]
 pub fn get_u64(bytes: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
@@ -64,12 +64,12 @@ pub struct Decoder<'a> {
 }
 
 impl<'a> Decoder<'a> {
-    /// Starts at the first byte.
+    /// Creates a decoder positioned at the start of `bytes`.
     pub fn new(bytes: &'a [u8]) -> Decoder<'a> {
         Decoder { bytes, at: 0 }
     }
 
-    /// Returns how many bytes were read so far.
+    /// Returns the number of bytes read so far.
     pub fn position(&self) -> usize {
         self.at
     }
@@ -79,7 +79,7 @@ impl<'a> Decoder<'a> {
         &self.bytes[self.at..]
     }
 
-    /// Returns true once every byte was read.
+    /// Returns true if no bytes remain.
     pub fn is_empty(&self) -> bool {
         self.at == self.bytes.len()
     }
@@ -141,7 +141,7 @@ impl<'a> Decoder<'a> {
         None
     }
 
-    /// Reads a varint length, then as many bytes.
+    /// Reads a slice that is prefixed with its length as a varint.
     #[inline]
     pub fn slice(&mut self) -> Option<&'a [u8]> {
         let len = usize::try_from(self.varint()?).ok()?;
@@ -166,7 +166,7 @@ mod tests {
         }
 
         #[test]
-        fn decoder_survives_anything(bytes: Vec<u8>) {
+        fn arbitrary_input_does_not_panic(bytes: Vec<u8>) {
             let mut decoder = Decoder::new(&bytes);
             while decoder.slice().is_some() {}
             prop_assert!(decoder.position() <= bytes.len());

@@ -17,7 +17,7 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ErrorKind {
-    /// The operating system refused an operation.
+    /// An operating system call failed.
     Io,
     /// Stored data is corrupt. The file is intact up to `offset`.
     Corruption {
@@ -26,7 +26,7 @@ pub enum ErrorKind {
         /// Byte offset of the first corrupt header, frame or block.
         offset: u64,
     },
-    /// A transaction conflicted with another one, or a conditional append to a log with another writer.
+    /// A transaction conflicted with another transaction, or a conditional log append conflicted with another writer.
     Conflict,
     /// This node is no longer the leader, and did not execute the request.
     NotLeader,
@@ -55,13 +55,13 @@ pub enum ErrorKind {
     NoSpace,
     /// The call would have to wait; nothing was changed, and it may be retried.
     WouldBlock,
-    /// A remote store failed or refused; the effect of the operation is unknown.
+    /// A request to a remote store failed or was rejected. It may or may not have taken effect.
     Remote,
     /// The requested item does not exist, or was removed.
     NotFound,
     /// The data is encrypted, and the key is missing or wrong.
     Key,
-    /// Code that others rely on has panicked, because of a bug in this crate or in code passed to it in options.
+    /// Code that this operation depends on panicked, because of a bug in this crate or in a user callback.
     Panicked,
     /// A write to a replicated map got no response. It may have been applied, or may still be.
     Unknown,
@@ -77,22 +77,22 @@ struct Inner {
     kind: ErrorKind,
     message: String,
     source: Option<Box<dyn std::error::Error + Send + Sync>>,
-    /// The file that the device has failed to read.
+    /// The file being read, if the device reported a bad sector.
     unreadable: Option<PathBuf>,
     /// Whether this is corruption that a replica can repair.
     is_repairable: bool,
     /// Whether the message includes recovery advice.
-    has_way_out: bool,
+    has_hint: bool,
 }
 
 impl Inner {
     fn new(kind: ErrorKind, message: String, source: Option<Box<dyn std::error::Error + Send + Sync>>) -> Inner {
-        Inner { kind, message, source, unreadable: None, is_repairable: false, has_way_out: false }
+        Inner { kind, message, source, unreadable: None, is_repairable: false, has_hint: false }
     }
 }
 
 /// OS error codes for a bad sector. Linux file systems report checksum failures as `EBADMSG` or `EUCLEAN`.
-const BAD_SECTOR: &[i32] = match () {
+const BAD_SECTOR_CODES: &[i32] = match () {
     () if cfg!(windows) => &[23, 1117],
     () if cfg!(target_os = "linux") => &[5, 74, 117],
     () => &[5],
@@ -103,7 +103,7 @@ impl Error {
         Error(Arc::new(Inner::new(kind, message, None)))
     }
 
-    /// Wraps an operating system error of the operation `what` (for example `"write"`) on `file`.
+    /// Wraps an OS error that occurred while performing `what` (for example `"write"`) on `file`.
     ///
     /// A full device becomes [`ErrorKind::NoSpace`], everything else [`ErrorKind::Io`].
     pub fn io(what: &str, file: &Path, source: io::Error) -> Error {
@@ -116,7 +116,7 @@ impl Error {
 
     /// Wraps a failed read. If the device reports a bad sector, `file` counts as [corrupt](Self::damaged_file).
     pub(crate) fn read(file: &Path, source: io::Error) -> Error {
-        let is_bad_sector = source.raw_os_error().is_some_and(|number| BAD_SECTOR.contains(&number));
+        let is_bad_sector = source.raw_os_error().is_some_and(|number| BAD_SECTOR_CODES.contains(&number));
         Error::from_os("read", file, source, is_bad_sector)
     }
 
@@ -136,7 +136,7 @@ impl Error {
         Error::new(ErrorKind::Corruption { file: file.to_path_buf(), offset }, message)
     }
 
-    /// The text of [`persistence`](Self::persistence).
+    /// The message template for [`persistence`](Self::persistence) errors.
     #[doc(hidden)]
     pub const CANNOT_LOAD: Template = Template("cannot load {}, at offset {}: {}");
 
@@ -176,7 +176,7 @@ impl Error {
         Error::new(ErrorKind::TimedOut, format!("timed out: {what}"))
     }
 
-    /// Returns the error of a write whose outcome is not known.
+    /// Reports a write whose outcome is unknown.
     #[cfg(all(feature = "replicated", target_os = "linux"))]
     pub(crate) fn unknown(why: impl fmt::Display) -> Error {
         Error::new(ErrorKind::Unknown, format!("the outcome is unknown, and the call may still take effect: {why}"))
@@ -188,14 +188,13 @@ impl Error {
         Error::new(ErrorKind::Locked, message)
     }
 
-    /// As [`locked`](Self::locked), because of `error`. It includes a reason if this process itself has the directory
-    /// open.
+    /// Like [`locked`](Self::locked), but explains the cause if `error` shows that this process holds the lock itself.
     pub fn locked_by(dir: &Path, error: &std::io::Error) -> Error {
         if error.get_ref().is_none() {
             return Error::locked(dir);
         }
-        let way_out = "drop that handle first, and everything obtained from it";
-        Error::new(ErrorKind::Locked, format!("{} is locked: {error}; {way_out}", dir.display()))
+        let hint = "drop that handle first, and everything obtained from it";
+        Error::new(ErrorKind::Locked, format!("{} is locked: {error}; {hint}", dir.display()))
     }
 
     /// Reports the use of a handle that was opened in `dir` before this process was forked.
@@ -227,7 +226,7 @@ impl Error {
         Error::new(ErrorKind::Panicked, message)
     }
 
-    /// Wraps `source`, whose text is the message, as a failure of `kind`.
+    /// Wraps `source` in an error of the given `kind`, keeping its message.
     pub fn wrap(kind: ErrorKind, source: impl std::error::Error + Send + Sync + 'static) -> Error {
         let message = source.to_string();
         Error(Arc::new(Inner::new(kind, message, Some(Box::new(source)))))
@@ -245,7 +244,7 @@ impl Error {
     /// writer is fenced.
     pub fn is_retryable(&self) -> bool {
         match self.0.kind {
-            // The detail of a conditional append is its source.
+            // Only conflicts from conditional appends carry a source.
             ErrorKind::Conflict => self.0.source.is_none(),
             ErrorKind::Deadlock | ErrorKind::TimedOut => true,
             _ => self.is_repairable(),
@@ -258,7 +257,7 @@ impl Error {
         source.is_some_and(|error| error.kind() == io::ErrorKind::ResourceBusy)
     }
 
-    /// Returns true if space or a file descriptor was lacking. The refused operation may be retried unchanged.
+    /// Returns true if the operation ran out of disk space or file descriptors, so it may be retried unchanged.
     pub(crate) fn is_transient(&self) -> bool {
         self.0.kind == ErrorKind::NoSpace || self.is_out_of_descriptors()
     }
@@ -273,15 +272,15 @@ impl Error {
     }
 
     /// Attaches recovery advice to a corruption error.
-    pub(crate) fn with_way_out(&self, way_out: &str, is_repairable: bool) -> Error {
-        let inner = Inner::new(self.0.kind.clone(), format!("{self}; {way_out}"), None);
-        Error(Arc::new(Inner { unreadable: self.0.unreadable.clone(), is_repairable, has_way_out: true, ..inner }))
+    pub(crate) fn with_way_out(&self, hint: &str, is_repairable: bool) -> Error {
+        let inner = Inner::new(self.0.kind.clone(), format!("{self}; {hint}"), None);
+        Error(Arc::new(Inner { unreadable: self.0.unreadable.clone(), is_repairable, has_hint: true, ..inner }))
     }
 
     /// Returns true for a corruption error that has no recovery advice yet.
     #[doc(hidden)]
     pub fn lacks_way_out(&self) -> bool {
-        self.damaged_file().is_some() && !self.0.has_way_out
+        self.damaged_file().is_some() && !self.0.has_hint
     }
 
     /// Returns true for corruption that a replica can repair.
@@ -352,7 +351,7 @@ mod tests {
     #[test]
     fn only_reading_a_bad_sector_marks_a_file_as_corrupt() {
         let file = Path::new("x.sst");
-        let bad_sector = || io::Error::from_raw_os_error(BAD_SECTOR[0]);
+        let bad_sector = || io::Error::from_raw_os_error(BAD_SECTOR_CODES[0]);
         assert_eq!(Error::read(file, bad_sector()).damaged_file(), Some(file));
         assert_eq!(Error::io("read", file, bad_sector()).damaged_file(), Some(file));
         assert_eq!(Error::io("write", file, bad_sector()).damaged_file(), None);

@@ -5,7 +5,7 @@ use std::panic::AssertUnwindSafe;
 use std::path::Path;
 use std::sync::Weak;
 
-/// Checks the writes of an export. The default guard allows everything, as does the guard of a dropped engine.
+/// Admission control for export writes. A guard allows everything by default, or once its engine has been dropped.
 #[derive(Default)]
 pub(crate) struct ExportGuard(AssertUnwindSafe<Option<Weak<dyn ReserveOwner>>>);
 

@@ -17,12 +17,12 @@ pub struct Exposition {
     text: String,
 }
 
-/// The type of a family's metrics.
+/// The type of a metric family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MetricKind {
-    /// A value that only grows; the name ends with `_total`.
+    /// A monotonically increasing value. Its name must end with `_total`.
     Counter,
-    /// A value that grows and shrinks.
+    /// A value that can go up or down.
     Gauge,
 }
 
@@ -49,7 +49,7 @@ impl Exposition {
         self.line(name, "", value);
     }
 
-    /// Adds a value for each label.
+    /// Adds a metric family with one series per label value.
     pub fn labelled<L: Display>(
         &mut self,
         (kind, name, help): (MetricKind, &str, &str),
@@ -57,12 +57,12 @@ impl Exposition {
         values: impl IntoIterator<Item = (L, u64)>,
     ) {
         self.head(name, help, if kind == MetricKind::Counter { "counter" } else { "gauge" });
-        for (of, value) in values {
-            self.line(name, format_args!("{{{label}=\"{of}\"}}"), value);
+        for (label_value, value) in values {
+            self.line(name, format_args!("{{{label}=\"{label_value}\"}}"), value);
         }
     }
 
-    /// Adds a summary: values at quantiles, with the sum and number of all values.
+    /// Adds a summary, given its quantiles and the sum and count of all observations.
     pub fn summary(&mut self, name: &str, help: &str, quantiles: &[(f64, f64)], sum: f64, count: u64) {
         self.head(name, help, "summary");
         for (quantile, value) in quantiles {
@@ -74,12 +74,12 @@ impl Exposition {
 
     /// Adds a series to the current family. Label values may contain any text.
     pub fn series(&mut self, name: &str, labels: &[(&str, &str)], value: impl Display) {
-        let escaped = |text: &str| text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-        let labels: Vec<String> = labels.iter().map(|(label, text)| format!("{label}=\"{}\"", escaped(text))).collect();
+        let escape = |text: &str| text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
+        let labels: Vec<String> = labels.iter().map(|(label, text)| format!("{label}=\"{}\"", escape(text))).collect();
         self.line(name, if labels.is_empty() { String::new() } else { format!("{{{}}}", labels.join(",")) }, value);
     }
 
-    /// Begins a family of a `kind`, such as `histogram`.
+    /// Starts a metric family of type `kind`, such as `histogram`.
     pub fn head(&mut self, name: &str, help: &str, kind: &str) {
         let prefix = self.prefix;
         // Writing to a string cannot fail.
@@ -91,33 +91,33 @@ impl Exposition {
     }
 }
 
-/// Parses a text, series by series.
+/// Parses an exposition into a map from series to value.
 ///
 /// # Panics
-/// If the text violates the format, or the name of a counter lacks `_total`.
+/// Panics if the text is malformed, or if a counter's name does not end with `_total`.
 #[cfg(test)]
 pub(crate) fn parsed(text: &str) -> std::collections::BTreeMap<String, f64> {
     use std::collections::{BTreeMap, BTreeSet};
-    let mut helped = BTreeSet::new();
-    let mut typed = BTreeMap::new();
+    let mut has_help = BTreeSet::new();
+    let mut types = BTreeMap::new();
     let mut values = BTreeMap::new();
     for line in text.lines() {
         if let Some(rest) = line.strip_prefix("# HELP ") {
             let (name, help) = rest.split_once(' ').unwrap();
-            assert!(!help.is_empty() && helped.insert(name.to_string()), "{line}");
+            assert!(!help.is_empty() && has_help.insert(name.to_string()), "{line}");
         } else if let Some(rest) = line.strip_prefix("# TYPE ") {
             let (name, kind) = rest.split_once(' ').unwrap();
-            assert!(["counter", "gauge", "summary"].contains(&kind) && helped.contains(name), "{line}");
+            assert!(["counter", "gauge", "summary"].contains(&kind) && has_help.contains(name), "{line}");
             assert_eq!(name.ends_with("_total"), kind == "counter", "{line}");
-            assert!(typed.insert(name.to_string(), kind).is_none(), "{line}");
+            assert!(types.insert(name.to_string(), kind).is_none(), "{line}");
         } else {
             let (series, value) = line.rsplit_once(' ').unwrap();
             let value: f64 = value.parse().unwrap();
             let name = series.split('{').next().unwrap();
-            let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
-            assert!(name.bytes().all(plain), "{line}");
+            let is_name_byte = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
+            assert!(name.bytes().all(is_name_byte), "{line}");
             let family = name.strip_suffix("_sum").or(name.strip_suffix("_count")).unwrap_or(name);
-            assert!(typed.contains_key(name) || typed[family] == "summary", "{line}");
+            assert!(types.contains_key(name) || types[family] == "summary", "{line}");
             assert!(values.insert(series.to_string(), value).is_none(), "{line}");
         }
     }

@@ -8,10 +8,10 @@
 
 use std::hash::{BuildHasherDefault, Hasher};
 
-/// A hash map whose order depends on its content alone.
+/// A hash map with a deterministic iteration order.
 #[expect(clippy::disallowed_types, reason = "this is the replacement: the hasher is fixed")]
 pub type Map<K, V> = std::collections::HashMap<K, V, BuildHasherDefault<FixedHasher>>;
-/// A hash set whose order depends on its content alone.
+/// A hash set with a deterministic iteration order.
 #[expect(clippy::disallowed_types, reason = "this is the replacement: the hasher is fixed")]
 pub type Set<K> = std::collections::HashSet<K, BuildHasherDefault<FixedHasher>>;
 
@@ -32,7 +32,7 @@ pub fn scatter(number: u64) -> u64 {
 
 /// Hashes `bytes` to 64 well mixed bits; `seed` selects one of 2^64 functions.
 ///
-/// Stored in table filters, so the function is part of the format and never changes.
+/// Table filters store these hashes, so this function is part of the on-disk format and must never change.
 #[inline]
 pub fn hash64(bytes: &[u8], seed: u64) -> u64 {
     let mut state = seed ^ P0;

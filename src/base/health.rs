@@ -6,10 +6,10 @@ use std::time::Duration;
 /// A disk counts as stalled once an operation has been in flight for this long.
 pub const STALL_TIME: Duration = Duration::from_secs(3);
 /// Corruption that recurs within this time after a repair indicates a failing disk.
-const RELAPSE_MS: u64 = 3_600_000;
+const RECURRENCE_WINDOW_MS: u64 = 3_600_000;
 /// Backoff before the second consecutive repair. It quadruples with each further repair, up to half an hour.
-const PAUSE_MIN: Duration = Duration::from_secs(5);
-const PAUSE_MAX: Duration = Duration::from_secs(1800);
+const BACKOFF_MIN: Duration = Duration::from_secs(5);
+const BACKOFF_MAX: Duration = Duration::from_secs(1800);
 
 /// The condition of a node's disk and data. If several apply, the last one listed wins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,7 +22,7 @@ pub enum HealthState {
     Slow,
     /// The node is missing a replica that it should host, or lags far behind.
     CatchingUp,
-    /// Its disk has no space for writes.
+    /// The disk has no space left for writes.
     Full,
     /// A file is corrupt, or the device returns errors.
     Damaged,
@@ -31,7 +31,7 @@ pub enum HealthState {
 }
 
 impl HealthState {
-    /// All states. The position of each is its number in gossip.
+    /// All states, indexed by the number that represents them in gossip messages.
     #[doc(hidden)]
     pub const ALL: [HealthState; 6] =
         [Self::Healthy, Self::Slow, Self::CatchingUp, Self::Full, Self::Damaged, Self::Stalled];
@@ -48,7 +48,7 @@ impl fmt::Display for HealthState {
     }
 }
 
-/// The state of a node, with its cause.
+/// A node's health state and its cause.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NodeHealth {
@@ -102,7 +102,7 @@ pub struct RepairStatus {
     pub words: &'static str,
     /// Number of groups that still need a resync. A replica server counts as one group.
     pub groups_left: usize,
-    /// The bytes that have arrived for this repair.
+    /// Number of bytes received so far for this repair.
     pub copied_bytes: u64,
 }
 
@@ -117,7 +117,7 @@ pub struct RepairHistory {
 
 impl RepairHistory {
     fn is_recent(&self, now_ms: u64) -> bool {
-        self.ended_ms != 0 && now_ms.abs_diff(self.ended_ms) < RELAPSE_MS
+        self.ended_ms != 0 && now_ms.abs_diff(self.ended_ms) < RECURRENCE_WINDOW_MS
     }
 
     /// Records new corruption and returns how long to wait before repairing it.
@@ -125,7 +125,7 @@ impl RepairHistory {
         self.relapses = if self.is_recent(now_ms) { self.relapses.saturating_add(1) } else { 0 };
         self.relapses
             .checked_sub(1)
-            .map_or(Duration::ZERO, |more| (PAUSE_MIN * 4_u32.saturating_pow(more)).min(PAUSE_MAX))
+            .map_or(Duration::ZERO, |exponent| (BACKOFF_MIN * 4_u32.saturating_pow(exponent)).min(BACKOFF_MAX))
     }
 
     /// Returns whether the disk counts as failing.
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_worst_finding_is_dated_from_its_start() {
+    fn reports_worst_state_and_when_it_started() {
         let mut health = NodeHealth::default();
         let found = |state, cause: &str| (state, Some(cause.to_owned()));
         health.update(
@@ -157,12 +157,12 @@ mod tests {
     fn consecutive_repairs_back_off() {
         let mut history = RepairHistory::default();
         let mut repair = |now_ms| {
-            let pause = history.begin(now_ms);
+            let backoff = history.begin(now_ms);
             history.ended_ms = now_ms;
-            (pause.as_secs(), history.is_failing(now_ms))
+            (backoff.as_secs(), history.is_failing(now_ms))
         };
         assert_eq!([1, 2, 3].map(&mut repair), [(0, false), (5, true), (20, true)]);
         assert_eq!((4..99).map(&mut repair).max(), Some((1800, true)));
-        assert_eq!(repair(99 + RELAPSE_MS), (0, false));
+        assert_eq!(repair(99 + RECURRENCE_WINDOW_MS), (0, false));
     }
 }

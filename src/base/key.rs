@@ -14,7 +14,7 @@ use std::fmt;
 pub struct SeqNum(pub u64);
 
 impl SeqNum {
-    /// The largest sequence number; a reader at this one sees every commit.
+    /// The largest sequence number. Reading at this sequence number sees every commit.
     pub const MAX: SeqNum = SeqNum((1 << 56) - 1);
 }
 
@@ -24,7 +24,7 @@ impl fmt::Display for SeqNum {
     }
 }
 
-/// The kind of an entry. The numbers are stored and never reused.
+/// The entry type. The discriminants are stored on disk and must never be reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum ValueKind {
@@ -46,8 +46,8 @@ pub enum ValueKind {
     /// A merge operand prefixed with its commit time. It expires with its base value, unless that value had already
     /// expired at commit time.
     TimedMerge = 7,
-    /// The tombstone of an expired value, with the expiry time as its value. It also deletes operands from before that
-    /// time. Only tables contain it.
+    /// A tombstone that replaces an expired value and stores its expiry time. It also deletes merge operands committed
+    /// before that time. Only appears in tables.
     Expired = 8,
 }
 
@@ -81,7 +81,7 @@ impl ValueKind {
     }
 }
 
-/// Sequence number (high 56 bits) and kind (low 8) of one entry.
+/// An entry's sequence number (high 56 bits) and kind (low 8 bits).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Tag(u64);
 
@@ -103,7 +103,7 @@ impl Tag {
         (kind != ValueKind::RangeDelete).then_some(Tag(packed))
     }
 
-    /// Returns the packed form.
+    /// Returns the packed representation.
     pub fn to_u64(self) -> u64 {
         self.0
     }

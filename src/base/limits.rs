@@ -1,8 +1,8 @@
 //! Size limits shared by all layers.
 
-/// Longest user key in bytes. Index, filter and block formats rely on it.
+/// Maximum user key length in bytes. The index, filter and block formats depend on this limit.
 pub const KEY_BYTES_MAX: usize = 64 * 1024 - 1;
-/// Longest value in bytes: 1 GiB. Larger than a Redis string (512 MB) and its envelope.
+/// Maximum value length: 1 GiB, which fits the largest Redis string (512 MB) plus its envelope.
 pub const VALUE_BYTES_MAX: usize = 1 << 30;
 /// Maximum length of a keyspace name in bytes.
 pub const KEYSPACE_NAME_BYTES_MAX: usize = 255;

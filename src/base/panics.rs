@@ -7,17 +7,17 @@ use super::{Error, Result};
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-/// Runs `body`. If it panics, calls `died` with the message once its locks are released, then resumes unwinding.
-pub(crate) fn report_panic<T>(body: impl FnOnce() -> T, died: impl FnOnce(&str)) -> T {
+/// Runs `body`. If it panics, calls `on_panic` with the message once its locks are released, then resumes unwinding.
+pub(crate) fn report_panic<T>(body: impl FnOnce() -> T, on_panic: impl FnOnce(&str)) -> T {
     catch_unwind(AssertUnwindSafe(body)).unwrap_or_else(|payload| {
-        died(message(&*payload));
+        on_panic(message(&*payload));
         resume_unwind(payload)
     })
 }
 
-/// Turns a panic of `body` into an error that names `who`.
+/// Runs `body`, converting a panic into an error attributed to `who`.
 ///
-/// An unwind without a message continues, because it is control flow: the simulator kills its threads that way.
+/// Unwinds without a message are propagated, because the simulator uses them to kill its threads.
 pub(crate) fn catch_panic<T>(who: &str, body: impl FnOnce() -> T) -> Result<T> {
     catch_unwind(AssertUnwindSafe(body)).map_err(|payload| {
         if !payload.is::<&str>() && !payload.is::<String>() {
@@ -32,7 +32,7 @@ pub(crate) fn while_dropping(body: impl FnOnce()) {
     if std::thread::panicking() { drop(catch_unwind(AssertUnwindSafe(body))) } else { body() }
 }
 
-/// Returns the text of a panic.
+/// Extracts the message from a panic payload.
 pub(crate) fn message(payload: &(dyn Any + Send)) -> &str {
     let text = payload.downcast_ref::<&str>().copied();
     text.or_else(|| payload.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message")
@@ -45,11 +45,11 @@ mod tests {
     #[test]
     fn a_panic_is_reported_and_propagated() {
         assert_eq!(report_panic(|| 7, |_| unreachable!("nothing has panicked")), 7);
-        for (body, wanted) in [((|| panic!("plain")) as fn(), "plain"), (|| panic!("of {}", 1 + 1), "of 2")] {
-            let mut told = String::new();
-            let ended = catch_unwind(AssertUnwindSafe(|| report_panic(body, |message| told.push_str(message))));
-            assert!(ended.is_err());
-            assert_eq!(told, wanted);
+        for (body, expected) in [((|| panic!("plain")) as fn(), "plain"), (|| panic!("of {}", 1 + 1), "of 2")] {
+            let mut reported = String::new();
+            let result = catch_unwind(AssertUnwindSafe(|| report_panic(body, |message| reported.push_str(message))));
+            assert!(result.is_err());
+            assert_eq!(reported, expected);
         }
     }
 }

@@ -5,7 +5,7 @@
 pub(crate) fn prefetch<T>(address: *const T) {
     #[cfg(target_arch = "x86_64")]
     #[expect(unsafe_code, reason = "issues a CPU prefetch instruction")]
-    // SAFETY: a prefetch reads nothing that the program can see, and does not fault, whatever the address.
+    // SAFETY: a prefetch has no observable effect and never faults, even on an invalid address.
     unsafe {
         use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
         _mm_prefetch::<_MM_HINT_T0>(address.cast());

@@ -16,7 +16,7 @@ use std::sync::OnceLock;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Release {
-    /// The last release with the number 0.1.0, of 2026-12-29.
+    /// The last release numbered 0.1.0, published on 2026-12-29.
     V0_1_0,
     /// 0.1.1.
     V0_1_1,
@@ -42,7 +42,7 @@ impl Release {
         }
     }
 
-    /// Returns the earliest release whose nodes speak `protocol`. All releases before version 7 have the number 0.1.0.
+    /// Returns the earliest release that speaks `protocol`. Protocol versions before 7 all map to 0.1.0.
     #[cfg(feature = "command")]
     pub(crate) const fn of_protocol(protocol: u32) -> Release {
         match protocol {
@@ -84,7 +84,7 @@ impl FromStr for Release {
 /// A format requirement: a feature that the data uses, and the release that introduced it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Need<'f> {
-    /// The first release that reads the data.
+    /// The first release that can read the data.
     pub release: Release,
     /// The name of the feature.
     pub feature: &'f str,
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unknown_number_is_refused_with_the_known_ones() {
+    fn parse_error_lists_known_releases() {
         assert_eq!(env!("CARGO_PKG_VERSION").parse::<Release>().unwrap(), Release::CURRENT);
         assert_eq!("0.1.1".parse::<Release>().unwrap(), Release::V0_1_1);
         assert!("0.1".parse::<Release>().unwrap_err().to_string().contains("0.1.0, 0.1.1, 0.2.0"));

@@ -5,11 +5,11 @@
 
 use std::fmt::{Display, Write};
 
-/// A text in which each `{}` stands for a value.
+/// A message in which each `{}` is a placeholder for a value.
 #[derive(Clone, Copy, Debug)]
 pub struct Template(pub &'static str);
 
-const HOLE: &str = "{}";
+const PLACEHOLDER: &str = "{}";
 
 impl Template {
     /// Substitutes `values` for the placeholders.
@@ -17,10 +17,10 @@ impl Template {
     /// # Panics
     /// Panics if the number of values differs from the number of placeholders.
     pub fn fill(self, values: &[&dyn Display]) -> String {
-        assert_eq!(values.len(), self.0.matches(HOLE).count(), "wrong number of values for {self:?}");
+        assert_eq!(values.len(), self.0.matches(PLACEHOLDER).count(), "wrong number of values for {self:?}");
         let mut text = String::with_capacity(2 * self.0.len());
-        for (at, piece) in self.0.split(HOLE).enumerate() {
-            text.push_str(piece);
+        for (at, literal) in self.0.split(PLACEHOLDER).enumerate() {
+            text.push_str(literal);
             if let Some(value) = values.get(at) {
                 write!(text, "{value}").expect("writing to a String cannot fail");
             }
@@ -30,14 +30,14 @@ impl Template {
 
     /// Extracts the values if the whole of `text` matches. All placeholders except the last are non-greedy.
     pub fn values(self, text: &str) -> Option<Vec<&str>> {
-        let Some((first, others)) = self.0.split_once(HOLE) else { return (text == self.0).then(Vec::new) };
-        let mut pieces: Vec<&str> = others.split(HOLE).collect();
-        let last = pieces.pop()?;
+        let Some((first, tail)) = self.0.split_once(PLACEHOLDER) else { return (text == self.0).then(Vec::new) };
+        let mut literals: Vec<&str> = tail.split(PLACEHOLDER).collect();
+        let last = literals.pop()?;
         let mut rest = text.strip_prefix(first)?.strip_suffix(last)?;
 
         let mut values = Vec::new();
-        for piece in pieces {
-            let (value, after) = rest.split_once(piece)?;
+        for literal in literals {
+            let (value, after) = rest.split_once(literal)?;
             values.push(value);
             rest = after;
         }
@@ -45,7 +45,7 @@ impl Template {
         Some(values)
     }
 
-    /// Returns whether all of `text` follows this template.
+    /// Returns whether the whole of `text` matches this template.
     pub fn matches(self, text: &str) -> bool {
         self.values(text).is_some()
     }
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_template_recognizes_its_own_texts_and_no_part_of_another() {
+    fn matches_only_complete_messages() {
         let template = Template("cannot load {}, at offset {}: {}.");
         let text = template.fill(&[&"a: b", &7, &"it is cut: off"]);
         assert_eq!(text, "cannot load a: b, at offset 7: it is cut: off.");

@@ -10,20 +10,20 @@ pub fn is_whole() -> bool {
     std::env::var_os("AIDB_TEST_WHOLE").is_some()
 }
 
-/// Returns `whole` at full scale, and `part` otherwise.
-pub fn scaled(part: u64, whole: u64) -> u64 {
-    if is_whole() { whole } else { part }
+/// Returns `full` at full scale, and `sample_size` otherwise.
+pub fn scaled(sample_size: u64, full: u64) -> u64 {
+    if is_whole() { full } else { sample_size }
 }
 
-/// Splits `all` into `part` equal ranges and picks one number from each. Returns every number at full scale, or if
-/// there are at most `part`.
-pub fn sampled(all: Range<u64>, part: u64) -> impl Iterator<Item = u64> {
+/// Splits `all` into `sample_size` equal ranges and picks one number from each. Returns every number at full scale, or if
+/// there are at most `sample_size`.
+pub fn sampled(all: Range<u64>, sample_size: u64) -> impl Iterator<Item = u64> {
     let len = all.end.saturating_sub(all.start);
-    let part = if is_whole() { len } else { part.min(len) };
+    let sample_size = if is_whole() { len } else { sample_size.min(len) };
     // Vary the offset within each range, because a fixed stride would miss periodic patterns.
-    (0..part).map(move |at| {
-        let from = at * len / part;
-        let to = (at + 1) * len / part;
+    (0..sample_size).map(move |at| {
+        let from = at * len / sample_size;
+        let to = (at + 1) * len / sample_size;
         all.start + from + at.wrapping_mul(0x9E37_79B9_7F4A_7C15) % (to - from)
     })
 }

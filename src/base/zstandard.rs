@@ -11,23 +11,23 @@ pub(crate) use zstd::bulk::{Compressor, Decompressor};
 
 /// Whether blocks can be compressed.
 pub(crate) const COMPRESSES: bool = cfg!(feature = "zstd");
-/// The default level of zstd.
+/// zstd's default compression level.
 pub(crate) const USUAL_LEVEL: i32 = 3;
 
-/// Returns the largest compressed length of `len` bytes.
+/// Returns the worst-case compressed size for `len` input bytes.
 pub(crate) fn compressed_len_max(len: usize) -> usize {
     // A block that does not shrink is stored with a header, and small inputs need some additional space.
     len + (len >> 8) + ((128_usize << 10).saturating_sub(len) >> 11)
 }
 
-/// Returns the length of the content of the frame `stored`, if the frame records it.
+/// Returns the uncompressed size, if the frame header in `stored` records it.
 pub(crate) fn content_len(stored: &[u8]) -> Option<usize> {
     const MAGIC: [u8; 4] = 0xFD2F_B528_u32.to_le_bytes();
     let (descriptor, rest) = stored.strip_prefix(&MAGIC)?.split_first()?;
     let is_single_segment = descriptor & 1 << 5 != 0;
     let dictionary_id_len = [0, 1, 2, 4][usize::from(descriptor & 3)];
     let rest = rest.get(usize::from(!is_single_segment) + dictionary_id_len..)?;
-    let (len, added) = match descriptor >> 6 {
+    let (len, bias) = match descriptor >> 6 {
         0 if is_single_segment => (1, 0),
         0 => return None,
         1 => (2, 256),
@@ -37,10 +37,10 @@ pub(crate) fn content_len(stored: &[u8]) -> Option<usize> {
 
     let mut number = [0; 8];
     number[..len].copy_from_slice(rest.get(..len)?);
-    usize::try_from(u64::from_le_bytes(number)).ok()?.checked_add(added)
+    usize::try_from(u64::from_le_bytes(number)).ok()?.checked_add(bias)
 }
 
-/// The decoder in Rust, with the same interface as the C library's.
+/// A pure Rust decoder with the same interface as the C bindings.
 #[cfg(any(test, not(feature = "zstd")))]
 mod decoder {
     use ruzstd::decoding::FrameDecoder;
@@ -60,7 +60,7 @@ mod decoder {
         }
     }
 
-    /// Refuses every block.
+    /// A stub compressor that fails on every block.
     #[cfg(not(feature = "zstd"))]
     pub(crate) struct Compressor<'a>(std::marker::PhantomData<&'a ()>);
 
@@ -93,7 +93,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(scaled(24, 256) as u32))]
 
         #[test]
-        fn both_decoders_read_the_same(
+        fn rust_decoder_reads_libzstd_output(
             words in prop::collection::vec(prop::collection::vec(0u8..9, 0..40), 1..20),
             picks in prop::collection::vec(any::<prop::sample::Index>(), 0..3000),
             level in 1..=19,
@@ -107,12 +107,12 @@ mod tests {
             prop_assert_eq!(decoder.decompress_to_buffer(&stored, &mut read).unwrap(), raw.len());
             prop_assert_eq!(&read, &raw);
             // A buffer that is too short must cause an error, never a panic.
-            if let Some(room) = raw.len().checked_sub(1) {
-                prop_assert!(decoder.decompress_to_buffer(&stored, &mut read[..room]).is_err());
+            if let Some(short_len) = raw.len().checked_sub(1) {
+                prop_assert!(decoder.decompress_to_buffer(&stored, &mut read[..short_len]).is_err());
             }
-            let part = &stored[..cut.index(stored.len())];
-            prop_assert!(part.is_empty() || decoder.decompress_to_buffer(part, &mut read).is_err());
-            let _ = content_len(part);
+            let truncated = &stored[..cut.index(stored.len())];
+            prop_assert!(truncated.is_empty() || decoder.decompress_to_buffer(truncated, &mut read).is_err());
+            let _ = content_len(truncated);
         }
 
         #[test]

@@ -18,9 +18,9 @@ static FIRST_POOL: OnceLock<Box<BlockingPool>> = OnceLock::new();
 
 #[derive(Default)]
 struct BlockingPool {
-    /// [`Env::forks`] of the process that owns the threads.
+    /// The value of [`Env::forks`] in the process that owns the threads.
     forks: u64,
-    /// The pool of a forked child, which inherits no threads and may inherit a held lock.
+    /// A fresh pool for a forked child, which inherits no threads and may inherit a held lock.
     child: OnceLock<Box<BlockingPool>>,
     idle: Mutex<StdEnv, IdleThreads>,
     job_added: Condvar<StdEnv>,
@@ -29,7 +29,7 @@ struct BlockingPool {
 #[derive(Default)]
 struct IdleThreads {
     count: usize,
-    /// At most one job per idle thread.
+    /// Jobs waiting to be picked up. There are never more of them than idle threads.
     jobs: VecDeque<Job>,
 }
 

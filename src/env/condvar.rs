@@ -2,7 +2,7 @@
 //!
 //! `parking_lot` tracks parked threads in a process-wide table, by addresses on their stacks. A forked child inherits
 //! the table but not the threads, and its first new threads reuse the same stacks, so a stale entry can wake the wrong
-//! thread. Engine threads are parked most of the time, so this type waits on a futex of its own instead. Locks still
+//! thread. Engine threads are parked most of the time, so this type waits on its own futex instead. Locks still
 //! come from `parking_lot`, because threads only wait for them briefly. Platforms other than Linux use `parking_lot`
 //! for condition variables too.
 
@@ -16,7 +16,7 @@ use std::time::Duration;
 /// A futex-based condition variable that remains usable after a fork.
 #[derive(Debug, Default)]
 pub struct StdCondvar {
-    /// Changes with each notification. A waiter sleeps until it differs from the value that it read.
+    /// Incremented by every notification. A waiter sleeps until it changes.
     generation: AtomicU32,
     /// Number of waiters. It is updated under the caller's lock, so a notifier that held that lock never misses one.
     waiting: AtomicU32,
@@ -30,15 +30,15 @@ impl StdCondvar {
         let generation = self.generation.load(Ordering::Relaxed);
         self.waiting.fetch_add(1, Ordering::Relaxed);
         let sleep = || futex::wait(&self.generation, Flags::PRIVATE, generation, timeout.as_ref());
-        let slept = wait_hook::wait(|| MutexGuard::unlocked(guard, sleep));
+        let result = wait_hook::wait(|| MutexGuard::unlocked(guard, sleep));
         self.waiting.fetch_sub(1, Ordering::Relaxed);
-        slept == Err(Errno::TIMEDOUT)
+        result == Err(Errno::TIMEDOUT)
     }
 
-    fn wake(&self, most: u32) {
+    fn wake(&self, waiters_max: u32) {
         self.generation.fetch_add(1, Ordering::Relaxed);
         if self.waiting.load(Ordering::Relaxed) > 0 {
-            futex::wake(&self.generation, Flags::PRIVATE, most).expect("the futex address is valid");
+            futex::wake(&self.generation, Flags::PRIVATE, waiters_max).expect("the futex address is valid");
         }
     }
 }

@@ -47,10 +47,10 @@ pub struct DirEntry {
 pub trait Disk: Send + Sync + 'static {
     /// An open file. Dropping it closes it without a sync.
     type File: DiskFile;
-    /// The exclusive lock of a directory, released when dropped.
+    /// An exclusive directory lock, which is released on drop.
     type DirLock: Send + Sync + 'static;
 
-    /// Returns an absolute form of `path`, which names the same file after the working directory has changed.
+    /// Makes `path` absolute, so that it still refers to the same file if the working directory changes.
     fn absolute(&self, path: &Path) -> PathBuf {
         path.to_path_buf()
     }
@@ -78,14 +78,13 @@ pub trait Disk: Send + Sync + 'static {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
     /// Renames `from` to `to`, which must not exist. If `to` exists, `from` is unchanged.
     ///
-    /// On a file system without hard links, `to` is an empty file for a moment, and stays one if the process dies at
-    /// that point.
+    /// On a file system without hard links, `to` briefly exists as an empty file, which a crash can leave behind.
     fn rename_new(&self, from: &Path, to: &Path) -> io::Result<()> {
         match self.link(from, to) {
             Ok(()) => return self.remove(from),
-            Err(error) if !NO_LINKS.contains(&error.kind()) => return Err(error),
+            Err(error) if !LINK_UNSUPPORTED_ERRORS.contains(&error.kind()) => return Err(error),
             Err(_) => {
-                // Claim the name, so that the rename replaces no other file.
+                // Reserve the name first, so that the rename cannot overwrite someone else's file.
                 self.open(to, OpenMode::CreateNew)?;
             }
         }
@@ -119,8 +118,8 @@ impl DirEntry {
     }
 }
 
-/// Errors of file systems without hard links.
-const NO_LINKS: [io::ErrorKind; 4] = [
+/// Errors that indicate that the file system does not support hard links.
+const LINK_UNSUPPORTED_ERRORS: [io::ErrorKind; 4] = [
     io::ErrorKind::PermissionDenied,
     io::ErrorKind::Unsupported,
     io::ErrorKind::InvalidInput,
@@ -130,7 +129,7 @@ const NO_LINKS: [io::ErrorKind; 4] = [
 /// Writes zeros over `from..to` of `file`.
 ///
 /// # Errors
-/// As [`DiskFile::write_at`].
+/// Same as [`DiskFile::write_at`].
 pub fn write_zeros<F: DiskFile + ?Sized>(file: &F, from: u64, to: u64) -> io::Result<()> {
     const ZEROS: &[u8] = &[0; 64 << 10];
     let mut at = from;
@@ -142,15 +141,15 @@ pub fn write_zeros<F: DiskFile + ?Sized>(file: &F, from: u64, to: u64) -> io::Re
     Ok(())
 }
 
-/// Resolves the outcome, `written`, of writing `bytes` at `offset`. A write that ran out of space counts as successful
-/// if all of its bytes reached the file.
+/// Checks the result of writing `bytes` at `offset`, treating an out-of-space error as success if all of the bytes
+/// reached the file anyway.
 ///
-/// That happens when only padding did not fit, or bytes that the file already contained, such as zeros. The data could
-/// then survive a crash, so the caller must not report the record as rejected.
+/// This happens when the part that did not fit was padding or matched the file's existing contents, such as zeros. The
+/// data could then survive a crash, so the caller must not report the record as rejected.
 ///
 /// # Errors
-/// [`io::ErrorKind::StorageFull`] if some of `bytes` are missing; otherwise errors of the write, or of reading the
-/// bytes back.
+/// Returns [`io::ErrorKind::StorageFull`] if some of `bytes` are missing. Other errors from the write, or from reading
+/// the bytes back, are passed through.
 pub(crate) fn settle_full<F: DiskFile + ?Sized>(
     file: &F,
     bytes: &[u8],
@@ -159,19 +158,19 @@ pub(crate) fn settle_full<F: DiskFile + ?Sized>(
 ) -> io::Result<()> {
     let Err(error) = written else { return Ok(()) };
     let is_full = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
-    if is_full && holds(file, bytes, offset)? { Ok(()) } else { Err(error) }
+    if is_full && contains_at(file, bytes, offset)? { Ok(()) } else { Err(error) }
 }
 
 /// Returns true if `file` has `bytes` at `offset`.
-fn holds<F: DiskFile + ?Sized>(file: &F, bytes: &[u8], offset: u64) -> io::Result<bool> {
+fn contains_at<F: DiskFile + ?Sized>(file: &F, bytes: &[u8], offset: u64) -> io::Result<bool> {
     if file.len()? < offset + bytes.len() as u64 {
         return Ok(false);
     }
-    let mut held = vec![0; bytes.len().min(64 << 10)];
+    let mut actual = vec![0; bytes.len().min(64 << 10)];
     for (part, at) in bytes.chunks(64 << 10).zip((offset..).step_by(64 << 10)) {
-        let held = &mut held[..part.len()];
-        file.read_exact_at(held, at)?;
-        if held != part {
+        let actual = &mut actual[..part.len()];
+        file.read_exact_at(actual, at)?;
+        if actual != part {
             return Ok(false);
         }
     }
@@ -205,7 +204,7 @@ pub trait DiskFile: Send + Sync + 'static {
     /// implementation may zero anything between the written bytes and `end`, and may append padding to `bytes`.
     ///
     /// # Errors
-    /// As [`write_at`](Self::write_at).
+    /// Same as [`write_at`](Self::write_at).
     fn write_over(&self, bytes: &mut Vec<u8>, offset: u64, end: u64) -> io::Result<()> {
         fill_block(bytes, offset, end);
         self.write_at(bytes, offset)
@@ -215,7 +214,7 @@ pub trait DiskFile: Send + Sync + 'static {
     /// writes may be slower here than over explicitly written zeros.
     ///
     /// # Errors
-    /// After an error a part of the space may have been added.
+    /// On error, some of the space may already have been allocated.
     fn allocate(&self, from: u64, to: u64) -> io::Result<()> {
         write_zeros(self, from, to)
     }
@@ -278,12 +277,12 @@ pub fn read_file<D: Disk>(disk: &D, path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// The number of attempts of [`insist`].
-const READS_MAX: u32 = 3;
+/// How many times [`insist`] attempts a read.
+const READ_ATTEMPTS: u32 = 3;
 
 /// Calls `read`, retrying in case an error is transient. Used where unreadable data would be treated as lost.
 pub(crate) fn insist<T, E>(mut read: impl FnMut() -> Result<T, E>) -> Result<T, E> {
-    for _ in 1..READS_MAX {
+    for _ in 1..READ_ATTEMPTS {
         if let Ok(done) = read() {
             return Ok(done);
         }
@@ -298,7 +297,7 @@ pub fn write_file_atomic<D: Disk>(disk: &D, path: &Path, bytes: &[u8]) -> io::Re
     write_file_atomic_as(disk, path, bytes, |_| Ok(()))
 }
 
-/// As [`write_file_atomic`]. `prepare` gets the path of the new file while it is empty, to set owner and permissions.
+/// Like [`write_file_atomic`], but calls `prepare` on the empty temporary file to set its owner and permissions.
 pub fn write_file_atomic_as<D: Disk>(
     disk: &D,
     path: &Path,
@@ -310,8 +309,8 @@ pub fn write_file_atomic_as<D: Disk>(
     disk.sync_dir(path.parent().ok_or(io::ErrorKind::InvalidInput)?)
 }
 
-/// Writes and syncs a file that will replace `path`, and returns its path, which has the suffix `.tmp`. `path` itself
-/// is unchanged. `prepare` gets the new path while the file is empty.
+/// Writes and syncs a replacement for `path` with the suffix `.tmp` and returns its path, leaving `path` untouched.
+/// `prepare` is called while the temporary file is still empty.
 pub(crate) fn write_beside<D: Disk>(
     disk: &D,
     path: &Path,

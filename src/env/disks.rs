@@ -18,8 +18,8 @@ pub fn set_open_hook(hook: Option<fn(&Path)>) {
     OPEN_HOOK.set(hook);
 }
 
-/// Fails if only one of two paths is in memory.
-fn check_same(from: &Path, to: &Path) -> io::Result<()> {
+/// Fails if one path is in memory and the other is on disk.
+fn check_same_backing(from: &Path, to: &Path) -> io::Result<()> {
     if memory::holds(from) == memory::holds(to) { Ok(()) } else { Err(io::ErrorKind::CrossesDevices.into()) }
 }
 
@@ -31,7 +31,7 @@ impl Disk for StdDisk {
         if memory::holds(path) {
             return path.to_path_buf();
         }
-        // Resolving the path is the one step that every open, even an async one, takes on the caller's thread.
+        // Call the hook here because even an async open resolves its path on the caller's thread.
         if let Some(hook) = OPEN_HOOK.get() {
             hook(path);
         }
@@ -47,12 +47,12 @@ impl Disk for StdDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        check_same(from, to)?;
+        check_same_backing(from, to)?;
         if memory::holds(from) { memory::rename(from, to) } else { SystemDisk.rename(from, to) }
     }
 
     fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
-        check_same(from, to)?;
+        check_same_backing(from, to)?;
         if memory::holds(from) { memory::link(from, to) } else { SystemDisk.link(from, to) }
     }
 
@@ -174,19 +174,19 @@ mod tests {
         file
     }
 
-    fn listed(dir: &Path) -> Vec<(String, u64)> {
+    fn names_and_sizes(dir: &Path) -> Vec<(String, u64)> {
         let entries = StdDisk.list(dir).unwrap().into_iter();
         entries.map(|entry| (entry.name.into_string().unwrap(), entry.bytes)).collect()
     }
 
     #[test]
-    fn the_name_of_a_removed_file_is_free_while_the_file_is_open() {
+    fn removed_name_is_reusable_while_file_is_open() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("table");
         let writer = create(&path, b"old");
         let reader = StdDisk.open(&path, OpenMode::Read).unwrap();
         StdDisk.remove(&path).unwrap();
-        assert_eq!(listed(dir.path()), []);
+        assert_eq!(names_and_sizes(dir.path()), []);
         assert_eq!(StdDisk.remove(&path).unwrap_err().kind(), io::ErrorKind::NotFound);
         create(&path, b"newer");
         writer.write_at(b"O", 0).unwrap();
@@ -195,11 +195,11 @@ mod tests {
         assert_eq!((&bytes, &*read_file(&StdDisk, &path).unwrap()), (b"Old", &b"newer"[..]));
         drop((writer, reader));
         StdDisk.remove(dir.path()).unwrap_err();
-        assert_eq!(listed(dir.path()), [("table".into(), 5)]);
+        assert_eq!(names_and_sizes(dir.path()), [("table".into(), 5)]);
     }
 
     #[test]
-    fn an_open_file_replaces_an_open_one_and_is_synced_through_any_handle() {
+    fn open_files_can_be_replaced_and_synced_through_any_handle() {
         let dir = tempfile::tempdir().unwrap();
         let spare = dir.path().join("spare");
         let segment = dir.path().join("segment");
@@ -209,7 +209,7 @@ mod tests {
         assert_eq!(replaced.len().unwrap(), 8);
         let reader = StdDisk.open(&segment, OpenMode::Read).unwrap();
         writer.allocate(4, 9000).unwrap();
-        assert_eq!(listed(dir.path()), [("segment".into(), 9000)]);
+        assert_eq!(names_and_sizes(dir.path()), [("segment".into(), 9000)]);
         reader.sync(SyncKind::Data).unwrap();
         StdDisk.sync_dir(dir.path()).unwrap();
         assert_eq!(read_file(&StdDisk, &segment).unwrap(), [&b"head"[..], &[0; 8996]].concat());

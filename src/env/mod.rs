@@ -69,22 +69,22 @@ pub trait Env: Clone + Send + Sync + 'static {
     type RawMutex: lock_api::RawMutex + Send + Sync + 'static;
     /// The lock behind [`RwLock`].
     type RawRwLock: lock_api::RawRwLock + Send + Sync + 'static;
-    /// Waits for a notification under a [`Mutex`].
+    /// The condition variable used with [`Mutex`].
     type Condvar: EnvCondvar<Self::RawMutex>;
     /// A handle for joining a spawned thread.
     type Join: EnvJoin;
     /// The file system.
     type Disk: Disk;
 
-    /// Whether a test can switch [planted bugs](Env::planted) on. Code that asks through a virtual call checks this
-    /// first, so that the compiler removes its bugs.
+    /// Whether tests can enable [planted bugs](Env::planted). Code that queries them through dynamic dispatch checks
+    /// this constant first, so that the compiler can still optimize the bugs away.
     #[doc(hidden)]
     const HAS_PLANTED_BUGS: bool = true;
 
     /// Returns the disk.
     fn disk(&self) -> &Self::Disk;
 
-    /// Reads the monotonic clock. Not called during a single get or put, unless values expire.
+    /// Reads the monotonic clock. A single get or put does not call this unless values have a TTL.
     fn now(&self) -> Mono;
 
     /// Reads a monotonic clock that also advances while the machine is suspended. By default it is [`now`](Env::now).
@@ -112,7 +112,7 @@ pub trait Env: Clone + Send + Sync + 'static {
     /// Starts a thread called `name`.
     ///
     /// # Errors
-    /// The operating system cannot start another thread.
+    /// Fails if the operating system cannot create the thread.
     fn spawn(&self, name: &'static str, body: impl FnOnce() + Send + 'static) -> io::Result<Self::Join>;
 
     /// Runs `job` on another thread, on behalf of an async task. By default every job gets a new thread.
@@ -120,7 +120,7 @@ pub trait Env: Clone + Send + Sync + 'static {
     /// A job must start without waiting for other jobs, because they may be waiting for it.
     ///
     /// # Errors
-    /// No thread could be started. The job has been dropped.
+    /// Fails if no thread could be started, in which case the job is dropped.
     fn spawn_blocking(&self, job: Box<dyn FnOnce() + Send>) -> io::Result<()> {
         self.spawn("aidb-blocking", job).map(drop)
     }
@@ -149,10 +149,10 @@ pub trait Env: Clone + Send + Sync + 'static {
         self.yield_point();
     }
 
-    /// Spins until `done` returns true, for as long as that is cheaper than sleeping; returns the last result of
-    /// `done`.
+    /// Spins until `done` returns true or sleeping would be cheaper, and returns the last result of `done`.
     ///
-    /// For an event that another thread causes within a fraction of a millisecond. `done` only reads atomics.
+    /// Use this when another thread is expected to finish within a fraction of a millisecond. `done` must only read
+    /// atomics.
     #[inline]
     fn spin(&self, done: impl Fn() -> bool) -> bool {
         self.yield_point();

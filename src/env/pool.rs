@@ -21,10 +21,10 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
-/// The pool of this process.
+/// The process-wide pool.
 pub(super) static POOL: Pool = Pool::new(half_of_limit);
 
-/// Returns the number of descriptors for the pool.
+/// Returns the pool's file descriptor budget.
 fn half_of_limit() -> usize {
     system::open_files_max().map_or(usize::MAX, |files| usize::try_from(files / 2).unwrap_or(usize::MAX))
 }
@@ -43,52 +43,52 @@ pub(super) struct Pool {
 }
 
 struct Files {
-    named: BTreeMap<Arc<Path>, Weak<Pooled>>,
-    /// The opened files, least recently opened first; some may have been dropped.
-    opened: VecDeque<Weak<Pooled>>,
+    by_path: BTreeMap<Arc<Path>, Weak<PooledFile>>,
+    /// The eviction queue, least recently opened first. It may contain files that have since been dropped.
+    opened: VecDeque<Weak<PooledFile>>,
 }
 
-/// A file of the pool.
-pub(super) struct Pooled {
+/// A read-only file whose descriptor is managed by the pool.
+pub(super) struct PooledFile {
     pool: &'static Pool,
     path: Arc<Path>,
     /// Device and inode number, which stay the same after a rename.
     identity: (u64, u64),
     file: RwLock<Option<File>>,
-    is_used: AtomicBool,
+    recently_used: AtomicBool,
     /// Set once the path no longer refers to this file, or is about to change.
-    stays_open: AtomicBool,
+    is_pinned: AtomicBool,
 }
 
 impl Pool {
     const fn new(open_max: fn() -> usize) -> Pool {
-        let files = Files { named: BTreeMap::new(), opened: VecDeque::new() };
+        let files = Files { by_path: BTreeMap::new(), opened: VecDeque::new() };
         Pool { open_max, open: AtomicUsize::new(0), files: Mutex::new(files) }
     }
 
     /// Opens the file at `path` for reading.
-    pub(super) fn open(&'static self, path: &Path) -> io::Result<Arc<Pooled>> {
+    pub(super) fn open(&'static self, path: &Path) -> io::Result<Arc<PooledFile>> {
         let path: Arc<Path> = if path.is_absolute() { path.into() } else { std::path::absolute(path)?.into() };
         self.make_room();
         let file = self.with_room(|| system::open(File::options().read(true), &path))?;
         let identity = system::identity(&file)?;
-        let there = self.files.lock().named.get(&path).and_then(Weak::upgrade);
-        if let Some(there) = there.filter(|there| there.identity == identity) {
-            return Ok(there);
+        let existing = self.files.lock().by_path.get(&path).and_then(Weak::upgrade);
+        if let Some(existing) = existing.filter(|existing| existing.identity == identity) {
+            return Ok(existing);
         }
 
         self.open.fetch_add(1, Ordering::Relaxed);
         let file = RwLock::new(Some(file));
-        let is_used = AtomicBool::new(true);
-        let stays_open = AtomicBool::new(false);
-        let pooled = Arc::new(Pooled { pool: self, path: path.clone(), identity, file, is_used, stays_open });
+        let recently_used = AtomicBool::new(true);
+        let is_pinned = AtomicBool::new(false);
+        let pooled = Arc::new(PooledFile { pool: self, path: path.clone(), identity, file, recently_used, is_pinned });
         let mut files = self.files.lock();
-        files.named.insert(path, Arc::downgrade(&pooled));
+        files.by_path.insert(path, Arc::downgrade(&pooled));
         files.opened.push_back(Arc::downgrade(&pooled));
         Ok(pooled)
     }
 
-    /// Calls `open`, which opens any file. If no descriptor is free, closes some of the pool's files first.
+    /// Calls `open`. If it runs out of file descriptors, closes some pooled files and retries once.
     pub(super) fn with_room<T>(&self, open: impl Fn() -> io::Result<T>) -> io::Result<T> {
         match open() {
             Err(error) if is_out_of_files(&error) && self.close_down_to(self.open.load(Ordering::Relaxed) / 2) > 0 => {
@@ -101,10 +101,10 @@ impl Pool {
     /// Pins the file open for its current readers. Call this before removing or replacing `path`.
     pub(super) fn keep_open(&self, path: &Path) {
         let Ok(path) = std::path::absolute(path) else { return };
-        let there = self.files.lock().named.get(path.as_path()).and_then(Weak::upgrade);
-        if let Some(file) = there {
-            file.stays_open.store(true, Ordering::SeqCst);
-            // If this fails, the next read fails too, and reports it.
+        let existing = self.files.lock().by_path.get(path.as_path()).and_then(Weak::upgrade);
+        if let Some(file) = existing {
+            file.is_pinned.store(true, Ordering::SeqCst);
+            // Ignore errors, because the next read will fail in the same way and report it.
             let _ = file.with(|_| Ok(()));
         }
     }
@@ -116,25 +116,25 @@ impl Pool {
         }
     }
 
-    /// Closes files without current readers until `left` are open; returns the number of closed files.
-    fn close_down_to(&self, left: usize) -> usize {
+    /// Closes idle files until only `remaining` remain open. Returns the number of files closed.
+    fn close_down_to(&self, remaining: usize) -> usize {
         let mut closed = Vec::new();
-        let mut held = Vec::new();
+        let mut drop_after_unlock = Vec::new();
         let mut files = self.files.lock();
         for _ in 0..2 * files.opened.len() {
-            if self.open.load(Ordering::Relaxed) <= left + closed.len() {
+            if self.open.load(Ordering::Relaxed) <= remaining + closed.len() {
                 break;
             }
             let Some(next) = files.opened.pop_front() else { break };
             let Some(file) = next.upgrade() else { continue };
-            if !file.stays_open.load(Ordering::SeqCst) {
-                let is_used = file.is_used.swap(false, Ordering::Relaxed);
-                match if is_used { None } else { file.file.try_write() } {
+            if !file.is_pinned.load(Ordering::SeqCst) {
+                let recently_used = file.recently_used.swap(false, Ordering::Relaxed);
+                match if recently_used { None } else { file.file.try_write() } {
                     Some(mut open) => closed.extend(open.take()),
                     None => files.opened.push_back(next),
                 }
             }
-            held.push(file);
+            drop_after_unlock.push(file);
         }
 
         drop(files);
@@ -143,11 +143,11 @@ impl Pool {
     }
 }
 
-impl Pooled {
-    /// Runs `read` with the file.
+impl PooledFile {
+    /// Calls `read` with the file, reopening it if necessary.
     pub(super) fn with<T>(self: &Arc<Self>, read: impl FnOnce(&File) -> io::Result<T>) -> io::Result<T> {
-        if !self.is_used.load(Ordering::Relaxed) {
-            self.is_used.store(true, Ordering::Relaxed);
+        if !self.recently_used.load(Ordering::Relaxed) {
+            self.recently_used.store(true, Ordering::Relaxed);
         }
         if let Some(file) = &*self.file.read() {
             return read(file);
@@ -156,16 +156,16 @@ impl Pooled {
         self.pool.make_room();
         let mut open = self.file.write();
         let file = match open.take() {
-            // Another thread has opened it meanwhile.
+            // Another thread reopened the file in the meantime.
             Some(file) => file,
-            None => self.open_again()?,
+            None => self.reopen()?,
         };
         let file = open.insert(file);
         read(file)
     }
 
     #[cold]
-    fn open_again(self: &Arc<Self>) -> io::Result<File> {
+    fn reopen(self: &Arc<Self>) -> io::Result<File> {
         let file = self.pool.with_room(|| system::open(File::options().read(true), &self.path))?;
         if system::identity(&file)? != self.identity {
             return Err(io::Error::new(io::ErrorKind::NotFound, "another process has replaced the file"));
@@ -176,15 +176,15 @@ impl Pooled {
     }
 }
 
-impl Drop for Pooled {
+impl Drop for PooledFile {
     fn drop(&mut self) {
         if self.file.get_mut().is_some() {
             self.pool.open.fetch_sub(1, Ordering::Relaxed);
         }
         let mut files = self.pool.files.lock();
-        // Another file may have this name.
-        if files.named.get(&self.path).is_some_and(|named| std::ptr::eq(named.as_ptr(), self)) {
-            files.named.remove(&self.path);
+        // The path may refer to a different file by now.
+        if files.by_path.get(&self.path).is_some_and(|entry| std::ptr::eq(entry.as_ptr(), self)) {
+            files.by_path.remove(&self.path);
         }
         if files.opened.len() > 64 + 2 * self.pool.open.load(Ordering::Relaxed) {
             files.opened.retain(|file| file.strong_count() > 0);
@@ -198,7 +198,7 @@ mod tests {
     use super::*;
     use std::fs;
 
-    fn first(file: &Arc<Pooled>) -> io::Result<u8> {
+    fn first_byte(file: &Arc<PooledFile>) -> io::Result<u8> {
         let mut byte = [0];
         file.with(|file| system::read_at(file, &mut byte, 0)).map(|_| byte[0])
     }
@@ -213,10 +213,10 @@ mod tests {
         }
 
         let files: Vec<_> = (0..40).map(|number| pool.open(&path(number)).unwrap()).collect();
-        assert!(Arc::ptr_eq(&files[7], &pool.open(&path(7)).unwrap()), "one file is open once");
+        assert!(Arc::ptr_eq(&files[7], &pool.open(&path(7)).unwrap()), "opening a file twice must share one entry");
         for round in 0..3 {
             for (number, file) in files.iter().enumerate() {
-                assert_eq!(usize::from(first(file).unwrap()), number, "round {round}");
+                assert_eq!(usize::from(first_byte(file).unwrap()), number, "round {round}");
                 assert!(pool.open.load(Ordering::Relaxed) <= 5);
             }
         }
@@ -224,7 +224,7 @@ mod tests {
         std::thread::scope(|scope| {
             for from in 0..4 {
                 let files = &files;
-                let read = move |at: usize| assert_eq!(usize::from(first(&files[at % 40]).unwrap()), at % 40);
+                let read = move |at: usize| assert_eq!(usize::from(first_byte(&files[at % 40]).unwrap()), at % 40);
                 scope.spawn(move || {
                     for at in from * 10..from * 10 + 4000 {
                         read(at);
@@ -234,8 +234,8 @@ mod tests {
         });
 
         drop(files);
-        let left = pool.files.lock();
-        assert_eq!((pool.open.load(Ordering::Relaxed), left.named.len()), (0, 0));
+        let remaining = pool.files.lock();
+        assert_eq!((pool.open.load(Ordering::Relaxed), remaining.by_path.len()), (0, 0));
     }
 
     #[test]
@@ -253,16 +253,16 @@ mod tests {
         fs::write(&one, [3]).unwrap();
         let third_file = pool.open(&one).unwrap();
         for _ in 0..3 {
-            let all = [&first_file, &second_file, &third_file].map(|file| first(file).unwrap());
+            let all = [&first_file, &second_file, &third_file].map(|file| first_byte(file).unwrap());
             assert_eq!(all, [1, 2, 3]);
         }
 
-        // As another process would do it, without notifying the pool.
-        first(&second_file).unwrap();
-        first(&third_file).unwrap();
+        // Replace a file without notifying the pool, as another process would.
+        first_byte(&second_file).unwrap();
+        first_byte(&third_file).unwrap();
         pool.close_down_to(0);
         fs::rename(&one, &two).unwrap();
-        assert_eq!(first(&second_file).unwrap_err().kind(), io::ErrorKind::NotFound);
-        assert_eq!(first(&first_file).unwrap(), 1);
+        assert_eq!(first_byte(&second_file).unwrap_err().kind(), io::ErrorKind::NotFound);
+        assert_eq!(first_byte(&first_file).unwrap(), 1);
     }
 }

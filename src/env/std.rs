@@ -11,7 +11,7 @@ use super::EnvCondvar;
 pub use super::condvar::StdCondvar;
 use super::disk::{fill_block, write_zeros};
 use super::disks::StdDisk;
-use super::pool::{POOL, Pooled};
+use super::pool::{POOL, PooledFile};
 use super::window::{self, Window};
 use super::{DirEntry, Disk, DiskFile, Env, EnvJoin, Mono, OpenMode, SyncKind, Wall};
 use super::{system, wait_hook};
@@ -44,9 +44,9 @@ pub(super) mod marks {
 }
 use marks::MARK;
 
-/// Enables the [planted bug](Env::planted) `name` for everything that the calling thread does over [`StdEnv`], and
-/// disables the previous one. An empty name enables none. For tests that must detect the bug. Builds without debug
-/// assertions contain no such bugs.
+/// Enables the [planted bug](Env::planted) `name` in [`StdEnv`] for the calling thread, replacing any previous one.
+/// Pass an empty name to disable it. Tests use this to verify that they detect the bug. Planted bugs are compiled out
+/// unless debug assertions are enabled.
 #[cfg(debug_assertions)]
 pub fn plant(name: &'static str) {
     marks::PLANTED.set(name);
@@ -98,7 +98,7 @@ impl Env for StdEnv {
 
     #[inline]
     fn forks(&self) -> u64 {
-        LazyLock::force(&COUNTS_FORKS);
+        LazyLock::force(&FORK_HANDLER);
         FORKS.load(Ordering::Relaxed)
     }
 
@@ -141,20 +141,20 @@ impl Env for StdEnv {
 
     #[inline]
     fn lane(&self) -> usize {
-        // The stacks of threads are adjacent: 2 MiB each by default, 16 MiB in the server. Both give different low
-        // bits.
-        let here = 0u8;
-        let stack = std::ptr::from_ref(&here).addr() >> 21;
+        // Derive the hint from the stack address. Thread stacks are adjacent and take 2 MiB each by default, or 16 MiB
+        // in the server, so mix the address to make the low bits differ for both sizes.
+        let local = 0u8;
+        let stack = std::ptr::from_ref(&local).addr() >> 21;
         stack ^ stack >> 3
     }
 }
 
-/// The number of forks between the first counting process and this one; inherited by children.
+/// The fork depth since the fork handler was registered. A child inherits the value and increments it.
 static FORKS: AtomicU64 = AtomicU64::new(0);
-static COUNTS_FORKS: LazyLock<()> = LazyLock::new(count_forks);
+static FORK_HANDLER: LazyLock<()> = LazyLock::new(register_fork_handler);
 
-/// Registers the function that counts forks in the child.
-fn count_forks() {
+/// Registers a handler that increments [`FORKS`] in each forked child.
+fn register_fork_handler() {
     extern "C" fn forked() {
         FORKS.fetch_add(1, Ordering::Relaxed);
     }
@@ -195,7 +195,7 @@ impl EnvCondvar<parking_lot::RawMutex> for StdCondvar {
     }
 }
 
-/// The file system of the operating system, as [`StdDisk`] uses it.
+/// The real file system behind [`StdDisk`].
 pub(super) struct SystemDisk;
 
 impl Disk for SystemDisk {
@@ -206,10 +206,10 @@ impl Disk for SystemDisk {
         if path.is_absolute() {
             return path.to_path_buf();
         }
-        // The working directory of a process may have become unreachable.
-        let here = std::env::current_dir().ok().filter(|here| fs::metadata(here).is_ok());
-        let whole = here.and_then(|here| std::path::absolute(here.join(path)).ok());
-        whole.unwrap_or_else(|| path.to_path_buf())
+        // The working directory may no longer be accessible.
+        let cwd = std::env::current_dir().ok().filter(|cwd| fs::metadata(cwd).is_ok());
+        let resolved = cwd.and_then(|cwd| std::path::absolute(cwd.join(path)).ok());
+        resolved.unwrap_or_else(|| path.to_path_buf())
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<SystemFile> {
@@ -218,9 +218,9 @@ impl Disk for SystemDisk {
         } else {
             let mut options = OpenOptions::new();
             options.read(true).write(true).create_new(mode == OpenMode::CreateNew);
-            POOL.with_room(|| system::open(&options, path)).map(Handle::Own)
+            POOL.with_room(|| system::open(&options, path)).map(Handle::Owned)
         };
-        let file = file.map_err(if_busy)?;
+        let file = file.map_err(map_fd_exhaustion)?;
         Ok(SystemFile { file, window: parking_lot::Mutex::default() })
     }
 
@@ -249,7 +249,7 @@ impl Disk for SystemDisk {
         for entry in POOL.with_room(|| system::read_dir(dir))? {
             let entry = entry?;
             let metadata = match system::metadata(&entry) {
-                // Another thread has removed it since the listing.
+                // Another thread removed the file after it was listed.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 metadata => metadata?,
             };
@@ -267,13 +267,13 @@ impl Disk for SystemDisk {
         let parent = dir.parent().unwrap_or(dir);
         if dir.is_dir() {
             return match self.sync_dir(parent) {
-                // A process may use a directory whose parent it may not read.
+                // We may have access to the directory without permission to read its parent.
                 Err(error) if error.kind() != io::ErrorKind::PermissionDenied => Err(error),
                 _ => Ok(()),
             };
         }
 
-        // A root has no parent, and on Windows it may be missing.
+        // Stop recursing at the root, which may not exist on Windows.
         if parent != dir {
             self.create_dir_all(parent)?;
         }
@@ -293,7 +293,7 @@ impl Disk for SystemDisk {
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let dir = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
         let opened = POOL.with_room(|| system::open_dir(dir));
-        match opened.map_err(if_busy)?.sync_all() {
+        match opened.map_err(map_fd_exhaustion)?.sync_all() {
             // This file system cannot sync directories, so the entries are as durable as possible.
             Err(error) if system::lacks_dir_sync(&error) => Ok(()),
             synced => synced,
@@ -304,13 +304,13 @@ impl Disk for SystemDisk {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false);
         let file = POOL.with_room(|| options.open(dir.join("LOCK")))?;
-        let holding = Holding { file: system::identity(&file)?, forks: StdEnv.forks() };
+        let id = LockId { file: system::identity(&file)?, forks: StdEnv.forks() };
         match file.try_lock() {
             Ok(()) => {
-                with_held(|held| held.push(holding));
-                Ok(SystemLock { file, holding })
+                with_held_locks(|held| held.push(id));
+                Ok(SystemLock { file, id })
             }
-            Err(fs::TryLockError::WouldBlock) if with_held(|held| held.contains(&holding)) == Some(true) => {
+            Err(fs::TryLockError::WouldBlock) if with_held_locks(|held| held.contains(&id)) == Some(true) => {
                 Err(io::Error::new(io::ErrorKind::WouldBlock, "this process has it open already"))
             }
             Err(fs::TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
@@ -323,64 +323,64 @@ impl Disk for SystemDisk {
     }
 }
 
-/// Turns a lack of file descriptors, which is temporary, into a separate kind of error.
-fn if_busy(error: io::Error) -> io::Error {
+/// Maps file descriptor exhaustion to `ResourceBusy`, so that callers can tell that it is transient.
+fn map_fd_exhaustion(error: io::Error) -> io::Error {
     if system::is_out_of_files(&error) { io::Error::new(io::ErrorKind::ResourceBusy, error) } else { error }
 }
 
-/// A `LOCK` file held by a process.
+/// Identifies a `LOCK` file and the process that holds it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Holding {
+struct LockId {
     /// The identity of the file.
     file: (u64, u64),
-    /// Fork count of that process.
+    /// The holder's fork count.
     forks: u64,
 }
 
-/// The locks of this process, to recognise a second attempt to lock the same directory.
-static HELD: parking_lot::Mutex<Vec<Holding>> = parking_lot::Mutex::new(Vec::new());
+/// The directory locks held by this process, used to detect an attempt to lock the same directory twice.
+static HELD_LOCKS: parking_lot::Mutex<Vec<LockId>> = parking_lot::Mutex::new(Vec::new());
 
-/// Returns the result of `look` on [`HELD`], or `None` in a process that was forked while a thread had it locked.
-fn with_held<R>(look: impl FnOnce(&mut Vec<Holding>) -> R) -> Option<R> {
-    HELD.try_lock_for(Duration::from_secs(1)).map(|mut held| look(&mut held))
+/// Calls `access` with [`HELD_LOCKS`] locked. Returns `None` if this process was forked while another thread held the lock.
+fn with_held_locks<R>(access: impl FnOnce(&mut Vec<LockId>) -> R) -> Option<R> {
+    HELD_LOCKS.try_lock_for(Duration::from_secs(1)).map(|mut held| access(&mut held))
 }
 
 /// A locked directory.
 #[derive(Debug)]
 pub(super) struct SystemLock {
     file: File,
-    holding: Holding,
+    id: LockId,
 }
 
 impl Drop for SystemLock {
     fn drop(&mut self) {
         // A forked child inherits the parent's file, and the lock belongs to the parent.
-        if self.holding.forks == StdEnv.forks() {
-            with_held(|held| held.retain(|other| *other != self.holding));
-            // Closing is not enough: a child that another thread has just forked keeps the file open until it runs its
-            // program.
+        if self.id.forks == StdEnv.forks() {
+            with_held_locks(|held| held.retain(|other| *other != self.id));
+            // Unlock explicitly, because a child that another thread just forked keeps the file open until it calls
+            // `exec`.
             let _ = self.file.unlock();
         }
     }
 }
 
-/// How the file is opened.
+/// An owned or pooled file descriptor.
 enum Handle {
-    Own(File),
-    /// For reading, through the pool, which may close it between reads.
-    Pooled(Arc<Pooled>),
+    Owned(File),
+    /// A read-only file, which the pool may close between reads.
+    Pooled(Arc<PooledFile>),
 }
 
 impl Handle {
-    fn with<T>(&self, act: impl FnOnce(&File) -> io::Result<T>) -> io::Result<T> {
+    fn with<T>(&self, operation: impl FnOnce(&File) -> io::Result<T>) -> io::Result<T> {
         match self {
-            Handle::Own(file) => act(file),
-            Handle::Pooled(pooled) => pooled.with(act),
+            Handle::Owned(file) => operation(file),
+            Handle::Pooled(pooled) => pooled.with(operation),
         }
     }
 }
 
-/// A file of the operating system.
+/// An open file on the real file system.
 pub(super) struct SystemFile {
     file: Handle,
     window: parking_lot::Mutex<Window>,
@@ -388,8 +388,8 @@ pub(super) struct SystemFile {
 
 /// Maximum bytes per write call. Larger writes make the page cache search for long runs of free pages, which can be up
 /// to four times slower.
-const WRITE_BYTES: usize = 128 << 10;
-/// A page of the page cache, or a part of it.
+const WRITE_CHUNK_BYTES: usize = 128 << 10;
+/// The smallest page size. Actual pages may be a multiple of this.
 #[cfg(target_os = "linux")]
 const PAGE_BYTES: u64 = 4096;
 
@@ -408,16 +408,17 @@ impl std::fmt::Debug for SystemFile {
     }
 }
 
-/// Reads bytes that the system has in memory; `None` if the read would wait for the device.
+/// Reads from the page cache only. Returns `None` if the read would block on the device.
 #[cfg(target_os = "linux")]
 fn read_if_cached(file: &File, bytes: &mut [u8], offset: u64) -> io::Result<Option<usize>> {
     use rustix::io::{ReadWriteFlags, preadv2};
     let read = preadv2(file, &mut [io::IoSliceMut::new(bytes)], offset, ReadWriteFlags::NOWAIT);
-    // Some file systems do not support this. A short read means the end of the file, or the end of the cached part.
+    // Treat errors as misses, because some file systems do not support `NOWAIT`. Short reads are misses too, since the
+    // end of the cached range looks the same as the end of the file.
     Ok(read.ok().filter(|read| *read == bytes.len()))
 }
 
-/// Other systems cannot tell whether a read would wait.
+/// Always reports a miss, because only Linux can tell whether a read would block.
 #[cfg(not(target_os = "linux"))]
 fn read_if_cached(_: &File, _: &mut [u8], _: u64) -> io::Result<Option<usize>> {
     Ok(None)
@@ -426,16 +427,16 @@ fn read_if_cached(_: &File, _: &mut [u8], _: u64) -> io::Result<Option<usize>> {
 impl DiskFile for SystemFile {
     fn write_at(&self, bytes: &[u8], mut offset: u64) -> io::Result<()> {
         self.file.with(|file| {
-            for piece in bytes.chunks(WRITE_BYTES) {
-                system::write_all_at(file, piece, offset)?;
-                offset += piece.len() as u64;
+            for chunk in bytes.chunks(WRITE_CHUNK_BYTES) {
+                system::write_all_at(file, chunk, offset)?;
+                offset += chunk.len() as u64;
             }
             Ok(())
         })
     }
 
     fn write_over(&self, bytes: &mut Vec<u8>, offset: u64, end: u64) -> io::Result<()> {
-        let goes_to = {
+        let window_end = {
             let mut window = self.window.lock();
             let now = window::coarse_now();
             if window.put(bytes, offset, now) {
@@ -444,7 +445,7 @@ impl DiskFile for SystemFile {
             window.note(bytes.len(), offset, end, now)
         };
 
-        let Some(to) = goes_to else {
+        let Some(to) = window_end else {
             fill_block(bytes, offset, end);
             return self.write_at(bytes, offset);
         };
@@ -481,14 +482,14 @@ impl DiskFile for SystemFile {
         use rustix::io::{Errno, ReadWriteFlags, preadv2};
         let Some(bytes) = std::num::NonZero::new(to.saturating_sub(from)) else { return true };
         let is_cached = |file: &File| {
-            // The advice comes first: a read of missing pages may read far ahead, and under older kernels it starts
-            // nothing.
+            // Call `fadvise` before probing. A probe of uncached pages may trigger a large readahead, and on older
+            // kernels it starts no I/O at all.
             fadvise(file, from, Some(bytes), Advice::WillNeed)?;
-            let waits = |at| {
+            let would_block = |at| {
                 preadv2(file, &mut [io::IoSliceMut::new(&mut [0])], at, ReadWriteFlags::NOWAIT) == Err(Errno::AGAIN)
             };
-            // The pages of one request arrive together, so the last one stands for all.
-            Ok(!waits(to - 1))
+            // Pages requested together arrive together, so checking the last one is enough.
+            Ok(!would_block(to - 1))
         };
         self.file.with(is_cached).unwrap_or(true)
     }
@@ -496,7 +497,7 @@ impl DiskFile for SystemFile {
     #[cfg(target_os = "linux")]
     fn evict(&self, from: u64, to: u64) {
         use rustix::fs::{Advice, fadvise};
-        // Ignore the result: the read then checks the cached bytes.
+        // Eviction is best effort. If it fails, the next read verifies the cached bytes instead.
         let _ =
             self.file.with(|file: &File| Ok(fadvise(file, from, std::num::NonZero::new(to - from), Advice::DontNeed)?));
     }
@@ -504,21 +505,21 @@ impl DiskFile for SystemFile {
     #[cfg(target_os = "linux")]
     fn begin_writeback(&self, from: u64, to: u64) {
         use std::os::fd::AsRawFd;
-        // Use whole pages. A write to a page that is on its way to the device waits for the device, and the page is
-        // written twice.
+        // Skip the partial last page. Appending to a page under writeback would block on the device and cause the page
+        // to be written twice.
         let from = from / PAGE_BYTES * PAGE_BYTES;
         let to = to / PAGE_BYTES * PAGE_BYTES;
         let (Ok(from), Ok(bytes)) = (i64::try_from(from), i64::try_from(to.saturating_sub(from))) else { return };
 
-        // The system call takes 0 for the whole rest of the file.
+        // `sync_file_range` would treat a length of 0 as "to the end of the file".
         if bytes == 0 {
             return;
         }
-        let Handle::Own(file) = &self.file else { return };
+        let Handle::Owned(file) = &self.file else { return };
 
-        // SAFETY: the call takes numbers only, and the file is open as long as `self` exists.
+        // SAFETY: the call takes no pointers, and the descriptor stays open as long as `self` exists.
         #[expect(unsafe_code, reason = "no crate wraps this call")]
-        // If this fails, the next sync fails too, and reports it.
+        // Ignore errors, because the next sync will report them.
         let _ = unsafe { libc::sync_file_range(file.as_raw_fd(), from, bytes, libc::SYNC_FILE_RANGE_WRITE) };
     }
 
@@ -545,24 +546,24 @@ impl DiskFile for SystemFile {
 pub(super) mod tests {
     use super::*;
 
-    /// Runs the calling test again in its own process, because at a fork other tests' threads could hold locks. Returns
-    /// true in that process.
+    /// Reruns the calling test in a separate process, because other tests' threads could be holding locks when it
+    /// forks. Returns true in that process.
     pub(crate) fn is_alone(test: &str) -> bool {
         const ALONE: &str = "AIDB_TEST_ALONE";
         if std::env::var_os(ALONE).is_some() {
             return true;
         }
-        let mut own = std::process::Command::new(std::env::current_exe().unwrap());
-        let ran = own.args(["--exact", test]).env(ALONE, "").output().unwrap();
-        let said = String::from_utf8_lossy(&ran.stdout);
-        assert!(ran.status.success() && said.contains("1 passed"), "{said}");
+        let mut command = std::process::Command::new(std::env::current_exe().unwrap());
+        let output = command.args(["--exact", test]).env(ALONE, "").output().unwrap();
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.success() && stdout.contains("1 passed"), "{stdout}");
         false
     }
 
-    /// Runs `child` in a forked child without waiting for it; returns its process id.
+    /// Runs `child` in a forked process and returns its PID without waiting for it.
     pub(crate) fn fork_off(child: impl FnOnce() -> u8) -> i32 {
-        // SAFETY: `child` only does operations that are allowed in the child of a process with threads, and the child
-        // ends here.
+        // SAFETY: `child` only performs operations that are safe after forking a multithreaded process, and the child
+        // process exits without returning.
         #[expect(unsafe_code, reason = "no safe function forks")]
         unsafe {
             let pid = libc::fork();
@@ -576,7 +577,7 @@ pub(super) mod tests {
     /// Runs `child` in a forked child and returns its result.
     pub(crate) fn in_child(child: impl FnOnce() -> u8) -> u8 {
         let pid = fork_off(child);
-        // SAFETY: the call writes to the status, and the child belongs to this process.
+        // SAFETY: `status` is valid for writes, and `pid` is a child of this process.
         #[expect(unsafe_code, reason = "no safe function waits for a child without its handle")]
         unsafe {
             let mut status = 0;
@@ -596,7 +597,10 @@ pub(super) mod tests {
         let third = in_child(|| StdEnv.rand_u64() as u8);
         let fourth = in_child(|| StdEnv.rand_u64() as u8);
         // This fails by chance once in sixteen million runs.
-        assert!([second, third, fourth].iter().any(|other| *other != first), "children share their random bits");
+        assert!(
+            [second, third, fourth].iter().any(|other| *other != first),
+            "all children generated the same random bits"
+        );
         assert_ne!(StdEnv.rand_u64(), before);
     }
 
@@ -604,9 +608,9 @@ pub(super) mod tests {
     fn locking_twice_in_one_process_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         let lock = StdDisk.lock_dir(dir.path()).unwrap();
-        let is_own = || StdDisk.lock_dir(dir.path()).unwrap_err().get_ref().is_some();
-        assert!(is_own());
-        assert_eq!(in_child(|| is_own().into()), 0, "a child is another process");
+        let is_held_by_self = || StdDisk.lock_dir(dir.path()).unwrap_err().get_ref().is_some();
+        assert!(is_held_by_self());
+        assert_eq!(in_child(|| is_held_by_self().into()), 0, "a forked child must not count as the lock holder");
         drop(lock);
         drop(StdDisk.lock_dir(dir.path()).unwrap());
     }
@@ -636,10 +640,10 @@ pub(super) mod tests {
 
     #[test]
     fn a_stored_path_is_made_absolute() {
-        let here = std::env::current_dir().unwrap();
-        assert_eq!(StdDisk.absolute(Path::new("log")), here.join("log"));
-        assert_eq!(StdDisk.absolute(Path::new("")), here);
-        assert_eq!(StdDisk.absolute(Path::new("./log/.")), here.join("log"));
+        let cwd = std::env::current_dir().unwrap();
+        assert_eq!(StdDisk.absolute(Path::new("log")), cwd.join("log"));
+        assert_eq!(StdDisk.absolute(Path::new("")), cwd);
+        assert_eq!(StdDisk.absolute(Path::new("./log/.")), cwd.join("log"));
         assert_eq!(StdDisk.absolute(Path::new("/a/../b")), Path::new("/a/../b"));
     }
 }

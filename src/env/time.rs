@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// A reading of the monotonic clock: nanoseconds since an arbitrary start; never goes back.
+/// A monotonic timestamp, in nanoseconds since an arbitrary origin.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Mono(pub u64);
 
@@ -12,13 +12,13 @@ impl Mono {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 
-    /// Returns the reading `duration` after this one.
+    /// Returns this timestamp plus `duration`, saturating on overflow.
     pub fn after(self, duration: Duration) -> Mono {
         Mono(self.0.saturating_add(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)))
     }
 }
 
-/// A reading of the wall clock: microseconds since 1970-01-01 UTC. May step in either direction.
+/// A wall-clock timestamp, in microseconds since 1970-01-01 UTC. The clock may jump forward or backward.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Wall(pub u64);
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 pub struct Underway(AtomicU64);
 
 impl Underway {
-    /// Runs an operation that begins at `now`.
+    /// Runs `operation`, recording `now` as its start time.
     pub fn during<T>(&self, now: Mono, operation: impl FnOnce() -> T) -> T {
         self.0.store(now.0.max(1), Ordering::Relaxed);
         let result = operation();
@@ -21,7 +21,7 @@ impl Underway {
     pub fn age(&self, now: Mono) -> Duration {
         match self.0.load(Ordering::Relaxed) {
             0 => Duration::ZERO,
-            began => now.since(Mono(began)),
+            started => now.since(Mono(started)),
         }
     }
 }

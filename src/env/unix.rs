@@ -10,23 +10,23 @@ use std::path::Path;
 
 pub(super) use fs::{hard_link as link, remove_file as remove, rename};
 
-/// Registers `forked`, which runs in the child of each fork. It may only change atomics.
+/// Registers `forked` to run in the child after every fork. The handler must only modify atomics.
 pub(super) fn on_fork(forked: extern "C" fn()) {
-    // SAFETY: a child may change an atomic, whatever the parent's threads were doing.
+    // SAFETY: modifying an atomic is safe in a forked child, regardless of what the parent's threads were doing.
     #[expect(unsafe_code, reason = "no crate wraps this call")]
-    let failed = unsafe { libc::pthread_atfork(None, None, Some(forked)) };
-    assert_eq!(failed, 0, "out of memory while registering a fork handler");
+    let status = unsafe { libc::pthread_atfork(None, None, Some(forked)) };
+    assert_eq!(status, 0, "out of memory while registering a fork handler");
 }
 
-/// Reads random bits. None are buffered, because a forked child would get the same ones.
+/// Returns random bits from the OS. They are not buffered, because a forked child would inherit the buffer.
 #[cfg(target_os = "linux")]
 pub(super) fn random() -> io::Result<u64> {
     let mut bytes = [0; 8];
     loop {
-        // SAFETY: the length is that of the array.
+        // SAFETY: `bytes` is valid for writes of `bytes.len()` bytes.
         #[expect(unsafe_code, reason = "the standard library seeds only once per thread")]
-        let got = unsafe { libc::getrandom(bytes.as_mut_ptr().cast(), bytes.len(), 0) };
-        if got == bytes.len() as isize {
+        let filled = unsafe { libc::getrandom(bytes.as_mut_ptr().cast(), bytes.len(), 0) };
+        if filled == bytes.len() as isize {
             return Ok(get_u64(&bytes, 0).expect("eight bytes"));
         }
         let error = io::Error::last_os_error();
@@ -71,8 +71,8 @@ pub(super) fn write_all_at(file: &File, bytes: &[u8], offset: u64) -> io::Result
     file.write_all_at(bytes, offset)
 }
 
-/// Extends `file` from `from`, its end, to `to`, and allocates the space. Returns false if the file system cannot do
-/// that.
+/// Preallocates space from `from`, the current file length, to `to`. Returns false if the file system does not support
+/// preallocation.
 #[cfg(target_os = "linux")]
 pub(super) fn allocate(file: &File, from: u64, to: u64) -> io::Result<bool> {
     let flags = rustix::fs::FallocateFlags::empty();
@@ -83,7 +83,7 @@ pub(super) fn allocate(file: &File, from: u64, to: u64) -> io::Result<bool> {
     }
 }
 
-/// On macOS `rustix` would allocate `to` bytes after the end of the file at each call, instead of `to - from`.
+/// Always returns false, because on macOS `rustix` would allocate `to` additional bytes instead of `to - from`.
 #[cfg(not(target_os = "linux"))]
 pub(super) fn allocate(_file: &File, _from: u64, _to: u64) -> io::Result<bool> {
     Ok(false)
@@ -100,7 +100,7 @@ pub(super) fn open_dir(dir: &Path) -> io::Result<File> {
     File::open(dir)
 }
 
-/// Returns true if the sync of a directory failed because its file system has no such operation.
+/// Returns true if `error` means that the file system does not support syncing directories.
 pub(super) fn lacks_dir_sync(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::INVAL | Errno::ROFS | Errno::OPNOTSUPP))
 }
@@ -109,7 +109,7 @@ pub(super) fn read_dir(dir: &Path) -> io::Result<ReadDir> {
     fs::read_dir(dir)
 }
 
-/// Returns the metadata of a listed file; [`io::ErrorKind::NotFound`] if it has been removed.
+/// Returns the entry's metadata, or [`io::ErrorKind::NotFound`] if the file has since been removed.
 pub(super) fn metadata(entry: &DirEntry) -> io::Result<Metadata> {
     entry.metadata()
 }

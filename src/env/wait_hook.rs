@@ -35,18 +35,18 @@ pub(super) fn wait<R>(work: impl FnOnce() -> R) -> R {
 fn wait_in<R>(hook: Option<WaitHook>, work: impl FnOnce() -> R) -> R {
     let Some(hook) = hook else { return work() };
     let mut work = Some(work);
-    let mut done = None;
-    hook(&mut || done = work.take().map(|work| work()));
-    done.expect("the hook has run the work")
+    let mut result = None;
+    hook(&mut || result = work.take().map(|work| work()));
+    result.expect("the hook has run the work")
 }
 
-/// As [`wait`], for a read of a file.
+/// Like [`wait`], but counts a device read and prefers the read hook.
 pub(super) fn wait_for_read<R>(read: impl FnOnce() -> R) -> R {
     DEVICE_READS.set(DEVICE_READS.get().saturating_add(1));
     wait_in(READ_HOOK.get().or(WAIT_HOOK.get()), read)
 }
 
-/// Returns how many reads of the calling thread have waited inside its hook since the last call.
+/// Returns and resets the number of reads on this thread that blocked inside its hook.
 #[inline]
 pub fn take_device_reads() -> u32 {
     DEVICE_READS.take()

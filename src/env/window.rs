@@ -12,7 +12,7 @@
 //! kernel may still evict a page. If it then cannot read the page back, because another process truncated the file or
 //! the disk failed, the next write kills the process with SIGBUS. **Checked by**
 //! `mapped_writes_are_visible_through_every_handle` and
-//! `many_small_writes_open_it_and_a_sync_or_time_closes_it`.
+//! `opens_on_small_writes_and_closes_on_sync_or_timeout`.
 //!
 //! Only enabled on ext4, XFS and tmpfs. Other file systems may allocate space when a page is overwritten, so a full
 //! disk would kill the process.
@@ -29,40 +29,41 @@ use std::time::Duration;
 
 /// Length of a mapping.
 const MAP_BYTES: u64 = 64 << 20;
-/// Bytes written with a system call before they are used as the window. This takes some 10 us, during which an append
-/// may wait.
+/// How far the window advances per step. Each step is first written with a system call, which takes about 10 us and may
+/// delay an append.
 const STEP_BYTES: u64 = 8 << 10;
 /// Maximum number of times the step doubles under fast writes. Under 1% of small writes then wait for a step.
 const DOUBLINGS_MAX: u32 = 3;
 /// Number of small sequential writes that open the window.
 const WRITES_MIN: u32 = 8;
-/// The longest small write.
-const SMALL_BYTES: usize = 8 << 10;
-/// Time limit for that run of writes, and for using a window. The kernel rarely writes a page back this soon.
+/// Maximum size of a write that counts as small.
+const SMALL_WRITE_BYTES_MAX: usize = 8 << 10;
+/// How long a run of writes may take to open the window, and how long the window then stays valid. The kernel rarely
+/// writes a page back this soon.
 const AGE_MAX: Duration = Duration::from_millis(10);
 const PAGE_BYTES: u64 = 4096;
 
 /// The mapped part of a file, where the next writes go.
 #[derive(Debug, Default)]
 pub(super) struct Window {
-    map: Option<Mapped>,
+    map: Option<Mapping>,
     /// End of the last write.
     next: u64,
     /// Number of sequential small writes.
     writes: u32,
-    /// How often the step is doubled.
+    /// Number of times the step size has been doubled.
     doublings: u32,
     /// When the current run of writes began, or when the window last moved.
     since: Duration,
-    /// Whether the file system supports the window, once this was checked.
+    /// Whether the file system supports mapped writes, or `None` if that has not been checked yet.
     is_mappable: Option<bool>,
 }
 
 #[derive(Debug)]
-struct Mapped {
-    /// Offset in the file, at the start of a page.
+struct Mapping {
+    /// The page-aligned file offset at which the mapping starts.
     from: u64,
-    /// End of the pages that are in memory and may be written.
+    /// End of the prefaulted range that is safe to write.
     ready: u64,
     pages: Arc<MmapRaw>,
 }
@@ -77,8 +78,8 @@ impl Window {
             return false;
         }
 
-        // SAFETY: the range is mapped, as `from..ready` is. Nothing in this process refers to its bytes, and readers of
-        // the file use the operating system.
+        // SAFETY: the range lies within `from..ready`, which is mapped. No references to these bytes exist, because
+        // readers access the file through system calls.
         #[expect(unsafe_code, reason = "memory shared with other processes cannot be a slice")]
         unsafe {
             let to = map.pages.as_mut_ptr().add((offset - map.from) as usize);
@@ -91,8 +92,8 @@ impl Window {
     /// Records a write of `len` bytes to `offset` at time `now`. If the window should move there, returns the offset,
     /// at most `end`, up to which the caller must write.
     pub(super) fn note(&mut self, len: usize, offset: u64, end: u64, now: Duration) -> Option<u64> {
-        let goes_on = len <= SMALL_BYTES && offset == self.next && now <= self.since + AGE_MAX;
-        self.writes = if goes_on { self.writes.saturating_add(1) } else { 0 };
+        let continues_run = len <= SMALL_WRITE_BYTES_MAX && offset == self.next && now <= self.since + AGE_MAX;
+        self.writes = if continues_run { self.writes.saturating_add(1) } else { 0 };
         self.next = offset + len as u64;
         self.doublings = match (self.writes > WRITES_MIN, now <= self.since + AGE_MAX / 4) {
             (false, _) => 0,
@@ -100,15 +101,15 @@ impl Window {
             (true, false) => self.doublings.saturating_sub(1),
         };
         let to = (self.next.next_multiple_of(PAGE_BYTES) + (STEP_BYTES << self.doublings)).min(end);
-        let goes_there = self.writes >= WRITES_MIN && to > self.next && self.is_mappable != Some(false);
-        if !goes_there {
-            self.forget_ready();
+        let should_slide = self.writes >= WRITES_MIN && to > self.next && self.is_mappable != Some(false);
+        if !should_slide {
+            self.invalidate();
         }
 
-        if goes_there || !goes_on {
+        if should_slide || !continues_run {
             self.since = now;
         }
-        goes_there.then_some(to)
+        should_slide.then_some(to)
     }
 
     /// Moves the window to `offset..to`, which was just written. If that fails, the window is closed.
@@ -117,33 +118,33 @@ impl Window {
             return;
         }
         let page = offset / PAGE_BYTES * PAGE_BYTES;
-        let reaches = |map: &Mapped| map.from <= page && to <= map.from + map.pages.len() as u64;
-        let map = match self.map.take().filter(reaches) {
+        let covers = |map: &Mapping| map.from <= page && to <= map.from + map.pages.len() as u64;
+        let map = match self.map.take().filter(covers) {
             Some(map) => Ok(map),
             None => {
                 let pages = MmapOptions::new().offset(page).len(MAP_BYTES as usize).map_raw(file);
-                pages.map(|pages| Mapped { from: page, ready: page, pages: Arc::new(pages) })
+                pages.map(|pages| Mapping { from: page, ready: page, pages: Arc::new(pages) })
             }
         };
 
-        // Otherwise the first write to each page would cause a page fault.
+        // Prefault the range to avoid a page fault on the first write to each page.
         let ready = map.and_then(|map| {
             populate(&map.pages, (page - map.from) as usize, (to - page) as usize)?;
-            Ok(Mapped { ready: to, ..map })
+            Ok(Mapping { ready: to, ..map })
         });
         self.is_mappable = Some(ready.is_ok());
         self.map = ready.ok();
     }
 
-    /// Closes the window before the file is synced or truncated. After a sync the first write to each page would cost
-    /// as much as a system call. Returns the pages, for [`release_pages`] without the lock.
+    /// Closes the window before the file is synced or truncated. After a sync, the first write to each page would cost
+    /// as much as a system call. Returns the mapping so that the caller can call [`release_pages`] after unlocking.
     pub(super) fn close(&mut self) -> Option<Arc<MmapRaw>> {
         self.writes = 0;
-        self.forget_ready();
+        self.invalidate();
         self.map.as_ref().map(|map| Arc::clone(&map.pages))
     }
 
-    fn forget_ready(&mut self) {
+    fn invalidate(&mut self) {
         if let Some(map) = &mut self.map {
             map.ready = map.from;
         }
@@ -174,7 +175,7 @@ pub(super) fn coarse_now() -> Duration {
     Duration::ZERO
 }
 
-/// Returns true if written pages of `file` can be rewritten without more space. A lack of space would end the process.
+/// Returns true if the file system overwrites pages in place. Otherwise a full disk would kill the process.
 #[cfg(target_os = "linux")]
 fn is_mappable(file: &File) -> bool {
     let kinds = [libc::EXT4_SUPER_MAGIC, libc::XFS_SUPER_MAGIC, libc::TMPFS_MAGIC];
@@ -222,21 +223,21 @@ mod tests {
         #[test]
         fn mapped_writes_are_visible_through_every_handle(
             start in 0..9000_u64,
-            pieces in prop::collection::vec((1..3000_usize, 1..120_u32, 0..12_u32), 1..12),
+            runs in prop::collection::vec((1..3000_usize, 1..120_u32, 0..12_u32), 1..12),
         ) {
             let (dir, file) = file();
             let mut expected = vec![7; start as usize];
-            for (len, times, then) in pieces {
-                for _ in 0..times {
+            for (len, repeats, next_action) in runs {
+                for _ in 0..repeats {
                     let offset = expected.len() as u64;
                     if offset + len as u64 > FILE_BYTES {
                         break;
                     }
-                    let piece = vec![expected.len() as u8 | 1; len];
-                    expected.extend_from_slice(&piece);
-                    file.write_over(&mut piece.clone(), offset, FILE_BYTES).unwrap();
+                    let chunk = vec![expected.len() as u8 | 1; len];
+                    expected.extend_from_slice(&chunk);
+                    file.write_over(&mut chunk.clone(), offset, FILE_BYTES).unwrap();
                 }
-                match then {
+                match next_action {
                     0..3 => file.sync(SyncKind::Data).unwrap(),
                     3 => {
                         let offset = expected.len() as u64 + 100;
@@ -256,7 +257,7 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn many_small_writes_open_it_and_a_sync_or_time_closes_it() {
+    fn opens_on_small_writes_and_closes_on_sync_or_timeout() {
         let file = tempfile::tempfile().unwrap();
         file.set_len(FILE_BYTES).unwrap();
         let mut window = Window::default();
@@ -272,14 +273,14 @@ mod tests {
         };
         let (next, to) = open(&mut window, now);
         assert_eq!(window.put(&[1; 100], next, now + AGE_MAX), is_mappable(&file));
-        assert!(!window.put(&[1; 100], to - 99, now), "not all of it is ready");
+        assert!(!window.put(&[1; 100], to - 99, now), "the write extends past the window");
         window.close();
         assert!(!window.put(&[1; 100], next + 100, now));
         let (next, _) = open(&mut window, now);
         now += 2 * AGE_MAX;
         assert!(!window.put(&[1; 100], next, now));
         for at in 0..2 * u64::from(WRITES_MIN) {
-            assert_eq!(window.note(100, next + at * 100, FILE_BYTES, now), None, "writes that take their time");
+            assert_eq!(window.note(100, next + at * 100, FILE_BYTES, now), None, "slow writes must not open it");
             now += AGE_MAX / 4;
         }
     }

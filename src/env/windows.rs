@@ -31,21 +31,21 @@ use windows_sys::Win32::Storage::FileSystem::{
     FILE_SHARE_READ, FILE_SHARE_WRITE, GetDiskFreeSpaceExW, GetFileInformationByHandle, MoveFileW, ReOpenFile,
 };
 
-/// The extension of a file that has been removed and may still be open.
+/// The extension given to a removed file, which may still be open.
 const REMOVED: &str = "aidb-removed";
 /// The extension added to the name of an open file while it is being replaced.
 const REPLACED: &str = "aidb-replaced";
 /// Initial backoff before retrying a rename. It doubles after each attempt.
-const PAUSE_MIN: Duration = Duration::from_millis(1);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(1);
 /// Maximum number of retries, which wait one second in total.
-const PAUSES_MAX: u32 = 10;
+const RETRIES_MAX: u32 = 10;
 
 fn is_one_of(error: &io::Error, codes: &[WIN32_ERROR]) -> bool {
     error.raw_os_error().is_some_and(|code| codes.contains(&code.cast_unsigned()))
 }
 
-/// Returns `path` as system calls take it. Its canonical form may have any length.
-fn wide(path: &Path) -> Vec<u16> {
+/// Encodes `path` as NUL-terminated UTF-16. Canonical paths are exempt from the path length limit.
+fn to_wide(path: &Path) -> Vec<u16> {
     path.as_os_str().encode_wide().chain([0]).collect()
 }
 
@@ -67,13 +67,13 @@ pub(super) fn is_out_of_files(error: &io::Error) -> bool {
 
 /// Returns the volume's serial number and the file's index.
 pub(super) fn identity(file: &File) -> io::Result<(u64, u64)> {
-    let mut about = BY_HANDLE_FILE_INFORMATION::default();
-    // SAFETY: the file is open, and the call writes to `about` only.
+    let mut info = BY_HANDLE_FILE_INFORMATION::default();
+    // SAFETY: the file is open, and the call writes to `info` only.
     #[expect(unsafe_code, reason = "the standard library has no stable way")]
-    if unsafe { GetFileInformationByHandle(file.as_raw_handle(), &mut about) } == 0 {
+    if unsafe { GetFileInformationByHandle(file.as_raw_handle(), &mut info) } == 0 {
         return Err(io::Error::last_os_error());
     }
-    Ok((about.dwVolumeSerialNumber.into(), u64::from(about.nFileIndexHigh) << 32 | u64::from(about.nFileIndexLow)))
+    Ok((info.dwVolumeSerialNumber.into(), u64::from(info.nFileIndexHigh) << 32 | u64::from(info.nFileIndexLow)))
 }
 
 pub(super) fn open(options: &OpenOptions, path: &Path) -> io::Result<File> {
@@ -101,7 +101,7 @@ pub(super) fn write_all_at(file: &File, bytes: &[u8], offset: u64) -> io::Result
     Ok(())
 }
 
-/// Extends `file` to `to`. Windows allocates the space of a file that is not marked as sparse.
+/// Extends `file` to length `to`. Windows allocates the space because the file is not sparse.
 pub(super) fn allocate(file: &File, _from: u64, to: u64) -> io::Result<bool> {
     if file.metadata()?.len() < to {
         file.set_len(to)?;
@@ -119,7 +119,7 @@ pub(super) fn sync(file: &File, sync: impl Fn(&File) -> io::Result<()>) -> io::R
 
 fn reopen_for_writing(file: &File) -> io::Result<File> {
     let shared = FILE_SHARE_READ | FILE_SHARE_WRITE | FILE_SHARE_DELETE;
-    // SAFETY: the file is open. The call returns a new handle that nothing else owns, or the invalid one.
+    // SAFETY: the file is open, and `ReOpenFile` returns either a new, unowned handle or `INVALID_HANDLE_VALUE`.
     #[expect(unsafe_code, reason = "the standard library opens files by their names only")]
     let handle =
         unsafe { HandleOrInvalid::from_raw_handle(ReOpenFile(file.as_raw_handle(), GENERIC_WRITE, shared, 0)) };
@@ -128,29 +128,29 @@ fn reopen_for_writing(file: &File) -> io::Result<File> {
 
 /// Opens a directory for syncing, which requires permission to add either files or subdirectories.
 pub(super) fn open_dir(dir: &Path) -> io::Result<File> {
-    let open = |right| OpenOptions::new().access_mode(right).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(dir);
+    let open = |access| OpenOptions::new().access_mode(access).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(dir);
     open(FILE_ADD_FILE).or_else(|_| open(FILE_ADD_SUBDIRECTORY))
 }
 
-/// Returns true if the sync of a directory failed because its file system has no such operation.
+/// Returns true if `error` means that the file system does not support syncing directories.
 pub(super) fn lacks_dir_sync(error: &io::Error) -> bool {
     is_one_of(error, &[ERROR_INVALID_FUNCTION, ERROR_INVALID_PARAMETER, ERROR_NOT_SUPPORTED, ERROR_WRITE_PROTECT])
 }
 
-/// Retries `act` while another process blocks it.
-fn with_retries(act: impl Fn() -> io::Result<()>) -> io::Result<()> {
-    for pauses in 0..PAUSES_MAX {
-        match act() {
+/// Retries `operation` while another process blocks it.
+fn with_retries(operation: impl Fn() -> io::Result<()>) -> io::Result<()> {
+    for attempt in 0..RETRIES_MAX {
+        match operation() {
             Err(error) if is_one_of(&error, &[ERROR_ACCESS_DENIED, ERROR_SHARING_VIOLATION]) => {
-                std::thread::sleep(PAUSE_MIN * (1 << pauses));
+                std::thread::sleep(INITIAL_BACKOFF * (1 << attempt));
             }
             done => return done,
         }
     }
-    act()
+    operation()
 }
 
-/// Renames `from`, and replaces `to`.
+/// Renames `from` to `to`, replacing any existing file.
 pub(super) fn rename(from: &Path, to: &Path) -> io::Result<()> {
     with_retries(|| match fs::rename(from, to) {
         Err(error) if is_one_of(&error, &[ERROR_ACCESS_DENIED]) && to.is_file() => replace_open(from, to),
@@ -159,28 +159,28 @@ pub(super) fn rename(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// Replaces `to` in two steps. **Invariant:** while `to` is missing, its old file has the extension [`REPLACED`].
-/// **Checked by** `a_replacement_that_a_crash_has_interrupted_leaves_the_old_file_or_the_new_one`.
+/// **Checked by** `interrupted_replacement_leaves_old_or_new_file`.
 fn replace_open(from: &Path, to: &Path) -> io::Result<()> {
-    let aside = to.with_added_extension(REPLACED);
-    fs::rename(to, &aside)?;
+    let moved_path = to.with_added_extension(REPLACED);
+    fs::rename(to, &moved_path)?;
     let renamed = fs::rename(from, to);
-    settle(&aside);
+    finish_replacement(&moved_path);
     renamed
 }
 
-/// Removes the old file `aside` if a new one has its name. Otherwise undoes the replacement. After a failure the next
-/// listing tries again.
-fn settle(aside: &Path) {
-    if move_back(aside).is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists) {
-        let _ = remove(aside);
+/// Finishes a replacement by removing the old file, `moved_path`, or rolls it back if the new file is not in place. If this
+/// fails, the next directory listing tries again.
+fn finish_replacement(moved_path: &Path) {
+    if move_back(moved_path).is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists) {
+        let _ = remove(moved_path);
     }
 }
 
-/// Restores the original name of `aside`, unless that name is taken.
-fn move_back(aside: &Path) -> io::Result<()> {
-    let aside = fs::canonicalize(aside)?;
-    let from = wide(&aside);
-    let to = wide(&aside.with_extension(""));
+/// Restores the original name of `moved_path`, unless that name is taken.
+fn move_back(moved_path: &Path) -> io::Result<()> {
+    let moved_path = fs::canonicalize(moved_path)?;
+    let from = to_wide(&moved_path);
+    let to = to_wide(&moved_path.with_extension(""));
     // SAFETY: both paths end with a NUL.
     #[expect(unsafe_code, reason = "the standard library's rename would replace the new file")]
     if unsafe { MoveFileW(from.as_ptr(), to.as_ptr()) } == 0 {
@@ -196,18 +196,18 @@ pub(super) fn link(from: &Path, to: &Path) -> io::Result<()> {
     })
 }
 
-/// Removes a file. Its name is free at once, and open handles stay usable.
+/// Removes a file. The name can be reused immediately, and open handles remain usable.
 pub(super) fn remove(path: &Path) -> io::Result<()> {
     if fs::symlink_metadata(path)?.is_dir() {
         return Err(io::ErrorKind::IsADirectory.into());
     }
-    let aside = path.with_file_name(format!("{:016x}.{REMOVED}", random()?));
-    if with_retries(|| fs::rename(path, &aside)).is_err() {
-        // A full disk may lack the space for a new name.
+    let moved_path = path.with_file_name(format!("{:016x}.{REMOVED}", random()?));
+    if with_retries(|| fs::rename(path, &moved_path)).is_err() {
+        // The rename may have failed because a full disk has no room for the new name.
         return fs::remove_file(path);
     }
-    // After a failure or a crash the next listing removes it.
-    let _ = fs::remove_file(aside);
+    // If this fails or the process crashes, the next directory listing removes the file.
+    let _ = fs::remove_file(moved_path);
     Ok(())
 }
 
@@ -219,14 +219,14 @@ pub(super) fn read_dir(dir: &Path) -> io::Result<ReadDir> {
             Some(REMOVED) => {
                 let _ = fs::remove_file(path);
             }
-            Some(REPLACED) => settle(&path),
+            Some(REPLACED) => finish_replacement(&path),
             _ => {}
         }
     }
     fs::read_dir(dir)
 }
 
-/// Returns the metadata of a listed file; [`io::ErrorKind::NotFound`] if it has been removed.
+/// Returns the entry's metadata, or [`io::ErrorKind::NotFound`] if the file has since been removed.
 pub(super) fn metadata(entry: &DirEntry) -> io::Result<Metadata> {
     let path = entry.path();
     match path.extension().and_then(OsStr::to_str) {
@@ -236,8 +236,8 @@ pub(super) fn metadata(entry: &DirEntry) -> io::Result<Metadata> {
 }
 
 pub(super) fn free_space(dir: &Path) -> io::Result<u64> {
-    // The path of a network share must end with a separator.
-    let dir = wide(&fs::canonicalize(dir)?.join(""));
+    // Network share paths must end with a separator.
+    let dir = to_wide(&fs::canonicalize(dir)?.join(""));
     let mut free = 0;
     // SAFETY: the path ends with a NUL, and the call writes to `free` only.
     #[expect(unsafe_code, reason = "the standard library has no such call")]
@@ -253,16 +253,16 @@ mod tests {
     use crate::env::{Disk, StdDisk, read_file};
 
     #[test]
-    fn a_listing_finishes_a_removal_that_a_crash_has_interrupted() {
+    fn listing_finishes_interrupted_removal() {
         let dir = tempfile::tempdir().unwrap();
-        let left = dir.path().join(format!("0123456789abcdef.{REMOVED}"));
-        fs::write(&left, "table").unwrap();
+        let leftover = dir.path().join(format!("0123456789abcdef.{REMOVED}"));
+        fs::write(&leftover, "table").unwrap();
         assert_eq!(StdDisk.list(dir.path()).unwrap(), []);
-        assert!(!left.exists());
+        assert!(!leftover.exists());
     }
 
     #[test]
-    fn a_replacement_that_a_crash_has_interrupted_leaves_the_old_file_or_the_new_one() {
+    fn interrupted_replacement_leaves_old_or_new_file() {
         for (is_listed, expected) in [(false, "old"), (true, "old"), (false, "new"), (true, "new")] {
             let dir = tempfile::tempdir().unwrap();
             let path = dir.path().join("1.log");
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_another_program_holds_is_neither_replaced_nor_removed() {
+    fn externally_locked_file_is_not_replaced_or_removed() {
         let dir = tempfile::tempdir().unwrap();
         let old = dir.path().join("old");
         let new = dir.path().join("new");

@@ -14,7 +14,7 @@ use std::time::Duration;
 /// use std::time::Duration;
 /// let config = PersistenceConfig { rdb_save_interval: 60, ..PersistenceConfig::default() };
 /// assert!(config.is_save_due(Duration::from_secs(61)));
-/// assert!(config.open_aof()?.is_none(), "no log unless it is asked for");
+/// assert!(config.open_aof()?.is_none(), "the AOF is disabled by default");
 /// # Ok::<(), aidb::Error>(())
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,7 +50,7 @@ impl PersistenceConfig {
     /// Opens the log, if `enable_aof` is set.
     ///
     /// # Errors
-    /// As [`AofWriter::new`].
+    /// Same as [`AofWriter::new`].
     pub fn open_aof(&self) -> Result<Option<AofWriter>> {
         if !self.enable_aof {
             return Ok(None);

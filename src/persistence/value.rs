@@ -31,14 +31,14 @@ pub enum Kind {
     Stream,
 }
 
-/// The properties of a value that are known before its first piece.
+/// A value's type and size, which are known before its first piece.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shape {
     /// The type.
     pub kind: Kind,
-    /// The number of bytes of a string, or of elements, members, fields or entries.
+    /// The length in bytes for a string, and otherwise the number of elements, members, fields or entries.
     pub len: u64,
-    /// The earliest expiry of a hash's fields, in milliseconds since 1970, if any expires.
+    /// The earliest hash field expiry, if any, in milliseconds since 1970.
     pub first_expiry: Option<u64>,
 }
 
@@ -47,16 +47,16 @@ pub struct Shape {
 pub struct StreamId {
     /// Milliseconds since 1970.
     pub ms: u64,
-    /// Number within the millisecond.
+    /// The sequence number within the millisecond.
     pub seq: u64,
 }
 
-/// The state of a stream besides its entries.
+/// A stream's metadata.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StreamState {
-    /// The last id issued.
+    /// The last ID generated.
     pub last: StreamId,
-    /// The greatest id of a deleted entry.
+    /// The highest deleted entry ID.
     pub max_deleted: StreamId,
     /// The number of entries ever added.
     pub added: u64,
@@ -67,59 +67,59 @@ pub struct StreamState {
 pub enum Piece<'p> {
     /// The next bytes of a string.
     Text(&'p [u8]),
-    /// The next element of a list, or a member of a set.
+    /// A list element or set member.
     Item(&'p [u8]),
-    /// A member of a sorted set with its score, which is never NaN.
+    /// A score, which is never NaN, and its sorted set member.
     Scored(f64, &'p [u8]),
-    /// A field of a hash.
+    /// A hash field.
     Field {
-        /// Its name.
+        /// The field name.
         name: &'p [u8],
-        /// Its value.
+        /// The field value.
         value: &'p [u8],
-        /// Its expiry, in milliseconds since 1970.
+        /// The field's expiry, in milliseconds since 1970.
         expiry: Option<u64>,
     },
-    /// An entry of a stream: its id, then names and values in turn.
+    /// A stream entry: its ID, and alternating field names and values.
     Entry(StreamId, &'p [&'p [u8]]),
-    /// The state of a stream, after all its entries.
+    /// The stream's metadata, which follows its last entry.
     Stream(StreamState),
     /// A consumer group.
     Group {
-        /// Its name.
+        /// The group name.
         name: &'p [u8],
-        /// The id of the last delivered entry.
+        /// The last delivered entry ID.
         last: StreamId,
         /// The number of entries read, if known.
         read: Option<u64>,
     },
-    /// A consumer of the last group.
+    /// A consumer in the preceding group.
     Consumer {
-        /// Its name.
+        /// The consumer name.
         name: &'p [u8],
-        /// The time of its last request, in milliseconds since 1970.
+        /// When the consumer last made a request, in milliseconds since 1970.
         seen_ms: u64,
-        /// The time when it last received an entry.
+        /// When the consumer last received an entry.
         active_ms: Option<u64>,
     },
-    /// An entry that the last consumer has received and not acknowledged. Before the first consumer of a group, it has
-    /// no owner.
+    /// An entry that was delivered to the preceding consumer but not acknowledged. Entries that come before a group's
+    /// first consumer are unowned.
     Pending {
-        /// Its id.
+        /// The entry ID.
         id: StreamId,
-        /// The time of its last delivery, in milliseconds since 1970.
+        /// When the entry was last delivered, in milliseconds since 1970.
         delivered_ms: u64,
-        /// The number of its deliveries.
+        /// The delivery count.
         count: u64,
     },
 }
 
-/// The reason for refusing a part of a file.
+/// The error returned by a receiver that cannot accept an item.
 #[derive(Clone, Debug)]
 pub enum PieceError {
     /// The data is invalid. The text gives the reason, and the reader adds the offset.
     Wrong(String),
-    /// Another error.
+    /// The receiver failed for another reason, such as an I/O error.
     Failed(Error),
 }
 
@@ -129,37 +129,37 @@ impl From<Error> for PieceError {
     }
 }
 
-/// Whether a part of a file was accepted.
+/// The result of passing an item to a receiver.
 pub type PieceResult = std::result::Result<(), PieceError>;
 
 /// A key in a snapshot.
 #[derive(Clone, Copy, Debug)]
 pub struct Head<'h> {
-    /// The number of its database.
+    /// The database index.
     pub db: u64,
-    /// Its name.
+    /// The key name.
     pub key: &'h [u8],
-    /// Its expiry, in milliseconds since 1970.
+    /// The key's expiry, in milliseconds since 1970.
     pub expiry: Option<u64>,
-    /// The type of its value.
+    /// The value type.
     pub kind: Kind,
 }
 
 /// A key's eviction metadata. A snapshot stores at most the metric that its server's eviction policy uses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyUse {
-    /// The seconds since its last use, for LRU.
+    /// Seconds since the key was last accessed, for LRU.
     pub idle_seconds: Option<u32>,
-    /// Its logarithmic counter, for LFU.
+    /// The logarithmic access counter, for LFU.
     pub frequency: Option<u8>,
 }
 
-/// Receives the content of a snapshot in the order of the file. It takes effect only if all of it was accepted.
+/// Receives a snapshot's contents in file order. They should only take effect if the whole snapshot is accepted.
 pub trait Content {
-    /// Receives a property of the snapshot, such as `redis-ver` or `repl-id`. By default it is ignored.
+    /// Receives an auxiliary field, such as `redis-ver` or `repl-id`. Ignored by default.
     ///
     /// # Errors
-    /// As [`library`](Self::library).
+    /// Same as [`library`](Self::library).
     fn about(&mut self, name: &[u8], value: &[u8]) -> PieceResult {
         let _ = (name, value);
         Ok(())
@@ -169,13 +169,13 @@ pub trait Content {
     /// # Errors
     /// Returning an error from this or any of the following methods aborts the load.
     fn library(&mut self, code: &[u8]) -> PieceResult;
-    /// Starts a database, or continues it.
+    /// Selects the database for the following keys. A database may be selected more than once.
     fn database(&mut self, db: u64) -> PieceResult;
-    /// Receives the offset of the next key in the file, for errors. By default it is ignored.
+    /// Receives the next key's file offset, for use in errors. Ignored by default.
     fn offset(&mut self, offset: u64) {
         let _ = offset;
     }
-    /// Receives the number of keys that a database will have. It may be wrong. By default it is ignored.
+    /// Receives a database's key count, which is only a hint. Ignored by default.
     fn size(&mut self, db: u64, keys: u64) {
         let _ = (db, keys);
     }
@@ -185,14 +185,14 @@ pub trait Content {
     }
     /// Starts a key.
     fn key(&mut self, head: Head<'_>) -> PieceResult;
-    /// Receives a piece of its value. A collection without pieces is empty, so its key does not exist.
+    /// Receives a piece of the current key's value. A collection with no pieces is empty, so its key does not exist.
     fn piece(&mut self, piece: Piece<'_>) -> PieceResult;
     /// Starts a key with a Redis module type. Rejected by default.
     #[doc(hidden)]
     fn module_key(&mut self, head: ModuleHead<'_>) -> PieceResult {
         Err(head.refusal())
     }
-    /// Receives a field of such a value.
+    /// Receives the next field in the current module value.
     #[doc(hidden)]
     fn module_field(&mut self, _: Field<'_>) -> PieceResult {
         Ok(())

@@ -28,16 +28,16 @@ pub const HOST_BYTES_MAX: usize = 255;
 pub enum Annotation {
     /// The position after the next batch.
     Place(StreamPosition),
-    /// The position now.
+    /// The current position.
     Reached(StreamPosition),
-    /// The history; `None` if the data belongs to no stream.
+    /// The replication history, or `None` if the dataset belongs to no stream.
     History(Option<History>),
-    /// The log lacks the current data.
+    /// The dataset was replaced, and the log does not contain the new data.
     Replaced,
 }
 
 impl Annotation {
-    /// Appends the line.
+    /// Encodes the annotation as a line and appends it to `out`.
     pub fn put(&self, out: &mut Vec<u8>) {
         match self {
             Annotation::Place(position) => put_position(out, b"#PLACE", position),
@@ -59,7 +59,7 @@ impl Annotation {
         match line.split_once(':') {
             Some(("#PLACE", text)) => parse_position(text).map(Annotation::Place),
             Some(("#REACHED", text)) => parse_position(text).map(Annotation::Reached),
-            // A history that cannot be read must not leave the earlier one in force.
+            // Treat a malformed history as `None`, so that it still invalidates the previous one.
             Some(("#HISTORY", text)) => Some(Annotation::History(parse_history(text))),
             _ => (line == "#REPLACED").then_some(Annotation::Replaced),
         }
@@ -110,17 +110,17 @@ fn parse_history(text: &str) -> Option<History> {
 pub struct AnnotatedPosition {
     history: Option<History>,
     position: Option<StreamPosition>,
-    /// The position after the next batch.
-    announced: Option<StreamPosition>,
+    /// The position that takes effect once the next batch is loaded.
+    pending: Option<StreamPosition>,
     is_replaced: bool,
 }
 
 impl AnnotatedPosition {
-    /// Takes the next annotation.
+    /// Processes the next annotation line.
     pub fn annotate(&mut self, line: &[u8]) {
-        self.announced = None;
+        self.pending = None;
         match Annotation::parse(line) {
-            Some(Annotation::Place(position)) => self.announced = Some(position),
+            Some(Annotation::Place(position)) => self.pending = Some(position),
             Some(Annotation::Reached(position)) => self.position = Some(position),
             Some(Annotation::History(None)) => {
                 self.history = None;
@@ -132,22 +132,22 @@ impl AnnotatedPosition {
         }
     }
 
-    /// Records that a command or a transaction is loaded. A `SELECT` alone has no data.
+    /// Records that a command or transaction was loaded. `has_data` is false for a lone `SELECT`.
     pub fn end_batch(&mut self, has_data: bool) {
-        // A crash may cut a batch off and leave its annotation. The next process begins with a `SELECT`, which voids
-        // that annotation.
-        let announced = self.announced.take();
+        // A crash may truncate a batch but leave its annotation. The next process starts by logging a `SELECT`, which
+        // discards the stale annotation here.
+        let pending = self.pending.take();
         if has_data {
-            self.position = announced;
+            self.position = pending;
         }
     }
 
-    /// Returns whether the log has a `#REPLACED`.
+    /// Returns whether the log contains a `#REPLACED` annotation.
     pub fn is_replaced(&self) -> bool {
         self.is_replaced
     }
 
-    /// Returns the history of the loaded data, and its position if that is known.
+    /// Returns the loaded dataset's history and, if known, its position.
     pub fn finish(self) -> Option<(History, Option<StreamPosition>)> {
         let position = if self.is_replaced { None } else { self.position };
         Some((self.history?, position))
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn longest_history_fits_a_line_of_redis() {
+    fn longest_history_fits_redis_line_limit() {
         let former = vec![FormerId { id: ReplicationId([1; 20]), end: u64::MAX }; FORMER_IDS_MAX];
         let master = Some(("h".repeat(HOST_BYTES_MAX), u16::MAX));
         let annotation = Annotation::History(Some(History { id: ReplicationId([2; 20]), former, master }));
@@ -191,8 +191,8 @@ mod tests {
         assert_eq!(Annotation::parse(line(&annotation).as_bytes()), Some(annotation));
     }
 
-    /// Returns the offset behind a log that begins at offset 1. Its words are annotations, `SELECT` and other commands.
-    fn offset_behind(log: &str) -> Option<u64> {
+    /// Replays `log`, a space-separated list of annotations and commands, from offset 1 and returns the final offset.
+    fn offset_after(log: &str) -> Option<u64> {
         let mut annotated = AnnotatedPosition::default();
         for word in format!("#HISTORY:{} #REACHED:1:0 {log}", "a".repeat(40)).split_whitespace() {
             match word.starts_with('#') {
@@ -216,13 +216,13 @@ mod tests {
             ("#HISTORY: #REACHED:9:0", None),
             ("#REPLACED #PLACE:9:0 SET #REACHED:20:0", None),
         ] {
-            assert_eq!(offset_behind(log), offset, "{log}");
+            assert_eq!(offset_after(log), offset, "{log}");
         }
     }
 
     proptest! {
         #[test]
-        fn parser_survives_anything(name in "#(PLACE|REACHED|HISTORY):", text in "[0-9a-f:,= ]{0,100}") {
+        fn arbitrary_input_does_not_panic(name in "#(PLACE|REACHED|HISTORY):", text in "[0-9a-f:,= ]{0,100}") {
             if let Some(annotation) = Annotation::parse(format!("{name}{text}\r\n").as_bytes()) {
                 prop_assert!(Annotation::parse(line(&annotation).as_bytes()).is_some());
             }

@@ -5,16 +5,16 @@
 
 use std::collections::VecDeque;
 
-/// A backlog has about this many chunks.
-const CHUNKS: u64 = 16;
-/// The largest chunk. A longer append has a chunk of its own.
+/// The approximate number of chunks in a full backlog.
+const TARGET_CHUNK_COUNT: u64 = 16;
+/// Upper bound on the target chunk size. A chunk can exceed it, because appends are never split.
 const CHUNK_BYTES_MAX: u64 = 64 << 10;
 
 /// Holds the most recent bytes of the replication stream.
 #[derive(Debug)]
 pub(super) struct Backlog {
     chunks: VecDeque<Chunk>,
-    /// The memory of a dropped chunk, for the next one.
+    /// The buffer from a trimmed chunk, kept for reuse.
     spare: Vec<u8>,
     end: u64,
     /// A chunk is full once it reaches this size.
@@ -23,7 +23,7 @@ pub(super) struct Backlog {
 
 #[derive(Debug)]
 struct Chunk {
-    /// The offset before its first byte.
+    /// The stream offset at which this chunk starts.
     start: u64,
     bytes: Vec<u8>,
 }
@@ -31,7 +31,7 @@ struct Chunk {
 impl Backlog {
     /// Creates an empty backlog that starts at `offset`, with a target size of `bytes`.
     pub(super) fn new(offset: u64, bytes: u64) -> Backlog {
-        let chunk_bytes = (bytes / CHUNKS).clamp(1, CHUNK_BYTES_MAX) as usize;
+        let chunk_bytes = (bytes / TARGET_CHUNK_COUNT).clamp(1, CHUNK_BYTES_MAX) as usize;
         Backlog { chunks: VecDeque::new(), spare: Vec::new(), end: offset, chunk_bytes }
     }
 
@@ -45,12 +45,12 @@ impl Backlog {
         self.end
     }
 
-    /// Appends the bytes that `write` appends to its argument.
+    /// Appends whatever `write` adds to the buffer that it is given.
     pub(super) fn append(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         if self.chunks.back().is_none_or(|chunk| chunk.bytes.len() >= self.chunk_bytes) {
             self.chunks.push_back(Chunk { start: self.end, bytes: std::mem::take(&mut self.spare) });
         }
-        let chunk = self.chunks.back_mut().expect("there is one");
+        let chunk = self.chunks.back_mut().expect("a chunk was added above if there was none");
         write(&mut chunk.bytes);
         self.end = chunk.start + chunk.bytes.len() as u64;
     }
@@ -82,13 +82,13 @@ impl Backlog {
         Some(at)
     }
 
-    /// Drops chunks that end at `offset` or before.
+    /// Drops chunks that end at or before `offset`, always keeping the last one.
     pub(super) fn trim(&mut self, offset: u64) {
         while let Some(chunk) = self.chunks.front()
             && chunk.start + chunk.bytes.len() as u64 <= offset
             && self.chunks.len() > 1
         {
-            let mut bytes = self.chunks.pop_front().expect("there is one").bytes;
+            let mut bytes = self.chunks.pop_front().expect("checked by the loop condition").bytes;
             if bytes.capacity() <= 2 * self.chunk_bytes {
                 bytes.clear();
                 self.spare = bytes;

@@ -20,7 +20,7 @@
 //! the store may reappear after a restart, or another write may reuse its offsets, so its frame is durably rolled back
 //! and the next frame is appended only after the store has its data. A backlog that fails is deleted, because it may
 //! have missed such a step. **Checked by** `bytes_survive_a_restart_unless_rolled_back`,
-//! `a_write_takes_the_offsets_of_a_refused_one` and `a_backlog_that_cannot_roll_back_is_removed`.
+//! `next_write_reuses_rolled_back_offsets` and `a_backlog_that_cannot_roll_back_is_removed`.
 //!
 //! **Limits:** whole segments are dropped beyond `bytes_max`, even if a reader still needs them. To leave room for
 //! data, the backlog uses at most a quarter of the free space (counting its own files as free), and fails if that
@@ -39,13 +39,13 @@ const HEADER_BYTES: usize = 8;
 const SEGMENT_BYTES: u64 = 16 << 20;
 /// Segments shrink to this size when space or the limit is tight. Each new segment costs extra syncs.
 const SEGMENT_BYTES_TIGHT: u64 = 1 << 20;
-/// The backlog may use the available space divided by this number.
-const SPACE_PARTS: u64 = 4;
+/// Limits the backlog to a quarter of the available space.
+const SPACE_DIVISOR: u64 = 4;
 /// Overhead in segments: the partial first and last segments, and the log's spares.
 const OVERHEAD_SEGMENTS: u64 = 4;
 /// A new backlog requires room for this many segments, so that it does not fail again immediately.
 const INITIAL_SEGMENTS: u64 = 8;
-/// The smallest segment that a log takes.
+/// The minimum segment size that the log supports.
 const SEGMENT_BYTES_MIN: u64 = 8 << 10;
 /// The approximate distance between index entries, in stream bytes.
 const INDEX_STEP_BYTES: u64 = 256 << 10;
@@ -54,38 +54,39 @@ const INDEX_STEP_BYTES: u64 = 256 << 10;
 pub struct DiskBacklog<E: Env> {
     log: Log<E>,
     dir: PathBuf,
-    frames: Frames,
+    frames: FrameIndex,
     bytes_max: u64,
     segment_bytes: u64,
     /// Bytes appended since the last trim.
     untrimmed_bytes: u64,
 }
 
-/// The position of a frame in the log.
+/// A stream offset and the corresponding position in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Indexed {
+struct FramePosition {
     offset: u64,
     lsn: Lsn,
 }
 
-/// The frames of the current stream.
+/// An in-memory index over the current stream's frames.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Frames {
-    /// The offset before the first byte, and that of the last one.
+struct FrameIndex {
+    /// The range of stream offsets that the backlog covers.
     start: u64,
     end: u64,
-    /// The tag of the last frame with bytes.
+    /// The last data frame's tag.
     tag: u32,
-    index: VecDeque<Indexed>,
+    index: VecDeque<FramePosition>,
     index_step_bytes: u64,
     /// Rollbacks. Each cancels the frames that precede its LSN and start at or after its offset.
-    undone: Vec<Indexed>,
+    rollbacks: Vec<FramePosition>,
 }
 
-impl Frames {
-    /// Forgets all frames. The next stream begins at `offset`.
+impl FrameIndex {
+    /// Clears the index for a new stream that starts at `offset`.
     fn begin_at(&mut self, offset: u64) {
-        *self = Frames { start: offset, end: offset, index_step_bytes: self.index_step_bytes, ..Frames::default() };
+        *self =
+            FrameIndex { start: offset, end: offset, index_step_bytes: self.index_step_bytes, ..FrameIndex::default() };
     }
 
     /// Adds a frame that begins at `lsn`.
@@ -94,7 +95,7 @@ impl Frames {
             self.roll_back(offset, lsn);
         }
         if self.index.back().is_none_or(|last| offset >= last.offset + self.index_step_bytes) {
-            self.index.push_back(Indexed { offset, lsn });
+            self.index.push_back(FramePosition { offset, lsn });
         }
         self.end = offset + bytes;
         self.tag = tag;
@@ -105,16 +106,16 @@ impl Frames {
         while self.index.back().is_some_and(|last| last.offset >= offset) {
             self.index.pop_back();
         }
-        self.undone.push(Indexed { offset, lsn });
+        self.rollbacks.push(FramePosition { offset, lsn });
         self.start = self.start.min(offset);
         self.end = offset;
     }
 
-    fn is_undone(&self, offset: u64, lsn: Lsn) -> bool {
-        self.undone.iter().any(|undone| offset >= undone.offset && lsn < undone.lsn)
+    fn is_rolled_back(&self, offset: u64, lsn: Lsn) -> bool {
+        self.rollbacks.iter().any(|rollback| offset >= rollback.offset && lsn < rollback.lsn)
     }
 
-    /// Reads a frame of the log.
+    /// Adds a frame to the index during recovery.
     fn replay(&mut self, frame: &Frame<'_>) -> Result<()> {
         let offset = get_u64(frame.payload, 0).ok_or_else(|| corruption_error("a frame without an offset"))?;
         if i64::try_from(offset).is_err() {
@@ -125,8 +126,8 @@ impl Frames {
             return Ok(());
         }
 
-        if self.index.is_empty() && self.undone.is_empty() {
-            // Earlier frames were dropped.
+        if self.index.is_empty() && self.rollbacks.is_empty() {
+            // This is the oldest surviving frame, so the backlog starts here.
             self.start = offset;
             self.end = offset;
         }
@@ -139,7 +140,7 @@ impl Frames {
     }
 }
 
-/// Returns the tag of the frames that are appended under `id`.
+/// Returns the frame tag for replication ID `id`.
 fn tag_of(id: ReplicationId) -> u32 {
     crc32fast::hash(&id.0)
 }
@@ -148,51 +149,53 @@ fn corruption_error(what: &str) -> Error {
     Error::corruption(Path::new("replication/backlog"), 0, what)
 }
 
-fn no_space(why: &str) -> Error {
-    Error::wrap(ErrorKind::NoSpace, std::io::Error::other(why))
+fn no_space(reason: &str) -> Error {
+    Error::wrap(ErrorKind::NoSpace, std::io::Error::other(reason))
 }
 
-/// Returns the space budget for a backlog in `dir` that currently uses `own_bytes`. It is unlimited if the file system
+/// Returns the space budget for a backlog in `dir` that currently uses `used_bytes`. It is unlimited if the file system
 /// does not report free space.
-fn share_of_space<E: Env>(env: &E, dir: &Path, own_bytes: u64) -> u64 {
-    env.disk().free_space(dir).map_or(u64::MAX, |free| free.saturating_add(own_bytes) / SPACE_PARTS)
+fn space_budget<E: Env>(env: &E, dir: &Path, used_bytes: u64) -> u64 {
+    env.disk().free_space(dir).map_or(u64::MAX, |free| free.saturating_add(used_bytes) / SPACE_DIVISOR)
 }
 
-/// Removes the files of a backlog, the newest segment first, so that the next open finds no bytes that the data may
-/// contradict.
+/// Removes the backlog's files, newest segment first, so that the next open cannot find bytes that contradict the
+/// dataset.
 fn remove_files<E: Env>(env: &E, dir: &Path) -> Result<()> {
     let disk = env.disk();
-    let failed = |error| Error::io("remove the files of", dir, error);
-    for entry in disk.list(dir).map_err(failed)?.iter().rev() {
-        disk.remove(&dir.join(&entry.name)).map_err(failed)?;
-        disk.sync_dir(dir).map_err(failed)?;
+    let io_error = |error| Error::io("remove the files of", dir, error);
+    for entry in disk.list(dir).map_err(io_error)?.iter().rev() {
+        disk.remove(&dir.join(&entry.name)).map_err(io_error)?;
+        disk.sync_dir(dir).map_err(io_error)?;
     }
     Ok(())
 }
 
 impl<E: Env> DiskBacklog<E> {
-    /// Opens the backlog in `dir`, which is created if there is none. The caller holds the lock of a parent directory.
-    /// `options` has the keys that encrypt it.
+    /// Opens or creates the backlog in `dir`. The caller must hold a lock on a parent directory. `options` supplies the
+    /// encryption keys.
     ///
     /// # Errors
     /// Fails on an I/O error or corruption, and then deletes the backlog's files. Returns [`ErrorKind::NoSpace`] if no
     /// backlog exists yet and either `bytes_max` is 0 or the disk is nearly full.
     pub fn open(env: E, dir: &Path, bytes_max: u64, options: LogOptions) -> Result<DiskBacklog<E>> {
         env.disk().create_dir_all(dir).map_err(|error| Error::io("create", dir, error))?;
-        let share = share_of_space(&env, dir, 0);
-        let is_unwanted = bytes_max == 0 || share < INITIAL_SEGMENTS * SEGMENT_BYTES_TIGHT;
-        if is_unwanted && env.disk().list(dir).is_ok_and(|files| files.is_empty()) {
+        let budget = space_budget(&env, dir, 0);
+        let lacks_room = bytes_max == 0 || budget < INITIAL_SEGMENTS * SEGMENT_BYTES_TIGHT;
+        if lacks_room && env.disk().list(dir).is_ok_and(|files| files.is_empty()) {
             return Err(no_space("there is no space for a backlog"));
         }
 
-        let fitting = (share.min(bytes_max) / INITIAL_SEGMENTS).clamp(SEGMENT_BYTES_TIGHT, SEGMENT_BYTES);
-        let segment_bytes = env.limit("repl_segment_bytes", 1 << fitting.ilog2()).max(SEGMENT_BYTES_MIN);
+        let target_bytes = (budget.min(bytes_max) / INITIAL_SEGMENTS).clamp(SEGMENT_BYTES_TIGHT, SEGMENT_BYTES);
+        let segment_bytes = env.limit("repl_segment_bytes", 1 << target_bytes.ilog2()).max(SEGMENT_BYTES_MIN);
         let options = LogOptions { segment_bytes, spare_segments: 0, ..options };
-        let mut frames =
-            Frames { index_step_bytes: env.limit("repl_index_step_bytes", INDEX_STEP_BYTES), ..Frames::default() };
+        let mut frames = FrameIndex {
+            index_step_bytes: env.limit("repl_index_step_bytes", INDEX_STEP_BYTES),
+            ..FrameIndex::default()
+        };
         let opened = Log::open(env.clone(), dir, options, &mut |frame| frames.replay(&frame));
         if opened.is_err() {
-            // Ignore the result: the error of the open is reported.
+            // Cleanup is best effort, so report the original error.
             let _ = remove_files(&env, dir);
         }
 
@@ -200,17 +203,17 @@ impl<E: Env> DiskBacklog<E> {
         Ok(DiskBacklog { log, dir: dir.to_path_buf(), frames, bytes_max, segment_bytes, untrimmed_bytes: 0 })
     }
 
-    /// Changes the limit, from the next trim on.
+    /// Sets the size limit, which takes effect at the next trim.
     pub(super) fn set_bytes_max(&mut self, bytes_max: u64) {
         self.bytes_max = bytes_max;
     }
 
-    /// Returns the offset before the first byte.
+    /// Returns the earliest offset that a replica can resume from.
     pub(super) fn start(&self) -> u64 {
         self.frames.start
     }
 
-    /// Returns whether the bytes before `offset` belong to the stream of `history`.
+    /// Returns whether the bytes before `offset` belong to the stream that `history` describes.
     pub(super) fn belongs_to(&self, history: &History, offset: u64) -> bool {
         let mut ids = std::iter::once(history.id).chain(history.former.iter().map(|former| former.id));
         offset == self.frames.start || ids.any(|id| tag_of(id) == self.frames.tag && history.includes(id, offset))
@@ -237,13 +240,13 @@ impl<E: Env> DiskBacklog<E> {
     /// The rollback survives a power loss.
     ///
     /// # Errors
-    /// The disk is full or fails.
+    /// Fails on an I/O error or a full disk.
     pub(super) fn roll_back(&mut self, offset: u64) -> Result<()> {
         self.append_tagged(self.frames.tag, offset, &[])?;
         self.log.sync_to(self.log.end())
     }
 
-    /// Removes the files.
+    /// Deletes the backlog from disk.
     ///
     /// # Errors
     /// Any I/O error.
@@ -252,10 +255,10 @@ impl<E: Env> DiskBacklog<E> {
         remove_files(self.log.env(), &self.dir)
     }
 
-    /// Begins another stream at `offset`.
+    /// Discards the backlog's contents and starts a new stream at `offset`.
     ///
     /// # Durability
-    /// The old bytes do not return after a power loss.
+    /// The discarded bytes cannot reappear after a power loss.
     ///
     /// # Errors
     /// Any I/O error.
@@ -274,7 +277,7 @@ impl<E: Env> DiskBacklog<E> {
     /// The bytes survive a process crash.
     ///
     /// # Errors
-    /// The disk is full or fails.
+    /// Fails on an I/O error or a full disk.
     pub(super) fn append(&mut self, id: ReplicationId, offset: u64, bytes: &[u8]) -> Result<()> {
         if self.untrimmed_bytes >= self.segment_bytes / 2 {
             self.trim()?;
@@ -296,23 +299,23 @@ impl<E: Env> DiskBacklog<E> {
         Ok(appended.lsn)
     }
 
-    /// Drops the oldest bytes beyond the limits.
+    /// Drops the oldest bytes to stay within the size limit and the space budget.
     ///
     /// # Errors
-    /// The disk fails. [`ErrorKind::NoSpace`] if the limits leave no room for a backlog.
+    /// Any I/O error, or [`ErrorKind::NoSpace`] if the limits leave no room for a backlog.
     pub(super) fn trim(&mut self) -> Result<()> {
         self.untrimmed_bytes = 0;
         let overhead = OVERHEAD_SEGMENTS * self.segment_bytes;
-        let share = share_of_space(self.log.env(), &self.dir, self.frames.end - self.frames.start + overhead);
+        let budget = space_budget(self.log.env(), &self.dir, self.frames.end - self.frames.start + overhead);
         if self.bytes_max == 0 {
             return Err(no_space("the backlog size is set to 0"));
         }
-        if share < overhead + self.segment_bytes {
+        if budget < overhead + self.segment_bytes {
             return Err(no_space("the disk space is needed for data"));
         }
 
-        let keep = self.frames.end.saturating_sub(self.bytes_max.min(share - overhead));
-        let count = self.frames.index.partition_point(|entry| entry.offset <= keep).saturating_sub(1);
+        let keep_from = self.frames.end.saturating_sub(self.bytes_max.min(budget - overhead));
+        let count = self.frames.index.partition_point(|entry| entry.offset <= keep_from).saturating_sub(1);
         if count == 0 {
             return Ok(());
         }
@@ -320,7 +323,7 @@ impl<E: Env> DiskBacklog<E> {
         self.frames.index.drain(..count);
         let first = self.frames.index[0];
         self.frames.start = first.offset;
-        self.frames.undone.retain(|undone| undone.lsn > first.lsn);
+        self.frames.rollbacks.retain(|rollback| rollback.lsn > first.lsn);
         self.log.truncate_before(first.lsn)
     }
 
@@ -334,7 +337,7 @@ impl<E: Env> DiskBacklog<E> {
         Some(DiskReader {
             log: self.log.clone(),
             from,
-            frames: Frames { index: VecDeque::new(), ..self.frames.clone() },
+            frames: FrameIndex { index: VecDeque::new(), ..self.frames.clone() },
         })
     }
 
@@ -350,21 +353,21 @@ impl<E: Env> DiskBacklog<E> {
 pub(super) struct DiskReader<E: Env> {
     log: Log<E>,
     from: Lsn,
-    frames: Frames,
+    frames: FrameIndex,
 }
 
 impl<E: Env> DiskReader<E> {
-    /// Appends to `out` the bytes from `offset` to `to`, until it has at least `bytes_max` bytes. Returns the offset of
-    /// the last one.
+    /// Copies the bytes between `offset` and `to` into `out`, stopping once it holds at least `bytes_max`. Returns the
+    /// offset reached.
     ///
     /// # Errors
-    /// The bytes were dropped meanwhile, or the disk fails.
+    /// Fails on an I/O error, or if the bytes have since been trimmed.
     pub(super) fn read(&self, offset: u64, to: u64, bytes_max: usize, out: &mut Vec<u8>) -> Result<u64> {
         let mut at = offset;
         let read = self.log.tail(self.from)?.replay(&mut |frame| {
             let start = get_u64(frame.payload, 0).ok_or_else(|| corruption_error("a frame without an offset"))?;
             let bytes = &frame.payload[HEADER_BYTES..];
-            if frame.kind == FrameKind::Meta || self.frames.is_undone(start, frame.lsn) {
+            if frame.kind == FrameKind::Meta || self.frames.is_rolled_back(start, frame.lsn) {
                 return Ok(());
             }
             if at >= to || out.len() >= bytes_max {
@@ -427,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn another_stream_hides_the_one_before() {
+    fn clear_discards_the_previous_stream() {
         let dir = tempfile::tempdir().unwrap();
         let mut backlog = open(dir.path());
         backlog.resume_at(1).unwrap();
@@ -437,13 +440,13 @@ mod tests {
         drop(backlog);
         let mut backlog = open(dir.path());
         assert_eq!((backlog.start(), read(&backlog, 5).as_deref()), (5, Some("new")));
-        // After a power loss the data is ahead.
+        // After a power loss, the dataset may be ahead of the backlog.
         backlog.resume_at(100).unwrap();
         assert_eq!(backlog.start(), 100);
     }
 
     #[test]
-    fn bytes_of_another_stream_are_recognised() {
+    fn detects_bytes_from_another_stream() {
         let dir = tempfile::tempdir().unwrap();
         let mut backlog = open(dir.path());
         backlog.resume_at(1).unwrap();

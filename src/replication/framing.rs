@@ -5,39 +5,39 @@
 
 use crate::persistence::append_only::format::put_command;
 
-/// One command for the stream.
+/// A command to append to the replication stream.
 #[derive(Clone, Copy, Debug)]
 pub struct StreamCommand<'a> {
-    /// Consecutive commands with the same number belong together.
+    /// Consecutive commands in the same group are applied atomically.
     pub group: u32,
-    /// Its database.
+    /// The database that the command targets.
     pub database: u32,
-    /// Its bytes, as a client sends them.
+    /// The RESP-encoded command.
     pub bytes: &'a [u8],
 }
 
-/// Appends commands to the stream, in which `selected` is the current database. `None` means that it is unknown.
+/// Appends `commands` to `out`. `selected` tracks the stream's current database, and is `None` if that is unknown.
 pub fn put_commands<'a>(
     out: &mut Vec<u8>,
     selected: &mut Option<u32>,
     commands: impl Iterator<Item = StreamCommand<'a>>,
 ) {
     let mut commands = commands.peekable();
-    let mut open = None;
+    let mut open_group = None;
     while let Some(command) = commands.next() {
         if *selected != Some(command.database) {
             put_command(out, &["SELECT", &command.database.to_string()]);
             *selected = Some(command.database);
         }
 
-        let continues = commands.peek().is_some_and(|next| next.group == command.group);
-        if continues && open.is_none() {
+        let group_continues = commands.peek().is_some_and(|next| next.group == command.group);
+        if group_continues && open_group.is_none() {
             out.extend_from_slice(b"*1\r\n$5\r\nMULTI\r\n");
-            open = Some(command.group);
+            open_group = Some(command.group);
         }
 
         out.extend_from_slice(command.bytes);
-        if !continues && open.take().is_some() {
+        if !group_continues && open_group.take().is_some() {
             out.extend_from_slice(b"*1\r\n$4\r\nEXEC\r\n");
         }
     }
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_commands_of_one_group_are_a_transaction() {
+    fn wraps_each_multi_command_group_in_a_transaction() {
         let commands = [(1, 0, "a"), (2, 0, "b"), (2, 0, "c"), (2, 3, "d"), (3, 3, "e"), (4, 0, "f"), (4, 0, "g")];
         let commands = commands.map(|(group, database, text)| {
             let mut bytes = Vec::new();

@@ -8,10 +8,10 @@
 //! | [`framing`] | command encoding |
 //! | `backlog` | the in-memory backlog |
 //! | [`disk`] | the on-disk backlog |
-//! | [`psync`] | the handshake of a replica with its master |
+//! | [`psync`] | the replica's handshake with its master |
 //!
-//! **Offsets** count the bytes of a stream, as in Redis: data *at* offset 90 contains the commands of the first 90
-//! bytes, and a replica with it asks for byte 91 next.
+//! **Offsets** count stream bytes, as in Redis: a dataset *at* offset 90 reflects the commands in the first 90 bytes,
+//! and a replica at that offset requests byte 91 next.
 
 mod aliases;
 pub mod annotation;

@@ -1,4 +1,4 @@
-//! [`StreamPosition`] and [`History`]: two records that say which commands of a replication stream the data contains.
+//! [`StreamPosition`] and [`History`] record how much of which replication stream the dataset has applied.
 //!
 //! They are stored in the key range for collection elements, under an epoch that no database uses. Each batch writes
 //! the position atomically with its data, so the two agree after a crash. A release without replication deletes both
@@ -10,16 +10,17 @@
 //! | `02 FFFFFFFF "h"` | version u8 = 1, ID count u8, IDs newest first (20 bytes, end u64), optional master `host port` |
 //! | `02 FFFFFFFF "o"` | version u8 = 1, sequence number u64 of the last `REPLICAOF` applied by this cluster group |
 //!
-//! Integers are little-endian. The newest id has no end yet, stored as 0; an end is at least 1. Other values are
-//! refused, and mean that the data belongs to no known stream.
+//! Integers are little-endian. The current ID has no end offset yet and stores 0, while all other end offsets are at
+//! least 1. A malformed record means that the dataset belongs to no known stream.
 //!
-//! **Invariant:** data at offset `n` with an id is a prefix of this stream exactly if the id is the newest, or `n` is
-//! at most its end. **Checked by** `previous_id_ends_where_next_begins` and `resume_needs_a_known_id`.
+//! **Invariant:** a dataset at offset `n` is a prefix of this stream if and only if its ID is the current one, or a
+//! previous one that ends at or after `n`. **Checked by** `previous_id_ends_where_next_begins` and
+//! `resume_needs_a_known_id`.
 
 use crate::base::coding::{Decoder, put_u32, put_u64};
 use std::fmt;
 
-/// The epoch of both records. No database ever has it.
+/// The epoch reserved for replication records. It is never assigned to a database.
 pub const EPOCH: u32 = u32::MAX;
 /// Store key of the [`StreamPosition`].
 pub const POSITION_KEY: &[u8] = b"\x02\xff\xff\xff\xffp";
@@ -38,7 +39,7 @@ const ID_BYTES: usize = 20;
 pub struct ReplicationId(pub [u8; ID_BYTES]);
 
 impl ReplicationId {
-    /// Makes an id from random numbers.
+    /// Generates an ID, using `next` as the source of randomness.
     pub fn random(mut next: impl FnMut() -> u64) -> ReplicationId {
         let mut bytes = Vec::with_capacity(24);
         for _ in 0..3 {
@@ -47,7 +48,7 @@ impl ReplicationId {
         ReplicationId(*bytes.first_chunk().expect("three numbers have 24 bytes"))
     }
 
-    /// Reads 40 hexadecimal digits.
+    /// Parses an ID from 40 hexadecimal digits.
     pub fn parse(text: &[u8]) -> Option<ReplicationId> {
         let digit = |byte: u8| Some(char::from(byte).to_digit(16)? as u8);
         let (pairs, rest) = text.as_chunks::<2>();
@@ -71,12 +72,12 @@ impl fmt::Display for ReplicationId {
     }
 }
 
-/// The position of data in a stream.
+/// A dataset's position in the replication stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StreamPosition {
     /// The number of stream bytes applied to the dataset.
     pub offset: u64,
-    /// The database that the stream has selected there.
+    /// The database selected at that offset.
     pub database: u32,
 }
 
@@ -117,25 +118,25 @@ pub fn decode_order(bytes: &[u8]) -> Option<u64> {
 /// A previous replication ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FormerId {
-    /// The id.
+    /// The replication ID.
     pub id: ReplicationId,
-    /// The offset up to which streams with this id are the same as this one.
+    /// The offset up to which the stream with this ID matches the current stream.
     pub end: u64,
 }
 
-/// The ids of a stream, and the master that it comes from.
+/// A stream's current and previous replication IDs, and the master that it is replicated from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct History {
-    /// The current id.
+    /// The current ID.
     pub id: ReplicationId,
-    /// Earlier ids, from the newest; at most [`FORMER_IDS_MAX`].
+    /// Up to [`FORMER_IDS_MAX`] previous IDs, newest first.
     pub former: Vec<FormerId>,
-    /// Host and port of the master; `None` for a master.
+    /// The master's host and port, or `None` if this server is a master.
     pub master: Option<(String, u16)>,
 }
 
 impl History {
-    /// Begins the history of a new stream, without a master.
+    /// Creates a history with no previous IDs and no master.
     pub fn new(id: ReplicationId) -> History {
         History { id, former: Vec::new(), master: None }
     }
@@ -144,7 +145,7 @@ impl History {
     /// latest.
     ///
     /// # Panics
-    /// `offset` is 0.
+    /// Panics if `offset` is 0.
     pub fn succeed(&mut self, id: ReplicationId, offset: u64) {
         assert!(offset > 0, "a stream begins at offset 1 or later");
         if id == self.id {
@@ -196,8 +197,8 @@ impl History {
         decoder.u8().filter(|&version| version == VERSION)?;
         let count = usize::from(decoder.u8()?);
         let mut entry = || Some((ReplicationId(*decoder.take(ID_BYTES)?.first_chunk()?), decoder.u64()?));
-        let (id, open) = entry()?;
-        if open != 0 || count > 1 + FORMER_IDS_MAX {
+        let (id, current_end) = entry()?;
+        if current_end != 0 || count > 1 + FORMER_IDS_MAX {
             return None;
         }
 
@@ -248,8 +249,8 @@ mod tests {
     fn id_is_forty_digits() {
         let text = "00ff".repeat(10);
         assert_eq!(ReplicationId::parse(text.as_bytes()).unwrap().to_string(), text);
-        for wrong in ["", "?", &text[1..], &format!("{text}0"), &text.replace('f', "g")] {
-            assert_eq!(ReplicationId::parse(wrong.as_bytes()), None);
+        for invalid in ["", "?", &text[1..], &format!("{text}0"), &text.replace('f', "g")] {
+            assert_eq!(ReplicationId::parse(invalid.as_bytes()), None);
         }
     }
 
@@ -261,7 +262,7 @@ mod tests {
         assert!(history.includes(id(3), 999) && history.includes(id(2), 300) && history.includes(id(1), 100));
         assert_eq!([300, 301].map(|offset| history.known_id(offset)), [id(2), id(3)]);
         assert!(!history.includes(id(2), 301) && !history.includes(id(1), 101) && !history.includes(id(4), 1));
-        // A power loss has taken the data after 50.
+        // Simulate a power loss that discarded everything after offset 50.
         history.succeed(id(4), 50);
         assert!(history.includes(id(1), 50) && !history.includes(id(1), 51) && !history.includes(id(2), 51));
     }
@@ -279,7 +280,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn decoders_survive_anything(bytes: Vec<u8>) {
+        fn arbitrary_input_does_not_panic(bytes: Vec<u8>) {
             if let Some(position) = StreamPosition::decode(&bytes) {
                 prop_assert_eq!(position.encode(), &bytes[..]);
             }

@@ -36,17 +36,17 @@ pub const ID_BYTES: usize = 40;
 /// The parameters that a replica sends to its master.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Greeting {
-    /// The user to log in as; empty for the default one.
+    /// The user to authenticate as, or empty for the default user.
     pub user: String,
-    /// Its password; empty if the master needs none.
+    /// The password, or empty if the master does not require one.
     pub password: String,
     /// The port at which clients reach this server.
     pub port: u16,
-    /// The address at which clients reach this server, if it differs from that of the connection.
+    /// The address to announce, if it differs from the connection's source address.
     pub address: String,
     /// The replication ID and next offset to request for a partial resync.
     pub known: Option<(String, u64)>,
-    /// Whether the other server is a replica that has to become the master.
+    /// Whether to send `PSYNC ... FAILOVER`, which promotes the other server to master.
     pub promotes: bool,
 }
 
@@ -83,12 +83,12 @@ impl MasterCondition {
     }
 }
 
-/// The end of a snapshot.
+/// How the master delimits the snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SnapshotEnd {
-    /// After this number of bytes.
+    /// The snapshot is this many bytes long.
     After(u64),
-    /// Before these bytes.
+    /// The snapshot is terminated by this marker.
     Before([u8; ID_BYTES]),
 }
 
@@ -97,27 +97,27 @@ pub enum SnapshotEnd {
 pub enum Outcome {
     /// Partial resync: the stream continues at the requested offset, possibly under a new ID.
     Continue {
-        /// The new id.
+        /// The master's current replication ID, if it sent one.
         id: Option<String>,
     },
     /// Full resync: a snapshot follows, and then the stream.
     Copy {
-        /// The id of the stream.
+        /// The master's replication ID.
         id: String,
         /// The offset of the last byte that the snapshot includes.
         offset: u64,
-        /// The end of the snapshot.
+        /// How the snapshot is delimited.
         end: SnapshotEnd,
     },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Awaited {
+enum ExpectedReply {
     Pong,
-    Login,
-    /// Replies to options. An old master may refuse them.
-    Options(usize),
-    Answer,
+    Auth,
+    /// This many `REPLCONF` replies. Errors are ignored, because older masters do not support every option.
+    Replconf(usize),
+    Psync,
     Snapshot {
         id: String,
         offset: u64,
@@ -129,16 +129,16 @@ enum Awaited {
 pub struct Handshake {
     greeting: Greeting,
     output: Vec<u8>,
-    awaited: Awaited,
+    expected: ExpectedReply,
     condition: MasterCondition,
 }
 
 impl Handshake {
-    /// Begins with a `PING`.
+    /// Starts a handshake by queuing a `PING`.
     pub fn new(greeting: Greeting) -> Handshake {
         let mut output = Vec::new();
         put_command(&mut output, &["PING"]);
-        Handshake { greeting, output, awaited: Awaited::Pong, condition: MasterCondition::default() }
+        Handshake { greeting, output, expected: ExpectedReply::Pong, condition: MasterCondition::default() }
     }
 
     /// Returns the status reported by the master.
@@ -147,17 +147,18 @@ impl Handshake {
         self.condition
     }
 
-    /// Takes the bytes to send now.
+    /// Takes the bytes that are waiting to be sent to the master.
     pub fn take_output(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.output)
     }
 
-    /// Returns whether the master is preparing a snapshot, which may take long.
+    /// Returns whether the master is preparing a snapshot, which may take a long time.
     pub fn awaits_snapshot(&self) -> bool {
-        matches!(self.awaited, Awaited::Snapshot { .. })
+        matches!(self.expected, ExpectedReply::Snapshot { .. })
     }
 
-    /// Reads the whole lines in `bytes`. Returns the number of consumed bytes, and the outcome once there is one.
+    /// Processes the complete lines in `bytes`. Returns the number of bytes consumed, and the outcome if the handshake
+    /// has finished.
     ///
     /// # Errors
     /// Fails if the master rejects the handshake or violates the protocol. The message gives the cause and any remedy.
@@ -167,7 +168,7 @@ impl Handshake {
             let line = &bytes[consumed..consumed + end];
             consumed += end + 1;
             let line = line.strip_suffix(b"\r").unwrap_or(line);
-            // An empty line only shows that the master is alive.
+            // Empty lines are keepalives.
             if !line.is_empty()
                 && let Some(outcome) = self.read(line)?
             {
@@ -182,24 +183,26 @@ impl Handshake {
     }
 
     fn read(&mut self, line: &[u8]) -> Result<Option<Outcome>, String> {
-        match &mut self.awaited {
-            Awaited::Pong => self.read_pong(line)?,
-            Awaited::Login if line.starts_with(b"+") => self.awaited = Awaited::Options(self.put_options()),
-            Awaited::Login => {
+        match &mut self.expected {
+            ExpectedReply::Pong => self.read_pong(line)?,
+            ExpectedReply::Auth if line.starts_with(b"+") => {
+                self.expected = ExpectedReply::Replconf(self.send_replconf())
+            }
+            ExpectedReply::Auth => {
                 let advice = "set masteruser and masterauth to valid credentials for the master";
                 return Err(format!("authentication failed: {}; {advice}", text(line)));
             }
-            Awaited::Options(left) if matches!(line[0], b'+' | b'-') => {
+            ExpectedReply::Replconf(remaining) if matches!(line[0], b'+' | b'-') => {
                 self.condition.read(line);
-                *left -= 1;
-                if *left == 0 {
+                *remaining -= 1;
+                if *remaining == 0 {
                     self.send_psync();
                 }
             }
-            Awaited::Options(_) => return Err(unexpected(line)),
-            Awaited::Answer => return self.read_answer(line),
-            Awaited::Snapshot { id, offset } => {
-                let end = snapshot_end(line).ok_or_else(|| refusal(line))?;
+            ExpectedReply::Replconf(_) => return Err(unexpected(line)),
+            ExpectedReply::Psync => return self.read_psync_reply(line),
+            ExpectedReply::Snapshot { id, offset } => {
+                let end = snapshot_end(line).ok_or_else(|| rejection_message(line))?;
                 return Ok(Some(Outcome::Copy { id: std::mem::take(id), offset: *offset, end }));
             }
         }
@@ -207,32 +210,32 @@ impl Handshake {
     }
 
     fn read_pong(&mut self, line: &[u8]) -> Result<(), String> {
-        let wants_login = [&b"-NOAUTH"[..], b"-NOPERM", b"-ERR operation not permitted"];
-        let wants_login = wants_login.iter().any(|error| line.starts_with(error));
-        if !line.starts_with(b"+") && !wants_login {
-            return Err(refusal(line));
+        let needs_auth = [&b"-NOAUTH"[..], b"-NOPERM", b"-ERR operation not permitted"];
+        let needs_auth = needs_auth.iter().any(|error| line.starts_with(error));
+        if !line.starts_with(b"+") && !needs_auth {
+            return Err(rejection_message(line));
         }
 
         if self.greeting.password.is_empty() {
-            if wants_login {
+            if needs_auth {
                 return Err(
                     "the master requires a password: set masterauth, and masteruser unless the user is default"
                         .to_owned(),
                 );
             }
-            self.awaited = Awaited::Options(self.put_options());
+            self.expected = ExpectedReply::Replconf(self.send_replconf());
             return Ok(());
         }
 
         let Greeting { user, password, .. } = &self.greeting;
-        let login = [user, password].into_iter().filter(|word| !word.is_empty()).map(String::as_str);
-        put_command(&mut self.output, &["AUTH"].into_iter().chain(login).collect::<Vec<_>>());
-        self.awaited = Awaited::Login;
+        let credentials = [user, password].into_iter().filter(|word| !word.is_empty()).map(String::as_str);
+        put_command(&mut self.output, &["AUTH"].into_iter().chain(credentials).collect::<Vec<_>>());
+        self.expected = ExpectedReply::Auth;
         Ok(())
     }
 
-    /// Sends the options. Returns their number.
-    fn put_options(&mut self) -> usize {
+    /// Queues the `REPLCONF` commands and returns how many replies to expect.
+    fn send_replconf(&mut self) -> usize {
         let Greeting { port, address, .. } = &self.greeting;
         put_command(&mut self.output, &["REPLCONF", "listening-port", &port.to_string()]);
         put_command(
@@ -252,10 +255,10 @@ impl Handshake {
         let (id, next) = known.map_or(("?", "-1".to_owned()), |(id, next)| (id, next.to_string()));
         let words = ["PSYNC", id, &next, "FAILOVER"];
         put_command(&mut self.output, if self.greeting.promotes { &words } else { &words[..3] });
-        self.awaited = Awaited::Answer;
+        self.expected = ExpectedReply::Psync;
     }
 
-    fn read_answer(&mut self, line: &[u8]) -> Result<Option<Outcome>, String> {
+    fn read_psync_reply(&mut self, line: &[u8]) -> Result<Option<Outcome>, String> {
         let words: Vec<&[u8]> = line.split(|byte| *byte == b' ').collect();
         match words[..] {
             [b"+CONTINUE"] if self.greeting.known.is_some() => Ok(Some(Outcome::Continue { id: None })),
@@ -264,11 +267,11 @@ impl Handshake {
                 Ok(Some(Outcome::Continue { id: Some(id) }))
             }
             [b"+FULLRESYNC", id, offset] => {
-                let (id, offset) = parse_id(id).zip(number(offset)).ok_or_else(|| unexpected(line))?;
-                self.awaited = Awaited::Snapshot { id, offset };
+                let (id, offset) = parse_id(id).zip(parse_number(offset)).ok_or_else(|| unexpected(line))?;
+                self.expected = ExpectedReply::Snapshot { id, offset };
                 Ok(None)
             }
-            _ => Err(refusal(line)),
+            _ => Err(rejection_message(line)),
         }
     }
 }
@@ -276,8 +279,8 @@ impl Handshake {
 fn snapshot_end(line: &[u8]) -> Option<SnapshotEnd> {
     let end = line.strip_prefix(b"$")?;
     match end.strip_prefix(b"EOF:") {
-        Some(mark) => mark.try_into().ok().map(SnapshotEnd::Before),
-        None => number(end).map(SnapshotEnd::After),
+        Some(marker) => marker.try_into().ok().map(SnapshotEnd::Before),
+        None => parse_number(end).map(SnapshotEnd::After),
     }
 }
 
@@ -286,7 +289,7 @@ fn parse_id(id: &[u8]) -> Option<String> {
     is_id.then(|| String::from_utf8_lossy(id).into_owned())
 }
 
-fn number(text: &[u8]) -> Option<u64> {
+fn parse_number(text: &[u8]) -> Option<u64> {
     let is_decimal = !text.is_empty() && text.iter().all(u8::is_ascii_digit);
     if !is_decimal {
         return None;
@@ -302,8 +305,8 @@ fn unexpected(line: &[u8]) -> String {
     format!("unexpected handshake reply from the master: {:?}", text(line))
 }
 
-/// Explains an error reply to the handshake.
-fn refusal(line: &[u8]) -> String {
+/// Formats the error message for a rejected handshake.
+fn rejection_message(line: &[u8]) -> String {
     if line.starts_with(b"-") { format!("the master refused to sync: {}", text(line)) } else { unexpected(line) }
 }
 
@@ -314,8 +317,8 @@ mod tests {
 
     const ID: &str = "0123456789abcdef0123456789abcdef01234567";
 
-    /// Answers each request of a replica with the next of `lines`. Returns the requests and the result.
-    fn talk(greeting: Greeting, lines: &[&str]) -> (String, Result<Option<Outcome>, String>) {
+    /// Runs a handshake against a master that replies with `lines`. Returns the replica's requests and the result.
+    fn run_handshake(greeting: Greeting, lines: &[&str]) -> (String, Result<Option<Outcome>, String>) {
         let mut handshake = Handshake::new(greeting);
         let mut sent = handshake.take_output();
         for line in lines {
@@ -328,7 +331,7 @@ mod tests {
         (words(&sent), Ok(None))
     }
 
-    /// Returns the words of requests, separated by blanks.
+    /// Formats RESP requests as space-separated words, with a `;` before each request.
     fn words(sent: &[u8]) -> String {
         let text = String::from_utf8_lossy(sent);
         let lines = text.split("\r\n").filter(|line| !line.starts_with('$'));
@@ -339,11 +342,13 @@ mod tests {
     fn a_new_replica_gets_a_full_resync() {
         let greeting = Greeting { port: 7, ..Greeting::default() };
         let answer = format!("+FULLRESYNC {ID} 14\r\n");
-        let mark = format!("$EOF:{ID}\r\n");
-        let (sent, outcome) =
-            talk(greeting, &["+PONG\r\n", "+OK\r\n+OK\r\n-ERR no such option\r\n", "\n\n", &answer, "\n", &mark]);
-        let asked = "; PING ; REPLCONF listening-port 7 ; REPLCONF capa eof capa psync2 capa condition ; REPLCONF version 9.0.0 ; PSYNC ? -1";
-        assert_eq!(sent, asked);
+        let marker = format!("$EOF:{ID}\r\n");
+        let (sent, outcome) = run_handshake(
+            greeting,
+            &["+PONG\r\n", "+OK\r\n+OK\r\n-ERR no such option\r\n", "\n\n", &answer, "\n", &marker],
+        );
+        let requests = "; PING ; REPLCONF listening-port 7 ; REPLCONF capa eof capa psync2 capa condition ; REPLCONF version 9.0.0 ; PSYNC ? -1";
+        assert_eq!(sent, requests);
         let end = SnapshotEnd::Before(ID.as_bytes().try_into().unwrap());
         assert_eq!(outcome, Ok(Some(Outcome::Copy { id: ID.to_owned(), offset: 14, end })));
     }
@@ -361,14 +366,14 @@ mod tests {
 
         let lines =
             ["-NOAUTH Authentication required.\r\n", "+OK\r\n", "+OK\r\n+OK\r\n+OK\r\n+OK\r\n", "+CONTINUE\r\n"];
-        let (sent, outcome) = talk(greeting, &lines);
+        let (sent, outcome) = run_handshake(greeting, &lines);
         assert!(sent.starts_with("; PING ; AUTH copier secret ; REPLCONF listening-port 7"), "{sent}");
         assert!(sent.ends_with(&format!("; REPLCONF ip-address 10.0.0.7 ; PSYNC {ID} 91")), "{sent}");
         assert_eq!(outcome, Ok(Some(Outcome::Continue { id: None })));
     }
 
     #[test]
-    fn the_condition_of_the_master_arrives_with_the_options() {
+    fn parses_master_condition_from_replconf_reply() {
         for condition in [MasterCondition::default(), MasterCondition { restore: 0xab, is_damaged: true }] {
             let mut handshake = Handshake::new(Greeting::default());
             handshake
@@ -379,20 +384,22 @@ mod tests {
     }
 
     #[test]
-    fn refusals_name_reason_and_solution() {
-        let with = |password: &str| Greeting { password: password.to_owned(), ..Greeting::default() };
-        let refused = |greeting, lines: &[&str]| talk(greeting, lines).1.unwrap_err();
-        assert!(refused(with(""), &["-NOAUTH Authentication required.\r\n"]).contains("set masterauth"));
-        assert!(refused(with("x"), &["+PONG\r\n", "-WRONGPASS no\r\n"]).contains("WRONGPASS no; set masteruser"));
-        assert!(refused(with(""), &["-LOADING soon\r\n"]).contains("refused to sync: LOADING soon"));
-        assert!(refused(with(""), &["HTTP/1.1 400 Bad Request\r\n"]).contains("unexpected handshake reply"));
-        let options = "+OK\r\n+OK\r\n+OK\r\n";
-        assert!(refused(with(""), &["+PONG\r\n", options, "-NOMASTERLINK no\r\n"]).contains("NOMASTERLINK"));
+    fn errors_include_cause_and_remedy() {
+        let with_password = |password: &str| Greeting { password: password.to_owned(), ..Greeting::default() };
+        let refused = |greeting, lines: &[&str]| run_handshake(greeting, lines).1.unwrap_err();
+        assert!(refused(with_password(""), &["-NOAUTH Authentication required.\r\n"]).contains("set masterauth"));
         assert!(
-            refused(with(""), &["+PONG\r\n", options, "+CONTINUE\r\n"]).contains("unexpected handshake reply"),
-            "it asked for a copy"
+            refused(with_password("x"), &["+PONG\r\n", "-WRONGPASS no\r\n"]).contains("WRONGPASS no; set masteruser")
         );
-        assert!(refused(with(""), &[&"x".repeat(LINE_BYTES_MAX)]).contains("unexpected handshake reply"));
+        assert!(refused(with_password(""), &["-LOADING soon\r\n"]).contains("refused to sync: LOADING soon"));
+        assert!(refused(with_password(""), &["HTTP/1.1 400 Bad Request\r\n"]).contains("unexpected handshake reply"));
+        let options = "+OK\r\n+OK\r\n+OK\r\n";
+        assert!(refused(with_password(""), &["+PONG\r\n", options, "-NOMASTERLINK no\r\n"]).contains("NOMASTERLINK"));
+        assert!(
+            refused(with_password(""), &["+PONG\r\n", options, "+CONTINUE\r\n"]).contains("unexpected handshake reply"),
+            "the replica requested a full resync"
+        );
+        assert!(refused(with_password(""), &[&"x".repeat(LINE_BYTES_MAX)]).contains("unexpected handshake reply"));
     }
 
     #[test]
@@ -406,7 +413,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_answer_gives_an_outcome_or_a_reason(bytes: Vec<u8>, known: bool) {
+        fn arbitrary_replies_do_not_panic(bytes: Vec<u8>, known: bool) {
             let known = known.then(|| (ID.to_owned(), 1));
             let mut handshake = Handshake::new(Greeting { known, ..Greeting::default() });
             if let Ok((consumed, _)) = handshake.receive(&bytes) {

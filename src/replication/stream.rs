@@ -21,7 +21,7 @@
 //! - R4: a full resync snapshot is taken during a turn, once all earlier writes are visible, so it matches its stated
 //!   position.
 //! - R7: the backlog retains every byte that a reader needs, unless the reader exceeds the lag limit and is
-//!   disconnected. The limit is that of the on-disk backlog if there is one, and otherwise comes from
+//!   disconnected. The limit is the on-disk backlog's size if there is one, and otherwise comes from
 //!   [`set_limits`](Stream::set_limits).
 //!
 //! **Tripped by** `repl_place_apart`, `repl_shown_early`, `server_stream_unsynced`, `repl_copy_beside_place` and
@@ -39,39 +39,39 @@ use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// The default of `repl-backlog-size`, in bytes.
-const BACKLOG_BYTES: u64 = 1 << 20;
+/// The default `repl-backlog-size`, in bytes.
+const DEFAULT_BACKLOG_BYTES: u64 = 1 << 20;
 
-type Wake = Box<dyn Fn() + Send + Sync>;
-type Open<E> = Box<dyn Fn() -> Result<DiskBacklog<E>> + Send + Sync>;
-type Planted = Box<dyn Fn(&'static str) -> bool + Send + Sync>;
+type WakeFn = Box<dyn Fn() + Send + Sync>;
+type OpenBacklogFn<E> = Box<dyn Fn() -> Result<DiskBacklog<E>> + Send + Sync>;
+type IsPlantedFn = Box<dyn Fn(&'static str) -> bool + Send + Sync>;
 
 /// The replication stream, with one writer at a time and an independent reader for each replica.
 pub struct Stream<E: Env> {
     is_on: AtomicBool,
-    /// The offset of the last byte whose data is written.
+    /// The offset up to which commands have been written to the store.
     written: AtomicU64,
-    /// Whether a reader waits for new bytes.
-    is_awaited: AtomicBool,
+    /// Whether any reader is waiting for new bytes.
+    has_waiting_reader: AtomicBool,
     inner: Mutex<E, Inner>,
     /// Signalled when a turn ends.
     turn_ended: Condvar<E>,
-    wake: OnceLock<Wake>,
-    planted: Planted,
-    disk: Mutex<E, OnDisk<E>>,
-    /// The offset before the first byte on disk, or the maximum value if there is no on-disk backlog.
+    wake: OnceLock<WakeFn>,
+    planted: IsPlantedFn,
+    disk: Mutex<E, DiskState<E>>,
+    /// The on-disk backlog's start offset, or `u64::MAX` if there is none.
     disk_start: AtomicU64,
-    /// The last write has failed in the store, so the next one goes to the on-disk backlog only at its commit.
+    /// Set if the last write failed in the store. The next write then reaches the on-disk backlog only when it commits.
     has_failed_write: AtomicBool,
 }
 
-/// The on-disk backlog. Only the thread that has the turn changes it.
-struct OnDisk<E: Env> {
-    open: Option<Open<E>>,
+/// The on-disk backlog, which may only be modified while holding the turn.
+struct DiskState<E: Env> {
+    open: Option<OpenBacklogFn<E>>,
     backlog: Option<DiskBacklog<E>>,
 }
 
-impl<E: Env> OnDisk<E> {
+impl<E: Env> DiskState<E> {
     /// Deletes the backlog. If it ran out of space, it may be recreated later.
     fn disable(&mut self, error: &Error) {
         tracing::warn!(%error, "disabling the on-disk backlog; disconnected replicas may need a full resync"
@@ -86,10 +86,10 @@ impl<E: Env> OnDisk<E> {
 }
 
 struct Inner {
-    /// Whether a thread has the turn.
-    is_taken: bool,
+    /// Whether a writer currently holds the turn.
+    is_turn_held: bool,
     history: History,
-    /// The position of the data.
+    /// The dataset's position.
     position: StreamPosition,
     /// The stream's selected database, or `None` if the next command must emit a `SELECT`.
     selected: Option<u32>,
@@ -100,7 +100,7 @@ struct Inner {
     backlog_bytes: u64,
     /// Maximum reader lag in bytes, or 0 for no limit.
     lag_bytes_max: u64,
-    /// The offset that each reader has reached.
+    /// Each reader's current offset, by reader ID.
     readers: BTreeMap<u64, u64>,
     next_reader: u64,
 }
@@ -108,17 +108,17 @@ struct Inner {
 /// A snapshot of the stream's state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamReport {
-    /// The ids.
+    /// The current and previous replication IDs.
     pub history: History,
-    /// The position of the data.
+    /// The dataset's position.
     pub position: StreamPosition,
-    /// The offset before the first byte of the backlog.
+    /// The earliest offset that a replica can resume from.
     pub backlog_start: u64,
     /// The offset up to which the data survives a power loss.
     pub synced: u64,
 }
 
-/// The error returned when a replica cannot continue, because it lags too far behind or the dataset was replaced.
+/// The error returned when a replica cannot continue, because the reader exceeded the lag limit or the dataset was replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CutOff;
 
@@ -129,17 +129,17 @@ impl<E: Env> fmt::Debug for Stream<E> {
 }
 
 impl<E: Env> Stream<E> {
-    /// Creates a stream that is off. `planted` tells whether a bug is switched on.
+    /// Creates a disabled stream. `planted` reports whether a given planted bug is enabled.
     pub fn new(planted: impl Fn(&'static str) -> bool + Send + Sync + 'static) -> Stream<E> {
         let inner = Inner {
-            is_taken: false,
+            is_turn_held: false,
             history: History::new(ReplicationId([0; 20])),
             position: StreamPosition::default(),
             selected: None,
             synced: 0,
             shows_synced: false,
-            backlog: Backlog::new(0, BACKLOG_BYTES),
-            backlog_bytes: BACKLOG_BYTES,
+            backlog: Backlog::new(0, DEFAULT_BACKLOG_BYTES),
+            backlog_bytes: DEFAULT_BACKLOG_BYTES,
             lag_bytes_max: 0,
             readers: BTreeMap::new(),
             next_reader: 0,
@@ -148,24 +148,24 @@ impl<E: Env> Stream<E> {
         Stream {
             is_on: AtomicBool::new(false),
             written: AtomicU64::new(0),
-            is_awaited: AtomicBool::new(false),
+            has_waiting_reader: AtomicBool::new(false),
             inner: Mutex::<E, _>::new(inner),
             turn_ended: Condvar::<E>::default(),
             wake: OnceLock::new(),
             planted: Box::new(planted),
-            disk: Mutex::<E, _>::new(OnDisk { open: None, backlog: None }),
+            disk: Mutex::<E, _>::new(DiskState { open: None, backlog: None }),
             disk_start: AtomicU64::new(u64::MAX),
             has_failed_write: AtomicBool::new(false),
         }
     }
 
-    /// Returns whether a planted bug is switched on.
+    /// Returns whether the planted bug `name` is enabled.
     #[inline(always)]
     fn planted(&self, name: &'static str) -> bool {
         E::HAS_PLANTED_BUGS && (self.planted)(name)
     }
 
-    /// Keeps older bytes on disk, in the backlog that `open` returns, from the next [`prepare`](Self::prepare) on.
+    /// Enables the on-disk backlog. The next [`prepare`](Self::prepare) calls `open` to open it.
     pub fn keep_on_disk(&self, open: impl Fn() -> Result<DiskBacklog<E>> + Send + Sync + 'static) {
         self.disk.lock().open = Some(Box::new(open));
     }
@@ -184,14 +184,14 @@ impl<E: Env> Stream<E> {
             }
         }
 
-        self.change_disk(&mut disk, |backlog| match history {
+        self.update_disk(&mut disk, |backlog| match history {
             Some(history) if backlog.belongs_to(history, offset) => backlog.resume_at(offset),
             _ => backlog.clear(offset),
         });
     }
 
     /// Applies a change to the on-disk backlog, if any. On failure it is dropped, and replicas are served from memory.
-    fn change_disk(&self, disk: &mut OnDisk<E>, change: impl FnOnce(&mut DiskBacklog<E>) -> Result<()>) {
+    fn update_disk(&self, disk: &mut DiskState<E>, change: impl FnOnce(&mut DiskBacklog<E>) -> Result<()>) {
         let Some(backlog) = &mut disk.backlog else { return };
         let start = match change(backlog) {
             Ok(()) => backlog.start(),
@@ -207,7 +207,7 @@ impl<E: Env> Stream<E> {
         self.disk_start.load(Ordering::Acquire) != u64::MAX
     }
 
-    /// Changes the size of the on-disk backlog, if there is one, from the next trim on.
+    /// Sets the on-disk backlog's size limit, which takes effect at the next trim.
     pub fn resize_disk(&self, bytes_max: u64) {
         if let Some(backlog) = &mut self.disk.lock().backlog {
             backlog.set_bytes_max(bytes_max);
@@ -217,24 +217,24 @@ impl<E: Env> Stream<E> {
     /// Shrinks, deletes or recreates the on-disk backlog to fit its limits and the free space. Must be called
     /// regularly.
     pub fn trim_disk(&self) {
-        let may_begin = || self.is_on() && self.disk.lock().open.is_some();
-        if self.has_disk() || may_begin() {
+        let can_recreate = || self.is_on() && self.disk.lock().open.is_some();
+        if self.has_disk() || can_recreate() {
             let turn = self.turn();
-            if !self.has_disk() && may_begin() {
+            if !self.has_disk() && can_recreate() {
                 let (history, position) = turn.state();
                 self.prepare(position.offset, Some(&history));
             }
-            self.change_disk(&mut self.disk.lock(), DiskBacklog::trim);
+            self.update_disk(&mut self.disk.lock(), DiskBacklog::trim);
         }
     }
 
-    /// Makes the on-disk backlog survive a power loss. Call it before the data is synced, so that the backlog is not
-    /// behind.
+    /// Syncs the on-disk backlog. Call this before syncing the dataset, so that a power loss does not leave the backlog
+    /// behind it.
     pub fn sync_disk(&self) {
         if self.has_disk() {
             let sync = self.disk.lock().backlog.as_ref().map(DiskBacklog::syncer);
             if let Some(Err(error)) = sync.map(|sync| sync()) {
-                self.change_disk(&mut self.disk.lock(), |_| Err(error));
+                self.update_disk(&mut self.disk.lock(), |_| Err(error));
             }
         }
     }
@@ -244,7 +244,7 @@ impl<E: Env> Stream<E> {
         let _ = self.wake.set(Box::new(wake));
     }
 
-    /// Sets the size of the backlog, and how far a reader may lag behind. Both are in bytes.
+    /// Sets the in-memory backlog size and the maximum reader lag, both in bytes.
     pub fn set_limits(&self, backlog_bytes: u64, lag_bytes_max: u64) {
         let mut inner = self.inner.lock();
         inner.backlog_bytes = backlog_bytes;
@@ -256,7 +256,7 @@ impl<E: Env> Stream<E> {
         self.inner.lock().shows_synced = shows_synced;
     }
 
-    /// Returns whether there are bytes that replicas see only after a sync.
+    /// Returns whether any bytes are being withheld from replicas until the next sync.
     #[doc(hidden)]
     pub fn awaits_sync(&self) -> bool {
         let inner = self.inner.lock();
@@ -286,7 +286,7 @@ impl<E: Env> Stream<E> {
         self.wake_readers();
     }
 
-    /// Ends the stream, and cuts off its readers. The caller makes sure that no write is under way.
+    /// Disables the stream and disconnects its readers. The caller must ensure that no write is in progress.
     pub fn end(&self) {
         let mut inner = self.inner.lock();
         self.is_on.store(false, Ordering::Release);
@@ -296,13 +296,13 @@ impl<E: Env> Stream<E> {
         self.wake_readers();
     }
 
-    /// Returns whether writes are part of the stream.
+    /// Returns whether the stream is enabled, in which case writes must be appended to it.
     #[inline]
     pub fn is_on(&self) -> bool {
         self.is_on.load(Ordering::Acquire)
     }
 
-    /// Returns the offset of the last byte whose data is written.
+    /// Returns the offset up to which commands have been written to the store.
     #[inline]
     pub fn written(&self) -> u64 {
         self.written.load(Ordering::Acquire)
@@ -336,11 +336,11 @@ impl<E: Env> Stream<E> {
     /// Blocks until no other thread is writing, and excludes other writers until the turn ends.
     pub fn turn(&self) -> Turn<'_, E> {
         let mut inner = self.inner.lock();
-        while inner.is_taken {
+        while inner.is_turn_held {
             self.turn_ended.wait(&mut inner);
         }
-        inner.is_taken = true;
-        Turn { stream: self, before: None, held_back: Vec::new() }
+        inner.is_turn_held = true;
+        Turn { stream: self, pending_append: None, deferred: Vec::new() }
     }
 
     /// Attempts a partial resync for a replica at `offset` in stream `id`. Returns the current ID and a reader, or
@@ -353,18 +353,18 @@ impl<E: Env> Stream<E> {
             return None;
         }
         let current = inner.history.id;
-        Some((current, self.join(&mut inner, offset)))
+        Some((current, self.add_reader(&mut inner, offset)))
     }
 
-    fn join(self: &Arc<Self>, inner: &mut Inner, offset: u64) -> Reader<E> {
-        let number = inner.next_reader;
+    fn add_reader(self: &Arc<Self>, inner: &mut Inner, offset: u64) -> Reader<E> {
+        let reader_id = inner.next_reader;
         inner.next_reader += 1;
-        inner.readers.insert(number, offset);
-        Reader { stream: self.clone(), number }
+        inner.readers.insert(reader_id, offset);
+        Reader { stream: self.clone(), reader_id }
     }
 
     fn wake_readers(&self) {
-        if self.is_awaited.swap(false, Ordering::AcqRel)
+        if self.has_waiting_reader.swap(false, Ordering::AcqRel)
             && let Some(wake) = self.wake.get()
         {
             wake();
@@ -396,7 +396,7 @@ impl Inner {
         self.drop_before(needed.min(end - self.backlog_bytes));
     }
 
-    /// Drops bytes before `offset`, which no reader needs.
+    /// Drops the bytes before `offset`. Panics if a reader still needs them.
     fn drop_before(&mut self, offset: u64) {
         let start = self.backlog.start();
         self.backlog.trim(offset);
@@ -409,9 +409,9 @@ impl Inner {
 pub struct Turn<'s, E: Env> {
     stream: &'s Stream<E>,
     /// The selected database and position before the append, and the position after it.
-    before: Option<(Option<u32>, StreamPosition, StreamPosition)>,
+    pending_append: Option<(Option<u32>, StreamPosition, StreamPosition)>,
     /// Bytes whose write to the on-disk backlog is deferred until the commit.
-    held_back: Vec<u8>,
+    deferred: Vec<u8>,
 }
 
 impl<E: Env> Turn<'_, E> {
@@ -443,25 +443,25 @@ impl<E: Env> Turn<'_, E> {
     }
 
     fn write(&mut self, write: impl FnOnce(&mut Vec<u8>, &mut Option<u32>)) -> StreamPosition {
-        assert!(self.before.is_none(), "a turn has one append");
+        assert!(self.pending_append.is_none(), "a turn has one append");
         let mut inner = self.stream.inner.lock();
         let selected = inner.selected;
         let position = inner.position;
-        let mut now = selected;
+        let mut new_selected = selected;
         let mut appended = Vec::new();
         inner.backlog.append(|out| {
             let start = out.len();
-            write(out, &mut now);
+            write(out, &mut new_selected);
             if self.stream.has_disk() {
                 appended.extend_from_slice(&out[start..]);
             }
         });
 
-        inner.selected = now;
-        let next = StreamPosition { offset: inner.backlog.end(), database: now.unwrap_or(position.database) };
-        self.before = Some((selected, position, next));
+        inner.selected = new_selected;
+        let next = StreamPosition { offset: inner.backlog.end(), database: new_selected.unwrap_or(position.database) };
+        self.pending_append = Some((selected, position, next));
         if self.stream.has_failed_write.load(Ordering::Relaxed) {
-            self.held_back = appended;
+            self.deferred = appended;
         } else if !appended.is_empty() {
             let id = inner.history.id;
             drop(inner);
@@ -478,10 +478,10 @@ impl<E: Env> Turn<'_, E> {
     }
 
     fn append_to_disk(&self, id: ReplicationId, offset: u64, bytes: &[u8]) {
-        self.stream.change_disk(&mut self.stream.disk.lock(), |backlog| backlog.append(id, offset, bytes));
+        self.stream.update_disk(&mut self.stream.disk.lock(), |backlog| backlog.append(id, offset, bytes));
     }
 
-    /// Returns the history and the position of the data.
+    /// Returns the dataset's history and position.
     pub fn state(&self) -> (History, StreamPosition) {
         let inner = self.stream.inner.lock();
         (inner.history.clone(), inner.position)
@@ -491,18 +491,18 @@ impl<E: Env> Turn<'_, E> {
     pub fn reader(&self, stream: &Arc<Stream<E>>) -> Reader<E> {
         let mut inner = self.stream.inner.lock();
         // Replicas that ignore the snapshot's selected database expect the next command to select one.
-        if self.before.is_none() {
+        if self.pending_append.is_none() {
             inner.selected = None;
         }
         let offset = inner.position.offset;
-        stream.join(&mut inner, offset)
+        stream.add_reader(&mut inner, offset)
     }
 
     /// Publishes the append to readers. Its data must already be in the store.
     pub fn commit(mut self) {
-        let Some((_, position, next)) = self.before.take() else { return };
-        if !self.held_back.is_empty() {
-            self.append_to_disk(self.state().0.id, position.offset, &self.held_back);
+        let Some((_, position, next)) = self.pending_append.take() else { return };
+        if !self.deferred.is_empty() {
+            self.append_to_disk(self.state().0.id, position.offset, &self.deferred);
             self.stream.has_failed_write.store(false, Ordering::Relaxed);
         }
 
@@ -522,18 +522,18 @@ impl<E: Env> Turn<'_, E> {
 impl<E: Env> Drop for Turn<'_, E> {
     fn drop(&mut self) {
         let mut inner = self.stream.inner.lock();
-        if let Some((selected, position, _)) = self.before.take() {
+        if let Some((selected, position, _)) = self.pending_append.take() {
             inner.backlog.roll_back(position.offset);
             inner.selected = selected;
             inner.position = position;
             drop(inner);
             if !self.stream.has_failed_write.swap(true, Ordering::Relaxed) {
-                self.stream.change_disk(&mut self.stream.disk.lock(), |backlog| backlog.roll_back(position.offset));
+                self.stream.update_disk(&mut self.stream.disk.lock(), |backlog| backlog.roll_back(position.offset));
             }
             inner = self.stream.inner.lock();
         }
 
-        inner.is_taken = false;
+        inner.is_turn_held = false;
         drop(inner);
         self.stream.turn_ended.notify_one();
     }
@@ -542,7 +542,7 @@ impl<E: Env> Drop for Turn<'_, E> {
 /// Reads the stream for one replica.
 pub struct Reader<E: Env> {
     stream: Arc<Stream<E>>,
-    number: u64,
+    reader_id: u64,
 }
 
 impl<E: Env> Reader<E> {
@@ -553,11 +553,11 @@ impl<E: Env> Reader<E> {
     /// Fails if the replica needs a full resync.
     pub fn read(&mut self, out: &mut Vec<u8>, bytes_max: usize) -> Result<bool, CutOff> {
         let mut inner = self.stream.inner.lock();
-        let reached = *inner.readers.get(&self.number).ok_or(CutOff)?;
+        let reached = *inner.readers.get(&self.reader_id).ok_or(CutOff)?;
         let visible = inner.visible();
         assert!(visible <= self.stream.written(), "a reader gets only bytes whose data is written");
         if reached >= visible {
-            self.stream.is_awaited.store(true, Ordering::Release);
+            self.stream.has_waiting_reader.store(true, Ordering::Release);
             return Ok(false);
         }
 
@@ -570,7 +570,7 @@ impl<E: Env> Reader<E> {
                 reached
             }
         };
-        *inner.readers.get_mut(&self.number).ok_or(CutOff)? = reached;
+        *inner.readers.get_mut(&self.reader_id).ok_or(CutOff)? = reached;
         Ok(true)
     }
 
@@ -583,11 +583,11 @@ impl<E: Env> Reader<E> {
         read.ok().filter(|read| *read > reached).ok_or(CutOff)
     }
 
-    /// Returns whether the next bytes are gone, so that [`read`](Self::read) would fail.
+    /// Returns whether this reader's next bytes are no longer available, in which case [`read`](Self::read) fails.
     pub fn is_cut_off(&self) -> bool {
         let inner = self.stream.inner.lock();
         let start = inner.backlog.start().min(self.stream.disk_start.load(Ordering::Acquire));
-        inner.readers.get(&self.number).is_none_or(|reached| *reached < start)
+        inner.readers.get(&self.reader_id).is_none_or(|reached| *reached < start)
     }
 
     /// Returns a function that reports whether this reader is still attached. Once it is not, its offsets are
@@ -595,19 +595,19 @@ impl<E: Env> Reader<E> {
     #[doc(hidden)]
     pub fn probe(&self) -> impl Fn() -> bool + Send + Sync + use<E> {
         let stream = self.stream.clone();
-        let number = self.number;
-        move || stream.inner.lock().readers.contains_key(&number)
+        let reader_id = self.reader_id;
+        move || stream.inner.lock().readers.contains_key(&reader_id)
     }
 
     /// Returns the offset of the last byte that was read.
     pub fn offset(&self) -> u64 {
-        self.stream.inner.lock().readers.get(&self.number).copied().unwrap_or(0)
+        self.stream.inner.lock().readers.get(&self.reader_id).copied().unwrap_or(0)
     }
 }
 
 impl<E: Env> Drop for Reader<E> {
     fn drop(&mut self) {
-        self.stream.inner.lock().readers.remove(&self.number);
+        self.stream.inner.lock().readers.remove(&self.reader_id);
     }
 }
 
@@ -618,7 +618,7 @@ mod tests {
     use crate::log::LogOptions;
     use crate::log::test_env::TestEnv;
 
-    fn begun() -> Arc<Stream<StdEnv>> {
+    fn in_memory_stream() -> Arc<Stream<StdEnv>> {
         let stream = Arc::new(Stream::new(|_| false));
         stream.begin(History::new(ReplicationId([1; 20])), StreamPosition { offset: 10, database: 0 });
         stream
@@ -632,20 +632,20 @@ mod tests {
 
     #[test]
     fn replicas_see_only_written_data() {
-        let stream = begun();
+        let stream = in_memory_stream();
         let (_, mut reader) = stream.resume(ReplicationId([1; 20]), 10).unwrap();
         let mut turn = stream.turn();
         assert_eq!(turn.append_bytes(b"PING").offset, 14);
-        let mut seen = Vec::new();
-        assert_eq!((reader.read(&mut seen, 99), stream.written()), (Ok(false), 10));
+        let mut received = Vec::new();
+        assert_eq!((reader.read(&mut received, 99), stream.written()), (Ok(false), 10));
         drop(turn);
         write(&stream, b"PONG!");
-        assert_eq!((reader.read(&mut seen, 99), &seen[..], reader.offset()), (Ok(true), &b"PONG!"[..], 15));
+        assert_eq!((reader.read(&mut received, 99), &received[..], reader.offset()), (Ok(true), &b"PONG!"[..], 15));
         stream.set_shows_synced(true);
         write(&stream, b"x");
-        assert_eq!(reader.read(&mut seen, 99), Ok(false));
+        assert_eq!(reader.read(&mut received, 99), Ok(false));
         stream.note_synced(16);
-        assert_eq!(reader.read(&mut seen, 99), Ok(true));
+        assert_eq!(reader.read(&mut received, 99), Ok(true));
     }
 
     #[test]
@@ -660,24 +660,24 @@ mod tests {
     }
 
     #[test]
-    fn backlog_keeps_the_bytes_of_readers() {
-        let stream = begun();
+    fn backlog_retains_unread_bytes() {
+        let stream = in_memory_stream();
         stream.set_limits(1, 200_000);
         let (_, mut reader) = stream.resume(ReplicationId([1; 20]), 10).unwrap();
         write(&stream, &[1; 100_000]);
         write(&stream, &[2; 90_000]);
-        let mut seen = Vec::new();
-        assert_eq!((reader.read(&mut seen, usize::MAX), seen.len()), (Ok(true), 190_000));
+        let mut received = Vec::new();
+        assert_eq!((reader.read(&mut received, usize::MAX), received.len()), (Ok(true), 190_000));
         assert!(stream.resume(ReplicationId([1; 20]), 10).is_some());
         write(&stream, &[3; 1]);
-        assert!(stream.resume(ReplicationId([1; 20]), 10).is_none(), "the reader needs it no longer");
+        assert!(stream.resume(ReplicationId([1; 20]), 10).is_none(), "consumed bytes must be trimmed");
         write(&stream, &[4; 200_000]);
-        assert_eq!(reader.read(&mut seen, usize::MAX), Err(CutOff), "it lags too far behind");
+        assert_eq!(reader.read(&mut received, usize::MAX), Err(CutOff), "the reader exceeded the lag limit");
     }
 
     #[test]
     fn resume_needs_a_known_id() {
-        let stream = begun();
+        let stream = in_memory_stream();
         write(&stream, b"abc");
         let first = ReplicationId([1; 20]);
         let other = ReplicationId([2; 20]);
@@ -694,13 +694,13 @@ mod tests {
             "the data has not changed, so the backlog stays"
         );
         stream.begin(history, StreamPosition { offset: 20, ..position });
-        assert!(stream.resume(other, 13).is_none(), "other data has another backlog");
+        assert!(stream.resume(other, 13).is_none(), "a new position must reset the backlog");
     }
 
     const ID: ReplicationId = ReplicationId([1; 20]);
 
-    /// Starts a process whose data is at `offset`, with a backlog on the disk of `env`.
-    fn started(env: &TestEnv, offset: u64) -> Arc<Stream<TestEnv>> {
+    /// Simulates a server starting with its dataset at `offset` and an on-disk backlog in `env`.
+    fn start_with_disk(env: &TestEnv, offset: u64) -> Arc<Stream<TestEnv>> {
         let stream = Arc::new(Stream::new(|_| false));
         let env = env.clone();
         stream.keep_on_disk(move || DiskBacklog::open(env.clone(), "backlog".as_ref(), 1 << 20, LogOptions::default()));
@@ -709,60 +709,60 @@ mod tests {
         stream
     }
 
-    /// Returns the bytes that a replica at offset 10 gets, or `None` if it needs a copy.
-    fn sent(stream: &Arc<Stream<TestEnv>>) -> Option<String> {
+    /// Returns the bytes sent to a replica that resumes at offset 10, or `None` if it needs a full resync.
+    fn resync_bytes(stream: &Arc<Stream<TestEnv>>) -> Option<String> {
         let mut reader = stream.resume(ID, 10)?.1;
         let mut bytes = Vec::new();
         while reader.read(&mut bytes, 99).unwrap() {}
         Some(String::from_utf8(bytes).unwrap())
     }
 
-    /// A write failed in the store, and was there after the restart. Replicas got the bytes of the next one, which the
-    /// store had refused.
+    /// Regression test: a write failed in the store but reappeared after a restart. Replicas then received the bytes of
+    /// the following write, which the store had rejected.
     #[test]
-    fn replicas_never_get_the_bytes_of_a_refused_write() {
+    fn replicas_never_receive_rejected_writes() {
         let env = TestEnv::below();
-        let stream = started(&env, 10);
+        let stream = start_with_disk(&env, 10);
         write(&stream, b"SET");
         stream.turn().append_bytes(b"unknown");
         stream.turn().append_bytes(b"refused");
-        assert_eq!(sent(&started(&env.fork_durable(), 13)).as_deref(), Some("SET"));
-        assert_eq!(sent(&started(&env, 20)), None);
+        assert_eq!(resync_bytes(&start_with_disk(&env.fork_durable(), 13)).as_deref(), Some("SET"));
+        assert_eq!(resync_bytes(&start_with_disk(&env, 20)), None);
     }
 
     #[test]
-    fn a_write_takes_the_offsets_of_a_refused_one() {
+    fn next_write_reuses_rolled_back_offsets() {
         let env = TestEnv::below();
-        let stream = started(&env, 10);
+        let stream = start_with_disk(&env, 10);
         let mut turn = stream.turn();
         turn.append_bytes(b"refused");
         stream.sync_disk();
         drop(turn);
         write(&stream, b"SET");
         write(&stream, b"DEL");
-        assert_eq!(sent(&started(&env.fork_durable(), 16)), None, "the data has survived a power loss alone");
-        assert_eq!(sent(&started(&env, 16)).as_deref(), Some("SETDEL"));
+        assert_eq!(resync_bytes(&start_with_disk(&env.fork_durable(), 16)), None, "the unsynced backlog must be lost");
+        assert_eq!(resync_bytes(&start_with_disk(&env, 16)).as_deref(), Some("SETDEL"));
     }
 
     #[test]
     fn a_backlog_that_cannot_roll_back_is_removed() {
         let env = TestEnv::below();
-        let stream = started(&env, 10);
+        let stream = start_with_disk(&env, 10);
         let mut turn = stream.turn();
         turn.append_bytes(b"refused");
         env.fill_at(env.writes()..u64::MAX);
         drop(turn);
         env.fill_at(0..0);
         write(&stream, b"SET");
-        assert_eq!(sent(&started(&env, 13)), None);
+        assert_eq!(resync_bytes(&start_with_disk(&env, 13)), None);
     }
 
     #[test]
-    fn the_backlog_on_disk_gives_way_to_the_data() {
+    fn disk_backlog_shrinks_when_space_is_low() {
         let env = TestEnv::below();
-        let stream = started(&env, 10);
+        let stream = start_with_disk(&env, 10);
         let (_, reader) = stream.resume(ID, 10).unwrap();
-        let kept = || stream.written() - stream.report().backlog_start;
+        let retained = || stream.written() - stream.report().backlog_start;
         let fill = || {
             for _ in 0..32 {
                 write(&stream, &[7; 256 << 10]);
@@ -771,10 +771,10 @@ mod tests {
         stream.set_limits(1, 0);
         stream.resize_disk(1 << 30);
         fill();
-        assert!(kept() == 8 << 20 && !reader.is_cut_off());
+        assert!(retained() == 8 << 20 && !reader.is_cut_off());
         env.set_room(Some(20 << 20));
         stream.trim_disk();
-        assert!((3 << 20..5 << 20).contains(&kept()) && reader.is_cut_off(), "{}", kept());
+        assert!((3 << 20..5 << 20).contains(&retained()) && reader.is_cut_off(), "{}", retained());
         env.set_room(Some(1 << 20));
         for _ in 0..2 {
             stream.trim_disk();
@@ -784,6 +784,6 @@ mod tests {
         env.set_room(None);
         stream.trim_disk();
         fill();
-        assert!((1 << 20..2 << 20).contains(&kept()), "the backlog was recreated: {}", kept());
+        assert!((1 << 20..2 << 20).contains(&retained()), "the backlog was recreated: {}", retained());
     }
 }

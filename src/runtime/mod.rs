@@ -32,7 +32,7 @@ use crate::env::{Env, StdEnv};
 /// An environment with tasks and sockets: either [`StdEnv`] or the simulator's. The default value is the calling
 /// thread's environment.
 pub trait Platform: Env + Default {
-    /// Its tasks, timers and sockets.
+    /// The runtime that provides tasks, timers and sockets.
     type Runtime: Runtime;
 
     /// Returns the environment of the calling thread.
@@ -51,7 +51,7 @@ pub trait Platform: Env + Default {
     /// test.
     ///
     /// # Errors
-    /// The payload of the panic.
+    /// Returns the panic payload if `work` panicked.
     #[doc(hidden)]
     fn catch_panic<T>(work: impl FnOnce() -> T) -> std::thread::Result<T> {
         std::panic::catch_unwind(std::panic::AssertUnwindSafe(work))
@@ -75,39 +75,39 @@ pub trait Runtime: Clone + Send + Sync + 'static {
     /// are dropped.
     ///
     /// # Errors
-    /// The system cannot create the threads.
+    /// Fails if the threads cannot be created.
     fn run<F: Future>(threads: usize, main: F) -> io::Result<F::Output>;
 
     /// Returns the runtime of the calling task.
     fn current() -> Self;
 
-    /// Returns the number of threads that run the tasks of the caller's runtime.
+    /// Returns the number of worker threads in the current runtime.
     fn threads() -> usize {
         1
     }
 
-    /// Runs `work` on a plain thread as if a task had called it.
+    /// Runs `work` on the calling thread, inside this runtime's context.
     fn enter<T>(&self, work: impl FnOnce() -> T) -> T;
 
     /// Blocks the calling thread until `future` completes. A task calls this inside
     /// [`block_in_place`](Self::block_in_place).
     fn block_on<F: Future>(&self, future: F) -> F::Output;
 
-    /// Starts a task. The name appears in the traces of the simulator.
+    /// Spawns a task. The name appears in simulator traces.
     fn spawn(name: &'static str, task: impl Future<Output = ()> + Send + 'static);
 
     /// Runs `work` on a thread that may block.
     fn spawn_blocking(name: &'static str, work: impl FnOnce() + Send + 'static);
 
-    /// Runs long or blocking work while the other tasks of this thread continue elsewhere.
+    /// Runs long or blocking work, moving this thread's other tasks to another thread.
     fn block_in_place<T>(work: impl FnOnce() -> T) -> T;
 
     /// Limits the extra threads spawned for disk reads, to save memory. Each thread calls the given function before its
     /// next job, possibly more than once. Only the first limit takes effect.
     fn limit_threads(_spare_threads_max: usize, _prepare_thread: fn()) {}
 
-    /// Moves the other tasks of this thread to another one. Long work calls this repeatedly, since that thread may
-    /// become busy too.
+    /// Hands this thread's other tasks to another thread. Long-running work should call this repeatedly, since that
+    /// thread may become busy too.
     fn yield_thread();
 
     /// Lets other tasks run first.
@@ -122,19 +122,19 @@ pub trait Runtime: Clone + Send + Sync + 'static {
     /// Completes at `deadline`.
     fn sleep_until(deadline: Self::Instant) -> impl Future<Output = ()> + Send;
 
-    /// Listens at `address`.
+    /// Listens on `address`.
     ///
     /// # Errors
-    /// The address is in use, or belongs to another machine.
+    /// Fails if the address is in use or is not local.
     fn listen(address: SocketAddr, options: ListenOptions) -> io::Result<Self::Listener>;
 
-    /// Takes a listening socket that the supervisor has opened.
+    /// Adopts a listening socket that was opened by the supervisor.
     ///
     /// # Errors
-    /// The runtime cannot poll the socket.
+    /// Fails if the socket cannot be registered with the runtime.
     fn inherit(socket: OwnedFd) -> io::Result<Self::Listener>;
 
-    /// Marks the packets of a socket and of its connections for the firewall and the routing rules.
+    /// Sets `SO_MARK` on a listener and its connections, for use in firewall and routing rules.
     ///
     /// # Errors
     /// Fails if the OS does not support socket marks or the process lacks permission.
@@ -143,13 +143,13 @@ pub trait Runtime: Clone + Send + Sync + 'static {
     /// Connects to `address`, optionally binding to `source`, with Nagle's algorithm disabled.
     ///
     /// # Errors
-    /// No process listens there, or the address cannot be reached.
+    /// Fails if the connection is refused or the address is unreachable.
     fn connect(address: SocketAddr, source: Option<IpAddr>) -> impl Future<Output = io::Result<Self::Stream>> + Send;
 
-    /// Returns the address of this machine's end of a connection.
+    /// Returns a connection's local address.
     ///
     /// # Errors
-    /// The system cannot determine it.
+    /// Fails if the OS cannot determine the address.
     fn local_address(stream: &Self::Stream) -> io::Result<SocketAddr>;
 
     /// Resolves a host name, blocking the calling thread.
@@ -161,7 +161,7 @@ pub trait Runtime: Clone + Send + Sync + 'static {
     /// Returns whether the IP address belongs to this machine.
     fn has_address(ip: IpAddr) -> bool;
 
-    /// Raises the limits of the process so that it can hold `count` connections, as far as the system permits.
+    /// Raises the process's resource limits to allow `count` connections, as far as the OS permits.
     fn allow_connections(count: usize);
 
     /// Subscribes to the process's signals.
@@ -179,7 +179,7 @@ pub trait Runtime: Clone + Send + Sync + 'static {
 pub struct ListenOptions {
     /// Maximum number of connections waiting to be accepted.
     pub backlog: u32,
-    /// Whether an IPv6 socket leaves the IPv4 addresses to other sockets.
+    /// Whether an IPv6 socket accepts only IPv6 connections (`IPV6_V6ONLY`).
     pub only_v6: bool,
 }
 
@@ -196,28 +196,27 @@ pub enum Signal {
 
 /// A real or simulated listening socket.
 pub trait Listener: Send + Sync + 'static {
-    /// Carries the bytes of one connection; dropped when it ends.
+    /// An accepted connection.
     type Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static;
 
     /// Returns the address that clients connect to.
     ///
     /// # Errors
-    /// The system cannot determine the address.
+    /// Fails if the OS cannot determine the address.
     fn local_addr(&self) -> io::Result<SocketAddr>;
 
     /// Accepts the next connection and returns it with the peer's address. This is cancel safe.
     ///
     /// # Errors
-    /// This connection failed. Others may still arrive.
+    /// An error applies only to this connection, so the caller can keep accepting.
     fn accept(&self) -> impl Future<Output = io::Result<(Self::Stream, SocketAddr)>> + Send;
 
-    /// Returns the local address of a connection, which may be more specific than the address of the listener.
+    /// Returns a connection's local address, which may be more specific than the listener's.
     fn address_of(&self, _stream: &Self::Stream) -> io::Result<SocketAddr> {
         self.local_addr()
     }
 
-    /// Returns true if a connection uses a file descriptor that is reserved for the storage. Such a connection is
-    /// refused.
+    /// Returns true if the connection must be rejected because its file descriptor is reserved for storage.
     fn is_one_too_many(&self, _stream: &Self::Stream) -> bool {
         false
     }
@@ -229,7 +228,7 @@ pub trait Listener: Send + Sync + 'static {
 
 /// A real or simulated network between nodes, which also acts as the local node's listener.
 pub trait Network: Listener {
-    /// Looks up the addresses of another node. Names are looked up for each attempt to connect.
+    /// Resolves another node's host name. This is called for every connection attempt.
     ///
     /// # Errors
     /// Fails if the name cannot be resolved.
@@ -246,6 +245,6 @@ pub trait Network: Listener {
     /// Connects to the node at `address`. Dropping the future cancels the attempt and leaves no connection behind.
     ///
     /// # Errors
-    /// No node listens there, or it cannot be reached.
+    /// Fails if the connection is refused or the node is unreachable.
     fn connect(&self, address: SocketAddr) -> impl Future<Output = io::Result<Self::Stream>> + Send;
 }

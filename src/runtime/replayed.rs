@@ -8,28 +8,28 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// A connection that replays bytes already read from it before yielding new ones.
 pub struct Replayed<IO> {
-    first: Vec<u8>,
-    at: usize,
+    prefix: Vec<u8>,
+    position: usize,
     io: IO,
 }
 
 impl<IO> Replayed<IO> {
-    pub fn new(first: Vec<u8>, io: IO) -> Replayed<IO> {
-        Replayed { first, at: 0, io }
+    pub fn new(prefix: Vec<u8>, io: IO) -> Replayed<IO> {
+        Replayed { prefix, position: 0, io }
     }
 }
 
 impl<IO: AsyncRead + Unpin> AsyncRead for Replayed<IO> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        if self.at == self.first.len() {
+        if self.position == self.prefix.len() {
             return Pin::new(&mut self.io).poll_read(cx, buf);
         }
-        let count = buf.remaining().min(self.first.len() - self.at);
-        buf.put_slice(&self.first[self.at..self.at + count]);
-        self.at += count;
-        if self.at == self.first.len() {
-            self.first = Vec::new();
-            self.at = 0;
+        let count = buf.remaining().min(self.prefix.len() - self.position);
+        buf.put_slice(&self.prefix[self.position..self.position + count]);
+        self.position += count;
+        if self.position == self.prefix.len() {
+            self.prefix = Vec::new();
+            self.position = 0;
         }
         Poll::Ready(Ok(()))
     }

@@ -16,33 +16,33 @@ use super::threads::POOL;
 use super::{ListenOptions, Listener, Network, Runtime, Signal};
 use crate::env::{Condvar, EnvCondvar, Mutex, StdEnv, set_read_hook, set_wait_hook};
 
-/// Name and stack size of each thread. Matching a script's patterns may need a deep stack; the system provides only the
+/// Name and stack size for runtime threads. Pattern matching in scripts can recurse deeply, and the OS only commits the
 /// pages that are used.
-const THREAD: &str = "aikv";
+const THREAD_NAME: &str = "aikv";
 const STACK_BYTES: usize = 16 << 20;
-/// Stack size of threads in runtimes that an embedder started, unless it chose a larger one.
+/// The stack size assumed for runtimes that the embedding application started.
 const STACK_BYTES_DEFAULT: usize = 2 << 20;
-/// How long a task waits for another thread to take over. The runtime may have no thread left.
+/// How long a task waits for another thread to take over. The wait is bounded because none may be available.
 const HANDOFF_TIMEOUT: Duration = Duration::from_millis(10);
 /// How long an idle thread is kept. While there are too many threads, reads block in place.
-const IDLE_THREAD_TIME: Duration = Duration::from_secs(1);
-/// How long the process waits at exit for the remaining tasks, on which nothing depends.
-const LAST_TASKS_TIME: Duration = Duration::from_millis(200);
-/// Unanswered keep-alive probes after which a connection ends.
-const PROBES: u32 = 3;
+const THREAD_KEEP_ALIVE: Duration = Duration::from_secs(1);
+/// How long to wait for remaining tasks at exit. They are safe to abandon.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(200);
+/// Number of unanswered keepalive probes after which a connection is dropped.
+const KEEPALIVE_PROBES: u32 = 3;
 
 /// The production runtime.
 #[derive(Clone, Debug)]
 pub struct Tokio(Handle);
 
-/// Returns the runtime of this thread, if another thread can take over its tasks.
-fn shared_runtime() -> Option<Handle> {
+/// Returns the current runtime if it is multithreaded, which means that another thread can take over our tasks.
+fn multi_thread_runtime() -> Option<Handle> {
     Handle::try_current().ok().filter(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread)
 }
 
-/// Prepares a thread of the runtime, so that its waits block no other task.
-fn start_thread() {
-    POOL.thread_starts();
+/// Installs the hooks that keep a blocking call on this thread from stalling other tasks.
+fn init_thread() {
+    POOL.on_thread_start();
     set_wait_hook(|work| Tokio::block_in_place(work));
     set_read_hook(|read| POOL.read(read, |read| Tokio::block_in_place(read)));
 }
@@ -61,14 +61,17 @@ impl Runtime for Tokio {
         if threads > 0 {
             builder.worker_threads(threads);
         }
-        builder.enable_all().thread_name(THREAD).thread_stack_size(STACK_BYTES);
-        builder.thread_keep_alive(IDLE_THREAD_TIME).on_thread_start(start_thread).on_thread_stop(|| POOL.thread_ends());
+        builder.enable_all().thread_name(THREAD_NAME).thread_stack_size(STACK_BYTES);
+        builder
+            .thread_keep_alive(THREAD_KEEP_ALIVE)
+            .on_thread_start(init_thread)
+            .on_thread_stop(|| POOL.on_thread_stop());
         builder.on_thread_unpark(|| POOL.prepare_thread());
 
         let runtime = builder.build()?;
         let output = runtime.block_on(main);
-        // A thread may still be loading data. It ends with the process.
-        runtime.shutdown_timeout(LAST_TASKS_TIME);
+        // Bound the wait, because a thread may still be loading data. It is killed when the process exits.
+        runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
         Ok(output)
     }
 
@@ -98,7 +101,7 @@ impl Runtime for Tokio {
     }
 
     fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
-        if shared_runtime().is_some() { tokio::task::block_in_place(work) } else { work() }
+        if multi_thread_runtime().is_some() { tokio::task::block_in_place(work) } else { work() }
     }
 
     fn limit_threads(spare_threads_max: usize, prepare_thread: fn()) {
@@ -106,17 +109,17 @@ impl Runtime for Tokio {
     }
 
     fn yield_thread() {
-        let Some(runtime) = shared_runtime() else { return };
-        let going = Arc::new((Mutex::<StdEnv, _>::new(false), Condvar::<StdEnv>::default()));
-        let others = going.clone();
-        // If no other thread has taken over by the end of the closure, this thread continues with its tasks.
+        let Some(runtime) = multi_thread_runtime() else { return };
+        let handoff = Arc::new((Mutex::<StdEnv, _>::new(false), Condvar::<StdEnv>::default()));
+        let notifier = handoff.clone();
+        // Wait inside the closure until another thread takes over, or this thread would just get its tasks back.
         tokio::task::block_in_place(|| {
             runtime.spawn(async move {
-                *others.0.lock() = true;
-                others.1.notify_one();
+                *notifier.0.lock() = true;
+                notifier.1.notify_one();
             });
-            let mut is_going = going.0.lock();
-            while !*is_going && !going.1.wait_for(&mut is_going, HANDOFF_TIMEOUT) {}
+            let mut is_handed_off = handoff.0.lock();
+            while !*is_handed_off && !handoff.1.wait_for(&mut is_handed_off, HANDOFF_TIMEOUT) {}
         });
     }
 
@@ -125,7 +128,7 @@ impl Runtime for Tokio {
     }
 
     fn stack_bytes() -> usize {
-        if std::thread::current().name() == Some(THREAD) { STACK_BYTES } else { STACK_BYTES_DEFAULT }
+        if std::thread::current().name() == Some(THREAD_NAME) { STACK_BYTES } else { STACK_BYTES_DEFAULT }
     }
 
     fn now() -> tokio::time::Instant {
@@ -180,7 +183,7 @@ impl Runtime for Tokio {
     }
 
     fn has_address(ip: IpAddr) -> bool {
-        // A socket can only be bound to an address of this machine.
+        // Binding succeeds only for local addresses.
         !ip.is_unspecified() && socket_for(ip).is_ok_and(|socket| socket.bind(SocketAddr::new(ip, 0)).is_ok())
     }
 
@@ -230,9 +233,11 @@ impl Listener for TcpListener {
     fn prepare(&self, stream: &TcpStream, keepalive: Duration) {
         let _ = stream.set_nodelay(true);
         if !keepalive.is_zero() {
-            let interval = (keepalive / PROBES).max(Duration::from_secs(1));
-            let keepalive =
-                socket2::TcpKeepalive::new().with_time(keepalive).with_interval(interval).with_retries(PROBES);
+            let interval = (keepalive / KEEPALIVE_PROBES).max(Duration::from_secs(1));
+            let keepalive = socket2::TcpKeepalive::new()
+                .with_time(keepalive)
+                .with_interval(interval)
+                .with_retries(KEEPALIVE_PROBES);
             let _ = socket2::SockRef::from(stream).set_tcp_keepalive(&keepalive);
         }
     }

@@ -60,8 +60,8 @@ impl<P: Platform> Instant<P> {
 impl<P: Platform> Add<Duration> for Instant<P> {
     type Output = Self;
 
-    fn add(self, time: Duration) -> Self {
-        Instant(self.0 + time.min(FOREVER))
+    fn add(self, duration: Duration) -> Self {
+        Instant(self.0 + duration.min(FOREVER))
     }
 }
 
@@ -78,12 +78,12 @@ pub fn sleep_until<P: Platform>(deadline: Instant<P>) -> impl Future<Output = ()
     P::Runtime::sleep_until(deadline.0)
 }
 
-/// Completes after `time`.
-pub fn sleep<P: Platform>(time: Duration) -> impl Future<Output = ()> + Send {
-    sleep_until(Instant::<P>::now() + time)
+/// Completes after `duration`.
+pub fn sleep<P: Platform>(duration: Duration) -> impl Future<Output = ()> + Send {
+    sleep_until(Instant::<P>::now() + duration)
 }
 
-/// The deadline came before the future completed.
+/// The error returned when a timeout expires before the future completes.
 #[derive(Debug)]
 pub struct Elapsed;
 
@@ -93,17 +93,20 @@ impl From<Elapsed> for io::Error {
     }
 }
 
-/// Completes with `future`, or fails after `time`.
-pub fn timeout<P: Platform, F: Future>(time: Duration, future: F) -> impl Future<Output = Result<F::Output, Elapsed>> {
-    timeout_at(Instant::<P>::now() + time, future)
+/// Awaits `future`, failing with [`Elapsed`] if it takes longer than `duration`.
+pub fn timeout<P: Platform, F: Future>(
+    duration: Duration,
+    future: F,
+) -> impl Future<Output = Result<F::Output, Elapsed>> {
+    timeout_at(Instant::<P>::now() + duration, future)
 }
 
-/// Completes with `future`, or fails at `deadline`.
+/// Awaits `future`, failing with [`Elapsed`] if it has not completed by `deadline`.
 pub async fn timeout_at<P: Platform, F: Future>(deadline: Instant<P>, future: F) -> Result<F::Output, Elapsed> {
     tokio::select! {
         biased;
         output = future => Ok(output),
-        // The timer is only made if the future has to wait.
+        // The async block avoids creating a timer if the future is ready immediately.
         () = async { sleep_until(deadline).await } => Err(Elapsed),
     }
 }
@@ -121,14 +124,14 @@ impl<P: Platform> Task<P> {
     /// Spawns a task. Dropping the handle detaches it.
     pub fn spawn(name: &'static str, task: impl Future<Output: Send> + Send + 'static) -> Self {
         let state = Arc::new(TaskState::default());
-        let own = state.clone();
+        let task_state = state.clone();
         P::Runtime::spawn(name, async move {
             tokio::select! {
                 biased;
-                () = own.aborted.notified() => {}
+                () = task_state.aborted.notified() => {}
                 _ = task => {}
             }
-            own.is_finished.store(true, Ordering::Release);
+            task_state.is_finished.store(true, Ordering::Release);
         });
         Task(state, PhantomData)
     }
@@ -138,13 +141,13 @@ impl<P: Platform> Task<P> {
         self.0.aborted.notify_one();
     }
 
-    /// Returns whether the future of the task has been dropped.
+    /// Returns whether the task's future has been dropped.
     pub fn is_finished(&self) -> bool {
         self.0.is_finished.load(Ordering::Acquire)
     }
 }
 
-/// Blocking work has ended without a result.
+/// The error returned when blocking work panics or is dropped at shutdown.
 #[derive(Debug)]
 pub struct Abandoned;
 
@@ -168,7 +171,7 @@ pub fn unblock<P: Platform, R: Send + 'static, W: FnOnce() -> R + Send + 'static
     async { result.await.map_err(|_| Abandoned) }
 }
 
-/// Looks up the addresses of `host`, which is a name or an address.
+/// Resolves `host`, which may be a host name or an IP address.
 ///
 /// # Errors
 /// Fails if the name cannot be resolved.
@@ -184,22 +187,22 @@ pub async fn resolve<P: Platform>(host: &str, port: u16) -> io::Result<Vec<Socke
     Ok(ips.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
 }
 
-/// Wakes tasks that wait for a condition on state that others change.
+/// An async condition variable, which lets tasks wait for shared state to change.
 #[derive(Default)]
 pub struct Changes(Notify);
 
 impl Changes {
-    /// Announces a change. Call it after the change.
+    /// Wakes all waiters. Call this after changing the state.
     pub fn notify(&self) {
         self.0.notify_waiters();
     }
 
-    /// Completes when `holds` returns true. It is called now, and after each change.
-    pub async fn until(&self, mut holds: impl FnMut() -> bool) {
+    /// Waits until `condition` returns true, checking it immediately and after every notification.
+    pub async fn until(&self, mut condition: impl FnMut() -> bool) {
         loop {
             let mut changed = pin!(self.0.notified());
             changed.as_mut().enable();
-            if holds() {
+            if condition() {
                 return;
             }
             changed.await;
@@ -212,7 +215,7 @@ pub fn run_blocking<P: Platform, R>(work: impl FnOnce() -> R) -> R {
     P::Runtime::block_in_place(work)
 }
 
-/// An event that happens once, such as the beginning of the shutdown.
+/// A one-time event, such as the start of shutdown.
 #[derive(Default)]
 pub struct Latch {
     is_set: AtomicBool,
@@ -244,7 +247,7 @@ pub async fn accept_each<P: Platform, C, F: Future<Output = io::Result<C>>>(
     loop {
         match accept().await.map(&mut on_accept) {
             Ok(()) => continue,
-            // File descriptors may have run out, or the peer has disconnected. Keep accepting others.
+            // We may be out of file descriptors, or the peer may have disconnected. Neither is fatal.
             Err(error) => tracing::warn!(%error, "cannot accept a connection"),
         }
         sleep::<P>(Duration::from_millis(20)).await;

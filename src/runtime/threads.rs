@@ -11,20 +11,20 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// The threads of the process's runtime.
+/// Thread accounting for the process-wide runtime.
 pub(super) static POOL: ThreadPool = ThreadPool::new();
 
 /// Counts runtime threads and blocked disk reads in order to enforce the thread limit.
 pub(super) struct ThreadPool {
     threads: AtomicUsize,
-    /// The reads that have handed over their thread's tasks.
+    /// Number of in-flight reads that handed their thread's tasks to another thread.
     reads: AtomicUsize,
     limit: OnceLock<ThreadLimit>,
 }
 
 #[derive(Clone, Copy)]
 struct ThreadLimit {
-    /// The threads that run tasks while nothing waits.
+    /// Number of worker threads, which do not count toward the limit.
     workers: usize,
     spare_threads_max: usize,
     prepare_thread: fn(),
@@ -40,27 +40,27 @@ impl ThreadPool {
         self.limit.get_or_init(|| ThreadLimit { workers, spare_threads_max, prepare_thread });
     }
 
-    /// Called by each thread of the runtime as it starts.
-    pub(super) fn thread_starts(&self) {
+    /// Called when a runtime thread starts.
+    pub(super) fn on_thread_start(&self) {
         self.threads.fetch_add(1, Ordering::Relaxed);
         self.prepare_thread();
     }
 
-    /// Also called by a worker as it wakes, since the first ones start before there is a limit.
+    /// Runs the per-thread setup. Workers also call this on wakeup, because they start before the limit is set.
     pub(super) fn prepare_thread(&self) {
         if let Some(limit) = self.limit.get() {
             (limit.prepare_thread)();
         }
     }
 
-    /// Called by each thread of the runtime as it ends.
-    pub(super) fn thread_ends(&self) {
+    /// Called when a runtime thread exits.
+    pub(super) fn on_thread_stop(&self) {
         self.threads.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// Runs a disk `read` inside `hand_over` if the limit allows, and in place otherwise.
-    pub(super) fn read(&self, read: &mut dyn FnMut(), hand_over: impl FnOnce(&mut dyn FnMut())) {
-        let Some(limit) = self.limit.get() else { return hand_over(read) };
+    /// Runs a disk `read` inside `hand_off` if the limit allows, and in place otherwise.
+    pub(super) fn read(&self, read: &mut dyn FnMut(), hand_off: impl FnOnce(&mut dyn FnMut())) {
+        let Some(limit) = self.limit.get() else { return hand_off(read) };
         let spare_threads = self.threads.load(Ordering::Relaxed).saturating_sub(limit.workers);
         let reads = self.reads.load(Ordering::Relaxed);
         if spare_threads >= limit.spare_threads_max || reads >= limit.spare_threads_max / 2 {
@@ -68,7 +68,7 @@ impl ThreadPool {
         }
 
         self.reads.fetch_add(1, Ordering::Relaxed);
-        hand_over(read);
+        hand_off(read);
         self.reads.fetch_sub(1, Ordering::Relaxed);
     }
 }
@@ -77,18 +77,18 @@ impl ThreadPool {
 mod tests {
     use super::*;
 
-    /// Begins `count` reads, each while the earlier ones wait. Returns how many have handed over.
+    /// Runs `count` nested reads and returns how many of them handed off their tasks.
     fn overlapping_reads(pool: &ThreadPool, count: usize) -> usize {
         if count == 0 {
             return 0;
         }
-        let mut later = 0;
-        let mut has_handed_over = false;
-        pool.read(&mut || later = overlapping_reads(pool, count - 1), |read| {
-            has_handed_over = true;
+        let mut nested = 0;
+        let mut handed_off = false;
+        pool.read(&mut || nested = overlapping_reads(pool, count - 1), |read| {
+            handed_off = true;
             read();
         });
-        later + usize::from(has_handed_over)
+        nested + usize::from(handed_off)
     }
 
     #[test]
@@ -102,19 +102,19 @@ mod tests {
     }
 
     #[test]
-    fn no_read_hands_over_until_a_thread_beyond_the_limit_has_ended() {
+    fn reads_block_in_place_at_the_thread_limit() {
         static PREPARED: AtomicUsize = AtomicUsize::new(0);
         let pool = ThreadPool::new();
         pool.limit(2, 8, || {
             PREPARED.fetch_add(1, Ordering::Relaxed);
         });
         for _ in 0..10 {
-            pool.thread_starts();
+            pool.on_thread_start();
         }
         assert_eq!(PREPARED.load(Ordering::Relaxed), 10);
         assert_eq!(overlapping_reads(&pool, 1), 0);
 
-        pool.thread_ends();
+        pool.on_thread_stop();
         assert_eq!(overlapping_reads(&pool, 1), 1);
     }
 }

@@ -23,43 +23,43 @@ pub(super) struct AppendFile<E: Env> {
     path: PathBuf,
     bytes: u64,
     broken: Option<Error>,
-    /// The error of a failed sync. Each sync holds the lock.
-    failed: Arc<Mutex<E, Option<Error>>>,
+    /// Set once a sync has failed. The lock is held during every sync.
+    sync_error: Arc<Mutex<E, Option<Error>>>,
 }
 
 impl<E: Env> AppendFile<E> {
-    /// Opens the file at `path`, which must be absolute, to append at `bytes`. The rest of the file is cut off. If
-    /// there is no file, it is created durably.
+    /// Opens the file at the absolute `path` for appending, truncating it to `bytes`. A missing file is created
+    /// durably.
     pub(super) fn open(env: &E, path: &Path, bytes: u64) -> Result<AppendFile<E>> {
         let disk = env.disk();
-        let failed = |error| Error::io("open", path, error);
+        let io_error = |error| Error::io("open", path, error);
         let file = match disk.open(path, OpenMode::ReadWrite) {
             Err(error) if error.kind() == io::ErrorKind::NotFound && bytes == 0 => {
-                let file = disk.open(path, OpenMode::CreateNew).map_err(failed)?;
+                let file = disk.open(path, OpenMode::CreateNew).map_err(io_error)?;
                 let dir = path.parent().unwrap_or(path);
                 disk.sync_dir(dir).map_err(|error| Error::io("sync directory", dir, error))?;
                 file
             }
-            opened => opened.map_err(failed)?,
+            opened => opened.map_err(io_error)?,
         };
-        if file.len().map_err(failed)? > bytes {
-            cut(env, &file, bytes).map_err(|error| Error::io("truncate", path, error))?;
+        if file.len().map_err(io_error)? > bytes {
+            sync_and_truncate(env, &file, bytes).map_err(|error| Error::io("truncate", path, error))?;
         }
-        Ok(AppendFile::at(env, file, path, bytes))
+        Ok(AppendFile::from_file(env, file, path, bytes))
     }
 
-    /// Opens the file at `path` unchanged; only the first `bytes` count. Appends fail with the given error.
-    pub(super) fn open_broken(env: &E, path: &Path, bytes: u64, why: &Error) -> Result<AppendFile<E>> {
+    /// Opens the file without modifying it, treating `bytes` as its length. Every append fails with `cause`.
+    pub(super) fn open_broken(env: &E, path: &Path, bytes: u64, cause: &Error) -> Result<AppendFile<E>> {
         let file = env.disk().open(path, OpenMode::ReadWrite).map_err(|error| Error::io("open", path, error))?;
-        Ok(AppendFile { broken: Some(why.clone()), ..AppendFile::at(env, file, path, bytes) })
+        Ok(AppendFile { broken: Some(cause.clone()), ..AppendFile::from_file(env, file, path, bytes) })
     }
 
-    fn at(env: &E, file: <E::Disk as Disk>::File, path: &Path, bytes: u64) -> AppendFile<E> {
-        let failed = Arc::new(Mutex::<E, _>::new(None));
+    fn from_file(env: &E, file: <E::Disk as Disk>::File, path: &Path, bytes: u64) -> AppendFile<E> {
+        let sync_error = Arc::new(Mutex::<E, _>::new(None));
         let env = env.clone();
         let file = Arc::new(file);
         let path = path.to_path_buf();
-        AppendFile { env, file, path, bytes, broken: None, failed }
+        AppendFile { env, file, path, bytes, broken: None, sync_error }
     }
 
     /// Records that the file was renamed.
@@ -72,7 +72,7 @@ impl<E: Env> AppendFile<E> {
         self.bytes
     }
 
-    /// Appends `commands`, all of them or none.
+    /// Appends `commands` atomically.
     pub(super) fn append(&mut self, commands: &[u8]) -> Result<()> {
         if let Some(error) = &self.broken {
             return Err(Error::poisoned(error));
@@ -90,30 +90,32 @@ impl<E: Env> AppendFile<E> {
 
     /// Removes any partial data left by a failed write.
     fn roll_back(&self) -> Result<()> {
-        let failed = |error| Error::io("truncate", &self.path, error);
+        let io_error = |error| Error::io("truncate", &self.path, error);
         // A full disk usually writes nothing, so there is nothing to remove or sync.
-        if self.file.len().map_err(failed)? == self.bytes {
+        if self.file.len().map_err(io_error)? == self.bytes {
             return Ok(());
         }
-        // If a sync fails here, no later one may succeed.
-        let mut unsynced = self.failed.lock();
-        cut(&self.env, &self.file, self.bytes).map_err(failed).inspect_err(|error| *unsynced = Some(error.clone()))
+        // Truncating also syncs, so record any failure to keep later syncs from reporting success.
+        let mut sync_error = self.sync_error.lock();
+        sync_and_truncate(&self.env, &self.file, self.bytes)
+            .map_err(io_error)
+            .inspect_err(|error| *sync_error = Some(error.clone()))
     }
 
-    /// Returns a function that syncs everything appended so far, without a lock on this file. The caller passes its
-    /// error to [`poison`](Self::poison).
+    /// Returns a closure that syncs everything appended so far, which the caller can run without holding its lock. The
+    /// caller must pass any error to [`poison`](Self::poison).
     pub(super) fn sync(&self) -> impl Fn() -> Result<()> + Send + 'static + use<E> {
         let file = self.file.clone();
         let path = self.path.clone();
         let broken = self.broken.clone();
-        let failed = self.failed.clone();
+        let sync_error = self.sync_error.clone();
         move || {
-            let mut failed = failed.lock();
-            if let Some(error) = broken.as_ref().or(failed.as_ref()) {
+            let mut sync_error = sync_error.lock();
+            if let Some(error) = broken.as_ref().or(sync_error.as_ref()) {
                 return Err(Error::poisoned(error));
             }
             let synced = file.sync(SyncKind::Data).map_err(|error| Error::io("sync", &path, error));
-            synced.inspect_err(|error| *failed = Some(error.clone()))
+            synced.inspect_err(|error| *sync_error = Some(error.clone()))
         }
     }
 
@@ -129,7 +131,7 @@ impl<E: Env> AppendFile<E> {
 }
 
 /// Durably truncates the file to `bytes`, syncing first so that a power loss cannot zero the retained data.
-fn cut<E: Env>(env: &E, file: &<E::Disk as Disk>::File, bytes: u64) -> io::Result<()> {
+fn sync_and_truncate<E: Env>(env: &E, file: &<E::Disk as Disk>::File, bytes: u64) -> io::Result<()> {
     planted!(env, "cmdlog_cut_before_sync" => return truncate(env, file, bytes));
     file.sync(SyncKind::Data)?;
     truncate(env, file, bytes)

@@ -3,8 +3,8 @@
 //! Like the RDB writer, it streams each value. It buffers at most one command: 64 elements, 64 KiB of elements, or 1
 //! MiB of a string. A key's expiry is written after its value.
 //!
-//! **Limits:** commands cannot make a deleted entry of a stream pending, so such entries are no longer pending after a
-//! load. RDB files keep them.
+//! **Limits:** no command can recreate a pending entry for a deleted stream message, so such entries are lost on load.
+//! RDB files preserve them.
 
 use super::append::AppendFile;
 use super::format::{put_argument, put_command, put_count};
@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 /// Maximum number of elements per command, and the total element size at which a command is emitted.
 const ELEMENTS_MAX: usize = 64;
 const ELEMENTS_BYTES_MAX: usize = 64 << 10;
-/// Maximum size of a string chunk in one command, and of a write.
+/// The size at which a buffered string becomes a command, and at which buffered commands are written out.
 const CHUNK_BYTES: usize = 1 << 20;
 
 /// Writes a snapshot as commands, for use as an AOF base file.
@@ -28,17 +28,17 @@ pub struct CommandFile<E: Env> {
     out: Vec<u8>,
     key: Vec<u8>,
     expiry: Option<u64>,
-    /// The type of the key that has begun, if there is one.
+    /// The current key's type, or `None` between keys.
     kind: Option<Kind>,
-    /// The command for the next pieces: its arguments after the key, their number, and the number of pieces.
+    /// The buffered command's encoded arguments, excluding its name and key.
     arguments: Vec<u8>,
-    count: usize,
-    pieces: usize,
+    arg_count: usize,
+    element_count: usize,
     /// The buffered part of the current string.
     text: Vec<u8>,
-    is_begun: bool,
-    /// The expiry of fields in that command.
-    times: Vec<(u64, Vec<u8>)>,
+    key_created: bool,
+    /// Expiry times for the hash fields in the buffered command.
+    field_expiries: Vec<(u64, Vec<u8>)>,
     group: Vec<u8>,
     consumer: Option<Vec<u8>>,
 }
@@ -77,11 +77,11 @@ impl<E: Env> CommandFile<E> {
             expiry: None,
             kind: None,
             arguments: Vec::new(),
-            count: 0,
-            pieces: 0,
+            arg_count: 0,
+            element_count: 0,
             text: Vec::new(),
-            is_begun: false,
-            times: Vec::new(),
+            key_created: false,
+            field_expiries: Vec::new(),
             group: Vec::new(),
             consumer: None,
         })
@@ -90,10 +90,10 @@ impl<E: Env> CommandFile<E> {
     /// Adds a single command.
     ///
     /// # Errors
-    /// As [`create`](Self::create).
+    /// Same as [`create`](Self::create).
     pub fn command(&mut self, args: &[&[u8]]) -> Result<()> {
         put(&mut self.out, args);
-        self.spill(CHUNK_BYTES)
+        self.flush_if_over(CHUNK_BYTES)
     }
 
     /// Starts a key.
@@ -102,31 +102,31 @@ impl<E: Env> CommandFile<E> {
         self.key.extend_from_slice(key);
         self.expiry = expiry;
         self.kind = Some(shape.kind);
-        self.is_begun = false;
+        self.key_created = false;
     }
 
-    /// Adds the next piece of its value.
+    /// Adds the next piece of the current key's value.
     ///
     /// # Errors
-    /// As [`create`](Self::create).
+    /// Same as [`create`](Self::create).
     pub fn piece(&mut self, piece: Piece<'_>) -> Result<()> {
         match piece {
             Piece::Text(text) => {
                 self.text.extend_from_slice(text);
-                if self.text.len() >= CHUNK_BYTES { self.end_text() } else { Ok(()) }
+                if self.text.len() >= CHUNK_BYTES { self.flush_string() } else { Ok(()) }
             }
-            Piece::Item(item) => self.element(&[item]),
-            // This format has enough digits to restore the same number.
-            Piece::Scored(score, member) => self.element(&[format!("{score:?}").as_bytes(), member]),
+            Piece::Item(item) => self.push_element(&[item]),
+            // Debug formatting prints enough digits for the score to round-trip.
+            Piece::Scored(score, member) => self.push_element(&[format!("{score:?}").as_bytes(), member]),
             Piece::Field { name, value, expiry } => {
-                self.times.extend(expiry.map(|expiry| (expiry, name.to_vec())));
-                self.element(&[name, value])
+                self.field_expiries.extend(expiry.map(|expiry| (expiry, name.to_vec())));
+                self.push_element(&[name, value])
             }
-            Piece::Entry(at, fields) => {
-                self.is_begun = true;
-                let at = id(at);
-                put(&mut self.out, &[&[b"XADD", &self.key[..], &at], fields].concat());
-                self.spill(CHUNK_BYTES)
+            Piece::Entry(entry_id, fields) => {
+                self.key_created = true;
+                let entry_id = id(entry_id);
+                put(&mut self.out, &[&[b"XADD", &self.key[..], &entry_id], fields].concat());
+                self.flush_if_over(CHUNK_BYTES)
             }
             Piece::Stream(state) => self.stream(state),
             Piece::Group { name, last, read } => {
@@ -136,62 +136,62 @@ impl<E: Env> CommandFile<E> {
                 let read = read.map_or("-1".to_owned(), |read| read.to_string());
                 let key = &self.key;
                 put(&mut self.out, &[b"XGROUP", b"CREATE", key, name, &last, b"ENTRIESREAD", read.as_bytes()]);
-                self.spill(CHUNK_BYTES)
+                self.flush_if_over(CHUNK_BYTES)
             }
             Piece::Consumer { name, .. } => {
                 self.consumer = Some(name.to_vec());
                 put(&mut self.out, &[b"XGROUP", b"CREATECONSUMER", &self.key, &self.group, name]);
-                self.spill(CHUNK_BYTES)
+                self.flush_if_over(CHUNK_BYTES)
             }
-            Piece::Pending { id: at, delivered_ms, count } => {
+            Piece::Pending { id: entry_id, delivered_ms, count } => {
                 let time = delivered_ms.to_string();
                 let count = count.to_string();
                 let time = time.as_bytes();
                 let count = count.as_bytes();
                 let key = &self.key;
                 let group = &self.group;
-                let at = id(at);
-                let front: &[&[u8]] = match &self.consumer {
-                    Some(consumer) => &[b"XCLAIM", key, group, consumer, b"0", &at, b"TIME", time, b"JUSTID"],
-                    None => &[b"XNACK", key, group, b"FAIL", b"IDS", b"1", &at],
+                let entry_id = id(entry_id);
+                let prefix: &[&[u8]] = match &self.consumer {
+                    Some(consumer) => &[b"XCLAIM", key, group, consumer, b"0", &entry_id, b"TIME", time, b"JUSTID"],
+                    None => &[b"XNACK", key, group, b"FAIL", b"IDS", b"1", &entry_id],
                 };
-                put(&mut self.out, &[front, &[b"RETRYCOUNT", count, b"FORCE"]].concat());
-                self.spill(CHUNK_BYTES)
+                put(&mut self.out, &[prefix, &[b"RETRYCOUNT", count, b"FORCE"]].concat());
+                self.flush_if_over(CHUNK_BYTES)
             }
         }
     }
 
-    /// Ends the key, if one has begun. A hash whose fields have all expired never begins.
+    /// Finishes the current key, if any. No key is started for a hash whose fields have all expired.
     ///
     /// # Errors
-    /// As [`create`](Self::create).
+    /// Same as [`create`](Self::create).
     pub fn end_key(&mut self) -> Result<()> {
-        if self.kind == Some(Kind::String) && (!self.is_begun || !self.text.is_empty()) {
-            self.end_text()?;
+        if self.kind == Some(Kind::String) && (!self.key_created || !self.text.is_empty()) {
+            self.flush_string()?;
         }
-        self.end_elements()?;
+        self.flush_elements()?;
         self.kind = None;
         if let Some(expiry) = self.expiry.take() {
             put(&mut self.out, &[b"PEXPIREAT", &self.key, expiry.to_string().as_bytes()]);
         }
-        self.spill(CHUNK_BYTES)
+        self.flush_if_over(CHUNK_BYTES)
     }
 
-    /// Ends the file. Returns its length.
+    /// Flushes and syncs the file, and returns its length.
     ///
     /// # Durability
-    /// It survives a power loss once this returns.
+    /// The file survives a power loss once this returns.
     ///
     /// # Errors
-    /// As [`create`](Self::create).
+    /// Same as [`create`](Self::create).
     pub fn finish(mut self) -> Result<u64> {
-        self.spill(0)?;
+        self.flush_if_over(0)?;
         self.file.sync()()?;
         Ok(self.file.bytes())
     }
 
-    /// Writes the collected commands, if they exceed `bytes_max`.
-    fn spill(&mut self, bytes_max: usize) -> Result<()> {
+    /// Writes out the buffered commands if they exceed `bytes_max`.
+    fn flush_if_over(&mut self, bytes_max: usize) -> Result<()> {
         if self.out.len() <= bytes_max {
             return Ok(());
         }
@@ -201,28 +201,28 @@ impl<E: Env> CommandFile<E> {
         Ok(())
     }
 
-    fn end_text(&mut self) -> Result<()> {
-        let name = if std::mem::replace(&mut self.is_begun, true) { b"APPEND".as_slice() } else { b"SET" };
+    fn flush_string(&mut self) -> Result<()> {
+        let name = if std::mem::replace(&mut self.key_created, true) { b"APPEND".as_slice() } else { b"SET" };
         put(&mut self.out, &[name, &self.key, &self.text]);
         self.text.clear();
-        self.spill(CHUNK_BYTES)
+        self.flush_if_over(CHUNK_BYTES)
     }
 
-    fn element(&mut self, args: &[&[u8]]) -> Result<()> {
+    fn push_element(&mut self, args: &[&[u8]]) -> Result<()> {
         for arg in args {
             put_argument(&mut self.arguments, arg);
         }
-        self.count += args.len();
-        self.pieces += 1;
-        if self.pieces < ELEMENTS_MAX && self.arguments.len() < ELEMENTS_BYTES_MAX {
+        self.arg_count += args.len();
+        self.element_count += 1;
+        if self.element_count < ELEMENTS_MAX && self.arguments.len() < ELEMENTS_BYTES_MAX {
             Ok(())
         } else {
-            self.end_elements()
+            self.flush_elements()
         }
     }
 
-    fn end_elements(&mut self) -> Result<()> {
-        if self.count == 0 {
+    fn flush_elements(&mut self) -> Result<()> {
+        if self.arg_count == 0 {
             return Ok(());
         }
         let name: &[u8] = match self.kind.expect("elements belong to a key") {
@@ -230,27 +230,27 @@ impl<E: Env> CommandFile<E> {
             Kind::Set => b"SADD",
             Kind::Zset => b"ZADD",
             Kind::Hash => b"HSET",
-            Kind::String | Kind::Stream => unreachable!("these have no elements"),
+            Kind::String | Kind::Stream => unreachable!("strings and streams have no elements"),
         };
 
-        put_count(&mut self.out, self.count + 2);
+        put_count(&mut self.out, self.arg_count + 2);
         put_argument(&mut self.out, name);
         put_argument(&mut self.out, &self.key);
         self.out.extend_from_slice(&self.arguments);
         self.arguments.clear();
-        self.count = 0;
-        self.pieces = 0;
-        for (expiry, field) in std::mem::take(&mut self.times) {
+        self.arg_count = 0;
+        self.element_count = 0;
+        for (expiry, field) in std::mem::take(&mut self.field_expiries) {
             let expiry = expiry.to_string();
             put(&mut self.out, &[b"HPEXPIREAT", &self.key, expiry.as_bytes(), b"FIELDS", b"1", &field]);
         }
-        self.spill(CHUNK_BYTES)
+        self.flush_if_over(CHUNK_BYTES)
     }
 
     fn stream(&mut self, state: StreamState) -> Result<()> {
         let last = id(state.last);
-        if !self.is_begun {
-            // Only this creates a stream without entries.
+        if !self.key_created {
+            // `XADD` with `MAXLEN 0` creates an empty stream.
             let first = id(state.last.max(StreamId { ms: 0, seq: 1 }));
             put(&mut self.out, &[b"XADD", &self.key, b"MAXLEN", b"0", &first, b"x", b"y"]);
         }
@@ -258,6 +258,6 @@ impl<E: Env> CommandFile<E> {
         let deleted = id(state.max_deleted);
         let key = &self.key;
         put(&mut self.out, &[b"XSETID", key, &last, b"ENTRIESADDED", added.as_bytes(), b"MAXDELETEDID", &deleted]);
-        self.spill(CHUNK_BYTES)
+        self.flush_if_over(CHUNK_BYTES)
     }
 }

@@ -1,4 +1,4 @@
-//! Format of a command log: a sequence of commands, each as a client sends it.
+//! The AOF format: a sequence of commands, encoded just as a client sends them.
 //!
 //! ```text
 //! *3\r\n$3\r\nSET\r\n$3\r\nkey\r\n$5\r\nvalue\r\n      a command: how many arguments, then each with its length
@@ -47,58 +47,58 @@ pub fn put_argument(out: &mut Vec<u8>, arg: &[u8]) {
     out.extend_from_slice(b"\r\n");
 }
 
-fn put_number(out: &mut Vec<u8>, mark: u8, number: usize) {
-    out.push(mark);
+fn put_number(out: &mut Vec<u8>, prefix: u8, number: usize) {
+    out.push(prefix);
     out.extend_from_slice(decimal(i64::try_from(number).unwrap_or(i64::MAX), &mut [0; 20]));
     out.extend_from_slice(b"\r\n");
 }
 
-/// The item at a position where a command may begin.
+/// An item parsed at a command boundary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Found {
-    /// A command of this length.
+    /// A command, with its length in bytes.
     Command(usize),
-    /// A comment of this length.
+    /// An annotation, with its length in bytes.
     Remark(usize),
     /// An incomplete item, with a lower bound on its length.
     Part(u64),
 }
 
-/// The reason why bytes are malformed.
+/// A parse error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wrong {
-    /// The offset of the first wrong byte.
+    /// The offset of the first invalid byte.
     pub at: usize,
-    /// The expected content.
+    /// What the parser expected to find there.
     pub expected: &'static str,
 }
 
 /// Parses the item at the start of `bytes`. For a command, `args` receives the ranges of its arguments.
 ///
 /// # Errors
-/// The bytes begin neither a command nor a comment.
+/// Fails if `bytes` does not start with a command or an annotation.
 pub fn parse(bytes: &[u8], args: &mut Vec<Range<usize>>) -> Result<Found, Wrong> {
     args.clear();
-    let short = |needs: usize| Ok(Found::Part((needs as u64).max(bytes.len() as u64 + 1)));
+    let incomplete = |min_len: usize| Ok(Found::Part((min_len as u64).max(bytes.len() as u64 + 1)));
     if bytes.first() == Some(&b'#') {
         return match bytes.iter().take(ANNOTATION_BYTES_MAX).position(|&byte| byte == b'\n') {
             Some(end) => Ok(Found::Remark(end + 1)),
-            None if bytes.len() < ANNOTATION_BYTES_MAX => short(0),
+            None if bytes.len() < ANNOTATION_BYTES_MAX => incomplete(0),
             None => Err(Wrong { at: 0, expected: "the end of an annotation" }),
         };
     }
 
-    let Some((count, mut at)) = number(bytes, 0, b'*', ARGS_MAX)? else { return short(0) };
+    let Some((count, mut at)) = number(bytes, 0, b'*', ARGS_MAX)? else { return incomplete(0) };
     if count == 0 {
         return Err(Wrong { at: 1, expected: "an argument count" });
     }
 
     for _ in 0..count {
-        let Some((len, start)) = number(bytes, at, b'$', ARGUMENT_BYTES_MAX)? else { return short(0) };
+        let Some((len, start)) = number(bytes, at, b'$', ARGUMENT_BYTES_MAX)? else { return incomplete(0) };
         let end = start + len as usize;
         match bytes.get(end..) {
             Some([b'\r', b'\n', ..]) => {}
-            None | Some([] | [b'\r']) => return short(end + 2),
+            None | Some([] | [b'\r']) => return incomplete(end + 2),
             Some(_) => return Err(Wrong { at: end, expected: "the end of an argument" }),
         }
         args.push(start..end);
@@ -107,13 +107,13 @@ pub fn parse(bytes: &[u8], args: &mut Vec<Range<usize>>) -> Result<Found, Wrong>
     Ok(Found::Command(at))
 }
 
-/// Parses the line of a number that begins at `at` with `mark`. Returns the number and the start of the next line, or
-/// `None` if the line is incomplete.
-fn number(bytes: &[u8], at: usize, mark: u8, max: u64) -> Result<Option<(u64, usize)>, Wrong> {
-    let expected = if mark == b'*' { "'*', which begins a command" } else { "'$', which begins an argument" };
+/// Parses a line at offset `at` that consists of `prefix` and a number. Returns the number and the offset of the next
+/// line, or `None` if the line is incomplete.
+fn number(bytes: &[u8], at: usize, prefix: u8, max: u64) -> Result<Option<(u64, usize)>, Wrong> {
+    let expected = if prefix == b'*' { "'*', which begins a command" } else { "'$', which begins an argument" };
     match bytes.get(at) {
         None => return Ok(None),
-        Some(&found) if found != mark => return Err(Wrong { at, expected }),
+        Some(&found) if found != prefix => return Err(Wrong { at, expected }),
         Some(_) => {}
     }
 
@@ -142,23 +142,23 @@ mod tests {
         assert_eq!(args.iter().map(|arg| &bytes[arg.clone()]).collect::<Vec<_>>(), [&b"SET"[..], b"", b"a\r\n*1\r\n"]);
         for cut in 0..bytes.len() {
             match parse(&bytes[..cut], &mut args) {
-                Ok(Found::Part(needs)) => assert!((cut as u64 + 1..=bytes.len() as u64).contains(&needs), "{cut}"),
-                other => panic!("{cut} bytes are {other:?}"),
+                Ok(Found::Part(min_len)) => assert!((cut as u64 + 1..=bytes.len() as u64).contains(&min_len), "{cut}"),
+                other => panic!("a {cut}-byte prefix parsed as {other:?}"),
             }
         }
     }
 
     #[test]
     fn malformed_commands_report_their_offset() {
-        let wrong = |bytes: &[u8]| parse(bytes, &mut Vec::new()).unwrap_err().at;
-        assert_eq!(wrong(b"!3\r\n"), 0);
-        assert_eq!(wrong(b"\0\0\0"), 0);
-        assert_eq!(wrong(b"*0\r\n"), 1);
-        assert_eq!(wrong(b"*-1\r\n"), 1);
-        assert_eq!(wrong(b"*99999999999\r\n"), 1);
-        assert_eq!(wrong(b"*1\r\nSET"), 4);
-        assert_eq!(wrong(b"*1\r\n$3\r\nSETX"), 11);
-        assert_eq!(wrong(b"*1\n"), 2);
+        let error_offset = |bytes: &[u8]| parse(bytes, &mut Vec::new()).unwrap_err().at;
+        assert_eq!(error_offset(b"!3\r\n"), 0);
+        assert_eq!(error_offset(b"\0\0\0"), 0);
+        assert_eq!(error_offset(b"*0\r\n"), 1);
+        assert_eq!(error_offset(b"*-1\r\n"), 1);
+        assert_eq!(error_offset(b"*99999999999\r\n"), 1);
+        assert_eq!(error_offset(b"*1\r\nSET"), 4);
+        assert_eq!(error_offset(b"*1\r\n$3\r\nSETX"), 11);
+        assert_eq!(error_offset(b"*1\n"), 2);
         assert_eq!(parse(b"#TS:1\r\n*1", &mut Vec::new()), Ok(Found::Remark(7)));
         assert_eq!(parse(b"*1\r\n$4000000000\r\nx", &mut Vec::new()), Ok(Found::Part(4_000_000_019)));
     }

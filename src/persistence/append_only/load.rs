@@ -3,7 +3,7 @@
 //! | existing files | the log |
 //! |---|---|
 //! | `appendonlydir/appendonly.aof.manifest` | the files in the manifest |
-//! | `appendonly.aof` beside the directory, and no manifest | that file, from a server before Redis 7 |
+//! | `appendonly.aof` next to the directory, and no manifest | that file, from a server before Redis 7 |
 //! | neither | empty |
 //!
 //! Loading **fails** on corruption, a command that cannot be applied, a bad manifest or a missing file. The error gives
@@ -21,19 +21,19 @@ use crate::persistence::rdb::format::{MAGIC, VALKEY};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The paths of a log.
+/// Where a log's files are stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogPaths {
-    /// The data directory, which also has the single file of older servers.
+    /// The data directory, where servers before Redis 7 keep their single-file log.
     pub data_dir: PathBuf,
-    /// The name of the log's own directory in it: `appendonlydir`.
+    /// The name of the log's subdirectory, such as `appendonlydir`.
     pub dir_name: String,
     /// The common prefix of all file names: `appendonly.aof`.
     pub file_name: String,
 }
 
 impl LogPaths {
-    /// Returns the log's own directory.
+    /// Returns the path to the log directory.
     pub fn dir(&self) -> PathBuf {
         self.data_dir.join(&self.dir_name)
     }
@@ -42,23 +42,23 @@ impl LogPaths {
         self.dir().join(format!("{}.manifest", self.file_name))
     }
 
-    pub(super) fn old_file(&self) -> PathBuf {
+    pub(super) fn legacy_file(&self) -> PathBuf {
         self.data_dir.join(&self.file_name)
     }
 }
 
-/// Receives the content of a log.
+/// Receives a log's contents during loading.
 pub trait Replay {
-    /// Loads the snapshot (RDB) at the beginning of the file at `path`. Returns the offset of its end.
+    /// Loads the RDB preamble from the file at `path` and returns the offset at which it ends.
     ///
     /// # Errors
-    /// It cannot be loaded.
+    /// Fails if the snapshot cannot be loaded.
     fn snapshot(&mut self, path: &Path) -> Result<u64>;
 
     /// Runs a command. `MULTI` and `EXEC` are never passed.
     ///
     /// # Errors
-    /// The command cannot be applied, which ends the load. The text names it.
+    /// Fails if the command cannot be applied, which aborts the load. The message should identify the command.
     fn command(&mut self, args: &[&[u8]]) -> Result<(), String>;
 
     /// Called after each transaction, and after each command outside a transaction.
@@ -68,16 +68,16 @@ pub trait Replay {
     fn remark(&mut self, _line: &[u8]) {}
 }
 
-/// The files of a log. All of them exist.
+/// A log's files, all of which are known to exist.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Files {
     /// The current manifest, or the one to be written.
     pub(super) manifest: Manifest,
-    /// Whether the base is still at the path of older servers.
-    pub(super) is_old: bool,
+    /// Whether the base file is still at the legacy single-file path.
+    pub(super) is_legacy: bool,
 }
 
-/// The result of a load.
+/// A summary of what was loaded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Loaded {
     /// The number of commands.
@@ -104,13 +104,13 @@ impl Files {
     pub fn find<E: Env>(env: &E, paths: &LogPaths) -> Result<Files> {
         let disk = env.disk();
         let path = paths.manifest();
-        let old = len(disk, &paths.old_file())?;
-        let as_base = Part { name: paths.file_name.clone(), number: 1 };
-        let upgraded = Manifest { base: Some(as_base), ..Manifest::default() };
+        let legacy_len = len(disk, &paths.legacy_file())?;
+        let legacy_base = Part { name: paths.file_name.clone(), number: 1 };
+        let upgraded = Manifest { base: Some(legacy_base), ..Manifest::default() };
         let manifest = match read_file(disk, &path) {
             Ok(bytes) => Manifest::decode(&path, &bytes)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                if old.is_none() {
+                if legacy_len.is_none() {
                     reject_unlisted_files(disk, paths)?;
                 }
                 Manifest::default()
@@ -119,15 +119,18 @@ impl Files {
         };
 
         if manifest.parts().next().is_none() {
-            let named = if old.is_some() { upgraded } else { Manifest::default() };
-            return Ok(Files { manifest: Manifest { history: manifest.history, ..named }, is_old: old.is_some() });
+            let initial = if legacy_len.is_some() { upgraded } else { Manifest::default() };
+            return Ok(Files {
+                manifest: Manifest { history: manifest.history, ..initial },
+                is_legacy: legacy_len.is_some(),
+            });
         }
 
-        // The manifest is written before the file is moved.
-        let is_old = manifest.base == upgraded.base
-            && old.is_some()
+        // An upgrade writes the manifest before moving the legacy file, so a crash may have left it in place.
+        let is_legacy = manifest.base == upgraded.base
+            && legacy_len.is_some()
             && len(disk, &paths.dir().join(&paths.file_name))?.is_none();
-        let files = Files { manifest, is_old };
+        let files = Files { manifest, is_legacy };
         for part in files.paths(paths) {
             if len(disk, &part)?.is_none() {
                 let what = format_args!("the manifest lists {}, which is missing", part.display());
@@ -142,23 +145,23 @@ impl Files {
         self.manifest.parts().next().is_none()
     }
 
-    /// Lists the files with the data, in order.
+    /// Returns the data file paths in load order.
     pub fn paths(&self, paths: &LogPaths) -> Vec<PathBuf> {
         let base = self.manifest.base.as_ref();
-        let path = |part: &Part| match self.is_old && base == Some(part) {
-            true => paths.old_file(),
+        let path = |part: &Part| match self.is_legacy && base == Some(part) {
+            true => paths.legacy_file(),
             false => paths.dir().join(&part.name),
         };
         self.manifest.parts().map(path).collect()
     }
 
-    /// Passes the whole content of the log to `replay`, in order.
+    /// Replays the entire log into `replay`, in order.
     ///
     /// # Errors
     /// [`Persistence`](crate::ErrorKind::Persistence) with the file and offset for corruption, a command that `replay`
-    /// rejects, or a torn tail unless `takes_torn` is set. I/O errors are propagated. Anything already passed to
+    /// rejects, or a torn tail unless `allow_torn` is set. I/O errors are propagated. Anything already passed to
     /// `replay` is not rolled back.
-    pub fn load<E: Env>(&self, env: &E, paths: &LogPaths, takes_torn: bool, replay: &mut dyn Replay) -> Result<Loaded> {
+    pub fn load<E: Env>(&self, env: &E, paths: &LogPaths, allow_torn: bool, replay: &mut dyn Replay) -> Result<Loaded> {
         let parts = self.paths(paths);
         let mut loaded = Loaded::default();
         for (number, path) in parts.iter().enumerate() {
@@ -168,7 +171,7 @@ impl Files {
                 continue;
             };
             let cause = "the last command is truncated";
-            if !takes_torn {
+            if !allow_torn {
                 let what = format_args!("{cause}; set aof-load-truncated yes to discard it and load the rest");
                 return Err(Error::persistence(path, torn, what));
             }
@@ -186,16 +189,16 @@ impl Files {
     }
 }
 
-/// Refuses a directory with log files that no manifest names, since they would be overwritten.
+/// Fails if the directory contains log files but no manifest, because a new log would overwrite them.
 fn reject_unlisted_files<D: Disk>(disk: &D, paths: &LogPaths) -> Result<()> {
     let dir = paths.dir();
     let entries = match disk.list(&dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         entries => entries.map_err(|error| Error::io("list", &dir, error))?,
     };
-    let is_part = |name: &str| name.starts_with(&paths.file_name) && !name.ends_with(".tmp");
+    let is_log_file = |name: &str| name.starts_with(&paths.file_name) && !name.ends_with(".tmp");
 
-    match entries.iter().find(|entry| entry.bytes > 0 && entry.name.to_str().is_some_and(is_part)) {
+    match entries.iter().find(|entry| entry.bytes > 0 && entry.name.to_str().is_some_and(is_log_file)) {
         None => Ok(()),
         Some(entry) => {
             let what = format_args!(
@@ -209,9 +212,9 @@ fn reject_unlisted_files<D: Disk>(disk: &D, paths: &LogPaths) -> Result<()> {
 
 /// A transaction whose `EXEC` has not been read yet.
 struct Transaction {
-    /// Its offset.
-    begins: u64,
-    /// Each command with its offset.
+    /// The file offset of the `MULTI` command.
+    start_offset: u64,
+    /// The queued commands and their file offsets.
     commands: Vec<(u64, Vec<Vec<u8>>)>,
 }
 
@@ -231,36 +234,38 @@ fn load_file<D: Disk>(
         false => 0,
     };
     let mut reader = Reader::open(disk, path, from)?;
-    let mut open: Option<Transaction> = None;
+    let mut txn: Option<Transaction> = None;
 
     loop {
         let step = reader.step_with(&mut |line| replay.remark(line))?;
         let offset = reader.offset();
         if step != Step::Command {
             let torn = (step == Step::Torn).then_some(offset);
-            return Ok(open.map(|open| open.begins).or(torn));
+            return Ok(txn.map(|txn| txn.start_offset).or(torn));
         }
 
         let args: Vec<&[u8]> = reader.args().collect();
-        let is = |name: &str| args[0].eq_ignore_ascii_case(name.as_bytes());
+        let is_command = |name: &str| args[0].eq_ignore_ascii_case(name.as_bytes());
         let mut execute = |offset: u64, args: &[&[u8]]| {
             *commands += 1;
             replay.command(args).map_err(|what| Error::persistence(path, offset, what))
         };
 
-        match &mut open {
-            None if is("multi") => open = Some(Transaction { begins: offset, commands: Vec::new() }),
+        match &mut txn {
+            None if is_command("multi") => txn = Some(Transaction { start_offset: offset, commands: Vec::new() }),
             None => execute(offset, &args)?,
-            Some(_) if is("multi") => return Err(Error::persistence(path, offset, "MULTI within a transaction")),
-            Some(_) if is("exec") => {
-                for (offset, args) in open.take().into_iter().flat_map(|open| open.commands) {
+            Some(_) if is_command("multi") => {
+                return Err(Error::persistence(path, offset, "MULTI within a transaction"));
+            }
+            Some(_) if is_command("exec") => {
+                for (offset, args) in txn.take().into_iter().flat_map(|txn| txn.commands) {
                     execute(offset, &args.iter().map(Vec::as_slice).collect::<Vec<_>>())?;
                 }
             }
-            Some(open) => open.commands.push((offset, args.iter().map(|arg| arg.to_vec()).collect())),
+            Some(txn) => txn.commands.push((offset, args.iter().map(|arg| arg.to_vec()).collect())),
         }
 
-        if open.is_none() {
+        if txn.is_none() {
             replay.end_batch();
         }
     }

@@ -1,6 +1,6 @@
 //! [`CommandLog`], the server's multi-part append-only file (AOF), with support for rewrites.
 //!
-//! Sessions append under their key locks, so the log has the order of the changes. The commands of a batch form one
+//! Sessions append under their key locks, so the log order matches the commit order. The commands of a batch form one
 //! transaction, so half a batch is never loaded.
 //!
 //! **A rewrite** replaces the logged commands with the data itself:
@@ -8,7 +8,7 @@
 //! ```text
 //! prepare          create the next increment and add it to the manifest; appends still go to the previous one
 //! switch           under the exclusive lock: direct appends to the new increment, and take the snapshot for the new base
-//! finish           the base is complete and durable: the manifest names it and the new increment; remove the earlier files
+//! finish           the base is complete and durable: the manifest lists it and the new increment; remove the earlier files
 //! ```
 //!
 //! A crash between any two steps leaves a log that loads the same data. Each incremental file (*increment*) is synced
@@ -21,11 +21,10 @@
 //! **In the same process**, the content of the last increment on disk is unknown after a failed sync, so nothing more
 //! is appended. If the data is still in memory, a rewrite solves this: it removes the increment, and appends continue.
 //!
-//! **Invariants:** a file exists before the manifest names it. Appends go to the last file. If the end of an increment
-//! is unknown, nothing is written after it until a new base replaces it. No command follows data that was
+//! **Invariants:** a file exists before the manifest lists it. Appends go to the last file. If an increment's tail is
+//! in an unknown state, nothing is written after it until a new base replaces it. No command follows data that was
 //! [replaced](CommandLog::outdate). **Tripped by** `cmdlog_manifest_first`. **Checked by**
-//! `a_failed_sync_stops_the_log_until_it_is_rewritten` and
-//! `no_command_follows_replaced_data_before_the_base_has_it`.
+//! `a_failed_sync_stops_the_log_until_it_is_rewritten` and `replaced_dataset_blocks_appends_until_rewrite`.
 
 use super::append::AppendFile;
 use super::format::{put_command, put_date};
@@ -40,19 +39,19 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Maximum buffer capacity retained between appends.
-const KEPT_BYTES_MAX: usize = 1 << 20;
+const RETAINED_CAPACITY_MAX: usize = 1 << 20;
 /// The suffix of files that are not part of the log yet.
-const TEMPORARY: &str = ".tmp";
+const TEMP_SUFFIX: &str = ".tmp";
 
-/// One command of a batch: the number of its database, and its bytes from [`put_command`].
+/// A command in a batch: its database index and its bytes as encoded by [`put_command`].
 pub type LoggedCommand<'a> = (u32, &'a [u8]);
 
 /// A multi-part AOF: a base file, incremental files and a manifest in one directory.
 pub struct CommandLog<E: Env> {
     env: E,
     paths: LogPaths,
-    writing: Mutex<E, WriterState<E>>,
-    /// The files; locked while they change.
+    writer: Mutex<E, WriterState<E>>,
+    /// The current manifest. The lock is held while files are added or removed.
     manifest: Mutex<E, Manifest>,
     /// The total length of all files before the current one.
     earlier_bytes: AtomicU64,
@@ -61,28 +60,29 @@ pub struct CommandLog<E: Env> {
 
 struct WriterState<E: Env> {
     file: AppendFile<E>,
-    /// The number of the current file.
+    /// The current file's sequence number.
     number: u64,
-    /// The number of the file whose end is unknown, and the cause. Appends fail until the log is rewritten.
+    /// Set to the file number and error when an I/O failure leaves a file's tail in an unknown state. Appends fail
+    /// until the log is rewritten.
     stopped: Option<(u64, Error)>,
     /// The file that was active when the dataset was replaced. Commands are refused until the log is rewritten.
     outdated: Option<u64>,
-    /// The database of the last command in the file.
-    selected: Option<u32>,
+    /// The database most recently selected in this file.
+    selected_db: Option<u32>,
     /// Whether timestamp annotations are enabled, and the last timestamp written.
-    is_dated: bool,
-    dated_seconds: u64,
-    /// Annotations that go in front of the next append, and whether there ever were any.
+    has_timestamps: bool,
+    last_timestamp: u64,
+    /// Annotations to prepend to the next append, and whether any have ever been deferred.
     deferred: Vec<u8>,
     has_deferred: bool,
     buffer: Vec<u8>,
 }
 
-/// The cause that prevents appends until the log is rewritten.
+/// The error that appends return until the log is rewritten.
 #[derive(Debug)]
-struct Stopped(String);
+struct StoppedError(String);
 
-impl fmt::Display for Stopped {
+impl fmt::Display for StoppedError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -92,18 +92,18 @@ impl fmt::Display for Stopped {
     }
 }
 
-impl std::error::Error for Stopped {}
+impl std::error::Error for StoppedError {}
 
 /// Why a log refuses writes between a load and its next rewrite.
 pub const LACKS_LOADED_DATA: &str = "the log is missing the most recently loaded data";
 
-/// A new increment, not used yet.
+/// A newly created increment that does not receive appends yet.
 pub struct Prepared<E: Env> {
     file: AppendFile<E>,
     number: u64,
 }
 
-/// A new increment in use, whose base is not written yet.
+/// A rewrite in progress: appends go to the new increment, but the new base has not been written yet.
 #[derive(Debug)]
 #[must_use = "the log grows until its base is written"]
 pub struct Switched {
@@ -119,8 +119,8 @@ impl<E: Env> fmt::Debug for CommandLog<E> {
 }
 
 impl<E: Env> CommandLog<E> {
-    /// Continues the log in `files` after it was `loaded`. Cuts off its torn tail, converts the file of an older
-    /// server, and creates missing files.
+    /// Opens a loaded log for appending. Truncates any torn tail, upgrades a legacy single-file log, and creates
+    /// missing files.
     ///
     /// # Errors
     /// Any I/O error.
@@ -129,41 +129,41 @@ impl<E: Env> CommandLog<E> {
         let dir = paths.dir();
         let lock = lock_and_clean_dir(&env, &dir)?;
         let base = if files.manifest.base.is_some() { files.paths(&paths).into_iter().next() } else { None };
-        let Files { mut manifest, is_old } = files;
+        let Files { mut manifest, is_legacy } = files;
         for part in &manifest.history {
-            // The manifest still names them until its next change.
+            // Obsolete files stay listed in the manifest until it is next updated.
             remove(&env, &dir.join(&part.name))?;
         }
 
         let torn = loaded.torn.as_ref();
         planted!(env, "cmdlog_tail_kept" => let torn = None);
-        let whole = |path: &Path| match torn {
+        let valid_len = |path: &Path| match torn {
             Some((torn, at)) if torn == path => Ok(*at),
             _ => Ok(len(disk, path)?.unwrap_or(0)),
         };
         if let Some(base) = base.filter(|base| torn.is_some_and(|(torn, _)| torn == base)) {
-            drop(AppendFile::open(&env, &base, whole(&base)?)?);
+            drop(AppendFile::open(&env, &base, valid_len(&base)?)?);
         }
 
-        let is_first = manifest.increments.is_empty();
-        if is_first {
+        let needs_increment = manifest.increments.is_empty();
+        if needs_increment {
             manifest.increments.push(paths.increment(manifest.base.as_ref().map_or(1, |base| base.number)));
         }
 
         let path = dir.join(&manifest.increments.last().expect("the manifest has an increment").name);
-        let file = match renew_last(&env, &dir, &manifest, &whole) {
-            // The disk is full, so start without appends. Reads work.
+        let file = match copy_last_increment(&env, &dir, &manifest, &valid_len) {
+            // The disk is full. Start anyway with appends disabled, so that the server can serve reads.
             Err(error) if *error.kind() == ErrorKind::NoSpace => {
-                AppendFile::open_broken(&env, &path, whole(&path)?, &error)
+                AppendFile::open_broken(&env, &path, valid_len(&path)?, &error)
             }
-            renewed => renewed.and_then(|()| AppendFile::open(&env, &path, whole(&path)?)),
+            renewed => renewed.and_then(|()| AppendFile::open(&env, &path, valid_len(&path)?)),
         }?;
 
-        if is_first || is_old {
+        if needs_increment || is_legacy {
             write_manifest(&env, &paths, &manifest)?;
         }
-        if is_old {
-            let from = paths.old_file();
+        if is_legacy {
+            let from = paths.legacy_file();
             let to = dir.join(&paths.file_name);
             let moved = disk.rename(&from, &to).and_then(|()| disk.sync_dir(&paths.data_dir));
             let moved = moved.and_then(|()| disk.sync_dir(&dir));
@@ -171,7 +171,7 @@ impl<E: Env> CommandLog<E> {
         }
 
         let log = CommandLog::new(env.clone(), paths, manifest, file, lock);
-        log.earlier_bytes.store(loaded.bytes - log.writing.lock().file.bytes(), Ordering::Relaxed);
+        log.earlier_bytes.store(loaded.bytes - log.writer.lock().file.bytes(), Ordering::Relaxed);
         Ok(log)
     }
 
@@ -179,7 +179,7 @@ impl<E: Env> CommandLog<E> {
     /// the base and append every later change.
     ///
     /// # Errors
-    /// The disk fails, or the existing manifest is malformed.
+    /// Fails on an I/O error, or if the existing manifest is malformed.
     pub fn begin(env: E, paths: LogPaths) -> Result<(CommandLog<E>, Switched)> {
         let dir = paths.dir();
         let manifest = paths.manifest();
@@ -193,7 +193,7 @@ impl<E: Env> CommandLog<E> {
             Err(error) => return Err(Error::read(&manifest, error)),
         };
         let part = paths.increment(manifest.next_number());
-        let path = dir.join(format!("{}{TEMPORARY}", part.name));
+        let path = dir.join(format!("{}{TEMP_SUFFIX}", part.name));
         let file = AppendFile::open(&env, &path, 0)?;
         let switched = Switched { number: part.number, base: paths.temporary_base(part.number) };
         manifest.increments.push(part);
@@ -209,21 +209,21 @@ impl<E: Env> CommandLog<E> {
     ) -> CommandLog<E> {
         let number = manifest.increments.last().map_or(0, |part| part.number);
         let stopped = file.broken().map(|error| (number, error.clone()));
-        let writing = WriterState {
+        let writer = WriterState {
             file,
             number,
             stopped,
             outdated: None,
-            selected: None,
-            is_dated: false,
-            dated_seconds: 0,
+            selected_db: None,
+            has_timestamps: false,
+            last_timestamp: 0,
             deferred: Vec::new(),
             has_deferred: false,
             buffer: Vec::new(),
         };
 
         CommandLog {
-            writing: Mutex::<E, _>::new(writing),
+            writer: Mutex::<E, _>::new(writer),
             manifest: Mutex::<E, _>::new(manifest),
             earlier_bytes: AtomicU64::new(0),
             _lock: lock,
@@ -233,18 +233,18 @@ impl<E: Env> CommandLog<E> {
     }
 
     /// Enables or disables timestamp annotations (`aof-timestamp-enabled`).
-    pub fn set_dated(&self, is_dated: bool) {
-        self.writing.lock().is_dated = is_dated;
+    pub fn set_dated(&self, has_timestamps: bool) {
+        self.writer.lock().has_timestamps = has_timestamps;
     }
 
-    /// Appends the commands of one batch. A load runs all of them or none.
+    /// Appends a batch of commands, which will be replayed atomically.
     ///
     /// # Durability
     /// The commands survive a process crash immediately, and a power loss after the next [`sync`](Self::sync).
     ///
     /// # Errors
-    /// The device is full or failed, and nothing was appended. After a failed sync, every append fails until the log is
-    /// rewritten.
+    /// Fails on an I/O error or a full disk, in which case nothing is appended. After a failed sync, every append fails
+    /// until the log is rewritten.
     pub fn append<'a>(&self, entries: impl Iterator<Item = LoggedCommand<'a>>) -> Result<()> {
         self.append_behind(|_| (), entries)
     }
@@ -252,7 +252,7 @@ impl<E: Env> CommandLog<E> {
     /// Like [`append`](Self::append), but `annotate` adds lines immediately before the first command or `MULTI`.
     ///
     /// # Errors
-    /// As [`append`](Self::append).
+    /// Same as [`append`](Self::append).
     pub fn append_behind<'a>(
         &self,
         annotate: impl FnOnce(&mut Vec<u8>),
@@ -260,81 +260,81 @@ impl<E: Env> CommandLog<E> {
     ) -> Result<()> {
         let mut entries = entries.peekable();
         let Some(&(first, _)) = entries.peek() else { return Ok(()) };
-        let writing = &mut *self.writing.lock();
-        writing.check_commands()?;
-        let WriterState { selected, buffer, is_dated, dated_seconds, .. } = writing;
-        let mut db = *selected;
-        let mut select = |buffer: &mut Vec<u8>, wanted| {
-            if db != Some(wanted) {
-                put_command(buffer, &["SELECT", &wanted.to_string()]);
-                db = Some(wanted);
+        let writer = &mut *self.writer.lock();
+        writer.check_accepts_commands()?;
+        let WriterState { selected_db, buffer, has_timestamps, last_timestamp, .. } = writer;
+        let mut db = *selected_db;
+        let mut select = |buffer: &mut Vec<u8>, target_db| {
+            if db != Some(target_db) {
+                put_command(buffer, &["SELECT", &target_db.to_string()]);
+                db = Some(target_db);
             }
         };
 
         buffer.clear();
-        if *is_dated {
+        if *has_timestamps {
             let seconds = self.env.wall().millis() / 1000;
-            if std::mem::replace(dated_seconds, seconds) != seconds {
+            if std::mem::replace(last_timestamp, seconds) != seconds {
                 put_date(buffer, seconds);
             }
         }
 
         select(buffer, first);
         annotate(buffer);
-        let begins = buffer.len();
+        let batch_start = buffer.len();
         planted!(self.env, "cmdlog_batch_in_pieces" => {
-            for (wanted, command) in entries {
-                select(buffer, wanted);
+            for (target_db, command) in entries {
+                select(buffer, target_db);
                 buffer.extend_from_slice(command);
             }
-            return writing.write(db);
+            return writer.write(db);
         });
 
         let mut count = 0;
-        while let Some((wanted, command)) = entries.next() {
+        while let Some((target_db, command)) = entries.next() {
             if count == 0 && entries.peek().is_some() {
                 put_command(buffer, &["MULTI"]);
             }
-            select(buffer, wanted);
+            select(buffer, target_db);
             buffer.extend_from_slice(command);
             count += 1;
         }
 
-        assert!(buffer.len() > begins, "a command is never empty");
+        assert!(buffer.len() > batch_start, "a command is never empty");
         if count > 1 {
             put_command(buffer, &["EXEC"]);
         }
-        writing.write(db)
+        writer.write(db)
     }
 
     /// Appends the deferred annotations, and the lines that `annotate` adds.
     ///
     /// # Errors
-    /// As [`append`](Self::append). The deferred annotations stay.
+    /// Same as [`append`](Self::append). Deferred annotations remain queued on failure.
     pub fn append_annotations(&self, annotate: impl FnOnce(&mut Vec<u8>)) -> Result<()> {
-        let writing = &mut *self.writing.lock();
-        writing.check()?;
-        annotate(&mut writing.buffer);
-        if writing.buffer.is_empty() && writing.deferred.is_empty() { Ok(()) } else { writing.write(writing.selected) }
+        let writer = &mut *self.writer.lock();
+        writer.check_not_stopped()?;
+        annotate(&mut writer.buffer);
+        if writer.buffer.is_empty() && writer.deferred.is_empty() { Ok(()) } else { writer.write(writer.selected_db) }
     }
 
     /// Queues the lines added by `annotate`, to be written just before the next successful append.
     pub fn defer_annotations(&self, annotate: impl FnOnce(&mut Vec<u8>)) {
-        let mut writing = self.writing.lock();
-        annotate(&mut writing.deferred);
-        writing.has_deferred = true;
+        let mut writer = self.writer.lock();
+        annotate(&mut writer.deferred);
+        writer.has_deferred = true;
     }
 
-    /// Tests whether appends succeed, with a command that changes nothing.
+    /// Checks whether the log is writable by appending a no-op command.
     ///
     /// # Errors
-    /// As [`append`](Self::append).
+    /// Same as [`append`](Self::append).
     pub fn try_append(&self) -> Result<()> {
-        let writing = &mut *self.writing.lock();
-        writing.check_commands()?;
-        let db = writing.selected.unwrap_or(0);
-        put_command(&mut writing.buffer, &["SELECT", &db.to_string()]);
-        writing.write(Some(db))
+        let writer = &mut *self.writer.lock();
+        writer.check_accepts_commands()?;
+        let db = writer.selected_db.unwrap_or(0);
+        put_command(&mut writer.buffer, &["SELECT", &db.to_string()]);
+        writer.write(Some(db))
     }
 
     /// Returns whether a planted bug is switched on. In-memory databases use this because they have no `Env`.
@@ -344,48 +344,48 @@ impl<E: Env> CommandLog<E> {
 
     /// Returns whether appends fail until the log is rewritten.
     pub fn is_stopped(&self) -> bool {
-        self.writing.lock().stopped.is_some()
+        self.writer.lock().stopped.is_some()
     }
 
-    /// Records that all data was replaced. A load would apply further commands to the old data, so they fail until the
-    /// log is rewritten.
+    /// Records that the whole dataset was replaced. Appends then fail until the log is rewritten, because a load would
+    /// replay them on top of the old data.
     pub(crate) fn outdate(&self) {
-        let mut writing = self.writing.lock();
-        writing.outdated = Some(writing.number);
+        let mut writer = self.writer.lock();
+        writer.outdated = Some(writer.number);
     }
 
     /// Returns whether the dataset was replaced and the log has not been rewritten since.
     pub fn is_outdated(&self) -> bool {
-        self.writing.lock().outdated.is_some()
+        self.writer.lock().outdated.is_some()
     }
 
     /// Makes everything appended or deferred before the call durable.
     ///
     /// # Errors
-    /// The device refused the deferred annotations, or the sync failed. After a failed sync, appends fail until the log
-    /// is rewritten.
+    /// Fails if writing the deferred annotations or syncing fails. After a failed sync, appends fail until the log is
+    /// rewritten.
     pub fn sync(&self) -> Result<()> {
         let (annotated, sync, number) = {
-            let writing = &mut *self.writing.lock();
-            writing.check()?;
-            let annotated = if writing.deferred.is_empty() { Ok(()) } else { writing.write(writing.selected) };
-            (annotated, writing.file.sync(), writing.number)
+            let writer = &mut *self.writer.lock();
+            writer.check_not_stopped()?;
+            let annotated = if writer.deferred.is_empty() { Ok(()) } else { writer.write(writer.selected_db) };
+            (annotated, writer.file.sync(), writer.number)
         };
         let synced = sync().inspect_err(|error| {
-            self.writing.lock().stopped.get_or_insert_with(|| (number, error.clone()));
+            self.writer.lock().stopped.get_or_insert_with(|| (number, error.clone()));
         });
         synced.and(annotated)
     }
 
-    /// Syncs an increment before the next one follows, unless its end is unknown and it will be removed.
+    /// Syncs the current increment. A stopped log is skipped, because the rewrite will discard its failed increment.
     fn sync_last(&self) -> Result<()> {
         if self.is_stopped() { Ok(()) } else { self.sync() }
     }
 
     /// Returns the total length of the log's files.
     pub fn bytes(&self) -> u64 {
-        let now = self.writing.lock().file.bytes();
-        self.earlier_bytes.load(Ordering::Relaxed) + now
+        let current_bytes = self.writer.lock().file.bytes();
+        self.earlier_bytes.load(Ordering::Relaxed) + current_bytes
     }
 
     /// Creates the next increment, for [`switch`](Self::switch).
@@ -401,26 +401,26 @@ impl<E: Env> CommandLog<E> {
         next.increments.push(part);
         write_manifest(&self.env, &self.paths, &next)?;
         *manifest = next;
-        // Sync now, so that little is left for the sync that blocks all writers.
+        // Sync now to shorten the sync in `switch`, which blocks all writers.
         self.sync_last()?;
         Ok(Prepared { file, number })
     }
 
-    /// Directs appends to the new increment. The caller has exclusive access to the databases, and writes their content
-    /// at this moment as the new base.
+    /// Directs appends to the new increment. The caller must hold exclusive access to the databases, and must write
+    /// their contents as of this moment to the new base.
     ///
     /// # Errors
     /// Any I/O error, in which case the log is unchanged.
     pub fn switch(&self, prepared: Prepared<E>) -> Result<Switched> {
         self.sync_last()?;
-        let mut writing = self.writing.lock();
+        let mut writer = self.writer.lock();
         // Any remaining annotations belong to a file whose tail is unknown after an I/O failure. Nothing is appended
         // until that file is removed.
-        writing.deferred.clear();
-        let before = std::mem::replace(&mut writing.file, prepared.file);
-        writing.number = prepared.number;
-        writing.selected = None;
-        self.earlier_bytes.fetch_add(before.bytes(), Ordering::Relaxed);
+        writer.deferred.clear();
+        let previous = std::mem::replace(&mut writer.file, prepared.file);
+        writer.number = prepared.number;
+        writer.selected_db = None;
+        self.earlier_bytes.fetch_add(previous.bytes(), Ordering::Relaxed);
         Ok(Switched { number: prepared.number, base: self.paths.temporary_base(prepared.number) })
     }
 
@@ -432,8 +432,8 @@ impl<E: Env> CommandLog<E> {
     pub fn finish(&self, switched: Switched, is_snapshot: bool) -> Result<()> {
         let disk = self.env.disk();
         let dir = self.paths.dir();
-        // The new increment repeats the annotations of the earlier files, which must stay until it has them durably.
-        if self.writing.lock().has_deferred {
+        // The new increment repeats the earlier files' annotations. Make them durable before removing those files.
+        if self.writer.lock().has_deferred {
             self.sync_last().inspect_err(|_| self.give_up(&switched))?;
         }
 
@@ -452,7 +452,7 @@ impl<E: Env> CommandLog<E> {
             next.history.push(part.clone());
         }
 
-        // An interrupted rewrite may have left a base of the other kind under this number.
+        // An interrupted rewrite may have left a base with the same number in the other format.
         let other = self.paths.base(number, if is_snapshot { "aof" } else { "rdb" });
         if len(disk, &dir.join(&other.name))?.is_some() {
             next.history.push(other);
@@ -464,12 +464,12 @@ impl<E: Env> CommandLog<E> {
         }
 
         for part in &next.increments {
-            // The log has just started, and its file still has the temporary name.
-            let from = dir.join(format!("{}{TEMPORARY}", part.name));
+            // In a newly started log, the increment still has its temporary name.
+            let from = dir.join(format!("{}{TEMP_SUFFIX}", part.name));
             let to = dir.join(&part.name);
             if len(disk, &from)?.is_some() {
                 disk.rename(&from, &to).map_err(|error| Error::io("rename to", &to, error))?;
-                self.writing.lock().file.renamed(&to);
+                self.writer.lock().file.renamed(&to);
             }
         }
 
@@ -478,27 +478,27 @@ impl<E: Env> CommandLog<E> {
         self.earlier_bytes.store(len(disk, &to)?.unwrap_or(0), Ordering::Relaxed);
         self.env.reached("cmdlog.manifest_replaced");
 
-        // The manifest names a file until its removal is durable, so that the next open tries again.
-        let mut left = next.history.clone();
-        left.retain(|part| remove(&self.env, &dir.join(&part.name)).is_err());
+        // Keep each file in the manifest until its removal is durable, so that the next open can retry it.
+        let mut leftovers = next.history.clone();
+        leftovers.retain(|part| remove(&self.env, &dir.join(&part.name)).is_err());
         self.env.reached("cmdlog.history_removed");
         if disk.sync_dir(&dir).is_ok() {
-            next.history = left;
+            next.history = leftovers;
         }
         *manifest = next;
         write_manifest(&self.env, &self.paths, &manifest)?;
-        self.writing.lock().outdated.take_if(|number| *number < switched.number);
+        self.writer.lock().outdated.take_if(|number| *number < switched.number);
 
-        // The increment with the unknown end was removed.
-        let resumes = self.writing.lock().stopped.take_if(|(number, _)| *number < switched.number).is_some();
-        if resumes && self.writing.lock().has_deferred {
-            // Ignore the result: the rewrite is done, and the next append or sync repeats the annotations.
+        // Appends can resume if this rewrite replaced the failed increment.
+        let resumes = self.writer.lock().stopped.take_if(|(number, _)| *number < switched.number).is_some();
+        if resumes && self.writer.lock().has_deferred {
+            // Ignore errors: the rewrite has succeeded, and the next append or sync retries the annotations.
             let _ = self.sync();
         }
         Ok(())
     }
 
-    /// Cancels a rewrite. The log continues with all its files.
+    /// Cancels a rewrite. The log keeps all of its existing files.
     pub fn give_up(&self, switched: &Switched) {
         // A leftover file does no harm, and is removed when the log is next opened.
         let _ = remove(&self.env, &switched.base);
@@ -506,20 +506,20 @@ impl<E: Env> CommandLog<E> {
 }
 
 impl<E: Env> WriterState<E> {
-    fn check(&self) -> Result<()> {
+    fn check_not_stopped(&self) -> Result<()> {
         match &self.stopped {
-            Some((_, error)) => Err(Error::wrap(ErrorKind::Poisoned, Stopped(error.to_string()))),
+            Some((_, error)) => Err(Error::wrap(ErrorKind::Poisoned, StoppedError(error.to_string()))),
             None => Ok(()),
         }
     }
 
-    fn check_commands(&self) -> Result<()> {
-        self.check()?;
-        let cause = || Stopped(LACKS_LOADED_DATA.to_owned());
+    fn check_accepts_commands(&self) -> Result<()> {
+        self.check_not_stopped()?;
+        let cause = || StoppedError(LACKS_LOADED_DATA.to_owned());
         self.outdated.map_or(Ok(()), |_| Err(Error::wrap(ErrorKind::Poisoned, cause())))
     }
 
-    /// Appends the content of `buffer`, after which database `db` is selected.
+    /// Appends the deferred annotations and `buffer`. On success, records `db` as the selected database.
     fn write(&mut self, db: Option<u32>) -> Result<()> {
         if !self.deferred.is_empty() {
             self.buffer.splice(..0, self.deferred.iter().copied());
@@ -527,14 +527,14 @@ impl<E: Env> WriterState<E> {
         let appended = self.file.append(&self.buffer);
         if appended.is_ok() {
             self.deferred.clear();
-            self.selected = db;
+            self.selected_db = db;
         }
         if let Some(error) = self.file.broken() {
             self.stopped.get_or_insert_with(|| (self.number, error.clone()));
         }
 
         self.buffer.clear();
-        self.buffer.shrink_to(KEPT_BYTES_MAX);
+        self.buffer.shrink_to(RETAINED_CAPACITY_MAX);
         appended
     }
 }
@@ -548,13 +548,13 @@ impl LogPaths {
         Part { name: format!("{}.{number}.base.{kind}", self.file_name), number }
     }
 
-    /// Lists the possible files of a first log.
-    fn first_parts(&self) -> Vec<Part> {
+    /// Returns the files that a brand-new log may create.
+    fn initial_parts(&self) -> Vec<Part> {
         vec![self.base(1, "rdb"), self.base(1, "aof"), self.increment(1)]
     }
 
     fn temporary_base(&self, number: u64) -> PathBuf {
-        self.dir().join(format!("{}.{number}.base{TEMPORARY}", self.file_name))
+        self.dir().join(format!("{}.{number}.base{TEMP_SUFFIX}", self.file_name))
     }
 }
 
@@ -565,7 +565,7 @@ impl Manifest {
     }
 }
 
-/// Locks the log's directory, and creates it if necessary. Removes unfinished files of an earlier process.
+/// Creates the log directory if necessary, locks it, and removes temporary files left by an earlier process.
 fn lock_and_clean_dir<E: Env>(env: &E, dir: &Path) -> Result<<E::Disk as Disk>::DirLock> {
     let disk = env.disk();
     disk.create_dir_all(dir).map_err(|error| Error::io("create directory", dir, error))?;
@@ -575,23 +575,28 @@ fn lock_and_clean_dir<E: Env>(env: &E, dir: &Path) -> Result<<E::Disk as Disk>::
     })?;
     sync_log_dir(env, dir)?;
     let entries = disk.list(dir).map_err(|error| Error::io("list", dir, error))?;
-    let left = entries.iter().filter(|entry| entry.name.to_string_lossy().ends_with(TEMPORARY));
-    for path in left.map(|entry| dir.join(&entry.name)) {
+    let leftovers = entries.iter().filter(|entry| entry.name.to_string_lossy().ends_with(TEMP_SUFFIX));
+    for path in leftovers.map(|entry| dir.join(&entry.name)) {
         remove(env, &path)?;
     }
     Ok(lock)
 }
 
-/// Syncs the log's directory. An earlier process may have died before its last manifest was durable, and files are
-/// removed according to that manifest.
+/// Syncs the log directory. An earlier process may have crashed before its last manifest was durable, and we are about
+/// to remove files based on that manifest.
 fn sync_log_dir<E: Env>(env: &E, dir: &Path) -> Result<()> {
     planted!(env, "cmdlog_names_unsettled" => return Ok(()));
     env.disk().sync_dir(dir).map_err(|error| Error::io("sync directory", dir, error))
 }
 
-/// Replaces the last non-empty increment with a durable copy of its valid part, whose length `whole` returns. It is not
-/// truncated in place, since a crash could then destroy the bytes before the cut.
-fn renew_last<E: Env>(env: &E, dir: &Path, manifest: &Manifest, whole: &dyn Fn(&Path) -> Result<u64>) -> Result<()> {
+/// Replaces the last non-empty increment with a durable copy of its valid prefix, as measured by `valid_len`. Truncating in
+/// place would be unsafe, because a crash could then destroy the retained bytes.
+fn copy_last_increment<E: Env>(
+    env: &E,
+    dir: &Path,
+    manifest: &Manifest,
+    valid_len: &dyn Fn(&Path) -> Result<u64>,
+) -> Result<()> {
     const CHUNK_BYTES: u64 = 1 << 20;
     let disk = env.disk();
     for part in manifest.increments.iter().rev() {
@@ -600,9 +605,9 @@ fn renew_last<E: Env>(env: &E, dir: &Path, manifest: &Manifest, whole: &dyn Fn(&
             continue;
         }
 
-        let bytes = whole(&path)?;
+        let bytes = valid_len(&path)?;
         planted!(env, "cmdlog_tail_not_renewed" => return Ok(()));
-        let temporary = dir.join(format!("{}{TEMPORARY}", part.name));
+        let temporary = dir.join(format!("{}{TEMP_SUFFIX}", part.name));
         let copy = || {
             let from = disk.open(&path, OpenMode::Read)?;
             let to = disk.open(&temporary, OpenMode::CreateNew)?;
@@ -635,7 +640,7 @@ fn remove<E: Env>(env: &E, path: &Path) -> Result<()> {
 /// Writes a placeholder manifest that lists the initial files as obsolete, so that an interrupted start is cleaned up.
 fn write_placeholder_manifest<E: Env>(env: &E, paths: &LogPaths) -> Result<()> {
     planted!(env, "cmdlog_begins_unnamed" => return Ok(()));
-    write_manifest(env, paths, &Manifest { history: paths.first_parts(), ..Manifest::default() })
+    write_manifest(env, paths, &Manifest { history: paths.initial_parts(), ..Manifest::default() })
 }
 
 fn write_manifest<E: Env>(env: &E, paths: &LogPaths, manifest: &Manifest) -> Result<()> {

@@ -1,4 +1,4 @@
-//! [`Manifest`]: the files of a log in a directory, and their order.
+//! [`Manifest`]: the ordered list of files that make up a log.
 //!
 //! ```text
 //! file appendonly.aof.2.base.rdb seq 2 type b        the data at the last rewrite: RDB, or commands
@@ -22,19 +22,19 @@ use std::path::Path;
 /// Maximum line length, including the terminator.
 const LINE_BYTES_MAX: usize = 1024;
 
-/// A file of the log.
+/// A file listed in the manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Part {
-    /// Its name in the directory.
+    /// The file name, relative to the log directory.
     pub name: String,
-    /// Its number among the files of its kind.
+    /// The sequence number among files of the same type.
     pub number: u64,
 }
 
 /// The list of a log's base, incremental and obsolete files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Manifest {
-    /// The start of the log.
+    /// The base file, which is loaded first.
     pub base: Option<Part>,
     /// The files after the base, in order.
     pub increments: Vec<Part>,
@@ -43,7 +43,7 @@ pub struct Manifest {
 }
 
 impl Manifest {
-    /// Parses the content of the file at `path`.
+    /// Parses a manifest. `path` is only used in errors.
     ///
     /// # Errors
     /// [`Persistence`](crate::ErrorKind::Persistence) with the offset of the malformed line.
@@ -51,14 +51,14 @@ impl Manifest {
         let mut manifest = Manifest::default();
         let mut offset = 0;
         for line in bytes.split_inclusive(|&byte| byte == b'\n') {
-            let wrong = |what: &str| Error::persistence(path, offset as u64, format_args!("bad manifest: {what}"));
+            let malformed = |what: &str| Error::persistence(path, offset as u64, format_args!("bad manifest: {what}"));
             if line.len() > LINE_BYTES_MAX {
-                return Err(wrong("line exceeds 1,024 bytes"));
+                return Err(malformed("line exceeds 1,024 bytes"));
             }
-            let text = line.strip_suffix(b"\n").ok_or_else(|| wrong("unterminated line"))?;
+            let text = line.strip_suffix(b"\n").ok_or_else(|| malformed("unterminated line"))?;
             if !text.starts_with(b"#") {
-                let text = std::str::from_utf8(text).map_err(|_| wrong("line is not valid UTF-8"))?;
-                manifest.add_line(text).map_err(|what| wrong(&what))?;
+                let text = std::str::from_utf8(text).map_err(|_| malformed("line is not valid UTF-8"))?;
+                manifest.add_line(text).map_err(|what| malformed(&what))?;
             }
             offset += line.len();
         }
@@ -71,8 +71,8 @@ impl Manifest {
 
     fn add_line(&mut self, line: &str) -> Result<(), String> {
         let words = words(line).ok_or("unbalanced quotes")?;
-        let (pairs, odd) = words.as_chunks::<2>();
-        if pairs.is_empty() || !odd.is_empty() {
+        let (pairs, unpaired) = words.as_chunks::<2>();
+        if pairs.is_empty() || !unpaired.is_empty() {
             return Err("expected key-value pairs".to_owned());
         }
 
@@ -98,24 +98,24 @@ impl Manifest {
         Ok(())
     }
 
-    /// Returns the content of the file.
+    /// Serializes the manifest.
     pub fn encode(&self) -> Vec<u8> {
         let mut text = String::new();
         let bases = self.base.iter().map(|part| (part, 'b'));
         let history = self.history.iter().map(|part| (part, 'h'));
         for (part, kind) in bases.chain(history).chain(self.increments.iter().map(|part| (part, 'i'))) {
-            let _ = writeln!(text, "file {} seq {} type {kind}", quoted(&part.name), part.number);
+            let _ = writeln!(text, "file {} seq {} type {kind}", quote(&part.name), part.number);
         }
         text.into_bytes()
     }
 
-    /// Lists the files with the data, in order.
+    /// Returns the data files in load order.
     pub fn parts(&self) -> impl Iterator<Item = &Part> {
         self.base.iter().chain(&self.increments)
     }
 }
 
-/// Splits a line at its spaces; words may be quoted. Returns `None` if a quote is not closed.
+/// Splits a line into whitespace-separated, optionally quoted words. Returns `None` if the quoting is malformed.
 fn words(line: &str) -> Option<Vec<String>> {
     let mut words = Vec::new();
     let mut rest = line.trim_start();
@@ -126,7 +126,7 @@ fn words(line: &str) -> Option<Vec<String>> {
             let end = loop {
                 match chars.next()? {
                     (at, '"') => break at,
-                    (_, '\\') => word.push(escaped(&mut chars)?),
+                    (_, '\\') => word.push(unescape(&mut chars)?),
                     (_, other) => word.push(other),
                 }
             };
@@ -145,8 +145,8 @@ fn words(line: &str) -> Option<Vec<String>> {
     Some(words)
 }
 
-/// Parses the characters after a backslash.
-fn escaped(chars: &mut std::str::CharIndices<'_>) -> Option<char> {
+/// Decodes the escape sequence that follows a backslash.
+fn unescape(chars: &mut std::str::CharIndices<'_>) -> Option<char> {
     Some(match chars.next()?.1 {
         'n' => '\n',
         'r' => '\r',
@@ -160,10 +160,10 @@ fn escaped(chars: &mut std::str::CharIndices<'_>) -> Option<char> {
     })
 }
 
-/// Returns a name in the form for a line, with quotes if necessary.
-fn quoted(name: &str) -> String {
-    let plain = |c: char| !c.is_ascii_control() && !c.is_whitespace() && !"\"'\\".contains(c);
-    if name.chars().all(plain) {
+/// Quotes and escapes a file name if necessary.
+fn quote(name: &str) -> String {
+    let is_plain = |c: char| !c.is_ascii_control() && !c.is_whitespace() && !"\"'\\".contains(c);
+    if name.chars().all(is_plain) {
         return name.to_owned();
     }
 
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn names_with_spaces_and_newer_words_are_understood() {
+    fn accepts_quoted_names_and_unknown_keys() {
         let manifest = decode("TYPE i startoffset 5 seq 7 file \"my \\\"log\\\" \\x01.aof\"\n").unwrap();
         assert_eq!(manifest.increments, [Part { name: "my \"log\" \u{1}.aof".to_owned(), number: 7 }]);
         assert_eq!(Manifest::decode(Path::new("m"), &manifest.encode()).unwrap(), manifest);

@@ -20,14 +20,14 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// The overlap between chunks when searching for a valid command after a torn one.
 const OVERLAP_BYTES: usize = 64 << 10;
 
-/// The next item of a log.
+/// The outcome of advancing a [`Reader`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     /// A command: see [`Reader::args`].
     Command,
-    /// The end, after a complete command.
+    /// The file ended cleanly at a command boundary.
     End,
-    /// An incomplete command at the end of the file, from [`Reader::offset`] on.
+    /// The file ends with an incomplete command, which starts at [`Reader::offset`].
     Torn,
 }
 
@@ -38,11 +38,11 @@ pub struct Reader<'p, F> {
     path: &'p Path,
     file_bytes: u64,
     /// The offset of `buffer` in the file.
-    base: u64,
+    buffer_offset: u64,
     buffer: Vec<u8>,
     /// The offset of the next command in `buffer`.
     next: usize,
-    /// The offset of the last command in `buffer`, and the ranges of its arguments relative to that.
+    /// The offset in `buffer` of the command just read. The ranges in `args` are relative to it.
     last: usize,
     args: Vec<Range<usize>>,
 }
@@ -57,7 +57,7 @@ impl<'p, F: DiskFile> Reader<'p, F> {
         let (file_bytes, file) = opened.map_err(|error| Error::io("open", path, error))?;
         let buffer = Vec::new();
         let args = Vec::new();
-        Ok(Reader { file, path, file_bytes, base: offset, buffer, next: 0, last: 0, args })
+        Ok(Reader { file, path, file_bytes, buffer_offset: offset, buffer, next: 0, last: 0, args })
     }
 
     /// Reads the next command.
@@ -68,8 +68,8 @@ impl<'p, F: DiskFile> Reader<'p, F> {
         self.step_with(&mut |_| ())
     }
 
-    /// As [`step`](Self::step), and passes the lines of the annotations before the command to `annotate`.
-    pub(super) fn step_with(&mut self, annotate: &mut dyn FnMut(&[u8])) -> Result<Step> {
+    /// Like [`step`](Self::step), but passes each annotation that precedes the command to `on_annotation`.
+    pub(super) fn step_with(&mut self, on_annotation: &mut dyn FnMut(&[u8])) -> Result<Step> {
         loop {
             self.last = self.next;
             match parse(&self.buffer[self.next..], &mut self.args) {
@@ -79,56 +79,56 @@ impl<'p, F: DiskFile> Reader<'p, F> {
                 }
                 Ok(Found::Remark(bytes)) => {
                     self.next += bytes;
-                    annotate(&self.buffer[self.last..self.next]);
+                    on_annotation(&self.buffer[self.last..self.next]);
                 }
                 Ok(Found::Part(_)) if self.offset() >= self.file_bytes => return Ok(Step::End),
-                Ok(Found::Part(needs)) if needs > self.file_bytes - self.offset() => return self.torn(),
-                Ok(Found::Part(needs)) => self.fill(needs as usize)?,
-                Err(wrong) => {
-                    let what = format_args!("corrupt log: expected {}", wrong.expected);
-                    return Err(Error::persistence(self.path, self.offset() + wrong.at as u64, what));
+                Ok(Found::Part(min_len)) if min_len > self.file_bytes - self.offset() => return self.classify_tail(),
+                Ok(Found::Part(min_len)) => self.fill(min_len as usize)?,
+                Err(error) => {
+                    let what = format_args!("corrupt log: expected {}", error.expected);
+                    return Err(Error::persistence(self.path, self.offset() + error.at as u64, what));
                 }
             }
         }
     }
 
-    /// Returns the offset of the last item in the file.
+    /// Returns the file offset of the item just read.
     pub fn offset(&self) -> u64 {
-        self.base + self.last as u64
+        self.buffer_offset + self.last as u64
     }
 
     /// Returns the offset of the next command in the file.
     pub fn end(&self) -> u64 {
-        self.base + self.next as u64
+        self.buffer_offset + self.next as u64
     }
 
-    /// Returns the arguments of the last command, including its name.
+    /// Returns the name and arguments of the command just read.
     pub fn args(&self) -> impl Iterator<Item = &[u8]> {
         let command = &self.buffer[self.last..];
         self.args.iter().map(|arg| &command[arg.clone()])
     }
 
-    /// Reads until the buffer has `bytes` bytes from the next command on. The file must have them.
+    /// Buffers at least `bytes` bytes, starting at the next command. The file must be long enough.
     fn fill(&mut self, bytes: usize) -> Result<()> {
         self.buffer.drain(..self.next);
-        self.base += self.next as u64;
+        self.buffer_offset += self.next as u64;
         self.next = 0;
         self.last = 0;
-        let have = self.buffer.len();
+        let filled = self.buffer.len();
         // Double the buffer, since a command with many arguments is parsed again after each read.
-        let wanted = bytes.max(have * 2).max(CHUNK_BYTES) as u64;
-        self.buffer.resize(wanted.min(self.file_bytes - self.base) as usize, 0);
-        self.read(have)
+        let target_len = bytes.max(filled * 2).max(CHUNK_BYTES) as u64;
+        self.buffer.resize(target_len.min(self.file_bytes - self.buffer_offset) as usize, 0);
+        self.read(filled)
     }
 
-    /// Fills the buffer from `have` on.
-    fn read(&mut self, have: usize) -> Result<()> {
-        let read = self.file.read_exact_at(&mut self.buffer[have..], self.base + have as u64);
+    /// Fills the rest of the buffer, after its first `filled` bytes.
+    fn read(&mut self, filled: usize) -> Result<()> {
+        let read = self.file.read_exact_at(&mut self.buffer[filled..], self.buffer_offset + filled as u64);
         read.map_err(|error| Error::read(self.path, error))
     }
 
     /// Distinguishes a torn tail from corruption.
-    fn torn(&mut self) -> Result<Step> {
+    fn classify_tail(&mut self) -> Result<Step> {
         let torn = self.offset();
         if let Some(next) = self.find_command_after(torn)? {
             let what = format_args!(
@@ -138,8 +138,8 @@ impl<'p, F: DiskFile> Reader<'p, F> {
             return Err(Error::persistence(self.path, torn, what));
         }
 
-        // Restore the position of the torn command, with an empty buffer.
-        self.base = torn;
+        // The search reused the buffer, so discard it and rewind to the torn command.
+        self.buffer_offset = torn;
         self.next = 0;
         self.last = 0;
         self.buffer.clear();
@@ -149,33 +149,33 @@ impl<'p, F: DiskFile> Reader<'p, F> {
     /// Finds a complete command after `from`. Returns its offset.
     fn find_command_after(&mut self, from: u64) -> Result<Option<u64>> {
         let mut args = Vec::new();
-        self.base = from + 1;
-        while self.base < self.file_bytes {
-            let bytes = (self.file_bytes - self.base).min((CHUNK_BYTES + OVERLAP_BYTES) as u64) as usize;
+        self.buffer_offset = from + 1;
+        while self.buffer_offset < self.file_bytes {
+            let bytes = (self.file_bytes - self.buffer_offset).min((CHUNK_BYTES + OVERLAP_BYTES) as u64) as usize;
             self.buffer.resize(bytes, 0);
             self.read(0)?;
-            let is_last = self.base + bytes as u64 == self.file_bytes;
+            let is_last = self.buffer_offset + bytes as u64 == self.file_bytes;
             let mut at = 0;
             while let Some(found) = self.buffer[at..].windows(3).position(|window| window == b"\r\n*") {
                 at += found + 2;
                 let rest = &self.buffer[at..];
                 if let Ok(Found::Command(len)) = parse(rest, &mut args)
-                    && is_name(&rest[args[0].clone()])
+                    && is_command_name(&rest[args[0].clone()])
                     && rest.get(len).map_or(is_last, |next| b"*#".contains(next))
                 {
-                    return Ok(Some(self.base + at as u64));
+                    return Ok(Some(self.buffer_offset + at as u64));
                 }
             }
 
             if is_last {
                 break;
             }
-            self.base += CHUNK_BYTES as u64;
+            self.buffer_offset += CHUNK_BYTES as u64;
         }
         Ok(None)
     }
 }
 
-fn is_name(word: &[u8]) -> bool {
+fn is_command_name(word: &[u8]) -> bool {
     (1..=32).contains(&word.len()) && word.iter().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(byte))
 }

@@ -1,4 +1,4 @@
-//! Tests command logs in files: which load, which are refused and left unchanged, and the state after a crash.
+//! Tests for loading command logs, rejecting invalid ones without modifying them, and crash recovery.
 #![allow(clippy::disallowed_methods, reason = "looks at the files from outside")]
 
 use super::*;
@@ -10,14 +10,14 @@ use std::fs;
 use std::path::Path;
 use tempfile::TempDir;
 
-/// Strings by database and key. It implements `SET`, `DEL` and `APPEND`.
+/// A minimal string store that replays `SET`, `DEL` and `APPEND`.
 #[derive(Debug, Default, PartialEq)]
-struct Data {
+struct StringStore {
     db: u32,
     strings: BTreeMap<(u32, String), String>,
 }
 
-impl Replay for Data {
+impl Replay for StringStore {
     fn snapshot(&mut self, path: &Path) -> Result<u64> {
         Err(Error::persistence(path, 0, "no snapshots here"))
     }
@@ -43,7 +43,7 @@ fn paths(dir: &Path) -> LogPaths {
     LogPaths { data_dir: dir.to_path_buf(), dir_name: "appendonlydir".into(), file_name: "appendonly.aof".into() }
 }
 
-fn bytes_of(commands: &str) -> Vec<u8> {
+fn encode(commands: &str) -> Vec<u8> {
     let mut bytes = Vec::new();
     for command in commands.split(';') {
         format::put_command(&mut bytes, &command.split_whitespace().collect::<Vec<_>>());
@@ -52,13 +52,13 @@ fn bytes_of(commands: &str) -> Vec<u8> {
 }
 
 /// Creates a directory with the given increments, and removes the last `cut` bytes.
-fn dir_of(increments: &[&str], cut: usize) -> TempDir {
+fn log_dir(increments: &[&str], cut: usize) -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     let log = dir.path().join("appendonlydir");
     fs::create_dir(&log).unwrap();
     let mut manifest = String::new();
     for (number, commands) in (1..).zip(increments) {
-        let mut bytes = if commands.is_empty() { Vec::new() } else { bytes_of(commands) };
+        let mut bytes = if commands.is_empty() { Vec::new() } else { encode(commands) };
         if number == increments.len() {
             bytes.truncate(bytes.len() - cut);
         }
@@ -69,21 +69,21 @@ fn dir_of(increments: &[&str], cut: usize) -> TempDir {
     dir
 }
 
-fn load(dir: &Path, takes_torn: bool) -> Result<(Data, Files, Loaded)> {
+fn load(dir: &Path, allow_torn: bool) -> Result<(StringStore, Files, Loaded)> {
     let paths = paths(dir);
-    let mut data = Data::default();
+    let mut data = StringStore::default();
     let files = Files::find(&StdEnv, &paths)?;
-    let loaded = files.load(&StdEnv, &paths, takes_torn, &mut data)?;
+    let loaded = files.load(&StdEnv, &paths, allow_torn, &mut data)?;
     Ok((data, files, loaded))
 }
 
-fn open(dir: &Path) -> (Data, CommandLog<StdEnv>) {
+fn open(dir: &Path) -> (StringStore, CommandLog<StdEnv>) {
     let (data, files, loaded) = load(dir, true).unwrap();
     (data, CommandLog::open(StdEnv, paths(dir), files, &loaded).unwrap())
 }
 
 fn append(log: &CommandLog<StdEnv>, db: u32, commands: &str) {
-    let commands: Vec<_> = commands.split(';').map(bytes_of).collect();
+    let commands: Vec<_> = commands.split(';').map(encode).collect();
     log.append(commands.iter().map(|command| (db, &command[..]))).unwrap();
 }
 
@@ -101,22 +101,22 @@ fn snapshot(dir: &Path) -> BTreeMap<std::path::PathBuf, Vec<u8>> {
     files
 }
 
-fn value(data: &Data, key: &str) -> Option<String> {
+fn value(data: &StringStore, key: &str) -> Option<String> {
     data.strings.get(&(0, key.to_owned())).cloned()
 }
 
 #[test]
 fn a_torn_tail_is_skipped_then_truncated() {
     let commands = "SET a 1;MULTI;SET a 2;SET b 2;EXEC";
-    let whole = bytes_of(commands).len();
-    for cut in 1..whole {
-        let dir = dir_of(&[commands], cut);
+    let total_len = encode(commands).len();
+    for cut in 1..total_len {
+        let dir = log_dir(&[commands], cut);
         let (data, _, loaded) = load(dir.path(), true).unwrap();
-        let kept = if whole - cut < bytes_of("SET a 1").len() { 0 } else { bytes_of("SET a 1").len() };
+        let kept = if total_len - cut < encode("SET a 1").len() { 0 } else { encode("SET a 1").len() };
         assert_eq!(value(&data, "a"), (kept > 0).then(|| "1".to_owned()), "{cut}");
         assert_eq!((value(&data, "b"), loaded.bytes), (None, kept as u64), "{cut}");
         let before = snapshot(dir.path());
-        if whole - cut > kept {
+        if total_len - cut > kept {
             let refused = load(dir.path(), false).unwrap_err();
             let ErrorKind::Persistence { offset, .. } = refused.kind() else { panic!("{refused:?}") };
             assert_eq!((*offset, snapshot(dir.path())), (kept as u64, before), "{refused}");
@@ -133,7 +133,7 @@ fn a_torn_tail_is_skipped_then_truncated() {
 #[test]
 fn corruption_reports_its_offset_and_modifies_nothing() {
     let dir = |change: fn(&mut Vec<u8>)| {
-        let dir = dir_of(&["SET a 1;SET bb 22;SET c 3;SET d 4"], 0);
+        let dir = log_dir(&["SET a 1;SET bb 22;SET c 3;SET d 4"], 0);
         let path = dir.path().join("appendonlydir/appendonly.aof.1.incr.aof");
         let mut bytes = fs::read(&path).unwrap();
         change(&mut bytes);
@@ -141,27 +141,27 @@ fn corruption_reports_its_offset_and_modifies_nothing() {
         dir
     };
 
-    let second = bytes_of("SET a 1").len();
-    for (damaged, offset, what) in [
+    let second = encode("SET a 1").len();
+    for (corrupt, offset, what) in [
         (dir(|bytes| bytes[27] = b'!'), second, "corrupt log: expected"),
         (dir(|bytes| bytes[32] = b'9'), second, "corrupt log: expected"),
         (dir(|bytes| drop(bytes.splice(32..33, *b"900000"))), second, "wrong length"),
         (dir(|bytes| bytes.extend([0; 64])), 4 * second + 2, "corrupt log: expected"),
         (dir(|bytes| bytes[35..38].copy_from_slice(b"SOT")), second, "unknown command"),
     ] {
-        let before = snapshot(damaged.path());
-        let error = load(damaged.path(), true).unwrap_err();
+        let before = snapshot(corrupt.path());
+        let error = load(corrupt.path(), true).unwrap_err();
         let text = error.to_string();
         assert!(text.contains(what) && text.contains("1.incr.aof"), "{text}");
         let ErrorKind::Persistence { offset: at, .. } = error.kind() else { panic!("{error:?}") };
         assert!((offset..offset + 20).contains(&(*at as usize)), "{text}");
-        assert_eq!(snapshot(damaged.path()), before);
+        assert_eq!(snapshot(corrupt.path()), before);
     }
 }
 
 #[test]
 fn files_that_are_missing_or_torn_in_the_middle_are_refused() {
-    let dir = dir_of(&["SET a 1", "SET b 2"], 0);
+    let dir = log_dir(&["SET a 1", "SET b 2"], 0);
     let first = dir.path().join("appendonlydir/appendonly.aof.1.incr.aof");
     let bytes = fs::read(&first).unwrap();
     fs::write(&first, &bytes[..bytes.len() - 3]).unwrap();
@@ -171,8 +171,8 @@ fn files_that_are_missing_or_torn_in_the_middle_are_refused() {
     fs::remove_file(dir.path().join("appendonlydir/appendonly.aof.manifest")).unwrap();
     assert!(load(dir.path(), true).unwrap_err().to_string().contains("move it away"));
 
-    // The manifest names the next increment before the first write to it.
-    let dir = dir_of(&["SET a 1", ""], 0);
+    // A torn file may be followed by an empty one, because an increment is listed before it is first written.
+    let dir = log_dir(&["SET a 1", ""], 0);
     let first = dir.path().join("appendonlydir/appendonly.aof.1.incr.aof");
     fs::write(&first, &bytes[..bytes.len() - 3]).unwrap();
     drop(open(dir.path()));
@@ -183,28 +183,28 @@ fn files_that_are_missing_or_torn_in_the_middle_are_refused() {
 fn a_legacy_single_file_log_is_upgraded() {
     let dir = tempfile::tempdir().unwrap();
     let old = dir.path().join("appendonly.aof");
-    fs::write(&old, bytes_of("SET a 1")).unwrap();
+    fs::write(&old, encode("SET a 1")).unwrap();
     let (data, log) = open(dir.path());
     assert_eq!(value(&data, "a").unwrap(), "1");
     append(&log, 0, "SET b 2");
     drop(log);
     assert!(!old.exists());
 
-    // The state after a crash before the move: the manifest already names the file.
+    // Simulate a crash after the manifest was written but before the file was moved.
     fs::rename(dir.path().join("appendonlydir/appendonly.aof"), &old).unwrap();
     let (data, log) = open(dir.path());
     assert_eq!((value(&data, "a").unwrap(), value(&data, "b").unwrap()), ("1".to_owned(), "2".to_owned()));
     assert!(!old.exists());
-    assert_eq!(log.bytes(), bytes_of("SET a 1;SELECT 0;SET b 2").len() as u64);
+    assert_eq!(log.bytes(), encode("SET a 1;SELECT 0;SET b 2").len() as u64);
 }
 
 #[test]
-fn batches_are_whole_and_find_their_databases() {
+fn batches_are_atomic_and_select_their_databases() {
     let dir = tempfile::tempdir().unwrap();
     let (_, log) = open(dir.path());
     append(&log, 3, "SET a 1");
-    let first = bytes_of("SET a 2");
-    let second = bytes_of("SET b 2");
+    let first = encode("SET a 2");
+    let second = encode("SET b 2");
     log.append([(3, &first[..]), (0, &second[..])].into_iter()).unwrap();
     append(&log, 0, "SET c 3");
     log.append(std::iter::empty()).unwrap();
@@ -213,10 +213,10 @@ fn batches_are_whole_and_find_their_databases() {
     drop(log);
     let written = fs::read(dir.path().join("appendonlydir/appendonly.aof.1.incr.aof")).unwrap();
     let expected = "SELECT 3;SET a 1;MULTI;SET a 2;SELECT 0;SET b 2;EXEC;SET c 3";
-    assert_eq!(String::from_utf8(written), String::from_utf8(bytes_of(expected)));
+    assert_eq!(String::from_utf8(written), String::from_utf8(encode(expected)));
 }
 
-/// After a crash at each step, the log loads to the same data.
+/// Timestamp annotations are written when enabled and skipped on load.
 #[test]
 fn timestamp_annotations_do_not_affect_loading() {
     let dir = tempfile::tempdir().unwrap();
@@ -228,7 +228,7 @@ fn timestamp_annotations_do_not_affect_loading() {
     drop(log);
     let files = snapshot(dir.path());
     let dated = files.values().filter(|bytes| bytes.starts_with(b"#TS:")).count();
-    assert_eq!(dated, 1, "the annotation precedes the commands of its second");
+    assert_eq!(dated, 1, "the timestamp must precede its commands");
     let (data, _) = open(dir.path());
     assert_eq!((value(&data, "a").unwrap(), value(&data, "b").unwrap()), ("1".to_owned(), "2".to_owned()));
 }
@@ -257,7 +257,7 @@ fn a_rewrite_keeps_the_data_at_every_step() {
             continue;
         }
 
-        fs::write(&switched.base, bytes_of(&format!("SET a {}", value(&data, "a").unwrap()))).unwrap();
+        fs::write(&switched.base, encode(&format!("SET a {}", value(&data, "a").unwrap()))).unwrap();
         check(&log);
         log.finish(switched, false).unwrap();
         check(&log);
@@ -268,7 +268,7 @@ fn a_rewrite_keeps_the_data_at_every_step() {
     assert_eq!(
         names,
         ["LOCK", "appendonly.aof.2.base.aof", "appendonly.aof.4.incr.aof", "appendonly.aof.manifest"],
-        "what is no longer needed is gone"
+        "obsolete files must be removed"
     );
     let (data, log) = open(dir.path());
     assert_eq!(value(&data, "a"), Some(expected));
@@ -276,16 +276,16 @@ fn a_rewrite_keeps_the_data_at_every_step() {
 }
 
 #[test]
-fn a_rewrite_removes_the_base_of_an_interrupted_one_of_the_other_kind() {
+fn rewrite_removes_stale_base_in_other_format() {
     let dir = tempfile::tempdir().unwrap();
     let (_, log) = open(dir.path());
-    let left = dir.path().join("appendonlydir/appendonly.aof.1.base.rdb");
-    fs::write(&left, "complete, but in no manifest").unwrap();
+    let leftover = dir.path().join("appendonlydir/appendonly.aof.1.base.rdb");
+    fs::write(&leftover, "complete, but in no manifest").unwrap();
 
     let switched = log.switch(log.prepare().unwrap()).unwrap();
-    fs::write(&switched.base, bytes_of("SET a 1")).unwrap();
+    fs::write(&switched.base, encode("SET a 1")).unwrap();
     log.finish(switched, false).unwrap();
-    assert!(!left.exists());
+    assert!(!leftover.exists());
     assert_eq!(value(&load(dir.path(), false).unwrap().0, "a").as_deref(), Some("1"));
 }
 
@@ -300,9 +300,9 @@ fn a_log_that_begins_late_is_named_with_its_base() {
     assert_eq!(
         value(&load(dir.path(), false).unwrap().0, "old").as_deref(),
         Some("1"),
-        "as before until the base is there"
+        "the old log must load until the new base is written"
     );
-    fs::write(&switched.base, bytes_of("SET a 1")).unwrap();
+    fs::write(&switched.base, encode("SET a 1")).unwrap();
     log.finish(switched, false).unwrap();
     append(&log, 0, "SET c 3");
     let (data, ..) = load(dir.path(), false).unwrap();
@@ -310,21 +310,21 @@ fn a_log_that_begins_late_is_named_with_its_base() {
 }
 
 #[test]
-fn a_first_log_that_was_cut_short_is_begun_again() {
+fn interrupted_first_log_can_be_restarted() {
     let dir = tempfile::tempdir().unwrap();
     let (log, switched) = CommandLog::begin(StdEnv, paths(dir.path())).unwrap();
-    fs::write(&switched.base, bytes_of("SET a 1")).unwrap();
-    // The base has its final name, but the manifest does not name it yet.
+    fs::write(&switched.base, encode("SET a 1")).unwrap();
+    // Simulate a crash after the base was renamed but before the manifest listed it.
     fs::rename(&switched.base, dir.path().join("appendonlydir/appendonly.aof.1.base.aof")).unwrap();
     drop(log);
     assert!(load(dir.path(), false).unwrap().1.is_empty());
     let (log, switched) = CommandLog::begin(StdEnv, paths(dir.path())).unwrap();
-    fs::write(&switched.base, bytes_of("SET b 2")).unwrap();
+    fs::write(&switched.base, encode("SET b 2")).unwrap();
     log.finish(switched, false).unwrap();
     drop(log);
     assert_eq!(load(dir.path(), false).unwrap().0.strings.into_values().collect::<Vec<_>>(), ["2"]);
-    let left = snapshot(dir.path()).into_keys().filter(|path| path.to_string_lossy().contains(".1."));
-    assert_eq!(left.count(), 0, "what was left of it is gone");
+    let leftover = snapshot(dir.path()).into_keys().filter(|path| path.to_string_lossy().contains(".1."));
+    assert_eq!(leftover.count(), 0, "the interrupted log's files must be removed");
 }
 
 #[test]
@@ -332,12 +332,12 @@ fn appends_resume_once_disk_space_is_available() {
     let dir = tempfile::tempdir().unwrap();
     let env = TestEnv::system();
     let log = CommandLog::open(env.clone(), paths(dir.path()), Files::default(), &Loaded::default()).unwrap();
-    let set = |key: &str| log.append([(0, &bytes_of(&format!("SET {key} 1"))[..])].into_iter());
+    let set = |key: &str| log.append([(0, &encode(&format!("SET {key} 1"))[..])].into_iter());
     set("a").unwrap();
     env.fail_writes(true);
     env.take_steps();
     assert!(set("b").is_err());
-    assert_eq!(env.take_steps(), "sts", "a cut may be durable before the bytes in front of it, unless they are");
+    assert_eq!(env.take_steps(), "sts", "the file must be synced before and after truncating");
     assert!(log.try_append().is_err() && !log.is_stopped());
     env.fail_writes(false);
     log.try_append().unwrap();
@@ -346,13 +346,13 @@ fn appends_resume_once_disk_space_is_available() {
     assert_eq!(data.strings.into_keys().map(|(_, key)| key).collect::<Vec<_>>(), ["a", "c"]);
 }
 
-/// The log loads with any part of an increment whose sync failed, and continues once the data is in new files.
+/// After a failed sync, the log must load however much of the increment survived, and a rewrite re-enables appends.
 #[test]
 fn a_failed_sync_stops_the_log_until_it_is_rewritten() {
     let dir = tempfile::tempdir().unwrap();
     let env = TestEnv::system();
     let log = CommandLog::open(env.clone(), paths(dir.path()), Files::default(), &Loaded::default()).unwrap();
-    let set = |key: &str| log.append([(0, &bytes_of(&format!("SET {key} 1"))[..])].into_iter());
+    let set = |key: &str| log.append([(0, &encode(&format!("SET {key} 1"))[..])].into_iter());
     let keys =
         || load(dir.path(), true).map(|(data, ..)| data.strings.into_keys().map(|(_, key)| key).collect::<Vec<_>>());
     set("a").unwrap();
@@ -365,15 +365,15 @@ fn a_failed_sync_stops_the_log_until_it_is_rewritten() {
         refused.to_string().contains("BGREWRITEAOF") && refused.to_string().contains("device is gone"),
         "{refused}"
     );
-    assert!(log.sync().is_err(), "what was appended before may be lost");
+    assert!(log.sync().is_err(), "earlier appends may have been lost");
 
     let first = dir.path().join("appendonlydir/appendonly.aof.1.incr.aof");
     let switched = log.switch(log.prepare().unwrap()).unwrap();
-    assert!(set("c").is_err() && log.is_stopped(), "not before there is a new base");
+    assert!(set("c").is_err() && log.is_stopped(), "appends must fail until there is a new base");
     let bytes = fs::read(&first).unwrap();
     fs::write(&first, &bytes[..bytes.len() - 3]).unwrap();
-    assert_eq!(keys().unwrap(), [""; 0], "half of it was lost with the power");
-    fs::write(&switched.base, bytes_of("SET a 1")).unwrap();
+    assert_eq!(keys().unwrap(), [""; 0], "the torn command must be dropped");
+    fs::write(&switched.base, encode("SET a 1")).unwrap();
     log.finish(switched, false).unwrap();
     set("d").unwrap();
     log.sync().unwrap();
@@ -381,13 +381,13 @@ fn a_failed_sync_stops_the_log_until_it_is_rewritten() {
 }
 
 #[test]
-fn no_command_follows_replaced_data_before_the_base_has_it() {
+fn replaced_dataset_blocks_appends_until_rewrite() {
     let dir = tempfile::tempdir().unwrap();
     let log = CommandLog::open(StdEnv, paths(dir.path()), Files::default(), &Loaded::default()).unwrap();
-    let set = |key: &str| log.append([(0, &bytes_of(&format!("SET {key} 1"))[..])].into_iter());
+    let set = |key: &str| log.append([(0, &encode(&format!("SET {key} 1"))[..])].into_iter());
     let switch = || log.switch(log.prepare().unwrap()).unwrap();
     let finish = |switched: Switched, base: &str| {
-        fs::write(&switched.base, bytes_of(base)).unwrap();
+        fs::write(&switched.base, encode(base)).unwrap();
         log.finish(switched, false).unwrap();
     };
     set("old").unwrap();
@@ -396,7 +396,7 @@ fn no_command_follows_replaced_data_before_the_base_has_it() {
     finish(earlier, "SET old 1");
     assert!(
         set("a").unwrap_err().to_string().contains("missing the most recently loaded"),
-        "that base has the old data"
+        "a rewrite that started before the replacement must not re-enable appends"
     );
     log.give_up(&switch());
     assert!(set("b").is_err() && log.try_append().is_err());
@@ -430,27 +430,27 @@ fn a_writer_resumes_after_the_last_complete_command() {
     assert_eq!(load_aof(dir.path().join("none")).unwrap_err().kind(), &ErrorKind::NotFound);
 }
 
-/// The only key of a snapshot was a hash whose fields had expired. The base got an empty string under an empty key
-/// instead.
+/// Regression test: if a snapshot's only key was a hash whose fields had all expired, the base file contained an empty
+/// string under an empty key.
 #[test]
-fn a_key_that_never_begins_is_not_in_the_base() {
+fn end_key_without_begin_key_writes_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let mut file = CommandFile::create(&StdEnv, &dir.path().join("base")).unwrap();
     file.end_key().unwrap();
     assert_eq!(file.finish().unwrap(), 0);
 }
 
-/// The disk refused the position of a replica during a rewrite. The old files went all the same, and no later sync
-/// wrote the position.
+/// Regression test: if writing a replica's position failed during a rewrite, the old files were removed anyway and no
+/// later sync wrote the position.
 #[test]
 fn annotations_survive_a_rewrite_on_a_failing_disk() {
-    let dir = dir_of(&["SET a 1"], 0);
+    let dir = log_dir(&["SET a 1"], 0);
     let env = TestEnv::system();
     let (_, files, loaded) = load(dir.path(), false).unwrap();
     let log = CommandLog::open(env.clone(), paths(dir.path()), files, &loaded).unwrap();
     let switched = log.switch(log.prepare().unwrap()).unwrap();
     log.defer_annotations(|out| out.extend_from_slice(b"#REACHED:9:0\r\n"));
-    fs::write(&switched.base, bytes_of("SET a 1")).unwrap();
+    fs::write(&switched.base, encode("SET a 1")).unwrap();
     env.fail_writes(true);
     let refused = log.finish(switched, false).unwrap_err().to_string();
     assert!(refused.contains("2.incr.aof"), "the rewrite stops at the annotations: {refused}");
@@ -458,6 +458,6 @@ fn annotations_survive_a_rewrite_on_a_failing_disk() {
     env.fail_writes(false);
     log.sync().unwrap();
     let read = |name: &str| fs::read(paths(dir.path()).dir().join(name)).unwrap();
-    assert_eq!(read("appendonly.aof.1.incr.aof"), bytes_of("SET a 1"));
+    assert_eq!(read("appendonly.aof.1.incr.aof"), encode("SET a 1"));
     assert_eq!(read("appendonly.aof.2.incr.aof"), b"#REACHED:9:0\r\n");
 }

@@ -26,7 +26,7 @@ pub enum AofSyncPolicy {
     No,
 }
 
-/// Appends commands to a file. Any thread may call it.
+/// A thread-safe writer that appends commands to a file.
 ///
 /// ```
 /// use aidb::persistence::{AofSyncPolicy, AofWriter, load_aof};
@@ -41,18 +41,18 @@ pub enum AofSyncPolicy {
 pub struct AofWriter<E: Env = StdEnv> {
     shared: Arc<Shared<E>>,
     policy: AofSyncPolicy,
-    syncer: Option<E::Join>,
+    sync_thread: Option<E::Join>,
 }
 
 struct Shared<E: Env> {
-    writing: Mutex<E, WriterState<E>>,
+    state: Mutex<E, WriterState<E>>,
     changed: Condvar<E>,
 }
 
 struct WriterState<E: Env> {
     file: AppendFile<E>,
     buffer: Vec<u8>,
-    /// Commands were appended since the last sync.
+    /// Whether commands have been appended since the last sync.
     needs_sync: bool,
     is_closing: bool,
 }
@@ -64,7 +64,7 @@ impl<E: Env> std::fmt::Debug for AofWriter<E> {
 }
 
 impl AofWriter {
-    /// Opens the log at `path`, or creates it, to append after its last complete command. A torn tail is cut off.
+    /// Opens or creates the log at `path` for appending, truncating any torn tail.
     ///
     /// # Errors
     /// [`Persistence`](crate::ErrorKind::Persistence) with the offset if the log is corrupt, or an I/O error.
@@ -74,23 +74,23 @@ impl AofWriter {
 }
 
 impl<E: Env> AofWriter<E> {
-    /// As [`new`](AofWriter::new), in another environment.
+    /// Like [`new`](AofWriter::new), but uses `env`.
     ///
     /// # Errors
-    /// As [`new`](AofWriter::new).
+    /// Same as [`new`](AofWriter::new).
     pub fn open_in(env: E, path: impl AsRef<Path>, policy: AofSyncPolicy) -> Result<AofWriter<E>> {
         let path = env.disk().absolute(path.as_ref());
-        let end = walk(&env, &path, &mut |_, _| Ok(()))?;
+        let end = for_each_command(&env, &path, &mut |_, _| Ok(()))?;
         let file = AppendFile::open(&env, &path, end)?;
-        let writing = WriterState { file, buffer: Vec::new(), needs_sync: false, is_closing: false };
-        let shared = Arc::new(Shared { writing: Mutex::<E, _>::new(writing), changed: Condvar::<E>::default() });
-        let syncing = shared.clone();
-        let syncer = match policy {
-            AofSyncPolicy::EverySecond => Some(env.spawn("aidb-aof-sync", move || syncing.sync_each_second())),
+        let state = WriterState { file, buffer: Vec::new(), needs_sync: false, is_closing: false };
+        let shared = Arc::new(Shared { state: Mutex::<E, _>::new(state), changed: Condvar::<E>::default() });
+        let thread_shared = shared.clone();
+        let sync_thread = match policy {
+            AofSyncPolicy::EverySecond => Some(env.spawn("aidb-aof-sync", move || thread_shared.sync_each_second())),
             AofSyncPolicy::Always | AofSyncPolicy::No => None,
         };
-        let syncer = syncer.transpose().map_err(|error| Error::io("start a thread for", &path, error))?;
-        Ok(AofWriter { shared, policy, syncer })
+        let sync_thread = sync_thread.transpose().map_err(|error| Error::io("start a thread for", &path, error))?;
+        Ok(AofWriter { shared, policy, sync_thread })
     }
 
     /// Appends a command: its name and its arguments.
@@ -100,19 +100,19 @@ impl<E: Env> AofWriter<E> {
     /// nothing is appended. After a failed sync, every append fails.
     ///
     /// # Durability
-    /// According to the [policy](AofSyncPolicy).
+    /// Depends on the [sync policy](AofSyncPolicy).
     pub fn log_command(&self, command: &[String]) -> Result<()> {
         if command.is_empty() {
             return Err(Error::invalid_argument("a command without a name"));
         }
-        let writing = &mut *self.shared.writing.lock();
-        writing.buffer.clear();
-        put_command(&mut writing.buffer, command);
-        writing.file.append(&writing.buffer)?;
-        let is_first = !std::mem::replace(&mut writing.needs_sync, true);
+        let state = &mut *self.shared.state.lock();
+        state.buffer.clear();
+        put_command(&mut state.buffer, command);
+        state.file.append(&state.buffer)?;
+        let was_clean = !std::mem::replace(&mut state.needs_sync, true);
         match self.policy {
-            AofSyncPolicy::Always => return writing.sync(),
-            AofSyncPolicy::EverySecond if is_first => self.shared.changed.notify_all(),
+            AofSyncPolicy::Always => return state.sync(),
+            AofSyncPolicy::EverySecond if was_clean => self.shared.changed.notify_all(),
             AofSyncPolicy::EverySecond | AofSyncPolicy::No => {}
         }
         Ok(())
@@ -121,9 +121,9 @@ impl<E: Env> AofWriter<E> {
     /// Makes everything logged so far durable.
     ///
     /// # Errors
-    /// The device failed. From then on, every append fails.
+    /// Fails on an I/O error, after which every append fails too.
     pub fn sync(&self) -> Result<()> {
-        self.shared.writing.lock().sync()
+        self.shared.state.lock().sync()
     }
 }
 
@@ -137,23 +137,23 @@ impl<E: Env> WriterState<E> {
 
 impl<E: Env> Shared<E> {
     fn sync_each_second(&self) {
-        let mut writing = self.writing.lock();
-        while !writing.is_closing {
-            if !writing.needs_sync {
-                self.changed.wait(&mut writing);
+        let mut state = self.state.lock();
+        while !state.is_closing {
+            if !state.needs_sync {
+                self.changed.wait(&mut state);
                 continue;
             }
 
-            self.changed.wait_for(&mut writing, Duration::from_secs(1));
-            writing.needs_sync = false;
-            let sync = writing.file.sync();
-            // Other threads can append during the sync.
-            drop(writing);
+            self.changed.wait_for(&mut state, Duration::from_secs(1));
+            state.needs_sync = false;
+            let sync = state.file.sync();
+            // Release the lock so that other threads can append during the sync.
+            drop(state);
             let synced = sync();
-            writing = self.writing.lock();
+            state = self.state.lock();
             if let Err(error) = synced {
-                // The next call returns the error.
-                writing.file.poison(&error);
+                // Poison the file so that the next append or sync reports the error.
+                state.file.poison(&error);
             }
         }
     }
@@ -161,10 +161,10 @@ impl<E: Env> Shared<E> {
 
 impl<E: Env> Drop for AofWriter<E> {
     fn drop(&mut self) {
-        self.shared.writing.lock().is_closing = true;
+        self.shared.state.lock().is_closing = true;
         self.shared.changed.notify_all();
-        if let Some(syncer) = self.syncer.take() {
-            syncer.join();
+        if let Some(sync_thread) = self.sync_thread.take() {
+            sync_thread.join();
         }
         if let Err(error) = self.sync() {
             tracing::error!(%error, "the last commands logged may be lost");
@@ -172,7 +172,7 @@ impl<E: Env> Drop for AofWriter<E> {
     }
 }
 
-/// Reads the commands of a log, each as a list of words. An incomplete command or transaction at the end is skipped.
+/// Reads a log's commands as argument lists. An incomplete command or transaction at the end is skipped.
 ///
 /// # Errors
 /// [`Persistence`](crate::ErrorKind::Persistence) with the offset if the log is corrupt or an argument is not valid
@@ -181,10 +181,10 @@ pub fn load_aof(path: impl AsRef<Path>) -> Result<Vec<Vec<String>>> {
     load_aof_in(&StdEnv, path)
 }
 
-/// As [`load_aof`], in another environment.
+/// Like [`load_aof`], but uses `env`.
 ///
 /// # Errors
-/// As [`load_aof`].
+/// Same as [`load_aof`].
 pub fn load_aof_in<E: Env>(env: &E, path: impl AsRef<Path>) -> Result<Vec<Vec<String>>> {
     let path = path.as_ref();
     if len(env.disk(), path)?.is_none() {
@@ -192,7 +192,7 @@ pub fn load_aof_in<E: Env>(env: &E, path: impl AsRef<Path>) -> Result<Vec<Vec<St
     }
 
     let mut commands = Vec::new();
-    let end = walk(env, path, &mut |offset, args| {
+    let end = for_each_command(env, path, &mut |offset, args| {
         let words = args.iter().map(|arg| std::str::from_utf8(arg).map(str::to_owned)).collect::<Result<Vec<_>, _>>();
         let words = words.map_err(|_| Error::persistence(path, offset, "a command argument is not UTF-8 text"))?;
         commands.push((offset, words));
@@ -207,11 +207,11 @@ pub fn load_aof_in<E: Env>(env: &E, path: impl AsRef<Path>) -> Result<Vec<Vec<St
 }
 
 /// Receives each command with its offset.
-type Visit<'v> = &'v mut dyn FnMut(u64, &[&[u8]]) -> Result<()>;
+type Visitor<'v> = &'v mut dyn FnMut(u64, &[&[u8]]) -> Result<()>;
 
 /// Visits each complete command with its offset. Returns the end of the last one, or the start of an incomplete
 /// transaction.
-fn walk<E: Env>(env: &E, path: &Path, visit: Visit<'_>) -> Result<u64> {
+fn for_each_command<E: Env>(env: &E, path: &Path, visit: Visitor<'_>) -> Result<u64> {
     let Some(bytes) = len(env.disk(), path)? else { return Ok(0) };
     if begins_with_snapshot(env.disk(), path, bytes)? {
         return Err(Error::persistence(
@@ -222,16 +222,16 @@ fn walk<E: Env>(env: &E, path: &Path, visit: Visit<'_>) -> Result<u64> {
     }
 
     let mut reader = Reader::open(env.disk(), path, 0)?;
-    let mut open = None;
+    let mut txn_start = None;
     while reader.step()? == Step::Command {
         let offset = reader.offset();
         let args = reader.args().collect::<Vec<_>>();
         if args[0].eq_ignore_ascii_case(b"multi") {
-            open = Some(offset);
+            txn_start = Some(offset);
         } else if args[0].eq_ignore_ascii_case(b"exec") {
-            open = None;
+            txn_start = None;
         }
         visit(offset, &args)?;
     }
-    Ok(open.unwrap_or(reader.offset()))
+    Ok(txn_start.unwrap_or(reader.offset()))
 }

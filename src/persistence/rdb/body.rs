@@ -1,4 +1,4 @@
-//! Reads the value of a key in any of the encodings that servers use, and returns it as pieces.
+//! Decodes a value in any RDB encoding and emits it in pieces.
 
 use super::format::types;
 use super::input::Input;
@@ -7,10 +7,10 @@ use super::stream;
 use crate::base::Result;
 use crate::persistence::value::{Kind, Piece, PieceResult};
 
-/// Receives the pieces of a value.
+/// A callback that receives a value piece by piece.
 pub type Give<'g> = dyn FnMut(Piece<'_>) -> PieceResult + 'g;
 
-/// Returns the type of a value from `encoding`, the byte before a key.
+/// Maps `encoding`, the type byte that precedes a key, to a value type.
 pub(super) fn kind(encoding: u8) -> Option<Kind> {
     Some(match encoding {
         types::STRING => Kind::String,
@@ -30,7 +30,7 @@ pub(super) fn kind(encoding: u8) -> Option<Kind> {
     })
 }
 
-/// Reads a value with the given `encoding`, which [`kind`] must know.
+/// Reads a value in the given `encoding`, which must be one that [`kind`] recognizes.
 pub(super) fn read(input: &mut Input<'_>, encoding: u8, emit: &mut Give<'_>) -> Result<()> {
     match encoding {
         types::STRING => {
@@ -46,31 +46,31 @@ pub(super) fn read(input: &mut Input<'_>, encoding: u8, emit: &mut Give<'_>) -> 
             }
             Ok(())
         }
-        types::ZSET_TEXT | types::ZSET => scored(input, encoding, emit),
+        types::ZSET_TEXT | types::ZSET => read_zset(input, encoding, emit),
         types::HASH => {
             for _ in 0..input.count()? {
-                field(input, None, emit)?;
+                read_field(input, None, emit)?;
             }
             Ok(())
         }
-        types::HASH_TIMED_DRAFT if input.is_valkey => valkey_expiring_hash(input, emit),
-        types::HASH_TIMED | types::HASH_TIMED_DRAFT => timed(input, encoding, emit),
+        types::HASH_TIMED_DRAFT if input.is_valkey => read_valkey_expiring_hash(input, emit),
+        types::HASH_TIMED | types::HASH_TIMED_DRAFT => read_expiring_hash(input, encoding, emit),
         types::LIST_ZIPLISTS => {
             for _ in 0..input.count()? {
-                packed(input, encoding, emit)?;
+                read_packed(input, encoding, emit)?;
             }
             Ok(())
         }
-        types::LIST_LISTPACKS => listpacks(input, emit),
+        types::LIST_LISTPACKS => read_quicklist(input, emit),
         types::STREAM_5 | types::STREAM | types::STREAM_72 | types::STREAM_86 | types::STREAM_88 => {
             stream::read(input, encoding, emit)
         }
-        _ => packed(input, encoding, emit),
+        _ => read_packed(input, encoding, emit),
     }
 }
 
 /// Reads a field with the given expiry.
-fn field(input: &mut Input<'_>, expiry: Option<u64>, emit: &mut Give<'_>) -> Result<()> {
+fn read_field(input: &mut Input<'_>, expiry: Option<u64>, emit: &mut Give<'_>) -> Result<()> {
     let offset = input.offset();
     let name = input.string()?;
     let value = input.string()?;
@@ -78,23 +78,23 @@ fn field(input: &mut Input<'_>, expiry: Option<u64>, emit: &mut Give<'_>) -> Res
 }
 
 /// Reads a hash with field expiry. Each expiry is stored as its offset from the earliest one plus 1, and 0 means none.
-fn timed(input: &mut Input<'_>, encoding: u8, emit: &mut Give<'_>) -> Result<()> {
-    let first = if encoding == types::HASH_TIMED { Some(input.u64()?) } else { None };
+fn read_expiring_hash(input: &mut Input<'_>, encoding: u8, emit: &mut Give<'_>) -> Result<()> {
+    let min_expiry = if encoding == types::HASH_TIMED { Some(input.u64()?) } else { None };
     for _ in 0..input.count()? {
         let offset = input.offset();
-        let expiry = match (input.len()?, first) {
+        let expiry = match (input.len()?, min_expiry) {
             (0, _) => Some(None),
             (time, None) => Some(Some(time)),
-            (delta, Some(first)) => first.checked_add(delta - 1).map(Some),
+            (delta, Some(min_expiry)) => min_expiry.checked_add(delta - 1).map(Some),
         };
         let expiry = expiry.filter(|expiry| expiry.is_none_or(|time| i64::try_from(time).is_ok()));
-        field(input, expiry.ok_or_else(|| input.wrong(offset, "invalid field expiry time"))?, emit)?;
+        read_field(input, expiry.ok_or_else(|| input.wrong(offset, "invalid field expiry time"))?, emit)?;
     }
     Ok(())
 }
 
 /// Reads a hash with field expiry in Valkey's encoding, where each field is followed by its expiry or -1.
-fn valkey_expiring_hash(input: &mut Input<'_>, emit: &mut Give<'_>) -> Result<()> {
+fn read_valkey_expiring_hash(input: &mut Input<'_>, emit: &mut Give<'_>) -> Result<()> {
     for _ in 0..input.count()? {
         let offset = input.offset();
         let name = input.string()?;
@@ -108,8 +108,8 @@ fn valkey_expiring_hash(input: &mut Input<'_>, emit: &mut Give<'_>) -> Result<()
     Ok(())
 }
 
-/// Reads a sorted set member by member. Scores are binary, or text after its length.
-fn scored(input: &mut Input<'_>, encoding: u8, emit: &mut Give<'_>) -> Result<()> {
+/// Reads a sorted set member by member. Scores are either binary doubles or length-prefixed text.
+fn read_zset(input: &mut Input<'_>, encoding: u8, emit: &mut Give<'_>) -> Result<()> {
     for _ in 0..input.count()? {
         let member = input.string()?;
         let offset = input.offset();
@@ -136,7 +136,7 @@ fn parse_score(text: &[u8]) -> f64 {
 }
 
 /// Reads a list of listpacks. Long elements are stored separately.
-fn listpacks(input: &mut Input<'_>, emit: &mut Give<'_>) -> Result<()> {
+fn read_quicklist(input: &mut Input<'_>, emit: &mut Give<'_>) -> Result<()> {
     const PLAIN: u64 = 1;
     const PACKED: u64 = 2;
     for _ in 0..input.count()? {
@@ -146,16 +146,16 @@ fn listpacks(input: &mut Input<'_>, emit: &mut Give<'_>) -> Result<()> {
                 let item = input.string()?;
                 input.explain(offset, emit(Piece::Item(&item)))?;
             }
-            PACKED => packed(input, types::LIST_LISTPACKS, emit)?,
+            PACKED => read_packed(input, types::LIST_LISTPACKS, emit)?,
             other => return Err(input.wrong(offset, format_args!("unknown list node encoding {other}"))),
         }
     }
     Ok(())
 }
 
-/// Reads a collection, or a part of a list, that is packed into one string.
-fn packed(input: &mut Input<'_>, encoding: u8, emit: &mut Give<'_>) -> Result<()> {
-    let first = if encoding == types::HASH_LISTPACK_TIMED { Some(input.u64()?) } else { None };
+/// Reads a collection or list node that is packed into a single string.
+fn read_packed(input: &mut Input<'_>, encoding: u8, emit: &mut Give<'_>) -> Result<()> {
+    let min_expiry = if encoding == types::HASH_LISTPACK_TIMED { Some(input.u64()?) } else { None };
     let offset = input.offset();
     let bytes = input.string()?;
     let packing = match encoding {
@@ -166,18 +166,18 @@ fn packed(input: &mut Input<'_>, encoding: u8, emit: &mut Give<'_>) -> Result<()
     };
     let items = Items::new(packing, &bytes);
     let mut items = items.ok_or_else(|| input.wrong(offset, "packed collection length mismatch"))?;
-    let timed = first.is_some() || encoding == types::HASH_LISTPACK_TIMED_DRAFT;
+    let has_expiry = min_expiry.is_some() || encoding == types::HASH_LISTPACK_TIMED_DRAFT;
     let kind = kind(encoding);
     let wrong = |what| input.wrong(offset, what);
 
     while let Some(item) = items.next().map_err(wrong)? {
-        let mut other = || {
+        let mut next_item = || {
             items.next().map_err(wrong)?.ok_or_else(|| input.wrong(offset, "a packed collection ends within a pair"))
         };
         let item = item.text();
-        let taken = match kind {
+        let result = match kind {
             Some(Kind::Zset) => {
-                let score = match other()? {
+                let score = match next_item()? {
                     Item::Number(number) => number as f64,
                     Item::Text(text) => parse_score(text),
                 };
@@ -187,15 +187,15 @@ fn packed(input: &mut Input<'_>, encoding: u8, emit: &mut Give<'_>) -> Result<()
                 emit(Piece::Scored(score, &item))
             }
             Some(Kind::Hash) => {
-                let value = other()?.text();
-                let time = if timed { other()?.number() } else { Some(0) };
+                let value = next_item()?.text();
+                let time = if has_expiry { next_item()?.number() } else { Some(0) };
                 let time = time.and_then(|time| u64::try_from(time).ok());
                 let time = time.ok_or_else(|| input.wrong(offset, "invalid field expiry time"))?;
                 emit(Piece::Field { name: &item, value: &value, expiry: (time != 0).then_some(time) })
             }
             _ => emit(Piece::Item(&item)),
         };
-        input.explain(offset, taken)?;
+        input.explain(offset, result)?;
     }
     Ok(())
 }

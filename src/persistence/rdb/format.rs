@@ -35,22 +35,22 @@
 //!
 //! **Validity:** a checksum must match unless it is absent or 0. A truncated file is always rejected.
 
-/// The first bytes of a file.
+/// The magic prefix that starts a Redis RDB file.
 pub const MAGIC: &[u8] = b"REDIS";
 /// The version that is written by default.
 pub const VERSION: u16 = 1;
-/// The version for readers that must know that a checksum follows, and the version in `DUMP`.
+/// The version used in `DUMP` payloads, and wherever the reader must expect a trailing checksum.
 pub const VERSION_CHECKED: u16 = 9;
 /// The version for files with hash field expiry. Older servers reject it, so they never encounter a type that they
 /// would not recognize or would misinterpret.
 pub const VERSION_TIMED: u16 = 12;
-/// The newest version whose sections are known: Redis 8.8.
+/// The newest version whose sections we understand, written by Redis 8.8.
 pub const VERSION_MAX: u16 = 14;
 /// The magic prefix of a Valkey 9 file.
 pub(crate) const VALKEY: &[u8] = b"VALKEY";
-/// The first version of Valkey 9.
+/// The RDB version introduced by Valkey 9.
 pub(crate) const VALKEY_VERSION: u16 = 80;
-/// From this version on, an eight-byte checksum follows the end.
+/// The first version in which an eight-byte checksum follows the end marker.
 pub const VERSION_WITH_CHECKSUM: u16 = 5;
 
 pub(super) const KEY_DATA: u8 = 0xf3;
@@ -92,7 +92,7 @@ pub(super) mod types {
     pub(in super::super) const LIST_LISTPACKS: u8 = 18;
     pub(in super::super) const SET_LISTPACK: u8 = 20;
     pub(in super::super) const STREAM_72: u8 = 21;
-    /// Used by release candidates of Redis 7.4, and with another format by Valkey 9.
+    /// Used by Redis 7.4 release candidates. Valkey 9 uses the same number for a different format.
     pub(in super::super) const HASH_TIMED_DRAFT: u8 = 22;
     pub(in super::super) const HASH_LISTPACK_TIMED_DRAFT: u8 = 23;
     pub(in super::super) const HASH_LISTPACK_TIMED: u8 = 25;
@@ -112,12 +112,12 @@ const LEN_32: u8 = 0x80;
 const LEN_64: u8 = 0x81;
 const SPECIAL: u8 = 0xc0;
 
-/// The meaning of the first byte of a length or string.
+/// The decoded prefix byte that starts a length or string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum First {
+pub(super) enum LenPrefix {
     /// The length itself.
     Len(u64),
-    /// The upper bits of a length. The lower eight follow.
+    /// The upper bits of a 14-bit length. The low byte follows.
     Byte(u64),
     /// Four bytes follow.
     Four,
@@ -128,13 +128,13 @@ pub(super) enum First {
 }
 
 /// Decodes the first byte of a length or string.
-pub(super) fn first(byte: u8) -> Option<First> {
+pub(super) fn decode_prefix(byte: u8) -> Option<LenPrefix> {
     match (byte >> 6, byte) {
-        (0, _) => Some(First::Len(u64::from(byte))),
-        (1, _) => Some(First::Byte(u64::from(byte & 0x3f) << 8)),
-        (3, _) => Some(First::Special(byte & 0x3f)),
-        (_, LEN_32) => Some(First::Four),
-        (_, LEN_64) => Some(First::Eight),
+        (0, _) => Some(LenPrefix::Len(u64::from(byte))),
+        (1, _) => Some(LenPrefix::Byte(u64::from(byte & 0x3f) << 8)),
+        (3, _) => Some(LenPrefix::Special(byte & 0x3f)),
+        (_, LEN_32) => Some(LenPrefix::Four),
+        (_, LEN_64) => Some(LenPrefix::Eight),
         _ => None,
     }
 }
@@ -176,11 +176,11 @@ pub(super) fn put_integer(out: &mut Vec<u8>, number: i64) -> bool {
     true
 }
 
-/// Appends the header of a compressed string.
-pub(super) fn put_compressed(out: &mut Vec<u8>, stored: u64, real: u64) {
+/// Appends a compressed string's header.
+pub(super) fn put_compressed(out: &mut Vec<u8>, compressed_len: u64, raw_len: u64) {
     out.push(SPECIAL | COMPRESSED);
-    put_len(out, stored);
-    put_len(out, real);
+    put_len(out, compressed_len);
+    put_len(out, raw_len);
 }
 
 /// Appends a stream entry ID in its key encoding.
@@ -205,7 +205,7 @@ mod tests {
         assert_eq!(bytes(16_383), [0x7f, 0xff]);
         assert_eq!(bytes(16_384), [0x80, 0, 0, 0x40, 0]);
         assert_eq!(bytes(1 << 32), [0x81, 0, 0, 0, 1, 0, 0, 0, 0]);
-        assert_eq!([first(0x82), first(0xc3)], [None, Some(First::Special(COMPRESSED))]);
+        assert_eq!([decode_prefix(0x82), decode_prefix(0xc3)], [None, Some(LenPrefix::Special(COMPRESSED))]);
     }
 
     #[test]

@@ -1,9 +1,9 @@
-//! [`Input`]: reads a snapshot in order, and keeps its position and checksum.
+//! [`Input`] reads a snapshot sequentially, tracking its position and checksum.
 //!
-//! Lengths are not trusted. Those of a file are checked against the rest of the file before memory is allocated. For a
-//! stream from a master, memory grows with the bytes that arrive.
+//! Lengths are untrusted. In a file, they are checked against the remaining size before allocating. In a stream from a
+//! master, buffers only grow as bytes arrive.
 
-use super::format::{self, COMPRESSED, First, INT_8, INT_16, INT_32};
+use super::format::{self, COMPRESSED, INT_8, INT_16, INT_32, LenPrefix};
 use super::lzf;
 use crate::base::checksum::Crc64;
 use crate::base::coding::Decoder;
@@ -13,10 +13,10 @@ use std::io;
 use std::path::Path;
 
 const BUFFER_BYTES: u64 = 64 << 10;
-/// The end of an input whose length is not known.
-const UNKNOWN: u64 = u64::MAX;
+/// The value of `end` for a stream of unknown length.
+const UNKNOWN_END: u64 = u64::MAX;
 
-/// Reads bytes at an offset. It returns fewer than requested only at the end.
+/// A positional read function, which only returns a short read at the end of the input.
 pub type ReadAt<'i> = dyn Fn(&mut [u8], u64) -> io::Result<usize> + 'i;
 
 /// A buffered, checksumming reader over a snapshot file or a stream of unknown length.
@@ -29,8 +29,8 @@ pub struct Input<'i> {
     start: u64,
     /// The read position in the buffer, and how much of the buffer has been checksummed.
     at: usize,
-    summed: usize,
-    sum: Crc64,
+    checksummed: usize,
+    crc: Crc64,
     /// Whether to interpret types as Valkey 9 does.
     pub(super) is_valkey: bool,
 }
@@ -38,12 +38,22 @@ pub struct Input<'i> {
 impl<'i> Input<'i> {
     /// Reads `name` from `start` to `end`.
     pub fn new(name: &'i Path, start: u64, end: u64, read_at: &'i ReadAt<'i>) -> Input<'i> {
-        Input { name, read_at, end, buffer: Vec::new(), start, at: 0, summed: 0, sum: Crc64::redis(), is_valkey: false }
+        Input {
+            name,
+            read_at,
+            end,
+            buffer: Vec::new(),
+            start,
+            at: 0,
+            checksummed: 0,
+            crc: Crc64::redis(),
+            is_valkey: false,
+        }
     }
 
-    /// Reads a stream from its start, in order. Its end is not known, and `read_at` waits until there are more bytes.
+    /// Reads a stream of unknown length sequentially. `read_at` must block until more bytes are available.
     pub fn streamed(name: &'i Path, read_at: &'i ReadAt<'i>) -> Input<'i> {
-        Input::new(name, 0, UNKNOWN, read_at)
+        Input::new(name, 0, UNKNOWN_END, read_at)
     }
 
     /// Returns the buffered bytes past [`offset`](Self::offset).
@@ -63,9 +73,9 @@ impl<'i> Input<'i> {
 
     /// Returns the checksum of the bytes read so far.
     pub(super) fn checksum(&mut self) -> u64 {
-        self.sum.update(&self.buffer[self.summed..self.at]);
-        self.summed = self.at;
-        self.sum.value()
+        self.crc.update(&self.buffer[self.checksummed..self.at]);
+        self.checksummed = self.at;
+        self.crc.value()
     }
 
     /// Returns the error for malformed data at `offset`.
@@ -74,29 +84,29 @@ impl<'i> Input<'i> {
         Error::persistence(self.name, offset, what)
     }
 
-    /// Returns the error if the data at `offset` was refused.
-    pub(super) fn explain(&self, offset: u64, taken: PieceResult) -> Result<()> {
-        taken.map_err(|refusal| match refusal {
+    /// Converts the consumer's result for the data at `offset`, adding the file name and offset to a rejection.
+    pub(super) fn explain(&self, offset: u64, outcome: PieceResult) -> Result<()> {
+        outcome.map_err(|rejection| match rejection {
             PieceError::Wrong(what) => self.wrong(offset, what),
             PieceError::Failed(error) => error,
         })
     }
 
     /// Fails unless at least `count` bytes remain.
-    fn need(&self, count: u64) -> Result<()> {
+    fn ensure_remaining(&self, count: u64) -> Result<()> {
         if count <= self.left() {
             return Ok(());
         }
         Err(self.wrong(self.offset(), format_args!("{count} bytes should follow, but only {} remain", self.left())))
     }
 
-    /// Reads more data after the content of the buffer.
+    /// Refills the buffer once it has been consumed.
     fn fill(&mut self) -> Result<()> {
-        self.need(1)?;
+        self.ensure_remaining(1)?;
         self.checksum();
         self.start = self.offset();
         self.at = 0;
-        self.summed = 0;
+        self.checksummed = 0;
         self.buffer.resize(BUFFER_BYTES.min(self.end - self.start) as usize, 0);
         let count = loop {
             match (self.read_at)(&mut self.buffer, self.start) {
@@ -119,10 +129,11 @@ impl<'i> Input<'i> {
 
     /// Reads `count` bytes.
     pub(super) fn bytes(&mut self, count: u64) -> Result<Vec<u8>> {
-        self.need(count)?;
+        self.ensure_remaining(count)?;
         let count = usize::try_from(count).map_err(|_| self.wrong(self.offset(), "too long for this machine"))?;
-        // A stream may announce more than it has, so memory grows with the bytes that arrive.
-        let mut bytes = Vec::with_capacity(if self.end == UNKNOWN { count.min(BUFFER_BYTES as usize) } else { count });
+        // A length in a stream cannot be validated up front, so allocate only as bytes arrive.
+        let mut bytes =
+            Vec::with_capacity(if self.end == UNKNOWN_END { count.min(BUFFER_BYTES as usize) } else { count });
         while bytes.len() < count {
             if self.at == self.buffer.len() {
                 self.fill()?;
@@ -134,7 +145,7 @@ impl<'i> Input<'i> {
         Ok(bytes)
     }
 
-    /// Reads a few bytes.
+    /// Reads exactly `N` bytes.
     pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N]> {
         let mut bytes = [0; N];
         for byte in &mut bytes {
@@ -149,62 +160,63 @@ impl<'i> Input<'i> {
         Ok(Decoder::new(&bytes).u64().expect("eight bytes"))
     }
 
-    fn first(&mut self) -> Result<First> {
+    fn prefix(&mut self) -> Result<LenPrefix> {
         let offset = self.offset();
         let byte = self.byte()?;
-        let first =
-            format::first(byte).ok_or_else(|| self.wrong(offset, format_args!("invalid length prefix {byte:#04x}")))?;
-        Ok(match first {
-            First::Byte(high) => First::Len(high | u64::from(self.byte()?)),
-            First::Four => First::Len(format::big_endian(&self.array::<4>()?)),
-            First::Eight => First::Len(format::big_endian(&self.array::<8>()?)),
-            first => first,
+        let prefix = format::decode_prefix(byte)
+            .ok_or_else(|| self.wrong(offset, format_args!("invalid length prefix {byte:#04x}")))?;
+        Ok(match prefix {
+            LenPrefix::Byte(high) => LenPrefix::Len(high | u64::from(self.byte()?)),
+            LenPrefix::Four => LenPrefix::Len(format::big_endian(&self.array::<4>()?)),
+            LenPrefix::Eight => LenPrefix::Len(format::big_endian(&self.array::<8>()?)),
+            prefix => prefix,
         })
     }
 
     /// Reads a length.
     pub(super) fn len(&mut self) -> Result<u64> {
         let offset = self.offset();
-        match self.first()? {
-            First::Len(len) => Ok(len),
+        match self.prefix()? {
+            LenPrefix::Len(len) => Ok(len),
             _ => Err(self.wrong(offset, "expected a length, found a string encoding")),
         }
     }
 
-    /// Reads the number of items that follow. Each takes at least one byte.
+    /// Reads an item count, and checks that at least one byte per item remains.
     pub(super) fn count(&mut self) -> Result<u64> {
         let len = self.len()?;
-        self.need(len)?;
+        self.ensure_remaining(len)?;
         Ok(len)
     }
 
     /// Reads a string.
     pub(super) fn string(&mut self) -> Result<Vec<u8>> {
         let offset = self.offset();
-        let first = self.first()?;
-        self.string_after(offset, first)
+        let prefix = self.prefix()?;
+        self.string_with_prefix(offset, prefix)
     }
 
-    /// Reads a string in parts, unless it is compressed. `give` gets its length, and each part with its offset.
-    pub(super) fn string_in_parts(&mut self, give: &mut dyn FnMut(u64, u64, &[u8]) -> PieceResult) -> Result<()> {
+    /// Streams a string to `emit`, which receives the total length, the chunk offset and the chunk. Compressed strings
+    /// arrive as a single chunk.
+    pub(super) fn string_in_parts(&mut self, emit: &mut dyn FnMut(u64, u64, &[u8]) -> PieceResult) -> Result<()> {
         let offset = self.offset();
-        let first = self.first()?;
-        let First::Len(len @ 1..) = first else {
-            let whole = self.string_after(offset, first)?;
-            return self.explain(offset, give(whole.len() as u64, 0, &whole));
+        let prefix = self.prefix()?;
+        let LenPrefix::Len(len @ 1..) = prefix else {
+            let decoded = self.string_with_prefix(offset, prefix)?;
+            return self.explain(offset, emit(decoded.len() as u64, 0, &decoded));
         };
         for at in (0..len).step_by(BUFFER_BYTES as usize) {
             let part = self.bytes(BUFFER_BYTES.min(len - at))?;
-            self.explain(offset, give(len, at, &part))?;
+            self.explain(offset, emit(len, at, &part))?;
         }
         Ok(())
     }
 
-    fn string_after(&mut self, offset: u64, first: First) -> Result<Vec<u8>> {
-        let special = match first {
-            First::Len(len) => return self.bytes(len),
-            First::Special(special) => special,
-            _ => unreachable!("`first` decodes complete lengths"),
+    fn string_with_prefix(&mut self, offset: u64, prefix: LenPrefix) -> Result<Vec<u8>> {
+        let special = match prefix {
+            LenPrefix::Len(len) => return self.bytes(len),
+            LenPrefix::Special(special) => special,
+            _ => unreachable!("`prefix` decodes complete lengths"),
         };
         let number = match special {
             INT_8 => i64::from(self.byte()? as i8),
@@ -212,9 +224,9 @@ impl<'i> Input<'i> {
             INT_32 => i64::from(Decoder::new(&self.array::<4>()?).u32().expect("four bytes") as i32),
             COMPRESSED => {
                 let stored = self.len()?;
-                let real = self.len()?;
+                let raw_len = self.len()?;
                 let stored = self.bytes(stored)?;
-                let expanded = usize::try_from(real).ok().and_then(|real| lzf::expand(&stored, real));
+                let expanded = usize::try_from(raw_len).ok().and_then(|raw_len| lzf::expand(&stored, raw_len));
                 return expanded.ok_or_else(|| self.wrong(offset, "corrupt compressed string"));
             }
             _ => return Err(self.wrong(offset, format_args!("unknown string encoding {special}"))),

@@ -17,7 +17,7 @@ const LITERALS_MAX: usize = 32;
 const TABLE_BITS_MIN: u32 = 6;
 const TABLE_BITS_MAX: u32 = 14;
 
-/// Expands `input` to `len` bytes.
+/// Decompresses `input`. Returns `None` unless it is valid and yields exactly `len` bytes.
 pub(super) fn expand(input: &[u8], len: usize) -> Option<Vec<u8>> {
     if len / COPY_MAX > input.len() / 3 {
         return None;
@@ -33,8 +33,8 @@ pub(super) fn expand(input: &[u8], len: usize) -> Option<Vec<u8>> {
         } else {
             let mut count = usize::from(control >> 5) + 2;
             if control >> 5 == 7 {
-                let (&more, tail) = rest.split_first()?;
-                count += usize::from(more);
+                let (&extra, tail) = rest.split_first()?;
+                count += usize::from(extra);
                 rest = tail;
             }
 
@@ -56,35 +56,35 @@ pub(super) fn expand(input: &[u8], len: usize) -> Option<Vec<u8>> {
     (out.len() == len).then_some(out)
 }
 
-/// Compresses `input`; `None` if the result is not shorter.
+/// Compresses `input`. Returns `None` if that would not make it shorter.
 pub(super) fn compress(input: &[u8]) -> Option<Vec<u8>> {
     let bits = (usize::BITS - input.len().leading_zeros()).clamp(TABLE_BITS_MIN, TABLE_BITS_MAX);
     let mut table = vec![0u32; 1 << bits];
     let mut out = Vec::with_capacity(input.len() / 2);
     let mut at = 0;
-    let mut literal = 0;
+    let mut literal_start = 0;
     while at + 3 <= input.len() {
         let head = u32::from(input[at]) << 16 | u32::from(input[at + 1]) << 8 | u32::from(input[at + 2]);
         let slot = (head.wrapping_mul(0x9e37_79b1) >> (32 - bits)) as usize;
         // Positions are stored plus 1, so that zero means none.
-        let seen = std::mem::replace(&mut table[slot], u32::try_from(at + 1).ok()?) as usize;
-        let distance = (at + 1).wrapping_sub(seen);
-        if seen == 0 || distance > DISTANCE_MAX || input[seen - 1..seen + 2] != input[at..at + 3] {
+        let candidate = std::mem::replace(&mut table[slot], u32::try_from(at + 1).ok()?) as usize;
+        let distance = (at + 1).wrapping_sub(candidate);
+        if candidate == 0 || distance > DISTANCE_MAX || input[candidate - 1..candidate + 2] != input[at..at + 3] {
             at += 1;
             continue;
         }
 
-        put_literals(&mut out, &input[literal..at]);
+        put_literals(&mut out, &input[literal_start..at]);
         let longest = COPY_MAX.min(input.len() - at);
-        let count = (3..longest).find(|&more| input[seen - 1 + more] != input[at + more]).unwrap_or(longest);
+        let count = (3..longest).find(|&extra| input[candidate - 1 + extra] != input[at + extra]).unwrap_or(longest);
         put_copy(&mut out, distance - 1, count - 2);
         at += count;
-        literal = at;
+        literal_start = at;
         if out.len() >= input.len() {
             return None;
         }
     }
-    put_literals(&mut out, &input[literal..]);
+    put_literals(&mut out, &input[literal_start..]);
     (out.len() < input.len()).then_some(out)
 }
 
@@ -126,9 +126,9 @@ mod tests {
         #[test]
         fn compression_round_trips(input in prop::collection::vec(0u8..3, 0..3000), tail: Vec<u8>) {
             let input = [input, tail].concat();
-            if let Some(small) = compress(&input) {
-                prop_assert!(small.len() < input.len());
-                prop_assert_eq!(expand(&small, input.len()), Some(input));
+            if let Some(compressed) = compress(&input) {
+                prop_assert!(compressed.len() < input.len());
+                prop_assert_eq!(expand(&compressed, input.len()), Some(input));
             }
         }
 

@@ -5,7 +5,7 @@
 //! | [`format`](mod@format) | the format |
 //! | `input` | reads a file in order, with position and checksum |
 //! | `read` | reads files section by section, and payloads |
-//! | `parallel` | reads a file on a thread of its own |
+//! | `parallel` | reads a file on a background thread |
 //! | `body`, `stream`, `packed`, `lzf` | read values in all encodings of the Redis family |
 //! | `module` | reads and writes the values of modules |
 //! | `write`, `save` | encode a snapshot, and write the file |

@@ -1,4 +1,4 @@
-//! The values of Redis modules: an id, then tagged fields up to a 0. Only the module's type knows what the fields mean.
+//! Redis module values: a type ID, then tagged fields terminated by 0. Only the module knows what the fields mean.
 //!
 //! The ID and tags use the RDB length encoding. Tags 1 and 2 precede a length-encoded integer, 3 a float, 4 a double
 //! and 5 a string.
@@ -16,7 +16,7 @@ const UNSIGNED: u64 = 2;
 const FLOAT: u64 = 3;
 const DOUBLE: u64 = 4;
 const STRING: u64 = 5;
-const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 const VERSION_BITS: u64 = 10;
 
 /// A module type ID: a name of nine six-bit characters, followed by the encoding version.
@@ -32,13 +32,13 @@ impl ModuleId {
         ModuleId(self.0 >> VERSION_BITS << VERSION_BITS)
     }
 
-    /// Returns the id of a type. It panics unless the name has only letters, digits, `-` and `_`.
+    /// Creates a type ID. Panics unless `name` consists only of letters, digits, `-` and `_`.
     pub const fn new(name: &[u8; 9], version: u64) -> ModuleId {
         let mut id = 0;
         let mut at = 0;
         while at < name.len() {
             let mut letter = 0;
-            while LETTERS[letter] != name[at] {
+            while ALPHABET[letter] != name[at] {
                 letter += 1;
             }
             id = id << 6 | letter as u64;
@@ -51,7 +51,7 @@ impl ModuleId {
 impl std::fmt::Display for ModuleId {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let name: String =
-            (0..9).rev().map(|at| char::from(LETTERS[(self.0 >> (VERSION_BITS + 6 * at) & 63) as usize])).collect();
+            (0..9).rev().map(|at| char::from(ALPHABET[(self.0 >> (VERSION_BITS + 6 * at) & 63) as usize])).collect();
         write!(f, "module type {name} (version {})", self.0 % (1 << VERSION_BITS))
     }
 }
@@ -72,7 +72,7 @@ impl ModuleHead<'_> {
         PieceError::Wrong(self.unreadable())
     }
 
-    /// Returns the text of that error.
+    /// Returns the message for an unsupported module type.
     pub(crate) fn unreadable(&self) -> String {
         let what = match self.id {
             ModuleId::ARRAY => "a Redis 8 array".to_owned(),
@@ -82,31 +82,31 @@ impl ModuleHead<'_> {
     }
 }
 
-/// A part of a module's value.
+/// One field in a module value.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Field<'f> {
-    /// The first field.
+    /// Starts the value.
     Begin(ModuleId),
     /// An integer. Signed values are stored with the same bit pattern.
     Integer(u64),
     /// A floating-point value. Single precision is widened.
     Double(f64),
-    /// A string, or the next part of a long one.
+    /// A string, or the next chunk of a long string.
     Bytes {
         /// The length of the whole string.
         len: u64,
-        /// The offset of this part.
+        /// This chunk's offset within the string.
         at: u64,
-        /// Its bytes.
+        /// The chunk's contents.
         part: &'f [u8],
     },
-    /// The last field.
+    /// Ends the value.
     End,
 }
 
 impl Field<'_> {
-    /// Appends the field to the value of `key` in a file, or without a key to a payload. Only a string in one part is
-    /// compressed.
+    /// Appends the encoded field to `out`. Pass `key` when writing a file, and `None` for a `DUMP` payload. Strings
+    /// that are split into chunks are never compressed.
     pub fn put(self, out: &mut Vec<u8>, key: Option<&[u8]>, compresses: bool) {
         match self {
             Field::Begin(id) => {
@@ -139,21 +139,21 @@ impl Field<'_> {
     }
 }
 
-/// Reads the fields after the id.
-pub(super) fn read(input: &mut Input<'_>, give: &mut dyn FnMut(Field<'_>) -> PieceResult) -> Result<()> {
+/// Reads the fields that follow the type ID.
+pub(super) fn read(input: &mut Input<'_>, emit: &mut dyn FnMut(Field<'_>) -> PieceResult) -> Result<()> {
     loop {
         let offset = input.offset();
         let field = match input.len()? {
-            END => return input.explain(offset, give(Field::End)),
+            END => return input.explain(offset, emit(Field::End)),
             SIGNED | UNSIGNED => Field::Integer(input.len()?),
             FLOAT => Field::Double(f32::from_bits(get_u32(&input.array::<4>()?, 0).expect("four bytes")).into()),
             DOUBLE => Field::Double(f64::from_bits(input.u64()?)),
             STRING => {
-                input.string_in_parts(&mut |len, at, part| give(Field::Bytes { len, at, part }))?;
+                input.string_in_parts(&mut |len, at, part| emit(Field::Bytes { len, at, part }))?;
                 continue;
             }
             other => return Err(input.wrong(offset, format_args!("unknown module data opcode {other}"))),
         };
-        input.explain(offset, give(field))?;
+        input.explain(offset, emit(field))?;
     }
 }

@@ -1,4 +1,4 @@
-//! The packed encodings of small collections, each one string in a file: listpack, ziplist, intset, zipmap.
+//! Packed encodings, which store a small collection as a single RDB string: listpack, ziplist, intset and zipmap.
 //!
 //! | form | header | each item | end |
 //! |---|---|---|---|
@@ -7,17 +7,17 @@
 //! | intset | bytes of a number u32, numbers u32 | a number | |
 //! | zipmap | items u8 | length, name, length, unused u8, value, as many unused bytes | FF |
 //!
-//! If the header says 65,535 items (254 in a zipmap), their number is unknown. [`Items`] checks each length, and the
-//! totals at the end. So a collection that was read to its end is valid.
+//! A header count of 65,535 (254 in a zipmap) means that the count is unknown. [`Items`] validates every length and the
+//! final totals, so a collection that was read to the end is valid.
 
 use crate::base::coding::{Decoder, put_u32, put_u64};
 use std::borrow::Cow;
 
 const END: u8 = 0xff;
-const MANY: usize = 0xffff;
-const MANY_PAIRS: usize = 254;
+const UNKNOWN_COUNT: usize = 0xffff;
+const UNKNOWN_PAIR_COUNT: usize = 254;
 
-/// An item of a packed collection.
+/// An item in a packed collection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Item<'a> {
     Text(&'a [u8]),
@@ -42,7 +42,7 @@ impl<'a> Item<'a> {
     }
 }
 
-/// The encoding of a packed collection.
+/// A packed collection's encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Form {
     Listpack,
@@ -58,7 +58,7 @@ pub(super) struct Items<'a> {
     decoder: Decoder<'a>,
     /// The expected number of items, if known.
     expected: Option<usize>,
-    passed: usize,
+    items_read: usize,
     /// The length of the previous item in a ziplist, or of each number in an intset.
     width: usize,
 }
@@ -68,7 +68,7 @@ impl<'a> Items<'a> {
     pub(super) fn new(form: Form, bytes: &'a [u8]) -> Option<Items<'a>> {
         let mut decoder = Decoder::new(bytes);
         let mut width = 0;
-        let mut many = MANY;
+        let mut unknown = UNKNOWN_COUNT;
         let expected = match form {
             Form::Listpack | Form::Ziplist => {
                 if decoder.u32()? as usize != bytes.len() {
@@ -81,7 +81,7 @@ impl<'a> Items<'a> {
             }
             Form::Intset => {
                 width = decoder.u32()? as usize;
-                many = usize::MAX;
+                unknown = usize::MAX;
                 let count = decoder.u32()? as usize;
                 if ![2, 4, 8].contains(&width) || count.checked_mul(width)? != decoder.rest().len() {
                     return None;
@@ -89,13 +89,13 @@ impl<'a> Items<'a> {
                 count
             }
             Form::Zipmap => {
-                many = MANY_PAIRS;
+                unknown = UNKNOWN_PAIR_COUNT;
                 let pairs = usize::from(decoder.u8()?);
-                if pairs >= many { many } else { pairs * 2 }
+                if pairs >= unknown { unknown } else { pairs * 2 }
             }
         };
-        let expected = (expected != many).then_some(expected);
-        Some(Items { form, decoder, expected, passed: 0, width })
+        let expected = (expected != unknown).then_some(expected);
+        Some(Items { form, decoder, expected, items_read: 0, width })
     }
 
     /// Returns the next item, or `None` at the end.
@@ -105,12 +105,12 @@ impl<'a> Items<'a> {
             _ => self.decoder.rest().first() == Some(&END),
         };
         if is_end {
-            let left = self.decoder.rest().len();
-            let whole = left <= 1 && self.expected.is_none_or(|expected| expected == self.passed);
-            return if whole { Ok(None) } else { Err("packed collection item count mismatch") };
+            let remaining = self.decoder.rest().len();
+            let is_complete = remaining <= 1 && self.expected.is_none_or(|expected| expected == self.items_read);
+            return if is_complete { Ok(None) } else { Err("packed collection item count mismatch") };
         }
 
-        self.passed += 1;
+        self.items_read += 1;
         let item = match self.form {
             Form::Listpack => self.listpack(),
             Form::Ziplist => self.ziplist(),
@@ -120,7 +120,7 @@ impl<'a> Items<'a> {
         item.map(Some).ok_or("corrupt packed collection")
     }
 
-    /// Reads a number of `width` bytes.
+    /// Reads a little-endian signed integer that is `width` bytes wide.
     fn signed(&mut self, width: usize) -> Option<Item<'a>> {
         let bytes = self.decoder.take(width)?;
         let number = bytes.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte));
@@ -156,18 +156,18 @@ impl<'a> Items<'a> {
             _ => return None,
         };
 
-        let mut backwards = Vec::new();
-        put_backlen(&mut backwards, self.decoder.position() - from);
-        (self.decoder.take(backwards.len())? == backwards).then_some(item)
+        let mut backlen = Vec::new();
+        put_backlen(&mut backlen, self.decoder.position() - from);
+        (self.decoder.take(backlen.len())? == backlen).then_some(item)
     }
 
     fn ziplist(&mut self) -> Option<Item<'a>> {
         let from = self.decoder.position();
-        let before = match self.decoder.u8()? {
+        let previous_len = match self.decoder.u8()? {
             0xfe => self.decoder.u32()? as usize,
-            before => usize::from(before),
+            previous_len => usize::from(previous_len),
         };
-        if before != self.width {
+        if previous_len != self.width {
             return None;
         }
 
@@ -199,7 +199,7 @@ impl<'a> Items<'a> {
             0xfe => self.decoder.u32()? as usize,
             len => usize::from(len),
         };
-        let is_value = self.passed.is_multiple_of(2);
+        let is_value = self.items_read.is_multiple_of(2);
         let unused = if is_value { usize::from(self.decoder.u8()?) } else { 0 };
         let item = self.text(len)?;
         self.decoder.take(unused)?;
@@ -207,7 +207,7 @@ impl<'a> Items<'a> {
     }
 }
 
-/// Appends the length of an item in a listpack, in the form that is read backwards.
+/// Appends a listpack item's trailing length, which is encoded so that it can be read backward.
 fn put_backlen(out: &mut Vec<u8>, len: usize) {
     let bytes = (usize::BITS - (len | 1).leading_zeros()).div_ceil(7);
     for at in (0..bytes).rev() {
@@ -215,7 +215,7 @@ fn put_backlen(out: &mut Vec<u8>, len: usize) {
     }
 }
 
-/// Appends a text to the items of a listpack.
+/// Appends a listpack string item.
 pub(super) fn put_text(out: &mut Vec<u8>, text: &[u8]) {
     let from = out.len();
     match text.len() {
@@ -230,7 +230,7 @@ pub(super) fn put_text(out: &mut Vec<u8>, text: &[u8]) {
     put_backlen(out, out.len() - from);
 }
 
-/// Appends a number to the items of a listpack.
+/// Appends a listpack integer item.
 pub(super) fn put_number(out: &mut Vec<u8>, number: i64) {
     let from = out.len();
     match number {
@@ -248,13 +248,13 @@ pub(super) fn put_number(out: &mut Vec<u8>, number: i64) {
     put_backlen(out, out.len() - from);
 }
 
-/// Appends a listpack of `count` items, given in parts, as a string in a file.
+/// Appends a listpack as an RDB string. `parts` holds its `count` items, already encoded.
 pub(super) fn put_listpack(out: &mut Vec<u8>, count: usize, parts: &[&[u8]]) {
-    const AROUND: usize = 7;
-    let bytes = parts.iter().map(|part| part.len()).sum::<usize>() + AROUND;
+    const OVERHEAD_BYTES: usize = 7;
+    let bytes = parts.iter().map(|part| part.len()).sum::<usize>() + OVERHEAD_BYTES;
     super::format::put_len(out, bytes as u64);
     put_u32(out, bytes as u32);
-    let count = count.min(MANY);
+    let count = count.min(UNKNOWN_COUNT);
     out.extend_from_slice(&[count as u8, (count >> 8) as u8]);
     for part in parts {
         out.extend_from_slice(part);
@@ -288,15 +288,15 @@ mod tests {
         (pack[0], pack[4]) = (pack.len() as u8, 5);
         assert_eq!(read(Form::Listpack, &pack), words(&["a", "5", "-1", "-32768", "2147483647"]));
         pack[4] = 4;
-        assert_eq!(read(Form::Listpack, &pack), None, "another count");
+        assert_eq!(read(Form::Listpack, &pack), None, "wrong item count");
         (pack[4], pack[5]) = (0xff, 0xff);
-        assert_eq!(read(Form::Listpack, &pack).map(|items| items.len()), Some(5), "no count");
+        assert_eq!(read(Form::Listpack, &pack).map(|items| items.len()), Some(5), "unknown count");
         pack[8] = 3;
-        assert_eq!(read(Form::Listpack, &pack), None, "another length backwards");
+        assert_eq!(read(Form::Listpack, &pack), None, "wrong backlen");
     }
 
     #[test]
-    fn long_items_have_long_lengths_backwards() {
+    fn backlen_grows_with_item_length() {
         let bytes = |len| {
             let mut out = Vec::new();
             put_backlen(&mut out, len);
@@ -313,7 +313,7 @@ mod tests {
         assert_eq!(read(Form::Ziplist, list), words(&["a", "2", "-1", "-32768"]));
         let mut other = list.to_vec();
         other[13] = 4;
-        assert_eq!(read(Form::Ziplist, &other), None, "the item before has another length");
+        assert_eq!(read(Form::Ziplist, &other), None, "wrong previous item length");
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! [`read_beside`] decodes a snapshot on a background thread while the caller consumes it.
 //!
 //! Reading, checksumming and decoding take about as long as storing the keys, so the two are pipelined. The thread
-//! sends batches of a few thousand items in file order, with at most [`PARTS_MAX`] queued.
+//! sends batches of a few thousand items in file order, with at most [`BATCHES_MAX`] queued.
 
 use super::module::{Field, ModuleHead, ModuleId};
 use crate::base::{Error, Result};
@@ -11,15 +11,15 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
 
-/// The size of a part.
-const PART_BYTES: usize = 256 << 10;
-const PART_ITEMS: usize = 4096;
-const PARTS_MAX: usize = 8;
+/// A batch is sent once it reaches this many bytes or items.
+const BATCH_BYTES: usize = 256 << 10;
+const BATCH_ITEMS: usize = 4096;
+const BATCHES_MAX: usize = 8;
 
-/// A range of a part's bytes.
+/// A byte range within a batch.
 type Span = std::ops::Range<usize>;
 
-/// One call of [`Content`], or one piece of a value.
+/// A recorded call to a [`Content`] method.
 enum Call {
     About(Span, Span),
     Library(Span),
@@ -44,12 +44,12 @@ enum Call {
 }
 
 #[derive(Default)]
-struct Part {
+struct Batch {
     bytes: Vec<u8>,
     items: Vec<Call>,
 }
 
-impl Part {
+impl Batch {
     fn put(&mut self, bytes: &[u8]) -> Span {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(bytes);
@@ -73,8 +73,8 @@ impl Part {
         self.items.push(item);
     }
 
-    /// Passes an item to `content`.
-    fn give(&self, item: &Call, content: &mut dyn Content) -> PieceResult {
+    /// Replays a recorded call on `content`.
+    fn replay(&self, item: &Call, content: &mut dyn Content) -> PieceResult {
         let slice = |span: &Span| &self.bytes[span.clone()];
         let piece = match item {
             Call::About(name, value) => return content.about(slice(name), slice(value)),
@@ -84,8 +84,8 @@ impl Part {
                 content.size(*db, *keys);
                 return Ok(());
             }
-            Call::KeyUse(used) => {
-                content.key_use(*used);
+            Call::KeyUse(usage) => {
+                content.key_use(*usage);
                 return Ok(());
             }
             Call::Offset(_) => return Ok(()),
@@ -125,9 +125,9 @@ impl Part {
 
 /// The queued batches and the final result.
 struct Queue<R> {
-    parts: VecDeque<Part>,
+    batches: VecDeque<Batch>,
     result: Option<Result<R>>,
-    /// The caller has stopped consuming.
+    /// Whether the caller has stopped consuming.
     is_closed: bool,
 }
 
@@ -136,46 +136,46 @@ struct Channel<E: Env, R> {
     changed: Condvar<E>,
 }
 
-/// Collects the content on the thread that reads.
+/// Records calls on the reader thread and sends them in batches.
 struct Sender<E: Env, R> {
     channel: Arc<Channel<E, R>>,
-    part: Part,
+    batch: Batch,
 }
 
 impl<E: Env, R> Sender<E, R> {
-    /// Sends the batch if it is large enough or `always` is set. Blocks while the queue is full.
-    fn send(&mut self, always: bool) -> PieceResult {
-        if !always && self.part.bytes.len() < PART_BYTES && self.part.items.len() < PART_ITEMS {
+    /// Sends the batch if it is large enough or `force` is set. Blocks while the queue is full.
+    fn send(&mut self, force: bool) -> PieceResult {
+        if !force && self.batch.bytes.len() < BATCH_BYTES && self.batch.items.len() < BATCH_ITEMS {
             return Ok(());
         }
         let mut queue = self.channel.queue.lock();
-        while queue.parts.len() >= PARTS_MAX && !queue.is_closed {
+        while queue.batches.len() >= BATCHES_MAX && !queue.is_closed {
             self.channel.changed.wait(&mut queue);
         }
 
         if queue.is_closed {
             return Err(PieceError::Failed(Error::closed()));
         }
-        queue.parts.push_back(std::mem::take(&mut self.part));
+        queue.batches.push_back(std::mem::take(&mut self.batch));
         drop(queue);
         self.channel.changed.notify_all();
         Ok(())
     }
 
     fn add(&mut self, item: Call) -> PieceResult {
-        self.part.items.push(item);
+        self.batch.items.push(item);
         self.send(false)
     }
 }
 
 impl<E: Env, R> Content for Sender<E, R> {
     fn about(&mut self, name: &[u8], value: &[u8]) -> PieceResult {
-        let item = Call::About(self.part.put(name), self.part.put(value));
+        let item = Call::About(self.batch.put(name), self.batch.put(value));
         self.add(item)
     }
 
     fn library(&mut self, code: &[u8]) -> PieceResult {
-        let code = self.part.put(code);
+        let code = self.batch.put(code);
         self.add(Call::Library(code))
     }
 
@@ -184,29 +184,29 @@ impl<E: Env, R> Content for Sender<E, R> {
     }
 
     fn size(&mut self, db: u64, keys: u64) {
-        self.part.items.push(Call::Size(db, keys));
+        self.batch.items.push(Call::Size(db, keys));
     }
 
     fn offset(&mut self, offset: u64) {
-        self.part.items.push(Call::Offset(offset));
+        self.batch.items.push(Call::Offset(offset));
     }
 
-    fn key_use(&mut self, used: KeyUse) {
-        self.part.items.push(Call::KeyUse(used));
+    fn key_use(&mut self, usage: KeyUse) {
+        self.batch.items.push(Call::KeyUse(usage));
     }
 
     fn key(&mut self, Head { db, key, expiry, kind }: Head<'_>) -> PieceResult {
-        let key = self.part.put(key);
+        let key = self.batch.put(key);
         self.add(Call::Key { db, key, expiry, kind })
     }
 
     fn piece(&mut self, piece: Piece<'_>) -> PieceResult {
-        self.part.put_piece(piece);
+        self.batch.put_piece(piece);
         self.send(false)
     }
 
     fn module_key(&mut self, ModuleHead { db, key, expiry, id }: ModuleHead<'_>) -> PieceResult {
-        let key = self.part.put(key);
+        let key = self.batch.put(key);
         self.add(Call::ModuleKey { db, key, expiry, id })
     }
 
@@ -215,7 +215,7 @@ impl<E: Env, R> Content for Sender<E, R> {
             Field::Begin(id) => Call::ModuleField(Field::Begin(id)),
             Field::Integer(number) => Call::ModuleField(Field::Integer(number)),
             Field::Double(number) => Call::ModuleField(Field::Double(number)),
-            Field::Bytes { len, at, part } => Call::ModuleBytes { len, at, part: self.part.put(part) },
+            Field::Bytes { len, at, part } => Call::ModuleBytes { len, at, part: self.batch.put(part) },
             Field::End => Call::ModuleField(Field::End),
         };
         self.add(item)
@@ -238,10 +238,10 @@ pub fn read_beside<E: Env, R: Send + 'static>(
     content: &mut dyn Content,
     tick: &mut dyn FnMut(),
 ) -> Result<R> {
-    let queue = Queue { parts: VecDeque::new(), result: None, is_closed: false };
+    let queue = Queue { batches: VecDeque::new(), result: None, is_closed: false };
     let channel: Arc<Channel<E, R>> =
         Arc::new(Channel { queue: Mutex::<E, _>::new(queue), changed: Condvar::<E>::default() });
-    let mut sender = Sender { channel: channel.clone(), part: Part::default() };
+    let mut sender = Sender { channel: channel.clone(), batch: Batch::default() };
     let thread = env.spawn("rdb-reader", move || {
         let read = read(&mut sender);
         let sent = sender.send(true);
@@ -254,15 +254,15 @@ pub fn read_beside<E: Env, R: Send + 'static>(
         sender.channel.changed.notify_all();
     });
     let thread = thread.map_err(|error| Error::io("start a thread for", name, error))?;
-    let taken = take_all(&channel, name, content, tick);
+    let outcome = replay_all(&channel, name, content, tick);
     channel.queue.lock().is_closed = true;
     channel.changed.notify_all();
-    assert!(thread.join(), "the reader thread does not panic");
-    taken
+    assert!(thread.join(), "the reader thread panicked");
+    outcome
 }
 
-/// Passes all parts to `content`, and returns the result of the thread.
-fn take_all<E: Env, R>(
+/// Replays every batch on `content` and returns the reader thread's result.
+fn replay_all<E: Env, R>(
     channel: &Channel<E, R>,
     name: &Path,
     content: &mut dyn Content,
@@ -271,9 +271,9 @@ fn take_all<E: Env, R>(
     let mut offset = 0;
     loop {
         let mut queue = channel.queue.lock();
-        let part = loop {
-            match queue.parts.pop_front() {
-                Some(part) => break part,
+        let batch = loop {
+            match queue.batches.pop_front() {
+                Some(batch) => break batch,
                 None if queue.result.is_some() => return queue.result.take().expect("checked by the guard"),
                 None => channel.changed.wait(&mut queue),
             }
@@ -282,11 +282,11 @@ fn take_all<E: Env, R>(
         drop(queue);
         channel.changed.notify_all();
         tick();
-        for item in &part.items {
+        for item in &batch.items {
             if let Call::Offset(at) = item {
                 offset = *at;
             }
-            part.give(item, content).map_err(|refusal| match refusal {
+            batch.replay(item, content).map_err(|rejection| match rejection {
                 PieceError::Wrong(what) => Error::persistence(name, offset, what),
                 PieceError::Failed(error) => error,
             })?;

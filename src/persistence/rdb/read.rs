@@ -9,15 +9,15 @@ use crate::env::{Disk, DiskFile, Env, OpenMode};
 use crate::persistence::value::{Content, Head, KeyUse, Kind, PieceResult};
 use std::path::Path;
 
-/// Attributes of the next key.
+/// The database and expiry that apply to the next key.
 #[derive(Default)]
-struct Next {
+struct NextKey {
     db: u64,
     expiry: Option<u64>,
 }
 
-/// Reads the file at `path` into `content`. From time to time it calls `progress` with the bytes read so far, and the
-/// length of the file.
+/// Reads the file at `path` into `content`, periodically calling `progress` with the bytes read so far and the file
+/// length.
 ///
 /// # Errors
 /// [`ErrorKind::Persistence`](crate::ErrorKind::Persistence) with the offset if the file is corrupt or contains
@@ -32,21 +32,21 @@ pub fn read_file<E: Env>(
     read_opened(&file, path, end, content, progress)
 }
 
-/// Opens a file. Returns it with its length.
+/// Opens a snapshot and returns the file and its length.
 ///
 /// # Errors
-/// It cannot be read.
+/// Any I/O error.
 pub fn open<E: Env>(env: &E, path: &Path) -> Result<(<E::Disk as Disk>::File, u64)> {
-    let failed = |error| Error::read(path, error);
-    let file = env.disk().open(path, OpenMode::Read).map_err(failed)?;
-    let end = file.len().map_err(failed)?;
+    let io_error = |error| Error::read(path, error);
+    let file = env.disk().open(path, OpenMode::Read).map_err(io_error)?;
+    let end = file.len().map_err(io_error)?;
     Ok((file, end))
 }
 
-/// As [`read_file`], for an open file of length `end`.
+/// Like [`read_file`], but reads an open file of length `end`.
 ///
 /// # Errors
-/// As [`read_file`].
+/// Same as [`read_file`].
 pub fn read_opened<F: DiskFile>(
     file: &F,
     path: &Path,
@@ -58,14 +58,14 @@ pub fn read_opened<F: DiskFile>(
     read_whole(&mut Input::new(path, 0, end, &read_at), content, progress)
 }
 
-/// Reads a snapshot that takes the whole file.
+/// Reads a snapshot that makes up the entire input.
 pub(super) fn read_whole(
     input: &mut Input<'_>,
     content: &mut dyn Content,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<()> {
     let version = read_content(input, content, progress)?;
-    // Old files end here, but may also have a checksum.
+    // The checksum is optional before version 5.
     match input.left() {
         0 if version < VERSION_WITH_CHECKSUM => Ok(()),
         left if version < VERSION_WITH_CHECKSUM && left != 8 => {
@@ -75,10 +75,10 @@ pub(super) fn read_whole(
     }
 }
 
-/// Reads a snapshot that is followed by other data in the same file. Afterwards `input` is at that data.
+/// Reads a snapshot that is followed by other data, leaving `input` positioned at that data.
 ///
 /// # Errors
-/// As [`read_file`].
+/// Same as [`read_file`].
 pub fn read_front(input: &mut Input<'_>, content: &mut dyn Content) -> Result<()> {
     let version = read_content(input, content, &mut |_, _| ())?;
     if version >= VERSION_WITH_CHECKSUM { read_checksum(input) } else { Ok(()) }
@@ -89,7 +89,7 @@ fn read_content(input: &mut Input<'_>, content: &mut dyn Content, progress: &mut
     const PROGRESS_KEYS: u64 = 1024;
     let end = input.offset() + input.left();
     let version = read_version(input)?;
-    let mut next = Next::default();
+    let mut next = NextKey::default();
     let mut keys = 0u64;
     loop {
         let offset = input.offset();
@@ -102,11 +102,11 @@ fn read_content(input: &mut Input<'_>, content: &mut dyn Content, progress: &mut
                 next.db = input.len()?;
                 input.explain(offset, content.database(next.db))?;
             }
-            format::EXPIRY_MILLIS => next.expiry = Some(time(input.u64()? as i64)),
+            format::EXPIRY_MILLIS => next.expiry = Some(clamp_timestamp(input.u64()? as i64)),
             format::EXPIRY_SECONDS => {
                 let seconds: [u8; 4] = input.array()?;
                 let seconds = crate::base::coding::get_u32(&seconds, 0).expect("four bytes") as i32;
-                next.expiry = Some(time(i64::from(seconds) * 1000));
+                next.expiry = Some(clamp_timestamp(i64::from(seconds) * 1000));
             }
             format::SIZES => {
                 let keys = input.len()?;
@@ -136,8 +136,8 @@ fn read_content(input: &mut Input<'_>, content: &mut dyn Content, progress: &mut
                 );
             }
             format::KEY_DATA => skip_key_data(input)?,
-            form => {
-                read_key(input, form, &mut next, content)?;
+            encoding => {
+                read_key(input, encoding, &mut next, content)?;
                 keys += 1;
                 if keys.is_multiple_of(PROGRESS_KEYS) {
                     progress(input.offset(), end);
@@ -158,17 +158,17 @@ fn skip_bytes(input: &mut Input<'_>, count: u64) -> Result<()> {
     input.bytes(count).map(drop)
 }
 
-/// Converts a time. Times before 1970 become 0.
-fn time(ms: i64) -> u64 {
+/// Clamps timestamps before 1970 to 0.
+fn clamp_timestamp(ms: i64) -> u64 {
     u64::try_from(ms).unwrap_or(0)
 }
 
 fn read_version(input: &mut Input<'_>) -> Result<u16> {
     let offset = input.offset();
-    let front: [u8; 9] = if input.left() < 9 { [0; 9] } else { input.array()? };
-    input.is_valkey = front.starts_with(format::VALKEY);
+    let header: [u8; 9] = if input.left() < 9 { [0; 9] } else { input.array()? };
+    input.is_valkey = header.starts_with(format::VALKEY);
     let magic = if input.is_valkey { format::VALKEY } else { format::MAGIC };
-    let digits = front.strip_prefix(magic).filter(|digits| digits.iter().all(u8::is_ascii_digit));
+    let digits = header.strip_prefix(magic).filter(|digits| digits.iter().all(u8::is_ascii_digit));
     let digits = digits
         .ok_or_else(|| input.wrong(offset, "an RDB file begins with REDIS and four digits, or VALKEY and three"))?;
     let version = digits.iter().fold(0, |number, digit| number * 10 + u16::from(digit - b'0'));
@@ -179,18 +179,18 @@ fn read_version(input: &mut Input<'_>) -> Result<u16> {
 }
 
 fn read_checksum(input: &mut Input<'_>) -> Result<()> {
-    let sum = input.checksum();
+    let crc = input.checksum();
     let offset = input.offset();
     let stored = input.u64()?;
-    if stored == 0 || stored == sum {
+    if stored == 0 || stored == crc {
         return Ok(());
     }
-    Err(input.wrong(offset, format_args!("the file is corrupt: its checksum is {sum:016x}, not {stored:016x}")))
+    Err(input.wrong(offset, format_args!("the file is corrupt: its checksum is {crc:016x}, not {stored:016x}")))
 }
 
-fn read_key(input: &mut Input<'_>, form: u8, next: &mut Next, content: &mut dyn Content) -> Result<()> {
+fn read_key(input: &mut Input<'_>, encoding: u8, next: &mut NextKey, content: &mut dyn Content) -> Result<()> {
     let offset = input.offset() - 1;
-    if form == format::types::MODULE {
+    if encoding == format::types::MODULE {
         let key = input.string()?;
         let id = ModuleId(input.len()?);
         content.offset(offset);
@@ -202,7 +202,7 @@ fn read_key(input: &mut Input<'_>, form: u8, next: &mut Next, content: &mut dyn 
         return input.explain(offset, content.end_key());
     }
 
-    if form == format::types::ARRAY && !input.is_valkey {
+    if encoding == format::types::ARRAY && !input.is_valkey {
         let key = input.string()?;
         content.offset(offset);
         let head = ModuleHead { db: next.db, key: &key, expiry: next.expiry.take(), id: ModuleId::ARRAY };
@@ -211,47 +211,47 @@ fn read_key(input: &mut Input<'_>, form: u8, next: &mut Next, content: &mut dyn 
         return input.explain(offset, content.end_key());
     }
 
-    let Some(kind) = known_kind(input, form) else { return Err(unknown_type(input, form, offset)) };
+    let Some(kind) = known_kind(input, encoding) else { return Err(unknown_type(input, encoding, offset)) };
     let key = input.string()?;
     content.offset(offset);
     let head = Head { db: next.db, key: &key, expiry: next.expiry.take(), kind };
     input.explain(offset, content.key(head))?;
-    body::read(input, form, &mut |piece| content.piece(piece))?;
+    body::read(input, encoding, &mut |piece| content.piece(piece))?;
     input.explain(offset, content.end_key())
 }
 
-/// Returns the type of the value with encoding `form`, if it is known.
-fn known_kind(input: &Input<'_>, form: u8) -> Option<Kind> {
-    if input.is_valkey && form > format::types::HASH_TIMED_DRAFT {
+/// Returns the value type that `encoding` represents, if it is supported.
+fn known_kind(input: &Input<'_>, encoding: u8) -> Option<Kind> {
+    if input.is_valkey && encoding > format::types::HASH_TIMED_DRAFT {
         return None;
     }
-    body::kind(form)
+    body::kind(encoding)
 }
 
-/// Returns the error for the key that follows, whose value has the unknown encoding `form`.
-fn unknown_type(input: &mut Input<'_>, form: u8, offset: u64) -> Error {
+/// Builds the error for an unknown `encoding`, reading the key so that the message can include it.
+fn unknown_type(input: &mut Input<'_>, encoding: u8, offset: u64) -> Error {
     let Ok(key) = input.string() else {
-        return input.wrong(offset, format_args!("section of unknown type {form}"));
+        return input.wrong(offset, format_args!("section of unknown type {encoding}"));
     };
-    let what = match form {
+    let what = match encoding {
         format::types::MODULE_OLD => match input.len() {
             Ok(id) => format!("a value of the {}", ModuleId(id)),
             Err(error) => return error,
         },
-        _ => format!("a value of unknown type {form}"),
+        _ => format!("a value of unknown type {encoding}"),
     };
     input.wrong(offset, unreadable(&key, &what))
 }
 
-/// Returns the text of the error for a key that has `what`.
+/// Formats the error message for an unsupported value, which `what` describes.
 pub(super) fn unreadable(key: &[u8], what: &str) -> String {
     const SHOWN_BYTES_MAX: usize = 256;
     let key = String::from_utf8_lossy(&key[..key.len().min(SHOWN_BYTES_MAX)]);
     format!("key {key:?} has {what}: remove such keys before creating the dump")
 }
 
-/// Skips data that a module has stored outside of the keys: its id, two lengths that state whether it loads before or
-/// after the keys, and values up to a 0.
+/// Skips a module's auxiliary data: the module ID, two lengths that say whether it loads before or after the keys, and
+/// tagged values terminated by 0.
 fn skip_module_data(input: &mut Input<'_>) -> Result<()> {
     let module = ModuleId(input.len()?);
     skip_lens(input, 2)?;
@@ -268,8 +268,7 @@ fn skip_key_data(input: &mut Input<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Skips an array of Redis 8: the number of its elements, a flag with an optional cursor, and each element as index,
-/// tag and value.
+/// Skips a Redis 8 array: the element count, a flag with an optional cursor, and each element's index, tag and value.
 fn skip_array(input: &mut Input<'_>) -> Result<()> {
     const STRING: u64 = 0;
     const INTEGER: u64 = 1;
@@ -291,19 +290,20 @@ fn skip_array(input: &mut Input<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Skips tagged values up to a 0.
+/// Skips tagged values, including the terminating 0.
 fn skip_module_values(input: &mut Input<'_>) -> Result<()> {
     module::read(input, &mut |_| Ok(()))
 }
 
-/// Returns the type of the value in a payload, if it belongs to a module.
+/// Returns the module type ID if the payload holds a module value.
 pub fn payload_module(payload: &[u8]) -> Option<ModuleId> {
-    read_within(payload, read_module_id).ok()
+    with_payload_input(payload, read_module_id).ok()
 }
 
-/// As [`payload_module`], and [`ModuleId::ARRAY`] for an array of Redis 8.
+/// Like [`payload_module`], but also returns [`ModuleId::ARRAY`] for a Redis 8 array.
 pub(crate) fn payload_module_or_array(payload: &[u8]) -> Option<ModuleId> {
-    let is_array = read_within(payload, |input| Ok(read_encoding(input)? == format::types::ARRAY && !input.is_valkey));
+    let is_array =
+        with_payload_input(payload, |input| Ok(read_encoding(input)? == format::types::ARRAY && !input.is_valkey));
     if is_array.ok()? { Some(ModuleId::ARRAY) } else { payload_module(payload) }
 }
 
@@ -314,14 +314,14 @@ fn read_module_id(input: &mut Input<'_>) -> Result<ModuleId> {
     }
 }
 
-/// As [`read_payload`], for the value of a module.
+/// Like [`read_payload`], but reads a module value.
 ///
 /// # Errors
-/// As [`read_payload`].
-pub fn read_module_payload(payload: &[u8], give: &mut dyn FnMut(Field<'_>) -> PieceResult) -> Result<()> {
-    read_within(payload, |input| {
+/// Same as [`read_payload`].
+pub fn read_module_payload(payload: &[u8], emit: &mut dyn FnMut(Field<'_>) -> PieceResult) -> Result<()> {
+    with_payload_input(payload, |input| {
         read_module_id(input)?;
-        module::read(input, give)?;
+        module::read(input, emit)?;
         expect_end(input)
     })
 }
@@ -330,35 +330,36 @@ fn expect_end(input: &Input<'_>) -> Result<()> {
     if input.left() == 0 { Ok(()) } else { Err(input.wrong(input.offset(), "trailing data after the value")) }
 }
 
-/// Reads a payload up to its value.
+/// Reads a payload's encoding byte, skipping any key metadata before it.
 fn read_encoding(input: &mut Input<'_>) -> Result<u8> {
     match input.byte()? {
         format::KEY_DATA if !input.is_valkey => skip_key_data(input).and_then(|()| input.byte()),
-        form => Ok(form),
+        encoding => Ok(encoding),
     }
 }
 
 /// Returns the type of the value in a payload, if it is known.
 pub fn payload_kind(payload: &[u8]) -> Option<Kind> {
-    read_within(payload, read_form).ok().map(|(_, kind)| kind)
+    with_payload_input(payload, read_type).ok().map(|(_, kind)| kind)
 }
 
-/// Reads a payload up to its value. Returns the encoding and the type.
-fn read_form(input: &mut Input<'_>) -> Result<(u8, Kind)> {
-    let form = read_encoding(input)?;
-    let kind = known_kind(input, form).ok_or_else(|| input.wrong(0, format_args!("a value of unknown type {form}")))?;
-    Ok((form, kind))
+/// Reads a payload's encoding byte and returns it with the corresponding value type.
+fn read_type(input: &mut Input<'_>) -> Result<(u8, Kind)> {
+    let encoding = read_encoding(input)?;
+    let kind = known_kind(input, encoding)
+        .ok_or_else(|| input.wrong(0, format_args!("a value of unknown type {encoding}")))?;
+    Ok((encoding, kind))
 }
 
-/// Reads a payload of `DUMP` with a value of a known type: encoding, value, version, checksum. [`is_whole`] checks the
-/// last two.
+/// Reads the value in a `DUMP` payload, which must have a known type. Use [`is_whole`] to check the version and
+/// checksum in its footer.
 ///
 /// # Errors
 /// [`ErrorKind::Persistence`](crate::ErrorKind::Persistence) if the payload is corrupt or a piece is rejected.
-pub fn read_payload(payload: &[u8], give: &mut Give<'_>) -> Result<()> {
-    read_within(payload, |input| {
-        let (form, _) = read_form(input)?;
-        body::read(input, form, give)?;
+pub fn read_payload(payload: &[u8], emit: &mut Give<'_>) -> Result<()> {
+    with_payload_input(payload, |input| {
+        let (encoding, _) = read_type(input)?;
+        body::read(input, encoding, emit)?;
         expect_end(input)
     })
 }
@@ -368,7 +369,7 @@ pub fn read_payload(payload: &[u8], give: &mut Give<'_>) -> Result<()> {
 /// # Errors
 /// [`ErrorKind::Persistence`](crate::ErrorKind::Persistence) if the payload is corrupt or contains anything else.
 pub fn read_libraries(payload: &[u8]) -> Result<Vec<Vec<u8>>> {
-    read_within(payload, |input| {
+    with_payload_input(payload, |input| {
         let mut libraries = Vec::new();
         while input.left() > 0 {
             let offset = input.offset();
@@ -381,8 +382,8 @@ pub fn read_libraries(payload: &[u8]) -> Result<Vec<Vec<u8>>> {
     })
 }
 
-/// Reads the part of a payload before its version and checksum.
-fn read_within<R>(payload: &[u8], read: impl FnOnce(&mut Input<'_>) -> Result<R>) -> Result<R> {
+/// Calls `read` on the payload, excluding its footer.
+fn with_payload_input<R>(payload: &[u8], read: impl FnOnce(&mut Input<'_>) -> Result<R>) -> Result<R> {
     let read_at = |bytes: &mut [u8], at: u64| {
         let rest = &payload[at as usize..];
         let count = rest.len().min(bytes.len());
@@ -395,10 +396,10 @@ fn read_within<R>(payload: &[u8], read: impl FnOnce(&mut Input<'_>) -> Result<R>
     read(&mut input)
 }
 
-/// Bytes after the value in a payload: version u16, checksum u64.
+/// Size of the payload footer: a `u16` version and a `u64` checksum.
 const FOOTER_BYTES: usize = 10;
 
-/// Returns the version of a payload, unless it is too short for one.
+/// Returns the payload's version, or `None` if it is too short to have a footer.
 pub(crate) fn payload_version(payload: &[u8]) -> Option<u16> {
     crate::base::coding::Decoder::new(payload.last_chunk::<FOOTER_BYTES>()?).u16()
 }
@@ -407,7 +408,7 @@ pub(crate) fn payload_version(payload: &[u8]) -> Option<u16> {
 pub fn is_whole(payload: &[u8]) -> bool {
     let Some((value, footer)) = payload.split_last_chunk::<FOOTER_BYTES>() else { return false };
     let stored = crate::base::coding::get_u64(footer, 2);
-    let mut sum = crate::base::checksum::Crc64::redis();
-    sum.update(&payload[..value.len() + 2]);
-    stored == Some(0) || stored == Some(sum.value())
+    let mut crc = crate::base::checksum::Crc64::redis();
+    crc.update(&payload[..value.len() + 2]);
+    stored == Some(0) || stored == Some(crc.value())
 }

@@ -3,7 +3,7 @@
 
 use super::format::{self, VERSION};
 use super::module::Field;
-use super::write::{Body, put_about, put_front, put_key_front, temporary};
+use super::write::{Body, put_about, put_header, put_key_metadata, temporary};
 use crate::base::checksum::Crc64;
 use crate::base::coding::put_u64;
 use crate::base::export_guard::ExportGuard;
@@ -13,13 +13,13 @@ use crate::persistence::value::{KeyUse, Shape};
 use crate::planted;
 use std::path::{Path, PathBuf};
 
-/// The size of a write.
+/// Output is buffered until it reaches this size.
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// Receives the next bytes of a snapshot. An error ends it.
+/// A callback that receives a snapshot in chunks. Returning an error aborts the save.
 pub type Sink = Box<dyn FnMut(&[u8]) -> Result<()>>;
 
-/// How a file is written.
+/// Options for writing a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SaveOptions {
     /// Whether to compress long strings, trading CPU time for space.
@@ -40,9 +40,9 @@ pub struct Saver<E: Env> {
     target: Target<E>,
     version: u16,
     written: u64,
-    sum: Crc64,
+    crc: Crc64,
     options: SaveOptions,
-    /// The next bytes of the snapshot; see [`spill`](Self::spill).
+    /// The output buffer, which [`spill`](Self::spill) drains.
     pub out: Vec<u8>,
 }
 
@@ -69,8 +69,8 @@ impl<E: Env> Saver<E> {
         Saver::create_as(env, path, VERSION)
     }
 
-    /// As [`create`](Self::create), with another version: [`VERSION_CHECKED`](format::VERSION_CHECKED) if other data
-    /// will follow the snapshot.
+    /// Like [`create`](Self::create), but writes the given RDB version. Use
+    /// [`VERSION_CHECKED`](format::VERSION_CHECKED) if other data will follow the snapshot.
     ///
     /// # Errors
     /// Any I/O error.
@@ -88,47 +88,47 @@ impl<E: Env> Saver<E> {
         Ok(Saver::begin(Target::File(target), version, env.wall().millis() / 1000))
     }
 
-    /// Passes a snapshot to `sink`. The same data and `created_seconds` give the same bytes.
+    /// Streams a snapshot to `sink`. The output is deterministic for the same data and `created_seconds`.
     pub fn to_sink(sink: Sink, version: u16, created_seconds: u64) -> Saver<E> {
         Saver::begin(Target::Sink(sink), version, created_seconds)
     }
 
     fn begin(target: Target<E>, version: u16, created_seconds: u64) -> Saver<E> {
         let mut out = Vec::with_capacity(BUFFER_BYTES + (BUFFER_BYTES >> 2));
-        put_front(&mut out, version);
+        put_header(&mut out, version);
         put_about(&mut out, "aidb-ver", env!("CARGO_PKG_VERSION"));
         put_about(&mut out, "redis-bits", "64");
         put_about(&mut out, "ctime", &created_seconds.to_string());
-        Saver { target, version, written: 0, sum: Crc64::redis(), options: SaveOptions::default(), out }
+        Saver { target, version, written: 0, crc: Crc64::redis(), options: SaveOptions::default(), out }
     }
 
-    /// Sets how the snapshot is written. Call it before the first key.
+    /// Sets the options. Must be called before the first key is written.
     #[must_use]
     pub fn with_options(mut self, options: SaveOptions) -> Saver<E> {
         self.options = options;
         self
     }
 
-    /// Returns how the snapshot is written.
+    /// Returns the options in use.
     pub fn options(&self) -> SaveOptions {
         self.options
     }
 
     /// Starts a key, using the encoding that the snapshot's version and options require.
-    pub(crate) fn begin_key(&mut self, key: &[u8], expiry: Option<u64>, used: KeyUse, shape: Shape) -> Body {
-        put_key_front(&mut self.out, expiry, used);
+    pub(crate) fn begin_key(&mut self, key: &[u8], expiry: Option<u64>, usage: KeyUse, shape: Shape) -> Body {
+        put_key_metadata(&mut self.out, expiry, usage);
         Body::of_key_in(&mut self.out, self.version, key, None, shape, self.options.compresses)
     }
 
-    /// Adds a field of a module's value. The first one starts the key.
-    pub(crate) fn put_field(&mut self, key: &[u8], expiry: Option<u64>, used: KeyUse, field: Field<'_>) {
+    /// Appends a module field. [`Field::Begin`] also starts the key.
+    pub(crate) fn put_field(&mut self, key: &[u8], expiry: Option<u64>, usage: KeyUse, field: Field<'_>) {
         if matches!(field, Field::Begin(_)) {
-            put_key_front(&mut self.out, expiry, used);
+            put_key_metadata(&mut self.out, expiry, usage);
         }
         field.put(&mut self.out, Some(key), self.options.compresses);
     }
 
-    /// Writes the collected bytes once they are large enough. Call it after every few pieces.
+    /// Writes out the buffer if it is full. Call this every few pieces to bound memory use.
     ///
     /// # Errors
     /// Any I/O error.
@@ -139,12 +139,12 @@ impl<E: Env> Saver<E> {
 
     fn write(&mut self) -> Result<()> {
         if self.options.has_checksum {
-            self.sum.update(&self.out);
+            self.crc.update(&self.out);
         }
-        self.write_unsummed()
+        self.write_without_checksum()
     }
 
-    fn write_unsummed(&mut self) -> Result<()> {
+    fn write_without_checksum(&mut self) -> Result<()> {
         match &mut self.target {
             Target::File(target) => target.write(&self.out, self.written)?,
             Target::Sink(sink) => sink(&self.out)?,
@@ -154,7 +154,7 @@ impl<E: Env> Saver<E> {
         Ok(())
     }
 
-    /// Ends the snapshot, and renames its file to `path`, which replaces any old file. Returns its length.
+    /// Finishes the snapshot and returns its length. A file is renamed into place, replacing any previous one.
     ///
     /// # Durability
     /// A file survives a power loss once this returns.
@@ -164,9 +164,9 @@ impl<E: Env> Saver<E> {
     pub fn finish(mut self) -> Result<u64> {
         self.out.push(format::END);
         self.write()?;
-        // Readers take 0 for no checksum.
-        put_u64(&mut self.out, if self.options.has_checksum { self.sum.value() } else { 0 });
-        self.write_unsummed()?;
+        // A checksum of 0 tells readers to skip verification.
+        put_u64(&mut self.out, if self.options.has_checksum { self.crc.value() } else { 0 });
+        self.write_without_checksum()?;
         if let Target::File(target) = &mut self.target {
             target.finish()?;
         }

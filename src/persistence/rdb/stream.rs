@@ -15,8 +15,8 @@
 //! [seconds, most ids, producers: count; each: name, count, each: request, id; two counters]    from type 26 on; skipped
 //! ```
 //!
-//! Numbers are encoded as lengths, unless noted otherwise. Pending entries are stored twice. Here each is returned
-//! once, with its consumer, so the pending entries of a group are held in memory during the read.
+//! Numbers use the length encoding unless noted otherwise. Each pending entry is stored twice, under its group and
+//! under its consumer. The reader emits it once, with its consumer, so it buffers a group's pending entries in memory.
 //!
 //! The type that we write cannot represent unowned pending entries. They are assigned to a consumer with an empty name
 //! and a delivery time of 0, so that any claim succeeds, and the reader converts them back to unowned entries.
@@ -33,10 +33,10 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 const DELETED: i64 = 1;
-const SAME_NAMES: i64 = 2;
+const SAME_FIELDS: i64 = 2;
 
-/// Reads a stream with the encoding `form`.
-pub(super) fn read(input: &mut Input<'_>, form: u8, emit: &mut Give<'_>) -> Result<()> {
+/// Reads a stream in the given `encoding`.
+pub(super) fn read(input: &mut Input<'_>, encoding: u8, emit: &mut Give<'_>) -> Result<()> {
     let mut oldest = StreamId::default();
     let mut newest = StreamId::default();
     let mut entries = 0;
@@ -45,7 +45,7 @@ pub(super) fn read(input: &mut Input<'_>, form: u8, emit: &mut Give<'_>) -> Resu
         let first = input.string()?;
         let first = parse_id(&first).ok_or_else(|| input.wrong(offset, "a stream ID must be 16 bytes long"))?;
         let pack = input.string()?;
-        let mut pack = Pack::new(&pack, first).ok_or_else(|| input.wrong(offset, CORRUPT_ENTRIES))?;
+        let mut pack = PackReader::new(&pack, first).ok_or_else(|| input.wrong(offset, CORRUPT_ENTRIES))?;
         while let Some((id, fields)) = pack.next().map_err(|()| input.wrong(offset, CORRUPT_ENTRIES))? {
             if id <= newest && entries > 0 {
                 return Err(input.wrong(offset, "stream entries are out of order"));
@@ -61,29 +61,30 @@ pub(super) fn read(input: &mut Input<'_>, form: u8, emit: &mut Give<'_>) -> Resu
     }
 
     let offset = input.offset();
-    let counted = input.len()?;
-    let mut state = StreamState { last: id(input)?, added: counted, ..StreamState::default() };
-    if form != types::STREAM_5 {
+    let declared_len = input.len()?;
+    let mut state = StreamState { last: id(input)?, added: declared_len, ..StreamState::default() };
+    if encoding != types::STREAM_5 {
         id(input)?;
         state.max_deleted = id(input)?;
         state.added = input.len()?;
     }
 
-    if counted != entries || state.last < newest {
+    if declared_len != entries || state.last < newest {
         return Err(input.wrong(offset, "stream entry count mismatch"));
     }
     input.explain(offset, emit(Piece::Stream(state)))?;
 
-    // Redis 5 and 6 do not store the number of entries that a group has read. It is known at both ends of the stream.
-    let count_to = |last: StreamId| match last {
+    // Redis 5 and 6 do not store how many entries a group has read, but we can infer that if the group is at either end
+    // of the stream.
+    let infer_entries_read = |last: StreamId| match last {
         _ if entries == 0 || last < oldest => Some(0),
         _ if last == oldest => Some(1),
         _ => (last == state.last).then_some(entries),
     };
     for _ in 0..input.count()? {
-        group(input, form, &count_to, emit)?;
+        group(input, encoding, &infer_entries_read, emit)?;
     }
-    if form >= types::STREAM_86 { skip_producers(input) } else { Ok(()) }
+    if encoding >= types::STREAM_86 { skip_producers(input) } else { Ok(()) }
 }
 
 /// Skips the deduplication state that Redis keeps for idempotent producers.
@@ -125,16 +126,16 @@ fn parse_id(bytes: &[u8]) -> Option<StreamId> {
 
 fn group(
     input: &mut Input<'_>,
-    form: u8,
-    count_to: &dyn Fn(StreamId) -> Option<u64>,
+    encoding: u8,
+    infer_entries_read: &dyn Fn(StreamId) -> Option<u64>,
     emit: &mut Give<'_>,
 ) -> Result<()> {
     const UNKNOWN: u64 = u64::MAX;
     let offset = input.offset();
     let name = input.string()?;
     let last = id(input)?;
-    let read = match form {
-        types::STREAM_5 => count_to(last),
+    let read = match encoding {
+        types::STREAM_5 => infer_entries_read(last),
         _ => Some(input.len()?).filter(|read| *read != UNKNOWN),
     };
     input.explain(offset, emit(Piece::Group { name: &name, last, read }))?;
@@ -154,8 +155,8 @@ fn group(
     for _ in 0..input.count()? {
         let name = input.string()?;
         let seen_ms = input.u64()?;
-        // Before Redis 7.2, there is only one time.
-        let active = if form >= types::STREAM_72 { input.u64()? } else { seen_ms };
+        // Redis only stores a separate active time since 7.2.
+        let active = if encoding >= types::STREAM_72 { input.u64()? } else { seen_ms };
         let mut owned = take_pending(input, &mut pending)?;
         if name.is_empty() {
             unowned.extend(owned.extract_if(.., |(_, (delivered_ms, _))| *delivered_ms == 0));
@@ -167,7 +168,7 @@ fn group(
         consumers.push((name, seen_ms, Some(active).filter(|time| *time != u64::MAX), owned));
     }
 
-    if form >= types::STREAM_88 {
+    if encoding >= types::STREAM_88 {
         unowned.extend(take_pending(input, &mut pending)?);
     }
     if !pending.is_empty() {
@@ -190,7 +191,7 @@ fn group(
 /// A pending entry, with its last delivery time and delivery count.
 type Delivery = (StreamId, (u64, u64));
 
-/// Reads a list of ids, and takes these entries from the `pending` ones of their group.
+/// Reads a list of IDs, and removes and returns the matching entries from the group's `pending` map.
 fn take_pending(input: &mut Input<'_>, pending: &mut BTreeMap<StreamId, (u64, u64)>) -> Result<Vec<Delivery>> {
     let mut taken = Vec::new();
     for _ in 0..input.count()? {
@@ -201,25 +202,25 @@ fn take_pending(input: &mut Input<'_>, pending: &mut BTreeMap<StreamId, (u64, u6
     Ok(taken)
 }
 
-/// The entries of one listpack.
-struct Pack<'p> {
+/// Decodes the stream entries in one listpack.
+struct PackReader<'p> {
     items: Items<'p>,
     first: StreamId,
     names: Vec<Cow<'p, [u8]>>,
-    /// The remaining entries, including deleted ones.
-    left: u64,
+    /// Number of entries not read yet, including deleted ones.
+    remaining: u64,
 }
 
-/// An entry: its id, then names and values in turn.
+/// An entry ID, with alternating field names and values.
 type Entry<'p> = (StreamId, Vec<Cow<'p, [u8]>>);
 
-impl<'p> Pack<'p> {
-    fn new(bytes: &'p [u8], first: StreamId) -> Option<Pack<'p>> {
-        let mut pack = Pack { items: Items::new(Form::Listpack, bytes)?, first, names: Vec::new(), left: 0 };
+impl<'p> PackReader<'p> {
+    fn new(bytes: &'p [u8], first: StreamId) -> Option<PackReader<'p>> {
+        let mut pack = PackReader { items: Items::new(Form::Listpack, bytes)?, first, names: Vec::new(), remaining: 0 };
         let entries = pack.number()?;
         let deleted = pack.number()?;
         let names = pack.number()?;
-        pack.left = u64::try_from(entries).ok()?.checked_add(u64::try_from(deleted).ok()?)?;
+        pack.remaining = u64::try_from(entries).ok()?.checked_add(u64::try_from(deleted).ok()?)?;
         for _ in 0..names {
             let name = pack.item()?.text();
             pack.names.push(name);
@@ -237,8 +238,8 @@ impl<'p> Pack<'p> {
 
     /// Returns the next entry that is not deleted.
     fn next(&mut self) -> Result<Option<Entry<'p>>, ()> {
-        while self.left > 0 {
-            self.left -= 1;
+        while self.remaining > 0 {
+            self.remaining -= 1;
             let (flags, entry) = self.entry().ok_or(())?;
             if flags & DELETED == 0 {
                 return Ok(Some(entry));
@@ -253,7 +254,7 @@ impl<'p> Pack<'p> {
         let seq = self.number()?;
         let id = StreamId { ms: self.first.ms.wrapping_add(ms as u64), seq: self.first.seq.wrapping_add(seq as u64) };
         let mut fields = Vec::new();
-        if flags & SAME_NAMES != 0 {
+        if flags & SAME_FIELDS != 0 {
             for at in 0..self.names.len() {
                 let value = self.item()?.text();
                 fields.extend([self.names[at].clone(), value]);
@@ -278,13 +279,13 @@ pub(super) fn packs(entries: u64) -> u64 {
     entries.div_ceil(PACK_ENTRIES)
 }
 
-/// Writes a stream from its pieces. Pending entries are held until the group ends, because the group stores them first.
+/// Encodes a stream from its pieces. Pending entries are buffered, because the format lists them before the consumers.
 #[derive(Debug, Default)]
 pub(super) struct Packer {
-    /// The current pack: its first id, its items, and the numbers of items and entries.
+    /// The first entry ID in the listpack being built.
     first: StreamId,
     items: Vec<u8>,
-    items_len: usize,
+    item_count: usize,
     packed: u64,
     entries: u64,
     oldest: StreamId,
@@ -313,9 +314,10 @@ impl Packer {
             }
             Piece::Consumer { name, seen_ms, .. } => {
                 let Some(group) = self.groups.last_mut() else { return };
-                // An entry without an owner has created the first consumer already, which has the empty name.
-                let is_there = name.is_empty() && group.consumers.first().is_some_and(|first| first.0.is_empty());
-                let pending = if is_there { group.consumers.remove(0).2 } else { Vec::new() };
+                // If unowned entries already created a placeholder with the empty name, merge it into this consumer.
+                let has_placeholder =
+                    name.is_empty() && group.consumers.first().is_some_and(|first| first.0.is_empty());
+                let pending = if has_placeholder { group.consumers.remove(0).2 } else { Vec::new() };
                 group.consumers.push((name.to_vec(), seen_ms, pending));
             }
             Piece::Pending { id, delivered_ms, count } => {
@@ -350,7 +352,7 @@ impl Packer {
         }
 
         packed::put_number(&mut self.items, items as i64);
-        self.items_len += items + 1;
+        self.item_count += items + 1;
         self.packed += 1;
         self.entries += 1;
         if self.packed == PACK_ENTRIES {
@@ -367,19 +369,19 @@ impl Packer {
         put_len(out, id.len() as u64);
         out.extend_from_slice(&id);
 
-        // Each entry has its own names, so the pack has no common ones.
-        let mut front = Vec::new();
+        // Every entry is written with its own field names, so the header lists no shared ones.
+        let mut header = Vec::new();
         for number in &[self.packed as i64, 0, 0, 0] {
-            packed::put_number(&mut front, *number);
+            packed::put_number(&mut header, *number);
         }
 
-        packed::put_listpack(out, self.items_len + 4, &[&front, &self.items]);
+        packed::put_listpack(out, self.item_count + 4, &[&header, &self.items]);
         self.items.clear();
-        self.items_len = 0;
+        self.item_count = 0;
         self.packed = 0;
     }
 
-    /// Writes the data after the entries. Returns whether their number matches `len`, and the stream was complete.
+    /// Writes the metadata and consumer groups. Returns true if the stream was complete and had `len` entries.
     pub(super) fn end(mut self, out: &mut Vec<u8>, len: u64) -> bool {
         self.end_pack(out);
         let Some(state) = self.state else { return false };

@@ -9,11 +9,11 @@ use crate::persistence::value::{Content, Head, Kind, Piece, PieceError, PieceRes
 use bytes::Bytes;
 use std::path::Path;
 
-/// The strings of one database by key, each with its expiry in milliseconds since 1970.
+/// Maps each key in a database to its string value and optional expiry, in milliseconds since 1970.
 #[allow(clippy::disallowed_types, reason = "applications use this map type, and its order affects only the file")]
 pub type DatabaseData = std::collections::HashMap<String, (Bytes, Option<u64>)>;
 
-/// Writes databases to the file at `path`, which any Redis server can load. The first one has number 0.
+/// Saves `databases`, numbered from 0, to an RDB file that any Redis server can load.
 ///
 /// # Durability
 /// The file survives a power loss once this returns. At any time, `path` is either the old file or the new one.
@@ -45,15 +45,15 @@ pub(super) fn save<E: Env>(env: &E, path: &Path, databases: &[DatabaseData]) -> 
             let shape = Shape { kind: Kind::String, len: value.len() as u64, first_expiry: None };
             let mut body = Body::of_key(&mut saver.out, key.as_bytes(), *expiry, shape);
             body.piece(&mut saver.out, Piece::Text(value));
-            let whole = body.end(&mut saver.out);
-            debug_assert!(whole, "a string is one piece");
+            let is_complete = body.end(&mut saver.out);
+            debug_assert!(is_complete, "a string is one piece");
             saver.spill()?;
         }
     }
     saver.finish().map(drop)
 }
 
-/// Reads the databases of the file at `path`, written by [`save_rdb`] or by any Redis server. Expired keys are skipped.
+/// Loads an RDB file written by [`save_rdb`] or by any Redis server, skipping expired keys.
 ///
 /// # Errors
 /// [`ErrorKind::Persistence`](crate::ErrorKind::Persistence) with the offset if the file is corrupt or contains
@@ -63,18 +63,18 @@ pub fn load_rdb(path: impl AsRef<Path>) -> Result<Vec<DatabaseData>> {
 }
 
 pub(super) fn load<E: Env>(env: &E, path: &Path) -> Result<Vec<DatabaseData>> {
-    let mut strings = Strings { now_ms: env.wall().millis(), databases: Vec::new(), current: None };
-    read_file(env, path, &mut strings, &mut |_, _| ())?;
-    Ok(strings.databases)
+    let mut loader = StringLoader { now_ms: env.wall().millis(), databases: Vec::new(), current: None };
+    read_file(env, path, &mut loader, &mut |_, _| ())?;
+    Ok(loader.databases)
 }
 
-struct Strings {
+struct StringLoader {
     now_ms: u64,
     databases: Vec<DatabaseData>,
     current: Option<(usize, String, Option<u64>)>,
 }
 
-impl Content for Strings {
+impl Content for StringLoader {
     fn library(&mut self, _: &[u8]) -> PieceResult {
         tracing::warn!("skipping a function library in the RDB file");
         Ok(())

@@ -10,12 +10,12 @@ use crate::persistence::value::{Content, Head, Kind, Piece, PieceResult, Shape, 
 use proptest::prelude::*;
 use std::path::Path;
 
-/// Records the content as text.
+/// Records everything that the reader emits, as text.
 #[derive(Default)]
-struct Notes(Vec<String>);
+struct Recorder(Vec<String>);
 
-impl Notes {
-    fn note(&mut self, what: String) -> PieceResult {
+impl Recorder {
+    fn record(&mut self, what: String) -> PieceResult {
         self.0.push(what);
         Ok(())
     }
@@ -25,7 +25,7 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-fn note_of(piece: Piece<'_>) -> String {
+fn describe(piece: Piece<'_>) -> String {
     match piece {
         Piece::Text(bytes) | Piece::Item(bytes) => text(bytes),
         Piece::Scored(score, member) => format!("{}={score}", text(member)),
@@ -38,21 +38,21 @@ fn note_of(piece: Piece<'_>) -> String {
     }
 }
 
-impl Content for Notes {
+impl Content for Recorder {
     fn library(&mut self, code: &[u8]) -> PieceResult {
-        self.note(format!("library {}", text(code)))
+        self.record(format!("library {}", text(code)))
     }
 
     fn database(&mut self, db: u64) -> PieceResult {
-        self.note(format!("db {db}"))
+        self.record(format!("db {db}"))
     }
 
     fn key(&mut self, head: Head<'_>) -> PieceResult {
-        self.note(format!("{:?} {} {:?}", head.kind, text(head.key), head.expiry))
+        self.record(format!("{:?} {} {:?}", head.kind, text(head.key), head.expiry))
     }
 
     fn piece(&mut self, piece: Piece<'_>) -> PieceResult {
-        self.note(note_of(piece))
+        self.record(describe(piece))
     }
 
     fn end_key(&mut self) -> PieceResult {
@@ -60,22 +60,22 @@ impl Content for Notes {
     }
 }
 
-/// Reads a file from memory, here and on another thread.
+/// Parses an in-memory file both directly and on a background thread, and checks that the results match.
 fn read(bytes: &[u8]) -> Result<Vec<String>> {
-    let mut notes = Notes::default();
-    let mut others = Notes::default();
+    let mut events = Recorder::default();
+    let mut parallel_events = Recorder::default();
     let copy = bytes.to_vec();
-    let result = read_into(bytes, &mut notes);
+    let result = read_into(bytes, &mut events);
     let read = move |content: &mut dyn Content| read_into(&copy, content);
-    let other = read_beside(&StdEnv, Path::new("memory"), read, &mut others, &mut || ());
-    let told = |result: Result<()>| result.map_err(|error| error.to_string());
-    assert_eq!((told(other), others.0), (told(result.clone()), notes.0.clone()));
-    result.map(|()| notes.0)
+    let other = read_beside(&StdEnv, Path::new("memory"), read, &mut parallel_events, &mut || ());
+    let stringify = |result: Result<()>| result.map_err(|error| error.to_string());
+    assert_eq!((stringify(other), parallel_events.0), (stringify(result.clone()), events.0.clone()));
+    result.map(|()| events.0)
 }
 
 fn read_into(bytes: &[u8], content: &mut dyn Content) -> Result<()> {
     let read_at = |into: &mut [u8], at: u64| {
-        // Return few bytes at a time, as a disk may.
+        // Simulate short reads.
         let count = into.len().min(7).min(bytes.len() - at as usize);
         into[..count].copy_from_slice(&bytes[at as usize..at as usize + count]);
         Ok(count)
@@ -84,7 +84,7 @@ fn read_into(bytes: &[u8], content: &mut dyn Content) -> Result<()> {
     read_whole(&mut input, content, &mut |_, _| ())
 }
 
-/// Adds a version before the sections, and the end and a checksum after them.
+/// Wraps `sections` in a header, an end marker and a checksum.
 fn file(sections: &[u8]) -> Vec<u8> {
     let mut bytes = [b"REDIS0010", sections, b"\xff"].concat();
     let mut sum = Crc64::redis();
@@ -93,9 +93,9 @@ fn file(sections: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Returns the pieces of a value with some encoding.
-fn value(form: u8, body: &[u8]) -> Result<Vec<String>> {
-    read(&file(&[&[form, 1, b'k'], body].concat())).map(|notes| notes[1..].to_vec())
+/// Decodes a single value and describes its pieces.
+fn value(encoding: u8, body: &[u8]) -> Result<Vec<String>> {
+    read(&file(&[&[encoding, 1, b'k'], body].concat())).map(|events| events[1..].to_vec())
 }
 
 #[test]
@@ -117,13 +117,13 @@ fn plain_values() {
 }
 
 #[test]
-fn files_of_valkey_9() {
+fn reads_valkey_9_files() {
     let times = [&(-1i64).to_le_bytes()[..], &9i64.to_le_bytes()].map(<[u8]>::to_vec);
     let hash = [b"\x16\x01h\x02\x01a\x01b", &times[0][..], b"\x01c\x01d", &times[1]].concat();
     let file = [b"VALKEY080\x00\x01k\x01v", &hash[..], b"\xff\0\0\0\0\0\0\0\0"].concat();
     assert_eq!(read(&file).unwrap(), ["String k None", "v", "Hash h None", "a=b", "c=d@9"]);
     let unknown = [&b"VALKEY080\x18\x01h\x01"[..], &[0; 20]].concat();
-    assert!(read(&unknown).unwrap_err().to_string().contains("unknown type 24"), "a hash of Redis, but not here");
+    assert!(read(&unknown).unwrap_err().to_string().contains("unknown type 24"), "type 24 is Redis-only");
     assert!(read(b"VALKEY083\xff\0\0\0\0\0\0\0\0").unwrap().is_empty());
     assert!(read(b"VALKEY080\xf3\x01").unwrap_err().to_string().contains("importing slots"));
 
@@ -131,17 +131,17 @@ fn files_of_valkey_9() {
     let mut sum = Crc64::redis();
     sum.update(&payload);
     payload.extend_from_slice(&sum.value().to_le_bytes());
-    let mut notes = Vec::new();
+    let mut events = Vec::new();
     assert!(is_whole(&payload));
     read_payload(&payload, &mut |piece| {
-        notes.push(note_of(piece));
+        events.push(describe(piece));
         Ok(())
     })
     .unwrap();
-    assert_eq!(notes, ["a=b", "c=d@9"]);
+    assert_eq!(events, ["a=b", "c=d@9"]);
 }
 
-/// Returns a string in the format of a file.
+/// Encodes a short RDB string.
 fn string(bytes: &[u8]) -> Vec<u8> {
     [&[bytes.len() as u8], bytes].concat()
 }
@@ -170,17 +170,17 @@ fn packed_values() {
 
 #[test]
 fn errors_report_their_cause_and_offset() {
-    let refusal = |bytes: &[u8]| read(bytes).unwrap_err().to_string();
-    assert!(refusal(b"").contains("offset 0: an RDB file begins with REDIS"));
-    assert!(refusal(b"REDIS0000\xff").contains("version 0"));
-    assert!(refusal(&file(b"\x08\x01k")).contains("offset 9: key \"k\" has a value of unknown type 8"));
-    assert!(refusal(b"REDIS0014\x1c\x01k").contains("key \"k\" has a Redis 8 array"));
-    assert!(refusal(&file(b"\0\x01k\x3f")).contains("offset 13: 63 bytes should follow"));
-    assert!(refusal(&file(b"\x01\x01k\x81\xff\0\0\0\0\0\0\0")).contains("bytes should follow"));
-    assert!(refusal(&file(b"\x05\x01k\x01\x01a\0\0\0\0\0\0\xf8\x7f")).contains("not a number"));
-    let mut damaged = file(b"\0\x01k\x01v");
-    damaged[13] ^= 1;
-    assert!(refusal(&damaged).contains("checksum"));
+    let error_message = |bytes: &[u8]| read(bytes).unwrap_err().to_string();
+    assert!(error_message(b"").contains("offset 0: an RDB file begins with REDIS"));
+    assert!(error_message(b"REDIS0000\xff").contains("version 0"));
+    assert!(error_message(&file(b"\x08\x01k")).contains("offset 9: key \"k\" has a value of unknown type 8"));
+    assert!(error_message(b"REDIS0014\x1c\x01k").contains("key \"k\" has a Redis 8 array"));
+    assert!(error_message(&file(b"\0\x01k\x3f")).contains("offset 13: 63 bytes should follow"));
+    assert!(error_message(&file(b"\x01\x01k\x81\xff\0\0\0\0\0\0\0")).contains("bytes should follow"));
+    assert!(error_message(&file(b"\x05\x01k\x01\x01a\0\0\0\0\0\0\xf8\x7f")).contains("not a number"));
+    let mut corrupt = file(b"\0\x01k\x01v");
+    corrupt[13] ^= 1;
+    assert!(error_message(&corrupt).contains("checksum"));
 }
 
 #[test]
@@ -207,7 +207,7 @@ fn strings_of_any_length_round_trip() {
     assert_eq!(load(&StdEnv, &path).unwrap(), databases);
     save(&StdEnv, &path, &databases[2..]).unwrap();
     assert_eq!(load(&StdEnv, &path).unwrap(), databases[2..]);
-    assert_eq!(dir.path().read_dir().unwrap().count(), 1, "nothing is left beside the file");
+    assert_eq!(dir.path().read_dir().unwrap().count(), 1, "no temporary file may remain");
 }
 
 #[test]
@@ -217,22 +217,22 @@ fn corruption_is_always_detected() {
     let database =
         DatabaseData::from([("a".into(), ("b".into(), Some(u64::MAX >> 1))), ("c".into(), ("12345".into(), None))]);
     save(&StdEnv, &path, &[database]).unwrap();
-    let whole = crate::env::read_file(&crate::env::StdDisk, &path).unwrap();
-    assert!(read(&whole).is_ok());
+    let intact = crate::env::read_file(&crate::env::StdDisk, &path).unwrap();
+    assert!(read(&intact).is_ok());
 
-    for at in 0..whole.len() {
+    for at in 0..intact.len() {
         for mask in [1, 0x80, 0xff] {
-            let mut damaged = whole.clone();
-            damaged[at] ^= mask;
-            assert!(read(&damaged).is_err(), "byte {at} changed by {mask}");
+            let mut corrupt = intact.clone();
+            corrupt[at] ^= mask;
+            assert!(read(&corrupt).is_err(), "byte {at} changed by {mask}");
         }
-        // A version 1 file may lack the checksum, but not a part of it.
-        assert!(read(&whole[..at]).is_err() || at == whole.len() - 8, "{at} bytes");
+        // A version 1 file may omit the checksum entirely, but a partial checksum is an error.
+        assert!(read(&intact[..at]).is_err() || at == intact.len() - 8, "{at} bytes");
     }
 }
 
 /// Writes a value as `DUMP` does, and reads it back.
-fn through_a_payload(shape: Shape, pieces: &[Piece<'_>]) -> Vec<String> {
+fn round_trip(shape: Shape, pieces: &[Piece<'_>]) -> Vec<String> {
     let mut payload = Vec::new();
     let mut body = Body::of_payload(&mut payload, shape);
     for piece in pieces {
@@ -243,13 +243,13 @@ fn through_a_payload(shape: Shape, pieces: &[Piece<'_>]) -> Vec<String> {
     end_payload(&mut payload);
     assert!(is_whole(&payload));
     assert_eq!(payload_kind(&payload), Some(shape.kind));
-    let mut notes = Vec::new();
-    let give = &mut |piece: Piece<'_>| {
-        notes.push(note_of(piece));
+    let mut events = Vec::new();
+    let emit = &mut |piece: Piece<'_>| {
+        events.push(describe(piece));
         Ok(())
     };
-    read_payload(&payload, give).unwrap();
-    notes
+    read_payload(&payload, emit).unwrap();
+    events
 }
 
 #[test]
@@ -280,30 +280,30 @@ fn every_kind_round_trips_through_a_payload() {
     ] {
         let expected: Vec<String> = match shape.kind {
             Kind::String => vec!["abcde".into()],
-            _ => pieces.iter().map(|piece| note_of(*piece)).collect(),
+            _ => pieces.iter().map(|piece| describe(*piece)).collect(),
         };
-        assert_eq!(through_a_payload(shape, &pieces), expected);
+        assert_eq!(round_trip(shape, &pieces), expected);
     }
 }
 
-/// Redis 8.8 has dumped this stream. Of its two pending entries `XNACK` has returned one, and it has an idempotent
-/// producer.
-const STREAM_OF_REDIS_88: &str = "\
+/// A stream dumped by Redis 8.8. It has an idempotent producer and two pending entries, one of which was released with
+/// `XNACK`.
+const REDIS_88_STREAM: &str = "\
     1b01100000000000000001000000000000000139390000001400030100010101816102000102010001000101010401020101010001020104010201f4bd2666b1a201\
     000009dfff0203010401ff0381000001a2b16626be000101000003010167000081ffffffffffffffff02000000000000000100000000000000010500000000000000\
     0200000000000000020000000000000001000000000000000002010163be2666b1a2010000be2666b1a2010000010000000000000001000000000000000101000000\
     000000000200000000000000014064406401017001016981000001a2b16626be0001000e005e66e99d760cfa93";
 
 #[test]
-fn a_stream_of_redis_8_keeps_its_pending_entries() {
-    let byte = |at| u8::from_str_radix(&STREAM_OF_REDIS_88[2 * at..][..2], 16).unwrap();
-    let payload: Vec<u8> = (0..STREAM_OF_REDIS_88.len() / 2).map(byte).collect();
+fn redis_8_stream_keeps_pending_entries() {
+    let byte = |at| u8::from_str_radix(&REDIS_88_STREAM[2 * at..][..2], 16).unwrap();
+    let payload: Vec<u8> = (0..REDIS_88_STREAM.len() / 2).map(byte).collect();
     assert!(is_whole(&payload));
-    let notes = value(27, &payload[1..payload.len() - 10]).unwrap();
-    let pending = |ms, delivered_ms| note_of(Piece::Pending { id: StreamId { ms, seq: 1 }, delivered_ms, count: 2 });
-    assert_eq!(notes[..3], ["1-1 a 1", "2-1 a 2", "1798272591550-0 a 3"]);
-    assert_eq!((notes.len(), &notes[5], &notes[7]), (8, &pending(2, 0), &pending(1, 5)));
-    assert!(notes[4].starts_with("Group") && notes[6].starts_with("Consumer"), "{notes:?}");
+    let events = value(27, &payload[1..payload.len() - 10]).unwrap();
+    let pending = |ms, delivered_ms| describe(Piece::Pending { id: StreamId { ms, seq: 1 }, delivered_ms, count: 2 });
+    assert_eq!(events[..3], ["1-1 a 1", "2-1 a 2", "1798272591550-0 a 3"]);
+    assert_eq!((events.len(), &events[5], &events[7]), (8, &pending(2, 0), &pending(1, 5)));
+    assert!(events[4].starts_with("Group") && events[6].starts_with("Consumer"), "{events:?}");
 }
 
 #[test]
@@ -311,26 +311,26 @@ fn entries_without_an_owner_round_trip_through_a_payload() {
     let pending = |ms, delivered_ms| Piece::Pending { id: StreamId { ms, seq: 0 }, delivered_ms, count: 1 };
     let consumer = |name| Piece::Consumer { name, seen_ms: 5, active_ms: Some(5) };
     let group = |name| Piece::Group { name, last: StreamId::default(), read: None };
-    let without_namesake = [group(b"g"), pending(1, 0), pending(3, 0), consumer(b"c"), pending(2, 5)];
-    let with_namesake = [group(b"h"), pending(2, 0), consumer(b""), pending(1, 5)];
-    let pieces = [&[Piece::Stream(StreamState::default())][..], &without_namesake, &with_namesake].concat();
-    let notes = through_a_payload(Shape { kind: Kind::Stream, len: 0, first_expiry: None }, &pieces);
-    assert_eq!(notes, pieces.into_iter().map(note_of).collect::<Vec<_>>());
+    let with_named_consumer = [group(b"g"), pending(1, 0), pending(3, 0), consumer(b"c"), pending(2, 5)];
+    let with_unnamed_consumer = [group(b"h"), pending(2, 0), consumer(b""), pending(1, 5)];
+    let pieces = [&[Piece::Stream(StreamState::default())][..], &with_named_consumer, &with_unnamed_consumer].concat();
+    let events = round_trip(Shape { kind: Kind::Stream, len: 0, first_expiry: None }, &pieces);
+    assert_eq!(events, pieces.into_iter().map(describe).collect::<Vec<_>>());
 }
 
 #[test]
-fn later_versions_and_data_about_keys_are_accepted() {
-    let about_key = b"\xf3\x01abcd\x02\x07\x05\x01x\0";
-    let bytes = [b"REDIS0099", &about_key[..], b"\0\x01k\x01v\xff\0\0\0\0\0\0\0\0"].concat();
+fn accepts_newer_versions_and_key_metadata() {
+    let key_metadata = b"\xf3\x01abcd\x02\x07\x05\x01x\0";
+    let bytes = [b"REDIS0099", &key_metadata[..], b"\0\x01k\x01v\xff\0\0\0\0\0\0\0\0"].concat();
     assert_eq!(read(&bytes).unwrap(), ["String k None", "v"]);
-    let payload = [&about_key[..], b"\0\x01v\x0f\0\0\0\0\0\0\0\0\0"].concat();
+    let payload = [&key_metadata[..], b"\0\x01v\x0f\0\0\0\0\0\0\0\0\0"].concat();
     assert!(is_whole(&payload) && payload_kind(&payload) == Some(Kind::String));
 }
 
 #[test]
-fn valkey_gets_expiring_fields_in_its_form() {
+fn writes_field_expiry_in_valkey_encoding() {
     let mut bytes = Vec::new();
-    write::put_front(&mut bytes, format::VALKEY_VERSION);
+    write::put_header(&mut bytes, format::VALKEY_VERSION);
     let shape = Shape { kind: Kind::Hash, len: 2, first_expiry: Some(9) };
     let mut body = Body::of_key_in(&mut bytes, format::VALKEY_VERSION, b"h", None, shape, true);
     body.piece(&mut bytes, Piece::Field { name: b"a", value: b"b", expiry: None });
@@ -341,9 +341,9 @@ fn valkey_gets_expiring_fields_in_its_form() {
 
 proptest! {
     #[test]
-    fn arbitrary_input_does_not_panic(form in 0u8..28, body: Vec<u8>) {
-        let payload = [&[form][..], &body, &[0; 10]].concat();
+    fn arbitrary_input_does_not_panic(encoding in 0u8..28, body: Vec<u8>) {
+        let payload = [&[encoding][..], &body, &[0; 10]].concat();
         let _ = read_payload(&payload, &mut |_| Ok(()));
-        let _ = read(&file(&[&[form, 1, b'k'], &body[..]].concat()));
+        let _ = read(&file(&[&[encoding, 1, b'k'], &body[..]].concat()));
     }
 }

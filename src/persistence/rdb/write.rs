@@ -1,4 +1,4 @@
-//! Encodes the content of a snapshot; see [`format`](mod@super::format).
+//! Encodes snapshot contents; see [`format`](mod@super::format).
 //!
 //! All functions append to a buffer. [`Saver`](super::Saver) writes it to a file, and `DUMP` replies with it.
 
@@ -10,9 +10,9 @@ use crate::base::coding::put_u64;
 use crate::persistence::value::{KeyUse, Kind, Piece, Shape};
 use std::path::Path;
 
-/// Shorter strings are not compressed.
+/// Minimum length at which a string is compressed.
 const COMPRESSED_BYTES_MIN: usize = 21;
-/// Longer strings are not compressed either, since it would take too long.
+/// Maximum length at which a string is compressed. Longer ones would take too much time.
 const COMPRESSED_BYTES_MAX: usize = 16 << 20;
 
 /// Appends a string in the shortest encoding.
@@ -20,7 +20,7 @@ pub fn put_string(out: &mut Vec<u8>, text: &[u8]) {
     put_string_as(out, text, true);
 }
 
-/// As [`put_string`]. Long strings are compressed only if `compresses` is set.
+/// Like [`put_string`], but only compresses if `compresses` is set.
 pub(super) fn put_string_as(out: &mut Vec<u8>, text: &[u8], compresses: bool) {
     const DIGITS_MAX: usize = 11;
     if text.len() <= DIGITS_MAX
@@ -33,24 +33,24 @@ pub(super) fn put_string_as(out: &mut Vec<u8>, text: &[u8], compresses: bool) {
 
     if compresses
         && (COMPRESSED_BYTES_MIN..=COMPRESSED_BYTES_MAX).contains(&text.len())
-        && let Some(small) = lzf::compress(text)
+        && let Some(compressed) = lzf::compress(text)
     {
-        format::put_compressed(out, small.len() as u64, text.len() as u64);
-        out.extend_from_slice(&small);
+        format::put_compressed(out, compressed.len() as u64, text.len() as u64);
+        out.extend_from_slice(&compressed);
         return;
     }
     format::put_len(out, text.len() as u64);
     out.extend_from_slice(text);
 }
 
-/// Appends the beginning of a file.
-pub(super) fn put_front(out: &mut Vec<u8>, version: u16) {
+/// Appends the file header: the magic prefix and the version.
+pub(super) fn put_header(out: &mut Vec<u8>, version: u16) {
     let (magic, digits) = if version == format::VALKEY_VERSION { (format::VALKEY, 3) } else { (format::MAGIC, 4) };
     out.extend_from_slice(magic);
     out.extend_from_slice(format!("{version:0digits$}").as_bytes());
 }
 
-/// Appends metadata of the file, such as the program that wrote it.
+/// Appends an auxiliary field, such as the version of the server that wrote the file.
 pub fn put_about(out: &mut Vec<u8>, name: &str, value: &str) {
     out.push(format::AUX);
     put_string(out, name.as_bytes());
@@ -63,7 +63,7 @@ pub fn put_library(out: &mut Vec<u8>, code: &[u8]) {
     put_string(out, code);
 }
 
-/// Starts a database, with the number of its keys, and of those that expire.
+/// Starts a database that has `keys` keys, `expires` of which have a TTL.
 pub fn put_database(out: &mut Vec<u8>, db: u64, keys: u64, expires: u64) {
     out.push(format::DATABASE);
     format::put_len(out, db);
@@ -72,42 +72,42 @@ pub fn put_database(out: &mut Vec<u8>, db: u64, keys: u64, expires: u64) {
     format::put_len(out, expires);
 }
 
-/// A value that is being written, piece by piece.
+/// Encodes one value, piece by piece.
 #[derive(Debug)]
 pub struct Body {
     shape: Shape,
     compresses: bool,
     /// Whether to use Valkey's encoding for field expiry.
     is_valkey: bool,
-    given: u64,
+    piece_count: u64,
     stream: stream::Packer,
 }
 
 /// Appends the expiry and LRU/LFU metadata that precede a key.
-pub(super) fn put_key_front(out: &mut Vec<u8>, expiry: Option<u64>, used: KeyUse) {
+pub(super) fn put_key_metadata(out: &mut Vec<u8>, expiry: Option<u64>, usage: KeyUse) {
     if let Some(expiry) = expiry {
         out.push(format::EXPIRY_MILLIS);
         put_u64(out, expiry);
     }
-    if let Some(seconds) = used.idle_seconds {
+    if let Some(seconds) = usage.idle_seconds {
         out.push(format::IDLE);
         format::put_len(out, seconds.into());
     }
-    out.extend(used.frequency.into_iter().flat_map(|count| [format::FREQUENCY, count]));
+    out.extend(usage.frequency.into_iter().flat_map(|count| [format::FREQUENCY, count]));
 }
 
 impl Body {
-    /// Starts a key of a file, whose long strings are compressed.
+    /// Starts a key in a snapshot, compressing long strings.
     pub fn of_key(out: &mut Vec<u8>, key: &[u8], expiry: Option<u64>, shape: Shape) -> Body {
         Body::of_key_as(out, key, expiry, shape, true)
     }
 
-    /// Starts a key of a file. Long strings are compressed if `compresses` is set.
+    /// Like [`of_key`](Self::of_key), but only compresses if `compresses` is set.
     pub fn of_key_as(out: &mut Vec<u8>, key: &[u8], expiry: Option<u64>, shape: Shape, compresses: bool) -> Body {
         Body::of_key_in(out, format::VERSION_TIMED, key, expiry, shape, compresses)
     }
 
-    /// As [`of_key_as`](Self::of_key_as), in a file of this `version`.
+    /// Like [`of_key_as`](Self::of_key_as), but uses the encodings for RDB `version`.
     pub(super) fn of_key_in(
         out: &mut Vec<u8>,
         version: u16,
@@ -117,8 +117,8 @@ impl Body {
         compresses: bool,
     ) -> Body {
         let is_valkey = version == format::VALKEY_VERSION;
-        put_key_front(out, expiry, KeyUse::default());
-        out.push(form(&shape, is_valkey));
+        put_key_metadata(out, expiry, KeyUse::default());
+        out.push(encoding_for(&shape, is_valkey));
         put_string_as(out, key, compresses);
         Body::begin(out, shape, compresses, is_valkey)
     }
@@ -128,10 +128,10 @@ impl Body {
         Body::of_payload_as(out, shape, true)
     }
 
-    /// As [`of_payload`](Self::of_payload). Long strings are compressed only if `compresses` is set.
+    /// Like [`of_payload`](Self::of_payload), but only compresses if `compresses` is set.
     #[doc(hidden)]
     pub fn of_payload_as(out: &mut Vec<u8>, shape: Shape, compresses: bool) -> Body {
-        out.push(form(&shape, false));
+        out.push(encoding_for(&shape, false));
         Body::begin(out, shape, compresses, false)
     }
 
@@ -144,19 +144,19 @@ impl Body {
             Kind::Stream => format::put_len(out, stream::packs(shape.len)),
             _ => format::put_len(out, shape.len),
         }
-        Body { shape, compresses, is_valkey, given: 0, stream: stream::Packer::default() }
+        Body { shape, compresses, is_valkey, piece_count: 0, stream: stream::Packer::default() }
     }
 
     /// Adds the next piece, which must match the value's type.
     pub fn piece(&mut self, out: &mut Vec<u8>, piece: Piece<'_>) {
-        self.given += 1;
+        self.piece_count += 1;
         let put_string = |out: &mut Vec<u8>, text: &[u8]| put_string_as(out, text, self.compresses);
         match piece {
             Piece::Text(text) => {
-                if self.given == 1 && text.len() as u64 == self.shape.len {
+                if self.piece_count == 1 && text.len() as u64 == self.shape.len {
                     put_string(out, text);
                 } else {
-                    if self.given == 1 {
+                    if self.piece_count == 1 {
                         format::put_len(out, self.shape.len);
                     }
                     out.extend_from_slice(text);
@@ -171,7 +171,7 @@ impl Body {
                 if !self.is_valkey
                     && let Some(first) = self.shape.first_expiry
                 {
-                    // The distance plus 1, since 0 means no expiry.
+                    // Store the offset from the earliest expiry plus 1, because 0 means no expiry.
                     format::put_len(out, expiry.map_or(0, |expiry| expiry.saturating_sub(first) + 1));
                 }
                 put_string(out, name);
@@ -189,14 +189,14 @@ impl Body {
     #[must_use]
     pub fn end(self, out: &mut Vec<u8>) -> bool {
         match self.shape.kind {
-            Kind::String => self.given > 0,
+            Kind::String => self.piece_count > 0,
             Kind::Stream => self.stream.end(out, self.shape.len),
-            _ => self.given == self.shape.len,
+            _ => self.piece_count == self.shape.len,
         }
     }
 }
 
-fn form(shape: &Shape, is_valkey: bool) -> u8 {
+fn encoding_for(shape: &Shape, is_valkey: bool) -> u8 {
     match shape.kind {
         Kind::String => types::STRING,
         Kind::List => types::LIST,
@@ -209,19 +209,19 @@ fn form(shape: &Shape, is_valkey: bool) -> u8 {
     }
 }
 
-/// Ends a payload of `DUMP` with version and checksum.
+/// Finishes a `DUMP` payload by appending the version and checksum.
 pub fn end_payload(out: &mut Vec<u8>) {
-    let is_timed = out.first() == Some(&types::HASH_TIMED);
-    let version = if is_timed { format::VERSION_TIMED } else { format::VERSION_CHECKED };
+    let has_field_expiry = out.first() == Some(&types::HASH_TIMED);
+    let version = if has_field_expiry { format::VERSION_TIMED } else { format::VERSION_CHECKED };
     out.extend_from_slice(&[version as u8, (version >> 8) as u8]);
-    let mut sum = Crc64::redis();
-    sum.update(out);
-    put_u64(out, sum.value());
+    let mut crc = Crc64::redis();
+    crc.update(out);
+    put_u64(out, crc.value());
 }
 
-/// Returns the name of the temporary file for `path`. It differs each time, since several may be in progress.
-pub(super) fn temporary(path: &Path, chance: u64) -> std::path::PathBuf {
+/// Returns a temporary path next to `path`. The random `nonce` keeps concurrent saves from colliding.
+pub(super) fn temporary(path: &Path, nonce: u64) -> std::path::PathBuf {
     let mut name = path.file_name().unwrap_or_default().to_os_string();
-    name.push(format!(".{chance:016x}.tmp"));
+    name.push(format!(".{nonce:016x}.tmp"));
     path.with_file_name(name)
 }
