@@ -15,8 +15,8 @@ pub fn scaled(sample_size: u64, full: u64) -> u64 {
     if is_whole() { full } else { sample_size }
 }
 
-/// Splits `all` into `sample_size` equal ranges and picks one number from each. Returns every number at full scale, or if
-/// there are at most `sample_size`.
+/// Splits `all` into `sample_size` equal ranges and picks one number from each. Returns every number at full scale, or
+/// if there are at most `sample_size`.
 pub fn sampled(all: Range<u64>, sample_size: u64) -> impl Iterator<Item = u64> {
     let len = all.end.saturating_sub(all.start);
     let sample_size = if is_whole() { len } else { sample_size.min(len) };

@@ -340,7 +340,8 @@ struct LockId {
 /// The directory locks held by this process, used to detect an attempt to lock the same directory twice.
 static HELD_LOCKS: parking_lot::Mutex<Vec<LockId>> = parking_lot::Mutex::new(Vec::new());
 
-/// Calls `access` with [`HELD_LOCKS`] locked. Returns `None` if this process was forked while another thread held the lock.
+/// Calls `access` with [`HELD_LOCKS`] locked. Returns `None` if this process was forked while another thread held the
+/// lock.
 fn with_held_locks<R>(access: impl FnOnce(&mut Vec<LockId>) -> R) -> Option<R> {
     HELD_LOCKS.try_lock_for(Duration::from_secs(1)).map(|mut held| access(&mut held))
 }

@@ -168,8 +168,8 @@ fn replace_open(from: &Path, to: &Path) -> io::Result<()> {
     renamed
 }
 
-/// Finishes a replacement by removing the old file, `moved_path`, or rolls it back if the new file is not in place. If this
-/// fails, the next directory listing tries again.
+/// Finishes a replacement by removing the old file, `moved_path`, or rolls it back if the new file is not in place. If
+/// this fails, the next directory listing tries again.
 fn finish_replacement(moved_path: &Path) {
     if move_back(moved_path).is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists) {
         let _ = remove(moved_path);

@@ -118,7 +118,7 @@ pub struct StreamReport {
     pub synced: u64,
 }
 
-/// The error returned when a replica cannot continue, because the reader exceeded the lag limit or the dataset was replaced.
+/// The error returned when a replica cannot continue, because it lags too far behind or the dataset was replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CutOff;
 

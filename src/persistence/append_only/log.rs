@@ -8,7 +8,7 @@
 //! ```text
 //! prepare          create the next increment and add it to the manifest; appends still go to the previous one
 //! switch           under the exclusive lock: direct appends to the new increment, and take the snapshot for the new base
-//! finish           the base is complete and durable: the manifest lists it and the new increment; remove the earlier files
+//! finish           the base is complete and durable: the manifest lists it and the new increment; remove old files
 //! ```
 //!
 //! A crash between any two steps leaves a log that loads the same data. Each incremental file (*increment*) is synced
@@ -589,8 +589,8 @@ fn sync_log_dir<E: Env>(env: &E, dir: &Path) -> Result<()> {
     env.disk().sync_dir(dir).map_err(|error| Error::io("sync directory", dir, error))
 }
 
-/// Replaces the last non-empty increment with a durable copy of its valid prefix, as measured by `valid_len`. Truncating in
-/// place would be unsafe, because a crash could then destroy the retained bytes.
+/// Replaces the last non-empty increment with a durable copy of its valid prefix, as measured by `valid_len`.
+/// Truncating in place would be unsafe, because a crash could then destroy the retained bytes.
 fn copy_last_increment<E: Env>(
     env: &E,
     dir: &Path,
