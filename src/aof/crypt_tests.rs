@@ -74,7 +74,7 @@ fn key_ids(log: &Log<TestEnv>) -> Vec<u32> {
     log.segments().iter().map(|segment| segment.key_id).collect()
 }
 
-fn damage_of(error: Error) -> (PathBuf, u64, String) {
+fn corruption_details(error: Error) -> (PathBuf, u64, String) {
     match error.kind() {
         ErrorKind::Corruption { file, offset } => (file.clone(), *offset, error.to_string()),
         kind => panic!("{kind:?}"),
@@ -104,7 +104,7 @@ fn frames_round_trip_and_no_file_contains_plaintext() {
 }
 
 #[test]
-fn a_log_without_keys_is_of_version_one() {
+fn unencrypted_log_uses_version_one() {
     let env = TestEnv::default();
     write(&open(&env, None).unwrap().0, 0..3);
     assert_eq!((header_of(&env, 1).key_id, header_of(&env, 1).version), (0, FormatVersion::V1));
@@ -201,7 +201,7 @@ fn an_encrypted_log_becomes_plain_and_encrypted_again() {
 }
 
 #[test]
-fn nothing_plain_is_left_once_a_log_is_encrypted_and_its_plain_segments_are_dropped() {
+fn no_plaintext_remains_after_unencrypted_segments_are_dropped() {
     let env = TestEnv::default();
     let (log, _) = open(&env, None).unwrap();
     let all = write(&log, 0..40);
@@ -217,7 +217,7 @@ fn nothing_plain_is_left_once_a_log_is_encrypted_and_its_plain_segments_are_drop
 }
 
 /// Runs a log through three opens: plain, encrypted, rotated. Returns the acknowledged and the issued records.
-fn lives(env: &TestEnv) -> (usize, usize) {
+fn run_workload(env: &TestEnv) -> (usize, usize) {
     let mut acknowledged = 0;
     let mut issued = 0;
     let _ = (|| -> Result<()> {
@@ -242,20 +242,20 @@ fn lives(env: &TestEnv) -> (usize, usize) {
 
 #[test]
 fn a_crash_at_any_operation_of_three_runs_loses_nothing() {
-    let calm = TestEnv::default();
-    lives(&calm);
+    let baseline = TestEnv::default();
+    run_workload(&baseline);
     let full = || Some(ring(2, &[1, 2]));
     for power in [true, false] {
-        for at in crate::base::test_scale::sampled(0..calm.operations(), 25) {
+        for at in crate::base::test_scale::sampled(0..baseline.operations(), 25) {
             let env = TestEnv::default();
             env.die_at(Some(at));
-            let (acknowledged, issued) = lives(&env);
-            for again in 0.. {
-                assert!(again < 80, "crash at {at}, power {power}: it never opens again");
-                if power || again % 2 == 1 {
+            let (acknowledged, issued) = run_workload(&env);
+            for attempt in 0.. {
+                assert!(attempt < 80, "crash at {at}, power {power}: it never opens again");
+                if power || attempt % 2 == 1 {
                     env.lose_power();
                 }
-                env.die_at(Some(env.operations() + again));
+                env.die_at(Some(env.operations() + attempt));
                 let opened = open(&env, full()).is_ok();
                 env.die_at(None);
                 if opened {
@@ -265,9 +265,9 @@ fn a_crash_at_any_operation_of_three_runs_loses_nothing() {
 
             env.lose_power();
             let found = open(&env, full()).unwrap_or_else(|error| panic!("crash at {at}, power {power}: {error}")).1;
-            let whole = found.iter().zip(1..).all(|((_, payload), number)| *payload == secret(number));
+            let intact = found.iter().zip(1..).all(|((_, payload), number)| *payload == secret(number));
             let count = found.len();
-            assert!(whole && (acknowledged..=issued).contains(&count), "{acknowledged}..={issued}: {count}");
+            assert!(intact && (acknowledged..=issued).contains(&count), "{acknowledged}..={issued}: {count}");
         }
     }
 }
@@ -312,7 +312,7 @@ fn forged_frames_are_corruption_and_never_a_torn_tail() {
             write(&log, 0..records);
             drop(log);
             forge(&env, forgery);
-            let (file, offset, text) = damage_of(open(&env, Some(ring(1, &[1]))).map(drop).unwrap_err());
+            let (file, offset, text) = corruption_details(open(&env, Some(ring(1, &[1]))).map(drop).unwrap_err());
             assert_eq!((file, offset), (path(1), HEADER_BYTES as u64));
             assert!(text.contains(expected), "{text}");
         }
@@ -343,9 +343,9 @@ fn readers_need_the_key_too() {
 }
 
 #[derive(Debug)]
-struct One(Vec<u8>);
+struct SingleObjectStorage(Vec<u8>);
 
-impl ArchiveStorage for One {
+impl ArchiveStorage for SingleObjectStorage {
     fn put_new(&self, _: &str, _: &dyn ObjectSource) -> Result<PutOutcome> {
         Ok(PutOutcome::Exists)
     }
@@ -371,7 +371,7 @@ fn archived(env: &TestEnv, log: &Log<TestEnv>, level: Option<i32>, keys: Option<
     file.read_at(&mut bytes, 0).unwrap();
     let length = file.bytes();
     file.remove(env).unwrap();
-    let reader = ObjectReader::open(Arc::new(One(bytes)), "1.seg", length, keys).unwrap();
+    let reader = ObjectReader::open(Arc::new(SingleObjectStorage(bytes)), "1.seg", length, keys).unwrap();
     reader.verify().unwrap();
     reader
 }
@@ -379,8 +379,8 @@ fn archived(env: &TestEnv, log: &Log<TestEnv>, level: Option<i32>, keys: Option<
 #[test]
 fn an_archived_segment_reads_as_the_local_one() {
     let rings = [None, Some(ring(1, &[1]))];
-    let ways = [(&rings[0], None), (&rings[1], None), (&rings[0], Some(3)), (&rings[1], Some(3))];
-    for ((keys, level), index) in ways.into_iter().flat_map(|way| [(way, false), (way, true)]) {
+    let configs = [(&rings[0], None), (&rings[1], None), (&rings[0], Some(3)), (&rings[1], Some(3))];
+    for ((keys, level), index) in configs.into_iter().flat_map(|config| [(config, false), (config, true)]) {
         let env = TestEnv::default();
         let options = LogOptions { segment_bytes: 8192, keys: keys.clone(), index, ..LogOptions::default() };
         let (log, _) = open_with(&env, options).unwrap();
@@ -400,33 +400,33 @@ fn an_archived_segment_reads_as_the_local_one() {
         // Read without any key, because the object's reader has decrypted the image.
         let remote = Arc::new(SegmentReader::new(env.clone(), Box::new(object), 1, Some(end), None).unwrap());
         let segment = log.open_segment(1).unwrap();
-        let mut ours = segment.frames(0, end.0);
-        let mut theirs = remote.frames(0, end.0);
+        let mut original = segment.frames(0, end.0);
+        let mut restored = remote.frames(0, end.0);
         let mut count = 0;
         let mut footers = 0;
 
-        while let Some(local) = ours.advance().unwrap() {
+        while let Some(local) = original.advance().unwrap() {
             let local = local.unwrap();
-            let remote = theirs.advance().unwrap().unwrap().unwrap();
+            let remote = restored.advance().unwrap().unwrap().unwrap();
             let same = FrameHeader { payload_crc: local.payload_crc, ..remote };
             if local.kind == FrameKind::Footer {
-                let of = |payload| Footer::decode(payload, 0).unwrap();
-                let ours = of(ours.payload());
-                let theirs = of(theirs.payload());
+                let decode_footer = |payload| Footer::decode(payload, 0).unwrap();
+                let original = decode_footer(original.payload());
+                let restored = decode_footer(restored.payload());
                 let mut crc = Crc64::new();
                 crc.update(&image[..image.len() - frame_bytes(u64::from(local.len)) as usize]);
-                assert_eq!((ours.index, theirs.crc64), (theirs.index, crc.value()));
+                assert_eq!((original.index, restored.crc64), (restored.index, crc.value()));
                 footers += 1;
                 continue;
             }
 
-            assert_eq!((local, ours.payload(), ours.lsn()), (same, theirs.payload(), theirs.lsn()));
+            assert_eq!((local, original.payload(), original.lsn()), (same, restored.payload(), restored.lsn()));
             if local.kind.is_callers() {
-                assert!(ours.payload() == all[count].1);
+                assert!(original.payload() == all[count].1);
                 count += 1;
             }
         }
-        assert!(count > 5 && theirs.advance().unwrap().is_none());
+        assert!(count > 5 && restored.advance().unwrap().is_none());
         assert_eq!(footers, usize::from(index));
     }
 }
@@ -441,7 +441,7 @@ fn a_corrupt_segment_is_not_archived() {
     assert!(segment_key(Some(&ring(1, &[1])), segment.header(), segment.name()).unwrap().is_some());
     env.damage(&path(1), |bytes| bytes[HEADER_BYTES + FRAME_BYTES] ^= 1);
     let made = archive_segment(&env, &segment, Path::new("log/1.upload"), Some(3), None);
-    let (file, offset, _) = damage_of(made.map(drop).unwrap_err());
+    let (file, offset, _) = corruption_details(made.map(drop).unwrap_err());
     assert_eq!((file, offset), (path(1), HEADER_BYTES as u64));
     assert_eq!(env.files(), before, "no temporary file stays");
 }

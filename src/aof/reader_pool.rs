@@ -10,7 +10,7 @@
 //! - An idle segment is closed before it is truncated, so that its file can be reused.
 //!
 //! **Checked by** `readers_are_limited_and_segments_stay_open_for_the_next_one` and
-//! `a_cursor_keeps_its_segment_when_it_is_truncated_and_then_says_what_is_gone`.
+//! `cursor_finishes_its_segment_before_reporting_truncation`.
 
 use super::cursor::{self, Cursor, CursorStart, Record};
 use crate::base::Result;
@@ -41,7 +41,7 @@ pub struct ReaderStats {
 /// An open segment and the time of its last use.
 struct OpenSegment<E: Env> {
     reader: Arc<SegmentReader<E>>,
-    used: u64,
+    last_used: u64,
 }
 
 struct Table<E: Env> {
@@ -91,10 +91,10 @@ impl<E: Env> ReaderPool<E> {
     /// [`LogError::ReaderLimitExceeded`].
     pub fn cursor(self: &Arc<Self>, from: CursorStart) -> Result<Cursor<E>> {
         let limit = self.cursors_max;
-        let entered = self
+        let acquired = self
             .cursors
             .fetch_update(Ordering::AcqRel, Ordering::Acquire, |count| (count < limit).then_some(count + 1));
-        if entered.is_err() {
+        if acquired.is_err() {
             return Err(LogError::ReaderLimitExceeded { limit }.into());
         }
         Ok(Cursor::new(self.clone(), from).with_permit(CursorPermit(self.cursors.clone())))
@@ -133,16 +133,16 @@ impl<E: Env> Table<E> {
     fn get(&mut self, number: u64) -> Option<Arc<SegmentReader<E>>> {
         self.clock += 1;
         let entry = self.entries.get_mut(&number)?;
-        entry.used = self.clock;
+        entry.last_used = self.clock;
         Some(entry.reader.clone())
     }
 
     fn put(&mut self, number: u64, reader: Arc<SegmentReader<E>>, segments_max: usize) {
         self.clock += 1;
-        self.entries.insert(number, OpenSegment { reader, used: self.clock });
+        self.entries.insert(number, OpenSegment { reader, last_used: self.clock });
         while self.entries.len() > segments_max {
             let idle = self.entries.iter().filter(|(_, entry)| Arc::strong_count(&entry.reader) == 1);
-            let Some(oldest) = idle.min_by_key(|(_, entry)| entry.used).map(|(number, _)| *number) else { break };
+            let Some(oldest) = idle.min_by_key(|(_, entry)| entry.last_used).map(|(number, _)| *number) else { break };
             self.entries.remove(&oldest);
         }
     }
@@ -161,26 +161,26 @@ impl<E: Env> SegmentChain<E> for ReaderPool<E> {
         self.chain.locate(at)
     }
 
-    fn open(&self, span: &SegmentMeta) -> Result<Arc<SegmentReader<E>>> {
-        let known = self.table.lock().get(span.number).filter(|reader| reader.is_of(span));
+    fn open(&self, segment: &SegmentMeta) -> Result<Arc<SegmentReader<E>>> {
+        let cached = self.table.lock().get(segment.number).filter(|reader| reader.is_of(segment));
         // Archived metadata has no salt, so check separately that a cached local file has not been recycled.
-        let known = match known {
-            Some(reader) if span.salt == [0; 16] && !self.chain.is_current(&reader)? => None,
-            known => known,
+        let cached = match cached {
+            Some(reader) if segment.salt == [0; 16] && !self.chain.is_current(&reader)? => None,
+            cached => cached,
         };
-        let reader = match known {
+        let reader = match cached {
             Some(reader) => {
                 self.hits.fetch_add(1, Ordering::Relaxed);
                 reader
             }
             None => {
                 self.misses.fetch_add(1, Ordering::Relaxed);
-                let reader = self.chain.open(span)?;
-                self.table.lock().put(span.number, reader.clone(), self.segments_max);
+                let reader = self.chain.open(segment)?;
+                self.table.lock().put(segment.number, reader.clone(), self.segments_max);
                 reader
             }
         };
-        if let Some(end) = span.end_lsn {
+        if let Some(end) = segment.end_lsn {
             reader.seal(end);
         }
         Ok(reader)

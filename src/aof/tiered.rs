@@ -60,7 +60,8 @@ impl<E: Env> SegmentChain<E> for TieredChain<E> {
     fn first(&self) -> Result<LogStart> {
         let local = self.local.locate(SegmentQuery::First)?;
         let oldest = self.oldest_archived(local.as_ref()).or(local);
-        let first = oldest.map_or(LogStart::default(), |span| LogStart { lsn: span.base_lsn, id: span.base_id });
+        let first =
+            oldest.map_or(LogStart::default(), |segment| LogStart { lsn: segment.base_lsn, id: segment.base_id });
         Ok(LogStart { id: first.id.max(self.archived.first_id()), ..first })
     }
 
@@ -70,19 +71,19 @@ impl<E: Env> SegmentChain<E> for TieredChain<E> {
 
     fn locate(&self, at: SegmentQuery) -> Result<Option<SegmentMeta>> {
         let first = self.local.locate(SegmentQuery::First)?;
-        let reaches = |span: &SegmentMeta| match at {
+        let starts_by_target = |segment: &SegmentMeta| match at {
             SegmentQuery::First => false,
-            SegmentQuery::Number(number) => span.number <= number,
-            SegmentQuery::Lsn(lsn) => span.base_lsn <= lsn,
-            SegmentQuery::Id(id) => span.base_id <= id,
-            SegmentQuery::Time(ts) => span.base_ts < ts,
+            SegmentQuery::Number(number) => segment.number <= number,
+            SegmentQuery::Lsn(lsn) => segment.base_lsn <= lsn,
+            SegmentQuery::Id(id) => segment.base_id <= id,
+            SegmentQuery::Time(ts) => segment.base_ts < ts,
         };
-        let is_local = first.as_ref().is_some_and(reaches);
+        let is_local = first.as_ref().is_some_and(starts_by_target);
         if is_local || self.oldest_archived(first.as_ref()).is_none() {
             let found = self.local.locate(at)?;
             // The oldest local segment may have left the disk since the search.
-            let has_left = is_local && !found.as_ref().is_some_and(reaches);
-            return Ok(if has_left { self.archived.locate(at).or(found) } else { found });
+            let was_evicted = is_local && !found.as_ref().is_some_and(starts_by_target);
+            return Ok(if was_evicted { self.archived.locate(at).or(found) } else { found });
         }
 
         match self.archived.locate(at) {
@@ -92,12 +93,12 @@ impl<E: Env> SegmentChain<E> for TieredChain<E> {
         }
     }
 
-    fn open(&self, span: &SegmentMeta) -> Result<Arc<SegmentReader<E>>> {
-        match self.local.open(span) {
+    fn open(&self, segment: &SegmentMeta) -> Result<Arc<SegmentReader<E>>> {
+        match self.local.open(segment) {
             Err(error) if *error.kind() == ErrorKind::NotFound => {
-                let image = self.archived.open(span.number)?;
+                let image = self.archived.open(segment.number)?;
                 // An archived image is already decrypted, so it needs no key.
-                let reader = SegmentReader::new(self.env.clone(), image, span.number, span.end_lsn, None)?;
+                let reader = SegmentReader::new(self.env.clone(), image, segment.number, segment.end_lsn, None)?;
                 Ok(Arc::new(reader))
             }
             opened => opened,

@@ -37,12 +37,12 @@ fn view(env: &TestEnv) -> Arc<ReadOnlyChain<TestEnv>> {
     Arc::new(ReadOnlyChain::open(env.clone(), Path::new(DIR), None).unwrap())
 }
 
-fn shown(cursor: Cursor<TestEnv>) -> Vec<u8> {
+fn first_bytes(cursor: Cursor<TestEnv>) -> Vec<u8> {
     cursor.map(|record| record.unwrap().bytes[0]).collect()
 }
 
 #[test]
-fn a_view_changes_nothing_and_sees_what_frames_say_is_durable() {
+fn view_is_read_only_and_stops_at_the_recorded_durable_lsn() {
     let env = TestEnv::default();
     let log = open(&env);
     for byte in 0..20 {
@@ -57,9 +57,9 @@ fn a_view_changes_nothing_and_sees_what_frames_say_is_durable() {
     let chain = view(&env);
 
     // The last frame records the earlier ones as durable, but no frame does so for the last one.
-    assert_eq!(shown(Cursor::new(chain.clone(), CursorStart::First)), (0..20).collect::<Vec<_>>());
+    assert_eq!(first_bytes(Cursor::new(chain.clone(), CursorStart::First)), (0..20).collect::<Vec<_>>());
     let written = Cursor::new(chain.clone(), CursorStart::First).visibility(Visibility::Written);
-    assert_eq!(shown(written), (0..21).collect::<Vec<_>>());
+    assert_eq!(first_bytes(written), (0..21).collect::<Vec<_>>());
     assert_eq!((env.operations(), env.files()), (operations, files));
     let mut tail = Cursor::new(chain.clone(), CursorStart::TailMinus(1));
     assert_eq!(tail.next_ref().unwrap().unwrap().bytes[0], 19);
@@ -69,7 +69,7 @@ fn a_view_changes_nothing_and_sees_what_frames_say_is_durable() {
     }
 
     log.close().unwrap();
-    assert_eq!(shown(tail), (20..60).collect::<Vec<_>>());
+    assert_eq!(first_bytes(tail), (20..60).collect::<Vec<_>>());
     let mut all = Cursor::new(chain, CursorStart::First);
     assert_eq!(all.by_ref().count(), 60);
 
@@ -77,12 +77,12 @@ fn a_view_changes_nothing_and_sees_what_frames_say_is_durable() {
     let log = open(&env);
     append(&log, 60, 10);
     log.close().unwrap();
-    assert_eq!(shown(all), [60]);
+    assert_eq!(first_bytes(all), [60]);
 }
 
 /// Returns a log in the middle of a roll, and a view opened before it. The later segment has no name yet. Its frames
 /// are after the end of the earlier segment, and are cut off there afterwards.
-fn over_a_roll(segment_bytes: u64) -> (TestEnv, Arc<ReadOnlyChain<TestEnv>>, Lsn, Log<TestEnv>) {
+fn log_mid_roll(segment_bytes: u64) -> (TestEnv, Arc<ReadOnlyChain<TestEnv>>, Lsn, Log<TestEnv>) {
     let env = TestEnv::default();
     let log = open_with(&env, segment_bytes);
     let chain = view(&env);
@@ -102,11 +102,11 @@ fn over_a_roll(segment_bytes: u64) -> (TestEnv, Arc<ReadOnlyChain<TestEnv>>, Lsn
 
 #[test]
 fn a_roll_during_a_refresh_hides_no_records() {
-    let (env, chain, end, log) = over_a_roll(8192);
+    let (env, chain, end, log) = log_mid_roll(8192);
     env.after_list(move || log.sync_to(end).unwrap());
     assert_eq!(chain.visible(Visibility::Written).unwrap(), end);
 
-    let (_, chain, end, log) = over_a_roll(8192);
+    let (_, chain, end, log) = log_mid_roll(8192);
     let replayed = chain.replay(Lsn(0), &mut |_| log.sync_to(end));
     assert_eq!(replayed.unwrap_err().kind(), &ErrorKind::NotFound);
     assert_eq!(chain.replay(Lsn(0), &mut |_| Ok(())).unwrap(), end);
@@ -115,16 +115,16 @@ fn a_roll_during_a_refresh_hides_no_records() {
 #[test]
 fn a_cursor_continues_where_a_roll_has_put_the_next_record() {
     for read_before in 0..20 {
-        let (_, chain, end, log) = over_a_roll(1 << 20);
+        let (_, chain, end, log) = log_mid_roll(1 << 20);
         let mut cursor = Cursor::new(chain, CursorStart::First).visibility(Visibility::Written);
         let before: Vec<u8> = cursor.by_ref().take(read_before).map(|record| record.unwrap().bytes[0]).collect();
         log.sync_to(end).unwrap();
-        assert_eq!([before, shown(cursor)].concat(), (0..20).collect::<Vec<_>>(), "{read_before}");
+        assert_eq!([before, first_bytes(cursor)].concat(), (0..20).collect::<Vec<_>>(), "{read_before}");
     }
 }
 
 #[test]
-fn a_segment_that_is_overwritten_under_a_view_is_reported_as_truncated_and_never_shown_wrong() {
+fn recycled_segment_is_reported_as_truncated() {
     for keep in 1..12 {
         let env = TestEnv::default();
         let log = open(&env);
@@ -154,13 +154,13 @@ fn a_segment_that_is_overwritten_under_a_view_is_reported_as_truncated_and_never
                     next += 1;
                 }
                 Some(Err(error)) => break error,
-                None => panic!("the segments behind are gone"),
+                None => panic!("expected a truncation error"),
             }
         };
         assert!(matches!(LogError::of(&error), Some(LogError::Truncated { .. })), "{error}");
         cursor.seek(CursorStart::First);
         let first = cursor.next_ref().unwrap().unwrap().bytes[0];
-        assert_eq!(shown(cursor), (first + 1..90).collect::<Vec<_>>());
+        assert_eq!(first_bytes(cursor), (first + 1..90).collect::<Vec<_>>());
     }
 }
 

@@ -45,7 +45,7 @@ pub(super) struct LogBuffer {
     /// Number of buffered records.
     records: u64,
     /// The last frame, if more appends may join it.
-    open: Option<Open>,
+    open: Option<OpenFrame>,
     /// Index of the next frame's segment, if the log keeps indexes.
     index: Option<SegmentIndex>,
     /// Position of the first byte.
@@ -72,7 +72,7 @@ pub(super) struct LogBuffer {
     /// The segment file has not been renamed into place yet.
     rolling: bool,
     /// End of the segment file's allocated space. Frames must end before it.
-    room: u64,
+    allocated_end: u64,
     /// The latest possible end of the segment.
     limit: u64,
     segment_bytes: u64,
@@ -82,7 +82,7 @@ pub(super) struct LogBuffer {
 }
 
 /// A frame that has no header yet.
-struct Open {
+struct OpenFrame {
     lsn: u64,
     /// Complete except for the payload's checksum.
     header: FrameHeader,
@@ -180,7 +180,7 @@ impl LogBuffer {
             content_end,
             closed: false,
             rolling: false,
-            room: 0,
+            allocated_end: 0,
             limit: 0,
             segment_bytes: options.segment_bytes,
             joined_bytes: options.joined_bytes,
@@ -195,14 +195,14 @@ impl LogBuffer {
     pub(super) fn set_room(&mut self, file_bytes: u64) {
         let base_lsn = self.segment.base_lsn;
         self.limit = self.limit.max(base_lsn + self.segment_bytes - HEADER_BYTES as u64);
-        self.room = self.limit.min(base_lsn + (file_bytes - HEADER_BYTES as u64) / ALIGN * ALIGN);
+        self.allocated_end = self.limit.min(base_lsn + (file_bytes - HEADER_BYTES as u64) / ALIGN * ALIGN);
     }
 
     /// Returns the space that a frame with a payload of `len` bytes needs. If it would be the first frame of the
     /// segment, the segment may become longer.
     pub(super) fn wants(&mut self, len: usize) -> SpaceNeeded {
         let until = self.end + self.segment.frame_bytes(len as u64) + self.trailer_bytes();
-        if until <= self.room {
+        if until <= self.allocated_end {
             return SpaceNeeded::Enough;
         }
         if self.end == self.segment.base_lsn {
@@ -213,8 +213,8 @@ impl LogBuffer {
 
     /// Raises the segment's limit so that a frame with a payload of `len` bytes fits, with some space after it.
     pub(super) fn lengthen(&mut self, len: usize) {
-        let need = self.end + self.segment.frame_bytes(len as u64) + self.trailer_bytes();
-        self.limit = self.limit.max(need + self.segment_bytes / 8 / ALIGN * ALIGN);
+        let required_end = self.end + self.segment.frame_bytes(len as u64) + self.trailer_bytes();
+        self.limit = self.limit.max(required_end + self.segment_bytes / 8 / ALIGN * ALIGN);
     }
 
     /// Returns the state that [`undo_append`](Self::undo_append) needs to roll back the next append.
@@ -277,17 +277,17 @@ impl LogBuffer {
             ..self.segment
         };
         self.key = assign_key(self.keys.as_ref(), &mut next);
-        let ended = self.index.take();
-        self.index = ended.as_ref().map(|_| SegmentIndex::new(next.base_id));
+        let sealed_index = self.index.take();
+        self.index = sealed_index.as_ref().map(|_| SegmentIndex::new(next.base_id));
         self.segment = next;
         self.rolling = true;
         self.limit = 0;
         self.set_room(file_bytes);
-        (next, ended)
+        (next, sealed_index)
     }
 
     /// Resumes normal staging once the new segment file, `file_bytes` long, has been renamed into place.
-    pub(super) fn begun(&mut self, file_bytes: u64) {
+    pub(super) fn finish_roll(&mut self, file_bytes: u64) {
         self.rolling = false;
         self.set_room(file_bytes);
     }
@@ -305,7 +305,7 @@ impl LogBuffer {
     /// Returns the earliest position of the next append.
     pub(super) fn next_lsn(&self) -> u64 {
         let open = self.open.as_ref();
-        open.map_or(self.end, |Open { lsn, header }| position_in(*lsn, header.len as usize))
+        open.map_or(self.end, |OpenFrame { lsn, header }| position_in(*lsn, header.len as usize))
     }
 
     /// Returns the number of staged bytes.
@@ -387,7 +387,7 @@ impl LogBuffer {
         durable: u64,
     ) -> Result<Option<Appended>> {
         let len = append.payload_len();
-        let first_id = self.admit(append)?;
+        let first_id = self.validate(append)?;
         if crc.is_none()
             && let Some(appended) = self.join(append, first_id, len)
         {
@@ -403,11 +403,11 @@ impl LogBuffer {
 
         let mut appended = appended;
         match crc {
-            _ if header.tagged => self.seal_last(env, header, appended.lsn.0),
+            _ if header.tagged => self.encrypt_last_frame(env, header, appended.lsn.0),
             Some(payload_crc) => self.put_header(env, FrameHeader { payload_crc, ..header }, appended.lsn.0),
             None => {
                 appended.end = Lsn(position_in(appended.lsn.0, len));
-                self.open = Some(Open { lsn: appended.lsn.0, header });
+                self.open = Some(OpenFrame { lsn: appended.lsn.0, header });
             }
         }
         self.pad();
@@ -418,15 +418,15 @@ impl LogBuffer {
     #[inline]
     fn join(&mut self, append: &Append<'_>, first_id: u64, len: usize) -> Option<Appended> {
         let trailer_bytes = self.trailer_bytes();
-        let Open { lsn, header } = self.open.as_mut()?;
+        let OpenFrame { lsn, header } = self.open.as_mut()?;
         let lsn = *lsn;
-        let before = header.len as usize;
-        let joined = before + len;
+        let previous_len = header.len as usize;
+        let joined = previous_len + len;
         let count = header.count.checked_add(append.count)?;
         let is_contiguous = header.first_id + u64::from(header.count) == first_id && header.tag == append.tag;
         let end = lsn + frame_bytes(joined as u64);
         let grows = end > self.end;
-        if joined > self.joined_bytes || !is_contiguous || !grows || end + trailer_bytes > self.room {
+        if joined > self.joined_bytes || !is_contiguous || !grows || end + trailer_bytes > self.allocated_end {
             return None;
         }
 
@@ -434,7 +434,7 @@ impl LogBuffer {
         header.count = count;
         let ts = header.ts;
         let at = (lsn - self.start) as usize + FRAME_BYTES;
-        self.bytes.truncate(at + before);
+        self.bytes.truncate(at + previous_len);
         for part in append.parts {
             self.bytes.extend_from_slice(part);
         }
@@ -445,12 +445,12 @@ impl LogBuffer {
         if let Some(index) = &mut self.index {
             index.extend(append.count, len as u32);
         }
-        Some(Appended { first_id, ts, lsn: Lsn(position_in(lsn, before)), end: Lsn(position_in(lsn, joined)) })
+        Some(Appended { first_id, ts, lsn: Lsn(position_in(lsn, previous_len)), end: Lsn(position_in(lsn, joined)) })
     }
 
     /// Writes the header of the open frame.
     fn close_frame<E: Env>(&mut self, env: &E) {
-        let Some(Open { lsn, header }) = self.open.take() else { return };
+        let Some(OpenFrame { lsn, header }) = self.open.take() else { return };
         let at = (lsn - self.start) as usize + FRAME_BYTES;
         let payload_crc = crc32c(&[], &[&self.bytes[at..at + header.len as usize]]);
         self.put_header(env, FrameHeader { payload_crc, ..header }, lsn);
@@ -477,17 +477,17 @@ impl LogBuffer {
         durable: u64,
     ) -> Result<Option<Appended>> {
         assert!(self.key.is_none(), "a payload is encrypted where it is staged");
-        let first_id = self.admit(append)?;
+        let first_id = self.validate(append)?;
         self.close_frame(env);
-        let begun = self.begin_frame(env, append, first_id, append.payload_len(), durable);
-        Ok(begun.map(|(appended, header)| {
+        let reserved = self.begin_frame(env, append, first_id, append.payload_len(), durable);
+        Ok(reserved.map(|(appended, header)| {
             self.put_header(env, FrameHeader { payload_crc, ..header }, appended.lsn.0);
             appended
         }))
     }
 
     /// Encrypts the frame at `lsn`, whose payload is the last part of the staged bytes.
-    fn seal_last<E: Env>(&mut self, env: &E, header: FrameHeader, lsn: u64) {
+    fn encrypt_last_frame<E: Env>(&mut self, env: &E, header: FrameHeader, lsn: u64) {
         let payload = (lsn - self.start) as usize + FRAME_BYTES;
         let Some(key) = &self.key else { unreachable!("a tagged frame has a key") };
         let tag = key.seal_frame(&header, lsn, &mut self.bytes[payload..]);
@@ -498,11 +498,11 @@ impl LogBuffer {
 
     /// Returns the id of the first record of `append`, or an error if the append is invalid.
     #[inline]
-    fn admit(&self, append: &Append<'_>) -> Result<u64> {
+    fn validate(&self, append: &Append<'_>) -> Result<u64> {
         let first_id = match append.first_id {
             None if !self.ids_contiguous => return Err(Error::invalid_argument("first_id is missing")),
             None => self.next_id,
-            Some(got) if self.counts_ids(append) && got != self.next_id => {
+            Some(got) if self.assigns_ids(append) && got != self.next_id => {
                 return Err(LogError::NextId { expected: got, next: self.next_id }.into());
             }
             Some(first_id) => first_id,
@@ -510,7 +510,7 @@ impl LogBuffer {
         if self.closed && append.kind != FrameKind::Mark { Err(Error::closed()) } else { Ok(first_id) }
     }
 
-    fn counts_ids(&self, append: &Append<'_>) -> bool {
+    fn assigns_ids(&self, append: &Append<'_>) -> bool {
         self.ids_contiguous && append.kind == FrameKind::Data
     }
 
@@ -526,7 +526,7 @@ impl LogBuffer {
     ) -> Option<(Appended, FrameHeader)> {
         let is_mark = append.kind == FrameKind::Mark;
         let size = if is_mark { MARK_BYTES } else { self.segment.frame_bytes(len as u64) };
-        if self.end + size + if is_mark { 0 } else { self.trailer_bytes() } > self.room {
+        if self.end + size + if is_mark { 0 } else { self.trailer_bytes() } > self.allocated_end {
             return None;
         }
 
@@ -575,7 +575,7 @@ impl LogBuffer {
         self.content_end = end;
         self.counts.appends += 1;
         self.counts.bytes += grown;
-        if self.counts_ids(append) {
+        if self.assigns_ids(append) {
             self.next_id += u64::from(append.count);
         }
     }

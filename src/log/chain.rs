@@ -57,13 +57,13 @@ pub enum SegmentQuery {
 }
 
 impl SegmentQuery {
-    /// Returns the index of the segment among `count` spans, oldest first. `span` returns the span at an index.
-    pub fn index_in(self, count: usize, span: impl Fn(usize) -> SegmentMeta) -> Option<usize> {
-        let last_with = |holds: &dyn Fn(&SegmentMeta) -> bool| {
+    /// Returns the index of the segment among `count` spans, oldest first. `segment` returns the span at an index.
+    pub fn index_in(self, count: usize, segment: impl Fn(usize) -> SegmentMeta) -> Option<usize> {
+        let last_matching = |predicate: &dyn Fn(&SegmentMeta) -> bool| {
             let (mut low, mut high) = (0, count);
             while low < high {
                 let middle = low + (high - low) / 2;
-                if holds(&span(middle)) { low = middle + 1 } else { high = middle }
+                if predicate(&segment(middle)) { low = middle + 1 } else { high = middle }
             }
             (count > 0).then(|| low.saturating_sub(1))
         };
@@ -71,11 +71,11 @@ impl SegmentQuery {
         match self {
             SegmentQuery::First => (count > 0).then_some(0),
             SegmentQuery::Number(number) => {
-                last_with(&|span| span.number <= number).filter(|at| span(*at).number == number)
+                last_matching(&|segment| segment.number <= number).filter(|at| segment(*at).number == number)
             }
-            SegmentQuery::Lsn(lsn) => last_with(&|span| span.base_lsn <= lsn),
-            SegmentQuery::Id(id) => last_with(&|span| span.base_id <= id),
-            SegmentQuery::Time(ts) => last_with(&|span| span.base_ts < ts),
+            SegmentQuery::Lsn(lsn) => last_matching(&|segment| segment.base_lsn <= lsn),
+            SegmentQuery::Id(id) => last_matching(&|segment| segment.base_id <= id),
+            SegmentQuery::Time(ts) => last_matching(&|segment| segment.base_ts < ts),
         }
     }
 }
@@ -134,7 +134,7 @@ pub trait SegmentChain<E: Env>: Send + Sync + 'static {
     ///
     /// # Errors
     /// [`NotFound`](crate::ErrorKind::NotFound) if the segment was dropped, or any error from reading its header.
-    fn open(&self, span: &SegmentMeta) -> Result<Arc<SegmentReader<E>>>;
+    fn open(&self, segment: &SegmentMeta) -> Result<Arc<SegmentReader<E>>>;
 
     /// Returns a frame at or before `at` in the segment being written, from which a search can begin. `None` if no such
     /// frame is known: the segment is then read from its start.
@@ -190,7 +190,7 @@ pub struct LocalChain<E: Env>(pub Log<E>);
 impl<E: Env> SegmentChain<E> for LocalChain<E> {
     fn first(&self) -> Result<LogStart> {
         let first = self.0.locate(SegmentQuery::First);
-        Ok(first.map_or(LogStart::default(), |span| LogStart { lsn: span.base_lsn, id: span.base_id }))
+        Ok(first.map_or(LogStart::default(), |segment| LogStart { lsn: segment.base_lsn, id: segment.base_id }))
     }
 
     fn visible(&self, visibility: Visibility) -> Result<Lsn> {
@@ -205,8 +205,8 @@ impl<E: Env> SegmentChain<E> for LocalChain<E> {
         Ok(self.0.locate(at))
     }
 
-    fn open(&self, span: &SegmentMeta) -> Result<Arc<SegmentReader<E>>> {
-        self.0.open_segment(span.number)
+    fn open(&self, segment: &SegmentMeta) -> Result<Arc<SegmentReader<E>>> {
+        self.0.open_segment(segment.number)
     }
 
     fn hint(&self, at: SegmentQuery) -> Option<Lsn> {
@@ -230,15 +230,15 @@ impl<E: Env> SegmentChain<E> for LocalChain<E> {
 
     fn wait(&self, seen: Lsn, visibility: Visibility, timeout: Option<Duration>) -> Result<WaitOutcome> {
         let log = &self.0;
-        let is_more = || match visibility {
+        let has_more = || match visibility {
             Visibility::Durable => log.durable() > seen,
             Visibility::Written => log.written() > seen,
         };
-        let done = log.watch().wait(log.env(), timeout, || is_more() || log.has_stopped());
+        let done = log.watch().wait(log.env(), timeout, || has_more() || log.has_stopped());
         match done {
             false => Ok(WaitOutcome::TimedOut),
             // The last flush may have made records visible just before the close.
-            true if is_more() => Ok(WaitOutcome::More),
+            true if has_more() => Ok(WaitOutcome::More),
             true => self.is_open().map(|is_open| if is_open { WaitOutcome::More } else { WaitOutcome::Closed }),
         }
     }
@@ -249,7 +249,7 @@ impl<E: Env> SegmentChain<E> for LocalChain<E> {
 }
 
 impl SealedSegment {
-    fn span(&self) -> SegmentMeta {
+    fn meta(&self) -> SegmentMeta {
         SegmentMeta {
             number: self.number,
             base_lsn: Lsn(self.base_lsn),
@@ -276,26 +276,27 @@ impl<E: Env> Segments<E> {
             salt: active.salt,
         });
 
-        let span = |index: usize| match (self.closed.get(index), active) {
-            (Some(closed), _) => closed.span(),
+        let segment = |index: usize| match (self.closed.get(index), active) {
+            (Some(closed), _) => closed.meta(),
             (None, Some(active)) => active,
             (None, None) => unreachable!("the index is below the count"),
         };
-        at.index_in(closed + usize::from(active.is_some()), span).map(span)
+        at.index_in(closed + usize::from(active.is_some()), segment).map(segment)
     }
 
     /// Opens segment `number` for reading, or returns the existing reader.
     ///
     /// The caller holds the lock of the segments, so that the file cannot be dropped before it is open.
     pub(super) fn open_reader(&mut self, number: u64) -> Result<Arc<SegmentReader<E>>> {
-        let Some(span) = self.locate(SegmentQuery::Number(number)) else {
+        let Some(segment) = self.locate(SegmentQuery::Number(number)) else {
             return Err(Error::not_found(format_args!("segment {number} of {} is gone", self.dir.display())));
         };
         let existing = self.readers.get(&number).and_then(std::sync::Weak::upgrade);
         let reader = match existing {
             Some(reader) => reader,
             None => {
-                let opened = SegmentReader::open_local(&self.env, &self.dir, number, span.end_lsn, self.keys.as_ref());
+                let opened =
+                    SegmentReader::open_local(&self.env, &self.dir, number, segment.end_lsn, self.keys.as_ref());
                 let reader = Arc::new(opened.map_err(|error| match error.kind() {
                     // The lock is held, so the segment cannot have been dropped.
                     ErrorKind::NotFound => Error::corruption(
@@ -310,7 +311,7 @@ impl<E: Env> Segments<E> {
                 reader
             }
         };
-        if let Some(end) = span.end_lsn {
+        if let Some(end) = segment.end_lsn {
             reader.seal(end);
         }
         Ok(reader)
@@ -318,8 +319,8 @@ impl<E: Env> Segments<E> {
 
     /// Returns true if a dropped segment's file may be overwritten: no reader has it open (R11).
     pub(super) fn may_recycle(&mut self, number: u64) -> bool {
-        let read = self.readers.remove(&number).is_some_and(|reader| reader.strong_count() > 0);
+        let has_reader = self.readers.remove(&number).is_some_and(|reader| reader.strong_count() > 0);
         planted!(self.env, "aof_recycle_under_reader" => return true);
-        !read
+        !has_reader
     }
 }

@@ -102,7 +102,7 @@ impl KeyRing {
         let mut current = None;
         let mut keys = Vec::new();
         for (number, line) in text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty()) {
-            let wrong = || {
+            let invalid = || {
                 let number = number + 1;
                 Error::invalid_argument(format_args!("line {number} is not a number and 64 hexadecimal digits"))
             };
@@ -116,7 +116,7 @@ impl KeyRing {
                 continue;
             }
 
-            let key = key_of(line).ok_or_else(wrong)?;
+            let key = parse_key_line(line).ok_or_else(invalid)?;
             current = Some(key.0);
             keys.push(key);
         }
@@ -136,10 +136,11 @@ impl KeyRing {
 impl PartialEq for KeyRing {
     fn eq(&self, other: &KeyRing) -> bool {
         let same = |a: &[u8; 32], b: &[u8; 32]| a.iter().zip(b).fold(0, |sum, (a, b)| sum | (a ^ b)) == 0;
-        let mine = &self.0.keys;
-        let others = &other.0.keys;
-        let all_same = mine.iter().zip(others).all(|((id, key), (other_id, other))| id == other_id && same(key, other));
-        self.0.current == other.0.current && mine.len() == others.len() && all_same
+        let keys_a = &self.0.keys;
+        let keys_b = &other.0.keys;
+        let all_same =
+            keys_a.iter().zip(keys_b).all(|((id, key), (other_id, other))| id == other_id && same(key, other));
+        self.0.current == other.0.current && keys_a.len() == keys_b.len() && all_same
     }
 }
 
@@ -153,7 +154,7 @@ impl fmt::Debug for KeyRing {
 }
 
 /// Reads a number and 64 hexadecimal digits.
-fn key_of(line: &str) -> Option<(u32, [u8; KEY_BYTES])> {
+fn parse_key_line(line: &str) -> Option<(u32, [u8; KEY_BYTES])> {
     let (number, digits) = line.trim().split_once(char::is_whitespace)?;
     let digits = digits.trim_start().as_bytes();
     let mut key = [0; KEY_BYTES];
@@ -328,11 +329,11 @@ pub fn segment_key(keys: Option<&KeyRing>, header: &SegmentHeader, file: &Path) 
 /// Assigns the ring's current key, if there is one, to a new segment, and returns the segment's key. Sets key id, key
 /// check and version in `header`; its other fields must be final.
 pub fn assign_key(keys: Option<&KeyRing>, header: &mut SegmentHeader) -> Option<SegmentKey> {
-    assign_key_of(keys, keys.map_or(0, KeyRing::current), header)
+    assign_key_by_id(keys, keys.map_or(0, KeyRing::current), header)
 }
 
 /// As [`assign_key`], with the key numbered `key_id`, which must be in the ring; 0 means no key.
-pub(super) fn assign_key_of(keys: Option<&KeyRing>, key_id: u32, header: &mut SegmentHeader) -> Option<SegmentKey> {
+pub(super) fn assign_key_by_id(keys: Option<&KeyRing>, key_id: u32, header: &mut SegmentHeader) -> Option<SegmentKey> {
     header.key_id = 0;
     header.key_check = [0; KEY_CHECK_BYTES];
     if key_id == 0 {
@@ -393,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn derivation_gives_the_known_answers_of_rfc_5869() {
+    fn derivation_matches_rfc_5869_test_vectors() {
         // RFC 5869, appendix A.1.
         let ikm = bytes(&"0b".repeat(22));
         let salt = bytes("000102030405060708090a0b0c");
@@ -404,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn cipher_gives_the_known_answers_of_gcm() {
+    fn cipher_matches_gcm_test_vectors() {
         // The GCM specification's test cases 13, 14 and 16, for keys of 256 bits; 16 has associated data.
         let seal = |key: &[u8], iv: &[u8], associated: &[u8], text: &[u8]| {
             let mut out = text.to_vec();
@@ -491,9 +492,9 @@ mod tests {
         assert_eq!((header.version, header.key_id, header.key_check), (FormatVersion::V2, 2, key.check()));
         assert!(segment_key(Some(&ring()), &header, file).unwrap().is_some());
         let rotated = KeyRing::new(3, [(2, [2; 32]), (3, [3; 32])]).unwrap();
-        assert!(segment_key(Some(&rotated), &header, file).unwrap().is_some(), "an old key stays good");
+        assert!(segment_key(Some(&rotated), &header, file).unwrap().is_some(), "old keys remain usable");
         let without = KeyRing::new(1, [(1, [1; 32])]).unwrap();
-        let wrong = KeyRing::new(2, [(2, [3; 32])]).unwrap();
+        let invalid = KeyRing::new(2, [(2, [3; 32])]).unwrap();
 
         for (keys, expected) in [
             (
@@ -505,7 +506,7 @@ mod tests {
                 "dir/x.log: encryption key 2 is not in the key ring: add it, for as long as there are files of it",
             ),
             (
-                Some(&wrong),
+                Some(&invalid),
                 "dir/x.log: encryption key 2 is not the key this file was written with: the key ring has another under its number",
             ),
         ] {
@@ -515,13 +516,13 @@ mod tests {
     }
 
     #[test]
-    fn rings_check_their_numbers_and_show_no_keys() {
+    fn key_ring_validates_ids_and_redacts_keys() {
         for (current, keys) in [(1, vec![]), (2, vec![(1, [1; 32])]), (0, vec![(0, [1; 32])])] {
             assert_eq!(KeyRing::new(current, keys).unwrap_err().kind(), &ErrorKind::InvalidArgument);
         }
         assert!(KeyRing::new(1, [(1, [1; 32]), (1, [2; 32])]).is_err());
         let plain = KeyRing::new(0, [(2, [2; 32])]).unwrap();
-        assert!(assign_key(Some(&plain), &mut header()).is_none(), "0 is no key");
+        assert!(assign_key(Some(&plain), &mut header()).is_none(), "key ID 0 disables encryption");
         assert_eq!(format!("{:?}", ring()), "KeyRing { current: 2, ids: [1, 2], .. }");
         let key = assign_key(Some(&ring()), &mut header()).unwrap();
         assert_eq!(format!("{key:?}"), "SegmentKey { .. }");
@@ -531,18 +532,18 @@ mod tests {
     }
 
     #[test]
-    fn key_files_are_read_and_never_shown() {
+    fn key_file_errors_do_not_leak_keys() {
         let digits = "0f".repeat(32);
         let one = KeyRing::new(7, [(7, [15; 32])]).unwrap();
         assert_eq!(KeyRing::parse(&format!(" 7\t{digits} \n\n")).unwrap(), one);
-        for wrong in
+        for invalid in
             [digits.clone(), format!("x {digits}"), format!("1 {}", "0g".repeat(32)), format!("1 {}", "é".repeat(32))]
         {
-            let error = KeyRing::parse(&format!("7 {digits}\n{wrong}")).unwrap_err().to_string();
+            let error = KeyRing::parse(&format!("7 {digits}\n{invalid}")).unwrap_err().to_string();
             assert!(error.contains("line 2") && !error.contains("0f0f") && !error.contains("0g"), "{error}");
         }
-        for wrong in ["".to_owned(), format!("0\n7 {digits}"), format!("0 {digits}")] {
-            assert_eq!(KeyRing::parse(&wrong).unwrap_err().kind(), &ErrorKind::InvalidArgument);
+        for invalid in ["".to_owned(), format!("0\n7 {digits}"), format!("0 {digits}")] {
+            assert_eq!(KeyRing::parse(&invalid).unwrap_err().kind(), &ErrorKind::InvalidArgument);
         }
     }
 

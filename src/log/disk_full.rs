@@ -31,7 +31,7 @@ use std::sync::atomic::Ordering;
 pub(super) const DIRECT_BYTES: usize = 256 << 10;
 
 /// The outcome of a write-through append.
-enum Pushed {
+enum PushOutcome {
     Done(Appended),
     /// There is no space for the frame.
     NoRoom,
@@ -74,7 +74,7 @@ impl<E: Env> LogInner<E> {
 
     /// Handles the failure of an operation that needs a file descriptor. The log is poisoned unless descriptors ran
     /// out, because then the operation was not attempted.
-    pub(super) fn fail_unless_busy(&self, error: Error) -> Error {
+    pub(super) fn fail_unless_out_of_fds(&self, error: Error) -> Error {
         if error.is_out_of_descriptors() { error } else { self.fail(error) }
     }
 
@@ -82,13 +82,13 @@ impl<E: Env> LogInner<E> {
     #[cold]
     fn write_pending(&self) -> Result<()> {
         self.relieve(self.end.load(Ordering::Acquire)).map_err(|error| self.refuse(error))?;
-        self.nothing_pending();
+        self.clear_disk_full();
         Ok(())
     }
 
     /// Records that everything drained from the buffer has been written.
     #[inline]
-    pub(super) fn nothing_pending(&self) {
+    pub(super) fn clear_disk_full(&self) {
         if self.is_full.load(Ordering::Relaxed) {
             *self.full.lock() = None;
             self.is_full.store(false, Ordering::Release);
@@ -96,7 +96,12 @@ impl<E: Env> LogInner<E> {
     }
 
     /// Adds the part of `payload` that `error` left unwritten to the pending bytes.
-    pub(super) fn keep_payload(&self, io: &mut ActiveSegment<E>, payload: &Payload<'_>, error: Error) -> Result<()> {
+    pub(super) fn buffer_unwritten_payload(
+        &self,
+        io: &mut ActiveSegment<E>,
+        payload: &Payload<'_>,
+        error: Error,
+    ) -> Result<()> {
         self.check().map_err(|_| error)?;
         if io.batch.bytes.is_empty() {
             io.batch.start = io.written;
@@ -113,21 +118,22 @@ impl<E: Env> LogInner<E> {
         Ok(())
     }
 
-    /// Atomically appends a frame and writes it to the OS. If `carries` is set, the frame may be carried across a roll
+    /// Atomically appends a frame and writes it to the OS. If `allow_carry` is set, the frame may be carried across a roll
     /// in progress (see `roll`). Otherwise the roll is finished first.
-    pub(super) fn append_through(&self, append: &Append<'_>, carries: bool) -> Result<Appended> {
+    pub(super) fn append_through(&self, append: &Append<'_>, allow_carry: bool) -> Result<Appended> {
         let len = self.admit(append)?;
         let crc = if self.encrypts() { 0 } else { crc32c(&[], append.parts) };
         assert!(!self.options.index, "an indexed append cannot be undone");
         loop {
             let mut io = self.io.lock();
             self.check()?;
-            let pushed = self.write_batch(&mut io).and_then(|()| self.push_through(&mut io, append, len, crc, carries));
+            let pushed =
+                self.write_batch(&mut io).and_then(|()| self.push_through(&mut io, append, len, crc, allow_carry));
             drop(io);
             match pushed {
-                Ok(Pushed::Done(appended)) => return Ok(appended),
-                Ok(Pushed::NoRoom) => self.make_room(len)?,
-                Ok(Pushed::Rolling) => self.end_roll().map_err(|error| self.refuse(error))?,
+                Ok(PushOutcome::Done(appended)) => return Ok(appended),
+                Ok(PushOutcome::NoRoom) => self.make_room(len)?,
+                Ok(PushOutcome::Rolling) => self.end_roll().map_err(|error| self.refuse(error))?,
                 Err(error) => return Err(self.refuse(error)),
             }
         }
@@ -135,7 +141,7 @@ impl<E: Env> LogInner<E> {
 
     /// Clears the position of an append that was undone.
     #[cold]
-    pub(super) fn clear_refused(&self, io: &mut ActiveSegment<E>, lsn: u64) -> Result<()> {
+    pub(super) fn erase_rejected_frame(&self, io: &mut ActiveSegment<E>, lsn: u64) -> Result<()> {
         let cleared = io.active.write(&self.env, &[0; FRAME_BYTES], lsn, io.file_bytes);
         cleared.map_err(|error| self.fail_unless_full(error))?;
         let synced = io.active.file.sync(SyncKind::Data);
@@ -150,12 +156,12 @@ impl<E: Env> LogInner<E> {
         append: &Append<'_>,
         len: usize,
         crc: u32,
-        carries: bool,
-    ) -> Result<Pushed> {
+        allow_carry: bool,
+    ) -> Result<PushOutcome> {
         let direct = len >= DIRECT_BYTES && !self.encrypts();
         let mut stage = self.stage.lock();
-        if io.next.is_some() && (direct || !carries || !self.may_carry(io, &stage, frame_bytes(len as u64))?) {
-            return Ok(Pushed::Rolling);
+        if io.next.is_some() && (direct || !allow_carry || !self.may_carry(io, &stage, frame_bytes(len as u64))?) {
+            return Ok(PushOutcome::Rolling);
         }
 
         let undo = stage.undo();
@@ -164,7 +170,7 @@ impl<E: Env> LogInner<E> {
             true => stage.push_direct(&self.env, append, crc, durable)?,
             false => stage.push(&self.env, append, Some(crc), durable)?,
         };
-        let Some(appended) = pushed else { return Ok(Pushed::NoRoom) };
+        let Some(appended) = pushed else { return Ok(PushOutcome::NoRoom) };
         stage.take(&self.env, &mut io.batch);
 
         // A payload that is written from the caller's memory is not in the batch.
@@ -194,7 +200,7 @@ impl<E: Env> LogInner<E> {
         if io.next.is_none() {
             self.advance_written(io);
         }
-        Ok(Pushed::Done(appended))
+        Ok(PushOutcome::Done(appended))
     }
 
     /// Removes the last, unwritten frame, which starts at `lsn`, from the pending bytes. It contributed `records`

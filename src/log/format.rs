@@ -276,10 +276,10 @@ impl SegmentHeader {
         }
 
         let version = FormatVersion::decode(checked[11]).ok_or(Fault::Version(checked[11]))?;
-        let mut of_keys = checked[72..76].iter().chain(&checked[104..112]);
+        let mut key_fields = checked[72..76].iter().chain(&checked[104..112]);
         let mut unused = checked[12..16].iter().chain(&checked[76..80]).chain(&checked[112..]);
         let is_set = |byte: &u8| *byte != 0;
-        if unused.any(is_set) || (version == FormatVersion::V1 && of_keys.any(is_set)) {
+        if unused.any(is_set) || (version == FormatVersion::V1 && key_fields.any(is_set)) {
             return Err(Fault::Reserved);
         }
 
@@ -582,7 +582,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_that_can_have_no_successor_is_refused() {
+    fn header_with_overflowing_counters_is_rejected() {
         let first = SegmentHeader { segment_no: 1, first_no: 1, ..SegmentHeader::default() };
         for last in [SegmentHeader { segment_no: u64::MAX, ..first }, SegmentHeader { epoch: u64::MAX, ..first }] {
             assert_eq!(SegmentHeader::decode(&last.encode()), Err(Fault::Contradiction));
@@ -611,9 +611,9 @@ mod tests {
         frame.extend_from_slice(b"hello\0\0\0");
         assert_eq!(frame.len() as u64, header.frame_bytes());
         let source = include_str!("format.rs");
-        let shown = source.lines().find_map(|line| line.strip_prefix("//! `")).unwrap_or_default();
-        let shown: String = shown.chars().filter(char::is_ascii_hexdigit).collect();
-        assert_eq!(shown, hex(&frame));
+        let documented = source.lines().find_map(|line| line.strip_prefix("//! `")).unwrap_or_default();
+        let documented: String = documented.chars().filter(char::is_ascii_hexdigit).collect();
+        assert_eq!(documented, hex(&frame));
         assert!(may_be_frame(&frame));
     }
 
@@ -632,7 +632,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_versions_kinds_and_flags_are_refused_by_name() {
+    fn unknown_versions_kinds_and_flags_are_rejected() {
         let (header, location) = example();
         let reseal = |mut bytes: [u8; FRAME_BYTES], at: usize, value: u8| {
             bytes[at] = value;

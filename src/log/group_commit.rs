@@ -9,7 +9,7 @@
 //! **Gathering.** Released threads return within microseconds while a sync takes about a hundred, so it pays to wait
 //! for them. A generation is complete once it has as many threads as the last sync served plus those it found waiting,
 //! and the thread that completes it leads immediately. If some never arrive, the first thread that found no leader
-//! takes over after one sync duration, capped at [`GATHER_MAX`]. Gathering then backs off, for up to [`PAUSE_MAX`]
+//! takes over after one sync duration, capped at [`GATHER_MAX`]. Gathering then backs off, for up to [`BACKOFF_MAX`]
 //! generations, until a generation is complete again. Waiting for as long as threads keep arriving would give larger
 //! groups but lower throughput.
 //!
@@ -22,7 +22,7 @@
 //! **Checked by** `released_waiters_are_durable_and_one_leads`, `the_group_does_not_wait_for_an_absent_writer` and
 //! `waiters_are_notified_when_a_sync_panics`.
 //!
-//! **No lost wakeups.** Waiters are sharded across *seats*, each with its own lock, so that released threads do not
+//! **No lost wakeups.** Waiters are sharded across *slots*, each with its own lock, so that released threads do not
 //! contend. A thread waits on a monotonic counter that is updated under that lock.
 
 use crate::env::{Condvar, Env, EnvCondvar, Mutex};
@@ -30,19 +30,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Number of seats per generation. Additional threads share seats.
-const SEATS: usize = 32;
+const SLOTS: usize = 32;
 /// The longest time that a leader waits for its group.
 const GATHER_MAX: Duration = Duration::from_millis(1);
 /// While syncs are shorter than this, waiting threads spin instead of sleeping.
-const FAST_SYNC: Duration = Duration::from_micros(500);
+const SPIN_THRESHOLD: Duration = Duration::from_micros(500);
 /// Maximum number of generations that skip gathering after an incomplete one.
-const PAUSE_MAX: u32 = 64;
+const BACKOFF_MAX: u32 = 64;
 
 /// The threads that need a sync.
 pub(super) struct SyncGroup<E: Env> {
     state: Mutex<E, State>,
     /// Seats of even and odd generations: threads wait in at most two generations at a time.
-    seats: [[Seat<E>; SEATS]; 2],
+    slots: [[WaitSlot<E>; SLOTS]; 2],
 }
 
 struct State {
@@ -52,19 +52,19 @@ struct State {
     joined: u64,
     /// Number of threads that the generation waits for.
     expected: u64,
-    led: bool,
+    has_leader: bool,
     /// A thread was appointed to lead.
     appointed: bool,
     /// Approximate duration of recent syncs.
     sync_time: Duration,
-    /// Number of upcoming generations that skip gathering. `pauses` is the length of the last such backoff.
-    pause: u32,
-    pauses: u32,
+    /// Number of upcoming generations that skip gathering. `last_backoff` is the length of the last such backoff.
+    backoff_remaining: u32,
+    last_backoff: u32,
 }
 
 impl State {
     fn is_complete(&self) -> bool {
-        self.pause > 0 || self.joined >= self.expected
+        self.backoff_remaining > 0 || self.joined >= self.expected
     }
 
     /// How long the first waiting thread waits for the others.
@@ -73,23 +73,23 @@ impl State {
     }
 
     fn lead(&mut self) -> Turn {
-        self.led = true;
+        self.has_leader = true;
         self.appointed = false;
         Turn::Lead
     }
 }
 
 /// A wait slot for some of a generation's threads.
-struct Seat<E: Env> {
-    calls: Mutex<E, Calls>,
-    called: Condvar<E>,
+struct WaitSlot<E: Env> {
+    signals: Mutex<E, Signals>,
+    condvar: Condvar<E>,
     /// The last generation that signaled this seat. Polled without the lock.
     woken: AtomicU64,
 }
 
 /// The signals sent to a seat's threads.
 #[derive(Default)]
-struct Calls {
+struct Signals {
     /// The last generation that was released.
     released: u64,
     /// The last generation in which a thread of this seat was appointed, unless one has already accepted.
@@ -105,10 +105,10 @@ pub(super) enum Turn {
     Released,
 }
 
-enum Call {
+enum Wakeup {
     Released,
     Appointed,
-    Late,
+    TimedOut,
 }
 
 /// The seat of a thread.
@@ -120,22 +120,22 @@ struct WaiterId {
 
 impl<E: Env> Default for SyncGroup<E> {
     fn default() -> SyncGroup<E> {
-        let seat = |_| Seat {
-            calls: Mutex::<E, _>::new(Calls::default()),
-            called: Condvar::<E>::default(),
+        let slot = |_| WaitSlot {
+            signals: Mutex::<E, _>::new(Signals::default()),
+            condvar: Condvar::<E>::default(),
             woken: AtomicU64::new(0),
         };
         let state = State {
             generation: 1,
             joined: 0,
             expected: 1,
-            led: false,
+            has_leader: false,
             appointed: false,
             sync_time: Duration::ZERO,
-            pause: 0,
-            pauses: 0,
+            backoff_remaining: 0,
+            last_backoff: 0,
         };
-        SyncGroup { state: Mutex::<E, _>::new(state), seats: [(); 2].map(|()| std::array::from_fn(seat)) }
+        SyncGroup { state: Mutex::<E, _>::new(state), slots: [(); 2].map(|()| std::array::from_fn(slot)) }
     }
 }
 
@@ -146,23 +146,23 @@ impl<E: Env> SyncGroup<E> {
             let mut state = self.state.lock();
             let waiter = WaiterId { generation: state.generation, number: state.joined };
             state.joined += 1;
-            if !state.led && state.is_complete() {
+            if !state.has_leader && state.is_complete() {
                 return state.lead();
             }
-            let first = !state.led && !state.appointed;
+            let first = !state.has_leader && !state.appointed;
             state.appointed |= first;
-            (waiter, first.then(|| state.gather_timeout()), state.sync_time <= FAST_SYNC)
+            (waiter, first.then(|| state.gather_timeout()), state.sync_time <= SPIN_THRESHOLD)
         };
 
         loop {
-            let call = self.wait(env, waiter, gather_timeout, should_spin);
-            if matches!(call, Call::Released) {
+            let signal = self.wait(env, waiter, gather_timeout, should_spin);
+            if matches!(signal, Wakeup::Released) {
                 return Turn::Released;
             }
             let mut state = self.state.lock();
             gather_timeout = None;
-            if !state.led && state.generation == waiter.generation {
-                if matches!(call, Call::Late) || state.is_complete() {
+            if !state.has_leader && state.generation == waiter.generation {
+                if matches!(signal, Wakeup::TimedOut) || state.is_complete() {
                     return state.lead();
                 }
                 gather_timeout = Some(state.gather_timeout());
@@ -171,28 +171,28 @@ impl<E: Env> SyncGroup<E> {
     }
 
     /// Waits for a signal, for at most `gather_timeout`. Spins first if syncs are fast.
-    fn wait(&self, env: &E, waiter: WaiterId, gather_timeout: Option<Duration>, should_spin: bool) -> Call {
-        let seat = self.seat(waiter.generation, waiter.number);
-        let until = gather_timeout.map(|gather_timeout| env.now().after(gather_timeout));
+    fn wait(&self, env: &E, waiter: WaiterId, gather_timeout: Option<Duration>, should_spin: bool) -> Wakeup {
+        let slot = self.slot(waiter.generation, waiter.number);
+        let deadline = gather_timeout.map(|gather_timeout| env.now().after(gather_timeout));
         if should_spin {
-            env.spin(|| seat.woken.load(Ordering::Acquire) >= waiter.generation);
+            env.spin(|| slot.woken.load(Ordering::Acquire) >= waiter.generation);
         }
 
-        let mut calls = seat.calls.lock();
+        let mut signals = slot.signals.lock();
         loop {
-            if calls.released >= waiter.generation {
-                return Call::Released;
+            if signals.released >= waiter.generation {
+                return Wakeup::Released;
             }
-            if calls.appointed == waiter.generation {
-                calls.appointed = 0;
-                return Call::Appointed;
+            if signals.appointed == waiter.generation {
+                signals.appointed = 0;
+                return Wakeup::Appointed;
             }
 
-            match until.map(|until| until.since(env.now())) {
-                None => seat.called.wait(&mut calls),
-                Some(left) if left.is_zero() => return Call::Late,
-                Some(left) => {
-                    seat.called.wait_for(&mut calls, left);
+            match deadline.map(|deadline| deadline.since(env.now())) {
+                None => slot.condvar.wait(&mut signals),
+                Some(remaining) if remaining.is_zero() => return Wakeup::TimedOut,
+                Some(remaining) => {
+                    slot.condvar.wait_for(&mut signals, remaining);
                 }
             }
         }
@@ -204,13 +204,13 @@ impl<E: Env> SyncGroup<E> {
         let mut state = self.state.lock();
         let joined = std::mem::take(&mut state.joined);
         state.generation += 1;
-        if state.pause > 0 {
-            state.pause -= 1;
+        if state.backoff_remaining > 0 {
+            state.backoff_remaining -= 1;
         } else if joined < state.expected {
-            state.pauses = (2 * state.pauses).clamp(1, PAUSE_MAX);
-            state.pause = state.pauses;
+            state.last_backoff = (2 * state.last_backoff).clamp(1, BACKOFF_MAX);
+            state.backoff_remaining = state.last_backoff;
         } else if joined > 1 {
-            state.pauses = 0;
+            state.last_backoff = 0;
         }
         joined
     }
@@ -219,43 +219,43 @@ impl<E: Env> SyncGroup<E> {
     pub(super) fn end(&self, served: u64, time: Duration) {
         let (closed, waiting) = {
             let mut state = self.state.lock();
-            state.led = false;
+            state.has_leader = false;
             state.sync_time = (state.sync_time * 3 + time) / 4;
             state.expected = (served + state.joined).max(1);
             state.appointed = state.joined > 0;
             (state.generation - 1, state.appointed)
         };
         if waiting {
-            self.call(closed + 1, 0, |calls| &mut calls.appointed);
+            self.signal(closed + 1, 0, |signals| &mut signals.appointed);
         }
 
-        for number in 0..served.min(SEATS as u64) {
-            self.call(closed, number, |calls| &mut calls.released);
+        for number in 0..served.min(SLOTS as u64) {
+            self.signal(closed, number, |signals| &mut signals.released);
         }
     }
 
     /// Releases all threads, because no sync will follow.
     pub(super) fn release_all(&self) {
         let generation = self.state.lock().generation;
-        for number in 0..SEATS as u64 {
-            self.call(generation - 1, number, |calls| &mut calls.released);
-            self.call(generation, number, |calls| &mut calls.released);
+        for number in 0..SLOTS as u64 {
+            self.signal(generation - 1, number, |signals| &mut signals.released);
+            self.signal(generation, number, |signals| &mut signals.released);
         }
     }
 
-    /// Notifies the threads of a seat that `what` has reached `generation`. A late call does not undo newer ones.
-    fn call(&self, generation: u64, number: u64, what: impl FnOnce(&mut Calls) -> &mut u64) {
-        let seat = self.seat(generation, number);
-        let mut calls = seat.calls.lock();
-        let signaled = what(&mut calls);
+    /// Notifies the threads of a seat that `counter` has reached `generation`. A late call does not undo newer ones.
+    fn signal(&self, generation: u64, number: u64, counter: impl FnOnce(&mut Signals) -> &mut u64) {
+        let slot = self.slot(generation, number);
+        let mut signals = slot.signals.lock();
+        let signaled = counter(&mut signals);
         *signaled = generation.max(*signaled);
-        drop(calls);
-        seat.woken.fetch_max(generation, Ordering::AcqRel);
-        seat.called.notify_all();
+        drop(signals);
+        slot.woken.fetch_max(generation, Ordering::AcqRel);
+        slot.condvar.notify_all();
     }
 
-    fn seat(&self, generation: u64, number: u64) -> &Seat<E> {
-        &self.seats[(generation % 2) as usize][number as usize % SEATS]
+    fn slot(&self, generation: u64, number: u64) -> &WaitSlot<E> {
+        &self.slots[(generation % 2) as usize][number as usize % SLOTS]
     }
 }
 
@@ -276,14 +276,16 @@ mod tests {
     }
 
     /// Appends and waits `appends` times, as callers of the log do.
-    fn work(shared: &Shared, appends: u64) {
+    fn append_and_sync(shared: &Shared, appends: u64) {
         for _ in 0..appends {
-            let own = shared.appended.fetch_add(1, Ordering::SeqCst) + 1;
-            while shared.durable.load(Ordering::SeqCst) < own {
+            let target_lsn = shared.appended.fetch_add(1, Ordering::SeqCst) + 1;
+            while shared.durable.load(Ordering::SeqCst) < target_lsn {
                 match shared.group.join(&StdEnv) {
-                    Turn::Released => assert!(shared.durable.load(Ordering::SeqCst) >= own, "released too early"),
+                    Turn::Released => {
+                        assert!(shared.durable.load(Ordering::SeqCst) >= target_lsn, "released too early")
+                    }
                     Turn::Lead => {
-                        assert!(!shared.leading.swap(true, Ordering::SeqCst), "two lead");
+                        assert!(!shared.leading.swap(true, Ordering::SeqCst), "two threads are leading at once");
                         let served = shared.group.close();
                         let target = shared.appended.load(Ordering::SeqCst);
                         shared.durable.fetch_max(target, Ordering::SeqCst);
@@ -299,7 +301,7 @@ mod tests {
         let shared = Arc::new(Shared::default());
         let start = |_| {
             let shared = Arc::clone(&shared);
-            StdEnv.spawn("appender", move || work(&shared, appends)).unwrap()
+            StdEnv.spawn("appender", move || append_and_sync(&shared, appends)).unwrap()
         };
         let started: Vec<_> = (0..threads).map(start).collect();
         assert!(started.into_iter().all(EnvJoin::join), "a thread panicked");
@@ -317,14 +319,14 @@ mod tests {
         let group = SyncGroup::<StdEnv>::default();
         let wait = |generation| group.wait(&StdEnv, WaiterId { generation, number: 0 }, Some(Duration::ZERO), false);
         for generation in [5, 3] {
-            group.call(generation, 0, |calls| &mut calls.appointed);
+            group.signal(generation, 0, |signals| &mut signals.appointed);
         }
-        assert!(matches!(wait(5), Call::Appointed));
+        assert!(matches!(wait(5), Wakeup::Appointed));
         for generation in [5, 3] {
-            group.call(generation, 0, |calls| &mut calls.released);
+            group.signal(generation, 0, |signals| &mut signals.released);
         }
-        assert!(matches!(wait(5), Call::Released));
-        assert!(matches!(wait(7), Call::Late));
+        assert!(matches!(wait(5), Wakeup::Released));
+        assert!(matches!(wait(7), Wakeup::TimedOut));
     }
 
     #[test]
@@ -341,16 +343,16 @@ mod tests {
         // expects this thread.
         lead(2);
         lead(1);
-        assert_eq!(group.state.lock().pauses, 1);
+        assert_eq!(group.state.lock().last_backoff, 1);
         for _ in 0..10 {
             lead(1);
         }
 
-        assert_eq!(group.state.lock().pauses, 1);
+        assert_eq!(group.state.lock().last_backoff, 1);
         // The group waits less and less often for a thread that keeps staying away.
         for _ in 0..200 {
             lead(2);
         }
-        assert_eq!(group.state.lock().pauses, PAUSE_MAX);
+        assert_eq!(group.state.lock().last_backoff, BACKOFF_MAX);
     }
 }

@@ -35,7 +35,7 @@ use super::metrics::{FlushCause, FlushStats};
 use super::notifier::Notifier;
 use super::read::SegmentReader;
 use super::recovery::{self, Recovered};
-use super::roll::{Ended, Next};
+use super::roll::{Next, PendingRoll};
 use super::scrub::SegmentDamage;
 use super::segment::{self, SegmentFile, Segments};
 use super::types::{Append, Appended, Find, Frame, LogOptions, LogStats, Lsn, RecoveryReport, SegmentInfo};
@@ -69,7 +69,7 @@ pub(super) struct LogInner<E: Env> {
     pub(super) forks: u64,
     pub(super) options: LogOptions,
     /// Held during each step of a roll. Contains the remaining work if a roll is unfinished.
-    pub(super) rolling: Mutex<E, Option<Ended<E>>>,
+    pub(super) rolling: Mutex<E, Option<PendingRoll<E>>>,
     pub(super) stage: Mutex<E, LogBuffer>,
     pub(super) io: Mutex<E, ActiveSegment<E>>,
     pub(super) syncing: Mutex<E, SyncTarget>,
@@ -102,7 +102,7 @@ pub(super) struct ActiveSegment<E: Env> {
     pub(super) file_bytes: u64,
     pub(super) written: u64,
     /// Writeback has been started up to this position.
-    pub(super) begun: u64,
+    pub(super) writeback_end: u64,
     /// Records before `written`, counted from the open.
     pub(super) records: u64,
     /// Checksum of the active file's bytes before `written`; only if the segment will get a FOOTER.
@@ -160,7 +160,7 @@ impl<E: Env> Log<E> {
             active: Arc::new(active.segment),
             file_bytes: active.file_bytes,
             written: position.end,
-            begun: position.end,
+            writeback_end: position.end,
             records: 0,
             crc: options.index.then_some(active.crc),
             batch: FrameBatch::default(),
@@ -296,10 +296,10 @@ impl<E: Env> Log<E> {
         while inner.durable.load(Ordering::Acquire) < end.0 {
             inner.check()?;
             if inner.group.join(&inner.env) == Turn::Lead {
-                let died = |panic: &str| {
+                let on_panic = |panic: &str| {
                     self.poison_after_panic("the group commit leader", panic);
                 };
-                report_panic(|| inner.lead(cause), died)?;
+                report_panic(|| inner.lead(cause), on_panic)?;
             }
         }
         Ok(())
@@ -440,7 +440,7 @@ impl<E: Env> Log<E> {
             }
 
             drop(segments);
-            if !dropped.map_err(|error| inner.fail_unless_busy(error))? {
+            if !dropped.map_err(|error| inner.fail_unless_out_of_fds(error))? {
                 return Ok(());
             }
         }
@@ -484,10 +484,10 @@ impl<E: Env> Log<E> {
     pub fn prepare_spare(&self) -> Result<bool> {
         let inner = &*self.0;
         inner.check()?;
-        let Some((number, path)) = inner.segments.lock().spare_to_make() else { return Ok(false) };
-        let made = segment::make_spare(&inner.env, &path, inner.options.segment_bytes, inner.is_stream());
-        inner.segments.lock().spare_made(number, made.is_ok());
-        made.map(|()| true)
+        let Some((number, path)) = inner.segments.lock().begin_spare() else { return Ok(false) };
+        let created = segment::create_spare(&inner.env, &path, inner.options.segment_bytes, inner.is_stream());
+        inner.segments.lock().finish_spare(number, created.is_ok());
+        created.map(|()| true)
     }
 
     /// Returns true if the active segment contains a user frame.
@@ -539,10 +539,10 @@ impl<E: Env> Log<E> {
         self.0.check().err()
     }
 
-    /// Poisons the log and wakes all waiting threads, because `who`, a thread that others rely on, panicked with
+    /// Poisons the log and wakes all waiting threads, because `thread_name`, a thread that others rely on, panicked with
     /// `message`.
-    pub(crate) fn poison_after_panic(&self, who: &str, message: &str) -> Error {
-        let error = self.0.fail(Error::panicked(who, message));
+    pub(crate) fn poison_after_panic(&self, thread_name: &str, message: &str) -> Error {
+        let error = self.0.fail(Error::panicked(thread_name, message));
         self.0.group.release_all();
         error
     }

@@ -61,9 +61,9 @@ struct Counts {
     total: Duration,
     longest: Duration,
     shortest: Option<Duration>,
-    nanos_each: Histogram<u32>,
-    records_each: Histogram<u32>,
-    bytes_each: Histogram<u32>,
+    nanos_per_flush: Histogram<u32>,
+    records_per_flush: Histogram<u32>,
+    bytes_per_flush: Histogram<u32>,
 }
 
 /// Creates a histogram with three significant digits. Its memory use depends on the largest value: 8 KiB up to 2,047,
@@ -84,9 +84,9 @@ impl<E: Env> Default for FlushStats<E> {
                 total: Duration::ZERO,
                 longest: Duration::ZERO,
                 shortest: None,
-                nanos_each: histogram(),
-                records_each: histogram(),
-                bytes_each: histogram(),
+                nanos_per_flush: histogram(),
+                records_per_flush: histogram(),
+                bytes_per_flush: histogram(),
             }),
         }
     }
@@ -112,12 +112,12 @@ impl<E: Env> FlushStats<E> {
         counts.total += sample.time;
         counts.longest = counts.longest.max(sample.time);
         counts.shortest = Some(counts.shortest.map_or(sample.time, |shortest| shortest.min(sample.time)));
-        let each = [
-            (&mut counts.nanos_each, nanos(sample.time)),
-            (&mut counts.records_each, sample.records),
-            (&mut counts.bytes_each, sample.bytes),
+        let samples = [
+            (&mut counts.nanos_per_flush, nanos(sample.time)),
+            (&mut counts.records_per_flush, sample.records),
+            (&mut counts.bytes_per_flush, sample.bytes),
         ];
-        for (histogram, value) in each {
+        for (histogram, value) in samples {
             // The histogram resizes itself, so any value of 64 bits fits.
             let _ = histogram.record(value);
         }
@@ -132,27 +132,27 @@ impl<E: Env> FlushStats<E> {
     /// records and bytes.
     pub fn snapshot(&self) -> FlushControllerMetrics {
         let counts = self.counts.lock();
-        let of = |cause: FlushCause| counts.by_cause[cause as usize];
+        let count_for = |cause: FlushCause| counts.by_cause[cause as usize];
         let total_flushes = counts.by_cause.iter().sum();
         assert!(counts.failed <= total_flushes, "the flush count includes failed flushes");
         FlushControllerMetrics {
             total_flushes,
             successful_flushes: total_flushes - counts.failed,
             failed_flushes: counts.failed,
-            forced_flushes: of(FlushCause::Forced),
-            sync_flushes: of(FlushCause::Sync),
-            batched_flushes: of(FlushCause::Batched),
-            periodic_flushes: of(FlushCause::Periodic),
-            roll_flushes: of(FlushCause::Roll),
-            close_flushes: of(FlushCause::Close),
+            forced_flushes: count_for(FlushCause::Forced),
+            sync_flushes: count_for(FlushCause::Sync),
+            batched_flushes: count_for(FlushCause::Batched),
+            periodic_flushes: count_for(FlushCause::Periodic),
+            roll_flushes: count_for(FlushCause::Roll),
+            close_flushes: count_for(FlushCause::Close),
             records_flushed: counts.records,
             bytes_flushed: counts.bytes,
             flush_time_total: counts.total,
             flush_time_longest: counts.longest,
             flush_time_shortest: counts.shortest.unwrap_or_default(),
-            flush_nanos: Distribution::of(&counts.nanos_each, counts.total.as_nanos()),
-            flush_records: Distribution::of(&counts.records_each, counts.records.into()),
-            flush_bytes: Distribution::of(&counts.bytes_each, counts.bytes.into()),
+            flush_nanos: Distribution::of(&counts.nanos_per_flush, counts.total.as_nanos()),
+            flush_records: Distribution::of(&counts.records_per_flush, counts.records.into()),
+            flush_bytes: Distribution::of(&counts.bytes_per_flush, counts.bytes.into()),
             ..FlushControllerMetrics::default()
         }
     }

@@ -62,7 +62,7 @@ impl Listing {
                 listing.spares.push((number, entry.bytes));
             } else if let Some(number) = numbered(".upload") {
                 listing.uploads.push(number);
-            } else if !is_ours(&entry) && !entry.belongs_to_volume() {
+            } else if !has_reserved_name(&entry) && !entry.belongs_to_volume() {
                 listing.unknown.push(entry.name);
             }
         }
@@ -74,7 +74,7 @@ impl Listing {
 }
 
 /// Returns true if `entry` is one of the files with a fixed name.
-fn is_ours(entry: &DirEntry) -> bool {
+fn has_reserved_name(entry: &DirEntry) -> bool {
     match entry.name.to_str() {
         Some(MANIFEST_DIR) => entry.is_dir,
         Some(name) => name == "LOCK" || name.strip_suffix(".tmp").unwrap_or(name) == ARCHIVE,
@@ -93,12 +93,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_name_is_classified_and_only_ours_are_taken() {
+    fn classifies_log_files_and_reports_unknown_names() {
         let entry = |name: &str, is_dir| DirEntry { name: name.into(), is_dir, bytes: 5 };
-        let ours = [segment_name(2), segment_name(1), spare_name(u64::MAX), upload_name(4)];
-        let strange = ["1.log", "+0000000000000000001.log", "00000000000000000001.log.bak", "99999999999999999999.log"];
-        let mut entries: Vec<_> = ours.iter().map(|name| entry(name, false)).collect();
-        entries.extend(strange.iter().map(|name| entry(name, false)));
+        let valid = [segment_name(2), segment_name(1), spare_name(u64::MAX), upload_name(4)];
+        let malformed =
+            ["1.log", "+0000000000000000001.log", "00000000000000000001.log.bak", "99999999999999999999.log"];
+        let mut entries: Vec<_> = valid.iter().map(|name| entry(name, false)).collect();
+        entries.extend(malformed.iter().map(|name| entry(name, false)));
         entries.extend(["LOCK", "ARCHIVE", "ARCHIVE.tmp"].map(|name| entry(name, false)));
         entries.push(entry(MANIFEST_DIR, true));
         entries.push(entry(&segment_name(3), true));
@@ -106,6 +107,6 @@ mod tests {
         assert_eq!(listing.segments, [(1, 5), (2, 5)]);
         assert_eq!(listing.spares, [(u64::MAX, 5)]);
         assert_eq!(listing.uploads, [4]);
-        assert_eq!(listing.unknown.len(), strange.len() + 1);
+        assert_eq!(listing.unknown.len(), malformed.len() + 1);
     }
 }

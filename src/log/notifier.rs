@@ -71,7 +71,7 @@ impl<E: Env> Notifier<E> {
         if done() {
             return true;
         }
-        let end = timeout.map(|timeout| env.now().after(timeout));
+        let deadline = timeout.map(|timeout| env.now().after(timeout));
         let mut wakers = self.wakers.lock();
         self.watching.fetch_add(1, Ordering::Relaxed);
         fence(Ordering::SeqCst);
@@ -79,10 +79,10 @@ impl<E: Env> Notifier<E> {
             if done() {
                 break true;
             }
-            match end.map(|end: Mono| end.since(env.now())) {
-                Some(left) if left.is_zero() => break false,
-                Some(left) => {
-                    self.changed.wait_for(&mut wakers, left);
+            match deadline.map(|deadline: Mono| deadline.since(env.now())) {
+                Some(remaining) if remaining.is_zero() => break false,
+                Some(remaining) => {
+                    self.changed.wait_for(&mut wakers, remaining);
                 }
                 None => self.changed.wait(&mut wakers),
             }
@@ -100,7 +100,7 @@ impl<E: Env> Notifier<E> {
             wakers.next_key
         });
         match wakers.by_key.get_mut(&number) {
-            Some(entered) => entered.clone_from(waker),
+            Some(registered) => registered.clone_from(waker),
             None => {
                 wakers.by_key.insert(number, waker.clone());
                 self.watching.fetch_add(1, Ordering::Relaxed);
@@ -143,9 +143,9 @@ mod tests {
     use std::sync::Arc;
     use std::task::Wake;
 
-    struct Count(AtomicU64);
+    struct CountingWaker(AtomicU64);
 
-    impl Wake for Count {
+    impl Wake for CountingWaker {
         fn wake(self: Arc<Self>) {
             self.0.fetch_add(1, Ordering::SeqCst);
         }
@@ -154,7 +154,7 @@ mod tests {
     #[test]
     fn waker_is_called_once_and_can_be_removed() {
         let watch = Notifier::<StdEnv>::default();
-        let count = Arc::new(Count(AtomicU64::new(0)));
+        let count = Arc::new(CountingWaker(AtomicU64::new(0)));
         let waker = Waker::from(Arc::clone(&count));
         let mut one = WakerKey::default();
         let mut other = WakerKey::default();
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn waiting_ends_with_the_condition_or_the_time() {
+    fn wait_returns_on_condition_or_timeout() {
         let watch = Arc::new(Notifier::<StdEnv>::default());
         assert!(!watch.wait(&StdEnv, Some(Duration::from_millis(1)), || false));
         let value = Arc::new(AtomicU64::new(0));

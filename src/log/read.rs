@@ -141,7 +141,7 @@ impl<E: Env> ReadAt for LocalFile<E> {
 }
 
 /// Marks an unknown end in [`SegmentReader`]; no position is as high.
-const OPEN_END: u64 = u64::MAX;
+const UNKNOWN_END: u64 = u64::MAX;
 
 /// One segment, open for reading.
 pub struct SegmentReader<E: Env> {
@@ -180,12 +180,12 @@ impl<E: Env> SegmentReader<E> {
         }
 
         let key = segment_key(keys, &header, source.name())?.map(Arc::new);
-        let end = AtomicU64::new(end.map_or(OPEN_END, |end| end.0));
+        let end = AtomicU64::new(end.map_or(UNKNOWN_END, |end| end.0));
         Ok(SegmentReader { env, source, header, end, lookup: Mutex::<E, _>::new(None), key })
     }
 
     /// Opens segment `number` in `dir`, which another process may be writing. `end` is `None` for the last segment.
-    pub(super) fn open_foreign(
+    pub(super) fn open_external(
         env: &E,
         dir: &Path,
         number: u64,
@@ -218,21 +218,21 @@ impl<E: Env> SegmentReader<E> {
         &self.header
     }
 
-    /// Returns true if this is the file that `span` describes, not a replacement with the same number.
-    pub(crate) fn is_of(&self, span: &SegmentMeta) -> bool {
-        span.salt == [0; 16] || span.salt == self.header.salt
+    /// Returns true if this is the file that `meta` describes, not a replacement with the same number.
+    pub(crate) fn is_of(&self, meta: &SegmentMeta) -> bool {
+        meta.salt == [0; 16] || meta.salt == self.header.salt
     }
 
     /// Returns the end of the segment, or `None` while it is being written.
     pub fn end_lsn(&self) -> Option<Lsn> {
         let end = self.end.load(Ordering::Acquire);
-        (end != OPEN_END).then_some(Lsn(end))
+        (end != UNKNOWN_END).then_some(Lsn(end))
     }
 
     /// Records that the segment ends at `end`; an end never changes.
     pub(crate) fn seal(&self, end: Lsn) {
-        let before = self.end.swap(end.0, Ordering::AcqRel);
-        assert!(before == OPEN_END || before == end.0, "a segment ends once");
+        let previous = self.end.swap(end.0, Ordering::AcqRel);
+        assert!(previous == UNKNOWN_END || previous == end.0, "a segment ends once");
     }
 
     /// Returns the offset of `lsn` in the file or image.
@@ -254,12 +254,12 @@ impl<E: Env> SegmentReader<E> {
     /// As [`ReadAt::read_at`].
     pub(super) fn footer(self: &Arc<Self>, end: Lsn) -> Result<Option<(Lsn, Footer)>> {
         let mut last = [0; FOOTER_LEN_BYTES];
-        let stop = self.offset(end);
-        if self.source.read_at(&mut last, stop.saturating_sub(FOOTER_LEN_BYTES as u64))? < last.len() {
+        let end_offset = self.offset(end);
+        if self.source.read_at(&mut last, end_offset.saturating_sub(FOOTER_LEN_BYTES as u64))? < last.len() {
             return Ok(None);
         }
 
-        let start = footer_start(last, stop).filter(|start| *start >= HEADER_BYTES as u64);
+        let start = footer_start(last, end_offset).filter(|start| *start >= HEADER_BYTES as u64);
         let Some(start) = start else { return Ok(None) };
         let from = self.header.base_lsn + (start - HEADER_BYTES as u64);
         let mut frames = self.frames(from, end.0);
@@ -311,6 +311,6 @@ impl<E: Env> std::fmt::Debug for SegmentReader<E> {
 /// Reads the segment header at the start of `source`.
 pub(super) fn read_header(source: &dyn ReadAt) -> Result<Result<SegmentHeader, Fault>> {
     let mut bytes = vec![0; HEADER_BYTES];
-    let have = source.read_at(&mut bytes, 0)?;
-    Ok(if have < HEADER_BYTES { Err(Fault::Short) } else { SegmentHeader::decode(&bytes) })
+    let bytes_read = source.read_at(&mut bytes, 0)?;
+    Ok(if bytes_read < HEADER_BYTES { Err(Fault::Short) } else { SegmentHeader::decode(&bytes) })
 }

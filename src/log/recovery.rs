@@ -34,7 +34,7 @@
 //! tail that does not fit is rewritten in place, as `rewrite` describes.
 
 use super::buffer::{MARK_PAYLOAD, Position};
-use super::crypt::{KeyRing, SegmentKey, assign_key, assign_key_of, segment_key};
+use super::crypt::{KeyRing, SegmentKey, assign_key, assign_key_by_id, segment_key};
 use super::format::{
     FRAME_BYTES, Fault, FormatVersion, FrameHeader, FrameKind, HEADER_BYTES, SegmentHeader, frame_bytes,
 };
@@ -57,7 +57,7 @@ use std::sync::Arc;
 /// Number of opens that always start a new segment, however short the last one is.
 const OPENS_WITH_NEW_SEGMENT: u64 = 8;
 /// A segment is short below this many bytes of frames, and below an eighth of its full length.
-const SHORT_BYTES: u64 = 256 << 10;
+const SHORT_SEGMENT_BYTES: u64 = 256 << 10;
 
 /// Number and size of a reusable file.
 type Spare = (u64, u64);
@@ -76,7 +76,7 @@ pub(super) struct Recovered<E: Env> {
 }
 
 /// A segment file found in the directory.
-struct Found<E: Env> {
+struct DiscoveredSegment<E: Env> {
     segment: SegmentFile<E>,
     file_bytes: u64,
     key: Option<Arc<SegmentKey>>,
@@ -84,7 +84,7 @@ struct Found<E: Env> {
 
 /// Summary of the frames read so far.
 #[derive(Clone, Copy, Debug, Default)]
-struct Seen {
+struct ScanState {
     /// Time of the last frame.
     ts: u64,
     /// Id after the last record.
@@ -99,7 +99,7 @@ struct Seen {
     copied: bool,
 }
 
-impl Seen {
+impl ScanState {
     fn note(&mut self, lsn: u64, header: &FrameHeader) {
         self.ts = self.ts.max(header.ts);
         self.copied = header.kind == FrameKind::Mark && header.count > 0;
@@ -126,57 +126,57 @@ pub(super) fn recover<E: Env>(env: &E, dir: &Path, options: &LogOptions, replay:
         disk.sync_dir(parent).map_err(|error| Error::io("sync", parent, error))?;
     }
 
-    let opening = Opening { env, dir, options };
-    let (mut chain, stale) = opening.read_headers(&listing)?;
-    opening.check_chain(&chain)?;
-    let (mut segments, mut dropped) = opening.segments(&listing, &chain)?;
+    let recovery = Recovery { env, dir, options };
+    let (mut chain, stale) = recovery.read_headers(&listing)?;
+    recovery.check_chain(&chain)?;
+    let (mut segments, mut dropped) = recovery.segments(&listing, &chain)?;
     let mut report = RecoveryReport { segments: chain.len() as u64, unknown: listing.unknown, ..Default::default() };
     let last = chain.pop();
-    let mut seen = Seen::default();
+    let mut state = ScanState::default();
     if let Some(first) = chain.first().or(last.as_ref()) {
         report.first_lsn = Lsn(first.segment.header.base_lsn);
-        seen.next_id = first.segment.header.base_id;
+        state.next_id = first.segment.header.base_id;
     }
 
     for (at, found) in chain.iter().enumerate() {
         let next = chain.get(at + 1).or(last.as_ref());
         let end = next.map_or(found.segment.header.base_lsn, |next| next.segment.header.base_lsn);
         if end > options.replay_from.0 {
-            opening.replay_closed(found, end, &mut seen, replay)?;
+            recovery.replay_closed(found, end, &mut state, replay)?;
         } else if let Some(next) = next {
-            seen.next_id = next.segment.header.base_id;
+            state.next_id = next.segment.header.base_id;
         }
         segments.closed.push_back(found.closed(end));
     }
 
     segments.ensure_reserve()?;
     let (mut active, position) = match &last {
-        None => opening.begin(&mut segments)?,
+        None => recovery.create_log(&mut segments)?,
         Some(last) => {
-            let from = seen;
-            let end = opening.examine(last, &mut seen, &mut report)?;
-            report.tail_bytes = end - seen.durable;
-            if opening.replaces(last, end, &seen, &segments) {
-                seen.durable = last.segment.header.base_lsn;
+            let from = state;
+            let end = recovery.scan_last_segment(last, &mut state, &mut report)?;
+            report.tail_bytes = end - state.durable;
+            if recovery.replaces(last, end, &state, &segments) {
+                state.durable = last.segment.header.base_lsn;
             }
 
-            let spare = opening.keep_as_spare(last, &seen, &mut segments)?;
-            let begun = opening.continue_after(last, end, &seen, &mut segments)?;
-            let stays = segments.closed.back().is_some_and(|closed| closed.header == last.segment.header);
+            let spare = recovery.keep_as_spare(last, &state, &mut segments)?;
+            let resumed = recovery.continue_after(last, end, &state, &mut segments)?;
+            let is_still_segment = segments.closed.back().is_some_and(|closed| closed.header == last.segment.header);
             match spare {
                 // The copy ran out of space, so the file is still a segment.
-                Some(number) if stays => segments.remove_spare(number)?,
+                Some(number) if is_still_segment => segments.remove_spare(number)?,
                 spare => dropped.extend(spare.map(|number| (number, last.file_bytes))),
             }
 
-            seen = Seen { durable: seen.durable, ..from };
-            opening.replay_last(last, end, &mut seen, replay)?;
-            begun
+            state = ScanState { durable: state.durable, ..from };
+            recovery.replay_last(last, end, &mut state, replay)?;
+            resumed
         }
     };
 
     let index = match &last {
-        Some(last) if options.index => Some(opening.index_of_tail(last, &position)?),
+        Some(last) if options.index => Some(recovery.index_of_tail(last, &position)?),
         _ => options.index.then(|| SegmentIndex::new(position.next_id)),
     };
     drop(last);
@@ -190,11 +190,11 @@ pub(super) fn recover<E: Env>(env: &E, dir: &Path, options: &LogOptions, replay:
     }
 
     report.end = Lsn(position.end);
-    report.frames = seen.frames;
+    report.frames = state.frames;
     Ok(Recovered { segments, active, position, index, report })
 }
 
-impl<E: Env> Found<E> {
+impl<E: Env> DiscoveredSegment<E> {
     fn closed(&self, end_lsn: u64) -> SealedSegment {
         let header = &self.segment.header;
         SealedSegment {
@@ -216,32 +216,32 @@ impl<E: Env> Found<E> {
     }
 
     /// Returns a corruption error at `lsn`.
-    fn damage(&self, lsn: u64, what: impl std::fmt::Display) -> Error {
+    fn corruption_at(&self, lsn: u64, what: impl std::fmt::Display) -> Error {
         Error::corruption(&self.segment.path, self.segment.offset(lsn), what)
     }
 }
 
 /// Tries again with the reserve if the first attempt found no space.
-fn or_if_full<T>(made: Result<T>, with_reserve: impl FnOnce() -> Result<T>) -> Result<T> {
-    made.or_else(|error| if *error.kind() == ErrorKind::NoSpace { with_reserve() } else { Err(error) })
+fn retry_if_full<T>(prepared: Result<T>, with_reserve: impl FnOnce() -> Result<T>) -> Result<T> {
+    prepared.or_else(|error| if *error.kind() == ErrorKind::NoSpace { with_reserve() } else { Err(error) })
 }
 
 /// Makes the segment of `header` without frames.
-fn make_empty<E: Env>(segments: &mut Segments<E>, header: &SegmentHeader) -> Result<PreparedSegment<E>> {
+fn create_empty_segment<E: Env>(segments: &mut Segments<E>, header: &SegmentHeader) -> Result<PreparedSegment<E>> {
     // The second attempt uses the reserve.
-    or_if_full(segments.make(header, false, &mut |_| Ok(())), || segments.make(header, true, &mut |_| Ok(())))
+    retry_if_full(segments.make(header, false, &mut |_| Ok(())), || segments.make(header, true, &mut |_| Ok(())))
 }
 
-struct Opening<'a, E: Env> {
+struct Recovery<'a, E: Env> {
     env: &'a E,
     dir: &'a Path,
     options: &'a LogOptions,
 }
 
-impl<E: Env> Opening<'_, E> {
+impl<E: Env> Recovery<'_, E> {
     /// Returns the chain of segments, and the numbers of ignored ones.
-    fn read_headers(&self, listing: &Listing) -> Result<(Vec<Found<E>>, Vec<u64>)> {
-        let mut chain: Vec<Found<E>> = Vec::new();
+    fn read_headers(&self, listing: &Listing) -> Result<(Vec<DiscoveredSegment<E>>, Vec<u64>)> {
+        let mut chain: Vec<DiscoveredSegment<E>> = Vec::new();
         let mut stale = Vec::new();
         let mut first_no = 0;
         for (number, _) in listing.segments.iter().rev() {
@@ -265,14 +265,18 @@ impl<E: Env> Opening<'_, E> {
             if chain.is_empty() {
                 first_no = header.first_no;
             }
-            chain.push(Found { segment: SegmentFile { file: Arc::new(file), path, header }, file_bytes, key });
+            chain.push(DiscoveredSegment {
+                segment: SegmentFile { file: Arc::new(file), path, header },
+                file_bytes,
+                key,
+            });
         }
         chain.reverse();
         Ok((chain, stale))
     }
 
     /// Checks that the segments belong to one log and are contiguous.
-    fn check_chain(&self, chain: &[Found<E>]) -> Result<()> {
+    fn check_chain(&self, chain: &[DiscoveredSegment<E>]) -> Result<()> {
         for pair in chain.windows(2) {
             let before = &pair[0].segment.header;
             let after = &pair[1].segment.header;
@@ -297,7 +301,7 @@ impl<E: Env> Opening<'_, E> {
     /// Sets up the directory of segments with its spares. The second value lists spares that were segments before the
     /// chain. They must not be overwritten until a segment with a higher `first_no` has a durable name, because until
     /// then their old names may come back.
-    fn segments(&self, listing: &Listing, chain: &[Found<E>]) -> Result<(Segments<E>, Vec<Spare>)> {
+    fn segments(&self, listing: &Listing, chain: &[DiscoveredSegment<E>]) -> Result<(Segments<E>, Vec<Spare>)> {
         let first_no = chain.first().map_or(0, |found| found.segment.header.segment_no);
         let mut dropped = Vec::new();
         let mut segments = Segments {
@@ -330,9 +334,9 @@ impl<E: Env> Opening<'_, E> {
                 dropped.push((*number, *bytes));
             } else {
                 if let (Ok(header), Some(last)) = (&header, chain.last()) {
-                    let own = &last.segment.header;
-                    if header.segment_no == own.segment_no && (1..own.epoch).contains(&header.epoch) {
-                        self.settle_names(&mut segments)?;
+                    let last_header = &last.segment.header;
+                    if header.segment_no == last_header.segment_no && (1..last_header.epoch).contains(&header.epoch) {
+                        self.sync_pending_renames(&mut segments)?;
                     }
                     restore(self.env, &last.segment, &path, header)?;
                 }
@@ -347,55 +351,68 @@ impl<E: Env> Opening<'_, E> {
     ///
     /// An earlier open may have crashed between its rename and its sync. On disk, the previous copy would then still be
     /// the segment and the current one still a spare.
-    fn settle_names(&self, segments: &mut Segments<E>) -> Result<()> {
+    fn sync_pending_renames(&self, segments: &mut Segments<E>) -> Result<()> {
         planted!(self.env, "aof_replaced_before_dir_sync" => return Ok(()));
         segments.sync_dir()
     }
 
-    fn check_id(&self, found: &Found<E>, lsn: u64, header: &FrameHeader, seen: &Seen) -> Result<()> {
-        if self.options.ids_contiguous && header.kind == FrameKind::Data && header.first_id != seen.next_id {
-            let what = format_args!("frame begins with id {}, the next id is {}", header.first_id, seen.next_id);
-            return Err(found.damage(lsn, what));
+    fn check_id(&self, found: &DiscoveredSegment<E>, lsn: u64, header: &FrameHeader, state: &ScanState) -> Result<()> {
+        if self.options.ids_contiguous && header.kind == FrameKind::Data && header.first_id != state.next_id {
+            let what = format_args!("frame begins with id {}, the next id is {}", header.first_id, state.next_id);
+            return Err(found.corruption_at(lsn, what));
         }
         Ok(())
     }
 
     /// Reads a segment that ends at `end` and replays it.
-    fn replay_closed(&self, found: &Found<E>, end: u64, seen: &mut Seen, replay: Replay<'_>) -> Result<()> {
+    fn replay_closed(
+        &self,
+        found: &DiscoveredSegment<E>,
+        end: u64,
+        state: &mut ScanState,
+        replay: Replay<'_>,
+    ) -> Result<()> {
         let mut reader = found.reader(self.env, found.segment.header.base_lsn, end);
         loop {
             match reader.next()? {
                 Step::Frame { lsn, header, payload } => {
-                    self.check_id(found, lsn, &header, seen)?;
-                    seen.note(lsn, &header);
+                    self.check_id(found, lsn, &header, state)?;
+                    state.note(lsn, &header);
                     deliver(lsn, &header, payload, replay)?;
                 }
                 Step::End => return Ok(()),
                 Step::Bad(fault) => {
                     planted!(self.env, "aof_gap_ignored" => return Ok(()));
-                    return Err(found.damage(reader.lsn(), format_args!("frame {fault}, and a later segment exists")));
+                    return Err(
+                        found.corruption_at(reader.lsn(), format_args!("frame {fault}, and a later segment exists"))
+                    );
                 }
             }
         }
     }
 
     /// Finds the end of the last segment, and the part of it that is recorded as durable.
-    fn examine(&self, last: &Found<E>, seen: &mut Seen, report: &mut RecoveryReport) -> Result<u64> {
+    fn scan_last_segment(
+        &self,
+        last: &DiscoveredSegment<E>,
+        state: &mut ScanState,
+        report: &mut RecoveryReport,
+    ) -> Result<u64> {
         let header = &last.segment.header;
-        seen.durable = seen.durable.max(header.base_lsn);
-        seen.ts = seen.ts.max(header.base_ts);
+        state.durable = state.durable.max(header.base_lsn);
+        state.ts = state.ts.max(header.base_ts);
         let limit = header.base_lsn + (last.file_bytes - HEADER_BYTES as u64) / 8 * 8;
         let mut reader = last.reader(self.env, header.base_lsn, limit);
         let mut last_ts = 0;
         let fault = loop {
             match reader.next()? {
                 Step::Frame { lsn, header, .. } => {
-                    self.check_id(last, lsn, &header, seen)?;
+                    self.check_id(last, lsn, &header, state)?;
                     if header.ts < last_ts {
-                        return Err(last.damage(lsn, "the frame goes back in time"));
+                        return Err(last.corruption_at(lsn, "the frame goes back in time"));
                     }
                     last_ts = header.ts;
-                    seen.note(lsn, &header);
+                    state.note(lsn, &header);
                 }
                 Step::Bad(fault) => break fault,
                 Step::End => break Fault::Blank,
@@ -403,9 +420,9 @@ impl<E: Env> Opening<'_, E> {
         };
 
         let end = reader.lsn();
-        assert!(seen.durable <= end, "a valid frame's durability mark must not point past it");
+        assert!(state.durable <= end, "a valid frame's durability mark must not point past it");
         if fault.is_never_torn() {
-            return Err(last.damage(end, format_args!("frame {fault}")));
+            return Err(last.corruption_at(end, format_args!("frame {fault}")));
         }
 
         let segment = &last.segment;
@@ -416,13 +433,13 @@ impl<E: Env> Opening<'_, E> {
             self.env.reached("aof.damage_below_mark");
             let witness = segment.offset(trailing.witness);
             let what = format_args!("frame {fault}, and the one at offset {witness} says that it was durable");
-            return Err(last.damage(end, what));
+            return Err(last.corruption_at(end, what));
         }
 
-        if seen.next_id < self.options.ids_durable {
+        if state.next_id < self.options.ids_durable {
             let known = self.options.ids_durable;
             let what = format_args!("frame {fault}, and the records before id {known} are known to have been durable");
-            return Err(last.damage(end, what));
+            return Err(last.corruption_at(end, what));
         }
 
         report.torn_bytes = trailing.end - end;
@@ -433,9 +450,9 @@ impl<E: Env> Opening<'_, E> {
     }
 
     /// Returns true if `last`, which ends at `end`, is copied whole and replaced.
-    fn replaces(&self, last: &Found<E>, end: u64, seen: &Seen, segments: &Segments<E>) -> bool {
+    fn replaces(&self, last: &DiscoveredSegment<E>, end: u64, state: &ScanState, segments: &Segments<E>) -> bool {
         let header = &last.segment.header;
-        if seen.copied {
+        if state.copied {
             self.env.reached("aof.name_renewed");
             return true;
         }
@@ -443,22 +460,27 @@ impl<E: Env> Opening<'_, E> {
             // If the segment were kept, the next open would lack a spare.
             return last.segment.offset(end) <= segments.copy_bytes_max();
         }
-        let is_short = end - header.base_lsn < SHORT_BYTES.min(self.options.segment_bytes / 8);
+        let is_short = end - header.base_lsn < SHORT_SEGMENT_BYTES.min(self.options.segment_bytes / 8);
         is_short && header.epoch >= self.env.limit("aof.opens_apart", OPENS_WITH_NEW_SEGMENT)
     }
 
     /// Hard-links `last` as a spare if a copy will replace it and the reserve needs its space. Returns the spare's
     /// number.
-    fn keep_as_spare(&self, last: &Found<E>, seen: &Seen, segments: &mut Segments<E>) -> Result<Option<u64>> {
-        if seen.durable != last.segment.header.base_lsn || !segments.is_short_of_reserve() {
+    fn keep_as_spare(
+        &self,
+        last: &DiscoveredSegment<E>,
+        state: &ScanState,
+        segments: &mut Segments<E>,
+    ) -> Result<Option<u64>> {
+        if state.durable != last.segment.header.base_lsn || !segments.is_short_of_reserve() {
             return Ok(None);
         }
-        self.settle_names(segments)?;
+        self.sync_pending_renames(segments)?;
         Ok(segments.link_as_spare(&last.segment.path))
     }
 
     /// Begins an empty log.
-    fn begin(&self, segments: &mut Segments<E>) -> Result<(PreparedSegment<E>, Position)> {
+    fn create_log(&self, segments: &mut Segments<E>) -> Result<(PreparedSegment<E>, Position)> {
         let next_id = u64::from(self.options.ids_contiguous);
         let mut header = SegmentHeader {
             log_id: random_bytes(self.env),
@@ -471,77 +493,77 @@ impl<E: Env> Opening<'_, E> {
             ..SegmentHeader::default()
         };
         assign_key(self.options.keys.as_ref(), &mut header);
-        let made = make_empty(segments, &header)?;
+        let prepared = create_empty_segment(segments, &header)?;
         let ts = header.base_ts;
         let position = Position { end: 0, segment: header, ts, next_id, claimed: 0, content_end: 0 };
-        Ok((made, position))
+        Ok((prepared, position))
     }
 
     /// Makes the tail durable and begins the segment that continues the log at `end`.
     fn continue_after(
         &self,
-        last: &Found<E>,
+        last: &DiscoveredSegment<E>,
         end: u64,
-        seen: &Seen,
+        state: &ScanState,
         segments: &mut Segments<E>,
     ) -> Result<(PreparedSegment<E>, Position)> {
         let old = &last.segment.header;
         let position = |segment: SegmentHeader, end, claimed| Position {
             end,
             segment,
-            ts: seen.ts,
-            next_id: seen.next_id,
+            ts: state.ts,
+            next_id: state.next_id,
             claimed,
-            content_end: seen.content_end.max(segment.base_lsn).min(end),
+            content_end: state.content_end.max(segment.base_lsn).min(end),
         };
 
         planted!(self.env, "aof_append_after_torn_tail" => {
             let full = Error::io("copy", &last.segment.path, std::io::ErrorKind::StorageFull.into());
-            rewrite(segments, &last.segment,seen.durable, end, full)?;
+            rewrite(segments, &last.segment,state.durable, end, full)?;
             let segment =
                 SegmentFile { file: last.segment.file.clone(), path: last.segment.path.clone(), header: *old };
             let crc = Crc64::new();
-            let made = PreparedSegment { segment, file_bytes: last.file_bytes, end_lsn: end, crc };
-            return Ok((made, position(*old, end, seen.durable)));
+            let prepared = PreparedSegment { segment, file_bytes: last.file_bytes, end_lsn: end, crc };
+            return Ok((prepared, position(*old, end, state.durable)));
         });
 
-        let copy_from = seen.durable;
+        let copy_from = state.durable;
         planted!(self.env, "aof_no_tail_rewrite" => let copy_from = end);
-        let (next_id, ts) = self.first_at_or_after(last, copy_from, end, seen)?;
-        let from_copy = Seen { next_id, ts, ..*seen };
+        let (next_id, ts) = self.first_at_or_after(last, copy_from, end, state)?;
+        let from_copy = ScanState { next_id, ts, ..*state };
         let header = self.successor(old, copy_from, &from_copy, copy_from < end);
-        let add_mark = seen.content_end > copy_from && !seen.copied;
-        self.follow(last, &header, segments);
+        let add_mark = state.content_end > copy_from && !state.copied;
+        self.close_unless_replaced(last, &header, segments);
         let mut copy = |tail: &mut TailWriter<'_, E>| self.copy(last, copy_from, end, add_mark, tail);
-        let made = or_if_full(segments.make(&header, false, &mut copy), || {
+        let prepared = retry_if_full(segments.make(&header, false, &mut copy), || {
             self.env.reached("aof.full_disk_open");
             segments.make(&header, true, &mut copy)
         });
-        let (made, header) = match made {
+        let (prepared, header) = match prepared {
             Err(error) if *error.kind() == ErrorKind::NoSpace => {
                 // The copy is already durable.
-                if !seen.copied {
+                if !state.copied {
                     rewrite(segments, &last.segment, copy_from, end, error)?;
                 }
-                let header = self.successor(old, end, seen, false);
-                self.follow(last, &header, segments);
+                let header = self.successor(old, end, state, false);
+                self.close_unless_replaced(last, &header, segments);
                 (segments.make(&header, true, &mut |_| Ok(()))?, header)
             }
-            made => (made?, header),
+            prepared => (prepared?, header),
         };
-        let end_lsn = made.end_lsn;
+        let end_lsn = prepared.end_lsn;
         assert!(
             end_lsn >= end && end_lsn <= end + frame_bytes(MARK_PAYLOAD.len() as u64),
             "nothing but a MARK is added"
         );
         let current = self.options.keys.as_ref().map_or(0, KeyRing::current);
-        let (made, header) = match header.key_id == current {
-            true => (made, header),
-            false => self.begin_with_current_key(made, seen, segments)?,
+        let (prepared, header) = match header.key_id == current {
+            true => (prepared, header),
+            false => self.begin_with_current_key(prepared, state, segments)?,
         };
 
         // Either the base LSN or a MARK records that all frames of the caller are durable.
-        Ok((made, position(header, end_lsn, seen.content_end.max(header.base_lsn))))
+        Ok((prepared, position(header, end_lsn, state.content_end.max(header.base_lsn))))
     }
 
     /// Seals a segment whose copied tail kept its old encryption (or none), and begins the first one with the current
@@ -549,25 +571,25 @@ impl<E: Env> Opening<'_, E> {
     fn begin_with_current_key(
         &self,
         copied: PreparedSegment<E>,
-        seen: &Seen,
+        state: &ScanState,
         segments: &mut Segments<E>,
     ) -> Result<(PreparedSegment<E>, SegmentHeader)> {
         let PreparedSegment { segment, file_bytes, end_lsn, .. } = copied;
         let mut header = SegmentHeader {
             segment_no: segment.header.segment_no + 1,
             base_lsn: end_lsn,
-            base_id: seen.next_id,
-            base_ts: seen.ts,
+            base_id: state.next_id,
+            base_ts: state.ts,
             salt: random_bytes(self.env),
             ..segment.header
         };
         assign_key(self.options.keys.as_ref(), &mut header);
-        segments.closed.push_back(Found { segment, file_bytes, key: None }.closed(end_lsn));
-        Ok((make_empty(segments, &header)?, header))
+        segments.closed.push_back(DiscoveredSegment { segment, file_bytes, key: None }.closed(end_lsn));
+        Ok((create_empty_segment(segments, &header)?, header))
     }
 
     /// Adds `last` to the closed segments if the segment of `header` follows it, but not if that segment replaces it.
-    fn follow(&self, last: &Found<E>, header: &SegmentHeader, segments: &mut Segments<E>) {
+    fn close_unless_replaced(&self, last: &DiscoveredSegment<E>, header: &SegmentHeader, segments: &mut Segments<E>) {
         segments.closed.pop_back_if(|closed| closed.number == last.segment.header.segment_no);
         if header.segment_no > last.segment.header.segment_no {
             segments.closed.push_back(last.closed(header.base_lsn));
@@ -575,7 +597,13 @@ impl<E: Env> Opening<'_, E> {
     }
 
     /// Returns the id of the first record at or after `lsn`, a frame's start, and the time of the first frame there.
-    fn first_at_or_after(&self, last: &Found<E>, lsn: u64, end: u64, seen: &Seen) -> Result<(u64, u64)> {
+    fn first_at_or_after(
+        &self,
+        last: &DiscoveredSegment<E>,
+        lsn: u64,
+        end: u64,
+        state: &ScanState,
+    ) -> Result<(u64, u64)> {
         let mut reader = last.reader(self.env, lsn, end);
         let mut ts = None;
         loop {
@@ -584,9 +612,9 @@ impl<E: Env> Opening<'_, E> {
                     return Ok((header.first_id, ts.unwrap_or(header.ts)));
                 }
                 Step::Frame { header, .. } => ts = ts.or(Some(header.ts)),
-                Step::End => return Ok((seen.next_id, ts.unwrap_or(seen.ts))),
+                Step::End => return Ok((state.next_id, ts.unwrap_or(state.ts))),
                 Step::Bad(fault) => {
-                    return Err(last.damage(reader.lsn(), format_args!("frame {fault} when read again")));
+                    return Err(last.corruption_at(reader.lsn(), format_args!("frame {fault} when read again")));
                 }
             }
         }
@@ -594,18 +622,18 @@ impl<E: Env> Opening<'_, E> {
 
     /// Returns the header of the segment that continues the log at `base_lsn`.
     ///
-    /// The segment uses the current key, except when it `copies` frames at a point where encryption begins or ends.
+    /// The segment uses the current key, except when it `has_copied_tail` frames at a point where encryption begins or ends.
     /// Encryption changes the length of a frame, and a copy must keep positions.
-    fn successor(&self, old: &SegmentHeader, base_lsn: u64, seen: &Seen, copies: bool) -> SegmentHeader {
+    fn successor(&self, old: &SegmentHeader, base_lsn: u64, state: &ScanState, has_copied_tail: bool) -> SegmentHeader {
         assert!(base_lsn >= old.base_lsn, "a segment takes over after its predecessor's start");
         let replaces = base_lsn == old.base_lsn;
         let mut header = SegmentHeader {
             log_id: old.log_id,
             segment_no: if replaces { old.segment_no } else { old.segment_no + 1 },
             base_lsn,
-            base_id: if replaces { old.base_id } else { seen.next_id },
+            base_id: if replaces { old.base_id } else { state.next_id },
             // No frame before the segment is later than this time; the age of segments is computed from it.
-            base_ts: if replaces { old.base_ts } else { seen.ts },
+            base_ts: if replaces { old.base_ts } else { state.ts },
             epoch: old.epoch + 1,
             first_no: 0,
             salt: random_bytes(self.env),
@@ -614,13 +642,20 @@ impl<E: Env> Opening<'_, E> {
         };
 
         let current = self.options.keys.as_ref().map_or(0, KeyRing::current);
-        let key_id = if copies && (old.key_id == 0) != (current == 0) { old.key_id } else { current };
-        assign_key_of(self.options.keys.as_ref(), key_id, &mut header);
+        let key_id = if has_copied_tail && (old.key_id == 0) != (current == 0) { old.key_id } else { current };
+        assign_key_by_id(self.options.keys.as_ref(), key_id, &mut header);
         header
     }
 
     /// Copies the frames of `from..end`, resealed for their new location, and adds a MARK if `add_mark` is set.
-    fn copy(&self, last: &Found<E>, from: u64, end: u64, add_mark: bool, tail: &mut TailWriter<'_, E>) -> Result<()> {
+    fn copy(
+        &self,
+        last: &DiscoveredSegment<E>,
+        from: u64,
+        end: u64,
+        add_mark: bool,
+        tail: &mut TailWriter<'_, E>,
+    ) -> Result<()> {
         let to = *tail.header();
         let key = segment_key(self.options.keys.as_ref(), &to, &last.segment.path)?;
         let mut stored = Vec::new();
@@ -632,10 +667,10 @@ impl<E: Env> Opening<'_, E> {
                 Step::Frame { lsn, header, payload } => {
                     ts = header.ts;
                     // The segment was sealed but continues: a MARK of the FOOTER's length keeps the positions.
-                    let ends = header.kind == FrameKind::Footer;
-                    let blank = if ends { vec![0; payload.len()] } else { Vec::new() };
-                    let payload = if ends { &blank } else { payload };
-                    let header = match ends {
+                    let is_footer = header.kind == FrameKind::Footer;
+                    let blank = if is_footer { vec![0; payload.len()] } else { Vec::new() };
+                    let payload = if is_footer { &blank } else { payload };
+                    let header = match is_footer {
                         true => FrameHeader { payload_crc: crc32c(&[], &[payload]), kind: FrameKind::Mark, ..header },
                         false => header,
                     };
@@ -657,7 +692,7 @@ impl<E: Env> Opening<'_, E> {
                 }
                 Step::End => break,
                 Step::Bad(fault) => {
-                    return Err(last.damage(reader.lsn(), format_args!("frame {fault} when read again")));
+                    return Err(last.corruption_at(reader.lsn(), format_args!("frame {fault} when read again")));
                 }
             }
         }
@@ -682,7 +717,7 @@ impl<E: Env> Opening<'_, E> {
     }
 
     /// Returns the index of the frames at the start of the segment of `position`: copies of the last ones of `last`.
-    fn index_of_tail(&self, last: &Found<E>, position: &Position) -> Result<SegmentIndex> {
+    fn index_of_tail(&self, last: &DiscoveredSegment<E>, position: &Position) -> Result<SegmentIndex> {
         let mut index = SegmentIndex::new(position.segment.base_id);
         let base_lsn = position.segment.base_lsn;
         if base_lsn >= position.content_end {
@@ -698,24 +733,30 @@ impl<E: Env> Opening<'_, E> {
                 }
                 Step::End => return Ok(index),
                 Step::Bad(fault) => {
-                    return Err(last.damage(reader.lsn(), format_args!("frame {fault} when read again")));
+                    return Err(last.corruption_at(reader.lsn(), format_args!("frame {fault} when read again")));
                 }
             }
         }
     }
 
     /// Replays the last segment, whose end is known.
-    fn replay_last(&self, last: &Found<E>, end: u64, seen: &mut Seen, replay: Replay<'_>) -> Result<()> {
+    fn replay_last(
+        &self,
+        last: &DiscoveredSegment<E>,
+        end: u64,
+        state: &mut ScanState,
+        replay: Replay<'_>,
+    ) -> Result<()> {
         let mut reader = last.reader(self.env, last.segment.header.base_lsn, end);
         loop {
             match reader.next()? {
                 Step::Frame { lsn, header, payload } => {
-                    seen.note(lsn, &header);
+                    state.note(lsn, &header);
                     deliver(lsn, &header, payload, replay)?;
                 }
                 Step::End => return Ok(()),
                 Step::Bad(fault) => {
-                    return Err(last.damage(reader.lsn(), format_args!("frame {fault} when read again")));
+                    return Err(last.corruption_at(reader.lsn(), format_args!("frame {fault} when read again")));
                 }
             }
         }

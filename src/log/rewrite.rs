@@ -24,36 +24,38 @@ use std::path::Path;
 /// Maximum chunk size.
 const CHUNK_BYTES_MAX: u64 = 1 << 20;
 /// Offset of the chunk in the spare file.
-const BEFORE_CHUNK: u64 = HEADER_BYTES as u64 + FRAME_BYTES as u64;
+const CHUNK_OFFSET: u64 = HEADER_BYTES as u64 + FRAME_BYTES as u64;
 
 /// Rewrites the bytes `from..end` of `segment` in place, durably.
 ///
 /// # Errors
-/// Returns `full`, the error from the failed copy, if there is no spare either. Write errors are propagated. The next
+/// Returns `copy_error`, the error from the failed copy, if there is no spare either. Write errors are propagated. The next
 /// open resumes the work.
 pub(super) fn rewrite<E: Env>(
     segments: &mut Segments<E>,
     segment: &SegmentFile<E>,
     from: u64,
     end: u64,
-    full: Error,
+    copy_error: Error,
 ) -> Result<()> {
     if from == end {
         return Ok(());
     }
     planted!(segments.env, "aof_rewrite_unsaved" => {
-        return each_chunk(segment,from, end, CHUNK_BYTES_MAX, |_, _| Ok(()));
+        return rewrite_chunks(segment,from, end, CHUNK_BYTES_MAX, |_, _| Ok(()));
     });
     let spare = segments.spares.iter().copied().max_by_key(|(_, bytes)| *bytes);
-    let Some((number, bytes)) = spare.filter(|(_, bytes)| *bytes >= BEFORE_CHUNK + ALIGN) else { return Err(full) };
+    let Some((number, bytes)) = spare.filter(|(_, bytes)| *bytes >= CHUNK_OFFSET + ALIGN) else {
+        return Err(copy_error);
+    };
 
     // The spare may be new, so its name must become durable first.
     segments.sync_dir()?;
     let path = segments.dir.join(spare_name(number));
     let opened = segments.env.disk().open(&path, OpenMode::ReadWrite);
     let spare = opened.map_err(|error| Error::io("open", &path, error))?;
-    let step = ((bytes - BEFORE_CHUNK) / ALIGN * ALIGN).min(CHUNK_BYTES_MAX);
-    each_chunk(segment, from, end, step, |at, chunk| {
+    let step = ((bytes - CHUNK_OFFSET) / ALIGN * ALIGN).min(CHUNK_BYTES_MAX);
+    rewrite_chunks(segment, from, end, step, |at, chunk| {
         save(&segments.env, &spare, &segment.header, at, chunk).map_err(|error| Error::io("write", &path, error))
     })?;
     segments.env.reached("aof.tail_rewritten");
@@ -61,7 +63,7 @@ pub(super) fn rewrite<E: Env>(
 }
 
 /// Rewrites `from..end` of `segment` in place in `step`-byte chunks, passing each to `save` first.
-fn each_chunk<E: Env>(
+fn rewrite_chunks<E: Env>(
     segment: &SegmentFile<E>,
     from: u64,
     end: u64,
@@ -73,7 +75,7 @@ fn each_chunk<E: Env>(
         let read = segment.file.read_exact_at(&mut chunk, segment.offset(at));
         read.map_err(|error| Error::read(&segment.path, error))?;
         save(at, &chunk)?;
-        put(segment, at, &chunk)?;
+        write_chunk(segment, at, &chunk)?;
     }
     Ok(())
 }
@@ -100,7 +102,7 @@ fn save<E: Env, F: DiskFile>(env: &E, spare: &F, header: &SegmentHeader, lsn: u6
 }
 
 /// Writes `chunk` at `lsn` of `segment`, over the same bytes, durably.
-fn put<E: Env>(segment: &SegmentFile<E>, lsn: u64, chunk: &[u8]) -> Result<()> {
+fn write_chunk<E: Env>(segment: &SegmentFile<E>, lsn: u64, chunk: &[u8]) -> Result<()> {
     let written = segment.file.write_at(chunk, segment.offset(lsn));
     written.map_err(|error| Error::io("write", &segment.path, error))?;
     segment.file.sync(SyncKind::All).map_err(|error| Error::io("sync", &segment.path, error))
@@ -113,7 +115,7 @@ pub(super) fn restore<E: Env>(env: &E, segment: &SegmentFile<E>, path: &Path, he
     }
     // A chunk is rewritten only once it is fully saved, so an incomplete one needs no repair.
     match read_chunk(env, path, header).map_err(|error| Error::read(path, error))? {
-        Some(chunk) => put(segment, header.base_lsn, &chunk),
+        Some(chunk) => write_chunk(segment, header.base_lsn, &chunk),
         None => Ok(()),
     }
 }
@@ -130,17 +132,17 @@ fn read_chunk<E: Env>(env: &E, path: &Path, header: &SegmentHeader) -> io::Resul
     let spare = env.disk().open(path, OpenMode::Read)?;
     let mut frame = [0; FRAME_BYTES];
     let bytes = spare.len()?;
-    if bytes < BEFORE_CHUNK {
+    if bytes < CHUNK_OFFSET {
         return Ok(None);
     }
 
     spare.read_exact_at(&mut frame, HEADER_BYTES as u64)?;
     let frame = FrameHeader::decode(&frame, &frame_location(env, header, header.base_lsn));
-    let Some(frame) = frame.ok().filter(|frame| BEFORE_CHUNK + frame.stored_bytes() <= bytes) else {
+    let Some(frame) = frame.ok().filter(|frame| CHUNK_OFFSET + frame.stored_bytes() <= bytes) else {
         return Ok(None);
     };
     let mut chunk = vec![0; frame.stored_bytes() as usize];
-    spare.read_exact_at(&mut chunk, BEFORE_CHUNK)?;
+    spare.read_exact_at(&mut chunk, CHUNK_OFFSET)?;
     Ok(frame.payload_is_good(&chunk).then_some(chunk))
 }
 
@@ -240,10 +242,10 @@ mod tests {
     #[test]
     fn a_chunk_replaces_only_its_own_bytes() {
         let chunk = SavedChunk { offset: 4, bytes: vec![1, 2, 3] };
-        for (offset, wanted) in [(0, [0, 0, 0, 0, 1]), (3, [0, 1, 2, 3, 0]), (5, [2, 3, 0, 0, 0]), (7, [0; 5])] {
+        for (offset, expected) in [(0, [0, 0, 0, 0, 1]), (3, [0, 1, 2, 3, 0]), (5, [2, 3, 0, 0, 0]), (7, [0; 5])] {
             let mut buffer = [0; 5];
             chunk.overlay(&mut buffer, offset);
-            assert_eq!(buffer, wanted, "read at {offset}");
+            assert_eq!(buffer, expected, "read at {offset}");
         }
     }
 }

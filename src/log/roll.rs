@@ -46,12 +46,12 @@ const CARRIED_BYTES_MAX: u64 = 4 << 20;
 const CARRIED_STEP_BYTES: u64 = 64 << 10;
 
 /// A segment that has ended, while its successor is not complete.
-pub(super) struct Ended<E: Env> {
+pub(super) struct PendingRoll<E: Env> {
     segment: Arc<SegmentFile<E>>,
-    reach: SyncTarget,
+    sync_target: SyncTarget,
     next: Arc<SegmentFile<E>>,
     /// The next segment is the active one, but its name is not durable yet.
-    is_named: bool,
+    is_renamed: bool,
 }
 
 /// The next segment, while it is still a spare file.
@@ -68,24 +68,24 @@ pub(super) struct Next<E: Env> {
 }
 
 impl<E: Env> LogInner<E> {
-    /// Ends the active segment if `due` returns true, and begins the next one. Returns the start of the active segment.
+    /// Ends the active segment if `should_roll` returns true, and begins the next one. Returns the start of the active segment.
     /// The caller holds no lock.
     ///
     /// # Errors
     /// If the log is not poisoned, there is no next segment yet, and the active one continues.
-    pub(super) fn roll(&self, due: impl FnOnce(&mut LogBuffer) -> bool) -> Result<Lsn> {
+    pub(super) fn roll(&self, should_roll: impl FnOnce(&mut LogBuffer) -> bool) -> Result<Lsn> {
         let mut rolling = self.rolling.lock();
-        self.end_if(&mut rolling, due)?;
+        self.end_segment_if(&mut rolling, should_roll)?;
         self.settle(&mut rolling)?;
         Ok(self.stage.lock().base_lsn())
     }
 
-    /// Ends the active segment if `due` returns true, and leaves the other steps of the roll to later callers.
+    /// Ends the active segment if `should_roll` returns true, and leaves the other steps of the roll to later callers.
     ///
     /// # Errors
     /// As [`roll`](Self::roll).
-    pub(super) fn begin_roll(&self, due: impl FnOnce(&mut LogBuffer) -> bool) -> Result<()> {
-        self.end_if(&mut self.rolling.lock(), due)
+    pub(super) fn begin_roll(&self, should_roll: impl FnOnce(&mut LogBuffer) -> bool) -> Result<()> {
+        self.end_segment_if(&mut self.rolling.lock(), should_roll)
     }
 
     /// Finishes a roll that was begun, and returns once none is in progress.
@@ -96,7 +96,11 @@ impl<E: Env> LogInner<E> {
         self.settle(&mut self.rolling.lock())
     }
 
-    fn end_if(&self, rolling: &mut Option<Ended<E>>, due: impl FnOnce(&mut LogBuffer) -> bool) -> Result<()> {
+    fn end_segment_if(
+        &self,
+        rolling: &mut Option<PendingRoll<E>>,
+        should_roll: impl FnOnce(&mut LogBuffer) -> bool,
+    ) -> Result<()> {
         // Only one roll runs at a time.
         self.settle(rolling)?;
         self.check()?;
@@ -105,7 +109,7 @@ impl<E: Env> LogInner<E> {
             if stage.closed {
                 return Err(Error::closed());
             }
-            if !due(&mut stage) {
+            if !should_roll(&mut stage) {
                 return Ok(());
             }
         }
@@ -114,69 +118,69 @@ impl<E: Env> LogInner<E> {
         // Do the steps that may run out of space first. The reserve must be complete before a new segment starts,
         // because no spare could hold a copy of that segment.
         self.check_reserve()?;
-        let (blank, first_no) = {
+        let (spare, first_no) = {
             let mut segments = self.segments.lock();
-            (segments.blank_with_space()?, segments.first_no())
+            (segments.take_allocated_spare()?, segments.first_no())
         };
 
-        match self.step(|| self.end_active(&blank, first_no)) {
+        match self.poison_on_panic(|| self.end_active(&spare, first_no)) {
             Ok(ended) => {
                 *rolling = Some(ended);
                 Ok(())
             }
             Err(error) => {
-                self.segments.lock().put_back(blank);
+                self.segments.lock().put_back(spare);
                 Err(error)
             }
         }
     }
 
     /// Runs a part of a roll. If it panics, the log is poisoned.
-    fn step<T>(&self, body: impl FnOnce() -> T) -> T {
+    fn poison_on_panic<T>(&self, body: impl FnOnce() -> T) -> T {
         report_panic(body, |panic| drop(self.fail(Error::panicked("the thread that rolled the log segment", panic))))
     }
 
     /// Does the remaining steps of a roll.
-    pub(super) fn settle(&self, rolling: &mut Option<Ended<E>>) -> Result<()> {
+    pub(super) fn settle(&self, rolling: &mut Option<PendingRoll<E>>) -> Result<()> {
         let Some(mut ended) = rolling.take() else { return Ok(()) };
-        let settled = self.step(|| self.switch_segment(&mut ended));
+        let settled = self.poison_on_panic(|| self.switch_segment(&mut ended));
         if settled.is_err() && self.check().is_ok() {
             *rolling = Some(ended);
         }
         settled
     }
 
-    fn switch_segment(&self, ended: &mut Ended<E>) -> Result<()> {
+    fn switch_segment(&self, ended: &mut PendingRoll<E>) -> Result<()> {
         self.check()?;
-        let mut segments = if ended.is_named {
+        let mut segments = if ended.is_renamed {
             self.segments.lock()
         } else {
-            self.write_end(&mut self.io.lock())?;
-            self.sync(&ended.segment, ended.reach, FlushCause::Roll)?;
-            self.begin(&ended.next)?;
-            self.enter(&ended.segment)?
+            self.flush_old_segment(&mut self.io.lock())?;
+            self.sync(&ended.segment, ended.sync_target, FlushCause::Roll)?;
+            self.sync_next_header(&ended.next)?;
+            self.activate_next(&ended.segment)?
         };
 
-        ended.is_named = true;
-        segments.sync_name().map_err(|error| self.fail_unless_busy(error))?;
+        ended.is_renamed = true;
+        segments.sync_name().map_err(|error| self.fail_unless_out_of_fds(error))?;
         segments.shorten_last(&ended.segment);
         Ok(())
     }
 
     /// Writes the frames that wait for space at the end of the ended segment.
-    fn write_end(&self, io: &mut ActiveSegment<E>) -> Result<()> {
+    fn flush_old_segment(&self, io: &mut ActiveSegment<E>) -> Result<()> {
         if io.next.as_ref().is_some_and(Next::is_ahead) { Ok(()) } else { self.write_batch(io) }
     }
 
     /// Writes the header of `next` and makes it durable, together with the frames already written after it.
-    fn begin(&self, next: &SegmentFile<E>) -> Result<()> {
+    fn sync_next_header(&self, next: &SegmentFile<E>) -> Result<()> {
         let written = next.file.write_at(&next.header.encode(), 0);
         written.map_err(|error| self.fail_unless_full(Error::io("write", &next.path, error)))?;
         next.file.sync(SyncKind::All).map_err(|error| self.fail(Error::io("sync", &next.path, error)))
     }
 
-    /// Ends the active segment; `blank` becomes the next one.
-    fn end_active(&self, blank: &SpareFile<E>, first_no: Option<u64>) -> Result<Ended<E>> {
+    /// Ends the active segment; `spare` becomes the next one.
+    fn end_active(&self, spare: &SpareFile<E>, first_no: Option<u64>) -> Result<PendingRoll<E>> {
         let mut guard = self.io.lock();
         let io = &mut *guard;
         // A failed write may have left frames in the batch.
@@ -185,21 +189,21 @@ impl<E: Env> LogInner<E> {
         self.make_room_for_footer(io)?;
         let (next, index) = {
             let mut stage = self.stage.lock();
-            let ended = stage.end_segment(&self.env, &mut io.batch, blank.file_bytes());
+            let ended = stage.end_segment(&self.env, &mut io.batch, spare.file_bytes());
             self.end.store(stage.end(), Ordering::Release);
             ended
         };
 
         // The active segment has ended, so frames without space are written later.
-        let waits = |written: Result<()>| written.or_else(|error| self.check().map_err(|_| error));
+        let ignore_full = |written: Result<()>| written.or_else(|error| self.check().map_err(|_| error));
         if let Some(crc) = &mut io.crc {
             crc.update(&io.batch.bytes);
         }
 
-        waits(self.write_batch(io))?;
+        ignore_full(self.write_batch(io))?;
         if let Some(index) = index {
-            self.put_footer(io, index, next.base_ts, next.base_lsn);
-            waits(self.write_batch(io))?;
+            self.stage_footer(io, index, next.base_ts, next.base_lsn);
+            ignore_full(self.write_batch(io))?;
         }
 
         let end = io.written + io.batch.bytes.len() as u64;
@@ -207,7 +211,7 @@ impl<E: Env> LogInner<E> {
         assert_eq!(next.segment_no, io.active.header.segment_no + 1, "segments are numbered without a gap");
         self.advance_written(io);
         let first_no = first_no.unwrap_or(next.segment_no);
-        let next = Arc::new(blank.segment(SegmentHeader { first_no, ..next }));
+        let next = Arc::new(spare.segment(SegmentHeader { first_no, ..next }));
         let mut crc = self.options.index.then(Crc64::new);
         if let Some(crc) = &mut crc {
             crc.update(&next.header.encode());
@@ -215,14 +219,14 @@ impl<E: Env> LogInner<E> {
 
         io.next = Some(Next {
             segment: next.clone(),
-            file_bytes: blank.file_bytes(),
-            recycled: blank.recycled(),
+            file_bytes: spare.file_bytes(),
+            recycled: spare.recycled(),
             crc,
             carried: Vec::new(),
             ahead: false,
         });
-        let reach = SyncTarget { lsn: end, records: io.records + io.batch.records };
-        Ok(Ended { segment: io.active.clone(), reach, next, is_named: false })
+        let sync_target = SyncTarget { lsn: end, records: io.records + io.batch.records };
+        Ok(PendingRoll { segment: io.active.clone(), sync_target, next, is_renamed: false })
     }
 
     /// Ensures that the active segment can end without more space.
@@ -237,7 +241,7 @@ impl<E: Env> LogInner<E> {
     }
 
     /// Puts the FOOTER of the active segment, which ends at `end`, into the batch.
-    fn put_footer(&self, io: &mut ActiveSegment<E>, index: SegmentIndex, ts: u64, end: u64) {
+    fn stage_footer(&self, io: &mut ActiveSegment<E>, index: SegmentIndex, ts: u64, end: u64) {
         let Some(crc) = &io.crc else { unreachable!("always present when the log keeps an index") };
         if io.batch.bytes.is_empty() {
             io.batch.start = io.written;
@@ -268,7 +272,7 @@ impl<E: Env> LogInner<E> {
     /// Writes the staged frames after the end of the ended segment, and keeps them for the next one. Returns false if
     /// that is not possible; frames before `target` may be carried already.
     pub(super) fn carry(&self, io: &mut ActiveSegment<E>, target: u64) -> Result<bool> {
-        self.write_end(io)?;
+        self.flush_old_segment(io)?;
         if io.next.as_ref().is_some_and(Next::is_ahead) {
             return Ok(false);
         }
@@ -287,10 +291,10 @@ impl<E: Env> LogInner<E> {
         Ok(true)
     }
 
-    /// Returns true if the staged frames, and `more` bytes after them, can be carried. Makes space for them.
-    pub(super) fn may_carry(&self, io: &mut ActiveSegment<E>, stage: &LogBuffer, more: u64) -> Result<bool> {
+    /// Returns true if the staged frames, and `extra_bytes` bytes after them, can be carried. Makes space for them.
+    pub(super) fn may_carry(&self, io: &mut ActiveSegment<E>, stage: &LogBuffer, extra_bytes: u64) -> Result<bool> {
         let Some(next) = &io.next else { unreachable!("a roll is in progress") };
-        let end = stage.end() + more;
+        let end = stage.end() + extra_bytes;
         let is_small = end - next.segment.header.base_lsn <= self.env.limit("aof.carried", CARRIED_BYTES_MAX);
         if next.ahead || !is_small || stage.encrypts() {
             return Ok(false);
@@ -321,7 +325,7 @@ impl<E: Env> LogInner<E> {
             io.batch.bytes.clear();
             return Ok(());
         });
-        reseal(&self.env, &mut io.batch.bytes, io.written, &io.active.header);
+        update_header_checksums(&self.env, &mut io.batch.bytes, io.written, &io.active.header);
         self.write_batch(io)
     }
 
@@ -343,7 +347,7 @@ impl<E: Env> LogInner<E> {
 
     /// Replaces `ended` with the next segment as the active one. Returns the segment list's guard, which keeps earlier
     /// segments from being dropped until the rename is durable.
-    fn enter(&self, ended: &SegmentFile<E>) -> Result<MutexGuard<'_, E, Segments<E>>> {
+    fn activate_next(&self, ended: &SegmentFile<E>) -> Result<MutexGuard<'_, E, Segments<E>>> {
         let mut io = self.io.lock();
         let Some(next) = &mut io.next else { unreachable!("a roll is in progress") };
         next.write_carried(&self.env).map_err(|error| self.fail_unless_full(error))?;
@@ -359,8 +363,8 @@ impl<E: Env> LogInner<E> {
             file_bytes: io.file_bytes,
         });
 
-        let named = segments.name(&segment, file_bytes);
-        let path = named.map_err(|error| {
+        let renamed = segments.name(&segment, file_bytes);
+        let path = renamed.map_err(|error| {
             // If the device has no space for the rename, nothing has changed.
             segments.closed.pop_back();
             self.fail_unless_full(error)
@@ -381,12 +385,12 @@ impl<E: Env> LogInner<E> {
         io.active = Arc::new(SegmentFile { file: segment.file.clone(), path, header: segment.header });
         io.file_bytes = file_bytes;
         self.set_spare_at(base_lsn);
-        let waits = {
+        let has_staged_frames = {
             let mut stage = self.stage.lock();
-            stage.begun(file_bytes);
+            stage.finish_roll(file_bytes);
             stage.end() > io.written
         };
-        if waits {
+        if has_staged_frames {
             self.env.reached("aof.staged_over_roll");
         }
 
@@ -421,7 +425,7 @@ impl<E: Env> Next<E> {
 
 /// Recomputes the header checksums of the frames in `bytes` for the segment of `header`. The first frame begins at
 /// `lsn`.
-fn reseal<E: Env>(env: &E, bytes: &mut [u8], lsn: u64, header: &SegmentHeader) {
+fn update_header_checksums<E: Env>(env: &E, bytes: &mut [u8], lsn: u64, header: &SegmentHeader) {
     let mut at = 0;
     while at < bytes.len() {
         let Ok(frame) = FrameHeader::decode_unchecked(&bytes[at..]) else { unreachable!("the frame was just staged") };

@@ -35,22 +35,22 @@ pub struct Gap {
     pub what: String,
 }
 
-/// Passes every good frame of the log in `dir` to `see`, in order, and returns the gaps. `keys` has the keys of
+/// Passes every good frame of the log in `dir` to `visit`, in order, and returns the gaps. `keys` has the keys of
 /// encrypted segments.
 ///
 /// # Errors
-/// The directory cannot be listed, a file cannot be opened, a key is missing or different, or `see` fails.
+/// The directory cannot be listed, a file cannot be opened, a key is missing or different, or `visit` fails.
 pub fn salvage<E: Env>(
     env: &E,
     dir: &Path,
     keys: Option<&KeyRing>,
-    see: &mut dyn FnMut(Frame<'_>) -> Result<()>,
+    visit: &mut dyn FnMut(Frame<'_>) -> Result<()>,
 ) -> Result<Vec<Gap>> {
     let mut salvage = Salvage { env, dir, keys, gaps: Vec::new(), open: None };
     let headers = salvage.headers()?;
     for (at, header) in headers.iter().enumerate() {
         let limit = headers.get(at + 1).map(|next| next.base_lsn);
-        salvage.segment(header, limit, see)?;
+        salvage.segment(header, limit, visit)?;
     }
     let last = headers.last().map_or(0, |last| last.base_lsn);
     // A gap in the last segment without a later good frame is a torn tail.
@@ -92,10 +92,10 @@ impl<E: Env> Salvage<'_, E> {
         for (number, _) in Listing::classify(listed).segments {
             let path = self.dir.join(segment_name(number));
             let header = self.header(&path)?.and_then(|header| {
-                let before = headers.last().map_or(0, |last| last.base_lsn);
+                let previous_lsn = headers.last().map_or(0, |last| last.base_lsn);
                 match header {
                     _ if header.segment_no != number => Err("the segment header has the wrong number".to_owned()),
-                    _ if header.base_lsn < before => Err("the segment begins before its predecessor".to_owned()),
+                    _ if header.base_lsn < previous_lsn => Err("the segment begins before its predecessor".to_owned()),
                     _ => Ok(header),
                 }
             });
@@ -132,7 +132,7 @@ impl<E: Env> Salvage<'_, E> {
         &mut self,
         header: &SegmentHeader,
         limit: Option<u64>,
-        see: &mut dyn FnMut(Frame<'_>) -> Result<()>,
+        visit: &mut dyn FnMut(Frame<'_>) -> Result<()>,
     ) -> Result<()> {
         let path = self.dir.join(segment_name(header.segment_no));
         let open = || LocalFile::open(self.env, &path);
@@ -146,7 +146,7 @@ impl<E: Env> Salvage<'_, E> {
 
         loop {
             let frames = FrameReader::new(self.env, &file, header, file.bytes(), from, limit.unwrap_or(u64::MAX / 2));
-            let Some((bad, what)) = self.frames(frames.with_key(key.clone()), see)? else { return Ok(()) };
+            let Some((bad, what)) = self.frames(frames.with_key(key.clone()), visit)? else { return Ok(()) };
             let offset = HEADER_BYTES as u64 + (bad - header.base_lsn);
             let gap = Gap { file: path.clone(), offset, from: Lsn(bad), to: Lsn(bad), what };
             self.open.get_or_insert(gap);
@@ -162,7 +162,7 @@ impl<E: Env> Salvage<'_, E> {
     fn frames(
         &mut self,
         mut frames: FrameReader<E, &RetryingFile<E>>,
-        see: &mut dyn FnMut(Frame<'_>) -> Result<()>,
+        visit: &mut dyn FnMut(Frame<'_>) -> Result<()>,
     ) -> Result<Option<(u64, String)>> {
         loop {
             let what = match frames.next() {
@@ -172,7 +172,7 @@ impl<E: Env> Salvage<'_, E> {
                     let end = Lsn(lsn + header.frame_bytes());
                     self.gaps.extend(self.open.take().map(|gap| Gap { to: Lsn(lsn), ..gap }));
                     if kind.is_callers() {
-                        see(Frame { lsn: Lsn(lsn), end, kind, count, first_id, tag, ts, payload })?;
+                        visit(Frame { lsn: Lsn(lsn), end, kind, count, first_id, tag, ts, payload })?;
                     }
                     continue;
                 }

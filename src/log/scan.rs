@@ -25,47 +25,47 @@ const PROBE_BYTES: usize = 8 << 10;
 struct Window<R> {
     source: R,
     /// Bytes at or after this offset are not read.
-    stop: u64,
+    read_limit: u64,
     start: u64,
     /// As long as the largest window so far, so that the buffer is filled with zeros only once.
     bytes: Vec<u8>,
     /// Number of valid bytes in the buffer.
-    have: usize,
+    filled: usize,
     /// Bytes of the next read.
-    step: usize,
+    read_size: usize,
 }
 
 impl<R: ReadAt> Window<R> {
-    fn new(source: R, stop: u64) -> Window<R> {
-        Window { source, stop, start: 0, bytes: Vec::new(), have: 0, step: WINDOW_BYTES }
+    fn new(source: R, read_limit: u64) -> Window<R> {
+        Window { source, read_limit, start: 0, bytes: Vec::new(), filled: 0, read_size: WINDOW_BYTES }
     }
 
     /// Makes `len` bytes at `offset` available, or as many as there are, and returns their range in `self.bytes`.
     fn get(&mut self, offset: u64, len: usize) -> Result<Range<usize>> {
-        let wanted_end = (offset + len as u64).min(self.stop);
-        let have_end = self.start + self.have as u64;
-        if offset < self.start || wanted_end > have_end {
+        let wanted_end = (offset + len as u64).min(self.read_limit);
+        let filled_end = self.start + self.filled as u64;
+        if offset < self.start || wanted_end > filled_end {
             self.slide(offset, len)?;
         }
-        let at = ((offset - self.start) as usize).min(self.have);
-        Ok(at..(at + len).min(self.have))
+        let at = ((offset - self.start) as usize).min(self.filled);
+        Ok(at..(at + len).min(self.filled))
     }
 
     /// Moves the window to `offset`; bytes that it already has are kept and not read again.
     fn slide(&mut self, offset: u64, len: usize) -> Result<()> {
-        let have_end = self.start + self.have as u64;
-        let kept = if offset >= self.start { have_end.saturating_sub(offset) as usize } else { 0 };
-        let room = usize::try_from(self.stop.saturating_sub(offset)).unwrap_or(usize::MAX);
-        self.bytes.copy_within(self.have - kept..self.have, 0);
+        let filled_end = self.start + self.filled as u64;
+        let kept = if offset >= self.start { filled_end.saturating_sub(offset) as usize } else { 0 };
+        let remaining = usize::try_from(self.read_limit.saturating_sub(offset)).unwrap_or(usize::MAX);
+        self.bytes.copy_within(self.filled - kept..self.filled, 0);
         self.start = offset;
-        self.have = kept;
-        let wanted = len.max(self.step).min(room).max(kept);
+        self.filled = kept;
+        let wanted = len.max(self.read_size).min(remaining).max(kept);
         if self.bytes.len() < wanted {
             self.bytes.resize(wanted, 0);
         }
 
-        self.step = (2 * self.step).min(WINDOW_BYTES);
-        self.have += self.source.read_at(&mut self.bytes[kept..wanted], offset + kept as u64)?;
+        self.read_size = (2 * self.read_size).min(WINDOW_BYTES);
+        self.filled += self.source.read_at(&mut self.bytes[kept..wanted], offset + kept as u64)?;
         Ok(())
     }
 }
@@ -96,11 +96,11 @@ pub(crate) struct FrameReader<E: Env, R> {
     file_bytes: u64,
     lsn: u64,
     limit: u64,
-    /// The current frame's payload, in the window or in `plain`.
+    /// The current frame's payload, in the window or in `plaintext`.
     payload: Range<usize>,
     key: Option<Arc<SegmentKey>>,
     /// The current frame's payload if it was encrypted.
-    plain: Vec<u8>,
+    plaintext: Vec<u8>,
 }
 
 impl<E: Env, R: ReadAt> FrameReader<E, R> {
@@ -114,8 +114,8 @@ impl<E: Env, R: ReadAt> FrameReader<E, R> {
         limit: u64,
     ) -> FrameReader<E, R> {
         assert!(header.base_lsn <= from && from <= limit, "a reader starts inside its segment");
-        let stop = file_bytes.min(offset_of(header, limit));
-        let window = Window::new(source, stop);
+        let read_limit = file_bytes.min(offset_of(header, limit));
+        let window = Window::new(source, read_limit);
         FrameReader {
             env: env.clone(),
             window,
@@ -125,7 +125,7 @@ impl<E: Env, R: ReadAt> FrameReader<E, R> {
             limit,
             payload: 0..0,
             key: None,
-            plain: Vec::new(),
+            plaintext: Vec::new(),
         }
     }
 
@@ -137,7 +137,7 @@ impl<E: Env, R: ReadAt> FrameReader<E, R> {
 
     /// Starts with small reads, because the caller may need only a few frames.
     pub(crate) fn probing(mut self) -> FrameReader<E, R> {
-        self.window.step = PROBE_BYTES;
+        self.window.read_size = PROBE_BYTES;
         self
     }
 
@@ -158,7 +158,7 @@ impl<E: Env, R: ReadAt> FrameReader<E, R> {
 
     /// Returns the payload of the frame read last.
     pub(crate) fn payload(&self) -> &[u8] {
-        let bytes = if self.plain.is_empty() { &self.window.bytes } else { &self.plain };
+        let bytes = if self.plaintext.is_empty() { &self.window.bytes } else { &self.plaintext };
         &bytes[self.payload.clone()]
     }
 
@@ -166,7 +166,7 @@ impl<E: Env, R: ReadAt> FrameReader<E, R> {
     pub(crate) fn extend(&mut self, limit: u64) {
         assert!(limit >= self.limit, "the visible end never decreases");
         self.limit = limit;
-        self.window.stop = self.file_bytes.min(offset_of(&self.header, limit));
+        self.window.read_limit = self.file_bytes.min(offset_of(&self.header, limit));
     }
 
     /// Reads the next frame.
@@ -214,19 +214,19 @@ impl<E: Env, R: ReadAt> FrameReader<E, R> {
         // Header and payload are requested together, so that most frames are read once.
         let frame = self.window.get(offset, FRAME_BYTES + header.stored_bytes() as usize)?;
         let stored = (frame.start + FRAME_BYTES).min(frame.end)..frame.end;
-        let is_good = header.payload_is_good(&self.window.bytes[stored.clone()]);
-        planted!(self.env, "aof_no_crc" => let is_good = true);
-        if !is_good {
+        let is_valid = header.payload_is_good(&self.window.bytes[stored.clone()]);
+        planted!(self.env, "aof_no_crc" => let is_valid = true);
+        if !is_valid {
             return Ok(Some(Err(Fault::PayloadChecksum)));
         }
 
         let mut payload = stored.start..(stored.start + header.len as usize).min(stored.end);
-        self.plain.clear();
+        self.plaintext.clear();
         if header.tagged
             && let Some(key) = &self.key
         {
-            self.plain.extend_from_slice(&self.window.bytes[stored]);
-            if !key.open_frame(&header, lsn, &mut self.plain) {
+            self.plaintext.extend_from_slice(&self.window.bytes[stored]);
+            if !key.open_frame(&header, lsn, &mut self.plaintext) {
                 return Ok(Some(Err(Fault::Authentication)));
             }
             payload = 0..payload.len();

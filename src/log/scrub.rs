@@ -28,9 +28,9 @@ impl<E: Env> Default for SegmentDamage<E> {
 /// Rate limiter for a scrub. It is called with the size of each read, and may delay or cancel it.
 pub(crate) type Pace<'a> = &'a (dyn Fn(u64) -> Result<()> + Sync);
 
-struct Paced<'a>(&'a dyn ReadAt, Pace<'a>);
+struct ThrottledReader<'a>(&'a dyn ReadAt, Pace<'a>);
 
-impl ReadAt for Paced<'_> {
+impl ReadAt for ThrottledReader<'_> {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
         self.1(buffer.len() as u64)?;
         insist(|| self.0.read_at(buffer, offset))
@@ -60,7 +60,7 @@ impl<E: Env> Log<E> {
         let mut report = VerifyReport::default();
         let verified = self
             .open_segment(segment.number)
-            .and_then(|reader| verify_sealed(self.env(), &Paced(&reader, pace), end.0, &mut report));
+            .and_then(|reader| verify_sealed(self.env(), &ThrottledReader(&reader, pace), end.0, &mut report));
         let problem =
             report.faults.first().map(|problem| Error::corruption(&segment.path, problem.offset, &problem.what));
         if let Some(error) = &problem.or(verified.err()) {

@@ -26,7 +26,7 @@ fn append(log: &Log<TestEnv>, kind: FrameKind, count: u16, len: usize) -> Result
 }
 
 /// Returns the footer of a closed segment, if it has one, and what a scan finds.
-fn sealed(env: &TestEnv, info: &SegmentInfo) -> (Option<Footer>, Footer) {
+fn stored_and_scanned_footer(env: &TestEnv, info: &SegmentInfo) -> (Option<Footer>, Footer) {
     let bytes = env.read(&info.path);
     let header = SegmentHeader::decode(&bytes).unwrap();
     assert_eq!(header.version, FormatVersion::V2);
@@ -58,10 +58,10 @@ fn sealed(env: &TestEnv, info: &SegmentInfo) -> (Option<Footer>, Footer) {
 
 /// Appends frames of all kinds and sizes, syncs some, and crashes now and then. Returns the number of segments with a
 /// footer.
-fn live(env: &TestEnv, segment_bytes: u64) -> usize {
+fn run_workload(env: &TestEnv, segment_bytes: u64) -> usize {
     let mut footers = 0;
     let mut random = 1u64;
-    let mut draw = |n: u64| {
+    let mut random_below = |n: u64| {
         random = random.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
         (random >> 33) % n
     };
@@ -70,13 +70,13 @@ fn live(env: &TestEnv, segment_bytes: u64) -> usize {
         let (log, _) = open(env, segment_bytes);
         for step in 0..40 {
             env.set_wall(round * 1000 + step);
-            let kind = if draw(6) == 0 { FrameKind::Meta } else { FrameKind::Data };
-            let len = if draw(40) == 0 { 300 << 10 } else { 1 + draw(1500) as usize };
-            let appended = append(&log, kind, 1 + draw(3) as u16, len).unwrap();
-            match draw(5) {
+            let kind = if random_below(6) == 0 { FrameKind::Meta } else { FrameKind::Data };
+            let len = if random_below(40) == 0 { 300 << 10 } else { 1 + random_below(1500) as usize };
+            let appended = append(&log, kind, 1 + random_below(3) as u16, len).unwrap();
+            match random_below(5) {
                 0 => log.sync_to(appended.end).unwrap(),
                 1 => log.write_out().unwrap(),
-                2 if draw(4) == 0 => {
+                2 if random_below(4) == 0 => {
                     log.seal().unwrap();
                 }
                 3 => log.mark().unwrap(),
@@ -86,13 +86,13 @@ fn live(env: &TestEnv, segment_bytes: u64) -> usize {
 
         for info in log.segments() {
             if info.end_lsn.is_some() {
-                let (footer, scanned) = sealed(env, &info);
+                let (footer, scanned) = stored_and_scanned_footer(env, &info);
                 footers += usize::from(footer.is_some());
                 assert_eq!(footer.unwrap_or_else(|| scanned.clone()), scanned, "segment {}", info.number);
             }
         }
 
-        if draw(2) == 0 {
+        if random_below(2) == 0 {
             env.lose_power();
         }
     }
@@ -102,7 +102,7 @@ fn live(env: &TestEnv, segment_bytes: u64) -> usize {
 #[test]
 fn the_footer_matches_a_scan() {
     for segment_bytes in [8192, 65536, 1 << 20] {
-        let footers = live(&TestEnv::default(), segment_bytes);
+        let footers = run_workload(&TestEnv::default(), segment_bytes);
         assert!(footers > 5, "{segment_bytes}: {footers}");
     }
 }
@@ -111,8 +111,8 @@ fn the_footer_matches_a_scan() {
 fn an_index_that_points_past_its_frames_is_detected() {
     let env = TestEnv::default();
     env.plant("aof_index_points_past");
-    let lived = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| live(&env, 65536)));
-    assert!(lived.is_err());
+    let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run_workload(&env, 65536)));
+    assert!(result.is_err());
 }
 
 #[test]
@@ -127,7 +127,7 @@ fn segments_end_where_they_should_and_hold_their_footer() {
     assert!(closed.len() > 4);
     for info in &closed {
         assert_eq!(env.read(&info.path).len(), 65536, "a footer lies within its segment");
-        assert!(sealed(&env, info).0.is_some());
+        assert!(stored_and_scanned_footer(&env, info).0.is_some());
     }
 }
 
@@ -157,20 +157,20 @@ fn a_frame_that_goes_back_in_time_is_corruption() {
 fn records_of_the_active_segment_are_found() {
     let env = TestEnv::default();
     let (log, _) = open(&env, 1 << 20);
-    let mut ends = Vec::new();
+    let mut lsns = Vec::new();
     for number in 0..500 {
         env.set_wall(10 + number);
         let appended = append(&log, FrameKind::Data, 2, 200).unwrap();
         log.write_out().unwrap();
         assert_eq!((appended.first_id, appended.ts), (1 + 2 * number, 10 + number));
-        ends.push(appended.lsn);
+        lsns.push(appended.lsn);
     }
 
     for number in 0..500 {
         for found in [log.find(Find::Id(1 + 2 * number)), log.find(Find::Time(10 + number))] {
             let found = found.unwrap_or(Lsn(0));
-            let before = ends.partition_point(|lsn| *lsn <= found);
-            assert!(ends.contains(&found) && found <= ends[number as usize], "{number}: {found}");
+            let before = lsns.partition_point(|lsn| *lsn <= found);
+            assert!(lsns.contains(&found) && found <= lsns[number as usize], "{number}: {found}");
             assert!(number as usize - (before - 1) <= 18, "a step is 4 KiB");
         }
     }
@@ -181,7 +181,7 @@ fn records_of_the_active_segment_are_found() {
 }
 
 #[test]
-fn a_crash_at_any_operation_loses_nothing_of_a_log_with_footers() {
+fn indexed_log_survives_a_crash_at_any_operation() {
     let options = LogOptions { segment_bytes: 8192, index: true, ..LogOptions::default() };
     assert_eq!(crash_everywhere(&options, None), None);
 }

@@ -46,7 +46,7 @@ const AHEAD_BYTES_STREAM: u64 = 64 << 20;
 /// Files grow by multiples of this.
 pub(super) const BLOCK_BYTES: u64 = 4096;
 /// Spares kept for a full disk.
-const RESERVES: usize = 2;
+const RESERVE_FILES: usize = 2;
 /// The MARK that an open may add to the frames that it copies.
 pub(super) const MARK_BYTES: u64 = frame_bytes(MARK_PAYLOAD.len() as u64);
 /// Size of the copy buffer.
@@ -91,7 +91,7 @@ impl<E: Env> SegmentFile<E> {
     pub(super) fn write(&self, env: &E, bytes: &[u8], lsn: u64, file_bytes: u64) -> Result<()> {
         let offset = self.offset(lsn);
         assert!(offset + bytes.len() as u64 <= file_bytes, "frames are staged where there is space");
-        self.settle(env, bytes, offset, self.file.write_at(bytes, offset))
+        self.check_write(env, bytes, offset, self.file.write_at(bytes, offset))
     }
 
     /// As [`write`](Self::write), for sequential writes: the file's content after `bytes` may be overwritten.
@@ -105,11 +105,11 @@ impl<E: Env> SegmentFile<E> {
         let written = self.file.write_over(bytes, offset, file_bytes);
         // The write may have added zeros.
         bytes.truncate(len);
-        self.settle(env, bytes, offset, written)
+        self.check_write(env, bytes, offset, written)
     }
 
     /// Returns the result of a write. If the bytes are complete in the file, the write counts as successful.
-    fn settle(&self, env: &E, bytes: &[u8], offset: u64, written: io::Result<()>) -> Result<()> {
+    fn check_write(&self, env: &E, bytes: &[u8], offset: u64, written: io::Result<()>) -> Result<()> {
         let failed = |error| Error::io("write", &self.path, error);
         planted!(env, "aof_refused_frame_whole" => return written.map_err(failed));
         settle_full(&*self.file, bytes, offset, written).map_err(failed)
@@ -151,7 +151,7 @@ fn zero<F: DiskFile>(file: &F, path: &Path, from: u64, to: u64) -> Result<()> {
 ///
 /// # Errors
 /// Any I/O error.
-pub(super) fn make_spare<E: Env>(env: &E, path: &Path, bytes: u64, stream: bool) -> Result<()> {
+pub(super) fn create_spare<E: Env>(env: &E, path: &Path, bytes: u64, stream: bool) -> Result<()> {
     let fill = |file: &FileOf<E>| {
         if stream {
             let allocated = file.allocate(0, bytes).and_then(|()| file.sync(SyncKind::All));
@@ -324,13 +324,13 @@ impl<E: Env> Segments<E> {
         use_reserve: bool,
         fill: Fill<'_, E>,
     ) -> Result<PreparedSegment<E>> {
-        let blank = self.blank(use_reserve)?;
+        let spare_file = self.take_spare(use_reserve)?;
         let header = SegmentHeader { first_no: self.first_no().unwrap_or(header.segment_no), ..*header };
-        let mut segment = blank.segment(header);
-        let (file_bytes, end_lsn, crc) = match self.fill(&segment, blank.file_bytes, use_reserve, fill) {
+        let mut segment = spare_file.segment(header);
+        let (file_bytes, end_lsn, crc) = match self.fill(&segment, spare_file.file_bytes, use_reserve, fill) {
             Ok(filled) => filled,
             Err(error) => {
-                self.put_back(blank);
+                self.put_back(spare_file);
                 return Err(error);
             }
         };
@@ -343,8 +343,8 @@ impl<E: Env> Segments<E> {
     ///
     /// # Errors
     /// After [`ErrorKind::NoSpace`] nothing has changed.
-    fn blank(&mut self, use_reserve: bool) -> Result<SpareFile<E>> {
-        let keep = if use_reserve { 0 } else { RESERVES };
+    fn take_spare(&mut self, use_reserve: bool) -> Result<SpareFile<E>> {
+        let keep = if use_reserve { 0 } else { RESERVE_FILES };
         // Take the longest spare first, so that the short ones of the reserve stay.
         self.spares.sort_unstable_by_key(|(number, bytes)| (*bytes, *number));
         let spare = if self.spares.len() > keep { self.spares.pop() } else { None };
@@ -356,12 +356,12 @@ impl<E: Env> Segments<E> {
         match self.env.disk().open(&path, mode) {
             Ok(file) => {
                 self.spare_next = self.spare_next.max(number + 1);
-                let blank = SpareFile { file: Arc::new(file), path, number, file_bytes, recycled };
-                match if recycled { self.holds_plain(number) } else { Ok(false) } {
-                    Ok(false) => Ok(blank),
-                    Ok(true) => self.wiped(blank),
+                let spare_file = SpareFile { file: Arc::new(file), path, number, file_bytes, recycled };
+                match if recycled { self.may_hold_plaintext(number) } else { Ok(false) } {
+                    Ok(false) => Ok(spare_file),
+                    Ok(true) => self.wiped(spare_file),
                     Err(error) => {
-                        self.put_back(blank);
+                        self.put_back(spare_file);
                         Err(error)
                     }
                 }
@@ -375,7 +375,7 @@ impl<E: Env> Segments<E> {
 
     /// Returns true if the log is encrypted and spare `number` may still contain plaintext, meaning that its header is
     /// unencrypted or torn.
-    fn holds_plain(&self, number: u64) -> Result<bool> {
+    fn may_hold_plaintext(&self, number: u64) -> Result<bool> {
         if !self.encrypts() {
             return Ok(false);
         }
@@ -390,15 +390,20 @@ impl<E: Env> Segments<E> {
         self.keys.as_ref().is_some_and(|keys| keys.current() != 0)
     }
 
-    /// Zeroes the old contents of `blank`. The header is left intact, so that an interrupted wipe is detected and
+    /// Zeroes the old contents of `spare_file`. The header is left intact, so that an interrupted wipe is detected and
     /// redone.
-    fn wiped(&mut self, blank: SpareFile<E>) -> Result<SpareFile<E>> {
-        let wiped = zero(&*blank.file, &blank.path, HEADER_BYTES as u64, blank.file_bytes.max(HEADER_BYTES as u64))
-            .and_then(|()| blank.file.sync(SyncKind::All).map_err(|error| Error::io("sync", &blank.path, error)));
+    fn wiped(&mut self, spare_file: SpareFile<E>) -> Result<SpareFile<E>> {
+        let wiped = zero(
+            &*spare_file.file,
+            &spare_file.path,
+            HEADER_BYTES as u64,
+            spare_file.file_bytes.max(HEADER_BYTES as u64),
+        )
+        .and_then(|()| spare_file.file.sync(SyncKind::All).map_err(|error| Error::io("sync", &spare_file.path, error)));
         match wiped {
-            Ok(()) => Ok(blank),
+            Ok(()) => Ok(spare_file),
             Err(error) => {
-                self.put_back(blank);
+                self.put_back(spare_file);
                 Err(error)
             }
         }
@@ -409,40 +414,42 @@ impl<E: Env> Segments<E> {
     ///
     /// # Errors
     /// After [`ErrorKind::NoSpace`] nothing has changed.
-    pub(super) fn blank_with_space(&mut self) -> Result<SpareFile<E>> {
-        match self.blank_of(NEXT_BYTES_MIN.min(self.segment_bytes)) {
-            Err(error) if *error.kind() == ErrorKind::NoSpace => self.blank_of(NEXT_BYTES_FULL.min(self.segment_bytes)),
+    pub(super) fn take_allocated_spare(&mut self) -> Result<SpareFile<E>> {
+        match self.take_spare_of_size(NEXT_BYTES_MIN.min(self.segment_bytes)) {
+            Err(error) if *error.kind() == ErrorKind::NoSpace => {
+                self.take_spare_of_size(NEXT_BYTES_FULL.min(self.segment_bytes))
+            }
             made => made,
         }
     }
 
-    fn blank_of(&mut self, bytes: u64) -> Result<SpareFile<E>> {
-        let mut blank = self.blank(false)?;
-        if blank.file_bytes >= bytes {
-            return Ok(blank);
+    fn take_spare_of_size(&mut self, bytes: u64) -> Result<SpareFile<E>> {
+        let mut spare_file = self.take_spare(false)?;
+        if spare_file.file_bytes >= bytes {
+            return Ok(spare_file);
         }
 
-        match blank.file.allocate(blank.file_bytes, bytes) {
+        match spare_file.file.allocate(spare_file.file_bytes, bytes) {
             Ok(()) => {
-                blank.file_bytes = bytes;
-                Ok(blank)
+                spare_file.file_bytes = bytes;
+                Ok(spare_file)
             }
             Err(error) => {
-                let error = Error::io("allocate", &blank.path, error);
+                let error = Error::io("allocate", &spare_file.path, error);
                 // The length of the file is unknown, so it is not reused.
-                self.put_back(SpareFile { recycled: false, ..blank });
+                self.put_back(SpareFile { recycled: false, ..spare_file });
                 Err(error)
             }
         }
     }
 
     /// Puts an unused file back among the spares, or removes it if it was newly created.
-    pub(super) fn put_back(&mut self, blank: SpareFile<E>) {
-        if blank.recycled {
-            self.spares.push((blank.number, blank.file_bytes));
+    pub(super) fn put_back(&mut self, spare_file: SpareFile<E>) {
+        if spare_file.recycled {
+            self.spares.push((spare_file.number, spare_file.file_bytes));
         } else {
             // Remove the file to free its space. If this fails, the next open finds one spare more.
-            let _ = self.env.disk().remove(&blank.path);
+            let _ = self.env.disk().remove(&spare_file.path);
         }
     }
 
@@ -462,9 +469,9 @@ impl<E: Env> Segments<E> {
         is_full: bool,
         fill: Fill<'_, E>,
     ) -> Result<(u64, u64, Crc64)> {
-        let at = |error| Error::io("write", &segment.path, error);
+        let write_error = |error| Error::io("write", &segment.path, error);
         let header = segment.header.encode();
-        segment.file.write_at(&header, 0).map_err(at)?;
+        segment.file.write_at(&header, 0).map_err(write_error)?;
         let base_lsn = segment.header.base_lsn;
         let mut writer = TailWriter { segment, buffer: Vec::new(), lsn: base_lsn, crc: Crc64::new() };
         writer.crc.update(&header);
@@ -516,8 +523,8 @@ impl<E: Env> Segments<E> {
 
     /// Returns true if the reserve is incomplete, but not gone.
     pub(super) fn is_short_of_reserve(&self) -> bool {
-        let whole = self.spares.iter().filter(|(_, bytes)| *bytes >= self.reserve_bytes());
-        !self.spares.is_empty() && whole.count() < RESERVES
+        let full_size = self.spares.iter().filter(|(_, bytes)| *bytes >= self.reserve_bytes());
+        !self.spares.is_empty() && full_size.count() < RESERVE_FILES
     }
 
     /// Returns the length up to which a segment's file can be copied to a spare.
@@ -564,7 +571,7 @@ impl<E: Env> Segments<E> {
         }
 
         planted!(self.env, "aof_no_reserve" => return Ok(()));
-        while self.spares.len() < RESERVES {
+        while self.spares.len() < RESERVE_FILES {
             if !self.add_reserve()? {
                 break;
             }
@@ -576,7 +583,7 @@ impl<E: Env> Segments<E> {
         let number = self.spare_next;
         let bytes = self.reserve_bytes();
         let path = self.path(&spare_name(number));
-        match make_spare(&self.env, &path, bytes, false) {
+        match create_spare(&self.env, &path, bytes, false) {
             Ok(()) => {
                 self.spares.push((number, bytes));
                 self.spare_next += 1;
@@ -592,11 +599,11 @@ impl<E: Env> Segments<E> {
 
     /// Returns the number and path for a new full-size spare, unless one already exists outside the reserve or is being
     /// created.
-    pub(super) fn spare_to_make(&mut self) -> Option<(u64, PathBuf)> {
+    pub(super) fn begin_spare(&mut self) -> Option<(u64, PathBuf)> {
         let full = self.spares.iter().filter(|(_, bytes)| *bytes >= self.segment_bytes).count();
         // With small segments the reserve's files have full length too, so do not count them.
-        let beside = self.spares.len().saturating_sub(RESERVES);
-        if self.making_spare || full.min(beside) > 0 {
+        let outside_reserve = self.spares.len().saturating_sub(RESERVE_FILES);
+        if self.making_spare || full.min(outside_reserve) > 0 {
             return None;
         }
         self.making_spare = true;
@@ -606,7 +613,7 @@ impl<E: Env> Segments<E> {
     }
 
     /// Adds the spare `number` if it was made.
-    pub(super) fn spare_made(&mut self, number: u64, made: bool) {
+    pub(super) fn finish_spare(&mut self, number: u64, made: bool) {
         self.making_spare = false;
         if made {
             self.spares.push((number, self.segment_bytes));
@@ -635,11 +642,12 @@ impl<E: Env> Segments<E> {
         let path = self.path(&segment_name(number));
 
         // The reserve is kept in addition to the spares.
-        let wanted = self.spares.len() < self.spares_max + RESERVES && file_bytes <= 2 * self.segment_bytes;
-        let wanted = wanted && !(self.encrypts() && oldest.header.key_id == 0);
+        let should_recycle =
+            self.spares.len() < self.spares_max + RESERVE_FILES && file_bytes <= 2 * self.segment_bytes;
+        let should_recycle = should_recycle && !(self.encrypts() && oldest.header.key_id == 0);
         // Do not let a large file join the reserve, where it would hold on to its space.
-        let wanted = wanted && (file_bytes <= 2 * self.reserve_bytes() || !self.is_short_of_reserve());
-        if self.may_recycle(number) && wanted {
+        let should_recycle = should_recycle && (file_bytes <= 2 * self.reserve_bytes() || !self.is_short_of_reserve());
+        if self.may_recycle(number) && should_recycle {
             self.env.reached("aof.recycle");
             let spare = (self.spare_next, file_bytes);
             let to = self.path(&spare_name(spare.0));
@@ -668,14 +676,14 @@ impl<E: Env> Segments<E> {
     pub(super) fn drop_spares(&mut self) -> Result<()> {
         for at in (0..self.spares.len()).rev() {
             let (number, _) = self.spares[at];
-            if self.holds_plain(number)? {
+            if self.may_hold_plaintext(number)? {
                 self.spares.remove(at);
                 self.remove_spare(number)?;
             }
         }
 
         self.spares.sort_unstable_by_key(|(number, bytes)| (*bytes, *number));
-        while self.spares.len() > self.spares_max + RESERVES {
+        while self.spares.len() > self.spares_max + RESERVE_FILES {
             let Some((number, _)) = self.spares.pop() else { break };
             self.remove_spare(number)?;
         }
@@ -685,7 +693,7 @@ impl<E: Env> Segments<E> {
     /// Removes all spares except the reserve. If a spare cannot be removed, the next open finds it.
     pub(super) fn release_spares(&mut self) {
         self.spares.sort_unstable_by_key(|(number, bytes)| (*bytes, *number));
-        while self.spares.len() > RESERVES {
+        while self.spares.len() > RESERVE_FILES {
             let Some((number, bytes)) = self.spares.pop() else { return };
             if self.remove_spare(number).is_err() {
                 self.spares.push((number, bytes));

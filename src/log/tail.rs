@@ -40,13 +40,13 @@ impl<E: Env> Log<E> {
         let end = self.written();
         let mut segments: Vec<Arc<SegmentReader<E>>> = Vec::new();
         let mut next = self.locate(SegmentQuery::Lsn(from));
-        while let Some(span) = next.filter(|span| segments.is_empty() || span.base_lsn < end) {
-            if segments.is_empty() && span.base_lsn > from {
-                let begin = span.base_lsn;
+        while let Some(segment) = next.filter(|segment| segments.is_empty() || segment.base_lsn < end) {
+            if segments.is_empty() && segment.base_lsn > from {
+                let begin = segment.base_lsn;
                 return Err(Error::not_found(format_args!("the log begins at {begin}, but is needed from {from}")));
             }
-            segments.push(self.open_segment(span.number)?);
-            next = self.locate(SegmentQuery::Number(span.number + 1));
+            segments.push(self.open_segment(segment.number)?);
+            next = self.locate(SegmentQuery::Number(segment.number + 1));
         }
         Ok(LogTail { log: self.clone(), from, end, segments })
     }
@@ -111,7 +111,7 @@ impl<E: Env> ReadOnlyChain<E> {
     /// [`Corruption`](crate::ErrorKind::Corruption) gives the file and offset of a bad frame before the last segment.
     /// I/O and `replay` errors are propagated.
     pub fn replay(&self, from: Lsn, replay: &mut dyn FnMut(Frame<'_>) -> Result<()>) -> Result<Lsn> {
-        self.replay_spans(&self.spans()?, from, Lsn(0), replay)
+        self.replay_segments(&self.list_segments()?, from, Lsn(0), replay)
     }
 
     /// Continues a [`replay`](Self::replay) of this chain that has ended at `end`, without reading earlier frames
@@ -121,23 +121,23 @@ impl<E: Env> ReadOnlyChain<E> {
     /// As [`replay`](Self::replay). [`NotFound`](crate::ErrorKind::NotFound) also if the log was opened again, which
     /// may have cut off frames.
     pub(crate) fn replay_after(&self, end: Lsn, replay: &mut dyn FnMut(Frame<'_>) -> Result<()>) -> Result<Lsn> {
-        let before = self.opening();
-        let spans = self.spans()?;
-        if self.opening() != before {
+        let before = self.log_id_and_epoch();
+        let metas = self.list_segments()?;
+        if self.log_id_and_epoch() != before {
             return Err(Error::not_found(format_args!("the log in {} was reopened", self.dir().display())));
         }
-        self.replay_spans(&spans, end, end, replay)
+        self.replay_segments(&metas, end, end, replay)
     }
 
     /// Replays the frames that end after `from`. It reads nothing before `first`, where a frame begins.
-    fn replay_spans(
+    fn replay_segments(
         &self,
-        spans: &[SegmentMeta],
+        metas: &[SegmentMeta],
         from: Lsn,
         first: Lsn,
         replay: &mut dyn FnMut(Frame<'_>) -> Result<()>,
     ) -> Result<Lsn> {
-        if let Some(first) = spans.first().filter(|first| first.base_lsn > from) {
+        if let Some(first) = metas.first().filter(|first| first.base_lsn > from) {
             let dir = self.dir().display();
             let first = first.base_lsn;
             return Err(Error::not_found(format_args!(
@@ -147,8 +147,8 @@ impl<E: Env> ReadOnlyChain<E> {
 
         let written = self.seen_to(Visibility::Written);
         let mut end = Lsn(0);
-        for span in spans.iter().filter(|span| span.end_lsn.is_none_or(|end| end > from)) {
-            end = self.replay_segment(span, from, first, replay)?;
+        for segment in metas.iter().filter(|segment| segment.end_lsn.is_none_or(|end| end > from)) {
+            end = self.replay_segment(segment, from, first, replay)?;
         }
 
         if end < written {
@@ -160,15 +160,16 @@ impl<E: Env> ReadOnlyChain<E> {
 
     fn replay_segment(
         &self,
-        span: &SegmentMeta,
+        segment: &SegmentMeta,
         from: Lsn,
         first: Lsn,
         replay: &mut dyn FnMut(Frame<'_>) -> Result<()>,
     ) -> Result<Lsn> {
-        let reader = self.open(span)?;
-        let gone = || Error::not_found(format_args!("{} was replaced", reader.name().display()));
-        let mut frames = reader.frames(span.base_lsn.max(first).0, span.end_lsn.map_or(u64::MAX / 2, |end| end.0));
-        if first > span.base_lsn {
+        let reader = self.open(segment)?;
+        let replaced_error = || Error::not_found(format_args!("{} was replaced", reader.name().display()));
+        let mut frames =
+            reader.frames(segment.base_lsn.max(first).0, segment.end_lsn.map_or(u64::MAX / 2, |end| end.0));
+        if first > segment.base_lsn {
             frames = frames.probing();
         }
 
@@ -177,8 +178,8 @@ impl<E: Env> ReadOnlyChain<E> {
             let header = match frames.advance()? {
                 Some(Ok(header)) => header,
                 // Either the end of the written data or corruption. Only the writer's next recovery can tell which.
-                Some(Err(_)) if span.end_lsn.is_none() => break,
-                Some(Err(_)) if !self.is_current(&reader)? => return Err(gone()),
+                Some(Err(_)) if segment.end_lsn.is_none() => break,
+                Some(Err(_)) if !self.is_current(&reader)? => return Err(replaced_error()),
                 Some(Err(fault)) => return Err(Error::corruption(reader.name(), frames.offset(lsn), fault)),
                 None => break,
             };
@@ -188,6 +189,6 @@ impl<E: Env> ReadOnlyChain<E> {
         }
 
         // If the file was overwritten, good frames end early.
-        if self.is_current(&reader)? { Ok(Lsn(frames.lsn())) } else { Err(gone()) }
+        if self.is_current(&reader)? { Ok(Lsn(frames.lsn())) } else { Err(replaced_error()) }
     }
 }

@@ -38,16 +38,16 @@ struct State {
     sync_fails_in: Option<u64>,
     planted: Vec<&'static str>,
     /// The tested code is in a higher layer, which declares its own planted bugs.
-    is_below: bool,
+    allows_undeclared_bugs: bool,
     reached: BTreeSet<&'static str>,
     wall: u64,
     /// The wall clock is that of the operating system.
-    wall_runs: bool,
+    uses_system_wall: bool,
     mono: u64,
     /// Nanoseconds that count as uptime, but not for the monotonic clock.
     suspended: u64,
     /// The thread of this name panics when it reads the monotonic clock.
-    doomed: Option<&'static str>,
+    panicking_thread: Option<&'static str>,
     /// Every write stores half of its bytes and fails for lack of space.
     writes_fail: bool,
     /// Every sync of a file fails.
@@ -97,7 +97,7 @@ impl TestEnv {
 
     /// Returns an environment with the files of the operating system.
     pub fn system() -> TestEnv {
-        TestEnv::new(Files::System, State { wall_runs: true, ..State::default() })
+        TestEnv::new(Files::System, State { uses_system_wall: true, ..State::default() })
     }
 
     /// Returns an environment in which the same calls always write the same bytes. Its files are deleted when the last
@@ -107,11 +107,11 @@ impl TestEnv {
     }
 
     fn new(files: Files, state: State) -> TestEnv {
-        let state = Arc::new(Mutex::new(State { is_below: true, ..state }));
+        let state = Arc::new(Mutex::new(State { allows_undeclared_bugs: true, ..state }));
         TestEnv { disk: TestDisk { state, files }, random: Arc::default() }
     }
 
-    fn time_runs(&self) -> bool {
+    fn uses_real_time(&self) -> bool {
         !matches!(self.disk.files, Files::Images)
     }
 
@@ -141,7 +141,7 @@ impl TestEnv {
     pub fn set_wall(&self, wall: u64) {
         let mut state = self.disk.state.lock();
         state.wall = wall;
-        state.wall_runs = false;
+        state.uses_system_wall = false;
     }
 
     /// Advances the uptime and the wall clock, as a suspended machine does: values expire, and no timer fires.
@@ -153,7 +153,7 @@ impl TestEnv {
 
     /// Makes the thread of this name panic when it reads the monotonic clock.
     pub fn doom(&self, thread: &'static str) {
-        self.disk.state.lock().doomed = Some(thread);
+        self.disk.state.lock().panicking_thread = Some(thread);
     }
 
     pub fn fail_writes(&self, fail: bool) {
@@ -286,7 +286,7 @@ impl TestEnv {
         {
             let state = self.disk.state.lock();
             let mut copy = fork.disk.state.lock();
-            copy.is_below = state.is_below;
+            copy.allows_undeclared_bugs = state.allows_undeclared_bugs;
             for (path, node) in &state.durable_names {
                 let durable = node.lock().durable.clone();
                 let image = Image { cache: durable.clone(), durable, dirty: Vec::new() };
@@ -310,8 +310,11 @@ impl Env for TestEnv {
     }
     fn now(&self) -> Mono {
         let state = self.disk.state.lock();
-        assert!(state.doomed.is_none() || state.doomed != std::thread::current().name(), "the thread is doomed");
-        Mono(state.mono + if self.time_runs() { StdEnv.now().0 } else { 0 })
+        assert!(
+            state.panicking_thread.is_none() || state.panicking_thread != std::thread::current().name(),
+            "the thread is doomed"
+        );
+        Mono(state.mono + if self.uses_real_time() { StdEnv.now().0 } else { 0 })
     }
     fn uptime(&self) -> Mono {
         let state = self.disk.state.lock();
@@ -319,10 +322,10 @@ impl Env for TestEnv {
     }
     fn wall(&self) -> Wall {
         let state = self.disk.state.lock();
-        if state.wall_runs { StdEnv.wall() } else { Wall(state.wall) }
+        if state.uses_system_wall { StdEnv.wall() } else { Wall(state.wall) }
     }
     fn sleep(&self, duration: Duration) {
-        if self.time_runs() {
+        if self.uses_real_time() {
             StdEnv.sleep(duration);
         }
     }
@@ -347,7 +350,7 @@ impl Env for TestEnv {
         let declared =
             || [PLANTED_BUGS, DAMAGE_PLANTED_BUGS, FULL_PLANTED_BUGS, STORE_PLANTED_BUGS].into_iter().flatten();
         let state = self.disk.state.lock();
-        assert!(state.is_below || declared().any(|(bug, _)| *bug == name), "{name} is not declared");
+        assert!(state.allows_undeclared_bugs || declared().any(|(bug, _)| *bug == name), "{name} is not declared");
         state.planted.contains(&name)
     }
 }

@@ -1,5 +1,5 @@
 //! Tests the log on an in-memory disk: each rule holds, and is violated when its planted bug is enabled.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests start threads of their own")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests spawn OS threads")]
 
 use super::format::HEADER_BYTES;
 use super::names::segment_name;
@@ -61,7 +61,7 @@ fn recover(env: &TestEnv) -> Vec<Vec<u8>> {
     open(env).unwrap().1
 }
 
-fn damage_of(error: Error) -> (PathBuf, u64) {
+fn corruption_location(error: Error) -> (PathBuf, u64) {
     match error.kind() {
         ErrorKind::Corruption { file, offset } => (file.clone(), *offset),
         kind => panic!("not a corruption: {kind:?}"),
@@ -81,7 +81,7 @@ fn synced_frames_survive_a_power_loss_and_staged_ones_do_not() {
 }
 
 #[test]
-fn written_frames_survive_the_process() {
+fn written_frames_survive_a_process_crash() {
     let env = TestEnv::default();
     let (log, ..) = open(&env).unwrap();
     for payload in payloads(3, 700) {
@@ -113,7 +113,7 @@ fn segments_roll_and_positions_continue() {
 }
 
 #[test]
-fn appends_continue_while_a_segment_is_begun() {
+fn appends_continue_during_a_roll() {
     let env = TestEnv::default();
     let (log, ..) = open(&env).unwrap();
     append(&log, &[1; 100]).unwrap();
@@ -125,7 +125,7 @@ fn appends_continue_while_a_segment_is_begun() {
         for number in 2..=20u8 {
             append(&other, &[number; 100]).unwrap();
         }
-        assert!(other.written() < other.end(), "nothing was handed over meanwhile");
+        assert!(other.written() < other.end(), "the new frames must still be buffered");
     });
 
     let base = log.seal().unwrap();
@@ -136,7 +136,7 @@ fn appends_continue_while_a_segment_is_begun() {
 }
 
 #[test]
-fn a_segment_ends_early_only_if_it_ends_soon() {
+fn roll_ahead_only_rolls_a_nearly_full_segment() {
     let env = TestEnv::default();
     let (log, ..) = open_with(&env, LogOptions { segment_bytes: 64 << 10, ..options() }).unwrap();
     let fill = |to: u64| {
@@ -151,7 +151,7 @@ fn a_segment_ends_early_only_if_it_ends_soon() {
 }
 
 #[test]
-fn frames_larger_than_a_segment_get_one_of_their_own() {
+fn oversized_frames_get_a_dedicated_segment() {
     let env = TestEnv::default();
     let (log, ..) = open(&env).unwrap();
     let sizes = [10, 5000, 10, 300 << 10, 8, 8192, 1, (256 << 10) + 3];
@@ -218,10 +218,10 @@ fn arguments_out_of_range_are_refused() {
 
 /// Runs `holds` without and with `bug`: it must hold, and must not.
 fn rule(bug: &'static str, holds: impl Fn(&TestEnv) -> bool) {
-    assert!(holds(&TestEnv::default()), "broken without any bug");
+    assert!(holds(&TestEnv::default()), "the invariant fails without a planted bug");
     let env = TestEnv::default();
     env.plant(bug);
-    assert!(!holds(&env), "{bug} goes unnoticed");
+    assert!(!holds(&env), "{bug} was not detected");
 }
 
 /// Returns true if a recovery after a power loss yields `expected`.
@@ -261,7 +261,7 @@ fn r2_corruption_below_a_mark_is_reported_and_not_mistaken_for_a_torn_tail() {
             env.damage(&path(1), |bytes| bytes[second + 60] ^= 4);
             match open(env) {
                 Err(error) => {
-                    assert_eq!(damage_of(error), (path(1), second as u64));
+                    assert_eq!(corruption_location(error), (path(1), second as u64));
                     true
                 }
                 Ok((_, found, _)) => {
@@ -279,7 +279,7 @@ fn r2_corruption_in_any_but_the_last_segment_is_reported() {
     let (log, ..) = open(&env).unwrap();
     append_synced(&log, &payloads(10, 1000));
     env.damage(&path(2), |bytes| bytes[HEADER_BYTES + 1040 + 3] ^= 1);
-    assert_eq!(damage_of(open(&env).map(|_| ()).unwrap_err()), (path(2), (HEADER_BYTES + 1040) as u64));
+    assert_eq!(corruption_location(open(&env).map(|_| ()).unwrap_err()), (path(2), (HEADER_BYTES + 1040) as u64));
 }
 
 #[test]
@@ -291,7 +291,7 @@ fn r2_the_last_frame_is_covered_once_a_mark_follows_it() {
     log.mark().unwrap();
     assert_eq!(log.stats().marks, 1);
     env.damage(&path(1), |bytes| bytes[HEADER_BYTES + 144] ^= 1);
-    assert_eq!(damage_of(open(&env).map(|_| ()).unwrap_err()), (path(1), (HEADER_BYTES + 144) as u64));
+    assert_eq!(corruption_location(open(&env).map(|_| ()).unwrap_err()), (path(1), (HEADER_BYTES + 144) as u64));
 }
 
 #[test]
@@ -325,7 +325,7 @@ fn r3_a_recovered_tail_is_covered_by_a_mark() {
     assert!(env.was_reached("aof.tail_copied"));
     let last = env.files().into_iter().rfind(|file| file.extension().unwrap() == "log").unwrap();
     env.damage(&last, |bytes| bytes[HEADER_BYTES + 45] ^= 1);
-    assert_eq!(damage_of(open(&env).map(|_| ()).unwrap_err()).0, last);
+    assert_eq!(corruption_location(open(&env).map(|_| ()).unwrap_err()).0, last);
 }
 
 #[test]
@@ -357,14 +357,14 @@ fn r6_a_missing_segment_is_reported() {
         append_synced(&log, &payloads(10, 1000));
         env.forget(&path(2));
         match open(env) {
-            Err(error) => damage_of(error) == (path(2), 0),
+            Err(error) => corruption_location(error) == (path(2), 0),
             Ok(_) => false,
         }
     });
 }
 
 #[test]
-fn r6_ids_continue_if_asked_for() {
+fn r6_contiguous_ids_are_enforced() {
     let env = TestEnv::default();
     let counted = LogOptions { ids_contiguous: true, ..options() };
     let append = |log: &Log<TestEnv>, first_id| {
@@ -467,7 +467,7 @@ fn r9_a_full_disk_opens_keeps_everything_and_continues_once_there_is_room() {
 }
 
 #[test]
-fn r9_a_full_disk_opens_repeatedly_and_takes_a_little_each_time() {
+fn r9_full_disk_accepts_small_appends_after_each_reopen() {
     let env = TestEnv::default();
     let (log, ..) = open(&env).unwrap();
     append_synced(&log, &payloads(1, 100));
@@ -504,7 +504,7 @@ fn r11_a_segment_that_is_read_is_not_overwritten() {
     });
 }
 /// Fills the device and frees space again. Returns true if every acknowledged record survives a power loss.
-fn full_and_room_again(env: &TestEnv, options: &LogOptions, room: u64, len: usize) -> bool {
+fn survives_disk_full(env: &TestEnv, options: &LogOptions, room: u64, len: usize) -> bool {
     let (log, ..) = open_with(env, options.clone()).unwrap();
     env.set_room(Some(room));
     let mut kept: Vec<Vec<u8>> = Vec::new();
@@ -545,11 +545,11 @@ fn full_and_room_again(env: &TestEnv, options: &LogOptions, room: u64, len: usiz
 }
 
 #[test]
-fn a_full_device_refuses_and_the_same_handle_continues_once_there_is_room() {
+fn handle_stays_usable_after_disk_full() {
     for segment_bytes in [8192, 65536, 1 << 20] {
         for (room, len) in [(0, 1000), (100, 1000), (5000, 1), (100_000, 3000), (0, 300 << 10)] {
             let options = LogOptions { segment_bytes, ..options() };
-            let result = std::panic::catch_unwind(|| full_and_room_again(&TestEnv::default(), &options, room, len));
+            let result = std::panic::catch_unwind(|| survives_disk_full(&TestEnv::default(), &options, room, len));
             assert!(result.is_ok_and(|kept| kept), "{segment_bytes} {room} {len}");
         }
     }
@@ -559,7 +559,7 @@ fn a_full_device_refuses_and_the_same_handle_continues_once_there_is_room() {
 fn pending_frames_survive_a_refused_append() {
     let env = TestEnv::default();
     env.plant("aof_refusal_drops_batch");
-    let run = || full_and_room_again(&env, &LogOptions { segment_bytes: 65536, ..options() }, 0, 1000);
+    let run = || survives_disk_full(&env, &LogOptions { segment_bytes: 65536, ..options() }, 0, 1000);
     assert!(!std::panic::catch_unwind(std::panic::AssertUnwindSafe(run)).unwrap_or(false));
 }
 
@@ -592,7 +592,7 @@ fn a_log_that_is_full_closes_and_opens_clean() {
 
     assert!(env.was_reached("aof.refused"));
     log.close().unwrap();
-    assert_eq!(log.stats().marks, 1, "room for a MARK is held back");
+    assert_eq!(log.stats().marks, 1, "space for a MARK is reserved");
     env.lose_power();
     let (_, found, report) = open(&env).unwrap();
     assert_eq!(found, payloads(kept, 900));
@@ -647,18 +647,18 @@ fn r10_unknown_files_are_reported_and_left_alone() {
     let env = TestEnv::default();
     let (log, ..) = open(&env).unwrap();
     append_synced(&log, &payloads(1, 10));
-    let strange = Path::new(DIR).join("notes.txt");
-    env.disk().open(&strange, OpenMode::CreateNew).unwrap();
+    let stray_file = Path::new(DIR).join("notes.txt");
+    env.disk().open(&stray_file, OpenMode::CreateNew).unwrap();
     for _ in 0..3 {
         let (_, found, report) = open(&env).unwrap();
         assert_eq!(found, payloads(1, 10));
         assert_eq!(report.unknown, ["notes.txt"]);
     }
-    assert!(env.files().contains(&strange));
+    assert!(env.files().contains(&stray_file));
 }
 
 #[test]
-fn r10_a_dropped_segment_whose_name_comes_back_is_removed() {
+fn r10_resurrected_segment_is_removed() {
     let env = TestEnv::default();
     let (log, ..) = open(&env).unwrap();
     let all = payloads(10, 1000);
@@ -794,7 +794,13 @@ fn record(number: usize) -> Vec<u8> {
 }
 
 /// Returns the reason why a recovery does not match, or `None`.
-fn judge(env: &TestEnv, options: &LogOptions, acknowledged: usize, issued: usize, dropped: usize) -> Option<String> {
+fn check_recovery(
+    env: &TestEnv,
+    options: &LogOptions,
+    acknowledged: usize,
+    issued: usize,
+    dropped: usize,
+) -> Option<String> {
     let found = match open_with(env, options.clone()) {
         Ok((_, found, _)) => found,
         Err(error) => return Some(error.to_string()),
@@ -805,11 +811,11 @@ fn judge(env: &TestEnv, options: &LogOptions, acknowledged: usize, issued: usize
         .collect();
     let first = numbers.first().copied().unwrap_or(issued + 1);
     let last = numbers.last().copied().unwrap_or(0);
-    let whole = found.iter().zip(&numbers).all(|(bytes, number)| *bytes == record(*number));
-    let fine = whole && numbers.windows(2).all(|pair| pair[0] + 1 == pair[1]);
-    let begins_well = first <= dropped + 1 || numbers.is_empty() && acknowledged <= dropped;
-    let ends_well = last <= issued && (last >= acknowledged || acknowledged <= dropped);
-    if fine && begins_well && ends_well {
+    let intact = found.iter().zip(&numbers).all(|(bytes, number)| *bytes == record(*number));
+    let contiguous = intact && numbers.windows(2).all(|pair| pair[0] + 1 == pair[1]);
+    let start_ok = first <= dropped + 1 || numbers.is_empty() && acknowledged <= dropped;
+    let end_ok = last <= issued && (last >= acknowledged || acknowledged <= dropped);
+    if contiguous && start_ok && end_ok {
         return None;
     }
     Some(format!("acknowledged {acknowledged}, issued {issued}, dropped {dropped}, found {numbers:?}"))
@@ -817,11 +823,12 @@ fn judge(env: &TestEnv, options: &LogOptions, acknowledged: usize, issued: usize
 
 /// Crashes the workload at every operation, by power loss and by kill, and also crashes the following recovery at every operation.
 pub(super) fn crash_everywhere(options: &LogOptions, bug: Option<&'static str>) -> Option<String> {
-    let calm = TestEnv::default();
-    workload(&calm, options, 0);
+    let baseline = TestEnv::default();
+    workload(&baseline, options, 0);
     for power in [true, false] {
         // A planted bug may show at a single operation.
-        for at in crate::base::test_scale::sampled(0..calm.operations(), if bug.is_some() { u64::MAX } else { 25 }) {
+        for at in crate::base::test_scale::sampled(0..baseline.operations(), if bug.is_some() { u64::MAX } else { 25 })
+        {
             let env = TestEnv::default();
             if let Some(bug) = bug {
                 env.plant(bug);
@@ -829,25 +836,25 @@ pub(super) fn crash_everywhere(options: &LogOptions, bug: Option<&'static str>) 
 
             env.die_at(Some(at));
             let (acknowledged, issued, dropped) = workload(&env, options, 0);
-            for again in 0.. {
-                if power || again % 2 == 1 {
+            for attempt in 0.. {
+                if power || attempt % 2 == 1 {
                     env.lose_power();
                 }
                 let start = env.operations();
-                env.die_at(Some(start + again));
+                env.die_at(Some(start + attempt));
                 let opened = open_with(&env, options.clone()).is_ok();
                 env.die_at(None);
                 if opened {
                     break;
                 }
 
-                if again == 60 {
+                if attempt == 60 {
                     return Some(format!("crash at {at}, power {power}: it never opens again"));
                 }
             }
 
             env.lose_power();
-            if let Some(violation) = judge(&env, options, acknowledged, issued, dropped) {
+            if let Some(violation) = check_recovery(&env, options, acknowledged, issued, dropped) {
                 return Some(format!("crash at {at}, power {power}: {violation}"));
             }
             let (acknowledged, issued, dropped) = workload(&env, options, 24.min(issued));
@@ -863,7 +870,7 @@ fn a_crash_at_any_operation_and_again_in_recovery_loses_nothing() {
 }
 
 #[test]
-fn crashes_everywhere_find_a_file_that_is_overwritten_under_its_old_name() {
+fn crash_sweep_detects_recycling_before_dir_sync() {
     assert!(crash_everywhere(&options(), Some("aof_recycle_before_dir_sync")).is_some());
 }
 
@@ -883,7 +890,7 @@ fn any_flipped_bit_is_reported_or_harmless() {
             fork.damage(&file, |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
             match open(&fork) {
                 Ok((_, found, _)) => assert_eq!(found, all, "{} bit {bit}", file.display()),
-                Err(error) => assert_eq!(damage_of(error).0, file),
+                Err(error) => assert_eq!(corruption_location(error).0, file),
             }
         }
     }
@@ -921,7 +928,7 @@ proptest! {
 }
 
 #[test]
-fn threads_share_syncs_and_every_acknowledged_record_is_there() {
+fn group_commit_keeps_every_acknowledged_record() {
     const THREADS: u64 = 8;
     const RECORDS: u64 = 60;
     let dir = tempfile::tempdir().unwrap();
@@ -965,7 +972,7 @@ fn threads_share_syncs_and_every_acknowledged_record_is_there() {
 }
 
 #[test]
-fn appends_share_writes_and_small_parts_do_too() {
+fn small_appends_and_payload_parts_are_coalesced() {
     let dir = tempfile::tempdir().unwrap();
     let options = LogOptions { ids_contiguous: true, ..LogOptions::default() };
     let (log, _) = Log::open(StdEnv, dir.path(), options, &mut |_| Ok(())).unwrap();

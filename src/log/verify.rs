@@ -137,8 +137,8 @@ fn verify_dir<E: Env>(env: &E, dir: &Path, ids_contiguous: bool) -> Result<(Veri
             next.base_lsn.max(header.base_lsn)
         });
         let is_gap = chain.get(at + 1).is_some_and(|(_, next)| next.segment_no != header.segment_no + 1);
-        let end = if is_gap { End::Unknown } else { next.map_or(End::Last, End::At) };
-        let mut check = Check::new(env, file, header, &mut report);
+        let end = if is_gap { SegmentEnd::Unknown } else { next.map_or(SegmentEnd::Last, SegmentEnd::At) };
+        let mut check = SegmentVerifier::new(env, file, header, &mut report);
         check.ids_contiguous = ids_contiguous;
         check.next_id = if ids_contiguous { next_id.or(check.next_id) } else { None };
         check.segment(end)?;
@@ -165,24 +165,25 @@ const ATTEMPTS: u32 = 10;
 
 /// As [`verify_store`]; also returns the numbers of the local segments.
 pub(crate) fn inspect_store<E: Env>(env: &E, dir: &Path) -> Result<(VerifyReport, BTreeSet<u64>)> {
-    let once = || -> Result<(VerifyReport, BTreeSet<u64>)> {
+    let verify_once = || -> Result<(VerifyReport, BTreeSet<u64>)> {
         let (mut report, local) = verify_dir(env, dir, true)?;
-        report.merge(verify_if_there(env, &dir.join(MANIFEST_DIR), false)?);
+        report.merge(verify_if_exists(env, &dir.join(MANIFEST_DIR), false)?);
         Ok((report, local))
     };
     let mut attempts = 0;
     let mut first = None::<Vec<Damage>>;
 
     loop {
-        match (once(), &first) {
+        match (verify_once(), &first) {
             // The writer has dropped a file since it was listed.
             (Err(error), _) if *error.kind() == ErrorKind::NotFound && attempts < ATTEMPTS => attempts += 1,
             (Err(error), _) => return Err(error),
             (Ok((report, _)), None) if !report.is_clean() => first = Some(report.faults),
             (Ok(clean), None) => return Ok(clean),
             (Ok((mut report, local)), Some(first)) => {
-                let is_at = |fault: &Damage, other: &Damage| fault.file == other.file && fault.offset == other.offset;
-                report.faults.retain(|fault| first.iter().any(|other| is_at(fault, other)));
+                let same_location =
+                    |fault: &Damage, other: &Damage| fault.file == other.file && fault.offset == other.offset;
+                report.faults.retain(|fault| first.iter().any(|other| same_location(fault, other)));
                 return Ok((report, local));
             }
         }
@@ -194,7 +195,7 @@ pub(crate) fn inspect_store<E: Env>(env: &E, dir: &Path) -> Result<(VerifyReport
 ///
 /// # Errors
 /// As [`verify`].
-pub(crate) fn verify_if_there<E: Env>(env: &E, dir: &Path, ids_contiguous: bool) -> Result<VerifyReport> {
+pub(crate) fn verify_if_exists<E: Env>(env: &E, dir: &Path, ids_contiguous: bool) -> Result<VerifyReport> {
     match env.disk().list(dir) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(VerifyReport::default()),
         _ => verify(env, dir, ids_contiguous),
@@ -213,18 +214,19 @@ pub(crate) fn verify_segment<E: Env>(
     report: &mut VerifyReport,
 ) -> Result<()> {
     let Some(header) = check_header(file, report)? else { return Ok(()) };
-    Check { is_image, ..Check::new(env, file, &header, report) }.segment(End::At(end))
+    SegmentVerifier { is_image, ..SegmentVerifier::new(env, file, &header, report) }.segment(SegmentEnd::At(end))
 }
 
 /// Checks a sealed segment of a log with any record numbers. Its frames end at `end`.
 pub(super) fn verify_sealed<E: Env>(env: &E, file: &dyn ReadAt, end: u64, report: &mut VerifyReport) -> Result<()> {
     let Some(header) = check_header(file, report)? else { return Ok(()) };
-    Check { ids_contiguous: false, next_id: None, ..Check::new(env, file, &header, report) }.segment(End::At(end))
+    SegmentVerifier { ids_contiguous: false, next_id: None, ..SegmentVerifier::new(env, file, &header, report) }
+        .segment(SegmentEnd::At(end))
 }
 
 /// Where a segment ends.
 #[derive(Clone, Copy)]
-enum End {
+enum SegmentEnd {
     /// At the start of the next segment, or at the end of the written frames.
     At(u64),
     /// At the end of its frames: this is the last segment.
@@ -237,9 +239,9 @@ enum End {
 fn check_header(file: &dyn ReadAt, report: &mut VerifyReport) -> Result<Option<SegmentHeader>> {
     report.segments += 1;
     let mut bytes = vec![0; HEADER_BYTES];
-    let have = file.read_at(&mut bytes, 0)?;
-    if have < HEADER_BYTES {
-        report.damage(file.name(), have as u64, "segment header ends early");
+    let bytes_read = file.read_at(&mut bytes, 0)?;
+    if bytes_read < HEADER_BYTES {
+        report.damage(file.name(), bytes_read as u64, "segment header ends early");
         return Ok(None);
     }
 
@@ -262,7 +264,7 @@ fn check_header(file: &dyn ReadAt, report: &mut VerifyReport) -> Result<Option<S
 }
 
 /// The check of one segment.
-struct Check<'a, E: Env> {
+struct SegmentVerifier<'a, E: Env> {
     env: &'a E,
     file: &'a dyn ReadAt,
     header: &'a SegmentHeader,
@@ -276,18 +278,34 @@ struct Check<'a, E: Env> {
     /// Whether this is a decrypted archived image; the footer's checksum does not apply to it.
     is_image: bool,
     /// Payload corruption with several possible single-byte causes: its index in the report and its file range.
-    unclear: Option<(usize, Range<u64>)>,
+    ambiguous_fault: Option<(usize, Range<u64>)>,
 }
 
-impl<'a, E: Env> Check<'a, E> {
-    fn new(env: &'a E, file: &'a dyn ReadAt, header: &'a SegmentHeader, report: &'a mut VerifyReport) -> Check<'a, E> {
+impl<'a, E: Env> SegmentVerifier<'a, E> {
+    fn new(
+        env: &'a E,
+        file: &'a dyn ReadAt,
+        header: &'a SegmentHeader,
+        report: &'a mut VerifyReport,
+    ) -> SegmentVerifier<'a, E> {
         let faults_before = report.faults.iter().filter(|fault| fault.file != file.name()).count();
         let next_id = Some(header.base_id);
         let index = SegmentIndex::new(header.base_id);
         let ids_contiguous = true;
         let is_image = false;
-        let unclear = None;
-        Check { env, file, header, report, next_id, ids_contiguous, index, faults_before, is_image, unclear }
+        let ambiguous_fault = None;
+        SegmentVerifier {
+            env,
+            file,
+            header,
+            report,
+            next_id,
+            ids_contiguous,
+            index,
+            faults_before,
+            is_image,
+            ambiguous_fault,
+        }
     }
 
     fn offset(&self, lsn: u64) -> u64 {
@@ -332,7 +350,7 @@ impl<'a, E: Env> Check<'a, E> {
 
     /// Uses the checksum in the footer at `lsn` to pinpoint the corrupt byte, if there is only one fault.
     fn locate_corrupt_byte(&mut self, lsn: u64, header: &FrameHeader) -> Result<()> {
-        let Some((fault, payload)) = self.unclear.take() else { return Ok(()) };
+        let Some((fault, payload)) = self.ambiguous_fault.take() else { return Ok(()) };
         let bytes = self.read(lsn + FRAME_BYTES as u64, header.len as usize)?;
         let Ok(footer) = Footer::decode(&bytes, self.header.base_lsn) else { return Ok(()) };
         let flip = locate_crc64(footer.crc64, self.crc64(lsn)?, self.offset(lsn) as usize);
@@ -351,8 +369,8 @@ impl<'a, E: Env> Check<'a, E> {
         let mut buffer = vec![0; 64 << 10];
         while at < end {
             let wanted = (end - at).min(buffer.len() as u64) as usize;
-            let have = self.file.read_at(&mut buffer[..wanted], at)?;
-            crc.update(&buffer[..have]);
+            let bytes_read = self.file.read_at(&mut buffer[..wanted], at)?;
+            crc.update(&buffer[..bytes_read]);
             at += wanted as u64;
         }
         Ok(crc.value())
@@ -360,15 +378,15 @@ impl<'a, E: Env> Check<'a, E> {
 
     fn read(&self, lsn: u64, len: usize) -> Result<Vec<u8>> {
         let mut bytes = vec![0; len];
-        let have = self.file.read_at(&mut bytes, self.offset(lsn))?;
-        bytes.truncate(have);
+        let bytes_read = self.file.read_at(&mut bytes, self.offset(lsn))?;
+        bytes.truncate(bytes_read);
         Ok(bytes)
     }
 
-    fn segment(&mut self, end: End) -> Result<()> {
+    fn segment(&mut self, end: SegmentEnd) -> Result<()> {
         let limit = match end {
-            End::At(end) => end,
-            End::Last | End::Unknown => {
+            SegmentEnd::At(end) => end,
+            SegmentEnd::Last | SegmentEnd::Unknown => {
                 let room = self.file.bytes().saturating_sub(HEADER_BYTES as u64);
                 self.header.base_lsn + room / ALIGN * ALIGN
             }
@@ -401,11 +419,11 @@ impl<'a, E: Env> Check<'a, E> {
                     }
                     lsn += header.frame_bytes();
                 }
-                None if matches!(end, End::Last) => {
-                    self.end_of_last(lsn)?;
+                None if matches!(end, SegmentEnd::Last) => {
+                    self.classify_tail(lsn)?;
                     break;
                 }
-                None => match self.next_good(lsn, limit)? {
+                None => match self.next_valid_frame(lsn, limit)? {
                     Some(next) => {
                         self.next_id = None;
                         lsn = next;
@@ -419,7 +437,7 @@ impl<'a, E: Env> Check<'a, E> {
     }
 
     /// Checks the frame at `lsn`. Returns `None` if no bytes there can be parsed as a frame.
-    fn frame(&mut self, lsn: u64, limit: u64, end: End) -> Result<Option<FrameHeader>> {
+    fn frame(&mut self, lsn: u64, limit: u64, end: SegmentEnd) -> Result<Option<FrameHeader>> {
         let bytes = self.read(lsn, FRAME_BYTES)?;
         let location = frame_location(self.env, self.header, lsn);
         let (header, repaired) = match FrameHeader::decode(&bytes, &location) {
@@ -427,7 +445,7 @@ impl<'a, E: Env> Check<'a, E> {
             Err(fault) => match self.repair(&bytes, lsn, limit)? {
                 Some((at, header)) => (header, Some(at)),
                 None => {
-                    if !matches!(end, End::Last) {
+                    if !matches!(end, SegmentEnd::Last) {
                         self.damage(self.offset(lsn), format_args!("frame {fault}"));
                     }
                     return Ok(None);
@@ -436,7 +454,7 @@ impl<'a, E: Env> Check<'a, E> {
         };
 
         if lsn + header.frame_bytes() > limit {
-            if !matches!(end, End::Last) {
+            if !matches!(end, SegmentEnd::Last) {
                 self.damage(self.offset(lsn), format_args!("frame {}", Bad::Overrun));
             }
             return Ok(None);
@@ -448,7 +466,7 @@ impl<'a, E: Env> Check<'a, E> {
         if let Err(fault) = self.header.admit(&header) {
             self.damage(self.offset(lsn), format_args!("frame {fault}"));
         }
-        if !self.payload(lsn, &header, matches!(end, End::Last))? {
+        if !self.payload(lsn, &header, matches!(end, SegmentEnd::Last))? {
             return Ok(None);
         }
         self.count(lsn, &header);
@@ -480,8 +498,8 @@ impl<'a, E: Env> Check<'a, E> {
             let found = crc32c(&[], &[payload]);
             match locate_crc32c(header.payload_crc, found, payload.len())[..] {
                 [flip] => {
-                    let may_be_old = payload[flip.at] == 0 || flip.at + 1 == len;
-                    if is_last && may_be_old && self.may_be_unfinished(lsn, header)? {
+                    let may_be_unwritten = payload[flip.at] == 0 || flip.at + 1 == len;
+                    if is_last && may_be_unwritten && self.may_be_torn(lsn, header)? {
                         return Ok(false);
                     }
                     let offset = self.offset(at) + flip.at as u64;
@@ -490,13 +508,13 @@ impl<'a, E: Env> Check<'a, E> {
                 _ if is_last => return Ok(false),
                 _ => {
                     let start = self.offset(at);
-                    self.unclear = Some((self.report.faults.len(), start..start + payload.len() as u64));
+                    self.ambiguous_fault = Some((self.report.faults.len(), start..start + payload.len() as u64));
                     self.damage(self.offset(lsn), "frame fails its payload checksum");
                 }
             }
         }
 
-        if is_last && padding.iter().any(|byte| *byte != 0) && self.may_be_unfinished(lsn, header)? {
+        if is_last && padding.iter().any(|byte| *byte != 0) && self.may_be_torn(lsn, header)? {
             return Ok(true);
         }
         for (skip, byte) in padding.iter().enumerate().filter(|(_, byte)| **byte != 0) {
@@ -508,7 +526,7 @@ impl<'a, E: Env> Check<'a, E> {
 
     /// Returns true if no later frame records the one at `lsn` as durable, and the file was not cut to its end, as a
     /// close does.
-    fn may_be_unfinished(&self, lsn: u64, header: &FrameHeader) -> Result<bool> {
+    fn may_be_torn(&self, lsn: u64, header: &FrameHeader) -> Result<bool> {
         let end = lsn + header.frame_bytes();
         let file_bytes = self.file.bytes();
         planted!(self.env, "aof_torn_byte_is_damage" => return Ok(false));
@@ -535,7 +553,7 @@ impl<'a, E: Env> Check<'a, E> {
 
     /// Classifies the end of the last segment at `lsn` as clean, torn, or corrupt (below a durable LSN recorded by a
     /// later frame).
-    fn end_of_last(&mut self, lsn: u64) -> Result<()> {
+    fn classify_tail(&mut self, lsn: u64) -> Result<()> {
         let trailing = scan_past_bad_frame(self.env, self.file, self.header, self.file.bytes(), lsn)?;
         if trailing.durable > lsn {
             let witness = self.offset(trailing.witness);
@@ -548,7 +566,7 @@ impl<'a, E: Env> Check<'a, E> {
     }
 
     /// Returns the position of the first good frame header after `lsn`.
-    fn next_good(&self, lsn: u64, limit: u64) -> Result<Option<u64>> {
+    fn next_valid_frame(&self, lsn: u64, limit: u64) -> Result<Option<u64>> {
         let mut at = lsn + ALIGN;
         while at + FRAME_BYTES as u64 <= limit {
             let bytes = self.read(at, (64 << 10).min((limit - at) as usize))?;
@@ -634,33 +652,33 @@ mod tests {
             listing.segments.iter().map(|(number, _)| header(*number)).collect::<Vec<_>>()
         };
         let headers = bases(&env);
-        let whole = verify(&env, dir, true).unwrap();
-        let mut left = whole.bytes;
+        let clean_report = verify(&env, dir, true).unwrap();
+        let mut remaining = clean_report.bytes;
 
         for (at, header) in headers.iter().enumerate() {
             let path = dir.join(segment_name(header.segment_no));
             let bytes = env.read(&path).len() as u64;
             let end = match headers.get(at + 1) {
                 Some(next) => HEADER_BYTES as u64 + next.base_lsn - header.base_lsn,
-                None => left,
+                None => remaining,
             };
-            left -= end;
+            remaining -= end;
 
             for offset in crate::base::test_scale::sampled(0..bytes, 60) {
                 let mask = (offset as u8).wrapping_mul(37) | 1;
                 env.damage(&path, |bytes| bytes[offset as usize] ^= mask);
                 let report = verify(&env, dir, true).unwrap();
-                let named: Vec<_> = report.faults.iter().map(|fault| (fault.file.clone(), fault.offset)).collect();
+                let locations: Vec<_> = report.faults.iter().map(|fault| (fault.file.clone(), fault.offset)).collect();
                 if offset < end {
-                    assert_eq!(named, [(path.clone(), offset)], "of {end}: {:?}", report.faults);
+                    assert_eq!(locations, [(path.clone(), offset)], "of {end}: {:?}", report.faults);
                 } else {
-                    assert_eq!(named, [], "slack");
-                    assert_eq!(report.records, whole.records);
+                    assert_eq!(locations, [], "slack");
+                    assert_eq!(report.records, clean_report.records);
                 }
                 env.damage(&path, |bytes| bytes[offset as usize] ^= mask);
             }
         }
-        assert_eq!(left, 0);
+        assert_eq!(remaining, 0);
     }
 
     #[test]

@@ -31,18 +31,18 @@ use std::time::Duration;
 /// Maximum number of attempts to list a directory that is changing.
 const ATTEMPTS: u32 = 20;
 /// The pause before the directory is listed again for more records.
-const POLL: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The segments in a directory that this process does not write.
 pub struct ReadOnlyChain<E: Env> {
     env: E,
     dir: PathBuf,
     keys: Option<KeyRing>,
-    seen: Mutex<E, Seen<E>>,
+    seen: Mutex<E, ChainSnapshot<E>>,
 }
 
 /// The result of the last listing.
-struct Seen<E: Env> {
+struct ChainSnapshot<E: Env> {
     /// Oldest first.
     headers: Vec<SegmentHeader>,
     tail: Option<Tail<E>>,
@@ -63,8 +63,8 @@ impl<E: Env> std::fmt::Debug for ReadOnlyChain<E> {
     }
 }
 
-impl<E: Env> Seen<E> {
-    fn span(&self, index: usize) -> SegmentMeta {
+impl<E: Env> ChainSnapshot<E> {
+    fn meta(&self, index: usize) -> SegmentMeta {
         let header = &self.headers[index];
         SegmentMeta {
             number: header.segment_no,
@@ -77,11 +77,11 @@ impl<E: Env> Seen<E> {
     }
 
     /// Continues to read the last segment.
-    fn read_on(&mut self, chain: &ReadOnlyChain<E>) -> Result<()> {
+    fn advance_tail(&mut self, chain: &ReadOnlyChain<E>) -> Result<()> {
         let Some(last) = self.headers.last() else { return Ok(()) };
         if self.tail.as_ref().is_none_or(|tail| tail.reader.header() != last) {
             let reader =
-                SegmentReader::open_foreign(&chain.env, &chain.dir, last.segment_no, None, chain.keys.as_ref())?;
+                SegmentReader::open_external(&chain.env, &chain.dir, last.segment_no, None, chain.keys.as_ref())?;
             if reader.header() != last {
                 return Err(Error::not_found(format_args!("{} was replaced", reader.name().display())));
             }
@@ -118,7 +118,7 @@ impl<E: Env> ReadOnlyChain<E> {
     /// # Errors
     /// [`Corruption`](crate::ErrorKind::Corruption) for a bad segment header or a missing segment, or an I/O error.
     pub fn open(env: E, dir: &Path, keys: Option<KeyRing>) -> Result<ReadOnlyChain<E>> {
-        let seen = Mutex::<E, _>::new(Seen { headers: Vec::new(), tail: None });
+        let seen = Mutex::<E, _>::new(ChainSnapshot { headers: Vec::new(), tail: None });
         let chain = ReadOnlyChain { dir: env.disk().absolute(dir), env, keys, seen };
         chain.refresh()?;
         Ok(chain)
@@ -135,15 +135,15 @@ impl<E: Env> ReadOnlyChain<E> {
     }
 
     /// Returns the log ID and epoch as of the last listing.
-    pub(super) fn opening(&self) -> Option<([u8; 16], u64)> {
+    pub(super) fn log_id_and_epoch(&self) -> Option<([u8; 16], u64)> {
         self.seen.lock().headers.last().map(|last| (last.log_id, last.epoch))
     }
 
     /// Lists the directory again and returns the segments, oldest first.
-    pub(super) fn spans(&self) -> Result<Vec<SegmentMeta>> {
+    pub(super) fn list_segments(&self) -> Result<Vec<SegmentMeta>> {
         self.refresh()?;
         let seen = self.seen.lock();
-        Ok((0..seen.headers.len()).map(|index| seen.span(index)).collect())
+        Ok((0..seen.headers.len()).map(|index| seen.meta(index)).collect())
     }
 
     /// Returns the end of the visible records at the last listing.
@@ -158,7 +158,7 @@ impl<E: Env> ReadOnlyChain<E> {
 
     /// Reads the directory and the last segment again.
     fn refresh(&self) -> Result<()> {
-        if self.read_on_unchanged() {
+        if self.try_refresh_tail() {
             return Ok(());
         }
         let mut attempt = 0;
@@ -166,7 +166,7 @@ impl<E: Env> ReadOnlyChain<E> {
             let mut seen = self.seen.lock();
             let refreshed = self.headers(&seen.headers).and_then(|headers| {
                 seen.headers = headers;
-                seen.read_on(self)
+                seen.advance_tail(self)
             });
             drop(seen);
             attempt += 1;
@@ -182,12 +182,12 @@ impl<E: Env> ReadOnlyChain<E> {
 
     /// Reads new frames in the last segment without listing the directory. Returns false if the chain may have changed,
     /// which can only happen at either end.
-    fn read_on_unchanged(&self) -> bool {
+    fn try_refresh_tail(&self) -> bool {
         let mut seen = self.seen.lock();
-        let is_there = |known: Option<&SegmentHeader>| {
+        let exists = |known: Option<&SegmentHeader>| {
             known.is_some_and(|known| self.header(known.segment_no).is_ok_and(|found| found == *known))
         };
-        is_there(seen.headers.first()) && is_there(seen.headers.last()) && seen.read_on(self).is_ok()
+        exists(seen.headers.first()) && exists(seen.headers.last()) && seen.advance_tail(self).is_ok()
     }
 
     /// Reads the headers that are not `known`.
@@ -202,8 +202,8 @@ impl<E: Env> ReadOnlyChain<E> {
             }
 
             // Only the last known segment can have been replaced.
-            let is_settled = |index: &usize| index + 1 < known.len() && headers.len() > 1;
-            let at = known.binary_search_by_key(number, |header| header.segment_no).ok().filter(is_settled);
+            let is_immutable = |index: &usize| index + 1 < known.len() && headers.len() > 1;
+            let at = known.binary_search_by_key(number, |header| header.segment_no).ok().filter(is_immutable);
             let header = match at {
                 Some(index) => known[index],
                 None => self.header(*number)?,
@@ -242,7 +242,7 @@ impl<E: Env> ReadOnlyChain<E> {
 impl<E: Env> SegmentChain<E> for ReadOnlyChain<E> {
     fn first(&self) -> Result<LogStart> {
         let first = self.locate(SegmentQuery::First)?;
-        Ok(first.map_or(LogStart::default(), |span| LogStart { lsn: span.base_lsn, id: span.base_id }))
+        Ok(first.map_or(LogStart::default(), |meta| LogStart { lsn: meta.base_lsn, id: meta.base_id }))
     }
 
     fn visible(&self, visibility: Visibility) -> Result<Lsn> {
@@ -252,22 +252,23 @@ impl<E: Env> SegmentChain<E> for ReadOnlyChain<E> {
 
     fn locate(&self, at: SegmentQuery) -> Result<Option<SegmentMeta>> {
         let seen = self.seen.lock();
-        let span = |index: usize| seen.span(index);
-        Ok(at.index_in(seen.headers.len(), span).map(span))
+        let meta = |index: usize| seen.meta(index);
+        Ok(at.index_in(seen.headers.len(), meta).map(meta))
     }
 
-    fn open(&self, span: &SegmentMeta) -> Result<Arc<SegmentReader<E>>> {
-        let end = span.end_lsn;
-        let reader = SegmentReader::open_foreign(&self.env, &self.dir, span.number, end, self.keys.as_ref());
-        let gone = || Error::not_found(format_args!("segment {} of {} is gone", span.number, self.dir.display()));
+    fn open(&self, meta: &SegmentMeta) -> Result<Arc<SegmentReader<E>>> {
+        let end = meta.end_lsn;
+        let reader = SegmentReader::open_external(&self.env, &self.dir, meta.number, end, self.keys.as_ref());
+        let not_found_error =
+            || Error::not_found(format_args!("segment {} of {} is gone", meta.number, self.dir.display()));
         match reader {
-            Ok(reader) if reader.header().salt == span.salt => Ok(Arc::new(reader)),
-            Ok(_) => Err(gone()),
+            Ok(reader) if reader.header().salt == meta.salt => Ok(Arc::new(reader)),
+            Ok(_) => Err(not_found_error()),
             // The segment was dropped, and may be being overwritten.
             Err(error) if *error.kind() == ErrorKind::NotFound || error.is_corruption() => {
                 let listed = self.env.disk().list(&self.dir).map_err(|error| Error::io("list", &self.dir, error))?;
-                let is_there = Listing::classify(listed).segments.iter().any(|(number, _)| *number == span.number);
-                Err(if is_there { error } else { gone() })
+                let exists = Listing::classify(listed).segments.iter().any(|(number, _)| *number == meta.number);
+                Err(if exists { error } else { not_found_error() })
             }
             Err(error) => Err(error),
         }
@@ -293,16 +294,16 @@ impl<E: Env> SegmentChain<E> for ReadOnlyChain<E> {
     }
 
     fn wait(&self, seen: Lsn, visibility: Visibility, timeout: Option<Duration>) -> Result<WaitOutcome> {
-        let begun = self.env.now();
+        let start = self.env.now();
         loop {
             if self.visible(visibility)? > seen {
                 return Ok(WaitOutcome::More);
             }
-            if timeout.is_some_and(|timeout| self.env.now().since(begun) >= timeout) {
+            if timeout.is_some_and(|timeout| self.env.now().since(start) >= timeout) {
                 return Ok(WaitOutcome::TimedOut);
             }
             // No notification comes from another process, so poll.
-            self.env.sleep(POLL);
+            self.env.sleep(POLL_INTERVAL);
         }
     }
 }

@@ -156,7 +156,8 @@ impl<E: Env> LogInner<E> {
 
         self.env.reached("aof.direct");
         let payload = Payload::new(append, &appended, len);
-        self.write_direct(&mut io, &payload).or_else(|error| self.keep_payload(&mut io, &payload, error))?;
+        self.write_direct(&mut io, &payload)
+            .or_else(|error| self.buffer_unwritten_payload(&mut io, &payload, error))?;
         io.records += u64::from(append.count);
         self.advance_written(&io);
         self.begin_writeback(&mut io);
@@ -220,7 +221,7 @@ impl<E: Env> LogInner<E> {
                 (stage.wants(len), stage.limit())
             };
 
-            let made = match room {
+            let allocated = match room {
                 SpaceNeeded::Enough => return Ok(()),
                 SpaceNeeded::Until(lsn) => {
                     let grown = self.grow(&mut io, lsn, limit);
@@ -229,11 +230,11 @@ impl<E: Env> LogInner<E> {
                 }
                 SpaceNeeded::Next => {
                     drop(io);
-                    let begun = self.begin_roll(|stage| stage.wants(len) == SpaceNeeded::Next);
-                    begun.or_else(|error| self.lengthen(len, error))
+                    let rolled = self.begin_roll(|stage| stage.wants(len) == SpaceNeeded::Next);
+                    rolled.or_else(|error| self.lengthen(len, error))
                 }
             };
-            made.map_err(|error| self.refuse(error))?;
+            allocated.map_err(|error| self.refuse(error))?;
         }
     }
 
@@ -339,8 +340,8 @@ impl<E: Env> LogInner<E> {
     pub(super) fn is_stream(&self) -> bool {
         // Read the two positions in this order, because the end may grow meanwhile.
         let durable = self.durable.load(Ordering::Acquire);
-        let waiting = self.end.load(Ordering::Acquire) - durable;
-        waiting.max(self.sync_bytes.load(Ordering::Relaxed)) >= STREAM_BYTES
+        let unsynced = self.end.load(Ordering::Acquire) - durable;
+        unsynced.max(self.sync_bytes.load(Ordering::Relaxed)) >= STREAM_BYTES
     }
 
     /// Requests a spare once a quarter of the segment that begins at `base_lsn` is filled.
@@ -390,11 +391,11 @@ impl<E: Env> LogInner<E> {
     fn begin_writeback(&self, io: &mut ActiveSegment<E>) {
         let segment = io.next.as_ref().map_or(&io.active, |next| &next.segment);
         let durable = self.durable.load(Ordering::Acquire);
-        let from = io.begun.max(durable).max(segment.header.base_lsn);
+        let from = io.writeback_end.max(durable).max(segment.header.base_lsn);
         let step = (io.written.saturating_sub(durable) / 2).clamp(WRITEBACK_BYTES_MIN, WRITEBACK_BYTES_MAX);
         if io.written >= from + step {
             segment.file.begin_writeback(segment.offset(from), segment.offset(io.written));
-            io.begun = io.written;
+            io.writeback_end = io.written;
         }
     }
 
@@ -414,7 +415,7 @@ impl<E: Env> LogInner<E> {
             self.write_batch(io)?;
         }
 
-        self.nothing_pending();
+        self.clear_disk_full();
         self.advance_written(io);
         Ok(())
     }
@@ -426,7 +427,7 @@ impl<E: Env> LogInner<E> {
             return Ok(());
         }
         if let Some(lsn) = io.refused {
-            self.clear_refused(io, lsn)?;
+            self.erase_rejected_frame(io, lsn)?;
         }
 
         let ActiveSegment { active, file_bytes, written, records, batch, next, .. } = io;
@@ -448,15 +449,15 @@ impl<E: Env> LogInner<E> {
     pub(super) fn lead(&self, cause: FlushCause) -> Result<()> {
         planted!(self.env, "aof_sync_beside_roll" => if self.io.lock().next.is_none() {
             // The next segment is the active one, so nothing seems to be missing.
-            return self.lead_settled((), Ok(()), cause);
+            return self.lead_after_roll((), Ok(()), cause);
         });
         let mut rolling = self.rolling.lock();
         let settled = self.settle(&mut rolling);
-        self.lead_settled(rolling, settled, cause)
+        self.lead_after_roll(rolling, settled, cause)
     }
 
     /// Leads a group once the last roll is `settled`. The guard `rolling` is held until the group is written.
-    fn lead_settled(&self, rolling: impl Sized, settled: Result<()>, cause: FlushCause) -> Result<()> {
+    fn lead_after_roll(&self, rolling: impl Sized, settled: Result<()>, cause: FlushCause) -> Result<()> {
         let mut io = self.io.lock();
         let served = self.group.close();
         let target = self.end.load(Ordering::Acquire);
@@ -468,10 +469,10 @@ impl<E: Env> LogInner<E> {
             self.env.reached("aof.group");
         }
 
-        let begun = self.env.now();
-        let led = drained.and_then(|()| self.sync(&active, target, cause));
-        self.group.end(served, self.env.now().since(begun));
-        led
+        let start = self.env.now();
+        let result = drained.and_then(|()| self.sync(&active, target, cause));
+        self.group.end(served, self.env.now().since(start));
+        result
     }
 
     /// Syncs `file`, the segment that contains `target`, and advances the durable position to `target`.
@@ -491,7 +492,7 @@ impl<E: Env> LogInner<E> {
             file.file.sync(SyncKind::Data)
         };
 
-        let begun = self.env.now();
+        let start = self.env.now();
         let synced = sync();
         planted!(self.env, "aof_ignore_sync_error" => let synced = Ok(()));
         self.flushes.record(&FlushSample {
@@ -499,7 +500,7 @@ impl<E: Env> LogInner<E> {
             ok: synced.is_ok(),
             records: target.records - reached.records,
             bytes: target.lsn - reached.lsn,
-            time: self.env.now().since(begun),
+            time: self.env.now().since(start),
         });
 
         if let Err(error) = synced {

@@ -2,7 +2,7 @@
 //!
 //! Called by readers on any thread. The lock is held for a map operation, never during a read of the archive.
 //!
-//! **Eviction:** the cache examines the `SEARCH` least recently used blocks, and evicts the first one whose segment has
+//! **Eviction:** examines the `EVICTION_CANDIDATES` least recently used blocks and evicts the first whose segment has
 //! no reader. If all of these segments have readers, it evicts the least recently used block. Blocks returned to a
 //! reader stay valid after an eviction.
 //!
@@ -15,16 +15,16 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// How many of the least recently used blocks are examined for one without a reader.
-const SEARCH: usize = 32;
+const EVICTION_CANDIDATES: usize = 32;
 
 /// Segment and block.
-type Id = (u64, u64);
+type BlockId = (u64, u64);
 
 #[derive(Default)]
 struct Table {
-    blocks: BTreeMap<Id, (Bytes, u64)>,
+    blocks: BTreeMap<BlockId, (Bytes, u64)>,
     /// By last use.
-    order: BTreeMap<u64, Id>,
+    lru: BTreeMap<u64, BlockId>,
     clock: u64,
     bytes: usize,
 }
@@ -73,8 +73,8 @@ impl<E: Env> BlockCache<E> {
         self.table.lock().blocks.contains_key(&(segment, number))
     }
 
-    /// Adds a block; `is_read` returns true for a segment that has a reader.
-    pub fn put(&self, segment: u64, number: u64, block: Bytes, is_read: &dyn Fn(u64) -> bool) {
+    /// Adds a block; `has_reader` returns true for a segment that has a reader.
+    pub fn put(&self, segment: u64, number: u64, block: Bytes, has_reader: &dyn Fn(u64) -> bool) {
         if block.len() > self.bytes_max {
             return;
         }
@@ -84,8 +84,8 @@ impl<E: Env> BlockCache<E> {
         }
 
         while table.bytes + block.len() > self.bytes_max {
-            let oldest = table.order.values().take(SEARCH);
-            let victim = oldest.clone().find(|id| !is_read(id.0)).or(oldest.clone().next()).copied();
+            let oldest = table.lru.values().take(EVICTION_CANDIDATES);
+            let victim = oldest.clone().find(|id| !has_reader(id.0)).or(oldest.clone().next()).copied();
             let Some(victim) = victim else { break };
             table.remove(victim);
         }
@@ -93,15 +93,15 @@ impl<E: Env> BlockCache<E> {
         table.clock += 1;
         let clock = table.clock;
         table.bytes += block.len();
-        table.order.insert(clock, (segment, number));
+        table.lru.insert(clock, (segment, number));
         table.blocks.insert((segment, number), (block, clock));
-        assert!(table.bytes <= self.bytes_max && table.order.len() == table.blocks.len(), "the cache is bounded");
+        assert!(table.bytes <= self.bytes_max && table.lru.len() == table.blocks.len(), "the cache is bounded");
     }
 
     /// Removes all blocks of `segment`.
     pub fn forget(&self, segment: u64) {
         let mut table = self.table.lock();
-        let ids: Vec<Id> = table.blocks.range((segment, 0)..=(segment, u64::MAX)).map(|(id, _)| *id).collect();
+        let ids: Vec<BlockId> = table.blocks.range((segment, 0)..=(segment, u64::MAX)).map(|(id, _)| *id).collect();
         for id in ids {
             table.remove(id);
         }
@@ -118,18 +118,18 @@ impl<E: Env> BlockCache<E> {
 }
 
 impl Table {
-    fn touch(&mut self, id: Id) -> Option<Bytes> {
-        let (block, used) = self.blocks.get_mut(&id)?;
+    fn touch(&mut self, id: BlockId) -> Option<Bytes> {
+        let (block, last_used) = self.blocks.get_mut(&id)?;
         self.clock += 1;
-        self.order.remove(used);
-        self.order.insert(self.clock, id);
-        *used = self.clock;
+        self.lru.remove(last_used);
+        self.lru.insert(self.clock, id);
+        *last_used = self.clock;
         Some(block.clone())
     }
 
-    fn remove(&mut self, id: Id) {
-        if let Some((block, used)) = self.blocks.remove(&id) {
-            self.order.remove(&used);
+    fn remove(&mut self, id: BlockId) {
+        if let Some((block, last_used)) = self.blocks.remove(&id) {
+            self.lru.remove(&last_used);
             self.bytes -= block.len();
         }
     }

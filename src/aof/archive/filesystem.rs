@@ -28,9 +28,9 @@ use std::path::{Path, PathBuf};
 /// Bytes copied at a time.
 const COPY_BYTES: usize = 1 << 20;
 /// Prefix of temporary files; no part of a key begins with a dot.
-const TEMPORARY: &str = ".put-";
+const TEMP_PREFIX: &str = ".put-";
 /// The file with the identity of the archive.
-const MARK: &str = ".archive";
+const ID_FILE: &str = ".archive";
 /// Longest key.
 const KEY_BYTES_MAX: usize = 1024;
 
@@ -106,7 +106,7 @@ impl<E: Env> FilesystemArchiveStorage<E> {
             return Ok(());
         }
         for entry in self.env.disk().list(dir)? {
-            if !entry.is_dir && entry.name.to_string_lossy().starts_with(TEMPORARY) {
+            if !entry.is_dir && entry.name.to_string_lossy().starts_with(TEMP_PREFIX) {
                 self.remove_temporary(&dir.join(entry.name))?;
             }
         }
@@ -133,10 +133,10 @@ impl<E: Env> FilesystemArchiveStorage<E> {
         let disk = self.env.disk();
         let dir = path.parent().unwrap_or(&self.root);
         // This fails if the root is missing, so that it is not made here.
-        self.mark()?;
+        self.archive_id()?;
         disk.create_dir_all(dir)?;
         self.clean(dir)?;
-        let temporary = dir.join(format!("{TEMPORARY}{:016x}", self.env.rand_u64()));
+        let temporary = dir.join(format!("{TEMP_PREFIX}{:016x}", self.env.rand_u64()));
         let renamed = self.write(&temporary, source).and_then(|()| match self.publish(&temporary, path) {
             Ok(()) => Ok(PutOutcome::Created),
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(PutOutcome::Exists),
@@ -154,31 +154,33 @@ impl<E: Env> FilesystemArchiveStorage<E> {
     }
 
     /// Returns the archive ID, creating it if it is missing or incomplete.
-    fn mark(&self) -> io::Result<String> {
+    fn archive_id(&self) -> io::Result<String> {
         let disk = self.env.disk();
-        let path = self.root.join(MARK);
+        let path = self.root.join(ID_FILE);
         self.clean(&self.root)?;
         let read = || match read_file(disk, &path) {
-            Ok(bytes) => Ok(String::from_utf8(bytes).ok().filter(|mark| mark.len() == 33 && mark.ends_with('\n'))),
+            Ok(bytes) => Ok(String::from_utf8(bytes)
+                .ok()
+                .filter(|archive_id| archive_id.len() == 33 && archive_id.ends_with('\n'))),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
         };
-        if let Some(mark) = read()? {
-            return Ok(mark);
+        if let Some(archive_id) = read()? {
+            return Ok(archive_id);
         }
 
         if disk.open(&path, OpenMode::Read).is_ok() {
             disk.remove(&path)?;
         }
-        let mark = format!("{:016x}{:016x}\n", self.env.rand_u64(), self.env.rand_u64());
-        let temporary = self.root.join(format!("{TEMPORARY}{:016x}", self.env.rand_u64()));
+        let archive_id = format!("{:016x}{:016x}\n", self.env.rand_u64(), self.env.rand_u64());
+        let temporary = self.root.join(format!("{TEMP_PREFIX}{:016x}", self.env.rand_u64()));
         let file = disk.open(&temporary, OpenMode::CreateNew)?;
-        file.write_at(mark.as_bytes(), 0)?;
+        file.write_at(archive_id.as_bytes(), 0)?;
         file.sync(SyncKind::All)?;
         drop(file);
 
         match self.publish(&temporary, &path) {
-            Ok(()) => disk.sync_dir(&self.root).map(|()| mark),
+            Ok(()) => disk.sync_dir(&self.root).map(|()| archive_id),
             // Another log created the ID concurrently.
             Err(error) => {
                 let _ = disk.remove(&temporary);
@@ -226,9 +228,9 @@ impl From<io::Error> for Failure {
 
 /// Refuses keys that could leave the root, or that have another meaning on other systems.
 fn check_key(key: &str) -> Result<()> {
-    let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"/-.".contains(&byte);
-    let whole = key.split('/').all(|part| !part.is_empty() && !part.starts_with('.'));
-    if key.is_empty() || key.len() > KEY_BYTES_MAX || !key.bytes().all(plain) || !whole {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"/-.".contains(&byte);
+    let components_ok = key.split('/').all(|part| !part.is_empty() && !part.starts_with('.'));
+    if key.is_empty() || key.len() > KEY_BYTES_MAX || !key.bytes().all(is_allowed) || !components_ok {
         let what = format_args!(
             "invalid object key {key:?}: must be 1 to {KEY_BYTES_MAX} characters from a-z0-9/-., and no \
              component may start with a dot"
@@ -238,7 +240,7 @@ fn check_key(key: &str) -> Result<()> {
     Ok(())
 }
 
-fn failed(operation: &'static str, key: &str, error: &io::Error) -> Error {
+fn storage_error(operation: &'static str, key: &str, error: &io::Error) -> Error {
     let fatal = [io::ErrorKind::PermissionDenied, io::ErrorKind::Unsupported, io::ErrorKind::ReadOnlyFilesystem];
     let retryable = !fatal.contains(&error.kind());
     LogError::RemoteStorage { operation, key: key.to_string(), what: error.to_string(), retryable }.into()
@@ -247,13 +249,13 @@ fn failed(operation: &'static str, key: &str, error: &io::Error) -> Error {
 impl<E: Env> ArchiveStorage for FilesystemArchiveStorage<E> {
     fn place(&self) -> Result<Option<ArchiveId>> {
         let name = self.root.display().to_string();
-        let mark = self.mark().map_err(|error| failed("use", &name, &error))?;
-        Ok(Some(ArchiveId { name, id: mark.trim_end().to_string() }))
+        let archive_id = self.archive_id().map_err(|error| storage_error("use", &name, &error))?;
+        Ok(Some(ArchiveId { name, id: archive_id.trim_end().to_string() }))
     }
 
     fn put_new(&self, key: &str, source: &dyn ObjectSource) -> Result<PutOutcome> {
         self.put(&self.path(key)?, source).map_err(|failure| match failure {
-            Failure::Archive(error) => failed("put", key, &error),
+            Failure::Archive(error) => storage_error("put", key, &error),
             Failure::Source(error) => error,
         })
     }
@@ -263,7 +265,7 @@ impl<E: Env> ArchiveStorage for FilesystemArchiveStorage<E> {
         match opened {
             Ok(bytes) => Ok(Some(bytes)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(failed("head", key, &error)),
+            Err(error) => Err(storage_error("head", key, &error)),
         }
     }
 
@@ -272,22 +274,22 @@ impl<E: Env> ArchiveStorage for FilesystemArchiveStorage<E> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Err(Error::not_found(format_args!("the archive has no object {key}")));
             }
-            opened => opened.map_err(|error| failed("read", key, &error))?,
+            opened => opened.map_err(|error| storage_error("read", key, &error))?,
         };
-        let bytes = file.len().map_err(|error| failed("read", key, &error))?;
+        let bytes = file.len().map_err(|error| storage_error("read", key, &error))?;
         if range.start > range.end || range.end > bytes {
             let what = format!("range {range:?} is out of bounds for an object of {bytes} bytes");
             return Err(LogError::RemoteStorage { operation: "read", key: key.into(), what, retryable: false }.into());
         }
 
         let mut out = vec![0; (range.end - range.start) as usize];
-        file.read_exact_at(&mut out, range.start).map_err(|error| failed("read", key, &error))?;
+        file.read_exact_at(&mut out, range.start).map_err(|error| storage_error("read", key, &error))?;
         Ok(out)
     }
 
     fn list(&self, prefix: &str) -> Result<Vec<ObjectInfo>> {
         let mut found = Vec::new();
-        self.walk(&self.root, "", prefix, &mut found).map_err(|error| failed("list", prefix, &error))?;
+        self.walk(&self.root, "", prefix, &mut found).map_err(|error| storage_error("list", prefix, &error))?;
         found.sort_unstable();
         Ok(found)
     }
@@ -299,7 +301,7 @@ impl<E: Env> ArchiveStorage for FilesystemArchiveStorage<E> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             removed => removed.and_then(|()| self.env.disk().sync_dir(path.parent().unwrap_or(&self.root))),
         };
-        removed.map_err(|error| failed("delete", key, &error))
+        removed.map_err(|error| storage_error("delete", key, &error))
     }
 }
 
@@ -351,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn without_links_an_object_is_put_once_too() {
+    fn put_is_exclusive_without_hard_links() {
         let env = TestEnv::default();
         env.refuse_links();
         let archive = open(&env);
@@ -372,7 +374,7 @@ mod tests {
         assert_eq!((identity.name.as_str(), identity.id.len()), (root.to_str().unwrap(), 32));
         StdEnv.disk().rename(&root, &away).unwrap();
         assert!(archive.place().is_err() && archive.put_new(KEY, &b"x".as_slice()).is_err());
-        assert!(StdEnv.disk().list(&root).is_err(), "it was made anew");
+        assert!(StdEnv.disk().list(&root).is_err(), "the root must not be recreated");
         let below = FilesystemArchiveStorage::new(StdEnv, &root).unwrap().place().unwrap().unwrap();
         assert!(below.id != identity.id && below.name == identity.name);
         StdEnv.disk().rename(&root, &dir.path().join("below")).unwrap();
@@ -407,8 +409,8 @@ mod tests {
                 assert!(head.is_some() || put.is_err(), "crash {crash}: an object that was created is gone");
                 archive.put_new("aidb/0011/other", &b"x".as_slice()).unwrap();
                 archive.delete("aidb/0011/other").unwrap();
-                let litter = env.files().into_iter().filter(|path| path.to_string_lossy().contains(TEMPORARY));
-                assert_eq!(litter.count(), 0, "crash {crash}");
+                let leftovers = env.files().into_iter().filter(|path| path.to_string_lossy().contains(TEMP_PREFIX));
+                assert_eq!(leftovers.count(), 0, "crash {crash}");
             }
 
             if put.is_ok() {

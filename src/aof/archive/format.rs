@@ -110,12 +110,12 @@ pub const SEAL_NUMBER: u64 = u64::MAX;
 const VERSION: u8 = 1;
 const MAGIC: [u8; 7] = *b"AiDbObj";
 const END_MAGIC: [u8; 8] = *b"AiDbObjE";
-const RAW: u32 = 1 << 31;
+const RAW_FLAG: u32 = 1 << 31;
 
 const _: () = assert!(4 + MAGIC.len() + 1 + 1 + 3 + 16 + 8 + 8 + 16 + 4 + 4 + 8 + KEY_CHECK_BYTES == 88);
 const _: () = assert!(88 + 40 == OBJECT_HEADER_BYTES && 4 + 4 == INDEX_ENTRY_BYTES && 7 * 8 == SUMMARY_BYTES);
 const _: () = assert!(8 + 4 + 4 + 4 + 4 + 8 + 8 + 8 + 4 + 4 + END_MAGIC.len() == TRAILER_BYTES);
-const _: () = assert!(((BLOCK_BYTES + TAG_BYTES) as u64) < RAW as u64);
+const _: () = assert!(((BLOCK_BYTES + TAG_BYTES) as u64) < RAW_FLAG as u64);
 
 /// The reason part of an archived object failed to decode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -252,15 +252,15 @@ impl ObjectHeader {
         let stored = get_u32(header, 0)?;
         let found = crc32c(&[], &[&header[4..]]);
         let fields = flips(stored, found, OBJECT_HEADER_BYTES - 4, 0, 4);
-        repaired(header, flips_of_checksum(stored, found, 0).into_iter().chain(fields), ObjectHeader::decode)
+        unique_repair(header, checksum_flip(stored, found, 0).into_iter().chain(fields), ObjectHeader::decode)
     }
 
     /// Returns the offsets in the stored block `number` where one changed byte would explain that its checksum is not
     /// `crc`.
     pub fn locate_in_block(&self, number: u64, stored: &[u8], crc: u32) -> Vec<usize> {
-        let before = size_of_val(&number) + self.salt.len();
+        let prefix_len = size_of_val(&number) + self.salt.len();
         let found = self.block_crc(number, stored);
-        flips(crc, found, before + stored.len(), before, 0).map(|flip| flip.at).collect()
+        flips(crc, found, prefix_len + stored.len(), prefix_len, 0).map(|flip| flip.at).collect()
     }
 
     /// Returns the number of blocks of the image.
@@ -311,7 +311,7 @@ pub fn put_entry(index: &mut Vec<u8>, stored_bytes: u32, raw: bool, crc: u32) {
         stored_bytes != 0 && stored_bytes as usize <= BLOCK_BYTES + TAG_BYTES,
         "a stored block is never longer than its uncompressed data"
     );
-    let word = stored_bytes | if raw { RAW } else { 0 };
+    let word = stored_bytes | if raw { RAW_FLAG } else { 0 };
     index.extend_from_slice(&word.to_le_bytes());
     index.extend_from_slice(&crc.to_le_bytes());
 }
@@ -331,8 +331,8 @@ pub fn decode_index(index: &[u8], header: &ObjectHeader, index_offset: u64) -> R
 
     for (number, entry) in index.chunks_exact(INDEX_ENTRY_BYTES).enumerate() {
         let word = get_u32(entry, 0).ok_or(Fault::Short)?;
-        let stored_bytes = word & !RAW;
-        let raw = word & RAW != 0;
+        let stored_bytes = word & !RAW_FLAG;
+        let raw = word & RAW_FLAG != 0;
         let image_bytes = header.block_bytes(number as u64);
         let content = (stored_bytes as usize).checked_sub(tag_bytes).ok_or(Fault::Contradiction)?;
         let fits = if raw { content == image_bytes } else { 0 < content && content < image_bytes };
@@ -478,28 +478,28 @@ impl Trailer {
         let magic = trailer[56..].iter().zip(END_MAGIC).enumerate().map(|(at, (byte, good))| (56 + at, byte ^ good));
         let magic = magic.filter(|(_, mask)| *mask != 0).map(|(at, mask)| Flip { at, mask });
         let fields = flips(stored, found, salt.len() + 52, salt.len(), 0);
-        let flips = magic.chain(flips_of_checksum(stored, found, 52)).chain(fields);
-        repaired(trailer, flips, |bytes| Trailer::decode(bytes, salt, object_bytes))
+        let flips = magic.chain(checksum_flip(stored, found, 52)).chain(fields);
+        unique_repair(trailer, flips, |bytes| Trailer::decode(bytes, salt, object_bytes))
     }
 }
 
 /// Returns the one-byte changes of the checksum at `at` that would explain why it is `stored` instead of `found`.
-fn flips_of_checksum(stored: u32, found: u32, at: usize) -> Option<Flip> {
+fn checksum_flip(stored: u32, found: u32, at: usize) -> Option<Flip> {
     let changed = (stored ^ found).to_le_bytes();
     let bytes = changed.iter().enumerate().filter(|(_, mask)| **mask != 0);
-    let (byte, mask) = only(bytes)?;
+    let (byte, mask) = exactly_one(bytes)?;
     Some(Flip { at: at + byte, mask: *mask })
 }
 
 /// Returns the one-byte changes in `len` bytes that would explain why their checksum is `found` instead of `stored`.
-/// Changes in the first `before` bytes are skipped, and offsets are counted from `from` there.
-fn flips(stored: u32, found: u32, len: usize, before: usize, from: usize) -> impl Iterator<Item = Flip> {
+/// Changes in the first `prefix_len` bytes are skipped, and offsets are counted from `from` there.
+fn flips(stored: u32, found: u32, len: usize, prefix_len: usize, from: usize) -> impl Iterator<Item = Flip> {
     let flips = locate_crc32c(stored, found, len).into_iter();
-    flips.filter_map(move |flip| Some(Flip { at: flip.at.checked_sub(before)? + from, ..flip }))
+    flips.filter_map(move |flip| Some(Flip { at: flip.at.checked_sub(prefix_len)? + from, ..flip }))
 }
 
 /// Undoes each of `flips` in `part`. If exactly one result can be decoded, returns it.
-fn repaired<T, const N: usize>(
+fn unique_repair<T, const N: usize>(
     part: &[u8; N],
     flips: impl Iterator<Item = Flip>,
     decode: impl Fn(&[u8]) -> Result<T, Fault>,
@@ -509,11 +509,11 @@ fn repaired<T, const N: usize>(
         *part.get_mut(flip.at)? ^= flip.mask;
         Some((flip.at, decode(&part).ok()?))
     });
-    only(good)
+    exactly_one(good)
 }
 
 /// Returns the item of `items`, if there is exactly one.
-fn only<T>(mut items: impl Iterator<Item = T>) -> Option<T> {
+fn exactly_one<T>(mut items: impl Iterator<Item = T>) -> Option<T> {
     let first = items.next()?;
     if items.next().is_none() { Some(first) } else { None }
 }
@@ -522,7 +522,7 @@ fn only<T>(mut items: impl Iterator<Item = T>) -> Option<T> {
 /// seal. Returns its offset and the corrected bytes.
 pub fn repair_index(salt: &[u8; 16], bytes: &[u8], crc: u32) -> Option<(usize, Vec<u8>)> {
     let flips = flips(crc, index_crc(salt, bytes), salt.len() + bytes.len(), salt.len(), 0);
-    let flip = only(flips)?;
+    let flip = exactly_one(flips)?;
     let mut bytes = bytes.to_vec();
     bytes[flip.at] ^= flip.mask;
     Some((flip.at, bytes))
@@ -562,9 +562,9 @@ mod tests {
         put_entry(&mut index, 5000, true, 0x0403_0201);
         bytes.extend_from_slice(&index);
         let source = include_str!("format.rs");
-        let shown = source.lines().find_map(|line| line.strip_prefix("//! `")).unwrap_or_default();
-        let shown: String = shown.chars().filter(char::is_ascii_hexdigit).collect();
-        assert_eq!(shown, bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>());
+        let documented = source.lines().find_map(|line| line.strip_prefix("//! `")).unwrap_or_default();
+        let documented: String = documented.chars().filter(char::is_ascii_hexdigit).collect();
+        assert_eq!(documented, bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>());
         let block = Block { offset: 128, stored_bytes: 5000, raw: true, crc: 0x0403_0201 };
         assert_eq!(decode_index(&index, &example(), 128 + 5000), Ok(vec![block]));
     }
@@ -605,11 +605,11 @@ mod tests {
         assert_eq!(decode(&[(full + 16, true), (16, false)], &keyed), Err(Fault::Contradiction));
         assert_eq!(decode(&[(full, true), (15, false)], &keyed), Err(Fault::Contradiction));
         let huge = ObjectHeader { image_bytes: u64::MAX / 2, ..header };
-        assert_eq!(decode(&[(full, true)], &huge), Err(Fault::Contradiction), "no allocation for a lying length");
+        assert_eq!(decode(&[(full, true)], &huge), Err(Fault::Contradiction), "a bogus length must be rejected");
     }
 
     #[test]
-    fn reserved_fields_are_refused_by_name() {
+    fn reserved_fields_are_rejected() {
         let reseal = |at: usize, value: u8| {
             let mut bytes = example().encode();
             bytes[at] = value;

@@ -17,7 +17,7 @@
 //! **Tripped by** `aof_archive_collect_unlisted`, `aof_archive_attempt_forgotten`,
 //! `aof_archive_remote_deleted_under_reader` and `aof_archive_expired_goes_on`.
 
-use super::upload::{Archiver, Progress, log_prefix, moved, with_status};
+use super::upload::{Archiver, Progress, log_prefix, with_attempt_status, with_status};
 use crate::aof::manifest::{Attempt, AttemptStatus, Edit, ManifestState, SegmentEntry, SegmentStatus};
 use crate::base::Result;
 use crate::env::Env;
@@ -40,7 +40,7 @@ impl<E: Env> Archiver<E> {
                 if entry.status == SegmentStatus::UploadIntent {
                     let key = std::mem::take(&mut entry.archived_key);
                     let live = state.attempts.get(&key).filter(|attempt| attempt.status == AttemptStatus::Live);
-                    edits.extend(live.map(|attempt| moved(&key, attempt, AttemptStatus::Abandoned)));
+                    edits.extend(live.map(|attempt| with_attempt_status(&key, attempt, AttemptStatus::Abandoned)));
                 }
                 numbers.push(entry.number);
                 edits.push(with_status(&entry, SegmentStatus::RemoteDeleted));
@@ -64,9 +64,9 @@ impl<E: Env> Archiver<E> {
         let is_due = |entry: &&SegmentEntry| entry.status == SegmentStatus::RemoteDeleted;
         let oldest = self.manifest.with(|state| state.entries.values().next().filter(is_due).cloned());
         let Some(entry) = oldest else { return Ok(Progress::Idle) };
-        let is_free = self.remote.close(entry.number);
-        planted!(self.env, "aof_archive_remote_deleted_under_reader" => let is_free = true);
-        if !is_free {
+        let is_unused = self.remote.close(entry.number);
+        planted!(self.env, "aof_archive_remote_deleted_under_reader" => let is_unused = true);
+        if !is_unused {
             return Ok(Progress::Idle);
         }
 
@@ -88,7 +88,7 @@ impl<E: Env> Archiver<E> {
         if let Some(waits) = self.removals.waits(&self.env) {
             return Ok(waits);
         }
-        let Some((key, attempt, is_archived)) = self.manifest.with(|state| self.due(state)) else {
+        let Some((key, attempt, is_archived)) = self.manifest.with(|state| self.next_collectable(state)) else {
             return Ok(Progress::Idle);
         };
         planted!(self.env, "aof_archive_key_reused" => let is_archived = false);
@@ -97,7 +97,7 @@ impl<E: Env> Archiver<E> {
             self.removals.succeeded();
             self.stats.collected += 1;
             self.manifest.commit(&[Edit::DropAttempt(key.clone())])?;
-            self.again.remove(&key);
+            self.delete_again.remove(&key);
             return Ok(Progress::Worked);
         });
 
@@ -108,20 +108,20 @@ impl<E: Env> Archiver<E> {
         self.stats.collected += 1;
         let edit = match attempt.status {
             AttemptStatus::Collected => Edit::DropAttempt(key.clone()),
-            _ => moved(&key, &attempt, AttemptStatus::Collected),
+            _ => with_attempt_status(&key, &attempt, AttemptStatus::Collected),
         };
         self.manifest.commit(&[edit])?;
-        self.again.remove(&key);
+        self.delete_again.remove(&key);
         Ok(Progress::Worked)
     }
 
     /// Returns an attempt whose object must be deleted, and whether the manifest has this object as its segment's
     /// archived copy.
-    fn due(&self, state: &ManifestState) -> Option<(String, Attempt, bool)> {
+    fn next_collectable(&self, state: &ManifestState) -> Option<(String, Attempt, bool)> {
         let is_due = |key: &String, status| match status {
             AttemptStatus::Live => false,
             AttemptStatus::Abandoned => true,
-            AttemptStatus::Collected => self.again.contains(key),
+            AttemptStatus::Collected => self.delete_again.contains(key),
         };
         let (key, attempt) = state.attempts.iter().find(|(key, attempt)| is_due(key, attempt.status))?;
         let entry = state.entries.get(&attempt.segment);

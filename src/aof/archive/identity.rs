@@ -68,7 +68,7 @@ impl KnownArchive {
         let known = self.read(env)?;
         if known.as_ref() != Some(&found.id) {
             if !has_segments(storage, &manifest.state())?.unwrap_or(known.is_none()) {
-                return Err(self.other(&found));
+                return Err(self.wrong_archive_error(&found));
             }
             let written = write_file_atomic(env.disk(), &self.path, format!("{}\n", found.id).as_bytes());
             written.map_err(|error| Error::io("write", &self.path, error))?;
@@ -78,10 +78,10 @@ impl KnownArchive {
     }
 
     /// Checks `storage` against the stored archive ID only. Used when the manifest was lost.
-    pub(super) fn check_alone<E: Env>(&self, env: &E, storage: &dyn ArchiveStorage) -> Result<()> {
+    pub(super) fn check_stored_id<E: Env>(&self, env: &E, storage: &dyn ArchiveStorage) -> Result<()> {
         let Some(known) = self.read(env)? else { return Ok(()) };
         match storage.place()? {
-            Some(found) if found.id != known => Err(self.other(&found)),
+            Some(found) if found.id != known => Err(self.wrong_archive_error(&found)),
             _ => Ok(()),
         }
     }
@@ -94,7 +94,7 @@ impl KnownArchive {
         }
     }
 
-    fn other(&self, found: &ArchiveId) -> Error {
+    fn wrong_archive_error(&self, found: &ArchiveId) -> Error {
         let what = format!(
             "this is not the archive that holds this log: mount its disk or correct its address; local \
              segments are kept until then. To switch to this archive permanently, remove {}",

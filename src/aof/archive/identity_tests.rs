@@ -17,7 +17,7 @@ fn mounted(id: &str) -> (TestEnv, Arc<TestStorage>) {
 }
 
 /// Runs the archiver for a while, and returns the errors that it reports.
-fn tries(store: &mut Store) -> Vec<Error> {
+fn run_archiver(store: &mut Store) -> Vec<Error> {
     let mut reported = Vec::new();
     for _ in 0..100 {
         match store.archiver.step() {
@@ -33,13 +33,13 @@ fn tries(store: &mut Store) -> Vec<Error> {
 fn an_unmounted_archive_is_reported_once_and_not_written() {
     let (env, storage) = mounted("disk");
     let mut store = archived(&env, &storage);
-    storage.set_identity("the directory below");
+    storage.set_identity("empty mount point");
     let disk = storage.swap(Default::default());
     store.append(20).unwrap();
     store.truncate(11).unwrap();
-    let reported = tries(&mut store);
+    let reported = run_archiver(&mut store);
     let causes: Vec<_> = reported.iter().map(LogError::of).collect();
-    assert!(!causes.is_empty() && causes.len() <= 2, "once for what comes and once for what goes: {reported:?}");
+    assert!(!causes.is_empty() && causes.len() <= 2, "expected one error each for puts and deletes: {reported:?}");
     assert!(reported.iter().all(|error| error.to_string().contains("cannot use the test's archive")), "{reported:?}");
     assert_eq!(storage.keys(), [""; 0]);
     assert_eq!(store.local(), [8, 9, 10, 11, 12, 13]);
@@ -47,13 +47,13 @@ fn an_unmounted_archive_is_reported_once_and_not_written() {
     // The same holds after a restart.
     drop(store);
     let mut store = open(&env, &storage).unwrap();
-    assert!(!tries(&mut store).is_empty());
+    assert!(!run_archiver(&mut store).is_empty());
 
     // Opening begins one more segment.
     assert_eq!((storage.keys().len(), store.local().len()), (0, 7));
     storage.set_identity("disk");
     storage.swap(disk);
-    store.settle_whatever();
+    store.settle_ignoring_errors();
     assert_eq!(store.local().len(), 2);
     assert_eq!(storage.keys(), store.archived_keys());
     assert_eq!(store.ids().unwrap(), Vec::from_iter(11..=62));
@@ -63,9 +63,9 @@ fn an_unmounted_archive_is_reported_once_and_not_written() {
 fn the_first_archive_is_recorded_while_still_empty() {
     let (env, storage) = mounted("disk");
     let mut store = open(&env, &storage).unwrap();
-    storage.set_identity("the directory below");
+    storage.set_identity("empty mount point");
     store.append(22).unwrap();
-    assert_eq!(tries(&mut store).len(), 1);
+    assert_eq!(run_archiver(&mut store).len(), 1);
     assert_eq!((storage.keys().len(), store.local().len()), (0, 5));
     // After the user removes the stored id, this archive is accepted.
     env.forget(&Path::new(DIR).join(ARCHIVE));
@@ -92,11 +92,11 @@ fn an_archive_with_the_segments_is_accepted_despite_its_identity() {
 
     let (env, storage) = new();
     drop(archived(&env, &storage));
-    storage.set_identity("the directory below");
+    storage.set_identity("empty mount point");
     storage.swap(Default::default());
     let mut store = open(&env, &storage).unwrap();
     store.append(10).unwrap();
-    assert_eq!((tries(&mut store).len(), storage.keys().len()), (1, 0), "a release that asked nobody, not mounted");
+    assert_eq!((run_archiver(&mut store).len(), storage.keys().len()), (1, 0), "unmounted archive with no stored ID");
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn a_manifest_is_not_rebuilt_from_another_archive() {
     let (env, storage) = mounted("disk");
     drop(archived(&env, &storage));
     lose_manifest(&env);
-    storage.set_identity("the directory below");
+    storage.set_identity("empty mount point");
     let disk = storage.swap(Default::default());
     let error = open(&env, &storage).err().unwrap();
     assert!(error.to_string().contains("mount its disk"), "{error}");

@@ -60,12 +60,12 @@ pub fn archive_segment<E: Env>(
 }
 
 /// Pushes parts of an image and computes the checksum for its footer.
-struct Pusher<'w, E: Env> {
+struct ChecksumWriter<'w, E: Env> {
     writer: &'w mut ObjectWriter<E>,
     crc: Crc64,
 }
 
-impl<E: Env> Pusher<'_, E> {
+impl<E: Env> ChecksumWriter<'_, E> {
     fn push(&mut self, bytes: &[u8]) -> Result<()> {
         self.crc.update(bytes);
         self.writer.push(bytes)
@@ -79,7 +79,7 @@ fn push_image<E: Env>(
     end: u64,
     writer: &mut ObjectWriter<E>,
 ) -> Result<ObjectSummary> {
-    let mut writer = Pusher { writer, crc: Crc64::new() };
+    let mut writer = ChecksumWriter { writer, crc: Crc64::new() };
     let header = *segment.header();
     let mut page = vec![0; HEADER_BYTES];
     if segment.read_at(&mut page, 0)? < HEADER_BYTES {

@@ -3,7 +3,7 @@
 use super::ArchiveStorage;
 use super::reconcile::{ReconcileReport, Source, prepare};
 use super::remote::{self, RemoteSegments};
-use super::test_storage::{Mishap, TestStorage};
+use super::test_storage::{StorageFault, TestStorage};
 use super::upload::{Archiver, ArchiverOptions, Progress, log_prefix, segment_of_key};
 use crate::aof::cursor::{Cursor, CursorStart};
 use crate::aof::manifest::{AttemptStatus, Edit, Manifest, SegmentStatus};
@@ -95,11 +95,11 @@ impl Store {
                 Progress::Idle => return Ok(()),
             }
         }
-        panic!("the archiver does not come to rest");
+        panic!("the archiver never became idle");
     }
 
     /// As [`settle`](Self::settle), ignoring errors of the archive.
-    pub(super) fn settle_whatever(&mut self) {
+    pub(super) fn settle_ignoring_errors(&mut self) {
         for _ in 0..100 {
             if self.settle().is_ok() {
                 return;
@@ -175,11 +175,11 @@ fn sealed_segments_leave_the_disk_and_are_read_as_before() {
 }
 
 #[test]
-fn no_step_copies_the_state_of_the_manifest() {
+fn archiver_never_clones_the_manifest_state() {
     let (env, storage) = new();
     let mut store = open(&env, &storage).unwrap();
     store.append(42).unwrap();
-    storage.script(3, Mishap::ReplyLost);
+    storage.script(3, StorageFault::ReplyLost);
     let first = Arc::as_ptr(&store.manifest.state());
     for _ in 0..10_000 {
         match store.archiver.step() {
@@ -227,17 +227,18 @@ fn encrypted_objects_are_read_with_the_key_and_not_without() {
 
 #[test]
 fn every_put_failure_is_recovered_without_leaks() {
-    use Mishap::*;
-    for mishap in [Refused, ReplyLost, Late(0), Late(1), Late(7), Late(30), ExistsNot, ExistsOther, Damaged, Forgotten]
+    use StorageFault::*;
+    for fault in
+        [Refused, ReplyLost, Late(0), Late(1), Late(7), Late(30), FalselyExists, ExistsOther, Damaged, Forgotten]
     {
         for at in crate::base::test_scale::sampled(0..16, 4) {
             let (env, storage) = new();
             let mut store = open(&env, &storage).unwrap();
             store.append(22).unwrap();
-            storage.script(at, mishap);
-            store.settle_whatever();
-            storage.calm();
-            assert_eq!(store.local(), [4, 5], "{mishap:?} at {at}");
+            storage.script(at, fault);
+            store.settle_ignoring_errors();
+            storage.clear_faults();
+            assert_eq!(store.local(), [4, 5], "{fault:?} at {at}");
             assert_eq!(store.ids().unwrap(), Vec::from_iter(1..=22));
 
             // Objects that appear late are removed by the next open at the latest.
@@ -247,8 +248,8 @@ fn every_put_failure_is_recovered_without_leaks() {
 
             drop(store);
             let mut store = open(&env, &storage).unwrap();
-            store.settle_whatever();
-            assert_eq!(storage.keys(), store.archived_keys(), "{mishap:?} at {at}");
+            store.settle_ignoring_errors();
+            assert_eq!(storage.keys(), store.archived_keys(), "{fault:?} at {at}");
             assert!(store.manifest.state().attempts.is_empty());
             assert_eq!(store.ids().unwrap(), Vec::from_iter(1..=22));
         }
@@ -260,7 +261,7 @@ fn an_unavailable_archive_is_reported_and_retried_with_backoff() {
     let (env, storage) = new();
     let mut store = open(&env, &storage).unwrap();
     store.append(12).unwrap();
-    storage.script_all(1000, Mishap::Refused);
+    storage.script_all(1000, StorageFault::Refused);
     let mut reported = 0;
     let mut waited = 0;
     let before = storage.operations();
@@ -287,7 +288,7 @@ fn an_unavailable_archive_is_reported_and_retried_with_backoff() {
 }
 
 /// A run with uploads, truncations of archived and of local segments, and more uploads.
-fn life(env: &TestEnv, storage: &Arc<TestStorage>, acknowledged: &mut u64, first: &mut u64) -> Result<()> {
+fn run_workload(env: &TestEnv, storage: &Arc<TestStorage>, acknowledged: &mut u64, first: &mut u64) -> Result<()> {
     let mut store = open(env, storage)?;
     let append = |store: &Store, count: u64, acknowledged: &mut u64| -> Result<()> {
         for _ in 0..count {
@@ -317,7 +318,7 @@ fn life(env: &TestEnv, storage: &Arc<TestStorage>, acknowledged: &mut u64, first
 }
 
 /// Returns the error in the records after a crash, if there is one.
-fn fault_in(ids: &[u64], acknowledged: u64, first: u64) -> Option<String> {
+fn check_ids(ids: &[u64], acknowledged: u64, first: u64) -> Option<String> {
     let in_order = ids.windows(2).all(|pair| pair[1] == pair[0] + 1);
     let begins = ids.first().is_none_or(|id| *id <= first.max(1));
     let ends = ids.last().copied().unwrap_or(0) >= acknowledged || acknowledged < first;
@@ -333,33 +334,33 @@ fn every_crash_leaves_every_record_readable_once() {
             let mut first = 1;
             // Every third run also loses a reply, so that the put must be abandoned.
             if crash % 3 == 0 {
-                storage.script(crash / 3 % 20, Mishap::Late(crash % 5));
+                storage.script(crash / 3 % 20, StorageFault::Late(crash % 5));
             }
 
             env.die_at(Some(crash));
-            let lived = life(&env, &storage, &mut acknowledged, &mut first);
+            let result = run_workload(&env, &storage, &mut acknowledged, &mut first);
             env.die_at(None);
-            storage.calm();
+            storage.clear_faults();
             if power {
                 env.lose_power();
             }
 
             let mut store = open(&env, &storage).unwrap_or_else(|error| panic!("crash {crash}: {error}"));
             let ids = store.ids().unwrap_or_else(|error| panic!("crash {crash}: {error}"));
-            assert_eq!(fault_in(&ids, acknowledged, first), None, "crash {crash}");
-            store.settle_whatever();
+            assert_eq!(check_ids(&ids, acknowledged, first), None, "crash {crash}");
+            store.settle_ignoring_errors();
             assert_eq!(store.ids().unwrap(), ids, "crash {crash}");
             store.append(7).unwrap();
-            store.settle_whatever();
+            store.settle_ignoring_errors();
             drop(store);
             let mut store = open(&env, &storage).unwrap();
-            store.settle_whatever();
+            store.settle_ignoring_errors();
             assert_eq!(storage.keys(), store.archived_keys(), "crash {crash}");
             assert!(store.manifest.state().attempts.is_empty(), "crash {crash}");
             let all = store.ids().unwrap();
             assert_eq!(all[..ids.len()], ids, "crash {crash}");
             assert_eq!(all.len(), ids.len() + 7, "crash {crash}");
-            if lived.is_ok() {
+            if result.is_ok() {
                 break;
             }
         }
@@ -367,7 +368,7 @@ fn every_crash_leaves_every_record_readable_once() {
 }
 
 #[test]
-fn truncated_segments_leave_the_archive_oldest_first_when_nobody_reads_them() {
+fn truncated_objects_are_deleted_oldest_first_once_unused() {
     let (env, storage) = new();
     let mut store = archived(&env, &storage);
     let mut cursor = Cursor::new(store.chain(), CursorStart::Id(7));
@@ -457,7 +458,7 @@ fn missing_or_corrupt_objects_are_reported_and_nothing_else_is_lost() {
 }
 
 #[test]
-fn reads_of_the_archive_are_few_and_blocks_stay_in_the_cache() {
+fn archive_reads_are_bounded_and_cached() {
     let (env, storage) = new();
     let store = archived(&env, &storage);
     let reads = |what: &dyn Fn()| {
@@ -491,7 +492,7 @@ fn a_lost_manifest_is_rebuilt_from_both_sides() {
     lose_manifest(&env);
     let mut store = open(&env, &storage).unwrap();
     assert!(store.report.rebuilt);
-    assert_eq!((store.report.archived_segments, store.report.unlisted), (7, 1), "the object of 8 is not taken");
+    assert_eq!((store.report.archived_segments, store.report.unlisted), (7, 1), "segment 8 is still local");
     assert_eq!(store.ids().unwrap(), Vec::from_iter(1..=42));
     store.append(10).unwrap();
     store.settle().unwrap();
@@ -564,14 +565,14 @@ fn segments_that_neither_side_has_are_reported() {
     let store = open(&env, &storage).unwrap();
     store.append(42).unwrap();
     drop(store);
-    let refused = |env: &TestEnv, number: u64| {
-        let error = open(env, &storage).err().unwrap_or_else(|| panic!("segment {number} is not missed"));
+    let assert_missing = |env: &TestEnv, number: u64| {
+        let error = open(env, &storage).err().unwrap_or_else(|| panic!("missing segment {number} was ignored"));
         assert!(error.is_corruption() && error.to_string().contains(&segment_name(number)), "{error}");
     };
     for number in [1, 4] {
         let fork = env.fork_durable();
         fork.forget(&segment_path(number));
-        refused(&fork, number);
+        assert_missing(&fork, number);
     }
 
     let mut store = open(&env, &storage).unwrap();
@@ -587,7 +588,7 @@ fn segments_that_neither_side_has_are_reported() {
         }
     }
 
-    assert!(open(&newest, &storage).is_err(), "the newest segments are missed");
+    assert!(open(&newest, &storage).is_err(), "losing the newest segments must be detected");
     let empty = env.fork_durable();
     for path in empty.files() {
         if path.parent() == Some(Path::new(DIR)) {
@@ -623,7 +624,7 @@ fn an_object_whose_commit_was_lost_to_corruption_is_adopted() {
 }
 
 #[test]
-fn a_lost_entry_of_a_segment_without_records_is_reported() {
+fn lost_entry_for_an_empty_segment_is_reported() {
     rule("aof_empty_gap_ignored", |env, storage| {
         let mut store = open(env, storage).unwrap();
         store.append(1).unwrap();
@@ -654,10 +655,10 @@ fn a_lost_entry_of_a_segment_without_records_is_reported() {
 /// Runs `holds` without and with `bug`: it must hold, and must not.
 fn rule(bug: &'static str, holds: impl Fn(&TestEnv, &Arc<TestStorage>) -> bool) {
     let (env, storage) = new();
-    assert!(holds(&env, &storage), "broken without any bug");
+    assert!(holds(&env, &storage), "the invariant fails without a planted bug");
     let (env, storage) = new();
     env.plant(bug);
-    assert!(!holds(&env, &storage), "{bug} goes unnoticed");
+    assert!(!holds(&env, &storage), "{bug} was not detected");
 }
 
 /// Archives all segments, opens the store twice, and returns true if all 42 records are still there.
@@ -679,24 +680,24 @@ fn survives(env: &TestEnv, storage: &Arc<TestStorage>) -> bool {
 
 // The first operation is the listing of an open without a manifest.
 #[test]
-fn planted_bugs_of_uploads_lose_records() {
+fn planted_upload_bugs_lose_records() {
     rule("aof_archive_without_verify", |env, storage| {
-        storage.script(1, Mishap::Damaged);
+        storage.script(1, StorageFault::Damaged);
         survives(env, storage)
     });
     rule("aof_archive_timeout_is_success", |env, storage| {
-        storage.script(1, Mishap::Refused);
+        storage.script(1, StorageFault::Refused);
         survives(env, storage)
     });
     rule("aof_archive_key_reused", |env, storage| {
-        storage.script(1, Mishap::ReplyLost);
+        storage.script(1, StorageFault::ReplyLost);
         survives(env, storage)
     });
     rule("aof_archive_collect_unlisted", survives);
     rule("aof_archive_local_deleted_before_commit", |env, storage| {
         let mut store = open(env, storage).unwrap();
         store.append(42).unwrap();
-        storage.script(0, Mishap::Forgotten);
+        storage.script(0, StorageFault::Forgotten);
         for _ in 0..4 {
             let _ = store.archiver.step();
         }

@@ -21,12 +21,12 @@ pub fn is_remote(location: &str) -> bool {
 /// # Errors
 /// Fails with an explanation if the location is unsupported.
 pub fn check(location: &str) -> Result<()> {
-    let why = match location.starts_with(S3) {
+    let reason = match location.starts_with(S3) {
         true if !cfg!(feature = "s3") => "this program was built without S3; build it with --features s3",
         false if is_remote(location) => "expected a directory or s3://BUCKET/PREFIX",
         _ => return Ok(()),
     };
-    Err(Error::invalid_argument(format_args!("{location}: {why}")))
+    Err(Error::invalid_argument(format_args!("{location}: {reason}")))
 }
 
 /// Opens a location. A missing directory is created.
@@ -46,17 +46,17 @@ pub fn open<E: Env>(env: E, location: &str) -> Result<Arc<dyn ArchiveStorage>> {
 }
 
 /// Opens a location for a long transfer, without creating a missing directory. Requests are retried for several minutes
-/// during a bucket outage, unless `gives_up` returns true.
+/// during a bucket outage, unless `is_cancelled` returns true.
 ///
 /// # Errors
 /// Same as [`check`], plus invalid S3 settings.
 pub fn connect<E: Env>(
     env: E,
     location: &str,
-    gives_up: impl Fn() -> bool + Send + Sync + 'static,
+    is_cancelled: impl Fn() -> bool + Send + Sync + 'static,
 ) -> Result<Arc<dyn ArchiveStorage>> {
     Ok(match is_remote(location) {
-        true => Arc::new(Retrying::new(env.clone(), open(env, location)?, gives_up)),
+        true => Arc::new(Retrying::new(env.clone(), open(env, location)?, is_cancelled)),
         false => Arc::new(FilesystemArchiveStorage::at(env, location.as_ref())),
     })
 }

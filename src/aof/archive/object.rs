@@ -41,7 +41,7 @@ const WRITE_BYTES: usize = 4 * BLOCK_BYTES;
 /// Blocks read at once if several are needed.
 const READ_BLOCKS: u64 = 16;
 /// Bytes of the first read at the end: trailer, summary, and an index for 128 MiB.
-const END_BYTES: u64 = 16 << 10;
+const TAIL_READ_BYTES: u64 = 16 << 10;
 
 type FileOf<E> = <<E as Env>::Disk as Disk>::File;
 
@@ -72,7 +72,7 @@ pub struct ObjectWriter<E: Env> {
     /// The image's bytes of the next block.
     block: Vec<u8>,
     /// A block compressed.
-    packed: Vec<u8>,
+    compressed: Vec<u8>,
     index: Vec<u8>,
     blocks: u64,
     /// Stored bytes that are not yet written, and their offset.
@@ -102,7 +102,7 @@ impl<E: Env> ObjectWriter<E> {
         header.key_check = key.as_ref().map(SegmentKey::check).unwrap_or_default();
         let compressor = spec.compression_level.map(Compressor::new).transpose();
         let compressor = compressor.map_err(|error| compression_error(path, 0, &error))?;
-        remove_if_there(env, path)?;
+        remove_if_exists(env, path)?;
         let opened = env.disk().open(path, OpenMode::CreateNew);
         let file = opened.map_err(|error| Error::io("create", path, error))?;
         let mut writer = ObjectWriter {
@@ -112,7 +112,7 @@ impl<E: Env> ObjectWriter<E> {
             key,
             compressor,
             block: Vec::with_capacity(BLOCK_BYTES),
-            packed: vec![0; BLOCK_BYTES],
+            compressed: vec![0; BLOCK_BYTES],
             index: Vec::new(),
             blocks: 0,
             out: Vec::with_capacity(WRITE_BYTES),
@@ -135,28 +135,28 @@ impl<E: Env> ObjectWriter<E> {
         while !image.is_empty() {
             let wanted = self.header.block_bytes(self.blocks);
             assert!(self.block.len() < wanted, "the image must not exceed its declared length");
-            let (now, later) = image.split_at(image.len().min(wanted - self.block.len()));
-            self.block.extend_from_slice(now);
+            let (chunk, remaining) = image.split_at(image.len().min(wanted - self.block.len()));
+            self.block.extend_from_slice(chunk);
             if self.block.len() == wanted {
                 self.end_block()?;
             }
-            image = later;
+            image = remaining;
         }
         Ok(())
     }
 
     fn end_block(&mut self) -> Result<()> {
         self.image_crc.update(&self.block);
-        let mut packed = None;
+        let mut compressed = None;
         if let Some(compressor) = &mut self.compressor {
             // The buffer is one byte shorter than the block, so compression fails exactly when the block does not
             // become smaller.
-            let room = &mut self.packed[..self.block.len() - 1];
-            packed = compressor.compress_to_buffer(&self.block, room).ok();
+            let room = &mut self.compressed[..self.block.len() - 1];
+            compressed = compressor.compress_to_buffer(&self.block, room).ok();
         }
 
-        let content = match packed {
-            Some(bytes) => &mut self.packed[..bytes],
+        let content = match compressed {
+            Some(bytes) => &mut self.compressed[..bytes],
             None => &mut self.block[..],
         };
         let mut stored_bytes = content.len();
@@ -176,7 +176,7 @@ impl<E: Env> ObjectWriter<E> {
         assert_eq!(stored.len(), stored_bytes, "a block consists of its content and a tag");
         self.stored_crc.update(stored);
         let crc = self.header.block_crc(self.blocks, stored);
-        format::put_entry(&mut self.index, stored_bytes as u32, packed.is_none(), crc);
+        format::put_entry(&mut self.index, stored_bytes as u32, compressed.is_none(), crc);
         self.blocks += 1;
         self.block.clear();
         if self.out.len() >= WRITE_BYTES { self.flush() } else { Ok(()) }
@@ -272,7 +272,7 @@ impl<E: Env> ObjectFile<E> {
     /// Any I/O error.
     pub fn remove(self, env: &E) -> Result<()> {
         drop(self.file);
-        remove_if_there(env, &self.path)
+        remove_if_exists(env, &self.path)
     }
 }
 
@@ -286,7 +286,7 @@ impl<E: Env> ObjectSource for ObjectFile<E> {
     }
 }
 
-fn remove_if_there<E: Env>(env: &E, path: &Path) -> Result<()> {
+fn remove_if_exists<E: Env>(env: &E, path: &Path) -> Result<()> {
     match env.disk().remove(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(Error::io("remove", path, error)),
         _ => Ok(()),
@@ -332,20 +332,20 @@ impl ObjectReader {
             return Err(Error::corruption(&path, bytes, what));
         }
 
-        let damage =
+        let corrupt =
             |offset, part, fault| Error::corruption(&path, offset, format_args!("the object's {part} {fault}"));
         let start = fetch(&*storage, key, 0..OBJECT_HEADER_BYTES as u64)?;
-        let header = ObjectHeader::decode(&start).map_err(|fault| damage(0, "header", fault))?;
+        let header = ObjectHeader::decode(&start).map_err(|fault| corrupt(0, "header", fault))?;
         let cipher = find_key(keys, &header.key_scope(), &header.key_check, &path)?;
-        let mut end_at = bytes - END_BYTES.min(bytes - OBJECT_HEADER_BYTES as u64);
+        let mut end_at = bytes - TAIL_READ_BYTES.min(bytes - OBJECT_HEADER_BYTES as u64);
         let mut end = fetch(&*storage, key, end_at..bytes)?;
         let trailer_at = bytes - TRAILER_BYTES as u64;
         let trailer = Trailer::decode(&end[end.len() - TRAILER_BYTES..], &header.salt, bytes)
-            .map_err(|fault| damage(trailer_at, "trailer", fault))?;
+            .map_err(|fault| corrupt(trailer_at, "trailer", fault))?;
         let index_at = trailer.index_offset;
         let expected = header.blocks().saturating_mul(format::INDEX_ENTRY_BYTES as u64);
         if u64::from(trailer.index_bytes) != expected || header.blocks() > index_at {
-            return Err(damage(trailer_at, "trailer", format::Fault::Contradiction));
+            return Err(corrupt(trailer_at, "trailer", format::Fault::Contradiction));
         }
 
         if index_at < end_at {
@@ -356,26 +356,26 @@ impl ObjectReader {
 
         let end = &end[(index_at - end_at) as usize..(trailer_at - end_at) as usize];
         if format::index_crc(&header.salt, end) != trailer.index_crc {
-            return Err(damage(index_at, "index", format::Fault::Checksum));
+            return Err(corrupt(index_at, "index", format::Fault::Checksum));
         }
 
         let (covered, seal) = end.split_at(end.len() - TAG_BYTES);
         let (index, summary) = covered.split_at(covered.len() - SUMMARY_BYTES);
         let sealed = format::sealed_data(&header.encode(), covered, trailer.image_crc64);
-        let sealed_well = match (&cipher, seal.first_chunk()) {
+        let is_authentic = match (&cipher, seal.first_chunk()) {
             (Some(cipher), Some(seal)) => cipher.open(SEAL_NUMBER, &sealed, &mut [], seal),
             _ => seal.iter().all(|byte| *byte == 0),
         };
-        if !sealed_well {
+        if !is_authentic {
             let what = "the object's seal fails its authentication";
             return Err(Error::corruption(&path, trailer_at - TAG_BYTES as u64, what));
         }
 
         let blocks =
-            format::decode_index(index, &header, index_at).map_err(|fault| damage(index_at, "index", fault))?;
+            format::decode_index(index, &header, index_at).map_err(|fault| corrupt(index_at, "index", fault))?;
         let summary_at = index_at + index.len() as u64;
-        let summary =
-            ObjectSummary::decode(summary, header.image_bytes).map_err(|fault| damage(summary_at, "summary", fault))?;
+        let summary = ObjectSummary::decode(summary, header.image_bytes)
+            .map_err(|fault| corrupt(summary_at, "summary", fault))?;
         let key = key.to_string();
         Ok(ObjectReader { storage, key, path, bytes, header, trailer, cipher, blocks, summary })
     }
@@ -546,28 +546,28 @@ impl ObjectReader {
     pub(super) fn decode(&self, number: u64, stored: &[u8]) -> Result<Vec<u8>> {
         let block = &self.blocks[number as usize];
         let wanted = self.header.block_bytes(number);
-        let damage = |what| Error::corruption(&self.path, block.offset, format_args!("block {number} {what}"));
+        let corrupt = |what| Error::corruption(&self.path, block.offset, format_args!("block {number} {what}"));
         if self.header.block_crc(number, stored) != block.crc {
-            return Err(damage("fails its checksum"));
+            return Err(corrupt("fails its checksum"));
         }
 
         let mut content = stored.to_vec();
         if let Some(cipher) = &self.cipher {
             let Some((bytes, tag)) = content.split_last_chunk_mut::<TAG_BYTES>() else {
-                return Err(damage("is too short for its tag"));
+                return Err(corrupt("is too short for its tag"));
             };
             if !cipher.open(number, &self.header.encode(), bytes, tag) {
-                return Err(damage("fails its authentication"));
+                return Err(corrupt("fails its authentication"));
             }
             content.truncate(content.len() - TAG_BYTES);
         }
 
         if !block.raw {
             let mut image = vec![0; wanted];
-            let unpacked =
+            let decompressed =
                 Decompressor::new().and_then(|mut codec| codec.decompress_to_buffer(&content, image.as_mut_slice()));
-            let unpacked = unpacked.map_err(|error| compression_error(&self.path, block.offset, &error))?;
-            image.truncate(unpacked);
+            let decompressed = decompressed.map_err(|error| compression_error(&self.path, block.offset, &error))?;
+            image.truncate(decompressed);
             content = image;
         }
 

@@ -23,15 +23,15 @@ const PATH: &str = "dir/1.upload";
 
 /// Objects in memory, and the longest read.
 #[derive(Default)]
-struct Memory(Mutex<StdEnv, BTreeMap<String, Vec<u8>>>);
+struct MemoryStorage(Mutex<StdEnv, BTreeMap<String, Vec<u8>>>);
 
-impl std::fmt::Debug for Memory {
+impl std::fmt::Debug for MemoryStorage {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Memory")
     }
 }
 
-impl ArchiveStorage for Memory {
+impl ArchiveStorage for MemoryStorage {
     fn put_new(&self, key: &str, source: &dyn ObjectSource) -> Result<PutOutcome> {
         let mut bytes = vec![0; source.bytes() as usize];
         source.read_at(&mut bytes, 0)?;
@@ -61,7 +61,7 @@ fn ring() -> KeyRing {
 }
 
 /// Every combination of compression and encryption.
-fn ways() -> [(Option<i32>, Option<KeyRing>); 4] {
+fn configs() -> [(Option<i32>, Option<KeyRing>); 4] {
     [(None, None), (Some(3), None), (None, Some(ring())), (Some(3), Some(ring()))]
 }
 
@@ -75,7 +75,7 @@ fn image(bytes: usize) -> Vec<u8> {
     (0..bytes).map(&mut next).collect()
 }
 
-fn written(env: &TestEnv, image: &[u8], level: Option<i32>, keys: Option<&KeyRing>) -> ObjectFile<TestEnv> {
+fn write_object(env: &TestEnv, image: &[u8], level: Option<i32>, keys: Option<&KeyRing>) -> ObjectFile<TestEnv> {
     let spec = ObjectSpec {
         log_id: [7; 16],
         segment_no: 1,
@@ -94,9 +94,9 @@ fn written(env: &TestEnv, image: &[u8], level: Option<i32>, keys: Option<&KeyRin
     writer.finish(summary).unwrap()
 }
 
-fn put(env: &TestEnv, image: &[u8], level: Option<i32>, keys: Option<&KeyRing>) -> (Arc<Memory>, Vec<u8>) {
-    let file = written(env, image, level, keys);
-    let storage = Arc::new(Memory::default());
+fn put(env: &TestEnv, image: &[u8], level: Option<i32>, keys: Option<&KeyRing>) -> (Arc<MemoryStorage>, Vec<u8>) {
+    let file = write_object(env, image, level, keys);
+    let storage = Arc::new(MemoryStorage::default());
     storage.put_new(KEY, &file).unwrap();
     let bytes = storage.read(KEY, 0..file.bytes()).unwrap();
     let mut crc = Crc64::new();
@@ -108,7 +108,7 @@ fn put(env: &TestEnv, image: &[u8], level: Option<i32>, keys: Option<&KeyRing>) 
 }
 
 fn open_bytes(bytes: Vec<u8>, keys: Option<&KeyRing>) -> Result<ObjectReader> {
-    let storage = Memory::default();
+    let storage = MemoryStorage::default();
     let length = bytes.len() as u64;
     storage.0.lock().insert(KEY.to_string(), bytes);
     ObjectReader::open(Arc::new(storage), KEY, length, keys)
@@ -122,7 +122,7 @@ fn read_all(reader: &ObjectReader) -> Result<Vec<u8>> {
 }
 
 /// Returns the offset of the damage that `result` reports, or panics.
-fn damage<T>(result: Result<T>) -> u64 {
+fn corruption_offset<T>(result: Result<T>) -> u64 {
     match result.map(drop).unwrap_err().kind() {
         ErrorKind::Corruption { file, offset } if file == Path::new(KEY) => *offset,
         kind => panic!("{kind:?}"),
@@ -141,7 +141,7 @@ fn images_round_trip_with_all_options() {
         crate::base::test_scale::scaled(18, 40) as usize * BLOCK_BYTES + 4321,
     ] {
         let image = image(bytes);
-        for (level, keys) in ways() {
+        for (level, keys) in configs() {
             let (_, object) = put(&env, &image, level, keys.as_ref());
             let mut crc = Crc64::new();
             crc.update(&object);
@@ -196,7 +196,7 @@ fn objects_have_distinct_keys_and_leak_no_plaintext() {
 fn any_flipped_byte_is_reported() {
     let env = TestEnv::default();
     let image = image(BLOCK_BYTES + 5000);
-    for (level, keys) in ways() {
+    for (level, keys) in configs() {
         let (_, object) = put(&env, &image, level, keys.as_ref());
         let reader = open_bytes(object.clone(), keys.as_ref()).unwrap();
         let second = reader.blocks_at(1);
@@ -215,7 +215,7 @@ fn any_flipped_byte_is_reported() {
             {
                 panic!("a damaged header is not a wrong key");
             }
-            assert_eq!(damage(found), part, "byte {at}");
+            assert_eq!(corruption_offset(found), part, "byte {at}");
         }
     }
 }
@@ -224,29 +224,32 @@ fn any_flipped_byte_is_reported() {
 fn truncated_extended_and_foreign_objects_are_reported() {
     let env = TestEnv::default();
     let image = image(BLOCK_BYTES + 5000);
-    for (level, keys) in ways() {
+    for (level, keys) in configs() {
         let (storage, object) = put(&env, &image, level, keys.as_ref());
         let other = put(&env, &image, level, keys.as_ref()).1;
         for length in (0..400).chain((400..object.len()).step_by(1009)).chain(object.len() - 100..object.len()) {
-            damage(open_bytes(object[..length].to_vec(), keys.as_ref()));
+            corruption_offset(open_bytes(object[..length].to_vec(), keys.as_ref()));
         }
 
-        damage(open_bytes([&object[..], &[0; 8]].concat(), keys.as_ref()));
+        corruption_offset(open_bytes([&object[..], &[0; 8]].concat(), keys.as_ref()));
         // The start of one object and the end of the other.
         let middle = object.len() - 300;
-        damage(open_bytes([&object[..middle], &other[middle..]].concat(), keys.as_ref()));
+        corruption_offset(open_bytes([&object[..middle], &other[middle..]].concat(), keys.as_ref()));
         let mut block = object.clone();
         block[128..328].copy_from_slice(&other[400..600]);
-        assert_eq!(damage(open_bytes(block, keys.as_ref()).and_then(|reader| reader.verify())), 128);
-        damage(open_bytes(image.clone(), keys.as_ref()));
-        damage(open_bytes(vec![0; 1 << 20], keys.as_ref()));
+        assert_eq!(corruption_offset(open_bytes(block, keys.as_ref()).and_then(|reader| reader.verify())), 128);
+        corruption_offset(open_bytes(image.clone(), keys.as_ref()));
+        corruption_offset(open_bytes(vec![0; 1 << 20], keys.as_ref()));
 
         // A store that returns fewer bytes than requested.
         let short = ObjectReader::open(storage, KEY, object.len() as u64 + 1000, keys.as_ref()).unwrap_err();
         assert_eq!(short.kind(), &ErrorKind::Remote);
         let reader = open_bytes(object, keys.as_ref()).unwrap();
         reader.expect(&[7; 16], 1).unwrap();
-        assert_eq!((damage(reader.expect(&[7; 16], 2)), damage(reader.expect(&[8; 16], 1))), (0, 0));
+        assert_eq!(
+            (corruption_offset(reader.expect(&[7; 16], 2)), corruption_offset(reader.expect(&[8; 16], 1))),
+            (0, 0)
+        );
     }
 }
 
@@ -277,7 +280,7 @@ fn a_forged_object_fails_authentication() {
     let reader = open_bytes(object.clone(), Some(&ring())).unwrap();
 
     // An attacker who changes a block and recomputes every checksum still cannot make the tag.
-    let mended = |change: &dyn Fn(&mut ObjectSummary, &mut Vec<u8>)| {
+    let verify_forged = |change: &dyn Fn(&mut ObjectSummary, &mut Vec<u8>)| {
         use super::format::{Trailer, index_crc, put_entry};
         let second = reader.blocks_at(1);
         let index_at = reader.blocks_at(2);
@@ -307,18 +310,22 @@ fn a_forged_object_fails_authentication() {
         let bytes = [&blocks[..], &index, &trailer.encode(&salt)].concat();
         open_bytes(bytes, Some(&ring())).and_then(|reader| reader.verify())
     };
-    mended(&|_, _| ()).unwrap();
+    verify_forged(&|_, _| ()).unwrap();
     let seal_at = object.len() as u64 - 80;
-    assert_eq!(damage(mended(&|summary, _| summary.records += 1)), seal_at);
-    assert_eq!(damage(mended(&|_, blocks| blocks[200] ^= 1)), seal_at, "the seal covers the checksums");
+    assert_eq!(corruption_offset(verify_forged(&|summary, _| summary.records += 1)), seal_at);
+    assert_eq!(
+        corruption_offset(verify_forged(&|_, blocks| blocks[200] ^= 1)),
+        seal_at,
+        "the seal covers the checksums"
+    );
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(scaled(16, 64) as u32))]
 
     #[test]
-    fn any_change_gives_the_image_or_a_named_error(way in 0..4usize, bytes in 4096..200_000usize, changes: Vec<(usize, u8)>, cut: Option<usize>) {
-        let (level, keys) = ways()[way].clone();
+    fn any_change_gives_the_image_or_a_named_error(config in 0..4usize, bytes in 4096..200_000usize, changes: Vec<(usize, u8)>, cut: Option<usize>) {
+        let (level, keys) = configs()[config].clone();
         let env = TestEnv::default();
         let image = image(bytes);
         let (_, mut object) = put(&env, &image, level, keys.as_ref());

@@ -28,7 +28,7 @@ use super::identity::KnownArchive;
 use super::object::ObjectReader;
 use super::upload::{log_prefix, segment_of_key, verify, with_status};
 use super::{ArchiveStorage, ObjectInfo};
-use crate::aof::manifest::{Edit, Manifest, ManifestState, SegmentEntry, SegmentStatus, with_way_out};
+use crate::aof::manifest::{Edit, Manifest, ManifestState, SegmentEntry, SegmentStatus, with_repair_hint};
 use crate::base::checksum::Crc64;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, Env};
@@ -163,11 +163,11 @@ impl<E: Env> Prepared<E> {
             self.check_log(oldest, log_id)?;
             self.check_ends(log.env(), &segments)?;
             self.recover_uploads(oldest, source)?;
-            self.note_missing(oldest, &mut report)?;
-            self.check_joined(log.env(), oldest)?;
+            self.record_missing(oldest, &mut report)?;
+            self.check_contiguous(log.env(), oldest)?;
         } else {
             if let Some(source) = source {
-                KnownArchive::new(&self.dir).check_alone(log.env(), &**source.storage)?;
+                KnownArchive::new(&self.dir).check_stored_id(log.env(), &**source.storage)?;
             }
             let state = rebuild(oldest, log_id, source, &mut report)?;
             self.manifest.create(state)?;
@@ -247,24 +247,24 @@ impl<E: Env> Prepared<E> {
     }
 
     /// Records archived segments whose local files are missing.
-    fn note_missing(&self, oldest: &SegmentInfo, report: &mut ReconcileReport) -> Result<()> {
-        let gone = self.manifest.commit_with(|state| {
-            let gone = state.entries.range(..oldest.number).map(|(_, entry)| entry);
-            let gone = gone.filter(|entry| entry.status == SegmentStatus::Archived);
-            gone.map(|entry| with_status(entry, SegmentStatus::LocalDeleted)).collect()
+    fn record_missing(&self, oldest: &SegmentInfo, report: &mut ReconcileReport) -> Result<()> {
+        let missing = self.manifest.commit_with(|state| {
+            let missing = state.entries.range(..oldest.number).map(|(_, entry)| entry);
+            let missing = missing.filter(|entry| entry.status == SegmentStatus::Archived);
+            missing.map(|entry| with_status(entry, SegmentStatus::LocalDeleted)).collect()
         })?;
-        report.missing_local = report.missing_local.max(gone as u64);
+        report.missing_local = report.missing_local.max(missing as u64);
         Ok(())
     }
 
     /// Refuses a gap between archived and local segments, or before the oldest segment.
-    fn check_joined(&self, env: &E, oldest: &SegmentInfo) -> Result<()> {
+    fn check_contiguous(&self, env: &E, oldest: &SegmentInfo) -> Result<()> {
         let state = self.manifest.state();
         let last = state.kept().rfind(|entry| entry.number < oldest.number);
-        let reaches = last.map_or(1, |entry| entry.next_id).max(state.first_id);
-        if oldest.base_id > reaches {
+        let covered_until = last.map_or(1, |entry| entry.next_id).max(state.first_id);
+        if oldest.base_id > covered_until {
             let what = format!(
-                "the segment is missing, and not in the archive: records {reaches}..{} are lost",
+                "the segment is missing, and not in the archive: records {covered_until}..{} are lost",
                 oldest.base_id
             );
             return Err(self.lost(oldest.number - 1, &what));
@@ -275,7 +275,7 @@ impl<E: Env> Prepared<E> {
         planted!(env, "aof_empty_gap_ignored" => return Ok(()));
         if has_gap {
             let error = self.lost(oldest.number - 1, "the segment is missing, and the manifest has no entry for it");
-            return Err(with_way_out(&self.dir.join(MANIFEST_DIR), error));
+            return Err(with_repair_hint(&self.dir.join(MANIFEST_DIR), error));
         }
         Ok(())
     }
@@ -309,7 +309,7 @@ fn rebuild(
         number -= 1;
         let candidates: Vec<&ObjectInfo> =
             objects.iter().filter(|(other, _)| *other == number).map(|(_, object)| object).collect();
-        let Some(entry) = choose(&source, &log_id, number, end, &candidates)? else { break };
+        let Some(entry) = choose_object(&source, &log_id, number, end, &candidates)? else { break };
         end = (entry.base_lsn, entry.base_id);
         found.push(entry);
     }
@@ -328,7 +328,7 @@ fn rebuild(
 }
 
 /// Returns the entry of segment `number`, which ends at `end`, built from one of the objects.
-fn choose(
+fn choose_object(
     source: &Source<'_>,
     log_id: &[u8; 16],
     number: u64,
@@ -355,7 +355,7 @@ fn inspect(
     number: u64,
     end: (Lsn, u64),
     candidate: &ObjectInfo,
-    whole: bool,
+    verify_fully: bool,
 ) -> Result<SegmentEntry> {
     let object = ObjectReader::open(source.storage.clone(), &candidate.key, candidate.bytes, source.keys)?;
     object.expect(log_id, number)?;
@@ -364,7 +364,7 @@ fn inspect(
         let what = format_args!("the archived segment ends at position {}, expected {}", summary.end_lsn, end.0);
         return Err(Error::corruption(Path::new(&candidate.key), 0, what));
     }
-    if whole {
+    if verify_fully {
         object.verify()?;
     }
 

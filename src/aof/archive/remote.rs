@@ -37,10 +37,10 @@ use std::sync::{Arc, Weak};
 pub use self::RemoteSegments as Remote;
 
 /// Maximum readahead, in blocks.
-const AHEAD_BLOCKS_MAX: u64 = 16;
+const READAHEAD_BLOCKS_MAX: u64 = 16;
 
 /// The state of open segments.
-struct Open<E: Env> {
+struct OpenSegments<E: Env> {
     images: BTreeMap<u64, Weak<Image<E>>>,
     /// Number of threads that are opening a segment or checking its object.
     opening: BTreeMap<u64, usize>,
@@ -55,7 +55,7 @@ pub struct RemoteSegments<E: Env> {
     keys: Option<KeyRing>,
     manifest: Arc<dyn ManifestSource>,
     cache: Arc<BlockCache<E>>,
-    open: Arc<Mutex<E, Open<E>>>,
+    open: Arc<Mutex<E, OpenSegments<E>>>,
 }
 
 impl<E: Env> RemoteSegments<E> {
@@ -68,7 +68,7 @@ impl<E: Env> RemoteSegments<E> {
         manifest: Arc<dyn ManifestSource>,
         cache_bytes: usize,
     ) -> Arc<RemoteSegments<E>> {
-        let open = Open { images: BTreeMap::new(), opening: BTreeMap::new(), closed_below: 0 };
+        let open = OpenSegments { images: BTreeMap::new(), opening: BTreeMap::new(), closed_below: 0 };
         let cache = Arc::new(BlockCache::new(cache_bytes));
         let open = Arc::new(Mutex::<E, _>::new(open));
         Arc::new(RemoteSegments { env, storage, keys, manifest, cache, open })
@@ -88,7 +88,7 @@ impl<E: Env> RemoteSegments<E> {
     fn hold(&self, number: u64) -> Result<ObjectGuard<'_, E>> {
         let mut open = self.open.lock();
         if number < open.closed_below {
-            return Err(gone(number));
+            return Err(not_archived_error(number));
         }
         *open.opening.entry(number).or_insert(0) += 1;
         Ok(ObjectGuard { open: &self.open, number })
@@ -96,13 +96,13 @@ impl<E: Env> RemoteSegments<E> {
 
     /// Opens the image of the archived segment `number`, or returns the existing one.
     fn image(&self, number: u64) -> Result<Arc<Image<E>>> {
-        let _held = self.hold(number)?;
+        let _guard = self.hold(number)?;
         if let Some(image) = self.open.lock().images.get(&number).and_then(Weak::upgrade) {
             return Ok(image);
         }
 
         let entry = self.manifest.with(|state| state.entries.get(&number).filter(|entry| is_archived(entry)).cloned());
-        let opened = entry.ok_or_else(|| gone(number)).and_then(|entry| self.open_entry(entry));
+        let opened = entry.ok_or_else(|| not_archived_error(number)).and_then(|entry| self.open_entry(entry));
         let mut open = self.open.lock();
         // Another thread may have opened it meanwhile.
         let image = match open.images.get(&number).and_then(Weak::upgrade) {
@@ -148,13 +148,13 @@ impl<E: Env> RemoteSegments<E> {
     /// [`EncryptionError`](crate::log::LogError::EncryptionError) if the key is missing or different; the archive could
     /// not be reached.
     pub(crate) fn verify(&self, number: u64, report: &mut VerifyReport) -> Result<bool> {
-        let _held = self.hold(number)?;
+        let _guard = self.hold(number)?;
         let is_wanted = |entry: &&SegmentEntry| is_archived(entry);
         let found = self.manifest.with(|state| {
             let entry = state.entries.get(&number).filter(is_wanted).cloned();
             entry.map(|entry| (entry, state.log_id))
         });
-        let (entry, log_id) = found.ok_or_else(|| gone(number))?;
+        let (entry, log_id) = found.ok_or_else(|| not_archived_error(number))?;
         let mut findings = VerifyReport { objects: 1, ..VerifyReport::default() };
         match verify_object(&self.storage, &entry, &log_id, self.keys.as_ref()) {
             Ok(found) => findings.faults = found,
@@ -163,7 +163,7 @@ impl<E: Env> RemoteSegments<E> {
 
         let is_clean = findings.is_clean();
         if !is_clean && self.has_lost(number) {
-            return Err(gone(number));
+            return Err(not_archived_error(number));
         }
         report.merge(findings);
         Ok(is_clean)
@@ -173,18 +173,18 @@ impl<E: Env> RemoteSegments<E> {
     pub(super) fn close(&self, number: u64) -> bool {
         let mut open = self.open.lock();
         open.closed_below = open.closed_below.max(number + 1);
-        let is_free = !is_read(&open, number);
+        let is_unused = !has_reader(&open, number);
         drop(open);
-        if is_free {
+        if is_unused {
             self.cache.forget(number);
         }
-        is_free
+        is_unused
     }
 }
 
 /// Prevents the deletion of an object while it is opened or checked.
 struct ObjectGuard<'r, E: Env> {
-    open: &'r Mutex<E, Open<E>>,
+    open: &'r Mutex<E, OpenSegments<E>>,
     number: u64,
 }
 
@@ -206,11 +206,11 @@ impl<E: Env> Drop for ObjectGuard<'_, E> {
     }
 }
 
-fn gone(number: u64) -> Error {
+fn not_archived_error(number: u64) -> Error {
     Error::not_found(format_args!("segment {number} is not in the archive"))
 }
 
-fn is_read<E: Env>(open: &Open<E>, number: u64) -> bool {
+fn has_reader<E: Env>(open: &OpenSegments<E>, number: u64) -> bool {
     open.opening.contains_key(&number) || open.images.get(&number).is_some_and(|image| image.strong_count() > 0)
 }
 
@@ -247,7 +247,7 @@ struct ReadAhead {
 /// The image of an archived segment, read through the cache.
 struct Image<E: Env> {
     cache: Arc<BlockCache<E>>,
-    open: Arc<Mutex<E, Open<E>>>,
+    open: Arc<Mutex<E, OpenSegments<E>>>,
     object: ObjectReader,
     entry: SegmentEntry,
     readahead: Mutex<E, ReadAhead>,
@@ -259,9 +259,9 @@ impl<E: Env> Image<E> {
         let cached = (self.cache.bytes_max() / BLOCK_BYTES / 2) as u64;
         let mut readahead = self.readahead.lock();
         readahead.blocks =
-            if readahead.next == wanted.start { (2 * readahead.blocks).min(AHEAD_BLOCKS_MAX) } else { 1 };
+            if readahead.next == wanted.start { (2 * readahead.blocks).min(READAHEAD_BLOCKS_MAX) } else { 1 };
         // Blocks beyond the size of the cache would be read twice.
-        let count = readahead.blocks.min(cached).max(wanted.end - wanted.start).min(AHEAD_BLOCKS_MAX);
+        let count = readahead.blocks.min(cached).max(wanted.end - wanted.start).min(READAHEAD_BLOCKS_MAX);
         let end = (wanted.start + count).min(self.object.blocks());
         readahead.next = end;
         wanted.start..end
@@ -281,7 +281,7 @@ impl<E: Env> Image<E> {
         assert_eq!(read.len() as u64, stop - ahead.start, "every requested block was fetched");
         let readers: Vec<u64> = {
             let open = self.open.lock();
-            open.images.keys().copied().filter(|number| is_read(&open, *number)).collect()
+            open.images.keys().copied().filter(|number| has_reader(&open, *number)).collect()
         };
         for (block, bytes) in (ahead.start..).zip(&read) {
             cache.put(number, block, bytes.clone(), &|segment| readers.binary_search(&segment).is_ok());
@@ -384,22 +384,22 @@ impl<E: Env> ArchivedSegments for RemoteSegments<E> {
         self.manifest.with(|state| {
             // A truncation drops local segments first. Archived segments below the first id must be hidden, otherwise
             // the chain would have a gap.
-            let is_shown = |entry: &&SegmentEntry| is_archived(entry) && entry.next_id > state.first_id;
-            let first = state.kept().find(is_shown)?.number;
-            let last = state.kept().rfind(is_shown)?.number;
+            let is_visible = |entry: &&SegmentEntry| is_archived(entry) && entry.next_id > state.first_id;
+            let first = state.kept().find(is_visible)?.number;
+            let last = state.kept().rfind(is_visible)?.number;
             // The segments are numbered without a gap.
-            let span = |index: usize| match state.entries.get(&(first + index as u64)) {
+            let meta_at = |index: usize| match state.entries.get(&(first + index as u64)) {
                 Some(entry) => span_of(entry),
                 None => unreachable!("entries leave no gap"),
             };
-            at.index_in((last - first + 1) as usize, span).map(span)
+            at.index_in((last - first + 1) as usize, meta_at).map(meta_at)
         })
     }
 
     fn open(&self, number: u64) -> Result<Box<dyn ReadAt>> {
         self.manifest.refresh()?;
         match self.image(number) {
-            Err(error) if error.is_corruption() && self.has_lost(number) => Err(gone(number)),
+            Err(error) if error.is_corruption() && self.has_lost(number) => Err(not_archived_error(number)),
             image => Ok(Box::new(image?)),
         }
     }

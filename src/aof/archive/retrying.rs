@@ -14,11 +14,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// How long to keep retrying a call.
-const RETRY_TIME: Duration = Duration::from_secs(300);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long to retry if no connection has ever succeeded, in which case the endpoint may be wrong.
-const CONNECT_TIME: Duration = Duration::from_secs(12);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(12);
 /// The first pause between two calls. Later ones grow to a sixteenth of the outage.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
 /// The beginning of the message about a connection that was refused.
 pub(super) const CANNOT_CONNECT: &str = "cannot connect";
 
@@ -26,22 +26,22 @@ pub(super) const CANNOT_CONNECT: &str = "cannot connect";
 pub(super) struct Retrying<E: Env> {
     env: E,
     storage: Arc<dyn ArchiveStorage>,
-    gives_up: Box<dyn Fn() -> bool + Send + Sync>,
+    is_cancelled: Box<dyn Fn() -> bool + Send + Sync>,
     has_connected: AtomicBool,
 }
 
 impl<E: Env> Retrying<E> {
-    /// Creates the wrapper. `gives_up` is checked before each retry.
+    /// Creates the wrapper. `is_cancelled` is checked before each retry.
     pub(super) fn new(
         env: E,
         storage: Arc<dyn ArchiveStorage>,
-        gives_up: impl Fn() -> bool + Send + Sync + 'static,
+        is_cancelled: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Self {
-        Retrying { env, storage, gives_up: Box::new(gives_up), has_connected: AtomicBool::new(false) }
+        Retrying { env, storage, is_cancelled: Box::new(is_cancelled), has_connected: AtomicBool::new(false) }
     }
 
     fn retry<T>(&self, call: impl Fn() -> Result<T>) -> Result<T> {
-        let began = self.env.now();
+        let start = self.env.now();
         let mut has_warned = false;
         loop {
             let result = call();
@@ -53,14 +53,14 @@ impl<E: Env> Retrying<E> {
             };
 
             self.has_connected.fetch_or(!what.starts_with(CANNOT_CONNECT), Ordering::Relaxed);
-            let time = if self.has_connected.load(Ordering::Relaxed) { RETRY_TIME } else { CONNECT_TIME };
-            if (self.gives_up)() || self.env.now().since(began) >= time {
+            let time = if self.has_connected.load(Ordering::Relaxed) { RETRY_TIMEOUT } else { CONNECT_TIMEOUT };
+            if (self.is_cancelled)() || self.env.now().since(start) >= time {
                 return result;
             }
             if !std::mem::replace(&mut has_warned, true) {
                 tracing::warn!(%error, timeout_secs = time.as_secs(), "archive request failed; trying again");
             }
-            self.env.sleep(PAUSE.max(self.env.now().since(began) / 16));
+            self.env.sleep(RETRY_DELAY_MIN.max(self.env.now().since(start) / 16));
         }
     }
 }
@@ -106,17 +106,21 @@ mod tests {
 
     #[test]
     fn only_transient_failures_are_retried_and_only_while_the_caller_waits() {
-        for (retryable, gives_up, expected) in [(true, false, 2), (true, true, 1), (false, false, 1)] {
+        for (retryable, is_cancelled, expected) in [(true, false, 2), (true, true, 1), (false, false, 1)] {
             let env = TestEnv::default();
             let calls = Cell::new(0);
             let storage = Arc::new(FilesystemArchiveStorage::new(env.clone(), "archive").unwrap());
-            let result = Retrying::new(env, storage, move || gives_up).retry(|| match calls.replace(calls.get() + 1) {
-                0 => {
-                    Err(LogError::RemoteStorage { operation: "put", key: "k".into(), what: "503".into(), retryable }
-                        .into())
-                }
-                _ => Ok(()),
-            });
+            let result =
+                Retrying::new(env, storage, move || is_cancelled).retry(|| match calls.replace(calls.get() + 1) {
+                    0 => Err(LogError::RemoteStorage {
+                        operation: "put",
+                        key: "k".into(),
+                        what: "503".into(),
+                        retryable,
+                    }
+                    .into()),
+                    _ => Ok(()),
+                });
             assert_eq!((calls.get(), result.is_ok()), (expected, expected == 2));
         }
     }

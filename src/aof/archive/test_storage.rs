@@ -9,7 +9,7 @@ use std::ops::Range;
 
 /// The fault of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Mishap {
+pub(crate) enum StorageFault {
     /// The operation has no effect and returns an error.
     Refused,
     /// The operation takes effect and returns an error.
@@ -17,7 +17,7 @@ pub(crate) enum Mishap {
     /// The operation returns an error, and takes effect after this many more operations.
     Late(u64),
     /// A put reports an existing object, although there is none.
-    ExistsNot,
+    FalselyExists,
     /// A put reports an existing object, which has other bytes.
     ExistsOther,
     /// A put changes a byte.
@@ -35,7 +35,7 @@ enum Change {
 struct State {
     identity: Option<String>,
     objects: BTreeMap<String, Vec<u8>>,
-    mishaps: BTreeMap<u64, Mishap>,
+    faults: BTreeMap<u64, StorageFault>,
     late: Vec<(u64, Change)>,
     operations: u64,
     reads: u64,
@@ -53,7 +53,7 @@ impl State {
         }
     }
 
-    fn begin(&mut self) -> Option<Mishap> {
+    fn begin(&mut self) -> Option<StorageFault> {
         let now = self.operations;
         self.operations += 1;
         let (due, rest) = std::mem::take(&mut self.late).into_iter().partition(|(at, _)| *at <= now);
@@ -62,7 +62,7 @@ impl State {
         for (_, change) in due {
             self.apply(change);
         }
-        self.mishaps.remove(&now)
+        self.faults.remove(&now)
     }
 }
 
@@ -77,23 +77,23 @@ impl std::fmt::Debug for TestStorage {
 }
 
 impl TestStorage {
-    /// Injects `mishap` into the operation `at` from now.
-    pub(crate) fn script(&self, at: u64, mishap: Mishap) {
+    /// Injects `fault` into the operation `at` from now.
+    pub(crate) fn script(&self, at: u64, fault: StorageFault) {
         let mut state = self.0.lock();
         let operation = state.operations + at;
-        state.mishaps.insert(operation, mishap);
+        state.faults.insert(operation, fault);
     }
 
-    /// Injects `mishap` into the next `count` operations.
-    pub(crate) fn script_all(&self, count: u64, mishap: Mishap) {
+    /// Injects `fault` into the next `count` operations.
+    pub(crate) fn script_all(&self, count: u64, fault: StorageFault) {
         for at in 0..count {
-            self.script(at, mishap);
+            self.script(at, fault);
         }
     }
 
     /// Removes all scripted faults, except delayed effects.
-    pub(crate) fn calm(&self) {
-        self.0.lock().mishaps.clear();
+    pub(crate) fn clear_faults(&self) {
+        self.0.lock().faults.clear();
     }
 
     pub(crate) fn keys(&self) -> Vec<String> {
@@ -138,30 +138,30 @@ impl ArchiveStorage for TestStorage {
         let mut bytes = vec![0; source.bytes() as usize];
         source.read_at(&mut bytes, 0)?;
         let mut state = self.0.lock();
-        let mishap = state.begin();
+        let fault = state.begin();
         if state.objects.contains_key(key) {
             return Ok(PutOutcome::Exists);
         }
 
         let put = Change::Put(key.into(), bytes);
-        match (mishap, put) {
+        match (fault, put) {
             (None, put) => state.apply(put),
-            (Some(Mishap::Refused), _) => return Err(failed("put", key)),
-            (Some(Mishap::ReplyLost), put) => {
+            (Some(StorageFault::Refused), _) => return Err(failed("put", key)),
+            (Some(StorageFault::ReplyLost), put) => {
                 state.apply(put);
                 return Err(failed("put", key));
             }
-            (Some(Mishap::Late(after)), put) => {
+            (Some(StorageFault::Late(after)), put) => {
                 let at = state.operations + after;
                 state.late.push((at, put));
                 return Err(failed("put", key));
             }
-            (Some(Mishap::ExistsNot), _) => return Ok(PutOutcome::Exists),
-            (Some(Mishap::ExistsOther), _) => {
+            (Some(StorageFault::FalselyExists), _) => return Ok(PutOutcome::Exists),
+            (Some(StorageFault::ExistsOther), _) => {
                 state.apply(Change::Put(key.into(), b"other".to_vec()));
                 return Ok(PutOutcome::Exists);
             }
-            (Some(Mishap::Damaged), Change::Put(key, mut bytes)) => {
+            (Some(StorageFault::Damaged), Change::Put(key, mut bytes)) => {
                 let middle = bytes.len() / 2;
                 bytes[middle] ^= 0x20;
                 state.apply(Change::Put(key, bytes));
@@ -204,11 +204,11 @@ impl ArchiveStorage for TestStorage {
         let delete = Change::Delete(key.into());
         match state.begin() {
             None => state.apply(delete),
-            Some(Mishap::ReplyLost) => {
+            Some(StorageFault::ReplyLost) => {
                 state.apply(delete);
                 return Err(failed("delete", key));
             }
-            Some(Mishap::Late(after)) => {
+            Some(StorageFault::Late(after)) => {
                 let at = state.operations + after;
                 state.late.push((at, delete));
                 return Err(failed("delete", key));

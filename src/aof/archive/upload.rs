@@ -4,7 +4,7 @@
 //! operation that may take long or fail: build, commit, put, read back a part, unlink, delete.
 //!
 //! ```text
-//! build <no>.upload -> commit intent, with a key of its own -> put -> head, read back, compare -> commit archived
+//! build <no>.upload -> commit intent, with a fresh key -> put -> head, read back, compare -> commit archived
 //!      -> later: unlink the local file, oldest first -> note it
 //! put or comparison failed, or unknown:      commit abandoned -> wait -> intent with another key ...
 //! ```
@@ -45,8 +45,8 @@ use std::time::Duration;
 const VERIFY_STEP_BYTES: u64 = 32 << 20;
 const VERIFY_READ_BYTES: u64 = 4 << 20;
 /// Minimum and maximum backoff after a failure. Jitter subtracts up to half.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 /// The result of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,7 +97,7 @@ enum Stage {
     /// The object is built.
     Built,
     /// Its key is in the manifest.
-    Intended(String),
+    IntentCommitted(String),
     /// The object was put, and `checked` bytes of it were read back.
     Put { key: String, checked: u64, crc: Crc64 },
     /// The object has the sent bytes.
@@ -131,7 +131,7 @@ impl Backoff {
     pub(super) fn failed<E: Env>(&mut self, env: &E, error: Error, attempts_max: u32) -> Result<Progress> {
         let shift = self.failures.min(20);
         self.failures = self.failures.saturating_add(1);
-        let longest = PAUSE_MIN.saturating_mul(1 << shift).min(PAUSE_MAX).as_nanos() as u64;
+        let longest = BACKOFF_MIN.saturating_mul(1 << shift).min(BACKOFF_MAX).as_nanos() as u64;
         let pause = Duration::from_nanos(longest - env.rand_u64() % (longest / 2));
         self.until = env.now().after(pause);
         let is_repeat = match LogError::of(&error) {
@@ -169,7 +169,7 @@ pub struct Archiver<E: Env> {
     pub(super) options: ArchiverOptions,
     pub(super) stats: ArchiveStats,
     /// Keys of attempts whose objects were deleted in an earlier run, and must be deleted again in case of a late put.
-    pub(super) again: BTreeSet<String>,
+    pub(super) delete_again: BTreeSet<String>,
     known_archive: KnownArchive,
     upload: Option<Upload<E>>,
     uploads: Backoff,
@@ -215,11 +215,11 @@ impl<E: Env> Archiver<E> {
     ) -> Result<Archiver<E>> {
         manifest.commit_with(|state| {
             let live = state.attempts.iter().filter(|(_, attempt)| attempt.status == AttemptStatus::Live);
-            live.map(|(key, attempt)| moved(key, attempt, AttemptStatus::Abandoned)).collect()
+            live.map(|(key, attempt)| with_attempt_status(key, attempt, AttemptStatus::Abandoned)).collect()
         })?;
-        let again = manifest.with(|state| {
-            let again = state.attempts.iter().filter(|(_, attempt)| attempt.status == AttemptStatus::Collected);
-            again.map(|(key, _)| key.clone()).collect()
+        let delete_again = manifest.with(|state| {
+            let delete_again = state.attempts.iter().filter(|(_, attempt)| attempt.status == AttemptStatus::Collected);
+            delete_again.map(|(key, _)| key.clone()).collect()
         });
         let stats = ArchiveStats::default();
         let uploads = Backoff::default();
@@ -239,7 +239,7 @@ impl<E: Env> Archiver<E> {
             remote,
             options,
             stats,
-            again,
+            delete_again,
             known_archive,
             upload: None,
             uploads,
@@ -320,12 +320,12 @@ impl<E: Env> Archiver<E> {
             oldest += 1;
         }
 
-        let gone = self.manifest.commit_with(|state| {
-            let gone = state.entries.range(..oldest).map(|(_, entry)| entry);
-            let gone = gone.filter(|entry| entry.status == SegmentStatus::Archived);
-            gone.map(|entry| with_status(entry, SegmentStatus::LocalDeleted)).collect()
+        let deleted = self.manifest.commit_with(|state| {
+            let deleted = state.entries.range(..oldest).map(|(_, entry)| entry);
+            let deleted = deleted.filter(|entry| entry.status == SegmentStatus::Archived);
+            deleted.map(|entry| with_status(entry, SegmentStatus::LocalDeleted)).collect()
         })?;
-        Ok(if gone > 0 { Progress::Worked } else { Progress::Idle })
+        Ok(if deleted > 0 { Progress::Worked } else { Progress::Idle })
     }
 
     fn advance_upload(&mut self) -> Result<Progress> {
@@ -426,11 +426,11 @@ impl<E: Env> Archiver<E> {
                 }
 
                 let committed = self.manifest.commit(&edits);
-                upload.stage = if committed.is_ok() { Stage::Intended(key) } else { Stage::Built };
+                upload.stage = if committed.is_ok() { Stage::IntentCommitted(key) } else { Stage::Built };
                 self.upload = Some(upload);
                 committed?;
             }
-            Stage::Intended(key) => {
+            Stage::IntentCommitted(key) => {
                 let put = self.remote.storage().put_new(&key, &upload.object);
                 upload.stage = Stage::Put { key: key.clone(), checked: 0, crc: Crc64::new() };
                 planted!(self.env, "aof_archive_timeout_is_success" => if put.is_err() {
@@ -502,14 +502,14 @@ impl<E: Env> Archiver<E> {
         self.stats.abandoned += 1;
         self.manifest.commit_with(|state| {
             let live = state.attempts.get(key).filter(|attempt| attempt.status == AttemptStatus::Live);
-            live.map(|attempt| moved(key, attempt, AttemptStatus::Abandoned)).into_iter().collect()
+            live.map(|attempt| with_attempt_status(key, attempt, AttemptStatus::Abandoned)).into_iter().collect()
         })?;
         Err(error)
     }
 }
 
 /// Returns the edit that advances an attempt to `status`.
-pub(super) fn moved(key: &str, attempt: &Attempt, status: AttemptStatus) -> Edit {
+pub(super) fn with_attempt_status(key: &str, attempt: &Attempt, status: AttemptStatus) -> Edit {
     Edit::Attempt { key: key.to_string(), attempt: Attempt { status, ..*attempt } }
 }
 

@@ -38,7 +38,7 @@ pub(super) fn verify_object(
     let path = Path::new(&entry.archived_key);
     let mut check = ObjectCheck { storage, entry, path, found: Vec::new() };
     if let Some(parts) = check.parts(log_id, keys)? {
-        check.content(parts)?;
+        check.check_blocks(parts)?;
     }
     check.found.sort_by_key(|damage| damage.offset);
     Ok(check.found)
@@ -73,7 +73,7 @@ impl ObjectCheck<'_> {
     }
 
     /// Returns `decoded`, or else falls back to `repaired` and reports the part `name` as corrupt.
-    fn take<T>(
+    fn decode_or_repair<T>(
         &mut self,
         name: &str,
         at: u64,
@@ -100,15 +100,18 @@ impl ObjectCheck<'_> {
     fn parts(&mut self, log_id: &[u8; 16], keys: Option<&KeyRing>) -> Result<Option<Parts>> {
         let key = &self.entry.archived_key;
         let bytes = self.entry.archived_bytes;
-        let there =
+        let actual_bytes =
             self.storage.head(key)?.ok_or_else(|| Error::not_found(format_args!("there is no object {key}")))?;
-        if there != bytes || bytes < OBJECT_BYTES_MIN {
-            self.damage(there.min(bytes), format_args!("the object has {there} bytes, the manifest says {bytes}"));
+        if actual_bytes != bytes || bytes < OBJECT_BYTES_MIN {
+            self.damage(
+                actual_bytes.min(bytes),
+                format_args!("the object has {actual_bytes} bytes, the manifest says {bytes}"),
+            );
             return Ok(None);
         }
 
         let start = self.fetch(0..OBJECT_HEADER_BYTES as u64)?;
-        let header = self.take("header", 0, ObjectHeader::decode(&start), || ObjectHeader::repair(&start));
+        let header = self.decode_or_repair("header", 0, ObjectHeader::decode(&start), || ObjectHeader::repair(&start));
         let Some(header) = header else { return Ok(None) };
         if header.log_id != *log_id || header.segment_no != self.entry.number {
             let what = format_args!("the object does not hold segment {} of this log", self.entry.number);
@@ -120,7 +123,8 @@ impl ObjectCheck<'_> {
         let trailer_at = bytes - TRAILER_BYTES as u64;
         let last = self.fetch(trailer_at..bytes)?;
         let trailer = Trailer::decode(&last, &header.salt, bytes);
-        let trailer = self.take("trailer", trailer_at, trailer, || Trailer::repair(&last, &header.salt, bytes));
+        let trailer =
+            self.decode_or_repair("trailer", trailer_at, trailer, || Trailer::repair(&last, &header.salt, bytes));
         let Some(trailer) = trailer else { return Ok(None) };
         let expected = header.blocks().saturating_mul(format::INDEX_ENTRY_BYTES as u64);
         if u64::from(trailer.index_bytes) != expected {
@@ -145,26 +149,27 @@ impl ObjectCheck<'_> {
         let is_good = format::index_crc(&header.salt, end) == trailer.index_crc;
         let decoded = if is_good { Ok(end.to_vec()) } else { Err(format::Fault::Checksum) };
         let repaired = || format::repair_index(&header.salt, end, trailer.index_crc);
-        let end = self.take("index", index_at, decoded, repaired)?;
+        let end = self.decode_or_repair("index", index_at, decoded, repaired)?;
         let (covered, seal) = end.split_at(end.len() - TAG_BYTES);
         let (index, summary) = covered.split_at(covered.len() - SUMMARY_BYTES);
         let sealed = format::sealed_data(&header.encode(), covered, trailer.image_crc64);
-        let sealed_well = match (cipher, seal.first_chunk()) {
+        let is_authentic = match (cipher, seal.first_chunk()) {
             (Some(cipher), Some(seal)) => cipher.open(SEAL_NUMBER, &sealed, &mut [], seal),
             _ => seal.iter().all(|byte| *byte == 0),
         };
-        if !sealed_well {
+        if !is_authentic {
             self.damage(index_at + covered.len() as u64, "the object's seal fails its authentication");
         }
 
-        let blocks = self.take("index", index_at, format::decode_index(index, header, index_at), || None)?;
+        let blocks =
+            self.decode_or_repair("index", index_at, format::decode_index(index, header, index_at), || None)?;
         let summary_at = index_at + index.len() as u64;
         let summary = ObjectSummary::decode(summary, header.image_bytes);
-        Some((blocks, self.take("summary", summary_at, summary, || None)?))
+        Some((blocks, self.decode_or_repair("summary", summary_at, summary, || None)?))
     }
 
     /// Checks the blocks, and the checksums of the whole object.
-    fn content(&mut self, parts: Parts) -> Result<()> {
+    fn check_blocks(&mut self, parts: Parts) -> Result<()> {
         let Parts { header, trailer, cipher, blocks, summary, start, end, last } = parts;
         let entry = self.entry;
         let object = ObjectReader::assembled(self.storage.clone(), entry, header, trailer, cipher, blocks, summary);
@@ -173,10 +178,10 @@ impl ObjectCheck<'_> {
         stored_crc.update(&start);
 
         // The one corrupt block with several possible single-byte causes.
-        let mut unclear = None;
+        let mut ambiguous = None;
         for (group, blocks) in object.index().chunks(READ_BLOCKS).enumerate() {
-            let (Some(first), Some(final_one)) = (blocks.first(), blocks.last()) else { break };
-            let stored = self.fetch(first.offset..final_one.offset + u64::from(final_one.stored_bytes))?;
+            let (Some(first), Some(last_block)) = (blocks.first(), blocks.last()) else { break };
+            let stored = self.fetch(first.offset..last_block.offset + u64::from(last_block.stored_bytes))?;
             stored_crc.update(&stored);
             for (at, block) in blocks.iter().enumerate() {
                 let number = (group * READ_BLOCKS + at) as u64;
@@ -196,7 +201,8 @@ impl ObjectCheck<'_> {
                         self.damage(block.offset + byte as u64, format_args!("{what}; this byte was changed"));
                     }
                     _ => {
-                        unclear = Some((self.found.len(), block.offset..block.offset + u64::from(block.stored_bytes)));
+                        ambiguous =
+                            Some((self.found.len(), block.offset..block.offset + u64::from(block.stored_bytes)));
                         self.damage(block.offset, what);
                     }
                 }
@@ -207,7 +213,7 @@ impl ObjectCheck<'_> {
         let covered = entry.archived_bytes - TRAILER_BYTES as u64;
         let byte = locate_crc64(trailer.stored_crc64, stored_crc.value(), covered as usize);
         if self.found.len() == 1
-            && let Some((at, block)) = unclear
+            && let Some((at, block)) = ambiguous
             && let Some(byte) = byte
             && block.contains(&(byte.at as u64))
         {
@@ -216,13 +222,13 @@ impl ObjectCheck<'_> {
         }
 
         if self.found.is_empty() {
-            self.sums(&trailer, stored_crc, image_crc, &last);
+            self.check_whole_object_crcs(&trailer, stored_crc, image_crc, &last);
         }
         Ok(())
     }
 
     /// Compares the whole-object checksums when no other corruption was found.
-    fn sums(&mut self, trailer: &Trailer, mut stored: Crc64, image: Crc64, last: &[u8]) {
+    fn check_whole_object_crcs(&mut self, trailer: &Trailer, mut stored: Crc64, image: Crc64, last: &[u8]) {
         let trailer_at = self.entry.archived_bytes - TRAILER_BYTES as u64;
         if stored.value() != trailer.stored_crc64 {
             self.damage(trailer_at, "the object fails the checksum in its trailer");

@@ -48,7 +48,7 @@ use std::time::Duration;
 pub use self::CursorStart as From;
 
 /// How many times in a row a cursor looks for a segment that another process has moved.
-const MOVES_MAX: u32 = 3;
+const RETRIES_MAX: u32 = 3;
 
 /// Where a cursor starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,33 +80,33 @@ pub enum Until {
 
 /// A cursor's stop conditions, and the records and bytes returned so far.
 #[derive(Clone, Copy, Debug)]
-struct Ends {
+struct StopConditions {
     id: u64,
     ts: u64,
     count: u64,
     bytes: u64,
-    shown: u64,
-    shown_bytes: u64,
+    returned: u64,
+    returned_bytes: u64,
 }
 
-impl Default for Ends {
-    fn default() -> Ends {
-        Ends { id: u64::MAX, ts: u64::MAX, count: u64::MAX, bytes: u64::MAX, shown: 0, shown_bytes: 0 }
+impl Default for StopConditions {
+    fn default() -> StopConditions {
+        StopConditions { id: u64::MAX, ts: u64::MAX, count: u64::MAX, bytes: u64::MAX, returned: 0, returned_bytes: 0 }
     }
 }
 
-impl Ends {
+impl StopConditions {
     /// Returns an ID below which no stop condition can trigger, for a frame whose records begin at `id` and total at
     /// most `bytes`.
-    fn open_until(&self, id: u64, ts: u64, bytes: usize) -> u64 {
-        if self.reached_at(id, ts) || self.shown_bytes.saturating_add(bytes as u64) > self.bytes {
+    fn fast_path_end(&self, id: u64, ts: u64, bytes: usize) -> u64 {
+        if self.reached_at(id, ts) || self.returned_bytes.saturating_add(bytes as u64) > self.bytes {
             return id;
         }
-        self.id.min(id.saturating_add(self.count - self.shown))
+        self.id.min(id.saturating_add(self.count - self.returned))
     }
 
     fn reached_at(&self, id: u64, ts: u64) -> bool {
-        self.shown >= self.count || id >= self.id || (ts >= self.ts && self.ts != u64::MAX)
+        self.returned >= self.count || id >= self.id || (ts >= self.ts && self.ts != u64::MAX)
     }
 }
 
@@ -118,7 +118,7 @@ struct Batch {
     left: u16,
     id: u64,
     /// Records below this ID take the fast path, because they neither end the frame nor trigger a stop condition.
-    open_until: u64,
+    fast_path_end: u64,
     lsn: u64,
     ts: u64,
     tag: u32,
@@ -161,10 +161,10 @@ pub struct Cursor<E: Env> {
     batch: Batch,
     /// The next record's id, once the cursor has found a record.
     next_id: Option<u64>,
-    ends: Ends,
+    stop: StopConditions,
     visibility: Visibility,
     follow: bool,
-    _pass: Option<CursorPermit>,
+    _permit: Option<CursorPermit>,
 }
 
 impl<E: Env> Cursor<E> {
@@ -176,26 +176,26 @@ impl<E: Env> Cursor<E> {
             wanted: SeekTarget::default(),
             batch: Batch::default(),
             next_id: None,
-            ends: Ends::default(),
+            stop: StopConditions::default(),
             visibility: Visibility::default(),
             follow: false,
-            _pass: None,
+            _permit: None,
         }
     }
 
-    pub(super) fn with_permit(self, pass: CursorPermit) -> Cursor<E> {
-        Cursor { _pass: Some(pass), ..self }
+    pub(super) fn with_permit(self, permit: CursorPermit) -> Cursor<E> {
+        Cursor { _permit: Some(permit), ..self }
     }
 
     /// Adds the stop condition `until`.
     pub fn until(mut self, until: Until) -> Cursor<E> {
         match until {
-            Until::Id(id) => self.ends.id = self.ends.id.min(id),
-            Until::Time(ts) => self.ends.ts = self.ends.ts.min(ts),
-            Until::Count(count) => self.ends.count = self.ends.count.min(count),
-            Until::Bytes(bytes) => self.ends.bytes = self.ends.bytes.min(bytes),
+            Until::Id(id) => self.stop.id = self.stop.id.min(id),
+            Until::Time(ts) => self.stop.ts = self.stop.ts.min(ts),
+            Until::Count(count) => self.stop.count = self.stop.count.min(count),
+            Until::Bytes(bytes) => self.stop.bytes = self.stop.bytes.min(bytes),
         }
-        self.batch.open_until = 0;
+        self.batch.fast_path_end = 0;
         self
     }
 
@@ -219,8 +219,8 @@ impl<E: Env> Cursor<E> {
         self.wanted = SeekTarget::default();
         self.batch = Batch::default();
         self.next_id = None;
-        self.ends.shown = 0;
-        self.ends.shown_bytes = 0;
+        self.stop.returned = 0;
+        self.stop.returned_bytes = 0;
     }
 
     /// Returns the next record, borrowed until the next call, without allocation or copy.
@@ -231,7 +231,7 @@ impl<E: Env> Cursor<E> {
     #[inline]
     pub fn next_ref(&mut self) -> Option<Result<RecordRef<'_>>> {
         if let Some(record) = self.buffered_record() {
-            return Some(Ok(self.show(record)));
+            return Some(Ok(self.consume(record)));
         }
         self.next_slow()
     }
@@ -241,7 +241,7 @@ impl<E: Env> Cursor<E> {
     fn next_slow(&mut self) -> Option<Result<RecordRef<'_>>> {
         loop {
             match self.prepare() {
-                Ok(Next::Record(record)) => return Some(Ok(self.show(record))),
+                Ok(Next::Record(record)) => return Some(Ok(self.consume(record))),
                 Ok(Next::Ended) => return None,
                 Ok(Next::Nothing(_)) if !self.follow => return None,
                 Ok(Next::Nothing(seen)) => match self.chain.wait(seen, self.visibility, None) {
@@ -263,7 +263,7 @@ impl<E: Env> Cursor<E> {
     pub fn next_within(&mut self, timeout: Duration) -> Option<Result<RecordRef<'_>>> {
         loop {
             match self.prepare() {
-                Ok(Next::Record(record)) => return Some(Ok(self.show(record))),
+                Ok(Next::Record(record)) => return Some(Ok(self.consume(record))),
                 Ok(Next::Ended) => return None,
                 Ok(Next::Nothing(seen)) => match self.chain.wait(seen, self.visibility, Some(timeout)) {
                     Ok(WaitOutcome::More) => {}
@@ -289,7 +289,7 @@ impl<E: Env> Cursor<E> {
     #[inline]
     fn buffered_record(&self) -> Option<Range<usize>> {
         let CursorState::In(frames) = &self.state else { return None };
-        if self.batch.id >= self.batch.open_until {
+        if self.batch.id >= self.batch.fast_path_end {
             return None;
         }
         let mut decoder = Decoder::new(frames.payload().get(self.batch.at..)?);
@@ -300,9 +300,9 @@ impl<E: Env> Cursor<E> {
 
     /// Finds the next record.
     fn prepare(&mut self) -> Result<Next> {
-        for _ in 0..MOVES_MAX {
+        for _ in 0..RETRIES_MAX {
             match self.prepare_unfused() {
-                Err(error) if self.has_moved(&error) => {}
+                Err(error) if self.should_retry(&error) => {}
                 prepared => return prepared.map_err(|error| self.failed(error)),
             }
         }
@@ -315,7 +315,7 @@ impl<E: Env> Cursor<E> {
     /// The file may also be gone without any record being missing, if the segment was archived or only records before
     /// the next one were truncated. A writer in another process may drop the segment during a seek. Real corruption
     /// will recur on retry.
-    fn has_moved(&mut self, error: &Error) -> bool {
+    fn should_retry(&mut self, error: &Error) -> bool {
         let truncated = LogError::of(error);
         if matches!(
             self.state,
@@ -360,7 +360,7 @@ impl<E: Env> Cursor<E> {
 
     fn prepare_unfused(&mut self) -> Result<Next> {
         while self.batch.left == 0 {
-            if self.ends.shown >= self.ends.count {
+            if self.stop.returned >= self.stop.count {
                 return Ok(Next::Ended);
             }
             match &mut self.state {
@@ -374,20 +374,20 @@ impl<E: Env> Cursor<E> {
                 CursorState::In(frames) => {
                     let lsn = frames.lsn();
                     match frames.advance() {
-                        Err(error) => return Err(self.explain(error)),
+                        Err(error) => return Err(self.map_truncated(error)),
                         Ok(Some(Ok(header))) if header.kind == FrameKind::Data => self.enter(lsn, &header)?,
                         Ok(Some(Ok(_))) => {}
                         Ok(Some(Err(fault))) => {
                             if !self.continued_elsewhere(lsn)? {
                                 let CursorState::In(frames) = &self.state else { unreachable!("seen above") };
-                                return Err(self.explain(self.bad_frame(frames, fault)));
+                                return Err(self.map_truncated(self.bad_frame(frames, fault)));
                             }
-                            if let Some(nothing) = self.cross()? {
+                            if let Some(nothing) = self.advance_segment()? {
                                 return Ok(nothing);
                             }
                         }
                         Ok(None) => {
-                            if let Some(nothing) = self.cross()? {
+                            if let Some(nothing) = self.advance_segment()? {
                                 return Ok(nothing);
                             }
                         }
@@ -402,7 +402,7 @@ impl<E: Env> Cursor<E> {
     fn decode(&self) -> Result<Next> {
         let CursorState::In(frames) = &self.state else { unreachable!("a cursor with a record has an open segment") };
         let batch = &self.batch;
-        if self.ends.reached_at(batch.id, batch.ts) {
+        if self.stop.reached_at(batch.id, batch.ts) {
             return Ok(Next::Ended);
         }
 
@@ -412,7 +412,7 @@ impl<E: Env> Cursor<E> {
             Some(bytes) if batch.left > 1 || decoder.is_empty() => bytes,
             _ => return Err(frames.damage(batch.lsn, "the frame's records do not match its record count")),
         };
-        if self.ends.shown_bytes.saturating_add(bytes.len() as u64) > self.ends.bytes {
+        if self.stop.returned_bytes.saturating_add(bytes.len() as u64) > self.stop.bytes {
             return Ok(Next::Ended);
         }
         let end = batch.at + decoder.position();
@@ -421,7 +421,7 @@ impl<E: Env> Cursor<E> {
 
     /// Returns the next record, whose range in the payload is `record`.
     #[inline(always)]
-    fn show(&mut self, record: Range<usize>) -> RecordRef<'_> {
+    fn consume(&mut self, record: Range<usize>) -> RecordRef<'_> {
         let CursorState::In(frames) = &self.state else { unreachable!("a cursor with a record has an open segment") };
         let batch = self.batch;
         assert!(batch.left > 0 && record.start > batch.at, "a record must be returned only once");
@@ -431,8 +431,8 @@ impl<E: Env> Cursor<E> {
         self.batch.left -= 1;
         self.batch.id += 1;
         self.next_id = Some(self.batch.id);
-        self.ends.shown += 1;
-        self.ends.shown_bytes += bytes.len() as u64;
+        self.stop.returned += 1;
+        self.stop.returned_bytes += bytes.len() as u64;
         RecordRef { id: batch.id, lsn, ts: batch.ts, tag: batch.tag, bytes }
     }
 }

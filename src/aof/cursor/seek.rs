@@ -41,16 +41,16 @@ impl<E: Env> Cursor<E> {
     /// Seeks to `from`. Returns the result if no record is available yet.
     pub(super) fn find(&mut self, from: CursorStart) -> Result<Option<Next>> {
         for _ in 0..SEEK_ATTEMPTS_MAX {
-            match self.look_for(from)? {
+            match self.resolve_start(from)? {
                 SeekOutcome::Nothing(visible) => return Ok(Some(Next::Nothing(visible))),
-                SeekOutcome::In(span, inner) => return self.open_at(&span, inner).map(|()| None),
+                SeekOutcome::In(segment, inner) => return self.open_at(&segment, inner).map(|()| None),
                 SeekOutcome::Moved => {}
             }
         }
-        Err(self.gone())
+        Err(self.truncated_error())
     }
 
-    fn look_for(&mut self, from: CursorStart) -> Result<SeekOutcome> {
+    fn resolve_start(&mut self, from: CursorStart) -> Result<SeekOutcome> {
         let visible = self.chain.visible(self.visibility)?;
         let first = self.chain.first()?;
         let (at, wanted) = match from {
@@ -73,7 +73,7 @@ impl<E: Env> Cursor<E> {
             }
         };
         self.wanted = wanted;
-        let Some(mut span) = self.chain.locate(at)? else {
+        let Some(mut segment) = self.chain.locate(at)? else {
             // The number came from the chain, so the segment existed a moment ago.
             return Ok(if matches!(at, SegmentQuery::Number(_)) {
                 SeekOutcome::Moved
@@ -89,32 +89,32 @@ impl<E: Env> Cursor<E> {
         };
 
         // Records may have been dropped after `first` was read, so check the oldest segment.
-        let has_left = match inner {
-            SegmentQuery::Lsn(lsn) => span.base_lsn > lsn,
-            SegmentQuery::Id(id) => span.base_id > id,
+        let was_dropped = match inner {
+            SegmentQuery::Lsn(lsn) => segment.base_lsn > lsn,
+            SegmentQuery::Id(id) => segment.base_id > id,
             _ => false,
         };
-        if has_left {
+        if was_dropped {
             return Ok(SeekOutcome::Moved);
         }
 
         // A segment that begins at or after the visible end has no visible record.
-        if span.base_lsn > visible {
+        if segment.base_lsn > visible {
             match self.chain.locate(SegmentQuery::Lsn(visible))? {
-                Some(earlier) => span = earlier,
+                Some(earlier) => segment = earlier,
                 None => return Ok(SeekOutcome::Nothing(visible)),
             }
         }
-        Ok(SeekOutcome::In(span, inner))
+        Ok(SeekOutcome::In(segment, inner))
     }
 
-    /// Opens `span` and moves to the frame that its index returns for `at`.
-    fn open_at(&mut self, span: &SegmentMeta, at: SegmentQuery) -> Result<()> {
-        let reader = self.open(span)?;
-        let hint = if span.end_lsn.is_none() { self.chain.hint(at) } else { None };
+    /// Opens `segment` and moves to the frame that its index returns for `at`.
+    fn open_at(&mut self, segment: &SegmentMeta, at: SegmentQuery) -> Result<()> {
+        let reader = self.open(segment)?;
+        let hint = if segment.end_lsn.is_none() { self.chain.hint(at) } else { None };
         // Read the limit after the hint, because the hint belongs to the segment that was active at that moment.
-        let (end, limit) = self.limit(span)?;
-        let base = span.base_lsn.0;
+        let (end, limit) = self.limit(segment)?;
+        let base = segment.base_lsn.0;
         let from = match end {
             Some(end) => reader.lookup(end)?.find(at),
             None => hint.map(|lsn| lsn.0).filter(|lsn| *lsn >= base),
@@ -124,59 +124,61 @@ impl<E: Env> Cursor<E> {
         Ok(())
     }
 
-    fn open(&self, span: &SegmentMeta) -> Result<Arc<SegmentReader<E>>> {
-        self.chain.open(span).map_err(|error| self.explain(error))
+    fn open(&self, segment: &SegmentMeta) -> Result<Arc<SegmentReader<E>>> {
+        self.chain.open(segment).map_err(|error| self.map_truncated(error))
     }
 
-    /// Returns the end of `span`, if it has ended, and the position up to which it can be read.
-    fn limit(&self, span: &SegmentMeta) -> Result<(Option<Lsn>, u64)> {
+    /// Returns the end of `segment`, if it has ended, and the position up to which it can be read.
+    fn limit(&self, segment: &SegmentMeta) -> Result<(Option<Lsn>, u64)> {
         let visible = self.chain.visible(self.visibility)?;
-        let end = match span.end_lsn {
+        let end = match segment.end_lsn {
             Some(end) => Some(end),
             // Locate the segment again after reading `visible`, which is in this segment if it is still active.
-            None => self.chain.locate(SegmentQuery::Number(span.number))?.ok_or_else(|| self.gone())?.end_lsn,
+            None => {
+                self.chain.locate(SegmentQuery::Number(segment.number))?.ok_or_else(|| self.truncated_error())?.end_lsn
+            }
         };
-        Ok((end, end.map_or(visible, |end| end.min(visible)).max(span.base_lsn).0))
+        Ok((end, end.map_or(visible, |end| end.min(visible)).max(segment.base_lsn).0))
     }
 
     /// Returns the first segment that may hold a record with time `ts` or a later one.
     fn at_time(&self, ts: u64) -> Result<SegmentQuery> {
-        let Some(mut span) = self.chain.locate(SegmentQuery::Time(ts))? else { return Ok(SegmentQuery::First) };
+        let Some(mut segment) = self.chain.locate(SegmentQuery::Time(ts))? else { return Ok(SegmentQuery::First) };
         // After a crash a segment may be followed by one that begins with an earlier time.
-        while let Some(before) = self.chain.locate(SegmentQuery::Number(span.number - 1))? {
-            let Some(end) = before.end_lsn else { break };
-            if self.open(&before)?.lookup(end)?.max_ts() < ts {
+        while let Some(previous) = self.chain.locate(SegmentQuery::Number(segment.number - 1))? {
+            let Some(end) = previous.end_lsn else { break };
+            if self.open(&previous)?.lookup(end)?.max_ts() < ts {
                 break;
             }
-            span = before;
+            segment = previous;
         }
-        Ok(SegmentQuery::Number(span.number))
+        Ok(SegmentQuery::Number(segment.number))
     }
 
     /// Returns the id after the last visible record.
     pub(super) fn visible_next_id(&self) -> Result<u64> {
         for _ in 0..SEEK_ATTEMPTS_MAX {
-            match self.look_for_next_id() {
+            match self.try_visible_next_id() {
                 // The segment was dropped meanwhile, and another one is the last.
                 Err(error) if matches!(LogError::of(&error), Some(LogError::Truncated { .. })) => {}
                 found => return found,
             }
         }
-        self.look_for_next_id()
+        self.try_visible_next_id()
     }
 
-    fn look_for_next_id(&self) -> Result<u64> {
+    fn try_visible_next_id(&self) -> Result<u64> {
         let visible = self.chain.visible(self.visibility)?;
-        let Some(span) = self.chain.locate(SegmentQuery::Lsn(visible))? else { return Ok(self.chain.first()?.id) };
+        let Some(segment) = self.chain.locate(SegmentQuery::Lsn(visible))? else { return Ok(self.chain.first()?.id) };
         let mut probe = Cursor::new(self.chain.clone(), CursorStart::First).visibility(self.visibility);
-        probe.open_at(&span, SegmentQuery::Lsn(visible))?;
+        probe.open_at(&segment, SegmentQuery::Lsn(visible))?;
         let CursorState::In(frames) = &mut probe.state else { unreachable!("the segment was just opened") };
         match self.next_id_after(frames)? {
             Some(next) => Ok(next),
             // No DATA frame follows the index entry, so scan the whole segment.
             None => {
-                let mut frames = self.open(&span)?.frames(span.base_lsn.0, self.limit(&span)?.1);
-                Ok(self.next_id_after(&mut frames)?.unwrap_or(span.base_id))
+                let mut frames = self.open(&segment)?.frames(segment.base_lsn.0, self.limit(&segment)?.1);
+                Ok(self.next_id_after(&mut frames)?.unwrap_or(segment.base_id))
             }
         }
     }
@@ -233,10 +235,10 @@ impl<E: Env> Cursor<E> {
 
         self.wanted = SeekTarget::default();
         self.next_id = Some(id);
-        let open_until = self.ends.open_until(id, header.ts, payload.len()).min(end.saturating_sub(1));
+        let fast_path_end = self.stop.fast_path_end(id, header.ts, payload.len()).min(end.saturating_sub(1));
         let at = decoder.position();
         let left = (end - id) as u16;
-        self.batch = Batch { at, left, id, open_until, lsn, ts: header.ts, tag: header.tag };
+        self.batch = Batch { at, left, id, fast_path_end, lsn, ts: header.ts, tag: header.tag };
         Ok(())
     }
 
@@ -246,7 +248,8 @@ impl<E: Env> Cursor<E> {
         let CursorState::In(frames) = &self.state else { unreachable!("only a segment has frames") };
         self.chain.visible(self.visibility)?;
         let holder = self.chain.locate(SegmentQuery::Lsn(Lsn(lsn)))?;
-        Ok(holder.is_some_and(|span| span.number > frames.source().header().segment_no && span.base_lsn.0 <= lsn))
+        Ok(holder
+            .is_some_and(|segment| segment.number > frames.source().header().segment_no && segment.base_lsn.0 <= lsn))
     }
 
     /// Returns the error for `fault` at the position of `frames`: either corruption, or the failure that poisoned the
@@ -260,7 +263,7 @@ impl<E: Env> Cursor<E> {
 
     /// Handles the end of the reader's visible part: looks for more records here or in the next segment. Returns the
     /// result if there are none.
-    pub(super) fn cross(&mut self) -> Result<Option<Next>> {
+    pub(super) fn advance_segment(&mut self) -> Result<Option<Next>> {
         let CursorState::In(frames) = &mut self.state else { unreachable!("only a segment has an end") };
         let lsn = frames.lsn();
         let number = frames.source().header().segment_no;
@@ -270,8 +273,8 @@ impl<E: Env> Cursor<E> {
             // The segment was sealed, replaced or dropped. Its end is then the start of the next segment, unless that
             // is gone too.
             None => match self.chain.locate(SegmentQuery::Number(number))? {
-                Some(span) if !frames.source().is_of(&span) => return self.continue_in(&span, lsn, visible),
-                Some(span) => span.end_lsn,
+                Some(segment) if !frames.source().is_of(&segment) => return self.continue_in(&segment, lsn, visible),
+                Some(segment) => segment.end_lsn,
                 None => match self.chain.locate(SegmentQuery::First)? {
                     Some(next) if next.number == number + 1 => Some(next.base_lsn),
                     _ => return self.seek_again(),
@@ -312,17 +315,17 @@ impl<E: Env> Cursor<E> {
     /// Handles a missing next segment. If it held no record, the cursor continues with the next record.
     fn seek_again(&mut self) -> Result<Option<Next>> {
         let first = self.chain.first()?.id;
-        let Some(id) = self.next_id.filter(|id| *id >= first) else { return Err(self.gone()) };
+        let Some(id) = self.next_id.filter(|id| *id >= first) else { return Err(self.truncated_error()) };
         self.next_id = None;
         self.state = CursorState::Seek(CursorStart::Id(id));
         Ok(None)
     }
 
-    /// Continues at `lsn` in `span`.
-    fn continue_in(&mut self, span: &SegmentMeta, lsn: u64, visible: Lsn) -> Result<Option<Next>> {
-        let reader = self.open(span)?;
+    /// Continues at `lsn` in `segment`.
+    fn continue_in(&mut self, segment: &SegmentMeta, lsn: u64, visible: Lsn) -> Result<Option<Next>> {
+        let reader = self.open(segment)?;
         // The segment may have ended after it was located.
-        let (end, limit) = self.limit(span)?;
+        let (end, limit) = self.limit(segment)?;
         if limit <= lsn && (limit < lsn || end.is_none()) {
             return Ok(Some(Next::Nothing(visible)));
         }
@@ -331,7 +334,7 @@ impl<E: Env> Cursor<E> {
     }
 
     /// Returns the error for a missing next segment.
-    fn gone(&self) -> Error {
+    fn truncated_error(&self) -> Error {
         match self.chain.first() {
             Ok(first) => {
                 let id = self.next_id.unwrap_or(self.wanted.id);
@@ -342,14 +345,14 @@ impl<E: Env> Cursor<E> {
     }
 
     /// Turns `error` into [`LogError::Truncated`] if the file is no longer that segment.
-    pub(super) fn explain(&self, error: Error) -> Error {
+    pub(super) fn map_truncated(&self, error: Error) -> Error {
         if *error.kind() == crate::ErrorKind::NotFound && LogError::of(&error).is_none() {
-            return self.gone();
+            return self.truncated_error();
         }
         match &self.state {
             CursorState::In(frames) if error.is_corruption() => match self.chain.is_current(frames.source()) {
                 Ok(true) => error,
-                Ok(false) => self.gone(),
+                Ok(false) => self.truncated_error(),
                 Err(error) => error,
             },
             _ => error,

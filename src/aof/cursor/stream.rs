@@ -47,11 +47,11 @@ impl<E: Env> Stream for CursorStream<E> {
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Record>>> {
         let this = self.get_mut();
-        for looked_again in [false, true] {
+        for is_registered in [false, true] {
             match this.poll() {
-                Ok(Next::Record(record)) => return Poll::Ready(Some(Ok(this.cursor.show(record).to_record()))),
+                Ok(Next::Record(record)) => return Poll::Ready(Some(Ok(this.cursor.consume(record).to_record()))),
                 Ok(Next::Ended) => return Poll::Ready(None),
-                Ok(Next::Nothing(_)) if looked_again => return Poll::Pending,
+                Ok(Next::Nothing(_)) if is_registered => return Poll::Pending,
                 Ok(Next::Nothing(_)) => match this.cursor.chain.watch() {
                     Some(watch) => watch.enter(&mut this.key, context.waker()),
                     None => return Poll::Ready(None),

@@ -1,5 +1,5 @@
 //! Cursors against a model: a list of the appended records.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests start threads of their own")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests spawn OS threads")]
 
 use super::super::reader_pool::ReaderPool;
 use super::super::record::format::Length;
@@ -207,10 +207,10 @@ proptest! {
         let tail = &all[all.len() - start as usize..];
         let show = |until: &[Until]| {
             let mut cursor = model.cursor(from);
-            let mut shown: Vec<Record> = cursor.by_ref().take(taken).map(Result::unwrap).collect();
+            let mut returned: Vec<Record> = cursor.by_ref().take(taken).map(Result::unwrap).collect();
             let cursor = until.iter().fold(cursor, |cursor, until| cursor.until(*until));
-            shown.extend(cursor.map(Result::unwrap));
-            shown
+            returned.extend(cursor.map(Result::unwrap));
+            returned
         };
         let by_id = tail.iter().take_while(|record| record.id < id).count();
         let by_ts = tail.iter().take_while(|record| record.ts < ts).count();
@@ -287,7 +287,7 @@ impl TruncatedAt {
         Arc::new(TruncatedAt::at(log, at))
     }
 
-    fn called(&self) -> &LocalChain<TestEnv> {
+    fn intercept(&self) -> &LocalChain<TestEnv> {
         if self.calls.fetch_add(1, std::sync::atomic::Ordering::Relaxed) == self.at {
             if self.seals {
                 self.inner.0.seal().unwrap();
@@ -304,25 +304,25 @@ impl TruncatedAt {
 
 impl SegmentChain<TestEnv> for TruncatedAt {
     fn first(&self) -> Result<crate::log::chain::LogStart> {
-        self.called().first()
+        self.intercept().first()
     }
     fn visible(&self, visibility: Visibility) -> Result<Lsn> {
-        self.called().visible(visibility)
+        self.intercept().visible(visibility)
     }
     fn locate(&self, at: SegmentQuery) -> Result<Option<SegmentMeta>> {
-        self.called().locate(at)
+        self.intercept().locate(at)
     }
-    fn open(&self, span: &SegmentMeta) -> Result<Arc<SegmentReader<TestEnv>>> {
-        self.called().open(span)
+    fn open(&self, segment: &SegmentMeta) -> Result<Arc<SegmentReader<TestEnv>>> {
+        self.intercept().open(segment)
     }
     fn hint(&self, at: SegmentQuery) -> Option<Lsn> {
-        self.called().hint(at)
+        self.intercept().hint(at)
     }
     fn is_open(&self) -> Result<bool> {
-        self.called().is_open()
+        self.intercept().is_open()
     }
     fn wait(&self, seen: Lsn, visibility: Visibility, timeout: Option<Duration>) -> Result<WaitOutcome> {
-        self.called().wait(seen, visibility, timeout)
+        self.intercept().wait(seen, visibility, timeout)
     }
 }
 
@@ -339,14 +339,15 @@ fn a_segment_dropped_during_a_seek_reports_truncation_not_end_of_log() {
 
             let chain = TruncatedAt::new(&model.log, at);
             let mut cursor = Cursor::new(chain.clone(), from);
-            let begun = cursor.next_ref().expect("records are durable, whatever is dropped").map(|record| record.id);
+            let first_read =
+                cursor.next_ref().expect("records are durable, whatever is dropped").map(|record| record.id);
             let kept = model.chain().first().unwrap().id;
-            match (begun, from) {
-                (Ok(id), CursorStart::Id(asked)) => assert_eq!(id, asked),
+            match (first_read, from) {
+                (Ok(id), CursorStart::Id(requested)) => assert_eq!(id, requested),
                 (Ok(id), _) => assert!(id <= 2 || id == kept, "{id}, {kept} is kept: {from:?}, {at}"),
-                (Err(error), CursorStart::Id(asked)) => {
+                (Err(error), CursorStart::Id(requested)) => {
                     assert!(chain.is_truncated());
-                    assert_eq!(LogError::of(&error), Some(&LogError::Truncated { id: asked, first: kept }), "{at}");
+                    assert_eq!(LogError::of(&error), Some(&LogError::Truncated { id: requested, first: kept }), "{at}");
                 }
                 (Err(error), _) => panic!("{from:?} moves on with the log: {error}, {at}"),
             }
@@ -355,7 +356,7 @@ fn a_segment_dropped_during_a_seek_reports_truncation_not_end_of_log() {
 }
 
 #[test]
-fn a_segment_that_ends_and_is_dropped_under_a_cursor_is_read_to_its_end_or_truncated() {
+fn concurrent_seal_and_drop_never_skips_records() {
     for at in 0..30 {
         let mut model = Model::new();
         model.append(0, &[b"one".to_vec()]);
@@ -396,8 +397,8 @@ fn dropped_segments_without_records_are_skipped() {
 }
 
 #[test]
-fn segments_without_records_may_be_dropped_at_any_moment_of_a_read() {
-    let mut met = false;
+fn empty_segments_can_be_dropped_during_a_read() {
+    let mut raced = false;
     for at in 0..30 {
         let mut model = Model::new();
         model.append(0, &[b"one".to_vec()]);
@@ -413,9 +414,9 @@ fn segments_without_records_may_be_dropped_at_any_moment_of_a_read() {
         let chain = TruncatedAt::new(&model.log, at);
         cursor.chain = chain.clone();
         assert_eq!(cursor.next_ref().unwrap().unwrap().bytes, b"two", "dropped before call {at}");
-        met |= chain.is_truncated();
+        raced |= chain.is_truncated();
     }
-    assert!(met, "the segments were dropped during the read");
+    assert!(raced, "the segments were dropped during the read");
 }
 
 #[test]
@@ -471,7 +472,7 @@ fn a_removed_segment_is_gone_for_cursors_even_if_the_directory_sync_fails() {
 }
 
 #[test]
-fn a_cursor_keeps_its_segment_when_it_is_truncated_and_then_says_what_is_gone() {
+fn cursor_finishes_its_segment_before_reporting_truncation() {
     let mut model = Model::new();
     for round in 0..40u8 {
         model.append(0, &[vec![round; 1000]]);
@@ -547,8 +548,8 @@ fn readers_are_limited_and_segments_stay_open_for_the_next_one() {
     assert!(!model.env.files().contains(&path));
     assert!(readers.stats().segments <= 2, "the pinned one, and the one being written");
     let first = model.chain().first().unwrap().id;
-    let gone = readers.read(model.records[0].id).unwrap_err();
-    assert_eq!(LogError::of(&gone), Some(&LogError::Truncated { id: model.records[0].id, first }));
+    let truncated = readers.read(model.records[0].id).unwrap_err();
+    assert_eq!(LogError::of(&truncated), Some(&LogError::Truncated { id: model.records[0].id, first }));
     let next = model.records[59].id + 1;
     let not_yet = readers.read(next + 5).unwrap_err();
     assert_eq!(LogError::of(&not_yet), Some(&LogError::NotYet { id: next + 5, next }));
@@ -603,15 +604,15 @@ fn records_lost_to_a_failed_sync_are_not_corruption() {
     for from in [CursorStart::First, CursorStart::Id(2), CursorStart::Time(0), CursorStart::TailMinus(1)] {
         let error = model.cursor(from).visibility(Visibility::Written).find_map(Result::err).unwrap();
         assert_eq!(*error.kind(), ErrorKind::Poisoned, "{from:?}: {error}");
-        let shown = if from == CursorStart::Id(2) { 0 } else { 1 };
-        assert_eq!(model.cursor(from).map(Result::unwrap).count(), shown, "what is durable is there: {from:?}");
+        let returned = if from == CursorStart::Id(2) { 0 } else { 1 };
+        assert_eq!(model.cursor(from).map(Result::unwrap).count(), returned, "durable records must remain: {from:?}");
     }
     let replayed = model.log.tail(Lsn(0)).unwrap().replay(&mut |_| Ok(())).unwrap_err();
     assert_eq!(*replayed.kind(), ErrorKind::Poisoned, "{replayed}");
 }
 
 #[test]
-fn r8_only_what_is_durable_is_shown_unless_asked_for_more() {
+fn r8_only_durable_records_are_visible_by_default() {
     for bug in [None, Some("aof_reader_past_durable")] {
         let mut model = Model::new();
         model.append(0, &[b"durable".to_vec()]);
@@ -634,15 +635,15 @@ fn a_stream_wakes_its_task_and_ends_with_the_log() {
     use std::sync::atomic::{AtomicU64, Ordering};
     use std::task::{Context, Poll, Wake, Waker};
 
-    struct Woken(AtomicU64);
-    impl Wake for Woken {
+    struct CountingWaker(AtomicU64);
+    impl Wake for CountingWaker {
         fn wake(self: Arc<Self>) {
             self.0.fetch_add(1, Ordering::SeqCst);
         }
     }
 
     let mut model = Model::new();
-    let woken = Arc::new(Woken(AtomicU64::new(0)));
+    let woken = Arc::new(CountingWaker(AtomicU64::new(0)));
     let waker = Waker::from(woken.clone());
     let mut context = Context::from_waker(&waker);
     let mut stream = model.cursor(CursorStart::First).follow(true).into_stream();
@@ -672,7 +673,7 @@ fn a_stream_wakes_its_task_and_ends_with_the_log() {
 }
 
 #[test]
-fn a_read_by_id_reads_little_of_a_segment() {
+fn point_reads_use_the_segment_index() {
     let env = TestEnv::default();
     let options = LogOptions { segment_bytes: 1 << 20, index: true, ..options() };
     let log = Log::open(env.clone(), Path::new(DIR), options, &mut |_| Ok(())).unwrap().0;
@@ -685,8 +686,8 @@ fn a_read_by_id_reads_little_of_a_segment() {
     assert!(model.log.stats().rolls >= 2);
     let readers = ReaderPool::new(model.chain(), 8, 8);
     for number in 1..4 {
-        let span = model.chain().locate(SegmentQuery::Number(number)).unwrap().unwrap();
-        assert!(readers.read(span.base_id).is_ok());
+        let segment = model.chain().locate(SegmentQuery::Number(number)).unwrap().unwrap();
+        assert!(readers.read(segment.base_id).is_ok());
     }
 
     for id in (1..20_000).step_by(371) {

@@ -216,9 +216,9 @@ mod tests {
         let bytes = encode(&edits);
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         let source = include_str!("format.rs");
-        let shown = source.lines().find_map(|line| line.strip_prefix("//! `01")).unwrap_or_default();
-        let shown: String = shown.chars().filter(char::is_ascii_hexdigit).collect();
-        assert_eq!(format!("01{shown}"), hex);
+        let documented = source.lines().find_map(|line| line.strip_prefix("//! `01")).unwrap_or_default();
+        let documented: String = documented.chars().filter(char::is_ascii_hexdigit).collect();
+        assert_eq!(format!("01{documented}"), hex);
         assert_eq!(decode(&bytes), Ok(edits.to_vec()));
     }
 

@@ -20,7 +20,7 @@
 //!
 //! **Tripped by** `aof_manifest_not_synced`. **Checked by**
 //! `an_unknown_outcome_poisons_and_a_full_disk_does_not_prevent_opening`,
-//! `a_torn_commit_does_not_count_and_a_log_without_a_state_is_corrupt`, `no_step_copies_the_state_of_the_manifest` and
+//! `a_torn_commit_does_not_count_and_a_log_without_a_state_is_corrupt`, `archiver_never_clones_the_manifest_state` and
 //! `verify_reports_nothing_during_concurrent_commits_and_appends`.
 //!
 //! **Limit:** a state of [`BATCH_BYTES_MAX`](crate::base::limits::BATCH_BYTES_MAX) bytes, about ten million archived
@@ -75,71 +75,71 @@ struct Writer {
     /// Whether the manifest has a state.
     exists: bool,
     /// Bytes of the last whole state.
-    state_bytes: u64,
+    snapshot_bytes: u64,
     /// Bytes committed since.
-    grown: u64,
+    bytes_since_snapshot: u64,
 }
 
 /// A corruption message that includes the remedy.
 #[derive(Debug)]
-struct Damaged(String);
+struct CorruptionWithHint(String);
 
-impl fmt::Display for Damaged {
+impl fmt::Display for CorruptionWithHint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl std::error::Error for Damaged {}
+impl std::error::Error for CorruptionWithHint {}
 
 /// Adds the remedy to a corruption error.
-pub(super) fn with_way_out(dir: &Path, error: Error) -> Error {
+pub(super) fn with_repair_hint(dir: &Path, error: Error) -> Error {
     if !error.is_corruption() {
         return error;
     }
     let dir = dir.display();
-    let way_out = "its state is then rebuilt from the segments and the archive, without pins, fence and first id";
-    let what = format!("{error}; the manifest is damaged: move {dir} elsewhere and open again, {way_out}");
-    Error::wrap(error.kind().clone(), Damaged(what))
+    let hint = "its state is then rebuilt from the segments and the archive, without pins, fence and first id";
+    let what = format!("{error}; the manifest is damaged: move {dir} elsewhere and open again, {hint}");
+    Error::wrap(error.kind().clone(), CorruptionWithHint(what))
 }
 
 /// Builds the state from the frames.
-struct Reading {
+struct StateBuilder {
     dir: PathBuf,
     state: ManifestState,
     writer: Writer,
 }
 
-impl Reading {
-    fn new(dir: &Path) -> Reading {
-        Reading { dir: dir.to_path_buf(), state: ManifestState::default(), writer: Writer::default() }
+impl StateBuilder {
+    fn new(dir: &Path) -> StateBuilder {
+        StateBuilder { dir: dir.to_path_buf(), state: ManifestState::default(), writer: Writer::default() }
     }
 
     fn take(&mut self, lsn: Lsn, kind: FrameKind, payload: &[u8]) -> Result<()> {
-        let damage = |what: &str| {
+        let corrupt = |what: &str| {
             // The log reports the file; the position identifies the frame.
             Error::corruption(&self.dir, lsn.0, format_args!("the frame at position {lsn}: {what}"))
         };
         if kind == FrameKind::Rewrite {
             self.state = ManifestState::default();
-            self.writer = Writer { exists: true, state_bytes: payload.len() as u64, grown: 0 };
+            self.writer = Writer { exists: true, snapshot_bytes: payload.len() as u64, bytes_since_snapshot: 0 };
         } else if !self.writer.exists {
             // This frame precedes the oldest retained full state, so it is ignored, and a later state follows.
-            self.writer.grown += 1;
+            self.writer.bytes_since_snapshot += 1;
             return Ok(());
         }
 
-        for edit in format::decode(payload).map_err(damage)? {
-            self.state.apply(&edit).map_err(damage)?;
+        for edit in format::decode(payload).map_err(corrupt)? {
+            self.state.apply(&edit).map_err(corrupt)?;
         }
         if kind != FrameKind::Rewrite {
-            self.writer.grown += payload.len() as u64;
+            self.writer.bytes_since_snapshot += payload.len() as u64;
         }
         Ok(())
     }
 
     fn finish(&self) -> Result<()> {
-        if !self.writer.exists && self.writer.grown > 0 {
+        if !self.writer.exists && self.writer.bytes_since_snapshot > 0 {
             return Err(Error::corruption(
                 &self.dir.join(segment_name(1)),
                 0,
@@ -152,8 +152,8 @@ impl Reading {
 
 /// A source of a manifest's state: the manifest itself, or a read-only view of it.
 pub trait ManifestSource: Send + Sync + 'static {
-    /// Passes the state as of the last commit, or of the last [`refresh`](Self::refresh), to `look`, under the lock.
-    fn show(&self, look: &mut dyn FnMut(&ManifestState));
+    /// Passes the state as of the last commit, or of the last [`refresh`](Self::refresh), to `visit`, under the lock.
+    fn show(&self, visit: &mut dyn FnMut(&ManifestState));
 
     /// Reads the commits of another process.
     ///
@@ -165,18 +165,18 @@ pub trait ManifestSource: Send + Sync + 'static {
 }
 
 impl dyn ManifestSource {
-    /// Returns the result of `look` on the state. It runs under a lock, and must not call the manifest.
-    pub fn with<R>(&self, look: impl FnOnce(&ManifestState) -> R) -> R {
-        let mut look = Some(look);
+    /// Returns the result of `visit` on the state. It runs under a lock, and must not call the manifest.
+    pub fn with<R>(&self, visit: impl FnOnce(&ManifestState) -> R) -> R {
+        let mut visit = Some(visit);
         let mut found = None;
-        self.show(&mut |state| found = look.take().map(|look| look(state)));
+        self.show(&mut |state| found = visit.take().map(|visit| visit(state)));
         found.unwrap_or_else(|| unreachable!("`show` calls its closure exactly once"))
     }
 }
 
 impl<E: Env> ManifestSource for Manifest<E> {
-    fn show(&self, look: &mut dyn FnMut(&ManifestState)) {
-        self.with(look);
+    fn show(&self, visit: &mut dyn FnMut(&ManifestState)) {
+        self.with(visit);
     }
 }
 
@@ -192,17 +192,17 @@ impl<E: Env> Manifest<E> {
     /// [`Corruption`](ErrorKind::Corruption) with the file and the remedy, or an I/O error.
     pub fn open(env: E, dir: &Path) -> Result<(Manifest<E>, bool)> {
         let dir = env.disk().absolute(&dir.join(MANIFEST_DIR));
-        let mut reading = Reading::new(&dir);
-        let mut take = |frame: crate::log::types::Frame<'_>| reading.take(frame.lsn, frame.kind, frame.payload);
+        let mut builder = StateBuilder::new(&dir);
+        let mut take = |frame: crate::log::types::Frame<'_>| builder.take(frame.lsn, frame.kind, frame.payload);
         let opened = Log::open(env.clone(), &dir, options(), &mut take);
-        let (log, report) = opened.map_err(|error| with_way_out(&dir, error))?;
-        reading.finish().map_err(|error| with_way_out(&dir, error))?;
-        let Reading { state, writer, .. } = reading;
+        let (log, report) = opened.map_err(|error| with_repair_hint(&dir, error))?;
+        builder.finish().map_err(|error| with_repair_hint(&dir, error))?;
+        let StateBuilder { state, writer, .. } = builder;
         let exists = writer.exists;
         let manifest =
             Manifest { env, log, writer: Mutex::<E, _>::new(writer), state: Mutex::<E, _>::new(Arc::new(state)), dir };
-        if exists && (writer.grown > 0 || report.segments > 1) {
-            match manifest.rewrite(&mut manifest.writer.lock()) {
+        if exists && (writer.bytes_since_snapshot > 0 || report.segments > 1) {
+            match manifest.write_snapshot(&mut manifest.writer.lock()) {
                 // The log continues to grow until there is space.
                 Err(error) if *error.kind() == ErrorKind::NoSpace && manifest.log.poisoned().is_none() => {}
                 rewritten => rewritten?,
@@ -225,7 +225,7 @@ impl<E: Env> Manifest<E> {
         let mut writer = self.writer.lock();
         assert!(!writer.exists, "the manifest is created only once");
         *self.state.lock() = Arc::new(state);
-        self.rewrite(&mut writer)
+        self.write_snapshot(&mut writer)
     }
 
     /// Returns the state as of the last commit. If a commit comes while the caller holds it, the whole state is copied.
@@ -234,10 +234,10 @@ impl<E: Env> Manifest<E> {
         self.state.lock().clone()
     }
 
-    /// Returns the result of `look` on the state as of the last commit. It runs under a lock, and must not call the
+    /// Returns the result of `visit` on the state as of the last commit. It runs under a lock, and must not call the
     /// manifest.
-    pub fn with<R>(&self, look: impl FnOnce(&ManifestState) -> R) -> R {
-        look(&self.state.lock())
+    pub fn with<R>(&self, visit: impl FnOnce(&ManifestState) -> R) -> R {
+        visit(&self.state.lock())
     }
 
     /// Makes `edits` durable, all or none, then applies them to the visible state. Does nothing without edits.
@@ -255,7 +255,7 @@ impl<E: Env> Manifest<E> {
         if edits.is_empty() { Ok(()) } else { self.commit_with(|_| edits.to_vec()).map(|_| ()) }
     }
 
-    /// As [`commit`](Self::commit), with edits that `decide` derives from the state. It runs under the lock, as in
+    /// As [`commit`](Self::commit), with edits that `make_edits` derives from the state. It runs under the lock, as in
     /// [`with`](Self::with), so no other commit can come between. Returns the number of edits.
     ///
     /// # Errors
@@ -263,10 +263,10 @@ impl<E: Env> Manifest<E> {
     ///
     /// # Panics
     /// If an edit contradicts the state.
-    pub fn commit_with(&self, decide: impl FnOnce(&ManifestState) -> Vec<Edit>) -> Result<usize> {
+    pub fn commit_with(&self, make_edits: impl FnOnce(&ManifestState) -> Vec<Edit>) -> Result<usize> {
         let mut writer = self.writer.lock();
         assert!(writer.exists, "the manifest must be created before it is edited");
-        let edits = self.with(decide);
+        let edits = self.with(make_edits);
         if edits.is_empty() {
             return Ok(0);
         }
@@ -278,11 +278,11 @@ impl<E: Env> Manifest<E> {
 
         let payload = format::encode(&edits);
         self.append(FrameKind::Meta, &payload)?;
-        writer.grown += payload.len() as u64;
+        writer.bytes_since_snapshot += payload.len() as u64;
         self.apply(&edits);
-        if writer.grown > GROWTH_MAX * writer.state_bytes.max(STATE_BYTES_MIN) {
+        if writer.bytes_since_snapshot > GROWTH_MAX * writer.snapshot_bytes.max(STATE_BYTES_MIN) {
             // The commit is done. If this fails, the next commit meets the same error.
-            if let Err(error) = self.rewrite(&mut writer) {
+            if let Err(error) = self.write_snapshot(&mut writer) {
                 tracing::warn!(dir = %self.dir.display(), %error, "failed to compact the manifest");
             }
         }
@@ -301,10 +301,10 @@ impl<E: Env> Manifest<E> {
     }
 
     /// Writes the whole state and drops the earlier segments.
-    fn rewrite(&self, writer: &mut Writer) -> Result<()> {
+    fn write_snapshot(&self, writer: &mut Writer) -> Result<()> {
         let payload = format::encode(&self.state().edits());
         let lsn = self.append(FrameKind::Rewrite, &payload)?;
-        *writer = Writer { exists: true, state_bytes: payload.len() as u64, grown: 0 };
+        *writer = Writer { exists: true, snapshot_bytes: payload.len() as u64, bytes_since_snapshot: 0 };
         self.log.truncate_before(lsn)
     }
 
@@ -332,7 +332,7 @@ impl<E: Env> Manifest<E> {
     /// Fails if listing or reading fails. Corruption is returned in the report, not as an error.
     pub(in crate::aof) fn verify(&self) -> Result<VerifyReport> {
         let _no_commit = self.writer.lock();
-        verify::verify_if_there(&self.env, &self.dir, false)
+        verify::verify_if_exists(&self.env, &self.dir, false)
     }
 
     /// Returns the reason why the manifest refuses commits, if it does.

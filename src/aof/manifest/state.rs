@@ -199,7 +199,7 @@ impl ManifestState {
     /// # Errors
     /// The reason why the edit is illegal; the state is then unchanged.
     pub fn apply(&mut self, edit: &Edit) -> Result<(), &'static str> {
-        self.change(edit).map(drop)
+        self.apply_with_undo(edit).map(drop)
     }
 
     /// Checks that `edits` can be applied in this order. The state is unchanged afterwards.
@@ -207,11 +207,11 @@ impl ManifestState {
     /// # Errors
     /// The illegal edit, and the reason.
     pub fn check<'e>(&mut self, edits: &'e [Edit]) -> Result<(), (&'e Edit, &'static str)> {
-        let mut undone = Vec::with_capacity(edits.len());
+        let mut undo_log = Vec::with_capacity(edits.len());
         let mut checked = Ok(());
         for edit in edits {
-            match self.change(edit) {
-                Ok(undo) => undone.push(undo),
+            match self.apply_with_undo(edit) {
+                Ok(undo) => undo_log.push(undo),
                 Err(what) => {
                     checked = Err((edit, what));
                     break;
@@ -219,16 +219,16 @@ impl ManifestState {
             }
         }
 
-        for undo in undone.into_iter().rev() {
+        for undo in undo_log.into_iter().rev() {
             self.undo(undo);
         }
         checked
     }
 
     fn undo(&mut self, undo: Undo) {
-        fn restore<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, before: Option<V>) {
-            match before {
-                Some(before) => map.insert(key, before),
+        fn restore<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, previous: Option<V>) {
+            match previous {
+                Some(previous) => map.insert(key, previous),
                 None => map.remove(&key),
             };
         }
@@ -237,14 +237,14 @@ impl ManifestState {
             Undo::LogId(log_id) => self.log_id = log_id,
             Undo::FirstId(id) => self.first_id = id,
             Undo::Fence(fence) => self.fence = fence,
-            Undo::Pin(name, before) => restore(&mut self.pins, name, before),
-            Undo::Entry(number, before) => restore(&mut self.entries, number, before),
-            Undo::Attempt(key, before) => restore(&mut self.attempts, key, before),
+            Undo::Pin(name, previous) => restore(&mut self.pins, name, previous),
+            Undo::Entry(number, previous) => restore(&mut self.entries, number, previous),
+            Undo::Attempt(key, previous) => restore(&mut self.attempts, key, previous),
         }
     }
 
     /// As [`apply`](Self::apply); returns the previous state of the changed item.
-    fn change(&mut self, edit: &Edit) -> Result<Undo, &'static str> {
+    fn apply_with_undo(&mut self, edit: &Edit) -> Result<Undo, &'static str> {
         Ok(match edit {
             Edit::LogId(log_id) if self.log_id == [0; 16] || self.log_id == *log_id => {
                 Undo::LogId(std::mem::replace(&mut self.log_id, *log_id))
@@ -269,16 +269,17 @@ impl ManifestState {
                 Undo::Entry(*number, self.entries.remove(number))
             }
             Edit::Attempt { key, attempt } => {
-                let before = self.attempts.get(key);
-                let moves_on = |before: &Attempt| before.segment == attempt.segment && before.status <= attempt.status;
-                if key.is_empty() || !before.is_none_or(moves_on) {
+                let previous = self.attempts.get(key);
+                let advances =
+                    |previous: &Attempt| previous.segment == attempt.segment && previous.status <= attempt.status;
+                if key.is_empty() || !previous.is_none_or(advances) {
                     return Err("an upload attempt is invalid or reverts to an earlier status");
                 }
                 Undo::Attempt(key.clone(), self.attempts.insert(key.clone(), *attempt))
             }
             Edit::DropAttempt(key) => {
-                let before = self.attempts.remove(key).ok_or("an unknown upload attempt is dropped")?;
-                Undo::Attempt(key.clone(), Some(before))
+                let previous = self.attempts.remove(key).ok_or("an unknown upload attempt is dropped")?;
+                Undo::Attempt(key.clone(), Some(previous))
             }
         })
     }
@@ -290,9 +291,9 @@ impl ManifestState {
             return Err("an entry is deleted before an older one");
         }
 
-        if let Some(before) = self.entries.get(&entry.number) {
-            let again = entry.status == SegmentStatus::UploadIntent && before.status == entry.status;
-            return match before.is_same_segment(entry) && (again || before.status < entry.status) {
+        if let Some(previous) = self.entries.get(&entry.number) {
+            let is_retry = entry.status == SegmentStatus::UploadIntent && previous.status == entry.status;
+            return match previous.is_same_segment(entry) && (is_retry || previous.status < entry.status) {
                 true => Ok(()),
                 false => Err("an entry reverts to an earlier status"),
             };

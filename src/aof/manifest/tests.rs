@@ -94,7 +94,7 @@ fn a_commit_updates_in_place_without_changing_held_snapshots() {
     for (at, edits) in commits().iter().enumerate() {
         manifest.commit(edits).unwrap();
         assert_eq!(*manifest.state(), states[at + 1]);
-        assert_eq!(Arc::as_ptr(&manifest.state()), address, "the state is where it was");
+        assert_eq!(Arc::as_ptr(&manifest.state()), address, "the state must not be reallocated");
     }
 
     let kept = manifest.state();
@@ -131,7 +131,7 @@ fn a_crash_keeps_earlier_commits_and_possibly_the_one_in_flight() {
             let env = TestEnv::default();
             env.die_at(Some(crash));
             let mut done = None;
-            let lived = (|| {
+            let result = (|| {
                 let (manifest, existed) = open(&env)?;
                 assert!(!existed);
                 manifest.create(states().swap_remove(0))?;
@@ -152,7 +152,7 @@ fn a_crash_keeps_earlier_commits_and_possibly_the_one_in_flight() {
             let found = existed.then(|| states().iter().position(|state| *state == *manifest.state()).unwrap());
             let next = done.map_or(0, |done| done + 1);
             assert!(found == done || found == Some(next), "crash {crash}: {found:?} after {done:?}");
-            if lived.is_ok() {
+            if result.is_ok() {
                 break;
             }
         }
@@ -211,8 +211,8 @@ fn corruption_errors_include_the_remedy() {
 
     manifest.close().unwrap();
     let path = Path::new(DIR).join(MANIFEST_DIR).join(segment_name(1));
-    let whole = env.read(&path);
-    let end = whole.iter().rposition(|byte| *byte != 0).unwrap();
+    let contents = env.read(&path);
+    let end = contents.iter().rposition(|byte| *byte != 0).unwrap();
     for at in (0..end).step_by(7) {
         if (256..4096).contains(&at) {
             continue;
@@ -236,8 +236,8 @@ fn a_torn_commit_does_not_count_and_a_log_without_a_state_is_corrupt() {
     let manifest = create(&env);
     manifest.commit(&commits()[0]).unwrap();
     let path = Path::new(DIR).join(MANIFEST_DIR).join(segment_name(1));
-    let whole = env.read(&path);
-    let end = whole.iter().rposition(|byte| *byte != 0).unwrap();
+    let contents = env.read(&path);
+    let end = contents.iter().rposition(|byte| *byte != 0).unwrap();
     env.damage(&path, |bytes| bytes[end - 1..].fill(0));
     drop(manifest);
     let (manifest, existed) = open(&env).unwrap();

@@ -10,10 +10,10 @@
 //! - The visible state is one that the writer had, or will have when its sync returns.
 //! - After an error the next refresh starts again from the beginning, and the visible state stays.
 //!
-//! **Checked by** `a_reader_hides_what_the_writer_truncates` and
-//! `a_changed_byte_of_an_object_or_of_the_manifest_is_reported`.
+//! **Checked by** `reader_hides_truncated_records` and
+//! `object_and_manifest_corruption_is_reported`.
 
-use super::{ManifestSource, ManifestState, Reading, with_way_out};
+use super::{ManifestSource, ManifestState, StateBuilder, with_repair_hint};
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, Env, Mutex};
 use crate::log::chain::{SegmentChain, SegmentQuery, Visibility};
@@ -33,15 +33,15 @@ const ATTEMPTS: u32 = 10;
 pub struct ManifestView<E: Env> {
     env: E,
     dir: PathBuf,
-    seen: Mutex<E, Seen<E>>,
+    replay: Mutex<E, ReplayState<E>>,
     state: Mutex<E, Arc<ManifestState>>,
 }
 
 /// The state of the last read.
-struct Seen<E: Env> {
+struct ReplayState<E: Env> {
     /// `None` while there is no directory.
     chain: Option<ReadOnlyChain<E>>,
-    reading: Reading,
+    builder: StateBuilder,
     /// Where the next read continues.
     position: Option<ReadPosition>,
 }
@@ -55,13 +55,13 @@ struct ReadPosition {
 }
 
 /// Returns the error for a manifest that changed during the read.
-fn changed(dir: &Path) -> Error {
+fn changed_error(dir: &Path) -> Error {
     Error::not_found(format_args!("{} changed while it was being read", dir.display()))
 }
 
-impl<E: Env> Seen<E> {
-    fn new(dir: &Path) -> Seen<E> {
-        Seen { chain: None, reading: Reading::new(dir), position: None }
+impl<E: Env> ReplayState<E> {
+    fn new(dir: &Path) -> ReplayState<E> {
+        ReplayState { chain: None, builder: StateBuilder::new(dir), position: None }
     }
 }
 
@@ -72,9 +72,9 @@ impl<E: Env> ManifestView<E> {
     /// As [`refresh`](Self::refresh).
     pub fn open(env: E, dir: &Path) -> Result<ManifestView<E>> {
         let dir = env.disk().absolute(&dir.join(MANIFEST_DIR));
-        let seen = Mutex::<E, _>::new(Seen::new(&dir));
+        let replay = Mutex::<E, _>::new(ReplayState::new(&dir));
         let state = Mutex::<E, _>::new(Arc::default());
-        let view = ManifestView { env, dir, seen, state };
+        let view = ManifestView { env, dir, replay, state };
         view.refresh()?;
         Ok(view)
     }
@@ -89,10 +89,10 @@ impl<E: Env> ManifestView<E> {
         self.state.lock().clone()
     }
 
-    /// Returns the result of `look` on the state as of the last refresh. It runs under a lock, and must not call the
+    /// Returns the result of `visit` on the state as of the last refresh. It runs under a lock, and must not call the
     /// view.
-    pub fn with<R>(&self, look: impl FnOnce(&ManifestState) -> R) -> R {
-        look(&self.state.lock())
+    pub fn with<R>(&self, visit: impl FnOnce(&ManifestState) -> R) -> R {
+        visit(&self.state.lock())
     }
 
     /// Reads the commits since the last refresh.
@@ -100,24 +100,24 @@ impl<E: Env> ManifestView<E> {
     /// # Errors
     /// [`Corruption`](ErrorKind::Corruption) with the file and offset, or an I/O error.
     pub fn refresh(&self) -> Result<()> {
-        let mut seen = self.seen.lock();
+        let mut replay = self.replay.lock();
         let mut attempt = 0;
         loop {
             attempt += 1;
-            let error = match self.look(&mut seen) {
+            let error = match self.try_refresh(&mut replay) {
                 Ok(()) => return Ok(()),
                 Err(error) => error,
             };
-            *seen = Seen::new(&self.dir);
+            *replay = ReplayState::new(&self.dir);
             if attempt == ATTEMPTS || !(*error.kind() == ErrorKind::NotFound || error.is_corruption()) {
-                return Err(with_way_out(&self.dir, error));
+                return Err(with_repair_hint(&self.dir, error));
             }
             self.env.relax();
         }
     }
 
-    fn look(&self, seen: &mut Seen<E>) -> Result<()> {
-        let Seen { chain, reading, position } = seen;
+    fn try_refresh(&self, replay: &mut ReplayState<E>) -> Result<()> {
+        let ReplayState { chain, builder, position } = replay;
         let chain = match chain {
             Some(chain) => chain,
             None => match self.env.disk().list(&self.dir) {
@@ -132,21 +132,21 @@ impl<E: Env> ManifestView<E> {
         let before = position.map(|position| position.lsn);
         let mut last: Option<Arc<SegmentReader<E>>> = None;
 
-        while let Some(span) = chain.locate(at)? {
+        while let Some(segment) = chain.locate(at)? {
             let from = match *position {
-                Some(position) if position.number == span.number && position.salt != span.salt => {
-                    return Err(changed(&self.dir));
+                Some(position) if position.number == segment.number && position.salt != segment.salt => {
+                    return Err(changed_error(&self.dir));
                 }
-                Some(position) if position.number == span.number => position.lsn,
-                _ => span.base_lsn.0,
+                Some(position) if position.number == segment.number => position.lsn,
+                _ => segment.base_lsn.0,
             };
 
-            let limit = span.end_lsn.map_or(end, |end_lsn| end_lsn.min(end)).0;
-            let reader = chain.open(&span)?;
-            let lsn = self.read(chain, &reader, from..limit, reading)?;
-            *position = Some(ReadPosition { number: span.number, salt: span.salt, lsn });
+            let limit = segment.end_lsn.map_or(end, |end_lsn| end_lsn.min(end)).0;
+            let reader = chain.open(&segment)?;
+            let lsn = self.read(chain, &reader, from..limit, builder)?;
+            *position = Some(ReadPosition { number: segment.number, salt: segment.salt, lsn });
             last = Some(reader);
-            at = SegmentQuery::Number(span.number + 1);
+            at = SegmentQuery::Number(segment.number + 1);
         }
 
         if is_new && let Some(reader) = &last {
@@ -155,12 +155,12 @@ impl<E: Env> ManifestView<E> {
 
         // The segment where the last read stopped was dropped.
         if last.is_none() && !is_new {
-            return Err(changed(&self.dir));
+            return Err(changed_error(&self.dir));
         }
 
-        reading.finish()?;
+        builder.finish()?;
         if position.map(|position| position.lsn) != before {
-            *self.state.lock() = Arc::new(reading.state.clone());
+            *self.state.lock() = Arc::new(builder.state.clone());
         }
         Ok(())
     }
@@ -171,11 +171,11 @@ impl<E: Env> ManifestView<E> {
         chain: &ReadOnlyChain<E>,
         reader: &Arc<SegmentReader<E>>,
         range: std::ops::Range<u64>,
-        reading: &mut Reading,
+        builder: &mut StateBuilder,
     ) -> Result<u64> {
         // The frames read last are no longer part of the log.
         if range.start > range.end {
-            return Err(changed(&self.dir));
+            return Err(changed_error(&self.dir));
         }
 
         let mut frames = reader.frames(range.start, range.end).probing();
@@ -184,10 +184,10 @@ impl<E: Env> ManifestView<E> {
             match frames.advance()? {
                 None => return Ok(lsn),
                 Some(Ok(header)) if matches!(header.kind, FrameKind::Meta | FrameKind::Rewrite) => {
-                    reading.take(Lsn(lsn), header.kind, frames.payload())?;
+                    builder.take(Lsn(lsn), header.kind, frames.payload())?;
                 }
                 Some(Ok(_)) => {}
-                Some(Err(_)) if !chain.is_current(reader)? => return Err(changed(&self.dir)),
+                Some(Err(_)) if !chain.is_current(reader)? => return Err(changed_error(&self.dir)),
                 Some(Err(fault)) => return Err(frames.damage(lsn, format_args!("frame {fault}"))),
             }
         }
@@ -201,7 +201,7 @@ impl<E: Env> ManifestView<E> {
             return Ok(());
         }
         if chain.visible(Visibility::Written)? != end || !chain.is_current(reader)? {
-            return Err(changed(&self.dir));
+            return Err(changed_error(&self.dir));
         }
         let witness = reader.offset(Lsn(trailing.witness));
         let what = format_args!("frame is damaged, and the one at offset {witness} says that it was durable");
@@ -210,8 +210,8 @@ impl<E: Env> ManifestView<E> {
 }
 
 impl<E: Env> ManifestSource for ManifestView<E> {
-    fn show(&self, look: &mut dyn FnMut(&ManifestState)) {
-        self.with(look);
+    fn show(&self, visit: &mut dyn FnMut(&ManifestState)) {
+        self.with(visit);
     }
 
     fn refresh(&self) -> Result<()> {

@@ -21,7 +21,7 @@ use crate::aof::manifest::SegmentEntry;
 use crate::env::Mono;
 
 /// 2020-01-01. An earlier time means that the clock has not been set.
-const CLOCK_SET: u64 = 1_577_836_800_000_000;
+const VALID_TIME_MIN: u64 = 1_577_836_800_000_000;
 /// Minimum drift between the two clocks that counts as a jump, in microseconds.
 const JUMP_MIN: u64 = 1_000_000;
 /// Number of jumps kept separately.
@@ -40,57 +40,58 @@ pub(super) struct Times {
 #[derive(Debug, Default)]
 pub(super) struct Ages {
     /// The log's time and the monotonic clock at the last comparison.
-    seen: Option<(u64, Mono)>,
+    last_sample: Option<(u64, Mono)>,
     /// Jumps ahead, oldest first: the highest record time before the jump, and its length.
-    leaps: Vec<(u64, u64)>,
+    jumps: Vec<(u64, u64)>,
 }
 
 impl Ages {
     /// Compares the log's time with the monotonic clock; call it often.
-    pub(super) fn look(&mut self, log: u64, now: Mono) {
-        let Some((before, at)) = self.seen.replace((log, now)) else { return };
-        let due = before + now.since(at).as_micros() as u64;
-        if log > due + JUMP_MIN {
-            let ahead = log - due;
+    pub(super) fn observe(&mut self, log: u64, now: Mono) {
+        let Some((before, at)) = self.last_sample.replace((log, now)) else { return };
+        let expected = before + now.since(at).as_micros() as u64;
+        if log > expected + JUMP_MIN {
+            let ahead = log - expected;
             // Records after the jump have this time at least.
-            self.leaps.push((due.max(before + ahead), ahead));
+            self.jumps.push((expected.max(before + ahead), ahead));
         }
 
         // A jump that is reversed did not count.
-        let mut back = due.saturating_sub(log);
+        let mut back = expected.saturating_sub(log);
         while back > 0
-            && let Some((_, ahead)) = self.leaps.last_mut()
+            && let Some((_, ahead)) = self.jumps.last_mut()
         {
             let part = back.min(*ahead);
             *ahead -= part;
             back -= part;
-            self.leaps.pop_if(|(_, ahead)| *ahead == 0);
+            self.jumps.pop_if(|(_, ahead)| *ahead == 0);
         }
 
-        if self.leaps.len() > JUMPS_MAX {
-            let (_, ahead) = self.leaps.remove(0);
-            self.leaps[0].1 += ahead;
+        if self.jumps.len() > JUMPS_MAX {
+            let (_, ahead) = self.jumps.remove(0);
+            self.jumps[0].1 += ahead;
         }
     }
 
     /// Returns true if a record of time `ts` is older than `age`, in microseconds.
-    pub(super) fn is_past(&self, ts: u64, age: u64, now: Times) -> bool {
-        let leaps = self.leaps.iter().filter(|(at, _)| ts <= *at).map(|(_, ahead)| ahead);
-        let by_log = now.log.saturating_sub(ts).saturating_sub(leaps.sum());
+    pub(super) fn is_expired(&self, ts: u64, age: u64, now: Times) -> bool {
+        let jumps = self.jumps.iter().filter(|(at, _)| ts <= *at).map(|(_, ahead)| ahead);
+        let by_log = now.log.saturating_sub(ts).saturating_sub(jumps.sum());
         // A future-dated record advances the log's time, so cap the age by the wall clock.
-        let passed = now.wall.checked_sub(ts).map_or(by_log, |by_wall| by_wall.min(by_log));
-        passed > age
+        let elapsed = now.wall.checked_sub(ts).map_or(by_log, |by_wall| by_wall.min(by_log));
+        elapsed > age
     }
 
     /// Returns the first id of the oldest of `segments` that may hold a record not older than `age`.
-    pub(super) fn kept_from(&self, segments: &[SegmentEntry], age: u64, now: Times) -> u64 {
-        let first_set = segments.iter().map(|segment| segment.base_ts).find(|ts| *ts >= CLOCK_SET);
+    pub(super) fn first_retained_id(&self, segments: &[SegmentEntry], age: u64, now: Times) -> u64 {
+        let first_set = segments.iter().map(|segment| segment.base_ts).find(|ts| *ts >= VALID_TIME_MIN);
         // The times in a segment are not later than the next one's base time.
         let is_old = |next: &SegmentEntry| {
             let ts = next.base_ts;
-            let is_known = ts >= CLOCK_SET || now.wall < CLOCK_SET || self.leaps.iter().any(|(at, _)| ts <= *at);
+            let is_known =
+                ts >= VALID_TIME_MIN || now.wall < VALID_TIME_MIN || self.jumps.iter().any(|(at, _)| ts <= *at);
             let ts = if is_known { Some(ts) } else { first_set };
-            ts.is_some_and(|ts| self.is_past(ts, age, now))
+            ts.is_some_and(|ts| self.is_expired(ts, age, now))
         };
         let kept = segments.windows(2).find(|pair| !is_old(&pair[1]));
         kept.map(|pair| &pair[0]).or(segments.last()).map_or(0, |segment| segment.base_id)
@@ -106,50 +107,52 @@ mod tests {
     const NOW: u64 = 56 * YEAR;
 
     /// Compares when the wall clock shows `wall`, and the log agrees, after `seconds` have passed.
-    fn look(ages: &mut Ages, wall: u64, seconds: u64) -> Times {
-        ages.look(wall, Mono(seconds * 1_000_000_000));
+    fn observe(ages: &mut Ages, wall: u64, seconds: u64) -> Times {
+        ages.observe(wall, Mono(seconds * 1_000_000_000));
         Times { wall, log: wall }
     }
 
     #[test]
     fn a_forward_clock_jump_ages_no_record() {
         let mut ages = Ages::default();
-        look(&mut ages, 10 * SECOND, 10);
-        let set = look(&mut ages, NOW, 12);
-        assert!(!ages.is_past(11 * SECOND, 5 * SECOND, set), "a second old");
-        let later = look(&mut ages, NOW + 10 * SECOND, 22);
-        assert!(ages.is_past(11 * SECOND, 5 * SECOND, later), "eleven seconds old");
-        assert!(ages.is_past(NOW, 5 * SECOND, later) && !ages.is_past(NOW + 6 * SECOND, 5 * SECOND, later));
+        observe(&mut ages, 10 * SECOND, 10);
+        let set = observe(&mut ages, NOW, 12);
+        assert!(!ages.is_expired(11 * SECOND, 5 * SECOND, set), "a second old");
+        let later = observe(&mut ages, NOW + 10 * SECOND, 22);
+        assert!(ages.is_expired(11 * SECOND, 5 * SECOND, later), "eleven seconds old");
+        assert!(ages.is_expired(NOW, 5 * SECOND, later) && !ages.is_expired(NOW + 6 * SECOND, 5 * SECOND, later));
     }
 
     #[test]
     fn one_wrong_reading_changes_nothing() {
         let mut ages = Ages::default();
-        look(&mut ages, NOW, 0);
-        let wrong = look(&mut ages, NOW + 10 * YEAR, 1);
-        assert!(!ages.is_past(NOW, 5 * SECOND, wrong));
-        let right = look(&mut ages, NOW + 8 * SECOND, 8);
-        assert!(ages.is_past(NOW, 5 * SECOND, right) && !ages.is_past(NOW + 4 * SECOND, 5 * SECOND, right));
-        assert_eq!(ages.leaps, []);
+        observe(&mut ages, NOW, 0);
+        let wrong = observe(&mut ages, NOW + 10 * YEAR, 1);
+        assert!(!ages.is_expired(NOW, 5 * SECOND, wrong));
+        let right = observe(&mut ages, NOW + 8 * SECOND, 8);
+        assert!(ages.is_expired(NOW, 5 * SECOND, right) && !ages.is_expired(NOW + 4 * SECOND, 5 * SECOND, right));
+        assert_eq!(ages.jumps, []);
     }
 
     #[test]
     fn a_future_dated_record_ages_with_the_log() {
         let ages = Ages::default();
         let ahead = NOW + 10 * YEAR;
-        let now = |passed| Times { wall: NOW, log: ahead + passed };
-        assert!(!ages.is_past(ahead, 5 * SECOND, now(5 * SECOND)) && ages.is_past(ahead, 5 * SECOND, now(6 * SECOND)));
-        assert!(!ages.is_past(NOW - SECOND, 5 * SECOND, now(0)), "those before it are as old as they are");
+        let now = |elapsed| Times { wall: NOW, log: ahead + elapsed };
+        assert!(
+            !ages.is_expired(ahead, 5 * SECOND, now(5 * SECOND)) && ages.is_expired(ahead, 5 * SECOND, now(6 * SECOND))
+        );
+        assert!(!ages.is_expired(NOW - SECOND, 5 * SECOND, now(0)), "earlier records keep their real age");
     }
 
     #[test]
     fn many_clock_jumps_use_little_memory() {
         let mut ages = Ages::default();
         for year in 0..100 {
-            look(&mut ages, NOW + year * YEAR, year);
+            observe(&mut ages, NOW + year * YEAR, year);
         }
-        assert!(ages.leaps.len() <= JUMPS_MAX);
-        let now = look(&mut ages, NOW + 100 * YEAR, 100);
-        assert!(!ages.is_past(NOW, 101 * SECOND, now) && ages.is_past(NOW, 99 * SECOND, now));
+        assert!(ages.jumps.len() <= JUMPS_MAX);
+        let now = observe(&mut ages, NOW + 100 * YEAR, 100);
+        assert!(!ages.is_expired(NOW, 101 * SECOND, now) && ages.is_expired(NOW, 99 * SECOND, now));
     }
 }

@@ -17,7 +17,7 @@ use std::ops::Range;
 
 /// Batches with smaller records on average are joined first, because a checksum of many small parts costs more than the
 /// copy.
-const SMALL_BYTES: usize = 1 << 10;
+const SMALL_RECORD_BYTES: usize = 1 << 10;
 
 impl<E: Env> Aof<E> {
     /// Appends one record of at most 2 GiB less 4101 bytes; it may be empty.
@@ -78,7 +78,7 @@ impl<E: Env> Aof<E> {
     /// As [`append_batch`](Self::append_batch) and [`Ticket::wait`].
     pub fn append_batch_sync(&self, records: &[impl AsRef<[u8]>]) -> Result<Range<u64>> {
         let appended = self.append_records(records)?;
-        self.sync_own(&appended)?;
+        self.sync_inline(&appended)?;
         Ok(appended.first_id..appended.first_id + records.len() as u64)
     }
 
@@ -103,7 +103,7 @@ impl<E: Env> Aof<E> {
         };
         let lengths = records.iter().map(|record| Length::encode(record.as_ref().len()));
 
-        if bytes < records.len() * SMALL_BYTES {
+        if bytes < records.len() * SMALL_RECORD_BYTES {
             let mut payload = Vec::with_capacity(bytes + records.len() * LENGTH_BYTES_MAX);
             for (length, record) in lengths.zip(records) {
                 payload.extend_from_slice(length.as_slice());
@@ -124,13 +124,13 @@ impl<E: Env> Aof<E> {
     pub fn append_sync(&self, record: &[u8]) -> Result<Range<u64>> {
         self.shared.admit()?;
         let appended = self.shared.append_one(None, 0, record)?;
-        self.sync_own(&appended)?;
+        self.sync_inline(&appended)?;
         Ok(appended.first_id..appended.first_id + 1)
     }
 
     /// Makes the calling thread's append durable. The thread joins the group commit itself, and the flusher stays
     /// asleep.
-    fn sync_own(&self, appended: &Appended) -> Result<()> {
+    fn sync_inline(&self, appended: &Appended) -> Result<()> {
         self.shared.tell_spare(appended);
         self.shared.log.sync_for(appended.end, self.shared.wait_cause)
     }

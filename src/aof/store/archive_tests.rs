@@ -61,7 +61,7 @@ fn archived_segments_are_read_back_across_opens_and_expire() {
     fill(&aof, 1, 1001);
 
     // The active segment, and the newest archived one.
-    eventually("the archive has all but two", || local_segments(&aof) == 2);
+    eventually("eviction of all but two segments", || local_segments(&aof) == 2);
     check(&aof, 1, 1001);
     let segments = aof.segments();
     assert!(segments.len() > 10 && segments.windows(2).all(|pair| pair[0].next_id == pair[1].base_id));
@@ -73,7 +73,7 @@ fn archived_segments_are_read_back_across_opens_and_expire() {
     check(&aof, 1, 1101);
     aof.truncate_before(500).unwrap();
     check(&aof, 500, 1101);
-    eventually("expired objects go", || aof.shared.archive.stats().remote_deleted > 5);
+    eventually("deletion of expired objects", || aof.shared.archive.stats().remote_deleted > 5);
     assert!(aof.segments()[0].base_id > 400);
     assert_eq!(LogError::of(&aof.read(499).unwrap_err()), Some(&LogError::Truncated { id: 499, first: 500 }));
     let bytes = 300_000;
@@ -104,7 +104,7 @@ fn a_failed_upload_fails_no_append() {
     StdEnv.disk().rename(&away, &archive).unwrap();
 
     // The archiver tries again after a pause.
-    eventually("the archive has all", || {
+    eventually("archiving of all segments", || {
         aof.shared.archive_once();
         unarchived() == 0
     });

@@ -59,13 +59,13 @@ impl<E: Env> Archive<E> {
         manifest: &Arc<Manifest<E>>,
     ) -> Result<Archive<E>> {
         let archive = Archive { parts: None, unarchived: AtomicU64::new(0) };
-        let Some(chosen) = &config.archive else { return Ok(archive) };
+        let Some(archive_config) = &config.archive else { return Ok(archive) };
         let keys = config.encryption.clone();
         let Some(remote) = remote(env, config, manifest.clone()) else { return Ok(archive) };
         let options = ArchiverOptions {
-            prefix: chosen.prefix.clone(),
-            local_segments: chosen.local_segments,
-            attempts_max: chosen.attempts_max,
+            prefix: archive_config.prefix.clone(),
+            local_segments: archive_config.local_segments,
+            attempts_max: archive_config.attempts_max,
             compression_level: config.compression_level,
             keys,
         };
@@ -111,8 +111,8 @@ impl<E: Env> Archive<E> {
         // A concurrent roll is counted twice until the next count, but never missed.
         let rolls = log.rolls();
         let segments = log.segments();
-        let have = manifest.with(|state| unarchived(state, &segments));
-        self.unarchived.store(have.wrapping_sub(rolls), Ordering::Relaxed);
+        let backlog = manifest.with(|state| unarchived(state, &segments));
+        self.unarchived.store(backlog.wrapping_sub(rolls), Ordering::Relaxed);
     }
 }
 
@@ -136,7 +136,7 @@ impl<E: Env> Shared<E> {
             match stepped {
                 Ok(Progress::Worked) if !self.background.stopping() => {}
                 Ok(_) => return,
-                Err(error) => return self.background_delayed(error),
+                Err(error) => return self.record_nonfatal_error(error),
             }
         }
         self.background.kick();

@@ -5,7 +5,7 @@
 //! and has no archive or age limit, it sleeps until the next append.
 //!
 //! **After a failure**, the error is recorded and returned to the next caller, and the thread retries with a backoff of
-//! up to [`PAUSE_MAX`]. The durability of acknowledged records never depends on this thread.
+//! up to [`BACKOFF_MAX`]. The durability of acknowledged records never depends on this thread.
 
 use super::Shared;
 use super::errors::Errors;
@@ -15,16 +15,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// First and longest pause after a failure.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// Idle time after which a durability marker is appended.
-const IDLE: Duration = Duration::from_secs(1);
-/// After this time without appends the thread has done all that it can. It then sleeps for [`DORMANT`], or until the
+const IDLE_MARK_DELAY: Duration = Duration::from_secs(1);
+/// After this time without appends the thread has done all that it can. It then sleeps for [`DORMANT_INTERVAL`], or until the
 /// next append.
-const SETTLED: Duration = Duration::from_secs(8);
-const DORMANT: Duration = Duration::from_secs(3600);
+const DORMANT_AFTER: Duration = Duration::from_secs(8);
+const DORMANT_INTERVAL: Duration = Duration::from_secs(3600);
 /// How long no spare is made after a failure, usually for lack of space. Appends then make the space themselves.
-const FULL_PAUSE: Duration = Duration::from_secs(10);
+const SPARE_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// The signal that the background thread sleeps on.
 pub(super) struct Background<E: Env> {
@@ -36,7 +36,7 @@ pub(super) struct Background<E: Env> {
 
 #[derive(Default)]
 struct Signal {
-    called: bool,
+    notified: bool,
     stop: bool,
 }
 
@@ -53,7 +53,7 @@ impl<E: Env> Default for Background<E> {
 impl<E: Env> Background<E> {
     /// Wakes the thread, because there is work.
     pub(super) fn kick(&self) {
-        self.signal.lock().called = true;
+        self.signal.lock().notified = true;
         self.work.notify_one();
     }
 
@@ -78,29 +78,29 @@ impl<E: Env> Background<E> {
 
     /// Sleeps for `time`, or until kicked unless `is_backoff` is set. Returns false if the thread should exit.
     fn sleep(&self, env: &E, time: Duration, is_backoff: bool) -> bool {
-        let until = env.now().after(time);
+        let deadline = env.now().after(time);
         let mut signal = self.signal.lock();
-        while !signal.stop && (is_backoff || !signal.called) {
-            let left = until.since(env.now());
+        while !signal.stop && (is_backoff || !signal.notified) {
+            let left = deadline.since(env.now());
             if left.is_zero() {
                 break;
             }
             self.work.wait_for(&mut signal, left);
         }
-        signal.called = false;
+        signal.notified = false;
         !signal.stop
     }
 }
 
 /// State of the thread between rounds.
 #[derive(Default)]
-struct Rounds {
+struct LoopState {
     /// The end of the log, and when it last moved.
     idle: Option<(u64, Mono)>,
     marked: bool,
     /// Time when a spare could not be made.
-    full: Option<Mono>,
-    /// The log was idle for [`SETTLED`] in the last round, with a mark at its end.
+    spare_failed_at: Option<Mono>,
+    /// The log was idle for [`DORMANT_AFTER`] in the last round, with a mark at its end.
     is_settled: bool,
 }
 
@@ -108,22 +108,22 @@ impl<E: Env> Shared<E> {
     /// The background thread.
     pub(super) fn run_background(&self) {
         let interval = self.config.background_interval;
-        let mut rounds = Rounds::default();
-        let mut pause = PAUSE_MIN;
+        let mut state = LoopState::default();
+        let mut backoff = BACKOFF_MIN;
         loop {
-            let (time, is_backoff) = match self.round(&mut rounds) {
+            let (time, is_backoff) = match self.round(&mut state) {
                 Ok(()) => {
-                    pause = PAUSE_MIN;
-                    (if self.may_sleep_long(&rounds) { DORMANT } else { interval }, false)
+                    backoff = BACKOFF_MIN;
+                    (if self.may_sleep_long(&state) { DORMANT_INTERVAL } else { interval }, false)
                 }
                 Err(error) => {
                     if error.is_out_of_descriptors() {
-                        self.background_delayed(error);
+                        self.record_nonfatal_error(error);
                     } else {
                         self.background_failed(error);
                     }
-                    let time = pause;
-                    pause = (pause * 2).min(PAUSE_MAX);
+                    let time = backoff;
+                    backoff = (backoff * 2).min(BACKOFF_MAX);
                     (time, true)
                 }
             };
@@ -137,38 +137,38 @@ impl<E: Env> Shared<E> {
 
     /// Returns true if there is no work until the next append. `is_dormant` is set one round in advance, so either the
     /// append sees the flag or that round sees the append.
-    fn may_sleep_long(&self, rounds: &Rounds) -> bool {
-        let is_done = rounds.is_settled && rounds.full.is_none() && self.config.archive.is_none();
-        let is_done = is_done && self.keeping.lock().retention.age.is_none();
+    fn may_sleep_long(&self, state: &LoopState) -> bool {
+        let is_done = state.is_settled && state.spare_failed_at.is_none() && self.config.archive.is_none();
+        let is_done = is_done && self.retention_state.lock().retention.age.is_none();
         self.background.is_dormant.swap(is_done, Ordering::Relaxed) && is_done
     }
 
     /// Does each kind of work once, and returns the first failure.
-    fn round(&self, rounds: &mut Rounds) -> Result<()> {
-        let spare = self.prepare_spare(rounds);
+    fn round(&self, state: &mut LoopState) -> Result<()> {
+        let spare = self.prepare_spare(state);
         let retained = self.retain_once();
         self.archive_once();
-        let marked = self.mark_if_idle(rounds);
+        let marked = self.mark_if_idle(state);
         spare.and(retained).and(marked)
     }
 
     /// Makes the file of the next segment once a part of the active one is filled, unless the device was full recently.
-    fn prepare_spare(&self, rounds: &mut Rounds) -> Result<()> {
+    fn prepare_spare(&self, state: &mut LoopState) -> Result<()> {
         let now = self.env.now();
         if !self.config.preallocate
             || !self.log.wants_spare()
-            || rounds.full.is_some_and(|at| now.since(at) < FULL_PAUSE)
+            || state.spare_failed_at.is_some_and(|at| now.since(at) < SPARE_RETRY_DELAY)
         {
             return Ok(());
         }
 
-        rounds.full = None;
+        state.spare_failed_at = None;
         match self.log.prepare_spare() {
             // The append that needs the space will report the error.
             Err(error) if self.log.poisoned().is_none() => {
-                rounds.full = Some(now);
+                state.spare_failed_at = Some(now);
                 if *error.kind() != ErrorKind::NoSpace {
-                    self.background_delayed(error);
+                    self.record_nonfatal_error(error);
                 }
                 Ok(())
             }
@@ -176,26 +176,26 @@ impl<E: Env> Shared<E> {
         }
     }
 
-    fn mark_if_idle(&self, rounds: &mut Rounds) -> Result<()> {
+    fn mark_if_idle(&self, state: &mut LoopState) -> Result<()> {
         let end = self.log.end().0;
         let now = self.env.now();
-        rounds.is_settled =
-            rounds.marked && rounds.idle.is_some_and(|(at, since)| at == end && now.since(since) >= SETTLED);
-        match rounds.idle {
+        state.is_settled =
+            state.marked && state.idle.is_some_and(|(at, since)| at == end && now.since(since) >= DORMANT_AFTER);
+        match state.idle {
             Some((at, since)) if at == end => {
-                if !rounds.marked && now.since(since) >= IDLE && self.log.durable().0 >= end {
-                    rounds.marked = true;
+                if !state.marked && now.since(since) >= IDLE_MARK_DELAY && self.log.durable().0 >= end {
+                    state.marked = true;
                     match self.log.mark() {
                         // The mark stays staged and is written with the next frames.
                         Err(_) if self.log.poisoned().is_none() => {}
                         marked => marked?,
                     }
-                    rounds.idle = Some((self.log.end().0, now));
+                    state.idle = Some((self.log.end().0, now));
                 }
             }
             _ => {
-                rounds.idle = Some((end, now));
-                rounds.marked = false;
+                state.idle = Some((end, now));
+                state.marked = false;
             }
         }
         Ok(())
@@ -203,15 +203,15 @@ impl<E: Env> Shared<E> {
 
     /// Records a background error, which the next caller will receive.
     pub(super) fn background_failed(&self, error: Error) {
-        self.take_error(error, Errors::push);
+        self.record_error(error, Errors::push);
     }
 
     /// Records a background error that cannot lose data, without failing any call.
-    pub(super) fn background_delayed(&self, error: Error) {
-        self.take_error(error, Errors::keep);
+    pub(super) fn record_nonfatal_error(&self, error: Error) {
+        self.record_error(error, Errors::keep);
     }
 
-    fn take_error(&self, error: Error, take: fn(&Errors<E>, Error)) {
+    fn record_error(&self, error: Error, take: fn(&Errors<E>, Error)) {
         if self.background.stopping() {
             return;
         }

@@ -75,8 +75,8 @@ impl<E: Env> Shared<E> {
         self.env.reached("aof.pressure");
         self.counters.pressure_waits.fetch_add(1, Ordering::Relaxed);
         self.relieve();
-        let over = || self.pressure().is_none() || self.ended() || self.errors.has_unreported();
-        self.log.watch().wait(&self.env, Some(self.config.pressure_timeout), over);
+        let can_stop_waiting = || self.pressure().is_none() || self.ended() || self.errors.has_unreported();
+        self.log.watch().wait(&self.env, Some(self.config.pressure_timeout), can_stop_waiting);
         self.take_background_error()?;
         if let Some(error) = self.log.poisoned() {
             return Err(error);

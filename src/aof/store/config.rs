@@ -177,7 +177,7 @@ impl Default for AofConfig {
     }
 }
 
-fn range(field: &str, value: u128, min: u128, max: u128) -> Result<()> {
+fn check_range(field: &str, value: u128, min: u128, max: u128) -> Result<()> {
     if (min..=max).contains(&value) {
         return Ok(());
     }
@@ -229,13 +229,13 @@ impl AofConfig {
         }
 
         self.validate_strategy()?;
-        range("buffer_bytes", self.buffer_bytes as u128, 0, 1 << 30)?;
-        range("pending_bytes_max", self.pending_bytes_max.into(), 4096, 1 << 40)?;
-        range("pressure_timeout in ms", self.pressure_timeout.as_millis(), 0, 86_400_000)?;
-        range("spare_segments", self.spare_segments as u128, 0, 64)?;
-        range("open_segments_max", self.open_segments_max as u128, 1, 1 << 16)?;
-        range("readers_max", self.readers_max as u128, 1, u128::from(u32::MAX))?;
-        range("background_interval in us", self.background_interval.as_micros(), 1000, 3_600_000_000)?;
+        check_range("buffer_bytes", self.buffer_bytes as u128, 0, 1 << 30)?;
+        check_range("pending_bytes_max", self.pending_bytes_max.into(), 4096, 1 << 40)?;
+        check_range("pressure_timeout in ms", self.pressure_timeout.as_millis(), 0, 86_400_000)?;
+        check_range("spare_segments", self.spare_segments as u128, 0, 64)?;
+        check_range("open_segments_max", self.open_segments_max as u128, 1, 1 << 16)?;
+        check_range("readers_max", self.readers_max as u128, 1, u128::from(u32::MAX))?;
+        check_range("background_interval in us", self.background_interval.as_micros(), 1000, 3_600_000_000)?;
         self.retention.validate()?;
         if let Some(level) = self.compression_level
             && !(1..=22).contains(&level)
@@ -259,8 +259,8 @@ impl AofConfig {
             FlushStrategy::Periodic(ms) => (None, Some(ms)),
             FlushStrategy::BatchedOrPeriodic { records, ms } => (Some(records), Some(ms)),
         };
-        range("flush_strategy records", records.unwrap_or(1).into(), 1, 1 << 32)?;
-        range("flush_strategy ms", ms.unwrap_or(1).into(), 1, 3_600_000)
+        check_range("flush_strategy records", records.unwrap_or(1).into(), 1, 1 << 32)?;
+        check_range("flush_strategy ms", ms.unwrap_or(1).into(), 1, 3_600_000)
     }
 
     /// Returns the options of the underlying log.
@@ -297,15 +297,15 @@ impl Retention {
 impl ArchiveConfig {
     fn validate(&self) -> Result<()> {
         let prefix = &self.prefix;
-        let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"/-.".contains(&byte);
-        let bad = prefix.is_empty() || prefix.len() > 512 || !prefix.bytes().all(plain);
+        let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"/-.".contains(&byte);
+        let bad = prefix.is_empty() || prefix.len() > 512 || !prefix.bytes().all(is_allowed);
         if bad || prefix.starts_with('/') || prefix.ends_with('/') || prefix.contains("//") || prefix.contains("..") {
             let what = format_args!(
                 "archive.prefix {prefix:?} must be 1 to 512 characters from a-z0-9/-., without empty components"
             );
             return Err(Error::invalid_argument(what));
         }
-        range("archive.attempts_max", self.attempts_max.into(), 1, 1000)
+        check_range("archive.attempts_max", self.attempts_max.into(), 1, 1000)
     }
 }
 

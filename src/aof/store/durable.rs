@@ -44,8 +44,8 @@ impl<E: Env> DurableWatch<E> {
     /// `lsn`.
     pub fn wait_past(&mut self, lsn: Lsn, timeout: Option<Duration>) -> Result<Option<Lsn>> {
         let shared = &*self.shared;
-        let over = || shared.log.durable() > lsn || shared.ended();
-        shared.log.watch().wait(&shared.env, timeout, over);
+        let is_done = || shared.log.durable() > lsn || shared.ended();
+        shared.log.watch().wait(&shared.env, timeout, is_done);
         let durable = shared.log.durable();
         if durable > lsn {
             self.seen = durable;

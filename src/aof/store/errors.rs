@@ -27,11 +27,11 @@ struct Lists {
 impl Lists {
     fn keep(&mut self, error: Error) {
         self.total += 1;
-        add(&mut self.kept, error);
+        push_bounded(&mut self.kept, error);
     }
 }
 
-fn add(list: &mut VecDeque<Error>, error: Error) {
+fn push_bounded(list: &mut VecDeque<Error>, error: Error) {
     if list.len() == KEPT_MAX {
         list.pop_front();
     }
@@ -48,7 +48,7 @@ impl<E: Env> Errors<E> {
     /// Adds an error that the next caller gets.
     pub(super) fn push(&self, error: Error) {
         let lists = &mut *self.lists.lock();
-        add(&mut lists.unreported, error.clone());
+        push_bounded(&mut lists.unreported, error.clone());
         lists.keep(error);
         self.unreported.store(true, Ordering::Release);
     }
@@ -98,8 +98,8 @@ mod tests {
         }
         assert!(errors.has_unreported());
         assert_eq!((errors.total(), errors.kept().len()), (100, KEPT_MAX));
-        let told = std::iter::from_fn(|| errors.take()).count();
-        assert_eq!((told, errors.has_unreported(), errors.kept().len()), (KEPT_MAX, false, KEPT_MAX));
+        let reported = std::iter::from_fn(|| errors.take()).count();
+        assert_eq!((reported, errors.has_unreported(), errors.kept().len()), (KEPT_MAX, false, KEPT_MAX));
         errors.keep(Error::closed());
         assert_eq!((errors.has_unreported(), errors.total(), errors.kept().len()), (false, 101, KEPT_MAX));
     }

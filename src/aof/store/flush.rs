@@ -25,7 +25,7 @@ const WRITE_DELAY: Duration = Duration::from_millis(1);
 /// Bytes that may wait for a sync under [`FlushStrategy::Async`].
 const ASYNC_BYTES: u64 = 8 << 20;
 /// Pause before a write that failed for lack of space is repeated.
-const FULL_PAUSE: Duration = Duration::from_millis(200);
+const DISK_FULL_RETRY_DELAY: Duration = Duration::from_millis(200);
 const NEVER: u64 = u64::MAX;
 
 /// The thresholds at which appends wake the flusher.
@@ -47,7 +47,7 @@ pub(super) struct Flusher<E: Env> {
 
 #[derive(Default)]
 struct Signal {
-    called: bool,
+    notified: bool,
     stop: bool,
 }
 
@@ -68,16 +68,16 @@ impl<E: Env> Flusher<E> {
     #[inline]
     pub(super) fn appended(&self, id: u64, end: Lsn) {
         if id >= self.alarm.id.load(Ordering::Relaxed) || end.0 >= self.alarm.end.load(Ordering::Relaxed) {
-            self.ring();
+            self.trigger_alarm();
         }
     }
 
     #[cold]
-    fn ring(&self) {
+    fn trigger_alarm(&self) {
         // One wake-up is enough, even if several appends reach the alarm.
         let was_set = self.set_alarm(NEVER, NEVER);
         if was_set {
-            self.call();
+            self.wake();
         }
     }
 
@@ -88,15 +88,15 @@ impl<E: Env> Flusher<E> {
         had_id || had_end
     }
 
-    fn call(&self) {
-        self.signal.lock().called = true;
+    fn wake(&self) {
+        self.signal.lock().notified = true;
         self.work.notify_one();
     }
 
     /// Requests that everything before `end` becomes durable soon.
     pub(super) fn request(&self, end: Lsn) {
         if self.requested.fetch_max(end.0, Ordering::AcqRel) < end.0 {
-            self.call();
+            self.wake();
         }
     }
 
@@ -113,7 +113,7 @@ impl<E: Env> Flusher<E> {
     /// Sleeps until woken, stopped, or until `until`.
     fn sleep(&self, env: &E, until: Option<Mono>) {
         let mut signal = self.signal.lock();
-        while !signal.called && !signal.stop {
+        while !signal.notified && !signal.stop {
             match until.map(|until| until.since(env.now())) {
                 Some(left) if left.is_zero() => break,
                 Some(left) => {
@@ -122,7 +122,7 @@ impl<E: Env> Flusher<E> {
                 None => self.work.wait(&mut signal),
             }
         }
-        signal.called = false;
+        signal.notified = false;
     }
 }
 
@@ -157,7 +157,7 @@ impl Limits {
 
 /// Times seen by the flusher.
 #[derive(Clone, Copy, Debug, Default)]
-struct Seen {
+struct PendingSince {
     /// When a record was first seen waiting for a sync.
     unsynced: Option<Mono>,
     /// When a record was first seen waiting for a write.
@@ -166,15 +166,15 @@ struct Seen {
 
 /// The next step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Due {
+enum Action {
     Sync(FlushCause),
     Write,
     /// Sleep.
-    Nothing {
+    Sleep {
         /// Latest time to wake up.
         until: Option<Mono>,
         /// Whether the next append, whatever its size, starts a delay.
-        first: bool,
+        wake_on_append: bool,
     },
 }
 
@@ -182,10 +182,10 @@ impl<E: Env> Shared<E> {
     /// The flusher's thread.
     pub(super) fn run_flusher(&self) {
         let limits = Limits::new(self.config.flush_strategy, self.config.pending_bytes_max);
-        let mut seen = Seen::default();
+        let mut pending = PendingSince::default();
         let mut is_reported = false;
         while !self.flusher.stopping() {
-            let Err(error) = self.flush_when_due(&limits, &mut seen) else {
+            let Err(error) = self.flush_when_due(&limits, &mut pending) else {
                 is_reported = false;
                 continue;
             };
@@ -197,28 +197,28 @@ impl<E: Env> Shared<E> {
 
             // The log itself returns this error to callers that append or wait.
             if !std::mem::replace(&mut is_reported, true) {
-                self.background_delayed(error);
+                self.record_nonfatal_error(error);
             }
-            self.flusher.sleep(&self.env, Some(self.env.now().after(FULL_PAUSE)));
+            self.flusher.sleep(&self.env, Some(self.env.now().after(DISK_FULL_RETRY_DELAY)));
         }
     }
 
-    fn flush_when_due(&self, limits: &Limits, seen: &mut Seen) -> Result<()> {
+    fn flush_when_due(&self, limits: &Limits, pending: &mut PendingSince) -> Result<()> {
         let (end, _) = self.log.position();
-        match self.due(limits, seen) {
-            Due::Sync(cause) => {
-                *seen = Seen::default();
+        match self.next_action(limits, pending) {
+            Action::Sync(cause) => {
+                *pending = PendingSince::default();
                 self.log.sync_for(end, cause)
             }
-            Due::Write => {
-                seen.unwritten = None;
+            Action::Write => {
+                pending.unwritten = None;
                 self.log.write_out()
             }
-            Due::Nothing { first, .. } => {
-                self.arm(limits, end, first);
+            Action::Sleep { wake_on_append, .. } => {
+                self.arm(limits, end, wake_on_append);
                 // The alarm is set. Earlier appends are visible here, and later ones wake the flusher.
-                if let Due::Nothing { until, first: still_first } = self.due(limits, seen)
-                    && (first || !still_first)
+                if let Action::Sleep { until, wake_on_append: still_wake_on_append } = self.next_action(limits, pending)
+                    && (wake_on_append || !still_wake_on_append)
                 {
                     self.flusher.sleep(&self.env, until);
                 }
@@ -227,50 +227,50 @@ impl<E: Env> Shared<E> {
         }
     }
 
-    fn due(&self, limits: &Limits, seen: &mut Seen) -> Due {
+    fn next_action(&self, limits: &Limits, pending: &mut PendingSince) -> Action {
         let (end, next_id) = self.log.position();
         let durable = self.log.durable();
         let durable_id = self.durable_id();
         if self.flusher.requested.load(Ordering::Acquire) > durable.0 {
-            return Due::Sync(FlushCause::Forced);
+            return Action::Sync(FlushCause::Forced);
         }
 
-        let mut first = false;
+        let mut wake_on_append = false;
         if end <= durable {
-            *seen = Seen::default();
-            first = limits.delay.or(limits.write_delay).is_some();
-            return Due::Nothing { until: None, first };
+            *pending = PendingSince::default();
+            wake_on_append = limits.delay.or(limits.write_delay).is_some();
+            return Action::Sleep { until: None, wake_on_append };
         }
 
         if next_id.saturating_sub(durable_id) >= limits.records || end.0 - durable.0 >= limits.bytes {
-            return Due::Sync(limits.batch_cause());
+            return Action::Sync(limits.batch_cause());
         }
-        let Some(delay) = limits.delay else { return Due::Nothing { until: None, first } };
+        let Some(delay) = limits.delay else { return Action::Sleep { until: None, wake_on_append } };
         let now = self.env.now();
-        let mut until = seen.unsynced.get_or_insert(now).after(delay);
+        let mut until = pending.unsynced.get_or_insert(now).after(delay);
         if now >= until {
-            return Due::Sync(FlushCause::Periodic);
+            return Action::Sync(FlushCause::Periodic);
         }
 
         if let Some(delay) = limits.write_delay {
             if self.log.written() >= end {
-                seen.unwritten = None;
-                first = true;
+                pending.unwritten = None;
+                wake_on_append = true;
             } else {
-                let at = seen.unwritten.get_or_insert(now).after(delay);
+                let at = pending.unwritten.get_or_insert(now).after(delay);
                 if now >= at {
-                    return Due::Write;
+                    return Action::Write;
                 }
                 until = until.min(at);
             }
         }
-        Due::Nothing { until: Some(until), first }
+        Action::Sleep { until: Some(until), wake_on_append }
     }
 
     /// Sets the alarm; `end` is the log's end, read before the check.
-    fn arm(&self, limits: &Limits, end: Lsn, first: bool) {
+    fn arm(&self, limits: &Limits, end: Lsn, wake_on_append: bool) {
         let id = self.durable_id().saturating_add(limits.records);
-        let full = self.log.durable().0.saturating_add(limits.bytes);
-        self.flusher.set_alarm(id, if first { full.min(end.0 + 1) } else { full });
+        let byte_threshold = self.log.durable().0.saturating_add(limits.bytes);
+        self.flusher.set_alarm(id, if wake_on_append { byte_threshold.min(end.0 + 1) } else { byte_threshold });
     }
 }

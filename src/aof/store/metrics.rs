@@ -94,7 +94,7 @@ impl<E: Env> Aof<E> {
     /// that exports the text can add labels.
     #[inline(never)]
     pub fn prometheus(&self) -> String {
-        let mut text = Text(Exposition::new("aidb_aof"));
+        let mut text = PrometheusWriter(Exposition::new("aidb_aof"));
         text.flushes(&self.flush_metrics());
         text.performance(&self.performance_metrics());
         text.0.gauge("first_id", "ID of the oldest visible record.", self.first_id() as f64);
@@ -143,9 +143,9 @@ impl<E: Env> Shared<E> {
 }
 
 /// The store's metrics as Prometheus text.
-struct Text(Exposition);
+struct PrometheusWriter(Exposition);
 
-impl Text {
+impl PrometheusWriter {
     fn labelled(&mut self, name: &str, help: &str, label: &str, values: &[(&str, u64)]) {
         self.0.labelled((MetricKind::Counter, name, help), label, values.iter().copied());
     }

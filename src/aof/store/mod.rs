@@ -138,7 +138,7 @@ struct Shared<E: Env> {
     wait_cause: FlushCause,
     /// The highest fence passed.
     fence: Mutex<E, u64>,
-    keeping: Mutex<E, RetentionState>,
+    retention_state: Mutex<E, RetentionState>,
     /// The oldest visible record.
     first_id: AtomicU64,
     /// The next id when the store was opened.
@@ -231,8 +231,8 @@ impl<E: Env> Aof<E> {
         let shared = &self.shared;
         let spawn = |name: &'static str, body: fn(&Shared<E>)| {
             let shared = Arc::clone(shared);
-            let watched = move || report_panic(|| body(&shared), |panic| shared.died(name, panic));
-            let spawned = self.shared.env.spawn(name, watched);
+            let guarded = move || report_panic(|| body(&shared), |panic| shared.on_thread_panic(name, panic));
+            let spawned = self.shared.env.spawn(name, guarded);
             spawned.map_err(|error| Error::io("start a thread for", &self.shared.dir, error))
         };
         let flusher = spawn("aidb-aof-flush", |shared| shared.run_flusher())?;
@@ -324,7 +324,7 @@ impl<E: Env> Shared<E> {
         dir_lock: DirLockOf<E>,
     ) -> Shared<E> {
         let state = manifest.state();
-        let keeping =
+        let retention_state =
             RetentionState { retention: config.retention, pins: state.pins.clone(), ages: ages::Ages::default() };
         let readers = reading::readers(&log, &config, &manifest, archive.remote());
         let is_sync = config.flush_strategy == FlushStrategy::Sync;
@@ -340,7 +340,7 @@ impl<E: Env> Shared<E> {
             counters: Counters::default(),
             wait_cause: if is_sync { FlushCause::Sync } else { FlushCause::Forced },
             fence: Mutex::<E, _>::new(state.fence),
-            keeping: Mutex::<E, _>::new(keeping),
+            retention_state: Mutex::<E, _>::new(retention_state),
             first_id: AtomicU64::new(report.first_id),
             opened_id: report.next_id,
             opened: env.now(),
@@ -366,7 +366,7 @@ impl<E: Env> Shared<E> {
 
     /// Refuses further records because thread `name` has panicked: without it, records would not become durable, or not
     /// be archived.
-    fn died(&self, name: &str, message: &str) {
+    fn on_thread_panic(&self, name: &str, message: &str) {
         self.background_failed(self.log.poison_after_panic(&format!("thread {name}"), message));
     }
 
@@ -392,13 +392,13 @@ impl<E: Env> Shared<E> {
     /// Fails in a forked process, where no thread of the store runs.
     #[inline]
     fn check_process(&self) -> Result<()> {
-        self.log.check_process().inspect_err(|_| self.leave_to_parent())
+        self.log.check_process().inspect_err(|_| self.release_inherited_lock())
     }
 
     /// Closes a forked child's copy of the directory lock, which would otherwise prevent reopening the store after the
     /// parent exits. Uses `try_lock`, because a mutex held at the fork is never released in the child.
     #[cold]
-    fn leave_to_parent(&self) {
+    fn release_inherited_lock(&self) {
         if let Some(mut lock) = self.dir_lock.try_lock() {
             lock.take();
         }
@@ -412,9 +412,9 @@ impl<E: Env> Shared<E> {
         }
         self.stop_threads();
         let closed = self.log.close();
-        let noted = self.manifest.close();
+        let manifest_closed = self.manifest.close();
         self.release_lock();
-        closed.and(noted).and(self.take_background_error())
+        closed.and(manifest_closed).and(self.take_background_error())
     }
 
     /// Closes the store after its last handle was dropped.

@@ -130,8 +130,8 @@ mod tests {
 
         aof.flush().unwrap();
         aof.truncate_before(4).unwrap();
-        let shown: Vec<u64> = aof.cursor(CursorStart::First).unwrap().map(|record| record.unwrap().id).collect();
-        assert_eq!(shown, (4..=10).collect::<Vec<_>>());
+        let ids: Vec<u64> = aof.cursor(CursorStart::First).unwrap().map(|record| record.unwrap().id).collect();
+        assert_eq!(ids, (4..=10).collect::<Vec<_>>());
         assert_eq!(aof.read(4).unwrap().bytes[..], [3]);
         assert_eq!(LogError::of(&aof.read(3).unwrap_err()), Some(&LogError::Truncated { id: 3, first: 4 }));
         assert_eq!(LogError::of(&aof.read(11).unwrap_err()), Some(&LogError::NotYet { id: 11, next: 11 }));

@@ -66,7 +66,7 @@ impl<E: Env> Aof<E> {
     /// As [`Retention::validate`].
     pub fn retain(&self, retention: Retention) -> Result<()> {
         retention.validate()?;
-        self.shared.keeping.lock().retention = retention;
+        self.shared.retention_state.lock().retention = retention;
         self.shared.background.kick();
         Ok(())
     }
@@ -84,12 +84,12 @@ impl<E: Env> Aof<E> {
     #[inline(never)]
     pub fn pin(&self, name: &str, id: u64) -> Result<()> {
         let shared = &self.shared;
-        let mut keeping = shared.keeping.lock();
+        let mut retention_state = shared.retention_state.lock();
         if name.is_empty() || name.len() > PIN_NAME_BYTES_MAX {
             let what = format_args!("pin name of {} bytes: must have 1 to {PIN_NAME_BYTES_MAX}", name.len());
             return Err(Error::invalid_argument(what));
         }
-        if keeping.pins.len() >= PINS_MAX && !keeping.pins.contains_key(name) {
+        if retention_state.pins.len() >= PINS_MAX && !retention_state.pins.contains_key(name) {
             return Err(Error::invalid_argument(format_args!(
                 "the limit of {PINS_MAX} pins is reached; unpin one first"
             )));
@@ -105,7 +105,7 @@ impl<E: Env> Aof<E> {
         }
 
         shared.commit(Edit::Pin { name: name.into(), id })?;
-        keeping.pins.insert(name.into(), id);
+        retention_state.pins.insert(name.into(), id);
         Ok(())
     }
 
@@ -115,20 +115,20 @@ impl<E: Env> Aof<E> {
     /// Any manifest error, in which case the pin remains.
     #[inline(never)]
     pub fn unpin(&self, name: &str) -> Result<bool> {
-        let mut keeping = self.shared.keeping.lock();
-        if !keeping.pins.contains_key(name) {
+        let mut retention_state = self.shared.retention_state.lock();
+        if !retention_state.pins.contains_key(name) {
             return Ok(false);
         }
         self.shared.commit(Edit::Unpin { name: name.into() })?;
-        keeping.pins.remove(name);
-        drop(keeping);
+        retention_state.pins.remove(name);
+        drop(retention_state);
         self.shared.background.kick();
         Ok(true)
     }
 
     /// Returns all pins by name.
     pub fn pins(&self) -> BTreeMap<String, u64> {
-        self.shared.keeping.lock().pins.clone()
+        self.shared.retention_state.lock().pins.clone()
     }
 }
 
@@ -143,14 +143,14 @@ pub(super) struct RetentionState {
 impl<E: Env> Shared<E> {
     /// Raises the first id to `id`, as far as pins allow, drops the segments before it, and returns it.
     fn advance_first(&self, id: u64) -> Result<u64> {
-        let keeping = self.keeping.lock();
-        self.advance_first_with(&keeping, id)
+        let retention_state = self.retention_state.lock();
+        self.advance_first_with(&retention_state, id)
     }
 
-    fn advance_first_with(&self, keeping: &RetentionState, id: u64) -> Result<u64> {
-        let bound = keeping.pins.values().copied().min().unwrap_or(u64::MAX);
-        planted!(self.env, "aof_truncate_ignores_pins" => let bound = u64::MAX);
-        let to = id.min(bound);
+    fn advance_first_with(&self, retention_state: &RetentionState, id: u64) -> Result<u64> {
+        let lowest_pin = retention_state.pins.values().copied().min().unwrap_or(u64::MAX);
+        planted!(self.env, "aof_truncate_ignores_pins" => let lowest_pin = u64::MAX);
+        let to = id.min(lowest_pin);
         let first = self.first_id.load(Ordering::Acquire);
         if to <= first {
             return Ok(first);
@@ -184,11 +184,11 @@ impl<E: Env> Shared<E> {
 
     /// Applies the retention.
     pub(super) fn retain_once(&self) -> Result<()> {
-        let mut keeping = self.keeping.lock();
+        let mut retention_state = self.retention_state.lock();
         let wall = self.env.wall().0;
         let log = self.log.time();
-        keeping.ages.look(log, self.env.now());
-        let Retention { age, bytes } = keeping.retention;
+        retention_state.ages.observe(log, self.env.now());
+        let Retention { age, bytes } = retention_state.retention;
         if age.is_none() && bytes.is_none() {
             return Ok(());
         }
@@ -199,23 +199,23 @@ impl<E: Env> Shared<E> {
             let age = u64::try_from(age.as_micros()).unwrap_or(u64::MAX);
             planted!(self.env, "aof_ttl_uses_wall_only" => let log = wall);
             let now = Times { wall, log };
-            let ages = &keeping.ages;
+            let ages = &retention_state.ages;
             let has_records = segments.last().is_some_and(|active| active.records > 0);
-            if has_records && ages.is_past(self.log.last_ts(), age, now) {
+            if has_records && ages.is_expired(self.log.last_ts(), age, now) {
                 segments = self.seal_expired(segments)?;
             }
-            keep_from = keep_from.max(ages.kept_from(&segments, age, now));
+            keep_from = keep_from.max(ages.first_retained_id(&segments, age, now));
         }
 
         if let Some(bytes) = bytes {
-            keep_from = keep_from.max(beyond(&segments, self.log.durable().0, bytes));
+            keep_from = keep_from.max(first_id_within_size(&segments, self.log.durable().0, bytes));
         }
         self.env.reached(if keep_from > self.first_id.load(Ordering::Acquire) {
             "aof.expired"
         } else {
             "aof.retained"
         });
-        self.advance_first_with(&keeping, keep_from).map(|_| ())
+        self.advance_first_with(&retention_state, keep_from).map(|_| ())
     }
 
     /// Seals the active segment after all its records have expired.
@@ -229,7 +229,7 @@ impl<E: Env> Shared<E> {
 }
 
 /// Returns the first id of the oldest segment needed to keep `bytes` of a log that is durable up to `end`.
-fn beyond(segments: &[SegmentEntry], end: u64, bytes: u64) -> u64 {
+fn first_id_within_size(segments: &[SegmentEntry], end: u64, bytes: u64) -> u64 {
     let kept = segments.iter().rev().find(|segment| end - segment.base_lsn.0.min(end) >= bytes).or(segments.first());
     kept.map_or(0, |segment| segment.base_id)
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 const SEGMENT_BYTES: u64 = 64 << 10;
 
-fn small() -> AofConfig {
+fn test_config() -> AofConfig {
     // The test runs the rounds itself.
     AofConfig {
         segment_bytes: SEGMENT_BYTES,
@@ -21,7 +21,7 @@ fn small() -> AofConfig {
 }
 
 fn open(env: &TestEnv) -> Aof<TestEnv> {
-    Aof::open(env.clone(), "aof", small()).unwrap().0
+    Aof::open(env.clone(), "aof", test_config()).unwrap().0
 }
 
 /// Appends `count` records of 1,000 bytes: about 62 to a segment.
@@ -43,7 +43,7 @@ fn filled(count: usize) -> (TestEnv, Aof<TestEnv>) {
 const HOUR: u64 = 3_600_000_000;
 
 /// Advances the time until the wall clock shows `to`.
-fn pass(env: &TestEnv, from: u64, to: u64) {
+fn advance_clocks(env: &TestEnv, from: u64, to: u64) {
     env.advance((to - from) * 1000);
     env.set_wall(to);
 }
@@ -54,7 +54,7 @@ fn filled_over_two_hours(count: usize) -> (TestEnv, Aof<TestEnv>) {
     env.set_wall(100 * HOUR);
     let aof = open(&env);
     fill(&aof, 200);
-    pass(&env, 100 * HOUR, 102 * HOUR);
+    advance_clocks(&env, 100 * HOUR, 102 * HOUR);
     fill(&aof, count);
     (env, aof)
 }
@@ -79,7 +79,7 @@ fn truncation_drops_whole_segments_and_is_remembered() {
     let aof = open(&env);
     assert_eq!(aof.first_id(), middle);
     drop(aof.append(b"not durable yet").unwrap());
-    assert_eq!(aof.truncate_before(302).unwrap(), 302, "what it passes is made durable first");
+    assert_eq!(aof.truncate_before(302).unwrap(), 302, "truncation syncs pending records first");
     drop(aof);
     env.lose_power();
     let aof = open(&env);
@@ -93,7 +93,7 @@ fn truncation_that_is_not_persisted_comes_back() {
     env.plant("aof_truncation_not_persisted");
     aof.truncate_before(5).unwrap();
     aof.close().unwrap();
-    assert_eq!(open(&env).first_id(), 1, "the planted bug is seen");
+    assert_eq!(open(&env).first_id(), 1, "the planted bug must take effect");
 }
 
 #[test]
@@ -104,8 +104,8 @@ fn pins_hold_truncation_back_across_opens() {
     assert_eq!(aof.truncate_before(200).unwrap(), 50);
     aof.pin("backup", 150).unwrap();
     assert_eq!(aof.truncate_before(200).unwrap(), 100);
-    let gone = aof.pin("late", 99).unwrap_err();
-    assert_eq!(LogError::of(&gone), Some(&LogError::Truncated { id: 99, first: 100 }));
+    let truncated = aof.pin("late", 99).unwrap_err();
+    assert_eq!(LogError::of(&truncated), Some(&LogError::Truncated { id: 99, first: 100 }));
     let early = aof.pin("early", 302).unwrap_err();
     assert_eq!(LogError::of(&early), Some(&LogError::NotYet { id: 302, next: 301 }));
     assert_eq!(*aof.pin("", 200).unwrap_err().kind(), ErrorKind::InvalidArgument);
@@ -116,7 +116,7 @@ fn pins_hold_truncation_back_across_opens() {
     assert!(aof.unpin("replica").unwrap() && !aof.unpin("replica").unwrap());
     assert_eq!(aof.truncate_before(200).unwrap(), 150);
     env.plant("aof_truncate_ignores_pins");
-    assert_eq!(aof.truncate_before(200).unwrap(), 200, "the planted bug is seen");
+    assert_eq!(aof.truncate_before(200).unwrap(), 200, "the planted bug must take effect");
     aof.close().unwrap();
 }
 
@@ -171,7 +171,7 @@ fn retention_by_age_does_not_follow_a_clock_that_steps_back() {
     assert_eq!(aof.first_id(), first);
 
     // An idle log can expire completely.
-    pass(&env, 102 * HOUR + HOUR / 2, 104 * HOUR);
+    advance_clocks(&env, 102 * HOUR + HOUR / 2, 104 * HOUR);
     aof.shared.retain_once().unwrap();
     assert_eq!((aof.first_id(), aof.next_id(), aof.segments().len()), (401, 401, 1));
     aof.append_sync(b"and goes on").unwrap();
@@ -195,20 +195,20 @@ fn records_expire_although_the_clock_was_not_set_at_the_open() {
     env.set_wall(56 * year + HOUR / 2);
     aof.shared.retain_once().unwrap();
     assert_eq!(aof.first_id(), 1);
-    pass(&env, 56 * year + HOUR / 2, 56 * year + 2 * HOUR);
+    advance_clocks(&env, 56 * year + HOUR / 2, 56 * year + 2 * HOUR);
     aof.shared.retain_once().unwrap();
     assert_eq!(aof.first_id(), 201);
     aof.close().unwrap();
 }
 
 #[test]
-fn age_by_the_wall_clock_alone_keeps_what_has_expired() {
+fn wall_clock_only_bug_keeps_expired_records() {
     let (env, aof) = filled_over_two_hours(1);
     env.set_wall(HOUR);
     env.plant("aof_ttl_uses_wall_only");
     aof.retain(Retention { age: Some(Duration::from_secs(3600)), bytes: None }).unwrap();
     aof.shared.retain_once().unwrap();
-    assert_eq!(aof.first_id(), 1, "the planted bug is seen");
+    assert_eq!(aof.first_id(), 1, "the planted bug must take effect");
     env.unplant();
     aof.shared.retain_once().unwrap();
     assert!(aof.first_id() > 1);
@@ -216,7 +216,7 @@ fn age_by_the_wall_clock_alone_keeps_what_has_expired() {
 }
 
 #[test]
-fn fence_refuses_the_writer_that_was_replaced_also_after_a_crash() {
+fn fence_rejects_the_old_writer_even_after_a_crash() {
     let env = TestEnv::default();
     let aof = open(&env);
     assert_eq!(aof.append_if(1, 3, b"one").unwrap().ids(), 1..2);
@@ -238,7 +238,7 @@ fn fence_refuses_the_writer_that_was_replaced_also_after_a_crash() {
     env.unplant();
     env.lose_power();
     let aof = open(&env);
-    assert!(aof.append_if(aof.next_id(), 6, b"three").is_ok(), "the planted bug is seen");
+    assert!(aof.append_if(aof.next_id(), 6, b"three").is_ok(), "the planted bug must take effect");
     aof.close().unwrap();
 }
 
@@ -260,17 +260,17 @@ fn a_lost_manifest_is_rebuilt_and_lost_segments_are_reported() {
     aof.truncate_before(100).unwrap();
     aof.close().unwrap();
     let manifest = Path::new("aof/manifest");
-    let of_manifest: Vec<_> = env.files().into_iter().filter(|path| path.starts_with(manifest)).collect();
-    assert!(!of_manifest.is_empty());
+    let manifest_files: Vec<_> = env.files().into_iter().filter(|path| path.starts_with(manifest)).collect();
+    assert!(!manifest_files.is_empty());
     let kept = env.fork_durable();
-    for path in &of_manifest {
+    for path in &manifest_files {
         kept.forget(path);
     }
 
-    let (aof, report) = Aof::open(kept.clone(), "aof", small()).unwrap();
+    let (aof, report) = Aof::open(kept.clone(), "aof", test_config()).unwrap();
     let oldest = local_bases(&aof)[0];
     assert!(report.archive.rebuilt && oldest <= 100);
-    assert_eq!(aof.first_id(), oldest, "of what was truncated, nothing is known but the files");
+    assert_eq!(aof.first_id(), oldest, "the first ID falls back to the oldest segment");
     aof.close().unwrap();
 
     // The oldest segment is lost.
@@ -279,7 +279,7 @@ fn a_lost_manifest_is_rebuilt_and_lost_segments_are_reported() {
         lost.files().into_iter().filter(|path| path.extension().is_some_and(|suffix| suffix == "log")).collect();
     let first = segments.iter().find(|path| !path.starts_with(manifest)).unwrap();
     lost.forget(first);
-    let error = Aof::open(lost, "aof", small()).unwrap_err();
+    let error = Aof::open(lost, "aof", test_config()).unwrap_err();
     assert!(error.is_corruption() && error.to_string().contains(&first.display().to_string()), "{error}");
 
     // All segments are lost, which must not start a new log.
@@ -287,7 +287,7 @@ fn a_lost_manifest_is_rebuilt_and_lost_segments_are_reported() {
     for path in segments.iter().filter(|path| !path.starts_with(manifest)) {
         empty.forget(path);
     }
-    let error = Aof::open(empty, "aof", small()).unwrap_err();
+    let error = Aof::open(empty, "aof", test_config()).unwrap_err();
     assert!(error.is_corruption() && error.to_string().contains("refusing to create a new one"), "{error}");
 }
 
@@ -304,7 +304,7 @@ fn corruption_before_the_oldest_id_is_not_mistaken_for_a_torn_tail() {
     let segment = Path::new("aof/00000000000000000001.log");
     env.damage(segment, |bytes| bytes[4096 + 60] ^= 1);
     for _ in 0..2 {
-        let error = Aof::open(env.clone(), "aof", small()).unwrap_err();
+        let error = Aof::open(env.clone(), "aof", test_config()).unwrap_err();
         assert!(error.is_corruption(), "{error}");
         let text = error.to_string();
         assert!(text.contains("00000000000000000001.log") && text.contains("before id 2"), "{text}");

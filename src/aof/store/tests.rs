@@ -101,7 +101,7 @@ fn records_are_numbered_without_a_gap_across_opens() {
 }
 
 #[test]
-fn second_open_is_refused_and_too_many_records_too() {
+fn rejects_a_second_open_and_invalid_batch_sizes() {
     let dir = tempfile::tempdir().unwrap();
     let (aof, _) = Aof::open(StdEnv, dir.path(), AofConfig::default()).unwrap();
     let second = Aof::open(StdEnv, dir.path(), AofConfig::default());
@@ -152,7 +152,7 @@ fn batched_strategy_syncs_once_per_batch() {
         drop(aof.append(&[7; 64]).unwrap());
     }
     StdEnv.sleep(Duration::from_millis(20));
-    assert_eq!(aof.durable_id(), 2001, "99 wait on");
+    assert_eq!(aof.durable_id(), 2001, "99 records must not trigger a sync");
     let metrics = aof.shared.log.flushes().snapshot();
     assert_eq!((metrics.total_flushes, metrics.batched_flushes, metrics.records_flushed), (20, 20, 2000));
     assert_eq!((metrics.flush_records.min(), metrics.flush_records.max()), (100, 100));
@@ -169,7 +169,7 @@ fn periodic_syncs_after_its_time_and_not_before() {
         drop(aof.append(b"b").unwrap());
         env.advance(9_999_999);
         StdEnv.sleep(Duration::from_millis(30));
-        assert!(aof.durable_id() < 2 * round + 1, "its time has not come");
+        assert!(aof.durable_id() < 2 * round + 1, "synced before the interval elapsed");
         eventually("the periodic sync", || {
             // The delay begins when the flusher has seen the first record.
             env.advance(1_000_000);
@@ -260,8 +260,8 @@ fn a_dropped_store_keeps_its_records_and_frees_the_directory() {
 #[test]
 fn eight_threads_lose_nothing_and_leave_no_gap() {
     let dir = tempfile::tempdir().unwrap();
-    let small = AofConfig { segment_bytes: 64 << 10, ..config(FlushStrategy::Sync) };
-    let (aof, _) = Aof::open(StdEnv, dir.path(), small).unwrap();
+    let small_segments = AofConfig { segment_bytes: 64 << 10, ..config(FlushStrategy::Sync) };
+    let (aof, _) = Aof::open(StdEnv, dir.path(), small_segments).unwrap();
     let threads: Vec<_> = (0..8u8)
         .map(|thread| {
             let aof = aof.clone();
@@ -301,7 +301,7 @@ fn eight_threads_lose_nothing_and_leave_no_gap() {
     acknowledged.sort_unstable();
     let records: Vec<_> = records(&StdEnv, dir.path()).into_iter().map(|(id, _, bytes)| (id, bytes)).collect();
     assert!(records.iter().zip(1..).all(|((id, _), want)| *id == want), "ids have no gap");
-    assert!(acknowledged.iter().zip(1..).all(|((id, _), want)| *id == want), "ids are given once");
+    assert!(acknowledged.iter().zip(1..).all(|((id, _), want)| *id == want), "IDs must be unique");
     assert_eq!(acknowledged, records);
 }
 
@@ -317,7 +317,7 @@ fn full_pipeline_refuses_or_waits_and_continues() {
 
     // The sync that starts when half of the allowed bytes wait is blocked until the gate opens.
     let gate = Arc::new(Mutex::<StdEnv, _>::new(()));
-    let shut = gate.lock();
+    let gate_guard = gate.lock();
     let hook = Arc::clone(&gate);
     env.during_sync(move || drop(hook.lock()));
     while aof.shared.log.end().0 < 64 << 10 {
@@ -350,7 +350,7 @@ fn full_pipeline_refuses_or_waits_and_continues() {
         StdEnv.spawn("waiter", move || drop(aof.append(&[2; 1000]).unwrap())).unwrap()
     };
     eventually("the wait", || aof.shared.counters.pressure_waits.load(Ordering::Relaxed) == 2);
-    drop(shut);
+    drop(gate_guard);
     assert!(EnvJoin::join(waiter));
     assert!(env.was_reached("aof.pressure"));
     aof.close().unwrap();
@@ -365,7 +365,7 @@ fn failed_sync_reaches_the_next_caller_and_poisons() {
     let tickets: Vec<_> = (0..3).map(|_| aof.append(b"x").unwrap()).collect();
     eventually("the flusher's failure", || !aof.background_errors().is_empty());
     let error = aof.append(b"y").unwrap_err();
-    assert_eq!(*error.kind(), ErrorKind::Io, "the cause is told once");
+    assert_eq!(*error.kind(), ErrorKind::Io, "the root cause is reported once");
     assert_eq!(*aof.append(b"y").unwrap_err().kind(), ErrorKind::Poisoned);
     assert_eq!(*watch.wait_past(watch.lsn(), None).unwrap_err().kind(), ErrorKind::Poisoned);
     for ticket in tickets {
@@ -384,12 +384,12 @@ fn failed_sync_reaches_the_next_caller_and_poisons() {
 fn waiters_are_notified_of_a_flusher_panic() {
     let env = TestEnv::default();
     let (aof, _) = Aof::open(env.clone(), "aof", config(FlushStrategy::Batched(1))).unwrap();
-    env.during_sync(|| panic!("told to"));
+    env.during_sync(|| panic!("injected"));
     let mut watch = aof.watch_durable();
     let before = aof.durable();
     drop(aof.append(b"x").unwrap());
     let text = watch.wait_past(before, None).unwrap_err().to_string();
-    assert!(text.contains("has panicked") && text.contains("told to"), "{text}");
+    assert!(text.contains("has panicked") && text.contains("injected"), "{text}");
     assert!(aof.append(b"y").is_err());
 }
 
@@ -400,7 +400,7 @@ fn an_application_panic_closes_the_log() {
     let worker = || {
         let aof = open();
         let _ticket = aof.append(b"half done").unwrap();
-        panic!("a bug of the program");
+        panic!("simulated application bug");
     };
     assert!(std::panic::catch_unwind(std::panic::AssertUnwindSafe(worker)).is_err());
     assert_eq!(open().next_id(), 2);

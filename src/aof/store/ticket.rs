@@ -80,9 +80,9 @@ impl<E: Env> Future for Ticket<E> {
         let shared = &*ticket.shared;
         shared.log.watch().enter(&mut ticket.key, context.waker());
         shared.flusher.request(ticket.appended.end);
-        let held_up = || shared.log.stall_reason().map_or(Ok(()), Err);
-        let going_on = shared.check_running().and_then(|()| held_up());
-        match going_on {
+        let check_stalled = || shared.log.stall_reason().map_or(Ok(()), Err);
+        let status = shared.check_running().and_then(|()| check_stalled());
+        match status {
             _ if ticket.is_durable() => Poll::Ready(Ok(())),
             Ok(()) => Poll::Pending,
             Err(error) => Poll::Ready(Err(error)),

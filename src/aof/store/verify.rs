@@ -22,7 +22,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// Returns the result, or `None` if the segment was truncated meanwhile.
-fn unless_gone<T>(checked: Result<T>) -> Result<Option<T>> {
+fn ignore_not_found<T>(checked: Result<T>) -> Result<Option<T>> {
     match checked {
         Err(error) if *error.kind() == ErrorKind::NotFound => Ok(None),
         checked => checked.map(Some),
@@ -44,7 +44,7 @@ fn inspect_archive<E: Env>(
     report: &mut VerifyReport,
 ) -> Result<()> {
     for (number, end) in kept.iter().filter(|(number, _)| remote.has(*number)) {
-        let is_good = unless_gone(remote.verify(*number, report))?;
+        let is_good = ignore_not_found(remote.verify(*number, report))?;
         if is_good != Some(true) || local.is_none_or(|local| local.contains(number)) {
             continue;
         }
@@ -52,7 +52,7 @@ fn inspect_archive<E: Env>(
         let mut checked = VerifyReport::default();
         let frames =
             remote.open(*number).and_then(|image| verify::verify_segment(env, &*image, *end, true, &mut checked));
-        match unless_gone(frames) {
+        match ignore_not_found(frames) {
             Ok(Some(())) => {}
             Ok(None) => continue,
             Err(error) => checked.note(error)?,
@@ -75,7 +75,7 @@ fn inspect_local<E: Env>(
     let Shared { env, log, .. } = shared;
     let end = segment.end_lsn.map_or(written.max(segment.base_lsn.0), |end| end.0);
     let mut checked = VerifyReport::default();
-    let opened = match unless_gone(log.open_segment(segment.number)) {
+    let open_error = match ignore_not_found(log.open_segment(segment.number)) {
         Ok(None) => return Ok(false),
         Ok(Some(reader)) => {
             verify::verify_segment(env, &reader, end, false, &mut checked)?;
@@ -93,8 +93,8 @@ fn inspect_local<E: Env>(
 
     // The segment header is corrupt. Checking the raw file finds the offset, but does not prevent the file from being
     // recycled.
-    if opened.is_corruption() {
-        let Some(file) = unless_gone(LocalFile::open(env, &segment.path))? else { return Ok(false) };
+    if open_error.is_corruption() {
+        let Some(file) = ignore_not_found(LocalFile::open(env, &segment.path))? else { return Ok(false) };
         verify::verify_segment(env, &file, end, false, &mut checked)?;
         if !log.segments().iter().any(|other| other.number == segment.number) {
             return Ok(false);
@@ -102,7 +102,7 @@ fn inspect_local<E: Env>(
     }
 
     if checked.is_clean() {
-        checked.note(opened)?;
+        checked.note(open_error)?;
     }
     report.merge(checked);
     Ok(true)
@@ -151,7 +151,7 @@ impl<E: Env> Aof<E> {
         let (mut report, local) = verify::inspect_store(&env, dir)?;
         let manifest = match ManifestView::open(env.clone(), dir) {
             Ok(manifest) => Arc::new(manifest),
-            Err(error) => return unread_manifest(error, dir, report),
+            Err(error) => return report_manifest_error(error, dir, report),
         };
         if let Some(remote) = archiving::remote(&env, config, manifest.clone()) {
             inspect_archive(&env, &remote, &manifest.with(kept), Some(&local), &mut report)?;
@@ -161,9 +161,10 @@ impl<E: Env> Aof<E> {
 }
 
 /// Returns `report` for a store whose manifest cannot be read because of `error`.
-fn unread_manifest(error: crate::Error, dir: &Path, mut report: VerifyReport) -> Result<VerifyReport> {
-    let is_named = report.faults.iter().any(|fault| fault.file.starts_with(dir.join(crate::log::names::MANIFEST_DIR)));
-    if !(error.is_corruption() && is_named) {
+fn report_manifest_error(error: crate::Error, dir: &Path, mut report: VerifyReport) -> Result<VerifyReport> {
+    let is_reported =
+        report.faults.iter().any(|fault| fault.file.starts_with(dir.join(crate::log::names::MANIFEST_DIR)));
+    if !(error.is_corruption() && is_reported) {
         report.note(error)?;
     }
     Ok(report)
@@ -186,7 +187,7 @@ impl<E: Env> AofReader<E> {
         let refreshed = manifest.refresh();
         let local = refreshed.is_ok().then_some(&local);
         if let Err(error) = refreshed {
-            report = unread_manifest(error, dir, report)?;
+            report = report_manifest_error(error, dir, report)?;
         }
         if let Some(remote) = self.view.remote.as_deref() {
             inspect_archive(env, remote, &manifest.with(kept), local, &mut report)?;

@@ -19,25 +19,25 @@ const DIR: &str = "aof";
 const HOUR: u64 = 3_600_000_000;
 
 /// Compression level, and keys.
-type Way = (Option<i32>, Option<KeyRing>);
+type Encoding = (Option<i32>, Option<KeyRing>);
 
 fn ring(current: u32) -> KeyRing {
     KeyRing::new(current, (1..=current).map(|id| (id, [id as u8; 32]))).unwrap()
 }
 
-fn ways() -> [Way; 4] {
+fn encodings() -> [Encoding; 4] {
     [(None, None), (Some(3), None), (None, Some(ring(1))), (Some(3), Some(ring(1)))]
 }
 
-fn config(storage: &Arc<TestStorage>, segment_bytes: u64, way: &Way) -> AofConfig {
+fn config(storage: &Arc<TestStorage>, segment_bytes: u64, encoding: &Encoding) -> AofConfig {
     let storage = storage.clone() as Arc<dyn ArchiveStorage>;
     AofConfig {
         segment_bytes,
         // The test runs the rounds itself.
         background_interval: Duration::from_secs(3600),
         preallocate: false,
-        compression_level: way.0,
-        encryption: way.1.clone(),
+        compression_level: encoding.0,
+        encryption: encoding.1.clone(),
         archive: Some(ArchiveConfig::new(storage)),
         ..AofConfig::default()
     }
@@ -81,7 +81,7 @@ fn run_rounds_until(aof: &Aof<TestEnv>, event: &str, has_happened: impl Fn() -> 
 }
 
 /// Reads everything. Returns the first id and the one after the last.
-fn shown(cursor: crate::aof::Cursor<TestEnv>) -> (u64, u64) {
+fn read_id_range(cursor: crate::aof::Cursor<TestEnv>) -> (u64, u64) {
     let mut ids: Option<(u64, u64)> = None;
     for read in cursor {
         let read = read.unwrap();
@@ -113,24 +113,25 @@ fn sample(len: u64) -> BTreeSet<u64> {
 #[test]
 #[ignore = "long: run with --ignored"]
 fn each_changed_byte_is_reported_exactly() {
-    for (number, way) in ways().into_iter().enumerate() {
+    for (number, encoding) in encodings().into_iter().enumerate() {
         let env = TestEnv::default();
         let storage = Arc::new(TestStorage::default());
         let segment_bytes = if number == 3 { 72 << 10 } else { 8 << 10 };
-        let config = config(&storage, segment_bytes, &way);
+        let config = config(&storage, segment_bytes, &encoding);
         let aof = open(&env, &config);
         fill(&aof, 1..segment_bytes / 1000 * 3);
         archive(&aof);
         let reader = Aof::open_read_only(env.clone(), DIR, config.clone()).unwrap();
-        let looks = |what: &str, at: u64, file: &Path| {
-            let looked = match at % 3 {
+        let assert_reported = |what: &str, at: u64, file: &Path| {
+            let result = match at % 3 {
                 0 => aof.verify(),
                 1 => reader.verify(),
                 _ => Aof::verify_read_only(env.clone(), DIR, &config),
             };
-            let faults = looked.unwrap().faults;
-            let named: Vec<_> = faults.iter().map(|Damage { file, offset, .. }| (file.as_path(), *offset)).collect();
-            assert_eq!(named, [(file, at)], "way {number}, {what}: {faults:?}");
+            let faults = result.unwrap().faults;
+            let locations: Vec<_> =
+                faults.iter().map(|Damage { file, offset, .. }| (file.as_path(), *offset)).collect();
+            assert_eq!(locations, [(file, at)], "encoding {number}, {what}: {faults:?}");
         };
 
         for segment in aof.shared.log.segments() {
@@ -138,7 +139,7 @@ fn each_changed_byte_is_reported_exactly() {
             let end = segment.end_lsn.unwrap_or(Lsn(aof.shared.log.written().0 - 1));
             for at in sample(HEADER_BYTES as u64 + end.0 - segment.base_lsn.0) {
                 env.damage(&segment.path, |bytes| bytes[at as usize] ^= 0x41);
-                looks("segment", at, &segment.path);
+                assert_reported("segment", at, &segment.path);
                 env.damage(&segment.path, |bytes| bytes[at as usize] ^= 0x41);
             }
         }
@@ -147,7 +148,7 @@ fn each_changed_byte_is_reported_exactly() {
         let end = env.read(&path).iter().rposition(|byte| *byte != 0).unwrap();
         for at in sample(end as u64) {
             env.damage(&path, |bytes| bytes[at as usize] ^= 0x80);
-            looks("manifest", at, &path);
+            assert_reported("manifest", at, &path);
             env.damage(&path, |bytes| bytes[at as usize] ^= 0x80);
         }
 
@@ -158,7 +159,7 @@ fn each_changed_byte_is_reported_exactly() {
             storage.change(|objects| len = objects[key].len() as u64);
             for at in sample(len) {
                 storage.change(|objects| objects.get_mut(key).unwrap()[at as usize] ^= 1);
-                looks("object", at, Path::new(key));
+                assert_reported("object", at, Path::new(key));
                 storage.change(|objects| objects.get_mut(key).unwrap()[at as usize] ^= 1);
             }
         }
@@ -174,7 +175,7 @@ fn each_changed_byte_is_reported_exactly() {
 fn all_corruption_of_an_object_is_reported() {
     let env = TestEnv::default();
     let storage = Arc::new(TestStorage::default());
-    let config = config(&storage, 200 << 10, &ways()[3]);
+    let config = config(&storage, 200 << 10, &encodings()[3]);
     let aof = open(&env, &config);
     fill(&aof, 1..600);
     archive(&aof);
@@ -192,8 +193,9 @@ fn all_corruption_of_an_object_is_reported() {
     });
 
     let faults = aof.verify().unwrap().faults;
-    let named: Vec<_> = faults.iter().map(|Damage { file, offset, .. }| (file.to_str().unwrap(), *offset)).collect();
-    assert_eq!(named, offsets(len).map(|at| (key.as_str(), at as u64)), "{faults:?}");
+    let locations: Vec<_> =
+        faults.iter().map(|Damage { file, offset, .. }| (file.to_str().unwrap(), *offset)).collect();
+    assert_eq!(locations, offsets(len).map(|at| (key.as_str(), at as u64)), "{faults:?}");
     storage.change(|objects| objects.get_mut(&key).unwrap().truncate(len - 100));
     let faults = aof.verify().unwrap().faults;
     assert!(faults.len() == 1 && faults[0].offset == len as u64 - 100, "{faults:?}");
@@ -204,7 +206,7 @@ fn all_corruption_of_an_object_is_reported() {
 fn verify_reports_nothing_during_concurrent_commits_and_appends() {
     let env = TestEnv::default();
     let storage = Arc::new(TestStorage::default());
-    let config = config(&storage, 16 << 10, &ways()[3]);
+    let config = config(&storage, 16 << 10, &encodings()[3]);
     let aof = open(&env, &config);
     fill(&aof, 1..100);
     let reader = Aof::open_read_only(env.clone(), DIR, config).unwrap();
@@ -225,13 +227,13 @@ fn verify_reports_nothing_during_concurrent_commits_and_appends() {
         is_done.store(true, Ordering::Release);
     });
 
-    let mut looks = 0;
-    while !done.load(Ordering::Acquire) || looks < 3 {
+    let mut checks = 0;
+    while !done.load(Ordering::Acquire) || checks < 3 {
         let report = aof.verify().unwrap();
         assert!(report.is_clean() && report.objects < 100, "{report:?}");
         let report = reader.verify().unwrap();
         assert!(report.is_clean(), "{report:?}");
-        looks += 1;
+        checks += 1;
     }
 
     assert!(thread.unwrap().join());
@@ -242,27 +244,27 @@ fn verify_reports_nothing_during_concurrent_commits_and_appends() {
 #[test]
 #[ignore = "long: run with --ignored"]
 fn all_features_work_together() {
-    for way in ways() {
+    for encoding in encodings() {
         let env = TestEnv::default();
         let storage = Arc::new(TestStorage::default());
         let config = AofConfig {
             retention: Retention { age: Some(Duration::from_secs(3600)), bytes: None },
-            ..config(&storage, 16 << 10, &way)
+            ..config(&storage, 16 << 10, &encoding)
         };
         env.set_wall(100 * HOUR);
         let aof = open(&env, &config);
         fill(&aof, 1..200);
-        run_rounds_until(&aof, "an object is there", || !storage.keys().is_empty());
+        run_rounds_until(&aof, "the first upload", || !storage.keys().is_empty());
         let before = storage.keys();
         env.advance(2 * HOUR * 1000);
         env.set_wall(102 * HOUR);
         fill(&aof, 200..400);
-        run_rounds_until(&aof, "expired objects go", || aof.first_id() >= 150 && !storage.keys().contains(&before[0]));
+        run_rounds_until(&aof, "object expiry", || aof.first_id() >= 150 && !storage.keys().contains(&before[0]));
 
         // The rest of the segment that has records of both times stays.
         let first = aof.first_id();
         assert!(first < 200, "{first}");
-        assert_eq!(shown(aof.cursor(CursorStart::First).unwrap()), (first, 400));
+        assert_eq!(read_id_range(aof.cursor(CursorStart::First).unwrap()), (first, 400));
         assert_eq!(
             LogError::of(&aof.read(first - 1).unwrap_err()),
             Some(&LogError::Truncated { id: first - 1, first })
@@ -270,13 +272,13 @@ fn all_features_work_together() {
         aof.close().unwrap();
 
         // Another key from here on.
-        let config = AofConfig { encryption: way.1.as_ref().map(|_| ring(2)), ..config };
+        let config = AofConfig { encryption: encoding.1.as_ref().map(|_| ring(2)), ..config };
         let aof = open(&env, &config);
         aof.seal().unwrap();
         fill(&aof, 400..600);
         let is_archived = |entry: &&SegmentEntry| entry.status == SegmentStatus::LocalDeleted;
         run_rounds_until(&aof, "segments leave the disk", || aof.segments().iter().filter(is_archived).count() > 10);
-        assert_eq!(shown(aof.cursor(CursorStart::First).unwrap()), (first, 600));
+        assert_eq!(read_id_range(aof.cursor(CursorStart::First).unwrap()), (first, 600));
         let entries = aof.segments();
         let archived = entries.iter().filter(is_archived).count() as u64;
         aof.close().unwrap();
@@ -286,23 +288,27 @@ fn all_features_work_together() {
 
         let (aof, report) = Aof::open(env.clone(), DIR, config.clone()).unwrap();
         assert!(report.archive.rebuilt);
-        let again = aof.segments();
+        let rebuilt_entries = aof.segments();
         for entry in entries.iter().filter(|entry| entry.status == SegmentStatus::LocalDeleted) {
-            assert_eq!(again.iter().find(|other| other.number == entry.number), Some(entry), "both checksums and all");
+            assert_eq!(
+                rebuilt_entries.iter().find(|other| other.number == entry.number),
+                Some(entry),
+                "both checksums and all"
+            );
         }
 
         // The manifest had the exact first id, so without it the log begins with the whole segment.
-        let first = again[0].base_id;
-        assert_eq!(shown(aof.cursor(CursorStart::First).unwrap()), (first, 600));
-        let looks = [aof.verify(), Aof::verify_read_only(env.clone(), DIR, &config)];
-        for report in looks.map(|report| report.unwrap()) {
+        let first = rebuilt_entries[0].base_id;
+        assert_eq!(read_id_range(aof.cursor(CursorStart::First).unwrap()), (first, 600));
+        let checks = [aof.verify(), Aof::verify_read_only(env.clone(), DIR, &config)];
+        for report in checks.map(|report| report.unwrap()) {
             assert!(report.is_clean() && report.records == 600 - first && report.objects >= archived, "{report:?}");
         }
 
         let reader = Aof::open_read_only(env.clone(), DIR, config.clone()).unwrap();
-        assert_eq!(shown(reader.cursor(CursorStart::First).unwrap()), (first, 600));
+        assert_eq!(read_id_range(reader.cursor(CursorStart::First).unwrap()), (first, 600));
         aof.close().unwrap();
-        if way.1.is_some() {
+        if encoding.1.is_some() {
             let without = AofConfig { encryption: Some(KeyRing::new(2, [(2, [2; 32])]).unwrap()), ..config };
             let aof = open(&env, &without);
             assert_eq!(aof.read(599).unwrap().bytes[..], record(599)[..]);
@@ -315,10 +321,10 @@ fn all_features_work_together() {
 }
 
 #[test]
-fn a_scan_of_the_archive_takes_few_requests_and_bounded_memory() {
+fn archive_scan_bounds_requests_and_memory() {
     let env = TestEnv::default();
     let storage = Arc::new(TestStorage::default());
-    let mut config = config(&storage, 2 << 20, &ways()[0]);
+    let mut config = config(&storage, 2 << 20, &encodings()[0]);
     let aof = open(&env, &config);
     fill(&aof, 1..8001);
     archive(&aof);
@@ -328,22 +334,22 @@ fn a_scan_of_the_archive_takes_few_requests_and_bounded_memory() {
     aof.close().unwrap();
     let blocks = remote * 32;
 
-    for (cache_bytes, most) in [(64 << 20, 12), (1 << 20, 14), (256 << 10, 24)] {
-        let chosen = ArchiveConfig::new(storage.clone() as Arc<dyn ArchiveStorage>);
-        config.archive = Some(ArchiveConfig { cache_bytes, ..chosen });
+    for (cache_bytes, requests_max) in [(64 << 20, 12), (1 << 20, 14), (256 << 10, 24)] {
+        let defaults = ArchiveConfig::new(storage.clone() as Arc<dyn ArchiveStorage>);
+        config.archive = Some(ArchiveConfig { cache_bytes, ..defaults });
         let aof = open(&env, &config);
         let before = storage.reads();
-        assert_eq!(shown(aof.cursor(CursorStart::First).unwrap()), (1, 8001));
+        assert_eq!(read_id_range(aof.cursor(CursorStart::First).unwrap()), (1, 8001));
         let requests = storage.reads() - before;
         assert!(
-            requests <= remote * most && requests < blocks,
+            requests <= remote * requests_max && requests < blocks,
             "{requests} requests for {blocks} blocks, {cache_bytes}"
         );
         assert!(aof.shared.archive.cache_stats().bytes <= cache_bytes as u64);
         if cache_bytes == 64 << 20 {
             let before = storage.reads();
-            assert_eq!(shown(aof.cursor(CursorStart::First).unwrap()), (1, 8001));
-            assert!(storage.reads() - before <= remote * 2, "the second time only what opens them");
+            assert_eq!(read_id_range(aof.cursor(CursorStart::First).unwrap()), (1, 8001));
+            assert!(storage.reads() - before <= remote * 2, "a second scan reads only metadata");
         }
 
         // Reading one record of many needs the object's metadata and one block.

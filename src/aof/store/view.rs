@@ -57,8 +57,8 @@ impl<E: Env> SegmentChain<E> for StoreView<E> {
         self.joined.locate(at)
     }
 
-    fn open(&self, span: &SegmentMeta) -> Result<Arc<SegmentReader<E>>> {
-        self.joined.open(span)
+    fn open(&self, segment: &SegmentMeta) -> Result<Arc<SegmentReader<E>>> {
+        self.joined.open(segment)
     }
 
     fn is_current(&self, reader: &SegmentReader<E>) -> Result<bool> {

@@ -42,7 +42,7 @@ fn fill(aof: &Aof<TestEnv>, ids: std::ops::Range<u64>) {
 }
 
 /// Reads everything, checks the bytes and returns the ids.
-fn shown(reader: &AofReader<TestEnv>) -> Vec<u64> {
+fn read_ids(reader: &AofReader<TestEnv>) -> Vec<u64> {
     let records = reader.cursor(CursorStart::First).unwrap().map(|record| record.unwrap());
     records
         .map(|record| {
@@ -56,29 +56,30 @@ fn shown(reader: &AofReader<TestEnv>) -> Vec<u64> {
 fn archive(aof: &Aof<TestEnv>) -> usize {
     aof.shared.archive_once();
     assert!(aof.background_errors().is_empty(), "{:?}", aof.background_errors());
-    let gone = aof.segments().iter().filter(|entry| entry.status == super::super::SegmentStatus::LocalDeleted).count();
-    assert!(gone > 2, "{gone} segments have left the disk");
-    gone
+    let evicted =
+        aof.segments().iter().filter(|entry| entry.status == super::super::SegmentStatus::LocalDeleted).count();
+    assert!(evicted > 2, "{evicted} segments have left the disk");
+    evicted
 }
 
-fn named(report: &VerifyReport) -> Vec<(&Path, u64)> {
+fn locations(report: &VerifyReport) -> Vec<(&Path, u64)> {
     report.faults.iter().map(|Damage { file, offset, .. }| (file.as_path(), *offset)).collect()
 }
 
 #[test]
-fn a_reader_hides_what_the_writer_truncates() {
+fn reader_hides_truncated_records() {
     let env = TestEnv::default();
     let aof = open(&env, None);
     fill(&aof, 1..301);
     let before = env.operations();
     let reader = reader(&env, None);
-    assert_eq!(shown(&reader), (1..301).collect::<Vec<_>>());
+    assert_eq!(read_ids(&reader), (1..301).collect::<Vec<_>>());
     assert_eq!(env.operations(), before, "nothing was written");
     let mut cursor = reader.cursor(CursorStart::Id(20)).unwrap();
     assert_eq!(cursor.next_ref().unwrap().unwrap().id, 20);
     for first in [10, 150, 151, 290] {
         assert_eq!(aof.truncate_before(first).unwrap(), first);
-        assert_eq!(shown(&reader), (first..301).collect::<Vec<_>>());
+        assert_eq!(read_ids(&reader), (first..301).collect::<Vec<_>>());
         let error = reader.read(first - 1).unwrap_err();
         assert_eq!(LogError::of(&error), Some(&LogError::Truncated { id: first - 1, first }));
     }
@@ -90,12 +91,12 @@ fn a_reader_hides_what_the_writer_truncates() {
 
     aof.unpin("a pin with a name that is not short at all, so that the manifest grows").unwrap();
     assert_eq!(aof.truncate_before(295).unwrap(), 295);
-    assert_eq!(shown(&reader), (295..301).collect::<Vec<_>>());
+    assert_eq!(read_ids(&reader), (295..301).collect::<Vec<_>>());
     aof.close().unwrap();
     let aof = open(&env, None);
     fill(&aof, 301..311);
     aof.truncate_before(299).unwrap();
-    assert_eq!(shown(&reader), (299..311).collect::<Vec<_>>());
+    assert_eq!(read_ids(&reader), (299..311).collect::<Vec<_>>());
     assert!(reader.verify().unwrap().is_clean());
     aof.close().unwrap();
 }
@@ -106,8 +107,8 @@ fn a_reader_follows_the_writer_into_the_archive() {
     let storage = Arc::new(TestStorage::default());
     let aof = open(&env, Some(&storage));
     fill(&aof, 1..501);
-    let beside = reader(&env, Some(&storage));
-    let mut cursor = beside.cursor(CursorStart::First).unwrap();
+    let live_reader = reader(&env, Some(&storage));
+    let mut cursor = live_reader.cursor(CursorStart::First).unwrap();
     for id in 1..6 {
         assert_eq!(cursor.next_ref().unwrap().unwrap().id, id);
     }
@@ -117,35 +118,35 @@ fn a_reader_follows_the_writer_into_the_archive() {
     fill(&aof, 501..901);
     archive(&aof);
     assert_eq!(cursor.map(|record| record.unwrap().id).collect::<Vec<_>>(), (6..901).collect::<Vec<_>>());
-    assert_eq!(shown(&beside), (1..901).collect::<Vec<_>>());
-    assert_eq!(shown(&reader(&env, Some(&storage))), (1..901).collect::<Vec<_>>());
-    assert_eq!(beside.read(3).unwrap().id, 3);
-    for report in [beside.verify().unwrap(), aof.verify().unwrap()] {
+    assert_eq!(read_ids(&live_reader), (1..901).collect::<Vec<_>>());
+    assert_eq!(read_ids(&reader(&env, Some(&storage))), (1..901).collect::<Vec<_>>());
+    assert_eq!(live_reader.read(3).unwrap().id, 3);
+    for report in [live_reader.verify().unwrap(), aof.verify().unwrap()] {
         assert!(report.is_clean() && report.records == 900, "{report:?}");
     }
 
     let without = reader(&env, None);
-    let local = shown(&without);
-    assert!(local[0] > 100 && local.last() == Some(&900), "the archive is not known: local segments");
+    let local = read_ids(&without);
+    assert!(local[0] > 100 && local.last() == Some(&900), "only local segments are visible");
     aof.truncate_before(450).unwrap();
     archive(&aof);
-    assert_eq!(shown(&beside), (450..901).collect::<Vec<_>>());
-    assert_eq!(LogError::of(&beside.read(3).unwrap_err()), Some(&LogError::Truncated { id: 3, first: 450 }));
+    assert_eq!(read_ids(&live_reader), (450..901).collect::<Vec<_>>());
+    assert_eq!(LogError::of(&live_reader.read(3).unwrap_err()), Some(&LogError::Truncated { id: 3, first: 450 }));
     aof.close().unwrap();
-    assert_eq!(shown(&beside), (450..901).collect::<Vec<_>>());
+    assert_eq!(read_ids(&live_reader), (450..901).collect::<Vec<_>>());
 }
 
 #[test]
-fn an_object_that_the_writer_deletes_under_a_reader_is_truncated_and_one_that_is_lost_is_corruption() {
+fn reader_distinguishes_deleted_objects_from_lost_ones() {
     let env = TestEnv::default();
     let storage = Arc::new(TestStorage::default());
     let aof = open(&env, Some(&storage));
     fill(&aof, 1..501);
     archive(&aof);
-    let beside = reader(&env, Some(&storage));
+    let live_reader = reader(&env, Some(&storage));
 
     // Both cursors have read a part of the first segment; one then seeks again.
-    let mut cursors: Vec<_> = (0..2).map(|_| beside.cursor(CursorStart::First).unwrap()).collect();
+    let mut cursors: Vec<_> = (0..2).map(|_| live_reader.cursor(CursorStart::First).unwrap()).collect();
     for cursor in &mut cursors {
         assert_eq!(cursor.next_ref().unwrap().unwrap().id, 1);
     }
@@ -180,7 +181,7 @@ fn an_object_that_the_writer_deletes_under_a_reader_is_truncated_and_one_that_is
 }
 
 #[test]
-fn a_changed_byte_of_an_object_or_of_the_manifest_is_reported() {
+fn object_and_manifest_corruption_is_reported() {
     let env = TestEnv::default();
     let storage = Arc::new(TestStorage::default());
     let aof = open(&env, Some(&storage));
@@ -188,15 +189,15 @@ fn a_changed_byte_of_an_object_or_of_the_manifest_is_reported() {
     archive(&aof);
     let reader = reader(&env, Some(&storage));
     let entries = aof.segments();
-    let of_archive: Vec<_> = entries.iter().filter(|entry| !entry.archived_key.is_empty()).collect();
+    let archived: Vec<_> = entries.iter().filter(|entry| !entry.archived_key.is_empty()).collect();
 
-    for entry in [of_archive[1], of_archive[of_archive.len() - 1]] {
+    for entry in [archived[1], archived[archived.len() - 1]] {
         let key = &entry.archived_key;
         for at in [0, 100, 5000, entry.archived_bytes / 2, entry.archived_bytes - 1] {
             storage.change(|objects| objects.get_mut(key).unwrap()[at as usize] ^= 0x10);
             for report in [reader.verify().unwrap(), aof.verify().unwrap()] {
-                let named = named(&report);
-                assert_eq!(named, [(Path::new(key), at)], "{report:?}");
+                let locations = locations(&report);
+                assert_eq!(locations, [(Path::new(key), at)], "{report:?}");
             }
             storage.change(|objects| objects.get_mut(key).unwrap()[at as usize] ^= 0x10);
         }
@@ -205,7 +206,7 @@ fn a_changed_byte_of_an_object_or_of_the_manifest_is_reported() {
         let mut bytes = Vec::new();
         storage.change(|objects| bytes = objects.remove(&object).unwrap());
         for report in [reader.verify().unwrap(), aof.verify().unwrap()] {
-            assert_eq!(named(&report), [(Path::new(key), 0)], "the object is missing");
+            assert_eq!(locations(&report), [(Path::new(key), 0)], "the object is missing");
         }
         storage.change(|objects| {
             objects.insert(object, bytes);
@@ -217,7 +218,7 @@ fn a_changed_byte_of_an_object_or_of_the_manifest_is_reported() {
     for at in [20, 4096, 4100, 4096 + 70] {
         env.damage(path, |bytes| bytes[at] ^= 0x10);
         let report = reader.verify().unwrap();
-        assert_eq!(named(&report), [(path.as_path(), at as u64)], "{report:?}");
+        assert_eq!(locations(&report), [(path.as_path(), at as u64)], "{report:?}");
         let opened = Aof::open_read_only(env.clone(), DIR, config(Some(&storage))).unwrap_err();
         assert!(opened.is_corruption() && opened.to_string().contains(&path.display().to_string()), "{opened}");
         env.damage(path, |bytes| bytes[at] ^= 0x10);

@@ -55,8 +55,9 @@ pub const fn footer_frame_bytes(entries: usize) -> u64 {
 /// `last`.
 pub fn footer_start(last: [u8; FOOTER_LEN_BYTES], end: u64) -> Option<u64> {
     let len = u32::from_le_bytes(last);
-    let is_len = len as usize >= FOOTER_FIXED_BYTES && (len as usize - FOOTER_FIXED_BYTES).is_multiple_of(ENTRY_BYTES);
-    if is_len { end.checked_sub(frame_bytes(u64::from(len))) } else { None }
+    let is_valid_len =
+        len as usize >= FOOTER_FIXED_BYTES && (len as usize - FOOTER_FIXED_BYTES).is_multiple_of(ENTRY_BYTES);
+    if is_valid_len { end.checked_sub(frame_bytes(u64::from(len))) } else { None }
 }
 
 /// The content of a footer.
@@ -129,8 +130,8 @@ impl Footer {
                 return Err(Fault::Reserved);
             }
 
-            let follows = decoded.last().is_none_or(|last| last.lsn < lsn && last.ts <= ts);
-            if !follows || !u64::from(offset).is_multiple_of(ALIGN) {
+            let is_ordered = decoded.last().is_none_or(|last| last.lsn < lsn && last.ts <= ts);
+            if !is_ordered || !u64::from(offset).is_multiple_of(ALIGN) {
                 return Err(Fault::Contradiction);
             }
             decoded.push(IndexEntry { id, ts, lsn });
@@ -171,9 +172,10 @@ mod tests {
         let payload = example().encode(48);
         let hex: String = payload.iter().map(|byte| format!("{byte:02x}")).collect();
         let source = include_str!("format.rs").replace("\n//! ", " ");
-        let shown = source.split("a CRC-64 of 9: `").nth(1).and_then(|rest| rest.split('`').next()).unwrap_or_default();
-        let shown: String = shown.chars().filter(char::is_ascii_hexdigit).collect();
-        assert_eq!(shown, hex);
+        let documented =
+            source.split("a CRC-64 of 9: `").nth(1).and_then(|rest| rest.split('`').next()).unwrap_or_default();
+        let documented: String = documented.chars().filter(char::is_ascii_hexdigit).collect();
+        assert_eq!(documented, hex);
         assert_eq!(Footer::decode(&payload, 48), Ok(example()));
     }
 
@@ -200,9 +202,9 @@ mod tests {
             let mut lsn = base * 8;
             let mut id = 1;
             let mut ts = 5;
-            for (kind, count, len, passed) in frames {
+            for (kind, count, len, elapsed) in frames {
                 let kind = [FrameKind::Data, FrameKind::Meta, FrameKind::Mark][kind as usize];
-                ts += passed;
+                ts += elapsed;
                 index.note(&Noted { lsn, kind, count, len, first_id: id, ts });
                 if kind == FrameKind::Data {
                     id += u64::from(count);

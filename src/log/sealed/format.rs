@@ -19,7 +19,7 @@ use crate::log::crypt::{KeyScope, Purpose, current_key, find_key};
 use std::path::Path;
 
 const MAGIC: &[u8] = b"AIDBSEAL";
-const HEAD_BYTES: usize = 36;
+const HEADER_BYTES: usize = 36;
 
 fn scope(key_id: u32, salt: [u8; 16]) -> KeyScope {
     KeyScope { purpose: Purpose::Other("aidb node file"), key_id, log_id: [0; 16], segment_no: 0, epoch: 0, salt }
@@ -30,11 +30,11 @@ pub fn seal<E: Env>(env: &E, keys: Option<&KeyRing>, mut contents: Vec<u8>) -> V
     let Some(keys) = keys else { return contents };
     let scope = scope(keys.current(), crate::log::random_bytes(env));
     let Some(key) = current_key(keys, &scope) else { return contents };
-    let mut head = MAGIC.to_vec();
-    put_u32(&mut head, scope.key_id);
-    head.extend(key.check().iter().chain(&scope.salt));
-    let tag = key.seal(0, &head, &mut contents);
-    [&head[..], &contents, &tag].concat()
+    let mut header = MAGIC.to_vec();
+    put_u32(&mut header, scope.key_id);
+    header.extend(key.check().iter().chain(&scope.salt));
+    let tag = key.seal(0, &header, &mut contents);
+    [&header[..], &contents, &tag].concat()
 }
 
 /// Returns the contents of the file at `path`, which has these `bytes`.
@@ -43,14 +43,14 @@ pub fn seal<E: Env>(env: &E, keys: Option<&KeyRing>, mut contents: Vec<u8>) -> V
 /// Fails if the key is missing or the file is corrupt.
 pub fn unseal(keys: Option<&KeyRing>, path: &Path, bytes: &[u8]) -> Result<Vec<u8>> {
     let Some(rest) = bytes.strip_prefix(MAGIC) else { return Ok(bytes.to_vec()) };
-    let damaged = || Error::corruption(path, 0, "decryption failed");
-    let mut from = Decoder::new(rest);
-    let mut read = || Some((from.u32()?, from.take(8)?.try_into().ok()?, from.take(16)?.try_into().ok()?));
-    let (key_id, check, salt) = read().ok_or_else(damaged)?;
-    let key = find_key(keys, &scope(key_id, salt), &check, path)?.ok_or_else(damaged)?;
-    let (contents, tag) = from.rest().split_last_chunk().ok_or_else(damaged)?;
+    let corrupt = || Error::corruption(path, 0, "decryption failed");
+    let mut decoder = Decoder::new(rest);
+    let mut read = || Some((decoder.u32()?, decoder.take(8)?.try_into().ok()?, decoder.take(16)?.try_into().ok()?));
+    let (key_id, check, salt) = read().ok_or_else(corrupt)?;
+    let key = find_key(keys, &scope(key_id, salt), &check, path)?.ok_or_else(corrupt)?;
+    let (contents, tag) = decoder.rest().split_last_chunk().ok_or_else(corrupt)?;
     let mut contents = contents.to_vec();
-    if key.open(0, &bytes[..HEAD_BYTES], &mut contents, tag) { Ok(contents) } else { Err(damaged()) }
+    if key.open(0, &bytes[..HEADER_BYTES], &mut contents, tag) { Ok(contents) } else { Err(corrupt()) }
 }
 
 #[cfg(test)]
@@ -59,7 +59,7 @@ mod tests {
     use crate::env::StdEnv;
 
     #[test]
-    fn only_the_key_opens_a_file() {
+    fn unsealing_requires_the_key() {
         let keys = KeyRing::new(1, [(1, [7; 32])]).unwrap();
         let path = Path::new("USERS");
         let sealed = seal(&StdEnv, Some(&keys), b"user bookkeeper".to_vec());

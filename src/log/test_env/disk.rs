@@ -43,7 +43,7 @@ impl TestDisk {
     }
 
     /// Returns the path by which [`StdDisk`] knows a file.
-    fn at(&self, path: &Path) -> PathBuf {
+    fn resolve(&self, path: &Path) -> PathBuf {
         match &self.files {
             Files::Memory(root) => root.0.join(path.strip_prefix("/").unwrap_or(path)),
             _ => path.to_path_buf(),
@@ -59,7 +59,7 @@ impl Disk for TestDisk {
         self.state.lock().reads += 1;
         let file: Box<dyn DiskFile> = match self.files {
             Files::Images => Box::new(self.images().open(path, mode)?),
-            _ => Box::new(StdDisk.open(&self.at(path), mode)?),
+            _ => Box::new(StdDisk.open(&self.resolve(path), mode)?),
         };
         Ok(TestFile { file, disk: self.clone() })
     }
@@ -67,28 +67,28 @@ impl Disk for TestDisk {
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         match self.files {
             Files::Images => self.images().rename(from, to),
-            _ => StdDisk.rename(&self.at(from), &self.at(to)),
+            _ => StdDisk.rename(&self.resolve(from), &self.resolve(to)),
         }
     }
 
     fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
         match self.files {
             Files::Images => self.images().link(from, to),
-            _ => StdDisk.link(&self.at(from), &self.at(to)),
+            _ => StdDisk.link(&self.resolve(from), &self.resolve(to)),
         }
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         match self.files {
             Files::Images => self.images().remove(path),
-            _ => StdDisk.remove(&self.at(path)),
+            _ => StdDisk.remove(&self.resolve(path)),
         }
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
         let entries = match self.files {
             Files::Images => self.images().list(dir)?,
-            _ => StdDisk.list(&self.at(dir))?,
+            _ => StdDisk.list(&self.resolve(dir))?,
         };
         self.state.lock().reads += entries.len() as u64;
         Ok(entries)
@@ -97,7 +97,7 @@ impl Disk for TestDisk {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         match self.files {
             Files::Images => self.images().create_dir_all(dir),
-            _ => StdDisk.create_dir_all(&self.at(dir)),
+            _ => StdDisk.create_dir_all(&self.resolve(dir)),
         }
     }
 

@@ -27,7 +27,7 @@ pub(super) struct ImageFile {
 
 impl State {
     /// The space of a removed file is free at once, even if the file is open.
-    fn give_back(&mut self, removed: Option<Node>) {
+    fn free_space_of(&mut self, removed: Option<Node>) {
         if let (Some(node), Some(room)) = (removed, &mut self.room) {
             *room += node.lock().cache.len() as u64;
         }
@@ -39,7 +39,7 @@ impl ImageDisk {
         if self.0.lock().without_descriptors { Err(io::ErrorKind::ResourceBusy.into()) } else { Ok(()) }
     }
 
-    fn operate(&self) -> io::Result<()> {
+    fn count_operation(&self) -> io::Result<()> {
         let mut state = self.0.lock();
         state.operations += 1;
         match state.dies_at {
@@ -56,7 +56,7 @@ impl Disk for ImageDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<ImageFile> {
         self.take_descriptor()?;
         if mode == OpenMode::CreateNew {
-            self.operate()?;
+            self.count_operation()?;
         }
 
         let mut state = self.0.lock();
@@ -74,16 +74,16 @@ impl Disk for ImageDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.operate()?;
+        self.count_operation()?;
         let mut state = self.0.lock();
         let node = state.names.remove(from).ok_or(io::ErrorKind::NotFound)?;
         let replaced = state.names.insert(to.to_path_buf(), node);
-        state.give_back(replaced);
+        state.free_space_of(replaced);
         Ok(())
     }
 
     fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.operate()?;
+        self.count_operation()?;
         let mut state = self.0.lock();
         if state.without_links {
             return Err(io::ErrorKind::PermissionDenied.into());
@@ -97,11 +97,11 @@ impl Disk for ImageDisk {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.operate()?;
+        self.count_operation()?;
         let mut state = self.0.lock();
         let removed = state.names.remove(path);
         let found = removed.is_some();
-        state.give_back(removed);
+        state.free_space_of(removed);
         if found { Ok(()) } else { Err(io::ErrorKind::NotFound.into()) }
     }
 
@@ -130,7 +130,7 @@ impl Disk for ImageDisk {
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         self.take_descriptor()?;
-        self.operate()?;
+        self.count_operation()?;
         let state = &mut *self.0.lock();
         state.durable_names.retain(|path, _| path.parent() != Some(dir));
         let entries = state.names.iter().filter(|(path, _)| path.parent() == Some(dir));
@@ -156,7 +156,7 @@ fn put(content: &mut Vec<u8>, start: usize, bytes: &[u8]) {
 
 impl DiskFile for ImageFile {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.disk.operate()?;
+        self.disk.count_operation()?;
         let mut state = self.disk.0.lock();
         let mut image = self.node.lock();
         let is_full = state.full_at.contains(&state.writes);
@@ -185,7 +185,7 @@ impl DiskFile for ImageFile {
     }
 
     fn sync(&self, _: SyncKind) -> io::Result<()> {
-        self.disk.operate()?;
+        self.disk.count_operation()?;
         {
             let mut state = self.disk.0.lock();
             state.mono += state.sync_takes;
@@ -224,7 +224,7 @@ impl DiskFile for ImageFile {
 
     /// The change is durable at once.
     fn truncate(&self, bytes: u64) -> io::Result<()> {
-        self.disk.operate()?;
+        self.disk.count_operation()?;
         let mut state = self.disk.0.lock();
         let image = &mut *self.node.lock();
         let before = image.cache.len();

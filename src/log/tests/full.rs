@@ -5,7 +5,7 @@ use super::*;
 
 /// How an append is made.
 #[derive(Clone, Copy, Debug)]
-enum How {
+enum AppendMode {
     Staged,
     Through,
     Synced,
@@ -13,42 +13,42 @@ enum How {
 
 /// Appends records of all sizes. Returns the accepted ones and the refused ones.
 fn workload(log: &Log<TestEnv>, has_index: bool) -> (Vec<Vec<u8>>, Vec<Vec<u8>>) {
-    let mut taken = Vec::new();
-    let mut refused = Vec::new();
+    let mut accepted = Vec::new();
+    let mut rejected = Vec::new();
     for number in 1..=40u8 {
         let len = if number == 20 { 300_000 } else { 300 * (1 + usize::from(number % 5)) };
-        let how = match number % 3 {
-            0 => How::Staged,
-            1 if !has_index => How::Through,
-            _ => How::Synced,
+        let mode = match number % 3 {
+            0 => AppendMode::Staged,
+            1 if !has_index => AppendMode::Through,
+            _ => AppendMode::Synced,
         };
 
         // No zeros, so that a truncated payload cannot look complete.
         let payload = vec![number; len];
         let append = Append { kind: FrameKind::Data, count: 1, first_id: Some(0), tag: 0, parts: &[&payload] };
-        let appended = if let How::Through = how { log.append_through(&append) } else { log.append(&append) };
-        match (appended, how) {
-            (Ok(appended), How::Synced) => {
+        let appended = if let AppendMode::Through = mode { log.append_through(&append) } else { log.append(&append) };
+        match (appended, mode) {
+            (Ok(appended), AppendMode::Synced) => {
                 // The log has accepted the record, even if it waits for space.
-                taken.push(payload);
+                accepted.push(payload);
                 if let Err(error) = log.sync_to(appended.end) {
                     assert_eq!(*error.kind(), ErrorKind::NoSpace, "{error}");
                 }
             }
-            (Ok(_), _) => taken.push(payload),
+            (Ok(_), _) => accepted.push(payload),
             (Err(error), _) => {
                 assert_eq!(*error.kind(), ErrorKind::NoSpace, "{error}");
-                refused.push(payload);
+                rejected.push(payload);
             }
         }
     }
-    (taken, refused)
+    (accepted, rejected)
 }
 
 #[test]
 fn enospc_on_overwrite_neither_poisons_nor_loses_writes() {
-    let mut held_up = false;
-    let mut taken_back = false;
+    let mut stalled = false;
+    let mut rolled_back = false;
     for (index, buffer_bytes) in [(false, 0), (false, 4000), (true, 4000)] {
         let options = LogOptions { index, buffer_bytes, ..options() };
         'all: for first in (0..).step_by(crate::base::test_scale::scaled(5, 1) as usize) {
@@ -57,26 +57,26 @@ fn enospc_on_overwrite_neither_poisons_nor_loses_writes() {
                 let (log, ..) = open_with(&env, options.clone()).unwrap();
                 let before = env.writes();
                 env.fill_at(before + first..before + first + count);
-                let (mut taken, refused) = workload(&log, index);
-                let is_over = env.writes() < before + first;
+                let (mut accepted, rejected) = workload(&log, index);
+                let past_last_write = env.writes() < before + first;
                 env.fill_at(0..0);
-                let what = format!("writes {first} and {count} from there, {} refused", refused.len());
-                assert!(log.poisoned().is_none(), "{what}");
+                let context = format!("writes {first} and {count} from there, {} refused", rejected.len());
+                assert!(log.poisoned().is_none(), "{context}");
                 let end = append(&log, b"room").unwrap();
                 log.sync_to(end).unwrap();
-                taken.push(b"room".to_vec());
+                accepted.push(b"room".to_vec());
                 env.lose_power();
                 let (_, found, _) = open_with(&env, options.clone()).unwrap();
-                assert!(found == taken, "{what}: {} found, {} taken", found.len(), taken.len());
-                held_up |= env.was_reached("aof.held_up");
-                taken_back |= env.was_reached("aof.taken_back");
-                if is_over {
+                assert!(found == accepted, "{context}: {} found, {} taken", found.len(), accepted.len());
+                stalled |= env.was_reached("aof.held_up");
+                rolled_back |= env.was_reached("aof.taken_back");
+                if past_last_write {
                     break 'all;
                 }
             }
         }
     }
-    assert!(held_up && taken_back);
+    assert!(stalled && rolled_back);
 }
 
 #[test]
@@ -107,9 +107,9 @@ fn a_deferred_directory_sync_is_retried() {
     assert!(log.seal().unwrap_err().is_out_of_descriptors());
     assert!(
         log.sync_to(append(&log, &[2; 10]).unwrap()).unwrap_err().is_out_of_descriptors(),
-        "its segment may be forgotten"
+        "the segment's rename is not durable yet"
     );
-    assert!(log.truncate_before(end).unwrap_err().is_out_of_descriptors(), "so may be that the one before was needed");
+    assert!(log.truncate_before(end).unwrap_err().is_out_of_descriptors(), "truncation needs a directory sync");
     env.refuse_descriptors(false);
     log.sync_to(log.end()).unwrap();
     log.truncate_before(end).unwrap();
@@ -123,10 +123,10 @@ fn a_forked_child_must_reopen_and_the_parent_continues() {
     let (log, ..) = open(&env).unwrap();
     let end = append(&log, b"before").unwrap();
     env.fork(1);
-    for refused in
+    for rejected in
         [append(&log, b"child").map(drop), log.sync_to(end), log.write_out(), log.seal().map(drop), log.mark()]
     {
-        let error = refused.unwrap_err();
+        let error = rejected.unwrap_err();
         assert!(*error.kind() == ErrorKind::Closed && error.to_string().contains("open wal"), "{error}");
     }
 
@@ -144,18 +144,18 @@ fn a_disk_that_stays_full_opens_any_number_of_times() {
         let env = TestEnv::default();
         let options = LogOptions { segment_bytes: 1 << 20, ..options() };
         let (log, ..) = open_with(&env, options.clone()).unwrap();
-        let mut taken = payloads(3, 40_000);
-        append_synced(&log, &taken);
+        let mut accepted = payloads(3, 40_000);
+        append_synced(&log, &accepted);
         log.close().unwrap();
 
         for run in 0..12 {
             env.set_room(Some(0));
             let (log, found, _) = open_with(&env, options.clone()).unwrap_or_else(|error| panic!("run {run}: {error}"));
-            assert!(found == taken, "run {run} finds {} of {} records", found.len(), taken.len());
+            assert!(found == accepted, "run {run} finds {} of {} records", found.len(), accepted.len());
             env.set_room(Some(free_bytes));
             while let Ok(end) = append(&log, &[run; 8]) {
                 log.sync_to(end).unwrap();
-                taken.push(vec![run; 8]);
+                accepted.push(vec![run; 8]);
             }
             if closes {
                 log.close().unwrap();

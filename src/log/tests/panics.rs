@@ -8,18 +8,18 @@ fn waiters_are_notified_when_a_sync_panics() {
     let env = TestEnv::default();
     let (log, ..) = open(&env).unwrap();
     let end = append(&log, &[1; 100]).unwrap();
-    let (tell, told) = std::sync::mpsc::channel();
+    let (sender, receiver) = std::sync::mpsc::channel();
     let other = log.clone();
     env.during_sync(move || {
         let end = append(&other, &[2; 100]).unwrap();
-        tell.send(StdEnv.spawn("waits", move || assert!(other.sync_to(end).is_err())).unwrap()).unwrap();
-        panic!("told to");
+        sender.send(StdEnv.spawn("waits", move || assert!(other.sync_to(end).is_err())).unwrap()).unwrap();
+        panic!("injected");
     });
     let synced = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| log.sync_to(end)));
     assert!(synced.is_err());
-    assert!(EnvJoin::join(told.recv().unwrap()), "the other was told that its record is not durable");
+    assert!(EnvJoin::join(receiver.recv().unwrap()), "the waiter must get an error");
     let text = log.sync_to(end).unwrap_err().to_string();
-    assert!(text.contains("group commit leader has panicked") && text.contains("told to"), "{text}");
+    assert!(text.contains("group commit leader has panicked") && text.contains("injected"), "{text}");
 }
 
 #[test]
@@ -27,10 +27,10 @@ fn a_roll_that_panics_poisons_the_log() {
     let env = TestEnv::default();
     let (log, ..) = open(&env).unwrap();
     let end = append(&log, &[1; 100]).unwrap();
-    env.during_sync(|| panic!("told to"));
+    env.during_sync(|| panic!("injected"));
     assert!(std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| log.seal())).is_err());
     for refused in [append(&log, &[2; 100]).map(drop), log.sync_to(end), log.seal().map(drop), log.close()] {
         let text = refused.unwrap_err().to_string();
-        assert!(text.contains("rolled the log segment has panicked") && text.contains("told to"), "{text}");
+        assert!(text.contains("rolled the log segment has panicked") && text.contains("injected"), "{text}");
     }
 }

@@ -124,19 +124,20 @@ impl S3Config {
     pub fn validate(&self) -> Result<()> {
         let bucket_chars = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-' || c == '.';
         let prefix_chars = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_');
-        let bad_piece = |piece: &str| matches!(piece, "" | "." | "..") || !piece.chars().all(prefix_chars);
+        let is_bad_component =
+            |component: &str| matches!(component, "" | "." | "..") || !component.chars().all(prefix_chars);
         if !(3..=63).contains(&self.bucket.len()) || !self.bucket.chars().all(bucket_chars) {
-            return refuse("bucket", &self.bucket, "3 to 63 characters from a-z, 0-9, - and .");
+            return invalid_field("bucket", &self.bucket, "3 to 63 characters from a-z, 0-9, - and .");
         }
         if self.region.as_deref().is_some_and(|region| region.is_empty() || !region.chars().all(prefix_chars)) {
-            return refuse("region", &self.region, "a name such as eu-central-1");
+            return invalid_field("region", &self.region, "a name such as eu-central-1");
         }
         if let Some(endpoint) = &self.endpoint {
             check_endpoint(endpoint, self.allow_http)?;
         }
 
-        if !self.prefix.is_empty() && self.prefix.split('/').any(bad_piece) {
-            return refuse(
+        if !self.prefix.is_empty() && self.prefix.split('/').any(is_bad_component) {
+            return invalid_field(
                 "prefix",
                 &self.prefix,
                 "names of a-z, A-Z, 0-9, -, . and _ with single slashes between them",
@@ -145,10 +146,10 @@ impl S3Config {
 
         self.validate_keys()?;
         if !(PART_BYTES_MIN..=PART_BYTES_MAX).contains(&self.part_bytes) {
-            return refuse("part_bytes", self.part_bytes, "5 MiB to 5 GiB");
+            return invalid_field("part_bytes", self.part_bytes, "5 MiB to 5 GiB");
         }
         if !(self.part_bytes..=PART_BYTES_MAX).contains(&self.multipart_bytes) {
-            return refuse("multipart_bytes", self.multipart_bytes, "part_bytes to 5 GiB");
+            return invalid_field("multipart_bytes", self.multipart_bytes, "part_bytes to 5 GiB");
         }
         self.validate_retries()
     }
@@ -157,35 +158,35 @@ impl S3Config {
         if let Some(keys) = &self.keys {
             let empty = keys.access_key_id.is_empty() || keys.secret_access_key.is_empty();
             if empty || keys.session_token.as_deref() == Some("") {
-                return refuse("keys", keys, "non-empty (access key, secret key and session token)");
+                return invalid_field("keys", keys, "non-empty (access key, secret key and session token)");
             }
             if self.profile.is_some() {
-                return refuse("profile", &self.profile, "unset when keys are given");
+                return invalid_field("profile", &self.profile, "unset when keys are given");
             }
         }
 
         if self.profile.as_deref().is_some_and(|name| name.trim().is_empty() || name.contains([']', '\n'])) {
-            return refuse("profile", &self.profile, "a section name");
+            return invalid_field("profile", &self.profile, "a section name");
         }
         Ok(())
     }
 
     fn validate_retries(&self) -> Result<()> {
         if self.request_timeout.is_zero() {
-            return refuse("request_timeout", self.request_timeout, "more than 0");
+            return invalid_field("request_timeout", self.request_timeout, "more than 0");
         }
         if self.connect_timeout.is_zero() {
-            return refuse("connect_timeout", self.connect_timeout, "more than 0");
+            return invalid_field("connect_timeout", self.connect_timeout, "more than 0");
         }
         if !(1..=100).contains(&self.attempts_max) {
-            return refuse("attempts_max", self.attempts_max, "1 to 100");
+            return invalid_field("attempts_max", self.attempts_max, "1 to 100");
         }
         if self.backoff_min.is_zero() || self.backoff_min > self.backoff_max {
-            return refuse("backoff_min", self.backoff_min, "more than 0, at most backoff_max");
+            return invalid_field("backoff_min", self.backoff_min, "more than 0, at most backoff_max");
         }
 
         if self.backoff_max > Duration::from_secs(60) {
-            return refuse("backoff_max", self.backoff_max, "at most 60 s");
+            return invalid_field("backoff_max", self.backoff_max, "at most 60 s");
         }
         Ok(())
     }
@@ -204,7 +205,7 @@ pub(super) fn check_endpoint(endpoint: &str, allow_http: bool) -> Result<()> {
     Ok(())
 }
 
-fn refuse(field: &str, value: impl fmt::Debug, range: &str) -> Result<()> {
+fn invalid_field(field: &str, value: impl fmt::Debug, range: &str) -> Result<()> {
     Err(Error::invalid_argument(format_args!("{field} {value:?}: must be {range}")))
 }
 
@@ -302,11 +303,11 @@ mod tests {
         ];
 
         for (field, builder) in cases {
-            let shown = format!("{builder:?}");
+            let debug = format!("{builder:?}");
             let error = builder.build().unwrap_err();
             assert_eq!(error.kind(), &ErrorKind::InvalidArgument);
             assert!(error.to_string().starts_with(&format!("invalid argument: {field}")), "{error}");
-            for text in [shown, format!("{error:?}")] {
+            for text in [debug, format!("{error:?}")] {
                 assert!(!text.contains("very/secret"), "{text}");
             }
             assert!(!error.to_string().contains("password"));
@@ -315,9 +316,9 @@ mod tests {
 
     #[test]
     fn keys_are_redacted() {
-        let shown = format!("{:?} {:#?}", keys(), S3Config::builder("bucket").keys(keys()));
-        assert!(shown.contains("redacted"));
-        assert!(!shown.contains("secret") && !shown.contains("AKID"), "{shown}");
+        let debug = format!("{:?} {:#?}", keys(), S3Config::builder("bucket").keys(keys()));
+        assert!(debug.contains("redacted"));
+        assert!(!debug.contains("secret") && !debug.contains("AKID"), "{debug}");
         let echoed = keys().redact("<Key>AKIDEXAMPLE</Key> x-amz-security-token:token/secret very/secret");
         assert_eq!(echoed, "<Key>[redacted]</Key> x-amz-security-token:[redacted] [redacted]");
     }

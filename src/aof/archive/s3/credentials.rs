@@ -66,10 +66,11 @@ pub(super) fn find(config: &S3Config, sources: &ConfigSources<'_>) -> Result<Acc
         environment_keys(&mut access, &variable)?;
     }
 
-    let decided = access.keys.is_some() || access.origin == WEB_IDENTITY;
-    let named = if config.profile.is_none() && !decided { variable("AWS_PROFILE") } else { config.profile.clone() };
-    let profile = find_profile(named.as_deref(), decided, sources, &variable)?;
-    if !decided && let Some(keys) = profile.keys {
+    let has_credentials = access.keys.is_some() || access.origin == WEB_IDENTITY;
+    let named =
+        if config.profile.is_none() && !has_credentials { variable("AWS_PROFILE") } else { config.profile.clone() };
+    let profile = find_profile(named.as_deref(), has_credentials, sources, &variable)?;
+    if !has_credentials && let Some(keys) = profile.keys {
         access.keys = Some(keys);
         access.origin = format!("the profile {}", named.as_deref().unwrap_or("default"));
     }
@@ -120,7 +121,7 @@ fn environment_keys(access: &mut Access, variable: &dyn Fn(&str) -> Option<Strin
 /// Reads the profile `named`, which must exist and have keys, or otherwise the default one, which may be missing.
 fn find_profile(
     named: Option<&str>,
-    decided: bool,
+    has_credentials: bool,
     sources: &ConfigSources<'_>,
     variable: &dyn Fn(&str) -> Option<String>,
 ) -> Result<Profile> {
@@ -136,7 +137,7 @@ fn find_profile(
         &read_text(config.as_deref(), named.is_some(), sources)?,
         named.unwrap_or("default"),
     );
-    let refuse = |error: ProfileError| {
+    let profile_error = |error: ProfileError| {
         let show = |path: &Option<PathBuf>| path.as_ref().map_or("none".into(), |path| path.display().to_string());
         let name = named.unwrap_or("default");
         let credentials = show(&credentials);
@@ -146,11 +147,11 @@ fn find_profile(
 
     match found {
         Ok(profile) if named.is_none() || profile.keys.is_some() => Ok(profile),
-        Ok(_) => Err(refuse(ProfileError::Half { missing: "aws_access_key_id" })),
+        Ok(_) => Err(profile_error(ProfileError::Half { missing: "aws_access_key_id" })),
         // The default profile may be missing; it only matters if there are no keys yet.
         Err(ProfileError::Unknown) if named.is_none() => Ok(Profile::default()),
-        Err(_) if named.is_none() && decided => Ok(Profile::default()),
-        Err(error) => Err(refuse(error)),
+        Err(_) if named.is_none() && has_credentials => Ok(Profile::default()),
+        Err(error) => Err(profile_error(error)),
     }
 }
 
@@ -203,7 +204,7 @@ mod tests {
         assert_eq!(found.keys, Some(S3Keys::new("AKE", "secret-e", Some("token".into()))));
         assert_eq!(found.region.as_deref(), Some("eu-west-1"), "the default profile fills in what is missing");
         let found = search(base().profile("work"), &all, FILES).unwrap();
-        assert_eq!(found.keys, Some(S3Keys::new("AKW", "secret-w", None)), "a configured profile is configuration");
+        assert_eq!(found.keys, Some(S3Keys::new("AKW", "secret-w", None)), "an explicit profile wins");
         assert_eq!(found.endpoint.as_deref(), Some("https://w"));
         let found = search(base(), &[HOME], FILES).unwrap();
         assert_eq!((found.keys.is_some(), found.origin.as_str()), (true, "the profile default"));
@@ -237,18 +238,18 @@ mod tests {
 
     #[test]
     fn an_explicitly_named_source_must_exist() {
-        let refused = |config: S3ConfigBuilder, variables: &[(&str, &str)]| {
+        let error_message = |config: S3ConfigBuilder, variables: &[(&str, &str)]| {
             let error = search(config, variables, FILES).unwrap_err();
             assert!(!format!("{error} {error:?}").contains("secret-"), "{error}");
             error.to_string()
         };
-        assert!(refused(base(), &ENV_KEYS[..1]).contains("AWS_SECRET_ACCESS_KEY is not set"));
-        assert!(refused(base(), &ENV_KEYS[1..]).contains("AWS_ACCESS_KEY_ID is not set"));
-        assert!(refused(base().profile("nobody"), &[HOME]).contains("\"nobody\" of /h/.aws/credentials"));
-        assert!(refused(base().profile("half"), &[HOME]).contains("has no aws_access_key_id"));
-        assert!(refused(base().profile("empty"), &[HOME]).contains("has no aws_access_key_id"));
+        assert!(error_message(base(), &ENV_KEYS[..1]).contains("AWS_SECRET_ACCESS_KEY is not set"));
+        assert!(error_message(base(), &ENV_KEYS[1..]).contains("AWS_ACCESS_KEY_ID is not set"));
+        assert!(error_message(base().profile("nobody"), &[HOME]).contains("\"nobody\" of /h/.aws/credentials"));
+        assert!(error_message(base().profile("half"), &[HOME]).contains("has no aws_access_key_id"));
+        assert!(error_message(base().profile("empty"), &[HOME]).contains("has no aws_access_key_id"));
         let locked = [("AWS_SHARED_CREDENTIALS_FILE", "/locked")];
-        assert!(refused(base().profile("work"), &locked).contains("cannot read /locked"));
-        assert!(search(base(), &locked, FILES).unwrap().keys.is_none(), "nobody asked for that file");
+        assert!(error_message(base().profile("work"), &locked).contains("cannot read /locked"));
+        assert!(search(base(), &locked, FILES).unwrap().keys.is_none(), "the default profile is optional");
     }
 }

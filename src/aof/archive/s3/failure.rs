@@ -13,7 +13,7 @@ use object_store::client::{HttpError, HttpErrorKind};
 use std::error::Error as StdError;
 
 /// Maximum number of characters quoted from a response.
-const WORDS_MAX: usize = 300;
+const MESSAGE_CHARS_MAX: usize = 300;
 
 /// Why a request was rejected, if a different request or a retry might succeed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,18 +26,18 @@ pub(super) enum Refusal {
     /// The bucket requires a checksum for each object, for example because it has Object Lock.
     Checksum,
     /// The body arrived too slowly.
-    Late,
+    RequestTimeout,
 }
 
 /// An analysed error of the client.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Failure {
     /// The message of the store or the connection.
-    pub(super) what: String,
+    pub(super) message: String,
     /// Whether the outcome is unknown or a later attempt may succeed.
     pub(super) retryable: bool,
     /// The object does not exist (but the bucket does).
-    pub(super) absent: bool,
+    pub(super) not_found: bool,
     /// A condition of the request failed, or another request was changing the same object.
     pub(super) conflict: bool,
     /// The reason of a refusal.
@@ -48,16 +48,16 @@ impl Failure {
     /// Analyses `error`; `keys` are those in use, if known.
     pub(super) fn of(error: &object_store::Error, keys: Option<&S3Keys>) -> Failure {
         use object_store::Error as Store;
-        let text = whole_text(error);
+        let text = error_chain_text(error);
         let status = status_of(&text);
         let code = between(&text, "<Code>", "</Code>");
-        let what = match (status, code, connection_failure(error)) {
-            (None, None, Some(what)) => what,
+        let message = match (status, code, connection_failure(error)) {
+            (None, None, Some(message)) => message,
             (None, None, None) => text.lines().next().unwrap_or_default().to_string(),
             (status, code, _) => {
                 let status = status.map(|status| status.to_string());
-                let message = between(&text, "<Message>", "</Message>");
-                let words: Vec<&str> = [status.as_deref(), code, message].into_iter().flatten().collect();
+                let detail = between(&text, "<Message>", "</Message>");
+                let words: Vec<&str> = [status.as_deref(), code, detail].into_iter().flatten().collect();
                 words.join(" ")
             }
         };
@@ -69,32 +69,32 @@ impl Failure {
             _ => !text.contains("redirect"),
         };
 
-        let what = keys.map_or(what.clone(), |keys| keys.redact(&what));
-        let mut what: String = what.chars().take(WORDS_MAX).collect();
+        let message = keys.map_or(message.clone(), |keys| keys.redact(&message));
+        let mut message: String = message.chars().take(MESSAGE_CHARS_MAX).collect();
         if code == Some(SKEW) {
-            what.push_str("; set this machine's clock");
+            message.push_str("; set this machine's clock");
         }
 
         Failure {
-            what,
+            message,
             refusal: refusal(status, code, &text),
             retryable,
-            absent: matches!(error, Store::NotFound { .. }) && code != Some("NoSuchBucket"),
+            not_found: matches!(error, Store::NotFound { .. }) && code != Some("NoSuchBucket"),
             conflict: matches!(error, Store::AlreadyExists { .. } | Store::Precondition { .. }),
         }
     }
 
     /// Creates a failure with a locally generated message.
-    pub(super) fn new(what: impl Into<String>, retryable: bool) -> Failure {
-        Failure { what: what.into(), retryable, absent: false, conflict: false, refusal: Refusal::Other }
+    pub(super) fn new(message: impl Into<String>, retryable: bool) -> Failure {
+        Failure { message: message.into(), retryable, not_found: false, conflict: false, refusal: Refusal::Other }
     }
 
     /// Makes the error of `operation` on `key`.
     pub(super) fn into_error(self, operation: &'static str, key: &str) -> Error {
-        let absent = self.absent && operation == "read";
+        let not_found = self.not_found && operation == "read";
         let detail =
-            LogError::RemoteStorage { operation, key: key.to_string(), what: self.what, retryable: self.retryable };
-        if absent { Error::wrap(ErrorKind::NotFound, detail) } else { detail.into() }
+            LogError::RemoteStorage { operation, key: key.to_string(), what: self.message, retryable: self.retryable };
+        if not_found { Error::wrap(ErrorKind::NotFound, detail) } else { detail.into() }
     }
 }
 
@@ -104,26 +104,26 @@ const TIMEOUT: &str = "RequestTimeout";
 const SKEW: &str = "RequestTimeTooSkewed";
 
 fn refusal(status: Option<u16>, code: Option<&str>, text: &str) -> Refusal {
-    let names_checksum = || {
+    let mentions_checksum = || {
         let text = text.to_lowercase();
         ["content-md5", "missingcontentmd5", "x-amz-checksum"].iter().any(|name| text.contains(name))
     };
     match (status, code) {
-        (_, Some(TIMEOUT)) => Refusal::Late,
-        (Some(400), _) if names_checksum() => Refusal::Checksum,
+        (_, Some(TIMEOUT)) => Refusal::RequestTimeout,
+        (Some(400), _) if mentions_checksum() => Refusal::Checksum,
         (Some(400 | 501), _) => Refusal::Condition,
         _ => Refusal::Other,
     }
 }
 
 /// Joins the messages of the error and its causes.
-fn whole_text(error: &(dyn StdError + 'static)) -> String {
+fn error_chain_text(error: &(dyn StdError + 'static)) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {
-        let said = error.to_string();
-        if !text.contains(&said) {
-            text = format!("{text}: {said}");
+        let cause_text = error.to_string();
+        if !text.contains(&cause_text) {
+            text = format!("{text}: {cause_text}");
         }
         cause = error.source();
     }
@@ -135,13 +135,13 @@ fn connection_failure(error: &(dyn StdError + 'static)) -> Option<String> {
     let mut cause = Some(error);
     while let Some(error) = cause {
         if let Some(http) = error.downcast_ref::<HttpError>() {
-            let what = match http.kind() {
+            let message = match http.kind() {
                 HttpErrorKind::Connect => CANNOT_CONNECT,
                 HttpErrorKind::Timeout => "timed out",
                 HttpErrorKind::Interrupted | HttpErrorKind::Request => "the connection was lost",
                 _ => "malformed response",
             };
-            return Some(format!("{what}: {}", innermost(http)));
+            return Some(format!("{message}: {}", innermost(http)));
         }
         cause = error.source();
     }
@@ -177,7 +177,7 @@ mod tests {
         S3Keys::new("AKIDEXAMPLE", "very/secret", Some("token/secret".into()))
     }
 
-    fn said(text: &str) -> Box<dyn StdError + Send + Sync> {
+    fn boxed_error(text: &str) -> Box<dyn StdError + Send + Sync> {
         text.into()
     }
 
@@ -187,34 +187,36 @@ mod tests {
 
     #[test]
     fn responses_are_abridged_in_errors() {
-        let error = Store::PermissionDenied { path: "k".into(), source: said(ECHO) };
+        let error = Store::PermissionDenied { path: "k".into(), source: boxed_error(ECHO) };
         let failure = Failure::of(&error, Some(&keys()));
-        assert_eq!(failure.what, "403 SignatureDoesNotMatch The signature of [redacted] differs");
-        assert!(!failure.retryable && !failure.absent && !failure.conflict);
+        assert_eq!(failure.message, "403 SignatureDoesNotMatch The signature of [redacted] differs");
+        assert!(!failure.retryable && !failure.not_found && !failure.conflict);
         let unknown = Failure::of(&error, None);
-        assert!(!unknown.what.contains("token/secret"), "{}", unknown.what);
+        assert!(!unknown.message.contains("token/secret"), "{}", unknown.message);
     }
 
     #[test]
     fn status_decides_retryability() {
-        let answers =
+        let responses =
             [(500, true), (503, true), (408, true), (409, true), (429, true), (400, false), (401, false), (301, false)];
-        for (status, retryable) in answers {
+        for (status, retryable) in responses {
             let text = format!("Server returned non-2xx status code: {status} Some: ");
-            let failure = Failure::of(&Store::Generic { store: "S3", source: said(&text) }, None);
-            assert_eq!((failure.retryable, failure.what), (retryable, status.to_string()));
+            let failure = Failure::of(&Store::Generic { store: "S3", source: boxed_error(&text) }, None);
+            assert_eq!((failure.retryable, failure.message), (retryable, status.to_string()));
         }
-        let slow =
-            Store::Generic { store: "S3", source: said("Server returned error response: <Code>SlowDown</Code>") };
+        let slow = Store::Generic {
+            store: "S3",
+            source: boxed_error("Server returned error response: <Code>SlowDown</Code>"),
+        };
         assert_eq!(Failure::of(&slow, None), Failure::new("SlowDown", true));
-        let redirect = Store::Generic { store: "S3", source: said("Received redirect without LOCATION") };
+        let redirect = Store::Generic { store: "S3", source: boxed_error("Received redirect without LOCATION") };
         assert!(!Failure::of(&redirect, None).retryable, "a wrong region stays wrong");
     }
 
     #[test]
     fn recoverable_refusals_are_classified() {
-        let answers = [
-            ("400 Bad Request: <Code>RequestTimeout</Code>", Refusal::Late, true),
+        let responses = [
+            ("400 Bad Request: <Code>RequestTimeout</Code>", Refusal::RequestTimeout, true),
             ("403 Forbidden: <Code>RequestTimeTooSkewed</Code>", Refusal::Other, true),
             ("501 Not Implemented: <Code>NotImplemented</Code>", Refusal::Condition, true),
             ("400 Bad Request: <Code>InvalidArgument</Code>", Refusal::Condition, false),
@@ -222,11 +224,11 @@ mod tests {
             ("403 Forbidden: <Code>AccessDenied</Code>", Refusal::Other, false),
         ];
 
-        for (answer, refusal, retryable) in answers {
-            let text = format!("Server returned non-2xx status code: {answer}");
-            let failure = Failure::of(&Store::Generic { store: "S3", source: said(&text) }, None);
-            assert_eq!((failure.refusal, failure.retryable), (refusal, retryable), "{answer}");
-            assert_eq!(failure.what.ends_with("set this machine's clock"), answer.contains("Skewed"));
+        for (response, refusal, retryable) in responses {
+            let text = format!("Server returned non-2xx status code: {response}");
+            let failure = Failure::of(&Store::Generic { store: "S3", source: boxed_error(&text) }, None);
+            assert_eq!((failure.refusal, failure.retryable), (refusal, retryable), "{response}");
+            assert_eq!(failure.message.ends_with("set this machine's clock"), response.contains("Skewed"));
         }
     }
 
@@ -240,8 +242,9 @@ mod tests {
 
     #[test]
     fn a_missing_bucket_is_not_a_missing_object() {
-        let text =
-            |code: &str| said(&format!("Server returned non-2xx status code: 404 Not Found: <Code>{code}</Code>"));
+        let text = |code: &str| {
+            boxed_error(&format!("Server returned non-2xx status code: 404 Not Found: <Code>{code}</Code>"))
+        };
         let key = Store::NotFound { path: "k".into(), source: text("NoSuchKey") };
         let bucket = Store::NotFound { path: "k".into(), source: text("NoSuchBucket") };
         let error = Failure::of(&key, None).into_error("read", "k");

@@ -69,8 +69,8 @@ pub struct S3ArchiveStorage {
     plain: Arc<AmazonS3>,
     /// The same client, with checksums.
     checksummed: Arc<AmazonS3>,
-    wants_checksums: AtomicBool,
-    ignores_conditions: AtomicBool,
+    requires_checksums: AtomicBool,
+    lacks_conditional_puts: AtomicBool,
     config: S3Config,
     access: Access,
     runtime: Runtime,
@@ -87,10 +87,10 @@ impl S3ArchiveStorage {
     pub fn new(config: S3Config) -> Result<S3ArchiveStorage> {
         let read = |path: &std::path::Path| read_file(StdEnv.disk(), path);
         let variable = |name: &str| std::env::var(name).ok();
-        S3ArchiveStorage::within(config, &ConfigSources { variable: &variable, read: &read })
+        S3ArchiveStorage::with_sources(config, &ConfigSources { variable: &variable, read: &read })
     }
 
-    fn within(config: S3Config, sources: &ConfigSources<'_>) -> Result<S3ArchiveStorage> {
+    fn with_sources(config: S3Config, sources: &ConfigSources<'_>) -> Result<S3ArchiveStorage> {
         config.validate()?;
         let access = credentials::find(&config, sources)?;
         let plain = client(&config, &access, false)?;
@@ -99,8 +99,8 @@ impl S3ArchiveStorage {
         Ok(S3ArchiveStorage {
             plain: Arc::new(plain),
             checksummed: Arc::new(checksummed),
-            wants_checksums: AtomicBool::new(false),
-            ignores_conditions: AtomicBool::new(false),
+            requires_checksums: AtomicBool::new(false),
+            lacks_conditional_puts: AtomicBool::new(false),
             runtime: Runtime::start()?,
             config,
             access,
@@ -114,16 +114,16 @@ impl S3ArchiveStorage {
 
     /// Returns the client whose puts this store accepts.
     fn store(&self) -> Arc<AmazonS3> {
-        if self.wants_checksums.load(Ordering::Relaxed) { self.checksummed.clone() } else { self.plain.clone() }
+        if self.requires_checksums.load(Ordering::Relaxed) { self.checksummed.clone() } else { self.plain.clone() }
     }
 
     /// Returns the location of `key` in the bucket.
     fn location(&self, operation: &'static str, key: &str) -> Result<Location> {
-        let whole =
+        let full_key =
             if self.config.prefix.is_empty() { key.to_string() } else { format!("{}/{key}", self.config.prefix) };
         // Keys that the client would normalise are refused, because two keys would then be one object.
-        match Location::parse(&whole) {
-            Ok(location) if !key.is_empty() && location.as_ref() == whole => Ok(location),
+        match Location::parse(&full_key) {
+            Ok(location) if !key.is_empty() && location.as_ref() == full_key => Ok(location),
             Ok(_) => Err(Failure::new("not a key of this archive", false).into_error(operation, key)),
             Err(error) => Err(Failure::new(error.to_string(), false).into_error(operation, key)),
         }
@@ -134,11 +134,11 @@ impl S3ArchiveStorage {
         &self,
         request: impl Future<Output = object_store::Result<T>> + Send + 'static,
     ) -> Result<T, Failure> {
-        self.settle(self.runtime.start_task(request))
+        self.wait_for(self.runtime.start_task(request))
     }
 
     /// Waits for a request.
-    fn settle<T: Send + 'static>(&self, pending: Pending<object_store::Result<T>>) -> Result<T, Failure> {
+    fn wait_for<T: Send + 'static>(&self, pending: Pending<object_store::Result<T>>) -> Result<T, Failure> {
         match pending.wait() {
             Some(Ok(value)) => Ok(value),
             Some(Err(error)) => Err(Failure::of(&error, self.access.keys.as_ref())),
@@ -151,27 +151,27 @@ impl S3ArchiveStorage {
         let location = location.clone();
         match self.run(async move { store.head(&location).await }) {
             Ok(meta) => Ok(Some(meta.size)),
-            Err(failure) if failure.absent => Ok(None),
+            Err(failure) if failure.not_found => Ok(None),
             Err(failure) => Err(failure),
         }
     }
 
     /// Puts an object that fits one request.
-    fn put_whole(&self, location: &Location, payload: PutPayload) -> Result<PutOutcome, Failure> {
-        if self.ignores_conditions.load(Ordering::Relaxed) {
+    fn put_single(&self, location: &Location, payload: PutPayload) -> Result<PutOutcome, Failure> {
+        if self.lacks_conditional_puts.load(Ordering::Relaxed) {
             return self.put_unconditionally(location, payload);
         }
-        match self.send_whole(location, payload.clone(), PutMode::Create) {
+        match self.send_single(location, payload.clone(), PutMode::Create) {
             Ok(()) => Ok(PutOutcome::Created),
             Err(refused) if refused.refusal == Refusal::Condition => {
                 let put = self.put_unconditionally(location, payload);
                 if put.is_ok() {
                     tracing::info!(
                         bucket = self.config.bucket,
-                        what = refused.what,
+                        what = refused.message,
                         "the object store does not support conditional puts"
                     );
-                    self.ignores_conditions.store(true, Ordering::Relaxed);
+                    self.lacks_conditional_puts.store(true, Ordering::Relaxed);
                 }
                 put.map_err(|_| refused)
             }
@@ -189,11 +189,11 @@ impl S3ArchiveStorage {
     fn put_unconditionally(&self, location: &Location, payload: PutPayload) -> Result<PutOutcome, Failure> {
         match self.length(location)? {
             Some(_) => Ok(PutOutcome::Exists),
-            None => self.send_whole(location, payload, PutMode::Overwrite).map(|()| PutOutcome::Created),
+            None => self.send_single(location, payload, PutMode::Overwrite).map(|()| PutOutcome::Created),
         }
     }
 
-    fn send_whole(&self, location: &Location, payload: PutPayload, mode: PutMode) -> Result<(), Failure> {
+    fn send_single(&self, location: &Location, payload: PutPayload, mode: PutMode) -> Result<(), Failure> {
         let store = self.store();
         let at = location.clone();
         let send = move || {
@@ -302,7 +302,7 @@ impl S3ArchiveStorage {
         parts: &mut Vec<PartId>,
     ) -> Result<(), Failure> {
         if let Some(oldest) = in_flight.pop_front() {
-            parts.push(self.settle(oldest)?);
+            parts.push(self.wait_for(oldest)?);
         }
         Ok(())
     }
@@ -313,7 +313,7 @@ impl S3ArchiveStorage {
         let at = location.clone();
         let upload = upload.to_string();
         if let Err(failure) = self.run(async move { store.abort_multipart(&at, &upload).await }) {
-            tracing::debug!(key = location.as_ref(), what = failure.what, "failed to abort a multipart upload");
+            tracing::debug!(key = location.as_ref(), what = failure.message, "failed to abort a multipart upload");
         }
     }
 
@@ -338,9 +338,9 @@ impl S3ArchiveStorage {
         if bytes > self.config.multipart_bytes {
             return self.put_parts(location, source);
         }
-        let mut whole = vec![0; bytes as usize];
-        source.read_at(&mut whole, 0)?;
-        Ok(self.put_whole(location, PutPayload::from(Bytes::from(whole))))
+        let mut body = vec![0; bytes as usize];
+        source.read_at(&mut body, 0)?;
+        Ok(self.put_single(location, PutPayload::from(Bytes::from(body))))
     }
 }
 
@@ -358,7 +358,7 @@ impl ArchiveStorage for S3ArchiveStorage {
         let location = self.location("put", key)?;
         let mut outcome = self.put(&location, source)?;
         if matches!(&outcome, Err(failure) if failure.refusal == Refusal::Checksum)
-            && !self.wants_checksums.swap(true, Ordering::Relaxed)
+            && !self.requires_checksums.swap(true, Ordering::Relaxed)
         {
             tracing::info!(bucket = self.config.bucket, "the bucket requires checksums");
             outcome = self.put(&location, source)?;
@@ -373,32 +373,32 @@ impl ArchiveStorage for S3ArchiveStorage {
 
     fn read(&self, key: &str, range: Range<u64>) -> Result<Vec<u8>> {
         let location = self.location("read", key)?;
-        let refuse = |failure: Failure| failure.into_error("read", key);
+        let read_error = |failure: Failure| failure.into_error("read", key);
         let wanted = range.end.saturating_sub(range.start);
         if wanted == 0 {
             // An empty range cannot be requested.
-            let absent = || Failure { absent: true, ..Failure::new("there is no such object", false) };
-            let length = self.length(&location).map_err(refuse)?;
-            return length.map(|_| Vec::new()).ok_or_else(|| refuse(absent()));
+            let not_found = || Failure { not_found: true, ..Failure::new("there is no such object", false) };
+            let length = self.length(&location).map_err(read_error)?;
+            return length.map(|_| Vec::new()).ok_or_else(|| read_error(not_found()));
         }
 
         let store = self.plain.clone();
         let shown = range.clone();
-        let bytes = self.run(async move { store.get_range(&location, range).await }).map_err(refuse)?;
+        let bytes = self.run(async move { store.get_range(&location, range).await }).map_err(read_error)?;
         if bytes.len() as u64 != wanted {
             let what = format!("received {} bytes for the range {}..{}", bytes.len(), shown.start, shown.end);
-            return Err(refuse(Failure::new(what, false)));
+            return Err(read_error(Failure::new(what, false)));
         }
         Ok(bytes.into())
     }
 
     fn list(&self, prefix: &str) -> Result<Vec<ObjectInfo>> {
         // The client lists whole directories, so the rest of the prefix is compared here.
-        let whole = match self.config.prefix.as_str() {
+        let full_key = match self.config.prefix.as_str() {
             "" => prefix.to_string(),
             before => format!("{before}/{prefix}"),
         };
-        let directory = match whole.rsplit_once('/') {
+        let directory = match full_key.rsplit_once('/') {
             None | Some(("", _)) => None,
             Some((directory, _)) => {
                 let parsed = Location::parse(directory);
@@ -406,9 +406,10 @@ impl ArchiveStorage for S3ArchiveStorage {
             }
         };
         let found = self.list_below(directory).map_err(|failure| failure.into_error("list", prefix))?;
-        let own = whole.len() - prefix.len();
-        let wanted = found.into_iter().filter(|meta| meta.location.as_ref().starts_with(&whole));
-        let info = |meta: ObjectMeta| ObjectInfo { key: meta.location.as_ref()[own..].to_string(), bytes: meta.size };
+        let base_len = full_key.len() - prefix.len();
+        let wanted = found.into_iter().filter(|meta| meta.location.as_ref().starts_with(&full_key));
+        let info =
+            |meta: ObjectMeta| ObjectInfo { key: meta.location.as_ref()[base_len..].to_string(), bytes: meta.size };
         let mut objects: Vec<ObjectInfo> = wanted.map(info).collect();
         objects.sort_unstable();
         Ok(objects)
@@ -418,7 +419,7 @@ impl ArchiveStorage for S3ArchiveStorage {
         let store = self.plain.clone();
         let location = self.location("delete", key)?;
         match self.run(async move { store.delete(&location).await }) {
-            Err(failure) if !failure.absent => Err(failure.into_error("delete", key)),
+            Err(failure) if !failure.not_found => Err(failure.into_error("delete", key)),
             _ => Ok(()),
         }
     }
@@ -439,17 +440,17 @@ fn part_bytes(bytes: u64, wanted: u64) -> u64 {
 
 /// Repeats a request with a body while the store reports that the body did not arrive in time. The client treats this
 /// report as a final refusal.
-async fn with_retries<T, F>((attempts_max, pause): (u32, Duration), send: impl Fn() -> F) -> object_store::Result<T>
+async fn with_retries<T, F>((attempts_max, delay): (u32, Duration), send: impl Fn() -> F) -> object_store::Result<T>
 where
     F: Future<Output = object_store::Result<T>>,
 {
     let mut attempt = 1;
     loop {
         match send().await {
-            Err(error) if attempt < attempts_max && Failure::of(&error, None).refusal == Refusal::Late => {}
+            Err(error) if attempt < attempts_max && Failure::of(&error, None).refusal == Refusal::RequestTimeout => {}
             done => return done,
         }
-        tokio::time::sleep(pause * attempt).await;
+        tokio::time::sleep(delay * attempt).await;
         attempt += 1;
     }
 }
@@ -499,6 +500,6 @@ fn client(config: &S3Config, access: &Access, checksummed: bool) -> Result<Amazo
 
     builder.build().map_err(|error| {
         let failure = Failure::of(&error, access.keys.as_ref());
-        Error::invalid_argument(format_args!("S3: {}", failure.what))
+        Error::invalid_argument(format_args!("S3: {}", failure.message))
     })
 }

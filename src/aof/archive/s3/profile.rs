@@ -81,13 +81,15 @@ pub(super) fn find(credentials: &str, config: &str, name: &str) -> Result<Profil
     };
 
     let services = value("services");
-    let is_meant = |section: &str| match section.strip_prefix("services") {
+    let is_services_section = |section: &str| match section.strip_prefix("services") {
         Some(rest) if rest.starts_with([' ', '\t']) => Some(rest.trim()) == services.as_deref(),
         _ => false,
     };
-    let of_services = services.as_ref().and_then(|_| nested_value(config, is_meant, "s3", "endpoint_url"));
-    let endpoint = value("endpoint_url_s3").or(of_services).or_else(|| value("endpoint_url"));
-    let missing_services = if services.is_some() && !has_section(config, is_meant) { services.clone() } else { None };
+    let service_endpoint =
+        services.as_ref().and_then(|_| nested_value(config, is_services_section, "s3", "endpoint_url"));
+    let endpoint = value("endpoint_url_s3").or(service_endpoint).or_else(|| value("endpoint_url"));
+    let missing_services =
+        if services.is_some() && !has_section(config, is_services_section) { services.clone() } else { None };
     Ok(Profile { keys, region: value("region"), endpoint, missing_services })
 }
 
@@ -119,18 +121,18 @@ fn section_lines(text: &str, wanted: impl Fn(&str) -> bool) -> Vec<(&str, &str)>
 }
 
 /// Returns the value of `key` in the indented lines below `above =`, in the wanted sections.
-fn nested_value(text: &str, wanted: impl Fn(&str) -> bool, above: &str, key: &str) -> Option<String> {
+fn nested_value(text: &str, wanted: impl Fn(&str) -> bool, parent: &str, key: &str) -> Option<String> {
     let mut inside = false;
-    let mut below = false;
+    let mut in_parent = false;
     let mut found = None;
     for line in text.lines() {
         if let Some(name) = section_of(line) {
             inside = wanted(name);
-            below = false;
+            in_parent = false;
         } else if inside && let Some((name, value)) = line.split_once('=') {
             if !line.starts_with([' ', '\t']) {
-                below = name.trim() == above;
-            } else if below && name.trim() == key {
+                in_parent = name.trim() == parent;
+            } else if in_parent && name.trim() == key {
                 found = Some(without_comment(value).to_string());
             }
         }
@@ -194,7 +196,7 @@ aws_secret_access_key = SK
 ";
 
     #[test]
-    fn both_files_are_one_profile() {
+    fn credentials_and_config_files_are_merged() {
         let profile = find(CREDENTIALS, CONFIG, "default").unwrap();
         assert_eq!(profile.keys, Some(S3Keys::new("AKDEFAULT", "a/b+c=#d", None)));
         assert_eq!(profile.region.as_deref(), Some("eu-central-1"));
@@ -226,8 +228,8 @@ aws_secret_access_key = SK
         assert_eq!(find(CREDENTIALS, "", "half"), Err(ProfileError::Half { missing: "aws_secret_access_key" }));
         assert_eq!(find("", CONFIG, "half2"), Err(ProfileError::Half { missing: "aws_access_key_id" }));
         assert_eq!(find("", CONFIG, "role"), Err(ProfileError::Indirect { by: "role_arn" }));
-        let said = ProfileError::Indirect { by: "role_arn" }.to_string();
-        assert!(said.contains("role_arn") && said.contains("export-credentials"));
+        let message = ProfileError::Indirect { by: "role_arn" }.to_string();
+        assert!(message.contains("role_arn") && message.contains("export-credentials"));
     }
 
     #[test]

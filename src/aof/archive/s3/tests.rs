@@ -34,19 +34,19 @@ fn failures_are_typed_and_show_no_key() {
         ("delete", store.delete("a/b").unwrap_err()),
     ];
 
-    for (tried, error) in &errors {
+    for (expected, error) in &errors {
         assert_eq!(error.kind(), &ErrorKind::Remote, "{error}");
         let Some(LogError::RemoteStorage { operation, key, what, retryable }) = LogError::of(error) else {
-            panic!("not the archive's: {error}")
+            panic!("expected an archive error: {error}")
         };
-        assert_eq!((operation, *retryable), (tried, true), "{error}");
+        assert_eq!((operation, *retryable), (expected, true), "{error}");
         assert!(key.starts_with("a/") && what.starts_with("cannot connect"), "{error}");
     }
 
-    let shown = format!("{store:?} {store:#?} {:?} {:?} {errors:?}", store.config, store.access);
-    let said: String = errors.iter().map(|(_, error)| error.to_string()).collect();
+    let debug = format!("{store:?} {store:#?} {:?} {:?} {errors:?}", store.config, store.access);
+    let display: String = errors.iter().map(|(_, error)| error.to_string()).collect();
     for secret in SECRETS {
-        assert!(!shown.contains(secret) && !said.contains(secret), "{shown} {said}");
+        assert!(!debug.contains(secret) && !display.contains(secret), "{debug} {display}");
     }
 }
 
