@@ -52,7 +52,7 @@ fn append(log: &Log<TestEnv>, kind: FrameKind, payload: &[u8]) -> Result<Appende
     log.append(&Append { kind, count: 1, first_id: Some(7), tag: 3, parts: &[one, two] })
 }
 
-/// Appends and syncs the records `numbers`, of each kind in turn.
+/// Appends and syncs one record per number, cycling through the frame kinds.
 fn write(log: &Log<TestEnv>, numbers: Range<usize>) -> Vec<Payload> {
     let kinds = [FrameKind::Data, FrameKind::Meta, FrameKind::Rewrite];
     numbers
@@ -86,7 +86,7 @@ fn frames_round_trip_and_no_file_contains_plaintext() {
     let env = TestEnv::default();
     let (log, _) = open(&env, Some(ring(1, &[1]))).unwrap();
     let mut all = write(&log, 0..40);
-    // Longer than the limit for writes without a copy in an unencrypted log.
+    // Large enough that an unencrypted log would bypass the write buffer.
     let large = (FrameKind::Data, b"the secret ".repeat(40_000));
     let appended = append(&log, large.0, &large.1).unwrap();
     assert_eq!(appended.end.0 - appended.lsn.0, frame_bytes((large.1.len() + TAG_BYTES) as u64));
@@ -216,7 +216,8 @@ fn no_plaintext_remains_after_unencrypted_segments_are_dropped() {
     }
 }
 
-/// Runs a log through three opens: plain, encrypted, rotated. Returns the acknowledged and the issued records.
+/// Opens the log unencrypted, then encrypted, then with a rotated key. Returns how many records were acknowledged and
+/// issued.
 fn run_workload(env: &TestEnv) -> (usize, usize) {
     let mut acknowledged = 0;
     let mut issued = 0;
@@ -293,7 +294,7 @@ fn forged_frames_are_corruption_and_never_a_torn_tail() {
     type Forgery = fn(&mut FrameHeader, &mut Vec<u8>);
     let forgeries: [(&str, Forgery); 6] = [
         ("is not encrypted", |header, _| {
-            // A plain frame of the same length: the bytes of the tag become payload.
+            // Turn it into a plaintext frame of the same size by counting the tag as payload.
             header.tagged = false;
             header.len += TAG_BYTES as u32;
         }),
@@ -305,7 +306,7 @@ fn forged_frames_are_corruption_and_never_a_torn_tail() {
     ];
 
     for (expected, forgery) in forgeries {
-        // In the last segment, and in one before.
+        // Cover both the active segment and a sealed one.
         for records in [1, 30] {
             let env = TestEnv::default();
             let (log, _) = open(&env, Some(ring(1, &[1]))).unwrap();

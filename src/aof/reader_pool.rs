@@ -25,12 +25,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// Counters of readers.
+/// Cursor and segment cache statistics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReaderStats {
-    /// Cursors at the moment.
+    /// Number of open cursors.
     pub cursors: usize,
-    /// Segments open at the moment.
+    /// Number of open segments.
     pub segments: usize,
     /// Segments that were already open when a cursor needed them.
     pub hits: u64,
@@ -60,7 +60,7 @@ impl Drop for CursorPermit {
     }
 }
 
-/// The readers of one log.
+/// Limits a log's cursors and caches its open segments.
 pub struct ReaderPool<E: Env> {
     chain: Arc<dyn SegmentChain<E>>,
     table: Mutex<E, Table<E>>,
@@ -72,7 +72,7 @@ pub struct ReaderPool<E: Env> {
 }
 
 impl<E: Env> ReaderPool<E> {
-    /// Reads `chain` with at most `cursors_max` cursors, keeping up to `segments_max` segments open.
+    /// Creates a pool over `chain` that allows `cursors_max` cursors and caches up to `segments_max` open segments.
     pub fn new(chain: Arc<dyn SegmentChain<E>>, segments_max: usize, cursors_max: usize) -> Arc<ReaderPool<E>> {
         Arc::new(ReaderPool {
             chain,

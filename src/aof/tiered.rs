@@ -17,15 +17,15 @@ use crate::log::types::Lsn;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The archived part of a log: where the log begins, and its archived segments. Called often, on any thread. All
-/// answers except [`open`](Self::open) come from memory.
+/// The archived part of a log. Its methods are called frequently from any thread, so only [`open`](Self::open) may
+/// perform I/O.
 pub trait ArchivedSegments: Send + Sync + 'static {
     /// Returns the oldest record kept, or 0 if no limit is recorded. Readers skip earlier records of the oldest
     /// segment.
     fn first_id(&self) -> u64;
 
-    /// Returns the archived segment at `at`, even if it is also on disk. Only segments with kept records count, and all
-    /// of them have an end.
+    /// Returns the archived segment that matches `at`, even if it also has a local copy. Fully truncated segments are
+    /// excluded.
     fn locate(&self, at: SegmentQuery) -> Option<SegmentMeta>;
 
     /// Opens the image of the archived segment `number`.
@@ -49,7 +49,7 @@ impl<E: Env> TieredChain<E> {
         TieredChain { env, local, archived }
     }
 
-    /// Returns the oldest archived segment, if the oldest local one continues the archived ones.
+    /// Returns the oldest archived segment if it is older than every local one.
     fn oldest_archived(&self, first_local: Option<&SegmentMeta>) -> Option<SegmentMeta> {
         let first = self.archived.locate(SegmentQuery::First)?;
         first_local.is_none_or(|local| first.number < local.number).then_some(first)
@@ -81,7 +81,7 @@ impl<E: Env> SegmentChain<E> for TieredChain<E> {
         let is_local = first.as_ref().is_some_and(starts_by_target);
         if is_local || self.oldest_archived(first.as_ref()).is_none() {
             let found = self.local.locate(at)?;
-            // The oldest local segment may have left the disk since the search.
+            // The oldest local segment may have been dropped between the two lookups.
             let was_evicted = is_local && !found.as_ref().is_some_and(starts_by_target);
             return Ok(if was_evicted { self.archived.locate(at).or(found) } else { found });
         }

@@ -1,4 +1,4 @@
-//! Reading a directory while a writer rolls, drops, recycles and dies.
+//! Tests read-only views while a writer rolls, drops and recycles segments, or crashes.
 
 use super::cursor::{Cursor, CursorStart};
 use super::reader_pool::ReaderPool;
@@ -80,8 +80,8 @@ fn view_is_read_only_and_stops_at_the_recorded_durable_lsn() {
     assert_eq!(first_bytes(all), [60]);
 }
 
-/// Returns a log in the middle of a roll, and a view opened before it. The later segment has no name yet. Its frames
-/// are after the end of the earlier segment, and are cut off there afterwards.
+/// Returns a log in the middle of a roll, and a view opened earlier. The new segment has not been renamed into place,
+/// so its frames are still carried past the end of the old one.
 fn log_mid_roll(segment_bytes: u64) -> (TestEnv, Arc<ReadOnlyChain<TestEnv>>, Lsn, Log<TestEnv>) {
     let env = TestEnv::default();
     let log = open_with(&env, segment_bytes);

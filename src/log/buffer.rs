@@ -38,42 +38,42 @@ pub(super) const MARK_PAYLOAD: [u8; 8] = [0; 8];
 /// Size of a MARK frame.
 const MARK_BYTES: u64 = frame_bytes(MARK_PAYLOAD.len() as u64);
 
-/// The frames between the last write and the end of the log.
+/// Holds frames that have been appended but not yet written to the OS.
 pub(super) struct LogBuffer {
     /// The encoded frames.
     bytes: Vec<u8>,
     /// Number of buffered records.
     records: u64,
-    /// The last frame, if more appends may join it.
+    /// The last frame, while further appends can still be merged into it.
     open: Option<OpenFrame>,
-    /// Index of the next frame's segment, if the log keeps indexes.
+    /// The current segment's index, if indexing is enabled.
     index: Option<SegmentIndex>,
     /// Position of the first byte.
     start: u64,
     /// Where the next frame begins.
     end: u64,
-    /// The segment of the next frame.
+    /// The current segment, which will receive the next frame.
     segment: SegmentHeader,
-    /// Key of the next frame's segment, if that is encrypted.
+    /// The current segment's key, if it is encrypted.
     key: Option<SegmentKey>,
     keys: Option<KeyRing>,
-    /// Time of the current group of frames.
+    /// Timestamp shared by the buffered frames.
     ts: u64,
-    /// Set while the wall clock is behind `ts`: the monotonic time from which `ts` advances.
+    /// While the wall clock is behind `ts`, the monotonic instant from which `ts` is advanced.
     wall_behind_since: Option<Mono>,
-    /// Id of the next record, if ids are contiguous.
+    /// ID of the next record, if IDs are contiguous.
     next_id: u64,
     /// Highest position that a frame records as durable.
     claimed: u64,
     /// End of the last frame that is not a MARK.
     content_end: u64,
-    /// The log is closed to appends; never reset.
+    /// Set once the log stops accepting appends. Never cleared.
     pub(super) closed: bool,
-    /// The segment file has not been renamed into place yet.
+    /// True until the new segment file has been renamed into place.
     rolling: bool,
     /// End of the segment file's allocated space. Frames must end before it.
     allocated_end: u64,
-    /// The latest possible end of the segment.
+    /// The position that the segment must not grow past.
     limit: u64,
     segment_bytes: u64,
     joined_bytes: usize,
@@ -81,18 +81,18 @@ pub(super) struct LogBuffer {
     counts: Counts,
 }
 
-/// A frame that has no header yet.
+/// A buffered frame whose header has not been encoded yet.
 struct OpenFrame {
     lsn: u64,
-    /// Complete except for the payload's checksum.
+    /// The header so far. Only the payload checksum is missing.
     header: FrameHeader,
 }
 
-/// Counters of appends since the log was opened.
+/// Append counters, accumulated since the log was opened.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Counts {
     pub(super) appends: u64,
-    /// Growth of the log in bytes.
+    /// Bytes added to the log.
     pub(super) bytes: u64,
 }
 
@@ -108,11 +108,11 @@ pub(super) struct Undo {
 /// The space that a frame needs before it can be staged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SpaceNeeded {
-    /// None: the frame fits.
+    /// The frame fits in the allocated space.
     Enough,
     /// The file must be allocated up to this position.
     Until(u64),
-    /// The frame needs the next segment.
+    /// The log must roll to a new segment first.
     Next,
 }
 
@@ -136,7 +136,7 @@ pub(super) struct Position {
     pub(super) segment: SegmentHeader,
     /// Time of the last frame.
     pub(super) ts: u64,
-    /// Id of the next record.
+    /// ID of the next record.
     pub(super) next_id: u64,
     /// Highest position that a frame records as durable.
     pub(super) claimed: u64,
@@ -145,7 +145,7 @@ pub(super) struct Position {
 }
 
 impl LogBuffer {
-    /// Continues at `position` in a file of `file_bytes`.
+    /// Creates a buffer that resumes at `position`, in a segment file that is `file_bytes` long.
     pub(super) fn new(
         position: Position,
         file_bytes: u64,
@@ -191,15 +191,15 @@ impl LogBuffer {
         stage
     }
 
-    /// Allows frames up to the end of a file of `file_bytes`.
+    /// Records that the segment file has been allocated up to `file_bytes`.
     pub(super) fn set_room(&mut self, file_bytes: u64) {
         let base_lsn = self.segment.base_lsn;
         self.limit = self.limit.max(base_lsn + self.segment_bytes - HEADER_BYTES as u64);
         self.allocated_end = self.limit.min(base_lsn + (file_bytes - HEADER_BYTES as u64) / ALIGN * ALIGN);
     }
 
-    /// Returns the space that a frame with a payload of `len` bytes needs. If it would be the first frame of the
-    /// segment, the segment may become longer.
+    /// Returns the space needed to stage a `len`-byte payload. An empty segment's limit is raised if necessary, so that
+    /// an oversized frame can still be stored.
     pub(super) fn wants(&mut self, len: usize) -> SpaceNeeded {
         let until = self.end + self.segment.frame_bytes(len as u64) + self.trailer_bytes();
         if until <= self.allocated_end {
@@ -211,7 +211,7 @@ impl LogBuffer {
         if until <= self.limit { SpaceNeeded::Until(until) } else { SpaceNeeded::Next }
     }
 
-    /// Raises the segment's limit so that a frame with a payload of `len` bytes fits, with some space after it.
+    /// Raises the segment limit so that a `len`-byte payload fits with some space to spare.
     pub(super) fn lengthen(&mut self, len: usize) {
         let required_end = self.end + self.segment.frame_bytes(len as u64) + self.trailer_bytes();
         self.limit = self.limit.max(required_end + self.segment_bytes / 8 / ALIGN * ALIGN);
@@ -235,13 +235,13 @@ impl LogBuffer {
         self.counts = undo.counts;
     }
 
-    /// Returns the bytes after the next frame that are kept free for the frames that end the segment.
+    /// Returns how many bytes must stay free after the next frame for the closing MARK and FOOTER.
     fn trailer_bytes(&self) -> u64 {
         // The next frame may add an index entry.
         MARK_BYTES + self.index.as_ref().map_or(0, |index| footer_frame_bytes(index.sparse.entries().len() + 1))
     }
 
-    /// Returns the latest possible end of the segment.
+    /// Returns the position that the segment must not grow past.
     pub(super) fn limit(&self) -> u64 {
         self.limit
     }
@@ -251,7 +251,7 @@ impl LogBuffer {
         self.content_end > self.segment.base_lsn
     }
 
-    /// Returns the end of the segment, with its FOOTER, if it were sealed at this point.
+    /// Returns where the segment would end, including its FOOTER, if it were sealed now.
     pub(super) fn sealed_end(&self) -> u64 {
         self.end + self.index.as_ref().map_or(0, |index| footer_frame_bytes(index.sparse.entries().len()))
     }
@@ -302,7 +302,7 @@ impl LogBuffer {
         self.end
     }
 
-    /// Returns the earliest position of the next append.
+    /// Returns a lower bound on the next append's position.
     pub(super) fn next_lsn(&self) -> u64 {
         let open = self.open.as_ref();
         open.map_or(self.end, |OpenFrame { lsn, header }| position_in(*lsn, header.len as usize))
@@ -313,7 +313,7 @@ impl LogBuffer {
         self.bytes.len()
     }
 
-    /// Returns the start of the next frame's segment.
+    /// Returns the current segment's base LSN.
     pub(super) fn base_lsn(&self) -> Lsn {
         Lsn(self.segment.base_lsn)
     }
@@ -328,8 +328,8 @@ impl LogBuffer {
         self.segment.log_id
     }
 
-    /// Returns the log's time. The wall clock may step back, but the log's time does not. It advances at half speed
-    /// until the wall clock has caught up, so that records still age.
+    /// Returns the current log time, which never goes backwards. If the wall clock steps back, log time advances at
+    /// half speed until the wall clock catches up, so that records still age.
     pub(super) fn time<E: Env>(&mut self, env: &E) -> u64 {
         let wall = env.wall().0;
         if wall >= self.ts {
@@ -346,13 +346,13 @@ impl LogBuffer {
         self.ts
     }
 
-    /// Returns the id of the next record, if ids are contiguous.
+    /// Returns the ID of the next record, if IDs are contiguous.
     pub(super) fn next_id(&self) -> u64 {
         self.next_id
     }
 
-    /// Returns the position where a search for `what` begins in the segment of the next frame, or `None` while that
-    /// segment cannot be read.
+    /// Returns a position in the current segment from which to scan for `what`. Returns `None` during a roll, without
+    /// an index, or if the target is in an earlier segment.
     pub(super) fn find(&self, what: Find) -> Option<Lsn> {
         if self.rolling {
             return None;
@@ -367,7 +367,7 @@ impl LogBuffer {
         begins_before.then_some(Lsn(found.unwrap_or(self.segment.base_lsn)))
     }
 
-    /// Returns the counters of appends.
+    /// Returns the append counters.
     pub(super) fn counts(&self) -> Counts {
         self.counts
     }
@@ -414,7 +414,7 @@ impl LogBuffer {
         Ok(Some(appended))
     }
 
-    /// Adds an append to the open frame, if it is allowed there and fits.
+    /// Merges `append` into the open frame. Returns `None` if the two are incompatible or the result would not fit.
     #[inline]
     fn join(&mut self, append: &Append<'_>, first_id: u64, len: usize) -> Option<Appended> {
         let trailer_bytes = self.trailer_bytes();
@@ -448,7 +448,7 @@ impl LogBuffer {
         Some(Appended { first_id, ts, lsn: Lsn(position_in(lsn, previous_len)), end: Lsn(position_in(lsn, joined)) })
     }
 
-    /// Writes the header of the open frame.
+    /// Checksums the open frame, if any, and encodes its header.
     fn close_frame<E: Env>(&mut self, env: &E) {
         let Some(OpenFrame { lsn, header }) = self.open.take() else { return };
         let at = (lsn - self.start) as usize + FRAME_BYTES;
@@ -486,7 +486,7 @@ impl LogBuffer {
         }))
     }
 
-    /// Encrypts the frame at `lsn`, whose payload is the last part of the staged bytes.
+    /// Encrypts the last staged frame, which starts at `lsn`.
     fn encrypt_last_frame<E: Env>(&mut self, env: &E, header: FrameHeader, lsn: u64) {
         let payload = (lsn - self.start) as usize + FRAME_BYTES;
         let Some(key) = &self.key else { unreachable!("a tagged frame has a key") };
@@ -496,7 +496,7 @@ impl LogBuffer {
         self.put_header(env, FrameHeader { payload_crc, ..header }, lsn);
     }
 
-    /// Returns the id of the first record of `append`, or an error if the append is invalid.
+    /// Validates `append` and returns its first record ID.
     #[inline]
     fn validate(&self, append: &Append<'_>) -> Result<u64> {
         let first_id = match append.first_id {
@@ -565,7 +565,7 @@ impl LogBuffer {
         Some((Appended { first_id, ts: self.ts, lsn: Lsn(lsn), end: Lsn(self.end) }, header))
     }
 
-    /// Moves the end of the log to `end`, after `append`.
+    /// Advances the end of the log to `end` and updates the counters for `append`.
     #[inline]
     fn grow_to(&mut self, end: u64, append: &Append<'_>) {
         let grown = end - std::mem::replace(&mut self.end, end);
@@ -587,14 +587,14 @@ impl LogBuffer {
         Ok(self.push(env, &mark, Some(crc32c(&[], &parts)), durable)?.map(|appended| appended.end.0))
     }
 
-    /// Moves everything into `batch`, and reuses the batch's buffer for the next frames.
+    /// Drains the staged frames into `batch`, swapping buffers to avoid an allocation.
     pub(super) fn take<E: Env>(&mut self, env: &E, batch: &mut FrameBatch) {
         assert!(batch.bytes.is_empty(), "a batch is written before the next");
         self.close_frame(env);
         std::mem::swap(&mut self.bytes, &mut batch.bytes);
         batch.records = std::mem::take(&mut self.records);
         batch.start = self.start;
-        // The payload of a direct frame is not among the staged bytes.
+        // Use `end`, because a direct frame's payload is not counted in the staged bytes.
         self.start = self.end;
     }
 }

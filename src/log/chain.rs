@@ -24,12 +24,12 @@ use crate::planted;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Metadata of a segment, known without opening it.
+/// Segment metadata that is available without opening the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentMeta {
-    /// Position in the chain, from 1.
+    /// The segment number, starting at 1.
     pub number: u64,
-    /// Where its first frame begins.
+    /// LSN of the first frame.
     pub base_lsn: Lsn,
     /// Where the next segment begins; `None` while this one is being written.
     pub end_lsn: Option<Lsn>,
@@ -37,7 +37,7 @@ pub struct SegmentMeta {
     pub base_id: u64,
     /// Lower bound on the first frame's timestamp, in microseconds since 1970.
     pub base_ts: u64,
-    /// The salt of this generation of the file, or zeros if it is not known.
+    /// The salt that identifies this generation of the file, or zeros if unknown.
     pub salt: [u8; 16],
 }
 
@@ -57,7 +57,8 @@ pub enum SegmentQuery {
 }
 
 impl SegmentQuery {
-    /// Returns the index of the segment among `count` spans, oldest first. `segment` returns the span at an index.
+    /// Searches `count` segments, ordered oldest first, and returns the index of the match. `segment` maps an index to
+    /// its metadata.
     pub fn index_in(self, count: usize, segment: impl Fn(usize) -> SegmentMeta) -> Option<usize> {
         let last_matching = |predicate: &dyn Fn(&SegmentMeta) -> bool| {
             let (mut low, mut high) = (0, count);
@@ -80,7 +81,7 @@ impl SegmentQuery {
     }
 }
 
-/// The records that a reader sees.
+/// Controls which records a reader can see.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Visibility {
     /// Records that survive a power loss. A record that was read never disappears.
@@ -93,7 +94,7 @@ pub enum Visibility {
 /// Where a log begins for its readers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogStart {
-    /// Where the oldest kept segment begins.
+    /// Base LSN of the oldest retained segment.
     pub lsn: Lsn,
     /// The oldest retained record. Earlier records in the same segment are hidden.
     pub id: u64,
@@ -118,16 +119,16 @@ pub trait SegmentChain<E: Env>: Send + Sync + 'static {
     /// Fails if the chain needs to list a directory and cannot.
     fn first(&self) -> Result<LogStart>;
 
-    /// Returns the end of the visible records, which is the end of a frame.
+    /// Returns the end of the visible records, which is always a frame boundary.
     ///
     /// # Errors
-    /// As [`first`](Self::first).
+    /// Same as [`first`](Self::first).
     fn visible(&self, visibility: Visibility) -> Result<Lsn>;
 
-    /// Returns the segment at `at`, or `None` if there is none.
+    /// Returns the segment that matches `at`, if any.
     ///
     /// # Errors
-    /// As [`first`](Self::first).
+    /// Same as [`first`](Self::first).
     fn locate(&self, at: SegmentQuery) -> Result<Option<SegmentMeta>>;
 
     /// Opens a segment for reading. It stays readable while the reader is held, even if it is truncated.
@@ -136,17 +137,17 @@ pub trait SegmentChain<E: Env>: Send + Sync + 'static {
     /// [`NotFound`](crate::ErrorKind::NotFound) if the segment was dropped, or any error from reading its header.
     fn open(&self, segment: &SegmentMeta) -> Result<Arc<SegmentReader<E>>>;
 
-    /// Returns a frame at or before `at` in the segment being written, from which a search can begin. `None` if no such
-    /// frame is known: the segment is then read from its start.
+    /// Returns a frame position in the active segment from which to scan for `at`. If this returns `None`, the caller
+    /// scans from the start of the segment.
     fn hint(&self, _at: SegmentQuery) -> Option<Lsn> {
         None
     }
 
-    /// Returns true if the file opened by `reader` is still that segment. Called after a bad frame, because another
-    /// process may have overwritten the file.
+    /// Returns true if `reader`'s file still holds the same segment. Called after reading a bad frame, because another
+    /// process may have recycled the file.
     ///
     /// # Errors
-    /// As [`first`](Self::first).
+    /// Same as [`first`](Self::first).
     fn is_current(&self, _reader: &SegmentReader<E>) -> Result<bool> {
         Ok(true)
     }
@@ -175,7 +176,7 @@ pub trait SegmentChain<E: Env>: Send + Sync + 'static {
     /// Blocks until records after `seen` are visible, for at most `timeout`.
     ///
     /// # Errors
-    /// As [`is_open`](Self::is_open).
+    /// Same as [`is_open`](Self::is_open).
     fn wait(&self, seen: Lsn, visibility: Visibility, timeout: Option<Duration>) -> Result<WaitOutcome>;
 
     /// Returns the notifier that wakes tasks waiting for more records, if the chain has one.
@@ -224,7 +225,7 @@ impl<E: Env> SegmentChain<E> for LocalChain<E> {
 
     fn is_open(&self) -> Result<bool> {
         let Some(error) = self.0.poisoned() else { return Ok(!self.0.has_stopped()) };
-        // When its last handle is dropped, the log is closed for its readers, not poisoned.
+        // Dropping the last handle poisons the log with `Closed`, which readers treat as a normal close.
         if *error.kind() == ErrorKind::Closed { Ok(false) } else { Err(error) }
     }
 
@@ -262,7 +263,7 @@ impl SealedSegment {
 }
 
 impl<E: Env> Segments<E> {
-    /// Returns the segment at `at`.
+    /// Returns the segment that matches `at`, if any.
     pub(super) fn locate(&self, at: SegmentQuery) -> Option<SegmentMeta> {
         let closed = self.closed.len();
         // During a roll the last closed segment is still the active one.
@@ -286,7 +287,7 @@ impl<E: Env> Segments<E> {
 
     /// Opens segment `number` for reading, or returns the existing reader.
     ///
-    /// The caller holds the lock of the segments, so that the file cannot be dropped before it is open.
+    /// The caller holds the segment lock, so the file cannot be dropped while it is being opened.
     pub(super) fn open_reader(&mut self, number: u64) -> Result<Arc<SegmentReader<E>>> {
         let Some(segment) = self.locate(SegmentQuery::Number(number)) else {
             return Err(Error::not_found(format_args!("segment {number} of {} is gone", self.dir.display())));
@@ -317,7 +318,8 @@ impl<E: Env> Segments<E> {
         Ok(reader)
     }
 
-    /// Returns true if a dropped segment's file may be overwritten: no reader has it open (R11).
+    /// Returns true if a dropped segment's file can be recycled, which requires that no reader has it open (rule R11 in
+    /// `log`).
     pub(super) fn may_recycle(&mut self, number: u64) -> bool {
         let has_reader = self.readers.remove(&number).is_some_and(|reader| reader.strong_count() > 0);
         planted!(self.env, "aof_recycle_under_reader" => return true);

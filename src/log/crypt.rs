@@ -56,7 +56,7 @@ pub struct KeyRing(Arc<Keys>);
 
 struct Keys {
     current: u32,
-    /// Sorted by number.
+    /// Sorted by key ID.
     keys: Vec<(u32, Zeroizing<[u8; KEY_BYTES]>)>,
 }
 
@@ -153,7 +153,7 @@ impl fmt::Debug for KeyRing {
     }
 }
 
-/// Reads a number and 64 hexadecimal digits.
+/// Parses a key ID followed by 64 hex digits.
 fn parse_key_line(line: &str) -> Option<(u32, [u8; KEY_BYTES])> {
     let (number, digits) = line.trim().split_once(char::is_whitespace)?;
     let digits = digits.trim_start().as_bytes();
@@ -168,12 +168,12 @@ fn parse_key_line(line: &str) -> Option<(u32, [u8; KEY_BYTES])> {
     Some((number.parse().ok()?, key))
 }
 
-/// The purpose of a key. Keys of different purposes are independent.
+/// What a derived key encrypts. Each purpose yields an independent key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// The frames of a segment.
+    /// Segment frames.
     Segment,
-    /// The blocks of an archived object.
+    /// Blocks in an archived object.
     Object,
     /// Files in another store that shares the master keys. The string is that store's name for the file type.
     Other(&'static str),
@@ -196,18 +196,18 @@ pub struct KeyScope {
     pub purpose: Purpose,
     /// Master key ID, or 0 for none.
     pub key_id: u32,
-    /// Id of the log.
+    /// ID of the log.
     pub log_id: [u8; 16],
-    /// Number of the segment, or of another file.
+    /// The segment number, or the file number for other file types.
     pub segment_no: u64,
     /// The log's epoch when the segment was created.
     pub epoch: u64,
-    /// Fresh random bytes of this segment or object.
+    /// A random salt, generated for this segment or object.
     pub salt: [u8; 16],
 }
 
 impl KeyScope {
-    /// Returns the scope of the segment of `header`.
+    /// Returns the key scope for the segment that `header` describes.
     pub fn of_segment(header: &SegmentHeader) -> KeyScope {
         KeyScope {
             purpose: Purpose::Segment,
@@ -246,7 +246,7 @@ impl SegmentKey {
         SegmentKey { cipher, check: check.try_into().unwrap_or_else(|_| unreachable!("a check of 8 bytes")) }
     }
 
-    /// Returns the key check.
+    /// Returns the key check value, which is used to detect a wrong master key.
     pub fn check(&self) -> [u8; KEY_CHECK_BYTES] {
         self.check
     }
@@ -265,14 +265,14 @@ impl SegmentKey {
         self.cipher.decrypt_inout_detached(&nonce(number).into(), associated, bytes.into(), &(*tag).into()).is_ok()
     }
 
-    /// Encrypts the payload of the frame `header` at `lsn` in place and returns its tag.
+    /// Encrypts `payload` in place for the frame at `lsn` and returns the authentication tag.
     pub fn seal_frame(&self, header: &FrameHeader, lsn: u64, payload: &mut [u8]) -> [u8; TAG_BYTES] {
         assert!(header.tagged && header.len as usize == payload.len(), "the header says how the payload is stored");
         self.seal(lsn, &header.associated_data(), payload)
     }
 
-    /// Decrypts the stored bytes after the header of the frame at `lsn`, in place. The payload is all but the last
-    /// [`TAG_BYTES`]. Returns false if authentication fails.
+    /// Decrypts the frame at `lsn` in place. `stored` is the payload followed by its tag of [`TAG_BYTES`] bytes.
+    /// Returns false if authentication fails.
     #[must_use]
     pub fn open_frame(&self, header: &FrameHeader, lsn: u64, stored: &mut [u8]) -> bool {
         match stored.split_last_chunk_mut::<TAG_BYTES>() {
@@ -282,14 +282,14 @@ impl SegmentKey {
     }
 }
 
-/// HKDF-SHA256: extracts with `salt` from `ikm`, and expands with `info` into `out`, at most 8160 bytes.
+/// Fills `out` with HKDF-SHA256 output. `out` must not exceed 8160 bytes.
 fn expand(salt: &[u8], ikm: &[u8], info: &[u8], out: &mut [u8]) {
     let derived = Hkdf::<Sha256>::new(Some(salt), ikm).expand(info, out);
     derived.unwrap_or_else(|_| unreachable!("a few bytes"));
 }
 
-/// Returns the key of `scope`, or `None` if the file is not encrypted. `check` is the key check in the header of
-/// `file`.
+/// Derives the key for `scope` and verifies it against `check`, the check value from `file`'s header. Returns `None` if
+/// the file is not encrypted.
 ///
 /// # Errors
 /// [`EncryptionError`](LogError::EncryptionError) if `keys` lacks the key, or has a different key with its number.
@@ -318,21 +318,21 @@ pub fn find_key(
     Ok(Some(key))
 }
 
-/// Returns the key of the segment of `header`, or `None` if the segment is not encrypted.
+/// Derives a segment's key from its header. Returns `None` if the segment is not encrypted.
 ///
 /// # Errors
-/// As [`find_key`].
+/// Same as [`find_key`].
 pub fn segment_key(keys: Option<&KeyRing>, header: &SegmentHeader, file: &Path) -> Result<Option<SegmentKey>> {
     find_key(keys, &KeyScope::of_segment(header), &header.key_check, file)
 }
 
-/// Assigns the ring's current key, if there is one, to a new segment, and returns the segment's key. Sets key id, key
-/// check and version in `header`; its other fields must be final.
+/// Derives a new segment's key from the ring's current key, if any. This sets the key ID, check value and version in
+/// `header`, whose other fields must already be final.
 pub fn assign_key(keys: Option<&KeyRing>, header: &mut SegmentHeader) -> Option<SegmentKey> {
     assign_key_by_id(keys, keys.map_or(0, KeyRing::current), header)
 }
 
-/// As [`assign_key`], with the key numbered `key_id`, which must be in the ring; 0 means no key.
+/// Like [`assign_key`], but uses master key `key_id`, which must be in the ring. An ID of 0 disables encryption.
 pub(super) fn assign_key_by_id(keys: Option<&KeyRing>, key_id: u32, header: &mut SegmentHeader) -> Option<SegmentKey> {
     header.key_id = 0;
     header.key_check = [0; KEY_CHECK_BYTES];
@@ -347,7 +347,8 @@ pub(super) fn assign_key_by_id(keys: Option<&KeyRing>, key_id: u32, header: &mut
     Some(key)
 }
 
-/// Returns the key of `scope`, which has the ring's current key id, or `None` if new files are not encrypted.
+/// Derives the key for `scope`, which must use the ring's current key ID. Returns `None` if new files are not
+/// encrypted.
 pub fn current_key(ring: &KeyRing, scope: &KeyScope) -> Option<SegmentKey> {
     assert_eq!(scope.key_id, ring.current(), "new files use the current key");
     ring.master(scope.key_id).map(|master| SegmentKey::derive(master, scope))
@@ -406,7 +407,7 @@ mod tests {
 
     #[test]
     fn cipher_matches_gcm_test_vectors() {
-        // The GCM specification's test cases 13, 14 and 16, for keys of 256 bits; 16 has associated data.
+        // Test cases 13, 14 and 16 from the GCM specification (256-bit keys). Case 16 has associated data.
         let seal = |key: &[u8], iv: &[u8], associated: &[u8], text: &[u8]| {
             let mut out = text.to_vec();
             let nonce: [u8; 12] = iv.try_into().unwrap();
@@ -421,7 +422,7 @@ mod tests {
         let expected = (bytes("cea7403d4d606b6e074ec5d3baf39d18"), bytes("d0d1c8a799996bf0265b98b5d48ab919"));
         assert_eq!(seal(&zeros, &iv, &[], &[0; 16]), expected);
 
-        // Tested through [`SegmentKey`]: message 0 has a nonce of twelve zeros.
+        // Message 0 has an all-zero nonce, so this vector also applies to `SegmentKey`.
         let key = SegmentKey { cipher: Aes256Gcm::new_from_slice(&zeros).unwrap(), check: [0; 8] };
         let mut text = [0; 16];
         assert_eq!(key.seal(0, &[], &mut text).to_vec(), expected.1);

@@ -27,7 +27,7 @@ use crate::base::{Error, ErrorKind, Result};
 use crate::env::{DiskFile, Env, SyncKind};
 use std::sync::atomic::Ordering;
 
-/// Payloads of this size and more are written from the caller's memory, without a copy.
+/// Payloads at least this large are written directly from the caller's memory to avoid a copy.
 pub(super) const DIRECT_BYTES: usize = 256 << 10;
 
 /// The outcome of a write-through append.
@@ -86,7 +86,7 @@ impl<E: Env> LogInner<E> {
         Ok(())
     }
 
-    /// Records that everything drained from the buffer has been written.
+    /// Clears the disk-full state once all pending bytes have been written.
     #[inline]
     pub(super) fn clear_disk_full(&self) {
         if self.is_full.load(Ordering::Relaxed) {
@@ -95,7 +95,8 @@ impl<E: Env> LogInner<E> {
         }
     }
 
-    /// Adds the part of `payload` that `error` left unwritten to the pending bytes.
+    /// Copies the unwritten part of `payload` into the batch so that it can be retried. Returns `error` if the log is
+    /// poisoned.
     pub(super) fn buffer_unwritten_payload(
         &self,
         io: &mut ActiveSegment<E>,
@@ -118,8 +119,8 @@ impl<E: Env> LogInner<E> {
         Ok(())
     }
 
-    /// Atomically appends a frame and writes it to the OS. If `allow_carry` is set, the frame may be carried across a roll
-    /// in progress (see `roll`). Otherwise the roll is finished first.
+    /// Atomically appends a frame and writes it to the OS. If `allow_carry` is set, the frame may be carried across a
+    /// roll in progress (see `roll`). Otherwise the roll is finished first.
     pub(super) fn append_through(&self, append: &Append<'_>, allow_carry: bool) -> Result<Appended> {
         let len = self.admit(append)?;
         let crc = if self.encrypts() { 0 } else { crc32c(&[], append.parts) };
@@ -139,7 +140,7 @@ impl<E: Env> LogInner<E> {
         }
     }
 
-    /// Clears the position of an append that was undone.
+    /// Durably zeroes a rolled-back frame's header so that its position can be reused.
     #[cold]
     pub(super) fn erase_rejected_frame(&self, io: &mut ActiveSegment<E>, lsn: u64) -> Result<()> {
         let cleared = io.active.write(&self.env, &[0; FRAME_BYTES], lsn, io.file_bytes);

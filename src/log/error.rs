@@ -10,52 +10,52 @@ use std::path::PathBuf;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LogError {
-    /// A segment size out of range.
+    /// The segment size is out of range.
     InvalidSegmentSize {
         /// The requested size.
         bytes: u64,
     },
-    /// A record with a wrong checksum or position.
+    /// A record has the wrong checksum or position.
     CorruptedRecord {
         /// The file or archived object.
         file: PathBuf,
-        /// The offset in it.
+        /// The byte offset within `file`.
         offset: u64,
-        /// The check that fails.
+        /// Which check failed.
         what: String,
     },
     /// A segment's index contradicts its frames.
     IndexError {
         /// The file or archived object.
         file: PathBuf,
-        /// The contradiction.
+        /// A description of the mismatch.
         what: String,
     },
     /// The archive failed.
     RemoteStorage {
         /// The failed operation: put, head, read, list, delete.
         operation: &'static str,
-        /// The object's key, or the prefix of a listing.
+        /// The object key, or the prefix being listed.
         key: String,
         /// The archive's message, without credentials.
         what: String,
         /// Whether the outcome is unknown or a later attempt may succeed.
         retryable: bool,
     },
-    /// Bytes that cannot be compressed or decompressed.
+    /// Compression or decompression failed.
     CompressionError {
         /// The file or archived object.
         file: PathBuf,
-        /// The offset in it.
+        /// The byte offset within `file`.
         offset: u64,
         /// The failure.
         what: String,
     },
-    /// A key that is missing, or that differs from the key that encrypted the bytes.
+    /// The encryption key is missing, or is not the key that the data was encrypted with.
     EncryptionError {
         /// The file or archived object.
         file: PathBuf,
-        /// The key's number.
+        /// The master key ID.
         key_id: u32,
         /// The failure, without key material.
         what: &'static str,
@@ -69,9 +69,9 @@ pub enum LogError {
         /// The amount allowed.
         limit: u64,
     },
-    /// As [`Backpressure`](Self::Backpressure), for a call that does not wait.
+    /// The non-blocking counterpart of [`Backpressure`](Self::Backpressure).
     WouldBlock,
-    /// A batch that is too large for any segment.
+    /// The batch is too large to fit in a segment.
     SegmentFull {
         /// Size of the batch.
         bytes: u64,
@@ -80,7 +80,7 @@ pub enum LogError {
     },
     /// The log has no segment to append to: it is poisoned, closed, or opened for reading.
     NoCurrentSegment,
-    /// Too many cursors at once.
+    /// Too many cursors are open.
     ReaderLimitExceeded {
         /// The number of cursors allowed.
         limit: usize,
@@ -89,34 +89,34 @@ pub enum LogError {
     NextId {
         /// The ID that the caller expected.
         expected: u64,
-        /// The next id.
+        /// The actual next ID.
         next: u64,
     },
     /// `append_if` was called with a stale fencing token.
     Fenced {
         /// The caller's fencing token.
         fence: u64,
-        /// The highest one seen.
+        /// The highest fencing token seen so far.
         highest: u64,
     },
-    /// A record that was truncated or has expired.
+    /// The record has been truncated or has expired.
     Truncated {
         /// The requested record.
         id: u64,
-        /// The oldest one kept.
+        /// The oldest retained record.
         first: u64,
     },
-    /// A record that was not yet appended, or that is not yet visible.
+    /// The record has not been appended yet, or is not yet visible.
     NotYet {
         /// The requested record.
         id: u64,
-        /// The id of the next record.
+        /// The ID of the next record.
         next: u64,
     },
 }
 
 impl LogError {
-    /// Returns the detail of `error`, if it came from a log.
+    /// Returns the `LogError` attached to `error`, if any.
     pub fn of(error: &Error) -> Option<&LogError> {
         std::error::Error::source(error)?.downcast_ref()
     }

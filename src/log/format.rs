@@ -82,15 +82,15 @@ pub const HEADER_BYTES: usize = 4096;
 pub const HEADER_CHECKED_BYTES: usize = 256;
 /// Size of a frame header in bytes.
 pub const FRAME_BYTES: usize = 40;
-/// Frames begin at multiples of this.
+/// Frame alignment in bytes.
 pub const ALIGN: u64 = 8;
 /// Size of the authentication tag that follows a tagged frame's payload.
 pub const TAG_BYTES: usize = 16;
 /// Size of a segment's key check value.
 pub const KEY_CHECK_BYTES: usize = 8;
-/// The flag of a tagged frame.
+/// Flag bit that indicates an authentication tag after the payload.
 const FLAG_TAGGED: u8 = 2;
-/// The first bytes after a segment header's checksum.
+/// The magic number, which follows the segment header checksum.
 pub const MAGIC: [u8; 7] = *b"AiDbLog";
 
 const _: () = assert!(4 + MAGIC.len() + 1 + 4 + 16 + 5 * 8 + 4 + 1 + 3 + 16 + 8 + KEY_CHECK_BYTES == 112);
@@ -102,15 +102,15 @@ const _: () = assert!((FRAME_BYTES as u64).is_multiple_of(ALIGN) && (HEADER_BYTE
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum FormatVersion {
-    /// The first: no flags, codecs, footers or encryption.
+    /// The original format, without flags, codecs, footers or encryption.
     #[default]
     V1 = 1,
-    /// Adds tagged frames, key id and key check, and footers of sealed segments.
+    /// Adds encryption (tagged frames, the key ID and the key check value) and segment footers.
     V2 = 2,
 }
 
 impl FormatVersion {
-    /// The latest.
+    /// The newest format version.
     pub const CURRENT: FormatVersion = FormatVersion::V2;
 
     /// Returns the lowest version that has the features a segment needs.
@@ -123,7 +123,7 @@ impl FormatVersion {
     }
 }
 
-/// The kind of a frame.
+/// The frame type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum FrameKind {
@@ -132,11 +132,11 @@ pub enum FrameKind {
     /// A durability marker with an ignored 8-byte payload. The count is 1 if recovery wrote it after a copied tail, and
     /// 0 otherwise.
     Mark = 2,
-    /// The index of a sealed segment, its last frame. Never written in version 1.
+    /// The segment index, written as the last frame when a segment is sealed. Not used in version 1.
     Footer = 3,
     /// User metadata.
     Meta = 4,
-    /// Records that replace earlier ones of the same ids.
+    /// Records that replace earlier records with the same IDs.
     Rewrite = 5,
 }
 
@@ -209,14 +209,14 @@ impl Fault {
     }
 }
 
-/// The decoded header of a segment.
+/// A decoded segment header.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SegmentHeader {
     /// The format version, which determines the frames that are allowed.
     pub version: FormatVersion,
     /// The log's identity.
     pub log_id: [u8; 16],
-    /// Position in the chain of segments, from 1.
+    /// The segment number, starting at 1.
     pub segment_no: u64,
     /// LSN of the first frame.
     pub base_lsn: u64,
@@ -226,7 +226,7 @@ pub struct SegmentHeader {
     pub base_ts: u64,
     /// Which open of the log created this segment, counting from 1.
     pub epoch: u64,
-    /// Random salt of this generation of the file.
+    /// A random salt that identifies this generation of the file.
     pub salt: [u8; 16],
     /// Number of the oldest retained segment when this one was created.
     pub first_no: u64,
@@ -237,7 +237,7 @@ pub struct SegmentHeader {
 }
 
 impl SegmentHeader {
-    /// Returns the whole header.
+    /// Encodes the header, including its padding.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![0; HEADER_BYTES];
         out[4..11].copy_from_slice(&MAGIC);
@@ -299,7 +299,7 @@ impl SegmentHeader {
             key_check: checked[104..].first_chunk().copied().ok_or(Fault::Short)?,
         };
 
-        // No log reaches half the range of these numbers, so no later sum overflows.
+        // No real log gets halfway to `u64::MAX`. Rejecting such values keeps later arithmetic from overflowing.
         let is_too_large = header.base_lsn.max(header.segment_no).max(header.epoch) > u64::MAX / 2;
         let in_order = 0 < header.first_no && header.first_no <= header.segment_no;
         let check_without_key = header.key_id == 0 && header.key_check != [0; KEY_CHECK_BYTES];
@@ -345,7 +345,7 @@ impl SegmentHeader {
         }
     }
 
-    /// Returns the size in this segment of a user frame with `len` payload bytes, including header, tag and padding.
+    /// Returns how much space a `len`-byte user payload occupies in this segment, including header, tag and padding.
     pub fn frame_bytes(&self, len: u64) -> u64 {
         frame_bytes(if self.key_id == 0 { len } else { len + TAG_BYTES as u64 })
     }
@@ -359,7 +359,7 @@ impl SegmentHeader {
 /// The location of a frame, which its checksum covers along with the frame's bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FrameLocation {
-    /// Id of the log.
+    /// ID of the log.
     pub log_id: [u8; 16],
     /// Salt of the segment.
     pub salt: [u8; 16],
@@ -368,7 +368,7 @@ pub struct FrameLocation {
 }
 
 impl FrameLocation {
-    /// Bytes of the location that a checksum covers before those of the frame.
+    /// Size of the encoded location, which is checksummed ahead of the frame header.
     const BYTES: usize = 40;
 
     fn crc(&self, header: &[u8; FRAME_BYTES]) -> u32 {
@@ -381,7 +381,7 @@ impl FrameLocation {
     }
 }
 
-/// The decoded header of a frame.
+/// A decoded frame header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameHeader {
     /// CRC-32C of the payload as stored, tag included.
@@ -394,7 +394,7 @@ pub struct FrameHeader {
     pub kind: FrameKind,
     /// Whether [`TAG_BYTES`] follow the payload.
     pub tagged: bool,
-    /// Id of the first record.
+    /// ID of the first record.
     pub first_id: u64,
     /// Microseconds since 1970.
     pub ts: u64,
@@ -420,7 +420,7 @@ impl FrameHeader {
         out
     }
 
-    /// All bytes but the header's checksum.
+    /// Encodes every field except the header checksum.
     fn fields(&self) -> [u8; FRAME_BYTES] {
         let mut out = [0; FRAME_BYTES];
         out[4..8].copy_from_slice(&self.payload_crc.to_le_bytes());
@@ -518,7 +518,7 @@ impl FrameHeader {
         u64::from(self.len) + if self.tagged { TAG_BYTES as u64 } else { 0 }
     }
 
-    /// Returns the bytes from the start of this frame to the start of the next.
+    /// Returns the total frame size, including header and padding.
     pub fn frame_bytes(&self) -> u64 {
         frame_bytes(self.stored_bytes())
     }
@@ -530,8 +530,7 @@ impl FrameHeader {
     }
 }
 
-/// Returns the nonce of the frame at `number`, an LSN, or of the block `number` of an archived object: four zeros, then
-/// the number in 8 bytes.
+/// Returns the GCM nonce for a frame LSN or an archive block number: four zero bytes followed by the 8-byte `number`.
 pub fn nonce(number: u64) -> [u8; 12] {
     let mut out = [0; 12];
     out[4..].copy_from_slice(&number.to_le_bytes());
@@ -543,19 +542,17 @@ pub const fn frame_bytes(stored: u64) -> u64 {
     (FRAME_BYTES as u64 + stored).next_multiple_of(ALIGN)
 }
 
-/// Returns the position of the byte at offset `at` in the payload of the frame at `lsn`. The first byte has the frame's
-/// position.
+/// Maps payload offset `at` in the frame at `lsn` to a log position. Offset 0 maps to `lsn` itself.
 #[inline]
 pub const fn position_in(lsn: u64, at: usize) -> u64 {
     if at == 0 { lsn } else { lsn + (FRAME_BYTES + at) as u64 }
 }
 
-/// Returns false if `bytes` cannot be a frame header. It examines two fields only; the scan for later frames relies on
-/// it.
+/// Returns false if `bytes` cannot be a frame header. This is a cheap prefilter, used when scanning past a bad frame.
 #[inline]
 pub fn may_be_frame(bytes: &[u8]) -> bool {
     match (get_u32(bytes, 8), get_u32(bytes, 12)) {
-        // Kind in the third byte, flags in the fourth.
+        // The third byte holds the kind and the fourth holds the flags.
         (Some(len), Some(word)) => {
             let flags = (word >> 24) as u8;
             len != 0 && flags & !FLAG_TAGGED == 0 && FrameKind::decode((word >> 16) as u8).is_some()

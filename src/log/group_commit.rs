@@ -29,31 +29,32 @@ use crate::env::{Condvar, Env, EnvCondvar, Mutex};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Number of seats per generation. Additional threads share seats.
+/// Number of wait slots per generation. Threads share slots if there are more of them.
 const SLOTS: usize = 32;
-/// The longest time that a leader waits for its group.
+/// How long a leader waits, at most, for its group to gather.
 const GATHER_MAX: Duration = Duration::from_millis(1);
 /// While syncs are shorter than this, waiting threads spin instead of sleeping.
 const SPIN_THRESHOLD: Duration = Duration::from_micros(500);
 /// Maximum number of generations that skip gathering after an incomplete one.
 const BACKOFF_MAX: u32 = 64;
 
-/// The threads that need a sync.
+/// Coordinates the threads that are waiting for a sync.
 pub(super) struct SyncGroup<E: Env> {
     state: Mutex<E, State>,
-    /// Seats of even and odd generations: threads wait in at most two generations at a time.
+    /// Wait slots for even and odd generations. Two sets suffice, because at most two generations have waiters at a
+    /// time.
     slots: [[WaitSlot<E>; SLOTS]; 2],
 }
 
 struct State {
-    /// The generation that is gathering. Earlier ones are being served, or were released.
+    /// The generation that new threads join. Earlier ones are being synced or have been released.
     generation: u64,
     /// Number of threads that have joined the generation.
     joined: u64,
-    /// Number of threads that the generation waits for.
+    /// Number of threads expected to join.
     expected: u64,
     has_leader: bool,
-    /// A thread was appointed to lead.
+    /// Whether a waiter has been appointed as the next leader.
     appointed: bool,
     /// Approximate duration of recent syncs.
     sync_time: Duration,
@@ -83,25 +84,25 @@ impl State {
 struct WaitSlot<E: Env> {
     signals: Mutex<E, Signals>,
     condvar: Condvar<E>,
-    /// The last generation that signaled this seat. Polled without the lock.
+    /// The last generation that signaled this slot. Polled without the lock.
     woken: AtomicU64,
 }
 
-/// The signals sent to a seat's threads.
+/// The signals sent to a slot's threads.
 #[derive(Default)]
 struct Signals {
     /// The last generation that was released.
     released: u64,
-    /// The last generation in which a thread of this seat was appointed, unless one has already accepted.
+    /// The generation that a waiter in this slot has been appointed to lead. Reset to 0 once a waiter accepts.
     appointed: u64,
 }
 
-/// The next step of a thread that joined.
+/// What a thread must do after joining the group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Turn {
-    /// Lead, and call [`SyncGroup::end`] in every case.
+    /// The caller is the leader, and must call [`SyncGroup::end`] even if the sync fails.
     Lead,
-    /// Check again: the generation was released.
+    /// The generation was released, so the caller should recheck the durable LSN.
     Released,
 }
 
@@ -111,7 +112,7 @@ enum Wakeup {
     TimedOut,
 }
 
-/// The seat of a thread.
+/// Identifies a waiter by its generation and arrival order.
 #[derive(Clone, Copy)]
 struct WaiterId {
     generation: u64,
@@ -140,7 +141,7 @@ impl<E: Env> Default for SyncGroup<E> {
 }
 
 impl<E: Env> SyncGroup<E> {
-    /// Joins the generation that is gathering. Returns when the caller should lead it, or when it was released.
+    /// Joins the open generation, and blocks until it is released or the caller becomes its leader.
     pub(super) fn join(&self, env: &E) -> Turn {
         let (waiter, mut gather_timeout, should_spin) = {
             let mut state = self.state.lock();
@@ -198,8 +199,8 @@ impl<E: Env> SyncGroup<E> {
         }
     }
 
-    /// Closes the generation of the caller, its leader, and returns the number of its threads. The leader must sync
-    /// everything that was appended before the call.
+    /// Closes the open generation and returns its thread count. The caller must be the leader, and must then sync
+    /// everything appended before this call.
     pub(super) fn close(&self) -> u64 {
         let mut state = self.state.lock();
         let joined = std::mem::take(&mut state.joined);
@@ -215,7 +216,7 @@ impl<E: Env> SyncGroup<E> {
         joined
     }
 
-    /// Ends the caller's leadership and releases its generation of `served` threads; the sync took `time`.
+    /// Gives up leadership and releases the generation's `served` threads. `time` is how long the sync took.
     pub(super) fn end(&self, served: u64, time: Duration) {
         let (closed, waiting) = {
             let mut state = self.state.lock();
@@ -243,7 +244,7 @@ impl<E: Env> SyncGroup<E> {
         }
     }
 
-    /// Notifies the threads of a seat that `counter` has reached `generation`. A late call does not undo newer ones.
+    /// Raises a slot's `counter` to `generation` and wakes its threads. A late signal never overwrites a newer one.
     fn signal(&self, generation: u64, number: u64, counter: impl FnOnce(&mut Signals) -> &mut u64) {
         let slot = self.slot(generation, number);
         let mut signals = slot.signals.lock();
@@ -275,7 +276,7 @@ mod tests {
         leading: AtomicBool,
     }
 
-    /// Appends and waits `appends` times, as callers of the log do.
+    /// Appends and waits for a sync `appends` times, like a real writer.
     fn append_and_sync(shared: &Shared, appends: u64) {
         for _ in 0..appends {
             let target_lsn = shared.appended.fetch_add(1, Ordering::SeqCst) + 1;
@@ -331,7 +332,7 @@ mod tests {
 
     #[test]
     fn the_group_does_not_wait_for_an_absent_writer() {
-        // It does not spin: on a busy machine each yield would give up the CPU.
+        // This environment does not spin, which would be slow on a busy machine.
         let env = TestEnv::system();
         let group = SyncGroup::<TestEnv>::default();
         let lead = |served| {
@@ -339,8 +340,8 @@ mod tests {
             group.end(served, Duration::from_micros(10));
         };
 
-        // The second leader waits for a thread that the first claimed to have served; after that the group no longer
-        // expects this thread.
+        // The first leader reports two threads, so the second leader times out waiting for the other one. After that,
+        // the group stops expecting it.
         lead(2);
         lead(1);
         assert_eq!(group.state.lock().last_backoff, 1);
@@ -349,7 +350,7 @@ mod tests {
         }
 
         assert_eq!(group.state.lock().last_backoff, 1);
-        // The group waits less and less often for a thread that keeps staying away.
+        // If the expected thread never arrives, the backoff grows to its maximum.
         for _ in 0..200 {
             lead(2);
         }

@@ -81,7 +81,7 @@ pub(super) struct LogInner<E: Env> {
     /// The out-of-space error that is keeping appended frames from being written.
     pub(super) full: Mutex<E, Option<Error>>,
     pub(super) is_full: AtomicBool,
-    /// The reserve (R9) has been incomplete since the log was opened, because the disk is full.
+    /// Set if a full disk has kept the reserve incomplete ever since the log was opened.
     pub(super) lacks_reserve: AtomicBool,
     pub(super) is_closed: AtomicBool,
     pub(super) end: AtomicU64,
@@ -89,7 +89,7 @@ pub(super) struct LogInner<E: Env> {
     pub(super) durable: AtomicU64,
     pub(super) watch: Notifier<E>,
     pub(super) flushes: FlushStats<E>,
-    /// Approximate bytes that a recent sync made durable.
+    /// Approximate number of bytes covered by a recent sync.
     pub(super) sync_bytes: AtomicU64,
     /// The LSN at which to request a spare file, or the maximum value once it has been requested.
     pub(super) spare_at: AtomicU64,
@@ -103,21 +103,21 @@ pub(super) struct ActiveSegment<E: Env> {
     pub(super) written: u64,
     /// Writeback has been started up to this position.
     pub(super) writeback_end: u64,
-    /// Records before `written`, counted from the open.
+    /// Number of records written since the log was opened.
     pub(super) records: u64,
-    /// Checksum of the active file's bytes before `written`; only if the segment will get a FOOTER.
+    /// Running checksum of the active file up to `written`. Only kept if the segment will get a FOOTER.
     pub(super) crc: Option<Crc64>,
     /// Frames drained from the buffer, starting at `written`.
     pub(super) batch: FrameBatch,
-    /// The last large frame that was written in part for lack of space. `written` may be inside it.
+    /// The last large frame that was only partially written because the disk was full. `written` may fall inside it.
     pub(super) partial: Range<u64>,
-    /// Position in the active file where bytes of an undone append may remain.
+    /// The position where a rolled-back append may have left bytes in the active file.
     pub(super) refused: Option<u64>,
     /// The next segment, if the active one has ended.
     pub(super) next: Option<Next<E>>,
 }
 
-/// The target of a sync: a position, and the number of records before it, counted from the open.
+/// The position that a sync makes durable, and the record count up to it since the log was opened.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct SyncTarget {
     pub(super) lsn: u64,
@@ -138,10 +138,10 @@ pub(super) fn count(counter: &AtomicU64, by: u64) {
 }
 
 impl<E: Env> Log<E> {
-    /// Opens the log in `dir`, creating it if there is none, and passes every kept frame to `replay`, oldest first.
+    /// Opens the log in `dir`, creating it if necessary, and passes every retained frame to `replay`, oldest first.
     ///
-    /// Frames passed to `replay` are durable. A torn tail is cut off and reported. The caller holds the lock of `dir`
-    /// or of a parent directory.
+    /// Frames passed to `replay` are durable. A torn tail is discarded and reported. The caller must hold the lock on
+    /// `dir` or a parent directory.
     ///
     /// # Errors
     /// [`Corruption`](crate::ErrorKind::Corruption) gives the file and offset of missing or corrupt data. Errors from
@@ -202,22 +202,22 @@ impl<E: Env> Log<E> {
 
     /// Stages a frame and returns its position.
     ///
-    /// It reaches the operating system with the next [`write_out`](Self::write_out) or `sync_to`, or when
-    /// [`buffer_bytes`](LogOptions::buffer_bytes) are staged. Frames of 256 KiB and more are written at once,
-    /// unless the log is encrypted.
+    /// The frame is written to the OS by the next [`write_out`](Self::write_out) or `sync_to`, or once the buffer holds
+    /// [`buffer_bytes`](LogOptions::buffer_bytes). Frames of 256 KiB or more are written immediately, unless the log is
+    /// encrypted.
     ///
     /// # Errors
-    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) for a payload that is empty or too long, or a kind that
-    /// is reserved for the log. [`LogError::NextId`](super::LogError::NextId) for an id that is not the next one.
-    /// [`NoSpace`](crate::ErrorKind::NoSpace) if the device is full: nothing was appended, and the log continues once
-    /// there is space. [`Poisoned`](crate::ErrorKind::Poisoned), [`Closed`](crate::ErrorKind::Closed), and errors of
-    /// the write.
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the payload is empty or too long, or the frame kind is
+    /// internal. [`LogError::NextId`](super::LogError::NextId) if the ID is out of sequence.
+    /// [`NoSpace`](crate::ErrorKind::NoSpace) if the disk is full, in which case nothing is appended and the log stays
+    /// usable. May also return [`Poisoned`](crate::ErrorKind::Poisoned), [`Closed`](crate::ErrorKind::Closed) or a
+    /// write error.
     #[inline(never)]
     pub fn append(&self, append: &Append<'_>) -> Result<Appended> {
         let inner = &*self.0;
         let len = inner.admit(append)?;
         match inner.encrypts() {
-            // The checksum covers the encrypted payload.
+            // The real checksum is computed later, over the ciphertext.
             true => inner.append_staged(append, len, Some(0)),
             false if append.kind == FrameKind::Data && len < inner.options.joined_bytes => {
                 inner.append_staged(append, len, None)
@@ -227,11 +227,10 @@ impl<E: Env> Log<E> {
         }
     }
 
-    /// As [`append`](Self::append), and also writes the frame to the operating system, where it survives a crash of the
-    /// process.
+    /// Like [`append`](Self::append), but also writes the frame to the OS so that it survives a process crash.
     ///
     /// # Errors
-    /// As [`append`](Self::append). If the device is full, nothing was appended.
+    /// Same as [`append`](Self::append). If the device is full, nothing was appended.
     ///
     /// # Panics
     /// If the log [has an index](LogOptions::index).
@@ -239,14 +238,14 @@ impl<E: Env> Log<E> {
         self.0.append_through(append, true)
     }
 
-    /// As [`append_through`](Self::append_through). No roll is in progress when it returns, so the next sync only has to
-    /// sync.
+    /// Like [`append_through`](Self::append_through), but first finishes any roll in progress, so that the next sync
+    /// has no other work to do.
     ///
     /// # Errors
-    /// As [`append_through`](Self::append_through).
+    /// Same as [`append_through`](Self::append_through).
     ///
     /// # Panics
-    /// As [`append_through`](Self::append_through).
+    /// Same as [`append_through`](Self::append_through).
     pub fn append_alone(&self, append: &Append<'_>) -> Result<Appended> {
         self.0.append_through(append, false)
     }
@@ -260,35 +259,35 @@ impl<E: Env> Log<E> {
         self.0.make_room(len)
     }
 
-    /// Writes everything staged before the call to the operating system, where it survives a crash of the process.
+    /// Writes all staged frames to the OS so that they survive a process crash.
     ///
     /// # Errors
-    /// After [`NoSpace`](crate::ErrorKind::NoSpace) the frames stay staged, and are written once there is space. Any
-    /// other error of the write poisons the log.
+    /// After [`NoSpace`](crate::ErrorKind::NoSpace), the frames stay staged and are written once there is space. Any
+    /// other write error poisons the log.
     pub fn write_out(&self) -> Result<()> {
         self.0.write_to(self.0.end.load(Ordering::Acquire))
     }
 
-    /// Returns once everything before `end` survives a power loss; one sync serves all threads that wait for one.
+    /// Blocks until everything before `end` is durable. Concurrent callers share a single sync.
     ///
     /// # Errors
-    /// The error of the write or sync, or [`Poisoned`](crate::ErrorKind::Poisoned): then it is unknown until the next
-    /// open whether the frames survive. After [`NoSpace`](crate::ErrorKind::NoSpace), if the log is not poisoned, the
-    /// frames are still staged, and the call can be repeated once there is space.
+    /// Returns a write or sync error, or [`Poisoned`](crate::ErrorKind::Poisoned), in which case the frames may or may
+    /// not be present after reopening. If the error is [`NoSpace`](crate::ErrorKind::NoSpace) and the log is not
+    /// poisoned, the frames are still staged and the call can be retried once there is space.
     ///
     /// # Panics
-    /// If `end` was not yet appended.
+    /// If `end` is past the end of the log.
     pub fn sync_to(&self, end: Lsn) -> Result<()> {
         self.sync_for(end, FlushCause::Forced)
     }
 
-    /// As [`sync_to`](Self::sync_to). If this thread makes the flush, it is counted under `cause`.
+    /// Like [`sync_to`](Self::sync_to), but attributes the flush to `cause` if this thread performs it.
     ///
     /// # Errors
-    /// As [`sync_to`](Self::sync_to).
+    /// Same as [`sync_to`](Self::sync_to).
     ///
     /// # Panics
-    /// If `end` was not yet appended.
+    /// If `end` is past the end of the log.
     #[inline(never)]
     pub fn sync_for(&self, end: Lsn, cause: FlushCause) -> Result<()> {
         let inner = &*self.0;
@@ -324,36 +323,36 @@ impl<E: Env> Log<E> {
         inner.write_to(end)
     }
 
-    /// Returns the end of the last frame; everything appended is before it. The next append may still go into that
-    /// frame: see [`position`](Self::position).
+    /// Returns the end of the last frame. The next append may be merged into that frame, so use
+    /// [`position`](Self::position) to find where it will start.
     pub fn end(&self) -> Lsn {
         Lsn(self.0.end.load(Ordering::Acquire))
     }
 
-    /// Returns the earliest position of the next append, and the id of its first record. Both are read under the append
-    /// lock. Every append that has returned is before this position. Every append that begins later sees all that the
-    /// caller did before this call.
+    /// Returns a lower bound on the next append's position, and its first record ID. Both are read under the append
+    /// lock, so completed appends precede this position and later appends observe everything the caller did before this
+    /// call.
     pub fn position(&self) -> (Lsn, u64) {
         let stage = self.0.stage.lock();
         (Lsn(stage.next_lsn()), stage.next_id())
     }
 
-    /// Returns the id of the next record, if ids are contiguous.
+    /// Returns the ID of the next record, if IDs are contiguous.
     pub fn next_id(&self) -> u64 {
         self.0.stage.lock().next_id()
     }
 
-    /// Returns the log's identity: random, the same in every segment.
+    /// Returns the random log ID, which is stored in every segment.
     pub fn log_id(&self) -> [u8; 16] {
         self.0.stage.lock().log_id()
     }
 
-    /// Returns the time that the next frame would get, microseconds since 1970.
+    /// Returns the timestamp that the next frame would get, in microseconds since 1970.
     pub(crate) fn time(&self) -> u64 {
         self.0.stage.lock().time(&self.0.env)
     }
 
-    /// Returns the time of the last frame, microseconds since 1970.
+    /// Returns the last frame's timestamp, in microseconds since 1970.
     pub fn last_ts(&self) -> u64 {
         self.0.stage.lock().ts()
     }
@@ -364,8 +363,8 @@ impl<E: Env> Log<E> {
         Lsn(self.0.written.load(Ordering::Acquire))
     }
 
-    /// Returns the notifier for progress of [`written`](Self::written) or [`durable`](Self::durable), and for a
-    /// poisoned or closed log.
+    /// Returns the notifier that fires when [`written`](Self::written) or [`durable`](Self::durable) advances, or the
+    /// log is poisoned or closed.
     pub fn watch(&self) -> &Notifier<E> {
         &self.0.watch
     }
@@ -393,11 +392,11 @@ impl<E: Env> Log<E> {
         self.0.roll(|stage| stage.has_content()).map_err(|error| self.0.refuse(error))
     }
 
-    /// Seals the active segment if less than an eighth of it is left. Call it in the background, so that appends do not
-    /// find the segment full; they continue meanwhile.
+    /// Seals the active segment if less than an eighth of it is free. Call this in the background so that appends do
+    /// not have to roll the segment themselves. Appends can proceed concurrently.
     ///
     /// # Errors
-    /// As [`seal`](Self::seal).
+    /// Same as [`seal`](Self::seal).
     pub fn roll_ahead(&self) -> Result<()> {
         let rolled = self.0.roll(|stage| stage.has_content() && stage.ends_soon());
         rolled.map(|_| ()).map_err(|error| self.0.refuse(error))
@@ -426,10 +425,9 @@ impl<E: Env> Log<E> {
     pub fn truncate_before(&self, lsn: Lsn) -> Result<()> {
         let inner = &*self.0;
         loop {
-            // Lock again for each segment, because an append may wait for the next segment's file.
+            // Release the lock between segments, because an append may need it to roll.
             let mut segments = inner.segments.lock();
-            // Check under the lock: a roll that fails while it holds the lock has closed the active segment and has no
-            // other.
+            // Check under the lock, because a failed roll can leave the log without an active segment.
             inner.check()?;
             let dropped = segments.drop_oldest_before(lsn.0);
             if let Ok(false) = dropped
@@ -446,12 +444,12 @@ impl<E: Env> Log<E> {
         }
     }
 
-    /// Returns the segment at `at`.
+    /// Returns the segment that matches `at`, if any.
     pub fn locate(&self, at: SegmentQuery) -> Option<SegmentMeta> {
         self.0.segments.lock().locate(at)
     }
 
-    /// Opens segment `number` for reading. Its file is not recycled while the reader is held (R11).
+    /// Opens segment `number` for reading. Its file is not recycled while the reader is held.
     ///
     /// # Errors
     /// [`NotFound`](crate::ErrorKind::NotFound) if the segment was dropped, or any error from reading its header.
@@ -495,8 +493,8 @@ impl<E: Env> Log<E> {
         self.0.stage.lock().has_content()
     }
 
-    /// Frees preallocated space, except for the reserve (R9) and a small margin. Call this when the log has been idle
-    /// for a while. Later appends allocate space again, and a new spare is created once a quarter of a segment is
+    /// Frees preallocated space, except for the disk-full reserve and a small margin. Call this when the log has been
+    /// idle for a while. Later appends allocate space again, and a new spare is created once a quarter of a segment is
     /// filled.
     pub fn release_space(&self) {
         let inner = &*self.0;
@@ -521,7 +519,7 @@ impl<E: Env> Log<E> {
     #[cold]
     pub(crate) fn check_synced(&self, lsn: Lsn) -> Result<()> {
         let inner = &*self.0;
-        // The thread that met the failure holds one of these locks until the log is poisoned.
+        // A failing thread holds one of these locks until it has poisoned the log, so wait for both.
         drop(inner.io.lock());
         drop(inner.syncing.lock());
         if lsn < self.durable() {
@@ -539,15 +537,14 @@ impl<E: Env> Log<E> {
         self.0.check().err()
     }
 
-    /// Poisons the log and wakes all waiting threads, because `thread_name`, a thread that others rely on, panicked with
-    /// `message`.
+    /// Poisons the log and wakes all waiters after a thread that they depend on has panicked.
     pub(crate) fn poison_after_panic(&self, thread_name: &str, message: &str) -> Error {
         let error = self.0.fail(Error::panicked(thread_name, message));
         self.0.group.release_all();
         error
     }
 
-    /// Returns how many segments were begun after the first; see [`LogStats::rolls`].
+    /// Returns the number of segment rolls. See [`LogStats::rolls`].
     pub fn rolls(&self) -> u64 {
         self.0.stats.rolls.load(Ordering::Relaxed)
     }
@@ -568,8 +565,8 @@ impl<E: Env> Log<E> {
         }
     }
 
-    /// Poisons the log, and returns once no write or sync is in progress. Then the directory lock can be released. Frames
-    /// that were not durable may be lost, as after a crash.
+    /// Poisons the log and waits for in-flight writes and syncs, after which it is safe to release the directory lock.
+    /// Unsynced frames may be lost, as in a crash.
     pub fn abandon(&self) {
         let inner = &*self.0;
         let _no_roll = inner.rolling.lock();
@@ -581,11 +578,11 @@ impl<E: Env> Log<E> {
         inner.watch.notify();
     }
 
-    /// Rejects further appends, syncs the log, writes a MARK, and frees all preallocated space except the reserve (R9).
-    /// This is idempotent.
+    /// Rejects further appends, syncs the log, writes a MARK, and frees all preallocated space except the disk-full
+    /// reserve. This is idempotent.
     ///
     /// # Errors
-    /// As [`sync_to`](Self::sync_to).
+    /// Same as [`sync_to`](Self::sync_to).
     pub fn close(&self) -> Result<()> {
         let inner = &*self.0;
         let end = {
@@ -616,10 +613,10 @@ impl<E: Env> Log<E> {
         self.0.check_process()
     }
 
-    /// Returns once no roll is in progress.
+    /// Completes any roll in progress.
     ///
     /// # Errors
-    /// The roll has failed, in this thread or in another one. Readers never see the frames that were written during it.
+    /// Fails if the roll failed on any thread. Frames written during that roll never become visible to readers.
     pub(super) fn finish_roll(&self) -> Result<()> {
         self.0.end_roll()?;
         let Some(failure) = self.poisoned() else { return Ok(()) };

@@ -12,7 +12,7 @@ use hdrhistogram::Histogram;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The cause of a flush.
+/// What triggered a flush.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FlushCause {
     /// A caller requested it, or waited for a record before the flush strategy would have synced.
@@ -34,19 +34,19 @@ const CAUSES: usize = 6;
 /// One flush, as recorded by its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FlushSample {
-    /// The cause.
+    /// What triggered the flush.
     pub cause: FlushCause,
-    /// Whether the covered records are durable.
+    /// Whether the flush succeeded.
     pub ok: bool,
-    /// Records that it made durable.
+    /// Number of records made durable.
     pub records: u64,
-    /// Bytes of frames that it made durable.
+    /// Number of frame bytes made durable.
     pub bytes: u64,
     /// How long the write and the sync took.
     pub time: Duration,
 }
 
-/// The flushes of one log.
+/// Live flush statistics for one log.
 pub struct FlushStats<E: Env> {
     counts: Mutex<E, Counts>,
     /// Records that became durable.
@@ -118,7 +118,7 @@ impl<E: Env> FlushStats<E> {
             (&mut counts.bytes_per_flush, sample.bytes),
         ];
         for (histogram, value) in samples {
-            // The histogram resizes itself, so any value of 64 bits fits.
+            // Cannot fail, because the histogram resizes itself.
             let _ = histogram.record(value);
         }
     }
@@ -128,8 +128,8 @@ impl<E: Env> FlushStats<E> {
         self.records.load(Ordering::Acquire)
     }
 
-    /// Returns the counters. The caller, which knows the log's end and the clock, fills in the rates and the waiting
-    /// records and bytes.
+    /// Returns a snapshot of the counters. The caller fills in the rates and pending counts, which depend on the clock
+    /// and the log's end.
     pub fn snapshot(&self) -> FlushControllerMetrics {
         let counts = self.counts.lock();
         let count_for = |cause: FlushCause| counts.by_cause[cause as usize];
@@ -158,7 +158,7 @@ impl<E: Env> FlushStats<E> {
     }
 }
 
-/// The flushes of a log since it was opened.
+/// Flush statistics, accumulated since the log was opened.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct FlushControllerMetrics {
     /// All flushes.
@@ -167,31 +167,31 @@ pub struct FlushControllerMetrics {
     pub successful_flushes: u64,
     /// Failed flushes; the log refuses writes after the first.
     pub failed_flushes: u64,
-    /// By [`FlushCause::Forced`].
+    /// Flushes triggered by [`FlushCause::Forced`].
     pub forced_flushes: u64,
-    /// By [`FlushCause::Sync`].
+    /// Flushes triggered by [`FlushCause::Sync`].
     pub sync_flushes: u64,
-    /// By [`FlushCause::Batched`].
+    /// Flushes triggered by [`FlushCause::Batched`].
     pub batched_flushes: u64,
-    /// By [`FlushCause::Periodic`].
+    /// Flushes triggered by [`FlushCause::Periodic`].
     pub periodic_flushes: u64,
-    /// By [`FlushCause::Roll`].
+    /// Flushes triggered by [`FlushCause::Roll`].
     pub roll_flushes: u64,
-    /// By [`FlushCause::Close`].
+    /// Flushes triggered by [`FlushCause::Close`].
     pub close_flushes: u64,
     /// Records that became durable.
     pub records_flushed: u64,
     /// Bytes of frames that became durable.
     pub bytes_flushed: u64,
-    /// Records that were appended and are not durable.
+    /// Records appended but not yet durable.
     pub pending_records: u64,
-    /// Bytes of frames that were appended and are not durable.
+    /// Frame bytes appended but not yet durable.
     pub pending_bytes: u64,
     /// Total duration of all successful flushes.
     pub flush_time_total: Duration,
-    /// Time of the longest one.
+    /// Duration of the slowest successful flush.
     pub flush_time_longest: Duration,
-    /// Time of the shortest one; zero if there was none.
+    /// Duration of the fastest successful flush, or zero if there was none.
     pub flush_time_shortest: Duration,
     /// Records made durable per second since the log was opened.
     pub records_per_second: f64,
@@ -213,7 +213,7 @@ pub struct Distribution {
 }
 
 impl Distribution {
-    /// Returns the values of `histogram`, whose exact sum is `sum`.
+    /// Takes a snapshot of `histogram`. `sum` is the exact sum of its values.
     pub(crate) fn of(histogram: &Histogram<u32>, sum: u128) -> Distribution {
         Distribution { histogram: (!histogram.is_empty()).then(|| histogram.clone()), sum }
     }
@@ -236,7 +236,7 @@ impl Distribution {
         }
     }
 
-    /// Returns the value that `percentile` (0 to 100) of all values do not exceed, or 0 if there are no values.
+    /// Returns the value at `percentile` (0 to 100), or 0 if there are no values.
     pub fn percentile(&self, percentile: f64) -> u64 {
         self.histogram.as_ref().map_or(0, |histogram| histogram.value_at_percentile(percentile))
     }

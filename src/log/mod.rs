@@ -116,7 +116,7 @@ pub const MARKS: &[&str] = &[
     "aof.torn_tail",
 ];
 
-/// Bugs that the simulator can switch on in this layer: name and effect.
+/// Bugs that the simulator can enable in this layer, as `(name, effect)` pairs.
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("aof_ack_before_sync", "a group is acknowledged without a sync"),
     ("aof_ack_later_appends", "a sync acknowledges what was appended while it ran (R8)"),
@@ -137,7 +137,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("aof_truncate_too_far", "a segment is dropped although its end is still needed"),
 ];
 
-/// As [`PLANTED_BUGS`], for scenarios in which the disk is full for a while.
+/// Like [`PLANTED_BUGS`], for scenarios in which the disk is temporarily full.
 pub const FULL_PLANTED_BUGS: &[(&str, &str)] = &[
     ("aof_refused_frame_whole", "an append is refused although all of it was written, and a crash brings it back (R7)"),
     ("aof_replaced_before_dir_sync", "a replaced segment is overwritten while it may still have its name (R5)"),

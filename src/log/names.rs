@@ -15,10 +15,10 @@
 use crate::env::DirEntry;
 use std::ffi::OsString;
 
-/// The directory of a store's manifest.
+/// The subdirectory that holds a record store's manifest.
 pub const MANIFEST_DIR: &str = "manifest";
 
-/// The file with the identity of the archive that has a store's segments.
+/// The file that records which archive holds a store's segments.
 pub const ARCHIVE: &str = "ARCHIVE";
 
 /// Returns the file name of segment `number`.
@@ -36,21 +36,21 @@ pub fn upload_name(number: u64) -> String {
     format!("{number:020}.upload")
 }
 
-/// The files of a directory, by kind.
+/// The contents of a log directory, grouped by file type.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Listing {
-    /// Number and length of each segment, by number.
+    /// Segments as `(number, length)`, sorted by number.
     pub(crate) segments: Vec<(u64, u64)>,
-    /// Number and length of each spare, by number.
+    /// Spare files as `(number, length)`, sorted by number.
     pub(crate) spares: Vec<(u64, u64)>,
-    /// Number of each unfinished object.
+    /// Segment numbers of unfinished uploads.
     pub(crate) uploads: Vec<u64>,
     /// All other names.
     pub(crate) unknown: Vec<OsString>,
 }
 
 impl Listing {
-    /// Sorts `entries` by kind.
+    /// Groups `entries` by file type.
     pub(crate) fn classify(entries: Vec<DirEntry>) -> Listing {
         let mut listing = Listing::default();
         for entry in entries {

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering, fence};
 use std::task::Waker;
 use std::time::Duration;
 
-/// Wakes threads and tasks that wait for a change of the log.
+/// Wakes threads and tasks that are waiting for the log to change.
 pub struct Notifier<E: Env> {
     /// Number of blocked threads and registered wakers.
     watching: AtomicU64,
@@ -64,7 +64,7 @@ impl<E: Env> Notifier<E> {
         }
     }
 
-    /// Blocks until `done` returns true, for at most `timeout`; returns the last result of `done`.
+    /// Blocks until `done` returns true. Returns false if `timeout` expires first.
     ///
     /// `done` runs under the notifier's lock and must not take another.
     pub fn wait(&self, env: &E, timeout: Option<Duration>, mut done: impl FnMut() -> bool) -> bool {
@@ -91,8 +91,8 @@ impl<E: Env> Notifier<E> {
         is_done
     }
 
-    /// Registers `waker` for the next notification, in place of the one that `key` stands for. The caller must check
-    /// its condition again afterwards, because earlier changes are not notified.
+    /// Registers `waker` for the next notification, replacing any waker stored under `key`. The caller must then
+    /// recheck its condition, which may have changed before the registration.
     pub fn enter(&self, key: &mut WakerKey, waker: &Waker) {
         let mut wakers = self.wakers.lock();
         let number = *key.0.get_or_insert_with(|| {
@@ -125,7 +125,7 @@ impl<E: Env> Notifier<E> {
     }
 }
 
-/// The registration of one task in a [`Notifier`]. Its owner calls [`Notifier::leave`] before it is dropped.
+/// A task's registration with a [`Notifier`]. The owner must call [`Notifier::leave`] before dropping it.
 #[derive(Debug, Default)]
 pub struct WakerKey(Option<u64>);
 

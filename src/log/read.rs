@@ -28,13 +28,13 @@ type FileOf<E> = <<E as Env>::Disk as Disk>::File;
 
 /// A random-access byte source: a segment file or an archived segment image.
 pub trait ReadAt: Send + Sync {
-    /// Reads up to `buffer.len()` bytes at `offset`; fewer only at the end.
+    /// Reads up to `buffer.len()` bytes at `offset`. A short read means end of file.
     ///
     /// # Errors
     /// Read errors, which name the file or object.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize>;
 
-    /// Returns the length at the time of the open; a segment being written may have grown.
+    /// Returns the length when the source was opened. An active segment may have grown since.
     fn bytes(&self) -> u64;
 
     /// Returns the file's path or the object's key, for errors.
@@ -65,7 +65,7 @@ impl<R: ReadAt + ?Sized> ReadAt for Arc<R> {
     }
 }
 
-/// Fills `buffer` from `offset` of `file`; returns less only at its end.
+/// Reads from `offset` until `buffer` is full or the file ends, and returns the number of bytes read.
 fn fill<F: DiskFile>(file: &F, path: &Path, buffer: &mut [u8], offset: u64) -> Result<usize> {
     let mut done = 0;
     while done < buffer.len() {
@@ -79,7 +79,7 @@ fn fill<F: DiskFile>(file: &F, path: &Path, buffer: &mut [u8], offset: u64) -> R
     Ok(done)
 }
 
-/// A file that another owner keeps open.
+/// Implements [`ReadAt`] for a borrowed file handle.
 pub(super) struct BorrowedFile<'f, E: Env> {
     pub(super) file: &'f FileOf<E>,
     pub(super) path: &'f Path,
@@ -103,7 +103,7 @@ pub(crate) struct LocalFile<E: Env> {
     file: FileOf<E>,
     path: PathBuf,
     bytes: u64,
-    /// Bytes that take the place of those in the file.
+    /// A chunk saved by an interrupted rewrite, which overrides the file's contents.
     saved: Option<SavedChunk>,
 }
 
@@ -117,8 +117,7 @@ impl<E: Env> LocalFile<E> {
         Ok(LocalFile { file, path: path.to_path_buf(), bytes, saved: None })
     }
 
-    /// Reads the last segment of the log in `dir`, whose header is `header`, as the next open of the log will restore
-    /// it.
+    /// Overlays any chunk saved by an interrupted rewrite, so that the last segment reads as it will after recovery.
     pub(super) fn restored(self, env: &E, dir: &Path, header: &SegmentHeader) -> Result<LocalFile<E>> {
         Ok(LocalFile { saved: saved_chunk(env, dir, header)?, ..self })
     }
@@ -140,7 +139,7 @@ impl<E: Env> ReadAt for LocalFile<E> {
     }
 }
 
-/// Marks an unknown end in [`SegmentReader`]; no position is as high.
+/// Sentinel for a segment whose end is not known yet.
 const UNKNOWN_END: u64 = u64::MAX;
 
 /// One segment, open for reading.
@@ -154,8 +153,8 @@ pub struct SegmentReader<E: Env> {
 }
 
 impl<E: Env> SegmentReader<E> {
-    /// Opens the segment in `source`. Its number must be `number`, and it must end at `end` unless it is being written.
-    /// `keys` has its key if it is encrypted.
+    /// Opens segment `number` from `source`. `end` is `None` for the active segment. If the segment is encrypted,
+    /// `keys` must contain its key.
     ///
     /// # Errors
     /// [`EncryptionError`](super::LogError::EncryptionError) if the key is missing or wrong,
@@ -229,7 +228,7 @@ impl<E: Env> SegmentReader<E> {
         (end != UNKNOWN_END).then_some(Lsn(end))
     }
 
-    /// Records that the segment ends at `end`; an end never changes.
+    /// Records that the segment ends at `end`. Panics if a different end was recorded earlier.
     pub(crate) fn seal(&self, end: Lsn) {
         let previous = self.end.swap(end.0, Ordering::AcqRel);
         assert!(previous == UNKNOWN_END || previous == end.0, "a segment ends once");
@@ -241,17 +240,15 @@ impl<E: Env> SegmentReader<E> {
         HEADER_BYTES as u64 + (lsn.0 - self.header.base_lsn)
     }
 
-    /// Returns a reader of the frames that begin at or after `from` and end at or before `limit`. A frame must begin at
-    /// `from`.
+    /// Returns a reader over the frames in `from..limit`. `from` must be a frame boundary.
     pub(crate) fn frames(self: &Arc<Self>, from: u64, limit: u64) -> FrameReader<E, Arc<SegmentReader<E>>> {
         FrameReader::new(&self.env, self.clone(), &self.header, u64::MAX, from, limit).with_key(self.key.clone())
     }
 
-    /// Returns the footer of the segment, which ends at `end`, and the position of its frame; `None` if there is no
-    /// good footer.
+    /// Reads the footer that ends at `end` and returns it with its LSN, or `None` if it is missing or invalid.
     ///
     /// # Errors
-    /// As [`ReadAt::read_at`].
+    /// Same as [`ReadAt::read_at`].
     pub(super) fn footer(self: &Arc<Self>, end: Lsn) -> Result<Option<(Lsn, Footer)>> {
         let mut last = [0; FOOTER_LEN_BYTES];
         let end_offset = self.offset(end);
@@ -285,7 +282,7 @@ impl<E: Env> SegmentReader<E> {
             None => SegmentLookup::scan(&mut self.frames(self.header.base_lsn, end.0))?,
         };
         let built = Arc::new(built);
-        // Two threads may have built the index; both results are equal.
+        // Another thread may have won the race, but its index is identical.
         Ok(self.lookup.lock().get_or_insert(built).clone())
     }
 }

@@ -56,10 +56,10 @@ use std::sync::Arc;
 
 /// Number of opens that always start a new segment, however short the last one is.
 const OPENS_WITH_NEW_SEGMENT: u64 = 8;
-/// A segment is short below this many bytes of frames, and below an eighth of its full length.
+/// A segment counts as short if its frames take up less than both this size and an eighth of the segment size.
 const SHORT_SEGMENT_BYTES: u64 = 256 << 10;
 
-/// Number and size of a reusable file.
+/// A spare file's number and size.
 type Spare = (u64, u64);
 
 /// The callback that receives the frames.
@@ -87,7 +87,7 @@ struct DiscoveredSegment<E: Env> {
 struct ScanState {
     /// Time of the last frame.
     ts: u64,
-    /// Id after the last record.
+    /// One past the last record ID.
     next_id: u64,
     /// The highest position that a frame records as durable.
     durable: u64,
@@ -122,7 +122,7 @@ pub(super) fn recover<E: Env>(env: &E, dir: &Path, options: &LogOptions, replay:
     if listing.segments.is_empty()
         && let Some(parent) = dir.parent()
     {
-        // An earlier open may have crashed after it made the directory, before this sync.
+        // An earlier open may have created the directory and crashed before syncing its parent.
         disk.sync_dir(parent).map_err(|error| Error::io("sync", parent, error))?;
     }
 
@@ -221,12 +221,12 @@ impl<E: Env> DiscoveredSegment<E> {
     }
 }
 
-/// Tries again with the reserve if the first attempt found no space.
+/// Retries using the reserve if the first attempt ran out of space.
 fn retry_if_full<T>(prepared: Result<T>, with_reserve: impl FnOnce() -> Result<T>) -> Result<T> {
     prepared.or_else(|error| if *error.kind() == ErrorKind::NoSpace { with_reserve() } else { Err(error) })
 }
 
-/// Makes the segment of `header` without frames.
+/// Creates an empty segment with `header`.
 fn create_empty_segment<E: Env>(segments: &mut Segments<E>, header: &SegmentHeader) -> Result<PreparedSegment<E>> {
     // The second attempt uses the reserve.
     retry_if_full(segments.make(header, false, &mut |_| Ok(())), || segments.make(header, true, &mut |_| Ok(())))
@@ -239,7 +239,7 @@ struct Recovery<'a, E: Env> {
 }
 
 impl<E: Env> Recovery<'_, E> {
-    /// Returns the chain of segments, and the numbers of ignored ones.
+    /// Opens the live segments, oldest first. Also returns the numbers of stale segment files.
     fn read_headers(&self, listing: &Listing) -> Result<(Vec<DiscoveredSegment<E>>, Vec<u64>)> {
         let mut chain: Vec<DiscoveredSegment<E>> = Vec::new();
         let mut stale = Vec::new();
@@ -298,9 +298,9 @@ impl<E: Env> Recovery<'_, E> {
         Ok(())
     }
 
-    /// Sets up the directory of segments with its spares. The second value lists spares that were segments before the
-    /// chain. They must not be overwritten until a segment with a higher `first_no` has a durable name, because until
-    /// then their old names may come back.
+    /// Builds the segment set and its spare list. Spares recycled from dropped segments are returned separately. They
+    /// must not be overwritten until a segment with a higher `first_no` is durable, because a crash could restore their
+    /// old names.
     fn segments(&self, listing: &Listing, chain: &[DiscoveredSegment<E>]) -> Result<(Segments<E>, Vec<Spare>)> {
         let first_no = chain.first().map_or(0, |found| found.segment.header.segment_no);
         let mut dropped = Vec::new();
@@ -326,7 +326,7 @@ impl<E: Env> Recovery<'_, E> {
             let opened = self.env.disk().open(&path, OpenMode::Read);
             let header = opened.and_then(|file| read_header(&file)).map_err(|error| Error::read(&path, error))?.0;
 
-            // A crash during a rename has left two names of one file.
+            // A crash during a rename left this spare as a second link to a live segment.
             if chain.iter().any(|found| header == Ok(found.segment.header)) {
                 self.env.reached("aof.spare_is_live");
                 segments.remove_spare(*number)?;
@@ -391,7 +391,8 @@ impl<E: Env> Recovery<'_, E> {
         }
     }
 
-    /// Finds the end of the last segment, and the part of it that is recorded as durable.
+    /// Scans the last segment and returns where its valid frames end. Fails if a bad frame is corruption rather than a
+    /// torn tail.
     fn scan_last_segment(
         &self,
         last: &DiscoveredSegment<E>,
@@ -449,7 +450,7 @@ impl<E: Env> Recovery<'_, E> {
         Ok(end)
     }
 
-    /// Returns true if `last`, which ends at `end`, is copied whole and replaced.
+    /// Returns true if `last`, which ends at `end`, should be replaced by a full copy.
     fn replaces(&self, last: &DiscoveredSegment<E>, end: u64, state: &ScanState, segments: &Segments<E>) -> bool {
         let header = &last.segment.header;
         if state.copied {
@@ -479,7 +480,7 @@ impl<E: Env> Recovery<'_, E> {
         Ok(segments.link_as_spare(&last.segment.path))
     }
 
-    /// Begins an empty log.
+    /// Creates the first segment of a new log.
     fn create_log(&self, segments: &mut Segments<E>) -> Result<(PreparedSegment<E>, Position)> {
         let next_id = u64::from(self.options.ids_contiguous);
         let mut header = SegmentHeader {
@@ -499,7 +500,7 @@ impl<E: Env> Recovery<'_, E> {
         Ok((prepared, position))
     }
 
-    /// Makes the tail durable and begins the segment that continues the log at `end`.
+    /// Makes the tail durable and creates the segment in which the log resumes at `end`.
     fn continue_after(
         &self,
         last: &DiscoveredSegment<E>,
@@ -541,7 +542,7 @@ impl<E: Env> Recovery<'_, E> {
         });
         let (prepared, header) = match prepared {
             Err(error) if *error.kind() == ErrorKind::NoSpace => {
-                // The copy is already durable.
+                // A tail that an earlier recovery copied is already durable, so it needs no rewrite.
                 if !state.copied {
                     rewrite(segments, &last.segment, copy_from, end, error)?;
                 }
@@ -562,12 +563,12 @@ impl<E: Env> Recovery<'_, E> {
             false => self.begin_with_current_key(prepared, state, segments)?,
         };
 
-        // Either the base LSN or a MARK records that all frames of the caller are durable.
+        // All user frames are now recorded as durable, either by the base LSN or by a MARK.
         Ok((prepared, position(header, end_lsn, state.content_end.max(header.base_lsn))))
     }
 
-    /// Seals a segment whose copied tail kept its old encryption (or none), and begins the first one with the current
-    /// key.
+    /// Seals the segment that holds the copied tail, which kept its old encryption setting, and starts a new one with
+    /// the current key.
     fn begin_with_current_key(
         &self,
         copied: PreparedSegment<E>,
@@ -588,7 +589,7 @@ impl<E: Env> Recovery<'_, E> {
         Ok((create_empty_segment(segments, &header)?, header))
     }
 
-    /// Adds `last` to the closed segments if the segment of `header` follows it, but not if that segment replaces it.
+    /// Adds `last` to the closed segments, unless the new segment described by `header` replaces it.
     fn close_unless_replaced(&self, last: &DiscoveredSegment<E>, header: &SegmentHeader, segments: &mut Segments<E>) {
         segments.closed.pop_back_if(|closed| closed.number == last.segment.header.segment_no);
         if header.segment_no > last.segment.header.segment_no {
@@ -596,7 +597,7 @@ impl<E: Env> Recovery<'_, E> {
         }
     }
 
-    /// Returns the id of the first record at or after `lsn`, a frame's start, and the time of the first frame there.
+    /// Returns the first record ID and the first timestamp at or after the frame boundary `lsn`.
     fn first_at_or_after(
         &self,
         last: &DiscoveredSegment<E>,
@@ -622,8 +623,8 @@ impl<E: Env> Recovery<'_, E> {
 
     /// Returns the header of the segment that continues the log at `base_lsn`.
     ///
-    /// The segment uses the current key, except when it `has_copied_tail` frames at a point where encryption begins or ends.
-    /// Encryption changes the length of a frame, and a copy must keep positions.
+    /// The segment uses the current key, unless it receives a copied tail and encryption has just been turned on or
+    /// off. Encryption changes frame sizes, and copied frames must keep their positions.
     fn successor(&self, old: &SegmentHeader, base_lsn: u64, state: &ScanState, has_copied_tail: bool) -> SegmentHeader {
         assert!(base_lsn >= old.base_lsn, "a segment takes over after its predecessor's start");
         let replaces = base_lsn == old.base_lsn;
@@ -632,7 +633,7 @@ impl<E: Env> Recovery<'_, E> {
             segment_no: if replaces { old.segment_no } else { old.segment_no + 1 },
             base_lsn,
             base_id: if replaces { old.base_id } else { state.next_id },
-            // No frame before the segment is later than this time; the age of segments is computed from it.
+            // This is an upper bound on all earlier timestamps, which is used to compute segment ages.
             base_ts: if replaces { old.base_ts } else { state.ts },
             epoch: old.epoch + 1,
             first_no: 0,
@@ -647,7 +648,8 @@ impl<E: Env> Recovery<'_, E> {
         header
     }
 
-    /// Copies the frames of `from..end`, resealed for their new location, and adds a MARK if `add_mark` is set.
+    /// Copies the frames in `from..end`, re-encrypting and checksumming them for the new segment. Appends a MARK if
+    /// `add_mark` is set.
     fn copy(
         &self,
         last: &DiscoveredSegment<E>,
@@ -666,7 +668,8 @@ impl<E: Env> Recovery<'_, E> {
             match reader.next()? {
                 Step::Frame { lsn, header, payload } => {
                     ts = header.ts;
-                    // The segment was sealed but continues: a MARK of the FOOTER's length keeps the positions.
+                    // The copy will be appended to, so replace a FOOTER with a MARK of the same length to preserve
+                    // positions.
                     let is_footer = header.kind == FrameKind::Footer;
                     let blank = if is_footer { vec![0; payload.len()] } else { Vec::new() };
                     let payload = if is_footer { &blank } else { payload };
@@ -716,7 +719,7 @@ impl<E: Env> Recovery<'_, E> {
         Ok(())
     }
 
-    /// Returns the index of the frames at the start of the segment of `position`: copies of the last ones of `last`.
+    /// Builds the new segment's index from the tail frames that were copied out of `last`.
     fn index_of_tail(&self, last: &DiscoveredSegment<E>, position: &Position) -> Result<SegmentIndex> {
         let mut index = SegmentIndex::new(position.segment.base_id);
         let base_lsn = position.segment.base_lsn;

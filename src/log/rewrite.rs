@@ -29,8 +29,8 @@ const CHUNK_OFFSET: u64 = HEADER_BYTES as u64 + FRAME_BYTES as u64;
 /// Rewrites the bytes `from..end` of `segment` in place, durably.
 ///
 /// # Errors
-/// Returns `copy_error`, the error from the failed copy, if there is no spare either. Write errors are propagated. The next
-/// open resumes the work.
+/// Returns `copy_error`, the error from the failed copy, if there is no spare either. Write errors are propagated. The
+/// next open resumes the work.
 pub(super) fn rewrite<E: Env>(
     segments: &mut Segments<E>,
     segment: &SegmentFile<E>,
@@ -49,7 +49,7 @@ pub(super) fn rewrite<E: Env>(
         return Err(copy_error);
     };
 
-    // The spare may be new, so its name must become durable first.
+    // The spare may be new, so sync its directory entry first.
     segments.sync_dir()?;
     let path = segments.dir.join(spare_name(number));
     let opened = segments.env.disk().open(&path, OpenMode::ReadWrite);
@@ -80,7 +80,7 @@ fn rewrite_chunks<E: Env>(
     Ok(())
 }
 
-/// Saves `chunk`, the bytes at `lsn` of the segment of `header`, in `spare`.
+/// Durably saves `chunk` in `spare`. `header` and `lsn` identify where it came from.
 fn save<E: Env, F: DiskFile>(env: &E, spare: &F, header: &SegmentHeader, lsn: u64, chunk: &[u8]) -> io::Result<()> {
     let frame = FrameHeader {
         payload_crc: crc32c(&[], &[chunk]),
@@ -101,14 +101,14 @@ fn save<E: Env, F: DiskFile>(env: &E, spare: &F, header: &SegmentHeader, lsn: u6
     spare.sync(SyncKind::All)
 }
 
-/// Writes `chunk` at `lsn` of `segment`, over the same bytes, durably.
+/// Writes `chunk` back to `segment` at `lsn` and syncs it.
 fn write_chunk<E: Env>(segment: &SegmentFile<E>, lsn: u64, chunk: &[u8]) -> Result<()> {
     let written = segment.file.write_at(chunk, segment.offset(lsn));
     written.map_err(|error| Error::io("write", &segment.path, error))?;
     segment.file.sync(SyncKind::All).map_err(|error| Error::io("sync", &segment.path, error))
 }
 
-/// Restores the chunk of `segment`, if any, that is saved in the spare at `path` with `header`.
+/// Restores a chunk to `segment` if the spare at `path`, whose header is `header`, holds one.
 pub(super) fn restore<E: Env>(env: &E, segment: &SegmentFile<E>, path: &Path, header: &SegmentHeader) -> Result<()> {
     if !is_chunk_of(&segment.header, header) {
         return Ok(());
@@ -146,9 +146,9 @@ fn read_chunk<E: Env>(env: &E, path: &Path, header: &SegmentHeader) -> io::Resul
     Ok(frame.payload_is_good(&chunk).then_some(chunk))
 }
 
-/// The bytes of a segment file that an interrupted rewrite may have destroyed.
+/// A backup of the segment bytes that an interrupted rewrite may have destroyed.
 pub(super) struct SavedChunk {
-    /// Their offset in the segment file.
+    /// The chunk's offset in the segment file.
     offset: u64,
     bytes: Vec<u8>,
 }
@@ -203,7 +203,7 @@ mod tests {
     use super::super::view::ReadOnlyChain;
     use super::*;
 
-    /// A power loss has left garbage in the segment, and the chunk is whole in the spare.
+    /// Simulates a power loss that garbles the segment after the chunk was saved in the spare.
     #[test]
     fn readers_see_the_saved_chunk_of_an_interrupted_rewrite() {
         let env = TestEnv::default();

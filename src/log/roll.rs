@@ -42,15 +42,15 @@ use std::sync::atomic::Ordering;
 
 /// Maximum number of carried bytes: enough to sustain 80 MB/s of appends through a 50 ms roll.
 const CARRIED_BYTES_MAX: u64 = 4 << 20;
-/// The file of an ended segment grows by this much for carried frames.
+/// The increment by which the old segment file grows to hold carried frames.
 const CARRIED_STEP_BYTES: u64 = 64 << 10;
 
-/// A segment that has ended, while its successor is not complete.
+/// An unfinished roll: the old segment has ended, but its successor is not durable yet.
 pub(super) struct PendingRoll<E: Env> {
     segment: Arc<SegmentFile<E>>,
     sync_target: SyncTarget,
     next: Arc<SegmentFile<E>>,
-    /// The next segment is the active one, but its name is not durable yet.
+    /// Set once the next segment has been renamed into place, when only the directory sync remains.
     is_renamed: bool,
 }
 
@@ -59,17 +59,17 @@ pub(super) struct Next<E: Env> {
     pub(super) segment: Arc<SegmentFile<E>>,
     pub(super) file_bytes: u64,
     recycled: bool,
-    /// Checksum of its bytes before [`ActiveSegment::written`]; only if it will get a FOOTER.
+    /// Running checksum up to [`ActiveSegment::written`]. Only kept if the segment will get a FOOTER.
     crc: Option<Crc64>,
-    /// The frames that are only in the ended segment's file, after its end.
+    /// Frames that have so far been written only past the end of the old segment.
     carried: Vec<u8>,
-    /// Later frames are written to this file only.
+    /// Set once new frames are written only to this file instead of being carried.
     ahead: bool,
 }
 
 impl<E: Env> LogInner<E> {
-    /// Ends the active segment if `should_roll` returns true, and begins the next one. Returns the start of the active segment.
-    /// The caller holds no lock.
+    /// Rolls to a new segment if `should_roll` returns true, and returns the active segment's base LSN. The caller must
+    /// not hold any log locks.
     ///
     /// # Errors
     /// If the log is not poisoned, there is no next segment yet, and the active one continues.
@@ -83,12 +83,12 @@ impl<E: Env> LogInner<E> {
     /// Ends the active segment if `should_roll` returns true, and leaves the other steps of the roll to later callers.
     ///
     /// # Errors
-    /// As [`roll`](Self::roll).
+    /// Same as [`roll`](Self::roll).
     pub(super) fn begin_roll(&self, should_roll: impl FnOnce(&mut LogBuffer) -> bool) -> Result<()> {
         self.end_segment_if(&mut self.rolling.lock(), should_roll)
     }
 
-    /// Finishes a roll that was begun, and returns once none is in progress.
+    /// Completes any roll in progress.
     ///
     /// # Errors
     /// Fails if a step fails. Unless that poisoned the log, the roll is still in progress.
@@ -135,12 +135,12 @@ impl<E: Env> LogInner<E> {
         }
     }
 
-    /// Runs a part of a roll. If it panics, the log is poisoned.
+    /// Runs one step of a roll, poisoning the log if it panics.
     fn poison_on_panic<T>(&self, body: impl FnOnce() -> T) -> T {
         report_panic(body, |panic| drop(self.fail(Error::panicked("the thread that rolled the log segment", panic))))
     }
 
-    /// Does the remaining steps of a roll.
+    /// Runs the remaining steps of an unfinished roll.
     pub(super) fn settle(&self, rolling: &mut Option<PendingRoll<E>>) -> Result<()> {
         let Some(mut ended) = rolling.take() else { return Ok(()) };
         let settled = self.poison_on_panic(|| self.switch_segment(&mut ended));
@@ -167,7 +167,7 @@ impl<E: Env> LogInner<E> {
         Ok(())
     }
 
-    /// Writes the frames that wait for space at the end of the ended segment.
+    /// Writes any frames that a full disk left pending for the old segment.
     fn flush_old_segment(&self, io: &mut ActiveSegment<E>) -> Result<()> {
         if io.next.as_ref().is_some_and(Next::is_ahead) { Ok(()) } else { self.write_batch(io) }
     }
@@ -179,7 +179,7 @@ impl<E: Env> LogInner<E> {
         next.file.sync(SyncKind::All).map_err(|error| self.fail(Error::io("sync", &next.path, error)))
     }
 
-    /// Ends the active segment; `spare` becomes the next one.
+    /// Ends the active segment and sets up `spare` as its successor.
     fn end_active(&self, spare: &SpareFile<E>, first_no: Option<u64>) -> Result<PendingRoll<E>> {
         let mut guard = self.io.lock();
         let io = &mut *guard;
@@ -194,7 +194,7 @@ impl<E: Env> LogInner<E> {
             ended
         };
 
-        // The active segment has ended, so frames without space are written later.
+        // The segment has already ended, so if the disk is full, leave the frames pending instead of failing.
         let ignore_full = |written: Result<()>| written.or_else(|error| self.check().map_err(|_| error));
         if let Some(crc) = &mut io.crc {
             crc.update(&io.batch.bytes);
@@ -229,7 +229,7 @@ impl<E: Env> LogInner<E> {
         Ok(PendingRoll { segment: io.active.clone(), sync_target, next, is_renamed: false })
     }
 
-    /// Ensures that the active segment can end without more space.
+    /// Grows the active file, if necessary, so that the FOOTER fits.
     fn make_room_for_footer(&self, io: &mut ActiveSegment<E>) -> Result<()> {
         loop {
             let end = self.stage.lock().sealed_end();
@@ -240,7 +240,7 @@ impl<E: Env> LogInner<E> {
         }
     }
 
-    /// Puts the FOOTER of the active segment, which ends at `end`, into the batch.
+    /// Adds the active segment's FOOTER, which must end at `end`, to the batch.
     fn stage_footer(&self, io: &mut ActiveSegment<E>, index: SegmentIndex, ts: u64, end: u64) {
         let Some(crc) = &io.crc else { unreachable!("always present when the log keeps an index") };
         if io.batch.bytes.is_empty() {
@@ -269,8 +269,8 @@ impl<E: Env> LogInner<E> {
         batch.bytes.resize((end - batch.start) as usize, 0);
     }
 
-    /// Writes the staged frames after the end of the ended segment, and keeps them for the next one. Returns false if
-    /// that is not possible; frames before `target` may be carried already.
+    /// Carries the staged frames, unless everything before `target` is already written. Returns false if they cannot be
+    /// carried.
     pub(super) fn carry(&self, io: &mut ActiveSegment<E>, target: u64) -> Result<bool> {
         self.flush_old_segment(io)?;
         if io.next.as_ref().is_some_and(Next::is_ahead) {
@@ -291,7 +291,7 @@ impl<E: Env> LogInner<E> {
         Ok(true)
     }
 
-    /// Returns true if the staged frames, and `extra_bytes` bytes after them, can be carried. Makes space for them.
+    /// Returns true if the staged frames plus `extra_bytes` can be carried, growing the old segment file if necessary.
     pub(super) fn may_carry(&self, io: &mut ActiveSegment<E>, stage: &LogBuffer, extra_bytes: u64) -> Result<bool> {
         let Some(next) = &io.next else { unreachable!("a roll is in progress") };
         let end = stage.end() + extra_bytes;
@@ -310,7 +310,7 @@ impl<E: Env> LogInner<E> {
         Ok(true)
     }
 
-    /// Writes the batch after the end of the ended segment, and keeps it for the next one.
+    /// Writes the batch past the end of the old segment, and keeps a copy for the next segment.
     pub(super) fn carry_batch(&self, io: &mut ActiveSegment<E>) -> Result<()> {
         let Some(next) = &mut io.next else { unreachable!("a roll is in progress") };
         self.env.reached("aof.carried");
@@ -329,9 +329,9 @@ impl<E: Env> LogInner<E> {
         self.write_batch(io)
     }
 
-    /// Writes the staged frames to the next segment, after the end of the active one.
+    /// Writes the staged frames directly to the next segment, before it becomes active.
     pub(super) fn write_ahead(&self, io: &mut ActiveSegment<E>) -> Result<()> {
-        // This write goes to the ended segment, or ahead to the next one.
+        // First write any pending batch, which may belong to either segment.
         self.write_batch(io)?;
         let Some(next) = &mut io.next else { unreachable!("a roll is in progress") };
         next.write_carried(&self.env).map_err(|error| self.fail_unless_full(error))?;
@@ -365,13 +365,13 @@ impl<E: Env> LogInner<E> {
 
         let renamed = segments.name(&segment, file_bytes);
         let path = renamed.map_err(|error| {
-            // If the device has no space for the rename, nothing has changed.
+            // Undo the push, so that the rename can be retried if it ran out of space.
             segments.closed.pop_back();
             self.fail_unless_full(error)
         })?;
         let Some(Next { recycled, crc, ahead, .. }) = io.next.take() else { unreachable!("seen above") };
         if !ahead {
-            // The next segment has all carried frames, even those that still wait for space after the ended one.
+            // The next segment now holds every carried frame, so any still pending for the old file can be discarded.
             let ActiveSegment { batch, written, records, .. } = &mut *io;
             *written += batch.bytes.len() as u64;
             *records += std::mem::take(&mut batch.records);
@@ -416,15 +416,15 @@ impl<E: Env> Next<E> {
         }
     }
 
-    /// Removes the carried frames from `lsn` on; they are the last ones.
+    /// Discards the carried frames at and after `lsn`.
     pub(super) fn roll_back(&mut self, lsn: u64) {
         assert!(self.crc.is_none(), "an indexed append cannot be undone");
         self.carried.truncate((lsn - self.segment.header.base_lsn) as usize);
     }
 }
 
-/// Recomputes the header checksums of the frames in `bytes` for the segment of `header`. The first frame begins at
-/// `lsn`.
+/// Recomputes the frame header checksums in `bytes`, which starts at `lsn`, so that they are valid in the segment
+/// described by `header`.
 fn update_header_checksums<E: Env>(env: &E, bytes: &mut [u8], lsn: u64, header: &SegmentHeader) {
     let mut at = 0;
     while at < bytes.len() {

@@ -25,21 +25,21 @@ use std::sync::Arc;
 pub struct Gap {
     /// The file, which may be missing.
     pub file: PathBuf,
-    /// Offset in the file where it begins.
+    /// File offset where the gap begins.
     pub offset: u64,
-    /// Position in the log where it begins.
+    /// Log position where the gap begins.
     pub from: Lsn,
-    /// Position of the next good frame.
+    /// Position of the next valid frame.
     pub to: Lsn,
     /// A description of the corruption.
     pub what: String,
 }
 
-/// Passes every good frame of the log in `dir` to `visit`, in order, and returns the gaps. `keys` has the keys of
-/// encrypted segments.
+/// Passes every valid user frame in `dir` to `visit`, in order, and returns the gaps. `keys` is needed for encrypted
+/// segments.
 ///
 /// # Errors
-/// The directory cannot be listed, a file cannot be opened, a key is missing or different, or `visit` fails.
+/// Fails if the directory cannot be listed, a file cannot be opened, a key is missing or wrong, or `visit` fails.
 pub fn salvage<E: Env>(
     env: &E,
     dir: &Path,
@@ -60,7 +60,7 @@ pub fn salvage<E: Env>(
     Ok(salvage.gaps)
 }
 
-/// A file that repeats failed reads.
+/// A file wrapper that retries failed reads.
 struct RetryingFile<E: Env>(LocalFile<E>);
 
 impl<E: Env> ReadAt for RetryingFile<E> {
@@ -80,7 +80,7 @@ struct Salvage<'a, E: Env> {
     dir: &'a Path,
     keys: Option<&'a KeyRing>,
     gaps: Vec<Gap>,
-    /// A gap without a good frame after it so far.
+    /// The current gap, which stays open until a valid frame is found.
     open: Option<Gap>,
 }
 
@@ -102,7 +102,7 @@ impl<E: Env> Salvage<'_, E> {
 
             match header {
                 Ok(header) => {
-                    // A crash can bring back the names of dropped segments.
+                    // Dropped segments can reappear after a crash.
                     headers.retain(|older| older.segment_no >= header.first_no);
                     headers.push(header);
                 }
@@ -158,7 +158,7 @@ impl<E: Env> Salvage<'_, E> {
         }
     }
 
-    /// Reads good frames. Returns the position where they end, and the reason.
+    /// Reads frames up to the first bad one and returns its position and the reason, or `None` on reaching the limit.
     fn frames(
         &mut self,
         mut frames: FrameReader<E, &RetryingFile<E>>,

@@ -16,22 +16,22 @@ use crate::planted;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Bytes read at a time.
+/// Read-ahead size for sequential scans.
 const WINDOW_BYTES: usize = 256 << 10;
-/// Bytes of the first read if the caller may need only a few frames; doubled each time.
+/// Initial read size when the caller may need only a few frames. It doubles with each read.
 const PROBE_BYTES: usize = 8 << 10;
 
-/// A part of a source in memory.
+/// A sliding read buffer over a source.
 struct Window<R> {
     source: R,
     /// Bytes at or after this offset are not read.
     read_limit: u64,
     start: u64,
-    /// As long as the largest window so far, so that the buffer is filled with zeros only once.
+    /// Never shrinks, to avoid zeroing it again.
     bytes: Vec<u8>,
     /// Number of valid bytes in the buffer.
     filled: usize,
-    /// Bytes of the next read.
+    /// Size of the next read.
     read_size: usize,
 }
 
@@ -40,7 +40,7 @@ impl<R: ReadAt> Window<R> {
         Window { source, read_limit, start: 0, bytes: Vec::new(), filled: 0, read_size: WINDOW_BYTES }
     }
 
-    /// Makes `len` bytes at `offset` available, or as many as there are, and returns their range in `self.bytes`.
+    /// Buffers up to `len` bytes at `offset` and returns their range in `self.bytes`.
     fn get(&mut self, offset: u64, len: usize) -> Result<Range<usize>> {
         let wanted_end = (offset + len as u64).min(self.read_limit);
         let filled_end = self.start + self.filled as u64;
@@ -51,7 +51,7 @@ impl<R: ReadAt> Window<R> {
         Ok(at..(at + len).min(self.filled))
     }
 
-    /// Moves the window to `offset`; bytes that it already has are kept and not read again.
+    /// Moves the window to `offset`, reusing any bytes that are already buffered.
     fn slide(&mut self, offset: u64, len: usize) -> Result<()> {
         let filled_end = self.start + self.filled as u64;
         let kept = if offset >= self.start { filled_end.saturating_sub(offset) as usize } else { 0 };
@@ -73,18 +73,18 @@ impl<R: ReadAt> Window<R> {
 /// The result of reading the next frame.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step<'a> {
-    /// A good frame.
+    /// A valid frame.
     Frame {
-        /// Where it begins.
+        /// The frame's position.
         lsn: u64,
-        /// Its header.
+        /// The decoded header.
         header: FrameHeader,
-        /// Its payload.
+        /// The payload, decrypted if the reader has a key.
         payload: &'a [u8],
     },
-    /// Not a good frame.
+    /// The bytes at this position are not a valid frame.
     Bad(Fault),
-    /// The limit.
+    /// The reader has reached its limit.
     End,
 }
 
@@ -99,12 +99,12 @@ pub(crate) struct FrameReader<E: Env, R> {
     /// The current frame's payload, in the window or in `plaintext`.
     payload: Range<usize>,
     key: Option<Arc<SegmentKey>>,
-    /// The current frame's payload if it was encrypted.
+    /// The current frame's decrypted payload. Empty if it was not decrypted.
     plaintext: Vec<u8>,
 }
 
 impl<E: Env, R: ReadAt> FrameReader<E, R> {
-    /// Starts at `from` of a source of `file_bytes`; frames must end at or before `limit`.
+    /// Creates a reader over the frames in `from..limit`. `file_bytes` is the length of `source`.
     pub(super) fn new(
         env: &E,
         source: R,
@@ -156,7 +156,7 @@ impl<E: Env, R: ReadAt> FrameReader<E, R> {
         &self.window.source
     }
 
-    /// Returns the payload of the frame read last.
+    /// Returns the most recently read frame's payload.
     pub(crate) fn payload(&self) -> &[u8] {
         let bytes = if self.plaintext.is_empty() { &self.window.bytes } else { &self.plaintext };
         &bytes[self.payload.clone()]
@@ -239,7 +239,7 @@ impl<E: Env, R: ReadAt> FrameReader<E, R> {
     }
 }
 
-/// Returns the offset of `lsn` in the file of the segment of `header`.
+/// Converts `lsn` to a file offset within the segment described by `header`.
 fn offset_of(header: &SegmentHeader, lsn: u64) -> u64 {
     (HEADER_BYTES as u64).saturating_add(lsn - header.base_lsn)
 }
@@ -247,15 +247,15 @@ fn offset_of(header: &SegmentHeader, lsn: u64) -> u64 {
 /// The result of a scan after a bad frame.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TrailingScan {
-    /// The highest position that a later good header records as durable.
+    /// The highest durable LSN recorded by any valid header after the bad frame.
     pub(crate) durable: u64,
-    /// Position of that header.
+    /// Position of the header that recorded `durable`.
     pub(crate) witness: u64,
-    /// End of the last good header's frame; the start of the scan if there is none.
+    /// End of the last frame with a valid header, or the start of the scan if there is none.
     pub(crate) end: u64,
 }
 
-/// Searches for good frame headers from `bad` to the end of the `file_bytes` of `source`, at every multiple of 8.
+/// Checks every 8-byte boundary from `bad` to the end of the file for valid frame headers.
 pub(crate) fn scan_past_bad_frame<E: Env>(
     env: &E,
     source: impl ReadAt,
@@ -294,7 +294,7 @@ pub(crate) fn scan_past_bad_frame<E: Env>(
     }
 }
 
-/// Searches for the next good frame header after `bad`, as [`scan_past_bad_frame`] does, and returns its position.
+/// Returns the position of the first valid frame header after `bad`.
 pub(super) fn next_frame<E: Env>(
     env: &E,
     source: impl ReadAt,

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The log's latest corrupt segment.
 pub(super) struct SegmentDamage<E: Env> {
-    /// Its number, 0 for none.
+    /// The segment number, or 0 if no corruption has been found.
     number: AtomicU64,
     error: Mutex<E, Option<Error>>,
 }
@@ -46,7 +46,7 @@ impl ReadAt for ThrottledReader<'_> {
 }
 
 impl<E: Env> Log<E> {
-    /// Reads a segment from the device if it is sealed, and records any corruption.
+    /// Verifies a sealed segment, bypassing the page cache, and records any corruption.
     pub(crate) fn scrub_segment(&self, segment: &SegmentInfo, pace: Pace<'_>) {
         let Some(end) = segment.end_lsn.filter(|end| *end <= self.durable()) else { return };
         match self.env().disk().open(&segment.path, OpenMode::Read) {

@@ -1,4 +1,4 @@
-//! Sealed segments: a FOOTER always equals the result of a scan of the file, whatever happened to the log before.
+//! Tests that a sealed segment's FOOTER always matches a scan of the file, even after crashes.
 
 use super::format::{FRAME_BYTES, FormatVersion, FrameHeader, HEADER_BYTES, SegmentHeader};
 use super::index::format::{FOOTER_LEN_BYTES, Footer, footer_start};
@@ -25,7 +25,7 @@ fn append(log: &Log<TestEnv>, kind: FrameKind, count: u16, len: usize) -> Result
     log.append(&Append { kind, count, first_id, tag: 0, parts: &[&vec![7; len]] })
 }
 
-/// Returns the footer of a closed segment, if it has one, and what a scan finds.
+/// Returns a closed segment's stored footer, if any, and the footer computed by scanning it.
 fn stored_and_scanned_footer(env: &TestEnv, info: &SegmentInfo) -> (Option<Footer>, Footer) {
     let bytes = env.read(&info.path);
     let header = SegmentHeader::decode(&bytes).unwrap();
@@ -56,8 +56,7 @@ fn stored_and_scanned_footer(env: &TestEnv, info: &SegmentInfo) -> (Option<Foote
     (footer, Footer { index, crc64: crc.value() })
 }
 
-/// Appends frames of all kinds and sizes, syncs some, and crashes now and then. Returns the number of segments with a
-/// footer.
+/// Appends random frames with occasional syncs and crashes. Returns the number of footers checked.
 fn run_workload(env: &TestEnv, segment_bytes: u64) -> usize {
     let mut footers = 0;
     let mut random = 1u64;

@@ -32,29 +32,29 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
-/// Zeros written ahead at first; later steps are larger. The next sync waits for them.
+/// Initial preallocation step. It starts small because the next sync has to flush the zeros.
 const AHEAD_BYTES_MIN: u64 = 64 << 10;
 const AHEAD_BYTES_MAX: u64 = 1 << 20;
-/// Zeros written to a spare between two syncs. Syncs of other files wait for them.
+/// How much of a spare is zeroed between syncs. Kept small to avoid delaying syncs of other files.
 const SPARE_STEP_BYTES: u64 = 512 << 10;
 /// Space allocated for the next segment before the active one ends.
 const NEXT_BYTES_MIN: u64 = 4 << 20;
-/// The same minimum if the device is nearly full.
+/// Fallback for [`NEXT_BYTES_MIN`] when the disk is nearly full.
 const NEXT_BYTES_FULL: u64 = 8 << 10;
-/// Bytes allocated ahead of a stream of large writes.
+/// Preallocation step for streaming workloads.
 const AHEAD_BYTES_STREAM: u64 = 64 << 20;
 /// Files grow by multiples of this.
 pub(super) const BLOCK_BYTES: u64 = 4096;
-/// Spares kept for a full disk.
+/// Number of spare files in the disk-full reserve.
 const RESERVE_FILES: usize = 2;
-/// The MARK that an open may add to the frames that it copies.
+/// Size of the MARK that recovery may append to a copied tail.
 pub(super) const MARK_BYTES: u64 = frame_bytes(MARK_PAYLOAD.len() as u64);
 /// Size of the copy buffer.
 const COPY_BYTES: usize = 256 << 10;
 
 type FileOf<E> = <<E as Env>::Disk as Disk>::File;
 
-/// Returns the location of the frame at `lsn` in the segment of `header`.
+/// Returns the location to checksum for the frame at `lsn`.
 pub(crate) fn frame_location<E: Env>(env: &E, header: &SegmentHeader, lsn: u64) -> FrameLocation {
     planted!(env, "aof_no_lsn_in_crc" => return FrameLocation::default());
     header.location(lsn)
@@ -84,39 +84,39 @@ impl<E: Env> SegmentFile<E> {
         HEADER_BYTES as u64 + (lsn - self.header.base_lsn)
     }
 
-    /// Writes `bytes` at `lsn`, where the file already has bytes.
+    /// Writes `bytes` at `lsn`, which must be within the allocated part of the file.
     ///
     /// # Errors
-    /// After [`ErrorKind::NoSpace`] some of the bytes are missing.
+    /// [`ErrorKind::NoSpace`] means that the write is incomplete.
     pub(super) fn write(&self, env: &E, bytes: &[u8], lsn: u64, file_bytes: u64) -> Result<()> {
         let offset = self.offset(lsn);
         assert!(offset + bytes.len() as u64 <= file_bytes, "frames are staged where there is space");
         self.check_write(env, bytes, offset, self.file.write_at(bytes, offset))
     }
 
-    /// As [`write`](Self::write), for sequential writes: the file's content after `bytes` may be overwritten.
+    /// Like [`write`](Self::write), but for sequential writes, so it may clobber whatever follows `bytes` in the file.
     ///
     /// # Errors
-    /// As [`write`](Self::write).
+    /// Same as [`write`](Self::write).
     pub(super) fn write_next(&self, env: &E, bytes: &mut Vec<u8>, lsn: u64, file_bytes: u64) -> Result<()> {
         let offset = self.offset(lsn);
         let len = bytes.len();
         assert!(offset + len as u64 <= file_bytes, "frames are staged where there is space");
         let written = self.file.write_over(bytes, offset, file_bytes);
-        // The write may have added zeros.
+        // The write may have padded the buffer with zeros.
         bytes.truncate(len);
         self.check_write(env, bytes, offset, written)
     }
 
-    /// Returns the result of a write. If the bytes are complete in the file, the write counts as successful.
+    /// Converts a write result. Running out of space counts as success if all the bytes are in the file anyway.
     fn check_write(&self, env: &E, bytes: &[u8], offset: u64, written: io::Result<()>) -> Result<()> {
         let failed = |error| Error::io("write", &self.path, error);
         planted!(env, "aof_refused_frame_whole" => return written.map_err(failed));
         settle_full(&*self.file, bytes, offset, written).map_err(failed)
     }
 
-    /// Grows the file of `file_bytes` to at least `need` bytes, and somewhat more if there is space, up to `limit`.
-    /// Returns its new length. `stream` means large writes with rare syncs.
+    /// Grows the file from `file_bytes` to at least `need`, preallocating up to `limit` if there is space, and returns
+    /// the new length. Set `stream` for large writes with infrequent syncs.
     ///
     /// # Errors
     /// After [`ErrorKind::NoSpace`] the file is still usable.
@@ -146,8 +146,8 @@ fn zero<F: DiskFile>(file: &F, path: &Path, from: u64, to: u64) -> Result<()> {
     write_zeros(file, from, to).map_err(|error| Error::io("write", path, error))
 }
 
-/// Makes a file of `bytes` zeros and syncs it; an unfinished file is removed. `stream` means large writes with rare
-/// syncs: then the space is only allocated.
+/// Creates and syncs a zero-filled file of size `bytes`, removing it on failure. If `stream` is set, the space is
+/// allocated without writing zeros.
 ///
 /// # Errors
 /// Any I/O error.
@@ -180,13 +180,13 @@ pub(super) struct TailWriter<'s, E: Env> {
 }
 
 impl<E: Env> TailWriter<'_, E> {
-    /// Adds bytes after the earlier ones.
+    /// Appends `bytes` to the tail.
     pub(super) fn push(&mut self, bytes: &[u8]) -> Result<()> {
         self.buffer.extend_from_slice(bytes);
         if self.buffer.len() >= COPY_BYTES { self.flush() } else { Ok(()) }
     }
 
-    /// Adds the zeros that end a frame.
+    /// Pads the current frame to the alignment boundary.
     pub(super) fn pad(&mut self) {
         let padding = self.lsn().next_multiple_of(ALIGN) - self.lsn();
         self.buffer.resize(self.buffer.len() + padding as usize, 0);
@@ -216,7 +216,7 @@ impl<E: Env> TailWriter<'_, E> {
     }
 }
 
-/// A sealed segment, which is not written any more.
+/// Metadata for a segment that is no longer written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct SealedSegment {
     pub(super) header: SegmentHeader,
@@ -226,7 +226,7 @@ pub(super) struct SealedSegment {
     pub(super) file_bytes: u64,
 }
 
-/// A file that is not a segment yet; its name is that of a spare.
+/// An open spare file that is about to become a segment.
 pub(super) struct SpareFile<E: Env> {
     file: Arc<FileOf<E>>,
     path: PathBuf,
@@ -240,7 +240,7 @@ impl<E: Env> SpareFile<E> {
         self.file_bytes
     }
 
-    /// Returns true if the file was a segment before.
+    /// Returns true if this is an existing spare rather than a newly created file.
     pub(super) fn recycled(&self) -> bool {
         self.recycled
     }
@@ -251,19 +251,19 @@ impl<E: Env> SpareFile<E> {
     }
 }
 
-/// A segment ready to be written, with the length of its file and the end of its frames.
+/// A newly created segment that is ready for appends.
 pub(super) struct PreparedSegment<E: Env> {
     pub(super) segment: SegmentFile<E>,
     pub(super) file_bytes: u64,
     pub(super) end_lsn: u64,
-    /// Checksum of its bytes so far.
+    /// Running checksum of the bytes written so far.
     pub(super) crc: Crc64,
 }
 
-/// Writes the first frames of a new segment before it gets its name.
+/// A callback that writes a new segment's initial frames before it is renamed into place.
 pub(super) type Fill<'a, E> = &'a mut dyn FnMut(&mut TailWriter<'_, E>) -> Result<()>;
 
-/// The files of a log, except the one being written.
+/// Tracks a log's segments and spare files.
 pub(super) struct Segments<E: Env> {
     pub(super) env: E,
     pub(super) dir: PathBuf,
@@ -271,16 +271,16 @@ pub(super) struct Segments<E: Env> {
     pub(super) spares_max: usize,
     /// Keys for readers.
     pub(super) keys: Option<KeyRing>,
-    /// Oldest first, without gaps; durable to their ends.
+    /// The sealed segments, oldest first. They are contiguous and fully durable.
     pub(super) closed: VecDeque<SealedSegment>,
-    /// Number and length; the shortest ones are the reserve.
+    /// Spare files as `(number, length)`. The shortest ones form the reserve.
     pub(super) spares: Vec<(u64, u64)>,
     pub(super) spare_next: u64,
-    /// A thread is making a spare, without the lock of this directory.
+    /// Set while a thread is creating a spare outside the segment lock.
     pub(super) making_spare: bool,
     /// The active segment, once there is one.
     pub(super) active: Option<SegmentHeader>,
-    /// Length of its file at the start of the segment.
+    /// The active file's length when it became active.
     pub(super) active_bytes: u64,
     /// The directory has unsynced changes, because no file descriptor was available to sync it.
     pub(super) is_unsynced: bool,
@@ -317,7 +317,7 @@ impl<E: Env> Segments<E> {
     /// entry.
     ///
     /// # Errors
-    /// After [`ErrorKind::NoSpace`] no change is left that affects a later attempt or open.
+    /// After [`ErrorKind::NoSpace`], it is safe to retry or to reopen the log.
     pub(super) fn make(
         &mut self,
         header: &SegmentHeader,
@@ -339,13 +339,13 @@ impl<E: Env> Segments<E> {
         Ok(PreparedSegment { segment, file_bytes, end_lsn, crc })
     }
 
-    /// Takes a file for a new segment: a spare, or a new file.
+    /// Takes a spare file for a new segment, or creates one if none is available.
     ///
     /// # Errors
     /// After [`ErrorKind::NoSpace`] nothing has changed.
     fn take_spare(&mut self, use_reserve: bool) -> Result<SpareFile<E>> {
         let keep = if use_reserve { 0 } else { RESERVE_FILES };
-        // Take the longest spare first, so that the short ones of the reserve stay.
+        // Take the longest spare, leaving the short ones as the reserve.
         self.spares.sort_unstable_by_key(|(number, bytes)| (*bytes, *number));
         let spare = if self.spares.len() > keep { self.spares.pop() } else { None };
         let recycled = spare.is_some();
@@ -409,8 +409,8 @@ impl<E: Env> Segments<E> {
         }
     }
 
-    /// Takes a file for a new segment, with space for the appends during the roll. It makes no sync, because an append
-    /// may wait for it.
+    /// Takes a file for a new segment and allocates space for appends that arrive during the roll. The allocation is
+    /// not synced, because an append may be waiting.
     ///
     /// # Errors
     /// After [`ErrorKind::NoSpace`] nothing has changed.
@@ -448,7 +448,7 @@ impl<E: Env> Segments<E> {
         if spare_file.recycled {
             self.spares.push((spare_file.number, spare_file.file_bytes));
         } else {
-            // Remove the file to free its space. If this fails, the next open finds one spare more.
+            // Ignore a failure, because the next open will pick the file up as a spare.
             let _ = self.env.disk().remove(&spare_file.path);
         }
     }
@@ -459,9 +459,8 @@ impl<E: Env> Segments<E> {
         oldest.or(self.active.map(|active| active.segment_no))
     }
 
-    /// Writes header and tail to a file of `file_bytes`, and syncs them. Returns the file's new length, the end of its
-    /// frames, and the checksum of the written bytes. The file gets space for further frames, unless the device
-    /// `is_full`.
+    /// Writes and syncs the header and tail, and preallocates more space unless `is_full` is set. Returns the new file
+    /// length, the end LSN and the checksum of the bytes written.
     fn fill(
         &self,
         segment: &SegmentFile<E>,
@@ -500,14 +499,14 @@ impl<E: Env> Segments<E> {
         Ok(path)
     }
 
-    /// Makes the name of a new segment durable.
+    /// Syncs the directory so that a new segment's rename is durable.
     pub(super) fn sync_name(&mut self) -> Result<()> {
         planted!(self.env, "aof_no_dir_sync_on_roll" => return Ok(()));
         self.sync_dir()
     }
 
-    /// Truncates the file of the last closed segment to its end, because frames carried during the roll made it longer.
-    /// A failure leaves only a longer file.
+    /// Trims the space that carried frames added to the last closed segment. Errors are ignored, because they only
+    /// waste space.
     pub(super) fn shorten_last(&mut self, file: &SegmentFile<E>) {
         let Some(last) = self.closed.back_mut() else { return };
         let kept = file.offset(last.end_lsn).next_multiple_of(BLOCK_BYTES).max(self.segment_bytes);
@@ -516,23 +515,23 @@ impl<E: Env> Segments<E> {
         }
     }
 
-    /// Returns the length of each file of the reserve.
+    /// Returns the size of each reserve file.
     fn reserve_bytes(&self) -> u64 {
         AHEAD_BYTES_MIN.min(self.segment_bytes)
     }
 
-    /// Returns true if the reserve is incomplete, but not gone.
+    /// Returns true if there are spares, but too few full-size ones to form the reserve.
     pub(super) fn is_short_of_reserve(&self) -> bool {
         let full_size = self.spares.iter().filter(|(_, bytes)| *bytes >= self.reserve_bytes());
         !self.spares.is_empty() && full_size.count() < RESERVE_FILES
     }
 
-    /// Returns the length up to which a segment's file can be copied to a spare.
+    /// Returns the size of the largest segment file that can be copied into a spare.
     pub(super) fn copy_bytes_max(&self) -> u64 {
         self.spares.iter().map(|(_, bytes)| *bytes).max().unwrap_or(0).saturating_sub(MARK_BYTES)
     }
 
-    /// Gives the longest spare at least `bytes`.
+    /// Extends the longest spare to at least `bytes`.
     ///
     /// # Errors
     /// I/O errors, after which the spare is still usable.
@@ -560,8 +559,7 @@ impl<E: Env> Segments<E> {
         self.env.disk().link(path, &self.path(&spare_name(number))).ok().map(|()| number)
     }
 
-    /// Makes the missing files of the reserve, and lengthens spares that were short segments. A full disk is not an
-    /// error.
+    /// Replenishes the reserve by extending short spares and creating missing ones. A full disk is not an error.
     pub(super) fn ensure_reserve(&mut self) -> Result<()> {
         for at in 0..self.spares.len() {
             match self.lengthen(at, self.reserve_bytes()) {
@@ -601,7 +599,7 @@ impl<E: Env> Segments<E> {
     /// created.
     pub(super) fn begin_spare(&mut self) -> Option<(u64, PathBuf)> {
         let full = self.spares.iter().filter(|(_, bytes)| *bytes >= self.segment_bytes).count();
-        // With small segments the reserve's files have full length too, so do not count them.
+        // Exclude the reserve files, which are also full-size if segments are small.
         let outside_reserve = self.spares.len().saturating_sub(RESERVE_FILES);
         if self.making_spare || full.min(outside_reserve) > 0 {
             return None;
@@ -612,7 +610,7 @@ impl<E: Env> Segments<E> {
         Some((number, self.path(&spare_name(number))))
     }
 
-    /// Adds the spare `number` if it was made.
+    /// Records that the attempt to create spare `number` has finished, and adds it if it succeeded.
     pub(super) fn finish_spare(&mut self, number: u64, made: bool) {
         self.making_spare = false;
         if made {
@@ -652,8 +650,7 @@ impl<E: Env> Segments<E> {
             let spare = (self.spare_next, file_bytes);
             let to = self.path(&spare_name(spare.0));
             self.env.disk().rename(&path, &to).map_err(|error| Error::io("rename", &path, error))?;
-            // Readers must not see the segment even if the sync fails. Its file must not be overwritten before the
-            // sync.
+            // Hide the segment from readers even if the sync fails, but only offer its file for reuse after the sync.
             self.closed.pop_front();
             self.spare_next += 1;
             self.sync_dropped()?;
@@ -702,7 +699,7 @@ impl<E: Env> Segments<E> {
         }
     }
 
-    /// Removes the names of dropped segments that came back because a directory sync had failed.
+    /// Deletes dropped segments that reappeared after a failed directory sync.
     pub(super) fn remove_stale(&self, numbers: &[u64]) -> Result<()> {
         for number in numbers {
             // This coverage point is not declared, because it needs a file system that loses directory updates, and the
@@ -714,7 +711,7 @@ impl<E: Env> Segments<E> {
         Ok(())
     }
 
-    /// Removes the spare name `number`.
+    /// Unlinks spare `number`.
     pub(super) fn remove_spare(&self, number: u64) -> Result<()> {
         let path = self.path(&spare_name(number));
         self.env.disk().remove(&path).map_err(|error| Error::io("remove", &path, error))

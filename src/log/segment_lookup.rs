@@ -12,7 +12,7 @@ use super::scan::FrameReader;
 use crate::base::{Error, Result};
 use crate::env::Env;
 
-/// The sparse index of one segment, with its summary.
+/// A segment's sparse index and its highest timestamp.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SegmentLookup {
     index: SparseIndex,
@@ -20,12 +20,12 @@ pub(crate) struct SegmentLookup {
 }
 
 impl SegmentLookup {
-    /// Builds it from the content of a footer.
+    /// Builds the lookup from the index stored in a footer.
     pub(super) fn new(index: SegmentIndex) -> SegmentLookup {
         SegmentLookup { max_ts: index.last_ts, index: index.sparse }
     }
 
-    /// Reads all frames of a segment.
+    /// Builds the lookup by scanning every frame in the segment.
     ///
     /// # Errors
     /// [`Corruption`](crate::ErrorKind::Corruption) at the first bad frame.
@@ -54,7 +54,7 @@ impl SegmentLookup {
         }
     }
 
-    /// Returns the start of a frame at or before everything that `at` asks for, or `None` for the segment's start.
+    /// Returns the frame position from which to scan for `at`, or `None` to scan from the start of the segment.
     pub(crate) fn find(&self, at: SegmentQuery) -> Option<u64> {
         match at {
             SegmentQuery::Id(id) => self.index.at_id(id),

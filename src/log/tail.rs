@@ -53,7 +53,7 @@ impl<E: Env> Log<E> {
 }
 
 impl<E: Env> LogTail<E> {
-    /// Passes each of the caller's frames to `replay`, oldest first.
+    /// Passes each user frame to `replay`, oldest first.
     ///
     /// # Errors
     /// [`Corruption`](crate::ErrorKind::Corruption) with the file and offset of a bad frame, or the failure that
@@ -83,7 +83,7 @@ impl<E: Env> LogTail<E> {
 }
 
 impl FrameHeader {
-    /// Returns the frame of this header, which begins at `lsn`.
+    /// Builds the public [`Frame`] for this header at `lsn`.
     fn frame<'a>(&self, lsn: u64, payload: &'a [u8]) -> Frame<'a> {
         Frame {
             lsn: Lsn(lsn),
@@ -99,8 +99,8 @@ impl FrameHeader {
 }
 
 impl<E: Env> ReadOnlyChain<E> {
-    /// Passes each of the caller's frames that ends after `from` to `replay`, oldest first, and returns the end of the
-    /// last good frame.
+    /// Passes each user frame that ends after `from` to `replay`, oldest first, and returns the end of the last valid
+    /// frame.
     ///
     /// The replay covers at least the frames written to the OS before the call. These survive a writer crash, but a
     /// power loss may drop the most recent ones. Frames still buffered by the writer are not visible.
@@ -114,12 +114,11 @@ impl<E: Env> ReadOnlyChain<E> {
         self.replay_segments(&self.list_segments()?, from, Lsn(0), replay)
     }
 
-    /// Continues a [`replay`](Self::replay) of this chain that has ended at `end`, without reading earlier frames
-    /// again.
+    /// Resumes a [`replay`](Self::replay) that stopped at `end`, without rereading earlier frames.
     ///
     /// # Errors
-    /// As [`replay`](Self::replay). [`NotFound`](crate::ErrorKind::NotFound) also if the log was opened again, which
-    /// may have cut off frames.
+    /// Same as [`replay`](Self::replay). Also returns [`NotFound`](crate::ErrorKind::NotFound) if the writer has
+    /// reopened the log, because recovery may have discarded frames.
     pub(crate) fn replay_after(&self, end: Lsn, replay: &mut dyn FnMut(Frame<'_>) -> Result<()>) -> Result<Lsn> {
         let before = self.log_id_and_epoch();
         let metas = self.list_segments()?;
@@ -129,7 +128,8 @@ impl<E: Env> ReadOnlyChain<E> {
         self.replay_segments(&metas, end, end, replay)
     }
 
-    /// Replays the frames that end after `from`. It reads nothing before `first`, where a frame begins.
+    /// Replays the frames that end after `from`. Reading starts no earlier than `first`, which must be a frame
+    /// boundary.
     fn replay_segments(
         &self,
         metas: &[SegmentMeta],
@@ -188,7 +188,7 @@ impl<E: Env> ReadOnlyChain<E> {
             }
         }
 
-        // If the file was overwritten, good frames end early.
+        // A recycled file can look like an early end of the log, so check that this is still the same segment.
         if self.is_current(&reader)? { Ok(Lsn(frames.lsn())) } else { Err(replaced_error()) }
     }
 }

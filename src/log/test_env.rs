@@ -32,27 +32,27 @@ use std::time::Duration;
 struct State {
     names: BTreeMap<PathBuf, Node>,
     durable_names: BTreeMap<PathBuf, Node>,
-    /// Remaining bytes by which files can grow.
+    /// Free space in bytes, or `None` for unlimited.
     room: Option<u64>,
-    /// Fails the sync of a file after this many more.
+    /// Number of file syncs that succeed before one fails.
     sync_fails_in: Option<u64>,
     planted: Vec<&'static str>,
     /// The tested code is in a higher layer, which declares its own planted bugs.
     allows_undeclared_bugs: bool,
     reached: BTreeSet<&'static str>,
     wall: u64,
-    /// The wall clock is that of the operating system.
+    /// Whether to use the real wall clock.
     uses_system_wall: bool,
     mono: u64,
     /// Nanoseconds that count as uptime, but not for the monotonic clock.
     suspended: u64,
-    /// The thread of this name panics when it reads the monotonic clock.
+    /// The thread with this name panics when it reads the monotonic clock.
     panicking_thread: Option<&'static str>,
     /// Every write stores half of its bytes and fails for lack of space.
     writes_fail: bool,
-    /// Every sync of a file fails.
+    /// Every file sync fails.
     syncs_fail: bool,
-    /// The syncs and truncations of files: `s` and `t`.
+    /// A trace of file syncs (`s`) and truncations (`t`).
     steps: String,
     /// Number of opened files, listed names and reads.
     reads: u64,
@@ -72,11 +72,11 @@ struct State {
     operations: u64,
     /// Number of bytes read from files.
     bytes_read: u64,
-    /// Ranges that the device was asked to start writing.
+    /// Ranges for which writeback was requested.
     begun: Vec<Range<u64>>,
     /// Every mutating operation from this number on fails, as in a dead process.
     dies_at: Option<u64>,
-    /// Runs once during the sync of a file, after the dirty ranges were collected.
+    /// Runs once during a file sync, after the dirty ranges have been collected.
     during_sync: Option<Box<dyn FnOnce() + Send>>,
     /// Runs once, after a directory was listed.
     after_list: Option<Box<dyn FnOnce() + Send>>,
@@ -95,7 +95,7 @@ impl TestEnv {
         TestEnv::new(Files::Images, State::default())
     }
 
-    /// Returns an environment with the files of the operating system.
+    /// Returns an environment backed by the real file system.
     pub fn system() -> TestEnv {
         TestEnv::new(Files::System, State { uses_system_wall: true, ..State::default() })
     }
@@ -115,12 +115,12 @@ impl TestEnv {
         !matches!(self.disk.files, Files::Images)
     }
 
-    /// Returns the content of the file `path`.
+    /// Reads the whole file at `path`.
     pub fn get(&self, path: &Path) -> io::Result<Vec<u8>> {
         read_file(&self.disk, path)
     }
 
-    /// Sets the content of the file `path`, and creates its directory.
+    /// Writes the whole file at `path`, creating its directory if necessary.
     pub fn put(&self, path: &Path, bytes: Vec<u8>) {
         self.disk.create_dir_all(path.parent().expect("a file")).expect("no fault is set");
         write_file_atomic(&self.disk, path, &bytes).expect("no fault is set");
@@ -144,14 +144,14 @@ impl TestEnv {
         state.uses_system_wall = false;
     }
 
-    /// Advances the uptime and the wall clock, as a suspended machine does: values expire, and no timer fires.
+    /// Simulates a suspend by advancing the uptime and the wall clock, so that values expire but no timers fire.
     pub fn suspend(&self, micros: u64) {
         let mut state = self.disk.state.lock();
         state.suspended += micros * 1000;
         state.wall = state.wall.wrapping_add(micros);
     }
 
-    /// Makes the thread of this name panic when it reads the monotonic clock.
+    /// Makes the named thread panic when it reads the monotonic clock.
     pub fn doom(&self, thread: &'static str) {
         self.disk.state.lock().panicking_thread = Some(thread);
     }
@@ -164,7 +164,7 @@ impl TestEnv {
         self.disk.state.lock().syncs_fail = fail;
     }
 
-    /// Returns the syncs and truncations of files since the last call, as `s` and `t`.
+    /// Returns and clears the trace of file syncs (`s`) and truncations (`t`).
     pub fn take_steps(&self) -> String {
         std::mem::take(&mut self.disk.state.lock().steps)
     }
@@ -179,7 +179,7 @@ impl TestEnv {
         self.disk.state.lock().mono += nanos;
     }
 
-    /// Makes every sync of a file take `nanos` of the monotonic clock.
+    /// Makes every file sync advance the monotonic clock by `nanos`.
     pub fn sync_takes(&self, nanos: u64) {
         self.disk.state.lock().sync_takes = nanos;
     }
@@ -202,7 +202,7 @@ impl TestEnv {
         self.disk.state.lock().without_descriptors = refuse;
     }
 
-    /// Continues in a process that is the result of `forks` forks.
+    /// Simulates forking by setting the process's fork count.
     pub fn fork(&self, forks: u64) {
         self.disk.state.lock().forks = forks;
     }
@@ -246,7 +246,7 @@ impl TestEnv {
         self.disk.state.lock().begun.clone()
     }
 
-    /// Loses everything that is not durable.
+    /// Simulates a power loss by discarding all unsynced state.
     pub fn lose_power(&self) {
         let mut state = self.disk.state.lock();
         let bytes =
@@ -331,7 +331,7 @@ impl Env for TestEnv {
     }
     fn rand_u64(&self) -> u64 {
         match self.disk.files {
-            // The golden files hold this number.
+            // The golden files depend on this value.
             Files::Memory(..) => 4,
             _ => crate::base::hash::hash64(b"random", self.random.fetch_add(1, Ordering::Relaxed)),
         }

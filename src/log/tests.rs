@@ -45,7 +45,7 @@ fn append(log: &Log<TestEnv>, payload: &[u8]) -> Result<Lsn> {
     log.append(&append).map(|appended| appended.end)
 }
 
-/// Appends and syncs each payload by itself.
+/// Appends each payload and syncs after each one.
 fn append_synced(log: &Log<TestEnv>, payloads: &[Vec<u8>]) {
     for payload in payloads {
         let end = append(log, payload).unwrap();
@@ -120,7 +120,7 @@ fn appends_continue_during_a_roll() {
     log.prepare_spare().unwrap();
     let other = log.clone();
 
-    // The sync that ends the first segment.
+    // Append during the sync that seals the first segment.
     env.during_sync(move || {
         for number in 2..=20u8 {
             append(&other, &[number; 100]).unwrap();
@@ -216,7 +216,7 @@ fn arguments_out_of_range_are_refused() {
     }
 }
 
-/// Runs `holds` without and with `bug`: it must hold, and must not.
+/// Asserts that `holds` returns true normally, and false once `bug` is planted.
 fn rule(bug: &'static str, holds: impl Fn(&TestEnv) -> bool) {
     assert!(holds(&TestEnv::default()), "the invariant fails without a planted bug");
     let env = TestEnv::default();
@@ -241,7 +241,7 @@ fn r1_nothing_is_appended_after_a_recovered_tail() {
         append(&log, &all[2]).unwrap();
         log.write_out().unwrap();
 
-        // Of two unsynced writes, the device completed the second.
+        // Only the second of the two unsynced writes reaches the disk.
         env.damage(&path(1), |bytes| bytes[HEADER_BYTES + 144..HEADER_BYTES + 2 * 144].fill(0));
         let (log, found, report) = open(env).unwrap();
         assert_eq!(found, all[..1]);
@@ -302,7 +302,7 @@ fn r3_recovered_frames_are_durable() {
             append_synced(&log, &payloads(1, 100));
             let end = append(&log, &[2; 100]).unwrap();
             if sync_fails {
-                // The page is clean from this point on, but not on disk.
+                // A failed sync marks the page clean although it never reached the disk.
                 env.fail_sync_in(0);
                 log.sync_to(end).unwrap_err();
             } else {
@@ -382,7 +382,7 @@ fn r6_contiguous_ids_are_enforced() {
     for _ in 0..3 {
         let (log, found, _) = open_with(&env, counted.clone()).unwrap();
         assert!(found.len() < 11);
-        // Only the recovered tail remains, and the next open knows its first id.
+        // Only the recovered tail remains, and the next open knows its first ID.
         log.truncate_before(log.end()).unwrap();
     }
 
@@ -509,7 +509,7 @@ fn survives_disk_full(env: &TestEnv, options: &LogOptions, room: u64, len: usize
     env.set_room(Some(room));
     let mut kept: Vec<Vec<u8>> = Vec::new();
     for round in 0..3u8 {
-        // Some records that no caller waits for come before the refused one.
+        // Leave unsynced records pending when the append is rejected.
         let refused = loop {
             let payload = vec![(kept.len() + 1) as u8; len];
             match append(&log, &payload) {
@@ -567,10 +567,10 @@ fn pending_frames_survive_a_refused_append() {
 fn the_written_end_is_never_inside_a_large_frame_that_waits_for_space() {
     rule("aof_written_inside_frame", |env| {
         let (log, ..) = open_with(env, LogOptions { segment_bytes: 1 << 20, ..options() }).unwrap();
-        // The second large frame makes a stream, for which the whole segment is allocated.
+        // The second large frame triggers streaming mode, which allocates the whole segment.
         append(&log, &[1; 300 << 10]).unwrap();
         let before = append(&log, &[1; 300 << 10]).unwrap();
-        // The header is written, and the payload is refused.
+        // Let the header write succeed and the payload write fail.
         env.fill_at(env.writes() + 1..u64::MAX);
         let end = append(&log, &[2; 256 << 10]).unwrap();
         let held = log.written() == before;
@@ -632,7 +632,7 @@ fn a_prepared_spare_is_the_next_segment() {
     append(&log, &[1; 100]).unwrap();
     log.seal().unwrap();
 
-    // The whole segment already has its space.
+    // The segment is fully allocated, so these appends need no free space.
     env.set_room(Some(0));
     let all: Vec<Vec<u8>> = (0..20).map(|number| vec![number; 50_000]).collect();
     append_synced(&log, &all);
@@ -668,7 +668,7 @@ fn r10_resurrected_segment_is_removed() {
     assert!(!env.files().contains(&path(1)));
     drop(log);
 
-    // This segment records the first segment of the log.
+    // Reopening creates a segment whose header records the new first segment number.
     let kept = recover(&env);
     env.disk().open(&path(1), OpenMode::CreateNew).unwrap().write_at(&first, 0).unwrap();
     assert_eq!(recover(&env), kept);
@@ -678,7 +678,7 @@ fn r10_resurrected_segment_is_removed() {
 #[test]
 fn recycled_frames_do_not_come_back() {
     rule("aof_no_lsn_in_crc", |env| {
-        // Eleven frames of 1 KiB fit a segment. A log that ends with a block has old frames directly after its end.
+        // A segment holds eleven 1 KiB frames. Ending on a block boundary leaves stale frames right after the end.
         let options = LogOptions { segment_bytes: 16 << 10, ..options() };
         let (log, ..) = open_with(env, options.clone()).unwrap();
         let all = payloads(26, 984);
@@ -696,7 +696,7 @@ fn truncation_keeps_data_at_or_above_the_position() {
         let (log, ..) = open(env).unwrap();
         let all = payloads(10, 1000);
         append_synced(&log, &all);
-        // The fourth record of ten, three to a segment.
+        // Truncate after the fourth record. Each segment holds three.
         log.truncate_before(Lsn(4 * 1040)).unwrap();
         survives(env, &all[3..])
     });
@@ -755,8 +755,7 @@ fn time_never_goes_back_along_the_log() {
     }
 }
 
-/// A workload with every kind of operation. Returns the numbers of acknowledged and issued records, and the number below which records may
-/// be truncated.
+/// Runs every kind of operation. Returns how many records were acknowledged, issued and possibly truncated.
 fn workload(env: &TestEnv, options: &LogOptions, first: usize) -> (usize, usize, usize) {
     let mut acknowledged = first;
     let mut issued = first;
@@ -793,14 +792,8 @@ fn record(number: usize) -> Vec<u8> {
     record
 }
 
-/// Returns the reason why a recovery does not match, or `None`.
-fn check_recovery(
-    env: &TestEnv,
-    options: &LogOptions,
-    acknowledged: usize,
-    issued: usize,
-    dropped: usize,
-) -> Option<String> {
+/// Recovers the log and describes how it differs from the expected state, if at all.
+fn check(env: &TestEnv, options: &LogOptions, acknowledged: usize, issued: usize, dropped: usize) -> Option<String> {
     let found = match open_with(env, options.clone()) {
         Ok((_, found, _)) => found,
         Err(error) => return Some(error.to_string()),
@@ -823,12 +816,11 @@ fn check_recovery(
 
 /// Crashes the workload at every operation, by power loss and by kill, and also crashes the following recovery at every operation.
 pub(super) fn crash_everywhere(options: &LogOptions, bug: Option<&'static str>) -> Option<String> {
-    let baseline = TestEnv::default();
-    workload(&baseline, options, 0);
+    let clean = TestEnv::default();
+    workload(&clean, options, 0);
     for power in [true, false] {
-        // A planted bug may show at a single operation.
-        for at in crate::base::test_scale::sampled(0..baseline.operations(), if bug.is_some() { u64::MAX } else { 25 })
-        {
+        // Try every crash point for a planted bug, because only one may expose it.
+        for at in crate::base::test_scale::sampled(0..clean.operations(), if bug.is_some() { u64::MAX } else { 25 }) {
             let env = TestEnv::default();
             if let Some(bug) = bug {
                 env.plant(bug);
@@ -854,7 +846,7 @@ pub(super) fn crash_everywhere(options: &LogOptions, bug: Option<&'static str>) 
             }
 
             env.lose_power();
-            if let Some(violation) = check_recovery(&env, options, acknowledged, issued, dropped) {
+            if let Some(violation) = check(&env, options, acknowledged, issued, dropped) {
                 return Some(format!("crash at {at}, power {power}: {violation}"));
             }
             let (acknowledged, issued, dropped) = workload(&env, options, 24.min(issued));
@@ -922,7 +914,7 @@ proptest! {
             Ok((_, found, _)) => prop_assert!(all.starts_with(&found)),
             Err(error) => prop_assert!(error.is_corruption(), "{error}"),
         }
-        // Open once more: the files left by the first open must not do harm.
+        // Reopening whatever the first open left behind must not panic.
         let _ = open(&env);
     }
 }
@@ -986,11 +978,12 @@ fn small_appends_and_payload_parts_are_coalesced() {
     }
 
     log.sync_to(end).unwrap();
-    // A frame of 60 bytes takes 104. Each write has 128 KiB of them, and the last one the rest.
+    // A 60-byte payload makes a 104-byte frame, and frames are written 128 KiB at a time.
     let staged = log.stats();
     assert_eq!((staged.appends, staged.writes, staged.syncs), (10_000, 8, 1));
 
-    // Half a mebibyte is written without a copy: first the staged frames and the header, then eight pieces, then the rest.
+    // A 512 KiB payload bypasses the buffer. It takes one write for the header, eight for full chunks and one for the
+    // remainder.
     let parts = vec![&[7; 1_000][..]; 524];
     log.sync_to(append(&parts)).unwrap();
     let direct = log.stats();

@@ -25,7 +25,7 @@ impl fmt::Display for Lsn {
 /// and small enough to limit the data lost to corruption.
 pub const JOINED_BYTES: usize = 16 << 10;
 
-/// Options of a log.
+/// Options for opening a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogOptions {
     /// Segment file size in bytes, including the header. Must be a multiple of 4096 and at least 8 KiB. Defaults to 64
@@ -41,8 +41,8 @@ pub struct LogOptions {
     ///
     /// This bounds how much a process crash can lose from appends that nobody waited for.
     pub buffer_bytes: usize,
-    /// Appends of [`FrameKind::Data`] share a frame until it is written, or until its payload would be longer than
-    /// this. Default 0: each append has its own frame. At most 64 KiB.
+    /// Maximum payload size, up to 64 KiB, for merging buffered [`FrameKind::Data`] appends into one frame. Defaults to
+    /// 0, which gives each append a separate frame.
     ///
     /// The payload then holds the batches back to back, and the caller must be able to split them. Corruption or a torn
     /// write loses the whole frame. Encrypted frames are never shared.
@@ -58,10 +58,10 @@ pub struct LogOptions {
     pub replay_from: Lsn,
     /// Whether a sealed segment ends with an index of its frames. Default false.
     pub index: bool,
-    /// The keys that encrypt payloads; new segments use the current one. Default none: not encrypted.
+    /// Master keys for payload encryption. New segments use the current key. Defaults to `None` (no encryption).
     ///
-    /// They must include the key of every existing segment. Encryption may begin at any open, and applies segment by
-    /// segment. The log can be opened without keys again only when its encrypted segments are gone.
+    /// The ring must include every existing segment's key. Encryption can be enabled on any open and applies per
+    /// segment. Keys are required until the last encrypted segment has been dropped.
     pub keys: Option<KeyRing>,
 }
 
@@ -114,15 +114,15 @@ impl LogOptions {
 /// A batch to append. It is stored in one frame and recovered atomically.
 #[derive(Clone, Copy, Debug)]
 pub struct Append<'a> {
-    /// [`FrameKind::Data`], [`FrameKind::Meta`] or [`FrameKind::Rewrite`]; the other kinds are the log's own.
+    /// [`FrameKind::Data`], [`FrameKind::Meta`] or [`FrameKind::Rewrite`]. The other kinds are internal.
     pub kind: FrameKind,
     /// Number of records in the payload, as the caller counts them.
     pub count: u16,
-    /// The first record's number, as the caller counts; `None` for the next id of a log whose ids are contiguous.
+    /// The first record ID. If IDs are contiguous, pass `None` to use the next one.
     pub first_id: Option<u64>,
     /// A caller-defined tag, such as a Raft group or user.
     pub tag: u32,
-    /// The payload, concatenated; together at least 1 byte and at most
+    /// Slices that are concatenated to form the payload, whose size must be between 1 byte and
     /// [`BATCH_BYTES_MAX`](crate::base::limits::BATCH_BYTES_MAX).
     pub parts: &'a [&'a [u8]],
 }
@@ -135,36 +135,36 @@ impl Append<'_> {
     }
 }
 
-/// The position and ids of an appended batch.
+/// The position and IDs of an appended batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Appended {
-    /// The first record's number.
+    /// The first record ID.
     pub first_id: u64,
     /// Microseconds since 1970 when the frame's group began.
     pub ts: u64,
     /// Start of the frame, or of the batch within a shared frame.
     pub lsn: Lsn,
-    /// The earliest start of the next batch, for [`sync_to`](super::handle::Log::sync_to).
+    /// The end of the batch. Pass it to [`sync_to`](super::handle::Log::sync_to) to make the batch durable.
     pub end: Lsn,
 }
 
 /// A search target in the segment being written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Find {
-    /// The record of this id.
+    /// The record with this ID.
     Id(u64),
-    /// The first frame with this time or a later one, microseconds since 1970.
+    /// The first frame at or after this time, in microseconds since 1970.
     Time(u64),
     /// The frame that begins here, or the first one after it.
     Lsn(Lsn),
 }
 
-/// A segment file of a log.
+/// Metadata for a segment file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentInfo {
-    /// Position in the chain, from 1; the file's name.
+    /// The segment number, which starts at 1 and determines the file name.
     pub number: u64,
-    /// Where its first frame begins.
+    /// LSN of the first frame.
     pub base_lsn: Lsn,
     /// Where the next segment begins; `None` for the one being written.
     pub end_lsn: Option<Lsn>,
@@ -174,13 +174,13 @@ pub struct SegmentInfo {
     pub base_ts: u64,
     /// Which open of the log created it, counting from 1.
     pub epoch: u64,
-    /// Random salt of this generation of the file.
+    /// A random salt that identifies this generation of the file.
     pub salt: [u8; 16],
-    /// Number of the key that encrypts it, 0 for none.
+    /// The master key ID, or 0 if the segment is not encrypted.
     pub key_id: u32,
-    /// The file's length; for the segment being written, its length at the start.
+    /// The file length. The active segment may have grown since this was recorded.
     pub file_bytes: u64,
-    /// The file.
+    /// The file path.
     pub path: PathBuf,
 }
 
@@ -191,26 +191,26 @@ pub struct Frame<'a> {
     pub lsn: Lsn,
     /// Where the next frame begins.
     pub end: Lsn,
-    /// As appended.
+    /// The frame type.
     pub kind: FrameKind,
-    /// As appended.
+    /// Number of records in the payload.
     pub count: u16,
-    /// The first record's number.
+    /// The first record ID.
     pub first_id: u64,
-    /// As appended.
+    /// The caller-defined tag.
     pub tag: u32,
-    /// Microseconds since 1970 when the frame's group began; never goes back along the log.
+    /// When the frame's group began, in microseconds since 1970. Timestamps never decrease within a log.
     pub ts: u64,
-    /// As appended.
+    /// The payload bytes.
     pub payload: &'a [u8],
 }
 
 /// Results of opening a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecoveryReport {
-    /// Where the oldest kept segment begins. A caller that needs older frames has lost a file.
+    /// Base LSN of the oldest retained segment. If the caller needs older frames, a file has been lost.
     pub first_lsn: Lsn,
-    /// Where the log ends and the next frame begins. A caller that knows of later durable frames has lost a file.
+    /// The end of the log. If the caller knows that later frames were durable, a file has been lost.
     pub end: Lsn,
     /// How many frames were replayed.
     pub frames: u64,
@@ -224,18 +224,18 @@ pub struct RecoveryReport {
     pub unknown: Vec<OsString>,
 }
 
-/// Counters of a log since it was opened.
+/// Counters accumulated since the log was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogStats {
     /// Batches appended by callers.
     pub appends: u64,
-    /// Bytes of its frames, headers and padding included.
+    /// Bytes appended, including frame headers and padding.
     pub bytes: u64,
     /// Writes to the operating system.
     pub writes: u64,
     /// Data syncs of segment files.
     pub syncs: u64,
-    /// Segments begun after the first.
+    /// Number of segment rolls.
     pub rolls: u64,
     /// Segments written to a recycled file.
     pub recycled: u64,

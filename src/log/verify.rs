@@ -42,15 +42,15 @@ pub struct Damage {
 /// The result of checking a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VerifyReport {
-    /// Segment files and images checked, those of the manifest included.
+    /// Number of segment files and images checked, including the manifest's.
     pub segments: u64,
     /// Number of valid frames, including internal ones.
     pub frames: u64,
-    /// Records in good frames.
+    /// Number of records in valid frames.
     pub records: u64,
     /// Archived objects checked as a whole.
     pub objects: u64,
-    /// Bytes from the segments' starts to their ends.
+    /// Total size of the checked segments, excluding preallocated space.
     pub bytes: u64,
     /// Number of bytes past the end that look like a torn write.
     pub torn_bytes: u64,
@@ -90,8 +90,8 @@ impl VerifyReport {
     }
 }
 
-/// Checks all segments in `dir`, which no process may write meanwhile. Ids must be contiguous if `ids_contiguous` is
-/// set.
+/// Checks all segments in `dir`, which must not have an active writer. If `ids_contiguous` is set, gaps in record IDs
+/// are reported as corruption.
 ///
 /// # Errors
 /// Fails if listing or reading fails. Corruption is returned in the report, not as an error.
@@ -99,7 +99,7 @@ pub fn verify<E: Env>(env: &E, dir: &Path, ids_contiguous: bool) -> Result<Verif
     verify_dir(env, dir, ids_contiguous).map(|(report, _)| report)
 }
 
-/// As [`verify`]; also returns the numbers of the segments.
+/// Like [`verify`], but also returns the segment numbers.
 fn verify_dir<E: Env>(env: &E, dir: &Path, ids_contiguous: bool) -> Result<(VerifyReport, BTreeSet<u64>)> {
     let mut report = VerifyReport::default();
     let listing = Listing::classify(env.disk().list(dir).map_err(|error| Error::io("list", dir, error))?);
@@ -148,8 +148,8 @@ fn verify_dir<E: Env>(env: &E, dir: &Path, ids_contiguous: bool) -> Result<(Veri
     Ok((report, chain.iter().map(|(_, header)| header.segment_no).collect()))
 }
 
-/// Checks every byte of the local segments and of the manifest of the store in `dir`, even while a process writes it;
-/// needs no keys. `Aof::verify_read_only` also checks archived segments.
+/// Checks every byte in a store's local segments and manifest. This needs no keys and is safe while another process is
+/// writing. Use `Aof::verify_read_only` to check archived segments too.
 ///
 /// A writer may modify, drop or recycle files concurrently, so corruption is reported only if a second pass finds it in
 /// the same place.
@@ -163,7 +163,7 @@ pub fn verify_store<E: Env>(env: &E, dir: &Path) -> Result<VerifyReport> {
 /// Maximum number of attempts when the writer drops a listed segment during the check.
 const ATTEMPTS: u32 = 10;
 
-/// As [`verify_store`]; also returns the numbers of the local segments.
+/// Like [`verify_store`], but also returns the local segment numbers.
 pub(crate) fn inspect_store<E: Env>(env: &E, dir: &Path) -> Result<(VerifyReport, BTreeSet<u64>)> {
     let verify_once = || -> Result<(VerifyReport, BTreeSet<u64>)> {
         let (mut report, local) = verify_dir(env, dir, true)?;
@@ -191,10 +191,10 @@ pub(crate) fn inspect_store<E: Env>(env: &E, dir: &Path) -> Result<(VerifyReport
     }
 }
 
-/// As [`verify`], for a directory that may be missing.
+/// Like [`verify`], but treats a missing directory as empty.
 ///
 /// # Errors
-/// As [`verify`].
+/// Same as [`verify`].
 pub(crate) fn verify_if_exists<E: Env>(env: &E, dir: &Path, ids_contiguous: bool) -> Result<VerifyReport> {
     match env.disk().list(dir) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(VerifyReport::default()),
@@ -217,7 +217,7 @@ pub(crate) fn verify_segment<E: Env>(
     SegmentVerifier { is_image, ..SegmentVerifier::new(env, file, &header, report) }.segment(SegmentEnd::At(end))
 }
 
-/// Checks a sealed segment of a log with any record numbers. Its frames end at `end`.
+/// Checks a sealed segment that ends at `end`, without requiring contiguous record IDs.
 pub(super) fn verify_sealed<E: Env>(env: &E, file: &dyn ReadAt, end: u64, report: &mut VerifyReport) -> Result<()> {
     let Some(header) = check_header(file, report)? else { return Ok(()) };
     SegmentVerifier { ids_contiguous: false, next_id: None, ..SegmentVerifier::new(env, file, &header, report) }
@@ -229,9 +229,9 @@ pub(super) fn verify_sealed<E: Env>(env: &E, file: &dyn ReadAt, end: u64, report
 enum SegmentEnd {
     /// At the start of the next segment, or at the end of the written frames.
     At(u64),
-    /// At the end of its frames: this is the last segment.
+    /// This is the last segment, so it ends where its valid frames do.
     Last,
-    /// At the end of its frames: the next segment is missing.
+    /// The end is unknown because the next segment is missing.
     Unknown,
 }
 
@@ -263,7 +263,7 @@ fn check_header(file: &dyn ReadAt, report: &mut VerifyReport) -> Result<Option<S
     }
 }
 
-/// The check of one segment.
+/// The state for verifying one segment.
 struct SegmentVerifier<'a, E: Env> {
     env: &'a E,
     file: &'a dyn ReadAt,
@@ -271,7 +271,7 @@ struct SegmentVerifier<'a, E: Env> {
     report: &'a mut VerifyReport,
     next_id: Option<u64>,
     ids_contiguous: bool,
-    /// The expected content of the footer.
+    /// The index that the footer should contain.
     index: SegmentIndex,
     /// Number of faults found before this segment.
     faults_before: usize,
@@ -473,7 +473,7 @@ impl<'a, E: Env> SegmentVerifier<'a, E> {
         Ok(Some(header))
     }
 
-    /// Finds a header that differs from `bytes` in one byte and has a good payload.
+    /// Tries to fix one byte in the header `bytes`, accepting a repair only if the payload checksum then matches.
     fn repair(&self, bytes: &[u8], lsn: u64, limit: u64) -> Result<Option<(usize, FrameHeader)>> {
         let location = frame_location(self.env, self.header, lsn);
         for (at, header) in FrameHeader::repairs(bytes, &location) {
@@ -524,8 +524,8 @@ impl<'a, E: Env> SegmentVerifier<'a, E> {
         Ok(true)
     }
 
-    /// Returns true if no later frame records the one at `lsn` as durable, and the file was not cut to its end, as a
-    /// close does.
+    /// Returns true if the frame at `lsn` could be a torn write. That is ruled out if a later frame records it as
+    /// durable, or if the file ends right after it, as it does after a clean close.
     fn may_be_torn(&self, lsn: u64, header: &FrameHeader) -> Result<bool> {
         let end = lsn + header.frame_bytes();
         let file_bytes = self.file.bytes();
@@ -630,7 +630,7 @@ mod tests {
         let path = Path::new(DIR).join(segment_name(1));
         let end = HEADER_BYTES + end.0 as usize;
 
-        // The file held zeros before, or it was recycled.
+        // The unwritten part holds zeros in a new file and stale bytes in a recycled one.
         for (old, cut) in [0, 0xa5].into_iter().flat_map(|old| (HEADER_BYTES..end).map(move |cut| (old, cut))) {
             let fork = env.fork_durable();
             fork.damage(&path, |bytes| bytes[cut..end].fill(old));
@@ -638,7 +638,7 @@ mod tests {
         }
     }
 
-    /// Changes every byte of every segment: each is reported with its exact offset, or lies after the segment's end.
+    /// Corrupts each byte in turn. Its exact offset must be reported, unless it is past the end of the segment.
     #[test]
     fn each_changed_byte_is_reported_exactly() {
         let env = log(1);

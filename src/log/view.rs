@@ -30,7 +30,7 @@ use std::time::Duration;
 
 /// Maximum number of attempts to list a directory that is changing.
 const ATTEMPTS: u32 = 20;
-/// The pause before the directory is listed again for more records.
+/// How often to check for new records while waiting.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The segments in a directory that this process does not write.
@@ -48,12 +48,12 @@ struct ChainSnapshot<E: Env> {
     tail: Option<Tail<E>>,
 }
 
-/// The extent of the last segment's frames.
+/// How far the last segment has been read.
 struct Tail<E: Env> {
     reader: Arc<SegmentReader<E>>,
-    /// The end of its good frames.
+    /// End of the last valid frame.
     end: u64,
-    /// The highest position that they record as durable.
+    /// The highest durable LSN recorded by any frame so far.
     durable: u64,
 }
 
@@ -76,7 +76,7 @@ impl<E: Env> ChainSnapshot<E> {
         }
     }
 
-    /// Continues to read the last segment.
+    /// Reads any frames added to the last segment since the previous call.
     fn advance_tail(&mut self, chain: &ReadOnlyChain<E>) -> Result<()> {
         let Some(last) = self.headers.last() else { return Ok(()) };
         if self.tail.as_ref().is_none_or(|tail| tail.reader.header() != last) {
@@ -100,8 +100,8 @@ impl<E: Env> ChainSnapshot<E> {
         }
 
         tail.end = frames.lsn();
-        // During a roll the writer puts frames after the end of a segment. They are cut off once the next segment has
-        // its name.
+        // During a roll, the writer carries frames past the end of the old segment. They stop belonging to it once the
+        // next segment is renamed into place, so check whether that has happened.
         match chain.file(&chain.dir.join(segment_name(last.segment_no + 1))) {
             Ok(_) => {
                 Err(Error::not_found(format_args!("{} is no longer the last segment", tail.reader.name().display())))
@@ -190,7 +190,7 @@ impl<E: Env> ReadOnlyChain<E> {
         exists(seen.headers.first()) && exists(seen.headers.last()) && seen.advance_tail(self).is_ok()
     }
 
-    /// Reads the headers that are not `known`.
+    /// Lists the segments and returns their headers, reusing those in `known` that cannot have changed.
     fn headers(&self, known: &[SegmentHeader]) -> Result<Vec<SegmentHeader>> {
         let listed = self.env.disk().list(&self.dir).map_err(|error| Error::io("list", &self.dir, error))?;
         let numbers: Vec<u64> = Listing::classify(listed).segments.iter().map(|(number, _)| *number).collect();
@@ -264,7 +264,7 @@ impl<E: Env> SegmentChain<E> for ReadOnlyChain<E> {
         match reader {
             Ok(reader) if reader.header().salt == meta.salt => Ok(Arc::new(reader)),
             Ok(_) => Err(not_found_error()),
-            // The segment was dropped, and may be being overwritten.
+            // The segment may have been dropped and its file recycled.
             Err(error) if *error.kind() == ErrorKind::NotFound || error.is_corruption() => {
                 let listed = self.env.disk().list(&self.dir).map_err(|error| Error::io("list", &self.dir, error))?;
                 let exists = Listing::classify(listed).segments.iter().any(|(number, _)| *number == meta.number);
@@ -302,7 +302,7 @@ impl<E: Env> SegmentChain<E> for ReadOnlyChain<E> {
             if timeout.is_some_and(|timeout| self.env.now().since(start) >= timeout) {
                 return Ok(WaitOutcome::TimedOut);
             }
-            // No notification comes from another process, so poll.
+            // The writer is in another process and cannot notify us, so poll.
             self.env.sleep(POLL_INTERVAL);
         }
     }

@@ -36,7 +36,7 @@ const GATHER_BYTES: usize = 64 << 10;
 /// The payload of a frame that is written from the caller's memory, without a copy.
 pub(super) struct Payload<'a> {
     append: &'a Append<'a>,
-    /// Where it begins.
+    /// Position of the first payload byte.
     pub(super) lsn: u64,
     /// Where the frame ends.
     pub(super) end: u64,
@@ -44,7 +44,7 @@ pub(super) struct Payload<'a> {
 }
 
 impl<'a> Payload<'a> {
-    /// Makes the payload of `append`, which has `len` bytes.
+    /// Wraps `append`'s payload, which is `len` bytes long.
     pub(super) fn new(append: &'a Append<'a>, appended: &Appended, len: usize) -> Payload<'a> {
         let lsn = appended.lsn.0 + FRAME_BYTES as u64;
         let end = appended.end.0;
@@ -53,7 +53,7 @@ impl<'a> Payload<'a> {
         Payload { append, lsn, end, padding: padding as usize }
     }
 
-    /// Returns its parts, and the zeros that pad the frame.
+    /// Returns the payload slices, followed by the frame's zero padding.
     pub(super) fn parts(&self) -> impl Iterator<Item = &'a [u8]> {
         self.append.parts.iter().copied().chain([&[0; ALIGN as usize][..self.padding]])
     }
@@ -115,8 +115,8 @@ impl<E: Env> LogInner<E> {
                 let full = stage.len() >= self.options.buffer_bytes;
                 drop(stage);
                 if full && let Err(error) = self.relieve(appended.end.0) {
-                    // The frame was appended, and waits for space with the other staged ones. Only the next append is
-                    // refused.
+                    // If the disk is full, this append still succeeds because its frame is already staged. The next one
+                    // will be rejected.
                     self.check().map_err(|_| error)?;
                 }
                 return Ok(appended);
@@ -205,7 +205,7 @@ impl<E: Env> LogInner<E> {
         Ok(())
     }
 
-    /// Makes space for a frame with a payload of `len` bytes: more space for the active segment, or the next segment.
+    /// Makes room for a `len`-byte payload by growing the active segment or rolling to the next one.
     ///
     /// # Errors
     /// After [`ErrorKind::NoSpace`] the log is unchanged, and continues once there is space.
@@ -248,7 +248,8 @@ impl<E: Env> LogInner<E> {
         Ok(())
     }
 
-    /// Returns the reason why an append is refused. The caller holds no lock.
+    /// Passes through the error for a rejected append, running the simulator's hooks. The caller must not hold any log
+    /// locks.
     pub(super) fn refuse(&self, error: Error) -> Error {
         if *error.kind() != ErrorKind::NoSpace || self.check().is_err() {
             return error;
@@ -263,7 +264,7 @@ impl<E: Env> LogInner<E> {
         error
     }
 
-    /// Grows the file of the segment for which frames are staged, up to `lsn`.
+    /// Grows the file that will receive the staged frames so that it reaches `lsn`.
     pub(super) fn grow(&self, io: &mut ActiveSegment<E>, lsn: u64, limit: u64) -> Result<()> {
         let (segment, file_bytes) = match &mut io.next {
             Some(next) => (&next.segment, &mut next.file_bytes),
@@ -272,7 +273,7 @@ impl<E: Env> LogInner<E> {
         let grown = if self.restore_reserve() {
             segment.grow(*file_bytes, segment.offset(lsn), segment.offset(limit), self.is_stream())
         } else {
-            // The next open has to copy this segment, so a spare grows with it.
+            // The next open must be able to copy this segment, so grow a spare to match.
             let bytes = (segment.offset(lsn) + MARK_BYTES).next_multiple_of(BLOCK_BYTES);
             self.segments.lock().lengthen_longest(bytes)?;
             segment.grow(*file_bytes, bytes, bytes, false).map(|bytes| bytes - MARK_BYTES)
@@ -283,19 +284,19 @@ impl<E: Env> LogInner<E> {
         Ok(())
     }
 
-    /// Completes the reserve if the open has used it and there is space now. Returns false while it is incomplete.
+    /// Tries to replenish the reserve if recovery used it. Returns false if it is still incomplete.
     pub(super) fn restore_reserve(&self) -> bool {
         if !self.lacks_reserve.load(Ordering::Relaxed) {
             return true;
         }
         let mut segments = self.segments.lock();
-        // Ignore the result: after a failure the reserve is incomplete, as on a full disk.
+        // A failure just leaves the reserve incomplete, which is checked below.
         let _ = segments.ensure_reserve();
         self.lacks_reserve.store(segments.is_short_of_reserve(), Ordering::Relaxed);
         !segments.is_short_of_reserve()
     }
 
-    /// As [`restore_reserve`](Self::restore_reserve), with an error while it is incomplete.
+    /// Like [`restore_reserve`](Self::restore_reserve), but fails if the reserve is still incomplete.
     pub(super) fn check_reserve(&self) -> Result<()> {
         match self.restore_reserve() {
             true => Ok(()),
@@ -326,7 +327,7 @@ impl<E: Env> LogInner<E> {
         };
 
         if file_bytes < io.file_bytes {
-            // If this fails, the file is longer than necessary.
+            // A failure only wastes space.
             let _ = io.active.file.truncate(file_bytes);
             io.file_bytes = file_bytes;
         }
@@ -338,7 +339,7 @@ impl<E: Env> LogInner<E> {
 
     /// Returns true if many bytes are written between syncs.
     pub(super) fn is_stream(&self) -> bool {
-        // Read the two positions in this order, because the end may grow meanwhile.
+        // Load `durable` first so that the subtraction cannot underflow.
         let durable = self.durable.load(Ordering::Acquire);
         let unsynced = self.end.load(Ordering::Acquire) - durable;
         unsynced.max(self.sync_bytes.load(Ordering::Relaxed)) >= STREAM_BYTES
@@ -349,7 +350,7 @@ impl<E: Env> LogInner<E> {
         self.spare_at.store(base_lsn + self.options.segment_bytes / 4, Ordering::Relaxed);
     }
 
-    /// Publishes the end of the last frame that is written whole.
+    /// Publishes the end of the last fully written frame and wakes readers.
     pub(super) fn advance_written(&self, io: &ActiveSegment<E>) {
         let written = if io.partial.contains(&io.written) { io.partial.start } else { io.written };
         planted!(self.env, "aof_written_inside_frame" => let written = io.written);
@@ -358,7 +359,7 @@ impl<E: Env> LogInner<E> {
         }
     }
 
-    /// Writes everything before `target` to the operating system, where it survives a crash of the process.
+    /// Writes everything before `target` to the OS so that it survives a process crash.
     pub(super) fn write_to(&self, target: u64) -> Result<()> {
         loop {
             let mut io = self.io.lock();
@@ -387,7 +388,7 @@ impl<E: Env> LogInner<E> {
         Ok(())
     }
 
-    /// Asks the device to start writing while more is appended, so that the next sync waits only for the rest.
+    /// Starts background writeback so that the next sync has less to do.
     fn begin_writeback(&self, io: &mut ActiveSegment<E>) {
         let segment = io.next.as_ref().map_or(&io.active, |next| &next.segment);
         let durable = self.durable.load(Ordering::Acquire);
@@ -400,7 +401,7 @@ impl<E: Env> LogInner<E> {
     }
 
     pub(super) fn drain(&self, io: &mut ActiveSegment<E>, target: u64) -> Result<()> {
-        // A failed roll leaves frames in a segment that has no name.
+        // After a failed roll, frames may be in a file that never became a segment.
         let healthy = self.check();
         planted!(self.env, "aof_drain_after_failed_roll" => let healthy = Ok(()));
         healthy?;
@@ -448,7 +449,7 @@ impl<E: Env> LogInner<E> {
     /// Leads a group: writes and syncs everything appended so far.
     pub(super) fn lead(&self, cause: FlushCause) -> Result<()> {
         planted!(self.env, "aof_sync_beside_roll" => if self.io.lock().next.is_none() {
-            // The next segment is the active one, so nothing seems to be missing.
+            // The roll looks complete because the next segment is active, but its rename may not be durable.
             return self.lead_after_roll((), Ok(()), cause);
         });
         let mut rolling = self.rolling.lock();
@@ -456,7 +457,8 @@ impl<E: Env> LogInner<E> {
         self.lead_after_roll(rolling, settled, cause)
     }
 
-    /// Leads a group once the last roll is `settled`. The guard `rolling` is held until the group is written.
+    /// Writes and syncs the group. `settled` is the result of finishing any pending roll, and the `rolling` guard is
+    /// held until the write completes.
     fn lead_after_roll(&self, rolling: impl Sized, settled: Result<()>, cause: FlushCause) -> Result<()> {
         let mut io = self.io.lock();
         let served = self.group.close();

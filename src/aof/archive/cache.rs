@@ -14,33 +14,33 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// How many of the least recently used blocks are examined for one without a reader.
+/// Number of least recently used blocks to consider when looking for one whose segment has no reader.
 const EVICTION_CANDIDATES: usize = 32;
 
-/// Segment and block.
+/// A segment number and a block number.
 type BlockId = (u64, u64);
 
 #[derive(Default)]
 struct Table {
     blocks: BTreeMap<BlockId, (Bytes, u64)>,
-    /// By last use.
+    /// Block IDs, ordered by last use.
     lru: BTreeMap<u64, BlockId>,
     clock: u64,
     bytes: usize,
 }
 
-/// Counters of the cache.
+/// Block cache statistics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CacheStats {
     /// Blocks found in the cache.
     pub hits: u64,
     /// Blocks not found.
     pub misses: u64,
-    /// Bytes currently kept.
+    /// Total size of the cached blocks.
     pub bytes: u64,
 }
 
-/// Blocks by segment and number.
+/// An LRU cache of decoded blocks, keyed by segment and block number.
 pub struct BlockCache<E: Env> {
     table: Mutex<E, Table>,
     bytes_max: usize,
@@ -73,7 +73,7 @@ impl<E: Env> BlockCache<E> {
         self.table.lock().blocks.contains_key(&(segment, number))
     }
 
-    /// Adds a block; `has_reader` returns true for a segment that has a reader.
+    /// Inserts a block. Eviction avoids segments for which `has_reader` returns true.
     pub fn put(&self, segment: u64, number: u64, block: Bytes, has_reader: &dyn Fn(u64) -> bool) {
         if block.len() > self.bytes_max {
             return;

@@ -25,13 +25,13 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-/// Bytes copied at a time.
+/// Size of the copy buffer.
 const COPY_BYTES: usize = 1 << 20;
-/// Prefix of temporary files; no part of a key begins with a dot.
+/// Prefix for temporary files. It cannot collide with a key, because key components never start with a dot.
 const TEMP_PREFIX: &str = ".put-";
-/// The file with the identity of the archive.
+/// The file that stores the archive ID.
 const ID_FILE: &str = ".archive";
-/// Longest key.
+/// Maximum key length.
 const KEY_BYTES_MAX: usize = 1024;
 
 /// An archive that stores objects as files under one directory.
@@ -53,7 +53,7 @@ const KEY_BYTES_MAX: usize = 1024;
 pub struct FilesystemArchiveStorage<E: Env = StdEnv> {
     env: E,
     root: PathBuf,
-    /// Directories without temporary files of earlier processes.
+    /// Directories that have already been cleared of leftover temporary files.
     clean: Mutex<E, BTreeSet<PathBuf>>,
 }
 
@@ -82,7 +82,7 @@ impl<E: Env> FilesystemArchiveStorage<E> {
         }
     }
 
-    /// As [`Disk::rename_new`], also in a directory that forbids deletes.
+    /// Like [`Disk::rename_new`], but works even if the directory forbids deletes.
     fn publish(&self, temporary: &Path, path: &Path) -> io::Result<()> {
         match self.env.disk().link(temporary, path) {
             Ok(()) => self.remove_temporary(temporary),
@@ -93,7 +93,7 @@ impl<E: Env> FilesystemArchiveStorage<E> {
         }
     }
 
-    /// Returns the file of the object `key`.
+    /// Validates `key` and returns its file path.
     fn path(&self, key: &str) -> Result<PathBuf> {
         check_key(key)?;
         Ok(self.root.join(key))
@@ -132,7 +132,7 @@ impl<E: Env> FilesystemArchiveStorage<E> {
     fn put(&self, path: &Path, source: &dyn ObjectSource) -> Result<PutOutcome, Failure> {
         let disk = self.env.disk();
         let dir = path.parent().unwrap_or(&self.root);
-        // This fails if the root is missing, so that it is not made here.
+        // Fail if the root is missing, before `create_dir_all` can recreate it.
         self.archive_id()?;
         disk.create_dir_all(dir)?;
         self.clean(dir)?;
@@ -212,11 +212,11 @@ impl<E: Env> FilesystemArchiveStorage<E> {
     }
 }
 
-/// The source of a failed put.
+/// Which side of a put failed.
 enum Failure {
-    /// The disk of the archive failed.
+    /// Writing to the archive failed.
     Archive(io::Error),
-    /// Reading the bytes to be put failed.
+    /// Reading the source failed.
     Source(Error),
 }
 
@@ -226,7 +226,7 @@ impl From<io::Error> for Failure {
     }
 }
 
-/// Refuses keys that could leave the root, or that have another meaning on other systems.
+/// Rejects keys that could escape the root or are not portable.
 fn check_key(key: &str) -> Result<()> {
     let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"/-.".contains(&byte);
     let components_ok = key.split('/').all(|part| !part.is_empty() && !part.starts_with('.'));

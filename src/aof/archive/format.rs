@@ -102,7 +102,7 @@ pub const INDEX_ENTRY_BYTES: usize = 8;
 pub const SUMMARY_BYTES: usize = 56;
 /// Size of the trailer.
 pub const TRAILER_BYTES: usize = 64;
-/// The shortest object, which has no blocks.
+/// Size of an object with no blocks.
 pub const OBJECT_BYTES_MIN: u64 = (OBJECT_HEADER_BYTES + SUMMARY_BYTES + TAG_BYTES + TRAILER_BYTES) as u64;
 /// The message number of the seal.
 pub const SEAL_NUMBER: u64 = u64::MAX;
@@ -120,7 +120,7 @@ const _: () = assert!(((BLOCK_BYTES + TAG_BYTES) as u64) < RAW_FLAG as u64);
 /// The reason part of an archived object failed to decode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// Fewer bytes than the part needs.
+    /// The input is truncated.
     Short,
     /// The checksum fails.
     Checksum,
@@ -158,7 +158,7 @@ pub enum Codec {
     Zstd = 1,
 }
 
-/// The decoded header of an object.
+/// A decoded object header.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ObjectHeader {
     /// How blocks are compressed.
@@ -169,7 +169,7 @@ pub struct ObjectHeader {
     pub segment_no: u64,
     /// The segment's epoch.
     pub epoch: u64,
-    /// Random bytes of this object.
+    /// A random salt, generated for this object.
     pub salt: [u8; 16],
     /// The master key that the object's key is derived from, 0 = not encrypted.
     pub key_id: u32,
@@ -180,7 +180,7 @@ pub struct ObjectHeader {
 }
 
 impl ObjectHeader {
-    /// Returns the header's bytes.
+    /// Encodes the header.
     pub fn encode(&self) -> [u8; OBJECT_HEADER_BYTES] {
         let mut out = [0; OBJECT_HEADER_BYTES];
         out[4..11].copy_from_slice(&MAGIC);
@@ -237,7 +237,7 @@ impl ObjectHeader {
         };
         let check_without_key = decoded.key_id == 0 && decoded.key_check != [0; KEY_CHECK_BYTES];
 
-        // An image has at least its header, and its length fits the range of positions.
+        // The image must hold a segment header, and be small enough that positions cannot overflow.
         let in_range = (HEADER_BYTES as u64..=u64::MAX / 2).contains(&decoded.image_bytes);
         if get_u32(header, 68) != Some(BLOCK_BYTES as u32) || check_without_key || !in_range {
             return Err(Fault::Contradiction);
@@ -245,8 +245,7 @@ impl ObjectHeader {
         Ok(decoded)
     }
 
-    /// Finds the one changed byte that explains why the header at the start of `bytes` fails its checksum. Returns its
-    /// offset and the corrected header.
+    /// Attempts a single-byte repair of the header in `bytes`. Returns the byte's offset and the corrected header.
     pub fn repair(bytes: &[u8]) -> Option<(usize, ObjectHeader)> {
         let header: &[u8; OBJECT_HEADER_BYTES] = bytes.first_chunk()?;
         let stored = get_u32(header, 0)?;
@@ -255,26 +254,25 @@ impl ObjectHeader {
         unique_repair(header, checksum_flip(stored, found, 0).into_iter().chain(fields), ObjectHeader::decode)
     }
 
-    /// Returns the offsets in the stored block `number` where one changed byte would explain that its checksum is not
-    /// `crc`.
+    /// Returns the offsets in `stored` at which a single corrupt byte would explain the mismatch with `crc`.
     pub fn locate_in_block(&self, number: u64, stored: &[u8], crc: u32) -> Vec<usize> {
         let prefix_len = size_of_val(&number) + self.salt.len();
         let found = self.block_crc(number, stored);
         flips(crc, found, prefix_len + stored.len(), prefix_len, 0).map(|flip| flip.at).collect()
     }
 
-    /// Returns the number of blocks of the image.
+    /// Returns the number of blocks in the image.
     pub fn blocks(&self) -> u64 {
         self.image_bytes.div_ceil(BLOCK_BYTES as u64)
     }
 
-    /// Returns the length of block `number` of the image; 0 past the last.
+    /// Returns the uncompressed size of block `number`, or 0 if it is past the end.
     pub fn block_bytes(&self, number: u64) -> usize {
         let start = number.saturating_mul(BLOCK_BYTES as u64);
         self.image_bytes.saturating_sub(start).min(BLOCK_BYTES as u64) as usize
     }
 
-    /// Returns the scope from which the key of the object is derived.
+    /// Returns the object's key derivation scope.
     pub fn key_scope(&self) -> KeyScope {
         KeyScope {
             purpose: Purpose::Object,
@@ -297,9 +295,9 @@ impl ObjectHeader {
 pub struct Block {
     /// Offset in the object.
     pub offset: u64,
-    /// Bytes in the object, tag included.
+    /// The stored size, including the tag.
     pub stored_bytes: u32,
-    /// Whether it is not compressed.
+    /// True if the block is stored uncompressed.
     pub raw: bool,
     /// Checksum of the block as stored.
     pub crc: u32,
@@ -316,7 +314,7 @@ pub fn put_entry(index: &mut Vec<u8>, stored_bytes: u32, raw: bool, crc: u32) {
     index.extend_from_slice(&crc.to_le_bytes());
 }
 
-/// Reads an index whose object has `header` and an index at `index_offset`.
+/// Decodes the block index that is stored at `index_offset`.
 ///
 /// # Errors
 /// [`Fault::Contradiction`] if the blocks do not exactly fill the space between header and index, or if a block cannot
@@ -354,7 +352,7 @@ pub struct ObjectSummary {
     pub end_lsn: u64,
     /// Expected ID of the first record.
     pub base_id: u64,
-    /// The id after the last record.
+    /// One past the last record ID.
     pub next_id: u64,
     /// Lower bound on the first frame's timestamp, in microseconds since 1970.
     pub base_ts: u64,
@@ -365,7 +363,7 @@ pub struct ObjectSummary {
 }
 
 impl ObjectSummary {
-    /// Returns the summary's bytes.
+    /// Encodes the summary.
     pub fn encode(&self) -> [u8; SUMMARY_BYTES] {
         let numbers =
             [self.base_lsn, self.end_lsn, self.base_id, self.next_id, self.base_ts, self.max_ts, self.records];
@@ -376,7 +374,7 @@ impl ObjectSummary {
         out
     }
 
-    /// Reads a summary of an image of `image_bytes` from the start of `bytes`.
+    /// Decodes a summary and checks it against the image size.
     ///
     /// # Errors
     /// Returns a [`Fault`] if `bytes` is invalid. Any input is safe to pass.
@@ -400,12 +398,12 @@ impl ObjectSummary {
     }
 }
 
-/// The decoded trailer of an object.
+/// A decoded object trailer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Trailer {
     /// Where the index begins.
     pub index_offset: u64,
-    /// Bytes of the index.
+    /// Index size in bytes.
     pub index_bytes: u32,
     /// Checksum of salt, index, summary and seal.
     pub index_crc: u32,
@@ -416,13 +414,13 @@ pub struct Trailer {
 }
 
 impl Trailer {
-    /// Returns the bytes of the object that ends with this trailer.
+    /// Returns the total object size implied by this trailer.
     pub fn object_bytes(&self) -> u64 {
         let end = (SUMMARY_BYTES + TAG_BYTES + TRAILER_BYTES) as u64;
         self.index_offset.saturating_add(u64::from(self.index_bytes)).saturating_add(end)
     }
 
-    /// Returns the trailer's bytes for an object of `salt`.
+    /// Encodes the trailer, including `salt` in its checksum.
     pub fn encode(&self, salt: &[u8; 16]) -> [u8; TRAILER_BYTES] {
         let mut out = [0; TRAILER_BYTES];
         out[..8].copy_from_slice(&self.index_offset.to_le_bytes());
@@ -438,7 +436,7 @@ impl Trailer {
         out
     }
 
-    /// Reads the trailer of an object of `object_bytes` and `salt` from the start of `bytes`.
+    /// Decodes a trailer and checks it against the object's salt and size.
     ///
     /// # Errors
     /// Returns a [`Fault`] if `bytes` is invalid. Any input is safe to pass.
@@ -469,8 +467,7 @@ impl Trailer {
         if lengths_agree { Ok(decoded) } else { Err(Fault::Contradiction) }
     }
 
-    /// Finds the one changed byte that explains why the trailer at the start of `bytes` cannot be decoded. Returns its
-    /// offset and the corrected trailer.
+    /// Attempts a single-byte repair of the trailer in `bytes`. Returns the byte's offset and the corrected trailer.
     pub fn repair(bytes: &[u8], salt: &[u8; 16], object_bytes: u64) -> Option<(usize, Trailer)> {
         let trailer: &[u8; TRAILER_BYTES] = bytes.first_chunk()?;
         let stored = get_u32(trailer, 52)?;
@@ -483,7 +480,7 @@ impl Trailer {
     }
 }
 
-/// Returns the one-byte changes of the checksum at `at` that would explain why it is `stored` instead of `found`.
+/// If `stored` and `found` differ in exactly one byte, returns that change to the checksum field at offset `at`.
 fn checksum_flip(stored: u32, found: u32, at: usize) -> Option<Flip> {
     let changed = (stored ^ found).to_le_bytes();
     let bytes = changed.iter().enumerate().filter(|(_, mask)| **mask != 0);
@@ -491,8 +488,8 @@ fn checksum_flip(stored: u32, found: u32, at: usize) -> Option<Flip> {
     Some(Flip { at: at + byte, mask: *mask })
 }
 
-/// Returns the one-byte changes in `len` bytes that would explain why their checksum is `found` instead of `stored`.
-/// Changes in the first `prefix_len` bytes are skipped, and offsets are counted from `from` there.
+/// Returns the single-byte changes to a `len`-byte message that would explain a checksum mismatch. The first
+/// `prefix_len` bytes are excluded, and the remaining offsets are rebased to start at `from`.
 fn flips(stored: u32, found: u32, len: usize, prefix_len: usize, from: usize) -> impl Iterator<Item = Flip> {
     let flips = locate_crc32c(stored, found, len).into_iter();
     flips.filter_map(move |flip| Some(Flip { at: flip.at.checked_sub(prefix_len)? + from, ..flip }))
@@ -512,14 +509,14 @@ fn unique_repair<T, const N: usize>(
     exactly_one(good)
 }
 
-/// Returns the item of `items`, if there is exactly one.
+/// Returns the iterator's item if it yields exactly one.
 fn exactly_one<T>(mut items: impl Iterator<Item = T>) -> Option<T> {
     let first = items.next()?;
     if items.next().is_none() { Some(first) } else { None }
 }
 
-/// Finds the one changed byte that explains why the checksum of `bytes` is not `crc`; `bytes` has index, summary and
-/// seal. Returns its offset and the corrected bytes.
+/// Attempts a single-byte repair of the index, summary and seal in `bytes`, whose checksum should be `crc`. Returns the
+/// byte's offset and the corrected bytes.
 pub fn repair_index(salt: &[u8; 16], bytes: &[u8], crc: u32) -> Option<(usize, Vec<u8>)> {
     let flips = flips(crc, index_crc(salt, bytes), salt.len() + bytes.len(), salt.len(), 0);
     let flip = exactly_one(flips)?;

@@ -23,15 +23,15 @@ use crate::base::Result;
 use crate::env::Env;
 use crate::planted;
 
-/// Returns the entries of segments whose records are all below the first id, oldest first.
+/// Returns the entries of segments whose records are all below the first ID, oldest first.
 fn expired(state: &ManifestState) -> impl Iterator<Item = &SegmentEntry> {
     state.kept().take_while(|entry| entry.next_id <= state.first_id)
 }
 
 impl<E: Env> Archiver<E> {
-    /// Records in the manifest that segments are no longer kept.
+    /// Marks expired and truncated segments for deletion in the manifest.
     pub(super) fn expire(&mut self) -> Result<Progress> {
-        // Collect the numbers within the commit, because a truncation may come at any other time.
+        // Collect the numbers inside the commit to avoid racing with a truncation.
         let mut numbers = Vec::new();
         self.manifest.commit_with(|state| {
             let mut edits = Vec::new();
@@ -56,7 +56,7 @@ impl<E: Env> Archiver<E> {
         Ok(progress)
     }
 
-    /// Deletes the object of the oldest segment that is no longer kept.
+    /// Deletes the oldest expired segment's object, unless it is still being read.
     pub(super) fn remove_expired(&mut self) -> Result<Progress> {
         if let Some(waits) = self.removals.waits(&self.env) {
             return Ok(waits);
@@ -83,7 +83,7 @@ impl<E: Env> Archiver<E> {
         Ok(Progress::Worked)
     }
 
-    /// Deletes the object of one abandoned attempt.
+    /// Deletes the object left by one abandoned upload.
     pub(super) fn collect(&mut self) -> Result<Progress> {
         if let Some(waits) = self.removals.waits(&self.env) {
             return Ok(waits);

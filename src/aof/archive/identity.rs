@@ -27,22 +27,21 @@ use crate::log::names::ARCHIVE;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The archive known to the store in one directory.
+/// Remembers which archive a store uses.
 #[derive(Debug)]
 pub(super) struct KnownArchive {
     path: PathBuf,
-    /// Id of the last accepted archive.
+    /// ID of the last accepted archive.
     id: Option<String>,
 }
 
 impl KnownArchive {
-    /// Makes the state for the store in `dir`.
+    /// Creates the tracker for the store in `dir`.
     pub(super) fn new(dir: &Path) -> KnownArchive {
         KnownArchive { path: dir.join(ARCHIVE), id: None }
     }
 
-    /// Accepts `storage` as the archive of a store that has no known archive and no archived segments. Does not look
-    /// for segments there.
+    /// Adopts `storage` if the store has no recorded archive and no archived segments yet.
     pub(super) fn begin<E: Env>(
         &mut self,
         env: &E,
@@ -53,7 +52,7 @@ impl KnownArchive {
         if is_new { self.check(env, storage, manifest) } else { Ok(()) }
     }
 
-    /// Fails if `storage` is not the archive of the segments that `manifest` lists.
+    /// Fails unless `storage` is the archive that holds the segments listed in `manifest`.
     pub(super) fn check<E: Env>(
         &mut self,
         env: &E,

@@ -49,7 +49,7 @@ fn an_unmounted_archive_is_reported_once_and_not_written() {
     let mut store = open(&env, &storage).unwrap();
     assert!(!run_archiver(&mut store).is_empty());
 
-    // Opening begins one more segment.
+    // Reopening adds one segment.
     assert_eq!((storage.keys().len(), store.local().len()), (0, 7));
     storage.set_identity("disk");
     storage.swap(disk);
@@ -67,7 +67,7 @@ fn the_first_archive_is_recorded_while_still_empty() {
     store.append(22).unwrap();
     assert_eq!(run_archiver(&mut store).len(), 1);
     assert_eq!((storage.keys().len(), store.local().len()), (0, 5));
-    // After the user removes the stored id, this archive is accepted.
+    // After the user removes the stored ID, this archive is accepted.
     env.forget(&Path::new(DIR).join(ARCHIVE));
     drop(store);
     let mut store = open(&env, &storage).unwrap();
@@ -78,7 +78,7 @@ fn the_first_archive_is_recorded_while_still_empty() {
 #[test]
 fn an_archive_with_the_segments_is_accepted_despite_its_identity() {
     for known in [false, true] {
-        // The archive of an older release, which stored no id, or an archive that was moved.
+        // Covers both a moved archive and one from an older release that stored no ID.
         let (env, storage) = if known { mounted("disk") } else { new() };
         let store = archived(&env, &storage);
         drop(store);

@@ -22,8 +22,8 @@ use crate::log::segment::frame_location;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Builds the object of the sealed `segment` in a temporary file at `path`. It is compressed with zstd's
-/// `compression_level` 1..=22 if there is one, and encrypted with the current key of `keys` if there are any.
+/// Builds the archive object for a sealed `segment` in a temporary file at `path`. The object is compressed if a zstd
+/// `compression_level` (1 to 22) is given, and encrypted if `keys` has a current key.
 ///
 /// # Errors
 /// [`Corruption`](crate::ErrorKind::Corruption) with the file and offset of a bad frame,
@@ -59,7 +59,7 @@ pub fn archive_segment<E: Env>(
     }
 }
 
-/// Pushes parts of an image and computes the checksum for its footer.
+/// Forwards image bytes to the object writer while computing the footer checksum.
 struct ChecksumWriter<'w, E: Env> {
     writer: &'w mut ObjectWriter<E>,
     crc: Crc64,

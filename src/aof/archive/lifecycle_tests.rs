@@ -86,7 +86,7 @@ impl Store {
         Ok(ids)
     }
 
-    /// Steps until there is no work, and advances the time.
+    /// Runs the archiver until it is idle, advancing the clock through any backoff.
     pub(super) fn settle(&mut self) -> Result<()> {
         for _ in 0..10_000 {
             match self.archiver.step()? {
@@ -98,7 +98,7 @@ impl Store {
         panic!("the archiver never became idle");
     }
 
-    /// As [`settle`](Self::settle), ignoring errors of the archive.
+    /// Like [`settle`](Self::settle), but ignores archive errors.
     pub(super) fn settle_ignoring_errors(&mut self) {
         for _ in 0..100 {
             if self.settle().is_ok() {
@@ -137,7 +137,7 @@ pub(super) fn new() -> (TestEnv, Arc<TestStorage>) {
     (TestEnv::default(), Arc::new(TestStorage::default()))
 }
 
-/// A store whose complete segments are all archived: eight segments of five records, and two more records.
+/// Creates a store with eight archived segments of five records each, plus two records in the active segment.
 pub(super) fn archived(env: &TestEnv, storage: &Arc<TestStorage>) -> Store {
     let mut store = open(env, storage).unwrap();
     store.append(42).unwrap();
@@ -317,7 +317,7 @@ fn run_workload(env: &TestEnv, storage: &Arc<TestStorage>, acknowledged: &mut u6
     store.log.close()
 }
 
-/// Returns the error in the records after a crash, if there is one.
+/// Checks the IDs recovered after a crash and describes any violation.
 fn check_ids(ids: &[u64], acknowledged: u64, first: u64) -> Option<String> {
     let in_order = ids.windows(2).all(|pair| pair[1] == pair[0] + 1);
     let begins = ids.first().is_none_or(|id| *id <= first.max(1));
@@ -395,7 +395,7 @@ fn truncated_objects_are_deleted_oldest_first_once_unused() {
 fn a_truncation_leaves_no_hole_between_the_archive_and_the_disk() {
     let (env, storage) = new();
     let store = archived(&env, &storage);
-    // Two more segments that are complete and not archived.
+    // Add two sealed segments that are not archived yet.
     store.append(12).unwrap();
     let mut cursor = Cursor::new(store.chain(), CursorStart::Id(36));
     assert_eq!(cursor.next().unwrap().unwrap().id, 36);
@@ -467,7 +467,7 @@ fn archive_reads_are_bounded_and_cached() {
         storage.reads() - before
     };
 
-    // A read for header and end of each object, and one for its single block.
+    // Each object takes three reads: its header, its tail and its only block.
     let first = reads(&|| assert_eq!(store.ids().unwrap().len(), 42));
     assert!(first <= 7 * 3, "{first}");
     let again = reads(&|| assert_eq!(store.ids().unwrap().len(), 42));
@@ -506,7 +506,7 @@ fn rebuild_picks_an_intact_object_and_reports_gaps() {
     env.lose_power();
     let keys = storage.keys();
     storage.change(|objects| {
-        // Two other attempts of segment 5, sorted before and after the good one, both damaged in the middle.
+        // Add two corrupt uploads for segment 5, which sort before and after the intact one.
         for attempt in ["0000000000000000", "ffffffffffffffff"] {
             let mut bytes = objects[&keys[4]].clone();
             let middle = bytes.len() / 2;
@@ -606,7 +606,7 @@ fn an_object_whose_commit_was_lost_to_corruption_is_adopted() {
     store.append(12).unwrap();
     store.settle().unwrap();
 
-    // As if the commits after the intent of segment 2 had been lost.
+    // Simulate losing every commit after the first upload intent.
     let mut state = (*store.manifest.state()).clone();
     let entry = state.entries.get_mut(&1).unwrap();
     entry.status = SegmentStatus::UploadIntent;
@@ -646,13 +646,13 @@ fn lost_entry_for_an_empty_segment_is_reported() {
         let Err(error) = open(env, storage) else { return false };
         assert!(error.is_corruption() && error.to_string().contains(&segment_name(2)), "{error}");
 
-        // The remedy that the error names.
+        // Apply the remedy that the error suggests.
         lose_manifest(env);
         open(env, storage).unwrap().ids().unwrap() == [1, 2]
     });
 }
 
-/// Runs `holds` without and with `bug`: it must hold, and must not.
+/// Asserts that `holds` returns true normally, and false once `bug` is planted.
 fn rule(bug: &'static str, holds: impl Fn(&TestEnv, &Arc<TestStorage>) -> bool) {
     let (env, storage) = new();
     assert!(holds(&env, &storage), "the invariant fails without a planted bug");
@@ -678,7 +678,7 @@ fn survives(env: &TestEnv, storage: &Arc<TestStorage>) -> bool {
     true
 }
 
-// The first operation is the listing of an open without a manifest.
+// Operation 0 is the listing made when a store opens without a manifest, so the first put is operation 1.
 #[test]
 fn planted_upload_bugs_lose_records() {
     rule("aof_archive_without_verify", |env, storage| {

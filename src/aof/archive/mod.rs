@@ -64,12 +64,12 @@ pub enum PutOutcome {
     Exists,
 }
 
-/// One object of a listing.
+/// An entry in an object listing.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ObjectInfo {
-    /// Its key.
+    /// The object key.
     pub key: String,
-    /// Its length.
+    /// The object size in bytes.
     pub bytes: u64,
 }
 
@@ -119,10 +119,10 @@ pub trait ArchiveStorage: Debug + Send + Sync + 'static {
         Ok(None)
     }
 
-    /// Creates the object `key` if there is none.
+    /// Creates the object `key` unless it already exists.
     ///
     /// # Errors
-    /// After an error the object may or may not be there, or appear later.
+    /// After an error, the object may or may not exist, and may still appear later.
     fn put_new(&self, key: &str, source: &dyn ObjectSource) -> Result<PutOutcome>;
 
     /// Returns the length of the object `key`, or `None` if it does not exist.
@@ -131,13 +131,13 @@ pub trait ArchiveStorage: Debug + Send + Sync + 'static {
     /// The store could not be reached.
     fn head(&self, key: &str) -> Result<Option<u64>>;
 
-    /// Returns exactly the bytes `range` of the object `key`.
+    /// Reads exactly `range` from the object `key`.
     ///
     /// # Errors
     /// [`NotFound`](crate::ErrorKind::NotFound) if the object does not exist; or the store could not be reached.
     fn read(&self, key: &str, range: Range<u64>) -> Result<Vec<u8>>;
 
-    /// Lists all objects whose keys begin with `prefix`, by key.
+    /// Lists all objects whose keys begin with `prefix`, sorted by key.
     ///
     /// # Errors
     /// The store could not be reached.
@@ -146,6 +146,6 @@ pub trait ArchiveStorage: Debug + Send + Sync + 'static {
     /// Removes the object `key`; a missing object is not an error.
     ///
     /// # Errors
-    /// After an error the object may or may not be there.
+    /// After an error, the object may or may not have been deleted.
     fn delete(&self, key: &str) -> Result<()>;
 }

@@ -36,16 +36,16 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Bytes gathered before a write.
+/// Size of the write buffer.
 const WRITE_BYTES: usize = 4 * BLOCK_BYTES;
-/// Blocks read at once if several are needed.
+/// Maximum number of blocks fetched in one request.
 const READ_BLOCKS: u64 = 16;
-/// Bytes of the first read at the end: trailer, summary, and an index for 128 MiB.
+/// Size of the initial read from the end of an object, which covers the trailer, summary and index for a 128 MiB image.
 const TAIL_READ_BYTES: u64 = 16 << 10;
 
 type FileOf<E> = <<E as Env>::Disk as Disk>::File;
 
-/// The content of a new object, and how it is stored.
+/// Describes an object to build.
 #[derive(Clone, Copy, Debug)]
 pub struct ObjectSpec<'a> {
     /// The log's identity.
@@ -58,7 +58,7 @@ pub struct ObjectSpec<'a> {
     pub image_bytes: u64,
     /// Zstandard level 1..=22, or none for no compression.
     pub compression_level: Option<i32>,
-    /// The keys, of which the current one encrypts the object, or none for no encryption.
+    /// The key ring whose current key encrypts the object, or `None` for no encryption.
     pub keys: Option<&'a KeyRing>,
 }
 
@@ -69,13 +69,13 @@ pub struct ObjectWriter<E: Env> {
     header: ObjectHeader,
     key: Option<SegmentKey>,
     compressor: Option<Compressor<'static>>,
-    /// The image's bytes of the next block.
+    /// Image bytes accumulated for the next block.
     block: Vec<u8>,
-    /// A block compressed.
+    /// Scratch buffer for compression.
     compressed: Vec<u8>,
     index: Vec<u8>,
     blocks: u64,
-    /// Stored bytes that are not yet written, and their offset.
+    /// Encoded bytes waiting to be written at offset `written`.
     out: Vec<u8>,
     written: u64,
     image_crc: Crc64,
@@ -83,7 +83,7 @@ pub struct ObjectWriter<E: Env> {
 }
 
 impl<E: Env> ObjectWriter<E> {
-    /// Begins the object of `spec` in a new file at `path`, replacing an old one.
+    /// Starts writing an object to `path`, replacing any existing file.
     ///
     /// # Errors
     /// [`CompressionError`](LogError::CompressionError) for an invalid zstd level, or an I/O error.
@@ -130,7 +130,7 @@ impl<E: Env> ObjectWriter<E> {
     /// Any I/O error.
     ///
     /// # Panics
-    /// If more bytes are pushed than the spec has.
+    /// If the total exceeds [`ObjectSpec::image_bytes`].
     pub fn push(&mut self, mut image: &[u8]) -> Result<()> {
         while !image.is_empty() {
             let wanted = self.header.block_bytes(self.blocks);
@@ -201,13 +201,13 @@ impl<E: Env> ObjectWriter<E> {
         let _ = env.disk().remove(&self.path);
     }
 
-    /// Ends the object with `summary` and returns it, ready to be put.
+    /// Writes the index, `summary` and trailer, and returns the object ready for upload.
     ///
     /// # Errors
     /// Any I/O error.
     ///
     /// # Panics
-    /// If fewer bytes were pushed than the spec has, or if `summary` contradicts it.
+    /// If fewer than [`ObjectSpec::image_bytes`] bytes were pushed, or `summary` is inconsistent with that size.
     pub fn finish(mut self, summary: ObjectSummary) -> Result<ObjectFile<E>> {
         assert_eq!(self.blocks, self.header.blocks(), "all of the image was pushed");
         let image_bytes = self.header.image_bytes;
@@ -313,8 +313,8 @@ pub struct ObjectReader {
 }
 
 impl ObjectReader {
-    /// Opens the object `key` of `bytes` bytes, with `keys` if it is encrypted. It takes two reads, or three for a
-    /// large object.
+    /// Opens the object `key`, whose size is `bytes`, using `keys` if it is encrypted. This takes two reads, or three
+    /// for a large object.
     ///
     /// # Errors
     /// [`Corruption`](crate::ErrorKind::Corruption) with the object and offset of corrupt or missing bytes,
@@ -380,7 +380,7 @@ impl ObjectReader {
         Ok(ObjectReader { storage, key, path, bytes, header, trailer, cipher, blocks, summary })
     }
 
-    /// Makes a reader from parts that were already read and checked.
+    /// Creates a reader from parts that have already been validated.
     pub(super) fn assembled(
         storage: Arc<dyn ArchiveStorage>,
         entry: &SegmentEntry,
@@ -431,7 +431,7 @@ impl ObjectReader {
         self.trailer.image_crc64
     }
 
-    /// Returns the CRC-64/NVME of the whole object from its trailer; the stored bytes may differ.
+    /// Returns the whole object's expected CRC-64/NVME, derived from the trailer without reading the data.
     pub fn object_crc64(&self) -> u64 {
         let mut crc = Crc64::of(self.trailer.stored_crc64);
         crc.update(&self.trailer.encode(&self.header.salt));
@@ -448,7 +448,7 @@ impl ObjectReader {
         self.blocks.len() as u64
     }
 
-    /// Returns the offset of block `number` in the object. For the number after the last block this is the index.
+    /// Returns the offset of block `number`, or the index offset if `number` is past the last block.
     #[cfg(test)]
     pub(super) fn blocks_at(&self, number: usize) -> u64 {
         self.blocks.get(number).map_or(self.trailer.index_offset, |block| block.offset)
@@ -470,7 +470,7 @@ impl ObjectReader {
     /// Reads adjacent blocks with one read, in order.
     ///
     /// # Errors
-    /// As [`block`](Self::block).
+    /// Same as [`block`](Self::block).
     ///
     /// # Panics
     /// If one of the blocks does not exist.

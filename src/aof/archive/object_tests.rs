@@ -21,7 +21,7 @@ use std::sync::Arc;
 const KEY: &str = "p/00/1.seg";
 const PATH: &str = "dir/1.upload";
 
-/// Objects in memory, and the longest read.
+/// An in-memory object store.
 #[derive(Default)]
 struct MemoryStorage(Mutex<StdEnv, BTreeMap<String, Vec<u8>>>);
 
@@ -65,7 +65,7 @@ fn configs() -> [(Option<i32>, Option<KeyRing>); 4] {
     [(None, None), (Some(3), None), (None, Some(ring())), (Some(3), Some(ring()))]
 }
 
-/// Compressible and incompressible ranges.
+/// Returns an image that alternates between compressible and incompressible ranges.
 fn image(bytes: usize) -> Vec<u8> {
     let mut state = 1u64;
     let mut next = |at: usize| {
@@ -114,14 +114,14 @@ fn open_bytes(bytes: Vec<u8>, keys: Option<&KeyRing>) -> Result<ObjectReader> {
     ObjectReader::open(Arc::new(storage), KEY, length, keys)
 }
 
-/// Reads everything, with several access patterns.
+/// Reads the whole image.
 fn read_all(reader: &ObjectReader) -> Result<Vec<u8>> {
     let mut out = vec![0; reader.bytes() as usize];
     assert_eq!(reader.read_at(&mut out, 0)?, out.len());
     Ok(out)
 }
 
-/// Returns the offset of the damage that `result` reports, or panics.
+/// Returns the offset from a corruption error, and panics on any other result.
 fn corruption_offset<T>(result: Result<T>) -> u64 {
     match result.map(drop).unwrap_err().kind() {
         ErrorKind::Corruption { file, offset } if file == Path::new(KEY) => *offset,
@@ -232,7 +232,7 @@ fn truncated_extended_and_foreign_objects_are_reported() {
         }
 
         corruption_offset(open_bytes([&object[..], &[0; 8]].concat(), keys.as_ref()));
-        // The start of one object and the end of the other.
+        // Splice the start of one object onto the end of another.
         let middle = object.len() - 300;
         corruption_offset(open_bytes([&object[..middle], &other[middle..]].concat(), keys.as_ref()));
         let mut block = object.clone();

@@ -53,7 +53,7 @@ pub struct Source<'a> {
 /// Results of the reconciliation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReconcileReport {
-    /// Whether the manifest was rebuilt, which means that first id, fence and pins are lost.
+    /// Whether the manifest was rebuilt, which means that first ID, fence and pins are lost.
     pub rebuilt: bool,
     /// Segments that are archived and kept.
     pub archived_segments: u64,
@@ -105,7 +105,7 @@ impl<E: Env> Prepared<E> {
         Error::corruption(&self.dir.join(segment_name(number)), 0, what)
     }
 
-    /// Refuses a directory whose newest segments are missing.
+    /// Fails if the newest segments are missing.
     fn check_newest(&self, numbers: &[u64]) -> Result<()> {
         let state = self.manifest.state();
         let known = state.entries.last_key_value().map_or(0, |(number, _)| *number);
@@ -115,7 +115,7 @@ impl<E: Env> Prepared<E> {
                 "the segment is missing, as are all others, but the manifest describes an existing log; refusing \
              to create a new one",
             )),
-            // Only complete segments are archived, so a later one existed.
+            // Only sealed segments are archived, so a later one must have existed.
             Some(last) if *last <= known => {
                 Err(self.lost(known + 1, "the segment is missing, and the one before it is known to be complete"))
             }
@@ -135,7 +135,7 @@ impl<E: Env> Prepared<E> {
             entry.is_some_and(|entry| entry.status >= SegmentStatus::Archived)
         };
         if !(first..last).all(is_archived) {
-            // Opening the log reports the file.
+            // Leave it to `Log::open` to report the missing file.
             return Ok(());
         }
 
@@ -176,7 +176,7 @@ impl<E: Env> Prepared<E> {
         let state = self.manifest.state();
         let archived = state.kept().filter(|entry| entry.status >= SegmentStatus::Archived);
         report.archived_segments = archived.count() as u64;
-        // A crash may have come after a truncation was committed, before its segments were dropped.
+        // Finish a truncation that was committed but interrupted before its segments were dropped.
         if let Some(needed) = segments.iter().rev().find(|segment| segment.base_id <= state.first_id) {
             log.truncate_before(needed.base_lsn)?;
         }
@@ -197,8 +197,8 @@ impl<E: Env> Prepared<E> {
         Ok(())
     }
 
-    /// Refuses local segments that end elsewhere than their entries say. A lost write can bring back an earlier header
-    /// of the successor.
+    /// Fails if a local segment's end disagrees with its manifest entry. This can happen when a lost write resurrects
+    /// an older header for the next segment.
     fn check_ends(&self, env: &E, segments: &[SegmentInfo]) -> Result<()> {
         let state = self.manifest.state();
         planted!(env, "aof_entry_end_unchecked" => return Ok(()));
@@ -215,7 +215,7 @@ impl<E: Env> Prepared<E> {
         Ok(())
     }
 
-    /// Searches for the objects of segments whose upload was in progress, and whose files are missing.
+    /// Adopts the archived objects for segments that are marked as uploading but have no local file.
     ///
     /// A local file is removed only after its segment is committed as archived, so a complete object exists even if
     /// corruption destroyed that commit.
@@ -257,7 +257,7 @@ impl<E: Env> Prepared<E> {
         Ok(())
     }
 
-    /// Refuses a gap between archived and local segments, or before the oldest segment.
+    /// Fails if there is a gap between the archived and local segments, or before the oldest segment.
     fn check_contiguous(&self, env: &E, oldest: &SegmentInfo) -> Result<()> {
         let state = self.manifest.state();
         let last = state.kept().rfind(|entry| entry.number < oldest.number);
@@ -270,7 +270,7 @@ impl<E: Env> Prepared<E> {
             return Err(self.lost(oldest.number - 1, &what));
         }
 
-        // Segments without records leave no gap in the ids, but a cursor needs them to reach the later ones.
+        // Segments without records leave no gap in the IDs, but a cursor needs them to reach the later ones.
         let has_gap = oldest.base_id > state.first_id && last.is_some_and(|entry| entry.number + 1 < oldest.number);
         planted!(env, "aof_empty_gap_ignored" => return Ok(()));
         if has_gap {
@@ -281,7 +281,7 @@ impl<E: Env> Prepared<E> {
     }
 }
 
-/// Returns the state of a log whose oldest local segment is `oldest`.
+/// Rebuilds the manifest state by working backwards through the archive from the `oldest` local segment.
 fn rebuild(
     oldest: &SegmentInfo,
     log_id: [u8; 16],
@@ -327,7 +327,7 @@ fn rebuild(
     Ok(state)
 }
 
-/// Returns the entry of segment `number`, which ends at `end`, built from one of the objects.
+/// Builds the entry for segment `number` from the first valid candidate that ends at `end`.
 fn choose_object(
     source: &Source<'_>,
     log_id: &[u8; 16],

@@ -59,7 +59,7 @@ pub struct RemoteSegments<E: Env> {
 }
 
 impl<E: Env> RemoteSegments<E> {
-    /// Reads the segments that `manifest` lists as archived in `storage`, with `keys`, and keeps up to `cache_bytes` of
+    /// Creates a reader for the segments that `manifest` lists as archived in `storage`, caching up to `cache_bytes` of
     /// decoded blocks.
     pub fn new(
         env: E,
@@ -79,12 +79,12 @@ impl<E: Env> RemoteSegments<E> {
         &self.storage
     }
 
-    /// Returns the counters of the cache.
+    /// Returns the block cache statistics.
     pub fn cache_stats(&self) -> CacheStats {
         self.cache.stats()
     }
 
-    /// Prevents the deletion of the object of segment `number`.
+    /// Returns a guard that keeps segment `number`'s object from being deleted.
     fn hold(&self, number: u64) -> Result<ObjectGuard<'_, E>> {
         let mut open = self.open.lock();
         if number < open.closed_below {
@@ -182,7 +182,7 @@ impl<E: Env> RemoteSegments<E> {
     }
 }
 
-/// Prevents the deletion of an object while it is opened or checked.
+/// Keeps an object from being deleted while it is being opened or verified.
 struct ObjectGuard<'r, E: Env> {
     open: &'r Mutex<E, OpenSegments<E>>,
     number: u64,
@@ -218,7 +218,7 @@ fn is_archived(entry: &SegmentEntry) -> bool {
     matches!(entry.status, SegmentStatus::Archived | SegmentStatus::LocalDeleted)
 }
 
-/// Returns an error with the key of the missing object.
+/// Converts `NotFound` into a corruption error that identifies the missing object. Other errors pass through.
 fn missing(entry: &SegmentEntry, error: Error) -> Error {
     if *error.kind() != ErrorKind::NotFound {
         return error;
@@ -235,12 +235,12 @@ impl<E: Env> std::fmt::Debug for RemoteSegments<E> {
     }
 }
 
-/// The read-ahead of a segment.
+/// Readahead state for one segment.
 #[derive(Clone, Copy, Debug)]
 struct ReadAhead {
     /// The block after the last one read.
     next: u64,
-    /// Number of blocks to read at once if the next read continues there.
+    /// The current readahead size, in blocks.
     blocks: u64,
 }
 
@@ -254,20 +254,20 @@ struct Image<E: Env> {
 }
 
 impl<E: Env> Image<E> {
-    /// Returns the blocks to read from the archive when the first one of `wanted` is not cached.
+    /// Returns the range to fetch, including readahead, after a cache miss on the first block in `wanted`.
     fn ahead(&self, wanted: &Range<u64>) -> Range<u64> {
         let cached = (self.cache.bytes_max() / BLOCK_BYTES / 2) as u64;
         let mut readahead = self.readahead.lock();
         readahead.blocks =
             if readahead.next == wanted.start { (2 * readahead.blocks).min(READAHEAD_BLOCKS_MAX) } else { 1 };
-        // Blocks beyond the size of the cache would be read twice.
+        // Limit readahead to what the cache can hold, or blocks would be evicted before they are used.
         let count = readahead.blocks.min(cached).max(wanted.end - wanted.start).min(READAHEAD_BLOCKS_MAX);
         let end = (wanted.start + count).min(self.object.blocks());
         readahead.next = end;
         wanted.start..end
     }
 
-    /// Reads the first blocks of `wanted`, at least one.
+    /// Returns one or more consecutive blocks, starting at `wanted.start`.
     fn blocks(&self, wanted: Range<u64>) -> Result<Vec<Bytes>> {
         let cache = &self.cache;
         let number = self.entry.number;
@@ -338,8 +338,7 @@ impl ArchivedSegments for NoArchive {
     }
 }
 
-/// Returns the segments of `log`, after the older ones that `manifest` lists as archived, which are read through
-/// `remote`.
+/// Returns a chain of the archived segments, read through `remote`, followed by `log`'s local segments.
 pub fn chain<E: Env>(
     log: Log<E>,
     manifest: Arc<dyn ManifestSource>,
@@ -348,8 +347,7 @@ pub fn chain<E: Env>(
     joined(log.env().clone(), Arc::new(LocalChain(log)), manifest, remote)
 }
 
-/// Returns the segments of `local`, after the older ones that `manifest` lists as archived, which are read through
-/// `remote`.
+/// Like [`chain`], but accepts any chain of local segments.
 pub fn joined<E: Env>(
     env: E,
     local: Arc<dyn SegmentChain<E>>,
@@ -363,7 +361,7 @@ pub fn joined<E: Env>(
     TieredChain::new(env, local, archived)
 }
 
-/// Returns an entry as a span.
+/// Converts a manifest entry to segment metadata.
 pub fn span_of(entry: &SegmentEntry) -> SegmentMeta {
     SegmentMeta {
         number: entry.number,
@@ -382,7 +380,7 @@ impl<E: Env> ArchivedSegments for RemoteSegments<E> {
 
     fn locate(&self, at: SegmentQuery) -> Option<SegmentMeta> {
         self.manifest.with(|state| {
-            // A truncation drops local segments first. Archived segments below the first id must be hidden, otherwise
+            // A truncation drops local segments first. Archived segments below the first ID must be hidden, otherwise
             // the chain would have a gap.
             let is_visible = |entry: &&SegmentEntry| is_archived(entry) && entry.next_id > state.first_id;
             let first = state.kept().find(is_visible)?.number;

@@ -17,9 +17,9 @@ use std::time::Duration;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long to retry if no connection has ever succeeded, in which case the endpoint may be wrong.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(12);
-/// The first pause between two calls. Later ones grow to a sixteenth of the outage.
+/// The initial retry delay. It later grows to a sixteenth of the time spent so far.
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
-/// The beginning of the message about a connection that was refused.
+/// The message prefix that identifies a failure to connect.
 pub(super) const CANNOT_CONNECT: &str = "cannot connect";
 
 /// A storage wrapper that retries calls during an outage.

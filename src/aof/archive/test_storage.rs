@@ -7,7 +7,7 @@ use crate::log::LogError;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// The fault of an operation.
+/// A fault to inject into an archive operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StorageFault {
     /// The operation has no effect and returns an error.
@@ -18,9 +18,9 @@ pub(crate) enum StorageFault {
     Late(u64),
     /// A put reports an existing object, although there is none.
     FalselyExists,
-    /// A put reports an existing object, which has other bytes.
+    /// A put finds an existing object with different contents.
     ExistsOther,
-    /// A put changes a byte.
+    /// A put silently corrupts one byte.
     Damaged,
     /// A put reports that it created the object, but did not.
     Forgotten,
@@ -66,7 +66,7 @@ impl State {
     }
 }
 
-/// The objects, which survive any crash.
+/// An in-memory archive whose objects survive simulated crashes.
 #[derive(Default)]
 pub(crate) struct TestStorage(Mutex<StdEnv, State>);
 
@@ -77,7 +77,7 @@ impl std::fmt::Debug for TestStorage {
 }
 
 impl TestStorage {
-    /// Injects `fault` into the operation `at` from now.
+    /// Injects `fault` after `at` more operations.
     pub(crate) fn script(&self, at: u64, fault: StorageFault) {
         let mut state = self.0.lock();
         let operation = state.operations + at;
@@ -113,7 +113,7 @@ impl TestStorage {
         self.0.lock().identity = Some(id.into());
     }
 
-    /// Replaces all objects, as mounting does, and returns them.
+    /// Replaces all objects, as if another disk had been mounted, and returns the old ones.
     pub(crate) fn swap(&self, objects: BTreeMap<String, Vec<u8>>) -> BTreeMap<String, Vec<u8>> {
         std::mem::replace(&mut self.0.lock().objects, objects)
     }

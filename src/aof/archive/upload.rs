@@ -41,7 +41,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Bytes read back in one step, and in one call.
+/// Maximum bytes read back per archiver step and per request, respectively.
 const VERIFY_STEP_BYTES: u64 = 32 << 20;
 const VERIFY_READ_BYTES: u64 = 4 << 20;
 /// Minimum and maximum backoff after a failure. Jitter subtracts up to half.
@@ -53,7 +53,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(60);
 pub enum Progress {
     /// The step did some work, and there may be more.
     Worked,
-    /// No work is possible before this time has passed.
+    /// The archiver is backing off for this long.
     Waits(Duration),
     /// There is no work.
     Idle,
@@ -66,9 +66,9 @@ pub struct ArchiverOptions {
     pub prefix: String,
     /// Number of most recently archived segments to keep on the local disk.
     pub local_segments: usize,
-    /// Number of consecutive failures that are reported as one.
+    /// Number of consecutive transient failures after which an error is reported.
     pub attempts_max: u32,
-    /// Compression level of zstd, or none for no compression.
+    /// The zstd compression level, or `None` for no compression.
     pub compression_level: Option<i32>,
     /// The keys that encrypt objects, or none.
     pub keys: Option<KeyRing>,
@@ -83,9 +83,9 @@ pub struct ArchiveStats {
     pub archived_bytes: u64,
     /// Number of abandoned upload attempts.
     pub abandoned: u64,
-    /// Objects of abandoned attempts that were removed.
+    /// Number of objects deleted after abandoned uploads.
     pub collected: u64,
-    /// Local files of archived segments removed.
+    /// Number of local segment files deleted after archiving.
     pub local_deleted: u64,
     /// Objects removed because their records are no longer kept.
     pub remote_deleted: u64,
@@ -96,11 +96,11 @@ pub struct ArchiveStats {
 enum Stage {
     /// The object is built.
     Built,
-    /// Its key is in the manifest.
+    /// The object key has been recorded in the manifest.
     IntentCommitted(String),
     /// The object was put, and `checked` bytes of it were read back.
     Put { key: String, checked: u64, crc: Crc64 },
-    /// The object has the sent bytes.
+    /// The object was read back and matches what was sent.
     Verified(String),
 }
 
@@ -111,7 +111,7 @@ struct Upload<E: Env> {
     stage: Stage,
 }
 
-/// The time of the next attempt.
+/// Exponential backoff state for a failing operation.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Backoff {
     failures: u32,
@@ -121,7 +121,7 @@ pub(super) struct Backoff {
 }
 
 impl Backoff {
-    /// Returns the remaining pause, if there is one.
+    /// Returns the remaining delay, if any.
     pub(super) fn waits<E: Env>(&self, env: &E) -> Option<Progress> {
         let left = self.until.since(env.now());
         (!left.is_zero()).then_some(Progress::Waits(left))
@@ -176,7 +176,7 @@ pub struct Archiver<E: Env> {
     pub(super) removals: Backoff,
 }
 
-/// Returns the prefix of all keys of the log `log_id`.
+/// Returns the key prefix for log `log_id`.
 pub fn log_prefix(prefix: &str, log_id: &[u8; 16]) -> String {
     let hex: String = log_id.iter().map(|byte| format!("{byte:02x}")).collect();
     format!("{prefix}/{hex}/")
@@ -190,7 +190,7 @@ pub fn segment_of_key(log_prefix: &str, key: &str) -> Option<u64> {
     if hex && digits { number.parse().ok() } else { None }
 }
 
-/// Returns the number of the log's complete `segments` that are not archived.
+/// Returns how many sealed `segments` have not been archived yet.
 pub fn unarchived(state: &ManifestState, segments: &[SegmentInfo]) -> u64 {
     let archived = |segment: &&SegmentInfo| {
         state.entries.get(&segment.number).is_some_and(|entry| entry.status >= SegmentStatus::Archived)
@@ -200,8 +200,8 @@ pub fn unarchived(state: &ManifestState, segments: &[SegmentInfo]) -> u64 {
 }
 
 impl<E: Env> Archiver<E> {
-    /// Continues the work on the segments of `log`, whose manifest is reconciled. Attempts from before this open are
-    /// abandoned.
+    /// Creates an archiver for `log`, whose manifest must already be reconciled. Uploads left over from a previous run
+    /// are abandoned.
     ///
     /// # Errors
     /// Any manifest error.
@@ -226,7 +226,7 @@ impl<E: Env> Archiver<E> {
         let removals = Backoff::default();
         let mut known_archive = KnownArchive::new(&dir);
 
-        // The first archive configured for a store becomes its known archive, before it has any segment.
+        // Record a new store's archive now, so that a swap is detected even before the first upload.
         if let Err(error) = known_archive.begin(&env, &**remote.storage(), &manifest) {
             tracing::warn!(dir = %dir.display(), %error, "archiving is paused");
         }
@@ -247,7 +247,7 @@ impl<E: Env> Archiver<E> {
         })
     }
 
-    /// Does the next operation.
+    /// Performs one unit of archiving or deletion work.
     ///
     /// # Errors
     /// Returns a permanent failure, or a transient one that has reached the attempt limit, for the store to record as a
@@ -361,7 +361,7 @@ impl<E: Env> Archiver<E> {
         is_kept.then(|| (pair[0].clone(), pair[1].clone()))
     }
 
-    /// Makes the object of the next segment.
+    /// Builds the object for the next segment to archive.
     fn build(&mut self) -> Result<Progress> {
         let Some((segment, next)) = self.next_segment() else { return Ok(Progress::Idle) };
         let reader = match self.log.open_segment(segment.number) {
@@ -399,7 +399,7 @@ impl<E: Env> Archiver<E> {
         Ok(Progress::Worked)
     }
 
-    /// Returns a key that was never used.
+    /// Generates a fresh object key.
     fn new_key(&self, number: u64) -> String {
         let prefix = log_prefix(&self.options.prefix, &self.manifest.with(|state| state.log_id));
         planted!(self.env, "aof_archive_key_reused" => return format!("{prefix}{number:020}-{:016x}.seg", 0));
@@ -494,7 +494,7 @@ impl<E: Env> Archiver<E> {
         Ok(Progress::Worked)
     }
 
-    /// Abandons the attempt under `key` because of `error`; the next attempt has its own key.
+    /// Abandons the upload to `key` and returns `error`. The next attempt will use a new key.
     fn abandon(&mut self, mut upload: Upload<E>, key: &str, error: Error) -> Result<Progress> {
         upload.stage = Stage::Built;
         self.upload = Some(upload);
@@ -518,8 +518,8 @@ pub(super) fn with_status(entry: &SegmentEntry, status: SegmentStatus) -> Edit {
     Edit::Entry(SegmentEntry { status, ..entry.clone() })
 }
 
-/// Reads the object of `entry` back from offset `checked` on, for one step. Returns the offset reached, and the
-/// checksum up to it.
+/// Reads back the next part of `entry`'s object, starting at offset `checked`. Returns the new offset and the running
+/// checksum.
 ///
 /// # Errors
 /// [`LogError::RemoteStorage`] if the object is missing or differs from the sent bytes.

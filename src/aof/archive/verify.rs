@@ -51,7 +51,7 @@ struct ObjectCheck<'a> {
     found: Vec<Damage>,
 }
 
-/// The parts needed to read the blocks, repaired if one byte was changed, and their stored bytes.
+/// An object's decoded metadata, after any single-byte repairs, along with the raw bytes as stored.
 struct Parts {
     header: ObjectHeader,
     trailer: Trailer,
@@ -137,7 +137,7 @@ impl ObjectCheck<'_> {
         Ok(Some(Parts { header, trailer, cipher, blocks, summary, start, end, last }))
     }
 
-    /// Checks index, summary and seal, which are stored as `end`.
+    /// Checks the index, summary and seal, whose raw bytes are in `end`.
     fn index(
         &mut self,
         header: &ObjectHeader,

@@ -47,19 +47,20 @@ use std::time::Duration;
 #[doc(hidden)]
 pub use self::CursorStart as From;
 
-/// How many times in a row a cursor looks for a segment that another process has moved.
+/// Maximum number of consecutive retries when a segment is moved or dropped during a read.
 const RETRIES_MAX: u32 = 3;
 
 /// Where a cursor starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CursorStart {
-    /// The oldest record kept.
+    /// The oldest retained record.
     First,
-    /// The record with this id. A truncated record is an error. A following cursor waits for a future one.
+    /// The record with this ID. Reading fails if it has been truncated. If it does not exist yet, a following cursor
+    /// waits for it.
     Id(u64),
     /// The first frame that begins at or after this position. A truncated position is an error.
     Lsn(Lsn),
-    /// The first record with this time or a later one, microseconds since 1970.
+    /// The first record at or after this time, in microseconds since 1970.
     Time(u64),
     /// This many records before the visible end, or the oldest one if there are fewer.
     TailMinus(u64),
@@ -68,13 +69,13 @@ pub enum CursorStart {
 /// A cursor's stop condition. If several are set, it stops at the first one reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Until {
-    /// Before the record with this id.
+    /// Before the record with this ID.
     Id(u64),
-    /// Before the first record with this time or a later one, microseconds since 1970.
+    /// Before the first record at or after this time, in microseconds since 1970.
     Time(u64),
     /// After this many records.
     Count(u64),
-    /// Before the record that would exceed this many bytes of records.
+    /// Before the record that would bring the total size above this many bytes.
     Bytes(u64),
 }
 
@@ -130,15 +131,15 @@ type Frames<E> = FrameReader<E, Arc<SegmentReader<E>>>;
 /// The state of a cursor.
 #[expect(clippy::large_enum_variant, reason = "a cursor is nearly always in a segment")]
 enum CursorState<E: Env> {
-    /// Before its first record.
+    /// The start position has not been resolved yet.
     Seek(CursorStart),
-    /// In a segment.
+    /// Reading frames from a segment.
     In(Frames<E>),
-    /// After an error.
+    /// An error occurred, so the cursor yields nothing until the next seek.
     Failed,
 }
 
-/// The next result.
+/// The outcome of advancing a cursor.
 enum Next {
     /// A record, at this range of the payload.
     Record(Range<usize>),
@@ -159,7 +160,7 @@ pub struct Cursor<E: Env> {
     state: CursorState<E>,
     wanted: SeekTarget,
     batch: Batch,
-    /// The next record's id, once the cursor has found a record.
+    /// The next record's ID, once the cursor has found a record.
     next_id: Option<u64>,
     stop: StopConditions,
     visibility: Visibility,
@@ -254,11 +255,11 @@ impl<E: Env> Cursor<E> {
         }
     }
 
-    /// As [`next_ref`](Self::next_ref), but blocks for at most `timeout`, even if the cursor does not follow. Returns
-    /// `None` after the timeout.
+    /// Like [`next_ref`](Self::next_ref), but waits up to `timeout` for a record even if the cursor is not following.
+    /// Returns `None` on timeout.
     ///
     /// # Errors
-    /// As [`next_ref`](Self::next_ref).
+    /// Same as [`next_ref`](Self::next_ref).
     #[inline(never)]
     pub fn next_within(&mut self, timeout: Duration) -> Option<Result<RecordRef<'_>>> {
         loop {
@@ -280,12 +281,12 @@ impl<E: Env> Cursor<E> {
         CursorStream::new(self)
     }
 
-    /// Returns the id of the next record, once the cursor has found a record.
+    /// Returns the ID of the next record, once the cursor has found a record.
     pub fn next_id(&self) -> Option<u64> {
         self.next_id
     }
 
-    /// Returns the range of the next record if it needs no check or read.
+    /// The fast path, which returns the next record's payload range if no I/O or stop check is needed.
     #[inline]
     fn buffered_record(&self) -> Option<Range<usize>> {
         let CursorState::In(frames) = &self.state else { return None };
@@ -330,8 +331,8 @@ impl<E: Env> Cursor<E> {
         }
         let Some(LogError::Truncated { id, .. }) = truncated else { return false };
 
-        // The lost segment may be one before the wanted position or time. A new seek tells whether a position itself is
-        // gone.
+        // The dropped segment may precede the target position or time, so seek again to find out whether the target
+        // itself was truncated.
         if let Some(start) = self.wanted.unreached() {
             self.seek(start);
             return true;
@@ -351,7 +352,7 @@ impl<E: Env> Cursor<E> {
         true
     }
 
-    /// Ends the cursor with `error`.
+    /// Marks the cursor as failed and returns `error`.
     fn failed(&mut self, error: Error) -> Error {
         self.state = CursorState::Failed;
         self.batch = Batch::default();
@@ -398,7 +399,7 @@ impl<E: Env> Cursor<E> {
         self.decode()
     }
 
-    /// Finds the next record of the batch in its frame.
+    /// Decodes the next record in the current frame.
     fn decode(&self) -> Result<Next> {
         let CursorState::In(frames) = &self.state else { unreachable!("a cursor with a record has an open segment") };
         let batch = &self.batch;
@@ -408,7 +409,7 @@ impl<E: Env> Cursor<E> {
 
         let mut decoder = Decoder::new(frames.payload().get(batch.at..).unwrap_or_default());
         let bytes = match decoder.slice() {
-            // The last record ends the frame.
+            // The last record must end exactly at the end of the payload.
             Some(bytes) if batch.left > 1 || decoder.is_empty() => bytes,
             _ => return Err(frames.damage(batch.lsn, "the frame's records do not match its record count")),
         };
@@ -419,7 +420,7 @@ impl<E: Env> Cursor<E> {
         Ok(Next::Record(end - bytes.len()..end))
     }
 
-    /// Returns the next record, whose range in the payload is `record`.
+    /// Advances past the record at payload range `record` and returns it.
     #[inline(always)]
     fn consume(&mut self, record: Range<usize>) -> RecordRef<'_> {
         let CursorState::In(frames) = &self.state else { unreachable!("a cursor with a record has an open segment") };
@@ -456,7 +457,7 @@ impl<E: Env> std::fmt::Debug for Cursor<E> {
     }
 }
 
-/// Returns the record `id` of `chain`.
+/// Reads record `id` from `chain`.
 ///
 /// # Errors
 /// [`LogError::Truncated`], [`LogError::NotYet`], or as [`Cursor::next_ref`].

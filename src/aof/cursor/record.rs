@@ -6,15 +6,15 @@ use bytes::Bytes;
 /// One record, borrowed from the cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordRef<'a> {
-    /// Its id.
+    /// The record ID.
     pub id: u64,
-    /// Its start in the log; the first record of a batch has the position of the batch.
+    /// The record's position in the log. A batch's first record has the same position as the batch.
     pub lsn: Lsn,
     /// Timestamp of the record's append group, in microseconds since 1970. Timestamps never decrease along the log.
     pub ts: u64,
-    /// As appended.
+    /// The caller-defined tag.
     pub tag: u32,
-    /// As appended; may be empty.
+    /// The record's contents, possibly empty.
     pub bytes: &'a [u8],
 }
 
@@ -26,16 +26,16 @@ impl RecordRef<'_> {
     }
 }
 
-/// One record.
+/// An owned record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Its id.
+    /// The record ID.
     pub id: u64,
-    /// Its start in the log; the first record of a batch has the position of the batch.
+    /// The record's position in the log. A batch's first record has the same position as the batch.
     pub lsn: Lsn,
     /// Timestamp of the record's append group, in microseconds since 1970. Timestamps never decrease along the log.
     pub ts: u64,
-    /// As appended.
+    /// The caller-defined tag.
     pub tag: u32,
     /// The record's contents, possibly empty. They are allocated separately, so keeping a record pins no other memory.
     pub bytes: Bytes,

@@ -6,7 +6,7 @@
 use super::*;
 use crate::log::format::{Fault, FrameHeader, position_in};
 
-/// The records to skip before the first result.
+/// Lower bounds for the first record to return. Anything earlier is skipped.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct SeekTarget {
     pub(super) id: u64,
@@ -17,28 +17,28 @@ pub(super) struct SeekTarget {
 }
 
 impl SeekTarget {
-    /// Returns the position or time up to which the cursor still skips records, if there is one.
+    /// Returns the target position or time if the cursor has not reached it yet.
     pub(super) fn unreached(&self) -> Option<CursorStart> {
         let position = (self.lsn > 0).then_some(CursorStart::Lsn(Lsn(self.lsn)));
         position.or((self.ts > 0).then_some(CursorStart::Time(self.ts)))
     }
 }
 
-/// How many times in a row a seek is repeated if the target is dropped meanwhile.
+/// Maximum number of attempts when a seek races with truncation.
 const SEEK_ATTEMPTS_MAX: u32 = 20;
 
-/// The start that a seek has found.
+/// The result of resolving a start position.
 enum SeekOutcome {
-    /// The target is in this segment or before it.
+    /// Start scanning in this segment.
     In(SegmentMeta, SegmentQuery),
     /// No record after this position is visible.
     Nothing(Lsn),
-    /// The segment found by one step was gone in the next.
+    /// The segment was dropped during the seek, which must be retried.
     Moved,
 }
 
 impl<E: Env> Cursor<E> {
-    /// Seeks to `from`. Returns the result if no record is available yet.
+    /// Seeks to `from`. Returns `None` once the cursor is positioned, or `Next::Nothing` if nothing is visible yet.
     pub(super) fn find(&mut self, from: CursorStart) -> Result<Option<Next>> {
         for _ in 0..SEEK_ATTEMPTS_MAX {
             match self.resolve_start(from)? {
@@ -128,7 +128,7 @@ impl<E: Env> Cursor<E> {
         self.chain.open(segment).map_err(|error| self.map_truncated(error))
     }
 
-    /// Returns the end of `segment`, if it has ended, and the position up to which it can be read.
+    /// Returns the segment's end, if it is sealed, and how far it can currently be read.
     fn limit(&self, segment: &SegmentMeta) -> Result<(Option<Lsn>, u64)> {
         let visible = self.chain.visible(self.visibility)?;
         let end = match segment.end_lsn {
@@ -155,11 +155,11 @@ impl<E: Env> Cursor<E> {
         Ok(SegmentQuery::Number(segment.number))
     }
 
-    /// Returns the id after the last visible record.
+    /// Returns the ID after the last visible record.
     pub(super) fn visible_next_id(&self) -> Result<u64> {
         for _ in 0..SEEK_ATTEMPTS_MAX {
             match self.try_visible_next_id() {
-                // The segment was dropped meanwhile, and another one is the last.
+                // The last segment was sealed and dropped concurrently, so retry.
                 Err(error) if matches!(LogError::of(&error), Some(LogError::Truncated { .. })) => {}
                 found => return found,
             }
@@ -183,7 +183,7 @@ impl<E: Env> Cursor<E> {
         }
     }
 
-    /// Returns the id after the last record in `frames`, if there is one.
+    /// Returns the ID after the last record in `frames`, if there is one.
     fn next_id_after(&self, frames: &mut Frames<E>) -> Result<Option<u64>> {
         let mut next = None;
         while let Some(step) = frames.advance()? {
@@ -195,7 +195,7 @@ impl<E: Env> Cursor<E> {
         Ok(next)
     }
 
-    /// Starts to return the records of the data frame at `lsn`.
+    /// Makes the DATA frame at `lsn` the current batch, skipping any records before the seek target.
     pub(super) fn enter(&mut self, lsn: u64, header: &FrameHeader) -> Result<()> {
         let CursorState::In(frames) = &self.state else { unreachable!("a cursor with a frame has an open segment") };
         let end = header.first_id.saturating_add(u64::from(header.count));
@@ -242,7 +242,8 @@ impl<E: Env> Cursor<E> {
         Ok(())
     }
 
-    /// Returns true if the frame at `lsn` is in a later segment. During a roll it was stored after the end of this one.
+    /// Returns true if the frame at `lsn` now belongs to a later segment, which happens to frames carried during a
+    /// roll.
     #[cold]
     pub(super) fn continued_elsewhere(&self, lsn: u64) -> Result<bool> {
         let CursorState::In(frames) = &self.state else { unreachable!("only a segment has frames") };
@@ -261,8 +262,8 @@ impl<E: Env> Cursor<E> {
         checked.err().unwrap_or_else(|| frames.damage(lsn, format_args!("frame {fault}")))
     }
 
-    /// Handles the end of the reader's visible part: looks for more records here or in the next segment. Returns the
-    /// result if there are none.
+    /// Called at the frame reader's limit to extend it or move on to the next segment. Returns `Next::Nothing` if no
+    /// more records are visible.
     pub(super) fn advance_segment(&mut self) -> Result<Option<Next>> {
         let CursorState::In(frames) = &mut self.state else { unreachable!("only a segment has an end") };
         let lsn = frames.lsn();
@@ -298,8 +299,8 @@ impl<E: Env> Cursor<E> {
         }
 
         match self.chain.locate(SegmentQuery::Number(number + 1))? {
-            // A reopened writer begins a segment at the end of the known durable frames. It has the same frames as the
-            // old tail.
+            // Recovery copies the unconfirmed tail into a new segment, so the next segment may overlap this one with
+            // identical frames.
             Some(next) if next.base_lsn.0 <= lsn => self.continue_in(&next, lsn, visible),
             Some(next) => {
                 let what =
@@ -312,7 +313,7 @@ impl<E: Env> Cursor<E> {
         }
     }
 
-    /// Handles a missing next segment. If it held no record, the cursor continues with the next record.
+    /// Seeks to the next record ID after a segment has disappeared. Fails if that record was truncated.
     fn seek_again(&mut self) -> Result<Option<Next>> {
         let first = self.chain.first()?.id;
         let Some(id) = self.next_id.filter(|id| *id >= first) else { return Err(self.truncated_error()) };

@@ -1,4 +1,4 @@
-//! Cursors against a model: a list of the appended records.
+//! Tests cursors against a model, which is a list of the appended records.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests spawn OS threads")]
 
 use super::super::reader_pool::ReaderPool;
@@ -269,7 +269,7 @@ fn a_cursor_reports_that_its_segment_and_the_next_were_dropped() {
     assert!(matches!(LogError::of(&error), Some(LogError::Truncated { .. })), "{error}");
 }
 
-/// A chain whose log is truncated, up to the active segment, just before its call number `at`.
+/// A chain that truncates the log up to the active segment just before its `at`th call.
 struct TruncatedAt {
     inner: LocalChain<TestEnv>,
     calls: std::sync::atomic::AtomicU64,
@@ -598,7 +598,7 @@ fn records_lost_to_a_failed_sync_are_not_corruption() {
     model.env.fail_sync_in(0);
     model.log.sync_to(model.log.end()).unwrap_err();
 
-    // The system has evicted the page.
+    // Simulate the kernel evicting the unsynced page.
     let lost = HEADER_BYTES + model.log.durable().0 as usize;
     model.env.damage(&Path::new(DIR).join(segment_name(1)), |bytes| bytes[lost..].fill(0));
     for from in [CursorStart::First, CursorStart::Id(2), CursorStart::Time(0), CursorStart::TailMinus(1)] {

@@ -56,7 +56,7 @@ const DROP_ATTEMPT: u8 = 9;
 const _: () = assert!(SegmentStatus::UploadIntent as u8 == 3 && SegmentStatus::RemoteDeleted as u8 == 6);
 const _: () = assert!(AttemptStatus::Live as u8 == 1 && AttemptStatus::Collected as u8 == 3);
 
-/// Returns the payload of `edits`.
+/// Encodes `edits` as a frame payload.
 pub fn encode(edits: &[Edit]) -> Vec<u8> {
     let mut out = vec![VERSION];
     for edit in edits {
@@ -125,7 +125,7 @@ fn put_entry(out: &mut Vec<u8>, entry: &SegmentEntry) {
     put_u64(out, entry.archived_crc64);
 }
 
-/// Reads a payload.
+/// Decodes a frame payload into edits.
 ///
 /// # Errors
 /// Returns the reason if `payload` is invalid. Any input is safe to pass.

@@ -56,7 +56,7 @@ pub use self::ManifestSource as States;
 const SEGMENT_BYTES: u64 = 256 << 10;
 /// A new snapshot is written once the commits since the last one reach this multiple of its size.
 const GROWTH_MAX: u64 = 4;
-/// A smaller state counts as this size.
+/// The minimum size assumed for a snapshot, so that a small state is not rewritten too often.
 const STATE_BYTES_MIN: u64 = 16 << 10;
 
 /// The manifest of one store.
@@ -69,14 +69,14 @@ pub struct Manifest<E: Env> {
     state: Mutex<E, Arc<ManifestState>>,
 }
 
-/// Sizes of the log's content.
+/// Tracks log growth to decide when to write a snapshot.
 #[derive(Clone, Copy, Debug, Default)]
 struct Writer {
-    /// Whether the manifest has a state.
+    /// Whether a snapshot has ever been written.
     exists: bool,
-    /// Bytes of the last whole state.
+    /// Size of the last snapshot.
     snapshot_bytes: u64,
-    /// Bytes committed since.
+    /// Bytes committed since the last snapshot.
     bytes_since_snapshot: u64,
 }
 
@@ -103,7 +103,7 @@ pub(super) fn with_repair_hint(dir: &Path, error: Error) -> Error {
     Error::wrap(error.kind().clone(), CorruptionWithHint(what))
 }
 
-/// Builds the state from the frames.
+/// Rebuilds the state by replaying frames.
 struct StateBuilder {
     dir: PathBuf,
     state: ManifestState,
@@ -124,7 +124,8 @@ impl StateBuilder {
             self.state = ManifestState::default();
             self.writer = Writer { exists: true, snapshot_bytes: payload.len() as u64, bytes_since_snapshot: 0 };
         } else if !self.writer.exists {
-            // This frame precedes the oldest retained full state, so it is ignored, and a later state follows.
+            // Skip frames that precede the oldest retained snapshot, but count them so that `finish` can detect a
+            // missing snapshot.
             self.writer.bytes_since_snapshot += 1;
             return Ok(());
         }
@@ -152,20 +153,20 @@ impl StateBuilder {
 
 /// A source of a manifest's state: the manifest itself, or a read-only view of it.
 pub trait ManifestSource: Send + Sync + 'static {
-    /// Passes the state as of the last commit, or of the last [`refresh`](Self::refresh), to `visit`, under the lock.
+    /// Calls `visit` under the lock with the state as of the last commit or [`refresh`](Self::refresh).
     fn show(&self, visit: &mut dyn FnMut(&ManifestState));
 
-    /// Reads the commits of another process.
+    /// Picks up commits made by another process.
     ///
     /// # Errors
-    /// As [`ManifestView::refresh`].
+    /// Same as [`ManifestView::refresh`].
     fn refresh(&self) -> Result<()> {
         Ok(())
     }
 }
 
 impl dyn ManifestSource {
-    /// Returns the result of `visit` on the state. It runs under a lock, and must not call the manifest.
+    /// Calls `visit` with the current state. The closure runs under a lock, so it must not call back into the manifest.
     pub fn with<R>(&self, visit: impl FnOnce(&ManifestState) -> R) -> R {
         let mut visit = Some(visit);
         let mut found = None;
@@ -185,8 +186,8 @@ fn options() -> LogOptions {
 }
 
 impl<E: Env> Manifest<E> {
-    /// Opens the manifest of the store in `dir`. The second value is false if there is no manifest yet:
-    /// [`create`](Self::create) then makes it.
+    /// Opens the manifest for the store in `dir`. The flag is false if there is none yet, in which case the caller must
+    /// [`create`](Self::create) it.
     ///
     /// # Errors
     /// [`Corruption`](ErrorKind::Corruption) with the file and the remedy, or an I/O error.
@@ -203,7 +204,7 @@ impl<E: Env> Manifest<E> {
             Manifest { env, log, writer: Mutex::<E, _>::new(writer), state: Mutex::<E, _>::new(Arc::new(state)), dir };
         if exists && (writer.bytes_since_snapshot > 0 || report.segments > 1) {
             match manifest.write_snapshot(&mut manifest.writer.lock()) {
-                // The log continues to grow until there is space.
+                // The snapshot is optional, so skip it if the disk is full.
                 Err(error) if *error.kind() == ErrorKind::NoSpace && manifest.log.poisoned().is_none() => {}
                 rewritten => rewritten?,
             }
@@ -220,7 +221,7 @@ impl<E: Env> Manifest<E> {
     /// If a manifest exists.
     ///
     /// # Durability
-    /// When it returns, the manifest survives a power loss; before that there is none.
+    /// Creation is atomic, and the manifest is durable when this returns.
     pub fn create(&self, state: ManifestState) -> Result<()> {
         let mut writer = self.writer.lock();
         assert!(!writer.exists, "the manifest is created only once");
@@ -228,19 +229,18 @@ impl<E: Env> Manifest<E> {
         self.write_snapshot(&mut writer)
     }
 
-    /// Returns the state as of the last commit. If a commit comes while the caller holds it, the whole state is copied.
-    /// For frequent reads use [`with`](Self::with).
+    /// Returns a snapshot of the state. Holding it forces the next commit to copy the whole state, so prefer
+    /// [`with`](Self::with) for frequent reads.
     pub fn state(&self) -> Arc<ManifestState> {
         self.state.lock().clone()
     }
 
-    /// Returns the result of `visit` on the state as of the last commit. It runs under a lock, and must not call the
-    /// manifest.
+    /// Calls `visit` with the current state. The closure runs under a lock, so it must not call back into the manifest.
     pub fn with<R>(&self, visit: impl FnOnce(&ManifestState) -> R) -> R {
         visit(&self.state.lock())
     }
 
-    /// Makes `edits` durable, all or none, then applies them to the visible state. Does nothing without edits.
+    /// Atomically persists `edits`, then applies them to the visible state. Does nothing if `edits` is empty.
     ///
     /// # Errors
     /// Any I/O error. After a [`NoSpace`](ErrorKind::NoSpace) that did not poison the manifest, nothing has changed.
@@ -255,11 +255,11 @@ impl<E: Env> Manifest<E> {
         if edits.is_empty() { Ok(()) } else { self.commit_with(|_| edits.to_vec()).map(|_| ()) }
     }
 
-    /// As [`commit`](Self::commit), with edits that `make_edits` derives from the state. It runs under the lock, as in
-    /// [`with`](Self::with), so no other commit can come between. Returns the number of edits.
+    /// Like [`commit`](Self::commit), but calls `make_edits` to derive the edits from the current state, with no other
+    /// commit in between. The closure runs under a lock, as in [`with`](Self::with). Returns the number of edits.
     ///
     /// # Errors
-    /// As [`commit`](Self::commit).
+    /// Same as [`commit`](Self::commit).
     ///
     /// # Panics
     /// If an edit contradicts the state.
@@ -281,7 +281,7 @@ impl<E: Env> Manifest<E> {
         writer.bytes_since_snapshot += payload.len() as u64;
         self.apply(&edits);
         if writer.bytes_since_snapshot > GROWTH_MAX * writer.snapshot_bytes.max(STATE_BYTES_MIN) {
-            // The commit is done. If this fails, the next commit meets the same error.
+            // The commit has already succeeded, so only log a failure. The next commit will hit the same error.
             if let Err(error) = self.write_snapshot(&mut writer) {
                 tracing::warn!(dir = %self.dir.display(), %error, "failed to compact the manifest");
             }
@@ -289,7 +289,7 @@ impl<E: Env> Manifest<E> {
         Ok(edits.len())
     }
 
-    /// Applies checked edits; no other edit has changed the state since the check.
+    /// Applies edits that have been validated against the current state.
     fn apply(&self, edits: &[Edit]) {
         let mut state = self.state.lock();
         let state = Arc::make_mut(&mut *state);
@@ -300,7 +300,7 @@ impl<E: Env> Manifest<E> {
         }
     }
 
-    /// Writes the whole state and drops the earlier segments.
+    /// Writes a snapshot and drops the segments before it.
     fn write_snapshot(&self, writer: &mut Writer) -> Result<()> {
         let payload = format::encode(&self.state().edits());
         let lsn = self.append(FrameKind::Rewrite, &payload)?;
@@ -326,7 +326,7 @@ impl<E: Env> Manifest<E> {
         self.log.mark()
     }
 
-    /// Checks every byte of the manifest's files once; commits wait meanwhile.
+    /// Verifies the manifest's files, blocking commits until it finishes.
     ///
     /// # Errors
     /// Fails if listing or reading fails. Corruption is returned in the report, not as an error.
@@ -335,7 +335,7 @@ impl<E: Env> Manifest<E> {
         verify::verify_if_exists(&self.env, &self.dir, false)
     }
 
-    /// Returns the reason why the manifest refuses commits, if it does.
+    /// Returns the error that poisoned the manifest, if any.
     pub fn poisoned(&self) -> Option<Error> {
         self.log.poisoned()
     }
@@ -345,13 +345,13 @@ impl<E: Env> Manifest<E> {
         &self.dir
     }
 
-    /// Refuses further commits, and returns once none is in progress. Then the directory lock can be released.
+    /// Waits for any commit in progress and rejects further ones, after which it is safe to release the directory lock.
     pub fn abandon(&self) {
         let _no_commit = self.writer.lock();
         self.log.abandon();
     }
 
-    /// Refuses further commits. Closing again does nothing.
+    /// Closes the manifest and rejects further commits. This is idempotent.
     ///
     /// # Errors
     /// Any error from the final sync.

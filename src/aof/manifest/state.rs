@@ -17,7 +17,7 @@
 use crate::log::Lsn;
 use std::collections::BTreeMap;
 
-/// The status of a segment.
+/// A segment's lifecycle stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum SegmentStatus {
@@ -27,9 +27,9 @@ pub enum SegmentStatus {
     Active = 1,
     /// Complete and local only. Never in the manifest.
     Sealed = 2,
-    /// An upload was begun, and its outcome is unknown.
+    /// An upload has started, but its outcome is unknown.
     UploadIntent = 3,
-    /// In the archive, read back and compared; the local file may still exist.
+    /// Uploaded and verified. The local file may still exist.
     Archived = 4,
     /// In the archive only.
     LocalDeleted = 5,
@@ -37,20 +37,20 @@ pub enum SegmentStatus {
     RemoteDeleted = 6,
 }
 
-/// Metadata of a segment.
+/// A segment's metadata and archive status.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentEntry {
-    /// Position in the chain, from 1.
+    /// The segment number, starting at 1.
     pub number: u64,
-    /// Its status.
+    /// The segment's lifecycle stage.
     pub status: SegmentStatus,
-    /// Where its first frame begins.
+    /// LSN of the first frame.
     pub base_lsn: Lsn,
     /// Where the next segment begins; for the active one, where the log ends.
     pub end_lsn: Lsn,
     /// Expected ID of the first record.
     pub base_id: u64,
-    /// The id after the last record.
+    /// One past the last record ID.
     pub next_id: u64,
     /// Lower bound on the first frame's timestamp, in microseconds since 1970.
     pub base_ts: u64,
@@ -60,13 +60,13 @@ pub struct SegmentEntry {
     pub records: u64,
     /// Segment size in bytes, including the header.
     pub original_bytes: u64,
-    /// CRC-64/NVME of these bytes, decrypted; 0 if unknown.
+    /// CRC-64/NVME of the decrypted segment, or 0 if unknown.
     pub original_crc64: u64,
-    /// Key of its object, empty if there is none.
+    /// The archived object's key, or empty if there is none.
     pub archived_key: String,
     /// Size of the archived object in bytes.
     pub archived_bytes: u64,
-    /// CRC-64/NVME of its object.
+    /// CRC-64/NVME of the archived object.
     pub archived_crc64: u64,
 }
 
@@ -74,11 +74,11 @@ pub struct SegmentEntry {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum AttemptStatus {
-    /// Under way.
+    /// The upload is in progress.
     Live = 1,
-    /// Given up: its object must be removed, even if it was not found yet.
+    /// The upload was abandoned, so its key must be deleted whether or not an object has appeared.
     Abandoned = 2,
-    /// Its object was removed once. A late put may still restore it, so the next open removes it again.
+    /// The object has been deleted once. A delayed put may still recreate it, so the next open deletes it again.
     Collected = 3,
 }
 
@@ -87,16 +87,16 @@ pub enum AttemptStatus {
 pub struct Attempt {
     /// The segment's number.
     pub segment: u64,
-    /// Time of its start, microseconds since 1970.
+    /// When the attempt started, in microseconds since 1970.
     pub since: u64,
-    /// Its status.
+    /// The attempt's status.
     pub status: AttemptStatus,
 }
 
-/// One change of the state.
+/// A single change to the manifest state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Edit {
-    /// Sets the id of the log; the first edit of a state, and never changed.
+    /// Sets the log ID, which never changes. This is the first edit in every snapshot.
     LogId([u8; 16]),
     /// Records before this one are truncated.
     FirstId(u64),
@@ -129,7 +129,7 @@ pub enum Edit {
     DropAttempt(String),
 }
 
-/// The state that an edit has replaced.
+/// The previous value of whatever an edit changed.
 enum Undo {
     LogId([u8; 16]),
     FirstId(u64),
@@ -144,7 +144,7 @@ enum Undo {
 pub struct ManifestState {
     /// The log's identity.
     pub log_id: [u8; 16],
-    /// The oldest record kept; 0 if no record was ever truncated.
+    /// The oldest retained record, or 0 if the log has never been truncated.
     pub first_id: u64,
     /// The highest fence.
     pub fence: u64,
@@ -152,7 +152,7 @@ pub struct ManifestState {
     pub pins: BTreeMap<String, u64>,
     /// Uploads that are not known to have succeeded, by key.
     pub attempts: BTreeMap<String, Attempt>,
-    /// Segments with an upload that was at least begun, by number.
+    /// Segments whose upload has started or finished, keyed by segment number.
     pub entries: BTreeMap<u64, SegmentEntry>,
 }
 
@@ -194,10 +194,10 @@ impl ManifestState {
         edits
     }
 
-    /// Changes the state by `edit`.
+    /// Applies `edit` to the state.
     ///
     /// # Errors
-    /// The reason why the edit is illegal; the state is then unchanged.
+    /// Returns the reason if the edit is invalid, leaving the state unchanged.
     pub fn apply(&mut self, edit: &Edit) -> Result<(), &'static str> {
         self.apply_with_undo(edit).map(drop)
     }
@@ -243,7 +243,7 @@ impl ManifestState {
         }
     }
 
-    /// As [`apply`](Self::apply); returns the previous state of the changed item.
+    /// Like [`apply`](Self::apply), but returns what is needed to undo the edit.
     fn apply_with_undo(&mut self, edit: &Edit) -> Result<Undo, &'static str> {
         Ok(match edit {
             Edit::LogId(log_id) if self.log_id == [0; 16] || self.log_id == *log_id => {

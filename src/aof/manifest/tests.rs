@@ -57,7 +57,7 @@ fn commits() -> Vec<Vec<Edit>> {
     ]
 }
 
-/// The states between the commits, the first one before any.
+/// Returns the initial state, followed by the state after each commit.
 fn states() -> Vec<ManifestState> {
     let mut state = ManifestState { log_id: [7; 16], ..ManifestState::default() };
     let mut states = vec![state.clone()];
@@ -224,7 +224,7 @@ fn corruption_errors_include_the_remedy() {
                 assert!(error.is_corruption(), "{error}");
                 assert!(error.to_string().replace('\\', "/").contains("move aof/manifest elsewhere"), "{error}");
             }
-            // The payload of the MARK has no meaning; nor have the zeros before and after it.
+            // Corruption in the final MARK or in padding does not affect the state.
             Ok((manifest, _)) => assert_eq!(*manifest.state(), *states().last().unwrap(), "byte {at}"),
         }
     }

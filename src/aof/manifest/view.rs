@@ -29,7 +29,7 @@ use std::sync::Arc;
 /// Maximum number of attempts to read a manifest that is changing.
 const ATTEMPTS: u32 = 10;
 
-/// A read-only view of the manifest of one store.
+/// A read-only view of a store's manifest.
 pub struct ManifestView<E: Env> {
     env: E,
     dir: PathBuf,
@@ -37,7 +37,7 @@ pub struct ManifestView<E: Env> {
     state: Mutex<E, Arc<ManifestState>>,
 }
 
-/// The state of the last read.
+/// Replay progress, kept between refreshes.
 struct ReplayState<E: Env> {
     /// `None` while there is no directory.
     chain: Option<ReadOnlyChain<E>>,
@@ -66,10 +66,10 @@ impl<E: Env> ReplayState<E> {
 }
 
 impl<E: Env> ManifestView<E> {
-    /// Opens a view of the manifest of the store in `dir`. Without a manifest the state is empty until one exists.
+    /// Opens a view of the manifest for the store in `dir`. The state is empty until a manifest exists.
     ///
     /// # Errors
-    /// As [`refresh`](Self::refresh).
+    /// Same as [`refresh`](Self::refresh).
     pub fn open(env: E, dir: &Path) -> Result<ManifestView<E>> {
         let dir = env.disk().absolute(&dir.join(MANIFEST_DIR));
         let replay = Mutex::<E, _>::new(ReplayState::new(&dir));
@@ -89,8 +89,8 @@ impl<E: Env> ManifestView<E> {
         self.state.lock().clone()
     }
 
-    /// Returns the result of `visit` on the state as of the last refresh. It runs under a lock, and must not call the
-    /// view.
+    /// Calls `visit` with the state as of the last refresh. The closure runs under a lock, so it must not call back
+    /// into the view.
     pub fn with<R>(&self, visit: impl FnOnce(&ManifestState) -> R) -> R {
         visit(&self.state.lock())
     }
@@ -165,7 +165,7 @@ impl<E: Env> ManifestView<E> {
         Ok(())
     }
 
-    /// Reads the frames of a segment between two positions. Returns the position where it stopped, which is the second.
+    /// Replays the segment's frames in `range` and returns the end position.
     fn read(
         &self,
         chain: &ReadOnlyChain<E>,
@@ -173,7 +173,7 @@ impl<E: Env> ManifestView<E> {
         range: std::ops::Range<u64>,
         builder: &mut StateBuilder,
     ) -> Result<u64> {
-        // The frames read last are no longer part of the log.
+        // Frames that were read earlier are no longer part of the log.
         if range.start > range.end {
             return Err(changed_error(&self.dir));
         }

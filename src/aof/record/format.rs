@@ -27,7 +27,7 @@ pub const RECORDS_MAX: usize = u16::MAX as usize;
 
 const _: () = assert!(varint_len(BATCH_BYTES_MAX as u64) <= LENGTH_BYTES_MAX);
 
-/// The encoded length of a record, on the stack.
+/// A record's encoded length prefix, stored inline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Length {
     bytes: [u8; LENGTH_BYTES_MAX],
@@ -59,11 +59,11 @@ impl Length {
     }
 }
 
-/// A payload that is not `count` records.
+/// The error for a payload that does not contain exactly `count` records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Malformed;
 
-/// The records of a payload, front to back. After an error there are no more.
+/// An iterator over the records in a payload. It stops after the first error.
 #[derive(Clone, Debug)]
 pub struct Records<'a> {
     decoder: Decoder<'a>,
@@ -71,12 +71,12 @@ pub struct Records<'a> {
 }
 
 impl<'a> Records<'a> {
-    /// Reads `payload` as `count` records; it may hold anything.
+    /// Creates an iterator that expects `count` records in `payload`. Any input is safe to pass.
     pub fn new(payload: &'a [u8], count: u16) -> Records<'a> {
         Records { decoder: Decoder::new(payload), left: count }
     }
 
-    /// Returns how many records were not read yet.
+    /// Returns the number of remaining records.
     pub fn left(&self) -> u16 {
         self.left
     }

@@ -24,39 +24,39 @@ use crate::env::Mono;
 const VALID_TIME_MIN: u64 = 1_577_836_800_000_000;
 /// Minimum drift between the two clocks that counts as a jump, in microseconds.
 const JUMP_MIN: u64 = 1_000_000;
-/// Number of jumps kept separately.
+/// Maximum number of jumps to track. Beyond this, the oldest two are merged.
 const JUMPS_MAX: usize = 16;
 
 /// The current time on both clocks.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Times {
-    /// By the wall clock, microseconds since 1970.
+    /// Wall clock time, in microseconds since 1970.
     pub(super) wall: u64,
-    /// By the log.
+    /// Log time, in the same unit.
     pub(super) log: u64,
 }
 
-/// The known jumps of the log's time.
+/// Tracks forward jumps in log time so that they can be excluded from record ages.
 #[derive(Debug, Default)]
 pub(super) struct Ages {
     /// The log's time and the monotonic clock at the last comparison.
     last_sample: Option<(u64, Mono)>,
-    /// Jumps ahead, oldest first: the highest record time before the jump, and its length.
+    /// Forward jumps, oldest first, as `(latest timestamp affected, jump size)`.
     jumps: Vec<(u64, u64)>,
 }
 
 impl Ages {
-    /// Compares the log's time with the monotonic clock; call it often.
+    /// Detects jumps by comparing log time with the monotonic clock. This should be called frequently.
     pub(super) fn observe(&mut self, log: u64, now: Mono) {
         let Some((before, at)) = self.last_sample.replace((log, now)) else { return };
         let expected = before + now.since(at).as_micros() as u64;
         if log > expected + JUMP_MIN {
             let ahead = log - expected;
-            // Records after the jump have this time at least.
+            // This is a lower bound on the timestamps assigned after the jump.
             self.jumps.push((expected.max(before + ahead), ahead));
         }
 
-        // A jump that is reversed did not count.
+        // A step backwards cancels earlier forward jumps, newest first.
         let mut back = expected.saturating_sub(log);
         while back > 0
             && let Some((_, ahead)) = self.jumps.last_mut()
@@ -73,7 +73,7 @@ impl Ages {
         }
     }
 
-    /// Returns true if a record of time `ts` is older than `age`, in microseconds.
+    /// Returns true if a record with timestamp `ts` is more than `age` microseconds old.
     pub(super) fn is_expired(&self, ts: u64, age: u64, now: Times) -> bool {
         let jumps = self.jumps.iter().filter(|(at, _)| ts <= *at).map(|(_, ahead)| ahead);
         let by_log = now.log.saturating_sub(ts).saturating_sub(jumps.sum());
@@ -82,10 +82,10 @@ impl Ages {
         elapsed > age
     }
 
-    /// Returns the first id of the oldest of `segments` that may hold a record not older than `age`.
+    /// Returns the base ID of the oldest segment that may still hold an unexpired record.
     pub(super) fn first_retained_id(&self, segments: &[SegmentEntry], age: u64, now: Times) -> u64 {
         let first_set = segments.iter().map(|segment| segment.base_ts).find(|ts| *ts >= VALID_TIME_MIN);
-        // The times in a segment are not later than the next one's base time.
+        // The next segment's base time is an upper bound on this segment's timestamps.
         let is_old = |next: &SegmentEntry| {
             let ts = next.base_ts;
             let is_known =
@@ -106,7 +106,7 @@ mod tests {
     const YEAR: u64 = 365 * 86_400 * SECOND;
     const NOW: u64 = 56 * YEAR;
 
-    /// Compares when the wall clock shows `wall`, and the log agrees, after `seconds` have passed.
+    /// Samples the clocks at `seconds` of uptime, with both wall and log time equal to `wall`.
     fn observe(ages: &mut Ages, wall: u64, seconds: u64) -> Times {
         ages.observe(wall, Mono(seconds * 1_000_000_000));
         Times { wall, log: wall }

@@ -15,12 +15,12 @@ use crate::log::types::{Append, Appended};
 use crate::planted;
 use std::ops::Range;
 
-/// Batches with smaller records on average are joined first, because a checksum of many small parts costs more than the
-/// copy.
+/// If a batch's average record is smaller than this, the batch is copied into one buffer, which is cheaper than
+/// checksumming many small slices.
 const SMALL_RECORD_BYTES: usize = 1 << 10;
 
 impl<E: Env> Aof<E> {
-    /// Appends one record of at most 2 GiB less 4101 bytes; it may be empty.
+    /// Appends one record, which may be empty. The maximum size is 2 GiB minus 4101 bytes.
     ///
     /// Waits while [`pending_bytes_max`](super::AofConfig::pending_bytes_max) bytes are not durable, or
     /// [`unarchived_segments_max`](super::AofConfig::unarchived_segments_max) segments are not archived.
@@ -41,7 +41,7 @@ impl<E: Env> Aof<E> {
     /// Appends one record with a caller-defined `tag`, which cursors return.
     ///
     /// # Errors
-    /// As [`append`](Self::append).
+    /// Same as [`append`](Self::append).
     pub fn append_tagged(&self, tag: u32, record: &[u8]) -> Result<Ticket<E>> {
         self.shared.admit()?;
         let appended = self.shared.append_one(None, tag, record)?;
@@ -49,10 +49,10 @@ impl<E: Env> Aof<E> {
         Ok(Ticket::new(&self.shared, appended, 1))
     }
 
-    /// As [`append`](Self::append), but never waits.
+    /// Like [`append`](Self::append), but fails instead of waiting under backpressure.
     ///
     /// # Errors
-    /// As [`append`](Self::append), and [`LogError::WouldBlock`].
+    /// Same as [`append`](Self::append), and [`LogError::WouldBlock`].
     pub fn try_append(&self, record: &[u8]) -> Result<Ticket<E>> {
         self.shared.try_admit()?;
         let appended = self.shared.append_one(None, 0, record)?;
@@ -63,8 +63,8 @@ impl<E: Env> Aof<E> {
     /// Appends up to 65,535 records, which are recovered together or not at all.
     ///
     /// # Errors
-    /// As [`append`](Self::append); [`InvalidArgument`](crate::ErrorKind::InvalidArgument) also for no records, or too
-    /// many.
+    /// Same as [`append`](Self::append). Also returns [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the
+    /// batch is empty or has too many records.
     pub fn append_batch(&self, records: &[impl AsRef<[u8]>]) -> Result<Ticket<E>> {
         let appended = self.append_records(records)?;
         let count = records.len() as u64;
@@ -72,10 +72,10 @@ impl<E: Env> Aof<E> {
         Ok(Ticket::new(&self.shared, appended, count))
     }
 
-    /// As [`append_batch`](Self::append_batch), and blocks until the records survive a power loss; returns their ids.
+    /// Like [`append_batch`](Self::append_batch), but blocks until the records are durable and returns their IDs.
     ///
     /// # Errors
-    /// As [`append_batch`](Self::append_batch) and [`Ticket::wait`].
+    /// Same as [`append_batch`](Self::append_batch) and [`Ticket::wait`].
     pub fn append_batch_sync(&self, records: &[impl AsRef<[u8]>]) -> Result<Range<u64>> {
         let appended = self.append_records(records)?;
         self.sync_inline(&appended)?;
@@ -117,10 +117,10 @@ impl<E: Env> Aof<E> {
         append(&parts.collect::<Vec<&[u8]>>())
     }
 
-    /// Appends one record and blocks until it survives a power loss; returns its id as a range of one.
+    /// Appends one record and blocks until it is durable. Returns a range that contains only its ID.
     ///
     /// # Errors
-    /// As [`append`](Self::append) and [`Ticket::wait`].
+    /// Same as [`append`](Self::append) and [`Ticket::wait`].
     pub fn append_sync(&self, record: &[u8]) -> Result<Range<u64>> {
         self.shared.admit()?;
         let appended = self.shared.append_one(None, 0, record)?;
@@ -135,7 +135,7 @@ impl<E: Env> Aof<E> {
         self.shared.log.sync_for(appended.end, self.shared.wait_cause)
     }
 
-    /// Appends one record if it gets the id `next_id`, and if no higher `fence` was ever passed.
+    /// Appends one record only if its ID would be `next_id` and no higher `fence` has been seen.
     ///
     /// Use this for writer failover. The new writer passes a higher fencing token, and from then on every call with a
     /// lower token is rejected, even after a crash. The other append methods are not fenced.
@@ -145,7 +145,7 @@ impl<E: Env> Aof<E> {
     /// [`append`](Self::append).
     ///
     /// # Durability
-    /// A raised fence survives a power loss before the record is appended, and stays if the record is refused.
+    /// A raised fence is made durable before the append, and stays raised even if the append is rejected.
     pub fn append_if(&self, next_id: u64, fence: u64, record: &[u8]) -> Result<Ticket<E>> {
         let shared = &self.shared;
         shared.admit()?;
@@ -169,14 +169,15 @@ impl<E: Env> Aof<E> {
 }
 
 impl<E: Env> Shared<E> {
-    /// Wakes the threads that have work after an append. `next_id` is the next id after it.
+    /// Wakes the flusher and background thread if an append has given them work. `next_id` is the ID after its last
+    /// record.
     #[inline]
     fn appended(&self, next_id: u64, appended: &Appended) {
         self.flusher.appended(next_id, appended.end);
         self.tell_spare(appended);
     }
 
-    /// Wakes the background thread if the next segment's file should be made, or if the log was idle.
+    /// Wakes the background thread if it is dormant or needs to preallocate the next segment.
     #[inline]
     fn tell_spare(&self, appended: &Appended) {
         self.background.wake_if_dormant();

@@ -60,7 +60,7 @@ fn archived_segments_are_read_back_across_opens_and_expire() {
     let (aof, _) = Aof::open(StdEnv, &at, config.clone()).unwrap();
     fill(&aof, 1, 1001);
 
-    // The active segment, and the newest archived one.
+    // Only the active segment and the newest archived one stay local.
     eventually("eviction of all but two segments", || local_segments(&aof) == 2);
     check(&aof, 1, 1001);
     let segments = aof.segments();
@@ -91,7 +91,7 @@ fn a_failed_upload_fails_no_append() {
     let dir = tempfile::tempdir().unwrap();
     let archive = dir.path().join("archive");
     let away = dir.path().join("away");
-    // No segment is archived in the background.
+    // Use a long interval so that the test drives archiving.
     let config = AofConfig { background_interval: Duration::from_secs(3600), ..config(&archive) };
     let (aof, _) = Aof::open(StdEnv, dir.path().join("log"), config).unwrap();
     fill(&aof, 1, 11);

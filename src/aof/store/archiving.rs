@@ -17,7 +17,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Steps of the archiver before the thread checks for other work.
+/// Maximum number of archiver steps before the background thread checks for other work.
 const STEPS_MAX: usize = 64;
 
 /// The archive of one store.
@@ -50,7 +50,7 @@ pub(super) fn remote<E: Env>(
 }
 
 impl<E: Env> Archive<E> {
-    /// Makes the archive of the configuration.
+    /// Sets up archiving if `config` enables it.
     pub(super) fn new(
         env: &E,
         dir: &Path,
@@ -91,7 +91,7 @@ impl<E: Env> Archive<E> {
         self.parts.as_ref().map_or_else(ArchiveStats::default, |parts| *parts.stats.lock())
     }
 
-    /// Returns the counters of the block cache.
+    /// Returns the block cache statistics.
     pub(super) fn cache_stats(&self) -> CacheStats {
         self.parts.as_ref().map_or_else(CacheStats::default, |parts| parts.remote.cache_stats())
     }
@@ -101,7 +101,7 @@ impl<E: Env> Archive<E> {
         if self.parts.is_some() { self.unarchived(log) } else { 0 }
     }
 
-    /// Returns the number of sealed but unarchived segments, with an archive.
+    /// Returns the number of sealed but unarchived segments. Only meaningful if an archive is configured.
     #[inline]
     pub(super) fn unarchived(&self, log: &Log<E>) -> u64 {
         self.unarchived.load(Ordering::Relaxed).wrapping_add(log.rolls())
@@ -129,7 +129,7 @@ impl<E: Env> Shared<E> {
             let before = self.archive.unarchived(&self.log);
             self.archive.count(&self.log, &self.manifest);
             if self.archive.unarchived(&self.log) < before {
-                // Appends may be waiting for this.
+                // Wake any appends that are blocked on the archive backlog.
                 self.log.watch().notify();
             }
 

@@ -14,23 +14,22 @@ use crate::env::{Condvar, Env, EnvCondvar, Mono, Mutex};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// First and longest pause after a failure.
+/// Minimum and maximum backoff after a failure.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// Idle time after which a durability marker is appended.
 const IDLE_MARK_DELAY: Duration = Duration::from_secs(1);
-/// After this time without appends the thread has done all that it can. It then sleeps for [`DORMANT_INTERVAL`], or until the
-/// next append.
+/// Idle time after which the thread goes dormant, sleeping for [`DORMANT_INTERVAL`] or until the next append.
 const DORMANT_AFTER: Duration = Duration::from_secs(8);
 const DORMANT_INTERVAL: Duration = Duration::from_secs(3600);
-/// How long no spare is made after a failure, usually for lack of space. Appends then make the space themselves.
+/// How long to wait before retrying a failed spare creation. Appends allocate their own space in the meantime.
 const SPARE_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// The signal that the background thread sleeps on.
 pub(super) struct Background<E: Env> {
     signal: Mutex<E, Signal>,
     work: Condvar<E>,
-    /// The thread sleeps, or is about to, until the next append.
+    /// Set when the thread is dormant or about to be, so that the next append wakes it.
     is_dormant: AtomicBool,
 }
 
@@ -57,7 +56,7 @@ impl<E: Env> Background<E> {
         self.work.notify_one();
     }
 
-    /// Ends the long sleep of an idle log. Called after each append.
+    /// Wakes the thread if it is dormant. Called after each append.
     #[inline]
     pub(super) fn wake_if_dormant(&self) {
         if self.is_dormant.load(Ordering::Relaxed) && self.is_dormant.swap(false, Ordering::Relaxed) {
@@ -65,13 +64,13 @@ impl<E: Env> Background<E> {
         }
     }
 
-    /// Tells the thread to end.
+    /// Signals the thread to exit.
     pub(super) fn stop(&self) {
         self.signal.lock().stop = true;
         self.work.notify_all();
     }
 
-    /// Returns true if the thread should end.
+    /// Returns true if the thread should exit.
     pub(super) fn stopping(&self) -> bool {
         self.signal.lock().stop
     }
@@ -98,14 +97,14 @@ struct LoopState {
     /// The end of the log, and when it last moved.
     idle: Option<(u64, Mono)>,
     marked: bool,
-    /// Time when a spare could not be made.
+    /// When creating a spare last failed.
     spare_failed_at: Option<Mono>,
-    /// The log was idle for [`DORMANT_AFTER`] in the last round, with a mark at its end.
+    /// Whether the log ends with a MARK and had been idle for [`DORMANT_AFTER`] as of the last round.
     is_settled: bool,
 }
 
 impl<E: Env> Shared<E> {
-    /// The background thread.
+    /// The background thread's main loop.
     pub(super) fn run_background(&self) {
         let interval = self.config.background_interval;
         let mut state = LoopState::default();
@@ -128,7 +127,7 @@ impl<E: Env> Shared<E> {
                 }
             };
 
-            // A poisoned log stays poisoned.
+            // Poisoning is permanent, so there is nothing left to do.
             if self.log.poisoned().is_some() || !self.background.sleep(&self.env, time, is_backoff) {
                 return;
             }
@@ -152,7 +151,7 @@ impl<E: Env> Shared<E> {
         spare.and(retained).and(marked)
     }
 
-    /// Makes the file of the next segment once a part of the active one is filled, unless the device was full recently.
+    /// Preallocates the next segment once the active one is partly full, unless a recent attempt failed.
     fn prepare_spare(&self, state: &mut LoopState) -> Result<()> {
         let now = self.env.now();
         if !self.config.preallocate

@@ -52,7 +52,7 @@ impl<E: Env> Shared<E> {
         }
     }
 
-    /// Returns an error of background work to the caller, or the error for a forked process.
+    /// Returns any pending background error. Also fails in a forked process.
     #[inline]
     pub(super) fn take_background_error(&self) -> Result<()> {
         self.check_process()?;
@@ -64,7 +64,7 @@ impl<E: Env> Shared<E> {
         Ok(())
     }
 
-    /// Starts work that reduces the pressure.
+    /// Triggers a sync and an archiving round to reduce the backlog.
     fn relieve(&self) {
         self.flusher.request(self.log.end());
         self.background.kick();

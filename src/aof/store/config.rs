@@ -13,12 +13,12 @@ use std::time::Duration;
 
 /// When the store syncs records that no caller waits for.
 ///
-/// A wait for a [`Ticket`](super::Ticket) joins the next group commit at once, under every strategy. The strategy only
-/// determines when the log syncs on its own.
+/// Waiting on a [`Ticket`](super::Ticket) always joins the next group commit immediately. The strategy only controls
+/// background syncs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum FlushStrategy {
-    /// After every append.
+    /// Sync after every append.
     Sync,
     /// Write to the OS within a millisecond, so that records survive a process crash, and sync once 8 MiB or one
     /// second's worth of records are pending.
@@ -26,9 +26,9 @@ pub enum FlushStrategy {
     /// Sync once this many records are pending (1 to 2^32). A sync also happens when a segment ends, when half of
     /// [`pending_bytes_max`](AofConfig::pending_bytes_max) is pending, and on flush or close.
     Batched(u64),
-    /// This many milliseconds (1 to 3,600,000) after the first waiting record.
+    /// Sync this many milliseconds (1 to 3,600,000) after the first unsynced record.
     Periodic(u64),
-    /// As `Batched` or `Periodic`, whichever is due first.
+    /// Sync when either the `Batched` or the `Periodic` condition is met.
     BatchedOrPeriodic {
         /// As in [`FlushStrategy::Batched`].
         records: u64,
@@ -44,7 +44,7 @@ impl Default for FlushStrategy {
 }
 
 impl FlushStrategy {
-    /// Returns how many records may wait, if the strategy limits it.
+    /// Returns the number of pending records that triggers a sync, if any.
     pub(super) fn records(self) -> Option<u64> {
         match self {
             FlushStrategy::Sync => Some(1),
@@ -53,7 +53,7 @@ impl FlushStrategy {
         }
     }
 
-    /// Returns how long a record may wait, if the strategy limits it.
+    /// Returns how long a record may stay unsynced, if the strategy limits it.
     pub(super) fn delay(self) -> Option<Duration> {
         match self {
             FlushStrategy::Async => Some(Duration::from_secs(1)),
@@ -69,12 +69,11 @@ impl FlushStrategy {
 /// limits, nothing is deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Retention {
-    /// Segments are dropped when all their records are older than this. Default none. A wall clock that jumps, or that
-    /// was not set at the device's start, does not drop records early. If it was ahead, records may be kept for up to
-    /// twice as long.
+    /// Drop a segment once all its records are older than this. Defaults to `None`. Clock jumps, or a clock that was
+    /// unset at boot, never expire records early. If the clock was ahead, records may be kept for up to twice as long.
     pub age: Option<Duration>,
-    /// The oldest segments are dropped while the remaining ones, archived ones included, have at least this many bytes.
-    /// Default none.
+    /// Drop the oldest segments as long as at least this many bytes remain, including archived ones. Defaults to
+    /// `None`.
     pub bytes: Option<u64>,
 }
 
@@ -91,8 +90,8 @@ pub struct ArchiveConfig {
     pub local_segments: usize,
     /// Size in bytes of the in-memory cache for decoded archive blocks. Default 64 MiB; 0 disables it.
     pub cache_bytes: usize,
-    /// Number of failed uploads of a segment before the error is reported; the uploads continue afterwards. 1 to 1,000,
-    /// default 8.
+    /// How many upload failures to tolerate before reporting an error. Retries continue regardless. 1 to 1,000, default
+    /// 8.
     pub attempts_max: u32,
 }
 
@@ -140,15 +139,15 @@ pub struct AofConfig {
     pub open_segments_max: usize,
     /// Number of concurrent cursors. At least 1, default 1,024; beyond it, [`LogError::ReaderLimitExceeded`].
     pub readers_max: usize,
-    /// The records to keep. Default all.
+    /// The retention policy. By default, all records are kept.
     pub retention: Retention,
     /// The zstd level for archived segments, from 1 (fastest) to 22. Default none, meaning uncompressed. Without the
     /// default `zstd` feature, segments are always archived uncompressed, but compressed ones remain readable.
     pub compression_level: Option<i32>,
-    /// Keys that encrypt records, here and in the archive. Default none: not encrypted. An encrypted store needs the
-    /// keys of all its segments.
+    /// Keys for encrypting local and archived records. Defaults to `None` (no encryption). The ring must include every
+    /// existing segment's key.
     pub encryption: Option<KeyRing>,
-    /// The archive for sealed segments. Default none: they stay local.
+    /// Where to archive sealed segments. Defaults to `None`, which keeps them local.
     pub archive: Option<ArchiveConfig>,
     /// How often the background thread polls for expired segments and retries. 1 ms to 1 h, default 100 ms.
     pub background_interval: Duration,
@@ -339,12 +338,12 @@ impl AofConfigBuilder {
         background_interval: Duration,
     }
 
-    /// Restarts from [`AofConfig::throughput`].
+    /// Resets all options to [`AofConfig::throughput`].
     pub fn throughput(self) -> AofConfigBuilder {
         AofConfigBuilder(AofConfig::throughput())
     }
 
-    /// Restarts from [`AofConfig::cost`].
+    /// Resets all options to [`AofConfig::cost`].
     pub fn cost(self) -> AofConfigBuilder {
         AofConfigBuilder(AofConfig::cost())
     }
@@ -370,7 +369,7 @@ impl AofConfigBuilder {
     /// Checks and returns the configuration.
     ///
     /// # Errors
-    /// As [`AofConfig::validate`].
+    /// Same as [`AofConfig::validate`].
     pub fn build(self) -> Result<AofConfig> {
         self.0.validate()?;
         Ok(self.0)

@@ -26,12 +26,12 @@ impl<E: Env> DurableWatch<E> {
         DurableWatch { shared: Arc::clone(shared), seen: shared.log.durable(), key: WakerKey::default() }
     }
 
-    /// Returns the end of the records that survive a power loss.
+    /// Returns the position up to which the log is durable.
     pub fn lsn(&self) -> Lsn {
         self.shared.log.durable()
     }
 
-    /// Returns the id after the last record that survives a power loss.
+    /// Returns the ID after the last durable record.
     pub fn id(&self) -> u64 {
         self.shared.durable_id()
     }
@@ -55,10 +55,10 @@ impl<E: Env> DurableWatch<E> {
         Ok(None)
     }
 
-    /// Returns a future that is ready once the durable end has moved past the last one that this watch returned.
+    /// Returns a future that resolves once the durable position passes the last one returned by this watch.
     ///
     /// # Errors
-    /// As [`wait_past`](Self::wait_past).
+    /// Same as [`wait_past`](Self::wait_past).
     pub fn changed(&mut self) -> Changed<'_, E> {
         Changed(self)
     }

@@ -8,10 +8,10 @@ use crate::env::{Env, Mutex};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Number of errors in the list.
+/// Maximum number of errors to retain.
 const KEPT_MAX: usize = 64;
 
-/// The errors of one store.
+/// A store's background errors.
 pub(super) struct Errors<E: Env> {
     unreported: AtomicBool,
     lists: Mutex<E, Lists>,
@@ -45,7 +45,7 @@ impl<E: Env> Default for Errors<E> {
 }
 
 impl<E: Env> Errors<E> {
-    /// Adds an error that the next caller gets.
+    /// Records an error and queues it for the next caller.
     pub(super) fn push(&self, error: Error) {
         let lists = &mut *self.lists.lock();
         push_bounded(&mut lists.unreported, error.clone());
@@ -53,18 +53,18 @@ impl<E: Env> Errors<E> {
         self.unreported.store(true, Ordering::Release);
     }
 
-    /// Adds an error to the list only.
+    /// Records an error without returning it to any caller.
     pub(super) fn keep(&self, error: Error) {
         self.lists.lock().keep(error);
     }
 
-    /// Returns true if an error waits for a caller.
+    /// Returns true if an error is waiting to be reported.
     #[inline]
     pub(super) fn has_unreported(&self) -> bool {
         self.unreported.load(Ordering::Relaxed)
     }
 
-    /// Takes the oldest error that was not returned yet.
+    /// Takes the oldest unreported error.
     #[cold]
     pub(super) fn take(&self) -> Option<Error> {
         let mut lists = self.lists.lock();

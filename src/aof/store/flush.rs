@@ -20,26 +20,26 @@ use crate::log::types::Lsn;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Delay of writes to the operating system under [`FlushStrategy::Async`], long enough to make them large.
+/// How long [`FlushStrategy::Async`] buffers records before writing them to the OS, so that writes are batched.
 const WRITE_DELAY: Duration = Duration::from_millis(1);
-/// Bytes that may wait for a sync under [`FlushStrategy::Async`].
+/// Number of unsynced bytes that triggers a sync under [`FlushStrategy::Async`].
 const ASYNC_BYTES: u64 = 8 << 20;
-/// Pause before a write that failed for lack of space is repeated.
+/// Delay before retrying a write that ran out of space.
 const DISK_FULL_RETRY_DELAY: Duration = Duration::from_millis(200);
 const NEVER: u64 = u64::MAX;
 
 /// The thresholds at which appends wake the flusher.
 pub(super) struct Alarm {
-    /// The next id.
+    /// Wake the flusher when the next record ID reaches this value.
     id: AtomicU64,
-    /// The end of the log.
+    /// Wake the flusher when the end of the log reaches this position.
     end: AtomicU64,
 }
 
 /// The signal and state that the flusher sleeps on.
 pub(super) struct Flusher<E: Env> {
     alarm: Alarm,
-    /// The end of the records that tasks await, or that blocked appends need durable.
+    /// The highest position that a task or blocked append has asked to have synced.
     requested: AtomicU64,
     signal: Mutex<E, Signal>,
     work: Condvar<E>,
@@ -63,7 +63,7 @@ impl<E: Env> Default for Flusher<E> {
 }
 
 impl<E: Env> Flusher<E> {
-    /// Wakes the flusher if an append has reached its alarm. `id` is the next id and `end` the log's end after the
+    /// Wakes the flusher if an append has reached its alarm. `id` is the next ID and `end` the log's end after the
     /// append.
     #[inline]
     pub(super) fn appended(&self, id: u64, end: Lsn) {
@@ -81,7 +81,7 @@ impl<E: Env> Flusher<E> {
         }
     }
 
-    /// Sets the alarm; returns true if one was set before.
+    /// Sets the alarm and returns whether it was already armed.
     fn set_alarm(&self, id: u64, end: u64) -> bool {
         let had_id = self.alarm.id.swap(id, Ordering::Relaxed) != NEVER;
         let had_end = self.alarm.end.swap(end, Ordering::Relaxed) != NEVER;
@@ -100,7 +100,7 @@ impl<E: Env> Flusher<E> {
         }
     }
 
-    /// Tells the thread to end.
+    /// Signals the thread to exit.
     pub(super) fn stop(&self) {
         self.signal.lock().stop = true;
         self.work.notify_all();
@@ -110,7 +110,7 @@ impl<E: Env> Flusher<E> {
         self.signal.lock().stop
     }
 
-    /// Sleeps until woken, stopped, or until `until`.
+    /// Sleeps until the thread is woken or stopped, or the deadline passes.
     fn sleep(&self, env: &E, until: Option<Mono>) {
         let mut signal = self.signal.lock();
         while !signal.notified && !signal.stop {
@@ -126,7 +126,7 @@ impl<E: Env> Flusher<E> {
     }
 }
 
-/// The limits of the strategy.
+/// Flush thresholds derived from the strategy.
 #[derive(Clone, Copy, Debug)]
 struct Limits {
     strategy: FlushStrategy,
@@ -155,7 +155,7 @@ impl Limits {
     }
 }
 
-/// Times seen by the flusher.
+/// When the flusher first noticed pending records.
 #[derive(Clone, Copy, Debug, Default)]
 struct PendingSince {
     /// When a record was first seen waiting for a sync.
@@ -164,22 +164,22 @@ struct PendingSince {
     unwritten: Option<Mono>,
 }
 
-/// The next step.
+/// What the flusher should do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Action {
     Sync(FlushCause),
     Write,
-    /// Sleep.
+    /// Nothing is due yet.
     Sleep {
         /// Latest time to wake up.
         until: Option<Mono>,
-        /// Whether the next append, whatever its size, starts a delay.
+        /// Whether any append should wake the flusher, so that it can start a timer.
         wake_on_append: bool,
     },
 }
 
 impl<E: Env> Shared<E> {
-    /// The flusher's thread.
+    /// The flusher thread's main loop.
     pub(super) fn run_flusher(&self) {
         let limits = Limits::new(self.config.flush_strategy, self.config.pending_bytes_max);
         let mut pending = PendingSince::default();
@@ -216,7 +216,8 @@ impl<E: Env> Shared<E> {
             }
             Action::Sleep { wake_on_append, .. } => {
                 self.arm(limits, end, wake_on_append);
-                // The alarm is set. Earlier appends are visible here, and later ones wake the flusher.
+                // Check again now that the alarm is set. Earlier appends are visible here, and later ones will trigger
+                // it.
                 if let Action::Sleep { until, wake_on_append: still_wake_on_append } = self.next_action(limits, pending)
                     && (wake_on_append || !still_wake_on_append)
                 {

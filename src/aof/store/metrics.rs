@@ -18,7 +18,7 @@ pub struct PerformanceMetrics {
     pub uptime: Duration,
     /// Records appended.
     pub records_appended: u64,
-    /// Bytes of frames appended: records with their lengths, headers, padding.
+    /// Bytes appended, including length prefixes, frame headers and padding.
     pub bytes_appended: u64,
     /// Records appended per second.
     pub records_per_second: f64,
@@ -36,7 +36,7 @@ pub struct PerformanceMetrics {
     pub writes: u64,
     /// Data syncs.
     pub syncs: u64,
-    /// Segments begun, including the one at open.
+    /// Segments created, including the one created on open.
     pub segments_created: u64,
     /// Segments sealed.
     pub segments_finalised: u64,
@@ -54,7 +54,7 @@ pub struct PerformanceMetrics {
     pub segments_deleted_locally: u64,
     /// Objects removed because their records are no longer kept.
     pub segments_deleted_remotely: u64,
-    /// Current cursors.
+    /// Number of open cursors.
     pub cursors: u64,
     /// Segments currently open for reading.
     pub open_segments: u64,
@@ -69,11 +69,11 @@ fn rate(count: u64, time: Duration) -> f64 {
 }
 
 impl<E: Env> Aof<E> {
-    /// Returns the counters of flushes.
+    /// Returns the flush statistics.
     pub fn flush_metrics(&self) -> FlushControllerMetrics {
         let shared = &self.shared;
         let metrics = shared.log.flushes().snapshot();
-        // Read the end last, so that the waiting bytes are never negative.
+        // Read the position after the snapshot, so that the pending counts cannot underflow.
         let (end, next_id) = shared.log.position();
         let uptime = shared.env.now().since(shared.opened);
         FlushControllerMetrics {
@@ -85,13 +85,13 @@ impl<E: Env> Aof<E> {
         }
     }
 
-    /// Returns all other counters.
+    /// Returns the append, segment, archive and cache statistics.
     pub fn performance_metrics(&self) -> PerformanceMetrics {
         self.shared.performance()
     }
 
-    /// Returns all counters in the text format of Prometheus, version 0.0.4. Names begin with `aidb_aof_`. The server
-    /// that exports the text can add labels.
+    /// Returns all metrics in the Prometheus text format (version 0.0.4), with names prefixed by `aidb_aof_`. The
+    /// exporter can add its own labels.
     #[inline(never)]
     pub fn prometheus(&self) -> String {
         let mut text = PrometheusWriter(Exposition::new("aidb_aof"));

@@ -136,15 +136,15 @@ struct Shared<E: Env> {
     counters: Counters,
     /// The cause recorded for a flush that a waiting thread leads.
     wait_cause: FlushCause,
-    /// The highest fence passed.
+    /// The highest fencing token seen so far.
     fence: Mutex<E, u64>,
     retention_state: Mutex<E, RetentionState>,
     /// The oldest visible record.
     first_id: AtomicU64,
-    /// The next id when the store was opened.
+    /// The next ID when the store was opened.
     opened_id: u64,
     opened: Mono,
-    /// Close or drop has begun.
+    /// Set once the store starts closing.
     closing: AtomicBool,
     /// No further record will become durable.
     closed: AtomicBool,
@@ -152,14 +152,14 @@ struct Shared<E: Env> {
     threads: Mutex<E, Vec<E::Join>>,
 }
 
-/// Counters of appends and readers that the log does not have.
+/// Backpressure counters.
 #[derive(Default)]
 struct Counters {
     pressure_waits: AtomicU64,
     would_block: AtomicU64,
 }
 
-/// Shared by all clones of a handle. Dropping the last clone stops the threads, which own the shared state too.
+/// Closes the store when the last handle is dropped. This is separate from `Shared`, which the threads also keep alive.
 struct Owner<E: Env>(Arc<Shared<E>>);
 
 impl<E: Env> Drop for Owner<E> {
@@ -176,7 +176,7 @@ pub struct RecoveryReport {
     pub log: types::RecoveryReport,
     /// The oldest visible record.
     pub first_id: u64,
-    /// The id of the next record.
+    /// The ID of the next record.
     pub next_id: u64,
     /// Report on the manifest and the archive.
     pub archive: ReconcileReport,
@@ -208,7 +208,7 @@ impl<E: Env> Aof<E> {
         config.validate()?;
         let dir = &env.disk().absolute(dir);
         let dir_lock = lock(&env, dir)?;
-        // Do this before the log is opened, because that would begin a new log if files are missing.
+        // This must come first, because opening the log would create a new one if its files are missing.
         let prepared = reconcile::prepare(&env, dir)?;
 
         // Sealed segments are checked by their headers only; cursors check the frames they read.
@@ -242,7 +242,7 @@ impl<E: Env> Aof<E> {
         Ok(())
     }
 
-    /// Blocks until everything appended before the call survives a power loss.
+    /// Blocks until everything appended so far is durable.
     ///
     /// # Errors
     /// Same as [`Ticket::wait`], or a background error, which is returned only once.
@@ -251,17 +251,17 @@ impl<E: Env> Aof<E> {
         self.shared.log.sync_to(self.shared.log.end())
     }
 
-    /// Returns the end of the log that survives a power loss.
+    /// Returns the position up to which the log is durable.
     pub fn durable(&self) -> Lsn {
         self.shared.log.durable()
     }
 
-    /// Returns the id after the last record that survives a power loss.
+    /// Returns the ID after the last durable record.
     pub fn durable_id(&self) -> u64 {
         self.shared.durable_id()
     }
 
-    /// Returns the id that the next record will get.
+    /// Returns the ID that the next record will get.
     pub fn next_id(&self) -> u64 {
         self.shared.log.next_id()
     }
@@ -304,11 +304,11 @@ impl<E: Env> Aof<E> {
         &self.shared.dir
     }
 
-    /// Makes everything durable, refuses further appends, ends the threads and releases the directory. Closing again
-    /// does nothing.
+    /// Syncs all records, stops the background threads and unlocks the directory. Further appends are rejected. This is
+    /// idempotent.
     ///
     /// # Errors
-    /// As [`flush`](Self::flush). The directory is released in any case.
+    /// Same as [`flush`](Self::flush). The directory is released in any case.
     pub fn close(&self) -> Result<()> {
         self.owner.0.close()
     }
@@ -353,7 +353,7 @@ impl<E: Env> Shared<E> {
         }
     }
 
-    /// Returns the id after the last durable record.
+    /// Returns the ID after the last durable record.
     fn durable_id(&self) -> u64 {
         self.opened_id + self.log.flushes().records()
     }
@@ -364,13 +364,12 @@ impl<E: Env> Shared<E> {
         self.manifest.commit(&[edit])
     }
 
-    /// Refuses further records because thread `name` has panicked: without it, records would not become durable, or not
-    /// be archived.
+    /// Poisons the store after thread `name` panics, because records would no longer be synced or archived.
     fn on_thread_panic(&self, name: &str, message: &str) {
         self.background_failed(self.log.poison_after_panic(&format!("thread {name}"), message));
     }
 
-    /// Ends both threads and waits for them.
+    /// Stops and joins both threads.
     fn stop_threads(&self) {
         self.flusher.stop();
         self.background.stop();
@@ -380,7 +379,7 @@ impl<E: Env> Shared<E> {
         }
     }
 
-    /// Releases the directory once no thread writes there.
+    /// Waits for in-flight writes and then unlocks the directory.
     fn release_lock(&self) {
         self.log.abandon();
         self.manifest.abandon();
@@ -389,7 +388,7 @@ impl<E: Env> Shared<E> {
         self.dir_lock.lock().take();
     }
 
-    /// Fails in a forked process, where no thread of the store runs.
+    /// Fails in a forked child, where the store's threads do not exist.
     #[inline]
     fn check_process(&self) -> Result<()> {
         self.log.check_process().inspect_err(|_| self.release_inherited_lock())
@@ -423,7 +422,7 @@ impl<E: Env> Shared<E> {
             return;
         }
 
-        // If the disk is gone, waiting is pointless: the threads are told to end and left alone.
+        // If the disk is unavailable, signal the threads to exit without waiting for them.
         if self.env.disk().free_space(&self.dir).is_err() {
             self.closing.store(true, Ordering::Release);
             self.flusher.stop();

@@ -8,7 +8,7 @@ use super::*;
 use crate::aof::archive::remote::{self, RemoteSegments};
 use crate::aof::cursor::{Cursor, CursorStart, Record};
 
-/// Returns the readers of a store.
+/// Creates the store's reader pool.
 pub(super) fn readers<E: Env>(
     log: &Log<E>,
     config: &AofConfig,
@@ -53,7 +53,7 @@ impl<E: Env> Aof<E> {
         self.shared.readers.read(id)
     }
 
-    /// Returns the numbers of cursors and open segments, and how often a segment was already open.
+    /// Returns cursor and segment cache statistics.
     pub fn reader_stats(&self) -> ReaderStats {
         self.shared.readers.stats()
     }
@@ -99,15 +99,15 @@ impl<E: Env> AofReader<E> {
     /// Returns a cursor that begins at `from`. A following cursor lists the directory every few milliseconds.
     ///
     /// # Errors
-    /// As [`Aof::cursor`].
+    /// Same as [`Aof::cursor`].
     pub fn cursor(&self, from: CursorStart) -> Result<Cursor<E>> {
         self.readers.cursor(from)
     }
 
-    /// Returns the record `id`, if the log records it as durable.
+    /// Returns record `id` if the log marks it as durable.
     ///
     /// # Errors
-    /// As [`Aof::read`].
+    /// Same as [`Aof::read`].
     pub fn read(&self, id: u64) -> Result<Record> {
         self.readers.read(id)
     }

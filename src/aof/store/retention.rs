@@ -30,14 +30,14 @@ const PINS_MAX: usize = 1024;
 const PIN_NAME_BYTES_MAX: usize = 256;
 
 impl<E: Env> Aof<E> {
-    /// Returns the id of the oldest visible record, or the next id if there is none.
+    /// Returns the ID of the oldest visible record, or the next ID if there is none.
     pub fn first_id(&self) -> u64 {
-        // A truncation applies to cursors once the manifest has it.
+        // Cursors see a truncation as soon as it is committed to the manifest.
         let committed = self.shared.manifest.with(|state| state.first_id);
         self.shared.first_id.load(Ordering::Acquire).max(committed)
     }
 
-    /// Removes the records before `id`, as far as pins allow, and returns the id of the oldest remaining record.
+    /// Removes the records before `id`, as far as pins allow, and returns the ID of the oldest remaining record.
     ///
     /// Space is freed in whole segments. An `id` below the oldest record changes nothing.
     ///
@@ -54,16 +54,16 @@ impl<E: Env> Aof<E> {
             return Err(LogError::NotYet { id, next }.into());
         }
         if id > self.shared.durable_id() {
-            // The first id must not be above the durable end of the log.
+            // The first ID must not be above the durable end of the log.
             self.shared.log.sync_to(end)?;
         }
         self.shared.advance_first(id)
     }
 
-    /// Changes the retention, which the background thread then applies. It is not stored.
+    /// Sets the retention policy, which is applied in the background. The policy is not persisted.
     ///
     /// # Errors
-    /// As [`Retention::validate`].
+    /// Same as [`Retention::validate`].
     pub fn retain(&self, retention: Retention) -> Result<()> {
         retention.validate()?;
         self.shared.retention_state.lock().retention = retention;
@@ -71,8 +71,8 @@ impl<E: Env> Aof<E> {
         Ok(())
     }
 
-    /// Keeps the records from `id` on until [`unpin`](Self::unpin), regardless of truncation and retention. An existing
-    /// pin with the same name moves, in either direction.
+    /// Protects records from `id` onward against truncation and retention until [`unpin`](Self::unpin) is called.
+    /// Reusing a name moves that pin, either forward or backward.
     ///
     /// # Errors
     /// [`LogError::Truncated`] or [`LogError::NotYet`] if `id` is not between the oldest record and the next one,
@@ -141,7 +141,7 @@ pub(super) struct RetentionState {
 }
 
 impl<E: Env> Shared<E> {
-    /// Raises the first id to `id`, as far as pins allow, drops the segments before it, and returns it.
+    /// Raises the first ID as close to `id` as pins allow and drops earlier segments. Returns the new first ID.
     fn advance_first(&self, id: u64) -> Result<u64> {
         let retention_state = self.retention_state.lock();
         self.advance_first_with(&retention_state, id)
@@ -182,7 +182,7 @@ impl<E: Env> Shared<E> {
         }
     }
 
-    /// Applies the retention.
+    /// Applies the retention policy once.
     pub(super) fn retain_once(&self) -> Result<()> {
         let mut retention_state = self.retention_state.lock();
         let wall = self.env.wall().0;
@@ -228,7 +228,7 @@ impl<E: Env> Shared<E> {
     }
 }
 
-/// Returns the first id of the oldest segment needed to keep `bytes` of a log that is durable up to `end`.
+/// Returns the base ID of the oldest segment needed to retain `bytes` of data before the durable position `end`.
 fn first_id_within_size(segments: &[SegmentEntry], end: u64, bytes: u64) -> u64 {
     let kept = segments.iter().rev().find(|segment| end - segment.base_lsn.0.min(end) >= bytes).or(segments.first());
     kept.map_or(0, |segment| segment.base_id)

@@ -10,7 +10,7 @@ use std::time::Duration;
 const SEGMENT_BYTES: u64 = 64 << 10;
 
 fn test_config() -> AofConfig {
-    // The test runs the rounds itself.
+    // The tests drive background work manually.
     AofConfig {
         segment_bytes: SEGMENT_BYTES,
         flush_strategy: FlushStrategy::Batched(1 << 20),
@@ -32,7 +32,7 @@ fn fill(aof: &Aof<TestEnv>, count: usize) {
     aof.flush().unwrap();
 }
 
-/// A log with `count` such records.
+/// Creates a store with `count` records.
 fn filled(count: usize) -> (TestEnv, Aof<TestEnv>) {
     let env = TestEnv::default();
     let aof = open(&env);
@@ -48,7 +48,7 @@ fn advance_clocks(env: &TestEnv, from: u64, to: u64) {
     env.set_wall(to);
 }
 
-/// A log with 200 such records of hour 100 and `count` of hour 102, which is the current hour.
+/// Creates a store with 200 records appended at hour 100 and `count` more at hour 102, the current time.
 fn filled_over_two_hours(count: usize) -> (TestEnv, Aof<TestEnv>) {
     let env = TestEnv::default();
     env.set_wall(100 * HOUR);
@@ -160,7 +160,7 @@ fn retention_by_age_does_not_follow_a_clock_that_steps_back() {
     let (env, aof) = filled_over_two_hours(200);
     let bases = local_bases(&aof);
     aof.retain(Retention { age: Some(Duration::from_secs(3600)), bytes: None }).unwrap();
-    // The clock steps back by more than the whole log, and no record becomes younger.
+    // Stepping the clock back to before the first record must not make any record younger.
     env.set_wall(HOUR);
     aof.shared.retain_once().unwrap();
     let first = aof.first_id();
@@ -187,7 +187,7 @@ fn records_expire_although_the_clock_was_not_set_at_the_open() {
     fill(&aof, 200);
     aof.close().unwrap();
 
-    // A board without a battery begins in 1970, and learns the time later.
+    // A machine without a clock battery boots in 1970 and learns the time later.
     env.set_wall(0);
     let aof = open(&env);
     aof.retain(Retention { age: Some(Duration::from_secs(3600)), bytes: None }).unwrap();

@@ -42,7 +42,7 @@ fn block_on<F: Future>(future: F) -> F::Output {
     }
 }
 
-/// Polls until `done`. The limit is generous, because a wrong program never finishes.
+/// Polls until `done` returns true. The timeout is generous, because only a failing test reaches it.
 fn eventually(what: &str, mut done: impl FnMut() -> bool) {
     for _ in 0..12_000 {
         if done() {
@@ -54,11 +54,11 @@ fn eventually(what: &str, mut done: impl FnMut() -> bool) {
 }
 
 fn config(strategy: FlushStrategy) -> AofConfig {
-    // The sync of a spare would take the place of the sync that a test waits for.
+    // Disable preallocation, because syncing a spare could trigger a hook meant for a log sync.
     AofConfig { flush_strategy: strategy, preallocate: false, ..AofConfig::default() }
 }
 
-/// Reads all records of a closed store: id, tag, bytes.
+/// Reads all records of a closed store: ID, tag, bytes.
 fn records<E: Env>(env: &E, dir: &Path) -> Vec<(u64, u32, Vec<u8>)> {
     let mut records = Vec::new();
     let options = LogOptions { ids_contiguous: true, ..LogOptions::default() };
@@ -315,7 +315,7 @@ fn full_pipeline_refuses_or_waits_and_continues() {
     };
     let (aof, _) = Aof::open(env.clone(), "aof", bounded).unwrap();
 
-    // The sync that starts when half of the allowed bytes wait is blocked until the gate opens.
+    // Block the sync that starts at half the pending limit until the gate is released.
     let gate = Arc::new(Mutex::<StdEnv, _>::new(()));
     let gate_guard = gate.lock();
     let hook = Arc::clone(&gate);
@@ -326,8 +326,7 @@ fn full_pipeline_refuses_or_waits_and_continues() {
 
     let refused = aof.try_append(&[1; 1000]).unwrap_err();
     assert_eq!((refused.kind(), LogError::of(&refused)), (&ErrorKind::WouldBlock, Some(&LogError::WouldBlock)));
-    // The clock of this environment stands still, so the test advances it. It does so repeatedly, because the waiter
-    // may read the clock late.
+    // The clock is manual. Advance it repeatedly, because the waiter may compute its deadline late.
     let is_refused = Arc::new(AtomicBool::new(false));
     let waiter = {
         let aof = aof.clone();

@@ -15,7 +15,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-/// The position of an appended batch. Dropping the ticket changes nothing.
+/// A handle to an appended batch. Dropping it does not affect the append.
 ///
 /// # Durability
 /// The batch survives a power loss once [`wait`](Ticket::wait) has returned, or once the awaited ticket is ready.
@@ -33,7 +33,7 @@ impl<E: Env> Ticket<E> {
         Ticket { shared: Arc::clone(shared), appended, ids_end: appended.first_id + records, key: WakerKey::default() }
     }
 
-    /// Returns the ids of the batch's records.
+    /// Returns the IDs of the batch's records.
     pub fn ids(&self) -> Range<u64> {
         self.appended.first_id..self.ids_end
     }
@@ -48,17 +48,17 @@ impl<E: Env> Ticket<E> {
         self.appended.end
     }
 
-    /// Returns the time of the batch, microseconds since 1970; never less than the one before.
+    /// Returns the batch's timestamp, in microseconds since 1970. Timestamps never decrease.
     pub fn ts(&self) -> u64 {
         self.appended.ts
     }
 
-    /// Returns true if the batch survives a power loss.
+    /// Returns true if the batch is durable.
     pub fn is_durable(&self) -> bool {
         self.shared.log.durable() >= self.appended.end
     }
 
-    /// Blocks until the batch survives a power loss. One sync serves all threads that wait for one.
+    /// Blocks until the batch is durable. Concurrent waiters share a single sync.
     ///
     /// # Errors
     /// A write or sync error, or [`Poisoned`](crate::ErrorKind::Poisoned). It is then unknown until the next open

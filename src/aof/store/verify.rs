@@ -21,7 +21,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Returns the result, or `None` if the segment was truncated meanwhile.
+/// Maps `NotFound`, which means that the segment was truncated concurrently, to `None`.
 fn ignore_not_found<T>(checked: Result<T>) -> Result<Option<T>> {
     match checked {
         Err(error) if *error.kind() == ErrorKind::NotFound => Ok(None),
@@ -29,13 +29,13 @@ fn ignore_not_found<T>(checked: Result<T>) -> Result<Option<T>> {
     }
 }
 
-/// Returns number and end of each segment that is kept.
+/// Returns the number and end LSN of each retained segment.
 fn kept(state: &ManifestState) -> Vec<(u64, u64)> {
     state.kept().map(|entry| (entry.number, entry.end_lsn.0)).collect()
 }
 
-/// Checks the objects of the archived segments among `kept`. Also checks the frames in those that are not `local`;
-/// without a list of local segments it checks no frames.
+/// Verifies the archived objects in `kept`, and the frames in any that have no `local` copy. Frames are skipped
+/// entirely if `local` is `None`.
 fn inspect_archive<E: Env>(
     env: &E,
     remote: &RemoteSegments<E>,
@@ -65,7 +65,7 @@ fn inspect_archive<E: Env>(
     Ok(())
 }
 
-/// Checks a local segment, up to `written` if it has no end. Returns false if it was dropped meanwhile.
+/// Verifies a local segment, stopping at `written` if it is active. Returns false if it was dropped concurrently.
 fn inspect_local<E: Env>(
     shared: &Shared<E>,
     segment: &SegmentInfo,
@@ -160,7 +160,7 @@ impl<E: Env> Aof<E> {
     }
 }
 
-/// Returns `report` for a store whose manifest cannot be read because of `error`.
+/// Adds a manifest read error to `report`, unless the report already covers it.
 fn report_manifest_error(error: crate::Error, dir: &Path, mut report: VerifyReport) -> Result<VerifyReport> {
     let is_reported =
         report.faults.iter().any(|fault| fault.file.starts_with(dir.join(crate::log::names::MANIFEST_DIR)));

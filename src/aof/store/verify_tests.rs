@@ -18,7 +18,7 @@ use std::time::Duration;
 const DIR: &str = "aof";
 const HOUR: u64 = 3_600_000_000;
 
-/// Compression level, and keys.
+/// A compression level and an optional key ring.
 type Encoding = (Option<i32>, Option<KeyRing>);
 
 fn ring(current: u32) -> KeyRing {
@@ -33,7 +33,7 @@ fn config(storage: &Arc<TestStorage>, segment_bytes: u64, encoding: &Encoding) -
     let storage = storage.clone() as Arc<dyn ArchiveStorage>;
     AofConfig {
         segment_bytes,
-        // The test runs the rounds itself.
+        // The tests drive background work manually.
         background_interval: Duration::from_secs(3600),
         preallocate: false,
         compression_level: encoding.0,
@@ -47,7 +47,7 @@ fn open(env: &TestEnv, config: &AofConfig) -> Aof<TestEnv> {
     Aof::open(env.clone(), DIR, config.clone()).unwrap().0
 }
 
-/// A record that becomes smaller by compression, but not by much.
+/// Returns a slightly compressible record.
 fn record(id: u64) -> Vec<u8> {
     let mut record = vec![id as u8; 180 + id as usize % 7];
     for at in 0..90 {
@@ -61,7 +61,7 @@ fn fill(aof: &Aof<TestEnv>, ids: std::ops::Range<u64>) {
         drop(aof.append(&record(id)).unwrap());
     }
     aof.flush().unwrap();
-    // After the mark, frames record all earlier ones as durable.
+    // Write a MARK so that read-only views see every record as durable.
     aof.shared.log.mark().unwrap();
 }
 
@@ -70,8 +70,8 @@ fn archive(aof: &Aof<TestEnv>) {
     assert!(aof.background_errors().is_empty(), "{:?}", aof.background_errors());
 }
 
-/// Runs retention and archive until `has_happened`. The background thread seals segments at its own pace, so one round
-/// may not do.
+/// Runs retention and archiving until `has_happened` returns true. One round may not be enough, because the background
+/// thread seals segments concurrently.
 fn run_rounds_until(aof: &Aof<TestEnv>, event: &str, has_happened: impl Fn() -> bool) {
     super::archive_tests::eventually(event, || {
         aof.shared.retain_once().unwrap();
@@ -80,7 +80,7 @@ fn run_rounds_until(aof: &Aof<TestEnv>, event: &str, has_happened: impl Fn() -> 
     });
 }
 
-/// Reads everything. Returns the first id and the one after the last.
+/// Reads everything. Returns the first ID and the one after the last.
 fn read_id_range(cursor: crate::aof::Cursor<TestEnv>) -> (u64, u64) {
     let mut ids: Option<(u64, u64)> = None;
     for read in cursor {
@@ -92,7 +92,7 @@ fn read_id_range(cursor: crate::aof::Cursor<TestEnv>) -> (u64, u64) {
     ids.unwrap()
 }
 
-/// Offsets in a file or object of `len` bytes: the borders of its parts, and a sample of the rest.
+/// Picks offsets to corrupt in a `len`-byte file, favoring structure boundaries.
 fn sample(len: u64) -> BTreeSet<u64> {
     let around = |at: u64| at.saturating_sub(1)..at + 1;
     let mut sample: BTreeSet<u64> = (0..len).step_by(len as usize / 13 + 1).collect();
@@ -261,7 +261,7 @@ fn all_features_work_together() {
         fill(&aof, 200..400);
         run_rounds_until(&aof, "object expiry", || aof.first_id() >= 150 && !storage.keys().contains(&before[0]));
 
-        // The rest of the segment that has records of both times stays.
+        // The segment that holds both expired and live records is retained.
         let first = aof.first_id();
         assert!(first < 200, "{first}");
         assert_eq!(read_id_range(aof.cursor(CursorStart::First).unwrap()), (first, 400));
@@ -271,7 +271,7 @@ fn all_features_work_together() {
         );
         aof.close().unwrap();
 
-        // Another key from here on.
+        // Rotate the key.
         let config = AofConfig { encryption: encoding.1.as_ref().map(|_| ring(2)), ..config };
         let aof = open(&env, &config);
         aof.seal().unwrap();
@@ -297,7 +297,7 @@ fn all_features_work_together() {
             );
         }
 
-        // The manifest had the exact first id, so without it the log begins with the whole segment.
+        // The manifest had the exact first ID, so without it the log begins with the whole segment.
         let first = rebuilt_entries[0].base_id;
         assert_eq!(read_id_range(aof.cursor(CursorStart::First).unwrap()), (first, 600));
         let checks = [aof.verify(), Aof::verify_read_only(env.clone(), DIR, &config)];
@@ -370,7 +370,7 @@ fn records_lost_to_a_failed_sync_are_a_torn_tail_not_corruption() {
     env.fail_sync_in(0);
     aof.flush().unwrap_err();
 
-    // The system has evicted the page.
+    // Simulate the kernel evicting the unsynced page.
     let lost = HEADER_BYTES + aof.durable().0 as usize;
     env.damage(&Path::new(DIR).join(segment_name(1)), |bytes| bytes[lost..].fill(0));
     let report = aof.verify().unwrap();

@@ -32,7 +32,7 @@ impl<E: Env> StoreView<E> {
     /// Opens a view of the store in `dir`.
     ///
     /// # Errors
-    /// As [`ReadOnlyChain::open`] and [`ManifestView::open`].
+    /// Same as [`ReadOnlyChain::open`] and [`ManifestView::open`].
     pub(super) fn open(env: E, dir: &Path, config: &AofConfig) -> Result<Arc<StoreView<E>>> {
         let local = Arc::new(ReadOnlyChain::open(env.clone(), dir, config.encryption.clone())?);
         let manifest = Arc::new(ManifestView::open(env.clone(), dir)?);

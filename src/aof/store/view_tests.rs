@@ -16,7 +16,7 @@ const DIR: &str = "aof";
 fn config(storage: Option<&Arc<TestStorage>>) -> AofConfig {
     AofConfig {
         segment_bytes: 64 << 10,
-        // The test runs the rounds itself.
+        // The tests drive background work manually.
         background_interval: Duration::from_secs(3600),
         preallocate: false,
         archive: storage.map(|storage| ArchiveConfig::new(storage.clone() as Arc<dyn ArchiveStorage>)),
@@ -37,11 +37,11 @@ fn fill(aof: &Aof<TestEnv>, ids: std::ops::Range<u64>) {
         drop(aof.append(format!("{id:01000}").as_bytes()).unwrap());
     }
     aof.flush().unwrap();
-    // After the mark, frames record all earlier ones as durable.
+    // Write a MARK so that read-only views see every record as durable.
     aof.shared.log.mark().unwrap();
 }
 
-/// Reads everything, checks the bytes and returns the ids.
+/// Reads everything, checks the bytes and returns the IDs.
 fn read_ids(reader: &AofReader<TestEnv>) -> Vec<u64> {
     let records = reader.cursor(CursorStart::First).unwrap().map(|record| record.unwrap());
     records
@@ -168,7 +168,7 @@ fn reader_distinguishes_deleted_objects_from_lost_ones() {
     cursors[1].seek(CursorStart::First);
     assert_eq!(cursors[1].next_ref().unwrap().unwrap().id, 450);
 
-    // No retention or archive has removed this segment.
+    // Lose an object that the manifest still references.
     let entry = entries.iter().find(|entry| entry.status == super::super::SegmentStatus::LocalDeleted);
     if let Some(entry) = entry {
         storage.change(|objects| {

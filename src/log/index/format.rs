@@ -39,7 +39,7 @@ use crate::base::coding::{Decoder, put_u32, put_u64};
 pub const ENTRY_BYTES: usize = 24;
 /// Size of the footer payload, excluding entries.
 pub const FOOTER_FIXED_BYTES: usize = 72;
-/// Bytes at the end of a segment that hold the length of its footer's payload.
+/// Size of the trailing field that holds the footer's payload length.
 pub const FOOTER_LEN_BYTES: usize = 4;
 
 const _: () = assert!(8 + 8 + 4 + 4 == ENTRY_BYTES && 8 * 8 + 4 + FOOTER_LEN_BYTES == FOOTER_FIXED_BYTES);
@@ -51,8 +51,8 @@ pub const fn footer_frame_bytes(entries: usize) -> u64 {
     frame_bytes((entries * ENTRY_BYTES + FOOTER_FIXED_BYTES) as u64)
 }
 
-/// Returns the offset of the FOOTER frame, if there is one, in a segment that ends at offset `end` with the bytes
-/// `last`.
+/// Computes the FOOTER frame's offset from the segment's `last` four bytes and its `end` offset. Returns `None` if they
+/// cannot describe a footer.
 pub fn footer_start(last: [u8; FOOTER_LEN_BYTES], end: u64) -> Option<u64> {
     let len = u32::from_le_bytes(last);
     let is_valid_len =
@@ -60,7 +60,7 @@ pub fn footer_start(last: [u8; FOOTER_LEN_BYTES], end: u64) -> Option<u64> {
     if is_valid_len { end.checked_sub(frame_bytes(u64::from(len))) } else { None }
 }
 
-/// The content of a footer.
+/// A decoded segment footer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Footer {
     /// The index and the counts.
@@ -70,7 +70,7 @@ pub struct Footer {
 }
 
 impl Footer {
-    /// Returns the payload, for a segment that begins at `base_lsn`.
+    /// Encodes the footer payload for a segment that begins at `base_lsn`.
     pub fn encode(&self, base_lsn: u64) -> Vec<u8> {
         let index = &self.index;
         let entries = index.sparse.entries();
@@ -96,7 +96,7 @@ impl Footer {
         out
     }
 
-    /// Reads the payload of the FOOTER frame of a segment that begins at `base_lsn`.
+    /// Decodes the footer payload for a segment that begins at `base_lsn`.
     ///
     /// # Errors
     /// [`Fault::Short`], [`Fault::Reserved`] or [`Fault::Contradiction`] if `payload` is invalid. Any input is safe to

@@ -19,15 +19,15 @@ pub const STEP_BYTES: u64 = 4096;
 /// The position of a DATA frame.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct IndexEntry {
-    /// Id of its first record.
+    /// The frame's first record ID.
     pub id: u64,
-    /// Its time, microseconds since 1970.
+    /// The frame timestamp, in microseconds since 1970.
     pub ts: u64,
-    /// Its start.
+    /// The frame's LSN.
     pub lsn: u64,
 }
 
-/// The entries of one segment, oldest first.
+/// A segment's index entries, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SparseIndex {
     entries: Vec<IndexEntry>,
@@ -39,7 +39,7 @@ impl SparseIndex {
         SparseIndex { entries }
     }
 
-    /// Adds a DATA frame, which is after all earlier ones.
+    /// Indexes a DATA frame unless it is too close to the previous entry. Frames must be passed in order.
     pub fn note(&mut self, frame: IndexEntry) {
         if let Some(last) = self.entries.last() {
             assert!(last.lsn < frame.lsn && last.ts <= frame.ts, "frames must be indexed in order");
@@ -55,7 +55,7 @@ impl SparseIndex {
         &self.entries
     }
 
-    /// Returns the last indexed frame whose first id is `id` or lower, or `None` if the first frame is after it.
+    /// Returns the last indexed frame whose first ID is `id` or lower, or `None` if the first frame is after it.
     pub fn at_id(&self, id: u64) -> Option<u64> {
         let count = self.entries.partition_point(|entry| entry.id <= id);
         Some(self.entries.get(count.checked_sub(1)?)?.lsn)
@@ -74,51 +74,51 @@ impl SparseIndex {
     }
 }
 
-/// The fields of a frame that an index needs.
+/// The frame metadata needed for indexing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Noted {
-    /// Its start.
+    /// The frame's LSN.
     pub lsn: u64,
-    /// Its kind.
+    /// The frame type.
     pub kind: FrameKind,
-    /// Its record count.
+    /// Number of records in the frame.
     pub count: u16,
-    /// Its payload's length.
+    /// Payload length in bytes.
     pub len: u32,
-    /// Id of its first record.
+    /// The frame's first record ID.
     pub first_id: u64,
-    /// Its time, microseconds since 1970.
+    /// The frame timestamp, in microseconds since 1970.
     pub ts: u64,
 }
 
-/// Index and summary of the frames of one segment.
+/// A segment's sparse index and summary counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SegmentIndex {
-    /// Entries by record and time.
+    /// Maps record IDs and timestamps to positions.
     pub sparse: SparseIndex,
     /// Number of user frames.
     pub frames: u64,
     /// Number of records in DATA frames.
     pub records: u64,
-    /// Payload bytes of the caller's frames.
+    /// Total payload size of the user frames.
     pub payload_bytes: u64,
-    /// Id of the first record of a DATA frame, if there is one.
+    /// The first record ID in any DATA frame.
     pub first_id: Option<u64>,
-    /// Id after the last record of a DATA frame.
+    /// One past the last record ID in any DATA frame.
     pub next_id: u64,
-    /// Time of the caller's first frame, 0 if there is none.
+    /// Timestamp of the first user frame, or 0 if there is none.
     pub first_ts: u64,
-    /// Time of the caller's last frame, 0 if there is none.
+    /// Timestamp of the last user frame, or 0 if there is none.
     pub last_ts: u64,
 }
 
 impl SegmentIndex {
-    /// Begins the index of a segment whose first record should be `base_id`.
+    /// Creates an empty index for a segment whose records start at `base_id`.
     pub fn new(base_id: u64) -> SegmentIndex {
         SegmentIndex { next_id: base_id, ..SegmentIndex::default() }
     }
 
-    /// Adds a frame, which is after all earlier ones; the log's own frames change nothing.
+    /// Adds the next frame to the index. Internal frames are ignored.
     pub fn note(&mut self, frame: &Noted) {
         if !frame.kind.is_callers() {
             return;
@@ -138,7 +138,7 @@ impl SegmentIndex {
         }
     }
 
-    /// Adds `count` more records of `len` bytes to the last frame, a DATA frame.
+    /// Accounts for `count` records, `len` bytes in total, that were merged into the last DATA frame.
     pub fn extend(&mut self, count: u16, len: u32) {
         self.payload_bytes += u64::from(len);
         self.records += u64::from(count);

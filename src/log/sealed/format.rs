@@ -25,7 +25,7 @@ fn scope(key_id: u32, salt: [u8; 16]) -> KeyScope {
     KeyScope { purpose: Purpose::Other("aidb node file"), key_id, log_id: [0; 16], segment_no: 0, epoch: 0, salt }
 }
 
-/// Returns the bytes of a file with these `contents`: encrypted if `keys` have a current key.
+/// Encrypts `contents` with the current key, or returns them unchanged if there is none.
 pub fn seal<E: Env>(env: &E, keys: Option<&KeyRing>, mut contents: Vec<u8>) -> Vec<u8> {
     let Some(keys) = keys else { return contents };
     let scope = scope(keys.current(), crate::log::random_bytes(env));
@@ -37,7 +37,7 @@ pub fn seal<E: Env>(env: &E, keys: Option<&KeyRing>, mut contents: Vec<u8>) -> V
     [&header[..], &contents, &tag].concat()
 }
 
-/// Returns the contents of the file at `path`, which has these `bytes`.
+/// Decrypts `bytes`, which were read from `path`. Plaintext files are returned unchanged.
 ///
 /// # Errors
 /// Fails if the key is missing or the file is corrupt.

@@ -1,3 +1,3 @@
-//! Small files that are encrypted by the same keys as the data beside them.
+//! Encryption for small metadata files, using the same master keys as the data.
 
 pub mod format;

@@ -20,7 +20,7 @@ pub(super) enum Files {
     #[default]
     Images,
     System,
-    /// The root of all paths, and the lock that keeps its files.
+    /// The in-memory root directory, and the lock that keeps its files alive.
     Memory(Arc<(PathBuf, StdDirLock)>),
 }
 
@@ -42,7 +42,7 @@ impl TestDisk {
         ImageDisk(Arc::clone(&self.state))
     }
 
-    /// Returns the path by which [`StdDisk`] knows a file.
+    /// Maps a test path to the path to pass to [`StdDisk`].
     fn resolve(&self, path: &Path) -> PathBuf {
         match &self.files {
             Files::Memory(root) => root.0.join(path.strip_prefix("/").unwrap_or(path)),
@@ -108,7 +108,7 @@ impl Disk for TestDisk {
         }
     }
 
-    /// Takes no lock in memory: its release would remove the files, and tests open a directory again.
+    /// In-memory directories are not locked, because unlocking would delete files that the test wants to reopen.
     fn lock_dir(&self, dir: &Path) -> io::Result<Option<StdDirLock>> {
         if matches!(self.files, Files::System) { StdDisk.lock_dir(dir).map(Some) } else { Ok(None) }
     }

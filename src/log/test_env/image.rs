@@ -26,7 +26,7 @@ pub(super) struct ImageFile {
 }
 
 impl State {
-    /// The space of a removed file is free at once, even if the file is open.
+    /// Frees a removed file's space immediately, even if the file is still open.
     fn free_space_of(&mut self, removed: Option<Node>) {
         if let (Some(node), Some(room)) = (removed, &mut self.room) {
             *room += node.lock().cache.len() as u64;
@@ -147,7 +147,7 @@ impl Disk for ImageDisk {
     }
 }
 
-/// Writes `bytes` at `start`. Unoptimised, `resize` would fill the new part byte by byte.
+/// Writes `bytes` at `start`. Avoids `resize`, which fills byte by byte in debug builds.
 fn put(content: &mut Vec<u8>, start: usize, bytes: &[u8]) {
     let end = start + bytes.len();
     content.append(&mut vec![0; end.saturating_sub(content.len())]);
@@ -222,7 +222,7 @@ impl DiskFile for ImageFile {
         Ok(())
     }
 
-    /// The change is durable at once.
+    /// Truncation is immediately durable.
     fn truncate(&self, bytes: u64) -> io::Result<()> {
         self.disk.count_operation()?;
         let mut state = self.disk.0.lock();

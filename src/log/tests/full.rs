@@ -3,7 +3,7 @@
 
 use super::*;
 
-/// How an append is made.
+/// Which append path to use.
 #[derive(Clone, Copy, Debug)]
 enum AppendMode {
     Staged,
@@ -11,7 +11,7 @@ enum AppendMode {
     Synced,
 }
 
-/// Appends records of all sizes. Returns the accepted ones and the refused ones.
+/// Appends records of various sizes, and returns them split into accepted and rejected.
 fn workload(log: &Log<TestEnv>, has_index: bool) -> (Vec<Vec<u8>>, Vec<Vec<u8>>) {
     let mut accepted = Vec::new();
     let mut rejected = Vec::new();
@@ -101,7 +101,7 @@ fn a_deferred_directory_sync_is_retried() {
     let env = TestEnv::default();
     let (log, ..) = open(&env).unwrap();
     let end = append(&log, &[1; 5000]).unwrap();
-    // These belong to the ended segment, while a file for the next one is ready.
+    // Run out of descriptors while the old segment is syncing, after the next file has been opened.
     let other = env.clone();
     env.during_sync(move || other.refuse_descriptors(true));
     assert!(log.seal().unwrap_err().is_out_of_descriptors());
@@ -137,7 +137,7 @@ fn a_forked_child_must_reopen_and_the_parent_continues() {
     assert_eq!(recover(&env), [b"before".to_vec(), b"after".to_vec()]);
 }
 
-/// Another program takes every byte that becomes free. Each run appends until it is refused.
+/// Simulates another process that consumes all freed space. Each run appends until the disk is full.
 #[test]
 fn a_disk_that_stays_full_opens_any_number_of_times() {
     for (free_bytes, closes) in [(0, true), (0, false), (9000, true), (20_000, false)] {

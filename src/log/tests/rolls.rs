@@ -4,7 +4,7 @@ use super::*;
 
 /// Seals the log's segment and writes the `late` payloads while it is being synced.
 fn seal_with(env: &TestEnv, log: &Log<TestEnv>, late: Vec<Vec<u8>>) -> Result<Lsn> {
-    // If a spare file is ready, the first sync is that of the ended segment.
+    // Prepare a spare so that the hook fires on the old segment's sync.
     log.prepare_spare().unwrap();
     let other = log.clone();
     env.during_sync(move || {
@@ -22,7 +22,7 @@ fn writes_during_a_roll_survive_a_process_crash() {
         let (log, ..) = open(env).unwrap();
         let all = payloads(4, 100);
         append(&log, &all[0]).unwrap();
-        // The next segment never gets its name.
+        // Fail the roll before the next segment is renamed.
         env.fail_sync_in(1);
         assert_eq!(seal_with(env, &log, all[1..].to_vec()).unwrap_err().kind(), &ErrorKind::Io);
         env.unplant();

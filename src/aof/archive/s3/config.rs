@@ -7,11 +7,11 @@ use crate::base::{Error, Result};
 use std::fmt;
 use std::time::Duration;
 
-/// The minimum length of a part in S3, except for the last one: 5 MiB.
+/// The minimum S3 part size (5 MiB), which does not apply to the last part.
 pub const PART_BYTES_MIN: u64 = 5 << 20;
-/// The maximum length of a part, and of an object put in one request: 5 GiB.
+/// The maximum size for a part or a single-request upload (5 GiB).
 pub const PART_BYTES_MAX: u64 = 5 << 30;
-/// The maximum number of parts of an object.
+/// The maximum number of parts per object.
 pub const PARTS_MAX: u64 = 10_000;
 
 /// An access key, its secret key and, for temporary keys, their session token.
@@ -23,7 +23,7 @@ pub struct S3Keys {
 }
 
 impl S3Keys {
-    /// Makes a set of keys; permanent keys have no session token.
+    /// Creates credentials. Only temporary credentials have a session token.
     pub fn new(
         access_key_id: impl Into<String>,
         secret_access_key: impl Into<String>,
@@ -32,7 +32,7 @@ impl S3Keys {
         S3Keys { access_key_id: access_key_id.into(), secret_access_key: secret_access_key.into(), session_token }
     }
 
-    /// Returns `text` with every key in it replaced.
+    /// Returns `text` with these credentials redacted.
     pub(super) fn redact(&self, text: &str) -> String {
         let keys = [Some(&self.secret_access_key), self.session_token.as_ref(), Some(&self.access_key_id)];
         let keys = keys.into_iter().flatten().filter(|key| !key.is_empty());
@@ -64,7 +64,7 @@ pub struct S3Config {
     /// The endpoint URL, such as `https://minio.example:9000`, without a user name or password. If `None`, falls back
     /// to `AWS_ENDPOINT_URL_S3`, `AWS_ENDPOINT_URL`, the profile, and finally AWS itself.
     pub endpoint: Option<String>,
-    /// The common prefix of all keys, without a slash at its ends. Default: empty.
+    /// The prefix for all object keys, without a leading or trailing slash. Default: empty.
     pub prefix: String,
     /// The access keys. Default: `None`, use the other sources.
     pub keys: Option<S3Keys>,
@@ -81,7 +81,7 @@ pub struct S3Config {
     /// Multipart upload part size, raised as needed to stay within 10,000 parts.
     /// [`PARTS_IN_FLIGHT`](super::PARTS_IN_FLIGHT) parts are in memory at once. Range `5 MiB..=5 GiB`, default 16 MiB.
     pub part_bytes: u64,
-    /// The timeout of one request, including its body. Default: 120 s, enough for 64 MiB at 5 Mbit/s.
+    /// The per-request timeout, including the body transfer. Default: 120 s, enough for 64 MiB at 5 Mbit/s.
     pub request_timeout: Duration,
     /// The timeout for connecting. Default: 5 s.
     pub connect_timeout: Duration,
@@ -192,7 +192,7 @@ impl S3Config {
     }
 }
 
-/// Checks an address from any source. Errors do not show it, because it may contain a password.
+/// Validates an endpoint URL. Errors omit the URL, because it may contain a password.
 pub(super) fn check_endpoint(endpoint: &str, allow_http: bool) -> Result<()> {
     let rest = endpoint.strip_prefix("https://").or_else(|| endpoint.strip_prefix("http://"));
     let plain = |rest: &str| !rest.is_empty() && !rest.contains(['@', '?', '#', ' ']);
@@ -209,7 +209,7 @@ fn invalid_field(field: &str, value: impl fmt::Debug, range: &str) -> Result<()>
     Err(Error::invalid_argument(format_args!("{field} {value:?}: must be {range}")))
 }
 
-/// Builds an [`S3Config`]; each method sets the field with its name.
+/// A builder for [`S3Config`].
 #[derive(Clone, Debug)]
 pub struct S3ConfigBuilder(S3Config);
 
@@ -224,10 +224,10 @@ macro_rules! setters {
                 }
             )*
 
-            /// Checks the fields and returns them.
+            /// Validates and returns the configuration.
             ///
             /// # Errors
-            /// As [`S3Config::validate`].
+            /// Same as [`S3Config::validate`].
             pub fn build(self) -> Result<S3Config> {
                 self.0.validate()?;
                 Ok(self.0)

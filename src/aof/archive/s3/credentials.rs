@@ -10,7 +10,7 @@ use object_store::aws::AmazonS3ConfigKey as Key;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The environment and the files.
+/// Injectable access to environment variables and configuration files.
 pub(super) struct ConfigSources<'a> {
     /// Returns an environment variable.
     pub(super) variable: &'a dyn Fn(&str) -> Option<String>,
@@ -18,22 +18,22 @@ pub(super) struct ConfigSources<'a> {
     pub(super) read: &'a dyn Fn(&Path) -> io::Result<Vec<u8>>,
 }
 
-/// The result of the search.
+/// The resolved credentials, region and endpoint.
 #[derive(Debug)]
 pub(super) struct Access {
-    /// The keys; if `None`, the client asks a metadata service.
+    /// Static credentials. If `None`, the client obtains them from a web identity or metadata service.
     pub(super) keys: Option<S3Keys>,
-    /// Settings of the client for a web identity or a metadata service: addresses and file names, no keys.
+    /// Client settings that locate the web identity or metadata service. They contain no secrets.
     pub(super) service: Vec<(Key, String)>,
-    /// The source of the keys, for the log.
+    /// Where the credentials came from, for logging.
     pub(super) origin: String,
     /// The region, if a source has one.
     pub(super) region: Option<String>,
-    /// The server, if a source has one.
+    /// The endpoint URL, if one is configured.
     pub(super) endpoint: Option<String>,
 }
 
-/// Variables with the location of a web identity or a metadata service.
+/// Environment variables that configure a web identity or metadata service.
 const SERVICES: &[(&str, Key)] = &[
     ("AWS_WEB_IDENTITY_TOKEN_FILE", Key::WebIdentityTokenFile),
     ("AWS_ROLE_ARN", Key::RoleArn),
@@ -45,10 +45,11 @@ const SERVICES: &[(&str, Key)] = &[
     ("AWS_METADATA_ENDPOINT", Key::MetadataEndpoint),
 ];
 
-/// Searches for keys, region and endpoint.
+/// Resolves the credentials, region and endpoint.
 ///
 /// # Errors
-/// An incomplete pair of keys, a named profile that is missing or unusable, a file that cannot be read, a bad endpoint.
+/// Fails if a key pair is incomplete, a named profile is missing or unusable, a file is unreadable, or the endpoint is
+/// invalid.
 pub(super) fn find(config: &S3Config, sources: &ConfigSources<'_>) -> Result<Access> {
     let variable = |name: &str| (sources.variable)(name).filter(|value| !value.is_empty());
     let mut access = Access {
@@ -155,7 +156,7 @@ fn find_profile(
     }
 }
 
-/// Reads a file of profiles. A missing file counts as empty. So does an unreadable one, unless a profile was named.
+/// Reads a profile file. A missing file is treated as empty, as is an unreadable one unless a profile was requested.
 fn read_text(path: Option<&Path>, named: bool, sources: &ConfigSources<'_>) -> Result<String> {
     let Some(path) = path else { return Ok(String::new()) };
     match (sources.read)(path) {

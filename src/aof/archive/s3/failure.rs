@@ -20,8 +20,7 @@ const MESSAGE_CHARS_MAX: usize = 300;
 pub(super) enum Refusal {
     /// Any other reason.
     Other,
-    /// The store may not support conditional puts: it says that something is not implemented, or that the request is
-    /// bad.
+    /// The store may not support conditional puts, because it responded with 400 or 501.
     Condition,
     /// The bucket requires a checksum for each object, for example because it has Object Lock.
     Checksum,
@@ -29,23 +28,23 @@ pub(super) enum Refusal {
     RequestTimeout,
 }
 
-/// An analysed error of the client.
+/// A classified S3 client error.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Failure {
-    /// The message of the store or the connection.
+    /// The redacted message from the store or the connection.
     pub(super) message: String,
     /// Whether the outcome is unknown or a later attempt may succeed.
     pub(super) retryable: bool,
     /// The object does not exist (but the bucket does).
     pub(super) not_found: bool,
-    /// A condition of the request failed, or another request was changing the same object.
+    /// A precondition failed, or another request was modifying the same object.
     pub(super) conflict: bool,
-    /// The reason of a refusal.
+    /// Why the request was rejected.
     pub(super) refusal: Refusal,
 }
 
 impl Failure {
-    /// Analyses `error`; `keys` are those in use, if known.
+    /// Classifies `error` and redacts `keys` from its message.
     pub(super) fn of(error: &object_store::Error, keys: Option<&S3Keys>) -> Failure {
         use object_store::Error as Store;
         let text = error_chain_text(error);
@@ -89,7 +88,7 @@ impl Failure {
         Failure { message: message.into(), retryable, not_found: false, conflict: false, refusal: Refusal::Other }
     }
 
-    /// Makes the error of `operation` on `key`.
+    /// Converts the failure into an [`Error`] for `operation` on `key`.
     pub(super) fn into_error(self, operation: &'static str, key: &str) -> Error {
         let not_found = self.not_found && operation == "read";
         let detail =
@@ -98,9 +97,9 @@ impl Failure {
     }
 }
 
-/// Code of a request whose body did not arrive in time.
+/// S3 error code for a request body that did not arrive in time.
 const TIMEOUT: &str = "RequestTimeout";
-/// Code of a request whose time differs too much from the store's.
+/// S3 error code for excessive clock skew.
 const SKEW: &str = "RequestTimeTooSkewed";
 
 fn refusal(status: Option<u16>, code: Option<&str>, text: &str) -> Refusal {
@@ -130,7 +129,7 @@ fn error_chain_text(error: &(dyn StdError + 'static)) -> String {
     text
 }
 
-/// Describes the failure of the connection, if no response came.
+/// Describes the connection error, if the request failed without a valid response.
 fn connection_failure(error: &(dyn StdError + 'static)) -> Option<String> {
     let mut cause = Some(error);
     while let Some(error) = cause {
@@ -148,7 +147,7 @@ fn connection_failure(error: &(dyn StdError + 'static)) -> Option<String> {
     None
 }
 
-/// Returns the message of the innermost cause: the operating system's, if it reported the error.
+/// Returns the root cause's message, which is typically the OS error.
 fn innermost(error: &(dyn StdError + 'static)) -> String {
     let mut error = error;
     while let Some(cause) = error.source() {
@@ -157,7 +156,7 @@ fn innermost(error: &(dyn StdError + 'static)) -> String {
     error.to_string()
 }
 
-/// Finds the status of the response.
+/// Extracts the HTTP status code from an error message.
 fn status_of(text: &str) -> Option<u16> {
     let (_, rest) = text.split_once("status code: ")?;
     rest.get(..3)?.parse().ok()

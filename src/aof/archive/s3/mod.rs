@@ -58,16 +58,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Number of parts of one object that are sent, and in memory, at once.
+/// Maximum number of parts that are buffered and uploaded concurrently for one object.
 pub const PARTS_IN_FLIGHT: usize = 4;
 
-/// The longest time between the first attempt of a request and the last, because signatures expire.
+/// How long a request may be retried. This is bounded because request signatures expire.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// An archive stored in an S3 bucket. It is thread-safe and cheap to share.
 pub struct S3ArchiveStorage {
     plain: Arc<AmazonS3>,
-    /// The same client, with checksums.
+    /// A second client that attaches a checksum to each put.
     checksummed: Arc<AmazonS3>,
     requires_checksums: AtomicBool,
     lacks_conditional_puts: AtomicBool,
@@ -83,7 +83,8 @@ impl S3ArchiveStorage {
     /// TLS uses the process's default rustls crypto provider. If there is none yet, this installs the `ring` provider.
     ///
     /// # Errors
-    /// A field out of range, an incomplete pair of keys, a missing profile, or a thread that cannot be started.
+    /// Fails if a field is out of range, a key pair is incomplete, the profile is missing, or a thread cannot be
+    /// started.
     pub fn new(config: S3Config) -> Result<S3ArchiveStorage> {
         let read = |path: &std::path::Path| read_file(StdEnv.disk(), path);
         let variable = |name: &str| std::env::var(name).ok();
@@ -107,12 +108,12 @@ impl S3ArchiveStorage {
         })
     }
 
-    /// Returns the maximum number of attempts to send a body, and the first pause between them.
+    /// Returns the attempt limit and initial retry delay for sending a request body.
     fn retry_policy(&self) -> (u32, Duration) {
         (self.config.attempts_max, self.config.backoff_min)
     }
 
-    /// Returns the client whose puts this store accepts.
+    /// Returns the client to use for puts, depending on whether the bucket requires checksums.
     fn store(&self) -> Arc<AmazonS3> {
         if self.requires_checksums.load(Ordering::Relaxed) { self.checksummed.clone() } else { self.plain.clone() }
     }
@@ -121,7 +122,7 @@ impl S3ArchiveStorage {
     fn location(&self, operation: &'static str, key: &str) -> Result<Location> {
         let full_key =
             if self.config.prefix.is_empty() { key.to_string() } else { format!("{}/{key}", self.config.prefix) };
-        // Keys that the client would normalise are refused, because two keys would then be one object.
+        // Reject keys that the client would normalize, because two such keys could map to the same object.
         match Location::parse(&full_key) {
             Ok(location) if !key.is_empty() && location.as_ref() == full_key => Ok(location),
             Ok(_) => Err(Failure::new("not a key of this archive", false).into_error(operation, key)),
@@ -129,7 +130,7 @@ impl S3ArchiveStorage {
         }
     }
 
-    /// Runs a request to its end.
+    /// Runs a request and blocks until it completes.
     fn run<T: Send + 'static>(
         &self,
         request: impl Future<Output = object_store::Result<T>> + Send + 'static,
@@ -156,7 +157,7 @@ impl S3ArchiveStorage {
         }
     }
 
-    /// Puts an object that fits one request.
+    /// Uploads an object in a single request.
     fn put_single(&self, location: &Location, payload: PutPayload) -> Result<PutOutcome, Failure> {
         if self.lacks_conditional_puts.load(Ordering::Relaxed) {
             return self.put_unconditionally(location, payload);
@@ -185,7 +186,7 @@ impl S3ArchiveStorage {
         }
     }
 
-    /// Puts an object that fits one request if it does not exist. There is no other writer of this key.
+    /// Emulates a conditional put by checking for the object first. This is safe because each key has only one writer.
     fn put_unconditionally(&self, location: &Location, payload: PutPayload) -> Result<PutOutcome, Failure> {
         match self.length(location)? {
             Some(_) => Ok(PutOutcome::Exists),
@@ -246,7 +247,7 @@ impl S3ArchiveStorage {
         })
     }
 
-    /// Reads and sends all parts, a few at once. When it returns, no part is being sent.
+    /// Uploads all parts, several at a time. No request is left in flight on return, even after an error.
     fn send_parts(
         &self,
         location: &Location,
@@ -295,7 +296,7 @@ impl S3ArchiveStorage {
         Ok(outcome?.map(|()| parts))
     }
 
-    /// Waits for the oldest part that is being sent.
+    /// Waits for the oldest in-flight part.
     fn take_part(
         &self,
         in_flight: &mut VecDeque<Pending<object_store::Result<PartId>>>,
@@ -317,7 +318,7 @@ impl S3ArchiveStorage {
         }
     }
 
-    /// Returns the objects whose locations begin with `directory`, which consists of complete names.
+    /// Lists all objects under `directory`, which must consist of whole path components.
     fn list_below(&self, directory: Option<Location>) -> Result<Vec<ObjectMeta>, Failure> {
         let store = self.plain.clone();
         self.run(async move {
@@ -348,7 +349,7 @@ impl ArchiveStorage for S3ArchiveStorage {
     fn place(&self) -> Result<Option<ArchiveId>> {
         let bucket = &self.config.bucket;
         let prefix = &self.config.prefix;
-        // Without an endpoint the address is that of AWS, where bucket names are unique.
+        // No endpoint means AWS, where bucket names are globally unique.
         let server = self.access.endpoint.as_deref().unwrap_or("https://s3.amazonaws.com").trim_end_matches('/');
         let name = format!("{server}/{bucket}/{prefix}").trim_end_matches('/').to_string();
         Ok(Some(ArchiveId { id: name.clone(), name }))
@@ -376,7 +377,7 @@ impl ArchiveStorage for S3ArchiveStorage {
         let read_error = |failure: Failure| failure.into_error("read", key);
         let wanted = range.end.saturating_sub(range.start);
         if wanted == 0 {
-            // An empty range cannot be requested.
+            // HTTP cannot express an empty range, so only check that the object exists.
             let not_found = || Failure { not_found: true, ..Failure::new("there is no such object", false) };
             let length = self.length(&location).map_err(read_error)?;
             return length.map(|_| Vec::new()).ok_or_else(|| read_error(not_found()));
@@ -433,13 +434,12 @@ impl fmt::Debug for S3ArchiveStorage {
     }
 }
 
-/// Returns the length of the parts of an object of `bytes`.
+/// Returns the part size for an object of this size, raising `wanted` if it would need too many parts.
 fn part_bytes(bytes: u64, wanted: u64) -> u64 {
     wanted.max(bytes.div_ceil(PARTS_MAX))
 }
 
-/// Repeats a request with a body while the store reports that the body did not arrive in time. The client treats this
-/// report as a final refusal.
+/// Retries an upload after a `RequestTimeout` response, which the client itself treats as permanent.
 async fn with_retries<T, F>((attempts_max, delay): (u32, Duration), send: impl Fn() -> F) -> object_store::Result<T>
 where
     F: Future<Output = object_store::Result<T>>,
@@ -455,7 +455,7 @@ where
     }
 }
 
-/// Makes the client, with a checksum in each put if `checksummed` is set.
+/// Builds a client, which attaches a checksum to each put if `checksummed` is set.
 fn client(config: &S3Config, access: &Access, checksummed: bool) -> Result<AmazonS3> {
     // Ignore the result, because the application may already have installed a crypto provider.
     #[allow(deprecated, reason = "ring has no post-quantum key exchange, but builds without cmake")]

@@ -13,20 +13,20 @@
 use super::config::S3Keys;
 use std::fmt;
 
-/// The content of a profile.
+/// The settings from an AWS profile.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Profile {
     /// Access key, secret key and session token.
     pub(super) keys: Option<S3Keys>,
     /// The region.
     pub(super) region: Option<String>,
-    /// The address of the server. The one for S3 has priority over the one for all services.
+    /// The endpoint URL. An S3-specific endpoint takes precedence over the general one.
     pub(super) endpoint: Option<String>,
     /// The name of the services section that the profile refers to, if that section is missing.
     pub(super) missing_services: Option<String>,
 }
 
-/// The reason why a profile is unusable. The errors contain no text of the files.
+/// Why a profile is unusable. These errors never quote the files, which contain secrets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ProfileError {
     /// Neither file has a section with that name.
@@ -56,7 +56,7 @@ impl fmt::Display for ProfileError {
 const INDIRECT: &[&str] =
     &["role_arn", "credential_process", "sso_session", "sso_start_url", "web_identity_token_file"];
 
-/// Returns the content of the profile `name` in both files.
+/// Reads profile `name`, merging its settings from both files.
 pub(super) fn find(credentials: &str, config: &str, name: &str) -> Result<Profile, ProfileError> {
     let in_config = |section: &str| match section.strip_prefix("profile") {
         Some(rest) if rest.starts_with([' ', '\t']) => rest.trim() == name,
@@ -103,7 +103,7 @@ fn has_section(text: &str, wanted: impl Fn(&str) -> bool) -> bool {
     text.lines().filter_map(section_of).any(wanted)
 }
 
-/// Returns the keys and values of the wanted sections, in the order of the file.
+/// Returns the key-value pairs from the matching sections, in file order.
 fn section_lines(text: &str, wanted: impl Fn(&str) -> bool) -> Vec<(&str, &str)> {
     let mut inside = false;
     let mut found = Vec::new();
@@ -120,7 +120,7 @@ fn section_lines(text: &str, wanted: impl Fn(&str) -> bool) -> Vec<(&str, &str)>
     found
 }
 
-/// Returns the value of `key` in the indented lines below `above =`, in the wanted sections.
+/// Returns the value of `key` where it is nested under `parent` in a matching section.
 fn nested_value(text: &str, wanted: impl Fn(&str) -> bool, parent: &str, key: &str) -> Option<String> {
     let mut inside = false;
     let mut in_parent = false;

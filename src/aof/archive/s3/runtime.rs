@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 const THREADS: usize = 2;
 
-/// The threads.
+/// A private Tokio runtime for S3 requests.
 pub(super) struct Runtime(Option<tokio::runtime::Runtime>);
 
 impl Runtime {
@@ -29,7 +29,7 @@ impl Runtime {
         Ok(Runtime(Some(runtime)))
     }
 
-    /// Starts `task`.
+    /// Spawns `task` and returns a handle that can be waited on synchronously.
     pub(super) fn start_task<T: Send + 'static>(&self, task: impl Future<Output = T> + Send + 'static) -> Pending<T> {
         let runtime = self.0.as_ref().expect("the runtime is only taken on drop");
         let pending =
@@ -49,7 +49,7 @@ impl Runtime {
 impl Drop for Runtime {
     fn drop(&mut self) {
         if let Some(runtime) = self.0.take() {
-            // Waiting would panic on a thread of another runtime.
+            // A blocking shutdown would panic if this is dropped inside another runtime.
             runtime.shutdown_background();
         }
     }

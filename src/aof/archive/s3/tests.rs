@@ -10,7 +10,7 @@ fn keys() -> S3Keys {
     S3Keys::new(SECRETS[0], SECRETS[1], Some(SECRETS[2].into()))
 }
 
-/// A store at a port without a listener.
+/// Returns a client for a port that nothing listens on.
 fn unreachable() -> S3ArchiveStorage {
     let config = S3Config::builder("bucket")
         .endpoint("http://127.0.0.1:1")
