@@ -1,10 +1,10 @@
-//! Three nodes elect an owner, and a test finds the crash after which there are two.
+//! Three nodes elect an owner, and a test finds a crash that results in two owners.
 //!
-//! `cargo test -p aidb-sim --example election` runs the tests. `cargo run -p aidb-sim --example election` switches the bug on, and prints
-//! the failure.
+//! `cargo test -p aidb-sim --example election` runs the tests. `cargo run -p aidb-sim --example election` enables the
+//! bug and prints the failure.
 //!
-//! Each node has one vote, and gives it to the first candidate that asks. A node with a majority of the votes is the owner. Messages are
-//! lost, duplicated and late, so a candidate repeats its request until every node has answered.
+//! Each node votes for the first candidate that asks, and the node with a majority becomes the owner. Messages can be
+//! lost, duplicated or delayed, so a candidate repeats its request until every node has replied.
 
 use aidb::env::Env;
 use aidb::{Durability, Engine, Options};
@@ -17,10 +17,10 @@ const REQUEST: &str = "vote for me";
 const YES: &str = "yes";
 const NO: &str = "no";
 
-/// The test's own state: the node that has announced itself as the owner.
+/// The node that has declared itself the owner. This is test state, so it survives crashes.
 type Owner = Cell<Option<u8>>;
 
-/// A node's vote on its disk.
+/// A node and the database that stores its vote.
 struct Voter {
     node: SimNode,
     db: Engine<SimEnv>,
@@ -28,7 +28,7 @@ struct Voter {
 
 impl Voter {
     fn open(node: &SimNode) -> aidb::Result<Voter> {
-        // The bug: a power loss takes back a vote that a candidate has counted.
+        // Bug: without a sync, a power loss can erase a vote that a candidate has already counted.
         let durability = if node.env().planted("vote_not_synced") { Durability::Os } else { Durability::Sync };
         let db = Engine::open_in(node.env(), "/votes", Options { durability, ..Options::default() })?;
         Ok(Voter { node: node.clone(), db })
@@ -54,7 +54,7 @@ impl Voter {
         let count = self.node.count();
         let mut answers = BTreeMap::new();
         while answers.len() < count.into() {
-            // A random pause lets one candidate come first.
+            // The timeout is randomized so that one candidate usually starts before the others.
             match net.receive(Duration::from_millis(self.node.env().rand_u64() % 500)) {
                 Some(request) if request.bytes == REQUEST => self.answer(request)?,
                 Some(answer) => {
@@ -71,7 +71,7 @@ impl Voter {
     }
 }
 
-/// The program of each node.
+/// The main function that each node runs.
 fn elect(node: &SimNode, owner: &Owner) -> aidb::Result<()> {
     let voter = Voter::open(node)?;
     if voter.campaign()? {
@@ -83,7 +83,7 @@ fn elect(node: &SimNode, owner: &Owner) -> aidb::Result<()> {
     voter.db.close()
 }
 
-/// The check: every node has voted.
+/// Checks that every node has a vote on disk at the end of the run.
 #[cfg(test)]
 fn all_have_voted(disks: &[SimEnv], _: &Owner) -> aidb::Result<()> {
     for env in disks {
@@ -99,12 +99,12 @@ fn main() {
 }
 
 #[test]
-fn there_is_one_owner_at_most() {
+fn elects_at_most_one_owner() {
     aidb_sim::test(0..100).nodes(3).run(elect, all_have_voted);
 }
 
 #[test]
 #[should_panic(expected = "two owners")]
-fn a_vote_without_a_sync_is_found() {
+fn detects_unsynced_vote() {
     main();
 }

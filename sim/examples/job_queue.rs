@@ -1,16 +1,17 @@
-//! A queue of jobs on the log, and a test that crashes it at any point.
+//! A job queue built on the record log, with a test that crashes it at random points.
 //!
-//! `cargo run -p aidb-sim --example job_queue` uses the real disk, `cargo test -p aidb-sim --example job_queue` simulated ones.
+//! `cargo run -p aidb-sim --example job_queue` uses the real disk, and `cargo test -p aidb-sim --example job_queue`
+//! uses simulated disks.
 
 use aidb::aof::{Aof, AofConfig, CursorStart};
 use aidb::env::{Env, StdEnv};
 use std::collections::BTreeMap;
 
-/// Records of jobs, and records of completed jobs.
+/// Record tags: `JOB` enqueues a job, and `DONE` marks one as completed.
 const JOB: u32 = 1;
 const DONE: u32 = 2;
 
-/// Jobs in order. Each runs at least once, and never again after its completion was recorded.
+/// A durable FIFO queue. Each job runs at least once, and never again once its completion has been recorded.
 pub struct JobQueue<E: Env> {
     env: E,
     log: Aof<E>,
@@ -18,7 +19,7 @@ pub struct JobQueue<E: Env> {
 }
 
 impl<E: Env> JobQueue<E> {
-    /// Opens a queue, and reads the jobs that are not done.
+    /// Opens the queue and loads the unfinished jobs.
     pub fn open(env: E, dir: &str) -> aidb::Result<JobQueue<E>> {
         let (log, _) = Aof::open(env.clone(), dir, AofConfig::default())?;
         let mut waiting = BTreeMap::new();
@@ -27,7 +28,7 @@ impl<E: Env> JobQueue<E> {
             if record.tag == JOB {
                 waiting.insert(record.id, record.bytes.to_vec());
             } else {
-                waiting.remove(&number(&record.bytes));
+                waiting.remove(&decode_id(&record.bytes));
             }
         }
         Ok(JobQueue { env, log, waiting })
@@ -41,22 +42,22 @@ impl<E: Env> JobQueue<E> {
         Ok(())
     }
 
-    /// Runs the first waiting job; returns whether there was one.
+    /// Runs the oldest waiting job. Returns `false` if the queue is empty.
     pub fn work(&mut self, work: impl FnOnce(&[u8])) -> aidb::Result<bool> {
         let Some((id, job)) = self.waiting.pop_first() else { return Ok(false) };
-        let noted_too_early = self.env.planted("done_before_work");
-        if noted_too_early {
+        let marks_done_early = self.env.planted("done_before_work");
+        if marks_done_early {
             self.log.append_tagged(DONE, &id.to_le_bytes())?.wait()?;
         }
         work(&job);
-        if !noted_too_early {
+        if !marks_done_early {
             self.log.append_tagged(DONE, &id.to_le_bytes())?.wait()?;
         }
         Ok(true)
     }
 }
 
-fn number(bytes: &[u8]) -> u64 {
+fn decode_id(bytes: &[u8]) -> u64 {
     bytes.try_into().map_or(0, u64::from_le_bytes)
 }
 
@@ -76,39 +77,40 @@ mod tests {
     use std::collections::BTreeSet;
     use std::time::Duration;
 
-    /// The queue's promises, and the jobs that were run.
+    /// Tracks which jobs were acknowledged and which have run.
     #[derive(Default)]
-    struct Known {
+    struct Progress {
         added: Cell<u8>,
-        worked: RefCell<BTreeSet<u8>>,
+        completed: RefCell<BTreeSet<u8>>,
     }
 
-    fn serve(env: &SimEnv, known: &Known) -> aidb::Result<()> {
+    fn serve(env: &SimEnv, progress: &Progress) -> aidb::Result<()> {
         let mut queue = JobQueue::open(env.clone(), "/jobs")?;
-        while known.added.get() < 20 {
-            queue.add(&[known.added.get()])?;
-            known.added.set(known.added.get() + 1);
+        while progress.added.get() < 20 {
+            queue.add(&[progress.added.get()])?;
+            progress.added.set(progress.added.get() + 1);
             if env.below(2) == 0 {
-                work(env, &mut queue, known)?;
+                work(env, &mut queue, progress)?;
             }
         }
-        while work(env, &mut queue, known)? {}
+        while work(env, &mut queue, progress)? {}
         queue.log.close()
     }
 
-    fn work(env: &SimEnv, queue: &mut JobQueue<SimEnv>, known: &Known) -> aidb::Result<bool> {
+    fn work(env: &SimEnv, queue: &mut JobQueue<SimEnv>, progress: &Progress) -> aidb::Result<bool> {
         queue.work(|job| {
             env.sleep(Duration::from_millis(3));
             env.tell(|| format!("worked on job {}", job[0]));
-            known.worked.borrow_mut().insert(job[0]);
+            progress.completed.borrow_mut().insert(job[0]);
         })
     }
 
-    fn all_is_done(env: &SimEnv, known: &Known) -> aidb::Result<()> {
+    fn check_all_done(env: &SimEnv, progress: &Progress) -> aidb::Result<()> {
         let queue = JobQueue::open(env.clone(), "/jobs")?;
-        assert!(queue.waiting.is_empty(), "{} jobs wait again", queue.waiting.len());
-        let forgotten: Vec<u8> = (0..known.added.get()).filter(|job| !known.worked.borrow().contains(job)).collect();
-        assert!(forgotten.is_empty(), "nobody worked on jobs {forgotten:?}");
+        assert!(queue.waiting.is_empty(), "{} completed jobs are queued again", queue.waiting.len());
+        let skipped: Vec<u8> =
+            (0..progress.added.get()).filter(|job| !progress.completed.borrow().contains(job)).collect();
+        assert!(skipped.is_empty(), "nobody worked on jobs {skipped:?}");
         queue.log.close()
     }
 
@@ -117,13 +119,13 @@ mod tests {
     }
 
     #[test]
-    fn every_job_is_worked_on() {
-        test().run(serve, all_is_done);
+    fn every_job_runs() {
+        test().run(serve, check_all_done);
     }
 
     #[test]
     #[should_panic(expected = "nobody worked on jobs")]
-    fn a_job_noted_as_done_before_its_work_is_found() {
-        test().plant("done_before_work").run(serve, all_is_done);
+    fn detects_job_marked_done_before_running() {
+        test().plant("done_before_work").run(serve, check_all_done);
     }
 }

@@ -1,60 +1,60 @@
-//! A ledger on the engine, and a test that crashes it at any point.
+//! A ledger built on the engine, with a test that crashes it at random points.
 //!
-//! `cargo run -p aidb-sim --example ledger` makes payments on the real disk, `cargo test -p aidb-sim --example ledger` on simulated ones.
-//! To start a program of your own, copy this file to `src/main.rs` of a new crate that depends on `aidb`, and on `aidb-sim` for its tests.
+//! `cargo run -p aidb-sim --example ledger` uses the real disk, and `cargo test` uses simulated disks. To use this file
+//! as a template, copy it to `src/main.rs` in a crate with `aidb` as a dependency and `aidb-sim` as a dev-dependency.
 
 use aidb::env::{Env, StdEnv};
 use aidb::{Engine, Options, WriteBatch};
 
-/// Accounts, and an entry for each transfer between them.
+/// Stores account balances and one entry per transfer.
 pub struct Ledger<E: Env> {
     env: E,
     engine: Engine<E>,
 }
 
 const ACCOUNTS: [&str; 3] = ["ann", "bob", "eve"];
-const OPENING: u64 = 100;
+const OPENING_BALANCE: u64 = 100;
 
 impl<E: Env> Ledger<E> {
-    /// Opens a ledger. In a new one every account starts with the same balance.
+    /// Opens the ledger. If it is new, every account is given the same opening balance.
     pub fn open(env: E, dir: &str) -> aidb::Result<Ledger<E>> {
         let ledger = Ledger { engine: Engine::open_in(env.clone(), dir, Options::default())?, env };
         if ledger.engine.get(ACCOUNTS[0])?.is_none() {
             let mut batch = WriteBatch::new();
             for account in &ACCOUNTS {
-                batch.put(account, OPENING.to_le_bytes());
+                batch.put(account, OPENING_BALANCE.to_le_bytes());
             }
             ledger.engine.write(batch)?;
         }
         Ok(ledger)
     }
 
-    /// Moves `amount` and stores an entry `name`; returns whether the balance was sufficient.
+    /// Transfers `amount` and records it under `name`. Returns `false` if funds are insufficient or `from == to`.
     pub fn transfer(&self, name: &str, [from, to]: [&str; 2], amount: u64) -> aidb::Result<bool> {
-        let left = self.balance(from)?;
-        let more = self.balance(to)?;
-        if from == to || left < amount {
+        let from_balance = self.balance(from)?;
+        let to_balance = self.balance(to)?;
+        if from == to || from_balance < amount {
             return Ok(false);
         }
 
         let mut batch = WriteBatch::new();
-        batch.put(from, (left - amount).to_le_bytes());
+        batch.put(from, (from_balance - amount).to_le_bytes());
         if self.env.planted("debit_apart_from_credit") {
             self.engine.write(std::mem::replace(&mut batch, WriteBatch::new()))?;
         }
 
-        batch.put(to, (more + amount).to_le_bytes());
+        batch.put(to, (to_balance + amount).to_le_bytes());
         batch.put(format!("entry {name}"), amount.to_le_bytes());
         self.engine.write(batch)?;
         Ok(true)
     }
 
-    /// Returns the balance of an account.
+    /// Returns the account's balance.
     pub fn balance(&self, account: &str) -> aidb::Result<u64> {
         Ok(amount(self.engine.get(account)?.as_deref()))
     }
 
-    /// Returns the sum of all balances at one moment.
+    /// Returns the sum of all balances, read from a single snapshot.
     pub fn total(&self) -> aidb::Result<u64> {
         let snapshot = self.engine.snapshot();
         ACCOUNTS.iter().map(|account| Ok(amount(snapshot.get(account)?.as_deref()))).sum()
@@ -79,14 +79,14 @@ mod tests {
     use aidb_sim::{SimEnv, Test};
     use std::cell::RefCell;
 
-    /// Makes thirty transfers; `paid` lists the acknowledged ones.
+    /// Makes thirty transfers and records the acknowledged ones in `paid`.
     fn pay(env: &SimEnv, paid: &RefCell<Vec<String>>) -> aidb::Result<()> {
         let ledger = Ledger::open(env.clone(), "/ledger")?;
         while paid.borrow().len() < 30 {
             let name = paid.borrow().len().to_string();
-            let between = [ACCOUNTS[env.below(3) as usize], ACCOUNTS[env.below(3) as usize]];
-            if ledger.transfer(&name, between, 1 + env.below(20))? {
-                env.tell(|| format!("paid {name}: {between:?}"));
+            let accounts = [ACCOUNTS[env.below(3) as usize], ACCOUNTS[env.below(3) as usize]];
+            if ledger.transfer(&name, accounts, 1 + env.below(20))? {
+                env.tell(|| format!("paid {name}: {accounts:?}"));
                 paid.borrow_mut().push(name);
             }
             assert_eq!(ledger.total()?, 300, "money was made or lost");
@@ -98,7 +98,7 @@ mod tests {
         let ledger = Ledger::open(env.clone(), "/ledger")?;
         assert_eq!(ledger.total()?, 300, "money was made or lost");
         for name in paid.borrow().iter() {
-            assert!(ledger.engine.contains_key(format!("entry {name}"))?, "transfer {name} is forgotten");
+            assert!(ledger.engine.contains_key(format!("entry {name}"))?, "transfer {name} was lost");
         }
         ledger.engine.close()
     }
@@ -114,7 +114,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "money was made or lost")]
-    fn a_debit_apart_from_its_credit_is_found() {
+    fn detects_non_atomic_transfer() {
         test().plant("debit_apart_from_credit").run(pay, audit);
     }
 }

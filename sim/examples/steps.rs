@@ -1,4 +1,4 @@
-//! Measures the simulator with a small program: switch points per second, and crashes with recovery per second.
+//! Benchmarks the simulator, measuring switch points and crash-recovery cycles per second.
 #![allow(clippy::disallowed_methods, reason = "measures real time")]
 
 use aidb::env::{Disk, DiskFile, Env, EnvJoin, Mutex, OpenMode, SyncKind};
@@ -7,8 +7,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Four threads that only take turns under a lock.
-fn locks(harness: &mut Harness) {
+/// Runs four threads that do nothing but contend for a lock.
+fn contend_for_lock(harness: &mut Harness) {
     harness.run_process(|env| {
         let shared = Arc::new(Mutex::<SimEnv, u64>::new(0));
         let thread = |_| {
@@ -26,8 +26,8 @@ fn locks(harness: &mut Harness) {
     });
 }
 
-/// Appends and syncs until the first crash, then reads back.
-fn log(harness: &mut Harness) {
+/// Appends to a file and syncs it, resuming after each crash until the file holds 4,000 bytes.
+fn append_and_sync(harness: &mut Harness) {
     loop {
         let exit = harness.run_process(|env| {
             let path = Path::new("/log");
@@ -35,10 +35,10 @@ fn log(harness: &mut Harness) {
             let file = disk.open(path, OpenMode::ReadWrite).or_else(|_| disk.open(path, OpenMode::CreateNew));
             let Ok(file) = file else { return };
             let _ = disk.sync_dir(Path::new("/"));
-            let mut from = file.len().unwrap_or(0);
-            while from < 4000 {
-                let _ = file.write_at(&[7; 40], from).and_then(|()| file.sync(SyncKind::Data));
-                from += 40;
+            let mut offset = file.len().unwrap_or(0);
+            while offset < 4000 {
+                let _ = file.write_at(&[7; 40], offset).and_then(|()| file.sync(SyncKind::Data));
+                offset += 40;
             }
         });
         if !matches!(exit, Exit::Crashed { .. }) {
@@ -51,7 +51,7 @@ fn main() {
     for one_in in [1, 20] {
         let config = WorldConfig { schedule: Schedule::Random { one_in }, ..WorldConfig::calm(1) };
         let start = Instant::now();
-        let outcome = run(&config, locks);
+        let outcome = run(&config, contend_for_lock);
         let ns = start.elapsed().as_nanos() as u64 / outcome.steps;
         println!("switching 1 in {one_in:>2}: {ns} ns a step, {} events, {:?}", outcome.events, outcome.violation);
     }
@@ -62,7 +62,7 @@ fn main() {
     for seed in 0..2000 {
         let faults =
             FaultConfig { crash: Rate::one_in(100), crashes_max: 3, crash_power_percent: 70, ..FaultConfig::default() };
-        let outcome = run(&WorldConfig { faults, ..WorldConfig::calm(seed) }, log);
+        let outcome = run(&WorldConfig { faults, ..WorldConfig::calm(seed) }, append_and_sync);
         assert_eq!(outcome.violation, None);
         crashes += outcome.crashes;
         steps += outcome.steps;

@@ -16,12 +16,12 @@ use tokio::time::{Instant, sleep, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-// The requests of the counter service.
+// Request codes for the counter service.
 const READ: u8 = 0;
 const ADD: u8 = 1;
 const ADD_UNSYNCED: u8 = 2;
 
-fn calm() -> Test {
+fn fault_free() -> Test {
     aidb_sim::test(0..2).faults(|_| FaultConfig::default())
 }
 
@@ -34,7 +34,7 @@ fn assert_fails(expected: &[&str], test: impl FnOnce()) -> String {
     report
 }
 
-/// Runs one test of this file in another process, and returns its standard error.
+/// Runs one of this file's tests in a child process, and returns its standard error.
 fn run_child(test: &str, variables: &[(&str, &str)]) -> String {
     let mut command = Command::new(std::env::current_exe().unwrap());
     let output = command.args(["--exact", test, "--nocapture"]).envs(variables.iter().copied()).output().unwrap();
@@ -50,7 +50,7 @@ async fn blocking<T: Send + 'static>(env: &SimEnv, job: impl FnOnce(SimEnv) -> T
     result.await.expect("a task outlived its host's threads")
 }
 
-/// Executes a request on a counter that is stored as the length of a file.
+/// Executes a request. The counter's value is stored as a file's length.
 fn execute(env: &SimEnv, request: u8) -> io::Result<u8> {
     let open = |mode| env.disk().open("/count".as_ref(), mode);
     let file = open(OpenMode::ReadWrite).or_else(|_| open(OpenMode::CreateNew))?;
@@ -96,7 +96,7 @@ fn with_counter<F: Future<Output = SimResult> + 'static>(test: Test, client: imp
 
 #[test]
 fn only_a_power_loss_discards_unsynced_writes() {
-    with_counter(calm(), async |sim| {
+    with_counter(fault_free(), async |sim| {
         call("api", ADD).await?;
         call("api", ADD_UNSYNCED).await?;
         sim.crash("api").await;
@@ -108,8 +108,8 @@ fn only_a_power_loss_discards_unsynced_writes() {
 }
 
 #[test]
-fn many_hosts_have_their_own_disks_and_crash_alone() {
-    calm().services(|sim| {
+fn hosts_have_separate_disks_and_crash_independently() {
+    fault_free().services(|sim| {
         for number in 0..10 {
             sim.host(&format!("host{number}"), counter);
         }
@@ -125,7 +125,7 @@ fn many_hosts_have_their_own_disks_and_crash_alone() {
 
 #[test]
 fn a_host_can_crash_at_an_exact_line() {
-    /// Submits a job when it is dropped, as the handles of an async store do.
+    /// Submits a job when dropped, like the async store handles do.
     struct Cleanup(SimEnv, std::sync::Arc<()>);
 
     impl Drop for Cleanup {
@@ -136,7 +136,7 @@ fn a_host_can_crash_at_an_exact_line() {
     }
 
     let captured = std::sync::Arc::new(());
-    calm().services(|sim| {
+    fault_free().services(|sim| {
         let captured = captured.clone();
         sim.host("api", move |env| {
             let cleanup = Cleanup(env.clone(), captured.clone());
@@ -160,7 +160,7 @@ fn a_host_can_crash_at_an_exact_line() {
 #[test]
 fn a_host_restarts_after_a_disk_error() {
     for inject in [|sim: Sim| sim.fail_next_sync("api"), |sim: Sim| sim.fill_disk("api", Duration::MAX)] {
-        with_counter(calm(), |sim| async move {
+        with_counter(fault_free(), |sim| async move {
             let mut idle = TcpStream::connect("api:80").await?;
             inject(sim);
             assert!(call("api", ADD).await.is_err());
@@ -174,7 +174,7 @@ fn a_host_restarts_after_a_disk_error() {
 
 #[test]
 fn a_partition_delays_tcp_and_drops_udp() {
-    calm().services(|sim| {
+    fault_free().services(|sim| {
         sim.host("api", counter);
         sim.client("sender", async move {
             let socket = UdpSocket::bind("0.0.0.0:9").await?;
@@ -304,9 +304,9 @@ fn a_crash_closes_connections_in_a_fixed_order() {
 }
 
 #[test]
-fn an_unbiased_select_is_seeded_or_named() {
+fn unbiased_select_is_seeded_or_reported() {
     let report = assert_fails(&["the end"], || {
-        with_counter(calm().shrink_runs(0), async |_| {
+        with_counter(fault_free().shrink_runs(0), async |_| {
             for _ in 0..40 {
                 let request = tokio::select! { () = async {} => READ, () = async {} => ADD };
                 call("api", request).await?;
@@ -319,7 +319,7 @@ fn an_unbiased_select_is_seeded_or_named() {
 
 /// Runs a host whose client only waits.
 fn run_host<F: Future<Output = SimResult> + 'static>(main: impl Fn(SimEnv) -> F + Clone + 'static) {
-    calm().shrink_runs(0).services(|sim| {
+    fault_free().shrink_runs(0).services(|sim| {
         sim.set_tick(SECOND / 10);
         sim.set_timeout(SECOND);
         sim.host("api", main.clone());
@@ -368,7 +368,7 @@ fn a_broken_host_is_explained() {
 #[test]
 fn a_crash_loop_fails_even_if_no_client_notices() {
     assert_fails(&["host looping last failed with: bad config"], || {
-        calm().services(|sim| {
+        fault_free().services(|sim| {
             sim.set_timeout(2 * SECOND);
             sim.host("counter", counter);
             sim.host("looping", |_| async {
@@ -387,7 +387,7 @@ fn a_crash_loop_fails_even_if_no_client_notices() {
 #[test]
 fn a_mistyped_host_fails_even_if_errors_are_tolerated() {
     assert_fails(&["no host or client is named \"typo\""], || {
-        with_counter(calm(), |_| async {
+        with_counter(fault_free(), |_| async {
             let _ = aidb_sim::http::get("http://typo/").await;
             Ok(())
         });
@@ -396,12 +396,12 @@ fn a_mistyped_host_fails_even_if_errors_are_tolerated() {
 
 #[test]
 fn misuse_of_the_handle_is_explained() {
-    assert_fails(&["needs a client"], || calm().services(|sim| sim.host("api", counter)));
-    assert_fails(&["not from the setup closure"], || calm().services(|sim| sim.fail_next_sync("api")));
-    assert_fails(&["whole milliseconds"], || calm().services(|sim| sim.set_tick(Duration::ZERO)));
+    assert_fails(&["needs a client"], || fault_free().services(|sim| sim.host("api", counter)));
+    assert_fails(&["not from the setup closure"], || fault_free().services(|sim| sim.fail_next_sync("api")));
+    assert_fails(&["whole milliseconds"], || fault_free().services(|sim| sim.set_tick(Duration::ZERO)));
     for (name, expected) in [("apj", "no host or client is named \"apj\""), ("user", "is a client")] {
         assert_fails(&[expected], || {
-            with_counter(calm(), |sim| async move {
+            with_counter(fault_free(), |sim| async move {
                 sim.crash(name).await;
                 Ok(())
             });
@@ -410,11 +410,11 @@ fn misuse_of_the_handle_is_explained() {
 }
 
 #[test]
-fn a_test_of_a_real_store_fails() {
+fn using_only_real_disk_fails() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().to_owned();
     assert_fails(&["on the real disk and never used the simulated disk"], || {
-        calm().run(move |_, (): &()| DB::open(&path, Options::default())?.close(), |_, ()| Ok(()));
+        fault_free().run(move |_, (): &()| DB::open(&path, Options::default())?.close(), |_, ()| Ok(()));
     });
 
     let path = dir.path().to_owned();
@@ -430,7 +430,9 @@ fn a_test_of_a_real_store_fails() {
 fn a_test_that_also_uses_a_real_store_passes_with_a_warning() {
     const IS_CHILD: &str = "AIDB_SIM_CHILD";
     if std::env::var_os(IS_CHILD).is_some() {
-        return with_counter(calm(), async |_| Ok(DB::open(tempfile::tempdir()?.path(), Options::default())?.close()?));
+        return with_counter(fault_free(), async |_| {
+            Ok(DB::open(tempfile::tempdir()?.path(), Options::default())?.close()?)
+        });
     }
     let output = run_child("a_test_that_also_uses_a_real_store_passes_with_a_warning", &[(IS_CHILD, "1")]);
     assert!(output.contains("on the real disk, which simulated faults do not reach"), "{output}");

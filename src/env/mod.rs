@@ -7,7 +7,7 @@
 //!
 //! **Invariant:** above this layer, all files, threads, clocks and random numbers come from `Env`, never from
 //! `std::fs`, `std::thread` or `std::time`. No lock of another crate is held during an `Env` operation (`.clippy.toml`
-//! and `tests/tidy.rs` check this). **Checked by** `.clippy.toml` and `the_same_seed_is_the_same_run`.
+//! and `tests/tidy.rs` check this). **Checked by** `.clippy.toml` and `runs_are_deterministic`.
 //!
 //! **For implementors:** an operation may take arbitrarily long and may switch threads, but must not call back into the
 //! caller. Faults are injected inside [`Disk`] and [`DiskFile`], so higher layers never memory-map files: page faults

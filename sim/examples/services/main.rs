@@ -88,23 +88,23 @@ mod tests {
     }
 
     #[test]
-    fn an_index_written_outside_the_transaction_is_found() {
+    fn detects_index_write_outside_transaction() {
         assert_found(aidb_sim::test(0..100).plant("index_outside_transaction"), users_test::setup, "the index misses");
     }
 
     #[test]
-    fn a_reply_before_the_write_is_durable_is_found() {
+    fn detects_reply_before_write_is_durable() {
         assert_found(aidb_sim::test(0..100).plant("reply_before_durable"), users_test::setup, "was lost");
     }
 
     #[test]
-    fn a_retry_that_is_not_idempotent_is_found() {
+    fn detects_non_idempotent_retry() {
         assert_found(aidb_sim::test(0..100).plant("retry_not_idempotent"), outbox_test::setup, "billed twice");
     }
 
     #[test]
-    fn a_handler_cancelled_between_two_writes_is_found() {
-        // With nothing but a slow disk, only the client's timeout can separate the writes.
+    fn detects_handler_cancelled_between_writes() {
+        // The only fault is a slow disk, so nothing but a client timeout can interrupt the handler between writes.
         let slow_disk = |_| FaultConfig { stall: Rate::one_in(30), stall_ns_max: 1_000_000_000, ..Default::default() };
         let test = aidb_sim::test(0..100).faults(slow_disk).plant("cancelled_between_writes");
         assert_found(test, outbox_test::setup, "never billed");

@@ -61,7 +61,7 @@ async fn sign_up_and_verify(sim: Sim, name: &str) -> SimResult {
     Ok(())
 }
 
-/// Replaces the handler of `POST /users`, and leaves all other requests to the real service.
+/// Replaces the `POST /users` handler and forwards all other requests to the real service.
 fn buggy_router(store: Store<SimEnv>) -> Router {
     let real = service::router(store.clone());
     let users = post(create_user_then_index).fallback_service(real.clone());
@@ -85,7 +85,7 @@ async fn create_user_then_index(
     });
     let user = created.await?;
 
-    // Bug: a crash here leaves a user whom the index does not know, and a concurrent request can take the address.
+    // Bug: a crash here leaves the user out of the index, and a concurrent request can claim the same address.
     store.emails.put(&user.email, &user.id).await?;
     Ok((StatusCode::CREATED, Json(user)))
 }

@@ -1,5 +1,5 @@
-//! The log as a store under simulation, in amounts that fit plain `cargo test`; `sim swarm --profile aof` runs it
-//! without a limit. A failure prints the command that replays it.
+//! Runs the record log simulation with few enough seeds for `cargo test`. Use `sim swarm --profile aof` to run it
+//! indefinitely. A failure prints the command that replays it.
 
 use super::support::assert_deterministic;
 use aidb_sim::campaign::{self};
@@ -7,7 +7,7 @@ use aidb_sim::profile::Profile;
 use aidb_sim::test_scale::scaled;
 
 #[test]
-fn no_seed_violates_anything() {
+fn random_seeds_pass() {
     let runs = scaled(10, 300);
     let totals = campaign::check(Profile::Aof, 0..runs);
     assert_eq!(totals.runs, runs);
@@ -15,6 +15,6 @@ fn no_seed_violates_anything() {
 }
 
 #[test]
-fn the_same_seed_is_the_same_run() {
+fn runs_are_deterministic() {
     assert_deterministic(Profile::Aof, [81, 6]);
 }

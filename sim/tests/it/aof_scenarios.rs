@@ -1,11 +1,11 @@
-//! The raw log in a simulated world. Threads append, sync and drop segments, are killed and lose power. Then the log is
-//! opened again and compared with its promises.
+//! Simulation tests for the raw log. Threads append, sync and drop segments under process crashes and power losses. The
+//! log is then reopened and checked against its durability guarantees.
 //!
-//! The oracle keeps every issued frame by position. Recovery must return a prefix of them, with every acknowledged
-//! frame, byte by byte. After damage at rest it may refuse with an error that names the file. After a clean close it
-//! may lose only frames that share the last bytes with the MARK.
+//! The oracle records every appended frame by position. Recovery must return a byte-identical prefix that includes all
+//! acknowledged frames. After bit rot, it may instead fail with an error that identifies the file. If the log was
+//! closed cleanly, bit rot may only lose the frames right before the final MARK.
 //!
-//! These runs find each planted bug of the log within a stated number of seeds.
+//! These runs must also detect each of the log's planted bugs within a fixed number of seeds.
 #![allow(clippy::disallowed_types, reason = "the oracle is shared between fibers of one OS thread")]
 
 use aidb::aof::{MARKS, PLANTED_BUGS};
@@ -20,12 +20,12 @@ use std::path::Path;
 use std::rc::Rc;
 
 const DIR: &str = "/wal";
-/// Starts of the process in a run.
+/// Number of times that the process is started with faults enabled in each run.
 const STARTS: u64 = 6;
-/// The reach of damage at one place: it may cost the MARK and the last frames before it.
+/// How many bytes a single corruption can destroy: the MARK and the frames right before it.
 const ROT_BYTES: u64 = 64 + 48;
 
-/// The plan of one run, decided by the seed.
+/// Workload parameters, derived from the seed.
 #[derive(Clone, Copy)]
 struct Plan {
     seed: u64,
@@ -38,14 +38,14 @@ struct Plan {
 
 impl Plan {
     fn new(seed: u64) -> Plan {
-        let draw = |what: &str, n: u64| roll(seed, what, 0) % n;
+        let random = |label: &str, n: u64| roll(seed, label, 0) % n;
         Plan {
             seed,
-            threads: 1 + draw("threads", 4),
-            steps: 4 + draw("steps", 24),
-            payload_max: [30, 300, 3000, 9000][draw("payload", 4) as usize],
-            segment_bytes: [8192, 8192, 16384, 65536][draw("segment", 4) as usize],
-            buffer_bytes: [0, 500, 1 << 20][draw("buffer", 3) as usize],
+            threads: 1 + random("threads", 4),
+            steps: 4 + random("steps", 24),
+            payload_max: [30, 300, 3000, 9000][random("payload", 4) as usize],
+            segment_bytes: [8192, 8192, 16384, 65536][random("segment", 4) as usize],
+            buffer_bytes: [0, 500, 1 << 20][random("buffer", 3) as usize],
         }
     }
 
@@ -56,23 +56,23 @@ impl Plan {
 
 #[derive(Default)]
 struct Oracle {
-    /// Payload number of each frame, by its end.
+    /// Maps each frame's end position to its payload number.
     issued: BTreeMap<u64, u64>,
-    /// Numbers whose append has not returned.
+    /// Payload numbers of the appends that are still in progress.
     in_flight: BTreeSet<u64>,
     next: u64,
     acknowledged: u64,
-    /// Frames before this position were written to the operating system: they survive until a power loss.
-    handed_over: u64,
+    /// Frames before this position have reached the operating system, so they survive a process crash.
+    written_to_os: u64,
     /// Frames before this position may be dropped.
     dropped: u64,
-    /// The last start ended with a clean close.
+    /// Whether the previous process closed the log cleanly.
     closed: bool,
-    /// A violation, unless the disk was damaged at rest; only the body of the run knows.
-    unless_damaged: Option<String>,
+    /// A violation that only counts if no bit rot was injected. [`drive`] decides, because only the harness knows.
+    tentative_violation: Option<String>,
 }
 
-/// The payload of `number`.
+/// Generates the payload for `number`.
 fn payload(number: u64, max: u64) -> Vec<u8> {
     let len = roll(number, "len", 0) % max;
     let mut payload = format!("{number:016x}").into_bytes();
@@ -80,16 +80,16 @@ fn payload(number: u64, max: u64) -> Vec<u8> {
     payload
 }
 
-fn number_of(payload: &[u8]) -> Option<u64> {
+fn payload_number(payload: &[u8]) -> Option<u64> {
     u64::from_str_radix(std::str::from_utf8(payload.get(..16)?).ok()?, 16).ok()
 }
 
-/// Judges the frames of a recovery; returns a description of the first violation.
-fn judge(oracle: &Oracle, found: &[(u64, u64, u64)], damaged: bool, closed: bool) -> Option<String> {
-    if let Some(pair) = found.windows(2).find(|pair| pair[0].1 > pair[1].0) {
+/// Checks the recovered frames against the oracle, and describes the first violation.
+fn check_recovery(oracle: &Oracle, recovered: &[(u64, u64, u64)], corrupted: bool, closed: bool) -> Option<String> {
+    if let Some(pair) = recovered.windows(2).find(|pair| pair[0].1 > pair[1].0) {
         return Some(format!("frames overlap: {pair:?}"));
     }
-    for (_, end, number) in found {
+    for (_, end, number) in recovered {
         match oracle.issued.get(end) {
             Some(issued) if issued == number => {}
             None if oracle.in_flight.contains(number) => {}
@@ -97,80 +97,80 @@ fn judge(oracle: &Oracle, found: &[(u64, u64, u64)], damaged: bool, closed: bool
         }
     }
 
-    let last = found.last().map_or(0, |frame| frame.1);
-    let ends: BTreeSet<u64> = found.iter().map(|frame| frame.1).collect();
+    let last = recovered.last().map_or(0, |frame| frame.1);
+    let ends: BTreeSet<u64> = recovered.iter().map(|frame| frame.1).collect();
     let missing = oracle.issued.keys().find(|end| **end > oracle.dropped && **end <= last && !ends.contains(*end));
     if let Some(end) = missing {
         return Some(format!("the frame that ends at {end} is missing before {last}"));
     }
 
-    let promised = match (damaged, closed) {
-        (false, _) => oracle.acknowledged.max(oracle.handed_over),
+    let durable_end = match (corrupted, closed) {
+        (false, _) => oracle.acknowledged.max(oracle.written_to_os),
         (true, true) => oracle.acknowledged.saturating_sub(ROT_BYTES),
         (true, false) => 0,
     };
     let mut lost = oracle.issued.range(last + 1..).map(|(end, _)| *end);
-    let lost = lost.find(|end| *end > oracle.dropped && *end <= promised)?;
+    let lost = lost.find(|end| *end > oracle.dropped && *end <= durable_end)?;
     Some(format!("the frame that ends at {lost} was acknowledged and is lost; the log ends at {last}"))
 }
 
-/// Replaces the oracle's content by the frames of a recovery.
-fn adopt(oracle: &mut Oracle, found: &[(u64, u64, u64)]) {
-    let last = found.last().map_or(0, |frame| frame.1);
+/// Resets the oracle to the recovered frames.
+fn reset_oracle(oracle: &mut Oracle, recovered: &[(u64, u64, u64)]) {
+    let last = recovered.last().map_or(0, |frame| frame.1);
     oracle.issued.split_off(&(last + 1));
-    oracle.issued.extend(found.iter().map(|(_, end, number)| (*end, *number)));
+    oracle.issued.extend(recovered.iter().map(|(_, end, number)| (*end, *number)));
     oracle.in_flight.clear();
     oracle.acknowledged = last;
-    oracle.handed_over = last;
+    oracle.written_to_os = last;
 }
 
-/// One start of the process.
+/// Runs the process once: recovers the log, checks it, and appends more frames.
 fn process(env: &SimEnv, oracle: &Rc<RefCell<Oracle>>, plan: Plan, last: bool) {
     let closed = std::mem::take(&mut oracle.borrow_mut().closed);
-    let mut found = Vec::new();
-    let mut wrong = None;
+    let mut recovered = Vec::new();
+    let mut mismatch_lsn = None;
     let opened = Log::open(env.clone(), Path::new(DIR), plan.options(), &mut |frame| {
-        let number = number_of(frame.payload).filter(|number| payload(*number, plan.payload_max) == frame.payload);
+        let number = payload_number(frame.payload).filter(|number| payload(*number, plan.payload_max) == frame.payload);
         match number {
-            Some(number) => found.push((frame.lsn.0, frame.end.0, number)),
-            None => wrong = wrong.or(Some(frame.lsn.0)),
+            Some(number) => recovered.push((frame.lsn.0, frame.end.0, number)),
+            None => mismatch_lsn = mismatch_lsn.or(Some(frame.lsn.0)),
         }
         Ok(())
     });
 
-    if let Some(lsn) = wrong {
+    if let Some(lsn) = mismatch_lsn {
         env.violation("value", format!("the payload of the frame at {lsn} is not what was appended"));
     }
     let (log, report) = match opened {
         Ok(opened) => opened,
-        // The log refuses to open because of damage, so there is nothing more to judge.
+        // The log is too corrupt to open, so there is nothing more to check.
         Err(error) if matches!(error.kind(), ErrorKind::Corruption { .. }) => {
-            oracle.borrow_mut().unless_damaged = Some(format!("nothing is damaged: {error}"));
+            oracle.borrow_mut().tentative_violation = Some(format!("no corruption was injected: {error}"));
             return;
         }
-        Err(error) if last => env.violation("refused", format!("the disk is well: {error}")),
+        Err(error) if last => env.violation("refused", format!("failed to open on a healthy disk: {error}")),
         Err(_) => return,
     };
-    assert!(report.unknown.is_empty() && report.frames == found.len() as u64);
-    let verdict = |damaged| judge(&oracle.borrow(), &found, damaged, closed);
+    assert!(report.unknown.is_empty() && report.frames == recovered.len() as u64);
+    let verdict = |corrupted| check_recovery(&oracle.borrow(), &recovered, corrupted, closed);
     if let Some(violation) = verdict(true) {
         env.violation("durability", violation);
     }
 
-    let unless_damaged = verdict(false);
-    if unless_damaged.is_some() {
-        oracle.borrow_mut().unless_damaged = unless_damaged;
+    let tentative_violation = verdict(false);
+    if tentative_violation.is_some() {
+        oracle.borrow_mut().tentative_violation = tentative_violation;
         return;
     }
 
-    adopt(&mut oracle.borrow_mut(), &found);
+    reset_oracle(&mut oracle.borrow_mut(), &recovered);
     let threads: Vec<_> = (0..plan.threads)
         .map(|thread| {
             let env = env.clone();
             let log = log.clone();
             let oracle = Rc::clone(oracle);
             env.clone().spawn_local(format!("appender {thread}"), move || {
-                // A failure poisons the log; the other threads meet the poison themselves.
+                // A failure poisons the log, so the other threads will stop too.
                 let _ = appender(&env, &log, &oracle, plan);
             })
         })
@@ -187,7 +187,7 @@ fn process(env: &SimEnv, oracle: &Rc<RefCell<Oracle>>, plan: Plan, last: bool) {
     }
 }
 
-/// The steps that follow an append.
+/// What a thread does after an append.
 #[derive(Clone, Copy)]
 enum AfterAppend {
     Sync,
@@ -197,7 +197,7 @@ enum AfterAppend {
     Yield,
 }
 
-/// Each is as often in the list as its weight.
+/// The actions to pick from. Repeating an action increases its weight.
 const AFTER_APPEND: [AfterAppend; 8] = {
     use AfterAppend::{Mark, Sync, Truncate, WriteOut, Yield};
     [Sync, Sync, Sync, Sync, WriteOut, Mark, Truncate, Yield]
@@ -220,13 +220,13 @@ fn appender(env: &SimEnv, log: &Log<SimEnv>, oracle: &Rc<RefCell<Oracle>>, plan:
                 log.sync_to(end)?;
                 let mut oracle = oracle.borrow_mut();
                 oracle.acknowledged = oracle.acknowledged.max(end.0);
-                // Acknowledgements follow positions: every frame that the log reports as durable counts.
+                // Durability is tracked by position, so this also acknowledges other threads' frames.
                 oracle.acknowledged = oracle.acknowledged.max(log.durable().0);
             }
             AfterAppend::WriteOut => {
                 log.write_out()?;
                 let mut oracle = oracle.borrow_mut();
-                oracle.handed_over = oracle.handed_over.max(end.0);
+                oracle.written_to_os = oracle.written_to_os.max(end.0);
             }
             AfterAppend::Mark => log.mark()?,
             AfterAppend::Truncate => {
@@ -244,8 +244,8 @@ fn appender(env: &SimEnv, log: &Log<SimEnv>, oracle: &Rc<RefCell<Oracle>>, plan:
 }
 
 fn drive(harness: &mut Harness, plan: Plan) {
-    // If a failed sync lost the directory's own name, the directory looks as if it had never existed.
-    harness.env().disk().create_dir_all(Path::new(DIR)).expect("the body's disk meets no fault");
+    // Create the directory up front, because a failed sync could otherwise make it disappear without a trace.
+    harness.env().disk().create_dir_all(Path::new(DIR)).expect("harness I/O cannot fail");
     let oracle = Rc::new(RefCell::new(Oracle::default()));
     for start in 0..=STARTS {
         let last = start == STARTS;
@@ -254,10 +254,10 @@ fn drive(harness: &mut Harness, plan: Plan) {
             harness.set_faults(false);
         }
 
-        let mine = Rc::clone(&oracle);
-        let exit = harness.run_process(move |env| process(&env, &mine, plan, last));
-        let unless_damaged = oracle.borrow_mut().unless_damaged.take();
-        if let Some(violation) = unless_damaged {
+        let process_oracle = Rc::clone(&oracle);
+        let exit = harness.run_process(move |env| process(&env, &process_oracle, plan, last));
+        let tentative_violation = oracle.borrow_mut().tentative_violation.take();
+        if let Some(violation) = tentative_violation {
             if harness.damage().is_empty() {
                 harness.violation("durability", violation);
             }
@@ -268,15 +268,15 @@ fn drive(harness: &mut Harness, plan: Plan) {
             return;
         }
 
-        // Data of a failed sync may also leave the page cache.
+        // Like a power loss, a failed sync can drop unsynced data from the page cache.
         let fails_syncs = |event: &FaultEvent| matches!(event.fault, Fault::SyncFail { .. } | Fault::NoSpace { .. });
-        let mut forgets = exit == Exit::Crashed { power: true } || harness.fired().iter().any(fails_syncs);
+        let mut loses_page_cache = exit == Exit::Crashed { power: true } || harness.fired().iter().any(fails_syncs);
         if !matches!(exit, Exit::Crashed { .. }) && !last && roll(plan.seed, "power", start).is_multiple_of(2) {
             harness.power_loss(harness.loss(start));
-            forgets = true;
+            loses_page_cache = true;
         }
-        if forgets {
-            oracle.borrow_mut().handed_over = 0;
+        if loses_page_cache {
+            oracle.borrow_mut().written_to_os = 0;
         }
     }
 }
@@ -284,10 +284,10 @@ fn drive(harness: &mut Harness, plan: Plan) {
 /// Runs one seed with `bugs` planted.
 fn run_seed(seed: u64, bugs: &[&str]) -> Outcome {
     let mut config = WorldConfig::swarm(seed);
-    // At the very end of a log, these two kinds of damage look like a write that never happened.
+    // At the tail of the log, these two faults are indistinguishable from a write that never happened.
     config.faults.misdirected = Rate(0);
     config.faults.lost_write = Rate(0);
-    // The last start needs a readable disk.
+    // The final recovery needs a readable disk.
     config.faults.read_error_sticky_percent = 0;
     // Delayed threads would require more seeds, and these bugs do not need them.
     config.faults.behind = Rate(0);
@@ -297,30 +297,30 @@ fn run_seed(seed: u64, bugs: &[&str]) -> Outcome {
     run(&config, |harness| drive(harness, plan))
 }
 
-/// The number of seeds: `AIDB_SEEDS`, or enough for a few seconds.
+/// Returns how many seeds to run: `AIDB_SEEDS` if set, or else enough for a few seconds.
 fn seeds() -> u64 {
     std::env::var("AIDB_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(scaled(100, 600))
 }
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn acknowledged_frames_survive_anything_that_is_promised() {
+fn acknowledged_frames_survive_tolerated_faults() {
     let mut marks = BTreeSet::new();
     for seed in 0..seeds() {
         let outcome = run_seed(seed, &[]);
         assert_eq!(outcome.violation, None, "seed {seed}");
         marks.extend(outcome.marks);
     }
-    // Unit tests cover the cases that need a disk of a certain fullness, or frames of 256 KiB. Rot below a mark takes
-    // hundreds of seeds, and has a scenario of its own.
-    let elsewhere = ["aof.direct", "aof.no_reserve", "aof.damage_below_mark"];
-    for mark in MARKS.iter().filter(|mark| !elsewhere.contains(mark)) {
+    // Unit tests cover the points that need a nearly full disk or 256 KiB frames. Bit rot before a MARK takes hundreds
+    // of seeds to hit, so it has a dedicated scenario.
+    let covered_elsewhere = ["aof.direct", "aof.no_reserve", "aof.damage_below_mark"];
+    for mark in MARKS.iter().filter(|mark| !covered_elsewhere.contains(mark)) {
         assert!(marks.contains(*mark), "{mark} was never reached");
     }
 }
 
-/// These need many seeds, so only whole runs check them.
-const RARE: [&str; 5] = [
+/// Planted bugs that take many seeds to detect, so only full test runs check them.
+const RARE_BUGS: [&str; 5] = [
     "aof_gap_ignored",
     "aof_ignore_sync_error",
     "aof_marks_ignored",
@@ -332,17 +332,17 @@ const RARE: [&str; 5] = [
 #[ignore = "long: run with --ignored"]
 fn every_planted_bug_is_found() {
     let mut missed = Vec::new();
-    for (bug, what) in PLANTED_BUGS.iter().filter(|(bug, _)| is_whole() || !RARE.contains(bug)) {
+    for (bug, label) in PLANTED_BUGS.iter().filter(|(bug, _)| is_whole() || !RARE_BUGS.contains(bug)) {
         match (0..1500).find(|seed| run_seed(*seed, &[bug]).violation.is_some()) {
             Some(seed) => println!("{bug}: seed {seed}"),
-            None => missed.push(format!("{bug}: {what}")),
+            None => missed.push(format!("{bug}: {label}")),
         }
     }
     assert!(missed.is_empty(), "not found: {missed:#?}");
 }
 
 #[test]
-fn a_seed_is_the_same_run_twice() {
+fn runs_are_deterministic() {
     for seed in 0..scaled(3, 20) {
         let first = run_seed(seed, &[]);
         let second = run_seed(seed, &[]);

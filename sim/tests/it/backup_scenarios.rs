@@ -1,7 +1,8 @@
-//! Checkpoints, backups, restores and read-only views, with a fault at each of their disk operations in turn.
+//! Tests checkpoints, backups, restores and read-only views by injecting a fault at each disk operation in turn.
 
 use super::support::{
-    Content, DIR, Db, both_keyspaces, finished, noting, read_and_close, shuffled, small, sync_fails, write_fails,
+    Content, DIR, Db, both_keyspaces, finished, read_and_close, run_with_state, shuffled, small, sync_fails,
+    write_fails,
 };
 use aidb::backup::{list_in, purge_in, restore_in, verify_in};
 use aidb::base::{ErrorKind, Result};
@@ -37,8 +38,8 @@ fn put(db: &Db, key: &str, value: &str) -> Result<()> {
     db.write(batch).map(|_| ())
 }
 
-/// Tables in both keyspaces, a compaction, and a full log.
-fn life(env: &SimEnv, round: u32) -> Result<Db> {
+/// Writes tables in both keyspaces and leaves one unflushed write in the WAL. Round 1 also compacts.
+fn populate(env: &SimEnv, round: u32) -> Result<Db> {
     let db = open(env, DIR)?;
     for number in 0..6 {
         put(&db, &format!("key {number}"), &format!("value {number} of round {round} {}", "x".repeat(200)))?;
@@ -51,7 +52,7 @@ fn life(env: &SimEnv, round: u32) -> Result<Db> {
     Ok(db)
 }
 
-/// All faults of the disk.
+/// Returns a constructor for each kind of disk fault.
 fn faults() -> [fn(u64) -> FaultEvent; 6] {
     [
         |io| FaultEvent::power_loss(io, true, Loss::ALL),
@@ -63,56 +64,56 @@ fn faults() -> [fn(u64) -> FaultEvent; 6] {
     ]
 }
 
-/// Opens `COPY` on a healthy disk; `Err` contains the reason of a refusal.
-fn opened_or_refused(harness: &mut Harness) -> std::result::Result<[Content; 2], String> {
+/// Reads the database in `COPY` on a healthy disk, or returns the error message.
+fn try_read_copy(harness: &mut Harness) -> std::result::Result<[Content; 2], String> {
     healed(harness, |env| Ok(read(env, COPY).map_err(|error| error.to_string())))
 }
 
-/// RocksDB, Pebble: a checkpoint whose log is not synced, or reaches past the snapshot. Here it is complete and shows
-/// the moment of the call, or it does not open. The original database loses nothing.
+/// A checkpoint must either match the state at the time of the call or fail to open, and the source must lose nothing.
+/// RocksDB and Pebble have had bugs where the checkpoint's WAL was unsynced or extended past the snapshot.
 #[test]
 fn a_checkpoint_is_atomic_under_any_fault() {
     for fault in faults() {
         at_each(fault, |harness| {
-            let seen = noting(harness, |env, seen: &RefCell<(Option<[Content; 2]>, bool)>| {
-                let db = life(env, 1)?;
-                seen.borrow_mut().0 = Some(both_keyspaces(&db)?);
-                let made = db.checkpoint(COPY).is_ok();
-                seen.borrow_mut().1 = made;
+            let progress = run_with_state(harness, |env, progress: &RefCell<(Option<[Content; 2]>, bool)>| {
+                let db = populate(env, 1)?;
+                progress.borrow_mut().0 = Some(both_keyspaces(&db)?);
+                let created = db.checkpoint(COPY).is_ok();
+                progress.borrow_mut().1 = created;
                 put(&db, "only in the log", "a later value")?;
                 db.force_compaction()?;
                 db.close()
             });
 
             harness.power_loss(Loss::ALL);
-            let (before, made) = seen.take();
-            match opened_or_refused(harness) {
+            let (before, created) = progress.take();
+            match try_read_copy(harness) {
                 Ok(read) => assert_eq!(Some(read), before),
-                Err(error) => assert!(!made, "it was acknowledged and does not open: {error}"),
+                Err(error) => assert!(!created, "failed to open an acknowledged copy: {error}"),
             }
 
             if let Some(before) = before {
-                let now = healed(harness, |env| read(env, DIR));
-                assert!(now[0].len() >= before[0].len() && now[0] == now[1]);
+                let current = healed(harness, |env| read(env, DIR));
+                assert!(current[0].len() >= before[0].len() && current[0] == current[1]);
             }
         });
     }
 }
 
-/// The backups of a test, with the content of acknowledged ones.
+/// The number and expected contents of each acknowledged backup.
 #[derive(Default)]
 struct Backups(RefCell<Vec<(u64, [Content; 2])>>);
 
 impl Backups {
-    fn make(&self, db: &Db) -> Result<()> {
+    fn create(&self, db: &Db) -> Result<()> {
         let content = both_keyspaces(db)?;
-        let made = db.backup(BACKUPS)?;
-        self.0.borrow_mut().push((made.number, content));
+        let created = db.backup(BACKUPS)?;
+        self.0.borrow_mut().push((created.number, content));
         Ok(())
     }
 
-    /// Checks that each of them exists and can be restored.
-    fn assert_whole(&self, harness: &mut Harness) {
+    /// Asserts that every acknowledged backup can be restored.
+    fn assert_restorable(&self, harness: &mut Harness) {
         let backups = self.0.borrow().clone();
         healed(harness, move |env| {
             if env.disk().list(Path::new(BACKUPS)).is_err() {
@@ -130,9 +131,9 @@ impl Backups {
                 assert_eq!(read(env, &target)?, expected, "backup {number}");
             }
 
-            // The next backup adopts the files of an interrupted one.
+            // The next backup reuses any files that an interrupted backup left behind.
             let db = open(env, DIR)?;
-            let now = both_keyspaces(&db)?;
+            let current = both_keyspaces(&db)?;
             let number = db.backup(BACKUPS)?.number;
             assert!(listed.backups.iter().all(|backup| backup.number < number));
             db.close()?;
@@ -140,38 +141,38 @@ impl Backups {
             let report = verify_in(env, BACKUPS, None)?;
             assert!(report.is_sound() && report.unused == 0 && report.backups == 1, "{report}");
             restore_in(env, BACKUPS, None, "/restored", None)?;
-            assert_eq!(read(env, "/restored")?, now);
+            assert_eq!(read(env, "/restored")?, current);
             Ok(())
         });
     }
 }
 
-fn a_life_with_backups(harness: &mut Harness) -> Rc<Backups> {
-    noting(harness, |env, backups: &Backups| {
+fn back_up_and_purge(harness: &mut Harness) -> Rc<Backups> {
+    run_with_state(harness, |env, backups: &Backups| {
         for round in 0..3 {
-            let db = life(env, round)?;
-            backups.make(&db)?;
+            let db = populate(env, round)?;
+            backups.create(&db)?;
             db.close()?;
         }
-        // From here on only the newest backup counts.
+        // Only the newest backup must survive the purge.
         backups.0.borrow_mut().drain(..2);
         purge_in(env, BACKUPS, 1)
     })
 }
 
 #[test]
-fn a_crash_anywhere_in_backups_and_their_purge_leaves_the_others_whole() {
-    crash_at_each(|harness| a_life_with_backups(harness).assert_whole(harness));
+fn crash_during_backup_or_purge_keeps_other_backups() {
+    crash_at_each(|harness| back_up_and_purge(harness).assert_restorable(harness));
 }
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn a_failing_disk_costs_no_backup_that_was_acknowledged() {
+fn acknowledged_backups_survive_disk_errors() {
     for fault in &faults()[3..] {
         at_each(fault, |harness| {
-            let backups = a_life_with_backups(harness);
+            let backups = back_up_and_purge(harness);
             harness.power_loss(Loss::ALL);
-            backups.assert_whole(harness);
+            backups.assert_restorable(harness);
         });
     }
 }
@@ -180,54 +181,54 @@ fn a_failing_disk_costs_no_backup_that_was_acknowledged() {
 fn an_interrupted_restore_never_opens_with_partial_data() {
     for fault in faults() {
         at_each(fault, |harness| {
-            let seen = noting(harness, |env, seen: &RefCell<(Option<[Content; 2]>, bool)>| {
-                let db = life(env, 1)?;
+            let progress = run_with_state(harness, |env, progress: &RefCell<(Option<[Content; 2]>, bool)>| {
+                let db = populate(env, 1)?;
                 db.backup(BACKUPS)?;
-                seen.borrow_mut().0 = Some(both_keyspaces(&db)?);
+                progress.borrow_mut().0 = Some(both_keyspaces(&db)?);
                 db.close()?;
                 restore_in(env, BACKUPS, None, COPY, None)?;
-                seen.borrow_mut().1 = true;
+                progress.borrow_mut().1 = true;
                 Ok::<_, aidb::Error>(())
             });
 
             harness.power_loss(Loss::ALL);
-            let (expected, restored) = seen.take();
-            match opened_or_refused(harness) {
+            let (expected, restored) = progress.take();
+            match try_read_copy(harness) {
                 Ok(read) => assert_eq!(Some(read), expected),
                 Err(error) => {
-                    assert!(!restored, "it was acknowledged and does not open: {error}");
-                    let clear = ["INCOMPLETE", "contains no database", "no CURRENT", "cannot lock"];
-                    assert!(clear.iter().any(|word| error.contains(word)), "{error}");
+                    assert!(!restored, "failed to open an acknowledged copy: {error}");
+                    let expected_errors = ["INCOMPLETE", "contains no database", "no CURRENT", "cannot lock"];
+                    assert!(expected_errors.iter().any(|word| error.contains(word)), "{error}");
                 }
             }
 
-            // Its remaining files never pass for the directory of a new database.
+            // A partially restored directory must not be mistaken for a new database.
             if !restored && harness.files().iter().any(|file| file.path == "/copy/INCOMPLETE") {
-                let refused = healed(harness, |env| Ok(open(env, COPY).err()));
-                assert!(refused.is_some_and(|error| error.to_string().contains("INCOMPLETE")));
+                let open_error = healed(harness, |env| Ok(open(env, COPY).err()));
+                assert!(open_error.is_some_and(|error| error.to_string().contains("INCOMPLETE")));
                 healed(harness, |env| restore_in(env, BACKUPS, None, COPY, None));
-                assert_eq!(opened_or_refused(harness).ok(), expected, "a second restore replaces the remains");
+                assert_eq!(try_read_copy(harness).ok(), expected, "a second restore should replace the partial one");
             }
         });
     }
 }
 
-/// The error for a flipped bit in a backup names the file, and only the backups with that file are lost.
+/// The error identifies the corrupt file, and backups that do not reference that file can still be restored.
 #[test]
-fn a_flipped_bit_in_a_backup_is_named() {
+fn reports_path_of_corrupt_backup_file() {
     told(Vec::new(), |harness| {
-        let made = finished(harness, |env| {
-            let db = life(env, 0)?;
+        let created = finished(harness, |env| {
+            let db = populate(env, 0)?;
             db.backup(BACKUPS)?;
             put(&db, "only in the log", "again")?;
             db.backup(BACKUPS)?;
             db.close()
         });
-        made.expect("nothing fails");
+        created.expect("the workload should succeed");
         let log = files(harness, "/backups/logs", "000001.log").remove(0);
         flip(harness, &log, 40);
         healed(harness, move |env| {
-            let error = restore_in(env, BACKUPS, Some(1), COPY, None).expect_err("it is damaged");
+            let error = restore_in(env, BACKUPS, Some(1), COPY, None).expect_err("the backup is corrupt");
             assert_eq!(*error.kind(), ErrorKind::Corruption { file: log.clone(), offset: 16 });
             restore_in(env, BACKUPS, Some(2), COPY, None)?;
             assert_eq!(read(env, COPY)?[0][&b"only in the log"[..]], b"again");
@@ -237,64 +238,64 @@ fn a_flipped_bit_in_a_backup_is_named() {
     });
 }
 
-/// A read-only process opens the directory at any moment of the writer's work. It sees one consistent moment, and
-/// changes nothing.
+/// Opens read-only views while a writer is running. Each must see a consistent snapshot and modify nothing.
 #[test]
-fn a_read_only_view_beside_a_busy_writer_sees_one_moment() {
+fn read_only_view_is_consistent_during_writes() {
     for seed in 0..scaled(5, 20) {
         let outcome = run(&shuffled(seed, 3), |harness| {
-            let looks = finished(harness, |env| {
-                let db = open(env, DIR).expect("the disk is well");
+            let views_opened = finished(harness, |env| {
+                let db = open(env, DIR).expect("no I/O errors are injected");
                 let writer = db.clone();
                 let acknowledged = Arc::new(AtomicU64::new(0));
-                let told = Arc::clone(&acknowledged);
-                let writing = env.spawn_local("writer", move || {
-                    let other = writer.keyspace("other", KeyspaceOptions::default()).expect("the disk is well");
+                let writer_acked = Arc::clone(&acknowledged);
+                let writer_thread = env.spawn_local("writer", move || {
+                    let other =
+                        writer.keyspace("other", KeyspaceOptions::default()).expect("no I/O errors are injected");
                     for number in 0..150u32 {
                         let mut batch = WriteBatch::new();
                         batch.put(format!("left {:02}", number % 40), number.to_string());
                         batch.put_in(&other, format!("right {:02}", number % 40), number.to_string());
                         batch.put("last", number.to_string());
-                        let info = writer.write(batch).expect("the disk is well");
-                        told.store(info.seq.0, Ordering::Relaxed);
+                        let info = writer.write(batch).expect("no I/O errors are injected");
+                        writer_acked.store(info.seq.0, Ordering::Relaxed);
                     }
                 });
 
-                let mut looks = 0;
+                let mut views_opened = 0;
                 let mut newest = None;
                 while newest != Some(149) {
-                    looks += 1;
-                    newest = look(env, &acknowledged);
+                    views_opened += 1;
+                    newest = check_view(env, &acknowledged);
                 }
 
-                writing.join();
-                db.close().expect("the disk is well");
-                looks
+                writer_thread.join();
+                db.close().expect("no I/O errors are injected");
+                views_opened
             });
-            assert!(looks > 2, "only {looks} looks");
+            assert!(views_opened > 2, "only {views_opened} views were opened");
             healed(harness, |env| read(env, DIR));
         });
         assert_eq!(outcome.violation, None);
     }
 }
 
-/// Returns the newest batch in a view, after checking that the view has this batch and all earlier ones completely.
-fn look(env: &SimEnv, acknowledged: &AtomicU64) -> Option<u32> {
+/// Opens a view and returns its newest batch number, after checking that every batch up to it is fully visible.
+fn check_view(env: &SimEnv, acknowledged: &AtomicU64) -> Option<u32> {
     let view = match Engine::open_read_only_in(env.clone(), DIR, small()) {
         Ok(view) => view,
         Err(error) if *error.kind() == ErrorKind::WouldBlock => return None,
         Err(error) => panic!("{error}"),
     };
     let acknowledged = acknowledged.load(Ordering::Relaxed);
-    view.refresh().expect("the disk is well");
-    assert!(view.visible_seq().0 >= acknowledged, "it is behind");
-    let last = view.get("last").expect("the disk is well")?;
+    view.refresh().expect("no I/O errors are injected");
+    assert!(view.visible_seq().0 >= acknowledged, "the refreshed view is stale");
+    let last = view.get("last").expect("no I/O errors are injected")?;
     let count: u32 = String::from_utf8_lossy(&last).parse().expect("digits");
-    let other = view.keyspace("other").expect("it was written to");
+    let other = view.keyspace("other").expect("the keyspace should exist");
     for number in count.saturating_sub(39)..=count {
-        for (of, side) in [(&view, "left"), (&other, "right")] {
+        for (keyspace, side) in [(&view, "left"), (&other, "right")] {
             let key = format!("{side} {:02}", number % 40);
-            let found = of.get(&key).expect("the disk is well");
+            let found = keyspace.get(&key).expect("no I/O errors are injected");
             assert_eq!(found.as_deref(), Some(number.to_string().as_bytes()), "{key} at {count}");
         }
     }

@@ -1,6 +1,6 @@
-//! Large values in separate files, with a fault at each disk operation: writing, moving and deleting them.
+//! Tests writing, relocating and deleting blob files by injecting a fault at each disk operation in turn.
 
-use super::support::{Content, DIR, Db, calmly, content, noting, read_and_close, sync_fails};
+use super::support::{Content, DIR, Db, content, read_and_close, run_fault_free, run_with_state, sync_fails};
 use aidb::base::Result;
 use aidb::lsm::ops::repair::{RepairOptions, repair_in};
 use aidb::lsm::{Compression, Engine, Options};
@@ -31,19 +31,19 @@ fn reopened(harness: &mut Harness) -> Content {
     healed(harness, |env| read_and_close(&open(env)?, content))
 }
 
-fn large(number: u32, round: u32) -> String {
+fn large_value(number: u32, round: u32) -> String {
     format!("{number} of round {round} {}", "x".repeat(200))
 }
 
-/// Overwrites most values, so that a compaction moves the rest and deletes the old files. Adds acknowledged values to
-/// `known`.
-fn collecting_life(env: &SimEnv, known: &RefCell<Content>) -> Result<()> {
+/// Overwrites most values, so that compaction relocates the rest and deletes the old blob files. Records acknowledged
+/// writes in `acknowledged`.
+fn run_gc_workload(env: &SimEnv, acknowledged: &RefCell<Content>) -> Result<()> {
     let db = open(env)?;
     let put = |number: u32, round: u32| {
         let key = format!("key {number}");
-        let value = large(number, round);
+        let value = large_value(number, round);
         db.put(&key, &value)?;
-        known.borrow_mut().insert(key.into(), value.into());
+        acknowledged.borrow_mut().insert(key.into(), value.into());
         Ok::<(), aidb::Error>(())
     };
     for number in 0..8 {
@@ -62,17 +62,17 @@ fn collecting_life(env: &SimEnv, known: &RefCell<Content>) -> Result<()> {
 }
 
 #[test]
-fn a_crash_anywhere_in_a_collection_costs_no_value() {
-    let outcome = calmly(|env| collecting_life(env, &RefCell::default()));
+fn blob_gc_survives_any_crash() {
+    let outcome = run_fault_free(|env| run_gc_workload(env, &RefCell::default()));
     assert!(outcome.marks.contains("lsm.value_collected"), "nothing was collected");
     crash_at_each(|harness| {
-        let known = noting(harness, collecting_life);
+        let acknowledged = run_with_state(harness, run_gc_workload);
         let read = reopened(harness);
-        for (key, value) in &*known.borrow() {
-            let kept = read.get(key).expect("it was acknowledged");
-            // The value of the next round may be present without an answer.
-            let is_next = kept.get(..2) == value.get(..2) && kept.len() == value.len();
-            assert!(kept == value || is_next, "{} is another value", key.escape_ascii());
+        for (key, value) in &*acknowledged.borrow() {
+            let recovered = read.get(key).expect("an acknowledged key was lost");
+            // The next round's write may have been applied without being acknowledged.
+            let is_next = recovered.get(..2) == value.get(..2) && recovered.len() == value.len();
+            assert!(recovered == value || is_next, "{} has the wrong value", key.escape_ascii());
         }
     });
 }
@@ -80,34 +80,34 @@ fn a_crash_anywhere_in_a_collection_costs_no_value() {
 #[test]
 fn a_failed_sync_anywhere_loses_no_value() {
     at_each(sync_fails, |harness| {
-        let known = noting(harness, collecting_life);
+        let acknowledged = run_with_state(harness, run_gc_workload);
         harness.power_loss(Loss::ALL);
         let read = reopened(harness);
-        assert!(known.borrow().keys().all(|key| read.contains_key(key)), "an acknowledged key is gone");
+        assert!(acknowledged.borrow().keys().all(|key| read.contains_key(key)), "an acknowledged key was lost");
     });
 }
 
-/// The error for damage in a value file names the file. A repair reports the lost key and keeps all others.
+/// The corruption error identifies the blob file. Repair reports the lost key and keeps all the others.
 #[test]
-fn a_damaged_value_is_named_and_a_repair_loses_that_key_alone() {
-    for at in [60, 5] {
+fn repair_drops_only_key_with_corrupt_blob() {
+    for offset in [60, 5] {
         told(Vec::new(), |harness| {
             process(harness, |env| {
                 let db = open(env)?;
                 for number in 0..8 {
-                    db.put(format!("key {number}"), large(number, 0))?;
+                    db.put(format!("key {number}"), large_value(number, 0))?;
                 }
                 db.flush()?;
                 db.close()
             });
 
             let file = files(harness, DIR, ".val").pop().expect("the values are large");
-            flip(harness, &file, at);
+            flip(harness, &file, offset);
             let lost = healed(harness, move |env| {
                 if let Ok(db) = open(env) {
-                    let error = db.get("key 0").expect_err("its value is damaged");
+                    let error = db.get("key 0").expect_err("the value is corrupt");
                     assert!(error.is_corruption() && error.to_string().contains(".val"), "{error}");
-                    assert!(!db.validate_integrity()?.is_sound(), "validation misses it");
+                    assert!(!db.validate_integrity()?.is_sound(), "validation missed the corruption");
                     assert!(db.get("key 1")?.is_some());
                     db.close()?;
                 }
@@ -118,10 +118,10 @@ fn a_damaged_value_is_named_and_a_repair_loses_that_key_alone() {
             });
 
             let first = Some(b"key 0".to_vec());
-            // A damaged header costs nothing: the repair moves the values into tables.
-            assert_eq!(lost, if at == 60 { vec![first] } else { Vec::new() });
+            // A corrupt header loses no data, because repair moves the values into tables.
+            assert_eq!(lost, if offset == 60 { vec![first] } else { Vec::new() });
             let read = reopened(harness);
-            assert_eq!(read.len(), if at == 60 { 7 } else { 8 });
+            assert_eq!(read.len(), if offset == 60 { 7 } else { 8 });
             assert!(read.iter().all(|(key, value)| value.starts_with(&key[4..])));
         });
     }

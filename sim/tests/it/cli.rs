@@ -1,4 +1,4 @@
-//! The command line of `sim`: its output, its exit codes, and the workflow from a failing seed to a shrunk case.
+//! Tests the `sim` CLI: its output, its exit codes, and the workflow from a failing seed to a shrunk case.
 #![allow(clippy::disallowed_methods, reason = "reads what the program wrote")]
 
 use std::io::{BufRead, BufReader, Read};
@@ -31,7 +31,7 @@ fn usage_errors_suggest_a_fix() {
 }
 
 #[test]
-fn every_command_explains_itself() {
+fn every_command_has_help() {
     let dir = tempfile::tempdir().unwrap();
     for command in ["run", "swarm", "sweep", "enum", "check", "min", "replay", "diff", "trace", "mutants", "marks"] {
         let (output, text) = sim(dir.path(), &[command, "--help"]);
@@ -41,7 +41,7 @@ fn every_command_explains_itself() {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn a_failure_goes_from_seed_to_small_case() {
+fn failing_seed_can_be_replayed_and_shrunk() {
     let dir = tempfile::tempdir().unwrap();
     let planted = ["--planted", "table_dir_not_synced"];
     let (output, text) = sim(dir.path(), &[&["swarm", "--seeds", "0..200", "--jobs", "1"][..], &planted].concat());
@@ -65,15 +65,15 @@ fn a_failure_goes_from_seed_to_small_case() {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn a_sweep_goes_on_after_violations_and_prints_one_case_of_each() {
+fn sweep_continues_and_prints_one_case_per_violation() {
     let dir = tempfile::tempdir().unwrap();
     let arguments = ["sweep", "--profile", "engine:0..12,txn:3..5", "--shrink", "1s", "--print-cases"];
     let (output, text) = sim(dir.path(), &[&arguments[..], &["--planted", "table_dir_not_synced"]].concat());
     assert_eq!(output.status.code(), Some(1), "{text}");
     assert!(text.contains("12 seeds") && text.contains("2 seeds") && !text.contains("resume:"), "{text}");
     let cases: Vec<&str> = text.lines().filter(|line| line.starts_with("{\"format\"")).collect();
-    let found = text.lines().filter(|line| line.starts_with("new: ")).count();
-    assert!(found > 0 && cases.len() == found, "{text}");
+    let new_violations = text.lines().filter(|line| line.starts_with("new: ")).count();
+    assert!(new_violations > 0 && cases.len() == new_violations, "{text}");
     std::fs::write(dir.path().join("printed.simcase"), cases[0]).unwrap();
     let (output, text) = sim(dir.path(), &["replay", "printed.simcase"]);
     assert_eq!(output.status.code(), Some(1), "{text}");
@@ -87,7 +87,7 @@ fn a_stopped_sweep_prints_its_resume_command() {
     let mut sweep = command.stdout(Stdio::piped()).spawn().unwrap();
     let mut out = BufReader::new(sweep.stdout.take().unwrap());
     let mut text = String::new();
-    // It handles signals from its first line of output on.
+    // The signal handler is installed by the time the first line is printed.
     out.read_line(&mut text).unwrap();
     assert!(Command::new("kill").args(["-TERM", &sweep.id().to_string()]).status().unwrap().success());
     out.read_to_string(&mut text).unwrap();
@@ -97,7 +97,7 @@ fn a_stopped_sweep_prints_its_resume_command() {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn a_trace_can_be_compared_and_read() {
+fn traces_can_be_diffed_and_rendered() {
     let dir = tempfile::tempdir().unwrap();
     let (output, _) = sim(dir.path(), &["trace", "--seed", "3", "--format", "jsonl"]);
     std::fs::write(dir.path().join("a.jsonl"), &output.stdout).unwrap();

@@ -1,5 +1,5 @@
-//! Several nodes under simulation, in amounts that fit plain `cargo test`; `sim swarm --profile cluster` runs them
-//! without a limit.
+//! Runs the cluster simulation with few enough seeds for `cargo test`. Use `sim swarm --profile cluster` to run it
+//! indefinitely.
 #![cfg(target_os = "linux")]
 
 use super::support::{assert_deterministic, assert_found};
@@ -9,7 +9,7 @@ use aidb_sim::test_scale::scaled;
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn no_seed_violates_anything() {
+fn random_seeds_pass() {
     let runs = scaled(10, 1_000);
     let totals = campaign::check(Profile::Cluster, 0..runs);
     assert!(totals.crash_runs > runs / 8, "only {} of the runs crashed", totals.crash_runs);
@@ -17,12 +17,12 @@ fn no_seed_violates_anything() {
     let faults =
         ["nodes apart", "node stands still", "frame lost", "frame doubled", "frame late", "power loss, every node"];
     for fault in faults {
-        assert!(totals.faults.contains_key(fault), "no run met this: {fault}");
+        assert!(totals.faults.contains_key(fault), "this fault was never injected: {fault}");
     }
 }
 
 #[test]
-fn the_same_seed_is_the_same_run() {
+fn runs_are_deterministic() {
     assert_deterministic(Profile::Cluster, 0..scaled(1, 40));
 }
 

@@ -1,6 +1,6 @@
-//! Tables that move to the cold directory and back, with a crash, a power loss or a disk error at each operation.
+//! Moves tables to the cold directory and back, injecting a crash, power loss or disk error at each operation in turn.
 
-use super::support::{DIR, fail_everywhere, noting, small, sync_fails, verified};
+use super::support::{DIR, fail_everywhere, run_with_state, small, sync_fails, verified};
 use aidb::base::Result;
 use aidb::env::{Disk, Env};
 use aidb::lsm::{ColdStorage, Engine, Options};
@@ -12,7 +12,7 @@ const COLD: &str = "/cold";
 /// The number of keys.
 const KEYS: u32 = 24;
 
-/// Opens the engine with this many cold levels.
+/// Opens the engine with `levels` levels in cold storage.
 fn open(env: &SimEnv, levels: usize) -> Result<Engine<SimEnv>> {
     let options = Options { table_bytes: 1 << 10, cold: Some(ColdStorage { dir: COLD.into(), levels }), ..small() };
     Engine::open_in(env.clone(), DIR, options)
@@ -23,7 +23,7 @@ fn key(number: u32) -> String {
 }
 
 /// Writes keys, and moves all tables to the cold directory and back; `written` counts the acknowledged keys.
-fn life(env: &SimEnv, written: &Cell<u32>) -> Result<()> {
+fn workload(env: &SimEnv, written: &Cell<u32>) -> Result<()> {
     for levels in [1, 0, 2] {
         let db = open(env, levels)?;
         for number in written.get()..written.get() + KEYS / 3 {
@@ -32,8 +32,8 @@ fn life(env: &SimEnv, written: &Cell<u32>) -> Result<()> {
         }
         db.force_compaction()?;
         let cold = db.statistics().cold_bytes();
-        let all = db.statistics().table_bytes();
-        assert_eq!(cold, if levels == 0 { 0 } else { all }, "with {levels} cold levels");
+        let total = db.statistics().table_bytes();
+        assert_eq!(cold, if levels == 0 { 0 } else { total }, "with {levels} cold levels");
         db.close()?;
     }
     Ok(())
@@ -49,22 +49,22 @@ fn check(env: &SimEnv, written: u32) -> Result<()> {
     let view = Engine::open_read_only_in(env.clone(), DIR, Options::default())?;
     assert!(view.iter().count() as u32 >= written);
     let cold = env.disk().list(COLD.as_ref());
-    assert!(written == 0 || cold.is_ok_and(|entries| entries.len() > 2), "LOCK, COLD and a table");
+    assert!(written == 0 || cold.is_ok_and(|entries| entries.len() > 2), "expected LOCK, COLD and a table");
     Ok(())
 }
 
-fn story(config: &WorldConfig) -> Outcome {
+fn scenario(config: &WorldConfig) -> Outcome {
     run(config, |harness| {
-        let written = noting(harness, life);
+        let written = run_with_state(harness, workload);
         harness.power_loss(Loss::ALL);
         healed(harness, move |env| check(env, written.get()));
         assert!(files(harness, DIR, ".tmp").is_empty() && files(harness, COLD, ".tmp").is_empty());
     })
 }
 
-/// Returns the first violation over every fault at every operation.
-fn wrong(planted: Option<&str>) -> Option<String> {
-    fail_everywhere(planted, story, |io| {
+/// Injects every fault at every disk operation, and returns the first violation.
+fn first_violation(planted: Option<&str>) -> Option<String> {
+    fail_everywhere(planted, scenario, |io| {
         let mut events = vec![
             FaultEvent::process_crash(io, io % 2 == 0),
             sync_fails(io),
@@ -79,14 +79,14 @@ fn wrong(planted: Option<&str>) -> Option<String> {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn tables_move_over_and_back_whatever_fails() {
-    assert_eq!(wrong(None), None);
+fn cold_table_moves_survive_any_fault() {
+    assert_eq!(first_violation(None), None);
 }
 
 #[test]
 #[ignore = "minutes: run with --include-ignored, as .ci/run all does"]
-fn planted_bugs_of_the_cold_directory_are_found() {
+fn detects_planted_cold_storage_bugs() {
     for bug in ["cold_dir_not_synced", "cold_tables_removed_early"] {
-        assert!(wrong(Some(bug)).is_some(), "{bug} is not found");
+        assert!(first_violation(Some(bug)).is_some(), "{bug} was not detected");
     }
 }

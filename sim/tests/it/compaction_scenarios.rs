@@ -1,9 +1,8 @@
-//! Bugs that compactions of other engines had: keys split between tables, shared inputs, and cleared data that
-//! returned.
+//! Tests for compaction bugs seen in other engines: keys split across tables, shared inputs, and resurrected data.
 //!
-//! Each scenario runs without its planted bug, and with it where there is one: then the bug must be found.
+//! Each scenario must pass normally. If it has a matching planted bug, it must also detect that bug.
 
-use super::support::{DIR, Db, noting, planting, run_once, shuffled, small, verified};
+use super::support::{DIR, Db, run_once, run_with_state, shuffled, small, verified, with_planted_bug};
 use aidb::Result;
 use aidb::env::{Env, EnvJoin};
 use aidb::lsm::{Engine, KeyspaceOptions, Options, Snapshot};
@@ -19,19 +18,19 @@ fn open(env: &SimEnv, background_threads: usize) -> Result<Db> {
 
 fn check_snapshots(snapshots: &[(u32, Snapshot<SimEnv>)]) -> Result<()> {
     for (round, snapshot) in snapshots {
-        let value = snapshot.get("hot")?.expect("it was put");
+        let value = snapshot.get("hot")?.expect("the key should exist");
         assert!(
             value.starts_with(format!("round {round} ").as_bytes()),
-            "the snapshot of round {round} has another value"
+            "the snapshot of round {round} has the wrong value"
         );
         assert_eq!(snapshot.iter().rev().count(), 3);
     }
     Ok(())
 }
 
-/// One key with more versions than fit into a table.
-fn one_hot_key(bug: Option<&str>) -> Option<Violation> {
-    let outcome = run_once(&planting(bug, world(Vec::new())), |env| {
+/// Compacts a key that has more versions than fit in one table.
+fn compact_hot_key(bug: Option<&str>) -> Option<Violation> {
+    let outcome = run_once(&with_planted_bug(bug, world(Vec::new())), |env| {
         let db = open(env, 1)?;
         let mut snapshots = Vec::new();
         for key in ["cold", "warm"] {
@@ -52,29 +51,29 @@ fn one_hot_key(bug: Option<&str>) -> Option<Violation> {
         drop(snapshots);
         db.delete("hot")?;
         db.compact_range("hot"..="hot")?;
-        assert!(db.get("hot")?.is_none(), "an older version is back");
+        assert!(db.get("hot")?.is_none(), "an older version reappeared");
         db.close()
     });
     outcome.violation
 }
 
-/// LevelDB 13e3c4e: versions of one user key in two tables of a level, and only the newer table was compacted further
-/// down.
+/// LevelDB 13e3c4e: a user key's versions were split across two tables in one level, and only the newer table was
+/// compacted to the next level.
 #[test]
 fn versions_of_a_key_stay_in_one_table() {
-    assert_eq!(one_hot_key(None), None);
-    assert!(one_hot_key(Some("compaction_splits_user_key")).is_some(), "nobody notices a key in two tables");
+    assert_eq!(compact_hot_key(None), None);
+    assert!(compact_hot_key(Some("compaction_splits_user_key")).is_some(), "failed to detect a key in two tables");
 }
 
-/// Compactions by three threads, beside those that a client requests.
-fn busy_threads(seed: u64, bug: Option<&str>) -> Option<Violation> {
-    let outcome = run_once(&planting(bug, shuffled(seed, 4)), |env| {
+/// Runs manual compactions while three background threads are also compacting.
+fn compact_concurrently(seed: u64, bug: Option<&str>) -> Option<Violation> {
+    let outcome = run_once(&with_planted_bug(bug, shuffled(seed, 4)), |env| {
         let db = open(env, 3)?;
-        let asking = db.clone();
-        let asked = env.spawn("asks", move || {
+        let compactor_db = db.clone();
+        let compactor = env.spawn("asks", move || {
             for round in 0..6 {
                 let from = format!("key {:02}", round * 5);
-                asking.compact_range(from.as_str()..).expect("the disk is well");
+                compactor_db.compact_range(from.as_str()..).expect("no I/O errors are injected");
             }
         });
 
@@ -86,37 +85,37 @@ fn busy_threads(seed: u64, bug: Option<&str>) -> Option<Violation> {
             }
         }
 
-        asked.expect("there is room for a thread").join();
+        compactor.expect("the thread should spawn").join();
         for key in 0..40 {
-            // The last of the writes to it.
+            // Find the last write to this key.
             let number = (200..240u32).find(|number| number * 7 % 40 == key).expect("all keys were written");
             let found = db.get(format!("key {key:02}"))?;
-            let right = match &found {
+            let is_correct = match &found {
                 None => number % 5 == 0,
                 Some(value) => number % 5 != 0 && value.starts_with(format!("{number} ").as_bytes()),
             };
-            assert!(right, "key {key} is {found:?}");
+            assert!(is_correct, "key {key} is {found:?}");
         }
         verified(&db)?.close()
     });
     outcome.violation
 }
 
-/// RocksDB, lsm-tree 42fd6e5e: two compactions shared an input, and deleted entries returned.
+/// RocksDB and lsm-tree 42fd6e5e: two compactions shared an input table, which resurrected deleted entries.
 #[test]
 fn concurrent_compactions_share_no_table() {
     for seed in 0..scaled(10, 40) {
-        assert_eq!(busy_threads(seed, None), None, "seed {seed}");
+        assert_eq!(compact_concurrently(seed, None), None, "seed {seed}");
     }
-    let found = (0..40).any(|seed| busy_threads(seed, Some("compactions_share_inputs")).is_some());
-    assert!(found, "nobody notices a shared input");
+    let found = (0..40).any(|seed| compact_concurrently(seed, Some("compactions_share_inputs")).is_some());
+    assert!(found, "failed to detect a shared input");
 }
 
-/// fjall 5a6db12: the entries of a cleared keyspace returned after a reopening.
+/// fjall 5a6db12: entries in a cleared keyspace reappeared after the database was reopened.
 #[test]
 fn a_cleared_keyspace_stays_empty() {
     crash_at_each(|harness| {
-        let cleared = noting(harness, |env, cleared: &Cell<bool>| {
+        let cleared = run_with_state(harness, |env, cleared: &Cell<bool>| {
             let db = open(env, 1)?;
             let keyspace = db.keyspace("cleared", KeyspaceOptions::default())?;
             for number in 0..12 {
@@ -136,9 +135,9 @@ fn a_cleared_keyspace_stays_empty() {
             healed(harness, move |env| {
                 let db = open(env, 1)?;
                 let keyspace = db.keyspace("cleared", KeyspaceOptions::default())?;
-                assert!(!cleared || keyspace.iter().count() == 0, "what was cleared is back");
+                assert!(!cleared || keyspace.iter().count() == 0, "cleared data reappeared");
                 keyspace.force_compaction()?;
-                assert!(!cleared || keyspace.iter().count() == 0, "what was cleared is back after a compaction");
+                assert!(!cleared || keyspace.iter().count() == 0, "cleared data reappeared after a compaction");
                 db.close()
             });
         }

@@ -1,7 +1,7 @@
-//! Replays every case of `corpus/sim/`.
+//! Replays every case in `corpus/sim/`.
 //!
-//! A case names planted bugs: with them it must fail in the stated way, and without them it must pass. When a change of
-//! the code moves its schedule, a variant takes its place. A case of a real bug names none and must pass.
+//! A case that lists planted bugs must fail as recorded when they are enabled, and pass otherwise. If a code change has
+//! shifted its schedule, the test searches for a variant that still fails. Cases for real bugs list none and must pass.
 #![allow(clippy::disallowed_methods, reason = "reads the corpus, not a database")]
 
 use aidb_sim::case::Case;
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 fn cases() -> Vec<PathBuf> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../corpus/sim");
     let mut cases: Vec<PathBuf> = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
-    // The cases of whole nodes have a directory, and a test in `sim/node`.
+    // Skip the subdirectory with full-node cases, which `sim/node` tests.
     cases.retain(|path| path.is_file());
     cases.sort();
     cases

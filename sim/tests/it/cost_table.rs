@@ -1,6 +1,6 @@
-//! The rows of the table of costs that depend on a clock or on background threads: trees, and calls of `Replicated`.
+//! Cost table rows that depend on the clock or on background threads: LSM tree costs and `Replicated` calls.
 //!
-//! The simulator makes them exact. `docs/testing/costs.md` describes the table.
+//! Running them in the simulator makes them reproducible. See `docs/testing/costs.md` for the table.
 
 mod amplification;
 #[allow(clippy::disallowed_methods, reason = "the figures are real files")]
@@ -27,7 +27,7 @@ fn key(number: u64) -> [u8; 8] {
     (number + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes()
 }
 
-/// Writes scattered keys with values that do not compress.
+/// Writes scattered keys with incompressible values.
 fn fill(env: &SimEnv, db: &Db, numbers: std::ops::Range<u64>) {
     let mut batch = WriteBatch::new();
     for number in numbers {
@@ -41,8 +41,8 @@ fn block_lookups(statistics: &Statistics) -> u64 {
     statistics.cache_hits + statistics.cache_misses
 }
 
-/// Returns the mean block lookups of short scans.
-fn scan(db: &Db) -> f64 {
+/// Returns the mean number of block lookups per short scan.
+fn lookups_per_scan(db: &Db) -> f64 {
     let before = block_lookups(&db.statistics());
     for number in 0..SCANS {
         assert!(db.range(key(number)..).take(10).count() > 0);
@@ -50,8 +50,8 @@ fn scan(db: &Db) -> f64 {
     (block_lookups(&db.statistics()) - before) as f64 / SCANS as f64
 }
 
-/// A fill leaves several tables in level 0. Readers must not pay for them for ever, although writes keep the engine
-/// from being idle.
+/// Measures scans after a bulk load has left several tables in L0. Those tables must eventually be compacted, even
+/// though writes keep the engine from going idle.
 fn scans_after_a_fill(env: &SimEnv) -> f64 {
     let options = Options { durability: Durability::Os, l0_compaction_files: 8, ..Options::default() };
     let db = Engine::open_in(env.clone(), DIR, options).unwrap();
@@ -61,17 +61,17 @@ fn scans_after_a_fill(env: &SimEnv) -> f64 {
     }
 
     for _ in 0..5 {
-        scan(&db);
+        lookups_per_scan(&db);
         fill(env, &db, 0..1);
         env.sleep(Duration::from_millis(500));
     }
 
-    let lookups = scan(&db);
+    let lookups = lookups_per_scan(&db);
     db.close().unwrap();
     lookups
 }
 
-/// Returns the bytes that flushes and compactions write for an entry, and those that an entry then takes in tables.
+/// Returns the bytes per entry written by flushes and compactions, and the bytes per entry stored in tables.
 fn load(env: &SimEnv) -> [f64; 2] {
     const ENTRIES: u64 = 6000;
     let options = Options {
@@ -85,15 +85,15 @@ fn load(env: &SimEnv) -> [f64; 2] {
     let db = Engine::open_in(env.clone(), DIR, options).unwrap();
     for first in (0..ENTRIES).step_by(50) {
         fill(env, &db, first..first + 50);
-        // Compactions keep pace with this rate.
+        // Pace the writes so that compaction keeps up.
         env.sleep(Duration::from_millis(100));
     }
 
     db.flush().unwrap();
 
-    let all = db.statistics();
+    let stats = db.statistics();
     db.close().unwrap();
-    [all.flush_bytes + all.compaction_bytes_written, all.table_bytes()].map(|bytes| bytes as f64 / ENTRIES as f64)
+    [stats.flush_bytes + stats.compaction_bytes_written, stats.table_bytes()].map(|bytes| bytes as f64 / ENTRIES as f64)
 }
 
 #[test]
@@ -110,10 +110,10 @@ fn trees() {
     sheet.hold(&figures_path("trees"));
 }
 
-/// The figures are those of the leader's engine.
+/// Measures the engine operations that each call causes on the leader.
 #[cfg(target_os = "linux")]
 #[test]
-fn calls_of_replicated() {
+fn replicated_calls() {
     use aidb::replicated::{Cluster, Replicated};
     use std::cell::RefCell;
 
@@ -139,8 +139,8 @@ fn calls_of_replicated() {
         ("lock and unlock", |map, _| map.lock("lock", Duration::from_secs(5))?.unlock()),
     ];
 
-    let calm = aidb_sim::test(0..1).faults(|_| aidb_sim::FaultConfig::default()).shrink_runs(0);
-    calm.nodes(3).run(
+    let fault_free = aidb_sim::test(0..1).faults(|_| aidb_sim::FaultConfig::default()).shrink_runs(0);
+    fault_free.nodes(3).run(
         |node, rows: &RefCell<Vec<[f64; 3]>>| {
             let cluster =
                 Cluster::over(node.net()).command("store", |data, key| data.put(key, "").map(|()| Vec::new()));
@@ -148,11 +148,11 @@ fn calls_of_replicated() {
             map.put("ready", "")?;
 
             if map.status()?.is_leader() {
-                // The first calls of the other nodes are over by then.
+                // Wait for the other nodes to finish their initial calls.
                 node.env().sleep(Duration::from_secs(2));
                 let counts = || {
-                    let all = map.statistics().engine;
-                    [all.gets, all.write_operations, all.write_bytes]
+                    let stats = map.statistics().engine;
+                    [stats.gets, stats.write_operations, stats.write_bytes]
                 };
 
                 for (_, call) in CALLS {
@@ -161,14 +161,15 @@ fn calls_of_replicated() {
                         call(&map, step)?;
                     }
                     let after = counts();
-                    rows.borrow_mut().push([0, 1, 2].map(|at| (after[at] - before[at]) as f64 / STEPS as f64));
+                    rows.borrow_mut()
+                        .push([0, 1, 2].map(|column| (after[column] - before[column]) as f64 / STEPS as f64));
                 }
             }
             node.done();
             map.close()
         },
         |_, rows| {
-            assert_eq!(rows.borrow().len(), CALLS.len(), "one node has led");
+            assert_eq!(rows.borrow().len(), CALLS.len(), "exactly one node should have been the leader");
             let mut sheet = Sheet::new(COLUMNS);
             for ((name, _), figures) in CALLS.iter().zip(rows.borrow().iter()) {
                 sheet.add(name.to_string(), figures);

@@ -1,57 +1,58 @@
-//! One thread is delayed, at each of its steps in turn, for longer than a flush and a compaction take.
+//! Delays a thread at each switch point in turn, for long enough that a flush and a compaction can finish.
 
-use super::support::{DIR, Db, planting, run_once};
+use super::support::{DIR, Db, run_once, with_planted_bug};
 use aidb::env::EnvJoin;
 use aidb::lsm::{BEHIND_PLANTED_BUGS, Engine, Options};
 use aidb_sim::story::world;
 use aidb_sim::test_scale::scaled;
 use aidb_sim::{At, Fault, FaultEvent, SimEnv, Violation};
 
-/// Longer than all operations of the other threads meanwhile.
-const BEHIND: Fault = Fault::Behind { ns: 50_000_000 };
+/// A delay that is long enough for the other threads to finish all their operations.
+const DELAY: Fault = Fault::Behind { ns: 50_000_000 };
 
 /// Takes snapshots of a key that another thread overwrites, flushes and compacts.
-fn snapshots_beside_compactions(env: &SimEnv, db: &Db) {
-    db.put("key", "first").expect("the disk is well");
-    let theirs = db.clone();
+fn snapshot_during_compaction(env: &SimEnv, db: &Db) {
+    db.put("key", "first").expect("no I/O errors are injected");
+    let reader_db = db.clone();
     let reader = env.spawn_local("reader", move || {
         for _ in 0..3 {
-            let found = theirs.snapshot().get("key").expect("the disk is well");
-            assert!(found.is_some(), "a snapshot misses a key that always has a value");
+            let found = reader_db.snapshot().get("key").expect("no I/O errors are injected");
+            assert!(found.is_some(), "a snapshot is missing a key that always has a value");
         }
     });
 
     for _ in 0..3 {
-        db.put("key", "next").expect("the disk is well");
-        db.force_compaction().expect("the disk is well");
+        db.put("key", "next").expect("no I/O errors are injected");
+        db.force_compaction().expect("no I/O errors are injected");
     }
-    assert!(reader.join(), "the reader ends well");
+    assert!(reader.join(), "the reader panicked");
 }
 
-/// Scans keys that another thread ingests, and one that it writes afterwards.
-fn scans_beside_ingests(env: &SimEnv, db: &Db) {
+/// Scans while another thread repeatedly ingests two keys and then writes a third.
+fn scan_during_ingest(env: &SimEnv, db: &Db) {
     let write = |round| {
-        db.ingest([("a", [round]), ("b", [round])]).expect("the disk is well");
-        db.put("c", [round]).expect("the disk is well");
+        db.ingest([("a", [round]), ("b", [round])]).expect("no I/O errors are injected");
+        db.put("c", [round]).expect("no I/O errors are injected");
     };
     write(1);
-    let theirs = db.clone();
+    let reader_db = db.clone();
     let reader = env.spawn_local("reader", move || {
         for _ in 0..3 {
-            let found: Vec<_> = theirs.iter().map(|entry| entry.expect("the disk is well").value[0]).collect();
+            let found: Vec<_> =
+                reader_db.iter().map(|entry| entry.expect("no I/O errors are injected").value[0]).collect();
             let is_legal = |round| found == [round, round, round] || found == [round, round, round - 1];
             assert!((1..4).any(is_legal), "a scan sees {found:?}");
         }
     });
     write(2);
     write(3);
-    assert!(reader.join(), "the reader ends well");
+    assert!(reader.join(), "the reader panicked");
 }
 
-/// Delays the thread that reaches a switch point, for every `step`th point; returns the first violation.
-fn first_wrong(scenario: fn(&SimEnv, &Db), step: u64, planted: Option<&str>) -> Option<Violation> {
+/// Runs the scenario with a delay at every `step`th switch point in turn, and returns the first violation.
+fn first_violation(scenario: fn(&SimEnv, &Db), step: u64, planted: Option<&str>) -> Option<Violation> {
     let runs = (0..).step_by(step as usize).map(|at| {
-        run_once(&planting(planted, world(vec![FaultEvent { at: At::Point(at), fault: BEHIND }])), move |env| {
+        run_once(&with_planted_bug(planted, world(vec![FaultEvent { at: At::Point(at), fault: DELAY }])), move |env| {
             let db = Engine::open_in(env.clone(), DIR, Options::default())?;
             scenario(env, &db);
             db.close()
@@ -61,20 +62,20 @@ fn first_wrong(scenario: fn(&SimEnv, &Db), step: u64, planted: Option<&str>) -> 
 }
 
 #[test]
-fn a_snapshot_taken_slowly_sees_what_a_compaction_meanwhile_hides() {
-    assert_eq!(first_wrong(snapshots_beside_compactions, scaled(23, 1), None), None);
+fn delayed_snapshot_survives_concurrent_compaction() {
+    assert_eq!(first_violation(snapshot_during_compaction, scaled(23, 1), None), None);
 }
 
 #[test]
-fn a_scan_begun_slowly_sees_an_ingest_if_it_sees_later_writes() {
-    assert_eq!(first_wrong(scans_beside_ingests, scaled(23, 1), None), None);
+fn delayed_scan_sees_ingests_and_writes_in_order() {
+    assert_eq!(first_violation(scan_during_ingest, scaled(23, 1), None), None);
 }
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn planted_bugs_of_threads_that_fall_behind_are_found() {
+fn detects_planted_delayed_thread_bugs() {
     for (bug, _) in BEHIND_PLANTED_BUGS {
-        let scenario = if bug.starts_with("ingest") { scans_beside_ingests } else { snapshots_beside_compactions };
-        assert!(first_wrong(scenario, 1, Some(bug)).is_some(), "{bug} is not found");
+        let scenario = if bug.starts_with("ingest") { scan_during_ingest } else { snapshot_during_compaction };
+        assert!(first_violation(scenario, 1, Some(bug)).is_some(), "{bug} was not detected");
     }
 }

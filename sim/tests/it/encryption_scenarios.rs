@@ -1,4 +1,4 @@
-//! Changes of the encryption key, with a crash and a power loss at each of their disk operations.
+//! Tests key rotation by injecting a crash and a power loss at each disk operation in turn.
 
 use super::support::{Content, DIR, collected, finished, read_and_close, verified};
 use aidb::base::Result;
@@ -28,8 +28,8 @@ fn read(db: &Engine<SimEnv>) -> Result<Content> {
     collected(db.iter().chain(other.iter()))
 }
 
-/// Tables of two keyspaces, and a log with data that no table has.
-fn life(env: &SimEnv, key: u32, ids: &[u32]) -> Result<Content> {
+/// Writes tables in two keyspaces, and leaves some unflushed data in the WAL.
+fn populate(env: &SimEnv, key: u32, ids: &[u32]) -> Result<Content> {
     let db = open(env, key, ids)?;
     let other = db.keyspace("secret", KeyspaceOptions::default())?;
     for number in 0..9 {
@@ -42,33 +42,33 @@ fn life(env: &SimEnv, key: u32, ids: &[u32]) -> Result<Content> {
     read_and_close(&db, read)
 }
 
-fn shows_secrets(harness: &Harness) -> Option<String> {
-    let shows = |bytes: &[u8]| bytes.windows(6).any(|window| window == b"secret");
-    harness.files().into_iter().find(|file| shows(&file.bytes)).map(|file| file.path)
+fn find_plaintext_file(harness: &Harness) -> Option<String> {
+    let has_plaintext = |bytes: &[u8]| bytes.windows(6).any(|window| window == b"secret");
+    harness.files().into_iter().find(|file| has_plaintext(&file.bytes)).map(|file| file.path)
 }
 
-/// Rewrites a database from key `from` to key `to`, 0 for none. It must be readable at every moment, and in the end
-/// without the old key.
-fn rotation(harness: &mut Harness, from: u32, to: u32) {
-    let both: Vec<u32> = [from, to].into_iter().filter(|key| *key != 0).collect();
-    let mine = both.clone();
-    let theirs = both.clone();
-    let written = process(harness, move |env| life(env, from, &mine)).1.and_then(Result::ok);
+/// Rotates from key `from` to key `to`, where 0 means unencrypted. The database must stay readable throughout, and must
+/// no longer need the old key at the end.
+fn rotate_key(harness: &mut Harness, from: u32, to: u32) {
+    let both_keys: Vec<u32> = [from, to].into_iter().filter(|key| *key != 0).collect();
+    let populate_keys = both_keys.clone();
+    let rotation_keys = both_keys.clone();
+    let written = process(harness, move |env| populate(env, from, &populate_keys)).1.and_then(Result::ok);
     process(harness, move |env| {
-        let db = open(env, to, &theirs)?;
+        let db = open(env, to, &rotation_keys)?;
         db.force_compaction()?;
         db.close()
     });
     let rewritten = healed(harness, move |env| {
-        let db = open(env, to, &both)?;
+        let db = open(env, to, &both_keys)?;
         db.force_compaction()?;
         let keys = db.statistics().keys;
-        assert!(keys.iter().all(|of| of.key == to), "{keys:?}");
+        assert!(keys.iter().all(|usage| usage.key == to), "{keys:?}");
         read_and_close(&db, read)
     });
-    assert!(written.is_none_or(|written| written == rewritten), "what was written is not what is there");
+    assert!(written.is_none_or(|written| written == rewritten), "the rotation changed the data");
     if to != 0 {
-        assert_eq!(shows_secrets(harness), None);
+        assert_eq!(find_plaintext_file(harness), None);
     }
 
     let without_old = healed(harness, move |env| {
@@ -80,27 +80,28 @@ fn rotation(harness: &mut Harness, from: u32, to: u32) {
 
 #[test]
 fn an_interrupted_key_rotation_resumes_and_completes() {
-    crash_at_each(|harness| rotation(harness, 1, 2));
+    crash_at_each(|harness| rotate_key(harness, 1, 2));
 }
 
 #[test]
-fn a_plain_database_becomes_encrypted_through_every_crash() {
-    crash_at_each(|harness| rotation(harness, 0, 1));
+fn enabling_encryption_survives_any_crash() {
+    crash_at_each(|harness| rotate_key(harness, 0, 1));
 }
 
 #[test]
-fn an_encrypted_database_becomes_plain_through_every_crash() {
-    crash_at_each(|harness| rotation(harness, 1, 0));
+fn disabling_encryption_survives_any_crash() {
+    crash_at_each(|harness| rotate_key(harness, 1, 0));
 }
 
 #[test]
-fn a_lost_key_and_damage_are_told_apart() {
+fn distinguishes_missing_key_from_corruption() {
     told(Vec::new(), |harness| {
-        healed(harness, |env| life(env, 1, &[1]));
+        healed(harness, |env| populate(env, 1, &[1]));
         assert_eq!(finished(harness, |env| open(env, 2, &[2]).map(drop).unwrap_err()).kind(), &ErrorKind::Key);
         let table = files(harness, DIR, ".sst").remove(0);
         flip(harness, &table, 100);
-        let problems = finished(harness, |env| open(env, 1, &[1])?.validate_integrity()).expect("checked").problems;
+        let problems =
+            finished(harness, |env| open(env, 1, &[1])?.validate_integrity()).expect("validation should run").problems;
         assert!(problems.len() == 1 && problems[0].is_corruption(), "{problems:?}");
     });
 }

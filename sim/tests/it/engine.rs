@@ -1,7 +1,7 @@
-//! The engine under simulation, in amounts that fit plain `cargo test`: crashes, determinism, planted bugs.
+//! Runs the engine simulation with few enough seeds for `cargo test`, covering crashes, determinism and planted bugs.
 //!
-//! `sim swarm`, `sim enum`, `sim check` and `sim mutants` do the same without a limit. A failure prints the command
-//! that replays it.
+//! Use `sim swarm`, `sim enum`, `sim check` and `sim mutants` for longer runs. A failure prints the command that
+//! replays it.
 
 use super::support::{assert_deterministic, assert_found, assert_survives_crashes};
 use aidb_sim::campaign::{self};
@@ -10,7 +10,7 @@ use aidb_sim::test_scale::{is_whole, scaled};
 use std::process::Command;
 
 #[test]
-fn no_seed_violates_anything() {
+fn random_seeds_pass() {
     let runs = scaled(8, 5_000);
     let totals = campaign::check(Profile::Engine, 0..runs);
     assert_eq!(totals.runs, runs);
@@ -21,19 +21,19 @@ fn no_seed_violates_anything() {
 #[test]
 #[ignore = "long: run with --ignored"]
 fn a_crash_before_and_after_every_disk_write_loses_nothing() {
-    // Each seed has a crash at some hundred places in twelve ways, and then crashes during recovery.
+    // Each seed is crashed in twelve ways at a few hundred points, and then again during recovery.
     for seed in [1, 4] {
         assert_survives_crashes(Profile::Engine, seed, 5, 30);
     }
 }
 
 #[test]
-fn the_same_seed_is_the_same_run() {
+fn runs_are_deterministic() {
     assert_deterministic(Profile::Engine, 0..scaled(2, 40));
 }
 
 #[test]
-fn the_same_seed_is_the_same_run_in_another_process() {
+fn runs_are_deterministic_across_processes() {
     let output = Command::new(env!("CARGO_BIN_EXE_sim")).args(["check", "--seeds", "1"]).output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success() && text.ends_with("1 of 1 seeds deterministic\n"), "{text}");
@@ -41,8 +41,8 @@ fn the_same_seed_is_the_same_run_in_another_process() {
 
 #[test]
 fn planted_bugs_are_found() {
-    assert!(Profile::Engine.planted_bugs().len() >= 12, "a zoo has at least 12 animals");
-    // The corpus has cases of many others, and `sim mutants` tests all of them.
+    assert!(Profile::Engine.planted_bugs().len() >= 12, "expected at least 12 planted bugs");
+    // Quick runs only check two bugs. The corpus covers many others, and `sim mutants` checks them all.
     let names = ["aof_ack_before_sync", "aof_append_after_torn_tail"].map(str::to_owned);
     let names = if is_whole() { &[][..] } else { &names };
     assert_found(Profile::Engine, names, 4_000);

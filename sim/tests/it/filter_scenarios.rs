@@ -1,56 +1,60 @@
-//! Compaction filters and snapshots that are taken while a compaction runs.
+//! Tests that compaction filters do not affect snapshots taken during the compaction.
 
-use super::support::{planting, run_once};
+use super::support::{run_once, with_planted_bug};
 use aidb::lsm::{CompactionFilter, Engine, FILTER_PLANTED_BUGS, Options, Snapshot, Verdict};
 use aidb_sim::SimEnv;
 use aidb_sim::story::world;
 use std::sync::{Arc, OnceLock};
 
-/// Takes a snapshot at its first call, and then removes every entry.
+/// A filter that takes a snapshot when it is first called, and removes every entry.
 #[derive(Default)]
-struct Spy {
+struct SnapshottingFilter {
     db: OnceLock<Engine<SimEnv>>,
-    held: OnceLock<Snapshot<SimEnv>>,
+    early_snapshot: OnceLock<Snapshot<SimEnv>>,
 }
 
-impl CompactionFilter for Spy {
+impl CompactionFilter for SnapshottingFilter {
     fn name(&self) -> &str {
         "spy"
     }
     fn filter(&self, _level: usize, _key: &[u8], _value: &[u8]) -> Verdict {
         let Some(db) = self.db.get() else { return Verdict::Keep };
-        self.held.get_or_init(|| db.snapshot());
+        self.early_snapshot.get_or_init(|| db.snapshot());
         Verdict::Remove
     }
 }
 
-/// Checks a snapshot that was taken before a filter removed its entries; returns the violation.
-fn looks_later(planted: Option<&str>) -> Option<String> {
-    let outcome = run_once(&planting(planted, world(Vec::new())), |env| {
-        let spy = Arc::new(Spy::default());
-        let compaction_filter = Some(Arc::clone(&spy) as Arc<dyn CompactionFilter>);
+/// Checks that the snapshot still sees the entries that the filter removed. Returns the violation, if any.
+fn check_snapshot(planted: Option<&str>) -> Option<String> {
+    let outcome = run_once(&with_planted_bug(planted, world(Vec::new())), |env| {
+        let filter_state = Arc::new(SnapshottingFilter::default());
+        let compaction_filter = Some(Arc::clone(&filter_state) as Arc<dyn CompactionFilter>);
         let options = Options { compaction_filter, ..Options::default() };
-        let db = Engine::open_in(env.clone(), "/db", options).expect("the disk is well");
+        let db = Engine::open_in(env.clone(), "/db", options).expect("no I/O errors are injected");
         for number in 0..20 {
-            db.put(format!("key {number}"), "value").expect("the disk is well");
+            db.put(format!("key {number}"), "value").expect("no I/O errors are injected");
         }
-        assert!(spy.db.set(db.clone()).is_ok());
-        db.force_compaction().expect("the disk is well");
-        let held = spy.held.get().expect("the filter was asked");
-        assert_eq!((held.iter().count(), db.iter().count()), (20, 0), "what the snapshot and the database hold");
+        assert!(filter_state.db.set(db.clone()).is_ok());
+        db.force_compaction().expect("no I/O errors are injected");
+        let early_snapshot = filter_state.early_snapshot.get().expect("the filter should have run");
+        assert_eq!(
+            (early_snapshot.iter().count(), db.iter().count()),
+            (20, 0),
+            "entry counts in the snapshot and the database"
+        );
         db.close()
     });
     outcome.violation.map(|violation| violation.to_string())
 }
 
 #[test]
-fn a_snapshot_from_during_a_compaction_keeps_what_the_filter_takes() {
-    assert_eq!(looks_later(None), None);
+fn snapshot_during_compaction_keeps_filtered_entries() {
+    assert_eq!(check_snapshot(None), None);
 }
 
 #[test]
-fn planted_bugs_of_filters_are_found() {
+fn detects_planted_filter_bugs() {
     for (bug, _) in FILTER_PLANTED_BUGS {
-        assert!(looks_later(Some(bug)).is_some(), "{bug} is not found");
+        assert!(check_snapshot(Some(bug)).is_some(), "{bug} was not detected");
     }
 }

@@ -1,5 +1,5 @@
-//! A replica applies a stream under crashes and power losses: its data always has exactly the commands before its
-//! position.
+//! Crashes a replica while it applies a replication stream. Its data must always reflect exactly the commands before
+//! its stored offset.
 
 use super::support::{fail_everywhere, power_fails, small};
 use aidb::base::Result;
@@ -14,10 +14,10 @@ use aidb_sim::{FaultEvent, Loss, Outcome, SimEnv, WorldConfig, run};
 use std::sync::Arc;
 
 /// A time at which the key `due` has expired.
-const LATER: Context = Context { now_ms: 1_000_000_000_000_000, seed: 1 };
+const AFTER_EXPIRY: Context = Context { now_ms: 1_000_000_000_000_000, seed: 1 };
 const ROUNDS: usize = 6;
 
-/// Returns the stream of a master. A command applied twice or never changes a counter.
+/// Builds a replication stream with counters that reveal any skipped or repeated command.
 fn stream() -> Vec<u8> {
     let round = [
         &["SELECT", "1"][..],
@@ -44,8 +44,8 @@ fn open(env: &SimEnv) -> Result<Databases<SimEnv>> {
     Databases::open(Arc::new(EngineStore::new(Engine::open_in(env.clone(), "/db", small())?)), 2)
 }
 
-/// Runs a command as a client does, and returns its reply.
-fn ask(databases: &Databases<SimEnv>, context: Context, db: usize, words: &[&str]) -> String {
+/// Runs a client command and returns its reply.
+fn query(databases: &Databases<SimEnv>, context: Context, db: usize, words: &[&str]) -> String {
     let args: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
     let (run, spec) = find_command(&args).expect("a known command");
     let mut plan = Plan::new();
@@ -57,40 +57,46 @@ fn ask(databases: &Databases<SimEnv>, context: Context, db: usize, words: &[&str
     String::from_utf8_lossy(out.bytes()).into_owned()
 }
 
-/// Applies the stream from the stored position on. A client reads meanwhile, and maintenance runs.
-fn life(env: &SimEnv) -> Result<()> {
+/// Resumes the stream from the stored offset, interleaving client reads and active expiry.
+fn apply_stream(env: &SimEnv) -> Result<()> {
     let databases = open(env)?;
     let stream = stream();
-    let now = Context { now_ms: 0, ..LATER };
-    let pair = ["left", "right"].map(|key| ask(&databases, now, 1, &["GET", key]));
-    assert_eq!(pair[0], pair[1], "half of a transaction is there");
+    let now = Context { now_ms: 0, ..AFTER_EXPIRY };
+    let pair = ["left", "right"].map(|key| query(&databases, now, 1, &["GET", key]));
+    assert_eq!(pair[0], pair[1], "a transaction was partially applied");
     let term = databases.follow(Some(("master".to_owned(), 6379)), ReplicationId([1; 20]))?;
     let position = databases.stream_state()?.map(|(position, _)| position).unwrap_or_default();
     let mut follower = Follower::new(env.clone(), &databases, term, position.database, find_command);
-    let mut at = position.offset as usize;
+    let mut offset = position.offset as usize;
     let mut args = Vec::new();
 
-    while at < stream.len() {
-        let Ok(Found::Command(bytes)) = parse(&stream[at..], &mut args) else { panic!("a command begins at {at}") };
-        let words: Vec<&[u8]> = args.iter().map(|arg| &stream[at..][arg.clone()]).collect();
-        assert!(follower.take(&words).expect("it can be applied"));
-        at += bytes;
+    while offset < stream.len() {
+        let Ok(Found::Command(bytes)) = parse(&stream[offset..], &mut args) else {
+            panic!("expected a command at {offset}")
+        };
+        let words: Vec<&[u8]> = args.iter().map(|arg| &stream[offset..][arg.clone()]).collect();
+        assert!(follower.take(&words).expect("the command should apply"));
+        offset += bytes;
         if follower.may_commit() && !follower.is_empty() {
-            let diverged = follower.commit(at as u64, &mut |_| ())?;
+            let diverged = follower.commit(offset as u64, &mut |_| ())?;
             assert_eq!(diverged, Some(Vec::new()));
-            assert_eq!(ask(&databases, LATER, 0, &["GET", "due"]), "$-1\r\n", "clients see no expired key");
-            databases.remove_expired(&mut Plan::new(), LATER, 10, &mut |_| ())?;
+            assert_eq!(
+                query(&databases, AFTER_EXPIRY, 0, &["GET", "due"]),
+                "$-1\r\n",
+                "clients must not see expired keys"
+            );
+            databases.remove_expired(&mut Plan::new(), AFTER_EXPIRY, 10, &mut |_| ())?;
         }
     }
     databases.store().sync()
 }
 
-/// Checks the data after the whole stream.
+/// Applies the rest of the stream and checks the final data.
 fn check(env: &SimEnv) -> Result<()> {
-    life(env)?;
+    apply_stream(env)?;
     let databases = open(env)?;
     assert_eq!(databases.check()?, Vec::<String>::new());
-    let now = Context { now_ms: 0, ..LATER };
+    let now = Context { now_ms: 0, ..AFTER_EXPIRY };
     for (db, key, value) in [
         (0, "count", ROUNDS.to_string()),
         (0, "due", "12".to_owned()),
@@ -99,35 +105,35 @@ fn check(env: &SimEnv) -> Result<()> {
         (1, "left", ROUNDS.to_string()),
         (1, "right", ROUNDS.to_string()),
     ] {
-        assert_eq!(ask(&databases, now, db, &["GET", key]), format!("${}\r\n{value}\r\n", value.len()), "{db} {key}");
+        assert_eq!(query(&databases, now, db, &["GET", key]), format!("${}\r\n{value}\r\n", value.len()), "{db} {key}");
     }
     Ok(())
 }
 
-fn story(config: &WorldConfig) -> Outcome {
+fn scenario(config: &WorldConfig) -> Outcome {
     run(config, |harness| {
-        process(harness, life);
+        process(harness, apply_stream);
         harness.power_loss(Loss::ALL);
         healed(harness, check);
     })
 }
 
-/// Returns the first violation over every crash at every operation.
-fn wrong(planted: Option<&str>) -> Option<String> {
-    fail_everywhere(planted, story, |io| {
+/// Injects each kind of crash at every disk operation, and returns the first violation.
+fn first_violation(planted: Option<&str>) -> Option<String> {
+    fail_everywhere(planted, scenario, |io| {
         vec![FaultEvent::process_crash(io, false), FaultEvent::process_crash(io, true), power_fails(io, true)]
     })
 }
 
 #[test]
 fn a_replica_applies_each_command_once() {
-    assert_eq!(wrong(None), None);
+    assert_eq!(first_violation(None), None);
 }
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn planted_bugs_of_replicas_are_found() {
+fn detects_planted_replica_bugs() {
     for (bug, _) in FOLLOW_PLANTED_BUGS {
-        assert!(wrong(Some(bug)).is_some(), "{bug} is not found");
+        assert!(first_violation(Some(bug)).is_some(), "{bug} was not detected");
     }
 }

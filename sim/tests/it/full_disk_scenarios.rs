@@ -1,6 +1,7 @@
-//! A full disk, followed by a crash or a power loss: refused writes stay absent, and acknowledged ones survive.
+//! Tests a full disk followed by a crash or power loss. Rejected writes must not appear, and acknowledged ones must
+//! survive.
 
-use super::support::{fail_everywhere, noting, planting, small};
+use super::support::{fail_everywhere, run_with_state, small, with_planted_bug};
 use aidb::env::{Disk, DiskFile, Env, OpenMode};
 use aidb::log::{Append, FrameKind, Log, LogOptions};
 use aidb::lsm::Engine;
@@ -10,15 +11,15 @@ use aidb_sim::{At, Fault, FaultEvent, Loss, LossMode, Outcome, SimEnv, WorldConf
 use std::cell::RefCell;
 use std::path::Path;
 
-/// One less than a multiple of every possible length of a small record: all of it fits except the last byte.
-const ALL_BUT_ONE: u64 = 232_792_560 * 8 - 1;
+/// A salt that makes any small write stop one byte short, because it is one less than a multiple of every such length.
+const ONE_BYTE_SHORT: u64 = 232_792_560 * 8 - 1;
 
-/// The disk is full from `io` on, and stays full.
+/// Returns a fault that keeps the disk full from operation `io` onwards.
 fn full_from(io: u64) -> Vec<FaultEvent> {
-    vec![FaultEvent { at: At::Io(io), fault: Fault::NoSpace { ios: 1 << 20, salt: ALL_BUT_ONE.wrapping_sub(io) } }]
+    vec![FaultEvent { at: At::Io(io), fault: Fault::NoSpace { ios: 1 << 20, salt: ONE_BYTE_SHORT.wrapping_sub(io) } }]
 }
 
-fn over_old_blocks(config: &WorldConfig) -> WorldConfig {
+fn with_copy_on_write(config: &WorldConfig) -> WorldConfig {
     let mut config = config.clone();
     config.faults.copy_on_write = true;
     config
@@ -26,55 +27,58 @@ fn over_old_blocks(config: &WorldConfig) -> WorldConfig {
 
 /// Opens the log, and returns the first byte of each record in it.
 fn open_log(env: &SimEnv, segment_bytes: u64) -> Result<(Log<SimEnv>, Vec<u8>)> {
-    let mut found = Vec::new();
+    let mut recovered = Vec::new();
     let options = LogOptions { segment_bytes, ..LogOptions::default() };
     let (log, _) = Log::open(env.clone(), Path::new("/wal"), options, &mut |frame| {
-        found.push(frame.payload[0]);
+        recovered.push(frame.payload[0]);
         Ok(())
     })?;
-    Ok((log, found))
+    Ok((log, recovered))
 }
 
 fn record<'a>(parts: &'a [&'a [u8]]) -> Append<'a> {
     Append { kind: FrameKind::Data, count: 1, first_id: Some(0), tag: 0, parts }
 }
 
-/// Appends records one by one until the process ends. Refused records must be absent afterwards.
-fn refused_records(config: &WorldConfig) -> Outcome {
-    run(&over_old_blocks(config), |harness| {
-        let refused = noting(harness, |env, refused: &RefCell<Vec<u8>>| {
+/// Appends records one at a time, and checks that none of the rejected ones is recovered.
+fn rejected_records(config: &WorldConfig) -> Outcome {
+    run(&with_copy_on_write(config), |harness| {
+        let rejected = run_with_state(harness, |env, rejected: &RefCell<Vec<u8>>| {
             let Ok((log, _)) = open_log(env, 8 << 10) else { return };
             for number in 1..20 {
-                // The record ends with bytes that the file already contains.
+                // Trailing zeros match the file's existing contents, so a short write can look complete.
                 match log.append_through(&record(&[&[number; 50], &[0; 30]])) {
-                    Err(error) if *error.kind() == ErrorKind::NoSpace => refused.borrow_mut().push(number),
+                    Err(error) if *error.kind() == ErrorKind::NoSpace => rejected.borrow_mut().push(number),
                     _ => {}
                 }
             }
         });
-        let found = healed(harness, |env| Ok(open_log(env, 8 << 10)?.1));
-        assert!(!found.iter().any(|number| refused.borrow().contains(number)), "{found:?} with some of {refused:?}");
+        let recovered = healed(harness, |env| Ok(open_log(env, 8 << 10)?.1));
+        assert!(
+            !recovered.iter().any(|number| rejected.borrow().contains(number)),
+            "{recovered:?} includes some of the rejected records {rejected:?}"
+        );
     })
 }
 
 /// Flushes and compacts until the process ends. The MANIFEST must not list an abandoned table.
-fn refused_edits(config: &WorldConfig) -> Outcome {
-    run(&over_old_blocks(config), |harness| {
-        let taken = noting(harness, |env, taken: &RefCell<Vec<u8>>| {
+fn rejected_edits(config: &WorldConfig) -> Outcome {
+    run(&with_copy_on_write(config), |harness| {
+        let acknowledged = run_with_state(harness, |env, acknowledged: &RefCell<Vec<u8>>| {
             let Ok(db) = Engine::open_in(env.clone(), "/db", small()) else { return };
             for number in 0..9u8 {
                 if db.put([number], "value").is_ok() {
-                    taken.borrow_mut().push(number);
+                    acknowledged.borrow_mut().push(number);
                 }
                 let _ = if number % 3 == 2 { db.force_compaction() } else { db.flush() };
             }
             let _ = db.close();
         });
-        let taken = taken.borrow().clone();
+        let acknowledged = acknowledged.borrow().clone();
         healed(harness, move |env| {
             let db = Engine::open_in(env.clone(), "/db", small())?;
             assert!(db.validate_integrity()?.is_sound());
-            for number in taken {
+            for number in acknowledged {
                 assert!(db.get([number])?.is_some(), "key {number} was acknowledged");
             }
             Ok(())
@@ -88,7 +92,7 @@ fn long_tail(config: &WorldConfig) -> Outcome {
     let mut config = config.clone();
     config.faults.capacity_bytes = Some(512 << 10);
     run(&config, |harness| {
-        let synced = noting(harness, |env, synced: &RefCell<Vec<u8>>| {
+        let synced = run_with_state(harness, |env, synced: &RefCell<Vec<u8>>| {
             let Ok((log, _)) = open_log(env, SEGMENT_BYTES) else { return };
             for number in 1..8 {
                 drop(log.append(&record(&[&[number; 10_000]])));
@@ -102,27 +106,27 @@ fn long_tail(config: &WorldConfig) -> Outcome {
         }
 
         let disk = harness.env().disk().clone();
-        let free = disk.free_space(Path::new("/")).expect("the disk is well");
-        let filler = disk.open(Path::new("/filler"), OpenMode::CreateNew).expect("the disk is well");
-        filler.write_at(&vec![1; free as usize], 0).expect("there is as much");
+        let free = disk.free_space(Path::new("/")).expect("no I/O errors are injected");
+        let filler = disk.open(Path::new("/filler"), OpenMode::CreateNew).expect("no I/O errors are injected");
+        filler.write_at(&vec![1; free as usize], 0).expect("the filler should fit");
         for _ in 0..2 {
-            let (_, found) = process(harness, |env| open_log(env, SEGMENT_BYTES).map(|(_, found)| found));
-            if let Some(found) = found {
-                assert_eq!(found.expect("a full disk opens"), *synced.borrow());
+            let (_, recovered) = process(harness, |env| open_log(env, SEGMENT_BYTES).map(|(_, recovered)| recovered));
+            if let Some(recovered) = recovered {
+                assert_eq!(recovered.expect("the log should open on a full disk"), *synced.borrow());
             }
         }
     })
 }
 
-/// Syncs three records, opens the log so many times, and expects the records afterwards.
-fn reopened(config: &WorldConfig, opens: u32) -> Outcome {
+/// Syncs three records, reopens the log `opens` times, and checks that the records survive.
+fn reopen_repeatedly(config: &WorldConfig, opens: u32) -> Outcome {
     run(config, |harness| {
         process(harness, |env| {
-            let (log, _) = open_log(env, 8 << 10).expect("the disk is well");
+            let (log, _) = open_log(env, 8 << 10).expect("no I/O errors are injected");
             for number in 1..4 {
                 let _ = log.append(&record(&[&[number; 1_000]]));
             }
-            log.sync_to(log.end()).expect("the disk is well");
+            log.sync_to(log.end()).expect("no I/O errors are injected");
         });
 
         if opens > 0 {
@@ -137,43 +141,45 @@ fn reopened(config: &WorldConfig, opens: u32) -> Outcome {
 /// Crashes an open on a full disk at each operation, and cuts the power during the next open. Returns the first loss.
 fn crash_then_power_loss(planted: Option<&str>) -> Option<String> {
     const OPENS: u32 = 4;
-    let full = reopened(&world(Vec::new()), 0).mutating_ios;
-    let with = |faults: &[FaultEvent]| reopened(&planting(planted, world([&full_from(full), faults].concat())), OPENS);
-    (full..with(&[]).mutating_ios).find_map(|crash| {
-        (crash + 1..crash + 9).flat_map(power_goes).find_map(|loss| {
-            let violation = with(&[FaultEvent::process_crash(crash, false), loss]).violation?;
+    let full = reopen_repeatedly(&world(Vec::new()), 0).mutating_ios;
+    let run_with = |faults: &[FaultEvent]| {
+        reopen_repeatedly(&with_planted_bug(planted, world([&full_from(full), faults].concat())), OPENS)
+    };
+    (full..run_with(&[]).mutating_ios).find_map(|crash| {
+        (crash + 1..crash + 9).flat_map(power_losses_at).find_map(|loss| {
+            let violation = run_with(&[FaultEvent::process_crash(crash, false), loss]).violation?;
             Some(format!("a crash at {crash}, then {loss:?}: {violation}"))
         })
     })
 }
 
-fn power_goes(io: u64) -> Vec<FaultEvent> {
+fn power_losses_at(io: u64) -> Vec<FaultEvent> {
     (0..8).map(|salt| FaultEvent::power_loss(io, true, Loss { mode: LossMode::Garbage, salt })).collect()
 }
 
 #[test]
-fn a_record_that_was_refused_is_not_there_after_a_restart() {
-    assert_eq!(fail_everywhere(None, refused_records, full_from), None);
-    assert!(fail_everywhere(Some("aof_refused_frame_whole"), refused_records, full_from).is_some());
+fn rejected_record_is_not_recovered() {
+    assert_eq!(fail_everywhere(None, rejected_records, full_from), None);
+    assert!(fail_everywhere(Some("aof_refused_frame_whole"), rejected_records, full_from).is_some());
 }
 
 #[test]
-fn an_edit_that_was_refused_is_not_in_force_after_a_restart() {
-    assert_eq!(fail_everywhere(None, refused_edits, full_from), None);
-    assert!(fail_everywhere(Some("manifest_refused_edit_whole"), refused_edits, full_from).is_some());
+fn rejected_manifest_edit_is_not_recovered() {
+    assert_eq!(fail_everywhere(None, rejected_edits, full_from), None);
+    assert!(fail_everywhere(Some("manifest_refused_edit_whole"), rejected_edits, full_from).is_some());
 }
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn a_tail_that_is_written_over_itself_survives_a_power_loss() {
+fn in_place_tail_rewrite_survives_power_loss() {
     assert!(long_tail(&world(Vec::new())).marks.contains("aof.tail_rewritten"));
-    assert_eq!(fail_everywhere(None, long_tail, power_goes), None);
-    assert!(fail_everywhere(Some("aof_rewrite_unsaved"), long_tail, power_goes).is_some());
+    assert_eq!(fail_everywhere(None, long_tail, power_losses_at), None);
+    assert!(fail_everywhere(Some("aof_rewrite_unsaved"), long_tail, power_losses_at).is_some());
 }
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn a_segment_that_a_crashed_open_has_replaced_survives_a_power_loss() {
+fn segment_replaced_during_crashed_open_survives_power_loss() {
     assert_eq!(crash_then_power_loss(None), None);
     assert!(crash_then_power_loss(Some("aof_replaced_before_dir_sync")).is_some());
 }

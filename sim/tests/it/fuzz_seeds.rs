@@ -1,4 +1,4 @@
-//! The seeds of the fuzz target `engine_ops`, and a few hundred random inputs, run under a stable compiler.
+//! Runs the `engine_ops` fuzz target on stable Rust, using its seed corpus and up to 200 random inputs.
 #![allow(clippy::disallowed_methods, reason = "reads the corpus, not a database")]
 
 #[path = "../../../fuzz/src/engine.rs"]
@@ -9,7 +9,7 @@ use aidb_sim::test_scale::scaled;
 use std::path::Path;
 
 #[test]
-fn every_seed_keeps_its_promises() {
+fn seed_corpus_passes() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../corpus/fuzz/engine_ops");
     let mut seeds: Vec<_> = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     seeds.sort();
@@ -25,22 +25,22 @@ fn random_input(seed: u64) -> Vec<u8> {
 }
 
 #[test]
-fn random_inputs_keep_their_promises() {
+fn random_inputs_pass() {
     for seed in 0..scaled(12, 200) {
         println!("seed {seed}");
         engine::operations(&random_input(seed));
     }
 }
 
-/// A model proves something only if a bug can trip it.
+/// Checks that the fuzz target's model is strict enough to detect bugs.
 #[test]
 #[ignore = "long: run with --ignored"]
-fn planted_bugs_break_promises() {
+fn detects_planted_bugs() {
     for bug in ["aof_ack_before_sync", "current_rename_without_dir_sync", "compaction_ignores_snapshots"] {
         let caught = (0..200).any(|seed| {
             let run = || engine::operations_with(&random_input(seed), Some(bug));
             std::panic::catch_unwind(run).is_err()
         });
-        assert!(caught, "{bug} goes unnoticed");
+        assert!(caught, "{bug} was not detected");
     }
 }

@@ -1,6 +1,6 @@
-//! Background and manual maintenance of the engine: what compaction may skip, and what it has to reclaim or resume.
+//! Tests background and manual compaction: skipping untouched tables, reclaiming space, and resuming after a stop.
 
-use super::support::{Content, DIR, Db, calmly, content, verified};
+use super::support::{Content, DIR, Db, content, run_fault_free, verified};
 use aidb::Result;
 use aidb::env::{Disk, DiskFile, Env, OpenMode};
 use aidb::lsm::{Compression, Durability, Engine, KeyspaceOptions, Options, WriteBatch};
@@ -41,7 +41,7 @@ fn put_all(db: &Db, numbers: Range<u64>, value: &[u8]) -> Result<()> {
 }
 
 /// Opens an engine with all keys in the last level.
-fn loaded(env: &SimEnv, options: Options) -> Result<Db> {
+fn open_loaded(env: &SimEnv, options: Options) -> Result<Db> {
     let db = Engine::open_in(env.clone(), DIR, options)?;
     put_all(&db, 0..KEYS, &VALUE)?;
     db.force_compaction()?;
@@ -50,8 +50,8 @@ fn loaded(env: &SimEnv, options: Options) -> Result<Db> {
 
 #[test]
 fn compaction_skips_only_tables_that_no_write_touches() {
-    calmly(|env| {
-        let db = loaded(env, options())?;
+    run_fault_free(|env| {
+        let db = open_loaded(env, options())?;
         let mut expected: Content = content(&db)?;
         let before = db.statistics();
 
@@ -91,8 +91,8 @@ fn versions_retained_for_a_snapshot_are_reclaimed_after_it_is_dropped() {
     ];
     for trigger in triggers {
         for separated_value_bytes_min in [None, Some(100)] {
-            calmly(move |env| {
-                let db = loaded(env, Options { separated_value_bytes_min, ..options() })?;
+            run_fault_free(move |env| {
+                let db = open_loaded(env, Options { separated_value_bytes_min, ..options() })?;
                 let snapshot = db.snapshot();
                 put_all(&db, 0..KEYS, b"small")?;
                 db.force_compaction()?;
@@ -112,9 +112,9 @@ fn versions_retained_for_a_snapshot_are_reclaimed_after_it_is_dropped() {
 }
 
 #[test]
-fn values_under_a_range_delete_are_reclaimed_beside_a_writer_after_the_snapshot_is_dropped() {
-    calmly(|env| {
-        let db = loaded(env, options())?;
+fn range_deleted_values_are_reclaimed_during_writes_after_snapshot_drop() {
+    run_fault_free(|env| {
+        let db = open_loaded(env, options())?;
         let snapshot = db.snapshot();
         db.delete_range(key(1)..)?;
         db.force_compaction()?;
@@ -132,7 +132,7 @@ fn values_under_a_range_delete_are_reclaimed_beside_a_writer_after_the_snapshot_
 #[test]
 fn lowering_the_memory_budget_flushes_memtables_without_further_writes() {
     const BUDGET: usize = 4 << 20;
-    calmly(|env| {
+    run_fault_free(|env| {
         let db = Engine::open_in(env.clone(), DIR, Options { memtable_bytes: 1 << 20, ..options() })?;
         // Each memtable fits the new budget by itself.
         for number in 0..12 {
@@ -148,10 +148,10 @@ fn lowering_the_memory_budget_flushes_memtables_without_further_writes() {
 }
 
 /// Opens an engine with one table, corrupts a block in its middle, and writes until writes fail.
-fn stopped_by_corruption(env: &SimEnv, is_partitioned: bool) -> Result<Db> {
+fn open_corrupted(env: &SimEnv, is_partitioned: bool) -> Result<Db> {
     let memory_bytes = is_partitioned.then_some(4 << 20);
     let options = Options { table_bytes: 1 << 20, memory_bytes, ..options() };
-    let db = loaded(env, options.clone())?;
+    let db = open_loaded(env, options.clone())?;
     if is_partitioned {
         // Long keys make the index outgrow its share of the budget.
         for number in 0..20 {
@@ -176,7 +176,7 @@ fn stopped_by_corruption(env: &SimEnv, is_partitioned: bool) -> Result<Db> {
     Ok(db)
 }
 
-/// Flushes more tables than level 0 can take without a compaction.
+/// Flushes enough tables to stall writes unless L0 is compacted.
 fn write_past_the_stall(db: &Db) -> Result<()> {
     for _ in 0..8 {
         db.put(key(0), VALUE)?;
@@ -194,8 +194,8 @@ fn corrupt_keys(db: &Db) -> Range<u64> {
 #[test]
 fn writes_resume_after_a_range_delete_covers_the_corrupt_block() {
     for (deletes_all, is_partitioned) in [(true, false), (false, false), (false, true)] {
-        calmly(move |env| {
-            let db = stopped_by_corruption(env, is_partitioned)?;
+        run_fault_free(move |env| {
+            let db = open_corrupted(env, is_partitioned)?;
             let deleted = if deletes_all { 0..KEYS } else { corrupt_keys(&db) };
             db.delete_range(key(deleted.start)..key(deleted.end))?;
             write_past_the_stall(&db)?;
@@ -210,8 +210,8 @@ fn writes_resume_after_a_range_delete_covers_the_corrupt_block() {
 
 #[test]
 fn corrupt_block_stays_while_a_reader_may_need_it() {
-    calmly(|env| {
-        let db = stopped_by_corruption(env, false)?;
+    run_fault_free(|env| {
+        let db = open_corrupted(env, false)?;
         let Range { start, end } = corrupt_keys(&db);
         assert!(db.delete_range(key(1)..key(2)).unwrap_err().is_corruption());
         db.delete_range(key(start)..key(end - 1))?;
@@ -233,8 +233,8 @@ fn corrupt_block_stays_while_a_reader_may_need_it() {
 /// Runs at most one step of a manual compaction, and returns the bytes left.
 fn compact_one_step(db: &Db) -> Result<u64> {
     let mut reports = Vec::new();
-    db.compact_in_steps(&mut |left_bytes| {
-        reports.push(left_bytes);
+    db.compact_in_steps(&mut |remaining_bytes| {
+        reports.push(remaining_bytes);
         reports.len() == 1
     })?;
     Ok(reports[reports.len() - 1])
@@ -242,12 +242,12 @@ fn compact_one_step(db: &Db) -> Result<u64> {
 
 #[test]
 fn compact_in_steps_resumes_after_stops_and_restarts() {
-    calmly(|env| {
-        let mut db = loaded(env, options())?;
-        let mut left_bytes = u64::MAX;
-        while left_bytes > 0 {
-            let before = std::mem::replace(&mut left_bytes, compact_one_step(&db)?);
-            assert!(left_bytes < before);
+    run_fault_free(|env| {
+        let mut db = open_loaded(env, options())?;
+        let mut remaining_bytes = u64::MAX;
+        while remaining_bytes > 0 {
+            let before = std::mem::replace(&mut remaining_bytes, compact_one_step(&db)?);
+            assert!(remaining_bytes < before);
 
             db.put("heartbeat", "")?;
             db.close()?;
@@ -261,8 +261,8 @@ fn compact_in_steps_resumes_after_stops_and_restarts() {
 
 #[test]
 fn resumed_compaction_also_covers_the_writes_since_the_stop() {
-    calmly(|env| {
-        let db = loaded(env, options())?;
+    run_fault_free(|env| {
+        let db = open_loaded(env, options())?;
         let before = db.statistics().compaction_bytes_written;
         for _ in 0..5 {
             compact_one_step(&db)?;

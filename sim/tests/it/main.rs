@@ -1,7 +1,6 @@
-//! The simulator's tests of the project: scenarios and random worlds of every part, stored failures, and the program
-//! `sim`.
+//! Simulation tests: scripted scenarios and random runs for each component, the regression corpus, and the `sim` CLI.
 //!
-//! One program has all of them: it is linked once, and short tests use the core that a long one leaves idle.
+//! They share one binary, so that it is only linked once and short tests can run in parallel with long ones.
 
 mod aof;
 mod aof_scenarios;

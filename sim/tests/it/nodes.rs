@@ -1,6 +1,5 @@
-//! `aidb_sim::test(..).nodes(n)`: each fault of nodes and of their network reaches a program, shrinks, and is
-//! explained.
-#![expect(clippy::disallowed_methods, reason = "reads the page of a failure")]
+//! Tests `aidb_sim::test(..).nodes(n)`: every node and network fault can be injected, shrunk and reported.
+#![expect(clippy::disallowed_methods, reason = "reads the HTML failure report")]
 
 use super::programs::said;
 use aidb::env::{Env, read_file, write_file_atomic};
@@ -15,8 +14,8 @@ fn no_check<K>(_: &[SimEnv], _: &K) -> Result<(), String> {
     Ok(())
 }
 
-/// Node 1 sends 20 numbers. Node 2 expects each of them once, in order and in time.
-fn count(node: &SimNode, _: &()) -> Result<(), String> {
+/// Node 1 sends 20 numbers, and node 2 expects each to arrive exactly once, in order and on time.
+fn send_sequence(node: &SimNode, _: &()) -> Result<(), String> {
     for number in 0..20 {
         if node.number() == 1 {
             node.net().send(2, format!("<{number}>"));
@@ -30,25 +29,26 @@ fn count(node: &SimNode, _: &()) -> Result<(), String> {
 }
 
 #[test]
-fn each_fault_reaches_a_program_and_shrinks_to_one_line() {
-    let calm = FaultConfig::default;
-    let some = Rate::one_in(5);
-    let late = || FaultConfig { frame_late_ns_max: 2_000_000_000, ..calm() };
-    aidb_sim::test(0..10).faults(move |_| calm()).nodes(2).run(count, no_check);
+fn each_fault_is_injected_and_shrinks_to_one_event() {
+    let no_faults = FaultConfig::default;
+    let rate = Rate::one_in(5);
+    let late = || FaultConfig { frame_late_ns_max: 2_000_000_000, ..no_faults() };
+    aidb_sim::test(0..10).faults(move |_| no_faults()).nodes(2).run(send_sequence, no_check);
     for (faults, line) in [
-        (FaultConfig { frame_lost: some, ..calm() }, "from node 1 to node 2 is lost"),
-        (FaultConfig { frame_twice: some, ..late() }, "arrives again"),
-        (FaultConfig { frame_late: some, ..late() }, " late\n"),
-        (FaultConfig { cut: some, cut_seconds_max: 2, ..calm() }, "partition at "),
-        (FaultConfig { pause: some, pause_ns_max: 3_000_000_000, ..calm() }, "node 1 pauses"),
-        (FaultConfig { crash: some, crashes_max: 3, ..calm() }, "process crash"),
+        (FaultConfig { frame_lost: rate, ..no_faults() }, "from node 1 to node 2 is lost"),
+        (FaultConfig { frame_twice: rate, ..late() }, "arrives again"),
+        (FaultConfig { frame_late: rate, ..late() }, " late\n"),
+        (FaultConfig { cut: rate, cut_seconds_max: 2, ..no_faults() }, "partition at "),
+        (FaultConfig { pause: rate, pause_ns_max: 3_000_000_000, ..no_faults() }, "node 1 pauses"),
+        (FaultConfig { crash: rate, crashes_max: 3, ..no_faults() }, "process crash"),
     ] {
-        let said = said(|| aidb_sim::test(0..100).faults(move |_| faults.clone()).nodes(2).run(count, no_check));
+        let report =
+            said(|| aidb_sim::test(0..100).faults(move |_| faults.clone()).nodes(2).run(send_sequence, no_check));
         assert!(
-            said.contains("the order is broken") && said.contains("faults to 1 in") && said.contains(line),
-            "{said}"
+            report.contains("the order is broken") && report.contains("faults to 1 in") && report.contains(line),
+            "{report}"
         );
-        let page = said.lines().find_map(|line| line.trim().strip_prefix("look:")).unwrap();
+        let page = report.lines().find_map(|line| line.trim().strip_prefix("look:")).unwrap();
         let page = std::fs::read_to_string(page.trim()).unwrap();
         assert!(page.contains("<th>node 2") && page.contains("starts") && !page.contains("<0>"), "{page}");
     }
@@ -68,7 +68,7 @@ fn each_node_has_its_own_disk() {
 }
 
 #[test]
-fn a_node_that_is_done_waits_for_the_others() {
+fn finished_node_waits_for_others() {
     let program = |node: &SimNode, order: &RefCell<Vec<u8>>| {
         node.env().sleep(STEP * node.number().into());
         order.borrow_mut().push(node.number());
@@ -80,22 +80,24 @@ fn a_node_that_is_done_waits_for_the_others() {
 }
 
 #[test]
-fn a_node_that_never_gets_done_is_named_with_its_error() {
+fn reports_unfinished_node_and_its_error() {
     let program = |node: &SimNode, _: &()| if node.number() == 2 { Err("no leader".to_owned()) } else { Ok(()) };
-    let said = said(|| aidb_sim::test(0..1).nodes(3).patience(STEP).run(program, no_check));
-    assert!(said.contains("node 2 is not done 200ms after the last fault; its last error: no leader"), "{said}");
+    let report = said(|| aidb_sim::test(0..1).nodes(3).patience(STEP).run(program, no_check));
+    assert!(report.contains("node 2 is not done 200ms after the last fault; its last error: no leader"), "{report}");
 }
 
 #[test]
-fn a_failed_check_and_wrong_use_are_explained() {
+fn reports_failed_checks_and_misuse() {
     let test = || aidb_sim::test(0..1).faults(|_| FaultConfig::default()).nodes(2);
     let check = said(|| test().run(|_, _: &Cell<u8>| Ok(()), |disks, _| Err(format!("{} disks", disks.len()))));
     assert!(check.contains("check: 2 disks"), "{check}");
-    let stranger = |node: &SimNode, _: &()| {
+    let send_to_unknown_node = |node: &SimNode, _: &()| {
         node.net().send(3, "hello");
         Ok(())
     };
-    assert!(said(|| test().run(stranger, no_check)).contains("cannot send to node 3: the nodes are 1 to 2"));
+    assert!(
+        said(|| test().run(send_to_unknown_node, no_check)).contains("cannot send to node 3: the nodes are 1 to 2")
+    );
     let two_receivers = |node: &SimNode, _: &()| {
         let net = node.net();
         node.env().spawn_local("second", move || drop(net.receive(Duration::MAX)));

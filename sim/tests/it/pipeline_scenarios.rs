@@ -1,7 +1,8 @@
-//! Several writers commit without a pause, under the faults of a seed. Their inserts overlap and overtake each other.
+//! Runs several writers back to back under random faults, so that their memtable inserts overlap and finish out of
+//! order.
 //!
-//! Each writer gives all its keys one value in one batch. A snapshot must have whole batches, the last commit of its
-//! thread, and must never change.
+//! Each batch sets all of a writer's keys to the same value. A snapshot must contain only complete batches, include its
+//! thread's last commit, and never change.
 
 use super::programs::said;
 use aidb::env::EnvJoin;
@@ -10,7 +11,7 @@ use aidb::{Durability, KeyspaceOptions, Options, Result, WriteBatch};
 use aidb_sim::SimEnv;
 use aidb_sim::test_scale::scaled;
 
-/// The number of keys of each writer, which also names it.
+/// How many keys each writer owns. The count also serves as the writer's ID.
 const WIDTHS: [u8; 4] = [1, 2, 5, 18];
 
 fn open(env: &SimEnv) -> Result<Engine<SimEnv>> {
@@ -20,24 +21,27 @@ fn open(env: &SimEnv) -> Result<Engine<SimEnv>> {
     Engine::open_in(env.clone(), "/db", Options { durability, memtable_bytes, wal_segment_bytes, ..Options::default() })
 }
 
-/// Returns the value of each writer.
+/// Returns each writer's value in the snapshot.
 fn read(snapshot: &Snapshot<SimEnv>) -> Result<[Option<u8>; 4]> {
     let entries = snapshot.iter().collect::<Result<Vec<_>>>()?;
     Ok(WIDTHS.map(|width| {
         let values: Vec<u8> =
             entries.iter().filter(|entry| entry.key[1] == width).map(|entry| entry.value[0]).collect();
-        values.first().copied().inspect(|first| assert_eq!(values, vec![*first; width.into()], "half a batch"))
+        values
+            .first()
+            .copied()
+            .inspect(|first| assert_eq!(values, vec![*first; width.into()], "a batch is partially visible"))
     }))
 }
 
 fn write(db: &Engine<SimEnv>, writer: usize) -> Result<()> {
     let width = WIDTHS[writer];
     let other = db.keyspace("other", KeyspaceOptions::default())?;
-    let mut seen = Vec::new();
+    let mut snapshots = Vec::new();
     for round in 0..10 {
         let mut batch = WriteBatch::new();
         if (round + width).is_multiple_of(7) {
-            // The leader inserts such a batch itself.
+            // A range delete makes the group leader insert the batch itself.
             batch.delete_range([0, width]..=[0, width]);
         }
 
@@ -48,12 +52,12 @@ fn write(db: &Engine<SimEnv>, writer: usize) -> Result<()> {
         db.write(batch)?;
         let snapshot = db.snapshot();
         let values = read(&snapshot)?;
-        let own = [values[writer], other.get([width])?.map(|value| value[0])];
-        assert_eq!(own, [Some(round); 2], "a commit has returned, and is not visible");
-        seen.push((snapshot, values));
+        let own_values = [values[writer], other.get([width])?.map(|value| value[0])];
+        assert_eq!(own_values, [Some(round); 2], "an acknowledged commit is not visible");
+        snapshots.push((snapshot, values));
     }
 
-    for (snapshot, values) in seen {
+    for (snapshot, values) in snapshots {
         assert_eq!(read(&snapshot)?, values, "a snapshot has changed");
     }
     Ok(())
@@ -64,7 +68,7 @@ fn run(test: aidb_sim::Test) {
         let db = open(env)?;
         let spawn = |writer| {
             let db = db.clone();
-            // A fault of the disk ends a writer.
+            // The writer stops at its first disk error.
             env.spawn_local("writer", move || drop(write(&db, writer)))
         };
         for writer in [0, 1, 2, 3].map(spawn) {
@@ -76,15 +80,15 @@ fn run(test: aidb_sim::Test) {
 }
 
 #[test]
-fn commits_of_busy_writers_become_visible_whole_and_in_order() {
+fn concurrent_commits_are_atomic_and_ordered() {
     run(aidb_sim::test(0..scaled(6, 300)));
 }
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn planted_bugs_of_the_pipeline_are_found() {
+fn detects_planted_pipeline_bugs() {
     for (bug, _) in PIPELINE_PLANTED_BUGS {
-        let said = said(|| run(aidb_sim::test(0..200).plant(*bug).shrink_runs(0)));
-        assert!(said.contains("'writer': "), "{bug}: {said}");
+        let report = said(|| run(aidb_sim::test(0..200).plant(*bug).shrink_runs(0)));
+        assert!(report.contains("'writer': "), "{bug}: {report}");
     }
 }

@@ -1,6 +1,9 @@
-//! The messages of `aidb_sim::test` for users who test their own programs: bugs that only a crash shows, and code that
-//! cannot be simulated.
-#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "the habits that are tested")]
+//! Tests what `aidb_sim::test` reports to users when it finds a crash bug, or code that it cannot simulate.
+#![expect(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "these tests check that such calls are diagnosed"
+)]
 
 use aidb::env::EnvJoin;
 use aidb::{Engine, Options};
@@ -16,14 +19,14 @@ fn open(env: &SimEnv) -> aidb::Result<Engine<SimEnv>> {
     Engine::open_in(env.clone(), "/db", Options::default())
 }
 
-/// Returns the message of a failing test.
+/// Runs a test that must fail, and returns its panic message.
 pub(crate) fn said(test: impl FnOnce()) -> String {
-    let failure = catch_unwind(AssertUnwindSafe(test)).expect_err("nothing was found");
-    *failure.downcast::<String>().expect("a failure is told in words")
+    let failure = catch_unwind(AssertUnwindSafe(test)).expect_err("the test should fail");
+    *failure.downcast::<String>().expect("the panic payload should be a string")
 }
 
-/// A note and its index are two writes.
-fn takes_notes(env: &SimEnv, saved: &Cell<u8>) -> aidb::Result<()> {
+/// Saves each note and its index entry in separate writes, so that a crash can leave them inconsistent.
+fn save_notes(env: &SimEnv, saved: &Cell<u8>) -> aidb::Result<()> {
     let db = open(env)?;
     while saved.get() < 20 {
         db.put("note", [saved.get()])?;
@@ -33,7 +36,7 @@ fn takes_notes(env: &SimEnv, saved: &Cell<u8>) -> aidb::Result<()> {
     db.close()
 }
 
-fn index_fits(env: &SimEnv, _: &Cell<u8>) -> aidb::Result<()> {
+fn check_index(env: &SimEnv, _: &Cell<u8>) -> aidb::Result<()> {
     let db = open(env)?;
     assert_eq!(db.get("note")?, db.get("index")?, "the index is behind");
     db.close()
@@ -41,38 +44,38 @@ fn index_fits(env: &SimEnv, _: &Cell<u8>) -> aidb::Result<()> {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn a_bug_that_the_next_start_covers_up_is_found() {
-    let said = said(|| aidb_sim::test(0..200).run(takes_notes, index_fits));
-    assert!(said.contains("the index is behind") && said.contains("only_at_the_end"), "{said}");
-    assert!(said.contains("faults to 1 in"), "{said}");
-    aidb_sim::test(0..20).only_at_the_end().run(takes_notes, index_fits);
+fn detects_bug_masked_by_restart() {
+    let report = said(|| aidb_sim::test(0..200).run(save_notes, check_index));
+    assert!(report.contains("the index is behind") && report.contains("only_at_the_end"), "{report}");
+    assert!(report.contains("faults to 1 in"), "{report}");
+    aidb_sim::test(0..20).only_at_the_end().run(save_notes, check_index);
 }
 
-/// Between two starts the content may be ahead of the promises, and work may remain: neither is a bug.
+/// After a crash, the database may contain unacknowledged writes or unfinished jobs. Neither is a bug.
 #[test]
-fn what_the_program_repairs_or_has_not_promised_is_no_bug() {
+fn tolerates_unacknowledged_writes_and_unfinished_work() {
     aidb_sim::test(0..30).run(
-        |env, promised: &Cell<usize>| {
+        |env, acknowledged: &Cell<usize>| {
             let db = open(env)?;
-            while promised.get() < 10 {
-                db.put([promised.get() as u8], "")?;
-                promised.set(promised.get() + 1);
+            while acknowledged.get() < 10 {
+                db.put([acknowledged.get() as u8], "")?;
+                acknowledged.set(acknowledged.get() + 1);
             }
             db.close()
         },
-        |env, promised| {
+        |env, acknowledged| {
             let db = open(env)?;
-            assert_eq!(db.iter().count(), promised.get());
+            assert_eq!(db.iter().count(), acknowledged.get());
             db.close()
         },
     );
 
     aidb_sim::test(0..30).run(
-        |env, asked: &Cell<u8>| {
+        |env, enqueued: &Cell<u8>| {
             let db = open(env)?;
-            while asked.get() < 10 {
-                db.put([asked.get()], "to do")?;
-                asked.set(asked.get() + 1);
+            while enqueued.get() < 10 {
+                db.put([enqueued.get()], "to do")?;
+                enqueued.set(enqueued.get() + 1);
             }
             let waiting: Vec<Vec<u8>> = db.iter().map(|entry| Ok(entry?.key.to_vec())).collect::<aidb::Result<_>>()?;
             for job in &waiting {
@@ -82,7 +85,7 @@ fn what_the_program_repairs_or_has_not_promised_is_no_bug() {
         },
         |env, _| {
             let db = open(env)?;
-            assert_eq!(db.iter().count(), 0, "something waits");
+            assert_eq!(db.iter().count(), 0, "some jobs are unfinished");
             db.close()
         },
     );
@@ -91,24 +94,24 @@ fn what_the_program_repairs_or_has_not_promised_is_no_bug() {
 #[test]
 fn nondeterminism_is_reported() {
     let runs = AtomicU32::new(0);
-    let said = said(move || {
+    let report = said(move || {
         aidb_sim::test(0..100).run(
             move |env, _: &RefCell<BTreeSet<u8>>| {
                 let db = open(env)?;
-                assert!(runs.fetch_add(1, Ordering::Relaxed) != 3, "an order that it dislikes");
+                assert!(runs.fetch_add(1, Ordering::Relaxed) != 3, "nondeterministic failure");
                 db.close()
             },
             |_, _| Ok::<(), aidb::Error>(()),
         );
     });
-    assert!(said.contains("an order that it dislikes") && said.contains("HashMap"), "{said}");
-    assert!(said.contains("replay:  SIM_REPLAY="), "{said}");
+    assert!(report.contains("nondeterministic failure") && report.contains("HashMap"), "{report}");
+    assert!(report.contains("replay:  SIM_REPLAY="), "{report}");
 }
 
 #[test]
 #[ignore = "long: run with --ignored"]
 fn an_os_thread_is_reported() {
-    let said = said(|| {
+    let report = said(|| {
         aidb_sim::test(0..1).run(
             |env, _: &()| {
                 let db = open(env)?;
@@ -120,11 +123,11 @@ fn an_os_thread_is_reported() {
             |_, ()| Ok::<(), aidb::Error>(()),
         );
     });
-    assert!(said.contains("std::thread") && said.contains("env.spawn"), "{said}");
+    assert!(report.contains("std::thread") && report.contains("env.spawn"), "{report}");
 }
 
-/// Two threads take a lock of `std`, and write while they hold it.
-fn hangs() {
+/// Hangs the simulator by having two threads write while holding a `std` mutex.
+fn block_on_std_mutex() {
     aidb_sim::test(0..3).run(
         |env, _: &()| {
             let db = open(env)?;
@@ -147,18 +150,18 @@ fn hangs() {
     );
 }
 
-/// A hanging test ends its process, so a child process runs it.
+/// Runs in a child process, because the simulator exits the process when it detects a hang.
 #[test]
 #[cfg(target_os = "linux")]
 fn blocking_on_an_os_lock_is_reported_instead_of_hanging() {
-    const ASKED: &str = "AIDB_SIM_HANG";
-    if std::env::var_os(ASKED).is_some() {
-        return hangs();
+    const CHILD_ENV_VAR: &str = "AIDB_SIM_HANG";
+    if std::env::var_os(CHILD_ENV_VAR).is_some() {
+        return block_on_std_mutex();
     }
-    let mut again = Command::new(std::env::current_exe().unwrap());
-    again.args(["--exact", "programs::blocking_on_an_os_lock_is_reported_instead_of_hanging"]).env(ASKED, "1");
-    let output = again.output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(101), "{said}");
-    assert!(said.contains("'worker'") && said.contains("std::sync::Mutex"), "{said}");
+    let mut child = Command::new(std::env::current_exe().unwrap());
+    child.args(["--exact", "programs::blocking_on_an_os_lock_is_reported_instead_of_hanging"]).env(CHILD_ENV_VAR, "1");
+    let output = child.output().unwrap();
+    let report = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(101), "{report}");
+    assert!(report.contains("'worker'") && report.contains("std::sync::Mutex"), "{report}");
 }

@@ -1,6 +1,6 @@
-//! Repairs of damaged directories, with a crash, a power loss and a failing read at each of their disk operations.
+//! Repairs corrupt databases, injecting a crash, power loss or read error at each disk operation in turn.
 
-use super::support::{Content, DIR, both_keyspaces, planting, power_fails, read_and_close, small};
+use super::support::{Content, DIR, both_keyspaces, power_fails, read_and_close, small, with_planted_bug};
 use aidb::base::Result;
 use aidb::env::{Disk, Env, read_file, write_file_atomic};
 use aidb::lsm::ops::repair::{RepairOptions, RepairReport, repair_in};
@@ -19,12 +19,12 @@ fn open(env: &SimEnv) -> Result<Engine<SimEnv>> {
     Engine::open_in(env.clone(), DIR, options())
 }
 
-fn fix(env: &SimEnv) -> Result<RepairReport> {
+fn run_repair(env: &SimEnv) -> Result<RepairReport> {
     repair_in(env, DIR, RepairOptions { dry_run: false, options: options() })
 }
 
-/// Tables in two levels and both keyspaces, installed one after another, and a log with data that no table has.
-fn life(env: &SimEnv) -> Result<[Content; 2]> {
+/// Writes tables to two levels in both keyspaces over several flushes, and leaves unflushed data in the WAL.
+fn populate(env: &SimEnv) -> Result<[Content; 2]> {
     let db = open(env)?;
     let other = db.keyspace("other", KeyspaceOptions::default())?;
     for round in 0..4 {
@@ -46,115 +46,136 @@ fn life(env: &SimEnv) -> Result<[Content; 2]> {
     read_and_close(&db, both_keyspaces)
 }
 
-/// A way to damage a directory, and the data that it costs.
+/// A way to corrupt the database, and the data loss that it may cause.
 struct Case {
     name: &'static str,
-    damage: fn(&Harness),
-    /// The prefix of the lost keys, and their maximum number.
-    loses: Option<(&'static str, usize)>,
+    corrupt: fn(&Harness),
+    /// The prefix and maximum number of keys that may be lost.
+    allowed_loss: Option<(&'static str, usize)>,
 }
 
 fn remove(harness: &Harness, path: &Path) {
-    harness.env().disk().remove(path).expect("it is there");
+    harness.env().disk().remove(path).expect("the file should exist");
 }
 
 fn manifest(harness: &Harness) -> PathBuf {
-    let all = harness.files().into_iter().map(|file| PathBuf::from(file.path));
-    all.filter(|path| path.starts_with(DIR) && path.to_string_lossy().contains("MANIFEST-"))
+    let paths = harness.files().into_iter().map(|file| PathBuf::from(file.path));
+    paths
+        .filter(|path| path.starts_with(DIR) && path.to_string_lossy().contains("MANIFEST-"))
         .max()
-        .expect("there is one")
+        .expect("the file should exist")
 }
 
 const CASES: &[Case] = &[
-    Case { name: "CURRENT is gone", damage: |harness| remove(harness, Path::new("/db/CURRENT")), loses: None },
-    Case { name: "the MANIFEST is gone", damage: |harness| remove(harness, &manifest(harness)), loses: None },
     Case {
-        name: "the MANIFEST is damaged behind its first record",
-        damage: |harness| {
-            // The last edits are readable, so the damage is no torn tail.
+        name: "CURRENT is missing",
+        corrupt: |harness| remove(harness, Path::new("/db/CURRENT")),
+        allowed_loss: None,
+    },
+    Case {
+        name: "the MANIFEST is missing",
+        corrupt: |harness| remove(harness, &manifest(harness)),
+        allowed_loss: None,
+    },
+    Case {
+        name: "the MANIFEST is corrupt after its first record",
+        corrupt: |harness| {
+            // The last edits stay readable, so this cannot be mistaken for a torn tail.
             let path = manifest(harness);
-            let len =
-                harness.files().iter().find(|file| Path::new(&file.path) == path).expect("there").bytes.len() as u64;
+            let len = harness
+                .files()
+                .iter()
+                .find(|file| Path::new(&file.path) == path)
+                .expect("the MANIFEST should exist")
+                .bytes
+                .len() as u64;
             flip(harness, &path, len / 2);
         },
-        loses: None,
+        allowed_loss: None,
     },
     Case {
-        name: "the MANIFEST lacks its end",
-        damage: |harness| {
+        name: "the MANIFEST is truncated",
+        corrupt: |harness| {
             let path = manifest(harness);
             let env = harness.env();
-            let bytes = read_file(env.disk(), &path).expect("it is there");
-            // The cut is within its second record, so that it looks like an interrupted write.
-            write_file_atomic(env.disk(), &path, &bytes[..bytes.len() / 2]).expect("the disk is well");
+            let bytes = read_file(env.disk(), &path).expect("the file should exist");
+            // Truncate inside the second record, so that it looks like an interrupted write.
+            write_file_atomic(env.disk(), &path, &bytes[..bytes.len() / 2]).expect("no I/O errors are injected");
         },
-        loses: None,
+        allowed_loss: None,
     },
     Case {
-        name: "a block is damaged",
-        damage: |harness| flip(harness, &files(harness, DIR, ".sst")[0], 20),
-        loses: Some(("key", 8)),
+        name: "a block is corrupt",
+        corrupt: |harness| flip(harness, &files(harness, DIR, ".sst")[0], 20),
+        allowed_loss: Some(("key", 8)),
     },
     Case {
-        name: "the log is damaged",
-        damage: |harness| flip(harness, files(harness, "/db/wal", ".log").last().expect("there is one"), 4096 + 60),
-        loses: Some(("log", 1)),
+        name: "the log is corrupt",
+        corrupt: |harness| {
+            flip(harness, files(harness, "/db/wal", ".log").last().expect("the file should exist"), 4096 + 60)
+        },
+        allowed_loss: Some(("log", 1)),
     },
 ];
 
-/// The disk operations of a story's first repair.
+/// The disk operations performed by the scenario's first repair.
 #[derive(Default)]
-struct Span {
-    /// Among the mutating operations.
+struct RepairSpan {
+    /// Their range, counting only mutating operations.
     ios: Range<u64>,
-    /// Among all operations.
+    /// Their range, counting all operations.
     ops: Range<u64>,
 }
 
-/// Writes, damages, repairs under `events`, repairs again without them, and checks the content.
-fn story(case: &'static Case, config: &WorldConfig, span: &mut Span) -> Outcome {
+/// Corrupts a new database, repairs it with the faults in `config` and again without them, and checks its contents.
+fn scenario(case: &'static Case, config: &WorldConfig, span: &mut RepairSpan) -> Outcome {
     run(config, |harness| {
-        let before = healed(harness, life);
-        (case.damage)(harness);
+        let before = healed(harness, populate);
+        (case.corrupt)(harness);
         span.ios.start = harness.mutating_ios();
         span.ops.start = harness.disk_ops();
         harness.set_faults(true);
         harness.set_crashes(true);
-        let (_, first) = process(harness, fix);
+        let (_, first) = process(harness, run_repair);
         span.ios.end = harness.mutating_ios();
         span.ops.end = harness.disk_ops();
-        let was_whole = matches!(first, Some(Ok(_)));
-        let again = healed(harness, fix);
-        assert!(!(was_whole && again.needed), "{}: a second repair finds more: {again}", case.name);
+        let first_completed = matches!(first, Some(Ok(_)));
+        let second = healed(harness, run_repair);
+        assert!(!(first_completed && second.needed), "{}: a second repair found more problems: {second}", case.name);
         let after = healed(harness, |env| read_and_close(&open(env)?, both_keyspaces));
         for (before, after) in before.iter().zip(&after) {
             for (key, value) in before {
-                let may_be_lost = case.loses.is_some_and(|(of, _)| key.starts_with(of.as_bytes()));
+                let may_be_lost = case.allowed_loss.is_some_and(|(prefix, _)| key.starts_with(prefix.as_bytes()));
                 assert!(may_be_lost || after.get(key) == Some(value), "{}: {} is lost", case.name, key.escape_ascii());
             }
-            assert!(after.keys().all(|key| before.contains_key(key)), "{}: a key is invented", case.name);
+            assert!(
+                after.keys().all(|key| before.contains_key(key)),
+                "{}: found a key that was never written",
+                case.name
+            );
         }
         let lost = before.iter().zip(&after).map(|(before, after)| before.len() - after.len()).sum::<usize>();
-        assert!(lost <= case.loses.map_or(0, |(_, most)| most), "{}: {lost} keys are lost", case.name);
+        assert!(lost <= case.allowed_loss.map_or(0, |(_, max_lost)| max_lost), "{}: {lost} keys are lost", case.name);
     })
 }
 
-/// Tries every crash in the repair of every case; returns the first violation.
+/// Injects crashes throughout each case's repair, and returns the first violation.
 fn crash_everywhere(planted: Option<&str>) -> Option<String> {
     for case in CASES {
-        let config = |events| planting(planted, world(events));
-        let mut span = Span::default();
-        let calm = story(case, &config(Vec::new()), &mut span).violation;
-        if let Some(violation) = calm {
+        let config = |events| with_planted_bug(planted, world(events));
+        let mut span = RepairSpan::default();
+        let baseline = scenario(case, &config(Vec::new()), &mut span).violation;
+        if let Some(violation) = baseline {
             return Some(violation.to_string());
         }
 
-        assert!(span.ios.end > span.ios.start + 5, "{}: a repair of operations {:?}", case.name, span.ios);
-        // A planted bug may show at a single operation only.
+        assert!(span.ios.end > span.ios.start + 5, "{}: the repair only spans operations {:?}", case.name, span.ios);
+        // Try every operation when a bug is planted, because only one of them may expose it.
         for io in sampled(span.ios, if planted.is_some() { u64::MAX } else { 4 }) {
             for after in [false, true] {
                 for event in [FaultEvent::process_crash(io, after), power_fails(io, after)] {
-                    if let Some(violation) = story(case, &config(vec![event]), &mut Span::default()).violation {
+                    if let Some(violation) = scenario(case, &config(vec![event]), &mut RepairSpan::default()).violation
+                    {
                         return Some(format!("{}, operation {io}: {violation}", case.name));
                     }
                 }
@@ -172,14 +193,14 @@ fn a_second_repair_completes_an_interrupted_one() {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn a_read_that_fails_for_a_moment_loses_nothing() {
+fn transient_read_error_loses_nothing() {
     for case in CASES {
-        let mut span = Span::default();
-        assert_eq!(story(case, &world(Vec::new()), &mut span).violation, None, "{}", case.name);
+        let mut span = RepairSpan::default();
+        assert_eq!(scenario(case, &world(Vec::new()), &mut span).violation, None, "{}", case.name);
         let mut fired = 0;
         for op in sampled(span.ops, 20) {
             let event = FaultEvent { at: At::Op(op), fault: Fault::ReadError { sticky: false } };
-            let outcome = story(case, &world(vec![event]), &mut Span::default());
+            let outcome = scenario(case, &world(vec![event]), &mut RepairSpan::default());
             assert_eq!(outcome.violation, None, "{}, operation {op}", case.name);
             fired += outcome.fired.len();
         }
@@ -189,9 +210,9 @@ fn a_read_that_fails_for_a_moment_loses_nothing() {
 
 #[test]
 #[ignore = "minutes: run with --include-ignored, as .ci/run all does"]
-fn planted_bugs_of_repairs_are_found() {
-    // A kept case finds that of salvage.
+fn detects_planted_repair_bugs() {
+    // The planted salvage bug is covered by a corpus case instead.
     for (bug, _) in REPAIR_PLANTED_BUGS.iter().chain(PLANTED_BUGS).filter(|(bug, _)| bug.starts_with("repair_")) {
-        assert!(crash_everywhere(Some(bug)).is_some(), "{bug} is not found");
+        assert!(crash_everywhere(Some(bug)).is_some(), "{bug} was not detected");
     }
 }

@@ -1,7 +1,7 @@
-//! Space that is freed without further writes and without reading the deleted data, also on a full disk; and the write
-//! amplification for the remaining data.
+//! Tests write amplification and space reclamation. Space must be freed without further writes and without reading the
+//! deleted data, even on a full disk.
 
-use super::support::{Db, calmly, run_once, verified};
+use super::support::{Db, run_fault_free, run_once, verified};
 use aidb::aof::{Aof, AofConfig};
 use aidb::base::{ErrorKind, Result};
 use aidb::env::{Disk, Env};
@@ -29,16 +29,16 @@ fn key(number: u32) -> String {
     format!("key {number:05}")
 }
 
-/// Runs `life` with an engine on a healthy disk, which is then verified and closed.
-fn with_engine(options: Options, life: impl Fn(&SimEnv, Db) -> Result<()> + 'static) {
-    calmly(move |env| {
+/// Runs `workload` against an engine on a healthy disk, then verifies and closes the engine.
+fn with_engine(options: Options, workload: impl Fn(&SimEnv, Db) -> Result<()> + 'static) {
+    run_fault_free(move |env| {
         let db = Engine::open_in(env.clone(), "/db", options)?;
-        life(env, db.clone())?;
+        workload(env, db.clone())?;
         verified(&db)?.close()
     });
 }
 
-fn tables(statistics: &Statistics) -> u64 {
+fn table_count(statistics: &Statistics) -> u64 {
     statistics.levels.iter().map(|level| level.files).sum()
 }
 
@@ -50,12 +50,12 @@ fn fully_expired_tables_are_dropped_without_being_read() {
         }
         db.force_compaction()?;
         let before = db.statistics();
-        assert!(tables(&before) > 3, "{before}");
+        assert!(table_count(&before) > 3, "{before}");
         env.sleep(2 * HOUR);
         let after = db.statistics();
 
         // A compaction may reach one table when half of it has expired, and rewrite it.
-        assert!(tables(&after) == 0 && after.compaction_drops + 1 >= tables(&before), "{after}");
+        assert!(table_count(&after) == 0 && after.compaction_drops + 1 >= table_count(&before), "{after}");
         let read = after.compaction_bytes_read - before.compaction_bytes_read;
         assert!(read * 2 < before.table_bytes(), "{read} bytes are read: {before}");
         Ok(())
@@ -92,26 +92,26 @@ fn range_deleted_tables_are_dropped_without_being_read() {
         }
         db.force_compaction()?;
         let before = db.statistics();
-        let held = db.snapshot();
+        let snapshot = db.snapshot();
         db.delete_range(key(10)..key(KEYS - 10))?;
         db.flush()?;
         env.sleep(HOUR);
-        assert_eq!((db.statistics().compaction_drops, held.iter().count()), (0, KEYS as usize));
-        drop(held);
+        assert_eq!((db.statistics().compaction_drops, snapshot.iter().count()), (0, KEYS as usize));
+        drop(snapshot);
 
         // Wakes the background thread.
         db.put("other", "")?;
         db.flush()?;
         env.sleep(HOUR);
         let after = db.statistics();
-        assert!(after.compaction_drops >= tables(&before) - 3, "{before}\n{after}");
+        assert!(after.compaction_drops >= table_count(&before) - 3, "{before}\n{after}");
         assert_eq!(db.iter().count(), 21);
         Ok(())
     });
 }
 
 #[test]
-fn separated_values_go_when_short_ranges_cover_them() {
+fn short_range_deletes_free_blob_files() {
     let options = Options {
         compression: Compression::None,
         table_bytes: 1 << 20,
@@ -120,7 +120,7 @@ fn separated_values_go_when_short_ranges_cover_them() {
     };
     for is_flushed in [false, true] {
         with_engine(options.clone(), move |env, db| {
-            // The references to the large values take a hundredth of the table.
+            // Add enough inline data that blob references make up only about 1% of the table.
             for number in 0..KEYS {
                 db.put(key(number), "x".repeat(900))?;
             }
@@ -137,18 +137,18 @@ fn separated_values_go_when_short_ranges_cover_them() {
             }
             env.sleep(HOUR);
 
-            let files = env.disk().list("/db".as_ref()).expect("the disk is sound");
-            let of_values = files.iter().filter(|file| file.name.to_string_lossy().ends_with(".val"));
-            assert_eq!(of_values.count(), 0, "{}", db.statistics());
+            let files = env.disk().list("/db".as_ref()).expect("no I/O errors are injected");
+            let blob_files = files.iter().filter(|file| file.name.to_string_lossy().ends_with(".val"));
+            assert_eq!(blob_files.count(), 0, "{}", db.statistics());
             Ok(())
         });
     }
 }
 
-/// The capacity of the full disk.
+/// Disk capacity for the full-disk test, in bytes.
 const CAPACITY: u64 = 2 << 20;
 
-/// Puts values of `bytes` until the disk is full, and returns the number that fit.
+/// Writes values of the given size until the disk is full, and returns how many fit.
 fn fill(db: &Engine<SimEnv>, bytes: usize) -> u64 {
     let mut state = 1u64;
     let mut value = || {
@@ -178,26 +178,25 @@ fn ongoing_writes_do_not_keep_a_disk_full() {
         let db = open(env)?;
         let first = fill(&db, 500);
         db.delete_range::<&[u8]>(..)?;
-        let mut taken = 0;
+        let mut accepted = 0;
         for number in 0..4000 {
-            taken += u64::from(db.put(key(number % 200), [number as u8; 500]).is_ok());
+            accepted += u64::from(db.put(key(number % 200), [number as u8; 500]).is_ok());
             env.sleep(Duration::from_millis(2));
         }
-        assert!(taken > 2000, "{taken} of 4000 puts after {first}: {}", db.statistics());
+        assert!(accepted > 2000, "{accepted} of 4000 puts after {first}: {}", db.statistics());
         assert_eq!(db.iter().count(), 200);
         Ok(())
     });
     assert_eq!(outcome.violation, None);
 }
 
-/// The device is full for a moment, at each write in turn, whether of log, table or MANIFEST: the same handle continues
-/// to work.
+/// Briefly fills the disk at each WAL, table and MANIFEST write in turn. The engine must recover without a restart.
 #[test]
-fn no_write_without_space_stops_an_engine_for_good() {
-    for copies in [false, true] {
-        let tell = |events: Vec<FaultEvent>| {
+fn engine_recovers_from_any_out_of_space_error() {
+    for copy_on_write in [false, true] {
+        let run_with = |events: Vec<FaultEvent>| {
             let mut config = story::world(events);
-            config.faults.copy_on_write = copies;
+            config.faults.copy_on_write = copy_on_write;
             let outcome = run_once(&config, |env| {
                 let Ok(db) = open(env) else { return Ok(()) };
                 for number in 0..60 {
@@ -211,31 +210,30 @@ fn no_write_without_space_stops_an_engine_for_good() {
                     assert_eq!(error.kind(), &ErrorKind::NoSpace, "{error}");
                     env.sleep(Duration::from_secs(5));
                 }
-                assert!(db.validate_integrity().expect("the disk is well").is_sound());
+                assert!(db.validate_integrity().expect("no I/O errors are injected").is_sound());
                 db.close().or_else(|error| if *error.kind() == ErrorKind::NoSpace { Ok(()) } else { Err(error) })
             });
-            assert_eq!(outcome.violation, None, "copies: {copies}");
+            assert_eq!(outcome.violation, None, "copy-on-write: {copy_on_write}");
             outcome.mutating_ios
         };
 
-        for io in sampled(0..tell(Vec::new()), 4) {
+        for io in sampled(0..run_with(Vec::new()), 4) {
             for ios in [1, 3] {
-                // With such a salt no sync fails. A failed sync would be another case, because it may lose earlier
-                // writes.
+                // This salt never fails a sync. Failed syncs are out of scope, because they may lose earlier writes.
                 let fault = Fault::NoSpace { ios, salt: 3 * io + 1 };
-                tell(vec![FaultEvent { at: aidb_sim::At::Io(io), fault }]);
+                run_with(vec![FaultEvent { at: aidb_sim::At::Io(io), fault }]);
             }
         }
     }
 }
 
 #[test]
-fn flushes_and_compactions_keep_to_their_rate() {
+fn background_writes_respect_rate_limit() {
     let per_second = 64 << 10;
     let compression = aidb::lsm::Compression::None;
     let options = Options { background_bytes_per_second: per_second, compression, table_bytes: 64 << 10, ..options() };
     with_engine(options, move |env, db| {
-        // Half of a memtable each time, so that no writer is ever stalled.
+        // Flush before the memtable fills up, so that the writer never stalls.
         for _ in 0..4 {
             for number in 0..256 {
                 db.put(key(number), [number as u8 ^ 0x5a; 200])?;
@@ -243,23 +241,23 @@ fn flushes_and_compactions_keep_to_their_rate() {
             db.flush()?;
         }
 
-        let begun = env.now();
+        let start = env.now();
         let before = db.statistics();
         db.force_compaction()?;
         let after = db.statistics();
         let written = after.compaction_bytes_written - before.compaction_bytes_written;
-        let took = env.now().since(begun);
-        let least = Duration::from_secs_f64(written.saturating_sub(128 << 10) as f64 / per_second as f64);
-        assert!(took >= least, "{written} bytes in {took:?}");
+        let elapsed = env.now().since(start);
+        let min_elapsed = Duration::from_secs_f64(written.saturating_sub(128 << 10) as f64 / per_second as f64);
+        assert!(elapsed >= min_elapsed, "{written} bytes in {elapsed:?}");
         Ok(())
     });
 }
 
-/// Counts all work: locks taken, waits, writes, syncs.
+/// Work is measured in simulator events, which include locks, waits, writes and syncs.
 #[test]
 fn flushing_four_times_as_many_keyspaces_takes_four_times_the_work() {
     let work = |count: u32| {
-        let outcome = calmly(move |env| {
+        let outcome = run_fault_free(move |env| {
             let db = open(env)?;
             for number in 0..count {
                 db.keyspace(&number.to_string(), KeyspaceOptions::default())?.put("a", "b")?;
@@ -274,8 +272,9 @@ fn flushing_four_times_as_many_keyspaces_takes_four_times_the_work() {
     assert!(many.0 < 5 * few.0 && many.1 < 5 * few.1, "{few:?} for 30 keyspaces, {many:?} for 120");
 }
 
-/// Checks how many MiB compactions write for 200,000 puts of 8 + 50 bytes over 300,000 keys, in random order.
-fn compacted(compaction_style: CompactionStyle, mib: std::ops::Range<u64>) {
+/// Asserts that compaction output is within `mib` for 200,000 random puts (8-byte keys, 50-byte values) over 300,000
+/// keys.
+fn assert_compaction_output(compaction_style: CompactionStyle, mib: std::ops::Range<u64>) {
     let options = Options {
         durability: Durability::Buffered,
         block_bytes: 1024,
@@ -307,19 +306,19 @@ fn compacted(compaction_style: CompactionStyle, mib: std::ops::Range<u64>) {
 #[test]
 #[ignore = "minutes: run with --include-ignored, as .ci/run all does"]
 fn aligned_compaction_outputs_are_rewritten_less() {
-    // 129 MiB if tables end by their size alone.
-    compacted(CompactionStyle::Leveled, 90..120);
+    // This would be 129 MiB if output tables were split by size alone.
+    assert_compaction_output(CompactionStyle::Leveled, 90..120);
 }
 
 #[test]
 #[ignore = "minutes: run with --include-ignored, as .ci/run all does"]
 fn tiered_compactions_write_half_as_much() {
-    compacted(CompactionStyle::Tiered, 30..60);
+    assert_compaction_output(CompactionStyle::Tiered, 30..60);
 }
 
-/// Returns the switch points of a program whose engine and log are idle for `days`, and then get one more write each.
-fn steps_of_idle(days: u32) -> u64 {
-    let life = move |env: &SimEnv| {
+/// Counts the switch points in a run where an engine and a log sit idle for `days` and then get one more write each.
+fn idle_steps(days: u32) -> u64 {
+    let workload = move |env: &SimEnv| {
         let db = Engine::open_in(env.clone(), "/db", options())?;
         let (log, _) = Aof::open(env.clone(), "/log", AofConfig::default())?;
         db.put_with_ttl("session", "ada", HOUR)?;
@@ -332,23 +331,23 @@ fn steps_of_idle(days: u32) -> u64 {
         env.sleep(Duration::from_secs(3));
         assert_eq!(db.statistics().wal.marks, marks + 1, "a write wakes the engine");
 
-        // A reader beside the writer sees a record only once the idle log has marked it.
-        let beside = Aof::open_read_only(env.clone(), "/log", AofConfig::default())?;
-        assert!(beside.read(2).is_ok(), "an append wakes the log");
+        // A read-only handle only sees the record once the idle writer has marked it as durable.
+        let reader = Aof::open_read_only(env.clone(), "/log", AofConfig::default())?;
+        assert!(reader.read(2).is_ok(), "an append wakes the log");
         db.close().and(log.close())
     };
-    calmly(life).steps
+    run_fault_free(workload).steps
 }
 
 #[test]
 fn an_idle_day_takes_few_steps() {
-    let steps = (steps_of_idle(8) - steps_of_idle(1)) / 7;
+    let steps = (idle_steps(8) - idle_steps(1)) / 7;
     assert!(steps < 2000, "{steps} steps a day");
 }
 
 #[test]
-fn updates_are_compacted_after_a_long_pause_and_deletions_after_a_short_one() {
-    calmly(|env| {
+fn idle_compaction_runs_sooner_for_deletes_than_updates() {
+    run_fault_free(|env| {
         let db =
             Engine::open_in(env.clone(), "/db", Options { l0_compaction_files: 4, table_bytes: 1 << 20, ..options() })?;
         let put_all = || -> aidb::Result<()> {

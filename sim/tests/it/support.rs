@@ -1,4 +1,4 @@
-//! Shared parts of several scenarios.
+//! Helpers shared by the scenario tests.
 
 use aidb::lsm::{Engine, KeyspaceOptions, Options};
 use aidb::{Entry, Result};
@@ -15,7 +15,7 @@ pub(super) type Content = BTreeMap<Vec<u8>, Vec<u8>>;
 
 pub(super) const DIR: &str = "/db";
 
-/// Returns options under which a few writes are flushed and compacted.
+/// Returns options with sizes so small that a few writes trigger flushes and compactions.
 pub(super) fn small() -> Options {
     Options {
         memtable_bytes: 4 << 10,
@@ -59,38 +59,38 @@ pub(super) fn read_and_close<T>(db: &Db, read: fn(&Db) -> Result<T>) -> Result<T
     db.close().map(|()| read)
 }
 
-/// Runs a process that no fault may kill, and returns its result.
-pub(super) fn finished<T: 'static>(harness: &mut Harness, life: impl FnOnce(&SimEnv) -> T + 'static) -> T {
-    let (exit, given) = process(harness, life);
-    given.unwrap_or_else(|| panic!("the story ended early: {exit:?}"))
+/// Runs a process and returns its result. Panics if a fault kills it.
+pub(super) fn finished<T: 'static>(harness: &mut Harness, workload: impl FnOnce(&SimEnv) -> T + 'static) -> T {
+    let (exit, result) = process(harness, workload);
+    result.unwrap_or_else(|| panic!("the process exited early: {exit:?}"))
 }
 
 /// Runs a process that must succeed, in a world without faults.
-pub(super) fn calmly(life: impl FnOnce(&SimEnv) -> Result<()> + 'static) -> Outcome {
-    told(Vec::new(), |harness| finished(harness, life).expect("nothing fails"))
+pub(super) fn run_fault_free(workload: impl FnOnce(&SimEnv) -> Result<()> + 'static) -> Outcome {
+    told(Vec::new(), |harness| finished(harness, workload).expect("the workload should succeed"))
 }
 
-/// Runs a process in the world `config`. A failure of the process is a violation.
-pub(super) fn run_once(config: &WorldConfig, life: impl FnOnce(&SimEnv) -> Result<()> + 'static) -> Outcome {
-    run(config, |harness| finished(harness, life).expect("nothing fails"))
+/// Runs one process under `config`, and reports any failure as a violation.
+pub(super) fn run_once(config: &WorldConfig, workload: impl FnOnce(&SimEnv) -> Result<()> + 'static) -> Outcome {
+    run(config, |harness| finished(harness, workload).expect("the workload should succeed"))
 }
 
-/// Runs a process that may fail or be killed, and returns its notes, such as the acknowledged writes.
-pub(super) fn noting<N: Default + 'static, T: 'static>(
+/// Runs a process that may fail or be killed, and returns the state that it recorded, such as acknowledged writes.
+pub(super) fn run_with_state<N: Default + 'static, T: 'static>(
     harness: &mut Harness,
-    life: impl FnOnce(&SimEnv, &N) -> T + 'static,
+    workload: impl FnOnce(&SimEnv, &N) -> T + 'static,
 ) -> Rc<N> {
-    let notes = Rc::new(N::default());
-    let mine = Rc::clone(&notes);
-    process(harness, move |env| life(env, &mine));
-    notes
+    let state = Rc::new(N::default());
+    let shared = Rc::clone(&state);
+    process(harness, move |env| workload(env, &shared));
+    state
 }
 
-pub(super) fn planting(bug: Option<&str>, config: WorldConfig) -> WorldConfig {
+pub(super) fn with_planted_bug(bug: Option<&str>, config: WorldConfig) -> WorldConfig {
     WorldConfig { planted: bug.into_iter().map(str::to_owned).collect(), ..config }
 }
 
-/// Returns a world without faults that switches threads at one in so many points.
+/// Returns a fault-free config that switches threads at each switch point with probability `1 / one_in`.
 pub(super) fn shuffled(seed: u64, one_in: u32) -> WorldConfig {
     WorldConfig { seed, schedule: Schedule::Random { one_in }, ..world(Vec::new()) }
 }
@@ -109,21 +109,21 @@ pub(super) fn power_fails(io: u64, after: bool) -> FaultEvent {
     FaultEvent::power_loss(io, after, Loss { mode, salt: io })
 }
 
-/// Runs `story` once for each fault event of each of its disk operations, and returns the first violation.
+/// Runs `scenario` with each of `faults` at each disk operation in turn, and returns the first violation.
 pub(super) fn fail_everywhere(
     planted: Option<&str>,
-    story: impl Fn(&WorldConfig) -> Outcome,
+    scenario: impl Fn(&WorldConfig) -> Outcome,
     faults: impl Fn(u64) -> Vec<FaultEvent>,
 ) -> Option<String> {
-    let config = |events| planting(planted, world(events));
-    let calm = story(&config(Vec::new()));
-    if let Some(violation) = calm.violation {
+    let config = |events| with_planted_bug(planted, world(events));
+    let baseline = scenario(&config(Vec::new()));
+    if let Some(violation) = baseline.violation {
         return Some(violation.to_string());
     }
-    // A planted bug may show at a single operation only.
+    // Try every operation when a bug is planted, because only one of them may expose it.
     let part = if planted.is_some() { u64::MAX } else { 12 };
-    sampled(0..calm.mutating_ios, part).flat_map(faults).find_map(|event| {
-        let violation = story(&config(vec![event])).violation?;
+    sampled(0..baseline.mutating_ios, part).flat_map(faults).find_map(|event| {
+        let violation = scenario(&config(vec![event])).violation?;
         Some(format!("{event:?}: {violation}"))
     })
 }
@@ -134,14 +134,15 @@ pub(super) fn assert_deterministic(profile: Profile, seeds: impl IntoIterator<It
     }
 }
 
-/// Checks that so many seeds find each of the planted bugs `names`, or all bugs of the profile if there are no names.
+/// Asserts that each planted bug in `names` is detected within `seeds` seeds. An empty list means all the profile's
+/// bugs.
 pub(super) fn assert_found(profile: Profile, names: &[String], seeds: u64) {
     let found = campaign::mutants(&Campaign::default(), profile, names, seeds, &|_| {});
     let missed: Vec<_> = found.iter().filter(|mutant| mutant.found.is_none()).map(|mutant| mutant.name).collect();
     assert!(missed.is_empty(), "not found in {seeds} seeds: {missed:?}");
 }
 
-/// Checks `part` of the runs of [`campaign::enumerate`].
+/// Runs a sample of the crash cases from [`campaign::enumerate`], sized by `part`, and asserts that none fails.
 pub(super) fn assert_survives_crashes(profile: Profile, seed: u64, double: u64, part: u64) {
     let campaign = Campaign { part: Some(part), ..Campaign::default() };
     let result = campaign::enumerate(&campaign, profile, seed, double, &mut |_| {});

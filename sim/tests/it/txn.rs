@@ -1,5 +1,5 @@
-//! Transactions under simulation, in amounts that fit plain `cargo test`; `sim swarm --profile txn` runs them without a
-//! limit.
+//! Runs the transaction simulation with few enough seeds for `cargo test`. Use `sim swarm --profile txn` to run it
+//! indefinitely.
 
 use super::support::{assert_deterministic, assert_found, assert_survives_crashes};
 use aidb_sim::campaign::{self, Campaign};
@@ -8,7 +8,7 @@ use aidb_sim::test_scale::scaled;
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn no_seed_violates_anything() {
+fn random_seeds_pass() {
     let runs = scaled(60, 1_200);
     let totals = campaign::check(Profile::Txn, 0..runs);
     assert!(totals.crash_runs > runs * 29 / 100, "only {} of the runs crashed", totals.crash_runs);
@@ -18,12 +18,12 @@ fn no_seed_violates_anything() {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn a_crash_before_and_after_every_disk_write_keeps_transactions_whole() {
+fn transactions_are_atomic_at_every_crash_point() {
     assert_survives_crashes(Profile::Txn, 2, 3, 40);
 }
 
 #[test]
-fn the_same_seed_is_the_same_run() {
+fn runs_are_deterministic() {
     assert_deterministic(Profile::Txn, 0..scaled(5, 40));
 }
 
@@ -31,7 +31,7 @@ fn the_same_seed_is_the_same_run() {
 #[ignore = "minutes: run with --include-ignored, as .ci/run all does"]
 fn planted_bugs_are_found_by_every_checker() {
     assert_found(Profile::Txn, &[], 2_000);
-    // Each checker alone.
+    // Each checker must also detect a bug by itself.
     for (bug, kinds) in [
         ("txn_validation_skipped", ["bank", "not-serial", "cycle"].as_slice()),
         ("txn_lock_not_taken", &["two-holders"]),
@@ -42,8 +42,9 @@ fn planted_bugs_are_found_by_every_checker() {
         let campaign = Campaign { planted: [bug.to_owned()].into(), failures_max: 100, ..Campaign::default() };
         let totals = campaign::swarm(&campaign, Profile::Txn, 0..600, &mut |_| {});
         for kind in kinds {
-            let tripped = |case: &aidb_sim::case::Case| case.violation.as_ref().is_some_and(|is| is.kind == *kind);
-            assert!(totals.failures.iter().any(tripped), "{bug} does not trip '{kind}'");
+            let has_kind =
+                |case: &aidb_sim::case::Case| case.violation.as_ref().is_some_and(|violation| violation.kind == *kind);
+            assert!(totals.failures.iter().any(has_kind), "{bug} does not trip '{kind}'");
         }
     }
 }

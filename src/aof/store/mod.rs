@@ -29,7 +29,7 @@
 //! - Records become durable in the order of their ids.
 //!
 //! **Checked by** `a_dropped_store_keeps_its_records_and_frees_the_directory`,
-//! `acknowledged_frames_survive_anything_that_is_promised` and `eight_threads_lose_nothing_and_leave_no_gap`.
+//! `acknowledged_frames_survive_tolerated_faults` and `eight_threads_lose_nothing_and_leave_no_gap`.
 
 mod ages;
 mod append;

@@ -20,7 +20,7 @@
 //! may be rejected and need a retry. The surviving entries in the flushed memtables must fit in the remaining space.
 //!
 //! **Invariant:** memtables that are flushed together are adjacent in commit order, and the MANIFEST adds all of them
-//! in one edit. **Checked by** `a_full_disk_refuses_writes_and_the_same_handle_goes_on_once_there_is_room` and
+//! in one edit. **Checked by** `writes_resume_after_space_is_freed` and
 //! `sim/src/check/durability.rs`.
 //!
 //! The coverage points here and in `reserve` are not declared, because simulation campaigns rarely fill a disk.

@@ -12,7 +12,7 @@
 //! 3. The leader drains the pipeline before it does anything but add a group (`leader_beside_inserts`). So no memtable
 //!    is switched meanwhile, and transaction validation sees all earlier commits.
 //!
-//! **Checked by** `planted_bugs_of_the_pipeline_are_found`.
+//! **Checked by** `detects_planted_pipeline_bugs`.
 //!
 //! If a writer panics, the engine is poisoned, and no further group becomes visible.
 //!

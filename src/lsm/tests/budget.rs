@@ -7,7 +7,7 @@ use std::time::Duration;
 
 const KEYS: u64 = 3000;
 
-/// Long keys in small blocks: their index is a third of the least budget.
+/// Returns a key so long that, with small blocks, the index takes a third of the minimum budget.
 fn long_key(number: u64) -> Vec<u8> {
     format!("{:03}{:400}{number:06}", number / 50, "").into_bytes()
 }
@@ -34,7 +34,7 @@ fn check(db: &DB) {
 }
 
 #[test]
-fn a_budget_that_is_too_small_is_refused_with_the_least_one() {
+fn rejects_budget_below_minimum() {
     let dir = TempDir::new().unwrap();
     let error = DB::open(dir.path(), options(Some(MEMORY_BYTES_MIN - 1))).unwrap_err();
     assert!(error.to_string().contains("at least 4194304"), "{error}");
@@ -45,7 +45,7 @@ fn a_budget_that_is_too_small_is_refused_with_the_least_one() {
 }
 
 #[test]
-fn partitions_mark_the_directory() {
+fn partitioned_indexes_set_format_marker() {
     let dir = TempDir::new().unwrap();
     let db = DB::open(dir.path(), options(Some(MEMORY_BYTES_MIN))).unwrap();
     db.put("little", "data").unwrap();
@@ -55,24 +55,27 @@ fn partitions_mark_the_directory() {
     assert_eq!(db.needed_release(), Some(Release::V0_2_0));
     db.close().unwrap();
 
-    let going_back = Options { compatible_with: Some(Release::V0_1_1), ..options(None) };
-    let error = DB::open(dir.path(), going_back).unwrap_err();
+    let downgrade = Options { compatible_with: Some(Release::V0_1_1), ..options(None) };
+    let error = DB::open(dir.path(), downgrade).unwrap_err();
     assert!(error.to_string().contains("partitioned-indexes"), "{error}");
-    // They need no budget to be read.
+    // Partitioned tables can also be read without a budget.
     check(&DB::open(dir.path(), options(None)).unwrap());
 }
 
 #[test]
-fn whole_tables_stay_for_an_earlier_release_and_are_rewritten_afterwards() {
+fn compatible_with_defers_index_partitioning() {
     let dir = TempDir::new().unwrap();
     let budget = options(Some(MEMORY_BYTES_MIN));
     let db = DB::open(dir.path(), Options { compatible_with: Some(Release::V0_1_1), ..budget.clone() }).unwrap();
     let empty = db.statistics();
     fill(&db);
-    let whole = db.statistics();
+    let unpartitioned = db.statistics();
     assert_eq!(db.needed_release(), None);
-    assert!(whole.pinned_bytes > MEMORY_BYTES_MIN as u64 / 4, "{whole}");
-    assert!(whole.cache_capacity_bytes < empty.cache_capacity_bytes / 2, "the cache gives way: {whole}");
+    assert!(unpartitioned.pinned_bytes > MEMORY_BYTES_MIN as u64 / 4, "{unpartitioned}");
+    assert!(
+        unpartitioned.cache_capacity_bytes < empty.cache_capacity_bytes / 2,
+        "the cache should shrink: {unpartitioned}"
+    );
     db.close().unwrap();
 
     let db = DB::open(dir.path(), budget).unwrap();
@@ -89,16 +92,16 @@ fn the_cache_shrinks_for_iterators_and_the_application() {
     let dir = TempDir::new().unwrap();
     let db = DB::open(dir.path(), Options { block_bytes: 4096, ..options(Some(16 << 20)) }).unwrap();
     let capacity = || db.statistics().cache_capacity_bytes;
-    let at_first = capacity();
+    let initial = capacity();
 
     db.put("large", vec![7; 900 << 10]).unwrap();
     let iterator = db.iter();
     db.force_compaction().unwrap();
-    assert!(db.statistics().held_memtable_bytes >= 900 << 10 && capacity() + (512 << 10) <= at_first);
+    assert!(db.statistics().held_memtable_bytes >= 900 << 10 && capacity() + (512 << 10) <= initial);
     drop(iterator);
 
     db.charge_memory(4 << 20);
-    assert!(capacity() + (3 << 20) <= at_first);
+    assert!(capacity() + (3 << 20) <= initial);
     db.set_memory_budget(None).unwrap();
     assert_eq!(capacity(), Options::default().block_cache_bytes as u64);
 }
@@ -115,24 +118,24 @@ fn a_stepwise_compaction_finishes_under_writes_and_leaves_no_old_garbage() {
         db.delete(key(number)).unwrap();
     }
 
-    let mut lefts = Vec::new();
-    let mut goes_on = |left_bytes| {
-        lefts.push(left_bytes);
+    let mut progress = Vec::new();
+    let mut keep_going = |remaining_bytes| {
+        progress.push(remaining_bytes);
         db.put("heartbeat", "").unwrap();
         true
     };
-    db.compact_in_steps(&mut goes_on).unwrap();
-    assert!(lefts.len() > 2 && lefts[0] > 0 && lefts.last() == Some(&0), "{lefts:?}");
+    db.compact_in_steps(&mut keep_going).unwrap();
+    assert!(progress.len() > 2 && progress[0] > 0 && progress.last() == Some(&0), "{progress:?}");
     let statistics = db.statistics();
     assert_eq!(statistics.levels.iter().map(|level| level.entries).sum::<u64>(), 400, "{statistics}");
     assert!(statistics.value_garbage_bytes <= statistics.value_bytes / 8, "{statistics}");
     assert_eq!(db.iter().count(), 401);
 
     let mut steps = 0;
-    let mut stops = |_| {
+    let mut stop = |_| {
         steps += 1;
         false
     };
-    db.compact_in_steps(&mut stops).unwrap();
+    db.compact_in_steps(&mut stop).unwrap();
     assert_eq!(steps, 1);
 }

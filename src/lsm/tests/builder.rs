@@ -7,12 +7,12 @@ use crate::lsm::{Builder, CompactionFilter, DB, KeyspaceOptions, Options, Verdic
 use std::sync::Arc;
 use tempfile::TempDir;
 
-/// An operand of [`AddI64`].
+/// The number 1, encoded as an [`AddI64`] operand.
 const ONE: [u8; 8] = [1, 0, 0, 0, 0, 0, 0, 0];
 
-struct Always(Verdict);
+struct ConstantFilter(Verdict);
 
-impl CompactionFilter for Always {
+impl CompactionFilter for ConstantFilter {
     fn name(&self) -> &str {
         "always"
     }
@@ -23,7 +23,7 @@ impl CompactionFilter for Always {
 }
 
 fn keep_all() -> KeyspaceOptions {
-    KeyspaceOptions { compaction_filter: Some(Arc::new(Always(Verdict::Keep))), ..KeyspaceOptions::default() }
+    KeyspaceOptions { compaction_filter: Some(Arc::new(ConstantFilter(Verdict::Keep))), ..KeyspaceOptions::default() }
 }
 
 fn counters() -> KeyspaceOptions {
@@ -32,7 +32,7 @@ fn counters() -> KeyspaceOptions {
 
 /// Writes 100 records to the keyspace "ledger", and returns a builder whose database filter removes everything.
 fn ledger_under_destructive_filter(dir: &TempDir) -> Builder {
-    let options = Options { compaction_filter: Some(Arc::new(Always(Verdict::Remove))), ..tiny() };
+    let options = Options { compaction_filter: Some(Arc::new(ConstantFilter(Verdict::Remove))), ..tiny() };
     let builder = DB::builder(dir).options(options);
     let ledger = builder.clone().open().unwrap().keyspace("ledger", keep_all()).unwrap();
     for number in 0..100 {
@@ -41,7 +41,7 @@ fn ledger_under_destructive_filter(dir: &TempDir) -> Builder {
     builder
 }
 
-fn survivors(db: &DB) -> usize {
+fn count_after_compaction(db: &DB) -> usize {
     db.force_compaction().unwrap();
     db.find_keyspace("ledger").unwrap().iter().count()
 }
@@ -50,24 +50,24 @@ fn survivors(db: &DB) -> usize {
 fn a_keyspace_is_not_filtered_before_its_options_are_supplied() {
     let dir = TempDir::new().unwrap();
     let db = ledger_under_destructive_filter(&dir).open().unwrap();
-    assert_eq!(survivors(&db), 100);
+    assert_eq!(count_after_compaction(&db), 100);
     db.set_memory_budget(Some(8 << 20)).unwrap();
-    assert_eq!(survivors(&db), 100);
+    assert_eq!(count_after_compaction(&db), 100);
 
     db.keyspace("ledger", KeyspaceOptions::default()).unwrap();
-    assert_eq!(survivors(&db), 0, "default options inherit the database's filter");
+    assert_eq!(count_after_compaction(&db), 0, "default options inherit the database's filter");
 }
 
 #[test]
 fn declared_options_apply_without_a_handle() {
     let dir = TempDir::new().unwrap();
     let builder = ledger_under_destructive_filter(&dir);
-    assert_eq!(survivors(&builder.clone().keyspace("ledger", keep_all()).open().unwrap()), 100);
-    assert_eq!(survivors(&builder.keyspace("ledger", KeyspaceOptions::default()).open().unwrap()), 0);
+    assert_eq!(count_after_compaction(&builder.clone().keyspace("ledger", keep_all()).open().unwrap()), 100);
+    assert_eq!(count_after_compaction(&builder.keyspace("ledger", KeyspaceOptions::default()).open().unwrap()), 0);
 }
 
 #[test]
-fn a_second_handle_keeps_the_options_of_the_first() {
+fn second_handle_keeps_existing_options() {
     let dir = TempDir::new().unwrap();
     let db = ledger_under_destructive_filter(&dir).open().unwrap();
     let ledger = db.keyspace("ledger", keep_all()).unwrap();
@@ -75,7 +75,7 @@ fn a_second_handle_keeps_the_options_of_the_first() {
     db.keyspace("ledger", KeyspaceOptions::default()).unwrap();
 
     ledger.merge("sum", ONE).unwrap();
-    assert_eq!(survivors(&db), 101);
+    assert_eq!(count_after_compaction(&db), 101);
     assert_eq!(ledger.get("sum").unwrap().unwrap(), ONE);
 }
 

@@ -1,4 +1,4 @@
-//! User callbacks that call the engine which runs them.
+//! Tests user callbacks that call back into the engine.
 
 use super::{key, tiny, value};
 use crate::lsm::{CompactionFilter, DB, Event, MergeOperator, Options, Verdict};
@@ -7,18 +7,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use tempfile::TempDir;
 
-/// Calls every method of its engine that could block, and records the errors.
+/// A callback that tries each engine method that could block, and records the errors.
 #[derive(Default)]
-struct Meddles {
+struct ReentrantCallback {
     db: OnceLock<DB>,
-    said: Mutex<Vec<String>>,
+    errors: Mutex<Vec<String>>,
 }
 
-impl Meddles {
-    fn meddle(&self) {
+impl ReentrantCallback {
+    fn call_engine(&self) {
         let Some(db) = self.db.get() else { return };
         assert!(db.get(key(0)).is_ok(), "reading is fine");
-        let done = [
+        let result = [
             db.put("mine", ""),
             db.flush(),
             db.force_compaction(),
@@ -27,40 +27,40 @@ impl Meddles {
             db.keyspace("mine", Default::default()).map(|_| ()),
             db.close(),
         ];
-        self.said.lock().extend(done.into_iter().map(|done| done.unwrap_err().to_string()));
+        self.errors.lock().extend(result.into_iter().map(|result| result.unwrap_err().to_string()));
     }
 }
 
-impl CompactionFilter for Meddles {
+impl CompactionFilter for ReentrantCallback {
     fn name(&self) -> &str {
         "meddles"
     }
     fn filter(&self, _level: usize, _key: &[u8], _value: &[u8]) -> Verdict {
-        self.meddle();
+        self.call_engine();
         Verdict::Remove
     }
 }
 
-impl MergeOperator for Meddles {
+impl MergeOperator for ReentrantCallback {
     fn name(&self) -> &str {
         "meddles"
     }
     fn full(&self, _key: &[u8], _base: Option<&[u8]>, operands: &[&[u8]]) -> Option<Vec<u8>> {
-        self.meddle();
+        self.call_engine();
         operands.last().map(|last| last.to_vec())
     }
 }
 
-fn check(said: &Mutex<Vec<String>>) {
-    let said = said.lock();
-    assert!(!said.is_empty() && said.iter().all(|text| text.contains("use another thread")), "{said:?}");
+fn assert_all_rejected(errors: &Mutex<Vec<String>>) {
+    let errors = errors.lock();
+    assert!(!errors.is_empty() && errors.iter().all(|text| text.contains("use another thread")), "{errors:?}");
 }
 
 #[test]
-fn a_filter_or_operator_that_would_wait_for_itself_is_refused() {
+fn rejects_reentrant_calls_that_would_deadlock() {
     let dir = TempDir::new().unwrap();
-    let filter = Arc::new(Meddles::default());
-    let operator = Arc::new(Meddles::default());
+    let filter = Arc::new(ReentrantCallback::default());
+    let operator = Arc::new(ReentrantCallback::default());
     let compaction_filter = Some(Arc::clone(&filter) as Arc<dyn CompactionFilter>);
     let merge_operator = Some(Arc::clone(&operator) as Arc<dyn MergeOperator>);
     let db = DB::open(dir.path(), Options { compaction_filter, merge_operator, ..tiny() }).unwrap();
@@ -73,9 +73,9 @@ fn a_filter_or_operator_that_would_wait_for_itself_is_refused() {
     db.put("merged", "1").unwrap();
     db.merge("merged", "2").unwrap();
     db.force_compaction().unwrap();
-    check(&filter.said);
-    check(&operator.said);
-    assert!(db.get(key(7)).unwrap().is_none(), "the filter has decided all the same");
+    assert_all_rejected(&filter.errors);
+    assert_all_rejected(&operator.errors);
+    assert!(db.get(key(7)).unwrap().is_none(), "the filter's verdict should still apply");
 
     // Outside a callback the same calls succeed.
     db.put("after", "").unwrap();
@@ -86,9 +86,9 @@ fn a_filter_or_operator_that_would_wait_for_itself_is_refused() {
 fn a_filter_may_write_to_another_engine() {
     let dir = TempDir::new().unwrap();
     let other = TempDir::new().unwrap();
-    let keeps = DB::open(other.path(), tiny()).unwrap();
-    struct Moves(DB);
-    impl CompactionFilter for Moves {
+    let archive = DB::open(other.path(), tiny()).unwrap();
+    struct ArchivingFilter(DB);
+    impl CompactionFilter for ArchivingFilter {
         fn name(&self) -> &str {
             "moves"
         }
@@ -98,24 +98,24 @@ fn a_filter_may_write_to_another_engine() {
         }
     }
 
-    let compaction_filter = Some(Arc::new(Moves(keeps.clone())) as Arc<dyn CompactionFilter>);
+    let compaction_filter = Some(Arc::new(ArchivingFilter(archive.clone())) as Arc<dyn CompactionFilter>);
     let db = DB::open(dir.path(), Options { compaction_filter, ..tiny() }).unwrap();
     for number in 0..300 {
         db.put(key(number), value(number)).unwrap();
     }
     db.force_compaction().unwrap();
-    assert_eq!((db.iter().count(), keeps.iter().count()), (0, 300));
+    assert_eq!((db.iter().count(), archive.iter().count()), (0, 300));
 }
 
 #[test]
-fn a_listener_writes_as_others_do() {
+fn listener_can_write() {
     let dir = TempDir::new().unwrap();
     let cell = Arc::new(OnceLock::<DB>::new());
     let written = Arc::new(AtomicU64::new(0));
-    let db_of = Arc::clone(&cell);
+    let listener_db = Arc::clone(&cell);
     let count = Arc::clone(&written);
     let listener = move |event: &Event| {
-        if let (Event::FlushEnded { .. }, Some(db)) = (event, db_of.get()) {
+        if let (Event::FlushEnded { .. }, Some(db)) = (event, listener_db.get()) {
             let number = count.load(Ordering::Relaxed);
             if db.put(format!("event{number}"), vec![0; 500]).is_ok() {
                 count.store(number + 1, Ordering::Relaxed);

@@ -24,10 +24,10 @@ impl Fixture {
     }
 
     fn open(&self, levels: usize) -> DB {
-        DB::open(&self.hot, self.with(levels)).unwrap()
+        DB::open(&self.hot, self.cold_options(levels)).unwrap()
     }
 
-    fn with(&self, levels: usize) -> Options {
+    fn cold_options(&self, levels: usize) -> Options {
         Options { cold: Some(ColdStorage { dir: self.cold.clone(), levels }), ..tiny() }
     }
 
@@ -45,17 +45,17 @@ impl Fixture {
         db.flush().unwrap();
         db.put(key(1), value(1)).unwrap();
         db.close().unwrap();
-        let there = (tables(&self.hot).len(), tables(&self.cold).len());
-        assert!(there.0 > 0 && there.1 > 4, "{there:?}");
-        there
+        let counts = (tables(&self.hot).len(), tables(&self.cold).len());
+        assert!(counts.0 > 0 && counts.1 > 4, "{counts:?}");
+        counts
     }
 }
 
 fn tables(dir: &Path) -> Vec<PathBuf> {
-    let mut found: Vec<PathBuf> = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
-    found.retain(|path| path.extension().is_some_and(|is| is == "sst"));
-    found.sort();
-    found
+    let mut paths: Vec<PathBuf> = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
+    paths.retain(|path| path.extension().is_some_and(|extension| extension == "sst"));
+    paths.sort();
+    paths
 }
 
 fn check(db: &DB) {
@@ -66,7 +66,7 @@ fn check(db: &DB) {
     assert!(report.is_sound(), "{report}");
 }
 
-fn refused(dir: &Path, options: Options) -> Error {
+fn assert_open_rejected(dir: &Path, options: Options) -> Error {
     let error = DB::open(dir, options).unwrap_err();
     assert_eq!(error.kind(), &ErrorKind::InvalidArgument, "{error}");
     error
@@ -102,25 +102,25 @@ fn the_last_level_moves_to_cold_storage_and_back() {
 }
 
 #[test]
-fn an_engine_is_not_opened_without_its_cold_tables() {
+fn open_fails_without_cold_directory() {
     let fixture = Fixture::new();
     fixture.fill();
     let cold = fixture.cold.to_str().unwrap();
-    let error = refused(&fixture.hot, tiny());
+    let error = assert_open_rejected(&fixture.hot, tiny());
     assert!(error.to_string().contains(cold) && error.to_string().contains("Options::cold"), "{error}");
     let elsewhere = fixture.root.path().join("elsewhere");
     let other = Options { cold: Some(ColdStorage::at(&elsewhere)), ..tiny() };
-    let error = refused(&fixture.hot, other.clone());
+    let error = assert_open_rejected(&fixture.hot, other.clone());
     assert!(error.to_string().contains(cold) && !elsewhere.exists(), "{error}");
     fs::create_dir(&elsewhere).unwrap();
-    let error = refused(&fixture.hot, other);
+    let error = assert_open_rejected(&fixture.hot, other);
     assert!(error.to_string().contains("mount its disk"), "{error}");
     let error = DB::open_read_only(&fixture.hot, Options { cold: Some(ColdStorage::at(&elsewhere)), ..tiny() });
     assert!(error.unwrap_err().to_string().contains("mount its disk"));
     check(&fixture.open(1));
 }
 
-/// An existing directory without one of its tables is corruption, and not an unmounted disk.
+/// If the cold directory exists but a table is missing, the error must report corruption rather than an unmounted disk.
 #[test]
 fn a_table_missing_in_the_cold_directory_is_reported() {
     let fixture = Fixture::new();
@@ -131,8 +131,8 @@ fn a_table_missing_in_the_cold_directory_is_reported() {
     }
 
     for error in [
-        DB::open(&fixture.hot, fixture.with(1)).unwrap_err(),
-        DB::open_read_only(&fixture.hot, fixture.with(1)).unwrap_err(),
+        DB::open(&fixture.hot, fixture.cold_options(1)).unwrap_err(),
+        DB::open_read_only(&fixture.hot, fixture.cold_options(1)).unwrap_err(),
     ] {
         assert!(error.is_corruption(), "{error}");
         assert!(lost.iter().any(|table| error.to_string().contains(table.to_str().unwrap())), "{error}");
@@ -144,14 +144,15 @@ fn two_engines_never_share_a_cold_directory() {
     let fixture = Fixture::new();
     let before = fixture.fill();
     let other = fixture.root.path().join("other");
-    let error = refused(&other, fixture.with(1));
+    let error = assert_open_rejected(&other, fixture.cold_options(1));
     assert!(error.to_string().contains(fixture.hot.to_str().unwrap()), "{error}");
 
     // Swap the cold directories of two engines.
-    let mine = Fixture { root: TempDir::new().unwrap(), hot: other.clone(), cold: fixture.root.path().join("others") };
-    mine.fill();
-    refused(&other, fixture.with(1));
-    refused(&fixture.hot, mine.with(1));
+    let second =
+        Fixture { root: TempDir::new().unwrap(), hot: other.clone(), cold: fixture.root.path().join("others") };
+    second.fill();
+    assert_open_rejected(&other, fixture.cold_options(1));
+    assert_open_rejected(&fixture.hot, second.cold_options(1));
 
     // Copy the engine's directory.
     let copy = fixture.root.path().join("copy");
@@ -160,18 +161,21 @@ fn two_engines_never_share_a_cold_directory() {
         fs::copy(entry.path(), copy.join(entry.file_name())).unwrap();
     }
 
-    let error = refused(&copy, fixture.with(1));
+    let error = assert_open_rejected(&copy, fixture.cold_options(1));
     assert!(error.to_string().contains("is a copy of"), "{error}");
     assert_eq!((tables(&fixture.hot).len(), tables(&fixture.cold).len()), before);
     let db = fixture.open(1);
     check(&db);
-    assert_eq!(DB::open(&other, fixture.with(1)).unwrap_err().kind(), &ErrorKind::Locked);
+    assert_eq!(DB::open(&other, fixture.cold_options(1)).unwrap_err().kind(), &ErrorKind::Locked);
 
-    // A directory with foreign files is refused as a cold directory.
+    // A directory that contains unrelated files is rejected.
     let foreign = fixture.root.path().join("foreign");
     fs::create_dir(&foreign).unwrap();
     fs::write(foreign.join("000007.sst"), "of somebody").unwrap();
-    let error = refused(&fixture.root.path().join("new"), Options { cold: Some(ColdStorage::at(&foreign)), ..tiny() });
+    let error = assert_open_rejected(
+        &fixture.root.path().join("new"),
+        Options { cold: Some(ColdStorage::at(&foreign)), ..tiny() },
+    );
     assert!(error.to_string().contains("contains 000007.sst"), "{error}");
 }
 
@@ -186,19 +190,19 @@ fn both_directories_may_move() {
     fixture.hot = hot;
     fixture.cold = cold;
     fixture.open(1).close().unwrap();
-    assert_eq!(ColdStorage::of(&fixture.hot).unwrap(), fixture.with(1).cold);
+    assert_eq!(ColdStorage::of(&fixture.hot).unwrap(), fixture.cold_options(1).cold);
 
     // A corrupt `COLD` file is rewritten.
     for dir in [&fixture.hot, &fixture.cold] {
         fs::write(dir.join("COLD"), "damage").unwrap();
         check(&fixture.open(1));
-        assert_eq!(ColdStorage::of(&fixture.hot).unwrap(), fixture.with(1).cold);
+        assert_eq!(ColdStorage::of(&fixture.hot).unwrap(), fixture.cold_options(1).cold);
         assert_eq!(ColdStorage::of(&fixture.cold).unwrap().unwrap().dir, fixture.hot);
     }
 }
 
 #[test]
-fn a_corrupt_mark_does_not_make_orphans_foreign() {
+fn removes_orphans_despite_corrupt_cold_file() {
     let fixture = Fixture::new();
     fixture.open(1).close().unwrap();
     for dir in [&fixture.hot, &fixture.cold] {
@@ -213,22 +217,22 @@ fn a_corrupt_mark_does_not_make_orphans_foreign() {
     for dir in [&fixture.hot, &fixture.cold] {
         fs::write(dir.join("COLD"), "damage").unwrap();
     }
-    let error = DB::open(&fixture.hot, fixture.with(1)).unwrap_err();
+    let error = DB::open(&fixture.hot, fixture.cold_options(1)).unwrap_err();
     assert!(error.is_corruption() && error.to_string().replace('\\', "/").contains("hot/COLD"), "{error}");
 }
 
 #[test]
-fn checkpoints_and_backups_are_one_directory() {
+fn checkpoints_and_backups_include_cold_tables() {
     let fixture = Fixture::new();
     let (hot, cold) = fixture.fill();
     let copy = fixture.root.path().join("copy");
     let backups = fixture.root.path().join("backups");
-    let again = fixture.root.path().join("again");
+    let restored = fixture.root.path().join("again");
     let db = fixture.open(1);
     assert_eq!(db.checkpoint(&copy).unwrap().tables as usize, hot + cold);
     db.backup(&backups).unwrap();
-    backup::restore(&backups, None, &again).unwrap();
-    for dir in [copy, again] {
+    backup::restore(&backups, None, &restored).unwrap();
+    for dir in [copy, restored] {
         let db = DB::open(dir, tiny()).unwrap();
         check(&db);
         assert_eq!(db.statistics().cold_bytes(), 0);
@@ -261,22 +265,22 @@ fn ingested_tables_reach_cold_storage_through_compaction() {
 }
 
 #[test]
-fn repair_looks_into_both_directories() {
+fn repair_covers_both_directories() {
     let fixture = Fixture::new();
     let (_, cold) = fixture.fill();
-    let fix = || repair::repair(&fixture.hot, RepairOptions { dry_run: false, options: tiny() });
-    let report = fix().unwrap();
+    let run_repair = || repair::repair(&fixture.hot, RepairOptions { dry_run: false, options: tiny() });
+    let report = run_repair().unwrap();
     assert!(!report.needed, "{report}");
 
-    // The replacement of a corrupt table stays in the same directory.
-    let damaged = tables(&fixture.cold).remove(0);
-    let mut bytes = fs::read(&damaged).unwrap();
+    // Repair writes the replacement table to the same directory as the corrupt one.
+    let corrupt = tables(&fixture.cold).remove(0);
+    let mut bytes = fs::read(&corrupt).unwrap();
     let filter = bytes.len() - 400;
     bytes[filter] ^= 1;
-    fs::write(&damaged, bytes).unwrap();
-    let report = fix().unwrap();
-    let set_aside = fixture.cold.join("lost").join(damaged.file_name().unwrap());
-    assert!(report.needed && report.moved.contains(&set_aside), "{report}");
+    fs::write(&corrupt, bytes).unwrap();
+    let report = run_repair().unwrap();
+    let quarantined = fixture.cold.join("lost").join(corrupt.file_name().unwrap());
+    assert!(report.needed && report.moved.contains(&quarantined), "{report}");
     assert_eq!(tables(&fixture.cold).len(), cold);
     fixture.open(1).close().unwrap();
 
@@ -288,9 +292,9 @@ fn repair_looks_into_both_directories() {
         }
     }
 
-    let error = DB::open(&fixture.hot, fixture.with(1)).unwrap_err();
+    let error = DB::open(&fixture.hot, fixture.cold_options(1)).unwrap_err();
     assert!(error.is_corruption() && error.to_string().contains("aidb repair"), "{error}");
-    let report = fix().unwrap();
+    let report = run_repair().unwrap();
     assert!(!report.loses_entries(), "{report}");
     let db = fixture.open(1);
     check(&db);
@@ -299,28 +303,29 @@ fn repair_looks_into_both_directories() {
 
     // Tables on a missing disk count as lost only if the user removes the `COLD` file.
     fs::remove_dir_all(&fixture.cold).unwrap();
-    let error = fix().unwrap_err();
+    let error = run_repair().unwrap_err();
     assert!(error.to_string().contains("mount its disk"), "{error}");
     fs::remove_file(fixture.hot.join("COLD")).unwrap();
-    assert!(fix().unwrap().loses_entries());
+    assert!(run_repair().unwrap().loses_entries());
     DB::open(&fixture.hot, tiny()).unwrap();
 }
 
 #[test]
 fn bad_directories_are_refused() {
     let fixture = Fixture::new();
-    let with = |dir: &Path, levels| Options { cold: Some(ColdStorage { dir: dir.into(), levels }), ..tiny() };
-    let error = refused(&fixture.hot, with(Path::new("relative"), 1));
+    let cold_options = |dir: &Path, levels| Options { cold: Some(ColdStorage { dir: dir.into(), levels }), ..tiny() };
+    let error = assert_open_rejected(&fixture.hot, cold_options(Path::new("relative"), 1));
     assert!(error.to_string().contains("Options::cold.dir is relative"), "{error}");
-    let error = refused(&fixture.hot, with(&fixture.cold, 3));
+    let error = assert_open_rejected(&fixture.hot, cold_options(&fixture.cold, 3));
     assert!(error.to_string().contains("Options::cold.levels is 3, must be 0 to 2"), "{error}");
-    refused(&fixture.hot, with(&fixture.hot, 1));
+    assert_open_rejected(&fixture.hot, cold_options(&fixture.hot, 1));
     assert!(!fixture.cold.exists());
 }
 
-/// A failed compaction removed its cold table, and the next process gave the number to a flush. Then a power loss brought the table back.
+/// This can happen if a failed compaction deletes its cold table, the next process reuses the file number for a flush,
+/// and a power loss then undoes the deletion.
 #[test]
-fn an_orphan_is_removed_although_the_other_directory_has_its_number() {
+fn removes_orphan_whose_number_is_live_in_other_directory() {
     let fixture = Fixture::new();
     fixture.fill();
     let hot = tables(&fixture.hot);

@@ -1,4 +1,4 @@
-//! Manual compaction of a range: the tables that it compacts, those that it leaves, and concurrent work.
+//! Tests which tables `compact_range` selects, and how it interacts with concurrent work.
 
 use super::{key, open, tiny, value};
 use crate::lsm::{DB, Durability, KeyspaceOptions, Options};
@@ -15,19 +15,20 @@ fn files(db: &DB) -> Vec<u64> {
     db.statistics().levels.iter().map(|level| level.files).collect()
 }
 
-fn keys(db: &DB, range: impl RangeBounds<Vec<u8>>) -> usize {
+fn count_keys(db: &DB, range: impl RangeBounds<Vec<u8>>) -> usize {
     db.range(range).map(|entry| entry.map(|_| ())).collect::<Result<Vec<_>>>().unwrap().len()
 }
 
-/// Options without automatic compactions.
-fn still() -> Options {
+/// Returns options that effectively disable automatic compaction.
+fn manual_compaction() -> Options {
     Options { l0_compaction_files: 64, l0_stall_files: 200, table_bytes: 4 << 10, levels_max: 4, ..tiny() }
 }
 
 #[test]
 fn only_tombstones_in_the_range_are_dropped() {
     let dir = TempDir::new().unwrap();
-    let db = DB::open(dir.path(), Options { memtable_bytes: 1 << 20, background_threads: 1, ..still() }).unwrap();
+    let db = DB::open(dir.path(), Options { memtable_bytes: 1 << 20, background_threads: 1, ..manual_compaction() })
+        .unwrap();
     for number in 0..1000 {
         db.put(key(number), value(number)).unwrap();
     }
@@ -39,12 +40,12 @@ fn only_tombstones_in_the_range_are_dropped() {
         db.delete(key(number)).unwrap();
     }
 
-    // A compaction of another range does not even flush these keys.
+    // Compacting a disjoint range does not even flush these deletes.
     db.compact_range(key(500)..).unwrap();
     assert_eq!(files(&db), before);
     db.compact_range(key(100)..key(200)).unwrap();
-    assert_eq!((tombstones(&db), files(&db)[0], keys(&db, key(100)..key(200))), (0, 0, 0));
-    assert_eq!(keys(&db, ..), 900);
+    assert_eq!((tombstones(&db), files(&db)[0], count_keys(&db, key(100)..key(200))), (0, 0, 0));
+    assert_eq!(count_keys(&db, ..), 900);
     let numbers: Vec<u64> = (0..3).map(|number| 900 + number).collect();
     for number in numbers {
         db.delete(key(number)).unwrap();
@@ -52,16 +53,16 @@ fn only_tombstones_in_the_range_are_dropped() {
     }
 
     db.compact_range(..=key(100)).unwrap();
-    assert_eq!((files(&db)[0], tombstones(&db)), (3, 3), "none of the tables meets the range");
+    assert_eq!((files(&db)[0], tombstones(&db)), (3, 3), "none of the tables overlaps the range");
     db.compact_range::<Vec<u8>>(..).unwrap();
-    assert_eq!((files(&db)[0], tombstones(&db), keys(&db, ..)), (0, 0, 897));
+    assert_eq!((files(&db)[0], tombstones(&db), count_keys(&db, ..)), (0, 0, 897));
     assert!(db.validate_integrity().unwrap().is_sound());
 }
 
 #[test]
 fn only_the_requested_keyspace_is_compacted() {
     let dir = TempDir::new().unwrap();
-    let db = DB::open(dir.path(), still()).unwrap();
+    let db = DB::open(dir.path(), manual_compaction()).unwrap();
     let other = db.keyspace("other", KeyspaceOptions::default()).unwrap();
     for number in 0..300 {
         db.put(key(number), value(number)).unwrap();
@@ -85,17 +86,17 @@ fn writes_and_background_compactions_continue_meanwhile() {
         for writer in 0..2u64 {
             let db = &db;
             scope.spawn(move || {
-                for at in 0..2000 {
-                    db.put(key(at * 2 + writer), value(at)).unwrap();
+                for index in 0..2000 {
+                    db.put(key(index * 2 + writer), value(index)).unwrap();
                 }
             });
         }
 
-        for begin in [0u64, 1500] {
+        for start in [0u64, 1500] {
             let db = &db;
             scope.spawn(move || {
                 for _ in 0..20 {
-                    db.compact_range(key(begin)..key(begin + 2000)).unwrap();
+                    db.compact_range(key(start)..key(start + 2000)).unwrap();
                 }
             });
         }
@@ -106,14 +107,14 @@ fn writes_and_background_compactions_continue_meanwhile() {
             }
         });
     });
-    assert_eq!(keys(&db, ..), 4000);
+    assert_eq!(count_keys(&db, ..), 4000);
     assert!(db.validate_integrity().unwrap().is_sound());
 }
 
 #[test]
 fn closing_cancels_the_compaction() {
     let dir = TempDir::new().unwrap();
-    let db = DB::open(dir.path(), Options { durability: Durability::Buffered, ..still() }).unwrap();
+    let db = DB::open(dir.path(), Options { durability: Durability::Buffered, ..manual_compaction() }).unwrap();
     for number in 0..5000 {
         db.put(key(number), value(number)).unwrap();
     }
@@ -132,5 +133,5 @@ fn closing_cancels_the_compaction() {
         db.close().unwrap();
         assert_eq!(compactor.join().unwrap().kind(), &ErrorKind::Closed);
     });
-    assert_eq!(keys(&open(&dir), ..), 5000);
+    assert_eq!(count_keys(&open(&dir), ..), 5000);
 }

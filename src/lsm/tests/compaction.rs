@@ -1,4 +1,4 @@
-//! Compactions: entries kept for snapshots, and separate compaction of the parts of level 0.
+//! Tests that compaction preserves snapshots and handles disjoint L0 tables independently.
 
 use super::{key, tiny, value};
 use crate::env::StdEnv;
@@ -8,43 +8,49 @@ use tempfile::TempDir;
 
 /// Takes a snapshot on the first call, and removes every value.
 #[derive(Default)]
-struct Spy {
+struct SnapshottingFilter {
     db: OnceLock<DB>,
-    held: OnceLock<Snapshot<StdEnv>>,
+    early_snapshot: OnceLock<Snapshot<StdEnv>>,
 }
 
-impl CompactionFilter for Spy {
+impl CompactionFilter for SnapshottingFilter {
     fn name(&self) -> &str {
         "spy"
     }
     fn filter(&self, _level: usize, _key: &[u8], _value: &[u8]) -> Verdict {
         let Some(db) = self.db.get() else { return Verdict::Keep };
-        self.held.get_or_init(|| db.snapshot());
+        self.early_snapshot.get_or_init(|| db.snapshot());
         Verdict::Remove
     }
 }
 
 #[test]
-fn a_snapshot_made_during_a_compaction_keeps_what_the_filter_takes() {
+fn snapshot_during_compaction_keeps_filtered_entries() {
     let dir = TempDir::new().unwrap();
-    let spy = Arc::new(Spy::default());
-    let compaction_filter = Some(Arc::clone(&spy) as Arc<dyn CompactionFilter>);
+    let filter_state = Arc::new(SnapshottingFilter::default());
+    let compaction_filter = Some(Arc::clone(&filter_state) as Arc<dyn CompactionFilter>);
     let db = DB::open(dir.path(), Options { compaction_filter, memtable_bytes: 1 << 20, ..tiny() }).unwrap();
     for number in 0..100 {
         db.put(key(number), value(number)).unwrap();
     }
 
     let before = db.snapshot();
-    spy.db.set(db.clone()).unwrap();
+    filter_state.db.set(db.clone()).unwrap();
     db.force_compaction().unwrap();
-    assert!(spy.held.get().is_none() && db.iter().count() == 100, "a filter is not shown what a snapshot sees");
+    assert!(
+        filter_state.early_snapshot.get().is_none() && db.iter().count() == 100,
+        "entries visible to a snapshot must not be filtered"
+    );
     drop(before);
     db.force_compaction().unwrap();
-    let held = spy.held.get().expect("the filter was asked");
+    let early_snapshot = filter_state.early_snapshot.get().expect("the filter should have run");
     for _ in 0..2 {
         assert_eq!((db.get(key(7)).unwrap(), db.iter().count()), (None, 0));
-        assert_eq!((held.get(key(7)).unwrap().unwrap().to_vec(), held.iter().count()), (value(7), 100));
-        assert_eq!(db.snapshot().iter().count(), 0, "one of the same sequence number that came later");
+        assert_eq!(
+            (early_snapshot.get(key(7)).unwrap().unwrap().to_vec(), early_snapshot.iter().count()),
+            (value(7), 100)
+        );
+        assert_eq!(db.snapshot().iter().count(), 0, "a later snapshot must not see filtered entries");
         db.put("other", "").unwrap();
         db.force_compaction().unwrap();
     }
@@ -67,8 +73,8 @@ fn flush_keys(db: &DB, keys: std::ops::Range<u64>, round: u64) {
 #[test]
 fn disjoint_level_0_tables_form_one_run_and_are_compacted_separately() {
     let dir = TempDir::new().unwrap();
-    let still = Options { l0_compaction_files: 64, l0_stall_files: 65, memtable_bytes: 1 << 20, ..tiny() };
-    let db = DB::open(dir.path(), still.clone()).unwrap();
+    let options = Options { l0_compaction_files: 64, l0_stall_files: 65, memtable_bytes: 1 << 20, ..tiny() };
+    let db = DB::open(dir.path(), options.clone()).unwrap();
     flush_keys(&db, 20..30, 0);
     flush_keys(&db, 0..10, 1);
     flush_keys(&db, 40..50, 2);
@@ -85,7 +91,7 @@ fn disjoint_level_0_tables_form_one_run_and_are_compacted_separately() {
     };
     check();
 
-    // Only one table holds the key. It is compacted together with two others, because each shares keys with the next.
+    // Only one table contains the key, but two more are pulled in because they overlap it transitively.
     db.compact_range(key(28)..key(29)).unwrap();
     assert_eq!(runs(&db), [1, 1]);
     check();
@@ -98,7 +104,7 @@ fn disjoint_level_0_tables_form_one_run_and_are_compacted_separately() {
 #[test]
 fn a_table_gets_the_compression_of_its_output_level() {
     use Compression::{None, Zstd};
-    let bytes_below = |compression_per_level: Vec<Compression>| {
+    let last_level_bytes = |compression_per_level: Vec<Compression>| {
         let dir = TempDir::new().unwrap();
         let large = Options { memtable_bytes: 1 << 20, table_bytes: 1 << 20, l0_compaction_files: 1, ..tiny() };
         let db = DB::open(dir.path(), Options { compression_per_level, ..large }).unwrap();
@@ -107,20 +113,20 @@ fn a_table_gets_the_compression_of_its_output_level() {
         }
 
         db.flush().unwrap();
-        // No table lies below, so this table would only be moved if the compression were the same.
+        // Nothing overlaps this table, so it would be a trivial move if both levels used the same compression.
         while db.statistics().levels[0].files > 0 {
             std::thread::sleep(std::time::Duration::from_millis(1));
         }
         assert!((0..500).all(|number| db.get(key(number)).unwrap().unwrap() == value(number)));
         db.statistics().levels[2].bytes
     };
-    let plain = bytes_below(vec![None]);
-    let packed = bytes_below(vec![None, None, Zstd]);
-    assert!(packed > 0 && packed < plain * 2 / 3, "{packed} bytes instead of {plain}");
+    let plain = last_level_bytes(vec![None]);
+    let compressed = last_level_bytes(vec![None, None, Zstd]);
+    assert!(compressed > 0 && compressed < plain * 2 / 3, "{compressed} bytes instead of {plain}");
 }
 
 #[test]
-fn reads_of_each_kind_get_level_0_compacted_during_writes() {
+fn every_read_type_can_trigger_l0_compaction() {
     let reads: [fn(&DB); 4] = [
         |db| assert!(db.range(key(20)..).next().is_some()),
         |db| assert!(db.get(key(1)).unwrap().is_none()),
@@ -130,8 +136,8 @@ fn reads_of_each_kind_get_level_0_compacted_during_writes() {
 
     for read in reads {
         let dir = TempDir::new().unwrap();
-        let still = Options { l0_compaction_files: 64, l0_stall_files: 65, memtable_bytes: 1 << 20, ..tiny() };
-        let db = DB::open(dir.path(), still).unwrap();
+        let options = Options { l0_compaction_files: 64, l0_stall_files: 65, memtable_bytes: 1 << 20, ..tiny() };
+        let db = DB::open(dir.path(), options).unwrap();
         for round in 0..7 {
             db.put(key(0), "").unwrap();
             flush_keys(&db, 20..30, round);
@@ -140,7 +146,7 @@ fn reads_of_each_kind_get_level_0_compacted_during_writes() {
         for _ in 0..100 {
             read(&db);
         }
-        assert_eq!(runs(&db).len(), 7, "a few reads pay for nothing");
+        assert_eq!(runs(&db).len(), 7, "a few reads should not trigger a compaction");
         let is_compacted = (0..2000).any(|_| {
             db.put("heartbeat", "").unwrap();
             for _ in 0..500 {

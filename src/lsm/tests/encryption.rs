@@ -16,14 +16,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// Text that no file may contain. It occurs in keys, values, operands, ends of ranges and names.
+/// Plaintext that must not appear in any file. The tests put it in keys, values, operands, range bounds and keyspace
+/// names.
 const SECRET: &[u8] = b"secret";
 
-fn ring(current: u32, ids: &[u32]) -> KeyRing {
+fn key_ring(current: u32, ids: &[u32]) -> KeyRing {
     KeyRing::new(current, ids.iter().map(|id| (*id, [*id as u8; 32]))).unwrap()
 }
 
-fn with(keys: KeyRing) -> Options {
+fn options_with(keys: KeyRing) -> Options {
     Options { encryption: Some(keys), merge_operator: Some(Arc::new(Append::new(","))), ..tiny() }
 }
 
@@ -31,8 +32,8 @@ fn key(number: u64) -> String {
     format!("secret key {number:05}")
 }
 
-/// Writes all kinds of data, to tables, log and MANIFEST.
-fn life(db: &DB, round: u64) {
+/// Writes every kind of data to the tables, the WAL and the MANIFEST.
+fn populate(db: &DB, round: u64) {
     let events = db.keyspace("secret events", KeyspaceOptions::default()).unwrap();
     for number in 0..400 {
         let mut batch = WriteBatch::new();
@@ -50,7 +51,7 @@ fn life(db: &DB, round: u64) {
     db.delete_range(key(30)..key(33)).unwrap();
 }
 
-/// Returns every file below `dir`, except locks.
+/// Recursively reads every file in `dir` except lock files.
 fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
@@ -65,61 +66,64 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     found
 }
 
-fn showing(dir: &Path) -> Vec<PathBuf> {
-    let shows = |bytes: &[u8]| bytes.windows(SECRET.len()).any(|window| window == SECRET);
-    files(dir).into_iter().filter(|(_, bytes)| shows(bytes)).map(|(path, _)| path).collect()
+fn plaintext_files(dir: &Path) -> Vec<PathBuf> {
+    let has_plaintext = |bytes: &[u8]| bytes.windows(SECRET.len()).any(|window| window == SECRET);
+    files(dir).into_iter().filter(|(_, bytes)| has_plaintext(bytes)).map(|(path, _)| path).collect()
 }
 
 fn tables(dir: &Path) -> Vec<PathBuf> {
-    let is_table = |path: &PathBuf| path.parent() == Some(dir) && path.extension().is_some_and(|is| is == "sst");
+    let is_table =
+        |path: &PathBuf| path.parent() == Some(dir) && path.extension().is_some_and(|extension| extension == "sst");
     files(dir).into_keys().filter(is_table).collect()
 }
 
 #[test]
 fn no_file_contains_plaintext_and_every_copy_opens() {
     let scratch = TempDir::new().unwrap();
-    let [dir, copy, backups, again] = ["db", "copy", "backups", "again"].map(|name| scratch.path().join(name));
-    let keys = ring(1, &[1]);
-    let db = DB::open(&dir, with(keys.clone())).unwrap();
+    let [dir, copy, backups, restored] = ["db", "copy", "backups", "again"].map(|name| scratch.path().join(name));
+    let keys = key_ring(1, &[1]);
+    let db = DB::open(&dir, options_with(keys.clone())).unwrap();
     for round in 0..3 {
-        life(&db, round);
+        populate(&db, round);
         db.backup(&backups).unwrap();
     }
 
     let expected = content(&db);
     db.checkpoint(&copy).unwrap();
-    let view = DB::open_read_only(&dir, with(keys.clone())).unwrap();
+    let view = DB::open_read_only(&dir, options_with(keys.clone())).unwrap();
     assert_eq!(view.iter().count(), db.iter().count());
     assert!(view.verify().is_sound());
     db.close().unwrap();
-    assert_eq!(showing(scratch.path()), Vec::<PathBuf>::new());
-    restore_in(&StdEnv, &backups, None, &again, Some(&keys)).unwrap();
+    assert_eq!(plaintext_files(scratch.path()), Vec::<PathBuf>::new());
+    restore_in(&StdEnv, &backups, None, &restored, Some(&keys)).unwrap();
     assert!(verify_in(&StdEnv, &backups, Some(&keys)).unwrap().is_sound());
-    for dir in [&dir, &copy, &again] {
-        let db = DB::open(dir, with(keys.clone())).unwrap();
+    for dir in [&dir, &copy, &restored] {
+        let db = DB::open(dir, options_with(keys.clone())).unwrap();
         assert_eq!(content(&db), expected);
         assert!(db.validate_integrity().unwrap().is_sound());
         db.close().unwrap();
     }
-    assert_eq!(showing(scratch.path()), Vec::<PathBuf>::new());
+    assert_eq!(plaintext_files(scratch.path()), Vec::<PathBuf>::new());
 }
 
 #[test]
 fn keys_rotate_and_old_ones_can_be_dropped_after_a_forced_compaction() {
     let dir = TempDir::new().unwrap();
-    let open = |keys| DB::open(dir.path(), Options { encryption: keys, ..with(ring(1, &[1])) });
+    let open = |keys| DB::open(dir.path(), Options { encryption: keys, ..options_with(key_ring(1, &[1])) });
     let mut expected = None;
-    // Plain, encrypted, another key, plain again.
-    for (round, (current, all)) in [(0, vec![]), (1, vec![1]), (2, vec![1, 2]), (0, vec![2])].into_iter().enumerate() {
-        let db = open(Some(ring(current, &all))).unwrap();
+    // Start unencrypted, enable encryption, rotate the key, and disable encryption again.
+    for (round, (current, key_ids)) in
+        [(0, vec![]), (1, vec![1]), (2, vec![1, 2]), (0, vec![2])].into_iter().enumerate()
+    {
+        let db = open(Some(key_ring(current, &key_ids))).unwrap();
         if let Some(expected) = expected {
             assert_eq!(content(&db), expected);
         }
 
         let before = db.statistics().keys;
-        assert!(round == 0 || before.iter().any(|of| of.key != current && of.tables > 0), "{before:?}");
+        assert!(round == 0 || before.iter().any(|usage| usage.key != current && usage.tables > 0), "{before:?}");
         if round % 2 == 0 {
-            life(&db, round as u64);
+            populate(&db, round as u64);
         }
 
         db.force_compaction().unwrap();
@@ -130,10 +134,10 @@ fn keys_rotate_and_old_ones_can_be_dropped_after_a_forced_compaction() {
         );
         expected = Some(content(&db));
         db.close().unwrap();
-        assert_eq!(showing(dir.path()).is_empty(), current != 0);
+        assert_eq!(plaintext_files(dir.path()).is_empty(), current != 0);
 
         // The other keys are no longer needed.
-        let db = open((current != 0).then(|| ring(current, &[current]))).unwrap();
+        let db = open((current != 0).then(|| key_ring(current, &[current]))).unwrap();
         assert_eq!(Some(content(&db)), expected);
         assert!(db.validate_integrity().unwrap().is_sound());
         db.close().unwrap();
@@ -144,8 +148,8 @@ fn keys_rotate_and_old_ones_can_be_dropped_after_a_forced_compaction() {
 fn a_missing_or_wrong_key_is_reported_and_changes_nothing() {
     let scratch = TempDir::new().unwrap();
     let [dir, backups, target] = ["db", "backups", "target"].map(|name| scratch.path().join(name));
-    let db = DB::open(&dir, with(ring(5, &[5]))).unwrap();
-    life(&db, 0);
+    let db = DB::open(&dir, options_with(key_ring(5, &[5]))).unwrap();
+    populate(&db, 0);
     db.backup(&backups).unwrap();
     db.close().unwrap();
     let before = files(scratch.path());
@@ -153,7 +157,7 @@ fn a_missing_or_wrong_key_is_reported_and_changes_nothing() {
 
     for (keys, expected) in [
         (None, "no keys were given"),
-        (Some(ring(4, &[4])), "not in the key ring"),
+        (Some(key_ring(4, &[4])), "not in the key ring"),
         (Some(wrong), "is not the key this file was written with"),
     ] {
         let options = Options { encryption: keys.clone(), ..tiny() };
@@ -177,14 +181,14 @@ fn a_missing_or_wrong_key_is_reported_and_changes_nothing() {
     // Listing and purging backups needs no keys.
     assert_eq!(list_in(&StdEnv, &backups).unwrap().backups.len(), 1);
     purge(&backups, 1).unwrap();
-    assert!(verify_in(&StdEnv, &backups, Some(&ring(5, &[5]))).unwrap().is_sound());
+    assert!(verify_in(&StdEnv, &backups, Some(&key_ring(5, &[5]))).unwrap().is_sound());
 }
 
 #[test]
-fn a_changed_byte_of_a_table_is_reported_and_repair_saves_the_rest() {
+fn repair_salvages_corrupt_encrypted_table() {
     let dir = TempDir::new().unwrap();
-    let keys = ring(1, &[1]);
-    let db = DB::open(dir.path(), with(keys.clone())).unwrap();
+    let keys = key_ring(1, &[1]);
+    let db = DB::open(dir.path(), options_with(keys.clone())).unwrap();
     for number in 0..300 {
         db.put(key(number), "secret").unwrap();
     }
@@ -195,37 +199,41 @@ fn a_changed_byte_of_a_table_is_reported_and_repair_saves_the_rest() {
     let mut bytes = fs::read(&table).unwrap();
     bytes[700] ^= 1;
     fs::write(&table, &bytes).unwrap();
-    let db = DB::open(dir.path(), with(keys.clone())).unwrap();
+    let db = DB::open(dir.path(), options_with(keys.clone())).unwrap();
     let report = db.validate_integrity().unwrap();
-    let named = |kind: &ErrorKind| matches!(kind, ErrorKind::Corruption { file, offset: 1..=700 } if *file == table);
-    assert!(report.problems.len() == 1 && named(report.problems[0].kind()), "{report}");
+    let points_at_table =
+        |kind: &ErrorKind| matches!(kind, ErrorKind::Corruption { file, offset: 1..=700 } if *file == table);
+    assert!(report.problems.len() == 1 && points_at_table(report.problems[0].kind()), "{report}");
     db.close().unwrap();
-    let fix = || repair(dir.path(), RepairOptions { options: with(keys.clone()), ..RepairOptions::default() }).unwrap();
+    let fix = || {
+        repair(dir.path(), RepairOptions { options: options_with(keys.clone()), ..RepairOptions::default() }).unwrap()
+    };
     let report = fix();
     assert!(report.loses_entries(), "{report}");
-    let left = DB::open(dir.path(), with(keys.clone())).unwrap().iter().count();
-    assert!((250..300).contains(&left), "{left} are left");
+    let remaining = DB::open(dir.path(), options_with(keys.clone())).unwrap().iter().count();
+    assert!((250..300).contains(&remaining), "{remaining} are left");
 
-    // Repair restores any single byte of a key header, which everything else depends on: first in a table, then in the MANIFEST.
-    for end in [true, false] {
+    // A file is unreadable without its key header, so repair corrects single-byte errors there. Test this in a table
+    // and then in the MANIFEST.
+    for in_table in [true, false] {
         let manifest = files(dir.path()).into_keys().find(|path| {
             path.parent() == Some(dir.path()) && path.file_name().unwrap().to_str().unwrap().starts_with("MANIFEST-")
         });
-        let file = if end { tables(dir.path()).remove(0) } else { manifest.unwrap() };
+        let file = if in_table { tables(dir.path()).remove(0) } else { manifest.unwrap() };
         let mut bytes = fs::read(&file).unwrap();
-        let at = if end { bytes.len() - 152 - 10 } else { 30 };
+        let at = if in_table { bytes.len() - 152 - 10 } else { 30 };
         bytes[at] ^= 0x20;
         fs::write(&file, &bytes).unwrap();
-        assert!(DB::open(dir.path(), with(keys.clone())).unwrap_err().is_corruption());
+        assert!(DB::open(dir.path(), options_with(keys.clone())).unwrap_err().is_corruption());
         let report = fix();
         assert!(report.needed && !report.loses_entries(), "{report}");
-        assert_eq!(DB::open(dir.path(), with(keys.clone())).unwrap().iter().count(), left);
+        assert_eq!(DB::open(dir.path(), options_with(keys.clone())).unwrap().iter().count(), remaining);
     }
-    assert_eq!(showing(dir.path()), Vec::<PathBuf>::new());
+    assert_eq!(plaintext_files(dir.path()), Vec::<PathBuf>::new());
 }
 
 #[test]
-fn a_plain_table_in_the_place_of_an_encrypted_one_is_refused() {
+fn rejects_plaintext_table_substitution() {
     let scratch = TempDir::new().unwrap();
     let write = |name: &str, options: Options| {
         let dir = scratch.path().join(name);
@@ -235,9 +243,9 @@ fn a_plain_table_in_the_place_of_an_encrypted_one_is_refused() {
         db.close().unwrap();
         (tables(&dir).remove(0), dir)
     };
-    let (table, dir) = write("encrypted", with(ring(1, &[1])));
+    let (table, dir) = write("encrypted", options_with(key_ring(1, &[1])));
     let (plain, _) = write("plain", tiny());
     assert_eq!(plain.file_name(), table.file_name());
     fs::copy(plain, &table).unwrap();
-    assert!(DB::open(&dir, with(ring(1, &[1]))).unwrap_err().is_corruption());
+    assert!(DB::open(&dir, options_with(key_ring(1, &[1]))).unwrap_err().is_corruption());
 }

@@ -21,7 +21,7 @@ fn every_view_has_its_own_first_and_last_entry() {
     }
 
     other.put("x", "").unwrap();
-    let all = db.snapshot();
+    let snapshot = db.snapshot();
     db.flush().unwrap();
     db.delete("d").unwrap();
     let mut transaction = db.transaction(TransactionOptions::default());
@@ -31,9 +31,9 @@ fn every_view_has_its_own_first_and_last_entry() {
     assert!(empty.is_empty().unwrap() && empty.first().unwrap().is_none() && empty.last().unwrap().is_none());
     let ends = |entries: [Option<Entry>; 2]| entries.map(key_of);
     assert_eq!(ends([db.first().unwrap(), db.last().unwrap()]), ["b", "c"].map(|name| Some(name.into())));
-    assert_eq!(ends([all.first().unwrap(), all.last().unwrap()]), ["b", "d"].map(|name| Some(name.into())));
-    let own = [transaction.first().unwrap(), transaction.last().unwrap()];
-    assert_eq!(ends(own), ["a", "c"].map(|name| Some(name.into())));
+    assert_eq!(ends([snapshot.first().unwrap(), snapshot.last().unwrap()]), ["b", "d"].map(|name| Some(name.into())));
+    let txn_ends = [transaction.first().unwrap(), transaction.last().unwrap()];
+    assert_eq!(ends(txn_ends), ["a", "c"].map(|name| Some(name.into())));
     assert_eq!(ends([other.first().unwrap(), other.last().unwrap()]), ["x", "x"].map(|name| Some(name.into())));
     assert!(!db.is_empty().unwrap() && !other.is_empty().unwrap() && !transaction.is_empty().unwrap());
     assert!(transaction.is_empty_in(&other).unwrap() && transaction.first_in(&other).unwrap().is_none());
@@ -70,7 +70,7 @@ fn reading_an_empty_keyspace_conflicts_with_an_insert() {
 fn ttl_returns_the_remaining_time() {
     const HOUR: Duration = Duration::from_secs(3600);
     let dir = TempDir::new().unwrap();
-    // Values of 64 bytes and more lie in blob files.
+    // Values of 64 bytes or more are stored in blob files.
     let options = crate::lsm::Options { separated_value_bytes_min: Some(64), ..tiny() };
     let db = DB::open(dir.path(), options).unwrap();
     let other = db.keyspace("other", KeyspaceOptions::default()).unwrap();
@@ -82,11 +82,11 @@ fn ttl_returns_the_remaining_time() {
     other.put_with_ttl(key(1), "other", 3 * HOUR).unwrap();
 
     for source in ["memory", "tables"] {
-        let hours = |left: Option<Duration>| left.map(|left| left.as_secs_f64() / 3600.0);
-        let left = |number| hours(db.ttl(key(number)).unwrap());
-        assert!(left(1).is_some_and(|hours| hours > 0.9 && hours <= 1.0), "{source}: {:?}", left(1));
-        assert!(left(2).is_some_and(|hours| hours > 1.9 && hours <= 2.0), "{source}: {:?}", left(2));
-        assert_eq!([left(3), left(4), left(5)], [None; 3], "{source}");
+        let hours = |remaining: Option<Duration>| remaining.map(|remaining| remaining.as_secs_f64() / 3600.0);
+        let remaining = |number| hours(db.ttl(key(number)).unwrap());
+        assert!(remaining(1).is_some_and(|hours| hours > 0.9 && hours <= 1.0), "{source}: {:?}", remaining(1));
+        assert!(remaining(2).is_some_and(|hours| hours > 1.9 && hours <= 2.0), "{source}: {:?}", remaining(2));
+        assert_eq!([remaining(3), remaining(4), remaining(5)], [None; 3], "{source}");
         assert!(hours(other.ttl(key(1)).unwrap()).is_some_and(|hours| hours > 2.9), "{source}");
         db.flush().unwrap();
     }

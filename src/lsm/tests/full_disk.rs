@@ -17,8 +17,8 @@ fn name(number: u64) -> String {
     format!("{number:0200}")
 }
 
-/// Returns a full disk with a closed engine, whose MANIFEST is longer than the usual reserve.
-fn filled() -> TestEnv {
+/// Returns a full disk that holds a closed database whose MANIFEST is larger than the default reserve.
+fn full_disk() -> TestEnv {
     let env = TestEnv::below();
     let db = open(&env);
     for number in 0..KEYSPACES {
@@ -30,19 +30,19 @@ fn filled() -> TestEnv {
     env
 }
 
-fn read(db: &Engine<TestEnv>, number: u64) {
+fn assert_readable(db: &Engine<TestEnv>, number: u64) {
     let keyspace = db.keyspace(&name(number), KeyspaceOptions::default()).unwrap();
     assert_eq!(keyspace.get(key(number)).unwrap().unwrap(), value(number));
 }
 
 #[test]
-fn every_start_reads_and_deletes() {
-    let env = filled();
+fn reads_and_deletes_work_across_restarts() {
+    let env = full_disk();
     for start in 0..10 {
         env.set_room(Some(0));
         let db = open(&env);
         env.set_room(Some(0));
-        read(&db, start);
+        assert_readable(&db, start);
         assert!(db.drop_keyspace(&name(start)).unwrap());
         db.delete_range(key(0)..key(9)).unwrap();
         db.close().unwrap();
@@ -51,23 +51,23 @@ fn every_start_reads_and_deletes() {
 }
 
 #[test]
-fn without_space_for_a_manifest_the_engine_reads_and_removes_nothing() {
-    let env = filled();
-    let has = |name: &str| env.files().contains(&Path::new("/db").join(name));
+fn opens_without_space_for_new_manifest() {
+    let env = full_disk();
+    let file_exists = |name: &str| env.files().contains(&Path::new("/db").join(name));
     env.forget(Path::new("/db/RESERVE"));
     env.disk().open("/db/999999.sst".as_ref(), OpenMode::CreateNew).unwrap();
     for _ in 0..3 {
         let db = open(&env);
-        read(&db, 7);
+        assert_readable(&db, 7);
         assert_eq!(*db.put("new", "").unwrap_err().kind(), ErrorKind::NoSpace);
-        assert!(db.validate_integrity().unwrap().is_sound() && has("999999.sst"));
+        assert!(db.validate_integrity().unwrap().is_sound() && file_exists("999999.sst"));
     }
 
     let db = open(&env);
     env.set_room(None);
     db.put("new", "").unwrap();
-    assert!(db.validate_integrity().unwrap().is_sound() && !has("999999.sst"));
+    assert!(db.validate_integrity().unwrap().is_sound() && !file_exists("999999.sst"));
     let db = open(&env.fork_durable());
-    read(&db, 7);
+    assert_readable(&db, 7);
     assert!(db.contains_key("new").unwrap());
 }

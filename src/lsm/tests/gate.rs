@@ -10,50 +10,50 @@ use crate::lsm::parts::file_names::manifest_name;
 use crate::lsm::{ColdStorage, Engine, Mark, Options, RepairOptions, repair_in};
 use std::path::Path;
 
-const FORMER: Need<'_> = Need { release: Release::V0_1_1, feature: "former" };
-const LATEST: Need<'_> = Need { release: Release::CURRENT, feature: "latest" };
+const OLD_FEATURE: Need<'_> = Need { release: Release::V0_1_1, feature: "former" };
+const NEW_FEATURE: Need<'_> = Need { release: Release::CURRENT, feature: "latest" };
 
 fn open(env: &TestEnv, dir: &str, compatible_with: Option<Release>) -> crate::Result<Engine<TestEnv>> {
     Engine::open_in(env.clone(), Path::new(dir), Options { compatible_with, ..super::tiny() })
 }
 
 /// Returns the number of the current MANIFEST, and its first record.
-fn state(env: &TestEnv, dir: &str) -> (u64, VersionEdit) {
+fn read_manifest(env: &TestEnv, dir: &str) -> (u64, VersionEdit) {
     let number = read_current(env, Path::new(dir)).unwrap();
     let (mut edits, _) = decode_file(&env.read(&Path::new(dir).join(manifest_name(number))), number, None).unwrap();
     (number, edits.remove(0))
 }
 
 fn marked_release(env: &TestEnv, dir: &str) -> Option<String> {
-    state(env, dir).1.mark.map(|mark| mark.release)
+    read_manifest(env, dir).1.mark.map(|mark| mark.release)
 }
 
 #[test]
-fn a_format_marker_is_durable_at_once_and_only_grows() {
+fn format_marker_is_durable_and_monotonic() {
     let env = TestEnv::below();
     let engine = open(&env, "db", None).unwrap();
     assert_eq!(marked_release(&env, "db"), None);
 
-    engine.require(FORMER).unwrap();
+    engine.require(OLD_FEATURE).unwrap();
     assert_eq!(marked_release(&env.fork_durable(), "db").unwrap(), "0.1.1");
 
-    engine.require(LATEST).unwrap();
+    engine.require(NEW_FEATURE).unwrap();
     let operations = env.operations();
-    engine.require(FORMER).unwrap();
-    assert_eq!(env.operations(), operations, "a known need costs no I/O");
-    assert_eq!(state(&env, "db").1.mark, Some(Mark::of(LATEST)));
+    engine.require(OLD_FEATURE).unwrap();
+    assert_eq!(env.operations(), operations, "a requirement that is already met should cause no I/O");
+    assert_eq!(read_manifest(&env, "db").1.mark, Some(Mark::of(NEW_FEATURE)));
 }
 
 #[test]
 fn a_format_marker_outlives_new_manifests_copies_and_repairs() {
     let env = TestEnv::below();
     let engine = open(&env, "db", None).unwrap();
-    engine.require(FORMER).unwrap();
-    let (first, _) = state(&env, "db");
+    engine.require(OLD_FEATURE).unwrap();
+    let (first, _) = read_manifest(&env, "db");
     for number in 0.. {
         engine.put(super::key(number), "value").unwrap();
         engine.flush().unwrap();
-        if state(&env, "db").0 != first {
+        if read_manifest(&env, "db").0 != first {
             break;
         }
     }
@@ -76,16 +76,16 @@ fn a_format_marker_outlives_new_manifests_copies_and_repairs() {
 #[test]
 fn downgrade_is_possible_until_a_newer_feature_is_used() {
     let env = TestEnv::below();
-    open(&env, "db", None).unwrap().require(FORMER).unwrap();
+    open(&env, "db", None).unwrap().require(OLD_FEATURE).unwrap();
 
     let engine = open(&env, "db", Some(Release::V0_1_1)).unwrap();
-    engine.require(FORMER).unwrap();
-    assert!(engine.require(LATEST).unwrap_err().to_string().contains("compatible-with"));
+    engine.require(OLD_FEATURE).unwrap();
+    assert!(engine.require(NEW_FEATURE).unwrap_err().to_string().contains("compatible-with"));
     engine.close().unwrap();
     assert_eq!(marked_release(&env, "db"), None);
     assert!(env.get(Path::new("db/COLD")).is_err());
 
-    open(&env, "db", None).unwrap().require(LATEST).unwrap();
+    open(&env, "db", None).unwrap().require(NEW_FEATURE).unwrap();
     let error = open(&env, "db", Some(Release::V0_1_1)).map(drop).unwrap_err();
     assert!(error.to_string().contains("for the feature latest"), "{error}");
 }
@@ -94,7 +94,7 @@ fn downgrade_is_possible_until_a_newer_feature_is_used() {
 fn a_newer_format_marker_is_rejected_but_not_as_corruption() {
     let env = TestEnv::below();
     open(&env, "db", None).unwrap().close().unwrap();
-    let (number, mut edit) = state(&env, "db");
+    let (number, mut edit) = read_manifest(&env, "db");
     edit.mark = Some(Mark { release: "9.0.0".to_owned(), feature: "unheard-of".to_owned() });
     env.put(&Path::new("db").join(manifest_name(number)), encode_file(number, &edit, None));
 
@@ -110,11 +110,11 @@ fn a_newer_format_marker_is_rejected_but_not_as_corruption() {
 }
 
 #[test]
-fn a_format_marker_that_finds_the_disk_full_is_written_later() {
+fn format_marker_write_is_retried_after_full_disk() {
     let env = TestEnv::below();
     let engine = open(&env, "db", None).unwrap();
     env.fill_at(env.writes()..u64::MAX);
-    assert_eq!(*engine.require(FORMER).unwrap_err().kind(), ErrorKind::NoSpace);
+    assert_eq!(*engine.require(OLD_FEATURE).unwrap_err().kind(), ErrorKind::NoSpace);
 
     env.fill_at(0..0);
     engine.put("key", "value").unwrap();
@@ -126,25 +126,25 @@ fn a_format_marker_that_finds_the_disk_full_is_written_later() {
 }
 
 #[test]
-fn a_repair_restores_the_mark_of_a_lost_manifest() {
-    for need in [FORMER, LATEST] {
+fn repair_restores_format_marker_without_manifest() {
+    for need in [OLD_FEATURE, NEW_FEATURE] {
         let env = TestEnv::below();
         let engine = open(&env, "db", None).unwrap();
         engine.require(need).unwrap();
         engine.put("key", "value").unwrap();
         engine.close().unwrap();
 
-        env.forget(&Path::new("db").join(manifest_name(state(&env, "db").0)));
+        env.forget(&Path::new("db").join(manifest_name(read_manifest(&env, "db").0)));
         repair_in(&env, "db", RepairOptions::default()).unwrap();
-        assert_eq!(state(&env, "db").1.mark, Some(Mark::of(need)));
+        assert_eq!(read_manifest(&env, "db").1.mark, Some(Mark::of(need)));
     }
 }
 
 #[test]
-fn a_corrupt_explanation_stops_neither_a_tool_nor_a_repair() {
+fn corrupt_cold_file_does_not_block_tools_or_repair() {
     let env = TestEnv::below();
     let engine = open(&env, "db", None).unwrap();
-    engine.require(LATEST).unwrap();
+    engine.require(NEW_FEATURE).unwrap();
     engine.put("key", "value").unwrap();
     engine.flush().unwrap();
     engine.close().unwrap();
@@ -153,10 +153,10 @@ fn a_corrupt_explanation_stops_neither_a_tool_nor_a_repair() {
     assert_eq!(ColdStorage::of_in(&env, "db").unwrap(), None);
     assert!(!repair_in(&env, "db", RepairOptions::default()).unwrap().needed);
 
-    // Without the MANIFEST, nothing shows that there are no cold tables.
+    // Without the MANIFEST, repair cannot tell whether there are cold tables.
     env.put(Path::new("db/CURRENT"), b"damaged".to_vec());
-    let refusal = repair_in(&env, "db", RepairOptions::default()).unwrap_err();
-    assert!(refusal.to_string().ends_with("remove the file if there is no cold directory"), "{refusal}");
+    let error = repair_in(&env, "db", RepairOptions::default()).unwrap_err();
+    assert!(error.to_string().ends_with("remove the file if there is no cold directory"), "{error}");
     env.forget(Path::new("db/COLD"));
     repair_in(&env, "db", RepairOptions::default()).unwrap();
     assert!(open(&env, "db", None).unwrap().get("key").unwrap().is_some());

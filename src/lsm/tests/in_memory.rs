@@ -1,4 +1,4 @@
-//! Databases in memory support the same operations as those on disk, and leave no files behind.
+//! Tests that in-memory databases support the same operations as on-disk ones, and leave no files behind.
 
 use super::{key, tiny, value};
 use crate::ErrorKind;
@@ -11,7 +11,7 @@ fn behaves_like_an_on_disk_database() {
     let dir = TempDir::new().unwrap();
     let options = Options { separated_value_bytes_min: Some(64), durability: crate::Durability::Sync, ..tiny() };
     let db = DB::open_in_memory(options.clone()).unwrap();
-    let twin = DB::open_in_memory(options.clone()).unwrap();
+    let second_db = DB::open_in_memory(options.clone()).unwrap();
     let other = db.keyspace("other", KeyspaceOptions::default()).unwrap();
     for number in 0..2000 {
         db.put(key(number % 700), value(number)).unwrap();
@@ -22,7 +22,7 @@ fn behaves_like_an_on_disk_database() {
     db.force_compaction().unwrap();
     assert!(db.statistics().table_bytes() > 0 && db.validate_integrity().unwrap().is_sound());
     assert_eq!(db.get(key(99)).unwrap().unwrap(), value(1499));
-    assert!(twin.is_empty().unwrap(), "each has a place of its own");
+    assert!(second_db.is_empty().unwrap(), "in-memory databases should be independent");
     assert_eq!(*DB::open(db.path(), options.clone()).unwrap_err().kind(), ErrorKind::Locked);
 
     let copy = dir.path().join("copy");
@@ -32,10 +32,10 @@ fn behaves_like_an_on_disk_database() {
     assert!(same && db.iter().count() == 600 && copy.iter().count() == 600);
 
     let path = db.path().to_path_buf();
-    let late = db.iter();
+    let open_iter = db.iter();
     db.close().unwrap();
-    assert!(StdDisk.list(&path).is_err(), "what was closed is gone");
-    assert_eq!(late.map(Result::unwrap).count(), 600, "an iterator stays good");
+    assert!(StdDisk.list(&path).is_err(), "closing should remove the files");
+    assert_eq!(open_iter.map(Result::unwrap).count(), 600, "an open iterator should stay valid");
 }
 
 #[test]
@@ -45,6 +45,6 @@ fn dropped_data_uses_no_memory() {
     let path = db.path().to_path_buf();
     drop(db);
     assert!(StdDisk.list(&path).is_err());
-    let refused = DB::open_in_memory(Options { levels_max: 0, ..Options::default() });
-    assert_eq!(*refused.unwrap_err().kind(), ErrorKind::InvalidArgument);
+    let result = DB::open_in_memory(Options { levels_max: 0, ..Options::default() });
+    assert_eq!(*result.unwrap_err().kind(), ErrorKind::InvalidArgument);
 }

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 type Map = BTreeMap<Vec<u8>, Vec<u8>>;
 
-fn all(iter: DbIterator) -> Map {
+fn to_map(iter: DbIterator) -> Map {
     iter.map(|entry| entry.map(|entry| (entry.key, entry.value.to_vec()))).collect::<Result<_>>().unwrap()
 }
 
@@ -42,7 +42,7 @@ fn tables_are_ingested_at_the_lowest_level_above_any_overlap() {
 }
 
 #[test]
-fn keys_out_of_order_change_nothing() {
+fn rejects_unsorted_keys_without_side_effects() {
     let dir = TempDir::new().unwrap();
     let db = open(&dir);
     let seq = db.put("a", "1").map(|()| db.visible_seq()).unwrap();
@@ -60,7 +60,7 @@ fn keys_out_of_order_change_nothing() {
 }
 
 #[test]
-fn snapshots_do_not_see_it_and_later_writes_win() {
+fn ingest_is_ordered_between_snapshots_and_later_writes() {
     let dir = TempDir::new().unwrap();
     let db = open(&dir);
     for number in 0..50 {
@@ -72,7 +72,7 @@ fn snapshots_do_not_see_it_and_later_writes_win() {
     assert_eq!(db.visible_seq(), info.seq);
     db.put(key(7), "later").unwrap();
     let check = |before: &Snapshot, db: &DB| {
-        assert_eq!(all(before.iter()).into_values().filter(|value| value == b"old").count(), 50);
+        assert_eq!(to_map(before.iter()).into_values().filter(|value| value == b"old").count(), 50);
         assert!(before.get(key(70)).unwrap().is_none() && before.iter().next_back().unwrap().unwrap().key == key(49));
         assert_eq!(
             (db.get(key(6)).unwrap().unwrap(), db.get(key(7)).unwrap().unwrap()),
@@ -91,7 +91,7 @@ fn snapshots_do_not_see_it_and_later_writes_win() {
     db.close().unwrap();
     let db = open(&dir);
     assert_eq!((db.iter().count(), db.get(key(7)).unwrap().unwrap()), (100, b"later"[..].into()));
-    assert_eq!(all(db.keyspace("events", KeyspaceOptions::default()).unwrap().iter()).len(), 2);
+    assert_eq!(to_map(db.keyspace("events", KeyspaceOptions::default()).unwrap().iter()).len(), 2);
 }
 
 #[test]
@@ -112,9 +112,9 @@ fn writes_to_the_same_keys_continue_during_an_ingest() {
         for round in 0..scaled(3, 30) {
             let info = db.ingest((0..200).map(|number| (key(number * 3), format!("round {round}")))).unwrap();
             // The writer never writes to key 300.
-            let seen = db.snapshot();
+            let snapshot = db.snapshot();
             assert!(
-                seen.get(key(300)).unwrap().unwrap() == format!("round {round}").as_bytes()
+                snapshot.get(key(300)).unwrap().unwrap() == format!("round {round}").as_bytes()
                     && db.visible_seq() >= info.seq
             );
         }
@@ -128,9 +128,9 @@ fn writes_to_the_same_keys_continue_during_an_ingest() {
     });
 
     assert!(db.validate_integrity().unwrap().is_sound());
-    let before = all(db.iter());
+    let before = to_map(db.iter());
     db.close().unwrap();
-    assert_eq!(all(open(&dir).iter()), before);
+    assert_eq!(to_map(open(&dir).iter()), before);
 }
 
 #[test]
@@ -138,9 +138,9 @@ fn writes_to_the_same_keys_continue_during_an_ingest() {
 fn matches_a_map_across_reopens_and_copies() {
     for seed in 0..6u64 {
         let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-        let mut random = |below: u64| {
+        let mut random = |bound: u64| {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            (state >> 33) % below
+            (state >> 33) % bound
         };
         let dir = TempDir::new().unwrap();
         let copies = TempDir::new().unwrap();
@@ -163,8 +163,8 @@ fn matches_a_map_across_reopens_and_copies() {
                 }
                 12..15 => {
                     let from = random(150);
-                    let every = 1 + random(4);
-                    let keys = (from..(from + random(60)).min(150)).filter(|number| number % every == 0);
+                    let stride = 1 + random(4);
+                    let keys = (from..(from + random(60)).min(150)).filter(|number| number % stride == 0);
                     let entries: Map = keys.map(|number| (key(number), value(step + number))).collect();
                     db.ingest(&entries).unwrap();
                     map.extend(entries);
@@ -175,10 +175,10 @@ fn matches_a_map_across_reopens_and_copies() {
                 18 if step % 5 == 0 => {
                     let target = copies.path().join(step.to_string());
                     db.checkpoint(&target).unwrap();
-                    assert_eq!(all(DB::open(&target, tiny()).unwrap().iter()), map);
+                    assert_eq!(to_map(DB::open(&target, tiny()).unwrap().iter()), map);
                     db.backup(copies.path().join("backups")).unwrap();
                     crate::backup::verify(copies.path().join("backups")).unwrap();
-                    assert_eq!(all(DB::open_read_only(dir.path(), tiny()).unwrap().iter()), map);
+                    assert_eq!(to_map(DB::open_read_only(dir.path(), tiny()).unwrap().iter()), map);
                 }
                 19 if step % 4 == 0 => {
                     held = None;
@@ -191,20 +191,20 @@ fn matches_a_map_across_reopens_and_copies() {
             assert_eq!(db.get(&probe).unwrap().map(|value| value.to_vec()), map.get(&probe).cloned(), "seed {seed}");
         }
 
-        assert_eq!(all(db.iter()), map, "seed {seed}");
+        assert_eq!(to_map(db.iter()), map, "seed {seed}");
         let mut backward: Vec<_> = db.iter().rev().map(|entry| entry.unwrap().key).collect();
         backward.reverse();
         assert!(backward.iter().eq(map.keys()), "seed {seed}");
-        if let Some((snapshot, then)) = held {
-            assert_eq!(all(snapshot.iter()), then, "seed {seed}");
+        if let Some((snapshot, expected)) = held {
+            assert_eq!(to_map(snapshot.iter()), expected, "seed {seed}");
         }
         assert!(db.validate_integrity().unwrap().is_sound());
     }
 }
 
 #[test]
-fn repair_knows_what_was_ingested() {
-    for damage in ["CURRENT", "MANIFEST"] {
+fn repair_preserves_ingested_data() {
+    for file_prefix in ["CURRENT", "MANIFEST"] {
         let dir = TempDir::new().unwrap();
         let db = open(&dir);
         for number in 0..50 {
@@ -213,16 +213,16 @@ fn repair_knows_what_was_ingested() {
 
         db.ingest((0..300).map(|number| (key(number), value(number)))).unwrap();
         db.put(key(3), "later").unwrap();
-        let before = all(db.iter());
+        let before = to_map(db.iter());
         drop(db);
         for entry in std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path()) {
-            if entry.file_name().unwrap().to_str().unwrap().starts_with(damage) {
+            if entry.file_name().unwrap().to_str().unwrap().starts_with(file_prefix) {
                 std::fs::remove_file(entry).unwrap();
             }
         }
 
         let report = crate::repair(dir.path(), crate::RepairOptions { options: tiny(), ..Default::default() }).unwrap();
         assert!(report.needed && !report.loses_entries(), "{report}");
-        assert_eq!(all(open(&dir).iter()), before, "{report}");
+        assert_eq!(to_map(open(&dir).iter()), before, "{report}");
     }
 }

@@ -45,13 +45,13 @@ fn keyspaces_are_isolated_and_survive_reopening() {
 }
 
 #[test]
-fn every_keyspace_finds_its_operations_in_one_log() {
+fn keyspaces_recover_from_shared_wal() {
     let dir = TempDir::new().unwrap();
     for round in 0..4 {
         let db = open(&dir);
         let names = ["a", "b", "c"];
         let spaces: Vec<Keyspace> = names.iter().map(|name| keyspace(&db, name)).collect();
-        // The third keyspace has few writes. The others are flushed many times before it is.
+        // The third keyspace is rarely written, so the others flush many times before it does.
         for number in 0..400u64 {
             let mut batch = WriteBatch::new();
             batch.put_in(&spaces[0], key(number), value(number + round));
@@ -69,8 +69,8 @@ fn every_keyspace_finds_its_operations_in_one_log() {
             assert_eq!(keyspace(&db, "a").get(key(number)).unwrap().unwrap(), value(number + round));
             let newest = (number / 3 * 3 + 2).min(399);
             assert_eq!(keyspace(&db, "b").get(key(number / 3)).unwrap().unwrap(), value(newest + round));
-            let seldom = keyspace(&db, "c").get(key(number)).unwrap();
-            assert_eq!(seldom.as_deref(), (number % 100 == 7).then(|| value(number + round)).as_deref());
+            let rarely_written = keyspace(&db, "c").get(key(number)).unwrap();
+            assert_eq!(rarely_written.as_deref(), (number % 100 == 7).then(|| value(number + round)).as_deref());
         }
     }
 }
@@ -79,18 +79,18 @@ fn every_keyspace_finds_its_operations_in_one_log() {
 fn a_keyspace_that_holds_back_the_log_is_flushed() {
     let dir = TempDir::new().unwrap();
     let db = DB::open(dir.path(), Options { wal_bytes_max: 64 << 10, ..tiny() }).unwrap();
-    let seldom = keyspace(&db, "seldom");
-    seldom.put("key", "value").unwrap();
+    let rarely_written = keyspace(&db, "seldom");
+    rarely_written.put("key", "value").unwrap();
     for number in 0..2_000 {
         db.put(key(number), value(number)).unwrap();
     }
-    assert_eq!(seldom.levels()[0].files, 1);
+    assert_eq!(rarely_written.levels()[0].files, 1);
     db.flush().unwrap();
-    assert_eq!(seldom.get("key").unwrap().unwrap(), b"value");
+    assert_eq!(rarely_written.get("key").unwrap().unwrap(), b"value");
 }
 
 #[test]
-fn a_dropped_keyspace_is_gone_and_a_new_one_of_its_name_is_empty() {
+fn recreated_keyspace_is_empty() {
     let dir = TempDir::new().unwrap();
     {
         let db = open(&dir);
@@ -99,20 +99,20 @@ fn a_dropped_keyspace_is_gone_and_a_new_one_of_its_name_is_empty() {
             old.put(key(number), value(number)).unwrap();
         }
 
-        let mut late = WriteBatch::new();
-        late.put("other", "value");
-        late.put_in(&old, "late", "value");
+        let mut stale_batch = WriteBatch::new();
+        stale_batch.put("other", "value");
+        stale_batch.put_in(&old, "late", "value");
         let iter = old.iter();
         assert!(db.drop_keyspace("name").unwrap());
         assert!(!db.drop_keyspace("name").unwrap());
-        assert_eq!(keys(iter).len(), 300, "what was handed out before stays good");
-        for result in [old.get(key(1)).map(|_| ()), old.put("key", "").map(|_| ()), db.write(late).map(|_| ())] {
+        assert_eq!(keys(iter).len(), 300, "an open iterator should stay valid");
+        for result in [old.get(key(1)).map(|_| ()), old.put("key", "").map(|_| ()), db.write(stale_batch).map(|_| ())] {
             let error = result.unwrap_err();
             assert_eq!(*error.kind(), ErrorKind::InvalidArgument, "{error}");
         }
 
         assert!(old.iter().next().unwrap().is_err());
-        assert!(db.get("other").unwrap().is_none(), "a refused batch leaves nothing");
+        assert!(db.get("other").unwrap().is_none(), "a rejected batch should have no effect");
         assert!(keys(keyspace(&db, "name").iter()).is_empty());
         assert_ne!(keyspace(&db, "name").id(), old.id());
     }
@@ -130,9 +130,9 @@ fn a_dropped_keyspace_is_gone_and_a_new_one_of_its_name_is_empty() {
 }
 
 #[test]
-fn one_snapshot_sees_all_keyspaces_at_one_moment() {
+fn snapshot_is_consistent_across_keyspaces() {
     let dir = TempDir::new().unwrap();
-    let elsewhere = TempDir::new().unwrap();
+    let other_dir = TempDir::new().unwrap();
     let db = open(&dir);
     let left = keyspace(&db, "left");
     let right = keyspace(&db, "right");
@@ -144,29 +144,29 @@ fn one_snapshot_sees_all_keyspaces_at_one_moment() {
     }
 
     let snapshot = db.snapshot();
-    let left_then = snapshot.of(&left).unwrap();
-    let right_then = snapshot.of(&right).unwrap();
+    let left_snapshot = snapshot.of(&left).unwrap();
+    let right_snapshot = snapshot.of(&right).unwrap();
     left.delete("key").unwrap();
     db.force_compaction().unwrap();
-    assert_eq!(left_then.get("key").unwrap(), right_then.get("key").unwrap());
-    assert_eq!(left_then.get("key").unwrap().unwrap(), value(49));
+    assert_eq!(left_snapshot.get("key").unwrap(), right_snapshot.get("key").unwrap());
+    assert_eq!(left_snapshot.get("key").unwrap().unwrap(), value(49));
     assert!(left.get("key").unwrap().is_none());
-    let other = open(&elsewhere);
+    let other = open(&other_dir);
     assert!(snapshot.of(&keyspace(&other, "left")).is_err());
 }
 
 #[test]
 fn foreign_keyspaces_and_invalid_arguments_are_rejected() {
     let dir = TempDir::new().unwrap();
-    let elsewhere = TempDir::new().unwrap();
+    let other_dir = TempDir::new().unwrap();
     let db = open(&dir);
-    let other = open(&elsewhere);
-    let own = keyspace(&db, "name");
+    let other = open(&other_dir);
+    let local = keyspace(&db, "name");
     let foreign = keyspace(&other, "name");
     let mut batch = WriteBatch::new();
     batch.put_in(&foreign, "key", "value");
     assert!(db.write(batch.clone()).unwrap_err().to_string().contains("another engine"));
-    batch.put_in(&own, "key", "value");
+    batch.put_in(&local, "key", "value");
     assert!(other.write(batch).unwrap_err().to_string().contains("two engines"));
     for name in ["", &"n".repeat(256)] {
         let error = db.keyspace(name, KeyspaceOptions::default()).unwrap_err();
@@ -216,7 +216,7 @@ fn memory_is_resized_while_the_engine_runs() {
 }
 
 #[test]
-fn corruption_stops_the_writes_of_its_keyspace_only() {
+fn corruption_only_blocks_writes_to_affected_keyspace() {
     let dir = TempDir::new().unwrap();
     let db = DB::open(dir.path(), Options { block_cache_bytes: 0, ..tiny() }).unwrap();
     let cache = keyspace(&db, "cache");

@@ -5,8 +5,8 @@ use crate::env::{Env, EnvJoin, StdEnv};
 use crate::lsm::{DB, KeyspaceOptions, TransactionOptions, WriteBatch};
 use tempfile::TempDir;
 
-/// Returns a batch that puts the keys from 0 up to `count`, the last one twice, and deletes every tenth.
-fn large(count: u64) -> WriteBatch {
+/// Returns a batch that puts keys `0..count`, overwrites the last one, and deletes every tenth.
+fn large_batch(count: u64) -> WriteBatch {
     let mut batch = WriteBatch::new();
     for number in (0..count).rev() {
         batch.put(key(number), value(number));
@@ -18,17 +18,17 @@ fn large(count: u64) -> WriteBatch {
     batch
 }
 
-fn check(db: &DB, count: u64, over: &[u64]) {
+fn check(db: &DB, count: u64, overwritten: &[u64]) {
     for number in 0..count {
-        let wanted = match number {
-            _ if over.contains(&number) => Some(b"over".to_vec()),
+        let expected = match number {
+            _ if overwritten.contains(&number) => Some(b"over".to_vec()),
             _ if number % 10 == 0 => None,
             _ if number + 1 == count => Some(b"again".to_vec()),
             _ => Some(value(number)),
         };
-        assert_eq!(db.get(key(number)).unwrap().map(|value| value.to_vec()), wanted, "key {number}");
+        assert_eq!(db.get(key(number)).unwrap().map(|value| value.to_vec()), expected, "key {number}");
     }
-    let deleted = (0..count).step_by(10).filter(|number| !over.contains(number)).count();
+    let deleted = (0..count).step_by(10).filter(|number| !overwritten.contains(number)).count();
     assert_eq!(db.iter().count(), count as usize - deleted);
     assert_eq!(db.iter().rev().count(), count as usize - deleted);
 }
@@ -39,12 +39,12 @@ fn a_large_batch_is_ordered_between_earlier_and_later_writes() {
     let db = open(&dir);
     db.put(key(3), "under").unwrap();
     let before = db.snapshot();
-    db.write(large(500)).unwrap();
+    db.write(large_batch(500)).unwrap();
     check(&db, 500, &[]);
     assert_eq!((before.get(key(3)).unwrap().unwrap().to_vec(), before.iter().count()), (b"under".to_vec(), 1));
     db.put(key(10), "over").unwrap();
     check(&db, 500, &[10]);
-    db.write(large(300)).unwrap();
+    db.write(large_batch(300)).unwrap();
     db.put(key(20), "over").unwrap();
     db.close().unwrap();
     let db = open(&dir);
@@ -56,22 +56,22 @@ fn a_large_batch_is_ordered_between_earlier_and_later_writes() {
 }
 
 #[test]
-fn a_large_batch_is_a_conflict_like_any_other() {
+fn large_batch_conflicts_with_transaction() {
     let dir = TempDir::new().unwrap();
     let db = open(&dir);
     let mut transaction = db.transaction(TransactionOptions::default());
     transaction.get(key(5)).unwrap();
     transaction.put("own", "").unwrap();
-    db.write(large(500)).unwrap();
+    db.write(large_batch(500)).unwrap();
     assert_eq!(*transaction.commit().unwrap_err().kind(), crate::ErrorKind::Conflict);
 }
 
 #[test]
-fn large_and_small_batches_of_many_threads_are_all_there() {
+fn concurrent_large_and_small_batches_are_all_applied() {
     let dir = TempDir::new().unwrap();
     let db = open(&dir);
     let other = db.keyspace("other", KeyspaceOptions::default()).unwrap();
-    let start = |thread: u64| {
+    let spawn_writer = |thread: u64| {
         let db = db.clone();
         let other = other.clone();
         let work = move || {
@@ -87,8 +87,8 @@ fn large_and_small_batches_of_many_threads_are_all_there() {
         };
         StdEnv.spawn("writer", work).unwrap()
     };
-    let started: Vec<_> = (0..6).map(start).collect();
-    assert!(started.into_iter().all(EnvJoin::join), "a writer panicked");
+    let writers: Vec<_> = (0..6).map(spawn_writer).collect();
+    assert!(writers.into_iter().all(EnvJoin::join), "a writer panicked");
     assert_eq!((db.iter().count(), other.iter().count()), (2 * 2_000 + 3 * 20, 2_000));
     assert!(db.validate_integrity().unwrap().is_sound());
 }

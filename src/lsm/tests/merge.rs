@@ -8,12 +8,12 @@ use crate::{ErrorKind, Result};
 use std::sync::Arc;
 use tempfile::TempDir;
 
-fn with(operator: impl MergeOperator) -> Options {
+fn with_operator(operator: impl MergeOperator) -> Options {
     Options { merge_operator: Some(Arc::new(operator)), ..tiny() }
 }
 
-fn commas() -> Options {
-    with(Append::new(","))
+fn append_options() -> Options {
+    with_operator(Append::new(","))
 }
 
 fn open(dir: &TempDir, options: Options) -> Result<DB> {
@@ -26,22 +26,22 @@ fn number_bytes(number: i64) -> Vec<u8> {
     bytes
 }
 
-fn refused<T: std::fmt::Debug>(result: Result<T>, what: &[&str]) {
+fn assert_invalid<T: std::fmt::Debug>(result: Result<T>, fragments: &[&str]) {
     let error = result.unwrap_err();
     assert_eq!(*error.kind(), ErrorKind::InvalidArgument);
-    let shown = error.to_string();
-    assert!(what.iter().all(|part| shown.contains(part)), "{shown}");
+    let message = error.to_string();
+    assert!(fragments.iter().all(|part| message.contains(part)), "{message}");
 }
 
-/// Fails to merge "bad", and panics at "panic".
-struct Picky;
+/// An operator that fails on the operand "bad" and panics on "panic".
+struct FailingOperator;
 
-impl MergeOperator for Picky {
+impl MergeOperator for FailingOperator {
     fn name(&self) -> &str {
         "picky"
     }
     fn full(&self, key: &[u8], base: Option<&[u8]>, operands: &[&[u8]]) -> Option<Vec<u8>> {
-        assert!(!operands.contains(&&b"panic"[..]), "told to");
+        assert!(!operands.contains(&&b"panic"[..]), "injected panic");
         if operands.contains(&&b"bad"[..]) { None } else { Append::new(",").full(key, base, operands) }
     }
 }
@@ -49,7 +49,7 @@ impl MergeOperator for Picky {
 #[test]
 fn merges_are_read_from_every_layer() {
     let dir = TempDir::new().unwrap();
-    let db = open(&dir, commas()).unwrap();
+    let db = open(&dir, append_options()).unwrap();
     db.put("a", "0").unwrap();
     db.merge("a", "1").unwrap();
     db.flush().unwrap();
@@ -67,9 +67,9 @@ fn merges_are_read_from_every_layer() {
     let check = |db: &DB| {
         assert_eq!(db.get("a").unwrap().unwrap(), b"0,1,2,3,4,5");
         assert_eq!(db.get("b").unwrap().unwrap(), b"y");
-        let values = |back: bool| {
+        let values = |reverse: bool| {
             let mut iter = db.iter();
-            let mut next = || if back { iter.next_back() } else { iter.next() };
+            let mut next = || if reverse { iter.next_back() } else { iter.next() };
             let values: Vec<_> = std::iter::from_fn(|| next().map(|entry| entry.unwrap().value.to_vec())).collect();
             values
         };
@@ -83,17 +83,20 @@ fn merges_are_read_from_every_layer() {
     assert_eq!(snapshot.get("b").unwrap().unwrap(), b"x");
     drop(snapshot);
     drop(db);
-    let db = open(&dir, commas()).unwrap();
+    let db = open(&dir, append_options()).unwrap();
     check(&db);
-    let view = DB::open_read_only(dir.path(), commas()).unwrap();
+    let view = DB::open_read_only(dir.path(), append_options()).unwrap();
     assert_eq!(view.get("a").unwrap().unwrap(), b"0,1,2,3,4,5");
-    refused(DB::open_read_only(dir.path(), tiny()).unwrap().get("a"), &["\"aidb.append \\\",\\\"\"", "not given"]);
+    assert_invalid(
+        DB::open_read_only(dir.path(), tiny()).unwrap().get("a"),
+        &["\"aidb.append \\\",\\\"\"", "not given"],
+    );
 }
 
 #[test]
-fn force_compaction_leaves_puts() {
+fn force_compaction_collapses_merges() {
     let dir = TempDir::new().unwrap();
-    let db = open(&dir, with(AddI64)).unwrap();
+    let db = open(&dir, with_operator(AddI64)).unwrap();
     for round in 0..30 {
         for number in 0..50 {
             db.merge(key(number), number_bytes(round)).unwrap();
@@ -111,45 +114,45 @@ fn force_compaction_leaves_puts() {
 }
 
 #[test]
-fn the_operator_is_known_by_its_name() {
+fn operator_name_must_match_on_reopen() {
     let dir = TempDir::new().unwrap();
     {
         let db = open(&dir, tiny()).unwrap();
-        refused(db.merge("a", "1"), &["default keyspace", "no merge operator"]);
+        assert_invalid(db.merge("a", "1"), &["default keyspace", "no merge operator"]);
         assert_eq!(db.visible_seq().0, 0, "nothing was written");
     }
 
-    // An operator that was given but never used is not recorded.
-    drop(open(&dir, with(Max)).unwrap());
+    // An operator's name is not recorded until it is first used.
+    drop(open(&dir, with_operator(Max)).unwrap());
     {
-        let db = open(&dir, commas()).unwrap();
+        let db = open(&dir, append_options()).unwrap();
         db.put("put", "1").unwrap();
         db.merge("a", "1").unwrap();
     }
 
-    refused(open(&dir, with(Max)), &["aidb.append", "aidb.max", "default keyspace"]);
+    assert_invalid(open(&dir, with_operator(Max)), &["aidb.append", "aidb.max", "default keyspace"]);
     let db = open(&dir, tiny()).unwrap();
     assert_eq!(db.get("put").unwrap().unwrap(), b"1");
-    refused(db.get("a"), &["aidb.append", "not given"]);
+    assert_invalid(db.get("a"), &["aidb.append", "not given"]);
     assert!(db.iter().next().unwrap().is_err() && db.iter().next_back().unwrap().is_ok());
-    refused(db.merge("a", "2"), &["no merge operator"]);
+    assert_invalid(db.merge("a", "2"), &["no merge operator"]);
     db.force_compaction().unwrap();
     drop(db);
-    let db = open(&dir, commas()).unwrap();
+    let db = open(&dir, append_options()).unwrap();
     assert_eq!(db.get("a").unwrap().unwrap(), b"1");
 }
 
 #[test]
 fn each_keyspace_has_its_operator() {
     let dir = TempDir::new().unwrap();
-    let own = |operator: Option<Arc<dyn MergeOperator>>| KeyspaceOptions {
+    let keyspace_options = |operator: Option<Arc<dyn MergeOperator>>| KeyspaceOptions {
         merge_operator: operator,
         ..KeyspaceOptions::default()
     };
     {
-        let db = open(&dir, commas()).unwrap();
-        let peaks = db.keyspace("peaks", own(Some(Arc::new(Max)))).unwrap();
-        let lists = db.keyspace("lists", own(None)).unwrap();
+        let db = open(&dir, append_options()).unwrap();
+        let peaks = db.keyspace("peaks", keyspace_options(Some(Arc::new(Max)))).unwrap();
+        let lists = db.keyspace("lists", keyspace_options(None)).unwrap();
         for operand in ["b", "c", "a"] {
             peaks.merge("k", operand).unwrap();
             lists.merge("k", operand).unwrap();
@@ -157,26 +160,29 @@ fn each_keyspace_has_its_operator() {
         }
         assert_eq!(peaks.get("k").unwrap().unwrap(), b"c");
         assert_eq!(lists.get("k").unwrap().unwrap(), b"b,c,a");
-        refused(db.keyspace("peaks", own(commas().merge_operator)), &["keyspace \"peaks\"", "aidb.max", "aidb.append"]);
+        assert_invalid(
+            db.keyspace("peaks", keyspace_options(append_options().merge_operator)),
+            &["keyspace \"peaks\"", "aidb.max", "aidb.append"],
+        );
         peaks.merge("k", "d").unwrap();
     }
 
     let copy = dir.path().join("copy");
-    let db = open(&dir, commas()).unwrap();
+    let db = open(&dir, append_options()).unwrap();
     db.checkpoint(&copy).unwrap();
     // Until the keyspace is opened, its operator is unknown and its merges stay unchanged.
     db.force_compaction().unwrap();
-    let peaks = db.keyspace("peaks", own(Some(Arc::new(Max)))).unwrap();
+    let peaks = db.keyspace("peaks", keyspace_options(Some(Arc::new(Max)))).unwrap();
     assert_eq!(peaks.get("k").unwrap().unwrap(), b"d");
-    let copied = DB::open(&copy, commas()).unwrap();
-    refused(copied.keyspace("peaks", own(None)), &["aidb.max"]);
-    assert_eq!(copied.keyspace("lists", own(None)).unwrap().get("k").unwrap().unwrap(), b"b,c,a");
+    let copied = DB::open(&copy, append_options()).unwrap();
+    assert_invalid(copied.keyspace("peaks", keyspace_options(None)), &["aidb.max"]);
+    assert_eq!(copied.keyspace("lists", keyspace_options(None)).unwrap().get("k").unwrap().unwrap(), b"b,c,a");
 }
 
 #[test]
 fn a_failed_merge_affects_only_reads_of_its_key() {
     let dir = TempDir::new().unwrap();
-    let db = open(&dir, with(Picky)).unwrap();
+    let db = open(&dir, with_operator(FailingOperator)).unwrap();
     for (name, operand) in [("bad", "bad"), ("panic", "panic"), ("good", "good")] {
         db.put(name, "0").unwrap();
         db.merge(name, "1").unwrap();
@@ -185,7 +191,7 @@ fn a_failed_merge_affects_only_reads_of_its_key() {
 
     for round in 0..3 {
         for name in ["bad", "panic"] {
-            refused(db.get(name), &["\"picky\" cannot merge the 2 operands", name]);
+            assert_invalid(db.get(name), &["\"picky\" cannot merge the 2 operands", name]);
         }
         assert_eq!(db.get("good").unwrap().unwrap(), b"0,1,good");
         assert_eq!(db.range("c".."h").count(), 1);
@@ -203,7 +209,7 @@ fn a_failed_merge_affects_only_reads_of_its_key() {
 #[test]
 fn a_transaction_merges_without_reading() {
     let dir = TempDir::new().unwrap();
-    let db = open(&dir, commas()).unwrap();
+    let db = open(&dir, append_options()).unwrap();
     db.put("a", "0").unwrap();
     let begin = |pessimistic| db.transaction(TransactionOptions { pessimistic, ..TransactionOptions::default() });
     let mut first = begin(false);
@@ -222,31 +228,31 @@ fn a_transaction_merges_without_reading() {
     reader.merge("b", "x").unwrap();
     db.merge("c", "unseen").unwrap();
     assert_eq!(reader.get("a").unwrap().unwrap(), b"0,1,2,3,4");
-    let all: Vec<_> = reader.iter().map(|entry| entry.unwrap().value.to_vec()).collect();
-    assert_eq!(all, [b"0,1,2,3,4".to_vec(), b"x".to_vec()]);
-    let back: Vec<_> = reader.iter().rev().map(|entry| entry.unwrap().value.to_vec()).collect();
-    assert_eq!(back, [b"x".to_vec(), b"0,1,2,3,4".to_vec()]);
+    let forward: Vec<_> = reader.iter().map(|entry| entry.unwrap().value.to_vec()).collect();
+    assert_eq!(forward, [b"0,1,2,3,4".to_vec(), b"x".to_vec()]);
+    let reverse: Vec<_> = reader.iter().rev().map(|entry| entry.unwrap().value.to_vec()).collect();
+    assert_eq!(reverse, [b"x".to_vec(), b"0,1,2,3,4".to_vec()]);
     reader.rollback_to(savepoint).unwrap();
     assert_eq!(reader.get("a").unwrap().unwrap(), b"0,1,2,3");
     db.merge("a", "between").unwrap();
-    assert_eq!(*reader.commit().unwrap_err().kind(), ErrorKind::Conflict, "it has read what it merged onto");
+    assert_eq!(*reader.commit().unwrap_err().kind(), ErrorKind::Conflict, "the transaction also read the key");
 
-    let mut locking = begin(true);
-    locking.merge("a", "5").unwrap();
-    assert_eq!(locking.get_for_update("a").unwrap().unwrap(), b"0,1,2,between,5");
-    locking.commit().unwrap();
+    let mut pessimistic_txn = begin(true);
+    pessimistic_txn.merge("a", "5").unwrap();
+    assert_eq!(pessimistic_txn.get_for_update("a").unwrap().unwrap(), b"0,1,2,between,5");
+    pessimistic_txn.commit().unwrap();
     assert_eq!(db.get("a").unwrap().unwrap(), b"0,1,2,between,5");
 }
 
 #[test]
-fn operands_that_stay_apart_are_merged_by_the_transaction() {
+fn transaction_merges_operands_without_partial_merge() {
     let dir = TempDir::new().unwrap();
-    let db = open(&dir, with(Picky)).unwrap();
+    let db = open(&dir, with_operator(FailingOperator)).unwrap();
     db.put("a", "0").unwrap();
     let mut transaction = db.transaction(TransactionOptions::default());
     transaction.merge("a", "1").unwrap();
     transaction.merge("a", "2").unwrap();
-    refused(transaction.merge("a", "bad"), &["cannot merge"]);
+    assert_invalid(transaction.merge("a", "bad"), &["cannot merge"]);
     transaction.commit().unwrap();
     assert_eq!(db.get("a").unwrap().unwrap(), b"0,1,2");
 }

@@ -43,7 +43,7 @@ use super::{DB, Options};
 use crate::log::test_env::TestEnv;
 use tempfile::TempDir;
 
-/// Options with which a few hundred entries cause flushes and compactions.
+/// Returns options with sizes so small that a few hundred entries trigger flushes and compactions.
 fn tiny() -> Options {
     Options {
         durability: super::Durability::Buffered,
@@ -74,8 +74,8 @@ fn value(number: u64) -> Vec<u8> {
     format!("value {number} ").repeat(1 + number as usize % 5).into_bytes()
 }
 
-/// Returns the operating system with a clock of expiry that only [`TestEnv::suspend`] advances.
-fn by_hand() -> TestEnv {
+/// Returns the system environment with a TTL clock that only advances when [`TestEnv::suspend`] is called.
+fn manual_clock_env() -> TestEnv {
     let env = TestEnv::system();
     env.set_wall(0);
     env.suspend(1);

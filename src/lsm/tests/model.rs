@@ -4,7 +4,7 @@
 //! removes the values of every seventh key at unpredictable times. Iterations then omit these keys, and gets accept
 //! every possible result.
 
-use super::{by_hand, key, tiny, value};
+use super::{key, manual_clock_env, tiny, value};
 use crate::base::test_scale::scaled;
 use crate::log::test_env::TestEnv;
 use crate::lsm::parts::merge::Append;
@@ -15,16 +15,16 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The state of a key.
+/// The model's state for one key.
 #[derive(Clone, Debug, Default)]
-struct Written {
+struct KeyState {
     /// The value of the last put, and its expiry time.
     base: Option<(Vec<u8>, u64)>,
-    /// The operands merged onto it.
+    /// The operands merged on top of `base`.
     operands: Vec<Vec<u8>>,
 }
 
-impl Written {
+impl KeyState {
     /// Returns the value at `time`. Operands merged onto an expiring value expire with it.
     fn read(&self, time: u64) -> Option<Vec<u8>> {
         let base = self.base.as_ref().map(|(value, _)| value);
@@ -33,48 +33,49 @@ impl Written {
     }
 
     fn has_expired(&self, time: u64) -> bool {
-        self.base.as_ref().is_some_and(|(_, until)| *until <= time)
+        self.base.as_ref().is_some_and(|(_, expires_at)| *expires_at <= time)
     }
 
     /// Merges `operand` at `time`. An expired value counts as absent.
     fn merge(&mut self, operand: Vec<u8>, time: u64) {
         if self.has_expired(time) {
-            *self = Written::default();
+            *self = KeyState::default();
         }
         self.operands.push(operand);
     }
 
-    /// Returns true if `found` is a possible result after a filter removed the value at some time.
-    fn may_be(&self, found: Option<&[u8]>, time: u64) -> bool {
-        let left = |from: usize| (from < self.operands.len()).then(|| self.operands[from..].join(&b","[..]));
-        found == self.read(time).as_deref() || (0..=self.operands.len()).any(|from| found == left(from).as_deref())
+    /// Returns whether `found` is a valid result, given that the filter may have removed the value at any point.
+    fn allows(&self, found: Option<&[u8]>, time: u64) -> bool {
+        let operands_from = |from: usize| (from < self.operands.len()).then(|| self.operands[from..].join(&b","[..]));
+        found == self.read(time).as_deref()
+            || (0..=self.operands.len()).any(|from| found == operands_from(from).as_deref())
     }
 }
 
 /// The state of each written key.
-type Model = BTreeMap<Vec<u8>, Written>;
+type Model = BTreeMap<Vec<u8>, KeyState>;
 /// The readable entries.
 type Content = BTreeMap<Vec<u8>, Vec<u8>>;
 
 const FOREVER: u64 = u64::MAX;
 
-/// Removes the values of some keys.
-struct Seventh;
+/// A filter that removes every seventh key.
+struct EverySeventhFilter;
 
-impl Seventh {
-    fn has(key: &[u8]) -> bool {
+impl EverySeventhFilter {
+    fn removes(key: &[u8]) -> bool {
         let digits = key.iter().filter(|byte| byte.is_ascii_digit());
         digits.fold(0u64, |number, digit| number * 10 + u64::from(digit - b'0')) % 7 == 3
     }
 }
 
-impl CompactionFilter for Seventh {
+impl CompactionFilter for EverySeventhFilter {
     fn name(&self) -> &str {
         "every seventh"
     }
 
     fn filter(&self, _level: usize, key: &[u8], _value: &[u8]) -> Verdict {
-        if Seventh::has(key) { Verdict::Remove } else { Verdict::Keep }
+        if EverySeventhFilter::removes(key) { Verdict::Remove } else { Verdict::Keep }
     }
 }
 
@@ -83,9 +84,9 @@ enum Operation {
     Put(u64, u64),
     Delete(u64),
     Merge(u64, u64),
-    /// Sets a key for this number of microseconds.
-    Expiring(u64, u64, u64),
-    /// Advances the clock by this number of microseconds.
+    /// Puts a value with a TTL in microseconds.
+    PutWithTtl(u64, u64, u64),
+    /// Advances the clock by the given number of microseconds.
     Advance(u64),
     Ingest {
         from: u64,
@@ -93,11 +94,11 @@ enum Operation {
         every: u64,
         salt: u64,
     },
-    CompactRange(Limits),
+    CompactRange(KeyRange),
     Batch(Vec<(u64, Option<u64>)>),
-    DeleteRange(Limits),
+    DeleteRange(KeyRange),
     /// Deletes a range between the two halves of a batch.
-    BatchAround(Vec<(u64, Option<u64>)>, Limits),
+    BatchWithRangeDelete(Vec<(u64, Option<u64>)>, KeyRange),
     Fill {
         from: u64,
         count: u64,
@@ -124,10 +125,10 @@ enum Operation {
 
 const KEYS: u64 = 200;
 
-/// A range of keys. An end of `None` is unbounded.
-type Limits = (Option<u64>, Option<u64>);
+/// A key range, where `None` means unbounded.
+type KeyRange = (Option<u64>, Option<u64>);
 
-fn limits() -> impl Strategy<Value = Limits> {
+fn key_range() -> impl Strategy<Value = KeyRange> {
     let narrow = (0..KEYS, 0..20u64).prop_map(|(low, len)| (Some(low), Some(low + len)));
     prop_oneof![
         6 => narrow,
@@ -137,7 +138,7 @@ fn limits() -> impl Strategy<Value = Limits> {
     ]
 }
 
-fn bounds((low, high): Limits) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
+fn bounds((low, high): KeyRange) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
     (
         low.map_or(Bound::Unbounded, |low| Bound::Included(key(low))),
         high.map_or(Bound::Unbounded, |high| Bound::Excluded(key(high))),
@@ -151,16 +152,16 @@ fn operation() -> impl Strategy<Value = Operation> {
         3 => key.clone().prop_map(Operation::Delete),
         3 => (key.clone(), 0..100u64).prop_map(|(key, operand)| Operation::Merge(key, operand)),
         2 => (0..8u64, 0..100u64).prop_map(|(key, operand)| Operation::Merge(key, operand)),
-        3 => (key.clone(), 0..100u64, 0..200u64).prop_map(|(key, value, ttl)| Operation::Expiring(key, value, ttl)),
-        3 => (0..8u64, 0..100u64, 0..200u64).prop_map(|(key, value, ttl)| Operation::Expiring(key, value, ttl)),
+        3 => (key.clone(), 0..100u64, 0..200u64).prop_map(|(key, value, ttl)| Operation::PutWithTtl(key, value, ttl)),
+        3 => (0..8u64, 0..100u64, 0..200u64).prop_map(|(key, value, ttl)| Operation::PutWithTtl(key, value, ttl)),
         2 => (0..100u64).prop_map(Operation::Advance),
         1 => (key.clone(), 1..60u64, 1..5u64, 0..100u64)
             .prop_map(|(from, count, every, salt)| Operation::Ingest { from, count, every, salt }),
-        1 => limits().prop_map(Operation::CompactRange),
+        1 => key_range().prop_map(Operation::CompactRange),
         3 => prop::collection::vec((key.clone(), prop::option::of(0..100u64)), 1..20).prop_map(Operation::Batch),
-        3 => limits().prop_map(Operation::DeleteRange),
-        2 => (prop::collection::vec((key.clone(), prop::option::of(0..100u64)), 1..20), limits())
-            .prop_map(|(changes, limits)| Operation::BatchAround(changes, limits)),
+        3 => key_range().prop_map(Operation::DeleteRange),
+        2 => (prop::collection::vec((key.clone(), prop::option::of(0..100u64)), 1..20), key_range())
+            .prop_map(|(changes, key_range)| Operation::BatchWithRangeDelete(changes, key_range)),
         2 => (key.clone(), 1..150u64, 0..100u64).prop_map(|(from, count, salt)| Operation::Fill { from, count, salt }),
         3 => key.clone().prop_map(Operation::Get),
         2 => (key.clone(), 0..=KEYS, prop::collection::vec(any::<bool>(), 0..60))
@@ -179,7 +180,7 @@ fn operation() -> impl Strategy<Value = Operation> {
 fn options() -> impl Strategy<Value = Options> {
     (2..=4usize, 0..3u8, 1..=3usize, prop_oneof![Just(0usize), Just(8 << 10)], any::<bool>()).prop_map(
         |(levels, filter, l0, cache, filtered)| Options {
-            compaction_filter: filtered.then(|| Arc::new(Seventh) as Arc<dyn CompactionFilter>),
+            compaction_filter: filtered.then(|| Arc::new(EverySeventhFilter) as Arc<dyn CompactionFilter>),
             levels_max: levels,
             filter_bits_per_key: filter * 10,
             l0_compaction_files: l0,
@@ -203,7 +204,7 @@ struct Run {
 impl Run {
     fn new(options: Options) -> Run {
         let dir = tempfile::tempdir().unwrap();
-        let env = by_hand();
+        let env = manual_clock_env();
         let db = Engine::open_in(env.clone(), dir.path(), options.clone()).unwrap();
         Run { dir, env, options, db, model: Model::new(), snapshots: Vec::new() }
     }
@@ -216,25 +217,25 @@ impl Run {
                 walk(self.db.scan(key(*low), key(*high)), &self.range(*low, *high), turns, self.skips());
             }
             Operation::Cursor { low, high, moves } => {
-                // The filter may also remove the cursor's current key, so skip this check then.
+                // Skip this check if there is a filter, because it could remove the cursor's current key.
                 if self.options.compaction_filter.is_none() {
                     walk_cursor(self.db.scan(key(*low), key(*high)), &self.range(*low, *high), moves);
                 }
             }
             Operation::Snapshot => self.snapshots.push((self.db.snapshot(), self.model.clone(), self.now())),
-            Operation::DropSnapshot(at) => {
-                if *at < self.snapshots.len() {
-                    self.snapshots.remove(*at);
+            Operation::DropSnapshot(index) => {
+                if *index < self.snapshots.len() {
+                    self.snapshots.remove(*index);
                 }
             }
-            Operation::CheckSnapshot(at) => {
-                if let Some((snapshot, model, time)) = self.snapshots.get(*at) {
+            Operation::CheckSnapshot(index) => {
+                if let Some((snapshot, model, time)) = self.snapshots.get(*index) {
                     check_snapshot(snapshot, model, *time, self.skips());
                 }
             }
             Operation::Flush => self.db.flush().unwrap(),
             Operation::Compact => self.compact(),
-            Operation::CompactRange(limits) => self.db.compact_range(bounds(*limits)).unwrap(),
+            Operation::CompactRange(key_range) => self.db.compact_range(bounds(*key_range)).unwrap(),
             Operation::Reopen => self.reopen(),
             _ => self.apply_write(operation),
         }
@@ -246,7 +247,7 @@ impl Run {
                 self.db.put(key(*number), value(*salt)).unwrap();
                 self.set(*number, value(*salt), FOREVER);
             }
-            Operation::Expiring(number, salt, ttl) => {
+            Operation::PutWithTtl(number, salt, ttl) => {
                 self.db.put_with_ttl(key(*number), value(*salt), Duration::from_micros(*ttl)).unwrap();
                 self.set(*number, value(*salt), self.now() + ttl);
             }
@@ -261,17 +262,17 @@ impl Run {
                 self.model.entry(key(*number)).or_default().merge(operand, now);
             }
             Operation::Batch(changes) => self.write(changes.iter().copied()),
-            Operation::DeleteRange(limits) => {
-                self.db.delete_range(bounds(*limits)).unwrap();
-                self.forget(*limits);
+            Operation::DeleteRange(key_range) => {
+                self.db.delete_range(bounds(*key_range)).unwrap();
+                self.remove_range(*key_range);
             }
-            Operation::BatchAround(changes, limits) => {
+            Operation::BatchWithRangeDelete(changes, key_range) => {
                 let mut batch = WriteBatch::new();
-                let (before, behind) = changes.split_at(changes.len() / 2);
+                let (before, after) = changes.split_at(changes.len() / 2);
                 self.add(&mut batch, before.iter().copied());
-                batch.delete_range(bounds(*limits));
-                self.forget(*limits);
-                self.add(&mut batch, behind.iter().copied());
+                batch.delete_range(bounds(*key_range));
+                self.remove_range(*key_range);
+                self.add(&mut batch, after.iter().copied());
                 self.db.write(batch).unwrap();
             }
             Operation::Fill { from, count, salt } => {
@@ -284,7 +285,7 @@ impl Run {
                     self.set(number, value(number + salt), FOREVER);
                 }
             }
-            read => panic!("{read:?} writes nothing"),
+            read => panic!("{read:?} is not a write"),
         }
     }
 
@@ -292,27 +293,29 @@ impl Run {
         crate::env::Env::wall(&self.env).0
     }
 
-    fn set(&mut self, number: u64, value: Vec<u8>, until: u64) {
-        self.model.insert(key(number), Written { base: Some((value, until)), operands: Vec::new() });
+    fn set(&mut self, number: u64, value: Vec<u8>, expires_at: u64) {
+        self.model.insert(key(number), KeyState { base: Some((value, expires_at)), operands: Vec::new() });
     }
 
-    /// Returns a test for keys whose values are unpredictable because of the filter.
+    /// Returns a predicate that matches the keys whose values the filter makes unpredictable.
     fn skips(&self) -> fn(&[u8]) -> bool {
-        if self.options.compaction_filter.is_some() { Seventh::has } else { |_| false }
+        if self.options.compaction_filter.is_some() { EverySeventhFilter::removes } else { |_| false }
     }
 
     fn get(&self, key: &[u8]) {
         let found = self.db.get(key).unwrap();
-        let written = self.model.get(key).cloned().unwrap_or_default();
+        let state = self.model.get(key).cloned().unwrap_or_default();
         match self.skips()(key) {
-            true => assert!(written.may_be(found.as_deref(), self.now()), "{found:?} of {written:?}"),
-            false => assert_eq!(found.as_deref(), written.read(self.now()).as_deref()),
+            true => {
+                assert!(state.allows(found.as_deref(), self.now()), "{found:?} is not a valid result for {state:?}")
+            }
+            false => assert_eq!(found.as_deref(), state.read(self.now()).as_deref()),
         }
     }
 
     fn range(&self, low: u64, high: u64) -> Vec<(Vec<u8>, Vec<u8>)> {
         let content = content(&self.model, self.now(), self.skips());
-        let within = |key_of: &Vec<u8>| *key_of >= key(low) && *key_of < key(high);
+        let within = |candidate: &Vec<u8>| *candidate >= key(low) && *candidate < key(high);
         content.into_iter().filter(|(key, _)| within(key)).collect()
     }
 
@@ -320,7 +323,7 @@ impl Run {
         self.db.force_compaction().unwrap();
         if self.snapshots.is_empty() && self.options.compaction_filter.is_some() {
             // The compaction has filtered all values except operands.
-            self.model.retain(|key, written| !Seventh::has(key) || !written.operands.is_empty());
+            self.model.retain(|key, state| !EverySeventhFilter::removes(key) || !state.operands.is_empty());
         }
     }
 
@@ -330,12 +333,12 @@ impl Run {
         self.db.write(batch).unwrap();
     }
 
-    fn forget(&mut self, limits: Limits) {
-        let (low, high) = bounds(limits);
+    fn remove_range(&mut self, key_range: KeyRange) {
+        let (low, high) = bounds(key_range);
         self.model.retain(|key, _| {
             let from = matches!(&low, Bound::Included(low) if key < low);
-            let behind = matches!(&high, Bound::Excluded(high) if key >= high);
-            from || behind
+            let after = matches!(&high, Bound::Excluded(high) if key >= high);
+            from || after
         });
     }
 
@@ -378,10 +381,10 @@ impl Run {
 /// Returns the readable entries of `model` at `time`, without the keys for which `skips` returns true.
 fn content(model: &Model, time: u64, skips: fn(&[u8]) -> bool) -> Content {
     let kept = model.iter().filter(|(key, _)| !skips(key));
-    kept.filter_map(|(key, written)| Some((key.clone(), written.read(time)?))).collect()
+    kept.filter_map(|(key, state)| Some((key.clone(), state.read(time)?))).collect()
 }
 
-/// Iterates from the front or the back according to `turns`, then through the rest.
+/// Takes entries from the front or back as `turns` directs, then drains the iterator, comparing each with `expected`.
 fn walk(iter: DbIterator, expected: &[(Vec<u8>, Vec<u8>)], turns: &[bool], skips: fn(&[u8]) -> bool) {
     let mut iter = iter.filter(|entry| !entry.as_ref().is_ok_and(|entry| skips(&entry.key)));
     let mut expected = expected.iter();
@@ -393,7 +396,7 @@ fn walk(iter: DbIterator, expected: &[(Vec<u8>, Vec<u8>)], turns: &[bool], skips
             want.map(|(k, v)| (&k[..], &v[..]))
         );
         if want.is_none() {
-            assert!(iter.next().is_none() && iter.next_back().is_none(), "an ended iterator stays ended");
+            assert!(iter.next().is_none() && iter.next_back().is_none(), "the iterator should be fused");
             return;
         }
     }
@@ -401,39 +404,39 @@ fn walk(iter: DbIterator, expected: &[(Vec<u8>, Vec<u8>)], turns: &[bool], skips
 
 fn walk_cursor(iter: DbIterator, expected: &[(Vec<u8>, Vec<u8>)], moves: &[(u8, u64)]) {
     let mut cursor = iter.into_cursor().unwrap();
-    let mut at: Option<usize> = None;
+    let mut index: Option<usize> = None;
     for (movement, number) in moves {
-        let sought = key(*number);
+        let target = key(*number);
         match movement {
             0 => cursor.next().unwrap(),
             1 => cursor.prev().unwrap(),
-            2 => cursor.seek(&sought).unwrap(),
-            3 => cursor.seek_for_prev(&sought).unwrap(),
+            2 => cursor.seek(&target).unwrap(),
+            3 => cursor.seek_for_prev(&target).unwrap(),
             4 => cursor.seek_to_first().unwrap(),
             _ => cursor.seek_to_last().unwrap(),
         }
 
-        at = match movement {
-            0 => at.map(|at| at + 1),
-            1 => at.and_then(|at| at.checked_sub(1)),
-            2 => Some(expected.partition_point(|(key, _)| *key < sought)),
-            3 => expected.partition_point(|(key, _)| *key <= sought).checked_sub(1),
+        index = match movement {
+            0 => index.map(|index| index + 1),
+            1 => index.and_then(|index| index.checked_sub(1)),
+            2 => Some(expected.partition_point(|(key, _)| *key < target)),
+            3 => expected.partition_point(|(key, _)| *key <= target).checked_sub(1),
             4 => Some(0),
             _ => expected.len().checked_sub(1),
         };
 
-        at = at.filter(|at| *at < expected.len());
-        assert_eq!(cursor.valid(), at.is_some(), "after move {movement} to {number}");
-        if let Some(at) = at {
-            assert_eq!((cursor.key(), cursor.value().unwrap()), (&expected[at].0[..], &expected[at].1[..]));
+        index = index.filter(|index| *index < expected.len());
+        assert_eq!(cursor.valid(), index.is_some(), "after move {movement} to {number}");
+        if let Some(index) = index {
+            assert_eq!((cursor.key(), cursor.value().unwrap()), (&expected[index].0[..], &expected[index].1[..]));
         }
     }
 }
 
 fn check_snapshot(snapshot: &Snapshot<TestEnv>, model: &Model, time: u64, skips: fn(&[u8]) -> bool) {
     let content = content(model, time, skips);
-    let all: Vec<_> = content.iter().map(|(key, value)| (key.clone(), value.clone())).collect();
-    walk(snapshot.iter(), &all, &[true, false, false], skips);
+    let expected: Vec<_> = content.iter().map(|(key, value)| (key.clone(), value.clone())).collect();
+    walk(snapshot.iter(), &expected, &[true, false, false], skips);
     for key in (0..KEYS).step_by(7).map(key).filter(|key| !skips(key)) {
         assert_eq!(snapshot.get(&key).unwrap().as_deref(), content.get(&key).map(Vec::as_slice));
     }
@@ -469,8 +472,8 @@ fn many_versions_of_few_keys_survive_compactions_under_snapshots() {
         }
     }
 
-    for at in 0..run.snapshots.len() {
-        run.apply(&Operation::CheckSnapshot(at));
+    for index in 0..run.snapshots.len() {
+        run.apply(&Operation::CheckSnapshot(index));
     }
     run.check();
 }

@@ -11,9 +11,9 @@ use tempfile::TempDir;
 
 /// Writes every kind of entry. Some entries stay in memory, and most go to tables of all levels.
 fn fill(db: &DB, seeds: &[(u64, u8)]) {
-    for (round, (number, what)) in seeds.iter().enumerate() {
+    for (round, (number, kind)) in seeds.iter().enumerate() {
         let key = key(number % 300);
-        match what % 8 {
+        match kind % 8 {
             0 => db.delete(&key).unwrap(),
             1 => db.delete_range(key..super::key(number % 300 + number % 7)).unwrap(),
             2 => db.merge(&key, value(*number)).unwrap(),
@@ -29,7 +29,7 @@ proptest! {
     fn results_match_single_gets(
         before in prop::collection::vec((0u64..300, any::<u8>()), 1..700),
         after in prop::collection::vec((0u64..300, any::<u8>()), 0..300),
-        wanted in prop::collection::vec(0u64..320, 0..200),
+        key_numbers in prop::collection::vec(0u64..320, 0..200),
     ) {
         let dir = TempDir::new().unwrap();
         let merge_operator = Some(Arc::new(Append::new(",")) as Arc<dyn MergeOperator>);
@@ -37,16 +37,16 @@ proptest! {
         fill(&db, &before);
         let snapshot = db.snapshot();
         fill(&db, &after);
-        let keys: Vec<Vec<u8>> = wanted.iter().copied().map(key).collect();
+        let keys: Vec<Vec<u8>> = key_numbers.iter().copied().map(key).collect();
         let single = |get: &dyn Fn(&[u8]) -> crate::Result<Option<crate::Value>>| {
             keys.iter().map(|key| get(key).unwrap()).collect::<Vec<_>>()
         };
-        let now = single(&|key| db.get(key));
-        prop_assert_eq!(&db.multi_get(&keys).unwrap(), &now);
+        let expected = single(&|key| db.get(key));
+        prop_assert_eq!(&db.multi_get(&keys).unwrap(), &expected);
         prop_assert_eq!(snapshot.multi_get(&keys).unwrap(), single(&|key| snapshot.get(key)));
         db.persist(Durability::Os).unwrap();
         let view = DB::open_read_only(dir.path(), Options { merge_operator, ..tiny() }).unwrap();
-        prop_assert_eq!(&view.multi_get(&keys).unwrap(), &now);
+        prop_assert_eq!(&view.multi_get(&keys).unwrap(), &expected);
         for pessimistic in [false, true] {
             let mut transaction = db.transaction(TransactionOptions { pessimistic, ..TransactionOptions::default() });
             transaction.delete_range(key(40)..key(60)).unwrap();
@@ -84,7 +84,7 @@ fn keyspaces_are_isolated_and_dropped_ones_fail() {
     assert!(db.multi_get(["a"]).is_err());
 }
 
-/// Compares the reads and cache lookups for 100 neighbouring keys, together and one by one.
+/// Compares the table reads and cache lookups of `multi_get` with those of single gets, for 100 adjacent keys.
 #[test]
 fn neighbours_share_lookups_and_reads() {
     let dir = TempDir::new().unwrap();
@@ -98,11 +98,11 @@ fn neighbours_share_lookups_and_reads() {
     db.write(batch).unwrap();
     db.flush().unwrap();
     db.close().unwrap();
-    let cost = |ask: &dyn Fn(&DB)| {
+    let cost = |query: &dyn Fn(&DB)| {
         let db = DB::open(dir.path(), options.clone()).unwrap();
-        ask(&db);
-        let all = db.statistics();
-        (all.table_reads, all.cache_hits + all.cache_misses)
+        query(&db);
+        let stats = db.statistics();
+        (stats.table_reads, stats.cache_hits + stats.cache_misses)
     };
 
     let keys: Vec<_> = (0..100).rev().map(|number| key(7000 + number)).collect();

@@ -49,13 +49,14 @@ fn a_forked_child_must_reopen_and_the_parent_keeps_working() {
     let dir = tempfile::tempdir().unwrap();
     let db = open(&dir);
     db.put("before", "1").unwrap();
-    let told = crate::env::in_child(|| {
+    let from_child = crate::env::in_child(|| {
         let put = db.put("child", "2");
-        let got = db.flush();
-        let is_told = |done: crate::Result<()>| done.is_err_and(|error| error.to_string().contains("after the fork"));
-        (is_told(put) && is_told(got)).into()
+        let flush = db.flush();
+        let is_fork_error =
+            |result: crate::Result<()>| result.is_err_and(|error| error.to_string().contains("after the fork"));
+        (is_fork_error(put) && is_fork_error(flush)).into()
     });
-    assert_eq!(told, 1);
+    assert_eq!(from_child, 1);
     assert_eq!(
         DB::open(dir.path(), tiny()).unwrap_err().kind(),
         &ErrorKind::Locked,
@@ -75,8 +76,8 @@ fn a_daemonized_service_keeps_working() {
     }
 
     let dir = tempfile::tempdir().unwrap();
-    let (mut told, mut notify) = std::io::pipe().unwrap();
-    // The process that opened the engine must exit while its forked child works.
+    let (mut from_child, mut notify) = std::io::pipe().unwrap();
+    // The process that opened the engine exits while its forked child keeps using it.
     crate::env::in_child(|| {
         let db = open(&dir);
         let keyspace = db.keyspace("old", Default::default()).unwrap();
@@ -84,19 +85,19 @@ fn a_daemonized_service_keeps_working() {
         crate::env::fork_off(|| {
             let old = keyspace.put("key", "").is_err_and(|error| error.to_string().contains("after the fork"));
             let new = db.put("after", db.get("before").unwrap().unwrap());
-            let again = db.keyspace("old", Default::default()).and_then(|keyspace| keyspace.put("key", ""));
+            let reopened = db.keyspace("old", Default::default()).and_then(|keyspace| keyspace.put("key", ""));
             let snapshot = db.snapshot().get("after").unwrap().unwrap();
             let closed = db.close();
-            let _ = write!(notify, "{old} {new:?} {again:?} {} {closed:?}", snapshot == b"1"[..]);
+            let _ = write!(notify, "{old} {new:?} {reopened:?} {} {closed:?}", snapshot == b"1"[..]);
             0
         });
         0
     });
 
     drop(notify);
-    let mut said = String::new();
-    told.read_to_string(&mut said).unwrap();
-    assert_eq!(said, "true Ok(()) Ok(()) true Ok(())");
+    let mut output = String::new();
+    from_child.read_to_string(&mut output).unwrap();
+    assert_eq!(output, "true Ok(()) Ok(()) true Ok(())");
     assert_eq!(count(open(&dir).iter()), 2);
 }
 
@@ -111,9 +112,9 @@ fn a_closed_engine_rejects_calls_but_its_iterators_keep_working() {
     assert_eq!(db.put("k", "v").unwrap_err().kind(), &ErrorKind::Closed);
     assert_eq!(db.get("k").unwrap_err().kind(), &ErrorKind::Closed);
     assert_eq!(db.flush().unwrap_err().kind(), &ErrorKind::Closed);
-    let mut refused = db.iter();
-    assert_eq!(refused.next().unwrap().unwrap_err().kind(), &ErrorKind::Closed);
-    assert!(refused.next().is_none() && refused.next_back().is_none());
+    let mut closed_iter = db.iter();
+    assert_eq!(closed_iter.next().unwrap().unwrap_err().kind(), &ErrorKind::Closed);
+    assert!(closed_iter.next().is_none() && closed_iter.next_back().is_none());
     assert_eq!(count(iter), 500);
 }
 
@@ -176,7 +177,10 @@ fn orphans_are_removed_and_unknown_files_kept() {
     fill(&db, 0..100);
     db.flush().unwrap();
     let tables = files(dir.path(), ".sst");
-    assert!(tables[0] > dir.path().join("000900.sst"), "numbers go on behind the orphan: {tables:?}");
+    assert!(
+        tables[0] > dir.path().join("000900.sst"),
+        "new file numbers should be higher than the orphan's: {tables:?}"
+    );
 }
 
 #[test]
@@ -218,14 +222,14 @@ fn corrupt_manifest_is_refused_at_every_byte() {
     let manifest = dir.path().join(name.split(' ').next().unwrap());
     let bytes = fs::read(&manifest).unwrap();
 
-    // Bytes 45 to 48 are padding behind the first record.
-    for at in (0..64).step_by(5).filter(|at| !(45..48).contains(at)) {
-        let mut damaged = bytes.clone();
-        damaged[at] ^= 4;
-        fs::write(&manifest, damaged).unwrap();
+    // Bytes 45..48 are padding after the first record.
+    for offset in (0..64).step_by(5).filter(|offset| !(45..48).contains(offset)) {
+        let mut corrupted = bytes.clone();
+        corrupted[offset] ^= 4;
+        fs::write(&manifest, corrupted).unwrap();
         match DB::open(dir.path(), options.clone()) {
             Err(error) => assert!(error.is_corruption(), "{error}"),
-            Ok(_) => panic!("byte {at} was not noticed"),
+            Ok(_) => panic!("corruption at byte {offset} was not detected"),
         }
     }
     fs::write(&manifest, bytes).unwrap();
@@ -233,7 +237,7 @@ fn corrupt_manifest_is_refused_at_every_byte() {
 }
 
 #[test]
-fn limits_are_refused_and_nothing_is_written() {
+fn oversized_key_rejects_entire_batch() {
     let dir = tempfile::tempdir().unwrap();
     let db = open(&dir);
     let mut batch = WriteBatch::new();
@@ -268,7 +272,7 @@ fn batch_larger_than_a_memtable_commits_whole() {
 }
 
 #[test]
-fn writers_and_readers_together_keep_batches_whole() {
+fn batches_are_atomic_for_concurrent_readers() {
     let dir = tempfile::tempdir().unwrap();
     let db = open(&dir);
     let writers = 4u64;
@@ -296,10 +300,13 @@ fn writers_and_readers_together_keep_batches_whole() {
                     for writer in 0..writers {
                         let parts: Vec<_> =
                             (0..3).map(|part| snapshot.get(format!("{writer}-{part}")).unwrap()).collect();
-                        assert!(parts.iter().all(|part| *part == parts[0]), "half a batch: {parts:?}");
+                        assert!(parts.iter().all(|part| *part == parts[0]), "a batch is partially visible: {parts:?}");
                         let entries: Vec<_> =
                             db.prefix(format!("{writer}-")).map(|entry| entry.unwrap().value).collect();
-                        assert!(entries.iter().all(|entry| *entry == entries[0]), "half a batch: {entries:?}");
+                        assert!(
+                            entries.iter().all(|entry| *entry == entries[0]),
+                            "a batch is partially visible: {entries:?}"
+                        );
                     }
                 }
             });
@@ -324,5 +331,5 @@ fn obsolete_tables_live_as_long_as_their_iterators() {
     assert_eq!(count(iter), 499);
     assert!(db.validate_integrity().unwrap().is_sound());
     let live: u64 = db.statistics().levels.iter().map(|level| level.files).sum();
-    assert_eq!(files(dir.path(), ".sst").len() as u64, live, "what nobody reads is gone");
+    assert_eq!(files(dir.path(), ".sst").len() as u64, live, "obsolete tables should be deleted");
 }

@@ -32,7 +32,7 @@ pub(super) fn existing() -> Options {
     Options { create_if_missing: false, ..tiny() }
 }
 
-/// Returns the names and bytes of all files below `dir`.
+/// Recursively reads every file in `dir`, keyed by path.
 pub(super) fn image(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut files = BTreeMap::new();
     for entry in fs::read_dir(dir).unwrap() {
@@ -54,17 +54,17 @@ pub(super) fn names(dir: &Path) -> Vec<String> {
 }
 
 #[test]
-fn checkpoint_is_an_engine_of_its_own_and_stays_as_it_was() {
+fn checkpoint_is_independent_of_source() {
     let dir = tempfile::tempdir().unwrap();
     let scratch = tempfile::tempdir().unwrap();
     let target = scratch.path().join("a/b");
     let db = open(&dir);
     fill(&db, 0..900);
     let events = db.keyspace("events", KeyspaceOptions::default()).unwrap();
-    let mut both = WriteBatch::new();
-    both.delete(key(7));
-    both.put_in(&events, "deleted", key(7));
-    db.write(both).unwrap();
+    let mut batch = WriteBatch::new();
+    batch.delete(key(7));
+    batch.put_in(&events, "deleted", key(7));
+    db.write(batch).unwrap();
     let before = content(&db);
     let report = db.checkpoint(&target).unwrap();
     assert_eq!((report.seq, report.copied), (db.visible_seq(), 0));
@@ -84,7 +84,7 @@ fn checkpoint_is_an_engine_of_its_own_and_stays_as_it_was() {
     assert!(copy.validate_integrity().unwrap().is_sound());
     assert!(!copy.drop_keyspace("other").unwrap());
     let next = copy.keyspace("next", KeyspaceOptions::default()).unwrap();
-    assert_eq!(next.id(), 2, "numbers of keyspaces go on");
+    assert_eq!(next.id(), 2, "keyspace IDs should not be reused");
     drop(next);
     fill(&copy, 900..1800);
     copy.force_compaction().unwrap();
@@ -95,7 +95,7 @@ fn checkpoint_is_an_engine_of_its_own_and_stays_as_it_was() {
 }
 
 #[test]
-fn checkpoint_of_a_flushed_engine_needs_no_log() {
+fn checkpoint_after_flush_has_no_wal() {
     let dir = tempfile::tempdir().unwrap();
     let scratch = tempfile::tempdir().unwrap();
     let db = open(&dir);
@@ -108,7 +108,7 @@ fn checkpoint_of_a_flushed_engine_needs_no_log() {
 }
 
 #[test]
-fn checkpoint_of_an_empty_database_opens_empty() {
+fn empty_checkpoint_opens() {
     let dir = tempfile::tempdir().unwrap();
     let scratch = tempfile::tempdir().unwrap();
     let target = scratch.path().join("copy");
@@ -118,7 +118,7 @@ fn checkpoint_of_an_empty_database_opens_empty() {
 }
 
 #[test]
-fn checkpoint_of_dropped_keyspaces_leaves_them_out() {
+fn checkpoint_omits_dropped_keyspaces() {
     let dir = tempfile::tempdir().unwrap();
     let scratch = tempfile::tempdir().unwrap();
     let db = open(&dir);
@@ -145,14 +145,14 @@ fn checkpoint_into_a_directory_in_use_is_refused_and_changes_nothing() {
     let db = open(&dir);
     fill(&db, 0..50);
     fs::write(scratch.path().join("letter"), "dear").unwrap();
-    let refused = db.checkpoint(scratch.path()).unwrap_err();
-    assert_eq!(refused.kind(), &ErrorKind::InvalidArgument);
-    assert!(refused.to_string().contains("letter"), "{refused}");
+    let rejected = db.checkpoint(scratch.path()).unwrap_err();
+    assert_eq!(rejected.kind(), &ErrorKind::InvalidArgument);
+    assert!(rejected.to_string().contains("letter"), "{rejected}");
     assert_eq!(db.checkpoint(dir.path()).unwrap_err().kind(), &ErrorKind::Locked);
     let other = scratch.path().join("other");
-    let open_there = DB::open(&other, tiny()).unwrap();
+    let other_db = DB::open(&other, tiny()).unwrap();
     assert_eq!(db.checkpoint(&other).unwrap_err().kind(), &ErrorKind::Locked);
-    drop(open_there);
+    drop(other_db);
     assert_eq!(db.checkpoint(&other).unwrap_err().kind(), &ErrorKind::InvalidArgument);
     db.close().unwrap();
     assert_eq!(db.checkpoint(scratch.path().join("new")).unwrap_err().kind(), &ErrorKind::Closed);
@@ -173,7 +173,7 @@ fn checkpoint_without_current_is_refused() {
 }
 
 #[test]
-fn checkpoint_that_did_not_finish_is_refused_and_not_filled_again() {
+fn incomplete_checkpoint_cannot_be_opened_or_overwritten() {
     let dir = tempfile::tempdir().unwrap();
     let scratch = tempfile::tempdir().unwrap();
     let db = open(&dir);
@@ -182,13 +182,13 @@ fn checkpoint_that_did_not_finish_is_refused_and_not_filled_again() {
     fs::write(scratch.path().join("INCOMPLETE"), "").unwrap();
     let before = image(scratch.path());
 
-    for refused in [
+    for rejected in [
         DB::open(scratch.path(), tiny()).map(|_| ()),
         DB::open_read_only(scratch.path(), tiny()).map(|_| ()),
         db.checkpoint(scratch.path()).map(|_| ()),
     ] {
-        let refused = refused.unwrap_err();
-        assert_eq!(*refused.kind(), ErrorKind::InvalidArgument, "{refused}");
+        let rejected = rejected.unwrap_err();
+        assert_eq!(*rejected.kind(), ErrorKind::InvalidArgument, "{rejected}");
     }
     assert!(DB::open(scratch.path(), tiny()).unwrap_err().to_string().contains("INCOMPLETE"));
     assert_eq!(image(scratch.path()), before);
@@ -206,7 +206,7 @@ fn checkpoints_during_writes_hold_a_prefix() {
             let mut number = 0u64;
             while !done.load(Ordering::Relaxed) {
                 let mut batch = WriteBatch::new();
-                // Each batch writes the next key of a ring in both keyspaces.
+                // Cycle through 97 keys, writing each to both keyspaces in one batch.
                 batch.put(key(number % 97), number.to_string());
                 batch.put_in(&other, key(number % 97), number.to_string());
                 batch.put("count", number.to_string());

@@ -27,12 +27,12 @@ fn restored(backups: &Path, number: u64) -> (TempDir, DB) {
     (target, db)
 }
 
-/// Returns the file and offset of the corruption that an error reports.
+/// Returns the file and offset from a corruption error.
 #[track_caller]
-fn damage(error: &Error) -> (PathBuf, u64) {
+fn corruption_location(error: &Error) -> (PathBuf, u64) {
     match error.kind() {
         ErrorKind::Corruption { file, offset } => (file.clone(), *offset),
-        _ => panic!("not damage: {error}"),
+        _ => panic!("expected a corruption error: {error}"),
     }
 }
 
@@ -41,7 +41,7 @@ fn each_backup_restores_its_own_point_in_time() {
     let (_scratch, backups) = scratch();
     let dir = tempfile::tempdir().unwrap();
     let db = open(&dir);
-    let mut then = Vec::new();
+    let mut history = Vec::new();
     for round in 0..5u64 {
         fill(&db, 100 * round..100 * round + 300);
         let name = format!("keyspace {round}");
@@ -58,16 +58,16 @@ fn each_backup_restores_its_own_point_in_time() {
 
         let report = db.backup(&backups).unwrap();
         assert_eq!((report.number, report.seq), (round + 1, db.visible_seq()));
-        then.push(content(&db));
+        history.push(content(&db));
     }
 
     db.close().unwrap();
     drop(dir);
     assert!(verify(&backups).unwrap().is_sound());
-    for (number, expected) in (1..).zip(&then) {
+    for (number, expected) in (1..).zip(&history) {
         let (target, db) = restored(&backups, number);
         assert_eq!(content(&db), *expected, "backup {number}");
-        // The restored engine can be written and backed up beside the others.
+        // The restored database is writable.
         fill(&db, 5000..5200);
         db.force_compaction().unwrap();
         db.close().unwrap();
@@ -89,8 +89,8 @@ fn tables_are_deduplicated_by_content() {
     db.flush().unwrap();
     let first = db.backup(&backups).unwrap();
     assert!(first.tables > 1 && first.tables_new == first.tables && first.bytes_new == first.bytes);
-    let again = db.backup(&backups).unwrap();
-    assert_eq!((again.tables, again.tables_new, again.bytes_new), (first.tables, 0, 0));
+    let next_backup = db.backup(&backups).unwrap();
+    assert_eq!((next_backup.tables, next_backup.tables_new, next_backup.bytes_new), (first.tables, 0, 0));
 
     // Two engines with a common origin have the same file numbers and sequence numbers, but different contents.
     let sides = ["left", "right"].map(|side| {
@@ -116,14 +116,14 @@ fn backup_of_an_empty_database_restores_empty() {
     let dir = tempfile::tempdir().unwrap();
     assert_eq!(open(&dir).backup(&backups).unwrap().tables, 0);
     assert!(content(&restored(&backups, 1).1)[""].is_empty());
-    let none = scratch.path().join("none");
-    fs::create_dir(&none).unwrap();
-    let refused = restore(&none, None, scratch.path().join("x")).unwrap_err();
-    assert_eq!(*refused.kind(), ErrorKind::NotFound, "{refused}");
-    let refused = restore(&backups, Some(2), scratch.path().join("x")).unwrap_err();
-    assert_eq!(*refused.kind(), ErrorKind::NotFound, "{refused}");
+    let empty_dir = scratch.path().join("none");
+    fs::create_dir(&empty_dir).unwrap();
+    let error = restore(&empty_dir, None, scratch.path().join("x")).unwrap_err();
+    assert_eq!(*error.kind(), ErrorKind::NotFound, "{error}");
+    let error = restore(&backups, Some(2), scratch.path().join("x")).unwrap_err();
+    assert_eq!(*error.kind(), ErrorKind::NotFound, "{error}");
     assert!(!scratch.path().join("x").exists());
-    assert!(list(&none).unwrap().backups.is_empty() && list(scratch.path().join("nowhere")).is_err());
+    assert!(list(&empty_dir).unwrap().backups.is_empty() && list(scratch.path().join("nowhere")).is_err());
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn restore_requires_an_empty_directory() {
 }
 
 /// Creates two backups that share tables, each with a log.
-fn two_backups(backups: &Path) {
+fn create_two_backups(backups: &Path) {
     let dir = tempfile::tempdir().unwrap();
     let db = open(&dir);
     fill(&db, 0..300);
@@ -155,9 +155,9 @@ fn two_backups(backups: &Path) {
 #[test]
 fn corruption_is_reported_and_affects_only_the_backups_that_share_it() {
     let (_scratch, backups) = scratch();
-    two_backups(&backups);
-    let whole = image(&backups);
-    for (path, bytes) in whole.iter().filter(|(path, _)| path.file_name().is_some_and(|name| name != "LOCK")) {
+    create_two_backups(&backups);
+    let originals = image(&backups);
+    for (path, bytes) in originals.iter().filter(|(path, _)| path.file_name().is_some_and(|name| name != "LOCK")) {
         let step = 1 + bytes.len() / scaled(3, 7) as usize;
         for at in (0..bytes.len()).step_by(step).chain([bytes.len() - 1]) {
             let mut changed = bytes.clone();
@@ -165,10 +165,10 @@ fn corruption_is_reported_and_affects_only_the_backups_that_share_it() {
             fs::write(path, &changed).unwrap();
             let report = verify(&backups).unwrap();
             assert_eq!(report.problems.len(), 1, "{} byte {at}: {report}", path.display());
-            let (file, offset) = damage(&report.problems[0]);
+            let (file, offset) = corruption_location(&report.problems[0]);
             assert_eq!(file, *path);
             assert!(offset <= at as u64, "{} byte {at} is reported at {offset}", path.display());
-            let is_of = |number: u64| {
+            let is_in_backup = |number: u64| {
                 let name = path.file_name().unwrap().to_str().unwrap();
                 name.ends_with(".sst")
                     || name.starts_with(&format!("{number:06}"))
@@ -178,10 +178,10 @@ fn corruption_is_reported_and_affects_only_the_backups_that_share_it() {
             for number in [1, 2] {
                 let target = tempfile::tempdir().unwrap();
                 match restore(&backups, Some(number), target.path()) {
-                    Ok(_) => assert!(!is_of(number), "{} byte {at}", path.display()),
+                    Ok(_) => assert!(!is_in_backup(number), "{} byte {at}", path.display()),
                     Err(error) => {
-                        assert!(is_of(number), "{error}");
-                        assert_eq!(damage(&error), (file.clone(), offset));
+                        assert!(is_in_backup(number), "{error}");
+                        assert_eq!(corruption_location(&error), (file.clone(), offset));
                         assert!(image(target.path()).keys().all(|path| path.ends_with("LOCK")), "{error}");
                     }
                 }
@@ -190,7 +190,7 @@ fn corruption_is_reported_and_affects_only_the_backups_that_share_it() {
 
         for cut in [0, bytes.len() / 2, bytes.len() - 1] {
             fs::write(path, &bytes[..cut]).unwrap();
-            assert_eq!(damage(&verify(&backups).unwrap().problems[0]).0, *path);
+            assert_eq!(corruption_location(&verify(&backups).unwrap().problems[0]).0, *path);
         }
 
         fs::remove_file(path).unwrap();
@@ -209,7 +209,8 @@ fn the_next_backup_replaces_a_truncated_table() {
     fill(&db, 0..200);
     db.force_compaction().unwrap();
     db.backup(&backups).unwrap();
-    let table = image(&backups).into_keys().find(|path| path.extension().is_some_and(|is| is == "sst")).unwrap();
+    let table =
+        image(&backups).into_keys().find(|path| path.extension().is_some_and(|extension| extension == "sst")).unwrap();
     fs::write(&table, "short").unwrap();
     assert!(!verify(&backups).unwrap().is_sound());
     assert_eq!(db.backup(&backups).unwrap().tables_new, 1);
@@ -226,11 +227,14 @@ fn a_corrupt_engine_is_not_backed_up() {
     db.backup(&backups).unwrap();
     fill(&db, 200..400);
     db.force_compaction().unwrap();
-    let table = image(dir.path()).into_keys().find(|path| path.extension().is_some_and(|is| is == "sst")).unwrap();
+    let table = image(dir.path())
+        .into_keys()
+        .find(|path| path.extension().is_some_and(|extension| extension == "sst"))
+        .unwrap();
     let mut bytes = fs::read(&table).unwrap();
     bytes[10] ^= 1;
     fs::write(&table, bytes).unwrap();
-    assert_eq!(damage(&db.backup(&backups).unwrap_err()).0, table);
+    assert_eq!(corruption_location(&db.backup(&backups).unwrap_err()).0, table);
     let report = verify(&backups).unwrap();
     assert!(report.is_sound() && report.backups == 1, "{report}");
     assert_eq!(content(&restored(&backups, 1).1)[""].len(), 200);
@@ -255,8 +259,8 @@ fn files_from_an_interrupted_backup_are_reused_or_removed() {
     fs::write(backups.join("tables/000099.tmp"), "half a table").unwrap();
     let report = verify(&backups).unwrap();
     assert!(report.is_sound() && report.unused > 1, "{report}");
-    let again = db.backup(&backups).unwrap();
-    assert_eq!((again.number, again.tables_new, again.records), (2, 0, second.records));
+    let next_backup = db.backup(&backups).unwrap();
+    assert_eq!((next_backup.number, next_backup.tables_new, next_backup.records), (2, 0, second.records));
     assert!(!backups.join("tables/000099.tmp").exists());
     assert_eq!(content(&restored(&backups, 2).1), content(&db));
     fs::remove_file(backups.join("BACKUP-000002")).unwrap();
@@ -267,15 +271,15 @@ fn files_from_an_interrupted_backup_are_reused_or_removed() {
 }
 
 #[test]
-fn purge_keeps_the_newest_and_what_they_need() {
+fn purge_keeps_newest_backups_and_their_files() {
     let (_scratch, backups) = scratch();
     let dir = tempfile::tempdir().unwrap();
     let db = open(&dir);
-    let mut then = Vec::new();
+    let mut history = Vec::new();
     for round in 0..6u64 {
         fill(&db, 50 * round..50 * round + 200);
         db.backup(&backups).unwrap();
-        then.push(content(&db));
+        history.push(content(&db));
     }
 
     assert_eq!(*purge(&backups, 0).unwrap_err().kind(), ErrorKind::InvalidArgument);
@@ -284,18 +288,18 @@ fn purge_keeps_the_newest_and_what_they_need() {
     let report = verify(&backups).unwrap();
     assert!(report.is_sound() && report.backups == 2 && report.unused == 0, "{report}");
     for number in [5, 6] {
-        assert_eq!(content(&restored(&backups, number).1), then[number as usize - 1]);
+        assert_eq!(content(&restored(&backups, number).1), history[number as usize - 1]);
     }
 
     fs::write(backups.join("BACKUP-000006"), "no manifest").unwrap();
     let before = image(&backups);
-    let refused = purge(&backups, 1).unwrap_err();
-    assert_eq!(damage(&refused).0, backups.join("BACKUP-000006"));
+    let error = purge(&backups, 1).unwrap_err();
+    assert_eq!(corruption_location(&error).0, backups.join("BACKUP-000006"));
     assert_eq!(image(&backups), before);
     let listed = list(&backups).unwrap();
     assert_eq!((listed.backups.len(), listed.problems.len()), (1, 1));
 
-    // A number is not reused while a file with it exists.
+    // A backup number is not reused while its manifest exists, even if that is corrupt.
     assert_eq!(db.backup(&backups).unwrap().number, 7);
 }
 

@@ -38,20 +38,20 @@ fn read_only_view_is_unchanged_until_refreshed() {
     assert_eq!(view.clone().refresh().unwrap(), db.visible_seq());
     assert_eq!(view_content(&view), content(&db));
     assert!(view.contains_key("after").unwrap() && !view.contains_key(key(3)).unwrap());
-    let of = |view: &ReadOnly| view.tables().unwrap().iter().map(|(_, table)| table.file_bytes).sum::<u64>();
-    assert_eq!(view.statistics().table_bytes(), of(&view) + of(&view.keyspace("events").unwrap()));
+    let table_bytes = |view: &ReadOnly| view.tables().unwrap().iter().map(|(_, table)| table.file_bytes).sum::<u64>();
+    assert_eq!(view.statistics().table_bytes(), table_bytes(&view) + table_bytes(&view.keyspace("events").unwrap()));
     assert_eq!(view.statistics().keyspaces, 1);
-    for refused in [view.put("k", "v"), view.delete("k"), view.write(WriteBatch::new()).map(|_| ())] {
-        assert_eq!(refused.unwrap_err().kind(), &ErrorKind::ReadOnly);
+    for result in [view.put("k", "v"), view.delete("k"), view.write(WriteBatch::new()).map(|_| ())] {
+        assert_eq!(result.unwrap_err().kind(), &ErrorKind::ReadOnly);
     }
 }
 
 #[test]
-fn read_only_view_of_a_database_that_was_not_closed_changes_nothing() {
+fn read_only_open_after_crash_modifies_nothing() {
     let dir = tempfile::tempdir().unwrap();
     // All data stays in the first segment of the log, so no background work changes the files during the copy.
-    let still = Options { memtable_bytes: 64 << 20, wal_segment_bytes: 16 << 20, ..tiny() };
-    let db = DB::open(dir.path(), still).unwrap();
+    let options = Options { memtable_bytes: 64 << 20, wal_segment_bytes: 16 << 20, ..tiny() };
+    let db = DB::open(dir.path(), options).unwrap();
     fill(&db, 0..300);
     db.persist(Durability::Sync).unwrap();
     let scratch = tempfile::tempdir().unwrap();
@@ -83,7 +83,7 @@ fn read_only_view_of_a_checkpoint_needs_no_log() {
 }
 
 #[test]
-fn read_only_open_names_what_is_wrong() {
+fn read_only_open_reports_error_kinds() {
     let dir = tempfile::tempdir().unwrap();
     let kind = |dir: &Path| DB::open_read_only(dir, tiny()).unwrap_err().kind().clone();
     assert_eq!(kind(&dir.path().join("nothing")), ErrorKind::Io);
@@ -100,7 +100,7 @@ fn read_only_open_names_what_is_wrong() {
 }
 
 #[test]
-fn read_only_view_follows_keyspaces_that_come_and_go() {
+fn read_only_view_tracks_created_and_dropped_keyspaces() {
     let dir = tempfile::tempdir().unwrap();
     let db = open(&dir);
     let view = DB::open_read_only(dir.path(), tiny()).unwrap();
@@ -109,15 +109,19 @@ fn read_only_view_follows_keyspaces_that_come_and_go() {
     events.put("key", "value").unwrap();
     db.persist(Durability::Os).unwrap();
     view.refresh().unwrap();
-    let then = view.keyspace("events").unwrap();
-    assert_eq!(then.get("key").unwrap().unwrap(), b"value");
+    let events_view = view.keyspace("events").unwrap();
+    assert_eq!(events_view.get("key").unwrap().unwrap(), b"value");
     assert!(!view.contains_key("key").unwrap());
     assert_eq!(view.keyspaces(), ["events"]);
     db.drop_keyspace("events").unwrap();
-    assert_eq!(then.get("key").unwrap().unwrap(), b"value");
-    then.refresh().unwrap();
-    for refused in [then.get("key").map(|_| ()), then.tables().map(|_| ()), then.iter().next().unwrap().map(|_| ())] {
-        assert_eq!(refused.unwrap_err().kind(), &ErrorKind::InvalidArgument);
+    assert_eq!(events_view.get("key").unwrap().unwrap(), b"value");
+    events_view.refresh().unwrap();
+    for result in [
+        events_view.get("key").map(|_| ()),
+        events_view.tables().map(|_| ()),
+        events_view.iter().next().unwrap().map(|_| ()),
+    ] {
+        assert_eq!(result.unwrap_err().kind(), &ErrorKind::InvalidArgument);
     }
     assert!(view.keyspaces().is_empty() && view.get("key").unwrap().is_none());
 }
@@ -138,15 +142,15 @@ fn read_only_views_during_writes_see_a_prefix() {
         });
 
         let view = DB::open_read_only(dir.path(), tiny()).unwrap();
-        let beside = view.keyspace("other").unwrap();
+        let other_view = view.keyspace("other").unwrap();
         let mut last = view.visible_seq();
         while !writer.is_finished() {
             match view.refresh() {
-                Ok(seq) => assert!(seq >= last, "what was seen stays"),
+                Ok(seq) => assert!(seq >= last, "the view moved backwards"),
                 Err(error) => assert_eq!(*error.kind(), ErrorKind::WouldBlock, "{error}"),
             }
             last = view.visible_seq();
-            assert_eq!(collect(view.iter()), collect(beside.iter()), "both keyspaces at {last}");
+            assert_eq!(collect(view.iter()), collect(other_view.iter()), "both keyspaces at {last}");
         }
     });
 }

@@ -5,7 +5,7 @@ use crate::{Builder, ErrorKind, KeyspaceOptions, PrefixFilter, Release, RepairOp
 
 const BY_USER: PrefixFilter = PrefixFilter::delimited(b'/');
 
-/// Without a cache, every block that a scan touches counts as a read.
+/// Disables the block cache, so that every block that a scan touches counts as a table read.
 fn builder(dir: &TempDir) -> Builder {
     DB::builder(dir).options(Options { block_cache_bytes: 0, memtable_bytes: 64 << 10, ..tiny() })
 }
@@ -21,7 +21,7 @@ fn add_table(db: &DB, order: u64) {
     db.flush().unwrap();
 }
 
-/// Scans an absent user in every way, and returns the number of table reads.
+/// Runs each kind of scan for a user that does not exist, and returns the number of table reads.
 fn reads_for_absent_user(db: &DB) -> u64 {
     let _pause = db.pause_compactions().unwrap();
     let before = db.statistics().table_reads;

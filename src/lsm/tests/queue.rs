@@ -1,4 +1,4 @@
-//! Several threads add and remove keys concurrently. A search for the first or last key misses none.
+//! Tests that looking up the first or last key never misses an entry while other threads insert and delete.
 
 use super::{key, open, tiny};
 use crate::lsm::{DB, Options, TransactionOptions};
@@ -9,7 +9,7 @@ use tempfile::TempDir;
 #[ignore = "long: run with --ignored"]
 fn a_queue_drains_despite_concurrent_inserts_anywhere() {
     const WRITERS: u64 = 3;
-    const EACH: u64 = 4000;
+    const KEYS_PER_WRITER: u64 = 4000;
     let dir = TempDir::new().unwrap();
     let db = DB::open(dir.path(), Options { memtable_bytes: 64 << 10, ..tiny() }).unwrap();
     let written = AtomicU64::new(0);
@@ -18,9 +18,9 @@ fn a_queue_drains_despite_concurrent_inserts_anywhere() {
             let db = &db;
             let written = &written;
             scope.spawn(move || {
-                for number in 0..EACH {
+                for number in 0..KEYS_PER_WRITER {
                     // Write every key once, in scattered order.
-                    let position = (number * 2654435761 % EACH) * WRITERS + writer;
+                    let position = (number * 2654435761 % KEYS_PER_WRITER) * WRITERS + writer;
                     db.put(key(position), "").unwrap();
                     written.fetch_add(1, Ordering::Release);
                 }
@@ -28,10 +28,10 @@ fn a_queue_drains_despite_concurrent_inserts_anywhere() {
         }
 
         let mut taken = 0;
-        while taken < WRITERS * EACH {
+        while taken < WRITERS * KEYS_PER_WRITER {
             let written = written.load(Ordering::Acquire);
-            let mut all = db.iter();
-            match if taken % 5 == 0 { all.next_back() } else { all.next() } {
+            let mut iter = db.iter();
+            match if taken % 5 == 0 { iter.next_back() } else { iter.next() } {
                 Some(entry) => {
                     db.delete(entry.unwrap().key).unwrap();
                     taken += 1;
@@ -73,7 +73,7 @@ fn an_ingest_and_a_large_batch_are_visible_inside_a_skip_range() {
 
     db.write(batch).unwrap();
     assert_eq!(first(), key(50));
-    let mut own = db.transaction(TransactionOptions::default());
-    own.put(key(7), "").unwrap();
-    assert_eq!(own.iter().next().unwrap().unwrap().key, key(7));
+    let mut transaction = db.transaction(TransactionOptions::default());
+    transaction.put(key(7), "").unwrap();
+    assert_eq!(transaction.iter().next().unwrap().unwrap().key, key(7));
 }

@@ -27,30 +27,30 @@ fn backward(iter: DbIterator) -> Vec<u64> {
     found.into_iter().map(|key| String::from_utf8(key[3..].to_vec()).unwrap().parse().unwrap()).collect()
 }
 
-/// Checks all kinds of reads against the existing numbers.
-fn check(db: &DB, wanted: &[u64], below: u64) {
-    assert_eq!(numbers(db.iter()), wanted);
-    assert_eq!(backward(db.iter()), wanted);
-    for number in 0..below {
-        assert_eq!(db.contains_key(key(number)).unwrap(), wanted.contains(&number), "key {number}");
+/// Checks that scans in both directions and point lookups find exactly the keys in `expected`.
+fn check(db: &DB, expected: &[u64], key_count: u64) {
+    assert_eq!(numbers(db.iter()), expected);
+    assert_eq!(backward(db.iter()), expected);
+    for number in 0..key_count {
+        assert_eq!(db.contains_key(key(number)).unwrap(), expected.contains(&number), "key {number}");
     }
     let report = db.validate_integrity().unwrap();
     assert!(report.is_sound(), "{report}");
 }
 
 #[test]
-fn a_range_stays_deleted_in_memory_in_tables_and_afterwards() {
+fn range_delete_survives_flush_compaction_and_reopen() {
     let dir = TempDir::new().unwrap();
     let mut db = open(&dir);
     fill(&db, 0..300);
     let before = db.snapshot();
     db.delete_range(key(50)..key(250)).unwrap();
     db.put(key(100), "again").unwrap();
-    let wanted: Vec<u64> = (0..50).chain([100]).chain(250..300).collect();
+    let expected: Vec<u64> = (0..50).chain([100]).chain(250..300).collect();
     let steps: [fn(&DB) -> Result<()>; 4] = [|_| Ok(()), DB::flush, DB::force_compaction, DB::force_compaction];
     for (number, step) in steps.iter().enumerate() {
         step(&db).unwrap();
-        check(&db, &wanted, 300);
+        check(&db, &expected, 300);
         assert_eq!(numbers(before.iter()).len(), 300, "in step {number}");
         assert!(before.contains_key(key(60)).unwrap());
     }
@@ -59,13 +59,13 @@ fn a_range_stays_deleted_in_memory_in_tables_and_afterwards() {
     for _ in 0..2 {
         db.close().unwrap();
         db = open(&dir);
-        check(&db, &wanted, 300);
+        check(&db, &expected, 300);
     }
 
     db.force_compaction().unwrap();
     let statistics = db.statistics();
-    let left: u64 = statistics.levels.iter().map(|level| level.entries + level.range_tombstones).sum();
-    assert_eq!(left, 101, "nothing is kept of what nobody sees: {statistics}");
+    let remaining: u64 = statistics.levels.iter().map(|level| level.entries + level.range_tombstones).sum();
+    assert_eq!(remaining, 101, "obsolete entries should be dropped: {statistics}");
 }
 
 #[test]
@@ -81,20 +81,20 @@ fn every_kind_of_range_bound_works() {
         (bounds(Bound::Included(5), Bound::Excluded(5)), (0..8).collect()),
     ];
 
-    for (range, wanted) in cases {
+    for (range, expected) in cases {
         let dir = TempDir::new().unwrap();
         let db = open(&dir);
         fill(&db, 0..8);
         db.flush().unwrap();
         db.delete_range(range).unwrap();
-        check(&db, &wanted, 8);
+        check(&db, &expected, 8);
         db.flush().unwrap();
-        check(&db, &wanted, 8);
+        check(&db, &expected, 8);
     }
 }
 
 #[test]
-fn a_key_over_its_limit_is_refused_and_nothing_written() {
+fn rejects_oversized_range_bound() {
     let dir = TempDir::new().unwrap();
     let db = open(&dir);
     fill(&db, 0..3);
@@ -104,7 +104,7 @@ fn a_key_over_its_limit_is_refused_and_nothing_written() {
 }
 
 #[test]
-fn operations_of_a_batch_apply_in_order_in_each_keyspace() {
+fn batch_operations_apply_in_order_per_keyspace() {
     let dir = TempDir::new().unwrap();
     let db = open(&dir);
     let other = db.keyspace("other", KeyspaceOptions::default()).unwrap();
@@ -127,7 +127,7 @@ fn operations_of_a_batch_apply_in_order_in_each_keyspace() {
 #[test]
 fn a_range_tombstone_alone_is_flushed() {
     let dir = TempDir::new().unwrap();
-    // The second table must start no compaction.
+    // Raise the L0 trigger so that the second table does not start a compaction.
     let db = DB::open(dir.path(), Options { l0_compaction_files: 3, ..tiny() }).unwrap();
     fill(&db, 0..20);
     db.flush().unwrap();
@@ -156,19 +156,19 @@ fn a_copy_and_a_read_only_view_have_the_range_tombstones() {
         let backup = copies.path().join("backup");
         let restored = copies.path().join("restored");
         db.checkpoint(&checkpoint).unwrap();
-        let wanted: Vec<u64> = (10..20).collect();
-        check(&DB::open(&checkpoint, tiny()).unwrap(), &wanted, 20);
+        let expected: Vec<u64> = (10..20).collect();
+        check(&DB::open(&checkpoint, tiny()).unwrap(), &expected, 20);
         db.backup(&backup).unwrap();
         restore(&backup, None, &restored).unwrap();
-        check(&DB::open(&restored, tiny()).unwrap(), &wanted, 20);
+        check(&DB::open(&restored, tiny()).unwrap(), &expected, 20);
         let view = DB::open_read_only(dir.path(), tiny()).unwrap();
-        assert_eq!((numbers(view.iter()), view.get(key(3)).unwrap()), (wanted, None));
+        assert_eq!((numbers(view.iter()), view.get(key(3)).unwrap()), (expected, None));
     }
 }
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn reading_seeks_past_what_is_covered() {
+fn scans_seek_past_deleted_ranges() {
     let dir = TempDir::new().unwrap();
     let options = Options { block_cache_bytes: 64 << 20, ..Options::default() };
     let db = DB::open(dir.path(), options).unwrap();
@@ -191,7 +191,7 @@ fn reading_seeks_past_what_is_covered() {
     assert!(read <= 250, "{read} blocks for 100 islands of 5 keys");
     let (entries, read) = blocks(&|| db.iter().rev().count());
     assert_eq!(entries, 500);
-    assert!(read <= 100, "{read} more blocks the other way");
+    assert!(read <= 100, "{read} more blocks in reverse");
 }
 
 #[test]
@@ -199,19 +199,19 @@ fn a_transaction_sees_its_own_range_deletes_and_conflicts_with_others() {
     let dir = TempDir::new().unwrap();
     let db = open(&dir);
     fill(&db, 0..10);
-    let mut own = db.transaction(TransactionOptions::default());
-    own.put(key(4), "gone").unwrap();
-    let savepoint = own.savepoint();
-    own.delete_range(key(2)..key(6)).unwrap();
-    own.put(key(5), "new").unwrap();
-    assert_eq!(numbers(own.iter()), [0, 1, 5, 6, 7, 8, 9]);
-    assert_eq!(backward(own.iter()), [0, 1, 5, 6, 7, 8, 9]);
-    assert_eq!((own.get(key(4)).unwrap(), own.get(key(5)).unwrap().unwrap().to_vec()), (None, b"new".to_vec()));
-    own.rollback_to(savepoint).unwrap();
-    assert_eq!(numbers(own.iter()).len(), 10);
-    assert_eq!(own.get(key(4)).unwrap().unwrap(), b"gone");
-    own.delete_range(key(2)..key(6)).unwrap();
-    own.put(key(5), "new").unwrap();
+    let mut deleter = db.transaction(TransactionOptions::default());
+    deleter.put(key(4), "gone").unwrap();
+    let savepoint = deleter.savepoint();
+    deleter.delete_range(key(2)..key(6)).unwrap();
+    deleter.put(key(5), "new").unwrap();
+    assert_eq!(numbers(deleter.iter()), [0, 1, 5, 6, 7, 8, 9]);
+    assert_eq!(backward(deleter.iter()), [0, 1, 5, 6, 7, 8, 9]);
+    assert_eq!((deleter.get(key(4)).unwrap(), deleter.get(key(5)).unwrap().unwrap().to_vec()), (None, b"new".to_vec()));
+    deleter.rollback_to(savepoint).unwrap();
+    assert_eq!(numbers(deleter.iter()).len(), 10);
+    assert_eq!(deleter.get(key(4)).unwrap().unwrap(), b"gone");
+    deleter.delete_range(key(2)..key(6)).unwrap();
+    deleter.put(key(5), "new").unwrap();
 
     let reader = |read: &dyn Fn(&crate::lsm::Transaction)| {
         let mut reader = db.transaction(TransactionOptions::default());
@@ -219,25 +219,29 @@ fn a_transaction_sees_its_own_range_deletes_and_conflicts_with_others() {
         reader.put("read", "").unwrap();
         reader
     };
-    let of_key = reader(&|reader| {
+    let point_reader = reader(&|reader| {
         reader.get(key(3)).unwrap();
     });
-    let of_range = reader(&|reader| assert_eq!(reader.range(key(3)..key(5)).count(), 2));
-    let of_others = reader(&|reader| assert_eq!(reader.range(key(6)..).count(), 4));
-    let later = reader(&|reader| {
+    let range_reader = reader(&|reader| assert_eq!(reader.range(key(3)..key(5)).count(), 2));
+    let disjoint_reader = reader(&|reader| assert_eq!(reader.range(key(6)..).count(), 4));
+    let late_reader = reader(&|reader| {
         reader.get(key(2)).unwrap();
     });
-    own.commit().unwrap();
+    deleter.commit().unwrap();
     assert_eq!(numbers(db.iter()), [0, 1, 5, 6, 7, 8, 9]);
-    assert_eq!(of_key.commit().unwrap_err().kind(), &ErrorKind::Conflict);
-    assert_eq!(of_range.commit().unwrap_err().kind(), &ErrorKind::Conflict);
-    of_others.commit().unwrap();
+    assert_eq!(point_reader.commit().unwrap_err().kind(), &ErrorKind::Conflict);
+    assert_eq!(range_reader.commit().unwrap_err().kind(), &ErrorKind::Conflict);
+    disjoint_reader.commit().unwrap();
     db.force_compaction().unwrap();
-    assert_eq!(later.commit().unwrap_err().kind(), &ErrorKind::Conflict, "what was compacted away is noticed too");
+    assert_eq!(
+        late_reader.commit().unwrap_err().kind(),
+        &ErrorKind::Conflict,
+        "the conflict must be detected after compaction"
+    );
 }
 
 #[test]
-fn a_corrupt_block_of_range_tombstones_is_corruption_of_its_file() {
+fn reports_corrupt_range_tombstone_block() {
     let dir = TempDir::new().unwrap();
     let db = open(&dir);
     fill(&db, 0..5);
@@ -245,7 +249,7 @@ fn a_corrupt_block_of_range_tombstones_is_corruption_of_its_file() {
     db.flush().unwrap();
     db.close().unwrap();
     let table = std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path());
-    let table = table.into_iter().find(|path| path.extension().is_some_and(|of| of == "sst")).unwrap();
+    let table = table.into_iter().find(|path| path.extension().is_some_and(|extension| extension == "sst")).unwrap();
     let mut bytes = std::fs::read(&table).unwrap();
     let offset = get_u64(&bytes, bytes.len() - 152 + 48).unwrap();
     bytes[offset as usize + 2] ^= 1;

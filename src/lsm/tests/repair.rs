@@ -14,7 +14,7 @@ use tempfile::TempDir;
 
 type Content = BTreeMap<Vec<u8>, Vec<u8>>;
 
-fn fix(dir: &Path) -> RepairReport {
+fn run_repair(dir: &Path) -> RepairReport {
     repair(dir, RepairOptions { options: tiny(), ..RepairOptions::default() }).unwrap()
 }
 
@@ -28,7 +28,7 @@ fn content(dir: &Path) -> [Content; 2] {
     [all(db.iter()), all(events.iter())]
 }
 
-/// Returns every file below `dir`, except locks.
+/// Recursively reads every file in `dir` except lock files.
 fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
@@ -43,19 +43,19 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     found
 }
 
-fn find(dir: &Path, what: &str) -> Vec<PathBuf> {
-    files(dir).into_keys().filter(|path| path.strip_prefix(dir).unwrap().to_str().unwrap().starts_with(what)).collect()
+fn find(dir: &Path, label: &str) -> Vec<PathBuf> {
+    files(dir).into_keys().filter(|path| path.strip_prefix(dir).unwrap().to_str().unwrap().starts_with(label)).collect()
 }
 
 fn tables(dir: &Path) -> Vec<PathBuf> {
     files(dir)
         .into_keys()
-        .filter(|path| path.parent() == Some(dir) && path.extension().is_some_and(|is| is == "sst"))
+        .filter(|path| path.parent() == Some(dir) && path.extension().is_some_and(|extension| extension == "sst"))
         .collect()
 }
 
-/// Creates several levels, a second keyspace, deletes, and a log with commits that are in no table.
-fn life(dir: &Path) {
+/// Creates a database with several levels, a second keyspace, tombstones, and unflushed commits in the WAL.
+fn populate(dir: &Path) {
     let db = DB::open(dir, tiny()).unwrap();
     let events = db.keyspace("events", KeyspaceOptions::default()).unwrap();
     for number in 0..600 {
@@ -79,14 +79,14 @@ fn life(dir: &Path) {
 #[test]
 fn a_healthy_directory_is_left_unchanged() {
     let dir = TempDir::new().unwrap();
-    life(dir.path());
+    populate(dir.path());
     let before = files(dir.path());
-    let report = fix(dir.path());
+    let report = run_repair(dir.path());
     assert!(!report.needed && report.to_string().starts_with("sound"), "{report}");
     assert_eq!(files(dir.path()), before);
     let db = DB::open(dir.path(), tiny()).unwrap();
-    let refused = repair(dir.path(), RepairOptions::default()).unwrap_err();
-    assert_eq!(refused.kind(), &ErrorKind::Locked);
+    let error = repair(dir.path(), RepairOptions::default()).unwrap_err();
+    assert_eq!(error.kind(), &ErrorKind::Locked);
     drop(db);
     let empty = TempDir::new().unwrap();
     assert_eq!(repair(empty.path(), RepairOptions::default()).unwrap_err().kind(), &ErrorKind::InvalidArgument);
@@ -97,7 +97,7 @@ fn without_current_or_manifest_nothing_is_lost() {
     for damage in 0..5 {
         let dir = TempDir::new().unwrap();
         let dir = dir.path();
-        life(dir);
+        populate(dir);
         let before = content(dir);
         let manifest = find(dir, "MANIFEST-").remove(0);
         match damage {
@@ -116,11 +116,11 @@ fn without_current_or_manifest_nothing_is_lost() {
         let dry = repair(dir, RepairOptions { dry_run: true, options: tiny() }).unwrap();
         assert!(dry.needed && dry.to_string().starts_with("needs repair"));
         assert_eq!(files(dir), image);
-        let report = fix(dir);
+        let report = run_repair(dir);
         assert!(report.needed && !report.loses_entries(), "{report}");
         assert_eq!(report.tables_written == 0, damage < 2, "{report}");
         assert_eq!(content(dir), before);
-        assert!(!fix(dir).needed);
+        assert!(!run_repair(dir).needed);
     }
 }
 
@@ -128,7 +128,7 @@ fn without_current_or_manifest_nothing_is_lost() {
 fn a_corrupt_block_loses_only_its_own_entries() {
     let dir = TempDir::new().unwrap();
     let dir = dir.path();
-    life(dir);
+    populate(dir);
     let before = content(dir);
 
     // Choose the largest table, because the newest one may be a single block.
@@ -136,14 +136,20 @@ fn a_corrupt_block_loses_only_its_own_entries() {
     let mut bytes = fs::read(&table).unwrap();
     bytes[10] ^= 1;
     fs::write(&table, &bytes).unwrap();
-    let report = fix(dir);
+    let report = run_repair(dir);
     assert_eq!((report.lost.len(), report.tables_written), (1, 1), "{report}");
     assert!(report.loses_entries() && report.to_string().contains("keys from"), "{report}");
-    let set_aside = dir.join("lost").join(table.file_name().unwrap());
-    assert!(report.moved.contains(&set_aside) && fs::read(&set_aside).unwrap() == bytes, "{report}");
+    let quarantined = dir.join("lost").join(table.file_name().unwrap());
+    assert!(report.moved.contains(&quarantined) && fs::read(&quarantined).unwrap() == bytes, "{report}");
     let after = content(dir);
-    let wrong = |of: usize| before[of].iter().filter(|(key, value)| after[of].get(*key) != Some(value)).count();
-    assert!(wrong(0) + wrong(1) <= 20 && (wrong(0) == 0 || wrong(1) == 0), "{} and {}", wrong(0), wrong(1));
+    let mismatches =
+        |target: usize| before[target].iter().filter(|(key, value)| after[target].get(*key) != Some(value)).count();
+    assert!(
+        mismatches(0) + mismatches(1) <= 20 && (mismatches(0) == 0 || mismatches(1) == 0),
+        "{} and {}",
+        mismatches(0),
+        mismatches(1)
+    );
 }
 
 #[test]
@@ -164,33 +170,33 @@ fn records_after_a_log_gap_are_recovered() {
     bytes[4096 + 60] ^= 1;
     fs::write(&segment, bytes).unwrap();
     assert!(DB::open(dir, tiny()).unwrap_err().is_corruption());
-    let report = fix(dir);
+    let report = run_repair(dir);
     assert_eq!(report.log_gaps.len(), 1, "{report}");
     let lost: u64 = report.lost_seqs.iter().map(|(first, last)| last.0 - first.0 + 1).sum();
     let after = content(dir);
     assert!(lost >= 1 && report.loses_entries(), "{report}");
     assert_eq!(after[0].len() as u64 + lost, WRITTEN, "{report}");
-    assert!(!fix(dir).needed);
+    assert!(!run_repair(dir).needed);
 }
 
-/// Every write to each key of the default keyspace: sequence number and value.
-type Past = BTreeMap<Vec<u8>, Vec<(u64, Option<Vec<u8>>)>>;
+/// The sequence number and value of every write to each key in the default keyspace.
+type History = BTreeMap<Vec<u8>, Vec<(u64, Option<Vec<u8>>)>>;
 
-fn random_life(dir: &Path, random: &mut impl FnMut(u64) -> u64) -> Past {
-    let mut past = Past::new();
+fn populate_randomly(dir: &Path, random: &mut impl FnMut(u64) -> u64) -> History {
+    let mut history = History::new();
     let mut db = DB::open(dir, tiny()).unwrap();
     let mut seq = 0;
     for _ in 0..100 + random(700) {
-        let of = key(random(120));
+        let target = key(random(120));
         let choice = random(100);
         let new = (choice < 80).then(|| value(seq));
         match &new {
-            Some(new) => db.put(&of, new).unwrap(),
-            None => db.delete(&of).unwrap(),
+            Some(new) => db.put(&target, new).unwrap(),
+            None => db.delete(&target).unwrap(),
         }
 
         seq += 1;
-        past.entry(of).or_default().push((seq, new));
+        history.entry(target).or_default().push((seq, new));
         match random(200) {
             0 => db.flush().unwrap(),
             1 => db.force_compaction().unwrap(),
@@ -202,53 +208,53 @@ fn random_life(dir: &Path, random: &mut impl FnMut(u64) -> u64) -> Past {
         }
     }
     db.close().unwrap();
-    past
+    history
 }
 
-/// Damages one file in a random way.
+/// Corrupts or deletes a random file, and returns a description of the change.
 fn damage(dir: &Path, random: &mut impl FnMut(u64) -> u64) -> String {
     let mut all: Vec<PathBuf> =
         files(dir).into_iter().filter(|(_, bytes)| !bytes.is_empty()).map(|(path, _)| path).collect();
-    all.retain(|path| path.extension().is_none_or(|is| is != "spare"));
+    all.retain(|path| path.extension().is_none_or(|extension| extension != "spare"));
     let path = all.swap_remove(random(all.len() as u64) as usize);
     let mut bytes = fs::read(&path).unwrap();
-    let at = random(bytes.len() as u64) as usize;
-    let how = random(5);
+    let offset = random(bytes.len() as u64) as usize;
+    let mode = random(5);
 
-    match how {
+    match mode {
         0 => fs::remove_file(&path).unwrap(),
-        1 => bytes.truncate(at),
+        1 => bytes.truncate(offset),
         2 => {
-            for byte in bytes[at..].iter_mut().take(200) {
+            for byte in bytes[offset..].iter_mut().take(200) {
                 *byte = 0;
             }
         }
-        _ => bytes[at] ^= 1 << random(8),
+        _ => bytes[offset] ^= 1 << random(8),
     }
 
-    if how > 0 {
+    if mode > 0 {
         fs::write(&path, bytes).unwrap();
     }
-    format!("{} in way {how} at {at}", path.display())
+    format!("{} with corruption mode {mode} at {offset}", path.display())
 }
 
 #[test]
 fn the_report_lists_every_loss_for_any_corruption() {
     for seed in 0..scaled(12, 40) {
         let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-        let mut random = |below: u64| {
+        let mut random = |bound: u64| {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            (state >> 33) % below
+            (state >> 33) % bound
         };
         let dir = TempDir::new().unwrap();
         let dir = dir.path();
-        let past = random_life(dir, &mut random);
-        let what = damage(dir, &mut random);
-        let report = fix(dir);
-        let db = DB::open(dir, tiny()).unwrap_or_else(|error| panic!("seed {seed}, {what}: {error}\n{report}"));
+        let history = populate_randomly(dir, &mut random);
+        let label = damage(dir, &mut random);
+        let report = run_repair(dir);
+        let db = DB::open(dir, tiny()).unwrap_or_else(|error| panic!("seed {seed}, {label}: {error}\n{report}"));
         let last = db.visible_seq().0;
 
-        for (key, versions) in &past {
+        for (key, versions) in &history {
             let found = db.get(key).unwrap().map(|value| value.to_vec());
             let (seq, newest) = versions.last().unwrap();
             if found == *newest {
@@ -256,28 +262,28 @@ fn the_report_lists_every_loss_for_any_corruption() {
             }
 
             let is_old = versions.iter().any(|(_, old)| *old == found) || found.is_none();
-            assert!(is_old, "seed {seed}, {what}: {key:?} has an invented value\n{report}");
-            let inside = |lost: &crate::lsm::handles::ops::repair::Lost| {
+            assert!(is_old, "seed {seed}, {label}: {key:?} has a value that was never written\n{report}");
+            let covers_key = |lost: &crate::lsm::handles::ops::repair::Lost| {
                 lost.loses_entries
                     && lost.keys.0.as_ref().is_none_or(|from| from <= key)
                     && lost.keys.1.as_ref().is_none_or(|to| key <= to)
             };
-            let told = report.lost.iter().any(inside)
+            let is_reported = report.lost.iter().any(covers_key)
                 || report.lost_seqs.iter().any(|(first, last)| (first.0..=last.0).contains(seq))
                 || *seq > last
                 || newest.is_none() && !report.notes.is_empty();
-            assert!(told, "seed {seed}, {what}: {key:?} is lost and not told of, written at {seq}\n{report}");
+            assert!(is_reported, "seed {seed}, {label}: {key:?} was lost but not reported, written at {seq}\n{report}");
         }
 
-        let invented = db.iter().map(|entry| entry.unwrap().key).find(|key| !past.contains_key(key));
-        assert_eq!(invented, None, "seed {seed}, {what}");
+        let unexpected = db.iter().map(|entry| entry.unwrap().key).find(|key| !history.contains_key(key));
+        assert_eq!(unexpected, None, "seed {seed}, {label}");
         assert!(db.validate_integrity().unwrap().is_sound());
         db.close().unwrap();
-        assert!(!fix(dir).needed, "seed {seed}, {what}");
+        assert!(!run_repair(dir).needed, "seed {seed}, {label}");
     }
 }
 
-/// Tests the treatment of ingested tables without any MANIFEST, and the report about them.
+/// Tests how repair handles and reports ingested tables when the MANIFEST is lost.
 #[test]
 fn an_unfinished_ingest_is_distinguished_from_a_possibly_finished_one() {
     let ingested = |dir: &Path| {
@@ -288,7 +294,7 @@ fn an_unfinished_ingest_is_distinguished_from_a_possibly_finished_one() {
         db.close().unwrap();
     };
 
-    let lose_manifest = |dir: &Path| {
+    let delete_manifest = |dir: &Path| {
         fs::remove_file(dir.join("CURRENT")).unwrap();
         for manifest in find(dir, "MANIFEST-") {
             fs::remove_file(manifest).unwrap();
@@ -300,13 +306,13 @@ fn an_unfinished_ingest_is_distinguished_from_a_possibly_finished_one() {
     ingested(dir);
     let table = tables(dir).pop().unwrap();
     let bytes = fs::read(&table).unwrap();
-    lose_manifest(dir);
-    let report = fix(dir);
+    delete_manifest(dir);
+    let report = run_repair(dir);
     assert!(report.to_string().contains("an ingest that may not have finished"), "{report}");
     assert!(report.to_string().contains("the merge operators are unknown"), "{report}");
     assert_eq!(content(dir)[0].len(), 3);
 
-    // The same table beside a log without any ingest.
+    // Put the same table in a database whose WAL records no ingest.
     let other = TempDir::new().unwrap();
     let other = other.path();
     let db = DB::open(other, tiny()).unwrap();
@@ -315,24 +321,25 @@ fn an_unfinished_ingest_is_distinguished_from_a_possibly_finished_one() {
     }
 
     drop(db);
-    lose_manifest(other);
+    delete_manifest(other);
     fs::write(other.join(table.file_name().unwrap()), bytes).unwrap();
-    let report = fix(other);
+    let report = run_repair(other);
     assert!(report.to_string().contains("from an unfinished ingest and is quarantined"), "{report}");
     assert!(report.moved.contains(&other.join("lost").join(table.file_name().unwrap())), "{report}");
     assert_eq!(content(other)[0].len(), 5);
 }
 
-/// A MANIFEST without its last edit looks like one with a torn tail. A log that continues behind the ingest reveals the loss.
+/// A MANIFEST that has lost its last edit looks like it has a torn tail. The loss is only detectable if the WAL has
+/// writes after the ingest.
 #[test]
 fn an_ingest_missing_from_the_manifest_is_detected_and_recovered() {
-    for goes_on in [true, false] {
+    for writes_after_ingest in [true, false] {
         let dir = TempDir::new().unwrap();
         let dir = dir.path();
         let db = DB::open(dir, tiny()).unwrap();
         db.put(key(1), "before").unwrap();
         db.ingest([(key(2), "ingested")]).unwrap();
-        if goes_on {
+        if writes_after_ingest {
             db.put(key(3), "behind").unwrap();
         }
 
@@ -340,12 +347,12 @@ fn an_ingest_missing_from_the_manifest_is_detected_and_recovered() {
         let manifest = find(dir, "MANIFEST-").remove(0);
         let bytes = fs::read(&manifest).unwrap();
         fs::write(&manifest, &bytes[..bytes.len() - 8]).unwrap();
-        if goes_on {
+        if writes_after_ingest {
             for error in [DB::open(dir, tiny()).map(drop), DB::open_read_only(dir, tiny()).map(drop)] {
                 let error = error.unwrap_err();
                 assert!(error.to_string().contains("an ingest that is not in the manifest"), "{error}");
             }
-            let report = fix(dir);
+            let report = run_repair(dir);
             assert!(report.to_string().contains("the MANIFEST is truncated"), "{report}");
             assert_eq!(content(dir)[0].len(), 3);
         } else {
@@ -373,7 +380,7 @@ fn an_operand_in_the_log_and_in_a_compacted_table_counts_once() {
     db.force_compaction().unwrap();
     drop(db);
 
-    // The log is as a crash would have left it.
+    // Restore the old WAL, as if the process had crashed before trimming it.
     for path in files(&wal).keys() {
         fs::remove_file(path).unwrap();
     }

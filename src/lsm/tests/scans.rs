@@ -7,15 +7,15 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 const KEYS: u64 = 60_000;
-/// Maximal length of a read-ahead.
-const STRETCH_BYTES: u64 = 256 << 10;
+/// Maximum readahead size.
+const READAHEAD_BYTES_MAX: u64 = 256 << 10;
 
 fn options() -> Options {
     // Without compression, the single table is as large as its data.
     Options { compression: Compression::None, ..Options::default() }
 }
 
-fn filled() -> TempDir {
+fn populated_dir() -> TempDir {
     let dir = TempDir::new().unwrap();
     let db = DB::open(dir.path(), options()).unwrap();
     for keys in 0..KEYS / 1000 {
@@ -31,7 +31,7 @@ fn filled() -> TempDir {
 }
 
 /// Opens the engine with an empty cache, and returns its statistics after `work`.
-fn after(dir: &TempDir, work: impl FnOnce(&DB)) -> Statistics {
+fn stats_after(dir: &TempDir, work: impl FnOnce(&DB)) -> Statistics {
     let db = DB::open(dir.path(), options()).unwrap();
     work(&db);
     db.statistics()
@@ -43,32 +43,32 @@ fn count(iter: impl Iterator<Item = crate::Result<Entry>>) -> usize {
 
 #[test]
 fn long_scans_read_ahead_and_short_ones_read_a_block_or_two() {
-    let dir = filled();
-    // Two single blocks, then 16, 32, 64 and 128 KiB, then reads of maximal length. One more if blocks do not fit evenly.
-    let most = |of: &Statistics| 2 + 4 + of.table_bytes().div_ceil(STRETCH_BYTES - 4096) + 1;
-    let forward = after(&dir, |db| assert_eq!(count(db.iter()) as u64, KEYS));
-    let backward = after(&dir, |db| assert_eq!(count(db.iter().rev()) as u64, KEYS));
+    let dir = populated_dir();
+    // Expect two single blocks, then 16, 32, 64 and 128 KiB, then full-size reads. Allow one extra read for alignment.
+    let max_reads = |stats: &Statistics| 2 + 4 + stats.table_bytes().div_ceil(READAHEAD_BYTES_MAX - 4096) + 1;
+    let forward = stats_after(&dir, |db| assert_eq!(count(db.iter()) as u64, KEYS));
+    let backward = stats_after(&dir, |db| assert_eq!(count(db.iter().rev()) as u64, KEYS));
     for scan in [forward, backward] {
-        assert!(scan.table_reads <= most(&scan), "{} reads of {} bytes", scan.table_reads, scan.table_read_bytes);
+        assert!(scan.table_reads <= max_reads(&scan), "{} reads of {} bytes", scan.table_reads, scan.table_read_bytes);
         assert!(scan.table_read_bytes <= scan.table_bytes(), "no byte is read twice");
     }
-    let short = after(&dir, |db| assert_eq!(count(db.range(key(30_000)..key(30_010))), 10));
+    let short = stats_after(&dir, |db| assert_eq!(count(db.range(key(30_000)..key(30_010))), 10));
     assert!((1..=2).contains(&short.table_reads), "{} reads for 10 entries", short.table_reads);
 }
 
 #[test]
 fn compactions_use_large_reads_from_the_start() {
-    let dir = filled();
-    let compacted = after(&dir, |db| {
+    let dir = populated_dir();
+    let compacted = stats_after(&dir, |db| {
         db.put(key(7), "makes it more than a move").unwrap();
         db.force_compaction().unwrap();
     });
-    let most = compacted.compaction_bytes_read.div_ceil(STRETCH_BYTES - 4096) + 2;
-    assert!((1..=most).contains(&compacted.table_reads), "{} reads, at most {most}", compacted.table_reads);
+    let max_reads = compacted.compaction_bytes_read.div_ceil(READAHEAD_BYTES_MAX - 4096) + 2;
+    assert!((1..=max_reads).contains(&compacted.table_reads), "{} reads, at most {max_reads}", compacted.table_reads);
 }
 
 #[test]
-fn flushes_and_compactions_fill_the_free_room_of_the_cache() {
+fn flushes_and_compactions_warm_unused_cache() {
     let dir = TempDir::new().unwrap();
     let options = Options { block_cache_bytes: 1 << 20, durability: Durability::Buffered, ..options() };
     let db = DB::open(dir.path(), options).unwrap();
@@ -91,12 +91,12 @@ fn flushes_and_compactions_fill_the_free_room_of_the_cache() {
     assert_eq!(db.statistics().cache_misses, 0);
     fill(KEYS / 2);
     db.flush().unwrap();
-    assert!(db.statistics().cache_bytes < 800 << 10, "a quarter is left to the readers");
+    assert!(db.statistics().cache_bytes < 800 << 10, "a quarter of the cache should stay free for reads");
 }
 
 #[test]
 fn a_scan_larger_than_the_cache_keeps_hot_blocks() {
-    let dir = filled();
+    let dir = populated_dir();
     let db = DB::open(dir.path(), Options { block_cache_bytes: 1 << 20, ..options() }).unwrap();
     let hot: Vec<_> = (0..100).map(|number| key(number * 600)).collect();
     let read_hot = || {
@@ -112,24 +112,24 @@ fn a_scan_larger_than_the_cache_keeps_hot_blocks() {
     let before = db.statistics();
     assert!(before.table_read_bytes > 3 << 20, "the scan was longer than the cache");
     read_hot();
-    let lost = db.statistics().cache_misses - before.cache_misses;
-    assert!(lost <= 10, "{lost} of 100 blocks were given up for the scan");
+    let evicted = db.statistics().cache_misses - before.cache_misses;
+    assert!(evicted <= 10, "{evicted} of 100 blocks were evicted by the scan");
 }
 
 #[test]
-fn blocks_of_tables_that_are_gone_leave_the_cache() {
-    let dir = filled();
-    after(&dir, |db| {
+fn deleted_tables_are_evicted_from_cache() {
+    let dir = populated_dir();
+    stats_after(&dir, |db| {
         assert_eq!(count(db.iter()) as u64, KEYS);
         let one_table = db.statistics().cache_bytes;
         assert!(one_table > 1 << 20);
         db.put(key(7), "makes it more than a move").unwrap();
         db.force_compaction().unwrap();
         // Another thread may still be using the old tables.
-        let are_gone = (0..12_000).any(|_| {
+        let were_evicted = (0..12_000).any(|_| {
             std::thread::sleep(Duration::from_millis(5));
             db.statistics().cache_bytes < one_table + one_table / 8
         });
-        assert!(are_gone, "{} bytes", db.statistics().cache_bytes);
+        assert!(were_evicted, "{} bytes", db.statistics().cache_bytes);
     });
 }

@@ -4,14 +4,14 @@ use super::*;
 use crate::{Compression, KeyspaceOptions};
 use std::time::Duration;
 
-fn roomy() -> Options {
+fn large_memtable() -> Options {
     Options { memtable_bytes: 4 << 20, wal_segment_bytes: 1 << 20, ..tiny() }
 }
 
 #[test]
 fn the_key_count_ignores_obsolete_entries() {
     let dir = TempDir::new().unwrap();
-    let db = DB::open(dir.path(), roomy()).unwrap();
+    let db = DB::open(dir.path(), large_memtable()).unwrap();
     let _pause = db.pause_compactions().unwrap();
     let assert_near = |expected: u64, tolerance: u64| {
         let unflushed = db.approximate_len().unwrap();
@@ -44,7 +44,7 @@ fn the_key_count_ignores_obsolete_entries() {
 #[test]
 fn sizes_cover_memtables_tables_and_blobs_of_one_keyspace() {
     let dir = TempDir::new().unwrap();
-    let options = Options { separated_value_bytes_min: Some(512), compression: Compression::None, ..roomy() };
+    let options = Options { separated_value_bytes_min: Some(512), compression: Compression::None, ..large_memtable() };
     let db = DB::open(dir.path(), options).unwrap();
     let photos = db.keyspace("photos", KeyspaceOptions::default()).unwrap();
     for number in 0..400 {

@@ -10,12 +10,12 @@ fn options() -> Options {
     Options { durability: Durability::Os, wal_segment_bytes: 1 << 20, ..Options::default() }
 }
 
-/// Returns the total length of all files in `dir`. Skips files that are removed meanwhile.
+/// Returns the total size of the files in `dir`, ignoring any that are deleted concurrently.
 fn bytes(dir: &Path) -> u64 {
     std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().metadata().map_or(0, |file| file.len())).sum()
 }
 
-/// Writes some 5 MB, which fills several log segments.
+/// Writes about 5 MB, which fills several WAL segments.
 fn fill(db: &DB) {
     for keys in 0..100 {
         let mut batch = WriteBatch::new();
@@ -26,22 +26,22 @@ fn fill(db: &DB) {
     }
 }
 
-/// The log of an idle engine: a new segment, and the reserve for a full disk.
-const REST_BYTES: u64 = 256 << 10;
+/// Maximum WAL size for an idle engine: one new segment plus the full-disk reserve.
+const IDLE_WAL_BYTES_MAX: u64 = 256 << 10;
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn a_flushed_engine_that_is_closed_takes_little_more_than_its_tables() {
+fn flush_and_close_leave_little_space_overhead() {
     let dir = TempDir::new().unwrap();
     let db = DB::open(dir.path(), options()).unwrap();
     fill(&db);
     db.flush().unwrap();
     let tables = db.statistics().table_bytes();
     db.close().unwrap();
-    let all = bytes(dir.path());
+    let data_bytes = bytes(dir.path());
     let log = bytes(&dir.path().join("wal"));
-    assert!(log <= REST_BYTES, "the log takes {log} bytes");
-    assert!((all + log) as f64 <= 1.2 * tables as f64, "{all} and {log} bytes for tables of {tables}");
+    assert!(log <= IDLE_WAL_BYTES_MAX, "the log takes {log} bytes");
+    assert!((data_bytes + log) as f64 <= 1.2 * tables as f64, "{data_bytes} and {log} bytes for tables of {tables}");
     let db = DB::open(dir.path(), options()).unwrap();
     assert_eq!(db.iter().count(), 100_000);
     db.put("more", "").unwrap();
@@ -57,7 +57,7 @@ fn unflushed_writes_stay_in_the_log() {
     db.close().unwrap();
     let log = bytes(&dir.path().join("wal"));
     // Up to an eighth of a segment may be unused when the next one begins.
-    assert!((written..written * 8 / 7 + REST_BYTES).contains(&log), "{log} bytes for {written}");
+    assert!((written..written * 8 / 7 + IDLE_WAL_BYTES_MAX).contains(&log), "{log} bytes for {written}");
     assert_eq!(DB::open(dir.path(), options()).unwrap().iter().count(), 100_000);
 }
 
@@ -69,23 +69,23 @@ fn an_idle_engine_trims_the_log_and_stays_writable() {
     fill(&db);
     db.flush().unwrap();
     let log = dir.path().join("wal");
-    let rests = (0..600).any(|_| {
+    let is_reclaimed = (0..600).any(|_| {
         std::thread::sleep(Duration::from_millis(50));
-        bytes(&log) <= REST_BYTES
+        bytes(&log) <= IDLE_WAL_BYTES_MAX
     });
-    assert!(rests, "the log takes {} bytes", bytes(&log));
+    assert!(is_reclaimed, "the log takes {} bytes", bytes(&log));
     fill(&db);
     db.put("last", "").unwrap();
     drop(db);
     assert_eq!(DB::open(dir.path(), options()).unwrap().iter().count(), 100_001);
 }
 
-/// Returns the total length of all files below `dir`.
-fn all_bytes(dir: &Path) -> u64 {
+/// Returns the size of the database in `dir`, including its WAL.
+fn total_bytes(dir: &Path) -> u64 {
     bytes(dir) + bytes(&dir.join("wal"))
 }
 
-/// Returns a value that compression does not shorten.
+/// Returns an incompressible value.
 fn noise(number: u64, bytes: usize) -> Vec<u8> {
     let step = |state: &mut u64| {
         *state = state.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(number);
@@ -139,7 +139,7 @@ fn a_few_deletes_of_large_values_reclaim_space_when_idle() {
         db.put(key(number), value(number)).unwrap();
     }
     db.flush().unwrap();
-    assert!(all_bytes(dir.path()) > 6 << 20);
+    assert!(total_bytes(dir.path()) > 6 << 20);
 
     // Both deleted and overwritten values become garbage.
     for number in 0..10 {
@@ -149,29 +149,29 @@ fn a_few_deletes_of_large_values_reclaim_space_when_idle() {
     for number in 10..20 {
         db.put(key(number), "small").unwrap();
     }
-    let rests = (0..600).any(|_| {
+    let is_reclaimed = (0..600).any(|_| {
         std::thread::sleep(Duration::from_millis(50));
-        all_bytes(dir.path()) < 1 << 20
+        total_bytes(dir.path()) < 1 << 20
     });
-    assert!(rests, "{} bytes are left", all_bytes(dir.path()));
+    assert!(is_reclaimed, "{} bytes are left", total_bytes(dir.path()));
     assert_eq!(db.iter().count(), 1990);
 }
 
 #[test]
-fn a_keyspace_that_is_seldom_written_holds_back_little_of_the_log() {
+fn rarely_written_keyspace_does_not_pin_wal() {
     let dir = TempDir::new().unwrap();
     let db = DB::open(dir.path(), Options { memtable_bytes: 4 << 20, ..options() }).unwrap();
     db.keyspace("settings", KeyspaceOptions::default()).unwrap().put("colour", "red").unwrap();
-    let mut most = 0;
+    let mut peak = 0;
     for round in 0..1000u64 {
         db.put(key(round % 10), vec![round as u8; 64 << 10]).unwrap();
         if round % 50 == 0 {
-            most = most.max(bytes(&dir.path().join("wal")));
+            peak = peak.max(bytes(&dir.path().join("wal")));
         }
     }
 
-    // The log covers full memtables, the active one, the data of a running flush, and spare segments.
-    assert!(most < 40 << 20, "the log had {most} bytes");
+    // The WAL covers the active, immutable and currently flushing memtables, and also includes spare segments.
+    assert!(peak < 40 << 20, "the log had {peak} bytes");
     drop(db);
     let db = DB::open(dir.path(), options()).unwrap();
     assert_eq!(db.keyspace("settings", KeyspaceOptions::default()).unwrap().get("colour").unwrap().unwrap(), b"red");

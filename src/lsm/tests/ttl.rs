@@ -1,6 +1,6 @@
 //! Tests TTLs and compaction filters on a real file system. Backward clock jumps are tested in the simulator.
 
-use super::{by_hand, key, tiny};
+use super::{key, manual_clock_env, tiny};
 use crate::base::coding::put_u64;
 use crate::log::test_env::TestEnv;
 use crate::lsm::parts::merge::{AddI64, Append, MergeOperator};
@@ -9,18 +9,18 @@ use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
 
-const SOON: Duration = Duration::from_millis(40);
-const LATER: Duration = Duration::from_secs(3600);
+const SHORT_TTL: Duration = Duration::from_millis(40);
+const LONG_TTL: Duration = Duration::from_secs(3600);
 
-/// Returns a clock that stands still, so that nothing expires before a test [waits](wait).
-fn clock() -> TestEnv {
-    let env = by_hand();
+/// Returns an environment with a frozen clock, so that nothing expires until the test calls [`advance_past_ttl`].
+fn frozen_clock() -> TestEnv {
+    let env = manual_clock_env();
     env.set_wall(1_800_000_000_000_000);
     env
 }
 
-fn wait(env: &TestEnv) {
-    env.suspend(2 * SOON.as_micros() as u64);
+fn advance_past_ttl(env: &TestEnv) {
+    env.suspend(2 * SHORT_TTL.as_micros() as u64);
 }
 
 fn entries<E: crate::env::Env>(db: &Engine<E>) -> u64 {
@@ -28,39 +28,39 @@ fn entries<E: crate::env::Env>(db: &Engine<E>) -> u64 {
 }
 
 #[test]
-fn a_value_is_there_until_it_expires() {
+fn value_is_readable_until_it_expires() {
     let dir = TempDir::new().unwrap();
-    let env = clock();
+    let env = frozen_clock();
     let db = Engine::open_in(env.clone(), dir.path(), tiny()).unwrap();
     let other = db.keyspace("other", KeyspaceOptions::default()).unwrap();
     db.put("a", "old").unwrap();
     db.flush().unwrap();
     let mut batch = WriteBatch::new();
-    batch.put_with_ttl("a", "new", SOON);
-    batch.put_with_ttl("b", "stays", LATER);
-    batch.put_with_ttl_in(&other, "a", "other", SOON);
+    batch.put_with_ttl("a", "new", SHORT_TTL);
+    batch.put_with_ttl("b", "stays", LONG_TTL);
+    batch.put_with_ttl_in(&other, "a", "other", SHORT_TTL);
     db.write(batch).unwrap();
     let snapshot = db.snapshot();
-    let held = db.iter();
-    let all = |iter: crate::lsm::DbIterator| iter.map(|entry| entry.unwrap().value.to_vec()).collect::<Vec<_>>();
+    let early_iter = db.iter();
+    let values = |iter: crate::lsm::DbIterator| iter.map(|entry| entry.unwrap().value.to_vec()).collect::<Vec<_>>();
     let both = [b"new".to_vec(), b"stays".to_vec()];
-    assert_eq!(all(db.iter()), both);
-    wait(&env);
+    assert_eq!(values(db.iter()), both);
+    advance_past_ttl(&env);
 
     for round in 0..3 {
         assert_eq!((db.get("a").unwrap(), other.get("a").unwrap()), (None, None), "round {round}");
-        assert_eq!(all(db.iter()), both[1..]);
+        assert_eq!(values(db.iter()), both[1..]);
         assert_eq!(db.iter().rev().count(), 1);
         assert_eq!(snapshot.get("a").unwrap().unwrap(), b"new");
         assert_eq!(snapshot.of(&other).unwrap().get("a").unwrap().unwrap(), b"other");
-        assert_eq!(all(snapshot.iter()), both);
+        assert_eq!(values(snapshot.iter()), both);
         match round {
             0 => db.flush().unwrap(),
             _ => db.force_compaction().unwrap(),
         }
     }
 
-    assert_eq!(all(held), both, "an iterator judges by when it was made");
+    assert_eq!(values(early_iter), both, "an iterator checks expiry as of its creation");
     drop(snapshot);
     db.force_compaction().unwrap();
     assert_eq!(entries(&db), 1);
@@ -71,15 +71,15 @@ fn a_value_is_there_until_it_expires() {
 }
 
 #[test]
-fn the_log_and_read_only_views_know_what_expires() {
+fn wal_replay_and_read_only_views_honor_ttls() {
     let dir = TempDir::new().unwrap();
-    let env = clock();
+    let env = frozen_clock();
     let db = Engine::open_in(env.clone(), dir.path(), tiny()).unwrap();
-    db.put_with_ttl("a", "1", SOON).unwrap();
+    db.put_with_ttl("a", "1", SHORT_TTL).unwrap();
     db.persist(crate::lsm::Durability::Os).unwrap();
     let view = Engine::open_read_only_in(env.clone(), dir.path(), tiny()).unwrap();
-    wait(&env);
-    assert_eq!(view.get("a").unwrap().unwrap(), b"1", "as of when it looked");
+    advance_past_ttl(&env);
+    assert_eq!(view.get("a").unwrap().unwrap(), b"1", "a view checks expiry as of its last refresh");
     view.refresh().unwrap();
     assert_eq!((view.get("a").unwrap(), view.iter().count()), (None, 0));
     drop(db);
@@ -87,24 +87,24 @@ fn the_log_and_read_only_views_know_what_expires() {
     assert_eq!(db.get("a").unwrap(), None);
 }
 
-/// A rate limiter does this: it sets a counter with a time to live, and increments it by merges.
+/// Rate limiters rely on this: they put a counter with a TTL and then increment it with merges.
 #[test]
 fn merge_operands_expire_with_their_base_value() {
     let dir = TempDir::new().unwrap();
     let options = Options { merge_operator: Some(Arc::new(Append::new(","))), ..tiny() };
-    let env = by_hand();
+    let env = manual_clock_env();
     let open = || Engine::open_in(env.clone(), dir.path(), options.clone()).unwrap();
     let db = open();
     let read =
         |db: &Engine<TestEnv>, key: &str| db.get(key).unwrap().map(|value| String::from_utf8(value.to_vec()).unwrap());
-    db.put_with_ttl("a", "0", SOON).unwrap();
-    db.put_with_ttl("stays", "0", LATER).unwrap();
+    db.put_with_ttl("a", "0", SHORT_TTL).unwrap();
+    db.put_with_ttl("stays", "0", LONG_TTL).unwrap();
     db.merge("a", "1").unwrap();
     db.merge("stays", "1").unwrap();
     let snapshot = db.snapshot();
     db.force_compaction().unwrap();
     db.merge("a", "2").unwrap();
-    env.suspend(SOON.as_micros() as u64);
+    env.suspend(SHORT_TTL.as_micros() as u64);
 
     for round in 0..3 {
         assert_eq!((read(&db, "a"), db.iter().count(), db.iter().rev().count()), (None, 1, 1), "round {round}");
@@ -119,7 +119,7 @@ fn merge_operands_expire_with_their_base_value() {
     }
 
     drop(snapshot);
-    // The next merges start from an absent value, also after a restart.
+    // Later merges start from an absent value, even after a restart.
     db.merge("a", "3").unwrap();
     db.merge("a", "4").unwrap();
     assert_eq!(read(&db, "a").unwrap(), "3,4");
@@ -131,47 +131,48 @@ fn merge_operands_expire_with_their_base_value() {
     assert_eq!(db.statistics().levels.iter().map(|level| level.entries).sum::<u64>(), 2);
 }
 
-/// A board begins in 1970 and gets the time later. One reading is ten years ahead.
+/// Simulates a device that boots in 1970 and sets its clock later, with one reading that is ten years ahead.
 #[test]
 fn a_wrong_wall_clock_neither_drops_nor_keeps_values() {
     const YEAR: u64 = 365 * 86_400_000_000;
     let dir = TempDir::new().unwrap();
-    let env = by_hand();
+    let env = manual_clock_env();
     let open = || Engine::open_in(env.clone(), dir.path(), tiny()).unwrap();
     let has = |db: &Engine<TestEnv>| ["soon", "later"].map(|key| db.contains_key(key).unwrap());
     let db = open();
-    db.put_with_ttl("soon", "", SOON).unwrap();
-    db.put_with_ttl("later", "", LATER).unwrap();
+    db.put_with_ttl("soon", "", SHORT_TTL).unwrap();
+    db.put_with_ttl("later", "", LONG_TTL).unwrap();
     for wall in [56 * YEAR, 66 * YEAR, 56 * YEAR] {
         env.set_wall(wall);
         db.force_compaction().unwrap();
         assert_eq!(has(&db), [true, true], "the wall clock shows {wall}");
     }
 
-    env.suspend(SOON.as_micros() as u64);
+    env.suspend(SHORT_TTL.as_micros() as u64);
     assert_eq!(has(&db), [false, true]);
     drop(db);
-    // Closed for half an hour, and then with a wrong clock.
-    env.suspend(LATER.as_micros() as u64 / 2);
-    assert_eq!(open().ttl("later").unwrap(), Some(LATER / 2 - SOON));
+    // Reopen after half an hour of downtime, and then again with a wrong clock.
+    env.suspend(LONG_TTL.as_micros() as u64 / 2);
+    assert_eq!(open().ttl("later").unwrap(), Some(LONG_TTL / 2 - SHORT_TTL));
     env.set_wall(7);
-    assert_eq!(open().ttl("later").unwrap(), Some(LATER / 2 - SOON));
+    assert_eq!(open().ttl("later").unwrap(), Some(LONG_TTL / 2 - SHORT_TTL));
     let db = open();
-    env.suspend(LATER.as_micros() as u64 / 2);
+    env.suspend(LONG_TTL.as_micros() as u64 / 2);
     assert_eq!(has(&db), [false, false]);
 }
 
-/// Sessions in an old backup have expired. After an error of the wall clock they have not.
+/// A jump of years is ambiguous: sessions have really expired if an old backup was restored, but not if the clock is
+/// wrong.
 #[test]
-fn a_leap_of_years_hides_values_and_removes_them_once_it_is_trusted() {
+fn large_clock_jump_hides_values_but_defers_removal() {
     const YEAR: u64 = 365 * 86_400_000_000;
     let dir = TempDir::new().unwrap();
-    let env = by_hand();
+    let env = manual_clock_env();
     let open_in_year = |year: u64| {
         env.set_wall(year * YEAR);
         Engine::open_in(env.clone(), dir.path(), tiny()).unwrap()
     };
-    open_in_year(56).put_with_ttl("session", "ada", LATER).unwrap();
+    open_in_year(56).put_with_ttl("session", "ada", LONG_TTL).unwrap();
     for _ in 0..2 {
         let db = open_in_year(58);
         let view = Engine::open_read_only_in(env.clone(), dir.path(), tiny()).unwrap();
@@ -179,18 +180,18 @@ fn a_leap_of_years_hides_values_and_removes_them_once_it_is_trusted() {
         db.force_compaction().unwrap();
     }
 
-    assert_eq!(open_in_year(56).ttl("session").unwrap(), Some(LATER));
+    assert_eq!(open_in_year(56).ttl("session").unwrap(), Some(LONG_TTL));
     let db = open_in_year(58);
-    db.put_with_ttl("next", "grace", LATER).unwrap();
+    db.put_with_ttl("next", "grace", LONG_TTL).unwrap();
     db.force_compaction().unwrap();
     assert_eq!(db.statistics().levels.iter().map(|level| level.entries).sum::<u64>(), 1);
     drop(db);
-    assert_eq!(open_in_year(56).ttl("next").unwrap(), Some(LATER));
+    assert_eq!(open_in_year(56).ttl("next").unwrap(), Some(LONG_TTL));
 }
 
-/// One counter expires long after its merges, another never.
+/// Covers one counter with a long TTL and one without a TTL.
 #[test]
-fn operands_of_a_flush_are_joined_though_values_expire() {
+fn flush_combines_operands_despite_ttls() {
     let dir = TempDir::new().unwrap();
     let options = Options { merge_operator: Some(Arc::new(AddI64)), ..Options::default() };
     let db = DB::open(dir.path(), options).unwrap();
@@ -199,7 +200,7 @@ fn operands_of_a_flush_are_joined_though_values_expire() {
         put_u64(&mut bytes, value);
         bytes
     };
-    db.put_with_ttl("expires", number(0), LATER).unwrap();
+    db.put_with_ttl("expires", number(0), LONG_TTL).unwrap();
     db.put("stays", number(0)).unwrap();
     db.flush().unwrap();
 
@@ -217,9 +218,9 @@ fn operands_of_a_flush_are_joined_though_values_expire() {
 
 #[test]
 fn a_merge_keeps_the_remaining_time() {
-    /// Has no partial merge, so that a transaction reads the value for its second merge.
-    struct Joined;
-    impl MergeOperator for Joined {
+    /// An operator without partial merge, which forces a transaction to read the value on its second merge.
+    struct Concat;
+    impl MergeOperator for Concat {
         fn name(&self) -> &str {
             "joined"
         }
@@ -229,22 +230,22 @@ fn a_merge_keeps_the_remaining_time() {
     }
 
     let dir = TempDir::new().unwrap();
-    let options = Options { merge_operator: Some(Arc::new(Joined)), ..tiny() };
-    let env = by_hand();
+    let options = Options { merge_operator: Some(Arc::new(Concat)), ..tiny() };
+    let env = manual_clock_env();
     let db = Engine::open_in(env.clone(), dir.path(), options).unwrap();
-    db.put_with_ttl("a", "0", SOON).unwrap();
-    env.suspend(SOON.as_micros() as u64 / 2);
+    db.put_with_ttl("a", "0", SHORT_TTL).unwrap();
+    env.suspend(SHORT_TTL.as_micros() as u64 / 2);
     db.merge("a", "1").unwrap();
-    assert_eq!(db.ttl("a").unwrap(), Some(SOON / 2));
+    assert_eq!(db.ttl("a").unwrap(), Some(SHORT_TTL / 2));
     db.flush().unwrap();
-    assert_eq!(db.ttl("a").unwrap(), Some(SOON / 2));
+    assert_eq!(db.ttl("a").unwrap(), Some(SHORT_TTL / 2));
     let mut transaction = db.transaction(TransactionOptions::default());
     transaction.merge("a", "2").unwrap();
     transaction.merge("a", "3").unwrap();
     assert_eq!(transaction.get("a").unwrap().unwrap(), b"0123");
     transaction.commit().unwrap();
-    assert_eq!((&db.get("a").unwrap().unwrap()[..], db.ttl("a").unwrap()), (&b"0123"[..], Some(SOON / 2)));
-    env.suspend(SOON.as_micros() as u64 / 2);
+    assert_eq!((&db.get("a").unwrap().unwrap()[..], db.ttl("a").unwrap()), (&b"0123"[..], Some(SHORT_TTL / 2)));
+    env.suspend(SHORT_TTL.as_micros() as u64 / 2);
     assert_eq!((db.get("a").unwrap(), db.ttl("a").unwrap()), (None, None));
     db.merge("a", "4").unwrap();
     assert_eq!((&db.get("a").unwrap().unwrap()[..], db.ttl("a").unwrap()), (&b"4"[..], None));
@@ -253,25 +254,25 @@ fn a_merge_keeps_the_remaining_time() {
 #[test]
 fn a_transaction_sees_its_own_expiring_values_until_it_commits() {
     let dir = TempDir::new().unwrap();
-    let env = clock();
+    let env = frozen_clock();
     let options = Options { merge_operator: Some(Arc::new(Append::new(","))), ..tiny() };
     let db = Engine::open_in(env.clone(), dir.path(), options).unwrap();
     let mut transaction = db.transaction(TransactionOptions::default());
-    transaction.put_with_ttl("a", "1", SOON).unwrap();
-    wait(&env);
+    transaction.put_with_ttl("a", "1", SHORT_TTL).unwrap();
+    advance_past_ttl(&env);
     assert_eq!(transaction.get("a").unwrap().unwrap(), b"1");
     assert_eq!(transaction.iter().next().unwrap().unwrap().value, b"1");
     transaction.merge("a", "2").unwrap();
     transaction.commit().unwrap();
-    assert_eq!(db.get("a").unwrap().unwrap(), b"1,2", "counted from the commit");
-    wait(&env);
+    assert_eq!(db.get("a").unwrap().unwrap(), b"1,2", "the TTL starts at the commit");
+    advance_past_ttl(&env);
     assert_eq!(db.get("a").unwrap(), None);
 }
 
-/// Removes every other key and marks the rest once.
-struct Odd;
+/// A filter that removes odd keys, and appends `!` once to the other values.
+struct RemoveOddKeys;
 
-impl CompactionFilter for Odd {
+impl CompactionFilter for RemoveOddKeys {
     fn name(&self) -> &str {
         "odd"
     }
@@ -285,11 +286,11 @@ impl CompactionFilter for Odd {
 }
 
 #[test]
-fn a_filter_removes_and_changes_what_no_snapshot_sees() {
+fn filter_skips_entries_visible_to_snapshots() {
     let dir = TempDir::new().unwrap();
-    let own = KeyspaceOptions { compaction_filter: Some(Arc::new(Odd)), ..KeyspaceOptions::default() };
+    let options = KeyspaceOptions { compaction_filter: Some(Arc::new(RemoveOddKeys)), ..KeyspaceOptions::default() };
     let db = DB::open(dir.path(), tiny()).unwrap();
-    let filtered = db.keyspace("filtered", own).unwrap();
+    let filtered = db.keyspace("filtered", options).unwrap();
     let mut batch = WriteBatch::new();
     for number in 0..100 {
         batch.put(key(number), "default");
@@ -307,9 +308,9 @@ fn a_filter_removes_and_changes_what_no_snapshot_sees() {
     drop(snapshot);
     for _ in 0..2 {
         db.force_compaction().unwrap();
-        let left: Vec<_> = filtered.iter().map(|entry| entry.unwrap()).collect();
-        assert_eq!((left.len(), &left[3].value[..]), (51, &b"value!"[..]));
-        assert_eq!((left[3].key.clone(), left[50].value.to_vec()), (key(6), b"later!".to_vec()));
+        let remaining: Vec<_> = filtered.iter().map(|entry| entry.unwrap()).collect();
+        assert_eq!((remaining.len(), &remaining[3].value[..]), (51, &b"value!"[..]));
+        assert_eq!((remaining[3].key.clone(), remaining[50].value.to_vec()), (key(6), b"later!".to_vec()));
     }
     assert_eq!(db.iter().count(), 100, "the default keyspace has no filter");
     assert!(db.validate_integrity().unwrap().is_sound());

@@ -31,7 +31,7 @@ fn pairs(iter: impl Iterator<Item = Result<Entry>>) -> Vec<(Vec<u8>, Vec<u8>)> {
 }
 
 #[test]
-fn own_writes_are_read_and_nobody_else_sees_them() {
+fn uncommitted_writes_are_private() {
     let (_dir, db) = database();
     for key in ["a", "b", "c"] {
         db.put(key, "old").unwrap();
@@ -45,9 +45,9 @@ fn own_writes_are_read_and_nobody_else_sees_them() {
     db.put("e", "later").unwrap();
     assert_eq!(transaction.get("b").unwrap().unwrap(), b"new");
     assert!(!transaction.contains_key("c").unwrap() && !transaction.contains_key("e").unwrap());
-    let wanted = [("a", "old"), ("b", "new"), ("d", "new")].map(|(key, value)| (key.into(), value.into()));
-    assert_eq!(pairs(transaction.iter()), wanted);
-    assert_eq!(pairs(transaction.iter().rev()), wanted.iter().rev().cloned().collect::<Vec<_>>());
+    let expected = [("a", "old"), ("b", "new"), ("d", "new")].map(|(key, value)| (key.into(), value.into()));
+    assert_eq!(pairs(transaction.iter()), expected);
+    assert_eq!(pairs(transaction.iter().rev()), expected.iter().rev().cloned().collect::<Vec<_>>());
     assert_eq!(db.get("b").unwrap().unwrap(), b"old");
     transaction.rollback();
     assert_eq!(db.get("b").unwrap().unwrap(), b"old");
@@ -67,7 +67,7 @@ fn an_update_is_not_lost() {
     let info = first.commit().unwrap();
     assert_eq!(info.seq, db.visible_seq());
     assert_conflict(second.commit(), "\"counter\"");
-    assert_eq!(db.visible_seq(), info.seq, "a refused commit leaves nothing");
+    assert_eq!(db.visible_seq(), info.seq, "a failed commit should write nothing");
 }
 
 #[test]
@@ -78,9 +78,9 @@ fn write_skew_is_prevented() {
     }
     let mut first = begin(&db);
     let mut second = begin(&db);
-    for (transaction, own) in [(&mut first, "ann"), (&mut second, "bob")] {
+    for (transaction, name) in [(&mut first, "ann"), (&mut second, "bob")] {
         assert!(["ann", "bob"].iter().all(|doctor| transaction.contains_key(doctor).unwrap()));
-        transaction.delete(own).unwrap();
+        transaction.delete(name).unwrap();
     }
     second.commit().unwrap();
     assert_conflict(first.commit(), "\"bob\"");
@@ -102,14 +102,14 @@ fn blind_writes_and_pure_reads_do_not_conflict() {
     let mut blind = begin(&db);
     let reader = begin(&db);
     blind.put("key", "blind").unwrap();
-    assert_eq!(blind.get("key").unwrap().unwrap(), b"blind", "its own write is not a read of others");
+    assert_eq!(blind.get("key").unwrap().unwrap(), b"blind", "a transaction should see its own write");
     assert!(reader.get("key").unwrap().is_none());
     db.put("key", "other").unwrap();
     let info = reader.commit().unwrap();
     assert!(info.seq < db.visible_seq());
     blind.commit_with(Durability::Sync).unwrap();
     assert_eq!(db.get("key").unwrap().unwrap(), b"blind");
-    let undone = {
+    let rolled_back = {
         let mut transaction = begin(&db);
         let savepoint = transaction.savepoint();
         transaction.get("key").unwrap();
@@ -119,7 +119,7 @@ fn blind_writes_and_pure_reads_do_not_conflict() {
     };
 
     db.put("key", "again").unwrap();
-    undone.commit().unwrap();
+    rolled_back.commit().unwrap();
     assert_eq!(db.get("key").unwrap().unwrap(), b"again");
 }
 
@@ -133,7 +133,7 @@ fn commit_after(db: &DB, read: impl FnOnce(&Transaction), interfere: impl FnOnce
 }
 
 /// Creates a database with the keys `d`, `h`, `l`, `p`.
-fn ladder() -> (TempDir, DB) {
+fn four_key_database() -> (TempDir, DB) {
     let (dir, db) = database();
     for key in ["d", "h", "l", "p"] {
         db.put(key, "old").unwrap();
@@ -152,7 +152,7 @@ fn take(mut iter: DbIterator, front: usize, back: usize) {
 
 #[test]
 fn the_read_set_covers_exactly_the_scanned_range() {
-    // (entries from the front, from the back, keys that conflict, keys that do not)
+    // Each case lists the entries read from the front and from the back, then the conflicting and non-conflicting keys.
     let cases: [(usize, usize, &[&str], &[&str]); 5] = [
         (0, 0, &[], &["a", "d", "z"]),
         (1, 0, &["c", "d"], &["b", "e", "h", "z"]),
@@ -161,12 +161,12 @@ fn the_read_set_covers_exactly_the_scanned_range() {
         (9, 0, &["c", "e", "l", "nn"], &["b", "o", "p"]),
     ];
 
-    for (front, back, touched, free) in cases {
-        for key in touched.iter().chain(free) {
-            let (_dir, db) = ladder();
+    for (front, back, conflicting, disjoint) in cases {
+        for key in conflicting.iter().chain(disjoint) {
+            let (_dir, db) = four_key_database();
             let read = |transaction: &Transaction| take(transaction.range("c".."o"), front, back);
             let result = commit_after(&db, read, || db.put(key, "new").unwrap());
-            match touched.contains(key) {
+            match conflicting.contains(key) {
                 true => {
                     assert_conflict(result, &format!("\"{key}\""));
                 }
@@ -177,7 +177,7 @@ fn the_read_set_covers_exactly_the_scanned_range() {
 }
 
 #[test]
-fn a_cursor_is_recorded_in_both_directions() {
+fn cursor_moves_extend_read_set() {
     type Movement = fn(&mut Cursor) -> Result<()>;
     let moves: [(Movement, &str, &str); 6] = [
         (|cursor| cursor.seek(b"i"), "k", "m"),
@@ -188,21 +188,21 @@ fn a_cursor_is_recorded_in_both_directions() {
         (|cursor| cursor.seek(b"l").and_then(|()| cursor.prev()), "i", "g"),
     ];
 
-    for (number, (movement, touched, free)) in moves.into_iter().enumerate() {
-        for key in [touched, free] {
-            let (_dir, db) = ladder();
+    for (number, (movement, conflicting, disjoint)) in moves.into_iter().enumerate() {
+        for key in [conflicting, disjoint] {
+            let (_dir, db) = four_key_database();
             let read = |transaction: &Transaction| movement(&mut transaction.iter().into_cursor().unwrap()).unwrap();
             let result = commit_after(&db, read, || db.put(key, "new").unwrap());
-            assert_eq!(result.is_err(), key == touched, "movement {number}, {key}: {result:?}");
+            assert_eq!(result.is_err(), key == conflicting, "movement {number}, {key}: {result:?}");
         }
     }
 }
 
 #[test]
-fn a_phantom_conflicts_in_memory_in_level_0_and_further_down() {
+fn detects_phantoms_in_every_level() {
     let settle: [fn(&DB); 3] = [|_| {}, |db| db.flush().unwrap(), |db| db.force_compaction().unwrap()];
     for settle in settle {
-        let (_dir, db) = ladder();
+        let (_dir, db) = four_key_database();
         settle(&db);
         let read = |transaction: &Transaction| take(transaction.prefix("h"), 9, 0);
         let interfere = || {
@@ -224,7 +224,7 @@ fn a_deletion_conflicts_even_if_its_tombstone_has_reached_the_bottom() {
         |transaction| take(transaction.range("g".."i"), 9, 0),
     ];
     for read in read {
-        let (_dir, db) = ladder();
+        let (_dir, db) = four_key_database();
         db.force_compaction().unwrap();
         let interfere = || {
             db.delete("h").unwrap();
@@ -284,7 +284,7 @@ fn keyspaces_are_read_and_written_independently() {
     assert!(transaction.iter_in(&users).next().unwrap().is_err());
     assert_eq!(*transaction.commit().unwrap_err().kind(), ErrorKind::InvalidArgument);
 
-    let (_elsewhere, other) = database();
+    let (_other_dir, other) = database();
     let foreign = other.keyspace("mails", KeyspaceOptions::default()).unwrap();
     let mut transaction = begin(&db);
     assert!(transaction.put_in(&foreign, "1", "").is_err() && transaction.get_in(&foreign, "1").is_err());
@@ -302,11 +302,11 @@ fn savepoints_roll_back_later_operations() {
     transaction.put("b", "2").unwrap();
     let before = transaction.iter();
     transaction.rollback_to(second).unwrap();
-    assert_eq!(pairs(before), [(b"b".to_vec(), b"2".to_vec())], "an iterator keeps what it has seen");
+    assert_eq!(pairs(before), [(b"b".to_vec(), b"2".to_vec())], "a rollback should not affect an open iterator");
     assert_eq!(transaction.get("a").unwrap().unwrap(), b"2");
     transaction.rollback_to(first).unwrap();
     transaction.rollback_to(first).unwrap();
-    assert!(transaction.rollback_to(second).is_err(), "set after the one returned to");
+    assert!(transaction.rollback_to(second).is_err(), "a rollback should invalidate later savepoints");
     assert!(begin(&db).rollback_to(first).is_err());
     assert_eq!(transaction.get("a").unwrap().unwrap(), b"1");
     let before = db.visible_seq().0;
@@ -323,9 +323,9 @@ fn memory_is_bounded_for_writes_and_for_reads() {
 
     let options = TransactionOptions { bytes_max: 64 << 10, ..TransactionOptions::default() };
     let mut transaction = db.transaction(options);
-    let refused = (0..).find_map(|number| transaction.put(key(number), vec![0; 1000]).err()).unwrap();
-    assert_eq!(*refused.kind(), ErrorKind::InvalidArgument);
-    assert!(refused.to_string().contains("bytes_max is 65536"), "{refused}");
+    let error = (0..).find_map(|number| transaction.put(key(number), vec![0; 1000]).err()).unwrap();
+    assert_eq!(*error.kind(), ErrorKind::InvalidArgument);
+    assert!(error.to_string().contains("bytes_max is 65536"), "{error}");
 
     // The earlier writes are intact, and can still be committed.
     assert!(transaction.contains_key(key(0)).unwrap());
@@ -335,11 +335,15 @@ fn memory_is_bounded_for_writes_and_for_reads() {
     let mut gaps = (0..2_000).filter(|number| number % 2 == 0);
     assert!(gaps.any(|number| transaction.get(key(number)).is_err()));
     let transaction = db.transaction(options);
-    assert_eq!(transaction.iter().map(|entry| entry.map(|_| 1)).sum::<Result<u64>>().unwrap(), 2_000, "one range");
+    assert_eq!(
+        transaction.iter().map(|entry| entry.map(|_| 1)).sum::<Result<u64>>().unwrap(),
+        2_000,
+        "a scan counts as one range"
+    );
 }
 
 #[test]
-fn a_refused_write_leaves_the_transaction_as_it_was() {
+fn transaction_is_usable_after_rejected_write() {
     let (_dir, db) = database();
     let mut transaction = begin(&db);
     transaction.put("key", "value").unwrap();
@@ -365,20 +369,20 @@ fn compare_views(random: &mut Random, transaction: &Transaction, model: &Model) 
     let a = key(random.below(60));
     let b = key(random.below(60));
     let (low, high) = (a.clone().min(b.clone()), a.max(b));
-    let wanted: Vec<_> =
+    let expected: Vec<_> =
         model.range(low.clone()..high.clone()).map(|(key, value)| (key.clone(), value.clone())).collect();
-    assert_eq!(pairs(transaction.range(low.as_slice()..high.as_slice())), wanted);
-    let back: Vec<_> = wanted.iter().rev().cloned().collect();
+    assert_eq!(pairs(transaction.range(low.as_slice()..high.as_slice())), expected);
+    let back: Vec<_> = expected.iter().rev().cloned().collect();
     assert_eq!(pairs(transaction.scan(&low, &high).rev()), back);
-    let mut both = transaction.range(low.as_slice()..high.as_slice());
+    let mut double_ended = transaction.range(low.as_slice()..high.as_slice());
     let mut front = Vec::new();
     let mut rest = Vec::new();
 
     loop {
         let entry = if random.below(2) == 0 {
-            both.next().map(|entry| (true, entry))
+            double_ended.next().map(|entry| (true, entry))
         } else {
-            both.next_back().map(|entry| (false, entry))
+            double_ended.next_back().map(|entry| (false, entry))
         };
         match entry {
             Some((true, entry)) => front.push(entry.unwrap().key),
@@ -388,9 +392,9 @@ fn compare_views(random: &mut Random, transaction: &Transaction, model: &Model) 
     }
 
     front.extend(rest.into_iter().rev());
-    assert_eq!(front, wanted.iter().map(|(key, _)| key.clone()).collect::<Vec<_>>());
+    assert_eq!(front, expected.iter().map(|(key, _)| key.clone()).collect::<Vec<_>>());
     let mut cursor = transaction.iter().into_cursor().unwrap();
-    let mut at: Option<Vec<u8>> = None;
+    let mut position: Option<Vec<u8>> = None;
     for _ in 0..20 {
         let target = key(random.below(60));
         let next = |key: &Vec<u8>| model.range((Bound::Excluded(key.clone()), Bound::Unbounded)).next();
@@ -399,15 +403,15 @@ fn compare_views(random: &mut Random, transaction: &Transaction, model: &Model) 
             0 => cursor.seek(&target).map(|()| model.range(target..).next()),
             1 => cursor.seek_for_prev(&target).map(|()| model.range(..=target).next_back()),
             2 => cursor.seek_to_last().map(|()| model.last_key_value()),
-            3 | 4 => cursor.next().map(|()| at.as_ref().and_then(next)),
-            _ => cursor.prev().map(|()| at.as_ref().and_then(prev)),
+            3 | 4 => cursor.next().map(|()| position.as_ref().and_then(next)),
+            _ => cursor.prev().map(|()| position.as_ref().and_then(prev)),
         };
         let found = found.unwrap();
         assert_eq!(
             cursor.valid().then(|| (cursor.key(), cursor.value().unwrap())),
             found.map(|(key, value)| (&key[..], &value[..]))
         );
-        at = found.map(|(key, _)| key.clone());
+        position = found.map(|(key, _)| key.clone());
     }
 }
 
@@ -435,9 +439,9 @@ fn merged_view_matches_a_map() {
                 0 => savepoints.push((transaction.savepoint(), model.clone())),
                 1 if !savepoints.is_empty() => {
                     savepoints.truncate(1 + random.below(savepoints.len() as u64) as usize);
-                    let (savepoint, then) = savepoints.last().unwrap();
+                    let (savepoint, saved_model) = savepoints.last().unwrap();
                     transaction.rollback_to(*savepoint).unwrap();
-                    model.clone_from(then);
+                    model.clone_from(saved_model);
                 }
                 2 | 3 => {
                     transaction.delete(&key).unwrap();
@@ -538,6 +542,6 @@ fn concurrent_appends_after_the_last_entry_leave_no_hole() {
             });
         }
     });
-    let all: Vec<_> = pairs(db.iter()).into_iter().map(|(key, _)| key).collect();
-    assert_eq!(all, (0..400).map(key).collect::<Vec<_>>());
+    let keys: Vec<_> = pairs(db.iter()).into_iter().map(|(key, _)| key).collect();
+    assert_eq!(keys, (0..400).map(key).collect::<Vec<_>>());
 }

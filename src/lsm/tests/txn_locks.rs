@@ -9,18 +9,18 @@ use std::thread::Scope;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// Far longer than any test. A thread that waits this long has missed a wake-up or a deadlock.
-const LONG: Duration = Duration::from_secs(60);
+/// A timeout that only expires if a wakeup was lost or a deadlock went undetected.
+const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn options(lock_timeout: Duration) -> TransactionOptions {
     TransactionOptions { pessimistic: true, lock_timeout, ..TransactionOptions::default() }
 }
 
 fn begin(db: &DB) -> Transaction {
-    db.transaction(options(LONG))
+    db.transaction(options(LONG_TIMEOUT))
 }
 
-fn impatient(db: &DB) -> Transaction {
+fn begin_no_wait(db: &DB) -> Transaction {
     db.transaction(options(Duration::ZERO))
 }
 
@@ -42,15 +42,15 @@ fn assert_kind<T: std::fmt::Debug>(result: Result<T>, kind: &ErrorKind) {
 
 /// Waits until `count` active transactions are waiting for locks, or have waited before.
 fn wait_for_waiters(db: &DB, count: usize) {
-    let begun = Instant::now();
+    let start = Instant::now();
     while db.core().locks.len().1 < count {
-        assert!(begun.elapsed() < LONG, "nobody waits");
+        assert!(start.elapsed() < LONG_TIMEOUT, "timed out waiting for a transaction to block");
         std::thread::yield_now();
     }
 }
 
-/// Runs `action` on `transaction` on another thread. Returns once it waits for a lock.
-fn waiting<'scope, T: Send + 'scope>(
+/// Runs `action` on a new thread, and returns once `transaction` is blocked on a lock.
+fn spawn_waiter<'scope, T: Send + 'scope>(
     scope: &'scope Scope<'scope, '_>,
     db: &DB,
     mut transaction: Transaction,
@@ -69,8 +69,8 @@ fn waiting<'scope, T: Send + 'scope>(
 #[test]
 fn only_compatible_lock_modes_coexist() {
     let (_dir, db) = database();
-    let mut first = impatient(&db);
-    let mut second = impatient(&db);
+    let mut first = begin_no_wait(&db);
+    let mut second = begin_no_wait(&db);
     assert_eq!(first.get_for_share("a").unwrap().unwrap(), b"0");
     assert_eq!(second.get_for_share("a").unwrap().unwrap(), b"0");
     assert_kind(second.get_for_update("a"), &ErrorKind::TimedOut);
@@ -94,8 +94,8 @@ fn only_compatible_lock_modes_coexist() {
 fn a_lock_is_scoped_to_one_keyspace() {
     let (_dir, db) = database();
     let keyspace = db.keyspace("other", KeyspaceOptions::default()).unwrap();
-    let mut first = impatient(&db);
-    let mut second = impatient(&db);
+    let mut first = begin_no_wait(&db);
+    let mut second = begin_no_wait(&db);
     first.put("key", "").unwrap();
     second.put_in(&keyspace, "key", "").unwrap();
     assert!(first.get_for_share_in(&keyspace, "other").unwrap().is_none());
@@ -109,12 +109,12 @@ fn a_lock_waiter_sees_commits_made_while_it_waited() {
     std::thread::scope(|scope| {
         let mut first = begin(&db);
         first.get_for_update("a").unwrap();
-        let second = waiting(scope, &db, begin(&db), |transaction| transaction.get_for_update("a"));
+        let second = spawn_waiter(scope, &db, begin(&db), |transaction| transaction.get_for_update("a"));
         first.put("a", "1").unwrap();
         first.commit().unwrap();
         let (value, mut second) = second.recv().unwrap();
         assert_eq!(value.unwrap().unwrap(), b"1");
-        assert_eq!(second.get("a").unwrap().unwrap(), b"1", "what is locked is read as it is");
+        assert_eq!(second.get("a").unwrap().unwrap(), b"1", "a locked key should be read at its latest value");
         second.put("a", "2").unwrap();
         second.commit().unwrap();
     });
@@ -123,14 +123,14 @@ fn a_lock_waiter_sees_commits_made_while_it_waited() {
 }
 
 #[test]
-fn a_deadlock_of_two_is_found_at_once() {
+fn detects_two_way_deadlock_immediately() {
     let (_dir, db) = database();
     std::thread::scope(|scope| {
         let mut first = begin(&db);
         let mut second = begin(&db);
         first.put("a", "first").unwrap();
         second.put("b", "second").unwrap();
-        let first = waiting(scope, &db, first, |transaction| transaction.put("b", "first"));
+        let first = spawn_waiter(scope, &db, first, |transaction| transaction.put("b", "first"));
         assert_kind(second.get_for_share("a"), &ErrorKind::Deadlock);
         second.rollback();
         let (result, first) = first.recv().unwrap();
@@ -141,17 +141,17 @@ fn a_deadlock_of_two_is_found_at_once() {
 }
 
 #[test]
-fn a_deadlock_of_three_takes_one_victim() {
+fn three_way_deadlock_has_one_victim() {
     let (_dir, db) = database();
     std::thread::scope(|scope| {
-        let mut all = [begin(&db), begin(&db), begin(&db)];
-        for (transaction, key) in all.iter_mut().zip(["a", "b", "c"]) {
+        let mut transactions = [begin(&db), begin(&db), begin(&db)];
+        for (transaction, key) in transactions.iter_mut().zip(["a", "b", "c"]) {
             transaction.get_for_update(key).unwrap();
         }
 
-        let [first, second, mut third] = all;
-        let first = waiting(scope, &db, first, |transaction| transaction.get_for_share("b"));
-        let second = waiting(scope, &db, second, |transaction| transaction.get_for_update("c"));
+        let [first, second, mut third] = transactions;
+        let first = spawn_waiter(scope, &db, first, |transaction| transaction.get_for_share("b"));
+        let second = spawn_waiter(scope, &db, second, |transaction| transaction.get_for_update("c"));
         assert_kind(third.get_for_update("a"), &ErrorKind::Deadlock);
         drop(third);
         let (result, second) = second.recv().unwrap();
@@ -170,9 +170,9 @@ fn two_concurrent_lock_upgrades_deadlock() {
         let mut second = begin(&db);
         first.get_for_share("a").unwrap();
         second.get_for_share("a").unwrap();
-        let first = waiting(scope, &db, first, |transaction| transaction.put("a", "1"));
-        // The waiting upgrade comes before later transactions.
-        assert_kind(impatient(&db).get_for_share("a"), &ErrorKind::TimedOut);
+        let first = spawn_waiter(scope, &db, first, |transaction| transaction.put("a", "1"));
+        // The pending upgrade takes priority over later lock requests.
+        assert_kind(begin_no_wait(&db).get_for_share("a"), &ErrorKind::TimedOut);
         assert_kind(second.put("a", "2"), &ErrorKind::Deadlock);
         second.rollback();
         let (result, first) = first.recv().unwrap();
@@ -188,7 +188,7 @@ fn a_sole_reader_upgrades_ahead_of_waiters() {
     std::thread::scope(|scope| {
         let mut first = begin(&db);
         first.get_for_share("a").unwrap();
-        let second = waiting(scope, &db, begin(&db), |transaction| transaction.put("a", "2"));
+        let second = spawn_waiter(scope, &db, begin(&db), |transaction| transaction.put("a", "2"));
         first.put("a", "1").unwrap();
         first.commit().unwrap();
         let (result, second) = second.recv().unwrap();
@@ -205,14 +205,14 @@ fn locks_are_granted_in_request_order() {
         let mut holder = begin(&db);
         holder.get_for_share("a").unwrap();
         let (sender, order) = mpsc::channel();
-        let writer = waiting(scope, &db, begin(&db), {
+        let writer = spawn_waiter(scope, &db, begin(&db), {
             let sender = sender.clone();
             move |transaction| transaction.put("a", "w").inspect(|()| sender.send("writer").unwrap())
         });
-        let reader = waiting(scope, &db, begin(&db), move |transaction| {
+        let reader = spawn_waiter(scope, &db, begin(&db), move |transaction| {
             transaction.get_for_share("a").inspect(|_| sender.send("reader").unwrap())
         });
-        assert!(order.try_recv().is_err(), "a reader does not overtake a writer that waits");
+        assert!(order.try_recv().is_err(), "a reader must not overtake a waiting writer");
         holder.rollback();
         let (result, writer) = writer.recv().unwrap();
         result.unwrap();
@@ -230,11 +230,11 @@ fn a_timeout_unblocks_later_waiters() {
         let mut holder = begin(&db);
         holder.get_for_share("a").unwrap();
         let timeout = Duration::from_millis(300);
-        let begun = Instant::now();
-        let writer = waiting(scope, &db, db.transaction(options(timeout)), |transaction| transaction.put("a", ""));
+        let start = Instant::now();
+        let writer = spawn_waiter(scope, &db, db.transaction(options(timeout)), |transaction| transaction.put("a", ""));
         let mut reader = begin(&db);
         reader.get_for_share("a").unwrap();
-        assert!(begun.elapsed() >= timeout, "it stood behind the writer");
+        assert!(start.elapsed() >= timeout, "the reader should have queued behind the writer");
         let (result, mut writer) = writer.recv().unwrap();
         assert_kind(result, &ErrorKind::TimedOut);
 
@@ -248,8 +248,8 @@ fn a_timeout_unblocks_later_waiters() {
 #[test]
 fn a_savepoint_rollback_releases_later_locks() {
     let (_dir, db) = database();
-    let mut first = impatient(&db);
-    let mut second = impatient(&db);
+    let mut first = begin_no_wait(&db);
+    let mut second = begin_no_wait(&db);
     first.get_for_share("a").unwrap();
     first.put("b", "1").unwrap();
     let savepoint = first.savepoint();
@@ -262,7 +262,7 @@ fn a_savepoint_rollback_releases_later_locks() {
     assert_kind(second.get_for_update("a"), &ErrorKind::TimedOut);
     assert_kind(second.get_for_share("b"), &ErrorKind::TimedOut);
 
-    // The read under the released lock no longer counts.
+    // The rollback also removed "c" from the read set, so this write does not conflict.
     second.put("c", "2").unwrap();
     second.commit().unwrap();
     first.commit().unwrap();
@@ -294,7 +294,7 @@ fn a_write_that_bypasses_a_lock_causes_a_conflict() {
 }
 
 #[test]
-fn plain_reads_of_a_pessimistic_transaction_are_checked() {
+fn pessimistic_transaction_validates_unlocked_reads() {
     let (_dir, db) = database();
     let mut transaction = begin(&db);
     assert_eq!(transaction.get("a").unwrap().unwrap(), b"0");
@@ -329,10 +329,10 @@ fn transfers_keep_the_total_and_never_conflict() {
                     loop {
                         let mut transaction = begin(db);
                         let mut transfer = || {
-                            let left = amount(&transaction.get_for_update(name(from))?.unwrap());
-                            transaction.put(name(from), (left - 1).to_string())?;
-                            let more = amount(&transaction.get_for_update(name(to))?.unwrap());
-                            transaction.put(name(to), (more + 1).to_string())
+                            let from_balance = amount(&transaction.get_for_update(name(from))?.unwrap());
+                            transaction.put(name(from), (from_balance - 1).to_string())?;
+                            let to_balance = amount(&transaction.get_for_update(name(to))?.unwrap());
+                            transaction.put(name(to), (to_balance + 1).to_string())
                         };
 
                         match transfer() {

@@ -7,87 +7,87 @@ use crate::{ErrorKind, Result};
 use std::sync::atomic::{AtomicU64, Ordering};
 use tempfile::TempDir;
 
-fn number(value: Option<&[u8]>) -> u64 {
+fn parse_counter(value: Option<&[u8]>) -> u64 {
     value.map_or(0, |value| std::str::from_utf8(value).unwrap().parse().unwrap())
 }
 
 fn counter(db: &DB) -> u64 {
-    number(db.get("counter").unwrap().as_deref())
+    parse_counter(db.get("counter").unwrap().as_deref())
 }
 
 #[test]
 fn a_closure_is_retried_until_there_is_no_conflict() {
     let dir = TempDir::new().unwrap();
     let db = open(&dir);
-    let mut runs = 0;
+    let mut attempts = 0;
     let seen = db.transact(TransactionOptions::default(), |transaction| {
-        runs += 1;
-        let seen = number(transaction.get("counter")?.as_deref());
-        if runs < 4 {
-            db.put("counter", runs.to_string())?;
+        attempts += 1;
+        let seen = parse_counter(transaction.get("counter")?.as_deref());
+        if attempts < 4 {
+            db.put("counter", attempts.to_string())?;
         }
         transaction.put("counter", (seen + 100).to_string())?;
         Ok(seen)
     });
-    assert_eq!((seen.unwrap(), runs, counter(&db)), (3, 4, 103));
+    assert_eq!((seen.unwrap(), attempts, counter(&db)), (3, 4, 103));
 }
 
 #[test]
 fn the_last_conflict_is_returned_and_closure_errors_are_not_retried() {
     let dir = TempDir::new().unwrap();
     let db = open(&dir);
-    let mut runs = 0u64;
+    let mut attempts = 0u64;
     let failed = db.transact(TransactionOptions::default(), |transaction| {
-        runs += 1;
+        attempts += 1;
         transaction.get("counter")?;
-        db.put("counter", runs.to_string())?;
+        db.put("counter", attempts.to_string())?;
         transaction.put("mine", "")
     });
-    assert_eq!((failed.unwrap_err().kind(), runs, counter(&db)), (&ErrorKind::Conflict, 20, 20));
+    assert_eq!((failed.unwrap_err().kind(), attempts, counter(&db)), (&ErrorKind::Conflict, 20, 20));
 
     for kind in [ErrorKind::Conflict, ErrorKind::NotFound] {
-        runs = 0;
+        attempts = 0;
         let failed: Result<()> = db.transact(TransactionOptions::default(), |transaction| {
-            runs += 1;
+            attempts += 1;
             transaction.put("mine", "")?;
             Err(Error::wrap(kind.clone(), std::fmt::Error))
         });
-        assert_eq!((failed.unwrap_err().kind(), runs), (&kind, 1));
+        assert_eq!((failed.unwrap_err().kind(), attempts), (&kind, 1));
     }
     assert!(!db.contains_key("mine").unwrap());
 }
 
 #[test]
-fn a_deadlock_is_a_conflict() {
+fn deadlock_is_retried() {
     let dir = TempDir::new().unwrap();
     let db = open(&dir);
     let options = TransactionOptions { pessimistic: true, ..TransactionOptions::default() };
-    let have_one = AtomicU64::new(0);
+    let first_locks_held = AtomicU64::new(0);
     let add = |first: &str, second: &str| {
-        let mut runs = 0;
-        let done = db.transact(options, |transaction| {
-            runs += 1;
-            for (at, name) in [first, second].into_iter().enumerate() {
-                let before = number(transaction.get_for_update(name)?.as_deref());
+        let mut attempts = 0;
+        let result = db.transact(options, |transaction| {
+            attempts += 1;
+            for (index, name) in [first, second].into_iter().enumerate() {
+                let before = parse_counter(transaction.get_for_update(name)?.as_deref());
                 transaction.put(name, (before + 1).to_string())?;
-                if (runs, at) == (1, 0) {
-                    have_one.fetch_add(1, Ordering::SeqCst);
-                    while have_one.load(Ordering::SeqCst) < 2 {
+                if (attempts, index) == (1, 0) {
+                    first_locks_held.fetch_add(1, Ordering::SeqCst);
+                    while first_locks_held.load(Ordering::SeqCst) < 2 {
                         std::thread::yield_now();
                     }
                 }
             }
             Ok(())
         });
-        done.map(|()| runs)
+        result.map(|()| attempts)
     };
 
-    let runs = std::thread::scope(|scope| {
+    let attempts = std::thread::scope(|scope| {
         let other = scope.spawn(|| add("b", "a").unwrap());
         add("a", "b").unwrap() + other.join().unwrap()
     });
-    assert!(runs >= 3, "one of them was chosen to give way");
-    assert_eq!(["a", "b"].map(|name| number(db.get(name).unwrap().as_deref())), [2, 2]);
+    assert!(attempts >= 3, "the deadlock victim should have retried");
+    assert_eq!(["a", "b"].map(|name| parse_counter(db.get(name).unwrap().as_deref())), [2, 2]);
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn no_update_is_lost_with_concurrent_writers() {
     let dir = TempDir::new().unwrap();
     let db = open(&dir);
     let other = db.keyspace("other", KeyspaceOptions::default()).unwrap();
-    let add_one = |value: Option<&[u8]>| Some((number(value) + 1).to_string());
+    let add_one = |value: Option<&[u8]>| Some((parse_counter(value) + 1).to_string());
     std::thread::scope(|scope| {
         for _ in 0..3 {
             scope.spawn(|| {
@@ -111,18 +111,18 @@ fn no_update_is_lost_with_concurrent_writers() {
         }
     });
 
-    assert_eq!((counter(&db), number(other.get("counter").unwrap().as_deref())), (600, 300));
+    assert_eq!((counter(&db), parse_counter(other.get("counter").unwrap().as_deref())), (600, 300));
 
-    // A plain write that comes between is not overwritten unseen.
-    let mut runs = 0;
+    // An intervening plain write forces a retry instead of being overwritten.
+    let mut attempts = 0;
     let before = db.fetch_update("counter", |value| {
-        runs += 1;
-        if runs == 1 {
+        attempts += 1;
+        if attempts == 1 {
             db.put("counter", "7").unwrap();
         }
         add_one(value)
     });
-    assert_eq!((before.unwrap(), runs, counter(&db)), (Some(Value::from(&b"7"[..])), 2, 8));
+    assert_eq!((before.unwrap(), attempts, counter(&db)), (Some(Value::from(&b"7"[..])), 2, 8));
     assert_eq!(db.fetch_update("counter", |_| None::<&str>).unwrap().unwrap(), b"8");
     let seq = db.visible_seq();
     assert_eq!(db.fetch_update("counter", |_| None::<&str>).unwrap(), None);
@@ -130,16 +130,16 @@ fn no_update_is_lost_with_concurrent_writers() {
 }
 
 #[test]
-fn a_value_is_set_only_if_it_is_the_expected_one() {
+fn compare_and_set_requires_expected_value() {
     let dir = TempDir::new().unwrap();
     let db = open(&dir);
     let locks = db.keyspace("locks", KeyspaceOptions::default()).unwrap();
     let winners: usize = std::thread::scope(|scope| {
-        let tries = ["ada", "bob", "eve"].map(|name| {
+        let threads = ["ada", "bob", "eve"].map(|name| {
             let locks = &locks;
             scope.spawn(move || locks.compare_and_set("lock", None, Some(name.as_bytes())).unwrap())
         });
-        tries.into_iter().map(|one| usize::from(one.join().unwrap())).sum()
+        threads.into_iter().map(|handle| usize::from(handle.join().unwrap())).sum()
     });
     assert_eq!(winners, 1);
     let owner = locks.get("lock").unwrap();

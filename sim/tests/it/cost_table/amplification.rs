@@ -24,11 +24,11 @@ const COLUMNS: &[Column] = &[
 const MEMTABLE_BYTES: usize = 256 << 10;
 const VALUE: [u8; 8000] = [7; 8000];
 /// The number of live values, which fill ten memtables.
-const LIVE: u64 = 320;
-const WARM_UP_STEPS: u64 = 2 * LIVE;
-const MEASURED_STEPS: u64 = 3 * LIVE;
+const LIVE_VALUES: u64 = 320;
+const WARM_UP_STEPS: u64 = 2 * LIVE_VALUES;
+const MEASURED_STEPS: u64 = 3 * LIVE_VALUES;
 const STEPS_PER_SAMPLE: u64 = 16;
-const STEP_TIME: Duration = Duration::from_millis(10);
+const STEP_INTERVAL: Duration = Duration::from_millis(10);
 
 fn options() -> Options {
     Options {
@@ -42,14 +42,14 @@ fn options() -> Options {
     }
 }
 
-/// Runs a workload in which each step writes one value, and returns a figure for each column.
+/// Runs a workload in which each step writes one value, and returns one measurement per column.
 fn measure(env: &SimEnv, options: Options, mut step: impl FnMut(&Db, u64) -> Result<()>) -> Result<[f64; 3]> {
     let db = Engine::open_in(env.clone(), DIR, options)?;
     let mut samples = Vec::new();
     for number in 0..=WARM_UP_STEPS + MEASURED_STEPS {
         step(&db, number)?;
         if number % STEPS_PER_SAMPLE == 0 {
-            env.sleep(STEP_TIME * STEPS_PER_SAMPLE as u32);
+            env.sleep(STEP_INTERVAL * STEPS_PER_SAMPLE as u32);
             if number >= WARM_UP_STEPS {
                 samples.push(db.statistics());
             }
@@ -58,22 +58,22 @@ fn measure(env: &SimEnv, options: Options, mut step: impl FnMut(&Db, u64) -> Res
 
     // With a TTL the count depends on the time of the last sample.
     let live = db.iter().count() as u64;
-    assert!(live.abs_diff(LIVE) <= 2 * STEPS_PER_SAMPLE, "{live} values are live");
+    assert!(live.abs_diff(LIVE_VALUES) <= 2 * STEPS_PER_SAMPLE, "{live} values are live");
     db.close()?;
 
-    let written = |at: usize| samples[at].flush_bytes + samples[at].compaction_bytes_written;
+    let written = |index: usize| samples[index].flush_bytes + samples[index].compaction_bytes_written;
     let sizes = || samples.iter().map(|sample| sample.total_size);
     let percent = |bytes: u64, values: u64| (100 * bytes / (values * VALUE.len() as u64)) as f64;
     Ok([
         percent(written(samples.len() - 1) - written(0), MEASURED_STEPS),
-        percent(sizes().sum::<u64>() / samples.len() as u64, LIVE),
-        percent(sizes().max().expect("there are samples"), LIVE),
+        percent(sizes().sum::<u64>() / samples.len() as u64, LIVE_VALUES),
+        percent(sizes().max().expect("there are samples"), LIVE_VALUES),
     ])
 }
 
 fn add_row(sheet: &mut Sheet, name: &str, workload: fn(&SimEnv) -> Result<[f64; 3]>) {
     let figures = Cell::new([0.0; 3]);
-    told(Vec::new(), |harness| figures.set(finished(harness, workload).expect("nothing fails")));
+    told(Vec::new(), |harness| figures.set(finished(harness, workload).expect("the workload should succeed")));
     sheet.add(name.to_owned(), &figures.get());
 }
 
@@ -86,15 +86,15 @@ fn hash(number: u64) -> u64 {
 fn append_and_trim(db: &Db, number: u64, queues: u64) -> Result<()> {
     let key = |number: u64| format!("{:016x}/{number:08}", hash(number % queues));
     db.put(key(number), VALUE)?;
-    if number >= LIVE {
-        db.delete(key(number - LIVE))?;
+    if number >= LIVE_VALUES {
+        db.delete(key(number - LIVE_VALUES))?;
     }
     Ok(())
 }
 
 /// Loads all keys, and then overwrites random ones.
 fn overwrite(db: &Db, number: u64) -> Result<()> {
-    let key = if number < LIVE { number } else { hash(number) % LIVE };
+    let key = if number < LIVE_VALUES { number } else { hash(number) % LIVE_VALUES };
     db.put(key.to_be_bytes(), VALUE)
 }
 
@@ -103,12 +103,12 @@ fn overwrite(db: &Db, number: u64) -> Result<()> {
 fn long_lived_snapshot(env: &SimEnv) -> Result<[f64; 3]> {
     let mut snapshots = Vec::new();
     measure(env, options(), |db, number| {
-        if number == LIVE {
+        if number == LIVE_VALUES {
             snapshots.push(db.snapshot());
-        } else if number == 3 * LIVE {
+        } else if number == 3 * LIVE_VALUES {
             snapshots.clear();
         }
-        let keys = if number < 3 * LIVE { LIVE } else { 8 };
+        let keys = if number < 3 * LIVE_VALUES { LIVE_VALUES } else { 8 };
         db.put((number * 7919 % keys).to_be_bytes(), VALUE)
     })
 }
@@ -123,7 +123,7 @@ fn steady_state() {
         measure(env, options(), |db, number| append_and_trim(db, number, 40))
     });
     add_row(&mut sheet, "random keys with a TTL", |env| {
-        let ttl = STEP_TIME * LIVE as u32;
+        let ttl = STEP_INTERVAL * LIVE_VALUES as u32;
         measure(env, options(), |db, number| db.put_with_ttl(hash(number).to_be_bytes(), VALUE, ttl))
     });
     add_row(&mut sheet, "random overwrites", |env| measure(env, options(), overwrite));

@@ -14,7 +14,7 @@
 //!   none is free. A directory written with one style can therefore be opened with the other.
 //! - Runs that share no keys become one without being rewritten.
 //!
-//! **Checked by** `runs_of_one_size_are_merged_and_larger_ones_stay` and `every_set_of_options_gives_the_same_answers`.
+//! **Checked by** `runs_of_one_size_are_merged_and_larger_ones_stay` and `options_do_not_change_results`.
 //!
 //! With the defaults, write amplification is 4.7 after 1,000 equally sized flushes and 6.2 after 10,000.
 //!

@@ -18,7 +18,7 @@
 //! - An empty end means no upper bound. A range without keys is never written.
 //!
 //! **Tripped by** `range_tombstone_cut_short`. **Checked by**
-//! `a_range_stays_deleted_in_memory_in_tables_and_afterwards`,
+//! `range_delete_survives_flush_compaction_and_reopen`,
 //! `ranges_become_half_open_and_an_open_end_is_empty` and `ranges_without_keys_are_none`.
 
 mod cover;

@@ -11,7 +11,7 @@
 //!
 //! **Invariant:** merging operands early changes no result. [`merge_by_expiry`] merges those that expire together for
 //! every possible base. Only a commit in progress at `e` may count as before or after it. **Checked by**
-//! `operands_of_a_flush_are_joined_though_values_expire` and `operands_inherit_the_expiry_of_their_base_value`.
+//! `flush_combines_operands_despite_ttls` and `operands_inherit_the_expiry_of_their_base_value`.
 
 use super::format::{EXPIRY_BYTES, decode, with_time};
 use crate::base::key::{SeqNum, Tag, ValueKind};

@@ -16,8 +16,8 @@
 //!   path it holds an explanation, which older releases print in their error. This release only reads it to repair a
 //!   lost MANIFEST.
 //!
-//! **Checked by** `two_engines_never_share_a_cold_directory`, `a_corrupt_mark_does_not_make_orphans_foreign`,
-//! `both_directories_may_move` and `a_repair_restores_the_mark_of_a_lost_manifest`.
+//! **Checked by** `two_engines_never_share_a_cold_directory`, `removes_orphans_despite_corrupt_cold_file`,
+//! `both_directories_may_move` and `repair_restores_format_marker_without_manifest`.
 
 pub mod format;
 
