@@ -1,7 +1,7 @@
 //! Implements a group's [`StateMachine`] on its [`ReplicaStore`] by applying committed entries to the engine.
 //!
 //! It runs on the Raft worker. Entries that commit together are written as one engine batch, along with the applied
-//! index (D5). The engine has no WAL of its own, so after a crash it holds a prefix of the group's log and the
+//! index. The engine has no WAL of its own, so after a crash it holds a prefix of the group's log and the
 //! remaining entries are reapplied.
 
 use super::format::{self, Applied, Write};
@@ -21,14 +21,14 @@ use std::sync::atomic::Ordering;
 /// Tracks which applied entries have been flushed to tables.
 #[derive(Default)]
 pub(super) struct FlushedIndex {
-    /// The last entry that survives a crash.
+    /// Index of the last entry that would survive a crash.
     index: u64,
-    /// The commit and the last entry of each batch that may exist only in the memtable.
+    /// The sequence number and last entry index of each batch that may exist only in the memtable.
     since: VecDeque<(SeqNum, u64)>,
 }
 
 impl FlushedIndex {
-    /// Returns the last entry that was applied.
+    /// Returns the index of the last applied entry.
     fn applied(&self) -> u64 {
         self.since.back().map_or(self.index, |(_, index)| *index)
     }
@@ -71,7 +71,7 @@ impl<E: Env> ReplicaStore<E> {
     }
 
     fn add(&self, batch: &mut WriteBatch, entry: &Entry) -> Result<()> {
-        // An earlier release may have logged this entry.
+        // An older release may have logged this entry without writing its format marker.
         self.mark_for(&entry.data)?;
         let generation = self.generation();
         for write in format::writes(&entry.data) {
@@ -182,7 +182,7 @@ impl<E: Env> StateMachine for ReplicaStore<E> {
 
     fn share_memory(&self, held_bytes: usize) -> usize {
         self.log_bytes.store(held_bytes, Ordering::Relaxed);
-        // The logs of all groups take an eighth of the engine's budget.
+        // All Raft logs together get one eighth of the engine's memory budget.
         self.engine.memory_budget().map_or(usize::MAX, |bytes| bytes as usize / 8 / self.groups)
     }
 

@@ -37,12 +37,12 @@ use std::time::Duration;
 
 /// Deadline for marking all groups, measured from the first request.
 pub const MARK_TIME: Duration = Duration::from_millis(150);
-/// Maximum time for which replies are held. On each leader it starts after [`MARK_TIME`] has started.
+/// How long replies may be held. Each leader starts this timer after the [`MARK_TIME`] timer has started.
 pub const HOLD_TIME: Duration = Duration::from_millis(200);
 /// How long a node keeps a cut's snapshots for the node taking the backup.
 pub const KEEP_TIME: Duration = Duration::from_secs(60);
-/// Snapshot retention on a node with corruption. A snapshot pins the corrupt tables, which may have made the backup
-/// fail.
+/// How long a node with corrupt tables keeps snapshots. This is shorter because a snapshot pins those tables, and the
+/// backup may already have failed on them.
 const KEEP_TIME_WITH_DAMAGE: Duration = Duration::from_secs(5);
 const _: () = assert!(HOLD_TIME.as_millis() > MARK_TIME.as_millis());
 
@@ -57,7 +57,7 @@ pub(super) struct Cuts<E: Env> {
     state: Mutex<E, State>,
 }
 
-/// The snapshots of a cut, by group.
+/// A cut's snapshots, keyed by group.
 type Snapshots = BTreeMap<usize, Arc<dyn Store>>;
 
 struct State {
@@ -89,18 +89,18 @@ impl<E: Env> Cuts<E> {
         self.holds.store(!state.held.is_empty(), Ordering::Release);
     }
 
-    /// Takes snapshots at the cut `id` from now on.
+    /// Registers interest in cut `id`, so that each group is snapshotted when it reaches the marker.
     pub(super) fn want(&self, id: CutId) {
         self.state.lock().wanted.insert(id, (self.env.now().after(KEEP_TIME), BTreeMap::new()));
     }
 
-    /// Removes the snapshot of a group, if there is one.
+    /// Removes and returns the group's snapshot, if any.
     pub(super) fn take(&self, id: CutId, group: usize) -> Option<Arc<dyn Store>> {
         self.state.lock().wanted.get_mut(&id)?.1.remove(&group)
     }
 
-    /// Records that this replica has applied a cut's marker and nothing after it. `leads` is set if it proposed the
-    /// marker.
+    /// Records that this replica has applied a cut's marker and nothing after it. `leads` is true if this replica
+    /// proposed the marker.
     pub(super) fn reached(&self, group: usize, id: CutId, leads: bool, freeze: impl FnOnce() -> Arc<dyn Store>) {
         if let Some((_, taken)) = self.state.lock().wanted.get_mut(&id) {
             taken.entry(group).or_insert_with(freeze);
@@ -135,7 +135,7 @@ impl<E: Env> Node<E> {
         &self.store(0).cuts
     }
 
-    /// Makes this node take a snapshot of each of its groups at the cut `id`.
+    /// Asks this node to snapshot each of its groups at cut `id`.
     pub fn want_cut(&self, id: CutId) {
         self.cuts().want(id);
     }
@@ -145,7 +145,7 @@ impl<E: Env> Node<E> {
         self.cuts().take(id, group)
     }
 
-    /// Drops the snapshots of a cut that nobody will take.
+    /// Drops an abandoned cut's snapshots.
     pub fn forget_cut(&self, id: CutId) {
         self.cuts().state.lock().wanted.remove(&id);
     }

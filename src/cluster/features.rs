@@ -51,8 +51,8 @@ impl<E: Env> ReplicaStore<E> {
         self.mark_for_first(usize::MAX, &from, &to)
     }
 
-    /// Declares the keys of further `features`, and marks the directory if the applied data has one. Call it before the
-    /// node starts.
+    /// Registers additional `features`, and writes the format marker for each one that appears in the applied data.
+    /// Must be called before the node starts.
     #[cfg(feature = "replicated")]
     pub(crate) fn watch_features(&self, features: &'static [FeatureKeys]) -> Result<()> {
         for FeatureKeys { range: (from, to), .. } in *self.feature_keys.get_or_init(|| features) {

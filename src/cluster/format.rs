@@ -46,17 +46,17 @@ pub use self::{
 };
 
 const VERSION: u8 = 1;
-/// Length of the prefix of an engine key, before the store key.
+/// Length of the generation prefix that precedes the store key in an engine key.
 pub const GENERATION_BYTES: usize = size_of::<u32>();
 /// The store key of the applied index.
 pub(crate) const APPLIED: &[u8] = b"\x00applied";
 /// The store key of the last cut.
 pub const CUT: &[u8] = b"\x00moment";
 
-/// A write of an entry.
+/// A single write within a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Write<'a> {
-    /// Sets the value of a key.
+    /// Sets a key to a value.
     Put(&'a [u8], &'a [u8]),
     /// Removes a key.
     Delete(&'a [u8]),
@@ -64,12 +64,12 @@ pub enum Write<'a> {
     DeleteRange(&'a [u8], Option<&'a [u8]>),
 }
 
-/// Begins the data of an entry.
+/// Returns an entry payload that contains no writes yet.
 pub fn begin_entry() -> Vec<u8> {
     vec![VERSION]
 }
 
-/// Appends a write to the data of an entry.
+/// Appends a write to an entry payload.
 pub fn put_write(out: &mut Vec<u8>, write: Write<'_>) {
     let (kind, key, value) = match write {
         Write::Put(key, value) => (1, key, value),
@@ -83,10 +83,10 @@ pub fn put_write(out: &mut Vec<u8>, write: Write<'_>) {
     out.extend_from_slice(value);
 }
 
-/// Lists the writes of an entry. A malformed write yields `None` and ends the list.
+/// Iterates over an entry's writes. A malformed write yields `None` and ends the iteration.
 pub fn writes(data: &[u8]) -> impl Iterator<Item = Option<Write<'_>>> {
     let mut from = Decoder::new(data);
-    // An entry without data is Raft's own.
+    // Raft's internal entries have an empty payload.
     let mut is_known = data.is_empty() || from.u8() == Some(VERSION);
     let mut is_over = false;
     std::iter::from_fn(move || {
@@ -100,7 +100,7 @@ pub fn writes(data: &[u8]) -> impl Iterator<Item = Option<Write<'_>>> {
     })
 }
 
-/// Encodes the entry of a cut.
+/// Encodes a cut marker entry.
 pub fn encode_cut(id: &CutId) -> Vec<u8> {
     let mut data = begin_entry();
     put_write(&mut data, Write::Put(CUT, id));
@@ -133,20 +133,20 @@ fn take_write<'a>(from: &mut Decoder<'a>) -> Option<Write<'a>> {
     }
 }
 
-/// Returns the engine key of a store key.
+/// Converts a store key to an engine key.
 pub fn engine_key(generation: Generation, store_key: &[u8]) -> Vec<u8> {
     [&generation.0.to_be_bytes(), store_key].concat()
 }
 
-/// Returns the exclusive end of a range of `generation` that has no end of its own.
+/// Returns the exclusive upper bound for engine keys in `generation`.
 ///
 /// # Panics
-/// `generation` is the last of 4 billion.
+/// Panics if `generation` is `u32::MAX`.
 pub fn engine_end(generation: Generation) -> Vec<u8> {
     generation.0.checked_add(1).expect("generation counter overflow").to_be_bytes().to_vec()
 }
 
-/// Returns the generation of an engine key, or `None` if it is malformed.
+/// Extracts the generation from an engine key. Returns `None` if the key is malformed.
 pub fn generation_of(engine_key: &[u8]) -> Option<Generation> {
     engine_key.first_chunk().map(|bytes| Generation(u32::from_be_bytes(*bytes)))
 }
@@ -156,17 +156,17 @@ pub fn applied_key(generation: Generation) -> Vec<u8> {
     engine_key(generation, APPLIED)
 }
 
-/// The applied index of a group, and its members as of that entry.
+/// A group's last applied entry, and its membership as of that entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied {
     /// The last applied entry.
     pub last: EntryId,
-    /// The members.
+    /// The membership as of `last`.
     pub members: Members,
 }
 
 impl Applied {
-    /// Returns the value that the engine stores.
+    /// Encodes the record for storage in the engine.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         put_u64(&mut out, self.last.index);
@@ -185,7 +185,7 @@ impl Applied {
         out
     }
 
-    /// Reads the value; `None` if a later version wrote it.
+    /// Decodes the record. Returns `None` if a newer version wrote it.
     pub fn decode(bytes: &[u8]) -> Option<Applied> {
         let mut from = Decoder::new(bytes);
         let last = EntryId { index: from.u64()?, term: from.u64()? };
@@ -206,12 +206,12 @@ impl Applied {
     }
 }
 
-/// Encodes the applied index of a group whose members are the nodes `1..=nodes`.
+/// Encodes the applied index for a group whose members are nodes `1..=nodes`.
 pub fn encode_applied(last: EntryId, nodes: u64) -> Vec<u8> {
     Applied { last, members: Members::initial(nodes) }.encode()
 }
 
-/// Decodes the applied index and the number of members; `None` if a later version wrote it.
+/// Decodes the applied index and member count. Returns `None` if a newer version wrote the record.
 pub fn decode_applied(bytes: &[u8]) -> Option<(EntryId, u64)> {
     Applied::decode(bytes).map(|applied| (applied.last, applied.members.roles().len() as u64))
 }

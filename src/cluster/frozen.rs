@@ -10,7 +10,7 @@ use crate::lsm::{Snapshot, Value};
 use crate::raft::Generation;
 use std::sync::Arc;
 
-/// A snapshot of the engine, and the writes that were still pending. It is read-only.
+/// A read-only engine snapshot, overlaid with the writes that were pending when it was taken.
 pub(super) struct Frozen<E: Env> {
     pub(super) data: Snapshot<E>,
     pub(super) generation: Generation,

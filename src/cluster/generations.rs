@@ -34,7 +34,7 @@ pub(super) struct ReceivedChunks {
 pub(super) struct GenerationTable {
     /// The highest generation ever used.
     pub(super) highest: Generation,
-    /// The generations that are current or being received. The flag is set before the first write to each.
+    /// The generations that are current or being received, each with a flag that is set before its first write.
     pub(super) live: BTreeMap<Generation, bool>,
 }
 
@@ -46,7 +46,7 @@ impl GenerationTable {
         GenerationTable { highest: last.map_or(first, |last| last.max(first)), live: BTreeMap::new() }
     }
 
-    /// Lists the ranges of keys between the live generations, up to the highest number.
+    /// Returns the key ranges that no live generation covers, up to and including the highest generation.
     pub(super) fn gaps(&self) -> impl Iterator<Item = Range<Vec<u8>>> + '_ {
         let ends =
             std::iter::once(Vec::new()).chain(self.live.keys().map(|generation| format::engine_end(*generation)));
@@ -57,7 +57,7 @@ impl GenerationTable {
     }
 }
 
-/// A snapshot of a generation, for another node.
+/// Reads a generation snapshot in chunks, for sending to another node.
 struct GenerationReader<E: Env> {
     data: Snapshot<E>,
     generation: Generation,
@@ -88,13 +88,13 @@ impl<E: Env> SnapshotReader for GenerationReader<E> {
     }
 }
 
-/// The engine needs no WAL, because the Raft log provides durability.
+/// Returns write options that skip syncing, because the Raft log provides durability.
 pub(super) fn buffered() -> WriteOptions {
     WriteOptions { durability: Some(Durability::Buffered) }
 }
 
 fn drop_keys<E: Env>(engine: &Engine<E>, range: Range<Vec<u8>>) -> Result<()> {
-    // Keys that cannot be read are dropped too.
+    // A read error counts as a non-empty range, so that unreadable keys are dropped too.
     if engine.range(range.clone()).next().is_some() {
         let mut batch = WriteBatch::new();
         batch.delete_range(range);
@@ -124,7 +124,7 @@ impl<E: Env> ReplicaStore<E> {
         self.numbers.lock().live.insert(generation, true);
     }
 
-    /// Drops the data that belongs to no group: copies that never became current, or are out of date.
+    /// Drops orphaned generations, which either never became current or have been superseded.
     pub(super) fn drop_dead_generations(&self) -> Result<()> {
         let numbers = self.numbers.lock().clone();
         for gap in numbers.gaps() {
@@ -147,7 +147,7 @@ impl<E: Env> ReplicaStore<E> {
         }
 
         match self.forget_generation(before) {
-            // The disk is full: the next start of the node drops the rest.
+            // The disk is full. The remaining keys are dropped at the next startup.
             Err(error) if error.is_transient() => Ok(()),
             forgotten => forgotten,
         }
@@ -179,7 +179,7 @@ impl<E: Env> ReplicaStore<E> {
             }
         }
 
-        // The smallest key after the last one.
+        // The next chunk starts at the immediate successor of the last key.
         let next: Option<Bytes> = entries.last().map(|(key, _)| [&key[GENERATION_BYTES..], &[0]].concat().into());
         let mut received = self.received.lock().remove(&generation).unwrap_or_default();
         received.entries.append(&mut entries);
@@ -206,12 +206,12 @@ impl<E: Env> ReplicaStore<E> {
         Ok(last)
     }
 
-    /// Like [`applied_to`](Self::applied_to), in a cluster of any size.
+    /// Like [`applied_to`](Self::applied_to), but does not validate the cluster size.
     pub(super) fn marked(&self, generation: Generation) -> Result<EntryId> {
         Ok(self.read_applied(generation)?.map_or(EntryId::default(), |applied| applied.last))
     }
 
-    /// Reads the applied index of `generation`, and the members.
+    /// Reads the applied index and membership stored in `generation`.
     pub(super) fn read_applied(&self, generation: Generation) -> Result<Option<Applied>> {
         let Some(stored) = self.engine.get(format::applied_key(generation))? else { return Ok(None) };
         let applied = Applied::decode(&stored);
@@ -246,7 +246,7 @@ mod tests {
         all.collect::<Result<Keys>>().unwrap().into_iter().filter(|(key, _)| key[0] != 0).collect()
     }
 
-    /// Applies an entry that sets one key of its own, and one shared by ten entries.
+    /// Applies an entry that sets one unique key and one key shared by ten entries.
     fn apply(store: &ReplicaStore<TestEnv>, index: u64) {
         let mut data = format::begin_entry();
         for key in [format!("{index:04}"), format!("{:04}", index / 10)] {
@@ -260,8 +260,8 @@ mod tests {
         entries.flat_map(keys).map(|(key, by)| (format!("{key:04}").into_bytes(), vec![by as u8; 100])).collect()
     }
 
-    /// Returns whether the data after a crash always matches the applied index that the store reports, for crashes at
-    /// many moments.
+    /// Simulates crashes at many points, and returns whether the recovered data always matches the recovered applied
+    /// index.
     fn crashes_leave_a_prefix(bug: Option<&'static str>) -> bool {
         let env = TestEnv::below();
         if let Some(bug) = bug {
@@ -282,7 +282,7 @@ mod tests {
             let applied = left.applied(Generation::FIRST).unwrap().index;
             assert!(
                 durable <= applied.max(100) && applied <= index,
-                "{durable} is sure, {applied} of {index} is there"
+                "recovered up to entry {applied} of {index}, but {durable} was durable"
             );
             keys(&left, Generation::FIRST) == model(100..=applied)
         })
@@ -294,7 +294,7 @@ mod tests {
         assert!(!crashes_leave_a_prefix(Some("raft_applied_apart")));
     }
 
-    /// Returns whether a crash always leaves the members as of the applied index, when each entry changes them.
+    /// Changes the membership in every entry, and returns whether it always matches the applied index after a crash.
     fn crashes_keep_members(bug: Option<&'static str>) -> bool {
         let env = TestEnv::below();
         if let Some(bug) = bug {
@@ -319,7 +319,8 @@ mod tests {
         assert!(!crashes_keep_members(Some("raft_members_apart_from_applied")));
     }
 
-    /// Copies the data of one store to another, which has old data and half a copy. Then both go on.
+    /// Restores a snapshot into a store that holds stale data and a partial snapshot, applies more entries, and returns
+    /// whether the result matches the source.
     fn copy(bug: Option<&'static str>) -> bool {
         let from = open(&TestEnv::below());
         let env = TestEnv::below();
@@ -351,7 +352,7 @@ mod tests {
         }
 
         assert_eq!(to.applied(generation).unwrap(), EntryId { index: 299, term: 2 });
-        // A crash before the log names the copy leaves the old data, and one after it the new data.
+        // A crash recovers the old data until the log references the new generation, and the new data afterward.
         for (named, last) in [(Generation::FIRST, 149), (generation, 299)] {
             let crashed = open(&env.fork_durable());
             crashed.switch_to(named).unwrap();
@@ -359,7 +360,7 @@ mod tests {
             let applied = crashed.applied(named).unwrap().index;
             assert!(applied <= last && (named == Generation::FIRST || applied == last));
             assert_eq!(crashed.engine.iter().count(), keys(&crashed, named).len() + usize::from(applied > 0));
-            assert!(crashed.new_life() > generation, "what was dropped may come back");
+            assert!(crashed.new_life() > generation, "dropped generations must not be reused");
         }
 
         to.switch_to(generation).unwrap();

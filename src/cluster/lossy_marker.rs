@@ -37,7 +37,7 @@ pub fn has_tables_of_node<E: Env>(env: &E, dir: &Path) -> bool {
 /// Repairs a [node's tables](has_tables_of_node), and marks them lossy if entries are dropped.
 ///
 /// # Errors
-/// As [`repair`](crate::repair).
+/// Same as [`repair`](crate::repair).
 pub fn repair_tables_of_node<E: Env>(env: &E, dir: &Path, options: RepairOptions) -> Result<RepairReport> {
     if options.dry_run || is_lossy(env, dir) {
         return repair_in(env, dir, options);

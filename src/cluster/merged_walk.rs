@@ -12,26 +12,26 @@ use std::cmp::Ordering;
 
 /// A key with its new value, or a deletion.
 pub(super) type Changed = (Bytes, Option<Bytes>);
-/// A deleted range: its first key, and its exclusive end.
+/// A deleted range, as an inclusive start and an exclusive end.
 pub(super) type Deleted = (Bytes, Option<Bytes>);
 
 /// A cursor over the engine with pending writes layered on top. The default is empty.
 #[derive(Default)]
 pub(super) struct MergedWalk {
-    /// The engine's key prefix and its cursor.
+    /// The generation that prefixes the keys in `stored`.
     generation: Option<Generation>,
     stored: Option<Cursor>,
-    /// In the direction of the walk.
+    /// Pending point writes, sorted in scan order.
     changed: Vec<Changed>,
-    /// The index of the first of `changed` that lies ahead.
+    /// Index of the first unconsumed write in `changed`.
     next: usize,
-    /// These ranges hide stored keys.
+    /// Pending range deletions, which hide stored keys.
     deleted: Vec<Deleted>,
     backward: bool,
     at: Source,
 }
 
-/// The side that has the current entry.
+/// The source that supplies the current entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Source {
     #[default]
@@ -41,7 +41,7 @@ enum Source {
 }
 
 impl MergedWalk {
-    /// Starts a walk over `stored`, with `changed` on top, and without the ranges in `deleted`.
+    /// Starts a scan that overlays `changed` on `stored` and skips stored keys in the `deleted` ranges.
     pub(super) fn begin(
         (generation, mut stored): (Generation, Cursor),
         changed: Vec<Changed>,
@@ -80,7 +80,7 @@ impl MergedWalk {
         if self.backward { cursor.prev() } else { cursor.next() }
     }
 
-    /// Moves the engine's side past deleted ranges.
+    /// Advances the engine cursor past deleted ranges.
     fn skip_deleted(&mut self) -> Result<()> {
         while let Some(key) = self.stored_key() {
             let covers = |(from, to): &&Deleted| **from <= *key && to.as_ref().is_none_or(|to| *key < **to);
@@ -102,7 +102,7 @@ impl MergedWalk {
         Ok(())
     }
 
-    /// Finds the current entry: the next one of either side.
+    /// Positions the scan on the next live entry from either source.
     fn settle(&mut self) -> Result<()> {
         loop {
             self.skip_deleted()?;

@@ -66,7 +66,7 @@ pub(crate) use replica::PositionedWrites;
 pub use replica::ReplicaStore;
 pub use stopped::{Latest, Stopped, find_node};
 
-/// Bugs that a test can switch on in this layer, each with its effect.
+/// Planted bugs that tests can enable in this layer, with a description of each.
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("cluster_copy_dropped_early", "a node drops its copy of a group while it is still a voter there (D16)"),
     ("cluster_generation_reused", "two generations on a node get the same number"),

@@ -33,13 +33,13 @@ use std::time::Duration;
 #[cfg(doc)]
 use crate::raft::Confirmation;
 
-/// Marks databases that must be reopened.
+/// Sentinel for `Group::served` when the databases must be reopened.
 const NEEDS_REOPEN: u64 = u64::MAX;
 /// The Raft log's subdirectory within the engine directory.
 pub(crate) const LOG_DIR: &str = "raft";
-/// Delay before another attempt to open the databases of a group.
+/// Delay before retrying after a group's databases fail to open.
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
-/// The longest time that a closing node waits for others to take over.
+/// How long a node that is shutting down waits for its leadership transfers.
 const LEAVE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A cluster node, which hosts replicas and serves the databases of the groups that it leads.
@@ -53,14 +53,14 @@ pub struct Node<E: Env> {
     prepare: OnceLock<Box<Prepare<E>>>,
 }
 
-/// Reads further state from the databases of a group before this node serves them.
+/// A hook that loads extra state from a group's databases before this node serves them.
 type Prepare<E> = dyn Fn(&Databases<E>) -> Result<()> + Send + Sync;
 
 struct Group<E: Env> {
     store: Arc<ReplicaStore<E>>,
     /// The term for which the databases were opened, 0 for none.
     served: AtomicU64,
-    /// The last term in which corruption prevented them from opening.
+    /// The last term in which corruption prevented the databases from opening.
     unopened: AtomicU64,
 }
 
@@ -89,7 +89,7 @@ impl<E: Env> Node<E> {
     /// [begin](Self::begin). The deferred groups may be absent from the directory; see [`raft::Node::open_with`].
     ///
     /// # Errors
-    /// As [`open`](Self::open).
+    /// Same as [`open`](Self::open).
     pub fn open_with_later(
         env: E,
         dir: &Path,
@@ -134,7 +134,7 @@ impl<E: Env> Node<E> {
     /// Sets a hook that loads extra state from a group's databases after this node becomes leader and before it serves.
     ///
     /// # Panics
-    /// There is one already.
+    /// Panics if a hook is already set.
     pub fn before_serving(&self, prepare: impl Fn(&Databases<E>) -> Result<()> + Send + Sync + 'static) {
         assert!(self.prepare.set(Box::new(prepare)).is_ok(), "`before_serving` may be called only once");
     }
@@ -155,14 +155,14 @@ impl<E: Env> Node<E> {
         &self.raft
     }
 
-    /// Returns the term in which this node leads a group that corruption prevents it from serving.
+    /// Returns the leader term if this node leads the group but cannot serve it because of corruption.
     #[cfg(feature = "replicated")]
     pub(super) fn unopened(&self, group: usize) -> Option<LeaderTerm> {
         let unopened = self.groups[group].unopened.load(Ordering::Relaxed);
         self.raft.lead(GroupId::at(group)).filter(|lead| lead.0 == unopened && self.lead(group).is_none())
     }
 
-    /// Returns the engine with the data of all groups, for its statistics.
+    /// Returns the engine shared by all groups, for reading statistics.
     pub fn engine(&self) -> &Engine<E> {
         &self.engine
     }
@@ -184,7 +184,7 @@ impl<E: Env> Node<E> {
         self.lead(group).map(|lead| (lead, pin))
     }
 
-    /// Reports that the process of another node has ended; see [`raft::Node::node_ended`].
+    /// Reports that a peer's process has exited; see [`raft::Node::node_ended`].
     #[doc(hidden)]
     pub fn node_ended(&self, node: NodeId) {
         self.raft.node_ended(node);
@@ -195,14 +195,14 @@ impl<E: Env> Node<E> {
         self.raft.lead(GroupId::at(group)) == Some(lead)
     }
 
-    /// Returns the leader of a group, if it is known here; none while this node transfers the leadership.
+    /// Returns the group's leader, or `None` if it is unknown or this node is transferring leadership.
     pub fn leader(&self, group: usize) -> Option<NodeId> {
         let id = GroupId::at(group);
         let leader = self.raft.leader(id)?;
         if self.raft.is_transferring(id) { None } else { Some(leader) }
     }
 
-    /// Returns the latest term of a group known here.
+    /// Returns the latest term that this node has seen for the group.
     pub fn term(&self, group: usize) -> u64 {
         self.raft.term(GroupId::at(group))
     }
@@ -217,7 +217,7 @@ impl<E: Env> Node<E> {
         self.raft.progress(GroupId::at(group))
     }
 
-    /// Returns how many other nodes have everything up to an entry of a group on disk; see [`raft::Node::copies`].
+    /// Returns how many peers have persisted the group's log up to `index`; see [`raft::Node::copies`].
     pub fn copies(&self, group: usize, index: u64) -> usize {
         self.raft.copies(GroupId::at(group), index)
     }
@@ -227,27 +227,27 @@ impl<E: Env> Node<E> {
         self.raft.begin(GroupId::at(group));
     }
 
-    /// Returns whether a group has begun on this node.
+    /// Returns whether the group has started on this node.
     pub fn has_begun(&self, group: usize) -> bool {
         self.raft.has_begun(GroupId::at(group))
     }
 
-    /// Returns the members of a group; see [`raft::Node::members`].
+    /// Returns the group's membership; see [`raft::Node::members`].
     pub fn members(&self, group: usize) -> Members {
         self.raft.members(GroupId::at(group))
     }
 
-    /// Returns this node's replica of a group.
+    /// Returns this node's replica ID in the group.
     pub fn replica(&self, group: usize) -> ReplicaId {
         self.raft.replica(GroupId::at(group))
     }
 
-    /// Replaces this node's replica of a group by an empty one; see [`raft::Node::renew`].
+    /// Replaces the group's local replica with an empty one; see [`raft::Node::renew`].
     pub fn renew(&self, group: usize, replica: ReplicaId) {
         self.raft.renew(GroupId::at(group), replica);
     }
 
-    /// Sets the replicas that a group should have; see [`raft::Node::set_target`].
+    /// Sets the group's target membership; see [`raft::Node::set_target`].
     pub fn set_target(&self, group: usize, target: impl Into<TargetMembership>) {
         self.raft.set_target(GroupId::at(group), target);
     }
@@ -257,7 +257,7 @@ impl<E: Env> Node<E> {
         self.raft.settled(GroupId::at(group))
     }
 
-    /// Returns the permanent number of this node's log; see [`raft::Node::identity`].
+    /// Returns this node's permanent log identity; see [`raft::Node::identity`].
     pub fn identity(&self) -> u64 {
         self.raft.identity()
     }
@@ -267,19 +267,19 @@ impl<E: Env> Node<E> {
         self.raft.is_new()
     }
 
-    /// Returns whether the replica of a group is recovering; see [`raft::Node::is_recovering`].
+    /// Returns whether the group's local replica is recovering; see [`raft::Node::is_recovering`].
     #[doc(hidden)]
     pub fn is_recovering(&self, group: usize) -> bool {
         self.raft.is_recovering(GroupId::at(group))
     }
 
-    /// Returns whether no group has an entry here, so that the directory holds nothing that was acknowledged.
+    /// Returns whether every group's log is empty, in which case the directory holds no acknowledged writes.
     #[doc(hidden)]
     pub fn is_empty(&self) -> bool {
         (0..self.groups()).all(|group| self.progress(group).1 <= raft::BASE.index)
     }
 
-    /// Returns whether this node knows of an election in a group.
+    /// Returns whether this node has seen an election in the group.
     #[doc(hidden)]
     pub fn has_had_election(&self, group: usize) -> bool {
         self.term(group) > raft::BASE.term
@@ -290,7 +290,7 @@ impl<E: Env> Node<E> {
         self.raft.receive(message)
     }
 
-    /// Asks for confirmation of everything written and read under `lead` of a group before this call.
+    /// Requests confirmation of all reads and writes made so far in the group during term `lead`.
     pub fn ask(&self, group: usize, lead: LeaderTerm, answer: OnConfirmed) {
         self.raft.confirm(GroupId::at(group), lead, answer);
     }
@@ -328,7 +328,7 @@ impl<E: Env> Node<E> {
 
         match begun {
             Ok(()) => served.store(lead.0, Ordering::Release),
-            // Another node gets the leadership, or a later attempt succeeds.
+            // Not fatal: either leadership moves to another node or a retry succeeds.
             Err(error) if error.is_repairable() => self.groups[group].unopened.store(lead.0, Ordering::Relaxed),
             Err(error) if self.raft.lead(id) == Some(lead) => return Err(error),
             Err(_) => {}
@@ -341,7 +341,7 @@ impl<E: Env> Node<E> {
     /// and when the node stops, in which case [`failure`](Self::failure) gives the reason.
     ///
     /// # Errors
-    /// The system cannot start another thread.
+    /// Fails if a thread cannot be spawned.
     pub fn start(
         self: &Arc<Self>,
         databases: Vec<Arc<Databases<E>>>,
@@ -361,7 +361,7 @@ impl<E: Env> Node<E> {
         self.spawn("aikv-lead", "opens the databases", move |node| node.run_follow(&databases, &*changed))
     }
 
-    /// Starts a thread. If it fails, the node ends.
+    /// Spawns a thread that stops the node if it fails or panics.
     fn spawn(
         self: &Arc<Self>,
         name: &'static str,
@@ -377,7 +377,7 @@ impl<E: Env> Node<E> {
         Ok(())
     }
 
-    /// Records why the node had to stop.
+    /// On an error, records it as the failure cause and stops the node.
     fn note(&self, ended: Result<()>) {
         if let Err(error) = ended {
             self.failure.lock().get_or_insert(error);
@@ -414,7 +414,7 @@ impl<E: Env> Node<E> {
         }
     }
 
-    /// Returns whether the node has stopped taking part.
+    /// Returns whether the node has stopped participating in the cluster.
     pub fn has_ended(&self) -> bool {
         self.raft.has_ended()
     }
@@ -429,7 +429,7 @@ impl<E: Env> Node<E> {
         self.raft.transfer_leads(LEAVE_TIMEOUT);
     }
 
-    /// Stops taking part at once, as in a crash.
+    /// Stops the node immediately, simulating a crash.
     #[cfg(all(test, feature = "server"))]
     pub(crate) fn halt(&self) {
         self.raft.close();

@@ -23,11 +23,11 @@ pub(crate) struct DamageSurvey {
     /// The corrupt tables, each with the highest generation at the time of discovery. An unbounded range tombstone
     /// hides nothing beyond that generation.
     tables: BTreeMap<u64, Generation>,
-    /// The live generations in them.
+    /// The live generations that have keys in corrupt tables.
     pub(crate) generations: BTreeSet<Generation>,
     /// The generations whose corruption was confirmed by a second read after a delay.
     confirmed: BTreeSet<Generation>,
-    /// The tables without any live generation.
+    /// The corrupt tables that no longer overlap a live generation.
     replaced: Vec<u64>,
     /// Replaced tables that older snapshots still read, and the sequence number at which their keys were deleted.
     deleted: Option<(Vec<u64>, SeqNum)>,
@@ -48,8 +48,8 @@ impl DamageSurvey {
         (0..node.groups()).filter(|group| self.generations.contains(&node.store(*group).generation())).count()
     }
 
-    /// Refreshes the survey from the engine's corruption flags. It first rechecks what the previous call found, so
-    /// leave a delay between calls. Blocks.
+    /// Refreshes the survey from the engine's corruption flags. Leave a delay between calls, because each one rechecks
+    /// the previous findings. Blocks on disk I/O.
     pub(crate) fn update<E: Env>(&mut self, node: &Node<E>) {
         let before = std::mem::take(self);
         if before.generations != before.confirmed {
@@ -104,7 +104,7 @@ impl DamageSurvey {
         self.generations.iter().map(bytes).sum()
     }
 
-    /// Drops the tables that are replaced, unless a snapshot still reads them. Blocks on disk I/O.
+    /// Drops the replaced tables, unless a snapshot is still reading them. Blocks on disk I/O.
     pub(crate) fn drop_replaced<E: Env>(&mut self, node: &Node<E>) -> Result<()> {
         if self.deleted.is_none() && !self.replaced.is_empty() {
             // Delete dead generations again, because their tombstones may be in the tables being dropped.

@@ -49,7 +49,7 @@ use std::sync::{Arc, OnceLock};
 const PENDING_BYTES_MAX: usize = 512 << 20;
 /// Maximum batch size, which limits a single value, transaction or script.
 const BATCH_BYTES_MAX: usize = 120 << 20;
-/// A batch that would make an entry longer than this starts a new one.
+/// Target entry size. A batch that would exceed it goes into a new entry.
 const ENTRY_BYTES: usize = 16 << 20;
 
 /// A group's replicated store, which layers the leader's uncommitted writes over the engine.
@@ -60,20 +60,20 @@ pub struct ReplicaStore<E: Env> {
     pub(super) numbers: Arc<Mutex<E, GenerationTable>>,
     pub(super) received: Mutex<E, BTreeMap<Generation, ReceivedChunks>>,
     pub(super) flushed: Mutex<E, FlushedIndex>,
-    /// The index of the group.
+    /// The group index.
     pub(super) group: usize,
-    /// The number of groups on the engine.
+    /// Number of groups that share the engine.
     pub(super) groups: usize,
-    /// The memory of the group's log.
+    /// Memory used by the group's log.
     pub(super) log_bytes: AtomicUsize,
-    /// The group holds cluster metadata. Its entries are rare and urgent, so write stalls do not defer them.
+    /// Whether the group holds cluster metadata. Its entries are rare and urgent, so they bypass write stalls.
     pub(super) is_deferred: bool,
     pub(super) cuts: Arc<Cuts<E>>,
     pub(crate) on_applied: OnceLock<Box<OnApplied>>,
     pub(super) feature_keys: OnceLock<&'static [FeatureKeys]>,
-    /// The index that the next proposed entry gets, while this node leads.
+    /// The index of the next proposed entry. Only valid while this node is the leader.
     pub(super) next_index: AtomicU64,
-    /// Batches may embed their log positions. If so, `next_index` changes only under the pending writes lock.
+    /// Whether batches may embed their log positions. If so, `next_index` changes only while `pending` is locked.
     embeds_positions: AtomicBool,
     pending: RwLock<E, Pending>,
 }
@@ -84,7 +84,7 @@ type OnApplied = dyn Fn(u64, &[Entry]) + Send + Sync;
 
 /// A batch's final writes, whose contents depend on its log position.
 pub(crate) struct PositionedWrites<'a> {
-    /// Upper bound on their size.
+    /// Upper bound on the size of the added writes.
     pub(crate) bytes_max: usize,
     /// Adds the writes, given the entry's index and the number of earlier writes in it. It runs under a lock and must
     /// not use the store.
@@ -99,14 +99,14 @@ enum Phase {
     Lost,
 }
 
-/// The new value of a key, or its deletion, and the batch that wrote it.
+/// A key's pending value (`None` for a deletion), tagged with the batch that wrote it.
 #[derive(Clone)]
 struct PendingValue {
     batch: u64,
     value: Option<Bytes>,
 }
 
-/// A deleted range. It hides keys of the engine and of older pending writes.
+/// A pending range deletion, which hides both stored keys and older pending writes.
 #[derive(Clone)]
 struct DeletedRange {
     batch: u64,
@@ -120,7 +120,7 @@ impl DeletedRange {
     }
 }
 
-/// An entry that is being filled.
+/// An entry that has not been proposed yet.
 #[derive(Default)]
 struct Staged {
     data: Vec<u8>,
@@ -129,11 +129,11 @@ struct Staged {
     writes: u32,
     /// The entry's index, if its writes embed it.
     index: Option<u64>,
-    /// The entry is a cut marker and accepts no other writes.
+    /// Whether the entry is a cut marker, which accepts no other writes.
     is_cut: bool,
 }
 
-/// An entry that was proposed, and is not applied yet.
+/// An entry that has been proposed but not yet applied.
 struct Proposed {
     last_batch: u64,
     bytes: usize,
@@ -143,7 +143,7 @@ struct Proposed {
 #[derive(Default)]
 pub(super) struct Pending {
     phase: Phase,
-    /// The last leadership that was lost.
+    /// The most recent term in which this node lost leadership.
     ended: LeaderTerm,
     batch: u64,
     new: BTreeMap<Bytes, PendingValue>,
@@ -151,12 +151,12 @@ pub(super) struct Pending {
     staged: VecDeque<Staged>,
     proposed: VecDeque<Proposed>,
     bytes: usize,
-    /// The error that writes get while the nodes have no space for more.
+    /// The error to return for writes while the cluster is out of disk space.
     full: Option<Error>,
 }
 
 impl Pending {
-    /// Overlays the writes in `entries`, for reading a stopped node. Returns false if a later version wrote one.
+    /// Overlays the writes in `entries`, for reading a stopped node. Returns false if an entry uses a newer format.
     pub(super) fn overlay(&mut self, entries: &[Entry]) -> bool {
         for write in entries.iter().flat_map(|entry| format::writes(&entry.data)) {
             let Some(write) = write else { return false };
@@ -169,8 +169,8 @@ impl Pending {
         *self = Pending { phase, ended: self.ended, full: self.full.take(), ..Pending::default() };
     }
 
-    /// As [`begin`](Self::begin) with a planted bug: the writes of the previous leadership survive, and are proposed
-    /// again if `repeats`.
+    /// Planted-bug variant of [`begin`](Self::begin) that keeps the previous term's writes, and proposes them again if
+    /// `repeats` is set.
     fn begin_with_old(&mut self, phase: Phase, repeats: bool) {
         let new = std::mem::take(&mut self.new);
         let batch = self.batch;
@@ -198,13 +198,13 @@ impl Pending {
                 self.new.insert(Bytes::copy_from_slice(key), PendingValue { batch, value: None });
             }
             Write::DeleteRange(from, to) => {
-                let gone =
+                let range =
                     DeletedRange { batch, from: Bytes::copy_from_slice(from), to: to.map(Bytes::copy_from_slice) };
                 let covered: Vec<Bytes> = between(&self.new, from, to).map(|(key, _)| key.clone()).collect();
                 for key in &covered {
                     self.new.remove(key);
                 }
-                self.gone.push(gone);
+                self.gone.push(range);
             }
         }
     }
@@ -213,22 +213,22 @@ impl Pending {
         self.new.is_empty() && self.gone.is_empty()
     }
 
-    /// Looks up a key in the pending writes: none, a deletion, or its value.
+    /// Looks up `key` in the pending writes. Returns `None` if none affects it, and `Some(None)` if it was deleted.
     pub(super) fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
         if let Some(new) = self.new.get(key) {
             return Some(new.value.clone());
         }
-        self.gone.iter().any(|gone| gone.covers(key)).then_some(None)
+        self.gone.iter().any(|range| range.covers(key)).then_some(None)
     }
 
-    /// Lists the pending changes in `from..to`, in the direction of a walk.
+    /// Returns the pending point writes within `from..to` in scan order, along with all pending range deletions.
     pub(super) fn changes(&self, from: &[u8], to: &[u8], backward: bool) -> (Vec<Changed>, Vec<Deleted>) {
         let changed = between(&self.new, from, Some(to)).map(|(key, new)| (key.clone(), new.value.clone()));
         let changed = if backward { changed.rev().collect() } else { changed.collect() };
-        (changed, self.gone.iter().map(|gone| (gone.from.clone(), gone.to.clone())).collect())
+        (changed, self.gone.iter().map(|range| (range.from.clone(), range.to.clone())).collect())
     }
 
-    /// Drops the writes of the oldest proposed entry, which the engine has applied.
+    /// Discards the oldest proposed entry's pending writes, now that they are in the engine.
     fn applied(&mut self, entry: &Entry) {
         let proposed = self.proposed.pop_front().expect("a leader applies its entries in proposal order");
         assert!(
@@ -245,11 +245,11 @@ impl Pending {
                 self.new.remove(key);
             }
         }
-        self.gone.retain(|gone| gone.batch > last);
+        self.gone.retain(|range| range.batch > last);
     }
 }
 
-/// Lists entries in `from..to`, or to the end.
+/// Iterates over the entries in `from..to`. The range is unbounded if `to` is `None`.
 fn between<'n>(
     new: &'n BTreeMap<Bytes, PendingValue>,
     from: &[u8],
@@ -301,7 +301,7 @@ impl<E: Env> ReplicaStore<E> {
         self.begin_phase(&mut pending, phase);
     }
 
-    /// Ends a leadership, even one that has not begun here yet.
+    /// Ends leader term `lead`, even if the store has not started it yet.
     pub(super) fn end(&self, lead: LeaderTerm) {
         let mut pending = self.pending.write();
         pending.ended = pending.ended.max(lead);
@@ -324,30 +324,30 @@ impl<E: Env> ReplicaStore<E> {
         if pending.overlay(entries) { Ok(()) } else { Err(self.damaged("log entry written by a newer version")) }
     }
 
-    /// Takes a snapshot of the data as this node has applied it, whichever node leads.
+    /// Takes a snapshot of the locally applied data. Works on both leaders and followers.
     pub fn applied_data(&self) -> Arc<dyn Store> {
         loop {
             let generation = self.generation();
             let data = self.engine.snapshot();
-            // Otherwise a snapshot has replaced this generation in the meantime.
+            // Retry if a Raft snapshot replaced the generation in the meantime.
             if generation == self.generation() {
                 return Arc::new(Frozen { data, generation, pending: Pending::default() });
             }
         }
     }
 
-    /// Refuses writes with this error, or accepts them again.
+    /// Starts rejecting writes if `room` is an error, and resumes accepting them otherwise.
     pub(super) fn note_room(&self, room: Result<()>) {
         self.pending.write().full = room.err();
     }
 
-    /// Fails while the nodes have no space for writes without a range delete.
+    /// Fails while the cluster is out of disk space, when only batches with a range deletion are accepted.
     #[cfg(feature = "replicated")]
     pub(crate) fn check_room(&self) -> Result<()> {
         self.pending.read().full.clone().map_or(Ok(()), Err)
     }
 
-    /// Returns the memory of the group's log, as of the last tick.
+    /// Returns the memory used by the group's log as of the last tick.
     #[doc(hidden)]
     pub fn log_memory_bytes(&self) -> usize {
         self.log_bytes.load(Ordering::Relaxed)
@@ -358,14 +358,14 @@ impl<E: Env> ReplicaStore<E> {
         self.pending.read().bytes
     }
 
-    /// Returns whether the engine cannot flush for lack of space. The log may still have some.
+    /// Returns whether the engine lacks the disk space to flush. Log appends may still succeed.
     #[cfg(feature = "replicated")]
     pub(crate) fn lacks_space(&self) -> bool {
         self.engine.lacks_space()
     }
 
-    /// Stages the entry of a cut. Returns false if the group may have that cut already, or the node does not lead any
-    /// more or has no space.
+    /// Stages a cut marker. Returns false if the group may already have this marker, or if the node has lost leadership
+    /// or is out of disk space.
     pub(super) fn stage_cut(&self, lead: LeaderTerm, id: &CutId) -> bool {
         if !self.get(format::CUT).is_ok_and(|last| last.as_deref() != Some(id)) {
             return false;
@@ -422,7 +422,8 @@ impl<E: Env> ReplicaStore<E> {
         true
     }
 
-    /// Fails unless the node still has `lead`. If it has, all reads since that leadership began have seen its data.
+    /// Fails unless this node is still the leader in term `lead`. Success implies that all reads since that term began
+    /// saw its data.
     #[cfg(feature = "replicated")]
     pub(crate) fn check_lead(&self, lead: LeaderTerm) -> Result<()> {
         planted!(self.engine.env(), "replicated_writes_under_later_lead" => if self.is_leading() { return Ok(()) });
@@ -445,7 +446,7 @@ impl<E: Env> ReplicaStore<E> {
         if let Some(full) = &pending.full
             && !writes.iter().any(|write| write.kind == ValueKind::RangeDelete)
         {
-            // A range deletion is short and frees space, so it passes.
+            // Batches with a range deletion are exempt, because it is small and frees space.
             return Err(full.clone());
         }
 
@@ -497,7 +498,7 @@ impl<E: Env> ReplicaStore<E> {
         Ok(Position(batch))
     }
 
-    /// Returns whether the node leads.
+    /// Returns whether this node is the leader.
     pub(super) fn is_leading(&self) -> bool {
         matches!(self.pending.read().phase, Phase::Leading(_))
     }
@@ -560,7 +561,8 @@ impl<E: Env> Store for ReplicaStore<E> {
                 Phase::Leading(_) => {}
             }
             let (changed, deleted) = pending.changes(from, to, backward);
-            // The scan sees the engine as it is here. Entries applied later are still among the pending writes.
+            // The scan pins the current engine state. Entries applied after this point are covered by the pending
+            // writes copied above.
             let generation = self.generation();
             let stored = self.engine.scan(format::engine_key(generation, from), format::engine_key(generation, to));
             (changed, deleted, (generation, stored))
@@ -582,7 +584,7 @@ impl<E: Env> Store for ReplicaStore<E> {
         self.stage(None, writes, None)
     }
 
-    /// Returns at once. Replies wait for a majority instead, by [`Node::ask`](super::Node::ask).
+    /// Does nothing, because replies wait for a quorum through [`Node::ask`](super::Node::ask) instead.
     fn sync_to(&self, _: Position) -> Result<()> {
         Ok(())
     }

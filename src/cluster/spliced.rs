@@ -9,11 +9,11 @@ use crate::command::store::{FixedStore, Store, Walk};
 use crate::lsm::Value;
 use std::sync::Arc;
 
-/// The copies, of which there is at least one.
+/// A read-only store over one or more identical replicas.
 pub(super) struct SplicedStore(pub(super) Vec<Arc<dyn Store>>);
 
 impl SplicedStore {
-    /// Returns the result of the first copy that can be read, or else the first error.
+    /// Runs `read` on the first replica, falling back to the others on corruption. Returns the first error if all fail.
     fn read_from_any<'s, T>(&'s self, read: impl Fn(&'s dyn Store) -> Result<T>) -> Result<T> {
         let (first, others) = self.0.split_first().expect("there is at least one replica");
         match read(&**first) {
@@ -24,7 +24,7 @@ impl SplicedStore {
         }
     }
 
-    /// Begins a walk in a copy that can read its first entry.
+    /// Starts a scan on a replica where the first entry is readable.
     fn begin(&self, from: &[u8], to: &[u8], backward: bool) -> Result<Box<dyn Walk + '_>> {
         self.read_from_any(|copy| {
             let walk = copy.walk(from, to, backward)?;
@@ -56,7 +56,7 @@ impl FixedStore for SplicedStore {
 struct SplicedWalk<'s> {
     store: &'s SplicedStore,
     walk: Box<dyn Walk + 's>,
-    /// The range that is left.
+    /// The range that remains to be scanned.
     from: Vec<u8>,
     to: Vec<u8>,
     backward: bool,
@@ -75,7 +75,7 @@ impl SplicedWalk<'_> {
     }
 }
 
-/// Sets a bound of a range to `key`, or to the smallest key after it.
+/// Sets `bound` to `key`, or to its immediate successor if `is_after` is set.
 fn set_bound(bound: &mut Vec<u8>, key: &[u8], is_after: bool) {
     bound.clear();
     bound.extend_from_slice(key);

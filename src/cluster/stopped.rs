@@ -33,20 +33,20 @@ pub struct Stopped<E: Env> {
     log: StoppedLog<E>,
     /// The node's replica of each group, if it has one.
     groups: Vec<Option<GroupCopy<E>>>,
-    /// How many of them have slots.
+    /// Number of data groups, which are those that own slots.
     with_slots: usize,
-    /// The cluster ID, if it has metadata.
+    /// The cluster ID, if the node has metadata.
     cluster: Option<u64>,
     lacks_past: bool,
-    /// A repair has dropped entries of its tables.
+    /// Whether a repair has dropped entries from the node's tables.
     is_lossy: bool,
 }
 
 /// One group's replica.
 struct GroupCopy<E: Env> {
-    /// The data with all entries of the log.
+    /// The applied data, overlaid with the remaining log entries.
     store: Arc<ReplicaStore<E>>,
-    /// The last entry in the engine, and the last one in the log.
+    /// Index of the last entry applied to the engine. The log continues up to `last`.
     applied: u64,
     last: EntryId,
 }
@@ -55,7 +55,7 @@ struct GroupCopy<E: Env> {
 pub struct Latest {
     /// Snapshots of every group found on any node, and of the function libraries.
     pub moments: Vec<DatabaseSnapshot>,
-    /// The last entry of each group of slots, or `None` if no node has it.
+    /// Each data group's last entry, or `None` if no node hosts the group.
     pub last: Vec<Option<EntryId>>,
 }
 
@@ -64,7 +64,7 @@ fn groups_with_slots(groups: usize) -> usize {
     if matches!(groups, 2 | 33) { groups - 1 } else { groups }
 }
 
-/// Finds the data of a node in `dir`, which is the directory of its server or of the data itself.
+/// Locates a node's data, given either the server directory or the data directory itself.
 pub fn find_node<E: Env>(env: &E, dir: &Path) -> Option<PathBuf> {
     let is_node = |dir: &PathBuf| {
         let has = |name: &str| env.disk().open(&dir.join(name), OpenMode::Read).is_ok();
@@ -108,7 +108,7 @@ impl<E: Env> Stopped<E> {
     /// Takes a snapshot of the most up-to-date replica of each group found on `nodes`.
     ///
     /// # Errors
-    /// The nodes belong to different clusters, or the data cannot be read.
+    /// Fails if the nodes belong to different clusters or the data cannot be read.
     pub fn latest(nodes: &[Stopped<E>], now_ms: u64) -> Result<Latest> {
         Stopped::check_same_cluster(nodes)?;
         let with_slots = nodes.first().map_or(0, |node| node.with_slots);
@@ -126,7 +126,7 @@ impl<E: Env> Stopped<E> {
         Ok(latest)
     }
 
-    /// Returns the latest copy of a group with its last index, among those of `nodes` that have got all data.
+    /// Returns a group's most up-to-date replica and its last index, ignoring nodes that never finished catching up.
     #[cfg(feature = "replicated")]
     pub(crate) fn latest_store(nodes: &[Stopped<E>], group: usize) -> Result<Option<(Arc<dyn Store>, u64)>> {
         Stopped::check_same_cluster(nodes)?;
@@ -162,7 +162,7 @@ impl<E: Env> Stopped<E> {
 
         let mut entries = Vec::new();
         if *applied < base.index {
-            // Logs that have the same entry agree in all before it.
+            // By Raft's log matching property, logs that share an entry are identical up to that entry.
             if !own.has(base) {
                 return None;
             }

@@ -30,14 +30,14 @@ enum Op {
     Put(Vec<u8>, u8),
     Delete(Vec<u8>),
     DeleteRange(Vec<u8>, Option<Vec<u8>>),
-    /// Put the writes so far into one entry.
+    /// Proposes the staged writes as one entry.
     Propose,
-    /// Commit and apply the oldest entry.
+    /// Commits and applies the oldest entry.
     Apply,
     Walk(Vec<u8>, Vec<u8>, Option<Vec<u8>>),
 }
 
-/// Keys of databases; those that begin with 0 belong to the system.
+/// Generates database keys, avoiding the reserved 0 prefix.
 fn key() -> impl Strategy<Value = Vec<u8>> {
     vec(1u8..5, 1..3)
 }
@@ -151,7 +151,7 @@ fn a_deposed_leader_cannot_read_or_write() {
     assert!(put("b").is_err() && store.get(b"a").is_err() && store.walk(b"a", b"b", false).is_err());
     assert_eq!(store.staged(LeaderTerm(2)), None);
 
-    // The leadership ended before the databases were opened for it.
+    // Leadership is lost before the databases are opened for that term.
     store.lost(LeaderTerm(3));
     store.begin(Some(LeaderTerm(3)));
     assert!(put("b").is_err());
@@ -172,7 +172,7 @@ fn a_large_batch_is_taken_or_refused_for_what_it_is() {
     put(10 << 20).unwrap();
     put(100 << 20).unwrap();
     let refused = put(121 << 20).unwrap_err();
-    assert_eq!(*refused.kind(), ErrorKind::InvalidArgument, "no fault of the storage: {refused}");
+    assert_eq!(*refused.kind(), ErrorKind::InvalidArgument, "must not be a storage error: {refused}");
     let entries: Vec<usize> = std::iter::from_fn(|| store.staged(LeaderTerm(2))).map(|data| data.len() >> 20).collect();
     assert_eq!(entries, [10, 100], "each fits a message");
 }
@@ -257,7 +257,7 @@ fn failover_keeps_all_confirmed_writes() {
     net.0.set(nodes.iter().map(|(node, _)| node.clone()).collect()).unwrap();
     let count = |nodes: &[Served]| -> u64 { execute_somewhere(nodes, "incr count")[1..].trim_end().parse().unwrap() };
 
-    // A repeated command may have taken effect twice.
+    // A retried command may have taken effect twice.
     let last = (0..100).fold(0, |last, _| count(&nodes).max(last + 1));
     let leader = nodes.iter().position(|(node, _)| node.lead(1).is_some()).unwrap();
     let (gone, _) = nodes.remove(leader);
@@ -272,8 +272,8 @@ fn failover_keeps_all_confirmed_writes() {
     assert!(nodes.iter().all(|(node, _)| node.failure().is_none()));
 }
 
-/// Creates the data with which node `number` begins a cluster: `keys` keys in the second group.
-fn found(dir: &Path, number: u64, keys: usize) {
+/// Seeds node `number` with `keys` keys in the second group.
+fn seed_node(dir: &Path, number: u64, keys: usize) {
     let bootstrap = Bootstrap::begin(StdEnv, dir, Options::default(), 3).unwrap();
     let databases: Vec<Databases<StdEnv>> =
         (0..3).map(|group| Databases::open(bootstrap.store(group), 1).unwrap()).collect();
@@ -299,7 +299,7 @@ fn found(dir: &Path, number: u64, keys: usize) {
 fn a_cluster_begins_with_the_data_of_one_node() {
     const KEYS: usize = 1000;
     let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
-    found(dirs[1].path(), 2, KEYS);
+    seed_node(dirs[1].path(), 2, KEYS);
     let net = Calls::default();
     let open = |number: u64| serve(dirs[number as usize - 1].path(), number, &net);
     let mut nodes = vec![open(1), open(2), open(3)];
@@ -321,8 +321,8 @@ fn a_cluster_begins_with_the_data_of_one_node() {
 #[test]
 fn only_one_node_may_have_seed_data() {
     let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
-    found(dirs[0].path(), 1, 1);
-    found(dirs[1].path(), 2, 2);
+    seed_node(dirs[0].path(), 1, 1);
+    seed_node(dirs[1].path(), 2, 2);
     let net = Calls::default();
     let nodes: Vec<Served> = (1..4).map(|number| serve(dirs[number as usize - 1].path(), number, &net)).collect();
     net.0.set(nodes.iter().map(|(node, _)| node.clone()).collect()).unwrap();
@@ -339,8 +339,7 @@ fn only_one_node_may_have_seed_data() {
     }
 }
 
-/// Returns whether the snapshot of a cut has the entries before it, and none behind. A second entry of that cut does
-/// not count.
+/// Returns whether a cut's snapshot contains exactly the entries before its marker. A duplicate marker must be ignored.
 fn divides_a_batch(bug: &'static str) -> bool {
     const ID: CutId = [7; 16];
     let dir = tempfile::tempdir().unwrap();
@@ -359,7 +358,7 @@ fn divides_a_batch(bug: &'static str) -> bool {
     store.apply(&entries).unwrap();
     plant("");
 
-    // After a full disk, the caller repeats entries.
+    // The caller retries entries after a disk-full error.
     store.apply(&entries).unwrap();
     assert_eq!(store.applied(Generation::FIRST).unwrap().index, 5);
     let taken = store.cuts.take(ID, 0).unwrap();
@@ -372,7 +371,7 @@ fn a_cut_lies_between_two_entries() {
     assert!(!divides_a_batch("cluster_moment_in_batch"));
 }
 
-/// Writes a key at the leader of a group, and returns when the reply may leave.
+/// Writes a key on the group's leader and waits until the reply could be sent.
 fn put(node: &Node<StdEnv>, group: usize, key: &str) {
     let (sender, outcome) = mpsc::channel();
     let mut writes = WriteBatch::new();
@@ -385,8 +384,8 @@ fn put(node: &Node<StdEnv>, group: usize, key: &str) {
     }
 }
 
-/// Takes a cut while a client writes to the first group, and then to the second one, whose leader hears of the cut
-/// late. Returns whether the snapshots lack only the later write, or both; `None` if the nodes were too slow.
+/// Takes a cut while a client writes to the first group and then to the second, whose leader learns of the cut late.
+/// Returns false if the snapshots contain the later write without the earlier one, or `None` if marking timed out.
 fn has_no_gap(nodes: &[Arc<Node<StdEnv>>], id: CutId, bug: &'static str) -> Option<bool> {
     let mark = |node: &Node<StdEnv>| {
         let (sender, marked) = mpsc::channel();
@@ -427,7 +426,7 @@ fn has_no_gap(nodes: &[Arc<Node<StdEnv>>], id: CutId, bug: &'static str) -> Opti
         return None;
     }
 
-    assert!(nodes.iter().all(|node| mark(node).is_empty()), "a late question marks no group again");
+    assert!(nodes.iter().all(|node| mark(node).is_empty()), "a late request must not mark a group twice");
     let has = |group: usize| loop {
         match nodes[2].take_cut(id, group) {
             Some(taken) => break taken.get(format!("{id:?}").as_bytes()).unwrap().is_some(),

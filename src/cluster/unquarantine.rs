@@ -28,7 +28,7 @@ pub(crate) enum Losses {
     Accepted,
 }
 
-/// A group needs `generation` applied at least up to `index`, where its log starts.
+/// The data that a group requires: `generation`, applied at least up to `index`, where the group's log starts.
 #[derive(Clone, Copy)]
 struct Need {
     generation: Generation,
@@ -49,7 +49,8 @@ fn without_log(options: &Options) -> Options {
 /// Returns the number of the newest quarantined engine that meets one of the `needs`.
 ///
 /// # Errors
-/// A newer one cannot be read. An older one may then have the remains of a snapshot under the same generation.
+/// Fails at the first unreadable engine. Falling back to an older one is unsafe, because it may hold a partial snapshot
+/// with the same generation.
 fn find<E: Env>(
     env: &E,
     aside: &SetAside<E>,
@@ -145,7 +146,7 @@ fn copy_generation<E: Env>(from: &Engine<E>, to: &Engine<E>, generation: Generat
 }
 
 impl<E: Env> Node<E> {
-    /// Returns whether the next start would [restore](restore_quarantined) a quarantined engine. Blocks on disk I/O.
+    /// Returns whether a restart would [restore](restore_quarantined) a quarantined engine. Blocks on disk I/O.
     pub(crate) fn can_restore_quarantined(&self, aside: &SetAside<E>, options: &Options) -> bool {
         planted!(self.engine().env(), "repair_forgets_set_aside" => return false);
         let lacking = (0..self.groups()).filter(|group| self.raft().lacks_data_of(GroupId::at(*group)));

@@ -12,16 +12,16 @@ pub const PORT_OFFSET: u16 = 10_000;
 /// A node list entry: `HOST:PORT` or `HOST:PORT@LINK_PORT`. A node that serves no clients uses one port for both.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListedNode {
-    /// An IP address, or a name in lower case.
+    /// An IP address or a lowercase host name.
     pub host: String,
-    /// The port for clients.
+    /// The client port.
     pub port: u16,
-    /// The port for other nodes.
+    /// The cluster bus port.
     pub link_port: u16,
 }
 
 impl ListedNode {
-    /// Reads the address of a server.
+    /// Parses a server address.
     pub fn parse(text: &str) -> Result<ListedNode, Failure> {
         let (address, link_port) = text.split_once('@').map_or((text, None), |(address, port)| (address, Some(port)));
         let no_address =
@@ -56,7 +56,7 @@ impl ListedNode {
         ListedNode::parse(&format!("{host}:{port}{}", link_port.map(|port| format!("@{port}")).unwrap_or_default()))
     }
 
-    /// Returns the IP address, unless the host is a name.
+    /// Returns the IP address, or `None` for a host name.
     pub fn ip(&self) -> Option<IpAddr> {
         self.host.parse().ok()
     }
@@ -102,17 +102,17 @@ fn host_and_port(address: &str) -> Option<(String, u16)> {
     Some((host, port.parse().ok()?))
 }
 
-/// Returns whether `host` may be the name of a machine.
+/// Returns whether `host` looks like a valid host name.
 fn is_name(host: &str) -> bool {
     const BYTES_MAX: usize = 253;
     let is_known = |c: char| c.is_ascii_alphanumeric() || ['-', '_', '.'].contains(&c);
-    // The last part of an IPv4 address has only digits.
+    // Require a letter in the last label, so that a malformed IPv4 address is not mistaken for a name.
     let has_letter =
         host.trim_end_matches('.').rsplit('.').next().is_some_and(|last| last.contains(char::is_alphabetic));
     host.len() <= BYTES_MAX && host.chars().all(is_known) && has_letter && !host.starts_with(['.', '-'])
 }
 
-/// Reads a list of servers.
+/// Parses a list of server addresses.
 pub fn parse_nodes(text: &str) -> Result<Vec<ListedNode>, Failure> {
     parse_list(text, ListedNode::parse)
 }
@@ -135,7 +135,7 @@ pub(super) fn parse_list(
     }
 }
 
-/// Returns the address of an entry of `bind`.
+/// Parses one address from the `bind` setting.
 ///
 /// # Errors
 /// Fails if the entry is not an IP address.

@@ -45,7 +45,7 @@ impl NodeAddresses {
         NodeAddresses { was_here: own.is_some_and(|own| own.ip().is_some() && !first.contains(&own)), admission }
     }
 
-    /// Reads the file in the directory of a node's data, if it exists.
+    /// Reads the `PLACE` file from `dir`, if it exists.
     ///
     /// # Errors
     /// Fails if the file is unreadable or corrupt.
@@ -58,7 +58,7 @@ impl NodeAddresses {
     /// Returns the node list with this node's current address.
     ///
     /// # Errors
-    /// An address is malformed.
+    /// Fails if an address is malformed.
     pub fn members(&self, settings: &dyn NodeSettings) -> Result<NodeList, Failure> {
         let members = NodeList::joined(settings.program(), &self.admission)?;
         let own = members.address(members.own).ok_or("the directory does not list this node")?;
@@ -68,7 +68,7 @@ impl NodeAddresses {
 }
 
 impl<P: Platform> Membership<P> {
-    /// Writes the file, unless it has the text `written` already. Blocks on disk I/O.
+    /// Rewrites the `PLACE` file if its contents would differ from `written`. Blocks on disk I/O.
     pub(crate) fn store_addresses(&self, settings: &dyn NodeSettings, written: &mut String) {
         let members = self.links.members();
         let cluster = self.links.cluster();
@@ -99,7 +99,7 @@ impl<P: Platform> Membership<P> {
 
                 // One name may resolve to all nodes.
                 for found in resolve::<P>(&contact.host, 0).await.unwrap_or_default() {
-                    // Ignore the result: the next search tries again.
+                    // Errors are ignored because the next round retries.
                     let _ =
                         self.links.requester_at(&ListedNode { host: found.ip().to_string(), ..contact.clone() }).await;
                 }

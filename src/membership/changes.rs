@@ -38,30 +38,31 @@ use crate::raft::{GroupId, LeaderTerm};
 use crate::runtime::Platform;
 use crate::runtime::tasks::{Instant, run_blocking, sleep};
 
-/// How long a request waits for elections.
+/// How long a request waits for a leader to be elected.
 const ELECTIONS_TIME: Duration = Duration::from_secs(6);
-/// How long a reply waits for this node to apply the change, and for connected nodes without leases to do so.
+/// How long a reply waits for this node to apply the change.
 const FOLLOW_TIME: Duration = Duration::from_secs(5);
+/// How long a reply waits for connected nodes without leases to apply the change.
 const OTHERS_TIME: Duration = Duration::from_secs(1);
-/// How long a node that was just admitted may take to connect, before another one can take its address.
+/// How long a newly admitted node has to connect before another node may take over its address.
 const FIRST_CONTACT_MS: u64 = 3000;
 /// Delay between attempts.
 const PAUSE: Duration = Duration::from_millis(20);
 const NOT_UNDERSTOOD: &str = "unrecognized request";
-/// The refusal of a change that is based on an older state.
+/// The rejection message for a change that is based on a stale revision.
 pub const CONFLICT: &str = "another node has made a change meanwhile";
 /// The rejection message for a request that some node does not support yet.
 pub const NOT_UPGRADED: &str = "all nodes must be upgraded to a version that supports this: see CLUSTER INFO";
 
 /// Why the metadata was not changed.
 pub enum Unchanged {
-    /// Another node leads its group, or no node does.
+    /// This node is not the meta group leader.
     NotLeader,
-    /// The change was written, and no majority has confirmed it. It may still take effect.
+    /// The change was proposed but not confirmed by a majority. It may still take effect.
     Unknown,
-    /// An election may soon allow the change. Otherwise the text tells the operator why it is refused.
+    /// The change is blocked, but an election may unblock it. Holds the message to report if it stays blocked.
     Waits(String),
-    /// The text tells the operator why.
+    /// The change was rejected, with a message for the operator.
     Refused(String),
 }
 
@@ -80,18 +81,18 @@ pub enum Way {
     Through(NodeId),
 }
 
-/// A change that is committed.
+/// A committed metadata change.
 pub struct Changed<R> {
     result: R,
     pub metadata: ClusterMetadata,
     pub lead: LeaderTerm,
 }
 
-/// The reason why a request for a change has failed.
+/// Why a change request failed.
 pub enum Unanswered {
-    /// The leader has refused it; the text says why.
+    /// The leader rejected the request for the given reason.
     Refused(String),
-    /// A leader may have begun the change, so that it may still take effect.
+    /// The outcome is unknown, because a leader may have started the change.
     Unknown,
     /// No leader received the request.
     NoLeader,
@@ -108,7 +109,8 @@ impl<P: Platform> Membership<P> {
         let _alone = self.reconciler.changing.lock().await;
         let group = self.meta_group();
         let (lead, _pin) = self.node.pin_lead(group).ok_or(Unchanged::NotLeader)?;
-        // From here on the store has committed state only, and a leader without a majority has written nothing.
+        // Confirm leadership first, so that the store holds only committed state and a leader without a quorum writes
+        // nothing.
         if asked.is_some() && !self.is_confirmed(group, lead).await {
             return Err(Unchanged::NotLeader);
         }
@@ -184,22 +186,23 @@ impl<P: Platform> Membership<P> {
         placement.former.is_empty().then(|| [placement.nodes().collect(), Vec::new()])
     }
 
-    /// Returns whether no connected node reaches `node`.
+    /// Returns whether `node` is unreachable from both this node and its connected peers.
     fn is_dead(&self, node: NodeId) -> bool {
         !self.answers(node) && !self.links.is_behind_broken_link(node)
     }
 
-    /// Admits a server to the cluster. Returns the lines of its file `MEMBER`.
+    /// Admits a server to the cluster and returns the contents of its `MEMBER` file.
     async fn admit(&self, request: &[u8], asked: Instant<P>) -> Result<Vec<u8>, Unchanged> {
         let (token, address) =
             read_application(self.links.members().program, request).ok_or_else(Unchanged::not_understood)?;
         let candidate = Candidate { token, name: random_name::<P>(), address: address.to_string() };
         let joined = self.change_metadata(Some(asked), |metadata, _| {
             self.note_addresses(metadata);
-            // The node that was at this address may have ended a moment ago.
+            // The previous node at this address may have only just exited, so wait instead of rejecting.
             let is_taken = metadata.present().any(|(_, member)| member.address == candidate.address);
             let refusal = if is_taken { Unchanged::Waits } else { Unchanged::Refused };
-            // A request of an earlier process at this address may still wait for its turn.
+            // A request from an earlier process at this address may still be queued, and must not evict a node that
+            // just joined.
             let now_ms = self.now_ms();
             let nodes = metadata.nodes.clone();
             let is_settled = |node| now_ms.abs_diff(nodes[&node].since_ms) >= FIRST_CONTACT_MS;
@@ -209,7 +212,7 @@ impl<P: Platform> Membership<P> {
         Ok(self.links.members().follow(&metadata).admission(own, metadata.cluster).text().into())
     }
 
-    /// Records in `metadata` the addresses of the connected nodes that have moved.
+    /// Updates `metadata` with the current addresses of connected nodes.
     pub(crate) fn note_addresses(&self, metadata: &mut ClusterMetadata) {
         let members = self.links.members();
         for node in members.all().filter(|node| self.answers(*node)) {
@@ -220,7 +223,7 @@ impl<P: Platform> Membership<P> {
         }
     }
 
-    /// Removes the node that clients know by this name.
+    /// Removes the node with the given client-visible name.
     fn remove(&self, metadata: &mut ClusterMetadata, name: &[u8]) -> Result<(), Unchanged> {
         let found = metadata.nodes.iter().find(|(_, member)| member.name.as_bytes() == name).map(|(node, _)| *node);
         let node =
@@ -228,7 +231,7 @@ impl<P: Platform> Membership<P> {
         metadata.forget(node, self.now_ms(), self.is_dead(node)).map_err(Unchanged::Refused)
     }
 
-    /// Carries a request out, if this node leads the meta group. Returns the bytes of its reply.
+    /// Executes a request if this node leads the meta group, and returns the reply payload.
     async fn carry_out(&self, kind: RequestKind, data: &[u8], asked: Instant<P>) -> Result<Vec<u8>, Unchanged> {
         let revision = match kind {
             RequestKind::Join => return self.admit(data, asked).await,
@@ -274,7 +277,7 @@ impl<P: Platform> Membership<P> {
         let is_legacy_peer = requester.other.greeting.speaks < VERSION_WITH_GOSSIP;
         let (kind, data) = match kind {
             _ if way == Way::Through(node) => (RequestKind::Relay, &relayed[..]),
-            // An empty change returns the confirmed revision too.
+            // Older peers have no leases, but an empty user update also returns the confirmed revision.
             RequestKind::Lease if is_legacy_peer => (RequestKind::Users, &[][..]),
             RequestKind::Together if is_legacy_peer => return Some(Outcome::Refused(NOT_UPGRADED.to_owned())),
             _ => (kind, data),
@@ -286,8 +289,8 @@ impl<P: Platform> Membership<P> {
         decided
     }
 
-    /// Like [`ask_once`](Self::ask_once), at this node. Retries while a pending election could still let the request
-    /// succeed.
+    /// Like [`ask_once`](Self::ask_once), but handles the request locally. Retries while a pending election could still
+    /// let it succeed.
     async fn decide_here(&self, kind: RequestKind, data: &[u8], is_open: &mut bool) -> Option<Outcome> {
         let asked = Instant::<P>::now();
         loop {
@@ -340,11 +343,11 @@ impl<P: Platform> Membership<P> {
                     Some(Outcome::Refused("it belongs to another cluster".to_owned()))
                 }
                 RequestKind::Invite => Some(Outcome::Done(Bytes::new())),
-                // The passwords of this node may be out of date.
+                // Don't decide yet, because this node's passwords may be stale.
                 RequestKind::Join if is_outsider && !service.may_admit() => None,
                 RequestKind::Join if from.is_none() => Some(Outcome::Refused(UNPROVEN.to_owned())),
                 RequestKind::Join if is_outsider => cluster.decide(kind, &data, &mut false).await,
-                // It may have joined a moment ago, and asks again.
+                // The sender may have only just joined, in which case it will retry.
                 _ if is_outsider => None,
                 RequestKind::Keys | RequestKind::Cut => match service.serve_backup(kind, &data, to.clone()).await {
                     true => return,
@@ -355,7 +358,7 @@ impl<P: Platform> Membership<P> {
                 _ => cluster.decide_here(kind, &data, &mut false).await,
             };
 
-            // Ignore the result: the connection may have ended.
+            // Sending fails only if the connection has closed.
             let _ = to.send(outcome.unwrap_or(Outcome::Elsewhere(NodeId(0)))).await;
         });
     }
@@ -371,8 +374,8 @@ impl<P: Platform> Membership<P> {
         }
 
         *is_open |= was_sent && !data.is_empty();
-        // A refusal says nothing about an earlier attempt. After a conflict the caller tries again, and keeps
-        // `is_open`.
+        // A rejection does not prove that an earlier attempt failed. Conflicts are still reported, because the caller
+        // retries them with the same `is_open` flag.
         let may_refuse = !*is_open;
         planted!(P::current(), "cluster_last_attempt_refuses" => let may_refuse = true);
         match outcome {
@@ -406,7 +409,7 @@ impl<P: Platform> Membership<P> {
 mod tests {
     use super::*;
 
-    /// Nodes of every release compare a refusal with this text to decide whether to retry.
+    /// Every release compares rejections against this text to decide whether to retry.
     #[test]
     fn conflict_text_is_frozen() {
         assert_eq!(CONFLICT, "another node has made a change meanwhile");

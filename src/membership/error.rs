@@ -8,7 +8,7 @@ use crate::runtime::tasks::Abandoned;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure(String);
 
-/// Formats a [`Failure`].
+/// Creates a [`Failure`] from a format string.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! failure {
@@ -42,7 +42,7 @@ macro_rules! from_displayed {
 
 from_displayed!(&str, String, io::Error, crate::base::Error, Abandoned);
 
-/// Released functions return their errors as text.
+/// Needed by the public functions that have always returned `String` errors.
 impl From<Failure> for String {
     fn from(error: Failure) -> String {
         error.0

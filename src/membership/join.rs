@@ -49,9 +49,9 @@ use crate::runtime::tasks::{Instant, Latch, run_blocking, sleep, timeout, unbloc
 use crate::runtime::{Network, Platform, Runtime};
 use crate::{failure, planted};
 
-/// How long a process tries to join before it ends.
+/// How long to keep trying to join before giving up.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a process with a list of nodes looks for an existing cluster.
+/// How long to wait for each contact when probing for an existing cluster.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(200);
 
@@ -84,7 +84,7 @@ pub fn rewrite_joining(text: &str) -> Option<String> {
     Admission::parse(text).map(|admission| admission.text()).or_else(application)
 }
 
-/// A process that looks for a cluster.
+/// A process that is trying to find and join a cluster.
 pub struct Applicant<'g, P: Platform> {
     pub(super) settings: Arc<dyn NodeSettings>,
     pub guard: &'g Guard<P>,
@@ -98,7 +98,7 @@ impl<'g, P: Platform> Applicant<'g, P> {
         Applicant { settings, guard, passwords, token: P::current().rand_u64() }
     }
 
-    /// Finds this process on its list, if it has one.
+    /// Finds this process in the configured node list, if there is one.
     pub async fn find_own(&self) -> Result<Option<NodeList>, Failure> {
         let settings = self.settings.clone();
         unblock::<P, _, _>("look-up", move || settings.find_own()).await?
@@ -128,7 +128,7 @@ impl<'g, P: Platform> Applicant<'g, P> {
         }
     }
 
-    /// Joins the cluster that the settings name, if there is one. `met` is a node that is known to have one.
+    /// Joins the configured cluster, if it exists. `met` is a node that is already known to be a member.
     pub(super) async fn apply(&self, met: Option<ListedNode>) -> Result<Option<Admission>, Failure> {
         let must_join = met.is_some();
         let names = self.settings.program().names();
@@ -174,7 +174,7 @@ impl<'g, P: Platform> Applicant<'g, P> {
         self.find_cluster(&self.settings.contacts().unwrap_or_default()).await.is_some()
     }
 
-    /// Joins the cluster of the node at `seed`.
+    /// Joins a cluster through the node at `seed`.
     pub async fn join_at(&self, seed: ListedNode) -> Result<Admission, Failure> {
         let own = self.settings.own_address(self.local_ip(&seed).await?)?;
         self.check_reach(&own, &seed)?;
@@ -184,7 +184,7 @@ impl<'g, P: Platform> Applicant<'g, P> {
         })
     }
 
-    /// Checks that a node at `other` can reach this process at `own`, and is let in.
+    /// Checks that a node at `other` could connect to this process at `own` and would be accepted.
     pub fn check_reach(&self, own: &ListedNode, other: &ListedNode) -> Result<(), Failure> {
         let both = vec![own.clone(), other.clone()];
         self.settings.check_reach(&NodeList::founding(self.settings.program(), both, NodeId(1)))
@@ -212,13 +212,13 @@ impl<'g, P: Platform> Applicant<'g, P> {
         }
     }
 
-    /// Returns whether the node at `address` has metadata; `None` if it is silent. The nodes of a new cluster have
-    /// none.
+    /// Returns whether the node at `address` has cluster metadata, or `None` if it does not respond. A cluster that is
+    /// still bootstrapping has no metadata.
     pub async fn has_cluster_at(&self, address: &ListedNode) -> Option<bool> {
         self.cluster_at(address).await.map(|cluster| cluster != 0)
     }
 
-    /// Returns the cluster ID of the node at `address`, 0 for none; `None` if it is silent.
+    /// Returns the cluster ID reported by `address` (0 if it has none), or `None` if it does not respond.
     pub(super) async fn cluster_at(&self, address: &ListedNode) -> Option<u64> {
         self.hello_of(address).await.map(|other| other.greeting.cluster)
     }
@@ -310,7 +310,7 @@ pub(super) fn unless_stopped<P: Platform, T>(
 /// servers that bootstrap a cluster have none.
 ///
 /// # Errors
-/// The cluster refuses this server, or cannot be reached; the text says why.
+/// Fails if the cluster is unreachable or rejects this server.
 pub(super) fn admission<P: Platform>(
     settings: Arc<dyn NodeSettings>,
     dir: &NodeDir<P>,
@@ -348,7 +348,7 @@ impl<P: Platform> Membership<P> {
         }
     }
 
-    /// Stops this node, whose log is empty, so that its next start joins the cluster at `address`.
+    /// Stops this node so that it joins the cluster at `address` on restart. Its log must be empty.
     pub(super) fn rejoin_as_new(&self, address: &ListedNode) {
         let mut is_replaced = self.is_replaced.lock();
         if !*is_replaced {

@@ -20,9 +20,9 @@ use crate::runtime::Platform;
 /// A state file in the directory. Each variant names the module that defines its format.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum NodeFile {
-    /// Exists once the engine does.
+    /// The engine's `CURRENT` file, which shows that the engine has been created.
     Engine,
-    /// The number of groups, if that is 1. It never changes, since each entry belongs to a group.
+    /// The group count, stored only if it is 1. It can never change, because each log entry belongs to a group.
     Groups,
     /// The cluster that this node has joined: `join`.
     Member,
@@ -34,15 +34,15 @@ pub enum NodeFile {
     Rival,
     /// The addresses of all nodes: `addresses`.
     Addresses,
-    /// The identities of the other nodes: `bus::peer_ids`.
+    /// The peers' log identities: `bus::peer_ids`.
     Identities,
-    /// The starts of the nodes: `bus::incarnations`.
+    /// The node incarnations: `bus::incarnations`.
     Incarnations,
-    /// The users of the cluster: the server's `metadata::users`.
+    /// The cluster-wide ACL users: the server's `metadata::users`.
     Users,
     /// The directory is corrupt, and the node must rejoin under a new ID: `rejoin`.
     Lost,
-    /// The recent repairs: `repair`.
+    /// The repair history: `repair`.
     Repairs,
 }
 
@@ -55,7 +55,7 @@ fn check_line(content: &[u8]) -> String {
     format!("{CHECK}{:016x}\n", hash64(content, 0))
 }
 
-/// Returns the text of a file without its checksum, or `None` if that is wrong.
+/// Verifies and strips the checksum line, if present. Returns `None` on a mismatch or invalid UTF-8.
 pub(super) fn checked_text(bytes: &[u8]) -> Option<&str> {
     let text = str::from_utf8(bytes).ok()?;
     if !text.starts_with(CHECK) {
@@ -120,12 +120,12 @@ impl<P: Platform> NodeDir<P> {
             || file == NodeFile::Engine && self.has(NodeFile::Incarnations)
     }
 
-    /// Returns whether it has the data of a node, or knows its cluster.
+    /// Returns whether the directory holds node data or records membership in a cluster.
     pub fn has_cluster(&self) -> bool {
         [NodeFile::Engine, NodeFile::Member, NodeFile::Founder, NodeFile::Lost].into_iter().any(|file| self.has(file))
     }
 
-    /// Reads a file, or `None` if it does not exist.
+    /// Reads a file. Returns `None` if it does not exist.
     pub fn read_bytes(&self, file: NodeFile) -> io::Result<Option<Vec<u8>>> {
         match read_file(P::current().disk(), &self.path(file)) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -133,7 +133,7 @@ impl<P: Platform> NodeDir<P> {
         }
     }
 
-    /// Reads and parses a file of text, or `None` if it does not exist.
+    /// Reads and parses a text file. Returns `None` if it does not exist.
     pub fn read<T>(&self, file: NodeFile, parse: impl FnOnce(&str) -> Option<T>) -> Result<Option<T>, Failure> {
         let path = self.path(file);
         let bytes = self.read_bytes(file).map_err(|error| failure!("cannot read {}: {error}", path.display()))?;
@@ -157,7 +157,7 @@ impl<P: Platform> NodeDir<P> {
         removed.map_err(|error| failure!("cannot remove {}: {error}", path.display()))
     }
 
-    /// Deletes the files of a node that has never served, except those that are `kept`.
+    /// Deletes the node's files, except those in `kept`. The node must never have served.
     pub fn clear(&self, kept: &[NodeFile]) -> crate::Result<()> {
         let env = P::current();
         let dir = &self.0;

@@ -51,34 +51,34 @@ const REPLACE_AFTER: &str = "cluster-replace-after";
 /// Polling interval while a change is expected, and the maximum interval otherwise.
 const STEP: Duration = Duration::from_millis(100);
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
-/// The interval at which a node measures its disk, and consults the plan although nothing has changed.
+/// How often to measure disk usage and rerun the planner, even if nothing has changed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a node waits for a metadata revision that a peer has before fetching it.
 const LAG_TIME: Duration = Duration::from_millis(400);
 
-/// The state of a node that follows the metadata.
+/// Per-node reconciler state.
 #[derive(Default)]
 pub(super) struct Reconciler<P: Platform> {
     /// Serializes metadata changes.
     pub(super) changing: tokio::sync::Mutex<()>,
-    /// This node's copy.
+    /// The metadata as applied by the local replica.
     metadata: Mutex<P, Option<Arc<ClusterMetadata>>>,
-    /// The latest metadata whose nodes, settings, users and libraries are in force: this node's copy, or one that it
-    /// has fetched.
+    /// The latest metadata whose nodes, settings, users and libraries have been adopted. It comes from either the local
+    /// replica or a peer.
     known: Mutex<P, Option<Arc<ClusterMetadata>>>,
     /// Held while metadata is being adopted.
     adopting: Mutex<P, ()>,
-    /// The applied index of the group when the copy was read.
+    /// The meta group's applied index when `metadata` was read.
     read_at: AtomicU64,
-    /// The revision whose target memberships the groups know; 0 before the first.
+    /// The last revision whose target memberships were passed to the groups, or 0 if there is none yet.
     revision: AtomicU64,
-    /// The revision at which the plan had nothing left to do, or else 0.
+    /// The revision at which the planner had nothing left to do, or 0 while work remains.
     complete_at: AtomicU64,
     /// For each group, the revision at which its target membership last changed.
     targets_at: Mutex<P, BTreeMap<GroupId, u64>>,
     /// The unresponsive nodes, and when each stopped responding.
     silent: Mutex<P, BTreeMap<NodeId, Mono>>,
-    /// The bytes of this node's data, and the free bytes on its disk.
+    /// This node's data size and free disk space, in bytes.
     disk: Mutex<P, (u64, u64)>,
 }
 
@@ -103,7 +103,7 @@ impl<P: Platform> Membership<P> {
         self.known_metadata().map_or(0, |metadata| metadata.revision)
     }
 
-    /// Returns the revision of the metadata whose target memberships the groups follow.
+    /// Returns the metadata revision that the groups' target memberships come from.
     pub fn revision(&self) -> u64 {
         self.reconciler.revision.load(Ordering::Acquire)
     }
@@ -113,12 +113,12 @@ impl<P: Platform> Membership<P> {
         self.metadata().is_some_and(|metadata| !self.is_changing(&metadata))
     }
 
-    /// Returns whether the plan still has steps to take, or a group to wait for.
+    /// Returns whether the planner has more changes to make or is waiting for a group to settle.
     pub fn is_changing(&self, metadata: &ClusterMetadata) -> bool {
         self.reconciler.complete_at.load(Ordering::Acquire) != metadata.revision
     }
 
-    /// Adds to `status` the revision that this node follows, the groups that it leads, and the state of its disk.
+    /// Fills in `status` with this node's metadata revision, led groups and disk usage.
     pub(crate) fn with_state(&self, status: Status) -> Status {
         // Pass the target memberships to the groups before reporting their revision.
         let revision = self.revision();
@@ -182,7 +182,8 @@ impl<P: Platform> Membership<P> {
             let is_read = self.reconciler.read_at.load(Ordering::Relaxed) == self.node.progress(self.meta_group()).1;
             is_read && self.is_complete() && self.links.members().others().all(|node| self.links.is_up(node))
         };
-        // The nodes of a single group compare their applied indexes, which each step announces.
+        // Single-group clusters keep the short interval, because their nodes compare the applied indexes that each step
+        // announces.
         if self.groups() > 1 && is_settled() {
             let _ = timeout::<P, _>(IDLE_INTERVAL, self.changes.until(|| !is_settled())).await;
         } else {
@@ -218,17 +219,17 @@ impl<P: Platform> Membership<P> {
         (0..=self.meta_group()).filter(|group| self.node.is_recovering(*group)).map(GroupId::at).collect()
     }
 
-    /// Lists the groups in which the replica of any node is recovering; `None` if a node has not reported on its
-    /// current connection.
+    /// Returns the groups that have a recovering replica on any node, or `None` if a peer has not reported since it
+    /// connected.
     fn recovering_anywhere(&self) -> Option<BTreeSet<GroupId>> {
         let members = self.links.members();
         members.others().try_fold(self.recovering(), |groups, node| Some(&groups | &self.links.recovering(node)?))
     }
 
-    /// Reads this node's copy of the metadata after a change, and follows it.
+    /// Reloads the local metadata if it has changed, and applies it to the groups.
     fn follow_metadata(&self) -> crate::Result<()> {
         if self.node.raft().lacks_data_of(GroupId::at(self.meta_group())) {
-            // The snapshot may have the same index.
+            // Force a reload, because the incoming snapshot may have the same applied index.
             self.reconciler.read_at.store(0, Ordering::Relaxed);
             return Ok(());
         }
@@ -240,7 +241,7 @@ impl<P: Platform> Membership<P> {
         }
 
         let Some(metadata) = self.metadata() else { return Ok(()) };
-        // The node follows its first revision only once it has applied its whole log.
+        // After startup, wait until the whole log is applied so that targets never regress.
         if applied != last && self.revision() == 0 {
             return Ok(());
         }
@@ -295,7 +296,7 @@ impl<P: Platform> Membership<P> {
         Ok(())
     }
 
-    /// Fetches the metadata whenever this node's copy stays behind that of a connected node.
+    /// Fetches the metadata from a peer whenever the local copy keeps lagging behind it.
     pub(crate) async fn catch_up(self: Arc<Self>) {
         loop {
             let sources = self.links.members().others().filter(|node| self.links.version(*node) >= VERSION_WITH_GOSSIP);
@@ -304,7 +305,7 @@ impl<P: Platform> Membership<P> {
             let Some((_, node)) = latest.filter(|(revision, _)| *revision > self.known_revision()) else { continue };
             planted!(P::current(), "cluster_newcomer_refused" => continue);
             if self.links.cluster() == 0 && self.node.is_new() {
-                // This node may be about to join under another number.
+                // This node may be about to rejoin with a different ID.
                 continue;
             }
 
@@ -332,8 +333,8 @@ impl<P: Platform> Membership<P> {
         stored::read(&data)?.map_or(Ok(()), |metadata| self.adopt(&Arc::new(metadata), &data))
     }
 
-    /// Answers a request for this node's copy of the metadata, or `None` if it has no copy, or that is too long. Blocks
-    /// on disk I/O.
+    /// Builds the reply to a metadata request. Returns `None` if the local copy is missing or too large. Blocks on disk
+    /// I/O.
     pub(crate) fn copy_of_metadata(&self, request: &[u8]) -> Option<Outcome> {
         let data = self.node.store(self.meta_group()).applied_data();
         let functions = function_keys();
@@ -351,7 +352,7 @@ impl<P: Platform> Membership<P> {
         (copy.len() < REQUEST_BYTES_MAX).then(|| Outcome::Done(copy.into()))
     }
 
-    /// Returns the reports of this node and of the connected ones.
+    /// Returns the latest status of this node and each connected peer.
     pub fn reports(&self) -> BTreeMap<NodeId, Status> {
         let status = |node| {
             if node == self.number {
@@ -363,7 +364,7 @@ impl<P: Platform> Membership<P> {
         self.links.members().all().filter_map(|node| Some((node, status(node)?))).collect()
     }
 
-    /// Sums up the latest reports of the nodes, for the plan.
+    /// Builds the planner's input from the latest node reports.
     pub fn seen(&self, metadata: &ClusterMetadata) -> Seen {
         let reports = self.reports();
         let settled = settled_groups(reports.values(), &self.reconciler.targets_at.lock());
@@ -386,13 +387,13 @@ impl<P: Platform> Membership<P> {
         Some(replace_after(metadata)?.saturating_sub(P::current().now().since(since)))
     }
 
-    /// Returns whether a node is this one, or connected to it.
+    /// Returns whether `node` is the local node or a connected peer.
     pub fn answers(&self, node: NodeId) -> bool {
         node == self.number || self.links.is_up(node)
     }
 
-    /// Consults the plan, and takes its next step if this node leads the meta group. Returns whether the next one may
-    /// follow at once.
+    /// Runs the planner, and commits its next change if this node leads the meta group. Returns whether a change was
+    /// committed.
     async fn follow_plan(&self, metadata: &ClusterMetadata) -> bool {
         let seen = self.seen(metadata);
         let change = plan(metadata, &seen);
@@ -420,7 +421,8 @@ impl<P: Platform> Membership<P> {
         changed.await.is_ok()
     }
 
-    /// Returns the protocol version that all nodes understand. A node that this one has not met counts as `assumed`.
+    /// Returns the highest protocol version that all nodes support, using `assumed` for peers that have never
+    /// connected.
     pub(crate) fn common_version(&self, assumed: u32) -> u32 {
         let members = self.links.members();
         let versions = members.others().map(|node| self.links.last_version(node).unwrap_or(assumed));
@@ -482,8 +484,8 @@ fn replace_after(metadata: &ClusterMetadata) -> Option<Duration> {
     seconds.filter(|seconds| *seconds > 0).map(Duration::from_secs)
 }
 
-/// Lists the groups whose latest leader reports that the members have reached their target since the revision in
-/// `targets_at`.
+/// Returns the groups whose latest leader reports that the target membership was reached, ignoring reports older than
+/// the revision in `targets_at`.
 fn settled_groups<'s>(
     reports: impl Iterator<Item = &'s Status>,
     targets_at: &BTreeMap<GroupId, u64>,

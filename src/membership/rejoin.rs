@@ -81,7 +81,7 @@ fn is_damaged<P: Platform>(dir: &NodeDir<P>, file: NodeFile, stopping: &Latch) -
     open_patiently(&P::current(), || stopping.is_set(), check).is_err_and(|error| error.damaged_file().is_some())
 }
 
-/// Lists the addresses of the other nodes, as far as the directory and the settings still tell them.
+/// Collects peer addresses from the settings and from any state files that are still readable.
 fn contacts<P: Platform>(dir: &NodeDir<P>, settings: &dyn NodeSettings) -> Result<Vec<ListedNode>, Failure> {
     let mut contacts = settings.contacts()?;
     for file in [NodeFile::Addresses, NodeFile::Member] {
@@ -111,7 +111,7 @@ pub(super) fn replace<P: Platform>(
     };
     let admission = unless_stopped::<P, _>(stopping, apply).map_err(|refusal| {
         if why == finding {
-            // Ignore the result: the file may not exist.
+            // Errors are ignored because the file may not exist.
             let _ = dir.remove(NodeFile::Lost);
         }
         let rescue = settings.program().names().rescue;

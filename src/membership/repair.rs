@@ -54,7 +54,7 @@ const PART_TIME: Duration = Duration::from_secs(5);
 /// The state of a node's repairs.
 pub(super) struct Repairs<P: Platform> {
     set_aside: SetAside<P>,
-    /// The quarantine holds this node's engine, as opposed to a previous node's whole directory.
+    /// Whether the quarantine holds this node's engine, as opposed to a previous node's whole directory.
     has_quarantined_engine: bool,
     /// The engine options, or `None` if the quarantined files cannot be restored even though they open.
     options: Option<Options>,
@@ -66,13 +66,13 @@ pub(super) struct RepairState {
     /// The size of the quarantined files, if there are any.
     set_aside_bytes: Option<u64>,
     pub(super) history: RepairHistory,
-    /// The repairs that have ended since the start.
+    /// Number of repairs completed since startup.
     count: u64,
     is_under_way: bool,
     lacks_space: bool,
-    /// The disk is failing, so the next resync is delayed.
+    /// Whether the next resync is being delayed because the disk is failing.
     is_pausing: bool,
-    /// The groups that need a copy, if the current repair has counted them.
+    /// Number of groups that still need a resync, once the current repair has counted them.
     groups_left: Option<usize>,
     /// Snapshot bytes received before this repair and in total, and the time of the last chunk.
     received_before: u64,
@@ -85,17 +85,17 @@ struct RepairRun {
     began_at: Mono,
     /// No resync starts before this time.
     resumes_at: Mono,
-    /// Corruption in a later generation affects the resynced data.
+    /// The highest generation when the repair began. Corruption in a later one means that resynced data is affected.
     highest_generation: Generation,
-    /// The disk has no space for a new copy alongside the corrupt data.
+    /// Whether the disk lacks space for a new copy alongside the corrupt data.
     is_tight: bool,
     /// When to retry a resync that ran out of space.
     retries_at: Mono,
-    /// The corrupt files have been reread, as a final check before discarding them.
+    /// Whether the corrupt files have been reread as a final check before discarding them.
     is_confirmed: bool,
-    /// Some data has been replaced by a resync.
+    /// Whether a resync has replaced any data.
     has_replaced: bool,
-    /// The next attempt to open the quarantined files, and the delay after it.
+    /// When to next try opening the quarantined files.
     reopen_at: Mono,
     reopen_pause: Duration,
 }
@@ -167,7 +167,7 @@ fn move_engine<P: Platform>(set_aside: &SetAside<P>, cause: impl std::fmt::Displ
     Ok(())
 }
 
-/// Reads the text of the file `REPAIRS`.
+/// Parses the `REPAIRS` file.
 fn parse_history(text: &str) -> Option<RepairHistory> {
     let (relapses, ended_ms) = text.trim().split_once(' ')?;
     Some(RepairHistory { relapses: relapses.parse().ok()?, ended_ms: ended_ms.parse().ok()? })
@@ -200,7 +200,7 @@ pub(super) fn try_restore_quarantined<P: Platform>(
 }
 
 impl<P: Platform> Membership<P> {
-    /// Returns the number of repairs that have ended since the start.
+    /// Returns the number of repairs completed since startup.
     pub fn repairs(&self) -> u64 {
         self.repairs.state.lock().count
     }
@@ -245,7 +245,7 @@ impl<P: Platform> Membership<P> {
         Some(format!("{what}; {}", self.describe_repair(&state)))
     }
 
-    /// Returns the state of the repair, if this node needs one.
+    /// Returns the repair status, or `None` if no repair is in progress.
     pub fn repair_status(&self) -> Option<RepairStatus> {
         let state = self.repairs.state.lock().clone();
         if !state.is_under_way {
@@ -416,7 +416,7 @@ impl<P: Platform> Membership<P> {
         let copy_bytes = survey.copy_bytes(&self.node);
         let began_at = env.now();
         let free_bytes = env.disk().free_space(&self.dir.0).unwrap_or(u64::MAX);
-        // A lack of space before this repair does not count.
+        // Clear any out-of-space flag left over from before this repair.
         self.node.raft().take_lack_of_space();
 
         let mut state = self.repairs.state.lock();
@@ -441,7 +441,7 @@ impl<P: Platform> Membership<P> {
         }
     }
 
-    /// Records the end of a repair. `was_transient` says that the errors have ended without any change of the data.
+    /// Records the end of a repair. `was_transient` means that the errors stopped without any data being replaced.
     fn end_repair(&self, was_transient: bool) {
         let mut state = self.repairs.state.lock();
         state.is_under_way = false;

@@ -12,14 +12,14 @@ use crate::cluster::bus::format::VERSION;
 /// The kind of application that a cluster runs. Nodes of different kinds reject each other.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Program {
-    /// `aikv`.
+    /// The `aikv` server.
     #[default]
     Server,
     /// An application that embeds `Replicated`.
     Library,
 }
 
-/// The names of a program's settings, for its errors.
+/// Program-specific setting names, for use in error messages.
 pub(crate) struct SettingNames {
     pub(crate) dir: &'static str,
     pub(crate) list: &'static str,
@@ -35,7 +35,7 @@ pub(crate) struct SettingNames {
 }
 
 impl Program {
-    /// Returns the protocol version in its HELLO.
+    /// Returns the protocol version that this kind of program sends in its HELLO.
     pub(crate) fn protocol(self) -> u32 {
         match self {
             Program::Server => VERSION,
@@ -43,7 +43,7 @@ impl Program {
         }
     }
 
-    /// Returns why it refuses a HELLO with this version, if that is from the other kind of program.
+    /// Returns a rejection message if `version` shows that the peer is the other kind of program.
     pub(crate) fn program_mismatch(self, version: u32) -> Option<&'static str> {
         match self {
             Program::Server if version == Program::Library.protocol() => {
@@ -56,7 +56,7 @@ impl Program {
         }
     }
 
-    /// Reads the address of a node.
+    /// Parses a node address.
     pub(crate) fn address(self, text: &str) -> Result<ListedNode, Failure> {
         match self {
             Program::Server => ListedNode::parse(text),
@@ -104,7 +104,7 @@ pub trait NodeSettings: Send + Sync + 'static {
         None
     }
 
-    /// Returns whether a node that its cluster has removed joins as a new one at its next start.
+    /// Returns whether a removed node rejoins as a new node when it restarts.
     fn rejoins(&self) -> bool {
         false
     }
@@ -125,7 +125,7 @@ pub trait NodeSettings: Send + Sync + 'static {
     /// one.
     fn own_address(&self, reached: IpAddr) -> Result<ListedNode, Failure>;
 
-    /// Checks that the other machines on a list can reach this one, and are let in.
+    /// Checks that the other machines in `nodes` could connect to this one and would be accepted.
     fn check_reach(&self, nodes: &NodeList) -> Result<(), Failure>;
 
     /// Returns whether `address` belongs to this machine or appears in the settings.
@@ -134,7 +134,7 @@ pub trait NodeSettings: Send + Sync + 'static {
     /// Returns the node's new address now that `own` is not [local](Self::is_here), or `None` to keep the old one.
     fn new_address(&self, place: &NodeAddresses, own: &ListedNode) -> Result<Option<ListedNode>, Failure>;
 
-    /// Lists the addresses of other nodes that the settings name.
+    /// Returns the configured seed and initial node addresses.
     fn contacts(&self) -> Result<Vec<ListedNode>, Failure> {
         Ok(self.seed()?.into_iter().chain(self.first_nodes()?).collect())
     }

@@ -34,24 +34,24 @@ use crate::failure;
 use crate::runtime::Platform;
 use crate::runtime::tasks::run_blocking;
 
-/// The rivals that a node has met since its start.
+/// The rival nodes seen since startup.
 #[derive(Default)]
 pub(super) struct Rivals<P: Platform> {
     met: Mutex<P, BTreeSet<NodeId>>,
-    /// The reason why the node stops.
+    /// Why this node is stopping.
     pub(super) verdict: OnceLock<String>,
 }
 
 /// How the other cluster relates to this one.
 #[derive(Clone, Copy)]
 pub(super) enum Rival {
-    /// It existed before this node bootstrapped a second cluster.
+    /// The other cluster already existed when this node bootstrapped a second one.
     Original,
-    /// A recovery created it to replace this node's cluster.
+    /// The other cluster was created by a recovery to replace this one.
     Successor,
 }
 
-/// Follows the address of a successor in the file.
+/// Suffix after the address in the `RIVAL` file that marks the rival as a successor.
 const RECOVERED: &str = " recovered";
 
 fn explain<P: Platform>(program: Program, dir: &NodeDir<P>, rival: Rival, address: &str) -> Failure {
@@ -72,7 +72,7 @@ fn explain<P: Platform>(program: Program, dir: &NodeDir<P>, rival: Rival, addres
     )
 }
 
-/// Refuses a directory whose node has stopped for a rival.
+/// Fails if the node in `dir` previously stopped because of a split brain.
 pub(super) fn check<P: Platform>(program: Program, dir: &NodeDir<P>) -> Result<(), Failure> {
     let refusal = |text: &str| match text.trim().strip_suffix(RECOVERED) {
         Some(address) => Some(explain(program, dir, Rival::Successor, address)),
@@ -82,7 +82,7 @@ pub(super) fn check<P: Platform>(program: Program, dir: &NodeDir<P>) -> Result<(
 }
 
 impl<P: Platform> Membership<P> {
-    /// Records that the rival at `address` has connected. Returns whether this node stops.
+    /// Records a connection from the rival at `address`. Returns whether this node must stop.
     pub(super) fn note_rival(&self, hello: &Hello, address: &ListedNode) -> bool {
         let members = self.links.members();
         let is_alone = members.len() == 1;
@@ -113,7 +113,7 @@ impl<P: Platform> Membership<P> {
         true
     }
 
-    /// Stops this node for the rival at `address`, and keeps it from starting again.
+    /// Stops this node because of the rival at `address`, and prevents it from restarting.
     pub(super) fn stop_for(&self, rival: Rival, address: &ListedNode) {
         self.links.silence();
         let verdict = explain(self.links.members().program, &self.dir, rival, &address.to_string());

@@ -1,9 +1,10 @@
 //! Handshake signature verification, shared by all rustls certificate verifiers.
 
-/// Implements `verify_tls12_signature` and `verify_tls13_signature`, which the traits for clients and for servers both
-/// need.
+/// Implements `verify_tls12_signature` and `verify_tls13_signature`, which both the client and server verifier traits
+/// require.
 ///
-/// The verifier has a field `algorithms`. The arguments are functions like those of the same names in `rustls::crypto`.
+/// The verifier must have an `algorithms` field. Each argument must have the same signature as the corresponding
+/// function in `rustls::crypto`.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! verify_signatures {

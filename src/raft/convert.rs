@@ -11,7 +11,7 @@ use ::bytes::Bytes;
 use ::raft::eraftpb::{self as proto, ConfChangeTransition, ConfChangeType, EntryType, MessageType};
 use std::collections::BTreeSet;
 
-/// Describes the snapshot as of an entry.
+/// Builds the raft-rs metadata for a snapshot taken at entry `mark`.
 pub(super) fn snapshot_to_proto(mark: EntryId, members: &Members) -> proto::Snapshot {
     let mut snapshot = proto::Snapshot::default();
     let metadata = snapshot.mut_metadata();
@@ -31,7 +31,7 @@ pub(super) fn members_to_proto(members: &Members) -> proto::ConfState {
     state
 }
 
-/// Returns whether raft-rs has derived the same members.
+/// Returns whether the raft-rs configuration matches `members`.
 pub(super) fn are_same(state: &proto::ConfState, members: &Members) -> bool {
     let sorted = |ids: &[u64]| ids.iter().copied().map(ReplicaId).collect::<BTreeSet<_>>();
     sorted(state.get_voters()) == members.voters().collect()
@@ -43,7 +43,7 @@ pub(super) fn are_same(state: &proto::ConfState, members: &Members) -> bool {
 pub(super) fn change_to_proto(change: &MemberChange) -> proto::ConfChangeV2 {
     let mut out = proto::ConfChangeV2::default();
     if change.is_joint() {
-        // The leader ends the joint state, whoever that is by then.
+        // Leave joint consensus explicitly, so that whichever node is leader by then can do it.
         out.set_transition(ConfChangeTransition::Explicit);
     }
 
@@ -110,7 +110,7 @@ pub(super) fn message_from_proto(mut message: proto::Message) -> Message {
         unreachable!("{:?} is never sent to a peer", message.msg_type);
     };
 
-    // An offer carries only the last entry of its snapshot.
+    // A snapshot offer carries no data, only the ID of the last included entry.
     if message.msg_type == MessageType::MsgSnapshot {
         let proto::SnapshotMetadata { index, term, .. } = *message.get_snapshot().get_metadata();
         message.index = index;

@@ -25,19 +25,19 @@ const FIRST_RECENT_BYTES_MAX: usize = 1 << 20;
 const CAPACITY_FACTOR: usize = 4;
 const CAPACITY_ENTRIES_MIN: usize = 1024;
 
-/// The position of an entry on disk.
+/// An entry's location on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct EntryLocation {
     pub(super) term: u64,
-    /// Position of its frame in the log.
+    /// Log position of the frame that contains the entry.
     pub(super) frame: Lsn,
-    /// Where its data begins in the payload of the frame, and the length.
+    /// Offset of the entry's data within the frame payload.
     pub(super) start: u32,
     pub(super) bytes: u32,
 }
 
 impl EntryLocation {
-    /// Returns the position of the first byte of its data in the log.
+    /// Returns the log position at which the entry's data starts.
     pub(super) fn at(&self) -> Lsn {
         Lsn(self.frame.0 + FRAME_BYTES as u64 + u64::from(self.start))
     }
@@ -46,13 +46,13 @@ impl EntryLocation {
 /// The disk positions of a group's entries, and a cache of the newest ones.
 #[derive(Debug)]
 pub(super) struct EntryIndex {
-    /// The entry before the first one.
+    /// The entry immediately before the first retained entry.
     base: EntryId,
     locations: VecDeque<EntryLocation>,
     recent: VecDeque<Bytes>,
     recent_bytes: usize,
     recent_bytes_max: usize,
-    /// The indexes of the entries that change the members.
+    /// Indexes of the membership change entries.
     changes: VecDeque<u64>,
 }
 
@@ -68,19 +68,19 @@ impl EntryIndex {
         }
     }
 
-    /// Returns its approximate memory in bytes.
+    /// Returns the approximate memory usage in bytes.
     pub(super) fn memory_bytes(&self) -> usize {
         let location_bytes = self.locations.capacity() * size_of::<EntryLocation>();
         location_bytes + self.recent.capacity() * size_of::<Bytes>() + self.recent_bytes
     }
 
-    /// Limits the bytes of data in memory.
+    /// Sets the entry cache's size limit.
     pub(super) fn limit_recent(&mut self, bytes_max: usize) {
         self.recent_bytes_max = bytes_max.min(RECENT_BYTES_MAX);
         self.trim_recent();
     }
 
-    /// Returns the entry before the first one.
+    /// Returns the entry immediately before the first retained entry.
     pub(super) fn base(&self) -> EntryId {
         self.base
     }
@@ -105,19 +105,19 @@ impl EntryIndex {
         self.locations.get(usize::try_from(at).ok()?).copied()
     }
 
-    /// Returns the data of the entry at `index`, if it is in memory.
+    /// Returns the cached data for entry `index`, if any.
     pub(super) fn recent(&self, index: u64) -> Option<Bytes> {
         let from_end = usize::try_from(self.last().index.checked_sub(index)?).ok()?;
         let at = self.recent.len().checked_sub(from_end + 1)?;
         self.recent.get(at).cloned()
     }
 
-    /// Returns the index of the first entry after `index` that changes the members.
+    /// Returns the index of the first membership change after `index`.
     pub(super) fn next_change(&self, index: u64) -> Option<u64> {
         self.changes.iter().copied().find(|change| *change > index)
     }
 
-    /// Truncates the log from `index` on, where a leader has replaced the entries.
+    /// Removes the entries at and after `index`, which a leader has overwritten.
     pub(super) fn truncate_from(&mut self, index: u64) {
         assert!(index > self.base.index, "the base is committed");
 
@@ -146,7 +146,7 @@ impl EntryIndex {
         let term = self.term(index).expect("the new base is an entry");
         let count = (index - self.base.index) as usize;
         self.locations.drain(..count);
-        // The log of a lagging node may have been long.
+        // Release excess capacity, because the log may have grown long while a node was lagging.
         self.locations.shrink_to(CAPACITY_FACTOR * self.locations.len().max(CAPACITY_ENTRIES_MIN));
 
         while self.recent.len() > self.locations.len() {
@@ -156,7 +156,7 @@ impl EntryIndex {
         self.base = EntryId { index, term };
     }
 
-    /// Appends an entry whose data begins at `start` in the payload of a frame.
+    /// Appends an entry whose data is at offset `start` in the frame's payload.
     pub(super) fn push(&mut self, entry: &Entry, frame: Lsn, start: usize) {
         let last = self.last();
         assert!(

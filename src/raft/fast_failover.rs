@@ -10,9 +10,9 @@
 //!
 //! Source: Ongaro, "Consensus: Bridging Theory and Practice", 9.6.
 
-/// The ticks after which the election timeout takes over.
+/// Number of ticks before falling back to the normal election timeout.
 const TICKS_MAX: usize = 8;
-/// Ticks for which a voter defers to another candidate that may win.
+/// Number of ticks that a voter waits for another candidate that may win.
 const YIELD_TICKS: usize = 2;
 
 /// Tracks when it is one voter's turn to campaign.
@@ -20,7 +20,7 @@ const YIELD_TICKS: usize = 2;
 pub(super) struct FastFailover {
     /// The term of the leader that exited.
     pub(super) term: u64,
-    /// The position of this voter among the `voters` that are left.
+    /// This voter's position among the remaining `voters`.
     rank: usize,
     voters: usize,
     ticks: usize,
@@ -33,9 +33,9 @@ impl FastFailover {
         FastFailover { term, rank, voters, ticks: 0, yields_until: 0 }
     }
 
-    /// Returns whether this voter asks for pre-votes now.
+    /// Returns whether this voter should request pre-votes now.
     pub(super) fn has_turn(&self) -> bool {
-        // The first voter has the turn both before the first tick and at it.
+        // The first voter gets both tick 0 and tick 1.
         let turn = self.ticks.saturating_sub(1) % self.voters;
         turn == self.rank && self.ticks >= self.yields_until
     }

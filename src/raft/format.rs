@@ -19,7 +19,7 @@
 //! | 8, 8, 8 | term, vote (0 for none), commit index |
 //! | 8, 8 | base index and term: drops entries up to it, or all of them if it is past the end or its term differs |
 //!
-//! A STATE with term 0 is a *tombstone*. It starts an empty replica and discards the group's earlier records (D7).
+//! A STATE with term 0 is a *tombstone*. It starts an empty replica and discards the group's earlier records.
 //!
 //! ENTRIES, which overwrites the log from its first index onward:
 //!
@@ -52,7 +52,7 @@ use crate::base::coding::{Decoder, put_u32, put_u64};
 use ::bytes::Bytes;
 use std::ops::Range;
 
-/// Bytes of a record before its body.
+/// Size of a record header.
 const HEAD_BYTES: usize = 8;
 /// Size of a STATE record, including its header.
 pub const STATE_BYTES: usize = HEAD_BYTES + 8 + 8 + 5 * 8;
@@ -63,14 +63,14 @@ const _: () = assert!(ENTRY_HEAD_BYTES == size_of::<u64>() + size_of::<u8>() + s
 const STATE: u8 = 1;
 const ENTRIES: u8 = 2;
 
-/// Kinds of entries.
+/// Entry kinds.
 const DATA: u8 = 0;
 const MEMBERS: u8 = 1;
 
-/// The body of a STATE.
+/// The body of a STATE record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct State {
-    /// The replica that it belongs to.
+    /// The ID of the replica that owns this state.
     pub replica: u64,
     /// The data generation that this log applies to.
     pub life: Generation,
@@ -78,7 +78,7 @@ pub struct State {
     pub is_new: bool,
     /// The durable Raft state.
     pub hard: HardState,
-    /// The entry before the first one of the log.
+    /// The entry immediately before the first retained entry.
     pub base: EntryId,
 }
 
@@ -94,22 +94,22 @@ impl State {
         }
     }
 
-    /// Returns whether the earlier records of the group are dropped.
+    /// Returns whether this record discards the group's earlier records.
     pub fn is_tombstone(&self) -> bool {
         self.hard.term == 0
     }
 }
 
-/// A record of the log.
+/// A decoded log record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Record {
-    /// The durable state of a replica.
+    /// A replica's durable state.
     State(State),
     /// Consecutive entries.
     Entries {
-        /// The entry that precedes them.
+        /// The entry immediately before `entries`.
         before: EntryId,
-        /// The term of each entry, and the range of its data in the payload.
+        /// Each entry's term and its data range within the payload.
         entries: Vec<(u64, Range<usize>)>,
     },
 }
@@ -119,7 +119,7 @@ fn put_head(out: &mut Vec<u8>, group: GroupId, kind: u8) {
     out.extend_from_slice(&[kind, 0, 0, 0]);
 }
 
-/// Appends a STATE.
+/// Appends a STATE record.
 pub fn put_state(out: &mut Vec<u8>, group: GroupId, state: &State) {
     let start = out.len();
     put_head(out, group, STATE);
@@ -132,10 +132,11 @@ pub fn put_state(out: &mut Vec<u8>, group: GroupId, state: &State) {
     assert_eq!(out.len() - start, STATE_BYTES);
 }
 
-/// Appends ENTRIES that follow an entry of the term `term_before`. Returns where the data of each begins in `out`.
+/// Appends an ENTRIES record and returns each entry's data offset in `out`. `term_before` is the preceding entry's
+/// term.
 ///
 /// # Panics
-/// `entries` is empty, or its indexes are not consecutive.
+/// Panics if `entries` is empty or its indexes are not consecutive.
 pub fn put_entries(out: &mut Vec<u8>, group: GroupId, term_before: u64, entries: &[Entry]) -> Vec<usize> {
     let first = entries.first().expect("entries to write").mark.index;
     put_head(out, group, ENTRIES);
@@ -151,7 +152,7 @@ pub fn put_entries(out: &mut Vec<u8>, group: GroupId, term_before: u64, entries:
     offsets
 }
 
-/// Appends one entry; returns where its data begins in `out`.
+/// Appends one entry and returns its data offset in `out`.
 pub(super) fn put_entry(out: &mut Vec<u8>, term: u64, data: &[u8]) -> usize {
     put_u64(out, term);
     out.push(if is_change(data) { MEMBERS } else { DATA });
@@ -161,7 +162,7 @@ pub(super) fn put_entry(out: &mut Vec<u8>, term: u64, data: &[u8]) -> usize {
     offset
 }
 
-/// Reads an entry written by [`put_entry`]: its term, and the range of its data.
+/// Decodes an entry written by [`put_entry`], returning its term and data range.
 pub(super) fn take_entry(from: &mut Decoder<'_>) -> Option<(u64, Range<usize>)> {
     let term = from.u64()?;
     let kind = from.u8()?;
@@ -177,10 +178,10 @@ pub(super) fn take_entry(from: &mut Decoder<'_>) -> Option<(u64, Range<usize>)> 
     is_known.then_some((term, start..start + len))
 }
 
-/// Reads the records of a frame, each with its group.
+/// Decodes a frame into its records, each paired with its group.
 ///
 /// # Errors
-/// Returns the cause, and the caller adds the position.
+/// Fails if a record is malformed. The caller is expected to add the log position to the message.
 pub fn decode(payload: &[u8]) -> Result<Vec<(GroupId, Record)>, &'static str> {
     let mut from = Decoder::new(payload);
     let mut records = Vec::new();
@@ -206,7 +207,7 @@ fn take_record(from: &mut Decoder<'_>) -> Option<(GroupId, Record)> {
     Some((GroupId(group), record))
 }
 
-/// Reads the body of a STATE.
+/// Decodes a STATE body.
 fn take_state(from: &mut Decoder<'_>) -> Option<State> {
     let replica = from.u64()?;
     let generation = Generation(from.u32()?);
@@ -220,7 +221,7 @@ fn take_state(from: &mut Decoder<'_>) -> Option<State> {
     Some(State { replica, life: generation, is_new: is_new == 1, hard, base })
 }
 
-/// Reads the body of ENTRIES.
+/// Decodes an ENTRIES body.
 fn take_entries(from: &mut Decoder<'_>) -> Option<Record> {
     let term_before = from.u64()?;
     let first = from.u64()?;
@@ -228,7 +229,7 @@ fn take_entries(from: &mut Decoder<'_>) -> Option<Record> {
     if count == 0 || count > from.rest().len() / ENTRY_HEAD_BYTES {
         return None;
     }
-    // Readers count up to the index after the next entry.
+    // Reject indexes that would overflow, since callers compute up to two past the last entry.
     first.checked_add(count as u64 + 1)?;
 
     let mut entries = Vec::new();
@@ -239,7 +240,7 @@ fn take_entries(from: &mut Decoder<'_>) -> Option<Record> {
     Some(Record::Entries { before, entries })
 }
 
-/// Copies a part of `payload`.
+/// Copies `range` out of `payload`.
 pub(super) fn copy(payload: &[u8], range: &Range<usize>) -> Bytes {
     Bytes::copy_from_slice(&payload[range.clone()])
 }

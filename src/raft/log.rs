@@ -4,8 +4,8 @@
 //! group.stage(..) for each group with new state -> ONE frame -> log.write(frame) -> group.written(..)
 //! ```
 //!
-//! Each round writes one frame, so its hard states and entries are persisted atomically (D3). The frame is synced
-//! before any message that depends on it is sent (D1). Each [`GroupLog`] is owned by the group's worker, while the
+//! Each round writes one frame, so its hard states and entries are persisted atomically. The frame is synced
+//! before any message that depends on it is sent. Each [`GroupLog`] is owned by the group's worker, while the
 //! [`NodeLog`] is shared between threads.
 //!
 //! **Truncation.** Each group belongs to a single-threaded *worker*. When a worker no longer needs a segment, it
@@ -34,50 +34,50 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The entry before the first one of every group's log. It is a constant, so that new nodes agree on it.
+/// The implicit entry that precedes a new group's log. It is a constant so that new nodes agree on it.
 pub(crate) const BASE: EntryId = EntryId { index: 1, term: 1 };
-/// The number of files in a full log, unless they would get too small.
+/// Target number of segments in a full log, subject to the segment size limits.
 const FILES: u64 = 16;
 const FILE_BYTES_MIN: u64 = if cfg!(test) { 8 << 10 } else { 64 << 10 };
-/// The size of a file is a multiple of this.
+/// Segment sizes are rounded up to a multiple of this.
 const PAGE_BYTES: u64 = 4096;
-/// Space reserved for entries in flight when the disk fills up: the maximum, and the fraction of a file.
+/// Headroom for in-flight entries when the disk fills up is `1 / HEADROOM_DIVISOR` of a segment, capped at this size.
 const AHEAD_BYTES_MAX: u64 = 1 << 20;
 const AHEAD_DIVISOR: u64 = 16;
-/// The fraction of it that is reserved for votes and terms.
+/// Divisor for the share of the headroom that is reserved for votes and terms.
 const VOTES_DIVISOR: usize = 4;
 /// A log opened on a full disk has only 64 KiB, so entries up to this size (deletes, for example) may leave a smaller
 /// reserve for votes and terms.
 const SHORT_BYTES: usize = 32 << 10;
 const SHORT_VOTES_BYTES: usize = 8 << 10;
 
-/// Attempts to open a file while the process has no file descriptor left, and the pause between them.
+/// How many times to retry opening a segment while file descriptors are exhausted.
 const OPENS_MAX: u32 = 100;
 const OPEN_PAUSE: Duration = Duration::from_millis(20);
 
-/// The log that all groups of a node share.
+/// The log shared by all groups on a node.
 pub(super) struct NodeLog<E: Env> {
     env: E,
     pub(super) log: Log<E>,
-    /// For each worker, the position before which its groups need nothing.
+    /// For each worker, the earliest log position that its groups still need.
     needed: Vec<AtomicU64>,
     ahead_bytes: usize,
-    /// The disk has refused space since the last file was dropped.
+    /// Whether a space reservation has failed since a segment was last deleted.
     was_full: AtomicBool,
-    /// The disk is full, and the entries of the last file are not needed.
+    /// Whether to roll the active segment, because the disk is full and much of the segment is obsolete.
     wants_roll: AtomicBool,
-    /// The number of waits for a sync, and their nanoseconds.
+    /// Number of syncs waited for. `sync_nanos` is the total wait time.
     sync_count: AtomicU64,
     sync_nanos: AtomicU64,
 }
 
-/// The space that the log has for entries.
+/// The result of reserving log space for entries.
 #[derive(Debug)]
 pub(super) enum Room {
     Enough,
-    /// Enough for these entries, but hardly for more, with the cause.
+    /// These entries fit, but the headroom is running out. Holds the reservation error.
     Last(Error),
-    /// Enough only for votes and terms, with the cause.
+    /// Only votes and terms still fit. Holds the reservation error.
     Nothing(Error),
 }
 
@@ -87,7 +87,7 @@ impl Room {
         !matches!(self, Room::Nothing(_))
     }
 
-    /// Returns the cause, if there is hardly space for more.
+    /// Returns the reservation error if space is low or exhausted.
     pub(super) fn into_shortage(self) -> Option<Error> {
         match self {
             Room::Enough => None,
@@ -96,24 +96,24 @@ impl Room {
     }
 }
 
-/// The log of one group.
+/// One group's view of the shared log.
 pub(super) struct GroupLog<E: Env> {
     env: E,
     log: Log<E>,
     dir: PathBuf,
     group: GroupId,
-    /// The group has a state in the log.
+    /// Whether the group has a STATE record in the log.
     has_begun: bool,
     state: State,
     entries: EntryIndex,
     staged: Option<Staged>,
-    /// The next state must say that the replica has recovered.
+    /// Whether the next STATE record must mark the replica as recovered.
     joins: bool,
-    /// The segment read last.
+    /// Cache of the most recently read segment and frame.
     reader: Mutex<E, Option<LastRead<E>>>,
 }
 
-/// An open segment, and the frame that was read from it last.
+/// An open segment and its most recently read frame.
 struct LastRead<E: Env> {
     reader: Arc<SegmentReader<E>>,
     frame: Lsn,
@@ -131,33 +131,33 @@ impl<E: Env> LastRead<E> {
 struct Staged {
     state: Option<State>,
     entries: Vec<Entry>,
-    /// Where the data of each entry begins in the frame.
+    /// Each entry's data offset within the frame.
     offsets: Vec<usize>,
 }
 
-/// The owner of a log, and its settings.
+/// Configuration for opening a [`NodeLog`].
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LogConfig {
     /// The replica ID that every group starts with in a new log.
     pub(super) replica: ReplicaId,
-    /// A new log belongs to replicas that join their groups: it has no entries before the first snapshot.
+    /// Whether the node is joining existing groups, in which case a new log stays empty until the first snapshot.
     pub(super) joins: bool,
     pub(super) groups: usize,
     /// Number of trailing groups that [start](NodeLog::begin) later.
     pub(super) later: usize,
     pub(super) workers: usize,
-    /// The approximate limit of its size.
+    /// Approximate log size limit.
     pub(super) bytes_max: u64,
 }
 
 impl LogConfig {
-    /// Returns the size of a file.
+    /// Returns the segment size.
     fn segment_bytes(&self) -> u64 {
         let bytes = (self.bytes_max / FILES).min(LogOptions::default().segment_bytes);
         bytes.max(FILE_BYTES_MIN).next_multiple_of(PAGE_BYTES)
     }
 
-    /// Returns the state with which a group begins after the entry `base`.
+    /// Returns the initial state for a group whose log starts after `base`.
     fn first_state(&self, group: GroupId, base: EntryId) -> State {
         let hard = HardState { term: base.term, vote: 0, commit: base.index };
         State { replica: self.replica.0, life: Generation::first_of(group), is_new: true, hard, base }
@@ -219,7 +219,7 @@ impl<E: Env> NodeLog<E> {
         Ok((log, groups))
     }
 
-    /// Writes the first frame of a new log. It has the state of each group that begins at once.
+    /// Writes a new log's first frame, which holds the initial state of every non-deferred group.
     fn write_first_states(&self, groups: &mut [GroupLog<E>]) -> Result<()> {
         let mut frame = Vec::new();
         for group in groups.iter_mut().filter(|group| group.has_begun) {
@@ -237,7 +237,7 @@ impl<E: Env> NodeLog<E> {
     /// know about the group can open the log.
     ///
     /// # Errors
-    /// As [`write`](Self::write).
+    /// Same as [`write`](Self::write).
     pub(super) fn begin(&self, worker: usize, group: &mut GroupLog<E>) -> Result<()> {
         let mut frame = Vec::new();
         group.stage_base(&mut frame, 0);
@@ -255,7 +255,7 @@ impl<E: Env> NodeLog<E> {
         Ok(())
     }
 
-    /// Closes the log, for all groups.
+    /// Closes the log for all groups.
     ///
     /// # Errors
     /// Fails on an I/O error.
@@ -263,7 +263,7 @@ impl<E: Env> NodeLog<E> {
         self.log.close()
     }
 
-    /// Returns the unique number of this log.
+    /// Returns this log's unique ID.
     pub(super) fn identity(&self) -> u64 {
         get_u64(&self.log.log_id(), 0).expect("16 bytes")
     }
@@ -274,12 +274,12 @@ impl<E: Env> NodeLog<E> {
         self.log.end().0.saturating_sub(begin)
     }
 
-    /// Reserves space for entries of `bytes` bytes, and returns what is available.
+    /// Tries to reserve `bytes` for new entries, and reports how much room is left.
     ///
     /// # Errors
     /// Fails on an I/O error.
     pub(super) fn make_room(&self, bytes: usize) -> Result<Room> {
-        // After a start on a full disk, the log runs in its reserve.
+        // A log that was opened on a full disk is already using its reserve.
         let reserved = self.log.check_reserve().and_then(|()| self.log.reserve(bytes + self.ahead_bytes));
         let Err(cause) = reserved else { return Ok(Room::Enough) };
         self.was_full.store(true, Ordering::Relaxed);
@@ -306,7 +306,7 @@ impl<E: Env> NodeLog<E> {
     ///
     /// # Errors
     /// If the disk is full or file descriptors are exhausted, the caller may retry, since a duplicate frame is
-    /// harmless. After an I/O error the log's contents are unknown and the node must stop (D4).
+    /// harmless. After an I/O error the log's contents are unknown and the node must stop.
     pub(super) fn write(&self, frame: &[u8]) -> Result<Lsn> {
         if frame.is_empty() {
             return Ok(Lsn(0));
@@ -332,11 +332,11 @@ impl<E: Env> NodeLog<E> {
 
     fn append(&self, frame: &[u8]) -> Result<Appended> {
         let append = Append { kind: FrameKind::Data, count: 1, first_id: Some(0), tag: 1, parts: &[frame] };
-        // Write all of it or nothing if space runs out.
+        // The append must be all-or-nothing if space runs out.
         self.log.append_alone(&append)
     }
 
-    /// Returns the number of waits for a sync, and their total time.
+    /// Returns the number of syncs waited for and the total wait time.
     pub(super) fn syncs(&self) -> (u64, Duration) {
         (self.sync_count.load(Ordering::Relaxed), Duration::from_nanos(self.sync_nanos.load(Ordering::Relaxed)))
     }
@@ -387,7 +387,7 @@ impl<E: Env> NodeLog<E> {
             return Ok(());
         }
 
-        // The bases are durable before any file is deleted.
+        // The new bases must be durable before any segment is deleted.
         match self.move_bases(&mut groups) {
             Ok(()) => self.needed[worker].store(needed, Ordering::Release),
             Err(error) if error.is_transient() => return Ok(()),
@@ -397,8 +397,8 @@ impl<E: Env> NodeLog<E> {
         Ok(())
     }
 
-    /// Syncs the state of each group, with its index as the new base. Idle groups get one too, since their last state
-    /// may lie in a file that is deleted. On a full disk nothing changes.
+    /// Persists each group's state with the given index as its new base. Idle groups are included, because their last
+    /// STATE record may be in a segment that is about to be deleted. Changes nothing if the disk is full.
     fn move_bases(&self, groups: &mut [(&mut GroupLog<E>, u64)]) -> Result<()> {
         let mut frame = Vec::new();
         for (group, index) in groups.iter_mut() {
@@ -423,16 +423,16 @@ impl<E: Env> NodeLog<E> {
         }
     }
 
-    /// Deletes the files that no worker needs.
+    /// Deletes the segments that no worker needs.
     fn delete_unneeded_files(&self) -> Result<()> {
         let needed = self.needed.iter().map(|needed| needed.load(Ordering::Acquire)).min();
         self.log.truncate_before(Lsn(needed.unwrap_or(0)))
     }
 
-    /// Deletes files that no worker needs, and prepares the next one in advance. It may block.
+    /// Deletes obsolete segments and preallocates the next one. May block.
     ///
     /// # Errors
-    /// There is no space, or the device fails. The log works without the prepared file.
+    /// Fails on a full disk or an I/O error. The log remains usable without the preallocated segment.
     pub(super) fn maintain_files(&self) -> Result<()> {
         let bytes_when_full = self.was_full.load(Ordering::Relaxed).then(|| self.bytes());
         self.delete_unneeded_files()?;
@@ -443,7 +443,7 @@ impl<E: Env> NodeLog<E> {
         }
 
         if self.is_last_file_damaged() {
-            // Only sealed segments are dropped.
+            // Seal the corrupt segment, because only sealed segments can be deleted.
             self.log.seal()?;
         }
 
@@ -484,8 +484,8 @@ impl<E: Env> GroupLog<E> {
         }
     }
 
-    /// Returns the log of an empty `replica` that takes the place of this one, and adds its tombstone to `frame`. The
-    /// frame must be durable before any other one of the group, and before the data of this log is dropped (D7).
+    /// Returns the log for an empty `replica` that replaces this one, and adds its tombstone to `frame`. That frame
+    /// must be durable before the group writes another and before the old replica's data is dropped.
     pub(super) fn successor(&self, frame: &mut Vec<u8>, replica: ReplicaId, generation: Generation) -> GroupLog<E> {
         assert!(generation > self.state.life && self.staged.is_none(), "{generation:?} cannot follow {:?}", self.state);
 
@@ -494,19 +494,19 @@ impl<E: Env> GroupLog<E> {
         GroupLog::new(&self.env, &self.log, &self.dir, self.group, state, EntryIndex::new(state.base))
     }
 
-    /// Passes the memory of the log to `share`, which returns the limit for entries in memory.
+    /// Reports the log's memory usage to `share`, which returns the new entry cache limit.
     pub(super) fn fit_memory(&mut self, share: impl FnOnce(usize) -> usize) {
         self.entries.limit_recent(share(self.entries.memory_bytes()));
     }
 
-    /// Moves the log out, and leaves one without entries.
+    /// Takes the log, leaving an empty one in its place.
     pub(super) fn take(&mut self) -> GroupLog<E> {
         let no_entries = EntryIndex::new(self.state.base);
         let empty = GroupLog::new(&self.env, &self.log, &self.dir, self.group, self.state, no_entries);
         std::mem::replace(self, empty)
     }
 
-    /// Reports that the log lacks entries which it once had.
+    /// Builds a corruption error for entries that have gone missing from the log.
     pub(super) fn lost_entries(&self, what: impl std::fmt::Display) -> Error {
         Error::corruption(&self.dir, self.log.end().0, what)
     }
@@ -516,7 +516,7 @@ impl<E: Env> GroupLog<E> {
         self.log.damage().is_some()
     }
 
-    /// Asks whether a planted bug is switched on.
+    /// Returns whether a planted bug is enabled.
     pub(super) fn planted(&self, name: &'static str) -> bool {
         self.env.planted(name)
     }
@@ -526,7 +526,7 @@ impl<E: Env> GroupLog<E> {
         self.state.hard
     }
 
-    /// Returns whether the group has begun.
+    /// Returns whether the group has started.
     pub(super) fn has_begun(&self) -> bool {
         self.has_begun
     }
@@ -552,7 +552,7 @@ impl<E: Env> GroupLog<E> {
         self.state.is_new
     }
 
-    /// Makes the next state say that the replica has recovered.
+    /// Marks the replica as recovered in the next STATE record.
     pub(super) fn join(&mut self) {
         self.joins = self.state.is_new;
     }
@@ -562,12 +562,12 @@ impl<E: Env> GroupLog<E> {
         self.joins
     }
 
-    /// Returns the index of the entries.
+    /// Returns the entry index.
     pub(super) fn entries(&self) -> &EntryIndex {
         &self.entries
     }
 
-    /// Returns the bytes of log from entry `index` on, including those of other groups.
+    /// Returns the log size from entry `index` onward, including other groups' records.
     pub(super) fn bytes_from(&self, index: u64) -> u64 {
         self.log.end().0.saturating_sub(self.location(index))
     }
@@ -593,7 +593,7 @@ impl<E: Env> GroupLog<E> {
     /// Returns the position where the entry at `index` begins, or the end of the log if the entry does not exist yet.
     fn location(&self, index: u64) -> u64 {
         match self.entries.location(index) {
-            // The data may be empty and lie at the end of a file, so take the position of the entry's head.
+            // Use the entry header's position, because empty data may sit exactly at the end of a segment.
             Some(location) => location.at().0 - format::ENTRY_HEAD_BYTES as u64,
             None => self.log.position().0.0,
         }
@@ -606,7 +606,7 @@ impl<E: Env> GroupLog<E> {
     }
 
     /// Like [`stage`](Self::stage), for an installed snapshot: the log restarts after `base` with the data of
-    /// `generation`, which is durable (D6).
+    /// `generation`, which is durable.
     pub(super) fn stage_restored(
         &mut self,
         frame: &mut Vec<u8>,
@@ -622,7 +622,7 @@ impl<E: Env> GroupLog<E> {
         self.put(frame, Some(State { hard, life: generation, base, ..self.state }), entries);
     }
 
-    /// Like [`stage`](Self::stage), to drop the entries up to `index`, if there are any.
+    /// Stages a new base that drops any entries up to `index`.
     fn stage_base(&mut self, frame: &mut Vec<u8>, index: u64) {
         let base = match self.entries.term(index) {
             Some(term) if index > self.state.base.index => EntryId { index, term },
@@ -636,7 +636,7 @@ impl<E: Env> GroupLog<E> {
 
         if let Some(state) = &mut state {
             assert!(state.hard.term >= self.state.hard.term, "terms only grow");
-            // Any state records the end of a recovery.
+            // Piggyback the end of recovery on whichever STATE record comes next.
             state.is_new = self.state.is_new && !self.joins;
             self.joins = false;
             format::put_state(frame, self.group, state);
@@ -644,7 +644,7 @@ impl<E: Env> GroupLog<E> {
 
         let mut offsets = Vec::new();
         if let Some(first) = entries.first() {
-            // The index does not have a base that is only staged.
+            // A staged base is not in the entry index yet, so check it separately.
             let base = state.unwrap_or(self.state).base;
             let before = first.mark.index - 1;
             let term_before = if before == base.index { Some(base.term) } else { self.entries.term(before) };
@@ -654,23 +654,23 @@ impl<E: Env> GroupLog<E> {
         self.staged = Some(Staged { state, entries, offsets });
     }
 
-    /// Discards the staged records, whose frame was not written.
+    /// Discards the staged records after their frame failed to be written.
     fn unstage(&mut self) {
         let Some(Staged { state: Some(state), .. }) = self.staged.take() else { return };
 
-        // A later state has to record the end of the recovery instead.
+        // Leave it to the next STATE record to mark the end of recovery.
         if self.state.is_new && !state.is_new {
             self.joins = true;
         }
     }
 
-    /// Applies the staged records. Their frame is durable at `lsn`.
+    /// Applies the staged records once their frame is durable at `lsn`.
     pub(super) fn written(&mut self, lsn: Lsn) {
         let Some(Staged { state, entries, offsets }) = self.staged.take() else { return };
         if let Some(state) = state {
             self.entries.move_base(state.base);
             if state.base != self.state.base {
-                // An open file would keep its space after it is deleted.
+                // Close the cached segment, because a deleted file keeps its disk space while it is open.
                 *self.reader.get_mut() = None;
             }
             self.state = state;
@@ -684,13 +684,13 @@ impl<E: Env> GroupLog<E> {
         }
     }
 
-    /// Returns the entries in `from..to`, limited to `bytes_max` bytes, but at least one.
+    /// Reads the entries in `from..to`, up to `bytes_max` bytes. The first entry is returned regardless of its size.
     ///
     /// # Errors
     /// Fails on an I/O error.
     ///
     /// # Panics
-    /// The log lacks one of them.
+    /// Panics if a requested entry is not in the log.
     pub(super) fn read(&self, from: u64, to: u64, bytes_max: u64) -> Result<Vec<Entry>> {
         let mut found = Vec::new();
         let mut bytes = 0;
@@ -730,7 +730,7 @@ impl<E: Env> GroupLog<E> {
         self.log.open_segment(number)
     }
 
-    /// Returns the number of the segment with an entry.
+    /// Returns the number of the segment that contains `location`.
     fn segment_of(&self, location: EntryLocation) -> u64 {
         let segments = self.log.segments();
         segments
@@ -740,12 +740,13 @@ impl<E: Env> GroupLog<E> {
             .number
     }
 
-    /// Reads data from disk. Checksum and encryption cover a whole frame, which often has several entries.
+    /// Reads an entry's data from disk. The whole frame is read and cached, because it is checksummed and encrypted as
+    /// a unit and often holds several entries.
     fn read_at(&self, location: EntryLocation) -> Result<Bytes> {
         let frame = location.frame;
         let mut cached = self.reader.lock();
 
-        // A segment that does not have the frame is closed before the next one is opened.
+        // If the cached segment does not contain the frame, close it before opening another.
         let usable = cached.take().filter(|last| last.frame == frame || last.contains(frame));
         let last = match usable {
             Some(last) if last.frame == frame => last,
@@ -761,7 +762,7 @@ impl<E: Env> GroupLog<E> {
         Ok(data)
     }
 
-    /// Reads and checks the payload of a frame.
+    /// Reads and verifies a frame's payload.
     fn read_frame(&self, reader: &Arc<SegmentReader<E>>, frame: Lsn) -> Result<Bytes> {
         let end = reader.end_lsn().unwrap_or_else(|| self.log.end());
         let mut frames = reader.frames(frame.0, end.0).probing();

@@ -19,7 +19,7 @@ pub struct LeaderTerm(pub u64);
 /// The outcome of a leader's reads and writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Confirmation {
-    /// The writes are committed and applied here, and the reads were current.
+    /// The writes are committed and applied locally, and the reads were up to date.
     Reached,
     /// The node lost its leadership: reads may be stale, and writes may or may not take effect.
     Lost,
@@ -46,23 +46,23 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Returns the index up to which the applied entries survive a crash.
     fn durable(&self) -> u64;
 
-    /// Makes durable everything applied before the call. The background thread calls it.
+    /// Persists everything applied so far. Called on the background thread.
     ///
     /// # Errors
-    /// The device fails or is full; the caller tries again.
+    /// Fails on an I/O error or a full disk. The caller retries.
     fn flush(&self) -> Result<()>;
 
     /// Takes a snapshot of the current data for another node.
     fn hold(&self) -> Arc<dyn SnapshotReader>;
 
-    /// Returns a generation that was never used. The background thread calls it.
+    /// Allocates an unused generation. Called on the background thread.
     fn new_life(&self) -> Generation;
 
-    /// Adds a chunk returned by [`SnapshotReader::read`] to `generation`. Returns where the next chunk begins, or none
-    /// at the end. By then all chunks must be durable. The background thread calls it.
+    /// Adds a chunk from [`SnapshotReader::read`] to `generation` and returns the next chunk's position. Returns `None`
+    /// at the end, by which time all chunks must be durable. Called on the background thread.
     ///
     /// # Errors
-    /// The part is malformed, or the device fails or is full.
+    /// Fails on a malformed chunk, an I/O error or a full disk.
     fn restore(&self, generation: Generation, part: &[u8]) -> Result<Option<Bytes>>;
 
     /// Drops the data of `generation`, which was never [switched to](Self::switch_to). Any thread may call it.
@@ -79,13 +79,14 @@ pub trait StateMachine: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Applies committed entries in order, all or none. Entries without data belong to Raft itself.
+    /// Applies committed entries atomically and in order. Entries with empty data are internal to Raft.
     ///
     /// # Errors
     /// If disk space or file descriptors run out, the caller retries. An I/O error stops the node.
     fn apply(&self, entries: &[Entry]) -> Result<()>;
 
-    /// Returns whether [`apply_with`](Self::apply_with) records the members, so that they may change.
+    /// Returns whether [`apply_with`](Self::apply_with) stores the membership, which is required for membership
+    /// changes.
     fn keeps_members(&self) -> bool {
         false
     }
@@ -100,16 +101,16 @@ pub trait StateMachine: Send + Sync + 'static {
     }
 
     /// Called in place of [`apply`](Self::apply), with the group's `members` as of the last entry. Store them in the
-    /// same batch as the applied index so that a crash cannot separate the two (D8).
+    /// same batch as the applied index so that a crash cannot separate the two.
     ///
     /// # Errors
-    /// As [`apply`](Self::apply).
+    /// Same as [`apply`](Self::apply).
     fn apply_with(&self, entries: &[Entry], _: &Members) -> Result<()> {
         self.apply(entries)
     }
 
-    /// Returns the next entry to propose, if writes were staged in this leader's term. The caller repeats the call
-    /// until it returns none.
+    /// Returns the next entry to propose from the writes staged in term `lead`. Called repeatedly until it returns
+    /// `None`.
     fn staged(&self, lead: LeaderTerm) -> Option<Vec<u8>>;
 
     /// Reports that this node has become leader and that its next entry will have `next_index`.
@@ -145,8 +146,8 @@ pub trait StateMachine: Send + Sync + 'static {
         false
     }
 
-    /// Reports that the leadership `lead` is lost. Discard the writes staged since; entries of other leaders may
-    /// follow.
+    /// Reports that this node is no longer the leader for term `lead`. Implementations must discard that term's staged
+    /// writes, because entries from other leaders may follow.
     fn lost(&self, lead: LeaderTerm);
 }
 

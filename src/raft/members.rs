@@ -4,7 +4,7 @@
 //! voters 1 2 3 -> add learner 4 -> joint state: majorities of 1 2 3 and of 1 2 4 -> voters 1 2 4
 //! ```
 //!
-//! A new replica starts as a learner (D14), which receives all data but does not count toward a quorum. A single change
+//! A new replica starts as a learner, which receives all data but does not count toward a quorum. A single change
 //! then replaces the voters using *joint consensus*, during which every decision needs a majority of both the outgoing
 //! and the incoming voters. An empty change leaves the joint state.
 //!
@@ -24,7 +24,7 @@ pub use self::TargetMembership as Wish;
 
 /// A voter. During joint consensus, an incoming voter.
 const VOTER: u8 = 1;
-/// Gets all data, and does not vote.
+/// A learner, which receives all data but does not vote.
 const LEARNER: u8 = 2;
 /// An outgoing voter, until the joint state ends.
 const OUTGOING_VOTER: u8 = 4;
@@ -111,7 +111,7 @@ impl Members {
         self.changed_at
     }
 
-    /// Returns whether there are no members: a replica that joins does not know them yet.
+    /// Returns whether the membership is empty, as it is on a joining replica that has not learned it yet.
     pub fn is_empty(&self) -> bool {
         self.roles.is_empty()
     }
@@ -137,7 +137,7 @@ impl Members {
         has_voter(self) && has_voter(&self.after(change, 0))
     }
 
-    /// Returns the members after `change`, the entry at `index`.
+    /// Returns the membership that results from applying `change` at log index `index`.
     pub(super) fn after(&self, change: &MemberChange, index: u64) -> Members {
         let mut roles = self.roles.clone();
         if change.ends_joint() {
@@ -168,12 +168,12 @@ impl Members {
     }
 }
 
-/// The replicas that a group should have.
+/// The membership that a group should converge to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TargetMembership {
     /// The voters. The first one is the preferred leader.
     pub voters: Vec<ReplicaId>,
-    /// The replicas that get all data and do not vote.
+    /// The learners, which receive all data but do not vote.
     pub learners: Vec<ReplicaId>,
     /// The highest [count](ReplicaId::count) that any replica had when the target was set. A member with a higher one
     /// shows that the target is out of date, and a leader then waits for a newer one. `None` if replicas are not
@@ -192,13 +192,13 @@ impl TargetMembership {
         self.voters.iter().chain(&self.learners).copied()
     }
 
-    /// Returns whether both targets lead to the same members.
+    /// Returns whether both targets have the same voters and learners.
     pub(super) fn has_members_of(&self, other: &TargetMembership) -> bool {
         let set = |replicas: &[ReplicaId]| replicas.iter().copied().collect::<BTreeSet<_>>();
         set(&self.voters) == set(&other.voters) && set(&self.learners) == set(&other.learners)
     }
 
-    /// Returns whether a later target has named one of the `members`.
+    /// Returns whether this target is stale, because a later one has added a replica to `members`.
     pub(super) fn is_older_than(&self, members: &Members) -> bool {
         self.count_max.is_some_and(|count_max| members.all().any(|replica| replica.count() > count_max))
     }
@@ -251,12 +251,12 @@ impl MemberChange {
         self.0.is_empty()
     }
 
-    /// Returns whether the change begins a joint state. Only a single learner is added without one.
+    /// Returns whether the change enters joint consensus. Adding a single learner does not require it.
     pub(super) fn is_joint(&self) -> bool {
         !self.ends_joint() && !matches!(self.0[..], [(_, NewRole::Learner)])
     }
 
-    /// Returns the data of its entry.
+    /// Encodes the change as entry data.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut out = CHANGE.to_vec();
         out.push(u8::try_from(self.0.len()).expect("the member count is small"));
@@ -287,7 +287,7 @@ pub(super) fn without_change(entry: Entry) -> Entry {
     if is_change(&entry.data) { Entry { data: Bytes::new(), ..entry } } else { entry }
 }
 
-/// Returns whether the data of an entry changes the members.
+/// Returns whether `data` encodes a membership change.
 pub(super) fn is_change(data: &[u8]) -> bool {
     data.starts_with(CHANGE)
 }
@@ -296,9 +296,9 @@ pub(super) fn is_change(data: &[u8]) -> bool {
 #[doc(hidden)]
 #[derive(Clone, Debug)]
 pub enum MemberEvent {
-    /// The replica has applied these members.
+    /// The replica applied this membership.
     Applied(Members),
-    /// This replica has received a whole snapshot.
+    /// The replica finished receiving a snapshot.
     Restored(ReplicaId),
     /// The node replaced its replica with this empty one.
     Renewed(ReplicaId),

@@ -108,7 +108,7 @@ pub use self::{
 /// This layer's coverage points. A simulation campaign fails if it misses any of them.
 pub const MARKS: &[&str] = &["raft.log_cut", "raft.replica_renewed", "raft.snapshot_offered", "raft.snapshot_taken"];
 
-/// Bugs that a test can switch on in this layer, each with its effect.
+/// Planted bugs that tests can enable in this layer, with a description of each.
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("raft_ack_before_sync", "a follower acknowledges entries or votes before they are durable (D1)"),
     ("raft_change_before_known", "a membership change starts before a majority knows of the previous one (D16)"),

@@ -18,7 +18,7 @@
 //! **Batching.** Rounds and messages have a fixed cost, so requests that arrive while others are in flight are batched
 //! for up to a millisecond. Followers apply entries in batches when no caller is waiting for them.
 //!
-//! **Log truncation** retains the entries that the state machines have not made durable (D5). While the log is smaller
+//! **Log truncation** retains the entries that the state machines have not made durable. While the log is smaller
 //! than [`NodeConfig::log_bytes`], it also retains those that another node still needs. A node that falls further
 //! behind receives a snapshot.
 //!
@@ -59,12 +59,12 @@ use std::time::Duration;
 #[doc(hidden)]
 pub use self::NodeConfig as Member;
 
-/// The time between two ticks of raft-rs. An election starts after ten to twenty ticks without a leader.
+/// The raft-rs tick interval. An election starts after ten to twenty ticks without a leader.
 const TICK: Duration = Duration::from_millis(100);
 /// How often a stopping node checks whether any group it leads is still pinned.
 const PIN_PAUSE: Duration = Duration::from_millis(5);
 
-/// The identity and settings of a node.
+/// A node's identity and settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeConfig {
     /// This node's ID.
@@ -87,7 +87,7 @@ impl NodeConfig {
 /// A multi-group Raft node that hosts one replica of each group. The [module docs](self) describe its threading.
 ///
 /// # Example
-/// Three nodes in one process, over a network that is a function call, count together:
+/// A counter replicated across three in-process nodes:
 /// ```
 /// use aidb::env::{Net, NodeId, StdEnv};
 /// use aidb::raft::{Confirmation, Entry, EntryId, Generation, GroupId, LeaderTerm};
@@ -193,7 +193,7 @@ pub struct Node<E: Env> {
     net: Arc<dyn Net>,
     log: NodeLog<E>,
     groups: Vec<Arc<GroupShared<E>>>,
-    /// The number of groups at the end that may begin later than the others.
+    /// Number of trailing groups whose start is deferred.
     later: usize,
     workers: Vec<Worker<E>>,
     background: Background<E>,
@@ -201,7 +201,7 @@ pub struct Node<E: Env> {
     large_entries: LargeEntries,
     /// Disables transfers whose only purpose is to reach the preferred leader.
     keeps_leads: AtomicBool,
-    /// The node is transferring leadership of all groups.
+    /// Whether the node is transferring leadership of all groups in order to shut down.
     is_stopping: AtomicBool,
     has_ended: AtomicBool,
 }
@@ -232,7 +232,7 @@ impl<E: Env> Node<E> {
     /// during a rolling upgrade, while some nodes do not know about them yet.
     ///
     /// # Errors
-    /// Like [`open`](Self::open), or a key is missing.
+    /// Same as [`open`](Self::open). Also fails if an encryption key is missing.
     pub fn open_with(
         env: E,
         dir: &Path,
@@ -351,7 +351,7 @@ impl<E: Env> Node<E> {
         self.group(group).leader_term()
     }
 
-    /// Returns whether the leadership is being transferred. Callers should start no new work under it.
+    /// Returns whether a leadership transfer is in progress, in which case callers should not start new work.
     pub fn is_transferring(&self, group: GroupId) -> bool {
         self.group(group).is_transferring.load(Ordering::SeqCst)
     }
@@ -376,18 +376,18 @@ impl<E: Env> Node<E> {
         }
     }
 
-    /// Returns the leader, if it is known here.
+    /// Returns the group's leader, if known.
     pub fn leader(&self, group: GroupId) -> Option<NodeId> {
         let leader = self.group(group).leader.load(Ordering::Acquire);
         (leader != 0).then_some(NodeId(leader))
     }
 
-    /// Returns whether some data was lost. The log is intact, and the node requests a snapshot.
+    /// Returns whether any replica has lost its data but kept its log. Such a replica requests a snapshot.
     pub fn lacks_data(&self) -> bool {
         self.workers.iter().any(|worker| worker.state.lock().lacks_data())
     }
 
-    /// Returns the latest term known here.
+    /// Returns the latest term that this node has seen.
     pub fn term(&self, group: GroupId) -> u64 {
         self.group(group).term.load(Ordering::Relaxed)
     }
@@ -408,7 +408,7 @@ impl<E: Env> Node<E> {
         }
     }
 
-    /// Returns whether a group has begun on this node.
+    /// Returns whether the group has started on this node.
     pub fn has_begun(&self, group: GroupId) -> bool {
         self.group(group).has_begun.load(Ordering::Acquire)
     }
@@ -419,7 +419,7 @@ impl<E: Env> Node<E> {
         self.group(group).members.lock().clone()
     }
 
-    /// Returns this node's replica of a group. It is empty and idle until a leader makes it a member.
+    /// Returns the ID of the group's local replica, which stays empty and idle until a leader adds it as a member.
     pub fn replica(&self, group: GroupId) -> ReplicaId {
         self.group(group).replica()
     }
@@ -427,12 +427,12 @@ impl<E: Env> Node<E> {
     /// Replaces this node's replica of a group with the empty `replica` and drops its data. Does nothing unless the new
     /// ID is higher.
     ///
-    /// The current replica must no longer be a member (see [`settled`](Self::settled)), and its ID is never reused
-    /// (D7). The change takes effect in the next round unless the disk is full, so retry until
-    /// [`replica`](Self::replica) reflects it.
+    /// The current replica must no longer be a member (see [`settled`](Self::settled)), and its ID is never reused. The
+    /// change takes effect in the next round unless the disk is full, so retry until [`replica`](Self::replica)
+    /// reflects it.
     ///
     /// # Panics
-    /// `replica` belongs to another node.
+    /// Panics if `replica` belongs to another node.
     pub fn renew(&self, group: GroupId, replica: ReplicaId) {
         assert_eq!(replica.node(), self.number(), "the replica must belong to this node");
         if replica > self.replica(group) && self.has_begun(group) {
@@ -448,20 +448,21 @@ impl<E: Env> Node<E> {
     /// All nodes must run a version that supports membership changes.
     ///
     /// # Panics
-    /// The target has no voter, or the state machine does not [record](StateMachine::keeps_members) members.
+    /// Panics if the target has no voters, or if the state machine does not [store](StateMachine::keeps_members) the
+    /// membership.
     pub fn set_target(&self, group: GroupId, target: impl Into<TargetMembership>) {
         let target = target.into();
         let shared = self.group(group);
         assert!(!target.voters.is_empty(), "a group needs a voter");
         assert!(shared.machine.keeps_members(), "this state machine does not support membership changes");
 
-        // The lock is held until the inbox has the target, so that targets arrive in the order of their numbers.
+        // Hold the lock until the target is queued, so that targets reach the worker in sequence order.
         let mut last = shared.target.lock();
         if last.as_ref() == Some(&target) {
             return;
         }
 
-        // A target with the same members keeps the number, so that a settled group stays settled.
+        // Keep the sequence number if the members are unchanged, so that a settled group stays settled.
         let has_other_members = last.as_ref().is_none_or(|last| !last.has_members_of(&target));
         if has_other_members {
             shared.target_number.fetch_add(1, Ordering::AcqRel);
@@ -472,7 +473,7 @@ impl<E: Env> Node<E> {
     }
 
     /// Returns whether this node leads the group, its membership matches the latest target, and a majority knows this.
-    /// Only then may a removed replica be deleted (D16). Settling takes at least 100 ms after a
+    /// Only then may a removed replica be deleted. Settling takes at least 100 ms after a
     /// [target](Self::set_target) with different members is set. A leader that has not been given the latest target
     /// compares against an older one.
     pub fn settled(&self, group: GroupId) -> bool {
@@ -482,7 +483,7 @@ impl<E: Env> Node<E> {
         leads && target_number != 0 && group.settled.load(Ordering::Acquire) == target_number
     }
 
-    /// Returns how many other nodes are known to have everything up to `index` on disk. Only a leader knows it.
+    /// Returns how many peers have persisted the log up to `index`. Only meaningful on the leader.
     pub fn copies(&self, group: GroupId, index: u64) -> usize {
         let match_indexes = &self.group(group).match_indexes;
         match_indexes.iter().filter(|matched| matched.load(Ordering::Relaxed) >= index).count()
@@ -498,8 +499,8 @@ impl<E: Env> Node<E> {
         &self.workers[group.index() % self.workers.len()]
     }
 
-    /// Receives messages that another node passed to [`Net::send`]. Returns false if they are malformed or for another
-    /// node; then none of them takes effect. Messages for replicas that are not here are ignored.
+    /// Delivers messages that a peer passed to [`Net::send`]. Returns false and discards them all if any is malformed
+    /// or addressed to another node. Messages for replicas that this node does not host are ignored.
     pub fn receive(&self, message: &[u8]) -> bool {
         let Some(messages) = decode_messages(message) else { return false };
         let is_valid = |message: &Message| message.receiver().node() == self.number() && message.has_rising_terms();
@@ -507,7 +508,7 @@ impl<E: Env> Node<E> {
             return false;
         }
 
-        // No message creates a replica (D7).
+        // Drop messages for unknown replicas, because a message must never create one.
         let messages: Vec<_> =
             messages.into_iter().filter(|(group, message)| self.runs_replica(*group, message.receiver())).collect();
 
@@ -525,7 +526,7 @@ impl<E: Env> Node<E> {
         true
     }
 
-    /// Returns whether `group` has begun on this node, and `replica` is its current replica here.
+    /// Returns whether `group` has started and `replica` is its current local replica.
     fn runs_replica(&self, group: GroupId, replica: ReplicaId) -> bool {
         let Some(group) = self.groups.get(group.index()) else { return false };
         group.has_begun.load(Ordering::Acquire) && group.replica() == replica
@@ -548,10 +549,11 @@ impl<E: Env> Node<E> {
         }
     }
 
-    /// Runs the rounds of a worker until the node is [closed](Self::close).
+    /// Runs a worker's rounds until the node is [closed](Self::close).
     ///
     /// # Errors
-    /// As [`round`](Self::round). All callers have been answered, and the other nodes go on without this one.
+    /// Same as [`round`](Self::round). Pending requests are answered first, and the cluster continues without this
+    /// node.
     pub fn run(&self, worker: usize) -> Result<()> {
         let ended = report_panic(|| self.run_rounds(worker), |_| self.end(worker));
         self.end(worker);
@@ -581,7 +583,7 @@ impl<E: Env> Node<E> {
                 worker.called.notify_one();
             }
 
-            // A dropped pin wakes no thread, so the wait is short while there are pins.
+            // Dropping a pin does not wake this thread, so poll while any pins are held.
             let left = until.since(self.env.now());
             let is_pinned = self.groups.iter().any(|group| !group.pins.is_empty());
             let timeout = if is_pinned { left.min(PIN_PAUSE) } else { left };
@@ -607,7 +609,7 @@ impl<E: Env> Node<E> {
 
     /// Stops a worker, which steps down in all its groups and answers all requests. The other workers stop too.
     fn end(&self, worker: usize) {
-        // A closed inbox takes no further request.
+        // Close the inbox first so that no new requests can arrive.
         self.close();
 
         let unanswered = std::mem::take(&mut self.workers[worker].inbox.lock().confirms);
@@ -622,14 +624,14 @@ impl<E: Env> Node<E> {
         self.watch.notify();
     }
 
-    /// Returns whether the rounds have ended.
+    /// Returns whether the node has stopped running rounds.
     pub fn has_ended(&self) -> bool {
         self.has_ended.load(Ordering::Acquire)
     }
 }
 
-/// Switches `machine` to the data that `log` names, and starts raft-rs on both. The cluster began with `initial_nodes`
-/// nodes.
+/// Switches `machine` to the generation recorded in `log` and starts raft-rs. `initial_nodes` is the cluster's initial
+/// size.
 fn start_replica<E: Env>(
     machine: &dyn StateMachine,
     mut log: GroupLog<E>,
@@ -644,7 +646,7 @@ fn start_replica<E: Env>(
     machine.switch_to(generation)?;
     let applied = machine.applied(generation)?.index;
 
-    // Only the first replica of a node is an initial member.
+    // Only a node's first replica can be an initial member.
     let replica = log.replica();
     let nodes = if replica.count() == 0 { initial_nodes } else { 0 };
     let members = machine.members(generation)?.unwrap_or_else(|| Members::initial(nodes));

@@ -11,7 +11,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Counts the pins of a group.
+/// A group's pin count.
 #[derive(Debug, Default)]
 pub(super) struct Pins(Arc<AtomicUsize>);
 

@@ -4,7 +4,7 @@
 //! | Condition (first match) | Step |
 //! |---|---|
 //! | a member is newer than the target | wait for the target that added it |
-//! | no majority knows yet that the last change is committed | wait (D16) |
+//! | no majority knows yet that the last change is committed | wait |
 //! | the group is in joint consensus | leave it; a leader that would lose its vote transfers leadership first |
 //! | a target replica is not a member | add it as a learner, which receives a snapshot |
 //! | all target voters are nearly caught up, and a majority is active | switch to the target by joint consensus |
@@ -46,7 +46,7 @@ impl<E: Env> GroupDriver<E> {
         }
         let Some(change) = self.next_change(target) else { return };
 
-        // Staged writes may rely on getting the next index. The change then follows their proposal.
+        // Staged writes may depend on getting the next index. If so, defer the change until they are proposed.
         if !self.group.machine.yield_index() {
             self.is_change_deferred = true;
             return;
@@ -56,18 +56,18 @@ impl<E: Env> GroupDriver<E> {
         self.core.change(&change);
     }
 
-    /// Returns the next change on the way to `target`, or `None` if it has to wait.
+    /// Returns the next change toward `target`, or `None` if none is possible yet.
     fn next_change(&self, target: &TargetMembership) -> Option<MemberChange> {
         let core = &self.core;
         let members = core.members();
 
         if members.is_joint() {
-            // No leader removes itself (D14).
+            // A leader must not remove itself.
             let keeps_vote = members.votes(core.own());
             return keeps_vote.then(MemberChange::end_of_joint);
         }
 
-        // A new member starts as a learner (D14).
+        // A new member starts as a learner.
         if let Some(missing) = target.missing(members) {
             return Some(MemberChange::learner(missing));
         }

@@ -1,22 +1,23 @@
 //! [`RecoveringReplica`]: a replica that starts with an empty log, either in a new cluster or in place of a lost one.
 //!
 //! Other nodes may rely on votes and acknowledgements that the lost replica gave and this one knows nothing about. It
-//! therefore asks every other node for its term, and calls the highest its *past*. Every vote or acknowledgement that
-//! matters was given in or before that term, because one that no other node received has no effect.
+//! therefore asks every peer for its term and takes the highest as its *term floor* ([`RecoveringReplica::past`]).
+//! Every vote or acknowledgement that matters was given in or before that term, because one that no peer received has
+//! no effect.
 //!
-//! - If the past is the first term, no node has voted yet and the cluster is new. If one node was [seeded with
+//! - If the floor is the first term, no node has voted yet and the cluster is new. If one node was [seeded with
 //!   data](super::bootstrap()), the others start after the entry that represents it. Since they lack that data, they do
 //!   not campaign until they have received a snapshot.
 //! - Otherwise the group needs a later term in which the lost replica took no part, so the leader transfers leadership
-//!   when it learns the past. The replica ignores all messages from terms up to its past. It acknowledges later
+//!   when it learns the floor. The replica ignores all messages from terms up to the floor. It acknowledges later
 //!   entries, but neither votes nor campaigns until it has applied one, which completes recovery.
 //!
-//! **Why this is safe.** Any leader of a term after the past was elected without the lost replica. A majority that
+//! **Why this is safe.** Any leader of a term above the floor was elected without the lost replica. A majority that
 //! acknowledged an entry still overlaps that leader's voters even with the lost replica removed, so the leader has
 //! every committed entry. So does the recovering replica, once it has the first entry of that term.
 //!
-//! **A replica that joins a group** has no initial members to ask and no past, because its ID is new (D7). It may vote
-//! after its first snapshot (D13).
+//! **A replica that joins a group** has no initial members to ask and no floor, because its ID is new. It may vote
+//! after its first snapshot.
 //!
 //! **Limits:** all other initial members must answer, which they stop doing after the group's first membership change.
 //! If a majority has lost its data, no leader can be elected.
@@ -37,16 +38,16 @@ use std::collections::BTreeMap;
 pub(super) struct RecoveringReplica {
     own: NodeId,
     others: Vec<NodeId>,
-    /// Identifies the requests of this process. Replies echo it, so replies to earlier processes are dropped.
+    /// A per-process nonce that replies echo, so that replies meant for an earlier process can be dropped.
     context: Bytes,
-    /// The first answer of each node.
+    /// The term from each peer's first reply.
     terms: BTreeMap<NodeId, u64>,
     /// The new cluster's base index, as reported by each node that knows it.
     bases: BTreeMap<NodeId, u64>,
 }
 
 impl RecoveringReplica {
-    /// Starts recovery. `nonce` is a random number that no earlier process had.
+    /// Starts recovery. `nonce` must be a random value that no earlier process has used.
     pub(super) fn new(own: ReplicaId, initial: impl Iterator<Item = ReplicaId>, nonce: u64) -> RecoveringReplica {
         let mut context = Vec::new();
         put_u64(&mut context, nonce);
@@ -56,7 +57,7 @@ impl RecoveringReplica {
         RecoveringReplica { own, others, context: context.into(), terms: BTreeMap::new(), bases: BTreeMap::new() }
     }
 
-    /// Returns a request for each peer. Each carries the [past term](Self::past), so that the leader learns it.
+    /// Returns a request for each peer. Each carries the [term floor](Self::past), so that the leader learns it.
     pub(super) fn requests(&self) -> impl Iterator<Item = Message> + '_ {
         let index = self.past().unwrap_or(0);
         let context = &self.context;
@@ -68,14 +69,15 @@ impl RecoveringReplica {
         self.others.iter().map(request)
     }
 
-    /// Records the term of another node.
+    /// Records the term that a peer reported.
     pub(super) fn record_reply(&mut self, reply: &Message) {
         if reply.context != self.context || self.terms.contains_key(&reply.from) {
             return;
         }
 
         if reply.index > BASE.index {
-            // The sender names its base only in the first term, although it reports a later one: see `reply_to`.
+            // A reply with a base index comes from the initial term. Its term is inflated so that old nodes wait; see
+            // `reply_to`.
             self.bases.insert(reply.from, reply.index);
             self.terms.insert(reply.from, BASE.term);
         } else {
@@ -84,14 +86,14 @@ impl RecoveringReplica {
     }
 
     /// Returns the node that has the seed data and the cluster's base index, or `None` if the cluster starts empty.
-    /// `own` is this replica's base index.
+    /// `local_base` is this replica's base index.
     ///
     /// # Errors
-    /// Several nodes were given data.
-    pub(super) fn bootstrap_source(&self, own: u64) -> Result<Option<(NodeId, u64)>> {
-        let own = (own > BASE.index).then_some((self.own, own));
+    /// Fails if more than one node was seeded.
+    pub(super) fn bootstrap_source(&self, local_base: u64) -> Result<Option<(NodeId, u64)>> {
+        let local = (local_base > BASE.index).then_some((self.own, local_base));
         let others = self.bases.iter().map(|(node, base)| (*node, *base));
-        let mut bases = own.into_iter().chain(others);
+        let mut bases = local.into_iter().chain(others);
         let Some((source, base)) = bases.next() else { return Ok(None) };
 
         if let Some((other, _)) = bases.find(|(_, other_base)| *other_base != base) {
@@ -103,14 +105,15 @@ impl RecoveringReplica {
         Ok(Some((source, base)))
     }
 
-    /// Returns the latest term in which the lost replica may have taken part, once all nodes have answered.
+    /// Returns the term floor, which is the latest term that the lost replica may have participated in, or `None` until
+    /// all peers have replied.
     pub(super) fn past(&self) -> Option<u64> {
         let latest = self.terms.values().copied().max().unwrap_or(BASE.term);
         let all_have_replied = self.terms.len() == self.others.len();
         all_have_replied.then_some(latest)
     }
 
-    /// Takes the lowest term of the replies for all of them, for a planted bug.
+    /// Planted bug: replaces every reported term with the lowest one.
     pub(super) fn keep_lowest_term(&mut self) {
         let lowest = self.terms.values().copied().min().unwrap_or(BASE.term);
         for term in self.terms.values_mut() {
@@ -123,7 +126,7 @@ impl RecoveringReplica {
         self.past() == Some(BASE.term)
     }
 
-    /// Returns whether `term` is later than the [past term](Self::past).
+    /// Returns whether `term` is later than the [term floor](Self::past).
     pub(super) fn is_later(&self, term: u64) -> bool {
         self.past().is_some_and(|past| term > past)
     }
@@ -135,13 +138,13 @@ impl RecoveringReplica {
     }
 }
 
-/// Replies to a recovery request. This node is in `term`, and its log begins after `base`.
+/// Builds the reply to a recovery request, given this node's current `term` and log `base`.
 pub(super) fn reply_to(request: &Message, term: u64, base: u64) -> Message {
     let mut reply = Message::new(MessageKind::RecoveryReply, request.to, request.from, term);
     reply.context = request.context.clone();
 
-    // Before the first election, the log base is the cluster's base. Nodes on the first release only see a later term,
-    // and wait.
+    // Before the first election, the log base is the cluster's base. Nodes running the first release ignore that field,
+    // so inflate the term to make them wait.
     if term == BASE.term && base > BASE.index {
         reply.index = base;
         reply.term = term + 1;
@@ -149,7 +152,7 @@ pub(super) fn reply_to(request: &Message, term: u64, base: u64) -> Message {
     reply
 }
 
-/// Returns the past term in a recovery request, or 0 if its sender does not know it yet.
+/// Returns the term floor in a recovery request, or 0 if the sender does not know it yet.
 pub(super) fn past_of(request: &Message) -> u64 {
     request.index
 }
@@ -175,7 +178,7 @@ mod tests {
         assert_eq!((recovering.past(), recovering.is_later(9)), (None, false));
         receive_reply(&mut recovering, 3, 6);
         receive_reply(&mut recovering, 2, 9);
-        assert_eq!(recovering.past(), Some(6), "a term that began later is none of the past");
+        assert_eq!(recovering.past(), Some(6), "only each peer's first reply counts");
         assert!(recovering.requests().all(|request| past_of(&request) == 6));
         let message = |kind, term| Message::new(kind, NodeId(2), NodeId(1), term);
         assert!(
@@ -210,7 +213,7 @@ mod tests {
         assert_eq!(
             after_replies([70, 70]).bootstrap_source(1).unwrap(),
             Some((NodeId(2), 70)),
-            "one has followed the other"
+            "one peer adopted the other's base"
         );
         assert!(
             after_replies([70, 80]).bootstrap_source(1).is_err()
@@ -218,7 +221,7 @@ mod tests {
         );
         let request = recovering().requests().next().unwrap();
         let later = reply_to(&request, 5, 70);
-        assert_eq!((later.term, later.index), (5, 0), "the cluster has begun long ago");
+        assert_eq!((later.term, later.index), (5, 0), "an established cluster reports no base");
     }
 
     #[test]

@@ -13,21 +13,21 @@ use crate::log::Lsn;
 use crate::planted;
 use std::path::Path;
 
-/// All groups of a node.
+/// Replay state for all groups on a node.
 pub(super) struct Replays<'a, E: Env> {
     env: &'a E,
     node: NodeId,
     dir: &'a Path,
     groups: Vec<Replay>,
-    /// The last groups, which may not have begun yet.
+    /// Number of trailing deferred groups, which may not have started yet.
     later: usize,
 }
 
-/// The state of a group so far.
+/// One group's replay state.
 #[derive(Default)]
 struct Replay {
     state: Option<State>,
-    /// None before the first record.
+    /// `None` until the first ENTRIES record.
     entries: Option<EntryIndex>,
 }
 
@@ -80,7 +80,7 @@ impl<'a, E: Env> Replays<'a, E> {
         Ok(())
     }
 
-    /// Returns the state and the entries of each group after the last frame, or `None` for a group that has not begun.
+    /// Finishes the replay and returns each group's state and entries, or `None` for groups that have not started.
     pub(super) fn end(self) -> Result<Vec<Option<(State, EntryIndex)>>> {
         let dir = self.dir;
         let initial_count = self.groups.len() - self.later;
@@ -97,7 +97,7 @@ impl<'a, E: Env> Replays<'a, E> {
             found.push(group);
         }
 
-        // The first frame has all initial groups, so only a new log lacks any.
+        // The first frame covers every initial group, so they can only be missing from a brand-new log.
         let found_count = found.iter().flatten().count();
         if found_count > 0 && found[..initial_count].iter().any(Option::is_none) {
             return Err(damaged(&format!("found {found_count} groups, expected {initial_count}")));
@@ -128,18 +128,18 @@ impl Replay {
         match &mut self.entries {
             // No entries were found yet, and the first ones may begin after this base.
             None => {}
-            // This STATE is older than the first entries found; a later one has their base.
+            // This STATE predates the first entries found. A later one will supply their base.
             Some(entries) if state.base.index < entries.base().index => {}
             Some(entries) => entries.move_base(state.base),
         }
     }
 
-    /// Returns the entries, which contain `before`, or `None` if `before` is missing but should exist.
+    /// Returns the entry index to append to, or `None` if it should contain `before` but does not.
     fn entries_with(&mut self, before: EntryId) -> Option<&mut EntryIndex> {
         let is_truncated = self.state.is_some_and(|state| state.base.index > before.index);
         let entries = self.entries.get_or_insert_with(|| EntryIndex::new(before));
 
-        // A leader has replaced even the first entries found, whose predecessors lay in a deleted file.
+        // A leader overwrote the log from before the first entries found, at a point that was in a deleted segment.
         if before.index < entries.base().index && !is_truncated {
             *entries = EntryIndex::new(before);
         }

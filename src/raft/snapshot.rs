@@ -3,7 +3,7 @@
 //! ```text
 //! leader    sends OFFER (index, term) and holds a snapshot of its current data
 //! follower  PULL from the first key -> store each CHUNK in a new generation -> PULL the next -> ..
-//!           -> empty CHUNK: all is durable -> sync a STATE with that generation (D6) -> drop the old generation
+//!           -> empty CHUNK: all is durable -> sync a STATE with that generation -> drop the old generation
 //! ```
 //!
 //! The Raft worker offers snapshots and switches to completed ones. Everything else runs on the
@@ -34,7 +34,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The time after which an unanswered offer or request is repeated.
+/// How long to wait before resending an unanswered offer or request.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Inactivity timeout for a transfer.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -48,11 +48,11 @@ pub(super) struct Snapshots<E: Env> {
     outgoing: Mutex<E, BTreeMap<ReplicaId, OutgoingSnapshot>>,
     incoming: Mutex<E, Option<IncomingSnapshot>>,
     anchored: Mutex<E, Option<Anchored>>,
-    /// The bytes of all chunks that have arrived.
+    /// Total size of the chunks received.
     pub(super) received_bytes: AtomicU64,
-    /// Reading a snapshot ran into corruption.
+    /// Whether reading a snapshot has run into corruption.
     pub(super) is_unreadable: AtomicBool,
-    /// A transfer to this node has failed for lack of space.
+    /// Whether an incoming transfer has run out of disk space.
     pub(super) lacks_space: AtomicBool,
 }
 
@@ -61,23 +61,23 @@ struct OutgoingSnapshot {
     offer: Message,
     data: Arc<dyn SnapshotReader>,
     offered_at: Mono,
-    /// The time of the follower's last request.
+    /// When the follower last requested a chunk.
     contact_at: Mono,
 }
 
-/// A snapshot that this node receives.
+/// A snapshot that this node is receiving.
 struct IncomingSnapshot {
     offer: Message,
     generation: Generation,
     /// The position of the next chunk.
     next: Bytes,
     requested_at: Mono,
-    /// The time of the leader's last chunk.
+    /// When the last chunk arrived from the leader.
     contact_at: Mono,
     is_complete: bool,
 }
 
-/// Returns a message to the sender of `message`, about the same snapshot.
+/// Builds a reply to `message` that refers to the same snapshot.
 fn reply(message: &Message, kind: MessageKind, context: Bytes, data: Bytes) -> Message {
     Message { kind, from: message.to, to: message.from, context, data, ..message.clone() }
 }
@@ -125,8 +125,8 @@ impl<E: Env> Snapshots<E> {
         self.send(offer);
     }
 
-    /// Repeats unanswered offers, and drops those for which `is_awaited` returns false. Returns the replicas that were
-    /// silent for too long.
+    /// Resends unanswered offers, and drops those for which `is_awaited` returns false. Returns the replicas that timed
+    /// out.
     pub(super) fn repeat_offers(&self, is_awaited: impl Fn(ReplicaId) -> bool) -> Vec<ReplicaId> {
         let now = self.env.now();
         let mut silent = Vec::new();
@@ -155,15 +155,15 @@ impl<E: Env> Snapshots<E> {
         self.outgoing.lock().clear();
     }
 
-    /// Returns the completed, durable snapshot with its generation. It does not wait for a chunk that is being written.
+    /// Returns the completed, durable snapshot and its generation, if any. Never blocks on a chunk write.
     pub(super) fn completed(&self) -> Option<(Message, Generation)> {
         let incoming = self.incoming.try_lock()?;
         let snapshot = incoming.as_ref()?;
         snapshot.is_complete.then(|| (snapshot.offer.clone(), snapshot.generation))
     }
 
-    /// Ends the transfer of a [completed](Self::completed) snapshot. Unless the log has `named` its generation, the
-    /// data is dropped.
+    /// Finishes a [completed](Self::completed) transfer. The data is dropped unless its generation is the one that the
+    /// log has `installed`.
     pub(super) fn end(&self, named: Option<Generation>) {
         let mut incoming = self.incoming.lock();
         let Some(snapshot) = incoming.take() else { return };
@@ -172,10 +172,10 @@ impl<E: Env> Snapshots<E> {
         }
     }
 
-    /// Handles a message.
+    /// Handles a snapshot offer, chunk request or chunk.
     ///
     /// # Errors
-    /// The data cannot be written any more.
+    /// Fails if the state machine is no longer writable.
     pub(super) fn handle(&self, message: Message) -> Result<()> {
         match message.kind {
             MessageKind::InstallSnapshot => self.accept_offer(message),
@@ -192,7 +192,7 @@ impl<E: Env> Snapshots<E> {
         Ok(())
     }
 
-    /// Repeats an unanswered request, and gives up the transfer if the leader is silent.
+    /// Resends an unanswered chunk request, or abandons the transfer if the leader has timed out.
     pub(super) fn repeat_request(&self) {
         let mut incoming = self.incoming.lock();
         let Some(current) = incoming.as_mut() else { return };
@@ -221,7 +221,7 @@ impl<E: Env> Snapshots<E> {
         }
     }
 
-    /// Begins to fetch an offered snapshot, in place of an older one that is incomplete.
+    /// Starts fetching an offered snapshot, abandoning any older incomplete one.
     fn accept_offer(&self, offer: Message) {
         let mut incoming = self.incoming.lock();
         if let Some(current) = incoming.as_ref() {
@@ -268,10 +268,10 @@ impl<E: Env> Snapshots<E> {
         Some(snapshot.data.clone())
     }
 
-    /// Answers the request for a chunk.
+    /// Handles a chunk request.
     fn send_chunk(&self, request: &Message) {
         let Some(data) = self.offered_data(request) else {
-            // Without an offer, the sender may be a leader that splices a snapshot.
+            // There is no matching offer, so the sender may be a leader that is splicing a snapshot.
             return self.send_chunk_to_leader(request);
         };
         planted!(self.env, "raft_snapshot_beside_index" => let data = self.machine.hold());
@@ -321,7 +321,7 @@ impl<E: Env> Snapshots<E> {
         Ok(())
     }
 
-    /// Stores a chunk. Returns where the next one begins, or none at the end.
+    /// Stores a chunk and returns the next chunk's position, or `None` at the end.
     fn store_chunk(&self, incoming: &IncomingSnapshot, part: &[u8]) -> Result<Option<Bytes>> {
         if let Some(next) = self.machine.restore(incoming.generation, part)? {
             planted!(self.env, "raft_life_named_early" => return Ok(None));

@@ -10,16 +10,16 @@ use crate::log::format::FrameKind;
 use crate::log::{KeyRing, Log, LogOptions};
 use std::path::Path;
 
-/// The log of a stopped node.
+/// A stopped node's Raft log.
 pub struct StoppedLog<E: Env> {
     groups: Vec<StoppedGroup<E>>,
 }
 
-/// The log of one group.
+/// One group's part of a [`StoppedLog`].
 pub struct StoppedGroup<E: Env>(GroupLog<E>);
 
 impl<E: Env> StoppedLog<E> {
-    /// Opens the log in `dir` of any node. It truncates a torn tail, as a starting node does.
+    /// Opens the log in `dir`, whichever node it belongs to. A torn tail is truncated, as it would be at startup.
     ///
     /// # Errors
     /// Fails if the log is missing or corrupt.
@@ -30,9 +30,9 @@ impl<E: Env> StoppedLog<E> {
     /// Like [`open`](Self::open), for a log encrypted with `keys`.
     ///
     /// # Errors
-    /// Like [`open`](Self::open), or a key is missing.
+    /// Same as [`open`](Self::open). Also fails if an encryption key is missing.
     pub fn open_encrypted(env: &E, dir: &Path, keys: Option<KeyRing>) -> Result<StoppedLog<E>> {
-        // The log is read twice, since the replay has to know the node and the number of its groups.
+        // Read the log twice, because replaying it requires knowing the node ID and group count.
         let mut replica = None;
         let mut groups = 0;
         let options = LogOptions { keys: keys.clone(), ..LogOptions::default() };
@@ -65,7 +65,7 @@ impl<E: Env> StoppedLog<E> {
         &self.groups
     }
 
-    /// Returns the entry before the first one in a new cluster.
+    /// Returns the base entry that a new cluster starts from.
     pub fn first(&self) -> EntryId {
         BASE
     }
@@ -88,7 +88,7 @@ impl<E: Env> StoppedGroup<E> {
         self.base() == EntryId::default()
     }
 
-    /// Returns the entry before the first one.
+    /// Returns the entry immediately before the first retained entry.
     pub fn base(&self) -> EntryId {
         self.0.entries().base()
     }
@@ -98,7 +98,7 @@ impl<E: Env> StoppedGroup<E> {
         self.0.entries().last()
     }
 
-    /// Returns whether the log has this entry, or begins after it.
+    /// Returns whether `entry` is in the log or is its base.
     pub(crate) fn has(&self, entry: EntryId) -> bool {
         self.0.entries().term(entry.index) == Some(entry.term)
     }

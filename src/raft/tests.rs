@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// Steps of each run before the network is healed: 90 seconds of the nodes' time.
+/// Number of steps before the network heals, equivalent to 90 seconds of simulated time.
 const STEPS: usize = 20_000;
 const NUMBER_BYTES: usize = 1000;
 const LOG_BYTES: u64 = 48 << 10;
@@ -41,18 +41,18 @@ impl Dice {
 
 mod changes;
 
-/// The history of a group, as all nodes together have shown it.
+/// A group's history, as observed across all nodes.
 #[derive(Default)]
 struct Truth {
-    /// The entry that the first node applied at each index.
+    /// The entry at each index, as recorded by the first node to apply it.
     applied: BTreeMap<u64, (u64, Bytes)>,
     leaders: BTreeMap<u64, NodeId>,
-    /// The members after each change, by its index.
+    /// The membership after each change, keyed by log index.
     members: BTreeMap<u64, Members>,
 }
 
 impl Truth {
-    /// Returns the numbers up to an entry.
+    /// Returns the numbers written by entries up to `index`.
     fn up_to(&self, index: u64) -> BTreeSet<u64> {
         self.applied.range(..=index).flat_map(|(_, (_, data))| numbers(data)).collect()
     }
@@ -63,7 +63,7 @@ impl Truth {
     }
 }
 
-/// Lists the numbers in an entry. Small values make it longer.
+/// Decodes the numbers in an entry. Each is padded to `NUMBER_BYTES`.
 fn numbers(data: &[u8]) -> impl Iterator<Item = u64> + '_ {
     data.chunks(NUMBER_BYTES).map(|bytes| crate::base::coding::get_u64(bytes, 0).unwrap())
 }
@@ -75,7 +75,7 @@ struct Copied {
     numbers: BTreeSet<u64>,
 }
 
-/// A set of numbers. It becomes durable at random times.
+/// A state machine that stores a set of numbers and flushes at arbitrary times.
 struct Numbers {
     truth: Arc<Mutex<Truth>>,
     disk: Arc<Mutex<BTreeMap<Generation, Copied>>>,
@@ -86,10 +86,10 @@ struct Numbers {
 #[derive(Default)]
 struct Set {
     generation: Option<Generation>,
-    /// The nodes have no space for more.
+    /// Whether the cluster is out of disk space.
     is_full: bool,
     now: Copied,
-    /// Numbers written under the current leadership and not applied yet. The last ones are not proposed yet.
+    /// Numbers written in the current term but not yet applied. Those in `staged` have not been proposed either.
     pending: BTreeSet<u64>,
     staged: Vec<u64>,
 }
@@ -107,7 +107,7 @@ impl StateMachine for Numbers {
         assert_eq!(
             state.now.numbers,
             truth.up_to(state.now.last.index),
-            "the data is not that of {:?}",
+            "the data does not match {:?}",
             state.now.last
         );
         Ok(())
@@ -173,7 +173,7 @@ impl StateMachine for Numbers {
             assert_eq!(index, state.now.last.index.max(1) + 1, "entries come in order");
             state.now.last = entry.mark;
             let first = truth.applied.entry(index).or_insert_with(|| (entry.mark.term, entry.data.clone()));
-            assert_eq!(*first, (entry.mark.term, entry.data.clone()), "entry {index} is another one elsewhere");
+            assert_eq!(*first, (entry.mark.term, entry.data.clone()), "entry {index} differs between nodes");
             for number in numbers(&entry.data) {
                 state.pending.remove(&number);
                 state.now.numbers.insert(number);
@@ -182,7 +182,7 @@ impl StateMachine for Numbers {
 
         if members.changed_at() > 0 {
             let first = truth.members.entry(members.changed_at()).or_insert_with(|| members.clone());
-            assert_eq!(first, members, "other nodes have other members");
+            assert_eq!(first, members, "nodes disagree on the membership");
         }
 
         assert_eq!(
@@ -231,11 +231,11 @@ impl Net for Sender {
     }
 }
 
-/// A request to a node, with the numbers that must exist if it is confirmed.
+/// A request's effects, which are recorded if it is confirmed.
 struct Question {
-    /// The number that it wrote.
+    /// The number written, or `None` for a read.
     number: Option<u64>,
-    /// A number that was confirmed before the read began, but is missing in it.
+    /// A previously confirmed number that the read did not see.
     missed: Option<u64>,
 }
 
@@ -247,7 +247,7 @@ struct Cluster {
     truth: [Arc<Mutex<Truth>>; GROUPS],
     envs: Vec<TestEnv>,
     disks: Vec<[Disk; GROUPS]>,
-    /// Nodes whose device fails on purpose.
+    /// Whether each node has an injected disk fault.
     faulty: Vec<bool>,
     nodes: Vec<(Node<TestEnv>, [Arc<Numbers>; GROUPS])>,
     next: u64,
@@ -255,15 +255,15 @@ struct Cluster {
     stale: Arc<Mutex<Vec<String>>>,
     /// The number of confirmed reads.
     reads: Arc<AtomicUsize>,
-    /// The node that is cut off from the others.
-    alone: Option<NodeId>,
-    /// Whether its clock almost stands still meanwhile, so that it does not notice.
+    /// The node that is partitioned from the others.
+    isolated: Option<NodeId>,
+    /// Whether the isolated node's clock nearly stops, so that it does not notice the partition.
     is_slow: bool,
-    /// No more requests are made.
+    /// Whether to stop issuing requests.
     is_quiet: bool,
     bug: Option<&'static str>,
     disks_lost: usize,
-    /// The target members, if they change.
+    /// Membership change state, if this run makes such changes.
     changes: Option<changes::Changes>,
 }
 
@@ -288,7 +288,7 @@ impl Cluster {
             confirmed: Default::default(),
             stale: Arc::default(),
             reads: Arc::default(),
-            alone: None,
+            isolated: None,
             is_slow: false,
             is_quiet: false,
             bug,
@@ -315,7 +315,7 @@ impl Cluster {
         (node, numbers)
     }
 
-    /// Writes a number at a node, or reads all of them, if that node leads.
+    /// Issues a random read or write on node `at`, if it is the leader.
     fn ask(&mut self, at: usize) {
         let position = self.dice.roll(GROUPS as u64) as usize;
         let (node, numbers) = &self.nodes[at];
@@ -356,7 +356,7 @@ impl Cluster {
         node.confirm(group, lead, Box::new(answer));
     }
 
-    /// Takes a random message in flight and delivers it, or loses or duplicates it.
+    /// Delivers, drops or duplicates a random in-flight message.
     fn deliver(&mut self, is_whole: bool) {
         let mut wires = self.wires.0.lock();
         if wires.is_empty() {
@@ -366,7 +366,7 @@ impl Cluster {
         let fault = if is_whole { 99 } else { self.dice.roll(20) };
         let (from, to, message) = if fault == 0 { wires[at].clone() } else { wires.remove(at) };
         drop(wires);
-        let cut = self.alone.is_some_and(|alone| (from == alone) != (to == alone));
+        let cut = self.isolated.is_some_and(|alone| (from == alone) != (to == alone));
         if fault != 1 && !cut && !self.is_dead(to) {
             assert!(self.nodes[to.0 as usize - 1].0.receive(&message));
         }
@@ -387,18 +387,18 @@ impl Cluster {
         }
     }
 
-    /// Cuts the power of a node, and restarts it.
+    /// Simulates a power loss on a node and restarts it.
     fn lose_power(&mut self, at: usize) {
         self.faulty[at] = false;
         self.envs[at].fail_sync_in(u64::MAX);
-        // A start may need free space.
+        // Startup may need free space.
         self.envs[at].set_room(None);
         self.envs[at].lose_power();
         self.nodes[at] = self.open(at as u64 + 1);
         self.send_target(at);
     }
 
-    /// Replaces the disk of a node by an empty one and restarts it, unless another node is still recovering.
+    /// Wipes a node's disk and restarts it, unless another node is still recovering or the membership has changed.
     fn lose_disk(&mut self, at: usize) {
         let mut others = self.nodes.iter().enumerate().filter(|(position, _)| *position != at);
         if !self.has_changed() && others.all(|(_, (node, _))| !node.is_new()) {
@@ -414,7 +414,7 @@ impl Cluster {
     }
 
     fn advance(&self) {
-        let slow = if self.is_slow { self.alone } else { None };
+        let slow = if self.is_slow { self.isolated } else { None };
         let nanos = |node| if Some(node) == slow { 2_000_000 } else { 30_000_000 };
         for (node, env) in (1..).map(NodeId).zip(&self.envs) {
             env.advance(nanos(node));
@@ -431,7 +431,7 @@ impl Cluster {
             0 if !is_whole && self.dice.roll(4) == 0 => self.lose_disk(at),
             0 if !is_whole => self.lose_power(at),
             1 if !is_whole => {
-                self.alone = (self.dice.roll(2) == 0).then_some(NodeId(at as u64 + 1));
+                self.isolated = (self.dice.roll(2) == 0).then_some(NodeId(at as u64 + 1));
                 self.is_slow = self.dice.roll(2) == 0;
             }
             2 if !is_whole => {
@@ -447,13 +447,13 @@ impl Cluster {
         }
     }
 
-    /// Runs for a while, heals the network and checks that every confirmed number is there. Returns how many were
-    /// confirmed before, whether a node received a snapshot, and how many disks were lost.
+    /// Runs with faults, then heals the network and checks that no confirmed write was lost. Returns the number of
+    /// writes confirmed before healing, whether any node received a snapshot, and the number of disks lost.
     fn run(mut self) -> (usize, bool, usize) {
         for _ in 0..STEPS {
             self.step(false);
         }
-        self.alone = None;
+        self.isolated = None;
         for env in &self.envs {
             env.set_room(None);
         }
@@ -464,7 +464,7 @@ impl Cluster {
         while confirmed(&self).iter().zip(before).any(|(now, before)| *now < before + 5) {
             self.step(true);
             steps += 1;
-            assert!(steps < 100_000, "writes are not confirmed again: {}", self.described());
+            assert!(steps < 100_000, "writes are not confirmed again: {}", self.describe());
         }
 
         self.is_quiet = true;
@@ -475,14 +475,14 @@ impl Cluster {
         while have(&self).len() > 1 || !self.is_settled() || self.target_nodes().any(|(node, _)| node.is_new()) {
             self.step(true);
             steps += 1;
-            assert!(steps < 200_000, "nodes do not catch up: {:?}, {}", have(&self), self.described());
+            assert!(steps < 200_000, "nodes do not catch up: {:?}, {}", have(&self), self.describe());
         }
 
         for (group, truth) in self.truth.iter().enumerate() {
             let truth = truth.lock();
             for (_, numbers) in self.target_nodes() {
                 let now = &numbers[group].state.lock().now;
-                assert_eq!(now.numbers, truth.up_to(now.last.index), "the data is not that of {:?}", now.last);
+                assert_eq!(now.numbers, truth.up_to(now.last.index), "the data does not match {:?}", now.last);
             }
             let lost = self.confirmed[group].lock().difference(&truth.up_to(u64::MAX)).count();
             assert_eq!(lost, 0, "confirmed writes are lost");
@@ -506,9 +506,8 @@ fn three_nodes_agree_whatever_happens() {
     assert!(disks_lost > 5, "{disks_lost} disks were lost");
 }
 
-/// Bugs that the tests of a single file find. Those of the log need a power loss at one exact moment. Those of the core
-/// need a snapshot of entries that the follower has, a replica that lost its data, and a death at one exact moment. Two
-/// need a replica that is dropped.
+/// Planted bugs that are left to unit tests because random runs rarely trigger them. They need a precisely timed crash,
+/// a redundant snapshot, or a replica that was dropped or lost its data.
 const BY_UNITS: [&str; 9] = [
     "raft_member_commit_not_synced",
     "raft_restored_replica_abstains",
@@ -535,7 +534,7 @@ fn a_returning_node_reports_its_progress() {
     assert_eq!(
         cluster.nodes[0].0.progress(GroupId(1)),
         (kept.max(1), last),
-        "its state machine has what was durable, its log everything"
+        "the state machine keeps its flushed entries, and the log keeps all entries"
     );
 }
 
@@ -553,7 +552,7 @@ impl Cluster {
         while self.leaders() != leaders {
             self.step(true);
             steps += 1;
-            assert!(steps < 100_000, "{leaders:?} do not lead, but {:?}", self.leaders());
+            assert!(steps < 100_000, "expected leaders {leaders:?}, found {:?}", self.leaders());
         }
     }
 }
@@ -562,11 +561,11 @@ impl Cluster {
 fn each_group_has_its_preferred_leader_if_all_are_there() {
     let mut cluster = Cluster::new(3, None);
     cluster.run_until([Some(1), Some(2)]);
-    cluster.alone = Some(NodeId(1));
+    cluster.isolated = Some(NodeId(1));
     for _ in 0..20_000 {
         cluster.step(true);
     }
-    cluster.alone = None;
+    cluster.isolated = None;
     assert!(cluster.leaders()[0].is_some_and(|leader| leader != 1), "others go on without it");
     cluster.run_until([Some(1), Some(2)]);
 }
@@ -645,7 +644,7 @@ fn a_stopping_node_transfers_leadership_immediately() {
 }
 
 impl Cluster {
-    /// Runs rounds and delivers messages while no time passes.
+    /// Runs rounds and delivers messages without advancing time.
     fn run_at_once(&mut self) {
         for step in 0..1000 {
             self.deliver(true);
@@ -712,7 +711,7 @@ fn dropped_entries_are_answered_in_an_idle_group() {
     let group = GroupId(2);
     let lead = cluster.nodes[1].0.lead(group).unwrap();
     let lost = Arc::new(AtomicUsize::new(0));
-    cluster.alone = Some(NodeId(2));
+    cluster.isolated = Some(NodeId(2));
     for number in 1000..1010 {
         let (node, numbers) = &cluster.nodes[1];
         let lost = lost.clone();
@@ -727,7 +726,7 @@ fn dropped_entries_are_answered_in_an_idle_group() {
     }
 
     for alone in [Some(NodeId(2)), None] {
-        cluster.alone = alone;
+        cluster.isolated = alone;
         for _ in 0..150 {
             cluster.advance();
             cluster.run_at_once();
@@ -740,7 +739,7 @@ fn dropped_entries_are_answered_in_an_idle_group() {
 fn the_end_of_a_leader_starts_an_election_at_once() {
     let mut cluster = Cluster::at_rest();
     let group = GroupId(2);
-    cluster.alone = Some(NodeId(2));
+    cluster.isolated = Some(NodeId(2));
     for at in &[0, 2] {
         cluster.nodes[*at].0.node_ended(NodeId(2));
     }
@@ -781,8 +780,8 @@ fn planted_bugs_are_found() {
     };
     let find = |bug| (0..200).find(|seed| catch_unwind(AssertUnwindSafe(|| cluster(*seed, bug).run())).is_err());
 
-    // The simulator covers votes before their sync, as here a power loss happens only between two rounds, and old
-    // proofs, which are seldom late enough here. Only there does a leader fail in the middle of a snapshot.
+    // These bugs are left to the simulator. Here, power is only lost between rounds, read index replies are rarely late
+    // enough, and leaders never fail during a snapshot.
     let is_simulated = |bug: &str| {
         bug.starts_with("raft_vote_") || ["raft_old_proof_counts", "raft_snapshot_keeps_unfinished"].contains(&bug)
     };

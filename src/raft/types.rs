@@ -12,21 +12,21 @@ pub use self::{EntryId as Mark, Generation as Life};
 pub struct GroupId(pub u32);
 
 impl GroupId {
-    /// Returns the group at an index of the list of all groups, counted from 0.
+    /// Converts a zero-based group index to an ID.
     ///
     /// # Panics
-    /// The index is above 4 billion.
+    /// Panics if the ID does not fit in a `u32`.
     pub fn at(index: usize) -> GroupId {
         GroupId(u32::try_from(index + 1).expect("the group count is small"))
     }
 
-    /// Returns the index in the list of all groups.
+    /// Returns the zero-based group index.
     pub fn index(self) -> usize {
         self.0 as usize - 1
     }
 }
 
-/// Identifies a replica. IDs are never reused within a group (D7).
+/// Identifies a replica. IDs are never reused within a group.
 ///
 /// The low 16 bits are the node ID, and the remaining bits count the node's replicas from 0. A replica that loses its
 /// log also loses its votes, so its replacement gets a different ID.
@@ -36,21 +36,21 @@ pub struct ReplicaId(pub u64);
 const NODE_BITS: u32 = 16;
 
 impl ReplicaId {
-    /// Returns the replica that `node` has after `count` others.
+    /// Builds a replica ID from its node and a replica counter.
     ///
     /// # Panics
-    /// The number of the node is above 65,535.
+    /// Panics if the node ID exceeds 65,535.
     pub fn new(node: NodeId, count: u64) -> ReplicaId {
         assert!(node.0 >> NODE_BITS == 0, "node {node}");
         ReplicaId(count << NODE_BITS | node.0)
     }
 
-    /// Returns its node.
+    /// Returns the node that hosts this replica.
     pub fn node(self) -> NodeId {
         NodeId(self.0 & ((1 << NODE_BITS) - 1))
     }
 
-    /// Returns how many replicas its node had before.
+    /// Returns the replica counter, which is 0 for a node's first replica and higher for each replacement.
     pub fn count(self) -> u64 {
         self.0 >> NODE_BITS
     }
@@ -69,9 +69,9 @@ impl std::fmt::Display for ReplicaId {
 /// identical up to that entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EntryId {
-    /// Counted from 1.
+    /// The log index, starting at 1.
     pub index: u64,
-    /// Counted from 1; grows along the log.
+    /// The term, starting at 1. Terms never decrease along the log.
     pub term: u64,
 }
 
@@ -81,7 +81,7 @@ pub struct EntryId {
 pub struct Generation(pub u32);
 
 impl Generation {
-    /// The lowest number.
+    /// The lowest valid generation.
     pub const FIRST: Generation = Generation(1);
 
     /// Returns a group's initial generation.
@@ -90,10 +90,10 @@ impl Generation {
     }
 }
 
-/// An entry of the log.
+/// A Raft log entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Entry {
-    /// Its position.
+    /// The entry's index and term.
     pub mark: EntryId,
     /// The proposed data. Empty for the no-op entry that starts each leader's term.
     pub data: Bytes,
@@ -104,7 +104,7 @@ pub struct Entry {
 pub struct HardState {
     /// The latest term that the node has seen.
     pub term: u64,
-    /// The node that it voted for in that term, 0 for none.
+    /// The candidate that this node voted for in `term`, or 0 if it has not voted.
     pub vote: u64,
     /// The commit index. After a restart it may be lower than the true one.
     pub commit: u64,

@@ -99,10 +99,10 @@ mod tests {
 
         place(&mut metadata, 2, &[1, 2, 3, 4, 5]);
         assert_eq!(voters(&metadata, 0), [1, 2, 3]);
-        assert_eq!(voters(&metadata, 3), [1, 2, 3], "a silent node keeps its vote with its copy");
+        assert_eq!(voters(&metadata, 3), [1, 2, 3], "an unresponsive node stays a voter while it has a replica");
 
         place(&mut metadata, 1, &[1, 2, 5]);
-        assert_eq!(voters(&metadata, 3), [1, 2, 5], "the vote follows the copy");
-        assert_eq!(voters(&metadata, 5), [1, 2, 3], "a silent learner cannot catch up");
+        assert_eq!(voters(&metadata, 3), [1, 2, 5], "the vote moves with the replica");
+        assert_eq!(voters(&metadata, 5), [1, 2, 3], "an unresponsive learner cannot catch up");
     }
 }

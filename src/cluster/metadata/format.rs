@@ -35,12 +35,13 @@ pub const FIRST_USERS: &[u8] = b"\x00firstusers";
 /// Key for a restored cluster's backup origin, in hexadecimal. It is not part of the metadata.
 #[doc(hidden)]
 pub const FIRST_ORIGIN: &[u8] = b"\x00firstorigin";
-/// The prefix of all such keys, and the prefix for metadata keys carried over by a recovery.
+/// Common prefix of the keys that seed the initial metadata.
 #[cfg(feature = "replicated")]
 pub(crate) const FIRST: &[u8] = b"\x00first";
+/// Prefix for the metadata keys that a recovery carries over.
 #[cfg(feature = "replicated")]
 pub(crate) const FIRST_FORMER: &[u8] = b"\x00firstformer";
-/// The range of all keys.
+/// The range that covers all metadata keys.
 pub const KEYS: (&[u8], &[u8]) = (HEAD, b"\x00roster\xff");
 
 fn put_u16(out: &mut Vec<u8>, value: u16) {
@@ -61,7 +62,7 @@ fn number_of(node: NodeId) -> u16 {
     u16::try_from(node.0).expect("node IDs fit in 16 bits")
 }
 
-/// Returns the keys and values of the metadata, in the order of the keys.
+/// Encodes the metadata as sorted key-value pairs.
 pub fn encode(metadata: &ClusterMetadata) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let mut head = Vec::new();
     put_u32(&mut head, metadata.version);
@@ -105,7 +106,7 @@ pub fn encode(metadata: &ClusterMetadata) -> BTreeMap<Vec<u8>, Vec<u8>> {
     std::iter::once((HEAD.to_vec(), head)).chain(nodes).chain(groups).chain(settings).chain(users).collect()
 }
 
-/// Returns the value that stores the users.
+/// Encodes the shared users for storage.
 pub fn encode_users(users: &SharedUsers) -> Vec<u8> {
     [&users.revision.to_le_bytes()[..], &users.lines].concat()
 }
@@ -116,7 +117,7 @@ pub fn decode_users(value: &[u8]) -> Option<SharedUsers> {
     Some(SharedUsers { revision: from.u64()?, lines: from.rest().to_vec() })
 }
 
-/// Reads the metadata from its keys and values. Returns `None` if one of them is malformed or missing.
+/// Decodes the metadata from key-value pairs. Returns `None` if any pair is malformed or missing.
 pub fn decode<'e>(entries: impl Iterator<Item = (&'e [u8], &'e [u8])>) -> Option<ClusterMetadata> {
     let mut head = None;
     let mut nodes = BTreeMap::new();

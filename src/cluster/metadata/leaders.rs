@@ -20,7 +20,8 @@ pub(super) fn next_preferred(groups: &[Placement], nodes: &BTreeSet<NodeId>) -> 
     levels.into_iter().rev().find_map(|level| end_of_chain(groups, &counts, level))
 }
 
-/// Returns the last handover of a shortest chain from a node with `level` groups to one with at least two fewer.
+/// Finds a shortest chain of leadership transfers from a node that leads `level` groups to one that leads at least two
+/// fewer, and returns the last transfer.
 fn end_of_chain(groups: &[Placement], counts: &BTreeMap<NodeId, usize>, level: usize) -> Option<(GroupId, NodeId)> {
     let mut reached: BTreeSet<NodeId> = counts.keys().copied().filter(|node| counts[node] >= level).collect();
     let mut queue: VecDeque<NodeId> = reached.iter().copied().collect();

@@ -10,9 +10,9 @@
 //! | `follow` | a node acts on its copy of the metadata |
 //! | [`mod@format`], [`stored`] | the keys and values that the group stores |
 //!
-//! **Invariants:** a node ID is never reused, even if the node never shows up, and neither is a replica ID (D7). A
+//! **Invariants:** a node ID is never reused, even if the node never shows up, and neither is a replica ID. A
 //! removed node stays in the metadata so that its old directory is recognized and rejected. A replica stays listed
-//! until its group has completed its removal (D16). **Tripped by** `raft_replica_number_reused` and
+//! until its group has completed its removal. **Tripped by** `raft_replica_number_reused` and
 //! `cluster_copy_dropped_early`. **Checked by** `node_ids_are_never_reused` and
 //! `a_replica_keeps_its_number_until_it_is_released`.
 //!
@@ -39,14 +39,14 @@ pub const NODES_MIN: usize = 3;
 /// Name of the [setting](ClusterMetadata::settings) that holds the replication factor.
 pub const COPIES: &str = "cluster-copies";
 
-/// The replicas that a group should have.
+/// A group's target replica placement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Placement {
-    /// The preferred leader, one of the nodes with a replica.
+    /// The preferred leader, which must host one of the replicas.
     pub home: NodeId,
     /// The target replicas, each on a different node.
     pub replicas: BTreeSet<ReplicaId>,
-    /// Replicas of earlier targets that may still be members. Their nodes keep the data.
+    /// Replicas from earlier targets that may still be members, so their nodes must keep the data.
     pub former: BTreeSet<ReplicaId>,
 }
 
@@ -67,29 +67,29 @@ impl Placement {
     }
 }
 
-/// The state of a node in its cluster.
+/// A node's lifecycle state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeState {
     /// The node hosts replicas or is eligible to.
     Active,
-    /// Its replicas move to other nodes, and then it is removed.
+    /// The node's replicas are being moved elsewhere, after which it will be removed.
     Draining,
-    /// It was forgotten or replaced. Its data is out of date.
+    /// The node was forgotten or replaced, and its data is stale.
     Removed,
 }
 
-/// A node of the cluster.
+/// A node's record in the cluster metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// The random token from its join request, or 0 for an initial node.
+    /// The random token from the node's join request, or 0 for an initial node.
     pub token: u64,
-    /// Its state.
+    /// The node's lifecycle state.
     pub standing: NodeState,
     /// When the state last changed, in milliseconds since 1970.
     pub since_ms: u64,
-    /// The name for clients: 40 hexadecimal digits.
+    /// The client-visible node name: 40 hexadecimal digits.
     pub name: String,
-    /// Its address as in a list of nodes: `HOST:PORT`, or `HOST:PORT@PORT_FOR_NODES`.
+    /// The address in node list syntax: `HOST:PORT` or `HOST:PORT@PORT_FOR_NODES`.
     pub address: String,
 }
 
@@ -97,29 +97,29 @@ pub struct Member {
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub enum LeaseEvent {
-    /// This node may act on its metadata until that time.
+    /// The lease was renewed, so this node may rely on its metadata until the given time.
     Renewed(crate::env::Mono),
     /// A change was acknowledged. Holds the cluster ID and the revision.
     Acknowledged(u64, u64),
 }
 
-/// A node that asks to join.
+/// A node that is asking to join the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
     /// A random idempotency token. Retrying with the same token gives the same answer.
     pub token: u64,
-    /// As [`Member::name`].
+    /// See [`Member::name`].
     pub name: String,
-    /// As [`Member::address`].
+    /// See [`Member::address`].
     pub address: String,
 }
 
 /// The ACL users shared by all nodes in a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SharedUsers {
-    /// The [revision](ClusterMetadata::revision) with which they changed last.
+    /// The [revision](ClusterMetadata::revision) at which the users last changed.
     pub revision: u64,
-    /// The users, as the lines of an ACL file.
+    /// The users, in ACL file format.
     pub lines: Vec<u8>,
 }
 
@@ -130,7 +130,7 @@ pub struct ClusterMetadata {
     pub version: u32,
     /// The random cluster ID.
     pub cluster: u64,
-    /// Counts the changes of the metadata.
+    /// Incremented on every metadata change.
     pub revision: u64,
     /// All nodes, including removed ones.
     pub nodes: BTreeMap<NodeId, Member>,
@@ -152,7 +152,7 @@ impl ClusterMetadata {
     /// and of the meta group. The replication factor is the node count, but at least three.
     ///
     /// # Panics
-    /// There are more than [`NODES_MAX`] nodes.
+    /// Panics if `nodes` is empty or has more than [`NODES_MAX`] entries.
     pub fn bootstrap(version: u32, cluster: u64, nodes: Vec<Member>, groups: usize) -> ClusterMetadata {
         assert!((1..=NODES_MAX).contains(&nodes.len()), "{} nodes", nodes.len());
         let count = nodes.len();
@@ -189,7 +189,7 @@ impl ClusterMetadata {
         self.staying().map(|node| share.saturating_sub(count(node))).sum()
     }
 
-    /// Sets a setting for all nodes, or removes it.
+    /// Updates a cluster-wide setting, or removes it if `value` is `None`.
     pub fn set(&mut self, name: &str, value: Option<&str>) {
         let before = match value {
             Some(value) => self.settings.insert(name.to_owned(), value.to_owned()),
@@ -198,7 +198,7 @@ impl ClusterMetadata {
         self.revision += u64::from(before.as_deref() != value);
     }
 
-    /// Records the address of a node, if it is known.
+    /// Updates a node's address. Does nothing if the node is unknown.
     #[doc(hidden)]
     pub fn set_address(&mut self, node: NodeId, address: String) {
         if let Some(member) = self.nodes.get_mut(&node).filter(|member| member.address != address) {
@@ -213,13 +213,13 @@ impl ClusterMetadata {
         self.libraries = self.revision;
     }
 
-    /// Replaces the users of all nodes.
+    /// Replaces the cluster-wide ACL users.
     pub fn set_users(&mut self, lines: Vec<u8>) {
         self.revision += 1;
         self.users = Some(SharedUsers { revision: self.revision, lines });
     }
 
-    /// Returns the target for the group at `index`, the preferred leader first.
+    /// Returns the target membership for the group at `index`, with the preferred leader listed first.
     fn target(&self, index: usize) -> TargetMembership {
         let Placement { home, replicas, .. } = &self.groups[index];
         let mut voters: Vec<ReplicaId> = replicas.iter().copied().collect();
@@ -232,7 +232,7 @@ impl ClusterMetadata {
         self.groups.len() - 1
     }
 
-    /// Lists the nodes that are not removed.
+    /// Iterates over the nodes that have not been removed.
     pub fn present(&self) -> impl Iterator<Item = (NodeId, &Member)> {
         self.nodes
             .iter()
@@ -240,7 +240,7 @@ impl ClusterMetadata {
             .map(|(node, member)| (*node, member))
     }
 
-    /// Returns whether a node is known, and not removed.
+    /// Returns whether `node` has joined and has not been removed.
     pub fn has(&self, node: NodeId) -> bool {
         self.present().any(|(present, _)| present == node)
     }
@@ -320,10 +320,10 @@ impl ClusterMetadata {
         self.revision += 1;
     }
 
-    /// Records a change of the [`plan`].
+    /// Applies a change returned by [`plan`].
     ///
     /// # Panics
-    /// The preferred leader has no replica.
+    /// Panics if the change gives the preferred leader no replica.
     pub fn change(&mut self, change: &Change) {
         match change {
             Change::Wish { group, home, nodes } => {
@@ -342,8 +342,8 @@ impl ClusterMetadata {
 
     fn new_replica(&mut self, group: GroupId, node: NodeId) -> ReplicaId {
         if group.index() == self.meta_group() {
-            // A node learns its replica IDs from the metadata, so its meta group ID must be fixed. It joins that group
-            // once.
+            // A node learns its replica IDs from the metadata, so its ID in the meta group must be known in advance. A
+            // fixed ID is safe because a node joins that group only once.
             return ReplicaId::new(node, 0);
         }
         self.count_max += 1;
@@ -375,13 +375,13 @@ mod tests {
         let mut metadata = ClusterMetadata::bootstrap(4, 9, members(3), 32);
         let is_dead = |node| node == NodeId(2);
         assert_eq!(metadata.join(candidate("db4:6379", 7), 5, is_dead), Ok(NodeId(4)));
-        assert_eq!(metadata.join(candidate("db4:6379", 7), 6, is_dead), Ok(NodeId(4)), "the answer was lost");
+        assert_eq!(metadata.join(candidate("db4:6379", 7), 6, is_dead), Ok(NodeId(4)), "a retried join gets the same ID");
         let refused = metadata.join(candidate("db1:6379", 8), 6, is_dead).unwrap_err();
         assert_eq!(
             refused,
             "db1:6379 is node 1 of this cluster and is still running: stop it first, or use another port"
         );
-        assert_eq!(metadata.join(candidate("db2:6379", 9), 7, is_dead), Ok(NodeId(5)), "it replaces the dead one");
+        assert_eq!(metadata.join(candidate("db2:6379", 9), 7, is_dead), Ok(NodeId(5)), "replaces the dead node");
         assert_eq!((metadata.nodes[&NodeId(2)].standing, metadata.nodes[&NodeId(2)].since_ms), (NodeState::Removed, 7));
         assert!(!metadata.has(NodeId(2)) && metadata.has(NodeId(5)));
         for token in 10..22 {
@@ -417,7 +417,7 @@ mod tests {
         assert_eq!(metadata.nodes[&NodeId(1)].standing, NodeState::Draining);
         assert!(metadata.forget(NodeId(2), 6, true).is_err());
         metadata.forget(NodeId(1), 8, true).unwrap();
-        assert_eq!(metadata.nodes[&NodeId(1)].standing, NodeState::Removed, "it died while it left");
+        assert_eq!(metadata.nodes[&NodeId(1)].standing, NodeState::Removed, "the node died while draining");
         assert!(metadata.forget(NodeId(9), 8, true).is_err());
     }
 }

@@ -31,15 +31,15 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Maximum number of groups that change concurrently.
 const CONCURRENT_CHANGES_MAX: usize = 8;
 
-/// How long a node may take from joining until it answers, in milliseconds.
+/// How long to wait for a newly joined node to start responding, in milliseconds.
 const START_MS: u64 = 30_000;
 
-/// The latest reports of the nodes.
+/// The observed cluster state that the planner works from.
 #[derive(Clone, Debug, Default)]
 pub struct Seen {
-    /// The time, in milliseconds since 1970.
+    /// The current time, in milliseconds since the Unix epoch.
     pub now_ms: u64,
-    /// The nodes that answer.
+    /// The latest report from each responsive node.
     pub answering: BTreeMap<NodeId, NodeReport>,
     /// Nodes that have been unresponsive long enough for their replicas to be rebuilt elsewhere.
     pub lost: BTreeSet<NodeId>,
@@ -47,36 +47,36 @@ pub struct Seen {
     pub unsettled: BTreeSet<GroupId>,
 }
 
-/// The report of one node.
+/// A node's zone and disk usage.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeReport {
     /// The node's failure domain. Empty if it fails independently of all others.
     pub zone: String,
-    /// The bytes of its data.
+    /// The node's data size in bytes.
     pub used_bytes: u64,
-    /// The free bytes on its disk.
+    /// The node's free disk space in bytes.
     pub free_bytes: u64,
 }
 
-/// A change of the metadata; [`ClusterMetadata::change`] records it.
+/// A planned metadata change, to be applied with [`ClusterMetadata::change`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// A group gets other replicas, or another preferred leader.
+    /// Changes a group's target replicas or preferred leader.
     Wish {
-        /// The group.
+        /// The group to change.
         group: GroupId,
-        /// Its preferred leader, one of `nodes`.
+        /// The preferred leader, which must be in `nodes`.
         home: NodeId,
-        /// The nodes with a replica.
+        /// The nodes that should host a replica.
         nodes: BTreeSet<NodeId>,
     },
     /// A group's outgoing replicas are no longer members, so their nodes may drop them.
     Release(GroupId),
-    /// A draining node has no replicas any more.
+    /// Removes a fully drained node.
     LetGo {
-        /// The node.
+        /// The node to remove.
         node: NodeId,
-        /// The time, in milliseconds since 1970.
+        /// The removal time, in milliseconds since the Unix epoch.
         now_ms: u64,
     },
 }
@@ -118,7 +118,7 @@ struct Planner<'p> {
     staying: BTreeSet<NodeId>,
     /// The active, responsive nodes.
     ready: BTreeSet<NodeId>,
-    /// How many slot groups each node has.
+    /// Number of data replicas on each node.
     counts: BTreeMap<NodeId, usize>,
 }
 
@@ -134,7 +134,7 @@ impl<'p> Planner<'p> {
         Planner { metadata, seen, staying, ready, counts }
     }
 
-    /// Lists the slot groups.
+    /// Iterates over the data groups, which excludes the meta group.
     fn groups(&self) -> impl Iterator<Item = (GroupId, &'p Placement)> + use<'p> {
         (0..self.metadata.meta_group()).map(GroupId::at).zip(&self.metadata.groups)
     }
@@ -143,12 +143,12 @@ impl<'p> Planner<'p> {
         !self.seen.unsettled.contains(&group)
     }
 
-    /// Returns whether all nodes of a group answer, except perhaps `leaving`.
+    /// Returns whether every node in the group other than `leaving` is responsive.
     fn all_respond_except(&self, placement: &Placement, leaving: NodeId) -> bool {
         placement.nodes().all(|node| node == leaving || self.seen.answering.contains_key(&node))
     }
 
-    /// Returns whether a node of the group other than `node` and `leaving` is in the zone of `node`.
+    /// Returns whether `node` shares its zone with another node in the group, ignoring `leaving`.
     fn shares_zone(&self, placement: &Placement, node: NodeId, leaving: Option<NodeId>) -> bool {
         let zone = |node| self.seen.answering.get(&node).map(|report| &report.zone).filter(|zone| !zone.is_empty());
         let mut others = placement.nodes().filter(|other| *other != node && Some(*other) != leaving);
@@ -270,7 +270,7 @@ impl<'p> Planner<'p> {
     }
 
     fn spread_leaders(&self) -> Option<Change> {
-        // The meta group costs its leader nothing.
+        // Leave out the meta group, because leading it adds negligible load.
         let groups = &self.metadata.groups[..self.metadata.meta_group()];
         let (group, home) = next_preferred(groups, &self.ready)?;
         if !self.seen.unsettled.is_empty() {

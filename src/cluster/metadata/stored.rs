@@ -8,7 +8,7 @@ use crate::lsm::WriteBatch;
 /// Reads the metadata, or `None` if the cluster has none yet.
 ///
 /// # Errors
-/// The store fails, or a later version has written something that this one does not know.
+/// Fails on a storage error, or if the metadata uses an unrecognized format from a newer version.
 pub fn read(store: &dyn Store) -> Result<Option<ClusterMetadata>> {
     let mut walk = store.walk(format::KEYS.0, format::KEYS.1, false)?;
     let mut entries = Vec::new();
@@ -28,7 +28,7 @@ pub fn read(store: &dyn Store) -> Result<Option<ClusterMetadata>> {
 /// Writes the changes from `before` to `after`, in one batch with `writes`.
 ///
 /// # Errors
-/// The store fails.
+/// Fails on a storage error.
 pub fn write(
     store: &dyn Store,
     before: Option<&ClusterMetadata>,

@@ -7,7 +7,7 @@ use tempfile::TempDir;
 
 type Nodes = BTreeMap<NodeId, Arc<Node<StdEnv>>>;
 
-/// Reaches all nodes that run.
+/// An in-process network that delivers messages to all running nodes.
 #[derive(Clone, Default)]
 struct Running(Arc<Mutex<Nodes>>);
 
@@ -20,7 +20,8 @@ impl Net for Running {
 
 const GROUPS: usize = 2;
 
-/// Starts a node with its data in `dir`. `initial` is 0 for one that joins, and `later` groups may begin later.
+/// Starts a node in `dir`. `initial` is the initial cluster size (0 when joining), and `later` is the number of
+/// deferred groups.
 fn start(net: &Running, dir: &TempDir, number: u64, initial: u64, later: usize) -> Served {
     let member = NodeConfig { nodes: initial, ..member(number) };
     let options = Options::default();
@@ -44,7 +45,7 @@ fn count(nodes: &[Served]) -> u64 {
     execute_somewhere(nodes, "incr count")[1..].trim_end().parse().unwrap()
 }
 
-/// Waits until a leader of each group has the target members.
+/// Sets every group's target membership and waits until it is reached.
 fn change(nodes: &[Served], target: &[u64]) {
     let target: Vec<ReplicaId> = target.iter().copied().map(ReplicaId).collect();
     for (node, _) in nodes {
@@ -69,12 +70,12 @@ fn a_dead_node_is_replaced_while_a_majority_serves() {
     change(&nodes, &[1, 2, 4]);
     assert!(!nodes[2].0.is_new());
 
-    // The successor has the data: another node may go.
+    // The replacement has the data, so the cluster can lose another node.
     stop(&net, &nodes.remove(0));
     let now = count(&nodes);
     assert!(now > last, "{now} after {last}");
 
-    // It keeps the members over a restart.
+    // The membership survives a restart.
     stop(&net, &nodes.remove(1));
     nodes.push(start(&net, &dirs[4], 4, 0, 0));
     assert!(count(&nodes) > now);
@@ -99,7 +100,7 @@ fn a_group_begins_later_than_the_others() {
         stop(&net, node);
     }
 
-    // A node that was only opened by this version can go back.
+    // A downgrade remains possible as long as the deferred group has not started.
     for later in [1, 0, 1] {
         let nodes = all(later);
         assert!(count(&nodes) > last && (later == 0 || !nodes[0].0.has_begun(GROUPS)));

@@ -23,7 +23,7 @@ use crate::runtime::Platform;
 const REPORTS_KEPT: usize = 10;
 /// Number of reports needed from a node before warning about clock skew.
 const REPORTS_BEFORE_WARNING: usize = 5;
-/// Smaller changes of the offset are ignored, in milliseconds.
+/// Minimum offset adjustment, in milliseconds. Smaller changes are ignored.
 const CHANGE_MIN: u64 = 100;
 /// Clocks within this many milliseconds agree. Larger skew logs a warning, which is re-armed once it falls below half
 /// this.
@@ -31,7 +31,7 @@ const AGREED_WITHIN: u64 = 1000;
 /// Sentinel for `dispute` once the clocks agree.
 const NO_DISPUTE: u64 = u64::MAX;
 
-/// The two clocks of this node at one moment, in milliseconds.
+/// A simultaneous reading of the local wall and monotonic clocks, in milliseconds.
 #[derive(Clone, Copy)]
 pub struct Reading {
     wall_ms: u64,
@@ -59,9 +59,9 @@ impl Reading {
 
 #[derive(Default)]
 struct Reports {
-    /// The offsets to each node's last reports.
+    /// Each peer's recent wall clock reports, as offsets from the local monotonic clock.
     offsets: BTreeMap<NodeId, VecDeque<i64>>,
-    /// Cluster time is based on more than one clock, or this is the only node.
+    /// Whether cluster time is based on more than one clock. Also true in a single-node cluster.
     is_agreed: bool,
     has_warned: bool,
 }
@@ -69,14 +69,14 @@ struct Reports {
 /// Cluster time: the local monotonic clock plus an offset that tracks the median of all wall clocks.
 pub struct Clocks<P: Platform> {
     reports: Mutex<P, Reports>,
-    /// The milliseconds from the monotonic clock to cluster time.
+    /// Offset from the monotonic clock to cluster time, in milliseconds.
     offset: AtomicI64,
     /// See [`dispute_ms`](Self::dispute_ms).
     dispute: AtomicU64,
 }
 
 impl<P: Platform> Clocks<P> {
-    /// Begins with this node's wall clock.
+    /// Initializes cluster time from the local wall clock.
     pub(super) fn new(own: Reading) -> Clocks<P> {
         Clocks { reports: Default::default(), offset: AtomicI64::new(own.own_offset()), dispute: AtomicU64::new(0) }
     }
@@ -95,7 +95,7 @@ impl<P: Platform> Clocks<P> {
         (P::current().now().0 / 1000).saturating_add_signed(self.offset().saturating_mul(1000))
     }
 
-    /// Like [`now_ms`](Self::now_ms), or 0 until the nodes have agreed on that.
+    /// Like [`now_ms`](Self::now_ms), but returns 0 until the nodes have agreed on the time.
     pub(super) fn agreed_ms(&self) -> u64 {
         if self.reports.lock().is_agreed { self.now_ms() } else { 0 }
     }
@@ -118,7 +118,7 @@ impl<P: Platform> Clocks<P> {
         }
     }
 
-    /// Follows this node's wall clock, in a cluster without other nodes.
+    /// Sets cluster time from the local wall clock. Used in a single-node cluster.
     pub(crate) fn follow_own(&self, own: Reading) {
         self.follow(own.own_offset());
         self.reports.lock().is_agreed = true;
@@ -157,7 +157,7 @@ impl<P: Platform> Clocks<P> {
             self.follow(nearer);
         }
 
-        // The first reports of a connection may have waited in its buffer.
+        // Don't warn based on a connection's first reports, which may have been delayed in its buffer.
         let is_settled = reports.offsets[&node].len() >= REPORTS_BEFORE_WARNING;
         if !is_settled {
             return None;
@@ -199,7 +199,7 @@ mod tests {
 
     type Clocks = super::Clocks<crate::env::StdEnv>;
 
-    /// The right time when the monotonic clock shows 0.
+    /// The correct time when the monotonic clock reads 0.
     const RIGHT: u64 = 100_000_000;
     const HOUR: u64 = 3_600_000;
 
@@ -217,11 +217,11 @@ mod tests {
         let own = at(RIGHT - 60_000);
         assert_eq!(wrong.note(NodeId(1), RIGHT, 0, own), None, "two clocks cannot say which one is wrong");
         for _ in 1..REPORTS_BEFORE_WARNING {
-            assert_eq!(wrong.note(NodeId(2), RIGHT + 50, 0, own), None, "they may be old");
+            assert_eq!(wrong.note(NodeId(2), RIGHT + 50, 0, own), None, "early reports may be stale");
         }
         let warning = wrong.note(NodeId(2), RIGHT + 50, 0, own).unwrap();
         assert!(warning.contains("60.0 s behind"), "{warning}");
-        assert_eq!(wrong.note(NodeId(2), RIGHT, 0, own), None, "it is told once");
+        assert_eq!(wrong.note(NodeId(2), RIGHT, 0, own), None, "warns only once");
         assert_eq!((time(&wrong), wrong.correction_ms(own)), (RIGHT, 60_000));
     }
 

@@ -23,7 +23,7 @@ use crate::membership::node_dir::{NodeDir, NodeFile};
 use crate::runtime::Platform;
 
 const KEPT: usize = 100;
-/// The number of this node in the file.
+/// The ID that stands for the local node in the file.
 const OWN: u64 = 0;
 
 /// This node's recent starts, and the latest start seen from each peer.
@@ -44,7 +44,7 @@ fn parse(text: &str) -> Option<Vec<(u64, Start)>> {
 }
 
 impl<P: Platform> Incarnations<P> {
-    /// Reads the file in `dir`, if there is one, and records this start.
+    /// Loads the `STARTS` file from `dir`, if it exists, and records a new incarnation.
     ///
     /// # Errors
     /// Fails if the file is unreadable or corrupt.
@@ -59,7 +59,7 @@ impl<P: Platform> Incarnations<P> {
         Ok(starts)
     }
 
-    /// Records a further start of this node, and the starts that others have reported.
+    /// Records a new local incarnation, along with the ones that peers have reported.
     pub(super) fn renew(&mut self, reported: &[(NodeId, Start)]) {
         for (node, start) in reported {
             self.advance(*node, *start);
@@ -71,12 +71,12 @@ impl<P: Platform> Incarnations<P> {
         }
     }
 
-    /// Returns the last recorded start of this node, 0 for none.
+    /// Returns this node's latest recorded incarnation, or 0 if there is none.
     pub(super) fn last(&self) -> Start {
         self.own.last().copied().unwrap_or_default()
     }
 
-    /// Returns the last known start of another node, 0 for none.
+    /// Returns a peer's latest known incarnation, or 0 if there is none.
     pub(super) fn of(&self, node: NodeId) -> Start {
         self.met.get(&node.0).copied().unwrap_or_default()
     }
@@ -87,7 +87,7 @@ impl<P: Platform> Incarnations<P> {
         start == Start::default() || self.own.contains(&start) || is_older()
     }
 
-    /// Records the start of a node. Returns false if a later state of it was seen before.
+    /// Records a peer's incarnation. Returns false if it is stale compared with one seen earlier.
     pub(super) fn meet(&mut self, node: NodeId, start: Start) -> bool {
         if self.advance(node, start) {
             // If the write fails, the file keeps the node's earlier start.
@@ -96,7 +96,7 @@ impl<P: Platform> Incarnations<P> {
         [Start::default(), self.of(node)].contains(&start) || self.superseded.get(&node.0) == Some(&start)
     }
 
-    /// Takes `start` as the last one of a node, if it is later than the known one. Returns whether it is.
+    /// Updates a peer's incarnation if `start` is newer, and returns whether it was.
     fn advance(&mut self, node: NodeId, start: Start) -> bool {
         let known = self.of(node);
         let is_later = start.count() > known.count();
@@ -149,7 +149,7 @@ mod tests {
         assert_eq!(restored.last().count(), second.last().count());
         assert!(!restored.has(others.of(node)) && !others.meet(node, restored.last()));
 
-        // Further starts do not change this.
+        // Restarting again does not hide that the directory is stale.
         restored = Incarnations::open(&NodeDir::<StdEnv>::new(own.path())).unwrap();
         assert!(!restored.has(others.of(node)));
     }

@@ -35,12 +35,12 @@ fn proof(hash: &[u8; 32], sender: &Hello) -> Proof {
 }
 
 impl Passwords {
-    /// Returns the proofs for a HELLO of this server.
+    /// Returns the proofs to include in this server's HELLO.
     pub fn proofs(&self, own: &Hello) -> Vec<Proof> {
         self.0.iter().flatten().map(|hash| proof(hash, own)).collect()
     }
 
-    /// Returns whether the sender of a HELLO knows a password, or needs none.
+    /// Returns true if `sender` has proved that it knows a password, or if none is required.
     pub fn admit(&self, sender: &Hello, proofs: &[Proof]) -> bool {
         self.0.as_ref().is_none_or(|hashes| hashes.iter().any(|hash| proofs.contains(&proof(hash, sender))))
     }

@@ -40,7 +40,7 @@ impl<P: Platform> PeerIdentities<P> {
     /// `is_new` returns whether no node relies on that log yet.
     ///
     /// # Errors
-    /// The file cannot be read, or is malformed.
+    /// Fails if the file is unreadable or malformed.
     pub fn open(
         dir: &Path,
         own: u64,
@@ -59,12 +59,12 @@ impl<P: Platform> PeerIdentities<P> {
         (self.is_new)()
     }
 
-    /// Returns the recorded identity of `node`, 0 for none.
+    /// Returns the identity recorded for `node`, or 0 if there is none.
     pub(super) fn of(&self, node: NodeId) -> u64 {
         self.others.lock().get(&node.0).copied().unwrap_or(0)
     }
 
-    /// Returns the fields that follow the hello to another node.
+    /// Builds the greeting to append to a HELLO for node `to`.
     pub(super) fn greeting(&self, to: NodeId) -> Greeting {
         let starts = self.starts.lock();
         Greeting {
@@ -75,15 +75,15 @@ impl<P: Platform> PeerIdentities<P> {
         }
     }
 
-    /// Returns whether the start that the peer last saw could belong to this directory.
+    /// Returns whether the incarnation that the peer last saw could belong to this directory.
     pub(super) fn is_own(&self, greeting: &Greeting) -> bool {
         self.starts.lock().has(greeting.met)
     }
 
-    /// Records the latest start of a node.
+    /// Records a peer's current incarnation.
     ///
     /// # Errors
-    /// A later state of its directory was seen before.
+    /// Fails if the peer's directory is older than a state seen earlier.
     pub(super) fn meet(&self, node: NodeId, greeting: &Greeting) -> Result<(), Failure> {
         match self.starts.lock().meet(node, greeting.start) {
             true => Ok(()),
@@ -98,11 +98,10 @@ impl<P: Platform> PeerIdentities<P> {
         starts.last()
     }
 
-    /// Checks that `node` has the log that it always had, or a new one that no node relies on. Records a new one
-    /// durably.
+    /// Checks that `node` has either its original log or a new one that no node relies on. A new identity is persisted.
     ///
     /// # Errors
-    /// It has another log, or the record cannot be written; the text says which.
+    /// Fails if the peer has an unexpected log or its identity cannot be persisted.
     pub(super) fn check(&self, node: NodeId, identity: u64, is_new: bool) -> Result<(), Failure> {
         let mut others = self.others.lock();
         match others.get(&node.0) {
@@ -142,7 +141,7 @@ mod tests {
         known.check(NodeId(2), 20, false).unwrap();
         assert!(known.check(NodeId(3), 31, false).unwrap_err().to_string().contains("other data"));
         known.check(NodeId(3), 31, true).unwrap();
-        assert!(known.check(NodeId(3), 30, false).is_err(), "what was replaced is out of date");
+        assert!(known.check(NodeId(3), 30, false).is_err(), "the replaced log is stale");
         write_file_atomic(StdEnv.disk(), &dir.path().join(NodeFile::Identities.name()), b"2 nonsense\n").unwrap();
         assert!(open().is_err());
     }

@@ -26,12 +26,12 @@ use crate::runtime::tasks::{sleep, timeout};
 
 /// Maximum size of a request or reply.
 pub const REQUEST_BYTES_MAX: usize = 16 << 20;
-/// The interval of keep-alives while a request is answered.
+/// Interval between keep-alives while a request is being handled.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
-/// The longest wait for a reply.
+/// How long to wait for the first reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Reads the next request of a connection.
+/// Reads the next request from a connection.
 pub async fn read_request<P: Platform>(
     reader: &mut BufReader<impl AsyncRead + Unpin>,
 ) -> io::Result<(RequestKind, Bytes)> {
@@ -43,7 +43,7 @@ pub async fn read_request<P: Platform>(
     }
 }
 
-/// Answers the requests on a connection until it ends. `from` returns their sender.
+/// Serves requests until the connection closes. `from` returns the sender's ID.
 pub(super) async fn serve_requests<P: Platform>(
     owner: &Arc<dyn LinkOwner>,
     from: impl Fn() -> Option<NodeId>,
@@ -68,16 +68,16 @@ pub(super) async fn serve_requests<P: Platform>(
     }
 }
 
-/// A connection to a node that answers requests.
+/// A client connection for sending requests to a peer.
 pub struct Requester<P: Platform> {
     wire: BufReader<Wire>,
-    /// The HELLO of that node.
+    /// The peer's HELLO.
     pub other: Handshake,
     platform: PhantomData<P>,
 }
 
 impl<P: Platform> Requester<P> {
-    /// Sends the HELLO `hello`, and reads that of the other end.
+    /// Sends `hello` and reads the peer's HELLO.
     ///
     /// # Errors
     /// Fails if the connection breaks or the peer is not a node.
@@ -92,7 +92,7 @@ impl<P: Platform> Requester<P> {
     /// Sends a request, and returns its first reply.
     ///
     /// # Errors
-    /// The connection breaks, or the node understands no requests.
+    /// Fails if the connection breaks, the reply times out, or the peer does not support requests.
     pub async fn ask(&mut self, kind: RequestKind, data: &[u8]) -> io::Result<Outcome> {
         if self.other.greeting.speaks < VERSION_WITH_REQUESTS {
             return Err(broken("the peer runs an older version that does not support requests: upgrade aikv there"));
@@ -105,10 +105,10 @@ impl<P: Platform> Requester<P> {
         timeout::<P, _>(REPLY_TIMEOUT, asked).await?
     }
 
-    /// Returns the next reply. It may take any time, as long as keep-alives arrive.
+    /// Returns the next reply, waiting indefinitely as long as keep-alives arrive.
     ///
     /// # Errors
-    /// The connection breaks.
+    /// Fails if the connection breaks.
     pub async fn reply(&mut self) -> io::Result<Outcome> {
         loop {
             let mut body = Vec::new();
@@ -124,10 +124,10 @@ impl<P: Platform> Requester<P> {
 }
 
 impl<P: Platform> Links<P> {
-    /// Connects to another node of the cluster, for requests.
+    /// Opens a request connection to a cluster member.
     ///
     /// # Errors
-    /// The node cannot be reached.
+    /// Fails if the node is unreachable.
     pub async fn requester(&self, node: NodeId) -> io::Result<Requester<P>> {
         let (wire, ip) = self.connect(&Sockets::<P>::default(), node).await?;
         let requester = Requester::<P>::greet(wire, &self.handshake(node, Purpose::Request)).await?;
@@ -142,7 +142,7 @@ impl<P: Platform> Links<P> {
     pub async fn requester_at(&self, address: &ListedNode) -> io::Result<Requester<P>> {
         let (wire, ip) = connect(&Sockets::<P>::default(), &self.guard, address).await?;
         let requester = Requester::<P>::greet(wire, &self.handshake(NodeId(0), Purpose::Request)).await?;
-        // Ignore the result: the server need not be a node.
+        // A failed check is fine, because the server does not have to be a member.
         let _ = self.check(&requester.other, ip);
         Ok(requester)
     }

@@ -43,17 +43,17 @@ use crate::env::{Disk, Env, StdEnv, read_file};
 
 /// Minimum secret length: 24 random bytes in Base64.
 const SECRET_CHARS_MIN: usize = 32;
-/// The line that stands for connections without TLS.
+/// The secret file entry that allows plaintext connections.
 const NO_SECRET: &str = "none";
 const PURPOSE: &[u8] = b"aidb cluster link 1";
-/// The bytes of PKCS#8 before the seed of an Ed25519 key. Source: RFC 8410, section 7.
+/// The PKCS#8 prefix that precedes an Ed25519 seed. Source: RFC 8410, section 7.
 const PKCS8_HEAD: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 const SEED_BYTES: usize = 32;
 
 /// The secrets shared by a cluster's nodes.
 ///
-/// Read them for each connection, so that a changed file takes effect without a restart. [`Debug`](fmt::Debug) shows no
-/// secret.
+/// Reload the secrets for each connection, so that file changes take effect without a restart. The
+/// [`Debug`](fmt::Debug) output omits them.
 #[derive(Clone)]
 pub struct ClusterSecrets {
     client: Option<Arc<ClientConfig>>,
@@ -65,7 +65,7 @@ impl ClusterSecrets {
     /// Reads the secrets from a file.
     ///
     /// # Errors
-    /// The file cannot be read, or as [`parse`](Self::parse). The text names the file.
+    /// Fails if the file is unreadable or [`parse`](Self::parse) rejects it. The error includes the path.
     pub fn read(path: &Path) -> Result<ClusterSecrets, String> {
         ClusterSecrets::read_from(StdEnv.disk(), path)
     }
@@ -81,8 +81,8 @@ impl ClusterSecrets {
     /// Parses one secret per line of `text`, ignoring blank lines and surrounding whitespace.
     ///
     /// # Errors
-    /// A line is shorter than 32 characters, or there is no line. The error gives the number of the line and not its
-    /// content.
+    /// Fails if there are no entries or a secret is shorter than 32 characters. The error includes the line number but
+    /// never the secret.
     pub fn parse(text: &str) -> Result<ClusterSecrets, String> {
         let lines = || text.lines().map(str::trim).enumerate().filter(|(_, line)| !line.is_empty());
         let is_short = |line: &str| line != NO_SECRET && line.chars().count() < SECRET_CHARS_MIN;
@@ -108,12 +108,12 @@ impl ClusterSecrets {
         Ok(ClusterSecrets { client, server: Some(server_config(own, verifier)), accepts_plain })
     }
 
-    /// Returns the configuration of connections to other nodes, or `None` if they are made without TLS.
+    /// Returns the TLS configuration for outgoing connections, or `None` if they use plaintext.
     pub fn client_config(&self) -> Option<Arc<ClientConfig>> {
         self.client.clone()
     }
 
-    /// Returns the configuration of TLS connections from other nodes, or `None` if all of them come without TLS.
+    /// Returns the TLS configuration for incoming connections, or `None` if only plaintext is accepted.
     pub fn server_config(&self) -> Option<Arc<ServerConfig>> {
         self.server.clone()
     }
@@ -136,7 +136,7 @@ impl fmt::Debug for ClusterSecrets {
     }
 }
 
-/// Derives the key of a secret.
+/// Derives an Ed25519 key from a secret.
 fn key_of(secret: &str) -> Result<Arc<CertifiedKey>, Error> {
     let mut der = Zeroizing::new([0; PKCS8_HEAD.len() + SEED_BYTES]);
     let (head, seed) = der.split_at_mut(PKCS8_HEAD.len());
@@ -178,7 +178,7 @@ fn server_config(own: Arc<CertifiedKey>, verifier: Arc<KnownKeys>) -> Arc<Server
     Arc::new(config)
 }
 
-/// Accepts a peer that shows one of these public keys and signs the handshake with it.
+/// A verifier that accepts a peer if it presents one of these public keys and proves possession of the private key.
 #[derive(Debug)]
 struct KnownKeys {
     keys: Vec<Vec<u8>>,
@@ -267,7 +267,7 @@ mod tests {
     const OLD: &str = "3q2+7wABAgMEBQYHCAkKCwwNDg8QERIT";
     const NEW: &str = "/////////////////////w==12345678";
 
-    /// Runs the handshake of a node that connects with the secrets of one file to a node with those of another.
+    /// Runs a handshake between two nodes, given the contents of their secret files.
     fn handshake(connecting: &str, listening: &str) -> Result<(), Error> {
         let config = |text| ClusterSecrets::parse(text).unwrap();
         let client = config(connecting).client_config().unwrap();
@@ -311,7 +311,7 @@ mod tests {
                 handshake(step[connecting], step[listening]).unwrap();
             }
         }
-        // A node that still lacks the new line refuses the nodes that show it already.
+        // A node without the new secret rejects peers that already present it.
         handshake(OLD, &above).unwrap_err();
     }
 

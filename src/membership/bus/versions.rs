@@ -18,25 +18,25 @@ use crate::env::NodeId;
 use crate::planted;
 use crate::runtime::Platform;
 
-/// The bounds for the versions of the protocol on the links of a node.
+/// Constraints on the protocol versions that a node's connections may use.
 pub(crate) struct Versions {
     pub(crate) compatible_with: Option<Release>,
     /// The features that the node's data requires.
     pub(crate) needs: Arc<Needs>,
 }
 
-/// Returns the protocol version that a node speaks with this setting.
+/// Returns the protocol version to advertise, given the `compatible_with` setting.
 pub(crate) fn spoken_version<P: Platform>(compatible_with: Option<Release>) -> u32 {
     own_version::<P>().min(compatible_with.map_or(u32::MAX, Release::protocol))
 }
 
 impl<P: Platform> Links<P> {
-    /// Sets the bounds. Call it before [`start`](Self::start).
+    /// Sets the version constraints. Must be called before [`start`](Self::start).
     pub(crate) fn bound_versions(&self, versions: Versions) {
         assert!(self.versions.set(versions).is_ok(), "the version bounds are set only once");
     }
 
-    /// Returns the protocol version that this node speaks.
+    /// Returns the protocol version that this node advertises.
     pub fn own_version(&self) -> u32 {
         spoken_version::<P>(self.versions.get().and_then(|versions| versions.compatible_with))
     }
@@ -58,7 +58,7 @@ impl<P: Platform> Links<P> {
         Some(crate::membership::exits::TOO_OLD.fill(&[&name, &release, &feature, &release]))
     }
 
-    /// Fails if a peer of `version` is older than this node's data.
+    /// Fails if a peer at `version` is too old for this node's data.
     pub(super) fn check_version(&self, node: NodeId, version: u32) -> io::Result<()> {
         self.too_old(node, version).map_or(Ok(()), |why| Err(broken(why)))
     }

@@ -1,7 +1,7 @@
 //! Proposing, validating and applying membership changes.
 //!
-//! **Invariants:** only one change is in progress at a time (D14), and the next starts only after a majority knows that
-//! it is committed (D16). **Tripped by** `raft_change_before_known`.
+//! **Invariants:** only one change is in progress at a time, and the next starts only after a majority knows that
+//! it is committed. **Tripped by** `raft_change_before_known`.
 
 use super::RaftCore;
 use crate::base::{Error, Result};
@@ -12,13 +12,13 @@ use crate::raft::members::{MemberChange, Members};
 use crate::raft::types::{Entry, ReplicaId};
 
 impl<E: Env> RaftCore<E> {
-    /// Returns whether the members have changed since the group began, or may be about to.
+    /// Returns whether the membership has ever changed, or the log holds a pending change.
     pub(super) fn has_changed_members(&self) -> bool {
         self.members().changed_at() > 0 || self.node.store().log.entries().next_change(0).is_some()
     }
 
     /// Returns whether a majority of voters have reported the last membership change as committed, which allows the
-    /// next one to start (D16).
+    /// next one to start.
     pub(in crate::raft) fn is_change_known(&self) -> bool {
         let changed_at = self.members().changed_at();
         let raft = &self.node.raft;
@@ -34,8 +34,8 @@ impl<E: Env> RaftCore<E> {
     /// Appends a membership change, which takes effect when it is applied.
     ///
     /// # Panics
-    /// The node does not [lead](Self::lead), or an earlier change is not applied yet: raft-rs would append an empty
-    /// entry instead.
+    /// Panics if this node is not the [leader](Self::lead) or an earlier change has not been applied, because raft-rs
+    /// would silently append an empty entry instead.
     pub(in crate::raft) fn change(&mut self, change: &MemberChange) {
         assert!(self.lead().is_some() && !self.node.raft.has_pending_conf(), "one change at a time, by a leader (D14)");
 
@@ -48,7 +48,7 @@ impl<E: Env> RaftCore<E> {
         raft.bcast_append();
     }
 
-    /// Returns the members after `entry`, if it changes them.
+    /// If `entry` is a membership change, returns the change and the resulting membership.
     ///
     /// # Errors
     /// Fails if the change is invalid for the current membership.
@@ -68,7 +68,8 @@ impl<E: Env> RaftCore<E> {
     /// Activates a committed membership change for elections and commit quorums.
     pub(super) fn take_effect(&mut self, change: &MemberChange, members: Members) {
         if self.is_leader() && !members.contains(self.own()) {
-            // Another leader appended the change. raft-rs would keep leading and panic on its next entry.
+            // A previous leader proposed removing this node. Step down, because raft-rs would keep leading and panic on
+            // its next entry.
             self.resign();
         }
 

@@ -6,10 +6,10 @@
 //! ```
 //!
 //! **Invariants:**
-//! - No message is sent before the state it depends on is durable (D1). A leader's entries depend only on its term and
+//! - No message is sent before the state it depends on is durable. A leader's entries depend only on its term and
 //!   vote.
 //! - Committed entries are returned only once they are locally durable.
-//! - A membership change is returned only once the durable state shows that it is committed (D8).
+//! - A membership change is returned only once the durable state shows that it is committed.
 //!
 //! **Tripped by** `raft_vote_before_sync` and `raft_member_commit_not_synced`. **Checked by**
 //! `entries_are_handed_out_when_they_are_durable_here`.
@@ -47,7 +47,7 @@ pub(in crate::raft) struct Committed {
 }
 
 impl<E: Env> RaftCore<E> {
-    /// Returns whether [`begin`](Self::begin) has something to do.
+    /// Returns whether [`begin`](Self::begin) has any work to do.
     pub(in crate::raft) fn has_work(&self) -> bool {
         if !self.has_begun() {
             return false;
@@ -71,7 +71,7 @@ impl<E: Env> RaftCore<E> {
         let durable = self.node.store().log.hard_state();
         let has_voted = ready.hs().is_some_and(|hard| (hard.term, hard.vote) != (durable.term, durable.vote));
 
-        // A leader sends entries before they are durable here, but not before its own vote is.
+        // A leader may send entries before they are locally durable, but only once its own vote is durable.
         let mut held_back = ready.take_messages();
         if !has_voted {
             for message in held_back.drain(..) {
@@ -101,7 +101,7 @@ impl<E: Env> RaftCore<E> {
         PendingReady { ready, restored, held_back }
     }
 
-    /// Returns term, vote and commit index as raft-rs has them, durable or not.
+    /// Returns the in-memory term, vote and commit index, which may not be durable yet.
     fn current_hard_state(&self) -> HardState {
         let hard = self.node.raft.hard_state();
         HardState { term: hard.term, vote: hard.vote, commit: hard.commit }
@@ -121,7 +121,7 @@ impl<E: Env> RaftCore<E> {
     }
 
     /// Returns whether `committed` covers a membership change, in the log or in `entries`, that the durable commit
-    /// index does not. If so, the state must go into the same frame (D8), because this replica may be about to
+    /// index does not. If so, the state must go into the same frame, because this replica may be about to
     /// acknowledge a later change.
     fn passes_change(&self, committed: u64, entries: &[Entry]) -> bool {
         let log = &self.node.store().log;
@@ -142,7 +142,7 @@ impl<E: Env> RaftCore<E> {
         let replacement = self.repair.replacement.take();
         let Some(generation) = installed else { return replacement };
 
-        // The generation of a bootstrap offer is empty.
+        // A bootstrap offer installs an empty generation, so the data is still missing.
         let is_bootstrap = self.bootstrap_offer.take().is_some();
         self.node.mut_store().lacks_data = is_bootstrap;
         self.stop_asking();
@@ -162,8 +162,8 @@ impl<E: Env> RaftCore<E> {
         send(message);
     }
 
-    /// Continues once the frame is durable at `lsn`: sends the remaining messages, and returns what is committed by
-    /// then.
+    /// Completes the round once the frame is durable at `lsn`, sending the remaining messages and returning what has
+    /// committed.
     pub(in crate::raft) fn end(&mut self, pending: PendingReady, lsn: Lsn, send: &mut dyn FnMut(Message)) -> Committed {
         let PendingReady { mut ready, restored, held_back } = pending;
         self.log().written(lsn);
@@ -175,7 +175,7 @@ impl<E: Env> RaftCore<E> {
             self.send(message, send);
         }
 
-        // A leader counts its own log from here on, so more entries may commit.
+        // The leader's own log now counts toward the quorum, so more entries may commit.
         let mut committed = ready.take_committed_entries();
         let read_states = ready.take_read_states();
         let mut advanced = self.node.advance_append(ready);
@@ -200,7 +200,7 @@ impl<E: Env> RaftCore<E> {
         }
     }
 
-    /// Returns the committed entries that precede the first membership change not yet durably marked committed (D8).
+    /// Returns the committed entries that precede the first membership change not yet durably marked committed.
     fn release_committed(&mut self) -> Vec<Entry> {
         let log = &self.node.store().log;
         debug_assert!(
@@ -218,7 +218,7 @@ impl<E: Env> RaftCore<E> {
     }
 }
 
-/// Returns the context and the index of a confirmed read.
+/// Extracts the request context and read index from a confirmed read.
 fn read_index_of(state: ReadState) -> Option<(u64, u64)> {
     let context = get_u64(&state.request_ctx, 0)?;
     Some((context, state.index))

@@ -41,23 +41,23 @@ const BACK_OFF_TICKS: u64 = 10;
 /// An empty leader steps down after this many ticks without a successor.
 const RELAY_TICKS: u64 = 100;
 
-/// The state of a repair, and the conditions of the other replicas.
+/// This replica's repair state, and the conditions reported by its peers.
 #[derive(Default)]
 pub(super) struct Repair {
-    /// The fitness of this replica, unless it is empty.
+    /// This replica's fitness. Ignored while it has no data.
     fitness: Fitness,
-    /// Its state machine has a write stall.
+    /// Whether the local state machine is in a write stall.
     is_stalled: bool,
     /// The entry at which this replica holds its data for a spliced snapshot.
     anchor: Option<EntryId>,
-    /// The followers that are not fit, or are stalled.
+    /// The followers that are unfit or stalled.
     followers: BTreeMap<ReplicaId, Condition>,
     /// The leader's state, tracked while this replica is unfit.
     source: Option<Source>,
-    /// The term whose leader is asked for a snapshot.
+    /// The term in which this replica requested a snapshot, while the request is pending.
     requested_in: Option<u64>,
     backs_off_until: u64,
-    /// The applied entry and the members of a candidate that lacks entries of this empty replica.
+    /// The applied entry and membership reported by a candidate whose log is behind this empty replica's.
     candidate: Option<(EntryId, Members)>,
     relays_until: u64,
     /// The new generation and log base to record in the next frame.
@@ -87,7 +87,7 @@ impl<E: Env> RaftCore<E> {
         self.repair.is_stalled = is_stalled;
     }
 
-    /// Returns whether this replica leads, and no majority commits without a follower that has a write stall.
+    /// Returns whether this replica is the leader and depends on a write-stalled follower for its quorum.
     pub(in crate::raft) fn needs_stalled_follower(&self) -> bool {
         if !self.is_leader() || !self.repair.followers.values().any(|condition| condition.is_stalled) {
             return false;
@@ -106,26 +106,27 @@ impl<E: Env> RaftCore<E> {
         self.repair.anchor = anchor;
     }
 
-    /// Returns the anchor of this follower's leader, 0 for none, if that leader is active and cannot read all its data.
+    /// If the leader is active but has unreadable data, returns its anchor index (0 if it has none).
     pub(in crate::raft) fn anchor_of_unreadable_leader(&self) -> Option<u64> {
         let source = self.repair.source?;
         let is_unreadable = source.fitness == Some(Fitness::Unreadable);
         (self.is_source_active(source) && is_unreadable).then_some(source.anchor)
     }
 
-    /// Applies no entry after the anchor, and asks for the snapshot there.
+    /// Stops applying entries at the anchor and requests a snapshot at that index.
     pub(in crate::raft) fn pause_at_anchor(&mut self) {
         self.repair.requested_in = Some(self.node.raft.term);
         self.repair.backs_off_until = 0;
         self.committed.clear();
     }
 
-    /// Lists the followers that were active recently, each with its condition.
+    /// Iterates over the recently active followers and their conditions.
     pub(in crate::raft) fn conditions(&self) -> impl Iterator<Item = (ReplicaId, Condition)> + '_ {
         self.others().filter(|other| self.is_active(*other)).map(|other| (other, self.condition_of(other)))
     }
 
-    /// Returns whether `source` leads the current term, and has sent a heartbeat recently or announced its silence.
+    /// Returns whether `source` is the current leader and has either sent a recent heartbeat or suspended its
+    /// heartbeats.
     fn is_source_active(&self, source: Source) -> bool {
         if source.term != self.node.raft.term {
             return false;
@@ -133,34 +134,34 @@ impl<E: Env> RaftCore<E> {
         self.ticks - source.last_tick <= ANSWER_TICKS || self.suspended_ticks > 0
     }
 
-    /// Returns the condition that a follower has reported last.
+    /// Returns a follower's last reported condition.
     pub(in crate::raft) fn condition_of(&self, replica: ReplicaId) -> Condition {
         self.repair.followers.get(&replica).copied().unwrap_or_default()
     }
 
-    /// Returns whether a follower applies entries, so that it could lead.
+    /// Returns whether a follower is applying entries, which it must do to become leader.
     pub(super) fn applies(&self, replica: ReplicaId) -> bool {
         let condition = self.condition_of(replica);
         condition.fitness != Fitness::Empty && !condition.asks_for_snapshot
     }
 
-    /// Returns whether this replica applies no entries, since it waits for a snapshot.
+    /// Returns whether this replica has stopped applying entries while it waits for a snapshot.
     pub(super) fn is_paused(&self) -> bool {
         self.lacks_data() || self.repair.requested_in.is_some()
     }
 
-    /// Returns whether the next frame names another generation.
+    /// Returns whether the next frame will record a new generation.
     pub(in crate::raft) fn is_replacing(&self) -> bool {
         self.repair.replacement.is_some()
     }
 
-    /// Returns the fittest successor, and among those the one with the most entries.
+    /// Returns the fittest successor, breaking ties by log length.
     pub(in crate::raft) fn best_successor(&self) -> Option<ReplicaId> {
         let rank = |replica: &ReplicaId| (Reverse(self.condition_of(*replica).fitness), self.match_index(*replica));
         self.successors().max_by_key(rank)
     }
 
-    /// Returns whether a follower waits for a snapshot that this leader cannot read.
+    /// Returns whether a follower is waiting for a snapshot that this leader cannot read.
     pub(in crate::raft) fn strands_follower(&self) -> bool {
         self.fitness() == Fitness::Unreadable
             && self.others().any(|other| self.awaits_snapshot(other) && self.is_active(other))
@@ -172,7 +173,7 @@ impl<E: Env> RaftCore<E> {
         EntryId { index, term: self.term_at(index).unwrap_or(0) }
     }
 
-    /// Lists the followers that ask for a snapshot, and have applied no more than this leader.
+    /// Iterates over the followers that are requesting a snapshot and are not ahead of this leader's applied index.
     pub(in crate::raft) fn snapshot_requesters(&self) -> impl Iterator<Item = ReplicaId> + '_ {
         let is_behind = |replica: ReplicaId| {
             self.node.raft.prs().get(replica.0).is_some_and(|progress| progress.committed_index <= self.applied_to())
@@ -199,7 +200,7 @@ impl<E: Env> RaftCore<E> {
             MessageKind::AppendEntriesReply | MessageKind::HeartbeatReply if own != Condition::default() => {
                 message.data = own.encode();
             }
-            // Only a follower that has reported its condition needs that of the leader.
+            // A follower needs the leader's condition only if it has reported its own.
             MessageKind::Heartbeat if self.repair.followers.contains_key(&message.receiver()) => {
                 message.data = own.encode();
             }
@@ -208,7 +209,7 @@ impl<E: Env> RaftCore<E> {
                 message.data = encode_members(self.applied_entry(), self.members());
             }
             MessageKind::PreVoteReply if self.lacks_data() && message.refuses => {
-                // The candidate commits and applies up to the base, so that this log can confirm its members.
+                // Make the candidate commit and apply up to our log base, so that our log can confirm its membership.
                 let base = self.node.store().log.entries().base();
                 message.commit = base.index;
                 message.commit_term = base.term;
@@ -231,7 +232,7 @@ impl<E: Env> RaftCore<E> {
         }
     }
 
-    /// Records the condition of a follower. One that is fit and not stalled reports none.
+    /// Records a follower's condition. Healthy followers omit it from their replies.
     fn record_follower(&mut self, reply: &Message) {
         let follower = reply.sender();
         if let Some(condition) = Condition::decode(&reply.data)
@@ -243,7 +244,7 @@ impl<E: Env> RaftCore<E> {
         }
     }
 
-    /// Records the condition of the leader, while this replica is not fit.
+    /// Records the leader's condition, which is only tracked while this replica is unfit.
     fn record_source(&mut self, heartbeat: &Message) {
         if self.fitness() == Fitness::Fit {
             self.repair.source = None;
@@ -283,11 +284,11 @@ impl<E: Env> RaftCore<E> {
         let has_earlier_leader = self.repair.source.is_some_and(|source| source.fitness.is_none());
         planted!(self.log(), "repair_stops_logging" => let has_earlier_leader = true);
         if is_first_copy || (has_earlier_leader && self.repair.requested_in.is_some()) {
-            // raft-rs refuses if there is no leader, or if the request is already pending; the next tick repeats it.
+            // raft-rs rejects the request if there is no leader or one is already pending. The next tick retries.
             let _ = self.node.request_snapshot();
         }
 
-        // An empty replica leads only to pass its entries on.
+        // An empty replica stays leader only long enough to replicate its entries.
         if self.lacks_data() && self.is_leader() && !self.is_transferring() {
             match self.best_successor() {
                 Some(successor) => self.transfer_leader(successor),
@@ -307,7 +308,7 @@ impl<E: Env> RaftCore<E> {
         if let Some(requested_in) = self.repair.requested_in
             && (!asks || requested_in != term)
         {
-            // The request ends. The entries that have committed meanwhile are read again.
+            // Cancel the request. Restarting redelivers the entries that committed in the meantime.
             self.restart(self.applied_to(), self.members().clone(), self.lacks_data())?;
             return Ok(true);
         }
@@ -316,7 +317,7 @@ impl<E: Env> RaftCore<E> {
         Ok(false)
     }
 
-    /// Returns whether the leader is active, and has data that can replace that of this replica.
+    /// Returns whether the leader is active and can supply a snapshot for this replica.
     fn can_leader_give_snapshot(&self) -> bool {
         let Some(source) = self.repair.source else { return false };
         if !self.is_source_active(source) {
@@ -326,7 +327,7 @@ impl<E: Env> RaftCore<E> {
         match source.fitness {
             // A leader that has reported nothing for this long runs an older release.
             None => source.last_tick - source.first_tick >= ANSWER_TICKS,
-            // Only a spliced snapshot is possible, which is that of the anchor.
+            // The leader can only supply a spliced snapshot, taken at the anchor.
             Some(Fitness::Unreadable) => {
                 let is_at_anchor = self.repair.anchor.is_some_and(|anchor| anchor.index == self.applied_to());
                 is_at_anchor || (self.lacks_data() && source.anchor != 0)
@@ -367,7 +368,7 @@ impl<E: Env> RaftCore<E> {
         self.restart(base.index, members.clone(), false)?;
         self.repair.replacement = Some((generation, base));
 
-        // The leader may wait for a reply.
+        // Pass the offer to raft-rs anyway, because the leader may be waiting for a reply.
         let is_installed = self.install_snapshot(offer, (generation, members));
         assert!(!is_installed, "raft-rs keeps a log that contains the snapshot's entry");
         Ok(())
@@ -379,7 +380,7 @@ impl<E: Env> RaftCore<E> {
         self.restart(self.applied_to(), self.members().clone(), true)
     }
 
-    /// Starts an election if this empty replica keeps a candidate from winning.
+    /// Starts an election if this empty replica's log is preventing another candidate from winning.
     pub(in crate::raft) fn relay_entries(&mut self) -> Result<()> {
         let Some((applied, members)) = self.repair.candidate.take() else { return Ok(()) };
         planted!(self.log(), "repair_keeps_last_entries" => return Ok(()));
@@ -390,7 +391,7 @@ impl<E: Env> RaftCore<E> {
             return Ok(());
         }
 
-        // The members of the candidate count only if this log has the entry that they belong to.
+        // Trust the candidate's membership only if our log contains the entry it was taken at.
         if !self.has_entry(applied) {
             return Ok(());
         }
@@ -403,7 +404,7 @@ impl<E: Env> RaftCore<E> {
 
         self.restart(committed, members, true)?;
         self.repair.relays_until = self.ticks + RELAY_TICKS;
-        // raft-rs refuses only messages from other nodes.
+        // raft-rs only rejects messages from peers, so the result can be ignored.
         let _ = self.node.campaign();
         self.set_timeout();
         Ok(())
@@ -430,7 +431,7 @@ impl<E: Env> RaftCore<E> {
     fn restart(&mut self, applied: u64, members: Members, lacks_data: bool) -> Result<()> {
         assert!(!self.node.has_ready(), "all state is durable");
 
-        // The durable state lacks these three, so they carry over.
+        // These three values are not in the durable state, so carry them across the restart.
         let leader = if self.is_leader() { ::raft::INVALID_ID } else { self.node.raft.leader_id };
         let committed = self.node.raft.raft_log.committed;
         let elapsed = self.node.raft.election_elapsed;

@@ -18,13 +18,13 @@ const MESSAGES_IN_FLIGHT_MAX: usize = 64;
 /// Maximum bytes of committed entries that raft-rs returns at once, unless a single entry is larger.
 const COMMITTED_BYTES_MAX: u64 = 4 << 20;
 
-/// The log as raft-rs sees it.
+/// The raft-rs storage adapter for a group's log.
 pub(super) struct RaftStorage<E: Env> {
     pub(super) log: GroupLog<E>,
     /// The members as of `applied`.
     pub(super) members: Members,
     pub(super) applied: u64,
-    /// The data ends before the log begins.
+    /// Whether there is a gap between the applied data and the start of the log.
     pub(super) lacks_data: bool,
     /// The error from a failed read that the replica cannot continue without.
     pub(super) failure: OnceCell<Error>,
@@ -35,7 +35,7 @@ impl<E: Env> RaftStorage<E> {
         RaftStorage { log, members, applied, lacks_data, failure: OnceCell::new() }
     }
 
-    /// Starts raft-rs on this state.
+    /// Creates a raft-rs node on top of this storage.
     pub(super) fn start(self, own: ReplicaId) -> Result<RawNode<RaftStorage<E>>> {
         let config = Config {
             id: own.0,
@@ -60,7 +60,8 @@ impl<E: Env> RaftStorage<E> {
 impl<E: Env> Storage for RaftStorage<E> {
     fn initial_state(&self) -> ::raft::Result<RaftState> {
         let HardState { term, vote, commit } = self.log.hard_state();
-        // Applied entries are committed, even if the durable commit index lags. raft-rs would panic.
+        // Applied entries are committed even if the durable commit index lags, and raft-rs panics if it is below the
+        // applied index.
         let commit = commit.max(self.applied);
         let hard = proto::HardState { term, vote, commit, ..Default::default() };
         Ok(RaftState::new(hard, members_to_proto(&self.members)))
@@ -77,7 +78,7 @@ impl<E: Env> Storage for RaftStorage<E> {
             Ok(entries) => Ok(entries.into_iter().map(entry_to_proto).collect()),
             // These entries are for a follower, which can get a snapshot instead.
             Err(_) if context.can_async() && low <= self.applied => Err(::raft::Error::Store(StorageError::Compacted)),
-            // raft-rs would panic on an error. `check_log` reports it, before any message leaves.
+            // raft-rs would panic on an error, so save it for `check_log` to report before any message is sent.
             Err(error) => {
                 self.failure.get_or_init(|| error);
                 Ok(Vec::new())

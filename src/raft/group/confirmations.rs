@@ -11,7 +11,7 @@ use crate::env::Env;
 use crate::planted;
 use crate::raft::machine::{Confirmation, LeaderTerm, OnConfirmed};
 
-/// The requests of a group that have no answer yet.
+/// A group's outstanding confirmation requests.
 #[derive(Default)]
 pub(in crate::raft) struct ConfirmationQueue {
     in_flight: Vec<PendingConfirmations>,
@@ -19,7 +19,7 @@ pub(in crate::raft) struct ConfirmationQueue {
     queued: Vec<(LeaderTerm, OnConfirmed)>,
 }
 
-/// The callers that asked in one round for confirmation.
+/// The confirmation requests that were batched into one round.
 pub(super) struct PendingConfirmations {
     pub(super) lead: LeaderTerm,
     /// The entry that must be applied first.
@@ -30,7 +30,7 @@ pub(super) struct PendingConfirmations {
 }
 
 impl ConfirmationQueue {
-    /// Queues a request under the leadership `lead`.
+    /// Queues a request made during term `lead`.
     pub(in crate::raft) fn queue(&mut self, lead: LeaderTerm, answer: OnConfirmed) {
         self.queued.push((lead, answer));
     }
@@ -39,7 +39,7 @@ impl ConfirmationQueue {
         self.queued.len()
     }
 
-    /// Returns the number of requests that wait for other nodes.
+    /// Returns the number of requests that are waiting for a quorum.
     pub(in crate::raft) fn in_flight_count(&self) -> usize {
         self.in_flight.iter().map(|pending| pending.answers.len()).sum()
     }
@@ -77,7 +77,7 @@ impl ConfirmationQueue {
         }
     }
 
-    /// Removes the requests in flight that `is_taken` selects, and returns them in order.
+    /// Removes and returns, in order, the in-flight requests that match `is_taken`.
     pub(super) fn take_in_flight(
         &mut self,
         is_taken: impl Fn(&PendingConfirmations) -> bool,
@@ -93,7 +93,7 @@ impl ConfirmationQueue {
         }
     }
 
-    /// Fails the requests that wait for a read index.
+    /// Fails the requests that are waiting for a read index.
     pub(super) fn fail_reads(&mut self) {
         let reads = self.take_in_flight(|pending| pending.read_context.is_some());
         answer_all(reads, Confirmation::Lost);
@@ -105,7 +105,7 @@ impl ConfirmationQueue {
     }
 }
 
-/// Gives the same `outcome` to all callers of these rounds.
+/// Completes every request in `rounds` with `outcome`.
 pub(super) fn answer_all(rounds: Vec<PendingConfirmations>, outcome: Confirmation) {
     for pending in rounds {
         for answer in pending.answers {

@@ -20,17 +20,17 @@ pub(crate) enum RepairOrder {
     Wait,
 }
 
-/// The state of a repair that all threads see.
+/// Repair state shared between threads.
 #[derive(Default)]
 pub(in crate::raft) struct RepairFlags {
     /// The generation with data in a corrupt file, or 0 for none.
     pub(in crate::raft) damaged: AtomicU32,
     pub(in crate::raft) order: AtomicU8,
     pub(in crate::raft) is_slow: AtomicBool,
-    /// Disk reads are hanging, so work started as leader may never finish.
+    /// Whether disk reads are hanging, in which case work started as leader may never finish.
     pub(in crate::raft) is_hanging: AtomicBool,
     pub(in crate::raft) lacks_data: AtomicBool,
-    /// The replica holds an anchor, see `splice`.
+    /// Whether the replica is holding an anchor; see `splice`.
     pub(in crate::raft) is_splicing: AtomicBool,
 }
 
@@ -41,7 +41,7 @@ impl RepairFlags {
 }
 
 impl<E: Env> GroupDriver<E> {
-    /// Takes the next step. Call it at each tick, before any message is handled.
+    /// Advances the repair by one step. Must be called on every tick, before any message is handled.
     ///
     /// # Errors
     /// Fails on an I/O error.
@@ -49,7 +49,7 @@ impl<E: Env> GroupDriver<E> {
         let is_damaged = self.group.repair.damaged.load(Relaxed) == self.core.log().generation().0;
         self.update_fitness(is_damaged);
 
-        // The steps below may restart raft-rs, which needs all its state durable.
+        // The steps below may restart raft-rs, which is only safe when all of its state is durable.
         if !self.core.has_begun() || self.core.has_work() {
             return Ok(());
         }
@@ -77,7 +77,7 @@ impl<E: Env> GroupDriver<E> {
             }
         }
 
-        // raft-rs has restarted, and returns these entries again.
+        // raft-rs was restarted and will redeliver these entries.
         self.committed.clear();
         self.apply_error = None;
         Ok(())
@@ -118,7 +118,7 @@ impl<E: Env> GroupDriver<E> {
         }
     }
 
-    /// Offers the snapshot at `entry`, which is the applied one or the anchor.
+    /// Offers a snapshot at `entry`, which must be the last applied entry or the anchor.
     pub(super) fn offer_to(&self, follower: ReplicaId, entry: EntryId) {
         let is_held = entry.index == self.core.applied_to() || Some(entry) == self.core.anchor();
         assert!(is_held, "an offered snapshot must match its index");

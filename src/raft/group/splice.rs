@@ -23,7 +23,7 @@ use crate::raft::types::{Entry, EntryId, ReplicaId};
 use crate::raft::wire::format::Fitness;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// The ticks in which the replicas learn each other's conditions.
+/// Number of ticks allowed for replicas to learn each other's conditions.
 const CONDITION_TICKS: u64 = 15;
 /// A leader drops its anchor after this many ticks without a transfer.
 const IDLE_TICKS: u64 = 30;
@@ -37,18 +37,19 @@ const FAILURES_MAX: u32 = 16;
 #[derive(Default)]
 pub(super) struct Splice {
     ticks: u64,
-    /// The anchor that this leader has appended, and not applied yet.
+    /// The anchor that this leader has appended but not yet applied.
     proposed: Option<EntryId>,
-    /// The time at which the replica has reached its anchor, and the last one with a transfer.
+    /// When the replica reached its anchor.
     held_at: u64,
+    /// When a snapshot transfer last used the anchor.
     used_at: u64,
-    /// No attempt begins before this time.
+    /// The earliest time for the next attempt.
     due: u64,
     failures: u32,
 }
 
 impl<E: Env> GroupDriver<E> {
-    /// Returns whether this replica has to hold its data after `entry`.
+    /// Returns whether `entry` is an anchor, at which this replica must snapshot its data.
     pub(super) fn is_anchor(&self, entry: &Entry) -> bool {
         if !entry.data.is_empty() || !self.core.fitness().has_damaged_data() {
             return false;
@@ -61,7 +62,7 @@ impl<E: Env> GroupDriver<E> {
         entry.mark.term == term && self.core.anchor_of_unreadable_leader().is_some()
     }
 
-    /// Holds the data, which has just reached the anchor.
+    /// Snapshots the data, which must have been applied exactly up to `anchor`.
     pub(super) fn hold_anchor(&mut self, anchor: EntryId) {
         assert_eq!(anchor.index, self.core.applied_to(), "all snapshot chunks must be from the same index");
 
@@ -111,7 +112,7 @@ impl<E: Env> GroupDriver<E> {
             return;
         }
 
-        // Staged writes may rely on getting the next index. The next tick tries again.
+        // Staged writes may depend on getting the next index. If so, retry on the next tick.
         if !self.group.machine.yield_index() {
             return;
         }
@@ -121,7 +122,7 @@ impl<E: Env> GroupDriver<E> {
         self.splice.proposed = Some(EntryId { index, term });
     }
 
-    /// Offers the snapshot of the anchor to the followers that wait for it, and ends an attempt that has no more use.
+    /// Offers the anchor snapshot to waiting followers, and ends the attempt if it has failed, expired or gone idle.
     fn offer_anchor(&mut self, anchor: EntryId) {
         let now = self.splice.ticks;
         let snapshots = &self.group.snapshots;
@@ -144,7 +145,7 @@ impl<E: Env> GroupDriver<E> {
         snapshots.set_holders(holders);
 
         let has_failed = now - self.splice.held_at >= CONDITION_TICKS && snapshots.is_missing_chunk();
-        // A follower needs all entries after its snapshot.
+        // The snapshot is useless once the entries that follow it have been truncated.
         let is_outrun = self.core.log().entries().base().index > anchor.index;
         let is_idle = now - self.splice.used_at >= IDLE_TICKS;
         if has_failed || is_outrun || is_idle {
@@ -152,7 +153,7 @@ impl<E: Env> GroupDriver<E> {
         }
     }
 
-    /// Drops the anchor of this leader with its offers, and begins the pause before the next attempt.
+    /// Drops this leader's anchor and offers, and starts the backoff before the next attempt.
     fn end_attempt(&mut self, has_failed: bool) {
         if has_failed {
             self.splice.failures = (self.splice.failures + 1).min(FAILURES_MAX);
@@ -181,7 +182,7 @@ impl<E: Env> GroupDriver<E> {
         self.group.snapshots.drop_anchor();
     }
 
-    /// Drops all offers. raft-rs makes new ones for the followers that need entries before its log.
+    /// Withdraws all offers. raft-rs makes new ones for followers that need truncated entries.
     fn withdraw_offers(&mut self) {
         self.group.snapshots.withdraw();
 

@@ -19,7 +19,7 @@ use std::sync::atomic::Ordering;
 /// Initial and maximum number of ticks for which the preferred leader must be reachable before a transfer.
 const DELAY_TICKS_MIN: u32 = 20;
 const DELAY_TICKS_MAX: u32 = 1200;
-/// Ticks in which a transfer must commit the work in flight.
+/// How many ticks a transfer waits for in-flight work to commit.
 const DRAIN_TICKS_MAX: u32 = 10;
 
 /// A leadership transfer in progress.
@@ -27,11 +27,11 @@ pub(in crate::raft) struct LeaderTransfer {
     to: ReplicaId,
     /// Ticks since new work was blocked. Threads about to start some have one tick to finish.
     ticks: u32,
-    /// raft-rs has the transfer, and sends TimeoutNow once `to` has all entries.
+    /// Whether the transfer has been passed to raft-rs, which sends TimeoutNow once `to` has caught up.
     pub(super) is_handed_over: bool,
 }
 
-/// The wait before a transfer that is not urgent.
+/// The backoff before a non-urgent transfer.
 pub(super) struct TransferDelay {
     elapsed_ticks: u32,
     needed_ticks: u32,
@@ -44,7 +44,7 @@ impl Default for TransferDelay {
 }
 
 impl TransferDelay {
-    /// Counts a tick. Returns whether the wait is over.
+    /// Advances by one tick, and returns whether the delay has elapsed.
     fn tick(&mut self) -> bool {
         self.elapsed_ticks += 1;
         self.elapsed_ticks >= self.needed_ticks
@@ -84,7 +84,7 @@ impl<E: Env> GroupDriver<E> {
         self.group.watch.notify();
     }
 
-    /// Returns the replica that should get the leadership now, and advances the delay.
+    /// Returns the replica to transfer leadership to, if a transfer is due. Also advances the backoff.
     fn choose_successor(&mut self, is_stopping: bool, keeps_lead: bool) -> Option<ReplicaId> {
         let core = &self.core;
         let best = core.best_successor();
@@ -101,7 +101,7 @@ impl<E: Env> GroupDriver<E> {
         }
 
         if core.anchor().is_some() {
-            // A transfer would end the spliced snapshot.
+            // A transfer would abort the spliced snapshot.
             return None;
         }
         if core.strands_follower() {
@@ -131,7 +131,7 @@ impl<E: Env> GroupDriver<E> {
             return;
         }
 
-        // While reads hang, pinned work may never end.
+        // Don't wait for pins while disk reads are hanging, because that work may never finish.
         let is_unpinned = self.group.pins.is_empty() || self.group.repair.is_hanging.load(Ordering::Relaxed);
         let has_applied_all = self.core.applied_to() == self.core.last();
         if is_unpinned && has_applied_all && !self.confirms.has_in_flight() {
@@ -140,14 +140,14 @@ impl<E: Env> GroupDriver<E> {
         }
     }
 
-    /// Resumes the leadership if the work in flight does not end, or the other node does not get elected.
+    /// Aborts the transfer if in-flight work does not drain in time or the target is not elected.
     pub(super) fn tick_transfer(&mut self) {
         let Some(transfer) = &mut self.transfer else { return };
         transfer.ticks += 1;
         let has_failed =
             if transfer.is_handed_over { !self.core.is_transferring() } else { transfer.ticks > DRAIN_TICKS_MAX };
 
-        // A leader that has stepped down in this round admits no request until `publish_state` has noticed that.
+        // If the leader stepped down in this round, keep blocking requests until `publish_state` has published that.
         let still_leads = self.core.lead().map(LeaderTerm) == self.lead;
         if has_failed && still_leads {
             self.transfer = None;

@@ -1,6 +1,6 @@
 //! [`Truncation`]: decides on each tick how much of a group's log can be dropped.
 //!
-//! **Invariant:** the log keeps every entry that the state machine has not made durable (D5). **Tripped by**
+//! **Invariant:** the log keeps every entry that the state machine has not made durable. **Tripped by**
 //! `raft_cut_to_applied`.
 //!
 //! Within its size limits, the log also retains entries for followers, for readers, and for repairing corrupt replicas.
@@ -15,17 +15,16 @@ use std::sync::atomic::Ordering;
 /// entries after the snapshot.
 const SNAPSHOT_LOGS: u64 = 8;
 
-/// The part of a group's log that is not needed any more.
+/// How far a group's log can be truncated.
 pub(in crate::raft) struct Truncation {
     /// The entries up to this index may be dropped.
     pub(in crate::raft) index: u64,
-    /// The state machine should flush, so that a later truncation drops more.
+    /// Whether the state machine should flush, so that a later truncation can drop more.
     pub(in crate::raft) wants_flush: bool,
 }
 
 impl<E: Env> GroupDriver<E> {
-    /// Repeats unanswered offers of snapshots. The log no longer waits for followers that are silent, or have caught
-    /// up.
+    /// Resends unanswered snapshot offers, and stops retaining entries for followers that have timed out or caught up.
     pub(in crate::raft) fn repeat_snapshot_offers(&mut self) {
         let core = &mut self.core;
         let is_awaited = |replica| core.awaits_snapshot(replica) || core.condition_of(replica).asks_for_snapshot;
@@ -38,7 +37,7 @@ impl<E: Env> GroupDriver<E> {
         self.catching_up.retain(|follower, _| !core.is_close(*follower));
     }
 
-    /// Limits the memory of the log, and returns how far it can be truncated. The log of all groups has `log_bytes`.
+    /// Applies the entry cache limit and decides how far to truncate. `log_bytes` is the size of the shared log.
     pub(in crate::raft) fn plan_truncation(&mut self, log_bytes: u64, log_bytes_max: u64) -> Truncation {
         let machine = &self.group.machine;
         self.core.log().fit_memory(|held_bytes| machine.share_memory(held_bytes));
@@ -46,7 +45,7 @@ impl<E: Env> GroupDriver<E> {
         let durable = machine.durable();
         planted!(self.group.env, "raft_cut_to_applied" => let durable = self.core.applied_to());
 
-        // The log itself may have filled the disk, with data that is deleted by now.
+        // The log itself may be what filled the disk, with entries for data that has since been deleted.
         let is_low_on_space = self.low_space_ticks > 0 || self.core.log().is_damaged();
         let has_spare_space = !is_low_on_space && !machine.is_nearly_full();
 
@@ -84,7 +83,8 @@ impl<E: Env> GroupDriver<E> {
         Truncation { index, wants_flush: wants_flush && !self.core.lacks_data() }
     }
 
-    /// Returns the lowest index among the followers that have nearly caught up, or will have after their snapshot.
+    /// Returns the lowest match index among followers that are nearly caught up, or will be after installing a
+    /// snapshot.
     fn match_index_of_close_followers(&self) -> Option<u64> {
         let core = &self.core;
         let close =

@@ -7,7 +7,7 @@ fn entry(index: u64, term: u64) -> Entry {
     Entry { mark: EntryId { index, term }, data: Bytes::from(format!("entry {index} of {term}").repeat(3)) }
 }
 
-/// The log of a node; the tests read its first group.
+/// An open node log that dereferences to its first group.
 struct Opened {
     node: NodeLog<TestEnv>,
     groups: Vec<GroupLog<TestEnv>>,
@@ -49,14 +49,14 @@ impl Opened {
         }
     }
 
-    /// Drops entries of all groups, and a few more of the first.
+    /// Truncates every group up to `index`, and the first group slightly further.
     fn compact(&mut self, index: u64) {
         let (first, others) = self.groups.split_at_mut(1);
         self.node.compact(0, vec![(&mut first[0], index + 8)]).unwrap();
         self.node.compact(1, others.iter_mut().map(|group| (group, index)).collect()).unwrap();
     }
 
-    /// Appends entries up to `to`, each of which replaces one of an earlier term. The last group gets none.
+    /// Appends entries up to `to`, each overwriting one from an earlier term. The last group stays idle.
     fn fill(&mut self, to: u64) {
         for index in self.entries().last().index + 1..=to {
             for term in [2 * index, 2 * index + 1] {
@@ -139,7 +139,7 @@ fn an_encrypted_log_is_read_with_its_key_alone() {
     let env = TestEnv::below();
     let keys = KeyRing::new(1, [(1, [7; 32])]).unwrap();
     let entries: Vec<_> = (2..40).map(|index| entry(index, 2)).collect();
-    // Encryption begins with the second process.
+    // Encryption is only enabled on the second open.
     open(&env, 1).unwrap().save(None, &entries[..10]);
     let mut log = open_with(&env, 1, Some(keys.clone())).unwrap();
     log.save(None, &entries[10..20]);
@@ -197,7 +197,7 @@ fn an_entry_without_data_lies_in_its_frame() {
         };
         log.groups[0].stage(&mut frame, None, vec![entry(1, bytes), entry(2, 0)]);
         log.written(&frame);
-        assert!(log.location(last.index + 2) < log.node.log.end().0, "the file may end there, and go");
+        assert!(log.location(last.index + 2) < log.node.log.end().0, "a segment that ends here could be deleted");
     }
 }
 
@@ -234,6 +234,6 @@ fn restored_data_takes_the_place_of_all_entries() {
             (log.entries().last(), log.read(5, 6, 0).unwrap()),
             (EntryId { index: 5, term: 3 }, vec![entry(5, 3)])
         );
-        assert_eq!(log.groups[1].entries().last().index, 4, "the others go on as they were");
+        assert_eq!(log.groups[1].entries().last().index, 4, "other groups are unaffected");
     }
 }

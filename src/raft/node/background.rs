@@ -12,10 +12,10 @@ use std::time::Duration;
 
 /// Maximum number of snapshot messages queued for the background thread.
 const MESSAGES_MAX: usize = 256;
-/// The interval at which the background thread checks whether the log needs its next file.
+/// How often the background thread checks whether the log needs a new segment.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The input of the background thread.
+/// The background thread's work queue.
 pub(super) struct Background<E: Env> {
     queue: Mutex<E, BackgroundQueue>,
     called: Condvar<E>,
@@ -38,7 +38,7 @@ impl<E: Env> Background<E> {
         }
     }
 
-    /// Queues messages of snapshot transfers. A full queue drops them: requests and offers are repeated.
+    /// Queues snapshot messages. Overflow is dropped, which is safe because requests and offers are retried.
     pub(super) fn deliver(&self, messages: Vec<(GroupId, Message)>) {
         let mut queue = self.queue.lock();
         let free = MESSAGES_MAX.saturating_sub(queue.snapshot_messages.len());
@@ -46,7 +46,7 @@ impl<E: Env> Background<E> {
         self.called.notify_one();
     }
 
-    /// Makes the next background round flush the state machine of `group`. It replaces an earlier request.
+    /// Schedules a flush of the group's state machine, replacing any pending flush request.
     pub(super) fn request_flush(&self, group: GroupId) {
         self.group_to_flush.store(group.0, Relaxed);
     }
@@ -61,7 +61,7 @@ impl<E: Env> Background<E> {
         self.called.notify_one();
     }
 
-    /// Blocks until there are messages, or the upkeep is due. Breaks if the node is closed.
+    /// Blocks until messages arrive or maintenance is due. Returns `Break` once the node is closed.
     fn wait(&self) -> ControlFlow<()> {
         let mut queue = self.queue.lock();
         if queue.snapshot_messages.is_empty() && !queue.closed {
@@ -75,7 +75,7 @@ impl<E: Env> Node<E> {
     /// Runs one pass of background work: creates and deletes log segments, and transfers snapshots.
     ///
     /// # Errors
-    /// The data must be reopened before it can be written again: the node must stop (D4).
+    /// Fails if the state machine cannot be written until it is reopened, in which case the node must stop.
     pub fn background_round(&self) -> Result<()> {
         if let Some(group) = self.background.take_flush_request()
             && let Err(error) = self.group(group).machine.flush()
@@ -97,11 +97,11 @@ impl<E: Env> Node<E> {
         Ok(())
     }
 
-    /// Calls [`background_round`](Self::background_round) whenever there is work, until the node is closed. It needs a
-    /// thread of its own.
+    /// Calls [`background_round`](Self::background_round) whenever there is work, until the node is closed. Run this on
+    /// a dedicated thread.
     ///
     /// # Errors
-    /// As [`background_round`](Self::background_round).
+    /// Same as [`background_round`](Self::background_round).
     pub fn run_background(&self) -> Result<()> {
         while self.background.wait().is_continue() {
             self.background_round()?;

@@ -9,7 +9,7 @@ use crate::raft::{Entry, GroupId, LeaderTerm};
 use std::sync::atomic::Ordering;
 
 impl<E: Env> Node<E> {
-    /// Runs `work` between two rounds. Blocks while a round waits for the disk.
+    /// Runs `work` between rounds. Blocks if a round is waiting for the disk.
     fn with_core<T>(&self, group: GroupId, work: impl FnOnce(&mut RaftCore<E>) -> T) -> T {
         let mut state = self.worker_of(group).state.lock();
         work(&mut state.driver(group).core)
@@ -21,7 +21,7 @@ impl<E: Env> Node<E> {
         self.group(group).has_readers.store(true, Ordering::Relaxed);
         self.group(group).history_bytes.store(history_bytes, Ordering::Relaxed);
 
-        // A short log frees a file only if all groups keep theirs short.
+        // Segments are shared, so one can only be freed if every group trims its log.
         for group in &self.groups {
             group.trims_log_when_full.store(true, Ordering::Relaxed);
         }
@@ -29,8 +29,8 @@ impl<E: Env> Node<E> {
         self.with_core(group, |core| core.durable_commit())
     }
 
-    /// Reads about `bytes` of applied entries, from the index `from` on. Returns `None` if the log has dropped that
-    /// entry. Blocks.
+    /// Reads about `bytes` of applied entries starting at index `from`, or returns `None` if that entry has been
+    /// truncated. May block.
     pub(crate) fn applied_entries(&self, group: GroupId, from: u64, bytes: u64) -> Result<Option<Vec<Entry>>> {
         self.with_core(group, |core| {
             let applied = core.applied_to();
@@ -44,12 +44,12 @@ impl<E: Env> Node<E> {
         })
     }
 
-    /// Sets whether each commit is announced and applied at once. That doubles the messages of a write.
+    /// Sets whether commits are broadcast and applied immediately, which doubles the messages per write.
     pub(crate) fn set_prompt(&self, group: GroupId, is_prompt: bool) {
         self.group(group).is_prompt.store(is_prompt, Ordering::Relaxed);
     }
 
-    /// Lets the next tick try once to transfer a leadership.
+    /// Requests a single attempt, on the next tick, to transfer leadership away from this node.
     pub(crate) fn hand_over(&self, group: GroupId, lead: LeaderTerm) {
         self.group(group).unwanted_lead.store(lead.0, Ordering::Relaxed);
     }

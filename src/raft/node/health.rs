@@ -19,7 +19,7 @@ impl<E: Env> Node<E> {
         self.groups.iter().any(|group| group.is_full.load(Relaxed))
     }
 
-    /// Returns whether the replica of a group has only its log.
+    /// Returns whether the group's local replica has its log but no data.
     pub(crate) fn lacks_data_of(&self, group: GroupId) -> bool {
         self.group(group).repair.lacks_data.load(Relaxed)
     }
@@ -42,7 +42,7 @@ impl<E: Env> Node<E> {
         }
     }
 
-    /// Returns whether a group that this node leads has no majority without a follower that has a write stall.
+    /// Returns whether any group led by this node depends on a write-stalled follower for its quorum.
     pub(crate) fn awaits_stalled_follower(&self) -> bool {
         self.groups.iter().any(|group| group.awaits_stalled.load(Relaxed))
     }
@@ -52,7 +52,7 @@ impl<E: Env> Node<E> {
         self.groups.iter().any(|group| group.repair.is_splicing.load(Relaxed))
     }
 
-    /// Returns the bytes of snapshots that have arrived since the start.
+    /// Returns the total snapshot bytes received since startup.
     pub(crate) fn received_bytes(&self) -> u64 {
         self.groups.iter().map(|group| group.snapshots.received_bytes.load(Relaxed)).sum()
     }
@@ -69,7 +69,7 @@ impl<E: Env> Node<E> {
         self.group(group).snapshots.is_unreadable.store(true, Relaxed);
     }
 
-    /// Returns the log of all groups, for the scrub.
+    /// Returns the shared log, for scrubbing.
     pub(crate) fn shared_log(&self) -> &Log<E> {
         &self.log.log
     }

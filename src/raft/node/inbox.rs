@@ -13,22 +13,22 @@ use std::collections::BTreeMap;
 /// A worker is idle after this many ticks with nothing but heartbeats.
 const IDLE_TICKS: u32 = 10;
 
-/// Input for the next round of a worker.
+/// Input for a worker's next round.
 #[derive(Default)]
 pub(super) struct Inbox {
     pub(super) messages: Vec<(GroupId, Message)>,
     pub(super) bytes: usize,
-    /// Requests for confirmation.
+    /// Confirmation requests.
     pub(super) confirms: Vec<(GroupId, LeaderTerm, OnConfirmed)>,
-    /// Target memberships, each with its number.
+    /// Target memberships with their sequence numbers.
     pub(super) targets: Vec<(GroupId, u64, TargetMembership)>,
-    /// Later groups that should begin.
+    /// Deferred groups to start.
     pub(super) begins: Vec<GroupId>,
-    /// Other nodes whose processes have ended.
+    /// Peers whose processes have exited.
     pub(super) ended: Vec<NodeId>,
-    /// The replicas that take the place of the current ones.
+    /// Empty replicas that should replace the current ones.
     pub(super) renewals: BTreeMap<GroupId, ReplicaId>,
-    /// A message or other work cannot wait for the next tick.
+    /// Whether any input must be handled before the next tick.
     pub(super) has_urgent_input: bool,
     pub(super) closed: bool,
     /// Ticks since the last message other than a heartbeat.
@@ -36,7 +36,7 @@ pub(super) struct Inbox {
 }
 
 impl Inbox {
-    /// Returns whether the worker's thread may sleep. Otherwise a caller that adds input need not wake it.
+    /// Returns whether the worker may sleep. If not, callers that add input do not need to wake it.
     pub(super) fn may_sleep(&self) -> bool {
         self.confirms.is_empty() && !self.has_urgent_input
     }
@@ -48,7 +48,7 @@ impl Inbox {
             }
 
             let is_idle = self.quiet_ticks >= IDLE_TICKS;
-            // A read waits for a heartbeat with a context.
+            // A heartbeat with a context is urgent, because a read is waiting for it.
             let is_awaited = !message.context.is_empty();
             if !is_idle || is_awaited {
                 self.has_urgent_input = true;

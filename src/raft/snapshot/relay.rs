@@ -18,12 +18,13 @@ use ::bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The data of a replica at an anchor.
+/// A replica's snapshot at an anchor.
 pub(super) struct Anchored {
     index: u64,
     data: Arc<dyn SnapshotReader>,
-    /// At the leader: the followers that hold the same data, and the open request of each receiver.
+    /// The followers that hold the same snapshot. Only used on the leader.
     holders: Vec<ReplicaId>,
+    /// Each receiver's outstanding request. Only used on the leader.
     relayed: BTreeMap<ReplicaId, Relayed>,
 }
 
@@ -34,7 +35,7 @@ struct Relayed {
 }
 
 impl<E: Env> Snapshots<E> {
-    /// Holds the current data, which has exactly the entries up to `index`.
+    /// Snapshots the current data, which must have been applied exactly up to `index`.
     pub(in crate::raft) fn hold_anchor(&self, index: u64) {
         let anchored = Anchored { index, data: self.machine.hold(), holders: Vec::new(), relayed: BTreeMap::new() };
         *self.anchored.lock() = Some(anchored);
@@ -68,7 +69,7 @@ impl<E: Env> Snapshots<E> {
         let Some(anchored) = anchored.as_mut().filter(|anchored| anchored.index == request.index) else { return };
         planted!(self.env, "repair_skips_unreadable_range" => return self.send(&chunk_for(request, Bytes::new())));
 
-        // A repeated request keeps its refusals.
+        // On a retry, remember which holders have already refused.
         let earlier = anchored.relayed.get(&request.sender());
         let is_repeated = earlier.is_some_and(|earlier| earlier.request.context == request.context);
         if !is_repeated {
@@ -82,7 +83,7 @@ impl<E: Env> Snapshots<E> {
         }
     }
 
-    /// Answers the request of a leader, if this replica holds the data of its anchor.
+    /// Serves a leader's chunk request, if this replica holds a snapshot at the same anchor.
     pub(super) fn send_chunk_to_leader(&self, request: &Message) {
         let Some(data) = self.data_at_anchor(request.index) else { return };
         let chunk = match data.read(&request.context) {

@@ -6,15 +6,15 @@ use crate::raft::stopped::StoppedLog;
 use crate::raft::types::ReplicaId;
 use crate::raft::wire::format::{Message, MessageKind, put_message};
 
-/// The most nodes that take part at once.
+/// Maximum number of target voters.
 const NODES_MAX: usize = 5;
 
-/// The changes of a run.
+/// Membership change state for one run.
 #[derive(Default)]
 pub(super) struct Changes {
     /// The target voters of all groups.
     target: Vec<ReplicaId>,
-    /// Nodes that never come back, by index.
+    /// Indexes of the permanently failed nodes.
     dead: BTreeSet<usize>,
     count: usize,
 }
@@ -25,7 +25,7 @@ impl Cluster {
         Cluster { changes: Some(Changes { target, ..Changes::default() }), ..Cluster::new(seed, bug) }
     }
 
-    /// Returns the target nodes, or all if members do not change.
+    /// Returns the nodes in the target membership, or all nodes if the membership is fixed.
     pub(super) fn target_nodes(&self) -> impl Iterator<Item = &(Node<TestEnv>, [Arc<Numbers>; GROUPS])> {
         let is_target = |node: &Node<TestEnv>| {
             self.changes.as_ref().is_none_or(|changes| changes.target.contains(&node.replica(GroupId(1))))
@@ -39,7 +39,7 @@ impl Cluster {
         !self.has_changed() || (0..GROUPS).all(|index| leads(GroupId::at(index)))
     }
 
-    /// Returns whether members have changed: then a node that loses its disk must be replaced by a new one.
+    /// Returns whether the membership has changed, after which a node that loses its disk must be replaced.
     pub(super) fn has_changed(&self) -> bool {
         self.changes.as_ref().is_some_and(|changes| changes.count > 0)
     }
@@ -49,7 +49,7 @@ impl Cluster {
     }
 
     /// Describes the state of all nodes.
-    pub(super) fn described(&self) -> String {
+    pub(super) fn describe(&self) -> String {
         let group = |node: &Node<TestEnv>, group| {
             let lead = node.lead(group);
             let term = node.term(group);
@@ -67,7 +67,7 @@ impl Cluster {
         )
     }
 
-    /// Gives a node the target, which it does not store.
+    /// Sends the target to a node. This must be repeated after a restart, because targets are not persisted.
     pub(super) fn send_target(&self, at: usize) {
         if let Some(changes) = &self.changes
             && self.has_changed()
@@ -79,8 +79,8 @@ impl Cluster {
         }
     }
 
-    /// Changes the target at times, and kills a voter for ever before some of these changes. Returns whether the node
-    /// at `at` lives.
+    /// Occasionally changes the target, sometimes permanently killing the voter being replaced. Returns whether node
+    /// `at` is alive.
     pub(super) fn change_members(&mut self, at: usize, is_whole: bool) -> bool {
         let changes = self.changes.as_ref().unwrap();
         let generations = !self.is_dead(NodeId(at as u64 + 1));
@@ -100,7 +100,7 @@ impl Cluster {
         if target.len() > 3 && self.dice.roll(3) > 0 {
             let gone = target.remove(one);
             if joins && self.dice.roll(2) == 0 {
-                // The successor gets its data from the others.
+                // The replacement must get its data from the surviving nodes.
                 self.changes.as_mut().unwrap().dead.insert(gone.node().0 as usize - 1);
             }
         }
@@ -114,7 +114,7 @@ impl Cluster {
         !self.is_dead(NodeId(at as u64 + 1))
     }
 
-    /// Opens a node with an empty disk, and returns its number.
+    /// Opens a node with an empty disk and returns its ID.
     fn join(&mut self) -> u64 {
         self.envs.push(TestEnv::below());
         if let Some(bug) = &self.bug {
@@ -143,7 +143,7 @@ fn members_change_and_nothing_is_lost() {
     assert!(changes > 30, "{changes} changes");
 }
 
-/// Bugs that only a change of the members shows.
+/// Planted bugs that only membership changes expose.
 pub(super) const BUGS: [&str; 1] = ["raft_learner_promoted_early"];
 
 /// Returns a cluster whose third node has just dropped its replica of the first group.
@@ -171,7 +171,7 @@ impl Cluster {
             self.step(true);
             is_settled(self)
         });
-        assert!(steps.is_some(), "the members are not {voters:?}: {}", self.described());
+        assert!(steps.is_some(), "the members are not {voters:?}: {}", self.describe());
     }
 }
 
@@ -187,7 +187,7 @@ fn a_replica_goes_and_comes_back_under_a_new_number() {
     cluster.set_voters(&[ReplicaId(1), ReplicaId(2), next]);
     cluster.lose_power(2);
     assert!(cluster.nodes[2].0.members(GroupId(1)).contains(next));
-    cluster.alone = Some(NodeId(1));
+    cluster.isolated = Some(NodeId(1));
     let confirmed = |cluster: &Cluster| cluster.confirmed[0].lock().len();
     let before = confirmed(&cluster);
     for _ in 0..40_000 {
@@ -205,7 +205,7 @@ fn a_stale_leader_cannot_reach_a_replacement_replica() {
         let mut bytes = Vec::new();
         put_message(&mut bytes, GroupId(1), &late);
         assert!(node.receive(&bytes));
-        assert_eq!(node.round(0).is_ok(), goes_on, "under its old number it finds that it has lost entries");
+        assert_eq!(node.round(0).is_ok(), goes_on, "a reused ID makes the replica detect lost entries");
     }
 }
 

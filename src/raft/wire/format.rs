@@ -46,18 +46,18 @@ use ::bytes::Bytes;
 #[doc(hidden)]
 pub use crate::path_aliases::frames::*;
 
-/// The kinds of messages, with the numbers of the `raft` crate.
+/// The message type. Discriminants match the `raft` crate's, where it has the same type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MessageKind {
-    /// AppendEntries: entries of a leader that follow `index` of `log_term`.
+    /// Replicates the leader's entries that follow the entry at `index` and `log_term`.
     AppendEntries = 3,
-    /// The reply to AppendEntries: the follower has the entries up to `index`, or refuses.
+    /// Acknowledges the entries up to `index`, or rejects the append.
     AppendEntriesReply = 4,
-    /// RequestVote.
+    /// Asks for the receiver's vote.
     RequestVote = 5,
     /// The reply to RequestVote.
     RequestVoteReply = 6,
-    /// Heartbeat of a leader.
+    /// A leader's heartbeat.
     Heartbeat = 8,
     /// The reply to a heartbeat.
     HeartbeatReply = 9,
@@ -65,23 +65,23 @@ pub enum MessageKind {
     PreVote = 17,
     /// The reply to a pre-vote.
     PreVoteReply = 18,
-    /// TimeoutNow: the receiver starts an election at once, as the leader transfers its leadership.
+    /// Tells the receiver to start an election immediately, as part of a leadership transfer.
     TimeoutNow = 14,
     /// InstallSnapshot: the leader has compacted the entries that the follower needs. It holds a snapshot at `index`
     /// and `log_term`.
     InstallSnapshot = 7,
-    /// Requests a part of the snapshot at `index`, from the key in the context on.
+    /// Requests a chunk of the snapshot at `index`, starting at the key in `context`.
     FetchSnapshot = 32,
-    /// A part of a snapshot, with the index and context of its request.
+    /// A snapshot chunk, which echoes the request's index and context.
     SnapshotChunk = 33,
-    /// A recovering node asks for the receiver's term. It accepts no leader of a term up to `index`.
+    /// Asks for the receiver's term on behalf of a recovering node, which ignores leaders from terms up to `index`.
     RecoveryRequest = 34,
-    /// The sender's term, with the context of the request.
+    /// Reports the sender's term and echoes the request's context.
     RecoveryReply = 35,
 }
 
 impl MessageKind {
-    /// Every kind.
+    /// All message types.
     pub const ALL: [MessageKind; 14] = [
         MessageKind::AppendEntries,
         MessageKind::AppendEntriesReply,
@@ -100,7 +100,7 @@ impl MessageKind {
     ];
 }
 
-/// The names of the first release.
+/// Aliases for names used in the first release.
 #[doc(hidden)]
 #[expect(non_upper_case_globals, reason = "applications use these constants like enum variants")]
 impl MessageKind {
@@ -132,33 +132,33 @@ impl MessageKind {
 /// | RecoveryRequest, its reply | `index`, `context` |
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
-    /// The type of the message.
+    /// The message type.
     pub kind: MessageKind,
-    /// The sender's replica, as the number of a [`ReplicaId`].
+    /// The sender's [`ReplicaId`], stored as a raw number.
     pub from: NodeId,
-    /// The receiver's replica, likewise.
+    /// The receiver's [`ReplicaId`], stored as a raw number.
     pub to: NodeId,
     /// The sender's term.
     pub term: u64,
-    /// Whether it is a refusal.
+    /// Whether this reply rejects the request.
     pub refuses: bool,
-    /// The index of an entry.
+    /// A log index, whose meaning depends on `kind`.
     pub index: u64,
     /// The term at `index`.
     pub log_term: u64,
     /// The sender's commit index.
     pub commit: u64,
-    /// The term at the commit index. In replies to a leader, the highest number means that the sender's disk is full.
+    /// The term at the commit index. In replies to a leader, `u64::MAX` means that the sender's disk is full.
     pub commit_term: u64,
-    /// The index where the logs may agree.
+    /// In a rejection, the last index at which the logs may match.
     pub refusal_hint: u64,
-    /// The sender lacks data, and needs a snapshot of at least this entry; 0 if it does not.
+    /// The minimum snapshot index that the sender needs, or 0 if it needs no snapshot.
     pub snapshot_min: u64,
     /// Data that the reply echoes.
     pub context: Bytes,
     /// The entries after `index`.
     pub entries: Vec<Entry>,
-    /// A part of a snapshot. Only the state machine understands it.
+    /// An opaque snapshot chunk, or repair information for other message types.
     pub data: Bytes,
 }
 
@@ -167,13 +167,13 @@ pub struct Message {
 pub(crate) enum Fitness {
     #[default]
     Fit,
-    /// The disk of its node is slow.
+    /// The node's disk is slow.
     Slow,
-    /// Some of its data is in a corrupt file, although the corruption itself may be in another group's data.
+    /// The replica has data in a corrupt file, although the corruption itself may be in another group's data.
     Damaged,
-    /// Reading a snapshot of its data ran into the corruption.
+    /// Reading a snapshot of the replica ran into corruption.
     Unreadable,
-    /// It has only its log.
+    /// The replica has its log but no data.
     Empty,
 }
 
@@ -189,9 +189,9 @@ impl Fitness {
 pub(crate) struct Condition {
     pub(crate) fitness: Fitness,
     pub(crate) asks_for_snapshot: bool,
-    /// Its state machine has a write stall.
+    /// Whether the replica's state machine is in a write stall.
     pub(crate) is_stalled: bool,
-    /// The index at which it holds its data for a spliced snapshot, 0 for none.
+    /// The anchor index that the replica holds for a spliced snapshot, or 0 for none.
     pub(crate) anchor: u64,
 }
 
@@ -244,21 +244,21 @@ pub(crate) fn decode_members(data: &[u8]) -> Option<(EntryId, Members)> {
     Some((applied, Members::from_roles(roles, changed_at)?))
 }
 
-/// Marks a full disk in a reply to a leader, in place of a term.
+/// Sentinel commit term that reports a full disk in a reply to a leader.
 const FULL: u64 = u64::MAX;
 
 impl Message {
-    /// Returns the replica that has sent it.
+    /// Returns the sending replica.
     pub(crate) fn sender(&self) -> ReplicaId {
         ReplicaId(self.from.0)
     }
 
-    /// Returns the replica that it is for.
+    /// Returns the destination replica.
     pub(crate) fn receiver(&self) -> ReplicaId {
         ReplicaId(self.to.0)
     }
 
-    /// Returns whether it belongs to the transfer of a snapshot.
+    /// Returns whether this message is part of a snapshot transfer.
     pub(crate) fn is_snapshot_message(&self) -> bool {
         matches!(self.kind, MessageKind::InstallSnapshot | MessageKind::FetchSnapshot | MessageKind::SnapshotChunk)
     }
@@ -267,7 +267,7 @@ impl Message {
         matches!(self.kind, MessageKind::AppendEntriesReply | MessageKind::HeartbeatReply)
     }
 
-    /// Returns a heartbeat that announces a silence of the leader for `ticks` ticks.
+    /// Builds a heartbeat announcing that the leader may be silent for `ticks` ticks.
     pub(crate) fn last_heartbeat(from: ReplicaId, to: ReplicaId, term: u64, ticks: u64) -> Message {
         Message { refusal_hint: ticks, ..Message::new(MessageKind::Heartbeat, NodeId(from.0), NodeId(to.0), term) }
     }
@@ -279,18 +279,18 @@ impl Message {
             return true;
         }
 
-        // Only the index 0, before all entries, has the term 0.
+        // Term 0 is only valid at index 0, before the first entry.
         let log_term_min = u64::from(self.index > 0);
         let entry_terms = self.entries.iter().map(|entry| entry.mark.term);
         [log_term_min, self.log_term].into_iter().chain(entry_terms).chain([self.term]).is_sorted()
     }
 
-    /// Removes the announced silence from a heartbeat, and returns its ticks.
+    /// Takes the announced silence period from a heartbeat, in ticks.
     pub(crate) fn take_silent_ticks(&mut self) -> u64 {
         std::mem::take(&mut self.refusal_hint)
     }
 
-    /// Marks in a reply to a leader that the sender's disk is full.
+    /// Sets the disk-full flag if this is a reply to a leader.
     pub(crate) fn put_disk_full(&mut self) {
         if self.is_reply_to_leader() {
             self.commit_term = FULL;
@@ -306,7 +306,7 @@ impl Message {
         Some(commit_term == FULL)
     }
 
-    /// Returns a message with only a kind and a term.
+    /// Creates a message with all optional fields empty.
     pub fn new(kind: MessageKind, from: NodeId, to: NodeId, term: u64) -> Message {
         Message {
             kind,
@@ -327,13 +327,13 @@ impl Message {
     }
 }
 
-/// The optional fields of a message, one bit each: first the numbers, then these three.
+/// Number of optional integer fields. They take the low bits of the presence bitmap, followed by the three flags below.
 const NUMBERS: usize = 6;
 const CONTEXT: u16 = 1 << NUMBERS;
 const ENTRIES: u16 = CONTEXT << 1;
 const DATA: u16 = ENTRIES << 1;
 
-/// Appends a message of `group`.
+/// Appends an encoded message for `group`.
 pub fn put_message(out: &mut Vec<u8>, group: GroupId, message: &Message) {
     let Message { index, log_term, commit, commit_term, refusal_hint, snapshot_min, .. } = *message;
     let numbers: [u64; NUMBERS] = [index, log_term, commit, commit_term, refusal_hint, snapshot_min];
@@ -383,7 +383,7 @@ fn take_bytes(from: &mut Decoder<'_>) -> Option<Bytes> {
     from.take(len).map(Bytes::copy_from_slice)
 }
 
-/// Reads the messages of a body, each with its group; `None` if any is malformed.
+/// Decodes a body into messages, each paired with its group. Returns `None` if any is malformed.
 pub fn decode_messages(body: &[u8]) -> Option<Vec<(GroupId, Message)>> {
     let mut from = Decoder::new(body);
     let mut messages = Vec::new();
@@ -432,7 +432,7 @@ fn take_message(from: &mut Decoder<'_>, body: &[u8]) -> Option<(GroupId, Message
 
     if fields & ENTRIES != 0 {
         let count = u64::from(from.u32()?);
-        // Readers count up to the index after the next entry.
+        // Reject indexes that would overflow, since callers compute up to two past the last entry.
         index.checked_add(count + 2)?;
         for number in 1..=count {
             let (term, range) = take_entry(from)?;

@@ -46,20 +46,20 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Maximum number of proofs in a HELLO.
 pub const PROOFS_MAX: usize = 16;
 
-/// Shows that the sender knows a password.
+/// Proof that the sender knows a password.
 pub type Proof = [u8; 16];
 
-/// The address and password proofs of a HELLO's sender.
+/// The sender's address and password proofs, as carried in a HELLO.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Credentials {
     /// The sender's address; empty if it has none.
     pub address: String,
-    /// The first [`PROOFS_MAX`] are sent.
+    /// Password proofs. Only the first [`PROOFS_MAX`] are sent.
     pub proofs: Vec<Proof>,
 }
 
 impl Credentials {
-    /// Appends the fields to a HELLO with its greeting.
+    /// Appends the credentials to a HELLO body that already contains the greeting.
     pub fn put(&self, hello: &mut Vec<u8>) {
         assert_eq!(hello.len(), GREETED_BYTES, "credentials must follow a greeting");
         put_text(hello, &self.address);
@@ -68,7 +68,7 @@ impl Credentials {
         hello.extend(proofs.iter().flatten());
     }
 
-    /// Reads the fields from the body of a HELLO.
+    /// Decodes the credentials from a HELLO body.
     pub fn decode(body: &[u8]) -> Credentials {
         let mut from = Decoder::new(body.get(GREETED_BYTES..).unwrap_or_default());
         Credentials::take(&mut from).unwrap_or_default()
@@ -81,7 +81,7 @@ impl Credentials {
     }
 }
 
-/// Reads the cluster ID that the sender of a HELLO replaces, if there is one.
+/// Decodes, from a HELLO body, the ID of the cluster that the sender's cluster replaced, if any.
 #[cfg(all(feature = "replicated", target_os = "linux"))]
 pub(crate) fn decode_replaced(body: &[u8]) -> Option<u64> {
     let mut from = Decoder::new(body.get(GREETED_BYTES..)?);
@@ -89,42 +89,42 @@ pub(crate) fn decode_replaced(body: &[u8]) -> Option<u64> {
     from.u64().filter(|cluster| *cluster != 0)
 }
 
-/// A group whose leader is the sender of [`Gossip`], or connected to it.
+/// The state of a group that is led by the [`Gossip`] sender or by one of its connected peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupView {
     /// The leader's term.
     pub term: u64,
-    /// The node that leads.
+    /// The current leader.
     pub leader: NodeId,
-    /// The nodes that vote; empty unless the sender leads.
+    /// The voters. Empty unless the sender is the leader.
     pub voters: Vec<NodeId>,
     /// The outgoing voters during joint consensus; empty unless the sender leads.
     pub former_voters: Vec<NodeId>,
 }
 
-/// The state of the cluster, as the sender of a STATUS sees it.
+/// The sender's view of the cluster, as carried in a STATUS.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Gossip {
-    /// The time of the cluster in milliseconds since 1970; 0 if the sender has agreed on none yet.
+    /// Cluster time in milliseconds since the Unix epoch, or 0 if the sender has not established it yet.
     pub time_ms: u64,
-    /// The groups whose leaders the sender reaches.
+    /// The groups whose leaders are reachable from the sender.
     pub groups: BTreeMap<GroupId, GroupView>,
     /// The nodes that the sender is connected to, with their addresses.
     pub addresses: BTreeMap<NodeId, String>,
     /// The groups in which the sender's replica is recovering.
     pub recovering: BTreeSet<GroupId>,
-    /// The start that the sender has renewed last, 0 for none.
+    /// The sender's most recently renewed [`Start`], or 0 if there is none.
     pub start: Start,
-    /// The index of the last entry that the sender has applied in the first group.
+    /// The sender's applied index in the first group.
     pub applied: u64,
 }
 
-/// The health and the progress of a node.
+/// A node's health and replication progress.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Vitals {
-    /// Its state.
+    /// The node's health state.
     pub health: NodeHealth,
-    /// The mean time of its recent syncs in microseconds, 0 for none.
+    /// Mean latency of recent syncs in microseconds, or 0 if there were none.
     pub sync_us: u64,
     /// Replication lag: the number of entries that the leaders have applied and this node has not.
     pub behind: u64,
@@ -132,11 +132,11 @@ pub struct Vitals {
     pub applied: Vec<u64>,
 }
 
-/// Longer causes are truncated.
+/// Maximum length of the cause text. Longer text is truncated.
 const CAUSE_BYTES_MAX: usize = 512;
 
 impl Vitals {
-    /// Appends the fields to the body of a STATUS with gossip.
+    /// Appends the vitals to a STATUS body that already contains the gossip.
     pub fn put(&self, out: &mut Vec<u8>) {
         let NodeHealth { state, cause, since_ms, is_failing } = &self.health;
         out.extend([*state as u8, u8::from(*is_failing)]);
@@ -150,7 +150,7 @@ impl Vitals {
         }
     }
 
-    /// Reads them from the body of a STATUS; `None` if it has none.
+    /// Decodes the vitals from a STATUS body. Returns `None` if they are absent.
     pub fn decode(body: &[u8]) -> Option<Vitals> {
         let from = &mut Decoder::new(body);
         Status::take(from).and_then(|_| Gossip::take(from))?;
@@ -176,7 +176,7 @@ fn take_node(from: &mut Decoder<'_>) -> Option<NodeId> {
 }
 
 impl Gossip {
-    /// Appends the fields to the body of a STATUS.
+    /// Appends the gossip to a STATUS body.
     pub fn put(&self, out: &mut Vec<u8>) {
         put_u64(out, self.time_ms);
         put_count(out, self.groups.len());
@@ -225,7 +225,7 @@ impl Gossip {
         Some(Gossip { start: Start(from.u64()?), applied: from.u64()?, ..gossip })
     }
 
-    /// Reads the body of a STATUS. Returns `None` if the status itself is malformed.
+    /// Decodes a STATUS body. Returns `None` if the status itself is malformed.
     pub fn decode(body: &[u8]) -> Option<(Status, Gossip)> {
         let mut from = Decoder::new(body);
         Some((Status::take(&mut from)?, Gossip::take(&mut from).unwrap_or_default()))

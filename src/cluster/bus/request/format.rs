@@ -11,13 +11,14 @@
 //! | 2 forget | the name of a node | the revision of the metadata (8) |
 //! | 3 setting | text: a name, and a space and the value unless it is removed | the same |
 //! | 4 libraries | the revision (8) of the libraries being changed, then an [entry](crate::cluster::format) | the same |
-//! | 5 keys | the number of a cut (16), 1 to compress (1), groups (4 each, from 0) | several: see [`KeysReply`] |
+//! | 5 keys | the cut ID (16), 1 to compress (1), groups (4 each, from 0) | several: see [`KeysReply`] |
 //! | 6 invite | text: the sender's address | nothing |
 //! | 7 users | the revision (8) being changed, 0 if no users are shared yet, then ACL lines | the metadata revision (8) |
 //! | 8 lease | a node (8), and the revision of the metadata (8) whose users, functions and settings it has | the same |
 //! | 9 metadata | the sender's library revision (8) | an entry with the metadata keys, and the libraries if newer |
 //! | 10 relay | a request for the receiver to forward to the meta group leader | the leader's reply |
 //! | 11 together | length-prefixed (4) requests of kinds 3 and 7, applied atomically | the metadata revision (8) |
+//! | 12 cut | the step (1: 5 mark, 7 release, 8 forget), then the cut ID (16) | the marked groups (4 each, from 0) |
 //!
 //! Kinds 8 and above may only be sent to nodes that support protocol version 6.
 //!
@@ -27,7 +28,7 @@ use crate::base::coding::{Decoder, put_u32, put_u64};
 use crate::env::NodeId;
 use ::bytes::Bytes;
 
-/// The kinds of requests.
+/// The request type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestKind {
     /// Admits the sender to the cluster.
@@ -53,8 +54,8 @@ pub enum RequestKind {
     Relay = 10,
     /// Makes several changes atomically.
     Together = 11,
-    /// A step of a consistent cut: one byte for the step, then the number of the cut. The reply lists the groups that
-    /// were marked.
+    /// Runs one step of a consistent cut. The payload is the step (one byte) followed by the cut ID, and the reply
+    /// lists the groups that were marked.
     Cut = 12,
 }
 
@@ -69,12 +70,12 @@ pub enum Outcome {
     Elsewhere(NodeId),
 }
 
-/// Returns the body of REQUEST.
+/// Encodes a REQUEST body.
 pub fn encode_request(kind: RequestKind, data: &[u8]) -> Vec<u8> {
     [&[kind as u8], data].concat()
 }
 
-/// Reads REQUEST. Returns `None` for an unknown kind.
+/// Decodes a REQUEST body. Returns `None` if the kind is unknown.
 pub fn decode_request(body: &[u8]) -> Option<(RequestKind, &[u8])> {
     use RequestKind::{Cut, Forget, Invite, Join, Keys, Lease, Libraries, Metadata, Relay, Setting, Together, Users};
     let (kind, data) = body.split_first()?;
@@ -83,7 +84,7 @@ pub fn decode_request(body: &[u8]) -> Option<(RequestKind, &[u8])> {
     known.map(|kind| (kind, data))
 }
 
-/// Returns the bytes of [`RequestKind::Together`].
+/// Encodes a [`RequestKind::Together`] payload.
 #[doc(hidden)]
 pub fn encode_together(requests: &[(RequestKind, Vec<u8>)]) -> Vec<u8> {
     let mut out = Vec::new();
@@ -107,7 +108,7 @@ pub fn decode_together(data: &[u8]) -> Option<Vec<(RequestKind, &[u8])>> {
 }
 
 impl Outcome {
-    /// Returns the body of REPLY.
+    /// Encodes a REPLY body.
     pub fn encode(&self) -> Vec<u8> {
         match self {
             Outcome::Done(data) => [&[0], &data[..]].concat(),
@@ -116,7 +117,7 @@ impl Outcome {
         }
     }
 
-    /// Reads the body. Returns `None` if it is malformed.
+    /// Decodes a REPLY body. Returns `None` if it is malformed.
     pub fn decode(body: &[u8]) -> Option<Outcome> {
         let (outcome, data) = body.split_first()?;
         match outcome {
@@ -128,19 +129,20 @@ impl Outcome {
     }
 }
 
-/// One of the replies to [`RequestKind::Keys`], in the order in which they come. The first byte tells its kind.
+/// A reply to [`RequestKind::Keys`]. Variants are sent in the order listed, and the first byte is the tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeysReply<'b> {
-    /// 0: about how many keys there are (8), how many of them expire (8), and 1 if fields of hashes do, else 0 (1).
+    /// Tag 0: the approximate key count (8), the number of keys with a TTL (8), and 1 if any hash field has a TTL,
+    /// otherwise 0 (1).
     Summary(u64, u64, bool),
-    /// 1: the next bytes of the keys, as in an RDB file.
+    /// Tag 1: the next chunk of keys, in RDB format.
     Part(&'b [u8]),
-    /// 2: the number of keys (8). No reply follows.
+    /// Tag 2: the final key count (8). This is the last reply.
     End(u64),
 }
 
 impl KeysReply<'_> {
-    /// Returns the bytes of [`Outcome::Done`].
+    /// Encodes the reply as an [`Outcome::Done`] payload.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         match *self {

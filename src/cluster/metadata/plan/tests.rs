@@ -13,11 +13,11 @@ enum Event {
     Replace(u64),
     Forget(u64),
     Die(u64),
-    /// The node has been dead for so long that its copies are made anew.
+    /// The node has been dead long enough for its replicas to be rebuilt elsewhere.
     Lose(u64),
     Revive(u64),
     Copies(usize),
-    /// Take so many steps, and settle the groups only then.
+    /// Runs this many planner steps before letting the groups settle.
     Steps(usize),
 }
 
@@ -39,7 +39,7 @@ fn event() -> impl Strategy<Value = Event> {
 struct World {
     metadata: ClusterMetadata,
     seen: Seen,
-    /// Nodes take turns among so many zones; 0 for none.
+    /// Number of zones, assigned round-robin. 0 disables zones.
     zones: u64,
 }
 
@@ -59,7 +59,7 @@ impl World {
         self.seen.lost.remove(&node);
     }
 
-    /// Follows the plan by a step, and returns whether there was one.
+    /// Applies the next planned change. Returns false if there is none.
     fn step(&mut self) -> bool {
         let Some(change) = plan(&self.metadata, &self.seen) else { return false };
         match &change {
@@ -79,7 +79,7 @@ impl World {
             assert!(!self.seen.unsettled.contains(&group), "one change at a time");
             if group.index() == GROUPS {
                 let is_empty = self.metadata.groups[..GROUPS].iter().all(|other| other.kept_by(*dropped).is_none());
-                assert!(is_empty, "it has to follow the metadata until it is empty");
+                assert!(is_empty, "a node needs the metadata until it is drained");
                 assert!(
                     2 * nodes.iter().filter(|node| answers(node)).count() > nodes.len(),
                     "{nodes:?} has no majority"
@@ -134,7 +134,7 @@ impl World {
         }
     }
 
-    /// Lets the groups reach their targets. A node that answers takes a new replica only if it has the metadata.
+    /// Lets the groups reach their targets. A responsive node accepts a new replica only once it has the metadata.
     fn settle(&mut self) {
         let groups = &self.metadata.groups;
         let answering = &self.seen.answering;
@@ -143,7 +143,7 @@ impl World {
         self.seen.unsettled.retain(|group| groups[group.index()].nodes().any(is_uninformed));
     }
 
-    /// Follows the plan to its end.
+    /// Runs the planner until it has no more changes.
     fn finish(&mut self) {
         for _ in 0..GROUPS * 40 {
             self.settle();
@@ -151,7 +151,7 @@ impl World {
                 return;
             }
         }
-        panic!("it does not end: {:?}", self.metadata);
+        panic!("the planner did not converge: {:?}", self.metadata);
     }
 
     fn count(&self, holds: impl Fn(&Placement) -> bool) -> usize {
@@ -188,13 +188,13 @@ impl World {
 #[test]
 fn a_fourth_node_takes_its_share_of_copies_and_leaders() {
     let mut world = World::new(3, 0);
-    assert_eq!(plan(&world.metadata, &world.seen), None, "three nodes are even");
+    assert_eq!(plan(&world.metadata, &world.seen), None, "three nodes start out balanced");
     world.play(Event::Join);
     assert!((0..CONCURRENT_CHANGES_MAX).all(|_| world.step()) && !world.step(), "a few groups at a time");
     world.finish();
     world.check();
     assert_eq!([1, 2, 3, 4].map(|node| world.copies_at(node)), [24; 4]);
-    assert_eq!(world.metadata.count_max, 24, "no copy was made in vain");
+    assert_eq!(world.metadata.count_max, 24, "no unnecessary replicas were created");
 }
 
 #[test]
@@ -204,14 +204,14 @@ fn five_initial_nodes_keep_five_copies_until_fewer_are_set() {
     world.play(Event::Copies(3));
     world.finish();
     world.check();
-    assert_eq!(world.metadata.count_max, 0, "copies were only dropped");
+    assert_eq!(world.metadata.count_max, 0, "replicas were only dropped");
 }
 
 #[test]
 fn a_dead_node_is_replaced_in_one_step() {
     let mut world = World::new(3, 0);
     world.play(Event::Lose(2));
-    assert_eq!(plan(&world.metadata, &world.seen), None, "it may come back, and no other node can take its copies");
+    assert_eq!(plan(&world.metadata, &world.seen), None, "it may come back, and no other node can host its replicas");
     world.play(Event::Replace(2));
     while let Some(Change::Wish { nodes, .. }) = plan(&world.metadata, &world.seen) {
         assert_eq!(nodes, [1, 3, 4].map(NodeId).into());
@@ -275,7 +275,7 @@ fn a_node_that_is_forgotten_before_it_has_the_metadata_leaves() {
     world.check();
 }
 
-/// Seven nodes with three copies, of which the first four are forgotten at once.
+/// Creates seven nodes with a replication factor of three, and starts draining the first four simultaneously.
 fn shrinking_to_three() -> World {
     let mut world = World::new(7, 0);
     world.play(Event::Copies(3));
