@@ -24,13 +24,13 @@ pub(super) struct FlushedIndex {
     /// Index of the last entry that would survive a crash.
     index: u64,
     /// The sequence number and last entry index of each batch that may exist only in the memtable.
-    since: VecDeque<(SeqNum, u64)>,
+    unflushed: VecDeque<(SeqNum, u64)>,
 }
 
 impl FlushedIndex {
     /// Returns the index of the last applied entry.
     fn applied(&self) -> u64 {
-        self.since.back().map_or(self.index, |(_, index)| *index)
+        self.unflushed.back().map_or(self.index, |(_, index)| *index)
     }
 }
 
@@ -50,16 +50,16 @@ impl<E: Env> ReplicaStore<E> {
         planted!(self.engine.env(), "raft_applied_apart" => {
             self.engine.write_opt(std::mem::take(&mut batch), buffered())?;
         });
-        let unchanged =
+        let stored_members =
             || Ok::<_, Error>(self.members(self.generation())?.unwrap_or_else(|| Members::initial(self.nodes)));
         planted!(self.engine.env(), "raft_members_apart_from_applied" => if members.changed_at() == last.index {
-            batch.put(format::applied_key(self.generation()), Applied { last, members: unchanged()? }.encode());
+            batch.put(format::applied_key(self.generation()), Applied { last, members: stored_members()? }.encode());
             self.engine.write_opt(std::mem::take(&mut batch), buffered())?;
         });
-        let members = if members.changed_at() > last.index { unchanged()? } else { members.clone() };
+        let members = if members.changed_at() > last.index { stored_members()? } else { members.clone() };
         batch.put(format::applied_key(self.generation()), Applied { last, members }.encode());
         let commit = self.engine.write_opt(batch, buffered())?;
-        self.flushed.lock().since.push_back((commit.seq, last.index));
+        self.flushed.lock().unflushed.push_back((commit.seq, last.index));
         for entry in entries {
             self.record_applied(entry);
         }
@@ -96,7 +96,7 @@ impl<E: Env> StateMachine for ReplicaStore<E> {
         if index > 0 {
             self.mark_filled(generation);
         }
-        *self.flushed.lock() = FlushedIndex { index, since: VecDeque::new() };
+        *self.flushed.lock() = FlushedIndex { index, unflushed: VecDeque::new() };
         if let Some(on_applied) = self.on_applied.get() {
             on_applied(index, &[]);
         }
@@ -108,9 +108,9 @@ impl<E: Env> StateMachine for ReplicaStore<E> {
     }
 
     fn durable(&self) -> u64 {
-        let in_tables = self.engine.flushed_seq();
+        let flushed_seq = self.engine.flushed_seq();
         let mut flushed = self.flushed.lock();
-        while let Some((_, index)) = flushed.since.pop_front_if(|(seq, _)| *seq <= in_tables) {
+        while let Some((_, index)) = flushed.unflushed.pop_front_if(|(seq, _)| *seq <= flushed_seq) {
             flushed.index = index;
         }
         flushed.index
@@ -164,10 +164,10 @@ impl<E: Env> StateMachine for ReplicaStore<E> {
         while let Some((at, id)) = entries.iter().enumerate().find_map(|(at, entry)| Some((at, cut(entry)?))) {
             let end = at + 1;
             planted!(self.engine.env(), "cluster_moment_in_batch" => let end = entries.len());
-            let (before, behind) = entries.split_at(end);
+            let (before, after) = entries.split_at(end);
             self.apply_batch(before, members)?;
             self.cuts.reached(self.group, id, self.is_leading(), || self.applied_data());
-            entries = behind;
+            entries = after;
         }
         self.apply_batch(entries, members)
     }

@@ -43,7 +43,7 @@ pub const HOLD_TIME: Duration = Duration::from_millis(200);
 pub const KEEP_TIME: Duration = Duration::from_secs(60);
 /// How long a node with corrupt tables keeps snapshots. This is shorter because a snapshot pins those tables, and the
 /// backup may already have failed on them.
-const KEEP_TIME_WITH_DAMAGE: Duration = Duration::from_secs(5);
+const CORRUPT_SNAPSHOT_RETENTION: Duration = Duration::from_secs(5);
 const _: () = assert!(HOLD_TIME.as_millis() > MARK_TIME.as_millis());
 
 /// A random cut ID, chosen by the node taking the backup.
@@ -53,7 +53,7 @@ pub type CutId = [u8; 16];
 pub(super) struct Cuts<E: Env> {
     env: E,
     /// Whether any replies are held. Readable without the lock.
-    holds: AtomicBool,
+    any_held: AtomicBool,
     state: Mutex<E, State>,
 }
 
@@ -72,21 +72,21 @@ struct State {
 impl<E: Env> Cuts<E> {
     pub(super) fn new(env: E) -> Cuts<E> {
         let state = State { held: BTreeMap::new(), released: None, wanted: BTreeMap::new() };
-        Cuts { env, holds: AtomicBool::new(false), state: Mutex::<E, _>::new(state) }
+        Cuts { env, any_held: AtomicBool::new(false), state: Mutex::<E, _>::new(state) }
     }
 
     fn hold(&self, group: usize, id: CutId) {
         let mut state = self.state.lock();
         if state.released != Some(id) {
             state.held.insert((group, id), self.env.now().after(HOLD_TIME));
-            self.holds.store(true, Ordering::Release);
+            self.any_held.store(true, Ordering::Release);
         }
     }
 
-    fn release(&self, of: impl Fn((usize, CutId), Mono) -> bool) {
+    fn release(&self, should_release: impl Fn((usize, CutId), Mono) -> bool) {
         let mut state = self.state.lock();
-        state.held.retain(|held, until| !of(*held, *until));
-        self.holds.store(!state.held.is_empty(), Ordering::Release);
+        state.held.retain(|held, deadline| !should_release(*held, *deadline));
+        self.any_held.store(!state.held.is_empty(), Ordering::Release);
     }
 
     /// Registers interest in cut `id`, so that each group is snapshotted when it reaches the marker.
@@ -99,30 +99,30 @@ impl<E: Env> Cuts<E> {
         self.state.lock().wanted.get_mut(&id)?.1.remove(&group)
     }
 
-    /// Records that this replica has applied a cut's marker and nothing after it. `leads` is true if this replica
+    /// Records that this replica has applied a cut's marker and nothing after it. `is_leader` is true if this replica
     /// proposed the marker.
-    pub(super) fn reached(&self, group: usize, id: CutId, leads: bool, freeze: impl FnOnce() -> Arc<dyn Store>) {
-        if let Some((_, taken)) = self.state.lock().wanted.get_mut(&id) {
-            taken.entry(group).or_insert_with(freeze);
+    pub(super) fn reached(&self, group: usize, id: CutId, is_leader: bool, freeze: impl FnOnce() -> Arc<dyn Store>) {
+        if let Some((_, snapshots)) = self.state.lock().wanted.get_mut(&id) {
+            snapshots.entry(group).or_insert_with(freeze);
         }
-        if !leads {
+        if !is_leader {
             self.hold(group, id);
         }
     }
 }
 
 /// Tracks a cut's markers until each has committed or failed.
-struct Marking {
-    left: usize,
+struct PendingMarkers {
+    remaining: usize,
     marked: Vec<usize>,
     done: Option<Box<dyn FnOnce(Vec<usize>) + Send>>,
 }
 
-impl Marking {
-    fn end_one(&mut self, marked: Option<usize>) {
-        self.left -= 1;
+impl PendingMarkers {
+    fn complete_one(&mut self, marked: Option<usize>) {
+        self.remaining -= 1;
         self.marked.extend(marked);
-        if self.left == 0
+        if self.remaining == 0
             && let Some(done) = self.done.take()
         {
             done(std::mem::take(&mut self.marked));
@@ -153,31 +153,32 @@ impl<E: Env> Node<E> {
     /// Drops expired, unclaimed snapshots. Call it periodically.
     pub fn forget_old_cuts(&self) {
         let now = self.cuts().env.now();
-        let has_damage = !self.engine().damaged_tables().is_empty();
-        let earlier = if has_damage { KEEP_TIME - KEEP_TIME_WITH_DAMAGE } else { Duration::ZERO };
-        self.cuts().state.lock().wanted.retain(|_, (until, _)| now.after(earlier) < *until);
+        let is_corrupt = !self.engine().damaged_tables().is_empty();
+        let retention_reduction = if is_corrupt { KEEP_TIME - CORRUPT_SNAPSHOT_RETENTION } else { Duration::ZERO };
+        self.cuts().state.lock().wanted.retain(|_, (deadline, _)| now.after(retention_reduction) < *deadline);
     }
 
     /// Marks a cut in each group that this node leads, and holds their replies. `done` receives the groups in which the
     /// marker committed. It may run on a Raft worker thread and must not block.
     pub fn mark_cut(&self, id: CutId, done: impl FnOnce(Vec<usize>) + Send + 'static) {
         let led: Vec<_> = (0..self.groups()).filter_map(|group| Some((group, self.lead(group)?))).collect();
-        let marking = Marking { left: led.len() + 1, marked: Vec::new(), done: Some(Box::new(done)) };
-        let marking = Arc::new(Mutex::<E, _>::new(marking));
+        let pending = PendingMarkers { remaining: led.len() + 1, marked: Vec::new(), done: Some(Box::new(done)) };
+        let pending = Arc::new(Mutex::<E, _>::new(pending));
         for (group, lead) in led {
             // Hold replies first, so that any write after the marker finds them held.
             self.cuts().hold(group, id);
             if !self.store(group).stage_cut(lead, &id) {
                 // The replies stay held: an earlier leader may have marked the group.
-                marking.lock().end_one(None);
+                pending.lock().complete_one(None);
                 continue;
             }
-            let marking = marking.clone();
-            let answer: OnConfirmed =
-                Box::new(move |outcome| marking.lock().end_one((outcome == Confirmation::Reached).then_some(group)));
-            self.ask(group, lead, answer);
+            let pending = pending.clone();
+            let on_confirmed: OnConfirmed = Box::new(move |outcome| {
+                pending.lock().complete_one((outcome == Confirmation::Reached).then_some(group))
+            });
+            self.ask(group, lead, on_confirmed);
         }
-        marking.lock().end_one(None);
+        pending.lock().complete_one(None);
     }
 
     /// Releases the replies held for a cut, once all groups are marked or the cut is aborted.
@@ -190,11 +191,11 @@ impl<E: Env> Node<E> {
     pub fn holds_replies(&self, group: usize) -> Option<Mono> {
         let cuts = self.cuts();
         planted!(cuts.env, "cluster_moment_not_held" => return None);
-        if !cuts.holds.load(Ordering::Acquire) {
+        if !cuts.any_held.load(Ordering::Acquire) {
             return None;
         }
         let now = cuts.env.now();
-        cuts.release(|_, until| until <= now);
-        cuts.state.lock().held.iter().filter(|((held, _), _)| *held == group).map(|(_, until)| *until).max()
+        cuts.release(|_, deadline| deadline <= now);
+        cuts.state.lock().held.iter().filter(|((held, _), _)| *held == group).map(|(_, deadline)| *deadline).max()
     }
 }

@@ -29,7 +29,7 @@ impl<E: Env> ReplicaStore<E> {
         planted!(self.engine.env(), "gate_follower_unmarked" => return Ok(()));
         for write in format::writes(data).flatten() {
             if let Write::Put(key, _) = write
-                && let Some(need) = self.need_of(key)?
+                && let Some(need) = self.required_feature(key)?
             {
                 self.engine.require(need)?;
             }
@@ -37,7 +37,7 @@ impl<E: Env> ReplicaStore<E> {
         Ok(())
     }
 
-    fn need_of(&self, key: &[u8]) -> Result<Option<Need<'static>>> {
+    fn required_feature(&self, key: &[u8]) -> Result<Option<Need<'static>>> {
         let features = self.feature_keys.get().copied().unwrap_or_default();
         match features.iter().find(|FeatureKeys { range: (from, to), .. }| (*from..*to).contains(&key)) {
             Some(feature) => Ok(Some(feature.need)),
@@ -71,7 +71,7 @@ impl<E: Env> ReplicaStore<E> {
                 Err(error) if error.damaged_file().is_some() => break,
                 entry => entry?,
             };
-            if let Some(need) = self.need_of(&entry.key[format::GENERATION_BYTES..])? {
+            if let Some(need) = self.required_feature(&entry.key[format::GENERATION_BYTES..])? {
                 unless_full(self.engine.require(need))?;
             }
         }

@@ -87,15 +87,15 @@ pub fn put_write(out: &mut Vec<u8>, write: Write<'_>) {
 pub fn writes(data: &[u8]) -> impl Iterator<Item = Option<Write<'_>>> {
     let mut from = Decoder::new(data);
     // Raft's internal entries have an empty payload.
-    let mut is_known = data.is_empty() || from.u8() == Some(VERSION);
-    let mut is_over = false;
+    let mut is_valid = data.is_empty() || from.u8() == Some(VERSION);
+    let mut is_done = false;
     std::iter::from_fn(move || {
-        if is_over || is_known && from.is_empty() {
+        if is_done || is_valid && from.is_empty() {
             return None;
         }
-        let write = if is_known { take_write(&mut from) } else { None };
-        is_known = write.is_some();
-        is_over = write.is_none();
+        let write = if is_valid { take_write(&mut from) } else { None };
+        is_valid = write.is_some();
+        is_done = write.is_none();
         Some(write)
     })
 }
@@ -194,7 +194,7 @@ impl Applied {
             let replica = ReplicaId(from.u64()?);
             let node = from.u64()?;
             let role = from.u8()?;
-            if node != replica.node().0 || roles.last().is_some_and(|(before, _)| *before >= replica) {
+            if node != replica.node().0 || roles.last().is_some_and(|(previous, _)| *previous >= replica) {
                 return None;
             }
             roles.push((replica, role));
@@ -222,7 +222,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn the_example_is_what_is_written() {
+    fn encoding_matches_documented_example() {
         let mut data = begin_entry();
         put_write(&mut data, Write::Put(b"k", b"v"));
         let hex: String = data.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_come_back_in_order() {
+    fn writes_round_trip_in_order() {
         let all = [
             Write::Put(b"a", b"1"),
             Write::Delete(b"b"),
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_is_an_entry_of_its_own() {
+    fn cut_marker_must_be_the_only_write() {
         let mut data = encode_cut(&[7; 16]);
         assert_eq!(decode_cut(&data), Some([7; 16]));
         assert_eq!(writes(&data).collect::<Vec<_>>(), [Some(Write::Put(b"\x00moment", &[7; 16]))]);
@@ -268,7 +268,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_refused_or_read(mut bytes in proptest::collection::vec(any::<u8>(), 1..60)) {
+        fn decoding_never_panics(mut bytes in proptest::collection::vec(any::<u8>(), 1..60)) {
             bytes[0] = 1;
             prop_assert!(writes(&bytes).count() <= bytes.len());
         }

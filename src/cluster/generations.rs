@@ -26,7 +26,7 @@ const CHUNKS_PER_INGEST: u64 = 8;
 #[derive(Default)]
 pub(super) struct ReceivedChunks {
     entries: Vec<(Vec<u8>, Vec<u8>)>,
-    parts: u64,
+    chunk_count: u64,
 }
 
 /// The generations of all groups on this node.
@@ -50,8 +50,8 @@ impl GenerationTable {
     pub(super) fn gaps(&self) -> impl Iterator<Item = Range<Vec<u8>>> + '_ {
         let ends =
             std::iter::once(Vec::new()).chain(self.live.keys().map(|generation| format::engine_end(*generation)));
-        let begins = self.live.keys().map(|generation| format::engine_key(*generation, b""));
-        ends.zip(begins.chain([format::engine_end(self.highest)]))
+        let starts = self.live.keys().map(|generation| format::engine_key(*generation, b""));
+        ends.zip(starts.chain([format::engine_end(self.highest)]))
             .map(|(from, to)| from..to)
             .filter(|gap| !gap.is_empty())
     }
@@ -61,30 +61,30 @@ impl GenerationTable {
 struct GenerationReader<E: Env> {
     data: Snapshot<E>,
     generation: Generation,
-    part_bytes: usize,
+    chunk_bytes: usize,
     env: E,
 }
 
 impl<E: Env> SnapshotReader for GenerationReader<E> {
     fn read(&self, from: &[u8]) -> Result<Bytes> {
-        let mut part = format::begin_entry();
+        let mut chunk = format::begin_entry();
         let mut entries =
             self.data.range(format::engine_key(self.generation, from)..format::engine_end(self.generation));
         planted!(self.env, "raft_part_begins_late" => if !from.is_empty() { entries.next(); });
-        let empty_bytes = part.len();
+        let empty_bytes = chunk.len();
         for entry in &mut entries {
             let entry = match entry {
                 Ok(entry) => entry,
                 // End the chunk at the corruption, so that another replica only has to supply the rest from there.
-                Err(error) if error.damaged_file().is_some() && part.len() > empty_bytes => break,
+                Err(error) if error.damaged_file().is_some() && chunk.len() > empty_bytes => break,
                 Err(error) => return Err(error),
             };
-            format::put_write(&mut part, Write::Put(&entry.key[GENERATION_BYTES..], &entry.value));
-            if part.len() >= self.part_bytes {
+            format::put_write(&mut chunk, Write::Put(&entry.key[GENERATION_BYTES..], &entry.value));
+            if chunk.len() >= self.chunk_bytes {
                 break;
             }
         }
-        Ok(part.into())
+        Ok(chunk.into())
     }
 }
 
@@ -139,17 +139,17 @@ impl<E: Env> ReplicaStore<E> {
         numbers.highest = numbers.highest.max(generation);
         numbers.live.entry(generation).or_default();
         drop(numbers);
-        let before = self.generation();
+        let previous = self.generation();
         self.generation.store(generation.0, Ordering::Release);
-        planted!(self.engine.env(), "raft_old_life_applied" => self.generation.store(before.0, Ordering::Release));
-        if before == generation {
+        planted!(self.engine.env(), "raft_old_life_applied" => self.generation.store(previous.0, Ordering::Release));
+        if previous == generation {
             return Ok(());
         }
 
-        match self.forget_generation(before) {
+        match self.forget_generation(previous) {
             // The disk is full. The remaining keys are dropped at the next startup.
             Err(error) if error.is_transient() => Ok(()),
-            forgotten => forgotten,
+            result => result,
         }
     }
 
@@ -163,16 +163,16 @@ impl<E: Env> ReplicaStore<E> {
     /// Takes a snapshot of the current data.
     pub(super) fn hold_generation(&self) -> impl SnapshotReader + use<E> {
         let env = self.engine.env();
-        let part_bytes = env.limit("cluster.part_bytes", CHUNK_BYTES) as usize;
-        GenerationReader { data: self.engine.snapshot(), generation: self.generation(), part_bytes, env: env.clone() }
+        let chunk_bytes = env.limit("cluster.part_bytes", CHUNK_BYTES) as usize;
+        GenerationReader { data: self.engine.snapshot(), generation: self.generation(), chunk_bytes, env: env.clone() }
     }
 
     /// Adds a snapshot chunk to `generation` and returns where the next one starts. All chunks are durable after the
     /// final, empty one.
-    pub(super) fn restore_chunk(&self, generation: Generation, part: &[u8]) -> Result<Option<Bytes>> {
-        self.mark_for(part)?;
+    pub(super) fn restore_chunk(&self, generation: Generation, chunk: &[u8]) -> Result<Option<Bytes>> {
+        self.mark_for(chunk)?;
         let mut entries = Vec::new();
-        for write in format::writes(part) {
+        for write in format::writes(chunk) {
             match write {
                 Some(Write::Put(key, value)) => entries.push((format::engine_key(generation, key), value.to_vec())),
                 _ => return Err(self.damaged("snapshot chunk written by a newer version")),
@@ -183,8 +183,9 @@ impl<E: Env> ReplicaStore<E> {
         let next: Option<Bytes> = entries.last().map(|(key, _)| [&key[GENERATION_BYTES..], &[0]].concat().into());
         let mut received = self.received.lock().remove(&generation).unwrap_or_default();
         received.entries.append(&mut entries);
-        received.parts += 1;
-        if next.is_some() && received.parts < self.engine.env().limit("cluster.parts_at_once", CHUNKS_PER_INGEST) {
+        received.chunk_count += 1;
+        if next.is_some() && received.chunk_count < self.engine.env().limit("cluster.parts_at_once", CHUNKS_PER_INGEST)
+        {
             self.received.lock().insert(generation, received);
         } else {
             self.mark_filled(generation);
@@ -197,11 +198,12 @@ impl<E: Env> ReplicaStore<E> {
     pub(super) fn applied_to(&self, generation: Generation) -> Result<EntryId> {
         let Some(Applied { last, members }) = self.read_applied(generation)? else { return Ok(EntryId::default()) };
         let nodes = members.roles().len() as u64;
-        let own = self.nodes;
-        if nodes != own && own != 0 && members.changed_at() == 0 {
+        let configured = self.nodes;
+        if nodes != configured && configured != 0 && members.changed_at() == 0 {
             let dir = self.engine.path().display();
-            let what = format_args!("{dir} belongs to a cluster of {nodes} nodes, but --cluster-nodes lists {own}");
-            return Err(crate::Error::invalid_argument(what));
+            let message =
+                format_args!("{dir} belongs to a cluster of {nodes} nodes, but --cluster-nodes lists {configured}");
+            return Err(crate::Error::invalid_argument(message));
         }
         Ok(last)
     }
@@ -277,19 +279,19 @@ mod tests {
                 return true;
             }
 
-            let left = open(&env.fork_durable());
-            left.switch_to(Generation::FIRST).unwrap();
-            let applied = left.applied(Generation::FIRST).unwrap().index;
+            let recovered = open(&env.fork_durable());
+            recovered.switch_to(Generation::FIRST).unwrap();
+            let applied = recovered.applied(Generation::FIRST).unwrap().index;
             assert!(
                 durable <= applied.max(100) && applied <= index,
                 "recovered up to entry {applied} of {index}, but {durable} was durable"
             );
-            keys(&left, Generation::FIRST) == model(100..=applied)
+            keys(&recovered, Generation::FIRST) == model(100..=applied)
         })
     }
 
     #[test]
-    fn a_crash_leaves_what_was_applied_up_to_an_entry() {
+    fn crash_recovers_a_log_prefix() {
         assert!(crashes_leave_a_prefix(None));
         assert!(!crashes_leave_a_prefix(Some("raft_applied_apart")));
     }
@@ -308,20 +310,20 @@ mod tests {
             let mut data = format::begin_entry();
             format::put_write(&mut data, Write::Put(b"key", &[1; 200]));
             store.apply_with(&[Entry { mark: EntryId { index, term: 2 }, data: data.into() }], &members).unwrap();
-            let left = open(&env.fork_durable()).read_applied(Generation::FIRST).unwrap();
-            left.is_none_or(|left| left.members.changed_at() == left.last.index)
+            let recovered = open(&env.fork_durable()).read_applied(Generation::FIRST).unwrap();
+            recovered.is_none_or(|recovered| recovered.members.changed_at() == recovered.last.index)
         })
     }
 
     #[test]
-    fn a_crash_leaves_the_members_of_the_last_entry() {
+    fn recovered_membership_matches_applied_index() {
         assert!(crashes_keep_members(None));
         assert!(!crashes_keep_members(Some("raft_members_apart_from_applied")));
     }
 
     /// Restores a snapshot into a store that holds stale data and a partial snapshot, applies more entries, and returns
     /// whether the result matches the source.
-    fn copy(bug: Option<&'static str>) -> bool {
+    fn restored_store_matches(bug: Option<&'static str>) -> bool {
         let from = open(&TestEnv::below());
         let env = TestEnv::below();
         if let Some(bug) = bug {
@@ -353,13 +355,13 @@ mod tests {
 
         assert_eq!(to.applied(generation).unwrap(), EntryId { index: 299, term: 2 });
         // A crash recovers the old data until the log references the new generation, and the new data afterward.
-        for (named, last) in [(Generation::FIRST, 149), (generation, 299)] {
+        for (current, last) in [(Generation::FIRST, 149), (generation, 299)] {
             let crashed = open(&env.fork_durable());
-            crashed.switch_to(named).unwrap();
+            crashed.switch_to(current).unwrap();
             crashed.drop_dead_generations().unwrap();
-            let applied = crashed.applied(named).unwrap().index;
-            assert!(applied <= last && (named == Generation::FIRST || applied == last));
-            assert_eq!(crashed.engine.iter().count(), keys(&crashed, named).len() + usize::from(applied > 0));
+            let applied = crashed.applied(current).unwrap().index;
+            assert!(applied <= last && (current == Generation::FIRST || applied == last));
+            assert_eq!(crashed.engine.iter().count(), keys(&crashed, current).len() + usize::from(applied > 0));
             assert!(crashed.new_life() > generation, "dropped generations must not be reused");
         }
 
@@ -374,7 +376,7 @@ mod tests {
 
     #[test]
     fn a_snapshot_replaces_the_data() {
-        assert!(copy(None));
-        assert!(!copy(Some("raft_old_life_applied")));
+        assert!(restored_store_matches(None));
+        assert!(!restored_store_matches(Some("raft_old_life_applied")));
     }
 }

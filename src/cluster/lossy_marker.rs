@@ -29,8 +29,8 @@ pub(crate) fn unmark<E: Env>(env: &E, dir: &Path) -> Result<()> {
 /// Returns whether `dir` holds a node's tables, either live or quarantined.
 pub fn has_tables_of_node<E: Env>(env: &E, dir: &Path) -> bool {
     let absolute = env.disk().absolute(dir);
-    let above_aside = absolute.parent().filter(|parent| parent.ends_with(DAMAGED_DIR)).and_then(Path::parent);
-    let node = above_aside.unwrap_or(&absolute);
+    let quarantine_parent = absolute.parent().filter(|parent| parent.ends_with(DAMAGED_DIR)).and_then(Path::parent);
+    let node = quarantine_parent.unwrap_or(&absolute);
     find_node(env, node).is_some_and(|found| found == node)
 }
 
@@ -55,9 +55,9 @@ pub fn repair_tables_of_node<E: Env>(env: &E, dir: &Path, options: RepairOptions
     drop(lock);
 
     let repaired = repair_in(env, dir, options);
-    let has_changed_nothing =
+    let failed_before_changes =
         |error: &Error| matches!(error.kind(), ErrorKind::Key | ErrorKind::Locked | ErrorKind::InvalidArgument);
-    if repaired.as_ref().map_or_else(has_changed_nothing, |report| !report.loses_entries()) {
+    if repaired.as_ref().map_or_else(failed_before_changes, |report| !report.loses_entries()) {
         unmark(env, dir)?;
     }
     repaired

@@ -11,9 +11,9 @@ use ::bytes::Bytes;
 use std::cmp::Ordering;
 
 /// A key with its new value, or a deletion.
-pub(super) type Changed = (Bytes, Option<Bytes>);
+pub(super) type PointWrite = (Bytes, Option<Bytes>);
 /// A deleted range, as an inclusive start and an exclusive end.
-pub(super) type Deleted = (Bytes, Option<Bytes>);
+pub(super) type RangeDelete = (Bytes, Option<Bytes>);
 
 /// A cursor over the engine with pending writes layered on top. The default is empty.
 #[derive(Default)]
@@ -22,13 +22,13 @@ pub(super) struct MergedWalk {
     generation: Option<Generation>,
     stored: Option<Cursor>,
     /// Pending point writes, sorted in scan order.
-    changed: Vec<Changed>,
+    changed: Vec<PointWrite>,
     /// Index of the first unconsumed write in `changed`.
     next: usize,
     /// Pending range deletions, which hide stored keys.
-    deleted: Vec<Deleted>,
+    deleted: Vec<RangeDelete>,
     backward: bool,
-    at: Source,
+    current: Source,
 }
 
 /// The source that supplies the current entry.
@@ -44,8 +44,8 @@ impl MergedWalk {
     /// Starts a scan that overlays `changed` on `stored` and skips stored keys in the `deleted` ranges.
     pub(super) fn begin(
         (generation, mut stored): (Generation, Cursor),
-        changed: Vec<Changed>,
-        deleted: Vec<Deleted>,
+        changed: Vec<PointWrite>,
+        deleted: Vec<RangeDelete>,
         backward: bool,
     ) -> Result<MergedWalk> {
         if backward {
@@ -61,9 +61,9 @@ impl MergedWalk {
             next: 0,
             deleted,
             backward,
-            at: Source::End,
+            current: Source::End,
         };
-        walk.settle()?;
+        walk.find_next_live()?;
         Ok(walk)
     }
 
@@ -83,12 +83,12 @@ impl MergedWalk {
     /// Advances the engine cursor past deleted ranges.
     fn skip_deleted(&mut self) -> Result<()> {
         while let Some(key) = self.stored_key() {
-            let covers = |(from, to): &&Deleted| **from <= *key && to.as_ref().is_none_or(|to| *key < **to);
+            let covers = |(from, to): &&RangeDelete| **from <= *key && to.as_ref().is_none_or(|to| *key < **to);
             let Some((from, to)) = self.deleted.iter().find(covers) else { return Ok(()) };
-            let border = if self.backward { Some(from.clone()) } else { to.clone() };
-            let border = border.map(|border| self.engine_key(&border));
+            let bound = if self.backward { Some(from.clone()) } else { to.clone() };
+            let bound = bound.map(|bound| self.engine_key(&bound));
             let cursor = self.stored.as_mut().expect("the engine cursor is valid");
-            match border {
+            match bound {
                 Some(from) if self.backward => {
                     cursor.seek_for_prev(&from)?;
                     if cursor.valid() && cursor.key() == from {
@@ -103,13 +103,13 @@ impl MergedWalk {
     }
 
     /// Positions the scan on the next live entry from either source.
-    fn settle(&mut self) -> Result<()> {
+    fn find_next_live(&mut self) -> Result<()> {
         loop {
             self.skip_deleted()?;
             let changed = self.changed.get(self.next);
             let order = match (self.stored_key(), changed) {
                 (None, None) => {
-                    self.at = Source::End;
+                    self.current = Source::End;
                     return Ok(());
                 }
                 (Some(_), None) => Ordering::Less,
@@ -119,16 +119,16 @@ impl MergedWalk {
             };
 
             if order == Ordering::Less {
-                self.at = Source::Stored;
+                self.current = Source::Stored;
                 return Ok(());
             }
 
-            let is_there = changed.is_some_and(|(_, value)| value.is_some());
+            let is_put = changed.is_some_and(|(_, value)| value.is_some());
             if order == Ordering::Equal {
                 self.step_stored()?;
             }
-            if is_there {
-                self.at = Source::Changed;
+            if is_put {
+                self.current = Source::Changed;
                 return Ok(());
             }
             self.next += 1;
@@ -138,7 +138,7 @@ impl MergedWalk {
 
 impl Walk for MergedWalk {
     fn key(&self) -> Option<&[u8]> {
-        match self.at {
+        match self.current {
             Source::End => None,
             Source::Stored => self.stored_key(),
             Source::Changed => Some(&self.changed[self.next].0),
@@ -146,7 +146,7 @@ impl Walk for MergedWalk {
     }
 
     fn value(&self) -> Result<&[u8]> {
-        match self.at {
+        match self.current {
             Source::End => panic!("the cursor is not positioned on an entry"),
             Source::Stored => self.stored.as_ref().expect("the engine cursor is valid").value(),
             Source::Changed => Ok(self.changed[self.next].1.as_deref().expect("deleted keys are skipped")),
@@ -154,25 +154,25 @@ impl Walk for MergedWalk {
     }
 
     fn next(&mut self) -> Result<()> {
-        match self.at {
+        match self.current {
             Source::End => return Ok(()),
             Source::Stored => self.step_stored()?,
             Source::Changed => self.next += 1,
         }
-        self.settle()
+        self.find_next_live()
     }
 
     fn seek(&mut self, key: &[u8]) -> Result<()> {
         let backward = self.backward;
-        let lies_before = |other: &[u8]| if backward { other > key } else { other < key };
-        if self.stored_key().is_some_and(lies_before) {
+        let precedes_target = |other: &[u8]| if backward { other > key } else { other < key };
+        if self.stored_key().is_some_and(precedes_target) {
             let key = self.engine_key(key);
             let cursor = self.stored.as_mut().expect("the engine cursor is valid");
             if backward { cursor.seek_for_prev(&key)? } else { cursor.seek(&key)? }
         }
-        while self.changed.get(self.next).is_some_and(|(changed, _)| lies_before(changed)) {
+        while self.changed.get(self.next).is_some_and(|(changed, _)| precedes_target(changed)) {
             self.next += 1;
         }
-        self.settle()
+        self.find_next_live()
     }
 }

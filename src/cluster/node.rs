@@ -38,7 +38,7 @@ const NEEDS_REOPEN: u64 = u64::MAX;
 /// The Raft log's subdirectory within the engine directory.
 pub(crate) const LOG_DIR: &str = "raft";
 /// Delay before retrying after a group's databases fail to open.
-const REOPEN_PAUSE: Duration = Duration::from_secs(1);
+const REOPEN_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long a node that is shutting down waits for its leadership transfers.
 const LEAVE_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -50,11 +50,11 @@ pub struct Node<E: Env> {
     raft: raft::Node<E>,
     failure: Mutex<E, Option<Error>>,
     threads: Mutex<E, Vec<E::Join>>,
-    prepare: OnceLock<Box<Prepare<E>>>,
+    prepare: OnceLock<Box<PrepareHook<E>>>,
 }
 
 /// A hook that loads extra state from a group's databases before this node serves them.
-type Prepare<E> = dyn Fn(&Databases<E>) -> Result<()> + Send + Sync;
+type PrepareHook<E> = dyn Fn(&Databases<E>) -> Result<()> + Send + Sync;
 
 struct Group<E: Env> {
     store: Arc<ReplicaStore<E>>,
@@ -103,8 +103,8 @@ impl<E: Env> Node<E> {
         let engine = Engine::open_among_peers(env.clone(), dir, options)?;
         let stores = ReplicaStore::all(&engine, groups + later, later, member.nodes);
         let log_dir = dir.join(LOG_DIR);
-        let made = env.disk().create_dir_all(&log_dir);
-        made.map_err(|error| Error::io("create", &log_dir, error))?;
+        let created = env.disk().create_dir_all(&log_dir);
+        created.map_err(|error| Error::io("create", &log_dir, error))?;
         let machines = stores.iter().map(|store| store.clone() as Arc<dyn StateMachine>).collect();
         let raft = raft::Node::open_with(env.clone(), &log_dir, member, net, machines, later, keys)?;
         stores[0].drop_dead_generations()?;
@@ -291,8 +291,8 @@ impl<E: Env> Node<E> {
     }
 
     /// Requests confirmation of all reads and writes made so far in the group during term `lead`.
-    pub fn ask(&self, group: usize, lead: LeaderTerm, answer: OnConfirmed) {
-        self.raft.confirm(GroupId::at(group), lead, answer);
+    pub fn ask(&self, group: usize, lead: LeaderTerm, on_confirmed: OnConfirmed) {
+        self.raft.confirm(GroupId::at(group), lead, on_confirmed);
     }
 
     /// Reopens a group's `databases` on its [`store`](Self::store) if this node has gained or lost leadership. Returns
@@ -313,11 +313,11 @@ impl<E: Env> Node<E> {
         }
 
         served.store(NEEDS_REOPEN, Ordering::Release);
-        let leads = lead.0 != 0;
-        let begin = || store.begin(leads.then_some(lead));
-        let begun = match databases {
+        let is_leader = lead.0 != 0;
+        let begin = || store.begin(is_leader.then_some(lead));
+        let opened = match databases {
             Some(databases) => databases.reopen(begin).and_then(|()| match self.prepare.get() {
-                Some(prepare) if leads => prepare(databases),
+                Some(prepare) if is_leader => prepare(databases),
                 _ => Ok(()),
             }),
             None => {
@@ -326,7 +326,7 @@ impl<E: Env> Node<E> {
             }
         };
 
-        match begun {
+        match opened {
             Ok(()) => served.store(lead.0, Ordering::Release),
             // Not fatal: either leadership moves to another node or a retry succeeds.
             Err(error) if error.is_repairable() => self.groups[group].unopened.store(lead.0, Ordering::Relaxed),
@@ -352,7 +352,7 @@ impl<E: Env> Node<E> {
         for worker in 0..self.raft.workers() {
             let on_exit = changed.clone();
             self.spawn("aikv-raft", "runs Raft", move |node| {
-                node.note(node.raft.run(worker));
+                node.stop_on_error(node.raft.run(worker));
                 on_exit();
                 Ok(())
             })?;
@@ -365,20 +365,22 @@ impl<E: Env> Node<E> {
     fn spawn(
         self: &Arc<Self>,
         name: &'static str,
-        what: &'static str,
+        purpose: &'static str,
         run: impl FnOnce(&Self) -> Result<()> + Send + 'static,
     ) -> std::io::Result<()> {
         let node = self.clone();
         let thread = self.env.spawn(name, move || {
-            let died = |message: &str| node.note(Err(Error::panicked(&format!("the thread that {what}"), message)));
-            node.note(report_panic(|| run(&node), died));
+            let on_panic = |message: &str| {
+                node.stop_on_error(Err(Error::panicked(&format!("the thread that {purpose}"), message)))
+            };
+            node.stop_on_error(report_panic(|| run(&node), on_panic));
         })?;
         self.threads.lock().push(thread);
         Ok(())
     }
 
     /// On an error, records it as the failure cause and stops the node.
-    fn note(&self, ended: Result<()>) {
+    fn stop_on_error(&self, ended: Result<()>) {
         if let Err(error) = ended {
             self.failure.lock().get_or_insert(error);
             self.raft.close();
@@ -388,19 +390,19 @@ impl<E: Env> Node<E> {
     fn run_follow(&self, databases: &[Arc<Databases<E>>], changed: &dyn Fn()) -> Result<()> {
         let mut seen = None;
         loop {
-            let now = || {
-                let of = |id| (self.raft.lead(id), self.raft.leader(id), self.raft.is_transferring(id));
-                let groups: Vec<_> = (0..self.groups.len()).map(|index| of(GroupId::at(index))).collect();
+            let read_state = || {
+                let leadership = |id| (self.raft.lead(id), self.raft.leader(id), self.raft.is_transferring(id));
+                let groups: Vec<_> = (0..self.groups.len()).map(|index| leadership(GroupId::at(index))).collect();
                 (groups, self.raft.has_ended())
             };
 
             // Retry, because the corruption that prevented opening may clear while this node is still the leader.
             let has_unopened = self.groups.iter().any(|group| group.served.load(Ordering::Acquire) == NEEDS_REOPEN);
-            let retry = has_unopened.then_some(REOPEN_PAUSE);
+            let retry = has_unopened.then_some(REOPEN_RETRY_DELAY);
             planted!(self.env, "cluster_leader_opens_once" => let retry = None);
-            self.raft.watch().wait(&self.env, retry, || seen.as_ref() != Some(&now()));
+            self.raft.watch().wait(&self.env, retry, || seen.as_ref() != Some(&read_state()));
 
-            let current = now();
+            let current = read_state();
             let ended = current.1;
             seen = Some(current);
             for group in 0..self.groups.len() {

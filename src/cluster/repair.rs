@@ -51,32 +51,32 @@ impl DamageSurvey {
     /// Refreshes the survey from the engine's corruption flags. Leave a delay between calls, because each one rechecks
     /// the previous findings. Blocks on disk I/O.
     pub(crate) fn update<E: Env>(&mut self, node: &Node<E>) {
-        let before = std::mem::take(self);
-        if before.generations != before.confirmed {
+        let previous = std::mem::take(self);
+        if previous.generations != previous.confirmed {
             node.engine().check_damage_again();
         }
 
-        self.deleted = before.deleted;
+        self.deleted = previous.deleted;
         for table in node.engine().damaged_tables() {
             let numbers = node.store(0).numbers.lock();
-            let highest = before.tables.get(&table.number).copied().unwrap_or(numbers.highest);
-            let is_within = |generation: Generation| {
+            let highest = previous.tables.get(&table.number).copied().unwrap_or(numbers.highest);
+            let overlaps = |generation: Generation| {
                 let begins_before_end = table.to.as_ref().is_none_or(|to| format::engine_key(generation, b"") < *to);
                 generation <= highest && table.from < format::engine_end(generation) && begins_before_end
             };
-            let within: Vec<_> = numbers
+            let affected: Vec<_> = numbers
                 .live
                 .iter()
-                .filter(|(of, is_filled)| **is_filled && is_within(**of))
-                .map(|(of, _)| *of)
+                .filter(|(candidate, is_filled)| **is_filled && overlaps(**candidate))
+                .map(|(candidate, _)| *candidate)
                 .collect();
-            planted!(node.engine().env(), "repair_drops_table_early" => let within = Vec::new());
-            self.replaced.extend(within.is_empty().then_some(table.number));
-            self.generations.extend(within);
+            planted!(node.engine().env(), "repair_drops_table_early" => let affected = Vec::new());
+            self.replaced.extend(affected.is_empty().then_some(table.number));
+            self.generations.extend(affected);
             self.tables.insert(table.number, highest);
         }
 
-        self.confirmed = &self.generations & &before.generations;
+        self.confirmed = &self.generations & &previous.generations;
         planted!(node.engine().env(), "repair_copies_at_once" => self.confirmed = self.generations.clone());
     }
 
@@ -85,8 +85,8 @@ impl DamageSurvey {
         for group in 0..node.groups() {
             let id = GroupId::at(group);
             let damaged = self.generations.get(&node.store(group).generation()).copied();
-            let is_doubtful = damaged.is_some_and(|generation| !self.confirmed.contains(&generation));
-            node.raft().set_damaged(id, damaged, if is_doubtful { RepairOrder::Wait } else { order });
+            let is_unconfirmed = damaged.is_some_and(|generation| !self.confirmed.contains(&generation));
+            node.raft().set_damaged(id, damaged, if is_unconfirmed { RepairOrder::Wait } else { order });
             match node.unopened(group) {
                 Some(_) if damaged.is_some() => node.raft().set_unreadable(id),
                 Some(lead) => node.raft().hand_over(id, lead),

@@ -29,7 +29,7 @@ use super::features::FeatureKeys;
 use super::format::{self, GENERATION_BYTES, Write};
 use super::frozen::Frozen;
 use super::generations::{GenerationTable, ReceivedChunks};
-use super::merged_walk::{Changed, Deleted, MergedWalk};
+use super::merged_walk::{MergedWalk, PointWrite, RangeDelete};
 use crate::base::key::ValueKind;
 use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::release::Need;
@@ -122,7 +122,7 @@ impl DeletedRange {
 
 /// An entry that has not been proposed yet.
 #[derive(Default)]
-struct Staged {
+struct StagedEntry {
     data: Vec<u8>,
     last_batch: u64,
     /// The number of writes in `data`.
@@ -134,7 +134,7 @@ struct Staged {
 }
 
 /// An entry that has been proposed but not yet applied.
-struct Proposed {
+struct ProposedEntry {
     last_batch: u64,
     bytes: usize,
     index: Option<u64>,
@@ -144,15 +144,15 @@ struct Proposed {
 pub(super) struct Pending {
     phase: Phase,
     /// The most recent term in which this node lost leadership.
-    ended: LeaderTerm,
+    last_lost_term: LeaderTerm,
     batch: u64,
     new: BTreeMap<Bytes, PendingValue>,
-    gone: Vec<DeletedRange>,
-    staged: VecDeque<Staged>,
-    proposed: VecDeque<Proposed>,
+    deleted_ranges: Vec<DeletedRange>,
+    staged: VecDeque<StagedEntry>,
+    proposed: VecDeque<ProposedEntry>,
     bytes: usize,
     /// The error to return for writes while the cluster is out of disk space.
-    full: Option<Error>,
+    no_space_error: Option<Error>,
 }
 
 impl Pending {
@@ -166,22 +166,27 @@ impl Pending {
     }
 
     fn begin(&mut self, phase: Phase) {
-        *self = Pending { phase, ended: self.ended, full: self.full.take(), ..Pending::default() };
+        *self = Pending {
+            phase,
+            last_lost_term: self.last_lost_term,
+            no_space_error: self.no_space_error.take(),
+            ..Pending::default()
+        };
     }
 
     /// Planted-bug variant of [`begin`](Self::begin) that keeps the previous term's writes, and proposes them again if
-    /// `repeats` is set.
-    fn begin_with_old(&mut self, phase: Phase, repeats: bool) {
+    /// `repropose` is set.
+    fn begin_keeping_writes(&mut self, phase: Phase, repropose: bool) {
         let new = std::mem::take(&mut self.new);
         let batch = self.batch;
         self.begin(phase);
-        if repeats && matches!(phase, Phase::Leading(_)) && !new.is_empty() {
+        if repropose && matches!(phase, Phase::Leading(_)) && !new.is_empty() {
             let mut data = format::begin_entry();
             for (key, PendingValue { value, .. }) in &new {
                 format::put_write(&mut data, value.as_ref().map_or(Write::Delete(key), |value| Write::Put(key, value)));
             }
             self.bytes = data.len();
-            self.staged.push_back(Staged { data, last_batch: batch, ..Staged::default() });
+            self.staged.push_back(StagedEntry { data, last_batch: batch, ..StagedEntry::default() });
         }
         self.new = new;
         self.batch = batch;
@@ -204,13 +209,13 @@ impl Pending {
                 for key in &covered {
                     self.new.remove(key);
                 }
-                self.gone.push(range);
+                self.deleted_ranges.push(range);
             }
         }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.new.is_empty() && self.gone.is_empty()
+        self.new.is_empty() && self.deleted_ranges.is_empty()
     }
 
     /// Looks up `key` in the pending writes. Returns `None` if none affects it, and `Some(None)` if it was deleted.
@@ -218,14 +223,14 @@ impl Pending {
         if let Some(new) = self.new.get(key) {
             return Some(new.value.clone());
         }
-        self.gone.iter().any(|range| range.covers(key)).then_some(None)
+        self.deleted_ranges.iter().any(|range| range.covers(key)).then_some(None)
     }
 
     /// Returns the pending point writes within `from..to` in scan order, along with all pending range deletions.
-    pub(super) fn changes(&self, from: &[u8], to: &[u8], backward: bool) -> (Vec<Changed>, Vec<Deleted>) {
+    pub(super) fn changes(&self, from: &[u8], to: &[u8], backward: bool) -> (Vec<PointWrite>, Vec<RangeDelete>) {
         let changed = between(&self.new, from, Some(to)).map(|(key, new)| (key.clone(), new.value.clone()));
         let changed = if backward { changed.rev().collect() } else { changed.collect() };
-        (changed, self.gone.iter().map(|range| (range.from.clone(), range.to.clone())).collect())
+        (changed, self.deleted_ranges.iter().map(|range| (range.from.clone(), range.to.clone())).collect())
     }
 
     /// Discards the oldest proposed entry's pending writes, now that they are in the engine.
@@ -245,7 +250,7 @@ impl Pending {
                 self.new.remove(key);
             }
         }
-        self.gone.retain(|range| range.batch > last);
+        self.deleted_ranges.retain(|range| range.batch > last);
     }
 }
 
@@ -295,7 +300,7 @@ impl<E: Env> ReplicaStore<E> {
         let mut pending = self.pending.write();
         let phase = match lead {
             None => Phase::Idle,
-            Some(lead) if lead <= pending.ended => Phase::Lost,
+            Some(lead) if lead <= pending.last_lost_term => Phase::Lost,
             Some(lead) => Phase::Leading(lead),
         };
         self.begin_phase(&mut pending, phase);
@@ -304,15 +309,15 @@ impl<E: Env> ReplicaStore<E> {
     /// Ends leader term `lead`, even if the store has not started it yet.
     pub(super) fn end(&self, lead: LeaderTerm) {
         let mut pending = self.pending.write();
-        pending.ended = pending.ended.max(lead);
+        pending.last_lost_term = pending.last_lost_term.max(lead);
         if pending.phase == Phase::Leading(lead) {
             self.begin_phase(&mut pending, Phase::Lost);
         }
     }
 
     fn begin_phase(&self, pending: &mut Pending, phase: Phase) {
-        planted!(self.engine.env(), "raft_unknown_repeated" => return pending.begin_with_old(phase, true));
-        planted!(self.engine.env(), "raft_pending_survives_lead" => return pending.begin_with_old(phase, false));
+        planted!(self.engine.env(), "raft_unknown_repeated" => return pending.begin_keeping_writes(phase, true));
+        planted!(self.engine.env(), "raft_pending_survives_lead" => return pending.begin_keeping_writes(phase, false));
         pending.begin(phase);
     }
 
@@ -338,13 +343,13 @@ impl<E: Env> ReplicaStore<E> {
 
     /// Starts rejecting writes if `room` is an error, and resumes accepting them otherwise.
     pub(super) fn note_room(&self, room: Result<()>) {
-        self.pending.write().full = room.err();
+        self.pending.write().no_space_error = room.err();
     }
 
     /// Fails while the cluster is out of disk space, when only batches with a range deletion are accepted.
     #[cfg(feature = "replicated")]
     pub(crate) fn check_room(&self) -> Result<()> {
-        self.pending.read().full.clone().map_or(Ok(()), Err)
+        self.pending.read().no_space_error.clone().map_or(Ok(()), Err)
     }
 
     /// Returns the memory used by the group's log as of the last tick.
@@ -371,7 +376,7 @@ impl<E: Env> ReplicaStore<E> {
             return false;
         }
         let mut pending = self.pending.write();
-        if pending.phase != Phase::Leading(lead) || pending.full.is_some() {
+        if pending.phase != Phase::Leading(lead) || pending.no_space_error.is_some() {
             return false;
         }
 
@@ -380,7 +385,7 @@ impl<E: Env> ReplicaStore<E> {
         pending.add_write(Write::Put(format::CUT, id));
         pending.bytes += data.len();
         let last_batch = pending.batch;
-        pending.staged.push_back(Staged { data, last_batch, is_cut: true, ..Staged::default() });
+        pending.staged.push_back(StagedEntry { data, last_batch, is_cut: true, ..StagedEntry::default() });
         true
     }
 
@@ -396,11 +401,11 @@ impl<E: Env> ReplicaStore<E> {
         &self,
         lead: LeaderTerm,
         writes: &mut WriteBatch,
-        placed: Option<PositionedWrites<'_>>,
+        positioned: Option<PositionedWrites<'_>>,
     ) -> Result<()> {
-        let under = Some(lead);
-        planted!(self.engine.env(), "replicated_writes_under_later_lead" => let under = None);
-        self.stage(under, writes, placed).map(drop)
+        let required_term = Some(lead);
+        planted!(self.engine.env(), "replicated_writes_under_later_lead" => let required_term = None);
+        self.stage(required_term, writes, positioned).map(drop)
     }
 
     /// Allows [`PositionedWrites`]. Call it before the node starts.
@@ -432,48 +437,49 @@ impl<E: Env> ReplicaStore<E> {
 
     fn stage(
         &self,
-        under: Option<LeaderTerm>,
+        required_term: Option<LeaderTerm>,
         writes: &mut WriteBatch,
-        placed: Option<PositionedWrites<'_>>,
+        positioned: Option<PositionedWrites<'_>>,
     ) -> Result<Position> {
         writes.accepted()?;
-        let bytes = writes.bytes() + placed.as_ref().map_or(0, |placed| placed.bytes_max);
+        let bytes = writes.bytes() + positioned.as_ref().map_or(0, |positioned| positioned.bytes_max);
         let mut pending = self.pending.write();
-        if !matches!(pending.phase, Phase::Leading(lead) if under.is_none_or(|under| under == lead)) {
+        if !matches!(pending.phase, Phase::Leading(lead) if required_term.is_none_or(|required_term| required_term == lead))
+        {
             return Err(not_leader());
         }
 
-        if let Some(full) = &pending.full
+        if let Some(no_space_error) = &pending.no_space_error
             && !writes.iter().any(|write| write.kind == ValueKind::RangeDelete)
         {
             // Batches with a range deletion are exempt, because it is small and frees space.
-            return Err(full.clone());
+            return Err(no_space_error.clone());
         }
 
         if bytes > BATCH_BYTES_MAX {
-            let what = format!("a write of {bytes} bytes is too large: the limit in a cluster is {BATCH_BYTES_MAX}");
-            return Err(Error::invalid_argument(what));
+            let message = format!("a write of {bytes} bytes is too large: the limit in a cluster is {BATCH_BYTES_MAX}");
+            return Err(Error::invalid_argument(message));
         }
         if pending.bytes + bytes > PENDING_BYTES_MAX {
             return Err(Error::timed_out("too many writes are waiting for a majority of the nodes"));
         }
-        if let Some(long) = writes.iter().find(|write| write.key.len() > KEY_BYTES_MAX - GENERATION_BYTES) {
-            return Err(Error::invalid_argument(format_args!("a key of {} bytes is too long", long.key.len())));
+        if let Some(oversized) = writes.iter().find(|write| write.key.len() > KEY_BYTES_MAX - GENERATION_BYTES) {
+            return Err(Error::invalid_argument(format_args!("a key of {} bytes is too long", oversized.key.len())));
         }
 
         pending.batch += 1;
-        let is_full = |staged: &Staged| staged.is_cut || staged.data.len() + bytes > ENTRY_BYTES;
+        let is_full = |staged: &StagedEntry| staged.is_cut || staged.data.len() + bytes > ENTRY_BYTES;
         if pending.staged.back().is_none_or(is_full) {
-            pending.staged.push_back(Staged { data: format::begin_entry(), ..Staged::default() });
+            pending.staged.push_back(StagedEntry { data: format::begin_entry(), ..StagedEntry::default() });
             pending.bytes += 1;
         }
 
-        if let Some(placed) = placed {
+        if let Some(positioned) = positioned {
             assert!(self.embeds_positions.load(Ordering::SeqCst), "index tracking must be enabled first");
             let index = self.next_index.load(Ordering::SeqCst) + pending.staged.len() as u64 - 1;
             let staged = pending.staged.back_mut().expect("an entry is staged");
             staged.index = Some(index);
-            (placed.add)(index, staged.writes, writes);
+            (positioned.add)(index, staged.writes, writes);
         }
 
         for write in writes.iter() {
@@ -513,8 +519,8 @@ impl<E: Env> ReplicaStore<E> {
             return None;
         }
         let staged = pending.staged.pop_front()?;
-        let Staged { data, last_batch, index, .. } = staged;
-        pending.proposed.push_back(Proposed { last_batch, bytes: data.len(), index });
+        let StagedEntry { data, last_batch, index, .. } = staged;
+        pending.proposed.push_back(ProposedEntry { last_batch, bytes: data.len(), index });
         self.next_index.fetch_add(1, Ordering::SeqCst);
         Some(data)
     }
@@ -600,8 +606,8 @@ impl<E: Env> Store for ReplicaStore<E> {
             Phase::Lost => Err(not_leader()),
             Phase::Leading(_) => {
                 let new = pending.new.clone();
-                let gone = pending.gone.clone();
-                let pending = Pending { new, gone, ..Pending::default() };
+                let deleted_ranges = pending.deleted_ranges.clone();
+                let pending = Pending { new, deleted_ranges, ..Pending::default() };
                 Ok(Arc::new(Frozen { data: self.engine.snapshot(), generation: self.generation(), pending }))
             }
         }

@@ -26,8 +26,8 @@ impl SplicedStore {
 
     /// Starts a scan on a replica where the first entry is readable.
     fn begin(&self, from: &[u8], to: &[u8], backward: bool) -> Result<Box<dyn Walk + '_>> {
-        self.read_from_any(|copy| {
-            let walk = copy.walk(from, to, backward)?;
+        self.read_from_any(|replica| {
+            let walk = replica.walk(from, to, backward)?;
             check_value(&*walk).map(|()| walk)
         })
     }
@@ -40,7 +40,7 @@ fn check_value(walk: &dyn Walk) -> Result<()> {
 
 impl FixedStore for SplicedStore {
     fn get(&self, key: &[u8]) -> Result<Option<Value>> {
-        self.read_from_any(|copy| copy.get(key))
+        self.read_from_any(|replica| replica.get(key))
     }
 
     fn walk<'s>(&'s self, from: &[u8], to: &[u8], backward: bool) -> Result<Box<dyn Walk + 's>> {
@@ -64,13 +64,13 @@ struct SplicedWalk<'s> {
 
 impl SplicedWalk<'_> {
     /// Resumes on any readable replica if the last move ran into corruption.
-    fn recover(&mut self, moved: Result<()>) -> Result<()> {
-        match moved.and_then(|()| check_value(&*self.walk)) {
+    fn recover(&mut self, result: Result<()>) -> Result<()> {
+        match result.and_then(|()| check_value(&*self.walk)) {
             Err(error) if error.damaged_file().is_some() => {
                 self.walk = self.store.begin(&self.from, &self.to, self.backward)?;
                 Ok(())
             }
-            moved => moved,
+            result => result,
         }
     }
 }
@@ -96,13 +96,13 @@ impl Walk for SplicedWalk<'_> {
     fn next(&mut self) -> Result<()> {
         let Some(key) = self.walk.key() else { return Ok(()) };
         set_bound(if self.backward { &mut self.to } else { &mut self.from }, key, !self.backward);
-        let moved = self.walk.next();
-        self.recover(moved)
+        let result = self.walk.next();
+        self.recover(result)
     }
 
     fn seek(&mut self, key: &[u8]) -> Result<()> {
         set_bound(if self.backward { &mut self.to } else { &mut self.from }, key, self.backward);
-        let moved = self.walk.seek(key);
-        self.recover(moved)
+        let result = self.walk.seek(key);
+        self.recover(result)
     }
 }

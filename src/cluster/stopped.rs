@@ -32,9 +32,9 @@ pub struct Stopped<E: Env> {
     engine: Engine<E>,
     log: StoppedLog<E>,
     /// The node's replica of each group, if it has one.
-    groups: Vec<Option<GroupCopy<E>>>,
+    groups: Vec<Option<StoppedReplica<E>>>,
     /// Number of data groups, which are those that own slots.
-    with_slots: usize,
+    data_groups: usize,
     /// The cluster ID, if the node has metadata.
     cluster: Option<u64>,
     lacks_past: bool,
@@ -43,7 +43,7 @@ pub struct Stopped<E: Env> {
 }
 
 /// One group's replica.
-struct GroupCopy<E: Env> {
+struct StoppedReplica<E: Env> {
     /// The applied data, overlaid with the remaining log entries.
     store: Arc<ReplicaStore<E>>,
     /// Index of the last entry applied to the engine. The log continues up to `last`.
@@ -60,7 +60,7 @@ pub struct Latest {
 }
 
 /// Returns how many of a node's groups own slots. A cluster has one or 32, optionally followed by the meta group.
-fn groups_with_slots(groups: usize) -> usize {
+fn data_group_count(groups: usize) -> usize {
     if matches!(groups, 2 | 33) { groups - 1 } else { groups }
 }
 
@@ -83,7 +83,7 @@ impl<E: Env> Stopped<E> {
         let options = Options { wal: false, durability: Durability::Buffered, create_if_missing: false, ..options };
         let engine = Engine::open_among_peers(env.clone(), dir, options)?;
         let log = StoppedLog::open_encrypted(env, &dir.join(LOG_DIR), keys)?;
-        let with_slots = groups_with_slots(log.groups().len());
+        let data_groups = data_group_count(log.groups().len());
         let mut groups = Vec::new();
         let mut cluster = None;
         let mut lacks_past = false;
@@ -96,13 +96,13 @@ impl<E: Env> Stopped<E> {
                 continue;
             }
             store.overlay(group.generation(), &group.behind(applied)?)?;
-            if index == with_slots {
+            if index == data_groups {
                 cluster = stored::read(&*store)?.map(|metadata| metadata.cluster);
             }
-            lacks_past |= index < with_slots && group.is_new();
-            groups.push(Some(GroupCopy { store, applied, last: group.last() }));
+            lacks_past |= index < data_groups && group.is_new();
+            groups.push(Some(StoppedReplica { store, applied, last: group.last() }));
         }
-        Ok(Stopped { engine, log, groups, with_slots, cluster, lacks_past, is_lossy: is_lossy(env, dir) })
+        Ok(Stopped { engine, log, groups, data_groups, cluster, lacks_past, is_lossy: is_lossy(env, dir) })
     }
 
     /// Takes a snapshot of the most up-to-date replica of each group found on `nodes`.
@@ -111,12 +111,12 @@ impl<E: Env> Stopped<E> {
     /// Fails if the nodes belong to different clusters or the data cannot be read.
     pub fn latest(nodes: &[Stopped<E>], now_ms: u64) -> Result<Latest> {
         Stopped::check_same_cluster(nodes)?;
-        let with_slots = nodes.first().map_or(0, |node| node.with_slots);
+        let data_groups = nodes.first().map_or(0, |node| node.data_groups);
         let all: Vec<&Stopped<E>> = nodes.iter().collect();
         let mut latest = Latest { moments: Vec::new(), last: Vec::new() };
-        for group in 0..=with_slots {
-            let copy = Stopped::latest_copy(&all, group);
-            if group < with_slots {
+        for group in 0..=data_groups {
+            let copy = Stopped::latest_replica(&all, group);
+            if group < data_groups {
                 latest.last.push(copy.as_ref().map(|(_, last)| *last));
             }
             if let Some((store, _)) = copy {
@@ -131,23 +131,23 @@ impl<E: Env> Stopped<E> {
     pub(crate) fn latest_store(nodes: &[Stopped<E>], group: usize) -> Result<Option<(Arc<dyn Store>, u64)>> {
         Stopped::check_same_cluster(nodes)?;
         let complete: Vec<&Stopped<E>> = nodes.iter().filter(|node| !node.lacks_past).collect();
-        Ok(Stopped::latest_copy(&complete, group).map(|(store, last)| (store, last.index)))
+        Ok(Stopped::latest_replica(&complete, group).map(|(store, last)| (store, last.index)))
     }
 
     /// Returns a group's latest data and last entry, falling back to the other replicas where it is corrupt.
-    fn latest_copy(nodes: &[&Stopped<E>], group: usize) -> Option<(Arc<dyn Store>, EntryId)> {
-        let mut copies: Vec<_> =
+    fn latest_replica(nodes: &[&Stopped<E>], group: usize) -> Option<(Arc<dyn Store>, EntryId)> {
+        let mut replicas: Vec<_> =
             nodes.iter().filter_map(|node| Some((*node, node.groups.get(group)?.as_ref()?))).collect();
-        copies.sort_by_key(|(_, copy)| (copy.last.term, copy.last.index));
-        let (node, latest) = copies.pop()?;
-        if copies.is_empty() {
+        replicas.sort_by_key(|(_, copy)| (copy.last.term, copy.last.index));
+        let (node, latest) = replicas.pop()?;
+        if replicas.is_empty() {
             return Some((latest.store.clone(), latest.last));
         }
 
         let log = &node.log.groups()[group];
         // A lossy replica would report lost keys as absent, so use it only as a last resort.
-        let whole = copies.iter().filter(|(other, _)| !other.is_lossy);
-        let mut stores: Vec<_> = whole.filter_map(|(other, _)| other.rolled_forward_to(log, group)).collect();
+        let lossless = replicas.iter().filter(|(other, _)| !other.is_lossy);
+        let mut stores: Vec<_> = lossless.filter_map(|(other, _)| other.rolled_forward_to(log, group)).collect();
         if !node.is_lossy || stores.is_empty() {
             stores.insert(0, latest.store.clone());
         }
@@ -156,17 +156,17 @@ impl<E: Env> Stopped<E> {
 
     /// Rolls this node's replica forward to the end of the log `latest`. Returns `None` if the two logs leave a gap.
     fn rolled_forward_to(&self, latest: &StoppedGroup<E>, group: usize) -> Option<Arc<dyn Store>> {
-        let GroupCopy { store, applied, .. } = self.groups[group].as_ref()?;
-        let own = &self.log.groups()[group];
+        let StoppedReplica { store, applied, .. } = self.groups[group].as_ref()?;
+        let local_log = &self.log.groups()[group];
         let base = latest.base();
 
         let mut entries = Vec::new();
         if *applied < base.index {
             // By Raft's log matching property, logs that share an entry are identical up to that entry.
-            if !own.has(base) {
+            if !local_log.has(base) {
                 return None;
             }
-            entries = own.behind(*applied).ok()?;
+            entries = local_log.behind(*applied).ok()?;
             entries.retain(|entry| entry.mark.index <= base.index);
         }
 
@@ -183,10 +183,12 @@ impl<E: Env> Stopped<E> {
 
     fn check_same_cluster(nodes: &[Stopped<E>]) -> Result<()> {
         let differ = |one: &Stopped<E>, other: &Stopped<E>| {
-            one.with_slots != other.with_slots
+            one.data_groups != other.data_groups
                 || one.cluster.zip(other.cluster).is_some_and(|(one, other)| one != other)
         };
-        if let Some((one, other)) = nodes.iter().find_map(|one| Some((one, nodes.iter().find(|of| differ(one, of))?))) {
+        if let Some((one, other)) =
+            nodes.iter().find_map(|one| Some((one, nodes.iter().find(|candidate| differ(one, candidate))?)))
+        {
             let [one, other] = [one, other].map(|node| node.engine.path().display());
             return Err(Error::invalid_argument(format_args!("{one} and {other} are nodes of different clusters")));
         }

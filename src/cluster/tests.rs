@@ -58,7 +58,13 @@ fn store(dir: &Path) -> Arc<ReplicaStore<StdEnv>> {
     ReplicaStore::all(&engine, 1, 0, 3).remove(0)
 }
 
-fn walked(store: &dyn Store, from: &[u8], to: &[u8], seek: Option<&[u8]>, backward: bool) -> Vec<(Vec<u8>, Vec<u8>)> {
+fn collect_scan(
+    store: &dyn Store,
+    from: &[u8],
+    to: &[u8],
+    seek: Option<&[u8]>,
+    backward: bool,
+) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut walk = store.walk(from, to, backward).unwrap();
     let mut found = Vec::new();
     if let Some(seek) = seek {
@@ -116,12 +122,12 @@ proptest! {
                     let seek = seek.map(|seek| seek.clamp(from.clone(), to.clone().max(from.clone())));
                     let range = model.iter().filter(|(key, _)| **key >= from && **key < to);
                     let range: Vec<_> = range.map(|(key, value)| (key.clone(), value.clone())).collect();
-                    let behind = |key: &[u8]| seek.as_deref().is_none_or(|seek| key >= seek);
-                    let up: Vec<_> = range.iter().filter(|(key, _)| behind(key)).cloned().collect();
-                    prop_assert_eq!(walked(&*store,&from, &to, seek.as_deref(), false), up);
+                    let after = |key: &[u8]| seek.as_deref().is_none_or(|seek| key >= seek);
+                    let up: Vec<_> = range.iter().filter(|(key, _)| after(key)).cloned().collect();
+                    prop_assert_eq!(collect_scan(&*store,&from, &to, seek.as_deref(), false), up);
                     let before = |key: &[u8]| seek.as_deref().is_none_or(|seek| key <= seek);
                     let down: Vec<_> = range.iter().rev().filter(|(key, _)| before(key)).cloned().collect();
-                    prop_assert_eq!(walked(&*store,&from, &to, seek.as_deref(), true), down);
+                    prop_assert_eq!(collect_scan(&*store,&from, &to, seek.as_deref(), true), down);
                 }
             }
             if !writes.is_empty() {
@@ -160,7 +166,7 @@ fn a_deposed_leader_cannot_read_or_write() {
 }
 
 #[test]
-fn a_large_batch_is_taken_or_refused_for_what_it_is() {
+fn batch_size_limit_is_enforced() {
     let dir = tempfile::tempdir().unwrap();
     let store = store(dir.path());
     store.begin(Some(LeaderTerm(2)));
@@ -196,9 +202,9 @@ fn full_nodes_accept_only_writes_that_free_space() {
 }
 
 #[derive(Clone, Default)]
-struct Calls(Arc<OnceLock<Vec<Arc<Node<StdEnv>>>>>);
+struct InProcessNet(Arc<OnceLock<Vec<Arc<Node<StdEnv>>>>>);
 
-impl Net for Calls {
+impl Net for InProcessNet {
     fn send(&self, to: NodeId, message: Bytes) {
         if let Some(nodes) = self.0.get() {
             nodes[to.0 as usize - 1].receive(&message);
@@ -207,11 +213,11 @@ impl Net for Calls {
 }
 
 /// A node, and the databases of its second group.
-type Served = (Arc<Node<StdEnv>>, Arc<Databases<StdEnv>>);
+type TestNode = (Arc<Node<StdEnv>>, Arc<Databases<StdEnv>>);
 
 /// Executes a request at the leader, and returns the reply once it is confirmed. Returns `None` if the node lost its
 /// leadership.
-fn execute((node, databases): &Served, request: &str) -> Option<String> {
+fn execute((node, databases): &TestNode, request: &str) -> Option<String> {
     let lead = node.lead(1)?;
     let args: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
     let command = REGISTRY.get(args[0]).unwrap().called(&args).unwrap();
@@ -226,7 +232,7 @@ fn execute((node, databases): &Served, request: &str) -> Option<String> {
     (outcome.recv().unwrap() == Confirmation::Reached).then(|| String::from_utf8_lossy(out.bytes()).into_owned())
 }
 
-fn execute_somewhere(nodes: &[Served], request: &str) -> String {
+fn execute_on_leader(nodes: &[TestNode], request: &str) -> String {
     loop {
         match nodes.iter().find_map(|node| execute(node, request)) {
             Some(reply) => return reply,
@@ -239,7 +245,7 @@ fn member(number: u64) -> NodeConfig {
     NodeConfig { number: NodeId(number), nodes: 3, lanes: 2, log_bytes: 1 << 30 }
 }
 
-fn serve(dir: &Path, number: u64, net: &Calls) -> Served {
+fn serve(dir: &Path, number: u64, net: &InProcessNet) -> TestNode {
     let node = Node::open(StdEnv, dir, Options::default(), 3, member(number), Arc::new(net.clone())).unwrap();
     let open = |group| Arc::new(Databases::open(node.store(group).clone(), 1).unwrap());
     let databases: Vec<_> = (0..node.groups()).map(open).collect();
@@ -251,19 +257,19 @@ fn serve(dir: &Path, number: u64, net: &Calls) -> Served {
 #[test]
 fn failover_keeps_all_confirmed_writes() {
     let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
-    let net = Calls::default();
+    let net = InProcessNet::default();
     let open = |number: u64| serve(dirs[number as usize - 1].path(), number, &net);
     let mut nodes = vec![open(1), open(2), open(3)];
     net.0.set(nodes.iter().map(|(node, _)| node.clone()).collect()).unwrap();
-    let count = |nodes: &[Served]| -> u64 { execute_somewhere(nodes, "incr count")[1..].trim_end().parse().unwrap() };
+    let count = |nodes: &[TestNode]| -> u64 { execute_on_leader(nodes, "incr count")[1..].trim_end().parse().unwrap() };
 
     // A retried command may have taken effect twice.
     let last = (0..100).fold(0, |last, _| count(&nodes).max(last + 1));
     let leader = nodes.iter().position(|(node, _)| node.lead(1).is_some()).unwrap();
-    let (gone, _) = nodes.remove(leader);
-    gone.close().unwrap();
+    let (old_leader, _) = nodes.remove(leader);
+    old_leader.close().unwrap();
     assert!(count(&nodes) > last);
-    assert_eq!(execute_somewhere(&nodes, "dbsize"), ":1\r\n");
+    assert_eq!(execute_on_leader(&nodes, "dbsize"), ":1\r\n");
     let (_, databases) = nodes.iter().find(|(node, _)| node.lead(1).is_some()).unwrap();
     assert_eq!(databases.check().unwrap(), Vec::<String>::new());
     for (node, _) in &nodes {
@@ -296,22 +302,22 @@ fn seed_node(dir: &Path, number: u64, keys: usize) {
 }
 
 #[test]
-fn a_cluster_begins_with_the_data_of_one_node() {
+fn bootstraps_from_one_seeded_node() {
     const KEYS: usize = 1000;
     let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
     seed_node(dirs[1].path(), 2, KEYS);
-    let net = Calls::default();
+    let net = InProcessNet::default();
     let open = |number: u64| serve(dirs[number as usize - 1].path(), number, &net);
     let mut nodes = vec![open(1), open(2), open(3)];
     net.0.set(nodes.iter().map(|(node, _)| node.clone()).collect()).unwrap();
-    assert_eq!(execute_somewhere(&nodes, "dbsize"), format!(":{KEYS}\r\n"));
-    execute_somewhere(&nodes, "set later 1");
+    assert_eq!(execute_on_leader(&nodes, "dbsize"), format!(":{KEYS}\r\n"));
+    execute_on_leader(&nodes, "set later 1");
 
     // A majority had the data before the write was confirmed.
     let (first, _) = nodes.remove(1);
     first.close().unwrap();
-    assert_eq!(execute_somewhere(&nodes, "dbsize"), format!(":{}\r\n", KEYS + 1));
-    assert_eq!(execute_somewhere(&nodes, "get key999"), "$3\r\n999\r\n");
+    assert_eq!(execute_on_leader(&nodes, "dbsize"), format!(":{}\r\n", KEYS + 1));
+    assert_eq!(execute_on_leader(&nodes, "get key999"), "$3\r\n999\r\n");
     for (node, _) in &nodes {
         node.close().unwrap();
     }
@@ -323,8 +329,8 @@ fn only_one_node_may_have_seed_data() {
     let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
     seed_node(dirs[0].path(), 1, 1);
     seed_node(dirs[1].path(), 2, 2);
-    let net = Calls::default();
-    let nodes: Vec<Served> = (1..4).map(|number| serve(dirs[number as usize - 1].path(), number, &net)).collect();
+    let net = InProcessNet::default();
+    let nodes: Vec<TestNode> = (1..4).map(|number| serve(dirs[number as usize - 1].path(), number, &net)).collect();
     net.0.set(nodes.iter().map(|(node, _)| node.clone()).collect()).unwrap();
     let failure = loop {
         match nodes.iter().find_map(|(node, _)| node.failure()) {
@@ -340,7 +346,7 @@ fn only_one_node_may_have_seed_data() {
 }
 
 /// Returns whether a cut's snapshot contains exactly the entries before its marker. A duplicate marker must be ignored.
-fn divides_a_batch(bug: &'static str) -> bool {
+fn cut_splits_batch(bug: &'static str) -> bool {
     const ID: CutId = [7; 16];
     let dir = tempfile::tempdir().unwrap();
     let store = store(dir.path());
@@ -361,14 +367,14 @@ fn divides_a_batch(bug: &'static str) -> bool {
     // The caller retries entries after a disk-full error.
     store.apply(&entries).unwrap();
     assert_eq!(store.applied(Generation::FIRST).unwrap().index, 5);
-    let taken = store.cuts.take(ID, 0).unwrap();
-    taken.get(b"before").unwrap().is_some() && taken.get(b"behind").unwrap().is_none()
+    let snapshot = store.cuts.take(ID, 0).unwrap();
+    snapshot.get(b"before").unwrap().is_some() && snapshot.get(b"behind").unwrap().is_none()
 }
 
 #[test]
-fn a_cut_lies_between_two_entries() {
-    assert!(divides_a_batch(""));
-    assert!(!divides_a_batch("cluster_moment_in_batch"));
+fn cut_excludes_later_entries_in_batch() {
+    assert!(cut_splits_batch(""));
+    assert!(!cut_splits_batch("cluster_moment_in_batch"));
 }
 
 /// Writes a key on the group's leader and waits until the reply could be sent.
@@ -386,14 +392,14 @@ fn put(node: &Node<StdEnv>, group: usize, key: &str) {
 
 /// Takes a cut while a client writes to the first group and then to the second, whose leader learns of the cut late.
 /// Returns false if the snapshots contain the later write without the earlier one, or `None` if marking timed out.
-fn has_no_gap(nodes: &[Arc<Node<StdEnv>>], id: CutId, bug: &'static str) -> Option<bool> {
+fn cut_is_consistent(nodes: &[Arc<Node<StdEnv>>], id: CutId, bug: &'static str) -> Option<bool> {
     let mark = |node: &Node<StdEnv>| {
         let (sender, marked) = mpsc::channel();
         node.mark_cut(id, move |groups| sender.send(groups).unwrap());
         marked.recv().unwrap()
     };
     nodes[2].want_cut(id);
-    let began = StdEnv.now();
+    let started = StdEnv.now();
     let first = mark(&nodes[0]);
     let key = format!("{id:?}");
     let at = nodes.to_vec();
@@ -416,7 +422,7 @@ fn has_no_gap(nodes: &[Arc<Node<StdEnv>>], id: CutId, bug: &'static str) -> Opti
     };
 
     let others = [mark(&nodes[1]), mark(&nodes[2])];
-    let is_in_time = StdEnv.now().since(began) < MARK_TIME || !bug.is_empty();
+    let is_in_time = StdEnv.now().since(started) < MARK_TIME || !bug.is_empty();
     for node in nodes {
         node.release_replies(id);
     }
@@ -429,7 +435,7 @@ fn has_no_gap(nodes: &[Arc<Node<StdEnv>>], id: CutId, bug: &'static str) -> Opti
     assert!(nodes.iter().all(|node| mark(node).is_empty()), "a late request must not mark a group twice");
     let has = |group: usize| loop {
         match nodes[2].take_cut(id, group) {
-            Some(taken) => break taken.get(format!("{id:?}").as_bytes()).unwrap().is_some(),
+            Some(snapshot) => break snapshot.get(format!("{id:?}").as_bytes()).unwrap().is_some(),
             None => StdEnv.sleep(Duration::from_millis(5)),
         }
     };
@@ -437,28 +443,30 @@ fn has_no_gap(nodes: &[Arc<Node<StdEnv>>], id: CutId, bug: &'static str) -> Opti
 }
 
 #[test]
-fn no_reply_leaves_between_the_cuts_of_two_groups() {
+fn replies_are_held_until_all_groups_are_marked() {
     let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
-    let net = Calls::default();
+    let net = InProcessNet::default();
     let nodes: Vec<_> = (1..4).map(|number| serve(dirs[number as usize - 1].path(), number, &net).0).collect();
     net.0.set(nodes.clone()).unwrap();
     while !nodes.iter().enumerate().all(|(group, node)| node.lead(group).is_some()) {
         StdEnv.sleep(Duration::from_millis(5));
     }
 
-    let judged = |bug, from: u8| (from..).find_map(|number| has_no_gap(&nodes, [number; 16], bug)).unwrap();
-    assert!(judged("", 0));
-    assert!(!judged("cluster_moment_not_held", 100));
+    let is_consistent =
+        |bug, from: u8| (from..).find_map(|number| cut_is_consistent(&nodes, [number; 16], bug)).unwrap();
+    assert!(is_consistent("", 0));
+    assert!(!is_consistent("cluster_moment_not_held", 100));
     for node in &nodes {
         node.close().unwrap();
     }
 }
 
 #[test]
-fn data_of_another_cluster_is_refused() {
+fn rejects_another_nodes_directory() {
     let dir = tempfile::tempdir().unwrap();
-    let open =
-        |number| Node::open(StdEnv, dir.path(), Options::default(), 3, member(number), Arc::new(Calls::default()));
+    let open = |number| {
+        Node::open(StdEnv, dir.path(), Options::default(), 3, member(number), Arc::new(InProcessNet::default()))
+    };
     drop(open(1).unwrap());
     assert!(open(2).unwrap_err().to_string().contains("the data of node 1"));
     assert_eq!(format::GENERATION_BYTES, 4);

@@ -30,19 +30,19 @@ pub(crate) enum Losses {
 
 /// The data that a group requires: `generation`, applied at least up to `index`, where the group's log starts.
 #[derive(Clone, Copy)]
-struct Need {
+struct RequiredData {
     generation: Generation,
     index: u64,
 }
 
-impl Need {
+impl RequiredData {
     /// Checks the value that an engine stores under the generation's applied key.
     fn is_met_by(self, stored: Option<&[u8]>) -> bool {
         stored.and_then(Applied::decode).is_some_and(|applied| applied.last.index >= self.index)
     }
 }
 
-fn without_log(options: &Options) -> Options {
+fn without_wal(options: &Options) -> Options {
     Options { wal: false, durability: Durability::Buffered, ..options.clone() }
 }
 
@@ -53,14 +53,14 @@ fn without_log(options: &Options) -> Options {
 /// with the same generation.
 fn find<E: Env>(
     env: &E,
-    aside: &SetAside<E>,
+    quarantine: &SetAside<E>,
     options: &Options,
-    needs: &[Need],
+    needs: &[RequiredData],
     losses: Losses,
 ) -> Result<Option<u64>> {
-    for number in aside.engines()? {
-        let (dir, options) = aside.locate(number, options);
-        let engine = Engine::open_read_only_in(env.clone(), &dir, without_log(&options))?;
+    for number in quarantine.engines()? {
+        let (dir, options) = quarantine.locate(number, options);
+        let engine = Engine::open_read_only_in(env.clone(), &dir, without_wal(&options))?;
         // The lossy marker is written before a repaired engine can open.
         if losses == Losses::Refused && is_lossy(env, &dir) {
             return Ok(None);
@@ -79,46 +79,46 @@ fn find<E: Env>(
 pub(crate) fn restore_quarantined<E: Env>(
     env: &E,
     dir: &Path,
-    aside: &SetAside<E>,
+    quarantine: &SetAside<E>,
     options: &Options,
     losses: Losses,
 ) -> Result<bool> {
     planted!(env, "repair_forgets_set_aside" => return Ok(false));
-    if aside.engines()?.is_empty() {
+    if quarantine.engines()?.is_empty() {
         return Ok(false);
     }
 
-    let present = Engine::open_among_peers(env.clone(), dir, without_log(options))?;
+    let current = Engine::open_among_peers(env.clone(), dir, without_wal(options))?;
     let log = StoppedLog::open_encrypted(env, &dir.join(LOG_DIR), options.encryption.clone())?;
 
     // A group whose log has never been truncated needs no engine.
-    let mut lacking = Vec::new();
-    let mut held = Vec::new();
+    let mut missing = Vec::new();
+    let mut available = Vec::new();
     for group in log.groups().iter().filter(|group| group.base().index > BASE.index) {
-        let need = Need { generation: group.generation(), index: group.base().index };
-        let applied = present.get(format::applied_key(need.generation))?;
-        if need.is_met_by(applied.as_deref()) { held.push(need.generation) } else { lacking.push(need) }
+        let need = RequiredData { generation: group.generation(), index: group.base().index };
+        let applied = current.get(format::applied_key(need.generation))?;
+        if need.is_met_by(applied.as_deref()) { available.push(need.generation) } else { missing.push(need) }
     }
 
-    if lacking.is_empty() {
+    if missing.is_empty() {
         return Ok(false);
     }
-    let Some(number) = find(env, aside, options, &lacking, losses)? else { return Ok(false) };
+    let Some(number) = find(env, quarantine, options, &missing, losses)? else { return Ok(false) };
 
-    if !held.is_empty() {
-        let (former_dir, options) = aside.locate(number, options);
-        let former = Engine::open_among_peers(env.clone(), &former_dir, without_log(&options))?;
-        for generation in held {
-            copy_generation(&present, &former, generation)?;
+    if !available.is_empty() {
+        let (quarantined_dir, options) = quarantine.locate(number, options);
+        let quarantined = Engine::open_among_peers(env.clone(), &quarantined_dir, without_wal(&options))?;
+        for generation in available {
+            copy_generation(&current, &quarantined, generation)?;
         }
-        former.flush()?;
-        former.close()?;
+        quarantined.flush()?;
+        quarantined.close()?;
     }
 
     drop(log);
-    present.close()?;
-    drop(present);
-    aside.bring_back(number)?;
+    current.close()?;
+    drop(current);
+    quarantine.bring_back(number)?;
     env.reached("server.engine_taken_back");
     Ok(true)
 }
@@ -147,12 +147,13 @@ fn copy_generation<E: Env>(from: &Engine<E>, to: &Engine<E>, generation: Generat
 
 impl<E: Env> Node<E> {
     /// Returns whether a restart would [restore](restore_quarantined) a quarantined engine. Blocks on disk I/O.
-    pub(crate) fn can_restore_quarantined(&self, aside: &SetAside<E>, options: &Options) -> bool {
+    pub(crate) fn can_restore_quarantined(&self, quarantine: &SetAside<E>, options: &Options) -> bool {
         planted!(self.engine().env(), "repair_forgets_set_aside" => return false);
-        let lacking = (0..self.groups()).filter(|group| self.raft().lacks_data_of(GroupId::at(*group)));
-        let need = |group| Need { generation: self.store(group).generation(), index: self.progress(group).0 };
-        let needs: Vec<Need> = lacking.map(need).collect();
+        let missing = (0..self.groups()).filter(|group| self.raft().lacks_data_of(GroupId::at(*group)));
+        let need = |group| RequiredData { generation: self.store(group).generation(), index: self.progress(group).0 };
+        let needs: Vec<RequiredData> = missing.map(need).collect();
         !needs.is_empty()
-            && find(self.engine().env(), aside, options, &needs, Losses::Refused).is_ok_and(|found| found.is_some())
+            && find(self.engine().env(), quarantine, options, &needs, Losses::Refused)
+                .is_ok_and(|found| found.is_some())
     }
 }

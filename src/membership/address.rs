@@ -24,17 +24,17 @@ impl ListedNode {
     /// Parses a server address.
     pub fn parse(text: &str) -> Result<ListedNode, Failure> {
         let (address, link_port) = text.split_once('@').map_or((text, None), |(address, port)| (address, Some(port)));
-        let no_address =
+        let invalid_address =
             || failure!("{text} is not a valid address; expected a list such as db1:6379,db2:6379,db3:6379");
-        let (host, port) = host_and_port(address).ok_or_else(no_address)?;
+        let (host, port) = host_and_port(address).ok_or_else(invalid_address)?;
         let link_port = match link_port {
             Some(link_port) => link_port.parse().ok(),
             None => port.checked_add(PORT_OFFSET),
         };
         let Some(link_port) = link_port.filter(|link_port| port != 0 && *link_port != 0 && *link_port != port) else {
-            let most = u16::MAX - PORT_OFFSET;
+            let max_port = u16::MAX - PORT_OFFSET;
             return Err(failure!(
-                "{text}: the cluster bus uses the port + {PORT_OFFSET}; use a port from 1 to {most}, or \
+                "{text}: the cluster bus uses the port + {PORT_OFFSET}; use a port from 1 to {max_port}, or \
                  HOST:PORT@PORT_FOR_NODES"
             ));
         };
@@ -64,7 +64,7 @@ impl ListedNode {
     /// Replaces an unspecified address with `ip`, the address from which the node connected.
     #[cfg(target_os = "linux")]
     pub fn seen_at(self, ip: IpAddr) -> ListedNode {
-        match self.ip().is_some_and(|own| own.is_unspecified()) {
+        match self.ip().is_some_and(|listed| listed.is_unspecified()) {
             true => ListedNode { host: ip.to_canonical().to_string(), ..self },
             false => self,
         }
@@ -93,23 +93,23 @@ impl std::fmt::Display for ListedNode {
 
 fn host_and_port(address: &str) -> Option<(String, u16)> {
     let (host, port) = address.rsplit_once(':')?;
-    let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-    let host = match bare.unwrap_or(host).parse::<IpAddr>() {
-        Ok(ip) if ip.is_ipv6() == bare.is_some() => ip.to_string(),
-        Err(_) if bare.is_none() && is_name(host) => host.to_ascii_lowercase(),
+    let unbracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+    let host = match unbracketed.unwrap_or(host).parse::<IpAddr>() {
+        Ok(ip) if ip.is_ipv6() == unbracketed.is_some() => ip.to_string(),
+        Err(_) if unbracketed.is_none() && is_host_name(host) => host.to_ascii_lowercase(),
         _ => return None,
     };
     Some((host, port.parse().ok()?))
 }
 
 /// Returns whether `host` looks like a valid host name.
-fn is_name(host: &str) -> bool {
+fn is_host_name(host: &str) -> bool {
     const BYTES_MAX: usize = 253;
-    let is_known = |c: char| c.is_ascii_alphanumeric() || ['-', '_', '.'].contains(&c);
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || ['-', '_', '.'].contains(&c);
     // Require a letter in the last label, so that a malformed IPv4 address is not mistaken for a name.
     let has_letter =
         host.trim_end_matches('.').rsplit('.').next().is_some_and(|last| last.contains(char::is_alphabetic));
-    host.len() <= BYTES_MAX && host.chars().all(is_known) && has_letter && !host.starts_with(['.', '-'])
+    host.len() <= BYTES_MAX && host.chars().all(is_allowed) && has_letter && !host.starts_with(['.', '-'])
 }
 
 /// Parses a list of server addresses.

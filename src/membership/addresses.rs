@@ -27,7 +27,7 @@ use crate::runtime::tasks::{resolve, run_blocking, sleep};
 
 const HERE: &str = "here";
 /// Delay between searches for missing nodes.
-const PAUSE: Duration = Duration::from_secs(2);
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The contents of the `PLACE` file: the node list, and whether this node's address was local.
 pub struct NodeAddresses {
@@ -39,10 +39,13 @@ impl NodeAddresses {
     /// Returns the addresses for a node that has just joined and has no file yet. An IP address that is not on the
     /// initial list is assumed to be local.
     pub(crate) fn after_joining(program: Program, admission: Admission) -> NodeAddresses {
-        let own = admission.nodes.iter().find(|(node, ..)| *node == admission.own);
-        let own = own.and_then(|(_, address, _)| program.address(address).ok());
-        let first = program.list(&admission.list).unwrap_or_default();
-        NodeAddresses { was_here: own.is_some_and(|own| own.ip().is_some() && !first.contains(&own)), admission }
+        let local = admission.nodes.iter().find(|(node, ..)| *node == admission.own);
+        let local = local.and_then(|(_, address, _)| program.address(address).ok());
+        let initial_nodes = program.list(&admission.list).unwrap_or_default();
+        NodeAddresses {
+            was_here: local.is_some_and(|local| local.ip().is_some() && !initial_nodes.contains(&local)),
+            admission,
+        }
     }
 
     /// Reads the `PLACE` file from `dir`, if it exists.
@@ -61,8 +64,8 @@ impl NodeAddresses {
     /// Fails if an address is malformed.
     pub fn members(&self, settings: &dyn NodeSettings) -> Result<NodeList, Failure> {
         let members = NodeList::joined(settings.program(), &self.admission)?;
-        let own = members.address(members.own).ok_or("the directory does not list this node")?;
-        let moved = if settings.is_here(own) { None } else { settings.new_address(self, own)? };
+        let local = members.address(members.own).ok_or("the directory does not list this node")?;
+        let moved = if settings.is_here(local) { None } else { settings.new_address(self, local)? };
         Ok(moved.map_or_else(|| members.clone(), |moved| members.with_address(members.own, moved)))
     }
 }
@@ -72,13 +75,13 @@ impl<P: Platform> Membership<P> {
     pub(crate) fn store_addresses(&self, settings: &dyn NodeSettings, written: &mut String) {
         let members = self.links.members();
         let cluster = self.links.cluster();
-        let own = members.node(self.number);
-        let is_here = own.ip().is_some_and(|ip| ip.is_unspecified()) || settings.is_here(own);
+        let local = members.node(self.number);
+        let is_here = local.ip().is_some_and(|ip| ip.is_unspecified()) || settings.is_here(local);
         let text = members.admission(self.number, cluster).text() + if is_here { HERE } else { "" };
         if cluster != 0 && text != *written {
             match run_blocking::<P, _>(|| self.dir.write(NodeFile::Addresses, &text)) {
                 Ok(()) => *written = text,
-                Err(why) => self.links.warn(why),
+                Err(error) => self.links.warn(error),
             }
         }
     }
@@ -87,7 +90,7 @@ impl<P: Platform> Membership<P> {
     pub(crate) async fn seek_nodes(self: Arc<Self>, settings: Arc<dyn NodeSettings>) {
         let contacts = settings.contacts().unwrap_or_default();
         loop {
-            sleep::<P>(PAUSE).await;
+            sleep::<P>(PROBE_INTERVAL).await;
             for contact in &contacts {
                 let members = self.links.members();
                 if members.others().all(|node| self.links.is_up(node)) {

@@ -39,16 +39,16 @@ use crate::runtime::Platform;
 use crate::runtime::tasks::{Instant, run_blocking, sleep};
 
 /// How long a request waits for a leader to be elected.
-const ELECTIONS_TIME: Duration = Duration::from_secs(6);
+const ELECTION_WAIT_TIMEOUT: Duration = Duration::from_secs(6);
 /// How long a reply waits for this node to apply the change.
-const FOLLOW_TIME: Duration = Duration::from_secs(5);
+const LOCAL_APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a reply waits for connected nodes without leases to apply the change.
-const OTHERS_TIME: Duration = Duration::from_secs(1);
+const PEER_APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a newly admitted node has to connect before another node may take over its address.
-const FIRST_CONTACT_MS: u64 = 3000;
+const JOIN_GRACE_PERIOD_MS: u64 = 3000;
 /// Delay between attempts.
-const PAUSE: Duration = Duration::from_millis(20);
-const NOT_UNDERSTOOD: &str = "unrecognized request";
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+const UNRECOGNIZED_REQUEST: &str = "unrecognized request";
 /// The rejection message for a change that is based on a stale revision.
 pub const CONFLICT: &str = "another node has made a change meanwhile";
 /// The rejection message for a request that some node does not support yet.
@@ -68,7 +68,7 @@ pub enum Unchanged {
 
 impl Unchanged {
     pub fn not_understood() -> Unchanged {
-        Unchanged::Refused(NOT_UNDERSTOOD.to_owned())
+        Unchanged::Refused(UNRECOGNIZED_REQUEST.to_owned())
     }
 }
 
@@ -100,18 +100,18 @@ pub enum Unanswered {
 
 impl<P: Platform> Membership<P> {
     /// Changes the metadata if this node leads the meta group, and waits for the commit. `change` may add other writes
-    /// to the batch. `asked` is the request's arrival time, or `None` for a planner step.
+    /// to the batch. `received_at` is the request's arrival time, or `None` for a planner step.
     pub async fn change_metadata<R>(
         &self,
-        asked: Option<Instant<P>>,
+        received_at: Option<Instant<P>>,
         change: impl FnOnce(&mut ClusterMetadata, &mut WriteBatch) -> Result<R, Unchanged>,
     ) -> Result<Changed<R>, Unchanged> {
-        let _alone = self.reconciler.changing.lock().await;
+        let _guard = self.reconciler.changing.lock().await;
         let group = self.meta_group();
         let (lead, _pin) = self.node.pin_lead(group).ok_or(Unchanged::NotLeader)?;
         // Confirm leadership first, so that the store holds only committed state and a leader without a quorum writes
         // nothing.
-        if asked.is_some() && !self.is_confirmed(group, lead).await {
+        if received_at.is_some() && !self.is_confirmed(group, lead).await {
             return Err(Unchanged::NotLeader);
         }
 
@@ -125,7 +125,7 @@ impl<P: Platform> Membership<P> {
         let mut writes = WriteBatch::new();
         let result = change(&mut after, &mut writes)?;
         for (node, _) in before.present().filter(|(node, _)| !after.has(*node)) {
-            self.check_removable(&after, node, asked.unwrap_or_else(Instant::<P>::now))?;
+            self.check_removable(&after, node, received_at.unwrap_or_else(Instant::<P>::now))?;
         }
 
         if after != before {
@@ -141,14 +141,19 @@ impl<P: Platform> Membership<P> {
         Ok(Changed { result, metadata: after, lead })
     }
 
-    /// Checks that every group on `node` can work without it, using only reports received since `asked`.
-    fn check_removable(&self, metadata: &ClusterMetadata, node: NodeId, asked: Instant<P>) -> Result<(), Unchanged> {
-        let answers = |voter: NodeId| voter == self.number || self.links.has_reported_since(voter, asked);
+    /// Checks that every group on `node` can work without it, using only reports received since `received_at`.
+    fn check_removable(
+        &self,
+        metadata: &ClusterMetadata,
+        node: NodeId,
+        received_at: Instant<P>,
+    ) -> Result<(), Unchanged> {
+        let answers = |voter: NodeId| voter == self.number || self.links.has_reported_since(voter, received_at);
         let has_majority = |voters: &Vec<NodeId>| {
             voters.is_empty()
                 || voters.iter().filter(|voter| metadata.has(**voter) && answers(**voter)).count() > voters.len() / 2
         };
-        let works = |group: usize| {
+        let has_quorum = |group: usize| {
             planted!(P::current(), "cluster_forget_trusts_leader" => return self.is_led(group));
             let leader = self.reached_leader(group).filter(|leader| answers(*leader));
             leader
@@ -156,10 +161,10 @@ impl<P: Platform> Membership<P> {
                 .is_some_and(|sets| sets.iter().all(has_majority))
         };
 
-        let kept = (0..metadata.groups.len()).filter(|group| metadata.groups[*group].kept_by(node).is_some());
-        let needing: Vec<usize> = kept.filter(|group| !works(*group)).collect();
-        let groups = match needing.iter().filter(|group| **group != metadata.meta_group()).count() {
-            _ if needing.is_empty() => return Ok(()),
+        let hosted = (0..metadata.groups.len()).filter(|group| metadata.groups[*group].kept_by(node).is_some());
+        let without_quorum: Vec<usize> = hosted.filter(|group| !has_quorum(*group)).collect();
+        let groups = match without_quorum.iter().filter(|group| **group != metadata.meta_group()).count() {
+            _ if without_quorum.is_empty() => return Ok(()),
             0 => "the metadata group has".to_owned(),
             count => format!("{count} slot groups have"),
         };
@@ -192,11 +197,11 @@ impl<P: Platform> Membership<P> {
     }
 
     /// Admits a server to the cluster and returns the contents of its `MEMBER` file.
-    async fn admit(&self, request: &[u8], asked: Instant<P>) -> Result<Vec<u8>, Unchanged> {
+    async fn admit(&self, request: &[u8], received_at: Instant<P>) -> Result<Vec<u8>, Unchanged> {
         let (token, address) =
             read_application(self.links.members().program, request).ok_or_else(Unchanged::not_understood)?;
         let candidate = Candidate { token, name: random_name::<P>(), address: address.to_string() };
-        let joined = self.change_metadata(Some(asked), |metadata, _| {
+        let joined = self.change_metadata(Some(received_at), |metadata, _| {
             self.note_addresses(metadata);
             // The previous node at this address may have only just exited, so wait instead of rejecting.
             let is_taken = metadata.present().any(|(_, member)| member.address == candidate.address);
@@ -205,7 +210,7 @@ impl<P: Platform> Membership<P> {
             // just joined.
             let now_ms = self.now_ms();
             let nodes = metadata.nodes.clone();
-            let is_settled = |node| now_ms.abs_diff(nodes[&node].since_ms) >= FIRST_CONTACT_MS;
+            let is_settled = |node| now_ms.abs_diff(nodes[&node].since_ms) >= JOIN_GRACE_PERIOD_MS;
             metadata.join(candidate, now_ms, |node| is_settled(node) && self.is_dead(node)).map_err(refusal)
         });
         let Changed { result: own, metadata, .. } = joined.await?;
@@ -232,15 +237,16 @@ impl<P: Platform> Membership<P> {
     }
 
     /// Executes a request if this node leads the meta group, and returns the reply payload.
-    async fn carry_out(&self, kind: RequestKind, data: &[u8], asked: Instant<P>) -> Result<Vec<u8>, Unchanged> {
+    async fn carry_out(&self, kind: RequestKind, data: &[u8], received_at: Instant<P>) -> Result<Vec<u8>, Unchanged> {
         let revision = match kind {
-            RequestKind::Join => return self.admit(data, asked).await,
+            RequestKind::Join => return self.admit(data, received_at).await,
             RequestKind::Forget => {
-                let changed = self.change_metadata(Some(asked), |metadata, _| self.remove(metadata, data)).await?;
+                let changed =
+                    self.change_metadata(Some(received_at), |metadata, _| self.remove(metadata, data)).await?;
                 P::current().reached("server.node_forgotten");
                 changed.metadata.revision
             }
-            _ => self.service().ok_or(Unchanged::NotLeader)?.carry_out(kind, data, asked).await?,
+            _ => self.service().ok_or(Unchanged::NotLeader)?.carry_out(kind, data, received_at).await?,
         };
         let mut reply = Vec::new();
         put_u64(&mut reply, revision);
@@ -258,17 +264,19 @@ impl<P: Platform> Membership<P> {
         }
     }
 
-    /// Sends a request along one route. Returns `None` if no leader decided it, and sets `is_open` if it may still take
-    /// effect. `connection` is kept for reuse.
+    /// Sends a request along one route. Returns `None` if no leader decided it, and sets `in_doubt` if it may still
+    /// take effect. `connection` is kept for reuse.
     pub async fn ask_once(
         &self,
-        way: Way,
+        route: Way,
         kind: RequestKind,
         data: &[u8],
         connection: &mut Option<(NodeId, Requester<P>)>,
-        is_open: &mut bool,
+        in_doubt: &mut bool,
     ) -> Option<Outcome> {
-        let (Way::To(node) | Way::Through(node)) = way else { return self.decide_here(kind, data, is_open).await };
+        let (Way::To(node) | Way::Through(node)) = route else {
+            return self.decide_locally(kind, data, in_doubt).await;
+        };
         let mut requester = match connection.take().filter(|(to, _)| *to == node) {
             Some((_, requester)) => requester,
             None => self.links.requester(node).await.ok()?,
@@ -276,7 +284,7 @@ impl<P: Platform> Membership<P> {
         let relayed = encode_request(kind, data);
         let is_legacy_peer = requester.other.greeting.speaks < VERSION_WITH_GOSSIP;
         let (kind, data) = match kind {
-            _ if way == Way::Through(node) => (RequestKind::Relay, &relayed[..]),
+            _ if route == Way::Through(node) => (RequestKind::Relay, &relayed[..]),
             // Older peers have no leases, but an empty user update also returns the confirmed revision.
             RequestKind::Lease if is_legacy_peer => (RequestKind::Users, &[][..]),
             RequestKind::Together if is_legacy_peer => return Some(Outcome::Refused(NOT_UPGRADED.to_owned())),
@@ -285,22 +293,24 @@ impl<P: Platform> Membership<P> {
         let outcome = requester.ask(kind, data).await.ok();
         *connection = outcome.is_some().then_some((node, requester));
         let decided = outcome.filter(|outcome| !matches!(outcome, Outcome::Elsewhere(_)));
-        *is_open |= decided.is_none();
+        *in_doubt |= decided.is_none();
         decided
     }
 
     /// Like [`ask_once`](Self::ask_once), but handles the request locally. Retries while a pending election could still
     /// let it succeed.
-    async fn decide_here(&self, kind: RequestKind, data: &[u8], is_open: &mut bool) -> Option<Outcome> {
-        let asked = Instant::<P>::now();
+    async fn decide_locally(&self, kind: RequestKind, data: &[u8], in_doubt: &mut bool) -> Option<Outcome> {
+        let received_at = Instant::<P>::now();
         loop {
-            match self.carry_out(kind, data, asked).await {
+            match self.carry_out(kind, data, received_at).await {
                 Ok(reply) => return Some(Outcome::Done(reply.into())),
-                Err(Unchanged::Waits(_)) if asked.elapsed() < ELECTIONS_TIME => sleep::<P>(PAUSE).await,
-                Err(Unchanged::Refused(why) | Unchanged::Waits(why)) => return Some(Outcome::Refused(why)),
+                Err(Unchanged::Waits(_)) if received_at.elapsed() < ELECTION_WAIT_TIMEOUT => {
+                    sleep::<P>(RETRY_DELAY).await
+                }
+                Err(Unchanged::Refused(reason) | Unchanged::Waits(reason)) => return Some(Outcome::Refused(reason)),
                 Err(Unchanged::NotLeader) => return None,
                 Err(Unchanged::Unknown) => {
-                    *is_open = true;
+                    *in_doubt = true;
                     return None;
                 }
             }
@@ -308,27 +318,27 @@ impl<P: Platform> Membership<P> {
     }
 
     /// Retries a request until a leader decides it or the wait for an election times out.
-    async fn decide(&self, kind: RequestKind, data: &[u8], is_open: &mut bool) -> Option<Outcome> {
-        let until = Instant::<P>::now() + ELECTIONS_TIME;
+    async fn decide(&self, kind: RequestKind, data: &[u8], in_doubt: &mut bool) -> Option<Outcome> {
+        let deadline = Instant::<P>::now() + ELECTION_WAIT_TIMEOUT;
         loop {
-            if let Some(way) = self.way_to_meta_leader() {
+            if let Some(route) = self.way_to_meta_leader() {
                 P::current().reached("server.asking_leader");
-                if let Some(outcome) = self.ask_once(way, kind, data, &mut None, is_open).await {
+                if let Some(outcome) = self.ask_once(route, kind, data, &mut None, in_doubt).await {
                     return Some(outcome);
                 }
             }
-            if Instant::<P>::now() >= until || self.node.has_ended() || self.links.dismissal().is_some() {
+            if Instant::<P>::now() >= deadline || self.node.has_ended() || self.links.dismissal().is_some() {
                 return None;
             }
-            sleep::<P>(PAUSE).await;
+            sleep::<P>(RETRY_DELAY).await;
         }
     }
 
     /// Forwards another node's request to the leader, if it is reachable.
     async fn relay(&self, request: &[u8]) -> Option<Outcome> {
-        let way = self.way_to_meta_leader().filter(|way| !matches!(way, Way::Through(_)))?;
+        let route = self.way_to_meta_leader().filter(|route| !matches!(route, Way::Through(_)))?;
         let (kind, data) = decode_request(request)?;
-        self.ask_once(way, kind, data, &mut None, &mut false).await
+        self.ask_once(route, kind, data, &mut None, &mut false).await
     }
 
     /// Handles a request from another node. A server outside the cluster has ID 0 and may only ask to join. A server
@@ -355,7 +365,7 @@ impl<P: Platform> Membership<P> {
                 },
                 RequestKind::Metadata => run_blocking::<P, _>(|| cluster.copy_of_metadata(&data)),
                 RequestKind::Relay => cluster.relay(&data).await,
-                _ => cluster.decide_here(kind, &data, &mut false).await,
+                _ => cluster.decide_locally(kind, &data, &mut false).await,
             };
 
             // Sending fails only if the connection has closed.
@@ -363,9 +373,9 @@ impl<P: Platform> Membership<P> {
         });
     }
 
-    /// Requests a metadata change from the leader and waits until this node has applied it. Sets `is_open` if a failed
+    /// Requests a metadata change from the leader and waits until this node has applied it. Sets `in_doubt` if a failed
     /// attempt may still have taken effect.
-    pub async fn request_change(&self, kind: RequestKind, data: &[u8], is_open: &mut bool) -> Result<(), Unanswered> {
+    pub async fn request_change(&self, kind: RequestKind, data: &[u8], in_doubt: &mut bool) -> Result<(), Unanswered> {
         let mut was_sent = false;
         let outcome = self.decide(kind, data, &mut was_sent).await;
         planted!(P::current(), "cluster_open_outcome_refused" => was_sent = false);
@@ -373,35 +383,36 @@ impl<P: Platform> Membership<P> {
             self.await_revision(get_u64(reply, 0).unwrap_or(0)).await;
         }
 
-        *is_open |= was_sent && !data.is_empty();
+        *in_doubt |= was_sent && !data.is_empty();
         // A rejection does not prove that an earlier attempt failed. Conflicts are still reported, because the caller
-        // retries them with the same `is_open` flag.
-        let may_refuse = !*is_open;
+        // retries them with the same `in_doubt` flag.
+        let may_refuse = !*in_doubt;
         planted!(P::current(), "cluster_last_attempt_refuses" => let may_refuse = true);
         match outcome {
             Some(Outcome::Done(_)) => Ok(()),
-            Some(Outcome::Refused(why)) if may_refuse || why == CONFLICT => Err(Unanswered::Refused(why)),
-            _ if *is_open => Err(Unanswered::Unknown),
+            Some(Outcome::Refused(reason)) if may_refuse || reason == CONFLICT => Err(Unanswered::Refused(reason)),
+            _ if *in_doubt => Err(Unanswered::Unknown),
             _ => Err(Unanswered::NoLeader),
         }
     }
 
     /// Waits, with a timeout, until this node and its connected peers have applied `revision`.
     async fn await_revision(&self, revision: u64) {
-        let is_late = |node| self.links.is_up(node) && self.links.status(node).is_some_and(|of| of.roster < revision);
-        let began = Instant::<P>::now();
-        while self.known_revision() < revision && began.elapsed() < FOLLOW_TIME
-            || self.links.members().others().any(is_late) && began.elapsed() < OTHERS_TIME
+        let is_lagging =
+            |node| self.links.is_up(node) && self.links.status(node).is_some_and(|status| status.roster < revision);
+        let started = Instant::<P>::now();
+        while self.known_revision() < revision && started.elapsed() < LOCAL_APPLY_TIMEOUT
+            || self.links.members().others().any(is_lagging) && started.elapsed() < PEER_APPLY_TIMEOUT
         {
-            sleep::<P>(PAUSE).await;
+            sleep::<P>(RETRY_DELAY).await;
         }
     }
 
     /// Returns whether this node is draining or has been removed.
     pub fn is_leaving(&self) -> bool {
-        let own =
+        let local_state =
             self.known_metadata().and_then(|metadata| metadata.nodes.get(&self.number).map(|member| member.standing));
-        own.is_some_and(|state| state != NodeState::Active)
+        local_state.is_some_and(|state| state != NodeState::Active)
     }
 }
 

@@ -19,8 +19,8 @@ macro_rules! failure {
 
 impl Failure {
     /// Prefixes the message with the setting, file or line that caused it.
-    pub fn about(self, thing: impl fmt::Display) -> Failure {
-        Failure(format!("{thing}: {self}"))
+    pub fn about(self, context: impl fmt::Display) -> Failure {
+        Failure(format!("{context}: {self}"))
     }
 }
 

@@ -53,7 +53,7 @@ use crate::{failure, planted};
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait for each contact when probing for an existing cluster.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Returns the node list of the single-node cluster bootstrapped in this directory, if any.
 pub fn founder<P: Platform>(dir: &NodeDir<P>) -> Result<Option<NodeList>, Failure> {
@@ -128,11 +128,11 @@ impl<'g, P: Platform> Applicant<'g, P> {
         }
     }
 
-    /// Joins the configured cluster, if it exists. `met` is a node that is already known to be a member.
-    pub(super) async fn apply(&self, met: Option<ListedNode>) -> Result<Option<Admission>, Failure> {
-        let must_join = met.is_some();
+    /// Joins the configured cluster, if it exists. If `known_member` is given, the cluster is known to exist.
+    pub(super) async fn apply(&self, known_member: Option<ListedNode>) -> Result<Option<Admission>, Failure> {
+        let must_join = known_member.is_some();
         let names = self.settings.program().names();
-        let mut contacts: Vec<ListedNode> = met.into_iter().chain(self.settings.contacts()?).collect();
+        let mut contacts: Vec<ListedNode> = known_member.into_iter().chain(self.settings.contacts()?).collect();
         let refusal = match self.find_own().await {
             Ok(Some(members)) => {
                 self.settings.check_reach(&members)?;
@@ -193,21 +193,21 @@ impl<'g, P: Platform> Applicant<'g, P> {
     /// Returns the local IP address used to reach another machine.
     async fn local_ip(&self, seed: &ListedNode) -> Result<IpAddr, Failure> {
         let network = Sockets::<P>::default();
-        let reach = async || {
+        let try_connect = async || {
             let found = network.look_up(&seed.host, seed.link_port).await?;
             let address = found.into_iter().next().ok_or(std::io::ErrorKind::NotFound)?;
             // A dead machine never answers, and its name may soon resolve to a new one.
             P::Runtime::local_address(&timeout::<P, _>(HELLO_TIME, network.connect(address)).await??)
         };
 
-        let until = Instant::<P>::now() + JOIN_TIMEOUT;
+        let deadline = Instant::<P>::now() + JOIN_TIMEOUT;
         loop {
-            match reach().await {
+            match try_connect().await {
                 Ok(address) => return Ok(address.ip()),
-                Err(error) if Instant::<P>::now() > until => {
+                Err(error) if Instant::<P>::now() > deadline => {
                     return Err(failure!("cannot reach {seed}: {error}"));
                 }
-                Err(_) => sleep::<P>(PAUSE).await,
+                Err(_) => sleep::<P>(RETRY_DELAY).await,
             }
         }
     }
@@ -220,21 +220,21 @@ impl<'g, P: Platform> Applicant<'g, P> {
 
     /// Returns the cluster ID reported by `address` (0 if it has none), or `None` if it does not respond.
     pub(super) async fn cluster_at(&self, address: &ListedNode) -> Option<u64> {
-        self.hello_of(address).await.map(|other| other.greeting.cluster)
+        self.fetch_hello(address).await.map(|other| other.greeting.cluster)
     }
 
     /// Returns whether the node at `address` has a cluster or is recovering one from its data, or `None` if it does not
     /// respond.
     pub async fn has_data_at(&self, address: &ListedNode) -> Option<bool> {
-        self.hello_of(address).await.map(|other| other.greeting.cluster != 0 || other.replaces.is_some())
+        self.fetch_hello(address).await.map(|other| other.greeting.cluster != 0 || other.replaces.is_some())
     }
 
-    async fn hello_of(&self, address: &ListedNode) -> Option<Handshake> {
-        let asked = async {
+    async fn fetch_hello(&self, address: &ListedNode) -> Option<Handshake> {
+        let attempt = async {
             let (wire, _) = connect(&Sockets::<P>::default(), self.guard, address).await.ok()?;
             Some(Requester::<P>::greet(wire, &self.hello()).await.ok()?.other)
         };
-        timeout::<P, _>(SEARCH_TIMEOUT, asked).await.ok()?
+        timeout::<P, _>(SEARCH_TIMEOUT, attempt).await.ok()?
     }
 
     /// Returns the first of `contacts` that has metadata.
@@ -251,13 +251,13 @@ impl<'g, P: Platform> Applicant<'g, P> {
     /// cluster.
     async fn join(&self, own: &ListedNode, addresses: &[ListedNode]) -> Result<Option<Admission>, Failure> {
         let network = Sockets::<P>::default();
-        let until = Instant::<P>::now() + JOIN_TIMEOUT;
+        let deadline = Instant::<P>::now() + JOIN_TIMEOUT;
         let request = format!("{:016x} {own}", self.token);
         let mut last = String::new();
         let mut reported = String::new();
-        while Instant::<P>::now() < until {
+        while Instant::<P>::now() < deadline {
             for address in addresses {
-                let asked = async {
+                let attempt = async {
                     let (wire, _) = connect(&network, self.guard, address).await?;
                     let mut requester = Requester::<P>::greet(wire, &self.hello()).await?;
                     if let Some(why) = self.settings.program().program_mismatch(requester.other.hello.version) {
@@ -269,7 +269,7 @@ impl<'g, P: Platform> Applicant<'g, P> {
                     requester.ask(RequestKind::Join, request.as_bytes()).await.map(Some)
                 };
 
-                last = match asked.await {
+                last = match attempt.await {
                     Ok(None) => return Ok(None),
                     Ok(Some(Outcome::Done(text))) => {
                         let admission = std::str::from_utf8(&text).ok().and_then(Admission::parse);
@@ -285,7 +285,7 @@ impl<'g, P: Platform> Applicant<'g, P> {
                     reported.clone_from(&last);
                 }
             }
-            sleep::<P>(PAUSE).await;
+            sleep::<P>(RETRY_DELAY).await;
         }
         Err(failure!("{last}; gave up after {} s", JOIN_TIMEOUT.as_secs()))
     }
@@ -318,15 +318,15 @@ pub(super) fn admission<P: Platform>(
     passwords: impl FnOnce() -> Result<Passwords, Failure>,
     stopping: &Latch,
 ) -> Result<Option<Admission>, Failure> {
-    let met = dir.read(NodeFile::Replaced, |text| settings.program().address(text.trim()).ok())?;
-    let is_replaced = met.is_some();
+    let known_member = dir.read(NodeFile::Replaced, |text| settings.program().address(text.trim()).ok())?;
+    let is_replaced = known_member.is_some();
     if is_replaced {
         dir.clear(&[NodeFile::Replaced])?;
     } else if dir.has_cluster() {
         return Admission::read(dir);
     }
 
-    let admitted = unless_stopped::<P, _>(stopping, Applicant::new(settings, guard, passwords()?).apply(met))?;
+    let admitted = unless_stopped::<P, _>(stopping, Applicant::new(settings, guard, passwords()?).apply(known_member))?;
     if let Some(admission) = &admitted {
         admission.write(dir)?;
     }
@@ -372,7 +372,7 @@ mod tests {
     use crate::env::{Env, StdEnv, write_file_atomic};
 
     #[test]
-    fn the_addresses_of_a_node_are_kept() {
+    fn member_file_round_trips() {
         let temporary = tempfile::tempdir().unwrap();
         let dir = NodeDir::<StdEnv>::new(temporary.path());
         assert_eq!(Admission::read(&dir), Ok(None));

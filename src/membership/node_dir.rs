@@ -49,19 +49,19 @@ pub enum NodeFile {
 /// The checksummed files, which identify this node and its peers.
 pub const CHECKED: [NodeFile; 4] =
     [NodeFile::Member, NodeFile::Addresses, NodeFile::Identities, NodeFile::Incarnations];
-const CHECK: &str = "+65536 ";
+const CHECKSUM_PREFIX: &str = "+65536 ";
 
-fn check_line(content: &[u8]) -> String {
-    format!("{CHECK}{:016x}\n", hash64(content, 0))
+fn checksum_line(content: &[u8]) -> String {
+    format!("{CHECKSUM_PREFIX}{:016x}\n", hash64(content, 0))
 }
 
 /// Verifies and strips the checksum line, if present. Returns `None` on a mismatch or invalid UTF-8.
 pub(super) fn checked_text(bytes: &[u8]) -> Option<&str> {
     let text = str::from_utf8(bytes).ok()?;
-    if !text.starts_with(CHECK) {
+    if !text.starts_with(CHECKSUM_PREFIX) {
         return Some(text);
     }
-    text.strip_prefix(&check_line(text.split_once('\n')?.1.as_bytes()))
+    text.strip_prefix(&checksum_line(text.split_once('\n')?.1.as_bytes()))
 }
 
 impl NodeFile {
@@ -145,7 +145,7 @@ impl<P: Platform> NodeDir<P> {
 
     pub fn write(&self, file: NodeFile, bytes: impl AsRef<[u8]>) -> Result<(), Failure> {
         let path = self.path(file);
-        let check = if CHECKED.contains(&file) { check_line(bytes.as_ref()) } else { String::new() };
+        let check = if CHECKED.contains(&file) { checksum_line(bytes.as_ref()) } else { String::new() };
         write_file_atomic(P::current().disk(), &path, &[check.as_bytes(), bytes.as_ref()].concat())
             .map_err(|error| failure!("cannot write {}: {error}", path.display()))
     }

@@ -49,12 +49,12 @@ use crate::runtime::tasks::{run_blocking, sleep, timeout};
 /// The setting for how many seconds a node may be unresponsive before its replicas are rebuilt elsewhere.
 const REPLACE_AFTER: &str = "cluster-replace-after";
 /// Polling interval while a change is expected, and the maximum interval otherwise.
-const STEP: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 /// How often to measure disk usage and rerun the planner, even if nothing has changed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a node waits for a metadata revision that a peer has before fetching it.
-const LAG_TIME: Duration = Duration::from_millis(400);
+const FETCH_DELAY: Duration = Duration::from_millis(400);
 
 /// Per-node reconciler state.
 #[derive(Default)]
@@ -77,7 +77,7 @@ pub(super) struct Reconciler<P: Platform> {
     /// For each group, the revision at which its target membership last changed.
     targets_at: Mutex<P, BTreeMap<GroupId, u64>>,
     /// The unresponsive nodes, and when each stopped responding.
-    silent: Mutex<P, BTreeMap<NodeId, Mono>>,
+    unresponsive: Mutex<P, BTreeMap<NodeId, Mono>>,
     /// This node's data size and free disk space, in bytes.
     disk: Mutex<P, (u64, u64)>,
 }
@@ -122,11 +122,13 @@ impl<P: Platform> Membership<P> {
     pub(crate) fn with_state(&self, status: Status) -> Status {
         // Pass the target memberships to the groups before reporting their revision.
         let revision = self.revision();
-        let is_whole = |node: &NodeId| self.answers(*node) && self.state_of(*node).is_none_or(|state| state.is_ready());
-        let whole: Vec<NodeId> = self.links.members().all().filter(is_whole).collect();
+        let is_healthy =
+            |node: &NodeId| self.answers(*node) && self.state_of(*node).is_none_or(|state| state.is_ready());
+        let healthy: Vec<NodeId> = self.links.members().all().filter(is_healthy).collect();
         let led = |group| {
             let term = self.node.lead(group)?.0;
-            let copies = self.node.members(group).voters().filter(|voter| whole.contains(&voter.node())).count() as u8;
+            let copies =
+                self.node.members(group).voters().filter(|voter| healthy.contains(&voter.node())).count() as u8;
             Some(LedGroup { group: GroupId::at(group), term, is_settled: self.node.settled(group), copies })
         };
         let (used_bytes, free_bytes) = *self.reconciler.disk.lock();
@@ -138,7 +140,7 @@ impl<P: Platform> Membership<P> {
     pub async fn reconcile(self: Arc<Self>) {
         let mut check_at = P::current().now();
         let mut addresses = String::new();
-        let mut placed = None;
+        let mut last_members = None;
         while let Some(service) = self.service()
             && !self.node.has_ended()
         {
@@ -160,7 +162,8 @@ impl<P: Platform> Membership<P> {
                 self.links.clocks.follow_own(Reading::now::<P>());
             }
 
-            let has_moved = placed.replace(members.clone()).is_none_or(|placed| !Arc::ptr_eq(&placed, &members));
+            let has_moved =
+                last_members.replace(members.clone()).is_none_or(|last_members| !Arc::ptr_eq(&last_members, &members));
             if is_check_due || has_moved {
                 self.store_addresses(&*service.settings(), &mut addresses);
             }
@@ -179,15 +182,15 @@ impl<P: Platform> Membership<P> {
     /// Sleeps until the next step is due.
     async fn pause(&self) {
         let is_settled = || {
-            let is_read = self.reconciler.read_at.load(Ordering::Relaxed) == self.node.progress(self.meta_group()).1;
-            is_read && self.is_complete() && self.links.members().others().all(|node| self.links.is_up(node))
+            let is_current = self.reconciler.read_at.load(Ordering::Relaxed) == self.node.progress(self.meta_group()).1;
+            is_current && self.is_complete() && self.links.members().others().all(|node| self.links.is_up(node))
         };
         // Single-group clusters keep the short interval, because their nodes compare the applied indexes that each step
         // announces.
         if self.groups() > 1 && is_settled() {
             let _ = timeout::<P, _>(IDLE_INTERVAL, self.changes.until(|| !is_settled())).await;
         } else {
-            sleep::<P>(STEP).await;
+            sleep::<P>(POLL_INTERVAL).await;
         }
     }
 
@@ -205,11 +208,12 @@ impl<P: Platform> Membership<P> {
         if self.node.has_begun(group) {
             return;
         }
-        let is_known = self.links.members().others().all(|node| self.links.version(node) >= VERSION_WITH_REQUESTS);
+        let all_support_metadata =
+            self.links.members().others().all(|node| self.links.version(node) >= VERSION_WITH_REQUESTS);
         let is_serving = || self.reports().values().any(|status| !status.leads.is_empty());
         let may_begin =
-            |recovering: BTreeSet<GroupId>| recovering.iter().all(|of| of.index() == group) || !is_serving();
-        if self.links.cluster() != 0 || is_known && self.recovering_anywhere().is_some_and(may_begin) {
+            |recovering: BTreeSet<GroupId>| recovering.iter().all(|id| id.index() == group) || !is_serving();
+        if self.links.cluster() != 0 || all_support_metadata && self.recovering_anywhere().is_some_and(may_begin) {
             self.node.begin(group);
         }
     }
@@ -247,8 +251,8 @@ impl<P: Platform> Membership<P> {
         }
 
         let is_lost = |node| self.time_until_replaced(&metadata, node) == Some(Duration::ZERO);
-        let silent = metadata.present().filter(|(node, _)| !self.answers(*node));
-        self.node.follow_metadata_without(&metadata, &silent.map(|(node, _)| (node, is_lost(node))).collect());
+        let unresponsive = metadata.present().filter(|(node, _)| !self.answers(*node));
+        self.node.follow_metadata_without(&metadata, &unresponsive.map(|(node, _)| (node, is_lost(node))).collect());
         self.reconciler.revision.store(metadata.revision, Ordering::Release);
         Ok(())
     }
@@ -274,7 +278,7 @@ impl<P: Platform> Membership<P> {
     /// Adopts the nodes, settings, users and libraries of `metadata`, which is stored in `data`, unless a later
     /// revision is in effect. Blocks on disk I/O.
     fn adopt(&self, metadata: &Arc<ClusterMetadata>, data: &dyn Store) -> crate::Result<()> {
-        let _alone = self.reconciler.adopting.lock();
+        let _guard = self.reconciler.adopting.lock();
         let before = self.known_metadata();
         if before.as_ref().is_some_and(|before| before.revision >= metadata.revision) {
             return Ok(());
@@ -301,7 +305,7 @@ impl<P: Platform> Membership<P> {
         loop {
             let sources = self.links.members().others().filter(|node| self.links.version(*node) >= VERSION_WITH_GOSSIP);
             let latest = sources.filter_map(|node| Some((self.links.status(node)?.roster, node))).max();
-            sleep::<P>(LAG_TIME).await;
+            sleep::<P>(FETCH_DELAY).await;
             let Some((_, node)) = latest.filter(|(revision, _)| *revision > self.known_revision()) else { continue };
             planted!(P::current(), "cluster_newcomer_refused" => continue);
             if self.links.cluster() == 0 && self.node.is_new() {
@@ -373,17 +377,18 @@ impl<P: Platform> Membership<P> {
             |(node, Status { zone, used_bytes, free_bytes, .. })| (node, NodeReport { zone, used_bytes, free_bytes });
         let answering: BTreeMap<NodeId, NodeReport> = reports.into_iter().map(report).collect();
         let now = P::current().now();
-        let mut silent = self.reconciler.silent.lock();
-        let silent_now = metadata.present().filter(|(node, _)| !answering.contains_key(node));
-        *silent = silent_now.map(|(node, _)| (node, silent.get(&node).copied().unwrap_or(now))).collect();
+        let mut unresponsive = self.reconciler.unresponsive.lock();
+        let unresponsive_now = metadata.present().filter(|(node, _)| !answering.contains_key(node));
+        *unresponsive =
+            unresponsive_now.map(|(node, _)| (node, unresponsive.get(&node).copied().unwrap_or(now))).collect();
         let is_lost = |since: Mono| replace_after(metadata).is_some_and(|time| now.since(since) >= time);
-        let lost = silent.iter().filter(|(_, since)| is_lost(**since)).map(|(node, _)| *node).collect();
+        let lost = unresponsive.iter().filter(|(_, since)| is_lost(**since)).map(|(node, _)| *node).collect();
         Seen { now_ms: self.now_ms(), answering, lost, unsettled }
     }
 
     /// Returns the time until an unresponsive node's replicas are rebuilt elsewhere, or `None` if they never will be.
     pub fn time_until_replaced(&self, metadata: &ClusterMetadata, node: NodeId) -> Option<Duration> {
-        let since = *self.reconciler.silent.lock().get(&node)?;
+        let since = *self.reconciler.unresponsive.lock().get(&node)?;
         Some(replace_after(metadata)?.saturating_sub(P::current().now().since(since)))
     }
 
@@ -435,7 +440,7 @@ impl<P: Platform> Membership<P> {
     async fn bootstrap_metadata(&self) -> bool {
         let group = self.meta_group();
         let members = self.links.members();
-        let _alone = self.reconciler.changing.lock().await;
+        let _guard = self.reconciler.changing.lock().await;
         let Some(lead) = self.node.lead(group) else { return false };
 
         // Older nodes do not report recovery, but accept entries only after all peers have answered their recovery

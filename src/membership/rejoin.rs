@@ -95,7 +95,7 @@ fn contacts<P: Platform>(dir: &NodeDir<P>, settings: &dyn NodeSettings) -> Resul
 /// Joins the cluster as a new node and quarantines the old node's files. Blocks.
 pub(super) fn replace<P: Platform>(
     dir: &NodeDir<P>,
-    aside: &SetAside<P>,
+    quarantine: &SetAside<P>,
     finding: &str,
     settings: &Arc<dyn NodeSettings>,
     applicant: &Applicant<'_, P>,
@@ -106,8 +106,8 @@ pub(super) fn replace<P: Platform>(
     tracing::error!(reason = %why, "rejoining the cluster as a new node to repair the data directory");
     let apply = async {
         let contacts = contacts(dir, &**settings)?;
-        let met = applicant.find_cluster(&contacts).await.or(contacts.first()).ok_or("no other node is known")?;
-        applicant.apply(Some(met.clone())).await?.ok_or_else(|| "no cluster was found".into())
+        let contact = applicant.find_cluster(&contacts).await.or(contacts.first()).ok_or("no other node is known")?;
+        applicant.apply(Some(contact.clone())).await?.ok_or_else(|| "no cluster was found".into())
     };
     let admission = unless_stopped::<P, _>(stopping, apply).map_err(|refusal| {
         if why == finding {
@@ -124,7 +124,7 @@ pub(super) fn replace<P: Platform>(
 
     dir.write(NodeFile::Lost, format!("{PERMANENT_PREFIX}{why}"))?;
     drop(lock);
-    aside.move_all(|name| {
+    quarantine.move_all(|name| {
         [NodeFile::Lost.name(), NodeFile::Repairs.name(), RECOVERED].iter().all(|kept| name != *kept)
     })?;
     admission.write(dir)?;

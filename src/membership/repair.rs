@@ -38,20 +38,20 @@ use crate::runtime::Platform;
 use crate::runtime::tasks::{Latch, run_blocking, sleep};
 
 /// Delay between steps of a repair.
-const STEP: Duration = Duration::from_millis(200);
+const STEP_INTERVAL: Duration = Duration::from_millis(200);
 /// Minimum delay between finding corruption and discarding data, so that nodes corrupted together learn of each other.
-const GOSSIP_TIME: Duration = Duration::from_secs(3);
+const DISCARD_GRACE_PERIOD: Duration = Duration::from_secs(3);
 /// Retry delay after a resync runs out of space.
-const SPACE_PAUSE: Duration = Duration::from_secs(30);
+const NO_SPACE_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// Delay between discarding data and resyncing it, during which compactions free the space.
-const DISCARD_PAUSE: Duration = STEP.saturating_mul(5);
+const SPACE_RECLAIM_DELAY: Duration = STEP_INTERVAL.saturating_mul(5);
 /// Exponential backoff between attempts to open the quarantined files.
-const REOPEN_PAUSE_MIN: Duration = Duration::from_secs(2);
-const REOPEN_PAUSE_MAX: Duration = Duration::from_secs(60);
+const REOPEN_BACKOFF_MIN: Duration = Duration::from_secs(2);
+const REOPEN_BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// A resync counts as in progress for this long after its last chunk.
-const PART_TIME: Duration = Duration::from_secs(5);
+const CHUNK_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The state of a node's repairs.
+/// A node's repair state.
 pub(super) struct Repairs<P: Platform> {
     set_aside: SetAside<P>,
     /// Whether the quarantine holds this node's engine, as opposed to a previous node's whole directory.
@@ -64,14 +64,14 @@ pub(super) struct Repairs<P: Platform> {
 #[derive(Clone, Default)]
 pub(super) struct RepairState {
     /// The size of the quarantined files, if there are any.
-    set_aside_bytes: Option<u64>,
+    quarantined_bytes: Option<u64>,
     pub(super) history: RepairHistory,
     /// Number of repairs completed since startup.
     count: u64,
-    is_under_way: bool,
+    in_progress: bool,
     lacks_space: bool,
     /// Whether the next resync is being delayed because the disk is failing.
-    is_pausing: bool,
+    is_backing_off: bool,
     /// Number of groups that still need a resync, once the current repair has counted them.
     groups_left: Option<usize>,
     /// Snapshot bytes received before this repair and in total, and the time of the last chunk.
@@ -82,13 +82,13 @@ pub(super) struct RepairState {
 
 /// One repair, from the first detected corruption until all replicas are healthy.
 struct RepairRun {
-    began_at: Mono,
+    started_at: Mono,
     /// No resync starts before this time.
     resumes_at: Mono,
     /// The highest generation when the repair began. Corruption in a later one means that resynced data is affected.
     highest_generation: Generation,
     /// Whether the disk lacks space for a new copy alongside the corrupt data.
-    is_tight: bool,
+    is_low_on_space: bool,
     /// When to retry a resync that ran out of space.
     retries_at: Mono,
     /// Whether the corrupt files have been reread as a final check before discarding them.
@@ -97,25 +97,25 @@ struct RepairRun {
     has_replaced: bool,
     /// When to next try opening the quarantined files.
     reopen_at: Mono,
-    reopen_pause: Duration,
+    reopen_backoff: Duration,
 }
 
 impl<P: Platform> Repairs<P> {
-    /// Opens a node and returns it with its repair state. If it `has_copies` elsewhere, a corrupt engine is replaced
+    /// Opens a node and returns it with its repair state. If it `has_replicas` elsewhere, a corrupt engine is replaced
     /// with an empty one, and log corruption is recorded for the next startup.
     pub(super) fn open_node(
         dir: &NodeDir<P>,
         options: &Options,
-        has_copies: bool,
+        has_replicas: bool,
         stopping: &Latch,
         open: impl Fn() -> Result<Node<P>>,
     ) -> Result<(Node<P>, Repairs<P>)> {
         let env = P::current();
         let set_aside = SetAside::of(env.clone(), &dir.0, options);
-        let may_come_back = try_restore_quarantined(dir, &set_aside, options, Losses::Refused)?;
+        let may_restore = try_restore_quarantined(dir, &set_aside, options, Losses::Refused)?;
 
         if lossy_marker::is_lossy(&env, &dir.0) {
-            if has_copies {
+            if has_replicas {
                 move_engine(&set_aside, "`aidb repair` has dropped entries")?;
             } else {
                 lossy_marker::unmark(&env, &dir.0)?;
@@ -126,7 +126,7 @@ impl<P: Platform> Repairs<P> {
         let open_with_retries = || open_patiently(&env, || stopping.is_set(), &open);
         let mut opened = open_with_retries();
         if let Err(error) = &opened
-            && has_copies
+            && has_replicas
             && error.damaged_file().is_some()
             && !rejoin::is_log_corruption(dir, error)
         {
@@ -137,7 +137,7 @@ impl<P: Platform> Repairs<P> {
 
         // Record log corruption for the next startup.
         if let Err(error) = &opened
-            && has_copies
+            && has_replicas
             && rejoin::is_log_corruption(dir, error)
         {
             let recorded = dir.write(NodeFile::Lost, error.to_string());
@@ -147,20 +147,20 @@ impl<P: Platform> Repairs<P> {
 
         // A history that is missing or unreadable counts as empty.
         let history = dir.read(NodeFile::Repairs, parse_history).ok().flatten().unwrap_or_default();
-        let state = RepairState { set_aside_bytes: set_aside.bytes(), history, ..RepairState::default() };
-        let options = may_come_back.then(|| options.clone());
+        let state = RepairState { quarantined_bytes: set_aside.bytes(), history, ..RepairState::default() };
+        let options = may_restore.then(|| options.clone());
         let has_quarantined_engine =
-            state.set_aside_bytes.is_some() && set_aside.engines().is_ok_and(|engines| !engines.is_empty());
+            state.quarantined_bytes.is_some() && set_aside.engines().is_ok_and(|engines| !engines.is_empty());
         Ok((node, Repairs { set_aside, has_quarantined_engine, options, state: Mutex::<P, _>::new(state) }))
     }
 }
 
 /// Quarantines the engine's files and logs this along with the `cause`.
 fn move_engine<P: Platform>(set_aside: &SetAside<P>, cause: impl std::fmt::Display) -> Result<()> {
-    let place = set_aside.path();
+    let quarantine_dir = set_aside.path();
     tracing::error!(
         %cause,
-        path = %place.display(),
+        path = %quarantine_dir.display(),
         "quarantining the tables; the repair will resync from other nodes"
     );
     set_aside.move_engine()?;
@@ -183,14 +183,14 @@ pub(super) fn try_restore_quarantined<P: Platform>(
 ) -> Result<bool> {
     set_aside.finish_return()?;
 
-    let place = set_aside.path();
+    let quarantine_dir = set_aside.path();
     match restore_quarantined(&P::current(), &dir.0, set_aside, options, losses) {
         Ok(true) => {
-            tracing::warn!(path = %place.display(), "restored the quarantined tables, which are readable again")
+            tracing::warn!(path = %quarantine_dir.display(), "restored the quarantined tables, which are readable again")
         }
         Ok(false) => {}
         Err(error) => {
-            tracing::warn!(path = %place.display(), %error, "failed to restore the quarantined tables");
+            tracing::warn!(path = %quarantine_dir.display(), %error, "failed to restore the quarantined tables");
             // A partially restored engine must not be mistaken for a complete one.
             set_aside.finish_return()?;
             return Ok(error.damaged_file().is_some());
@@ -234,21 +234,21 @@ impl<P: Platform> Membership<P> {
         }
 
         let state = self.repairs.state.lock().clone();
-        let what = match self.node.engine().damage().first() {
+        let problem = match self.node.engine().damage().first() {
             Some(error) => error.to_string(),
-            None if state.set_aside_bytes.is_some() => {
+            None if state.quarantined_bytes.is_some() => {
                 format!("damaged files are quarantined in {}", self.repairs.set_aside.path().display())
             }
-            None if state.is_under_way => "damaged data is being replaced".to_owned(),
+            None if state.in_progress => "damaged data is being replaced".to_owned(),
             None => return None,
         };
-        Some(format!("{what}; {}", self.describe_repair(&state)))
+        Some(format!("{problem}; {}", self.describe_repair(&state)))
     }
 
     /// Returns the repair status, or `None` if no repair is in progress.
     pub fn repair_status(&self) -> Option<RepairStatus> {
         let state = self.repairs.state.lock().clone();
-        if !state.is_under_way {
+        if !state.in_progress {
             return None;
         }
 
@@ -260,22 +260,22 @@ impl<P: Platform> Membership<P> {
     }
 
     fn describe_repair(&self, state: &RepairState) -> &'static str {
-        let is_receiving = state.received_at.is_some_and(|at| P::current().now().since(at) < PART_TIME);
+        let is_receiving = state.received_at.is_some_and(|at| P::current().now().since(at) < CHUNK_IDLE_TIMEOUT);
         let lacks_source = || !is_receiving && !self.has_healthy_peer();
-        let has_set_aside = state.set_aside_bytes.is_some();
+        let has_quarantined = state.quarantined_bytes.is_some();
 
-        if state.groups_left == Some(0) && !has_set_aside {
+        if state.groups_left == Some(0) && !has_quarantined {
             "the resync is complete, and the damaged files will be deleted once no backup or view is reading them"
         } else if self.node.raft().is_splicing() {
             "the repair is combining the readable parts of several damaged replicas"
-        } else if lacks_source() && has_set_aside && self.repairs.has_quarantined_engine {
+        } else if lacks_source() && has_quarantined && self.repairs.has_quarantined_engine {
             "no healthy node with current data is connected for a repair: start one. If none is left, restore a backup, or run \
              `aidb repair` on the newest directory in damaged/ of each node. If that loses entries, recover the cluster"
         } else if lacks_source() {
             "no healthy node with current data is connected for a repair: start one, upgrade all nodes, or restore a backup"
         } else if state.lacks_space {
             "the repair lacks space for a resync: free some disk space"
-        } else if state.is_pausing {
+        } else if state.is_backing_off {
             "the repair is paused because this disk has corrupted data again: replace it"
         } else {
             "the repair is copying data from other nodes"
@@ -293,26 +293,26 @@ impl<P: Platform> Membership<P> {
             {
                 self.links.warn(format!("retrying the repair: {error}"));
             }
-            sleep::<P>(STEP).await;
+            sleep::<P>(STEP_INTERVAL).await;
         }
     }
 
     pub(super) fn needs_repair(&self) -> bool {
-        !self.node.engine().damaged_tables().is_empty() || self.repairs.state.lock().set_aside_bytes.is_some()
+        !self.node.engine().damaged_tables().is_empty() || self.repairs.state.lock().quarantined_bytes.is_some()
     }
 
     /// Surveys the corruption and tells the replicas what to do next. Blocks on disk I/O.
     fn repair_step(&self, survey: &mut DamageSurvey, repair_run: &mut Option<RepairRun>) -> Result<()> {
         survey.update(&self.node);
-        let has_set_aside = self.repairs.state.lock().set_aside_bytes.is_some();
+        let has_quarantined = self.repairs.state.lock().quarantined_bytes.is_some();
         let groups = (0..self.node.groups()).map(GroupId::at);
         let empty_groups = groups.filter(|group| self.node.raft().lacks_data_of(*group)).count();
         let lacks_data = empty_groups > 0;
 
         // Keep the quarantined files until the node has all its replicas.
-        let is_repaired = survey.is_empty() && !lacks_data && (!has_set_aside || self.has_all_copies());
+        let is_repaired = survey.is_empty() && !lacks_data && (!has_quarantined || self.has_all_copies());
         if is_repaired {
-            return self.complete_repair(survey, repair_run, has_set_aside);
+            return self.complete_repair(survey, repair_run, has_quarantined);
         }
 
         // Corruption in resynced data ends this repair and starts another.
@@ -324,12 +324,12 @@ impl<P: Platform> Membership<P> {
         let repair_run = repair_run.get_or_insert_with(|| self.begin_repair(survey));
 
         self.record_progress(empty_groups + survey.damaged_groups(&self.node));
-        repair_run.has_replaced |= has_set_aside || lacks_data || survey.has_replaced();
-        if has_set_aside && lacks_data {
+        repair_run.has_replaced |= has_quarantined || lacks_data || survey.has_replaced();
+        if has_quarantined && lacks_data {
             self.retry_quarantined(repair_run);
         }
 
-        let has_damaged_files = has_set_aside || !survey.is_empty();
+        let has_damaged_files = has_quarantined || !survey.is_empty();
         let order = self.next_order(repair_run, has_damaged_files);
         let order = self.confirm_before_discard(repair_run, order);
         survey.set_repair_order(&self.node, order);
@@ -348,13 +348,13 @@ impl<P: Platform> Membership<P> {
         &self,
         survey: &DamageSurvey,
         repair_run: &mut Option<RepairRun>,
-        has_set_aside: bool,
+        has_quarantined: bool,
     ) -> Result<()> {
         survey.set_repair_order(&self.node, RepairOrder::Copy);
         self.remove_quarantined()?;
 
         let ended = repair_run.take();
-        let was_transient = !has_set_aside && ended.is_some_and(|repair_run| !repair_run.has_replaced);
+        let was_transient = !has_quarantined && ended.is_some_and(|repair_run| !repair_run.has_replaced);
         if !was_transient {
             tracing::info!("the repair is complete");
         }
@@ -398,8 +398,8 @@ impl<P: Platform> Membership<P> {
             return;
         }
 
-        repair_run.reopen_at = now.after(repair_run.reopen_pause);
-        repair_run.reopen_pause = (repair_run.reopen_pause * 2).min(REOPEN_PAUSE_MAX);
+        repair_run.reopen_at = now.after(repair_run.reopen_backoff);
+        repair_run.reopen_backoff = (repair_run.reopen_backoff * 2).min(REOPEN_BACKOFF_MAX);
 
         if self.node.can_restore_quarantined(&self.repairs.set_aside, options) {
             tracing::warn!(
@@ -414,37 +414,37 @@ impl<P: Platform> Membership<P> {
     fn begin_repair(&self, survey: &DamageSurvey) -> RepairRun {
         let env = P::current();
         let copy_bytes = survey.copy_bytes(&self.node);
-        let began_at = env.now();
+        let started_at = env.now();
         let free_bytes = env.disk().free_space(&self.dir.0).unwrap_or(u64::MAX);
         // Clear any out-of-space flag left over from before this repair.
         self.node.raft().take_lack_of_space();
 
         let mut state = self.repairs.state.lock();
-        state.is_under_way = true;
+        state.in_progress = true;
         state.received = self.node.raft().received_bytes();
         state.received_before = state.received;
 
         // Back off further each time the disk corrupts data again.
-        let pause = state.history.begin(env.wall().millis());
-        let is_tight = free_bytes < copy_bytes + state.set_aside_bytes.unwrap_or(0);
+        let backoff = state.history.begin(env.wall().millis());
+        let is_low_on_space = free_bytes < copy_bytes + state.quarantined_bytes.unwrap_or(0);
 
         RepairRun {
-            began_at,
-            resumes_at: began_at.after(pause),
+            started_at,
+            resumes_at: started_at.after(backoff),
             highest_generation: self.node.highest_generation(),
-            is_tight,
-            retries_at: began_at,
+            is_low_on_space,
+            retries_at: started_at,
             is_confirmed: false,
             has_replaced: false,
-            reopen_at: began_at.after(REOPEN_PAUSE_MIN),
-            reopen_pause: REOPEN_PAUSE_MIN,
+            reopen_at: started_at.after(REOPEN_BACKOFF_MIN),
+            reopen_backoff: REOPEN_BACKOFF_MIN,
         }
     }
 
     /// Records the end of a repair. `was_transient` means that the errors stopped without any data being replaced.
     fn end_repair(&self, was_transient: bool) {
         let mut state = self.repairs.state.lock();
-        state.is_under_way = false;
+        state.in_progress = false;
         state.groups_left = None;
         if was_transient {
             // The files passed their checks this time, so the disk did not corrupt anything.
@@ -466,16 +466,16 @@ impl<P: Platform> Membership<P> {
     fn next_order(&self, repair_run: &mut RepairRun, has_damaged_files: bool) -> RepairOrder {
         let now = P::current().now();
         if self.node.raft().take_lack_of_space() {
-            repair_run.is_tight = true;
-            repair_run.retries_at = now.after(SPACE_PAUSE);
+            repair_run.is_low_on_space = true;
+            repair_run.retries_at = now.after(NO_SPACE_RETRY_DELAY);
         }
 
         let mut state = self.repairs.state.lock();
         state.lacks_space = now < repair_run.retries_at;
-        state.is_pausing = now < repair_run.resumes_at;
+        state.is_backing_off = now < repair_run.resumes_at;
         drop(state);
 
-        let wants_space = has_damaged_files && (repair_run.is_tight || self.node.raft().is_full());
+        let wants_space = has_damaged_files && (repair_run.is_low_on_space || self.node.raft().is_full());
         planted!(P::current(), "repair_discards_last_copy" => if has_damaged_files { return RepairOrder::Discard });
 
         if now < repair_run.resumes_at {
@@ -483,14 +483,14 @@ impl<P: Platform> Membership<P> {
         }
 
         if wants_space {
-            if now.since(repair_run.began_at) < GOSSIP_TIME {
+            if now.since(repair_run.started_at) < DISCARD_GRACE_PERIOD {
                 return RepairOrder::Wait;
             }
 
             // With no space for a second copy, discard the data only if a healthy majority exists elsewhere.
             let is_safe_elsewhere = |group| self.has_majority_elsewhere(group, HealthState::is_ready);
             if (0..self.node.groups()).all(is_safe_elsewhere) {
-                repair_run.retries_at = now.after(DISCARD_PAUSE);
+                repair_run.retries_at = now.after(SPACE_RECLAIM_DELAY);
                 return RepairOrder::Discard;
             }
         }
@@ -499,9 +499,9 @@ impl<P: Platform> Membership<P> {
     }
 
     fn remove_quarantined(&self) -> Result<()> {
-        if self.repairs.state.lock().set_aside_bytes.is_some() {
+        if self.repairs.state.lock().quarantined_bytes.is_some() {
             self.repairs.set_aside.remove()?;
-            self.repairs.state.lock().set_aside_bytes = None;
+            self.repairs.state.lock().quarantined_bytes = None;
         }
         Ok(())
     }

@@ -37,7 +37,7 @@ use crate::runtime::tasks::run_blocking;
 /// The rival nodes seen since startup.
 #[derive(Default)]
 pub(super) struct Rivals<P: Platform> {
-    met: Mutex<P, BTreeSet<NodeId>>,
+    seen: Mutex<P, BTreeSet<NodeId>>,
     /// Why this node is stopping.
     pub(super) verdict: OnceLock<String>,
 }
@@ -54,9 +54,9 @@ pub(super) enum Rival {
 /// Suffix after the address in the `RIVAL` file that marks the rival as a successor.
 const RECOVERED: &str = " recovered";
 
-fn explain<P: Platform>(program: Program, dir: &NodeDir<P>, rival: Rival, address: &str) -> Failure {
+fn split_brain_error<P: Platform>(program: Program, dir: &NodeDir<P>, rival: Rival, address: &str) -> Failure {
     let names = program.names();
-    let finding = match rival {
+    let cause = match rival {
         Rival::Original => super::exits::SECOND_CLUSTER.fill(&[&address, &names.dir, &names.seed, &address]),
         Rival::Successor => format!(
             "this node has the data from before a recovery: the cluster of {address} has taken over. Start it with an empty {}",
@@ -65,7 +65,7 @@ fn explain<P: Platform>(program: Program, dir: &NodeDir<P>, rival: Rival, addres
     };
 
     failure!(
-        "{finding}; {} can rescue the writes that only this node has. To keep this cluster instead, stop \
+        "{cause}; {} can rescue the writes that only this node has. To keep this cluster instead, stop \
          all nodes of the other one and remove {}",
         names.rescue,
         dir.path(NodeFile::Rival).display()
@@ -75,8 +75,8 @@ fn explain<P: Platform>(program: Program, dir: &NodeDir<P>, rival: Rival, addres
 /// Fails if the node in `dir` previously stopped because of a split brain.
 pub(super) fn check<P: Platform>(program: Program, dir: &NodeDir<P>) -> Result<(), Failure> {
     let refusal = |text: &str| match text.trim().strip_suffix(RECOVERED) {
-        Some(address) => Some(explain(program, dir, Rival::Successor, address)),
-        None => Some(explain(program, dir, Rival::Original, text.trim())),
+        Some(address) => Some(split_brain_error(program, dir, Rival::Successor, address)),
+        None => Some(split_brain_error(program, dir, Rival::Original, text.trim())),
     };
     dir.read(NodeFile::Rival, refusal)?.map_or(Ok(()), Err)
 }
@@ -86,14 +86,14 @@ impl<P: Platform> Membership<P> {
     pub(super) fn note_rival(&self, hello: &Hello, address: &ListedNode) -> bool {
         let members = self.links.members();
         let is_alone = members.len() == 1;
-        let has_own_list = hello.list == members.hash();
+        let has_same_list = hello.list == members.hash();
         let is_formed = self.links.cluster() != 0;
 
         // Initial nodes that have not formed a cluster yet will join on their own.
-        if self.number.0 > members.founder_count() as u64 || !(is_alone || has_own_list && is_formed) {
+        if self.number.0 > members.founder_count() as u64 || !(is_alone || has_same_list && is_formed) {
             return false;
         }
-        if self.is_replaced() || has_own_list && !is_formed && self.node.is_empty() {
+        if self.is_replaced() || has_same_list && !is_formed && self.node.is_empty() {
             self.rejoin_as_new(address);
             return true;
         }
@@ -102,13 +102,13 @@ impl<P: Platform> Membership<P> {
             return false;
         }
 
-        let mut met = self.rivals.met.lock();
-        met.insert(hello.node);
-        if !is_alone && met.len() < 2 {
+        let mut seen = self.rivals.seen.lock();
+        seen.insert(hello.node);
+        if !is_alone && seen.len() < 2 {
             return false;
         }
 
-        drop(met);
+        drop(seen);
         self.stop_for(Rival::Original, address);
         true
     }
@@ -116,14 +116,14 @@ impl<P: Platform> Membership<P> {
     /// Stops this node because of the rival at `address`, and prevents it from restarting.
     pub(super) fn stop_for(&self, rival: Rival, address: &ListedNode) {
         self.links.silence();
-        let verdict = explain(self.links.members().program, &self.dir, rival, &address.to_string());
+        let verdict = split_brain_error(self.links.members().program, &self.dir, rival, &address.to_string());
         if self.rivals.verdict.set(verdict.into()).is_ok() {
             let text = match rival {
                 Rival::Original => format!("{address}\n"),
                 Rival::Successor => format!("{address}{RECOVERED}\n"),
             };
             let written = run_blocking::<P, _>(|| self.dir.write(NodeFile::Rival, text));
-            written.unwrap_or_else(|why| self.links.warn(why));
+            written.unwrap_or_else(|error| self.links.warn(error));
             self.check_end();
         }
     }

@@ -16,10 +16,10 @@ macro_rules! verify_signatures {
         fn $name(
             &self,
             message: &[u8],
-            shown: &rustls::pki_types::CertificateDer<'_>,
-            signed: &rustls::DigitallySignedStruct,
+            cert: &rustls::pki_types::CertificateDer<'_>,
+            signature: &rustls::DigitallySignedStruct,
         ) -> Result<rustls::client::danger::HandshakeSignatureValid, rustls::Error> {
-            $verify(message, shown, signed, &self.algorithms)
+            $verify(message, cert, signature, &self.algorithms)
         }
     };
 }

@@ -67,8 +67,8 @@ pub(super) fn entry_to_proto(entry: Entry) -> proto::Entry {
 }
 
 pub(super) fn entry_from_proto(entry: proto::Entry) -> Entry {
-    let is_typed = entry.entry_type == EntryType::EntryConfChangeV2;
-    assert_eq!(is_typed, is_change(&entry.data), "raft-rs never proposes membership changes itself");
+    let is_conf_change = entry.entry_type == EntryType::EntryConfChangeV2;
+    assert_eq!(is_conf_change, is_change(&entry.data), "raft-rs never proposes membership changes itself");
     Entry { mark: EntryId { index: entry.index, term: entry.term }, data: entry.data }
 }
 

@@ -4,7 +4,7 @@
 //! from the cache, while older entries are read from disk.
 //!
 //! **Invariants:** terms never decrease along the log, and the cached entries are a contiguous suffix of it.
-//! **Asserted in** `push`. **Checked by** `memory_has_the_last_entries`.
+//! **Asserted in** `push`. **Checked by** `cache_holds_the_newest_entries`.
 //!
 //! **Limits:** 24 bytes of memory per entry, plus up to [`RECENT_BYTES_MAX`] of cached data. The state machine may set
 //! a lower limit.
@@ -19,7 +19,7 @@ use std::collections::VecDeque;
 /// Maximum size of the entry cache. The last entry is always cached, whatever its size.
 pub(super) const RECENT_BYTES_MAX: usize = if cfg!(test) { 256 } else { 64 << 20 };
 /// Cache limit until the state machine sets one, needed because opening reads the whole log.
-const FIRST_RECENT_BYTES_MAX: usize = 1 << 20;
+const INITIAL_CACHE_BYTES_MAX: usize = 1 << 20;
 /// After truncation, the index keeps capacity for this multiple of its length or of [`CAPACITY_ENTRIES_MIN`], whichever
 /// is larger.
 const CAPACITY_FACTOR: usize = 4;
@@ -50,8 +50,8 @@ pub(super) struct EntryIndex {
     base: EntryId,
     locations: VecDeque<EntryLocation>,
     recent: VecDeque<Bytes>,
-    recent_bytes: usize,
-    recent_bytes_max: usize,
+    cache_bytes: usize,
+    cache_bytes_max: usize,
     /// Indexes of the membership change entries.
     changes: VecDeque<u64>,
 }
@@ -62,8 +62,8 @@ impl EntryIndex {
             base,
             locations: VecDeque::new(),
             recent: VecDeque::new(),
-            recent_bytes: 0,
-            recent_bytes_max: RECENT_BYTES_MAX.min(FIRST_RECENT_BYTES_MAX),
+            cache_bytes: 0,
+            cache_bytes_max: RECENT_BYTES_MAX.min(INITIAL_CACHE_BYTES_MAX),
             changes: VecDeque::new(),
         }
     }
@@ -71,13 +71,13 @@ impl EntryIndex {
     /// Returns the approximate memory usage in bytes.
     pub(super) fn memory_bytes(&self) -> usize {
         let location_bytes = self.locations.capacity() * size_of::<EntryLocation>();
-        location_bytes + self.recent.capacity() * size_of::<Bytes>() + self.recent_bytes
+        location_bytes + self.recent.capacity() * size_of::<Bytes>() + self.cache_bytes
     }
 
     /// Sets the entry cache's size limit.
     pub(super) fn limit_recent(&mut self, bytes_max: usize) {
-        self.recent_bytes_max = bytes_max.min(RECENT_BYTES_MAX);
-        self.trim_recent();
+        self.cache_bytes_max = bytes_max.min(RECENT_BYTES_MAX);
+        self.trim_cache();
     }
 
     /// Returns the entry immediately before the first retained entry.
@@ -125,7 +125,7 @@ impl EntryIndex {
         while self.locations.len() > kept {
             self.locations.pop_back();
             if let Some(data) = self.recent.pop_back() {
-                self.recent_bytes -= data.len();
+                self.cache_bytes -= data.len();
             }
         }
         self.changes.retain(|change| *change < index);
@@ -172,21 +172,21 @@ impl EntryIndex {
             self.changes.push_back(entry.mark.index);
         }
 
-        self.recent_bytes += entry.data.len();
+        self.cache_bytes += entry.data.len();
         self.recent.push_back(entry.data.clone());
-        self.trim_recent();
+        self.trim_cache();
         debug_assert!(self.recent.len() <= self.locations.len(), "every cached entry must be in the log");
     }
 
-    fn trim_recent(&mut self) {
-        while self.recent_bytes > self.recent_bytes_max && self.recent.len() > 1 {
+    fn trim_cache(&mut self) {
+        while self.cache_bytes > self.cache_bytes_max && self.recent.len() > 1 {
             self.evict_oldest();
         }
     }
 
     fn evict_oldest(&mut self) {
         if let Some(data) = self.recent.pop_front() {
-            self.recent_bytes -= data.len();
+            self.cache_bytes -= data.len();
         }
     }
 }
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_suffix_takes_the_place_of_the_old() {
+    fn truncated_suffix_can_be_overwritten() {
         let mut entries = EntryIndex::new(EntryId { index: 1, term: 1 });
         for index in 2..6 {
             entries.push(&entry(index, 1, 10), Lsn(index * 100), 7);
@@ -211,11 +211,11 @@ mod tests {
         assert_eq!([1, 3, 4, 5].map(|index| entries.term(index)), [Some(1), Some(1), Some(2), None]);
         assert_eq!(entries.location(4), Some(EntryLocation { term: 2, frame: Lsn(900), start: 7, bytes: 5 }));
         assert_eq!((entries.recent(4).unwrap().len(), entries.recent(2).unwrap().len()), (5, 10));
-        assert_eq!(entries.recent_bytes, 25);
+        assert_eq!(entries.cache_bytes, 25);
     }
 
     #[test]
-    fn a_dropped_prefix_is_known_by_its_last_term() {
+    fn compaction_keeps_the_base_term() {
         let mut entries = EntryIndex::new(EntryId { index: 1, term: 1 });
         for index in 2..8 {
             entries.push(&entry(index, 1 + index / 6, 10), Lsn(index * 100), 7);
@@ -226,15 +226,15 @@ mod tests {
         assert_eq!([4, 5, 6].map(|index| entries.term(index)), [None, Some(1), Some(2)]);
         assert_eq!((entries.location(5), entries.location(6).map(|location| location.frame)), (None, Some(Lsn(600))));
         assert_eq!(
-            (entries.recent(5), entries.recent(6).map(|data| data.len()), entries.recent_bytes),
+            (entries.recent(5), entries.recent(6).map(|data| data.len()), entries.cache_bytes),
             (None, Some(10), 20)
         );
         entries.compact(7);
-        assert_eq!((entries.last(), entries.recent_bytes), (EntryId { index: 7, term: 2 }, 0));
+        assert_eq!((entries.last(), entries.cache_bytes), (EntryId { index: 7, term: 2 }, 0));
     }
 
     #[test]
-    fn memory_has_the_last_entries() {
+    fn cache_holds_the_newest_entries() {
         let mut entries = EntryIndex::new(EntryId { index: 1, term: 1 });
         for index in 2..12 {
             entries.push(&entry(index, 1, 100), Lsn(0), 0);
@@ -243,7 +243,7 @@ mod tests {
         entries.push(&entry(12, 1, 1000), Lsn(0), 0);
         assert!(entries.recent(12).is_some() && entries.recent(11).is_none());
         entries.truncate_from(5);
-        assert!(entries.recent(4).is_none() && entries.recent.is_empty() && entries.recent_bytes == 0);
+        assert!(entries.recent(4).is_none() && entries.recent.is_empty() && entries.cache_bytes == 0);
         assert_eq!(entries.last().index, 4);
     }
 }

@@ -53,9 +53,9 @@ use ::bytes::Bytes;
 use std::ops::Range;
 
 /// Size of a record header.
-const HEAD_BYTES: usize = 8;
+const HEADER_BYTES: usize = 8;
 /// Size of a STATE record, including its header.
-pub const STATE_BYTES: usize = HEAD_BYTES + 8 + 8 + 5 * 8;
+pub const STATE_BYTES: usize = HEADER_BYTES + 8 + 8 + 5 * 8;
 /// Size of an entry header.
 pub const ENTRY_HEAD_BYTES: usize = 13;
 const _: () = assert!(ENTRY_HEAD_BYTES == size_of::<u64>() + size_of::<u8>() + size_of::<u32>());
@@ -114,7 +114,7 @@ pub enum Record {
     },
 }
 
-fn put_head(out: &mut Vec<u8>, group: GroupId, kind: u8) {
+fn put_header(out: &mut Vec<u8>, group: GroupId, kind: u8) {
     put_u32(out, group.0);
     out.extend_from_slice(&[kind, 0, 0, 0]);
 }
@@ -122,7 +122,7 @@ fn put_head(out: &mut Vec<u8>, group: GroupId, kind: u8) {
 /// Appends a STATE record.
 pub fn put_state(out: &mut Vec<u8>, group: GroupId, state: &State) {
     let start = out.len();
-    put_head(out, group, STATE);
+    put_header(out, group, STATE);
     put_u64(out, state.replica);
     put_u32(out, state.life.0);
     put_u32(out, state.is_new.into());
@@ -139,7 +139,7 @@ pub fn put_state(out: &mut Vec<u8>, group: GroupId, state: &State) {
 /// Panics if `entries` is empty or its indexes are not consecutive.
 pub fn put_entries(out: &mut Vec<u8>, group: GroupId, term_before: u64, entries: &[Entry]) -> Vec<usize> {
     let first = entries.first().expect("entries to write").mark.index;
-    put_head(out, group, ENTRIES);
+    put_header(out, group, ENTRIES);
     put_u64(out, term_before);
     put_u64(out, first);
     put_u32(out, u32::try_from(entries.len()).expect("one round has few entries"));
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn the_example_is_what_is_written() {
+    fn encoding_matches_documented_example() {
         let mut out = Vec::new();
         assert_eq!(put_entries(&mut out, GroupId(1), 1, &[entry(2, 1, b"hi")]), [41]);
         let hex: String = out.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn records_come_back_in_order() {
+    fn records_round_trip_in_order() {
         let hard = HardState { term: 3, vote: 2, commit: 7 };
         let state = State { replica: 2, life: Generation(9), is_new: true, hard, base: EntryId { index: 1, term: 1 } };
         let mut out = Vec::new();
@@ -281,7 +281,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_refused_or_read(mut bytes in proptest::collection::vec(any::<u8>(), 0..80), kind in 1u8..4) {
+        fn decoding_never_panics(mut bytes in proptest::collection::vec(any::<u8>(), 0..80), kind in 1u8..4) {
             if bytes.len() > 8 {
                 bytes[4..8].copy_from_slice(&[kind, 0, 0, 0]);
             }

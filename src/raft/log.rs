@@ -37,23 +37,23 @@ use std::time::Duration;
 /// The implicit entry that precedes a new group's log. It is a constant so that new nodes agree on it.
 pub(crate) const BASE: EntryId = EntryId { index: 1, term: 1 };
 /// Target number of segments in a full log, subject to the segment size limits.
-const FILES: u64 = 16;
-const FILE_BYTES_MIN: u64 = if cfg!(test) { 8 << 10 } else { 64 << 10 };
+const TARGET_SEGMENTS: u64 = 16;
+const SEGMENT_BYTES_MIN: u64 = if cfg!(test) { 8 << 10 } else { 64 << 10 };
 /// Segment sizes are rounded up to a multiple of this.
 const PAGE_BYTES: u64 = 4096;
 /// Headroom for in-flight entries when the disk fills up is `1 / HEADROOM_DIVISOR` of a segment, capped at this size.
-const AHEAD_BYTES_MAX: u64 = 1 << 20;
-const AHEAD_DIVISOR: u64 = 16;
+const HEADROOM_BYTES_MAX: u64 = 1 << 20;
+const HEADROOM_DIVISOR: u64 = 16;
 /// Divisor for the share of the headroom that is reserved for votes and terms.
 const VOTES_DIVISOR: usize = 4;
 /// A log opened on a full disk has only 64 KiB, so entries up to this size (deletes, for example) may leave a smaller
 /// reserve for votes and terms.
-const SHORT_BYTES: usize = 32 << 10;
+const SMALL_ENTRY_BYTES: usize = 32 << 10;
 const SHORT_VOTES_BYTES: usize = 8 << 10;
 
 /// How many times to retry opening a segment while file descriptors are exhausted.
-const OPENS_MAX: u32 = 100;
-const OPEN_PAUSE: Duration = Duration::from_millis(20);
+const OPEN_RETRIES_MAX: u32 = 100;
+const OPEN_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The log shared by all groups on a node.
 pub(super) struct NodeLog<E: Env> {
@@ -61,7 +61,7 @@ pub(super) struct NodeLog<E: Env> {
     pub(super) log: Log<E>,
     /// For each worker, the earliest log position that its groups still need.
     needed: Vec<AtomicU64>,
-    ahead_bytes: usize,
+    headroom_bytes: usize,
     /// Whether a space reservation has failed since a segment was last deleted.
     was_full: AtomicBool,
     /// Whether to roll the active segment, because the disk is full and much of the segment is obsolete.
@@ -106,7 +106,7 @@ pub(super) struct GroupLog<E: Env> {
     has_begun: bool,
     state: State,
     entries: EntryIndex,
-    staged: Option<Staged>,
+    staged: Option<StagedRecords>,
     /// Whether the next STATE record must mark the replica as recovered.
     joins: bool,
     /// Cache of the most recently read segment and frame.
@@ -128,7 +128,7 @@ impl<E: Env> LastRead<E> {
 }
 
 /// Records in a frame that is not durable yet.
-struct Staged {
+struct StagedRecords {
     state: Option<State>,
     entries: Vec<Entry>,
     /// Each entry's data offset within the frame.
@@ -153,12 +153,12 @@ pub(super) struct LogConfig {
 impl LogConfig {
     /// Returns the segment size.
     fn segment_bytes(&self) -> u64 {
-        let bytes = (self.bytes_max / FILES).min(LogOptions::default().segment_bytes);
-        bytes.max(FILE_BYTES_MIN).next_multiple_of(PAGE_BYTES)
+        let bytes = (self.bytes_max / TARGET_SEGMENTS).min(LogOptions::default().segment_bytes);
+        bytes.max(SEGMENT_BYTES_MIN).next_multiple_of(PAGE_BYTES)
     }
 
     /// Returns the initial state for a group whose log starts after `base`.
-    fn first_state(&self, group: GroupId, base: EntryId) -> State {
+    fn initial_state(&self, group: GroupId, base: EntryId) -> State {
         let hard = HardState { term: base.term, vote: 0, commit: base.index };
         State { replica: self.replica.0, life: Generation::first_of(group), is_new: true, hard, base }
     }
@@ -198,7 +198,7 @@ impl<E: Env> NodeLog<E> {
             let group = GroupId::at(index);
             let has_begun = replayed.is_some() || index < log_config.groups - log_config.later;
             let (state, entries) =
-                replayed.unwrap_or_else(|| (log_config.first_state(group, base), EntryIndex::new(base)));
+                replayed.unwrap_or_else(|| (log_config.initial_state(group, base), EntryIndex::new(base)));
             GroupLog { has_begun, ..GroupLog::new(env, &log, dir, group, state, entries) }
         };
         let mut groups: Vec<GroupLog<E>> = replayed.into_iter().enumerate().map(group_log).collect();
@@ -207,20 +207,20 @@ impl<E: Env> NodeLog<E> {
             env: env.clone(),
             log,
             needed: (0..log_config.workers).map(|_| AtomicU64::new(0)).collect(),
-            ahead_bytes: (options.segment_bytes / AHEAD_DIVISOR).min(AHEAD_BYTES_MAX) as usize,
+            headroom_bytes: (options.segment_bytes / HEADROOM_DIVISOR).min(HEADROOM_BYTES_MAX) as usize,
             was_full: AtomicBool::new(false),
             wants_roll: AtomicBool::new(false),
             sync_count: AtomicU64::new(0),
             sync_nanos: AtomicU64::new(0),
         };
         if is_new {
-            log.write_first_states(&mut groups)?;
+            log.write_initial_states(&mut groups)?;
         }
         Ok((log, groups))
     }
 
     /// Writes a new log's first frame, which holds the initial state of every non-deferred group.
-    fn write_first_states(&self, groups: &mut [GroupLog<E>]) -> Result<()> {
+    fn write_initial_states(&self, groups: &mut [GroupLog<E>]) -> Result<()> {
         let mut frame = Vec::new();
         for group in groups.iter_mut().filter(|group| group.has_begun) {
             group.stage_base(&mut frame, 0);
@@ -280,7 +280,7 @@ impl<E: Env> NodeLog<E> {
     /// Fails on an I/O error.
     pub(super) fn make_room(&self, bytes: usize) -> Result<Room> {
         // A log that was opened on a full disk is already using its reserve.
-        let reserved = self.log.check_reserve().and_then(|()| self.log.reserve(bytes + self.ahead_bytes));
+        let reserved = self.log.check_reserve().and_then(|()| self.log.reserve(bytes + self.headroom_bytes));
         let Err(cause) = reserved else { return Ok(Room::Enough) };
         self.was_full.store(true, Ordering::Relaxed);
         if !cause.is_transient() {
@@ -288,8 +288,8 @@ impl<E: Env> NodeLog<E> {
         }
 
         // The entries may still fit, if they leave space for votes and terms.
-        let mut votes_bytes = self.ahead_bytes / VOTES_DIVISOR;
-        if bytes <= SHORT_BYTES {
+        let mut votes_bytes = self.headroom_bytes / VOTES_DIVISOR;
+        if bytes <= SMALL_ENTRY_BYTES {
             votes_bytes = votes_bytes.min(SHORT_VOTES_BYTES);
         }
         match self.log.reserve(bytes + votes_bytes) {
@@ -342,10 +342,10 @@ impl<E: Env> NodeLog<E> {
     }
 
     fn sync(&self, appended: Appended) -> Result<Lsn> {
-        let began = self.env.now();
+        let started = self.env.now();
         let synced = self.log.sync_to(appended.end);
         self.sync_count.fetch_add(1, Ordering::Relaxed);
-        let waited = self.env.now().since(began);
+        let waited = self.env.now().since(started);
         self.sync_nanos.fetch_add(waited.as_nanos() as u64, Ordering::Relaxed);
 
         planted!(self.env, "raft_sync_error_ignored" => return Ok(appended.lsn));
@@ -374,16 +374,16 @@ impl<E: Env> NodeLog<E> {
 
         // Only whole segments are deleted, so on a full disk, roll the active one if much of it is obsolete.
         let files = self.log.segments();
-        let unneeded_of_last = files.last().map_or(0, |last| needed.saturating_sub(last.base_lsn.0));
-        if unneeded_of_last > 2 * self.ahead_bytes as u64 && self.was_full.load(Ordering::Relaxed) {
+        let obsolete_bytes = files.last().map_or(0, |last| needed.saturating_sub(last.base_lsn.0));
+        if obsolete_bytes > 2 * self.headroom_bytes as u64 && self.was_full.load(Ordering::Relaxed) {
             self.wants_roll.store(true, Ordering::Relaxed);
         }
 
         // New bases cost a sync, which is only worthwhile if the worker releases a segment.
         let mut boundaries = files.iter().skip(1).map(|file| file.base_lsn.0);
         let last_passed = boundaries.rfind(|boundary| *boundary <= needed);
-        let frees_file = last_passed.is_some_and(|boundary| boundary > self.needed[worker].load(Ordering::Acquire));
-        if !frees_file {
+        let frees_segment = last_passed.is_some_and(|boundary| boundary > self.needed[worker].load(Ordering::Acquire));
+        if !frees_segment {
             return Ok(());
         }
 
@@ -442,7 +442,7 @@ impl<E: Env> NodeLog<E> {
             self.log.release_space();
         }
 
-        if self.is_last_file_damaged() {
+        if self.is_active_segment_corrupt() {
             // Seal the corrupt segment, because only sealed segments can be deleted.
             self.log.seal()?;
         }
@@ -462,7 +462,7 @@ impl<E: Env> NodeLog<E> {
         self.log.roll_ahead()
     }
 
-    fn is_last_file_damaged(&self) -> bool {
+    fn is_active_segment_corrupt(&self) -> bool {
         let Some((damaged, _)) = self.log.damage() else { return false };
         self.log.segments().last().is_some_and(|last| last.number == damaged)
     }
@@ -651,12 +651,12 @@ impl<E: Env> GroupLog<E> {
             offsets = format::put_entries(frame, self.group, term_before.expect("entries continue the log"), &entries);
         }
 
-        self.staged = Some(Staged { state, entries, offsets });
+        self.staged = Some(StagedRecords { state, entries, offsets });
     }
 
     /// Discards the staged records after their frame failed to be written.
     fn unstage(&mut self) {
-        let Some(Staged { state: Some(state), .. }) = self.staged.take() else { return };
+        let Some(StagedRecords { state: Some(state), .. }) = self.staged.take() else { return };
 
         // Leave it to the next STATE record to mark the end of recovery.
         if self.state.is_new && !state.is_new {
@@ -666,7 +666,7 @@ impl<E: Env> GroupLog<E> {
 
     /// Applies the staged records once their frame is durable at `lsn`.
     pub(super) fn written(&mut self, lsn: Lsn) {
-        let Some(Staged { state, entries, offsets }) = self.staged.take() else { return };
+        let Some(StagedRecords { state, entries, offsets }) = self.staged.take() else { return };
         if let Some(state) = state {
             self.entries.move_base(state.base);
             if state.base != self.state.base {
@@ -721,9 +721,9 @@ impl<E: Env> GroupLog<E> {
 
     /// Opens a segment, retrying while file descriptors are exhausted, because no group can progress without it.
     fn open_segment(&self, number: u64) -> Result<Arc<SegmentReader<E>>> {
-        for _ in 0..OPENS_MAX {
+        for _ in 0..OPEN_RETRIES_MAX {
             match self.log.open_segment(number) {
-                Err(error) if error.is_out_of_descriptors() => self.env.sleep(OPEN_PAUSE),
+                Err(error) if error.is_out_of_descriptors() => self.env.sleep(OPEN_RETRY_DELAY),
                 opened => return opened,
             }
         }

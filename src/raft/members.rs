@@ -35,7 +35,7 @@ const STAYS_VOTER: u8 = OUTGOING_VOTER | VOTER;
 const BECOMES_LEARNER: u8 = OUTGOING_VOTER | NEXT_LEARNER;
 
 /// Prefix of a membership change entry. A state machine never proposes data with this prefix.
-const CHANGE: &[u8] = b"\0members";
+const CHANGE_PREFIX: &[u8] = b"\0members";
 
 /// A group's membership as of a log entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -62,7 +62,7 @@ impl Members {
         self.roles.iter().map(|(replica, role)| (*replica, *role))
     }
 
-    fn with(&self, role: u8) -> impl Iterator<Item = ReplicaId> + '_ {
+    fn with_role(&self, role: u8) -> impl Iterator<Item = ReplicaId> + '_ {
         self.roles().filter(move |(_, roles)| roles & role != 0).map(|(replica, _)| replica)
     }
 
@@ -73,22 +73,22 @@ impl Members {
 
     /// Lists the voters. During joint consensus, these are the incoming voters.
     pub fn voters(&self) -> impl Iterator<Item = ReplicaId> + '_ {
-        self.with(VOTER)
+        self.with_role(VOTER)
     }
 
     /// Lists the outgoing voters. Empty except during joint consensus.
     pub fn former_voters(&self) -> impl Iterator<Item = ReplicaId> + '_ {
-        self.with(OUTGOING_VOTER)
+        self.with_role(OUTGOING_VOTER)
     }
 
     /// Lists the learners, which receive all data but do not vote.
     pub fn learners(&self) -> impl Iterator<Item = ReplicaId> + '_ {
-        self.with(LEARNER)
+        self.with_role(LEARNER)
     }
 
     /// Lists the outgoing voters that become learners when the joint state ends.
     pub(super) fn next_learners(&self) -> impl Iterator<Item = ReplicaId> + '_ {
-        self.with(NEXT_LEARNER)
+        self.with_role(NEXT_LEARNER)
     }
 
     /// Returns whether the group is in joint consensus, where decisions need two majorities.
@@ -118,7 +118,7 @@ impl Members {
 
     /// Returns whether these members match `target`.
     pub fn are(&self, target: &TargetMembership) -> bool {
-        let same = |is: BTreeSet<ReplicaId>, wanted: &[ReplicaId]| is == wanted.iter().copied().collect();
+        let same = |actual: BTreeSet<ReplicaId>, wanted: &[ReplicaId]| actual == wanted.iter().copied().collect();
         !self.is_joint()
             && same(self.voters().collect(), &target.voters)
             && same(self.learners().collect(), &target.learners)
@@ -127,8 +127,8 @@ impl Members {
     /// Returns whether `change` is valid for this membership: it names each replica once, keeps at least one voter, and
     /// ends a joint state if and only if there is one.
     pub(super) fn allow(&self, change: &MemberChange) -> bool {
-        let named: BTreeSet<ReplicaId> = change.0.iter().map(|(replica, _)| *replica).collect();
-        let is_well_formed = named.len() == change.0.len() && !named.contains(&ReplicaId(0));
+        let listed: BTreeSet<ReplicaId> = change.0.iter().map(|(replica, _)| *replica).collect();
+        let is_well_formed = listed.len() == change.0.len() && !listed.contains(&ReplicaId(0));
         if !is_well_formed || change.ends_joint() != self.is_joint() {
             return false;
         }
@@ -154,12 +154,12 @@ impl Members {
         // An outgoing voter keeps its vote until the joint state ends, whatever its new role is.
         for (replica, new_role) in &change.0 {
             let role = roles.entry(*replica).or_default();
-            let voted = *role & OUTGOING_VOTER;
+            let outgoing = *role & OUTGOING_VOTER;
             *role = match new_role {
-                NewRole::Voter => voted | VOTER,
-                NewRole::Learner if voted != 0 => BECOMES_LEARNER,
+                NewRole::Voter => outgoing | VOTER,
+                NewRole::Learner if outgoing != 0 => BECOMES_LEARNER,
                 NewRole::Learner => LEARNER,
-                NewRole::Removed => voted,
+                NewRole::Removed => outgoing,
             };
         }
 
@@ -258,7 +258,7 @@ impl MemberChange {
 
     /// Encodes the change as entry data.
     pub(super) fn encode(&self) -> Vec<u8> {
-        let mut out = CHANGE.to_vec();
+        let mut out = CHANGE_PREFIX.to_vec();
         out.push(u8::try_from(self.0.len()).expect("the member count is small"));
         for (replica, role) in &self.0 {
             out.push(*role as u8);
@@ -269,7 +269,7 @@ impl MemberChange {
 
     /// Decodes an entry's data. Returns `None` if it is malformed or not a membership change.
     pub(super) fn decode(data: &[u8]) -> Option<MemberChange> {
-        let mut from = Decoder::new(data.strip_prefix(CHANGE)?);
+        let mut from = Decoder::new(data.strip_prefix(CHANGE_PREFIX)?);
         let count = from.u8()?;
 
         let mut changes = Vec::new();
@@ -289,7 +289,7 @@ pub(super) fn without_change(entry: Entry) -> Entry {
 
 /// Returns whether `data` encodes a membership change.
 pub(super) fn is_change(data: &[u8]) -> bool {
-    data.starts_with(CHANGE)
+    data.starts_with(CHANGE_PREFIX)
 }
 
 /// A membership event on a replica. The simulator's checkers receive it as a (group, event) pair.
@@ -313,17 +313,17 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_is_replaced_by_way_of_a_joint_state() {
+    fn voter_is_replaced_through_joint_consensus() {
         let successor = ReplicaId::new(crate::env::NodeId(3), 1);
         let target = TargetMembership::from(vec![ReplicaId(1), ReplicaId(2), successor]);
         let initial = Members::initial(3);
         assert_eq!(target.missing(&initial), Some(successor));
-        let learns = initial.after(&MemberChange::learner(successor), 7);
+        let with_learner = initial.after(&MemberChange::learner(successor), 7);
         assert_eq!(
-            (ids(learns.voters()), ids(learns.learners()), learns.is_joint()),
+            (ids(with_learner.voters()), ids(with_learner.learners()), with_learner.is_joint()),
             (vec![1, 2, 3], vec![65539], false)
         );
-        let joint = learns.after(&target.change(&learns), 8);
+        let joint = with_learner.after(&target.change(&with_learner), 8);
         assert_eq!((ids(joint.voters()), ids(joint.former_voters())), (vec![1, 2, 65539], vec![1, 2, 3]));
         assert!(!joint.are(&target) && joint.contains(ReplicaId(3)) && !joint.votes(ReplicaId(3)));
         let after = joint.after(&MemberChange::end_of_joint(), 9);
@@ -346,7 +346,11 @@ mod tests {
         let data = change.encode();
         assert_eq!(MemberChange::decode(&data), Some(change));
         assert!(is_change(&data) && MemberChange::decode(&data[..data.len() - 1]).is_none());
-        assert_eq!(MemberChange::decode(&[CHANGE, &[1, 4, 0, 0, 0, 0, 0, 0, 0, 0]].concat()), None, "a later version");
+        assert_eq!(
+            MemberChange::decode(&[CHANGE_PREFIX, &[1, 4, 0, 0, 0, 0, 0, 0, 0, 0]].concat()),
+            None,
+            "a later version"
+        );
         assert!(MemberChange::decode(&MemberChange::end_of_joint().encode()).unwrap().ends_joint());
     }
 }

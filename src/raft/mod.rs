@@ -22,7 +22,7 @@
 //! | `snapshot` | sends snapshots to nodes that are too far behind for entries |
 //! | [`wire`] | Raft messages and their format |
 //!
-//! **Rules**, which comments cite by number:
+//! **Rules**, which assertions and planted bugs cite by number:
 //!
 //! - D1: no vote, vote request or acknowledgement is sent before the state it depends on is synced. A leader counts
 //!   itself toward the quorum only after that sync.

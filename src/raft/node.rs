@@ -62,7 +62,7 @@ pub use self::NodeConfig as Member;
 /// The raft-rs tick interval. An election starts after ten to twenty ticks without a leader.
 const TICK: Duration = Duration::from_millis(100);
 /// How often a stopping node checks whether any group it leads is still pinned.
-const PIN_PAUSE: Duration = Duration::from_millis(5);
+const PIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A node's identity and settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -463,8 +463,8 @@ impl<E: Env> Node<E> {
         }
 
         // Keep the sequence number if the members are unchanged, so that a settled group stays settled.
-        let has_other_members = last.as_ref().is_none_or(|last| !last.has_members_of(&target));
-        if has_other_members {
+        let members_changed = last.as_ref().is_none_or(|last| !last.has_members_of(&target));
+        if members_changed {
             shared.target_number.fetch_add(1, Ordering::AcqRel);
         }
         let number = shared.target_number.load(Ordering::Acquire);
@@ -479,8 +479,8 @@ impl<E: Env> Node<E> {
     pub fn settled(&self, group: GroupId) -> bool {
         let group = self.group(group);
         let target_number = group.target_number.load(Ordering::Acquire);
-        let leads = group.leader_term().is_some();
-        leads && target_number != 0 && group.settled.load(Ordering::Acquire) == target_number
+        let is_leader = group.leader_term().is_some();
+        is_leader && target_number != 0 && group.settled.load(Ordering::Acquire) == target_number
     }
 
     /// Returns how many peers have persisted the log up to `index`. Only meaningful on the leader.
@@ -510,7 +510,7 @@ impl<E: Env> Node<E> {
 
         // Drop messages for unknown replicas, because a message must never create one.
         let messages: Vec<_> =
-            messages.into_iter().filter(|(group, message)| self.runs_replica(*group, message.receiver())).collect();
+            messages.into_iter().filter(|(group, message)| self.hosts_replica(*group, message.receiver())).collect();
 
         let (for_background, mut for_workers): (Vec<_>, Vec<_>) =
             messages.into_iter().partition(|(_, message)| message.is_snapshot_message());
@@ -519,15 +519,15 @@ impl<E: Env> Node<E> {
         }
 
         for (index, worker) in self.workers.iter().enumerate() {
-            let is_own = |(group, _): &mut (GroupId, Message)| group.index() % self.workers.len() == index;
-            let own = for_workers.extract_if(.., is_own).collect();
-            worker.deliver(own, message.len());
+            let is_for_worker = |(group, _): &mut (GroupId, Message)| group.index() % self.workers.len() == index;
+            let batch = for_workers.extract_if(.., is_for_worker).collect();
+            worker.deliver(batch, message.len());
         }
         true
     }
 
     /// Returns whether `group` has started and `replica` is its current local replica.
-    fn runs_replica(&self, group: GroupId, replica: ReplicaId) -> bool {
+    fn hosts_replica(&self, group: GroupId, replica: ReplicaId) -> bool {
         let Some(group) = self.groups.get(group.index()) else { return false };
         group.has_begun.load(Ordering::Acquire) && group.replica() == replica
     }
@@ -574,7 +574,7 @@ impl<E: Env> Node<E> {
     /// for at most `time`.
     pub fn transfer_leads(&self, time: Duration) {
         self.is_stopping.store(true, Ordering::Release);
-        let until = self.env.now().after(time);
+        let deadline = self.env.now().after(time);
         let is_done = || self.has_ended() || self.groups.iter().all(|group| group.leader_term().is_none());
 
         loop {
@@ -584,11 +584,11 @@ impl<E: Env> Node<E> {
             }
 
             // Dropping a pin does not wake this thread, so poll while any pins are held.
-            let left = until.since(self.env.now());
+            let remaining = deadline.since(self.env.now());
             let is_pinned = self.groups.iter().any(|group| !group.pins.is_empty());
-            let timeout = if is_pinned { left.min(PIN_PAUSE) } else { left };
+            let timeout = if is_pinned { remaining.min(PIN_POLL_INTERVAL) } else { remaining };
             self.watch.wait(&self.env, Some(timeout), is_done);
-            if is_done() || !is_pinned || left.is_zero() {
+            if is_done() || !is_pinned || remaining.is_zero() {
                 return;
             }
         }

@@ -31,17 +31,17 @@ impl<E: Env> GroupDriver<E> {
     pub(super) fn change_members(&mut self) {
         let Some((number, target)) = &self.target else { return };
         let members = self.core.members();
-        let leads = self.core.lead().is_some();
+        let is_leader = self.core.lead().is_some();
         let is_last_change_known = self.core.is_change_known();
 
-        let is_settled = leads && is_last_change_known && members.are(target);
+        let is_settled = is_leader && is_last_change_known && members.are(target);
         self.group.settled.store(if is_settled { *number } else { 0 }, Ordering::Release);
-        if is_settled || !leads || !is_last_change_known {
+        if is_settled || !is_leader || !is_last_change_known {
             return;
         }
 
-        let takes_entries = self.transfer.is_none() && !self.group.is_full.load(Ordering::Relaxed);
-        if !takes_entries || target.is_older_than(members) {
+        let can_propose = self.transfer.is_none() && !self.group.is_full.load(Ordering::Relaxed);
+        if !can_propose || target.is_older_than(members) {
             return;
         }
         let Some(change) = self.next_change(target) else { return };

@@ -36,8 +36,8 @@ use std::collections::BTreeMap;
 /// Collects the peers' terms to determine when a replica with an empty log may safely participate.
 #[derive(Debug)]
 pub(super) struct RecoveringReplica {
-    own: NodeId,
-    others: Vec<NodeId>,
+    id: NodeId,
+    peers: Vec<NodeId>,
     /// A per-process nonce that replies echo, so that replies meant for an earlier process can be dropped.
     context: Bytes,
     /// The term from each peer's first reply.
@@ -48,13 +48,13 @@ pub(super) struct RecoveringReplica {
 
 impl RecoveringReplica {
     /// Starts recovery. `nonce` must be a random value that no earlier process has used.
-    pub(super) fn new(own: ReplicaId, initial: impl Iterator<Item = ReplicaId>, nonce: u64) -> RecoveringReplica {
+    pub(super) fn new(id: ReplicaId, initial: impl Iterator<Item = ReplicaId>, nonce: u64) -> RecoveringReplica {
         let mut context = Vec::new();
         put_u64(&mut context, nonce);
 
-        let others = initial.filter(|replica| *replica != own).map(|replica| NodeId(replica.0)).collect();
-        let own = NodeId(own.0);
-        RecoveringReplica { own, others, context: context.into(), terms: BTreeMap::new(), bases: BTreeMap::new() }
+        let peers = initial.filter(|replica| *replica != id).map(|replica| NodeId(replica.0)).collect();
+        let id = NodeId(id.0);
+        RecoveringReplica { id, peers, context: context.into(), terms: BTreeMap::new(), bases: BTreeMap::new() }
     }
 
     /// Returns a request for each peer. Each carries the [term floor](Self::past), so that the leader learns it.
@@ -64,9 +64,9 @@ impl RecoveringReplica {
         let request = move |to: &NodeId| Message {
             index,
             context: context.clone(),
-            ..Message::new(MessageKind::RecoveryRequest, self.own, *to, BASE.term)
+            ..Message::new(MessageKind::RecoveryRequest, self.id, *to, BASE.term)
         };
-        self.others.iter().map(request)
+        self.peers.iter().map(request)
     }
 
     /// Records the term that a peer reported.
@@ -91,9 +91,9 @@ impl RecoveringReplica {
     /// # Errors
     /// Fails if more than one node was seeded.
     pub(super) fn bootstrap_source(&self, local_base: u64) -> Result<Option<(NodeId, u64)>> {
-        let local = (local_base > BASE.index).then_some((self.own, local_base));
-        let others = self.bases.iter().map(|(node, base)| (*node, *base));
-        let mut bases = local.into_iter().chain(others);
+        let local = (local_base > BASE.index).then_some((self.id, local_base));
+        let peers = self.bases.iter().map(|(node, base)| (*node, *base));
+        let mut bases = local.into_iter().chain(peers);
         let Some((source, base)) = bases.next() else { return Ok(None) };
 
         if let Some((other, _)) = bases.find(|(_, other_base)| *other_base != base) {
@@ -109,7 +109,7 @@ impl RecoveringReplica {
     /// all peers have replied.
     pub(super) fn past(&self) -> Option<u64> {
         let latest = self.terms.values().copied().max().unwrap_or(BASE.term);
-        let all_have_replied = self.terms.len() == self.others.len();
+        let all_have_replied = self.terms.len() == self.peers.len();
         all_have_replied.then_some(latest)
     }
 
@@ -133,8 +133,9 @@ impl RecoveringReplica {
 
     /// Returns whether to accept a message.
     pub(super) fn accepts(&self, message: &Message) -> bool {
-        let elects = matches!(message.kind, MessageKind::RequestVote | MessageKind::PreVote | MessageKind::TimeoutNow);
-        !elects && self.is_later(message.term)
+        let is_election =
+            matches!(message.kind, MessageKind::RequestVote | MessageKind::PreVote | MessageKind::TimeoutNow);
+        !is_election && self.is_later(message.term)
     }
 }
 
@@ -172,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn the_past_ends_with_the_latest_term_of_all_others() {
+    fn term_floor_is_the_highest_peer_term() {
         let mut recovering = recovering();
         receive_reply(&mut recovering, 2, 4);
         assert_eq!((recovering.past(), recovering.is_later(9)), (None, false));
@@ -189,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_begins_when_nobody_has_a_past() {
+    fn cluster_is_new_if_all_peers_are_in_the_initial_term() {
         let mut recovering = recovering();
         receive_reply(&mut recovering, 2, BASE.term);
         assert!(!recovering.is_first());
@@ -198,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_begins_behind_the_data_of_one_node() {
+    fn bootstraps_from_one_seeded_node() {
         let after_replies = |bases: [u64; 2]| {
             let mut recovering = recovering();
             for (request, base) in recovering.requests().collect::<Vec<_>>().iter().zip(bases) {

@@ -41,7 +41,7 @@ impl<'a, E: Env> Replays<'a, E> {
     pub(super) fn frame(&mut self, lsn: Lsn, payload: &[u8]) -> Result<()> {
         let dir = self.dir;
         let group_count = self.groups.len();
-        let damaged = |what: &str| Error::corruption(dir, lsn.0, what);
+        let damaged = |message: &str| Error::corruption(dir, lsn.0, message);
 
         for (group, record) in format::decode(payload).map_err(damaged)? {
             let Some(replay) = self.groups.get_mut(group.index()) else {
@@ -84,7 +84,7 @@ impl<'a, E: Env> Replays<'a, E> {
     pub(super) fn end(self) -> Result<Vec<Option<(State, EntryIndex)>>> {
         let dir = self.dir;
         let initial_count = self.groups.len() - self.later;
-        let damaged = |what: &str| Error::corruption(dir, 0, what);
+        let damaged = |message: &str| Error::corruption(dir, 0, message);
 
         let mut found = Vec::new();
         for Replay { state, entries } in self.groups {
@@ -106,15 +106,15 @@ impl<'a, E: Env> Replays<'a, E> {
     }
 }
 
-/// Fails if a STATE in the log at `dir` belongs to a node other than `own`.
-fn check_owner(dir: &Path, state: &State, own: NodeId) -> Result<()> {
+/// Fails if a STATE in the log at `dir` belongs to a node other than `local`.
+fn check_owner(dir: &Path, state: &State, local: NodeId) -> Result<()> {
     let owner = ReplicaId(state.replica).node();
-    if owner == own {
+    if owner == local {
         return Ok(());
     }
 
-    let what = format!("this is the data of node {owner}, but this process is node {own} in --cluster-nodes");
-    Err(Error::invalid_argument(format_args!("{}: {what}", dir.display())))
+    let message = format!("this is the data of node {owner}, but this process is node {local} in --cluster-nodes");
+    Err(Error::invalid_argument(format_args!("{}: {message}", dir.display())))
 }
 
 impl Replay {

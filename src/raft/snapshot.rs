@@ -19,7 +19,7 @@
 
 mod relay;
 
-use self::relay::Anchored;
+use self::relay::AnchorSnapshot;
 use super::machine::{SnapshotReader, StateMachine};
 use super::members::MemberEvent;
 use super::node::warn_unless_fatal;
@@ -47,7 +47,7 @@ pub(super) struct Snapshots<E: Env> {
     machine: Arc<dyn StateMachine>,
     outgoing: Mutex<E, BTreeMap<ReplicaId, OutgoingSnapshot>>,
     incoming: Mutex<E, Option<IncomingSnapshot>>,
-    anchored: Mutex<E, Option<Anchored>>,
+    anchored: Mutex<E, Option<AnchorSnapshot>>,
     /// Total size of the chunks received.
     pub(super) received_bytes: AtomicU64,
     /// Whether reading a snapshot has run into corruption.
@@ -62,7 +62,7 @@ struct OutgoingSnapshot {
     data: Arc<dyn SnapshotReader>,
     offered_at: Mono,
     /// When the follower last requested a chunk.
-    contact_at: Mono,
+    last_contact: Mono,
 }
 
 /// A snapshot that this node is receiving.
@@ -73,7 +73,7 @@ struct IncomingSnapshot {
     next: Bytes,
     requested_at: Mono,
     /// When the last chunk arrived from the leader.
-    contact_at: Mono,
+    last_contact: Mono,
     is_complete: bool,
 }
 
@@ -82,9 +82,9 @@ fn reply(message: &Message, kind: MessageKind, context: Bytes, data: Bytes) -> M
     Message { kind, from: message.to, to: message.from, context, data, ..message.clone() }
 }
 
-/// Returns the reply to `request` that carries `part`.
-fn chunk_for(request: &Message, part: Bytes) -> Message {
-    reply(request, MessageKind::SnapshotChunk, request.context.clone(), part)
+/// Returns the reply to `request` that carries `payload`.
+fn chunk_for(request: &Message, payload: Bytes) -> Message {
+    reply(request, MessageKind::SnapshotChunk, request.context.clone(), payload)
 }
 
 impl<E: Env> Snapshots<E> {
@@ -118,7 +118,7 @@ impl<E: Env> Snapshots<E> {
     pub(super) fn offer(&self, offer: &Message) {
         let now = self.env.now();
         let data = self.data_at_anchor(offer.index).unwrap_or_else(|| self.machine.hold());
-        let outgoing = OutgoingSnapshot { offer: offer.clone(), data, offered_at: now, contact_at: now };
+        let outgoing = OutgoingSnapshot { offer: offer.clone(), data, offered_at: now, last_contact: now };
         self.outgoing.lock().insert(offer.receiver(), outgoing);
 
         self.env.reached("raft.snapshot_offered");
@@ -129,21 +129,21 @@ impl<E: Env> Snapshots<E> {
     /// out.
     pub(super) fn repeat_offers(&self, is_awaited: impl Fn(ReplicaId) -> bool) -> Vec<ReplicaId> {
         let now = self.env.now();
-        let mut silent = Vec::new();
+        let mut timed_out = Vec::new();
         self.outgoing.lock().retain(|replica, outgoing| {
-            if now.since(outgoing.contact_at) >= IDLE_TIMEOUT {
-                silent.push(*replica);
+            if now.since(outgoing.last_contact) >= IDLE_TIMEOUT {
+                timed_out.push(*replica);
                 return false;
             }
 
-            let last_activity = outgoing.offered_at.max(outgoing.contact_at);
+            let last_activity = outgoing.offered_at.max(outgoing.last_contact);
             if now.since(last_activity) >= RETRY_INTERVAL {
                 outgoing.offered_at = now;
                 self.send(&outgoing.offer);
             }
             is_awaited(*replica)
         });
-        silent
+        timed_out
     }
 
     pub(super) fn is_offered(&self, to: ReplicaId) -> bool {
@@ -164,10 +164,10 @@ impl<E: Env> Snapshots<E> {
 
     /// Finishes a [completed](Self::completed) transfer. The data is dropped unless its generation is the one that the
     /// log has `installed`.
-    pub(super) fn end(&self, named: Option<Generation>) {
+    pub(super) fn end(&self, installed: Option<Generation>) {
         let mut incoming = self.incoming.lock();
         let Some(snapshot) = incoming.take() else { return };
-        if named != Some(snapshot.generation) {
+        if installed != Some(snapshot.generation) {
             self.forget(snapshot.generation);
         }
     }
@@ -201,7 +201,7 @@ impl<E: Env> Snapshots<E> {
         }
 
         let now = self.env.now();
-        if now.since(current.contact_at) >= IDLE_TIMEOUT {
+        if now.since(current.last_contact) >= IDLE_TIMEOUT {
             let generation = current.generation;
             *incoming = None;
             self.forget(generation);
@@ -250,7 +250,7 @@ impl<E: Env> Snapshots<E> {
             generation,
             next: Bytes::new(),
             requested_at: now,
-            contact_at: now,
+            last_contact: now,
             is_complete: false,
         };
         self.request_chunk(incoming.insert(snapshot));
@@ -264,7 +264,7 @@ impl<E: Env> Snapshots<E> {
             return None;
         }
 
-        snapshot.contact_at = self.env.now();
+        snapshot.last_contact = self.env.now();
         Some(snapshot.data.clone())
     }
 
@@ -277,7 +277,7 @@ impl<E: Env> Snapshots<E> {
         planted!(self.env, "raft_snapshot_beside_index" => let data = self.machine.hold());
 
         match data.read(&request.context) {
-            Ok(part) => self.send(&chunk_for(request, part)),
+            Ok(payload) => self.send(&chunk_for(request, payload)),
             Err(error) if error.is_repairable() => {
                 self.is_unreadable.store(true, Ordering::Relaxed);
                 self.ask_holders(request);
@@ -290,12 +290,12 @@ impl<E: Env> Snapshots<E> {
     fn receive_chunk(&self, chunk: &Message) -> Result<()> {
         let mut incoming = self.incoming.lock();
         let Some(current) = incoming.as_mut() else { return Ok(()) };
-        let is_of_offer = chunk.from == current.offer.from && chunk.index == current.offer.index;
-        if current.is_complete || !is_of_offer || chunk.context != current.next {
+        let matches_offer = chunk.from == current.offer.from && chunk.index == current.offer.index;
+        if current.is_complete || !matches_offer || chunk.context != current.next {
             return Ok(());
         }
 
-        current.contact_at = self.env.now();
+        current.last_contact = self.env.now();
         self.received_bytes.fetch_add(chunk.data.len() as u64, Ordering::Relaxed);
 
         match self.store_chunk(current, &chunk.data) {
@@ -322,8 +322,8 @@ impl<E: Env> Snapshots<E> {
     }
 
     /// Stores a chunk and returns the next chunk's position, or `None` at the end.
-    fn store_chunk(&self, incoming: &IncomingSnapshot, part: &[u8]) -> Result<Option<Bytes>> {
-        if let Some(next) = self.machine.restore(incoming.generation, part)? {
+    fn store_chunk(&self, incoming: &IncomingSnapshot, payload: &[u8]) -> Result<Option<Bytes>> {
+        if let Some(next) = self.machine.restore(incoming.generation, payload)? {
             planted!(self.env, "raft_life_named_early" => return Ok(None));
             return Ok(Some(next));
         }

@@ -43,7 +43,7 @@ mod changes;
 
 /// A group's history, as observed across all nodes.
 #[derive(Default)]
-struct Truth {
+struct History {
     /// The entry at each index, as recorded by the first node to apply it.
     applied: BTreeMap<u64, (u64, Bytes)>,
     leaders: BTreeMap<u64, NodeId>,
@@ -51,7 +51,7 @@ struct Truth {
     members: BTreeMap<u64, Members>,
 }
 
-impl Truth {
+impl History {
     /// Returns the numbers written by entries up to `index`.
     fn up_to(&self, index: u64) -> BTreeSet<u64> {
         self.applied.range(..=index).flat_map(|(_, (_, data))| numbers(data)).collect()
@@ -70,15 +70,15 @@ fn numbers(data: &[u8]) -> impl Iterator<Item = u64> + '_ {
 
 /// One generation of the data.
 #[derive(Clone, Default, Debug, PartialEq, Eq)]
-struct Copied {
+struct GenerationData {
     last: EntryId,
     numbers: BTreeSet<u64>,
 }
 
 /// A state machine that stores a set of numbers and flushes at arbitrary times.
 struct Numbers {
-    truth: Arc<Mutex<Truth>>,
-    disk: Arc<Mutex<BTreeMap<Generation, Copied>>>,
+    history: Arc<Mutex<History>>,
+    disk: Arc<Mutex<BTreeMap<Generation, GenerationData>>>,
     generations: AtomicU32,
     state: Mutex<Set>,
 }
@@ -88,7 +88,7 @@ struct Set {
     generation: Option<Generation>,
     /// Whether the cluster is out of disk space.
     is_full: bool,
-    now: Copied,
+    now: GenerationData,
     /// Numbers written in the current term but not yet applied. Those in `staged` have not been proposed either.
     pending: BTreeSet<u64>,
     staged: Vec<u64>,
@@ -96,7 +96,7 @@ struct Set {
 
 impl StateMachine for Numbers {
     fn switch_to(&self, generation: Generation) -> Result<()> {
-        let truth = self.truth.lock();
+        let history = self.history.lock();
         let mut disk = self.disk.lock();
         let mut state = self.state.lock();
         let last = disk.keys().last().map_or(0, |last| last.0);
@@ -106,7 +106,7 @@ impl StateMachine for Numbers {
         state.generation = Some(generation);
         assert_eq!(
             state.now.numbers,
-            truth.up_to(state.now.last.index),
+            history.up_to(state.now.last.index),
             "the data does not match {:?}",
             state.now.last
         );
@@ -162,17 +162,17 @@ impl StateMachine for Numbers {
 
     fn members(&self, generation: Generation) -> Result<Option<Members>> {
         let index = self.applied(generation)?.index;
-        Ok(self.truth.lock().members_at(index))
+        Ok(self.history.lock().members_at(index))
     }
 
     fn apply_with(&self, entries: &[Entry], members: &Members) -> Result<()> {
-        let mut truth = self.truth.lock();
+        let mut history = self.history.lock();
         let mut state = self.state.lock();
         for entry in entries {
             let index = entry.mark.index;
             assert_eq!(index, state.now.last.index.max(1) + 1, "entries come in order");
             state.now.last = entry.mark;
-            let first = truth.applied.entry(index).or_insert_with(|| (entry.mark.term, entry.data.clone()));
+            let first = history.applied.entry(index).or_insert_with(|| (entry.mark.term, entry.data.clone()));
             assert_eq!(*first, (entry.mark.term, entry.data.clone()), "entry {index} differs between nodes");
             for number in numbers(&entry.data) {
                 state.pending.remove(&number);
@@ -181,16 +181,16 @@ impl StateMachine for Numbers {
         }
 
         if members.changed_at() > 0 {
-            let first = truth.members.entry(members.changed_at()).or_insert_with(|| members.clone());
+            let first = history.members.entry(members.changed_at()).or_insert_with(|| members.clone());
             assert_eq!(first, members, "nodes disagree on the membership");
         }
 
         assert_eq!(
-            truth.members_at(state.now.last.index).map_or(0, |members| members.changed_at()),
+            history.members_at(state.now.last.index).map_or(0, |members| members.changed_at()),
             members.changed_at()
         );
         let is_full = state.now.last.index % 16 < entries.len() as u64;
-        drop((truth, state));
+        drop((history, state));
         if is_full { self.flush() } else { Ok(()) }
     }
 
@@ -211,7 +211,7 @@ impl StateMachine for Numbers {
     }
 }
 
-impl SnapshotReader for Copied {
+impl SnapshotReader for GenerationData {
     fn read(&self, from: &[u8]) -> Result<Bytes> {
         let from = crate::base::coding::get_u64(from, 0).unwrap_or(0);
         let part = [self.last.index, self.last.term].into_iter().chain(self.numbers.range(from..).copied().take(8));
@@ -232,19 +232,19 @@ impl Net for Sender {
 }
 
 /// A request's effects, which are recorded if it is confirmed.
-struct Question {
+struct Request {
     /// The number written, or `None` for a read.
     number: Option<u64>,
     /// A previously confirmed number that the read did not see.
     missed: Option<u64>,
 }
 
-type Disk = Arc<Mutex<BTreeMap<Generation, Copied>>>;
+type Disk = Arc<Mutex<BTreeMap<Generation, GenerationData>>>;
 
 struct Cluster {
     dice: Dice,
     wires: Arc<Wires>,
-    truth: [Arc<Mutex<Truth>>; GROUPS],
+    history: [Arc<Mutex<History>>; GROUPS],
     envs: Vec<TestEnv>,
     disks: Vec<[Disk; GROUPS]>,
     /// Whether each node has an injected disk fault.
@@ -279,7 +279,7 @@ impl Cluster {
         let mut cluster = Cluster {
             dice: Dice(scatter(seed)),
             wires: Arc::default(),
-            truth: Default::default(),
+            history: Default::default(),
             envs,
             disks: (0..3).map(|_| Default::default()).collect(),
             faulty: vec![false; 3],
@@ -301,9 +301,9 @@ impl Cluster {
 
     fn open(&self, number: u64) -> (Node<TestEnv>, [Arc<Numbers>; GROUPS]) {
         let numbers = std::array::from_fn(|group| {
-            let truth = self.truth[group].clone();
+            let history = self.history[group].clone();
             let disk = self.disks[number as usize - 1][group].clone();
-            Arc::new(Numbers { truth, disk, generations: AtomicU32::new(0), state: Mutex::default() })
+            Arc::new(Numbers { history, disk, generations: AtomicU32::new(0), state: Mutex::default() })
         });
         let net = Arc::new(Sender(NodeId(number), self.wires.clone()));
         let env = self.envs[number as usize - 1].clone();
@@ -342,31 +342,31 @@ impl Cluster {
         }
 
         drop(state);
-        let question = Question { number, missed };
+        let request = Request { number, missed };
         let confirmed = self.confirmed[position].clone();
         let stale = self.stale.clone();
         let reads = self.reads.clone();
         let answer = move |outcome| {
             if outcome == Confirmation::Reached {
-                reads.fetch_add(usize::from(question.number.is_none()), Ordering::Relaxed);
-                confirmed.lock().extend(question.number);
-                stale.lock().extend(question.missed.map(|number| format!("a read has missed {number}")));
+                reads.fetch_add(usize::from(request.number.is_none()), Ordering::Relaxed);
+                confirmed.lock().extend(request.number);
+                stale.lock().extend(request.missed.map(|number| format!("a read has missed {number}")));
             }
         };
         node.confirm(group, lead, Box::new(answer));
     }
 
     /// Delivers, drops or duplicates a random in-flight message.
-    fn deliver(&mut self, is_whole: bool) {
+    fn deliver(&mut self, is_healthy: bool) {
         let mut wires = self.wires.0.lock();
         if wires.is_empty() {
             return;
         }
-        let at = self.dice.roll((wires.len() as u64).min(if is_whole { 1 } else { 8 })) as usize;
-        let fault = if is_whole { 99 } else { self.dice.roll(20) };
+        let at = self.dice.roll((wires.len() as u64).min(if is_healthy { 1 } else { 8 })) as usize;
+        let fault = if is_healthy { 99 } else { self.dice.roll(20) };
         let (from, to, message) = if fault == 0 { wires[at].clone() } else { wires.remove(at) };
         drop(wires);
-        let cut = self.isolated.is_some_and(|alone| (from == alone) != (to == alone));
+        let cut = self.isolated.is_some_and(|isolated| (from == isolated) != (to == isolated));
         if fault != 1 && !cut && !self.is_dead(to) {
             assert!(self.nodes[to.0 as usize - 1].0.receive(&message));
         }
@@ -379,9 +379,9 @@ impl Cluster {
             assert!(self.faulty[at], "{error}");
             return self.lose_power(at);
         }
-        for (position, truth) in self.truth.iter().enumerate() {
+        for (position, history) in self.history.iter().enumerate() {
             if let Some(lead) = node.lead(GroupId::at(position)) {
-                let leader = *truth.lock().leaders.entry(lead.0).or_insert(node.number());
+                let leader = *history.lock().leaders.entry(lead.0).or_insert(node.number());
                 assert_eq!(leader, node.number(), "two leaders in term {}", lead.0);
             }
         }
@@ -421,26 +421,26 @@ impl Cluster {
         }
     }
 
-    fn step(&mut self, is_whole: bool) {
+    fn step(&mut self, is_healthy: bool) {
         let at = self.dice.roll(self.nodes.len() as u64) as usize;
-        if self.changes.is_some() && !self.change_members(at, is_whole) {
+        if self.changes.is_some() && !self.change_members(at, is_healthy) {
             return;
         }
 
         match self.dice.roll(2000) {
-            0 if !is_whole && self.dice.roll(4) == 0 => self.lose_disk(at),
-            0 if !is_whole => self.lose_power(at),
-            1 if !is_whole => {
+            0 if !is_healthy && self.dice.roll(4) == 0 => self.lose_disk(at),
+            0 if !is_healthy => self.lose_power(at),
+            1 if !is_healthy => {
                 self.isolated = (self.dice.roll(2) == 0).then_some(NodeId(at as u64 + 1));
                 self.is_slow = self.dice.roll(2) == 0;
             }
-            2 if !is_whole => {
+            2 if !is_healthy => {
                 self.faulty[at] = true;
                 self.envs[at].fail_sync_in(self.dice.roll(3));
             }
-            3 if !is_whole => self.envs[at].set_room((self.dice.roll(3) == 0).then_some(0)),
+            3 if !is_healthy => self.envs[at].set_room((self.dice.roll(3) == 0).then_some(0)),
             4..160 if !self.is_quiet => self.ask(at),
-            160..1000 => self.deliver(is_whole),
+            160..1000 => self.deliver(is_healthy),
             1000..1300 => self.advance(),
             1300..1400 => self.nodes[at].0.background_round().unwrap(),
             _ => self.round(at),
@@ -468,23 +468,23 @@ impl Cluster {
         }
 
         self.is_quiet = true;
-        let have = |cluster: &Cluster| {
+        let positions = |cluster: &Cluster| {
             let of = |node: &Node<TestEnv>| [0, 1].map(|position| node.progress(GroupId::at(position)));
             cluster.target_nodes().map(|(node, _)| of(node)).collect::<BTreeSet<_>>()
         };
-        while have(&self).len() > 1 || !self.is_settled() || self.target_nodes().any(|(node, _)| node.is_new()) {
+        while positions(&self).len() > 1 || !self.is_settled() || self.target_nodes().any(|(node, _)| node.is_new()) {
             self.step(true);
             steps += 1;
-            assert!(steps < 200_000, "nodes do not catch up: {:?}, {}", have(&self), self.describe());
+            assert!(steps < 200_000, "nodes do not catch up: {:?}, {}", positions(&self), self.describe());
         }
 
-        for (group, truth) in self.truth.iter().enumerate() {
-            let truth = truth.lock();
+        for (group, history) in self.history.iter().enumerate() {
+            let history = history.lock();
             for (_, numbers) in self.target_nodes() {
                 let now = &numbers[group].state.lock().now;
-                assert_eq!(now.numbers, truth.up_to(now.last.index), "the data does not match {:?}", now.last);
+                assert_eq!(now.numbers, history.up_to(now.last.index), "the data does not match {:?}", now.last);
             }
-            let lost = self.confirmed[group].lock().difference(&truth.up_to(u64::MAX)).count();
+            let lost = self.confirmed[group].lock().difference(&history.up_to(u64::MAX)).count();
             assert_eq!(lost, 0, "confirmed writes are lost");
         }
 
@@ -508,7 +508,7 @@ fn three_nodes_agree_whatever_happens() {
 
 /// Planted bugs that are left to unit tests because random runs rarely trigger them. They need a precisely timed crash,
 /// a redundant snapshot, or a replica that was dropped or lost its data.
-const BY_UNITS: [&str; 9] = [
+const UNIT_TESTED_BUGS: [&str; 9] = [
     "raft_member_commit_not_synced",
     "raft_restored_replica_abstains",
     "raft_replica_number_reused",
@@ -558,7 +558,7 @@ impl Cluster {
 }
 
 #[test]
-fn each_group_has_its_preferred_leader_if_all_are_there() {
+fn leadership_returns_to_preferred_leader() {
     let mut cluster = Cluster::new(3, None);
     cluster.run_until([Some(1), Some(2)]);
     cluster.isolated = Some(NodeId(1));
@@ -581,8 +581,9 @@ fn full_disks_cost_writes_and_nothing_else() {
     for env in &cluster.envs {
         env.set_room(Some(0));
     }
-    let confirmed = |cluster: &Cluster| cluster.confirmed.iter().map(|of| of.lock().len()).sum::<usize>();
-    let is_full = |cluster: &Cluster| cluster.nodes.iter().flat_map(|node| &node.1).any(|of| of.state.lock().is_full);
+    let confirmed = |cluster: &Cluster| cluster.confirmed.iter().map(|group| group.lock().len()).sum::<usize>();
+    let is_full =
+        |cluster: &Cluster| cluster.nodes.iter().flat_map(|node| &node.1).any(|group| group.state.lock().is_full);
     while !is_full(&cluster) {
         cluster.step(true);
     }
@@ -645,7 +646,7 @@ fn a_stopping_node_transfers_leadership_immediately() {
 
 impl Cluster {
     /// Runs rounds and delivers messages without advancing time.
-    fn run_at_once(&mut self) {
+    fn run_without_ticks(&mut self) {
         for step in 0..1000 {
             self.deliver(true);
             self.round(step % 3);
@@ -657,7 +658,7 @@ impl Cluster {
         let mut cluster = Cluster::new(4, None);
         cluster.run_until([Some(1), Some(2)]);
         cluster.is_quiet = true;
-        cluster.run_at_once();
+        cluster.run_without_ticks();
         cluster
     }
 }
@@ -674,7 +675,7 @@ fn entries_with_impossible_terms_are_refused() {
 }
 
 #[test]
-fn a_round_that_fails_at_a_message_answers_the_requests_beside_it() {
+fn failed_round_answers_pending_requests() {
     let cluster = Cluster::at_rest();
     let node = &cluster.nodes[0].0;
     let group = GroupId(1);
@@ -698,10 +699,10 @@ fn a_transfer_waits_for_pinned_work() {
     let group = GroupId(2);
     let pin = cluster.nodes[1].0.pin(group);
     cluster.nodes[1].0.transfer_leads(Duration::ZERO);
-    cluster.run_at_once();
+    cluster.run_without_ticks();
     assert!(cluster.nodes[1].0.lead(group).is_some() && cluster.nodes[1].0.is_transferring(group));
     drop(pin);
-    cluster.run_at_once();
+    cluster.run_without_ticks();
     assert!(cluster.nodes[1].0.lead(group).is_none());
 }
 
@@ -722,28 +723,28 @@ fn dropped_entries_are_answered_in_an_idle_group() {
             }
         };
         node.confirm(group, lead, Box::new(count));
-        cluster.run_at_once();
+        cluster.run_without_ticks();
     }
 
-    for alone in [Some(NodeId(2)), None] {
-        cluster.isolated = alone;
+    for isolated in [Some(NodeId(2)), None] {
+        cluster.isolated = isolated;
         for _ in 0..150 {
             cluster.advance();
-            cluster.run_at_once();
+            cluster.run_without_ticks();
         }
     }
     assert_eq!(lost.load(Ordering::Relaxed), 10);
 }
 
 #[test]
-fn the_end_of_a_leader_starts_an_election_at_once() {
+fn leader_exit_triggers_immediate_election() {
     let mut cluster = Cluster::at_rest();
     let group = GroupId(2);
     cluster.isolated = Some(NodeId(2));
     for at in &[0, 2] {
         cluster.nodes[*at].0.node_ended(NodeId(2));
     }
-    cluster.run_at_once();
+    cluster.run_without_ticks();
     assert!([0, 2].iter().any(|at| cluster.nodes[*at].0.lead(group).is_some()));
 }
 
@@ -756,7 +757,7 @@ fn a_false_exit_report_deposes_no_leader() {
         for _ in 0..50 {
             cluster.nodes[at].0.node_ended(NodeId(2));
             cluster.advance();
-            cluster.run_at_once();
+            cluster.run_without_ticks();
         }
         assert_eq!(cluster.nodes[1].0.lead(group), lead);
     }
@@ -766,11 +767,11 @@ fn a_false_exit_report_deposes_no_leader() {
 #[ignore = "long: run with --ignored"]
 fn planted_bugs_are_found() {
     // Silence the panics that these runs provoke; other tests run at the same time.
-    let loud = Arc::new(std::panic::take_hook());
-    let here = std::thread::current().id();
-    let hook = loud.clone();
+    let default_hook = Arc::new(std::panic::take_hook());
+    let test_thread = std::thread::current().id();
+    let hook = default_hook.clone();
     std::panic::set_hook(Box::new(move |info| {
-        if std::thread::current().id() != here {
+        if std::thread::current().id() != test_thread {
             hook(info)
         }
     }));
@@ -785,10 +786,10 @@ fn planted_bugs_are_found() {
     let is_simulated = |bug: &str| {
         bug.starts_with("raft_vote_") || ["raft_old_proof_counts", "raft_snapshot_keeps_unfinished"].contains(&bug)
     };
-    let is_elsewhere = |bug: &&str| is_simulated(bug) || BY_UNITS.contains(bug) || changes::BUGS.contains(bug);
+    let is_elsewhere = |bug: &&str| is_simulated(bug) || UNIT_TESTED_BUGS.contains(bug) || changes::BUGS.contains(bug);
     let bugs = super::PLANTED_BUGS.iter().map(|(bug, _)| *bug).filter(|bug| !is_elsewhere(bug));
-    let some = bugs.step_by(crate::base::test_scale::scaled(3, 1) as usize);
-    let missed: Vec<_> = some.chain(changes::BUGS).filter(|bug| find(bug).is_none()).collect();
-    std::panic::set_hook(Box::new(move |info| loud(info)));
+    let sampled = bugs.step_by(crate::base::test_scale::scaled(3, 1) as usize);
+    let missed: Vec<_> = sampled.chain(changes::BUGS).filter(|bug| find(bug).is_none()).collect();
+    std::panic::set_hook(Box::new(move |info| default_hook(info)));
     assert!(missed.is_empty(), "{missed:?}");
 }

@@ -28,18 +28,18 @@ impl<E: Env> Node<E> {
             let target = if is_meta { self.meta_target(metadata, silent) } else { metadata.target(group) };
             self.set_target(group, target);
 
-            let own = self.replica(group);
-            let kept = placement.kept_by(own.node());
+            let local = self.replica(group);
+            let kept = placement.kept_by(local.node());
             planted!(self.engine().env(), "cluster_copy_dropped_early" => let kept =
-                if placement.is_on(own.node()) { kept } else { None });
+                if placement.is_on(local.node()) { kept } else { None });
             match kept {
                 Some(kept) => self.renew(group, kept),
                 // A joining node receives metadata before it is listed in it, and a removed node shuts down anyway.
                 None if is_meta => {}
-                None if own.count() <= metadata.count_max
+                None if local.count() <= metadata.count_max
                     && (!self.members(group).is_empty() || self.progress(group).1 > 0) =>
                 {
-                    self.renew(group, ReplicaId::new(own.node(), own.count() + 1));
+                    self.renew(group, ReplicaId::new(local.node(), local.count() + 1));
                 }
                 None => {}
             }
@@ -54,18 +54,24 @@ impl<E: Env> Node<E> {
 
 /// Returns the meta group's target, given its current `members`. Nodes with data replicas are voters and the rest are
 /// learners, so losing a spare node never costs the quorum.
-fn meta_target(metadata: &ClusterMetadata, members: &Members, is_silent: impl Fn(NodeId) -> bool) -> TargetMembership {
+fn meta_target(
+    metadata: &ClusterMetadata,
+    members: &Members,
+    is_unresponsive: impl Fn(NodeId) -> bool,
+) -> TargetMembership {
     let group = metadata.meta_group();
     let mut target = metadata.target(group);
-    let has_copies = |node| metadata.groups[..group].iter().any(|placement| placement.is_on(node));
+    let has_data_replicas = |node| metadata.groups[..group].iter().any(|placement| placement.is_on(node));
 
     // An unresponsive learner cannot catch up, so making it a voter would block later changes.
     let mut ranked = target.voters.clone();
-    ranked.retain(|replica| members.votes(*replica) || !is_silent(replica.node()));
-    ranked.sort_by_key(|replica| (!has_copies(replica.node()), is_silent(replica.node()), !members.votes(*replica)));
+    ranked.retain(|replica| members.votes(*replica) || !is_unresponsive(replica.node()));
+    ranked.sort_by_key(|replica| {
+        (!has_data_replicas(replica.node()), is_unresponsive(replica.node()), !members.votes(*replica))
+    });
 
     // If too few nodes have replicas, add spares as voters so that the group survives one failure.
-    let holders = ranked.iter().filter(|replica| has_copies(replica.node())).count();
+    let holders = ranked.iter().filter(|replica| has_data_replicas(replica.node())).count();
     ranked.truncate(holders.max(NODES_MIN));
     if !ranked.is_empty() {
         (target.voters, target.learners) = target.voters.iter().partition(|replica| ranked.contains(replica));
@@ -81,7 +87,7 @@ mod tests {
     use crate::raft::GroupId;
 
     #[test]
-    fn only_nodes_with_copies_vote_in_the_meta_group() {
+    fn only_data_nodes_vote_in_meta_group() {
         let mut metadata = ClusterMetadata::bootstrap(4, 9, members(3), 1);
         for token in [4, 5] {
             metadata.join(candidate(&format!("db{token}:6379"), token), 0, |_| false).unwrap();

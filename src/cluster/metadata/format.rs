@@ -58,7 +58,7 @@ fn take_text(from: &mut Decoder<'_>) -> Option<String> {
     Some(std::str::from_utf8(from.take(len)?).ok()?.to_owned())
 }
 
-fn number_of(node: NodeId) -> u16 {
+fn node_id_u16(node: NodeId) -> u16 {
     u16::try_from(node.0).expect("node IDs fit in 16 bits")
 }
 
@@ -83,12 +83,12 @@ pub fn encode(metadata: &ClusterMetadata) -> BTreeMap<Vec<u8>, Vec<u8>> {
         put_u64(&mut value, member.since_ms);
         put_text(&mut value, &member.name);
         put_text(&mut value, &member.address);
-        ([NODE, &number_of(*node).to_le_bytes()].concat(), value)
+        ([NODE, &node_id_u16(*node).to_le_bytes()].concat(), value)
     };
 
     let group = |(number, placement): (u32, &Placement)| {
         let mut value = Vec::new();
-        put_u16(&mut value, number_of(placement.home));
+        put_u16(&mut value, node_id_u16(placement.home));
         for replicas in [&placement.replicas, &placement.former] {
             value.push(u8::try_from(replicas.len()).expect("the replica count is small"));
             for replica in replicas {
@@ -142,12 +142,12 @@ pub fn decode<'e>(entries: impl Iterator<Item = (&'e [u8], &'e [u8])>) -> Option
     }
 
     let (version, cluster, next_node, revision, count_max, libraries) = head?;
-    let has_all = groups.keys().copied().eq(1..=groups.len().max(1) as u32);
+    let has_all_groups = groups.keys().copied().eq(1..=groups.len().max(1) as u32);
     let groups: Vec<Placement> = groups.into_values().collect();
     let is_valid = |placement: &Placement| {
         placement.is_on(placement.home) && placement.nodes().all(|node| nodes.contains_key(&node))
     };
-    let is_valid = has_all && groups.iter().all(is_valid);
+    let is_valid = has_all_groups && groups.iter().all(is_valid);
     is_valid.then_some(ClusterMetadata {
         version,
         cluster,
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn the_example_is_what_is_written() {
+    fn encoding_matches_documented_example() {
         let mut metadata = ClusterMetadata::bootstrap(4, 9, members(2), 1);
         metadata.groups[0].home = NodeId(2);
         let value = &encode(&metadata)[&[GROUP, &1u32.to_le_bytes()].concat()];
@@ -217,7 +217,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_refused_or_read(bytes in proptest::collection::vec(any::<u8>(), 0..60), kind in 0usize..4) {
+        fn decoding_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..60), kind in 0usize..4) {
             let keys = [HEAD.to_vec(), [NODE, &[1, 0]].concat(), [GROUP, &[1, 0, 0, 0]].concat(), USERS.to_vec()];
             let _ = decode([(&keys[kind][..], &bytes[..])].into_iter());
         }

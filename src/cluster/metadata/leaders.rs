@@ -5,7 +5,7 @@
 //! backward from its end.
 //!
 //! **Invariant:** balancing terminates, because each change either evens out two nodes or shortens the shortest chain.
-//! **Checked by** `the_plan_ends_even_from_any_metadata`.
+//! **Checked by** `planner_converges_from_any_metadata`.
 
 use super::Placement;
 use crate::env::NodeId;
@@ -17,23 +17,27 @@ pub(super) fn next_preferred(groups: &[Placement], nodes: &BTreeSet<NodeId>) -> 
     let led_by = |node: &NodeId| (*node, groups.iter().filter(|placement| placement.home == *node).count());
     let counts: BTreeMap<NodeId, usize> = nodes.iter().map(led_by).collect();
     let levels: BTreeSet<usize> = counts.values().copied().collect();
-    levels.into_iter().rev().find_map(|level| end_of_chain(groups, &counts, level))
+    levels.into_iter().rev().find_map(|level| last_transfer_in_chain(groups, &counts, level))
 }
 
 /// Finds a shortest chain of leadership transfers from a node that leads `level` groups to one that leads at least two
 /// fewer, and returns the last transfer.
-fn end_of_chain(groups: &[Placement], counts: &BTreeMap<NodeId, usize>, level: usize) -> Option<(GroupId, NodeId)> {
-    let mut reached: BTreeSet<NodeId> = counts.keys().copied().filter(|node| counts[node] >= level).collect();
-    let mut queue: VecDeque<NodeId> = reached.iter().copied().collect();
+fn last_transfer_in_chain(
+    groups: &[Placement],
+    counts: &BTreeMap<NodeId, usize>,
+    level: usize,
+) -> Option<(GroupId, NodeId)> {
+    let mut visited: BTreeSet<NodeId> = counts.keys().copied().filter(|node| counts[node] >= level).collect();
+    let mut queue: VecDeque<NodeId> = visited.iter().copied().collect();
     while let Some(from) = queue.pop_front() {
         let led = (0..).map(GroupId::at).zip(groups).filter(|(_, placement)| placement.home == from);
-        let handovers = led.flat_map(|(group, placement)| placement.nodes().map(move |to| (group, to)));
-        let handovers: Vec<_> = handovers.filter(|(_, to)| counts.contains_key(to)).collect();
-        let idlest = handovers.iter().copied().min_by_key(|(_, to)| counts[to]);
-        if idlest.is_some_and(|(_, to)| counts[&to] + 2 <= level) {
-            return idlest;
+        let transfers = led.flat_map(|(group, placement)| placement.nodes().map(move |to| (group, to)));
+        let transfers: Vec<_> = transfers.filter(|(_, to)| counts.contains_key(to)).collect();
+        let least_loaded = transfers.iter().copied().min_by_key(|(_, to)| counts[to]);
+        if least_loaded.is_some_and(|(_, to)| counts[&to] + 2 <= level) {
+            return least_loaded;
         }
-        queue.extend(handovers.into_iter().map(|(_, to)| to).filter(|to| reached.insert(*to)));
+        queue.extend(transfers.into_iter().map(|(_, to)| to).filter(|to| visited.insert(*to)));
     }
     None
 }

@@ -14,7 +14,7 @@
 //! removed node stays in the metadata so that its old directory is recognized and rejected. A replica stays listed
 //! until its group has completed its removal. **Tripped by** `raft_replica_number_reused` and
 //! `cluster_copy_dropped_early`. **Checked by** `node_ids_are_never_reused` and
-//! `a_replica_keeps_its_number_until_it_is_released`.
+//! `replica_keeps_its_id_until_released`.
 //!
 //! **The meta group** has a replica on every node, which is cheap because it is rarely written. Nodes serve only while
 //! it has a quorum, so only nodes with data replicas are voters. Spare nodes are learners, as are dead nodes whose
@@ -191,11 +191,11 @@ impl ClusterMetadata {
 
     /// Updates a cluster-wide setting, or removes it if `value` is `None`.
     pub fn set(&mut self, name: &str, value: Option<&str>) {
-        let before = match value {
+        let previous = match value {
             Some(value) => self.settings.insert(name.to_owned(), value.to_owned()),
             None => self.settings.remove(name),
         };
-        self.revision += u64::from(before.as_deref() != value);
+        self.revision += u64::from(previous.as_deref() != value);
     }
 
     /// Updates a node's address. Does nothing if the node is unknown.
@@ -270,18 +270,18 @@ impl ClusterMetadata {
             };
         }
 
-        let before = self.present().find(|(_, member)| member.address == address).map(|(node, _)| node);
-        if let Some(before) = before.filter(|before| !is_dead(*before)) {
+        let previous = self.present().find(|(_, member)| member.address == address).map(|(node, _)| node);
+        if let Some(previous) = previous.filter(|previous| !is_dead(*previous)) {
             return Err(format!(
-                "{address} is node {before} of this cluster and is still running: stop it first, or use another port"
+                "{address} is node {previous} of this cluster and is still running: stop it first, or use another port"
             ));
         }
 
-        if self.present().count() - usize::from(before.is_some()) >= NODES_MAX {
+        if self.present().count() - usize::from(previous.is_some()) >= NODES_MAX {
             return Err(format!("the cluster already has the maximum of {NODES_MAX} nodes: forget one first"));
         }
-        if let Some(before) = before {
-            self.set_state(before, NodeState::Removed, now_ms);
+        if let Some(previous) = previous {
+            self.set_state(previous, NodeState::Removed, now_ms);
         }
 
         let node = NodeId(self.next_node.into());
@@ -297,12 +297,14 @@ impl ClusterMetadata {
     /// Returns an operator-facing message if too few nodes would remain.
     pub fn forget(&mut self, node: NodeId, now_ms: u64, is_dead: bool) -> Result<(), String> {
         let state = self.nodes.get(&node).map(|member| member.standing);
-        let left = self.staying().count() - usize::from(state == Some(NodeState::Active));
+        let remaining = self.staying().count() - usize::from(state == Some(NodeState::Active));
         match state {
             None => return Err(format!("node {node} is not in the cluster metadata")),
-            Some(NodeState::Active) if left < NODES_MIN => {
-                let left = if left == 2 { "two nodes".to_owned() } else { format!("{left} node") };
-                return Err(format!("only {left} would be left, too few to survive a node failure: add one first"));
+            Some(NodeState::Active) if remaining < NODES_MIN => {
+                let remaining = if remaining == 2 { "two nodes".to_owned() } else { format!("{remaining} node") };
+                return Err(format!(
+                    "only {remaining} would be left, too few to survive a node failure: add one first"
+                ));
             }
             Some(NodeState::Active | NodeState::Draining) if is_dead => {
                 self.set_state(node, NodeState::Removed, now_ms)
@@ -328,10 +330,11 @@ impl ClusterMetadata {
         match change {
             Change::Wish { group, home, nodes } => {
                 assert!(nodes.contains(home), "{change:?}");
-                let before = self.groups[group.index()].clone();
-                let replica = |node: &NodeId| before.kept_by(*node).unwrap_or_else(|| self.new_replica(*group, *node));
+                let previous = self.groups[group.index()].clone();
+                let replica =
+                    |node: &NodeId| previous.kept_by(*node).unwrap_or_else(|| self.new_replica(*group, *node));
                 let replicas: BTreeSet<ReplicaId> = nodes.iter().map(replica).collect();
-                let former = &(&before.replicas | &before.former) - &replicas;
+                let former = &(&previous.replicas | &previous.former) - &replicas;
                 self.groups[group.index()] = Placement { home: *home, replicas, former };
             }
             Change::Release(group) => self.groups[group.index()].former.clear(),
@@ -375,7 +378,11 @@ mod tests {
         let mut metadata = ClusterMetadata::bootstrap(4, 9, members(3), 32);
         let is_dead = |node| node == NodeId(2);
         assert_eq!(metadata.join(candidate("db4:6379", 7), 5, is_dead), Ok(NodeId(4)));
-        assert_eq!(metadata.join(candidate("db4:6379", 7), 6, is_dead), Ok(NodeId(4)), "a retried join gets the same ID");
+        assert_eq!(
+            metadata.join(candidate("db4:6379", 7), 6, is_dead),
+            Ok(NodeId(4)),
+            "a retried join gets the same ID"
+        );
         let refused = metadata.join(candidate("db1:6379", 8), 6, is_dead).unwrap_err();
         assert_eq!(
             refused,
@@ -391,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_keeps_its_number_until_it_is_released() {
+    fn replica_keeps_its_id_until_released() {
         let mut metadata = ClusterMetadata::bootstrap(4, 9, members(4), 32);
         let group = GroupId(7);
         let target = |metadata: &mut ClusterMetadata, nodes: [u64; 3]| {
@@ -407,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn three_nodes_stay() {
+    fn cannot_shrink_below_three_nodes() {
         let mut metadata = ClusterMetadata::bootstrap(4, 9, members(3), 32);
         let refused = "only two nodes would be left, too few to survive a node failure: add one first";
         assert_eq!(metadata.forget(NodeId(1), 5, false).unwrap_err(), refused);

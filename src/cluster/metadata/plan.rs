@@ -19,7 +19,7 @@
 //! **Invariants**, tested from random metadata: planning terminates. A group gives up a replica on a responsive node
 //! only if all its other nodes are responsive. In the final state, each group's replicas are on active nodes in as many
 //! zones as possible. Without zones, replicas and leaders are evenly balanced. **Checked by**
-//! `the_plan_ends_even_from_any_metadata`.
+//! `planner_converges_from_any_metadata`.
 
 use super::leaders::next_preferred;
 use super::{ClusterMetadata, NODES_MIN, NodeState, Placement};
@@ -32,7 +32,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const CONCURRENT_CHANGES_MAX: usize = 8;
 
 /// How long to wait for a newly joined node to start responding, in milliseconds.
-const START_MS: u64 = 30_000;
+const STARTUP_GRACE_PERIOD_MS: u64 = 30_000;
 
 /// The observed cluster state that the planner works from.
 #[derive(Clone, Debug, Default)]
@@ -84,25 +84,25 @@ pub enum Change {
 /// Returns the next change, or `None` if nothing needs to change or can change yet.
 pub fn plan(metadata: &ClusterMetadata, seen: &Seen) -> Option<Change> {
     let planner = Planner::new(metadata, seen);
-    let has_turn = seen.unsettled.len() < CONCURRENT_CHANGES_MAX;
-    let each = |rule: fn(&Planner<'_>, &Placement) -> Option<Move>| {
-        let mut settled = planner.groups().filter(|(group, _)| has_turn && planner.is_settled(*group));
+    let can_start_change = seen.unsettled.len() < CONCURRENT_CHANGES_MAX;
+    let try_rule = |rule: fn(&Planner<'_>, &Placement) -> Option<Move>| {
+        let mut settled = planner.groups().filter(|(group, _)| can_start_change && planner.is_settled(*group));
         settled.find_map(|(group, placement)| Some(planner.retarget(group, rule(&planner, placement)?)))
     };
-    let spread_copies = || {
-        let change = planner.spread_copies()?;
-        has_turn.then_some(change)
+    let balance_replicas = || {
+        let change = planner.balance_replicas()?;
+        can_start_change.then_some(change)
     };
 
     planner
         .release()
         .or_else(|| planner.meta_group())
-        .or_else(|| planner.replace_lost(has_turn))
-        .or_else(|| each(|planner, placement| planner.add_missing(placement)))
-        .or_else(|| each(|planner, placement| planner.drop_extra(placement)))
-        .or_else(|| each(|planner, placement| planner.spread_zones(placement)))
-        .or_else(spread_copies)
-        .or_else(|| planner.spread_leaders())
+        .or_else(|| planner.replace_lost(can_start_change))
+        .or_else(|| try_rule(|planner, placement| planner.add_missing(placement)))
+        .or_else(|| try_rule(|planner, placement| planner.drop_extra(placement)))
+        .or_else(|| try_rule(|planner, placement| planner.spread_zones(placement)))
+        .or_else(balance_replicas)
+        .or_else(|| planner.balance_leaders())
 }
 
 /// A replica to remove, one to add, or both.
@@ -127,8 +127,8 @@ impl<'p> Planner<'p> {
         let staying: BTreeSet<NodeId> = metadata.staying().collect();
         let ready = staying.iter().copied().filter(|node| seen.answering.contains_key(node)).collect();
         let mut counts: BTreeMap<NodeId, usize> = metadata.nodes.keys().map(|node| (*node, 0)).collect();
-        let with_slots = &metadata.groups[..metadata.meta_group()];
-        for node in with_slots.iter().flat_map(Placement::nodes) {
+        let data_groups = &metadata.groups[..metadata.meta_group()];
+        for node in data_groups.iter().flat_map(Placement::nodes) {
             *counts.entry(node).or_default() += 1;
         }
         Planner { metadata, seen, staying, ready, counts }
@@ -190,32 +190,34 @@ impl<'p> Planner<'p> {
         let group = GroupId::at(self.metadata.meta_group());
         let placement = &self.metadata.groups[group.index()];
         let is_empty = |node: &NodeId| self.groups().all(|(_, placement)| placement.kept_by(*node).is_none());
-        let follows = |node: &NodeId| self.ready.contains(node) || self.metadata.has(*node) && !is_empty(node);
-        let to = self.seen.answering.keys().copied().find(|node| !placement.is_on(*node) && follows(node));
+        let needs_metadata = |node: &NodeId| self.ready.contains(node) || self.metadata.has(*node) && !is_empty(node);
+        let to = self.seen.answering.keys().copied().find(|node| !placement.is_on(*node) && needs_metadata(node));
         let is_spare = placement.replicas.len() + usize::from(to.is_some()) > NODES_MIN;
-        if let Some(gone) = placement.nodes().find(|node| is_spare && !self.metadata.has(*node)) {
-            return Some(self.retarget(group, Move { from: Some(gone), to }));
+        if let Some(removed) = placement.nodes().find(|node| is_spare && !self.metadata.has(*node)) {
+            return Some(self.retarget(group, Move { from: Some(removed), to }));
         }
 
-        let may_go = |node: &NodeId| is_spare && to.is_none() && !self.staying.contains(node) && is_empty(node);
+        let can_remove = |node: &NodeId| is_spare && to.is_none() && !self.staying.contains(node) && is_empty(node);
         // The remaining nodes must form a responsive majority. An unresponsive node without replicas has no vote.
-        let counted =
+        let voter_count =
             placement.nodes().filter(|node| self.seen.answering.contains_key(node) || !is_empty(node)).count();
         let leaves_majority = |node: &NodeId| {
             let others = placement.nodes().filter(|other| other != node && self.seen.answering.contains_key(other));
-            2 * others.count() >= counted.max(NODES_MIN)
+            2 * others.count() >= voter_count.max(NODES_MIN)
         };
-        let from = placement.nodes().filter(may_go).find(leaves_majority);
+        let from = placement.nodes().filter(can_remove).find(leaves_majority);
         (self.is_settled(group) && from.or(to).is_some()).then(|| self.retarget(group, Move { from, to }))
     }
 
     /// Replaces a lost replica, even during another change, which may be waiting for that very replica.
-    fn replace_lost(&self, has_turn: bool) -> Option<Change> {
-        let starts = |node: &NodeId| self.seen.now_ms < self.metadata.nodes[node].since_ms.saturating_add(START_MS);
-        if self.staying.difference(&self.ready).any(|node| self.counts[node] == 0 && starts(node)) {
+    fn replace_lost(&self, can_start_change: bool) -> Option<Change> {
+        let is_starting = |node: &NodeId| {
+            self.seen.now_ms < self.metadata.nodes[node].since_ms.saturating_add(STARTUP_GRACE_PERIOD_MS)
+        };
+        if self.staying.difference(&self.ready).any(|node| self.counts[node] == 0 && is_starting(node)) {
             return None;
         }
-        let mut groups = self.groups().filter(|(group, _)| has_turn || !self.is_settled(*group));
+        let mut groups = self.groups().filter(|(group, _)| can_start_change || !self.is_settled(*group));
         groups.find_map(|(group, placement)| {
             let is_lost = |node: &NodeId| !self.metadata.has(*node) || self.seen.lost.contains(node);
             let from = placement.nodes().find(is_lost);
@@ -232,18 +234,18 @@ impl<'p> Planner<'p> {
         let has_lost = placement.nodes().any(|node| !self.metadata.has(node));
         let to = self.destination(placement, from)?;
 
-        let lacks_copy = staying < self.metadata.copies();
-        (lacks_copy && !has_lost).then_some(Move { from, to: Some(to) })
+        let is_under_replicated = staying < self.metadata.copies();
+        (is_under_replicated && !has_lost).then_some(Move { from, to: Some(to) })
     }
 
     fn drop_extra(&self, placement: &Placement) -> Option<Move> {
         let rank = |node: &NodeId| {
-            let is_silent = !self.seen.answering.contains_key(node);
-            (!self.staying.contains(node), is_silent, self.shares_zone(placement, *node, None), self.counts[node])
+            let is_unresponsive = !self.seen.answering.contains_key(node);
+            (!self.staying.contains(node), is_unresponsive, self.shares_zone(placement, *node, None), self.counts[node])
         };
         let from = placement.nodes().max_by_key(rank).filter(|node| self.all_respond_except(placement, *node))?;
-        let left = placement.nodes().filter(|node| *node != from && self.staying.contains(node)).count();
-        (left >= self.metadata.copies().max(1)).then_some(Move { from: Some(from), to: None })
+        let remaining = placement.nodes().filter(|node| *node != from && self.staying.contains(node)).count();
+        (remaining >= self.metadata.copies().max(1)).then_some(Move { from: Some(from), to: None })
     }
 
     fn spread_zones(&self, placement: &Placement) -> Option<Move> {
@@ -255,7 +257,7 @@ impl<'p> Planner<'p> {
     }
 
     /// Moves a replica off the fullest node that can give one up, without reducing the group's zone count.
-    fn spread_copies(&self) -> Option<Change> {
+    fn balance_replicas(&self) -> Option<Change> {
         let settled = self.groups().filter(|(group, _)| self.is_settled(*group));
         let copies = settled.flat_map(|(group, placement)| placement.nodes().map(move |from| (group, placement, from)));
         let moves = copies.filter_map(|(group, placement, from)| {
@@ -269,7 +271,7 @@ impl<'p> Planner<'p> {
         moves.min().map(|(_, group, from, to)| self.retarget(group, Move { from: Some(from), to: Some(to) }))
     }
 
-    fn spread_leaders(&self) -> Option<Change> {
+    fn balance_leaders(&self) -> Option<Change> {
         // Leave out the meta group, because leading it adds negligible load.
         let groups = &self.metadata.groups[..self.metadata.meta_group()];
         let (group, home) = next_preferred(groups, &self.ready)?;

@@ -41,13 +41,13 @@ pub fn write(
 
 /// Adds the changes from `before` to `after` to `writes`.
 pub(crate) fn put_changes(before: Option<&ClusterMetadata>, after: &ClusterMetadata, writes: &mut WriteBatch) {
-    let known = before.map(format::encode).unwrap_or_default();
+    let old_entries = before.map(format::encode).unwrap_or_default();
     let entries = format::encode(after);
-    let changed = entries.iter().filter(|(key, value)| known.get(*key) != Some(value));
+    let changed = entries.iter().filter(|(key, value)| old_entries.get(*key) != Some(value));
     for (key, value) in changed {
         writes.put(key, value);
     }
-    for key in known.keys().filter(|key| !entries.contains_key(*key)) {
+    for key in old_entries.keys().filter(|key| !entries.contains_key(*key)) {
         writes.delete(key);
     }
 }

@@ -9,9 +9,9 @@ type Nodes = BTreeMap<NodeId, Arc<Node<StdEnv>>>;
 
 /// An in-process network that delivers messages to all running nodes.
 #[derive(Clone, Default)]
-struct Running(Arc<Mutex<Nodes>>);
+struct DynamicNet(Arc<Mutex<Nodes>>);
 
-impl Net for Running {
+impl Net for DynamicNet {
     fn send(&self, to: NodeId, message: Bytes) {
         let node = self.0.lock().get(&to).cloned();
         assert!(node.is_none_or(|node| node.receive(&message)), "node {to} refuses a message");
@@ -22,7 +22,7 @@ const GROUPS: usize = 2;
 
 /// Starts a node in `dir`. `initial` is the initial cluster size (0 when joining), and `later` is the number of
 /// deferred groups.
-fn start(net: &Running, dir: &TempDir, number: u64, initial: u64, later: usize) -> Served {
+fn start(net: &DynamicNet, dir: &TempDir, number: u64, initial: u64, later: usize) -> TestNode {
     let member = NodeConfig { nodes: initial, ..member(number) };
     let options = Options::default();
     let net = Arc::new(net.clone());
@@ -35,18 +35,18 @@ fn start(net: &Running, dir: &TempDir, number: u64, initial: u64, later: usize) 
     (node, databases[1].clone())
 }
 
-fn stop(net: &Running, node: &Served) {
+fn stop(net: &DynamicNet, node: &TestNode) {
     net.0.lock().retain(|_, running| !Arc::ptr_eq(running, &node.0));
     node.0.close().unwrap();
     assert!(node.0.failure().is_none(), "{:?}", node.0.failure());
 }
 
-fn count(nodes: &[Served]) -> u64 {
-    execute_somewhere(nodes, "incr count")[1..].trim_end().parse().unwrap()
+fn count(nodes: &[TestNode]) -> u64 {
+    execute_on_leader(nodes, "incr count")[1..].trim_end().parse().unwrap()
 }
 
 /// Sets every group's target membership and waits until it is reached.
-fn change(nodes: &[Served], target: &[u64]) {
+fn change(nodes: &[TestNode], target: &[u64]) {
     let target: Vec<ReplicaId> = target.iter().copied().map(ReplicaId).collect();
     for (node, _) in nodes {
         for group in 0..GROUPS {
@@ -61,8 +61,8 @@ fn change(nodes: &[Served], target: &[u64]) {
 #[test]
 fn a_dead_node_is_replaced_while_a_majority_serves() {
     let dirs = [(); 5].map(|()| tempfile::tempdir().unwrap());
-    let net = Running::default();
-    let mut nodes: Vec<Served> = (1..=3).map(|number| start(&net, &dirs[number as usize], number, 3, 0)).collect();
+    let net = DynamicNet::default();
+    let mut nodes: Vec<TestNode> = (1..=3).map(|number| start(&net, &dirs[number as usize], number, 3, 0)).collect();
     let last = (0..50).fold(0, |last, _| count(&nodes).max(last + 1));
     stop(&net, &nodes.remove(2));
     nodes.push(start(&net, &dirs[4], 4, 0, 0));
@@ -88,10 +88,10 @@ fn a_dead_node_is_replaced_while_a_majority_serves() {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn a_group_begins_later_than_the_others() {
+fn deferred_group_starts_on_request() {
     let dirs = [(); 4].map(|()| tempfile::tempdir().unwrap());
-    let net = Running::default();
-    let all = |later| -> Vec<Served> {
+    let net = DynamicNet::default();
+    let all = |later| -> Vec<TestNode> {
         (1..=3).map(|number| start(&net, &dirs[number as usize], number, 3, later)).collect()
     };
     let nodes = all(0);

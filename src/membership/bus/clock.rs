@@ -24,10 +24,10 @@ const REPORTS_KEPT: usize = 10;
 /// Number of reports needed from a node before warning about clock skew.
 const REPORTS_BEFORE_WARNING: usize = 5;
 /// Minimum offset adjustment, in milliseconds. Smaller changes are ignored.
-const CHANGE_MIN: u64 = 100;
+const MIN_ADJUSTMENT_MS: u64 = 100;
 /// Clocks within this many milliseconds agree. Larger skew logs a warning, which is re-armed once it falls below half
 /// this.
-const AGREED_WITHIN: u64 = 1000;
+const SKEW_TOLERANCE_MS: u64 = 1000;
 /// Sentinel for `dispute` once the clocks agree.
 const NO_DISPUTE: u64 = u64::MAX;
 
@@ -52,7 +52,7 @@ impl Reading {
         time_ms.wrapping_sub(self.mono_ms).cast_signed()
     }
 
-    fn own_offset(self) -> i64 {
+    fn wall_offset(self) -> i64 {
         self.offset_to(self.wall_ms)
     }
 }
@@ -77,8 +77,8 @@ pub struct Clocks<P: Platform> {
 
 impl<P: Platform> Clocks<P> {
     /// Initializes cluster time from the local wall clock.
-    pub(super) fn new(own: Reading) -> Clocks<P> {
-        Clocks { reports: Default::default(), offset: AtomicI64::new(own.own_offset()), dispute: AtomicU64::new(0) }
+    pub(super) fn new(local: Reading) -> Clocks<P> {
+        Clocks { reports: Default::default(), offset: AtomicI64::new(local.wall_offset()), dispute: AtomicU64::new(0) }
     }
 
     fn offset(&self) -> i64 {
@@ -108,52 +108,54 @@ impl<P: Platform> Clocks<P> {
 
     /// Returns how far cluster time is ahead of this node's wall clock. Differences that are too small to be
     /// corrected are 0.
-    pub fn correction_ms(&self, own: Reading) -> i64 {
-        Some(self.offset().saturating_sub(own.own_offset())).filter(|ms| ms.unsigned_abs() >= CHANGE_MIN).unwrap_or(0)
+    pub fn correction_ms(&self, local: Reading) -> i64 {
+        Some(self.offset().saturating_sub(local.wall_offset()))
+            .filter(|ms| ms.unsigned_abs() >= MIN_ADJUSTMENT_MS)
+            .unwrap_or(0)
     }
 
     fn follow(&self, offset: i64) {
-        if offset.abs_diff(self.offset()) >= CHANGE_MIN {
+        if offset.abs_diff(self.offset()) >= MIN_ADJUSTMENT_MS {
             self.offset.store(offset, Ordering::Relaxed);
         }
     }
 
     /// Sets cluster time from the local wall clock. Used in a single-node cluster.
-    pub(crate) fn follow_own(&self, own: Reading) {
-        self.follow(own.own_offset());
+    pub(crate) fn follow_own(&self, local: Reading) {
+        self.follow(local.wall_offset());
         self.reports.lock().is_agreed = true;
         self.dispute.store(NO_DISPUTE, Ordering::SeqCst);
     }
 
-    /// Records a peer's wall clock and [`agreed_ms`](Self::agreed_ms), sampled shortly before `own`. Returns a warning
-    /// to log if the local clock turns out to be wrong.
-    pub fn note(&self, node: NodeId, other_ms: u64, agreed_ms: u64, own: Reading) -> Option<String> {
+    /// Records a peer's wall clock and [`agreed_ms`](Self::agreed_ms), sampled shortly before `local`. Returns a
+    /// warning to log if the local clock turns out to be wrong.
+    pub fn note(&self, node: NodeId, other_ms: u64, agreed_ms: u64, local: Reading) -> Option<String> {
         let mut reports = self.reports.lock();
         if !reports.is_agreed && agreed_ms != 0 {
             reports.is_agreed = true;
             self.dispute.store(NO_DISPUTE, Ordering::SeqCst);
-            self.follow(own.offset_to(agreed_ms));
+            self.follow(local.offset_to(agreed_ms));
         }
 
-        let of = reports.offsets.entry(node).or_default();
-        of.truncate(REPORTS_KEPT - 1);
-        of.push_front(own.offset_to(other_ms));
+        let samples = reports.offsets.entry(node).or_default();
+        samples.truncate(REPORTS_KEPT - 1);
+        samples.push_front(local.offset_to(other_ms));
         // Network delay makes the peer's clock appear slow, so the highest offset is the most accurate.
-        let others = reports.offsets.values().filter_map(|of| of.iter().max().copied());
-        let mut offsets: Vec<i64> = others.chain([own.own_offset()]).collect();
+        let others = reports.offsets.values().filter_map(|samples| samples.iter().max().copied());
+        let mut offsets: Vec<i64> = others.chain([local.wall_offset()]).collect();
         offsets.sort_unstable();
         let low = offsets[(offsets.len() - 1) / 2];
         let high = offsets[offsets.len() / 2];
         let current = self.offset();
         let nearer = if low.abs_diff(current) <= high.abs_diff(current) { low } else { high };
-        let agree = low.abs_diff(high) < AGREED_WITHIN;
+        let agree = low.abs_diff(high) < SKEW_TOLERANCE_MS;
         reports.is_agreed |= agree;
 
         // Readers load the time first, so they never see a time jump together with the dispute that preceded it.
         self.dispute.store(if reports.is_agreed { NO_DISPUTE } else { low.abs_diff(high) }, Ordering::SeqCst);
         if !reports.is_agreed {
             self.follow(low);
-        } else if agree || nearer.abs_diff(current) < AGREED_WITHIN {
+        } else if agree || nearer.abs_diff(current) < SKEW_TOLERANCE_MS {
             self.follow(nearer);
         }
 
@@ -162,10 +164,10 @@ impl<P: Platform> Clocks<P> {
         if !is_settled {
             return None;
         }
-        reports.warning(self.correction_ms(own))
+        reports.warning(self.correction_ms(local))
     }
 
-    /// Forgets the reports of a node that is no longer connected.
+    /// Discards a disconnected peer's clock reports.
     pub(super) fn forget(&self, node: NodeId) {
         self.reports.lock().offsets.remove(&node);
     }
@@ -173,21 +175,21 @@ impl<P: Platform> Clocks<P> {
 
 impl Reports {
     fn warning(&mut self, correction: i64) -> Option<String> {
-        let distance = correction.unsigned_abs();
-        let is_off = distance >= AGREED_WITHIN && self.is_agreed;
-        if is_off == self.has_warned || (!is_off && distance >= AGREED_WITHIN / 2) {
+        let skew = correction.unsigned_abs();
+        let is_skewed = skew >= SKEW_TOLERANCE_MS && self.is_agreed;
+        if is_skewed == self.has_warned || (!is_skewed && skew >= SKEW_TOLERANCE_MS / 2) {
             return None;
         }
 
-        self.has_warned = is_off;
-        if !is_off {
+        self.has_warned = is_skewed;
+        if !is_skewed {
             return None;
         }
 
-        let way = if correction < 0 { "ahead of" } else { "behind" };
-        let seconds = distance as f64 / 1000.0;
+        let direction = if correction < 0 { "ahead of" } else { "behind" };
+        let seconds = skew as f64 / 1000.0;
         Some(format!(
-            "this node's clock is {seconds:.1} s {way} those of the other nodes: keys expire by their clocks, \
+            "this node's clock is {seconds:.1} s {direction} those of the other nodes: keys expire by their clocks, \
              and log timestamps will differ; synchronize it, for example with NTP"
         ))
     }
@@ -200,7 +202,7 @@ mod tests {
     type Clocks = super::Clocks<crate::env::StdEnv>;
 
     /// The correct time when the monotonic clock reads 0.
-    const RIGHT: u64 = 100_000_000;
+    const TRUE_TIME: u64 = 100_000_000;
     const HOUR: u64 = 3_600_000;
 
     fn at(wall_ms: u64) -> Reading {
@@ -213,73 +215,78 @@ mod tests {
 
     #[test]
     fn one_wrong_clock_of_three_is_outvoted() {
-        let wrong = Clocks::new(at(RIGHT - 60_000));
-        let own = at(RIGHT - 60_000);
-        assert_eq!(wrong.note(NodeId(1), RIGHT, 0, own), None, "two clocks cannot say which one is wrong");
+        let wrong = Clocks::new(at(TRUE_TIME - 60_000));
+        let local = at(TRUE_TIME - 60_000);
+        assert_eq!(wrong.note(NodeId(1), TRUE_TIME, 0, local), None, "two clocks cannot say which one is wrong");
         for _ in 1..REPORTS_BEFORE_WARNING {
-            assert_eq!(wrong.note(NodeId(2), RIGHT + 50, 0, own), None, "early reports may be stale");
+            assert_eq!(wrong.note(NodeId(2), TRUE_TIME + 50, 0, local), None, "early reports may be stale");
         }
-        let warning = wrong.note(NodeId(2), RIGHT + 50, 0, own).unwrap();
+        let warning = wrong.note(NodeId(2), TRUE_TIME + 50, 0, local).unwrap();
         assert!(warning.contains("60.0 s behind"), "{warning}");
-        assert_eq!(wrong.note(NodeId(2), RIGHT, 0, own), None, "warns only once");
-        assert_eq!((time(&wrong), wrong.correction_ms(own)), (RIGHT, 60_000));
+        assert_eq!(wrong.note(NodeId(2), TRUE_TIME, 0, local), None, "warns only once");
+        assert_eq!((time(&wrong), wrong.correction_ms(local)), (TRUE_TIME, 60_000));
     }
 
     #[test]
-    fn a_step_of_one_clock_never_moves_the_time() {
-        for (others, step) in
-            [(2, RIGHT + HOUR), (2, RIGHT - HOUR), (1, RIGHT + HOUR), (1, RIGHT - HOUR), (3, RIGHT + HOUR)]
-        {
+    fn single_clock_jump_is_ignored() {
+        for (others, step) in [
+            (2, TRUE_TIME + HOUR),
+            (2, TRUE_TIME - HOUR),
+            (1, TRUE_TIME + HOUR),
+            (1, TRUE_TIME - HOUR),
+            (3, TRUE_TIME + HOUR),
+        ] {
             for steps_here in [true, false] {
-                let clocks = Clocks::new(at(RIGHT));
+                let clocks = Clocks::new(at(TRUE_TIME));
                 for node in 0..others {
-                    clocks.note(NodeId(node), RIGHT, 0, at(RIGHT));
+                    clocks.note(NodeId(node), TRUE_TIME, 0, at(TRUE_TIME));
                 }
-                let (own, other) = if steps_here { (step, RIGHT) } else { (RIGHT, step) };
+                let (local, other) = if steps_here { (step, TRUE_TIME) } else { (TRUE_TIME, step) };
                 for _ in 0..2 * REPORTS_KEPT {
-                    clocks.note(NodeId(0), other, 0, at(own));
-                    assert_eq!(time(&clocks), RIGHT, "{others} others, {step}, {steps_here}");
+                    clocks.note(NodeId(0), other, 0, at(local));
+                    assert_eq!(time(&clocks), TRUE_TIME, "{others} others, {step}, {steps_here}");
                 }
             }
         }
     }
 
     #[test]
-    fn a_node_that_starts_with_a_wrong_clock_ends_no_key_early() {
-        for (own, agreed_ms) in [(RIGHT + HOUR, RIGHT), (RIGHT - HOUR, RIGHT), (RIGHT + HOUR, 0)] {
-            let clocks = Clocks::new(at(own));
-            clocks.note(NodeId(2), RIGHT, agreed_ms, at(own));
-            assert_eq!(time(&clocks), RIGHT);
+    fn wrong_clock_at_startup_does_not_expire_keys_early() {
+        for (local, agreed_ms) in [(TRUE_TIME + HOUR, TRUE_TIME), (TRUE_TIME - HOUR, TRUE_TIME), (TRUE_TIME + HOUR, 0)]
+        {
+            let clocks = Clocks::new(at(local));
+            clocks.note(NodeId(2), TRUE_TIME, agreed_ms, at(local));
+            assert_eq!(time(&clocks), TRUE_TIME);
         }
     }
 
     #[test]
-    fn a_dispute_lasts_until_the_third_clock_ends_it() {
-        let clocks = Clocks::new(at(RIGHT));
-        clocks.note(NodeId(2), RIGHT - HOUR, 0, at(RIGHT));
-        assert_eq!((time(&clocks), clocks.dispute_ms()), (RIGHT - HOUR, Some(HOUR)));
-        clocks.note(NodeId(3), RIGHT, 0, at(RIGHT));
-        assert_eq!((time(&clocks), clocks.dispute_ms()), (RIGHT, None));
+    fn third_clock_resolves_disagreement() {
+        let clocks = Clocks::new(at(TRUE_TIME));
+        clocks.note(NodeId(2), TRUE_TIME - HOUR, 0, at(TRUE_TIME));
+        assert_eq!((time(&clocks), clocks.dispute_ms()), (TRUE_TIME - HOUR, Some(HOUR)));
+        clocks.note(NodeId(3), TRUE_TIME, 0, at(TRUE_TIME));
+        assert_eq!((time(&clocks), clocks.dispute_ms()), (TRUE_TIME, None));
     }
 
     #[test]
-    fn the_time_follows_a_majority_of_the_clocks() {
-        let clocks = Clocks::new(at(RIGHT));
+    fn cluster_time_follows_the_majority() {
+        let clocks = Clocks::new(at(TRUE_TIME));
         for node in 2..4 {
-            clocks.note(NodeId(node), RIGHT, 0, at(RIGHT));
+            clocks.note(NodeId(node), TRUE_TIME, 0, at(TRUE_TIME));
         }
-        clocks.note(NodeId(2), RIGHT + HOUR, 0, at(RIGHT + HOUR));
-        assert_eq!(time(&clocks), RIGHT + HOUR);
+        clocks.note(NodeId(2), TRUE_TIME + HOUR, 0, at(TRUE_TIME + HOUR));
+        assert_eq!(time(&clocks), TRUE_TIME + HOUR);
     }
 
     #[test]
     fn a_slow_message_does_not_move_the_time() {
-        let clocks = Clocks::new(at(RIGHT));
+        let clocks = Clocks::new(at(TRUE_TIME));
         for delay in [0, 900, 1500, 30, 700] {
             for node in 2..4 {
-                clocks.note(NodeId(node), RIGHT - delay, 0, at(RIGHT));
+                clocks.note(NodeId(node), TRUE_TIME - delay, 0, at(TRUE_TIME));
             }
         }
-        assert_eq!(time(&clocks), RIGHT);
+        assert_eq!(time(&clocks), TRUE_TIME);
     }
 }

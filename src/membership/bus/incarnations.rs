@@ -8,7 +8,7 @@
 //! start twice a minute and gossips the new one. **Tripped by** `cluster_start_never_renewed`.
 //!
 //! The `STARTS` file has one line per start: the node ID, a space, and the [`Start`] as 16 hexadecimal digits. It keeps
-//! the node's own last [`KEPT`] starts.
+//! the node's own last [`HISTORY_LEN`] starts.
 //!
 //! **Limits:** detection requires a running peer that has seen a later start, and a start that could not be written to
 //! disk does not count. Failing that, the node is only stopped by a leader that knows it had a later entry. No protocol
@@ -22,15 +22,15 @@ use crate::membership::Failure;
 use crate::membership::node_dir::{NodeDir, NodeFile};
 use crate::runtime::Platform;
 
-const KEPT: usize = 100;
+const HISTORY_LEN: usize = 100;
 /// The ID that stands for the local node in the file.
-const OWN: u64 = 0;
+const LOCAL_NODE: u64 = 0;
 
 /// This node's recent starts, and the latest start seen from each peer.
 pub(super) struct Incarnations<P: Platform> {
     dir: NodeDir<P>,
-    own: Vec<Start>,
-    met: BTreeMap<u64, Start>,
+    local: Vec<Start>,
+    seen: BTreeMap<u64, Start>,
     /// Each peer's previous start, since a HELLO that carries it may still be in flight.
     superseded: BTreeMap<u64, Start>,
 }
@@ -50,11 +50,11 @@ impl<P: Platform> Incarnations<P> {
     /// Fails if the file is unreadable or corrupt.
     pub(super) fn open(dir: &NodeDir<P>) -> Result<Incarnations<P>, Failure> {
         let lines = dir.read(NodeFile::Incarnations, parse)?.unwrap_or_default();
-        let (own, others): (Vec<_>, Vec<_>) = lines.into_iter().partition(|(node, _)| *node == OWN);
-        let own = own.into_iter().map(|(_, start)| start).collect();
-        let met = others.into_iter().collect();
+        let (local, others): (Vec<_>, Vec<_>) = lines.into_iter().partition(|(node, _)| *node == LOCAL_NODE);
+        let local = local.into_iter().map(|(_, start)| start).collect();
+        let seen = others.into_iter().collect();
         let superseded = BTreeMap::new();
-        let mut starts = Incarnations { dir: dir.clone(), own, met, superseded };
+        let mut starts = Incarnations { dir: dir.clone(), local, seen, superseded };
         starts.renew(&[]);
         Ok(starts)
     }
@@ -64,27 +64,27 @@ impl<P: Platform> Incarnations<P> {
         for (node, start) in reported {
             self.advance(*node, *start);
         }
-        self.own.push(self.last().next(P::current().rand_u64()));
+        self.local.push(self.last().next(P::current().rand_u64()));
         if !self.write() {
-            // Never announce a start that is not on disk.
-            self.own.pop();
+            // Never announce an incarnation that has not been persisted.
+            self.local.pop();
         }
     }
 
     /// Returns this node's latest recorded incarnation, or 0 if there is none.
     pub(super) fn last(&self) -> Start {
-        self.own.last().copied().unwrap_or_default()
+        self.local.last().copied().unwrap_or_default()
     }
 
     /// Returns a peer's latest known incarnation, or 0 if there is none.
     pub(super) fn of(&self, node: NodeId) -> Start {
-        self.met.get(&node.0).copied().unwrap_or_default()
+        self.seen.get(&node.0).copied().unwrap_or_default()
     }
 
     /// Returns whether `start`, as seen by a peer, could belong to this directory.
     pub(super) fn has(&self, start: Start) -> bool {
-        let is_older = || self.own.first().is_some_and(|first| start.count() < first.count());
-        start == Start::default() || self.own.contains(&start) || is_older()
+        let is_older = || self.local.first().is_some_and(|first| start.count() < first.count());
+        start == Start::default() || self.local.contains(&start) || is_older()
     }
 
     /// Records a peer's incarnation. Returns false if it is stale compared with one seen earlier.
@@ -102,21 +102,21 @@ impl<P: Platform> Incarnations<P> {
         let is_later = start.count() > known.count();
         if is_later {
             self.superseded.insert(node.0, known);
-            self.met.insert(node.0, start);
+            self.seen.insert(node.0, start);
         }
         is_later
     }
 
     /// Forgets a node that returns with an empty directory.
     pub(super) fn forget(&mut self, node: NodeId) {
-        self.met.remove(&node.0);
+        self.seen.remove(&node.0);
     }
 
     fn write(&mut self) -> bool {
-        let surplus = self.own.len().saturating_sub(KEPT);
-        self.own.drain(..surplus);
-        let own = self.own.iter().map(|start| (OWN, *start));
-        let all = own.chain(self.met.iter().map(|(node, start)| (*node, *start)));
+        let surplus = self.local.len().saturating_sub(HISTORY_LEN);
+        self.local.drain(..surplus);
+        let local = self.local.iter().map(|start| (LOCAL_NODE, *start));
+        let all = local.chain(self.seen.iter().map(|(node, start)| (*node, *start)));
         let text: String = all.map(|(node, start)| format!("{node} {:016x}\n", start.0)).collect();
         self.dir
             .write(NodeFile::Incarnations, text)
@@ -132,36 +132,36 @@ mod tests {
     use crate::env::StdEnv;
 
     #[test]
-    fn an_older_copy_lacks_the_start_that_others_have_met() {
-        let own = tempfile::tempdir().unwrap();
+    fn detects_directory_restored_from_old_copy() {
+        let local = tempfile::tempdir().unwrap();
         let other = tempfile::tempdir().unwrap();
         let node = NodeId(2);
         let mut others = Incarnations::open(&NodeDir::<StdEnv>::new(other.path())).unwrap();
-        let first = Incarnations::open(&NodeDir::<StdEnv>::new(own.path())).unwrap();
+        let first = Incarnations::open(&NodeDir::<StdEnv>::new(local.path())).unwrap();
         assert!(others.meet(node, first.last()) && others.meet(node, first.last()));
-        let copy = std::fs::read(own.path().join(NodeFile::Incarnations.name())).unwrap();
-        let second = Incarnations::open(&NodeDir::<StdEnv>::new(own.path())).unwrap();
+        let copy = std::fs::read(local.path().join(NodeFile::Incarnations.name())).unwrap();
+        let second = Incarnations::open(&NodeDir::<StdEnv>::new(local.path())).unwrap();
         assert!(second.has(others.of(node)) && others.meet(node, second.last()));
 
-        std::fs::write(own.path().join(NodeFile::Incarnations.name()), copy).unwrap();
-        let mut restored = Incarnations::open(&NodeDir::<StdEnv>::new(own.path())).unwrap();
+        std::fs::write(local.path().join(NodeFile::Incarnations.name()), copy).unwrap();
+        let mut restored = Incarnations::open(&NodeDir::<StdEnv>::new(local.path())).unwrap();
         let mut others = Incarnations::open(&NodeDir::<StdEnv>::new(other.path())).unwrap();
         assert_eq!(restored.last().count(), second.last().count());
         assert!(!restored.has(others.of(node)) && !others.meet(node, restored.last()));
 
         // Restarting again does not hide that the directory is stale.
-        restored = Incarnations::open(&NodeDir::<StdEnv>::new(own.path())).unwrap();
+        restored = Incarnations::open(&NodeDir::<StdEnv>::new(local.path())).unwrap();
         assert!(!restored.has(others.of(node)));
     }
 
     #[test]
-    fn a_copy_of_a_running_node_lacks_its_renewed_start() {
-        let own = tempfile::tempdir().unwrap();
+    fn detects_copy_taken_while_running() {
+        let local = tempfile::tempdir().unwrap();
         let other = tempfile::tempdir().unwrap();
         let node = NodeId(2);
-        let file = own.path().join(NodeFile::Incarnations.name());
+        let file = local.path().join(NodeFile::Incarnations.name());
         let mut others = Incarnations::open(&NodeDir::<StdEnv>::new(other.path())).unwrap();
-        let mut running = Incarnations::open(&NodeDir::<StdEnv>::new(own.path())).unwrap();
+        let mut running = Incarnations::open(&NodeDir::<StdEnv>::new(local.path())).unwrap();
         let first = running.last();
         let copy = std::fs::read(&file).unwrap();
         assert!(others.meet(node, first));
@@ -170,20 +170,20 @@ mod tests {
         assert!(others.meet(node, first), "a HELLO may still be in flight");
 
         std::fs::write(file, copy).unwrap();
-        let restored = Incarnations::open(&NodeDir::<StdEnv>::new(own.path())).unwrap();
+        let restored = Incarnations::open(&NodeDir::<StdEnv>::new(local.path())).unwrap();
         let mut others = Incarnations::open(&NodeDir::<StdEnv>::new(other.path())).unwrap();
         assert!(!restored.has(others.of(node)) && !others.meet(node, restored.last()));
     }
 
     #[test]
-    fn a_node_may_have_been_away_for_long() {
-        let own = tempfile::tempdir().unwrap();
-        let met = Incarnations::open(&NodeDir::<StdEnv>::new(own.path())).unwrap().last();
-        for _ in 0..2 * KEPT {
-            Incarnations::open(&NodeDir::<StdEnv>::new(own.path())).unwrap();
+    fn accepts_incarnation_older_than_history() {
+        let local = tempfile::tempdir().unwrap();
+        let seen = Incarnations::open(&NodeDir::<StdEnv>::new(local.path())).unwrap().last();
+        for _ in 0..2 * HISTORY_LEN {
+            Incarnations::open(&NodeDir::<StdEnv>::new(local.path())).unwrap();
         }
-        let starts = Incarnations::open(&NodeDir::<StdEnv>::new(own.path())).unwrap();
-        assert!(starts.has(met) && starts.has(Start::default()));
+        let starts = Incarnations::open(&NodeDir::<StdEnv>::new(local.path())).unwrap();
+        assert!(starts.has(seen) && starts.has(Start::default()));
         assert!(!starts.has(starts.last().next(7)), "that start never happened");
     }
 }

@@ -36,8 +36,8 @@ fn proof(hash: &[u8; 32], sender: &Hello) -> Proof {
 
 impl Passwords {
     /// Returns the proofs to include in this server's HELLO.
-    pub fn proofs(&self, own: &Hello) -> Vec<Proof> {
-        self.0.iter().flatten().map(|hash| proof(hash, own)).collect()
+    pub fn proofs(&self, hello: &Hello) -> Vec<Proof> {
+        self.0.iter().flatten().map(|hash| proof(hash, hello)).collect()
     }
 
     /// Returns true if `sender` has proved that it knows a password, or if none is required.

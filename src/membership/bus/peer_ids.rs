@@ -23,7 +23,7 @@ pub struct PeerIdentities<P: Platform> {
     /// The identity of this node's log.
     pub(super) own: u64,
     is_new: Box<dyn Fn() -> bool + Send + Sync>,
-    others: Mutex<P, BTreeMap<u64, u64>>,
+    peers: Mutex<P, BTreeMap<u64, u64>>,
     starts: Mutex<P, Incarnations<P>>,
 }
 
@@ -47,11 +47,11 @@ impl<P: Platform> PeerIdentities<P> {
         is_new: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Result<PeerIdentities<P>, String> {
         let dir = NodeDir::new(dir);
-        let others = dir.read(NodeFile::Identities, parse)?.unwrap_or_default();
+        let peers = dir.read(NodeFile::Identities, parse)?.unwrap_or_default();
         let starts = Incarnations::open(&dir)?;
-        let others = Mutex::<P, _>::new(others);
+        let peers = Mutex::<P, _>::new(peers);
         let starts = Mutex::<P, _>::new(starts);
-        Ok(PeerIdentities { dir, own, is_new: Box::new(is_new), others, starts })
+        Ok(PeerIdentities { dir, own, is_new: Box::new(is_new), peers, starts })
     }
 
     /// Returns whether no node relies on this node's log yet.
@@ -61,7 +61,7 @@ impl<P: Platform> PeerIdentities<P> {
 
     /// Returns the identity recorded for `node`, or 0 if there is none.
     pub(super) fn of(&self, node: NodeId) -> u64 {
-        self.others.lock().get(&node.0).copied().unwrap_or(0)
+        self.peers.lock().get(&node.0).copied().unwrap_or(0)
     }
 
     /// Builds the greeting to append to a HELLO for node `to`.
@@ -103,8 +103,8 @@ impl<P: Platform> PeerIdentities<P> {
     /// # Errors
     /// Fails if the peer has an unexpected log or its identity cannot be persisted.
     pub(super) fn check(&self, node: NodeId, identity: u64, is_new: bool) -> Result<(), Failure> {
-        let mut others = self.others.lock();
-        match others.get(&node.0) {
+        let mut peers = self.peers.lock();
+        match peers.get(&node.0) {
             Some(known) if *known == identity => return Ok(()),
             Some(_) if !is_new => {
                 return Err(
@@ -114,11 +114,11 @@ impl<P: Platform> PeerIdentities<P> {
             _ => {}
         }
 
-        let mut next = others.clone();
+        let mut next = peers.clone();
         next.insert(node.0, identity);
         let text: String = next.iter().map(|(node, identity)| format!("{node} {identity:016x}\n")).collect();
         self.dir.write(NodeFile::Identities, text)?;
-        *others = next;
+        *peers = next;
         self.starts.lock().forget(node);
         Ok(())
     }

@@ -97,12 +97,12 @@ impl<P: Platform> Requester<P> {
         if self.other.greeting.speaks < VERSION_WITH_REQUESTS {
             return Err(broken("the peer runs an older version that does not support requests: upgrade aikv there"));
         }
-        let asked = async {
+        let exchange = async {
             write_frame(&mut self.wire, FrameKind::Request, &encode_request(kind, data)).await?;
             self.wire.flush().await?;
             self.reply().await
         };
-        timeout::<P, _>(REPLY_TIMEOUT, asked).await?
+        timeout::<P, _>(REPLY_TIMEOUT, exchange).await?
     }
 
     /// Returns the next reply, waiting indefinitely as long as keep-alives arrive.

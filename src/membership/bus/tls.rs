@@ -45,9 +45,9 @@ use crate::env::{Disk, Env, StdEnv, read_file};
 const SECRET_CHARS_MIN: usize = 32;
 /// The secret file entry that allows plaintext connections.
 const NO_SECRET: &str = "none";
-const PURPOSE: &[u8] = b"aidb cluster link 1";
+const HKDF_INFO: &[u8] = b"aidb cluster link 1";
 /// The PKCS#8 prefix that precedes an Ed25519 seed. Source: RFC 8410, section 7.
-const PKCS8_HEAD: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
+const PKCS8_PREFIX: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 const SEED_BYTES: usize = 32;
 
 /// The secrets shared by a cluster's nodes.
@@ -97,15 +97,15 @@ impl ClusterSecrets {
         let (_, first) = lines()
             .next()
             .ok_or("there is no secret in the file; generate one with: head -c 24 /dev/urandom | base64")?;
-        let keys = lines().filter(|(_, line)| *line != NO_SECRET).map(|(_, line)| key_of(line));
+        let keys = lines().filter(|(_, line)| *line != NO_SECRET).map(|(_, line)| derive_key(line));
         let keys = keys.collect::<Result<Vec<_>, Error>>().map_err(|error| error.to_string())?;
         let accepts_plain = lines().any(|(_, line)| line == NO_SECRET);
-        let Some(own) = keys.first().cloned() else {
+        let Some(local_key) = keys.first().cloned() else {
             return Ok(ClusterSecrets { client: None, server: None, accepts_plain });
         };
         let verifier = Arc::new(KnownKeys::of(&keys));
-        let client = (first != NO_SECRET).then(|| client_config(own.clone(), verifier.clone()));
-        Ok(ClusterSecrets { client, server: Some(server_config(own, verifier)), accepts_plain })
+        let client = (first != NO_SECRET).then(|| client_config(local_key.clone(), verifier.clone()));
+        Ok(ClusterSecrets { client, server: Some(server_config(local_key, verifier)), accepts_plain })
     }
 
     /// Returns the TLS configuration for outgoing connections, or `None` if they use plaintext.
@@ -137,11 +137,11 @@ impl fmt::Debug for ClusterSecrets {
 }
 
 /// Derives an Ed25519 key from a secret.
-fn key_of(secret: &str) -> Result<Arc<CertifiedKey>, Error> {
-    let mut der = Zeroizing::new([0; PKCS8_HEAD.len() + SEED_BYTES]);
-    let (head, seed) = der.split_at_mut(PKCS8_HEAD.len());
-    head.copy_from_slice(&PKCS8_HEAD);
-    let expanded = Hkdf::<Sha256>::new(None, secret.as_bytes()).expand(PURPOSE, seed);
+fn derive_key(secret: &str) -> Result<Arc<CertifiedKey>, Error> {
+    let mut der = Zeroizing::new([0; PKCS8_PREFIX.len() + SEED_BYTES]);
+    let (head, seed) = der.split_at_mut(PKCS8_PREFIX.len());
+    head.copy_from_slice(&PKCS8_PREFIX);
+    let expanded = Hkdf::<Sha256>::new(None, secret.as_bytes()).expand(HKDF_INFO, seed);
     expanded.unwrap_or_else(|_| unreachable!("HKDF yields up to 8,160 bytes"));
     let key = ring::sign::any_eddsa_type(&PrivatePkcs8KeyDer::from(&der[..]))?;
     let public = key.public_key().expect("Ed25519 keys have a public part").to_vec();
@@ -156,23 +156,23 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(provider)
 }
 
-fn client_config(own: Arc<CertifiedKey>, verifier: Arc<KnownKeys>) -> Arc<ClientConfig> {
+fn client_config(local_key: Arc<CertifiedKey>, verifier: Arc<KnownKeys>) -> Arc<ClientConfig> {
     let builder = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
     let mut config = builder
         .expect("ring has cipher suites for TLS 1.3")
         .dangerous()
         .with_custom_certificate_verifier(verifier)
-        .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(own)));
+        .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(local_key)));
     config.resumption = Resumption::disabled();
     Arc::new(config)
 }
 
-fn server_config(own: Arc<CertifiedKey>, verifier: Arc<KnownKeys>) -> Arc<ServerConfig> {
+fn server_config(local_key: Arc<CertifiedKey>, verifier: Arc<KnownKeys>) -> Arc<ServerConfig> {
     let builder = ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
     let mut config = builder
         .expect("ring has cipher suites for TLS 1.3")
         .with_client_cert_verifier(verifier)
-        .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(own)));
+        .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(local_key)));
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Arc::new(config)
@@ -191,38 +191,38 @@ impl KnownKeys {
         KnownKeys { keys, algorithms: provider().signature_verification_algorithms }
     }
 
-    fn check(&self, shown: &CertificateDer<'_>) -> Result<(), Error> {
-        let is_known = self.keys.iter().any(|known| known[..] == shown[..]);
+    fn check(&self, presented: &CertificateDer<'_>) -> Result<(), Error> {
+        let is_known = self.keys.iter().any(|known| known[..] == presented[..]);
         if is_known { Ok(()) } else { Err(CertificateError::UnknownIssuer.into()) }
     }
 }
 
-fn old_version() -> Error {
+fn unsupported_tls_version() -> Error {
     Error::General("the cluster bus requires TLS 1.3".to_owned())
 }
 
 fn verify_with_raw_key(
     message: &[u8],
-    shown: &CertificateDer<'_>,
-    signed: &DigitallySignedStruct,
+    presented: &CertificateDer<'_>,
+    signature: &DigitallySignedStruct,
     algorithms: &WebPkiSupportedAlgorithms,
 ) -> Result<HandshakeSignatureValid, Error> {
-    verify_tls13_signature_with_raw_key(message, &SubjectPublicKeyInfoDer::from(&shown[..]), signed, algorithms)
+    verify_tls13_signature_with_raw_key(message, &SubjectPublicKeyInfoDer::from(&presented[..]), signature, algorithms)
 }
 
 impl ServerCertVerifier for KnownKeys {
     fn verify_server_cert(
         &self,
-        shown: &CertificateDer<'_>,
+        presented: &CertificateDer<'_>,
         _intermediates: &[CertificateDer<'_>],
         _name: &ServerName<'_>,
         _ocsp: &[u8],
         _now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.check(shown).map(|()| ServerCertVerified::assertion())
+        self.check(presented).map(|()| ServerCertVerified::assertion())
     }
 
-    crate::verify_signatures!(|_, _, _, _| Err(old_version()), verify_with_raw_key);
+    crate::verify_signatures!(|_, _, _, _| Err(unsupported_tls_version()), verify_with_raw_key);
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         vec![SignatureScheme::ED25519]
@@ -240,14 +240,14 @@ impl ClientCertVerifier for KnownKeys {
 
     fn verify_client_cert(
         &self,
-        shown: &CertificateDer<'_>,
+        presented: &CertificateDer<'_>,
         _intermediates: &[CertificateDer<'_>],
         _now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.check(shown).map(|()| ClientCertVerified::assertion())
+        self.check(presented).map(|()| ClientCertVerified::assertion())
     }
 
-    crate::verify_signatures!(|_, _, _, _| Err(old_version()), verify_with_raw_key);
+    crate::verify_signatures!(|_, _, _, _| Err(unsupported_tls_version()), verify_with_raw_key);
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         vec![SignatureScheme::ED25519]
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_changes_without_a_moment_of_refusal() {
+    fn secret_rotates_without_downtime() {
         let below = format!("{OLD}\n{NEW}\n");
         let above = format!("{NEW}\n{OLD}\n");
         for step in [[OLD, &below], [&below, &above], [&above, NEW]] {
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_without_a_secret_begins_with_one() {
+    fn plaintext_cluster_can_enable_tls() {
         let plain = ClusterSecrets::parse("none\n").unwrap();
         assert!(plain.accepts_plain() && plain.client_config().is_none() && plain.server_config().is_none());
         let below = ClusterSecrets::parse(&format!("none\n{NEW}")).unwrap();
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_line_is_refused_without_showing_it() {
+    fn short_secret_is_rejected_without_leaking() {
         let error = ClusterSecrets::parse(&format!("{OLD}\n\nhunter2")).unwrap_err();
         assert!(error.starts_with("line 3 is not a secret of 32 characters") && !error.contains("hunter2"), "{error}");
         assert!(ClusterSecrets::parse(" \n").unwrap_err().starts_with("there is no secret"));

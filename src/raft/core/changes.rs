@@ -22,11 +22,11 @@ impl<E: Env> RaftCore<E> {
     pub(in crate::raft) fn is_change_known(&self) -> bool {
         let changed_at = self.members().changed_at();
         let raft = &self.node.raft;
-        let knows = |replica: &ReplicaId| {
+        let has_committed = |replica: &ReplicaId| {
             raft.prs().get(replica.0).is_some_and(|progress| progress.committed_index >= changed_at)
         };
 
-        let is_known = self.is_majority(self.others().filter(knows));
+        let is_known = self.is_majority(self.others().filter(has_committed));
         planted!(self.node.store().log, "raft_change_before_known" => let is_known = true);
         is_known && !raft.has_pending_conf()
     }

@@ -54,8 +54,8 @@ impl<E: Env> RaftCore<E> {
         }
 
         let has_output = !self.recovery_messages.is_empty() || !self.committed.is_empty();
-        let owes_state = self.owes_commit || self.is_replacing() || self.node.store().log.joins();
-        has_output || owes_state || self.node.has_ready()
+        let must_write_state = self.owes_commit || self.is_replacing() || self.node.store().log.joins();
+        has_output || must_write_state || self.node.has_ready()
     }
 
     /// Sends the messages that need no sync, and adds to `frame` the state that must be durable before
@@ -111,7 +111,7 @@ impl<E: Env> RaftCore<E> {
     fn take_hard_state_to_sync(&mut self, current: HardState, has_voted: bool, entries: &[Entry]) -> Option<HardState> {
         let owes_commit = std::mem::take(&mut self.owes_commit);
         let records_commit = self.last_at_tick.is_some() && !entries.is_empty();
-        if has_voted || owes_commit || records_commit || self.passes_change(current.commit, entries) {
+        if has_voted || owes_commit || records_commit || self.commits_membership_change(current.commit, entries) {
             return Some(current);
         }
 
@@ -123,7 +123,7 @@ impl<E: Env> RaftCore<E> {
     /// Returns whether `committed` covers a membership change, in the log or in `entries`, that the durable commit
     /// index does not. If so, the state must go into the same frame, because this replica may be about to
     /// acknowledge a later change.
-    fn passes_change(&self, committed: u64, entries: &[Entry]) -> bool {
+    fn commits_membership_change(&self, committed: u64, entries: &[Entry]) -> bool {
         let log = &self.node.store().log;
         planted!(log, "raft_member_commit_not_synced" => return false);
 

@@ -35,7 +35,7 @@ use std::collections::BTreeMap;
 
 /// After this many ticks, a leader that has not reported its condition is assumed to run an older release, and one that
 /// has sent no heartbeat is assumed dead.
-const ANSWER_TICKS: u64 = 20;
+const LEADER_TIMEOUT_TICKS: u64 = 20;
 /// Ticks between snapshot requests, during which the leader drops its last offer.
 const BACK_OFF_TICKS: u64 = 10;
 /// An empty leader steps down after this many ticks without a successor.
@@ -53,7 +53,7 @@ pub(super) struct Repair {
     /// The followers that are unfit or stalled.
     followers: BTreeMap<ReplicaId, Condition>,
     /// The leader's state, tracked while this replica is unfit.
-    source: Option<Source>,
+    source: Option<LeaderStatus>,
     /// The term in which this replica requested a snapshot, while the request is pending.
     requested_in: Option<u64>,
     backs_off_until: u64,
@@ -66,7 +66,7 @@ pub(super) struct Repair {
 
 /// What a replica knows about the leader from its heartbeats.
 #[derive(Clone, Copy)]
-struct Source {
+struct LeaderStatus {
     term: u64,
     fitness: Option<Fitness>,
     anchor: u64,
@@ -110,7 +110,7 @@ impl<E: Env> RaftCore<E> {
     pub(in crate::raft) fn anchor_of_unreadable_leader(&self) -> Option<u64> {
         let source = self.repair.source?;
         let is_unreadable = source.fitness == Some(Fitness::Unreadable);
-        (self.is_source_active(source) && is_unreadable).then_some(source.anchor)
+        (self.is_leader_active(source) && is_unreadable).then_some(source.anchor)
     }
 
     /// Stops applying entries at the anchor and requests a snapshot at that index.
@@ -127,11 +127,11 @@ impl<E: Env> RaftCore<E> {
 
     /// Returns whether `source` is the current leader and has either sent a recent heartbeat or suspended its
     /// heartbeats.
-    fn is_source_active(&self, source: Source) -> bool {
+    fn is_leader_active(&self, source: LeaderStatus) -> bool {
         if source.term != self.node.raft.term {
             return false;
         }
-        self.ticks - source.last_tick <= ANSWER_TICKS || self.suspended_ticks > 0
+        self.ticks - source.last_tick <= LEADER_TIMEOUT_TICKS || self.suspended_ticks > 0
     }
 
     /// Returns a follower's last reported condition.
@@ -189,7 +189,7 @@ impl<E: Env> RaftCore<E> {
 
     /// Attaches repair information to a message.
     pub(super) fn attach_condition(&self, message: &mut Message) {
-        let own = Condition {
+        let local = Condition {
             fitness: self.fitness(),
             asks_for_snapshot: self.repair.requested_in == Some(message.term),
             is_stalled: self.repair.is_stalled,
@@ -197,12 +197,12 @@ impl<E: Env> RaftCore<E> {
         };
 
         match message.kind {
-            MessageKind::AppendEntriesReply | MessageKind::HeartbeatReply if own != Condition::default() => {
-                message.data = own.encode();
+            MessageKind::AppendEntriesReply | MessageKind::HeartbeatReply if local != Condition::default() => {
+                message.data = local.encode();
             }
             // A follower needs the leader's condition only if it has reported its own.
             MessageKind::Heartbeat if self.repair.followers.contains_key(&message.receiver()) => {
-                message.data = own.encode();
+                message.data = local.encode();
             }
             // An empty replica learns the members from a pre-vote.
             MessageKind::PreVote if !self.lacks_data() => {
@@ -226,7 +226,7 @@ impl<E: Env> RaftCore<E> {
 
         match message.kind {
             MessageKind::AppendEntriesReply | MessageKind::HeartbeatReply => self.record_follower(message),
-            MessageKind::Heartbeat => self.record_source(message),
+            MessageKind::Heartbeat => self.record_leader(message),
             MessageKind::PreVote => self.record_candidate(message),
             _ => {}
         }
@@ -245,7 +245,7 @@ impl<E: Env> RaftCore<E> {
     }
 
     /// Records the leader's condition, which is only tracked while this replica is unfit.
-    fn record_source(&mut self, heartbeat: &Message) {
+    fn record_leader(&mut self, heartbeat: &Message) {
         if self.fitness() == Fitness::Fit {
             self.repair.source = None;
             return;
@@ -255,7 +255,7 @@ impl<E: Env> RaftCore<E> {
         let now = self.ticks;
         let mut source = match self.repair.source {
             Some(source) if source.term == term => source,
-            _ => Source { term, fitness: None, anchor: 0, first_tick: now, last_tick: now },
+            _ => LeaderStatus { term, fitness: None, anchor: 0, first_tick: now, last_tick: now },
         };
 
         source.last_tick = now;
@@ -279,11 +279,11 @@ impl<E: Env> RaftCore<E> {
     /// Sends the snapshot requests and leadership transfers that a repair needs on this tick.
     pub(super) fn tick_repair(&mut self) {
         // The seed data exists on only one disk, so no write may commit until it has been replicated.
-        let is_first_copy = self.lacks_data() && self.node.store().log.entries().base().term == BASE.term;
+        let awaits_seed_data = self.lacks_data() && self.node.store().log.entries().base().term == BASE.term;
         // A leader on an older release reports no condition and only understands the raft-rs request.
-        let has_earlier_leader = self.repair.source.is_some_and(|source| source.fitness.is_none());
-        planted!(self.log(), "repair_stops_logging" => let has_earlier_leader = true);
-        if is_first_copy || (has_earlier_leader && self.repair.requested_in.is_some()) {
+        let has_legacy_leader = self.repair.source.is_some_and(|source| source.fitness.is_none());
+        planted!(self.log(), "repair_stops_logging" => let has_legacy_leader = true);
+        if awaits_seed_data || (has_legacy_leader && self.repair.requested_in.is_some()) {
             // raft-rs rejects the request if there is no leader or one is already pending. The next tick retries.
             let _ = self.node.request_snapshot();
         }
@@ -303,30 +303,30 @@ impl<E: Env> RaftCore<E> {
     pub(in crate::raft) fn ask_for_snapshot(&mut self, wants: bool) -> Result<bool> {
         let (leader, term) = self.leader();
         let is_due = self.ticks >= self.repair.backs_off_until;
-        let asks = wants && leader.is_some() && is_due && self.can_leader_give_snapshot();
+        let should_request = wants && leader.is_some() && is_due && self.can_leader_give_snapshot();
 
         if let Some(requested_in) = self.repair.requested_in
-            && (!asks || requested_in != term)
+            && (!should_request || requested_in != term)
         {
             // Cancel the request. Restarting redelivers the entries that committed in the meantime.
             self.restart(self.applied_to(), self.members().clone(), self.lacks_data())?;
             return Ok(true);
         }
 
-        self.repair.requested_in = asks.then_some(term);
+        self.repair.requested_in = should_request.then_some(term);
         Ok(false)
     }
 
     /// Returns whether the leader is active and can supply a snapshot for this replica.
     fn can_leader_give_snapshot(&self) -> bool {
         let Some(source) = self.repair.source else { return false };
-        if !self.is_source_active(source) {
+        if !self.is_leader_active(source) {
             return false;
         }
 
         match source.fitness {
             // A leader that has reported nothing for this long runs an older release.
-            None => source.last_tick - source.first_tick >= ANSWER_TICKS,
+            None => source.last_tick - source.first_tick >= LEADER_TIMEOUT_TICKS,
             // The leader can only supply a spliced snapshot, taken at the anchor.
             Some(Fitness::Unreadable) => {
                 let is_at_anchor = self.repair.anchor.is_some_and(|anchor| anchor.index == self.applied_to());

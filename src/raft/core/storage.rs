@@ -36,9 +36,9 @@ impl<E: Env> RaftStorage<E> {
     }
 
     /// Creates a raft-rs node on top of this storage.
-    pub(super) fn start(self, own: ReplicaId) -> Result<RawNode<RaftStorage<E>>> {
+    pub(super) fn start(self, replica: ReplicaId) -> Result<RawNode<RaftStorage<E>>> {
         let config = Config {
-            id: own.0,
+            id: replica.0,
             applied: self.applied,
             heartbeat_tick: HEARTBEAT_TICKS,
             election_tick: ELECTION_TICKS,

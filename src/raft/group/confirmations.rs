@@ -31,8 +31,8 @@ pub(super) struct PendingConfirmations {
 
 impl ConfirmationQueue {
     /// Queues a request made during term `lead`.
-    pub(in crate::raft) fn queue(&mut self, lead: LeaderTerm, answer: OnConfirmed) {
-        self.queued.push((lead, answer));
+    pub(in crate::raft) fn queue(&mut self, lead: LeaderTerm, callback: OnConfirmed) {
+        self.queued.push((lead, callback));
     }
 
     pub(in crate::raft) fn queued_count(&self) -> usize {
@@ -52,8 +52,8 @@ impl ConfirmationQueue {
     pub(super) fn take_queued(&mut self, lead: LeaderTerm) -> Vec<(LeaderTerm, OnConfirmed)> {
         let queued = std::mem::take(&mut self.queued);
         let (current, stale): (Vec<_>, Vec<_>) = queued.into_iter().partition(|(term, _)| *term == lead);
-        for (_, answer) in stale {
-            answer(Confirmation::Lost);
+        for (_, callback) in stale {
+            callback(Confirmation::Lost);
         }
         current
     }
@@ -77,19 +77,19 @@ impl ConfirmationQueue {
         }
     }
 
-    /// Removes and returns, in order, the in-flight requests that match `is_taken`.
+    /// Removes and returns, in order, the in-flight requests that match `predicate`.
     pub(super) fn take_in_flight(
         &mut self,
-        is_taken: impl Fn(&PendingConfirmations) -> bool,
+        predicate: impl Fn(&PendingConfirmations) -> bool,
     ) -> Vec<PendingConfirmations> {
-        let (taken, waiting) = std::mem::take(&mut self.in_flight).into_iter().partition(is_taken);
+        let (taken, waiting) = std::mem::take(&mut self.in_flight).into_iter().partition(predicate);
         self.in_flight = waiting;
         taken
     }
 
     pub(super) fn fail_queued(&mut self) {
-        for (_, answer) in self.queued.drain(..) {
-            answer(Confirmation::Lost);
+        for (_, callback) in self.queued.drain(..) {
+            callback(Confirmation::Lost);
         }
     }
 
@@ -108,8 +108,8 @@ impl ConfirmationQueue {
 /// Completes every request in `rounds` with `outcome`.
 pub(super) fn answer_all(rounds: Vec<PendingConfirmations>, outcome: Confirmation) {
     for pending in rounds {
-        for answer in pending.answers {
-            answer(outcome);
+        for callback in pending.answers {
+            callback(outcome);
         }
     }
 }

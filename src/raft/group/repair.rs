@@ -55,10 +55,10 @@ impl<E: Env> GroupDriver<E> {
         }
 
         let order = self.group.repair.order.load(Relaxed);
-        let needs_copy = self.core.fitness() >= Fitness::Damaged;
+        let needs_resync = self.core.fitness() >= Fitness::Damaged;
         let may_discard = is_damaged && !self.core.is_leader() && self.core.applied_to() > BASE.index;
 
-        if needs_copy
+        if needs_resync
             && let Some((offer, generation)) = self.group.snapshots.completed()
             && self.core.is_repaired_by(&offer)
         {
@@ -70,7 +70,7 @@ impl<E: Env> GroupDriver<E> {
             self.core.discard_data(self.group.machine.new_life())?;
             self.group.env.reached("raft.damage_discarded");
         } else {
-            let wants_snapshot = needs_copy && order == RepairOrder::Copy as u8;
+            let wants_snapshot = needs_resync && order == RepairOrder::Copy as u8;
             let has_restarted = self.core.ask_for_snapshot(wants_snapshot)?;
             if !has_restarted {
                 return self.core.relay_entries();

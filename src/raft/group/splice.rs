@@ -28,8 +28,8 @@ const CONDITION_TICKS: u64 = 15;
 /// A leader drops its anchor after this many ticks without a transfer.
 const IDLE_TICKS: u64 = 30;
 /// Backoff between attempts. It doubles, up to half an hour, whenever a range is unreadable on every replica.
-const PAUSE_TICKS_MIN: u64 = 30;
-const PAUSE_TICKS_MAX: u64 = 18_000;
+const BACKOFF_TICKS_MIN: u64 = 30;
+const BACKOFF_TICKS_MAX: u64 = 18_000;
 /// Cap on the failure count, which bounds the backoff shift.
 const FAILURES_MAX: u32 = 16;
 
@@ -44,7 +44,7 @@ pub(super) struct Splice {
     /// When a snapshot transfer last used the anchor.
     used_at: u64,
     /// The earliest time for the next attempt.
-    due: u64,
+    next_attempt_at: u64,
     failures: u32,
 }
 
@@ -88,14 +88,14 @@ impl<E: Env> GroupDriver<E> {
         let is_source = self.core.lead().is_some() && self.core.fitness() == Fitness::Unreadable;
         if !is_source {
             self.splice.proposed = None;
-            self.splice.due = self.splice.due.max(self.splice.ticks + CONDITION_TICKS);
+            self.splice.next_attempt_at = self.splice.next_attempt_at.max(self.splice.ticks + CONDITION_TICKS);
         }
 
         match self.core.anchor() {
             None if is_source => self.propose_anchor(),
             None => {}
             Some(anchor) if is_source && self.core.lead() == Some(anchor.term) => self.offer_anchor(anchor),
-            Some(anchor) if self.serves_leader_with(anchor) => {}
+            Some(anchor) if self.leader_holds_anchor(anchor) => {}
             Some(_) => self.drop_anchor(),
         }
 
@@ -105,10 +105,9 @@ impl<E: Env> GroupDriver<E> {
     /// Appends an anchor if a follower is also corrupt and an attempt is due.
     fn propose_anchor(&mut self) {
         let has_damaged_follower = self.core.conditions().any(|(_, condition)| condition.fitness.has_damaged_data());
-        let is_due = self.splice.proposed.is_none() && self.splice.ticks >= self.splice.due;
-        let takes_entries =
-            self.transfer.is_none() && !self.core.is_transferring() && !self.group.is_full.load(Relaxed);
-        if !has_damaged_follower || !is_due || !takes_entries {
+        let is_due = self.splice.proposed.is_none() && self.splice.ticks >= self.splice.next_attempt_at;
+        let can_propose = self.transfer.is_none() && !self.core.is_transferring() && !self.group.is_full.load(Relaxed);
+        if !has_damaged_follower || !is_due || !can_propose {
             return;
         }
 
@@ -134,8 +133,8 @@ impl<E: Env> GroupDriver<E> {
                 holders.push(follower);
             }
 
-            let can_take = condition.asks_for_snapshot && (is_at_anchor || condition.fitness == Fitness::Empty);
-            if can_take && !snapshots.is_offered(follower) {
+            let can_install = condition.asks_for_snapshot && (is_at_anchor || condition.fitness == Fitness::Empty);
+            if can_install && !snapshots.is_offered(follower) {
                 self.offer_to(follower, anchor);
             }
             if snapshots.is_offered(follower) {
@@ -146,9 +145,9 @@ impl<E: Env> GroupDriver<E> {
 
         let has_failed = now - self.splice.held_at >= CONDITION_TICKS && snapshots.is_missing_chunk();
         // The snapshot is useless once the entries that follow it have been truncated.
-        let is_outrun = self.core.log().entries().base().index > anchor.index;
+        let is_expired = self.core.log().entries().base().index > anchor.index;
         let is_idle = now - self.splice.used_at >= IDLE_TICKS;
-        if has_failed || is_outrun || is_idle {
+        if has_failed || is_expired || is_idle {
             self.end_attempt(has_failed);
         }
     }
@@ -158,8 +157,8 @@ impl<E: Env> GroupDriver<E> {
         if has_failed {
             self.splice.failures = (self.splice.failures + 1).min(FAILURES_MAX);
         }
-        let pause_ticks = (PAUSE_TICKS_MIN << self.splice.failures).min(PAUSE_TICKS_MAX);
-        self.splice.due = self.splice.ticks + pause_ticks;
+        let backoff_ticks = (BACKOFF_TICKS_MIN << self.splice.failures).min(BACKOFF_TICKS_MAX);
+        self.splice.next_attempt_at = self.splice.ticks + backoff_ticks;
 
         self.withdraw_offers();
         self.drop_anchor();
@@ -167,7 +166,7 @@ impl<E: Env> GroupDriver<E> {
 
     /// Returns whether this corrupt follower's leader still holds the same anchor, allowing for the delay until a
     /// heartbeat reports it.
-    fn serves_leader_with(&self, anchor: EntryId) -> bool {
+    fn leader_holds_anchor(&self, anchor: EntryId) -> bool {
         if self.core.is_leader() || !self.core.fitness().has_damaged_data() {
             return false;
         }

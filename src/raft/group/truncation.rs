@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 
 /// While a follower installs a snapshot, the log may grow to this many times its limit, since the follower needs the
 /// entries after the snapshot.
-const SNAPSHOT_LOGS: u64 = 8;
+const SNAPSHOT_RETENTION_FACTOR: u64 = 8;
 
 /// How far a group's log can be truncated.
 pub(in crate::raft) struct Truncation {
@@ -28,8 +28,8 @@ impl<E: Env> GroupDriver<E> {
     pub(in crate::raft) fn repeat_snapshot_offers(&mut self) {
         let core = &mut self.core;
         let is_awaited = |replica| core.awaits_snapshot(replica) || core.condition_of(replica).asks_for_snapshot;
-        let silent = self.group.snapshots.repeat_offers(is_awaited);
-        for follower in silent {
+        let timed_out = self.group.snapshots.repeat_offers(is_awaited);
+        for follower in timed_out {
             core.report_snapshot_failure(follower);
             self.catching_up.remove(&follower);
         }
@@ -64,7 +64,7 @@ impl<E: Env> GroupDriver<E> {
 
         // Keep the entries that nearly caught-up followers still need, even beyond the limit.
         if let Some(matched) = self.match_index_of_close_followers()
-            && log_bytes <= log_bytes_max * SNAPSHOT_LOGS
+            && log_bytes <= log_bytes_max * SNAPSHOT_RETENTION_FACTOR
         {
             index = index.min(matched);
         }
@@ -76,7 +76,10 @@ impl<E: Env> GroupDriver<E> {
         }
 
         // A corrupt replica may be unable to send a snapshot, so the last healthy one may need all its entries.
-        if self.core.fitness() >= Fitness::Damaged && !is_low_on_space && log_bytes <= log_bytes_max * SNAPSHOT_LOGS {
+        if self.core.fitness() >= Fitness::Damaged
+            && !is_low_on_space
+            && log_bytes <= log_bytes_max * SNAPSHOT_RETENTION_FACTOR
+        {
             index = 0;
         }
 

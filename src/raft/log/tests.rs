@@ -8,12 +8,12 @@ fn entry(index: u64, term: u64) -> Entry {
 }
 
 /// An open node log that dereferences to its first group.
-struct Opened {
+struct TestLog {
     node: NodeLog<TestEnv>,
     groups: Vec<GroupLog<TestEnv>>,
 }
 
-impl std::ops::Deref for Opened {
+impl std::ops::Deref for TestLog {
     type Target = GroupLog<TestEnv>;
 
     fn deref(&self) -> &GroupLog<TestEnv> {
@@ -21,18 +21,18 @@ impl std::ops::Deref for Opened {
     }
 }
 
-fn open(env: &TestEnv, replica: u64) -> Result<Opened> {
+fn open(env: &TestEnv, replica: u64) -> Result<TestLog> {
     open_with(env, replica, None)
 }
 
-fn open_with(env: &TestEnv, replica: u64, keys: Option<KeyRing>) -> Result<Opened> {
+fn open_with(env: &TestEnv, replica: u64, keys: Option<KeyRing>) -> Result<TestLog> {
     let log_config =
         LogConfig { replica: ReplicaId(replica), joins: false, groups: 3, later: 0, workers: 2, bytes_max: 0 };
     let opened = NodeLog::open_with(env, Path::new("raft"), log_config, keys, None);
-    opened.map(|(node, groups)| Opened { node, groups })
+    opened.map(|(node, groups)| TestLog { node, groups })
 }
 
-impl Opened {
+impl TestLog {
     /// Appends the same records for all groups.
     fn save(&mut self, hard_state: Option<HardState>, entries: &[Entry]) {
         let mut frame = Vec::new();
@@ -135,7 +135,7 @@ fn saved_entries_survive_a_power_loss() {
 }
 
 #[test]
-fn an_encrypted_log_is_read_with_its_key_alone() {
+fn encrypted_log_requires_its_key() {
     let env = TestEnv::below();
     let keys = KeyRing::new(1, [(1, [7; 32])]).unwrap();
     let entries: Vec<_> = (2..40).map(|index| entry(index, 2)).collect();
@@ -158,7 +158,7 @@ fn an_encrypted_log_is_read_with_its_key_alone() {
 }
 
 #[test]
-fn a_cut_log_begins_in_the_middle() {
+fn truncated_log_reopens() {
     let env = TestEnv::below();
     let mut log = open(&env, 1).unwrap();
     let state = HardState { term: 3, vote: 2, commit: 1 };
@@ -186,7 +186,7 @@ fn a_cut_log_begins_in_the_middle() {
 }
 
 #[test]
-fn an_entry_without_data_lies_in_its_frame() {
+fn empty_entry_is_located_inside_its_frame() {
     let mut log = open(&TestEnv::below(), 1).unwrap();
     for bytes in 0..8 {
         let last = log.entries().last();
@@ -218,7 +218,7 @@ fn segments_are_deleted_once_the_new_base_is_durable() {
 }
 
 #[test]
-fn restored_data_takes_the_place_of_all_entries() {
+fn snapshot_replaces_all_entries() {
     let env = TestEnv::below();
     let mut log = open(&env, 1).unwrap();
     log.save(Some(HardState { term: 2, vote: 0, commit: 1 }), &[entry(2, 2), entry(3, 2), entry(4, 2)]);

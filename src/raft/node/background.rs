@@ -18,7 +18,7 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(200);
 /// The background thread's work queue.
 pub(super) struct Background<E: Env> {
     queue: Mutex<E, BackgroundQueue>,
-    called: Condvar<E>,
+    wakeup: Condvar<E>,
     /// The group whose state machine should flush, 0 for none.
     group_to_flush: AtomicU32,
 }
@@ -33,7 +33,7 @@ impl<E: Env> Background<E> {
     pub(super) fn new() -> Background<E> {
         Background {
             queue: Mutex::<E, _>::new(BackgroundQueue::default()),
-            called: Condvar::<E>::default(),
+            wakeup: Condvar::<E>::default(),
             group_to_flush: AtomicU32::new(0),
         }
     }
@@ -43,7 +43,7 @@ impl<E: Env> Background<E> {
         let mut queue = self.queue.lock();
         let free = MESSAGES_MAX.saturating_sub(queue.snapshot_messages.len());
         queue.snapshot_messages.extend(messages.into_iter().take(free));
-        self.called.notify_one();
+        self.wakeup.notify_one();
     }
 
     /// Schedules a flush of the group's state machine, replacing any pending flush request.
@@ -58,14 +58,14 @@ impl<E: Env> Background<E> {
 
     pub(super) fn close(&self) {
         self.queue.lock().closed = true;
-        self.called.notify_one();
+        self.wakeup.notify_one();
     }
 
     /// Blocks until messages arrive or maintenance is due. Returns `Break` once the node is closed.
     fn wait(&self) -> ControlFlow<()> {
         let mut queue = self.queue.lock();
         if queue.snapshot_messages.is_empty() && !queue.closed {
-            self.called.wait_for(&mut queue, MAINTENANCE_INTERVAL);
+            self.wakeup.wait_for(&mut queue, MAINTENANCE_INTERVAL);
         }
         if queue.closed { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }

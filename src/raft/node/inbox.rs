@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn only_plain_heartbeats_of_an_idle_worker_wait_for_its_tick() {
+    fn plain_heartbeats_do_not_wake_an_idle_worker() {
         let inbox = &mut Inbox::default();
         for tick in 0..30 {
             assert_eq!(wakes(inbox, MessageKind::Heartbeat, ""), tick < IDLE_TICKS);

@@ -19,17 +19,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// A replica's snapshot at an anchor.
-pub(super) struct Anchored {
+pub(super) struct AnchorSnapshot {
     index: u64,
     data: Arc<dyn SnapshotReader>,
     /// The followers that hold the same snapshot. Only used on the leader.
     holders: Vec<ReplicaId>,
     /// Each receiver's outstanding request. Only used on the leader.
-    relayed: BTreeMap<ReplicaId, Relayed>,
+    relayed: BTreeMap<ReplicaId, RelayedRequest>,
 }
 
 /// A request that the leader has forwarded.
-struct Relayed {
+struct RelayedRequest {
     request: Message,
     refused_by: BTreeSet<ReplicaId>,
 }
@@ -37,7 +37,8 @@ struct Relayed {
 impl<E: Env> Snapshots<E> {
     /// Snapshots the current data, which must have been applied exactly up to `index`.
     pub(in crate::raft) fn hold_anchor(&self, index: u64) {
-        let anchored = Anchored { index, data: self.machine.hold(), holders: Vec::new(), relayed: BTreeMap::new() };
+        let anchored =
+            AnchorSnapshot { index, data: self.machine.hold(), holders: Vec::new(), relayed: BTreeMap::new() };
         *self.anchored.lock() = Some(anchored);
     }
 
@@ -53,7 +54,7 @@ impl<E: Env> Snapshots<E> {
 
     /// Returns whether all holders have refused a chunk that this leader cannot read either.
     pub(in crate::raft) fn is_missing_chunk(&self) -> bool {
-        let Some(Anchored { holders, relayed, .. }) = &*self.anchored.lock() else { return false };
+        let Some(AnchorSnapshot { holders, relayed, .. }) = &*self.anchored.lock() else { return false };
         relayed.values().any(|relayed| holders.iter().all(|holder| relayed.refused_by.contains(holder)))
     }
 
@@ -75,7 +76,7 @@ impl<E: Env> Snapshots<E> {
         if !is_repeated {
             anchored
                 .relayed
-                .insert(request.sender(), Relayed { request: request.clone(), refused_by: BTreeSet::new() });
+                .insert(request.sender(), RelayedRequest { request: request.clone(), refused_by: BTreeSet::new() });
         }
 
         for holder in &anchored.holders {

@@ -81,16 +81,16 @@ impl Cluster {
 
     /// Occasionally changes the target, sometimes permanently killing the voter being replaced. Returns whether node
     /// `at` is alive.
-    pub(super) fn change_members(&mut self, at: usize, is_whole: bool) -> bool {
+    pub(super) fn change_members(&mut self, at: usize, is_healthy: bool) -> bool {
         let changes = self.changes.as_ref().unwrap();
-        let generations = !self.is_dead(NodeId(at as u64 + 1));
-        let is_begun = self.nodes.iter().take(3).all(|(node, _)| changes.count > 0 || !node.is_new());
-        if is_whole || !is_begun || self.dice.roll(400) > 0 || !self.is_settled() {
-            return generations;
+        let is_alive = !self.is_dead(NodeId(at as u64 + 1));
+        let is_bootstrapped = self.nodes.iter().take(3).all(|(node, _)| changes.count > 0 || !node.is_new());
+        if is_healthy || !is_bootstrapped || self.dice.roll(400) > 0 || !self.is_settled() {
+            return is_alive;
         }
 
         let mut target = self.changes.as_ref().unwrap().target.clone();
-        let one = self.dice.roll(target.len() as u64) as usize;
+        let victim = self.dice.roll(target.len() as u64) as usize;
         let joins = target.len() < NODES_MAX && self.dice.roll(3) > 0;
         if joins {
             let number = self.join();
@@ -98,10 +98,10 @@ impl Cluster {
         }
 
         if target.len() > 3 && self.dice.roll(3) > 0 {
-            let gone = target.remove(one);
+            let removed = target.remove(victim);
             if joins && self.dice.roll(2) == 0 {
                 // The replacement must get its data from the surviving nodes.
-                self.changes.as_mut().unwrap().dead.insert(gone.node().0 as usize - 1);
+                self.changes.as_mut().unwrap().dead.insert(removed.node().0 as usize - 1);
             }
         }
 
@@ -177,7 +177,7 @@ impl Cluster {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn a_replica_goes_and_comes_back_under_a_new_number() {
+fn dropped_replica_rejoins_with_new_id() {
     let mut cluster = with_dropped_replica(None);
     let next = ReplicaId::new(NodeId(3), 1);
     cluster.lose_power(2);
@@ -198,23 +198,23 @@ fn a_replica_goes_and_comes_back_under_a_new_number() {
 
 #[test]
 fn a_stale_leader_cannot_reach_a_replacement_replica() {
-    for (bug, goes_on) in [(None, true), (Some("raft_replica_number_reused"), false)] {
+    for (bug, survives) in [(None, true), (Some("raft_replica_number_reused"), false)] {
         let cluster = with_dropped_replica(bug);
         let late = Message { commit: 5, ..Message::new(MessageKind::Heartbeat, NodeId(1), NodeId(3), 99) };
         let node = &cluster.nodes[2].0;
         let mut bytes = Vec::new();
         put_message(&mut bytes, GroupId(1), &late);
         assert!(node.receive(&bytes));
-        assert_eq!(node.round(0).is_ok(), goes_on, "a reused ID makes the replica detect lost entries");
+        assert_eq!(node.round(0).is_ok(), survives, "a reused ID makes the replica detect lost entries");
     }
 }
 
 #[test]
-fn a_crash_behind_a_tombstone_leaves_no_log_without_its_data() {
+fn tombstone_is_durable_before_data_is_dropped() {
     for (bug, count) in [(None, 1), (Some("raft_tombstone_not_synced"), 0)] {
         let cluster = with_dropped_replica(bug);
         let log = StoppedLog::open(&cluster.envs[2].fork_durable(), Path::new("raft")).unwrap();
-        let named = log.groups()[0].generation();
-        assert_eq!(cluster.disks[2][0].lock().keys().filter(|generation| **generation == named).count(), count);
+        let recorded = log.groups()[0].generation();
+        assert_eq!(cluster.disks[2][0].lock().keys().filter(|generation| **generation == recorded).count(), count);
     }
 }

@@ -245,7 +245,7 @@ pub(crate) fn decode_members(data: &[u8]) -> Option<(EntryId, Members)> {
 }
 
 /// Sentinel commit term that reports a full disk in a reply to a leader.
-const FULL: u64 = u64::MAX;
+const DISK_FULL: u64 = u64::MAX;
 
 impl Message {
     /// Returns the sending replica.
@@ -293,7 +293,7 @@ impl Message {
     /// Sets the disk-full flag if this is a reply to a leader.
     pub(crate) fn put_disk_full(&mut self) {
         if self.is_reply_to_leader() {
-            self.commit_term = FULL;
+            self.commit_term = DISK_FULL;
         }
     }
 
@@ -303,7 +303,7 @@ impl Message {
             return None;
         }
         let commit_term = std::mem::take(&mut self.commit_term);
-        Some(commit_term == FULL)
+        Some(commit_term == DISK_FULL)
     }
 
     /// Creates a message with all optional fields empty.
@@ -328,15 +328,15 @@ impl Message {
 }
 
 /// Number of optional integer fields. They take the low bits of the presence bitmap, followed by the three flags below.
-const NUMBERS: usize = 6;
-const CONTEXT: u16 = 1 << NUMBERS;
+const INTEGER_FIELDS: usize = 6;
+const CONTEXT: u16 = 1 << INTEGER_FIELDS;
 const ENTRIES: u16 = CONTEXT << 1;
 const DATA: u16 = ENTRIES << 1;
 
 /// Appends an encoded message for `group`.
 pub fn put_message(out: &mut Vec<u8>, group: GroupId, message: &Message) {
     let Message { index, log_term, commit, commit_term, refusal_hint, snapshot_min, .. } = *message;
-    let numbers: [u64; NUMBERS] = [index, log_term, commit, commit_term, refusal_hint, snapshot_min];
+    let numbers: [u64; INTEGER_FIELDS] = [index, log_term, commit, commit_term, refusal_hint, snapshot_min];
 
     let mut fields: u16 = 0;
     for (bit, number) in numbers.iter().enumerate() {
@@ -407,7 +407,7 @@ fn take_message(from: &mut Decoder<'_>, body: &[u8]) -> Option<(GroupId, Message
     let receiver = from.u64()?;
     let term = from.u64()?;
 
-    let mut numbers = [0; NUMBERS];
+    let mut numbers = [0; INTEGER_FIELDS];
     for (bit, number) in numbers.iter_mut().enumerate() {
         if fields & (1 << bit) != 0 {
             *number = from.u64()?;
@@ -457,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn the_example_is_what_is_sent() {
+    fn encoding_matches_documented_example() {
         let mut out = Vec::new();
         put_message(&mut out, GroupId(1), &vote());
         let hex: String = out.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -466,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn a_condition_of_an_earlier_release_has_no_stall_and_no_anchor() {
+    fn legacy_condition_decodes_with_defaults() {
         let earlier = Condition { fitness: Fitness::Damaged, asks_for_snapshot: true, ..Condition::default() };
         assert_eq!(Condition::decode(&[2, 1]), Some(earlier));
 
@@ -476,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_arrive_as_they_were_sent() {
+    fn messages_round_trip() {
         let entries =
             (8..10).map(|index| Entry { mark: EntryId { index, term: 4 }, data: Bytes::from(vec![7; index as usize]) });
         let append = Message {
@@ -510,7 +510,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_refused_or_read(mut bytes in proptest::collection::vec(any::<u8>(), 0..120), kind in 3u8..7) {
+        fn decoding_never_panics(mut bytes in proptest::collection::vec(any::<u8>(), 0..120), kind in 3u8..7) {
             if bytes.len() > 8 {
                 (bytes[4], bytes[5], bytes[7]) = (kind, 0, bytes[7] & 1);
             }

@@ -238,7 +238,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn the_example_is_what_is_sent() {
+    fn encoding_matches_documented_example() {
         let mut body = vec![0; GREETED_BYTES];
         let credentials = Credentials { address: "a:1".into(), proofs: Vec::new() };
         assert_eq!(Credentials::decode(&body), Credentials::default(), "an earlier version");
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn gossip_arrives_behind_its_status() {
+    fn gossip_round_trips_after_status() {
         let status = Status { clock_ms: 7, roster: 8, ..Status::default() };
         let voters = vec![NodeId(1), NodeId(4)];
         let former_voters = vec![NodeId(1)];
@@ -267,7 +267,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_refused_or_read(bytes in proptest::collection::vec(any::<u8>(), 0..120)) {
+        fn decoding_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..120)) {
             let _ = Gossip::decode(&[Status::default().encode(), bytes.clone()].concat());
             let _ = Credentials::decode(&[vec![0; GREETED_BYTES], bytes].concat());
         }

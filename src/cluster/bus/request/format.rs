@@ -8,7 +8,7 @@
 //! | kind | bytes | reply |
 //! |---|---|---|
 //! | 1 join | text: a random number in hexadecimal, a space, the sender's address | the lines of its file `MEMBER` |
-//! | 2 forget | the name of a node | the revision of the metadata (8) |
+//! | 2 forget | the node name | the metadata revision (8) |
 //! | 3 setting | text: a name, and a space and the value unless it is removed | the same |
 //! | 4 libraries | the revision (8) of the libraries being changed, then an [entry](crate::cluster::format) | the same |
 //! | 5 keys | the cut ID (16), 1 to compress (1), groups (4 each, from 0) | several: see [`KeysReply`] |
@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_arrives_as_it_was_sent() {
+    fn requests_and_replies_round_trip() {
         assert_eq!(
             decode_request(&encode_request(RequestKind::Forget, b"id")),
             Some((RequestKind::Forget, &b"id"[..]))

@@ -63,7 +63,7 @@ impl World {
     fn step(&mut self) -> bool {
         let Some(change) = plan(&self.metadata, &self.seen) else { return false };
         match &change {
-            Change::Wish { group, nodes, .. } => self.judge(*group, nodes),
+            Change::Wish { group, nodes, .. } => self.check_target(*group, nodes),
             Change::Release(group) => assert!(!self.seen.unsettled.contains(group), "they may still vote"),
             Change::LetGo { .. } => {}
         }
@@ -71,21 +71,24 @@ impl World {
         true
     }
 
-    fn judge(&mut self, group: GroupId, nodes: &BTreeSet<NodeId>) {
+    fn check_target(&mut self, group: GroupId, nodes: &BTreeSet<NodeId>) {
         let before: BTreeSet<NodeId> = self.metadata.groups[group.index()].nodes().collect();
-        let answers = |node: &NodeId| self.seen.answering.contains_key(node);
-        assert!(nodes.len() >= NODES_MIN && nodes.difference(&before).all(answers), "{before:?} becomes {nodes:?}");
-        for dropped in before.difference(nodes).filter(|node| answers(node) && self.metadata.has(**node)) {
+        let is_responsive = |node: &NodeId| self.seen.answering.contains_key(node);
+        assert!(
+            nodes.len() >= NODES_MIN && nodes.difference(&before).all(is_responsive),
+            "{before:?} becomes {nodes:?}"
+        );
+        for dropped in before.difference(nodes).filter(|node| is_responsive(node) && self.metadata.has(**node)) {
             assert!(!self.seen.unsettled.contains(&group), "one change at a time");
             if group.index() == GROUPS {
                 let is_empty = self.metadata.groups[..GROUPS].iter().all(|other| other.kept_by(*dropped).is_none());
                 assert!(is_empty, "a node needs the metadata until it is drained");
                 assert!(
-                    2 * nodes.iter().filter(|node| answers(node)).count() > nodes.len(),
+                    2 * nodes.iter().filter(|node| is_responsive(node)).count() > nodes.len(),
                     "{nodes:?} has no majority"
                 );
             } else {
-                assert!(nodes.iter().all(answers), "{before:?} becomes {nodes:?}");
+                assert!(nodes.iter().all(is_responsive), "{before:?} becomes {nodes:?}");
             }
         }
 
@@ -138,9 +141,9 @@ impl World {
     fn settle(&mut self) {
         let groups = &self.metadata.groups;
         let answering = &self.seen.answering;
-        let is_uninformed =
+        let lacks_metadata =
             |node| answering.contains_key(&node) && !groups[GROUPS].is_on(node) && self.metadata.has(node);
-        self.seen.unsettled.retain(|group| groups[group.index()].nodes().any(is_uninformed));
+        self.seen.unsettled.retain(|group| groups[group.index()].nodes().any(lacks_metadata));
     }
 
     /// Runs the planner until it has no more changes.
@@ -158,7 +161,7 @@ impl World {
         self.metadata.groups[..GROUPS].iter().filter(|placement| holds(placement)).count()
     }
 
-    fn copies_at(&self, node: u64) -> usize {
+    fn replicas_on(&self, node: u64) -> usize {
         self.count(|placement| placement.kept_by(NodeId(node)).is_some())
     }
 
@@ -180,25 +183,25 @@ impl World {
             let counts: Vec<usize> = staying.iter().copied().map(count).collect();
             assert!(self.zones > 0 || counts.iter().max().unwrap() - counts.iter().min().unwrap() <= 1, "{counts:?}");
         };
-        spread(&|node| self.copies_at(node.0));
+        spread(&|node| self.replicas_on(node.0));
         spread(&|node| self.count(|placement| placement.home == node));
     }
 }
 
 #[test]
-fn a_fourth_node_takes_its_share_of_copies_and_leaders() {
+fn adding_a_node_rebalances_replicas_and_leaders() {
     let mut world = World::new(3, 0);
     assert_eq!(plan(&world.metadata, &world.seen), None, "three nodes start out balanced");
     world.play(Event::Join);
     assert!((0..CONCURRENT_CHANGES_MAX).all(|_| world.step()) && !world.step(), "a few groups at a time");
     world.finish();
     world.check();
-    assert_eq!([1, 2, 3, 4].map(|node| world.copies_at(node)), [24; 4]);
+    assert_eq!([1, 2, 3, 4].map(|node| world.replicas_on(node)), [24; 4]);
     assert_eq!(world.metadata.count_max, 24, "no unnecessary replicas were created");
 }
 
 #[test]
-fn five_initial_nodes_keep_five_copies_until_fewer_are_set() {
+fn replication_factor_defaults_to_initial_node_count() {
     let mut world = World::new(5, 0);
     assert_eq!((plan(&world.metadata, &world.seen), world.metadata.copies()), (None, 5));
     world.play(Event::Copies(3));
@@ -222,7 +225,7 @@ fn a_dead_node_is_replaced_in_one_step() {
 }
 
 #[test]
-fn a_replacement_is_waited_for_and_no_copy_is_made_twice() {
+fn waits_for_replacement_node_before_rebuilding() {
     let mut world = World::new(3, 0);
     world.play(Event::Join);
     world.finish();
@@ -230,7 +233,7 @@ fn a_replacement_is_waited_for_and_no_copy_is_made_twice() {
         world.play(event);
     }
     world.finish();
-    assert_eq!(world.copies_at(2), 24, "its replacement is about to start");
+    assert_eq!(world.replicas_on(2), 24, "its replacement is about to start");
     world.play(Event::Revive(5));
     world.finish();
     world.check();
@@ -244,14 +247,14 @@ fn replicas_on_an_unresponsive_node_are_rebuilt_after_a_delay() {
     world.finish();
     world.play(Event::Die(2));
     world.finish();
-    assert_eq!(world.copies_at(2), 24);
+    assert_eq!(world.replicas_on(2), 24);
     world.play(Event::Lose(2));
     world.finish();
-    assert_eq!([1, 2, 3, 4].map(|node| world.copies_at(node)), [32, 0, 32, 32]);
+    assert_eq!([1, 2, 3, 4].map(|node| world.replicas_on(node)), [32, 0, 32, 32]);
 }
 
 #[test]
-fn a_copy_whose_target_dies_returns_to_its_source() {
+fn move_is_reverted_if_destination_dies() {
     let mut world = World::new(3, 0);
     let before = world.metadata.groups.clone();
     world.play(Event::Join);
@@ -264,12 +267,12 @@ fn a_copy_whose_target_dies_returns_to_its_source() {
 }
 
 #[test]
-fn a_node_that_is_forgotten_before_it_has_the_metadata_leaves() {
+fn node_can_be_removed_before_it_has_metadata() {
     let mut world = World::new(3, 0);
     world.seen.unsettled.insert(GroupId::at(GROUPS));
     world.play(Event::Join);
     while world.step() {}
-    assert!(world.copies_at(4) > 0 && !world.metadata.groups[GROUPS].is_on(NodeId(4)));
+    assert!(world.replicas_on(4) > 0 && !world.metadata.groups[GROUPS].is_on(NodeId(4)));
     world.play(Event::Forget(4));
     world.finish();
     world.check();
@@ -307,13 +310,13 @@ fn a_draining_node_stays_while_the_meta_group_needs_its_vote() {
 }
 
 #[test]
-fn a_node_without_space_gets_no_copy() {
+fn full_node_gets_no_replicas() {
     let mut world = World::new(3, 0);
     world.play(Event::Join);
     // Each of the 32 groups has 100 bytes.
     world.seen.answering.get_mut(&NodeId(4)).unwrap().free_bytes = 199;
     world.finish();
-    assert_eq!(world.copies_at(4), 0);
+    assert_eq!(world.replicas_on(4), 0);
     world.seen.answering.get_mut(&NodeId(4)).unwrap().free_bytes = 300;
     world.finish();
     world.check();
@@ -324,7 +327,7 @@ proptest! {
 
     #[test]
     #[ignore = "long: run with --ignored"]
-    fn the_plan_ends_even_from_any_metadata(
+    fn planner_converges_from_any_metadata(
         nodes in 3u64..8,
         zones in prop_oneof![Just(0), 1u64..5],
         events in proptest::collection::vec(event(), 0..40),
