@@ -2,10 +2,10 @@
 //!
 //! `src/server` imports its runtime (`Host`) and environment (`HostEnv`) from whichever crate compiles it. The
 //! workloads and checkers live in `aidb_sim::profile::node`, and [`install`] registers this server with them.
-// The unit tests of the server run in its own crate, also under `cargo test --lib`.
+// The server's unit tests run in the `aidb` crate, so skip them here, even under `cargo test --lib`.
 #![cfg(not(test))]
 
-// The server finds the layers below it at the root of its crate.
+// The server imports the lower layers through `crate::` paths.
 use aidb::*;
 use {aidb_sim::host::Fibers as Host, running::RunningEnv as HostEnv};
 
@@ -33,7 +33,7 @@ pub fn install() {
     .install();
 }
 
-/// See [`Program::settings`]. Numbers are near their lower limits, so that little data reaches them.
+/// See [`Program::settings`]. Numeric values stay near their minimums, so that even a small data set hits the limits.
 fn settings(only_live: bool) -> Vec<(&'static str, String)> {
     let values = |kind| match kind {
         SettingKind::Flag => "yes no".to_owned(),
@@ -50,7 +50,7 @@ fn settings(only_live: bool) -> Vec<(&'static str, String)> {
     all.map(|setting| (setting.name, values(setting.kind))).collect()
 }
 
-/// Runs `aikv` with these arguments until it ends.
+/// Runs `aikv` with the given arguments until it exits.
 fn main(arguments: &[String]) -> std::result::Result<(), String> {
     match parse(&HostEnv, arguments)? {
         Invocation::Run(config) => server::run(*config),

@@ -24,6 +24,6 @@ impl<S: Subscriber> Layer<S> for ToTrace {
 }
 
 pub(crate) fn install() {
-    // Ignore the result: an earlier call has installed it.
+    // Ignore the result: this fails only if a subscriber is already installed.
     let _ = tracing::subscriber::set_global_default(tracing_subscriber::registry().with(ToTrace));
 }

@@ -1,11 +1,11 @@
-//! `Replicated` on simulated nodes, through the public interface of the simulator.
+//! Tests `Replicated` on simulated nodes through the simulator's public API.
 //!
-//! Clients on every node read and write a few keys. One of three nodes may lose its directory. Or a fourth one joins,
-//! and then one is forgotten. The checkers see only the outcomes of calls:
+//! Clients on every node read and write a few keys. Either one of three nodes may lose its directory, or a fourth node
+//! joins and one is then removed. The checkers see only call outcomes:
 //!
 //! - **Linearizability:** the calls on each key have an order that explains their replies.
-//! - **Once:** each append has a number of its own. At the end its key has that number once if the call has succeeded, never if it was
-//!   refused, and at most once otherwise. Calls that one thread has begun together are there in their order.
+//! - **Exactly once:** each append has a unique number, which ends up in its key once if the call succeeded, never if
+//!   it was rejected, and at most once otherwise. Calls pipelined by one thread appear in order.
 //!
 //! `REPLICATED_SEEDS=FROM..TO` runs other seeds.
 
@@ -30,33 +30,33 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// The first nodes. One more may join.
+/// The initial node count. One more node may join.
 const NODES: u8 = 3;
 const CLIENTS: usize = 2;
-/// The steps of each node, over all its starts.
+/// The number of steps that each node runs, across all restarts.
 const STEPS: u32 = 14;
-/// With the shortest timeout these attempts take half a minute.
+/// Enough attempts to last half a minute with the shortest timeout.
 const VIEW_ATTEMPTS: usize = 40;
 const STALL: Duration = Duration::from_secs(9);
 const FORGET_PAUSE: Duration = Duration::from_millis(100);
-/// The keys that are only appended to, and the one that is overwritten.
+/// The append-only keys, followed by the key that is overwritten.
 const TEXTS: [&str; 2] = ["left", "right"];
 const REGISTER: &str = "register";
 
 type Map = Replicated<SimEnv>;
 
-/// The settings of all nodes of a run.
+/// Settings shared by all nodes in a run.
 struct Plan {
     timeout: Duration,
-    /// Sessions expire within the run, and so `call_once` promises nothing.
+    /// Whether sessions expire during the run, which voids the `call_once` guarantee.
     is_forgetful: bool,
     pause_ms_max: u64,
-    /// Leaders hand over again and again, and one command outlasts several of them.
+    /// Whether leadership is transferred repeatedly while one command stalls for several terms.
     is_restless: bool,
     has_stalled: Arc<AtomicBool>,
     /// The node that loses its directory.
     wiped: Option<u8>,
-    /// The node that forgets one, and that one.
+    /// The node that requests a removal, and the node to remove.
     forgetting: Option<(u8, u8)>,
 }
 
@@ -67,20 +67,20 @@ struct NodeState {
     is_wiped: bool,
 }
 
-/// The evidence of a run, which survives every crash.
+/// The run's recorded history, which survives crashes.
 #[derive(Default)]
 struct Evidence {
     plan: OnceCell<Plan>,
     nodes: RefCell<[NodeState; NODES as usize + 1]>,
-    /// Counts calls and replies. The number of a call is its moment.
+    /// A logical clock that ticks on every call and reply. A call is identified by its start time.
     clock: Cell<u32>,
     /// The calls that may have had an effect, by key and number.
     calls: RefCell<BTreeMap<(&'static str, u32), Operation>>,
-    /// The numbers of appends that a thread has begun together.
+    /// The call numbers in each group of pipelined appends.
     bursts: RefCell<Vec<Range<u32>>>,
-    /// The number of a `call_once` that any client repeats until it has succeeded.
+    /// The pending `call_once`, which any client may retry until it succeeds.
     order: Cell<Option<u32>>,
-    /// The node that a call has tried to forget.
+    /// The node whose removal has been requested.
     leaving: Cell<Option<u8>>,
 }
 
@@ -97,7 +97,7 @@ fn stall_once(has_stalled: Option<&AtomicBool>) {
     }
 }
 
-/// Hands over whenever the node leads, until a stalled command is about to end.
+/// Transfers leadership whenever this node has it, until the stalled command is about to finish.
 fn keep_handing_over(env: &SimEnv, db: &Map) {
     let until = env.now().after(STALL);
     while env.now() < until {
@@ -106,7 +106,7 @@ fn keep_handing_over(env: &SimEnv, db: &Map) {
     }
 }
 
-/// Returns a value as the checker of linearizability expects it.
+/// Encodes a value as the RESP bulk string that the linearizability checker expects.
 fn bulk(value: Option<&[u8]>) -> String {
     value.map_or("$-1\r\n".to_owned(), |value| format!("${}\r\n{}\r\n", value.len(), String::from_utf8_lossy(value)))
 }
@@ -115,7 +115,7 @@ fn text(reply: Vec<u8>) -> String {
     String::from_utf8(reply).unwrap()
 }
 
-/// The kinds of steps of a client.
+/// The kinds of client steps.
 #[derive(Clone, Copy)]
 enum StepKind {
     Get,
@@ -126,7 +126,7 @@ enum StepKind {
     Append,
 }
 
-/// Each is as often in the list as its weight.
+/// Each kind is repeated according to its weight.
 const STEP_KINDS: [StepKind; 9] = {
     use StepKind::{Append, Get, Order, Set, SnapshotGet, Swap};
     [Get, Get, SnapshotGet, Set, Swap, Order, Append, Append, Append]
@@ -137,7 +137,7 @@ impl Evidence {
         self.clock.replace(self.clock.get() + 1)
     }
 
-    /// Records that a call begins. Returns its number.
+    /// Records that a call has started and returns its number.
     fn begin(&self, key: &'static str, call: impl FnOnce(u32) -> Call) -> u32 {
         let step = self.tick();
         let operation = Operation { step, calls: vec![call(step)], called: step.into(), answer: None };
@@ -145,7 +145,7 @@ impl Evidence {
         step
     }
 
-    /// Records the outcome of a call. Returns an error that has ended the node.
+    /// Records a call's outcome, and propagates any error that is fatal to the node.
     fn end(&self, call: (&'static str, u32), outcome: Result<String>) -> Result<()> {
         let mut calls = self.calls.borrow_mut();
         match outcome {
@@ -168,7 +168,7 @@ impl Evidence {
         Ok(value.unwrap_or_default())
     }
 
-    /// Begins some appends at once, and waits for them.
+    /// Pipelines `count` appends and waits for them.
     fn append(&self, db: &Map, key: &'static str, count: u64) -> Result<()> {
         let numbers: Vec<u32> = (0..count).map(|_| self.begin(key, Call::Append)).collect();
         self.bursts.borrow_mut().push(numbers[0]..self.clock.get());
@@ -189,7 +189,7 @@ impl Evidence {
         Ok(())
     }
 
-    /// Appends by a compare-and-set.
+    /// Appends using compare-and-set.
     fn swap(&self, db: &Map, key: &'static str) -> Result<()> {
         let old = self.read(key, || db.get(key))?;
         let number = self.begin(key, Call::Append);
@@ -200,14 +200,15 @@ impl Evidence {
         }
     }
 
-    /// Repeats the open `call_once`, or begins one. No error tells anything about the other attempts.
-    fn order(&self, db: &Map) {
+    /// Retries the pending `call_once`, or starts a new one. Errors are ignored because another attempt may have
+    /// succeeded.
+    fn append_once(&self, db: &Map) {
         let key = TEXTS[0];
         let number = self.order.get().unwrap_or_else(|| self.begin(TEXTS[0], Call::Append));
         self.order.set(Some(number));
         if let Ok(reply) = db.call_once(number.to_string(), "append", format!("{key},{number}")).map(text) {
             self.end((key, number), Ok(reply.clone())).unwrap();
-            assert_eq!(self.calls.borrow()[&(key, number)].answer.as_ref().unwrap().1, reply, "two replies to one key");
+            assert_eq!(self.calls.borrow()[&(key, number)].answer.as_ref().unwrap().1, reply, "retries of one call got different replies");
             self.order.set(self.order.get().filter(|open| *open != number));
         }
     }
@@ -227,7 +228,7 @@ impl Evidence {
             }
             StepKind::Swap => self.swap(db, text),
             StepKind::Order if !plan.is_forgetful => {
-                self.order(db);
+                self.append_once(db);
                 Ok(())
             }
             StepKind::Order | StepKind::Append => self.append(db, text, 1 + draw(3)),
@@ -248,19 +249,19 @@ fn open_map(node: &SimNode, cluster: Cluster) -> Result<Map> {
     Replicated::open_in(node.env(), "/db", cluster.log_bytes(1 << 20), options)
 }
 
-/// Checks that `run` finds a planted bug, and says `finding`.
+/// Asserts that `run` detects the planted `bug` with a report that contains `finding`.
 fn finds(bug: &str, finding: &str, run: fn(aidb_sim::Test)) {
-    let said = said(|| run(aidb_sim::test(0..200).plant(bug).shrink_runs(0)));
-    assert!(said.contains(finding), "{bug}: {said}");
+    let report = said(|| run(aidb_sim::test(0..200).plant(bug).shrink_runs(0)));
+    assert!(report.contains(finding), "{bug}: {report}");
 }
 
-/// Waits until a node serves.
+/// Takes a snapshot, retrying until the node is available.
 fn current_view(db: &Map) -> Result<View> {
     let is_final = |view: &Result<View>| !view.as_ref().is_err_and(aidb::Error::is_retryable);
     (0..VIEW_ATTEMPTS).map(|_| db.snapshot()).find(is_final).unwrap_or_else(|| db.snapshot())
 }
 
-/// Forgets a node, as soon as three others would stay.
+/// Removes a node, retrying until three others would remain.
 fn forget(env: &SimEnv, db: &Map, address: &str) -> Result<()> {
     loop {
         let Err(error) = db.forget(address) else { return Ok(()) };
@@ -299,7 +300,7 @@ fn work(node: &SimNode, evidence: &Rc<Evidence>) -> Result<()> {
     let cluster = match node.number() {
         _ if !grows => Cluster::over(node.net()),
         ..=NODES => Cluster::new(&addresses[at], &addresses[..NODES.into()]),
-        // It asks a node that stays.
+        // Join through a node that will not be removed.
         _ => Cluster::join(&addresses[at], &addresses[usize::from(plan.forgetting.unwrap().1 % NODES)]),
     };
 
@@ -341,7 +342,7 @@ fn work(node: &SimNode, evidence: &Rc<Evidence>) -> Result<()> {
     }
     failure.replace(Ok(()))?;
 
-    // A node is done when it serves.
+    // The node is not done until it can serve reads.
     current_view(&db)?;
     if plan.wiped == Some(node.number()) && !std::mem::replace(&mut evidence.nodes.borrow_mut()[at].is_wiped, true) {
         evidence.nodes.borrow_mut()[at].steps = STEPS / 2;
@@ -351,7 +352,7 @@ fn work(node: &SimNode, evidence: &Rc<Evidence>) -> Result<()> {
     Ok(())
 }
 
-/// Starts the nodes that stay once more, reads the keys at each, and judges all calls.
+/// Restarts the remaining nodes, reads every key on each, and checks the call history.
 fn check(disks: &[SimEnv], evidence: &Rc<Evidence>) -> Result<()> {
     let open = |(node, env): (u8, &SimEnv)| evidence.open(env.clone(), node);
     let staying = (1..).zip(disks).filter(|(node, _)| evidence.leaving.get() != Some(*node));
@@ -380,17 +381,17 @@ fn check(disks: &[SimEnv], evidence: &Rc<Evidence>) -> Result<()> {
 fn check_once(history: &[Operation], bursts: &[Range<u32>], text: &str) {
     let numbers: Vec<u32> = text.split(',').skip(1).map(|number| number.parse().unwrap()).collect();
     for number in &numbers {
-        assert!(numbers.iter().filter(|other| *other == number).count() == 1, "call {number} has taken effect twice");
-        assert!(history.iter().any(|call| call.step == *number), "call {number} was refused, and has taken effect");
+        assert!(numbers.iter().filter(|other| *other == number).count() == 1, "call {number} took effect twice");
+        assert!(history.iter().any(|call| call.step == *number), "call {number} was rejected but took effect");
     }
 
     for call in history.iter().filter(|call| call.answer.is_some() && call.calls != [Call::Get]) {
-        assert!(numbers.contains(&call.step), "call {} was acknowledged, and is lost", call.step);
+        assert!(numbers.contains(&call.step), "call {} was acknowledged but lost", call.step);
     }
     for burst in bursts {
         assert!(
             numbers.iter().filter(|number| burst.contains(number)).is_sorted(),
-            "the calls {burst:?} changed places"
+            "the calls {burst:?} were reordered"
         );
     }
 }
@@ -417,12 +418,12 @@ fn calls_stay_linearizable_during_membership_changes() {
 #[test]
 #[ignore = "needs an optimised simulator"]
 fn the_checkers_find_each_planted_bug() {
-    let twice = "has taken effect twice";
-    let findings = ["was refused, and has taken effect", twice, "is not linearizable", twice];
+    let twice = "took effect twice";
+    let findings = ["was rejected but took effect", twice, "is not linearizable", twice];
     for ((bug, _), finding) in aidb::replicated::PLANTED_BUGS.iter().zip(findings) {
-        let said = said(|| aidb_sim::test(0..5000).plant(*bug).shrink_runs(0).nodes(NODES).run(program, check));
-        println!("{bug}: {}", said.lines().take(2).collect::<String>());
-        assert!(said.contains(finding), "{bug}: {said}");
+        let report = said(|| aidb_sim::test(0..5000).plant(*bug).shrink_runs(0).nodes(NODES).run(program, check));
+        println!("{bug}: {}", report.lines().take(2).collect::<String>());
+        assert!(report.contains(finding), "{bug}: {report}");
     }
 }
 

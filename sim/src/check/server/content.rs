@@ -15,33 +15,33 @@ use aidb::persistence::value::{Kind, Piece};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-/// A database, and the name of a key in it.
+/// A database index and a key name.
 pub(super) type DbKey = (usize, Vec<u8>);
-/// All keys, also those that have expired and are not removed yet.
+/// All keys, including expired ones that have not been removed yet.
 pub(crate) type Content = BTreeMap<DbKey, Rc<KeyValue>>;
 
-/// Stands for the one function library that workloads load.
+/// Pseudo-key for the single function library that workloads load.
 pub(super) const LIBRARY: DbKey = (usize::MAX, Vec::new());
 
 /// Bytes of context shown before the first difference between two values.
 const CONTEXT_BYTES: usize = 40;
 
-/// The value of a key.
+/// A key's value, both parsed and as a `DUMP` payload.
 #[derive(Debug)]
 pub(crate) struct KeyValue {
     pub(super) entry: Rc<Entry>,
     pub(super) payload: Vec<u8>,
-    /// Whether `entry` has all that the commands of the model depend on.
+    /// Whether `entry` holds everything that the model needs to run commands on this value.
     pub(super) is_modelled: bool,
     /// The parts of the value that `entry` does not represent.
     rest: Vec<String>,
-    /// The sum over the hashes of its parts that never expire.
+    /// The sum of the hashes of all parts without a TTL.
     lasting: u64,
-    /// The expiry time and the hash of each other part.
+    /// The expiry time and hash of each part with a TTL.
     expiring: Vec<(u64, u64)>,
 }
 
-/// Receives the name of a part of a value, its bytes, and its expiry time.
+/// A callback that receives each part's name, bytes and expiry time.
 type VisitPart<'v> = dyn FnMut(&[u8], &[u8], Option<u64>) + 'v;
 
 impl KeyValue {
@@ -57,7 +57,7 @@ impl KeyValue {
         Rc::new(KeyValue { lasting, expiring, ..value })
     }
 
-    /// Returns its size without compression, with the overhead of each part in a store.
+    /// Returns the uncompressed size, including the per-part storage overhead.
     pub(super) fn bytes(&self) -> u64 {
         const PART_OVERHEAD_BYTES: usize = 128;
         let mut total = 0;
@@ -65,13 +65,13 @@ impl KeyValue {
         total.max(self.payload.len()) as u64
     }
 
-    /// Returns a value that the model does not know. It is compared byte by byte.
+    /// Creates a value that the model cannot interpret and that is compared byte by byte.
     pub(super) fn opaque(payload: Vec<u8>, expiry: Option<u64>) -> Rc<KeyValue> {
         let entry = Entry { value: Value::String(payload.clone()), expiry };
         KeyValue::new(entry, payload, Vec::new(), false)
     }
 
-    /// Returns the command that scans a collection, and its members.
+    /// If the value is a scannable collection, returns its scan command and its members.
     pub(crate) fn scanned(&self) -> Option<(&'static str, BTreeSet<Vec<u8>>)> {
         match &self.entry.value {
             Value::Hash(hash) => Some(("HSCAN", hash.keys().cloned().collect())),
@@ -101,7 +101,7 @@ impl KeyValue {
         KeyValue::opaque(code.to_vec(), None)
     }
 
-    /// Reads a key. Returns the `known` value if the key still has it.
+    /// Reads a key, reusing the `cached` value if the key is unchanged.
     pub(super) fn read(
         ctx: &mut Ctx<'_>,
         key: &[u8],
@@ -117,7 +117,7 @@ impl KeyValue {
     }
 
     fn parse(payload: Vec<u8>, expiry: Option<u64>) -> Rc<KeyValue> {
-        // The value of a module has no kind.
+        // Module values have no `Kind`.
         let Some(kind) = rdb::payload_kind(&payload) else { return KeyValue::opaque(payload, expiry) };
 
         let mut builder = ValueBuilder::new(kind);
@@ -182,8 +182,8 @@ fn visit_stream(stream: &Stream, visit: &mut VisitPart<'_>) {
         visit(format!("consumers of {name}").as_bytes(), &consumers, None);
 
         for (id, Pending { consumer, at_ms, count }) in &group.pending {
-            // No command makes a deleted entry pending, so a log that was rewritten as commands lacks those, as in
-            // Redis.
+            // No command can recreate a PEL entry for a deleted message, so an AOF rewritten as commands omits such
+            // entries, as it does in Redis.
             if !stream.entries.contains_key(id) {
                 continue;
             }
@@ -196,7 +196,7 @@ fn visit_stream(stream: &Stream, visit: &mut VisitPart<'_>) {
 /// Builds a model value from the parts of a `DUMP` payload.
 struct ValueBuilder {
     value: Value,
-    /// As in [`KeyValue`].
+    /// See [`KeyValue::is_modelled`].
     is_modelled: bool,
     rest: Vec<String>,
     /// The stream group and consumer that the following parts belong to.
@@ -243,14 +243,14 @@ impl ValueBuilder {
                 stream.groups.insert(name.to_vec(), Group { last: (last.ms, last.seq), ..Group::default() });
                 self.rest.push(format!("group {} at {last:?} has read {read:?}", name.escape_ascii()));
             }
-            // Replicas do not learn of a consumer's last contact.
+            // A consumer's last-seen time is not replicated, so ignore it.
             (Value::Stream(stream), Piece::Consumer { name, .. }) => {
                 self.consumer = name.to_vec();
                 let group = stream.groups.entry(self.group.clone()).or_default();
                 group.consumers.insert(name.to_vec());
             }
             (Value::Stream(stream), Piece::Pending { id, delivered_ms, count }) => {
-                // The model has no entries without an owner, and counts deliveries in an `i64`.
+                // The model cannot represent unowned PEL entries, or delivery counts that overflow an `i64`.
                 self.is_modelled &= !self.consumer.is_empty() && count < i64::MAX as u64;
                 let pending = Pending { consumer: self.consumer.clone(), at_ms: delivered_ms, count: count as i64 };
                 let group = stream.groups.entry(self.group.clone()).or_default();
@@ -260,7 +260,7 @@ impl ValueBuilder {
         }
     }
 
-    /// Turns a string that holds a HyperLogLog into its registers.
+    /// If the value is a HyperLogLog string, decodes it into registers.
     fn recognize_sketch(&mut self) {
         let Value::String(text) = &self.value else { return };
         if let Some(sketch) = sketch::read(text) {
@@ -272,7 +272,7 @@ impl ValueBuilder {
     }
 }
 
-/// Hashes a key with its value at a horizon; 0 if nothing is left of it.
+/// Hashes a key and its value as of `horizon_ms`. Returns 0 if the key is missing or fully expired.
 pub(super) fn hash((db, name): &DbKey, value: Option<&Rc<KeyValue>>, horizon_ms: u64) -> u64 {
     let Some(value) = value else { return 0 };
     if value.is_due(horizon_ms) {
@@ -300,7 +300,7 @@ pub(super) fn hash_content(content: &Content, horizon_ms: u64) -> u64 {
     content.iter().fold(0, |all, (key, value)| all ^ hash(key, Some(value), horizon_ms))
 }
 
-/// Returns whether a change concerns watches and client caches. As in Redis, a stream's groups do not.
+/// Returns whether a change invalidates watches and client caches. As in Redis, consumer group changes do not.
 pub(super) fn is_modified(before: Option<&Rc<KeyValue>>, after: Option<&Rc<KeyValue>>) -> bool {
     let Some((before, after)) = before.zip(after) else { return before.is_some() != after.is_some() };
     match (&before.entry.value, &after.entry.value) {
@@ -337,13 +337,13 @@ pub(crate) fn read_content(snapshot: &DatabaseSnapshot) -> Result<Content, Failu
     Ok(content)
 }
 
-/// Lists the keys that differ at a horizon.
+/// Returns the keys whose values differ as of `horizon_ms`.
 pub(super) fn differing<'c>(found: &'c Content, expected: &'c Content, horizon_ms: u64) -> BTreeSet<&'c DbKey> {
     let differs = |key: &&DbKey| hash(key, found.get(*key), horizon_ms) != hash(key, expected.get(*key), horizon_ms);
     found.keys().chain(expected.keys()).filter(differs).collect()
 }
 
-/// Names a key, and the first of its fields that differs.
+/// Describes the first field of `key` that differs.
 pub(super) fn difference(key: &DbKey, found: &Content, expected: &Content, horizon_ms: u64) -> String {
     let found = describe_parts(found.get(key), horizon_ms);
     let expected = describe_parts(expected.get(key), horizon_ms);
@@ -363,7 +363,7 @@ pub(super) fn difference(key: &DbKey, found: &Content, expected: &Content, horiz
     format!("{name}, {part:.60} is {:.100}, not {:.100}", &found[from..], &expected[from..])
 }
 
-/// Returns the name and the text of each part of a value that is left at a horizon.
+/// Formats each part of `value` that is still live at `horizon_ms`, keyed by part name.
 fn describe_parts(value: Option<&Rc<KeyValue>>, horizon_ms: u64) -> BTreeMap<String, String> {
     let mut parts = BTreeMap::new();
     let Some(value) = value.filter(|value| !value.is_due(horizon_ms)) else { return parts };

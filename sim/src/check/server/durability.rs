@@ -26,24 +26,24 @@ use aidb::command::slot::{part_of, slot};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-/// The time after which a write is durable under `everysec`, unless the machine stalls.
+/// How long a write may take to become durable under `everysec`, unless the machine stalls.
 pub(crate) const SYNCED_NS: u64 = 2_500_000_000;
 
-/// The causes for which a server may drop writes that it has had.
+/// Faults that allow a server to discard writes it previously held.
 const DISCARDS: &[Cause] = &[Cause::Crash, Cause::DiskError, Cause::Damage, Cause::OtherData, Cause::Roles];
 
-/// The data of one group at one node.
+/// One node's copy of a group's data.
 #[derive(Default)]
 pub(super) struct DataCopy {
-    /// `None` while the node loads it, or does not lead the group.
+    /// `None` while the node is loading or is not the group's leader.
     pub(super) content: Option<Content>,
-    /// The branch of the history to which it writes.
+    /// The history branch that the node appends to.
     pub(super) branch: Option<usize>,
-    /// The writes that it has.
+    /// The writes that this copy currently contains.
     pub(super) has: WriteSet,
-    /// The writes that it has made since its data was last replaced.
+    /// The writes that originated on this node since its data was last replaced.
     pub(super) own: WriteSet,
-    /// The writes that it ever had.
+    /// Every write that this copy has ever contained.
     pub(super) ever: WriteSet,
     /// The writes in `ever` that were missing when the contents were last matched to the history, and the time of that
     /// match.
@@ -51,25 +51,25 @@ pub(super) struct DataCopy {
     matched_ns: u64,
     /// Writes that were dropped under an exemption and have not been received again from their origin.
     excused: WriteSet,
-    /// The writes that must survive its process.
+    /// The writes that must survive a process crash.
     kept: WriteSet,
     /// The writes that must survive a power loss.
     durable: WriteSet,
-    /// Writes that `everysec` has to sync, with the times of their replies.
+    /// Writes awaiting a periodic sync or snapshot, each with the time from which its deadline is measured.
     ageing: Vec<(u64, WriteSet)>,
-    /// The last operation of the disk at its last write.
+    /// The disk's operation number as of the latest write.
     pub(super) disk_seq: u64,
-    /// The disk's losses before its process began.
+    /// The disk's data loss count when the process started.
     disk_losses: u64,
-    /// Whether its process has loaded its data.
+    /// Whether the process has finished loading its data.
     is_loaded: bool,
-    /// The content that a load is replacing.
+    /// The previous contents, while a load is replacing them.
     replaced: Option<Content>,
-    /// The time at which the node last stopped leading.
+    /// When the node last lost leadership.
     pub(super) deposed_ns: u64,
-    /// Whether the node serves a content that the model could not read.
+    /// Whether the node is serving data that the model failed to read.
     pub(super) is_unreadable: bool,
-    /// The time of the last command that has changed each key.
+    /// When each key was last changed by a command.
     pub(super) written_us: BTreeMap<DbKey, u64>,
 }
 
@@ -100,14 +100,14 @@ impl ServerModel {
         self.has_log(node) && self.setting(node, "appendfsync") != "no" && !may_skip_syncs
     }
 
-    /// Records that a process begins, with these settings.
+    /// Records that a process is starting with the given settings.
     pub(crate) fn start_node(&mut self, node: u8, settings: BTreeMap<String, String>) {
         self.settings.insert(node, settings);
 
         let losses = disk(node, |disk| disk.losses);
         let copy = self.copies.entry((node, 0)).or_default();
         if copy.disk_losses != losses {
-            // The disk has lost unsynced bytes, so only the durable writes must be there.
+            // The disk lost unsynced bytes, so only durable writes are required to survive.
             copy.disk_losses = losses;
             copy.kept = WriteSet::default();
         }
@@ -129,7 +129,7 @@ impl ServerModel {
 
         for (_, copy) in self.copies.range_mut((node, 0)..(node + 1, 0)) {
             for (replied_ns, writes) in copy.ageing.drain(..) {
-                // A sync or a snapshot from before the write may hold up the next one.
+                // A sync or snapshot that started before the write may delay the next one.
                 let syncing_ns = replied_ns.saturating_sub(2 * SYNCED_NS)..replied_ns + SYNCED_NS;
                 let is_due = has_schedule && syncing_ns.end < now_ns;
                 if is_due && applies("a write is synced in time", DISK_OR_STALL, Nodes::One(node), syncing_ns) {
@@ -173,7 +173,8 @@ impl ServerModel {
         Ok(())
     }
 
-    /// Checks that a leader has heard from another node since the batch began, and had all writes acknowledged by then.
+    /// Checks that the leader has heard from a peer since the batch started, and that the reply reflects every write
+    /// acknowledged before then.
     fn check_reply_in_cluster(&self, execution: &Execution) -> CheckResult {
         let Execution { command, place, began, depends_on, required, .. } = execution;
         self.require_answer(*place, *began, || show(&command.args))?;
@@ -201,7 +202,7 @@ impl ServerModel {
         if self.setting(place.node, "save") != "1 1" {
             return;
         }
-        // A snapshot gets twice the time of a sync.
+        // Allow twice as long for a snapshot as for a sync.
         self.copy(place).ageing.push((now_ns() + SYNCED_NS, writes.clone()));
 
         // `FLUSHALL` saves before it replies.
@@ -212,8 +213,8 @@ impl ServerModel {
         }
     }
 
-    /// Checks that another node has answered the leader of a group since a batch `began`. Profile `cluster` counts the
-    /// majority.
+    /// Checks that a peer has responded to the group's leader since the batch `began`. The `cluster` profile checks for
+    /// a full quorum.
     pub(super) fn require_answer(&self, place: Place, began: Time, what: impl FnOnce() -> String) -> CheckResult {
         let is_answered = self.answered.get(&(place.node, place.group)).is_some_and(|at| *at > began);
         ensure(is_answered, "unproved-reply", || {
@@ -221,16 +222,16 @@ impl ServerModel {
         })
     }
 
-    /// Records that a node has received a message of a group from another one.
+    /// Records that `node` received a message for `group` from a peer.
     pub(crate) fn note_answer(&mut self, node: u8, group: usize) {
         let now = self.tick();
         self.answered.insert((node, group), now);
     }
 
-    /// Records that `writes` must survive a power loss. They have reached the disk by its operation `disk_seq`.
+    /// Records that `writes`, which were written by disk operation `disk_seq` or earlier, must survive a power loss.
     fn promise_durable(&mut self, place: Place, writes: &WriteSet, disk_seq: u64) {
         if !self.has_log(place.node) {
-            // An operator is switching the log on or off, and the next start will not read it.
+            // The operator is enabling or disabling the log, so it will not be replayed at the next startup.
             return;
         }
         let copy = self.copy(place);
@@ -240,7 +241,7 @@ impl ServerModel {
         copy.durable.add(writes);
         let losses_at_start = copy.disk_losses;
 
-        // A failed sync may have dropped the bytes. A power loss tests half of these promises.
+        // A failed sync may have dropped the bytes, so verify half of these cases by cutting the power.
         let is_doubtful = is_exempt(DISK, Nodes::One(place.node), since(0)) && disk_seq.is_multiple_of(2);
         let is_log = |path: &str| path.contains("/wal/") || path.ends_with(".incr.aof");
         let seems_unsynced =
@@ -263,7 +264,7 @@ impl ServerModel {
             self.promise_durable(place, &write, last.disk_seq);
         }
 
-        // The master may count each replica that ever had the write, or whose content is unknown.
+        // The master may count any replica that has ever held the write, or whose contents are unknown.
         let mut countable = 0;
         let mut holders = Vec::new();
         for (&(node, _), copy) in &self.copies {
@@ -278,7 +279,7 @@ impl ServerModel {
             format!("a master counted a replica that is missing a write; {replicas} for {}", show(&last.command.args))
         })?;
 
-        // `WAITAOF` does not name the replicas that have synced. They are known only if it counts all of them.
+        // `WAITAOF` returns only a count, so we know which replicas have synced only if it counts all of them.
         if is_local.is_some() && countable == replicas {
             for (node, disk_seq) in holders {
                 self.promise_durable(Place { node, ..place }, &write, disk_seq);
@@ -294,7 +295,7 @@ impl ServerModel {
         let mut copied = WriteSet::default();
         for (&(node, _), copy) in &self.copies {
             if node != master && successor.is_none_or(|successor| node == successor) {
-                // A replica whose content is unknown may have all writes.
+                // If a replica's contents are unknown, assume that it has every write.
                 copied.add(if copy.is_unreadable { &original.has } else { &copy.ever });
             }
         }
@@ -314,7 +315,7 @@ impl ServerModel {
         all.without(&self.excused)
     }
 
-    /// Records the reply to a `SAVE` that was `requested` at that moment. A power loss tests half of them.
+    /// Records the reply to a `SAVE` sent at time `requested`. Half of all saves are verified by cutting the power.
     pub(super) fn note_saved(&mut self, place: Place, requested: Time) {
         if self.has_log(place.node) {
             return;
@@ -346,7 +347,7 @@ impl ServerModel {
             .explain(place.group, content, horizon_ms)
             .map_err(|why| ("copy-apart", format!("a node has data that no master had, {when}; {why}")))?;
         copy.ever.add(&copy.has);
-        // The node's next write begins a branch on this content.
+        // The node's next write starts a new branch from these contents.
         copy.branch = None;
 
         if !self.is_cluster {
@@ -396,7 +397,7 @@ impl ServerModel {
         }
     }
 
-    /// Records that the loads so far are complete, so that client caches must know of them.
+    /// Records that all loads have finished, so their client cache invalidations are now due.
     pub(crate) fn end_loads(&mut self) {
         for modification in self.modified.values_mut() {
             modification.ended = modification.ended.min(self.clock);
@@ -426,7 +427,7 @@ impl ServerModel {
             content.remove(&LIBRARY);
         }
 
-        // A cluster node takes over a content when it is elected, and not when it starts.
+        // The model adopts a cluster node's contents when the node is elected, not at startup.
         let is_taken_over = match occasion {
             Occasion::Start => !self.is_cluster,
             Occasion::Replacement => true,
@@ -462,7 +463,7 @@ impl ServerModel {
         if !self.is_cluster
             && let Some(replaced) = &replaced
         {
-            // Client caches must learn of each key that the load has changed.
+            // Every key that the load changed must be invalidated in client caches.
             for key in differing(replaced, content, self.horizon_ms) {
                 if *key != LIBRARY {
                     let modification = Modification { changed: self.clock, ended: Time::MAX, author: 0 };
@@ -475,7 +476,7 @@ impl ServerModel {
         let has_lost_memory = occasion == Occasion::Start && !self.has_log(place.node);
         self.match_history(place, when, has_lost_memory)?;
         if self.is_cluster {
-            // Each reply of a leader is checked against the acknowledged writes.
+            // In a cluster, lost writes are detected by checking each of the leader's replies instead.
             return Ok(());
         }
 
@@ -520,7 +521,8 @@ impl ServerModel {
             return Err(("no-progress", format!("an expired key was never removed; {}", name.escape_ascii())));
         }
 
-        // Writes that have expired or undone each other may count for only one of two equal copies.
+        // Writes that expired or cancelled out may be attributed to only one of two identical copies, so take the
+        // union.
         let mut has = WriteSet::default();
         let mut required = self.acknowledged.get(&0).cloned().unwrap_or_default();
         for copy in self.copies.values() {
@@ -540,7 +542,7 @@ impl ServerModel {
         Ok(())
     }
 
-    /// Returns the keys of a node's first database in which nothing expires.
+    /// Returns the keys in the node's database 0 that have neither a key TTL nor field TTLs.
     pub(crate) fn lasting_keys(&self, node: u8) -> BTreeMap<Vec<u8>, Rc<KeyValue>> {
         let mut lasting = BTreeMap::new();
         for (_, copy) in self.copies.range((node, 0)..(node + 1, 0)) {
@@ -553,7 +555,7 @@ impl ServerModel {
         lasting
     }
 
-    /// Returns the size of the live data: of the largest copy of each group.
+    /// Returns the live data size, counting the largest copy of each group.
     pub(crate) fn live_bytes(&self) -> u64 {
         let mut largest = vec![0; self.groups];
         for (&(_, group), copy) in &self.copies {
@@ -563,18 +565,18 @@ impl ServerModel {
         largest.iter().sum()
     }
 
-    /// Records that an operator has changed a setting of a running node.
+    /// Records that the operator changed a setting at runtime.
     pub(crate) fn note_setting(&mut self, node: u8, name: &str, value: &str) {
         self.settings.entry(node).or_default().insert(name.to_owned(), value.to_owned());
     }
 
-    /// Returns the code of the library in a node's data.
+    /// Returns the source code of the function library stored on `node`.
     pub(crate) fn library(&self, node: u8) -> Option<&[u8]> {
         let library = self.content(node, 0)?.get(&LIBRARY)?;
         Some(&library.payload)
     }
 
-    /// Returns whether a node serves the data of a group.
+    /// Returns whether `node` is serving `group`.
     pub(crate) fn serves(&self, node: u8, group: usize) -> bool {
         self.content(node, group).is_some()
     }

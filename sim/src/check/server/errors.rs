@@ -5,9 +5,9 @@
 use aidb::base::template::Template;
 use aidb::command::{Failure, refusals};
 
-/// The codes of errors that depend on the state of a server, and not on its data.
+/// Error codes that depend on the server's state rather than its data.
 const STATE_CODES: [&str; 4] = ["READONLY", "MISCONF", "NOREPLICAS", "OOM"];
-/// The same with the code `ERR` or `TRYAGAIN`.
+/// State-dependent errors that use the generic code `ERR` or `TRYAGAIN`.
 const STATE_TEXTS: [Template; 7] = [
     refusals::STORE_FAILED,
     refusals::STORE_REPAIRS,
@@ -17,12 +17,12 @@ const STATE_TEXTS: [Template; 7] = [
     refusals::WRITE_IN_READ_ONLY_SCRIPT,
     refusals::SCRIPT_KILLED,
 ];
-/// Errors that only a server with `compatible-with` may give.
+/// Errors that a server may return only if `compatible-with` is set.
 const COMPATIBILITY_TEXTS: [Template; 2] = [refusals::FEATURE_RULED_OUT, refusals::FORM_RULED_OUT];
-/// Errors that only a cluster node may give.
+/// Errors that only a cluster node may return.
 const CLUSTER_TEXTS: [Template; 2] = [refusals::FEATURE_LACKING_AT_NODE, refusals::FEATURE_UNKNOWN_AT_NODES];
 
-/// Returns the code of an error, which is its first word.
+/// Returns the error code, which is the first word of the message.
 pub(crate) fn code(text: &str) -> &str {
     text.split(' ').next().unwrap_or(text)
 }
@@ -33,7 +33,7 @@ fn as_raised(text: &str) -> &str {
     raised.map_or(text, |values| values[0])
 }
 
-/// Returns whether an error is `failure`, also if a script has raised it.
+/// Returns whether `text` is the message for `failure`, ignoring any script location.
 pub(crate) fn is_failure(text: &str, failure: &Failure) -> bool {
     as_raised(text) == failure.text()
 }
@@ -61,7 +61,7 @@ pub(super) fn is_refused_by_state(text: &str, is_cluster: bool) -> bool {
     is_cluster && is_of_cluster
 }
 
-/// Returns whether a command was refused since an earlier release could not read its result. It has no effect then.
+/// Returns whether a command was rejected, without effect, because an older release could not read its result.
 pub(super) fn is_ruled_out(text: &str) -> bool {
     COMPATIBILITY_TEXTS.iter().any(|template| is_whole(text, *template))
 }

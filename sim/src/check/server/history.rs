@@ -14,7 +14,7 @@ use std::rc::Rc;
 
 const WORD_BITS: usize = u64::BITS as usize;
 
-/// A set of writes, with one bit for each number.
+/// A bitset of write numbers.
 #[derive(Clone, Debug, Default)]
 pub(super) struct WriteSet(Vec<u64>);
 
@@ -48,7 +48,7 @@ impl WriteSet {
         self.0[number / WORD_BITS] |= 1 << (number % WORD_BITS);
     }
 
-    /// Adds all writes of another set.
+    /// Adds every write in `other` to this set.
     pub(super) fn add(&mut self, other: &WriteSet) {
         self.grow_to(other.0.len());
         for (own, other) in self.0.iter_mut().zip(&other.0) {
@@ -56,17 +56,17 @@ impl WriteSet {
         }
     }
 
-    /// Returns the writes that `other` lacks.
+    /// Returns the set difference `self - other`.
     pub(super) fn without(&self, other: &WriteSet) -> WriteSet {
         WriteSet(self.0.iter().enumerate().map(|(at, word)| word & !other.word(at)).collect())
     }
 
-    /// Returns the writes that `other` has too.
+    /// Returns the intersection with `other`.
     pub(super) fn within(&self, other: &WriteSet) -> WriteSet {
         WriteSet(self.0.iter().enumerate().map(|(at, word)| word & other.word(at)).collect())
     }
 
-    /// Lists its writes in ascending order.
+    /// Iterates over the write numbers in ascending order.
     pub(super) fn numbers(&self) -> impl Iterator<Item = usize> {
         let used_words = (0..self.0.len()).filter(|at| self.0[*at] != 0);
         let candidates = used_words.flat_map(|at| at * WORD_BITS..(at + 1) * WORD_BITS);
@@ -74,48 +74,48 @@ impl WriteSet {
     }
 }
 
-/// One change of a key.
+/// A change to a single key.
 pub(super) struct KeyChange {
     pub(super) key: DbKey,
     pub(super) before: Option<Rc<KeyValue>>,
     pub(super) after: Option<Rc<KeyValue>>,
-    /// The request that has made it.
+    /// The request that made the change.
     pub(super) request: Rc<str>,
     /// Consecutive changes with the same number become visible atomically, as one command, script or transaction.
     pub(super) unit: u64,
 }
 
 impl KeyChange {
-    /// Returns how it changes the hash of a content.
+    /// Returns the value that this change XORs into the content hash.
     pub(super) fn delta(&self, horizon_ms: u64) -> u64 {
         hash(&self.key, self.before.as_ref(), horizon_ms) ^ hash(&self.key, self.after.as_ref(), horizon_ms)
     }
 
-    /// Returns whether it concerns watches, client caches and blocked clients.
+    /// Returns whether this change affects watches, client caches and blocked clients.
     pub(super) fn modifies(&self) -> bool {
         is_modified(self.before.as_ref(), self.after.as_ref())
     }
 }
 
-/// Returns how several changes together change the hash of a content; 0 if they leave no trace.
+/// Returns the combined hash delta of `changes`, which is 0 if they cancel out.
 pub(super) fn total_delta(changes: &[KeyChange], horizon_ms: u64) -> u64 {
     changes.iter().fold(0, |total, change| total ^ change.delta(horizon_ms))
 }
 
-/// The changes of one batch.
+/// The changes made by one batch.
 struct BatchWrite {
     changes: Rc<[KeyChange]>,
-    /// `None` until the store has answered.
+    /// Whether the commit succeeded, or `None` while it is in flight.
     is_stored: Option<bool>,
     /// This write and the writes that were in flight when it began.
     overlapping: Vec<usize>,
-    /// The last result of [`unit_deltas`](Self::unit_deltas), and the horizons for which it holds.
+    /// The cached result of [`unit_deltas`](Self::unit_deltas), and the range of horizons for which it is valid.
     known_deltas: RefCell<(Range<u64>, Rc<[u64]>)>,
 }
 
 impl BatchWrite {
-    /// Returns the [`total_delta`] of each of its units. The result is cached because checking each replicated batch
-    /// needs the deltas of all writes.
+    /// Returns each unit's [`total_delta`]. The result is cached because checking a replicated batch needs the deltas
+    /// of all writes.
     fn unit_deltas(&self, horizon_ms: u64) -> Rc<[u64]> {
         let (horizons, deltas) = &mut *self.known_deltas.borrow_mut();
         if !horizons.contains(&horizon_ms) {
@@ -137,7 +137,7 @@ impl BatchWrite {
 /// The writes that one node made on top of the contents it took over.
 struct Branch {
     group: usize,
-    /// The content that the node took over, and the writes in it.
+    /// The contents at the start of the branch, which include the `inherited` writes.
     base: Content,
     inherited: WriteSet,
     /// The node's own writes since then.
@@ -147,9 +147,9 @@ struct Branch {
 /// A legal replica state, compared with the observed contents.
 #[derive(Clone)]
 struct Candidate {
-    /// The XOR of the two hashes, which is 0 if they match.
+    /// The XOR of the candidate's hash and the observed hash, which is 0 if they match.
     gap: u64,
-    /// The writes that the state has in full.
+    /// The writes that are fully applied in this state.
     has: WriteSet,
 }
 
@@ -165,13 +165,13 @@ pub(super) struct WriteHistory {
 }
 
 impl WriteHistory {
-    /// Begins a branch on a content that has the `inherited` writes. Returns its number.
+    /// Starts a branch from `base`, which contains the `inherited` writes. Returns the branch index.
     pub(super) fn branch(&mut self, group: usize, base: Content, inherited: WriteSet) -> usize {
         self.branches.push(Branch { group, base, inherited, writes: Vec::new() });
         self.branches.len() - 1
     }
 
-    /// Adds a write that is on its way to the store. Returns its number.
+    /// Appends an in-flight write and returns its number.
     pub(super) fn append(&mut self, branch: usize, changes: Rc<[KeyChange]>) -> usize {
         assert!(!changes.is_empty(), "a write must change at least one key");
         let number = self.writes.len();
@@ -185,7 +185,7 @@ impl WriteHistory {
         number
     }
 
-    /// Records the store's answer to a write.
+    /// Records whether a write was committed.
     pub(super) fn note_answer(&mut self, number: usize, is_stored: bool) {
         let write = &mut self.writes[number];
         assert!(write.is_stored.is_none(), "a write must be answered only once");
@@ -199,7 +199,7 @@ impl WriteHistory {
     /// Returns the writes included in a group's `content`. If several states match, returns the union of their writes.
     ///
     /// # Errors
-    /// No copy may have this content. The text compares it with the nearest state.
+    /// Fails if no legal state matches `content`. The message compares it with the closest one.
     pub(super) fn explain(&self, group: usize, content: &Content, horizon_ms: u64) -> Result<WriteSet, String> {
         if self.incomplete.contains(&group) {
             let mut all = WriteSet::default();
@@ -210,7 +210,7 @@ impl WriteHistory {
         }
 
         let content_hash = hash_content(content, horizon_ms);
-        // An empty content needs no write to explain it.
+        // An empty database always matches the empty set of writes.
         let mut explained = if content_hash == 0 { Some(WriteSet::default()) } else { None };
         let mut found = |has: &WriteSet| explained.get_or_insert_default().add(has);
 
@@ -262,8 +262,7 @@ impl WriteHistory {
         }
     }
 
-    /// Tries every subset of the in-flight (`open`) writes, and reports those that make `prefix` match the observed
-    /// hash.
+    /// Tries every subset of the `in_flight` writes, and reports those that make `prefix` match the observed hash.
     fn try_choices(&self, open: &[usize], prefix: &Candidate, horizon_ms: u64, found: &mut dyn FnMut(&WriteSet)) {
         let mut without_open = prefix.clone();
         let mut choices = Vec::new();
@@ -311,10 +310,10 @@ impl WriteHistory {
         self.compare(content, &nearest, horizon_ms).err().unwrap_or_default()
     }
 
-    /// Compares two contents.
+    /// Checks that `found` equals `expected` as of `horizon_ms`.
     ///
     /// # Errors
-    /// The text names the first key and field that differ, and the request that wrote the expected value.
+    /// Reports the first key and field that differ, and the request that wrote the expected value.
     pub(super) fn compare(&self, found: &Content, expected: &Content, horizon_ms: u64) -> Result<(), String> {
         let Some(key) = differing(found, expected, horizon_ms).pop_first() else { return Ok(()) };
 
@@ -326,23 +325,23 @@ impl WriteHistory {
         Err(format!("{}; written by {author}", difference(key, found, expected, horizon_ms)))
     }
 
-    /// Checks that a copy which `has` some writes has the `promised` ones.
+    /// Checks that `has` contains every `required` write.
     ///
     /// # Errors
-    /// The text names the first one that it lacks.
+    /// Reports the first missing write.
     pub(super) fn require(&self, has: &WriteSet, promised: &WriteSet) -> Result<(), String> {
-        // A push that a blocked client has taken at once leaves no trace.
+        // A push that a blocked client pops immediately has no net effect.
         let leaves_trace = |number: &usize| total_delta(&self.writes[*number].changes, 0) != 0;
         let Some(number) = promised.without(has).numbers().find(leaves_trace) else { return Ok(()) };
 
         let KeyChange { key: (db, name), request, .. } = &self.writes[number].changes[0];
-        // The library shows as database -1.
+        // The function library is displayed as database -1.
         Err(format!("database {}, key {} is missing {request}", *db as isize, name.escape_ascii()))
     }
 }
 
-/// Reports each set of the `open` writes whose deltas close a `gap`, with those `chosen` before. With `may_split`, one
-/// more write may end between two of its units.
+/// Reports each subset of `in_flight` whose deltas cancel `hash_diff`, together with the writes already `chosen`. If
+/// `may_split` is set, one additional write may be partially applied, up to a unit boundary.
 fn choose(
     open: &[(usize, Rc<[u64]>)],
     mut gap: u64,
@@ -357,10 +356,10 @@ fn choose(
         return;
     };
 
-    // Without the write.
+    // Skip this write.
     choose(others, gap, may_split, chosen, found);
 
-    // With its first units.
+    // Apply only a prefix of its units.
     for (earlier_units, delta) in unit_deltas.iter().enumerate() {
         if may_split && earlier_units > 0 {
             choose(others, gap, false, chosen, found);
@@ -368,7 +367,7 @@ fn choose(
         gap ^= delta;
     }
 
-    // With all of it.
+    // Apply the whole write.
     chosen.push(*number);
     choose(others, gap, may_split, chosen, found);
     chosen.pop();

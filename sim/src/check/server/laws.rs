@@ -22,25 +22,25 @@ use aidb::command::registry::{EXCLUSIVE, SETS_EXPIRY, Spec, WRITE};
 use aidb::persistence::rdb::payload_kind;
 use std::rc::Rc;
 
-/// A command, and the data around it.
+/// An executed command, with the data before and after it ran.
 pub(super) struct Effect<'a> {
     pub(super) spec: &'a Spec,
     pub(super) args: &'a [Vec<u8>],
     pub(super) now_ms: u64,
     pub(super) has_failed: bool,
-    /// The keys that it may reach, and their values before and after it.
+    /// The keys that the command may access.
     pub(super) keys: &'a [DbKey],
     pub(super) before: &'a Content,
     pub(super) after: &'a Content,
-    /// The keys that it has reported as modified.
+    /// The keys that the command reported as modified.
     pub(super) reported: &'a [DbKey],
 }
 
 impl Effect<'_> {
-    /// Returns the first law that the command has broken.
+    /// Returns the first law that the command violated, if any.
     pub(super) fn broken_law(&self) -> Option<String> {
         let broken = |key: &DbKey, law| format!("{law}: database {}, key {}", key.0, key.1.escape_ascii());
-        // Flushes and swaps name no keys.
+        // Flushes and swaps take no key arguments.
         if self.spec.has(EXCLUSIVE) && !self.has_failed {
             return None;
         }
@@ -51,7 +51,7 @@ impl Effect<'_> {
         self.keys.iter().find_map(|key| Some(broken(key, self.check_key(key).err()?)))
     }
 
-    /// Returns the key-spec flags for every position at which the request names a key.
+    /// Returns the key-spec flags for every position at which key `name` appears in the request.
     fn uses_of(&self, name: &[u8]) -> Vec<&'static str> {
         let mut words = Vec::new();
         self.spec.key_uses(&views(self.args), &mut |at, uses| {
@@ -62,7 +62,7 @@ impl Effect<'_> {
         words
     }
 
-    /// Returns the value of a key, unless all of it has expired.
+    /// Returns the key's value, unless it has fully expired.
     fn living<'c>(&self, content: &'c Content, key: &DbKey) -> Option<&'c Rc<KeyValue>> {
         content.get(key).filter(|value| hash(key, Some(value), self.now_ms) != 0)
     }
@@ -81,7 +81,7 @@ impl Effect<'_> {
 
         let uses = self.uses_of(&key.1);
         let has_any = |words: &[&str]| words.iter().any(|word| uses.contains(word));
-        // As in Redis, a reader of a consumer group has the use `RO`.
+        // As in Redis, consumer group reads are flagged `RO` even though they update the group.
         let changes_only_groups = self.spec.has(WRITE) && !uses.is_empty() && !is_modified(before, after);
         require(has_any(&["RW", "OW", "RM"]) || changes_only_groups, "it changes a key that it may only read")?;
 
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
     use aidb::command::db::find_command;
 
-    /// The text and the expiry of the key `k`.
+    /// The value and expiry time of key `k`.
     type State = Option<(&'static str, Option<u64>)>;
 
     fn broken(request: &str, before: State, after: State, has_failed: bool, reported: &[DbKey]) -> Option<String> {

@@ -23,7 +23,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// The databases that workloads use.
+/// The number of databases that workloads use.
 pub(crate) const DATABASES: usize = 3;
 /// Name prefixes of commands whose replies depend on randomness, the encoding or a key's last access.
 const UNPREDICTABLE: [&str; 13] = [
@@ -41,13 +41,13 @@ const UNPREDICTABLE: [&str; 13] = [
     "zrandmember",
     "zscan",
 ];
-/// Commands that reply with a part of a collection, and a command that reads all of it.
+/// Commands that return part of a collection, paired with the command that returns all of it.
 const SAMPLES: [([&str; 2], &str); 3] = [
     (["hrandfield", "hscan"], "hgetall"),
     (["srandmember", "sscan"], "smembers"),
     (["zrandmember", "zscan"], "zrange 0 -1 withscores"),
 ];
-/// Commands whose replies may have any order.
+/// Commands that return elements in an unspecified order.
 const UNORDERED: [&str; 8] = ["hgetall", "hkeys", "hvals", "keys", "sdiff", "sinter", "smembers", "sunion"];
 
 /// Inverse probability that a command's keys first round-trip through `DUMP` and `RESTORE`, in the reference only.
@@ -55,13 +55,13 @@ const RESTORED_ONE_IN: u64 = 8;
 /// Planted bugs that also affect the reference, as a real handler bug would. Only the command laws can detect them.
 const SHARED_BUGS: [&str; 1] = ["cmd_json_edit_drops_expiry"];
 
-/// The result of a command.
+/// A command's expected outcome.
 #[derive(Default)]
 pub(super) struct Expected {
     pub(super) changes: Vec<(DbKey, Option<Rc<KeyValue>>)>,
     /// The handler's reply, if the server's reply can be checked against it.
     pub(super) reply: Option<Reply>,
-    /// Why the given reply or the effect is wrong.
+    /// What is wrong with the server's reply or the command's effect, if anything.
     pub(super) mismatch: Option<String>,
 }
 
@@ -69,9 +69,9 @@ pub(super) struct Expected {
 pub(super) struct Reference {
     databases: Databases<StdEnv>,
     plan: Plan,
-    /// The content of `databases`.
+    /// A mirror of the data in `databases`.
     held: Content,
-    /// Counts its commands.
+    /// The number of commands run so far.
     runs: u64,
 }
 
@@ -84,7 +84,7 @@ impl Default for Reference {
 }
 
 impl Reference {
-    /// Sets the parameters of the Bloom filters that the next commands create without naming any.
+    /// Sets the default parameters for Bloom filters created by subsequent commands.
     pub(super) fn set_bloom_defaults(&self, defaults: BloomDefaults) {
         self.databases.module_settings().set_bloom_defaults(defaults);
     }
@@ -149,8 +149,8 @@ impl Reference {
             let when = if is_restored { " as after DUMP and RESTORE" } else { "" };
             Some(format!("it replied {}, expected {reply}{when}", call.given))
         } else if is_refused || call.now_ms == 0 {
-            // The model takes only valid requests. A replica executes replicated commands at time 0, where some have
-            // other rules.
+            // The model supports only valid requests. It also does not cover replicated commands, which a replica
+            // executes at time 0, where some of them behave differently.
             None
         } else {
             self.compare_with_model(content, &keys, (db, spec), call, protocol)
@@ -160,8 +160,7 @@ impl Reference {
         Expected { changes, reply: is_checked.then_some(reply), mismatch }
     }
 
-    /// Runs a command as if its expired keys had been removed before. Returns its reply, and the hashes of its keys
-    /// afterwards.
+    /// Runs a command as if its expired keys had already been removed. Returns the reply and the resulting key hashes.
     fn run_without_expired(
         &mut self,
         content: &Content,
@@ -202,7 +201,7 @@ impl Reference {
         None
     }
 
-    /// Lists the keys that the last command has reported as modified, apart from its removals of expired data.
+    /// Returns the keys that the last command reported as modified, excluding expirations.
     fn reported_keys(&self) -> Vec<DbKey> {
         let own = self.plan.changes().filter(|change| change.class != Class::Expired && change.event != "hexpired");
         own.filter(|change| change.modifies).map(|change| (change.db, change.key.to_vec())).collect()
@@ -212,7 +211,8 @@ impl Reference {
     fn reachable_keys(&self, content: &Content, db: usize, spec: &Spec, args: &[Vec<u8>]) -> Vec<DbKey> {
         let mut names: BTreeSet<&Vec<u8>> = keys_of(spec, args).into_iter().collect();
         if spec.flags & (WHOLE | REACHES | EXCLUSIVE) != 0 {
-            // The command may also see the keys that earlier ones have left in the reference, unless those are removed.
+            // Include keys left in the reference by earlier commands, because this command would see them unless they
+            // are removed.
             let all = content.keys().chain(self.held.keys()).filter(|key| **key != LIBRARY);
             names.extend(all.map(|(_, name)| name));
         }
@@ -222,7 +222,7 @@ impl Reference {
         dbs.flat_map(|db| names.iter().map(move |name| (db, name.to_vec()))).collect()
     }
 
-    /// Returns the sorted strings of the whole collection, if a command replies with a part of one.
+    /// For a command that samples a collection, returns all of the collection's strings in sorted order.
     fn read_sampled(&mut self, db: usize, spec: &Spec, call: Call<'_>, protocol: Protocol) -> Option<Words> {
         let (_, reader) = SAMPLES.iter().find(|(names, _)| names.contains(&spec.name))?;
         let mut args: Vec<&[u8]> = reader.split(' ').map(str::as_bytes).collect();
@@ -232,7 +232,7 @@ impl Reference {
         Some(leaves(&whole))
     }
 
-    /// Runs the product's handler. Returns its reply, and whether it has written.
+    /// Runs the production handler. Returns the reply and whether anything was written.
     fn execute(&mut self, db: usize, now_ms: u64, args: &[&[u8]], protocol: Protocol) -> (Reply, bool) {
         let (run, spec) = find_command(args).expect("a data command");
         self.plan.clear();
@@ -241,7 +241,7 @@ impl Reference {
 
         let mut out = Encoder::new(protocol);
         let mut batch = self.databases.begin(&mut self.plan, Context { now_ms, seed: 0 });
-        // Ignore the result: an error is in the reply too.
+        // Ignore the result: any error also appears in the reply.
         let _ = batch.execute(db, run, spec, args, &mut out);
         let has_written = batch.commit().expect("in-memory storage cannot fail").position.is_some();
 
@@ -268,21 +268,21 @@ impl Reference {
         }
     }
 
-    /// Writes a value to the databases, from its `payload`.
+    /// Restores a key from `payload` into the reference databases.
     fn restore(&mut self, (db, name): &DbKey, value: &KeyValue, payload: &[u8]) {
         let expiry = value.entry.expiry.unwrap_or(0).to_string();
         let request: [&[u8]; 6] = [b"restore", name, expiry.as_bytes(), payload, b"replace", b"absttl"];
         // Nothing has expired at time 0, so expired keys are restored too.
         let (reply, _) = self.execute(*db, 0, &request, Protocol::Resp2);
-        assert!(reply.error().is_none(), "RESTORE refuses a payload of DUMP: {reply}; {:?}", value.entry);
+        assert!(reply.error().is_none(), "RESTORE rejected a DUMP payload: {reply}; {:?}", value.entry);
     }
 
-    /// Returns the new values of those `keys` that have changed.
+    /// Returns the new value of every key in `keys` that changed.
     fn read_all_back(&mut self, keys: &[DbKey]) -> Vec<(DbKey, Option<Rc<KeyValue>>)> {
         keys.iter().filter_map(|key| self.read_back(key)).collect()
     }
 
-    /// Returns the new value of a key if it has changed.
+    /// Returns the key's new value if it changed.
     fn read_back(&mut self, key @ (db, name): &DbKey) -> Option<(DbKey, Option<Rc<KeyValue>>)> {
         let mut value = None;
         let looked = self.databases.look(&mut self.plan, Context::default(), *db, name, &mut |ctx, name| {
@@ -339,7 +339,7 @@ impl Reference {
 /// Loads `keys` into the model as of `now_ms`. Returns `None` if the model does not support this command on one of
 /// their values.
 fn model_of(content: &Content, keys: &[DbKey], spec: &Spec, now_ms: u64) -> Option<Model> {
-    // The model has the registers of a sketch, and not its bytes.
+    // The model stores a HyperLogLog as registers, so it does not know the raw bytes.
     let reads_bytes = ["string", "bitmap"].contains(&spec.group.name);
 
     let mut model: Model = vec![Db::default(); DATABASES];
@@ -356,7 +356,7 @@ fn model_of(content: &Content, keys: &[DbKey], spec: &Spec, now_ms: u64) -> Opti
     Some(model)
 }
 
-/// Returns the entry of a key. A hash whose fields have all expired counts as absent.
+/// Looks up a key in the model. A hash whose fields have all expired counts as absent.
 fn entry_in<'m>(model: &'m Model, (db, name): &DbKey) -> Option<&'m Entry> {
     let entry = model[*db].keys.get(name)?;
     match &entry.value {
@@ -377,8 +377,8 @@ fn removal_of_popped(spec: &Spec, call: Call<'_>) -> Option<Words> {
     Some([vec![b"srem".to_vec(), call.args[1].clone()], popped].concat())
 }
 
-/// Returns whether a command sorts a set by weights. The members have no order among equal weights, unless they are
-/// stored.
+/// Returns whether the command sorts a set by weight. Members with equal weights come back in an unspecified order,
+/// unless the result is stored.
 fn may_have_ties(content: &Content, db: usize, spec: &Spec, args: &[Vec<u8>], reply: &Reply) -> bool {
     let is_stored = matches!(reply, Reply::Integer(_));
     if !spec.name.starts_with("sort") || is_stored || !args.iter().any(|arg| arg == b"BY") {
@@ -395,14 +395,14 @@ fn is_same_reply(spec: &Spec, expected: &Reply, given: &Reply) -> bool {
     }
 }
 
-/// Returns whether a reply has only strings of the `whole` collection, which is sorted.
+/// Returns whether every string in the reply appears in `collection`, which must be sorted.
 fn is_sample_of(whole: &Words, spec: &Spec, given: &Reply) -> bool {
-    // A scan replies with its cursor first.
+    // Skip the cursor at the start of a scan reply.
     let sample = if spec.name.ends_with("scan") { given.elements().last().unwrap_or(given) } else { given };
     leaves(sample).iter().all(|leaf| whole.binary_search(leaf).is_ok())
 }
 
-/// Lists the strings of a reply, sorted.
+/// Flattens a reply into a sorted list of strings.
 fn leaves(reply: &Reply) -> Words {
     if let Some(bytes) = reply.bytes() {
         return vec![bytes.to_vec()];

@@ -21,15 +21,15 @@ pub(super) struct Waiter {
     id: usize,
     pub(super) place: Place,
     pub(super) since: Time,
-    /// Its request as it was sent.
+    /// The request as the client sent it.
     pub(super) request: RanCommand,
-    /// Its request as the server repeats it.
+    /// The arguments with which the server retries the request.
     args: Words,
     keys: Vec<DbKey>,
 }
 
 impl ServerModel {
-    /// Records that the client of a batch's last own command blocks. Its `keys` are positions in `args`.
+    /// Records that the batch's client blocked on its latest command. `keys` holds indexes into `args`.
     pub(super) fn note_blocked(&mut self, place: Place, id: usize, args: &[Vec<u8>], keys: &[usize]) {
         let since = self.tick();
         let request = self.batches.entry(place.fiber).or_default().block();
@@ -37,7 +37,7 @@ impl ServerModel {
         self.waiters.push(Rc::new(Waiter { id, place, since, request, args: args.to_vec(), keys }));
     }
 
-    /// Removes a client that is served, or leaves.
+    /// Removes a client that has been served or has stopped waiting.
     pub(super) fn take_waiter(&mut self, id: usize) -> Option<Rc<Waiter>> {
         self.waiters.extract_if(.., |known| known.id == id).last()
     }
@@ -46,7 +46,7 @@ impl ServerModel {
         self.waiters.retain(|waiter| waiter.place.node != node);
     }
 
-    /// Checks that a blocked client has not stayed at a node that no longer leads.
+    /// Removes a waiter and checks that it did not stay blocked for too long on a deposed leader.
     pub(super) fn check_leaving(&mut self, id: usize) -> CheckResult {
         let Some(waiter) = self.take_waiter(id) else { return Ok(()) };
         let is_cluster = self.is_cluster;
@@ -64,7 +64,8 @@ impl ServerModel {
         })
     }
 
-    /// Records each client that has blocked `before` that moment, and could be served from an offered key of `content`.
+    /// Records any client that blocked earlier than `before` and could have been served from an offered key in
+    /// `content`.
     pub(super) fn note_passed_over(
         &mut self,
         place: Place,
@@ -87,7 +88,7 @@ impl ServerModel {
                 continue;
             }
 
-            // Hide its other keys, so that only an offered one can serve it.
+            // Hide the client's other keys, so that only an offered key can serve it.
             let mut content = content.clone();
             content.retain(|key, _| is_offered(key) || !waiter.keys.contains(key));
 

@@ -11,7 +11,7 @@ use std::rc::Rc;
 pub(super) struct KeyWatch {
     pub(super) place: Place,
     pub(super) key: DbKey,
-    /// The value at the `WATCH`; `None` if the key was absent or had expired.
+    /// The value at the time of `WATCH`, or `None` if the key was absent or expired.
     pub(super) value: Option<Rc<KeyValue>>,
     /// Whether the transaction must abort.
     pub(super) is_changed: bool,
@@ -20,13 +20,14 @@ pub(super) struct KeyWatch {
 }
 
 impl KeyWatch {
-    /// Returns whether the transaction must be refused, now that its node has this content.
+    /// Returns whether the transaction must abort, given the node's current contents.
     fn is_broken(&self, content: &Content, now_ms: u64) -> bool {
         if self.is_changed {
             return true;
         }
         if self.value.is_none() && !self.is_touched {
-            // A key that had expired before the watch comes back when the clock is set back. That is no change.
+            // A key that expired before `WATCH` reappears if the clock moves backward, which does not count as a
+            // change.
             return false;
         }
 
@@ -44,13 +45,13 @@ impl ServerModel {
                 let value = content.get(&key).filter(|value| !value.is_due(now_ms)).cloned();
                 KeyWatch { place, key, value, is_changed: false, is_touched: false }
             }
-            // During a load the value is unknown. A watch without a key allows both outcomes.
+            // The value is unknown during a load, so use a keyless watch, which allows either outcome.
             None => KeyWatch { place, key: DbKey::default(), value: None, is_changed: false, is_touched: true },
         };
         self.watches.push(watch);
     }
 
-    /// Allows the transactions of some watches to be refused.
+    /// Marks the matching watches as touched, which allows their transactions to abort.
     pub(super) fn touch_watches(&mut self, is_touched: impl Fn(&KeyWatch) -> bool) {
         for watch in &mut self.watches {
             if is_touched(watch) {

@@ -41,7 +41,7 @@ const EXCLUDED: &[(&str, &str)] = &[
     ("slaveof", OWN_STEP),
     ("sync", OF_REPLICAS),
 ];
-/// The commands that write a copy of the data, or change how it is kept.
+/// Commands that write a copy of the data or change how it is persisted.
 pub(super) const SAVING: [&str; 7] =
     ["backup", "bgrewriteaof", "bgsave", "bgsave", "compact", "config|set", "config|set"];
 /// Options that cancel an earlier invocation of the same command.
@@ -49,22 +49,22 @@ const UNDOING: [&str; 2] = ["ABORT", "CANCEL"];
 /// Settings that affect durability guarantees. Conversations change the others.
 const DURABILITY: [&str; 5] =
     ["appendonly yes", "appendonly no", "appendfsync always", "appendfsync everysec", "appendfsync no"];
-/// The least durable value of each.
+/// The least durable value for both settings.
 const WEAKEST: &str = "no";
-/// Stands for the address of a replica. A number follows.
+/// Placeholder for a replica's address, followed by the replica index.
 const REPLICA: &str = "@replica";
 /// How long an operator waits for a forced failover.
 const FORCED_NS: u64 = 20_000_000_000;
-/// Maximum number of polls for a new append-only file to be complete.
+/// Maximum number of polls while waiting for the initial AOF rewrite.
 const LOG_POLLS_MAX: u32 = 20;
-/// Time after which all requests sent before a setting changed have been answered.
+/// How long to wait after changing a setting, so that all earlier requests have been answered.
 const REPLIED: Duration = Duration::from_millis(500);
 
-/// A `FAILOVER` that a master may still carry out.
+/// A `FAILOVER` request that the master may still execute.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct FailoverOrder {
     pub(super) master: u8,
-    /// `None` for any replica.
+    /// The requested replica, or `None` if any will do.
     pub(super) target: Option<u8>,
     pub(super) forces: bool,
 }
@@ -109,7 +109,7 @@ pub(super) fn generate_for(name: &str, random: &mut Salted) -> Action {
 
 fn append_arguments(arguments: &[Argument], random: &mut Salted, words: &mut Vec<String>) {
     for argument in arguments {
-        // An option without a value usually waives a guarantee, as `FORCE` does.
+        // Pick flags such as `FORCE` less often, because they usually waive a guarantee.
         let thirds = if argument.kind == Kind::PureToken { 1 } else { 2 };
         if argument.optional && random.below(3) >= thirds {
             continue;
@@ -143,7 +143,7 @@ fn generate_value(argument: &Argument, random: &mut Salted) -> String {
 /// Checks a `master` that is starting to fail over to the replica at `host`.
 pub(super) fn check_successor(shared: &Shared, master: u8, host: &str) -> CheckResult {
     let successor = host.parse().ok().and_then(|ip| world().machines.borrow().owner(ip, master));
-    // A replica that has moved has left its address.
+    // The address has no owner if the replica has since moved.
     let Some(successor) = successor else { return Ok(()) };
 
     let mut orders = shared.with(|state| state.failovers.clone());
@@ -162,7 +162,7 @@ pub(super) fn check_successor(shared: &Shared, master: u8, host: &str) -> CheckR
 }
 
 impl Client {
-    /// Sends an operator's request to a node, and notes what follows from it.
+    /// Sends an admin request to `node` and records its consequences.
     pub(super) fn order(&mut self, node: u8, request: &str) {
         let words: Vec<&str> = request.split(' ').collect();
         let is_cluster = self.shared.topology().is_cluster();
@@ -200,7 +200,7 @@ impl Client {
 
         let forces = words.contains(&"FORCE");
         if forces {
-            // The target may lack writes, which the others drop when they follow it.
+            // The target may be missing writes, which the other nodes discard when they resync from it.
             add_exemption(Cause::Roles, Nodes::All, Lasts::For(FORCED_NS));
         }
         self.fail_over(&request.join(" "), target, forces);
@@ -212,7 +212,7 @@ impl Client {
     fn abort_failover(&mut self) {
         for master in self.shared.nodes_where(|node_state| node_state.master.is_none()) {
             if matches!(self.ask_node(master, "FAILOVER ABORT"), Outcome::Done(_) | Outcome::Open) {
-                // The target may be a master already, and then there are two.
+                // The target may already have been promoted, leaving two masters.
                 add_exemption(Cause::Roles, Nodes::All, Lasts::ToTheEnd);
             }
         }
@@ -242,7 +242,7 @@ impl Client {
         }
 
         if outcome == Outcome::Open {
-            // The request might end the wait after any later signal.
+            // The pending request could abort any later shutdown, so kill the process.
             self.kill(Some(node), false);
         } else if outcome.is_done() {
             // The process may have received a signal, so it may either exit or keep running.
@@ -267,7 +267,7 @@ impl Client {
         let starts = self.shared.starts(node);
         let outcome = self.ask_node(node, request);
         if outcome == Outcome::Open {
-            // The request may take effect after any later one.
+            // The request could still override any later change, so keep assuming the weakest setting.
             return;
         }
 
@@ -276,7 +276,7 @@ impl Client {
         let is_in_force = outcome.is_done() && (!begins_log || self.await_log(node));
         if is_in_force && self.shared.still_runs(node, starts) {
             if begins_log && !self.shared.with(|state| state.model.has_log(node)) {
-                // The next start loads the AOF, so snapshots no longer protect the writes made during the switch.
+                // A restart now loads the AOF, so snapshots no longer protect the writes made during the switch.
                 self.shared.with(|state| state.model.exempt_disk(node));
             }
             self.note_setting(node, name, value);
@@ -291,7 +291,7 @@ impl Client {
         });
     }
 
-    /// Returns whether a node reports in time that its append-only file has all data.
+    /// Waits until the node reports that its AOF is complete. Returns `false` on timeout.
     fn await_log(&mut self, node: u8) -> bool {
         let complete = [
             ("aof_enabled", "1"),

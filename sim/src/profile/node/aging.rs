@@ -11,7 +11,7 @@ const REPEATS: u64 = 100;
 const ELEMENTS: u64 = 2 * REPEATS;
 /// The largest [`Count`].
 const COUNT_MAX: u64 = 12;
-/// The number of [`Field`]s, with which a collection stays packed.
+/// The number of distinct [`Field`]s, small enough for a collection to stay packed.
 const FIELDS: u64 = 60;
 /// Keeps [`Offset`]s within the first three chunks of a large string.
 const OFFSET_MAX: u64 = 80_000;
@@ -19,32 +19,32 @@ const OFFSET_MAX: u64 = 80_000;
 /// The request templates for an aging workload, all equally likely.
 pub(super) type AgingWorkload = &'static [&'static [Word]];
 
-/// A part of a request.
+/// One element of a request template.
 #[derive(Clone, Copy)]
 pub(super) enum Word {
-    /// These words, as they are.
+    /// Literal text.
     Text(&'static str),
     /// The key with this name.
     Key(&'static str),
-    /// A key with this name, and 0 or 1.
+    /// A key made of this prefix followed by 0 or 1.
     OneOfTwoKeys(&'static str),
-    /// A key with this name, and a count.
+    /// A key made of this prefix followed by a number from 1 to [`COUNT_MAX`].
     OneOfManyKeys(&'static str),
-    /// This prefix, and a number below [`ELEMENTS`].
+    /// This prefix followed by a number below [`ELEMENTS`].
     Element(&'static str),
-    /// This prefix, and a number from 1 to [`COUNT_MAX`].
+    /// This prefix followed by a number from 1 to [`COUNT_MAX`].
     Count(&'static str),
-    /// One of a few names.
+    /// One of [`FIELDS`] field names.
     Field,
-    /// A position in a long string.
+    /// An offset into a large string.
     Offset,
     /// A string of up to this many bytes.
     Filler(u64),
-    /// These words, without spaces.
+    /// These words, concatenated without spaces.
     Joined(&'static [Word]),
-    /// One of two consumers of a stream.
+    /// One of two stream consumers.
     Consumer,
-    /// A value of some thousand bytes.
+    /// A value that is a few kilobytes long.
     LargeValue,
     /// These arguments, generated [`REPEATS`] times.
     Repeated(&'static [Word]),
@@ -149,7 +149,7 @@ const QUEUES: AgingWorkload = &[
     &[Text("blpop"), Key("list2"), OneOfTwoKeys("list"), Text("0.02")],
 ];
 
-/// Hashes that stay packed, and are too large to be rewritten at each change.
+/// Hashes that stay packed but are too large to be rewritten on every change.
 const PACKED_HASHES: AgingWorkload = &[
     &[Text("hset"), OneOfTwoKeys("hash"), Repeated(&[Field, SHORT_TEXT])],
     &[Text("hset"), OneOfTwoKeys("hash"), Field, SHORT_TEXT],
@@ -163,7 +163,7 @@ const PACKED_HASHES: AgingWorkload = &[
     &[Text("copy"), OneOfTwoKeys("hash"), OneOfManyKeys("hash"), Text("REPLACE")],
 ];
 
-/// The same for a list and a sorted set.
+/// Like [`PACKED_HASHES`], but for a list and a sorted set.
 const PACKED_ORDERS: AgingWorkload = &[
     &[Text("rpush"), Key("list0"), Repeated(&[SHORT_TEXT])],
     &[Text("ltrim"), Key("list0"), COUNT, Text("90")],
@@ -190,7 +190,7 @@ const WIDE_STRINGS: AgingWorkload = &[
     &[Text("copy"), OneOfTwoKeys("stri"), OneOfTwoKeys("stri"), Text("REPLACE")],
 ];
 
-/// Documents of several leaves.
+/// JSON documents that span multiple leaves.
 const DOCUMENTS: AgingWorkload = &[
     &[Text("json.set"), OneOfTwoKeys("json"), Text(r#"$ {"o":{},"a":[],"n":1,"s":"s*17000"} NX"#)],
     &[Text("json.set"), OneOfTwoKeys("json"), Text(r#"$ {"s":"","n":1,"a":["a*9000","b*9000"],"o":{}} NX"#)],

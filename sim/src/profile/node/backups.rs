@@ -29,25 +29,25 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-/// The settings of a run with backups.
+/// Server flags for runs that use backups.
 pub(super) const TARGET_FLAG: &str = "backup-target /backups";
 pub(super) const RESTORE_FLAG: &str = "backup-restore-if-empty yes";
 pub(super) const HTTP_FLAG: &str = "http-port 9121";
 pub(super) const TARGET: &str = "/backups/";
 const HTTP_PORT: u16 = 9121;
-/// The number of databases of a server.
+/// The server's database count.
 const SERVER_DATABASES: usize = 16;
 const CONTEXT: Context = Context { now_ms: 0, seed: 0 };
 
-/// The files of a node's target at one moment.
+/// A snapshot of the files in a node's backup target.
 pub(super) struct TargetCopy {
     node: u8,
-    /// The time of the request, if a backup has just been acknowledged.
+    /// When the backup was requested, if this snapshot follows a successful one.
     requested: Option<Time>,
     files: Vec<(String, Vec<u8>)>,
     /// The corrupted chunks, in order of corruption.
     rotten: Vec<String>,
-    /// How many of them had rotted before the acknowledged request.
+    /// How many chunks were already corrupt when the successful backup was requested.
     rotten_before: usize,
 }
 
@@ -62,7 +62,7 @@ impl TargetCopy {
         TargetCopy { node, requested, files, rotten: rotten(node), rotten_before: 0 }
     }
 
-    /// Writes the files to `dir`, and opens them there.
+    /// Writes the files to `dir` and opens it as a repository.
     fn open(&self, env: &SimEnv, dir: &str) -> aidb::Result<Repository<SimEnv>> {
         for (name, bytes) in &self.files {
             let path = Path::new(dir).join(name);
@@ -103,7 +103,7 @@ impl Client {
         }
     }
 
-    /// Sends `BACKUP`. If a cluster's last backup is in the target of another node, it accepts this node's target.
+    /// Sends `BACKUP`, and retries with `BACKUP ANEW` if the cluster's last backup went to another node's target.
     fn request_backup(&mut self, node: u8) -> Outcome {
         let outcome = self.ask_node(node, "BACKUP");
         let is_other_target =
@@ -128,7 +128,7 @@ impl Client {
         Some(outcome)
     }
 
-    /// Asks a node for a backup, and for another one after a fault of its target.
+    /// Takes a backup, injects `fault` into the target, and then requests another backup.
     pub(super) fn inject_target_fault(&mut self, node: u8, fault: TargetFault) {
         let has_backup = self.back_up(node, None).is_ok();
         let world = world();
@@ -137,17 +137,17 @@ impl Client {
         if !matches!(fault, TargetFault::RefuseDeletes(_)) {
             // With this setting, an empty server refuses to start if its backup is corrupted or missing.
             let setting = ("backup-restore-if-empty".to_owned(), "no".to_owned());
-            self.shared.node(node, |of| of.changed_settings.extend([setting]));
+            self.shared.node(node, |node_state| node_state.changed_settings.extend([setting]));
         }
 
         match fault {
             TargetFault::Rot(salt) => {
                 if !self.shared.with(|state| state.model.serves(node, 0)) && !self.shared.topology().is_cluster() {
-                    // Its present start may be restoring that backup.
+                    // The node may be restoring this backup at startup.
                     add_exemption(Cause::Damage, Nodes::One(node), Lasts::UntilRestart);
                 }
                 disk().rot_below("/backups/pieces/0", salt.into());
-                // Ignore the result: the copy of the target is checked at the end.
+                // Ignore the result: the target snapshot is verified at the end of the run.
                 let _ = self.back_up(node, None);
             }
             TargetFault::RefuseDeletes(of_manifests) => {
@@ -162,8 +162,8 @@ impl Client {
                 }
             }
             TargetFault::Vanish => {
-                // A server cannot know a target before its first backup, and a late `BACKUP ANEW` would accept the
-                // mount point.
+                // The server cannot recognize its target before the first backup, and a delayed `BACKUP ANEW` would
+                // accept the empty mount point.
                 if !has_backup || self.shared.with(|state| state.open_anews > 0) {
                     return;
                 }
@@ -179,12 +179,12 @@ impl Client {
         }
     }
 
-    /// Asks a node's HTTP port whether it is ready.
+    /// Queries the node's HTTP readiness probe.
     pub(super) fn ask_readiness(&mut self, node: u8) -> Result<(), String> {
         self.ask_probe(node, "/readyz")
     }
 
-    /// Asks a node's HTTP port for a probe. A refusal because of the run's `maxmemory` counts as a success.
+    /// Queries the HTTP probe at `path`. Being unready because of the run's `maxmemory` limit counts as success.
     pub(super) fn ask_probe(&mut self, node: u8, path: &str) -> Result<(), String> {
         let response = self.http_get(node, path);
         let text = response.lines().last().unwrap_or_default();
@@ -235,7 +235,7 @@ pub(super) fn check_all(harness: &mut Harness, shared: &Shared) {
         }
     }
 
-    // The number of the last acknowledged backup, by node.
+    // Each node's last acknowledged backup number.
     let mut acknowledged = BTreeMap::new();
     for (at, target) in targets.iter().enumerate() {
         let least = acknowledged.entry(target.node).or_insert(0);
@@ -245,7 +245,7 @@ pub(super) fn check_all(harness: &mut Harness, shared: &Shared) {
     }
 }
 
-/// Copies a target to `dir` and restores each backup. `least` is the number of the last acknowledged backup.
+/// Copies a target to `dir` and restores each backup. `last_acked` is the last acknowledged backup number.
 fn check_target(env: &SimEnv, shared: &Shared, target: &TargetCopy, dir: &str, least: &mut u64) -> CheckResult {
     let broken = |error: aidb::Error| ("lost-backup", format!("a backup cannot be restored; {error}"));
     let gap = |why: String| ("backup-gap", why);
@@ -253,7 +253,7 @@ fn check_target(env: &SimEnv, shared: &Shared, target: &TargetCopy, dir: &str, l
     let listed = repository.catalog().map_err(broken)?;
 
     // Replacing a node's disk also loses its backup target.
-    let is_replaced = shared.node(target.node, |of| of.is_replaced);
+    let is_replaced = shared.node(target.node, |node_state| node_state.is_replaced);
     let is_acknowledged = target.requested.is_some();
     let newest = listed.last().map_or(0, |backup| backup.number);
     let is_gone = newest < *least || (is_acknowledged && newest == 0);
@@ -268,8 +268,8 @@ fn check_target(env: &SimEnv, shared: &Shared, target: &TargetCopy, dir: &str, l
         let backup = repository.backup(Some(number)).map_err(broken)?;
         let groups = [empty_databases(env)];
 
-        // An acknowledged backup has detected all earlier bit rot, which then exempts only the older backups it marked
-        // as corrupted.
+        // A successful backup detects all earlier corruption, so from then on that corruption exempts only the older
+        // backups that were marked corrupt.
         let known_rot = if is_sound || number == newest { target.rotten_before } else { 0 };
         let mut excuses = target.rotten.iter().skip(known_rot);
         match backup.load(&groups, CONTEXT, Path::new("/scratch"), &mut |_, _| {}) {
@@ -293,7 +293,8 @@ fn empty_databases(env: &SimEnv) -> Databases<SimEnv> {
         .expect("in-memory storage cannot fail")
 }
 
-/// Checks that a restored backup is a state of the history, with the writes that were acknowledged before it `began`.
+/// Checks that a restored backup matches a point in the history and contains every write acknowledged before it
+/// `began`.
 fn check_cut(shared: &Shared, databases: &Databases<SimEnv>, began: Time) -> Result<(), String> {
     let snapshot = databases.freeze(0).expect("in-memory storage cannot fail");
     let content = read_content(&snapshot).map_err(|failure| failure.text().into_owned())?;
@@ -320,7 +321,7 @@ fn read_counter(databases: &Databases<SimEnv>, counter: u8) -> u64 {
     String::from_utf8_lossy(out.bytes()).trim_matches([':', '\r', '\n']).parse().expect("a counter is a number")
 }
 
-/// Checks that a restored backup has the library and the user that were acknowledged before it `began`.
+/// Checks that a restored backup contains the function library and ACL user acknowledged before it `began`.
 fn check_metadata(shared: &Shared, databases: &Databases<SimEnv>, users: &[u8], began: Time) -> Result<(), String> {
     if shared.was_upgrading(began) {
         return Ok(());

@@ -6,7 +6,7 @@
 //!   allows. The simulated disk gives the sizes. **Tripped by** `space_waits_for_idle`.
 //! - With data in memory, it counts at most twice the live data. With data on disk, it stays within `maxmemory`. These
 //!   figures are the server's own. **Tripped by** `server_budget_ignored`.
-//! - Its append-only file has no part that a later one has replaced, unless the manifest still names it.
+//! - Its append-only file has no superseded parts, except those that the manifest still references.
 
 use super::case::{MASTER, Removal};
 use super::client::{Client, command, count_field};
@@ -21,7 +21,7 @@ use crate::runtime::exemptions::{DISK, Nodes, applies, since};
 use aidb::env::Env;
 use std::time::Duration;
 
-/// The pause between two writes to a server that is never idle.
+/// The interval between the background writes that keep the server from going idle.
 const PULSE: Duration = Duration::from_millis(50);
 /// The minimum memory budget for an on-disk server, and the flag that sets it.
 pub(super) const BUDGET_FLAG: &str = "maxmemory 4mb";
@@ -31,9 +31,9 @@ const GARBAGE_MEMTABLES: u64 = 4;
 const GARBAGE_BYTES_MIN: u64 = 1 << 20;
 /// Additional garbage that memtable deletes may cover before they justify a flush.
 const UNFLUSHED_BYTES: u64 = 1 << 20;
-/// Covers indexes, filters and empty structures.
+/// Allowance for indexes, filters and empty structures.
 const SLACK_BYTES: u64 = 256 << 10;
-/// The size of a memtable if no flag sets it.
+/// The default memtable size.
 const MEMTABLE_BYTES: u64 = 64 << 20;
 /// Time limits for the caches to shrink to their budget and for disk space to be reclaimed.
 const MEMORY_SECONDS_MAX: u32 = 5;
@@ -46,8 +46,8 @@ fn log_part(name: &str) -> Option<(&str, u64)> {
     Some((kind, pieces.next()?.parse().ok()?))
 }
 
-/// Checks that earlier increments are synced when the log starts a new one, because a power loss would otherwise leave
-/// a hole.
+/// Checks that older incremental AOFs are synced before a new one is started, because a power loss would otherwise
+/// leave a hole.
 pub(super) fn check_previous_increments(node: u8) -> CheckResult {
     if !applies("an increment is synced before the next one", DISK, Nodes::One(node), since(0)) {
         return Ok(());
@@ -106,7 +106,7 @@ impl Client {
             self.route_one(master, command(request));
         }
 
-        // A later restart would flush and compact, and so hide space that a running server keeps.
+        // Check now, because a restart would flush and compact, hiding space that a running server fails to reclaim.
         for node in self.shared.members() {
             self.await_bound("space comes back", SPACE_SECONDS_MAX, |client| client.check_table_bytes(node));
         }
@@ -128,7 +128,7 @@ impl Client {
         }
     }
 
-    /// Reads all `keys`, and checks that the caches keep to the budget.
+    /// Reads all `keys` and checks that the caches stay within the memory budget.
     fn fill_caches(&mut self, node: u8, keys: &[String]) {
         for key in keys {
             self.route_one(node, command(format!("GET {key}")));
@@ -136,7 +136,7 @@ impl Client {
         self.await_bound("caches keep to the budget", MEMORY_SECONDS_MAX, |client| client.check_memory(node));
     }
 
-    /// Fails while a node takes more space or memory than its live data explains.
+    /// Fails if the node uses more disk space or memory than its live data justifies.
     pub(super) fn check_bounds(&mut self, node: u8) -> CheckResult {
         self.check_table_bytes(node)?;
         self.check_log_parts(node)?;
@@ -175,7 +175,8 @@ impl Client {
             let name = path.rsplit('/').next().unwrap_or_default();
             let Some((kind, number)) = log_part(name) else { continue };
 
-            // A part beyond the manifest is from an interrupted rewrite, and the next one takes its place.
+            // A part newer than those in the manifest is left over from an interrupted rewrite, and the next rewrite
+            // replaces it.
             let is_former =
                 named.iter().filter_map(|name| log_part(name)).any(|part| part.0 == kind && part.1 > number);
             if is_former && !named.contains(&name) {

@@ -28,7 +28,7 @@ use std::task::{Context, Poll, Waker};
 const NODE_PORT: u16 = PORT + 20_000;
 /// Maximum number of redirects per request.
 const REDIRECTS_MAX: usize = 5;
-/// The codes of errors that say that a command was not executed.
+/// Error codes that guarantee the command was not executed.
 const REFUSALS: [&str; 11] = [
     "OOM",
     "BUSY",
@@ -50,7 +50,7 @@ const INLINE_BYTES_MAX: usize = 4000;
 /// Message prefix for a request that failed to connect.
 pub(super) const NO_CONNECTION: &str = "no connection";
 
-/// The words of one command. Each character stands for one byte.
+/// A command's arguments. Each character represents one byte.
 pub(super) type Command = Vec<String>;
 
 /// Splits a line on spaces.
@@ -76,7 +76,7 @@ pub(super) fn encode(commands: &[Command]) -> Vec<u8> {
     out.bytes().to_vec()
 }
 
-/// Encodes an inline command, unless it needs quoting or is too long.
+/// Encodes a command inline, falling back to RESP if it needs quoting or is too long.
 fn encode_inline(words: &Command) -> Vec<u8> {
     let is_plain =
         |word: &String| !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"'".contains(&byte));
@@ -87,21 +87,21 @@ fn encode_inline(words: &Command) -> Vec<u8> {
     encode(std::slice::from_ref(words))
 }
 
-/// Puts commands between `MULTI` and `EXEC`.
+/// Wraps commands in `MULTI` and `EXEC`.
 pub(super) fn transaction(commands: impl IntoIterator<Item = Command>) -> Vec<Command> {
     [command("MULTI")].into_iter().chain(commands).chain([command("EXEC")]).collect()
 }
 
-/// The client's knowledge of a request's effect.
+/// What the client knows about a request's effect.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Outcome {
-    /// It was executed.
+    /// The request was executed.
     Done(Reply),
-    /// It had no effect, and never will.
+    /// The request was rejected and will never take effect.
     Refused(String),
-    /// It failed with another error, and may have had an effect.
+    /// The request failed with some other error and may have taken effect.
     Failed(String),
-    /// It has no reply, and may take effect at any time.
+    /// The outcome is unknown, and the request may still take effect at any time.
     Open,
 }
 
@@ -112,7 +112,7 @@ impl Outcome {
         }
 
         match reply.elements().iter().find_map(failure_in) {
-            // Other commands of its transaction or script may have been executed.
+            // Other commands in the transaction or script may have been executed.
             Some(text) if is_refusal(text) => Outcome::Open,
             Some(text) => Outcome::Failed(text.to_owned()),
             None => Outcome::Done(reply),
@@ -127,13 +127,13 @@ impl Outcome {
         if let Outcome::Done(reply) = self { Some(reply) } else { None }
     }
 
-    /// Returns the text of a reply that is a string.
+    /// Returns the reply as text, if it is a string.
     pub(super) fn text(self) -> Option<String> {
         Some(String::from_utf8_lossy(self.reply()?.bytes()?).into_owned())
     }
 }
 
-/// Returns the text of an error that is not the result of a command.
+/// Returns the reply's error message, unless the error is a normal command result.
 fn failure_in(reply: &Reply) -> Option<&str> {
     let is_result = |text: &str| {
         code(text) == "WRONGPASS" || is_failure(text, &Failure::NOT_INTEGER) || is_whole(text, refusals::NO_FUNCTION)
@@ -142,12 +142,12 @@ fn failure_in(reply: &Reply) -> Option<&str> {
 }
 
 fn is_refusal(text: &str) -> bool {
-    // Other errors with the code `MISCONF` leave the outcome open.
+    // Other `MISCONF` errors leave the outcome unknown.
     let awaits_rewrite = code(text) == "MISCONF" && cause_in(text, Template(LACKS_LOADED_DATA)).is_some();
     REFUSALS.contains(&code(text)) || is_failure(text, &Failure::UNSAVED) || awaits_rewrite
 }
 
-/// Blocks until `future` completes, or the client's clock shows `deadline_ns`.
+/// Blocks until `future` completes or the client's clock reaches `deadline_ns`.
 fn until<T>(deadline_ns: u64, future: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     let mut future = pin!(future);
     let mut timer = pin!(host::sleep_until(deadline_ns));
@@ -162,7 +162,7 @@ pub(super) fn deadline(ms: u32) -> u64 {
     host::now_ns() + u64::from(ms) * 1_000_000
 }
 
-/// One connection, with the bytes that are not parsed yet.
+/// A client connection and its input buffer.
 pub(super) struct Connection {
     stream: Stream,
     input: Vec<u8>,
@@ -183,7 +183,7 @@ impl Connection {
         if error.kind() == io::ErrorKind::TimedOut {
             return false;
         }
-        // A cluster node needs the others for its replies.
+        // A cluster node needs its peers in order to reply, so a fault on any node counts.
         let is_exempt = if shared.topology().is_cluster() {
             is_exempt(ABRUPT, Nodes::All, lately(self.opened_ns))
         } else {
@@ -209,7 +209,7 @@ impl Connection {
         self.stream.address().port()
     }
 
-    /// Reads until each request has its reply.
+    /// Reads until every request has been answered.
     pub(super) fn await_replies(&mut self, deadline_ns: u64) -> io::Result<()> {
         while self.has_pending_replies() {
             self.fill(deadline_ns)?;
@@ -222,7 +222,7 @@ impl Connection {
         !shared.with(|state| state.model.is_answered(self.port()))
     }
 
-    /// Sends bytes that the model does not see.
+    /// Sends raw bytes without telling the model.
     pub(super) fn write_bytes(&self, mut rest: &[u8], deadline_ns: u64) -> io::Result<()> {
         while !rest.is_empty() {
             let written = until(deadline_ns, poll_fn(|context| self.stream.poll_write(context, rest)))?;
@@ -231,7 +231,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Waits for more bytes, and returns all that are not parsed yet.
+    /// Waits for more data and returns all unparsed bytes.
     pub(super) fn fill(&mut self, deadline_ns: u64) -> io::Result<&[u8]> {
         let mut buffer = [0; 4096];
         let count = until(deadline_ns, poll_fn(|context| self.stream.poll_read(context, &mut buffer)));
@@ -266,7 +266,7 @@ impl Connection {
         }
     }
 
-    /// Sends commands, and appends their `replies` up to the first error.
+    /// Sends `commands` and appends to `replies`, stopping at the first I/O error.
     fn exchange(&mut self, commands: &[Command], deadline_ns: u64, replies: &mut Vec<Reply>) -> io::Result<()> {
         self.write(commands, deadline_ns)?;
         for _ in commands {
@@ -281,21 +281,21 @@ impl Connection {
     }
 }
 
-/// An application, or an operator.
+/// A simulated application or operator.
 pub(super) struct Client {
     pub(super) env: SimEnv,
     pub(super) shared: Shared,
-    /// Its number in the case.
+    /// The client's number in the test case.
     pub(super) number: u8,
-    /// How long it waits for the replies to its next requests.
+    /// The reply timeout for subsequent requests.
     pub(super) patience_ms: u32,
-    /// The node that got its last request.
+    /// The node that received the last request.
     pub(super) last_node: u8,
-    /// Whether its requests stay out of the trace.
+    /// Whether to omit this client's requests from the trace.
     pub(super) is_quiet: bool,
-    /// When it last saw all nodes healthy.
+    /// When this client last saw all nodes healthy.
     pub(super) healthy_at_ns: u64,
-    /// Nodes on which its `CONFIG SET` is still unanswered.
+    /// Nodes that have not yet answered this client's `CONFIG SET`.
     pub(super) open_tunings: BTreeSet<u8>,
     connections: BTreeMap<(u8, u16), Connection>,
 }
@@ -332,7 +332,7 @@ impl Client {
         }
     }
 
-    /// Sends commands together, and returns the outcome of each.
+    /// Pipelines `commands` and returns each one's outcome.
     pub(super) fn send(&mut self, to @ (node, _): (u8, u16), commands: &[Command]) -> Vec<Outcome> {
         let deadline_ns = deadline(self.patience_ms);
         let mut connection = match self.take_connection(to, deadline_ns) {
@@ -367,7 +367,7 @@ impl Client {
         outcomes
     }
 
-    /// Returns the kept connection to a port if that is idle, or else a new one.
+    /// Reuses the cached connection to `to` if it is idle, or opens a new one.
     fn take_connection(&mut self, to: (u8, u16), deadline_ns: u64) -> io::Result<Connection> {
         let kept = self.connections.remove(&to).filter(Connection::is_idle);
         match kept {
@@ -376,18 +376,18 @@ impl Client {
         }
     }
 
-    /// Sends one command to the node itself.
+    /// Sends one command directly to `node`, bypassing forwarding.
     pub(super) fn ask_node(&mut self, node: u8, line: impl AsRef<str>) -> Outcome {
         self.send(self.own_port(node), &[command(line)]).remove(0)
     }
 
-    /// Sends commands on keys of one slot, and follows redirects. A replica's refusal leads to the next node.
+    /// Sends commands whose keys share a slot, following redirects. If a replica rejects them, tries the next node.
     pub(super) fn route(&mut self, mut node: u8, commands: &[Command]) -> Vec<Outcome> {
         let mut outcomes = Vec::new();
         for _ in 0..REDIRECTS_MAX {
             outcomes = self.send((node, PORT), commands);
 
-            // Only a request without any effect may be repeated. In a transaction, `EXEC` decides that.
+            // Retry only if the request had no effect. For a transaction, only the `EXEC` outcome matters.
             let is_transaction = commands[0][0] == "MULTI";
             let deciding = if is_transaction { &outcomes[outcomes.len() - 1..] } else { &outcomes };
             if !deciding.iter().all(|outcome| matches!(outcome, Outcome::Refused(_))) {
@@ -400,17 +400,17 @@ impl Client {
         outcomes
     }
 
-    /// As [`route`](Self::route), for one command.
+    /// Like [`route`](Self::route), but for a single command.
     pub(super) fn route_one(&mut self, node: u8, command: Command) -> Outcome {
         self.route(node, &[command]).remove(0)
     }
 
-    /// As [`route`](Self::route), but reports a violation if a request fails without a disk fault.
+    /// Like [`route`](Self::route), but reports a violation if a request fails without a disk fault.
     pub(super) fn execute(&mut self, node: u8, commands: &[Command]) -> Vec<Outcome> {
         let asked_ns = now_ns();
         let outcomes = self.route(node, commands);
 
-        // With one group, a node passes requests on to the leader.
+        // In a single-group cluster, the request may have been forwarded to the leader.
         let server = if self.shared.topology().has_one_group() { Nodes::All } else { Nodes::One(self.last_node) };
         let must_succeed = applies("a plain request does not fail", DISK, server, since(asked_ns));
         for (words, outcome) in commands.iter().zip(&outcomes) {
@@ -422,12 +422,12 @@ impl Client {
         outcomes
     }
 
-    /// As [`execute`](Self::execute); returns the outcome of the last command.
+    /// Like [`execute`](Self::execute), but returns only the last command's outcome.
     pub(super) fn ask(&mut self, node: u8, commands: &[Command]) -> Outcome {
         self.execute(node, commands).pop().expect("a request has a command")
     }
 
-    /// Returns the node to ask after a refusal.
+    /// Returns the node to retry on after a rejection, if any.
     fn redirect(&self, from: u8, outcome: &Outcome) -> Option<u8> {
         let Outcome::Refused(text) = outcome else { return None };
         if code(text) == "READONLY" {
@@ -442,12 +442,12 @@ impl Client {
     }
 }
 
-/// Returns a field of `INFO` or `CLUSTER INFO`; an empty string if there is none.
+/// Returns an `INFO` or `CLUSTER INFO` field, or an empty string if it is missing.
 pub(super) fn field<'i>(info: &'i str, name: &str) -> &'i str {
     info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or_default()
 }
 
-/// Returns a field of `INFO` or `CLUSTER INFO` that counts something; 0 if there is none.
+/// Returns a numeric `INFO` or `CLUSTER INFO` field, or 0 if it is missing.
 pub(super) fn count_field(info: &str, name: &str) -> u64 {
     field(info, name).parse().unwrap_or(0)
 }

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::time::Duration;
 
-/// The kinds of rounds.
+/// The kinds of round that a conversation can contain.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Topic {
     Pipeline,
@@ -54,17 +54,17 @@ const UPKEEP: [&str; 9] = [
     "client pause 40 all",
     "client unpause",
 ];
-/// The rules under which a user can log in with the password `one`, and those under which it cannot.
+/// ACL rules that accept the password `one`, followed by rules that reject it.
 const OPEN_LOGINS: [&str; 5] =
     ["on >one", "on nopass >one", "on >two >one <two", "on >two resetpass >one", "on nopass"];
 const CLOSED_LOGINS: [&str; 2] = ["on >two", "off >one"];
 
-/// The rounds of a client that caches keys.
+/// The kinds of round used for client-side caching.
 #[derive(Clone, Copy)]
 enum CacheRound {
     /// Restarts tracking with different options.
     Retrack,
-    /// It reads after `CLIENT CACHING`.
+    /// Sends `CLIENT CACHING` followed by a read.
     FlippedRead,
     Read,
 }
@@ -82,7 +82,7 @@ enum SubscriptionKind {
 const SUBSCRIPTIONS: [(SubscriptionKind, u64); 3] =
     [(SubscriptionKind::ShardChannel, 1), (SubscriptionKind::Pattern, 2), (SubscriptionKind::Channel, 3)];
 
-/// The requests of several clients that block on one key.
+/// A scenario in which several clients block on the same key.
 struct Crowd {
     prepare: String,
     /// Each client sends one of these.
@@ -90,7 +90,7 @@ struct Crowd {
     fill: String,
 }
 
-/// Returns a crowd for each type that clients can block on. The names of the keys begin with `stem`.
+/// Returns a scenario for each data type that supports blocking. Key names start with `prefix`.
 fn crowds(stem: &str) -> [Crowd; 3] {
     let list = format!("{stem}l");
     let zset = format!("{stem}z");
@@ -188,12 +188,12 @@ impl Talker<'_> {
         self.rounds.push(Round { connection, requests, waits: self.generator.random.one_in(3), pause_ms });
     }
 
-    /// Randomly returns true if the conversation includes the topic.
+    /// Returns `true` with probability `1 / one_in` if the conversation includes `topic`.
     fn adds(&mut self, topic: Topic, one_in: u64) -> bool {
         self.topics.contains(&topic) && self.generator.random.one_in(one_in)
     }
 
-    /// Adds the first requests of a connection, if the topics need any.
+    /// Adds any connection setup requests that the topics require.
     fn greet(&mut self, connection: u8) {
         let caches = self.topics.contains(&Topic::Cache);
         let subscribes = self.topics.contains(&Topic::Messages);
@@ -217,7 +217,7 @@ impl Talker<'_> {
         }
     }
 
-    /// Adds a round, or several that belong together.
+    /// Adds one round, or a group of related rounds.
     fn round(&mut self) {
         let connection = self.generator.random.below(CONNECTIONS) as u8;
         let topic = self.generator.random.pick(self.topics);
@@ -297,7 +297,7 @@ impl Talker<'_> {
         self.rounds.push(Round { connection, requests, waits: false, pause_ms: 2 });
     }
 
-    /// Lets all other connections block on one key, which the first one then fills.
+    /// Blocks all other connections on one key, then fills that key from connection 0.
     fn crowd(&mut self) {
         let crowds = crowds(&format!("{}crowd{}", self.generator.tag, self.id % 3));
         let Crowd { prepare, blocking, fill } = self.generator.random.pick(&crowds.each_ref());
@@ -356,7 +356,7 @@ impl Talker<'_> {
         format!("{kind} {key};{}", calls.join(";"))
     }
 
-    /// Watches a key, which may expire soon. At times it also watches another key, or the same one in another database.
+    /// Watches a key that may expire soon. Sometimes also watches a second key, or the same key in another database.
     fn watch(&mut self, connection: u8) {
         let key = self.generator.key("generic");
         let mut requests = Vec::new();
@@ -372,22 +372,22 @@ impl Talker<'_> {
         }
         self.push(connection, requests);
 
-        // A rival watches the same key, and gives up before it writes.
+        // Another connection watches the same key, unwatches it, and then writes to it.
         if self.generator.random.one_in(4) {
             let rival = vec![format!("watch {key}"), "unwatch".to_owned(), format!("pexpire {key} 900000")];
             self.push((connection + 1) % CONNECTIONS as u8, rival);
         }
     }
 
-    /// Adds a transaction. Another connection may write, or change the user, before its end.
+    /// Adds a transaction. Another connection may write or modify the user while it is being queued.
     fn transaction(&mut self, connection: u8) {
         let mut requests = vec!["multi".to_owned()];
         requests.extend(self.requests(true));
-        // A listing has to show the earlier writes of its own transaction, and no others.
+        // `KEYS` must see the transaction's earlier writes, but not its later ones.
         if self.generator.random.one_in(4) {
             requests.push("keys *".to_owned());
         }
-        // A script may make the transaction start again, after it has changed the session.
+        // A script may force the transaction to restart after `SELECT` has already changed the session.
         if let Some(select) = self.selection(4) {
             requests.extend([select, self.script()]);
         }
@@ -414,7 +414,7 @@ impl Talker<'_> {
         format!("client tracking on{options}")
     }
 
-    /// Generates a request that starts one or two subscriptions if `begins` is set, and otherwise ends them.
+    /// Generates a request that subscribes to, or unsubscribes from, one or two channels or patterns.
     fn subscription(&mut self, begins: bool) -> String {
         let random = &mut self.generator.random;
         let count = random.pick(&[1, 1, 2]);
@@ -469,9 +469,9 @@ impl Talker<'_> {
     }
 }
 
-/// Expands the notations of [`Round::requests`].
+/// Expands the shorthand described in [`Round::requests`].
 fn expand(request: &str) -> Command {
-    // A script splits its calls at spaces, so it cannot take binary words.
+    // The script splits its calls on spaces, so it cannot accept binary arguments.
     let takes_payloads = !request.starts_with("LUA");
     let words_of = |line: &str| -> Command {
         line.split_ascii_whitespace().map(|word| expand_word(word, takes_payloads)).collect()
@@ -510,17 +510,17 @@ fn expand_word(word: &str, takes_payloads: bool) -> String {
 }
 
 impl Client {
-    /// Sends the rounds of a conversation. A connection that has failed takes no further request.
+    /// Runs a conversation. Once a connection fails, its remaining rounds are skipped.
     pub(super) fn talk(&mut self, node: u8, Talk { key, rounds }: &Talk) {
         self.last_node = node;
         if let Some(key) = key {
-            // The redirects of this write lead to the node for the key.
+            // Find the node that owns the key by following this write's redirects.
             self.route(node, &[command(format!("DEL {key}"))]);
         }
         let node = self.last_node;
         let patience_ms = self.patience_ms + EXTRA_TIMEOUT_MS;
 
-        // All connections reach the same process, which has the conversation's user.
+        // All connections must reach the same process, because the conversation's user is created there.
         let process = (node, self.shared.starts(node));
         let mut connections = BTreeMap::new();
         for round in rounds {
@@ -542,11 +542,11 @@ impl Client {
 
         let until = deadline(patience_ms);
         for connection in connections.values_mut().flatten() {
-            // Ignore the result: the last request and its wait handle a failure.
+            // Ignore the result: the final `PING` below handles any failure.
             let _ = connection.await_replies(until);
         }
 
-        // The reply to a last request comes after all messages that are owed.
+        // Send a final `PING`, whose reply must follow all pending push messages.
         for slot in connections.values_mut() {
             if let Some(connection) = slot
                 && connection.write(&[command("ping")], until).is_err()
@@ -559,7 +559,7 @@ impl Client {
         }
     }
 
-    /// Sends a round, once its connection has all earlier replies. Returns the connection, unless that has failed.
+    /// Waits for the connection's outstanding replies, then sends a round. Returns `None` if the connection fails.
     fn send_round(&self, connection: Connection, process: (u8, u64), round: &Round, until: u64) -> Option<Connection> {
         let connection = self.await_or_keep(connection, process, until)?;
         if round.pause_ms > 0 {
@@ -574,8 +574,8 @@ impl Client {
         if round.waits { self.await_or_keep(connection, process, until) } else { Some(connection) }
     }
 
-    /// Waits for the replies of a `process`. If they are late, half of the clients keep the connection for the end of
-    /// the run.
+    /// Waits for outstanding replies from `process`. On timeout, half of the clients save the connection so that it can
+    /// be checked at the end of the run.
     fn await_or_keep(&self, mut connection: Connection, process: (u8, u64), until: u64) -> Option<Connection> {
         let Err(error) = connection.await_replies(until) else { return Some(connection) };
         if error.kind() == ErrorKind::TimedOut && self.number.is_multiple_of(2) {

@@ -15,7 +15,7 @@ const SPARED: [(&str, &str); 2] = [
     ("/data/backup-last", "it has no checksum, and corrupting it blocks backups until an operator deletes it"),
     ("/data/backup-origin", "it has no checksum, and corrupting it blocks backups until an operator deletes it"),
 ];
-/// The bytes of the checksum at the end of an RDB file. They are 0 under `rdbchecksum no`.
+/// The length of an RDB file's trailing checksum, which is all zeros under `rdbchecksum no`.
 const RDB_CHECKSUM_BYTES: usize = 8;
 
 /// A standalone server's file, before and after corruption.
@@ -25,7 +25,7 @@ pub(super) struct DamagedFile {
     damaged: Vec<u8>,
 }
 
-/// The source from which a node can replace lost data.
+/// Where a node can recover lost data from.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Source {
     Peers,
@@ -49,7 +49,7 @@ fn fit(file: &FileContent, source: Source, harm: Harm, thousandths: u16) -> Opti
         return None;
     }
     if path.ends_with(".sst") || path.ends_with(".val") {
-        // The only copy of some keys would be gone.
+        // Without a repair source, this would destroy the only copy of some keys.
         return (source != Source::None).then_some((harm, thousandths));
     }
 
@@ -80,7 +80,8 @@ pub(super) fn restore_intact_file(shared: &Shared, node: u8) {
     if present == damaged {
         disk.mend(&path, &sound);
     } else if damaged == sound {
-        // The bytes were only unreadable. A power loss may have taken the last ones since.
+        // The bytes were unreadable but not modified. Keep the current contents, because a power loss may have
+        // truncated the file since.
         disk.mend(&path, &present);
     }
 }

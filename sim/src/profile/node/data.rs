@@ -17,7 +17,7 @@ use std::time::Duration;
 
 /// The number of counters.
 pub(super) const COUNTERS: u8 = 6;
-/// The number of keys that hold ballast.
+/// The number of keys used for filler data.
 const BALLAST_KEYS: u32 = 8;
 
 pub(super) fn counter_key(counter: u8) -> String {
@@ -30,13 +30,13 @@ pub(super) fn noise(salt: u32, bytes: u32) -> String {
     random.map(|byte| char::from(b'(' + byte % 87)).collect()
 }
 
-/// Returns whether a request changes how many replies its connection gets.
+/// Returns whether a request breaks the one-reply-per-request rule on its connection.
 fn has_other_replies(request: &str) -> bool {
     let request = request.to_lowercase();
     ["monitor", "client reply", "client tracking on"].iter().any(|name| request.starts_with(name))
 }
 
-/// Reads a number from a reply.
+/// Parses a reply as a number.
 pub(super) fn number(reply: &Reply) -> Option<u32> {
     match reply {
         Reply::Integer(number) => u32::try_from(*number).ok(),
@@ -45,7 +45,7 @@ pub(super) fn number(reply: &Reply) -> Option<u32> {
 }
 
 impl Client {
-    /// Sends commands on one key.
+    /// Sends commands that all operate on the same key.
     pub(super) fn calls(&mut self, node: u8, key: u8, calls: &[Call], form: Form) {
         let name = format!("key{key}");
         let commands = calls.iter().map(|call| call.words(&name));
@@ -108,8 +108,8 @@ impl Client {
         self.ask(node, &[command(format!("set lease{step} 1 PX {ttl_ms}"))]);
     }
 
-    /// Checks that whole scans return each key, and each member of the largest collection, that stays unchanged
-    /// meanwhile.
+    /// Checks that full scans return every key, and every member of the largest collection, that stays unchanged during
+    /// the scan.
     pub(super) fn check_scans(&mut self, node: u8) {
         let before = self.shared.with(|state| state.model.lasting_keys(node));
         let mut missed = self.scan(node, "SCAN", 1 + before.len() / 16, before.keys().cloned().collect());
@@ -124,7 +124,7 @@ impl Client {
             }
         }
 
-        // A node that has just lost a group drops its content a moment later.
+        // A node that has just lost leadership drops the group's contents after a short delay.
         self.env.sleep(if missed.is_empty() { Duration::ZERO } else { POLL_INTERVAL });
         let after = self.shared.with(|state| state.model.lasting_keys(node));
         for key in &missed {
@@ -135,7 +135,7 @@ impl Client {
         }
     }
 
-    /// Returns the `expected` names that a scan misses; none if it fails.
+    /// Runs a full scan and returns the `expected` names that it missed, or an empty set if a request fails.
     fn scan(&mut self, node: u8, head: &str, count: usize, mut expected: BTreeSet<Vec<u8>>) -> BTreeSet<Vec<u8>> {
         let mut cursor = "0".to_owned();
         loop {
@@ -153,7 +153,7 @@ impl Client {
         }
     }
 
-    /// Listens to keyspace events.
+    /// Subscribes to keyspace events for `ms` milliseconds.
     pub(super) fn listen(&mut self, node: u8, ms: u32) {
         let until = deadline(ms);
         let Ok(mut connection) = Connection::open((node, PORT), until) else { return };
@@ -167,7 +167,7 @@ impl Client {
         self.ask(node, &[vec!["SET".to_owned(), key, noise(step, bytes)]]);
     }
 
-    /// Sends requests whose replies may have any content, and checks that each gets one whole reply.
+    /// Sends requests and checks only that each one gets exactly one complete reply.
     pub(super) fn send_unchecked(&mut self, node: u8, requests: &[String]) {
         const LAST: &str = "the-last-request";
         let until = deadline(self.patience_ms);

@@ -22,14 +22,14 @@ pub(super) const SECOND: Duration = Duration::from_secs(1);
 const TABLE: &str = "/data/*.sst";
 /// A third consecutive repair would back off for longer than the recovery timeout.
 const FAULTS_MAX: usize = 2;
-/// With these settings little data reaches tables, and a scrub soon reads them.
+/// Settings that flush even a small data set to tables and scrub them frequently.
 pub(super) const SMALL_ENGINE: [&str; 3] = ["scrub-every 2s", "memtable-bytes 65536", "block-cache-bytes 65536"];
-/// Two values of this size fill such a memtable.
+/// Two values of this size fill a [`SMALL_ENGINE`] memtable.
 pub(super) const BALLAST_BYTES: u32 = 40_000;
 /// Timeout for a client that keeps writing while a disk is slow.
 pub(super) const SHORT_TIMEOUT_MS: u32 = 500;
 
-/// How long a server may go on acknowledging writes after one that it cannot sync.
+/// How long a server may keep acknowledging writes while an earlier write cannot be synced.
 const UNSYNCED_NS_MAX: u64 = 3_000_000_000;
 
 const HARMS: [Harm; 4] = [Harm::Flip, Harm::Flip, Harm::Cut, Harm::BadSector];
@@ -44,7 +44,7 @@ enum FaultKind {
     Replaced,
 }
 
-/// The weights at a single server, at a master with replicas, and in a cluster.
+/// Fault weights for a single server, a master with replicas, and a cluster.
 const FAULTS: [(FaultKind, [u64; 3]); 5] = [
     (FaultKind::Table, [0, 4, 5]),
     (FaultKind::File, [2, 3, 4]),
@@ -107,7 +107,7 @@ impl Client {
     /// Waits until all nodes are healthy, then injects a disk fault.
     pub(super) fn inject_disk_fault(&mut self, (step, node): (StepId, u8), fault: &DiskFault) {
         if !matches!(fault, DiskFault::Slow | DiskFault::Hang) {
-            // Tables fill, and logs are truncated.
+            // Write enough data to create tables and truncate the logs.
             for more in 0..4 {
                 self.ballast((step + more, self.shared.pick(MASTER)), BALLAST_BYTES);
             }
@@ -140,14 +140,14 @@ impl Client {
     fn corrupt_table(&self, node: u8, harm: Harm, thousandths: u16) {
         if self.shared.topology().is_cluster() {
             self.env.harm(node, TABLE, harm, thousandths);
-        } else if self.shared.node(node, |of| of.master.is_some()) {
+        } else if self.shared.node(node, |node_state| node_state.master.is_some()) {
             // The model allows only cluster nodes to start without their tables, so corrupt only the middle of a
             // replica's table.
             self.env.harm(node, TABLE, Harm::Flip, 200 + thousandths / 2);
         }
     }
 
-    /// Fails while a node has a corrupted table.
+    /// Fails if the node still has a corrupted table.
     pub(super) fn check_tables(&self, node: u8) -> Result<(), String> {
         match self.env.harmed_files(node).into_iter().find(|path| path.ends_with(".sst")) {
             Some(path) => Err(format!("a corrupted table was not replaced; {path} on node {node}")),
@@ -155,8 +155,8 @@ impl Client {
         }
     }
 
-    /// Writes one key after the other for `ms`, so that all groups get some. Returns the time of the last
-    /// acknowledgement.
+    /// Writes to several keys round-robin for `ms` milliseconds, so that every group receives writes. Returns the time
+    /// of the last acknowledgement.
     pub(super) fn write_for(&mut self, node: u8, ms: u32) -> Option<u64> {
         let until_ns = ns_after(ms);
         let patience_ms = std::mem::replace(&mut self.patience_ms, SHORT_TIMEOUT_MS);
@@ -217,7 +217,8 @@ impl Client {
         self.env.sleep(3 * SECOND);
     }
 
-    /// Checks that a node with a new and slow disk is ready only when the cluster can do without the `next` one.
+    /// Checks that a node with a slow replacement disk reports ready only once the cluster can survive losing node
+    /// `next`.
     fn replace_then_stop(&mut self, node: u8, next: u8) {
         self.wipe(node, false);
         let until_ns = ns_after(30_000);

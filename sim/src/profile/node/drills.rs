@@ -33,7 +33,7 @@ const ROUND_TRIPS: &str = "local value = {1, 'a', {2, 3}, {name = -4.5}} \
 const LEAVES: &str = "1a3-4.5";
 
 impl Client {
-    /// Runs the drills of this seed at one node.
+    /// Runs this seed's drills on a random node.
     pub(super) fn drill(&mut self) {
         let mut random = Salted::new(roll(world().seed(), "drill", 0));
         let node = random.pick(&self.shared.members());
@@ -54,7 +54,7 @@ impl Client {
         }
     }
 
-    /// Checks that `BGREWRITEAOF` leads to a rewrite, if the node has an append-only file.
+    /// Checks that `BGREWRITEAOF` triggers a rewrite, if the node has an AOF.
     fn rewrite_log(&mut self, node: u8) {
         let before = self.ask_node(node, "INFO persistence").text().unwrap_or_default();
         if setting(&self.shared, node, "engine") != "memory" || field(&before, "aof_enabled") != "1" {
@@ -71,7 +71,7 @@ impl Client {
         });
     }
 
-    /// Sets a setting to the value that the node shows.
+    /// Checks that `CONFIG SET` accepts the value that `CONFIG GET` reports.
     fn set_again(&mut self, node: u8, name: &str) -> Result<(), String> {
         let shown = self.ask_node(node, format!("CONFIG GET {name}")).reply().unwrap_or(Reply::Null);
         let Some(value) = shown.elements().get(1).and_then(Reply::bytes) else {

@@ -25,13 +25,13 @@ const SERVICE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// One in this many steps does not wait for the servers to be ready.
 const HASTY_STEP_ONE_IN: u32 = 4;
 
-/// Keeps the clients in step with the operators, so that requests are in flight when an operator acts, and after it.
+/// Synchronizes clients with operators, so that requests are in flight during and after each operator action.
 #[derive(Default)]
 struct Pace {
-    /// The operator steps that have begun.
+    /// The operator steps that have started.
     begun: Mutex<SimEnv, BTreeSet<StepId>>,
     changed: Condvar<SimEnv>,
-    /// For each step of a client, the last step of an operator before it in the list.
+    /// Maps each client step to the closest preceding operator step.
     gates: BTreeMap<StepId, StepId>,
 }
 
@@ -96,7 +96,7 @@ pub(in crate::profile) fn run(config: &WorldConfig, workload: &Workload) -> (Run
     (Run { outcome, counts: shared.with(|state| state.model.counts()), unavailable: false }, rules)
 }
 
-/// Runs outside the nodes, from the first start to the last end.
+/// The driver process, which runs outside the nodes for the whole run.
 fn outside(env: &SimEnv, shared: &Shared) {
     let workload = shared.workload();
     world().machines.borrow_mut().are_apart = workload.has_names;
@@ -142,7 +142,7 @@ fn outside(env: &SimEnv, shared: &Shared) {
     env.crash_nodes(None, None);
 }
 
-/// Runs the steps of each client on a thread of its own, and waits for all of them.
+/// Runs each client's steps on a dedicated thread and waits for all of them to finish.
 fn run_clients(env: &SimEnv, shared: &Shared, pace: &Rc<Pace>, clients: &[Vec<(StepId, Op)>]) {
     let mut threads = Vec::new();
     for (number, steps) in (0..).zip(clients) {
@@ -177,10 +177,11 @@ fn step(client: &mut Client, pace: &Pace, id: StepId, op: &Op) {
     act(client, (id, node), &op.action);
 }
 
-/// Waits a while until some node accepts writes. Otherwise a client would spend all its steps on refused connections.
+/// Waits briefly for some node to accept writes, so that the client does not waste all its steps on refused
+/// connections.
 fn await_service(client: &Client) {
     let is_served = |state: &mut State| {
-        let masters = state.nodes_where(|of| of.master.is_none());
+        let masters = state.nodes_where(|node_state| node_state.master.is_none());
         masters.iter().any(|node| state.model.serves(*node, 0))
     };
     for _ in 0..SERVICE_POLLS_MAX {
@@ -191,7 +192,7 @@ fn await_service(client: &Client) {
     }
 }
 
-/// Carries out an action. Until the faults end any of them may fail, so their results are ignored.
+/// Performs an action. Results are ignored because any action may fail while faults are active.
 fn act(client: &mut Client, at @ (_, node): (StepId, u8), action: &Action) {
     match action {
         Action::Calls(key, calls, form) => client.calls(node, *key, calls, *form),

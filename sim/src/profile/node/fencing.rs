@@ -15,12 +15,13 @@ use aidb::command::db::{Class, ObservedCommit};
 use aidb::env::Env;
 use std::time::Duration;
 
-/// The time in which a request reaches its server.
+/// How long to wait for a request to reach the server.
 const ARRIVAL: Duration = Duration::from_millis(30);
 /// Pipeline length, chosen to exceed one server batch.
 const PIPELINED: usize = 100;
 
-/// Generates the step. Client IDs overlap between cluster nodes, so a different leader would kill the wrong client.
+/// Generates a fencing step. Clusters never filter by ID, because client IDs overlap between nodes and a new leader
+/// would kill the wrong client.
 pub(super) fn generate(random: &mut Salted, is_cluster: bool) -> Action {
     let obstacle =
         random.pick(&[Obstacle::Locks, Obstacle::Locks, Obstacle::Pause, Obstacle::EmptyList, Obstacle::Pipeline]);
@@ -30,14 +31,14 @@ pub(super) fn generate(random: &mut Salted, is_cluster: bool) -> Action {
 
 /// Checks a batch submitted to the store on `node`.
 pub(super) fn check_commit(shared: &Shared, node: u8, commit: &ObservedCommit<'_>) -> CheckResult {
-    // A start replays the append-only file at the time 0, with the writes from before the kill.
+    // At startup, the server replays the AOF at time 0, including writes made before the kill.
     let is_replayed = commit.now_ms == 0;
     if commit.is_relayed || is_replayed || !commit.has_changes {
         return Ok(());
     }
 
     for change in commit.plan.changes().filter(|change| change.modifies && change.class != Class::Evicted) {
-        if shared.node(node, |of| of.fenced_keys.iter().any(|key| key.as_bytes() == change.key)) {
+        if shared.node(node, |node_state| node_state.fenced_keys.iter().any(|key| key.as_bytes() == change.key)) {
             return Err(("wrong-rights", format!("a killed client committed a write; {}", change.key.escape_ascii())));
         }
     }
@@ -50,7 +51,7 @@ fn send(connection: &Connection, requests: &[&str], until: u64) -> Option<()> {
     connection.write_bytes(&encode(&commands), until).ok()
 }
 
-/// Names a connection, and returns its value for a `filter` of `CLIENT KILL`.
+/// Sets the connection's name and returns the value that selects it with the given `CLIENT KILL` filter.
 fn identify(connection: &mut Connection, name: &str, filter: &str, until: u64) -> Option<String> {
     send(connection, &[&format!("CLIENT SETNAME {name}"), "CLIENT INFO"], until)?;
     connection.read(until).ok()?;
@@ -62,9 +63,9 @@ fn identify(connection: &mut Connection, name: &str, filter: &str, until: u64) -
 }
 
 impl Client {
-    /// Kills a client by a `filter`, while its write waits at an `obstacle`. Returns `None` if a connection fails.
+    /// Kills a client using `filter` while `obstacle` delays its write. Returns `None` if a connection fails.
     pub(super) fn fence(&mut self, (step, node): (StepId, u8), obstacle: Obstacle, filter: &str) -> Option<()> {
-        // Only the victim writes `key`. Its write is delayed through `gate`.
+        // Only the victim writes to `key`. The `gate` key is used to delay that write.
         let key = format!("{{fence}}victim{step}");
         let gate = format!("{{fence}}gate{step}");
         self.route_one(node, command(format!("DEL {gate}"))).reply()?;
@@ -99,10 +100,10 @@ impl Client {
         self.shared.with(|state| state.model.note_kill(victim.port()));
         send(&killer, &[&format!("CLIENT KILL {filter} {value}")], until)?;
         if killer.read(until).ok()? == Reply::Integer(1) {
-            self.shared.node(node, |of| of.fenced_keys.push(key));
+            self.shared.node(node, |node_state| node_state.fenced_keys.push(key));
         }
 
-        // This write waits for the end of the obstacle, or else fills the list.
+        // Wait for the lock or pause to end, or push the element that would wake `BLMOVE`.
         self.route_one(node, command(format!("lpush {gate} 1")));
         Some(())
     }

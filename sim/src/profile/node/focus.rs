@@ -9,14 +9,14 @@ use super::kinds::RequestKind::{
     self, Ballast, Calls, Change, Count, Extend, Fence, Lease, Listen, Pop, Probe, Push, Talk, Tune,
 };
 
-/// The groups of slots in a cluster.
+/// How many slot groups a cluster has.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Groups {
     One,
     Several,
 }
 
-/// The weights of the groups without a focus.
+/// The default group count weights.
 pub(super) const ANY_GROUPS: &[(Groups, u64)] = &[(Groups::One, 1), (Groups::Several, 1)];
 const MOSTLY_ONE_GROUP: &[(Groups, u64)] = &[(Groups::One, 3), (Groups::Several, 1)];
 const ONE_GROUP: &[(Groups, u64)] = &[(Groups::One, 1)];
@@ -25,20 +25,20 @@ const SEVERAL_GROUPS: &[(Groups, u64)] = &[(Groups::Several, 1)];
 /// The choices that are fixed for a focused seed.
 pub(super) struct Focus {
     pub(super) groups: &'static [(Groups, u64)],
-    /// The numbers of initial nodes.
+    /// The possible initial node counts.
     pub(super) nodes: &'static [u8],
     /// Whether operators only stop nodes gracefully, so that no reply may be lost.
     pub(super) is_gentle: bool,
-    /// The weights of the requests, and of the operations.
+    /// The request and operation weights.
     pub(super) requests: &'static [(RequestKind, u64)],
     pub(super) operations: &'static [(OperationKind, u64)],
-    /// The node at which operators act, and in half of the runs the clients too.
+    /// The node that operators target. In half of the runs, clients target it too.
     pub(super) role: Option<u8>,
     /// Whether a fault may be injected concurrently with an operation.
     pub(super) overlaps: bool,
     /// Whether the only targeted fault kills the leader while it is sending a snapshot.
     pub(super) interrupts_copy: bool,
-    /// Whether the servers always have a target for backups.
+    /// Whether the servers always have a backup target.
     pub(super) has_backups: bool,
     /// Whether the data is on disk under `compatible-with`. Low limits make small values eligible for newer encodings.
     pub(super) allows_downgrade: bool,
@@ -68,7 +68,7 @@ const HANDOVERS: Focus = Focus {
     ..ANY
 };
 
-/// The same for nodes that only forward their clients.
+/// Like [`HANDOVERS`], but for nodes that only forward requests.
 const FORWARDERS: Focus =
     Focus { groups: ONE_GROUP, nodes: &[5], operations: &[(Stop, 1), (Forget, 2)], role: None, ..HANDOVERS };
 
@@ -88,16 +88,16 @@ const CUT_LEADERS: Focus = Focus {
 const METADATA: Focus =
     Focus { requests: &[(Change, 1), (Probe, 2), (Tune, 1)], operations: &[(Crash, 1), (Cut, 2)], ..ANY };
 
-/// Steps of the leader's clock while leases are held.
+/// Clock jumps on the leader while leases are held.
 const CLOCKS: Focus = Focus { requests: &[(Lease, 1)], operations: &[(StepClock, 1)], role: Some(MASTER), ..ANY };
 
-/// Lost directories, also in a cluster that has grown.
+/// Data directory loss, including after the cluster has grown.
 const LOST_DISKS: Focus = Focus { requests: &[(Calls, 1), (Ballast, 1)], operations: &[(Join, 1), (Wipe, 2)], ..ANY };
 
-/// Nodes that are forgotten while others fail.
+/// Node removals while other nodes fail.
 const DEPARTURES: Focus = Focus { nodes: &[4, 5], operations: &[(Forget, 1)], ..ANY };
 
-/// A move to new machines: some join, and old ones are stopped and forgotten.
+/// Migration to new machines: new nodes join, and old ones are stopped and removed.
 const MOVES: Focus =
     Focus { groups: MOSTLY_ONE_GROUP, operations: &[(Forget, 1)], role: Some(FOLLOWER), overlaps: false, ..ANY };
 
@@ -116,17 +116,17 @@ const RESYNCS: Focus = Focus {
     ..ANY
 };
 
-/// Snapshots and rewrites, which crashes and stops interrupt.
+/// Snapshots and AOF rewrites interrupted by crashes and shutdowns.
 const SAVES: Focus = Focus {
     requests: &[(Calls, 2), (Extend, 2), (Ballast, 1)],
     operations: &[(SavingOrder, 4), (Save, 1), (Stop, 1), (Crash, 2)],
     ..ANY
 };
 
-/// Backups of one server between its restarts.
+/// Single-server backups interleaved with restarts.
 const RESTARTS: Focus = Focus { operations: &[(Save, 2), (Stop, 2), (Crash, 1)], has_backups: true, ..SAVES };
 
-/// Clients that are killed while others wait.
+/// `CLIENT KILL` while other clients are blocked.
 const FENCES: Focus =
     Focus { is_gentle: true, requests: &[(Fence, 2), (Push, 1), (Pop, 1)], operations: &[(SavingOrder, 1)], ..ANY };
 

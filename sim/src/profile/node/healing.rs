@@ -17,34 +17,34 @@ use std::time::Duration;
 
 /// Time limit after the last fault, in milliseconds, for the nodes to be available, fully replicated and in agreement.
 pub(super) const RECOVERY_TIMEOUT_MS: u32 = 30_000;
-/// How long the checks wait for one reply.
+/// The reply timeout for the final checks.
 const TIMEOUT_MS: u32 = 3_000;
 /// How long a subscriber waits for its confirmation.
 const SUBSCRIBE_MS: u32 = 500;
-/// The attempts to reach a subscriber after the last fault.
+/// How many messages to publish before concluding that a subscriber is unreachable.
 const PUBLICATIONS: usize = 3;
 /// Words that appear in `aidb_cluster_status` while replicas are moving.
 const CHANGING: [&str; 6] = ["first time", "copying", "leaves", "spreading", "finishing", "is new"];
-/// The keys that get a last write. Steps use lower numbers.
+/// The keys used for the final writes. Workload steps use lower numbers.
 const LAST_KEYS: [u8; 6] = [250, 251, 252, 253, 254, 255];
 /// Maximum cluster clock error in gentle and in rough runs.
 const CLOCK_ERROR_MS_MAX: u64 = 1000;
 const ROUGH_CLOCK_ERROR_MS_MAX: u64 = 1_800_000;
 
-/// The metadata that a node acts on. Each value is the number of a step, or `None` before the first change.
+/// The metadata in effect on a node. Each value is the step that last changed it, or `None` if no step has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct MetadataState {
     library: Option<u32>,
-    /// Only cluster nodes share these two.
+    /// The user and setting are replicated only in a cluster.
     user: Option<u32>,
     setting: Option<u32>,
 }
 
 impl Client {
-    /// Asks all nodes whether they serve, are connected, and have their copies.
+    /// Checks that all nodes are serving, connected and fully replicated.
     ///
     /// # Errors
-    /// The text names a node that is unhealthy, and its state.
+    /// Reports an unhealthy node and its state.
     pub(super) fn health(&mut self) -> Result<(), String> {
         let changes =
             |state: &mut State| (state.removals, state.nodes.iter().map(|node_state| node_state.starts).sum::<u64>());
@@ -52,7 +52,7 @@ impl Client {
         let asked_ns = now_ns();
         let changes_before = self.shared.with(changes);
 
-        // Each node is asked, also after a failure: the operator learns its role from the answer.
+        // Query every node even after a failure, because the replies tell the operator each node's role.
         let was_quiet = std::mem::replace(&mut self.is_quiet, true);
         let mut first_failure = Ok(());
         for node in &members {
@@ -139,12 +139,12 @@ impl Client {
         }
     }
 
-    /// Repeats `attempt` until it succeeds; a violation if that takes longer than [`RECOVERY_TIMEOUT_MS`].
+    /// Retries `attempt` until it succeeds, and reports a violation after [`RECOVERY_TIMEOUT_MS`].
     pub(super) fn retry_until_ok<T>(&mut self, mut attempt: impl FnMut(&mut Client) -> Result<T, String>) -> T {
         self.retry_until_ok_as(|client| attempt(client).map_err(|why| ("no-progress", why)))
     }
 
-    /// As [`retry_until_ok`](Self::retry_until_ok), for an attempt that names the kind of its violation.
+    /// Like [`retry_until_ok`](Self::retry_until_ok), but `attempt` supplies the violation kind.
     fn retry_until_ok_as<T>(&mut self, mut attempt: impl FnMut(&mut Client) -> Result<T, (&'static str, String)>) -> T {
         let until_ns = ns_after(RECOVERY_TIMEOUT_MS);
         loop {
@@ -213,7 +213,7 @@ impl Client {
 
         let has_outage = !self.shared.nodes_where(|node_state| !node_state.is_running).is_empty();
         if has_outage && self.shared.topology().has_replicas() {
-            // The outage outlasts the master's short timeouts while it keeps writing.
+            // Extend the outage past the master's short timeouts, then write to the master again.
             self.env.sleep(Duration::from_secs(3));
             self.ask_node(self.shared.pick(MASTER), "INCR last");
         }
@@ -226,7 +226,7 @@ impl Client {
         });
         if !self.shared.topology().is_cluster() {
             for node in self.shared.members() {
-                // After a failed sync the storage accepts writes only when it is opened again.
+                // After a failed sync, the store rejects writes until it is reopened.
                 if is_exempt(&[Cause::DiskError], Nodes::One(node), since(now_ns())) {
                     self.kill(Some(node), false);
                 }
@@ -271,13 +271,13 @@ impl Client {
 
     /// Fails until all members are healthy in their roles and forgotten nodes have exited.
     fn check_members(&mut self) -> Result<(), String> {
-        // A node may have missed its role, or wait for the operator's consent to follow a restored master.
+        // A node may have missed its role change, or may need the operator's confirmation to follow a restored master.
         let may_lack_roles = is_exempt(&[Cause::Roles, Cause::OtherData], Nodes::All, since(0))
             || self.shared.workload().has_flag(RESTORE_FLAG);
         if self.shared.topology().has_replicas() && may_lack_roles {
             for node in self.shared.members() {
                 if !self.assign_role(node) {
-                    // A failover without a timeout waits for its target forever, and refuses other roles meanwhile.
+                    // A failover without a timeout waits for its target forever and rejects role changes meanwhile.
                     self.ask_node(node, "FAILOVER ABORT");
                     return Err(format!("REPLICAOF got no reply; node {node}"));
                 }
@@ -321,8 +321,8 @@ impl Client {
         known.contains("myself") && names.iter().all(|name| !known.contains(name))
     }
 
-    /// Treats a forgotten node as a member again if it has rejoined under a new name. A node with no log entries does
-    /// so, just like one with an empty directory.
+    /// Treats a forgotten node as a member again if it has rejoined under a new name, which happens if it had no log
+    /// entries or an empty directory.
     fn readmit_rejoined(&mut self) {
         for node in self.shared.nodes_where(NodeState::is_leaving) {
             let name = self.ask_node(node, "CLUSTER MYID").text();
@@ -336,14 +336,14 @@ impl Client {
         }
     }
 
-    /// Kills all servers. Each replica with a log must start at the offset that it had, although its master is still
-    /// down. With `power_loss` the master loses power, once `everysec` must have synced.
+    /// Kills all servers and checks that each replica with a log recovers its offset while the master is still down. If
+    /// `power_loss` is set, the master loses power after the `everysec` deadline.
     fn restart_replicas_first(&mut self, power_loss: bool) {
         let mut replicas = self.shared.nodes_where(|node_state| node_state.master.is_some());
         replicas.retain(|node| self.shared.with(|state| state.model.has_log(*node)));
         let master = self.shared.pick(MASTER);
 
-        // A message moves the offset without a write.
+        // Publishing a message advances the offset without a write.
         self.ask_node(master, "PUBLISH standing last");
         self.env.sleep(POLL_INTERVAL);
         let taken_ns = now_ns();
@@ -363,8 +363,8 @@ impl Client {
         self.shared.node(master, |node_state| node_state.down_until_ns = 0);
     }
 
-    /// Waits until a replica shows an offset of `least` or more. It shows 0 until its link has read the stored
-    /// position.
+    /// Waits until a replica reports an offset of at least `min_offset`. It reports 0 until its replication link has
+    /// loaded the stored position.
     fn await_offset(&mut self, node: u8, least: u64) -> u64 {
         self.retry_until_ok(|client| {
             let info = client.ask_node(node, "INFO replication persistence").text().unwrap_or_default();
@@ -382,7 +382,8 @@ impl Client {
         })
     }
 
-    /// Checks that no request waits forever at a process that still runs, and that its client has all invalidations.
+    /// Checks that every request to a still-running process is eventually answered, and that the client has received
+    /// all invalidations.
     fn check_unanswered(&mut self) {
         self.shared.with(|state| state.model.end_loads());
         let unanswered = self.shared.with(|state| std::mem::take(&mut state.unanswered));
@@ -403,7 +404,7 @@ impl Client {
         }
     }
 
-    /// Checks that each group accepts a write, and that each node has the data of the model.
+    /// Checks that every group accepts a write and that every node's data matches the model.
     fn check_data(&mut self) {
         let keys = if self.shared.topology().is_cluster() { &LAST_KEYS[..] } else { &LAST_KEYS[..1] };
         for key in keys {
@@ -420,15 +421,16 @@ impl Client {
         self.check_clock();
     }
 
-    /// Checks that the commands of a cluster have seen about the true time.
+    /// Checks that the clock seen by cluster commands stayed close to the true time.
     fn check_clock(&self) {
-        // A cluster outvotes one wrong clock, unless its node has restarted with it.
+        // A cluster outvotes a single wrong clock, unless that node restarted after its clock jumped.
         let stepped = self.shared.with(|state| state.stepped.clone());
         if stepped.len() > 1 || stepped.iter().any(|(node, starts)| self.shared.starts(*node) != *starts) {
             return;
         }
 
-        // Its nodes agree on the time only roughly. That time never goes back, so an error outlasts its cause.
+        // Nodes agree on the time only approximately, and cluster time is monotonic, so an error persists after its
+        // cause is gone.
         let is_gentle = applies("keys expire by the true time", ABRUPT, Nodes::All, since(0));
         let error_ms_max = if is_gentle { CLOCK_ERROR_MS_MAX } else { ROUGH_CLOCK_ERROR_MS_MAX };
         let error_ms = self.shared.with(|state| state.model.clock_error_us / 1000);
@@ -446,7 +448,7 @@ impl Client {
         self.check_metadata_read(Metadata::Setting, (members[0], called), agreed.setting);
     }
 
-    /// Returns the metadata that all `members` act on. Outside a cluster, their library must also be that of the model.
+    /// Returns the metadata if all `members` agree on it. Outside a cluster, the library must also match the model's.
     fn agreed_metadata(&mut self, members: &[u8]) -> Result<MetadataState, String> {
         let states: Vec<_> = members.iter().map(|node| self.metadata_of(*node)).collect();
         let stored = self.shared.with(|state| state.model.library(members[0]).and_then(version_of));
@@ -460,10 +462,10 @@ impl Client {
         Err(format!("the nodes disagree on the function library, user or setting; they have {states:?}"))
     }
 
-    /// Returns the metadata that a node acts on, if it answers.
+    /// Returns the metadata in effect on `node`, or `None` if it does not respond.
     fn metadata_of(&mut self, node: u8) -> Option<MetadataState> {
         let library = self.library(node, node.into())?;
-        // The logins also check the user on a standalone server.
+        // Log in even on a standalone server, because doing so checks the user.
         let user = self.password(node)?;
         if !self.shared.topology().is_cluster() {
             return Some(MetadataState { library, user: None, setting: None });
@@ -496,7 +498,7 @@ impl Client {
         }
     }
 
-    /// In half of the runs, lets a client of each server cache all keys until the end.
+    /// In half of the runs, connects a client to each server that tracks all keys until the run ends.
     pub(super) fn cache_everywhere(&self) {
         let topology = self.shared.topology();
         if topology.is_cluster() || !roll(world().seed(), "caches", 0).is_multiple_of(2) {
@@ -514,7 +516,7 @@ impl Client {
         }
     }
 
-    /// Subscribes at each node, for the whole run.
+    /// Opens a subscription on each node that lasts for the whole run.
     pub(super) fn subscribe_everywhere(&self) -> Vec<(u8, Connection)> {
         let nodes = self.shared.topology().nodes();
         let mut subscribers = Vec::new();
@@ -528,7 +530,7 @@ impl Client {
         subscribers
     }
 
-    /// Checks that each subscriber whose connection has outlived the faults gets a new message.
+    /// Checks that every subscriber whose connection survived the faults still receives messages.
     fn check_subscribers(&mut self, subscribers: Vec<(u8, Connection)>) {
         for (node, mut connection) in subscribers {
             if !self.misses_all_messages(&mut connection) {
@@ -544,7 +546,7 @@ impl Client {
         }
     }
 
-    /// Publishes until a `subscriber` gets anything, or its connection ends. Returns true if every attempt timed out.
+    /// Publishes until `subscriber` receives something or is disconnected. Returns `true` if every attempt timed out.
     fn misses_all_messages(&mut self, subscriber: &mut Connection) -> bool {
         let line = "PUBLISH standing last";
         let publish = if roll(world().seed(), "publish", 0).is_multiple_of(2) {
@@ -553,7 +555,7 @@ impl Client {
             ["EVAL", SCRIPT, "1", "standing", line].map(str::to_owned).to_vec()
         };
 
-        // A link that breaks just now loses its messages.
+        // Retry, because a message is lost if a link happens to break while it is in flight.
         for _ in 0..PUBLICATIONS {
             self.await_served("a message", |client, node| {
                 let node = if client.shared.topology().is_cluster() { node } else { client.shared.pick(MASTER) };
@@ -593,7 +595,7 @@ impl Client {
     }
 }
 
-/// Returns a connection whose subscription a node has confirmed.
+/// Subscribes on `node` and returns the connection once the subscription is confirmed.
 fn subscribe(node: u8) -> Option<Connection> {
     let until = deadline(SUBSCRIBE_MS);
     let mut connection = Connection::open((node, PORT), until).ok()?;

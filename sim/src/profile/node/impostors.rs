@@ -15,11 +15,11 @@ impl Client {
         let other = NodeId(self.shared.topology().node_after(node).into());
         let is_healthy = self.await_health();
 
-        // The node's answer to a first hello shows its own identity, and that of the other node.
+        // Send a probe first, because the node's reply reveals both its own identity and its peer's.
         let nobody =
             Hello { version: VERSION, node: other, list: 0, identity: 0, is_new: false, receiver: 0, clock_ms: 0 };
         let Some(known) = self.greet(node, Some(nobody)) else { return };
-        // A node without data takes any peer's word for their identities.
+        // A node without data accepts whatever identity a peer claims.
         if !is_healthy || known.is_new || known.receiver == 0 {
             return;
         }
@@ -45,7 +45,7 @@ impl Client {
         }
     }
 
-    /// Sends an impostor's hello and a keep-alive. Returns the node's hello, after which it must send nothing.
+    /// Sends an impostor's hello and a keep-alive. Returns the node's hello and checks that nothing follows it.
     fn greet(&self, node: u8, hello: Option<Hello>) -> Option<Hello> {
         let until = deadline(LISTEN_MS);
         let mut connection = Connection::open((node, LINK_PORT), until).ok()?;

@@ -4,7 +4,7 @@
 
 use super::case::Topology;
 
-/// The kinds of steps of applications. Each becomes the [`Action`](super::case::Action) of the same name.
+/// The kinds of application steps. Each maps to the [`Action`](super::case::Action) with the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RequestKind {
     Calls,
@@ -44,19 +44,19 @@ pub(super) const REQUESTS: [(RequestKind, u64); 16] = [
     (RequestKind::Fence, 2),
 ];
 
-/// The requests of single applications.
+/// Request mixes that each model a single application.
 pub(super) const APPLICATIONS: [&[(RequestKind, u64)]; 8] = {
     use RequestKind::{Ballast, Calls, Change, Count, Extend, Lease, Listen, Pop, Probe, Push, Send, Trace, Tune};
     [
-        // Keys.
+        // Plain key-value access.
         &[(Calls, 1)],
         // The counters used to check backups.
         &[(Count, 1)],
-        // A replicated text.
+        // Replicated appends to a string.
         &[(Extend, 2), (Trace, 1), (Ballast, 1), (Send, 1)],
-        // A full queue.
+        // A queue with a backlog.
         &[(Push, 1), (Pop, 1)],
-        // An empty queue.
+        // A mostly empty queue.
         &[(Push, 1), (Pop, 3)],
         // Leases.
         &[(Lease, 3), (Listen, 1)],
@@ -78,22 +78,22 @@ pub(super) enum OperationKind {
     Forget,
     /// SIGKILL or a power loss.
     Crash,
-    /// A cut of some links, or of all.
+    /// A partial or complete network partition.
     Cut,
     Wipe,
-    /// An older copy of a directory.
+    /// Restoring an older copy of the data directory.
     Restore,
     Move,
     Failover,
     Arrange,
     StepClock,
-    /// A request that writes a copy of the data, or changes how it is kept.
+    /// A request that writes a copy of the data or changes how it is persisted.
     SavingOrder,
     /// A few random admin requests.
     Orders,
 }
 
-/// The weights at a single server, at a master with replicas, and in a cluster.
+/// Operation weights for a single server, a master with replicas, and a cluster.
 const OPERATIONS: [(OperationKind, [u64; 3]); 14] = [
     (OperationKind::Stop, [4, 4, 4]),
     (OperationKind::Save, [2, 2, 3]),
@@ -119,7 +119,7 @@ impl OperationKind {
     }
 }
 
-/// Returns the weights of the operations of a run.
+/// Returns the operation weights for a run.
 pub(super) fn operations(topology: Topology, is_gentle: bool) -> Vec<(OperationKind, u64)> {
     let mut table = weights_in(topology, &OPERATIONS);
     for (kind, weight) in &mut table {

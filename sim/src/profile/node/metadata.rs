@@ -17,7 +17,7 @@ use crate::runtime::exemptions::count;
 /// A cluster-wide setting, and an offset that keeps its values too high to trigger replica replacement during a run.
 const COMMON: &str = "cluster-replace-after";
 const COMMON_OFFSET: u32 = 10_000;
-/// Settings of a node, one for each client.
+/// Node-local settings, one for each client to modify.
 pub(super) const TUNED: [&str; 8] = [
     "slowlog-max-len",
     "maxclients",
@@ -28,28 +28,28 @@ pub(super) const TUNED: [&str; 8] = [
     "tcp-keepalive",
     "replica-priority",
 ];
-/// Requests that the rules of the user forbid.
+/// Requests that the user's ACL rules forbid.
 const FORBIDDEN: [&str; 3] = ["DEL nothing", "PUBLISH other text", "TIME"];
 
-/// Returns the step that has written the code of a library.
+/// Extracts the step number embedded in a library's source code.
 pub(super) fn version_of(code: &[u8]) -> Option<u32> {
     String::from_utf8_lossy(code).split(' ').find_map(|word| word.parse().ok())
 }
 
 impl Client {
-    /// Returns the key of the register for metadata at a node.
+    /// Returns the key of the register that tracks `kind` on `node`.
     fn register_key(&self, what: Metadata, node: u8) -> (Metadata, u8) {
         let is_common = what == Metadata::Library || self.shared.topology().is_cluster();
         (what, if is_common { 0 } else { node })
     }
 
-    /// Runs `body` on the register for metadata at a node.
+    /// Calls `body` with the register that tracks `kind` on `node`.
     fn with_register<R>(&self, what: Metadata, node: u8, body: impl FnOnce(&mut Register) -> R) -> R {
         let key = self.register_key(what, node);
         self.shared.with(|state| body(state.registers.entry(key).or_default()))
     }
 
-    /// Gives metadata the number of this step as its value.
+    /// Sets the metadata to this step's number.
     pub(super) fn change(&mut self, (step, node): (StepId, u8), what: Metadata) {
         let is_cluster = self.shared.topology().is_cluster();
         if what == Metadata::Setting && !is_cluster {
@@ -84,7 +84,7 @@ impl Client {
         }
     }
 
-    /// Uses metadata on a node and checks which version the node acts on.
+    /// Exercises the metadata on a node and checks which version is in effect.
     pub(super) fn probe(&mut self, (step, node): (StepId, u8), what: Metadata) {
         let called = self.shared.with(|state| state.tick());
         match what {
@@ -103,7 +103,7 @@ impl Client {
         }
     }
 
-    /// Fails unless a read that began at `called` may find `value`.
+    /// Checks that `value` is a legal result for a read that started at `called`.
     pub(super) fn check_metadata_read(&self, what: Metadata, (node, called): (u8, Time), value: Option<u32>) {
         let allowed = self.allowed(what, node, called);
         // Outside a cluster the library is ordinary data, which the model checks.
@@ -125,17 +125,17 @@ impl Client {
         self.with_register(what, node, |register| register.allowed(called))
     }
 
-    /// Calls the function with a key that `salt` chooses. Returns its version, if the node answers.
+    /// Calls the library function on a key derived from `salt`. Returns the version, or `None` if the call fails.
     pub(super) fn library(&mut self, node: u8, salt: u32) -> Option<Option<u32>> {
         let reply = self.route_one(node, command(format!("FCALL version 1 key{salt}"))).reply()?;
         Some(number(&reply))
     }
 
-    /// Returns the common setting, if the node answers.
+    /// Returns the cluster-wide setting, or `None` if the node does not respond.
     pub(super) fn common_setting(&mut self, node: u8) -> Option<Option<u32>> {
         let reply = self.ask_node(node, format!("CONFIG GET {COMMON}")).reply()?;
         let value = number(reply.elements().get(1)?)?;
-        // A value below the offset is from the start, and not from a step.
+        // A value below the offset comes from the initial configuration, not from a step.
         Some(value.checked_sub(COMMON_OFFSET))
     }
 
@@ -161,7 +161,7 @@ impl Client {
                 Reply::Error(_) => return None,
                 _ => working = Some(value),
             }
-            // The operator may have emptied the server since its reply.
+            // The operator may have wiped the server since it replied.
             if !self.knows_password(node, value) {
                 return None;
             }
@@ -170,7 +170,7 @@ impl Client {
         }
 
         if working.is_some() {
-            // Its rules have passed through a file, or through the metadata.
+            // Check that the user's restrictions survived being saved to the ACL file or the cluster metadata.
             for line in FORBIDDEN {
                 connection.write(&[command(line)], until).ok()?;
                 if connection.read(until).ok()?.error().is_none() {
@@ -178,19 +178,19 @@ impl Client {
                 }
             }
         } else if self.allowed(Metadata::User, node, called).len() == 1 {
-            // No change is in flight. During one, each attempt may meet the other password.
+            // Check this only if no change is in flight, because a concurrent change can make every attempt fail.
             self.check_metadata_read(Metadata::User, (node, called), None);
         }
         Some(working)
     }
 
-    /// Returns whether the register of a node's user still has the password of a `step`.
+    /// Returns whether the node's user register still contains the password set by `step`.
     fn knows_password(&self, node: u8, step: StepId) -> bool {
         let key = self.register_key(Metadata::User, node);
         self.shared.with(|state| state.registers.get(&key).is_some_and(|register| register.values().contains(&step)))
     }
 
-    /// Changes this client's own setting of a node, and reads it back on the same connection.
+    /// Changes the node-local setting assigned to this client and reads it back on the same connection.
     pub(super) fn tune(&mut self, (step, node): (StepId, u8), count: u8) {
         let Some(name) = TUNED.get(usize::from(self.number)) else { return };
         let values: Vec<u32> = (0..u32::from(count)).map(|at| 1000 + step * 20 + at).collect();
@@ -201,7 +201,7 @@ impl Client {
         }
         let outcomes = self.send(self.own_port(node), &commands);
 
-        // A request without a reply may still be executed, on the connection that was given up.
+        // An unanswered request on an abandoned connection may still execute and overwrite the setting.
         if self.open_tunings.contains(&node) {
             return;
         }

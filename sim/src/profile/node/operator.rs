@@ -24,11 +24,11 @@ use std::time::Duration;
 const TIMEOUT_MS: u32 = 10_000;
 /// How often an operator polls while waiting.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How long the other nodes stay down after a copy was put back.
+/// How long the other nodes stay down after one node is rolled back.
 const OUTAGE_MS: u32 = 5_000;
 /// Time limit for a node to detect silent peers.
 const NOTICED_MS: u32 = 3_300;
-/// The file in which a newcomer records that it has joined.
+/// The file in which a new node records that it has joined.
 const ADMISSION: &str = "/data/cluster/MEMBER";
 
 impl Client {
@@ -48,7 +48,7 @@ impl Client {
         true
     }
 
-    /// Kills one node or all; with `power_loss` they lose power.
+    /// Kills `node`, or every node if it is `None`. Also cuts the power if `power_loss` is set.
     pub(super) fn kill(&self, node: Option<u8>, power_loss: bool) {
         for killed in
             node.map_or_else(|| self.shared.nodes_where(|node_state| !node_state.is_retired), |node| vec![node])
@@ -59,13 +59,13 @@ impl Client {
         self.env.crash_nodes(node, loss);
     }
 
-    /// Ends a node's process, which stays down until `until_ns`.
+    /// Stops a node and keeps it down until `until_ns`.
     pub(super) fn stop(&mut self, node: u8, how: Stop, until_ns: u64) {
         self.note(node, || format!("stops it: {how:?}"));
         self.shared.with(|state| state.note_interruption());
         self.shared.node(node, |node_state| {
             node_state.down_until_ns = until_ns;
-            // Its next process is of the current release.
+            // The node restarts on the current release.
             node_state.is_old = false;
             node_state.is_downgraded = false;
             node_state.is_stopping |= how != Stop::Shutdown;
@@ -75,7 +75,7 @@ impl Client {
         match (how, handler) {
             (Stop::Terminate, Some(handler)) => handler(),
             (Stop::Shutdown, _) => {
-                // The request may be lost, or reach a later process of the node.
+                // The request may be lost, or may arrive after the node has restarted.
                 self.shared.node(node, |node_state| node_state.shutdowns += 1);
                 self.ask_node(node, "SHUTDOWN");
             }
@@ -112,10 +112,10 @@ impl Client {
         self.env.sleep(Duration::from_millis(NOTICED_MS.into()));
         let sees_peers = self.sees_peers(node);
 
-        // Another operator may have added a node, or shortened a cut.
+        // Another operator may have added a node or shortened the partition.
         let is_cut = |other: u8| other == node || cuts.get(&(other, node)).is_some_and(|end| *end > now_ns());
         let is_cut_off = world().tcp.borrow().cuts == cuts && (1..=world().machines.borrow().nodes).all(is_cut);
-        // Bytes that were held up earlier may arrive during the cut.
+        // Bytes that were delayed earlier may still arrive during the partition.
         let has_late_bytes = was_cut || is_exempt(&[Cause::LateBytes], Nodes::All, since(began_ns));
         let is_late = is_exempt(DISK_OR_STALL, Nodes::One(node), since(began_ns));
         if count("a node notices silent peers", is_cut_off && !has_late_bytes && !is_late) && sees_peers {
@@ -123,7 +123,8 @@ impl Client {
         }
     }
 
-    /// Returns whether a cluster node reports a peer as connected, or a master that needs a replica accepts a write.
+    /// Returns whether the node still believes it has peers: a cluster node reports one as connected, or a master
+    /// accepts a write despite `min-replicas-to-write`.
     fn sees_peers(&mut self, node: u8) -> bool {
         if self.shared.topology().is_cluster() {
             let info = self.ask_node(node, "CLUSTER INFO").text().unwrap_or_default();
@@ -136,7 +137,7 @@ impl Client {
         takes_write && workload.has_flag("min-replicas-to-write 1") && workload.has_flag("min-replicas-max-lag 1")
     }
 
-    /// Starts a new node of a cluster. It joins through `CLUSTER MEET` if `is_met` is set, and otherwise through
+    /// Starts a new cluster node. It joins through `CLUSTER MEET` if `uses_meet` is set, and otherwise through
     /// `cluster-join`.
     pub(super) fn join(&mut self, is_met: bool) {
         let nodes = self.shared.with(|state| state.nodes.len());
@@ -151,7 +152,7 @@ impl Client {
         self.introduce(newcomer);
     }
 
-    /// Introduces a server that waits for `CLUSTER MEET` to the cluster.
+    /// Sends `CLUSTER MEET` to `node` if that is how it joins the cluster.
     pub(super) fn introduce(&mut self, node: u8) {
         if self.shared.node(node, |node_state| node_state.origin != Origin::Met) {
             return;
@@ -164,7 +165,7 @@ impl Client {
         self.send((node, PORT), &[command(format!("CLUSTER MEET {host} {PORT}"))]);
     }
 
-    /// Asks `node` to forget another one.
+    /// Asks `node` to remove `target` from the cluster.
     pub(super) fn forget(&mut self, node: u8, target: u8, prefers_down: bool) {
         let down = self.shared.nodes_where(|node_state| node_state.is_member() && !node_state.is_running);
         let target = if prefers_down && !down.is_empty() {
@@ -196,7 +197,7 @@ impl Client {
             Outcome::Done(_) => self.shared.node(target, |node_state| node_state.is_forgotten = true),
             Outcome::Failed(text) if !UNKNOWN_OUTCOME.matches(&text) => self.note_forget_rejected(target, &text),
             Outcome::Refused(text) if text.starts_with(NO_CONNECTION) => self.note_forget_rejected(target, &text),
-            // The request may have been carried out.
+            // The request may have been executed.
             _ => {}
         }
     }
@@ -208,7 +209,7 @@ impl Client {
         later.or(running.first()).copied().unwrap_or(node)
     }
 
-    /// Asks `node` for the name under which it knows `other`.
+    /// Looks up the name of node `other` in the `CLUSTER NODES` output of `node`.
     fn name_in_cluster(&mut self, node: u8, other: u8) -> Option<String> {
         let nodes = self.ask_node(node, "CLUSTER NODES").text()?;
         let host = host_of(&self.shared, other);
@@ -216,8 +217,7 @@ impl Client {
         line.split(' ').next().map(str::to_owned)
     }
 
-    /// Records that a `CLUSTER FORGET` was refused. Its target must not have left, unless another request explains
-    /// that.
+    /// Records a rejected `CLUSTER FORGET`, and checks that the target has not left unless another request removed it.
     fn note_forget_rejected(&self, target: u8, why: &str) {
         self.shared.node(target, |node_state| node_state.open_forgets -= 1);
         if self.shared.node(target, |node_state| node_state.is_retired && node_state.open_forgets == 0) {
@@ -226,7 +226,7 @@ impl Client {
         }
     }
 
-    /// Replaces a node's directory by an empty one.
+    /// Replaces a node's directory with an empty one.
     pub(super) fn wipe(&mut self, node: u8, with_outage: bool) {
         if self.await_health() && self.replace_disk(node, None) {
             self.note(node, || "gives it an empty directory".to_owned());
@@ -234,7 +234,7 @@ impl Client {
         }
     }
 
-    /// Replaces a node's directory by the copy from before its last start.
+    /// Replaces a node's directory with the copy taken before it last started.
     pub(super) fn restore(&mut self, node: u8) {
         if self.await_health()
             && let Some(copy) = self.shared.node(node, |node_state| node_state.older_disk.clone())
@@ -245,8 +245,8 @@ impl Client {
         }
     }
 
-    /// Copies the directory of a running node, and puts the copy back at the worst time: another node has missed
-    /// writes, and the rest is down. The lagging node must reject the stale copy, provided that it heard from the
+    /// Copies a running node's directory and restores the copy at the worst possible time, when a second node is
+    /// lagging and all others are down. The lagging node must reject the stale copy, provided that it heard from the
     /// original long enough after the copy was made.
     pub(super) fn roll_back(&mut self, at @ (_, node): (StepId, u8)) {
         let has_old_nodes =
@@ -260,7 +260,7 @@ impl Client {
         let removals_before = self.shared.with(|state| state.removals);
         self.note(node, || "copies its directory".to_owned());
 
-        // The node renews its start, reports it, and the others record it.
+        // Wait for the node to renew its start record and announce it, and for its peers to persist it.
         for _ in 0..3 {
             self.env.sleep(Duration::from_millis(RENEWAL_MS) + POLL_INTERVAL);
             if !self.await_health() {
@@ -291,8 +291,8 @@ impl Client {
         self.kill(None, false);
     }
 
-    /// Gives the next process of a node a `copy` of its directory, or else an empty one. Returns false if the
-    /// operator's rule forbids that.
+    /// Arranges for the node to restart with `copy` as its disk, or with an empty disk. Returns `false` if that would
+    /// break the safety rule in the module documentation.
     pub(super) fn replace_disk(&self, node: u8, copy: Option<DiskState>) -> bool {
         if !self.may_replace_disk(node) {
             return false;
@@ -301,7 +301,7 @@ impl Client {
         true
     }
 
-    /// As [`replace_disk`](Self::replace_disk), without the operator's rule.
+    /// Like [`replace_disk`](Self::replace_disk), but skips the safety check.
     pub(super) fn give_disk(&self, node: u8, copy: Option<DiskState>) {
         let initial_members =
             self.shared.nodes_where(|node_state| node_state.origin == Origin::Initial && node_state.is_member());
@@ -315,7 +315,7 @@ impl Client {
             state.is_replacing = true;
             state.is_healthy = false;
             state.removals += 1;
-            // The file of its users is on that disk.
+            // The node's ACL file is lost with the old disk.
             state.registers.remove(&(Metadata::User, node));
         });
         self.shared.node(node, |node_state| {
@@ -333,7 +333,7 @@ impl Client {
     fn may_replace_disk(&self, node: u8) -> bool {
         let has_other_copies = self.shared.topology() != Topology::Single;
         let are_copies_complete = self.shared.with(|state| state.is_healthy && !state.is_replacing);
-        // A request to forget a node may still arrive.
+        // A pending `CLUSTER FORGET` may still take effect.
         let is_forgetting =
             !self.shared.nodes_where(|node_state| node_state.is_member() && node_state.open_forgets > 0).is_empty();
         has_other_copies && are_copies_complete && !is_forgetting && self.shared.members().contains(&node)
@@ -360,14 +360,14 @@ impl Client {
     pub(super) fn step_clock(&self, node: u8, seconds: i32) {
         self.note(node, || format!("sets its clock ahead by {seconds} s"));
         self.shared.with(|state| {
-            // Only a node that has compared its clock with the others can tell that it is wrong.
+            // A node can detect a wrong clock only if it has already compared clocks with its peers.
             let starts = if state.is_healthy { state.node(node).starts } else { 0 };
             state.stepped.entry(node).or_insert(starts);
         });
         world().core.borrow_mut().faults.clocks[usize::from(node)].ahead_us += i64::from(seconds) * 1_000_000;
     }
 
-    /// Asks a node to save, and keeps the file if it is new. Fails unless the request succeeds.
+    /// Asks a node to save, and keeps any new file for later verification. Fails if the request does.
     pub(super) fn save(&mut self, node: u8, in_background: bool) -> Result<(), String> {
         let requested = self.shared.with(|state| state.tick());
         let before = saved_file(node);
@@ -391,7 +391,7 @@ impl Client {
             return;
         }
 
-        // The request may reach the next process, and may be carried out after the operator has given up.
+        // The request may arrive after a restart, or execute after the operator has timed out.
         add_exemption(Cause::OtherData, Nodes::One(node), Lasts::For(u64::from(self.patience_ms) * 1_000_000));
         if self.ask_node(node, "DEBUG RELOAD NOSAVE") == Outcome::Open {
             add_exemption(Cause::OtherData, Nodes::One(node), Lasts::UntilRestart);
@@ -445,19 +445,19 @@ impl Client {
         add_exemption(Cause::Roles, Nodes::All, Lasts::ToTheEnd);
     }
 
-    /// Returns the number of starts of each node, and whether it runs.
+    /// Returns each node's start count and whether it is running.
     fn processes(&self) -> Vec<(u64, bool)> {
         self.shared
             .with(|state| state.nodes.iter().map(|node_state| (node_state.starts, node_state.is_running)).collect())
     }
 
-    /// Records that a `former` master follows the node at `host`. After a failover that was given up, `host` is empty.
+    /// Records that `old_master` now replicates from the node at `host`, which is empty if the failover was aborted.
     fn note_successor(&self, former: u8, host: &str) {
         let Ok(ip) = host.parse() else { return };
         let Some(successor) = world().machines.borrow().owner(ip, former) else { return };
 
         self.shared.with(|state| {
-            // Another operator may have named a master meanwhile.
+            // Another operator may have promoted a different master in the meantime.
             for node_state in &mut state.nodes {
                 node_state.master.get_or_insert(successor);
             }
@@ -467,7 +467,7 @@ impl Client {
         });
     }
 
-    /// Makes the first node of `order` the master. The others follow it, or each other in a chain.
+    /// Makes the first node in `order` the master. The others replicate from it directly or form a chain.
     pub(super) fn arrange(&mut self, order: &[u8], is_chain: bool) {
         let began_ns = now_ns();
         add_exemption(Cause::Roles, Nodes::All, Lasts::UntilHealthy);
@@ -483,14 +483,14 @@ impl Client {
         let mut are_all_told = true;
         for node in order {
             are_all_told &= self.assign_role(*node);
-            // Until every node has its new role there may be two masters. Both accept writes, and the new one gets
-            // more.
+            // Until every node has its new role there may be two masters. Write to both, and more often to the new one.
             for writer in order.iter().chain(&order[..1]) {
                 self.ask_node(*writer, format!("INCR written-at-{writer}"));
             }
         }
 
-        // A node that has missed its role, or has got those of two operators, keeps a wrong one until the faults end.
+        // A node that missed its role change, or received conflicting roles from two operators, keeps the wrong role
+        // until the faults stop.
         let is_sure = are_all_told && self.shared.with(|state| state.roles_changed_ns) < began_ns;
         self.shared.with(|state| state.roles_changed_ns = now_ns());
         add_exemption(Cause::Roles, Nodes::All, if is_sure { Lasts::UntilHealthy } else { Lasts::ToTheEnd });

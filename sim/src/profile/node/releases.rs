@@ -22,9 +22,9 @@ use aidb::command::db::DatabaseSnapshot;
 use aidb::command::format::{Header, Kind};
 use aidb::lsm::GateEvent;
 
-/// The protocol versions from which a cluster starts its upgrade.
+/// The protocol versions that a rolling upgrade may start from.
 const OLD_VERSIONS: [u32; 4] = [5, Release::V0_1_0.protocol(), Release::V0_1_1.protocol(), Release::V0_2_0.protocol()];
-/// The downgrade target unless the settings name one. It lacks most features.
+/// The default downgrade target, which lacks most features.
 const DOWNGRADE_TARGET: Release = Release::V0_1_0;
 /// The limit that tells a node which protocol version to emulate.
 const VERSION_LIMIT: &str = "cluster_version";
@@ -33,9 +33,9 @@ fn old_version() -> u32 {
     OLD_VERSIONS[roll(world().seed(), "old version", 0) as usize % OLD_VERSIONS.len()]
 }
 
-/// Gives the next process of `node` the version of its release.
+/// Sets the protocol version that `node` emulates when it next starts.
 pub(super) fn install(shared: &Shared, node: u8) {
-    // Under `compatible-with`, no format marker would stop a release older than the named one.
+    // Downgrade no further than `compatible-with`, because no format marker would stop an older release.
     let former = setting(shared, node, "compatible-with").parse().unwrap_or(DOWNGRADE_TARGET);
     let version = shared.node(node, |node_state| {
         if node_state.is_old {
@@ -101,18 +101,18 @@ pub(super) fn check_formats(
     verdict
 }
 
-/// Returns the first release that reads a record, as far as its header shows that.
+/// Returns the oldest release that can read a record, judging only by its header.
 fn first_reader(header: Header) -> Release {
     match (header.kind, header.split) {
-        // The items of such a collection have patches.
+        // This header identifies a collection that uses patches.
         (Kind::List | Kind::Set | Kind::Zset | Kind::Hash, Some((_, 0))) => Release::V0_2_0,
         (Kind::Json | Kind::Bloom, _) => Release::V0_1_1,
         _ => Release::V0_1_0,
     }
 }
 
-/// Checks the `version` of a cluster with a member at `address`. A wrong version would otherwise surface only on a
-/// write in a newer format.
+/// Checks that the member at `address` supports the cluster `version`. A wrong version would otherwise surface only on
+/// a write in a newer format.
 #[cfg(target_os = "linux")]
 pub(super) fn check_version(shared: &Shared, version: u32, address: &str) -> CheckResult {
     let host = address.split(':').next().unwrap_or(address);
@@ -128,7 +128,7 @@ pub(super) fn check_version(shared: &Shared, version: u32, address: &str) -> Che
     Ok(())
 }
 
-/// Checks the exit of a node that is too old for the data, and upgrades it.
+/// Handles a node that exited because its release is too old: checks that this was justified, then upgrades the node.
 pub(super) fn on_refusal(shared: &Shared, node: u8, why: &str) {
     let may_be_refused = shared.node(node, |node_state| {
         node_state.was_ever_downgraded || node_state.is_replaced || node_state.open_forgets > 0
@@ -161,7 +161,7 @@ impl Client {
 
     /// Restarts a node on the previous release.
     pub(super) fn downgrade_node(&mut self, node: u8, how: Stop) {
-        // A node that is refused ends at once, whatever its clients wait for.
+        // A rejected node exits immediately, even if clients are waiting for replies.
         add_exemption(Cause::Outage, Nodes::One(node), Lasts::ToTheEnd);
         self.stop(node, how, u64::MAX);
         self.shared.node(node, |node_state| {

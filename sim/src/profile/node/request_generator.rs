@@ -13,13 +13,13 @@ use std::rc::Rc;
 
 /// Commands that expose a value's encoding or are slow.
 const INTERNAL: [&str; 2] = ["pfdebug", "pfselftest"];
-/// The groups of commands that take keys of any type.
+/// Command groups that accept keys of any type.
 const UNTYPED_GROUPS: [&str; 2] = ["generic", "server"];
 /// Unusual values that may replace any argument in a malformed request.
 const ODD_WORDS: [&str; 9] = ["x", "0", "-1", "-7", "nan", "inf", "1e400", "(1", "1.5"];
 /// Number of requests after which stream IDs advance by a millisecond.
 const SERIALS_PER_MS: u64 = 50;
-/// The time of `LCS` grows with the square of its values.
+/// Maximum value length for seeds that use `LCS`, which takes quadratic time.
 const LCS_BYTES_MAX: u64 = 100;
 /// Candidate values for each argument name.
 const WORDS: [(&[&str], &[&str]); 23] = [
@@ -51,25 +51,25 @@ const WORDS: [(&[&str], &[&str]); 23] = [
 /// Generates random requests from a per-seed selection of commands.
 pub(super) struct RequestGenerator {
     pub(super) random: Salted,
-    /// The commands, each as often as its weight.
+    /// The enabled commands, each repeated according to its weight.
     commands: Vec<&'static Spec>,
     /// The parsed syntax of each command generated so far.
     arguments: BTreeMap<&'static str, Rc<[Argument]>>,
     may_flush: bool,
     aging_workload: Option<AgingWorkload>,
-    /// The keys of each type.
+    /// The number of keys per data type.
     keys: u64,
     pub(super) databases: u64,
     /// Maximum elements added per request, and maximum value length.
     elements_max: u64,
     bytes_max: u64,
-    /// The hash tag of the next keys.
+    /// The hash tag for subsequently generated keys.
     pub(super) tag: &'static str,
-    /// Whether the next request repeats options and has odd words.
+    /// Whether the current request may repeat options and contain invalid arguments.
     is_odd: bool,
-    /// Whether the next request has as many elements as this seed allows.
+    /// Whether the current request uses the maximum number of elements for this seed.
     is_filling: bool,
-    /// Counts messages and the entries of streams.
+    /// A counter used to number messages and stream entries.
     pub(super) serial: u64,
 }
 
@@ -77,13 +77,13 @@ fn is_typed(spec: &Spec) -> bool {
     !UNTYPED_GROUPS.contains(&spec.group.name)
 }
 
-/// Returns whether a command creates values, or adds elements.
+/// Returns whether a command creates values or adds elements.
 fn fills(spec: &Spec) -> bool {
     spec.has(DENYOOM) && ["add", "push", "set", "create"].iter().any(|end| spec.name.ends_with(end))
 }
 
 impl RequestGenerator {
-    /// Without `may_flush` no command removes the keys of other steps.
+    /// Creates a generator. Unless `may_flush` is set, it omits commands that would remove other steps' keys.
     pub(super) fn new(seed: u64, databases: u64, may_flush: bool) -> RequestGenerator {
         let mut random = Salted::new(seed);
         let keys = random.pick(&[1, 2, 2, 4]);
@@ -222,7 +222,7 @@ impl RequestGenerator {
         requests
     }
 
-    /// Returns one of the keys of a request.
+    /// Picks one of the request's keys at random.
     pub(super) fn key_in(&mut self, request: &str) -> Option<String> {
         let words = Vec::from_iter(request.split(' ').map(str::as_bytes));
         let (_, spec) = aidb::command::db::find_command(&words)?;
@@ -235,7 +235,7 @@ impl RequestGenerator {
         Some(self.random.pick(&keys).escape_ascii().to_string())
     }
 
-    /// Picks a key, usually of the type for `group`.
+    /// Picks a key, usually one whose type matches command group `group`.
     pub(super) fn key(&mut self, group: &str) -> String {
         let other = self.find_command(20, is_typed).map_or("string", |spec| spec.group.name);
         let group = if UNTYPED_GROUPS.contains(&group) || self.random.one_in(20) { other } else { group };
@@ -305,7 +305,7 @@ impl RequestGenerator {
     /// Appends `times` occurrences of an argument.
     fn repeat(&mut self, spec: &Spec, argument: &Argument, times: u64, words: &mut Vec<String>) {
         let repeats_token = argument.multiple_token || !argument.multiple || argument.kind == Kind::PureToken;
-        // An option that an odd request repeats has the same alternative both times.
+        // If a malformed request repeats an option, it uses the same alternative both times.
         let common_choice = self.random.bits();
 
         for time in 0..times {
@@ -353,7 +353,7 @@ impl RequestGenerator {
             ("start" | "stop" | "end" | "index" | "min" | "max" | "increment", _) if self.random.one_in(3) => {
                 format!("-{}", number + 1)
             }
-            // The model knows the counts of streams only as positive numbers.
+            // The model supports only positive counts in stream commands.
             ("count" | "rank", Kind::Integer)
                 if (self.is_odd || spec.group.name != "stream") && self.random.one_in(5) =>
             {

@@ -26,7 +26,7 @@ pub(super) fn check_start(shared: &Shared, node: u8, content: &Content) -> Check
 }
 
 impl Client {
-    /// Gives the master an earlier copy of its disk, with the file that a restore leaves.
+    /// Rolls the master back to an earlier disk copy that contains the restore marker file.
     pub(super) fn restore_master(&mut self, step: StepId) {
         let master = self.shared.pick(MASTER);
         let mut backup = world().disks[usize::from(master)].borrow().clone();
@@ -48,7 +48,7 @@ impl Client {
         }
         self.write_later(step, master);
 
-        let mut disk = self.shared.with(|state| state.blank_disk.clone()).expect("the run has begun");
+        let mut disk = self.shared.with(|state| state.blank_disk.clone()).expect("the blank disk is prepared before the run");
         for file in world().disks[usize::from(master)].borrow().files() {
             if file.path.starts_with(TARGET) {
                 disk.put(&file.path, &file.bytes);
@@ -61,14 +61,14 @@ impl Client {
         self.restart_behind_replicas(step, master);
     }
 
-    /// Makes a write that the backup lacks, and gives it the time to reach the replicas.
+    /// Writes a key that is not in the backup and waits for it to replicate.
     fn write_later(&mut self, step: StepId, master: u8) {
         self.ask_node(master, format!("SET later{step} 1"));
         self.env.sleep(SECOND);
     }
 
-    /// Restarts a master on its next disk, and checks that its replicas keep the later write until they are told
-    /// otherwise.
+    /// Restarts the master on its replacement disk, and checks that its replicas keep the newer write until the
+    /// operator reassigns them.
     fn restart_behind_replicas(&mut self, step: StepId, master: u8) {
         self.stop(master, Stop::Kill, ns_after(1000));
         self.env.sleep(POLL_INTERVAL);

@@ -20,11 +20,11 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::{Arc, Weak};
 
-/// The plan and the state of a run.
+/// A shared handle to a run's workload and mutable state.
 #[derive(Clone)]
 pub(super) struct Shared(Rc<(Workload, RefCell<State>)>);
 
-/// How a node came to its cluster.
+/// How a node joined its cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Origin {
     #[default]
@@ -33,62 +33,62 @@ pub(super) enum Origin {
     Met,
 }
 
-/// The operator's knowledge of a node.
+/// What the operator knows about a node.
 #[derive(Default)]
 pub(super) struct NodeState {
     pub(super) origin: Origin,
-    /// The number of its starts.
+    /// How many times the node has started.
     pub(super) starts: u64,
-    /// The time of its last start.
+    /// When the node last started.
     pub(super) started_ns: u64,
-    /// Whether its next process uses the protocol of an earlier release.
+    /// Whether the node's next process uses an older release's protocol.
     pub(super) is_old: bool,
-    /// Whether an operator has downgraded the node, for its current process and for any process.
+    /// Whether the node is currently downgraded, and whether it ever was.
     pub(super) is_downgraded: bool,
     pub(super) was_ever_downgraded: bool,
     pub(super) is_running: bool,
-    /// Whether its process has received a signal to end.
+    /// Whether the process has received a termination signal.
     pub(super) is_stopping: bool,
-    /// The simulated time until which it stays down.
+    /// The earliest simulated time at which the node may restart.
     pub(super) down_until_ns: u64,
-    /// The number of its `SHUTDOWN` requests that no exit has followed yet.
+    /// The number of `SHUTDOWN` requests not yet matched by an exit.
     pub(super) shutdowns: u32,
-    /// The number of its `SHUTDOWN NOSAVE` requests that are in flight, and whether its process may have accepted one.
+    /// The number of in-flight `SHUTDOWN NOSAVE` requests, and whether the process may have accepted one.
     pub(super) open_nosaves: u32,
     pub(super) skips_last_save: bool,
-    /// The settings that an operator has changed, also for its next starts.
+    /// Settings changed by the operator, which persist across restarts.
     pub(super) changed_settings: BTreeMap<String, String>,
     pub(super) is_changing_durability: bool,
-    /// The keys of its clients that were killed.
+    /// Keys that only killed clients write to, and that must therefore no longer change.
     pub(super) fenced_keys: Vec<String>,
-    /// The file that the operator puts back if the server refuses it.
+    /// A corrupted file that the operator restores if the server refuses to start.
     pub(super) damaged_file: Option<DamagedFile>,
-    /// If the next start must restore a backup, the time at which that backup was requested.
+    /// If the node must restore a backup at its next startup, when that backup was requested.
     pub(super) restores_backup_of: Option<Time>,
-    /// The number of `CLUSTER FORGET` requests for it that were not refused, and whether one was acknowledged.
+    /// The number of `CLUSTER FORGET` requests for this node that were not rejected, and whether one succeeded.
     pub(super) open_forgets: u32,
     pub(super) is_forgotten: bool,
-    /// The name in the last of these requests.
+    /// The node name used in the latest `CLUSTER FORGET`.
     pub(super) forgotten_name: String,
-    /// Whether it has exited permanently after being removed from the cluster.
+    /// Whether the node has exited permanently after being removed from the cluster.
     pub(super) is_retired: bool,
-    /// The disk for its next start, if that is another one.
+    /// A replacement disk to install at the next startup.
     pub(super) next_disk: Option<DiskState>,
-    /// Its disk before its last start.
+    /// A copy of the disk taken before the last startup.
     pub(super) older_disk: Option<DiskState>,
-    /// Whether its directory was ever replaced, and whether by an older copy.
+    /// Whether the directory was ever replaced, and whether the replacement was an older copy.
     pub(super) is_replaced: bool,
     pub(super) is_restored: bool,
-    /// Whether it was seen to serve from its present directory.
+    /// Whether the node has been seen serving from its current directory.
     pub(super) has_served: bool,
-    /// Whether it led a group when it was last asked, and whether it had a copy of one.
+    /// Whether the node led any group at the last health check, and whether it hosted any replicas.
     pub(super) leads: bool,
     pub(super) has_copies: bool,
-    /// The node that it is to follow.
+    /// The master that this node should replicate from.
     pub(super) master: Option<u8>,
-    /// The error of its last start, for the report.
+    /// The most recent exit error, for use in failure reports.
     pub(super) last_error: Option<String>,
-    /// The databases of its process, and the data that it has applied for each group of a cluster.
+    /// The process's databases and, in a cluster, each group's applied data.
     pub(super) databases: Vec<Weak<Databases<SimEnv>>>,
     pub(super) applied: Vec<Rc<AppliedData>>,
 }
@@ -96,7 +96,7 @@ pub(super) struct NodeState {
 type AppliedData = dyn Fn() -> Option<Arc<dyn Store>>;
 
 impl NodeState {
-    /// Returns whether the operator considers it a member.
+    /// Returns whether the operator considers this node a member.
     pub(super) fn is_member(&self) -> bool {
         !self.is_retired && !self.is_forgotten
     }
@@ -106,7 +106,7 @@ impl NodeState {
         self.is_forgotten && !self.is_retired
     }
 
-    /// Returns whether it is a newcomer that may still wait for its admission.
+    /// Returns whether this is a new node that may still be waiting to be admitted.
     pub(super) fn may_wait_to_join(&self) -> bool {
         self.origin != Origin::Initial && !self.has_served
     }
@@ -115,19 +115,19 @@ impl NodeState {
 /// The mutable state of a run.
 #[derive(Default)]
 pub(super) struct State {
-    /// Node 1 is the first.
+    /// Indexed by node number minus one.
     pub(super) nodes: Vec<NodeState>,
-    /// A disk with the operator's files, and without data.
+    /// A disk that contains the configuration files but no data.
     pub(super) blank_disk: Option<DiskState>,
     /// Whether all nodes have been seen healthy since an operator last stopped, forgot or replaced one.
     pub(super) is_healthy: bool,
-    /// The time at which an operator last finished a change of masters and replicas.
+    /// When an operator last finished changing replication roles.
     pub(super) roles_changed_ns: u64,
     /// Whether a replaced directory may still lack data.
     pub(super) is_replacing: bool,
-    /// Counts the nodes that were forgotten or replaced.
+    /// The number of node removals and disk replacements so far.
     pub(super) removals: u64,
-    /// The nodes whose wall clocks were set, each with the number of its starts at that time.
+    /// The nodes whose wall clocks have jumped, each with its start count at the time.
     pub(super) stepped: BTreeMap<u8, u64>,
     /// When all nodes were first seen healthy and upgraded.
     pub(super) upgraded: Option<Time>,
@@ -136,13 +136,13 @@ pub(super) struct State {
     pub(super) is_healing: bool,
     /// Hit counts per coverage point.
     pub(super) visits: BTreeMap<&'static str, u32>,
-    /// Counts the power losses that have tested a promise.
+    /// The number of power losses injected to verify durability guarantees.
     pub(super) probes: u32,
     /// Whether a write burst triggered by a coverage point or operator is running.
     pub(super) has_burst: bool,
 
     pub(super) model: ServerModel,
-    /// By group.
+    /// The replica checker for each group.
     #[cfg(target_os = "linux")]
     pub(super) replicas: BTreeMap<u32, crate::check::replicas::Replicas>,
     #[cfg(target_os = "linux")]
@@ -150,15 +150,15 @@ pub(super) struct State {
     /// Connections with outstanding replies, each with its node and that node's start count.
     pub(super) unanswered: Vec<((u8, u64), super::client::Connection)>,
     pub(super) increments: Vec<Increment>,
-    /// Saved files, each with the time of its request.
+    /// Saved RDB files, each with the time at which it was requested.
     pub(super) backups: Vec<(Time, Vec<u8>)>,
     pub(super) targets: Vec<TargetCopy>,
     /// Number of `BACKUP ANEW` requests that may still arrive.
     pub(super) open_anews: u32,
     pub(super) failovers: Vec<FailoverOrder>,
-    /// Counts cluster nodes that have begun to lead a group.
+    /// How many times a cluster node has become a group's leader.
     pub(super) elections: u64,
-    /// By kind and node; node 0 if all nodes share it.
+    /// Metadata registers, keyed by kind and node. Shared metadata uses node 0.
     pub(super) registers: BTreeMap<(Metadata, u8), Register>,
 }
 
@@ -172,12 +172,12 @@ impl State {
         &mut self.nodes[usize::from(node) - 1]
     }
 
-    /// Lists the nodes for which `holds` is true.
+    /// Returns the nodes that satisfy `predicate`.
     pub(super) fn nodes_where(&self, holds: impl Fn(&NodeState) -> bool) -> Vec<u8> {
         (1..).zip(&self.nodes).filter(|(_, state)| holds(state)).map(|(node, _)| node).collect()
     }
 
-    /// Returns a node of the cluster that `newcomer` can ask to join. Later attempts ask others.
+    /// Picks a member through which `new_node` can join, rotating with each `attempt`.
     pub(super) fn contact(&self, newcomer: u8, attempt: u64) -> u8 {
         let mut others = self.members();
         others.retain(|node| *node != newcomer);
@@ -186,7 +186,7 @@ impl State {
 
         let doubts = |node: &u8| {
             let node_state = &self.nodes[usize::from(*node) - 1];
-            // A newcomer may wait itself, and a `CLUSTER FORGET` without a reply may have removed a node.
+            // Avoid nodes that may still be joining, or that an unanswered `CLUSTER FORGET` may have removed.
             (node_state.may_wait_to_join(), node_state.open_forgets > 0)
         };
         others.into_iter().min_by_key(doubts).expect("a cluster has another node")
@@ -236,7 +236,7 @@ impl Shared {
         self.with(|state| body(state.node(node)))
     }
 
-    /// Lists the nodes for which `holds` is true.
+    /// Returns the nodes that satisfy `predicate`.
     pub(super) fn nodes_where(&self, holds: impl Fn(&NodeState) -> bool) -> Vec<u8> {
         self.with(|state| state.nodes_where(holds))
     }
@@ -246,7 +246,7 @@ impl Shared {
         self.with(|state| state.members())
     }
 
-    /// Returns the number of a node's starts, which identifies its process.
+    /// Returns a node's start count, which identifies its current process.
     pub(super) fn starts(&self, node: u8) -> u64 {
         self.node(node, |node_state| node_state.starts)
     }
@@ -256,13 +256,13 @@ impl Shared {
         self.node(node, |node_state| node_state.is_running && node_state.starts == starts)
     }
 
-    /// Returns whether the cluster may have had old nodes at this moment. Those have no leases on the metadata.
+    /// Returns whether the cluster may have included old nodes at `moment`. Old nodes do not use metadata leases.
     pub(super) fn was_upgrading(&self, moment: Time) -> bool {
         let is_over = self.with(|state| state.upgraded.is_some_and(|upgraded| upgraded < moment));
         !self.workload().old_nodes.is_empty() && !is_over
     }
 
-    /// Returns the node that a step means by `number`.
+    /// Resolves a step's node selector to an actual node.
     pub(super) fn pick(&self, number: u8) -> u8 {
         let has_role = |node: &NodeState| match number {
             MASTER => node.master.is_none() && (node.leads || !self.topology().is_cluster()),

@@ -16,19 +16,19 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// The port for clients, on every machine.
+/// The client port on every machine.
 pub(super) const PORT: u16 = 6379;
 /// The files that `SAVE` may write: the default, and the one for a generated `dbfilename`.
 pub(super) const DUMPS: [&str; 2] = ["/data/dump.rdb", "/data/saved.rdb"];
 const SECRET: &str = "/etc/secret";
 const USERS: &str = "/etc/users";
-/// The settings of every node. The trace leaves them out.
+/// Flags passed to every node, which are omitted from the trace.
 const COMMON_FLAGS: [&str; 4] = ["dir /data", "bind *", "protected-mode no", "enable-debug-command yes"];
 /// How often the supervisor checks whether a node should start.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The pause after an exit with an error.
+/// The restart delay after an error exit.
 const RESTART_MS: u32 = 500;
-/// The interval at which nodes renew their starts, in a run that copies a running one.
+/// How often nodes renew their start records in runs that copy a live directory.
 pub(super) const RENEWAL_MS: u64 = 500;
 /// With these limits, a hundred elements behave like a large collection.
 const LOW_LIMITS: [(&str, u64); 5] = [
@@ -38,23 +38,23 @@ const LOW_LIMITS: [(&str, u64); 5] = [
     ("cmd.scan_tombstones", 2),
     ("server.expiry_step", 1),
 ];
-/// A lower bound on the memory of a Lua state. The real size depends on addresses and would make eviction
+/// A fixed lower bound for the Lua state's memory usage. The real size depends on addresses and would make eviction
 /// nondeterministic.
 const LUA_BYTES: (&str, u64) = ("server.lua_bytes", 16 << 10);
 /// With these limits, a group's snapshot has many chunks, which are sent one at a time.
 const SMALL_CHUNKS: [(&str, u64); 2] = [("cluster.part_bytes", 300), ("cluster.parts_at_once", 1)];
 
-/// Prepares the disk that each new node gets. Call it in the body of the run, where disks have no faults.
+/// Prepares the disk image for new nodes. Call this outside any simulated process, where no disk faults are injected.
 pub(super) fn prepare_disk(shared: &Shared) {
     let env = SimEnv::new(Process { node: 1, incarnation: 0 });
-    env.disk().create_dir_all(Path::new("/etc")).expect("no faults");
+    env.disk().create_dir_all(Path::new("/etc")).expect("no faults are injected outside a process");
     for (path, text) in [(SECRET, "3q2+7wABAgMEBQYHCAkKCwwNDg8QERIT\n"), (USERS, "")] {
-        write_file_atomic(env.disk(), Path::new(path), text.as_bytes()).expect("no faults");
+        write_file_atomic(env.disk(), Path::new(path), text.as_bytes()).expect("no faults are injected outside a process");
     }
     shared.with(|state| state.blank_disk = Some(world().disks[1].borrow().clone()));
 }
 
-/// Returns the name or the address by which others know a node.
+/// Returns the host name or address that peers use to reach `node`.
 pub(super) fn host_of(shared: &Shared, node: u8) -> String {
     if shared.workload().has_names { name_of(node) } else { world().machines.borrow().address(node).to_string() }
 }
@@ -77,7 +77,7 @@ pub(super) fn add_node(env: &SimEnv, shared: &Shared, origin: Origin) {
     env.spawn_local(format!("supervisor of node {node}"), move || supervise(&mine, &shared, node));
 }
 
-/// Returns the node that a replica follows at first: node 1, or in a third of the runs the one before it.
+/// Returns a replica's initial master: node 1 or, in a third of the runs, the preceding node.
 fn first_master(shared: &Shared, node: u8) -> Option<u8> {
     if !shared.topology().has_replicas() || node == 1 {
         return None;
@@ -86,7 +86,7 @@ fn first_master(shared: &Shared, node: u8) -> Option<u8> {
     Some(if is_chain { node - 1 } else { 1 })
 }
 
-/// Gives a node's machine the limits that no flag can set.
+/// Sets the node's internal limits, which have no command-line flags.
 fn set_limits(shared: &Shared, node: u8) {
     let world = world();
     let has_low_limits = !roll(world.seed(), "packing", node.into()).is_multiple_of(3);
@@ -105,7 +105,7 @@ fn set_limits(shared: &Shared, node: u8) {
     }
 }
 
-/// Returns the settings for the next start of a node, each with its name and its value.
+/// Returns the name-value pairs that the node will next start with.
 fn settings(shared: &Shared, node: u8) -> Vec<(String, String)> {
     let workload = shared.workload();
     let address = |node| format!("{}:{PORT}", host_of(shared, node));
@@ -146,7 +146,7 @@ fn settings(shared: &Shared, node: u8) -> Vec<(String, String)> {
     settings
 }
 
-/// Returns the value of a setting for the next start of a node; an empty string if it has none.
+/// Returns the value that a setting will have at the node's next startup, or an empty string if it is unset.
 pub(super) fn setting(shared: &Shared, node: u8, name: &str) -> String {
     let last = settings(shared, node).into_iter().rfind(|(given, _)| given == name);
     last.map(|(_, value)| value).unwrap_or_default()
@@ -165,7 +165,7 @@ fn has_action(shared: &Shared, wanted: &Action) -> bool {
     shared.workload().steps.iter().any(|step| matches!(step, Step::Client { op, .. } if has(&op.action)))
 }
 
-/// Starts a node again and again, until it has left its cluster or the run is over.
+/// Keeps restarting a node until it leaves the cluster or the run ends.
 fn supervise(env: &SimEnv, shared: &Shared, node: u8) {
     let keeps_copies = has_action(shared, &Action::Restore);
     if has_action(shared, &Action::RollBack) {
@@ -189,7 +189,7 @@ fn supervise(env: &SimEnv, shared: &Shared, node: u8) {
     }
 }
 
-/// Gives a node the disk and the release for its next process, and records the start.
+/// Installs the disk and release for the node's next process, and records the startup.
 fn prepare_start(shared: &Shared, node: u8, keeps_copies: bool) {
     let world = world();
     let disk = &world.disks[usize::from(node)];
@@ -232,7 +232,7 @@ fn run_process(env: &SimEnv, shared: &Shared, node: u8) -> u32 {
     let own_status = status.clone();
     let exit = env.run_node(node, move |env| {
         *own_status.borrow_mut() = Some(main(&arguments));
-        // The other threads end with the process.
+        // Returning from `main` terminates all other threads.
         env.crash_nodes(Some(node), None);
     });
 
@@ -252,7 +252,7 @@ fn run_process(env: &SimEnv, shared: &Shared, node: u8) -> u32 {
     }
 }
 
-/// Enables the AOF at the next start of a server that has used only snapshots. That start must load the snapshot.
+/// Enables the AOF on a server that has used only snapshots, which must still load its snapshot at the next startup.
 fn switch_log_on(shared: &Shared, node: u8) {
     let paths = world().disks[usize::from(node)].borrow().file_paths();
     let has_had_log = paths.iter().any(|path| path.contains(".aof"));
@@ -261,7 +261,7 @@ fn switch_log_on(shared: &Shared, node: u8) {
     }
 }
 
-/// Returns whether an operator has told a server without a log to end without a snapshot.
+/// Returns whether the server has no log and was told to shut down without saving.
 fn skips_last_save(shared: &Shared, node: u8) -> bool {
     let is_by_request = shared.node(node, |node_state| node_state.open_nosaves > 0 || node_state.skips_last_save);
     let is_by_signal = shared.node(node, |node_state| node_state.is_stopping)
@@ -269,7 +269,7 @@ fn skips_last_save(shared: &Shared, node: u8) -> bool {
     (is_by_request || is_by_signal) && !shared.with(|state| state.model.has_log(node))
 }
 
-/// Returns the milliseconds until the next start of a node that was killed.
+/// Handles a killed process. Returns the restart delay in milliseconds.
 fn killed(env: &SimEnv, shared: &Shared, node: u8, exit: Exit) -> u32 {
     let how = if exit == (Exit::Crashed { power: true }) { "loses power" } else { "is killed" };
     env.tell(|| format!("node {node}: {how}"));
@@ -283,7 +283,7 @@ fn killed(env: &SimEnv, shared: &Shared, node: u8, exit: Exit) -> u32 {
 fn ended(env: &SimEnv, shared: &Shared, node: u8) -> u32 {
     env.tell(|| format!("node {node}: exits with status 0"));
     if shared.node(node, |node_state| node_state.is_stopping) {
-        // After a signal, a `SHUTDOWN` may still be on its way to the next process, so it stays counted.
+        // The signal explains this exit. Keep counting any pending `SHUTDOWN`, because it may reach the next process.
         return 0;
     }
 
@@ -303,7 +303,7 @@ fn failed(env: &SimEnv, shared: &Shared, node: u8, why: String) -> u32 {
     // A failed write does not explain corruption, because the server rolls it back.
     let has_failed_sync = world().disks[usize::from(node)].borrow().has_failed_sync;
 
-    // The operator has only the text of the error, as at a real server.
+    // As in production, the operator can act only on the error message.
     if is(exits::LET_GO) {
         retire(env, shared, node, &why);
     } else if is(exits::TOO_OLD) {
@@ -312,8 +312,7 @@ fn failed(env: &SimEnv, shared: &Shared, node: u8, why: String) -> u32 {
         shared.with(|state| state.node(node).next_disk = state.blank_disk.clone());
         shared.node(node, |node_state| node_state.has_served = false);
     } else if has_failed_sync && let Some((path, offset)) = damaged_append_only_file(&why) {
-        // After a failed sync an append-only file may lack earlier appends and have later ones. The operator cuts those
-        // off.
+        // A failed sync can leave a hole in the AOF, so the operator truncates the file there.
         world().disks[usize::from(node)].borrow_mut().cut_off(path.as_ref(), offset);
     } else if count("a node ends with a known error", !may_fail(shared, node)) {
         env.violation("error-without-cause", format!("node {node} exited, and no fault explains it: {why}"));
@@ -324,7 +323,7 @@ fn failed(env: &SimEnv, shared: &Shared, node: u8, why: String) -> u32 {
     RESTART_MS
 }
 
-/// Returns whether a cause explains any error of the process that has just ended.
+/// Returns whether the process that just exited had a valid reason to fail with an arbitrary error.
 fn may_fail(shared: &Shared, node: u8) -> bool {
     let process = since(shared.node(node, |node_state| node_state.started_ns));
     // A joining server may find the cluster unavailable.
@@ -336,7 +335,7 @@ fn may_fail(shared: &Shared, node: u8) -> bool {
         || is_exempt(&[Cause::Move], Nodes::One(node), process)
 }
 
-/// Returns the path and the offset in an error about an increment of the append-only file.
+/// Extracts the path and offset from an error about a corrupt incremental AOF.
 fn damaged_append_only_file(why: &str) -> Option<(&str, u64)> {
     let [path, offset, _] = cause_in(why, aidb::Error::CANNOT_LOAD)?[..] else { return None };
     path.ends_with(".incr.aof").then_some((path, offset.parse().ok()?))

@@ -11,18 +11,18 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-/// The sleep between two polls.
+/// How long to sleep between polls.
 const POLL_PAUSE: Duration = Duration::from_millis(10);
 /// How far a wait may overrun its deadline.
 const DELAY_MAX: Duration = Duration::from_secs(2);
-/// The time to live of the locks that a closing node waits for.
+/// The TTL for locks requested while the node is closing.
 const LOCK_TTL: Duration = Duration::from_secs(1);
 
 fn poll_once<F: Future>(future: Pin<&mut F>) -> Poll<F::Output> {
     future.poll(&mut Context::from_waker(Waker::noop()))
 }
 
-/// Returns the output of `future`. Ends the run with `message` if it does not complete within `time`.
+/// Returns the output of `future`, or fails the run with `message` if it does not complete within `timeout`.
 pub(super) fn await_within<F: Future>(env: &SimEnv, time: Duration, message: &str, future: F) -> F::Output {
     let mut future = pin!(future);
     let polls = (time + DELAY_MAX).as_millis() / POLL_PAUSE.as_millis();
@@ -45,7 +45,7 @@ pub(super) fn close_during_waits(env: &SimEnv, db: Replicated<SimEnv>, polls: u6
         for mut wait in std::mem::take(&mut waits) {
             match poll_once(Pin::new(&mut wait)) {
                 Poll::Ready(Ok(lock)) => locks.push(lock),
-                // The other nodes may have closed before.
+                // The other nodes may already have closed.
                 Poll::Ready(Err(_)) => {}
                 Poll::Pending => waits.push(wait),
             }
@@ -53,7 +53,7 @@ pub(super) fn close_during_waits(env: &SimEnv, db: Replicated<SimEnv>, polls: u6
         env.sleep(POLL_PAUSE);
     }
 
-    // Ignore the result: the waits must end after a failure too.
+    // Ignore the result: the waits must end even if closing fails.
     let _ = db.close();
     for wait in waits {
         drop(await_within(env, Duration::ZERO, "a lock wait outlived its node", wait));

@@ -1,4 +1,4 @@
-//! Damaged, slow and hanging disks: one story for each rule of the repair, and seeds with all other faults beside them.
+//! Corrupt, slow and hung disks: one scenario per repair rule, plus randomized runs that add all other faults.
 
 use super::{Map, current_view, said, seeds};
 use aidb::cluster::repair_tables_of_node;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
-/// These keys fill several tables, and the log drops the first ones.
+/// Enough keys to fill several tables and truncate the start of the log.
 const KEYS: u64 = 24;
 const TABLE: &str = ".sst";
 
@@ -39,7 +39,7 @@ fn is_healed(env: &SimEnv, node: u8, db: &Map) -> bool {
     env.harmed_files(node).is_empty() && health(db).is_some_and(|health| health.state.is_ready())
 }
 
-/// Three nodes, which one thread directs.
+/// A three-node cluster controlled by a single thread.
 struct Stage {
     env: SimEnv,
     places: BTreeMap<u8, (SimEnv, Cluster)>,
@@ -55,7 +55,7 @@ impl Stage {
         Ok(())
     }
 
-    /// Opens a node that founds the cluster anew, with the help of `other` directories on its disk.
+    /// Opens a node in recovery mode to bootstrap a new cluster. `others` lists extra directories to recover data from.
     fn recover(&mut self, node: u8, others: &[&str]) -> Result<()> {
         let (env, cluster) = self.places[&node].clone();
         let cluster = others.iter().fold(cluster.recover(), |cluster, other| cluster.recover_with(other));
@@ -63,12 +63,12 @@ impl Stage {
         Ok(())
     }
 
-    /// Takes the directory of a stopped node away.
+    /// Moves a stopped node's directory away to simulate losing it.
     fn lose_dir(&self, node: u8) {
         self.places[&node].0.disk().rename("/db".as_ref(), "/lost".as_ref()).unwrap();
     }
 
-    /// Opens the nodes on empty directories, and waits until all have the keys.
+    /// Reopens `nodes` with empty directories and waits until every node has all keys.
     fn replace(&mut self, nodes: [u8; 2]) -> Result<()> {
         for node in nodes {
             self.nodes.remove(&node);
@@ -82,7 +82,7 @@ impl Stage {
     fn until(&self, what: &str, holds: impl Fn() -> bool) {
         assert!(
             (0..400).inspect(|_| self.env.sleep(SECOND / 10)).any(|_| holds()),
-            "not in time: {what}: {:?}",
+            "timed out waiting until {what}: {:?}",
             self.nodes.values().map(health).collect::<Vec<_>>()
         );
     }
@@ -102,9 +102,9 @@ impl Stage {
         );
     }
 
-    /// Waits until no damage is left, and reads the copy of each node.
+    /// Waits until all corruption is repaired, then verifies every node's data.
     fn heals(&self) -> Result<()> {
-        self.until("all are healed", || self.nodes.iter().all(|(node, db)| is_healed(&self.env, *node, db)));
+        self.until("all nodes are repaired", || self.nodes.iter().all(|(node, db)| is_healed(&self.env, *node, db)));
         for db in self.nodes.values() {
             has_keys(db, KEYS)?;
         }
@@ -127,7 +127,7 @@ fn all_have_keys<'a>(nodes: impl IntoIterator<Item = &'a Map>) -> Result<()> {
     Ok(())
 }
 
-/// Gets the stage with its keys, and the nodes, the leader first.
+/// A test body. It receives a populated cluster and the node numbers, with the leader first.
 type Story = fn(&mut Stage, [u8; 3]) -> Result<()>;
 
 fn play_with(test: Test, options: Options, story: Story) {
@@ -174,7 +174,7 @@ fn a_value_file_is_repaired() {
     play_with(aidb_sim::test(0..1), Options { separated_value_bytes_min: Some(1024), ..options() }, damaged_leader);
 }
 
-/// A copy needs many more syncs than a write.
+/// Slow syncs keep the resync running during the writes, because it needs many more syncs than a write does.
 fn two_damaged(stage: &mut Stage, [leader, first, second]: [u8; 3]) -> Result<()> {
     for (node, harm) in [(first, Harm::Cut), (second, Harm::BadSector)] {
         stage.harm(node, TABLE, harm);
@@ -182,7 +182,7 @@ fn two_damaged(stage: &mut Stage, [leader, first, second]: [u8; 3]) -> Result<()
     }
     let calls = stage.nodes[&leader].to_async().with_timeout(SECOND * 4 / 5);
     for _ in 0..25 {
-        calls.put("key", "value").wait().expect("a majority logs");
+        calls.put("key", "value").wait().expect("a quorum must keep logging");
     }
     stage.heals()
 }
@@ -231,10 +231,10 @@ fn damaged_nodes_keep_their_logs_for_a_healthy_one_that_lags() {
 
 fn all_damaged(stage: &mut Stage, nodes: [u8; 3]) -> Result<()> {
     for node in nodes {
-        assert!(stage.env.harm_text(node, &value(1)[4000..4016], 0), "a table has the key");
+        assert!(stage.env.harm_text(node, &value(1)[4000..4016], 0), "no table contains the key");
     }
     stage.env.sleep(8 * SECOND);
-    assert!(nodes.iter().all(|node| stage.env.harmed_files(*node).len() == 1), "a damaged copy is deleted");
+    assert!(nodes.iter().all(|node| stage.env.harmed_files(*node).len() == 1), "a corrupt replica was deleted");
     assert!(nodes.iter().all(|node| stage.is(*node, HealthState::Damaged)));
     let errors: Vec<Error> =
         (0..KEYS).filter_map(|key| stage.nodes[&1].get(key.to_string()).map(Option::unwrap).err()).collect();
@@ -257,8 +257,8 @@ fn copies_with_damage_in_different_keys_repair_each_other() {
     });
 }
 
-/// Lets the `nodes` start on engines that do not open, so that they set them aside. Then the damage turns out to have
-/// passed.
+/// Restarts `nodes` with engines that fail to open and are quarantined, then undoes the corruption as if it had been
+/// transient.
 fn set_aside_in_vain(stage: &mut Stage, nodes: &[u8]) -> Result<()> {
     let flip = |stage: &Stage, node: &u8, path: &str| {
         let file = stage.places[node].0.disk().open(path.as_ref(), OpenMode::ReadWrite).unwrap();
@@ -290,13 +290,13 @@ fn quarantined_tables_are_restored() {
     play(tables_return);
 }
 
-/// Returns whether the repair has lost entries.
+/// Runs a manual repair and returns whether it lost entries.
 fn repair_by_hand(stage: &Stage, node: u8, dir: &str) -> Result<bool> {
     let report = repair_tables_of_node(&stage.places[&node].0, dir.as_ref(), RepairOptions::default())?;
     Ok(report.loses_entries())
 }
 
-/// No engine opens, and the first one that the operator repairs has a damaged table too.
+/// Every engine fails to open, and the first one that the operator repairs also has a corrupt table.
 fn all_are_repaired_by_hand(stage: &mut Stage, nodes @ [lossy, whole, _]: [u8; 3]) -> Result<()> {
     stage.nodes.clear();
     stage.harm(lossy, TABLE, Harm::Flip);
@@ -305,13 +305,13 @@ fn all_are_repaired_by_hand(stage: &mut Stage, nodes @ [lossy, whole, _]: [u8; 3
         stage.open(node)?;
     }
 
-    stage.until("all say what to do", || {
+    stage.until("all nodes suggest a manual repair", || {
         stage.nodes.values().all(|db| health(db).is_some_and(|health| health.cause.contains("aidb repair")))
     });
 
     assert!(repair_by_hand(stage, lossy, "/db/node/damaged/1")?);
     stage.env.sleep(20 * SECOND);
-    assert!(stage.nodes[&whole].put("key", "value").is_err(), "tables that lack keys serve");
+    assert!(stage.nodes[&whole].put("key", "value").is_err(), "a node served incomplete tables");
 
     assert!(!repair_by_hand(stage, whole, "/db/node/damaged/1")?);
     stage.until("a write succeeds", || stage.nodes[&whole].put("key", "value").is_ok());
@@ -335,7 +335,7 @@ fn a_node_resyncs_if_a_manual_repair_loses_entries() {
         for node in 1..=3 {
             stage.open(node)?;
         }
-        stage.until("it has a copy", || stage.is(leader, HealthState::Healthy));
+        stage.until("the node has resynced", || stage.is(leader, HealthState::Healthy));
         all_have_keys(stage.nodes.values())
     });
 }
@@ -356,7 +356,7 @@ fn recoveries_at_several_nodes_say_how_to_undo_them() {
     });
 }
 
-/// The third node has missed entries that the logs have dropped, so it has nothing to give.
+/// The third node has missed entries that are no longer in any log, so it cannot act as a repair source.
 fn only_peer_is_behind(stage: &mut Stage, [leader, other, behind]: [u8; 3]) -> Result<()> {
     stage.nodes.remove(&behind);
     for round in 0..8 {
@@ -413,10 +413,10 @@ fn former_majority_returns(stage: &mut Stage, [survivor, first, second]: [u8; 3]
     }
 
     for node in [first, second] {
-        assert!(stage.nodes[&node].put("late", "write").is_err(), "the former cluster acknowledges a write");
+        assert!(stage.nodes[&node].put("late", "write").is_err(), "the old cluster acknowledged a write");
     }
 
-    // The verdict holds without the new cluster.
+    // The old nodes must stay fenced even while the new cluster is down.
     stage.nodes.clear();
     for node in [first, second] {
         let refusal = stage.open(node).unwrap_err().to_string();
@@ -448,7 +448,7 @@ fn empty_nodes_that_wait_for_a_majority_take_part_in_the_recovery() {
         }
 
         stage.env.sleep(5 * SECOND);
-        assert!(opened.lock().is_empty(), "one node of three admits nobody");
+        assert!(opened.lock().is_empty(), "a node was admitted without a quorum");
 
         stage.nodes.clear();
         stage.recover(survivor, &[])?;
@@ -479,7 +479,7 @@ fn a_further_directory_fills_the_damage_of_the_survivor() {
         let refusal = stage.recover(survivor, &[]).unwrap_err().to_string();
         assert!(refusal.contains(TABLE) && refusal.contains("Cluster::recover_with"), "{refusal}");
 
-        // The further directory counts also where the survivor's tables no longer show their gaps.
+        // The extra directory must be used even if a manual repair has hidden the gaps in the survivor's tables.
         if stage.env.below(2) == 0 {
             assert!(repair_by_hand(stage, survivor, "/db/node")?);
         }
@@ -494,7 +494,7 @@ fn a_further_directory_fills_the_damage_of_the_survivor() {
     });
 }
 
-/// The damage passes within the pause, so no copy may replace the table.
+/// The errors stop within the grace period, so they must not trigger a resync.
 fn read_errors_of_a_moment(stage: &mut Stage, [_, node, _]: [u8; 3]) -> Result<()> {
     let tables = |stage: &Stage| {
         let files = stage.places[&node].0.disk().list("/db/node".as_ref()).unwrap();
@@ -509,7 +509,7 @@ fn read_errors_of_a_moment(stage: &mut Stage, [_, node, _]: [u8; 3]) -> Result<(
     stage.env.cast(node, Spell::ReadsFail, SECOND / 10);
     assert!(stage.nodes[&node].local().get("0").is_err());
     stage.env.sleep(5 * SECOND);
-    assert_eq!(tables(stage), before, "sound tables are replaced");
+    assert_eq!(tables(stage), before, "intact tables were replaced");
     stage.heals()
 }
 
@@ -550,7 +550,7 @@ fn corrupt_data_is_deleted_for_space_only_with_a_healthy_majority() {
         disk.open("/ballast".as_ref(), OpenMode::CreateNew).and_then(|file| file.truncate(free - (120 << 10))).unwrap();
         stage.nodes.remove(&other);
         stage.harm(node, TABLE, Harm::Flip);
-        stage.until("the copy fails", || {
+        stage.until("the resync fails", || {
             health(&stage.nodes[&node]).is_some_and(|health| health.cause.contains("lacks space"))
         });
         stage.env.sleep(2 * SECOND);
@@ -603,7 +603,7 @@ fn the_scrub_drops_a_damaged_segment_of_the_log() {
 fn slow_and_hanging(stage: &mut Stage, [leader, other, _]: [u8; 3]) -> Result<()> {
     let writes = || stage.nodes[&other].put("key", "value").is_ok();
     stage.env.delay_syncs(leader, SECOND / 4, 1000 * SECOND);
-    stage.until("it hands over", || writes() && stage.is(leader, HealthState::Slow) && !stage.leads(leader));
+    stage.until("the slow leader steps down", || writes() && stage.is(leader, HealthState::Slow) && !stage.leads(leader));
     stage.env.delay_syncs(leader, 5 * SECOND, 5 * SECOND);
     stage.until("others see the stall", || {
         writes() && stage.nodes[&other].status().is_ok_and(|status| status.to_string().contains("stalled"))
@@ -620,19 +620,19 @@ fn a_slow_leader_hands_over_and_a_stall_shows_everywhere() {
 #[ignore = "long: run with --ignored"]
 fn the_scenarios_find_each_planted_bug() {
     for (bug, story, finding) in [
-        ("repair_drops_table_early", all_damaged as Story, "a damaged copy is deleted"),
-        ("repair_discards_last_copy", all_damaged, "a damaged copy is deleted"),
-        ("repair_stops_logging", two_damaged, "a majority logs"),
-        ("repair_keeps_last_entries", healthy_node_lags, "all are healed"),
-        ("repair_forgets_set_aside", tables_return, "all are healed"),
-        ("repair_trusts_lossy_tables", all_are_repaired_by_hand, "tables that lack keys serve"),
-        ("repair_copies_at_once", read_errors_of_a_moment, "sound tables are replaced"),
-        ("recovery_spares_former_nodes", former_majority_returns, "the former cluster acknowledges"),
-        ("repair_counts_empty_peer", only_peer_is_behind, "all are healed"),
+        ("repair_drops_table_early", all_damaged as Story, "a corrupt replica was deleted"),
+        ("repair_discards_last_copy", all_damaged, "a corrupt replica was deleted"),
+        ("repair_stops_logging", two_damaged, "a quorum must keep logging"),
+        ("repair_keeps_last_entries", healthy_node_lags, "all nodes are repaired"),
+        ("repair_forgets_set_aside", tables_return, "all nodes are repaired"),
+        ("repair_trusts_lossy_tables", all_are_repaired_by_hand, "a node served incomplete tables"),
+        ("repair_copies_at_once", read_errors_of_a_moment, "intact tables were replaced"),
+        ("recovery_spares_former_nodes", former_majority_returns, "the old cluster acknowledged"),
+        ("repair_counts_empty_peer", only_peer_is_behind, "all nodes are repaired"),
     ] {
-        // In some seeds the scrub clears a mark before a copy has ended.
-        let said = said(|| play_with(aidb_sim::test(0..8).plant(bug), options(), story));
-        assert!(said.contains(finding), "{bug}: {said}");
+        // Try several seeds, because in some the scrub clears the corruption marker before the resync finishes.
+        let report = said(|| play_with(aidb_sim::test(0..8).plant(bug), options(), story));
+        assert!(report.contains(finding), "{bug}: {report}");
     }
 }
 
@@ -640,11 +640,11 @@ fn the_scenarios_find_each_planted_bug() {
 struct Ward {
     clusters: RefCell<BTreeMap<u8, Cluster>>,
     acknowledged: Cell<u64>,
-    /// At most two nodes get a fault.
+    /// The nodes that have had a fault injected, at most two.
     patients: RefCell<Vec<u8>>,
 }
 
-/// The faults that a node gives its own disk.
+/// The faults that a node injects into its own disk.
 #[derive(Clone, Copy)]
 enum Ailment {
     SlowSyncs,
@@ -652,7 +652,7 @@ enum Ailment {
     DamagedTable,
 }
 
-/// Each is as often in the list as its weight.
+/// Each fault is repeated according to its weight.
 const AILMENTS: [Ailment; 6] = {
     use Ailment::{DamagedManifest, DamagedTable, SlowSyncs};
     [SlowSyncs, DamagedManifest, DamagedTable, DamagedTable, DamagedTable, DamagedTable]

@@ -1,4 +1,4 @@
-//! The lock and the queue of `examples/`, under crashes, partitions and wrong clocks.
+//! Runs the lock and queue from `examples/` under crashes, partitions and clock skew.
 
 #[allow(dead_code, reason = "its `main` runs on real nodes")]
 #[path = "../../../../examples/lease_lock.rs"]
@@ -19,7 +19,7 @@ fn no_line_under_the_lock_is_lost() {
         |node, (written, has_stopped): &(RefCell<BTreeSet<String>>, Cell<bool>)| {
             let db = open_map(node, Cluster::over(node.net()))?;
             if node.number() == 1 && !has_stopped.get() {
-                // This holder never gives the lock back.
+                // This holder never releases the lock.
                 let _lock = db.lock("document", lease_lock::LEASE)?;
                 has_stopped.set(true);
                 db.close()?;
@@ -51,7 +51,7 @@ fn every_job_of_the_queue_gets_its_result() {
             let db = open_map(node, work_queue::with_commands(Cluster::over(node.net())))?;
             let job = JOBS[usize::from(node.number()) - 1];
             db.call_once(job, "submit", job)?;
-            // One worker takes a job, and never finishes it.
+            // One worker claims a job and never finishes it.
             db.call_once("the lost worker", "claim", "")?;
             work_queue::work(&db, JOBS.len(), str::to_uppercase)?;
             assert_eq!(text(db.query("report", "")?), "result/apple: APPLE\nresult/pear: PEAR\nresult/plum: PLUM\n");

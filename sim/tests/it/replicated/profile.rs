@@ -1,5 +1,5 @@
-//! The profile of the replicated map, in amounts that fit plain `cargo test`; `sim sweep --profile replicated` runs it
-//! without a limit.
+//! Runs a few seeds of the replicated map profile under `cargo test`. Use `sim sweep --profile replicated` for an
+//! unbounded run.
 
 use crate::support::{assert_deterministic, assert_found};
 use aidb_sim::campaign;

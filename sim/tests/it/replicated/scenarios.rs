@@ -1,4 +1,4 @@
-//! Slow, stuck and panicking commands, withdrawn calls, restarts and a full disk, in simulated time and without other
+//! Slow, stuck and panicking commands, cancelled calls, restarts and full disks, in simulated time with no other
 //! faults.
 
 use super::{Map, open_map};
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
 
-/// Runs a program whose only error is [`kill`].
+/// Runs `program` on each node and asserts that it fails only through [`kill`].
 pub(super) fn scenario<K: Default + 'static>(nodes: u8, program: impl Fn(&SimNode, &K) -> Result<()> + 'static) {
     scenario_on(None, nodes, program);
 }
@@ -27,7 +27,7 @@ fn scenario_on<K: Default + 'static>(
     test.shrink_runs(0).nodes(nodes).run(move |node, known| program(node, known).inspect_err(is_kill), |_, _| Ok(()));
 }
 
-/// Ends the process without closing the node.
+/// Terminates the process without closing the database.
 fn kill(node: &SimNode, db: Map) -> Result<()> {
     node.env().spawn_local("holder", move || {
         SimEnv::default().sleep(1000 * SECOND);
@@ -40,21 +40,22 @@ pub(super) fn kind<T: std::fmt::Debug>(result: Result<T>) -> ErrorKind {
     result.unwrap_err().kind().clone()
 }
 
-/// Takes as many tenths of a second as the first byte of its key says.
+/// A command that sleeps for `key[0]` tenths of a second.
 fn slow(data: &mut Data, key: &[u8]) -> Result<Vec<u8>> {
     data.put(key, "")?;
     SimEnv::default().sleep(SECOND / 10 * key[0].into());
     Ok(Vec::new())
 }
 
-/// Returns settings with the command `audit`, which reads after `time`, and the place for the outcome of that.
-fn auditing(node: &SimNode, time: Duration) -> (Cluster, Arc<OnceLock<[bool; 2]>>) {
+/// Returns a configuration with an `audit` command that reads after `delay`, and a cell that records whether those
+/// reads failed.
+fn auditing(node: &SimNode, delay: Duration) -> (Cluster, Arc<OnceLock<[bool; 2]>>) {
     let failed = Arc::new(OnceLock::new());
-    let own = failed.clone();
+    let outcome_slot = failed.clone();
     let audit = move |data: &mut Data, _: &[u8]| {
         data.put("audited", "")?;
-        SimEnv::default().sleep(time);
-        own.set([data.get("apple").is_err(), data.prefix("").any(|entry| entry.is_err())]).expect("it runs once");
+        SimEnv::default().sleep(delay);
+        outcome_slot.set([data.get("apple").is_err(), data.prefix("").any(|entry| entry.is_err())]).expect("the command runs only once");
         Ok(Vec::new())
     };
     (Cluster::over(node.net()).command("audit", audit), failed)
@@ -97,7 +98,7 @@ fn a_stuck_command_fails_and_its_leader_hands_over() {
             db.put("apple", "green")?;
             assert_eq!((db.get("audited")?, db.statistics().stuck_commands), (None, vec!["audit".to_owned()]));
             db.close()?;
-            assert_eq!((failed.get(), changes.last().unwrap().leader), (None, None), "closing waits for no command");
+            assert_eq!((failed.get(), changes.last().unwrap().leader), (None, None), "close must not wait for commands");
             let _again = open_map(node, Cluster::over(node.net()))?;
             node.env().sleep(3 * SECOND);
             assert_eq!(failed.get(), Some(&[true; 2]));
@@ -284,7 +285,7 @@ fn a_watch_yields_each_kind_of_change_until_its_revision_is_gone() {
         }
 
         node.env().sleep(SECOND);
-        assert_eq!(watch.next().unwrap()?.key, b"job/3", "the first change has waited in its buffer");
+        assert_eq!(watch.next().unwrap()?.key, b"job/3", "the first change must still be buffered");
         assert_eq!((kind(watch.next().unwrap()), watch.next().is_none()), (ErrorKind::NotFound, true));
         let mut watch = db.watch("", db.snapshot()?.revision());
         db.close()?;
@@ -298,7 +299,7 @@ fn keys_expire_in_a_cluster_that_begins_with_a_backup() {
     scenario(1, |node, _: &()| {
         let db = open_map(node, Cluster::over(node.net()))?;
         let mut batch = WriteBatch::new();
-        // They are more than one batch removes.
+        // Write more keys than a single expiry batch can remove.
         for key in 0..200u8 {
             batch.put_with_ttl([key; 400], "", 5 * SECOND);
         }
@@ -317,7 +318,7 @@ fn keys_expire_in_a_cluster_that_begins_with_a_backup() {
     });
 }
 
-/// Fills the disk, restarts, and deletes all keys by `delete`.
+/// Fills the disk, restarts, and checks that removing all keys with `delete` frees space.
 fn free_a_full_disk(memtable_bytes: usize, delete: fn(&Map, u8) -> Result<()>) {
     scenario_on(Some(3 << 20), 1, move |node, _: &()| {
         let cluster = Cluster::over(node.net()).log_bytes(8 << 20);
@@ -401,7 +402,7 @@ fn writes_right_after_a_range_delete_do_not_keep_the_disk_full() {
         db.write(batch)?;
         let early = fill();
         env.sleep(10 * SECOND);
-        assert!(early > 0 && early + fill() > written / 3, "{early} values at once");
+        assert!(early > 0 && early + fill() > written / 3, "{early} values written immediately after the delete");
         Ok(())
     });
 }
