@@ -39,15 +39,15 @@ fn settings(only_live: bool) -> Vec<(&'static str, String)> {
         SettingKind::Flag => "yes no".to_owned(),
         SettingKind::Word(words) => words.join(" "),
         SettingKind::Number { min, max } | SettingKind::Bytes { min, max } => {
-            [0, 1, 2, 200].map(|more| max.min(min + more).to_string()).join(" ")
+            [0, 1, 2, 200].map(|offset| max.min(min + offset).to_string()).join(" ")
         }
         SettingKind::Text => String::new(),
     };
 
-    let all = PARAMETERS
+    let selected = PARAMETERS
         .iter()
         .filter(|setting| setting.effect == Effect::Live || setting.effect == Effect::AtStart && !only_live);
-    all.map(|setting| (setting.name, values(setting.kind))).collect()
+    selected.map(|setting| (setting.name, values(setting.kind))).collect()
 }
 
 /// Runs `aikv` with the given arguments until it exits.

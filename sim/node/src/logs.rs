@@ -8,9 +8,9 @@ use tracing::field::Field;
 use tracing::{Event, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
-struct ToTrace;
+struct TraceLayer;
 
-impl<S: Subscriber> Layer<S> for ToTrace {
+impl<S: Subscriber> Layer<S> for TraceLayer {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         aidb_sim::host::log(|| {
             let mut line = event.metadata().level().to_string();
@@ -25,5 +25,5 @@ impl<S: Subscriber> Layer<S> for ToTrace {
 
 pub(crate) fn install() {
     // Ignore the result: this fails only if a subscriber is already installed.
-    let _ = tracing::subscriber::set_global_default(tracing_subscriber::registry().with(ToTrace));
+    let _ = tracing::subscriber::set_global_default(tracing_subscriber::registry().with(TraceLayer));
 }

@@ -38,9 +38,9 @@ const STEPS: u32 = 14;
 /// Enough attempts to last half a minute with the shortest timeout.
 const VIEW_ATTEMPTS: usize = 40;
 const STALL: Duration = Duration::from_secs(9);
-const FORGET_PAUSE: Duration = Duration::from_millis(100);
+const FORGET_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The append-only keys, followed by the key that is overwritten.
-const TEXTS: [&str; 2] = ["left", "right"];
+const APPEND_KEYS: [&str; 2] = ["left", "right"];
 const REGISTER: &str = "register";
 
 type Map = Replicated<SimEnv>;
@@ -49,15 +49,15 @@ type Map = Replicated<SimEnv>;
 struct Plan {
     timeout: Duration,
     /// Whether sessions expire during the run, which voids the `call_once` guarantee.
-    is_forgetful: bool,
+    expires_sessions: bool,
     pause_ms_max: u64,
     /// Whether leadership is transferred repeatedly while one command stalls for several terms.
-    is_restless: bool,
+    churns_leaders: bool,
     has_stalled: Arc<AtomicBool>,
     /// The node that loses its directory.
     wiped: Option<u8>,
     /// The node that requests a removal, and the node to remove.
-    forgetting: Option<(u8, u8)>,
+    removal: Option<(u8, u8)>,
 }
 
 #[derive(Default)]
@@ -79,7 +79,7 @@ struct Evidence {
     /// The call numbers in each group of pipelined appends.
     bursts: RefCell<Vec<Range<u32>>>,
     /// The pending `call_once`, which any client may retry until it succeeds.
-    order: Cell<Option<u32>>,
+    pending_once: Cell<Option<u32>>,
     /// The node whose removal has been requested.
     leaving: Cell<Option<u8>>,
 }
@@ -98,7 +98,7 @@ fn stall_once(has_stalled: Option<&AtomicBool>) {
 }
 
 /// Transfers leadership whenever this node has it, until the stalled command is about to finish.
-fn keep_handing_over(env: &SimEnv, db: &Map) {
+fn keep_transferring_leadership(env: &SimEnv, db: &Map) {
     let until = env.now().after(STALL);
     while env.now() < until {
         env.sleep(STALL / 10);
@@ -122,14 +122,14 @@ enum StepKind {
     SnapshotGet,
     Set,
     Swap,
-    Order,
+    CallOnce,
     Append,
 }
 
 /// Each kind is repeated according to its weight.
 const STEP_KINDS: [StepKind; 9] = {
-    use StepKind::{Append, Get, Order, Set, SnapshotGet, Swap};
-    [Get, Get, SnapshotGet, Set, Swap, Order, Append, Append, Append]
+    use StepKind::{Append, CallOnce, Get, Set, SnapshotGet, Swap};
+    [Get, Get, SnapshotGet, Set, Swap, CallOnce, Append, Append, Append]
 };
 
 impl Evidence {
@@ -177,13 +177,13 @@ impl Evidence {
             0 => db.to_async().with_timeout(Duration::from_millis((number % 30).into())),
             _ => db.to_async(),
         };
-        let begun: Vec<_> =
+        let in_flight: Vec<_> =
             numbers.iter().map(|number| calls(*number).call("append", format!("{key},{number}"))).collect();
-        for (_, call) in numbers.iter().zip(&begun).filter(|(number, _)| *number % 7 == 1) {
+        for (_, call) in numbers.iter().zip(&in_flight).filter(|(number, _)| *number % 7 == 1) {
             call.cancel();
         }
 
-        for (number, call) in numbers.into_iter().zip(begun) {
+        for (number, call) in numbers.into_iter().zip(in_flight) {
             self.end((key, number), call.wait().map(text))?;
         }
         Ok(())
@@ -203,35 +203,39 @@ impl Evidence {
     /// Retries the pending `call_once`, or starts a new one. Errors are ignored because another attempt may have
     /// succeeded.
     fn append_once(&self, db: &Map) {
-        let key = TEXTS[0];
-        let number = self.order.get().unwrap_or_else(|| self.begin(TEXTS[0], Call::Append));
-        self.order.set(Some(number));
+        let key = APPEND_KEYS[0];
+        let number = self.pending_once.get().unwrap_or_else(|| self.begin(APPEND_KEYS[0], Call::Append));
+        self.pending_once.set(Some(number));
         if let Ok(reply) = db.call_once(number.to_string(), "append", format!("{key},{number}")).map(text) {
             self.end((key, number), Ok(reply.clone())).unwrap();
-            assert_eq!(self.calls.borrow()[&(key, number)].answer.as_ref().unwrap().1, reply, "retries of one call got different replies");
-            self.order.set(self.order.get().filter(|open| *open != number));
+            assert_eq!(
+                self.calls.borrow()[&(key, number)].answer.as_ref().unwrap().1,
+                reply,
+                "retries of one call got different replies"
+            );
+            self.pending_once.set(self.pending_once.get().filter(|open| *open != number));
         }
     }
 
     fn step(&self, env: &SimEnv, db: &Map) -> Result<()> {
         let plan = self.plan.get().unwrap();
-        let draw = |below: u64| env.rand_u64() % below;
-        env.sleep(Duration::from_millis(draw(plan.pause_ms_max)));
-        let text = TEXTS[draw(2) as usize];
-        let any = [TEXTS[0], TEXTS[1], REGISTER][draw(3) as usize];
-        match STEP_KINDS[draw(STEP_KINDS.len() as u64) as usize] {
-            StepKind::Get => self.read(any, || db.get(any)).map(drop),
-            StepKind::SnapshotGet => self.read(any, || db.snapshot()?.get(any)).map(drop),
+        let random = |below: u64| env.rand_u64() % below;
+        env.sleep(Duration::from_millis(random(plan.pause_ms_max)));
+        let text = APPEND_KEYS[random(2) as usize];
+        let any_key = [APPEND_KEYS[0], APPEND_KEYS[1], REGISTER][random(3) as usize];
+        match STEP_KINDS[random(STEP_KINDS.len() as u64) as usize] {
+            StepKind::Get => self.read(any_key, || db.get(any_key)).map(drop),
+            StepKind::SnapshotGet => self.read(any_key, || db.snapshot()?.get(any_key)).map(drop),
             StepKind::Set => {
                 let number = self.begin(REGISTER, Call::Set);
                 self.end((REGISTER, number), db.put(REGISTER, number.to_string()).map(|()| "+OK\r\n".to_owned()))
             }
             StepKind::Swap => self.swap(db, text),
-            StepKind::Order if !plan.is_forgetful => {
+            StepKind::CallOnce if !plan.expires_sessions => {
                 self.append_once(db);
                 Ok(())
             }
-            StepKind::Order | StepKind::Append => self.append(db, text, 1 + draw(3)),
+            StepKind::CallOnce | StepKind::Append => self.append(db, text, 1 + random(3)),
         }
     }
 
@@ -267,7 +271,7 @@ fn forget(env: &SimEnv, db: &Map, address: &str) -> Result<()> {
         let Err(error) = db.forget(address) else { return Ok(()) };
         match error.kind() {
             ErrorKind::NotFound => return Ok(()),
-            ErrorKind::Unknown | ErrorKind::TimedOut | ErrorKind::InvalidArgument => env.sleep(FORGET_PAUSE),
+            ErrorKind::Unknown | ErrorKind::TimedOut | ErrorKind::InvalidArgument => env.sleep(FORGET_RETRY_DELAY),
             _ => return Err(error),
         }
     }
@@ -276,7 +280,7 @@ fn forget(env: &SimEnv, db: &Map, address: &str) -> Result<()> {
 fn program(node: &SimNode, evidence: &Rc<Evidence>) -> Result<()> {
     match work(node, evidence) {
         Err(error) if *error.kind() == ErrorKind::Closed && evidence.leaving.get() == Some(node.number()) => Ok(()),
-        ended => ended,
+        result => result,
     }
 }
 
@@ -287,51 +291,51 @@ fn work(node: &SimNode, evidence: &Rc<Evidence>) -> Result<()> {
     let one_of = |values: &[u64]| values[env.rand_u64() as usize % values.len()];
     let grows = node.count() > NODES;
     let any_node = || one_of(&[1, 2, 3, 4]) as u8;
-    let drawn = Plan {
+    let random_plan = Plan {
         timeout: Duration::from_millis(one_of(&[700, 10_000, 10_000])),
-        is_forgetful: one_of(&[0, 0, 1]) == 1,
+        expires_sessions: one_of(&[0, 0, 1]) == 1,
         pause_ms_max: one_of(&[5, 300, 1000]),
-        is_restless: one_of(&[0, 0, 1]) == 1,
+        churns_leaders: one_of(&[0, 0, 1]) == 1,
         has_stalled: Arc::default(),
         wiped: Some(one_of(&[0, 0, 0, 0, 0, 1, 2, 3]) as u8).filter(|node| *node != 0 && !grows),
-        forgetting: grows.then(|| (any_node(), any_node())),
+        removal: grows.then(|| (any_node(), any_node())),
     };
-    let plan = evidence.plan.get_or_init(|| drawn);
+    let plan = evidence.plan.get_or_init(|| random_plan);
     let cluster = match node.number() {
         _ if !grows => Cluster::over(node.net()),
         ..=NODES => Cluster::new(&addresses[at], &addresses[..NODES.into()]),
         // Join through a node that will not be removed.
-        _ => Cluster::join(&addresses[at], &addresses[usize::from(plan.forgetting.unwrap().1 % NODES)]),
+        _ => Cluster::join(&addresses[at], &addresses[usize::from(plan.removal.unwrap().1 % NODES)]),
     };
 
-    let has_stalled = if plan.is_restless { Some(plan.has_stalled.clone()) } else { None };
+    let has_stalled = if plan.churns_leaders { Some(plan.has_stalled.clone()) } else { None };
     let append =
         move |data: &mut Data, argument: &[u8]| append(data, argument).inspect(|_| stall_once(has_stalled.as_deref()));
     let cluster =
         cluster.command("append", append).command_timeout(10 * STALL).timeout(plan.timeout).log_bytes(1 << 20);
-    let cluster = if plan.is_forgetful { cluster.remember(Duration::from_millis(200)) } else { cluster };
+    let cluster = if plan.expires_sessions { cluster.remember(Duration::from_millis(200)) } else { cluster };
     evidence.nodes.borrow_mut()[at].cluster = Some(cluster);
 
     let db = Rc::new(evidence.open(env.clone(), node.number())?);
     let failure = Rc::new(RefCell::new(Ok(())));
     let client = |_| {
-        let own = env.clone();
+        let client_env = env.clone();
         let db = db.clone();
         let evidence = evidence.clone();
         let failure = failure.clone();
         env.spawn_local("client", move || {
             while evidence.nodes.borrow()[at].steps < STEPS && failure.borrow().is_ok() {
                 evidence.nodes.borrow_mut()[at].steps += 1;
-                evidence.step(&own, &db).unwrap_or_else(|error| *failure.borrow_mut() = Err(error));
+                evidence.step(&client_env, &db).unwrap_or_else(|error| *failure.borrow_mut() = Err(error));
             }
         })
     };
     let clients: Vec<_> = (0..CLIENTS).map(client).collect();
-    if plan.is_restless {
-        keep_handing_over(&env, &db);
+    if plan.churns_leaders {
+        keep_transferring_leadership(&env, &db);
     }
 
-    if let Some((_, leaving)) = plan.forgetting.filter(|(by, _)| *by == node.number()) {
+    if let Some((_, leaving)) = plan.removal.filter(|(by, _)| *by == node.number()) {
         evidence.leaving.set(Some(leaving));
         forget(&env, &db, &addresses[usize::from(leaving) - 1])
             .unwrap_or_else(|error| *failure.borrow_mut() = Err(error));
@@ -355,9 +359,9 @@ fn work(node: &SimNode, evidence: &Rc<Evidence>) -> Result<()> {
 /// Restarts the remaining nodes, reads every key on each, and checks the call history.
 fn check(disks: &[SimEnv], evidence: &Rc<Evidence>) -> Result<()> {
     let open = |(node, env): (u8, &SimEnv)| evidence.open(env.clone(), node);
-    let staying = (1..).zip(disks).filter(|(node, _)| evidence.leaving.get() != Some(*node));
-    let nodes: Vec<Map> = staying.map(open).collect::<Result<_>>()?;
-    for key in TEXTS.into_iter().chain([REGISTER]) {
+    let remaining = (1..).zip(disks).filter(|(node, _)| evidence.leaving.get() != Some(*node));
+    let nodes: Vec<Map> = remaining.map(open).collect::<Result<_>>()?;
+    for key in APPEND_KEYS.into_iter().chain([REGISTER]) {
         let mut last = None;
         for db in &nodes {
             let view = current_view(db)?;
@@ -396,12 +400,12 @@ fn check_once(history: &[Operation], bursts: &[Range<u32>], text: &str) {
     }
 }
 
-fn seeds(otherwise: Range<u64>) -> Range<u64> {
-    let asked = std::env::var("REPLICATED_SEEDS").ok().map(|seeds| {
+fn seeds(default_seeds: Range<u64>) -> Range<u64> {
+    let requested = std::env::var("REPLICATED_SEEDS").ok().map(|seeds| {
         let (from, to) = seeds.split_once("..").expect("REPLICATED_SEEDS=FROM..TO");
         from.parse().unwrap()..to.parse().unwrap()
     });
-    asked.unwrap_or(otherwise)
+    requested.unwrap_or(default_seeds)
 }
 
 #[test]
@@ -429,6 +433,6 @@ fn the_checkers_find_each_planted_bug() {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn a_command_that_outlasts_its_leadership_writes_nothing() {
+fn deposed_leader_command_writes_nothing() {
     finds("replicated_writes_under_later_lead", "call", |test| test.nodes(NODES).run(program, check));
 }

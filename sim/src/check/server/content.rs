@@ -34,27 +34,34 @@ pub(crate) struct KeyValue {
     /// Whether `entry` holds everything that the model needs to run commands on this value.
     pub(super) is_modelled: bool,
     /// The parts of the value that `entry` does not represent.
-    rest: Vec<String>,
+    extra_parts: Vec<String>,
     /// The sum of the hashes of all parts without a TTL.
-    lasting: u64,
+    persistent_hash: u64,
     /// The expiry time and hash of each part with a TTL.
-    expiring: Vec<(u64, u64)>,
+    expiring_hashes: Vec<(u64, u64)>,
 }
 
 /// A callback that receives each part's name, bytes and expiry time.
 type VisitPart<'v> = dyn FnMut(&[u8], &[u8], Option<u64>) + 'v;
 
 impl KeyValue {
-    fn new(entry: Entry, payload: Vec<u8>, rest: Vec<String>, is_modelled: bool) -> Rc<KeyValue> {
-        let value = KeyValue { entry: Rc::new(entry), payload, is_modelled, rest, lasting: 0, expiring: Vec::new() };
+    fn new(entry: Entry, payload: Vec<u8>, extra_parts: Vec<String>, is_modelled: bool) -> Rc<KeyValue> {
+        let value = KeyValue {
+            entry: Rc::new(entry),
+            payload,
+            is_modelled,
+            extra_parts,
+            persistent_hash: 0,
+            expiring_hashes: Vec::new(),
+        };
 
-        let mut lasting = 0_u64;
-        let mut expiring = Vec::new();
+        let mut persistent_hash = 0_u64;
+        let mut expiring_hashes = Vec::new();
         value.visit(&mut |name, bytes, expiry| match expiry {
-            Some(at_ms) => expiring.push((at_ms, hash64(bytes, hash64(name, at_ms)))),
-            None => lasting = lasting.wrapping_add(hash64(bytes, hash64(name, 1))),
+            Some(at_ms) => expiring_hashes.push((at_ms, hash64(bytes, hash64(name, at_ms)))),
+            None => persistent_hash = persistent_hash.wrapping_add(hash64(bytes, hash64(name, 1))),
         });
-        Rc::new(KeyValue { lasting, expiring, ..value })
+        Rc::new(KeyValue { persistent_hash, expiring_hashes, ..value })
     }
 
     /// Returns the uncompressed size, including the per-part storage overhead.
@@ -83,12 +90,12 @@ impl KeyValue {
 
     /// Returns whether neither the key nor any of its fields expires.
     pub(super) fn lasts(&self) -> bool {
-        self.entry.expiry.is_none() && self.expiring.is_empty()
+        self.entry.expiry.is_none() && self.expiring_hashes.is_empty()
     }
 
     /// Returns the first time after `ms` at which the key or one of its fields expires.
     pub(super) fn next_expiry_after(&self, ms: u64) -> Option<u64> {
-        let times = self.expiring.iter().map(|(at_ms, _)| *at_ms).chain(self.entry.expiry);
+        let times = self.expiring_hashes.iter().map(|(at_ms, _)| *at_ms).chain(self.entry.expiry);
         times.filter(|at_ms| *at_ms > ms).min()
     }
 
@@ -105,13 +112,13 @@ impl KeyValue {
     pub(super) fn read(
         ctx: &mut Ctx<'_>,
         key: &[u8],
-        known: Option<&Rc<KeyValue>>,
+        cached: Option<&Rc<KeyValue>>,
     ) -> Result<Option<Rc<KeyValue>>, Failure> {
         let Some(expiry) = ctx.header(key)?.map(|header| header.expiry) else { return Ok(None) };
         let Some(payload) = dump::payload_of(ctx, key, false)? else { return Ok(None) };
 
-        match known {
-            Some(known) if known.is_dumped_as(&payload, expiry) => Ok(Some(known.clone())),
+        match cached {
+            Some(cached) if cached.is_dumped_as(&payload, expiry) => Ok(Some(cached.clone())),
             _ => Ok(Some(KeyValue::parse(payload, expiry))),
         }
     }
@@ -129,12 +136,12 @@ impl KeyValue {
         builder.recognize_sketch();
 
         let entry = Entry { value: builder.value, expiry };
-        KeyValue::new(entry, payload, builder.rest, builder.is_modelled)
+        KeyValue::new(entry, payload, builder.extra_parts, builder.is_modelled)
     }
 
     /// Calls `visit` with each part of the value.
     fn visit(&self, visit: &mut VisitPart<'_>) {
-        for (at, piece) in self.rest.iter().enumerate() {
+        for (at, piece) in self.extra_parts.iter().enumerate() {
             visit(format!("piece {at}").as_bytes(), piece.as_bytes(), None);
         }
 
@@ -198,7 +205,7 @@ struct ValueBuilder {
     value: Value,
     /// See [`KeyValue::is_modelled`].
     is_modelled: bool,
-    rest: Vec<String>,
+    extra_parts: Vec<String>,
     /// The stream group and consumer that the following parts belong to.
     group: Vec<u8>,
     consumer: Vec<u8>,
@@ -214,7 +221,7 @@ impl ValueBuilder {
             Kind::Stream => (Value::Stream(Stream::default()), true),
             kind => (Value::String(Vec::new()), kind == Kind::String),
         };
-        ValueBuilder { value, is_modelled, rest: Vec::new(), group: Vec::new(), consumer: Vec::new() }
+        ValueBuilder { value, is_modelled, extra_parts: Vec::new(), group: Vec::new(), consumer: Vec::new() }
     }
 
     fn add(&mut self, piece: Piece<'_>) {
@@ -235,13 +242,13 @@ impl ValueBuilder {
             }
             (Value::Stream(stream), Piece::Stream(state)) => {
                 stream.last = (state.last.ms, state.last.seq);
-                self.rest.push(format!("{state:?}"));
+                self.extra_parts.push(format!("{state:?}"));
             }
             (Value::Stream(stream), Piece::Group { name, last, read }) => {
                 self.group = name.to_vec();
                 self.consumer = Vec::new();
                 stream.groups.insert(name.to_vec(), Group { last: (last.ms, last.seq), ..Group::default() });
-                self.rest.push(format!("group {} at {last:?} has read {read:?}", name.escape_ascii()));
+                self.extra_parts.push(format!("group {} at {last:?} has read {read:?}", name.escape_ascii()));
             }
             // A consumer's last-seen time is not replicated, so ignore it.
             (Value::Stream(stream), Piece::Consumer { name, .. }) => {
@@ -256,7 +263,7 @@ impl ValueBuilder {
                 let group = stream.groups.entry(self.group.clone()).or_default();
                 group.pending.insert((id.ms, id.seq), pending);
             }
-            (_, piece) => self.rest.push(format!("{piece:?}")),
+            (_, piece) => self.extra_parts.push(format!("{piece:?}")),
         }
     }
 
@@ -279,8 +286,8 @@ pub(super) fn hash((db, name): &DbKey, value: Option<&Rc<KeyValue>>, horizon_ms:
         return 0;
     }
 
-    let mut parts = value.lasting;
-    for (expiry_ms, part) in &value.expiring {
+    let mut parts = value.persistent_hash;
+    for (expiry_ms, part) in &value.expiring_hashes {
         if *expiry_ms > horizon_ms {
             parts = parts.wrapping_add(*part);
         }
@@ -307,7 +314,7 @@ pub(super) fn is_modified(before: Option<&Rc<KeyValue>>, after: Option<&Rc<KeyVa
         (Value::Stream(old), Value::Stream(new)) => {
             before.entry.expiry != after.entry.expiry || old.entries != new.entries
         }
-        _ => before.entry != after.entry || before.rest != after.rest,
+        _ => before.entry != after.entry || before.extra_parts != after.extra_parts,
     }
 }
 
@@ -352,8 +359,8 @@ pub(super) fn difference(key: &DbKey, found: &Content, expected: &Content, horiz
 
     let found = found.get(part).map_or("absent", String::as_str);
     let expected = expected.get(part).map_or("absent", String::as_str);
-    let equal_bytes = found.bytes().zip(expected.bytes()).take_while(|(one, other)| one == other).count();
-    let from = equal_bytes.saturating_sub(CONTEXT_BYTES);
+    let common_prefix_len = found.bytes().zip(expected.bytes()).take_while(|(one, other)| one == other).count();
+    let from = common_prefix_len.saturating_sub(CONTEXT_BYTES);
 
     let name = if *key == LIBRARY {
         "the library".to_owned()

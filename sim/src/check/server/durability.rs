@@ -30,7 +30,7 @@ use std::rc::Rc;
 pub(crate) const SYNCED_NS: u64 = 2_500_000_000;
 
 /// Faults that allow a server to discard writes it previously held.
-const DISCARDS: &[Cause] = &[Cause::Crash, Cause::DiskError, Cause::Damage, Cause::OtherData, Cause::Roles];
+const DISCARD_CAUSES: &[Cause] = &[Cause::Crash, Cause::DiskError, Cause::Damage, Cause::OtherData, Cause::Roles];
 
 /// One node's copy of a group's data.
 #[derive(Default)]
@@ -52,11 +52,11 @@ pub(super) struct DataCopy {
     /// Writes that were dropped under an exemption and have not been received again from their origin.
     excused: WriteSet,
     /// The writes that must survive a process crash.
-    kept: WriteSet,
+    crash_safe: WriteSet,
     /// The writes that must survive a power loss.
     durable: WriteSet,
     /// Writes awaiting a periodic sync or snapshot, each with the time from which its deadline is measured.
-    ageing: Vec<(u64, WriteSet)>,
+    awaiting_sync: Vec<(u64, WriteSet)>,
     /// The disk's operation number as of the latest write.
     pub(super) disk_seq: u64,
     /// The disk's data loss count when the process started.
@@ -74,11 +74,11 @@ pub(super) struct DataCopy {
 }
 
 impl DataCopy {
-    fn forget_promises(&mut self) {
+    fn clear_guarantees(&mut self) {
         self.own = WriteSet::default();
-        self.kept = WriteSet::default();
+        self.crash_safe = WriteSet::default();
         self.durable = WriteSet::default();
-        self.ageing.clear();
+        self.awaiting_sync.clear();
     }
 
     /// Records a full sync, which makes durable every `acknowledged` write that originated on this node and is still
@@ -109,30 +109,30 @@ impl ServerModel {
         if copy.disk_losses != losses {
             // The disk lost unsynced bytes, so only durable writes are required to survive.
             copy.disk_losses = losses;
-            copy.kept = WriteSet::default();
+            copy.crash_safe = WriteSet::default();
         }
     }
 
     /// Exempts the writes on a node's replaced or corrupted disk. A cluster must still retain them.
     pub(crate) fn exempt_disk(&mut self, node: u8) {
-        self.copies.entry((node, 0)).or_default().forget_promises();
+        self.copies.entry((node, 0)).or_default().clear_guarantees();
     }
 
     /// Records a process exit. A slow disk may delay a graceful shutdown, but the final sync is still required.
-    pub(crate) fn end_node(&mut self, node: u8, is_orderly: bool) {
+    pub(crate) fn end_node(&mut self, node: u8, is_graceful: bool) {
         let now_ns = now_ns();
         let persists = self.has_log(node) || !self.setting(node, "save").is_empty();
-        let has_synced_all = is_orderly && persists && count("an orderly end syncs all writes", !has_bad_disk(node));
+        let has_synced_all = is_graceful && persists && count("an orderly end syncs all writes", !has_bad_disk(node));
         // Save points follow the wall clock.
         let has_schedule = self.has_log(node) || !self.has_clock_stepped;
         let acknowledged = self.acknowledged.get(&0).cloned().unwrap_or_default();
 
         for (_, copy) in self.copies.range_mut((node, 0)..(node + 1, 0)) {
-            for (replied_ns, writes) in copy.ageing.drain(..) {
+            for (replied_ns, writes) in copy.awaiting_sync.drain(..) {
                 // A sync or snapshot that started before the write may delay the next one.
-                let syncing_ns = replied_ns.saturating_sub(2 * SYNCED_NS)..replied_ns + SYNCED_NS;
-                let is_due = has_schedule && syncing_ns.end < now_ns;
-                if is_due && applies("a write is synced in time", DISK_OR_STALL, Nodes::One(node), syncing_ns) {
+                let sync_window_ns = replied_ns.saturating_sub(2 * SYNCED_NS)..replied_ns + SYNCED_NS;
+                let is_due = has_schedule && sync_window_ns.end < now_ns;
+                if is_due && applies("a write is synced in time", DISK_OR_STALL, Nodes::One(node), sync_window_ns) {
                     copy.durable.add(&writes);
                 }
             }
@@ -156,13 +156,13 @@ impl ServerModel {
             self.check_reply_in_cluster(execution)?;
             execution.depends_on.clone()
         } else if is_reply_to_write(execution) {
-            let own = execution.depends_on.within(&self.copy(place).own);
+            let local_writes = execution.depends_on.within(&self.copy(place).own);
             if self.has_log(place.node) {
-                self.promise_by_log(execution, &own);
+                self.record_log_guarantee(execution, &local_writes);
             } else {
-                self.promise_by_snapshots(execution, &own);
+                self.record_snapshot_guarantee(execution, &local_writes);
             }
-            own
+            local_writes
         } else {
             return Ok(());
         };
@@ -179,31 +179,31 @@ impl ServerModel {
         let Execution { command, place, began, depends_on, required, .. } = execution;
         self.require_answer(*place, *began, || show(&command.args))?;
 
-        self.history.require(depends_on, required).map_err(|why| {
-            ("lost-write", format!("a reply does not reflect an acknowledged write; {}: {why}", show(&command.args)))
+        self.history.require(depends_on, required).map_err(|reason| {
+            ("lost-write", format!("a reply does not reflect an acknowledged write; {}: {reason}", show(&command.args)))
         })
     }
 
     /// Records the durability that a reply guarantees for `writes` on a server with a log.
-    fn promise_by_log(&mut self, execution: &Execution, writes: &WriteSet) {
+    fn record_log_guarantee(&mut self, execution: &Execution, writes: &WriteSet) {
         let place = execution.place;
-        self.copy(place).kept.add(writes);
+        self.copy(place).crash_safe.add(writes);
 
         if self.setting(place.node, "appendfsync") == "always" {
-            self.promise_durable(place, writes, execution.disk_seq);
+            self.require_durable(place, writes, execution.disk_seq);
         } else if self.syncs_in_time(place.node) {
-            self.copy(place).ageing.push((now_ns(), writes.clone()));
+            self.copy(place).awaiting_sync.push((now_ns(), writes.clone()));
         }
     }
 
     /// Records the durability that a reply guarantees for `writes` on a server without a log.
-    fn promise_by_snapshots(&mut self, execution: &Execution, writes: &WriteSet) {
+    fn record_snapshot_guarantee(&mut self, execution: &Execution, writes: &WriteSet) {
         let place = execution.place;
         if self.setting(place.node, "save") != "1 1" {
             return;
         }
         // Allow twice as long for a snapshot as for a sync.
-        self.copy(place).ageing.push((now_ns() + SYNCED_NS, writes.clone()));
+        self.copy(place).awaiting_sync.push((now_ns() + SYNCED_NS, writes.clone()));
 
         // `FLUSHALL` saves before it replies.
         let has_flushed = execution.command.args[0] == b"flushall" && execution.write.is_some();
@@ -229,7 +229,7 @@ impl ServerModel {
     }
 
     /// Records that `writes`, which were written by disk operation `disk_seq` or earlier, must survive a power loss.
-    fn promise_durable(&mut self, place: Place, writes: &WriteSet, disk_seq: u64) {
+    fn require_durable(&mut self, place: Place, writes: &WriteSet, disk_seq: u64) {
         if !self.has_log(place.node) {
             // The operator is enabling or disabling the log, so it will not be replayed at the next startup.
             return;
@@ -242,11 +242,11 @@ impl ServerModel {
         let losses_at_start = copy.disk_losses;
 
         // A failed sync may have dropped the bytes, so verify half of these cases by cutting the power.
-        let is_doubtful = is_exempt(DISK, Nodes::One(place.node), since(0)) && disk_seq.is_multiple_of(2);
+        let may_have_failed_sync = is_exempt(DISK, Nodes::One(place.node), since(0)) && disk_seq.is_multiple_of(2);
         let is_log = |path: &str| path.contains("/wal/") || path.ends_with(".incr.aof");
         let seems_unsynced =
             disk(place.node, |disk| disk.losses != losses_at_start || disk.has_unsynced(disk_seq, is_log));
-        if is_doubtful || seems_unsynced {
+        if may_have_failed_sync || seems_unsynced {
             self.suspects.push(place.node);
         }
     }
@@ -261,7 +261,7 @@ impl ServerModel {
 
         let write = WriteSet::of_one(number);
         if is_local == Some(true) {
-            self.promise_durable(place, &write, last.disk_seq);
+            self.require_durable(place, &write, last.disk_seq);
         }
 
         // The master may count any replica that has ever held the write, or whose contents are unknown.
@@ -282,7 +282,7 @@ impl ServerModel {
         // `WAITAOF` returns only a count, so we know which replicas have synced only if it counts all of them.
         if is_local.is_some() && countable == replicas {
             for (node, disk_seq) in holders {
-                self.promise_durable(Place { node, ..place }, &write, disk_seq);
+                self.require_durable(Place { node, ..place }, &write, disk_seq);
             }
         }
         Ok(())
@@ -291,19 +291,19 @@ impl ServerModel {
     /// Checks that replicas have all writes from a master that is failing over or that waited for them before shutdown.
     /// A `successor` must have every write itself.
     pub(crate) fn check_handover(&self, master: u8, successor: Option<u8>) -> CheckResult {
-        let original = &self.copies[&(master, 0)];
-        let mut copied = WriteSet::default();
+        let master_copy = &self.copies[&(master, 0)];
+        let mut replicated = WriteSet::default();
         for (&(node, _), copy) in &self.copies {
             if node != master && successor.is_none_or(|successor| node == successor) {
                 // If a replica's contents are unknown, assume that it has every write.
-                copied.add(if copy.is_unreadable { &original.has } else { &copy.ever });
+                replicated.add(if copy.is_unreadable { &master_copy.has } else { &copy.ever });
             }
         }
 
-        let written = original.own.within(&original.has);
+        let written = master_copy.own.within(&master_copy.has);
         self.history
-            .require(&copied, &written)
-            .map_err(|why| ("lost-write", format!("a master left while its replicas were lagging; {why}")))
+            .require(&replicated, &written)
+            .map_err(|reason| ("lost-write", format!("a master left while its replicas were lagging; {reason}")))
     }
 
     /// Returns the non-exempt writes acknowledged before the given time.
@@ -345,7 +345,7 @@ impl ServerModel {
         copy.has = self
             .history
             .explain(place.group, content, horizon_ms)
-            .map_err(|why| ("copy-apart", format!("a node has data that no master had, {when}; {why}")))?;
+            .map_err(|reason| ("copy-apart", format!("a node has data that no master had, {when}; {reason}")))?;
         copy.ever.add(&copy.has);
         // The node's next write starts a new branch from these contents.
         copy.branch = None;
@@ -359,10 +359,10 @@ impl ServerModel {
     /// Exempts the writes a node has dropped since its contents were last checked, if a qualifying fault hit it in that
     /// interval.
     fn exempt_discards(&mut self, place: Place, has_lost_memory: bool) {
-        let mut at_authors = WriteSet::default();
+        let mut held_at_origin = WriteSet::default();
         for (&(node, _), other) in &self.copies {
             if node != place.node {
-                at_authors.add(&other.own.within(&other.has));
+                held_at_origin.add(&other.own.within(&other.has));
             }
         }
 
@@ -374,12 +374,12 @@ impl ServerModel {
         copy.matched_ns = now_ns();
 
         // A replica crash must not exempt writes that its master loses later.
-        copy.excused = copy.excused.without(&copy.has.within(&at_authors));
+        copy.excused = copy.excused.without(&copy.has.within(&held_at_origin));
         if discarded.is_empty() {
             return;
         }
 
-        let has_cause = has_lost_memory || is_exempt(DISCARDS, Nodes::One(place.node), since_last);
+        let has_cause = has_lost_memory || is_exempt(DISCARD_CAUSES, Nodes::One(place.node), since_last);
         if !count("a dropped write stays at the last master", !has_cause) {
             copy.excused.add(&discarded);
             self.excused.add(&discarded);
@@ -392,7 +392,7 @@ impl ServerModel {
         let copy = self.copy(place);
         copy.replaced = copy.content.take();
         if may_differ && copy.is_loaded {
-            copy.forget_promises();
+            copy.clear_guarantees();
             copy.has = WriteSet::default();
         }
     }
@@ -411,8 +411,10 @@ impl ServerModel {
         occasion: Occasion,
         read: Result<Option<Content>, String>,
     ) -> CheckResult {
-        if let Err(why) = &read {
-            ensure(has_bad_disk(place.node), "error-without-cause", || format!("a node cannot read its data; {why}"))?;
+        if let Err(reason) = &read {
+            ensure(has_bad_disk(place.node), "error-without-cause", || {
+                format!("a node cannot read its data; {reason}")
+            })?;
         }
         let copy = self.copy(place);
         if occasion != Occasion::Inspection {
@@ -428,24 +430,24 @@ impl ServerModel {
         }
 
         // The model adopts a cluster node's contents when the node is elected, not at startup.
-        let is_taken_over = match occasion {
+        let should_adopt = match occasion {
             Occasion::Start => !self.is_cluster,
             Occasion::Replacement => true,
             Occasion::Inspection => false,
         };
-        if is_taken_over {
-            return self.take_over(place, occasion, content);
+        if should_adopt {
+            return self.adopt_content(place, occasion, content);
         }
 
         let Some(found) = content else { return Ok(()) };
         let Some(expected) = self.content(place.node, place.group) else { return Ok(()) };
         self.history
             .compare(&found, expected, self.horizon_ms)
-            .map_err(|why| ("copy-apart", format!("a store differs from its committed batches; {why}")))
+            .map_err(|reason| ("copy-apart", format!("a store differs from its committed batches; {reason}")))
     }
 
     /// Adopts a node's contents after a start, load or election, and checks that they include its durable writes.
-    fn take_over(&mut self, place: Place, occasion: Occasion, content: Option<Content>) -> CheckResult {
+    fn adopt_content(&mut self, place: Place, occasion: Occasion, content: Option<Content>) -> CheckResult {
         self.touch_watches(|watch| watch.place.node == place.node);
 
         let copy = self.copies.entry((place.node, place.group)).or_default();
@@ -481,11 +483,11 @@ impl ServerModel {
         }
 
         let copy = &self.copies[&(place.node, place.group)];
-        promised.add(&copy.kept);
+        promised.add(&copy.crash_safe);
         promised.add(&copy.durable);
         self.history
             .require(&copy.has, &promised)
-            .map_err(|why| ("lost-write", format!("a durable write was lost {when}; {why}")))
+            .map_err(|reason| ("lost-write", format!("a durable write was lost {when}; {reason}")))
     }
 
     /// Checks a backup or a follower's copy, which must contain every write acknowledged before it was `requested`.
@@ -497,27 +499,27 @@ impl ServerModel {
 
         let mut has = WriteSet::default();
         for group in 0..self.groups {
-            let of_group = content.extract_if(.., |key, _| part_of(slot(&key.1), self.groups) == group).collect();
+            let group_content = content.extract_if(.., |key, _| part_of(slot(&key.1), self.groups) == group).collect();
             let writes = self
                 .history
-                .explain(group, &of_group, horizon_ms)
-                .map_err(|why| format!("a copy has data that no master had; {why}"))?;
+                .explain(group, &group_content, horizon_ms)
+                .map_err(|reason| format!("a copy has data that no master had; {reason}"))?;
             has.add(&writes);
         }
 
         self.history
             .require(&has, &self.acknowledged_before(requested))
-            .map_err(|why| format!("a backup is missing an acknowledged write; {why}"))
+            .map_err(|reason| format!("a backup is missing an acknowledged write; {reason}"))
     }
 
     /// Checks that a master has every non-exempt acknowledged write and no expired keys, and that all nodes at its
     /// offset have the same contents.
     pub(crate) fn check_settled(&mut self, master: u8) -> CheckResult {
         let horizon_ms = self.advance_horizon();
-        let original = &self.copies[&(master, 0)].content;
+        let master_copy = &self.copies[&(master, 0)].content;
 
         let now_ms = wall(master).now_us / 1000;
-        if let Some(((_, name), _)) = original.iter().flatten().find(|(_, value)| value.is_due(now_ms)) {
+        if let Some(((_, name), _)) = master_copy.iter().flatten().find(|(_, value)| value.is_due(now_ms)) {
             return Err(("no-progress", format!("an expired key was never removed; {}", name.escape_ascii())));
         }
 
@@ -531,28 +533,28 @@ impl ServerModel {
         }
         self.history
             .require(&has, &required)
-            .map_err(|why| ("lost-write", format!("the final master is missing an acknowledged write; {why}")))?;
+            .map_err(|reason| ("lost-write", format!("the final master is missing an acknowledged write; {reason}")))?;
 
-        let Some(expected) = original else { return Ok(()) };
+        let Some(expected) = master_copy else { return Ok(()) };
         for found in self.copies.values().filter_map(|copy| copy.content.as_ref()) {
             self.history
                 .compare(found, expected, horizon_ms)
-                .map_err(|why| ("copy-apart", format!("a replica differs from its master; {why}")))?;
+                .map_err(|reason| ("copy-apart", format!("a replica differs from its master; {reason}")))?;
         }
         Ok(())
     }
 
     /// Returns the keys in the node's database 0 that have neither a key TTL nor field TTLs.
     pub(crate) fn lasting_keys(&self, node: u8) -> BTreeMap<Vec<u8>, Rc<KeyValue>> {
-        let mut lasting = BTreeMap::new();
+        let mut persistent = BTreeMap::new();
         for (_, copy) in self.copies.range((node, 0)..(node + 1, 0)) {
             for ((db, name), value) in copy.content.iter().flatten() {
                 if *db == 0 && value.lasts() {
-                    lasting.insert(name.clone(), value.clone());
+                    persistent.insert(name.clone(), value.clone());
                 }
             }
         }
-        lasting
+        persistent
     }
 
     /// Returns the live data size, counting the largest copy of each group.

@@ -28,24 +28,24 @@ pub(crate) fn code(text: &str) -> &str {
 }
 
 /// Strips the script name and line number from an error raised by a script.
-fn as_raised(text: &str) -> &str {
+fn strip_script_location(text: &str) -> &str {
     let raised = refusals::RAISED_BY_SCRIPT.values(text);
     raised.map_or(text, |values| values[0])
 }
 
 /// Returns whether `text` is the message for `failure`, ignoring any script location.
 pub(crate) fn is_failure(text: &str, failure: &Failure) -> bool {
-    as_raised(text) == failure.text()
+    strip_script_location(text) == failure.text()
 }
 
 /// Returns whether the entire error matches `template`, ignoring any script location.
 pub(crate) fn is_whole(text: &str, template: Template) -> bool {
-    template.matches(text) || template.matches(as_raised(text))
+    template.matches(text) || template.matches(strip_script_location(text))
 }
 
 /// Matches an error's root cause against a template and returns its values. Callers prepend colon-separated context.
 pub(crate) fn cause_in(text: &str, template: Template) -> Option<Vec<&str>> {
-    let text = as_raised(text);
+    let text = strip_script_location(text);
     let after_contexts = text.match_indices(": ").map(|(at, colon)| &text[at + colon.len()..]);
     [text].into_iter().chain(after_contexts).find_map(|cause| template.values(cause))
 }
@@ -55,10 +55,10 @@ pub(super) fn is_refused_by_state(text: &str, is_cluster: bool) -> bool {
     if STATE_CODES.contains(&code(text)) || STATE_TEXTS.iter().any(|template| is_whole(text, *template)) {
         return true;
     }
-    let is_of_cluster = code(text) == "CROSSSLOT"
+    let is_cluster_error = code(text) == "CROSSSLOT"
         || is_failure(text, &Failure::ALL_SLOTS)
         || CLUSTER_TEXTS.iter().any(|template| is_whole(text, *template));
-    is_cluster && is_of_cluster
+    is_cluster && is_cluster_error
 }
 
 /// Returns whether a command was rejected, without effect, because an older release could not read its result.
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_word_does_not_make_an_error_a_refusal() {
+    fn keywords_alone_do_not_match() {
         for text in ["ERR invalid slot", "ERR cluster is odd", "ERR no ACL here", "ERR bad storage", "OOMPH no"] {
             assert!(!is_refused_by_state(text, true), "{text}");
         }
@@ -80,14 +80,14 @@ mod tests {
     }
 
     #[test]
-    fn only_a_cluster_refuses_for_slots() {
+    fn slot_errors_require_cluster_mode() {
         let raised = refusals::RAISED_BY_SCRIPT.fill(&[&Failure::ALL_SLOTS.text(), &"1f, on @user_script:1."]);
         assert!(is_refused_by_state(&raised, true));
         assert!(!is_refused_by_state(&raised, false));
     }
 
     #[test]
-    fn a_cause_follows_its_contexts_and_ends_the_text() {
+    fn root_cause_must_match_the_entire_suffix() {
         let template = Template("node {} has gone.");
         assert_eq!(cause_in("--join: cannot: node 3 has gone.", template), Some(vec!["3"]));
         assert_eq!(cause_in("no node 3 has gone.", template), None);

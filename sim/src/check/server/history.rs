@@ -110,14 +110,14 @@ struct BatchWrite {
     /// This write and the writes that were in flight when it began.
     overlapping: Vec<usize>,
     /// The cached result of [`unit_deltas`](Self::unit_deltas), and the range of horizons for which it is valid.
-    known_deltas: RefCell<(Range<u64>, Rc<[u64]>)>,
+    cached_deltas: RefCell<(Range<u64>, Rc<[u64]>)>,
 }
 
 impl BatchWrite {
     /// Returns each unit's [`total_delta`]. The result is cached because checking a replicated batch needs the deltas
     /// of all writes.
     fn unit_deltas(&self, horizon_ms: u64) -> Rc<[u64]> {
-        let (horizons, deltas) = &mut *self.known_deltas.borrow_mut();
+        let (horizons, deltas) = &mut *self.cached_deltas.borrow_mut();
         if !horizons.contains(&horizon_ms) {
             let units = self.changes.chunk_by(|one, next| one.unit == next.unit);
             *deltas = units.map(|unit| total_delta(unit, horizon_ms)).collect();
@@ -148,7 +148,7 @@ struct Branch {
 #[derive(Clone)]
 struct Candidate {
     /// The XOR of the candidate's hash and the observed hash, which is 0 if they match.
-    gap: u64,
+    hash_diff: u64,
     /// The writes that are fully applied in this state.
     has: WriteSet,
 }
@@ -176,12 +176,12 @@ impl WriteHistory {
         assert!(!changes.is_empty(), "a write must change at least one key");
         let number = self.writes.len();
 
-        let own = &mut self.branches[branch].writes;
-        let unanswered = own.iter().copied().filter(|other| self.writes[*other].is_stored.is_none());
-        let overlapping = unanswered.chain([number]).collect();
+        let branch_writes = &mut self.branches[branch].writes;
+        let pending = branch_writes.iter().copied().filter(|other| self.writes[*other].is_stored.is_none());
+        let overlapping = pending.chain([number]).collect();
 
-        own.push(number);
-        self.writes.push(BatchWrite { changes, is_stored: None, overlapping, known_deltas: RefCell::default() });
+        branch_writes.push(number);
+        self.writes.push(BatchWrite { changes, is_stored: None, overlapping, cached_deltas: RefCell::default() });
         number
     }
 
@@ -215,9 +215,9 @@ impl WriteHistory {
         let mut found = |has: &WriteSet| explained.get_or_insert_default().add(has);
 
         for branch in self.branches_of(group) {
-            let gap = content_hash ^ hash_content(&branch.base, horizon_ms);
-            let mut prefix = Candidate { gap, has: branch.inherited.clone() };
-            if prefix.gap == 0 {
+            let hash_diff = content_hash ^ hash_content(&branch.base, horizon_ms);
+            let mut prefix = Candidate { hash_diff, has: branch.inherited.clone() };
+            if prefix.hash_diff == 0 {
                 found(&prefix.has);
             }
 
@@ -225,15 +225,15 @@ impl WriteHistory {
                 let write = &self.writes[*number];
                 let is_stored = write.is_stored == Some(true);
                 if is_stored && write.overlapping.len() == 1 {
-                    self.pass_sole_write(*number, &mut prefix, horizon_ms, &mut found);
+                    self.apply_serial_write(*number, &mut prefix, horizon_ms, &mut found);
                     continue;
                 }
 
                 if is_stored {
-                    prefix.gap ^= write.delta(horizon_ms);
+                    prefix.hash_diff ^= write.delta(horizon_ms);
                     prefix.has.insert(*number);
                 }
-                self.try_choices(&write.overlapping, &prefix, horizon_ms, &mut found);
+                self.try_subsets(&write.overlapping, &prefix, horizon_ms, &mut found);
             }
         }
 
@@ -242,7 +242,7 @@ impl WriteHistory {
 
     /// Extends `prefix` with a committed, non-concurrent write, and reports each resulting state that matches the
     /// observed hash.
-    fn pass_sole_write(
+    fn apply_serial_write(
         &self,
         number: usize,
         prefix: &mut Candidate,
@@ -250,33 +250,33 @@ impl WriteHistory {
         found: &mut dyn FnMut(&WriteSet),
     ) {
         for (earlier_units, delta) in self.writes[number].unit_deltas(horizon_ms).iter().enumerate() {
-            if self.splits_batches && earlier_units > 0 && prefix.gap == 0 {
+            if self.splits_batches && earlier_units > 0 && prefix.hash_diff == 0 {
                 found(&prefix.has);
             }
-            prefix.gap ^= delta;
+            prefix.hash_diff ^= delta;
         }
 
         prefix.has.insert(number);
-        if prefix.gap == 0 {
+        if prefix.hash_diff == 0 {
             found(&prefix.has);
         }
     }
 
     /// Tries every subset of the `in_flight` writes, and reports those that make `prefix` match the observed hash.
-    fn try_choices(&self, open: &[usize], prefix: &Candidate, horizon_ms: u64, found: &mut dyn FnMut(&WriteSet)) {
-        let mut without_open = prefix.clone();
+    fn try_subsets(&self, in_flight: &[usize], prefix: &Candidate, horizon_ms: u64, found: &mut dyn FnMut(&WriteSet)) {
+        let mut without_in_flight = prefix.clone();
         let mut choices = Vec::new();
-        for &number in open {
+        for &number in in_flight {
             let write = &self.writes[number];
             if prefix.has.has(number) {
-                without_open.gap ^= write.delta(horizon_ms);
-                without_open.has = without_open.has.without(&WriteSet::of_one(number));
+                without_in_flight.hash_diff ^= write.delta(horizon_ms);
+                without_in_flight.has = without_in_flight.has.without(&WriteSet::of_one(number));
             }
             choices.push((number, write.unit_deltas(horizon_ms)));
         }
 
-        choose(&choices, without_open.gap, self.splits_batches, &mut Vec::new(), &mut |chosen| {
-            let mut has = without_open.has.clone();
+        search_subsets(&choices, without_in_flight.hash_diff, self.splits_batches, &mut Vec::new(), &mut |chosen| {
+            let mut has = without_in_flight.has.clone();
             for number in chosen {
                 has.insert(*number);
             }
@@ -287,7 +287,7 @@ impl WriteHistory {
     /// Describes how `content` differs from the closest state in the history, preferring the latest on a tie.
     fn compare_with_nearest(&self, group: usize, content: &Content, horizon_ms: u64) -> String {
         let mut nearest = Content::new();
-        let mut least_distance = usize::MAX;
+        let mut min_distance = usize::MAX;
         for branch in self.branches_of(group) {
             let mut state = branch.base.clone();
             for number in &branch.writes {
@@ -300,8 +300,8 @@ impl WriteHistory {
                 }
 
                 let distance = differing(content, &state, horizon_ms).len();
-                if distance <= least_distance {
-                    least_distance = distance;
+                if distance <= min_distance {
+                    min_distance = distance;
                     nearest = state.clone();
                 }
             }
@@ -329,10 +329,10 @@ impl WriteHistory {
     ///
     /// # Errors
     /// Reports the first missing write.
-    pub(super) fn require(&self, has: &WriteSet, promised: &WriteSet) -> Result<(), String> {
+    pub(super) fn require(&self, has: &WriteSet, required: &WriteSet) -> Result<(), String> {
         // A push that a blocked client pops immediately has no net effect.
-        let leaves_trace = |number: &usize| total_delta(&self.writes[*number].changes, 0) != 0;
-        let Some(number) = promised.without(has).numbers().find(leaves_trace) else { return Ok(()) };
+        let has_net_effect = |number: &usize| total_delta(&self.writes[*number].changes, 0) != 0;
+        let Some(number) = required.without(has).numbers().find(has_net_effect) else { return Ok(()) };
 
         let KeyChange { key: (db, name), request, .. } = &self.writes[number].changes[0];
         // The function library is displayed as database -1.
@@ -342,33 +342,33 @@ impl WriteHistory {
 
 /// Reports each subset of `in_flight` whose deltas cancel `hash_diff`, together with the writes already `chosen`. If
 /// `may_split` is set, one additional write may be partially applied, up to a unit boundary.
-fn choose(
-    open: &[(usize, Rc<[u64]>)],
-    mut gap: u64,
+fn search_subsets(
+    in_flight: &[(usize, Rc<[u64]>)],
+    mut hash_diff: u64,
     may_split: bool,
     chosen: &mut Vec<usize>,
     found: &mut dyn FnMut(&[usize]),
 ) {
-    let Some(((number, unit_deltas), others)) = open.split_first() else {
-        if gap == 0 {
+    let Some(((number, unit_deltas), others)) = in_flight.split_first() else {
+        if hash_diff == 0 {
             found(chosen);
         }
         return;
     };
 
     // Skip this write.
-    choose(others, gap, may_split, chosen, found);
+    search_subsets(others, hash_diff, may_split, chosen, found);
 
     // Apply only a prefix of its units.
     for (earlier_units, delta) in unit_deltas.iter().enumerate() {
         if may_split && earlier_units > 0 {
-            choose(others, gap, false, chosen, found);
+            search_subsets(others, hash_diff, false, chosen, found);
         }
-        gap ^= delta;
+        hash_diff ^= delta;
     }
 
     // Apply the whole write.
     chosen.push(*number);
-    choose(others, gap, may_split, chosen, found);
+    search_subsets(others, hash_diff, may_split, chosen, found);
     chosen.pop();
 }

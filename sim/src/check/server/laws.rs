@@ -39,20 +39,20 @@ pub(super) struct Effect<'a> {
 impl Effect<'_> {
     /// Returns the first law that the command violated, if any.
     pub(super) fn broken_law(&self) -> Option<String> {
-        let broken = |key: &DbKey, law| format!("{law}: database {}, key {}", key.0, key.1.escape_ascii());
+        let violation = |key: &DbKey, law| format!("{law}: database {}, key {}", key.0, key.1.escape_ascii());
         // Flushes and swaps take no key arguments.
         if self.spec.has(EXCLUSIVE) && !self.has_failed {
             return None;
         }
 
         if let Some(key) = self.reported.iter().find(|key| !self.keys.contains(key)) {
-            return Some(broken(key, "it changes a key that it does not name"));
+            return Some(violation(key, "it changes a key that it does not name"));
         }
-        self.keys.iter().find_map(|key| Some(broken(key, self.check_key(key).err()?)))
+        self.keys.iter().find_map(|key| Some(violation(key, self.check_key(key).err()?)))
     }
 
     /// Returns the key-spec flags for every position at which key `name` appears in the request.
-    fn uses_of(&self, name: &[u8]) -> Vec<&'static str> {
+    fn key_flags(&self, name: &[u8]) -> Vec<&'static str> {
         let mut words = Vec::new();
         self.spec.key_uses(&views(self.args), &mut |at, uses| {
             if self.args[at] == name {
@@ -63,7 +63,7 @@ impl Effect<'_> {
     }
 
     /// Returns the key's value, unless it has fully expired.
-    fn living<'c>(&self, content: &'c Content, key: &DbKey) -> Option<&'c Rc<KeyValue>> {
+    fn live_value<'c>(&self, content: &'c Content, key: &DbKey) -> Option<&'c Rc<KeyValue>> {
         content.get(key).filter(|value| hash(key, Some(value), self.now_ms) != 0)
     }
 
@@ -72,14 +72,14 @@ impl Effect<'_> {
         let is_empty = self.after.get(key).is_some_and(|value| !value.is_due(0) && hash(key, Some(value), 0) == 0);
         require(!is_empty, "it leaves an empty collection")?;
 
-        let before = self.living(self.before, key);
-        let after = self.living(self.after, key);
+        let before = self.live_value(self.before, key);
+        let after = self.live_value(self.after, key);
         if hash(key, before, self.now_ms) == hash(key, after, self.now_ms) {
             return Ok(());
         }
         require(!self.has_failed, "it fails but changes a key")?;
 
-        let uses = self.uses_of(&key.1);
+        let uses = self.key_flags(&key.1);
         let has_any = |words: &[&str]| words.iter().any(|word| uses.contains(word));
         // As in Redis, consumer group reads are flagged `RO` even though they update the group.
         let changes_only_groups = self.spec.has(WRITE) && !uses.is_empty() && !is_modified(before, after);
@@ -111,7 +111,7 @@ mod tests {
     /// The value and expiry time of key `k`.
     type State = Option<(&'static str, Option<u64>)>;
 
-    fn broken(request: &str, before: State, after: State, has_failed: bool, reported: &[DbKey]) -> Option<String> {
+    fn violation(request: &str, before: State, after: State, has_failed: bool, reported: &[DbKey]) -> Option<String> {
         let args: Vec<Vec<u8>> = request.split(' ').map(|word| word.into()).collect();
         let (_, spec) = find_command(&views(&args)).expect("a command");
         let keys = &[(0, b"k".to_vec())];
@@ -128,23 +128,23 @@ mod tests {
 
     #[test]
     fn each_law_detects_its_violation() {
-        let lasting = Some(("a", None));
+        let persistent = Some(("a", None));
         let expiring = Some(("a", Some(99)));
         let other = Some(("b", None));
-        let breaches = [
-            ("get k", lasting, other, "it changes a key that it may only read"),
+        let cases = [
+            ("get k", persistent, other, "it changes a key that it may only read"),
             ("append k b", expiring, other, "it changes the expiry of a key"),
             ("append k b", Some(("a", Some(5))), Some(("b", Some(99))), "it gives a new value an expiry"),
             ("mset k b", expiring, Some(("b", Some(99))), "it gives a new value an expiry"),
-            ("append k b", lasting, None, "it removes a key"),
+            ("append k b", persistent, None, "it removes a key"),
             ("srem k b", None, other, "it creates a key"),
         ];
-        for (request, before, after, law) in breaches {
-            assert_eq!(broken(request, before, after, false, &[]).as_deref(), Some(law), "{request}");
+        for (request, before, after, law) in cases {
+            assert_eq!(violation(request, before, after, false, &[]).as_deref(), Some(law), "{request}");
         }
 
-        assert_eq!(broken("incr k", lasting, other, true, &[]).as_deref(), Some("it fails but changes a key"));
-        let unnamed = broken("incr k", lasting, other, false, &[(1, b"k".to_vec())]);
+        assert_eq!(violation("incr k", persistent, other, true, &[]).as_deref(), Some("it fails but changes a key"));
+        let unnamed = violation("incr k", persistent, other, false, &[(1, b"k".to_vec())]);
         assert_eq!(unnamed.as_deref(), Some("it changes a key that it does not name"));
     }
 
@@ -159,7 +159,7 @@ mod tests {
             ("get k", Some(("a", Some(5))), None),
         ];
         for (request, before, after) in allowed {
-            assert_eq!(broken(request, before, after, false, &[]), None, "{request}");
+            assert_eq!(violation(request, before, after, false, &[]), None, "{request}");
         }
     }
 }

@@ -42,7 +42,7 @@ const UNPREDICTABLE: [&str; 13] = [
     "zscan",
 ];
 /// Commands that return part of a collection, paired with the command that returns all of it.
-const SAMPLES: [([&str; 2], &str); 3] = [
+const SAMPLING_COMMANDS: [([&str; 2], &str); 3] = [
     (["hrandfield", "hscan"], "hgetall"),
     (["srandmember", "sscan"], "smembers"),
     (["zrandmember", "zscan"], "zrange 0 -1 withscores"),
@@ -70,7 +70,7 @@ pub(super) struct Reference {
     databases: Databases<StdEnv>,
     plan: Plan,
     /// A mirror of the data in `databases`.
-    held: Content,
+    loaded: Content,
     /// The number of commands run so far.
     runs: u64,
 }
@@ -79,7 +79,7 @@ impl Default for Reference {
     fn default() -> Reference {
         let store = MemoryStore::<StdEnv>::new().with_bugs(|name| SHARED_BUGS.contains(&name) && world().planted(name));
         let databases = Databases::open(Arc::new(store), DATABASES).expect("in-memory storage cannot fail");
-        Reference { databases, plan: Plan::new(), held: Content::new(), runs: 0 }
+        Reference { databases, plan: Plan::new(), loaded: Content::new(), runs: 0 }
     }
 }
 
@@ -93,15 +93,15 @@ impl Reference {
     pub(super) fn run(&mut self, content: &Content, db: usize, call: Call<'_>, protocol: Protocol) -> Expected {
         let Some((_, spec)) = find_command(&views(call.args)) else { return Expected::default() };
         let keys = self.reachable_keys(content, db, spec, call.args);
-        let removal = removal_of_popped(spec, call);
+        let removal = spop_as_srem(spec, call);
         let args = views(removal.as_deref().unwrap_or(call.args));
-        let is_repeatable = !UNPREDICTABLE.iter().any(|name| spec.name.starts_with(name));
+        let is_deterministic = !UNPREDICTABLE.iter().any(|name| spec.name.starts_with(name));
 
         // `DBSIZE` counts expired keys until they are removed.
         let has_expired_key = keys.iter().any(|key| content.get(key).is_some_and(|value| value.is_due(call.now_ms)));
-        let is_compared = has_expired_key && is_repeatable && !spec.has(WHOLE);
+        let should_check_expiry = has_expired_key && is_deterministic && !spec.has(WHOLE);
         let without_expired =
-            is_compared.then(|| self.run_without_expired(content, &keys, db, call.now_ms, &args, protocol));
+            should_check_expiry.then(|| self.run_without_expired(content, &keys, db, call.now_ms, &args, protocol));
 
         self.runs += 1;
         let is_restored = self.runs.is_multiple_of(RESTORED_ONE_IN);
@@ -121,7 +121,7 @@ impl Reference {
             has_failed: reply.error().is_some(),
             keys: &keys,
             before: content,
-            after: &self.held,
+            after: &self.loaded,
             reported: &reported,
         };
         count("a command keeps the laws of its row", true);
@@ -136,19 +136,19 @@ impl Reference {
             }
         }
 
-        let is_predictable = removal.is_none() && is_repeatable && !has_ties;
+        let is_predictable = removal.is_none() && is_deterministic && !has_ties;
         let is_different = is_predictable && !is_same_reply(spec, &reply, call.given);
 
         let sampled = if reply.error().is_none() { self.read_sampled(db, spec, call, protocol) } else { None };
-        let is_foreign = sampled.as_ref().is_some_and(|whole| !is_sample_of(whole, spec, call.given));
+        let is_invalid_sample = sampled.as_ref().is_some_and(|collection| !is_sample_of(collection, spec, call.given));
 
-        let is_refused = reply.error().is_some_and(|text| code(text) == "ERR");
+        let is_rejected = reply.error().is_some_and(|text| code(text) == "ERR");
         let mismatch = if broken_law.is_some() {
             broken_law
-        } else if is_different || is_foreign {
+        } else if is_different || is_invalid_sample {
             let when = if is_restored { " as after DUMP and RESTORE" } else { "" };
             Some(format!("it replied {}, expected {reply}{when}", call.given))
-        } else if is_refused || call.now_ms == 0 {
+        } else if is_rejected || call.now_ms == 0 {
             // The model supports only valid requests. It also does not cover replicated commands, which a replica
             // executes at time 0, where some of them behave differently.
             None
@@ -183,18 +183,18 @@ impl Reference {
     }
 
     fn hashes(&self, keys: &[DbKey], now_ms: u64) -> Vec<u64> {
-        keys.iter().map(|key| hash(key, self.held.get(key), now_ms)).collect()
+        keys.iter().map(|key| hash(key, self.loaded.get(key), now_ms)).collect()
     }
 
     /// Passes the keys through `DUMP` and `RESTORE`. Returns a violation message if any value changes.
     fn restore_all(&mut self, keys: &[DbKey]) -> Option<String> {
         for key in keys {
-            let Some(value) = self.held.get(key).cloned() else { continue };
+            let Some(value) = self.loaded.get(key).cloned() else { continue };
             count("DUMP and RESTORE change nothing", true);
             let (dumped, _) = self.execute(key.0, 0, &[b"dump", &key.1], Protocol::Resp2);
             self.restore(key, &value, dumped.bytes().unwrap_or_default());
             self.read_back(key);
-            if hash(key, self.held.get(key), 0) != hash(key, Some(&value), 0) {
+            if hash(key, self.loaded.get(key), 0) != hash(key, Some(&value), 0) {
                 return Some(format!("DUMP and RESTORE change the key {}", key.1.escape_ascii()));
             }
         }
@@ -203,8 +203,9 @@ impl Reference {
 
     /// Returns the keys that the last command reported as modified, excluding expirations.
     fn reported_keys(&self) -> Vec<DbKey> {
-        let own = self.plan.changes().filter(|change| change.class != Class::Expired && change.event != "hexpired");
-        own.filter(|change| change.modifies).map(|change| (change.db, change.key.to_vec())).collect()
+        let explicit_changes =
+            self.plan.changes().filter(|change| change.class != Class::Expired && change.event != "hexpired");
+        explicit_changes.filter(|change| change.modifies).map(|change| (change.db, change.key.to_vec())).collect()
     }
 
     /// Lists the keys that a command in database `db` may read or write.
@@ -213,7 +214,7 @@ impl Reference {
         if spec.flags & (WHOLE | REACHES | EXCLUSIVE) != 0 {
             // Include keys left in the reference by earlier commands, because this command would see them unless they
             // are removed.
-            let all = content.keys().chain(self.held.keys()).filter(|key| **key != LIBRARY);
+            let all = content.keys().chain(self.loaded.keys()).filter(|key| **key != LIBRARY);
             names.extend(all.map(|(_, name)| name));
         }
 
@@ -224,12 +225,12 @@ impl Reference {
 
     /// For a command that samples a collection, returns all of the collection's strings in sorted order.
     fn read_sampled(&mut self, db: usize, spec: &Spec, call: Call<'_>, protocol: Protocol) -> Option<Words> {
-        let (_, reader) = SAMPLES.iter().find(|(names, _)| names.contains(&spec.name))?;
+        let (_, reader) = SAMPLING_COMMANDS.iter().find(|(names, _)| names.contains(&spec.name))?;
         let mut args: Vec<&[u8]> = reader.split(' ').map(str::as_bytes).collect();
         args.insert(1, &call.args[1]);
 
-        let (whole, _) = self.execute(db, call.now_ms, &args, protocol);
-        Some(leaves(&whole))
+        let (collection, _) = self.execute(db, call.now_ms, &args, protocol);
+        Some(sorted_strings(&collection))
     }
 
     /// Runs the production handler. Returns the reply and whether anything was written.
@@ -251,9 +252,9 @@ impl Reference {
 
     /// Sets or deletes a key in the reference databases.
     fn load(&mut self, key: &DbKey, value: Option<&Rc<KeyValue>>) {
-        let held = put(&mut self.held, key, value.cloned());
-        let is_current = match (&held, value) {
-            (Some(held), Some(value)) => held.is_dumped_as(&value.payload, value.entry.expiry),
+        let loaded = put(&mut self.loaded, key, value.cloned());
+        let is_current = match (&loaded, value) {
+            (Some(loaded), Some(value)) => loaded.is_dumped_as(&value.payload, value.entry.expiry),
             (None, None) => true,
             _ => false,
         };
@@ -285,14 +286,14 @@ impl Reference {
     /// Returns the key's new value if it changed.
     fn read_back(&mut self, key @ (db, name): &DbKey) -> Option<(DbKey, Option<Rc<KeyValue>>)> {
         let mut value = None;
-        let looked = self.databases.look(&mut self.plan, Context::default(), *db, name, &mut |ctx, name| {
-            value = KeyValue::read(ctx, name, self.held.get(key))?;
+        let result = self.databases.look(&mut self.plan, Context::default(), *db, name, &mut |ctx, name| {
+            value = KeyValue::read(ctx, name, self.loaded.get(key))?;
             Ok(())
         });
-        looked.expect("in-memory storage cannot fail");
+        result.expect("in-memory storage cannot fail");
 
         // An unchanged value is read as the same `Rc`.
-        let before = put(&mut self.held, key, value.clone());
+        let before = put(&mut self.loaded, key, value.clone());
         if before.as_ref().map(Rc::as_ptr) == value.as_ref().map(Rc::as_ptr) {
             return None;
         }
@@ -309,8 +310,8 @@ impl Reference {
         protocol: Protocol,
     ) -> Option<String> {
         let args = model::known_form(call.args, call.now_ms)?;
-        let mut expected = model_of(before, keys, spec, call.now_ms)?;
-        let Some(found) = model_of(&self.held, keys, spec, call.now_ms) else {
+        let mut expected = build_model(before, keys, spec, call.now_ms)?;
+        let Some(found) = build_model(&self.loaded, keys, spec, call.now_ms) else {
             return (spec.group.name == "hyperloglog").then(|| "it leaves a sketch that cannot be read".to_owned());
         };
         count("a command agrees with the independent model", true);
@@ -338,7 +339,7 @@ impl Reference {
 
 /// Loads `keys` into the model as of `now_ms`. Returns `None` if the model does not support this command on one of
 /// their values.
-fn model_of(content: &Content, keys: &[DbKey], spec: &Spec, now_ms: u64) -> Option<Model> {
+fn build_model(content: &Content, keys: &[DbKey], spec: &Spec, now_ms: u64) -> Option<Model> {
     // The model stores a HyperLogLog as registers, so it does not know the raw bytes.
     let reads_bytes = ["string", "bitmap"].contains(&spec.group.name);
 
@@ -366,11 +367,11 @@ fn entry_in<'m>(model: &'m Model, (db, name): &DbKey) -> Option<&'m Entry> {
 }
 
 /// Returns an `SREM` of the members returned by `SPOP`, because the reference would pick different ones.
-fn removal_of_popped(spec: &Spec, call: Call<'_>) -> Option<Words> {
+fn spop_as_srem(spec: &Spec, call: Call<'_>) -> Option<Words> {
     if spec.name != "spop" {
         return None;
     }
-    let popped = leaves(call.given);
+    let popped = sorted_strings(call.given);
     if popped.is_empty() {
         return None;
     }
@@ -389,25 +390,25 @@ fn may_have_ties(content: &Content, db: usize, spec: &Spec, args: &[Vec<u8>], re
 
 fn is_same_reply(spec: &Spec, expected: &Reply, given: &Reply) -> bool {
     if UNORDERED.contains(&spec.name) && !expected.elements().is_empty() {
-        leaves(expected) == leaves(given)
+        sorted_strings(expected) == sorted_strings(given)
     } else {
         expected.is_like(given)
     }
 }
 
 /// Returns whether every string in the reply appears in `collection`, which must be sorted.
-fn is_sample_of(whole: &Words, spec: &Spec, given: &Reply) -> bool {
+fn is_sample_of(collection: &Words, spec: &Spec, given: &Reply) -> bool {
     // Skip the cursor at the start of a scan reply.
     let sample = if spec.name.ends_with("scan") { given.elements().last().unwrap_or(given) } else { given };
-    leaves(sample).iter().all(|leaf| whole.binary_search(leaf).is_ok())
+    sorted_strings(sample).iter().all(|leaf| collection.binary_search(leaf).is_ok())
 }
 
 /// Flattens a reply into a sorted list of strings.
-fn leaves(reply: &Reply) -> Words {
+fn sorted_strings(reply: &Reply) -> Words {
     if let Some(bytes) = reply.bytes() {
         return vec![bytes.to_vec()];
     }
-    let mut all: Words = reply.elements().iter().flat_map(leaves).collect();
+    let mut all: Words = reply.elements().iter().flat_map(sorted_strings).collect();
     all.sort();
     all
 }

@@ -14,7 +14,7 @@ use aidb::resp::Protocol;
 use std::rc::Rc;
 
 /// Time limit for a deposed leader to redirect its blocked clients.
-const REDIRECTED_NS: u64 = 1_500_000_000;
+const REDIRECT_TIMEOUT_NS: u64 = 1_500_000_000;
 
 /// A blocked client.
 pub(super) struct Waiter {
@@ -39,7 +39,7 @@ impl ServerModel {
 
     /// Removes a client that has been served or has stopped waiting.
     pub(super) fn take_waiter(&mut self, id: usize) -> Option<Rc<Waiter>> {
-        self.waiters.extract_if(.., |known| known.id == id).last()
+        self.waiters.extract_if(.., |other| other.id == id).last()
     }
 
     pub(super) fn forget_waiters(&mut self, node: u8) {
@@ -56,10 +56,10 @@ impl ServerModel {
         }
 
         let node = Nodes::One(waiter.place.node);
-        let is_bound =
+        let deadline_applies =
             applies("a deposed leader redirects its blocked clients", DISK_OR_STALL, node, since(copy.deposed_ns));
-        let is_late = now_ns() - copy.deposed_ns >= REDIRECTED_NS;
-        ensure(!(is_bound && is_late), "wrong-wait", || {
+        let is_late = now_ns() - copy.deposed_ns >= REDIRECT_TIMEOUT_NS;
+        ensure(!(deadline_applies && is_late), "wrong-wait", || {
             format!("a client is still blocked on a deposed leader; {}", show(&waiter.args))
         })
     }
@@ -75,8 +75,8 @@ impl ServerModel {
         now_ms: u64,
     ) {
         for waiter in &self.waiters {
-            let is_in_line = waiter.place.node == place.node && waiter.since < before;
-            if !is_in_line || !waiter.keys.iter().any(is_offered) {
+            let is_queued = waiter.place.node == place.node && waiter.since < before;
+            if !is_queued || !waiter.keys.iter().any(is_offered) {
                 continue;
             }
             // A client stays blocked if it has lost its permissions, or if its command is rejected or fails in the
@@ -96,9 +96,9 @@ impl ServerModel {
             match self.reference.run(&content, waiter.request.db, call, Protocol::Resp2).reply {
                 None | Some(Reply::Null | Reply::Error(_)) => {}
                 Some(reply) => {
-                    let why =
+                    let reason =
                         format!("a blocked client was skipped; {} could have received {reply}", show(&waiter.args));
-                    self.passed_over.insert(place.fiber, why);
+                    self.passed_over.insert(place.fiber, reason);
                 }
             }
         }

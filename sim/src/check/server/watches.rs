@@ -21,7 +21,7 @@ pub(super) struct KeyWatch {
 
 impl KeyWatch {
     /// Returns whether the transaction must abort, given the node's current contents.
-    fn is_broken(&self, content: &Content, now_ms: u64) -> bool {
+    fn must_abort(&self, content: &Content, now_ms: u64) -> bool {
         if self.is_changed {
             return true;
         }
@@ -61,23 +61,23 @@ impl ServerModel {
     }
 
     /// Checks the decision to execute or abort a transaction.
-    pub(super) fn check_watches(&self, place: Place, now_ms: u64, runs: bool) -> CheckResult {
+    pub(super) fn check_watches(&self, place: Place, now_ms: u64, is_executed: bool) -> CheckResult {
         let Some(content) = self.content(place.node, place.group) else { return Ok(()) };
-        let own: Vec<&KeyWatch> = self.watches.iter().filter(|watch| watch.place == place).collect();
+        let session_watches: Vec<&KeyWatch> = self.watches.iter().filter(|watch| watch.place == place).collect();
 
-        if let Some(broken) = own.iter().find(|watch| watch.is_broken(content, now_ms)) {
-            return ensure(!runs, "wrong-watch", || {
-                format!("EXEC ran although a watched key had changed; {}", broken.key.1.escape_ascii())
+        if let Some(changed) = session_watches.iter().find(|watch| watch.must_abort(content, now_ms)) {
+            return ensure(!is_executed, "wrong-watch", || {
+                format!("EXEC ran although a watched key had changed; {}", changed.key.1.escape_ascii())
             });
         }
-        if runs {
+        if is_executed {
             return Ok(());
         }
 
-        let is_touched = own.iter().any(|watch| watch.is_touched);
-        let may_watch_elsewhere = self.is_cluster && own.is_empty();
+        let is_touched = session_watches.iter().any(|watch| watch.is_touched);
+        let may_watch_elsewhere = self.is_cluster && session_watches.is_empty();
         ensure(is_touched || may_watch_elsewhere, "wrong-watch", || {
-            let name = own.first().map_or(&[][..], |watch| &watch.key.1);
+            let name = session_watches.first().map_or(&[][..], |watch| &watch.key.1);
             format!("EXEC aborted although no watched key was written; {}", name.escape_ascii())
         })
     }

@@ -19,46 +19,46 @@ use aidb::command::registry::{ADMIN, Spec};
 use aidb::env::Env;
 use std::time::Duration;
 
-const OWN_STEP: &str = "a dedicated step sends it and tracks its effect";
-const OF_REPLICAS: &str = "only replicas send it";
+const HAS_DEDICATED_STEP: &str = "a dedicated step sends it and tracks its effect";
+const REPLICA_ONLY: &str = "only replicas send it";
 
 /// Admin commands that are not generated here.
 const EXCLUDED: &[(&str, &str)] = &[
-    ("acl|deluser", OWN_STEP),
+    ("acl|deluser", HAS_DEDICATED_STEP),
     ("acl|load", "it replaces the workload's users, which the model tracks through their requests"),
-    ("acl|save", OWN_STEP),
-    ("acl|setuser", OWN_STEP),
-    ("client|kill", OWN_STEP),
-    ("cluster|forget", OWN_STEP),
-    ("cluster|meet", OWN_STEP),
+    ("acl|save", HAS_DEDICATED_STEP),
+    ("acl|setuser", HAS_DEDICATED_STEP),
+    ("client|kill", HAS_DEDICATED_STEP),
+    ("cluster|forget", HAS_DEDICATED_STEP),
+    ("cluster|meet", HAS_DEDICATED_STEP),
     ("debug", "it has no syntax to generate requests from"),
     ("monitor", "its connection receives unsolicited lines, so only unchecked clients send it"),
     ("pfdebug", "it exposes a value's internal encoding"),
     ("pfselftest", "it is too slow"),
-    ("psync", OF_REPLICAS),
-    ("replconf", OF_REPLICAS),
-    ("replicaof", OWN_STEP),
-    ("slaveof", OWN_STEP),
-    ("sync", OF_REPLICAS),
+    ("psync", REPLICA_ONLY),
+    ("replconf", REPLICA_ONLY),
+    ("replicaof", HAS_DEDICATED_STEP),
+    ("slaveof", HAS_DEDICATED_STEP),
+    ("sync", REPLICA_ONLY),
 ];
 /// Commands that write a copy of the data or change how it is persisted.
 pub(super) const SAVING: [&str; 7] =
     ["backup", "bgrewriteaof", "bgsave", "bgsave", "compact", "config|set", "config|set"];
 /// Options that cancel an earlier invocation of the same command.
-const UNDOING: [&str; 2] = ["ABORT", "CANCEL"];
+const CANCEL_OPTIONS: [&str; 2] = ["ABORT", "CANCEL"];
 /// Settings that affect durability guarantees. Conversations change the others.
-const DURABILITY: [&str; 5] =
+const DURABILITY_SETTINGS: [&str; 5] =
     ["appendonly yes", "appendonly no", "appendfsync always", "appendfsync everysec", "appendfsync no"];
 /// The least durable value for both settings.
 const WEAKEST: &str = "no";
 /// Placeholder for a replica's address, followed by the replica index.
-const REPLICA: &str = "@replica";
+const REPLICA_PLACEHOLDER: &str = "@replica";
 /// How long an operator waits for a forced failover.
-const FORCED_NS: u64 = 20_000_000_000;
+const FORCED_FAILOVER_TIMEOUT_NS: u64 = 20_000_000_000;
 /// Maximum number of polls while waiting for the initial AOF rewrite.
 const LOG_POLLS_MAX: u32 = 20;
 /// How long to wait after changing a setting, so that all earlier requests have been answered.
-const REPLIED: Duration = Duration::from_millis(500);
+const DRAIN_DELAY: Duration = Duration::from_millis(500);
 
 /// A `FAILOVER` request that the master may still execute.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -84,7 +84,7 @@ pub(super) fn generate(random: &mut Salted) -> Action {
 /// Generates a request for one command. If it can be cancelled, a second operator sometimes cancels it.
 pub(super) fn generate_for(name: &str, random: &mut Salted) -> Action {
     if name == "config|set" {
-        return Action::Order(format!("config set {}", random.pick(&DURABILITY)));
+        return Action::Order(format!("config set {}", random.pick(&DURABILITY_SETTINGS)));
     }
 
     let spec = specs()[name];
@@ -94,14 +94,14 @@ pub(super) fn generate_for(name: &str, random: &mut Salted) -> Action {
 
     // A cancelling option cannot be combined with other options.
     if !random.one_in(8) {
-        words.retain(|word| !UNDOING.contains(&word.as_str()));
+        words.retain(|word| !CANCEL_OPTIONS.contains(&word.as_str()));
     }
     let order = Action::Order(words.join(" "));
 
-    match UNDOING.iter().find(|option| spec.syntax.contains(*option)) {
+    match CANCEL_OPTIONS.iter().find(|option| spec.syntax.contains(*option)) {
         Some(option) if random.one_in(3) => {
-            let undoing = Action::Order(format!("{head} {option}"));
-            Action::Beside(Box::new(order), random.pick(&[0, 2, 30, 120, 250]), Box::new(undoing))
+            let cancel = Action::Order(format!("{head} {option}"));
+            Action::Beside(Box::new(order), random.pick(&[0, 2, 30, 120, 250]), Box::new(cancel))
         }
         _ => order,
     }
@@ -132,7 +132,7 @@ fn append_arguments(arguments: &[Argument], random: &mut Salted, words: &mut Vec
 
 fn generate_value(argument: &Argument, random: &mut Salted) -> String {
     match (argument.name.as_str(), argument.kind) {
-        ("host", _) => format!("{REPLICA}{}", random.below(2)),
+        ("host", _) => format!("{REPLICA_PLACEHOLDER}{}", random.below(2)),
         ("port", _) => PORT.to_string(),
         ("milliseconds", _) => random.pick(&[1, 150, 300, 2000, 2000]).to_string(),
         (_, Kind::Integer) => random.pick(&[0, 1, 7, 20, 200]).to_string(),
@@ -170,9 +170,9 @@ impl Client {
 
         match words[..] {
             ["failover", "ABORT"] if has_replicas => self.abort_failover(),
-            ["failover", ..] if has_replicas => self.order_failover(&words),
+            ["failover", ..] if has_replicas => self.request_failover(&words),
             ["shutdown", "ABORT"] => self.abort_shutdown(node),
-            ["shutdown", ..] => self.order_shutdown(node, request),
+            ["shutdown", ..] => self.request_shutdown(node, request),
             ["backup", "ANEW"] => {
                 self.back_up_anew(node);
             }
@@ -183,12 +183,12 @@ impl Client {
         }
     }
 
-    fn order_failover(&mut self, words: &[&str]) {
+    fn request_failover(&mut self, words: &[&str]) {
         let replicas = self.shared.nodes_where(|node_state| node_state.master.is_some());
         let mut target = None;
         let mut request = Vec::new();
         for word in words {
-            let number = word.strip_prefix(REPLICA).and_then(|number| number.parse::<usize>().ok());
+            let number = word.strip_prefix(REPLICA_PLACEHOLDER).and_then(|number| number.parse::<usize>().ok());
             if let Some(number) = number {
                 let replica = replicas[number % replicas.len()];
                 target = Some(replica);
@@ -201,7 +201,7 @@ impl Client {
         let forces = words.contains(&"FORCE");
         if forces {
             // The target may be missing writes, which the other nodes discard when they resync from it.
-            add_exemption(Cause::Roles, Nodes::All, Lasts::For(FORCED_NS));
+            add_exemption(Cause::Roles, Nodes::All, Lasts::For(FORCED_FAILOVER_TIMEOUT_NS));
         }
         self.fail_over(&request.join(" "), target, forces);
         if forces {
@@ -218,7 +218,7 @@ impl Client {
         }
     }
 
-    fn order_shutdown(&mut self, node: u8, request: &str) {
+    fn request_shutdown(&mut self, node: u8, request: &str) {
         let nosaves = u32::from(request.contains("NOSAVE"));
         self.shared.with(|state| state.note_interruption());
         self.shared.node(node, |node_state| {
@@ -271,11 +271,11 @@ impl Client {
             return;
         }
 
-        self.env.sleep(REPLIED);
-        let begins_log = name == "appendonly" && value == "yes";
-        let is_in_force = outcome.is_done() && (!begins_log || self.await_log(node));
-        if is_in_force && self.shared.still_runs(node, starts) {
-            if begins_log && !self.shared.with(|state| state.model.has_log(node)) {
+        self.env.sleep(DRAIN_DELAY);
+        let enables_aof = name == "appendonly" && value == "yes";
+        let has_taken_effect = outcome.is_done() && (!enables_aof || self.await_aof(node));
+        if has_taken_effect && self.shared.still_runs(node, starts) {
+            if enables_aof && !self.shared.with(|state| state.model.has_log(node)) {
                 // A restart now loads the AOF, so snapshots no longer protect the writes made during the switch.
                 self.shared.with(|state| state.model.exempt_disk(node));
             }
@@ -292,7 +292,7 @@ impl Client {
     }
 
     /// Waits until the node reports that its AOF is complete. Returns `false` on timeout.
-    fn await_log(&mut self, node: u8) -> bool {
+    fn await_aof(&mut self, node: u8) -> bool {
         let complete = [
             ("aof_enabled", "1"),
             ("aof_rewrite_in_progress", "0"),
@@ -301,7 +301,7 @@ impl Client {
         ];
         for _ in 0..LOG_POLLS_MAX {
             let info = self.ask_node(node, "INFO persistence").text().unwrap_or_default();
-            if complete.iter().all(|(name, wanted)| field(&info, name) == *wanted) {
+            if complete.iter().all(|(name, expected)| field(&info, name) == *expected) {
                 return true;
             }
             self.env.sleep(POLL_INTERVAL);

@@ -68,10 +68,10 @@ pub(super) const AGING_WORKLOADS: [AgingWorkload; 12] = [
     STRINGS,
     QUEUES,
     PACKED_HASHES,
-    PACKED_ORDERS,
-    WIDE_STRINGS,
-    DOCUMENTS,
-    FILTERS,
+    PACKED_LISTS_AND_ZSETS,
+    LARGE_STRINGS,
+    JSON_DOCUMENTS,
+    BLOOM_FILTERS,
 ];
 
 const SORTED_SETS: AgingWorkload = &[
@@ -164,7 +164,7 @@ const PACKED_HASHES: AgingWorkload = &[
 ];
 
 /// Like [`PACKED_HASHES`], but for a list and a sorted set.
-const PACKED_ORDERS: AgingWorkload = &[
+const PACKED_LISTS_AND_ZSETS: AgingWorkload = &[
     &[Text("rpush"), Key("list0"), Repeated(&[SHORT_TEXT])],
     &[Text("ltrim"), Key("list0"), COUNT, Text("90")],
     &[Text("lset"), Key("list0"), COUNT, SHORT_TEXT],
@@ -178,7 +178,7 @@ const PACKED_ORDERS: AgingWorkload = &[
     &[Text("zrange"), Key("sort0"), Text("0"), COUNT],
 ];
 
-const WIDE_STRINGS: AgingWorkload = &[
+const LARGE_STRINGS: AgingWorkload = &[
     &[Text("set"), OneOfTwoKeys("stri"), Filler(OFFSET_MAX)],
     &[Text("setrange"), OneOfTwoKeys("stri"), Offset, SHORT_TEXT],
     &[Text("setrange"), OneOfTwoKeys("stri"), Offset, LargeValue],
@@ -191,7 +191,7 @@ const WIDE_STRINGS: AgingWorkload = &[
 ];
 
 /// JSON documents that span multiple leaves.
-const DOCUMENTS: AgingWorkload = &[
+const JSON_DOCUMENTS: AgingWorkload = &[
     &[Text("json.set"), OneOfTwoKeys("json"), Text(r#"$ {"o":{},"a":[],"n":1,"s":"s*17000"} NX"#)],
     &[Text("json.set"), OneOfTwoKeys("json"), Text(r#"$ {"s":"","n":1,"a":["a*9000","b*9000"],"o":{}} NX"#)],
     &[Text("json.arrappend"), OneOfTwoKeys("json"), Text("$.a"), Repeated(&[JSON_TEXT])],
@@ -206,7 +206,7 @@ const DOCUMENTS: AgingWorkload = &[
 ];
 
 /// Bloom filters with multiple chunks and layers.
-const FILTERS: AgingWorkload = &[
+const BLOOM_FILTERS: AgingWorkload = &[
     &[Text("bf.reserve"), OneOfManyKeys("bloo"), Text("0.001 1000")],
     &[Text("bf.reserve"), OneOfManyKeys("bloo"), Text("0.0001 40 EXPANSION 4")],
     &[Text("bf.madd"), OneOfManyKeys("bloo"), Repeated(&[Joined(&[MEMBER, COUNT])])],
@@ -218,8 +218,8 @@ const FILTERS: AgingWorkload = &[
 
 /// Generates a request for an aging workload. Its keys start with the hash `tag`.
 pub(super) fn generate(aging_workload: AgingWorkload, tag: &str, random: &mut Salted) -> String {
-    let form = random.pick(aging_workload);
-    generate_words(form, tag, random)
+    let template = random.pick(aging_workload);
+    generate_words(template, tag, random)
 }
 
 fn generate_words(words: &[Word], tag: &str, random: &mut Salted) -> String {

@@ -46,9 +46,9 @@ pub(super) struct TargetCopy {
     requested: Option<Time>,
     files: Vec<(String, Vec<u8>)>,
     /// The corrupted chunks, in order of corruption.
-    rotten: Vec<String>,
+    corrupt_chunks: Vec<String>,
     /// How many chunks were already corrupt when the successful backup was requested.
-    rotten_before: usize,
+    prior_corruptions: usize,
 }
 
 impl TargetCopy {
@@ -59,7 +59,7 @@ impl TargetCopy {
                 files.push((name.to_owned(), file.bytes));
             }
         }
-        TargetCopy { node, requested, files, rotten: rotten(node), rotten_before: 0 }
+        TargetCopy { node, requested, files, corrupt_chunks: corrupt_chunks(node), prior_corruptions: 0 }
     }
 
     /// Writes the files to `dir` and opens it as a repository.
@@ -76,7 +76,7 @@ impl TargetCopy {
 }
 
 /// Lists the corrupted files in a node's target, in order of corruption.
-fn rotten(node: u8) -> Vec<String> {
+fn corrupt_chunks(node: u8) -> Vec<String> {
     let damage = world().disks[usize::from(node)].borrow().damage.clone();
     damage.iter().filter_map(|damage| Some(damage.path.strip_prefix(TARGET)?.to_owned())).collect()
 }
@@ -85,7 +85,7 @@ impl Client {
     /// Requests a backup and copies the resulting target for later verification.
     pub(super) fn back_up(&mut self, node: u8, free_bytes: Option<u32>) -> Result<(), String> {
         let requested = self.shared.with(State::tick);
-        let rotten_before = rotten(node).len();
+        let prior_corruptions = corrupt_chunks(node).len();
 
         let set_quota = |quota| world().disks[usize::from(node)].borrow_mut().quota = quota;
         set_quota(free_bytes.map(|bytes| (TARGET, bytes.into())));
@@ -93,7 +93,7 @@ impl Client {
         set_quota(None);
 
         if outcome.is_done() {
-            let copy = TargetCopy { rotten_before, ..TargetCopy::of(node, Some(requested)) };
+            let copy = TargetCopy { prior_corruptions, ..TargetCopy::of(node, Some(requested)) };
             self.shared.with(|state| state.targets.push(copy));
             Ok(())
         } else {
@@ -150,15 +150,17 @@ impl Client {
                 // Ignore the result: the target snapshot is verified at the end of the run.
                 let _ = self.back_up(node, None);
             }
-            TargetFault::RefuseDeletes(of_manifests) => {
-                disk().undeletable = Some(if of_manifests { "/backups/manifests" } else { TARGET });
+            TargetFault::RefuseDeletes(manifests_only) => {
+                disk().undeletable = Some(if manifests_only { "/backups/manifests" } else { TARGET });
                 let outcome = self.back_up(node, None);
                 disk().undeletable = None;
-                if let Err(why) = outcome
-                    && why.contains("permission denied")
+                if let Err(reason) = outcome
+                    && reason.contains("permission denied")
                 {
-                    self.env
-                        .violation("lost-backup", format!("a backup failed because it could not delete a file; {why}"));
+                    self.env.violation(
+                        "lost-backup",
+                        format!("a backup failed because it could not delete a file; {reason}"),
+                    );
                 }
             }
             TargetFault::Vanish => {
@@ -200,12 +202,12 @@ impl Client {
 
     /// Returns a node's response to a `GET`, reading until the connection closes or times out.
     fn http_get(&self, node: u8, path: &str) -> String {
-        let until = deadline(self.patience_ms);
-        let Ok(mut connection) = Connection::open((node, HTTP_PORT), until) else { return String::new() };
-        let _ = connection.write_bytes(format!("GET {path} HTTP/1.1\r\n\r\n").as_bytes(), until);
+        let deadline_ns = deadline(self.patience_ms);
+        let Ok(mut connection) = Connection::open((node, HTTP_PORT), deadline_ns) else { return String::new() };
+        let _ = connection.write_bytes(format!("GET {path} HTTP/1.1\r\n\r\n").as_bytes(), deadline_ns);
 
         let mut response = String::new();
-        while let Ok(bytes) = connection.fill(until) {
+        while let Ok(bytes) = connection.fill(deadline_ns) {
             response = String::from_utf8_lossy(bytes).into_owned();
         }
         response
@@ -226,63 +228,63 @@ pub(super) fn check_all(harness: &mut Harness, shared: &Shared) {
         let path = Path::new("/backup.rdb");
         write_file_atomic(env.disk(), path, file).expect("no faults are injected outside a process");
 
-        let verdict = match dump::load(&env, &databases, path, CONTEXT, &mut |_, _| {}) {
+        let result = match dump::load(&env, &databases, path, CONTEXT, &mut |_, _| {}) {
             Ok(_) => check_cut(shared, &databases, *began),
             Err(error) => Err(format!("a backup cannot be loaded: {error}")),
         };
-        if let Err(why) = verdict {
-            harness.violation("backup-gap", why);
+        if let Err(reason) = result {
+            harness.violation("backup-gap", reason);
         }
     }
 
     // Each node's last acknowledged backup number.
     let mut acknowledged = BTreeMap::new();
     for (at, target) in targets.iter().enumerate() {
-        let least = acknowledged.entry(target.node).or_insert(0);
-        if let Err((kind, why)) = check_target(&env, shared, target, &format!("/target{at}"), least) {
-            harness.violation(kind, format!("{why}; node {}", target.node));
+        let last_acked = acknowledged.entry(target.node).or_insert(0);
+        if let Err((kind, reason)) = check_target(&env, shared, target, &format!("/target{at}"), last_acked) {
+            harness.violation(kind, format!("{reason}; node {}", target.node));
         }
     }
 }
 
 /// Copies a target to `dir` and restores each backup. `last_acked` is the last acknowledged backup number.
-fn check_target(env: &SimEnv, shared: &Shared, target: &TargetCopy, dir: &str, least: &mut u64) -> CheckResult {
-    let broken = |error: aidb::Error| ("lost-backup", format!("a backup cannot be restored; {error}"));
-    let gap = |why: String| ("backup-gap", why);
-    let repository = target.open(env, dir).map_err(broken)?;
-    let listed = repository.catalog().map_err(broken)?;
+fn check_target(env: &SimEnv, shared: &Shared, target: &TargetCopy, dir: &str, last_acked: &mut u64) -> CheckResult {
+    let restore_error = |error: aidb::Error| ("lost-backup", format!("a backup cannot be restored; {error}"));
+    let gap_error = |reason: String| ("backup-gap", reason);
+    let repository = target.open(env, dir).map_err(restore_error)?;
+    let listed = repository.catalog().map_err(restore_error)?;
 
     // Replacing a node's disk also loses its backup target.
     let is_replaced = shared.node(target.node, |node_state| node_state.is_replaced);
     let is_acknowledged = target.requested.is_some();
     let newest = listed.last().map_or(0, |backup| backup.number);
-    let is_gone = newest < *least || (is_acknowledged && newest == 0);
-    if is_gone && !is_replaced {
+    let is_missing = newest < *last_acked || (is_acknowledged && newest == 0);
+    if is_missing && !is_replaced {
         return Err(("lost-backup", "an acknowledged backup is missing".to_owned()));
     }
     if is_acknowledged {
-        *least = newest;
+        *last_acked = newest;
     }
 
     for ListedBackup { number, is_sound, .. } in listed {
-        let backup = repository.backup(Some(number)).map_err(broken)?;
+        let backup = repository.backup(Some(number)).map_err(restore_error)?;
         let groups = [empty_databases(env)];
 
         // A successful backup detects all earlier corruption, so from then on that corruption exempts only the older
         // backups that were marked corrupt.
-        let known_rot = if is_sound || number == newest { target.rotten_before } else { 0 };
-        let mut excuses = target.rotten.iter().skip(known_rot);
+        let detected_count = if is_sound || number == newest { target.prior_corruptions } else { 0 };
+        let mut exempt_chunks = target.corrupt_chunks.iter().skip(detected_count);
         match backup.load(&groups, CONTEXT, Path::new("/scratch"), &mut |_, _| {}) {
-            Err(error) if excuses.any(|piece| error.to_string().contains(piece)) => continue,
-            loaded => loaded.map_err(broken)?,
+            Err(error) if exempt_chunks.any(|chunk| error.to_string().contains(chunk)) => continue,
+            loaded => loaded.map_err(restore_error)?,
         };
 
         // A replica may lag.
         let must_be_current = number == newest && !is_replaced && !shared.topology().has_replicas();
         let began = if must_be_current { target.requested } else { None };
-        check_cut(shared, &groups[0], began.unwrap_or(0)).map_err(gap)?;
+        check_cut(shared, &groups[0], began.unwrap_or(0)).map_err(gap_error)?;
         if let Some(began) = began {
-            check_metadata(shared, &groups[0], &backup.users, began).map_err(gap)?;
+            check_metadata(shared, &groups[0], &backup.users, began).map_err(gap_error)?;
         }
     }
     Ok(())

@@ -22,7 +22,7 @@ use aidb::env::Env;
 use std::time::Duration;
 
 /// The interval between the background writes that keep the server from going idle.
-const PULSE: Duration = Duration::from_millis(50);
+const PULSE_INTERVAL: Duration = Duration::from_millis(50);
 /// The minimum memory budget for an on-disk server, and the flag that sets it.
 pub(super) const BUDGET_FLAG: &str = "maxmemory 4mb";
 const BUDGET_BYTES: u64 = 4 << 20;
@@ -34,16 +34,16 @@ const UNFLUSHED_BYTES: u64 = 1 << 20;
 /// Allowance for indexes, filters and empty structures.
 const SLACK_BYTES: u64 = 256 << 10;
 /// The default memtable size.
-const MEMTABLE_BYTES: u64 = 64 << 20;
+const DEFAULT_MEMTABLE_BYTES: u64 = 64 << 20;
 /// Time limits for the caches to shrink to their budget and for disk space to be reclaimed.
 const MEMORY_SECONDS_MAX: u32 = 5;
 const SPACE_SECONDS_MAX: u32 = 30;
 
 /// Parses the type and sequence number from an AOF part name such as `appendonly.aof.3.incr.aof`.
-fn log_part(name: &str) -> Option<(&str, u64)> {
-    let mut pieces = name.rsplit('.').skip(1);
-    let kind = pieces.next().filter(|kind| ["base", "incr"].contains(kind))?;
-    Some((kind, pieces.next()?.parse().ok()?))
+fn parse_aof_name(name: &str) -> Option<(&str, u64)> {
+    let mut components = name.rsplit('.').skip(1);
+    let kind = components.next().filter(|kind| ["base", "incr"].contains(kind))?;
+    Some((kind, components.next()?.parse().ok()?))
 }
 
 /// Checks that older incremental AOFs are synced before a new one is started, because a power loss would otherwise
@@ -52,12 +52,12 @@ pub(super) fn check_previous_increments(node: u8) -> CheckResult {
     if !applies("an increment is synced before the next one", DISK, Nodes::One(node), since(0)) {
         return Ok(());
     }
-    let number_of = |path: &str| log_part(path).filter(|(kind, _)| *kind == "incr").map(|(_, number)| number);
+    let incr_number = |path: &str| parse_aof_name(path).filter(|(kind, _)| *kind == "incr").map(|(_, number)| number);
 
     let world = world();
     let disk = world.disks[usize::from(node)].borrow();
-    let newest = disk.file_paths().iter().filter_map(|path| number_of(path)).max();
-    if disk.has_unsynced(disk.seq, |path| number_of(path).is_some_and(|number| Some(number) < newest)) {
+    let newest = disk.file_paths().iter().filter_map(|path| incr_number(path)).max();
+    if disk.has_unsynced(disk.seq, |path| incr_number(path).is_some_and(|number| Some(number) < newest)) {
         return Err((
             "lost-write",
             format!("a new incremental AOF was started before the previous one was synced; node {node}"),
@@ -76,7 +76,7 @@ impl Client {
         self.env.spawn_local("client that never rests", move || {
             while !client.shared.with(|state| state.is_over) {
                 client.route_one(client.shared.pick(MASTER), command("INCR pulse"));
-                client.env.sleep(PULSE);
+                client.env.sleep(PULSE_INTERVAL);
             }
         });
     }
@@ -122,9 +122,9 @@ impl Client {
             self.env.sleep(SECOND);
         }
         if self.is_calm(rule)
-            && let Err((kind, why)) = check(self)
+            && let Err((kind, reason)) = check(self)
         {
-            self.env.violation(kind, why);
+            self.env.violation(kind, reason);
         }
     }
 
@@ -139,7 +139,7 @@ impl Client {
     /// Fails if the node uses more disk space or memory than its live data justifies.
     pub(super) fn check_bounds(&mut self, node: u8) -> CheckResult {
         self.check_table_bytes(node)?;
-        self.check_log_parts(node)?;
+        self.check_aof_parts(node)?;
         self.check_memory(node)
     }
 
@@ -148,18 +148,18 @@ impl Client {
         let disk_bytes = world().disks[usize::from(node)].borrow().bytes_of(is_table);
 
         let live_bytes = self.shared.with(|state| state.model.live_bytes());
-        let memtable_bytes = setting(&self.shared, node, "memtable-bytes").parse().unwrap_or(MEMTABLE_BYTES);
+        let memtable_bytes = setting(&self.shared, node, "memtable-bytes").parse().unwrap_or(DEFAULT_MEMTABLE_BYTES);
         let garbage_bytes = GARBAGE_BYTES_MIN.max(GARBAGE_MEMTABLES * memtable_bytes) + UNFLUSHED_BYTES;
         if disk_bytes > live_bytes * 3 / 2 + garbage_bytes + SLACK_BYTES {
-            let why = format!(
+            let reason = format!(
                 "disk space was not reclaimed; node {node} uses {disk_bytes} bytes for {live_bytes} live bytes"
             );
-            return Err(("unbounded", why));
+            return Err(("unbounded", reason));
         }
         Ok(())
     }
 
-    fn check_log_parts(&self, node: u8) -> CheckResult {
+    fn check_aof_parts(&self, node: u8) -> CheckResult {
         let world = world();
         let disk = world.disks[usize::from(node)].borrow();
         let paths = disk.file_paths();
@@ -170,16 +170,16 @@ impl Client {
         }
 
         let text = String::from_utf8_lossy(&disk.content(manifest.as_ref()).unwrap_or_default()).into_owned();
-        let named: Vec<&str> = text.split_whitespace().collect();
+        let referenced: Vec<&str> = text.split_whitespace().collect();
         for path in &paths {
             let name = path.rsplit('/').next().unwrap_or_default();
-            let Some((kind, number)) = log_part(name) else { continue };
+            let Some((kind, number)) = parse_aof_name(name) else { continue };
 
             // A part newer than those in the manifest is left over from an interrupted rewrite, and the next rewrite
             // replaces it.
-            let is_former =
-                named.iter().filter_map(|name| log_part(name)).any(|part| part.0 == kind && part.1 > number);
-            if is_former && !named.contains(&name) {
+            let is_obsolete =
+                referenced.iter().filter_map(|name| parse_aof_name(name)).any(|part| part.0 == kind && part.1 > number);
+            if is_obsolete && !referenced.contains(&name) {
                 return Err(("unbounded", format!("an obsolete AOF part was not deleted; {path} on node {node}")));
             }
         }

@@ -29,7 +29,7 @@ const NODE_PORT: u16 = PORT + 20_000;
 /// Maximum number of redirects per request.
 const REDIRECTS_MAX: usize = 5;
 /// Error codes that guarantee the command was not executed.
-const REFUSALS: [&str; 11] = [
+const REJECTION_CODES: [&str; 11] = [
     "OOM",
     "BUSY",
     "MOVED",
@@ -108,12 +108,16 @@ pub(super) enum Outcome {
 impl Outcome {
     fn of(reply: Reply) -> Outcome {
         if let Some(text) = failure_in(&reply) {
-            return if is_refusal(text) { Outcome::Refused(text.to_owned()) } else { Outcome::Failed(text.to_owned()) };
+            return if is_rejection(text) {
+                Outcome::Refused(text.to_owned())
+            } else {
+                Outcome::Failed(text.to_owned())
+            };
         }
 
         match reply.elements().iter().find_map(failure_in) {
             // Other commands in the transaction or script may have been executed.
-            Some(text) if is_refusal(text) => Outcome::Open,
+            Some(text) if is_rejection(text) => Outcome::Open,
             Some(text) => Outcome::Failed(text.to_owned()),
             None => Outcome::Done(reply),
         }
@@ -141,14 +145,14 @@ fn failure_in(reply: &Reply) -> Option<&str> {
     reply.error().filter(|text| !is_result(text))
 }
 
-fn is_refusal(text: &str) -> bool {
+fn is_rejection(text: &str) -> bool {
     // Other `MISCONF` errors leave the outcome unknown.
     let awaits_rewrite = code(text) == "MISCONF" && cause_in(text, Template(LACKS_LOADED_DATA)).is_some();
-    REFUSALS.contains(&code(text)) || is_failure(text, &Failure::UNSAVED) || awaits_rewrite
+    REJECTION_CODES.contains(&code(text)) || is_failure(text, &Failure::UNSAVED) || awaits_rewrite
 }
 
 /// Blocks until `future` completes or the client's clock reaches `deadline_ns`.
-fn until<T>(deadline_ns: u64, future: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+fn block_until<T>(deadline_ns: u64, future: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     let mut future = pin!(future);
     let mut timer = pin!(host::sleep_until(deadline_ns));
     host::block_on(poll_fn(|context| match future.as_mut().poll(context) {
@@ -174,7 +178,7 @@ impl Connection {
     pub(super) fn open((node, port): (u8, u16), deadline_ns: u64) -> io::Result<Connection> {
         let address = SocketAddr::new(world().machines.borrow().address(node), port);
         let opened_ns = now_ns();
-        let stream = until(deadline_ns, Stream::connect(address))?;
+        let stream = block_until(deadline_ns, Stream::connect(address))?;
         Ok(Connection { stream, input: Vec::new(), node, opened_ns })
     }
 
@@ -225,7 +229,7 @@ impl Connection {
     /// Sends raw bytes without telling the model.
     pub(super) fn write_bytes(&self, mut rest: &[u8], deadline_ns: u64) -> io::Result<()> {
         while !rest.is_empty() {
-            let written = until(deadline_ns, poll_fn(|context| self.stream.poll_write(context, rest)))?;
+            let written = block_until(deadline_ns, poll_fn(|context| self.stream.poll_write(context, rest)))?;
             rest = &rest[written..];
         }
         Ok(())
@@ -234,7 +238,7 @@ impl Connection {
     /// Waits for more data and returns all unparsed bytes.
     pub(super) fn fill(&mut self, deadline_ns: u64) -> io::Result<&[u8]> {
         let mut buffer = [0; 4096];
-        let count = until(deadline_ns, poll_fn(|context| self.stream.poll_read(context, &mut buffer)));
+        let count = block_until(deadline_ns, poll_fn(|context| self.stream.poll_read(context, &mut buffer)));
         let read = match count {
             Ok(0) => Err(io::Error::from(io::ErrorKind::UnexpectedEof)),
             Ok(count) => Ok(&buffer[..count]),
@@ -346,15 +350,15 @@ impl Client {
             format!("sends {}", lines.join("; "))
         });
         let mut replies = Vec::new();
-        let exchanged = connection.exchange(commands, deadline_ns, &mut replies);
+        let result = connection.exchange(commands, deadline_ns, &mut replies);
         self.tell(node, || {
             let mut lines: Vec<String> = replies.iter().map(ToString::to_string).collect();
-            lines.extend(exchanged.as_ref().err().map(ToString::to_string));
+            lines.extend(result.as_ref().err().map(ToString::to_string));
             format!("gets {}", lines.join("; "))
         });
 
         let mut outcomes: Vec<Outcome> = replies.into_iter().map(Outcome::of).collect();
-        match exchanged {
+        match result {
             Ok(()) => {
                 self.connections.insert(to, connection);
             }
@@ -369,8 +373,8 @@ impl Client {
 
     /// Reuses the cached connection to `to` if it is idle, or opens a new one.
     fn take_connection(&mut self, to: (u8, u16), deadline_ns: u64) -> io::Result<Connection> {
-        let kept = self.connections.remove(&to).filter(Connection::is_idle);
-        match kept {
+        let cached = self.connections.remove(&to).filter(Connection::is_idle);
+        match cached {
             Some(connection) => Ok(connection),
             None => Connection::open(to, deadline_ns),
         }
@@ -389,8 +393,8 @@ impl Client {
 
             // Retry only if the request had no effect. For a transaction, only the `EXEC` outcome matters.
             let is_transaction = commands[0][0] == "MULTI";
-            let deciding = if is_transaction { &outcomes[outcomes.len() - 1..] } else { &outcomes };
-            if !deciding.iter().all(|outcome| matches!(outcome, Outcome::Refused(_))) {
+            let relevant = if is_transaction { &outcomes[outcomes.len() - 1..] } else { &outcomes };
+            if !relevant.iter().all(|outcome| matches!(outcome, Outcome::Refused(_))) {
                 break;
             }
 
@@ -407,12 +411,12 @@ impl Client {
 
     /// Like [`route`](Self::route), but reports a violation if a request fails without a disk fault.
     pub(super) fn execute(&mut self, node: u8, commands: &[Command]) -> Vec<Outcome> {
-        let asked_ns = now_ns();
+        let sent_ns = now_ns();
         let outcomes = self.route(node, commands);
 
         // In a single-group cluster, the request may have been forwarded to the leader.
         let server = if self.shared.topology().has_one_group() { Nodes::All } else { Nodes::One(self.last_node) };
-        let must_succeed = applies("a plain request does not fail", DISK, server, since(asked_ns));
+        let must_succeed = applies("a plain request does not fail", DISK, server, since(sent_ns));
         for (words, outcome) in commands.iter().zip(&outcomes) {
             if must_succeed && let Outcome::Failed(text) = outcome {
                 let message = format!("{} failed, and no fault explains it: {text}", words[0]);
@@ -437,8 +441,9 @@ impl Client {
         // `MOVED slot host:port`
         let address = text.strip_prefix("MOVED ")?.rsplit(' ').next()?;
         let (host, _) = address.rsplit_once(':')?;
-        let is_it = |node: &u8| name_of(*node) == host || world().machines.borrow().address(*node).to_string() == host;
-        (1..=NODES_MAX as u8).find(is_it)
+        let matches_host =
+            |node: &u8| name_of(*node) == host || world().machines.borrow().address(*node).to_string() == host;
+        (1..=NODES_MAX as u8).find(matches_host)
     }
 }
 

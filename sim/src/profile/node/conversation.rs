@@ -43,7 +43,7 @@ const CHANNELS: [&str; 4] = ["news", "news", "night", "day"];
 const PATTERNS: [&str; 3] = ["n*", "n?ws", "__keyevent*"];
 const WAITS: [&str; 7] =
     ["wait 1 50", "wait 2 50", "wait 1 1100", "wait 0 1", "waitaof 1 0 50", "waitaof 1 0 50", "waitaof 0 1 1100"];
-const UPKEEP: [&str; 9] = [
+const MAINTENANCE_COMMANDS: [&str; 9] = [
     "bgrewriteaof",
     "bgrewriteaof",
     "save",
@@ -55,22 +55,22 @@ const UPKEEP: [&str; 9] = [
     "client unpause",
 ];
 /// ACL rules that accept the password `one`, followed by rules that reject it.
-const OPEN_LOGINS: [&str; 5] =
+const ALLOW_LOGIN_RULES: [&str; 5] =
     ["on >one", "on nopass >one", "on >two >one <two", "on >two resetpass >one", "on nopass"];
-const CLOSED_LOGINS: [&str; 2] = ["on >two", "off >one"];
+const DENY_LOGIN_RULES: [&str; 2] = ["on >two", "off >one"];
 
 /// The kinds of round used for client-side caching.
 #[derive(Clone, Copy)]
 enum CacheRound {
     /// Restarts tracking with different options.
-    Retrack,
+    RestartTracking,
     /// Sends `CLIENT CACHING` followed by a read.
-    FlippedRead,
+    ReadWithOverride,
     Read,
 }
 
 const CACHE_ROUNDS: [(CacheRound, u64); 3] =
-    [(CacheRound::Retrack, 1), (CacheRound::FlippedRead, 2), (CacheRound::Read, 3)];
+    [(CacheRound::RestartTracking, 1), (CacheRound::ReadWithOverride, 2), (CacheRound::Read, 3)];
 
 #[derive(Clone, Copy)]
 enum SubscriptionKind {
@@ -83,7 +83,7 @@ const SUBSCRIPTIONS: [(SubscriptionKind, u64); 3] =
     [(SubscriptionKind::ShardChannel, 1), (SubscriptionKind::Pattern, 2), (SubscriptionKind::Channel, 3)];
 
 /// A scenario in which several clients block on the same key.
-struct Crowd {
+struct BlockingScenario {
     prepare: String,
     /// Each client sends one of these.
     blocking: Vec<String>,
@@ -91,12 +91,12 @@ struct Crowd {
 }
 
 /// Returns a scenario for each data type that supports blocking. Key names start with `prefix`.
-fn crowds(stem: &str) -> [Crowd; 3] {
-    let list = format!("{stem}l");
-    let zset = format!("{stem}z");
-    let stream = format!("{stem}x");
+fn blocking_scenarios(prefix: &str) -> [BlockingScenario; 3] {
+    let list = format!("{prefix}l");
+    let zset = format!("{prefix}z");
+    let stream = format!("{prefix}x");
     [
-        Crowd {
+        BlockingScenario {
             prepare: format!("del {list}"),
             blocking: vec![
                 format!("blpop {list} 0.05"),
@@ -106,7 +106,7 @@ fn crowds(stem: &str) -> [Crowd; 3] {
             ],
             fill: format!("rpush {list} a b"),
         },
-        Crowd {
+        BlockingScenario {
             prepare: format!("del {zset}"),
             blocking: vec![
                 format!("bzpopmin {zset} 0.05"),
@@ -115,7 +115,7 @@ fn crowds(stem: &str) -> [Crowd; 3] {
             ],
             fill: format!("zadd {zset} 1 a 2 b"),
         },
-        Crowd {
+        BlockingScenario {
             prepare: format!("xgroup create {stream} g $ MKSTREAM"),
             blocking: vec![
                 format!("xread BLOCK 50 STREAMS {stream} $"),
@@ -128,26 +128,26 @@ fn crowds(stem: &str) -> [Crowd; 3] {
 
 /// Generates a conversation for step `id`, weighting each topic by how often it is listed.
 pub(super) fn generate(generator: &mut RequestGenerator, topics: &[Topic], id: u32) -> Talk {
-    let mut talk = Talker { generator, topics, id, rounds: Vec::new() };
+    let mut talk = ConversationBuilder { generator, topics, id, rounds: Vec::new() };
     if topics.contains(&Topic::User) {
         talk.change_user();
     }
     for connection in 1..CONNECTIONS as u8 {
-        talk.greet(connection);
+        talk.set_up_connection(connection);
     }
 
-    let fillings = [talk.generator.filling(), talk.generator.filling()].concat();
+    let fill_requests = [talk.generator.filling(), talk.generator.filling()].concat();
     // Clients block only on empty keys.
     if talk.generator.random.one_in(if topics.contains(&Topic::Block) { 6 } else { 2 }) {
-        talk.push(0, fillings);
+        talk.push(0, fill_requests);
     }
 
     for _ in 0..talk.generator.random.pick(&[3, 8, 20]) {
         talk.round();
     }
 
-    let goes_anywhere = talk.generator.random.one_in(6);
-    let key = if goes_anywhere { None } else { Some(format!("{}nothing", talk.generator.tag)) };
+    let uses_any_node = talk.generator.random.one_in(6);
+    let key = if uses_any_node { None } else { Some(format!("{}nothing", talk.generator.tag)) };
     Talk { key, rounds: talk.rounds }
 }
 
@@ -175,26 +175,26 @@ pub(super) fn burst(db: u64) -> Talk {
     Talk { key: Some("{b}nothing".to_owned()), rounds }
 }
 
-struct Talker<'t> {
+struct ConversationBuilder<'t> {
     generator: &'t mut RequestGenerator,
     topics: &'t [Topic],
     id: u32,
     rounds: Vec<Round>,
 }
 
-impl Talker<'_> {
+impl ConversationBuilder<'_> {
     fn push(&mut self, connection: u8, requests: Vec<String>) {
         let pause_ms = if self.generator.random.one_in(8) { self.generator.random.pick(&[1, 5, 50]) } else { 0 };
         self.rounds.push(Round { connection, requests, waits: self.generator.random.one_in(3), pause_ms });
     }
 
     /// Returns `true` with probability `1 / one_in` if the conversation includes `topic`.
-    fn adds(&mut self, topic: Topic, one_in: u64) -> bool {
+    fn should_add(&mut self, topic: Topic, one_in: u64) -> bool {
         self.topics.contains(&topic) && self.generator.random.one_in(one_in)
     }
 
     /// Adds any connection setup requests that the topics require.
-    fn greet(&mut self, connection: u8) {
+    fn set_up_connection(&mut self, connection: u8) {
         let caches = self.topics.contains(&Topic::Cache);
         let subscribes = self.topics.contains(&Topic::Messages);
 
@@ -237,19 +237,21 @@ impl Talker<'_> {
             }
             Topic::Flood => (0..30).map(|_| self.generator.request(0)).collect(),
             Topic::Script => vec![self.script()],
-            Topic::Expired => return self.meet_expired(connection),
-            Topic::Block if self.generator.random.one_in(3) => return self.crowd(),
+            Topic::Expired => return self.access_expired_keys(connection),
+            Topic::Block if self.generator.random.one_in(3) => return self.block_on_one_key(),
             Topic::Block => vec![self.generator.request(BLOCKING)],
             Topic::Wait => return self.write_and_wait(connection),
             Topic::Cache if connection > 0 => self.cache_requests(),
             Topic::Messages if connection > 0 => {
-                let begins = self.generator.random.one_in(2);
-                vec![self.subscription(begins)]
+                let is_subscribe = self.generator.random.one_in(2);
+                vec![self.subscription(is_subscribe)]
             }
             Topic::Upkeep if self.generator.random.one_in(3) => {
                 vec![format!("config set {}", settings::generate(&mut self.generator.random, true))]
             }
-            Topic::Upkeep if self.generator.random.one_in(2) => vec![self.generator.random.pick(&UPKEEP).to_owned()],
+            Topic::Upkeep if self.generator.random.one_in(2) => {
+                vec![self.generator.random.pick(&MAINTENANCE_COMMANDS).to_owned()]
+            }
             Topic::Ballast => {
                 let key = self.generator.random.below(40);
                 let expiry = self.generator.random.pick(&["", " EX 9000"]);
@@ -274,8 +276,8 @@ impl Talker<'_> {
 
     fn cache_requests(&mut self) -> Vec<String> {
         match self.generator.random.choose(&CACHE_ROUNDS) {
-            CacheRound::Retrack => vec!["client tracking off".to_owned(), self.tracking()],
-            CacheRound::FlippedRead => {
+            CacheRound::RestartTracking => vec!["client tracking off".to_owned(), self.tracking()],
+            CacheRound::ReadWithOverride => {
                 let answer = self.generator.random.pick(&["yes", "no"]);
                 vec![format!("client caching {answer}"), self.generator.request(READONLY)]
             }
@@ -284,7 +286,7 @@ impl Talker<'_> {
     }
 
     /// Adds two requests whose keys have just expired.
-    fn meet_expired(&mut self, connection: u8) {
+    fn access_expired_keys(&mut self, connection: u8) {
         let requests = vec![self.generator.request(WRITE), self.generator.request(0)];
         let mut expiries = Vec::new();
         for request in &requests {
@@ -298,9 +300,9 @@ impl Talker<'_> {
     }
 
     /// Blocks all other connections on one key, then fills that key from connection 0.
-    fn crowd(&mut self) {
-        let crowds = crowds(&format!("{}crowd{}", self.generator.tag, self.id % 3));
-        let Crowd { prepare, blocking, fill } = self.generator.random.pick(&crowds.each_ref());
+    fn block_on_one_key(&mut self) {
+        let blocking_scenarios = blocking_scenarios(&format!("{}crowd{}", self.generator.tag, self.id % 3));
+        let BlockingScenario { prepare, blocking, fill } = self.generator.random.pick(&blocking_scenarios.each_ref());
 
         self.rounds.push(Round { connection: 0, requests: vec![prepare.clone()], waits: true, pause_ms: 0 });
         for connection in 1..CONNECTIONS as u8 {
@@ -318,23 +320,23 @@ impl Talker<'_> {
 
     fn request(&mut self, may_nest: bool) -> String {
         self.generator.serial += 1;
-        if let Some(select) = self.selection(8) {
+        if let Some(select) = self.maybe_select(8) {
             return select;
         }
-        if may_nest && self.adds(Topic::Script, 5) {
+        if may_nest && self.should_add(Topic::Script, 5) {
             return self.script();
         }
-        if self.adds(Topic::Messages, 12) {
+        if self.should_add(Topic::Messages, 12) {
             return format!("spublish {}news text{}", self.generator.tag, self.generator.serial);
         }
-        if self.adds(Topic::Messages, 3) {
+        if self.should_add(Topic::Messages, 3) {
             return format!("publish {} text{}", self.generator.random.pick(&CHANNELS), self.generator.serial);
         }
         self.generator.request(0)
     }
 
     /// Sometimes returns a `SELECT`, if the seed uses several databases.
-    fn selection(&mut self, one_in: u64) -> Option<String> {
+    fn maybe_select(&mut self, one_in: u64) -> Option<String> {
         let databases = self.generator.databases;
         if databases == 1 || !self.generator.random.one_in(one_in) {
             return None;
@@ -367,15 +369,16 @@ impl Talker<'_> {
         if self.generator.random.one_in(3) {
             requests.push(format!("watch {}", self.generator.key("generic")));
         }
-        if let Some(select) = self.selection(4) {
+        if let Some(select) = self.maybe_select(4) {
             requests.extend([select, format!("watch {key}")]);
         }
         self.push(connection, requests);
 
         // Another connection watches the same key, unwatches it, and then writes to it.
         if self.generator.random.one_in(4) {
-            let rival = vec![format!("watch {key}"), "unwatch".to_owned(), format!("pexpire {key} 900000")];
-            self.push((connection + 1) % CONNECTIONS as u8, rival);
+            let competing_requests =
+                vec![format!("watch {key}"), "unwatch".to_owned(), format!("pexpire {key} 900000")];
+            self.push((connection + 1) % CONNECTIONS as u8, competing_requests);
         }
     }
 
@@ -388,14 +391,14 @@ impl Talker<'_> {
             requests.push("keys *".to_owned());
         }
         // A script may force the transaction to restart after `SELECT` has already changed the session.
-        if let Some(select) = self.selection(4) {
+        if let Some(select) = self.maybe_select(4) {
             requests.extend([select, self.script()]);
         }
 
         if connection > 0 && self.generator.random.one_in(2) {
             self.push(connection, std::mem::take(&mut requests));
             let write = self.generator.request(WRITE);
-            if self.adds(Topic::User, 2) {
+            if self.should_add(Topic::User, 2) {
                 self.change_user();
             } else {
                 self.push(0, vec![write]);
@@ -415,15 +418,15 @@ impl Talker<'_> {
     }
 
     /// Generates a request that subscribes to, or unsubscribes from, one or two channels or patterns.
-    fn subscription(&mut self, begins: bool) -> String {
+    fn subscription(&mut self, is_subscribe: bool) -> String {
         let random = &mut self.generator.random;
         let count = random.pick(&[1, 1, 2]);
         let patterns = [random.pick(&PATTERNS), random.pick(&PATTERNS)][..count].join(" ");
         let channels = [random.pick(&CHANNELS), random.pick(&CHANNELS)][..count].join(" ");
 
-        let verb = if begins { "subscribe" } else { "unsubscribe" };
+        let verb = if is_subscribe { "subscribe" } else { "unsubscribe" };
         match random.choose(&SUBSCRIPTIONS) {
-            SubscriptionKind::ShardChannel if begins => format!("ssubscribe {}news", self.generator.tag),
+            SubscriptionKind::ShardChannel if is_subscribe => format!("ssubscribe {}news", self.generator.tag),
             SubscriptionKind::Pattern => format!("p{verb} {patterns}"),
             SubscriptionKind::ShardChannel | SubscriptionKind::Channel => format!("{verb} {channels}"),
         }
@@ -447,21 +450,24 @@ impl Talker<'_> {
     /// Creates, changes or deletes the conversation's user.
     fn change_user(&mut self) {
         let is_first = self.rounds.is_empty();
-        let mut logins = OPEN_LOGINS.to_vec();
+        let mut logins = ALLOW_LOGIN_RULES.to_vec();
         if !is_first {
-            logins.extend(CLOSED_LOGINS);
+            logins.extend(DENY_LOGIN_RULES);
         }
         let login = self.generator.random.pick(&logins);
-        let undone =
+        let reverted_rules =
             self.generator.random.pick(&["", "allkeys allchannels allcommands resetkeys resetchannels nocommands"]);
-        let further = if self.generator.random.one_in(4) { format!(" ({})", self.selector()) } else { String::new() };
+        let extra_selector =
+            if self.generator.random.one_in(4) { format!(" ({})", self.selector()) } else { String::new() };
 
         let id = self.id;
         let request = if !is_first && self.generator.random.one_in(5) {
             format!("acl deluser user{id}")
         } else {
-            let rights = self.selector();
-            format!("acl setuser user{id} reset {login} {undone} {rights} +@transaction +@connection{further}")
+            let permissions = self.selector();
+            format!(
+                "acl setuser user{id} reset {login} {reverted_rules} {permissions} +@transaction +@connection{extra_selector}"
+            )
         };
         self.push(0, vec![request]);
         // The user must exist before the other connections log in.
@@ -489,8 +495,8 @@ fn expand(request: &str) -> Command {
 
 fn expand_word(word: &str, takes_payloads: bool) -> String {
     if word.contains('"') {
-        let pieces: Vec<String> = word.split('"').map(|piece| expand_word(piece, false)).collect();
-        return pieces.join("\"");
+        let parts: Vec<String> = word.split('"').map(|part| expand_word(part, false)).collect();
+        return parts.join("\"");
     }
 
     if let Some((unit, length)) = word.split_once('*')
@@ -518,7 +524,7 @@ impl Client {
             self.route(node, &[command(format!("DEL {key}"))]);
         }
         let node = self.last_node;
-        let patience_ms = self.patience_ms + EXTRA_TIMEOUT_MS;
+        let timeout_ms = self.patience_ms + EXTRA_TIMEOUT_MS;
 
         // All connections must reach the same process, because the conversation's user is created there.
         let process = (node, self.shared.starts(node));
@@ -533,35 +539,41 @@ impl Client {
             if process != (node, self.shared.starts(node)) {
                 break;
             }
-            let until = deadline(patience_ms + round.pause_ms);
+            let deadline_ns = deadline(timeout_ms + round.pause_ms);
             let slot = connections.entry(round.connection).or_default();
             if let Some(connection) = slot.take() {
-                *slot = self.send_round(connection, process, round, until);
+                *slot = self.send_round(connection, process, round, deadline_ns);
             }
         }
 
-        let until = deadline(patience_ms);
+        let deadline_ns = deadline(timeout_ms);
         for connection in connections.values_mut().flatten() {
             // Ignore the result: the final `PING` below handles any failure.
-            let _ = connection.await_replies(until);
+            let _ = connection.await_replies(deadline_ns);
         }
 
         // Send a final `PING`, whose reply must follow all pending push messages.
         for slot in connections.values_mut() {
             if let Some(connection) = slot
-                && connection.write(&[command("ping")], until).is_err()
+                && connection.write(&[command("ping")], deadline_ns).is_err()
             {
                 *slot = None;
             }
         }
         for connection in connections.into_values().flatten() {
-            self.await_or_keep(connection, process, until);
+            self.await_or_keep(connection, process, deadline_ns);
         }
     }
 
     /// Waits for the connection's outstanding replies, then sends a round. Returns `None` if the connection fails.
-    fn send_round(&self, connection: Connection, process: (u8, u64), round: &Round, until: u64) -> Option<Connection> {
-        let connection = self.await_or_keep(connection, process, until)?;
+    fn send_round(
+        &self,
+        connection: Connection,
+        process: (u8, u64),
+        round: &Round,
+        deadline_ns: u64,
+    ) -> Option<Connection> {
+        let connection = self.await_or_keep(connection, process, deadline_ns)?;
         if round.pause_ms > 0 {
             self.env.sleep(Duration::from_millis(round.pause_ms.into()));
         }
@@ -569,15 +581,15 @@ impl Client {
         let (node, _) = process;
         self.tell(node, || format!("sends on connection {}: {}", round.connection, round.requests.join("; ")));
         let commands: Vec<Command> = round.requests.iter().map(|request| expand(request)).collect();
-        connection.write(&commands, until).ok()?;
+        connection.write(&commands, deadline_ns).ok()?;
 
-        if round.waits { self.await_or_keep(connection, process, until) } else { Some(connection) }
+        if round.waits { self.await_or_keep(connection, process, deadline_ns) } else { Some(connection) }
     }
 
     /// Waits for outstanding replies from `process`. On timeout, half of the clients save the connection so that it can
     /// be checked at the end of the run.
-    fn await_or_keep(&self, mut connection: Connection, process: (u8, u64), until: u64) -> Option<Connection> {
-        let Err(error) = connection.await_replies(until) else { return Some(connection) };
+    fn await_or_keep(&self, mut connection: Connection, process: (u8, u64), deadline_ns: u64) -> Option<Connection> {
+        let Err(error) = connection.await_replies(deadline_ns) else { return Some(connection) };
         if error.kind() == ErrorKind::TimedOut && self.number.is_multiple_of(2) {
             self.shared.with(|state| state.unanswered.push((process, connection)));
         }

@@ -11,7 +11,7 @@ use crate::runtime::disk::{DATA_DIR, FileContent};
 use std::collections::BTreeMap;
 
 /// Files that are never corrupted, and why.
-const SPARED: [(&str, &str); 2] = [
+const EXCLUDED_FILES: [(&str, &str); 2] = [
     ("/data/backup-last", "it has no checksum, and corrupting it blocks backups until an operator deletes it"),
     ("/data/backup-origin", "it has no checksum, and corrupting it blocks backups until an operator deletes it"),
 ];
@@ -21,36 +21,41 @@ const RDB_CHECKSUM_BYTES: usize = 8;
 /// A standalone server's file, before and after corruption.
 pub(super) struct DamagedFile {
     path: String,
-    sound: Vec<u8>,
-    damaged: Vec<u8>,
+    intact: Vec<u8>,
+    corrupted: Vec<u8>,
 }
 
 /// Where a node can recover lost data from.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Source {
+enum RepairSource {
     Peers,
     Master,
     None,
 }
 
 /// Returns a file's type. Numbered files with the same directory and extension share a type.
-fn kind_of(path: &str) -> String {
+fn file_type(path: &str) -> String {
     let (dir, name) = path.rsplit_once('/').expect("a path has a directory");
     match name.rsplit_once('.') {
-        Some((_, ending)) => format!("{dir}/*.{ending}"),
+        Some((_, extension)) => format!("{dir}/*.{extension}"),
         None => path.replace(|letter: char| letter.is_ascii_digit(), ""),
     }
 }
 
 /// Returns the closest corruption that the file's format can detect, or `None` if no guarantee covers the file.
-fn fit(file: &FileContent, source: Source, harm: Harm, thousandths: u16) -> Option<(Harm, u16)> {
+fn detectable_corruption(
+    file: &FileContent,
+    source: RepairSource,
+    harm: Harm,
+    thousandths: u16,
+) -> Option<(Harm, u16)> {
     let path = file.path.as_str();
-    if SPARED.iter().any(|(spared, _)| *spared == path) || path.contains("/damaged/") {
+    if EXCLUDED_FILES.iter().any(|(excluded, _)| *excluded == path) || path.contains("/damaged/") {
         return None;
     }
     if path.ends_with(".sst") || path.ends_with(".val") {
         // Without a repair source, this would destroy the only copy of some keys.
-        return (source != Source::None).then_some((harm, thousandths));
+        return (source != RepairSource::None).then_some((harm, thousandths));
     }
 
     let is_rdb = path.ends_with(".rdb");
@@ -63,26 +68,26 @@ fn fit(file: &FileContent, source: Source, harm: Harm, thousandths: u16) -> Opti
     let is_log = path.contains("/wal/") || path.contains("/raft/") || path.contains("/MANIFEST");
     match (is_log, source, harm) {
         (false, ..) => Some((harm, thousandths)),
-        (true, Source::Master | Source::None, Harm::Cut) => Some((Harm::Flip, 0)),
+        (true, RepairSource::Master | RepairSource::None, Harm::Cut) => Some((Harm::Flip, 0)),
         (true, ..) => Some((harm, 0)),
     }
 }
 
 /// Restores the intact file after a server exits with an error, unless the file has changed since.
 pub(super) fn restore_intact_file(shared: &Shared, node: u8) {
-    let Some(DamagedFile { path, sound, damaged }) = shared.node(node, |node_state| node_state.damaged_file.take())
+    let Some(DamagedFile { path, intact, corrupted }) = shared.node(node, |node_state| node_state.damaged_file.take())
     else {
         return;
     };
     let world = world();
     let mut disk = world.disks[usize::from(node)].borrow_mut();
-    let Some(present) = disk.content(path.as_ref()) else { return };
-    if present == damaged {
-        disk.mend(&path, &sound);
-    } else if damaged == sound {
+    let Some(current) = disk.content(path.as_ref()) else { return };
+    if current == corrupted {
+        disk.mend(&path, &intact);
+    } else if corrupted == intact {
         // The bytes were unreadable but not modified. Keep the current contents, because a power loss may have
         // truncated the file since.
-        disk.mend(&path, &present);
+        disk.mend(&path, &current);
     }
 }
 
@@ -90,37 +95,37 @@ impl Client {
     /// Corrupts the file selected by `number` and kills the node. All file types are equally likely.
     pub(super) fn corrupt_file(&mut self, node: u8, number: u32, harm: Harm, thousandths: u16) {
         let source = if self.shared.topology().is_cluster() {
-            Source::Peers
+            RepairSource::Peers
         } else if self.shared.node(node, |node_state| node_state.master.is_some()) {
-            Source::Master
+            RepairSource::Master
         } else {
-            Source::None
+            RepairSource::None
         };
         if self.shared.node(node, |node_state| node_state.damaged_file.is_some()) {
             // The operator keeps only one intact file to restore.
             return;
         }
 
-        let mut kinds: BTreeMap<String, Vec<_>> = BTreeMap::new();
+        let mut files_by_type: BTreeMap<String, Vec<_>> = BTreeMap::new();
         for file in world().disks[usize::from(node)].borrow().files() {
             if file.path.starts_with(DATA_DIR)
                 && !file.durable.is_empty()
-                && let Some(fitting) = fit(&file, source, harm, thousandths)
+                && let Some(corruption) = detectable_corruption(&file, source, harm, thousandths)
             {
-                kinds.entry(kind_of(&file.path)).or_default().push((file, fitting));
+                files_by_type.entry(file_type(&file.path)).or_default().push((file, corruption));
             }
         }
         let number = number as usize;
-        let Some(files) = kinds.values().nth(number % kinds.len().max(1)) else { return };
-        let (file, (harm, thousandths)) = &files[number / kinds.len() % files.len()];
+        let Some(files) = files_by_type.values().nth(number % files_by_type.len().max(1)) else { return };
+        let (file, (harm, thousandths)) = &files[number / files_by_type.len() % files.len()];
 
         self.env.harm(node, &file.path, *harm, *thousandths);
-        if source != Source::Peers {
-            let damaged = world().disks[usize::from(node)].borrow().content(file.path.as_ref()).unwrap_or_default();
-            let damaged_file = DamagedFile { path: file.path.clone(), sound: file.bytes.clone(), damaged };
+        if source != RepairSource::Peers {
+            let corrupted = world().disks[usize::from(node)].borrow().content(file.path.as_ref()).unwrap_or_default();
+            let damaged_file = DamagedFile { path: file.path.clone(), intact: file.bytes.clone(), corrupted };
             self.shared.node(node, |node_state| node_state.damaged_file = Some(damaged_file));
         }
-        if source == Source::Master {
+        if source == RepairSource::Master {
             // The node may quarantine its files and start empty.
             self.shared.with(|state| state.model.exempt_disk(node));
         }

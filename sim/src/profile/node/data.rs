@@ -31,7 +31,7 @@ pub(super) fn noise(salt: u32, bytes: u32) -> String {
 }
 
 /// Returns whether a request breaks the one-reply-per-request rule on its connection.
-fn has_other_replies(request: &str) -> bool {
+fn changes_reply_count(request: &str) -> bool {
     let request = request.to_lowercase();
     ["monitor", "client reply", "client tracking on"].iter().any(|name| request.starts_with(name))
 }
@@ -117,8 +117,8 @@ impl Client {
         let collections = before.iter().filter_map(|(key, value)| Some((key, value.scanned()?)));
         let largest = collections.max_by_key(|(_, (_, members))| members.len());
         if let Some((key, (name, members))) = largest {
-            let head = format!("{name} {}", key.escape_ascii());
-            let missed_members = self.scan(node, &head, 1 + members.len() / 8, members);
+            let command_prefix = format!("{name} {}", key.escape_ascii());
+            let missed_members = self.scan(node, &command_prefix, 1 + members.len() / 8, members);
             if !missed_members.is_empty() {
                 missed.insert(key.clone());
             }
@@ -136,10 +136,16 @@ impl Client {
     }
 
     /// Runs a full scan and returns the `expected` names that it missed, or an empty set if a request fails.
-    fn scan(&mut self, node: u8, head: &str, count: usize, mut expected: BTreeSet<Vec<u8>>) -> BTreeSet<Vec<u8>> {
+    fn scan(
+        &mut self,
+        node: u8,
+        command_prefix: &str,
+        count: usize,
+        mut expected: BTreeSet<Vec<u8>>,
+    ) -> BTreeSet<Vec<u8>> {
         let mut cursor = "0".to_owned();
         loop {
-            let request = command(format!("{head} {cursor} COUNT {count}"));
+            let request = command(format!("{command_prefix} {cursor} COUNT {count}"));
             let Some(reply) = self.route_one(node, request).reply() else { return BTreeSet::new() };
             let [Reply::Bulk(next), page] = reply.elements() else { return expected };
             for name in page.elements().iter().filter_map(Reply::bytes) {
@@ -155,10 +161,10 @@ impl Client {
 
     /// Subscribes to keyspace events for `ms` milliseconds.
     pub(super) fn listen(&mut self, node: u8, ms: u32) {
-        let until = deadline(ms);
-        let Ok(mut connection) = Connection::open((node, PORT), until) else { return };
-        let _ = connection.write(&[command("PSUBSCRIBE __keyevent@0__:*")], until);
-        while connection.read(until).is_ok() {}
+        let deadline_ns = deadline(ms);
+        let Ok(mut connection) = Connection::open((node, PORT), deadline_ns) else { return };
+        let _ = connection.write(&[command("PSUBSCRIBE __keyevent@0__:*")], deadline_ns);
+        while connection.read(deadline_ns).is_ok() {}
     }
 
     /// Writes a poorly compressible value that is `bytes` long.
@@ -169,28 +175,28 @@ impl Client {
 
     /// Sends requests and checks only that each one gets exactly one complete reply.
     pub(super) fn send_unchecked(&mut self, node: u8, requests: &[String]) {
-        const LAST: &str = "the-last-request";
-        let until = deadline(self.patience_ms);
-        let Ok(mut connection) = Connection::open((node, PORT), until) else { return };
+        const END_MARKER: &str = "the-last-request";
+        let deadline_ns = deadline(self.patience_ms);
+        let Ok(mut connection) = Connection::open((node, PORT), deadline_ns) else { return };
         self.tell(node, || format!("sends {}", requests.join("; ")));
 
         let words = |request: &String| command(request).iter().map(|word| word.replace('_', " ")).collect();
         let mut commands: Vec<Command> = requests.iter().map(words).collect();
-        commands.push(command(format!("PING {LAST}")));
-        let _ = connection.write_bytes(&encode(&commands), until);
+        commands.push(command(format!("PING {END_MARKER}")));
+        let _ = connection.write_bytes(&encode(&commands), deadline_ns);
 
-        let last_reply = format!("{LAST}\r\n");
-        while let Ok(input) = connection.fill(until) {
+        let last_reply = format!("{END_MARKER}\r\n");
+        while let Ok(input) = connection.fill(deadline_ns) {
             if !input.ends_with(last_reply.as_bytes()) {
                 continue;
             }
 
             let mut rest = input;
             let replies = std::iter::from_fn(|| Reply::read(&mut rest)).count();
-            let is_regular = !requests.iter().any(|request| has_other_replies(request));
+            let is_regular = !requests.iter().any(|request| changes_reply_count(request));
             if count("each request has one whole reply", is_regular) && replies != commands.len() {
-                let why = format!("requests and replies do not match; {replies} for {}; PING", requests.join("; "));
-                self.env.violation("wrong-reply", why);
+                let reason = format!("requests and replies do not match; {replies} for {}; PING", requests.join("; "));
+                self.env.violation("wrong-reply", reason);
             }
             break;
         }

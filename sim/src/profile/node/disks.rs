@@ -19,7 +19,7 @@ use aidb::env::Env;
 use std::time::Duration;
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
-const TABLE: &str = "/data/*.sst";
+const TABLE_GLOB: &str = "/data/*.sst";
 /// A third consecutive repair would back off for longer than the recovery timeout.
 const FAULTS_MAX: usize = 2;
 /// Settings that flush even a small data set to tables and scrub them frequently.
@@ -32,7 +32,7 @@ pub(super) const SHORT_TIMEOUT_MS: u32 = 500;
 /// How long a server may keep acknowledging writes while an earlier write cannot be synced.
 const UNSYNCED_NS_MAX: u64 = 3_000_000_000;
 
-const HARMS: [Harm; 4] = [Harm::Flip, Harm::Flip, Harm::Cut, Harm::BadSector];
+const CORRUPTIONS: [Harm; 4] = [Harm::Flip, Harm::Flip, Harm::Cut, Harm::BadSector];
 
 /// The kinds of [`DiskFault`].
 #[derive(Clone, Copy)]
@@ -89,7 +89,7 @@ pub(super) fn add_faults(workload: &mut Workload, random: &mut Salted) {
 
 fn generate_fault(topology: Topology, random: &mut Salted) -> Action {
     let fault = match random.choose(&weights_in(topology, &FAULTS)) {
-        FaultKind::Table => DiskFault::Table(random.pick(&HARMS), random.below(1000) as u16, random.one_in(3)),
+        FaultKind::Table => DiskFault::Table(random.pick(&CORRUPTIONS), random.below(1000) as u16, random.one_in(3)),
         FaultKind::File => return Action::Trouble(generate_damaged_file(random)),
         FaultKind::Slow => DiskFault::Slow,
         FaultKind::Hang => DiskFault::Hang,
@@ -100,7 +100,7 @@ fn generate_fault(topology: Topology, random: &mut Salted) -> Action {
 
 pub(super) fn generate_damaged_file(random: &mut Salted) -> Trouble {
     let thousandths = if random.one_in(3) { 0 } else { random.below(1000) as u16 };
-    Trouble::DamagedFile(random.bits() as u32, random.pick(&HARMS), thousandths)
+    Trouble::DamagedFile(random.bits() as u32, random.pick(&CORRUPTIONS), thousandths)
 }
 
 impl Client {
@@ -108,8 +108,8 @@ impl Client {
     pub(super) fn inject_disk_fault(&mut self, (step, node): (StepId, u8), fault: &DiskFault) {
         if !matches!(fault, DiskFault::Slow | DiskFault::Hang) {
             // Write enough data to create tables and truncate the logs.
-            for more in 0..4 {
-                self.ballast((step + more, self.shared.pick(MASTER)), BALLAST_BYTES);
+            for offset in 0..4 {
+                self.ballast((step + offset, self.shared.pick(MASTER)), BALLAST_BYTES);
             }
             self.env.sleep(POLL_INTERVAL);
         }
@@ -131,7 +131,7 @@ impl Client {
                 self.kill(Some(node), false);
             }
             DiskFault::Slow => self.slow_syncs(node),
-            DiskFault::Hang => self.hang(node),
+            DiskFault::Hang => self.check_hung_disk(node),
             DiskFault::Replaced => self.replace_then_stop(node, next),
         }
     }
@@ -139,11 +139,11 @@ impl Client {
     /// Corrupts a table on a cluster node or replica.
     fn corrupt_table(&self, node: u8, harm: Harm, thousandths: u16) {
         if self.shared.topology().is_cluster() {
-            self.env.harm(node, TABLE, harm, thousandths);
+            self.env.harm(node, TABLE_GLOB, harm, thousandths);
         } else if self.shared.node(node, |node_state| node_state.master.is_some()) {
             // The model allows only cluster nodes to start without their tables, so corrupt only the middle of a
             // replica's table.
-            self.env.harm(node, TABLE, Harm::Flip, 200 + thousandths / 2);
+            self.env.harm(node, TABLE_GLOB, Harm::Flip, 200 + thousandths / 2);
         }
     }
 
@@ -158,12 +158,12 @@ impl Client {
     /// Writes to several keys round-robin for `ms` milliseconds, so that every group receives writes. Returns the time
     /// of the last acknowledgement.
     pub(super) fn write_for(&mut self, node: u8, ms: u32) -> Option<u64> {
-        let until_ns = ns_after(ms);
-        let patience_ms = std::mem::replace(&mut self.patience_ms, SHORT_TIMEOUT_MS);
+        let deadline_ns = ns_after(ms);
+        let saved_timeout_ms = std::mem::replace(&mut self.patience_ms, SHORT_TIMEOUT_MS);
 
         let mut acknowledged_ns = None;
         let mut key = 0;
-        while now_ns() < until_ns {
+        while now_ns() < deadline_ns {
             if self.ask(node, &[command(format!("INCR pulse{key}"))]).is_done() {
                 acknowledged_ns = Some(now_ns());
             }
@@ -171,7 +171,7 @@ impl Client {
             self.env.sleep(POLL_INTERVAL / 2);
         }
 
-        self.patience_ms = patience_ms;
+        self.patience_ms = saved_timeout_ms;
         acknowledged_ns
     }
 
@@ -181,15 +181,15 @@ impl Client {
         self.write_for(node, 12_000);
 
         let info = self.ask_node(node, "CLUSTER INFO").text().unwrap_or_default();
-        let leads = count_field(&info, "aidb_cluster_groups_led_here") > 0;
-        if self.shared.topology().nodes() == 3 && self.is_calm("a node with a slow disk hands over") && leads {
+        let is_leader = count_field(&info, "aidb_cluster_groups_led_here") > 0;
+        if self.shared.topology().nodes() == 3 && self.is_calm("a node with a slow disk hands over") && is_leader {
             self.env.violation("no-progress", format!("a node with a slow disk is still the leader; node {node}"));
         }
     }
 
     /// Checks that a single server stops acknowledging writes while its syncs hang, and that a cluster node
     /// becomes unready.
-    fn hang(&mut self, node: u8) {
+    fn check_hung_disk(&mut self, node: u8) {
         let topology = self.shared.topology();
         let delayed_before = self.env.delayed_syncs(node);
         self.env.delay_syncs(node, 9 * SECOND, 9 * SECOND);
@@ -198,8 +198,8 @@ impl Client {
         let is_hanging = self.env.delayed_syncs(node) > delayed_before;
         let last_ns = self.write_for(node, 4500);
 
-        let is_bound = topology == Topology::Single && self.shared.with(|state| state.model.syncs_in_time(node));
-        if is_hanging && is_bound && self.is_calm("a hanging disk stops the acknowledgements") {
+        let must_sync = topology == Topology::Single && self.shared.with(|state| state.model.syncs_in_time(node));
+        if is_hanging && must_sync && self.is_calm("a hanging disk stops the acknowledgements") {
             let is_late = first_ns.zip(last_ns).is_some_and(|(first_ns, last_ns)| last_ns > first_ns + UNSYNCED_NS_MAX);
             if is_late {
                 self.env.violation("unsynced-too-long", "writes are acknowledged while the disk hangs");
@@ -221,9 +221,9 @@ impl Client {
     /// `next`.
     fn replace_then_stop(&mut self, node: u8, next: u8) {
         self.wipe(node, false);
-        let until_ns = ns_after(30_000);
+        let deadline_ns = ns_after(30_000);
         while self.ask_readiness(node).is_err() {
-            if now_ns() > until_ns {
+            if now_ns() > deadline_ns {
                 return;
             }
             self.env.delay_syncs(node, SECOND / 50, SECOND);
@@ -234,8 +234,8 @@ impl Client {
         self.env.sleep(4 * SECOND);
         let is_ready = self.ask_readiness(node).is_ok();
         if self.is_calm("a ready node can stand in for any other") && !is_ready {
-            let why = format!("the cluster became unavailable although all nodes were ready; node {node} is new");
-            self.env.violation("false-readiness", why);
+            let reason = format!("the cluster became unavailable although all nodes were ready; node {node} is new");
+            self.env.violation("false-readiness", reason);
         }
     }
 }

@@ -27,10 +27,10 @@ enum Drill {
 const DRILLS: [Drill; 5] = [Drill::Save, Drill::Rewrite, Drill::Setting, Drill::IdleTime, Drill::LuaLibraries];
 
 /// Round-trips a nested value through cmsgpack and cjson, and returns the leaves of each result.
-const ROUND_TRIPS: &str = "local value = {1, 'a', {2, 3}, {name = -4.5}} \
+const ROUND_TRIP_SCRIPT: &str = "local value = {1, 'a', {2, 3}, {name = -4.5}} \
     local function leaves(copy) return copy[1] .. copy[2] .. copy[3][2] .. copy[4].name end \
     return {leaves(cmsgpack.unpack(cmsgpack.pack(value))), leaves(cjson.decode(cjson.encode(value)))}";
-const LEAVES: &str = "1a3-4.5";
+const EXPECTED_LEAVES: &str = "1a3-4.5";
 
 impl Client {
     /// Runs this seed's drills on a random node.
@@ -42,11 +42,11 @@ impl Client {
         for drill in drills {
             match drill {
                 Drill::Save => self.retry_until_ok(|client| client.save(node, false)),
-                Drill::Rewrite => self.rewrite_log(node),
+                Drill::Rewrite => self.check_aof_rewrite(node),
                 Drill::Setting => {
                     let generated = settings::generate(&mut random, true);
                     let name = generated.split(' ').next().unwrap_or_default();
-                    self.retry_until_ok(|client| client.set_again(node, name));
+                    self.retry_until_ok(|client| client.reapply_setting(node, name));
                 }
                 Drill::IdleTime => self.check_idle_time(),
                 Drill::LuaLibraries => self.check_round_trips(),
@@ -55,7 +55,7 @@ impl Client {
     }
 
     /// Checks that `BGREWRITEAOF` triggers a rewrite, if the node has an AOF.
-    fn rewrite_log(&mut self, node: u8) {
+    fn check_aof_rewrite(&mut self, node: u8) {
         let before = self.ask_node(node, "INFO persistence").text().unwrap_or_default();
         if setting(&self.shared, node, "engine") != "memory" || field(&before, "aof_enabled") != "1" {
             return;
@@ -72,9 +72,9 @@ impl Client {
     }
 
     /// Checks that `CONFIG SET` accepts the value that `CONFIG GET` reports.
-    fn set_again(&mut self, node: u8, name: &str) -> Result<(), String> {
-        let shown = self.ask_node(node, format!("CONFIG GET {name}")).reply().unwrap_or(Reply::Null);
-        let Some(value) = shown.elements().get(1).and_then(Reply::bytes) else {
+    fn reapply_setting(&mut self, node: u8, name: &str) -> Result<(), String> {
+        let current = self.ask_node(node, format!("CONFIG GET {name}")).reply().unwrap_or(Reply::Null);
+        let Some(value) = current.elements().get(1).and_then(Reply::bytes) else {
             return Err(format!("CONFIG GET omits a setting; {name} on node {node}"));
         };
 
@@ -101,10 +101,10 @@ impl Client {
     }
 
     fn check_round_trips(&mut self) {
-        let request = ["EVAL", ROUND_TRIPS, "1", "drill"].map(str::to_owned).to_vec();
+        let request = ["EVAL", ROUND_TRIP_SCRIPT, "1", "drill"].map(str::to_owned).to_vec();
         self.retry_until_ok(|client| {
             let outcome = client.route_one(client.shared.pick(MASTER), request.clone());
-            if outcome.clone().reply() == Some(Reply::bulks([LEAVES; 2])) {
+            if outcome.clone().reply() == Some(Reply::bulks([EXPECTED_LEAVES; 2])) {
                 return Ok(());
             }
             Err(format!("a value did not round-trip through cmsgpack and cjson; {outcome:?}"))

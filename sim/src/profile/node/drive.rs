@@ -18,26 +18,26 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// Maximum head start of clients over the operator that woke them, in network latencies.
-const LEAD_TRIPS_MAX: u64 = 4;
+const HEAD_START_LATENCIES_MAX: u64 = 4;
 /// Attempt limit and interval for finding an available node before each step.
 const SERVICE_POLLS_MAX: u32 = 40;
 const SERVICE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// One in this many steps does not wait for the servers to be ready.
-const HASTY_STEP_ONE_IN: u32 = 4;
+const SKIP_WAIT_ONE_IN: u32 = 4;
 
 /// Synchronizes clients with operators, so that requests are in flight during and after each operator action.
 #[derive(Default)]
-struct Pace {
+struct Pacer {
     /// The operator steps that have started.
-    begun: Mutex<SimEnv, BTreeSet<StepId>>,
+    started: Mutex<SimEnv, BTreeSet<StepId>>,
     changed: Condvar<SimEnv>,
     /// Maps each client step to the closest preceding operator step.
     gates: BTreeMap<StepId, StepId>,
 }
 
-impl Pace {
-    fn of(workload: &Workload) -> Pace {
-        let mut pace = Pace::default();
+impl Pacer {
+    fn of(workload: &Workload) -> Pacer {
+        let mut pacer = Pacer::default();
         let mut gate = None;
         for step in &workload.steps {
             let Step::Client { id, op, .. } = step else { continue };
@@ -48,34 +48,34 @@ impl Pace {
             if op.action.is_operator_action() {
                 gate = Some(*id);
             } else if let Some(gate) = gate {
-                pace.gates.insert(*id, gate);
+                pacer.gates.insert(*id, gate);
             }
         }
-        pace
+        pacer
     }
 
     /// Waits until an operator step is due, and wakes the clients.
     fn await_operation(&self, env: &SimEnv, id: StepId, pause: Duration) {
         env.sleep(pause);
-        self.begun.lock().insert(id);
+        self.started.lock().insert(id);
         self.changed.notify_all();
 
         // Give the clients a head start, so that their requests are in flight.
         let latency_ns = world().core.borrow().faults.config.frame_latency_ns_max + 100_000;
-        let lead_ns = roll(world().seed(), "lead", id.into()) % (LEAD_TRIPS_MAX * latency_ns);
-        env.sleep(Duration::from_nanos(lead_ns));
+        let head_start_ns = roll(world().seed(), "lead", id.into()) % (HEAD_START_LATENCIES_MAX * latency_ns);
+        env.sleep(Duration::from_nanos(head_start_ns));
     }
 
     /// Waits until a client step is due. Its pause ends early when an operator acts.
     fn await_request(&self, id: StepId, pause: Duration) {
-        let mut begun = self.begun.lock();
-        let is_early = |begun: &BTreeSet<StepId>| self.gates.get(&id).is_some_and(|gate| !begun.contains(gate));
-        if !pause.is_zero() && !is_early(&begun) {
-            self.changed.wait_for(&mut begun, pause);
+        let mut started = self.started.lock();
+        let is_gated = |started: &BTreeSet<StepId>| self.gates.get(&id).is_some_and(|gate| !started.contains(gate));
+        if !pause.is_zero() && !is_gated(&started) {
+            self.changed.wait_for(&mut started, pause);
         }
 
-        while is_early(&begun) {
-            self.changed.wait(&mut begun);
+        while is_gated(&started) {
+            self.changed.wait(&mut started);
         }
     }
 }
@@ -86,8 +86,8 @@ pub(in crate::profile) fn run(config: &WorldConfig, workload: &Workload) -> (Run
     let mut rules = RuleCounts::new();
     let outcome = crate::run(config, |harness| {
         prepare_disk(&shared);
-        let mine = shared.clone();
-        harness.run_process(move |env| outside(&env, &mine));
+        let driver_shared = shared.clone();
+        harness.run_process(move |env| run_driver(&env, &driver_shared));
         if !harness.violated() {
             backups::check_all(harness, &shared);
         }
@@ -97,7 +97,7 @@ pub(in crate::profile) fn run(config: &WorldConfig, workload: &Workload) -> (Run
 }
 
 /// The driver process, which runs outside the nodes for the whole run.
-fn outside(env: &SimEnv, shared: &Shared) {
+fn run_driver(env: &SimEnv, shared: &Shared) {
     let workload = shared.workload();
     world().machines.borrow_mut().are_apart = workload.has_names;
     world().tcp.borrow_mut().segment_bytes_max = workload.segment_bytes_max;
@@ -108,7 +108,7 @@ fn outside(env: &SimEnv, shared: &Shared) {
     }
 
     let mut operator = Client::new(env, shared, u8::MAX);
-    let pace = Rc::new(Pace::of(workload));
+    let pacer = Rc::new(Pacer::of(workload));
     if !workload.is_hasty {
         operator.await_health();
     }
@@ -117,7 +117,7 @@ fn outside(env: &SimEnv, shared: &Shared) {
 
     let segments = segments(workload);
     for (index, segment) in segments.iter().enumerate() {
-        run_clients(env, shared, &pace, &segment.clients);
+        run_clients(env, shared, &pacer, &segment.clients);
 
         if index + 1 == segments.len() {
             operator.heal(std::mem::take(&mut subscribers));
@@ -143,15 +143,15 @@ fn outside(env: &SimEnv, shared: &Shared) {
 }
 
 /// Runs each client's steps on a dedicated thread and waits for all of them to finish.
-fn run_clients(env: &SimEnv, shared: &Shared, pace: &Rc<Pace>, clients: &[Vec<(StepId, Op)>]) {
+fn run_clients(env: &SimEnv, shared: &Shared, pacer: &Rc<Pacer>, clients: &[Vec<(StepId, Op)>]) {
     let mut threads = Vec::new();
     for (number, steps) in (0..).zip(clients) {
         let mut client = Client::new(env, shared, number);
         let steps = steps.clone();
-        let pace = pace.clone();
+        let pacer = pacer.clone();
         threads.push(env.spawn_local(format!("client {number}"), move || {
             for (id, op) in &steps {
-                step(&mut client, &pace, *id, op);
+                step(&mut client, &pacer, *id, op);
             }
         }));
     }
@@ -161,20 +161,20 @@ fn run_clients(env: &SimEnv, shared: &Shared, pace: &Rc<Pace>, clients: &[Vec<(S
     }
 }
 
-fn step(client: &mut Client, pace: &Pace, id: StepId, op: &Op) {
+fn step(client: &mut Client, pacer: &Pacer, id: StepId, op: &Op) {
     let pause = Duration::from_millis(op.pause_ms.into());
     if op.action.is_operator_action() {
-        pace.await_operation(&client.env, id, pause);
+        pacer.await_operation(&client.env, id, pause);
         write_concurrently(&client.shared, &client.env);
     } else {
-        pace.await_request(id, pause);
-        if !id.is_multiple_of(HASTY_STEP_ONE_IN) {
+        pacer.await_request(id, pause);
+        if !id.is_multiple_of(SKIP_WAIT_ONE_IN) {
             await_service(client);
         }
     }
 
     let node = client.shared.pick(op.node);
-    act(client, (id, node), &op.action);
+    perform(client, (id, node), &op.action);
 }
 
 /// Waits briefly for some node to accept writes, so that the client does not waste all its steps on refused
@@ -193,7 +193,7 @@ fn await_service(client: &Client) {
 }
 
 /// Performs an action. Results are ignored because any action may fail while faults are active.
-fn act(client: &mut Client, at @ (_, node): (StepId, u8), action: &Action) {
+fn perform(client: &mut Client, at @ (_, node): (StepId, u8), action: &Action) {
     match action {
         Action::Calls(key, calls, form) => client.calls(node, *key, calls, *form),
         Action::Count(counters) => {
@@ -223,7 +223,7 @@ fn act(client: &mut Client, at @ (_, node): (StepId, u8), action: &Action) {
         Action::AwaitHealth => {
             client.await_health();
         }
-        Action::Stop(how, away_ms) => client.stop(node, *how, away_ms.map_or(u64::MAX, ns_after)),
+        Action::Stop(how, downtime_ms) => client.stop(node, *how, downtime_ms.map_or(u64::MAX, ns_after)),
         Action::Cut(others, ms, is_mutual) => client.cut(node, others, *ms, *is_mutual),
         Action::GoBack(how) => client.downgrade_node(node, *how),
         Action::Mute => client.mute(node),
@@ -231,7 +231,7 @@ fn act(client: &mut Client, at @ (_, node): (StepId, u8), action: &Action) {
         Action::Intrude => client.intrude(node),
         #[cfg(not(target_os = "linux"))]
         Action::Intrude => unreachable!("clusters require Linux"),
-        Action::Join(is_met) => client.join(*is_met),
+        Action::Join(uses_meet) => client.join(*uses_meet),
         Action::Forget(target, prefers_down) => client.forget(node, *target, *prefers_down),
         Action::Wipe(with_outage) => client.wipe(node, *with_outage),
         Action::Restore => client.restore(node),
@@ -258,12 +258,12 @@ fn act(client: &mut Client, at @ (_, node): (StepId, u8), action: &Action) {
             let mut other = Client::new(&client.env, &client.shared, client.number);
             let delay = Duration::from_millis((*ms).into());
             let second = second.clone();
-            let later = client.env.spawn_local("second operator", move || {
+            let second_thread = client.env.spawn_local("second operator", move || {
                 other.env.sleep(delay);
-                act(&mut other, at, &second);
+                perform(&mut other, at, &second);
             });
-            act(client, at, first);
-            later.join();
+            perform(client, at, first);
+            second_thread.join();
         }
     }
 }

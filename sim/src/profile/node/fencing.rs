@@ -16,9 +16,9 @@ use aidb::env::Env;
 use std::time::Duration;
 
 /// How long to wait for a request to reach the server.
-const ARRIVAL: Duration = Duration::from_millis(30);
+const DELIVERY_DELAY: Duration = Duration::from_millis(30);
 /// Pipeline length, chosen to exceed one server batch.
-const PIPELINED: usize = 100;
+const PIPELINE_LEN: usize = 100;
 
 /// Generates a fencing step. Clusters never filter by ID, because client IDs overlap between nodes and a new leader
 /// would kill the wrong client.
@@ -46,17 +46,17 @@ pub(super) fn check_commit(shared: &Shared, node: u8, commit: &ObservedCommit<'_
 }
 
 /// Sends requests whose replies the model does not check.
-fn send(connection: &Connection, requests: &[&str], until: u64) -> Option<()> {
+fn send(connection: &Connection, requests: &[&str], deadline_ns: u64) -> Option<()> {
     let commands: Vec<_> = requests.iter().map(command).collect();
-    connection.write_bytes(&encode(&commands), until).ok()
+    connection.write_bytes(&encode(&commands), deadline_ns).ok()
 }
 
 /// Sets the connection's name and returns the value that selects it with the given `CLIENT KILL` filter.
-fn identify(connection: &mut Connection, name: &str, filter: &str, until: u64) -> Option<String> {
-    send(connection, &[&format!("CLIENT SETNAME {name}"), "CLIENT INFO"], until)?;
-    connection.read(until).ok()?;
+fn identify(connection: &mut Connection, name: &str, filter: &str, deadline_ns: u64) -> Option<String> {
+    send(connection, &[&format!("CLIENT SETNAME {name}"), "CLIENT INFO"], deadline_ns)?;
+    connection.read(deadline_ns).ok()?;
 
-    let reply = connection.read(until).ok()?;
+    let reply = connection.read(deadline_ns).ok()?;
     let info = String::from_utf8_lossy(reply.bytes()?);
     let value = info.split(' ').find_map(|pair| pair.strip_prefix(filter)?.strip_prefix('='))?;
     Some(value.to_owned())
@@ -71,18 +71,20 @@ impl Client {
         self.route_one(node, command(format!("DEL {gate}"))).reply()?;
 
         let node = self.last_node;
-        let until = deadline(self.patience_ms + 1000);
-        let mut victim = Connection::open((node, PORT), until).ok()?;
-        let mut killer = Connection::open((node, PORT), until).ok()?;
-        let other = Connection::open((node, PORT), until).ok()?;
-        let value = identify(&mut victim, &format!("victim{step}"), filter, until)?;
+        let deadline_ns = deadline(self.patience_ms + 1000);
+        let mut victim = Connection::open((node, PORT), deadline_ns).ok()?;
+        let mut killer = Connection::open((node, PORT), deadline_ns).ok()?;
+        let blocker = Connection::open((node, PORT), deadline_ns).ok()?;
+        let value = identify(&mut victim, &format!("victim{step}"), filter, deadline_ns)?;
 
         match obstacle {
-            Obstacle::Locks => send(&other, &["MULTI", &format!("GET {gate}"), "DEBUG SLEEP 0.2", "EXEC"], until)?,
-            Obstacle::Pause => send(&other, &["CLIENT PAUSE 200 WRITE"], until)?,
+            Obstacle::Locks => {
+                send(&blocker, &["MULTI", &format!("GET {gate}"), "DEBUG SLEEP 0.2", "EXEC"], deadline_ns)?
+            }
+            Obstacle::Pause => send(&blocker, &["CLIENT PAUSE 200 WRITE"], deadline_ns)?,
             Obstacle::EmptyList | Obstacle::Pipeline => {}
         }
-        self.env.sleep(ARRIVAL);
+        self.env.sleep(DELIVERY_DELAY);
 
         let write = match obstacle {
             Obstacle::Locks | Obstacle::Pause => format!("mset {gate} 1 {key} 1"),
@@ -90,16 +92,16 @@ impl Client {
             Obstacle::Pipeline => format!("incr {key}"),
         };
         if obstacle == Obstacle::Pipeline {
-            send(&victim, &[write.as_str(); PIPELINED], until)?;
+            send(&victim, &[write.as_str(); PIPELINE_LEN], deadline_ns)?;
         } else {
-            send(&victim, &[&write], until)?;
-            self.env.sleep(ARRIVAL);
+            send(&victim, &[&write], deadline_ns)?;
+            self.env.sleep(DELIVERY_DELAY);
         }
 
         self.tell(node, || format!("kills the client with {filter} {value}, which has sent {write}"));
         self.shared.with(|state| state.model.note_kill(victim.port()));
-        send(&killer, &[&format!("CLIENT KILL {filter} {value}")], until)?;
-        if killer.read(until).ok()? == Reply::Integer(1) {
+        send(&killer, &[&format!("CLIENT KILL {filter} {value}")], deadline_ns)?;
+        if killer.read(deadline_ns).ok()? == Reply::Integer(1) {
             self.shared.node(node, |node_state| node_state.fenced_keys.push(key));
         }
 

@@ -44,7 +44,7 @@ pub(super) struct Focus {
     pub(super) allows_downgrade: bool,
 }
 
-const ANY: Focus = Focus {
+const DEFAULT: Focus = Focus {
     groups: ANY_GROUPS,
     nodes: &[3],
     is_gentle: false,
@@ -65,7 +65,7 @@ const HANDOVERS: Focus = Focus {
     requests: &[(Push, 1), (Pop, 3)],
     operations: &[(Stop, 3), (Forget, 1)],
     role: Some(MASTER),
-    ..ANY
+    ..DEFAULT
 };
 
 /// Like [`HANDOVERS`], but for nodes that only forward requests.
@@ -73,54 +73,56 @@ const FORWARDERS: Focus =
     Focus { groups: ONE_GROUP, nodes: &[5], operations: &[(Stop, 1), (Forget, 2)], role: None, ..HANDOVERS };
 
 /// Backups while counters are incremented in all groups.
-const BACKUPS: Focus = Focus { groups: SEVERAL_GROUPS, requests: &[(Count, 1)], operations: &[(Save, 1)], ..ANY };
+const BACKUPS: Focus = Focus { groups: SEVERAL_GROUPS, requests: &[(Count, 1)], operations: &[(Save, 1)], ..DEFAULT };
 
 /// Leader isolation while subscribers are connected.
-const CUT_LEADERS: Focus = Focus {
+const ISOLATED_LEADERS: Focus = Focus {
     groups: MOSTLY_ONE_GROUP,
     requests: &[(Lease, 2), (Listen, 1)],
     operations: &[(Cut, 1)],
     role: Some(MASTER),
-    ..ANY
+    ..DEFAULT
 };
 
 /// Changes to users, functions and settings during partitions and crashes.
 const METADATA: Focus =
-    Focus { requests: &[(Change, 1), (Probe, 2), (Tune, 1)], operations: &[(Crash, 1), (Cut, 2)], ..ANY };
+    Focus { requests: &[(Change, 1), (Probe, 2), (Tune, 1)], operations: &[(Crash, 1), (Cut, 2)], ..DEFAULT };
 
 /// Clock jumps on the leader while leases are held.
-const CLOCKS: Focus = Focus { requests: &[(Lease, 1)], operations: &[(StepClock, 1)], role: Some(MASTER), ..ANY };
+const CLOCK_JUMPS: Focus =
+    Focus { requests: &[(Lease, 1)], operations: &[(StepClock, 1)], role: Some(MASTER), ..DEFAULT };
 
 /// Data directory loss, including after the cluster has grown.
-const LOST_DISKS: Focus = Focus { requests: &[(Calls, 1), (Ballast, 1)], operations: &[(Join, 1), (Wipe, 2)], ..ANY };
+const LOST_DISKS: Focus =
+    Focus { requests: &[(Calls, 1), (Ballast, 1)], operations: &[(Join, 1), (Wipe, 2)], ..DEFAULT };
 
 /// Node removals while other nodes fail.
-const DEPARTURES: Focus = Focus { nodes: &[4, 5], operations: &[(Forget, 1)], ..ANY };
+const REMOVALS: Focus = Focus { nodes: &[4, 5], operations: &[(Forget, 1)], ..DEFAULT };
 
 /// Migration to new machines: new nodes join, and old ones are stopped and removed.
-const MOVES: Focus =
-    Focus { groups: MOSTLY_ONE_GROUP, operations: &[(Forget, 1)], role: Some(FOLLOWER), overlaps: false, ..ANY };
+const MIGRATIONS: Focus =
+    Focus { groups: MOSTLY_ONE_GROUP, operations: &[(Forget, 1)], role: Some(FOLLOWER), overlaps: false, ..DEFAULT };
 
 /// Snapshot transfers to new nodes, during which the leader fails.
-const COPIES: Focus =
-    Focus { groups: ONE_GROUP, requests: &[(Talk, 1)], operations: &[(Join, 1)], interrupts_copy: true, ..ANY };
+const SNAPSHOT_TRANSFERS: Focus =
+    Focus { groups: ONE_GROUP, requests: &[(Talk, 1)], operations: &[(Join, 1)], interrupts_copy: true, ..DEFAULT };
 
 /// Failovers while replicas lag.
 const FAILOVERS: Focus =
-    Focus { requests: &[(Extend, 2), (Calls, 1)], operations: &[(Failover, 1)], role: Some(MASTER), ..ANY };
+    Focus { requests: &[(Extend, 2), (Calls, 1)], operations: &[(Failover, 1)], role: Some(MASTER), ..DEFAULT };
 
 /// Replicas that disconnect and then need a partial or full resync.
 const RESYNCS: Focus = Focus {
     requests: &[(Extend, 2), (Lease, 2), (Change, 2), (Ballast, 1)],
     operations: &[(Crash, 3), (Cut, 2), (Stop, 2), (SavingOrder, 2), (Arrange, 2), (Wipe, 2)],
-    ..ANY
+    ..DEFAULT
 };
 
 /// Snapshots and AOF rewrites interrupted by crashes and shutdowns.
 const SAVES: Focus = Focus {
     requests: &[(Calls, 2), (Extend, 2), (Ballast, 1)],
     operations: &[(SavingOrder, 4), (Save, 1), (Stop, 1), (Crash, 2)],
-    ..ANY
+    ..DEFAULT
 };
 
 /// Single-server backups interleaved with restarts.
@@ -128,12 +130,22 @@ const RESTARTS: Focus = Focus { operations: &[(Save, 2), (Stop, 2), (Crash, 1)],
 
 /// `CLIENT KILL` while other clients are blocked.
 const FENCES: Focus =
-    Focus { is_gentle: true, requests: &[(Fence, 2), (Push, 1), (Pop, 1)], operations: &[(SavingOrder, 1)], ..ANY };
+    Focus { is_gentle: true, requests: &[(Fence, 2), (Push, 1), (Pop, 1)], operations: &[(SavingOrder, 1)], ..DEFAULT };
 
 /// Writes to all data types between restarts, on a server that may be downgraded.
-const DOWNGRADES: Focus = Focus { requests: &[(Talk, 1)], operations: &[(Stop, 1)], allows_downgrade: true, ..ANY };
+const DOWNGRADES: Focus = Focus { requests: &[(Talk, 1)], operations: &[(Stop, 1)], allows_downgrade: true, ..DEFAULT };
 
 pub(super) const OF_ONE_SERVER: [&Focus; 5] = [&SAVES, &RESTARTS, &SAVES, &FENCES, &DOWNGRADES];
 pub(super) const OF_REPLICAS: [&Focus; 2] = [&FAILOVERS, &RESYNCS];
-pub(super) const OF_CLUSTERS: [&Focus; 10] =
-    [&COPIES, &HANDOVERS, &FORWARDERS, &BACKUPS, &CUT_LEADERS, &METADATA, &CLOCKS, &LOST_DISKS, &DEPARTURES, &MOVES];
+pub(super) const OF_CLUSTERS: [&Focus; 10] = [
+    &SNAPSHOT_TRANSFERS,
+    &HANDOVERS,
+    &FORWARDERS,
+    &BACKUPS,
+    &ISOLATED_LEADERS,
+    &METADATA,
+    &CLOCK_JUMPS,
+    &LOST_DISKS,
+    &REMOVALS,
+    &MIGRATIONS,
+];

@@ -20,13 +20,13 @@ pub(super) const RECOVERY_TIMEOUT_MS: u32 = 30_000;
 /// The reply timeout for the final checks.
 const TIMEOUT_MS: u32 = 3_000;
 /// How long a subscriber waits for its confirmation.
-const SUBSCRIBE_MS: u32 = 500;
+const SUBSCRIBE_TIMEOUT_MS: u32 = 500;
 /// How many messages to publish before concluding that a subscriber is unreachable.
-const PUBLICATIONS: usize = 3;
+const PUBLISH_ATTEMPTS: usize = 3;
 /// Words that appear in `aidb_cluster_status` while replicas are moving.
-const CHANGING: [&str; 6] = ["first time", "copying", "leaves", "spreading", "finishing", "is new"];
+const TRANSIENT_STATUSES: [&str; 6] = ["first time", "copying", "leaves", "spreading", "finishing", "is new"];
 /// The keys used for the final writes. Workload steps use lower numbers.
-const LAST_KEYS: [u8; 6] = [250, 251, 252, 253, 254, 255];
+const FINAL_KEYS: [u8; 6] = [250, 251, 252, 253, 254, 255];
 /// Maximum cluster clock error in gentle and in rough runs.
 const CLOCK_ERROR_MS_MAX: u64 = 1000;
 const ROUGH_CLOCK_ERROR_MS_MAX: u64 = 1_800_000;
@@ -49,7 +49,7 @@ impl Client {
         let changes =
             |state: &mut State| (state.removals, state.nodes.iter().map(|node_state| node_state.starts).sum::<u64>());
         let members = self.shared.members();
-        let asked_ns = now_ns();
+        let started_ns = now_ns();
         let changes_before = self.shared.with(changes);
 
         // Query every node even after a failure, because the replies tell the operator each node's role.
@@ -85,7 +85,7 @@ impl Client {
             }
         });
         self.healthy_at_ns = now_ns();
-        world().core.borrow_mut().exemptions.note_healthy(asked_ns, self.healthy_at_ns);
+        world().core.borrow_mut().exemptions.note_healthy(started_ns, self.healthy_at_ns);
         Ok(())
     }
 
@@ -108,7 +108,7 @@ impl Client {
         });
 
         let members = members.to_string();
-        let wanted_fields = if is_cluster {
+        let expected_fields = if is_cluster {
             vec![
                 ("cluster_known_nodes", members.as_str()),
                 ("aidb_cluster_nodes_connected", members.as_str()),
@@ -126,14 +126,16 @@ impl Client {
         }
 
         let status = field(&info, "aidb_cluster_status");
-        for (name, wanted) in wanted_fields {
+        for (name, expected) in expected_fields {
             let found = field(&info, name);
-            if found != wanted {
-                let why = field(&info, "master_link_error");
-                return Err(format!("{name} is still {found}, expected {wanted}; node {node} reports: {status}{why}"));
+            if found != expected {
+                let reason = field(&info, "master_link_error");
+                return Err(format!(
+                    "{name} is still {found}, expected {expected}; node {node} reports: {status}{reason}"
+                ));
             }
         }
-        match CHANGING.iter().find(|word| status.contains(*word)) {
+        match TRANSIENT_STATUSES.iter().find(|word| status.contains(*word)) {
             Some(word) => Err(format!("the status is stuck at '{word}'; node {node} reports: {status}")),
             None => Ok(()),
         }
@@ -141,16 +143,16 @@ impl Client {
 
     /// Retries `attempt` until it succeeds, and reports a violation after [`RECOVERY_TIMEOUT_MS`].
     pub(super) fn retry_until_ok<T>(&mut self, mut attempt: impl FnMut(&mut Client) -> Result<T, String>) -> T {
-        self.retry_until_ok_as(|client| attempt(client).map_err(|why| ("no-progress", why)))
+        self.retry_until_ok_as(|client| attempt(client).map_err(|reason| ("no-progress", reason)))
     }
 
     /// Like [`retry_until_ok`](Self::retry_until_ok), but `attempt` supplies the violation kind.
     fn retry_until_ok_as<T>(&mut self, mut attempt: impl FnMut(&mut Client) -> Result<T, (&'static str, String)>) -> T {
-        let until_ns = ns_after(RECOVERY_TIMEOUT_MS);
+        let give_up_ns = ns_after(RECOVERY_TIMEOUT_MS);
         loop {
             match attempt(self) {
                 Ok(done) => return done,
-                Err((kind, why)) if now_ns() > until_ns => self.env.violation(kind, why),
+                Err((kind, reason)) if now_ns() > give_up_ns => self.env.violation(kind, reason),
                 Err(_) => self.env.sleep(POLL_INTERVAL),
             }
         }
@@ -173,7 +175,7 @@ impl Client {
     pub(super) fn heal(&mut self, subscribers: Vec<(u8, Connection)>) {
         self.end_faults();
         if self.shared.topology() == Topology::Single && roll(world().seed(), "rest", 0).is_multiple_of(3) {
-            self.lose_power_at_rest();
+            self.cut_power_when_idle();
         }
         self.restart_stragglers();
 
@@ -236,10 +238,10 @@ impl Client {
 
     /// Cuts a single server's power after an idle period, when no later write can trigger the sync or snapshot that the
     /// last writes need.
-    fn lose_power_at_rest(&mut self) {
-        let copies = [Some("BGSAVE"), Some("BGREWRITEAOF"), None];
-        if let Some(copy) = copies[roll(world().seed(), "rest", 1) as usize % copies.len()] {
-            self.send((1, PORT), &[copy, "INCR last"].map(command));
+    fn cut_power_when_idle(&mut self) {
+        let save_commands = [Some("BGSAVE"), Some("BGREWRITEAOF"), None];
+        if let Some(save_command) = save_commands[roll(world().seed(), "rest", 1) as usize % save_commands.len()] {
+            self.send((1, PORT), &[save_command, "INCR last"].map(command));
         }
         self.env.sleep(Duration::from_nanos(2 * SYNCED_NS) + POLL_INTERVAL);
         self.kill(None, true);
@@ -306,8 +308,8 @@ impl Client {
         if offsets.iter().all(|offset| offset.is_some() && *offset == offsets[0]) {
             return Ok(());
         }
-        let shown: Vec<&str> = offsets.iter().map(|offset| offset.as_deref().unwrap_or("unknown")).collect();
-        Err(format!("replicas did not catch up with their master; the offsets are {}", shown.join(", ")))
+        let formatted: Vec<&str> = offsets.iter().map(|offset| offset.as_deref().unwrap_or("unknown")).collect();
+        Err(format!("replicas did not catch up with their master; the offsets are {}", formatted.join(", ")))
     }
 
     /// Returns whether a removed node knows none of the current members, and so cannot learn of its removal.
@@ -315,10 +317,10 @@ impl Client {
         let members = self.shared.members();
         let names: Option<Vec<String>> =
             members.into_iter().map(|member| self.ask_node(member, "CLUSTER MYID").text()).collect();
-        let known = self.ask_node(node, "CLUSTER NODES").text();
+        let known_nodes = self.ask_node(node, "CLUSTER NODES").text();
 
-        let Some((names, known)) = names.zip(known) else { return false };
-        known.contains("myself") && names.iter().all(|name| !known.contains(name))
+        let Some((names, known_nodes)) = names.zip(known_nodes) else { return false };
+        known_nodes.contains("myself") && names.iter().all(|name| !known_nodes.contains(name))
     }
 
     /// Treats a forgotten node as a member again if it has rejoined under a new name, which happens if it had no log
@@ -346,7 +348,7 @@ impl Client {
         // Publishing a message advances the offset without a write.
         self.ask_node(master, "PUBLISH standing last");
         self.env.sleep(POLL_INTERVAL);
-        let taken_ns = now_ns();
+        let sampled_ns = now_ns();
         let offsets: Vec<u64> = replicas.iter().map(|node| self.await_offset(*node, 0)).collect();
 
         self.shared.node(master, |node_state| node_state.down_until_ns = u64::MAX);
@@ -357,7 +359,7 @@ impl Client {
         self.kill(None, false);
 
         for (node, offset) in replicas.into_iter().zip(offsets) {
-            let must_keep = applies("a replica keeps its position", DISK, Nodes::One(node), since(taken_ns));
+            let must_keep = applies("a replica keeps its position", DISK, Nodes::One(node), since(sampled_ns));
             self.await_offset(node, if must_keep { offset } else { 0 });
         }
         self.shared.node(master, |node_state| node_state.down_until_ns = 0);
@@ -365,7 +367,7 @@ impl Client {
 
     /// Waits until a replica reports an offset of at least `min_offset`. It reports 0 until its replication link has
     /// loaded the stored position.
-    fn await_offset(&mut self, node: u8, least: u64) -> u64 {
+    fn await_offset(&mut self, node: u8, min_offset: u64) -> u64 {
         self.retry_until_ok(|client| {
             let info = client.ask_node(node, "INFO replication persistence").text().unwrap_or_default();
             let offset = match field(&info, "slave_repl_offset").parse::<u64>() {
@@ -373,9 +375,9 @@ impl Client {
                 _ => return Err(format!("a replica failed to start; node {node}")),
             };
 
-            if offset < least {
+            if offset < min_offset {
                 return Err(format!(
-                    "a replica lost its replication offset; node {node} is at {offset}, expected at least {least}"
+                    "a replica lost its replication offset; node {node} is at {offset}, expected at least {min_offset}"
                 ));
             }
             Ok(offset)
@@ -398,15 +400,16 @@ impl Client {
 
             let has_timed_out = is_timeout(connection.await_replies(deadline(RECOVERY_TIMEOUT_MS)));
             if has_timed_out && self.shared.still_runs(node, starts) {
-                let why = format!("a connection stays open without a reply; port {}, node {node}", connection.port());
-                self.env.violation("lost-reply", why);
+                let reason =
+                    format!("a connection stays open without a reply; port {}, node {node}", connection.port());
+                self.env.violation("lost-reply", reason);
             }
         }
     }
 
     /// Checks that every group accepts a write and that every node's data matches the model.
     fn check_data(&mut self) {
-        let keys = if self.shared.topology().is_cluster() { &LAST_KEYS[..] } else { &LAST_KEYS[..1] };
+        let keys = if self.shared.topology().is_cluster() { &FINAL_KEYS[..] } else { &FINAL_KEYS[..1] };
         for key in keys {
             self.await_served("a key", |client, node| match client.ask(node, &[command(format!("INCR key{key}"))]) {
                 Outcome::Done(_) => true,
@@ -505,11 +508,11 @@ impl Client {
             return;
         }
 
-        let until = deadline(SUBSCRIBE_MS);
+        let deadline_ns = deadline(SUBSCRIBE_TIMEOUT_MS);
         for node in 1..=topology.nodes() {
             let process = (node, self.shared.starts(node));
-            if let Ok(connection) = Connection::open((node, PORT), until)
-                && connection.write(&["hello 3", "client tracking on BCAST"].map(command), until).is_ok()
+            if let Ok(connection) = Connection::open((node, PORT), deadline_ns)
+                && connection.write(&["hello 3", "client tracking on BCAST"].map(command), deadline_ns).is_ok()
             {
                 self.shared.with(|state| state.unanswered.push((process, connection)));
             }
@@ -537,11 +540,12 @@ impl Client {
                 continue;
             }
 
-            let until = deadline(TIMEOUT_MS);
-            let is_connected = connection.write(&[command("PING")], until).is_ok() && connection.read(until).is_ok();
+            let deadline_ns = deadline(TIMEOUT_MS);
+            let is_connected =
+                connection.write(&[command("PING")], deadline_ns).is_ok() && connection.read(deadline_ns).is_ok();
             if is_connected {
-                let why = format!("a connected subscriber received no messages; node {node}");
-                self.env.violation("lost-message", why);
+                let reason = format!("a connected subscriber received no messages; node {node}");
+                self.env.violation("lost-message", reason);
             }
         }
     }
@@ -556,7 +560,7 @@ impl Client {
         };
 
         // Retry, because a message is lost if a link happens to break while it is in flight.
-        for _ in 0..PUBLICATIONS {
+        for _ in 0..PUBLISH_ATTEMPTS {
             self.await_served("a message", |client, node| {
                 let node = if client.shared.topology().is_cluster() { node } else { client.shared.pick(MASTER) };
                 client.route_one(node, publish.clone()).is_done()
@@ -577,18 +581,18 @@ impl Client {
             self.stop(node, Stop::Terminate, 0);
         }
 
-        let until_ns = ns_after(RECOVERY_TIMEOUT_MS);
-        while now_ns() <= until_ns && processes.iter().any(|(node, starts)| self.shared.still_runs(*node, *starts)) {
+        let give_up_ns = ns_after(RECOVERY_TIMEOUT_MS);
+        while now_ns() <= give_up_ns && processes.iter().any(|(node, starts)| self.shared.still_runs(*node, *starts)) {
             self.env.sleep(POLL_INTERVAL);
         }
 
         for (node, starts) in processes {
-            let is_bound = !is_exempt(DISK_OR_STALL, Nodes::One(node), since(signalled_ns));
-            let stays = self.shared.still_runs(node, starts);
-            if count("a node ends after SIGTERM", is_bound) && stays {
+            let must_exit = !is_exempt(DISK_OR_STALL, Nodes::One(node), since(signalled_ns));
+            let is_still_running = self.shared.still_runs(node, starts);
+            if count("a node ends after SIGTERM", must_exit) && is_still_running {
                 self.env.violation("no-progress", "a node did not exit after SIGTERM");
             }
-            if stays {
+            if is_still_running {
                 self.kill(Some(node), false);
             }
         }
@@ -597,11 +601,11 @@ impl Client {
 
 /// Subscribes on `node` and returns the connection once the subscription is confirmed.
 fn subscribe(node: u8) -> Option<Connection> {
-    let until = deadline(SUBSCRIBE_MS);
-    let mut connection = Connection::open((node, PORT), until).ok()?;
-    connection.write(&[command("SUBSCRIBE standing")], until).ok()?;
+    let deadline_ns = deadline(SUBSCRIBE_TIMEOUT_MS);
+    let mut connection = Connection::open((node, PORT), deadline_ns).ok()?;
+    connection.write(&[command("SUBSCRIBE standing")], deadline_ns).ok()?;
 
-    let reply = connection.read(until).ok()?;
+    let reply = connection.read(deadline_ns).ok()?;
     let is_confirmed = reply.elements().len() == 3;
     is_confirmed.then_some(connection)
 }

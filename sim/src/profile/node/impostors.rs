@@ -7,29 +7,29 @@ use aidb::env::NodeId;
 
 const LINK_PORT: u16 = PORT + 10_000;
 /// How long an impostor waits for data.
-const LISTEN_MS: u32 = 500;
+const READ_TIMEOUT_MS: u32 = 500;
 
 impl Client {
     /// Connects to a node as each kind of impostor.
     pub(super) fn intrude(&mut self, node: u8) {
-        let other = NodeId(self.shared.topology().node_after(node).into());
+        let peer = NodeId(self.shared.topology().node_after(node).into());
         let is_healthy = self.await_health();
 
         // Send a probe first, because the node's reply reveals both its own identity and its peer's.
-        let nobody =
-            Hello { version: VERSION, node: other, list: 0, identity: 0, is_new: false, receiver: 0, clock_ms: 0 };
-        let Some(known) = self.greet(node, Some(nobody)) else { return };
+        let probe =
+            Hello { version: VERSION, node: peer, list: 0, identity: 0, is_new: false, receiver: 0, clock_ms: 0 };
+        let Some(reply) = self.send_hello(node, Some(probe)) else { return };
         // A node without data accepts whatever identity a peer claims.
-        if !is_healthy || known.is_new || known.receiver == 0 {
+        if !is_healthy || reply.is_new || reply.receiver == 0 {
             return;
         }
 
         // Each impostor differs from the real peer in one field, or sends no hello.
-        let genuine = Hello { node: other, identity: known.receiver, receiver: known.identity, ..known };
-        let strangers = [
+        let genuine = Hello { node: peer, identity: reply.receiver, receiver: reply.identity, ..reply };
+        let impostors = [
             None,
             Some(Hello { version: VERSION + 1, ..genuine }),
-            Some(Hello { node: known.node, ..genuine }),
+            Some(Hello { node: reply.node, ..genuine }),
             Some(Hello { node: NodeId(0), ..genuine }),
             Some(Hello { node: NodeId(u64::MAX), ..genuine }),
             Some(Hello { list: !genuine.list, ..genuine }),
@@ -38,29 +38,29 @@ impl Client {
         ];
 
         let starts = self.shared.starts(node);
-        for hello in strangers {
+        for hello in impostors {
             if self.shared.still_runs(node, starts) {
-                self.greet(node, hello);
+                self.send_hello(node, hello);
             }
         }
     }
 
     /// Sends an impostor's hello and a keep-alive. Returns the node's hello and checks that nothing follows it.
-    fn greet(&self, node: u8, hello: Option<Hello>) -> Option<Hello> {
-        let until = deadline(LISTEN_MS);
-        let mut connection = Connection::open((node, LINK_PORT), until).ok()?;
+    fn send_hello(&self, node: u8, hello: Option<Hello>) -> Option<Hello> {
+        let deadline_ns = deadline(READ_TIMEOUT_MS);
+        let mut connection = Connection::open((node, LINK_PORT), deadline_ns).ok()?;
 
         let frame = |kind, body: &[u8]| [&frame_head(kind, body), body].concat();
         let first = hello.map_or(Vec::new(), |hello| frame(FrameKind::Hello, &hello.encode()));
         let keep_alive = frame(FrameKind::Raft, &[]);
-        connection.write_bytes(&[first, keep_alive].concat(), until).ok()?;
+        connection.write_bytes(&[first, keep_alive].concat(), deadline_ns).ok()?;
 
-        let mut answer = Vec::new();
-        while let Ok(input) = connection.fill(until) {
-            input.clone_into(&mut answer);
+        let mut response = Vec::new();
+        while let Ok(input) = connection.fill(deadline_ns) {
+            input.clone_into(&mut response);
         }
 
-        let (head, rest) = answer.split_first_chunk::<FRAME_HEAD_BYTES>()?;
+        let (head, rest) = response.split_first_chunk::<FRAME_HEAD_BYTES>()?;
         let (_, hello_bytes) = decode_frame_head(head)?;
         if rest.len() > hello_bytes {
             self.env

@@ -113,7 +113,7 @@ const OPERATIONS: [(OperationKind, [u64; 3]); 14] = [
 
 impl OperationKind {
     /// Returns whether the operation may lose a reply, which excludes it from gentle runs.
-    fn is_rough(self) -> bool {
+    fn may_lose_replies(self) -> bool {
         use OperationKind::{Arrange, Crash, Cut, Move, Restore, Wipe};
         matches!(self, Crash | Cut | Wipe | Restore | Move | Arrange)
     }
@@ -123,7 +123,7 @@ impl OperationKind {
 pub(super) fn operations(topology: Topology, is_gentle: bool) -> Vec<(OperationKind, u64)> {
     let mut table = weights_in(topology, &OPERATIONS);
     for (kind, weight) in &mut table {
-        if is_gentle && kind.is_rough() {
+        if is_gentle && kind.may_lose_replies() {
             *weight = 0;
         }
     }

@@ -15,8 +15,8 @@ use crate::profile::steps::StepId;
 use crate::runtime::exemptions::count;
 
 /// A cluster-wide setting, and an offset that keeps its values too high to trigger replica replacement during a run.
-const COMMON: &str = "cluster-replace-after";
-const COMMON_OFFSET: u32 = 10_000;
+const CLUSTER_SETTING: &str = "cluster-replace-after";
+const SETTING_OFFSET: u32 = 10_000;
 /// Node-local settings, one for each client to modify.
 pub(super) const TUNED: [&str; 8] = [
     "slowlog-max-len",
@@ -38,28 +38,28 @@ pub(super) fn version_of(code: &[u8]) -> Option<u32> {
 
 impl Client {
     /// Returns the key of the register that tracks `kind` on `node`.
-    fn register_key(&self, what: Metadata, node: u8) -> (Metadata, u8) {
-        let is_common = what == Metadata::Library || self.shared.topology().is_cluster();
-        (what, if is_common { 0 } else { node })
+    fn register_key(&self, kind: Metadata, node: u8) -> (Metadata, u8) {
+        let is_shared = kind == Metadata::Library || self.shared.topology().is_cluster();
+        (kind, if is_shared { 0 } else { node })
     }
 
     /// Calls `body` with the register that tracks `kind` on `node`.
-    fn with_register<R>(&self, what: Metadata, node: u8, body: impl FnOnce(&mut Register) -> R) -> R {
-        let key = self.register_key(what, node);
+    fn with_register<R>(&self, kind: Metadata, node: u8, body: impl FnOnce(&mut Register) -> R) -> R {
+        let key = self.register_key(kind, node);
         self.shared.with(|state| body(state.registers.entry(key).or_default()))
     }
 
     /// Sets the metadata to this step's number.
-    pub(super) fn change(&mut self, (step, node): (StepId, u8), what: Metadata) {
+    pub(super) fn change(&mut self, (step, node): (StepId, u8), kind: Metadata) {
         let is_cluster = self.shared.topology().is_cluster();
-        if what == Metadata::Setting && !is_cluster {
+        if kind == Metadata::Setting && !is_cluster {
             return;
         }
 
         let called = self.shared.with(|state| state.tick());
-        self.with_register(what, node, |register| register.begin(step, called));
+        self.with_register(kind, node, |register| register.begin(step, called));
 
-        let outcomes = match what {
+        let outcomes = match kind {
             Metadata::Library => {
                 let function = format!(
                     "function_name = 'version', callback = function() return {step} end, flags = {{'no-writes'}}"
@@ -75,22 +75,24 @@ impl Client {
                 }
                 self.send((node, PORT), &commands)
             }
-            Metadata::Setting => vec![self.ask_node(node, format!("CONFIG SET {COMMON} {}", COMMON_OFFSET + step))],
+            Metadata::Setting => {
+                vec![self.ask_node(node, format!("CONFIG SET {CLUSTER_SETTING} {}", SETTING_OFFSET + step))]
+            }
         };
 
         if outcomes.iter().all(Outcome::is_done) {
             let answered = self.shared.with(|state| state.tick());
-            self.with_register(what, node, |register| register.acknowledge(step, answered));
+            self.with_register(kind, node, |register| register.acknowledge(step, answered));
         }
     }
 
     /// Exercises the metadata on a node and checks which version is in effect.
-    pub(super) fn probe(&mut self, (step, node): (StepId, u8), what: Metadata) {
+    pub(super) fn probe(&mut self, (step, node): (StepId, u8), kind: Metadata) {
         let called = self.shared.with(|state| state.tick());
-        match what {
+        match kind {
             Metadata::Library => {
                 if let Some(version) = self.library(node, step) {
-                    self.check_metadata_read(what, (node, called), version);
+                    self.check_metadata_read(kind, (node, called), version);
                 }
             }
             Metadata::User => {
@@ -104,10 +106,10 @@ impl Client {
     }
 
     /// Checks that `value` is a legal result for a read that started at `called`.
-    pub(super) fn check_metadata_read(&self, what: Metadata, (node, called): (u8, Time), value: Option<u32>) {
-        let allowed = self.allowed(what, node, called);
+    pub(super) fn check_metadata_read(&self, kind: Metadata, (node, called): (u8, Time), value: Option<u32>) {
+        let allowed = self.allowed(kind, node, called);
         // Outside a cluster the library is ordinary data, which the model checks.
-        let is_data = what == Metadata::Library && !self.shared.topology().is_cluster();
+        let is_data = kind == Metadata::Library && !self.shared.topology().is_cluster();
         if is_data || !count("a node acts on the latest metadata", !self.shared.was_upgrading(called)) {
             return;
         }
@@ -116,13 +118,13 @@ impl Client {
         }
 
         let message = format!(
-            "a node used a stale {what:?}; node {node} has the version from step {value:?}, expected one of {allowed:?}"
+            "a node used a stale {kind:?}; node {node} has the version from step {value:?}, expected one of {allowed:?}"
         );
         self.env.violation("stale-metadata", message);
     }
 
-    fn allowed(&self, what: Metadata, node: u8, called: Time) -> Vec<Option<u32>> {
-        self.with_register(what, node, |register| register.allowed(called))
+    fn allowed(&self, kind: Metadata, node: u8, called: Time) -> Vec<Option<u32>> {
+        self.with_register(kind, node, |register| register.allowed(called))
     }
 
     /// Calls the library function on a key derived from `salt`. Returns the version, or `None` if the call fails.
@@ -133,47 +135,47 @@ impl Client {
 
     /// Returns the cluster-wide setting, or `None` if the node does not respond.
     pub(super) fn common_setting(&mut self, node: u8) -> Option<Option<u32>> {
-        let reply = self.ask_node(node, format!("CONFIG GET {COMMON}")).reply()?;
+        let reply = self.ask_node(node, format!("CONFIG GET {CLUSTER_SETTING}")).reply()?;
         let value = number(reply.elements().get(1)?)?;
         // A value below the offset comes from the initial configuration, not from a step.
-        Some(value.checked_sub(COMMON_OFFSET))
+        Some(value.checked_sub(SETTING_OFFSET))
     }
 
     /// Tries every password the user has ever had and checks the results. Returns the valid one if the node responds.
     pub(super) fn password(&mut self, node: u8) -> Option<Option<u32>> {
-        let until = deadline(self.patience_ms);
+        let deadline_ns = deadline(self.patience_ms);
         let called = self.shared.with(|state| state.tick());
         let values = self.with_register(Metadata::User, node, |register| register.values());
-        let mut connection = Connection::open((node, PORT), until).ok()?;
+        let mut connection = Connection::open((node, PORT), deadline_ns).ok()?;
 
         // Without a quorum, a node authenticates against its last known ACL and rejects all other commands.
-        connection.write(&[command("ACL WHOAMI")], until).ok()?;
-        if connection.read(until).ok()?.error().is_some() {
+        connection.write(&[command("ACL WHOAMI")], deadline_ns).ok()?;
+        if connection.read(deadline_ns).ok()?.error().is_some() {
             return None;
         }
 
         let attempts: Vec<_> = values.iter().map(|value| command(format!("AUTH app password{value}"))).collect();
-        connection.write(&attempts, until).ok()?;
-        let mut working = None;
+        connection.write(&attempts, deadline_ns).ok()?;
+        let mut valid_password = None;
         for value in values {
-            match connection.read(until).ok()? {
+            match connection.read(deadline_ns).ok()? {
                 Reply::Error(text) if code(&text) == "WRONGPASS" => continue,
                 Reply::Error(_) => return None,
-                _ => working = Some(value),
+                _ => valid_password = Some(value),
             }
             // The operator may have wiped the server since it replied.
             if !self.knows_password(node, value) {
                 return None;
             }
             self.tell(node, || format!("logs in with the password of step {value}"));
-            self.check_metadata_read(Metadata::User, (node, called), working);
+            self.check_metadata_read(Metadata::User, (node, called), valid_password);
         }
 
-        if working.is_some() {
+        if valid_password.is_some() {
             // Check that the user's restrictions survived being saved to the ACL file or the cluster metadata.
             for line in FORBIDDEN {
-                connection.write(&[command(line)], until).ok()?;
-                if connection.read(until).ok()?.error().is_none() {
+                connection.write(&[command(line)], deadline_ns).ok()?;
+                if connection.read(deadline_ns).ok()?.error().is_none() {
                     self.env.violation("wrong-rights", format!("a stored user gained a permission; {line}"));
                 }
             }
@@ -181,7 +183,7 @@ impl Client {
             // Check this only if no change is in flight, because a concurrent change can make every attempt fail.
             self.check_metadata_read(Metadata::User, (node, called), None);
         }
-        Some(working)
+        Some(valid_password)
     }
 
     /// Returns whether the node's user register still contains the password set by `step`.
@@ -212,8 +214,8 @@ impl Client {
         for (value, outcomes) in values.iter().zip(outcomes.chunks(2)) {
             let [Outcome::Done(_), Outcome::Done(reply)] = outcomes else { continue };
             if reply.elements().get(1).and_then(number) != Some(*value) {
-                let why = format!("a setting was reverted; {name} was set to {value}, but is now {reply}");
-                self.env.violation("lost-setting", why);
+                let reason = format!("a setting was reverted; {name} was set to {value}, but is now {reply}");
+                self.env.violation("lost-setting", reason);
             }
         }
     }

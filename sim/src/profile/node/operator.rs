@@ -27,9 +27,9 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long the other nodes stay down after one node is rolled back.
 const OUTAGE_MS: u32 = 5_000;
 /// Time limit for a node to detect silent peers.
-const NOTICED_MS: u32 = 3_300;
+const DETECTION_TIMEOUT_MS: u32 = 3_300;
 /// The file in which a new node records that it has joined.
-const ADMISSION: &str = "/data/cluster/MEMBER";
+const MEMBER_FILE: &str = "/data/cluster/MEMBER";
 
 impl Client {
     fn note(&self, node: u8, text: impl FnOnce() -> String) {
@@ -91,10 +91,10 @@ impl Client {
         let mut others: BTreeSet<u8> = others.iter().map(|other| self.shared.pick(*other)).collect();
         others.remove(&node);
 
-        let ways = if is_mutual { ", both ways" } else { "" };
+        let direction = if is_mutual { ", both ways" } else { "" };
         let until_ns = ns_after(ms);
         for other in others {
-            self.note(node, || format!("cuts the link to node {other} for {ms} ms{ways}"));
+            self.note(node, || format!("cuts the link to node {other} for {ms} ms{direction}"));
             world().tcp.borrow_mut().cuts.insert((node, other), until_ns);
             if is_mutual {
                 world().tcp.borrow_mut().cuts.insert((other, node), until_ns);
@@ -104,21 +104,21 @@ impl Client {
 
     /// Isolates a node and checks that it stops treating its peers as connected.
     pub(super) fn mute(&mut self, node: u8) {
-        let began_ns = now_ns();
+        let started_ns = now_ns();
         let was_cut = world().tcp.borrow().cuts.values().any(|end| *end > now_ns());
-        self.cut(node, &Vec::from_iter(ALL_NODES), NOTICED_MS + 500, true);
+        self.cut(node, &Vec::from_iter(ALL_NODES), DETECTION_TIMEOUT_MS + 500, true);
         let cuts = world().tcp.borrow().cuts.clone();
 
-        self.env.sleep(Duration::from_millis(NOTICED_MS.into()));
+        self.env.sleep(Duration::from_millis(DETECTION_TIMEOUT_MS.into()));
         let sees_peers = self.sees_peers(node);
 
         // Another operator may have added a node or shortened the partition.
         let is_cut = |other: u8| other == node || cuts.get(&(other, node)).is_some_and(|end| *end > now_ns());
-        let is_cut_off = world().tcp.borrow().cuts == cuts && (1..=world().machines.borrow().nodes).all(is_cut);
+        let is_isolated = world().tcp.borrow().cuts == cuts && (1..=world().machines.borrow().nodes).all(is_cut);
         // Bytes that were delayed earlier may still arrive during the partition.
-        let has_late_bytes = was_cut || is_exempt(&[Cause::LateBytes], Nodes::All, since(began_ns));
-        let is_late = is_exempt(DISK_OR_STALL, Nodes::One(node), since(began_ns));
-        if count("a node notices silent peers", is_cut_off && !has_late_bytes && !is_late) && sees_peers {
+        let has_late_bytes = was_cut || is_exempt(&[Cause::LateBytes], Nodes::All, since(started_ns));
+        let may_be_stalled = is_exempt(DISK_OR_STALL, Nodes::One(node), since(started_ns));
+        if count("a node notices silent peers", is_isolated && !has_late_bytes && !may_be_stalled) && sees_peers {
             self.env.violation("no-progress", format!("a node still treats a silent peer as connected; node {node}"));
         }
     }
@@ -132,24 +132,24 @@ impl Client {
             return count_field(&info, "aidb_cluster_nodes_connected") > 1;
         }
 
-        let takes_write = self.ask_node(node, "INCR alone").is_done();
+        let accepts_write = self.ask_node(node, "INCR alone").is_done();
         let workload = self.shared.workload();
-        takes_write && workload.has_flag("min-replicas-to-write 1") && workload.has_flag("min-replicas-max-lag 1")
+        accepts_write && workload.has_flag("min-replicas-to-write 1") && workload.has_flag("min-replicas-max-lag 1")
     }
 
     /// Starts a new cluster node. It joins through `CLUSTER MEET` if `uses_meet` is set, and otherwise through
     /// `cluster-join`.
-    pub(super) fn join(&mut self, is_met: bool) {
+    pub(super) fn join(&mut self, uses_meet: bool) {
         let nodes = self.shared.with(|state| state.nodes.len());
         if !self.shared.topology().is_cluster() || nodes >= NODES_MAX {
             return;
         }
 
-        let newcomer = nodes as u8 + 1;
-        self.note(newcomer, || "adds it".to_owned());
-        add_node(&self.env, &self.shared, if is_met { Origin::Met } else { Origin::JoinedByFlag });
+        let new_node = nodes as u8 + 1;
+        self.note(new_node, || "adds it".to_owned());
+        add_node(&self.env, &self.shared, if uses_meet { Origin::Met } else { Origin::JoinedByFlag });
         self.env.sleep(POLL_INTERVAL);
-        self.introduce(newcomer);
+        self.introduce(new_node);
     }
 
     /// Sends `CLUSTER MEET` to `node` if that is how it joins the cluster.
@@ -218,11 +218,11 @@ impl Client {
     }
 
     /// Records a rejected `CLUSTER FORGET`, and checks that the target has not left unless another request removed it.
-    fn note_forget_rejected(&self, target: u8, why: &str) {
+    fn note_forget_rejected(&self, target: u8, reason: &str) {
         self.shared.node(target, |node_state| node_state.open_forgets -= 1);
         if self.shared.node(target, |node_state| node_state.is_retired && node_state.open_forgets == 0) {
-            let why = format!("node {target} left although CLUSTER FORGET was rejected; {why}");
-            self.env.violation("false-refusal", why);
+            let reason = format!("node {target} left although CLUSTER FORGET was rejected; {reason}");
+            self.env.violation("false-refusal", reason);
         }
     }
 
@@ -342,7 +342,7 @@ impl Client {
     /// Restarts a node under another address. A joining node is not moved until it has recorded its admission, because
     /// that would leave a stale member entry.
     pub(super) fn relocate(&mut self, node: u8, name_delay_ms: u32) {
-        let is_admitted = world().disks[usize::from(node)].borrow().content(ADMISSION.as_ref()).is_some();
+        let is_admitted = world().disks[usize::from(node)].borrow().content(MEMBER_FILE.as_ref()).is_some();
         let is_joining = !is_admitted && self.shared.node(node, |node_state| node_state.origin != Origin::Initial);
         if !self.shared.workload().has_names || is_joining {
             return;
@@ -378,15 +378,15 @@ impl Client {
         {
             // A replica may lag, and with one group another node may have written the file.
             let topology = self.shared.topology();
-            let is_own = !topology.has_replicas() && !topology.has_one_group();
-            let began = if is_own && outcome.is_done() && !in_background { requested } else { 0 };
+            let must_be_current = !topology.has_replicas() && !topology.has_one_group();
+            let began = if must_be_current && outcome.is_done() && !in_background { requested } else { 0 };
             self.shared.with(|state| state.backups.push((began, file)));
         }
         if outcome.is_done() { Ok(()) } else { Err(format!("saves keep failing; node {node}, {outcome:?}")) }
     }
 
-    pub(super) fn reload(&mut self, node: u8, goes_back: bool) {
-        if !goes_back {
+    pub(super) fn reload(&mut self, node: u8, skips_save: bool) {
+        if !skips_save {
             self.ask_node(node, "DEBUG RELOAD");
             return;
         }
@@ -407,7 +407,7 @@ impl Client {
         let Some(&master) = masters.first() else { return };
 
         self.shared.with(|state| state.note_interruption());
-        let began_ns = now_ns();
+        let started_ns = now_ns();
         let processes_before = self.processes();
         let order = FailoverOrder { master, target, forces };
         self.shared.with(|state| state.failovers.push(order));
@@ -419,14 +419,14 @@ impl Client {
         {
             if field(&info, "master_failover_state") == "no-failover" {
                 let successor = field(&info, "master_host");
-                let has_rival = self.shared.with(|state| state.roles_changed_ns) >= began_ns;
+                let has_concurrent_change = self.shared.with(|state| state.roles_changed_ns) >= started_ns;
                 self.note_successor(master, successor);
 
                 // The target may have been promoted even though the master aborted, and a restarted node resumes its
                 // previous role.
-                let may_have_two_masters = successor.is_empty() && is_exempt(ABRUPT, Nodes::All, since(began_ns));
+                let may_have_two_masters = successor.is_empty() && is_exempt(ABRUPT, Nodes::All, since(started_ns));
                 if may_have_two_masters
-                    || has_rival
+                    || has_concurrent_change
                     || outcomes.contains(&Outcome::Open)
                     || self.processes() != processes_before
                 {
@@ -434,7 +434,7 @@ impl Client {
                 }
 
                 self.shared.with(|state| {
-                    let at = state.failovers.iter().position(|open| *open == order);
+                    let at = state.failovers.iter().position(|pending| *pending == order);
                     state.failovers.remove(at.expect("the failover request is pending"));
                 });
                 return;
@@ -452,9 +452,9 @@ impl Client {
     }
 
     /// Records that `old_master` now replicates from the node at `host`, which is empty if the failover was aborted.
-    fn note_successor(&self, former: u8, host: &str) {
+    fn note_successor(&self, old_master: u8, host: &str) {
         let Ok(ip) = host.parse() else { return };
-        let Some(successor) = world().machines.borrow().owner(ip, former) else { return };
+        let Some(successor) = world().machines.borrow().owner(ip, old_master) else { return };
 
         self.shared.with(|state| {
             // Another operator may have promoted a different master in the meantime.
@@ -462,14 +462,14 @@ impl Client {
                 node_state.master.get_or_insert(successor);
             }
             state.roles_changed_ns = now_ns();
-            state.node(former).master = Some(successor);
+            state.node(old_master).master = Some(successor);
             state.node(successor).master = None;
         });
     }
 
     /// Makes the first node in `order` the master. The others replicate from it directly or form a chain.
     pub(super) fn arrange(&mut self, order: &[u8], is_chain: bool) {
-        let began_ns = now_ns();
+        let started_ns = now_ns();
         add_exemption(Cause::Roles, Nodes::All, Lasts::UntilHealthy);
         for (at, node) in order.iter().enumerate() {
             let master = match at {
@@ -480,9 +480,9 @@ impl Client {
             self.shared.node(*node, |node_state| node_state.master = master);
         }
 
-        let mut are_all_told = true;
+        let mut all_acknowledged = true;
         for node in order {
-            are_all_told &= self.assign_role(*node);
+            all_acknowledged &= self.assign_role(*node);
             // Until every node has its new role there may be two masters. Write to both, and more often to the new one.
             for writer in order.iter().chain(&order[..1]) {
                 self.ask_node(*writer, format!("INCR written-at-{writer}"));
@@ -491,9 +491,9 @@ impl Client {
 
         // A node that missed its role change, or received conflicting roles from two operators, keeps the wrong role
         // until the faults stop.
-        let is_sure = are_all_told && self.shared.with(|state| state.roles_changed_ns) < began_ns;
+        let are_roles_known = all_acknowledged && self.shared.with(|state| state.roles_changed_ns) < started_ns;
         self.shared.with(|state| state.roles_changed_ns = now_ns());
-        add_exemption(Cause::Roles, Nodes::All, if is_sure { Lasts::UntilHealthy } else { Lasts::ToTheEnd });
+        add_exemption(Cause::Roles, Nodes::All, if are_roles_known { Lasts::UntilHealthy } else { Lasts::ToTheEnd });
     }
 
     /// Sends a server its replication role. Returns whether it replied.
@@ -508,11 +508,11 @@ impl Client {
 
 /// Returns the contents of a node's `SAVE` file, unless it is corrupted.
 pub(super) fn saved_file(node: u8) -> Option<Vec<u8>> {
-    let harmed = SimEnv::RUNNING.harmed_files(node);
+    let corrupted = SimEnv::RUNNING.harmed_files(node);
     let world = world();
     let disk = world.disks[usize::from(node)].borrow();
     DUMPS
         .iter()
-        .filter(|path| !harmed.iter().any(|harmed| harmed == *path))
+        .filter(|path| !corrupted.iter().any(|corrupted| corrupted == *path))
         .find_map(|path| disk.content(path.as_ref()))
 }

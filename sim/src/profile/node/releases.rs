@@ -36,12 +36,12 @@ fn old_version() -> u32 {
 /// Sets the protocol version that `node` emulates when it next starts.
 pub(super) fn install(shared: &Shared, node: u8) {
     // Downgrade no further than `compatible-with`, because no format marker would stop an older release.
-    let former = setting(shared, node, "compatible-with").parse().unwrap_or(DOWNGRADE_TARGET);
+    let target_release = setting(shared, node, "compatible-with").parse().unwrap_or(DOWNGRADE_TARGET);
     let version = shared.node(node, |node_state| {
         if node_state.is_old {
             old_version()
         } else if node_state.is_downgraded {
-            former.protocol()
+            target_release.protocol()
         } else {
             Release::CURRENT.protocol()
         }
@@ -85,24 +85,24 @@ pub(super) fn check_formats(
     // The model handles unreadable contents.
     let Ok(snapshot) = snapshot() else { return Ok(()) };
 
-    let mut verdict = Ok(());
+    let mut result = Ok(());
     for db in 0..snapshot.sizes().count() {
         let _ = snapshot.visit(db, &mut |ctx, key| {
-            if let Some(release) = ctx.header(key)?.map(first_reader).filter(|release| *release > limit) {
-                let why = format!(
+            if let Some(release) = ctx.header(key)?.map(min_release).filter(|release| *release > limit) {
+                let reason = format!(
                     "a record requires a newer release; {} requires {release}, but the limit is {limit}",
                     key.escape_ascii()
                 );
-                verdict = Err(("old-node-misreads", why));
+                result = Err(("old-node-misreads", reason));
             }
             Ok(())
         });
     }
-    verdict
+    result
 }
 
 /// Returns the oldest release that can read a record, judging only by its header.
-fn first_reader(header: Header) -> Release {
+fn min_release(header: Header) -> Release {
     match (header.kind, header.split) {
         // This header identifies a collection that uses patches.
         (Kind::List | Kind::Set | Kind::Zset | Kind::Hash, Some((_, 0))) => Release::V0_2_0,
@@ -120,21 +120,24 @@ pub(super) fn check_version(shared: &Shared, version: u32, address: &str) -> Che
     let Some(node) = old_nodes.find(|node| super::supervisor::host_of(shared, *node) == host) else { return Ok(()) };
 
     crate::runtime::exemptions::count("a cluster has the version of its oldest node", true);
-    let own = old_version();
-    if version > own {
-        let why = format!("the cluster version is newer than a member supports; {version}, but node {node} has {own}");
-        return Err(("old-node-misreads", why));
+    let node_version = old_version();
+    if version > node_version {
+        let reason = format!(
+            "the cluster version is newer than a member supports; {version}, but node {node} has {node_version}"
+        );
+        return Err(("old-node-misreads", reason));
     }
     Ok(())
 }
 
 /// Handles a node that exited because its release is too old: checks that this was justified, then upgrades the node.
-pub(super) fn on_refusal(shared: &Shared, node: u8, why: &str) {
-    let may_be_refused = shared.node(node, |node_state| {
+pub(super) fn on_refusal(shared: &Shared, node: u8, reason: &str) {
+    let may_be_rejected = shared.node(node, |node_state| {
         node_state.was_ever_downgraded || node_state.is_replaced || node_state.open_forgets > 0
     });
-    if !may_be_refused {
-        world().violate("false-refusal", format!("node {node} was rejected although it never left the cluster: {why}"));
+    if !may_be_rejected {
+        world()
+            .violate("false-refusal", format!("node {node} was rejected although it never left the cluster: {reason}"));
     }
     upgrade(shared, node);
 }

@@ -16,13 +16,13 @@ const INTERNAL: [&str; 2] = ["pfdebug", "pfselftest"];
 /// Command groups that accept keys of any type.
 const UNTYPED_GROUPS: [&str; 2] = ["generic", "server"];
 /// Unusual values that may replace any argument in a malformed request.
-const ODD_WORDS: [&str; 9] = ["x", "0", "-1", "-7", "nan", "inf", "1e400", "(1", "1.5"];
+const UNUSUAL_VALUES: [&str; 9] = ["x", "0", "-1", "-7", "nan", "inf", "1e400", "(1", "1.5"];
 /// Number of requests after which stream IDs advance by a millisecond.
 const SERIALS_PER_MS: u64 = 50;
 /// Maximum value length for seeds that use `LCS`, which takes quadratic time.
 const LCS_BYTES_MAX: u64 = 100;
 /// Candidate values for each argument name.
-const WORDS: [(&[&str], &[&str]); 23] = [
+const ARGUMENT_VALUES: [(&[&str], &[&str]); 23] = [
     (&["seconds"], &["1", "100", "5000"]),
     (&["milliseconds", "ttl"], &["1", "3", "10", "40", "200", "900000", "900000"]),
     (&["timeout"], &["0.002", "0.02", "0.2"]),
@@ -66,7 +66,7 @@ pub(super) struct RequestGenerator {
     /// The hash tag for subsequently generated keys.
     pub(super) tag: &'static str,
     /// Whether the current request may repeat options and contain invalid arguments.
-    is_odd: bool,
+    is_malformed: bool,
     /// Whether the current request uses the maximum number of elements for this seed.
     is_filling: bool,
     /// A counter used to number messages and stream entries.
@@ -78,7 +78,7 @@ fn is_typed(spec: &Spec) -> bool {
 }
 
 /// Returns whether a command creates values or adds elements.
-fn fills(spec: &Spec) -> bool {
+fn adds_data(spec: &Spec) -> bool {
     spec.has(DENYOOM) && ["add", "push", "set", "create"].iter().any(|end| spec.name.ends_with(end))
 }
 
@@ -101,7 +101,7 @@ impl RequestGenerator {
             elements_max,
             bytes_max,
             tag: "",
-            is_odd: false,
+            is_malformed: false,
             is_filling: false,
             serial: 0,
         };
@@ -110,7 +110,7 @@ impl RequestGenerator {
     }
 
     /// Returns whether this seed may generate the command.
-    fn suits(&self, spec: &Spec) -> bool {
+    fn is_eligible(&self, spec: &Spec) -> bool {
         let is_data = spec.flags & (WRITE | READONLY) != 0 && spec.group.name != "scripting" && spec.name != "lolwut";
         let is_slow = spec.name == "lcs" && self.bytes_max > LCS_BYTES_MAX;
         is_data && !is_slow && !INTERNAL.contains(&spec.name)
@@ -119,17 +119,17 @@ impl RequestGenerator {
     /// Selects the commands for the next requests. One write command gets a fifth of them, to exercise its rarer
     /// options.
     pub(super) fn choose_commands(&mut self) {
-        let all: Vec<&'static Spec> = specs().values().copied().filter(|spec| self.suits(spec)).collect();
+        let all: Vec<&'static Spec> = specs().values().copied().filter(|spec| self.is_eligible(spec)).collect();
         let writes: Vec<&'static Spec> =
             all.iter().copied().filter(|spec| spec.has(WRITE) && !spec.has(WHOLE)).collect();
-        let leading = self.random.pick(&writes);
+        let primary = self.random.pick(&writes);
 
         // Types are weighted by their number of commands.
         let types: Vec<&str> = all.iter().filter(|spec| is_typed(spec)).map(|spec| spec.group.name).collect();
         let count = self.random.pick(&[1, 1, 2, 5]);
         let mut chosen_types: Vec<&str> = (0..count).map(|_| self.random.pick(&types)).collect();
-        if is_typed(leading) {
-            chosen_types[0] = leading.group.name;
+        if is_typed(primary) {
+            chosen_types[0] = primary.group.name;
         }
 
         let rarity = self.random.pick(&[1, 2, 4]);
@@ -140,7 +140,7 @@ impl RequestGenerator {
                 commands.extend(vec![spec; weight as usize]);
             }
         }
-        commands.extend(vec![leading; commands.len() / 4]);
+        commands.extend(vec![primary; commands.len() / 4]);
         commands.push(specs()["set"]);
 
         self.commands = commands;
@@ -159,7 +159,7 @@ impl RequestGenerator {
             return 0;
         }
 
-        if fills(spec) {
+        if adds_data(spec) {
             let weight = if spec.name == "xgroup|create" { 12 } else { 24 };
             return weight / rarity;
         }
@@ -187,7 +187,7 @@ impl RequestGenerator {
             |spec: &&Spec| ["connection", "cluster"].contains(&spec.group.name) && spec.flags & (ADMIN | WRITE) == 0;
         let inquiries: Vec<&Spec> = specs().values().copied().filter(is_inquiry).collect();
         let spec = self.random.pick(&inquiries);
-        self.request_of(spec)
+        self.generate_request(spec)
     }
 
     /// Generates one of this seed's data commands, preferring one with these `flags`.
@@ -200,15 +200,15 @@ impl RequestGenerator {
         }
 
         let spec = self.find_command(50, |spec| spec.has(flags)).unwrap_or(self.commands[0]);
-        self.request_of(spec)
+        self.generate_request(spec)
     }
 
     /// Generates a request that adds as many elements as this seed allows, sometimes followed by TTLs on the key and
     /// some fields.
     pub(super) fn filling(&mut self) -> Vec<String> {
-        let spec = self.find_command(50, fills).unwrap_or(self.commands[0]);
+        let spec = self.find_command(50, adds_data).unwrap_or(self.commands[0]);
         self.is_filling = true;
-        let request = self.request_of(spec);
+        let request = self.generate_request(spec);
         self.is_filling = false;
 
         let key = request.split(' ').nth(1).unwrap_or_default().to_owned();
@@ -243,31 +243,31 @@ impl RequestGenerator {
     }
 
     /// Generates a request from a command's syntax.
-    fn request_of(&mut self, spec: &Spec) -> String {
+    fn generate_request(&mut self, spec: &Spec) -> String {
         // An uppercase command name tells the model that the request may be malformed.
-        self.is_odd = self.random.one_in(8);
-        let name = if self.is_odd { spec.name.to_uppercase() } else { spec.name.to_owned() };
+        self.is_malformed = self.random.one_in(8);
+        let name = if self.is_malformed { spec.name.to_uppercase() } else { spec.name.to_owned() };
         let mut words = vec![name.replace('|', " ")];
         let arguments = self.arguments.entry(spec.name).or_insert_with(|| spec.arguments().into()).clone();
-        self.sequence(spec, &arguments, &mut words);
+        self.append_arguments(spec, &arguments, &mut words);
 
         // A blocking command must keep its timeout.
         let must_stay_valid = spec.has(BLOCKING) || spec.has(WHOLE) || spec.syntax.contains("db");
-        if self.is_odd && words.len() > 2 && !must_stay_valid && self.random.one_in(3) {
+        if self.is_malformed && words.len() > 2 && !must_stay_valid && self.random.one_in(3) {
             let at = 2 + self.random.below(words.len() as u64 - 2) as usize;
-            words[at] = self.random.pick(&ODD_WORDS).to_owned();
+            words[at] = self.random.pick(&UNUSUAL_VALUES).to_owned();
         }
         words.join(" ")
     }
 
     /// Appends words for a sequence of `arguments`.
-    fn sequence(&mut self, spec: &Spec, arguments: &[Argument], words: &mut Vec<String>) {
+    fn append_arguments(&mut self, spec: &Spec, arguments: &[Argument], words: &mut Vec<String>) {
         // Later lists, and any count argument, match the length of the first list.
         let mut length = None;
         let mut count_at = None;
         for argument in arguments {
             if argument.optional {
-                let is_likely = self.is_odd || arguments.len() < 4 || argument.token == "BLOCK";
+                let is_likely = self.is_malformed || arguments.len() < 4 || argument.token == "BLOCK";
                 if !self.random.one_in(if is_likely { 2 } else { 3 }) {
                     continue;
                 }
@@ -275,65 +275,65 @@ impl RequestGenerator {
                 count_at = Some(words.len());
             }
 
-            let mut times = self.times(spec, argument);
+            let mut occurrences = self.occurrences(spec, argument);
             if argument.multiple {
-                times = *length.get_or_insert(times);
+                occurrences = *length.get_or_insert(occurrences);
             }
-            self.repeat(spec, argument, times, words);
+            self.append_repeated(spec, argument, occurrences, words);
 
             if argument.multiple
                 && let Some(at) = count_at.take()
             {
-                words[at] = times.to_string();
+                words[at] = occurrences.to_string();
             }
         }
     }
 
     /// Picks how many times an argument occurs.
-    fn times(&mut self, spec: &Spec, argument: &Argument) -> u64 {
+    fn occurrences(&mut self, spec: &Spec, argument: &Argument) -> u64 {
         let is_always_short = argument.name.contains("key") || argument.multiple_token || spec.name == "xadd";
         let is_long = !is_always_short && (self.is_filling || self.random.one_in(6));
-        let most = if is_long { self.elements_max } else { 2 };
+        let max_count = if is_long { self.elements_max } else { 2 };
 
         if !argument.multiple {
-            let is_repeated = self.is_odd && argument.optional && self.random.one_in(2);
+            let is_repeated = self.is_malformed && argument.optional && self.random.one_in(2);
             return if is_repeated { 2 } else { 1 };
         }
-        if self.is_filling { most } else { 1 + self.random.below(most) }
+        if self.is_filling { max_count } else { 1 + self.random.below(max_count) }
     }
 
-    /// Appends `times` occurrences of an argument.
-    fn repeat(&mut self, spec: &Spec, argument: &Argument, times: u64, words: &mut Vec<String>) {
+    /// Appends `occurrences` occurrences of an argument.
+    fn append_repeated(&mut self, spec: &Spec, argument: &Argument, occurrences: u64, words: &mut Vec<String>) {
         let repeats_token = argument.multiple_token || !argument.multiple || argument.kind == Kind::PureToken;
         // If a malformed request repeats an option, it uses the same alternative both times.
         let common_choice = self.random.bits();
 
-        for time in 0..times {
-            if !argument.token.is_empty() && (time == 0 || repeats_token) {
+        for index in 0..occurrences {
+            if !argument.token.is_empty() && (index == 0 || repeats_token) {
                 words.push(argument.token.to_owned());
             }
             match argument.kind {
                 Kind::PureToken => {}
-                Kind::Block => self.sequence(spec, &argument.arguments, words),
+                Kind::Block => self.append_arguments(spec, &argument.arguments, words),
                 Kind::OneOf => {
                     let choice = if argument.multiple { self.random.bits() } else { common_choice };
                     let at = choice as usize % argument.arguments.len();
-                    self.sequence(spec, &argument.arguments[at..=at], words);
+                    self.append_arguments(spec, &argument.arguments[at..=at], words);
                 }
                 Kind::Key => words.push(self.key(spec.group.name)),
-                _ => words.push(self.value(spec, argument, times)),
+                _ => words.push(self.value(spec, argument, occurrences)),
             }
         }
     }
 
-    /// Generates a value for an argument with `times` occurrences.
-    fn value(&mut self, spec: &Spec, Argument { name, kind, token, .. }: &Argument, times: u64) -> String {
+    /// Generates a value for an argument with `occurrences` occurrences.
+    fn value(&mut self, spec: &Spec, Argument { name, kind, token, .. }: &Argument, occurrences: u64) -> String {
         let name = name.as_str();
         let number = self.random.below(self.elements_max + 2);
         if *token == "BLOCK" {
             return self.one_of(&["2", "20", "200"]);
         }
-        if let Some((_, words)) = WORDS.iter().find(|(names, _)| names.contains(&name)) {
+        if let Some((_, words)) = ARGUMENT_VALUES.iter().find(|(names, _)| names.contains(&name)) {
             return self.one_of(words);
         }
         if spec.group.name == "stream"
@@ -355,14 +355,14 @@ impl RequestGenerator {
             }
             // The model supports only positive counts in stream commands.
             ("count" | "rank", Kind::Integer)
-                if (self.is_odd || spec.group.name != "stream") && self.random.one_in(5) =>
+                if (self.is_malformed || spec.group.name != "stream") && self.random.one_in(5) =>
             {
                 format!("-{}", number % 8 + 1)
             }
             ("start" | "stop" | "end" | "index" | "min" | "max" | "offset", _) => number.to_string(),
             (_, Kind::Integer) => (1 + self.random.pick(&[number, number % 8])).to_string(),
             (_, Kind::Double) => (number as f64 / 2.0).to_string(),
-            _ => self.text(name, number, times),
+            _ => self.text(name, number, occurrences),
         }
     }
 
@@ -383,9 +383,9 @@ impl RequestGenerator {
     }
 
     /// Generates a string containing `number`. Long values are less likely in long requests.
-    fn text(&mut self, name: &str, number: u64, times: u64) -> String {
+    fn text(&mut self, name: &str, number: u64, occurrences: u64) -> String {
         let may_be_long = matches!(name, "value" | "element");
-        if may_be_long && self.random.one_in(4 * times.max(self.elements_max / 10)) {
+        if may_be_long && self.random.one_in(4 * occurrences.max(self.elements_max / 10)) {
             return format!("v{number}*{}", 1 + self.random.below(self.bytes_max));
         }
 

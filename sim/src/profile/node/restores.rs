@@ -21,8 +21,10 @@ use aidb::repository::restore::RESTORE_FILE;
 /// Checks a node's initial `content` if it was expected to restore a backup.
 pub(super) fn check_start(shared: &Shared, node: u8, content: &Content) -> CheckResult {
     let Some(requested) = shared.node(node, |node_state| node_state.restores_backup_of.take()) else { return Ok(()) };
-    let verdict = shared.with(|state| state.model.check_backup(content.clone(), requested));
-    verdict.map_err(|why| ("lost-backup", format!("a server that lost its volume did not restore its backup; {why}")))
+    let result = shared.with(|state| state.model.check_backup(content.clone(), requested));
+    result.map_err(|reason| {
+        ("lost-backup", format!("a server that lost its volume did not restore its backup; {reason}"))
+    })
 }
 
 impl Client {
@@ -33,9 +35,9 @@ impl Client {
         let restore_id = format!("{:016x}\n", roll(step.into(), "restore", 0));
         backup.put(&format!("/data/{RESTORE_FILE}"), restore_id.as_bytes());
 
-        self.write_later(step, master);
+        self.write_after_backup(step, master);
         if self.replace_disk(master, Some(backup)) {
-            self.restart_behind_replicas(step, master);
+            self.restart_restored_master(step, master);
         }
     }
 
@@ -46,9 +48,10 @@ impl Client {
         if self.back_up(master, None).is_err() {
             return;
         }
-        self.write_later(step, master);
+        self.write_after_backup(step, master);
 
-        let mut disk = self.shared.with(|state| state.blank_disk.clone()).expect("the blank disk is prepared before the run");
+        let mut disk =
+            self.shared.with(|state| state.blank_disk.clone()).expect("the blank disk is prepared before the run");
         for file in world().disks[usize::from(master)].borrow().files() {
             if file.path.starts_with(TARGET) {
                 disk.put(&file.path, &file.bytes);
@@ -58,18 +61,18 @@ impl Client {
 
         self.give_disk(master, Some(disk));
         self.shared.node(master, |node_state| node_state.restores_backup_of = Some(requested));
-        self.restart_behind_replicas(step, master);
+        self.restart_restored_master(step, master);
     }
 
     /// Writes a key that is not in the backup and waits for it to replicate.
-    fn write_later(&mut self, step: StepId, master: u8) {
+    fn write_after_backup(&mut self, step: StepId, master: u8) {
         self.ask_node(master, format!("SET later{step} 1"));
         self.env.sleep(SECOND);
     }
 
     /// Restarts the master on its replacement disk, and checks that its replicas keep the newer write until the
     /// operator reassigns them.
-    fn restart_behind_replicas(&mut self, step: StepId, master: u8) {
+    fn restart_restored_master(&mut self, step: StepId, master: u8) {
         self.stop(master, Stop::Kill, ns_after(1000));
         self.env.sleep(POLL_INTERVAL);
 
@@ -84,8 +87,8 @@ impl Client {
         for node in newer_replicas {
             let has_lost_write = self.ask_node(node, format!("GET later{step}")) == Outcome::Done(Reply::Null);
             let info = self.ask_node(node, "INFO replication").text().unwrap_or_default();
-            let follows = field(&info, "master_link_status") == "up";
-            if self.is_calm("a replica refuses a restored master") && (has_lost_write || follows) {
+            let is_link_up = field(&info, "master_link_status") == "up";
+            if self.is_calm("a replica refuses a restored master") && (has_lost_write || is_link_up) {
                 self.env.violation(
                     "data-given-up",
                     format!("a replica rolled back to a backup without being asked to; node {node}"),

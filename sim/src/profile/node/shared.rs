@@ -173,23 +173,23 @@ impl State {
     }
 
     /// Returns the nodes that satisfy `predicate`.
-    pub(super) fn nodes_where(&self, holds: impl Fn(&NodeState) -> bool) -> Vec<u8> {
-        (1..).zip(&self.nodes).filter(|(_, state)| holds(state)).map(|(node, _)| node).collect()
+    pub(super) fn nodes_where(&self, predicate: impl Fn(&NodeState) -> bool) -> Vec<u8> {
+        (1..).zip(&self.nodes).filter(|(_, state)| predicate(state)).map(|(node, _)| node).collect()
     }
 
     /// Picks a member through which `new_node` can join, rotating with each `attempt`.
-    pub(super) fn contact(&self, newcomer: u8, attempt: u64) -> u8 {
+    pub(super) fn contact(&self, new_node: u8, attempt: u64) -> u8 {
         let mut others = self.members();
-        others.retain(|node| *node != newcomer);
+        others.retain(|node| *node != new_node);
         let first = attempt as usize % others.len();
         others.rotate_left(first);
 
-        let doubts = |node: &u8| {
+        let risk = |node: &u8| {
             let node_state = &self.nodes[usize::from(*node) - 1];
             // Avoid nodes that may still be joining, or that an unanswered `CLUSTER FORGET` may have removed.
             (node_state.may_wait_to_join(), node_state.open_forgets > 0)
         };
-        others.into_iter().min_by_key(doubts).expect("a cluster has another node")
+        others.into_iter().min_by_key(risk).expect("a cluster has another node")
     }
 
     /// Lists the nodes that the operator considers members.
@@ -237,8 +237,8 @@ impl Shared {
     }
 
     /// Returns the nodes that satisfy `predicate`.
-    pub(super) fn nodes_where(&self, holds: impl Fn(&NodeState) -> bool) -> Vec<u8> {
-        self.with(|state| state.nodes_where(holds))
+    pub(super) fn nodes_where(&self, predicate: impl Fn(&NodeState) -> bool) -> Vec<u8> {
+        self.with(|state| state.nodes_where(predicate))
     }
 
     /// Lists the nodes that the operator considers members.

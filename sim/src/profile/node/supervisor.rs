@@ -20,14 +20,14 @@ use std::time::Duration;
 pub(super) const PORT: u16 = 6379;
 /// The files that `SAVE` may write: the default, and the one for a generated `dbfilename`.
 pub(super) const DUMPS: [&str; 2] = ["/data/dump.rdb", "/data/saved.rdb"];
-const SECRET: &str = "/etc/secret";
-const USERS: &str = "/etc/users";
+const SECRET_FILE: &str = "/etc/secret";
+const ACL_FILE: &str = "/etc/users";
 /// Flags passed to every node, which are omitted from the trace.
 const COMMON_FLAGS: [&str; 4] = ["dir /data", "bind *", "protected-mode no", "enable-debug-command yes"];
 /// How often the supervisor checks whether a node should start.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The restart delay after an error exit.
-const RESTART_MS: u32 = 500;
+const RESTART_DELAY_MS: u32 = 500;
 /// How often nodes renew their start records in runs that copy a live directory.
 pub(super) const RENEWAL_MS: u64 = 500;
 /// With these limits, a hundred elements behave like a large collection.
@@ -48,8 +48,9 @@ const SMALL_CHUNKS: [(&str, u64); 2] = [("cluster.part_bytes", 300), ("cluster.p
 pub(super) fn prepare_disk(shared: &Shared) {
     let env = SimEnv::new(Process { node: 1, incarnation: 0 });
     env.disk().create_dir_all(Path::new("/etc")).expect("no faults are injected outside a process");
-    for (path, text) in [(SECRET, "3q2+7wABAgMEBQYHCAkKCwwNDg8QERIT\n"), (USERS, "")] {
-        write_file_atomic(env.disk(), Path::new(path), text.as_bytes()).expect("no faults are injected outside a process");
+    for (path, text) in [(SECRET_FILE, "3q2+7wABAgMEBQYHCAkKCwwNDg8QERIT\n"), (ACL_FILE, "")] {
+        write_file_atomic(env.disk(), Path::new(path), text.as_bytes())
+            .expect("no faults are injected outside a process");
     }
     shared.with(|state| state.blank_disk = Some(world().disks[1].borrow().clone()));
 }
@@ -62,7 +63,7 @@ pub(super) fn host_of(shared: &Shared, node: u8) -> String {
 /// Adds a node to the run, and starts it.
 pub(super) fn add_node(env: &SimEnv, shared: &Shared, origin: Origin) {
     let node = shared.with(|state| state.nodes.len() as u8 + 1);
-    let master = first_master(shared, node);
+    let master = initial_master(shared, node);
     let is_old = shared.workload().old_nodes.contains(&node);
     shared.with(|state| {
         let next_disk = state.blank_disk.clone();
@@ -72,13 +73,13 @@ pub(super) fn add_node(env: &SimEnv, shared: &Shared, origin: Origin) {
     world().machines.borrow_mut().nodes = node;
     set_limits(shared, node);
 
-    let mine = env.clone();
+    let supervisor_env = env.clone();
     let shared = shared.clone();
-    env.spawn_local(format!("supervisor of node {node}"), move || supervise(&mine, &shared, node));
+    env.spawn_local(format!("supervisor of node {node}"), move || supervise(&supervisor_env, &shared, node));
 }
 
 /// Returns a replica's initial master: node 1 or, in a third of the runs, the preceding node.
-fn first_master(shared: &Shared, node: u8) -> Option<u8> {
+fn initial_master(shared: &Shared, node: u8) -> Option<u8> {
     if !shared.topology().has_replicas() || node == 1 {
         return None;
     }
@@ -122,20 +123,20 @@ fn settings(shared: &Shared, node: u8) -> Vec<(String, String)> {
             flags.push(format!("cluster-join {}", address(contact)));
         }
         (Topology::Cluster { .. }, Origin::Met) => flags.push("cluster-enabled yes".to_owned()),
-        _ => flags.push(format!("aclfile {USERS}")),
+        _ => flags.push(format!("aclfile {ACL_FILE}")),
     }
 
     if workload.topology.has_one_group() {
         flags.push("cluster-groups 1".to_owned());
     }
     if workload.has_names && workload.topology.is_cluster() {
-        flags.push(format!("cluster-secret-file {SECRET}"));
+        flags.push(format!("cluster-secret-file {SECRET_FILE}"));
     }
     if let Some(master) = shared.node(node, |node_state| node_state.master) {
         flags.push(format!("replicaof {} {PORT}", host_of(shared, master)));
     }
-    let own = workload.flags.iter().filter(|flag| flag.node.is_none_or(|only| only == node));
-    flags.extend(own.map(|flag| flag.text.clone()));
+    let node_flags = workload.flags.iter().filter(|flag| flag.node.is_none_or(|only| only == node));
+    flags.extend(node_flags.map(|flag| flag.text.clone()));
 
     let split = |flag: &String| {
         let (name, value) = flag.split_once(' ').unwrap_or((flag, ""));
@@ -179,12 +180,12 @@ fn supervise(env: &SimEnv, shared: &Shared, node: u8) {
         }
 
         prepare_start(shared, node, keeps_copies);
-        let pause_ms = run_process(env, shared, node);
+        let delay_ms = run_process(env, shared, node);
 
         shared.with(|state| state.model.counts.recoveries += 1);
         shared.node(node, |node_state| {
             node_state.is_running = false;
-            node_state.down_until_ns = node_state.down_until_ns.max(ns_after(pause_ms));
+            node_state.down_until_ns = node_state.down_until_ns.max(ns_after(delay_ms));
         });
     }
 }
@@ -222,38 +223,38 @@ fn run_process(env: &SimEnv, shared: &Shared, node: u8) -> u32 {
     let settings = settings(shared, node);
     let arguments = command_line(&settings);
     env.tell(|| {
-        let own = command_line(&settings[COMMON_FLAGS.len()..]).join(" ");
-        format!("node {node}: starts as {} with {own}", host_of(shared, node))
+        let node_flags = command_line(&settings[COMMON_FLAGS.len()..]).join(" ");
+        format!("node {node}: starts as {} with {node_flags}", host_of(shared, node))
     });
     shared.with(|state| state.model.start_node(node, settings.into_iter().collect()));
 
     // The status stays `None` if the process is killed.
     let status = Rc::new(RefCell::new(None));
-    let own_status = status.clone();
+    let status_slot = status.clone();
     let exit = env.run_node(node, move |env| {
-        *own_status.borrow_mut() = Some(main(&arguments));
+        *status_slot.borrow_mut() = Some(main(&arguments));
         // Returning from `main` terminates all other threads.
         env.crash_nodes(Some(node), None);
     });
 
     let status = status.take();
-    let is_orderly = status == Some(Ok(())) && !skips_last_save(shared, node);
-    shared.with(|state| state.model.end_node(node, is_orderly));
+    let is_graceful = status == Some(Ok(())) && !skips_last_save(shared, node);
+    shared.with(|state| state.model.end_node(node, is_graceful));
     #[cfg(target_os = "linux")]
     shared.with(|state| state.leases.forget(node));
-    if is_orderly && roll(world().seed(), "begins log", shared.starts(node)).is_multiple_of(2) {
-        switch_log_on(shared, node);
+    if is_graceful && roll(world().seed(), "begins log", shared.starts(node)).is_multiple_of(2) {
+        enable_aof(shared, node);
     }
 
     match status {
-        Some(Ok(())) => ended(env, shared, node),
-        Some(Err(why)) => failed(env, shared, node, why),
-        None => killed(env, shared, node, exit),
+        Some(Ok(())) => on_clean_exit(env, shared, node),
+        Some(Err(reason)) => on_error_exit(env, shared, node, reason),
+        None => on_kill(env, shared, node, exit),
     }
 }
 
 /// Enables the AOF on a server that has used only snapshots, which must still load its snapshot at the next startup.
-fn switch_log_on(shared: &Shared, node: u8) {
+fn enable_aof(shared: &Shared, node: u8) {
     let paths = world().disks[usize::from(node)].borrow().file_paths();
     let has_had_log = paths.iter().any(|path| path.contains(".aof"));
     if !has_had_log && !shared.with(|state| state.model.has_log(node)) {
@@ -270,17 +271,17 @@ fn skips_last_save(shared: &Shared, node: u8) -> bool {
 }
 
 /// Handles a killed process. Returns the restart delay in milliseconds.
-fn killed(env: &SimEnv, shared: &Shared, node: u8, exit: Exit) -> u32 {
+fn on_kill(env: &SimEnv, shared: &Shared, node: u8, exit: Exit) -> u32 {
     let how = if exit == (Exit::Crashed { power: true }) { "loses power" } else { "is killed" };
     env.tell(|| format!("node {node}: {how}"));
 
     let process = (shared.starts(node) << 8) | u64::from(node);
-    let away_ms = roll(world().seed(), "away", process) % (u64::from(shared.workload().away_ms_max) + 1);
-    away_ms as u32
+    let downtime_ms = roll(world().seed(), "away", process) % (u64::from(shared.workload().away_ms_max) + 1);
+    downtime_ms as u32
 }
 
 /// Checks an exit with status 0. Returns the restart delay in milliseconds.
-fn ended(env: &SimEnv, shared: &Shared, node: u8) -> u32 {
+fn on_clean_exit(env: &SimEnv, shared: &Shared, node: u8) -> u32 {
     env.tell(|| format!("node {node}: exits with status 0"));
     if shared.node(node, |node_state| node_state.is_stopping) {
         // The signal explains this exit. Keep counting any pending `SHUTDOWN`, because it may reach the next process.
@@ -296,31 +297,32 @@ fn ended(env: &SimEnv, shared: &Shared, node: u8) -> u32 {
 }
 
 /// Checks an error exit and follows the error's advice. Returns the restart delay in milliseconds.
-fn failed(env: &SimEnv, shared: &Shared, node: u8, why: String) -> u32 {
-    env.tell(|| format!("node {node}: exits with an error: {why}"));
-    let is = |template| cause_in(&why, template).is_some();
-    let wants_empty_directory = is(exits::PUT_BACK) || is(exits::ANOTHER_DIRECTORY) || is(exits::SECOND_CLUSTER);
+fn on_error_exit(env: &SimEnv, shared: &Shared, node: u8, reason: String) -> u32 {
+    env.tell(|| format!("node {node}: exits with an error: {reason}"));
+    let has_cause = |template| cause_in(&reason, template).is_some();
+    let wants_empty_directory =
+        has_cause(exits::PUT_BACK) || has_cause(exits::ANOTHER_DIRECTORY) || has_cause(exits::SECOND_CLUSTER);
     // A failed write does not explain corruption, because the server rolls it back.
     let has_failed_sync = world().disks[usize::from(node)].borrow().has_failed_sync;
 
     // As in production, the operator can act only on the error message.
-    if is(exits::LET_GO) {
-        retire(env, shared, node, &why);
-    } else if is(exits::TOO_OLD) {
-        releases::on_refusal(shared, node, &why);
+    if has_cause(exits::LET_GO) {
+        retire(env, shared, node, &reason);
+    } else if has_cause(exits::TOO_OLD) {
+        releases::on_refusal(shared, node, &reason);
     } else if wants_empty_directory && shared.node(node, |node_state| node_state.is_restored) {
         shared.with(|state| state.node(node).next_disk = state.blank_disk.clone());
         shared.node(node, |node_state| node_state.has_served = false);
-    } else if has_failed_sync && let Some((path, offset)) = damaged_append_only_file(&why) {
+    } else if has_failed_sync && let Some((path, offset)) = parse_aof_error(&reason) {
         // A failed sync can leave a hole in the AOF, so the operator truncates the file there.
         world().disks[usize::from(node)].borrow_mut().cut_off(path.as_ref(), offset);
     } else if count("a node ends with a known error", !may_fail(shared, node)) {
-        env.violation("error-without-cause", format!("node {node} exited, and no fault explains it: {why}"));
+        env.violation("error-without-cause", format!("node {node} exited, and no fault explains it: {reason}"));
     }
 
     corruption::restore_intact_file(shared, node);
-    shared.node(node, |node_state| node_state.last_error = Some(why));
-    RESTART_MS
+    shared.node(node, |node_state| node_state.last_error = Some(reason));
+    RESTART_DELAY_MS
 }
 
 /// Returns whether the process that just exited had a valid reason to fail with an arbitrary error.
@@ -336,16 +338,16 @@ fn may_fail(shared: &Shared, node: u8) -> bool {
 }
 
 /// Extracts the path and offset from an error about a corrupt incremental AOF.
-fn damaged_append_only_file(why: &str) -> Option<(&str, u64)> {
-    let [path, offset, _] = cause_in(why, aidb::Error::CANNOT_LOAD)?[..] else { return None };
+fn parse_aof_error(reason: &str) -> Option<(&str, u64)> {
+    let [path, offset, _] = cause_in(reason, aidb::Error::CANNOT_LOAD)?[..] else { return None };
     path.ends_with(".incr.aof").then_some((path, offset.parse().ok()?))
 }
 
 /// Records that a node has permanently left its cluster, which is valid only after `CLUSTER FORGET`.
-fn retire(env: &SimEnv, shared: &Shared, node: u8, why: &str) {
+fn retire(env: &SimEnv, shared: &Shared, node: u8, reason: &str) {
     if shared.node(node, |node_state| node_state.open_forgets == 0) {
-        let why = format!("node {node} left although no CLUSTER FORGET was accepted for it; {why}");
-        env.violation("false-refusal", why);
+        let reason = format!("node {node} left although no CLUSTER FORGET was accepted for it; {reason}");
+        env.violation("false-refusal", reason);
     }
     shared.node(node, |node_state| node_state.is_retired = true);
 }

@@ -12,9 +12,9 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 /// How long to sleep between polls.
-const POLL_PAUSE: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How far a wait may overrun its deadline.
-const DELAY_MAX: Duration = Duration::from_secs(2);
+const OVERRUN_MAX: Duration = Duration::from_secs(2);
 /// The TTL for locks requested while the node is closing.
 const LOCK_TTL: Duration = Duration::from_secs(1);
 
@@ -23,23 +23,23 @@ fn poll_once<F: Future>(future: Pin<&mut F>) -> Poll<F::Output> {
 }
 
 /// Returns the output of `future`, or fails the run with `message` if it does not complete within `timeout`.
-pub(super) fn await_within<F: Future>(env: &SimEnv, time: Duration, message: &str, future: F) -> F::Output {
+pub(super) fn await_within<F: Future>(env: &SimEnv, timeout: Duration, message: &str, future: F) -> F::Output {
     let mut future = pin!(future);
-    let polls = (time + DELAY_MAX).as_millis() / POLL_PAUSE.as_millis();
+    let polls = (timeout + OVERRUN_MAX).as_millis() / POLL_INTERVAL.as_millis();
     for _ in 0..=polls {
         if let Poll::Ready(output) = poll_once(future.as_mut()) {
             return output;
         }
-        env.sleep(POLL_PAUSE);
+        env.sleep(POLL_INTERVAL);
     }
-    env.violation("endless-wait", format!("{message} by more than {DELAY_MAX:?}"))
+    env.violation("endless-wait", format!("{message} by more than {OVERRUN_MAX:?}"))
 }
 
 /// Starts two lock waits and closes the node after the given number of `polls`, which must end both the waits and their
 /// leases.
 pub(super) fn close_during_waits(env: &SimEnv, db: Replicated<SimEnv>, polls: u64) {
-    let calls = db.to_async();
-    let mut waits = vec![calls.lock(LOCK, LOCK_TTL), calls.lock(LOCK, LOCK_TTL)];
+    let async_db = db.to_async();
+    let mut waits = vec![async_db.lock(LOCK, LOCK_TTL), async_db.lock(LOCK, LOCK_TTL)];
     let mut locks = Vec::new();
     for _ in 0..polls {
         for mut wait in std::mem::take(&mut waits) {
@@ -50,7 +50,7 @@ pub(super) fn close_during_waits(env: &SimEnv, db: Replicated<SimEnv>, polls: u6
                 Poll::Pending => waits.push(wait),
             }
         }
-        env.sleep(POLL_PAUSE);
+        env.sleep(POLL_INTERVAL);
     }
 
     // Ignore the result: the waits must end even if closing fails.

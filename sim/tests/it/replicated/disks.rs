@@ -40,16 +40,16 @@ fn is_healed(env: &SimEnv, node: u8, db: &Map) -> bool {
 }
 
 /// A three-node cluster controlled by a single thread.
-struct Stage {
+struct Fixture {
     env: SimEnv,
-    places: BTreeMap<u8, (SimEnv, Cluster)>,
+    configs: BTreeMap<u8, (SimEnv, Cluster)>,
     options: Options,
     nodes: BTreeMap<u8, Map>,
 }
 
-impl Stage {
+impl Fixture {
     fn open(&mut self, node: u8) -> Result<()> {
-        let (env, cluster) = self.places[&node].clone();
+        let (env, cluster) = self.configs[&node].clone();
         let db = Replicated::open_in(env, "/db", cluster, self.options.clone())?;
         self.nodes.insert(node, db);
         Ok(())
@@ -57,7 +57,7 @@ impl Stage {
 
     /// Opens a node in recovery mode to bootstrap a new cluster. `others` lists extra directories to recover data from.
     fn recover(&mut self, node: u8, others: &[&str]) -> Result<()> {
-        let (env, cluster) = self.places[&node].clone();
+        let (env, cluster) = self.configs[&node].clone();
         let cluster = others.iter().fold(cluster.recover(), |cluster, other| cluster.recover_with(other));
         self.nodes.insert(node, Replicated::open_in(env, "/db", cluster, self.options.clone())?);
         Ok(())
@@ -65,7 +65,7 @@ impl Stage {
 
     /// Moves a stopped node's directory away to simulate losing it.
     fn lose_dir(&self, node: u8) {
-        self.places[&node].0.disk().rename("/db".as_ref(), "/lost".as_ref()).unwrap();
+        self.configs[&node].0.disk().rename("/db".as_ref(), "/lost".as_ref()).unwrap();
     }
 
     /// Reopens `nodes` with empty directories and waits until every node has all keys.
@@ -75,23 +75,23 @@ impl Stage {
             self.lose_dir(node);
             self.open(node)?;
         }
-        self.heals()?;
+        self.await_repair()?;
         self.nodes[&nodes[0]].put("key", "value")
     }
 
-    fn until(&self, what: &str, holds: impl Fn() -> bool) {
+    fn wait_until(&self, what: &str, condition: impl Fn() -> bool) {
         assert!(
-            (0..400).inspect(|_| self.env.sleep(SECOND / 10)).any(|_| holds()),
+            (0..400).inspect(|_| self.env.sleep(SECOND / 10)).any(|_| condition()),
             "timed out waiting until {what}: {:?}",
             self.nodes.values().map(health).collect::<Vec<_>>()
         );
     }
 
-    fn is(&self, node: u8, state: HealthState) -> bool {
+    fn has_state(&self, node: u8, state: HealthState) -> bool {
         health(&self.nodes[&node]).is_some_and(|health| health.state == state)
     }
 
-    fn leads(&self, node: u8) -> bool {
+    fn has_leadership(&self, node: u8) -> bool {
         self.nodes[&node].status().is_ok_and(|status| status.is_leader())
     }
 
@@ -103,16 +103,18 @@ impl Stage {
     }
 
     /// Waits until all corruption is repaired, then verifies every node's data.
-    fn heals(&self) -> Result<()> {
-        self.until("all nodes are repaired", || self.nodes.iter().all(|(node, db)| is_healed(&self.env, *node, db)));
+    fn await_repair(&self) -> Result<()> {
+        self.wait_until("all nodes are repaired", || {
+            self.nodes.iter().all(|(node, db)| is_healed(&self.env, *node, db))
+        });
         for db in self.nodes.values() {
-            has_keys(db, KEYS)?;
+            assert_keys(db, KEYS)?;
         }
         Ok(())
     }
 }
 
-fn has_keys(db: &Map, count: u64) -> Result<()> {
+fn assert_keys(db: &Map, count: u64) -> Result<()> {
     let view = current_view(db)?;
     for key in 0..count {
         view.get(key.to_string()).map(|found| assert!(found.as_deref() == Some(&value(key)), "key {key} is lost"))?;
@@ -120,341 +122,345 @@ fn has_keys(db: &Map, count: u64) -> Result<()> {
     Ok(())
 }
 
-fn all_have_keys<'a>(nodes: impl IntoIterator<Item = &'a Map>) -> Result<()> {
+fn assert_keys_on_all<'a>(nodes: impl IntoIterator<Item = &'a Map>) -> Result<()> {
     for db in nodes {
-        has_keys(db, KEYS)?;
+        assert_keys(db, KEYS)?;
     }
     Ok(())
 }
 
 /// A test body. It receives a populated cluster and the node numbers, with the leader first.
-type Story = fn(&mut Stage, [u8; 3]) -> Result<()>;
+type Scenario = fn(&mut Fixture, [u8; 3]) -> Result<()>;
 
-fn play_with(test: Test, options: Options, story: Story) {
+fn run_scenario_with(test: Test, options: Options, scenario: Scenario) {
     let test = test.faults(|_| FaultConfig { capacity_bytes: Some(8 << 20), ..FaultConfig::default() });
-    let note = |node: &SimNode, clusters: &RefCell<BTreeMap<u8, Cluster>>| {
+    let record_config = |node: &SimNode, clusters: &RefCell<BTreeMap<u8, Cluster>>| {
         clusters.borrow_mut().insert(node.number(), cluster(node));
         Ok(())
     };
-    test.shrink_runs(0).nodes(3).run(note, move |disks, clusters| {
-        let places = (1..).zip(disks.iter().cloned().zip(clusters.take().into_values())).collect();
-        let mut stage = Stage { env: SimEnv::default(), places, options: options.clone(), nodes: BTreeMap::new() };
+    test.shrink_runs(0).nodes(3).run(record_config, move |disks, clusters| {
+        let configs = (1..).zip(disks.iter().cloned().zip(clusters.take().into_values())).collect();
+        let mut fixture = Fixture { env: SimEnv::default(), configs, options: options.clone(), nodes: BTreeMap::new() };
         for node in 1..=3 {
-            stage.open(node)?;
+            fixture.open(node)?;
         }
         for key in 0..KEYS {
-            stage.nodes[&1].put(key.to_string(), value(key))?;
+            fixture.nodes[&1].put(key.to_string(), value(key))?;
         }
-        stage.env.sleep(2 * SECOND);
+        fixture.env.sleep(2 * SECOND);
         let mut order = [1, 2, 3];
-        order.sort_by_key(|node| !stage.leads(*node));
-        story(&mut stage, order)
+        order.sort_by_key(|node| !fixture.has_leadership(*node));
+        scenario(&mut fixture, order)
     });
 }
 
-fn play(story: Story) {
-    play_with(aidb_sim::test(0..scaled(1, 10)), options(), story);
+fn run_scenario(scenario: Scenario) {
+    run_scenario_with(aidb_sim::test(0..scaled(1, 10)), options(), scenario);
 }
 
-fn damaged_leader(stage: &mut Stage, [leader, other, _]: [u8; 3]) -> Result<()> {
-    stage.harm(leader, if stage.options.separated_value_bytes_min.is_some() { ".val" } else { TABLE }, Harm::Flip);
+fn corrupt_leader(fixture: &mut Fixture, [leader, other, _]: [u8; 3]) -> Result<()> {
+    fixture.harm(leader, if fixture.options.separated_value_bytes_min.is_some() { ".val" } else { TABLE }, Harm::Flip);
     for key in 0..KEYS {
-        assert!(stage.nodes[&other].get(key.to_string())?.as_deref() == Some(&value(key)), "key {key} is lost");
+        assert!(fixture.nodes[&other].get(key.to_string())?.as_deref() == Some(&value(key)), "key {key} is lost");
     }
-    stage.heals()
+    fixture.await_repair()
 }
 
 #[test]
-fn no_call_fails_at_a_damaged_table_of_the_leader() {
-    play_with(aidb_sim::test(0..1), Options { scrub_every: None, ..options() }, damaged_leader);
+fn corrupt_leader_table_fails_no_calls() {
+    run_scenario_with(aidb_sim::test(0..1), Options { scrub_every: None, ..options() }, corrupt_leader);
 }
 
 #[test]
-fn a_value_file_is_repaired() {
-    play_with(aidb_sim::test(0..1), Options { separated_value_bytes_min: Some(1024), ..options() }, damaged_leader);
+fn corrupt_blob_file_is_repaired() {
+    run_scenario_with(
+        aidb_sim::test(0..1),
+        Options { separated_value_bytes_min: Some(1024), ..options() },
+        corrupt_leader,
+    );
 }
 
 /// Slow syncs keep the resync running during the writes, because it needs many more syncs than a write does.
-fn two_damaged(stage: &mut Stage, [leader, first, second]: [u8; 3]) -> Result<()> {
+fn two_corrupt_nodes(fixture: &mut Fixture, [leader, first, second]: [u8; 3]) -> Result<()> {
     for (node, harm) in [(first, Harm::Cut), (second, Harm::BadSector)] {
-        stage.harm(node, TABLE, harm);
-        stage.env.delay_syncs(node, SECOND / 5, 9 * SECOND);
+        fixture.harm(node, TABLE, harm);
+        fixture.env.delay_syncs(node, SECOND / 5, 9 * SECOND);
     }
-    let calls = stage.nodes[&leader].to_async().with_timeout(SECOND * 4 / 5);
+    let calls = fixture.nodes[&leader].to_async().with_timeout(SECOND * 4 / 5);
     for _ in 0..25 {
         calls.put("key", "value").wait().expect("a quorum must keep logging");
     }
-    stage.heals()
+    fixture.await_repair()
 }
 
 #[test]
 fn two_corrupt_nodes_keep_logging_during_resync() {
-    play(two_damaged);
+    run_scenario(two_corrupt_nodes);
 }
 
-fn healthy_node_lags(stage: &mut Stage, [leader, other, lagging]: [u8; 3]) -> Result<()> {
-    stage.nodes.remove(&lagging);
-    stage.nodes[&leader].put("last", "write")?;
-    stage.nodes.clear();
+fn healthy_node_lags(fixture: &mut Fixture, [leader, other, lagging]: [u8; 3]) -> Result<()> {
+    fixture.nodes.remove(&lagging);
+    fixture.nodes[&leader].put("last", "write")?;
+    fixture.nodes.clear();
     for node in [leader, other] {
-        stage.harm(node, "MANIFEST", Harm::Flip);
+        fixture.harm(node, "MANIFEST", Harm::Flip);
     }
     for node in 1..=3 {
-        stage.open(node)?;
+        fixture.open(node)?;
     }
-    stage.heals()?;
-    assert_eq!(stage.nodes[&lagging].get("last")?.unwrap(), b"write");
+    fixture.await_repair()?;
+    assert_eq!(fixture.nodes[&lagging].get("last")?.unwrap(), b"write");
     Ok(())
 }
 
 #[test]
-fn nodes_without_tables_pass_their_last_entries_on() {
-    play(healthy_node_lags);
+fn nodes_without_tables_replicate_their_log_tail() {
+    run_scenario(healthy_node_lags);
 }
 
 #[test]
-fn damaged_nodes_keep_their_logs_for_a_healthy_one_that_lags() {
-    play(|stage, [leader, other, lagging]| {
-        stage.nodes.remove(&lagging);
+fn corrupt_nodes_retain_logs_for_lagging_peer() {
+    run_scenario(|fixture, [leader, other, lagging]| {
+        fixture.nodes.remove(&lagging);
         for key in 0..KEYS {
-            stage.nodes[&leader].put(key.to_string(), value(key))?;
+            fixture.nodes[&leader].put(key.to_string(), value(key))?;
         }
-        stage.env.sleep(3 * SECOND);
+        fixture.env.sleep(3 * SECOND);
         for node in [leader, other] {
-            stage.harm(node, TABLE, Harm::Flip);
+            fixture.harm(node, TABLE, Harm::Flip);
         }
-        stage.env.sleep(6 * SECOND);
-        stage.open(lagging)?;
-        stage.heals()
+        fixture.env.sleep(6 * SECOND);
+        fixture.open(lagging)?;
+        fixture.await_repair()
     });
 }
 
-fn all_damaged(stage: &mut Stage, nodes: [u8; 3]) -> Result<()> {
+fn all_nodes_corrupt(fixture: &mut Fixture, nodes: [u8; 3]) -> Result<()> {
     for node in nodes {
-        assert!(stage.env.harm_text(node, &value(1)[4000..4016], 0), "no table contains the key");
+        assert!(fixture.env.harm_text(node, &value(1)[4000..4016], 0), "no table contains the key");
     }
-    stage.env.sleep(8 * SECOND);
-    assert!(nodes.iter().all(|node| stage.env.harmed_files(*node).len() == 1), "a corrupt replica was deleted");
-    assert!(nodes.iter().all(|node| stage.is(*node, HealthState::Damaged)));
+    fixture.env.sleep(8 * SECOND);
+    assert!(nodes.iter().all(|node| fixture.env.harmed_files(*node).len() == 1), "a corrupt replica was deleted");
+    assert!(nodes.iter().all(|node| fixture.has_state(*node, HealthState::Damaged)));
     let errors: Vec<Error> =
-        (0..KEYS).filter_map(|key| stage.nodes[&1].get(key.to_string()).map(Option::unwrap).err()).collect();
+        (0..KEYS).filter_map(|key| fixture.nodes[&1].get(key.to_string()).map(Option::unwrap).err()).collect();
     assert!(!errors.is_empty() && errors.len() < 3 && errors[0].to_string().contains(TABLE), "{errors:?}");
-    stage.nodes[&1].put("key", "value")
+    fixture.nodes[&1].put("key", "value")
 }
 
 #[test]
-fn when_all_copies_of_a_key_are_damaged_they_stay_and_serve_the_rest() {
-    play(all_damaged);
+fn key_corrupt_on_all_replicas_leaves_other_keys_available() {
+    run_scenario(all_nodes_corrupt);
 }
 
 #[test]
 fn copies_with_damage_in_different_keys_repair_each_other() {
-    play(|stage, nodes| {
+    run_scenario(|fixture, nodes| {
         for node in nodes {
-            assert!(stage.env.harm(node, TABLE, Harm::Flip, 250 * u16::from(node)));
+            assert!(fixture.env.harm(node, TABLE, Harm::Flip, 250 * u16::from(node)));
         }
-        stage.heals()
+        fixture.await_repair()
     });
 }
 
 /// Restarts `nodes` with engines that fail to open and are quarantined, then undoes the corruption as if it had been
 /// transient.
-fn set_aside_in_vain(stage: &mut Stage, nodes: &[u8]) -> Result<()> {
-    let flip = |stage: &Stage, node: &u8, path: &str| {
-        let file = stage.places[node].0.disk().open(path.as_ref(), OpenMode::ReadWrite).unwrap();
+fn quarantine_then_undo_corruption(fixture: &mut Fixture, nodes: &[u8]) -> Result<()> {
+    let flip = |fixture: &Fixture, node: &u8, path: &str| {
+        let file = fixture.configs[node].0.disk().open(path.as_ref(), OpenMode::ReadWrite).unwrap();
         let mut byte = [0];
         file.read_at(&mut byte, 0).and_then(|_| file.write_at(&[byte[0] ^ 1], 0)).unwrap();
     };
-    stage.nodes.clear();
+    fixture.nodes.clear();
     for node in nodes {
-        flip(stage, node, "/db/node/CURRENT");
+        flip(fixture, node, "/db/node/CURRENT");
     }
 
     for node in 1..=3 {
-        stage.open(node)?;
+        fixture.open(node)?;
     }
 
-    stage.env.sleep(3 * SECOND);
+    fixture.env.sleep(3 * SECOND);
     for node in nodes {
-        flip(stage, node, "/db/node/damaged/1/CURRENT");
+        flip(fixture, node, "/db/node/damaged/1/CURRENT");
     }
-    stage.heals()
+    fixture.await_repair()
 }
 
-fn tables_return(stage: &mut Stage, nodes: [u8; 3]) -> Result<()> {
-    set_aside_in_vain(stage, &nodes)
+fn all_nodes_quarantined(fixture: &mut Fixture, nodes: [u8; 3]) -> Result<()> {
+    quarantine_then_undo_corruption(fixture, &nodes)
 }
 
 #[test]
 fn quarantined_tables_are_restored() {
-    play(tables_return);
+    run_scenario(all_nodes_quarantined);
 }
 
 /// Runs a manual repair and returns whether it lost entries.
-fn repair_by_hand(stage: &Stage, node: u8, dir: &str) -> Result<bool> {
-    let report = repair_tables_of_node(&stage.places[&node].0, dir.as_ref(), RepairOptions::default())?;
+fn repair_manually(fixture: &Fixture, node: u8, dir: &str) -> Result<bool> {
+    let report = repair_tables_of_node(&fixture.configs[&node].0, dir.as_ref(), RepairOptions::default())?;
     Ok(report.loses_entries())
 }
 
 /// Every engine fails to open, and the first one that the operator repairs also has a corrupt table.
-fn all_are_repaired_by_hand(stage: &mut Stage, nodes @ [lossy, whole, _]: [u8; 3]) -> Result<()> {
-    stage.nodes.clear();
-    stage.harm(lossy, TABLE, Harm::Flip);
+fn all_need_manual_repair(fixture: &mut Fixture, nodes @ [lossy, intact, _]: [u8; 3]) -> Result<()> {
+    fixture.nodes.clear();
+    fixture.harm(lossy, TABLE, Harm::Flip);
     for node in nodes {
-        stage.harm(node, "MANIFEST", Harm::Flip);
-        stage.open(node)?;
+        fixture.harm(node, "MANIFEST", Harm::Flip);
+        fixture.open(node)?;
     }
 
-    stage.until("all nodes suggest a manual repair", || {
-        stage.nodes.values().all(|db| health(db).is_some_and(|health| health.cause.contains("aidb repair")))
+    fixture.wait_until("all nodes suggest a manual repair", || {
+        fixture.nodes.values().all(|db| health(db).is_some_and(|health| health.cause.contains("aidb repair")))
     });
 
-    assert!(repair_by_hand(stage, lossy, "/db/node/damaged/1")?);
-    stage.env.sleep(20 * SECOND);
-    assert!(stage.nodes[&whole].put("key", "value").is_err(), "a node served incomplete tables");
+    assert!(repair_manually(fixture, lossy, "/db/node/damaged/1")?);
+    fixture.env.sleep(20 * SECOND);
+    assert!(fixture.nodes[&intact].put("key", "value").is_err(), "a node served incomplete tables");
 
-    assert!(!repair_by_hand(stage, whole, "/db/node/damaged/1")?);
-    stage.until("a write succeeds", || stage.nodes[&whole].put("key", "value").is_ok());
-    for db in stage.nodes.values() {
-        has_keys(db, KEYS)?;
+    assert!(!repair_manually(fixture, intact, "/db/node/damaged/1")?);
+    fixture.wait_until("a write succeeds", || fixture.nodes[&intact].put("key", "value").is_ok());
+    for db in fixture.nodes.values() {
+        assert_keys(db, KEYS)?;
     }
     Ok(())
 }
 
 #[test]
-fn tables_that_a_repair_by_hand_opens_return_unless_they_lack_entries() {
-    play(all_are_repaired_by_hand);
+fn manually_repaired_tables_are_restored_only_if_complete() {
+    run_scenario(all_need_manual_repair);
 }
 
 #[test]
 fn a_node_resyncs_if_a_manual_repair_loses_entries() {
-    play(|stage, [leader, ..]| {
-        stage.nodes.clear();
-        stage.harm(leader, TABLE, Harm::Flip);
-        assert!(repair_by_hand(stage, leader, "/db/node")?);
+    run_scenario(|fixture, [leader, ..]| {
+        fixture.nodes.clear();
+        fixture.harm(leader, TABLE, Harm::Flip);
+        assert!(repair_manually(fixture, leader, "/db/node")?);
         for node in 1..=3 {
-            stage.open(node)?;
+            fixture.open(node)?;
         }
-        stage.until("the node has resynced", || stage.is(leader, HealthState::Healthy));
-        all_have_keys(stage.nodes.values())
+        fixture.wait_until("the node has resynced", || fixture.has_state(leader, HealthState::Healthy));
+        assert_keys_on_all(fixture.nodes.values())
     });
 }
 
 #[test]
 fn recoveries_at_several_nodes_say_how_to_undo_them() {
-    play(|stage, nodes| {
-        stage.nodes.clear();
+    run_scenario(|fixture, nodes| {
+        fixture.nodes.clear();
         for node in nodes {
-            stage.recover(node, &[])?;
+            fixture.recover(node, &[])?;
         }
-        stage.env.sleep(5 * SECOND);
+        fixture.env.sleep(5 * SECOND);
 
         let errors: Vec<String> =
-            stage.nodes.values().map(|db| db.put("key", "value").unwrap_err().to_string()).collect();
+            fixture.nodes.values().map(|db| db.put("key", "value").unwrap_err().to_string()).collect();
         assert!(errors.iter().any(|error| error.contains("node.former")), "{errors:?}");
         Ok(())
     });
 }
 
 /// The third node has missed entries that are no longer in any log, so it cannot act as a repair source.
-fn only_peer_is_behind(stage: &mut Stage, [leader, other, behind]: [u8; 3]) -> Result<()> {
-    stage.nodes.remove(&behind);
+fn only_peer_is_behind(fixture: &mut Fixture, [leader, other, behind]: [u8; 3]) -> Result<()> {
+    fixture.nodes.remove(&behind);
     for round in 0..8 {
         for key in 0..KEYS {
-            stage.nodes[&leader].put(format!("{round}.{key}"), value(key))?;
+            fixture.nodes[&leader].put(format!("{round}.{key}"), value(key))?;
         }
     }
-    stage.env.sleep(3 * SECOND);
-    set_aside_in_vain(stage, &[leader, other])
+    fixture.env.sleep(3 * SECOND);
+    quarantine_then_undo_corruption(fixture, &[leader, other])
 }
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn a_node_that_is_behind_is_no_healthy_peer() {
-    play(only_peer_is_behind);
+fn lagging_node_is_not_a_repair_source() {
+    run_scenario(only_peer_is_behind);
 }
 
 #[test]
-fn read_errors_at_all_nodes_pass() {
-    play(|stage, nodes| {
+fn recovers_from_read_errors_on_all_nodes() {
+    run_scenario(|fixture, nodes| {
         for node in nodes {
-            stage.env.cast(node, Spell::ReadsFail, 5 * SECOND);
+            fixture.env.cast(node, Spell::ReadsFail, 5 * SECOND);
         }
-        stage.env.sleep(5 * SECOND);
-        stage.heals()
+        fixture.env.sleep(5 * SECOND);
+        fixture.await_repair()
     });
 }
 
 #[test]
-fn a_leader_whose_reads_hang_hands_over() {
-    play(|stage, [leader, other, _]| {
-        stage.env.cast(leader, Spell::ReadsHang, 12 * SECOND);
-        stage.env.sleep(9 * SECOND);
-        assert!(stage.is(leader, HealthState::Stalled) && !stage.leads(leader));
-        has_keys(&stage.nodes[&other], KEYS)?;
-        stage.heals()
+fn leader_with_hung_reads_steps_down() {
+    run_scenario(|fixture, [leader, other, _]| {
+        fixture.env.cast(leader, Spell::ReadsHang, 12 * SECOND);
+        fixture.env.sleep(9 * SECOND);
+        assert!(fixture.has_state(leader, HealthState::Stalled) && !fixture.has_leadership(leader));
+        assert_keys(&fixture.nodes[&other], KEYS)?;
+        fixture.await_repair()
     });
 }
 
 #[test]
 fn one_survivor_bootstraps_a_new_cluster() {
-    play(|stage, [survivor, first, second]| {
-        stage.nodes.clear();
-        stage.recover(survivor, &[])?;
-        stage.replace([first, second])
+    run_scenario(|fixture, [survivor, first, second]| {
+        fixture.nodes.clear();
+        fixture.recover(survivor, &[])?;
+        fixture.replace([first, second])
     });
 }
 
-fn former_majority_returns(stage: &mut Stage, [survivor, first, second]: [u8; 3]) -> Result<()> {
-    stage.nodes.clear();
-    stage.recover(survivor, &[])?;
+fn old_majority_returns(fixture: &mut Fixture, [survivor, first, second]: [u8; 3]) -> Result<()> {
+    fixture.nodes.clear();
+    fixture.recover(survivor, &[])?;
     for node in [first, second] {
-        stage.open(node)?;
+        fixture.open(node)?;
     }
 
     for node in [first, second] {
-        assert!(stage.nodes[&node].put("late", "write").is_err(), "the old cluster acknowledged a write");
+        assert!(fixture.nodes[&node].put("late", "write").is_err(), "the old cluster acknowledged a write");
     }
 
     // The old nodes must stay fenced even while the new cluster is down.
-    stage.nodes.clear();
+    fixture.nodes.clear();
     for node in [first, second] {
-        let refusal = stage.open(node).unwrap_err().to_string();
-        assert!(refusal.contains("before a recovery") && refusal.contains("RIVAL"), "{refusal}");
+        let message = fixture.open(node).unwrap_err().to_string();
+        assert!(message.contains("before a recovery") && message.contains("RIVAL"), "{message}");
     }
-    stage.open(survivor)?;
-    stage.replace([first, second])
+    fixture.open(survivor)?;
+    fixture.replace([first, second])
 }
 
 #[test]
-fn a_majority_from_before_a_recovery_stops() {
-    play(former_majority_returns);
+fn old_majority_is_fenced_after_recovery() {
+    run_scenario(old_majority_returns);
 }
 
 #[test]
-fn empty_nodes_that_wait_for_a_majority_take_part_in_the_recovery() {
-    play(|stage, [survivor, first, second]| {
+fn waiting_empty_nodes_join_recovered_cluster() {
+    run_scenario(|fixture, [survivor, first, second]| {
         let opened = Arc::new(Mutex::<SimEnv, _>::new(BTreeMap::new()));
-        stage.nodes.retain(|node, _| *node == survivor);
+        fixture.nodes.retain(|node, _| *node == survivor);
         for node in [first, second] {
-            stage.lose_dir(node);
-            let (env, cluster) = stage.places[&node].clone();
+            fixture.lose_dir(node);
+            let (env, cluster) = fixture.configs[&node].clone();
             let opened = opened.clone();
             let open = move || {
                 let db = Replicated::open_in(env, "/db", cluster, options()).unwrap();
                 opened.lock().insert(node, db);
             };
-            stage.places[&node].0.spawn("open", open).unwrap();
+            fixture.configs[&node].0.spawn("open", open).unwrap();
         }
 
-        stage.env.sleep(5 * SECOND);
+        fixture.env.sleep(5 * SECOND);
         assert!(opened.lock().is_empty(), "a node was admitted without a quorum");
 
-        stage.nodes.clear();
-        stage.recover(survivor, &[])?;
-        stage.until("both have opened", || opened.lock().len() == 2);
-        stage.nodes.append(&mut opened.lock());
-        stage.heals()
+        fixture.nodes.clear();
+        fixture.recover(survivor, &[])?;
+        fixture.wait_until("both have opened", || opened.lock().len() == 2);
+        fixture.nodes.append(&mut opened.lock());
+        fixture.await_repair()
     });
 }
 
@@ -473,59 +479,59 @@ fn copy_dir(from: &SimEnv, from_dir: &Path, to: &SimEnv, to_dir: &Path) {
 
 #[test]
 fn a_further_directory_fills_the_damage_of_the_survivor() {
-    play_with(aidb_sim::test(0..scaled(3, 10)), options(), |stage, [survivor, first, second]| {
-        stage.nodes.clear();
-        stage.harm(survivor, TABLE, Harm::Flip);
-        let refusal = stage.recover(survivor, &[]).unwrap_err().to_string();
-        assert!(refusal.contains(TABLE) && refusal.contains("Cluster::recover_with"), "{refusal}");
+    run_scenario_with(aidb_sim::test(0..scaled(3, 10)), options(), |fixture, [survivor, first, second]| {
+        fixture.nodes.clear();
+        fixture.harm(survivor, TABLE, Harm::Flip);
+        let message = fixture.recover(survivor, &[]).unwrap_err().to_string();
+        assert!(message.contains(TABLE) && message.contains("Cluster::recover_with"), "{message}");
 
         // The extra directory must be used even if a manual repair has hidden the gaps in the survivor's tables.
-        if stage.env.below(2) == 0 {
-            assert!(repair_by_hand(stage, survivor, "/db/node")?);
+        if fixture.env.below(2) == 0 {
+            assert!(repair_manually(fixture, survivor, "/db/node")?);
         }
-        copy_dir(&stage.places[&first].0, "/db".as_ref(), &stage.places[&survivor].0, "/other".as_ref());
-        stage.recover(survivor, &["/other"])?;
+        copy_dir(&fixture.configs[&first].0, "/db".as_ref(), &fixture.configs[&survivor].0, "/other".as_ref());
+        fixture.recover(survivor, &["/other"])?;
         for node in [first, second] {
-            stage.lose_dir(node);
-            stage.open(node)?;
+            fixture.lose_dir(node);
+            fixture.open(node)?;
         }
-        stage.until("a write succeeds", || stage.nodes[&first].put("key", "value").is_ok());
-        all_have_keys(stage.nodes.values())
+        fixture.wait_until("a write succeeds", || fixture.nodes[&first].put("key", "value").is_ok());
+        assert_keys_on_all(fixture.nodes.values())
     });
 }
 
 /// The errors stop within the grace period, so they must not trigger a resync.
-fn read_errors_of_a_moment(stage: &mut Stage, [_, node, _]: [u8; 3]) -> Result<()> {
-    let tables = |stage: &Stage| {
-        let files = stage.places[&node].0.disk().list("/db/node".as_ref()).unwrap();
+fn transient_read_errors(fixture: &mut Fixture, [_, node, _]: [u8; 3]) -> Result<()> {
+    let tables = |fixture: &Fixture| {
+        let files = fixture.configs[&node].0.disk().list("/db/node".as_ref()).unwrap();
         files
             .into_iter()
             .map(|file| file.name)
             .filter(|name| name.to_string_lossy().ends_with(TABLE))
             .collect::<Vec<_>>()
     };
-    let before = tables(stage);
+    let before = tables(fixture);
 
-    stage.env.cast(node, Spell::ReadsFail, SECOND / 10);
-    assert!(stage.nodes[&node].local().get("0").is_err());
-    stage.env.sleep(5 * SECOND);
-    assert_eq!(tables(stage), before, "intact tables were replaced");
-    stage.heals()
+    fixture.env.cast(node, Spell::ReadsFail, SECOND / 10);
+    assert!(fixture.nodes[&node].local().get("0").is_err());
+    fixture.env.sleep(5 * SECOND);
+    assert_eq!(tables(fixture), before, "intact tables were replaced");
+    fixture.await_repair()
 }
 
 #[test]
 fn transient_read_errors_start_no_resync() {
-    play(read_errors_of_a_moment);
+    run_scenario(transient_read_errors);
 }
 
 #[test]
 fn a_node_that_fails_to_open_resyncs() {
-    play(|stage, [leader, first, second]| {
+    run_scenario(|fixture, [leader, first, second]| {
         for (node, part) in [(first, "CURRENT"), (second, "NODES"), (leader, "raft/*.log")] {
-            stage.nodes.remove(&node);
-            stage.harm(node, part, Harm::Flip);
-            stage.open(node)?;
-            stage.heals()?;
+            fixture.nodes.remove(&node);
+            fixture.harm(node, part, Harm::Flip);
+            fixture.open(node)?;
+            fixture.await_repair()?;
         }
         Ok(())
     });
@@ -533,40 +539,40 @@ fn a_node_that_fails_to_open_resyncs() {
 
 #[test]
 fn a_lost_directory_stays_without_a_majority() {
-    play(|stage, [node, ..]| {
-        stage.nodes.clear();
-        stage.harm(node, "NODES", Harm::Cut);
-        assert!(stage.open(node).unwrap_err().to_string().contains("NODES is damaged, and this node cannot rejoin"));
-        assert_eq!(stage.env.harmed_files(node), ["/db/node/NODES"]);
+    run_scenario(|fixture, [node, ..]| {
+        fixture.nodes.clear();
+        fixture.harm(node, "NODES", Harm::Cut);
+        assert!(fixture.open(node).unwrap_err().to_string().contains("NODES is damaged, and this node cannot rejoin"));
+        assert_eq!(fixture.env.harmed_files(node), ["/db/node/NODES"]);
         Ok(())
     });
 }
 
 #[test]
 fn corrupt_data_is_deleted_for_space_only_with_a_healthy_majority() {
-    play(|stage, [_, node, other]| {
-        let disk = stage.places[&node].0.disk();
+    run_scenario(|fixture, [_, node, other]| {
+        let disk = fixture.configs[&node].0.disk();
         let free = disk.free_space("/db".as_ref()).unwrap();
         disk.open("/ballast".as_ref(), OpenMode::CreateNew).and_then(|file| file.truncate(free - (120 << 10))).unwrap();
-        stage.nodes.remove(&other);
-        stage.harm(node, TABLE, Harm::Flip);
-        stage.until("the resync fails", || {
-            health(&stage.nodes[&node]).is_some_and(|health| health.cause.contains("lacks space"))
+        fixture.nodes.remove(&other);
+        fixture.harm(node, TABLE, Harm::Flip);
+        fixture.wait_until("the resync fails", || {
+            health(&fixture.nodes[&node]).is_some_and(|health| health.cause.contains("lacks space"))
         });
-        stage.env.sleep(2 * SECOND);
-        assert_eq!(stage.env.harmed_files(node).len(), 1);
-        stage.open(other)?;
-        stage.heals()
+        fixture.env.sleep(2 * SECOND);
+        assert_eq!(fixture.env.harmed_files(node).len(), 1);
+        fixture.open(other)?;
+        fixture.await_repair()
     });
 }
 
 #[test]
-fn a_disk_that_damages_data_again_is_failing() {
-    play(|stage, [_, node, _]| {
+fn repeated_corruption_marks_disk_as_failing() {
+    run_scenario(|fixture, [_, node, _]| {
         for is_failing in [false, true] {
-            stage.harm(node, TABLE, Harm::Flip);
-            stage.heals()?;
-            assert_eq!(health(&stage.nodes[&node]).unwrap().is_failing, is_failing);
+            fixture.harm(node, TABLE, Harm::Flip);
+            fixture.await_repair()?;
+            assert_eq!(health(&fixture.nodes[&node]).unwrap().is_failing, is_failing);
         }
         Ok(())
     });
@@ -574,100 +580,106 @@ fn a_disk_that_damages_data_again_is_failing() {
 
 #[test]
 fn a_view_keeps_its_errors_through_a_repair() {
-    play(|stage, [_, node, _]| {
-        let view = stage.nodes[&node].local();
-        stage.harm(node, TABLE, Harm::Flip);
-        stage.env.sleep(5 * SECOND);
-        has_keys(&stage.nodes[&node], KEYS)?;
+    run_scenario(|fixture, [_, node, _]| {
+        let view = fixture.nodes[&node].local();
+        fixture.harm(node, TABLE, Harm::Flip);
+        fixture.env.sleep(5 * SECOND);
+        assert_keys(&fixture.nodes[&node], KEYS)?;
         let errors: Vec<Error> =
             (0..KEYS).filter_map(|key| view.get(key.to_string()).map(Option::unwrap).err()).collect();
         assert!(errors[0].is_retryable());
         drop(view);
-        stage.heals()
+        fixture.await_repair()
     });
 }
 
 #[test]
-fn the_scrub_drops_a_damaged_segment_of_the_log() {
-    play_with(aidb_sim::test(0..1), Options { memtable_bytes: 8 << 20, ..options() }, |stage, [leader, ..]| {
-        assert!(stage.env.harm(leader, "raft/00000000000000000002", Harm::Flip, 400));
-        stage.until("the segment is dropped", || {
-            stage.env.harmed_files(leader).iter().all(|path| !path.ends_with("2.log"))
-        });
-        stage.nodes.remove(&leader);
-        stage.open(leader)?;
-        has_keys(&stage.nodes[&leader], KEYS)
-    });
+fn scrub_drops_corrupt_log_segment() {
+    run_scenario_with(
+        aidb_sim::test(0..1),
+        Options { memtable_bytes: 8 << 20, ..options() },
+        |fixture, [leader, ..]| {
+            assert!(fixture.env.harm(leader, "raft/00000000000000000002", Harm::Flip, 400));
+            fixture.wait_until("the segment is dropped", || {
+                fixture.env.harmed_files(leader).iter().all(|path| !path.ends_with("2.log"))
+            });
+            fixture.nodes.remove(&leader);
+            fixture.open(leader)?;
+            assert_keys(&fixture.nodes[&leader], KEYS)
+        },
+    );
 }
 
-fn slow_and_hanging(stage: &mut Stage, [leader, other, _]: [u8; 3]) -> Result<()> {
-    let writes = || stage.nodes[&other].put("key", "value").is_ok();
-    stage.env.delay_syncs(leader, SECOND / 4, 1000 * SECOND);
-    stage.until("the slow leader steps down", || writes() && stage.is(leader, HealthState::Slow) && !stage.leads(leader));
-    stage.env.delay_syncs(leader, 5 * SECOND, 5 * SECOND);
-    stage.until("others see the stall", || {
-        writes() && stage.nodes[&other].status().is_ok_and(|status| status.to_string().contains("stalled"))
+fn slow_and_hanging(fixture: &mut Fixture, [leader, other, _]: [u8; 3]) -> Result<()> {
+    let writes = || fixture.nodes[&other].put("key", "value").is_ok();
+    fixture.env.delay_syncs(leader, SECOND / 4, 1000 * SECOND);
+    fixture.wait_until("the slow leader steps down", || {
+        writes() && fixture.has_state(leader, HealthState::Slow) && !fixture.has_leadership(leader)
+    });
+    fixture.env.delay_syncs(leader, 5 * SECOND, 5 * SECOND);
+    fixture.wait_until("others see the stall", || {
+        writes() && fixture.nodes[&other].status().is_ok_and(|status| status.to_string().contains("stalled"))
     });
     Ok(())
 }
 
 #[test]
-fn a_slow_leader_hands_over_and_a_stall_shows_everywhere() {
-    play(slow_and_hanging);
+fn slow_leader_steps_down_and_peers_report_stall() {
+    run_scenario(slow_and_hanging);
 }
 
 #[test]
 #[ignore = "long: run with --ignored"]
 fn the_scenarios_find_each_planted_bug() {
-    for (bug, story, finding) in [
-        ("repair_drops_table_early", all_damaged as Story, "a corrupt replica was deleted"),
-        ("repair_discards_last_copy", all_damaged, "a corrupt replica was deleted"),
-        ("repair_stops_logging", two_damaged, "a quorum must keep logging"),
+    for (bug, scenario, finding) in [
+        ("repair_drops_table_early", all_nodes_corrupt as Scenario, "a corrupt replica was deleted"),
+        ("repair_discards_last_copy", all_nodes_corrupt, "a corrupt replica was deleted"),
+        ("repair_stops_logging", two_corrupt_nodes, "a quorum must keep logging"),
         ("repair_keeps_last_entries", healthy_node_lags, "all nodes are repaired"),
-        ("repair_forgets_set_aside", tables_return, "all nodes are repaired"),
-        ("repair_trusts_lossy_tables", all_are_repaired_by_hand, "a node served incomplete tables"),
-        ("repair_copies_at_once", read_errors_of_a_moment, "intact tables were replaced"),
-        ("recovery_spares_former_nodes", former_majority_returns, "the old cluster acknowledged"),
+        ("repair_forgets_set_aside", all_nodes_quarantined, "all nodes are repaired"),
+        ("repair_trusts_lossy_tables", all_need_manual_repair, "a node served incomplete tables"),
+        ("repair_copies_at_once", transient_read_errors, "intact tables were replaced"),
+        ("recovery_spares_former_nodes", old_majority_returns, "the old cluster acknowledged"),
         ("repair_counts_empty_peer", only_peer_is_behind, "all nodes are repaired"),
     ] {
         // Try several seeds, because in some the scrub clears the corruption marker before the resync finishes.
-        let report = said(|| play_with(aidb_sim::test(0..8).plant(bug), options(), story));
+        let report = said(|| run_scenario_with(aidb_sim::test(0..8).plant(bug), options(), scenario));
         assert!(report.contains(finding), "{bug}: {report}");
     }
 }
 
 #[derive(Default)]
-struct Ward {
+struct RunState {
     clusters: RefCell<BTreeMap<u8, Cluster>>,
     acknowledged: Cell<u64>,
     /// The nodes that have had a fault injected, at most two.
-    patients: RefCell<Vec<u8>>,
+    faulty_nodes: RefCell<Vec<u8>>,
 }
 
 /// The faults that a node injects into its own disk.
 #[derive(Clone, Copy)]
-enum Ailment {
+enum DiskFault {
     SlowSyncs,
-    DamagedManifest,
-    DamagedTable,
+    CorruptManifest,
+    CorruptTable,
 }
 
 /// Each fault is repeated according to its weight.
-const AILMENTS: [Ailment; 6] = {
-    use Ailment::{DamagedManifest, DamagedTable, SlowSyncs};
-    [SlowSyncs, DamagedManifest, DamagedTable, DamagedTable, DamagedTable, DamagedTable]
+const DISK_FAULTS: [DiskFault; 6] = {
+    use DiskFault::{CorruptManifest, CorruptTable, SlowSyncs};
+    [SlowSyncs, CorruptManifest, CorruptTable, CorruptTable, CorruptTable, CorruptTable]
 };
 
-fn write_and_ail(node: &SimNode, ward: &Ward) -> Result<()> {
+fn write_and_inject_faults(node: &SimNode, run_state: &RunState) -> Result<()> {
     let env = node.env();
     let number = node.number();
-    ward.clusters.borrow_mut().insert(number, cluster(node));
+    run_state.clusters.borrow_mut().insert(number, cluster(node));
     let db = Replicated::open_in(env.clone(), "/db", cluster(node), options())?;
-    while ward.acknowledged.get() < KEYS || !is_healed(&env, number, &db) {
-        let next = ward.acknowledged.get();
+    while run_state.acknowledged.get() < KEYS || !is_healed(&env, number, &db) {
+        let next = run_state.acknowledged.get();
         let harm = [Harm::Flip, Harm::Cut, Harm::BadSector][env.below(3) as usize];
         if next < KEYS && db.put(next.to_string(), value(next)).is_ok() {
-            ward.acknowledged.set(ward.acknowledged.get().max(next + 1));
+            run_state.acknowledged.set(run_state.acknowledged.get().max(next + 1));
         }
 
         let key = env.below(next + 1);
@@ -675,16 +687,19 @@ fn write_and_ail(node: &SimNode, ward: &Ward) -> Result<()> {
             assert!(key == next || found.as_deref() == Some(&value(key)), "key {key} is lost");
         }
 
-        if next > KEYS / 2 && ward.patients.borrow().len() < 2 && !ward.patients.borrow().contains(&number) {
-            ward.patients.borrow_mut().push(number);
-            match AILMENTS[env.below(AILMENTS.len() as u64) as usize] {
-                Ailment::SlowSyncs => {
+        if next > KEYS / 2
+            && run_state.faulty_nodes.borrow().len() < 2
+            && !run_state.faulty_nodes.borrow().contains(&number)
+        {
+            run_state.faulty_nodes.borrow_mut().push(number);
+            match DISK_FAULTS[env.below(DISK_FAULTS.len() as u64) as usize] {
+                DiskFault::SlowSyncs => {
                     env.delay_syncs(number, [SECOND / 3, 6 * SECOND][env.below(2) as usize], 6 * SECOND)
                 }
-                Ailment::DamagedManifest if env.harm(number, "MANIFEST", harm, 0) => {
+                DiskFault::CorruptManifest if env.harm(number, "MANIFEST", harm, 0) => {
                     return Err(Error::not_found("it restarts"));
                 }
-                Ailment::DamagedManifest | Ailment::DamagedTable => {
+                DiskFault::CorruptManifest | DiskFault::CorruptTable => {
                     env.harm(number, TABLE, harm, env.below(1000) as u16);
                 }
             }
@@ -701,9 +716,13 @@ fn write_and_ail(node: &SimNode, ward: &Ward) -> Result<()> {
 #[test]
 #[ignore = "long: run with --ignored"]
 fn disks_heal_beside_crashes_and_partitions() {
-    aidb_sim::test(seeds(0..scaled(2, 300))).shrink_runs(0).nodes(3).run(write_and_ail, |disks, ward| {
-        let open = |(env, cluster): (&SimEnv, Cluster)| Replicated::open_in(env.clone(), "/db", cluster, options());
-        let nodes: Vec<Map> = disks.iter().zip(ward.clusters.take().into_values()).map(open).collect::<Result<_>>()?;
-        all_have_keys(&nodes)
-    });
+    aidb_sim::test(seeds(0..scaled(2, 300))).shrink_runs(0).nodes(3).run(
+        write_and_inject_faults,
+        |disks, run_state| {
+            let open = |(env, cluster): (&SimEnv, Cluster)| Replicated::open_in(env.clone(), "/db", cluster, options());
+            let nodes: Vec<Map> =
+                disks.iter().zip(run_state.clusters.take().into_values()).map(open).collect::<Result<_>>()?;
+            assert_keys_on_all(&nodes)
+        },
+    );
 }

@@ -14,7 +14,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 
 #[test]
-fn no_line_under_the_lock_is_lost() {
+fn lock_prevents_lost_updates() {
     aidb_sim::test(seeds(0..scaled(1, 200))).shrink_runs(20).nodes(3).run(
         |node, (written, has_stopped): &(RefCell<BTreeSet<String>>, Cell<bool>)| {
             let db = open_map(node, Cluster::over(node.net()))?;
@@ -44,7 +44,7 @@ fn no_line_under_the_lock_is_lost() {
 }
 
 #[test]
-fn every_job_of_the_queue_gets_its_result() {
+fn every_queued_job_completes() {
     const JOBS: [&str; 3] = ["apple", "pear", "plum"];
     aidb_sim::test(seeds(0..scaled(1, 200))).shrink_runs(20).nodes(3).run(
         |node, _: &()| {

@@ -24,7 +24,7 @@ fn scenario_on<K: Default + 'static>(
 ) {
     let test = aidb_sim::test(0..1).faults(move |_| FaultConfig { capacity_bytes, ..FaultConfig::default() });
     let is_kill = |error: &Error| assert_eq!(error.to_string(), "killed");
-    test.shrink_runs(0).nodes(nodes).run(move |node, known| program(node, known).inspect_err(is_kill), |_, _| Ok(()));
+    test.shrink_runs(0).nodes(nodes).run(move |node, state| program(node, state).inspect_err(is_kill), |_, _| Ok(()));
 }
 
 /// Terminates the process without closing the database.
@@ -49,13 +49,15 @@ fn slow(data: &mut Data, key: &[u8]) -> Result<Vec<u8>> {
 
 /// Returns a configuration with an `audit` command that reads after `delay`, and a cell that records whether those
 /// reads failed.
-fn auditing(node: &SimNode, delay: Duration) -> (Cluster, Arc<OnceLock<[bool; 2]>>) {
+fn cluster_with_audit(node: &SimNode, delay: Duration) -> (Cluster, Arc<OnceLock<[bool; 2]>>) {
     let failed = Arc::new(OnceLock::new());
     let outcome_slot = failed.clone();
     let audit = move |data: &mut Data, _: &[u8]| {
         data.put("audited", "")?;
         SimEnv::default().sleep(delay);
-        outcome_slot.set([data.get("apple").is_err(), data.prefix("").any(|entry| entry.is_err())]).expect("the command runs only once");
+        outcome_slot
+            .set([data.get("apple").is_err(), data.prefix("").any(|entry| entry.is_err())])
+            .expect("the command runs only once");
         Ok(Vec::new())
     };
     (Cluster::over(node.net()).command("audit", audit), failed)
@@ -81,11 +83,11 @@ fn no_call_times_out_while_the_leader_makes_progress() {
 }
 
 #[test]
-fn a_stuck_command_fails_and_its_leader_hands_over() {
+fn stuck_command_fails_and_leader_steps_down() {
     scenario(3, |node, has_called: &Cell<bool>| {
-        let (cluster, failed) = auditing(node, 4 * SECOND);
-        let own = node.number();
-        let db = open_map(node, cluster.command_timeout(SECOND).command("where", move |_, _| Ok(vec![own])))?;
+        let (cluster, failed) = cluster_with_audit(node, 4 * SECOND);
+        let node_id = node.number();
+        let db = open_map(node, cluster.command_timeout(SECOND).command("where", move |_, _| Ok(vec![node_id])))?;
         db.put("apple", "red")?;
         let mut changes = db.changes();
         let before = db.status()?;
@@ -93,13 +95,17 @@ fn a_stuck_command_fails_and_its_leader_hands_over() {
         if before.is_leader() && !has_called.replace(true) {
             let [stuck, next] = ["audit", "where"].map(|name| db.to_async().call(name, ""));
             assert_eq!(kind(stuck.wait()), ErrorKind::TimedOut);
-            assert_ne!(next.wait()?, [own]);
+            assert_ne!(next.wait()?, [node_id]);
             assert!(changes.any(|status| status.term > before.term && status.leader.is_some() && !status.is_leader()));
             db.put("apple", "green")?;
             assert_eq!((db.get("audited")?, db.statistics().stuck_commands), (None, vec!["audit".to_owned()]));
             db.close()?;
-            assert_eq!((failed.get(), changes.last().unwrap().leader), (None, None), "close must not wait for commands");
-            let _again = open_map(node, Cluster::over(node.net()))?;
+            assert_eq!(
+                (failed.get(), changes.last().unwrap().leader),
+                (None, None),
+                "close must not wait for commands"
+            );
+            let _reopened = open_map(node, Cluster::over(node.net()))?;
             node.env().sleep(3 * SECOND);
             assert_eq!(failed.get(), Some(&[true; 2]));
         }
@@ -113,7 +119,7 @@ fn a_stuck_command_fails_and_its_leader_hands_over() {
 #[test]
 fn the_reads_of_a_deposed_command_fail() {
     scenario(3, |node, _: &()| {
-        let (cluster, failed) = auditing(node, 6 * SECOND);
+        let (cluster, failed) = cluster_with_audit(node, 6 * SECOND);
         let db = open_map(node, cluster)?;
         db.put("apple", "red")?;
         node.env().sleep(SECOND);
@@ -147,7 +153,7 @@ fn a_panic_fails_only_its_call() {
 }
 
 #[test]
-fn waiting_calls_are_limited_and_can_be_withdrawn() {
+fn queued_calls_are_bounded_and_cancellable() {
     scenario(1, |node, _: &()| {
         let db = open_map(node, Cluster::over(node.net()).command("slow", slow).waiting_bytes_max(4000))?;
         let calls = db.to_async();
@@ -206,15 +212,15 @@ fn awaited_calls_are_bounded_without_a_quorum() {
             return Ok(());
         }
         let db = open_map(node, Cluster::over(node.net()).waiting_bytes_max(LIMIT))?;
-        let mut held: Vec<_> = (0..30).map(|_| db.to_async().put("key", [0; 1000])).collect();
+        let mut pending: Vec<_> = (0..30).map(|_| db.to_async().put("key", [0; 1000])).collect();
         assert!((LIMIT..=LIMIT * 5 / 4).contains(&db.statistics().waiting_bytes));
-        assert_eq!(kind(held.pop().unwrap().wait()), ErrorKind::WouldBlock);
+        assert_eq!(kind(pending.pop().unwrap().wait()), ErrorKind::WouldBlock);
         db.close()
     });
 }
 
 #[test]
-fn a_killed_node_has_its_data_without_the_others() {
+fn killed_node_recovers_local_data_without_peers() {
     scenario(3, |node, was_killed: &[Cell<bool>; 3]| {
         if !was_killed[usize::from(node.number()) - 1].replace(true) {
             let db = open_map(node, Cluster::over(node.net()))?;
@@ -266,14 +272,14 @@ fn a_watch_yields_each_kind_of_change_until_its_revision_is_gone() {
         db.write(batch)?;
         let mut watch = db.watch("job/", Revision::default());
         let range = ChangeKind::DeleteRange { end: Some(b"job0".into()) };
-        let wanted = [
+        let expected = [
             ("job/", range, false),
             ("job/1", ChangeKind::Put, false),
             ("job/2", ChangeKind::Delete, true),
             ("job/1", ChangeKind::Expire, true),
         ];
 
-        for (key, kind, ends_batch) in wanted {
+        for (key, kind, ends_batch) in expected {
             let change = watch.next().unwrap()?;
             assert_eq!((change.key, change.kind, change.ends_batch), (key.into(), kind, ends_batch));
         }
@@ -295,7 +301,7 @@ fn a_watch_yields_each_kind_of_change_until_its_revision_is_gone() {
 }
 
 #[test]
-fn keys_expire_in_a_cluster_that_begins_with_a_backup() {
+fn keys_expire_after_bootstrap_from_backup() {
     scenario(1, |node, _: &()| {
         let db = open_map(node, Cluster::over(node.net()))?;
         let mut batch = WriteBatch::new();
@@ -351,7 +357,7 @@ fn a_range_delete_frees_a_full_disk_after_a_restart() {
 }
 
 #[test]
-fn a_range_delete_frees_a_disk_that_one_file_of_the_log_has_filled() {
+fn range_delete_frees_disk_filled_by_one_log_segment() {
     scenario_on(Some(4 << 20), 1, |node, _: &()| {
         let value = noise(&node.env(), 100_000);
         let open = || Replicated::open_in(node.env(), "/db", Cluster::over(node.net()), Options::default());
@@ -374,7 +380,7 @@ fn a_range_delete_frees_a_disk_that_one_file_of_the_log_has_filled() {
 }
 
 #[test]
-fn deletes_of_keys_free_a_full_disk_after_a_restart() {
+fn point_deletes_free_a_full_disk_after_a_restart() {
     free_a_full_disk(1 << 20, |db, last| {
         let mut batch = WriteBatch::new();
         for key in 0..=last {
