@@ -1,4 +1,4 @@
-//! Inline commands: a line of words, as typed into telnet, with the quoting of a Redis command line.
+//! Inline commands: a line of words, as typed into telnet, with Redis command-line quoting.
 //!
 //! Words are separated by white space. Inside `"..."`, `\n \r \t \b \a \xHH` and `\` before any other byte are escapes.
 //! Inside `'...'`, only `\'` is one. A closing quote must be followed by white space or the end of the line. Unquoting
@@ -12,7 +12,8 @@ use super::parser::Span;
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Unbalanced;
 
-/// Splits `line` (without its line end) into words, unquoted in place; `base` is the line's offset in the read buffer.
+/// Splits `line`, which excludes its terminator, into words and unquotes them in place. `base` is the line's offset in
+/// the read buffer.
 pub(super) fn split(line: &mut [u8], base: usize, words: &mut Vec<Span>) -> Result<(), Unbalanced> {
     let mut read = 0;
     let mut write = 0;
@@ -52,7 +53,7 @@ fn double_quoted(line: &mut [u8], mut read: usize, mut write: usize) -> Result<(
     loop {
         let byte = match *line.get(read).ok_or(Unbalanced)? {
             0 => return Err(Unbalanced),
-            b'"' => return closed(line, read + 1, write),
+            b'"' => return finish_quoted(line, read + 1, write),
             b'\\' => {
                 let escaped = *line.get(read + 1).ok_or(Unbalanced)?;
                 let hex = |at: usize| line.get(at).and_then(|&digit| char::from(digit).to_digit(16));
@@ -81,7 +82,7 @@ fn single_quoted(line: &mut [u8], mut read: usize, mut write: usize) -> Result<(
     loop {
         let byte = match *line.get(read).ok_or(Unbalanced)? {
             0 => return Err(Unbalanced),
-            b'\'' => return closed(line, read + 1, write),
+            b'\'' => return finish_quoted(line, read + 1, write),
             b'\\' if line.get(read + 1) == Some(&b'\'') => {
                 read += 2;
                 b'\''
@@ -96,8 +97,8 @@ fn single_quoted(line: &mut [u8], mut read: usize, mut write: usize) -> Result<(
     }
 }
 
-/// Checks the byte after a closing quote.
-fn closed(line: &[u8], read: usize, write: usize) -> Result<(usize, usize), Unbalanced> {
+/// Checks that a closing quote is followed by whitespace or the end of the line.
+fn finish_quoted(line: &[u8], read: usize, write: usize) -> Result<(usize, usize), Unbalanced> {
     match line.get(read) {
         None | Some(0) => Ok((read, write)),
         Some(&byte) if is_space(byte) => Ok((read, write)),

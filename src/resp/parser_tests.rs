@@ -31,7 +31,7 @@ fn empty_and_long_strings() {
 }
 
 #[test]
-fn error_texts_are_those_of_redis() {
+fn error_messages_match_redis() {
     let cases: [(&[u8], &str); 12] = [
         (b"*3000000000\r\n", "Protocol error: invalid multibulk length"),
         (b"*abc\r\n", "Protocol error: invalid multibulk length"),
@@ -52,7 +52,7 @@ fn error_texts_are_those_of_redis() {
 }
 
 #[test]
-fn lines_without_end_are_bounded() {
+fn unterminated_lines_are_bounded() {
     let digits = vec![b'1'; 65 * 1024];
     assert_eq!(error(&[b"*", &digits[..]].concat()), "Protocol error: too big mbulk count string");
     assert_eq!(error(&[b"*1\r\n$", &digits[..]].concat()), "Protocol error: too big bulk count string");
@@ -63,10 +63,10 @@ fn lines_without_end_are_bounded() {
 #[test]
 fn unauthenticated_clients_get_tighter_limits() {
     let limits = Limits { unauthenticated: true, ..Limits::default() };
-    let of = |input: &[u8]| requests_of(input, usize::MAX, limits).1.map(|error| error.to_string());
-    assert_eq!(of(b"*10\r\n$16384\r\n"), None);
-    assert_eq!(of(b"*11\r\n").unwrap(), "Protocol error: unauthenticated multibulk length");
-    assert_eq!(of(b"*2\r\n$16385\r\n").unwrap(), "Protocol error: unauthenticated bulk length");
+    let error_for = |input: &[u8]| requests_of(input, usize::MAX, limits).1.map(|error| error.to_string());
+    assert_eq!(error_for(b"*10\r\n$16384\r\n"), None);
+    assert_eq!(error_for(b"*11\r\n").unwrap(), "Protocol error: unauthenticated multibulk length");
+    assert_eq!(error_for(b"*2\r\n$16385\r\n").unwrap(), "Protocol error: unauthenticated bulk length");
 }
 
 #[test]
@@ -106,22 +106,22 @@ fn encoded(request: &[Vec<u8>]) -> Vec<u8> {
     out
 }
 
-fn pieces() -> impl Strategy<Value = Vec<u8>> {
+fn mixed_input() -> impl Strategy<Value = Vec<u8>> {
     let argument = prop::collection::vec(any::<u8>(), 0..20);
     let request = prop::collection::vec(argument, 1..5).prop_map(|request| encoded(&request));
     let inline = "[ -~]{0,30}\r?\n".prop_map(String::into_bytes);
     let garbage = prop::collection::vec(prop::sample::select(b"*$0123456789-\r\n\"'\\x \0".to_vec()), 0..20);
     let piece = prop_oneof![6 => request, 2 => inline, 1 => garbage];
-    prop::collection::vec(piece, 0..8).prop_map(|pieces| pieces.concat())
+    prop::collection::vec(piece, 0..8).prop_map(|mixed_input| mixed_input.concat())
 }
 
 proptest! {
     #[test]
-    fn any_split_gives_the_same_requests(input in pieces(), chunk in 1_usize..40) {
+    fn any_split_gives_the_same_requests(input in mixed_input(), chunk in 1_usize..40) {
         let limits = Limits { line_bytes_max: 25, ..Limits::default() };
-        let whole = requests_of(&input, usize::MAX, limits);
-        prop_assert_eq!(&requests_of(&input, 1, limits), &whole);
-        prop_assert_eq!(&requests_of(&input, chunk, limits), &whole);
+        let unsplit = requests_of(&input, usize::MAX, limits);
+        prop_assert_eq!(&requests_of(&input, 1, limits), &unsplit);
+        prop_assert_eq!(&requests_of(&input, chunk, limits), &unsplit);
     }
 
     #[test]

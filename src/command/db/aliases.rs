@@ -12,10 +12,10 @@ use std::time::Duration;
 
 pub use crate::command::find_command;
 
-/// Runs `work`, and reports the changes of its batches after their locks are released.
-fn reporting<R>(report: &mut dyn FnMut(&Change<'_>), work: impl FnOnce(&mut dyn FnMut(&Plan)) -> R) -> R {
+/// Runs `work`, then reports the changes that its batches made once their locks are released.
+fn run_and_report<R>(report: &mut dyn FnMut(&Change<'_>), work: impl FnOnce(&mut dyn FnMut(&Plan)) -> R) -> R {
     let mut all = Changes::default();
-    let done = work(&mut |plan| {
+    let result = work(&mut |plan| {
         for one in plan.changes() {
             all.note(one.db, one.key, one.class, one.event, one.modifies);
         }
@@ -23,7 +23,7 @@ fn reporting<R>(report: &mut dyn FnMut(&Change<'_>), work: impl FnOnce(&mut dyn 
     for change in all.iter() {
         report(&change);
     }
-    done
+    result
 }
 
 #[doc(hidden)]
@@ -63,7 +63,7 @@ impl<E: Env> Databases<E> {
         limit: usize,
         report: &mut dyn FnMut(&Change<'_>),
     ) -> Result<Maintained> {
-        reporting(report, |notify| self.remove_expired(plan, context, limit, notify))
+        run_and_report(report, |notify| self.remove_expired(plan, context, limit, notify))
     }
 
     pub fn has_room(&self, coming: u64) -> bool {
@@ -87,7 +87,7 @@ impl<E: Env> Databases<E> {
         bytes_max: u64,
         report: &mut dyn FnMut(&Change<'_>),
     ) -> Result<Eviction> {
-        reporting(report, |notify| self.evict(context, coming, bytes_max, notify))
+        run_and_report(report, |notify| self.evict(context, coming, bytes_max, notify))
     }
 }
 

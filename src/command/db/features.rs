@@ -35,27 +35,27 @@ pub(in crate::command) struct Feature {
     release: Release,
 }
 
-/// The reason why a feature cannot be written.
-enum Obstacle {
-    Setting(Release),
+/// Why a feature cannot be written.
+enum Incompatibility {
+    CompatibleWith(Release),
     OldNode,
     UnknownNodes,
 }
 
 impl Feature {
-    /// Pending entries of a stream that have no consumer, as `XNACK` leaves them.
+    /// Pending stream entries without a consumer, which `XNACK` creates.
     pub(in crate::command) const XNACK: Feature = Feature::new("stream-xnack", 6);
-    /// Strings in pieces of 32 KiB.
+    /// Strings stored in 32 KiB chunks.
     pub(in crate::command) const WIDE_PIECES: Feature = Feature::new("wide-pieces", 7);
-    /// Small collections with a stored count, or as a base with patches; short strings in a wide piece.
+    /// Small collections stored with a count or as a base plus patches, and short strings stored in a wide chunk.
     pub(in crate::command) const EDITED_COLLECTIONS: Feature = Feature::new("edited-collections", 8);
-    /// Long JSON documents in leaves with an index.
+    /// Large JSON documents split into indexed leaves.
     pub(in crate::command) const JSON_LEAVES: Feature = Feature::new("json-leaves", 8);
-    /// The features besides whole [types](super::Upkeep::feature).
+    /// All features except those that introduce a [data type](super::Upkeep::feature).
     const KNOWN: &[Feature] =
         &[Feature::XNACK, Feature::WIDE_PIECES, Feature::EDITED_COLLECTIONS, Feature::JSON_LEAVES];
 
-    /// Defines a format that nodes can read since version `protocol`.
+    /// Defines a format that nodes can read from version `protocol` onward.
     pub(in crate::command) const fn new(name: &'static str, protocol: u32) -> Feature {
         Feature { name, release: Release::of_protocol(protocol) }
     }
@@ -63,41 +63,41 @@ impl Feature {
     /// Returns whether a command may choose this format over an older one.
     pub(in crate::command) fn is_usable(self, ctx: &Ctx<'_>) -> bool {
         let readers = ctx.shared.readers();
-        if self.obstacle(ctx, &readers).is_some() {
+        if self.incompatibility(ctx, &readers).is_some() {
             return false;
         }
         if self.is_covered_by(&readers) {
             return true;
         }
 
-        // This format is optional, so it must not be what first locks a node out or makes an unmarked directory be
-        // misread.
-        let is_unguarded = ctx.store.in_memory().is_none() && !writes_marks(readers.compatible_with);
-        readers.peers != Peers::Future && !is_unguarded
+        // This format is optional, so do not be the first to use it if that could stop an older node from joining, or
+        // let an older binary misread a directory that has no format marker.
+        let lacks_format_marker = ctx.store.in_memory().is_none() && !writes_marks(readers.compatible_with);
+        readers.peers != Peers::Future && !lacks_format_marker
     }
 
-    /// Returns whether the data needs the release of this feature anyway.
+    /// Returns whether the stored data already requires this feature's release or a later one.
     fn is_covered_by(self, readers: &Readers) -> bool {
         readers.needed.is_some_and(|needed| needed >= self.release)
     }
 
-    fn obstacle(self, ctx: &Ctx<'_>, readers: &Readers) -> Option<Obstacle> {
+    fn incompatibility(self, ctx: &Ctx<'_>, readers: &Readers) -> Option<Incompatibility> {
         if let Some(limit) = readers.compatible_with
             && limit < self.release
         {
-            return Some(Obstacle::Setting(limit));
+            return Some(Incompatibility::CompatibleWith(limit));
         }
 
         planted!(ctx.store, "gate_ignores_old_nodes" => return None);
-        // Older nodes are refused already.
+        // The existing data already excludes older nodes.
         if self.is_covered_by(readers) {
             return None;
         }
 
         match readers.peers {
             Peers::None | Peers::Future => None,
-            Peers::Unknown => Some(Obstacle::UnknownNodes),
-            Peers::Speak(protocol) if protocol < self.release.protocol() => Some(Obstacle::OldNode),
+            Peers::Unknown => Some(Incompatibility::UnknownNodes),
+            Peers::Speak(protocol) if protocol < self.release.protocol() => Some(Incompatibility::OldNode),
             Peers::Speak(_) => None,
         }
     }
@@ -106,14 +106,14 @@ impl Feature {
     /// because no other binary opens it.
     ///
     /// # Errors
-    /// The setting or a node of the cluster rules the feature out, or the disk fails.
+    /// Fails if `compatible-with` or a cluster node's version disallows the feature, or on an I/O error.
     pub(in crate::command) fn mark(self, ctx: &mut Ctx<'_>) -> Outcome {
         let Feature { name, release } = self;
-        if let Some(obstacle) = self.obstacle(ctx, &ctx.shared.readers()) {
-            return Err(Failure::Message(match obstacle {
-                Obstacle::Setting(limit) => refusals::FEATURE_RULED_OUT.fill(&[&name, &release, &limit]),
-                Obstacle::OldNode => refusals::FEATURE_LACKING_AT_NODE.fill(&[&name]),
-                Obstacle::UnknownNodes => refusals::FEATURE_UNKNOWN_AT_NODES.fill(&[&name]),
+        if let Some(incompatibility) = self.incompatibility(ctx, &ctx.shared.readers()) {
+            return Err(Failure::Message(match incompatibility {
+                Incompatibility::CompatibleWith(limit) => refusals::FEATURE_RULED_OUT.fill(&[&name, &release, &limit]),
+                Incompatibility::OldNode => refusals::FEATURE_LACKING_AT_NODE.fill(&[&name]),
+                Incompatibility::UnknownNodes => refusals::FEATURE_UNKNOWN_AT_NODES.fill(&[&name]),
             }));
         }
 
@@ -153,7 +153,7 @@ impl Common {
         self.cluster_version.store(version, Ordering::Relaxed);
     }
 
-    /// Rules out the features that `release` lacks. Only the first call has an effect.
+    /// Disables features that `release` does not support. Only the first call has an effect.
     #[doc(hidden)]
     pub fn stay_compatible_with(&self, release: Release) {
         self.compatible_with.get_or_init(|| release);
@@ -183,28 +183,28 @@ pub(super) fn mark_stored(store: &dyn Store, upkeep_of: UpkeepOf) -> Result<()> 
 /// Returns the release requirement that a feature key records; `None` for other keys.
 ///
 /// # Errors
-/// This binary does not support the feature.
+/// Fails if this binary does not support the feature.
 pub(in crate::command) fn need_of_key(key: &[u8], upkeep_of: UpkeepOf) -> Result<Option<Need<'static>>> {
     let Some(name) = feature_name(key) else { return Ok(None) };
 
     let kinds = (1..=u8::MAX).filter_map(Kind::from_u8);
-    let of_types = kinds.filter_map(|kind| upkeep_of(kind).feature);
-    let mut known = of_types.chain(Feature::KNOWN.iter().copied());
+    let type_features = kinds.filter_map(|kind| upkeep_of(kind).feature);
+    let mut known = type_features.chain(Feature::KNOWN.iter().copied());
     if let Some(feature) = known.find(|feature| feature.name.as_bytes() == name) {
         return Ok(Some(feature.need()));
     }
 
     let name = name.escape_ascii();
     let version = env!("CARGO_PKG_VERSION");
-    let why =
+    let message =
         format!("the data uses features that version {version} lacks: {name}; use the later version that wrote it");
-    Err(Error::new(ErrorKind::InvalidArgument, why))
+    Err(Error::new(ErrorKind::InvalidArgument, message))
 }
 
 /// Lists the release requirements of the features recorded in a store.
 ///
 /// # Errors
-/// This binary does not support one of them, or the store fails.
+/// Fails if this binary does not support one of the features, or if a store read fails.
 pub(in crate::command) fn stored_needs(store: &dyn Store, upkeep_of: UpkeepOf) -> Result<Vec<Need<'static>>> {
     let (low, high) = feature_keys();
     let mut walk = store.walk(&low, &high, false)?;

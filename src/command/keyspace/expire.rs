@@ -47,7 +47,7 @@ fn expire(ctx: &mut Ctx<'_>, when: When, args: &[&[u8]], out: &mut Encoder) -> O
     Ok(())
 }
 
-/// `TTL`, `PTTL`, `EXPIRETIME` and `PEXPIRETIME`; `when` gives the form of the reply.
+/// `TTL`, `PTTL`, `EXPIRETIME` and `PEXPIRETIME`. `when` selects the reply's time format.
 fn reply_ttl(ctx: &mut Ctx<'_>, when: When, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     ctx.no_touch();
     let relative = matches!(when, When::InSeconds | When::InMillis);

@@ -8,8 +8,8 @@ use crate::command::types::{self, SizeQuery};
 use crate::command::{Command, Ctx, Failure, Outcome};
 use crate::resp::Encoder;
 
-/// The number of sampled elements, unless the client sets it.
-const SAMPLES: u64 = 5;
+/// How many elements to sample if the client does not pass `SAMPLES`.
+const DEFAULT_SAMPLES: u64 = 5;
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
@@ -26,7 +26,7 @@ const MEMORY: &[Command] = &[
 fn usage(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let key = args[2];
     let samples = match &args[3..] {
-        [] => SAMPLES,
+        [] => DEFAULT_SAMPLES,
         [name, count] if name.eq_ignore_ascii_case(b"samples") => {
             u64::try_from(integer(count)?).map_err(|_| Failure::SYNTAX)?
         }
@@ -39,7 +39,7 @@ fn usage(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         return Ok(());
     };
     let header = *object.header();
-    let record = (key.len() + header.payload_at + object.payload().len()) as u64;
+    let record_bytes = (key.len() + header.payload_at + object.payload().len()) as u64;
     let elements = match header.split {
         None => 0,
         Some((id, len)) => {
@@ -47,7 +47,7 @@ fn usage(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
             (types::of(header.kind).element_bytes)(ctx, SizeQuery { key, id, len, samples })?
         }
     };
-    out.integer((record + elements) as i64);
+    out.integer((record_bytes + elements) as i64);
     Ok(())
 }
 
@@ -56,7 +56,7 @@ mod tests {
     use crate::command::testing::Counted;
 
     #[test]
-    fn usage_follows_the_value_and_costs_its_samples() {
+    fn usage_tracks_value_size_and_reads_only_the_samples() {
         let mut client = Counted::new();
         let members: Vec<String> = (1000..3000).map(|number| format!("member{number}")).collect();
         client.words("SET s abc");
@@ -71,9 +71,9 @@ mod tests {
         assert!((4..20).contains(&usage("MEMORY USAGE s")));
         assert!((100_000..100_100).contains(&usage("MEMORY USAGE long")));
         for key in ["t", "l"] {
-            let some = usage(&format!("MEMORY USAGE {key}"));
-            let all = usage(&format!("MEMORY USAGE {key} SAMPLES 0"));
-            assert!(all > 2000 * 10 && some.abs_diff(all) < all / 20, "{key}: {some} of {all}");
+            let estimate = usage(&format!("MEMORY USAGE {key}"));
+            let exact = usage(&format!("MEMORY USAGE {key} SAMPLES 0"));
+            assert!(exact > 2000 * 10 && estimate.abs_diff(exact) < exact / 20, "{key}: {estimate} of {exact}");
         }
         assert_eq!(client.words("MEMORY USAGE nothing").0, "$-1\r\n");
     }

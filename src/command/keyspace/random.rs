@@ -21,11 +21,11 @@ const KEYS_SKIPPED: u64 = 16;
 const SLOTS_SKIPPED: u64 = 4;
 
 pub(super) fn randomkey(ctx: &mut Ctx<'_>, _: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (from, passed) = match ctx.size() {
+    let (from, to_skip) = match ctx.size() {
         size @ 1..=EXACT_KEYS_MAX => (0, ctx.random() % size),
         _ => (random_slot(ctx)? << 32 | ctx.random() >> 32, ctx.random() % KEYS_SKIPPED),
     };
-    if !reply_nth(ctx, from, passed, out)? {
+    if !reply_nth(ctx, from, to_skip, out)? {
         out.null();
     }
     Ok(())
@@ -67,28 +67,28 @@ fn next_slot(ctx: &mut Ctx<'_>, from: u64) -> Result<Option<(u64, bool)>, Failur
     Ok(None)
 }
 
-/// Skips `passed` keys starting at position `from`, wrapping around, and replies with the next one. Returns false if
+/// Skips `to_skip` keys starting at position `from`, wrapping around, and replies with the next one. Returns false if
 /// there are no keys.
-fn reply_nth(ctx: &mut Ctx<'_>, mut from: u64, mut passed: u64, out: &mut Encoder) -> Result<bool, Failure> {
-    // The count of the database includes expired keys, so a full pass may find fewer keys than must be skipped.
+fn reply_nth(ctx: &mut Ctx<'_>, mut from: u64, mut to_skip: u64, out: &mut Encoder) -> Result<bool, Failure> {
+    // The database size includes expired keys, so a full pass may find fewer keys than we need to skip.
     loop {
         let mut seen = 0;
         ctx.walk_keys(from, &mut |_, key, _| {
             seen += 1;
-            if seen <= passed {
+            if seen <= to_skip {
                 return ControlFlow::Continue(());
             }
             out.bulk(key);
             ControlFlow::Break(())
         })?;
 
-        if seen > passed {
+        if seen > to_skip {
             return Ok(true);
         }
-        passed = match from {
+        to_skip = match from {
             0 if seen == 0 => return Ok(false),
-            0 => passed % seen,
-            _ => passed - seen,
+            0 => to_skip % seen,
+            _ => to_skip - seen,
         };
         from = 0;
     }
@@ -99,16 +99,16 @@ mod tests {
     use crate::command::testing::Counted;
     use std::collections::BTreeMap;
 
-    /// Returns how often the rarest and the most frequent of `groups` were drawn. The group of a key is its text before
-    /// a colon.
-    fn extremes(keys: impl Iterator<Item = String>, groups: usize, draws: usize) -> (usize, usize) {
+    /// Runs `RANDOMKEY` repeatedly and returns the lowest and highest hit count per group. Keys are grouped by the
+    /// prefix before their first colon.
+    fn hit_count_range(keys: impl Iterator<Item = String>, groups: usize, samples: usize) -> (usize, usize) {
         let mut client = Counted::new();
         for key in keys {
             client.words(&format!("SET {key} v"));
         }
 
         let mut counts = BTreeMap::<String, usize>::new();
-        for _ in 0..draws {
+        for _ in 0..samples {
             let reply = client.words("RANDOMKEY").0;
             *counts.entry(reply.lines().nth(1).unwrap().split(':').next().unwrap().to_owned()).or_default() += 1;
         }
@@ -117,24 +117,24 @@ mod tests {
     }
 
     #[test]
-    fn few_keys_have_the_same_chance() {
-        let (least, most) = extremes((0..10).map(|number| format!("k{number}")), 10, 1000);
-        assert!(least >= 70 && most <= 130, "{least} to {most} of 1000");
+    fn small_databases_are_sampled_uniformly() {
+        let (min_hits, max_hits) = hit_count_range((0..10).map(|number| format!("k{number}")), 10, 1000);
+        assert!(min_hits >= 70 && max_hits <= 130, "{min_hits} to {max_hits} of 1000");
     }
 
     #[test]
-    fn many_keys_have_similar_chances_with_and_without_a_tag() {
+    fn sampling_is_roughly_uniform_with_and_without_a_tag() {
         for tag in ["", "{user}"] {
-            let (least, most) = extremes((0..60).map(|number| format!("{tag}k{number}")), 60, 2000);
-            assert!(most <= 8 * least, "{tag}: {least} to {most}");
+            let (min_hits, max_hits) = hit_count_range((0..60).map(|number| format!("{tag}k{number}")), 60, 2000);
+            assert!(max_hits <= 8 * min_hits, "{tag}: {min_hits} to {max_hits}");
         }
     }
 
     #[test]
-    fn tags_of_one_size_have_similar_chances() {
+    fn equally_sized_tags_are_sampled_about_equally() {
         let keys = (0..400).map(|number| format!("{{tag{}}}:{number}", number % 10));
-        let (least, most) = extremes(keys, 10, 1000);
-        assert!(most <= 8 * least, "{least} to {most}");
+        let (min_hits, max_hits) = hit_count_range(keys, 10, 1000);
+        assert!(max_hits <= 8 * min_hits, "{min_hits} to {max_hits}");
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use super::failure::Failure;
 use super::number::{at_least, integer, negatable};
 
-/// The arguments of a request that are not parsed yet.
+/// A cursor over a request's remaining arguments.
 pub(in crate::command) struct Arguments<'r, 'a>(pub(in crate::command) &'r [&'a [u8]]);
 
 impl<'r, 'a> Arguments<'r, 'a> {
@@ -12,7 +12,7 @@ impl<'r, 'a> Arguments<'r, 'a> {
         self.0.split_off_first().copied()
     }
 
-    /// Takes the value of an option. A missing one is a syntax error.
+    /// Takes an option's value, or returns a syntax error if it is missing.
     pub(in crate::command) fn value(&mut self) -> Result<&'a [u8], Failure> {
         self.word().ok_or(Failure::SYNTAX)
     }
@@ -22,7 +22,7 @@ impl<'r, 'a> Arguments<'r, 'a> {
         self.0.split_off(..usize::try_from(count).ok()?)
     }
 
-    /// Takes the number after `COUNT` of a scan.
+    /// Parses the value of a scan's `COUNT` option.
     pub(in crate::command) fn scan_count(&mut self) -> Result<i64, Failure> {
         Some(integer(self.value()?)?).filter(|&count| count > 0).ok_or(Failure::SYNTAX)
     }
@@ -43,7 +43,7 @@ pub(in crate::command) struct MultiPop<'r, 'a, End> {
 }
 
 impl<'r, 'a, End> MultiPop<'r, 'a, End> {
-    /// Parses `numkeys key.. end [COUNT count]`. The two `ends` come with their names.
+    /// Parses `numkeys key.. end [COUNT count]`. `ends` maps the two accepted keywords to their values.
     pub(in crate::command) fn parse(args: &'r [&'a [u8]], ends: [(&str, End); 2]) -> Result<Self, Failure> {
         let mut rest = Arguments(&args[1..]);
         let keys = rest.take(at_least(args[0], 1, "ERR numkeys should be greater than 0")?).ok_or(Failure::SYNTAX)?;
@@ -61,7 +61,7 @@ impl<'r, 'a, End> MultiPop<'r, 'a, End> {
     }
 }
 
-/// Parses the optional count of a pop from one key.
+/// Parses the optional count argument for a single-key pop.
 #[inline]
 pub(in crate::command) fn pop_count(args: &[&[u8]]) -> Result<Option<u64>, Failure> {
     match args {
@@ -87,12 +87,12 @@ pub(in crate::command) fn draw_count(args: &[&[u8]], option: &[u8]) -> Result<(O
     Ok((Some(count), with_values))
 }
 
-/// Converts an index that may count from the end into one from the beginning; `None` if it lies before the beginning.
+/// Resolves an index that counts from the end if negative. Returns `None` if it falls before the first element.
 pub(in crate::command) fn from_start(index: i64, len: u64) -> Option<u64> {
     if index < 0 { len.checked_sub(index.unsigned_abs()) } else { Some(index as u64) }
 }
 
-/// Returns the part of a collection in a range of indexes, both inclusive: its first index, and the exclusive end.
+/// Clamps the inclusive range `start..=stop` to `len` elements. Returns half-open bounds, or `None` if it is empty.
 pub(in crate::command) fn within(start: i64, stop: i64, len: u64) -> Option<(u64, u64)> {
     let from = from_start(start, len).unwrap_or(0);
     let to = from_start(stop, len)?.saturating_add(1).min(len);

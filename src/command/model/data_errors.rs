@@ -14,14 +14,14 @@ use crate::base::template::Template;
 /// Redis error codes that always describe the data, whatever text follows.
 const CODES: [&str; 5] = ["WRONGTYPE", "BUSYKEY", "BUSYGROUP", "NOGROUP", "INVALIDOBJ"];
 
-/// Takes the JSON type that the command needs.
+/// The placeholder is the JSON type that the command expects.
 pub(in crate::command) const JSON_NO_PATH_OF_TYPE: Template = Template("ERR Path does not exist or not {}");
 
 macro_rules! declare {
     ($($name:ident = $text:literal;)*) => {
         $(pub(in crate::command) const $name: Failure = Failure::Text($text);)*
 
-        // Redis has the same errors for malformed numbers in values and in arguments.
+        // Redis returns the same error for a malformed number whether it is a stored value or an argument.
         const ALL: &[Failure] = &[Failure::NO_KEY, Failure::NOT_INTEGER, Failure::NOT_FLOAT, $($name),*];
     };
 }

@@ -13,10 +13,10 @@
 //!
 //! Source: `evict.c` of Redis 7.0, for names and figures.
 
-/// The criterion for choosing a key.
+/// How to choose the key to evict.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum By {
-    /// Evict no key, and refuse commands that need memory.
+    /// Never evict, and reject commands that need more memory.
     #[default]
     Nothing,
     /// The least recently used key.
@@ -34,7 +34,7 @@ pub enum By {
 pub struct Policy {
     /// Whether only keys with an expiry may be evicted.
     pub volatile: bool,
-    /// The criterion.
+    /// How to choose the key to evict.
     pub by: By,
 }
 
@@ -60,7 +60,7 @@ impl Policy {
     }
 }
 
-/// The settings of the LFU counter.
+/// LFU counter settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Frequency {
     /// `lfu-log-factor`: the higher it is, the more accesses it takes to increment the counter.
@@ -84,14 +84,14 @@ pub struct MaxMemory {
     pub policy: Policy,
     /// The number of keys to sample for each evicted key.
     pub samples: usize,
-    /// For LFU policies.
+    /// Counter settings, used only by the LFU policies.
     pub frequency: Frequency,
 }
 
-/// The counter of a new entry. It protects the entry until it had a chance to be used.
-const COUNTER_FIRST: u32 = 5;
+/// A new entry's initial counter, which keeps it from being evicted before it has had a chance to be used.
+const COUNTER_INITIAL: u32 = 5;
 const COUNTER_MAX: u32 = 255;
-const MINUTES: u32 = (1 << 24) - 1;
+const MINUTE_MASK: u32 = (1 << 24) - 1;
 
 /// Computes touches for accesses at a given time.
 #[derive(Clone, Copy, Debug)]
@@ -107,25 +107,25 @@ impl Uses {
     }
 
     fn minute(self) -> u32 {
-        (self.now_seconds / 60) & MINUTES
+        (self.now_seconds / 60) & MINUTE_MASK
     }
 
-    /// Returns the touch of a new entry.
+    /// Returns the initial touch for a new entry.
     pub fn first(self) -> u32 {
         match self.frequency {
             None => self.now_seconds,
-            Some(_) => self.minute() << 8 | COUNTER_FIRST,
+            Some(_) => self.minute() << 8 | COUNTER_INITIAL,
         }
     }
 
-    /// Returns the touch after another use.
+    /// Returns `touch` updated for one more access.
     #[inline]
     pub fn again(self, touch: u32, random: u64) -> u32 {
         let Some(Frequency { log_factor, .. }) = self.frequency else { return self.now_seconds };
         let counter = self.counter(touch);
-        let rarity = u64::from(counter.saturating_sub(COUNTER_FIRST)) * u64::from(log_factor) + 1;
-        let more = counter < COUNTER_MAX && random.is_multiple_of(rarity);
-        self.minute() << 8 | (counter + u32::from(more))
+        let hits_per_increment = u64::from(counter.saturating_sub(COUNTER_INITIAL)) * u64::from(log_factor) + 1;
+        let increments = counter < COUNTER_MAX && random.is_multiple_of(hits_per_increment);
+        self.minute() << 8 | (counter + u32::from(increments))
     }
 
     /// Returns the touch for an idle time, unless the policy is LFU.
@@ -148,14 +148,14 @@ impl Uses {
         self.frequency.map(|_| self.counter(touch))
     }
 
-    /// Returns the counter of a touch after its decay.
+    /// Returns a touch's LFU counter with decay applied.
     fn counter(self, touch: u32) -> u32 {
         let decay = self.frequency.map_or(0, |frequency| frequency.decay_minutes);
-        let minutes = self.minute().wrapping_sub(touch >> 8) & MINUTES;
+        let minutes = self.minute().wrapping_sub(touch >> 8) & MINUTE_MASK;
         (touch & COUNTER_MAX).saturating_sub(minutes.checked_div(decay).unwrap_or(0))
     }
 
-    /// Returns the rank of a touch for eviction: entries with a greater rank are evicted first.
+    /// Returns a touch's eviction rank. Higher ranks are evicted first.
     pub(in crate::command) fn eviction_rank(self, touch: u32) -> u32 {
         self.frequency(touch).map_or(!touch, |counter| COUNTER_MAX - counter)
     }
@@ -172,20 +172,22 @@ mod tests {
         let touch = at(1_700_000_000).again(at(5).first(), 7);
         assert_eq!(at(1_700_000_042).idle_seconds(touch), Some(42));
         assert_eq!(at(1_699_999_999).idle_seconds(touch), Some(0), "the clock went back");
-        assert!(at(0).eviction_rank(at(1).first()) > at(0).eviction_rank(at(2).first()), "the older one goes first");
+        assert!(
+            at(0).eviction_rank(at(1).first()) > at(0).eviction_rank(at(2).first()),
+            "older keys are evicted first"
+        );
     }
 
-    /// The figures come from Redis' documentation of `lfu-log-factor`: the number of hits, and the approximate counter
-    /// after them.
+    /// The hit counts and approximate counter values come from the Redis documentation for `lfu-log-factor`.
     #[test]
-    fn the_counter_grows_as_the_logarithm_of_uses_and_shrinks_with_time() {
-        for (log_factor, hits, about) in
+    fn lfu_counter_grows_logarithmically_and_decays() {
+        for (log_factor, hits, expected) in
             [(0, 100, 105), (1, 1000, 49), (10, 1000, 18), (10, 100_000, 142), (100, 100_000, 49)]
         {
             let uses = Uses::new(0, Some(Frequency { log_factor, decay_minutes: 1 }));
             let counter =
                 uses.frequency((0..hits).fold(uses.first(), |touch, hit| uses.again(touch, scatter(hit)))).unwrap();
-            assert!(counter.abs_diff(about) <= 5 + about / 5, "factor {log_factor}, {hits} hits: {counter}");
+            assert!(counter.abs_diff(expected) <= 5 + expected / 5, "factor {log_factor}, {hits} hits: {counter}");
         }
         let frequency = Some(Frequency { log_factor: 0, decay_minutes: 2 });
         let touch = (0..20).fold(Uses::new(0, frequency).first(), |touch, _| Uses::new(0, frequency).again(touch, 0));

@@ -5,21 +5,21 @@
 use super::failure::Failure;
 use super::number::integer;
 
-/// The form in which a time is given.
+/// How an expiry argument is expressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::command) enum When {
     /// Seconds from now.
     InSeconds,
     /// Milliseconds from now.
     InMillis,
-    /// Seconds since 1970.
+    /// Unix time in seconds.
     AtSeconds,
-    /// Milliseconds since 1970.
+    /// Unix time in milliseconds.
     AtMillis,
 }
 
 impl When {
-    /// Parses the name of an option.
+    /// Parses `EX`, `PX`, `EXAT` or `PXAT`.
     pub(in crate::command) fn from_option(name: &[u8]) -> Option<When> {
         let names =
             [("ex", When::InSeconds), ("px", When::InMillis), ("exat", When::AtSeconds), ("pxat", When::AtMillis)];
@@ -46,7 +46,7 @@ pub(in crate::command) fn invalid(command: &str) -> Failure {
     Failure::Message(format!("ERR invalid expire time in '{command}' command"))
 }
 
-/// Parses the time in an option of `command`, which must be positive.
+/// Parses an expiry option's value, which must be positive, into an absolute time.
 pub(in crate::command) fn parse_option(when: When, text: &[u8], now_ms: u64, command: &str) -> Result<u64, Failure> {
     let value = integer(text)?;
     if value <= 0 {
@@ -59,10 +59,10 @@ pub(in crate::command) fn parse_option(when: When, text: &[u8], now_ms: u64, com
 /// The options `NX`, `XX`, `GT` and `LT`.
 #[derive(Default)]
 pub(in crate::command) struct Conditions {
-    none_yet: bool,
-    some_already: bool,
-    later: bool,
-    earlier: bool,
+    if_unset: bool,
+    if_set: bool,
+    if_later: bool,
+    if_earlier: bool,
 }
 
 impl Conditions {
@@ -70,10 +70,10 @@ impl Conditions {
         let mut conditions = Conditions::default();
         for name in args {
             let flag = match name.to_ascii_lowercase().as_slice() {
-                b"nx" => &mut conditions.none_yet,
-                b"xx" => &mut conditions.some_already,
-                b"gt" => &mut conditions.later,
-                b"lt" => &mut conditions.earlier,
+                b"nx" => &mut conditions.if_unset,
+                b"xx" => &mut conditions.if_set,
+                b"gt" => &mut conditions.if_later,
+                b"lt" => &mut conditions.if_earlier,
                 _ => {
                     let name = String::from_utf8_lossy(name);
                     return Err(Failure::Message(format!("ERR Unsupported option {name}")));
@@ -82,22 +82,22 @@ impl Conditions {
             *flag = true;
         }
 
-        let Conditions { none_yet, some_already, later, earlier } = conditions;
-        if none_yet && (some_already || later || earlier) {
+        let Conditions { if_unset, if_set, if_later, if_earlier } = conditions;
+        if if_unset && (if_set || if_later || if_earlier) {
             return Err(Failure::Text("ERR NX and XX, GT or LT options at the same time are not compatible"));
         }
-        if later && earlier {
+        if if_later && if_earlier {
             return Err(Failure::Text("ERR GT and LT options at the same time are not compatible"));
         }
         Ok(conditions)
     }
 
-    /// Returns whether a key or field that expires at `current` may get the expiry `at`.
+    /// Returns whether the conditions allow changing an expiry from `current` to `at`.
     pub(in crate::command) fn allow(&self, current: Option<u64>, at: i64) -> bool {
         let current = current.map(|current| i64::try_from(current).unwrap_or(i64::MAX));
-        !(self.none_yet && current.is_some()
-            || self.some_already && current.is_none()
-            || self.later && current.is_none_or(|current| at <= current)
-            || self.earlier && current.is_some_and(|current| at >= current))
+        !(self.if_unset && current.is_some()
+            || self.if_set && current.is_none()
+            || self.if_later && current.is_none_or(|current| at <= current)
+            || self.if_earlier && current.is_some_and(|current| at >= current))
     }
 }

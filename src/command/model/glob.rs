@@ -3,7 +3,7 @@
 //! On a mismatch, the matcher backtracks only to the last `*`, which suffices because every other token matches exactly
 //! one byte. The cost is therefore at most the product of the two lengths, never exponential.
 //!
-//! Source: `stringmatchlen` of Redis' `util.c`, also for the meaning of malformed patterns.
+//! Source: `stringmatchlen` in Redis' `util.c`, including its handling of malformed patterns.
 
 /// Returns whether the whole of `text` matches `pattern`.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
@@ -22,7 +22,7 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
 
         let step = match (pattern.get(p), text.get(t)) {
             (None, None) => return true,
-            (Some(_), Some(&byte)) => one(&pattern[p..], byte),
+            (Some(_), Some(&byte)) => match_token(&pattern[p..], byte),
             _ => None,
         };
         match (step, &mut star) {
@@ -40,8 +40,8 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     }
 }
 
-/// Matches the first part of `pattern`, which is not a `*`, with one byte. Returns the part's length.
-fn one(pattern: &[u8], byte: u8) -> Option<usize> {
+/// Matches `byte` against the first token in `pattern`, which must not be `*`. Returns the token's length on a match.
+fn match_token(pattern: &[u8], byte: u8) -> Option<usize> {
     match pattern {
         [b'?', ..] => Some(1),
         [b'[', class @ ..] => {
@@ -54,20 +54,20 @@ fn one(pattern: &[u8], byte: u8) -> Option<usize> {
     }
 }
 
-/// Returns the length of a class after its `[`, and whether `byte` is in it. The end of the pattern also closes a
-/// class.
+/// Parses a character class, starting after its `[`. Returns its length and whether it contains `byte`. An unterminated
+/// class extends to the end of the pattern.
 fn in_class(class: &[u8], byte: u8) -> (usize, bool) {
-    let not = class.first() == Some(&b'^');
-    let mut at = usize::from(not);
+    let negated = class.first() == Some(&b'^');
+    let mut at = usize::from(negated);
     let mut found = false;
     loop {
         match &class[at..] {
-            [] => return (at, found != not),
+            [] => return (at, found != negated),
             [b'\\', literal, ..] => {
                 found |= *literal == byte;
                 at += 2;
             }
-            [b']', ..] => return (at + 1, found != not),
+            [b']', ..] => return (at + 1, found != negated),
             [from, b'-', to, ..] => {
                 // Compare as signed chars, as the reference implementation does.
                 let (from, to) = (*from as i8, *to as i8);
@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn patterns() {
-        let yes = [
+        let matching = [
             ("", ""),
             ("*", ""),
             ("*", "abc"),
@@ -109,11 +109,11 @@ mod tests {
             ("[a-", "-"),
             ("*a?c", "aabcabc"),
         ];
-        for (pattern, text) in yes {
+        for (pattern, text) in matching {
             assert!(matches(pattern.as_bytes(), text.as_bytes()), "{pattern} {text}");
         }
 
-        let no = [
+        let non_matching = [
             ("", "a"),
             ("a", ""),
             ("?", ""),
@@ -126,7 +126,7 @@ mod tests {
             ("*a", "ab"),
             ("[a]b", "a"),
         ];
-        for (pattern, text) in no {
+        for (pattern, text) in non_matching {
             assert!(!matches(pattern.as_bytes(), text.as_bytes()), "{pattern} {text}");
         }
     }

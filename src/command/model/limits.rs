@@ -9,21 +9,21 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Identifies a limit. Byte limits apply to a single member, field or value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Limit {
-    /// Fields of a hash.
+    /// The number of fields in a hash.
     HashFields,
-    /// Bytes of a hash's fields and values.
+    /// The length of each hash field or value.
     HashBytes,
-    /// Members of a set that has only integers.
+    /// The number of members in an all-integer set.
     SetIntegers,
-    /// Members of any other set.
+    /// The number of members in any other set.
     SetMembers,
-    /// Bytes of a set's members.
+    /// The length of each set member.
     SetBytes,
-    /// Members of a sorted set.
+    /// The number of members in a sorted set.
     ZsetMembers,
-    /// Bytes of a sorted set's members.
+    /// The length of each sorted set member.
     ZsetBytes,
-    /// Entries of a stream that an approximate trim removes together; 0 for any number.
+    /// The number of entries per stream node, the unit of approximate trimming; 0 means unlimited.
     StreamNode,
 }
 

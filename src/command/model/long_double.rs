@@ -11,9 +11,9 @@
 use super::number::split_sign;
 
 const EXPONENT_MIN: i64 = -16445;
-/// Exponent of the least significant bit of the largest finite number.
+/// Exponent of the least significant bit in the largest finite number.
 const EXPONENT_MAX: i64 = 16383 - 63;
-/// Enough for all digits of the largest number.
+/// Maximum input length, which is enough to write out the largest number in full.
 const TEXT_BYTES_MAX: usize = 5119;
 const FRACTION_DIGITS: usize = 17;
 const FRACTION_SCALE: u128 = 10u128.pow(FRACTION_DIGITS as u32);
@@ -41,23 +41,23 @@ impl LongDouble {
             return LongDouble { negative, ..LongDouble::ZERO };
         }
         let bits = 128 - i64::from(high.leading_zeros());
-        let drop = (bits - 64).max(EXPONENT_MIN - exponent);
-        if drop <= 0 {
+        let dropped_bits = (bits - 64).max(EXPONENT_MIN - exponent);
+        if dropped_bits <= 0 {
             assert!(!sticky, "rounding needs bits below the last one");
-            return Self::finite(negative, (high << -drop) as u64, exponent + drop);
+            return Self::finite(negative, (high << -dropped_bits) as u64, exponent + dropped_bits);
         }
-        if drop > 127 {
+        if dropped_bits > 127 {
             return LongDouble { negative, ..LongDouble::ZERO };
         }
 
-        let kept = high >> drop;
-        let rest = high & ((1 << drop) - 1);
-        let half = 1 << (drop - 1);
-        let up = rest > half || rest == half && (sticky || kept & 1 == 1);
-        let kept = kept + u128::from(up);
+        let kept = high >> dropped_bits;
+        let rest = high & ((1 << dropped_bits) - 1);
+        let half = 1 << (dropped_bits - 1);
+        let round_up = rest > half || rest == half && (sticky || kept & 1 == 1);
+        let kept = kept + u128::from(round_up);
         match u64::try_from(kept) {
-            Ok(significand) => Self::finite(negative, significand, exponent + drop),
-            Err(_) => Self::finite(negative, 1 << 63, exponent + drop + 1),
+            Ok(significand) => Self::finite(negative, significand, exponent + dropped_bits),
+            Err(_) => Self::finite(negative, 1 << 63, exponent + dropped_bits + 1),
         }
     }
 
@@ -101,7 +101,7 @@ impl LongDouble {
             return Some(LongDouble { negative, ..big });
         }
 
-        // The larger number gets 62 bits below its significand, which leaves room for a carry.
+        // Extend the larger operand with 62 guard bits, which still leaves room for a carry.
         let exponent = big.exponent - 62;
         let high = u128::from(big.significand) << 62;
         let shift = exponent - small.exponent;
@@ -131,12 +131,12 @@ impl LongDouble {
     /// Returns whether the number is less than `other`.
     pub(in crate::command) fn is_below(self, other: LongDouble) -> bool {
         let order = |number: LongDouble| {
-            let size = match (number.infinite, number.significand) {
+            let magnitude = match (number.infinite, number.significand) {
                 (true, _) => i128::MAX,
                 (_, 0) => 0,
                 (_, significand) => i128::from(number.exponent - EXPONENT_MIN) << 64 | i128::from(significand),
             };
-            if number.negative { -size } else { size }
+            if number.negative { -magnitude } else { magnitude }
         };
         order(self) < order(other)
     }
@@ -146,7 +146,7 @@ impl LongDouble {
         LongDouble::finite(false, u64::MAX, EXPONENT_MAX)
     }
 
-    /// Returns the exponent of the highest bit of the significand, as if it were normalised.
+    /// Returns the exponent just above the highest set bit, for comparing magnitudes.
     fn exponent_top(self) -> i64 {
         if self.significand == 0 { i64::MIN } else { self.exponent + 64 - i64::from(self.significand.leading_zeros()) }
     }
@@ -155,18 +155,18 @@ impl LongDouble {
     pub fn format(self) -> String {
         assert!(!self.infinite, "infinity has no digits");
         let mut text = if self.exponent >= 0 {
-            let mut integer = Big::from(self.significand);
+            let mut integer = BigUint::from(self.significand);
             integer.shift_left(self.exponent as usize);
             integer.into_decimal()
         } else {
             let scaled = u128::from(self.significand) * FRACTION_SCALE;
-            let drop = -self.exponent;
-            let rounded = if drop > 127 {
+            let dropped_bits = -self.exponent;
+            let rounded = if dropped_bits > 127 {
                 0
             } else {
-                let kept = scaled >> drop;
-                let rest = scaled & ((1 << drop) - 1);
-                let half = 1 << (drop - 1);
+                let kept = scaled >> dropped_bits;
+                let rest = scaled & ((1 << dropped_bits) - 1);
+                let half = 1 << (dropped_bits - 1);
                 kept + u128::from(rest > half || rest == half && kept & 1 == 1)
             };
             let fraction = format!("{:017}", rounded % FRACTION_SCALE);
@@ -181,7 +181,7 @@ impl LongDouble {
     }
 }
 
-/// Parses the exponent after its letter; `None` if it is malformed. Values far outside the range are clamped.
+/// Parses the exponent that follows `e` or `p`; `None` if it is malformed. Values far out of range are clamped.
 fn parse_exponent(text: &[u8]) -> Option<i64> {
     let (negative, digits) = split_sign(text);
     if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
@@ -191,8 +191,7 @@ fn parse_exponent(text: &[u8]) -> Option<i64> {
     Some(if negative { -value } else { value })
 }
 
-/// Splits a number at the exponent's letter and at the point. Returns the digits without the point, how many follow it,
-/// and the exponent.
+/// Splits a number into its digits (without the radix point), the number of fractional digits, and the exponent.
 fn split(text: &[u8], letter: u8, is_digit: fn(&u8) -> bool) -> Option<(Vec<u8>, i64, i64)> {
     let at = text.iter().position(|byte| byte.to_ascii_lowercase() == letter);
     let (mantissa, exponent) = match at {
@@ -200,16 +199,16 @@ fn split(text: &[u8], letter: u8, is_digit: fn(&u8) -> bool) -> Option<(Vec<u8>,
         None => (text, 0),
     };
     let point = mantissa.iter().position(|&byte| byte == b'.');
-    let after = point.map_or(0, |point| mantissa.len() - point - 1);
+    let fraction_digits = point.map_or(0, |point| mantissa.len() - point - 1);
     let mut digits = mantissa.to_vec();
     if let Some(point) = point {
         digits.remove(point);
     }
-    (!digits.is_empty() && digits.iter().all(is_digit)).then_some((digits, after as i64, exponent))
+    (!digits.is_empty() && digits.iter().all(is_digit)).then_some((digits, fraction_digits as i64, exponent))
 }
 
 fn parse_hexadecimal(negative: bool, text: &[u8]) -> Option<LongDouble> {
-    let (digits, after, exponent) = split(text, b'p', u8::is_ascii_hexdigit)?;
+    let (digits, fraction_digits, exponent) = split(text, b'p', u8::is_ascii_hexdigit)?;
     let mut high = 0u128;
     let mut sticky = false;
     let mut skipped = 0;
@@ -224,18 +223,18 @@ fn parse_hexadecimal(negative: bool, text: &[u8]) -> Option<LongDouble> {
     }
 
     if sticky {
-        // Set a lower bit, so that rounding sees the remainder.
+        // Set the lowest bit, so that rounding accounts for the discarded digits.
         high |= 1;
     }
 
     let zero = high == 0;
-    let value = LongDouble::round(negative, high, false, exponent - after * 4 + skipped);
+    let value = LongDouble::round(negative, high, false, exponent - fraction_digits * 4 + skipped);
     (zero || value.significand != 0 || value.infinite).then_some(value)
 }
 
 fn parse_decimal(negative: bool, text: &[u8]) -> Option<LongDouble> {
-    let (digits, after, exponent) = split(text, b'e', u8::is_ascii_digit)?;
-    let mut number = Big::default();
+    let (digits, fraction_digits, exponent) = split(text, b'e', u8::is_ascii_digit)?;
+    let mut number = BigUint::default();
     for digit in &digits {
         number.multiply_add(10, u32::from(digit - b'0'));
     }
@@ -243,7 +242,7 @@ fn parse_decimal(negative: bool, text: &[u8]) -> Option<LongDouble> {
     if number.bits() == 0 {
         return Some(LongDouble { negative, ..LongDouble::ZERO });
     }
-    let power = exponent - after;
+    let power = exponent - fraction_digits;
 
     // The number is far too large or too small for the type.
     if power > 5000 || power + (digits.len() as i64) < -5000 {
@@ -251,13 +250,13 @@ fn parse_decimal(negative: bool, text: &[u8]) -> Option<LongDouble> {
     }
 
     let value = if power >= 0 {
-        number.multiply_by_ten(power as u64);
-        let drop = number.bits().saturating_sub(126);
-        let (high, sticky) = number.top(drop);
-        LongDouble::round(negative, high | u128::from(sticky), false, drop as i64)
+        number.multiply_by_pow10(power as u64);
+        let dropped_bits = number.bits().saturating_sub(126);
+        let (high, sticky) = number.top(dropped_bits);
+        LongDouble::round(negative, high | u128::from(sticky), false, dropped_bits as i64)
     } else {
-        let mut divisor = Big::from(1);
-        divisor.multiply_by_ten(power.unsigned_abs());
+        let mut divisor = BigUint::from(1);
+        divisor.multiply_by_pow10(power.unsigned_abs());
         let (high, exponent) = divide(number, divisor);
         LongDouble::round(negative, high, false, exponent)
     };
@@ -265,7 +264,7 @@ fn parse_decimal(negative: bool, text: &[u8]) -> Option<LongDouble> {
 }
 
 /// Returns about the first 100 bits of the quotient and its exponent. The last bit is set if there is a remainder.
-fn divide(mut number: Big, mut divisor: Big) -> (u128, i64) {
+fn divide(mut number: BigUint, mut divisor: BigUint) -> (u128, i64) {
     let mut exponent = number.bits() as i64 - divisor.bits() as i64;
     if exponent >= 0 {
         divisor.shift_left(exponent as usize);
@@ -285,19 +284,19 @@ fn divide(mut number: Big, mut divisor: Big) -> (u128, i64) {
     (quotient | u128::from(number.bits() != 0), exponent + 1)
 }
 
-/// A natural number: 32-bit digits, the lowest first, without leading zeros.
+/// An arbitrary-precision unsigned integer, stored as little-endian 32-bit limbs without leading zeros.
 #[derive(Clone, Debug, Default)]
-struct Big(Vec<u32>);
+struct BigUint(Vec<u32>);
 
-impl From<u64> for Big {
-    fn from(value: u64) -> Big {
-        let mut big = Big(vec![value as u32, (value >> 32) as u32]);
+impl From<u64> for BigUint {
+    fn from(value: u64) -> BigUint {
+        let mut big = BigUint(vec![value as u32, (value >> 32) as u32]);
         big.trim();
         big
     }
 }
 
-impl Big {
+impl BigUint {
     fn trim(&mut self) {
         while self.0.last() == Some(&0) {
             self.0.pop();
@@ -320,8 +319,8 @@ impl Big {
         }
     }
 
-    /// Multiplies by ten `times` times.
-    fn multiply_by_ten(&mut self, times: u64) {
+    /// Multiplies by `10^times`.
+    fn multiply_by_pow10(&mut self, times: u64) {
         for _ in 0..times / 9 {
             self.multiply_add(1_000_000_000, 0);
         }
@@ -334,11 +333,11 @@ impl Big {
         if self.0.is_empty() {
             return;
         }
-        let small = bits % 32;
-        if small > 0 {
+        let bit_shift = bits % 32;
+        if bit_shift > 0 {
             let mut carry = 0;
             for digit in &mut self.0 {
-                (*digit, carry) = (*digit << small | carry, *digit >> (32 - small));
+                (*digit, carry) = (*digit << bit_shift | carry, *digit >> (32 - bit_shift));
             }
             if carry > 0 {
                 self.0.push(carry);
@@ -347,13 +346,14 @@ impl Big {
         self.0.splice(0..0, std::iter::repeat_n(0, bits / 32));
     }
 
-    /// Returns the number without its lowest `drop` bits, at most 126 bits of it, and whether any dropped bit was set.
-    fn top(&self, drop: usize) -> (u128, bool) {
+    /// Returns the number shifted right by `dropped_bits`, which must leave at most 126 bits, and whether any dropped
+    /// bit was set.
+    fn top(&self, dropped_bits: usize) -> (u128, bool) {
         let mut high = 0u128;
         let mut sticky = false;
         for at in (0..self.bits()).rev() {
             let bit = self.0[at / 32] >> (at % 32) & 1;
-            if at >= drop {
+            if at >= dropped_bits {
                 high = high << 1 | u128::from(bit);
             } else {
                 sticky |= bit == 1;
@@ -362,7 +362,7 @@ impl Big {
         (high, sticky)
     }
 
-    fn subtract_if_at_least(&mut self, other: &Big) -> bool {
+    fn subtract_if_at_least(&mut self, other: &BigUint) -> bool {
         let less = self.0.len().cmp(&other.0.len()).then_with(|| self.0.iter().rev().cmp(other.0.iter().rev())).is_lt();
         if less {
             return false;
@@ -370,9 +370,9 @@ impl Big {
 
         let mut borrow = 0;
         for (at, digit) in self.0.iter_mut().enumerate() {
-            let taken = u64::from(other.0.get(at).copied().unwrap_or(0)) + borrow;
-            borrow = u64::from(u64::from(*digit) < taken);
-            *digit = (u64::from(*digit) + (borrow << 32) - taken) as u32;
+            let subtrahend = u64::from(other.0.get(at).copied().unwrap_or(0)) + borrow;
+            borrow = u64::from(u64::from(*digit) < subtrahend);
+            *digit = (u64::from(*digit) + (borrow << 32) - subtrahend) as u32;
         }
 
         assert_eq!(borrow, 0, "subtraction underflow");

@@ -14,29 +14,29 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU32, AtomicU64};
 
 /// A Redis data type that this server does not support.
-struct Foreign {
-    /// Its name in the reply of `TYPE`.
+struct ForeignTypeInfo {
+    /// The type name that `TYPE` reports.
     name: &'static str,
     /// The module type ids in RDB files, ignoring the version.
     ids: &'static [ModuleId],
-    /// The name prefixes of its write commands.
+    /// Name prefixes that identify this type's write commands.
     commands: &'static [&'static str],
 }
 
 #[rustfmt::skip]
-const FOREIGN: [Foreign; 9] = [
-    Foreign { name: "TSDB-TYPE", ids: &[ModuleId::new(b"TSDB-TYPE", 0)], commands: &["ts."] },
-    Foreign { name: "MBbloomCF", ids: &[ModuleId::new(b"MBbloomCF", 0)], commands: &["cf."] },
-    Foreign { name: "TopK-TYPE", ids: &[ModuleId::new(b"TopK-TYPE", 0)], commands: &["topk."] },
-    Foreign { name: "CMSk-TYPE", ids: &[ModuleId::new(b"CMSk-TYPE", 0)], commands: &["cms."] },
-    Foreign { name: "TDIS-TYPE", ids: &[ModuleId::new(b"TDIS-TYPE", 0)], commands: &["tdigest."] },
-    Foreign { name: "vectorset", ids: &[ModuleId::new(b"vectorset", 0)], commands: &["vadd", "vrem", "vsetattr"] },
-    Foreign { name: "trietype0", ids: &[ModuleId::new(b"trietype0", 0)], commands: &["ft.sug"] },
-    Foreign { name: "graphdata", ids: &[ModuleId::new(b"graphdata", 0), ModuleId::new(b"graphmeta", 0)], commands: &["graph."] },
-    Foreign { name: "array", ids: &[ModuleId::ARRAY], commands: &["arset", "armset", "arinsert", "arring", "arseek", "ardel"] },
+const FOREIGN: [ForeignTypeInfo; 9] = [
+    ForeignTypeInfo { name: "TSDB-TYPE", ids: &[ModuleId::new(b"TSDB-TYPE", 0)], commands: &["ts."] },
+    ForeignTypeInfo { name: "MBbloomCF", ids: &[ModuleId::new(b"MBbloomCF", 0)], commands: &["cf."] },
+    ForeignTypeInfo { name: "TopK-TYPE", ids: &[ModuleId::new(b"TopK-TYPE", 0)], commands: &["topk."] },
+    ForeignTypeInfo { name: "CMSk-TYPE", ids: &[ModuleId::new(b"CMSk-TYPE", 0)], commands: &["cms."] },
+    ForeignTypeInfo { name: "TDIS-TYPE", ids: &[ModuleId::new(b"TDIS-TYPE", 0)], commands: &["tdigest."] },
+    ForeignTypeInfo { name: "vectorset", ids: &[ModuleId::new(b"vectorset", 0)], commands: &["vadd", "vrem", "vsetattr"] },
+    ForeignTypeInfo { name: "trietype0", ids: &[ModuleId::new(b"trietype0", 0)], commands: &["ft.sug"] },
+    ForeignTypeInfo { name: "graphdata", ids: &[ModuleId::new(b"graphdata", 0), ModuleId::new(b"graphmeta", 0)], commands: &["graph."] },
+    ForeignTypeInfo { name: "array", ids: &[ModuleId::ARRAY], commands: &["arset", "armset", "arinsert", "arring", "arseek", "ardel"] },
 ];
 
-/// One of the types that can be left out.
+/// An unsupported type that can be skipped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::command) struct ForeignType(usize);
 
@@ -45,16 +45,16 @@ impl ForeignType {
         (0..FOREIGN.len()).map(ForeignType)
     }
 
-    /// Finds the type of a value in a file.
+    /// Looks up a type by its RDB module id.
     pub(in crate::command) fn of_id(id: ModuleId) -> Option<ForeignType> {
         FOREIGN.iter().position(|foreign| foreign.ids.contains(&id.without_version())).map(ForeignType)
     }
 
     /// Finds the type that a command writes.
     pub(in crate::command) fn of_command(name: &[u8]) -> Option<ForeignType> {
-        let begins =
-            |start: &&str| name.get(..start.len()).is_some_and(|own| own.eq_ignore_ascii_case(start.as_bytes()));
-        FOREIGN.iter().position(|foreign| foreign.commands.iter().any(begins)).map(ForeignType)
+        let has_prefix =
+            |prefix: &&str| name.get(..prefix.len()).is_some_and(|head| head.eq_ignore_ascii_case(prefix.as_bytes()));
+        FOREIGN.iter().position(|foreign| foreign.commands.iter().any(has_prefix)).map(ForeignType)
     }
 
     pub(in crate::command) fn name(self) -> &'static str {
@@ -105,22 +105,22 @@ impl fmt::Display for ForeignTypes {
 /// How much data of one type has been skipped since the process started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeftOut {
-    /// The name of the type.
+    /// The type name.
     pub name: &'static str,
-    /// Keys in snapshots and payloads.
+    /// The number of keys skipped in snapshots and payloads.
     pub keys: u64,
-    /// Commands in logs and streams. They may have created further keys.
+    /// The number of commands skipped in logs and streams. These may have created additional keys.
     pub commands: u64,
 }
 
-/// Parameters for a Bloom filter that is created without any.
+/// Default parameters for an implicitly created Bloom filter.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct BloomDefaults {
     /// The false positive rate, between 0 and 1.
     pub error_rate: f64,
     /// The capacity of the first layer, in items.
     pub capacity: u64,
-    /// The growth from one layer to the next; 0 for a filter that does not grow.
+    /// The capacity growth factor between layers; 0 for a non-scaling filter.
     pub expansion: u32,
 }
 
@@ -197,7 +197,7 @@ impl ModuleSettings {
     /// Decides whether to skip an unknown command from a master or log, and counts it if so.
     ///
     /// # Errors
-    /// The command writes a skippable type that is not configured to be skipped.
+    /// Fails if the command writes a skippable type that is not configured to be skipped.
     pub(in crate::command) fn skips(&self, args: &[&[u8]]) -> Result<bool, String> {
         let name = args[0].escape_ascii();
         if only_defines_index(args) {
@@ -221,7 +221,7 @@ impl ModuleSettings {
         Ok(true)
     }
 
-    /// Sets the parameters of Bloom filters that are created from now on.
+    /// Sets the default parameters for new Bloom filters.
     pub fn set_bloom_defaults(&self, defaults: BloomDefaults) {
         self.error_rate_bits.store(defaults.error_rate.to_bits(), Relaxed);
         self.capacity.store(defaults.capacity, Relaxed);
@@ -236,7 +236,7 @@ impl ModuleSettings {
         }
     }
 
-    /// Counts a Bloom filter that a master or a log has created with its own defaults.
+    /// Counts a Bloom filter that a replayed command created implicitly, so that its original parameters are unknown.
     pub(in crate::command) fn count_guessed_filter(&self) {
         if self.guessed_filters.fetch_add(1, Relaxed) == 0 {
             let BloomDefaults { error_rate, capacity, expansion } = self.bloom_defaults();
@@ -250,13 +250,13 @@ impl ModuleSettings {
         }
     }
 
-    /// Returns the number of Bloom filters that got the local defaults in place of those of their source.
+    /// Returns how many Bloom filters were created with the local defaults instead of their source's.
     pub fn guessed_filters(&self) -> u64 {
         self.guessed_filters.load(Relaxed)
     }
 }
 
-/// Returns whether a command of the search module changes indexes, and no key.
+/// Returns whether this is a search module command that modifies only indexes, not keys.
 fn only_defines_index(args: &[&[u8]]) -> bool {
     let name = args[0].to_ascii_lowercase();
     // Masters send variants of the commands with an underscore before either part of the name.

@@ -30,7 +30,7 @@ pub fn parse_integer(text: &[u8]) -> Option<i64> {
 /// Parses an argument or a value that must be an integer.
 ///
 /// # Errors
-/// It is not an integer.
+/// Fails if `text` is not an integer.
 pub fn integer(text: &[u8]) -> Result<i64, Failure> {
     parse_integer(text).ok_or(Failure::NOT_INTEGER)
 }
@@ -38,31 +38,31 @@ pub fn integer(text: &[u8]) -> Result<i64, Failure> {
 /// Parses an argument that must be a 32-bit integer.
 ///
 /// # Errors
-/// It is not a 32-bit integer.
+/// Fails if `text` is not a 32-bit integer.
 pub fn integer_32(text: &[u8]) -> Result<i32, Failure> {
-    i32::try_from(integer(text)?).map_err(|_| not_between(i32::MIN.into(), i32::MAX.into()))
+    i32::try_from(integer(text)?).map_err(|_| out_of_range(i32::MIN.into(), i32::MAX.into()))
 }
 
-/// Parses an integer that is at least `least`. Any other text gets `error`.
-pub(in crate::command) fn at_least(text: &[u8], least: i64, error: &'static str) -> Result<u64, Failure> {
-    parse_integer(text).filter(|&number| number >= least).map(i64::unsigned_abs).ok_or(Failure::Text(error))
+/// Parses an integer that must be at least `min`, and returns `error` for anything else.
+pub(in crate::command) fn at_least(text: &[u8], min: i64, error: &'static str) -> Result<u64, Failure> {
+    parse_integer(text).filter(|&number| number >= min).map(i64::unsigned_abs).ok_or(Failure::Text(error))
 }
 
-/// As [`integer`]. A negative number gets `error`.
+/// Like [`integer`], but returns `error` for a negative number.
 pub(in crate::command) fn unsigned(text: &[u8], error: &'static str) -> Result<u64, Failure> {
     u64::try_from(integer(text)?).map_err(|_| Failure::Text(error))
 }
 
-/// Parses an integer that can be negated.
+/// Parses an integer that can be negated without overflow.
 pub(in crate::command) fn negatable(text: &[u8]) -> Result<i64, Failure> {
-    Some(integer(text)?).filter(|&number| number != i64::MIN).ok_or_else(|| not_between(-i64::MAX, i64::MAX))
+    Some(integer(text)?).filter(|&number| number != i64::MIN).ok_or_else(|| out_of_range(-i64::MAX, i64::MAX))
 }
 
-fn not_between(min: i64, max: i64) -> Failure {
+fn out_of_range(min: i64, max: i64) -> Failure {
     Failure::Message(format!("ERR value is out of range, value must between {min} and {max}"))
 }
 
-/// Removes the sign of a number. Returns whether it is negative, and the rest.
+/// Strips a leading sign. Returns whether it was a minus, and the remaining text.
 #[inline]
 pub(in crate::command) fn split_sign(text: &[u8]) -> (bool, &[u8]) {
     match text {
@@ -97,7 +97,7 @@ pub fn parse_cursor(text: &[u8]) -> Option<u64> {
 /// Parses a timeout in seconds, and returns it in milliseconds, rounded up. 0 means no timeout.
 ///
 /// # Errors
-/// It is not a number, is negative, or is too large.
+/// Fails if the timeout is malformed, negative or too large.
 pub(in crate::command) fn timeout_ms(text: &[u8]) -> Result<u64, Failure> {
     let seconds =
         std::str::from_utf8(text).ok().and_then(|text| text.parse::<f64>().ok()).filter(|value| !value.is_nan());
@@ -132,7 +132,7 @@ mod tests {
             assert_eq!(parse_integer(text.as_bytes()), Some(value), "{text}");
         }
 
-        let refused = [
+        let invalid = [
             "",
             "-",
             "+1",
@@ -149,13 +149,13 @@ mod tests {
             "-01",
             "00",
         ];
-        for text in refused {
+        for text in invalid {
             assert_eq!(parse_integer(text.as_bytes()), None, "{text}");
         }
     }
 
     #[test]
-    fn cursors_as_strtoul() {
+    fn cursors_parse_like_strtoul() {
         for (text, value) in [("", Some(0)), ("0", Some(0)), ("+7", Some(7)), ("-1", Some(u64::MAX)), ("007", Some(7))]
         {
             assert_eq!(parse_cursor(text.as_bytes()), value, "{text}");
@@ -168,9 +168,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn written_integers_read_back(value: i64) {
-            let mut room = [0; 20];
-            let text = decimal(value, &mut room);
+        fn integers_round_trip(value: i64) {
+            let mut buffer = [0; 20];
+            let text = decimal(value, &mut buffer);
             prop_assert_eq!(parse_integer(text), Some(value));
             prop_assert_eq!(String::from_utf8_lossy(text), value.to_string());
         }

@@ -26,8 +26,8 @@ type Words<'a> = Vec<Cow<'a, [u8]>>;
 /// Rewrites the request `args` for command `name`, received at `now_ms`. Returns `None` if it needs no change.
 pub(in crate::command) fn request<'a>(name: &str, args: &[&'a [u8]], now_ms: u64) -> Option<Words<'a>> {
     match name.as_bytes() {
-        [b'b', ..] => without_waiting(name, args),
-        _ => with_times(name, args, now_ms),
+        [b'b', ..] => to_non_blocking(name, args),
+        _ => to_absolute_expiry(name, args, now_ms),
     }
 }
 
@@ -44,23 +44,23 @@ fn word<'a>(word: &'static str) -> Cow<'a, [u8]> {
     Cow::Borrowed(word.as_bytes())
 }
 
-fn same<'a>(args: &[&'a [u8]]) -> Words<'a> {
+fn borrow_all<'a>(args: &[&'a [u8]]) -> Words<'a> {
     args.iter().copied().map(Cow::Borrowed).collect()
 }
 
-fn without_waiting<'a>(name: &str, args: &[&'a [u8]]) -> Option<Words<'a>> {
-    let (becomes, end) = match name {
+fn to_non_blocking<'a>(name: &str, args: &[&'a [u8]]) -> Option<Words<'a>> {
+    let (rewritten, end) = match name {
         "blpop" => ("LMPOP", "LEFT"),
         "brpop" => ("LMPOP", "RIGHT"),
         "bzpopmin" => ("ZMPOP", "MIN"),
         "bzpopmax" => ("ZMPOP", "MAX"),
         "blmpop" | "bzmpop" => {
-            let mut words = same(args.get(1..)?);
+            let mut words = borrow_all(args.get(1..)?);
             *words.first_mut()? = word(if name == "blmpop" { "LMPOP" } else { "ZMPOP" });
             return Some(words);
         }
         "blmove" | "brpoplpush" => {
-            let mut words = same(args.split_last()?.1);
+            let mut words = borrow_all(args.split_last()?.1);
             *words.first_mut()? = word(if name == "blmove" { "LMOVE" } else { "RPOPLPUSH" });
             return Some(words);
         }
@@ -68,13 +68,13 @@ fn without_waiting<'a>(name: &str, args: &[&'a [u8]]) -> Option<Words<'a>> {
     };
 
     let [_, keys @ .., _timeout] = args else { return None };
-    let mut words = vec![word(becomes), Cow::Owned(keys.len().to_string().into_bytes())];
-    words.extend(same(keys));
+    let mut words = vec![word(rewritten), Cow::Owned(keys.len().to_string().into_bytes())];
+    words.extend(borrow_all(keys));
     words.push(word(end));
     Some(words)
 }
 
-fn with_times<'a>(name: &str, args: &[&'a [u8]], now_ms: u64) -> Option<Words<'a>> {
+fn to_absolute_expiry<'a>(name: &str, args: &[&'a [u8]], now_ms: u64) -> Option<Words<'a>> {
     let time = |when: When, text: &[u8]| {
         let is_relative = matches!(when, When::InSeconds | When::InMillis);
         if !is_relative {
@@ -83,8 +83,10 @@ fn with_times<'a>(name: &str, args: &[&'a [u8]], now_ms: u64) -> Option<Words<'a
         let at = when.resolve(parse_integer(text)?, now_ms)?;
         Some(Cow::Owned(at.to_string().into_bytes()))
     };
-    let (when, becomes) = match name {
-        "set" | "getex" | "increx" | "msetex" | "hsetex" | "hgetex" => return with_last_option(name, args, now_ms),
+    let (when, rewritten) = match name {
+        "set" | "getex" | "increx" | "msetex" | "hsetex" | "hgetex" => {
+            return rewrite_expiry_options(name, args, now_ms);
+        }
         "setex" | "psetex" => {
             let when = if name == "setex" { When::InSeconds } else { When::InMillis };
             let [_, key, text, value] = args else { return None };
@@ -97,7 +99,7 @@ fn with_times<'a>(name: &str, args: &[&'a [u8]], now_ms: u64) -> Option<Words<'a
             if is_absolute || *args.get(2)? == b"0" {
                 return None;
             }
-            let mut words = same(args);
+            let mut words = borrow_all(args);
             words[2] = time(When::InMillis, args[2])?;
             words.push(word("ABSTTL"));
             return Some(words);
@@ -109,14 +111,14 @@ fn with_times<'a>(name: &str, args: &[&'a [u8]], now_ms: u64) -> Option<Words<'a
         _ => return None,
     };
 
-    let mut words = same(args);
-    words[0] = word(becomes);
+    let mut words = borrow_all(args);
+    words[0] = word(rewritten);
     words[2] = time(when, args.get(2)?)?;
     Some(words)
 }
 
-/// Replaces all options that give a time by one `PXAT`, if the last of them is relative.
-fn with_last_option<'a>(name: &str, args: &[&'a [u8]], now_ms: u64) -> Option<Words<'a>> {
+/// If the last expiry option is relative, replaces all expiry options with a single `PXAT`.
+fn rewrite_expiry_options<'a>(name: &str, args: &[&'a [u8]], now_ms: u64) -> Option<Words<'a>> {
     let data = data_positions(name, args)?;
     let mut positions = (2..args.len()).filter(|at| !data.contains(at));
     let mut options = Vec::new();
@@ -133,7 +135,7 @@ fn with_last_option<'a>(name: &str, args: &[&'a [u8]], now_ms: u64) -> Option<Wo
     let logged = earlier.first().filter(|(_, when)| *when == When::AtMillis);
     let logged = logged.and_then(|(at, _)| u64::try_from(parse_integer(args[at + 1])?).ok());
     let expiry = when.resolve(parse_integer(args[last + 1])?, logged.map_or(now_ms, |logged| logged.min(now_ms)))?;
-    let mut words = same(args);
+    let mut words = borrow_all(args);
     (words[last], words[last + 1]) = (word("PXAT"), Cow::Owned(expiry.to_string().into_bytes()));
     for (at, _) in earlier.iter().rev() {
         words.drain(*at..at + 2);
@@ -141,18 +143,18 @@ fn with_last_option<'a>(name: &str, args: &[&'a [u8]], now_ms: u64) -> Option<Wo
     Some(words)
 }
 
-/// Returns the positions of the values, further keys and fields of a request. They may look like options.
+/// Returns the argument range that holds values, additional keys and fields, which must not be mistaken for options.
 fn data_positions(name: &str, args: &[&[u8]]) -> Option<Range<usize>> {
-    let counted = |at: usize, step: usize| {
+    let counted_range = |at: usize, step: usize| {
         let count = usize::try_from(parse_integer(args.get(at)?)?).ok()?;
         Some(at..count.checked_mul(step)?.checked_add(at + 1)?)
     };
     let fields = || (2..args.len()).find(|at| args[*at].eq_ignore_ascii_case(b"fields"));
     match name {
         "set" => Some(2..3),
-        "msetex" => counted(1, 2),
-        "hsetex" => counted(fields()? + 1, 2),
-        "hgetex" => counted(fields()? + 1, 1),
+        "msetex" => counted_range(1, 2),
+        "hsetex" => counted_range(fields()? + 1, 2),
+        "hgetex" => counted_range(fields()? + 1, 1),
         _ => Some(0..0),
     }
 }
@@ -161,7 +163,7 @@ fn data_positions(name: &str, args: &[&[u8]]) -> Option<Range<usize>> {
 mod tests {
     #[test]
     fn rewritten_requests_neither_block_nor_depend_on_the_clock() {
-        for (request, becomes) in [
+        for (request, rewritten) in [
             ("set k v EX 5 GET", "set k v PXAT 6000 GET"),
             ("set k v nx px 5", "set k v nx PXAT 1005"),
             ("set k v EX x NX EX 7", "set k v NX PXAT 8000"),
@@ -197,7 +199,7 @@ mod tests {
             let name = request.split(' ').next().unwrap();
             let words = super::request(name, &args, 1000).unwrap_or_default();
             let words: Vec<_> = words.iter().map(|word| String::from_utf8_lossy(word)).collect();
-            assert_eq!(words.join(" "), becomes, "{request}");
+            assert_eq!(words.join(" "), rewritten, "{request}");
         }
     }
 }

@@ -11,7 +11,7 @@ pub const STORE_REPAIRS: Template = Template("TRYAGAIN storage: {}");
 /// The compatibility setting forbids a feature. Takes the feature, its release and the setting's value.
 pub const FEATURE_RULED_OUT: Template =
     Template("ERR the feature {} needs release {}, and compatible-with is {}: restart without that setting");
-/// The same, for a command variant that would be logged or replicated.
+/// Like [`FEATURE_RULED_OUT`], but for a command variant that would be logged or replicated.
 pub const FORM_RULED_OUT: Template =
     Template("ERR {} needs release {}, and compatible-with is {}: restart without that setting");
 /// At least one node does not support a feature. Takes the feature name.

@@ -45,17 +45,17 @@ pub fn slot(key: &[u8]) -> u16 {
     crc16(tag(key).unwrap_or(key)) % SLOTS
 }
 
-/// Returns the slots of part number `part`, if the slots are divided into `parts` of equal size.
+/// Divides the slots into `parts` equal ranges and returns the one at index `part`.
 ///
 /// # Panics
-/// There is no such part, or there are more parts than slots.
+/// Panics if `part` is out of range or there are more parts than slots.
 pub fn slots_of(part: usize, parts: usize) -> Range<u16> {
     assert!(part < parts && parts <= usize::from(SLOTS), "part {part} of {parts}");
     let first = |part: usize| (part * usize::from(SLOTS) / parts) as u16;
     first(part)..first(part + 1)
 }
 
-/// Returns the number of the part that contains a slot.
+/// Returns the index of the part that contains `slot`.
 #[inline]
 pub fn part_of(slot: u16, parts: usize) -> usize {
     // The last part that begins at or before the slot.
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn hash_tags_decide() {
+    fn hash_tag_determines_the_slot() {
         assert_eq!(slot(b"{user1000}.following"), slot(b"{user1000}.followers"));
         assert_eq!(slot(b"foo{}{bar}"), crc16(b"foo{}{bar}") % SLOTS);
         assert_eq!(slot(b"foo{{bar}}zap"), slot(b"{bar"));

@@ -3,14 +3,14 @@
 //! Flags and categories are bits, joined with `|` in constants. Each table lists its names in the order of `COMMAND`'s
 //! replies.
 
-/// The properties of a command, as bits: `WRITE | DENYOOM | FAST`.
+/// A command's flag bits, such as `WRITE | DENYOOM | FAST`.
 pub type Flags = u32;
 
 /// Changes data.
 pub const WRITE: Flags = 1;
 /// Reads data without changing it.
 pub const READONLY: Flags = 1 << 1;
-/// Refused when the memory limit is reached.
+/// Rejected when the memory limit is reached.
 pub const DENYOOM: Flags = 1 << 2;
 /// Administers the server.
 pub const ADMIN: Flags = 1 << 3;
@@ -36,7 +36,7 @@ pub const ASKING: Flags = 1 << 12;
 pub const FAST: Flags = 1 << 13;
 /// Allowed before authentication.
 pub const NO_AUTH: Flags = 1 << 14;
-/// Refused while a replica loads data beside its old data.
+/// Rejected while a replica loads new data in the background.
 pub const NO_ASYNC_LOADING: Flags = 1 << 15;
 /// May be called without any key.
 pub const NO_MANDATORY_KEYS: Flags = 1 << 16;
@@ -46,14 +46,14 @@ pub const ALLOW_BUSY: Flags = 1 << 17;
 pub const SYSCMD: Flags = 1 << 18;
 /// Needs the exclusive lock. An internal flag that is not reported.
 pub const EXCLUSIVE: Flags = 1 << 20;
-/// May access keys that it does not name. An internal flag that is not reported.
+/// May access undeclared keys. An internal flag that is not reported.
 pub const REACHES: Flags = 1 << 21;
-/// Concerns all keys of a database, or of all databases. An internal flag that is not reported.
+/// Operates on every key in one or all databases. An internal flag that is not reported.
 pub const WHOLE: Flags = 1 << 22;
 /// Sets key expiry by its own rules. Other writes preserve a key's expiry, or clear it if the key is flagged `OW`. This
 /// flag is internal and not reported.
 pub const SETS_EXPIRY: Flags = 1 << 23;
-/// The positions of the keys depend on the arguments. The registry sets this flag itself.
+/// The key positions depend on the arguments. The registry sets this flag automatically.
 pub(super) const MOVABLEKEYS: Flags = 1 << 19;
 
 const FLAG_NAMES: &[(Flags, &str)] = &[
@@ -78,12 +78,12 @@ const FLAG_NAMES: &[(Flags, &str)] = &[
     (MOVABLEKEYS, "movablekeys"),
 ];
 
-/// Lists the names of the flags for `COMMAND INFO`.
+/// Returns the flag names for `COMMAND INFO`.
 pub(super) fn flag_names(flags: Flags) -> impl Iterator<Item = &'static str> {
     FLAG_NAMES.iter().filter(move |(flag, _)| flags & flag != 0).map(|(_, name)| *name)
 }
 
-/// The group of a command in `COMMAND DOCS`. Most groups have an ACL category of their own.
+/// A command's group in `COMMAND DOCS`. Most groups have a matching ACL category.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Group {
     /// The name that clients see.
@@ -109,7 +109,7 @@ pub const SET: Group = group("set", acl::SET);
 pub const SORTED_SET: Group = group("sorted-set", acl::SORTEDSET);
 /// Commands on streams.
 pub const STREAM: Group = group("stream", acl::STREAM);
-/// Commands on the bits of strings.
+/// Commands on bitmaps.
 pub const BITMAP: Group = group("bitmap", acl::BITMAP);
 /// Commands on HyperLogLogs.
 pub const HYPERLOGLOG: Group = group("hyperloglog", acl::HYPERLOGLOG);
@@ -119,23 +119,23 @@ pub const GEO: Group = group("geo", acl::GEO);
 pub const JSON: Group = group("json", acl::JSON);
 /// Commands on Bloom filters.
 pub const BLOOM: Group = group("bf", acl::BLOOM);
-/// Messages to subscribers.
+/// Pub/Sub commands.
 pub const MESSAGES: Group = group("pubsub", acl::PUBSUB);
 /// Transactions.
 pub const TRANSACTIONS: Group = group("transactions", acl::TRANSACTION);
 /// Scripts and functions.
 pub const SCRIPTING: Group = group("scripting", acl::SCRIPTING);
-/// Commands for the connection.
+/// Connection management commands.
 pub const CONNECTION: Group = group("connection", acl::CONNECTION);
-/// Commands for the whole server.
+/// Server management commands.
 pub const SERVER: Group = group("server", 0);
-/// The cluster.
+/// Cluster management commands.
 pub const CLUSTER: Group = group("cluster", 0);
 
 /// ACL categories as bits.
 pub type Categories = u32;
 
-/// The ACL categories. A row lists only those that do not follow from its flags or its group.
+/// The ACL categories. A command definition lists only those not implied by its flags or group.
 #[expect(missing_docs, reason = "each is the category of that name")]
 pub mod acl {
     use super::Categories;
@@ -191,12 +191,12 @@ const CATEGORY_NAMES: [&str; 23] = [
     "bloom",
 ];
 
-/// Lists the names of categories, without their `@`.
+/// Returns the category names, without the leading `@`.
 pub fn category_names(categories: Categories) -> impl Iterator<Item = &'static str> {
     CATEGORY_NAMES.iter().enumerate().filter(move |(bit, _)| categories >> bit & 1 == 1).map(|(_, name)| *name)
 }
 
-/// Returns the categories that follow from the flags.
+/// Returns the categories implied by `flags`.
 pub(super) fn categories_of(flags: Flags) -> Categories {
     let implied = [
         (WRITE, acl::WRITE),
@@ -205,6 +205,6 @@ pub(super) fn categories_of(flags: Flags) -> Categories {
         (PUBSUB, acl::PUBSUB),
         (BLOCKING, acl::BLOCKING),
     ];
-    let pace = if flags & FAST != 0 { acl::FAST } else { acl::SLOW };
-    implied.iter().filter(|(flag, _)| flags & flag != 0).fold(pace, |all, (_, categories)| all | categories)
+    let speed = if flags & FAST != 0 { acl::FAST } else { acl::SLOW };
+    implied.iter().filter(|(flag, _)| flags & flag != 0).fold(speed, |all, (_, categories)| all | categories)
 }

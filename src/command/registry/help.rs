@@ -16,7 +16,7 @@ pub fn help<F>(out: &mut Encoder, rows: &[Command<F>]) {
     help_lines(out, container, lines.iter().map(|(usage, summary)| (usage.as_str(), *summary)));
 }
 
-/// Replies with subcommands that have no rows: the syntax and the summary of each.
+/// Like [`help`], but takes syntax and summary pairs for subcommands that are not in a command table.
 pub fn help_lines<'l>(out: &mut Encoder, container: &str, lines: impl ExactSizeIterator<Item = (&'l str, &'l str)>) {
     out.array(1 + 2 * lines.len());
     out.simple(&format!("{} <subcommand>, which is one of:", container.to_uppercase()));

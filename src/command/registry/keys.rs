@@ -12,12 +12,12 @@ pub type OnKey<'a> = &'a mut dyn FnMut(usize, &'static str);
 /// Returns the key spec access flags for a request.
 pub type KeyUse = fn(&[&[u8]]) -> &'static str;
 
-/// The positions of the keys in a request. Position 0 is the command's name, 1 its first argument or subcommand.
+/// Where a request's keys are. Position 0 is the command name, and 1 is its first argument or subcommand.
 #[derive(Clone, Copy, Debug)]
 pub enum Keys {
-    /// There are no keys.
+    /// The command takes no keys.
     None,
-    /// From `first` to `last`, each `step` apart. A negative `last` counts from the end: -1 is the last argument.
+    /// Every `step`th argument from `first` to `last`. A negative `last` counts from the end: -1 is the last argument.
     Range {
         /// Position of the first key.
         first: usize,
@@ -30,13 +30,13 @@ pub enum Keys {
     Counted(usize),
     /// The first argument, plus the keys that follow a key count at this position.
     FirstAndCounted(usize),
-    /// The function finds them. [`Command::key_specs`](super::Command::key_specs) describes them for clients as far as
-    /// possible.
+    /// A custom function locates the keys. Use [`Command::key_specs`](super::Command::key_specs) to describe them to
+    /// clients.
     Found(fn(&[&[u8]], OnKey<'_>)),
 }
 
 impl Keys {
-    /// Returns the position of the argument with the number of keys, if there is one.
+    /// Returns the position of the key count argument, if there is one.
     pub(in crate::command) const fn count_at(self) -> Option<usize> {
         match self {
             Keys::Counted(at) | Keys::FirstAndCounted(at) => Some(at),
@@ -48,12 +48,12 @@ impl Keys {
     pub const NONE: Keys = Keys::None;
     /// The first argument.
     pub const FIRST: Keys = Keys::Range { first: 1, last: 1, step: 1 };
-    /// The argument of a subcommand.
+    /// The first argument after a subcommand.
     pub const SECOND: Keys = Keys::Range { first: 2, last: 2, step: 1 };
     /// Every argument.
     pub const ALL: Keys = Keys::Range { first: 1, last: -1, step: 1 };
 
-    /// Calls `found` with the position of each key, and the index of its key spec.
+    /// Calls `found` with each key's position and key spec index.
     #[inline]
     pub(super) fn with_specs(self, args: &[&[u8]], specs: usize, found: &mut impl FnMut(usize, usize)) {
         match self {
@@ -104,22 +104,26 @@ impl Keys {
         matches!(self, Keys::Counted(_) | Keys::FirstAndCounted(_) | Keys::Found(_))
     }
 
-    /// Derives the key specs, one for each of `uses`. All except the last one describe a single key.
+    /// Derives one key spec per entry in `uses`. All but the last describe a single key.
     pub(super) fn specs(self, uses: &[&'static str]) -> Vec<KeySpec> {
         let spec = |begin, find, uses| KeySpec { uses, begin: Begin::Index(begin), find };
-        let one = Find::Range { last: 0, step: 1, limit: 0 };
+        let single_key = Find::Range { last: 0, step: 1, limit: 0 };
         let counted = Find::Counted { count: 0, first: 1, step: 1 };
         match self {
             Keys::None | Keys::Found(_) => Vec::new(),
             Keys::Counted(at) => vec![spec(at, counted, uses[0])],
-            Keys::FirstAndCounted(at) => vec![spec(1, one, uses[0]), spec(at, counted, uses[uses.len() - 1])],
+            Keys::FirstAndCounted(at) => vec![spec(1, single_key, uses[0]), spec(at, counted, uses[uses.len() - 1])],
             Keys::Range { first, last, step } => {
                 let mut specs = Vec::new();
-                for (number, what) in uses.iter().enumerate() {
+                for (number, access_flags) in uses.iter().enumerate() {
                     let begin = first + number * step;
                     let is_last = number + 1 == uses.len();
                     let last = if last < 0 { last } else { last - begin as isize };
-                    specs.push(spec(begin, if is_last { Find::Range { last, step, limit: 0 } } else { one }, what));
+                    specs.push(spec(
+                        begin,
+                        if is_last { Find::Range { last, step, limit: 0 } } else { single_key },
+                        access_flags,
+                    ));
                 }
                 specs
             }
@@ -137,34 +141,34 @@ fn counted(args: &[&[u8]], count: usize) -> std::ops::Range<usize> {
     }
 }
 
-/// A key spec of `COMMAND INFO`: the start of the search for keys, and the rule to find them.
+/// A key spec as reported by `COMMAND INFO`, which tells clients how to locate a request's keys.
 #[derive(Clone, Copy, Debug)]
 pub struct KeySpec {
     /// Access flags: `RW`, `RO`, `OW` or `RM`, followed by any of `access`, `update`, `insert` and `delete`.
     pub uses: &'static str,
-    /// The start of the search.
+    /// Where the search starts.
     pub begin: Begin,
-    /// The rule that finds the keys from there on.
+    /// How to find the keys from that point.
     pub find: Find,
 }
 
-/// The start of the search for keys.
+/// Where the search for keys starts.
 #[derive(Clone, Copy, Debug)]
 pub enum Begin {
-    /// At a position.
+    /// At a fixed position.
     Index(usize),
-    /// After a keyword, which is searched from a position on. A negative position counts from the end, and searches
-    /// backwards.
+    /// After a keyword, which is searched for starting at the given position. A negative position counts from the end
+    /// and searches backward.
     Keyword(&'static str, isize),
-    /// Not described.
+    /// The start cannot be expressed in a key spec.
     Unknown,
 }
 
-/// The rule that finds the keys, relative to the start of the search.
+/// How to find the keys, relative to where the search starts.
 #[derive(Clone, Copy, Debug)]
 pub enum Find {
-    /// Up to `last`, each `step` apart. If `last` is -1 and `limit` is 2 or more, only the first 1 / `limit` of the
-    /// remaining arguments.
+    /// Every `step`th argument up to `last`. If `last` is -1 and `limit` is 2 or more, the range covers only the first
+    /// 1 / `limit` of the remaining arguments.
     Range {
         /// The last key, relative to the first one. A negative number counts from the end.
         last: isize,
@@ -173,15 +177,15 @@ pub enum Find {
         /// The divisor for the remaining arguments, or 0.
         limit: usize,
     },
-    /// An argument has the number of keys.
+    /// An argument specifies the number of keys.
     Counted {
-        /// The argument with their number.
+        /// Position of the key count.
         count: usize,
-        /// The first key.
+        /// Position of the first key.
         first: usize,
         /// Distance between keys.
         step: usize,
     },
-    /// Not described.
+    /// The positions cannot be expressed in a key spec.
     Unknown,
 }

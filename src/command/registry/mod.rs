@@ -38,23 +38,24 @@ pub use row::{Command, Spec};
 use std::ops::Deref;
 
 const NAME_BYTES_MAX: usize = 32;
-const NOTHING: u16 = u16::MAX;
+const EMPTY_SLOT: u16 = u16::MAX;
 
 /// All commands, indexed by name. `F` is the handler type.
 #[derive(Debug)]
 pub struct Registry<F> {
     commands: Vec<Registered<F>>,
-    /// A hash table of command numbers, or [`NOTHING`]. It is at most half full, and uses linear probing.
+    /// A linear-probing hash table of indexes into `commands`, with [`EMPTY_SLOT`] in unused slots. It is at most half
+    /// full.
     index: Vec<u16>,
 }
 
-/// A command that can be called. It dereferences to its [`Spec`], which has everything except the function.
+/// A registered command. Dereferences to its [`Spec`].
 #[derive(Debug)]
 pub struct Registered<F> {
-    /// Its function.
+    /// The command handler.
     pub run: F,
     spec: Spec,
-    /// Its subcommands.
+    /// The subcommands, if any.
     pub subcommands: Vec<Registered<F>>,
 }
 
@@ -68,16 +69,16 @@ impl<F> Deref for Registered<F> {
 }
 
 impl<F: Copy> Registry<F> {
-    /// Joins families of commands.
+    /// Builds a registry from command families.
     ///
     /// # Panics
-    /// Two commands have the same name, or a row is malformed; the message names it.
+    /// Panics, naming the command, if it is registered twice or its row is malformed.
     pub fn new(families: &[&'static [Command<F>]]) -> Registry<F> {
         Registry { commands: Vec::new(), index: Vec::new() }.and(families, |run| run)
     }
 
-    /// Adds families whose functions have another type; `wrap` converts them. A row named `container|subcommand` joins
-    /// an existing container.
+    /// Adds families with a different handler type, converting each handler with `wrap`. A row named
+    /// `container|subcommand` is added to an existing container.
     ///
     /// # Panics
     /// Same as [`new`](Self::new).
@@ -98,15 +99,15 @@ impl<F: Copy> Registry<F> {
 
         let mut id = 0;
         for command in &mut self.commands {
-            command.number(&mut id);
+            command.assign_ids(&mut id);
         }
 
-        self.index = vec![NOTHING; (self.commands.len() * 2).next_power_of_two()];
+        self.index = vec![EMPTY_SLOT; (self.commands.len() * 2).next_power_of_two()];
         for (number, command) in self.commands.iter().enumerate() {
             let name = command.name.as_bytes();
             assert!(!name.is_empty() && name.len() <= NAME_BYTES_MAX, "{}: invalid command name", command.name);
             let mut slot = hash(name) & (self.index.len() - 1);
-            while self.index[slot] != NOTHING {
+            while self.index[slot] != EMPTY_SLOT {
                 assert!(
                     self.commands[self.index[slot] as usize].name != command.name,
                     "{} is registered twice",
@@ -128,7 +129,7 @@ impl<F> Registry<F> {
             return None;
         }
         let mut slot = hash(name) & (self.index.len() - 1);
-        while self.index[slot] != NOTHING {
+        while self.index[slot] != EMPTY_SLOT {
             let command = &self.commands[self.index[slot] as usize];
             if command.name.as_bytes().eq_ignore_ascii_case(name) {
                 return Some(command);
@@ -158,8 +159,8 @@ impl<F: Copy> Registered<F> {
         assert!(!spec.name.bytes().any(|byte| byte.is_ascii_uppercase()), "{}: names are lower case", spec.name);
         let mut subcommands = Vec::new();
         for sub in row.subcommands {
-            let own = sub.spec.name.strip_prefix(spec.name).and_then(|rest| rest.strip_prefix('|'));
-            assert!(own.is_some(), "{} is not a subcommand of {}", sub.spec.name, spec.name);
+            let short_name = sub.spec.name.strip_prefix(spec.name).and_then(|rest| rest.strip_prefix('|'));
+            assert!(short_name.is_some(), "{} is not a subcommand of {}", sub.spec.name, spec.name);
             subcommands.push(Registered::new(sub, wrap));
         }
         Registered { run: wrap(row.run), spec, subcommands }
@@ -167,12 +168,12 @@ impl<F: Copy> Registered<F> {
 }
 
 impl<F> Registered<F> {
-    /// Gives the command and its subcommands the numbers from `next` on.
-    fn number(&mut self, next: &mut u16) {
+    /// Assigns consecutive ids to the command and its subcommands, starting at `next`.
+    fn assign_ids(&mut self, next: &mut u16) {
         self.spec.id = *next;
         *next += 1;
         for sub in &mut self.subcommands {
-            sub.number(next);
+            sub.assign_ids(next);
         }
     }
 
@@ -182,28 +183,30 @@ impl<F> Registered<F> {
         self.subcommands.iter().find(|sub| sub.name.as_bytes()[skip..].eq_ignore_ascii_case(name))
     }
 
-    /// Finds the command that a request calls: this one, or the subcommand in its first argument.
+    /// Resolves a request to this command or to the subcommand given as its first argument.
     ///
     /// # Errors
     /// Returns the error reply if the subcommand is unknown or the argument count is wrong.
     #[inline]
     pub fn called(&self, args: &[&[u8]]) -> Result<&Registered<F>, Vec<u8>> {
         let called = match args.get(1) {
-            Some(name) if !self.subcommands.is_empty() => self.subcommand(name).ok_or_else(|| self.unknown(name))?,
+            Some(name) if !self.subcommands.is_empty() => {
+                self.subcommand(name).ok_or_else(|| self.unknown_subcommand_error(name))?
+            }
             _ => self,
         };
         if called.accepts(args.len()) { Ok(called) } else { Err(called.arity_error().into_bytes()) }
     }
 
-    /// Returns the error for an unknown subcommand `name`, shortened to fit a line.
-    fn unknown(&self, name: &[u8]) -> Vec<u8> {
-        let shown = name[..name.len().min(128)].split(|&byte| byte == 0).next().unwrap_or_default();
+    /// Builds the error reply for an unknown subcommand, truncating `name` if it is long.
+    fn unknown_subcommand_error(&self, name: &[u8]) -> Vec<u8> {
+        let truncated = name[..name.len().min(128)].split(|&byte| byte == 0).next().unwrap_or_default();
         let help = format!("'. Try {} HELP.", self.name.to_uppercase());
-        [b"ERR unknown subcommand '", shown, help.as_bytes()].concat()
+        [b"ERR unknown subcommand '", truncated, help.as_bytes()].concat()
     }
 }
 
-/// Hashes a name without regard to case.
+/// Hashes a name case-insensitively.
 fn hash(name: &[u8]) -> usize {
     let state =
         name.iter().fold(name.len() as u32, |state, byte| (state ^ u32::from(byte | 0x20)).wrapping_mul(0x0100_0193));

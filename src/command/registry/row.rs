@@ -7,7 +7,7 @@ use super::flags::{Categories, Flags, GENERIC, Group, MOVABLEKEYS, READONLY, WRI
 use super::keys::{KeySpec, KeyUse, Keys};
 use super::syntax::{self, Argument};
 
-/// A command and its function, whose type depends on the caller.
+/// A command definition with a handler of type `F`.
 #[derive(Clone, Copy, Debug)]
 pub struct Command<F: 'static> {
     pub(super) run: F,
@@ -15,32 +15,32 @@ pub struct Command<F: 'static> {
     pub(super) subcommands: &'static [Command<F>],
 }
 
-/// The specification of a command: everything except its function.
+/// A command's metadata: everything except its handler.
 #[derive(Clone, Copy, Debug)]
 pub struct Spec {
-    /// Lower-case name; for a subcommand with its container: `client|list`.
+    /// The lowercase name. A subcommand's name includes its container, as in `client|list`.
     pub name: &'static str,
-    /// Its number among the commands and subcommands of its registry.
+    /// A sequential id, unique among the registry's commands and subcommands.
     pub id: u16,
-    /// Its properties.
+    /// The command flags.
     pub flags: Flags,
     /// The exact number of arguments, including the name. A negative number is a minimum.
     pub arity: i32,
-    /// The positions of its keys.
+    /// Which arguments are keys.
     pub keys: Keys,
-    /// Its arguments, in the notation of [`syntax`].
+    /// The argument syntax, in [`syntax`] notation.
     pub syntax: &'static str,
-    /// Its group in the documentation.
+    /// The documentation group.
     pub group: Group,
-    /// The first version of Redis with this command.
+    /// The Redis version that introduced the command.
     pub since: &'static str,
-    /// Its time complexity.
+    /// The time complexity.
     pub complexity: &'static str,
-    /// A summary in one line.
+    /// A one-line summary.
     pub summary: &'static str,
     /// Hints for clients and proxies.
     pub tips: &'static [&'static str],
-    /// The version that deprecated it and what replaces it, or empty.
+    /// The version that deprecated the command, and its replacement. Both are empty if it is not deprecated.
     pub deprecated: (&'static str, &'static str),
     categories: Option<Categories>,
     key_uses: &'static [&'static str],
@@ -49,8 +49,7 @@ pub struct Spec {
 }
 
 impl<F: Copy> Command<F> {
-    /// Creates a command from its lower-case name, its function, its arguments in the notation of [`syntax`], the
-    /// positions of its keys, and its flags.
+    /// Defines a command from its lowercase name, handler, argument [`syntax`], key positions and flags.
     pub const fn new(name: &'static str, run: F, syntax: &'static str, keys: Keys, flags: Flags) -> Command<F> {
         let spec = Spec {
             name,
@@ -76,14 +75,14 @@ impl<F: Copy> Command<F> {
     /// Creates a command that only contains subcommands, named `container|subcommand`.
     ///
     /// # Panics
-    /// `subcommands` is empty. In a constant, this does not compile.
+    /// Panics if `subcommands` is empty, which is a compile error in a constant.
     pub const fn container(name: &'static str, subcommands: &'static [Command<F>]) -> Command<F> {
-        // This function is never called: every request names a subcommand, or fails.
+        // This handler is only a placeholder, because a request without a subcommand is rejected.
         let run = subcommands[0].run;
         Command::new(name, run, "", Keys::None, 0).arity(-2).categories(0).subcommands(subcommands)
     }
 
-    /// Adds documentation for `COMMAND DOCS`: group, first version of Redis, complexity and summary.
+    /// Adds the `COMMAND DOCS` fields: group, first Redis version, complexity and summary.
     #[must_use]
     pub const fn docs(
         mut self,
@@ -107,21 +106,21 @@ impl<F: Copy> Command<F> {
         self
     }
 
-    /// Sets a function that returns how a request uses its keys, if that depends on options.
+    /// Sets a function that computes the key access flags, for commands whose options affect them.
     #[must_use]
     pub const fn key_flags_by(mut self, key_use: KeyUse) -> Command<F> {
         self.spec.key_use = Some(key_use);
         self
     }
 
-    /// Describes the positions of [`Keys::Found`] for clients, as far as possible.
+    /// Sets the key specs reported to clients for a command that uses [`Keys::Found`].
     #[must_use]
     pub const fn key_specs(mut self, specs: &'static [KeySpec]) -> Command<F> {
         self.spec.key_specs = specs;
         self
     }
 
-    /// Replaces the ACL category of the group. The categories that follow from flags stay.
+    /// Overrides the group's ACL category. Categories implied by the flags are unaffected.
     #[must_use]
     pub const fn categories(mut self, categories: Categories) -> Command<F> {
         self.spec.categories = Some(categories);
@@ -149,7 +148,7 @@ impl<F: Copy> Command<F> {
         self
     }
 
-    /// Adds subcommands. The command's own function then handles requests without one.
+    /// Adds subcommands. The command's own handler then only runs for requests without a subcommand.
     #[must_use]
     pub const fn subcommands(mut self, subcommands: &'static [Command<F>]) -> Command<F> {
         self.subcommands = subcommands;
@@ -158,7 +157,7 @@ impl<F: Copy> Command<F> {
 }
 
 impl Spec {
-    /// Returns true if every flag of `wanted` is set.
+    /// Returns true if every flag in `wanted` is set.
     #[inline]
     pub const fn has(&self, wanted: Flags) -> bool {
         self.flags & wanted == wanted
@@ -170,12 +169,12 @@ impl Spec {
         if self.arity < 0 { args >= self.arity.unsigned_abs() as usize } else { args == self.arity as usize }
     }
 
-    /// Returns the error for a request that [`accepts`](Self::accepts) refuses.
+    /// Returns the error for a request that [`accepts`](Self::accepts) rejects.
     pub fn arity_error(&self) -> String {
         format!("ERR wrong number of arguments for '{}' command", self.name)
     }
 
-    /// Calls `found` with the position of each key. All of them lie within the request.
+    /// Calls `found` with each key's position, which is always a valid index into `args`.
     #[inline]
     pub fn key_positions(&self, args: &[&[u8]], found: &mut impl FnMut(usize)) {
         match self.keys {
@@ -189,9 +188,9 @@ impl Spec {
         if let Keys::Found(find) = self.keys {
             return find(args, found);
         }
-        let decided = self.key_use.map(|decide| decide(args));
+        let request_flags = self.key_use.map(|flags_for| flags_for(args));
         let uses = self.uses();
-        self.keys.with_specs(args, uses.len(), &mut |at, index| found(at, decided.unwrap_or(uses[index])));
+        self.keys.with_specs(args, uses.len(), &mut |at, index| found(at, request_flags.unwrap_or(uses[index])));
     }
 
     fn uses(&self) -> &'static [&'static str] {
@@ -213,20 +212,20 @@ impl Spec {
         self.keys.legacy(self.key_specs)
     }
 
-    /// Lists the names of the flags.
+    /// Returns the flag names.
     pub fn flag_names(&self) -> impl Iterator<Item = &'static str> + use<> {
         flag_names(self.flags)
     }
 
-    /// Returns its ACL categories.
+    /// Returns the command's ACL categories.
     pub fn categories(&self) -> Categories {
-        let own = self.categories.unwrap_or(self.group.category);
+        let declared = self.categories.unwrap_or(self.group.category);
         let implied = categories_of(self.flags);
         // The commands that a script calls have their own categories, so drop the implied `read`.
-        own | if own & acl::SCRIPTING == 0 { implied } else { implied & !acl::READ }
+        declared | if declared & acl::SCRIPTING == 0 { implied } else { implied & !acl::READ }
     }
 
-    /// Returns its arguments for `COMMAND DOCS`.
+    /// Returns the parsed arguments for `COMMAND DOCS`.
     pub fn arguments(&self) -> Vec<Argument> {
         syntax::parse(self.syntax).expect("the registry has parsed it before")
     }
@@ -234,10 +233,10 @@ impl Spec {
     /// Computes the arity from the syntax, unless the row sets it.
     ///
     /// # Panics
-    /// The syntax is malformed.
+    /// Panics if the syntax is malformed.
     pub(super) fn counted(mut self) -> Spec {
         let names = 1 + i32::from(self.name.contains('|'));
-        let counted = syntax::arity(self.syntax, names).unwrap_or_else(|why| panic!("{}: {why}", self.name));
+        let counted = syntax::arity(self.syntax, names).unwrap_or_else(|error| panic!("{}: {error}", self.name));
         if self.arity == 0 {
             self.arity = counted;
         }

@@ -18,26 +18,26 @@
 
 use std::fmt;
 
-/// The type of an argument.
+/// An argument type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Any bytes.
+    /// An arbitrary byte string.
     String,
-    /// A whole number.
+    /// An integer.
     Integer,
-    /// A number.
+    /// A floating-point number.
     Double,
     /// A key.
     Key,
     /// A glob pattern.
     Pattern,
-    /// A point in time, as seconds or milliseconds since 1970.
+    /// A Unix timestamp in seconds or milliseconds.
     UnixTime,
     /// A keyword.
     PureToken,
-    /// One of its arguments.
+    /// A choice between the nested arguments.
     OneOf,
-    /// All of its arguments.
+    /// A sequence of nested arguments.
     Block,
 }
 
@@ -61,8 +61,8 @@ impl Kind {
         }
     }
 
-    /// Returns the usual type of an argument with this name.
-    fn of(name: &str) -> Kind {
+    /// Infers an argument's type from its name.
+    fn infer(name: &str) -> Kind {
         match name {
             "key" | "key1" | "key2" | "newkey" | "source" | "destination" | "src" | "dst" | "sourcekey" | "destkey" => {
                 Kind::Key
@@ -81,19 +81,19 @@ impl Kind {
 /// One argument, or a group of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Argument {
-    /// Its name; for a group, the names in it.
+    /// The argument name. A group's name is its members' names joined with underscores.
     pub name: String,
-    /// Its type.
+    /// The argument type.
     pub kind: Kind,
-    /// The token that introduces it, or empty.
+    /// The keyword that precedes the argument, or an empty string.
     pub token: &'static str,
-    /// It may be omitted.
+    /// Whether the argument may be omitted.
     pub optional: bool,
-    /// It may be repeated.
+    /// Whether the argument may be repeated.
     pub multiple: bool,
-    /// Its token is repeated with it.
+    /// Whether the token precedes every repetition.
     pub multiple_token: bool,
-    /// The arguments of a group.
+    /// A group's nested arguments.
     pub arguments: Vec<Argument>,
 }
 
@@ -123,7 +123,7 @@ impl Argument {
         }
 
         let (name, kind) = match word.split_once(':') {
-            None => (word, Kind::of(word)),
+            None => (word, Kind::infer(word)),
             Some((name, kind)) => match Kind::SIMPLE.iter().find(|(_, simple)| *simple == kind) {
                 Some((kind, _)) => (name, *kind),
                 None => return Err(Malformed("an unknown type")),
@@ -132,14 +132,15 @@ impl Argument {
         Ok(Argument::new(name.to_owned(), kind, Vec::new()))
     }
 
-    /// Converts a sequence into one argument. A token at its start introduces the rest, unless all are tokens.
+    /// Collapses a sequence into one argument. A leading token becomes its keyword, unless the sequence contains only
+    /// tokens.
     fn sequence(mut list: Vec<Argument>) -> Result<Argument, Malformed> {
         if list.len() == 1 {
             return Ok(list.remove(0));
         }
-        let is_introduced = list.first().is_some_and(|head| head.kind == Kind::PureToken && !head.optional)
+        let has_leading_token = list.first().is_some_and(|head| head.kind == Kind::PureToken && !head.optional)
             && list.iter().any(|argument| argument.kind != Kind::PureToken);
-        if !is_introduced {
+        if !has_leading_token {
             return if list.is_empty() {
                 Err(Malformed("an empty group"))
             } else {
@@ -148,24 +149,24 @@ impl Argument {
         }
 
         let token = list.remove(0).token;
-        let alone = list.len() == 1 && list[0].token.is_empty() && !list[0].optional;
-        let rest = if alone { list.remove(0) } else { Argument::group(Kind::Block, list) };
+        let is_single = list.len() == 1 && list[0].token.is_empty() && !list[0].optional;
+        let rest = if is_single { list.remove(0) } else { Argument::group(Kind::Block, list) };
         Ok(Argument { token, ..rest })
     }
 
     /// Returns the minimum number of request arguments, and whether more are allowed.
-    fn takes(&self) -> (usize, bool) {
-        let inner = self.arguments.iter().map(Argument::takes);
-        let (least, more) = match self.kind {
+    fn arg_count(&self) -> (usize, bool) {
+        let inner = self.arguments.iter().map(Argument::arg_count);
+        let (min_args, allows_more) = match self.kind {
             Kind::Block => inner.fold((0, false), |sum, each| (sum.0 + each.0, sum.1 | each.1)),
             Kind::OneOf => {
-                let least = inner.clone().map(|each| each.0).min().unwrap_or(0);
-                (least, inner.clone().any(|each| each.1 || each.0 != least))
+                let min_args = inner.clone().map(|each| each.0).min().unwrap_or(0);
+                (min_args, inner.clone().any(|each| each.1 || each.0 != min_args))
             }
             _ => (1, false),
         };
         let token = usize::from(!self.token.is_empty() && self.kind != Kind::PureToken);
-        if self.optional { (0, true) } else { (least + token, more || self.multiple) }
+        if self.optional { (0, true) } else { (min_args + token, allows_more || self.multiple) }
     }
 }
 
@@ -179,14 +180,14 @@ impl fmt::Display for Malformed {
     }
 }
 
-/// Parses the arguments of a command.
+/// Parses a command's argument syntax.
 ///
 /// # Errors
-/// Brackets do not match, a group is empty, or a type is unknown.
+/// Fails on mismatched brackets, an empty group or an unknown type.
 pub fn parse(syntax: &'static str) -> Result<Vec<Argument>, Malformed> {
     let mut rest = syntax;
-    let (mut alternatives, closed) = sequences(&mut rest)?;
-    match (alternatives.len(), closed) {
+    let (mut alternatives, closing_bracket) = sequences(&mut rest)?;
+    match (alternatives.len(), closing_bracket) {
         (1, None) => Ok(alternatives.remove(0)),
         (_, None) => Err(Malformed("alternatives outside brackets")),
         _ => Err(Malformed("unexpected closing bracket")),
@@ -196,12 +197,12 @@ pub fn parse(syntax: &'static str) -> Result<Vec<Argument>, Malformed> {
 /// Computes the arity for `COMMAND`: the exact number of arguments, or the negated minimum. `names` is 1, or 2 for a
 /// subcommand.
 pub(super) fn arity(syntax: &'static str, names: i32) -> Result<i32, Malformed> {
-    let (least, more) = Argument::group(Kind::Block, parse(syntax)?).takes();
-    let least = i32::try_from(least).map_err(|_| Malformed("too many arguments"))? + names;
-    Ok(if more { -least } else { least })
+    let (min_args, allows_more) = Argument::group(Kind::Block, parse(syntax)?).arg_count();
+    let min_args = i32::try_from(min_args).map_err(|_| Malformed("too many arguments"))? + names;
+    Ok(if allows_more { -min_args } else { min_args })
 }
 
-/// Parses alternative sequences up to a closing bracket, which it returns, or to the end.
+/// Parses `|`-separated sequences until a closing bracket or the end of input. Also returns the bracket, if any.
 fn sequences(rest: &mut &'static str) -> Result<(Vec<Vec<Argument>>, Option<char>), Malformed> {
     let mut alternatives = vec![Vec::new()];
     loop {
@@ -234,8 +235,8 @@ fn word(rest: &mut &'static str) -> Result<Argument, Malformed> {
 fn group(rest: &mut &'static str) -> Result<Argument, Malformed> {
     let optional = rest.starts_with('[');
     *rest = &rest[1..];
-    let (mut alternatives, closed) = sequences(rest)?;
-    if closed != Some(if optional { ']' } else { ')' }) {
+    let (mut alternatives, closing_bracket) = sequences(rest)?;
+    if closing_bracket != Some(if optional { ']' } else { ')' }) {
         return Err(Malformed("mismatched brackets"));
     }
 

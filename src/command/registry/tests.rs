@@ -9,7 +9,7 @@ type Run = fn() -> u32;
 type Command = super::Command<Run>;
 
 /// Finds the keys of a command whose destination key follows a keyword.
-fn behind_store(args: &[&[u8]], found: OnKey<'_>) {
+fn sort_keys(args: &[&[u8]], found: OnKey<'_>) {
     if args.len() > 1 {
         found(1, "RO access");
     }
@@ -19,7 +19,7 @@ fn behind_store(args: &[&[u8]], found: OnKey<'_>) {
     }
 }
 
-const STORED: &[KeySpec] = &[
+const SORT_KEY_SPECS: &[KeySpec] = &[
     KeySpec { uses: "RO access", begin: Begin::Index(1), find: Find::Range { last: 0, step: 1, limit: 0 } },
     KeySpec { uses: "OW update", begin: Begin::Unknown, find: Find::Unknown },
 ];
@@ -36,7 +36,7 @@ const FAMILY: &[Command] = &[
     Command::new("zunion", || 6, "numkeys (key)+ [WEIGHTS (weight)+]", Keys::Counted(1), READONLY),
     Command::new("zunionstore", || 7, "destination numkeys (key)+", Keys::FirstAndCounted(2), WRITE)
         .key_flags(&["OW update", "RO access"]),
-    Command::new("sort", || 8, "key [STORE destination]", Keys::Found(behind_store), WRITE).key_specs(STORED),
+    Command::new("sort", || 8, "key [STORE destination]", Keys::Found(sort_keys), WRITE).key_specs(SORT_KEY_SPECS),
     Command::container(
         "object",
         &[
@@ -67,7 +67,7 @@ fn a_command_is_found_in_any_case() {
 }
 
 #[test]
-fn functions_of_two_types_share_an_index() {
+fn handlers_of_different_types_share_a_registry() {
     const OTHER: &[super::Command<&str>] = &[super::Command::new("ping", "pong", "[message]", Keys::NONE, FAST)];
     let both = Registry::new(&[FAMILY]).and(&[OTHER], |_| || 99);
     let run = |name: &[u8]| (both.get(name).expect("known").run)();
@@ -92,7 +92,7 @@ fn arity_follows_from_the_syntax() {
 }
 
 #[test]
-fn a_request_calls_a_command_or_a_subcommand() {
+fn resolves_commands_and_subcommands() {
     let registry = registry();
     let called = |request: &str| {
         let args = split(request);
@@ -124,14 +124,14 @@ fn keys_are_found_by_position() {
     assert_eq!(keys("zunionstore d 1 a"), [1, 3]);
     assert_eq!(keys("sort k store d"), [1, 3]);
     assert_eq!(keys("object encoding k"), [2]);
-    for without in
+    for keyless in
         ["quit", "zunion 3 a b", "zunion -1 a", "zunion x a", "zunion 18446744073709551615 a", "zunionstore d 9 a"]
     {
-        assert!(keys(without).is_empty(), "{without}");
+        assert!(keys(keyless).is_empty(), "{keyless}");
     }
 }
 
-/// Positions lie within the request for any input, even if dispatch would refuse it.
+/// Key positions must be in bounds for any input, even one that dispatch would reject.
 #[test]
 fn positions_stay_within_any_request() {
     let registry = registry();
@@ -146,9 +146,9 @@ fn positions_stay_within_any_request() {
                         word
                     })
                     .collect();
-                let within = |at: usize| assert!(at < request.len(), "{} {request:?}: {at}", command.name);
-                command.key_positions(&request, &mut |at| within(at));
-                command.key_uses(&request, &mut |at, _| within(at));
+                let assert_in_bounds = |at: usize| assert!(at < request.len(), "{} {request:?}: {at}", command.name);
+                command.key_positions(&request, &mut |at| assert_in_bounds(at));
+                command.key_uses(&request, &mut |at, _| assert_in_bounds(at));
             }
         }
     }
@@ -166,12 +166,15 @@ fn key_specs_follow_from_positions_and_uses() {
     assert_eq!([range(b"bitop"), range(b"blpop"), range(b"zunion")], [(2, -1, 1), (1, -2, 1), (0, 0, 0)]);
     assert_eq!([range(b"zunionstore"), range(b"sort"), range(b"quit")], [(1, 1, 1), (1, 1, 1), (0, 0, 0)]);
     let mut uses = Vec::new();
-    registry.get(b"bitop").expect("known").key_uses(&split("bitop or d a b"), &mut |at, what| uses.push((at, what)));
+    registry
+        .get(b"bitop")
+        .expect("known")
+        .key_uses(&split("bitop or d a b"), &mut |at, access| uses.push((at, access)));
     assert_eq!(uses, [(2, "OW update"), (3, "RO access"), (4, "RO access")]);
 }
 
 #[test]
-fn flags_and_group_give_the_categories() {
+fn categories_derive_from_flags_and_group() {
     let registry = registry();
     let names = |name: &[u8]| category_names(registry.find(name).expect("known").categories()).collect::<Vec<_>>();
     assert_eq!(names(b"hset"), ["write", "hash", "fast"]);
@@ -182,13 +185,13 @@ fn flags_and_group_give_the_categories() {
     assert_eq!(flags(b"zunion"), ["readonly", "movablekeys"]);
 }
 
-/// Writes arguments in the notation of the syntax, with the types that it leaves to the names.
-fn shown(arguments: &[super::syntax::Argument]) -> String {
+/// Renders parsed arguments with their inferred types spelled out.
+fn render(arguments: &[super::syntax::Argument]) -> String {
     let one = |argument: &super::syntax::Argument| {
         let inner = match argument.kind {
             Kind::PureToken => argument.token.to_owned(),
-            Kind::OneOf => format!("oneof({})", shown(&argument.arguments)),
-            Kind::Block => format!("block({})", shown(&argument.arguments)),
+            Kind::OneOf => format!("oneof({})", render(&argument.arguments)),
+            Kind::Block => format!("block({})", render(&argument.arguments)),
             kind => format!("{}:{}", argument.name, kind.name()),
         };
         let token = if argument.kind == Kind::PureToken { "" } else { argument.token };
@@ -218,12 +221,12 @@ fn syntax_describes_names_types_tokens_and_groups() {
             "block(protover:integer, AUTH block(username:string, password:string)?)?",
         ),
     ] {
-        assert_eq!(parse(syntax).map(|arguments| shown(&arguments)).as_deref(), Ok(expected), "{syntax}");
+        assert_eq!(parse(syntax).map(|arguments| render(&arguments)).as_deref(), Ok(expected), "{syntax}");
     }
 }
 
 #[test]
-fn a_malformed_syntax_is_refused() {
+fn rejects_malformed_syntax() {
     for syntax in ["(key", "key)", "[key)", "()", "a | b", "key:nonsense", "a||b", "(a | )"] {
         assert!(parse(syntax).is_err(), "{syntax}");
     }

@@ -25,7 +25,7 @@ use crate::lsm::{Value, WriteBatch};
 use crate::planted;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Longer records stay in their blocks, which readers share without a copy.
+/// Longer records are not cached here, because readers can share their blocks without copying.
 const RECORD_BYTES_MAX: usize = 2560;
 const ADMITTED_ONE_IN: usize = 4;
 /// Maximum buckets swept per admission.
@@ -33,15 +33,15 @@ const SWEEPS_MAX: usize = 8;
 /// Maximum eviction rounds run immediately when the limit is lowered. Later admissions do the rest.
 const ADJUSTMENT_ROUNDS_MAX: usize = 16 << 10;
 /// Touch values, used as the CLOCK reference bit.
-const UNUSED: u32 = 0;
-const USED: u32 = 1;
+const UNREFERENCED: u32 = 0;
+const REFERENCED: u32 = 1;
 
 /// A write-through cache of recently read records, with CLOCK eviction.
 pub(super) struct RecordCache<E: Env> {
     env: E,
     pub(super) garbage: GarbageQueue<E>,
     shards: Vec<RwLock<E, RecordTable>>,
-    held: AtomicUsize,
+    used_bytes: AtomicUsize,
     bytes_max: AtomicUsize,
     misses: AtomicUsize,
     /// The clock hand's shard and its position within that shard.
@@ -53,21 +53,21 @@ impl<E: Env> RecordCache<E> {
     pub(super) fn new(env: E) -> RecordCache<E> {
         let seed = env.rand_u64();
         let shards = (0..SHARDS).map(|_| RwLock::<E, _>::new(RecordTable::new(seed))).collect();
-        let [held, bytes_max, misses] = [0; 3].map(AtomicUsize::new);
+        let [used_bytes, bytes_max, misses] = [0; 3].map(AtomicUsize::new);
         RecordCache {
             env,
             garbage: GarbageQueue::new(),
             shards,
-            held,
+            used_bytes,
             bytes_max,
             misses,
             hand: Mutex::<E, _>::default(),
         }
     }
 
-    /// Returns the memory of the records in bytes, including overhead.
+    /// Returns the memory used by the cached records in bytes, including overhead.
     pub(super) fn held_bytes(&self) -> usize {
-        self.held.load(Ordering::Relaxed)
+        self.used_bytes.load(Ordering::Relaxed)
     }
 
     pub(super) fn bytes_max(&self) -> usize {
@@ -88,7 +88,7 @@ impl<E: Env> RecordCache<E> {
         }
         if self.bytes_max.swap(bytes_max, Ordering::Relaxed) > bytes_max {
             for _ in 0..ADJUSTMENT_ROUNDS_MAX {
-                if self.make_room() {
+                if self.evict_to_fit() {
                     break;
                 }
             }
@@ -100,12 +100,12 @@ impl<E: Env> RecordCache<E> {
     pub(super) fn get_or(&self, key: &[u8], read: impl FnOnce() -> Result<Option<Value>>) -> Result<Option<Value>> {
         let shard = Partition::of(key).shard();
         if let Some(entry) = self.shards[shard].read().get(key) {
-            entry.update_touch(&|_| USED);
+            entry.update_touch(&|_| REFERENCED);
             return Ok(Some(entry.owned_value()));
         }
         let found = read()?;
         if let Some(record) = found.as_ref().filter(|record| record.len() <= RECORD_BYTES_MAX && self.admits_miss()) {
-            self.change(shard, |records| records.insert(key, record, UNUSED));
+            self.change(shard, |records| records.insert(key, record, UNREFERENCED));
         }
         Ok(found)
     }
@@ -118,12 +118,12 @@ impl<E: Env> RecordCache<E> {
         self.shards[Partition::of(key).shard()].read().get(key).is_some()
     }
 
-    /// As [`Store::warm`](super::Store::warm).
+    /// See [`Store::warm`](super::Store::warm).
     pub(super) fn warm(&self, keys: &[&[u8]]) {
         warm::<E, _>(&self.shards, keys, |records| records);
     }
 
-    /// Applies the changes of records in `writes`.
+    /// Updates or invalidates the cached records that `writes` modifies.
     pub(super) fn apply(&self, writes: &WriteBatch) {
         for operation in writes.iter() {
             let partition = Partition::of(operation.key);
@@ -134,7 +134,7 @@ impl<E: Env> RecordCache<E> {
                 _ if !partition.has_records() => {}
                 ValueKind::Put if record.len() <= RECORD_BYTES_MAX => self.change(partition.shard(), |records| {
                     if records.get(key).is_some() {
-                        records.insert(key, record, UNUSED);
+                        records.insert(key, record, UNREFERENCED);
                     }
                 }),
                 _ => {
@@ -145,7 +145,7 @@ impl<E: Env> RecordCache<E> {
         }
 
         // Cached records may have grown.
-        self.make_room();
+        self.evict_to_fit();
     }
 
     /// Drops all records.
@@ -153,7 +153,7 @@ impl<E: Env> RecordCache<E> {
         self.remove_range(&[], None);
     }
 
-    /// Lists the keys whose cached records differ from those that `read` finds. No thread may write meanwhile.
+    /// Returns the keys whose cached record differs from what `read` returns. Must not run concurrently with writes.
     pub(super) fn stale_keys(&self, read: impl Fn(&[u8]) -> Result<Option<Value>>) -> Result<Vec<Vec<u8>>> {
         let mut stale = Vec::new();
         for shard in &self.shards {
@@ -182,20 +182,20 @@ impl<E: Env> RecordCache<E> {
     }
 
     fn admits_miss(&self) -> bool {
-        let is_turn = self.misses.fetch_add(1, Ordering::Relaxed).is_multiple_of(ADMITTED_ONE_IN);
-        is_turn && self.bytes_max() > 0 && self.make_room()
+        let is_sampled = self.misses.fetch_add(1, Ordering::Relaxed).is_multiple_of(ADMITTED_ONE_IN);
+        is_sampled && self.bytes_max() > 0 && self.evict_to_fit()
     }
 
     /// Advances the clock hand while the cache exceeds its limit. Returns whether it now fits.
     #[inline]
-    fn make_room(&self) -> bool {
+    fn evict_to_fit(&self) -> bool {
         let fits = || self.held_bytes() <= self.bytes_max();
         if !fits()
             && let Some((shard, hand)) = self.hand.try_lock().as_deref_mut()
         {
             let mut sweeps = 0;
             while !fits() && sweeps < SWEEPS_MAX {
-                if self.change(*shard, |records| records.sweep(hand, UNUSED)) {
+                if self.change(*shard, |records| records.sweep(hand, UNREFERENCED)) {
                     sweeps += 1;
                 } else {
                     *shard = (*shard + 1) % SHARDS;
@@ -213,8 +213,8 @@ impl<E: Env> RecordCache<E> {
         let before = records.held_bytes();
         let result = change(&mut records);
         if records.held_bytes() != before {
-            // In two's complement, adding a wrapped difference also subtracts.
-            self.held.fetch_add(records.held_bytes().wrapping_sub(before), Ordering::Relaxed);
+            // If the shard shrank, the difference wraps and the addition subtracts.
+            self.used_bytes.fetch_add(records.held_bytes().wrapping_sub(before), Ordering::Relaxed);
         }
         result
     }
@@ -290,7 +290,7 @@ mod tests {
             write(&cache, number, 10);
         }
 
-        assert_eq!(cache.held_bytes(), 0, "a write adds no record");
+        assert_eq!(cache.held_bytes(), 0, "writes must not populate the cache");
         for number in 0..2000 {
             admit(&cache, number, 10);
         }

@@ -11,7 +11,7 @@ use crate::env::{Env, Mutex};
 /// Smaller amounts are freed inline, which takes at most about 0.1 ms.
 const QUEUED_BYTES_MIN: usize = 128 << 10;
 
-/// The entries that one write has removed by ranges.
+/// The entries removed by one write's range deletions.
 #[derive(Default)]
 pub(super) struct Garbage {
     pub(super) records: RemovedRecords,
@@ -26,7 +26,7 @@ impl<E: Env> GarbageQueue<E> {
         GarbageQueue(Mutex::<E, _>::new(None))
     }
 
-    /// Queues garbage, or frees it.
+    /// Queues `garbage` if it is large and queuing is enabled. Otherwise frees it inline.
     #[inline]
     pub(super) fn dispose(&self, garbage: Garbage) {
         if garbage.records.held_bytes() + garbage.others.held_bytes() >= QUEUED_BYTES_MIN

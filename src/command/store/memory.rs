@@ -48,9 +48,9 @@ pub struct MemoryStore<E: Env = StdEnv> {
     shards: Vec<RwLock<E, Shard>>,
     gate: RwLock<E, ()>,
     garbage: GarbageQueue<E>,
-    /// The bytes of all shards.
+    /// Total memory used by all shards, in bytes.
     held: AtomicUsize,
-    /// The touch of new entries.
+    /// The initial touch for new entries.
     touch: AtomicU32,
     is_in_place: bool,
 }
@@ -67,8 +67,8 @@ impl<E: Env> MemoryStore<E> {
         MemoryStore::of(Some(env), (0..SHARDS).map(|_| Shard::new(seed)))
     }
 
-    /// Lets commands change elements in the store before their commit, which is faster. [`Store::write`] then never
-    /// sees those elements.
+    /// Lets commands modify elements directly in the store before they commit, which is faster. Those updates bypass
+    /// [`Store::write`].
     #[doc(hidden)]
     #[must_use]
     pub fn in_place(self) -> MemoryStore<E> {
@@ -98,9 +98,10 @@ impl<E: Env> MemoryStore<E> {
         store
     }
 
-    /// Returns the memory of all entries in bytes, including overhead. Nodes used only by walks do not count.
+    /// Returns the memory used by all entries in bytes, including overhead. Nodes kept alive only by iterators are not
+    /// counted.
     pub fn held_bytes(&self) -> usize {
-        // A batch may subtract bytes that another one has yet to add.
+        // The total can briefly be negative, because one batch may subtract bytes that another has yet to add.
         self.held.load(Ordering::Relaxed).cast_signed().max(0).cast_unsigned()
     }
 
@@ -113,7 +114,7 @@ impl<E: Env> MemoryStore<E> {
     #[inline]
     fn count(&self, before: usize, after: usize) {
         if before != after {
-            // In two's complement, adding a wrapped difference also subtracts.
+            // If the shards shrank, the difference wraps and the addition subtracts.
             self.held.fetch_add(after.wrapping_sub(before), Ordering::Relaxed);
         }
     }
@@ -130,7 +131,7 @@ impl<E: Env> MemoryStore<E> {
         locked.into_iter().map(|shard| view(&shard)).collect()
     }
 
-    /// Applies all operations and ends the undo `logs`, or does nothing. `benches/server` finds it by its name.
+    /// Atomically applies all operations and closes the undo `logs`. `benches/server` refers to this function by name.
     #[inline(never)]
     fn apply(&self, writes: &WriteBatch, logs: &[LogId]) -> Result<()> {
         writes.accepted()?;
@@ -145,10 +146,10 @@ impl<E: Env> MemoryStore<E> {
         }
 
         // Build a linked list per shard by replacing each shard number with the index of its next operation.
-        let mut firsts = [usize::MAX; SHARDS];
+        let mut list_heads = [usize::MAX; SHARDS];
         for (at, (_, link)) in operations.iter_mut().enumerate().rev() {
             touched.insert(*link);
-            *link = std::mem::replace(&mut firsts[*link], at);
+            *link = std::mem::replace(&mut list_heads[*link], at);
         }
 
         let gate = if touched.has_several() { Some(self.gate.read()) } else { None };
@@ -161,7 +162,7 @@ impl<E: Env> MemoryStore<E> {
 
         for number in touched.iter() {
             let mut shard = self.shards[number].write();
-            let mut at = firsts[number];
+            let mut at = list_heads[number];
             before += shard.held_bytes();
             for log in logs.iter().filter(|log| log.shard() == number) {
                 shard.undo.commit(*log, &mut garbage.others);
@@ -199,14 +200,14 @@ fn shards_of(operation: &Operation<'_>) -> Result<RangeInclusive<usize>> {
     }
 }
 
-/// As [`Store::warm`], for the tables that `records_of` finds in `shards`.
+/// Implements [`Store::warm`] for any shard type. `records_of` returns a shard's record table.
 pub(super) fn warm<E: Env, S>(shards: &[RwLock<E, S>], keys: &[&[u8]], records_of: impl Fn(&S) -> &RecordTable) {
     let shard_of = |key| Partition::of(key).shard();
     let mut used = ShardSet::default();
     for key in keys {
         used.insert(shard_of(key));
     }
-    // This is a hint, so it waits for no writer.
+    // Prefetching is only a hint, so skip any shard that a writer has locked.
     let locked: Vec<_> = used.iter().map(|shard| shards[shard].try_read()).collect();
     let table_of = |key| locked[used.index_of(shard_of(key))].as_deref().map(&records_of);
     records::warm(keys.len(), keys.iter().filter_map(|key| Some((table_of(key)?, *key))));

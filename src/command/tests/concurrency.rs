@@ -9,7 +9,7 @@ use std::pin::Pin;
 use std::sync::LazyLock;
 use std::task::{self, Waker};
 
-/// Calls each of its arguments as a request, as a script does.
+/// A stand-in for a script, which runs each argument as a nested request.
 const CALL: &[Command] = &[Command::new("call", call, "(request)+", Keys::NONE, REACHES)];
 
 fn call(ctx: &mut Ctx<'_>, requests: &[&[u8]], out: &mut Encoder) -> Outcome {
@@ -22,7 +22,7 @@ fn call(ctx: &mut Ctx<'_>, requests: &[&[u8]], out: &mut Encoder) -> Outcome {
     Ok(())
 }
 
-/// A request of a session, with its plan.
+/// A single request and its lock plan.
 struct Session {
     args: Vec<&'static [u8]>,
     plan: Plan,
@@ -37,8 +37,8 @@ fn session(request: &'static str) -> Session {
 }
 
 fn command(args: &[&[u8]]) -> (CommandFn, &'static registry::Spec) {
-    static OWN: LazyLock<Registry<CommandFn>> = LazyLock::new(|| Registry::new(&[CALL]));
-    find_command(args).or_else(|| OWN.get(args[0]).map(|row| (row.run, &**row))).unwrap()
+    static TEST_COMMANDS: LazyLock<Registry<CommandFn>> = LazyLock::new(|| Registry::new(&[CALL]));
+    find_command(args).or_else(|| TEST_COMMANDS.get(args[0]).map(|row| (row.run, &**row))).unwrap()
 }
 
 fn execute(batch: &mut Batch<'_, StdEnv>, args: &[&[u8]]) -> Executed {
@@ -47,7 +47,7 @@ fn execute(batch: &mut Batch<'_, StdEnv>, args: &[&[u8]]) -> Executed {
 }
 
 impl Session {
-    /// Executes the request unless it would have to wait. It keeps its locks.
+    /// Executes the request and returns its batch with the locks still held, or `None` if it would have to wait.
     fn begin<'s>(&'s mut self, client: &'s Client) -> Option<Batch<'s, StdEnv>> {
         let held = client.databases.try_hold(&mut self.plan)?;
         let mut batch = client.databases.begin_with(held, &mut self.plan, client.context);
@@ -55,11 +55,11 @@ impl Session {
     }
 }
 
-fn runs(client: &Client, request: &'static str) -> bool {
+fn try_run(client: &Client, request: &'static str) -> bool {
     session(request).begin(client).is_some_and(|batch| batch.commit().is_ok())
 }
 
-fn has_turn(ticket: &mut Ticket<StdEnv>) -> bool {
+fn is_granted(ticket: &mut Ticket<StdEnv>) -> bool {
     Pin::new(ticket).poll(&mut task::Context::from_waker(Waker::noop())).is_ready()
 }
 
@@ -74,24 +74,24 @@ fn readers_share_a_key_until_one_has_to_remove_it() {
     client.context.now_ms += 5;
     let mut reader = session("MGET k old");
     let held = client.databases.try_hold(&mut reader.plan);
-    assert_eq!(["GET k", "SET k w", "GET old"].map(|request| runs(&client, request)), [true, false, false]);
+    assert_eq!(["GET k", "SET k w", "GET old"].map(|request| try_run(&client, request)), [true, false, false]);
     drop(held);
-    assert!(runs(&client, "GET old") && client.databases.size(0) == (1, 0));
+    assert!(try_run(&client, "GET old") && client.databases.size(0) == (1, 0));
 }
 
 #[test]
-fn later_requests_do_not_overtake_one_that_waits() {
+fn later_requests_do_not_overtake_a_waiter() {
     for (bug, request) in [("", "MGET a b"), ("", "FLUSHDB"), ("cmd_lock_jumps_queue", "MGET a b")] {
         let client = with_bug(bug);
         let mut slow = session("SET a 1");
         let holder = slow.begin(&client);
         let [mut first, mut second] =
             [request, "SET b 1"].map(|request| client.databases.ticket(&mut session(request).plan));
-        assert!(!has_turn(&mut first) && !has_turn(&mut second) && !runs(&client, "SET b 2"));
+        assert!(!is_granted(&mut first) && !is_granted(&mut second) && !try_run(&client, "SET b 2"));
         drop(holder);
-        assert!(has_turn(&mut first) && !has_turn(&mut second));
+        assert!(is_granted(&mut first) && !is_granted(&mut second));
         assert_eq!(client.databases.redeem(first, &mut session(request).plan).is_some(), bug.is_empty());
-        assert!(has_turn(&mut second));
+        assert!(is_granted(&mut second));
     }
 }
 
@@ -101,19 +101,19 @@ fn a_script_that_lists_keys_runs_alone() {
         let client = with_bug("");
         let mut script = session(request);
         let mut other = session("SET a 1");
-        assert!(other.begin(&client).is_some_and(|_running| !runs(&client, request) && runs(&client, "KEYS *")));
-        assert!(script.begin(&client).is_some_and(|_running| !runs(&client, "SET a 1")));
+        assert!(other.begin(&client).is_some_and(|_running| !try_run(&client, request) && try_run(&client, "KEYS *")));
+        assert!(script.begin(&client).is_some_and(|_running| !try_run(&client, "SET a 1")));
     }
 }
 
 #[test]
-fn a_script_reaches_no_key_that_was_used_at_a_later_time() {
+fn a_script_cannot_add_a_key_used_since_it_read_the_clock() {
     let client = with_bug("");
     let mut script = session("CALL GET_k");
     for outcome in [Executed::Unlocked, Executed::Done] {
         let mut batch = client.databases.begin(&mut script.plan, client.context);
         batch.read_clock(true, &|| START_MS * 1000);
-        assert_eq!(runs(&client, "SET k v"), outcome == Executed::Unlocked);
+        assert_eq!(try_run(&client, "SET k v"), outcome == Executed::Unlocked);
         assert_eq!(execute(&mut batch, &script.args), outcome);
         drop(batch);
         script.plan.widen();
@@ -161,13 +161,15 @@ fn eviction_tolerates_locked_keys_and_oversized_values() {
     let bytes = client.databases.counted_bytes();
     let policy = eviction::Policy { by: eviction::By::LastUse, volatile: false };
     client.databases.set_max_memory(eviction::MaxMemory { bytes, policy, samples: 5, ..Default::default() });
-    let evict = |coming| client.databases.try_evict(client.context, coming, coming, &mut |_| ()).unwrap();
+    let evict = |incoming_bytes| {
+        client.databases.try_evict(client.context, incoming_bytes, incoming_bytes, &mut |_| ()).unwrap()
+    };
     assert_eq!((evict(bytes + 1), client.databases.size(0).0), (Some(db::Eviction::Nothing), 1));
     assert!(session("GET k").begin(&client).is_some_and(|_running| evict(1000).is_none()));
     assert_eq!(evict(1000), Some(db::Eviction::Enough));
 }
 
-/// So many keys use every word of the lock table.
+/// Uses enough keys to cause collisions in the lock table's words.
 #[test]
 fn a_slow_request_holds_only_its_own_keys() {
     let keys = |prefix: &str| (0..3000).map(|number| format!(" {prefix}{number} v")).collect::<String>();
@@ -175,8 +177,8 @@ fn a_slow_request_holds_only_its_own_keys() {
     let mut slow = session(format!("MSET{}", keys("held")).leak());
     let _running = slow.begin(&client).unwrap();
 
-    assert!(runs(&client, format!("MSET{}", keys("other")).leak()));
-    assert!(!runs(&client, "GET held1234"));
+    assert!(try_run(&client, format!("MSET{}", keys("other")).leak()));
+    assert!(!try_run(&client, "GET held1234"));
 }
 
 #[test]
@@ -187,7 +189,7 @@ fn a_script_can_access_its_keys_while_others_are_in_use() {
     let mut batch = client.databases.begin(&mut script.plan, client.context);
     batch.read_clock(true, &|| START_MS * 1000);
 
-    assert!(runs(&client, format!("MGET{}", words("page")).leak()));
+    assert!(try_run(&client, format!("MGET{}", words("page")).leak()));
     assert_eq!(execute(&mut batch, &script.args), Executed::Done);
 }
 
@@ -205,8 +207,8 @@ fn a_batch_is_extended_by_free_keys_only() {
     };
     let requests = ["SET a 1", "SET b 1", "GET read", "SET read 1", "CALL GET_a", "FLUSHDB"];
     assert_eq!(requests.map(&mut extend), [true, true, true, false, false, false]);
-    assert_eq!(["GET a", "GET b", "GET read"].map(|request| runs(&client, request)), [false, false, true]);
+    assert_eq!(["GET a", "GET b", "GET read"].map(|request| try_run(&client, request)), [false, false, true]);
 
     drop(held);
-    assert!(runs(&client, "MSET a 2 b 2"));
+    assert!(try_run(&client, "MSET a 2 b 2"));
 }

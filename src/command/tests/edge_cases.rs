@@ -7,7 +7,7 @@ use crate::command::transfer::dump;
 use crate::replication::ReplicationId;
 
 #[test]
-fn the_last_member_of_a_large_collection_may_be_named_twice() {
+fn emptying_a_large_collection_tolerates_duplicate_arguments() {
     let dir = tempfile::tempdir().unwrap();
     for mut client in [memory(), engine(&dir)] {
         for (add, item, remove) in
@@ -21,7 +21,7 @@ fn the_last_member_of_a_large_collection_may_be_named_twice() {
 }
 
 #[test]
-fn randomkey_samples_from_all_keys_of_a_hash_tag() {
+fn randomkey_samples_across_keys_sharing_a_hash_tag() {
     let dir = tempfile::tempdir().unwrap();
     for mut client in [memory(), engine(&dir)] {
         client.batch(&[words(&numbered("MSET", 200, "{tag}# v"))]);
@@ -30,7 +30,7 @@ fn randomkey_samples_from_all_keys_of_a_hash_tag() {
 }
 
 #[test]
-fn reads_at_a_replica_do_not_pay_for_expired_data() {
+fn replica_reads_do_not_scan_expired_data() {
     let mut client = Counted::new();
     client.words(&numbered("HSET h live v", 500, "f# v"));
     client.words(&numbered("HPEXPIRE h 5 FIELDS 500", 500, "f#"));
@@ -51,7 +51,7 @@ fn reads_at_a_replica_do_not_pay_for_expired_data() {
 #[test]
 fn a_snapshot_preserves_key_access_metadata() {
     let dir = tempfile::tempdir().unwrap();
-    for (by, figure, expected) in [(By::LastUse, "IDLETIME", ":30\n"), (By::Frequency, "FREQ", ":15\n")] {
+    for (by, subcommand, expected) in [(By::LastUse, "IDLETIME", ":30\n"), (By::Frequency, "FREQ", ":15\n")] {
         let mut client = memory();
         let path = dir.path().join("dump.rdb");
         client.databases.set_max_memory(MaxMemory {
@@ -64,7 +64,7 @@ fn a_snapshot_preserves_key_access_metadata() {
         client.context.now_ms += 30_000;
         dump::save(&StdEnv, &client.databases.freeze(client.context.now_ms).unwrap(), &path, &mut |_| Ok(())).unwrap();
         dump::load(&StdEnv, &client.databases, &path, client.context, &mut |_, _| ()).unwrap();
-        assert_eq!(client.run(&["OBJECT", figure, "k"]), expected);
+        assert_eq!(client.run(&["OBJECT", subcommand, "k"]), expected);
     }
 }
 
@@ -83,7 +83,7 @@ fn a_digest_covers_expiry_but_not_consumer_seen_times() {
 }
 
 #[test]
-fn the_size_of_a_stream_includes_its_pending_entries() {
+fn stream_memory_usage_includes_pending_entries() {
     let mut client = memory();
     client.batch(&vec![words("XADD s * f v"); 100]);
     let [before, after] = ["XGROUP CREATE s g 0", "XREADGROUP GROUP g c STREAMS s >"].map(|request| {

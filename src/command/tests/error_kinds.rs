@@ -3,7 +3,7 @@
 use super::*;
 use crate::command::model::failure::FailureKind;
 
-/// Each line creates one state of the key `k`.
+/// Each line sets up a different initial state for key `k`.
 const STATES: &str = r#"DEL k
     SET k 1
     SET k text
@@ -53,7 +53,7 @@ fn a_request_that_can_succeed_fails_only_with_data_errors() {
 }
 
 #[test]
-fn quoted_text_does_not_change_the_kind_of_an_error() {
+fn quoted_text_does_not_change_the_error_kind() {
     assert_eq!(FailureKind::of("ERR Unsupported option WRONGTYPE"), FailureKind::Request);
     assert_eq!(FailureKind::of("ERR storage: no such key"), FailureKind::Store { cause: "no such key" });
     assert_eq!(FailureKind::of("ERR no such key script: f, on @user_script:1."), FailureKind::Data);

@@ -3,13 +3,13 @@
 use super::*;
 use crate::command::db::Class;
 
-/// Returns the events of a request, and the keys that it has changed for watchers and caching clients.
-fn told(client: &mut Client, request: &str) -> String {
+/// Runs a request and lists its events, followed by the keys it invalidated for `WATCH` and client-side caches.
+fn events_for(client: &mut Client, request: &str) -> String {
     if called(&split(request)).is_err() {
         return String::new();
     }
-    let (batch, came) = client.begin(request);
-    assert_ne!(came, Executed::Unlocked, "{request}");
+    let (batch, executed) = client.begin(request);
+    assert_ne!(executed, Executed::Unlocked, "{request}");
     batch.commit().expect("the in-memory store does not fail");
     let mut text = String::new();
     let mut modified = BTreeSet::new();
@@ -20,7 +20,7 @@ fn told(client: &mut Client, request: &str) -> String {
         if !change.event.is_empty() {
             text += &format!("{} {db}{key}\n", change.event);
         }
-        // A watch that begins after a key has expired is not raised by that expiry.
+        // Expiry does not trigger a watch that started after the key had expired.
         if change.modifies && change.db == 0 && change.class != Class::Expired {
             modified.insert(key.into_owned());
         }
@@ -33,18 +33,18 @@ fn told(client: &mut Client, request: &str) -> String {
 }
 
 #[test]
-fn events_and_changes_are_those_of_redis() {
+fn events_and_changes_match_redis() {
     let script = include_str!("../../../corpus/scripts/events.txt");
     let mut client = memory();
     client.databases.record_all_events(true);
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
     for part in script.split("> ").skip(1) {
         let (request, expected) = part.split_once('\n').expect("a line for each request");
         client.context = client.context.next();
-        let found = told(&mut client, request);
+        let found = events_for(&mut client, request);
         if found != expected {
-            wrong.push(format!("{request}\n  Redis: {expected:?}\n  here:  {found:?}"));
+            mismatches.push(format!("{request}\n  Redis: {expected:?}\n  here:  {found:?}"));
         }
     }
-    assert!(wrong.is_empty(), "{} differ:\n{}", wrong.len(), wrong.join("\n"));
+    assert!(mismatches.is_empty(), "{} differ:\n{}", mismatches.len(), mismatches.join("\n"));
 }

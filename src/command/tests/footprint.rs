@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn an_element_takes_at_most_twice_its_bytes_in_redis() {
+fn elements_use_at_most_twice_as_much_memory_as_in_redis() {
     for (request, len, bytes_in_redis) in [
         ("RPUSH k #", 3000, 6),
         ("XADD k #-0 sensor 17 temperature #", 1500, 14),
@@ -18,8 +18,11 @@ fn an_element_takes_at_most_twice_its_bytes_in_redis() {
         let empty = store.held_bytes();
         let requests: Vec<_> = (0..len).map(|at| words(&request.replace('#', &(70_000 + at).to_string()))).collect();
         client.batch(&requests);
-        let each = (store.held_bytes() - empty) / len;
-        assert!(each <= 2 * bytes_in_redis, "{each} bytes for each of {len} times {request}");
+        let bytes_per_element = (store.held_bytes() - empty) / len;
+        assert!(
+            bytes_per_element <= 2 * bytes_in_redis,
+            "{bytes_per_element} bytes per element after {len} calls to {request}"
+        );
     }
 }
 
@@ -30,8 +33,8 @@ fn entries_in_memory_keep_their_own_field_names() {
         XREADGROUP GROUP g c STREAMS s >, XDEL s 1, XCLAIM s g d 0 4 5, COPY s t, DUMP t, XTRIM s MINID 4, XRANGE s - +, XTRIM s MAXLEN 0, \
         XADD s 6 c 1, XADD s 7 a 1 b 2, XREVRANGE s + -";
     for request in requests.split(", ") {
-        let [lean, whole] = clients.each_mut().map(|client| client.batch(&[words(request)]));
-        assert!(lean == whole && !lean[0].starts_with(b"-"), "{request}");
+        let [in_place_reply, overlay_reply] = clients.each_mut().map(|client| client.batch(&[words(request)]));
+        assert!(in_place_reply == overlay_reply && !in_place_reply[0].starts_with(b"-"), "{request}");
         assert_eq!(clients[0].databases.check().unwrap(), [""; 0]);
     }
 }

@@ -5,37 +5,37 @@ use super::*;
 use crate::command::model::format::{Header, Zone, element_range};
 use std::collections::BTreeMap;
 
-/// The type of the key that a step changes.
+/// The collection that an operation targets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Of {
+enum Target {
     Hash,
     Set,
 }
 
-/// Changes of the members `m<from>` to below `m<to>`.
+/// An operation on the hash or the set. A range selects the members `m<n>` for each `n` in it.
 #[derive(Clone, Debug)]
-enum Act {
-    Add(Of, std::ops::Range<u16>, bool),
-    Remove(Of, std::ops::Range<u16>),
+enum Operation {
+    Add(Target, std::ops::Range<u16>, bool),
+    Remove(Target, std::ops::Range<u16>),
     Expire(std::ops::Range<u16>, u64),
     Pop(u16),
     Copy,
     Fail,
 }
 
-fn act() -> impl Strategy<Value = Act> {
+fn operation() -> impl Strategy<Value = Operation> {
     let range = || {
         let len = prop_oneof![3 => 1u16..4, 3 => 4u16..70, 2 => 500u16..1500];
         (0u16..1500, len).prop_map(|(from, len)| from..(from + len).min(1500))
     };
-    let of = || prop_oneof![Just(Of::Hash), Just(Of::Set)];
+    let target = || prop_oneof![Just(Target::Hash), Just(Target::Set)];
     prop_oneof![
-        5 => (of(), range(), any::<bool>()).prop_map(|(of, range, long)| Act::Add(of, range, long)),
-        5 => (of(), range()).prop_map(|(of, range)| Act::Remove(of, range)),
-        3 => (range(), 1u64..40).prop_map(|(range, millis)| Act::Expire(range, millis)),
-        2 => prop_oneof![1u16..5, 1u16..1500].prop_map(Act::Pop),
-        1 => Just(Act::Copy),
-        1 => Just(Act::Fail),
+        5 => (target(), range(), any::<bool>()).prop_map(|(target, range, long)| Operation::Add(target, range, long)),
+        5 => (target(), range()).prop_map(|(target, range)| Operation::Remove(target, range)),
+        3 => (range(), 1u64..40).prop_map(|(range, millis)| Operation::Expire(range, millis)),
+        2 => prop_oneof![1u16..5, 1u16..1500].prop_map(Operation::Pop),
+        1 => Just(Operation::Copy),
+        1 => Just(Operation::Fail),
     ]
 }
 
@@ -43,7 +43,7 @@ fn act() -> impl Strategy<Value = Act> {
 #[derive(Default)]
 struct Model {
     now_ms: u64,
-    /// Values with their expiry.
+    /// Maps each field to its value and expiry time.
     hash: BTreeMap<Vec<u8>, (Vec<u8>, Option<u64>)>,
     set: BTreeSet<Vec<u8>>,
 }
@@ -60,45 +60,50 @@ fn value(long: bool) -> Vec<u8> {
     if long { vec![b'v'; 70] } else { b"v".to_vec() }
 }
 
-impl Act {
+impl Operation {
     fn request(&self) -> Vec<Vec<u8>> {
         match self {
-            Act::Add(Of::Hash, range, long) => {
+            Operation::Add(Target::Hash, range, long) => {
                 words(&["HSET", "h"], range.clone().flat_map(|number| [member(number), value(*long)]))
             }
-            Act::Add(Of::Set, range, _) => words(&["SADD", "s"], range.clone().map(member)),
-            Act::Remove(Of::Hash, range) => words(&["HDEL", "h"], range.clone().map(member)),
-            Act::Remove(Of::Set, range) => words(&["SREM", "s"], range.clone().map(member)),
-            Act::Expire(range, millis) => {
+            Operation::Add(Target::Set, range, _) => words(&["SADD", "s"], range.clone().map(member)),
+            Operation::Remove(Target::Hash, range) => words(&["HDEL", "h"], range.clone().map(member)),
+            Operation::Remove(Target::Set, range) => words(&["SREM", "s"], range.clone().map(member)),
+            Operation::Expire(range, millis) => {
                 let fields = range.clone().map(member);
                 words(&["HPEXPIRE", "h", &millis.to_string(), "FIELDS", &range.len().to_string()], fields)
             }
-            Act::Pop(count) => words(&["SPOP", "s", &count.to_string()], []),
-            Act::Copy => words(&["SUNIONSTORE", "s", "s", "s"], []),
-            Act::Fail => words(&["HINCRBY", "h", "m0", "9223372036854775807"], []),
+            Operation::Pop(count) => words(&["SPOP", "s", &count.to_string()], []),
+            Operation::Copy => words(&["SUNIONSTORE", "s", "s", "s"], []),
+            Operation::Fail => words(&["HINCRBY", "h", "m0", "9223372036854775807"], []),
         }
     }
 }
 
 impl Model {
     /// Advances the clock.
-    fn pass(&mut self, now_ms: u64) {
+    fn advance_clock(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
         self.hash.retain(|_, (_, expiry)| expiry.is_none_or(|expiry| expiry > now_ms));
     }
 
-    /// Applies a change to the model, and returns the expected reply; `popped` is the actual reply of a pop.
-    fn apply(&mut self, act: &Act, popped: &Reply) -> Reply {
-        let changed = match act {
-            Act::Add(Of::Hash, range, long) => {
+    /// Applies an operation to the model and returns the expected reply. Pops are random, so they follow the actual
+    /// reply in `popped`.
+    fn apply(&mut self, operation: &Operation, popped: &Reply) -> Reply {
+        let changed = match operation {
+            Operation::Add(Target::Hash, range, long) => {
                 range.clone().filter(|&number| self.hash.insert(member(number), (value(*long), None)).is_none()).count()
             }
-            Act::Add(Of::Set, range, _) => range.clone().filter(|&number| self.set.insert(member(number))).count(),
-            Act::Remove(Of::Hash, range) => {
+            Operation::Add(Target::Set, range, _) => {
+                range.clone().filter(|&number| self.set.insert(member(number))).count()
+            }
+            Operation::Remove(Target::Hash, range) => {
                 range.clone().filter(|&number| self.hash.remove(&member(number)).is_some()).count()
             }
-            Act::Remove(Of::Set, range) => range.clone().filter(|&number| self.set.remove(&member(number))).count(),
-            Act::Expire(range, millis) => {
+            Operation::Remove(Target::Set, range) => {
+                range.clone().filter(|&number| self.set.remove(&member(number))).count()
+            }
+            Operation::Expire(range, millis) => {
                 let expiry = Some(self.now_ms + millis);
                 let mut expire = |number| match self.hash.get_mut(&member(number)) {
                     Some(field) => {
@@ -109,15 +114,15 @@ impl Model {
                 };
                 return Reply::Array(range.clone().map(&mut expire).collect());
             }
-            Act::Pop(count) => {
-                let Reply::Array(members) = popped else { panic!("SPOP replies members") };
+            Operation::Pop(count) => {
+                let Reply::Array(members) = popped else { panic!("SPOP must return an array") };
                 assert_eq!(members.len(), self.set.len().min(usize::from(*count)));
-                let was_there = |reply: &Reply| matches!(reply, Reply::Bulk(member) if self.set.remove(member));
-                assert!(members.iter().all(was_there), "{members:?}");
+                let was_member = |reply: &Reply| matches!(reply, Reply::Bulk(member) if self.set.remove(member));
+                assert!(members.iter().all(was_member), "{members:?}");
                 return popped.clone();
             }
-            Act::Copy => self.set.len(),
-            Act::Fail => {
+            Operation::Copy => self.set.len(),
+            Operation::Fail => {
                 let greatest = i64::MAX.to_string().into_bytes();
                 return Reply::Line(match self.hash.get(&member(0)) {
                     Some((value, _)) if *value == greatest => "-ERR increment or decrement would overflow".into(),
@@ -135,9 +140,9 @@ impl Model {
     fn compare(&self, client: &mut Client) {
         let pairs = self.hash.iter().map(|(field, (value, _))| vec![field.clone(), value.clone()]).collect::<Vec<_>>();
         let members = self.set.iter().map(|member| vec![member.clone()]).collect::<Vec<_>>();
-        for (tell, scan, expected) in [("HGETALL h", "HSCAN h", &pairs), ("SMEMBERS s", "SSCAN s", &members)] {
+        for (read_all, scan, expected) in [("HGETALL h", "HSCAN h", &pairs), ("SMEMBERS s", "SSCAN s", &members)] {
             let width = expected.first().map_or(1, Vec::len);
-            assert_eq!(&chunks(client.reply(tell).into_array(), width), expected, "{tell}");
+            assert_eq!(&chunks(client.reply(read_all).into_array(), width), expected, "{read_all}");
             let pages = client.scan(scan, "COUNT 100", |_, _| ());
             assert!(pages.iter().all(|page| page.len().is_multiple_of(width)), "{scan}");
             assert_eq!(&chunks(pages.concat(), width), expected, "{scan}");
@@ -145,7 +150,7 @@ impl Model {
     }
 }
 
-/// Divides a list into groups and sorts them.
+/// Splits a reply into groups of `width` items and sorts the groups.
 fn chunks(items: Vec<Reply>, width: usize) -> Vec<Vec<Vec<u8>>> {
     let items: Vec<_> = items.into_iter().map(Reply::into_bulk).collect();
     let mut groups: Vec<_> = items.chunks(width).map(<[_]>::to_vec).collect();
@@ -154,7 +159,7 @@ fn chunks(items: Vec<Reply>, width: usize) -> Vec<Vec<Vec<u8>>> {
 }
 
 impl Client {
-    /// Returns the header of the only key.
+    /// Returns the record header, assuming that there is exactly one key.
     fn only_header(&self) -> Header {
         let walk = self.databases.store().walk(&[Zone::Record as u8], &[Zone::Record as u8 + 1], false);
         Header::decode(
@@ -168,15 +173,15 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: scaled(12, 32) as u32, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn hashes_and_sets_are_maps(batches in prop::collection::vec(prop::collection::vec(act(), 1..4), 1..12)) {
+    fn hashes_and_sets_are_maps(batches in prop::collection::vec(prop::collection::vec(operation(), 1..4), 1..12)) {
         let mut client = memory();
         let mut model = Model::default();
         for batch in &batches {
-            model.pass(client.context.now_ms);
-            let requests: Vec<_> = batch.iter().map(Act::request).collect();
-            for (act, reply) in batch.iter().zip(client.batch(&requests)) {
+            model.advance_clock(client.context.now_ms);
+            let requests: Vec<_> = batch.iter().map(Operation::request).collect();
+            for (operation, reply) in batch.iter().zip(client.batch(&requests)) {
                 let reply = Reply::parse(&reply);
-                prop_assert_eq!(model.apply(act, &reply), reply, "{:?}", act);
+                prop_assert_eq!(model.apply(operation, &reply), reply, "{:?}", operation);
             }
             client.check();
             client.context = client.context.next();
@@ -185,17 +190,17 @@ proptest! {
                 client.remove_expired(50);
             }
         }
-        model.pass(client.context.now_ms);
+        model.advance_clock(client.context.now_ms);
         model.compare(&mut client);
     }
 }
 
-/// Maintenance removes expired fields that no command reads, and their hash with the last one.
+/// Active expiry removes fields that are never read, and deletes the hash along with its last field.
 #[test]
-fn due_fields_are_removed_in_slices() {
+fn expired_fields_are_removed_in_batches() {
     let mut client = memory();
     client.databases.limits().set(crate::command::model::limits::Limit::HashFields, 64);
-    client.batch(&[Act::Add(Of::Hash, 0..250, false).request(), Act::Expire(0..250, 10).request()]);
+    client.batch(&[Operation::Add(Target::Hash, 0..250, false).request(), Operation::Expire(0..250, 10).request()]);
     client.context.now_ms += 10;
     let mut sizes = Vec::new();
     while client.remove_expired(100).more {
@@ -207,12 +212,12 @@ fn due_fields_are_removed_in_slices() {
     client.check();
 }
 
-/// A hash whose fields have all expired is deleted as one range, for any number of fields.
+/// A hash whose fields have all expired is removed with one range delete, regardless of its size.
 #[test]
-fn fields_that_are_all_due_cost_no_write_each() {
+fn fully_expired_hash_needs_no_per_field_writes() {
     let store = Arc::new(TestStore::default());
     let mut client = Client::new(store.clone());
-    client.batch(&[Act::Add(Of::Hash, 0..1000, false).request(), Act::Expire(0..1000, 10).request()]);
+    client.batch(&[Operation::Add(Target::Hash, 0..1000, false).request(), Operation::Expire(0..1000, 10).request()]);
     client.context.now_ms += 10;
     store.take_cost();
     assert_eq!(client.run(&["HLEN", "h"]), ":0\n");
@@ -225,11 +230,11 @@ fn fields_that_are_all_due_cost_no_write_each() {
 fn a_set_fragmented_by_removals_is_rewritten() {
     let mut client = memory();
     let ids = |client: &Client| client.only_header().split;
-    client.batch(&[Act::Add(Of::Set, 0..1500, false).request()]);
+    client.batch(&[Operation::Add(Target::Set, 0..1500, false).request()]);
     let first = ids(&client).expect("split");
-    client.batch(&[Act::Remove(Of::Set, 0..1400).request()]);
-    assert_eq!(ids(&client), Some((first.0, 100)), "1,400 removed of 1,500 are not yet too many");
-    client.batch(&[Act::Remove(Of::Set, 1400..1425).request()]);
+    client.batch(&[Operation::Remove(Target::Set, 0..1400).request()]);
+    assert_eq!(ids(&client), Some((first.0, 100)), "removing 1,400 of 1,500 must not trigger a rewrite");
+    client.batch(&[Operation::Remove(Target::Set, 1400..1425).request()]);
     let second = ids(&client).expect("75 members are too many to be packed");
     assert_eq!(second.1, 75);
     assert_ne!(first.0, second.0);
@@ -237,51 +242,60 @@ fn a_set_fragmented_by_removals_is_rewritten() {
     assert!(
         client.databases.store().walk(&low, &high, false).expect("the in-memory store does not fail").key().is_none()
     );
-    client.batch(&[Act::Add(Of::Set, 0..1425, false).request(), Act::Remove(Of::Set, 10..1500).request()]);
+    client.batch(&[
+        Operation::Add(Target::Set, 0..1425, false).request(),
+        Operation::Remove(Target::Set, 10..1500).request(),
+    ]);
     assert_eq!(ids(&client), None, "ten members are packed");
     assert_eq!(client.run(&["SCARD", "s"]), ":10\n");
     client.check();
 }
 
-/// Draws 20 times as many members as there are. Each should occur about 20 times.
+/// Takes 20 samples per member, so each member should appear about 20 times.
 #[test]
 #[ignore = "long: run with --ignored"]
 fn member_sampling_is_uniform() {
     const MEMBERS: u16 = 600;
     let mut client = memory();
-    client.batch(&[Act::Add(Of::Set, 0..MEMBERS, false).request()]);
+    client.batch(&[Operation::Add(Target::Set, 0..MEMBERS, false).request()]);
     for request in
         ["SRANDMEMBER s", "SRANDMEMBER s -500", "SRANDMEMBER s 5", "SRANDMEMBER s 300", "SRANDMEMBER s -3000", "SPOP s"]
     {
-        let mut times = BTreeMap::new();
-        let mut drawn = 0;
-        while drawn < 20 * usize::from(MEMBERS) {
+        let mut hits = BTreeMap::new();
+        let mut sampled = 0;
+        while sampled < 20 * usize::from(MEMBERS) {
             let members = match client.reply(request) {
                 Reply::Array(members) => members,
                 member => vec![member],
             };
-            drawn += members.len();
+            sampled += members.len();
             for member in members {
-                *times.entry(member).or_insert(0) += 1;
+                *hits.entry(member).or_insert(0) += 1;
             }
             client.context = client.context.next();
-            if request == "SPOP s" && drawn.is_multiple_of(usize::from(MEMBERS) / 2) {
-                client.batch(&[Act::Add(Of::Set, 0..MEMBERS, false).request()]);
+            if request == "SPOP s" && sampled.is_multiple_of(usize::from(MEMBERS) / 2) {
+                client.batch(&[Operation::Add(Target::Set, 0..MEMBERS, false).request()]);
             }
         }
 
-        let least = times.values().min().expect("some");
-        let most = times.values().max().expect("some");
-        assert!(times.len() == usize::from(MEMBERS) && *least >= 3 && *most <= 50, "{request}: {least} to {most}");
+        let min_hits = hits.values().min().expect("some");
+        let max_hits = hits.values().max().expect("some");
+        assert!(
+            hits.len() == usize::from(MEMBERS) && *min_hits >= 3 && *max_hits <= 50,
+            "{request}: {min_hits} to {max_hits}"
+        );
     }
 }
 
-/// Counts gets, scans and writes of commands on a large hash and a large set.
+/// Counts the gets, scans and writes that commands perform on a large hash and a large set.
 #[test]
-fn commands_cost_what_the_design_says() {
+fn store_access_counts_match_the_design() {
     let store = Arc::new(TestStore::default());
     let mut client = Client::new(store.clone());
-    client.batch(&[Act::Add(Of::Hash, 0..1000, false).request(), Act::Add(Of::Set, 0..1000, false).request()]);
+    client.batch(&[
+        Operation::Add(Target::Hash, 0..1000, false).request(),
+        Operation::Add(Target::Set, 0..1000, false).request(),
+    ]);
     for (request, expected) in [
         ("HGET h m1", [2, 0, 0]),
         ("HSET h m1 w", [2, 0, 1]),
@@ -316,7 +330,7 @@ fn commands_cost_what_the_design_says() {
         client.context = client.context.next();
     }
     let walks = store.take_cost().walks;
-    assert!(walks < 20, "{walks} walks for 40 draws of 5 members");
+    assert!(walks < 20, "{walks} walks for 40 samples of 5 members");
 }
 
 #[test]

@@ -4,7 +4,7 @@ use super::*;
 use crate::command::db::DatabaseSnapshot;
 use crate::command::transfer::dump::digest;
 
-/// Writes on the keys of [`fill`]: of single elements, of ranges, and of whole collections.
+/// Writes to the keys that [`fill`] creates, covering single elements, ranges and whole collections.
 const WRITES: &[&str] = &[
     "LPUSH l new",
     "RPOP l 3",
@@ -47,15 +47,15 @@ fn fill(client: &mut Client) {
     ]);
 }
 
-/// Runs `lines` in one batch. It is dropped, or else commits after an undo of all. Returns a snapshot from before its
-/// end.
-fn abandon(client: &mut Client, lines: &[&str], is_dropped: bool) -> DatabaseSnapshot {
-    let calls_and_undoes: CommandFn = |ctx, lines, out| {
+/// Runs `lines` in one batch, then either drops the batch or rolls everything back and commits. Returns a snapshot
+/// taken while the batch was still open.
+fn run_and_discard(client: &mut Client, lines: &[&str], is_dropped: bool) -> DatabaseSnapshot {
+    let script: CommandFn = |ctx, lines, out| {
         let mark = ctx.mark();
         for line in &lines[1..] {
             let args: Vec<&[u8]> = line.split(|byte| *byte == b' ').collect();
             let command = called(&args).expect("valid");
-            // An earlier write may have changed the type of its key.
+            // Ignore errors, because an earlier write may have changed the key's type.
             let _ = ctx.call(command.run, command, &args, out);
         }
         if lines[0] == b"undo" {
@@ -64,18 +64,18 @@ fn abandon(client: &mut Client, lines: &[&str], is_dropped: bool) -> DatabaseSna
         Ok(())
     };
 
-    let first = if is_dropped { "keep" } else { "undo" };
-    let args: Vec<&[u8]> = [&first].into_iter().chain(lines).map(|line| line.as_bytes()).collect();
+    let mode = if is_dropped { "keep" } else { "undo" };
+    let args: Vec<&[u8]> = [&mode].into_iter().chain(lines).map(|line| line.as_bytes()).collect();
     let exclusive = called(&[b"flushall"]).expect("valid");
     let mut batch = client.databases.begin(client.plan.only(&[split("flushall")]), client.context);
     let mut out = Encoder::new(Protocol::Resp2);
-    assert_eq!(batch.execute(0, calls_and_undoes, exclusive, &args, &mut out), Executed::Done);
+    assert_eq!(batch.execute(0, script, exclusive, &args, &mut out), Executed::Done);
     assert!(!out.bytes().starts_with(b"-"), "{lines:?}");
-    let beside = DatabaseSnapshot::of(client.databases.store().freeze().unwrap(), 0).unwrap();
+    let snapshot = DatabaseSnapshot::of(client.databases.store().freeze().unwrap(), 0).unwrap();
     if !is_dropped {
         batch.commit().expect("the in-memory store does not fail");
     }
-    beside
+    snapshot
 }
 
 proptest! {
@@ -88,8 +88,8 @@ proptest! {
         let state = |client: &Client| digest(&client.databases.freeze(0).unwrap()).unwrap();
         let before = state(&client);
         for (lines, is_dropped) in lines.chunks(7).flat_map(|lines| [(lines, true), (lines, false)]) {
-            let beside = abandon(&mut client, lines, is_dropped);
-            prop_assert_eq!(digest(&beside).unwrap(), before, "a snapshot beside {:?}", lines);
+            let snapshot = run_and_discard(&mut client, lines, is_dropped);
+            prop_assert_eq!(digest(&snapshot).unwrap(), before, "snapshot taken during {:?}", lines);
             client.check();
             prop_assert_eq!(state(&client), before, "{:?}", lines);
         }

@@ -15,21 +15,21 @@ fn paths(dir: &tempfile::TempDir) -> LogPaths {
     }
 }
 
-/// Loads the log in `dir` into databases in memory, which then continue it.
+/// Replays the log in `dir` into in-memory databases, which then keep appending to it.
 pub(super) fn logged(dir: &tempfile::TempDir, now_ms: u64) -> Client {
     let mut client = memory();
     let paths = paths(dir);
     client.context.now_ms = now_ms;
     let files = Files::find(&StdEnv, &paths).expect("a manifest");
     let mut replayer = Replayer::new(StdEnv, &client.databases, now_ms);
-    let loaded = files.load(&StdEnv, &paths, false, &mut replayer).expect("a whole log");
+    let loaded = files.load(&StdEnv, &paths, false, &mut replayer).expect("the log is intact");
     let log = CommandLog::open(StdEnv, paths, files, &loaded).expect("a free directory");
     client.databases.change_log(|current| *current = Some(Arc::new(log)));
     client
 }
 
 impl Client {
-    /// Returns every key of every database with its type, expiry and value.
+    /// Describes every key in every database, including its type, expiry and value.
     fn content(&mut self) -> Vec<String> {
         let mut content = Vec::new();
         for db in 0..DATABASES {
@@ -42,43 +42,43 @@ impl Client {
     }
 
     fn describe(&mut self, key: &[u8]) -> String {
-        let mut ask = |before: &str, after: &str| self.reply_to(&words(&format!("{before} {} {after}", quote(key))));
-        let Reply::Line(kind) = ask("TYPE", "") else { panic!("a type") };
+        let mut query = |before: &str, after: &str| self.reply_to(&words(&format!("{before} {} {after}", quote(key))));
+        let Reply::Line(kind) = query("TYPE", "") else { panic!("a type") };
         let sorted = |mut replies: Vec<Reply>| {
             replies.sort();
             Reply::Array(replies)
         };
         let value = match kind.as_str() {
-            "+string" => ask("GET", ""),
-            "+list" => ask("LRANGE", "0 -1"),
-            "+set" => sorted(ask("SMEMBERS", "").into_array()),
-            "+zset" => ask("ZRANGE", "0 -1 WITHSCORES"),
+            "+string" => query("GET", ""),
+            "+list" => query("LRANGE", "0 -1"),
+            "+set" => sorted(query("SMEMBERS", "").into_array()),
+            "+zset" => query("ZRANGE", "0 -1 WITHSCORES"),
             "+hash" => {
-                let cells = ask("HGETALL", "").into_array();
+                let cells = query("HGETALL", "").into_array();
                 let timed = cells.chunks(2).map(|field| {
-                    let time = ask("HPEXPIRETIME", &format!("FIELDS 1 {}", quote(&field[0].clone().into_bulk())));
+                    let time = query("HPEXPIRETIME", &format!("FIELDS 1 {}", quote(&field[0].clone().into_bulk())));
                     Reply::Array([field, &[time]].concat())
                 });
                 sorted(timed.collect())
             }
-            "+stream" => ask("XINFO STREAM", "FULL COUNT 0"),
-            _ => ask("DUMP", ""),
+            "+stream" => query("XINFO STREAM", "FULL COUNT 0"),
+            _ => query("DUMP", ""),
         };
 
-        // The log does not have the times when consumers were active.
-        let mut shown = String::new();
+        // Omit consumer activity times, which are not logged.
+        let mut rendered = String::new();
         let mut is_time = false;
         for line in value.render(0).lines() {
-            shown.push_str(if is_time { "" } else { line });
+            rendered.push_str(if is_time { "" } else { line });
             is_time = kind == "+stream" && ["\"seen-time\"", "\"active-time\""].contains(&line.trim());
         }
-        format!("{} {kind} {} {shown}", quote(key), ask("PEXPIRETIME", "").render(0))
+        format!("{} {kind} {} {rendered}", quote(key), query("PEXPIRETIME", "").render(0))
     }
 }
 
-/// Compares the loaded log with the original data, now and after more keys have expired.
+/// Asserts that replaying the log reproduces the original data, both now and after more keys have expired.
 pub(super) fn assert_reloads(mut before: Client, dir: &tempfile::TempDir) {
-    // Expiries from here on are not logged.
+    // Detach the log so that later expirations are not recorded.
     before.databases.change_log(|log| *log = None);
     for _ in 0..3 {
         let mut after = logged(dir, before.context.now_ms);
@@ -89,19 +89,19 @@ pub(super) fn assert_reloads(mut before: Client, dir: &tempfile::TempDir) {
 }
 
 /// Rewrites the log with the current data: as an RDB file, or as commands.
-pub(super) fn write_anew(client: &Client, has_snapshot: bool) {
+pub(super) fn rewrite_log(client: &Client, has_snapshot: bool) {
     let databases = &client.databases;
     let now_ms = client.context.now_ms;
-    let log = databases.command_log().expect("there is one");
-    let prepared = log.prepare().expect("room");
+    let log = databases.command_log().expect("logging is enabled");
+    let prepared = log.prepare().expect("the disk is writable");
     let frozen = databases.freeze_with_log(now_ms, |_| log.switch(prepared));
     let (switched, snapshot) = frozen.expect("the test store does not fail");
     if has_snapshot {
-        dump::save_front(&StdEnv, &snapshot, &switched.base).expect("room");
+        dump::save_front(&StdEnv, &snapshot, &switched.base).expect("the disk is writable");
     } else {
-        dump::save_commands(&StdEnv, &snapshot, &switched.base).expect("room");
+        dump::save_commands(&StdEnv, &snapshot, &switched.base).expect("the disk is writable");
     }
-    log.finish(switched, has_snapshot).expect("room");
+    log.finish(switched, has_snapshot).expect("the disk is writable");
 }
 
 #[test]
@@ -111,17 +111,17 @@ fn scripts_round_trip_through_the_log() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let mut client = logged(&dir, START_MS);
         assert_same(&path, &script, &replay(&mut client, &script));
-        write_anew(&client, true);
-        // No command can make a deleted entry pending.
+        rewrite_log(&client, true);
+        // No command can recreate a pending entry for a deleted message.
         if !path.to_string_lossy().contains("stream") {
-            write_anew(&client, false);
+            rewrite_log(&client, false);
         }
         assert_reloads(client, &dir);
     }
 }
 
 #[test]
-fn a_result_outlasts_the_expired_key_that_it_replaces() {
+fn a_result_stored_over_an_expired_key_survives_replay() {
     for request in
         ["ZUNIONSTORE to 1 zset AGGREGATE COUNT", "ZINTERSTORE to 1 zset AGGREGATE COUNT", "BITOP ONE to text"]
     {
@@ -147,7 +147,7 @@ proptest! {
         for (number, step) in steps.iter().enumerate() {
             client.step(step);
             if number % 10 == 9 {
-                write_anew(&client, number % 20 == 9);
+                rewrite_log(&client, number % 20 == 9);
             }
         }
         assert_reloads(client, &dir);
@@ -155,7 +155,7 @@ proptest! {
 }
 
 #[test]
-fn the_log_has_effects_where_commands_would_differ() {
+fn nondeterministic_commands_are_logged_as_their_effects() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut client = logged(&dir, 5000);
     let requests = "SADD s a;SPOP s;SPOP s;SET k 1 EX 5 NX EX 10;GETEX k PX 1 PX 7;EXPIRE k -1;SET f 1;INCRBYFLOAT f 0.5;GET f;RPUSH l x;BLPOP none l 0;\
@@ -165,7 +165,7 @@ fn the_log_has_effects_where_commands_would_differ() {
     client.run(&["HGET", "h", "b"]);
     client.run(&["APPEND", "t", "2"]);
     drop(client);
-    let log = load_aof(dir.path().join("appendonlydir/appendonly.aof.1.incr.aof")).expect("a whole log");
+    let log = load_aof(dir.path().join("appendonlydir/appendonly.aof.1.incr.aof")).expect("the log is intact");
     let expected = "SELECT 0;SADD s a;SREM s a;SET k 1 PXAT 15000;PEXPIREAT k 5007;DEL k;SET f 1;SET f 1.5 KEEPTTL;RPUSH l x;\
                     LPOP l;HSET h a 1 b 2;HPEXPIREAT h 5001 FIELDS 1 a;SET t 1 PXAT 5005;HDEL h a;\
                     MULTI;DEL t;APPEND t 2;EXEC";
@@ -186,7 +186,7 @@ fn copying_or_renaming_an_expired_key_is_not_logged() {
         client.run_all("GET draft");
         drop(client);
 
-        let log = load_aof(dir.path().join("appendonlydir/appendonly.aof.1.incr.aof")).expect("a whole log");
+        let log = load_aof(dir.path().join("appendonlydir/appendonly.aof.1.incr.aof")).expect("the log is intact");
         let log: Vec<_> = log.iter().map(|command| command.join(" ")).collect();
         assert_eq!(log, ["SELECT 0", "SET draft new PXAT 5001", "DEL draft"], "{request}");
     }
@@ -194,15 +194,15 @@ fn copying_or_renaming_an_expired_key_is_not_logged() {
 
 /// Keys that expire during a load are missing both in the databases and in the log.
 #[test]
-fn a_reload_logs_what_has_expired() {
+fn a_reload_logs_expirations() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut client = logged(&dir, START_MS);
     client.run_all("SET k 1 PX 5;HSET h a 1 b 1;HPEXPIRE h 5 FIELDS 1 a;HSET gone a 1;HPEXPIRE gone 5 FIELDS 1 a");
     client.context.now_ms += 5;
     let path = dir.path().join("dump.rdb");
     let snapshot = client.databases.freeze(client.context.now_ms).expect("the test store does not fail");
-    dump::save(&StdEnv, &snapshot, &path, &mut |_| Ok(())).expect("room");
-    dump::load(&StdEnv, &client.databases, &path, client.context, &mut |_, _| ()).expect("a whole file");
+    dump::save(&StdEnv, &snapshot, &path, &mut |_| Ok(())).expect("the disk is writable");
+    dump::load(&StdEnv, &client.databases, &path, client.context, &mut |_, _| ()).expect("the file is intact");
     client.run_all("APPEND k 2;HSETNX h a 2;HSETNX gone b 2");
     let now_ms = client.context.now_ms;
     client.databases.change_log(|log| *log = None);
@@ -217,8 +217,8 @@ fn evictions_are_logged() {
     client.databases.set_max_memory(MaxMemory { bytes: 100_000, policy, samples: 5, ..MaxMemory::default() });
     for number in 0..2000 {
         client.run(&["SET", &format!("key:{number}"), &"v".repeat(100)]);
-        let made = client.databases.evict(client.context, 200, u64::MAX, &mut |_| {});
-        assert_eq!(made.expect("room on the disk"), Eviction::Enough);
+        let eviction = client.databases.evict(client.context, 200, u64::MAX, &mut |_| {});
+        assert_eq!(eviction.expect("room on the disk"), Eviction::Enough);
     }
     assert!(client.databases.stats().evicted_keys.load(Ordering::Relaxed) > 1000);
     assert_reloads(client, &dir);

@@ -1,6 +1,6 @@
 //! Tests JSON documents and Bloom filters: replies, limits, costs, and every way in which they are copied.
 
-use super::logged::{assert_reloads, logged, write_anew};
+use super::logged::{assert_reloads, logged, rewrite_log};
 use super::*;
 use crate::command::db::Common;
 use crate::command::testing::Counted;
@@ -20,7 +20,7 @@ fn flat(reply: &Reply) -> String {
 }
 
 impl Client {
-    /// Runs lines of the form `request => reply`. An error needs only its beginning.
+    /// Checks lines of the form `request => reply`. Errors are matched by prefix.
     fn expect(&mut self, lines: &str) {
         for (request, expected) in lines.lines().map(|line| line.trim().split_once(" => ").expect("an arrow")) {
             let reply = flat(&self.reply(request));
@@ -128,7 +128,7 @@ fn documents_and_paths_beyond_the_limits_are_refused() {
 }
 
 #[test]
-fn a_string_that_grows_counts_once_against_the_limit_of_memory() {
+fn a_growing_string_counts_once_against_the_memory_limit() {
     let dir = tempfile::tempdir().unwrap();
     let mut client = engine(&dir);
     client.expect(&format!(r#"JSON.SET k $ ["{}"] => +OK"#, "x".repeat(60_000)));
@@ -137,7 +137,7 @@ fn a_string_that_grows_counts_once_against_the_limit_of_memory() {
 }
 
 #[test]
-fn the_limits_count_what_a_path_touches() {
+fn limits_count_only_the_data_a_path_touches() {
     let dir = tempfile::tempdir().unwrap();
     let mut client = engine(&dir);
     let digits = vec!["7"; 20_000].join(",");
@@ -167,9 +167,9 @@ fn a_filter_grows_unless_it_is_fixed_or_lacks_the_space() {
     );
 }
 
-/// RedisBloom has computed these bytes.
+/// The expected bytes come from RedisBloom.
 #[test]
-fn a_filter_has_the_bits_of_redis() {
+fn bloom_filter_bits_match_redis() {
     let mut client = memory();
     client.expect("BF.INSERT k CAPACITY 5 ITEMS a longer-than-a-word => (:1 :1)");
     assert_eq!(
@@ -179,7 +179,7 @@ fn a_filter_has_the_bits_of_redis() {
 }
 
 #[test]
-fn an_add_costs_the_same_in_a_megabyte_and_in_a_gigabyte() {
+fn bloom_add_cost_is_independent_of_filter_size() {
     for capacity in [750_000, 750_000_000] {
         let mut client = Counted::new();
         assert!(client.words(&format!("BF.RESERVE k 0.01 {capacity}")).1.bytes < 300);
@@ -195,7 +195,7 @@ fn a_batch_of_adds_holds_each_piece_once_and_keeps_the_limit_of_memory() {
     client.databases.set_changed_bytes_max(100_000);
     client.expect("BF.RESERVE small 0.001 5000 => +OK\nBF.RESERVE large 0.001 5000000 => +OK");
     assert_eq!(client.reply(&numbered("BF.MADD small", 1000, "#")).into_array().len(), 1000);
-    // These change 220 pieces with 55 KB, which count once.
+    // These adds modify 220 chunks totaling 55 KB, each of which counts toward the limit only once.
     client.expect("BF.RESERVE sparse 0.001 5000000 => +OK");
     assert_eq!(client.reply(&numbered("BF.MADD sparse", 20, "#")).into_array().len(), 20);
     assert!(flat(&client.reply(&numbered("BF.MADD large", 1000, "#"))).starts_with("-OOM"));
@@ -214,7 +214,7 @@ fn a_batch_of_adds_is_not_refused_for_maxmemory() {
 }
 
 #[test]
-fn single_adds_in_place_set_the_bits_of_a_batch() {
+fn in_place_adds_set_the_same_bits_as_madd() {
     let mut client = Client::new(Arc::new(MemoryStore::<StdEnv>::new().in_place()));
     client.expect("BF.RESERVE batch 0.01 5000 => +OK\nBF.RESERVE single 0.01 5000 => +OK");
     client.reply(&numbered("BF.MADD batch", 300, "#"));
@@ -245,7 +245,7 @@ fn both_types_round_trip_through_a_log_and_its_rewrites() {
         let mut client = logged(&dir, START_MS);
         fill(&mut client);
         if let Some(has_snapshot) = has_snapshot {
-            write_anew(&client, has_snapshot);
+            rewrite_log(&client, has_snapshot);
         }
         assert_reloads(client, &dir);
     }
@@ -269,25 +269,25 @@ fn both_types_move_to_other_databases() {
 }
 
 #[test]
-fn other_forms_are_refused_by_name() {
-    let early = [0, 1, 4, 2].map(Field::Integer);
-    for (name, version, named) in
+fn unsupported_encodings_are_named_in_the_error() {
+    let leading_fields = [0, 1, 4, 2].map(Field::Integer);
+    for (name, version, expected_text) in
         [(b"ReJSON-RL", 5, "ReJSON-RL (version 5)"), (b"bloomfltr", 1, "bloomfltr"), (b"MBbloom--", 4, "options 4")]
     {
         let mut client = memory();
         let mut payload = Vec::new();
-        let fields = [Field::Begin(ModuleId::new(name, version))].into_iter().chain(early).chain([Field::End]);
+        let fields = [Field::Begin(ModuleId::new(name, version))].into_iter().chain(leading_fields).chain([Field::End]);
         for field in fields {
             field.put(&mut payload, None, false);
         }
         end_payload(&mut payload);
-        assert!(flat(&client.reply_to(&[&b"RESTORE"[..], b"k", b"0", &payload])).contains(named));
+        assert!(flat(&client.reply_to(&[&b"RESTORE"[..], b"k", b"0", &payload])).contains(expected_text));
         client.expect("DBSIZE => :0");
     }
 }
 
 #[test]
-fn a_cluster_takes_both_types_once_all_nodes_know_them() {
+fn a_cluster_accepts_both_types_once_all_nodes_support_them() {
     let common = Arc::<Common>::default();
     let databases = Databases::open_part(Arc::new(MemoryStore::<StdEnv>::new()), 1, common.clone(), 0..16384).unwrap();
     let mut client = Client { databases, ..memory() };

@@ -20,7 +20,7 @@ fn only_commands_that_may_add_data_are_refused() {
         assert!(!client.run_all(request).contains("MISCONF"), "{request}");
     }
 
-    // A transaction that was admitted runs whole.
+    // Once admitted, a transaction runs to completion.
     let args = split("SET d 4");
     let mut batch = client.databases.begin(client.plan.only(&[&args]), client.context);
     batch.admit_all();

@@ -6,11 +6,11 @@ use super::*;
 use crate::command::Replayer;
 use crate::persistence::append_only::{Replay, load_aof};
 
-/// Returns the logged commands of the last request, without those of a transaction.
-fn logged_as(before: &str, request: &[&[u8]]) -> String {
+/// Runs `setup` and then `request`. Returns the commands logged for `request`, omitting `MULTI` and `EXEC`.
+fn logged_as(setup: &str, request: &[&[u8]]) -> String {
     let dir = tempfile::tempdir().unwrap();
     let mut client = logged(&dir, 5000);
-    client.run_all(&format!("{before};SET mark 1"));
+    client.run_all(&format!("{setup};SET mark 1"));
     client.batch(&[request.to_vec()]);
     drop(client);
     let log = load_aof(dir.path().join("appendonlydir/appendonly.aof.1.incr.aof")).unwrap();
@@ -22,9 +22,9 @@ const STREAM: &str =
     "XADD x 1 a 1;XADD x 2 a 1;XADD x 3 a 1;XGROUP CREATE x g 0;XREADGROUP GROUP g c STREAMS x >;XACK x g 1 3";
 
 #[test]
-fn the_log_has_only_commands_of_redis_7() {
+fn only_redis_7_commands_are_logged() {
     let hash = "HSET h a 1 b 2;HPEXPIRE h 7 FIELDS 1 a";
-    for (before, request, expected) in [
+    for (setup, request, expected) in [
         (hash, "HSETEX h FXX PX 1 FIELDS 1 b 3", "HSET h b 3;HPEXPIREAT h 5001 FIELDS 1 b"),
         (hash, "HSETEX h KEEPTTL FIELDS 2 a 3 b 4", "HSET h a 3 b 4;HPEXPIREAT h 5007 FIELDS 1 a"),
         (hash, "HSETEX h PXAT 1 FIELDS 1 a 3", "HDEL h a"),
@@ -42,7 +42,7 @@ fn the_log_has_only_commands_of_redis_7() {
         (STREAM, "XADD x MAXLEN ~ 0 * a 1", "XADD x 5000-0 a 1;XTRIM x MAXLEN 0"),
         (STREAM, "XREADGROUP GROUP g c CLAIM 0 STREAMS x >", "XCLAIM x g c 0 2-0 TIME 5000 RETRYCOUNT 2 FORCE JUSTID"),
     ] {
-        assert_eq!(logged_as(before, &split(request)), expected);
+        assert_eq!(logged_as(setup, &split(request)), expected);
     }
 }
 
@@ -66,14 +66,17 @@ fn idle_entries_are_claimed_before_new_ones() {
     client.run_all("XCLAIM x g c 0 1;XNACK x g FATAL IDS 1 3;XADD x 4 a 4;XADD x 5 a 5");
     client.context.now_ms += 5;
     let reply = client.run_all("XREADGROUP GROUP g d CLAIM 15 COUNT 3 STREAMS x >");
-    let facts: Vec<&str> = reply.lines().map(str::trim).filter(|line| line.contains([':', '-'])).collect();
-    let unowned = format!(":{}", client.context.now_ms);
-    let most = format!(":{}", i64::MAX);
-    assert_eq!(facts, ["\"3-0\"", &unowned, &most, "\"2-0\"", ":15", ":1", "\"4-0\"", ":0", ":0"]);
+    let ids_and_counters: Vec<&str> = reply.lines().map(str::trim).filter(|line| line.contains([':', '-'])).collect();
+    let unowned_idle_time = format!(":{}", client.context.now_ms);
+    let max_deliveries = format!(":{}", i64::MAX);
+    assert_eq!(
+        ids_and_counters,
+        ["\"3-0\"", &unowned_idle_time, &max_deliveries, "\"2-0\"", ":15", ":1", "\"4-0\"", ":0", ":0"]
+    );
     client.check();
 }
 
-/// Replays requests as a log, up to the first that is refused.
+/// Replays requests as if from a log, stopping at the first one that is rejected.
 fn replay_log(client: &Client, requests: &str) -> Result<(), String> {
     let mut replayer = Replayer::new(StdEnv, &client.databases, START_MS);
     for request in requests.split(';') {
@@ -102,7 +105,7 @@ fn replication_only_syntax_is_applied_but_rejected_from_clients() {
 }
 
 #[test]
-fn a_log_ends_at_a_command_that_cannot_be_parsed() {
+fn replay_aborts_on_a_malformed_command() {
     let client = memory();
     assert_eq!(replay_log(&client, "SET k v LATER 1"), Err("'set' cannot be applied: ERR syntax error".to_owned()));
     assert!(replay_log(&client, "INCR k 1").unwrap_err().contains("wrong number of arguments for 'incr'"));
@@ -110,7 +113,7 @@ fn a_log_ends_at_a_command_that_cannot_be_parsed() {
 }
 
 #[test]
-fn a_store_names_its_features_and_an_unknown_one_is_refused() {
+fn features_are_recorded_and_unknown_ones_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let store = plain_engine(&dir);
     let mut client = Client::new(store.clone());
@@ -121,11 +124,11 @@ fn a_store_names_its_features_and_an_unknown_one_is_refused() {
 
     client.check();
     Client::new(store.clone());
-    let mut later = crate::WriteBatch::new();
-    later.put(b"\0featurematrices", "");
-    store.write(&mut later).unwrap();
+    let mut writes = crate::WriteBatch::new();
+    writes.put(b"\0featurematrices", "");
+    store.write(&mut writes).unwrap();
     let opened = Databases::<StdEnv>::open(store.clone(), 1).map(drop);
-    for refused in [opened, crate::command::db::DatabaseSnapshot::of(store, 0).map(drop)] {
-        assert!(refused.unwrap_err().to_string().contains("lacks: matrices;"));
+    for result in [opened, crate::command::db::DatabaseSnapshot::of(store, 0).map(drop)] {
+        assert!(result.unwrap_err().to_string().contains("lacks: matrices;"));
     }
 }

@@ -8,42 +8,43 @@ fn add(command: &str, count: usize) -> Vec<Vec<u8>> {
     words(&numbered(command, count, if command == "ZADD k" { "# m#" } else { "m#" }))
 }
 
-/// Runs `story` with and without a bug. Only without it may the databases be consistent and the result be true.
-fn is_noticed(bug: &'static str, story: impl Fn(&mut Client, &TestStore) -> bool) {
+/// Runs `scenario` with and without `bug`. It must return true and pass the consistency check if and only if the bug is
+/// disabled.
+fn assert_detects(bug: &'static str, scenario: impl Fn(&mut Client, &TestStore) -> bool) {
     for planted in ["", bug] {
         let store = TestStore::as_on_disk(planted);
         let mut client = Client::new(store.clone());
-        let is_right = story(&mut client, &store);
+        let passed = scenario(&mut client, &store);
         store.fails.store(0, Ordering::Relaxed);
-        let wrong = client.databases.check().expect("the in-memory store does not fail");
-        assert_eq!(is_right && wrong.is_empty(), planted.is_empty(), "{planted}: {wrong:?}");
+        let violations = client.databases.check().expect("the in-memory store does not fail");
+        assert_eq!(passed && violations.is_empty(), planted.is_empty(), "{planted}: {violations:?}");
     }
 }
 
-/// As [`is_noticed`], over storage in memory.
+/// Like [`assert_detects`], but uses the in-memory store.
 #[cfg(debug_assertions)]
-fn is_noticed_in_memory(bug: &'static str, story: impl Fn(&mut Client) -> bool) {
+fn assert_detects_in_memory(bug: &'static str, scenario: impl Fn(&mut Client) -> bool) {
     for planted in [bug, ""] {
         crate::env::plant(planted);
         let mut client = Client::new(Arc::new(MemoryStore::in_env(StdEnv).in_place()));
-        let is_right = story(&mut client);
-        let wrong = client.databases.check().expect("the in-memory store does not fail");
-        assert_eq!(is_right && wrong.is_empty(), planted.is_empty(), "{planted}: {wrong:?}");
+        let passed = scenario(&mut client);
+        let violations = client.databases.check().expect("the in-memory store does not fail");
+        assert_eq!(passed && violations.is_empty(), planted.is_empty(), "{planted}: {violations:?}");
     }
 }
 
 #[test]
 #[cfg(debug_assertions)]
 fn a_member_in_memory_has_one_entry() {
-    is_noticed_in_memory("cmd_old_score_kept", |client| {
+    assert_detects_in_memory("cmd_old_score_kept", |client| {
         client.batch(&[add("ZADD k", 150), words("ZADD k 200 m0")]);
         client.run(&["ZRANK", "k", "m50"]) == ":49\n"
     });
 }
 
 #[test]
-fn ranges_are_deleted_before_what_the_batch_puts_there() {
-    is_noticed("cmd_range_last", |client, _| {
+fn range_deletes_precede_puts_in_a_batch() {
+    assert_detects("cmd_range_last", |client, _| {
         client.batch(&[add("RPUSH k", 600)]);
         client.batch(&[words("LTRIM k 0 9"), words("RPUSH k new")]);
         client.run(&["LINDEX", "k", "10"]) == "\"new\"\n"
@@ -52,7 +53,7 @@ fn ranges_are_deleted_before_what_the_batch_puts_there() {
 
 #[test]
 fn an_expired_collection_is_fully_deleted_even_if_the_command_fails() {
-    is_noticed("cmd_expired_keeps_elements", |client, _| {
+    assert_detects("cmd_expired_keeps_elements", |client, _| {
         client.batch(&[add("RPUSH k", 100), words("PEXPIRE k 5")]);
         client.context.now_ms += 10;
         client.run(&["LSET", "k", "0", "x"]) == "-ERR no such key\n"
@@ -61,9 +62,9 @@ fn an_expired_collection_is_fully_deleted_even_if_the_command_fails() {
 
 #[test]
 fn cached_fences_roll_back_with_a_failed_command() {
-    is_noticed("cmd_directory_outlives_undo", |client, store| {
+    assert_detects("cmd_directory_outlives_undo", |client, store| {
         client.batch(&[add("ZADD k", 150)]);
-        // The reads of the record and the first member succeed, and that of the second one fails.
+        // Let the record and first member reads succeed, then fail the second member's read.
         store.fails.store(3, Ordering::Relaxed);
         let reply = client.run(&["ZADD", "k", "7", "one", "8", "two"]);
         reply.starts_with("-") && client.run(&["ZRANK", "k", "m50"]) == ":50\n"
@@ -72,9 +73,9 @@ fn cached_fences_roll_back_with_a_failed_command() {
 
 #[test]
 fn elements_roll_back_with_a_failed_command() {
-    is_noticed("cmd_undo_keeps_elements", |client, store| {
+    assert_detects("cmd_undo_keeps_elements", |client, store| {
         client.batch(&[add("SADD k", 600)]);
-        // The record and the first member are read, the second one is not.
+        // Let the record and first member reads succeed, then fail the second member's read.
         store.fails.store(3, Ordering::Relaxed);
         let replies = client.batch(&[words("SADD k one two"), words("SET other v")]);
         replies[0].starts_with(b"-") && client.run(&["SISMEMBER", "k", "one"]) == ":0\n"
@@ -83,9 +84,9 @@ fn elements_roll_back_with_a_failed_command() {
 
 #[test]
 fn a_cached_page_sees_appended_entries() {
-    is_noticed("cmd_open_page_stale", |client, _| {
+    assert_detects("cmd_open_page_stale", |client, _| {
         client.batch(&[add("ZADD k", 150)]);
-        // The second time, the page is kept.
+        // The second pop caches the page.
         client.batch(&[words("ZPOPMIN k"), words("ZPOPMIN k")]);
         client.run(&["ZADD", "k", "-1", "first"]);
         client.run(&["ZPOPMIN", "k"]) == "*2\n  \"first\"\n  \"-1\"\n"
@@ -94,7 +95,7 @@ fn a_cached_page_sees_appended_entries() {
 
 #[test]
 fn a_cached_list_end_sees_replaced_elements() {
-    is_noticed("cmd_list_end_stale", |client, _| {
+    assert_detects("cmd_list_end_stale", |client, _| {
         client.batch(&[add("RPUSH k", 600)]);
         client.run(&["LRANGE", "k", "0", "9"]);
         client.batch(&[words("LPUSH k first"), words("RPOP k"), words("LSET k 1 second")]);
@@ -104,7 +105,7 @@ fn a_cached_list_end_sees_replaced_elements() {
 
 #[test]
 fn sampling_never_returns_a_removed_member() {
-    is_noticed("cmd_sample_stale", |client, _| {
+    assert_detects("cmd_sample_stale", |client, _| {
         client.batch(&[add("SADD k", 600)]);
         client.run(&["SRANDMEMBER", "k"]);
         client.batch(&[add("SREM k", 599)]);
@@ -114,7 +115,7 @@ fn sampling_never_returns_a_removed_member() {
 
 #[test]
 fn a_rewritten_consumer_group_keeps_its_pending_entries() {
-    is_noticed("cmd_group_rewritten_short", |client, _| {
+    assert_detects("cmd_group_rewritten_short", |client, _| {
         let entries: Vec<_> = (1..=1_100).map(|id| words(&format!("XADD k {id}-0 f v"))).collect();
         client.batch(&entries);
         client.batch(&[words("XGROUP CREATE k g 0"), words("XREADGROUP GROUP g c STREAMS k >")]);
@@ -125,8 +126,8 @@ fn a_rewritten_consumer_group_keeps_its_pending_entries() {
 }
 
 #[test]
-fn an_expired_key_may_be_removed_under_its_watch() {
-    is_noticed("cmd_watch_raises_itself", |client, _| {
+fn deleting_an_already_expired_key_does_not_trigger_its_watch() {
+    assert_detects("cmd_watch_raises_itself", |client, _| {
         client.batch(&[words("SET k v PX 5")]);
         client.context.now_ms += 10;
         let watch = Arc::new(WatchFlag::default());

@@ -16,19 +16,19 @@ fn small_sets_are_returned_in_redis_order() {
         client.words(request);
     }
 
-    for (request, told) in [
+    for (request, expected_order) in [
         ("SMEMBERS ids", "4 7 30 100"),
         ("SINTER one two", "a m"),
         ("SUNION one two", "z a m b x"),
         ("SUNION ids mixed", "2 4 7 9 30 100 b 1"),
         ("SDIFF one two", "z b"),
     ] {
-        assert_eq!(strings(&mut client, request).join(" ").trim(), told, "{request}");
+        assert_eq!(strings(&mut client, request).join(" ").trim(), expected_order, "{request}");
     }
 }
 
 #[test]
-fn long_members_are_in_the_order_of_all_their_bytes() {
+fn long_members_sort_by_their_full_contents() {
     let mut client = Counted::new();
     let long = |number: usize| format!("{}{number}", "x".repeat(1100));
     // 7 and 40 have no common factor, so each number occurs once.
@@ -45,10 +45,10 @@ fn long_members_are_in_the_order_of_all_their_bytes() {
     let all = [vec!["a".to_owned()], expected(10..50), vec!["z".to_owned(), "a2".to_owned()]].concat();
     assert_eq!(numbers(strings(&mut client, "ZRANGE z 0 -1")), all);
     assert_eq!(numbers(strings(&mut client, "ZRANGE z 5 9")), all[5..10]);
-    let mut back = all.clone();
-    back.reverse();
-    assert_eq!(numbers(strings(&mut client, "ZREVRANGE z 0 -1")), back);
-    assert_eq!(numbers(strings(&mut client, "ZREVRANGE z 3 7")), back[3..8]);
+    let mut reversed = all.clone();
+    reversed.reverse();
+    assert_eq!(numbers(strings(&mut client, "ZREVRANGE z 0 -1")), reversed);
+    assert_eq!(numbers(strings(&mut client, "ZREVRANGE z 3 7")), reversed[3..8]);
     client.words("ZREM z a2");
     let lex = format!("[{} [{}", long(20), long(25));
     assert_eq!(numbers(strings(&mut client, &format!("ZRANGEBYLEX z {lex}"))), expected(20..26));
@@ -61,7 +61,7 @@ fn long_members_are_in_the_order_of_all_their_bytes() {
 }
 
 #[test]
-fn ranges_by_member_follow_scores_that_rise_with_them() {
+fn lex_ranges_work_when_score_and_member_order_agree() {
     let mut client = Counted::new();
     client.words("ZADD index 1 ada 2 bob 3 cleo 4 dan");
     assert_eq!(strings(&mut client, "ZRANGEBYLEX index [b [d")[..2], ["bob", "cleo"]);
@@ -71,7 +71,7 @@ fn ranges_by_member_follow_scores_that_rise_with_them() {
 }
 
 #[test]
-fn an_approximate_trim_removes_nodes_of_the_size_that_was_set() {
+fn approximate_trim_uses_the_node_entry_limit() {
     let mut client = Counted::new();
     client.databases.limits().set(Limit::StreamNode, 10);
     for id in 1..=100 {
@@ -83,7 +83,7 @@ fn an_approximate_trim_removes_nodes_of_the_size_that_was_set() {
 }
 
 #[test]
-fn an_approximate_trim_removes_nodes_of_the_bytes_that_were_set() {
+fn approximate_trim_uses_the_node_byte_limit() {
     for (node_bytes, longest) in [(4096, 38), (1000, 23), (0, 119)] {
         let mut client = Counted::new();
         client.databases.limits().set_stream_node_bytes(node_bytes);
@@ -96,7 +96,7 @@ fn an_approximate_trim_removes_nodes_of_the_bytes_that_were_set() {
 }
 
 #[test]
-fn collections_have_the_order_of_redis_up_to_its_limits() {
+fn collections_keep_redis_order_up_to_the_encoding_limits() {
     for (add, scan, limit, len) in [
         ("HSET k # v", "HSCAN k 0 NOVALUES", Limit::HashFields, 600),
         ("SADD k #", "SSCAN k 0", Limit::SetIntegers, 512),

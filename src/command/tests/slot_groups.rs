@@ -5,27 +5,28 @@ use crate::command::db::Common;
 use crate::command::model::slot::{SLOTS, slot};
 use std::ops::{ControlFlow, Range};
 
-/// Creates a client of databases with these slots.
-fn part(common: &Arc<Common>, slots: Range<u16>) -> Client {
+/// Creates a client for a group that owns `slots`.
+fn group_client(common: &Arc<Common>, slots: Range<u16>) -> Client {
     let store = Arc::new(MemoryStore::<StdEnv>::new());
     let databases = Databases::open_part(store, 1, common.clone(), slots).expect("the in-memory store does not fail");
     Client { databases, plan: Plan::new(), db: 0, context: Context { now_ms: START_MS, seed: 1 } }
 }
 
 #[test]
-fn keys_of_other_slots_are_refused() {
+fn cross_slot_access_is_rejected() {
     let common = Arc::default();
-    let [mut low, mut high] = [0..SLOTS / 2, SLOTS / 2..SLOTS].map(|slots| part(&common, slots));
+    let [mut low, mut high] = [0..SLOTS / 2, SLOTS / 2..SLOTS].map(|slots| group_client(&common, slots));
     assert!(slot(b"bar") < SLOTS / 2 && slot(b"foo") >= SLOTS / 2);
     assert_eq!(high.run(&["SET", "foo", "1"]), "+OK\n");
     assert_eq!(low.run(&["RPUSH", "{bar}list", "foo", "{bar}1"]), ":2\n");
     assert_eq!(low.run(&["SORT", "{bar}list", "BY", "nosort", "GET", "{bar}*"]), "*2\n  nil\n  nil\n");
 
-    // A key in these databases, but in another slot than the list.
+    // Find a key in the same group as the list, but in a different slot.
     let mut names = (0..).map(|number| format!("near:{number}"));
-    let near = names.find(|name| slot(name.as_bytes()) < SLOTS / 2).expect("half of them");
-    assert_eq!(low.run(&["SET", &near, "1"]), "+OK\n");
-    assert_eq!(low.run(&["RPUSH", "{bar}near", &near]), ":1\n");
+    let same_group_key =
+        names.find(|name| slot(name.as_bytes()) < SLOTS / 2).expect("half of all keys are in this group");
+    assert_eq!(low.run(&["SET", &same_group_key, "1"]), "+OK\n");
+    assert_eq!(low.run(&["RPUSH", "{bar}near", &same_group_key]), ":1\n");
     for request in [
         &["SET", "foo", "2"][..],
         &["SORT", "{bar}near", "BY", "nosort", "GET", "*"],
@@ -37,7 +38,7 @@ fn keys_of_other_slots_are_refused() {
     }
 
     assert_eq!((low.run(&["DBSIZE"]), high.run(&["GET", "foo"])), (":3\n".into(), "\"1\"\n".into()));
-    // Both have the same statistics and limits.
+    // The groups share their statistics and limits.
     assert!(std::ptr::eq(low.databases.stats(), high.databases.stats()));
     assert!(std::ptr::eq(low.databases.limits(), high.databases.limits()));
     low.check();
@@ -45,7 +46,7 @@ fn keys_of_other_slots_are_refused() {
 }
 
 #[test]
-fn the_keys_of_a_slot_are_found() {
+fn walk_slot_visits_the_keys_in_one_slot() {
     let mut client = memory();
     for key in &["bar", "{bar}2", "foo", "{bar}3"] {
         client.run(&["SET", key, "1"]);

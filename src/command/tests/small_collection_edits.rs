@@ -6,8 +6,8 @@ use crate::command::db::Common;
 use crate::command::model::slot::SLOTS;
 use crate::command::testing::Counted;
 
-/// The command that makes a collection, the words of its member number `#`, and a size at which it is packed with
-/// kilobytes.
+/// Each case has the command that creates a collection, the argument template for member number `#`, and a member count
+/// at which the collection takes kilobytes but is still packed.
 const COLLECTIONS: [(&str, &str, u64); 6] = [
     ("HSET", "/page/of/the/site/# 0", 400),
     ("HSET", "field:# twenty-bytes-of-text", 400),
@@ -17,12 +17,12 @@ const COLLECTIONS: [(&str, &str, u64); 6] = [
     ("RPUSH", "element/of/the/list/#", 60),
 ];
 
-fn whole(command: &str, member: &str, size: u64) -> String {
+fn create_request(command: &str, member: &str, size: u64) -> String {
     let members: Vec<String> = (0..size).map(|at| member.replace('#', &(at * 7 % size).to_string())).collect();
     format!("{command} k {}", members.join(" "))
 }
 
-/// Returns a small change of a collection, with one of its members or another one.
+/// Builds a request that makes a small edit to an existing or new member.
 fn small_change(command: &str, member: &str, size: u64, step: u64) -> String {
     let words = member.replace('#', &(scatter(step / 2) % (size + 5)).to_string());
     let name = words.split(' ').max_by_key(|word| word.len()).unwrap();
@@ -43,7 +43,7 @@ fn small_change(command: &str, member: &str, size: u64, step: u64) -> String {
     }
 }
 
-fn whole_reads(command: &str) -> &'static [&'static str] {
+fn full_reads(command: &str) -> &'static [&'static str] {
     match command {
         "HSET" => &["HGETALL k", "HSCAN k 0", "HLEN k", "OBJECT ENCODING k"],
         "SADD" => &["SMEMBERS k", "SSCAN k 0", "SCARD k", "SUNION k nothing", "OBJECT ENCODING k"],
@@ -52,26 +52,26 @@ fn whole_reads(command: &str) -> &'static [&'static str] {
     }
 }
 
-/// Returns a client whose collections stay packed, since they are in memory.
+/// Returns an in-memory client, whose collections stay packed.
 fn in_memory() -> Client {
     Client::new(Arc::new(MemoryStore::<StdEnv>::new().in_place()))
 }
 
-fn say(client: &mut Client, request: &str) -> String {
+fn send(client: &mut Client, request: &str) -> String {
     client.run(&request.split(' ').collect::<Vec<_>>())
 }
 
-/// Sends a request to the client on disk and to that in memory. Describes the replies if they differ.
+/// Sends a request to both the on-disk and the in-memory client, and describes any difference in their replies.
 fn compare(clients: &mut [Client; 2], request: &str) -> Option<String> {
-    let [on_disk, packed] = clients.each_mut().map(|client| say(client, request));
+    let [on_disk, packed] = clients.each_mut().map(|client| send(client, request));
     (on_disk != packed).then(|| format!("{request}: {on_disk} instead of {packed}"))
 }
 
-/// Makes the same changes on disk and in memory. Returns the first difference, or broken invariant.
+/// Applies the same edits on disk and in memory. Returns the first mismatch or invariant violation.
 fn first_difference(bug: &'static str, (command, member, size): (&str, &str, u64)) -> Option<String> {
     let mut clients = [Client::new(TestStore::as_on_disk(bug)), in_memory()];
     let changes = (0..150).map(|step| small_change(command, member, size, step));
-    for (step, change) in [whole(command, member, size)].into_iter().chain(changes).enumerate() {
+    for (step, change) in [create_request(command, member, size)].into_iter().chain(changes).enumerate() {
         if let Some(difference) = compare(&mut clients, &change) {
             return Some(difference);
         }
@@ -79,10 +79,10 @@ fn first_difference(bug: &'static str, (command, member, size): (&str, &str, u64
             continue;
         }
 
-        let wrong = clients[0].databases.check().unwrap().pop();
-        let wrong = wrong.or_else(|| whole_reads(command).iter().find_map(|read| compare(&mut clients, read)));
-        if let Some(wrong) = wrong {
-            return Some(format!("after {change}: {wrong}"));
+        let problem = clients[0].databases.check().unwrap().pop();
+        let problem = problem.or_else(|| full_reads(command).iter().find_map(|read| compare(&mut clients, read)));
+        if let Some(problem) = problem {
+            return Some(format!("after {change}: {problem}"));
         }
     }
     None
@@ -103,10 +103,10 @@ fn planted_encoding_bugs_are_found() {
 }
 
 #[test]
-fn small_changes_write_400_bytes_on_average_and_the_first_ones_no_more_than_a_rewrite() {
+fn small_edits_average_at_most_400_bytes_plus_one_rewrite() {
     for (command, member, size) in COLLECTIONS {
         let mut client = Counted::new();
-        let packed_bytes = client.words(&whole(command, member, size)).1.bytes;
+        let packed_bytes = client.words(&create_request(command, member, size)).1.bytes;
         let written: Vec<u64> =
             (0..400).map(|step| client.words(&small_change(command, member, size, step)).1.bytes).collect();
 
@@ -121,25 +121,25 @@ fn small_changes_write_400_bytes_on_average_and_the_first_ones_no_more_than_a_re
 }
 
 #[test]
-fn a_whole_read_takes_at_most_three_lookups_however_long_the_collection_is_edited() {
+fn full_reads_take_at_most_three_lookups_after_any_edits() {
     for (command, member, size) in COLLECTIONS {
         let mut client = Counted::new();
-        client.words(&whole(command, member, size));
+        client.words(&create_request(command, member, size));
         for step in 0..150 {
             client.words(&small_change(command, member, size, step));
             if step % 7 != 0 {
                 continue;
             }
-            let [gets, walks, ..] = client.cost(whole_reads(command)[0]);
+            let [gets, walks, ..] = client.cost(full_reads(command)[0]);
             assert!(gets <= 3 && walks == 0, "{command} {member} after {step} changes: {gets} gets, {walks} walks");
         }
 
-        // The count lies in the record.
-        let count = whole_reads(command).iter().find(|read| read.contains("LEN") || read.contains("CARD"));
+        // The element count is stored in the record.
+        let count = full_reads(command).iter().find(|read| read.contains("LEN") || read.contains("CARD"));
         assert_eq!(client.cost(count.unwrap()), [1, 0, 0, 0]);
 
-        // A copy is one record, and no range is deleted with the original.
-        let read = whole_reads(command)[0];
+        // Copying writes a single record, and deleting the original needs no range delete.
+        let read = full_reads(command)[0];
         let before = client.words(read).0;
         assert_eq!(client.words("COPY k copy").1.puts, 1);
         let (_, deletion) = client.words("DEL k");
@@ -151,11 +151,11 @@ fn a_whole_read_takes_at_most_three_lookups_however_long_the_collection_is_edite
 }
 
 #[test]
-fn a_value_that_has_left_its_record_expires_without_a_range() {
+fn an_out_of_line_value_expires_without_a_range_delete() {
     let text = ("SET", "#text", 1);
     for (command, member, size) in COLLECTIONS.into_iter().chain([text]) {
         let mut client = Counted::new();
-        client.words(&whole(command, member, size).replace("0text", &"text".repeat(1000)));
+        client.words(&create_request(command, member, size).replace("0text", &"text".repeat(1000)));
         client.words("PEXPIRE k 5000");
         client.words("PEXPIRE k 6000");
 
@@ -170,8 +170,8 @@ fn a_value_that_has_left_its_record_expires_without_a_range() {
 fn repeated_expire_or_rename_does_not_rewrite_the_value() {
     let text = ("SET", "#text", 1);
     for (command, member, size) in COLLECTIONS.into_iter().chain([text]) {
-        let create = whole(command, member, size).replace("0text", &"text".repeat(1000));
-        let read = if command == "SET" { "GET k" } else { whole_reads(command)[0] };
+        let create = create_request(command, member, size).replace("0text", &"text".repeat(1000));
+        let read = if command == "SET" { "GET k" } else { full_reads(command)[0] };
         for changes in [["PEXPIRE k 5000", "PEXPIRE k 6000"], ["RENAME k other", "RENAME other k"]] {
             let mut client = Counted::new();
             client.words(&create);
@@ -189,16 +189,16 @@ fn repeated_expire_or_rename_does_not_rewrite_the_value() {
 }
 
 #[test]
-fn a_collection_that_is_written_whole_and_then_expires_needs_one_read() {
+fn setting_a_ttl_once_keeps_a_collection_in_its_record() {
     let mut client = Counted::new();
-    client.words(&whole("HSET", "field/of/the/hash/# value", 120));
+    client.words(&create_request("HSET", "field/of/the/hash/# value", 120));
     client.words("PEXPIRE k 5000");
     assert_eq!(client.cost("HGETALL k"), [1, 0, 0, 0]);
 
-    // A large change takes it back into its record.
+    // A large edit moves the value back into its record.
     client.words("HSET k field/of/the/hash/1 other");
     assert_eq!(client.cost("HGETALL k"), [2, 0, 0, 0]);
-    client.words(&whole("HSET", "field/of/the/hash/# quite-another-text", 120));
+    client.words(&create_request("HSET", "field/of/the/hash/# quite-another-text", 120));
     assert_eq!(client.cost("HGETALL k"), [1, 0, 0, 0]);
     client.check();
 }
@@ -208,17 +208,17 @@ fn fields_expire_in_every_encoding() {
     for edits in [0, 1, 60] {
         let mut clients = [Client::new(TestStore::as_on_disk("")), in_memory()];
         let replies = clients.each_mut().map(|client| {
-            say(client, &whole("HSET", "field/of/the/hash/# value", 100));
+            send(client, &create_request("HSET", "field/of/the/hash/# value", 100));
             for step in 0..edits {
-                say(client, &format!("HSET k field/of/the/hash/{step} quite-another-text"));
+                send(client, &format!("HSET k field/of/the/hash/{step} quite-another-text"));
             }
 
             for (field, millis) in [(3, 10), (4, 10), (50, 20), (3, 30)] {
-                say(client, &format!("HPEXPIRE k {millis} FIELDS 1 field/of/the/hash/{field}"));
+                send(client, &format!("HPEXPIRE k {millis} FIELDS 1 field/of/the/hash/{field}"));
             }
             [0; 3].map(|_| {
                 client.context.now_ms += 10;
-                let reply = say(client, "HGETALL k");
+                let reply = send(client, "HGETALL k");
                 assert_eq!(client.databases.check().unwrap(), Vec::<String>::new());
                 reply
             })
@@ -237,7 +237,7 @@ fn an_emptied_collection_leaves_no_base() {
         (COLLECTIONS[5], "LTRIM k 1 0"),
     ] {
         let mut client = Counted::new();
-        client.words(&whole(create.0, create.1, create.2));
+        client.words(&create_request(create.0, create.1, create.2));
         client.words("RENAME k other");
         client.words("RENAME other k");
         let usage: u64 = client.words("MEMORY USAGE k SAMPLES 1").0[1..].trim().parse().unwrap();
@@ -258,12 +258,12 @@ fn no_new_encoding_is_written_while_an_older_node_exists() {
         let databases = Databases::open_part(store.clone(), 1, common, 0..SLOTS).unwrap();
         let mut client = Counted { store, databases, ..Counted::new() };
 
-        client.words(&whole(command, member, *size));
+        client.words(&create_request(command, member, *size));
         for step in 0..50 {
             client.words(&small_change(command, member, *size, step));
             client.words("PEXPIRE k 5000");
         }
-        assert_eq!(client.cost(whole_reads(command)[0])[..2], [1, 0], "{command} {member}");
+        assert_eq!(client.cost(full_reads(command)[0])[..2], [1, 0], "{command} {member}");
         assert!(client.store.get(&crate::command::db::format::feature_key("edited-collections")).unwrap().is_none());
     }
 }

@@ -6,19 +6,19 @@ use crate::command::{Context, Plan};
 use crate::resp::Protocol;
 use std::sync::Arc;
 
-/// Blocks a client with a command that finds nothing.
+/// Runs a blocking command on an empty key and registers the client as a waiter.
 fn wait(client: &mut Client, request: &str) {
     let args = split(request);
     let row = called(&args).unwrap();
-    let (mut batch, Executed::Empty(empty)) = client.begin(request) else { panic!("it found something") };
+    let (mut batch, Executed::Empty(empty)) = client.begin(request) else { panic!("the command must block") };
     let deliver = Box::new(|_| ());
     batch.wait(Request { db: 0, run: row.run, spec: row, args: &args, protocol: Protocol::Resp2, deliver }, empty);
     batch.commit().unwrap();
 }
 
 #[test]
-fn a_watch_is_raised_also_if_a_client_waits_to_move_elements_elsewhere() {
-    // In one of the two directions, the lock of the other key comes first.
+fn a_watch_triggers_even_with_a_blmove_waiter() {
+    // Try both directions, so that the destination's lock sorts first in one of them.
     for (from, to) in [("a", "b"), ("b", "a")] {
         let mut client = memory();
         wait(&mut client, &format!("blmove {from} {to} left left 0"));

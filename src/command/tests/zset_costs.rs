@@ -4,7 +4,7 @@ use super::*;
 use crate::command::testing::Cost;
 
 #[test]
-fn commands_on_a_large_sorted_set_cost_what_the_format_promises() {
+fn large_sorted_set_access_counts_match_the_design() {
     let store = Arc::new(TestStore::default());
     let mut client = Client::new(store.clone());
     for number in 0..2000 {

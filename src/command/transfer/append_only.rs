@@ -36,7 +36,7 @@ pub fn load<E: Env>(
     env: &E,
     databases: &Databases<E>,
     paths: &LogPaths,
-    takes_torn: bool,
+    allow_truncated: bool,
 ) -> Result<Option<LoadedLog>> {
     let files = Files::find(env, paths)?;
     if files.is_empty() {
@@ -44,7 +44,7 @@ pub fn load<E: Env>(
     }
 
     let mut replayer = Replayer::new(env.clone(), databases, env.wall().millis());
-    let loaded = files.load(env, paths, takes_torn, &mut replayer)?;
+    let loaded = files.load(env, paths, allow_truncated, &mut replayer)?;
     let annotated = replayer.into_position();
     let needs_rewrite = annotated.is_replaced();
     if let Some((history, position)) = annotated.finish() {
@@ -56,55 +56,55 @@ pub fn load<E: Env>(
     Ok(Some(LoadedLog { files: loaded, needs_rewrite }))
 }
 
-/// Creates a log for databases that may hold data; returns its size in bytes. Its base is an RDB file if it
-/// `has_snapshot`.
+/// Starts a log for databases that may already hold data, and returns its size in bytes. The base is written in RDB
+/// format if `rdb_base` is set.
 ///
 /// # Errors
-/// The disk fails, and the databases have no log.
+/// On an I/O error, the databases are left without a log.
 pub fn begin<E: Env>(
     env: &E,
     databases: &Databases<E>,
     paths: &LogPaths,
-    has_snapshot: bool,
-    is_dated: bool,
+    rdb_base: bool,
+    with_timestamps: bool,
 ) -> Result<u64> {
     let (log, switched) = CommandLog::begin(env.clone(), paths.clone())?;
-    log.set_dated(is_dated);
+    log.set_dated(with_timestamps);
     let log = Arc::new(log);
     let ((), snapshot) = databases.freeze_with_log(BASE_MS, |current| {
         *current = Some(log.clone());
         Ok(())
     })?;
-    let written = write_base(env, &snapshot, &switched.base, has_snapshot);
+    let written = write_base(env, &snapshot, &switched.base, rdb_base);
     if written.is_err() {
         log.give_up(&switched);
     }
-    let finished = written.and_then(|()| log.finish(switched, has_snapshot));
+    let finished = written.and_then(|()| log.finish(switched, rdb_base));
     if finished.is_err() {
         databases.change_log(|log| *log = None);
     }
     finished.map(|()| log.bytes())
 }
 
-/// Replaces the logged commands by the current data, if there is a log; returns its size in bytes.
+/// Rewrites the log from the current data and returns its new size in bytes, or 0 if there is no log.
 ///
 /// # Errors
-/// An I/O error occurs, in which case the log keeps using its existing files.
-pub fn rewrite<E: Env>(env: &E, databases: &Databases<E>, has_snapshot: bool) -> Result<u64> {
+/// On an I/O error, the log keeps using its existing files.
+pub fn rewrite<E: Env>(env: &E, databases: &Databases<E>, rdb_base: bool) -> Result<u64> {
     let Some(log) = databases.command_log() else { return Ok(0) };
     let prepared = log.prepare()?;
     env.reached("cmdlog.prepared");
     let (switched, snapshot) = databases.freeze_with_log(BASE_MS, |_| log.switch(prepared))?;
-    if let Err(error) = write_base(env, &snapshot, &switched.base, has_snapshot) {
+    if let Err(error) = write_base(env, &snapshot, &switched.base, rdb_base) {
         log.give_up(&switched);
         return Err(error);
     }
-    log.finish(switched, has_snapshot)?;
+    log.finish(switched, rdb_base)?;
     Ok(log.bytes())
 }
 
-fn write_base<E: Env>(env: &E, snapshot: &DatabaseSnapshot, path: &Path, has_snapshot: bool) -> Result<()> {
-    if has_snapshot {
+fn write_base<E: Env>(env: &E, snapshot: &DatabaseSnapshot, path: &Path, rdb_base: bool) -> Result<()> {
+    if rdb_base {
         dump::save_front(env, snapshot, path).map(drop)
     } else {
         dump::save_commands(env, snapshot, path).map(drop)

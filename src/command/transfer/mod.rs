@@ -3,9 +3,9 @@
 //! | module | content |
 //! |---|---|
 //! | [`dump`] | exports and imports values and whole databases |
-//! | [`replica`] | loads the snapshot of a master, and applies its stream |
+//! | [`replica`] | loads a master's snapshot and applies its stream |
 //! | [`append_only`] | loads, starts and rewrites the command log for in-memory databases |
-//! | [`replay`] | runs the commands of a log |
+//! | [`replay`] | replays a command log |
 //! | `noop_copy` | detects logged `COPY` commands that had no effect |
 
 pub mod append_only;

@@ -6,7 +6,7 @@
 //! **Invariant:** replaying a `COPY` that copied nothing leaves its destination alone. **Checked by**
 //! `a_noop_copy_from_an_older_release_keeps_its_destination`.
 
-/// Watches the commands of an AOF or a replication stream.
+/// Detects no-op `COPY` commands in an AOF or a replication stream.
 #[derive(Default)]
 pub(super) struct NoopCopyFilter {
     /// Whether the previous command was a `DEL` of `deleted_key`.
@@ -17,7 +17,7 @@ pub(super) struct NoopCopyFilter {
 impl NoopCopyFilter {
     /// Returns whether `args` copies the key that the previous command deleted.
     ///
-    /// Pass every command, including those of left-out types, because they may create the key again.
+    /// Must be called for every command, even for skipped types, because those may recreate the key.
     pub(super) fn skips(&mut self, args: &[&[u8]]) -> bool {
         let follows_delete = std::mem::take(&mut self.follows_delete);
         match args {

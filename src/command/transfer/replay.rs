@@ -36,18 +36,18 @@ pub struct Replayer<'d, E: Env> {
     now_ms: u64,
     annotated: AnnotatedPosition,
     noop_copies: NoopCopyFilter,
-    /// Whether the current batch has other commands than `SELECT`.
+    /// Whether the current batch contains any command other than `SELECT`.
     has_data: bool,
     /// Whether a command that fails because of the data aborts the load.
     is_strict: bool,
-    /// The number of such commands.
+    /// The number of commands that have failed.
     failed: u64,
 }
 
 impl<'d, E: Env> Replayer<'d, E> {
     /// Creates a replayer for `databases`. Relative times, which other servers may log, count from `now_ms`.
     pub fn new(env: E, databases: &'d Databases<E>, now_ms: u64) -> Replayer<'d, E> {
-        // Loaded keys count as used at this time.
+        // Use the current time as the loaded keys' last access time.
         databases.begin_uses(now_ms);
         let commands = Registry::new(COMMANDS);
         let replies = Encoder::new(Protocol::Resp2);
@@ -86,15 +86,15 @@ impl<'d, E: Env> Replayer<'d, E> {
     }
 
     /// Updates the stored function libraries, which are loaded once replay ends.
-    fn function(&self, args: &[&[u8]]) -> Result<(), String> {
+    fn apply_function_command(&self, args: &[&[u8]]) -> Result<(), String> {
         let mut writes = WriteBatch::new();
         put_functions(&mut writes, args)?;
         self.databases.store().write(&mut writes).map(drop).map_err(|error| error.to_string())
     }
 }
 
-/// Finds the command of a request.
-fn find<'c>(commands: &'c Registry<CommandFn>, args: &[&[u8]]) -> Result<&'c Registered<CommandFn>, String> {
+/// Resolves a request to its command and checks its arity.
+fn resolve_command<'c>(commands: &'c Registry<CommandFn>, args: &[&[u8]]) -> Result<&'c Registered<CommandFn>, String> {
     let command = commands.get(args[0]).filter(|command| {
         command.subcommands.is_empty() || args.get(1).is_none_or(|name| command.subcommand(name).is_some())
     });
@@ -147,18 +147,18 @@ impl<E: Env> Replay for Replayer<'_, E> {
         }
         self.has_data = true;
         if args[0].eq_ignore_ascii_case(b"function") {
-            return self.function(args);
+            return self.apply_function_command(args);
         }
 
-        let named = match find(&self.commands, args) {
-            Ok(named) => named,
+        let original = match resolve_command(&self.commands, args) {
+            Ok(original) => original,
             Err(_) if self.databases.module_settings().skips(args)? => return Ok(()),
             Err(unknown) => return Err(unknown),
         };
-        let rewritten = propagation::request(named.name, args, self.now_ms);
+        let rewritten = propagation::request(original.name, args, self.now_ms);
         let rewritten: Option<Vec<&[u8]>> = rewritten.as_ref().map(|args| args.iter().map(|arg| &arg[..]).collect());
         let args = rewritten.as_deref().unwrap_or(args);
-        let command = find(&self.commands, args)?;
+        let command = resolve_command(&self.commands, args)?;
         self.plan.clear();
         self.plan.add(command, args);
 

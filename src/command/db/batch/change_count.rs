@@ -6,25 +6,25 @@
 /// Returns how many changes command `name` made, given its arguments and its `reply`.
 #[inline]
 pub(in crate::command::db) fn changes(name: &str, args: &[&[u8]], reply: &[u8]) -> u64 {
-    // Most commands change one thing, so check that first.
+    // Fast path: most commands make a single change.
     if args.len() <= 3 && !may_count_several(reply) {
         return 1;
     }
 
-    let words = args.len() as u64;
+    let argc = args.len() as u64;
     let count = match name {
-        "lpush" | "rpush" | "lpushx" | "rpushx" | "pfadd" => words - 2,
-        "hset" | "hmset" => (words - 2) / 2,
-        "zadd" => (words - 2 - options(&args[2..])) / 2,
-        "geoadd" => (words - 2 - options(&args[2..])) / 3,
-        "mset" | "msetnx" => (words - 1) / 2,
-        "msetex" => (words - 2) / 2,
-        "hsetex" => (words - 4) / 2,
+        "lpush" | "rpush" | "lpushx" | "rpushx" | "pfadd" => argc - 2,
+        "hset" | "hmset" => (argc - 2) / 2,
+        "zadd" => (argc - 2 - option_count(&args[2..])) / 2,
+        "geoadd" => (argc - 2 - option_count(&args[2..])) / 3,
+        "mset" | "msetnx" => (argc - 1) / 2,
+        "msetex" => (argc - 2) / 2,
+        "hsetex" => (argc - 4) / 2,
         "sadd" | "srem" | "spop" | "hdel" | "zrem" | "zremrangebyscore" | "zremrangebyrank" | "zremrangebylex"
-        | "lrem" | "lpop" | "rpop" | "xdel" | "xtrim" | "xack" | "del" | "unlink" | "sort" => number(reply),
-        "hexpire" | "hpexpire" | "hexpireat" | "hpexpireat" | "hpersist" => number(reply),
-        "hgetex" | "hgetdel" | "xdelex" | "xackdel" | "xnack" => number(reply),
-        "zpopmin" | "zpopmax" => number(reply).div_ceil(2),
+        | "lrem" | "lpop" | "rpop" | "xdel" | "xtrim" | "xack" | "del" | "unlink" | "sort" => reply_count(reply),
+        "hexpire" | "hpexpire" | "hexpireat" | "hpexpireat" | "hpersist" => reply_count(reply),
+        "hgetex" | "hgetdel" | "xdelex" | "xackdel" | "xnack" => reply_count(reply),
+        "zpopmin" | "zpopmax" => reply_count(reply).div_ceil(2),
         _ => 1,
     };
     count.max(1)
@@ -37,14 +37,14 @@ fn may_count_several(reply: &[u8]) -> bool {
 }
 
 /// Returns the number of options before the first score.
-fn options(words: &[&[u8]]) -> u64 {
-    let known =
+fn option_count(args_after_key: &[&[u8]]) -> u64 {
+    let is_option =
         |word: &&&[u8]| ["nx", "xx", "gt", "lt", "ch"].iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()));
-    words.iter().take_while(known).count() as u64
+    args_after_key.iter().take_while(is_option).count() as u64
 }
 
-/// Returns the number in the first line of a reply: an integer, or the length of an array.
-fn number(reply: &[u8]) -> u64 {
+/// Parses the number at the start of a reply, which is either an integer or an array length.
+fn reply_count(reply: &[u8]) -> u64 {
     let [b':' | b'*' | b'~', rest @ ..] = reply else { return 1 };
     let digits = rest.iter().take_while(|byte| byte.is_ascii_digit());
     digits.fold(0u64, |sum, digit| sum.saturating_mul(10).saturating_add(u64::from(digit - b'0')))
@@ -53,7 +53,7 @@ fn number(reply: &[u8]) -> u64 {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn elements_count() {
+    fn counts_one_change_per_element() {
         for (request, reply, count) in [
             ("set k v", "+OK", 1),
             ("incr k", ":57", 1),

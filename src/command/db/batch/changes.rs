@@ -26,15 +26,15 @@ pub enum Class {
     Zset = b'z',
     /// Commands on streams.
     Stream = b't',
-    /// Commands on the types that are modules in Redis.
+    /// Commands on types that Redis implements as modules.
     Module = b'd',
-    /// A key has expired.
+    /// A key expired.
     Expired = b'x',
     /// A key was evicted.
     Evicted = b'e',
     /// A key was created.
     New = b'n',
-    /// A command has read a missing key.
+    /// A command read a key that does not exist.
     Missed = b'm',
 }
 
@@ -47,10 +47,9 @@ pub struct Change<'a> {
     pub key: &'a [u8],
     /// The event class.
     pub class: Class,
-    /// The name of the event, such as `hset`; empty if there is no event.
+    /// The event name, such as `hset`, or an empty string if there is no event.
     pub event: &'static str,
-    /// Whether the change invalidates cached copies of the value, and transactions that watch the key. Some events do
-    /// not.
+    /// Whether the change invalidates client-side caches and aborts transactions that watch the key.
     pub modifies: bool,
 }
 
@@ -59,9 +58,9 @@ pub struct Change<'a> {
 pub struct Message {
     /// Whether this is a sharded Pub/Sub channel.
     pub shard: bool,
-    /// The name of the channel.
+    /// The channel name.
     pub channel: Vec<u8>,
-    /// The text.
+    /// The message payload.
     pub text: Vec<u8>,
 }
 
@@ -78,11 +77,11 @@ pub enum Notice<'a> {
 pub struct Called {
     /// The database index.
     pub db: usize,
-    /// Its name.
+    /// The command name.
     pub command: &'static str,
-    /// Its arguments.
+    /// The command's arguments.
     pub args: Vec<Vec<u8>>,
-    /// How long it took.
+    /// How long the command took.
     pub took: Duration,
 }
 
@@ -98,16 +97,16 @@ pub(in crate::command::db) struct RecordedChange {
 /// A batch's key changes and messages, in command order.
 #[derive(Debug, Default)]
 pub(in crate::command::db) struct Changes {
-    noted: Vec<RecordedChange>,
+    recorded: Vec<RecordedChange>,
     keys: Vec<u8>,
     messages: Vec<Message>,
-    /// The number of changes before each message.
-    message_places: Vec<usize>,
-    /// The number of changes before the innermost running command.
+    /// For each message, the number of changes recorded before it was published.
+    message_positions: Vec<usize>,
+    /// Index of the first change made by the innermost running command.
     call_start: usize,
     /// Whether repeated changes to a key may be deduplicated.
     pub(super) may_merge: bool,
-    /// Whether to record new and missed keys.
+    /// Whether to also record key creation and key miss events.
     pub(in crate::command::db) all: bool,
     /// Whether a replaced key counts as new, as when another key is renamed to it.
     pub(in crate::command::db) replaces: bool,
@@ -115,15 +114,15 @@ pub(in crate::command::db) struct Changes {
 
 impl Changes {
     pub(in crate::command::db) fn clear(&mut self) {
-        self.noted.clear();
+        self.recorded.clear();
         self.keys.clear();
         self.messages.clear();
-        self.message_places.clear();
+        self.message_positions.clear();
     }
 
     /// Starts a top-level command or a call from a script.
     pub(super) fn begin_call(&mut self) {
-        self.call_start = self.noted.len();
+        self.call_start = self.recorded.len();
         self.replaces = false;
     }
 
@@ -131,17 +130,17 @@ impl Changes {
     /// [reported](Self::restore) anyway.
     pub(in crate::command::db) fn undo_to(&mut self, changes: usize, messages: usize) -> Vec<RecordedChange> {
         self.messages.truncate(messages);
-        self.message_places.truncate(messages);
-        self.noted.drain(changes..).filter(|noted| noted.class == Class::Missed).collect()
+        self.message_positions.truncate(messages);
+        self.recorded.drain(changes..).filter(|recorded| recorded.class == Class::Missed).collect()
     }
 
     pub(in crate::command::db) fn restore(&mut self, missed: Vec<RecordedChange>) {
-        self.noted.extend(missed);
+        self.recorded.extend(missed);
     }
 
-    /// Returns the memory of the changes.
+    /// Returns the memory used by the recorded changes, in bytes.
     pub(in crate::command::db) fn bytes(&self) -> usize {
-        self.noted.len() * size_of::<RecordedChange>() + self.keys.len()
+        self.recorded.len() * size_of::<RecordedChange>() + self.keys.len()
     }
 
     /// Deduplicates the changes starting at index `from`, unless keyspace events are enabled.
@@ -149,11 +148,11 @@ impl Changes {
         if !self.may_merge {
             return;
         }
-        let Some(start) = self.noted[from..].iter().map(|noted| noted.key.start).min() else { return };
+        let Some(start) = self.recorded[from..].iter().map(|recorded| recorded.key.start).min() else { return };
 
         let keys = self.keys.split_off(start);
         let mut seen = BTreeSet::new();
-        for RecordedChange { db, class, event, modifies, key } in self.noted.split_off(from) {
+        for RecordedChange { db, class, event, modifies, key } in self.recorded.split_off(from) {
             let key = &keys[key.start - start..key.end - start];
             if seen.insert((db, key, class, modifies)) {
                 self.note(db as usize, key, class, event, modifies);
@@ -163,7 +162,7 @@ impl Changes {
 
     pub(super) fn publish(&mut self, message: Message) {
         self.messages.push(message);
-        self.message_places.push(self.noted.len());
+        self.message_positions.push(self.recorded.len());
     }
 
     pub(in crate::command::db) fn messages(&self) -> &[Message] {
@@ -171,18 +170,18 @@ impl Changes {
     }
 
     pub(in crate::command::db) fn take_messages(&mut self) -> Vec<Message> {
-        self.message_places.clear();
+        self.message_positions.clear();
         std::mem::take(&mut self.messages)
     }
 
-    /// Lists changes and messages in the order of their commands.
+    /// Iterates over the changes and messages, interleaved in command order.
     pub(super) fn notices(&self) -> impl Iterator<Item = Notice<'_>> {
-        debug_assert_eq!(self.messages.len(), self.message_places.len());
+        debug_assert_eq!(self.messages.len(), self.message_positions.len());
         let mut changes = self.iter().enumerate().peekable();
-        let mut messages = self.messages.iter().zip(&self.message_places).peekable();
+        let mut messages = self.messages.iter().zip(&self.message_positions).peekable();
         std::iter::from_fn(move || {
-            let next_place = messages.peek().map_or(usize::MAX, |(_, place)| **place);
-            if let Some((_, change)) = changes.next_if(|(at, _)| *at < next_place) {
+            let next_position = messages.peek().map_or(usize::MAX, |(_, position)| **position);
+            if let Some((_, change)) = changes.next_if(|(at, _)| *at < next_position) {
                 return Some(Notice::Change(change));
             }
             let (message, _) = messages.next()?;
@@ -201,16 +200,16 @@ impl Changes {
     ) {
         let start = self.keys.len();
         self.keys.extend_from_slice(key);
-        self.noted.push(RecordedChange { db: db as u32, class, event, modifies, key: start..self.keys.len() });
+        self.recorded.push(RecordedChange { db: db as u32, class, event, modifies, key: start..self.keys.len() });
     }
 
     /// Inserts a `new` event ahead of the running command's other changes to the key.
     pub(super) fn note_new(&mut self, db: usize, key: &[u8]) {
-        let mut at = self.noted.len();
+        let mut at = self.recorded.len();
         self.note(db, key, Class::New, "new", false);
 
         for earlier in (self.call_start..at).rev() {
-            let change = self.show(&self.noted[earlier]);
+            let change = self.resolve(&self.recorded[earlier]);
             if change.db != db || change.key != key {
                 continue;
             }
@@ -222,28 +221,34 @@ impl Changes {
             }
             at = earlier;
         }
-        self.noted[at..].rotate_right(1);
+        self.recorded[at..].rotate_right(1);
     }
 
     /// Drops the events for writes that were discarded, and keeps the rest.
     pub(super) fn drop_modifying(&mut self) {
-        self.noted.retain(|noted| !noted.modifies);
+        self.recorded.retain(|recorded| !recorded.modifies);
     }
 
     pub(in crate::command::db) fn len(&self) -> usize {
-        self.noted.len()
+        self.recorded.len()
     }
 
     pub(in crate::command::db) fn get(&self, at: usize) -> Option<Change<'_>> {
-        self.noted.get(at).map(|noted| self.show(noted))
+        self.recorded.get(at).map(|recorded| self.resolve(recorded))
     }
 
     pub(in crate::command::db) fn iter(&self) -> impl Iterator<Item = Change<'_>> {
-        self.noted.iter().map(|noted| self.show(noted))
+        self.recorded.iter().map(|recorded| self.resolve(recorded))
     }
 
-    fn show<'c>(&'c self, noted: &RecordedChange) -> Change<'c> {
-        let key = &self.keys[noted.key.clone()];
-        Change { db: noted.db as usize, key, class: noted.class, event: noted.event, modifies: noted.modifies }
+    fn resolve<'c>(&'c self, recorded: &RecordedChange) -> Change<'c> {
+        let key = &self.keys[recorded.key.clone()];
+        Change {
+            db: recorded.db as usize,
+            key,
+            class: recorded.class,
+            event: recorded.event,
+            modifies: recorded.modifies,
+        }
     }
 }

@@ -7,7 +7,7 @@
 //!
 //! **Why not decoded objects?** Every type would need a second representation with its own snapshots and undo. The
 //! trees provide both, and let each type use the same code in memory and on disk. The price is one tree lookup per
-//! element, which is a fifth to a third of the cost of a write.
+//! element, which is a fifth to a third of a write's cost.
 //!
 //! **Invariants** ([`Databases::check`](crate::command::db::Databases::check) compares elements with their records)
 //! - Elements are read only under the lock of their key, so no other batch sees a change before its commit.
@@ -25,27 +25,27 @@ use crate::lsm::{Value, WriteBatch};
 use std::collections::BTreeMap;
 
 /// Maximum step capacity retained between batches.
-const KEPT_STEPS_MAX: usize = 4096;
-/// The approximate memory of a step, here and in its log.
+const RETAINED_STEPS_MAX: usize = 4096;
+/// Approximate memory used per step, including its undo log entry.
 const STEP_BYTES: usize = 96;
 
 #[derive(Debug)]
 struct Step {
     log: LogId,
-    /// The bytes that the batch had added before.
-    grown: usize,
-    is_first_of_log: bool,
+    /// The batch's `added_bytes` before this step.
+    added_bytes: usize,
+    opened_log: bool,
 }
 
 /// Tracks a batch's in-place updates so that they can be rolled back.
 #[derive(Debug, Default)]
 pub(in crate::command::db) struct InPlace {
     steps: Vec<Step>,
-    /// The undo logs of the steps.
+    /// The undo logs that the steps refer to.
     logs: Vec<LogId>,
-    grown: usize,
-    /// The bytes of the entries that the logs keep.
-    kept_bytes: usize,
+    added_bytes: usize,
+    /// Total size of the old entries saved in the undo logs.
+    replaced_bytes: usize,
 }
 
 impl InPlace {
@@ -56,12 +56,12 @@ impl InPlace {
 
     /// Returns an upper bound on the undo log's memory use.
     pub(super) fn undo_bytes(&self) -> usize {
-        self.steps.len() * STEP_BYTES + self.kept_bytes
+        self.steps.len() * STEP_BYTES + self.replaced_bytes
     }
 
     /// Returns an upper bound on the size of the entries that an undo would restore.
     pub(super) fn saved_bytes(&self) -> usize {
-        self.kept_bytes
+        self.replaced_bytes
     }
 
     /// Keeps only each element's first undo entry at or after index `from`.
@@ -75,10 +75,10 @@ impl InPlace {
         }
 
         for (log, count) in &mut counts {
-            self.kept_bytes -= trees.0.compact(*log, count);
+            self.replaced_bytes -= trees.0.compact(*log, count);
         }
 
-        // Logs have no key in common, so only the number of steps in each matters.
+        // Each key belongs to a single log, so only the number of steps per log matters, not their order.
         for step in steps {
             if let Some(count @ 1..) = counts.get_mut(&step.log) {
                 *count -= 1;
@@ -87,7 +87,7 @@ impl InPlace {
         }
     }
 
-    /// Changes the element at `key`. Returns the replaced value.
+    /// Applies `edit` to the element at `key` and returns its previous value.
     #[inline]
     pub(in crate::command::db) fn change(
         &mut self,
@@ -96,11 +96,11 @@ impl InPlace {
         edit: Edit<'_>,
     ) -> Option<Value> {
         let (log, old) = trees.0.change(&self.logs, key, edit);
-        let is_first_of_log = !self.logs.contains(&log);
-        if is_first_of_log {
+        let opened_log = !self.logs.contains(&log);
+        if opened_log {
             self.logs.push(log);
         }
-        self.steps.push(Step { log, grown: self.grown, is_first_of_log });
+        self.steps.push(Step { log, added_bytes: self.added_bytes, opened_log });
 
         let replaced = old.as_ref().map_or(0, |old| key.len() + old.len());
         let added = match edit {
@@ -108,8 +108,8 @@ impl InPlace {
             Edit::SetBits { at, .. } => replaced.max(key.len() + at + 1),
             Edit::Remove | Edit::RemoveTo(_) => 0,
         };
-        self.grown = (self.grown + added).saturating_sub(replaced);
-        self.kept_bytes += replaced;
+        self.added_bytes = (self.added_bytes + added).saturating_sub(replaced);
+        self.replaced_bytes += replaced;
         old
     }
 
@@ -121,19 +121,19 @@ impl InPlace {
             && let Some(trees) = trees
         {
             trees.0.revert_last(step.log);
-            if step.is_first_of_log {
+            if step.opened_log {
                 self.logs.pop();
             }
-            self.grown = step.grown;
+            self.added_bytes = step.added_bytes;
         }
     }
 
-    /// Checks that the changes would fit into one write on disk, where a replica may have to repeat them.
+    /// Checks that the changes fit in a single write batch, because a disk-backed replica may have to replay them.
     pub(super) fn check_size(&self) -> Result<()> {
-        if self.grown <= BATCH_BYTES_MAX {
+        if self.added_bytes <= BATCH_BYTES_MAX {
             return Ok(());
         }
-        Err(Error::invalid_argument(format_args!("a batch of {} bytes (at most {BATCH_BYTES_MAX})", self.grown)))
+        Err(Error::invalid_argument(format_args!("a batch of {} bytes (at most {BATCH_BYTES_MAX})", self.added_bytes)))
     }
 
     /// Writes to the store and atomically commits the in-place updates.
@@ -151,13 +151,13 @@ impl InPlace {
     /// Clears the undo state after the changes have been committed.
     #[inline]
     pub(in crate::command::db) fn clear(&mut self) {
-        if self.steps.capacity() > KEPT_STEPS_MAX {
+        if self.steps.capacity() > RETAINED_STEPS_MAX {
             *self = InPlace::default();
         }
         self.steps.clear();
         self.logs.clear();
-        self.kept_bytes = 0;
-        self.grown = 0;
+        self.replaced_bytes = 0;
+        self.added_bytes = 0;
     }
 }
 
@@ -168,8 +168,7 @@ impl Ctx<'_> {
         self.read_tree(from, |tree| Some(tree.rank(to).saturating_sub(tree.rank(from)) as u64))
     }
 
-    /// Returns the key of the element that a [walk](Self::elements) in memory reaches after `skipped` others, if there
-    /// is one.
+    /// Returns the key that an in-memory [scan](Self::elements) would reach after skipping `skipped` elements.
     pub(in crate::command) fn nth_element(
         &self,
         from: &[u8],

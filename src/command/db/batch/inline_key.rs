@@ -7,11 +7,11 @@ use std::cmp::Ordering;
 use std::fmt;
 use std::ops::Deref;
 
-/// The longest key without an allocation. The store keys of most members are shorter.
+/// Maximum length of an inline key. This is enough for most collection members.
 const INLINE_BYTES_MAX: usize = 54;
 const _: () = assert!(size_of::<InlineKey>() == 56);
 
-/// An owned store key. It compares as its bytes do.
+/// An owned store key, ordered bytewise.
 #[derive(Clone)]
 pub(super) enum InlineKey {
     Inline(u8, [u8; INLINE_BYTES_MAX]),
@@ -83,7 +83,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn keys_keep_their_bytes_and_their_order(a in prop::collection::vec(0u8..3, 0..60), b in prop::collection::vec(0u8..3, 0..60)) {
+        fn preserves_bytes_and_ordering(a in prop::collection::vec(0u8..3, 0..60), b in prop::collection::vec(0u8..3, 0..60)) {
             let (one, other) = (InlineKey::from(&a[..]), InlineKey::from(&b[..]));
             prop_assert_eq!(&*one, &a[..]);
             prop_assert_eq!(one.cmp(&other), a.cmp(&b));

@@ -1,11 +1,11 @@
-//! Iterates over the keys of a database for `SCAN` and `KEYS`. It merges the store with the batch.
+//! Iterates over a database's keys for `SCAN` and `KEYS`, merging the store with the batch's uncommitted changes.
 
 use crate::command::Failure;
 use crate::command::db::{Ctx, damaged};
 use crate::command::model::format::{self, Header, POSITION_END, Zone};
 use std::ops::ControlFlow;
 
-/// Visits one key: position, user key, header.
+/// A callback that receives each key's position, name and header.
 pub type VisitKey<'v> = dyn FnMut(u64, &[u8], &Header) -> ControlFlow<()> + 'v;
 
 impl Ctx<'_> {
@@ -23,7 +23,7 @@ impl Ctx<'_> {
     /// Visits keys in order of position and name, starting at position `from`, until `visit` breaks.
     ///
     /// # Errors
-    /// The store fails; earlier keys were visited.
+    /// Returns an error if a store read fails. Some keys may already have been visited.
     pub fn walk_keys(&mut self, from: u64, visit: &mut VisitKey<'_>) -> Result<(), Failure> {
         let now_ms = self.now_ms;
         self.walk_records(from, None, &mut |position, key, header| {
@@ -44,7 +44,7 @@ impl Ctx<'_> {
         Ok((end < POSITION_END).then_some(end))
     }
 
-    /// As [`walk_keys`](Self::walk_keys), for the positions below `end`, and with expired keys.
+    /// Like [`walk_keys`](Self::walk_keys), but includes expired keys and stops before position `end`.
     pub(in crate::command) fn walk_records(
         &mut self,
         from: u64,
@@ -55,7 +55,7 @@ impl Ctx<'_> {
             return Ok(());
         }
 
-        let mut show = |raw: &[u8], header: &Header| {
+        let mut visit_record = |raw: &[u8], header: &Header| {
             let (position, key) = format::parse_record_key(raw).ok_or_else(|| damaged("malformed record key"))?;
             Ok::<_, Failure>(visit(position, key, header))
         };
@@ -75,16 +75,16 @@ impl Ctx<'_> {
 
             let flow = if changed_first {
                 let (key, header) = changed.next().expect("peeked");
-                // The change hides the stored record.
+                // The batch's uncommitted change shadows the stored record.
                 if stored.key() == Some(&key[..]) {
                     stored.next()?;
                 }
                 let Some(header) = header else { continue };
-                show(&key, &header)?
+                visit_record(&key, &header)?
             } else {
                 let raw = stored.key().expect("compared above");
                 let header = Header::decode(stored.value()?).ok_or_else(|| damaged("unknown kind of record"))?;
-                let flow = show(raw, &header)?;
+                let flow = visit_record(raw, &header)?;
                 stored.next()?;
                 flow
             };

@@ -14,18 +14,18 @@ use crate::resp::Encoder;
 use std::any::Any;
 
 impl Ctx<'_> {
-    /// Runs another command in this database and appends its reply. The running command must be allowed to access keys
-    /// that it does not name.
+    /// Runs a nested command in the current database and appends its reply. The caller must be allowed to access
+    /// undeclared keys.
     ///
     /// # Errors
-    /// The errors of the command, whose changes are undone. After [`Failure::Unlocked`], the running command must
-    /// return the same failure.
+    /// If the nested command fails, its changes are rolled back and its error is returned. The caller must propagate
+    /// [`Failure::Unlocked`] unchanged.
     pub fn call(&mut self, run: CommandFn, spec: &Spec, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         self.admit_call(spec)?;
 
         let reply_start = out.len();
         let mark = self.work.mark();
-        let Err(failure) = self.run_called(run, spec, args, out) else { return Ok(()) };
+        let Err(failure) = self.run_nested(run, spec, args, out) else { return Ok(()) };
 
         out.truncate(reply_start);
         let block_options = std::mem::take(&mut self.work.output.block_options);
@@ -34,13 +34,13 @@ impl Ctx<'_> {
             self.undo_to(mark);
         }
 
-        // A called command never blocks. It returns its empty reply instead.
+        // A nested command never blocks. It returns its empty reply instead.
         let Failure::Empty(empty) = failure else { return Err(failure) };
         empty.reply(out);
         Ok(())
     }
 
-    /// Checks that the running command may call another one, and takes the locks of all keys if that needs them.
+    /// Checks that a nested call is allowed, and locks all keys if the callee requires it.
     #[inline]
     fn admit_call(&mut self, spec: &Spec) -> Outcome {
         if spec.flags & WHOLE != 0 && self.slots != (0..SLOTS) {
@@ -57,16 +57,16 @@ impl Ctx<'_> {
             return Err(Failure::Unlocked);
         }
 
-        // Once a command has changed something, finish it.
+        // A caller that has already written is allowed to finish, even over the memory limit.
         if self.is_full && spec.has(DENYOOM) && !self.work.changed {
             return Err(Failure::OUT_OF_MEMORY);
         }
         Ok(())
     }
 
-    /// Runs a called command under its own name and flags, and then restores those of the caller.
+    /// Runs a nested command with its own name and flags, then restores the caller's.
     #[inline]
-    fn run_called(&mut self, run: CommandFn, spec: &Spec, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    fn run_nested(&mut self, run: CommandFn, spec: &Spec, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         let outer_command = std::mem::replace(&mut self.command, spec.name);
         let outer_reading = std::mem::replace(&mut self.reading, spec.has(READONLY));
         let outer_no_touch = self.no_touch;
@@ -100,11 +100,11 @@ impl Ctx<'_> {
         // The rollback may also revert an expiry time or a database swap, so check each key again.
         for at in expired {
             let entry = &self.work.records.entries[at];
-            let home = (0..self.db_count()).find(|db| epoch_of(self.state, self.work, *db) == entry.epoch);
+            let owner_db = (0..self.db_count()).find(|db| epoch_of(self.state, self.work, *db) == entry.epoch);
             let has_expired = entry.header().is_some_and(|header| header.expired(self.now_ms));
-            if has_expired && let Some(home) = home {
+            if has_expired && let Some(owner_db) = owner_db {
                 let key = entry.key(&self.work.records.keys).to_vec();
-                self.select(home);
+                self.select(owner_db);
                 self.remove_expired(at, &key);
             }
         }
@@ -113,18 +113,18 @@ impl Ctx<'_> {
         self.select(db);
     }
 
-    /// Frees memory between two calls. Afterwards the running command can only be undone as a whole.
+    /// Compacts the undo log between nested calls. After this, the running command can only be rolled back in full.
     #[doc(hidden)]
     pub fn compact_undo(&mut self) {
         self.work.compact_command(self.trees);
     }
 
-    /// Publishes a message once the batch is in the store.
+    /// Queues a message to be published after the batch commits.
     pub fn publish(&mut self, message: Message) {
         self.work.output.changes.publish(message);
     }
 
-    /// Records a call by the running command, for monitoring.
+    /// Records a nested call for monitoring.
     pub fn note_call(&mut self, called: Called) {
         self.work.output.called.push(called);
     }

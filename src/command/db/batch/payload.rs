@@ -7,12 +7,12 @@ use std::ops::{Deref, Range};
 
 /// A copy-on-write record payload.
 pub(in crate::command) struct RecordPayload {
-    memory: Memory,
-    /// The offset at which the data begins.
+    buffer: Buffer,
+    /// The payload's offset within the buffer.
     start: usize,
 }
 
-enum Memory {
+enum Buffer {
     Shared(Value),
     Owned(Vec<u8>),
 }
@@ -20,7 +20,7 @@ enum Memory {
 /// Spare capacity for one more member, which usually avoids a reallocation.
 const SPARE_BYTES: usize = 144;
 
-fn copy_with_room(bytes: &[u8]) -> Vec<u8> {
+fn copy_with_spare_capacity(bytes: &[u8]) -> Vec<u8> {
     let mut copy = Vec::with_capacity(bytes.len() + SPARE_BYTES);
     copy.extend_from_slice(bytes);
     copy
@@ -33,30 +33,30 @@ impl RecordPayload {
         if bytes.len() <= INLINE_BYTES_MAX {
             Value::copy_from_slice(bytes).into()
         } else {
-            copy_with_room(bytes).into()
+            copy_with_spare_capacity(bytes).into()
         }
     }
 
-    /// Drops the first bytes.
+    /// Advances the start of the payload by `count` bytes.
     #[inline]
     pub(in crate::command) fn skip(&mut self, count: usize) {
         self.start += count;
     }
 
-    /// Replaces a range of the data.
+    /// Replaces the bytes in `range` with `new`.
     pub(in crate::command) fn splice(&mut self, range: Range<usize>, new: &[u8]) {
         let start = self.start + range.start;
         let end = self.start + range.end;
-        match &mut self.memory {
-            Memory::Shared(value) => {
+        match &mut self.buffer {
+            Buffer::Shared(value) => {
                 let mut bytes = Vec::with_capacity(value.len() + new.len() + SPARE_BYTES);
                 bytes.extend_from_slice(&value[..start]);
                 bytes.extend_from_slice(new);
                 bytes.extend_from_slice(&value[end..]);
-                self.memory = Memory::Owned(bytes);
+                self.buffer = Buffer::Owned(bytes);
             }
-            // Unlike `Vec::splice`, this moves the later bytes all at once.
-            Memory::Owned(bytes) => {
+            // Unlike `Vec::splice`, this shifts the tail with a single copy.
+            Buffer::Owned(bytes) => {
                 let old_len = bytes.len();
                 let new_end = start + new.len();
                 if new_end != end {
@@ -72,7 +72,7 @@ impl RecordPayload {
 
     /// Takes the buffer, leaving the payload empty, if it is owned and exactly `front_bytes` precede the data.
     pub(super) fn take_with_front(&mut self, front_bytes: usize) -> Option<Vec<u8>> {
-        let Memory::Owned(bytes) = &mut self.memory else { return None };
+        let Buffer::Owned(bytes) = &mut self.buffer else { return None };
         if self.start != front_bytes {
             return None;
         }
@@ -86,9 +86,9 @@ impl Deref for RecordPayload {
 
     #[inline]
     fn deref(&self) -> &[u8] {
-        match &self.memory {
-            Memory::Shared(value) => &value[self.start..],
-            Memory::Owned(bytes) => &bytes[self.start..],
+        match &self.buffer {
+            Buffer::Shared(value) => &value[self.start..],
+            Buffer::Owned(bytes) => &bytes[self.start..],
         }
     }
 }
@@ -96,13 +96,13 @@ impl Deref for RecordPayload {
 impl From<Value> for RecordPayload {
     #[inline]
     fn from(value: Value) -> RecordPayload {
-        RecordPayload { memory: Memory::Shared(value), start: 0 }
+        RecordPayload { buffer: Buffer::Shared(value), start: 0 }
     }
 }
 
 impl From<Vec<u8>> for RecordPayload {
     #[inline]
     fn from(bytes: Vec<u8>) -> RecordPayload {
-        RecordPayload { memory: Memory::Owned(bytes), start: 0 }
+        RecordPayload { buffer: Buffer::Owned(bytes), start: 0 }
     }
 }

@@ -10,42 +10,43 @@ use crate::env::Env;
 /// The keys that a batch has read, if tracking is enabled.
 #[derive(Debug, Default)]
 pub(in crate::command::db) struct Reads {
-    on: bool,
+    enabled: bool,
     keys: Vec<Vec<u8>>,
-    /// The number of keys before the last command.
-    kept: usize,
+    /// Index in `keys` of the first key read by the most recent command.
+    last_command_start: usize,
 }
 
 impl Reads {
-    /// Starts an empty list, if `on`.
-    pub(in crate::command::db) fn reset(&mut self, on: bool) {
-        self.on = on;
+    /// Clears the list and turns tracking on or off.
+    pub(in crate::command::db) fn reset(&mut self, enabled: bool) {
+        self.enabled = enabled;
         self.keys.clear();
-        self.kept = 0;
+        self.last_command_start = 0;
     }
 
-    /// Records the keys of a command that reads. For a script, the commands that it calls have recorded them.
+    /// Records a read-only command's keys. Scripts are skipped because their nested calls are recorded individually.
     #[inline]
     pub(in crate::command::db) fn note(&mut self, spec: &Spec, args: &[&[u8]]) {
-        self.kept = self.keys.len();
-        if self.on && spec.has(READONLY) && !spec.has(REACHES) {
+        self.last_command_start = self.keys.len();
+        if self.enabled && spec.has(READONLY) && !spec.has(REACHES) {
             spec.key_positions(args, &mut |at| self.keys.push(args[at].to_vec()));
         }
     }
 }
 
 impl Plan {
-    /// Sets whether the batches of this plan list the keys that they read. Each [`clear`](Self::clear) resets it.
-    pub fn note_reads(&mut self, on: bool) {
-        self.notes_reads = on;
+    /// Sets whether this plan's batches track the keys they read. [`clear`](Self::clear) resets the setting.
+    pub fn note_reads(&mut self, enabled: bool) {
+        self.notes_reads = enabled;
     }
 }
 
 impl<E: Env> Batch<'_, E> {
-    /// Takes the keys of the last command, which is about to block and will read them again when its client is served.
+    /// Removes and returns the most recent command's keys. That command is about to block, and will read them again
+    /// when it is unblocked.
     pub fn take_awaited(&mut self) -> Vec<Vec<u8>> {
         let reads = &mut self.plan.work.output.reads;
-        reads.keys.split_off(reads.kept)
+        reads.keys.split_off(reads.last_command_start)
     }
 
     /// Takes the keys read so far, in order.

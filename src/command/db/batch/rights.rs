@@ -9,7 +9,7 @@ use std::fmt;
 
 /// A client's permissions.
 pub trait Rights: fmt::Debug + Send + Sync {
-    /// Checks a command that a script calls.
+    /// Checks whether the client may run a command from a script.
     ///
     /// # Errors
     /// Returns the error message if the client is not permitted to send this request.

@@ -45,16 +45,16 @@ pub(in crate::command::db) const WHOLE: LockId = 0;
 const WORDS_PER_LINE: usize = 8;
 const LINES_MAX: usize = 8192;
 const LINES_MIN: usize = 256;
-/// The lower bits of a word count the readers of its lock. A writer sets all of them.
+/// A word's low bits hold the reader count. All ones means that a writer holds the lock.
 const WRITER: u64 = 0x7fff;
-/// Marks a word that has one of its locks in the map.
+/// Set on a word while any lock that maps to it has an entry in the map.
 const CONTENDED: u64 = 0x8000;
 /// A word's upper bits hold the id of the lock that occupies it.
 const LOCK_SHIFT: u32 = 16;
-/// How long a blocked thread sleeps before it looks for tasks that cannot run.
+/// How long a blocked thread sleeps between checks for stalled tasks.
 const REVOKE_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Returns the lock for the hash of a key.
+/// Maps a key hash to its lock.
 #[inline]
 pub(in crate::command::db) fn lock_of(key_hash: u64) -> LockId {
     (key_hash >> LOCK_SHIFT).max(WHOLE + 1)
@@ -66,7 +66,7 @@ pub(in crate::command::db) fn lock_of_key(key: &[u8]) -> LockId {
     lock_of(key_hash(key))
 }
 
-/// A lock and its mode. Claims sort by lock, the exclusive one first.
+/// A lock and its mode. Claims sort by lock id, with exclusive before shared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::command::db) struct Claim(u64);
 
@@ -92,36 +92,36 @@ impl Claim {
     }
 
     /// Returns whether the claim is compatible with the lock's current holders.
-    fn fits(self, holders: u64) -> bool {
+    fn is_compatible(self, holders: u64) -> bool {
         if self.is_shared() { holders < WRITER - 1 } else { holders == 0 }
     }
 
-    /// Returns a word with this claim added; `None` if the word has another lock, or holders that exclude the claim.
+    /// Returns `word` with this claim added, or `None` if it is occupied by another lock or has conflicting holders.
     #[inline]
     fn added_to(self, word: u64) -> Option<u64> {
         if word & WRITER == 0 {
             return Some(self.lock() << LOCK_SHIFT | word & CONTENDED | self.weight());
         }
-        let may_join = holds(word, self.lock()) && self.fits(word & WRITER);
+        let may_join = is_occupied_by(word, self.lock()) && self.is_compatible(word & WRITER);
         if may_join { Some(word + self.weight()) } else { None }
     }
 
-    /// Returns whether a word has holders of the same lock that exclude this claim.
-    fn is_excluded_by(self, word: u64) -> bool {
-        holds(word, self.lock()) && !self.fits(word & WRITER)
+    /// Returns whether `word` shows that this claim's lock is held in a conflicting mode.
+    fn conflicts_with(self, word: u64) -> bool {
+        is_occupied_by(word, self.lock()) && !self.is_compatible(word & WRITER)
     }
 }
 
-/// Returns whether a word has holders of `lock`.
+/// Returns whether `word` is occupied by `lock`.
 #[inline]
-fn holds(word: u64, lock: LockId) -> bool {
+fn is_occupied_by(word: u64, lock: LockId) -> bool {
     word & WRITER != 0 && word >> LOCK_SHIFT == lock
 }
 
 #[repr(align(64))]
-struct Line([AtomicU64; WORDS_PER_LINE]);
+struct CacheLine([AtomicU64; WORDS_PER_LINE]);
 
-const _: () = assert!(size_of::<Line>() == 64);
+const _: () = assert!(size_of::<CacheLine>() == 64);
 
 /// Identifies a request in the queue. Later requests have higher numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -134,34 +134,34 @@ enum Waiter<E: Env> {
 
 struct Request<E: Env> {
     claims: Vec<Claim>,
-    /// The number of claims that are not granted yet.
-    missing: usize,
+    /// The number of claims that have not been granted yet.
+    pending_claims: usize,
     waiter: Waiter<E>,
 }
 
-/// A lock that has waiters, or whose word another lock has taken.
+/// A lock that has waiters, or whose word is occupied by another lock.
 #[derive(Default)]
 struct MappedLock {
-    /// Its holders, counted as in a word; 0 if they are in the word.
+    /// The holder count, encoded as in a word. Zero if the word tracks the holders.
     holders: u64,
     waiting: VecDeque<(RequestId, Claim)>,
 }
 
 struct Queue<E: Env> {
-    /// The requests that wait, or have not picked up their locks yet.
+    /// Requests that are still waiting or have not yet picked up their locks.
     requests: BTreeMap<RequestId, Request<E>>,
     by_lock: BTreeMap<LockId, MappedLock>,
     last: RequestId,
 }
 
 impl<E: Env> Queue<E> {
-    /// Returns the first task that has got its locks, and has not run since.
+    /// Returns the oldest task that was granted its locks but has not picked them up.
     fn woken_task(&self) -> Option<RequestId> {
-        let is_woken = |request: &Request<E>| request.missing == 0 && matches!(request.waiter, Waiter::Task(_));
+        let is_woken = |request: &Request<E>| request.pending_claims == 0 && matches!(request.waiter, Waiter::Task(_));
         self.requests.iter().find(|(_, request)| is_woken(request)).map(|(id, _)| *id)
     }
 
-    /// Removes a request from the queue of one lock. Returns false if it does not wait there.
+    /// Removes a request from one lock's wait queue. Returns false if it was not queued there.
     fn stop_waiting(&mut self, id: RequestId, claim: Claim) -> bool {
         let Some(mapped) = self.by_lock.get_mut(&claim.lock()) else { return false };
         let Ok(at) = mapped.waiting.binary_search(&(id, claim)) else { return false };
@@ -172,7 +172,7 @@ impl<E: Env> Queue<E> {
 
 /// Fair reader-writer locks for keys. A list of claims must not contain a lock twice.
 pub(in crate::command::db) struct LockTable<E: Env> {
-    lines: Box<[Line]>,
+    lines: Box<[CacheLine]>,
     queue: Mutex<E, Queue<E>>,
 }
 
@@ -180,14 +180,14 @@ impl<E: Env> LockTable<E> {
     /// Creates a lock table sized for `slots` hash slots.
     pub(in crate::command::db) fn new(slots: usize) -> LockTable<E> {
         let line_count = (LINES_MAX * slots / usize::from(SLOTS)).max(LINES_MIN);
-        let line = |_| const { Line([const { AtomicU64::new(0) }; WORDS_PER_LINE]) };
+        let line = |_| const { CacheLine([const { AtomicU64::new(0) }; WORDS_PER_LINE]) };
         let queue = Queue { requests: BTreeMap::new(), by_lock: BTreeMap::new(), last: RequestId::default() };
         LockTable { lines: (0..line_count).map(line).collect(), queue: Mutex::<E, _>::new(queue) }
     }
 
     /// Returns a lock's word index. The mapping is monotonic, so locks that share a word are adjacent in the map.
     #[inline]
-    fn word_number(&self, lock: LockId) -> usize {
+    fn word_index(&self, lock: LockId) -> usize {
         if lock == WHOLE {
             return 0;
         }
@@ -200,11 +200,11 @@ impl<E: Env> LockTable<E> {
 
     #[inline]
     fn word(&self, lock: LockId) -> &AtomicU64 {
-        let number = self.word_number(lock);
-        &self.lines[number / WORDS_PER_LINE].0[number % WORDS_PER_LINE]
+        let index = self.word_index(lock);
+        &self.lines[index / WORDS_PER_LINE].0[index % WORDS_PER_LINE]
     }
 
-    /// Changes the word of a lock, unless `change` returns `None`. On failure, returns the word's current value.
+    /// Atomically updates a lock's word. If `change` returns `None`, fails with the word's current value.
     #[inline]
     fn update(&self, lock: LockId, change: impl FnMut(u64) -> Option<u64>) -> Result<u64, u64> {
         self.word(lock).fetch_update(Ordering::AcqRel, Ordering::Acquire, change)
@@ -218,7 +218,7 @@ impl<E: Env> LockTable<E> {
     /// Returns whether a claim would be granted at this moment.
     pub(in crate::command::db) fn is_free(&self, claim: Claim) -> bool {
         let word = self.word(claim.lock()).load(Ordering::Relaxed);
-        if claim.is_excluded_by(word) {
+        if claim.conflicts_with(word) {
             return false;
         }
         if word & CONTENDED == 0 {
@@ -227,7 +227,7 @@ impl<E: Env> LockTable<E> {
 
         let queue = self.queue.lock();
         let Some(mapped) = queue.by_lock.get(&claim.lock()) else { return true };
-        mapped.waiting.is_empty() && claim.fits(mapped.holders)
+        mapped.waiting.is_empty() && claim.is_compatible(mapped.holders)
     }
 
     /// Takes all locks or none, without waiting.
@@ -235,15 +235,15 @@ impl<E: Env> LockTable<E> {
     pub(super) fn try_acquire(&self, claims: &[Claim]) -> bool {
         let mut queue = None;
         for (taken, &claim) in claims.iter().enumerate() {
-            let Err(word) = self.take_in_word(claim) else { continue };
-            if !claim.is_excluded_by(word) {
+            let Err(word) = self.acquire_in_word(claim) else { continue };
+            if !claim.conflicts_with(word) {
                 let queue = queue.get_or_insert_with(|| self.queue.lock());
-                if self.take_in_map(queue, claim) {
+                if self.acquire_in_map(queue, claim) {
                     continue;
                 }
             }
 
-            // The release may need the mutex itself.
+            // Drop the guard first, because `release` may lock the mutex.
             drop(queue);
             self.release(&claims[..taken]);
             return false;
@@ -253,60 +253,61 @@ impl<E: Env> LockTable<E> {
 
     /// Takes a lock without the mutex. On failure, returns the word's current value.
     #[inline]
-    fn take_in_word(&self, claim: Claim) -> Result<u64, u64> {
+    fn acquire_in_word(&self, claim: Claim) -> Result<u64, u64> {
         self.update(claim.lock(), |word| if word & CONTENDED == 0 { claim.added_to(word) } else { None })
     }
 
     /// Tries to acquire a lock under the mutex, when its word is contended or occupied by another lock.
     #[cold]
-    fn take_in_map(&self, queue: &mut Queue<E>, claim: Claim) -> bool {
+    fn acquire_in_map(&self, queue: &mut Queue<E>, claim: Claim) -> bool {
         let mapped = self.mapped(queue, claim.lock());
         let is_taken = mapped.waiting.is_empty() && self.add_holder(mapped, claim);
         self.grant(queue, claim.lock());
         is_taken
     }
 
-    /// Enters a lock into the map. The caller then adds a waiter, or calls [`grant`](Self::grant).
+    /// Returns the lock's map entry, creating it if needed. The caller must then add a waiter or call
+    /// [`grant`](Self::grant).
     fn mapped<'q>(&self, queue: &'q mut Queue<E>, lock: LockId) -> &'q mut MappedLock {
         self.word(lock).fetch_or(CONTENDED, Ordering::AcqRel);
         queue.by_lock.entry(lock).or_default()
     }
 
-    /// Adds a holder to a lock of the map, if its other holders allow that. The word is preferred, so that the lock
-    /// leaves the map soon.
+    /// Adds a holder to a mapped lock unless it conflicts with the current holders. Uses the word if possible, so that
+    /// the map entry can be removed sooner.
     fn add_holder(&self, mapped: &mut MappedLock, claim: Claim) -> bool {
         if mapped.holders == 0 {
             match self.update(claim.lock(), |word| claim.added_to(word)) {
                 Ok(_) => return true,
-                Err(word) if holds(word, claim.lock()) => return false,
-                // Another lock has the word, so the holders go into the map.
+                Err(word) if is_occupied_by(word, claim.lock()) => return false,
+                // Another lock occupies the word, so track the holders in the map.
                 Err(_) => {}
             }
         }
 
-        let fits = claim.fits(mapped.holders);
-        if fits {
+        let is_compatible = claim.is_compatible(mapped.holders);
+        if is_compatible {
             mapped.holders += claim.weight();
         }
-        fits
+        is_compatible
     }
 
-    /// Makes the caller's shared lock exclusive, if it has no other reader.
+    /// Upgrades a shared lock to exclusive if the caller is its only reader.
     pub(super) fn try_upgrade(&self, lock: LockId) -> bool {
-        let has_one_reader = |word| holds(word, lock) && word & WRITER == 1;
+        let has_one_reader = |word| is_occupied_by(word, lock) && word & WRITER == 1;
         match self.update(lock, |word| has_one_reader(word).then_some(word | WRITER)) {
             Ok(_) => return true,
-            Err(word) if holds(word, lock) => return false,
+            Err(word) if is_occupied_by(word, lock) => return false,
             Err(_) => {}
         }
 
         let mut queue = self.queue.lock();
         let mapped = queue.by_lock.get_mut(&lock).expect("a holder is in the word or in the map");
-        let is_alone = mapped.holders == 1;
-        if is_alone {
+        let is_sole_reader = mapped.holders == 1;
+        if is_sole_reader {
             mapped.holders = WRITER;
         }
-        is_alone
+        is_sole_reader
     }
 
     /// Releases locks in reverse order and grants them to waiters.
@@ -314,22 +315,22 @@ impl<E: Env> LockTable<E> {
     pub(in crate::command::db) fn release(&self, claims: &[Claim]) {
         let mut queue = None;
         for &claim in claims.iter().rev() {
-            match self.leave_word(claim) {
+            match self.release_in_word(claim) {
                 Ok(word) if word & CONTENDED == 0 => {}
                 Ok(_) => self.grant(queue.get_or_insert_with(|| self.queue.lock()), claim.lock()),
-                Err(_) => self.leave_map(queue.get_or_insert_with(|| self.queue.lock()), claim),
+                Err(_) => self.release_in_map(queue.get_or_insert_with(|| self.queue.lock()), claim),
             }
         }
     }
 
-    /// Removes a holder from its word. It fails if the holder is in the map.
+    /// Removes a holder from the lock's word. Fails if the holder is tracked in the map instead.
     #[inline]
-    fn leave_word(&self, claim: Claim) -> Result<u64, u64> {
-        self.update(claim.lock(), |word| holds(word, claim.lock()).then(|| word - claim.weight()))
+    fn release_in_word(&self, claim: Claim) -> Result<u64, u64> {
+        self.update(claim.lock(), |word| is_occupied_by(word, claim.lock()).then(|| word - claim.weight()))
     }
 
     #[cold]
-    fn leave_map(&self, queue: &mut Queue<E>, claim: Claim) {
+    fn release_in_map(&self, queue: &mut Queue<E>, claim: Claim) {
         let mapped = queue.by_lock.get_mut(&claim.lock()).expect("a holder is in the word or in the map");
         debug_assert!(mapped.holders >= claim.weight(), "the holders of a lock are all in its word, or all in the map");
         mapped.holders -= claim.weight();
@@ -344,13 +345,13 @@ impl<E: Env> LockTable<E> {
         let id = self.push(&mut queue, claims.to_vec(), Waiter::Thread(granted.clone()));
 
         let mut woken = None;
-        while queue.requests[&id].missing > 0 {
+        while queue.requests[&id].pending_claims > 0 {
             let has_timed_out = granted.wait_for(&mut queue, REVOKE_TIMEOUT);
             if !has_timed_out {
                 continue;
             }
 
-            // A task that has not run for a whole period may be waiting for this very thread.
+            // A task that has not run for a full timeout may need this thread to poll it, so revoke its locks.
             if woken.is_some_and(|task| queue.requests.contains_key(&task)) {
                 while let Some(task) = queue.woken_task() {
                     self.remove(&mut queue, task);
@@ -368,26 +369,26 @@ impl<E: Env> LockTable<E> {
         true
     }
 
-    /// Queues a task. It has to [`pick_up`](Self::pick_up) its locks, or [`cancel`](Self::cancel) the request.
+    /// Queues a request for a task, which must later [`pick_up`](Self::pick_up) its locks or [`cancel`](Self::cancel).
     pub(super) fn enqueue(&self, claims: Vec<Claim>, waker: &Waker) -> RequestId {
         self.push(&mut self.queue.lock(), claims, Waiter::Task(waker.clone()))
     }
 
-    /// Returns whether the wait of a task has ended.
+    /// Returns `Ready` once a task's request has been granted or revoked.
     pub(super) fn poll(&self, id: RequestId, waker: &Waker) -> Poll<()> {
         match self.queue.lock().requests.get_mut(&id) {
-            Some(Request { missing: 1.., waiter: Waiter::Task(known), .. }) => {
-                known.clone_from(waker);
+            Some(Request { pending_claims: 1.., waiter: Waiter::Task(stored_waker), .. }) => {
+                stored_waker.clone_from(waker);
                 Poll::Pending
             }
             _ => Poll::Ready(()),
         }
     }
 
-    /// Dequeues a task's request. Returns its claims if it holds them.
+    /// Dequeues a task's request and returns its claims if all of them were granted.
     pub(super) fn pick_up(&self, id: RequestId) -> Option<Vec<Claim>> {
         let mut queue = self.queue.lock();
-        if queue.requests.get(&id)?.missing > 0 {
+        if queue.requests.get(&id)?.pending_claims > 0 {
             self.remove(&mut queue, id);
             return None;
         }
@@ -399,14 +400,14 @@ impl<E: Env> LockTable<E> {
         self.remove(&mut self.queue.lock(), id);
     }
 
-    /// Takes the free locks of a request, and appends it to the queues of the others.
+    /// Registers a request, acquiring the locks that are free and queueing for the rest.
     fn push(&self, queue: &mut Queue<E>, claims: Vec<Claim>, waiter: Waiter<E>) -> RequestId {
         queue.last.0 += 1;
         let id = queue.last;
 
-        let mut missing = 0;
+        let mut pending_claims = 0;
         for &claim in &claims {
-            if self.take_in_word(claim).is_ok() {
+            if self.acquire_in_word(claim).is_ok() {
                 continue;
             }
             let mapped = self.mapped(queue, claim.lock());
@@ -418,29 +419,29 @@ impl<E: Env> LockTable<E> {
                     "lock queues must be ordered by request id"
                 );
                 mapped.waiting.push_back((id, claim));
-                missing += 1;
+                pending_claims += 1;
             }
         }
 
-        queue.requests.insert(id, Request { claims, missing, waiter });
+        queue.requests.insert(id, Request { claims, pending_claims, waiter });
         id
     }
 
-    /// Ends a request: it leaves the queues in which it waits, and releases the locks that it has got.
+    /// Removes a request from every wait queue and releases any locks it was granted.
     fn remove(&self, queue: &mut Queue<E>, id: RequestId) {
         let Some(request) = queue.requests.remove(&id) else { return };
         for claim in request.claims {
-            let has_left = queue.stop_waiting(id, claim) || self.leave_word(claim).is_ok();
-            if has_left {
+            let is_removed = queue.stop_waiting(id, claim) || self.release_in_word(claim).is_ok();
+            if is_removed {
                 self.grant(queue, claim.lock());
             } else {
-                self.leave_map(queue, claim);
+                self.release_in_map(queue, claim);
             }
         }
     }
 
-    /// Gives a lock to the first waiters of its queue, as far as its holders allow that. Removes it from the map once
-    /// it needs no entry.
+    /// Grants a lock to waiters in FIFO order until one conflicts with the holders. Removes the lock's map entry once
+    /// it is no longer needed.
     #[cold]
     fn grant(&self, queue: &mut Queue<E>, lock: LockId) {
         let Some(mapped) = queue.by_lock.get_mut(&lock) else { return };
@@ -451,8 +452,8 @@ impl<E: Env> LockTable<E> {
             mapped.waiting.pop_front();
 
             let request = queue.requests.get_mut(&id).expect("a request leaves all its queues");
-            request.missing -= 1;
-            if request.missing > 0 {
+            request.pending_claims -= 1;
+            if request.pending_claims > 0 {
                 continue;
             }
             match &request.waiter {
@@ -467,7 +468,7 @@ impl<E: Env> LockTable<E> {
 
         queue.by_lock.remove(&lock);
         let neighbours = [queue.by_lock.range(..lock).next_back(), queue.by_lock.range(lock..).next()];
-        let shares_word = |other: LockId| self.word_number(other) == self.word_number(lock);
+        let shares_word = |other: LockId| self.word_index(other) == self.word_index(lock);
         let is_contended = neighbours.into_iter().flatten().any(|(other, _)| shares_word(*other));
         if !is_contended {
             self.word(lock).fetch_and(!CONTENDED, Ordering::AcqRel);
@@ -487,9 +488,9 @@ mod tests {
     }
 
     proptest! {
-        /// The locks 1 to 4 have the same word.
+        /// Locks 1 to 4 map to the same word.
         #[test]
-        fn a_request_waits_exactly_for_earlier_ones_that_exclude_it(
+        fn request_waits_iff_an_earlier_one_conflicts(
             steps in prop::collection::vec((prop::collection::btree_map(0..5_u64, any::<bool>(), 1..4), 0..12_usize), 1..40),
         ) {
             let table = LockTable::<StdEnv>::new(1);
@@ -497,12 +498,12 @@ mod tests {
             let end = |(id, claims): (Option<RequestId>, Vec<Claim>)| {
                 table.release(&id.map_or(claims, |id| table.pick_up(id).unwrap_or_default()));
             };
-            for (modes, ending) in steps {
+            for (modes, release_index) in steps {
                 let claims: Vec<_> = modes.into_iter().map(|(lock, is_shared)| Claim::new(lock, is_shared)).collect();
                 let id = if table.try_acquire(&claims) { None } else { Some(table.enqueue(claims.clone(), Waker::noop())) };
                 open.push((id, claims));
-                if ending < open.len() {
-                    end(open.remove(ending));
+                if release_index < open.len() {
+                    end(open.remove(release_index));
                 }
                 for (at, (id, claims)) in open.iter().enumerate() {
                     let waits = id.is_some_and(|id| table.poll(id, Waker::noop()).is_pending());
@@ -527,7 +528,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_upgrades_only_when_it_is_alone_on_its_own_lock() {
+    fn only_the_sole_reader_can_upgrade() {
         let table = LockTable::<StdEnv>::new(1);
         let [in_word, in_map] = [1, 2].map(|lock| Claim::new(lock, true));
         assert!(table.try_acquire(&[in_word, in_map]) && table.try_acquire(&[in_word, in_map]));
@@ -539,7 +540,7 @@ mod tests {
     }
 
     #[test]
-    fn threads_exclude_each_other_on_locks_of_one_word() {
+    fn locks_sharing_a_word_provide_mutual_exclusion() {
         let table = LockTable::<StdEnv>::new(1);
         let counters = [0; 3].map(AtomicU64::new);
         let count = |thread: usize| {

@@ -40,13 +40,13 @@ const ATTEMPTS_MAX: u32 = 4;
 /// How much of the databases a batch locks. Each scope includes those before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::command::db) enum Scope {
-    /// Its keys. It shares those that it only reads.
+    /// The batch's keys, with shared locks on those that it only reads.
     SharedReads,
-    /// Its keys, exclusively.
+    /// The batch's keys, all locked exclusively.
     #[default]
     Keys,
     All,
-    /// All keys and the epochs of the databases, to flush or swap them.
+    /// All keys plus the database epochs, as needed to flush or swap databases.
     Layout,
 }
 
@@ -57,7 +57,7 @@ pub(in crate::command::db) struct LockSet {
     pub(in crate::command::db) written: Vec<u64>,
     pub(in crate::command::db) read: Vec<u64>,
     pub(in crate::command::db) scope: Scope,
-    /// The number of attempts that have lacked a lock.
+    /// The number of attempts that failed on a missing lock.
     attempts: u32,
 }
 
@@ -73,17 +73,17 @@ impl LockSet {
         self.scope = self.scope.max(scope);
     }
 
-    /// Adds the locks that an attempt has `lacked`.
-    pub(in crate::command::db) fn widen(&mut self, lacked: &mut LockSet) {
+    /// Adds the locks that the previous attempt was `missing`.
+    pub(in crate::command::db) fn widen(&mut self, missing: &mut LockSet) {
         self.attempts += 1;
-        self.written.append(&mut lacked.written);
-        self.raise(lacked.scope);
+        self.written.append(&mut missing.written);
+        self.raise(missing.scope);
         if self.attempts >= ATTEMPTS_MAX {
             self.raise(Scope::All);
         }
     }
 
-    /// Lists the claims in order.
+    /// Returns the claims in sorted order.
     #[inline]
     fn claims<E: Env>(&self, table: &LockTable<E>) -> Claims {
         if self.scope >= Scope::All {
@@ -108,15 +108,14 @@ impl LockSet {
             table.prefetch(claim.lock());
         }
 
-        // The exclusive claim of a lock sorts first, so it is the one that stays.
+        // Exclusive claims sort before shared ones, so deduplication keeps the stronger claim.
         claims.sort_unstable();
         claims.dedup_by_key(|claim| claim.lock());
         claims
     }
 }
 
-/// The claims of a batch in order, beginning with [`WHOLE`]. Most batches have one key, and then need no allocation and
-/// no sort.
+/// A batch's sorted claims, starting with [`WHOLE`]. The common single-key case avoids allocating and sorting.
 enum Claims {
     OneKey([Claim; 2]),
     Listed(Vec<Claim>),
@@ -164,22 +163,22 @@ impl<E: Env> Access<'_, E> {
     }
 }
 
-/// The locks of a plan.
+/// A guard that holds a plan's locks.
 pub struct KeyLocks<'d, E: Env> {
-    // Fields drop in this order: the layout before the keys.
+    // Field order matters: the layout lock is released before the key locks.
     pub(in crate::command::db) access: Access<'d, E>,
     pub(in crate::command::db) keys: HeldKeys<'d, E>,
 }
 
 impl<E: Env> KeyLocks<'_, E> {
-    /// Tries to add the locks of a further request to those of `plan`, before their batch begins.
+    /// Tries to acquire the locks for one more request before the batch starts.
     pub(in crate::command::db) fn try_extend(&mut self, plan: &mut Plan, spec: &Spec, args: &[&[u8]]) -> bool {
         if spec.has(EXCLUSIVE) && plan.locks.scope < Scope::Layout {
             return false;
         }
 
         if spec.has(REACHES) && plan.locks.scope == Scope::SharedReads {
-            // A script may write every key that its batch holds.
+            // A script may write to any key that its batch has locked.
             if !self.keys.upgrade(&mut LockSet::default()) {
                 return false;
             }
@@ -202,23 +201,23 @@ impl<E: Env> KeyLocks<'_, E> {
     }
 }
 
-/// Holds locks of the table until it is dropped.
+/// A guard that releases its key locks when dropped.
 pub(in crate::command::db) struct HeldKeys<'d, E: Env> {
     manager: &'d LockManager<E>,
     /// The planned locks.
     claims: Claims,
-    /// The exclusive locks that were added since.
-    reached: BTreeSet<LockId>,
-    /// The locks that others have released since the batch read the clock for a command that may access undeclared
-    /// keys.
+    /// Exclusive locks acquired after the planned ones.
+    extra_locks: BTreeSet<LockId>,
+    /// Tracks locks released by other batches since this one read the clock. Only needed for commands that may access
+    /// undeclared keys.
     listener: Option<Listener<'d, E>>,
 }
 
 impl<E: Env> Drop for HeldKeys<'_, E> {
     fn drop(&mut self) {
         self.listener = None;
-        if !self.reached.is_empty() {
-            self.claims.list_mut().extend(self.reached.iter().copied().map(Claim::exclusive));
+        if !self.extra_locks.is_empty() {
+            self.claims.list_mut().extend(self.extra_locks.iter().copied().map(Claim::exclusive));
         }
 
         // Record the release first, so that a script that acquires one of these locks sees it.
@@ -231,7 +230,7 @@ impl<'d, E: Env> HeldKeys<'d, E> {
     fn new(manager: &'d LockManager<E>, claims: Claims) -> Self {
         debug_assert_eq!(claims[0].lock(), WHOLE, "each batch claims the lock of all keys first");
         debug_assert!(claims.is_sorted(), "claims are found by binary search");
-        HeldKeys { manager, claims, reached: BTreeSet::new(), listener: None }
+        HeldKeys { manager, claims, extra_locks: BTreeSet::new(), listener: None }
     }
 
     fn has_all(&self) -> bool {
@@ -246,9 +245,9 @@ impl<'d, E: Env> HeldKeys<'d, E> {
         if self.has_all() {
             return true;
         }
-        // An exclusive claim sorts before the shared one of its lock, and includes it.
+        // An exclusive claim satisfies a shared one and sorts before it.
         let is_claimed = self.find(wanted.lock()).is_some_and(|at| self.claims[at] <= wanted);
-        is_claimed || self.reached.contains(&wanted.lock())
+        is_claimed || self.extra_locks.contains(&wanted.lock())
     }
 
     /// Returns a hint that spreads concurrent batches across counter stripes.
@@ -269,7 +268,7 @@ impl<'d, E: Env> HeldKeys<'d, E> {
             if !table.try_acquire(&[Claim::exclusive(lock)]) {
                 return false;
             }
-            self.reached.insert(lock);
+            self.extra_locks.insert(lock);
         }
 
         self.listener.as_mut().is_none_or(|listener| listener.is_unused(lock))
@@ -290,8 +289,8 @@ impl<'d, E: Env> HeldKeys<'d, E> {
         is_taken
     }
 
-    /// Tries to lock the keys with the `hashes` from index `from` on. It appends the keys that their blocked clients
-    /// write.
+    /// Tries to lock the keys in `hashes[from..]`. The destination keys of any clients blocked on them are appended to
+    /// `hashes` and locked too.
     fn try_add_keys(&mut self, hashes: &mut Vec<u64>, mut from: usize) -> bool {
         let mut added = Vec::new();
         while let Some(&hash) = hashes.get(from) {
@@ -302,8 +301,8 @@ impl<'d, E: Env> HeldKeys<'d, E> {
             }
 
             if !self.try_add(lock) {
-                // The batch could not serve the clients that are blocked on these keys.
-                added.retain(|claim: &Claim| self.reached.remove(&claim.lock()));
+                // Release these keys again, because the batch lacks the locks to serve the clients blocked on them.
+                added.retain(|claim: &Claim| self.extra_locks.remove(&claim.lock()));
                 self.manager.table.release(&added);
                 return false;
             }
@@ -332,17 +331,17 @@ impl<'d, E: Env> HeldKeys<'d, E> {
     }
 }
 
-/// Acquires extra locks for a running command without waiting. Each method records the keys it needs in `lacked`, for
+/// Acquires extra locks for a running command without waiting. Each method records the keys it needs in `missing`, for
 /// the next attempt.
 pub(in crate::command::db) trait Reach {
     fn holds(&self, key_hash: u64) -> bool;
 
-    fn reach(&mut self, key_hash: u64, lacked: &mut LockSet) -> bool;
+    fn reach(&mut self, key_hash: u64, missing: &mut LockSet) -> bool;
 
-    fn reach_all(&mut self, lacked: &mut LockSet) -> bool;
+    fn reach_all(&mut self, missing: &mut LockSet) -> bool;
 
-    /// Makes the shared locks of keys exclusive.
-    fn upgrade(&mut self, lacked: &mut LockSet) -> bool;
+    /// Upgrades all shared key locks to exclusive.
+    fn upgrade(&mut self, missing: &mut LockSet) -> bool;
 }
 
 impl<E: Env> Reach for HeldKeys<'_, E> {
@@ -350,19 +349,19 @@ impl<E: Env> Reach for HeldKeys<'_, E> {
         self.covers(Claim::new(lock_of(key_hash), true))
     }
 
-    fn reach(&mut self, key_hash: u64, lacked: &mut LockSet) -> bool {
-        let from = lacked.written.len();
-        lacked.written.push(key_hash);
-        self.try_add_keys(&mut lacked.written, from)
+    fn reach(&mut self, key_hash: u64, missing: &mut LockSet) -> bool {
+        let from = missing.written.len();
+        missing.written.push(key_hash);
+        self.try_add_keys(&mut missing.written, from)
     }
 
-    fn reach_all(&mut self, lacked: &mut LockSet) -> bool {
+    fn reach_all(&mut self, missing: &mut LockSet) -> bool {
         planted!(self.manager, "cmd_listing_unlocked" => return true);
-        lacked.raise(Scope::All);
+        missing.raise(Scope::All);
         self.has_all() || self.try_add(WHOLE)
     }
 
-    fn upgrade(&mut self, lacked: &mut LockSet) -> bool {
+    fn upgrade(&mut self, missing: &mut LockSet) -> bool {
         // The first claim is the global lock, which stays shared.
         for at in 1..self.claims.len() {
             let claim = self.claims[at];
@@ -370,7 +369,7 @@ impl<E: Env> Reach for HeldKeys<'_, E> {
                 return false;
             }
         }
-        self.try_add_targets(&mut lacked.written)
+        self.try_add_targets(&mut missing.written)
     }
 }
 
@@ -446,12 +445,12 @@ impl<E: Env> LockManager<E> {
         self.layout.read()
     }
 
-    /// As [`layout`](Self::layout), without waiting.
+    /// Like [`layout`](Self::layout), but returns `None` instead of waiting.
     pub(in crate::command::db) fn try_layout(&self) -> Option<RwLockReadGuard<'_, E::RawRwLock, State>> {
         self.layout.try_read()
     }
 
-    /// Returns whether nobody holds or awaits a key's lock at this moment.
+    /// Returns whether a key's lock currently has no holders or waiters.
     pub(in crate::command::db) fn is_free(&self, key: &[u8]) -> bool {
         self.table.is_free(Claim::exclusive(lock_of_key(key)))
     }
@@ -461,16 +460,16 @@ impl<E: Env> LockManager<E> {
         !self.table.is_free(Claim::new(WHOLE, true))
     }
 
-    /// Acquires the locks of `plan` if all of them are free, and nobody waits for one.
+    /// Acquires `plan`'s locks if they are all available and have no waiters.
     pub(in crate::command::db) fn try_hold(&self, plan: &mut Plan) -> Option<KeyLocks<'_, E>> {
         let claims = plan.locks.claims(&self.table);
         if !self.table.try_acquire(&claims) {
             return None;
         }
-        self.complete(HeldKeys::new(self, claims), &mut plan.locks)
+        self.finish_locking(HeldKeys::new(self, claims), &mut plan.locks)
     }
 
-    /// Blocks until it has the locks of `plan`, or `keeps_waiting` returns false.
+    /// Blocks until `plan`'s locks are acquired or `keeps_waiting` returns false.
     pub(in crate::command::db) fn hold_while(
         &self,
         plan: &mut Plan,
@@ -483,34 +482,34 @@ impl<E: Env> LockManager<E> {
                 return None;
             }
 
-            if let Some(held) = self.complete(HeldKeys::new(self, claims), &mut plan.locks) {
+            if let Some(held) = self.finish_locking(HeldKeys::new(self, claims), &mut plan.locks) {
                 return Some(held);
             }
         }
     }
 
-    /// Blocks until it has the locks of `plan`.
+    /// Blocks until `plan`'s locks are acquired.
     pub(in crate::command::db) fn lock(&self, plan: &mut Plan) -> KeyLocks<'_, E> {
         self.hold_while(plan, &mut || true).expect("the wait cannot be cancelled")
     }
 
-    /// Blocks until it has all keys and the layout.
+    /// Blocks until all keys and the layout are locked exclusively.
     pub(in crate::command::db) fn lock_exclusive(&self) -> KeyLocks<'_, E> {
         let mut plan = Plan::new();
         plan.locks.raise(Scope::Layout);
         self.lock(&mut plan)
     }
 
-    /// Returns a ticket for the locks of `plan`, and clears the plan.
+    /// Returns a ticket for `plan`'s locks and clears the plan.
     pub(in crate::command::db) fn ticket(&self, plan: &mut Plan) -> Ticket<E> {
         let locks = std::mem::take(&mut plan.locks);
         plan.clear();
         Ticket { table: self.table.clone(), locks, request: None }
     }
 
-    /// As [`try_hold`](Self::try_hold), for a task whose turn has come.
+    /// Like [`try_hold`](Self::try_hold), but uses the locks granted to `ticket`.
     pub(in crate::command::db) fn redeem(&self, mut ticket: Ticket<E>, plan: &mut Plan) -> Option<KeyLocks<'_, E>> {
-        // The task has planned its requests again, so the plan lacks the locks that earlier attempts have added.
+        // The task rebuilt its plan after waiting, so restore the locks that earlier attempts added.
         plan.locks.raise(ticket.locks.scope);
         plan.locks.attempts = ticket.locks.attempts;
         if ticket.locks.written != plan.locks.written {
@@ -526,9 +525,9 @@ impl<E: Env> LockManager<E> {
 
         if let Some(claims) = granted {
             let keys = HeldKeys::new(self, Claims::Listed(claims));
-            let is_enough = plan.locks.claims(&self.table).iter().all(|claim| keys.covers(*claim));
-            if is_enough {
-                return self.complete(keys, &mut plan.locks);
+            let covers_plan = plan.locks.claims(&self.table).iter().all(|claim| keys.covers(*claim));
+            if covers_plan {
+                return self.finish_locking(keys, &mut plan.locks);
             }
             drop(keys);
         }
@@ -538,7 +537,7 @@ impl<E: Env> LockManager<E> {
     /// Acquires the layout lock and the locks needed to serve blocked clients. On contention, adds the missing key to
     /// `locks` for the next attempt.
     #[inline]
-    fn complete<'d>(&'d self, mut keys: HeldKeys<'d, E>, locks: &mut LockSet) -> Option<KeyLocks<'d, E>> {
+    fn finish_locking<'d>(&'d self, mut keys: HeldKeys<'d, E>, locks: &mut LockSet) -> Option<KeyLocks<'d, E>> {
         if !keys.try_add_targets(&mut locks.written) {
             return None;
         }

@@ -14,17 +14,17 @@ use crate::command::db::{Batch, records};
 use crate::env::Env;
 use std::ops::Range;
 
-/// Warming fewer keys is not worth it, and more would push each other out of the cache.
+/// Prefetching does not pay off below `KEYS_MIN` keys. Above `KEYS_MAX`, they evict each other from the CPU cache.
 const KEYS_MIN: usize = 3;
 const KEYS_MAX: usize = 1024;
 /// The number of keys prefetched together.
 const PREFETCH_BATCH: usize = 32;
-/// Copying and comparing a longer key takes as long as hashing it.
+/// Longer keys are not cached, because copying and comparing them costs as much as hashing them again.
 const KEY_BYTES_MAX: usize = 128;
 
 #[derive(Debug)]
-struct Planned {
-    /// The store key of its record, with any epoch.
+struct PlannedKey {
+    /// Where the record's store key lies in `bytes`. Its epoch is a placeholder until prefetching sets it.
     raw: Range<usize>,
     hash: u64,
     position: u64,
@@ -33,10 +33,10 @@ struct Planned {
 /// A plan's keys with their precomputed hashes and store keys.
 #[derive(Debug, Default)]
 pub(in crate::command::db) struct PlannedKeys {
-    keys: Vec<Planned>,
+    keys: Vec<PlannedKey>,
     bytes: Vec<u8>,
-    /// The index of the key that was found last.
-    found: usize,
+    /// Index of the most recent match.
+    cursor: usize,
 }
 
 impl PlannedKeys {
@@ -45,9 +45,9 @@ impl PlannedKeys {
         self.bytes.clear();
     }
 
-    /// Starts a batch.
+    /// Resets the lookup cursor for a new batch.
     pub(in crate::command::db) fn rewind(&mut self) {
-        self.found = 0;
+        self.cursor = 0;
     }
 
     #[inline]
@@ -56,7 +56,7 @@ impl PlannedKeys {
         self.bytes[planned.raw.clone()][records::RECORD_PREFIX_BYTES..] == *key
     }
 
-    /// Adds a key. Returns its hash.
+    /// Adds a key and returns its hash.
     #[inline]
     pub(in crate::command::db) fn add(&mut self, key: &[u8]) -> u64 {
         if let Some(last) = self.keys.len().checked_sub(1)
@@ -70,31 +70,31 @@ impl PlannedKeys {
         if self.keys.len() < KEYS_MAX && key.len() <= KEY_BYTES_MAX {
             let position = records::position(key, hash);
             records::put_record_key(&mut self.bytes, 0, position, key);
-            self.keys.push(Planned { raw: start..self.bytes.len(), hash, position });
+            self.keys.push(PlannedKey { raw: start..self.bytes.len(), hash, position });
         }
         hash
     }
 
-    /// Finds a key, if it is the one found last or follows closely.
+    /// Looks up a key, checking only the most recent match and the two entries after it.
     #[inline]
     pub(in crate::command::db) fn find<'k>(&mut self, bytes: &'k [u8]) -> Option<Key<'k>> {
         // The next key is the most likely one.
-        let candidates = [self.found + 1, self.found, self.found + 2];
-        self.found = candidates.into_iter().find(|at| self.is_at(*at, bytes))?;
+        let candidates = [self.cursor + 1, self.cursor, self.cursor + 2];
+        self.cursor = candidates.into_iter().find(|at| self.is_at(*at, bytes))?;
 
-        let Planned { hash, position, .. } = self.keys[self.found];
+        let PlannedKey { hash, position, .. } = self.keys[self.cursor];
         Some(Key { bytes, hash, position })
     }
 }
 
 impl<E: Env> Batch<'_, E> {
-    /// Prefetches some elements of `key`, if they are in memory. `complete` finishes the store key of each.
+    /// Prefetches some of `key`'s elements if they are in memory. `append_suffix` completes each element's store key.
     pub(in crate::command) fn warm_elements<T>(
         &mut self,
         db: usize,
         key: &[u8],
         elements: impl Iterator<Item = T>,
-        complete: impl Fn(&mut Vec<u8>, T),
+        append_suffix: impl Fn(&mut Vec<u8>, T),
     ) {
         let databases = self.databases;
         let ctx = self.ctx(db);
@@ -109,7 +109,7 @@ impl<E: Env> Batch<'_, E> {
         let keys = elements.take(PREFETCH_BATCH).map(|element| {
             let mut raw = Vec::with_capacity(ELEMENT_KEY_CAPACITY);
             raw.extend_from_slice(&prefix);
-            complete(&mut raw, element);
+            append_suffix(&mut raw, element);
             raw
         });
         ctx.warm_elements(&keys.collect::<Vec<_>>());

@@ -20,12 +20,12 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 const LOCKS_MAX: usize = 1 << 20;
 const LOCKS_MIN: usize = 1 << 15;
 /// List capacity retained while no script is running.
-const KEPT_LOCKS: usize = 1024;
+const IDLE_CAPACITY: usize = 1024;
 
 /// A bounded list of the locks released while scripts are running.
 pub(in crate::command::db) struct Releases<E: Env> {
     listeners: AtomicUsize,
-    /// The number of locks that were ever listed. It changes under the mutex.
+    /// Total number of releases recorded so far. Only modified while `latest` is locked.
     end: AtomicU64,
     /// The most recently released locks, oldest first.
     latest: Mutex<E, VecDeque<LockId>>,
@@ -43,13 +43,13 @@ impl<E: Env> Releases<E> {
         }
     }
 
-    /// Begins to listen. The caller reads the clock afterwards.
+    /// Starts listening for releases. Must be called before reading the clock.
     pub(super) fn listen(&self) -> Listener<'_, E> {
         self.listeners.fetch_add(1, Ordering::SeqCst);
-        Listener { releases: self, next: self.end.load(Ordering::SeqCst), used: Set::default(), has_missed: false }
+        Listener { releases: self, next: self.end.load(Ordering::SeqCst), used: Set::default(), has_lagged: false }
     }
 
-    /// Lists the locks of a batch that is about to release them.
+    /// Records the locks that a batch is about to release.
     #[inline]
     pub(super) fn note(&self, claims: &[Claim]) {
         if self.listeners.load(Ordering::SeqCst) == 0 {
@@ -71,19 +71,19 @@ pub(super) struct Listener<'r, E: Env> {
     next: u64,
     used: Set<LockId>,
     /// Whether the listener has fallen behind and must treat every lock as used.
-    has_missed: bool,
+    has_lagged: bool,
 }
 
 impl<E: Env> Listener<'_, E> {
     /// Returns whether no other batch has released `lock`, which the caller holds.
     pub(super) fn is_unused(&mut self, lock: LockId) -> bool {
-        if self.releases.end.load(Ordering::SeqCst) > self.next && !self.has_missed {
+        if self.releases.end.load(Ordering::SeqCst) > self.next && !self.has_lagged {
             self.catch_up();
         }
-        !self.has_missed && !self.used.contains(&lock)
+        !self.has_lagged && !self.used.contains(&lock)
     }
 
-    /// Reads the locks that were listed since the last call.
+    /// Adds the releases recorded since the last call to `used`.
     fn catch_up(&mut self) {
         let latest = self.releases.latest.lock();
         let end = self.releases.end.load(Ordering::SeqCst);
@@ -91,7 +91,7 @@ impl<E: Env> Listener<'_, E> {
         self.next = end;
 
         if unread > latest.len() || self.used.len() > self.releases.locks_max {
-            self.has_missed = true;
+            self.has_lagged = true;
             return;
         }
         self.used.extend(latest.range(latest.len() - unread..));
@@ -102,16 +102,16 @@ impl<E: Env> Drop for Listener<'_, E> {
     fn drop(&mut self) {
         let Releases { listeners, end, latest, .. } = self.releases;
         let is_last = listeners.fetch_sub(1, Ordering::SeqCst) == 1;
-        let has_seen_releases = end.load(Ordering::SeqCst) > self.next || !self.used.is_empty() || self.has_missed;
+        let has_seen_releases = end.load(Ordering::SeqCst) > self.next || !self.used.is_empty() || self.has_lagged;
         if !is_last || !has_seen_releases {
             return;
         }
 
-        // A listener that begins after this check needs only later locks.
+        // Clearing is safe because a listener created after this check only needs later releases.
         let mut latest = latest.lock();
         if listeners.load(Ordering::SeqCst) == 0 {
             latest.clear();
-            latest.shrink_to(KEPT_LOCKS);
+            latest.shrink_to(IDLE_CAPACITY);
         }
     }
 }

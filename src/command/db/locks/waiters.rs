@@ -15,13 +15,13 @@ use std::sync::Arc;
 pub(in crate::command) enum WaitingLine {
     List,
     SortedSet,
-    /// The hash of the group's name.
+    /// A consumer group, identified by its name's hash.
     Group(u64),
     /// A client in a line by itself, identified by its arrival number.
     Alone(u64),
 }
 
-/// The place of a client among the waiters of a key. Later clients have higher numbers.
+/// A client's position among a key's waiters. Later arrivals have higher numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct WaiterPlace {
     pub(super) line: WaitingLine,
@@ -31,7 +31,7 @@ pub(super) struct WaiterPlace {
 /// The clients blocked on one key, ordered by line and then by arrival.
 pub(super) struct Waiters<E: Env> {
     by_place: BTreeMap<WaiterPlace, Arc<BlockedClient<E>>>,
-    /// The number of clients whose wait ends with an error of their command.
+    /// The number of clients that are unblocked if their command fails.
     failing: usize,
     /// The clients' destination key hashes, with reference counts.
     targets: BTreeMap<u64, usize>,
@@ -56,10 +56,10 @@ impl<E: Env> Waiters<E> {
         self.targets.keys().copied()
     }
 
-    /// Adds a client, unless it is there: a request may name a key twice.
+    /// Adds a client. Duplicates are ignored, because a request may list the same key twice.
     pub(super) fn add(&mut self, waiter: &Arc<BlockedClient<E>>) {
-        let was_there = self.by_place.insert(waiter.place, waiter.clone()).is_some();
-        if was_there {
+        let was_queued = self.by_place.insert(waiter.place, waiter.clone()).is_some();
+        if was_queued {
             return;
         }
 
@@ -69,10 +69,10 @@ impl<E: Env> Waiters<E> {
         }
     }
 
-    /// Removes a client, if it is there.
+    /// Removes a client if it is queued.
     pub(super) fn remove(&mut self, waiter: &BlockedClient<E>) {
-        let was_there = self.by_place.remove(&waiter.place).is_some();
-        if !was_there {
+        let was_queued = self.by_place.remove(&waiter.place).is_some();
+        if !was_queued {
             return;
         }
 
@@ -86,7 +86,7 @@ impl<E: Env> Waiters<E> {
         }
     }
 
-    /// Lists the first client of each line.
+    /// Iterates over the client at the head of each line.
     pub(super) fn heads(&self) -> impl Iterator<Item = &Arc<BlockedClient<E>>> {
         let first = self.by_place.values().next();
         std::iter::successors(first, |head| {
@@ -95,7 +95,7 @@ impl<E: Env> Waiters<E> {
         })
     }
 
-    /// Returns the client that follows a place in its line.
+    /// Returns the next client after `place` in the same line.
     pub(super) fn next_in_line(&self, place: WaiterPlace) -> Option<&Arc<BlockedClient<E>>> {
         self.after(place).filter(|next| next.place.line == place.line)
     }

@@ -40,18 +40,18 @@ impl WatchFlag {
     }
 }
 
-/// A watched key, in its state when the watch began.
+/// A watched key and its state when the watch started.
 #[derive(Clone, Debug)]
 pub struct WatchedKey {
     /// The database index.
     pub db: usize,
     /// The key.
     pub key: Vec<u8>,
-    /// The expiry time, at which the key changes without any command.
+    /// The key's expiry time. Expiring counts as a change, even though no command causes it.
     pub expiry: Option<u64>,
 }
 
-/// The watch of one client on one key.
+/// One client's watch on one key.
 #[derive(Clone)]
 struct KeyWatch {
     flag: Arc<WatchFlag>,
@@ -72,7 +72,7 @@ impl<E: Env> KeyClients<E> {
         self.db == db && self.key == key
     }
 
-    /// Returns whether a client is blocked on the key, and whether its removal would end a wait.
+    /// Returns whether any client is blocked on the key, and whether deleting the key would unblock one.
     fn awaited(&self) -> [bool; 2] {
         [!self.waiters.is_empty(), self.waiters.has_failing()]
     }
@@ -80,7 +80,7 @@ impl<E: Env> KeyClients<E> {
 
 struct Shard<E: Env> {
     by_lock: Mutex<E, BTreeMap<LockId, Vec<KeyClients<E>>>>,
-    /// The number of its keys.
+    /// The number of keys in this shard.
     len: AtomicUsize,
 }
 
@@ -88,9 +88,9 @@ struct Shard<E: Env> {
 pub(in crate::command::db) struct KeyWatchers<E: Env> {
     shards: Vec<Shard<E>>,
     len: AtomicUsize,
-    /// The number of clients that were ever blocked.
+    /// The arrival number for the next blocked client.
     arrivals: AtomicU64,
-    /// Counts the awaited keys of all groups.
+    /// Holds the awaited key counters shared by all groups.
     common: Arc<Common>,
 }
 
@@ -111,7 +111,7 @@ impl<E: Env> KeyWatchers<E> {
         self.arrivals.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Visits the clients that are blocked on a key, if it is watched or awaited.
+    /// Calls `visit` with a key's blocked clients. Does nothing if the key has no watches or waiters.
     pub(super) fn visit_waiters(&self, db: usize, key: &[u8], visit: &mut dyn FnMut(&Waiters<E>)) {
         self.visit(lock_of_key(key), &mut |clients| {
             if clients.is(db, key) {
@@ -120,12 +120,12 @@ impl<E: Env> KeyWatchers<E> {
         });
     }
 
-    /// Changes the clients that are blocked on a key.
+    /// Calls `change` with mutable access to a key's blocked clients.
     pub(super) fn change_waiters(&self, db: usize, key: &[u8], change: &mut dyn FnMut(&mut Waiters<E>)) {
         self.change(db, key, &mut |clients| change(&mut clients.waiters));
     }
 
-    /// Ends the watches of one client.
+    /// Removes a client's watches on `keys`.
     pub(in crate::command::db) fn unwatch(&self, keys: &[WatchedKey], flag: &Arc<WatchFlag>) {
         for WatchedKey { db, key, .. } in keys {
             self.change(*db, key, &mut |clients| clients.watches.retain(|watch| !Arc::ptr_eq(&watch.flag, flag)));
@@ -149,7 +149,7 @@ impl<E: Env> KeyWatchers<E> {
     /// Triggers the watches on all keys in database `db` for which `changed` returns true. The callback receives
     /// whether the key existed, and the key.
     pub(in crate::command::db) fn raise_all(&self, db: usize, changed: &mut dyn FnMut(bool, &[u8]) -> bool) {
-        // `changed` may read the store, so call it outside of the locks of the shards.
+        // `changed` may read the store, so call it without holding a shard lock.
         let mut watches = Vec::new();
         self.visit_all(db, &mut |clients| {
             watches.extend(clients.watches.iter().map(|watch| (clients.key.clone(), watch.clone())))
@@ -167,7 +167,7 @@ impl<E: Env> KeyWatchers<E> {
         self.visit(lock, &mut |clients| hashes.extend(clients.waiters.targets()));
     }
 
-    /// Lists the keys of database `db` on which clients are blocked.
+    /// Returns the keys in database `db` that have blocked clients.
     pub(super) fn awaited(&self, db: usize) -> Vec<Vec<u8>> {
         let mut keys = Vec::new();
         self.visit_all(db, &mut |clients| {
@@ -182,7 +182,7 @@ impl<E: Env> KeyWatchers<E> {
         &self.shards[lock as usize % SHARDS]
     }
 
-    /// Visits the keys of a lock, which the caller holds.
+    /// Visits the keys covered by `lock`, which the caller must hold.
     fn visit(&self, lock: LockId, visit: &mut dyn FnMut(&KeyClients<E>)) {
         let shard = self.shard(lock);
         if shard.len.load(Ordering::Acquire) == 0 {
@@ -196,7 +196,7 @@ impl<E: Env> KeyWatchers<E> {
         }
     }
 
-    /// Visits the keys of database `db`. The caller holds all locks.
+    /// Visits the keys in database `db`. The caller must have locked all keys.
     fn visit_all(&self, db: usize, visit: &mut dyn FnMut(&KeyClients<E>)) {
         for shard in &self.shards {
             if shard.len.load(Ordering::Acquire) == 0 {
@@ -212,7 +212,7 @@ impl<E: Env> KeyWatchers<E> {
         }
     }
 
-    /// Changes the watches and waiters of a key, and updates the counts of such keys.
+    /// Modifies a key's watches and waiters, creating or removing its entry and updating the counters as needed.
     fn change(&self, db: usize, key: &[u8], change: &mut dyn FnMut(&mut KeyClients<E>)) {
         let lock = lock_of_key(key);
         let shard = self.shard(lock);
@@ -289,7 +289,7 @@ impl<E: Env> Batch<'_, E> {
         !is_changed
     }
 
-    /// Releases the locks, and raises the watches a moment later. Only a planted bug does that.
+    /// Releases the locks first and triggers the watches after a delay. Only used by a planted bug.
     pub(in crate::command::db) fn raise_watches_unlocked(self) {
         let changes = self.plan.changes().filter(|change| change.modifies);
         let keys: Vec<_> =
@@ -297,7 +297,7 @@ impl<E: Env> Batch<'_, E> {
         let databases = self.databases;
         drop(self);
 
-        // A batch has no environment that could sleep, so wait on a condition that nobody signals.
+        // A batch has no `Env` to sleep with, so time out on a condition variable that is never notified.
         Condvar::<E>::default().wait_for(&mut Mutex::<E, _>::new(()).lock(), Duration::from_millis(1));
         for (db, key, expired) in &keys {
             databases.locks.watchers().raise(*db, key, *expired);

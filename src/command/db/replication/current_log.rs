@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// Holds the active command log, if any.
 pub(in crate::command::db) struct CurrentLog<E: Env> {
     log: RwLock<E, Option<Arc<CommandLog<E>>>>,
-    /// Whether there is a log. Without one, a batch needs no lock here.
+    /// Mirrors `log.is_some()`, so that batches can skip the lock when logging is off.
     is_on: AtomicBool,
 }
 
@@ -35,7 +35,7 @@ impl<E: Env> CurrentLog<E> {
         if self.is_on() { self.log.read().clone() } else { None }
     }
 
-    /// Replaces the log, under the exclusive lock of the databases.
+    /// Replaces the log. The databases must be locked exclusively.
     pub(in crate::command::db) fn change<R>(
         &self,
         exclusive_lock: &KeyLocks<'_, E>,
@@ -43,16 +43,16 @@ impl<E: Env> CurrentLog<E> {
     ) -> R {
         assert!(matches!(exclusive_lock.access, Access::Exclusive(_)), "the log is replaced only while no batch runs");
         let mut log = self.log.write();
-        let changed = change(&mut log);
+        let result = change(&mut log);
         self.is_on.store(log.is_some(), Ordering::Relaxed);
-        changed
+        result
     }
 
     /// Appends a batch's commands, if there is a log. `position` is the replication position after the batch.
     ///
-    /// The caller holds the locks of the batch and its turn in the stream, so that the log order matches both the store
-    /// and the stream. It writes to the store afterwards, since the log may refuse a write, and a store in memory never
-    /// does.
+    /// The caller must hold the batch's key locks and have exclusive access to the replication stream, so that the log,
+    /// store and stream all see the same order. It must append before writing to the store, because the append can fail
+    /// while an in-memory write cannot.
     pub(in crate::command::db) fn append(&self, logged: &Logged, position: Option<StreamPosition>) -> Result<()> {
         if !self.is_on() {
             return Ok(());
@@ -67,7 +67,7 @@ impl<E: Env> CurrentLog<E> {
         }
     }
 
-    /// Appends annotations, if there is a log. If the disk refuses them, they go in front of the next append.
+    /// Appends annotations if logging is on. If the write fails, they are prepended to the next append.
     pub(super) fn annotate(&self, annotations: impl IntoIterator<Item = Annotation>) {
         let Some(log) = self.get() else { return };
         defer_annotations(&log, annotations);
@@ -77,13 +77,13 @@ impl<E: Env> CurrentLog<E> {
 
     /// Syncs the log, if there is one.
     pub(in crate::command::db) fn sync(&self) -> Result<()> {
-        // Sync outside of the lock, which batches need.
+        // Sync without holding the lock, because batches need it.
         let Some(log) = self.get() else { return Ok(()) };
         log.sync()
     }
 }
 
-/// Puts annotations in front of the next append to `log`.
+/// Queues annotations to be prepended to the next append to `log`.
 pub(super) fn defer_annotations<E: Env>(log: &CommandLog<E>, annotations: impl IntoIterator<Item = Annotation>) {
     log.defer_annotations(|out| {
         for annotation in annotations {

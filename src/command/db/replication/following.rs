@@ -29,25 +29,26 @@ pub(in crate::command::db) struct Following<E: Env> {
     store: Arc<dyn Store>,
     has_master: AtomicBool,
     /// Incremented whenever the master or the replication link changes. Its mutex is the term lock.
-    changes: Mutex<E, u64>,
-    /// How often the databases were reopened. It changes under the exclusive lock, and counts towards the term.
+    master_changes: Mutex<E, u64>,
+    /// How many times the databases have been reopened, which is added to the term. Only modified under the exclusive
+    /// lock.
     openings: AtomicU64,
 }
 
-/// Holds the term lock, so that the master does not change.
+/// A guard for the term lock. The master cannot change while it is held.
 pub(in crate::command::db) struct TermLock<'f, E: Env> {
     following: &'f Following<E>,
-    changes: MutexGuard<'f, E, u64>,
+    master_changes: MutexGuard<'f, E, u64>,
 }
 
 impl<E: Env> TermLock<'_, E> {
     /// Returns the current term.
     pub(super) fn term(&self) -> u64 {
-        *self.changes + self.following.openings()
+        *self.master_changes + self.following.openings()
     }
 
-    fn begin_next(&mut self) {
-        *self.changes += 1;
+    fn advance(&mut self) {
+        *self.master_changes += 1;
     }
 }
 
@@ -56,7 +57,7 @@ impl<E: Env> Following<E> {
         Following {
             store,
             has_master: AtomicBool::new(false),
-            changes: Mutex::<E, _>::new(0),
+            master_changes: Mutex::<E, _>::new(0),
             openings: AtomicU64::new(0),
         }
     }
@@ -73,7 +74,7 @@ impl<E: Env> Following<E> {
     }
 
     pub(in crate::command::db) fn lock_term(&self) -> TermLock<'_, E> {
-        TermLock { following: self, changes: self.changes.lock() }
+        TermLock { following: self, master_changes: self.master_changes.lock() }
     }
 
     /// Returns the current term.
@@ -81,13 +82,13 @@ impl<E: Env> Following<E> {
         self.lock_term().term()
     }
 
-    /// Begins a new term with the same master, unless `term` is over.
+    /// Starts a new term with the same master. Returns `None` if `term` has already ended.
     pub(in crate::command::db) fn next_term(&self, term: u64) -> Option<u64> {
         let mut current = self.lock_term();
         if current.term() != term {
             return None;
         }
-        current.begin_next();
+        current.advance();
         Some(term + 1)
     }
 
@@ -107,7 +108,7 @@ impl<E: Env> Following<E> {
             let history = stream_history(&*self.store)?.unwrap_or_else(|| History::new(id));
             propagator.write_records(&turn, Some(&History { master, ..history }), None)?;
         } else if stream_state(&*self.store)?.is_some() {
-            // Write commands are still refused, so no write is under way.
+            // Write commands are still being rejected, so no write can be in progress.
             propagator.take_over(id)?;
         } else {
             let turn = propagator.stream().turn();
@@ -115,7 +116,7 @@ impl<E: Env> Following<E> {
         }
 
         self.has_master.store(has_master, Ordering::Release);
-        current.begin_next();
+        current.advance();
         Ok(current.term())
     }
 
@@ -128,7 +129,7 @@ impl<E: Env> Following<E> {
         number: u64,
         master: Option<&(String, u16)>,
     ) -> Result<Option<u64>> {
-        // The term also ends when the databases are reopened, which this lock prevents.
+        // Hold the layout lock so that the databases cannot be reopened, which would end the term.
         let _layout = locks.layout();
         let mut current = self.lock_term();
         let is_current = current.term() == term;
@@ -140,11 +141,11 @@ impl<E: Env> Following<E> {
             return Ok(Some(term));
         }
 
-        let before = stream_history(&*self.store)?;
-        let is_other_master = before.as_ref().and_then(|history| history.master.as_ref()) != master;
+        let old_history = stream_history(&*self.store)?;
+        let master_changed = old_history.as_ref().and_then(|history| history.master.as_ref()) != master;
         // The id is a placeholder until a full resync gives the data a position.
-        let before = before.unwrap_or(History::new(ReplicationId([0; 20])));
-        let history = master.map(|master| History { master: Some(master.clone()), ..before });
+        let old_history = old_history.unwrap_or(History::new(ReplicationId([0; 20])));
+        let history = master.map(|master| History { master: Some(master.clone()), ..old_history });
 
         let mut writes = WriteBatch::new();
         writes.put(ORDER_KEY, encode_order(number));
@@ -152,14 +153,14 @@ impl<E: Env> Following<E> {
         self.store.write(&mut writes)?;
 
         self.has_master.store(master.is_some(), Ordering::Release);
-        if !is_other_master {
+        if !master_changed {
             return Ok(Some(term));
         }
-        current.begin_next();
+        current.advance();
         Ok(Some(term + 1))
     }
 
-    /// Changes the replication history, unless `term` is over.
+    /// Stores a new replication history. Does nothing if `term` has ended.
     pub(in crate::command::db) fn set_history(
         &self,
         locks: &LockManager<E>,
@@ -177,7 +178,7 @@ impl<E: Env> Following<E> {
         propagator.write_records(&turn, Some(history), None)
     }
 
-    /// Ends the term of a group whose leader changes. The caller holds the exclusive lock.
+    /// Ends the term when the group's leader changes. The caller must hold the exclusive lock.
     pub(in crate::command::db) fn end_opening(&self) {
         self.openings.fetch_add(1, Ordering::AcqRel);
         self.has_master.store(false, Ordering::Release);

@@ -4,10 +4,10 @@ use crate::command::db::format::{encode_library, function_key, function_keys};
 use crate::lsm::WriteBatch;
 use crate::persistence::rdb;
 
-/// Adds an idempotent change to the function libraries.
+/// Adds the effect of a `FUNCTION` request to `writes`. The resulting writes are idempotent.
 ///
 /// # Errors
-/// The request is malformed, or no library can be read from it.
+/// Fails if the request is malformed or contains an invalid library.
 pub(in crate::command) fn put_functions(writes: &mut WriteBatch, args: &[&[u8]]) -> Result<(), String> {
     let subcommand = args.get(1).map(|name| name.to_ascii_lowercase()).unwrap_or_default();
     let operands = args.get(2..).unwrap_or_default();
@@ -45,7 +45,7 @@ fn delete_libraries(writes: &mut WriteBatch) {
     writes.delete_range(low..high);
 }
 
-/// Returns the name in the first line of a library: `#!lua name=..`.
+/// Extracts a library's name from its shebang line, `#!lua name=..`.
 pub(in crate::command) fn library_name(code: &[u8]) -> Option<&[u8]> {
     let line = code.strip_prefix(b"#!")?.split(|&byte| byte == b'\n').next()?;
     let name = line.split(|&byte| byte == b' ').find_map(|word| word.strip_prefix(b"name="))?;

@@ -39,15 +39,15 @@ pub struct Loading<'d, E: Env> {
     /// Builds key access metadata, if the eviction policy uses it.
     uses: Option<Uses>,
     counts: Vec<Delta>,
-    /// The earliest expiry time.
+    /// The earliest expiry time in the loaded data.
     due: u64,
     /// For data from a master, the term and the replication stream that continues from it.
     stream: Option<(u64, StreamPosition, History)>,
     /// The databases' reopen count when the load started.
     opening: u64,
     /// Whether the loaded data may differ from the current data, even though this is not a full resync.
-    differs: bool,
-    /// Whether that stream comes from Redis 8 or later.
+    may_change_data: bool,
+    /// Whether the replication stream comes from Redis 8 or later.
     is_from_redis_8: bool,
     finished: bool,
 }
@@ -65,7 +65,7 @@ impl<'d, E: Env> Loading<'d, E> {
             .checked_add(count)
             .ok_or_else(|| Error::invalid_argument("the store has run out of database epochs"))?;
 
-        // Record the epochs as taken before any key is written to them.
+        // Reserve the epochs in the store before writing any keys under them.
         let mut writes = WriteBatch::new();
         writes.put(LAYOUT_KEY, Layout { next_epoch, ..state.layout() }.encode());
         databases.store.write(&mut writes)?;
@@ -85,7 +85,7 @@ impl<'d, E: Env> Loading<'d, E> {
             due: u64::MAX,
             stream: None,
             opening,
-            differs: false,
+            may_change_data: false,
             is_from_redis_8: false,
             finished: false,
         })
@@ -114,42 +114,42 @@ impl<'d, E: Env> Loading<'d, E> {
         self.libraries.insert(name.to_vec(), text.to_vec()).is_none()
     }
 
-    /// Sets the position of the loaded data in the stream that the databases follow during `term`. Otherwise the data
-    /// belongs to no stream.
+    /// Associates the loaded data with a position in the stream being replicated during `term`. By default, the data
+    /// has no replication position.
     pub fn set_stream(&mut self, term: u64, position: StreamPosition, history: History) {
         self.stream = Some((term, position, history));
     }
 
-    /// Declares that the stream of the loaded data comes from Redis 8 or later.
+    /// Marks the replication stream as coming from Redis 8 or later.
     pub(in crate::command) fn expect_redis_8(&mut self) {
         self.is_from_redis_8 = true;
     }
 
-    /// Declares that the loaded data may differ from the current one. The command log then rejects appends until it is
-    /// rewritten.
+    /// Marks the loaded data as possibly different from the current data. The command log will then reject appends
+    /// until it is rewritten.
     pub(in crate::command) fn expect_other_data(&mut self) {
-        self.differs = true;
+        self.may_change_data = true;
     }
 
-    /// Returns whether the databases are a group of a running cluster. No others are ever reopened.
+    /// Returns whether the databases belong to a running cluster group, since only those are ever reopened.
     pub(in crate::command) fn is_replicated(&self) -> bool {
         self.opening > 0
     }
 
-    /// Returns whether a planted bug is switched on.
+    /// Returns whether a planted bug is enabled.
     pub(in crate::command) fn planted(&self, name: &'static str) -> bool {
         self.databases.planted(name)
     }
 
-    /// Keeps keys and fields that have expired, from now on.
+    /// Loads expired keys and fields from now on instead of skipping them.
     pub fn keep_expired(&mut self) {
         self.context.now_ms = 0;
     }
 
-    /// Writes the data loaded since the last call, which is in memory until then.
+    /// Flushes the data buffered since the last call to the store.
     ///
     /// # Errors
-    /// The store fails, and the load has failed.
+    /// Fails if the store write fails, in which case the load must be abandoned.
     pub fn write(&mut self) -> Result<()> {
         let collected = collect(self.databases, &mut self.work);
         if self.work.in_place.len() > 0 {
@@ -177,7 +177,7 @@ impl<'d, E: Env> Loading<'d, E> {
         })
     }
 
-    /// Replaces all databases and functions with the loaded ones, provided that `still` returns true under exclusive
+    /// Replaces all databases and functions with the loaded ones, provided that `should_commit` returns true under exclusive
     /// access and the replication term has not ended. Returns whether they were replaced.
     ///
     /// # Durability
@@ -185,8 +185,8 @@ impl<'d, E: Env> Loading<'d, E> {
     /// loss.
     ///
     /// # Errors
-    /// The store fails, and nothing has changed.
-    pub fn finish_if(mut self, still: &dyn Fn() -> bool) -> Result<bool> {
+    /// Fails on a store error, leaving the current databases unchanged.
+    pub fn finish_if(mut self, should_commit: &dyn Fn() -> bool) -> Result<bool> {
         self.write()?;
 
         let databases = self.databases;
@@ -197,7 +197,7 @@ impl<'d, E: Env> Loading<'d, E> {
         let current = databases.following.lock_term();
 
         let is_term_over = self.stream.as_ref().is_some_and(|(term, ..)| *term != current.term());
-        if !still() || is_term_over || self.opening != databases.following.openings() {
+        if !should_commit() || is_term_over || self.opening != databases.following.openings() {
             databases.reached("cmd.load_overtaken");
             return Ok(false);
         }
@@ -224,32 +224,36 @@ impl<'d, E: Env> Loading<'d, E> {
 
         // A master switches to a new id because its replicas now hold different data. A replica adopts the stream that
         // came with the data.
-        let follows = databases.following.has_master();
-        let leads = !follows && (loaded.is_some() || suspended.was_on());
-        let stream = if leads { Some(databases.propagator.next_stream(loaded, self.new_stream_id())) } else { loaded };
+        let is_replica = databases.following.has_master();
+        let starts_own_stream = !is_replica && (loaded.is_some() || suspended.was_on());
+        let stream = if starts_own_stream {
+            Some(databases.propagator.next_stream(loaded, self.new_stream_id()))
+        } else {
+            loaded
+        };
         let (position, history) = stream.unzip();
         put_records(&mut batch.plan.work.writes, history.as_ref(), position);
 
-        let is_annotated = history.is_some() || follows;
-        let is_copy_of_master = history.is_some() && follows;
-        let outdates_log = self.differs || is_copy_of_master;
+        let is_annotated = history.is_some() || is_replica;
+        let is_full_resync = history.is_some() && is_replica;
+        let invalidates_log = self.may_change_data || is_full_resync;
         planted!(databases, "repl_log_outlives_copy" => let is_annotated = false);
-        planted!(databases, "repl_log_outlives_copy" => let outdates_log = self.differs);
+        planted!(databases, "repl_log_outlives_copy" => let invalidates_log = self.may_change_data);
 
-        databases.observe(|| Observed::Replacing { may_differ: self.differs || follows });
+        databases.observe(|| Observed::Replacing { may_differ: self.may_change_data || is_replica });
         let committed = batch.commit_and_notify(|_| {
             databases.reached("cmd.data_replaced");
             if is_annotated {
                 log.annotate([Annotation::Replaced]);
             }
             if let Some(log) = log.get()
-                && outdates_log
+                && invalidates_log
             {
                 log.outdate();
             }
 
             // Start the stream before releasing the locks, so that replicas miss no client write.
-            if leads && let Some((position, history)) = position.zip(history) {
+            if starts_own_stream && let Some((position, history)) = position.zip(history) {
                 databases.propagator.begin_stream(position, history);
             }
         });

@@ -6,7 +6,7 @@
 //! | [`Propagator`](propagator::Propagator) | the replication stream; writes each batch to stream, log and store |
 //! | [`CurrentLog`](current_log::CurrentLog) | the command log, if there is one |
 //! | [`Follower`](follow::Follower) | commands from a master that are not yet committed |
-//! | [`Loading`](loading::Loading) | new databases beside the current ones |
+//! | [`Loading`](loading::Loading) | databases that will replace the current ones |
 //! | [`DatabaseSnapshot`](snapshot::DatabaseSnapshot) | a snapshot of all keys |
 
 pub(super) mod current_log;

@@ -32,20 +32,20 @@ use crate::replication::{Annotation, History, Reader, ReplicationId, Stream, Str
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// The offset at which a new stream begins. 0 would mean that an id has no end.
+/// A new stream's initial offset. Zero is reserved to mean that a replication id has no end offset.
 const FIRST_OFFSET: u64 = 1;
 
 /// Orders writes across the store, the command log and the replication stream.
 pub(in crate::command::db) struct Propagator<E: Env> {
     store: Arc<dyn Store>,
-    /// The commands for replicas. It begins and ends only while no batch runs.
+    /// The replication stream. It is only started or stopped while no batch is running.
     stream: Arc<Stream<E>>,
     log: CurrentLog<E>,
 }
 
 /// A snapshot of the data for a replica; see [`Databases::copy_for_replica`].
 pub struct ReplicaCopy<E: Env> {
-    /// The data.
+    /// The snapshot.
     pub moment: DatabaseSnapshot,
     /// The replication id.
     pub id: ReplicationId,
@@ -59,17 +59,17 @@ pub struct ReplicaCopy<E: Env> {
 #[must_use = "replication stays suspended until `end` is called"]
 pub(super) struct SuspendedStream<'p, E: Env> {
     propagator: &'p Propagator<E>,
-    /// The stream, if there was one. Nothing else is written meanwhile.
+    /// The stream's state, if it was active. Holding the turn blocks all other writes.
     state: Option<(Turn<'p, E>, History, StreamPosition)>,
 }
 
 impl<E: Env> SuspendedStream<'_, E> {
-    /// Returns whether there was a stream.
+    /// Returns whether the stream was active when it was suspended.
     pub(super) fn was_on(&self) -> bool {
         self.state.is_some()
     }
 
-    /// Resumes the stream, unless the data `is_replaced`.
+    /// Ends the suspension, resuming the old stream unless the data was replaced.
     pub(super) fn end(self, is_replaced: bool) {
         let Some((_turn, history, position)) = self.state else { return };
         if !is_replaced {
@@ -81,8 +81,8 @@ impl<E: Env> SuspendedStream<'_, E> {
 impl<E: Env> Propagator<E> {
     /// Creates a propagator with no active stream or log.
     pub(in crate::command::db) fn new(store: Arc<dyn Store>) -> Propagator<E> {
-        let bugs = store.clone();
-        let stream = Arc::new(Stream::new(move |name| bugs.planted(name)));
+        let bug_source = store.clone();
+        let stream = Arc::new(Stream::new(move |name| bug_source.planted(name)));
         Propagator { store, stream, log: CurrentLog::none() }
     }
 
@@ -101,7 +101,7 @@ impl<E: Env> Propagator<E> {
         &self.log
     }
 
-    /// Returns whether batches have to collect their commands, for the log or the stream.
+    /// Returns whether batches must record their commands for the log or the stream.
     #[inline]
     pub(in crate::command::db) fn wants_commands(&self) -> bool {
         self.log.is_on() || self.stream.is_on()
@@ -109,11 +109,11 @@ impl<E: Env> Propagator<E> {
 
     // --- writes ------------------------------------------------------------------------------------------------------
 
-    /// Writes a batch, and adds its commands to the stream and the command log, if there are any. If the stream gets
-    /// them, it calls `on_stored` once the store has the write.
+    /// Writes a batch to the store, and appends its commands to the stream and the command log if those are active. If
+    /// this appends to the stream, it also calls `on_stored` after the store write.
     ///
     /// # Errors
-    /// The store refused the write, and replicas do not see its commands.
+    /// If the store rejects the write, replicas never see the batch's commands.
     pub(in crate::command::db) fn write(
         &self,
         writes: &mut WriteBatch,
@@ -138,7 +138,8 @@ impl<E: Env> Propagator<E> {
         self.log.append(logged, Some(position))?;
         writes.put(POSITION_KEY, position.encode());
 
-        // The turn ends once the order is fixed, so that the next writer need not wait for the memtable.
+        // Release the turn as soon as the write is ordered, so that the next writer need not wait for the memtable
+        // insert.
         let mut turn = Some(turn);
         let mut end_turn = || {
             if let Some(turn) = turn.take() {
@@ -154,7 +155,7 @@ impl<E: Env> Propagator<E> {
         Ok(written)
     }
 
-    /// Writes data outside of the databases, and logs the commands that have the same effect.
+    /// Writes data that belongs to no database, and propagates the equivalent `commands`.
     pub(in crate::command::db) fn write_aside(
         &self,
         databases: &Databases<E>,
@@ -199,7 +200,8 @@ impl<E: Env> Propagator<E> {
         let mut bytes = Vec::new();
         put_command(&mut bytes, command);
 
-        // The stream may have ended, or a master may have been set, during the wait for the turn.
+        // Check again: while we waited for the turn, the stream may have stopped or this node may have become a
+        // replica.
         let mut turn = self.stream.turn();
         if !self.has_own_stream(following) {
             return Ok(());
@@ -211,7 +213,7 @@ impl<E: Env> Propagator<E> {
         Ok(())
     }
 
-    /// Writes only the position, for bytes of the stream that change no data.
+    /// Stores only the position, for stream bytes that modify no data.
     pub(super) fn write_position(&self, position: StreamPosition) -> Result<()> {
         self.log.append(&Logged::default(), Some(position))?;
 
@@ -221,7 +223,7 @@ impl<E: Env> Propagator<E> {
         Ok(())
     }
 
-    /// Writes the history, and the position if one is given. Without a history it deletes both.
+    /// Stores the history and, if given, the position. Deletes both if `history` is `None`.
     pub(in crate::command::db) fn write_records(
         &self,
         _turn: &Turn<'_, E>,
@@ -231,7 +233,7 @@ impl<E: Env> Propagator<E> {
         let mut writes = WriteBatch::new();
         put_records(&mut writes, history, position);
 
-        // The log comes first, as for a batch: a store in memory never refuses a write.
+        // As for a batch, write the log first, because an in-memory store write cannot fail.
         self.log.annotate(annotations_of(history.cloned(), position));
         self.store.write(&mut writes)?;
         Ok(())
@@ -239,7 +241,7 @@ impl<E: Env> Propagator<E> {
 
     // --- the beginning and the end of the stream ---------------------------------------------------------------------
 
-    /// Begins the stream under a new `id`, unless it is on or the databases follow a master.
+    /// Starts the stream under a new `id`, unless it is already active or this is a replica.
     pub(in crate::command::db) fn lead(
         &self,
         locks: &LockManager<E>,
@@ -287,14 +289,14 @@ impl<E: Env> Propagator<E> {
         let was_on = self.stream.is_on();
         let (history, position) = turn.state();
 
-        // The on-disk backlog belongs to the old data. If the store cannot tell whether that had a stream, clear it
-        // too.
+        // Clear the on-disk backlog, which belongs to the old data. If reading the store fails, assume that there is
+        // one.
         self.stream.end();
         if was_on || has_stream(&*self.store).unwrap_or(true) {
             self.stream.prepare(0, None);
         }
 
-        // Without a stream the turn ends here.
+        // If no stream was active, this releases the turn.
         let state = was_on.then_some((turn, history, position));
         SuspendedStream { propagator: self, state }
     }
@@ -303,28 +305,29 @@ impl<E: Env> Propagator<E> {
     /// their old id. The caller must ensure that no write is in progress without a turn.
     ///
     /// # Errors
-    /// The store fails, and nothing has changed.
+    /// Fails on a store error, leaving the replication state unchanged.
     pub(super) fn take_over(&self, id: ReplicationId) -> Result<()> {
         let turn = self.turn_to_read();
-        let known = stream_state(&*self.store)?.filter(|(position, _)| position.offset > 0);
-        match &known {
+        let previous = stream_state(&*self.store)?.filter(|(position, _)| position.offset > 0);
+        match &previous {
             Some((position, history)) => self.stream.prepare(position.offset, Some(history)),
             None => self.stream.prepare(FIRST_OFFSET, None),
         }
 
-        let (position, history) = self.next_stream(known, id);
+        let (position, history) = self.next_stream(previous, id);
         self.write_records(&turn, Some(&history), Some(position))?;
         self.stream.begin(history, position);
         Ok(())
     }
 
-    /// Returns the state of a master's stream under a new `id`. The data may have a position in an earlier one.
+    /// Returns the initial position and history for a master's stream with a new `id`, continuing from the `previous`
+    /// stream if there was one.
     pub(super) fn next_stream(
         &self,
-        known: Option<(StreamPosition, History)>,
+        previous: Option<(StreamPosition, History)>,
         id: ReplicationId,
     ) -> (StreamPosition, History) {
-        let Some((position, mut history)) = known.filter(|(position, _)| position.offset > 0) else {
+        let Some((position, mut history)) = previous.filter(|(position, _)| position.offset > 0) else {
             return (StreamPosition { offset: FIRST_OFFSET, database: 0 }, History::new(id));
         };
 
@@ -333,31 +336,31 @@ impl<E: Env> Propagator<E> {
         (position, History { master: None, ..history })
     }
 
-    /// Begins the stream at the position of the data. No write may be under way.
+    /// Starts the stream at the data's `position`. No write may be in progress.
     pub(super) fn begin_stream(&self, position: StreamPosition, history: History) {
         self.stream.prepare(position.offset, Some(&history));
         self.stream.begin(history, position);
     }
 
-    /// Returns whether there is a stream that does not come from a master.
+    /// Returns whether this node is a master with an active stream.
     fn has_own_stream(&self, following: &Following<E>) -> bool {
         self.stream.is_on() && !following.has_master()
     }
 
     // --- snapshots at a position -------------------------------------------------------------------------------------
 
-    /// Takes a snapshot for a replica, with the expired keys.
+    /// Takes a snapshot for a replica, including expired keys.
     pub(in crate::command::db) fn copy_for_replica(&self, databases: &Databases<E>) -> Result<ReplicaCopy<E>> {
         let state = databases.locks.layout();
         planted!(self, "repl_copy_beside_place" => {
             let early = DatabaseSnapshot::take(databases, &state, 0)?;
-            return self.copy_in_turn(|| Ok(early));
+            return self.snapshot_with_position(|| Ok(early));
         });
-        self.copy_in_turn(|| DatabaseSnapshot::take(databases, &state, 0))
+        self.snapshot_with_position(|| DatabaseSnapshot::take(databases, &state, 0))
     }
 
-    /// Calls `snapshot` while no writer has the stream, and adds the position.
-    fn copy_in_turn(&self, snapshot: impl FnOnce() -> Result<DatabaseSnapshot>) -> Result<ReplicaCopy<E>> {
+    /// Calls `snapshot` while holding the turn, and pairs the result with the stream position.
+    fn snapshot_with_position(&self, snapshot: impl FnOnce() -> Result<DatabaseSnapshot>) -> Result<ReplicaCopy<E>> {
         let turn = self.turn_to_read();
         if !self.stream.is_on() {
             return Err(Error::closed());
@@ -368,7 +371,7 @@ impl<E: Env> Propagator<E> {
         Ok(ReplicaCopy { moment: snapshot, id: history.id, position, reader: turn.reader(&self.stream) })
     }
 
-    /// Replaces the command log, and takes a snapshot at the moment of the change.
+    /// Atomically replaces the command log and takes a snapshot.
     pub(in crate::command::db) fn freeze_with_log<R>(
         &self,
         databases: &Databases<E>,
@@ -382,16 +385,16 @@ impl<E: Env> Propagator<E> {
         let history = stream_history(&*self.store)?;
         let position = stream_state(&*self.store)?.map(|(position, _)| position);
 
-        let changed = self.log.change(&exclusive_lock, change)?;
+        let result = self.log.change(&exclusive_lock, change)?;
         databases.reached("cmd.log_switched");
 
-        // The commands after the snapshot begin with its position in the stream.
+        // Record the snapshot's replication position ahead of the next logged command.
         if let Some(log) = self.log.get()
             && history.is_some()
         {
             defer_annotations(&log, annotations_of(history, position));
         }
-        Ok((changed, snapshot))
+        Ok((result, snapshot))
     }
 
     /// Takes a turn, and waits until all earlier writes are visible in the store.
@@ -403,7 +406,7 @@ impl<E: Env> Propagator<E> {
     }
 }
 
-/// Lists the annotations that give a command log a history, and a position if there is one.
+/// Returns the annotations that record a history and an optional position in the command log.
 fn annotations_of(history: Option<History>, position: Option<StreamPosition>) -> impl Iterator<Item = Annotation> {
     std::iter::once(Annotation::History(history)).chain(position.map(Annotation::Reached))
 }

@@ -14,29 +14,29 @@ use crate::command::db::format::REDIS_8_KEY;
 use crate::command::db::{Ctx, Plan};
 
 impl Plan {
-    /// Declares that the commands of all further batches come from a log of Redis 8 or later.
+    /// Marks all subsequent batches as replaying a log written by Redis 8 or later.
     pub(in crate::command) fn replay_redis_8(&mut self) {
         self.work.replays_redis_8 = true;
     }
 }
 
 impl Ctx<'_> {
-    /// Returns whether the running command is known to come from Redis 8 or later, by its log or its stream.
+    /// Returns whether the running command comes from a log or stream known to be written by Redis 8 or later.
     #[cfg_attr(not(feature = "json"), expect(dead_code, reason = "only JSON has such rules"))]
     pub(in crate::command) fn is_from_redis_8(&self) -> Result<bool, Failure> {
         if self.work.replays_redis_8 {
             return Ok(true);
         }
 
-        let Some(marked) = self.store.get(REDIS_8_KEY)? else { return Ok(false) };
+        let Some(marked_id) = self.store.get(REDIS_8_KEY)? else { return Ok(false) };
         let history = stream_history(self.store)?;
-        Ok(history.is_some_and(|history| history.id.0[..] == marked[..]))
+        Ok(history.is_some_and(|history| history.id.0[..] == marked_id[..]))
     }
 
-    /// Returns whether the source of the running command may have keys that were left out here.
+    /// Returns whether the running command's source may have keys that this server skipped.
     ///
-    /// Callers take a missing key for one that was left out. That is only correct for commands that are never
-    /// propagated when the key is missing on the master too.
+    /// Callers then assume that a missing key was skipped. This is only valid for commands that a master never
+    /// propagates when the key does not exist.
     pub(in crate::command) fn may_lack_keys(&self) -> bool {
         self.is_replayed() && self.module_settings().leaves_out_any()
     }

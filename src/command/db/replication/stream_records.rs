@@ -7,12 +7,12 @@ use crate::lsm::WriteBatch;
 use crate::replication::position::{HISTORY_KEY, POSITION_KEY};
 use crate::replication::{History, StreamPosition};
 
-/// Reads the replication history, with the master.
+/// Reads the replication history, which includes the master's address.
 pub(in crate::command::db) fn stream_history(store: &dyn Store) -> Result<Option<History>> {
     Ok(store.get(HISTORY_KEY)?.and_then(|bytes| History::decode(&bytes)))
 }
 
-/// Reads position and history; `None` if the data belongs to no stream.
+/// Reads the replication position and history, or `None` if the data is not associated with a stream.
 pub(in crate::command::db) fn stream_state(store: &dyn Store) -> Result<Option<(StreamPosition, History)>> {
     let position = store.get(POSITION_KEY)?.and_then(|bytes| StreamPosition::decode(&bytes));
     let history = stream_history(store)?;
@@ -24,7 +24,7 @@ pub(in crate::command::db) fn has_stream(store: &dyn Store) -> Result<bool> {
     Ok(store.get(POSITION_KEY)?.is_some())
 }
 
-/// Adds the history, and the position if one is given. Without a history it deletes both.
+/// Adds the history and, if given, the position to `writes`. Deletes both if `history` is `None`.
 pub(super) fn put_records(writes: &mut WriteBatch, history: Option<&History>, position: Option<StreamPosition>) {
     let Some(history) = history else {
         writes.delete(HISTORY_KEY);

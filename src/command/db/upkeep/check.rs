@@ -9,10 +9,10 @@ use crate::env::Env;
 use std::collections::BTreeSet;
 
 /// Expected expiry index entries: zone, milliseconds, position, key.
-type Times = BTreeSet<(u8, u64, u64, Vec<u8>)>;
+type ExpiryEntries = BTreeSet<(u8, u64, u64, Vec<u8>)>;
 
-/// Compares counters, times, elements, layout and the data in memory with the records, under the exclusive lock.
-/// Returns the differences.
+/// Takes the exclusive lock and checks the counters, expiry indexes, elements, layout and cached data against the
+/// records. Returns a description of each inconsistency.
 pub(in crate::command::db) fn check<E: Env>(databases: &Databases<E>) -> Result<Vec<String>> {
     let store = &*databases.store;
     let exclusive_lock = databases.locks.lock_exclusive();
@@ -38,7 +38,7 @@ pub(in crate::command::db) fn check<E: Env>(databases: &Databases<E>) -> Result<
     }
 
     for (number, db) in state.dbs.iter().enumerate() {
-        check_db(databases, db, &mut |what| violations.push(format!("database {number}: {what}")))?;
+        check_db(databases, db, &mut |message| violations.push(format!("database {number}: {message}")))?;
     }
     Ok(violations)
 }
@@ -49,24 +49,24 @@ fn leaked_epochs<E: Env>(databases: &Databases<E>, layout: &Layout) -> Result<Ve
     let opening = databases.following.openings();
     epochs.retain(|epoch| !databases.leftovers.has_epoch(opening, *epoch));
 
-    // A batch may have flushed a database, and copied to its new epoch.
-    let marked = marked_copies(databases)?;
-    epochs.retain(|epoch| !marked.iter().any(|(copy_epoch, _)| copy_epoch == epoch));
+    // A batch may have flushed a database and then started a copy into its new epoch.
+    let unfinished = unfinished_copies(databases)?;
+    epochs.retain(|epoch| !unfinished.iter().any(|(copy_epoch, _)| copy_epoch == epoch));
     Ok(epochs)
 }
 
-/// Lists the epoch and the id of each unfinished copy.
-fn marked_copies<E: Env>(databases: &Databases<E>) -> Result<Vec<(u32, u64)>> {
-    let marks = copy_markers(&*databases.store)?;
-    Ok(marks.iter().filter_map(|(mark, _)| parse_copy_key(mark)).collect())
+/// Returns the epoch and collection id for every unfinished copy.
+fn unfinished_copies<E: Env>(databases: &Databases<E>) -> Result<Vec<(u32, u64)>> {
+    let markers = copy_markers(&*databases.store)?;
+    Ok(markers.iter().filter_map(|(marker, _)| parse_copy_key(marker)).collect())
 }
 
 fn check_db<E: Env>(databases: &Databases<E>, db: &Db, report: &mut Report<'_>) -> Result<()> {
     let store = &*databases.store;
     let mut keys = 0u64;
     let mut expiring = 0u64;
-    let mut times = Times::new();
-    let mut split = BTreeSet::new();
+    let mut expiry_entries = ExpiryEntries::new();
+    let mut collection_ids = BTreeSet::new();
 
     let (low, high) = records::epoch_range(Zone::Record, db.epoch);
     let mut walk = store.walk(&low, &high, false)?;
@@ -86,7 +86,7 @@ fn check_db<E: Env>(databases: &Databases<E>, db: &Db, report: &mut Report<'_>) 
 
         for (zone, time) in [(Zone::Expiry, header.expiry), (Zone::Fields, header.fields)] {
             if let Some(time) = time {
-                times.insert((zone as u8, time, position, key.to_vec()));
+                expiry_entries.insert((zone as u8, time, position, key.to_vec()));
             }
         }
 
@@ -95,11 +95,11 @@ fn check_db<E: Env>(databases: &Databases<E>, db: &Db, report: &mut Report<'_>) 
         databases.companions.look(id.unwrap_or(0), |companion| {
             let value = StoredValue { store, epoch: db.epoch, header: &header, payload, companion };
             let upkeep = (databases.upkeep_of)(header.kind);
-            (upkeep.check)(&value, &mut |what| report(format!("{key:?}: {what}")))
+            (upkeep.check)(&value, &mut |message| report(format!("{key:?}: {message}")))
         })?;
 
         if let Some(id) = id
-            && !split.insert(id)
+            && !collection_ids.insert(id)
         {
             report(format!("{key:?} shares its elements with another key"));
         }
@@ -117,12 +117,17 @@ fn check_db<E: Env>(databases: &Databases<E>, db: &Db, report: &mut Report<'_>) 
         }
     }
 
-    check_times(databases, db, times, report)?;
-    check_elements(databases, db, &split, report)
+    check_expiry_indexes(databases, db, expiry_entries, report)?;
+    check_elements(databases, db, &collection_ids, report)
 }
 
-/// Checks that the expiry indexes match `times` exactly, and that active expiry will reach every entry.
-fn check_times<E: Env>(databases: &Databases<E>, db: &Db, mut times: Times, report: &mut Report<'_>) -> Result<()> {
+/// Checks that the expiry indexes match `expiry_entries` exactly, and that active expiry will reach every entry.
+fn check_expiry_indexes<E: Env>(
+    databases: &Databases<E>,
+    db: &Db,
+    mut expiry_entries: ExpiryEntries,
+    report: &mut Report<'_>,
+) -> Result<()> {
     for zone in [Zone::Expiry, Zone::Fields] {
         let (low, high) = records::epoch_range(zone, db.epoch);
         let mut walk = databases.store.walk(&low, &high, false)?;
@@ -132,7 +137,7 @@ fn check_times<E: Env>(databases: &Databases<E>, db: &Db, mut times: Times, repo
                 if time < databases.due.bound() {
                     report(format!("expiry index entry {raw:?} precedes the start of the next expiry scan"));
                 }
-                has_record = times.remove(&(zone as u8, time, position, key.to_vec()));
+                has_record = expiry_entries.remove(&(zone as u8, time, position, key.to_vec()));
             }
 
             if !has_record {
@@ -142,8 +147,8 @@ fn check_times<E: Env>(databases: &Databases<E>, db: &Db, mut times: Times, repo
         }
     }
 
-    for left in times {
-        report(format!("missing expiry index entry: {left:?}"));
+    for entry in expiry_entries {
+        report(format!("missing expiry index entry: {entry:?}"));
     }
     Ok(())
 }
@@ -152,13 +157,13 @@ fn check_times<E: Env>(databases: &Databases<E>, db: &Db, mut times: Times, repo
 fn check_elements<E: Env>(
     databases: &Databases<E>,
     db: &Db,
-    split: &BTreeSet<u64>,
+    collection_ids: &BTreeSet<u64>,
     report: &mut Report<'_>,
 ) -> Result<()> {
-    let marked = marked_copies(databases)?;
-    let is_marked = |id: u64| marked.contains(&(db.epoch, id));
-    for &id in split {
-        if is_marked(id) {
+    let unfinished = unfinished_copies(databases)?;
+    let is_unfinished = |id: u64| unfinished.contains(&(db.epoch, id));
+    for &id in collection_ids {
+        if is_unfinished(id) {
             report(format!("completed copy {id} still has its marker"));
         }
     }
@@ -166,7 +171,7 @@ fn check_elements<E: Env>(
     let (low, high) = records::epoch_range(Zone::Element, db.epoch);
     let mut walk = databases.store.walk(&low, &high, false)?;
     while let Some(raw) = walk.key() {
-        let has_owner = records::id_of(raw).is_some_and(|id| split.contains(&id) || is_marked(id));
+        let has_owner = records::id_of(raw).is_some_and(|id| collection_ids.contains(&id) || is_unfinished(id));
         if !has_owner {
             report(format!("orphaned element: {raw:?}"));
         }

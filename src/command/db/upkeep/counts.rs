@@ -3,7 +3,7 @@
 //! A batch locks any free stripe, applies its deltas and writes the result with its data. A database's size is the sum
 //! over all stripes, and an individual stripe may be negative.
 //!
-//! **Invariant:** a batch holds its stripe during its write, so the store gets the values of a stripe in order.
+//! **Invariant:** a batch holds its stripe during its write, so the store gets each stripe's values in order.
 //! **Tripped by** `cmd_count_outside_stripe`.
 
 use crate::base::Result;
@@ -13,18 +13,18 @@ use crate::command::store::{Position, Store};
 use crate::env::{Env, Mutex, MutexGuard};
 use crate::lsm::WriteBatch;
 
-/// The stripes that the format allows. Those beyond the used ones keep their stored values.
+/// The most stripes that the format allows. Stripes beyond `STRIPES_USED` keep their stored values.
 const STRIPES_MAX: u16 = 4096;
 const STRIPES_USED: usize = 256;
 const _: () = assert!(STRIPES_USED <= STRIPES_MAX as usize);
 
-/// The stored counts of all epochs, each with its stripe.
+/// The stored counts for all epochs, paired with their stripe numbers.
 pub(in crate::command::db) type StoredCounts = Vec<(u16, Delta)>;
 
 /// Striped key counts for each epoch.
 pub(in crate::command::db) struct Counts<E: Env>(Vec<Mutex<E, Vec<Delta>>>);
 
-/// A stripe that a batch has taken.
+/// A locked stripe.
 pub(in crate::command::db) struct Stripe<'c, E: Env> {
     pub(in crate::command::db) number: u16,
     counts: MutexGuard<'c, E, Vec<Delta>>,
@@ -45,14 +45,14 @@ impl<E: Env> Counts<E> {
         Counts(by_stripe(stored).into_iter().map(Mutex::<E, _>::new).collect())
     }
 
-    /// Replaces all counts. No batch may run.
+    /// Replaces all counts. Must not be called while a batch is running.
     pub(in crate::command::db) fn replace(&self, stored: StoredCounts) {
         for (stripe, counts) in self.0.iter().zip(by_stripe(stored)) {
             *stripe.lock() = counts;
         }
     }
 
-    /// Takes the first free stripe from `hint` on. If none is free, waits for the hinted stripe.
+    /// Locks the first free stripe, starting at `hint`. If none is free, waits for the hinted stripe.
     pub(in crate::command::db) fn take(&self, hint: u32) -> Stripe<'_, E> {
         let first = hint as usize % STRIPES_USED;
         for number in (first..STRIPES_USED).chain(0..first) {
@@ -65,8 +65,8 @@ impl<E: Env> Counts<E> {
 }
 
 impl<E: Env> Stripe<'_, E> {
-    /// Adds the counts after `deltas` to `writes`, and keeps them if `write` succeeds. It forgets the epochs that are
-    /// not live.
+    /// Applies `deltas`, adds the new counts to `writes` and calls `write`. The in-memory counts are updated, and dead
+    /// epochs dropped, only if that succeeds.
     pub(in crate::command::db) fn write(
         mut self,
         deltas: &[Delta],
@@ -74,14 +74,14 @@ impl<E: Env> Stripe<'_, E> {
         writes: &mut WriteBatch,
         write: impl FnOnce(&mut WriteBatch) -> Result<Position>,
     ) -> Result<Position> {
-        let mut after: Vec<Delta> = self.counts.iter().copied().filter(|count| is_live(count.epoch)).collect();
+        let mut updated: Vec<Delta> = self.counts.iter().copied().filter(|count| is_live(count.epoch)).collect();
         for delta in deltas {
-            let sum = delta.add_to(&mut after);
+            let sum = delta.add_to(&mut updated);
             writes.put(format::count_key(delta.epoch, self.number), format::encode_counts((sum.keys, sum.expires)));
         }
 
         let position = write(writes)?;
-        *self.counts = after;
+        *self.counts = updated;
         Ok(position)
     }
 }
@@ -92,7 +92,7 @@ pub fn stored_sizes(store: &dyn Store) -> Result<Vec<(u64, u64)>> {
     layout.epochs.iter().map(|epoch| read_counts(store, *epoch, &mut Vec::new())).collect()
 }
 
-/// Appends the stripes of an epoch to `stored`. Returns their sum: the keys, and those with an expiry.
+/// Appends an epoch's per-stripe counts to `stored`, and returns the total numbers of keys and expiring keys.
 pub(in crate::command::db) fn read_counts(
     store: &dyn Store,
     epoch: u32,
@@ -100,8 +100,8 @@ pub(in crate::command::db) fn read_counts(
 ) -> Result<(u64, u64)> {
     let (low, high) = format::count_range(epoch);
     let mut walk = store.walk(&low, &high, false)?;
-    let mut all_keys = 0;
-    let mut all_expires = 0;
+    let mut total_keys = 0;
+    let mut total_expires = 0;
     while let Some(key) = walk.key() {
         let (keys, expires) = format::decode_counts(walk.value()?).ok_or_else(|| damaged("malformed key counters"))?;
         if let Some(stripe) = format::stripe_of(key) {
@@ -111,12 +111,12 @@ pub(in crate::command::db) fn read_counts(
             stored.push((stripe, Delta { epoch, keys, expires }));
         }
 
-        all_keys += keys;
-        all_expires += expires;
+        total_keys += keys;
+        total_expires += expires;
         walk.next()?;
     }
 
-    match (u64::try_from(all_keys), u64::try_from(all_expires)) {
+    match (u64::try_from(total_keys), u64::try_from(total_expires)) {
         (Ok(keys), Ok(expires)) if expires <= keys => Ok((keys, expires)),
         _ => Err(damaged("negative or inconsistent key counters")),
     }

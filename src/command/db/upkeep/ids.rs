@@ -13,35 +13,35 @@ use crate::lsm::WriteBatch;
 use crate::planted;
 use std::sync::Arc;
 
-/// The amount by which the bound is raised.
-const RESERVED: u64 = 1 << 20;
+/// How many ids are reserved each time the bound is raised.
+const IDS_PER_RESERVATION: u64 = 1 << 20;
 
-struct Numbers {
+struct IdRange {
     next: u64,
     bound: u64,
 }
 
-impl Numbers {
+impl IdRange {
     /// Reads the bound. Any number below it may be in use.
-    fn read(store: &dyn Store) -> Result<Numbers> {
+    fn read(store: &dyn Store) -> Result<IdRange> {
         let bound = match store.get(IDS_KEY)? {
             Some(bytes) => decode_bound(&bytes).ok_or_else(|| damaged("malformed collection id bound"))?,
             None => 0,
         };
-        Ok(Numbers { next: bound, bound })
+        Ok(IdRange { next: bound, bound })
     }
 }
 
 /// Allocates collection numbers below a persistent upper bound.
 pub(in crate::command::db) struct Ids<E: Env> {
     store: Arc<dyn Store>,
-    numbers: Mutex<E, Numbers>,
+    range: Mutex<E, IdRange>,
 }
 
 impl<E: Env> Ids<E> {
     pub(in crate::command::db) fn open(store: Arc<dyn Store>) -> Result<Ids<E>> {
-        let numbers = Numbers::read(&*store)?;
-        Ok(Ids { store, numbers: Mutex::<E, _>::new(numbers) })
+        let range = IdRange::read(&*store)?;
+        Ok(Ids { store, range: Mutex::<E, _>::new(range) })
     }
 
     #[inline(always)]
@@ -49,36 +49,36 @@ impl<E: Env> Ids<E> {
         E::HAS_PLANTED_BUGS && self.store.planted(name)
     }
 
-    /// Continues at the stored bound, after the content of the store was replaced.
+    /// Resumes allocating from the stored bound after the store's contents have been replaced.
     pub(in crate::command::db) fn reload(&self) -> Result<()> {
-        let numbers = Numbers::read(&*self.store)?;
-        *self.numbers.lock() = numbers;
+        let range = IdRange::read(&*self.store)?;
+        *self.range.lock() = range;
         Ok(())
     }
 
-    /// Returns a number that no collection has had.
+    /// Allocates a collection number that has never been used.
     pub(in crate::command::db) fn issue(&self) -> Result<u64> {
-        let mut numbers = self.numbers.lock();
-        if numbers.next == numbers.bound {
-            let bound = numbers.bound + self.store.limit("cmd.ids_reserved", RESERVED);
-            let is_stored = self.store.persistent();
-            planted!(self, "cmd_id_before_mark" => let is_stored = false);
-            if is_stored {
+        let mut range = self.range.lock();
+        if range.next == range.bound {
+            let bound = range.bound + self.store.limit("cmd.ids_reserved", IDS_PER_RESERVATION);
+            let must_persist = self.store.persistent();
+            planted!(self, "cmd_id_before_mark" => let must_persist = false);
+            if must_persist {
                 self.write_bound(bound)?;
             }
-            numbers.bound = bound;
+            range.bound = bound;
         }
 
-        let number = numbers.next;
-        numbers.next += 1;
+        let number = range.next;
+        range.next += 1;
         Ok(number)
     }
 
     /// Writes the current bound again.
     pub(in crate::command::db) fn rewrite_bound(&self) -> Result<()> {
         // Hold the lock during the write, so that this bound cannot replace a higher one.
-        let numbers = self.numbers.lock();
-        self.write_bound(numbers.bound)
+        let range = self.range.lock();
+        self.write_bound(range.bound)
     }
 
     fn write_bound(&self, bound: u64) -> Result<()> {

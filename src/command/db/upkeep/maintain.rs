@@ -15,31 +15,31 @@ use crate::env::Env;
 use crate::planted;
 
 /// The expiry indexes for keys and for hash fields.
-const TIME_ZONES: [Zone; 2] = [Zone::Expiry, Zone::Fields];
+const EXPIRY_INDEXES: [Zone; 2] = [Zone::Expiry, Zone::Fields];
 
-/// The result of one call.
+/// The result of an active expiry round.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Maintained {
-    /// Expired keys that were removed.
+    /// The number of expired keys removed.
     pub expired: usize,
-    /// Whether the call stopped at its limit.
+    /// Whether the round hit its limit, so that more work may remain.
     pub more: bool,
 }
 
-/// A search for expired data in one database.
+/// A scan over one expiry index in one database.
 #[derive(Clone, Copy)]
-struct DueScan {
+struct ExpiryScan {
     /// [`Zone::Expiry`] for keys, [`Zone::Fields`] for hashes with expired fields.
     zone: Zone,
     db: usize,
     epoch: u32,
-    /// The earliest expiry time possible.
+    /// The expiry time at which the scan starts.
     from: u64,
     limit: usize,
 }
 
-impl DueScan {
-    /// Lists the entries that have expired at `now_ms`, and reports to `next` when the following one will.
+impl ExpiryScan {
+    /// Returns up to `limit` entries that expired by `now_ms`, and lowers `next` to the first remaining entry's time.
     fn list(self, store: &dyn Store, next: &NextExpiry, now_ms: u64) -> Result<Vec<Vec<u8>>> {
         let mut low = Vec::new();
         records::put_time_key(&mut low, self.zone, self.epoch, self.from, 0, b"");
@@ -59,7 +59,7 @@ impl DueScan {
         Ok(due)
     }
 
-    /// Returns the time and the key of an entry.
+    /// Decodes an index entry into its expiry time and key.
     fn parse(self, raw: &[u8]) -> Option<(u64, Vec<u8>)> {
         let (time, _, key) = records::parse_time_key(self.zone, raw)?;
         Some((time, key.to_vec()))
@@ -85,55 +85,54 @@ impl<'r, E: Env> ExpiryRound<'r, E> {
         ExpiryRound { databases, plan, context, notify }
     }
 
-    /// Deletes [leftovers](super::leftovers), and removes up to `limit` expired keys of each database, and as many
-    /// fields of a hash.
+    /// Deletes [leftovers](super::leftovers), then removes up to `limit` expired keys per database and up to `limit`
+    /// expired fields per hash.
     pub(in crate::command::db) fn run(mut self, limit: usize) -> Result<Maintained> {
         let databases = self.databases;
         databases.begin_uses(self.context.now_ms);
         databases.leftovers.delete_loads(databases);
         databases.leftovers.delete_copies(databases, self.plan)?;
 
-        let follows = databases.following.has_master();
-        planted!(databases, "repl_maintains" => let follows = false);
-        if follows {
+        let is_replica = databases.following.has_master();
+        planted!(databases, "repl_maintains" => let is_replica = false);
+        if is_replica {
             // The master deletes expired keys and replicates the deletions.
             return Ok(Maintained::default());
         }
 
         let Some(from) = databases.due.begin_scan(self.context.now_ms) else { return Ok(Maintained::default()) };
-        let done = self.search_all(from, limit);
-        if done.is_err() {
+        let result = self.scan_all(from, limit);
+        if result.is_err() {
             // The failed scan raised the bound without seeing every entry, so restore it.
             databases.due.lower_to(from);
         }
-        done
+        result
     }
 
-    /// Searches both indexes of each database, from the time `from` on.
-    fn search_all(&mut self, from: u64, limit: usize) -> Result<Maintained> {
+    /// Scans both expiry indexes in every database, starting at time `from`.
+    fn scan_all(&mut self, from: u64, limit: usize) -> Result<Maintained> {
         let databases = self.databases;
-        let mut done = Maintained::default();
+        let mut result = Maintained::default();
 
-        // The epochs are read once, because a swap may move one to a database that was searched already.
+        // Read the epochs up front, because a concurrent swap could move one into a database that was already scanned.
         let epochs = databases.locks.layout().layout().epochs;
         for (db, &epoch) in epochs.iter().enumerate().take(databases.count()) {
-            for zone in TIME_ZONES {
+            for zone in EXPIRY_INDEXES {
                 databases.reached("cmd.expiry_due");
                 planted!(databases, "cmd_due_swapped_away" => let epoch = databases.locks.layout().dbs[db].epoch);
 
-                let removed = self.remove_due(DueScan { zone, db, epoch, from, limit })?;
+                let removed = self.remove_due(ExpiryScan { zone, db, epoch, from, limit })?;
                 if zone == Zone::Expiry {
-                    done.expired += removed;
+                    result.expired += removed;
                 }
-                done.more |= removed >= limit;
+                result.more |= removed >= limit;
             }
         }
-        Ok(done)
+        Ok(result)
     }
 
-    /// Removes expired data, the earliest first, and reports when more will expire. Returns the number of keys or
-    /// fields.
-    fn remove_due(&mut self, scan: DueScan) -> Result<usize> {
+    /// Removes expired keys or fields, oldest first, and updates the next expiry time. Returns how many were removed.
+    fn remove_due(&mut self, scan: ExpiryScan) -> Result<usize> {
         let databases = self.databases;
         let due = scan.list(&*databases.store, &databases.due, self.context.now_ms)?;
 
@@ -146,14 +145,14 @@ impl<'r, E: Env> ExpiryRound<'r, E> {
         let mut removed = 0;
         for entries in [&free, &locked] {
             if !entries.is_empty() {
-                removed += self.remove_listed(scan, entries)?;
+                removed += self.remove_entries(scan, entries)?;
             }
         }
         Ok(removed)
     }
 
-    /// Removes the data of some entries of the index, in one batch.
-    fn remove_listed(&mut self, scan: DueScan, entries: &[Vec<u8>]) -> Result<usize> {
+    /// Removes the keys or fields referenced by the given index entries in a single batch.
+    fn remove_entries(&mut self, scan: ExpiryScan, entries: &[Vec<u8>]) -> Result<usize> {
         let databases = self.databases;
         self.plan.clear();
         for (_, key) in entries.iter().filter_map(|raw| scan.parse(raw)) {
@@ -162,7 +161,7 @@ impl<'r, E: Env> ExpiryRound<'r, E> {
 
         let mut batch = databases.begin(self.plan, self.context);
         if batch.ctx(scan.db).epoch != scan.epoch {
-            // The database was flushed or swapped since the search.
+            // The database has been flushed or swapped since the scan.
             databases.reached("cmd.expiry_overtaken");
             databases.due.lower_to(scan.from);
             return Ok(0);
@@ -188,14 +187,15 @@ impl<'r, E: Env> ExpiryRound<'r, E> {
             }
         }
 
-        // A consumer blocked on the key gets an error when the key is gone.
+        // Consumers blocked on a deleted key must be woken with an error.
         batch.serve(0);
         batch.commit_and_notify(&mut *self.notify).map_err(|failure| failure.error().clone())?;
 
         let has_more = fields >= scan.limit;
         planted!(databases, "cmd_due_fields_forgotten" => let has_more = false);
         if has_more {
-            // More fields of the hash may have the same time, and no writer reports them again.
+            // The hash may have more fields with the same expiry time, and no writer will lower the bound for them
+            // again.
             databases.due.lower_to(scan.from);
         }
         Ok(if scan.zone == Zone::Expiry { entries.len() } else { fields })
@@ -203,12 +203,12 @@ impl<'r, E: Env> ExpiryRound<'r, E> {
 }
 
 impl<E: Env> Batch<'_, E> {
-    /// Removes everything that has expired. The batch has the exclusive lock.
+    /// Removes all expired keys and fields. The batch must hold the exclusive lock.
     pub(in crate::command::db) fn remove_all_due(&mut self) -> Result<()> {
         let databases = self.databases;
         for db in 0..databases.count() {
-            for zone in TIME_ZONES {
-                let scan = DueScan { zone, db, epoch: self.ctx(db).epoch, from: 0, limit: usize::MAX };
+            for zone in EXPIRY_INDEXES {
+                let scan = ExpiryScan { zone, db, epoch: self.ctx(db).epoch, from: 0, limit: usize::MAX };
                 for raw in scan.list(&*databases.store, &databases.due, self.context.now_ms)? {
                     let Some((_, _, key)) = records::parse_time_key(zone, &raw) else { continue };
                     self.begin_command();

@@ -7,13 +7,13 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A lower bound of all expiry times in the store, in milliseconds since 1970. It starts at 0, so the first search
-/// begins at once.
+/// A lower bound on all expiry times in the store, in Unix milliseconds. It starts at 0, so that the first scan runs
+/// immediately.
 #[derive(Debug, Default)]
 pub(in crate::command::db) struct NextExpiry(AtomicU64);
 
 impl NextExpiry {
-    /// Records that written data expires at `time`.
+    /// Lowers the bound after writing data that expires at `time`.
     #[inline]
     pub(in crate::command::db) fn lower_to(&self, time: u64) {
         if time < self.0.load(Ordering::Acquire) {
@@ -21,7 +21,7 @@ impl NextExpiry {
         }
     }
 
-    /// Returns the bound. Only running searches may still find data that expires earlier.
+    /// Returns the bound. Any data that expires earlier is covered by a scan in progress.
     pub(in crate::command::db) fn bound(&self) -> u64 {
         self.0.load(Ordering::Acquire)
     }
@@ -31,8 +31,8 @@ impl NextExpiry {
         self.0.load(Ordering::Acquire) <= now_ms
     }
 
-    /// Starts a search if something may have expired at `now_ms`. The caller reports the earliest time that it leaves
-    /// with [`lower_to`](Self::lower_to).
+    /// If anything may have expired by `now_ms`, resets the bound and returns the time to scan from. The caller must
+    /// pass the earliest remaining expiry time to [`lower_to`](Self::lower_to).
     pub(super) fn begin_scan(&self, now_ms: u64) -> Option<u64> {
         if !self.is_due(now_ms) {
             return None;

@@ -13,18 +13,18 @@ use crate::replication::{History, ReplicationId};
 /// Counts each database's keys in a store whose databases are not open, and corrects the stored counts. Returns the
 /// number of keys.
 ///
-/// Data that `has_lost` entries or had wrong counts no longer matches its replication stream. It gets the new `id`,
-/// which forces a full resync on the next replication connection.
+/// If `lost_entries` is set or a count was wrong, the data no longer matches its replication stream. It gets the new
+/// `id`, which forces a full resync on the next replication connection.
 ///
 /// # Errors
-/// The store fails.
-pub fn recount(store: &dyn Store, has_lost: bool, id: ReplicationId) -> Result<u64> {
+/// Returns any error from the store.
+pub fn recount(store: &dyn Store, lost_entries: bool, id: ReplicationId) -> Result<u64> {
     let Some(layout) = store.get(LAYOUT_KEY)?.and_then(|bytes| Layout::decode(&bytes)) else { return Ok(0) };
     let mut writes = WriteBatch::new();
-    let mut all_keys = 0;
+    let mut total_keys = 0;
     for epoch in layout.epochs {
         let (keys, expires) = count_records(store, epoch)?;
-        all_keys += keys;
+        total_keys += keys;
 
         // Counts that cannot be read are replaced too.
         let stored = read_counts(store, epoch, &mut Vec::new()).ok();
@@ -36,7 +36,7 @@ pub fn recount(store: &dyn Store, has_lost: bool, id: ReplicationId) -> Result<u
     }
 
     let had_wrong_counts = !writes.is_empty();
-    if (has_lost || had_wrong_counts)
+    if (lost_entries || had_wrong_counts)
         && let Some(history) = stream_history(store)?
     {
         writes.put(HISTORY_KEY, History { master: history.master, ..History::new(id) }.encode());
@@ -46,7 +46,7 @@ pub fn recount(store: &dyn Store, has_lost: bool, id: ReplicationId) -> Result<u
         store.write(&mut writes)?;
         store.sync()?;
     }
-    Ok(all_keys)
+    Ok(total_keys)
 }
 
 /// Like [`recount`], for a copy that may or may not have lost entries.
@@ -55,7 +55,7 @@ pub(crate) fn recount_copy(env: &impl crate::env::Env, store: &dyn Store) -> Res
     recount(store, false, ReplicationId::random(|| env.rand_u64()))
 }
 
-/// Counts the records of an epoch, and those with an expiry.
+/// Returns an epoch's record count and how many of those records have an expiry.
 fn count_records(store: &dyn Store, epoch: u32) -> Result<(u64, u64)> {
     let (low, high) = records::epoch_range(Zone::Record, epoch);
     let mut walk = store.walk(&low, &high, false)?;

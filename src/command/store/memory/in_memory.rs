@@ -72,11 +72,11 @@ impl<E: Env> InMemory for MemoryStore<E> {
         self.is_in_place.then_some(ElementTrees(self))
     }
 
-    fn pick(&self, from: &[u8], to: &[u8], random: u64, show: &mut dyn FnMut(&[u8], u32) -> bool) {
+    fn pick(&self, from: &[u8], to: &[u8], random: u64, visit: &mut dyn FnMut(&[u8], u32) -> bool) {
         let shards = &self.shards[partition::shards_between(from, Some(to))];
-        // Choose a shard by its number of entries, so that all entries have the same probability.
+        // Weight the shards by entry count, so that every entry is equally likely to be picked.
         let mut sum = 0;
-        let ends: Vec<u64> = shards
+        let cumulative_counts: Vec<u64> = shards
             .iter()
             .map(|shard| {
                 sum += shard.read().len_around(from, to) as u64;
@@ -85,22 +85,22 @@ impl<E: Env> InMemory for MemoryStore<E> {
             .collect();
 
         let mut random = random;
-        let mut draw = |below: u64| {
+        let mut random_below = |bound: u64| {
             random = random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-            ((u128::from(scatter(random)) * u128::from(below)) >> 64) as u64
+            ((u128::from(scatter(random)) * u128::from(bound)) >> 64) as u64
         };
         if sum == 0 {
             return;
         }
 
         loop {
-            let drawn = draw(sum);
-            let first = ends.partition_point(|&end| end <= drawn);
+            let target = random_below(sum);
+            let first = cumulative_counts.partition_point(|&end| end <= target);
             // The chosen shard may have no entry in the range.
             let order = (first..shards.len()).chain(0..first);
-            let found = order.map(|at| shards[at].read().pick(from, to, draw(u64::MAX))).find(Option::is_some);
+            let found = order.map(|at| shards[at].read().pick(from, to, random_below(u64::MAX))).find(Option::is_some);
             match found.flatten() {
-                Some((key, touch)) if show(&key, touch) => {}
+                Some((key, touch)) if visit(&key, touch) => {}
                 _ => return,
             }
         }

@@ -16,13 +16,13 @@ use crate::command::model::slot::SLOTS;
 use crate::lsm::table::format::head_behind;
 use std::ops::RangeInclusive;
 
-/// The number of shards with 256 adjacent slots each.
+/// The number of slot shards, each of which covers 256 adjacent slots.
 const SLOT_SHARDS: usize = 64;
 const _: () = assert!(SLOT_SHARDS * 256 == SLOTS as usize);
-/// The number of shards: one more for keys without a slot.
+/// The total number of shards, including one for keys without a slot.
 pub(in crate::command::store) const SHARDS: usize = SLOT_SHARDS + 1;
 
-/// The slot follows zone and epoch. Its upper half selects the shard.
+/// In a store key, the slot follows the zone and epoch. Its high byte selects the shard.
 const ZONE_SHIFT: u32 = 40;
 const SHARD_MASK: u64 = 0xff;
 const SLOT_ZONES: RangeInclusive<u64> = Zone::Record as u64..=Zone::Element as u64;
@@ -32,15 +32,15 @@ const SLOT_ZONES: RangeInclusive<u64> = Zone::Record as u64..=Zone::Element as u
 pub(in crate::command::store) struct Partition(u64);
 
 impl Partition {
-    /// Returns the partition of `key`.
+    /// Returns the partition that contains `key`.
     #[inline]
     pub(in crate::command::store) fn of(key: &[u8]) -> Partition {
-        Partition::around(head_behind(key, 0) >> 16)
+        Partition::from_prefix(head_behind(key, 0) >> 16)
     }
 
-    /// Returns the partition of the keys that begin with `head`, six bytes.
+    /// Returns the partition for keys that start with the six-byte prefix `head`.
     #[inline]
-    fn around(head: u64) -> Partition {
+    fn from_prefix(head: u64) -> Partition {
         let zone = head >> ZONE_SHIFT;
         if SLOT_ZONES.contains(&zone) {
             Partition(head & !SHARD_MASK | (head & SHARD_MASK).min(SLOT_SHARDS as u64 - 1))
@@ -63,13 +63,13 @@ impl Partition {
         SLOT_ZONES.contains(&(self.0 >> ZONE_SHIFT))
     }
 
-    /// Returns the index of its shard.
+    /// Returns the index of the shard that holds this partition.
     #[inline]
     pub(in crate::command::store) fn shard(self) -> usize {
         if self.has_slots() { (self.0 & SHARD_MASK) as usize } else { SLOT_SHARDS }
     }
 
-    /// Returns the smallest key of the partition. Trailing zeros are cut off, since they would skip shorter keys.
+    /// Returns the partition's smallest key. Trailing zeros are trimmed, because shorter keys would sort before them.
     pub(super) fn first_key(self) -> Vec<u8> {
         let mut key = [40, 32, 24, 16, 8, 0].map(|shift| (self.0 >> shift) as u8).to_vec();
         key.truncate(key.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1));
@@ -81,23 +81,23 @@ impl Partition {
         match self.shard() {
             SLOT_SHARDS if self.0 > 0 => None,
             SLOT_SHARDS => Some(Partition(SLOT_ZONES.start() << ZONE_SHIFT)),
-            shard if shard == SLOT_SHARDS - 1 => Some(Partition::around((self.0 | SHARD_MASK) + 1)),
+            shard if shard == SLOT_SHARDS - 1 => Some(Partition::from_prefix((self.0 | SHARD_MASK) + 1)),
             _ => Some(Partition(self.0 + 1)),
         }
     }
 
     /// Returns the previous partition.
     pub(super) fn prev(self) -> Option<Partition> {
-        self.0.checked_sub(1).map(Partition::around)
+        self.0.checked_sub(1).map(Partition::from_prefix)
     }
 
-    /// Returns whether both partitions are in the same zone and epoch, where the shards follow each other in order.
+    /// Returns whether both partitions are in the same zone and epoch, within which shard order matches key order.
     pub(super) fn shares_zone_and_epoch(self, other: Partition) -> bool {
         self.has_slots() && self.0 | SHARD_MASK == other.0 | SHARD_MASK
     }
 }
 
-/// A set of shards, one bit for each.
+/// A bit set of shards.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ShardSet(u128);
 
@@ -112,18 +112,18 @@ impl ShardSet {
         self.0 & self.0.wrapping_sub(1) != 0
     }
 
-    /// Lists the shards in ascending order, which is the order of their locks.
+    /// Iterates over the shards in ascending order, which is also the locking order.
     #[inline]
     pub(super) fn iter(self) -> impl ExactSizeIterator<Item = usize> {
-        let mut left = self.0;
-        (0..left.count_ones()).map(move |_| {
-            let shard = left.trailing_zeros();
-            left &= left - 1;
+        let mut remaining = self.0;
+        (0..remaining.count_ones()).map(move |_| {
+            let shard = remaining.trailing_zeros();
+            remaining &= remaining - 1;
             shard as usize
         })
     }
 
-    /// Returns the index of a shard in [`iter`](Self::iter).
+    /// Returns `shard`'s position in [`iter`](Self::iter).
     #[inline]
     pub(super) fn index_of(self, shard: usize) -> usize {
         (self.0 & ((1 << shard) - 1)).count_ones() as usize
@@ -157,7 +157,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn partitions_follow_the_order_of_keys(a in key(), b in key()) {
+        fn partition_order_matches_key_order(a in key(), b in key()) {
             let (a, b) = (a.clone().min(b.clone()), a.max(b));
             let (low, high) = (Partition::of(&a), Partition::of(&b));
             prop_assert!(low <= high);

@@ -67,7 +67,7 @@ impl Shard {
         if is_record(key) { self.records.get(key).map(Entry::touch) } else { self.others.get(key).map(|_| 0) }
     }
 
-    /// Applies a put, a deletion or the deletion of a range. A new record gets `touch`.
+    /// Applies a put, delete or range delete. `touch` is the initial touch for a new record.
     #[inline]
     pub(super) fn apply(&mut self, operation: &Operation<'_>, touch: u32, garbage: &mut Garbage) {
         let Operation { key, value, .. } = *operation;
@@ -98,17 +98,21 @@ impl Shard {
     pub(super) fn pick(&self, from: &[u8], to: &[u8], random: u64) -> Option<(Vec<u8>, u32)> {
         let record = || self.records.pick(from, to, random);
         let other = || Some((self.others.pick(from, to, random)?, 0));
-        let drawn = (scatter(random) as usize).checked_rem(self.len_around(from, to))?;
-        if drawn < self.records.len_around(from, to) { record().or_else(other) } else { other().or_else(record) }
+        let target = (scatter(random) as usize).checked_rem(self.len_around(from, to))?;
+        if target < self.records.len_around(from, to) { record().or_else(other) } else { other().or_else(record) }
     }
 
     /// Returns a cursor over the records, or over all other entries.
-    pub(super) fn cursor(&self, of_records: bool) -> ShardCursor {
-        if of_records { ShardCursor::Records(self.records.cursor()) } else { ShardCursor::Others(self.others.cursor()) }
+    pub(super) fn cursor(&self, over_records: bool) -> ShardCursor {
+        if over_records {
+            ShardCursor::Records(self.records.cursor())
+        } else {
+            ShardCursor::Others(self.others.cursor())
+        }
     }
 }
 
-/// A position in one of the two parts of a frozen shard.
+/// A cursor over either the record table or the tree in a shard snapshot.
 pub(super) enum ShardCursor {
     Records(RecordCursor),
     Others(Cursor),

@@ -17,13 +17,13 @@ enum Op {
     DeleteRange(Vec<u8>, Option<Vec<u8>>),
 }
 
-/// Store keys of few epochs, with slots at the edges of shards, and some that no database writes.
+/// Generates store keys in a few epochs with slots at shard boundaries, plus some keys that no database would write.
 fn key() -> impl Strategy<Value = Vec<u8>> {
     let edge = prop_oneof![Just(0u8), Just(1), Just(62), Just(63), Just(64), Just(255)];
     let epoch = prop_oneof![4 => Just([0u8, 0, 0]), 1 => Just([0, 1, 0]), 1 => Just([255, 255, 255])];
-    let whole = (0u8..5, epoch, 0u8..3, edge, vec(0u8..4, 0..4))
+    let well_formed = (0u8..5, epoch, 0u8..3, edge, vec(0u8..4, 0..4))
         .prop_map(|(zone, epoch, low, edge, rest)| [&[zone][..], &epoch, &[low, edge], &rest].concat());
-    prop_oneof![8 => whole, 1 => vec(0u8..4, 0..7)]
+    prop_oneof![8 => well_formed, 1 => vec(0u8..4, 0..7)]
 }
 
 fn op() -> impl Strategy<Value = Op> {
@@ -61,7 +61,7 @@ fn apply_both(store: &MemoryStore, model: &mut Model, ops: Vec<Op>) {
     assert!(writes.is_empty());
 }
 
-fn rest_of(mut walk: Box<dyn Walk + '_>) -> Vec<(Vec<u8>, Vec<u8>)> {
+fn collect_remaining(mut walk: Box<dyn Walk + '_>) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut found = Vec::new();
     while let Some(key) = walk.key() {
         found.push((key.to_vec(), walk.value().unwrap().to_vec()));
@@ -70,7 +70,7 @@ fn rest_of(mut walk: Box<dyn Walk + '_>) -> Vec<(Vec<u8>, Vec<u8>)> {
     found
 }
 
-fn range_of(model: &Model, from: &[u8], to: &[u8], backward: bool) -> Vec<(Vec<u8>, Vec<u8>)> {
+fn model_range(model: &Model, from: &[u8], to: &[u8], backward: bool) -> Vec<(Vec<u8>, Vec<u8>)> {
     let within = model.iter().filter(|(key, _)| key[..] >= *from && key[..] < *to);
     let mut found: Vec<_> = within.map(|(key, value)| (key.clone(), value.clone())).collect();
     if backward {
@@ -88,25 +88,25 @@ proptest! {
         for batch in batches {
             apply_both(&store, &mut model, batch);
         }
-        prop_assert_eq!(store.held_bytes(), store.counted_bytes(), "what is counted is what is held");
+        prop_assert_eq!(store.held_bytes(), store.counted_bytes(), "the running total must match a recount");
         for (key, value) in &model {
             prop_assert_eq!(store.get(key).unwrap().map(Vec::from), Some(value.clone()));
         }
         let mut walks = Vec::new();
         for (from, to, ahead) in &ranges {
             for backward in [false, true] {
-                let expected = range_of(&model, from, to, backward);
-                prop_assert_eq!(rest_of(store.walk(from, to, backward).unwrap()), &expected[..]);
+                let expected = model_range(&model, from, to, backward);
+                prop_assert_eq!(collect_remaining(store.walk(from, to, backward).unwrap()), &expected[..]);
                 let mut walk = store.walk(from, to, backward).unwrap();
                 walk.seek(ahead).unwrap();
                 let ahead = expected.iter().filter(|(key, _)| if backward { key <= ahead } else { key >= ahead });
-                prop_assert_eq!(rest_of(walk), ahead.cloned().collect::<Vec<_>>());
+                prop_assert_eq!(collect_remaining(walk), ahead.cloned().collect::<Vec<_>>());
                 walks.push((store.walk(from, to, backward).unwrap(), expected));
             }
         }
         apply_both(&store, &mut model, later);
         for (walk, expected) in walks {
-            prop_assert_eq!(rest_of(walk), expected, "a walk shows the moment it began");
+            prop_assert_eq!(collect_remaining(walk), expected, "an iterator must not see later writes");
         }
     }
 }
@@ -118,7 +118,7 @@ fn sampling_stays_in_range_and_covers_every_entry() {
     let mut writes = WriteBatch::new();
     let record = |epoch: u8, slot: u8, number: u16| [&[1, 0, 0, 0, epoch, slot][..], &number.to_be_bytes()].concat();
 
-    // Two shards, one with far more entries in the range, among other entries.
+    // Fill two shards very unevenly within the range, and add entries on both sides of it.
     for number in 0..900 {
         writes.put(record(1, 5, number), [0; 90]);
     }
@@ -132,23 +132,23 @@ fn sampling_stays_in_range_and_covers_every_entry() {
 
     store.write(&mut writes).unwrap();
     let (from, to) = (record(1, 0, 0), record(2, 0, 0));
-    let mut shown: BTreeMap<Vec<u8>, u32> = BTreeMap::new();
-    let mut left = 20_000;
+    let mut hits: BTreeMap<Vec<u8>, u32> = BTreeMap::new();
+    let mut remaining = 20_000;
     store.pick(&from, &to, 1, &mut |key, touch| {
         assert!(*key >= from[..] && *key < to[..] && touch == 7);
-        *shown.entry(key.to_vec()).or_default() += 1;
-        left -= 1;
-        left > 0
+        *hits.entry(key.to_vec()).or_default() += 1;
+        remaining -= 1;
+        remaining > 0
     });
 
-    assert_eq!(shown.len(), 1000);
-    assert!(shown.values().all(|&times| times < 100), "{:?}", shown.values().max());
-    store.pick(&record(3, 0, 0), &record(4, 0, 0), 1, &mut |key, _| panic!("{key:?} is in no such range"));
+    assert_eq!(hits.len(), 1000);
+    assert!(hits.values().all(|&times| times < 100), "{:?}", hits.values().max());
+    store.pick(&record(3, 0, 0), &record(4, 0, 0), 1, &mut |key, _| panic!("{key:?} was sampled from an empty range"));
 }
 
 #[test]
-fn nobody_sees_half_a_batch() {
-    // Two records in different shards, and one entry outside of both, always written together.
+fn iterators_never_see_a_partial_batch() {
+    // Two records in different shards and an entry in a third, which are always written together.
     let keys = [&b"\x01\0\0\0\0\x00\x01a"[..], b"\x01\0\0\0\0\x3f\x01b", b"\x03\0\0\0\0when"];
     let store = Arc::new(MemoryStore::<StdEnv>::new());
     let write = move |store: &MemoryStore, round: u32| {
@@ -169,14 +169,14 @@ fn nobody_sees_half_a_batch() {
     });
 
     for round in 0..3000 {
-        let found = rest_of(store.walk(b"", b"\xff", round % 2 == 0).unwrap());
+        let found = collect_remaining(store.walk(b"", b"\xff", round % 2 == 0).unwrap());
         assert!(found.len() == 3 && found.iter().all(|(_, value)| *value == found[0].1), "{found:?}");
     }
     assert!(writer.unwrap().join());
 }
 
 #[test]
-fn a_batch_that_cannot_be_applied_whole_is_refused_whole() {
+fn an_invalid_operation_rejects_the_whole_batch() {
     let store = MemoryStore::<StdEnv>::new();
     let mut writes = WriteBatch::new();
     writes.put(b"first", b"1");
@@ -184,7 +184,7 @@ fn a_batch_that_cannot_be_applied_whole_is_refused_whole() {
     assert_eq!(store.write(&mut writes).unwrap_err().kind(), &crate::ErrorKind::InvalidArgument);
     assert!(store.get(b"first").unwrap().is_none());
 
-    assert!(writes.is_empty(), "the next batch does not begin with what was refused");
+    assert!(writes.is_empty(), "a rejected batch must be cleared");
     writes.put(b"first", b"1");
     writes.put(vec![0; 1 << 16], b"a key that is too long");
     assert_eq!(store.write(&mut writes).unwrap_err().kind(), &crate::ErrorKind::InvalidArgument);
@@ -192,7 +192,7 @@ fn a_batch_that_cannot_be_applied_whole_is_refused_whole() {
 }
 
 #[test]
-fn memory_is_given_back() {
+fn deleting_entries_frees_their_memory() {
     let store = MemoryStore::<StdEnv>::new();
     let empty = store.held_bytes();
     let mut writes = WriteBatch::new();
@@ -203,7 +203,7 @@ fn memory_is_given_back() {
     assert!(store.held_bytes() > empty + 10_000 * 110);
     writes.delete_range(b"\x01".as_slice()..b"\x02");
     store.write(&mut writes).unwrap();
-    assert!(store.held_bytes() <= empty, "{} of {empty} bytes are held by nothing", store.held_bytes());
+    assert!(store.held_bytes() <= empty, "the emptied store uses {} bytes, up from {empty}", store.held_bytes());
 }
 
 #[test]
@@ -241,7 +241,7 @@ fn a_write_during_a_snapshot_copies_no_other_record() {
 
 #[test]
 #[cfg(debug_assertions)]
-fn a_batch_between_two_shards_keeps_snapshots_out_and_lets_writers_in() {
+fn multi_shard_batch_blocks_snapshots_but_not_writers() {
     let keys = [[1, 0, 0, 0, 0, 0], [1, 0, 0, 0, 0, 63]];
     for bug in ["", "cmd_shards_without_gate"] {
         let store = Arc::new(MemoryStore::in_env(StdEnv));

@@ -11,9 +11,9 @@ use crate::lsm::Value;
 use std::collections::BTreeSet;
 
 /// Maximum step capacity retained when a log is closed.
-const KEPT_STEPS_MAX: usize = 128;
+const RETAINED_STEPS_MAX: usize = 128;
 
-/// Names the log of one batch in one shard.
+/// Identifies one batch's undo log in one shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::command) struct LogId(u64);
 
@@ -23,7 +23,7 @@ impl LogId {
     }
 }
 
-/// A change of the element at a key.
+/// An in-place modification to an element.
 #[derive(Clone, Copy)]
 pub(in crate::command) enum Edit<'a> {
     Set(&'a [u8]),
@@ -37,56 +37,56 @@ pub(in crate::command) enum Edit<'a> {
     RemoveTo(&'a [u8]),
 }
 
-/// The state of a tree before a change.
-enum Before {
+/// The data needed to undo one change.
+enum OldState {
     Value(Option<Value>),
     Range(Removed),
 }
 
 struct Step {
-    /// The start of its key in the log.
-    key_at: usize,
-    before: Before,
+    /// Offset of this step's key in `Log::keys`.
+    key_offset: usize,
+    before: OldState,
 }
 
 #[derive(Default)]
 struct Log {
-    /// `None` while the log is free for the next batch.
+    /// `None` if the log is closed and available for reuse.
     id: Option<LogId>,
     steps: Vec<Step>,
     keys: Vec<u8>,
 }
 
 impl Log {
-    /// Reverts the steps from `first` on in `tree`.
+    /// Reverts `steps[first..]` in `tree`, newest first.
     fn revert(&self, first: usize, tree: &mut Tree) {
         let mut end = self.keys.len();
-        for Step { key_at, before } in self.steps[first..].iter().rev() {
-            let key = &self.keys[*key_at..end];
+        for Step { key_offset, before } in self.steps[first..].iter().rev() {
+            let key = &self.keys[*key_offset..end];
             match before {
-                Before::Value(Some(old)) => {
+                OldState::Value(Some(old)) => {
                     tree.insert(key, old);
                 }
-                Before::Value(None) => {
+                OldState::Value(None) => {
                     tree.remove(key);
                 }
-                Before::Range(removed) => tree.restore(removed),
+                OldState::Range(removed) => tree.restore(removed),
             }
-            end = *key_at;
+            end = *key_offset;
         }
     }
 
-    /// Frees the log. `garbage` receives the removed ranges.
+    /// Closes the log and moves its deleted ranges to `garbage`.
     #[inline]
-    fn end(&mut self, garbage: &mut Removed) {
+    fn close(&mut self, garbage: &mut Removed) {
         for step in self.steps.drain(..) {
-            if let Before::Range(removed) = step.before {
+            if let OldState::Range(removed) = step.before {
                 garbage.append(removed);
             }
         }
         self.keys.clear();
         self.id = None;
-        if self.steps.capacity() > KEPT_STEPS_MAX {
+        if self.steps.capacity() > RETAINED_STEPS_MAX {
             *self = Log::default();
         }
     }
@@ -96,8 +96,8 @@ impl Log {
 #[derive(Default)]
 pub(super) struct UndoLogs {
     logs: Vec<Log>,
-    /// The number of logs so far.
-    begun: u64,
+    /// The number of logs opened so far, used to generate ids.
+    logs_opened: u64,
 }
 
 impl UndoLogs {
@@ -122,33 +122,33 @@ impl UndoLogs {
             self.logs.len() - 1
         });
         let before = match edit {
-            Edit::Set(value) => Before::Value(tree.insert(key, value)),
-            Edit::SetBits { at, mask } => Before::Value(tree.set_bits(key, at, mask)),
-            Edit::Remove => Before::Value(tree.remove(key)),
+            Edit::Set(value) => OldState::Value(tree.insert(key, value)),
+            Edit::SetBits { at, mask } => OldState::Value(tree.set_bits(key, at, mask)),
+            Edit::Remove => OldState::Value(tree.remove(key)),
             Edit::RemoveTo(to) => {
                 let mut removed = Removed::default();
                 tree.remove_range(key, Some(to), &mut removed);
-                Before::Range(removed)
+                OldState::Range(removed)
             }
         };
-        let replaced = if let Before::Value(old) = &before { old.clone() } else { None };
+        let replaced = if let OldState::Value(old) = &before { old.clone() } else { None };
         let log = &mut self.logs[at];
-        log.steps.push(Step { key_at: log.keys.len(), before });
+        log.steps.push(Step { key_offset: log.keys.len(), before });
         log.keys.extend_from_slice(key);
         let id = log.id.get_or_insert_with(|| {
-            self.begun += 1;
-            LogId(self.begun << 8 | shard as u64)
+            self.logs_opened += 1;
+            LogId(self.logs_opened << 8 | shard as u64)
         });
         (*id, replaced)
     }
 
-    /// Reverts the last change of a log. The log is closed once it is empty.
+    /// Reverts a log's most recent change, and closes the log if that empties it.
     pub(super) fn revert_last(&mut self, id: LogId, tree: &mut Tree) {
         let Some(log) = self.find(Some(id)).map(|at| &mut self.logs[at]) else { return };
         log.revert(log.steps.len() - 1, tree);
-        log.keys.truncate(log.steps.pop().map_or(0, |step| step.key_at));
+        log.keys.truncate(log.steps.pop().map_or(0, |step| step.key_offset));
         if log.steps.is_empty() {
-            log.end(&mut Removed::default());
+            log.close(&mut Removed::default());
         }
     }
 
@@ -156,18 +156,18 @@ impl UndoLogs {
     pub(super) fn compact(&mut self, id: LogId, count: &mut usize) -> usize {
         let Some(log) = self.find(Some(id)).map(|at| &mut self.logs[at]) else { return 0 };
         let first = log.steps.len() - *count;
-        let start = log.steps[first].key_at;
+        let start = log.steps[first].key_offset;
         let keys = log.keys.split_off(start);
         let mut steps = log.steps.split_off(first).into_iter().peekable();
         let mut seen = BTreeSet::new();
         let mut freed = 0;
 
-        while let Some(Step { key_at, before }) = steps.next() {
-            let key = &keys[key_at - start..steps.peek().map_or(keys.len(), |next| next.key_at - start)];
+        while let Some(Step { key_offset, before }) = steps.next() {
+            let key = &keys[key_offset - start..steps.peek().map_or(keys.len(), |next| next.key_offset - start)];
             match before {
-                Before::Value(old) if !seen.insert(key) => freed += old.map_or(0, |old| key.len() + old.len()),
+                OldState::Value(old) if !seen.insert(key) => freed += old.map_or(0, |old| key.len() + old.len()),
                 before => {
-                    log.steps.push(Step { key_at: log.keys.len(), before });
+                    log.steps.push(Step { key_offset: log.keys.len(), before });
                     log.keys.extend_from_slice(key);
                 }
             }
@@ -176,11 +176,11 @@ impl UndoLogs {
         freed
     }
 
-    /// Makes the changes of a log final.
+    /// Closes a log, making its changes permanent.
     #[inline]
     pub(super) fn commit(&mut self, id: LogId, garbage: &mut Removed) {
         if let Some(at) = self.find(Some(id)) {
-            self.logs[at].end(garbage);
+            self.logs[at].close(garbage);
         }
     }
 
@@ -192,7 +192,7 @@ impl UndoLogs {
         }
     }
 
-    /// Returns the number of logs that have not ended.
+    /// Returns the number of open logs.
     pub(super) fn open(&self) -> usize {
         self.logs.iter().filter(|log| log.id.is_some()).count()
     }

@@ -10,7 +10,7 @@ use super::partition::Partition;
 use super::shard::{Shard, ShardCursor};
 use crate::base::Result;
 
-/// A walk in one direction.
+/// A forward or backward iterator across shards.
 pub(super) struct MemoryWalk {
     /// The index of `shards[0]` in the store.
     first_shard: usize,
@@ -18,17 +18,17 @@ pub(super) struct MemoryWalk {
     from: Box<[u8]>,
     to: Box<[u8]>,
     backward: bool,
-    /// The current position; `None` at the end.
-    at: Option<(Partition, ShardCursor)>,
+    /// The current position, or `None` once the iterator is exhausted.
+    current: Option<(Partition, ShardCursor)>,
 }
 
 impl MemoryWalk {
-    /// Starts at the first entry in the walk's direction. `shards` must include all shards with keys of the range.
+    /// Positions a new iterator on its first entry. `shards` must include every shard that has keys in the range.
     pub(super) fn new(first_shard: usize, shards: Vec<Shard>, from: &[u8], to: &[u8], backward: bool) -> MemoryWalk {
-        let mut walk = MemoryWalk { first_shard, shards, from: from.into(), to: to.into(), backward, at: None };
+        let mut walk = MemoryWalk { first_shard, shards, from: from.into(), to: to.into(), backward, current: None };
         if from < to {
-            walk.at = if backward { walk.find_below(to) } else { walk.find(from) };
-            walk.stay_within();
+            walk.current = if backward { walk.find_below(to) } else { walk.find(from) };
+            walk.stop_if_out_of_range();
         }
         walk
     }
@@ -96,12 +96,12 @@ impl MemoryWalk {
         None
     }
 
-    /// Ends the walk if it has left its range.
+    /// Marks the iterator as exhausted if it has moved out of range.
     #[inline]
-    fn stay_within(&mut self) {
+    fn stop_if_out_of_range(&mut self) {
         let within = |key: &[u8]| if self.backward { *key >= *self.from } else { *key < *self.to };
         if !self.key().is_some_and(within) {
-            self.at = None;
+            self.current = None;
         }
     }
 }
@@ -109,16 +109,16 @@ impl MemoryWalk {
 impl Walk for MemoryWalk {
     #[inline]
     fn key(&self) -> Option<&[u8]> {
-        self.at.as_ref()?.1.key()
+        self.current.as_ref()?.1.key()
     }
 
     #[inline]
     fn value(&self) -> Result<&[u8]> {
-        Ok(self.at.as_ref().expect("the iterator is positioned on an entry").1.value())
+        Ok(self.current.as_ref().expect("the iterator is positioned on an entry").1.value())
     }
 
     fn next(&mut self) -> Result<()> {
-        let Some((partition, cursor)) = &mut self.at else { return Ok(()) };
+        let Some((partition, cursor)) = &mut self.current else { return Ok(()) };
         if self.backward {
             cursor.prev()
         } else {
@@ -127,18 +127,18 @@ impl Walk for MemoryWalk {
 
         if cursor.key().is_none_or(|key| Partition::of(key) != *partition) {
             let partition = *partition;
-            self.at = if self.backward {
+            self.current = if self.backward {
                 self.find_below(&partition.first_key())
             } else {
                 partition.next().and_then(|next| self.find(&next.first_key()))
             };
         }
-        self.stay_within();
+        self.stop_if_out_of_range();
         Ok(())
     }
 
     fn seek(&mut self, key: &[u8]) -> Result<()> {
-        self.at = if !self.backward {
+        self.current = if !self.backward {
             self.find(key.max(&self.from))
         } else if *key < *self.to {
             // The smallest key after `key` is `key` with a zero appended.
@@ -146,45 +146,46 @@ impl Walk for MemoryWalk {
         } else {
             self.find_below(&self.to)
         };
-        self.stay_within();
+        self.stop_if_out_of_range();
         Ok(())
     }
 }
 
-/// A walk in one tree.
+/// A forward or backward iterator over a single tree.
 pub(super) struct TreeWalk {
     cursor: Cursor,
-    /// The first key of the range, then its end.
+    /// The range's start and end keys, concatenated.
     bounds: Vec<u8>,
-    to_at: usize,
+    from_len: usize,
     backward: bool,
-    is_within: bool,
+    is_in_range: bool,
 }
 
 impl TreeWalk {
-    /// Starts at the first entry in the walk's direction.
+    /// Positions a new iterator on its first entry.
     pub(super) fn new(mut cursor: Cursor, from: &[u8], to: &[u8], backward: bool) -> TreeWalk {
         if backward {
             cursor.seek_below(to)
         } else {
             cursor.seek(from)
         }
-        let mut walk = TreeWalk { cursor, bounds: [from, to].concat(), to_at: from.len(), backward, is_within: false };
+        let mut walk =
+            TreeWalk { cursor, bounds: [from, to].concat(), from_len: from.len(), backward, is_in_range: false };
         walk.check_bound();
         walk
     }
 
     #[inline]
     fn check_bound(&mut self) {
-        let (from, to) = self.bounds.split_at(self.to_at);
-        self.is_within = self.cursor.key().is_some_and(|key| if self.backward { key >= from } else { key < to });
+        let (from, to) = self.bounds.split_at(self.from_len);
+        self.is_in_range = self.cursor.key().is_some_and(|key| if self.backward { key >= from } else { key < to });
     }
 }
 
 impl Walk for TreeWalk {
     #[inline]
     fn key(&self) -> Option<&[u8]> {
-        if self.is_within { self.cursor.key() } else { None }
+        if self.is_in_range { self.cursor.key() } else { None }
     }
 
     #[inline]
@@ -203,7 +204,7 @@ impl Walk for TreeWalk {
     }
 
     fn seek(&mut self, key: &[u8]) -> Result<()> {
-        let (from, to) = self.bounds.split_at(self.to_at);
+        let (from, to) = self.bounds.split_at(self.from_len);
         match self.backward {
             false => self.cursor.seek(key.max(from)),
             true if key < to => self.cursor.seek_below(&[key, &[0]].concat()),

@@ -31,14 +31,14 @@ const LENGTH_BYTES: usize = 2;
 const SHARED_BYTES_MIN: usize = 128;
 /// Record lengths that are padded on update. The upper bound keeps the padding length within 16 bits.
 const PADDED_BYTES: Range<usize> = 1024..160 << 10;
-const COUNTS_BYTES: usize = 2 * size_of::<usize>();
+const ARC_HEADER_BYTES: usize = 2 * size_of::<usize>();
 
-/// A part of a key's hash. Three bytes leave room for the enum discriminant.
+/// A truncated key hash. Using three bytes leaves room for the enum discriminant.
 type Tag = [u8; 3];
-/// The tag of a free slot.
+/// The tag that marks a free slot.
 const FREE: Tag = [0; 3];
 
-/// A key that is looked up.
+/// A lookup key with its precomputed tag.
 #[derive(Clone, Copy)]
 pub(super) struct Probe<'k> {
     key: &'k [u8],
@@ -53,11 +53,12 @@ impl Probe<'_> {
     }
 }
 
-/// A key with its record, or a free slot. Its bytes are the length of the key, its name, and the record.
+/// A key and its record, or a free slot. The bytes hold the key length, the key without its root prefix, and the
+/// record.
 pub(in crate::command::store) enum Entry {
     Owned(Tag, AtomicU32, Box<[u8]>),
     Shared(Tag, AtomicU32, Arc<[u8]>),
-    /// Padding follows the record, and ends with its own length.
+    /// The record is followed by padding, whose last two bytes hold the padding length.
     Padded(Tag, AtomicU32, Arc<[u8]>),
 }
 
@@ -96,7 +97,7 @@ impl Entry {
         bytes
     }
 
-    /// Replaces the record of its key: in place if it fits, and no clone or reader shares the old one.
+    /// Replaces the record, in place if the new one fits and no clone or reader shares the allocation.
     #[inline]
     fn replace(&mut self, probe: Probe<'_>, value: &[u8]) {
         let value_at = LENGTH_BYTES + name_of(probe.key).len();
@@ -111,21 +112,21 @@ impl Entry {
             return;
         }
 
-        let padded_len = allocated(COUNTS_BYTES + len + LENGTH_BYTES) - COUNTS_BYTES;
+        let padded_len = allocated(ARC_HEADER_BYTES + len + LENGTH_BYTES) - ARC_HEADER_BYTES;
         let padding = u16::try_from(padded_len - len).expect("the gap between size classes is bounded");
-        let end = [padding as u8, (padding >> 8) as u8];
+        let trailer = [padding as u8, (padding >> 8) as u8];
         if let Entry::Padded(.., bytes) = self
             && bytes.len() == padded_len
             && let Some(bytes) = Arc::get_mut(bytes)
         {
             bytes[value_at..len].copy_from_slice(value);
-            bytes[padded_len - LENGTH_BYTES..].copy_from_slice(&end);
+            bytes[padded_len - LENGTH_BYTES..].copy_from_slice(&trailer);
             return;
         }
 
         let mut bytes = Entry::encode(probe.key, value, padded_len);
         bytes.extend_from_slice(&vec![0; padded_len - len - LENGTH_BYTES]);
-        bytes.extend_from_slice(&end);
+        bytes.extend_from_slice(&trailer);
         *self = Entry::Padded(probe.tag, self.touch().into(), bytes.into());
     }
 
@@ -141,7 +142,7 @@ impl Entry {
         touch
     }
 
-    /// Returns its bytes with any padding.
+    /// Returns the entry's bytes, including any padding.
     #[inline]
     fn allocation(&self) -> &[u8] {
         match self {
@@ -150,7 +151,7 @@ impl Entry {
         }
     }
 
-    /// As [`allocation`](Self::allocation), unless a clone or a reader shares it.
+    /// Returns the [`allocation`](Self::allocation) mutably, or `None` if a clone or reader shares it.
     #[inline]
     fn allocation_mut(&mut self) -> Option<&mut [u8]> {
         match self {
@@ -171,19 +172,19 @@ impl Entry {
         Decoder::new(self.allocation()).u16().expect("the slot is in use").into()
     }
 
-    /// Returns the key without the bytes of its root.
+    /// Returns the key without its root prefix.
     #[inline]
     pub(super) fn name(&self) -> &[u8] {
         &self.allocation()[LENGTH_BYTES..][..self.key_len().saturating_sub(ROOT_BYTES)]
     }
 
-    /// Returns a value that orders the keys of one root.
+    /// Returns a sort key for comparing entries under the same root.
     #[inline]
     pub(super) fn order(&self) -> (&[u8], usize) {
         (self.name(), self.key_len())
     }
 
-    /// Replaces `key` by the whole key.
+    /// Reconstructs the full key into `key`.
     pub(super) fn write_key(&self, root: u64, key: &mut Vec<u8>) {
         key.clear();
         key.extend((0..ROOT_BYTES).rev().map(|byte| (root >> (8 * byte)) as u8));
@@ -220,7 +221,7 @@ impl Entry {
     pub(in crate::command::store) fn update_touch(&self, update: &dyn Fn(u32) -> u32) {
         let before = self.touch();
         let after = update(self.touch());
-        // Most uses change nothing, so skip the write and leave the cache line shared.
+        // Most accesses leave the touch unchanged. Skipping the store keeps the cache line shared.
         if after != before {
             self.touch_cell().store(after, Ordering::Relaxed);
         }
@@ -238,7 +239,7 @@ impl Entry {
     /// Returns the entry's heap size, excluding its slot.
     #[inline]
     fn held_bytes(&self) -> usize {
-        allocated(self.allocation().len() + if matches!(self, Entry::Owned(..)) { 0 } else { COUNTS_BYTES })
+        allocated(self.allocation().len() + if matches!(self, Entry::Owned(..)) { 0 } else { ARC_HEADER_BYTES })
     }
 }
 
@@ -252,22 +253,22 @@ pub(super) struct Bucket {
 }
 
 #[inline]
-fn home(tag: Tag, slots: usize) -> usize {
+fn home_slot(tag: Tag, slots: usize) -> usize {
     let hash = tag.iter().rfold(0, |hash, byte| hash << 8 | u64::from(*byte));
     ((hash * slots as u64) >> 24) as usize
 }
 
 #[inline]
-fn next(at: usize, slots: usize) -> usize {
+fn next_slot(at: usize, slots: usize) -> usize {
     if at + 1 == slots { 0 } else { at + 1 }
 }
 
-/// Puts a new entry into the first free slot from its home on.
+/// Puts a new entry in the first free slot at or after its home slot.
 #[inline]
 fn place(slots: &mut [Entry], entry: Entry) {
-    let mut at = home(entry.tag(), slots.len());
+    let mut at = home_slot(entry.tag(), slots.len());
     while slots[at].tag() != FREE {
-        at = next(at, slots.len());
+        at = next_slot(at, slots.len());
     }
     slots[at] = entry;
 }
@@ -294,7 +295,7 @@ impl Bucket {
         self.bytes + size_of_val(&*self.slots)
     }
 
-    /// Lists the entries with their slots.
+    /// Iterates over the entries and their slot indexes.
     pub(super) fn entries(&self) -> impl Iterator<Item = (usize, &Entry)> {
         self.slots.iter().enumerate().filter(|(_, entry)| entry.tag() != FREE)
     }
@@ -304,7 +305,7 @@ impl Bucket {
         &self.slots[slot]
     }
 
-    /// Empties the bucket.
+    /// Removes and returns all entries.
     pub(super) fn take_entries(&mut self) -> Vec<Entry> {
         let mut entries = Vec::with_capacity(self.len);
         let mut slots = std::mem::take(self).slots;
@@ -312,16 +313,16 @@ impl Bucket {
         entries
     }
 
-    /// Returns the first slot with `tag` whose entry `is_wanted`.
+    /// Returns the first slot that has `tag` and satisfies `is_wanted`.
     #[inline]
     fn search(&self, tag: Tag, is_wanted: impl Fn(&Entry) -> bool) -> Option<usize> {
-        let mut at = home(tag, self.slots.len());
+        let mut at = home_slot(tag, self.slots.len());
         loop {
             let entry = self.slots.get(at).filter(|entry| entry.tag() != FREE)?;
             if entry.tag() == tag && is_wanted(entry) {
                 return Some(at);
             }
-            at = next(at, self.slots.len());
+            at = next_slot(at, self.slots.len());
         }
     }
 
@@ -335,18 +336,18 @@ impl Bucket {
         self.find(probe).map(|at| &self.slots[at])
     }
 
-    /// Prefetches the first slots of a probe, and the reference count that a writer needs.
+    /// Prefetches the first slots in the probe sequence, and the reference count that a writer checks.
     #[inline]
     pub(super) fn warm_slots(&self, probe: Probe<'_>) {
         let slots = self.slots.as_ptr();
-        let home = home(probe.tag, self.slots.len());
-        for at in &[home, home + 2, home + 5] {
+        let home_slot = home_slot(probe.tag, self.slots.len());
+        for at in &[home_slot, home_slot + 2, home_slot + 5] {
             prefetch(slots.wrapping_add(*at));
         }
         prefetch(slots.wrapping_byte_sub(1));
     }
 
-    /// Prefetches the entry at which a probe is likely to end.
+    /// Prefetches the first entry with a matching tag, which is most likely the one being looked up.
     #[inline]
     pub(super) fn warm_entry(&self, probe: Probe<'_>) {
         if let Some(at) = self.search(probe.tag, |_| true) {
@@ -381,14 +382,14 @@ impl Bucket {
         self.bytes -= std::mem::take(&mut slots[hole]).held_bytes();
 
         // Shift later entries back, but never before their home slot.
-        let mut at = next(hole, count);
+        let mut at = next_slot(hole, count);
         while slots[at].tag() != FREE {
             let steps_from = |from: usize| if at >= from { at - from } else { at + count - from };
-            if steps_from(home(slots[at].tag(), count)) >= steps_from(hole) {
+            if steps_from(home_slot(slots[at].tag(), count)) >= steps_from(hole) {
                 slots.swap(hole, at);
                 hole = at;
             }
-            at = next(at, count);
+            at = next_slot(at, count);
         }
 
         if count > 3 * self.len + 2 {

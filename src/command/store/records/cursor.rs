@@ -3,25 +3,25 @@
 use super::{BITS, BRANCH_BITS, Bucket, CHILDREN, Node, Path, RecordTable, child_of, name_of, path_below};
 use std::ops::RangeInclusive;
 
-/// The last path below a root.
-const LAST: u64 = (1 << BITS) - 1;
+/// The highest path under a root.
+const PATH_MAX: u64 = (1 << BITS) - 1;
 
-/// A position in the table as it was when the cursor was created. It starts at no entry.
+/// A cursor over a snapshot of the table. It is initially unpositioned.
 pub(in crate::command::store) struct RecordCursor {
     table: RecordTable,
     bucket: Bucket,
-    /// The root of the bucket, and the paths below it that the bucket covers.
+    /// The current bucket's root, and the range of paths that the bucket covers.
     root: u64,
     paths: RangeInclusive<u64>,
-    /// Path and slot of its entries, in the order of their keys.
+    /// The path and slot index for each entry in the bucket, in key order.
     sorted: Vec<(u64, usize)>,
     /// The index of the current entry in `sorted`, and its key.
     at: Option<usize>,
     key: Vec<u8>,
 }
 
-/// Finds the nearest bucket with entries, from the path `below` on. `node` has `bits` of the path left.
-fn nearest(node: &Node, below: u64, bits: u32, backward: bool) -> Option<(&Bucket, RangeInclusive<u64>)> {
+/// Finds the nearest non-empty bucket, starting at path `below`. `bits` is the number of path bits remaining at `node`.
+fn nearest_bucket(node: &Node, below: u64, bits: u32, backward: bool) -> Option<(&Bucket, RangeInclusive<u64>)> {
     let start = below >> bits << bits;
     let branch = match node {
         Node::Bucket(bucket) => return (bucket.len() > 0).then(|| (bucket, start..=start + (1 << bits) - 1)),
@@ -31,7 +31,7 @@ fn nearest(node: &Node, below: u64, bits: u32, backward: bool) -> Option<(&Bucke
     let bits = bits - BRANCH_BITS;
     let search = |child: usize| {
         let low = start + ((child as u64) << bits);
-        nearest(&branch.children[child], below.clamp(low, low + (1 << bits) - 1), bits, backward)
+        nearest_bucket(&branch.children[child], below.clamp(low, low + (1 << bits) - 1), bits, backward)
     };
     if backward { (0..=first).rev().find_map(search) } else { (first..CHILDREN).find_map(search) }
 }
@@ -51,7 +51,7 @@ impl RecordCursor {
     /// Returns the current value.
     ///
     /// # Panics
-    /// There is no current entry.
+    /// Panics if the cursor is unpositioned.
     #[inline]
     pub(in crate::command::store) fn value(&self) -> &[u8] {
         self.bucket.entry(self.sorted[self.at.expect("the cursor is positioned on an entry")].1).value()
@@ -59,47 +59,47 @@ impl RecordCursor {
 
     /// Moves to the first entry at or after `key`, if there is one.
     pub(in crate::command::store) fn seek(&mut self, key: &[u8]) {
-        if self.enter(Path::of(key), false) {
+        if self.load_bucket(Path::of(key), false) {
             self.go_to(self.count_below(key));
         }
     }
 
     /// Moves to the last entry before `key`, if there is one.
     pub(in crate::command::store) fn seek_below(&mut self, key: &[u8]) {
-        if self.enter(Path::of(key), true) {
+        if self.load_bucket(Path::of(key), true) {
             self.at = Some(self.count_below(key));
             self.prev();
         }
     }
 
-    /// Moves to the next entry. After the last one, there is no current entry.
+    /// Moves to the next entry, or becomes unpositioned after the last one.
     pub(in crate::command::store) fn next(&mut self) {
         if let Some(at) = self.at {
             self.go_to(at + 1);
         }
     }
 
-    /// Moves to the previous entry. Before the first one, there is no current entry.
+    /// Moves to the previous entry, or becomes unpositioned before the first one.
     pub(in crate::command::store) fn prev(&mut self) {
         let before = match (self.at.take(), self.root, *self.paths.start()) {
             (None, ..) | (Some(0), 0, 0) => return,
-            (Some(0), root, 0) => Path { root: root - 1, below: LAST },
+            (Some(0), root, 0) => Path { root: root - 1, below: PATH_MAX },
             (Some(0), root, first) => Path { root, below: first - 1 },
             (Some(at), ..) => return self.go_to(at - 1),
         };
-        if self.enter(before, true) {
+        if self.load_bucket(before, true) {
             self.go_to(self.sorted.len() - 1);
         }
     }
 
-    /// Moves to an entry of the bucket, or past its end to the first entry of the next one.
+    /// Moves to entry `at` in the current bucket, or to the next bucket's first entry if `at` is past the end.
     fn go_to(&mut self, at: usize) {
         if let Some((_, slot)) = self.sorted.get(at) {
             self.at = Some(at);
             return self.bucket.entry(*slot).write_key(self.root, &mut self.key);
         }
         let next_path = self.paths.end() + 1;
-        if self.enter(Path { root: self.root + (next_path >> BITS), below: next_path & LAST }, false) {
+        if self.load_bucket(Path { root: self.root + (next_path >> BITS), below: next_path & PATH_MAX }, false) {
             self.go_to(0);
         }
     }
@@ -109,15 +109,16 @@ impl RecordCursor {
         self.sorted.partition_point(|(_, slot)| (self.root, self.bucket.entry(*slot).order()) < wanted)
     }
 
-    /// Enters the nearest bucket with entries, from a path on, without a current entry. Returns false if there is none.
-    fn enter(&mut self, from: Path, backward: bool) -> bool {
+    /// Loads the nearest non-empty bucket starting at `from`, leaving the cursor unpositioned. Returns false if there
+    /// is none.
+    fn load_bucket(&mut self, from: Path, backward: bool) -> bool {
         self.at = None;
         let roots = &self.table.roots;
         let search = |at: usize| {
             let root = roots[at].0;
             let node = &roots[at].1;
-            let below = from.clamp(Path { root, below: 0 }, Path { root, below: LAST }).below;
-            nearest(node, below, BITS, backward).map(|(bucket, paths)| (bucket.clone(), root, paths))
+            let below = from.clamp(Path { root, below: 0 }, Path { root, below: PATH_MAX }).below;
+            nearest_bucket(node, below, BITS, backward).map(|(bucket, paths)| (bucket.clone(), root, paths))
         };
 
         let found = match (self.table.root_of(from), backward) {

@@ -31,11 +31,12 @@ use std::sync::Arc;
 /// The length of the prefix that selects a root, and the length of a full path.
 const ROOT_BYTES: usize = 6;
 const PATH_BYTES: usize = 11;
-/// The bits of a path below a root, and those that each branch takes.
+/// The number of path bits below a root, and how many of them each branch consumes.
 const BITS: u32 = 8 * (PATH_BYTES - ROOT_BYTES) as u32;
 const BRANCH_BITS: u32 = 4;
 const CHILDREN: usize = 1 << BRANCH_BITS;
-/// A larger bucket becomes a branch. A branch with a quarter as many entries becomes a bucket.
+/// A bucket that exceeds this size splits into a branch. A branch that shrinks to a quarter of it collapses into a
+/// bucket.
 const BUCKET_ENTRIES_MAX: usize = if cfg!(test) { 8 } else { 128 };
 
 /// A store key's prefix as integers, which are monotonic in key order.
@@ -48,11 +49,11 @@ struct Path {
 impl Path {
     #[inline]
     fn of(key: &[u8]) -> Path {
-        Path { root: number::<ROOT_BYTES>(key), below: path_below(name_of(key)) }
+        Path { root: read_prefix::<ROOT_BYTES>(key), below: path_below(name_of(key)) }
     }
 }
 
-/// Returns the part of a key that its entry stores.
+/// Strips the root prefix, which entries do not store.
 #[inline]
 fn name_of(key: &[u8]) -> &[u8] {
     key.get(ROOT_BYTES..).unwrap_or_default()
@@ -60,16 +61,16 @@ fn name_of(key: &[u8]) -> &[u8] {
 
 #[inline]
 fn path_below(name: &[u8]) -> u64 {
-    number::<{ PATH_BYTES - ROOT_BYTES }>(name)
+    read_prefix::<{ PATH_BYTES - ROOT_BYTES }>(name)
 }
 
 /// Reads the first `N` bytes as a big-endian number.
 #[inline]
-fn number<const N: usize>(bytes: &[u8]) -> u64 {
+fn read_prefix<const N: usize>(bytes: &[u8]) -> u64 {
     crate::lsm::table::format::head_behind(bytes, 0) >> (64 - 8 * N)
 }
 
-/// Returns the child for a path, in a branch that has `bits` of it left.
+/// Returns the child index for a path at a branch where `bits` path bits remain.
 #[inline]
 fn child_of(below: u64, bits: u32) -> usize {
     (below >> (bits - BRANCH_BITS)) as usize % CHILDREN
@@ -89,7 +90,7 @@ struct Branch {
 }
 
 impl Node {
-    /// Builds the node of `entries`, whose paths differ only in their last `bits`.
+    /// Builds a node from `entries`, whose paths differ only in their low `bits` bits.
     fn of(entries: Vec<Entry>, bits: u32) -> Node {
         if entries.len() <= BUCKET_ENTRIES_MAX || bits == 0 {
             return Node::Bucket(Bucket::of(entries));
@@ -124,7 +125,7 @@ impl Node {
         }
     }
 
-    /// Returns the bucket of a path below a root, and the number of bits in which its paths differ.
+    /// Descends from a root to the bucket for path `below`. Also returns the number of path bits remaining there.
     #[inline]
     fn bucket_of(&self, below: u64) -> (&Bucket, u32) {
         let mut node = self;
@@ -138,7 +139,7 @@ impl Node {
         }
     }
 
-    /// Changes the bucket of a path. It copies the nodes on the way that a clone shares.
+    /// Modifies the bucket for path `below`, first copying any nodes on the way that are shared with a clone.
     fn change(&mut self, below: u64, bits: u32, change: impl FnOnce(&mut Bucket)) {
         let needs_rebuild = match self {
             Node::Bucket(bucket) => {
@@ -148,10 +149,10 @@ impl Node {
             Node::Branch(branch) => {
                 let Branch { children, len, bytes } = Arc::make_mut(branch);
                 let child = &mut children[child_of(below, bits)];
-                let others = (*len - child.len(), *bytes - child.held_bytes());
+                let sibling_totals = (*len - child.len(), *bytes - child.held_bytes());
                 child.change(below, bits - BRANCH_BITS, change);
-                *len = others.0 + child.len();
-                *bytes = others.1 + child.held_bytes();
+                *len = sibling_totals.0 + child.len();
+                *bytes = sibling_totals.1 + child.held_bytes();
                 *len <= BUCKET_ENTRIES_MAX / 4
             }
         };
@@ -160,7 +161,7 @@ impl Node {
         }
     }
 
-    /// Takes the entries of a node that is about to be replaced.
+    /// Takes all entries out of a node that is about to be replaced.
     fn take_entries(&mut self) -> Vec<Entry> {
         match self {
             Node::Bucket(bucket) => bucket.take_entries(),
@@ -168,16 +169,16 @@ impl Node {
         }
     }
 
-    /// Returns the entry after `skipped` others, in no useful order. If the node has too few entries, subtracts its
-    /// size from `skipped`.
-    fn nth(&self, skipped: &mut usize) -> Option<&Entry> {
-        match (self, skipped.checked_sub(self.len())) {
-            (_, Some(left)) => {
-                *skipped = left;
+    /// Returns the entry at index `to_skip`, in an unspecified order. If the node has too few entries, subtracts its
+    /// size from `to_skip`.
+    fn nth(&self, to_skip: &mut usize) -> Option<&Entry> {
+        match (self, to_skip.checked_sub(self.len())) {
+            (_, Some(remaining)) => {
+                *to_skip = remaining;
                 None
             }
-            (Node::Bucket(bucket), None) => bucket.entries().nth(*skipped).map(|(_, entry)| entry),
-            (Node::Branch(branch), None) => branch.children.iter().find_map(|child| child.nth(skipped)),
+            (Node::Bucket(bucket), None) => bucket.entries().nth(*to_skip).map(|(_, entry)| entry),
+            (Node::Branch(branch), None) => branch.children.iter().find_map(|child| child.nth(to_skip)),
         }
     }
 }
@@ -185,13 +186,13 @@ impl Node {
 /// An ordered, copy-on-write map from store keys to records.
 #[derive(Clone, Default)]
 pub(super) struct RecordTable {
-    /// Ascending.
+    /// Sorted by root prefix.
     roots: Arc<Vec<(u64, Node)>>,
     bytes: usize,
     seed: u64,
 }
 
-/// Records of deleted ranges. Dropping them takes time, so do it after releasing the lock.
+/// Records removed by range deletions. Freeing them is slow, so drop this after releasing the lock.
 #[derive(Default)]
 pub(super) struct RemovedRecords(Vec<Node>);
 
@@ -242,12 +243,12 @@ pub(super) fn warm<'t>(count: usize, lookups: impl Iterator<Item = (&'t RecordTa
 }
 
 impl RecordTable {
-    /// Creates an empty table. Clients must not know the `seed`.
+    /// Creates an empty table. The hash `seed` must be kept secret from clients.
     pub(super) fn new(seed: u64) -> RecordTable {
         RecordTable { seed, ..RecordTable::default() }
     }
 
-    /// Returns the memory of keys, records and their overhead in bytes. Nodes shared with clones count in each.
+    /// Returns the memory used in bytes, including overhead. Shared nodes are counted once per clone.
     pub(super) fn held_bytes(&self) -> usize {
         self.bytes
     }
@@ -263,10 +264,10 @@ impl RecordTable {
         self.roots[self.root_of(path).ok()?].1.bucket_of(path.below).0.get(Probe::new(key, self.seed))
     }
 
-    /// Sets `key` to `value`. A new entry gets `touch`; others keep theirs.
+    /// Sets `key` to `value`. A new entry gets `touch`, while an existing one keeps its current touch.
     ///
     /// # Panics
-    /// The key has more than 65,535 bytes.
+    /// Panics if the key is longer than 65,535 bytes.
     pub(super) fn insert(&mut self, key: &[u8], value: &[u8], touch: u32) {
         let probe = Probe::new(key, self.seed);
         self.change(Path::of(key), |bucket| bucket.insert(probe, value, touch));
@@ -329,17 +330,17 @@ impl RecordTable {
     /// Removes the keys between `from` and the optional exclusive bound `to`. Whole roots, and hence whole epochs, move
     /// to `removed` in one step.
     pub(super) fn remove_range(&mut self, from: &[u8], to: Option<&[u8]>, removed: &mut RemovedRecords) {
-        let is_within = |key: &&[u8]| to.is_none_or(|to| *key < to);
+        let is_before_end = |key: &&[u8]| to.is_none_or(|to| *key < to);
         while !self.roots_between(from, to).is_empty() {
             let mut cursor = self.cursor();
             let mut before = self.cursor();
             cursor.seek(from);
-            let Some(path) = cursor.key().filter(is_within).map(Path::of) else { return };
+            let Some(path) = cursor.key().filter(is_before_end).map(Path::of) else { return };
             before.seek_below(from);
-            let is_here = |key: &[u8]| Path::of(key).root == path.root;
+            let has_same_root = |key: &[u8]| Path::of(key).root == path.root;
 
-            if before.key().is_some_and(is_here) || to.is_some_and(is_here) {
-                while let Some(key) = cursor.key().filter(|key| is_within(key) && is_here(key)) {
+            if before.key().is_some_and(has_same_root) || to.is_some_and(has_same_root) {
+                while let Some(key) = cursor.key().filter(|key| is_before_end(key) && has_same_root(key)) {
                     self.remove(key);
                     cursor.next();
                 }
@@ -365,10 +366,10 @@ impl RecordTable {
 
     /// Returns a random entry in `from..to` with its touch, if there is one. The choice is uniform over an epoch.
     pub(super) fn pick(&self, from: &[u8], to: &[u8], random: u64) -> Option<(Vec<u8>, u32)> {
-        let mut skipped = (random as usize).checked_rem(self.len_around(from, to))?;
+        let mut to_skip = (random as usize).checked_rem(self.len_around(from, to))?;
         let mut key = Vec::new();
         let (root, entry) =
-            self.roots_to_pick(from, to).find_map(|(root, node)| Some((*root, node.nth(&mut skipped)?)))?;
+            self.roots_to_pick(from, to).find_map(|(root, node)| Some((*root, node.nth(&mut to_skip)?)))?;
         entry.write_key(root, &mut key);
         if *from <= *key && *key < *to {
             return Some((key, entry.touch()));
@@ -379,7 +380,7 @@ impl RecordTable {
         Some((key.to_vec(), self.get(key)?.touch()))
     }
 
-    /// Returns a cursor over the current entries, without a position yet.
+    /// Returns an unpositioned cursor over a snapshot of the table.
     pub(super) fn cursor(&self) -> RecordCursor {
         RecordCursor::new(self.clone())
     }

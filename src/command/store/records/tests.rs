@@ -6,19 +6,19 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
-/// The value and the touch of each key.
+/// Maps each key to its value and touch.
 type Model = BTreeMap<Vec<u8>, (Vec<u8>, u32)>;
 
 #[derive(Clone, Debug)]
 enum Step {
     Put(Vec<u8>, usize),
-    /// Overwrites or removes some existing keys, from this one on.
+    /// Overwrites or removes a few existing keys, starting at this one.
     Change(Vec<u8>, Option<usize>),
     RemoveRange(Vec<u8>, Vec<u8>),
     Clone,
 }
 
-/// Keys at the edges of roots and branches, keys with one path, and keys that are shorter than a path.
+/// Generates keys at root and branch boundaries, keys that share a path, and keys shorter than a path.
 fn key() -> impl Strategy<Value = Vec<u8>> {
     let bytes = |len| vec(prop::sample::select(&[0u8, 1, 0x10, 0xff][..]), len);
     prop_oneof![
@@ -38,9 +38,9 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-fn compare(table: &RecordTable, model: &Model, sought: &[Vec<u8>]) {
+fn assert_matches_model(table: &RecordTable, model: &Model, seek_keys: &[Vec<u8>]) {
     let mut cursor = table.cursor();
-    for from in sought.iter().chain([&Vec::new()]) {
+    for from in seek_keys.iter().chain([&Vec::new()]) {
         assert_eq!(table.get(from).is_some(), model.contains_key(from));
         cursor.seek(from);
         for (key, (value, touch)) in model.range(from.clone()..) {
@@ -63,7 +63,7 @@ fn compare(table: &RecordTable, model: &Model, sought: &[Vec<u8>]) {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(scaled(50, 1000) as u32))]
     #[test]
-    fn matches_btreemap(seed: u64, steps in vec(step(), 0..400), sought in vec(key(), 3)) {
+    fn matches_btreemap(seed: u64, steps in vec(step(), 0..400), seek_keys in vec(key(), 3)) {
         let mut table = RecordTable::new(seed);
         let mut model = Model::new();
         let mut clones = Vec::new();
@@ -91,13 +91,13 @@ proptest! {
                 }
             }
         }
-        compare(&table, &model, &sought);
+        assert_matches_model(&table, &model, &seek_keys);
         for key in model.keys() {
             table.remove(key);
         }
         prop_assert_eq!((table.held_bytes(), table.roots.len()), (0, 0));
         for (table, model) in &clones {
-            compare(table, model, &sought);
+            assert_matches_model(table, model, &seek_keys);
         }
     }
 }

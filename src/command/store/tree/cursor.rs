@@ -6,14 +6,13 @@
 use super::node::Node;
 use std::sync::Arc;
 
-/// A position in the tree as it was when the cursor was created. It starts at no entry.
+/// A cursor over a snapshot of the tree. It is initially unpositioned.
 #[derive(Debug)]
 pub(crate) struct Cursor {
     root: Arc<Node>,
-    /// Nodes from the root to a leaf, each with the index of its child or entry. The path is empty if there is no
-    /// current entry.
+    /// The nodes from the root to a leaf, each with its current child or entry index. Empty while unpositioned.
     path: Vec<(Arc<Node>, usize)>,
-    /// The current key, which its leaf has in two parts.
+    /// The current key, reassembled from the leaf's prefix and the entry's suffix.
     key: Vec<u8>,
 }
 
@@ -31,7 +30,7 @@ impl Cursor {
     /// Returns the current value.
     ///
     /// # Panics
-    /// There is no current entry.
+    /// Panics if the cursor is unpositioned.
     #[inline]
     pub(crate) fn value(&self) -> &[u8] {
         let (leaf, index) = self.path.last().expect("the cursor is positioned on an entry");
@@ -57,7 +56,7 @@ impl Cursor {
         self.prev();
     }
 
-    /// Moves to the next entry. After the last one, there is no current entry.
+    /// Moves to the next entry, or becomes unpositioned after the last one.
     #[inline]
     pub(crate) fn next(&mut self) {
         if let Some((leaf, index)) = self.path.last_mut() {
@@ -69,7 +68,7 @@ impl Cursor {
         self.read_key();
     }
 
-    /// Moves to the previous entry. Before the first one, there is no current entry.
+    /// Moves to the previous entry, or becomes unpositioned before the first one.
     #[inline]
     pub(crate) fn prev(&mut self) {
         match self.path.last_mut() {
@@ -127,14 +126,14 @@ impl Cursor {
         }
     }
 
-    /// Completes the path from `node` on, always at the child that `end` chooses.
-    fn descend(&mut self, mut node: Arc<Node>, end: impl Fn(usize) -> usize) {
+    /// Descends from `node` to a leaf. At each level, `pick_index` maps the node's length to the index to follow.
+    fn descend(&mut self, mut node: Arc<Node>, pick_index: impl Fn(usize) -> usize) {
         while !node.is_leaf() {
-            let index = end(node.children.len());
+            let index = pick_index(node.children.len());
             let child = Arc::clone(&node.children[index].node);
             self.path.push((std::mem::replace(&mut node, child), index));
         }
-        let index = end(node.page.len());
+        let index = pick_index(node.page.len());
         self.path.push((node, index));
     }
 }

@@ -28,7 +28,7 @@ use node::Node;
 use std::sync::Arc;
 
 /// Smaller trees stay in the CPU cache while in use, and need no prefetching.
-const WARMED_BYTES_MIN: usize = 512 << 10;
+const PREFETCH_BYTES_MIN: usize = 512 << 10;
 
 /// An ordered map from byte strings to byte strings.
 #[derive(Clone, Debug, Default)]
@@ -36,7 +36,7 @@ pub(crate) struct Tree {
     root: Arc<Node>,
 }
 
-/// The entries of deleted ranges. Dropping them takes time, so do it after releasing the lock.
+/// Entries removed by range deletions. Freeing them is slow, so drop this after releasing the lock.
 #[derive(Debug, Default)]
 pub(crate) struct Removed {
     nodes: Vec<Arc<Node>>,
@@ -58,12 +58,12 @@ impl Tree {
         self.root.sum().entries
     }
 
-    /// Returns the memory of the tree in bytes: keys, values, and overhead. Nodes shared with clones count in each.
+    /// Returns the memory used in bytes, including overhead. Shared nodes are counted once per clone.
     pub(crate) fn held_bytes(&self) -> usize {
         self.root.sum().bytes
     }
 
-    /// Reads one value.
+    /// Returns the value stored under `key`.
     pub(crate) fn get(&self, key: &[u8]) -> Option<Value> {
         let leaf = self.leaf_of(key);
         leaf.page.position(key).ok().map(|index| leaf.page.owned_value(index))
@@ -77,7 +77,7 @@ impl Tree {
 
     /// Prefetches the leaves for a few keys. The searches advance in lockstep so that their cache misses overlap.
     pub(crate) fn warm<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
-        if self.held_bytes() < WARMED_BYTES_MIN {
+        if self.held_bytes() < PREFETCH_BYTES_MIN {
             return;
         }
         let mut searches: Vec<(&Node, _)> = keys.map(|key| (&*self.root, key)).collect();
@@ -95,7 +95,8 @@ impl Tree {
         }
     }
 
-    /// Returns the first key at or after `key`, or if `backward` the last one before it. That costs less than a cursor.
+    /// Returns the first key at or after `key`, or the last key before it if `backward` is set. This is cheaper than
+    /// creating a cursor.
     pub(crate) fn nearest(&self, key: &[u8], backward: bool) -> Option<Vec<u8>> {
         let page = &self.leaf_of(key).page;
         let (Ok(index) | Err(index)) = page.position(key);
@@ -117,7 +118,7 @@ impl Tree {
         before + node.page.position(key).unwrap_or_else(|index| index)
     }
 
-    /// Returns the key after `rank` others; `None` if there are fewer.
+    /// Returns the key at zero-based index `rank`, or `None` if that is out of range.
     pub(crate) fn key_at(&self, rank: usize) -> Option<Vec<u8>> {
         let mut node = &self.root;
         let mut left = rank;
@@ -155,7 +156,7 @@ impl Tree {
         let index = node.page.position(key).ok();
         let old = index.map(|index| node.page.owned_value(index));
 
-        // No size changes in this case, so the totals stay.
+        // Updating a byte in place changes no sizes, so the subtree totals stay valid.
         if let Some(index) = index
             && let Some(byte) = node.page.packed_value_mut(index).get_mut(at)
         {
@@ -169,12 +170,12 @@ impl Tree {
         self.insert(key, &value)
     }
 
-    /// Removes `key`. Returns its value, if it existed.
+    /// Removes `key` and returns its value, if it existed.
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Value> {
-        Node::remove(&mut self.root, key).inspect(|_| self.lower_root())
+        Node::remove(&mut self.root, key).inspect(|_| self.collapse_root())
     }
 
-    /// Inserts the entries of deleted ranges again.
+    /// Reinserts entries that were removed by range deletions.
     pub(crate) fn restore(&mut self, removed: &Removed) {
         let mut nodes: Vec<_> = removed.nodes.iter().collect();
         while let Some(node) = nodes.pop() {
@@ -193,11 +194,11 @@ impl Tree {
     pub(crate) fn remove_range(&mut self, from: &[u8], to: Option<&[u8]>, removed: &mut Removed) {
         if self.nearest(from, false).is_some_and(|first| to.is_none_or(|to| *first < *to)) {
             Node::cut(&mut self.root, Some(from), to, &mut removed.nodes);
-            self.lower_root();
+            self.collapse_root();
         }
     }
 
-    /// Returns a cursor over the current entries, without a position yet.
+    /// Returns an unpositioned cursor over a snapshot of the tree.
     pub(crate) fn cursor(&self) -> Cursor {
         Cursor::new(Arc::clone(&self.root))
     }
@@ -211,8 +212,8 @@ impl Tree {
         node
     }
 
-    /// Removes roots that have only one child, and frees the memory of an empty one.
-    fn lower_root(&mut self) {
+    /// Collapses single-child roots, and frees the root's buffers if the tree is empty.
+    fn collapse_root(&mut self) {
         while let [child] = &self.root.children[..] {
             let child = Arc::clone(&child.node);
             self.root = child;

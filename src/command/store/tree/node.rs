@@ -25,12 +25,12 @@ const KEYS_MAX: usize = 128;
 const RUN_KEYS_MAX: usize = 2 * KEYS_MAX;
 /// Approximate memory overhead of a leaf, including its share of the parent.
 const LEAF_COST_BYTES: usize = 320;
-/// A leaf with more bytes of keys and values splits. A write copies that much while a clone exists.
+/// A leaf splits when its keys and values exceed this size, which limits the cost of copy-on-write.
 const LEAF_BYTES_MAX: usize = 4096;
-/// The size of a node without its vectors: the node and the two counts of its `Arc`.
+/// A node's size, including its `Arc` header but not its vectors' buffers.
 const NODE_BYTES: usize = size_of::<Node>() + 2 * size_of::<usize>();
 
-/// The totals of a subtree.
+/// A subtree's entry count and memory use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Sum {
     pub(super) entries: usize,
@@ -59,7 +59,7 @@ pub(super) struct Child {
 /// A leaf, or an inner node with its children.
 #[derive(Debug, Default)]
 pub(super) struct Node {
-    /// Entries, or separators without values.
+    /// A leaf's entries, or an inner node's separators, which have empty values.
     pub(super) page: Page,
     /// Empty in a leaf.
     pub(super) children: Vec<Child>,
@@ -72,11 +72,11 @@ impl Clone for Node {
     }
 }
 
-/// The right half of a split node, and the separator before it.
+/// The separator and new right sibling produced by a split, if there was one.
 pub(super) type Split = Option<(Box<[u8]>, Arc<Node>)>;
 
 impl Node {
-    /// Returns a parent for both halves of a split node.
+    /// Creates a parent for the two halves of a split node.
     pub(super) fn above(left: Arc<Node>, separator: &[u8], right: Arc<Node>) -> Node {
         let mut node = Node { below: left.sum(), ..Node::default() };
         node.children.push(Child { entries: node.below.entries, node: left });
@@ -95,12 +95,12 @@ impl Node {
         self.page.position(key).map_or_else(|index| index, |index| index + 1)
     }
 
-    /// Returns the totals of the node and its subtree.
+    /// Returns the totals for the subtree rooted at this node.
     #[inline]
     pub(super) fn sum(&self) -> Sum {
-        let own = NODE_BYTES + self.page.held_bytes() + self.children.capacity() * size_of::<Child>();
+        let node_bytes = NODE_BYTES + self.page.held_bytes() + self.children.capacity() * size_of::<Child>();
         let entries = if self.is_leaf() { self.page.len() } else { self.below.entries };
-        Sum { entries, bytes: self.below.bytes + own }
+        Sum { entries, bytes: self.below.bytes + node_bytes }
     }
 
     /// Sets `key` to `value`. `old` receives the replaced value.
@@ -121,7 +121,7 @@ impl Node {
         node.split_if_full(index)
     }
 
-    /// Sets an entry of a leaf. If the leaf splits, it returns the right half.
+    /// Inserts or replaces an entry in a leaf. Returns the right half if the leaf splits.
     fn insert_entry(&mut self, key: &[u8], value: &[u8], old: &mut Option<Value>) -> Option<Page> {
         let page = &mut self.page;
         match page.position(key) {
@@ -138,7 +138,7 @@ impl Node {
                     page.insert(index, key, value);
                     return None;
                 }
-                // If keys arrive in order, this leaves full leaves behind.
+                // Start a new leaf instead of splitting in half, so that sequential inserts produce full leaves.
                 let mut new = Page::default();
                 new.insert(0, key, value);
                 return Some(if index == 0 { std::mem::replace(page, new) } else { new });
@@ -150,13 +150,14 @@ impl Node {
             return None;
         }
 
-        // Uneven splits may leave a leaf overfull, so they must not follow each other without end.
+        // An uneven split can leave a leaf overfull. Force an even one eventually, so that the leaf cannot grow without
+        // bound.
         let must_halve = page.packed_bytes() > 2 * LEAF_BYTES_MAX;
         let at = if must_halve { page.middle() } else { page.best_split(LEAF_COST_BYTES) };
         Some(page.split_off(at))
     }
 
-    /// Removes `key`. Returns its value, if it existed.
+    /// Removes `key` and returns its value, if it existed.
     pub(super) fn remove(this: &mut Arc<Node>, key: &[u8]) -> Option<Value> {
         let node = Arc::make_mut(this);
         if node.is_leaf() {
@@ -188,7 +189,7 @@ impl Node {
             return node.rebalance(first);
         }
 
-        // Children at the ends of the range lose a part. Those in between are removed whole.
+        // Trim the children at both ends of the range, and remove those in between entirely.
         let between = first + usize::from(from.is_some())..last + usize::from(to.is_none());
         let after_gap = between.start;
         removed.extend(node.remove_children(between));
@@ -214,7 +215,7 @@ impl Node {
         result
     }
 
-    /// Adds the right half of the child at `index`.
+    /// Inserts `right` as the next sibling of child `index`.
     fn insert_child(&mut self, index: usize, separator: &[u8], right: Arc<Node>) {
         self.page.insert(index, separator, &[]);
         self.below.add(right.sum());
@@ -243,7 +244,7 @@ impl Node {
             return None;
         }
 
-        // If keys arrive in order, this leaves full nodes behind.
+        // Split at the edge if that is where the separator was added, so that sequential inserts produce full nodes.
         let at = if added == 0 || added == len - 1 { added } else { self.page.middle() }.clamp(1, len - 2);
         let page = self.page.split_off(at + 1);
         let children = self.children.split_off(at + 1);
@@ -274,15 +275,16 @@ impl Node {
         }
 
         let left = if index + 1 < self.children.len() { index } else { index - 1 };
-        if self.children[left].node.has_room_for(&self.children[left + 1].node.page) {
+        if self.children[left].node.should_merge_with(&self.children[left + 1].node.page) {
             let separator = self.page.key(left);
             let right = self.remove_children(left + 1..left + 2).remove(0);
             self.change(left, |child| Arc::make_mut(child).append(&separator, &right));
         }
     }
 
-    /// Returns whether a merge with its neighbour saves memory, and leaves the node a quarter empty.
-    fn has_room_for(&self, right: &Page) -> bool {
+    /// Returns whether merging with the `right` sibling would save memory and leave the node at most three-quarters
+    /// full.
+    fn should_merge_with(&self, right: &Page) -> bool {
         let fits_leaf = || {
             let growth = self.page.growth_with(right.prefix()) + right.growth_with(self.page.prefix());
             growth <= LEAF_COST_BYTES && self.page.packed_bytes() + right.packed_bytes() <= LEAF_BYTES_MAX * 3 / 4
@@ -318,7 +320,7 @@ impl Node {
             return 1;
         }
 
-        assert_eq!(self.children.len(), keys.len() + 1, "a separator stands between two children");
+        assert_eq!(self.children.len(), keys.len() + 1, "an inner node must have one more child than separators");
         let mut below = Sum::default();
         let depths = self.children.iter().enumerate().map(|(index, Child { node: child, entries })| {
             assert_eq!(*entries, child.sum().entries, "a child's recorded entry count must be correct");

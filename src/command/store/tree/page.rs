@@ -29,13 +29,13 @@ use std::sync::Arc;
 const PREFIX_BYTES_MAX: usize = 39;
 /// Vectors grow by at least this many bytes.
 const GROWTH_BYTES_MIN: usize = 64;
-/// The distance from the estimate at which a search makes its second comparison. Later steps grow by this factor, up to
-/// half of the rest.
+/// How far from the initial estimate a search makes its second comparison. Each later step grows by this factor, capped
+/// at half the remaining range.
 const SEARCH_STEP: usize = 4;
 /// Length marker for an out-of-line entry. All inline keys are shorter.
 const OUT_OF_LINE: u8 = u8::MAX;
 
-/// An entry that clones of its page share.
+/// A large entry, allocated separately and shared between page clones.
 #[derive(Debug)]
 struct OutOfLine {
     key: Box<[u8]>,
@@ -43,7 +43,7 @@ struct OutOfLine {
 }
 
 impl OutOfLine {
-    fn is_for(key: &[u8], value: &[u8]) -> bool {
+    fn is_needed_for(key: &[u8], value: &[u8]) -> bool {
         key.len() >= OUT_OF_LINE.into() || value.len() >= Value::ZERO_COPY_BYTES_MIN
     }
 
@@ -61,10 +61,10 @@ pub(super) struct Page {
     bytes: Vec<u8>,
     out_of_line: Vec<Option<Arc<OutOfLine>>>,
     out_of_line_bytes: usize,
-    /// A common prefix of all keys, not always the longest.
+    /// A prefix shared by all keys, though not necessarily the longest one.
     prefix: [u8; PREFIX_BYTES_MAX],
     prefix_len: u8,
-    /// The heads of the first and the last entry. They decide where a search begins, never its result.
+    /// The first and last entries' heads. They only affect where a search starts, never its result.
     outer_heads: (u64, u64),
 }
 
@@ -74,7 +74,7 @@ impl Default for Page {
     }
 }
 
-/// A clone keeps the capacity, so that the totals of its parents stay true.
+/// Cloning preserves capacity, so that the memory totals cached in ancestor nodes stay correct.
 impl Clone for Page {
     fn clone(&self) -> Page {
         let ends = clone_with_capacity(&self.ends);
@@ -90,7 +90,7 @@ pub(super) fn clone_with_capacity<T: Clone>(vec: &Vec<T>) -> Vec<T> {
     copy
 }
 
-/// Returns the capacity for `len` elements: the next size class. Doubling would leave a quarter of all memory unused.
+/// Rounds the capacity for `len` elements up to the next size class. Doubling would waste a quarter of the memory.
 fn capacity_for<T>(len: usize) -> usize {
     allocated((len * size_of::<T>()).next_multiple_of(GROWTH_BYTES_MIN)) / size_of::<T>()
 }
@@ -103,7 +103,7 @@ pub(super) fn reserve<T>(vec: &mut Vec<T>, more: usize) {
     }
 }
 
-/// Frees the unused space of a vector that is a third empty.
+/// Shrinks a vector once about a third of its capacity is unused.
 #[inline]
 pub(super) fn release<T>(vec: &mut Vec<T>) {
     if vec.capacity() > vec.len() + vec.len() / 2 + 2 * GROWTH_BYTES_MIN / size_of::<T>() {
@@ -126,7 +126,7 @@ impl Page {
         self.ends.len()
     }
 
-    /// Returns the bytes of the entries in the page itself.
+    /// Returns the size of the inline entry data.
     #[inline]
     pub(super) fn packed_bytes(&self) -> usize {
         self.bytes.len()
@@ -144,7 +144,7 @@ impl Page {
         &self.prefix[..self.prefix_len.into()]
     }
 
-    /// Returns the offset of an entry in `bytes`; for the index after the last one, their length.
+    /// Returns an entry's offset in `bytes`, or `bytes.len()` if `index` is one past the last entry.
     #[inline]
     fn start(&self, index: usize) -> usize {
         self.ends.get(index.wrapping_sub(1)).map_or(0, |end| usize::from(*end))
@@ -155,7 +155,7 @@ impl Page {
         self.out_of_line.get(index)?.as_ref()
     }
 
-    /// Returns a key without the prefix.
+    /// Returns the key at `index` without the page prefix.
     #[inline]
     pub(super) fn suffix(&self, index: usize) -> &[u8] {
         let start = self.start(index);
@@ -165,12 +165,12 @@ impl Page {
         }
     }
 
-    /// Returns a whole key.
+    /// Returns the full key at `index`.
     pub(super) fn key(&self, index: usize) -> Vec<u8> {
         [self.prefix(), self.suffix(index)].concat()
     }
 
-    /// Returns a value.
+    /// Returns the value at `index`.
     #[inline]
     pub(super) fn value(&self, index: usize) -> &[u8] {
         let start = self.start(index);
@@ -237,20 +237,20 @@ impl Page {
         Err(low)
     }
 
-    /// Returns the index that `head` would have if the heads were evenly spread, and starts to load the bytes there.
+    /// Estimates `head`'s index by linear interpolation, and prefetches the bytes around it.
     #[inline]
     fn estimate(&self, head: u64) -> usize {
         let (first, last) = self.outer_heads;
         let width = last.saturating_sub(first);
-        // `share` is a 16-bit fixed-point fraction below 1.
+        // `fraction` is a 16-bit fixed-point fraction below 1.
         let shift = 48_u32.saturating_sub(width.leading_zeros());
-        let passed = (head.saturating_sub(first).min(width) >> shift) as u32;
-        let share = ((passed << 16) / ((width >> shift) as u32 + 1)) as usize;
-        let near = self.bytes.as_ptr().wrapping_add((share * self.bytes.len()) >> 16);
+        let distance = (head.saturating_sub(first).min(width) >> shift) as u32;
+        let fraction = ((distance << 16) / ((width >> shift) as u32 + 1)) as usize;
+        let near = self.bytes.as_ptr().wrapping_add((fraction * self.bytes.len()) >> 16);
         for offset in [-64, 0, 64] {
             prefetch(near.wrapping_offset(offset));
         }
-        (share * self.len()) >> 16
+        (fraction * self.len()) >> 16
     }
 
     /// Prefetches the data that a search for `key` will read.
@@ -260,13 +260,13 @@ impl Page {
         prefetch(self.ends.as_ptr().wrapping_add(self.estimate(head)));
     }
 
-    fn note_outer_heads(&mut self) {
+    fn update_outer_heads(&mut self) {
         if let Some(last) = self.len().checked_sub(1) {
             self.outer_heads = (self.head(0), self.head(last));
         }
     }
 
-    /// Returns the bytes by which the entries grow when they share their page with `key`.
+    /// Returns how many bytes the existing entries would grow by if the prefix were shortened to fit `key`.
     #[inline]
     pub(super) fn growth_with(&self, key: &[u8]) -> usize {
         if key.starts_with(self.prefix()) {
@@ -275,7 +275,7 @@ impl Page {
         self.len() * (self.prefix().len() - common_len(self.prefix(), key))
     }
 
-    /// Shortens the prefix until `key` has it.
+    /// Shortens the page prefix until `key` starts with it.
     #[inline]
     fn share_prefix_with(&mut self, key: &[u8]) {
         if self.ends.is_empty() {
@@ -289,7 +289,7 @@ impl Page {
 
     /// Adds an entry at its [`position`](Self::position).
     pub(super) fn insert(&mut self, index: usize, key: &[u8], value: &[u8]) {
-        // A key between two others has their common prefix.
+        // A key that sorts between two existing keys already shares their prefix.
         let is_outermost = index == 0 || index == self.len();
         if is_outermost {
             self.share_prefix_with(key);
@@ -304,13 +304,13 @@ impl Page {
 
         self.replace(index, key, value);
         if is_outermost {
-            self.note_outer_heads();
+            self.update_outer_heads();
         }
     }
 
     /// Writes the entry at `index`.
     pub(super) fn replace(&mut self, index: usize, key: &[u8], value: &[u8]) {
-        if OutOfLine::is_for(key, value) {
+        if OutOfLine::is_needed_for(key, value) {
             self.resize(index, 1)[0] = OUT_OF_LINE;
             return self.set_out_of_line(index, Some(Arc::new(OutOfLine { key: key.into(), value: value.into() })));
         }
@@ -322,7 +322,7 @@ impl Page {
         self.set_out_of_line(index, None);
     }
 
-    /// Moves the later entries so that the one at `index` has `len` bytes. Returns those.
+    /// Resizes the entry at `index` to `len` bytes by shifting later entries, and returns its bytes.
     #[inline]
     fn resize(&mut self, index: usize, len: usize) -> &mut [u8] {
         let start = self.start(index);
@@ -336,9 +336,9 @@ impl Page {
             self.bytes.copy_within(end..total, start + len);
             self.bytes.truncate(new_total);
             release(&mut self.bytes);
-            let moved = new_total.wrapping_sub(total) as u16;
+            let size_delta = new_total.wrapping_sub(total) as u16;
             for end in &mut self.ends[index..] {
-                *end = end.wrapping_add(moved);
+                *end = end.wrapping_add(size_delta);
             }
         }
         &mut self.bytes[start..start + len]
@@ -354,7 +354,7 @@ impl Page {
         }
     }
 
-    /// Removes entries.
+    /// Removes the entries in `range`.
     pub(super) fn remove(&mut self, range: Range<usize>) {
         if !self.out_of_line.is_empty() {
             self.out_of_line_bytes -= self
@@ -374,42 +374,43 @@ impl Page {
         release(&mut self.bytes);
         release(&mut self.ends);
         if range.start == 0 || range.start == self.len() {
-            self.note_outer_heads();
+            self.update_outer_heads();
         }
     }
 
-    /// Returns the bytes that some entries share beyond the prefix, as far as a prefix has room for them.
-    fn shared(&self, range: Range<usize>) -> &[u8] {
+    /// Returns the bytes by which the prefix could be extended for the entries in `range`, up to the maximum prefix
+    /// length.
+    fn prefix_extension(&self, range: Range<usize>) -> &[u8] {
         let first = self.suffix(range.start);
         let last = self.suffix(range.end - 1);
         let first = &first[..first.len().min(PREFIX_BYTES_MAX - self.prefix().len())];
         &first[..common_len(first, last)]
     }
 
-    /// Returns a page with copies of some entries, and the longest prefix.
+    /// Copies the entries in `range` to a new page with the longest possible prefix.
     pub(super) fn copy_of(&self, range: Range<usize>) -> Page {
         if range.is_empty() {
             return Page::default();
         }
-        let mut copy = Page::with_prefix(&[self.prefix(), self.shared(range.clone())].concat());
+        let mut copy = Page::with_prefix(&[self.prefix(), self.prefix_extension(range.clone())].concat());
         copy.extend(self, range);
         copy
     }
 
-    /// Moves the entries from `at` on to a new page.
+    /// Moves the entries at index `at` and above to a new page.
     pub(super) fn split_off(&mut self, at: usize) -> Page {
         let right = self.copy_of(at..self.len());
         *self = self.copy_of(0..at);
         right
     }
 
-    /// Appends the entries of `right`, which must follow all of this page.
+    /// Appends `right`'s entries, which must all sort after this page's.
     pub(super) fn append(&mut self, right: &Page) {
         self.share_prefix_with(right.prefix());
         self.extend(right, 0..right.len());
     }
 
-    /// Appends entries of another page. They must have the prefix of this one.
+    /// Appends a range of entries from another page. Their keys must start with this page's prefix.
     fn extend(&mut self, from: &Page, range: Range<usize>) {
         let added = from.prefix().get(self.prefix().len()..).unwrap_or_default();
         let dropped = self.prefix().len().saturating_sub(from.prefix().len());
@@ -430,10 +431,10 @@ impl Page {
             self.ends.push(self.bytes.len().try_into().expect("nodes limit their page size"));
             self.set_out_of_line(self.len() - 1, from.out_of_line(index).cloned());
         }
-        self.note_outer_heads();
+        self.update_outer_heads();
     }
 
-    /// Returns the entry that splits the bytes in half. It is never the first entry or past the last.
+    /// Returns the index that splits the bytes in half, leaving at least one entry on each side.
     pub(super) fn middle(&self) -> usize {
         self.ends.partition_point(|end| usize::from(*end) <= self.bytes.len() / 2).clamp(1, self.len() - 1)
     }
@@ -443,9 +444,9 @@ impl Page {
     pub(super) fn best_split(&self, bonus_bytes: usize) -> usize {
         let middle = self.middle();
         let len = self.len();
-        let saved = |range: Range<usize>| (range.len() - 1) * self.shared(range).len();
+        let saved = |range: Range<usize>| (range.len() - 1) * self.prefix_extension(range).len();
         // Neither half can have a longer common prefix than its two outermost entries.
-        if len * self.shared(0..2).len().max(self.shared(len - 2..len).len()) <= bonus_bytes {
+        if len * self.prefix_extension(0..2).len().max(self.prefix_extension(len - 2..len).len()) <= bonus_bytes {
             return middle;
         }
         let gain = |at: &usize| saved(0..*at) + saved(*at..len) + if *at == middle { bonus_bytes } else { 0 };
@@ -480,7 +481,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_search_finds_the_same_wherever_it_begins(heads in proptest::collection::btree_set(prop_oneof![any::<u64>(), 0u64..40], 0..100), outer: (u64, u64), probe: u64) {
+        fn search_result_is_independent_of_the_initial_estimate(heads in proptest::collection::btree_set(prop_oneof![any::<u64>(), 0u64..40], 0..100), outer: (u64, u64), probe: u64) {
             let mut page = Page::default();
             for (index, head) in heads.iter().enumerate() {
                 page.insert(index, &head.to_be_bytes(), b"");

@@ -9,7 +9,7 @@ type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// Sets keys in steps of `stride`, all with the same length of value.
+    /// Inserts `count` keys that are `stride` apart, all with the same value length.
     Fill {
         from: u16,
         stride: u16,
@@ -30,7 +30,7 @@ enum Step {
     Thaw,
 }
 
-/// Keys of several lengths, many with long common prefixes.
+/// Maps a number to a key. The keys vary in length, and many share long prefixes.
 fn numbered(number: u16) -> Vec<u8> {
     let tail = format!("{number:05}");
     match number % 4 {
@@ -50,12 +50,12 @@ fn value_len() -> impl Strategy<Value = usize> {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let run = || (0u16..4000, 1u16..9, 1u16..600);
+    let key_run = || (0u16..4000, 1u16..9, 1u16..600);
     prop_oneof![
-        4 => (run(), value_len()).prop_map(|((from, stride, count), value_len)| Step::Fill { from, stride, count, value_len }),
+        4 => (key_run(), value_len()).prop_map(|((from, stride, count), value_len)| Step::Fill { from, stride, count, value_len }),
         4 => (key(), value_len()).prop_map(|(key, len)| Step::Insert(key, len)),
         2 => key().prop_map(Step::Remove),
-        2 => run().prop_map(|(from, stride, count)| Step::RemoveEvery { from, stride, count }),
+        2 => key_run().prop_map(|(from, stride, count)| Step::RemoveEvery { from, stride, count }),
         2 => (key(), key()).prop_map(|(a, b)| Step::RemoveRange(a.clone().min(b.clone()), Some(a.max(b)))),
         1 => key().prop_map(|key| Step::RemoveRange(key, None)),
         1 => (key(), key()).prop_map(|(a, b)| Step::RemoveAndRestore(a.clone().min(b.clone()), a.max(b))),
@@ -64,7 +64,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-fn run(from: u16, stride: u16, count: u16) -> impl Iterator<Item = Vec<u8>> {
+fn key_run(from: u16, stride: u16, count: u16) -> impl Iterator<Item = Vec<u8>> {
     (0..count).map(move |index| numbered((from + index * stride) % 4000))
 }
 
@@ -75,14 +75,14 @@ fn apply(tree: &mut Tree, model: &mut Model, frozen: &mut Vec<(Tree, Model)>, st
     };
     match step {
         Step::Fill { from, stride, count, value_len } => {
-            for key in run(from, stride, count) {
+            for key in key_run(from, stride, count) {
                 insert(key, value_len);
             }
         }
         Step::Insert(key, len) => insert(key, len),
         Step::Remove(key) => assert_eq!(tree.remove(&key).map(Vec::from), model.remove(&key)),
         Step::RemoveEvery { from, stride, count } => {
-            for key in run(from, stride, count) {
+            for key in key_run(from, stride, count) {
                 tree.remove(&key);
                 model.remove(&key);
             }
@@ -101,7 +101,7 @@ fn apply(tree: &mut Tree, model: &mut Model, frozen: &mut Vec<(Tree, Model)>, st
     }
 }
 
-/// Compares everything, forward and backward, and asserts the invariants.
+/// Checks the tree's invariants and compares it with the model in both directions.
 fn assert_same(tree: &Tree, model: &Model) {
     tree.root.check(b"", None);
     assert_eq!(tree.len(), model.len());
@@ -166,7 +166,7 @@ fn nodes(tree: &Tree) -> BTreeSet<*const Node> {
 fn filled(count: u32) -> Tree {
     let mut tree = Tree::default();
     for number in 0..count {
-        // An odd factor maps the numbers below a power of two to a permutation.
+        // Multiplying by an odd factor modulo a power of two permutes the numbers.
         let number = number.wrapping_mul(0x9e37_79b1) % count.next_power_of_two();
         tree.insert(format!("key:{number:010}").as_bytes(), &[7; 100]);
     }
@@ -174,7 +174,7 @@ fn filled(count: u32) -> Tree {
 }
 
 #[test]
-fn a_write_copies_the_nodes_on_its_way_once_for_each_clone() {
+fn a_write_copies_its_path_once_per_clone() {
     let mut tree = filled(1 << 14);
     let depth = tree.root.check(b"", None);
     let before = nodes(&tree);
@@ -187,11 +187,11 @@ fn a_write_copies_the_nodes_on_its_way_once_for_each_clone() {
     assert_eq!(copied(&tree), depth);
     tree.insert(b"key:0000000100", &[9; 100]);
     tree.remove(b"key:0000000101");
-    assert_eq!(copied(&tree), depth, "what was copied is written in place");
+    assert_eq!(copied(&tree), depth, "copied nodes must be updated in place");
     tree.remove_range(b"key:0000000100!", Some(b"key:0000000101"), &mut Removed::default());
     assert_eq!(copied(&tree), depth, "an empty range copies nothing");
     tree.insert(b"key:0000016000", &[8; 100]);
-    assert!(copied(&tree) < 2 * depth, "the root is there already");
+    assert!(copied(&tree) < 2 * depth, "the root must not be copied twice");
     assert_eq!(nodes(&clone), before);
     assert_eq!(clone.get(b"key:0000000100").unwrap(), [7; 100]);
 }
@@ -224,7 +224,7 @@ fn range_deletion_writes_few_nodes() {
 }
 
 #[test]
-fn keys_in_order_leave_full_leaves() {
+fn sequential_inserts_fill_leaves() {
     for backward in [false, true] {
         let mut tree = Tree::default();
         for number in 0..10_000u32 {
@@ -241,13 +241,13 @@ fn long_values_are_shared_and_short_ones_copied() {
     let mut tree = Tree::default();
     tree.insert(b"long", &[1; Value::ZERO_COPY_BYTES_MIN]);
     tree.insert(b"short", &[1; Value::ZERO_COPY_BYTES_MIN - 1]);
-    let same = |key: &[u8]| tree.get(key).unwrap().as_ptr() == tree.get(key).unwrap().as_ptr();
-    assert!(same(b"long"));
-    assert!(!same(b"short"));
+    let is_shared = |key: &[u8]| tree.get(key).unwrap().as_ptr() == tree.get(key).unwrap().as_ptr();
+    assert!(is_shared(b"long"));
+    assert!(!is_shared(b"short"));
 }
 
 #[test]
-fn collections_that_grow_in_turn_get_leaves_of_their_own() {
+fn interleaved_collections_get_separate_leaves() {
     for (lists, len, bytes_max) in [(1, 20_000, 12), (20, 1000, 15), (100, 200, 22)] {
         for step in [1, u64::MAX] {
             let mut tree = Tree::default();
@@ -255,8 +255,8 @@ fn collections_that_grow_in_turn_get_leaves_of_their_own() {
                 let words = [2, crate::base::hash::scatter(id), step.wrapping_mul(position) ^ 1 << 63];
                 tree.insert(words.map(u64::to_be_bytes).as_flattened(), b"123456");
             }
-            let each = tree.held_bytes() / tree.len();
-            assert!(each <= bytes_max, "{each} bytes for an element of {lists} lists");
+            let bytes_per_element = tree.held_bytes() / tree.len();
+            assert!(bytes_per_element <= bytes_max, "{bytes_per_element} bytes per element with {lists} lists");
         }
     }
 }
@@ -274,7 +274,7 @@ fn the_longest_keys_fit_into_leaves_and_separators() {
 }
 
 #[test]
-fn setting_bits_grows_a_value_and_spares_clones() {
+fn set_bits_extends_the_value_without_affecting_clones() {
     let mut tree = Tree::default();
     for number in 0..500 {
         tree.insert(&numbered(number), &vec![1; if number == 7 { 2000 } else { 100 }]);

@@ -12,11 +12,11 @@ use crate::persistence::rdb::put_about;
 use crate::replication::psync::SnapshotEnd;
 use crate::replication::{History, ReplicationId};
 
-const EMPTIED: &str = r#"JSON.SET cart $ {"tea":1};JSON.DEL cart $.tea"#;
-/// An array of Redis 8 at the key `cells`, with a cursor, a short string and an integer.
+const EMPTY_A_DOCUMENT: &str = r#"JSON.SET cart $ {"tea":1};JSON.DEL cart $.tea"#;
+/// An encoded Redis 8 array named `cells`, with a cursor, a short string and an integer.
 const ARRAY_KEY: &[u8] = b"\x1c\x05cells\x02\x01\x00\x00\x03\x01x\x06\x01\x0c\0\0\0\0\0\0\0";
 
-/// Returns a snapshot of Redis in this `version`, with these encoded `keys`.
+/// Builds an RDB file from encoded `keys`, as written by the given Redis `version`.
 fn snapshot(version: Option<&str>, keys: &[u8]) -> Vec<u8> {
     let mut file = b"REDIS0012".to_vec();
     if let Some(version) = version {
@@ -25,7 +25,7 @@ fn snapshot(version: Option<&str>, keys: &[u8]) -> Vec<u8> {
     [&file, keys, b"\xff\0\0\0\0\0\0\0\0"].concat()
 }
 
-/// Encodes a time series: for a file with its `key`, and without one for a payload.
+/// Encodes a time series for an RDB file if `key` is given, or for a `DUMP` payload otherwise.
 fn series(key: Option<&[u8]>) -> Vec<u8> {
     let mut out = Vec::new();
     for field in [Field::Begin(ModuleId::new(b"TSDB-TYPE", 6)), Field::Integer(7), Field::Double(0.5), Field::End] {
@@ -39,7 +39,7 @@ impl Client {
         vec![Target { group: 0, databases: &self.databases, term: self.databases.term() }]
     }
 
-    /// Becomes the replica of a master that sends `snapshot`.
+    /// Performs a full resync from a master that sends `snapshot`.
     fn copy(&self, snapshot: Vec<u8>) -> Result<(), String> {
         let master = Some(("master".to_owned(), 1));
         self.databases.follow(master.clone(), ReplicationId([1; 20])).unwrap();
@@ -53,7 +53,7 @@ impl Client {
         loaded.map(drop).map_err(|error| error.to_string())
     }
 
-    /// Applies requests of its master, which are separated by semicolons.
+    /// Applies semicolon-separated requests as if they came from the master.
     fn apply(&self, requests: &str) -> Result<(), String> {
         for request in requests.split(';') {
             self.apply_one(&split(request))?;
@@ -93,7 +93,7 @@ fn an_emptied_document_stays_unless_redis_8_has_deleted_it() {
     for (version, expected) in [(Some("7.4.1"), "{}"), (None, "{}"), (Some("8.0.0"), "nil"), (Some("10.2.0"), "nil")] {
         let mut replica = memory();
         replica.copy(snapshot(version, b"")).unwrap();
-        replica.apply(EMPTIED).unwrap();
+        replica.apply(EMPTY_A_DOCUMENT).unwrap();
         replica.expect(&format!("JSON.GET cart => {expected}"));
 
         let base = tempfile::NamedTempFile::new().unwrap();
@@ -101,7 +101,7 @@ fn an_emptied_document_stays_unless_redis_8_has_deleted_it() {
         let mut loaded = memory();
         let mut replayer = Replayer::new(StdEnv, &loaded.databases, START_MS);
         replayer.snapshot(base.path()).unwrap();
-        replay(&mut replayer, EMPTIED).unwrap();
+        replay(&mut replayer, EMPTY_A_DOCUMENT).unwrap();
         drop(replayer);
         loaded.expect(&format!("JSON.GET cart => {expected}"));
     }
@@ -113,15 +113,15 @@ fn a_successor_of_redis_8_is_an_unknown_source() {
     replica.copy(snapshot(Some("8.8.0"), b"")).unwrap();
     let known = replica.databases.stream_state().unwrap().unwrap();
     go_on(&mut replica.targets(), known, Some(ReplicationId([3; 20]))).unwrap();
-    replica.apply(EMPTIED).unwrap();
+    replica.apply(EMPTY_A_DOCUMENT).unwrap();
     replica.expect("JSON.GET cart => {}");
 }
 
 #[test]
-fn a_replica_applies_the_forms_that_only_masters_send() {
+fn a_replica_accepts_replication_only_syntax() {
     let mut replica = memory();
     replica.copy(snapshot(None, b"")).unwrap();
-    replica.apply(EMPTIED).unwrap();
+    replica.apply(EMPTY_A_DOCUMENT).unwrap();
     let requests = r#"JSON.SET cart $ {"a~b":3,"l":[1,2,3,4],"x":0} NX;JSON.NUMPOWBY cart a~b 2;JSON.ARRPOP cart FORMAT EXPAND $.l 0;
         JSON.ARRPOP cart $.l last;JSON.DEL cart $.x more;JSON.DEL cart $.l[?@=~"("||@==2];JSON.MERGE cart $ {"y":1} FORMAT JSON"#;
     replica.apply(&requests.replace("\n        ", "")).unwrap();
@@ -129,7 +129,7 @@ fn a_replica_applies_the_forms_that_only_masters_send() {
 }
 
 #[test]
-fn an_import_ends_at_a_command_that_does_not_fit_the_data() {
+fn an_import_aborts_on_a_data_error() {
     let client = memory();
     let mut replayer = Replayer::new(StdEnv, &client.databases, START_MS);
     replay(&mut replayer, "JSON.SET none $.a 1;SET a 1;LPUSH a 1").unwrap();
@@ -139,7 +139,7 @@ fn an_import_ends_at_a_command_that_does_not_fit_the_data() {
 }
 
 #[test]
-fn only_the_named_types_are_left_out_of_a_snapshot() {
+fn snapshot_load_skips_only_the_configured_types() {
     let keys = [&series(Some(b"a"))[..], ARRAY_KEY, &series(Some(b"b")), b"\x00\x04kept\x011"].concat();
     let mut replica = memory();
     assert!(replica.copy(snapshot(None, &keys)).unwrap_err().contains("`leave-out-types TSDB-TYPE`"));
@@ -149,12 +149,13 @@ fn only_the_named_types_are_left_out_of_a_snapshot() {
     replica.copy(snapshot(None, &keys)).unwrap();
 
     replica.expect("KEYS * => (kept)");
-    let counts: Vec<_> = replica.databases.module_settings().left_out().map(|of| (of.name, of.keys)).collect();
+    let counts: Vec<_> =
+        replica.databases.module_settings().left_out().map(|skipped| (skipped.name, skipped.keys)).collect();
     assert_eq!(counts, [("TSDB-TYPE", 2), ("array", 1)]);
 }
 
 #[test]
-fn a_key_that_is_left_out_replaces_others_as_at_the_master() {
+fn a_skipped_key_still_overwrites_its_destination() {
     let mut payload = series(None);
     end_payload(&mut payload);
     let restore: [&[u8]; 5] = [b"RESTORE", b"c", b"0", &payload, b"REPLACE"];
@@ -194,7 +195,7 @@ fn a_noop_copy_from_an_older_release_keeps_its_destination() {
 }
 
 #[test]
-fn definitions_of_indexes_are_skipped_and_deletions_of_their_documents_are_not() {
+fn index_commands_are_skipped_unless_they_delete_documents() {
     let definitions = "FT._CREATEIFNX i SCHEMA a TAG;_FT.CREATE j SCHEMA a TAG;FT._ALIASADDIFNX k i;FT.DROPINDEX j;\
                        FT._DROPINDEXIFX i DD _FORCEKEEPDOCS";
     let replica = memory();
@@ -208,7 +209,7 @@ fn definitions_of_indexes_are_skipped_and_deletions_of_their_documents_are_not()
 }
 
 #[test]
-fn new_filters_follow_the_settings_and_the_log_names_their_parameters() {
+fn new_filters_use_and_log_the_configured_defaults() {
     let dir = tempfile::tempdir().unwrap();
     let mut client = logged(&dir, START_MS);
     let settings = BloomDefaults { error_rate: 0.0001, capacity: 2000, expansion: 4 };

@@ -9,7 +9,7 @@ use crate::persistence::append_only::CommandFile;
 use crate::persistence::value::{Piece, Shape};
 use std::path::Path;
 
-/// A key that is being written to a file.
+/// Writes one key's value to a command file.
 struct Writer<'f, E: Env> {
     file: &'f mut CommandFile<E>,
     key: &'f [u8],
@@ -26,13 +26,13 @@ impl<E: Env> Receiver for Writer<'_, E> {
     }
 }
 
-/// Writes a snapshot of the databases to the file at `path`. Returns its length.
+/// Writes `snapshot` as commands to the file at `path`, and returns the file size.
 ///
 /// # Durability
 /// The file survives a power loss once this returns.
 ///
 /// # Errors
-/// The store or the device fails.
+/// Fails if reading the store or writing the file fails.
 pub fn save_commands<E: Env>(env: &E, snapshot: &DatabaseSnapshot, path: &Path) -> Result<u64> {
     let mut file = CommandFile::create_guarded(env, path, snapshot.export_guard.clone())?;
     for library in snapshot.libraries()? {

@@ -11,25 +11,25 @@ use std::collections::BTreeMap;
 /// Number of keys between `progress` calls.
 const PROGRESS_KEYS: u64 = 1024;
 
-/// A key that is being passed on.
-struct Key<'c> {
+/// Forwards one key's value to a [`Content`].
+struct KeyForwarder<'c> {
     content: &'c mut dyn Content,
     db: u64,
     name: &'c [u8],
     expiry: Option<u64>,
-    /// Set once the key has begun: whether its head was accepted.
-    begun: Option<PieceResult>,
+    /// Whether `content` accepted the key's header, or `None` if it has not been sent yet.
+    header_result: Option<PieceResult>,
 }
 
-impl Receiver for Key<'_> {
+impl Receiver for KeyForwarder<'_> {
     fn begin(&mut self, shape: Shape) {
         let head = Head { db: self.db, key: self.name, expiry: self.expiry, kind: shape.kind };
-        self.begun = Some(self.content.key(head));
+        self.header_result = Some(self.content.key(head));
     }
 
     fn field(&mut self, field: Field<'_>) -> Result<()> {
-        self.begun = Some(Ok(()));
-        accepted(match field {
+        self.header_result = Some(Ok(()));
+        convert_error(match field {
             Field::Begin(id) => {
                 self.content.module_key(ModuleHead { db: self.db, key: self.name, expiry: self.expiry, id })
             }
@@ -38,23 +38,23 @@ impl Receiver for Key<'_> {
     }
 
     fn piece(&mut self, piece: Piece<'_>) -> Result<()> {
-        accepted(self.begun.replace(Ok(())).unwrap_or(Ok(())))?;
-        accepted(self.content.piece(piece))
+        convert_error(self.header_result.replace(Ok(())).unwrap_or(Ok(())))?;
+        convert_error(self.content.piece(piece))
     }
 }
 
-fn accepted(result: PieceResult) -> Result<()> {
+fn convert_error(result: PieceResult) -> Result<()> {
     result.map_err(|error| match error {
-        PieceError::Wrong(why) => Error::invalid_argument(why),
+        PieceError::Wrong(reason) => Error::invalid_argument(reason),
         PieceError::Failed(error) => error,
     })
 }
 
-/// Passes databases whose keys are divided among `snapshots` to `content`. Calls `progress` with the number of keys so
-/// far, and of all.
+/// Exports databases whose keys are spread across `snapshots` to `content`. Calls `progress` with the number of keys
+/// exported so far and the total.
 ///
 /// # Errors
-/// The store fails, or `content` refuses something.
+/// Fails if a store read fails or `content` rejects the data.
 pub(crate) fn export_all(
     snapshots: &[DatabaseSnapshot],
     content: &mut dyn Content,
@@ -63,7 +63,7 @@ pub(crate) fn export_all(
     let mut sizes = BTreeMap::<usize, u64>::new();
     for snapshot in snapshots {
         for library in &snapshot.libraries()? {
-            accepted(content.library(library))?;
+            convert_error(content.library(library))?;
         }
         for (db, (keys, _)) in snapshot.sizes().enumerate() {
             *sizes.entry(db).or_default() += keys;
@@ -71,21 +71,27 @@ pub(crate) fn export_all(
     }
 
     let mut exported = 0;
-    let all = sizes.values().sum();
+    let total = sizes.values().sum();
     for (db, keys) in sizes.into_iter().filter(|(_, keys)| *keys > 0) {
-        accepted(content.database(db as u64))?;
+        convert_error(content.database(db as u64))?;
         content.size(db as u64, keys);
         let visit: &mut VisitKeyOf<'_> = &mut |ctx, name| {
             let Some(header) = ctx.header(name)? else { return Ok(()) };
-            let mut key = Key { content: &mut *content, db: db as u64, name, expiry: header.expiry, begun: None };
+            let mut key = KeyForwarder {
+                content: &mut *content,
+                db: db as u64,
+                name,
+                expiry: header.expiry,
+                header_result: None,
+            };
             export(ctx, name, header.kind, &mut key)?;
-            if let Some(begun) = key.begun {
-                accepted(begun)?;
-                accepted(content.end_key())?;
+            if let Some(header_result) = key.header_result {
+                convert_error(header_result)?;
+                convert_error(content.end_key())?;
             }
             exported += 1;
             if exported % PROGRESS_KEYS == 0 {
-                progress(exported, all);
+                progress(exported, total);
             }
             Ok(())
         };
@@ -93,6 +99,6 @@ pub(crate) fn export_all(
             snapshot.visit(db, visit).map_err(Failure::into_error)?;
         }
     }
-    progress(all, all);
+    progress(total, total);
     Ok(())
 }

@@ -12,7 +12,7 @@ use crate::persistence::value::{KeyUse, Piece, Shape};
 use crate::replication::{ReplicationId, StreamPosition};
 use std::path::Path;
 
-/// Receives the number of keys so far. An error stops the save.
+/// A callback that receives the number of keys written so far. Returning an error aborts the save.
 type Progress<'p> = &'p mut dyn FnMut(u64) -> Result<()>;
 
 /// The result of a save.
@@ -24,7 +24,7 @@ pub struct Saved {
     pub bytes: u64,
 }
 
-/// A key that is being written to a file.
+/// Writes one key's value to an RDB file.
 struct Writer<'s, E: Env> {
     saver: &'s mut Saver<E>,
     key: &'s [u8],
@@ -53,14 +53,14 @@ impl<E: Env> Receiver for Writer<'_, E> {
     }
 }
 
-/// Writes a snapshot of the databases to the file at `path`, whose directory must exist. From time to time it calls
-/// `progress` with the number of keys so far, which may stop the save with an error.
+/// Writes `snapshot` to the file at `path`, whose directory must exist. Periodically calls `progress` with the number
+/// of keys written, and aborts if it returns an error.
 ///
 /// # Durability
 /// The file survives a power loss once this returns. Until then, `path` is the old file or does not exist.
 ///
 /// # Errors
-/// The store or the device fails, or `progress` does.
+/// Returns any error from the store, the file system or `progress`.
 pub fn save<E: Env>(env: &E, snapshot: &DatabaseSnapshot, path: &Path, progress: Progress<'_>) -> Result<Saved> {
     save_parts(env, std::slice::from_ref(snapshot), path, progress)
 }
@@ -112,33 +112,33 @@ pub struct KeySummary {
 }
 
 impl KeySummary {
-    /// Sums up `snapshots`.
+    /// Computes the totals across `snapshots`.
     ///
     /// # Errors
-    /// The store fails.
+    /// Fails if a store read fails.
     pub fn of(snapshots: &[DatabaseSnapshot]) -> Result<KeySummary> {
         let (keys, expires) = sizes(snapshots, 0);
         Ok(KeySummary { keys, expires, expires_fields: version(snapshots, VERSION)? == VERSION_TIMED })
     }
 }
 
-/// Keys of database 0 that another process [encodes](encode_keys).
+/// A source of database 0 keys [encoded](encode_keys) by another process.
 pub trait RemoteKeys {
     /// Returns the key statistics.
     fn summary(&self) -> KeySummary;
 
-    /// Appends the next bytes to `out`. Returns the number of keys once there are no more.
+    /// Appends the next chunk to `out`. Returns the total key count at the end of the data, and `None` until then.
     ///
     /// # Errors
-    /// The other process fails, or cannot be reached.
+    /// Returns an error if the other process fails or is unreachable.
     fn read(&mut self, out: &mut Vec<u8>) -> Result<Option<u64>>;
 }
 
-/// Encodes the keys of database 0 for a file that another process [writes](save_with_remote). `sink` gets the bytes as
-/// they grow. Returns the last bytes, and the number of keys.
+/// Encodes the keys in database 0 for a file that another process [writes](save_with_remote), streaming the output to
+/// `sink`. Returns the bytes not yet passed to `sink`, and the key count.
 ///
 /// # Errors
-/// The store fails, or `sink` does.
+/// Returns any error from the store or `sink`.
 pub fn encode_keys<E: Env>(snapshots: &[DatabaseSnapshot], options: SaveOptions, sink: Sink) -> Result<(Vec<u8>, u64)> {
     let mut saver = Saver::<E>::to_sink(sink, VERSION, 0).with_options(SaveOptions { has_checksum: false, ..options });
     // The destination file has its own header.
@@ -172,22 +172,28 @@ pub(crate) fn save_to_sink<E: Env>(
     let begin = |version| Saver::<E>::to_sink(sink, version, env.wall().millis() / 1000);
     match remote.is_empty() {
         true => write(begin(version(snapshots, VERSION_CHECKED)?), snapshots, &mut |_| Ok(())),
-        false => write_with_remote(|plain| Ok(begin(plain.max(VERSION_CHECKED))), snapshots, remote, &mut |_| Ok(())),
+        false => write_with_remote(
+            |base_version| Ok(begin(base_version.max(VERSION_CHECKED))),
+            snapshots,
+            remote,
+            &mut |_| Ok(()),
+        ),
     }
 }
 
-/// Writes the keys of this process and of others. `begin` gets the version of the file.
+/// Writes both local and remote keys. `begin` creates the output for a given RDB version.
 fn write_with_remote<E: Env>(
     begin: impl FnOnce(u16) -> Result<Saver<E>>,
     snapshots: &[DatabaseSnapshot],
     remote: &mut [Box<dyn RemoteKeys + Send>],
     progress: Progress<'_>,
 ) -> Result<Saved> {
-    let all: Vec<KeySummary> = remote.iter().map(|part| part.summary()).chain([KeySummary::of(snapshots)?]).collect();
-    let version = if all.iter().any(|part| part.expires_fields) { VERSION_TIMED } else { VERSION };
+    let summaries: Vec<KeySummary> =
+        remote.iter().map(|part| part.summary()).chain([KeySummary::of(snapshots)?]).collect();
+    let version = if summaries.iter().any(|part| part.expires_fields) { VERSION_TIMED } else { VERSION };
     let mut saver = begin(version)?;
     write_libraries(&mut saver, snapshots)?;
-    let sum = |figure: fn(&KeySummary) -> u64| all.iter().map(figure).sum();
+    let sum = |count_of: fn(&KeySummary) -> u64| summaries.iter().map(count_of).sum();
     put_database(&mut saver.out, 0, sum(|part| part.keys), sum(|part| part.expires));
     let mut keys = write_first_database(&mut saver, snapshots, progress)?;
 
@@ -204,7 +210,7 @@ fn write_with_remote<E: Env>(
     Ok(Saved { keys, bytes: saver.finish()? })
 }
 
-/// Writes the keys of database 0, which has begun in the file. Returns their number.
+/// Writes the keys in database 0, without a database header, and returns how many there were.
 fn write_first_database<E: Env>(
     saver: &mut Saver<E>,
     snapshots: &[DatabaseSnapshot],
@@ -220,18 +226,18 @@ fn write_first_database<E: Env>(
 /// Like [`save`], for a command log's RDB preamble. The snapshot is self-delimiting.
 ///
 /// # Errors
-/// The store or the device fails.
+/// Fails if reading the store or writing the file fails.
 pub fn save_front<E: Env>(env: &E, snapshot: &DatabaseSnapshot, path: &Path) -> Result<Saved> {
     let snapshots = std::slice::from_ref(snapshot);
     write(create_file(env, snapshots, path, version(snapshots, VERSION_CHECKED)?)?, snapshots, &mut |_| Ok(()))
 }
 
-/// The parts of a snapshot that a replica wants.
+/// Which parts of a snapshot a replica requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotParts {
-    /// All keys.
+    /// Whether to include the keys.
     pub keys: bool,
-    /// The function libraries.
+    /// Whether to include the function libraries.
     pub functions: bool,
 }
 
@@ -239,7 +245,7 @@ pub struct SnapshotParts {
 /// is deterministic.
 ///
 /// # Errors
-/// The store fails, or `sink` does.
+/// Returns any error from the store or `sink`.
 pub fn save_for_replica<E: Env>(
     snapshot: &DatabaseSnapshot,
     parts: SnapshotParts,
@@ -287,13 +293,13 @@ fn create_file<E: Env>(env: &E, snapshots: &[DatabaseSnapshot], path: &Path, ver
     Saver::create_guarded(env, path, version, guard.unwrap_or_default())
 }
 
-fn version(snapshots: &[DatabaseSnapshot], plain: u16) -> Result<u16> {
+fn version(snapshots: &[DatabaseSnapshot], base_version: u16) -> Result<u16> {
     for snapshot in snapshots {
         if snapshot.expires_fields()? {
             return Ok(VERSION_TIMED);
         }
     }
-    Ok(plain)
+    Ok(base_version)
 }
 
 fn write<E: Env>(mut saver: Saver<E>, snapshots: &[DatabaseSnapshot], progress: Progress<'_>) -> Result<Saved> {
@@ -311,13 +317,13 @@ fn write_libraries<E: Env>(saver: &mut Saver<E>, snapshots: &[DatabaseSnapshot])
     Ok(())
 }
 
-/// Returns about how many keys database `db` has in `snapshots`, and how many of them expire.
+/// Returns the approximate numbers of keys and expiring keys in database `db` across `snapshots`.
 fn sizes(snapshots: &[DatabaseSnapshot], db: usize) -> (u64, u64) {
     let sizes = snapshots.iter().filter_map(|snapshot| snapshot.sizes().nth(db));
     sizes.fold((0, 0), |sum, (keys, expires)| (sum.0 + keys, sum.1 + expires))
 }
 
-/// Writes the keys of all databases. Returns their number.
+/// Writes the keys in all databases and returns how many there were.
 fn write_databases<E: Env>(
     saver: &mut Saver<E>,
     snapshots: &[DatabaseSnapshot],
@@ -326,24 +332,24 @@ fn write_databases<E: Env>(
     let mut keys = 0;
     let count = snapshots.first().map_or(0, |snapshot| snapshot.sizes().count());
     for db in 0..count {
-        let (sized, expires) = sizes(snapshots, db);
-        let before = keys;
+        let (key_count, expires) = sizes(snapshots, db);
+        let keys_before_db = keys;
         for snapshot in snapshots.iter().filter(|snapshot| db < snapshot.sizes().count()) {
-            let begin = |saver: &mut Saver<E>| put_database(&mut saver.out, db as u64, sized, expires);
-            write_keys(saver, snapshot, db, before, &mut keys, &begin, progress)?;
+            let begin = |saver: &mut Saver<E>| put_database(&mut saver.out, db as u64, key_count, expires);
+            write_keys(saver, snapshot, db, keys_before_db, &mut keys, &begin, progress)?;
         }
     }
     progress(keys)?;
     Ok(keys)
 }
 
-/// Writes the keys of database `db` in a snapshot, and counts them; `before` keys were written before. The first key
-/// starts the database in the file.
+/// Writes a snapshot's keys in database `db`, incrementing `keys` for each. `keys_before_db` is the count when this
+/// database started, so that `begin` writes the database header only before its first key.
 fn write_keys<E: Env>(
     saver: &mut Saver<E>,
     snapshot: &DatabaseSnapshot,
     db: usize,
-    before: u64,
+    keys_before_db: u64,
     keys: &mut u64,
     begin: &dyn Fn(&mut Saver<E>),
     progress: Progress<'_>,
@@ -351,7 +357,7 @@ fn write_keys<E: Env>(
     const PROGRESS_KEYS: u64 = 1024;
     let visited = snapshot.visit(db, &mut |ctx, key| {
         let Some(header) = ctx.header(key)? else { return Ok(()) };
-        if *keys == before {
+        if *keys == keys_before_db {
             begin(saver);
         }
 

@@ -18,24 +18,24 @@ const KEYS_MAX: u64 = 1 << 27;
 pub(super) struct SeenKeys(Vec<[u64; WORDS]>);
 
 impl SeenKeys {
-    /// Creates an empty filter for this number of keys.
+    /// Creates an empty filter sized for `keys` keys.
     pub(super) fn expecting(keys: u64) -> SeenKeys {
         SeenKeys(vec![[0; WORDS]; (keys.clamp(KEYS_MIN, KEYS_MAX) * 8).div_ceil(BLOCK_BITS) as usize])
     }
 
-    /// Adds the key with this hash. Returns false if it is certainly new.
+    /// Adds a key by its hash. Returns false if the key is definitely new.
     pub(super) fn add(&mut self, hash: u64) -> bool {
         let at = (u128::from(scatter(hash)) * self.0.len() as u128) >> 64;
         let block = &mut self.0[at as usize];
-        let mut was_there = true;
+        let mut maybe_present = true;
         for probe in 0..PROBES {
             let bit = hash >> (probe * 9) & (BLOCK_BITS - 1);
             let word = &mut block[bit as usize / 64];
             let mask = 1 << (bit % 64);
-            was_there &= *word & mask != 0;
+            maybe_present &= *word & mask != 0;
             *word |= mask;
         }
-        was_there
+        maybe_present
     }
 }
 
@@ -49,8 +49,8 @@ mod tests {
         const KEYS: u64 = 20_000;
         let mut seen = SeenKeys::expecting(KEYS);
         let hash = |key: u64| hash64(key.to_string().as_bytes(), 0);
-        let looked_up = (0..KEYS).filter(|key| seen.add(hash(*key))).count();
-        assert!(looked_up < 1000, "{looked_up} of {KEYS} new keys look known");
+        let false_positives = (0..KEYS).filter(|key| seen.add(hash(*key))).count();
+        assert!(false_positives < 1000, "{false_positives} of {KEYS} new keys were false positives");
         assert!((0..KEYS).all(|key| seen.add(hash(key))));
     }
 }

@@ -12,8 +12,8 @@ use std::cell::RefCell;
 use std::io;
 use std::path::Path;
 
-/// The name of the snapshot in errors.
-const NAME: &str = "the master's snapshot";
+/// How error messages refer to the snapshot.
+const SNAPSHOT_NAME: &str = "the master's snapshot";
 
 /// The snapshot that a master has announced.
 #[derive(Clone, Debug)]
@@ -31,7 +31,7 @@ pub struct AnnouncedCopy {
 pub struct LoadedCopy {
     /// The number of keys that were loaded.
     pub keys: u64,
-    /// Bytes of the stream that were read with the end of the snapshot.
+    /// Replication stream bytes that were read past the end of the snapshot.
     pub rest: Vec<u8>,
 }
 
@@ -47,12 +47,12 @@ impl ReceiveBuffer {
         &self.bytes[self.start..]
     }
 
-    /// Copies the next bytes, and waits if there are none.
-    fn read(&mut self, more: &impl Fn(&mut Vec<u8>) -> io::Result<()>, to: &mut [u8]) -> io::Result<usize> {
+    /// Copies buffered bytes into `to`, blocking to refill the buffer if it is empty.
+    fn read(&mut self, read_more: &impl Fn(&mut Vec<u8>) -> io::Result<()>, to: &mut [u8]) -> io::Result<usize> {
         if self.rest().is_empty() {
             self.bytes.clear();
             self.start = 0;
-            more(&mut self.bytes)?;
+            read_more(&mut self.bytes)?;
         }
         let count = self.rest().len().min(to.len());
         to[..count].copy_from_slice(&self.rest()[..count]);
@@ -64,26 +64,27 @@ impl ReceiveBuffer {
 /// Loads a snapshot alongside the data of `targets`, then swaps it in. `groups` is the total number of slot groups.
 /// Targets whose term has ended are left unchanged and removed from the list.
 ///
-/// `more` waits for bytes and appends at least one, on a thread of its own. `tick` is called every few thousand keys.
+/// `read_more` runs on a dedicated thread and must block until it can append at least one byte. `tick` is called every few
+/// thousand keys.
 ///
 /// With several groups, function libraries are stored outside them. If group 0 is a target, `share` receives the
 /// commands that replace the libraries.
 ///
 /// # Errors
-/// The snapshot is corrupt, truncated or contains data that the targets cannot hold, or the store fails. Each target is
-/// left with either its old data or the new data.
+/// Fails on a store error, or if the snapshot is corrupt, truncated or contains data that the targets cannot hold. Each
+/// target is left with either its old data or the new data.
 pub fn load_copy<E: Env>(
     env: &E,
     (groups, targets): (usize, &mut Vec<Target<'_, E>>),
     AnnouncedCopy { history, offset, end }: AnnouncedCopy,
-    more: impl Fn(&mut Vec<u8>) -> io::Result<()> + Send + 'static,
+    read_more: impl Fn(&mut Vec<u8>) -> io::Result<()> + Send + 'static,
     tick: &mut dyn FnMut(),
     share: &mut TakeOther<'_>,
 ) -> Result<LoadedCopy> {
     let databases = |group| targets.iter().find(|target| target.group == group).map(|target| target.databases);
-    let read = move |content: &mut dyn Content| read_snapshot(&more, end, content);
-    let (mut received, rest) = dump::receive(env, (0..groups).map(databases), Path::new(NAME), read, tick)?;
-    let [keys, all, announced] = received.keys();
+    let read = move |content: &mut dyn Content| read_snapshot(&read_more, end, content);
+    let (mut received, rest) = dump::receive(env, (0..groups).map(databases), Path::new(SNAPSHOT_NAME), read, tick)?;
+    let [keys, total_keys, announced] = received.keys();
     if let Some(libraries) = received.shared_libraries()
         && targets.iter().any(|target| target.group == 0 && target.databases.term() == target.term)
     {
@@ -99,25 +100,25 @@ pub fn load_copy<E: Env>(
         }
     }
 
-    if all != announced {
-        tracing::warn!(keys = %all, %announced, "key count mismatch in the master's snapshot");
+    if total_keys != announced {
+        tracing::warn!(keys = %total_keys, %announced, "key count mismatch in the master's snapshot");
     }
     Ok(LoadedCopy { keys, rest })
 }
 
 /// Passes a snapshot to `content` and verifies its end. Returns any bytes already read past it.
 fn read_snapshot(
-    more: &impl Fn(&mut Vec<u8>) -> io::Result<()>,
+    read_more: &impl Fn(&mut Vec<u8>) -> io::Result<()>,
     end: SnapshotEnd,
     content: &mut dyn Content,
 ) -> Result<Vec<u8>> {
-    let name = Path::new(NAME);
-    let arrived = RefCell::new(ReceiveBuffer::default());
-    let read_at = |bytes: &mut [u8], _: u64| arrived.borrow_mut().read(more, bytes);
+    let name = Path::new(SNAPSHOT_NAME);
+    let buffer = RefCell::new(ReceiveBuffer::default());
+    let read_at = |bytes: &mut [u8], _: u64| buffer.borrow_mut().read(read_more, bytes);
     let mut input = Input::streamed(name, &read_at);
     read_front(&mut input, content)?;
     let bytes = input.offset();
-    let mut rest = [input.read_ahead(), arrived.borrow().rest()].concat();
+    let mut rest = [input.read_ahead(), buffer.borrow().rest()].concat();
 
     match end {
         SnapshotEnd::After(expected) if bytes != expected => {
@@ -128,11 +129,11 @@ fn read_snapshot(
             ));
         }
         SnapshotEnd::After(_) => {}
-        SnapshotEnd::Before(mark) => {
+        SnapshotEnd::Before(eof_marker) => {
             while rest.len() < ID_BYTES {
-                more(&mut rest).map_err(|error| Error::read(name, error))?;
+                read_more(&mut rest).map_err(|error| Error::read(name, error))?;
             }
-            if !rest.starts_with(&mark) {
+            if !rest.starts_with(&eof_marker) {
                 return Err(Error::persistence(name, bytes, "missing EOF marker"));
             }
             rest.drain(..ID_BYTES);

@@ -38,7 +38,7 @@ pub struct Target<'d, E: Env> {
     pub group: usize,
     /// The databases.
     pub databases: &'d Databases<E>,
-    /// The term in which they follow this connection. It writes nothing to them afterwards.
+    /// The replication term for this connection. Nothing is written to the databases once it ends.
     pub term: u64,
 }
 
@@ -46,28 +46,28 @@ pub struct Target<'d, E: Env> {
 /// position.
 ///
 /// # Errors
-/// The store fails.
+/// Fails if a store read fails.
 pub fn common_state<E: Env>(targets: &mut Vec<Target<'_, E>>) -> Result<Option<(StreamPosition, History)>> {
     let states = targets.iter().map(|target| target.databases.stream_state()).collect::<Result<Vec<_>>>()?;
     let ids: Vec<_> = states.iter().map(|state| state.as_ref().map(|(_, history)| history.id)).collect();
-    let mut shares = ids.iter().map(|id| *id == ids[0]);
-    targets.retain(|_| shares.next() == Some(true));
+    let mut is_on_same_stream = ids.iter().map(|id| *id == ids[0]);
+    targets.retain(|_| is_on_same_stream.next() == Some(true));
     let shared = states.into_iter().flatten().filter(|(_, history)| Some(history.id) == ids[0]);
     Ok(shared.min_by_key(|(position, _)| position.offset))
 }
 
-/// Returns the id and offset to send in `PSYNC` for data in a `known` state.
+/// Returns the id and offset to send in `PSYNC` to resume from the given position and history.
 pub fn wanted((position, history): &(StreamPosition, History)) -> (String, u64) {
     (history.known_id(position.offset).to_string(), position.offset + 1)
 }
 
-/// Records that the master accepted a partial resync from the `known` state, with replication `id`.
+/// Records that the master accepted a partial resync from `position`, with replication `id`.
 ///
 /// If the id has changed, the master may have lost the tail of the old stream. Targets that are ahead are then removed,
 /// and must request their own position.
 ///
 /// # Errors
-/// The store fails.
+/// Returns any error from the store.
 pub fn go_on<E: Env>(
     targets: &mut Vec<Target<'_, E>>,
     (position, mut history): (StreamPosition, History),
@@ -85,7 +85,7 @@ pub fn go_on<E: Env>(
     }
 
     for target in std::mem::take(targets) {
-        if target.databases.stream_state()?.is_some_and(|(own, _)| own == position) {
+        if target.databases.stream_state()?.is_some_and(|(target_position, _)| target_position == position) {
             target.databases.set_stream_history(target.term, &history)?;
             targets.push(target);
         }

@@ -35,7 +35,7 @@ fn targets<'d>(groups: &'d [Databases<StdEnv>], chosen: &[usize]) -> Vec<Target<
     chosen.iter().map(target).collect()
 }
 
-/// Applies the requests of a stream from the position of the targets on. Returns the commands that are not about data.
+/// Applies a stream starting at the targets' position, and returns the non-data commands in it.
 fn apply(targets: &[Target<'_, StdEnv>], requests: &str) -> Result<Vec<String>, String> {
     let mut stream = Vec::new();
     for request in requests.split(';') {
@@ -59,13 +59,13 @@ fn apply(targets: &[Target<'_, StdEnv>], requests: &str) -> Result<Vec<String>, 
     Ok(others)
 }
 
-fn ask(databases: &Databases<StdEnv>, request: &str) -> String {
+fn query(databases: &Databases<StdEnv>, request: &str) -> String {
     let reply = databases.reply_to(Context::default(), 0, Protocol::Resp2, &split(request));
     String::from_utf8_lossy(&reply).trim_end().rsplit('\n').next().unwrap().to_owned()
 }
 
 fn values(groups: &[Databases<StdEnv>]) -> [String; 2] {
-    [ask(&groups[0], "GET b"), ask(&groups[1], "GET a")]
+    [query(&groups[0], "GET b"), query(&groups[1], "GET a")]
 }
 
 #[test]
@@ -112,8 +112,8 @@ fn unroutable_commands_are_reported_by_name() {
         ("SELECT 1;SET a 1", "'set' uses a database other than 0"),
         ("MOVE a 1", "'move' uses a database other than 0"),
     ] {
-        let refusal = apply(&targets(&groups(), &[0, 1]), stream).unwrap_err();
-        assert!(refusal.contains(reason), "{refusal}");
+        let error = apply(&targets(&groups(), &[0, 1]), stream).unwrap_err();
+        assert!(error.contains(reason), "{error}");
     }
 }
 
@@ -122,15 +122,15 @@ fn group_that_is_ahead_asks_for_itself_when_the_id_changes() {
     let groups = groups();
     apply(&targets(&groups, &[0, 1]), "INCR a").unwrap();
     apply(&targets(&groups, &[0]), "INCR a;INCR b").unwrap();
-    let left = |targets: &[Target<'_, StdEnv>]| targets.iter().map(|target| target.group).collect::<Vec<_>>();
+    let group_ids = |targets: &[Target<'_, StdEnv>]| targets.iter().map(|target| target.group).collect::<Vec<_>>();
     for (id, kept) in [(ID, &[0, 1][..]), (ReplicationId([2; 20]), &[1])] {
         let mut targets = targets(&groups, &[0, 1]);
-        let known = common_state(&mut targets).unwrap().unwrap();
-        go_on(&mut targets, known, Some(id)).unwrap();
-        assert_eq!(left(&targets), kept);
+        let state = common_state(&mut targets).unwrap().unwrap();
+        go_on(&mut targets, state, Some(id)).unwrap();
+        assert_eq!(group_ids(&targets), kept);
     }
     let mut targets = targets(&groups, &[0, 1]);
-    assert_eq!((common_state(&mut targets).unwrap().unwrap().1.id, left(&targets)), (ID, vec![0]));
+    assert_eq!((common_state(&mut targets).unwrap().unwrap().1.id, group_ids(&targets)), (ID, vec![0]));
 }
 
 #[test]
@@ -139,12 +139,12 @@ fn the_latest_directive_wins() {
     let before = targets(&groups, &[0]);
     let group = &groups[0];
     group.reopen(|| ()).and_then(|()| group.resume_following()).unwrap();
-    assert!(ask(group, "SET b 1").starts_with("-READONLY"));
+    assert!(query(group, "SET b 1").starts_with("-READONLY"));
     assert!(group.obey(group.term(), 2, None).unwrap().is_some());
-    // The next leader has not learned of the second order yet.
+    // The next leader has not seen the second directive yet.
     group.reopen(|| ()).and_then(|()| group.resume_following()).unwrap();
     assert!(group.obey(group.term(), 1, Some(&("master".to_owned(), 1))).unwrap().is_none());
-    assert_eq!(ask(group, "SET b 1"), "+OK");
+    assert_eq!(query(group, "SET b 1"), "+OK");
     assert!(group.next_term(before[0].term).is_none() && group.stream_state().unwrap().is_none());
 }
 
@@ -156,5 +156,5 @@ fn load_writes_nothing_for_a_later_leader() {
     loading.add_library(b"name", b"text");
     groups[0].reopen(|| ()).unwrap();
     assert!(!loading.finish_if(&|| true).unwrap());
-    assert_eq!(ask(&groups[0], "GET b"), "1");
+    assert_eq!(query(&groups[0], "GET b"), "1");
 }
