@@ -17,7 +17,7 @@ pub fn describe(rules: &[&[u8]]) -> Result<Vec<u8>, Vec<u8>> {
 /// Returns whether a new user with these rules may send `request`. Returns false for an unknown command.
 ///
 /// # Errors
-/// As [`describe`].
+/// Same as [`describe`].
 pub fn dry_run(rules: &[&[u8]], request: &[&[u8]]) -> Result<bool, Vec<u8>> {
     let user = user_with(rules)?;
     let command = request.first().and_then(|name| COMMANDS.get(name));

@@ -41,13 +41,13 @@ use last::LastBackup;
 use origin::Origin;
 
 const TICK: Duration = Duration::from_secs(1);
-/// The longest time between two reads of the newest manifest.
-const REFRESH: Duration = Duration::from_secs(60);
-/// The pause after a failed backup. It doubles with each further failure, up to one period.
-const RETRY: Duration = Duration::from_secs(30);
+/// Maximum interval between polls for the newest manifest.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+/// Initial retry delay after a failed backup. It doubles with each failure, up to the backup period.
+const RETRY_DELAY: Duration = Duration::from_secs(30);
 const DOUBLINGS_MAX: u32 = 7;
 
-/// The state of the backups, for `INFO`.
+/// The backup status reported by `INFO`.
 #[derive(Clone, Default)]
 pub(crate) struct BackupStatus {
     pub(crate) is_running: bool,
@@ -62,7 +62,7 @@ pub(crate) struct BackupStatus {
     pub(crate) failures: u64,
     /// Chunks of earlier backups that failed verification during the last backup.
     pub(crate) damaged_pieces: usize,
-    /// How often old backups could not be deleted.
+    /// Number of failed attempts to delete old backups.
     pub(crate) purge_failures: u64,
 }
 
@@ -72,14 +72,14 @@ type SharedOutcome = Arc<OnceLock<Result<(), ServerError>>>;
 struct State {
     status: BackupStatus,
     has_read_target: bool,
-    /// Set while the target lacks the last backup.
+    /// The error to report while the last backup is missing from the target.
     loss: Option<ServerError>,
     /// Whether the running backup may proceed although the target has lost the last one (`BACKUP ANEW`).
-    is_anew: bool,
+    resets_target: bool,
     /// Receives the running backup's result.
     outcome: SharedOutcome,
-    /// The time of the last failure, and the number of failures right before it.
-    failed: Option<(Mono, u32)>,
+    /// When the last attempt failed, and how many consecutive failures preceded it.
+    last_failure: Option<(Mono, u32)>,
 }
 
 /// Schedules and runs the server's backups.
@@ -122,7 +122,7 @@ impl Backups {
         }))
     }
 
-    /// Starts the thread, if there is a target. Call it once the data is loaded.
+    /// Starts the backup thread if a target is configured. Call this once the data is loaded.
     pub(crate) fn start(self: &Arc<Self>) -> Result<(), ServerError> {
         if self.target.is_empty() {
             return Ok(());
@@ -150,7 +150,7 @@ impl Backups {
         self.changed.notify_all();
     }
 
-    /// Returns the state; `None` without a target.
+    /// Returns the backup status, or `None` if no target is configured.
     pub(crate) fn status(&self) -> Option<BackupStatus> {
         if self.target.is_empty() {
             return None;
@@ -159,15 +159,15 @@ impl Backups {
         Some(BackupStatus { error: state.status.error.clone().or(state.loss.clone()), ..state.status.clone() })
     }
 
-    /// Asks for a backup.
+    /// Requests a backup without waiting for it.
     ///
     /// # Errors
-    /// There is no target, or another backup runs.
+    /// Fails if no target is configured or a backup is already running.
     pub(crate) fn request(&self) -> Result<(), ReplyError> {
         self.begin(false).map(drop)
     }
 
-    fn begin(&self, is_anew: bool) -> Result<SharedOutcome, ReplyError> {
+    fn begin(&self, resets_target: bool) -> Result<SharedOutcome, ReplyError> {
         if self.target.is_empty() {
             return Err("ERR no backup target is configured: start the server with --backup-target".into());
         }
@@ -175,17 +175,17 @@ impl Backups {
         if std::mem::replace(&mut state.status.is_running, true) {
             return Err("ERR a backup is in progress already: see INFO backup".into());
         }
-        state.is_anew = is_anew;
+        state.resets_target = resets_target;
         self.changed.notify_all();
         Ok(state.outcome.clone())
     }
 
-    /// Requests a backup and blocks until it finishes. `is_anew` accepts a target that has lost the last backup.
+    /// Requests a backup and blocks until it finishes. `resets_target` accepts a target that has lost the last backup.
     ///
     /// # Errors
-    /// As [`request`](Self::request), or the backup fails.
-    pub(crate) fn request_and_wait(&self, is_anew: bool) -> Result<(), ReplyError> {
-        let outcome = self.begin(is_anew)?;
+    /// Fails in the same cases as [`request`](Self::request), or if the backup itself fails.
+    pub(crate) fn request_and_wait(&self, resets_target: bool) -> Result<(), ReplyError> {
+        let outcome = self.begin(resets_target)?;
         let mut state = self.state.lock();
         while outcome.get().is_none() && !self.stopping.is_set() {
             self.changed.wait(&mut state);
@@ -211,12 +211,14 @@ impl Backups {
     }
 
     fn run(&self) {
-        let mut refreshed: Option<Mono> = None;
+        let mut last_refresh: Option<Mono> = None;
         while !self.stopping.is_set() {
-            let interval = self.schedule().map_or(REFRESH, |of| REFRESH.min(Duration::from_millis(of.period_ms / 8)));
-            if refreshed.is_none_or(|at| HostEnv.now().since(at) >= interval) || self.is_due() {
-                self.refresh(refreshed.is_none());
-                refreshed = Some(HostEnv.now());
+            let interval = self.schedule().map_or(REFRESH_INTERVAL, |schedule| {
+                REFRESH_INTERVAL.min(Duration::from_millis(schedule.period_ms / 8))
+            });
+            if last_refresh.is_none_or(|at| HostEnv.now().since(at) >= interval) || self.is_due() {
+                self.refresh(last_refresh.is_none());
+                last_refresh = Some(HostEnv.now());
             }
 
             let is_due = self.is_due();
@@ -231,17 +233,18 @@ impl Backups {
         }
     }
 
-    /// Returns whether this server has to make a backup now.
+    /// Returns whether this server should start a scheduled backup now.
     fn is_due(&self) -> bool {
         let Some(schedule) = self.schedule() else { return false };
         let state = self.state.lock();
         let last_ms = state.status.newest.as_ref().map(|newest| newest.created_ms);
-        let failed = state.failed;
+        let last_failure = state.last_failure;
         drop(state);
-        let pause =
-            |before: u32| (RETRY * (1 << before.min(DOUBLINGS_MAX))).min(Duration::from_millis(schedule.period_ms));
+        let backoff = |previous: u32| {
+            (RETRY_DELAY * (1 << previous.min(DOUBLINGS_MAX))).min(Duration::from_millis(schedule.period_ms))
+        };
         schedule.is_due(last_ms, self.now_ms())
-            && failed.is_none_or(|(at, before)| HostEnv.now().since(at) >= pause(before))
+            && last_failure.is_none_or(|(at, previous)| HostEnv.now().since(at) >= backoff(previous))
             && self.cluster.as_ref().is_none_or(|cluster| cluster.makes_backups())
     }
 
@@ -262,7 +265,7 @@ impl Backups {
             Err(_) => return,
         };
         let is_foreign = newest.as_ref().is_some_and(|newest| self.is_foreign(newest));
-        if is_first && self.has_lost_keys_of(newest.as_deref()) {
+        if is_first && self.appears_to_have_lost_data(newest.as_deref()) {
             tracing::warn!(
                 backup_target = %self.target,
                 "this server has no keys, but the newest backup does: see `aidb restore` and backup-restore-if-empty"
@@ -272,15 +275,16 @@ impl Backups {
         if let Ok(repository) = &repository {
             let own_newest = if is_foreign { None } else { newest.as_deref() };
             // Ignore the result: the next backup will hit the same error and report it.
-            let _ = self.watch_target(repository, own_newest);
+            let _ = self.check_target(repository, own_newest);
         }
 
         let mut state = self.state.lock();
-        let is_newer = state.status.newest.as_ref().map(|of| of.number) < newest.as_ref().map(|of| of.number);
+        let is_newer =
+            state.status.newest.as_ref().map(|backup| backup.number) < newest.as_ref().map(|backup| backup.number);
         let was_read = std::mem::replace(&mut state.has_read_target, true);
         if is_newer && !is_foreign {
             state.status.error = None;
-            state.failed = None;
+            state.last_failure = None;
         } else if is_newer && was_read && state.status.error.is_none() {
             let why = failure!(
                 "another server has written a backup to {}: each needs a backup-target of its own",
@@ -293,7 +297,7 @@ impl Backups {
     }
 
     /// Returns whether this is an empty standalone master although `backup` contains keys.
-    fn has_lost_keys_of(&self, backup: Option<&BackupManifest>) -> bool {
+    fn appears_to_have_lost_data(&self, backup: Option<&BackupManifest>) -> bool {
         let is_master = self.cluster.is_none() && !self.replication.follows();
         is_master
             && backup.is_some_and(|backup| backup.keys > 0)
@@ -302,7 +306,7 @@ impl Backups {
 
     /// Checks that the target still has the last backup. Falls back to `own_newest` if none is recorded, for example
     /// after an upgrade.
-    fn watch_target(
+    fn check_target(
         &self,
         repository: &Repository<HostEnv>,
         own_newest: Option<&BackupManifest>,
@@ -314,9 +318,10 @@ impl Backups {
             repository.sync_manifests()?;
             return LastBackup::write(newest, &config, cluster);
         };
-        let loss = if last.is_in(repository)? { None } else { Some(self.loss_of(last).about(&self.target)) };
-        let before = std::mem::replace(&mut self.state.lock().loss, loss.clone());
-        if before.is_none()
+        let loss =
+            if last.is_in(repository)? { None } else { Some(self.missing_backup_error(last).about(&self.target)) };
+        let previous = std::mem::replace(&mut self.state.lock().loss, loss.clone());
+        if previous.is_none()
             && let Some(why) = &loss
         {
             tracing::error!("{why}");
@@ -324,7 +329,7 @@ impl Backups {
         Ok(())
     }
 
-    fn loss_of(&self, last: LastBackup) -> ServerError {
+    fn missing_backup_error(&self, last: LastBackup) -> ServerError {
         let advice = if self.cluster.is_some() { "is the same on all nodes" } else { "is the right one" };
         failure!(
             "the target lacks backup {}, the last one written to it. Check that it is mounted and {advice}; if \
@@ -333,9 +338,9 @@ impl Backups {
         )
     }
 
-    /// Makes a backup, and reports its outcome.
+    /// Runs one backup and publishes the result.
     fn attempt(&self) {
-        let began = HostEnv.now();
+        let started_at = HostEnv.now();
         let outcome = self.back_up().map_err(|why| failure!("the backup to {} has failed: {why}", self.target));
         if let Err(why) = &outcome {
             tracing::error!("{why}");
@@ -343,11 +348,11 @@ impl Backups {
 
         let now = HostEnv.now();
         let mut state = self.state.lock();
-        let earlier_failures = state.failed.map_or(0, |(_, before)| before + 1);
-        state.failed = outcome.is_err().then_some((now, earlier_failures));
+        let earlier_failures = state.last_failure.map_or(0, |(_, previous)| previous + 1);
+        state.last_failure = outcome.is_err().then_some((now, earlier_failures));
         let status = &mut state.status;
         status.is_running = false;
-        status.took = now.since(began);
+        status.took = now.since(started_at);
         status.error = outcome.clone().err();
         status.attempts += 1;
         status.failures += u64::from(outcome.is_err());
@@ -357,17 +362,17 @@ impl Backups {
     }
 
     fn back_up(&self) -> Result<(), ServerError> {
-        let is_anew = std::mem::take(&mut self.state.lock().is_anew);
+        let resets_target = std::mem::take(&mut self.state.lock().resets_target);
         let config = self.settings.get();
         let cluster = self.cluster.as_ref();
         let stopping = self.stopping.clone();
         let is_stopping = move || stopping.is_set();
         let repository = self.open(is_stopping.clone())?;
-        let last = if is_anew { None } else { LastBackup::read(&config, cluster)? };
+        let last = if resets_target { None } else { LastBackup::read(&config, cluster)? };
         if let Some(last) = last
             && !last.is_in(&repository)?
         {
-            return Err(self.loss_of(last));
+            return Err(self.missing_backup_error(last));
         }
 
         let context = BackupContext { settings: config.recorded(), last_number: last.map_or(0, |last| last.number) };
@@ -381,7 +386,7 @@ impl Backups {
         state.status.damaged_pieces = damaged_pieces;
         state.loss = None;
         drop(state);
-        let remembered = LastBackup::write(&manifest, &config, cluster);
+        let recorded = LastBackup::write(&manifest, &config, cluster);
         if let Some(Err(error)) =
             retention(&self.settings.get()).map(|rule| repository.retain(&rule, Some(manifest.origin)))
         {
@@ -392,7 +397,7 @@ impl Backups {
             );
             self.state.lock().status.purge_failures += 1;
         }
-        remembered.map_err(|why| failure!("it is complete, but cannot be recorded as the last one: {why}"))
+        recorded.map_err(|why| failure!("it is complete, but cannot be recorded as the last one: {why}"))
     }
 
     fn source(&self, repository: &Repository<HostEnv>) -> Result<BackupSource<'_, HostEnv>, ServerError> {
@@ -432,8 +437,8 @@ impl Backups {
         }
     }
 
-    fn open(&self, gives_up: impl Fn() -> bool + Send + Sync + 'static) -> crate::Result<Repository<HostEnv>> {
-        Repository::connect(HostEnv, &self.target, self.keys.clone(), gives_up)
+    fn open(&self, should_cancel: impl Fn() -> bool + Send + Sync + 'static) -> crate::Result<Repository<HostEnv>> {
+        Repository::connect(HostEnv, &self.target, self.keys.clone(), should_cancel)
     }
 
     fn schedule(&self) -> Option<Schedule> {

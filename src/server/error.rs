@@ -5,22 +5,22 @@ use std::fmt;
 pub(crate) use crate::failure;
 pub(crate) use crate::membership::Failure as ServerError;
 
-/// Why a request has failed.
+/// The reason that a request failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ReplyError {
-    /// It is refused, and has had no effect. The text of the reply begins with a code such as `ERR`.
+    /// The request was rejected and had no effect. Holds the reply text, which starts with a code such as `ERR`.
     Refused(Vec<u8>),
-    /// A leader may have begun the change, so that it may still take effect.
+    /// The change may still take effect, because a leader may have started it.
     UnknownOutcome,
 }
 
 impl ReplyError {
-    /// Refuses a request with the code `ERR`.
+    /// Creates a rejection with the `ERR` prefix.
     pub(crate) fn because(why: impl fmt::Display) -> ReplyError {
         format!("ERR {why}").into()
     }
 
-    /// Returns the text without the code `ERR`.
+    /// Returns the message without its `ERR` prefix.
     pub(crate) fn reason(&self) -> String {
         self.to_string().trim_start_matches("ERR ").to_owned()
     }

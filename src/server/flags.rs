@@ -24,7 +24,7 @@ use crate::server::words;
 /// Flags that do not correspond to a setting.
 const DIRECTIVES: [&str; 4] = ["config", "include", "rename-command", "user"];
 
-/// The text of `-h`, which fits a terminal of 80 by 24.
+/// The `-h` output, which fits an 80x24 terminal.
 const SHORT_HELP: &str = "\
 aikv: a Redis-compatible server on AiDb
 
@@ -54,7 +54,7 @@ pub enum Invocation {
     Print(String),
 }
 
-/// Parses the command line, without the program's name, and reads the settings file that it names.
+/// Parses the command line, excluding the program name, and reads the configuration file if one is given.
 ///
 /// # Errors
 /// Fails if a flag, value or configuration line is invalid. The message identifies it and suggests a fix.
@@ -69,7 +69,7 @@ pub fn parse_with_variables<E: Env>(
     arguments: &[String],
     variables: &[(OsString, OsString)],
 ) -> Result<Invocation, String> {
-    let (is_like_redis, arguments) = without_program(env, arguments);
+    let (is_like_redis, arguments) = strip_program_name(env, arguments);
     let mut flags: Vec<(&str, Vec<String>)> = Vec::new();
     let (mut file, arguments) = match arguments {
         [first, rest @ ..] if first == source::STDIN || !first.starts_with('-') => (Some(first.clone()), rest),
@@ -92,7 +92,7 @@ pub fn parse_with_variables<E: Env>(
             return Err(format!("unexpected argument \"{argument}\": settings are given as --name value; see --help"));
         };
         if !is_known(name) {
-            return Err(refusal(name));
+            return Err(unknown_flag_error(name));
         }
 
         let mut values = attached_values(attached).map_err(|why| format!("--{name}: {why}"))?;
@@ -134,12 +134,12 @@ pub fn parse_with_variables<E: Env>(
     Ok(Invocation::Run(Box::new(config)))
 }
 
-/// Removes the name of a program from the front. Returns whether that is Redis or Valkey, and the other arguments.
-fn without_program<'a, E: Env>(env: &E, arguments: &'a [String]) -> (bool, &'a [String]) {
+/// Strips a leading program name. Returns whether it was Redis or Valkey, along with the remaining arguments.
+fn strip_program_name<'a, E: Env>(env: &E, arguments: &'a [String]) -> (bool, &'a [String]) {
     let Some((first, rest)) = arguments.split_first() else { return (false, arguments) };
     let is_redis =
         !first.starts_with('-') && matches!(first.rsplit('/').next(), Some("redis-server" | "valkey-server"));
-    // A file of settings may have such a name too.
+    // The argument could also be a configuration file that happens to have this name.
     let is_text = || read_file(env.disk(), first.as_ref()).is_ok_and(|bytes| !bytes.contains(&0));
     if (is_redis || first == "aikv") && !is_text() { (is_redis, rest) } else { (false, arguments) }
 }
@@ -147,13 +147,13 @@ fn without_program<'a, E: Env>(env: &E, arguments: &'a [String]) -> (bool, &'a [
 /// Returns the arguments with secrets redacted, so that other local users cannot see them.
 #[doc(hidden)]
 pub fn without_secrets(arguments: &[String]) -> Vec<String> {
-    let mut hides = false;
+    let mut redacting = false;
     let shown = |argument: &String| match split_flag(argument).filter(|(name, _)| is_known(name)) {
         Some((name, _)) => {
-            hides = is_secret(name);
-            Some(if hides { format!("--{name}") } else { argument.clone() })
+            redacting = is_secret(name);
+            Some(if redacting { format!("--{name}") } else { argument.clone() })
         }
-        None => (!hides).then(|| argument.clone()),
+        None => (!redacting).then(|| argument.clone()),
     };
     arguments.iter().filter_map(shown).collect()
 }
@@ -164,7 +164,7 @@ fn split_flag(argument: &str) -> Option<(&str, &str)> {
     Some(flag.split_at(flag.find(['=', ' ', '\t']).unwrap_or(flag.len())))
 }
 
-/// Returns the values that follow the name of a flag in the same argument.
+/// Parses any values that share an argument with their flag, as in `--port=1`.
 fn attached_values(rest: &str) -> Result<Vec<String>, &'static str> {
     if let Some(value) = rest.strip_prefix('=') {
         return Ok(vec![value.to_owned()]);
@@ -181,13 +181,13 @@ fn is_flag(argument: &str) -> bool {
     split_flag(argument).is_some_and(|(name, _)| is_known(name))
 }
 
-/// ACL rules contain passwords, and a renamed command's name acts as one.
+/// Returns whether a flag's value is sensitive. ACL rules contain passwords, and a renamed command's name acts as one.
 fn is_secret(name: &str) -> bool {
     ["user", "rename-command"].contains(&name) || Parameter::find(name).is_some_and(Parameter::is_secret)
 }
 
-/// Explains an unknown flag.
-fn refusal(name: &str) -> String {
+/// Returns the error message for an unknown flag.
+fn unknown_flag_error(name: &str) -> String {
     let mut names: Vec<&str> = PARAMETERS.iter().map(|parameter| parameter.name).collect();
     names.extend(DIRECTIVES.iter().chain(&["help", "version"]));
     match nearest(name, &names) {
@@ -195,12 +195,12 @@ fn refusal(name: &str) -> String {
             "--loadmodule: Redis modules are not supported (JSON and Bloom filters are built in); remove the flag"
                 .to_owned()
         }
-        Some(near) => format!("unknown flag --{name}; did you mean --{near}? See --help"),
+        Some(suggestion) => format!("unknown flag --{name}; did you mean --{suggestion}? See --help"),
         None => format!("unknown flag --{name}: {}", unknown(name)),
     }
 }
 
-/// Applies flags in their order.
+/// Applies the flags in command-line order.
 fn apply<E: Env>(env: &E, config: &mut Config, flags: &[(&str, Vec<String>)]) -> Result<(), ServerError> {
     let mut has_saves = false;
     for (name, values) in flags {
@@ -231,7 +231,7 @@ fn apply<E: Env>(env: &E, config: &mut Config, flags: &[(&str, Vec<String>)]) ->
     Ok(())
 }
 
-/// Defines a user, who replaces one of the file.
+/// Defines a user, overriding any with that name in the configuration file.
 fn set_user(config: &mut Config, values: &[String]) -> Result<(), ServerError> {
     let words: Vec<&[u8]> = match values {
         [line] => line.split_whitespace().map(str::as_bytes).collect(),
@@ -253,10 +253,10 @@ fn help() -> String {
     text += "  --rename-command OLD NEW    renames a command, or disables it with \"\"\n";
     text += "  -h, --help, --version       prints the common flags, all flags, or the version\n";
     text += "\nEach setting has an environment variable that overrides the file: AIKV_HTTP_PORT for --http-port.\n";
-    let explained = PARAMETERS.iter().filter(|parameter| !parameter.help.is_empty());
+    let documented = PARAMETERS.iter().filter(|parameter| !parameter.help.is_empty());
     for section in ["server", "storage", "cluster", "compat"] {
         let _ = writeln!(text, "\n[{section}] in the file, or as flags:");
-        for parameter in explained.clone().filter(|parameter| parameter.section == section) {
+        for parameter in documented.clone().filter(|parameter| parameter.section == section) {
             let _ = writeln!(text, "  --{:<25} {}", parameter.name, parameter.help);
         }
     }
@@ -278,7 +278,7 @@ fn help() -> String {
 }
 
 impl Config {
-    /// Applies a TOML document; `origin` names it in errors.
+    /// Applies a TOML document. `origin` identifies it in error messages.
     ///
     /// # Errors
     /// Fails on invalid TOML, an unknown section or key, or an invalid value. The message identifies the problem.
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn both_spellings_and_several_words() {
+    fn parses_equals_syntax_and_multi_word_values() {
         let config =
             parsed(&["--port", "7000", "--maxclients=9", "--bind", "127.0.0.1", "-::1", "--save", ""]).unwrap();
         assert_eq!((config.port, config.maxclients), (7000, 9));
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn command_lines_of_redis_server_are_taken() {
+    fn accepts_redis_server_command_lines() {
         let config =
             parsed(&["--maxclients 9", "--requirepass 'a =b'", "--save 60", "1", "--masterauth", "--x"]).unwrap();
         assert_eq!((config.maxclients, config.requirepass.reveal()), (9, "a =b"));
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn the_name_of_a_program_may_come_first() {
+    fn accepts_a_leading_program_name() {
         for (program, engine) in [("redis-server", "memory"), ("/absent/valkey-server", "memory"), ("aikv", "aidb")] {
             assert_eq!(parsed(&[program, "--appendonly", "yes"]).unwrap().engine_name(), engine);
         }
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_are_left_out_in_each_spelling() {
+    fn redacts_secrets_in_every_flag_syntax() {
         let line = "f --requirepass a --port 1 --masterauth=b --user u >c --dir d --TLS-KEY-FILE-PASS --e";
         let mut line: Vec<String> = line.split(' ').map(str::to_owned).collect();
         line.push("--requirepass g".to_owned());
@@ -378,14 +378,14 @@ mod tests {
     }
 
     #[test]
-    fn wrong_flags_are_named() {
-        let refusal = |line: &[&str]| parsed(line).unwrap_err();
-        assert_eq!(refusal(&["--prot", "1"]), "unknown flag --prot; did you mean --port? See --help");
-        assert!(refusal(&["--port"]).contains("--port needs a value"));
-        assert!(refusal(&["--port", "seven"]).contains("--port: argument couldn't be parsed into an integer"));
-        assert!(refusal(&["--port", "1", "2", "--x"]).contains("--x"));
-        assert!(refusal(&["--config", "/nonexistent.toml"]).contains("/nonexistent.toml"));
-        assert!(refusal(&["-p", "1"]).contains("unexpected argument \"-p\""));
+    fn errors_identify_the_invalid_flag() {
+        let parse_error = |line: &[&str]| parsed(line).unwrap_err();
+        assert_eq!(parse_error(&["--prot", "1"]), "unknown flag --prot; did you mean --port? See --help");
+        assert!(parse_error(&["--port"]).contains("--port needs a value"));
+        assert!(parse_error(&["--port", "seven"]).contains("--port: argument couldn't be parsed into an integer"));
+        assert!(parse_error(&["--port", "1", "2", "--x"]).contains("--x"));
+        assert!(parse_error(&["--config", "/nonexistent.toml"]).contains("/nonexistent.toml"));
+        assert!(parse_error(&["-p", "1"]).contains("unexpected argument \"-p\""));
     }
 
     #[test]

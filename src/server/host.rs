@@ -17,7 +17,7 @@ pub(crate) use crate::{Host, HostEnv};
 pub(super) type Mutex<T> = crate::env::Mutex<HostEnv, T>;
 /// A TCP connection.
 pub(super) type TcpStream = <Host as Runtime>::Stream;
-/// A TCP socket that listens.
+/// A listening TCP socket.
 pub(super) type TcpListener = <Host as Runtime>::Listener;
 pub(crate) type Instant = tasks::Instant<HostEnv>;
 pub(super) type Task = tasks::Task<HostEnv>;
@@ -51,11 +51,14 @@ pub(super) fn run_blocking<R>(work: impl FnOnce() -> R) -> R {
 }
 
 /// See [`tasks::accept_each`].
-pub(crate) async fn accept_each<C, F: Future<Output = io::Result<C>>>(accept: impl Fn() -> F, welcome: impl FnMut(C)) {
-    tasks::accept_each::<HostEnv, C, F>(accept, welcome).await;
+pub(crate) async fn accept_each<C, F: Future<Output = io::Result<C>>>(
+    accept: impl Fn() -> F,
+    on_accept: impl FnMut(C),
+) {
+    tasks::accept_each::<HostEnv, C, F>(accept, on_accept).await;
 }
 
-/// Ticks at once, and then once in each period. Missed ticks are skipped.
+/// A timer that ticks immediately and then once per period, skipping missed ticks.
 pub(super) struct Interval {
     next: Instant,
     period: Duration,
@@ -66,7 +69,7 @@ impl Interval {
         Interval { next: Instant::now(), period }
     }
 
-    /// Completes at the next tick. If the future is dropped earlier, the tick is still due.
+    /// Waits for the next tick. Cancel safe: dropping the future does not consume the tick.
     pub(super) async fn tick(&mut self) {
         sleep_until(self.next).await;
         let next = self.next + self.period;

@@ -11,7 +11,7 @@ use std::fmt::Write as _;
 /// Splits a line into words.
 ///
 /// # Errors
-/// A quote is not closed, or a character follows the closing quote directly.
+/// Fails if a quote is unterminated, or a closing quote is not followed by whitespace.
 pub(crate) fn split(line: &[u8]) -> Result<Vec<Vec<u8>>, &'static str> {
     let mut words = Vec::new();
     let mut rest = line.trim_ascii();
@@ -22,12 +22,12 @@ pub(crate) fn split(line: &[u8]) -> Result<Vec<Vec<u8>>, &'static str> {
                 [] => break rest,
                 [byte, ..] if byte.is_ascii_whitespace() || *byte == 0 => break rest[1..].trim_ascii_start(),
                 [quote @ (b'"' | b'\''), tail @ ..] => {
-                    let behind = quoted(*quote, tail, &mut word).ok_or("unterminated quote")?;
-                    match behind.first() {
+                    let after_quote = read_quoted(*quote, tail, &mut word).ok_or("unterminated quote")?;
+                    match after_quote.first() {
                         Some(byte) if !byte.is_ascii_whitespace() => {
                             return Err("a closing quote must be followed by a space");
                         }
-                        _ => rest = behind,
+                        _ => rest = after_quote,
                     }
                 }
                 [byte, tail @ ..] => {
@@ -41,8 +41,8 @@ pub(crate) fn split(line: &[u8]) -> Result<Vec<Vec<u8>>, &'static str> {
     Ok(words)
 }
 
-/// Reads up to the closing quote; returns the rest of the line.
-fn quoted<'l>(quote: u8, mut rest: &'l [u8], word: &mut Vec<u8>) -> Option<&'l [u8]> {
+/// Appends the quoted text to `word`, and returns the input after the closing quote.
+fn read_quoted<'l>(quote: u8, mut rest: &'l [u8], word: &mut Vec<u8>) -> Option<&'l [u8]> {
     loop {
         let (byte, tail) = match rest {
             [] => return None,
@@ -51,7 +51,7 @@ fn quoted<'l>(quote: u8, mut rest: &'l [u8], word: &mut Vec<u8>) -> Option<&'l [
             [b'\\', b'x', high, low, tail @ ..] if quote == b'"' && hex(*high).is_some() && hex(*low).is_some() => {
                 (hex(*high)? << 4 | hex(*low)?, tail)
             }
-            [b'\\', byte, tail @ ..] if quote == b'"' => (escaped(*byte), tail),
+            [b'\\', byte, tail @ ..] if quote == b'"' => (unescape(*byte), tail),
             [byte, tail @ ..] => (*byte, tail),
         };
         word.push(byte);
@@ -63,7 +63,7 @@ fn hex(digit: u8) -> Option<u8> {
     char::from(digit).to_digit(16).and_then(|digit| u8::try_from(digit).ok())
 }
 
-fn escaped(byte: u8) -> u8 {
+fn unescape(byte: u8) -> u8 {
     match byte {
         b'n' => b'\n',
         b'r' => b'\r',
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn quotes_and_blanks_are_as_in_redis() {
+    fn splits_like_redis() {
         assert_eq!(words("  save\t900  1 \r"), ["save", "900", "1"]);
         assert_eq!(words(r#"a "" 'it\'s' "two words" "\x41\n\"\q""#), ["a", "", "it's", "two words", "A\n\"q"]);
         assert_eq!(words(""), [""; 0]);

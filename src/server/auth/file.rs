@@ -12,13 +12,13 @@ use crate::server::host::HostEnv;
 use crate::server::table::CommandTable;
 use crate::server::user::set::{UserSet, default_alone, format_lines, parse_lines, remove_plain_default, with_default};
 
-/// The reply to LOAD and SAVE without an ACL file.
-const NO_FILE: &str = "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL \
+/// The reply to `ACL LOAD` and `ACL SAVE` when no ACL file is configured.
+const NO_ACL_FILE: &str = "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL \
                        SETUSER command and then issue a CONFIG REWRITE (assuming you have a Redis configuration file set) in \
                        order to store users in the Redis configuration.";
 const UNCHANGED: &str = "WARNING: ACL errors detected, no change to the previously active ACL rules was performed";
 
-/// Parses the content of the ACL file `name`.
+/// Parses an ACL file. `name` is used in error messages.
 pub(crate) fn parse(
     commands: &'static CommandTable,
     text: &[u8],
@@ -29,7 +29,7 @@ pub(crate) fn parse(
     parse_lines(text, name, config.rule_context(commands)).map(|users| with_default(users, config.requirepass.reveal()))
 }
 
-/// Returns the content of the ACL file `name` with these users.
+/// Serializes `users` as an ACL file. `name` is used in error messages.
 ///
 /// # Errors
 /// Fails if [`parse`] would reject a user's line, which can happen because the format has no escapes.
@@ -52,7 +52,7 @@ fn read(commands: &'static CommandTable, path: &Path, config: &Config) -> Result
     parse(commands, &text, &name, config)
 }
 
-/// Returns the users with which a server starts.
+/// Loads the initial users at startup.
 ///
 /// # Errors
 /// Fails if the ACL file is unreadable or invalid, or if the configuration also defines users.
@@ -66,18 +66,18 @@ pub(crate) fn at_start(commands: &'static CommandTable, config: &Config) -> Resu
     }
 }
 
-/// Reads the users of the ACL file for `ACL LOAD`. Blocks on the disk.
+/// Reads the ACL file for `ACL LOAD`. Performs blocking I/O.
 pub(crate) fn load(commands: &'static CommandTable, config: &Config) -> Result<UserSet, ReplyError> {
-    let path = path_of(config).ok_or(NO_FILE)?;
+    let path = path_of(config).ok_or(NO_ACL_FILE)?;
     let mut users =
         read(commands, &path, config).map_err(|why| ReplyError::because(format_args!("{why}. {UNCHANGED}")))?;
     config.sources.password_history.replace_retired(&mut users);
     Ok(users)
 }
 
-/// Writes users to the ACL file. Blocks on the disk.
+/// Writes `users` to the ACL file. Performs blocking I/O.
 pub(crate) fn save(config: &Config, users: &UserSet) -> Result<(), ReplyError> {
-    let path = path_of(config).ok_or(NO_FILE)?;
+    let path = path_of(config).ok_or(NO_ACL_FILE)?;
     let mut users = users.clone();
     // Do not save an external password's hash, because it would remain valid after the password is rotated.
     if config.is_external(setting::REQUIREPASS.parameter) {
@@ -96,9 +96,9 @@ pub(crate) fn save(config: &Config, users: &UserSet) -> Result<(), ReplyError> {
 pub(crate) fn with_users(config: &Config, users: &UserSet) -> Config {
     let mut config = config.clone();
     let users: UserSet = users.iter().map(|(name, user)| (name.clone(), user.without_id())).collect();
-    let is_usual = users == default_alone(config.requirepass.reveal());
+    let is_default_only = users == default_alone(config.requirepass.reveal());
     if path_of(&config).is_none() {
-        config.sources.users = if is_usual { UserSet::new() } else { users };
+        config.sources.users = if is_default_only { UserSet::new() } else { users };
     }
     config
 }
@@ -114,7 +114,7 @@ mod tests {
         let config = Config::default();
         let users =
             parse(&COMMANDS, b"\n# readers\r\nuser r on >x ~a:* (+get ~b)\r\nuser w off\n", "f", &config).unwrap();
-        assert_eq!(users.len(), 3, "and the user default");
+        assert_eq!(users.len(), 3, "the default user should be added");
         assert_eq!(parse(&COMMANDS, &format_lines(&users), "f", &config).unwrap(), users);
         for saved in ["user r on\ruser w off\r", "# r and w\ruser r on\ruser w off", "\u{feff}user r on\nuser w off"] {
             assert_eq!(parse(&COMMANDS, saved.as_bytes(), "f", &config).unwrap().len(), 3, "{saved:?}");
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_without_default_leaves_its_password() {
+    fn requirepass_applies_if_the_file_has_no_default_user() {
         let mut config = Config::default();
         config.set("requirepass", "secret").unwrap();
         let users = parse(&COMMANDS, b"user r on nopass", "f", &config).unwrap();

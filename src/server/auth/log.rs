@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use crate::server::host::Mutex;
 
 /// Identical events within this window are merged into one entry.
-const JOIN_MS: u64 = 60_000;
+const MERGE_WINDOW_MS: u64 = 60_000;
 /// How many of the newest entries are searched for a match.
-const SEARCHED: usize = 10;
+const MERGE_SEARCH_DEPTH: usize = 10;
 
 /// Why access was denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +31,7 @@ impl Reason {
 /// Where a command was refused: `toplevel`, `multi` or `lua`.
 pub(crate) type Context = &'static str;
 
-/// A refused request.
+/// A denied request.
 #[derive(Clone, Debug)]
 pub(crate) struct Event {
     pub(crate) reason: Reason,
@@ -48,7 +48,7 @@ pub(crate) struct Entry {
     pub(crate) id: u64,
     pub(crate) count: u64,
     pub(crate) event: Event,
-    /// The times of the first and the last event, in milliseconds since 1970.
+    /// When the first and last events occurred, in Unix milliseconds.
     pub(crate) first_ms: u64,
     pub(crate) last_ms: u64,
 }
@@ -59,7 +59,7 @@ pub(crate) struct AclLog {
     entries: Mutex<(u64, VecDeque<Entry>)>,
     /// `acllog-max-len`.
     entries_max: AtomicUsize,
-    /// The number of refusals for each [`Reason`], for `INFO`.
+    /// Denial counts for `INFO`, indexed by [`Reason`].
     counts: [AtomicU64; 4],
 }
 
@@ -74,17 +74,17 @@ impl Default for AclLog {
 }
 
 impl AclLog {
-    /// Sets the number of entries to keep from the next event on.
+    /// Sets the maximum log length. The log is trimmed when the next event is recorded.
     pub(super) fn set_entries_max(&self, max: usize) {
         self.entries_max.store(max, Ordering::Relaxed);
     }
 
-    /// Returns how often something was refused, by [`Reason`].
+    /// Returns the denial counts, indexed by [`Reason`].
     pub(crate) fn counts(&self) -> [u64; 4] {
         self.counts.each_ref().map(|count| count.load(Ordering::Relaxed))
     }
 
-    /// Sets the counters back to zero, for `CONFIG RESETSTAT`.
+    /// Resets the denial counts (`CONFIG RESETSTAT`).
     pub(crate) fn reset_counts(&self) {
         for count in &self.counts {
             count.store(0, Ordering::Relaxed);
@@ -94,15 +94,16 @@ impl AclLog {
     pub(super) fn note(&self, event: Event, now_ms: u64) {
         self.counts[event.reason as usize].fetch_add(1, Ordering::Relaxed);
         let (next_id, entries) = &mut *self.entries.lock();
-        let is_equal = |entry: &Entry| {
-            let known = &entry.event;
-            (known.reason, known.context, &known.object, &known.user)
+        let can_merge = |entry: &Entry| {
+            let existing = &entry.event;
+            (existing.reason, existing.context, &existing.object, &existing.user)
                 == (event.reason, event.context, &event.object, &event.user)
-                && now_ms.saturating_sub(entry.last_ms) <= JOIN_MS
+                && now_ms.saturating_sub(entry.last_ms) <= MERGE_WINDOW_MS
         };
 
-        let entry = match entries.iter().take(SEARCHED).position(is_equal).and_then(|at| entries.remove(at)) {
-            Some(known) => Entry { count: known.count + 1, event, last_ms: now_ms, ..known },
+        let entry = match entries.iter().take(MERGE_SEARCH_DEPTH).position(can_merge).and_then(|at| entries.remove(at))
+        {
+            Some(existing) => Entry { count: existing.count + 1, event, last_ms: now_ms, ..existing },
             None => {
                 let id = *next_id;
                 *next_id += 1;
@@ -128,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equal_events_of_a_minute_share_an_entry() {
+    fn merges_identical_events_within_a_minute() {
         let log = AclLog::default();
         let note = |object: &str, now_ms| {
             let object = object.as_bytes().to_vec();

@@ -11,8 +11,8 @@ fn words(line: &str) -> Vec<&[u8]> {
     line.split(' ').map(str::as_bytes).collect()
 }
 
-/// Returns the rules of a new user after `rules`, or the reply of `ACL SETUSER` if they are refused.
-fn described(rules: &str) -> String {
+/// Applies `rules` to a new user and returns its description, or the `ACL SETUSER` error reply.
+fn describe_rules(rules: &str) -> String {
     let mut user = User::new(b"u", false);
     let text = match user.apply_all(&words(rules), Config::default().rule_context(&COMMANDS)) {
         Ok(()) => user.describe(),
@@ -22,7 +22,7 @@ fn described(rules: &str) -> String {
 }
 
 #[test]
-fn rules_add_up_in_order() {
+fn rules_apply_in_order() {
     let abc = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
     for (rules, expected) in [
         ("on", "on sanitize-payload resetchannels -@all"),
@@ -50,14 +50,14 @@ fn rules_add_up_in_order() {
         ),
         ("on >abc ~a +get (~b) reset", "off sanitize-payload resetchannels -@all"),
     ] {
-        assert_eq!(described(rules), expected, "{rules}");
-        // What is shown makes the same user.
-        assert_eq!(described(expected), expected);
+        assert_eq!(describe_rules(rules), expected, "{rules}");
+        // The description must round-trip.
+        assert_eq!(describe_rules(expected), expected);
     }
 }
 
 #[test]
-fn a_refused_rule_is_named() {
+fn errors_quote_the_invalid_rule() {
     for (rules, expected) in [
         ("+foo", "'+foo': Unknown command or category name in ACL"),
         ("+@foo", "'+@foo': Unknown command or category name in ACL"),
@@ -85,17 +85,17 @@ fn a_refused_rule_is_named() {
             "'&a': Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid and does not have any effect. Try 'resetchannels' to start with an empty list of channels",
         ),
     ] {
-        assert_eq!(described(rules), format!("ERR Error in ACL SETUSER modifier {expected}"));
+        assert_eq!(describe_rules(rules), format!("ERR Error in ACL SETUSER modifier {expected}"));
     }
 
     for rule in ["db=0,1", "resetdbs", "(db=0)"] {
-        assert!(described(rule).contains(&format!("'{rule}': Per-database permissions")), "{rule}");
+        assert!(describe_rules(rule).contains(&format!("'{rule}': Per-database permissions")), "{rule}");
     }
-    assert_eq!(described("+get (+set ~a"), "ERR Unmatched parenthesis in acl selector starting at '(+set'.");
+    assert_eq!(describe_rules("+get (+set ~a"), "ERR Unmatched parenthesis in acl selector starting at '(+set'.");
 }
 
 #[test]
-fn one_selector_has_to_permit_all_of_a_request() {
+fn a_single_selector_must_permit_the_whole_request() {
     let check = |rules: &str, request: &str| {
         let mut user = User::new(b"u", false);
         user.apply_all(&words(rules), Config::default().rule_context(&COMMANDS))
@@ -135,14 +135,14 @@ fn one_selector_has_to_permit_all_of_a_request() {
     }
 }
 
-/// Runs `play` with and without each planted bug, which it has to notice.
-fn finds(bugs: &[&'static str], play: fn() -> bool) {
-    assert!(play());
+/// Asserts that `scenario` passes normally and fails with each of the planted `bugs`.
+fn assert_detects(bugs: &[&'static str], scenario: fn() -> bool) {
+    assert!(scenario());
     for bug in bugs {
         plant(bug);
-        let holds = play();
+        let passed = scenario();
         plant("");
-        assert!(!holds, "{bug} is not noticed");
+        assert!(!passed, "{bug} was not detected");
     }
 }
 
@@ -156,7 +156,7 @@ fn log_in(server: &std::sync::Arc<crate::server::Server>, admin: &mut Talk, rule
 
 #[tokio::test]
 async fn no_command_starts_with_stale_permissions() {
-    finds(&["acl_old_rights"], || {
+    assert_detects(&["acl_old_rights"], || {
         let server = server();
         let mut admin = Talk::begin(&server);
         let mut client = log_in(&server, &mut admin, "+@all ~*");
@@ -168,7 +168,7 @@ async fn no_command_starts_with_stale_permissions() {
 
 #[tokio::test]
 async fn a_blocked_client_is_not_served_with_stale_permissions() {
-    finds(&["acl_waits_on"], || {
+    assert_detects(&["acl_waits_on"], || {
         let server = server();
         let mut admin = Talk::begin(&server);
         let mut client = log_in(&server, &mut admin, "+@all ~*");
@@ -180,7 +180,7 @@ async fn a_blocked_client_is_not_served_with_stale_permissions() {
 
 #[tokio::test]
 async fn exec_checks_each_command_again() {
-    finds(&["acl_exec_free"], || {
+    assert_detects(&["acl_exec_free"], || {
         let server = server();
         let mut admin = Talk::begin(&server);
         let mut client = log_in(&server, &mut admin, "+@all ~*");
@@ -193,7 +193,7 @@ async fn exec_checks_each_command_again() {
 
 #[tokio::test]
 async fn scripts_have_their_clients_permissions() {
-    finds(&["acl_script_free"], || {
+    assert_detects(&["acl_script_free"], || {
         let server = server();
         let mut admin = Talk::begin(&server);
         let mut client = log_in(&server, &mut admin, "+eval ~a");
@@ -205,7 +205,7 @@ async fn scripts_have_their_clients_permissions() {
 
 #[tokio::test]
 async fn sort_patterns_require_read_access_to_all_keys() {
-    finds(&["acl_sort_free"], || {
+    assert_detects(&["acl_sort_free"], || {
         let server = server();
         let mut admin = Talk::begin(&server);
         let mut client = log_in(&server, &mut admin, "+@all ~a");
@@ -217,7 +217,7 @@ async fn sort_patterns_require_read_access_to_all_keys() {
 
 #[tokio::test]
 async fn a_refused_change_has_no_effect() {
-    finds(&["acl_half_set"], || {
+    assert_detects(&["acl_half_set"], || {
         let server = server();
         let mut admin = Talk::begin(&server);
         let before = admin.say("ACL LIST");
@@ -229,7 +229,7 @@ async fn a_refused_change_has_no_effect() {
 }
 
 #[tokio::test]
-async fn users_log_in_and_are_told_apart() {
+async fn sessions_track_user_identity() {
     let server = server();
     let mut admin = Talk::begin(&server);
     let mut client = log_in(&server, &mut admin, "+@connection +acl|whoami");
@@ -238,10 +238,10 @@ async fn users_log_in_and_are_told_apart() {
     assert!(client.say("GET a").contains("User u has no permissions to run the 'get' command"));
     assert!(admin.say("ACL LOG").contains("$6 object $3 get $8 username $1 u "));
     assert_eq!(admin.say("ACL SETUSER u off"), "+OK ");
-    assert_eq!(client.say("ACL WHOAMI"), "$1 u ", "it stays logged in");
+    assert_eq!(client.say("ACL WHOAMI"), "$1 u ", "the client should stay logged in");
     assert!(client.say("AUTH u x").starts_with("-WRONGPASS"));
     assert_eq!(admin.say("ACL DELUSER u nobody"), ":1 ");
     assert_eq!(admin.say("ACL SETUSER u on nopass +@all"), "+OK ");
-    assert_eq!(client.say("ACL WHOAMI"), "", "another user has the name now");
+    assert_eq!(client.say("ACL WHOAMI"), "", "a recreated user must not inherit sessions");
     assert!(admin.say("ACL DELUSER default").starts_with("-ERR The 'default' user cannot be removed"));
 }

@@ -22,9 +22,9 @@ pub(crate) struct Users {
     pub(crate) commands: &'static CommandTable,
     current: Mutex<Arc<UserSet>>,
     generation: AtomicU64,
-    /// Whether new clients need no password.
+    /// Whether new clients are authenticated without a password.
     is_open: AtomicBool,
-    /// `acl-pubsub-default`: whether new users have all channels.
+    /// `acl-pubsub-default`: whether new users can access all channels.
     all_channels: AtomicBool,
     last_id: AtomicU64,
     pub(crate) log: AclLog,
@@ -32,7 +32,7 @@ pub(crate) struct Users {
 
 impl Users {
     /// Creates the registry from the initial users, which must include `default`.
-    pub(crate) fn new(commands: &'static CommandTable, first: UserSet) -> Users {
+    pub(crate) fn new(commands: &'static CommandTable, initial: UserSet) -> Users {
         let users = Users {
             commands,
             current: Mutex::new(Arc::default()),
@@ -42,7 +42,7 @@ impl Users {
             last_id: AtomicU64::new(0),
             log: AclLog::default(),
         };
-        users.replace(first);
+        users.replace(initial);
         users
     }
 
@@ -56,7 +56,7 @@ impl Users {
         self.all_channels.load(Ordering::Relaxed)
     }
 
-    /// Returns true if new clients are the user `default` without a password.
+    /// Returns whether new clients are automatically logged in as `default`.
     #[inline]
     pub(crate) fn is_open(&self) -> bool {
         self.is_open.load(Ordering::Acquire)
@@ -78,12 +78,12 @@ impl Users {
         self.current.lock().get(name).cloned()
     }
 
-    /// Returns the user `default`.
+    /// Returns the `default` user.
     pub(crate) fn default_user(&self) -> Arc<User> {
         self.get(DEFAULT).expect("the default user is never deleted")
     }
 
-    /// Changes the users, or none of them if `change` fails.
+    /// Applies `change` atomically. If it fails, the user set is left unchanged.
     fn change<R, F>(&self, change: impl FnOnce(&mut UserSet) -> Result<R, F>) -> Result<R, F> {
         let mut current = self.current.lock();
         let mut next = UserSet::clone(&current);
@@ -98,7 +98,7 @@ impl Users {
         self.last_id.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// Applies rules to a user, which is created if there is none of that name.
+    /// Applies `rules` to the named user, creating the user if necessary.
     ///
     /// # Errors
     /// Fails if any rule is invalid, in which case none is applied.
@@ -132,7 +132,7 @@ impl Users {
         });
     }
 
-    /// Deletes users, and returns how many there were.
+    /// Deletes the named users and returns how many existed.
     pub(crate) fn delete(&self, names: &[&[u8]]) -> usize {
         let Ok(deleted) = self
             .change::<_, Infallible>(|users| Ok(names.iter().filter(|name| users.remove(**name).is_some()).count()));
@@ -142,24 +142,24 @@ impl Users {
     /// Replaces all users. Clients stay logged in if their user name still exists.
     ///
     /// # Panics
-    /// There is no user `default`.
+    /// Panics if `users` does not include `default`.
     pub(crate) fn replace(&self, users: UserSet) {
-        self.replace_keeping(users, |_, _| true);
+        self.replace_keeping_ids(users, |_, _| true);
     }
 
-    /// As [`replace`](Self::replace), but the clients of a user whose rules or passwords differ lose their connections.
+    /// Like [`replace`](Self::replace), but disconnects clients whose user's rules or passwords have changed.
     #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "this build has no cluster support"))]
     pub(crate) fn replace_and_log_out(&self, users: UserSet) {
-        self.replace_keeping(users, |known, user| known.describe() == user.describe());
+        self.replace_keeping_ids(users, |existing, user| existing.describe() == user.describe());
     }
 
     /// Replaces all users. A new user inherits the ID of the old one with the same name if `is_same` returns true.
-    fn replace_keeping(&self, users: UserSet, is_same: impl Fn(&User, &User) -> bool) {
+    fn replace_keeping_ids(&self, users: UserSet, is_same: impl Fn(&User, &User) -> bool) {
         assert!(users.contains_key(DEFAULT), "the default user always exists");
         let Ok(()) = self.change::<_, Infallible>(|current| {
             let next = users.into_iter().map(|(name, user)| {
-                let same = current.get(&name).filter(|known| is_same(known, &user));
-                let id = same.map_or_else(|| self.new_id(), |known| known.id);
+                let same = current.get(&name).filter(|existing| is_same(existing, &user));
+                let id = same.map_or_else(|| self.new_id(), |existing| existing.id);
                 (name, Arc::new(User { id, ..User::clone(&user) }))
             });
             *current = next.collect();

@@ -28,7 +28,7 @@ pub(super) struct LastBackup {
 }
 
 impl LastBackup {
-    /// Reads the last backup to the present target, if there was one.
+    /// Reads the last backup recorded for the configured target, if any.
     pub(super) fn read(config: &Config, cluster: Option<&Arc<Cluster>>) -> Result<Option<LastBackup>, ServerError> {
         planted!(HostEnv, "server_forgets_backup_target" => return Ok(None));
         let path = config.data_dir.join(NAME);
@@ -63,13 +63,14 @@ impl LastBackup {
         }
     }
 
-    /// Returns whether a repository has this backup, or a later one in its place.
+    /// Returns whether `repository` contains this backup or one that supersedes it.
     pub(super) fn is_in(self, repository: &Repository<HostEnv>) -> Result<bool, ServerError> {
         Ok(repository.has_reached(self.number, self.origin)?)
     }
 }
 
-/// The name includes a hash of the target path, because nodes may mount the same target at different paths.
+/// Returns the shared setting's name. It includes a hash of the target path, because nodes may mount the same target at
+/// different paths.
 fn setting_name(config: &Config) -> String {
     format!("{NAME}-{:08x}", crc32fast::hash(target_of(config).as_bytes()))
 }

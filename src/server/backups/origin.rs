@@ -21,8 +21,8 @@ use crate::server::host::HostEnv;
 pub(super) struct Origin {
     dir: PathBuf,
     number: u64,
-    /// The times of the last backup that was seen complete, and of the last attempt.
-    begun_ms: Vec<u64>,
+    /// When the last backup known to have completed, and the last attempt, were started.
+    start_times_ms: Vec<u64>,
 }
 
 impl Origin {
@@ -37,8 +37,8 @@ impl Origin {
         let numbers: Option<Vec<u64>> =
             String::from_utf8_lossy(&text).split_whitespace().map(|word| u64::from_str_radix(word, 16).ok()).collect();
         match numbers.as_deref() {
-            Some([number, begun_ms @ ..]) => {
-                Ok(Origin { dir: dir.to_owned(), number: *number, begun_ms: begun_ms.to_vec() })
+            Some([number, start_times_ms @ ..]) => {
+                Ok(Origin { dir: dir.to_owned(), number: *number, start_times_ms: start_times_ms.to_vec() })
             }
             _ => Err(failure!("{} is corrupt (expected hexadecimal numbers): delete it", path.display())),
         }
@@ -49,9 +49,9 @@ impl Origin {
         encode(&[backup.origin, backup.created_ms])
     }
 
-    /// Returns whether this is one of the last backups of this directory.
+    /// Returns whether `backup` is one of the latest backups started from this directory.
     pub(super) fn has_begun(&self, backup: &BackupManifest) -> bool {
-        backup.origin == self.number && self.begun_ms.contains(&backup.created_ms)
+        backup.origin == self.number && self.start_times_ms.contains(&backup.created_ms)
     }
 
     /// Durably records that a backup is starting at `now_ms`, and returns the origin to use for it.

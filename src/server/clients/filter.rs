@@ -36,7 +36,7 @@ enum ClientType {
     Normal,
     Subscriber,
     Replica,
-    /// A server connects to its master, so no client has this type.
+    /// Never matches, because the connection to a master is outbound and is not listed as a client.
     Master,
 }
 
@@ -58,7 +58,7 @@ enum Condition<'a> {
     Idle(u64),
 }
 
-/// A set of conditions that a connection must all match.
+/// A set of conditions, all of which a connection must match.
 pub(crate) struct ClientFilter<'a> {
     /// The conditions by option name, each with its required result (false for `NOT-` options).
     conditions: BTreeMap<Vec<u8>, (Condition<'a>, bool)>,
@@ -66,7 +66,7 @@ pub(crate) struct ClientFilter<'a> {
 }
 
 impl<'a> ClientFilter<'a> {
-    /// Parses the options. The error is the reply.
+    /// Parses the filter options, or returns the error reply.
     pub(crate) fn parse(scope: &FilterScope<'_>, mut options: &[&'a [u8]]) -> Result<ClientFilter<'a>, Vec<u8>> {
         let mut filter =
             ClientFilter { conditions: BTreeMap::new(), skips_caller: scope.purpose == FilterPurpose::Kill };
@@ -84,15 +84,15 @@ impl<'a> ClientFilter<'a> {
                 }
                 b"id" => {
                     // The list ends at the first non-numeric argument.
-                    let further = rest.iter().take_while(|word| parse_integer(word).is_some()).count();
-                    options = &rest[further..];
-                    let words = std::iter::once(value).chain(&rest[..further]);
+                    let extra_ids = rest.iter().take_while(|word| parse_integer(word).is_some()).count();
+                    options = &rest[extra_ids..];
+                    let words = std::iter::once(value).chain(&rest[..extra_ids]);
                     Condition::Ids(words.map(|word| id(scope.purpose, word)).collect::<Result<_, _>>()?)
                 }
                 name => Condition::parse(scope, name, value)?,
             };
-            let must_hold = negated.is_none();
-            filter.conditions.insert(option, (condition, must_hold));
+            let expected = negated.is_none();
+            filter.conditions.insert(option, (condition, expected));
         }
         Ok(filter)
     }
@@ -102,7 +102,7 @@ impl<'a> ClientFilter<'a> {
         if client.is_killed() || self.skips_caller && client.id == caller {
             return false;
         }
-        self.conditions.values().all(|(condition, must_hold)| condition.holds(client, now) == *must_hold)
+        self.conditions.values().all(|(condition, expected)| condition.holds(client, now) == *expected)
     }
 }
 
@@ -144,30 +144,30 @@ impl<'a> Condition<'a> {
     }
 
     fn holds(&self, client: &Client, now: Mono) -> bool {
-        let noted = |test: &dyn Fn(&ClientInfo) -> bool| client.notes(|notes| test(notes));
+        let check_info = |test: &dyn Fn(&ClientInfo) -> bool| client.notes(|notes| test(notes));
         match *self {
             Condition::Ids(ref ids) => ids.contains(&client.id),
-            Condition::Type(ClientType::Normal) => noted(&|notes| !notes.listens() && !notes.is_replica),
-            Condition::Type(ClientType::Subscriber) => noted(&ClientInfo::listens),
-            Condition::Type(ClientType::Replica) => noted(&|notes| notes.is_replica),
+            Condition::Type(ClientType::Normal) => check_info(&|notes| !notes.listens() && !notes.is_replica),
+            Condition::Type(ClientType::Subscriber) => check_info(&ClientInfo::listens),
+            Condition::Type(ClientType::Replica) => check_info(&|notes| notes.is_replica),
             Condition::Type(ClientType::Master) => false,
             Condition::Address(address) => client.peer.as_bytes() == address,
             Condition::LocalAddress(address) => client.local.as_bytes() == address,
             Condition::Ip(ip) => {
                 client.peer.parse::<SocketAddr>().is_ok_and(|peer| peer.ip().to_string().as_bytes() == ip)
             }
-            Condition::User(user) => noted(&|notes| notes.user.as_bytes() == user),
-            Condition::Name(name) => noted(&|notes| notes.name.as_bytes() == name),
-            Condition::LibraryName(name) => noted(&|notes| notes.lib_name.as_bytes() == name),
-            Condition::LibraryVersion(version) => noted(&|notes| notes.lib_version.as_bytes() == version),
+            Condition::User(user) => check_info(&|notes| notes.user.as_bytes() == user),
+            Condition::Name(name) => check_info(&|notes| notes.name.as_bytes() == name),
+            Condition::LibraryName(name) => check_info(&|notes| notes.lib_name.as_bytes() == name),
+            Condition::LibraryVersion(version) => check_info(&|notes| notes.lib_version.as_bytes() == version),
             Condition::Flags(wanted) => {
                 let flags = client.flags(&client.notes(|notes| notes.clone()));
                 wanted.iter().all(|flag| flags.as_bytes().contains(flag))
             }
             Condition::CanRedirect => client.can_redirect(),
-            Condition::Database(db) => noted(&|notes| notes.db == db),
+            Condition::Database(db) => check_info(&|notes| notes.db == db),
             Condition::Age(seconds) => now.since(client.since).as_secs() >= seconds,
-            Condition::Idle(seconds) => noted(&|notes| now.since(notes.active).as_secs() >= seconds),
+            Condition::Idle(seconds) => check_info(&|notes| now.since(notes.active).as_secs() >= seconds),
         }
     }
 }
@@ -201,8 +201,8 @@ mod tests {
 
     const SECOND: u64 = 1_000_000_000;
 
-    /// Returns the IDs that client 1 chooses at second 10, or the error.
-    fn chosen(purpose: FilterPurpose, options: &str) -> Result<Vec<u64>, String> {
+    /// Returns the IDs that match when client 1 applies the filter at t = 10 s.
+    fn matching_ids(purpose: FilterPurpose, options: &str) -> Result<Vec<u64>, String> {
         let client =
             |id, peer: &str, since| Client::new(id, peer.into(), "10.0.0.9:6379".into(), Mono(since), Arc::default());
         let clients = [client(1, "10.0.0.1:5", 0), client(2, "10.0.0.1:6", 0), client(3, "[::1]:7", 9 * SECOND)];
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn each_option_chooses_and_its_negation_chooses_the_rest() {
+    fn negated_options_match_the_complement() {
         for (option, ids) in [
             ("ID 1 3", &[1, 3][..]),
             ("TYPE pubsub", &[3]),
@@ -251,17 +251,17 @@ mod tests {
             ("DB 2", &[2]),
         ] {
             let rest: Vec<u64> = (1..=3).filter(|id| !ids.contains(id)).collect();
-            assert_eq!(chosen(FilterPurpose::List, option).unwrap(), ids, "{option}");
-            assert_eq!(chosen(FilterPurpose::List, &format!("not-{option}")).unwrap(), rest, "NOT-{option}");
+            assert_eq!(matching_ids(FilterPurpose::List, option).unwrap(), ids, "{option}");
+            assert_eq!(matching_ids(FilterPurpose::List, &format!("not-{option}")).unwrap(), rest, "NOT-{option}");
         }
     }
 
     #[test]
-    fn all_conditions_hold_and_a_kill_spares_its_sender() {
-        assert_eq!(chosen(FilterPurpose::List, "ID 1 2 3 MAXAGE 5 IDLE 5").unwrap(), [2]);
-        assert_eq!(chosen(FilterPurpose::List, "SKIPME yes NOT-DB 2").unwrap(), [3]);
-        assert_eq!(chosen(FilterPurpose::Kill, "IP 10.0.0.1").unwrap(), [2]);
-        assert_eq!(chosen(FilterPurpose::Kill, "IP 10.0.0.1 SKIPME no").unwrap(), [1, 2]);
+    fn conditions_combine_and_kill_skips_the_caller() {
+        assert_eq!(matching_ids(FilterPurpose::List, "ID 1 2 3 MAXAGE 5 IDLE 5").unwrap(), [2]);
+        assert_eq!(matching_ids(FilterPurpose::List, "SKIPME yes NOT-DB 2").unwrap(), [3]);
+        assert_eq!(matching_ids(FilterPurpose::Kill, "IP 10.0.0.1").unwrap(), [2]);
+        assert_eq!(matching_ids(FilterPurpose::Kill, "IP 10.0.0.1 SKIPME no").unwrap(), [1, 2]);
     }
 
     #[test]
@@ -277,7 +277,7 @@ mod tests {
             ("CAPA x", "Unknown capa"),
             ("NOT-USER bob", "No such user 'bob'"),
         ] {
-            let refusal = chosen(FilterPurpose::Kill, options).unwrap_err();
+            let refusal = matching_ids(FilterPurpose::Kill, options).unwrap_err();
             assert!(refusal.contains(error), "{options}: {refusal}");
         }
     }

@@ -33,21 +33,21 @@ impl Notifier {
         }
     }
 
-    /// Calls `put` with the channel and payload of each enabled keyspace event for `change`.
-    pub(crate) fn events_of(&self, change: &Change<'_>, put: &mut dyn FnMut(&[u8], &[u8])) {
-        let wanted = self.settings.events();
-        if wanted.is_empty() || change.event.is_empty() || !wanted.has(change.class as u8) {
+    /// Calls `emit` with the channel and payload of each enabled keyspace event for `change`.
+    pub(crate) fn events_of(&self, change: &Change<'_>, emit: &mut dyn FnMut(&[u8], &[u8])) {
+        let enabled = self.settings.events();
+        if enabled.is_empty() || change.event.is_empty() || !enabled.has(change.class as u8) {
             return;
         }
 
         let db = change.db;
         let event = change.event;
-        if wanted.has(b'K') {
+        if enabled.has(b'K') {
             let channel = [format!("__keyspace@{db}__:").as_bytes(), change.key].concat();
-            put(&channel, event.as_bytes());
+            emit(&channel, event.as_bytes());
         }
-        if wanted.has(b'E') {
-            put(format!("__keyevent@{db}__:{event}").as_bytes(), change.key);
+        if enabled.has(b'E') {
+            emit(format!("__keyevent@{db}__:{event}").as_bytes(), change.key);
         }
     }
 }

@@ -18,7 +18,7 @@ use crate::env::{Env, Mono};
 use crate::planted;
 use crate::server::host::{HostEnv, Mutex, timeout};
 
-/// The clients that are suspended.
+/// Which clients a pause suspends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum PauseScope {
     /// No client.
@@ -43,9 +43,9 @@ const NO_PAUSE: (PauseScope, Mono) = (PauseScope::Nobody, Mono(0));
 /// The current pauses, if any.
 #[derive(Debug)]
 pub(crate) struct Pause {
-    /// False if no pause is active, for a quick check.
+    /// Lets the fast path skip the lock when no pause is active.
     is_on: AtomicBool,
-    /// Grows with each pause.
+    /// Incremented whenever a pause starts.
     epoch: AtomicU64,
     /// The scope and deadline of each pause, indexed by cause.
     pauses: Mutex<[(PauseScope, Mono); 3]>,
@@ -61,15 +61,16 @@ impl Default for Pause {
 impl Pause {
     /// Suspends clients until the deadline. Overlapping pauses with the same cause use the later deadline and the wider
     /// scope.
-    pub(crate) fn begin(&self, cause: PauseCause, whom: PauseScope, until: Mono) {
+    pub(crate) fn begin(&self, cause: PauseCause, scope: PauseScope, until: Mono) {
         let mut pauses = self.pauses.lock();
-        let own = &mut pauses[cause as usize];
-        *own = if own.1 > HostEnv.now() { (own.0.max(whom), own.1.max(until)) } else { (whom, until) };
+        let current = &mut pauses[cause as usize];
+        *current =
+            if current.1 > HostEnv.now() { (current.0.max(scope), current.1.max(until)) } else { (scope, until) };
         self.is_on.store(true, Ordering::SeqCst);
         self.epoch.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// Ends the pause of a cause.
+    /// Ends the pause started by `cause`.
     pub(crate) fn end(&self, cause: PauseCause) {
         self.pauses.lock()[cause as usize] = NO_PAUSE;
         self.over.notify_waiters();
@@ -90,8 +91,8 @@ impl Pause {
     /// Returns whether all requests that were admitted before the last pause have ended.
     pub(crate) fn is_drained(&self, clients: &Clients) -> bool {
         planted!(HostEnv, "server_pause_undrained" => return true);
-        let earlier = 1..self.epoch.load(Ordering::SeqCst);
-        !clients.all().iter().any(|client| earlier.contains(&client.pause_epoch.load(Ordering::SeqCst)))
+        let earlier_epochs = 1..self.epoch.load(Ordering::SeqCst);
+        !clients.all().iter().any(|client| earlier_epochs.contains(&client.pause_epoch.load(Ordering::SeqCst)))
     }
 
     /// Returns true if a pause may be active.
@@ -105,7 +106,7 @@ impl Pause {
         self.is_on() && self.scope_at(env.now()) != PauseScope::Nobody
     }
 
-    /// Returns true if a request has to wait. `writes` is true if it changes data.
+    /// Returns whether a request must wait. `writes` reports whether the request modifies data.
     pub(crate) fn holds(&self, env: &HostEnv, writes: impl FnOnce() -> bool) -> bool {
         match self.scope_at(env.now()) {
             PauseScope::Nobody => false,
@@ -114,19 +115,19 @@ impl Pause {
         }
     }
 
-    /// Returns the remaining time of `CLIENT PAUSE`.
+    /// Returns the time left until `CLIENT PAUSE` expires.
     pub(crate) fn rest(&self, env: &HostEnv) -> Duration {
         self.pauses.lock()[PauseCause::Client as usize].1.since(env.now())
     }
 
     fn scope_at(&self, now: Mono) -> PauseScope {
         let pauses = self.pauses.lock();
-        let whom = pauses.iter().filter(|(_, until)| *until > now).map(|(whom, _)| *whom).max();
-        self.is_on.store(whom.is_some(), Ordering::SeqCst);
-        whom.unwrap_or(PauseScope::Nobody)
+        let scope = pauses.iter().filter(|(_, until)| *until > now).map(|(scope, _)| *scope).max();
+        self.is_on.store(scope.is_some(), Ordering::SeqCst);
+        scope.unwrap_or(PauseScope::Nobody)
     }
 
-    /// Completes when one of the pauses may be over. The session then checks its request again.
+    /// Waits until a pause may have ended. The caller must then recheck its request.
     pub(crate) async fn over(&self, env: &HostEnv) {
         let ended = self.over.notified();
         tokio::pin!(ended);
@@ -162,12 +163,12 @@ mod tests {
         assert!(pause.holds(&env, || true) && !pause.holds(&env, || false));
         pause.end(PauseCause::Client);
         pause.begin(PauseCause::Client, PauseScope::All, env.now());
-        assert!(!pause.holds(&env, || true), "it is over already");
+        assert!(!pause.holds(&env, || true), "the pause should have expired");
         assert!(!pause.is_on());
     }
 
     #[test]
-    fn a_client_cannot_end_the_pause_of_a_failover() {
+    fn client_unpause_does_not_end_a_failover_pause() {
         let pause = Pause::default();
         pause.begin(PauseCause::Failover, PauseScope::Writers, Mono(u64::MAX));
         pause.begin(PauseCause::Client, PauseScope::All, Mono(u64::MAX));

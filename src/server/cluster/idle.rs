@@ -23,10 +23,10 @@ use crate::server::error::{ReplyError, ServerError};
 use crate::server::host::HostEnv;
 
 /// The commands that an idle server accepts, including all their subcommands.
-const SERVED: [&str; 12] =
+const ALLOWED_COMMANDS: [&str; 12] =
     ["auth", "client", "cluster", "command", "echo", "hello", "info", "ping", "quit", "reset", "role", "time"];
 /// Commands accepted only until the server becomes a node. Restored libraries are replaced by the cluster's.
-const SERVED_BEFORE: [&str; 5] = ["config|get", "function|dump", "function|list", "function|restore", "shutdown"];
+const ALLOWED_BEFORE_JOIN: [&str; 5] = ["config|get", "function|dump", "function|list", "function|restore", "shutdown"];
 
 /// Maximum number of pending `CLUSTER MEET` addresses. The server joins the first and then invites the others.
 const INTRODUCTIONS_MAX: usize = 16;
@@ -40,15 +40,15 @@ pub(crate) struct Idle {
     node: OnceLock<Arc<Cluster>>,
 }
 
-/// The addresses that `CLUSTER MEET` has named.
+/// The queue of addresses passed to `CLUSTER MEET`.
 pub(crate) struct Introductions(pub(super) mpsc::Receiver<ListedNode>);
 
 impl Idle {
     pub(crate) fn new() -> (Idle, Introductions) {
-        let (meet, met) = mpsc::channel(INTRODUCTIONS_MAX);
+        let (meet, receiver) = mpsc::channel(INTRODUCTIONS_MAX);
         (
             Idle { name: random_name::<HostEnv>(), has_slots: AtomicBool::new(false), meet, node: OnceLock::new() },
-            Introductions(met),
+            Introductions(receiver),
         )
     }
 
@@ -71,13 +71,13 @@ impl Idle {
         Ok(idle)
     }
 
-    /// Returns whether the command with this full name is answered.
+    /// Returns whether the idle server accepts a command, given its full name (such as `config|get`).
     pub(crate) fn serves(&self, name: &str) -> bool {
         let container = name.split('|').next().unwrap_or(name);
-        SERVED.contains(&container) || self.node().is_none() && SERVED_BEFORE.contains(&name)
+        ALLOWED_COMMANDS.contains(&container) || self.node().is_none() && ALLOWED_BEFORE_JOIN.contains(&name)
     }
 
-    /// Returns the cluster of the node that this process has become.
+    /// Returns the cluster handle once this process has become a node.
     pub(crate) fn node(&self) -> Option<&Arc<Cluster>> {
         self.node.get()
     }
@@ -87,17 +87,17 @@ impl Idle {
     }
 
     /// Starts answering on behalf of `node`, which has replaced this server, and invites the pending servers.
-    pub(crate) async fn become_node(&self, node: &Arc<Cluster>, mut left: Introductions) {
+    pub(crate) async fn become_node(&self, node: &Arc<Cluster>, mut pending: Introductions) {
         let _ = self.node.set(node.clone());
-        left.0.close();
-        while let Some(address) = left.0.recv().await {
+        pending.0.close();
+        while let Some(address) = pending.0.recv().await {
             if let Err(why) = node.invite(&address) {
                 tracing::error!(error = %why.reason(), "CLUSTER MEET failed");
             }
         }
     }
 
-    /// Begins to join the cluster of the server at `address`.
+    /// Starts joining the cluster that the server at `address` belongs to.
     pub(crate) fn meet(&self, address: ListedNode) -> Result<(), ReplyError> {
         self.meet.try_send(address).map_err(|_| "ERR too many pending CLUSTER MEET requests: try again".into())
     }
@@ -109,7 +109,7 @@ impl Idle {
             return cluster.report();
         }
         let ip = local.parse::<std::net::SocketAddr>().map(|local| local.ip().to_string()).unwrap_or_default();
-        let own = Peer {
+        let myself = Peer {
             name: self.name.clone(),
             host: Some(ip.clone()),
             ip,
@@ -119,7 +119,7 @@ impl Idle {
             ..Peer::default()
         };
         let leaders = vec![self.has_slots.load(Ordering::Relaxed).then_some(0)];
-        Report { nodes: vec![own], leaders, ..Report::default() }
+        Report { nodes: vec![myself], leaders, ..Report::default() }
     }
 }
 

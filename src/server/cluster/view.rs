@@ -15,7 +15,7 @@ use crate::server::script::Scripts;
 /// The master name for Sentinel clients. Redis' examples use it, and many clients default to it.
 pub(crate) const SENTINEL_MASTER: &str = "mymaster";
 
-/// The parts of the server that a node works with.
+/// The server components that a cluster node depends on.
 #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "this build has no cluster support"))]
 pub(crate) struct Parts {
     pub(crate) settings: Arc<Settings>,
@@ -27,7 +27,7 @@ pub(crate) struct Parts {
     pub(crate) stopping: Arc<Latch>,
 }
 
-/// Whether a node knows that its users, functions and common settings are the latest.
+/// Whether a node knows that its users, functions and shared settings are up to date.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "this build has no cluster support"))]
 pub(crate) enum LeaseState {
@@ -38,23 +38,23 @@ pub(crate) enum LeaseState {
     Missing,
 }
 
-/// The state of the cluster, as a node knows it.
+/// One node's view of the cluster state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Report {
-    /// All nodes, by their numbers.
+    /// All nodes, ordered by node number.
     pub(crate) nodes: Vec<Peer>,
-    /// The index of this node.
+    /// This node's index in `nodes`.
     pub(crate) own: usize,
-    /// The index of the leader of each group of slots.
+    /// Each slot group's leader, as an index into `nodes`.
     pub(crate) leaders: Vec<Option<usize>>,
-    /// The largest term of all groups.
+    /// The highest term in any group.
     pub(crate) term: u64,
-    /// The last index of the log, summed over all groups, and the same for applied entries.
+    /// The last log index and the applied index, each summed over all groups.
     pub(crate) entries: u64,
     pub(crate) applied: u64,
-    /// The milliseconds added to this node's clock, see `clock`.
+    /// The correction applied to this node's clock, in milliseconds. See `clock`.
     pub(crate) clock_correction_ms: i64,
-    /// The node refuses clients, since its users and functions may be out of date.
+    /// Whether the node is rejecting clients because its users and functions may be stale.
     pub(crate) lacks_lease: bool,
 }
 
@@ -65,17 +65,17 @@ pub(crate) struct Health {
     /// The replication factor, and the total number of incomplete or unresponsive replicas.
     pub(crate) copies: usize,
     pub(crate) copies_missing: usize,
-    /// The sum of the terms of all groups.
+    /// The current term, summed over all groups.
     pub(crate) elections: u64,
     /// The number of groups with a replica on this node.
     pub(crate) groups_here: usize,
-    /// The settings in which another node differs from this one.
+    /// The settings whose values differ on another node.
     pub(crate) differing: Vec<String>,
     pub(crate) sent: Traffic,
     pub(crate) received: Traffic,
 }
 
-/// The messages on the links to other nodes in one direction, since the start.
+/// Cluster bus traffic in one direction since startup.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Traffic {
     pub(crate) messages: u64,
@@ -83,24 +83,24 @@ pub(crate) struct Traffic {
 }
 
 impl Report {
-    /// Lists the slots of each node, without those that no node serves.
+    /// Returns each slot range with its leader, omitting leaderless slots.
     pub(crate) fn ranges(&self) -> Vec<(RangeInclusive<u16>, usize)> {
         self.ranges_with(None)
     }
 
-    /// Lists where clients of this node should send requests. Slots without a leader point to this node, where commands
-    /// wait for the election, since clients give up on a cluster that lacks slots. A node without a majority does not
-    /// claim them, so that clients ask another one.
+    /// Returns the routing table for this node's clients. Clients give up on a cluster with unassigned slots, so
+    /// leaderless slots are routed to this node, where commands wait for the election. A node without a quorum omits
+    /// them instead, so that clients try another node.
     pub(crate) fn routes(&self) -> Vec<(RangeInclusive<u16>, usize)> {
         self.ranges_with(self.has_majority().then_some(self.own))
     }
 
-    /// Lists the slots of each node, with adjacent ones as one range. Slots without a leader go to `stand_in`, if there
-    /// is one.
-    fn ranges_with(&self, stand_in: Option<usize>) -> Vec<(RangeInclusive<u16>, usize)> {
+    /// Returns each slot range with its leader, merging adjacent ranges. Leaderless slots are assigned to `fallback`,
+    /// if given.
+    fn ranges_with(&self, fallback: Option<usize>) -> Vec<(RangeInclusive<u16>, usize)> {
         let mut ranges: Vec<(RangeInclusive<u16>, usize)> = Vec::new();
         for (group, leader) in self.leaders.iter().enumerate() {
-            let Some(leader) = leader.or(stand_in) else { continue };
+            let Some(leader) = leader.or(fallback) else { continue };
             let slots = slots_of(group, self.leaders.len());
             let last = slots.end - 1;
             match ranges.last_mut() {
@@ -119,7 +119,7 @@ impl Report {
         voters().filter(|node| node.connected).count() * 2 > voters().count()
     }
 
-    /// Lists the slots of one node.
+    /// Returns the slot ranges led by `node`.
     pub(crate) fn ranges_of(&self, node: usize) -> impl Iterator<Item = RangeInclusive<u16>> {
         self.ranges().into_iter().filter(move |(_, leader)| *leader == node).map(|(range, _)| range)
     }
@@ -131,12 +131,12 @@ pub(crate) struct Peer {
     pub(crate) name: String,
     /// The host used in redirects. `None` tells clients to reuse the host that they connected to.
     pub(crate) host: Option<String>,
-    /// Its IP address; empty if it is not known.
+    /// The IP address, or an empty string if unknown.
     pub(crate) ip: String,
-    /// Its host name; empty for none.
+    /// The host name, or an empty string if there is none.
     pub(crate) hostname: String,
     pub(crate) port: u16,
-    /// The port for clients that use TLS; 0 for none.
+    /// The TLS client port, or 0 if there is none.
     pub(crate) tls_port: u16,
     /// The cluster bus port.
     pub(crate) link_port: u16,
@@ -154,19 +154,19 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    /// Returns the port for clients that connect with TLS, or without it.
+    /// Returns the port that a TLS or plaintext client should connect to.
     pub(crate) fn port_for(&self, has_tls: bool) -> u16 {
         if has_tls && self.tls_port != 0 { self.tls_port } else { self.port }
     }
 
-    /// Returns where to send a client, as Redis writes it. Clients take everything before the last colon as the host,
-    /// also for IPv6.
+    /// Formats the redirect target as Redis does. IPv6 addresses are not bracketed, because clients split at the last
+    /// colon.
     #[cfg(any(test, target_os = "linux"))]
     pub(crate) fn endpoint(&self, has_tls: bool) -> String {
         format!("{}:{}", self.host.as_deref().unwrap_or_default(), self.port_for(has_tls))
     }
 
-    /// Returns its IP address, or its name if that is not known.
+    /// Returns the IP address, falling back to the host name.
     pub(crate) fn address(&self) -> &str {
         if self.ip.is_empty() { &self.hostname } else { &self.ip }
     }
@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn neighbouring_slots_of_one_node_are_one_range() {
+    fn merges_adjacent_slots_with_the_same_leader() {
         let leaders = [Some(0), Some(0), Some(1), None, Some(1), Some(1), Some(0), Some(0)].to_vec();
         let report = Report { leaders, ..Report::default() };
         let ranges = [(0..=4095, 0), (4096..=6143, 1), (8192..=12287, 1), (12288..=16383, 0)];
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_written_as_redis_does() {
+    fn formats_endpoints_like_redis() {
         let peer = |host: &str| Peer { host: Some(host.to_owned()), port: 7001, tls_port: 7101, ..Peer::default() };
         assert_eq!(peer("127.0.0.1").endpoint(false), "127.0.0.1:7001");
         assert_eq!(peer("::1").endpoint(false), "::1:7001");

@@ -70,8 +70,9 @@ fn cat(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
             let Some(category) = category else {
                 return state.refuse([b"ERR Unknown category '", name, b"'"].concat());
             };
-            let every = ALL.all().iter().flat_map(|command| std::iter::once(command).chain(&command.subcommands));
-            every.filter(|command| command.categories() & category != 0).map(|command| command.name).collect()
+            let all_commands =
+                ALL.all().iter().flat_map(|command| std::iter::once(command).chain(&command.subcommands));
+            all_commands.filter(|command| command.categories() & category != 0).map(|command| command.name).collect()
         }
         _ => return refuse_arguments(state, args),
     };
@@ -105,7 +106,7 @@ fn delete_user(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flo
     }
 
     state.out.integer(deleted as i64);
-    // The client may have deleted its own user. It still gets the reply.
+    // If the client deleted its own user, close the connection after replying.
     if state.principal.renewed().is_none() { Flow::Close } else { Flow::Continue }
 }
 

@@ -32,7 +32,7 @@ const MODULE: &[Command] = &[
             "Lists the modules of Redis whose types are built in.").tips(&["nondeterministic_output_order"]),
 ];
 
-/// For some versions Redis draws a picture above this line.
+/// Replies with the version line only, omitting the artwork that Redis draws.
 fn lolwut(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     if let [_, name, version, ..] = args
         && name.eq_ignore_ascii_case(b"version")
@@ -53,14 +53,14 @@ fn time(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
 }
 
 fn shutdown(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
-    const KNOWN: [&[u8]; 5] = [b"save", b"nosave", b"now", b"force", b"abort"];
-    let given = |word: &[u8]| args[1..].iter().any(|option| option.eq_ignore_ascii_case(word));
-    let all_known = args[1..].iter().all(|option| KNOWN.iter().any(|known| option.eq_ignore_ascii_case(known)));
-    if !all_known || given(b"save") && given(b"nosave") || given(b"abort") && args.len() > 2 {
+    const OPTIONS: [&[u8]; 5] = [b"save", b"nosave", b"now", b"force", b"abort"];
+    let has_option = |word: &[u8]| args[1..].iter().any(|option| option.eq_ignore_ascii_case(word));
+    let all_known = args[1..].iter().all(|option| OPTIONS.iter().any(|known| option.eq_ignore_ascii_case(known)));
+    if !all_known || has_option(b"save") && has_option(b"nosave") || has_option(b"abort") && args.len() > 2 {
         return state.refuse(SYNTAX);
     }
 
-    if given(b"abort") {
+    if has_option(b"abort") {
         return match server.replication.pending_shutdown.abort() {
             true => state.ok(),
             false => state.refuse("ERR No shutdown in progress."),
@@ -73,20 +73,20 @@ fn shutdown(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
         );
     }
 
-    if given(b"save") || given(b"nosave") {
-        server.saves.save_at_end(given(b"save"));
+    if has_option(b"save") || has_option(b"nosave") {
+        server.saves.save_at_end(has_option(b"save"));
     }
 
     // As in Redis, a successful shutdown sends no reply and closes the connection.
-    let waits = !given(b"now");
+    let waits = !has_option(b"now");
     if server.saves.saves_at_end() || waits && server.replication.has_lagging_replicas() {
-        return Flow::Run(Task::Shutdown { force: given(b"force"), waits });
+        return Flow::Run(Task::Shutdown { force: has_option(b"force"), waits });
     }
     server.stop();
     Flow::Close
 }
 
-/// Writes the reply of `MODULE LIST`.
+/// Writes the `MODULE LIST` reply.
 pub(super) fn list_modules(out: &mut Encoder) {
     out.array(crate::command::modules().count());
     for (name, release) in crate::command::modules() {

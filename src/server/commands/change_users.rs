@@ -26,7 +26,7 @@ fn request_comment(request: &[&[u8]]) -> Vec<u8> {
 fn round_trip_lines(users: &UserSet) -> Result<Vec<u8>, Vec<u8>> {
     let lines = format_lines(users);
     match parse_shared(&COMMANDS, &lines) {
-        Ok(read) if format_lines(&read) == lines => Ok(lines),
+        Ok(parsed) if format_lines(&parsed) == lines => Ok(lines),
         _ => {
             Err(b"ERR a cluster keeps its users as lines of an ACL file: names and patterns must be one word each"
                 .into())
@@ -37,8 +37,8 @@ fn round_trip_lines(users: &UserSet) -> Result<Vec<u8>, Vec<u8>> {
 /// Changes the users and makes sessions recheck their permissions. In a cluster, also changes the shared `settings`
 /// atomically and blocks until no node uses the old values.
 ///
-/// `request` has the arguments of a change that must not be made twice in a row, and is empty otherwise. `change` may
-/// be called several times.
+/// If the change must not be applied twice in a row, pass its arguments as `request`. Otherwise, pass an empty slice.
+/// `change` may be called more than once.
 ///
 /// # Errors
 /// Fails if `change` fails or the cluster cannot commit the result.
@@ -51,10 +51,10 @@ pub(super) fn change_users(
     let Some(cluster) = &server.cluster else {
         return change(&server.users).map(|()| server.clients.recheck_permissions());
     };
-    let mark = request_comment(request);
+    let comment = request_comment(request);
     cluster.share_users(settings, |shared| {
         let users = match shared {
-            Some(lines) if !mark.is_empty() && lines.starts_with(&mark) => return Ok(lines.to_vec()),
+            Some(lines) if !comment.is_empty() && lines.starts_with(&comment) => return Ok(lines.to_vec()),
             Some(lines) => {
                 parse_shared(&COMMANDS, lines).map_err(|why| format!("ERR {why}; send the command to a newer aikv"))?
             }
@@ -63,6 +63,6 @@ pub(super) fn change_users(
         let copy = Users::new(&COMMANDS, users);
         copy.configure(server.users.has_all_channels(), 0);
         change(&copy)?;
-        Ok([mark.clone(), round_trip_lines(&copy.all())?].concat())
+        Ok([comment.clone(), round_trip_lines(&copy.all())?].concat())
     })
 }

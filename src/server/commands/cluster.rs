@@ -89,7 +89,7 @@ const SUBCOMMANDS: &[Command] = &[
         .tips(&["nondeterministic_output"]),
 ];
 
-/// Returns the cluster of this server, or of the node that an idle server has become.
+/// Returns this server's cluster. For an idle server, this is the cluster that it has since joined.
 fn cluster_of(server: &Server) -> Option<&Arc<Cluster>> {
     server.cluster.as_ref().or_else(|| server.idle.get()?.node())
 }
@@ -117,7 +117,7 @@ fn reject_failover(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Fl
     refuse(server, state, "ERR failover is automatic: SHUTDOWN transfers a node's leadership")
 }
 
-/// Makes a change that may wait for other nodes, and replies.
+/// Runs a membership change, which may block on other nodes, and writes the reply.
 fn change(server: &Server, state: &mut SessionState, change: impl FnOnce() -> Result<(), ReplyError>) -> Flow {
     if cluster_report(server, state).is_none() {
         return Flow::Continue;
@@ -204,12 +204,12 @@ fn info(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     Flow::Continue
 }
 
-/// Adds the figures of `CLUSTER INFO`.
+/// Adds the `CLUSTER INFO` fields to `list`.
 #[rustfmt::skip]
 pub(crate) fn add_figures(server: &Server, report: &Report, list: &mut FigureList) {
     let served: u16 = report.ranges().iter().map(|(range, _)| range.end() - range.start() + 1).sum();
-    let led = |node: usize| report.leaders.iter().filter(|leader| **leader == Some(node)).count();
-    let masters = (0..report.nodes.len()).filter(|node| led(*node) > 0).count();
+    let groups_led_by = |node: usize| report.leaders.iter().filter(|leader| **leader == Some(node)).count();
+    let masters = (0..report.nodes.len()).filter(|node| groups_led_by(*node) > 0).count();
     let connected = report.nodes.iter().filter(|node| node.connected).count();
     list.field("cluster_enabled", 1);
     list.gauge("cluster_state", Status(served == SLOTS && !report.lacks_lease, "ok", "fail"), "1 if all hash slots are served, else 0.");
@@ -240,7 +240,7 @@ pub(crate) fn add_figures(server: &Server, report: &Report, list: &mut FigureLis
     list.gauge("aidb_cluster_copies", health.copies, "Replication factor of each group.");
     list.gauge("aidb_cluster_copies_missing", health.copies_missing, "Group replicas that are unavailable.");
     list.gauge("aidb_cluster_groups_here", health.groups_here, "Groups with a replica on this node.");
-    list.gauge("aidb_cluster_groups_led_here", led(report.own), "Groups that this node leads.");
+    list.gauge("aidb_cluster_groups_led_here", groups_led_by(report.own), "Groups that this node leads.");
     list.gauge("aidb_cluster_groups_without_leader", report.leaders.iter().filter(|leader| leader.is_none()).count(),
         "Groups without a leader.");
     list.counter("aidb_cluster_elections", health.elections, "Elections in the groups of this node.");
@@ -309,7 +309,7 @@ fn nodes(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
         let flags = match (at == report.own, node.connected || node.is_behind_broken_link) {
             (true, _) => "myself,master",
             (false, true) => "master",
-            // A node without a majority may itself be cut off, so it reports a suspicion only.
+            // Without a quorum, this node may be the one that is partitioned, so it only reports a suspected failure.
             (false, false) if report.has_majority() => "master,fail",
             (false, false) => "master,fail?",
         };
@@ -396,8 +396,8 @@ fn shards(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     Flow::Continue
 }
 
-/// `COUNTKEYSINSLOT`, and `GETKEYSINSLOT` if it `lists` them.
-fn keys_in_slot(server: &Server, state: &mut SessionState, args: &[&[u8]], lists: bool) -> Flow {
+/// Implements `GETKEYSINSLOT` if `list_keys` is set, and `COUNTKEYSINSLOT` otherwise.
+fn keys_in_slot(server: &Server, state: &mut SessionState, args: &[&[u8]], list_keys: bool) -> Flow {
     if server.cluster.as_ref().is_none_or(|cluster| cluster.has_one_group()) {
         return state.refuse(DISABLED);
     }
@@ -406,9 +406,10 @@ fn keys_in_slot(server: &Server, state: &mut SessionState, args: &[&[u8]], lists
     }
 
     let slot = integer(args[2]).and_then(|slot| u16::try_from(slot).ok()).filter(|slot| *slot < SLOTS);
-    let count = if lists { integer(args[3]).and_then(|count| usize::try_from(count).ok()) } else { Some(usize::MAX) };
+    let count =
+        if list_keys { integer(args[3]).and_then(|count| usize::try_from(count).ok()) } else { Some(usize::MAX) };
     let Some((slot, count)) = slot.zip(count) else {
-        return state.refuse(if lists { "ERR Invalid slot or number of keys" } else { "ERR Invalid slot" });
+        return state.refuse(if list_keys { "ERR Invalid slot or number of keys" } else { "ERR Invalid slot" });
     };
     let context = state.context(server);
     let mut found = 0;
@@ -419,7 +420,7 @@ fn keys_in_slot(server: &Server, state: &mut SessionState, args: &[&[u8]], lists
             return ControlFlow::Break(());
         }
         found += 1;
-        if lists {
+        if list_keys {
             keys.push(key.to_vec());
         }
         ControlFlow::Continue(())
@@ -427,7 +428,7 @@ fn keys_in_slot(server: &Server, state: &mut SessionState, args: &[&[u8]], lists
 
     match walked {
         Err(failure) => state.out.error(failure.text().as_bytes()),
-        Ok(()) if lists => {
+        Ok(()) if list_keys => {
             state.out.array(keys.len());
             for key in &keys {
                 state.out.bulk(key);

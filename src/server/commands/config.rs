@@ -59,9 +59,9 @@ fn get(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     let matches = |name: &str| patterns.iter().any(|pattern| glob::matches(pattern, name.as_bytes()));
     let old_names = OLD_NAMES.iter().filter_map(|(old, name)| Some((*old, Parameter::find(name)?)));
     let names = PARAMETERS.iter().map(|parameter| (parameter.name, parameter)).chain(old_names);
-    let chosen: Vec<(&str, &Parameter)> = names.filter(|(name, _)| matches(name)).collect();
-    state.out.map(chosen.len());
-    for (name, parameter) in chosen {
+    let matching: Vec<(&str, &Parameter)> = names.filter(|(name, _)| matches(name)).collect();
+    state.out.map(matching.len());
+    for (name, parameter) in matching {
         state.out.bulk(name.as_bytes());
         state.out.bulk(config.get(parameter).as_bytes());
     }
@@ -78,56 +78,58 @@ fn set(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     let config = server.config();
     let is_local = state.client.is_local();
     match changes.iter().find(|(name, _)| config.protects(name, is_local)) {
-        Some((name, _)) => state.refuse(refusal(name, "can't set protected config")),
+        Some((name, _)) => state.refuse(set_error(name, "can't set protected config")),
         None => state.reply(change(server, &changes)),
     }
 }
 
-fn refusal(name: &str, why: impl Display) -> ReplyError {
+fn set_error(name: &str, why: impl Display) -> ReplyError {
     ReplyError::because(format_args!("CONFIG SET failed (possibly related to argument '{name}') - {why}"))
 }
 
-/// As [`Config::changed`], with the error as a reply.
+/// Like [`Config::changed`], but converts the error into a reply.
 fn changed(config: &Config, changes: &[(&str, &str)]) -> Result<Config, ReplyError> {
     config.changed(changes).map_err(|(name, why)| match why {
-        Some(why) => refusal(&name, why),
+        Some(why) => set_error(&name, why),
         None => format!("ERR Unknown option or number of arguments for CONFIG SET - '{name}'").into(),
     })
 }
 
-/// Changes all of the given settings, or none.
+/// Applies `changes` atomically.
 fn change(server: &Server, changes: &[(&str, &str)]) -> Result<(), ReplyError> {
-    let named =
-        |is: &dyn Fn(&str) -> bool| changes.iter().map(|(name, _)| *name).find(|name| is(&name.to_ascii_lowercase()));
-    let of_tls = named(&|name| name.starts_with("tls-"));
-    let of_network = named(&|name| ["port", "bind", "tls-port", "http-port", "http-bind"].contains(&name)).or(of_tls);
-    let _alone = of_network.map(|_| run_blocking(|| server.network_writer.lock()));
+    let find_setting = |predicate: &dyn Fn(&str) -> bool| {
+        changes.iter().map(|(name, _)| *name).find(|name| predicate(&name.to_ascii_lowercase()))
+    };
+    let tls_setting = find_setting(&|name| name.starts_with("tls-"));
+    let network_setting =
+        find_setting(&|name| ["port", "bind", "tls-port", "http-port", "http-bind"].contains(&name)).or(tls_setting);
+    let _network_guard = network_setting.map(|_| run_blocking(|| server.network_writer.lock()));
     let before = server.config();
     let next = changed(&before, changes)?;
-    let tls = of_tls.map(|name| tls::Context::load(&next).map_err(|why| refusal(name, why))).transpose()?;
+    let tls = tls_setting.map(|name| tls::Context::load(&next).map_err(|why| set_error(name, why))).transpose()?;
 
     // Socket changes can be rolled back but a cluster change cannot, so it comes last.
-    if let Some(name) = of_network {
-        server.endpoints.change(&before, &next).map_err(|why| refusal(name, why))?;
+    if let Some(name) = network_setting {
+        server.endpoints.change(&before, &next).map_err(|why| set_error(name, why))?;
     }
 
     let common = server.cluster.as_ref().map(|cluster| cluster.common_among(changes, &next)).unwrap_or_default();
-    let password = named(&|name| name == setting::REQUIREPASS.name()).map(|_| next.requirepass.reveal());
+    let password = find_setting(&|name| name == setting::REQUIREPASS.name()).map(|_| next.requirepass.reveal());
     let has_shared_password = share(server, &common, password).map_err(|error| {
-        if let Some(Err(why)) = of_network.map(|_| server.endpoints.change(&next, &before)) {
+        if let Some(Err(why)) = network_setting.map(|_| server.endpoints.change(&next, &before)) {
             tracing::error!(error = %why, "cannot listen on the previous addresses again");
         }
         match error {
             ReplyError::UnknownOutcome => error,
-            _ => refusal(common.first().map_or(setting::REQUIREPASS.name(), |(name, _)| name), error.reason()),
+            _ => set_error(common.first().map_or(setting::REQUIREPASS.name(), |(name, _)| name), error.reason()),
         }
     })?;
 
     // Skip shared settings: they are applied from the metadata, which may already have newer values.
-    let is_own = |(name, _): &(&str, &str)| common.iter().all(|(common, _)| !common.eq_ignore_ascii_case(name));
-    let own: Vec<(&str, &str)> = changes.iter().copied().filter(is_own).collect();
+    let is_node_local = |(name, _): &(&str, &str)| common.iter().all(|(common, _)| !common.eq_ignore_ascii_case(name));
+    let local_changes: Vec<(&str, &str)> = changes.iter().copied().filter(is_node_local).collect();
     server.settings.try_update(|before| {
-        let next = changed(before, &own)?;
+        let next = changed(before, &local_changes)?;
         if next.requirepass != before.requirepass && !has_shared_password {
             server.users.set_default_password(next.requirepass.reveal());
         }

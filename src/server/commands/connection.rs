@@ -9,8 +9,8 @@ use crate::server::auth::Principal;
 use crate::server::table::REDIS_VERSION;
 use crate::server::user::DEFAULT;
 
-/// Flags of commands that a client may send before it authenticates.
-const OPENING: u32 = NOSCRIPT | LOADING | STALE | FAST | NO_AUTH | ALLOW_BUSY;
+/// Flags for commands that are allowed before authentication.
+const PRE_AUTH_FLAGS: u32 = NOSCRIPT | LOADING | STALE | FAST | NO_AUTH | ALLOW_BUSY;
 const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 
 #[rustfmt::skip]
@@ -20,23 +20,23 @@ pub(super) const COMMANDS: &[Command] = &[
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
     Command::new("echo", echo, "message", Keys::NONE, LOADING | STALE | FAST)
         .docs(CONNECTION, "1.0.0", "O(1)", "Returns its argument."),
-    Command::new("hello", hello, "[protover [AUTH username password] [SETNAME clientname]]", Keys::NONE, OPENING)
+    Command::new("hello", hello, "[protover [AUTH username password] [SETNAME clientname]]", Keys::NONE, PRE_AUTH_FLAGS)
         .docs(CONNECTION, "6.0.0", "O(1)",
             "Selects the protocol version and describes the server. Can also authenticate."),
-    Command::new("auth", auth, "[username] password", Keys::NONE, OPENING)
+    Command::new("auth", auth, "[username] password", Keys::NONE, PRE_AUTH_FLAGS)
         .docs(CONNECTION, "1.0.0", "O(1)", "Logs in with a password and an optional user name."),
     Command::new("select", select, "index", Keys::NONE, LOADING | STALE | FAST)
         .docs(CONNECTION, "1.0.0", "O(1)", "Switches this connection to another database."),
-    Command::new("reset", reset, "", Keys::NONE, OPENING)
+    Command::new("reset", reset, "", Keys::NONE, PRE_AUTH_FLAGS)
         .docs(CONNECTION, "6.2.0", "O(1)", "Restores this connection's initial state."),
-    Command::new("quit", quit, "", Keys::NONE, OPENING)
+    Command::new("quit", quit, "", Keys::NONE, PRE_AUTH_FLAGS)
         .docs(CONNECTION, "1.0.0", "O(1)", "Asks the server to disconnect.").arity(-1),
 ];
 
 fn ping(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
-    let listens = state.out.protocol == Protocol::Resp2 && !state.subscriptions.is_empty();
+    let is_subscribed = state.out.protocol == Protocol::Resp2 && !state.subscriptions.is_empty();
     match args {
-        [_] | [_, _] if listens => {
+        [_] | [_, _] if is_subscribed => {
             // A subscribed RESP2 client expects only messages, so reply in that form.
             state.out.array(2);
             state.out.bulk(b"pong");
@@ -81,7 +81,7 @@ fn reset(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     Flow::Continue
 }
 
-/// Changes the protocol, which other sessions use for their messages too.
+/// Switches the protocol version, including for messages that other sessions push to this client.
 fn switch_protocol(state: &mut SessionState, protocol: Protocol) {
     state.out.protocol = protocol;
     state.client.notes(|notes| notes.protocol = protocol);
@@ -105,7 +105,7 @@ fn select(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     }
 }
 
-/// Logs the client in. Returns false if the user is unknown or off, or the password is wrong.
+/// Authenticates the client. Returns false if the user is unknown or disabled, or the password is wrong.
 fn authenticate(state: &mut SessionState, command: &[u8], user: &[u8], password: &[u8]) -> bool {
     match state.principal.logged_in(user, password) {
         Some(principal) => state.become_principal(principal),
@@ -180,12 +180,12 @@ fn hello(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     }
 
     switch_protocol(state, protocol);
-    greet(server, state);
+    write_hello_reply(server, state);
     Flow::Continue
 }
 
-/// Writes the reply to HELLO: the properties of the server and the connection.
-fn greet(server: &Server, state: &mut SessionState) {
+/// Writes the `HELLO` reply, which describes the server and the connection.
+fn write_hello_reply(server: &Server, state: &mut SessionState) {
     let out = &mut state.out;
     out.map(7);
     for (key, value) in [("server", "redis"), ("version", REDIS_VERSION)] {

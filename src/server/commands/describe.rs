@@ -83,7 +83,7 @@ fn info(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     Flow::Continue
 }
 
-/// Writes the entry of one command for `COMMAND INFO`.
+/// Writes one command's `COMMAND INFO` entry.
 fn describe(out: &mut Encoder, command: &Registered) {
     out.array(10);
     out.bulk(command.name.as_bytes());
@@ -132,54 +132,62 @@ fn describe_keys(out: &mut Encoder, keys: &KeySpec) {
     words(out, keys.uses.split(' '));
     out.bulk(b"begin_search");
     match keys.begin {
-        Begin::Index(index) => search(out, "index", &[("index", index as i64)]),
+        Begin::Index(index) => write_search_spec(out, "index", &[("index", index as i64)]),
         Begin::Keyword(word, from) => {
             out.map(2);
-            pair(out, "type", "keyword");
+            write_text_field(out, "type", "keyword");
             out.bulk(b"spec");
             out.map(2);
-            pair(out, "keyword", word);
-            number(out, "startfrom", from as i64);
+            write_text_field(out, "keyword", word);
+            write_integer_field(out, "startfrom", from as i64);
         }
-        Begin::Unknown => search(out, "unknown", &[]),
+        Begin::Unknown => write_search_spec(out, "unknown", &[]),
     }
 
     out.bulk(b"find_keys");
     match keys.find {
         Find::Range { last, step, limit } => {
-            search(out, "range", &[("lastkey", last as i64), ("keystep", step as i64), ("limit", limit as i64)]);
+            write_search_spec(
+                out,
+                "range",
+                &[("lastkey", last as i64), ("keystep", step as i64), ("limit", limit as i64)],
+            );
         }
         Find::Counted { count, first, step } => {
-            search(out, "keynum", &[("keynumidx", count as i64), ("firstkey", first as i64), ("keystep", step as i64)]);
+            write_search_spec(
+                out,
+                "keynum",
+                &[("keynumidx", count as i64), ("firstkey", first as i64), ("keystep", step as i64)],
+            );
         }
-        Find::Unknown => search(out, "unknown", &[]),
+        Find::Unknown => write_search_spec(out, "unknown", &[]),
     }
 }
 
-/// Writes one step of a key specification.
-fn search(out: &mut Encoder, kind: &str, numbers: &[(&str, i64)]) {
+/// Writes a key spec's `begin_search` or `find_keys` section.
+fn write_search_spec(out: &mut Encoder, kind: &str, numbers: &[(&str, i64)]) {
     out.map(2);
-    pair(out, "type", kind);
+    write_text_field(out, "type", kind);
     out.bulk(b"spec");
     out.map(numbers.len());
     for &(key, value) in numbers {
-        number(out, key, value);
+        write_integer_field(out, key, value);
     }
 }
 
 fn docs(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
-    let chosen: Vec<&Registered> = match &args[2..] {
+    let selected: Vec<&Registered> = match &args[2..] {
         [] => ALL.all().iter().collect(),
         names => names.iter().filter_map(|name| ALL.find(name)).collect(),
     };
-    state.out.map(chosen.len());
-    for command in &chosen {
+    state.out.map(selected.len());
+    for command in &selected {
         document(&mut state.out, command);
     }
     Flow::Continue
 }
 
-/// Writes the entry of one command for `COMMAND DOCS`.
+/// Writes one command's `COMMAND DOCS` entry.
 fn document(out: &mut Encoder, command: &Registered) {
     let (deprecated_since, replaced_by) = command.deprecated;
     let mut doc_flags = Vec::new();
@@ -202,9 +210,9 @@ fn document(out: &mut Encoder, command: &Registered) {
     let arguments = command.arguments();
     let lists = [!doc_flags.is_empty(), !arguments.is_empty(), !command.subcommands.is_empty()];
     out.bulk(command.name.as_bytes());
-    out.map(texts.clone().count() + lists.iter().filter(|there| **there).count());
+    out.map(texts.clone().count() + lists.iter().filter(|present| **present).count());
     for (key, text) in texts {
-        pair(out, key, text);
+        write_text_field(out, key, text);
     }
 
     if !doc_flags.is_empty() {
@@ -225,8 +233,8 @@ fn document(out: &mut Encoder, command: &Registered) {
     }
 }
 
-/// Writes arguments. `keys` counts the key arguments so far; the n-th of them belongs to the n-th of `key_specs` key
-/// specifications.
+/// Writes the argument documentation. `keys` counts the key arguments seen so far, because the nth key argument maps to
+/// the nth key spec. `key_specs` is the number of specs.
 fn document_arguments(out: &mut Encoder, list: &[Argument], keys: &mut usize, key_specs: usize) {
     out.array(list.len());
     for argument in list {
@@ -239,19 +247,19 @@ fn document_arguments(out: &mut Encoder, list: &[Argument], keys: &mut usize, ke
         let is_key = argument.kind == Kind::Key && key_specs > 0;
         let is_group = !argument.arguments.is_empty();
         let optional = [!is_group, is_key, !argument.token.is_empty(), !flags.is_empty(), is_group];
-        out.map(2 + optional.iter().filter(|there| **there).count());
-        pair(out, "name", &argument.name);
-        pair(out, "type", argument.kind.name());
+        out.map(2 + optional.iter().filter(|present| **present).count());
+        write_text_field(out, "name", &argument.name);
+        write_text_field(out, "type", argument.kind.name());
         if !is_group {
-            pair(out, "display_text", &argument.name);
+            write_text_field(out, "display_text", &argument.name);
         }
 
         if is_key {
-            number(out, "key_spec_index", (*keys).min(key_specs - 1) as i64);
+            write_integer_field(out, "key_spec_index", (*keys).min(key_specs - 1) as i64);
             *keys += 1;
         }
         if !argument.token.is_empty() {
-            pair(out, "token", argument.token);
+            write_text_field(out, "token", argument.token);
         }
         if !flags.is_empty() {
             out.bulk(b"flags");
@@ -267,7 +275,7 @@ fn document_arguments(out: &mut Encoder, list: &[Argument], keys: &mut usize, ke
 
 fn list(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     let every = ALL.all().iter().flat_map(|command| std::iter::once(command).chain(&command.subcommands));
-    let chosen: Vec<&Registered> = match &args[2..] {
+    let selected: Vec<&Registered> = match &args[2..] {
         [] => every.collect(),
         [by, kind, value] if by.eq_ignore_ascii_case(b"filterby") => {
             let value = value.to_ascii_lowercase();
@@ -282,8 +290,8 @@ fn list(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
         }
         _ => return state.refuse(SYNTAX),
     };
-    state.out.set(chosen.len());
-    for command in &chosen {
+    state.out.set(selected.len());
+    for command in &selected {
         state.out.bulk(command.name.as_bytes());
     }
     Flow::Continue
@@ -317,7 +325,7 @@ fn get_keys_and_flags(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> F
     }
 }
 
-/// Returns the keys of a request and how it accesses them. The error explains why it has none.
+/// Returns a request's keys with their access flags, or the error reply.
 fn keys_of<'a>(request: &[&'a [u8]]) -> Result<Vec<(&'a [u8], &'static str)>, &'static str> {
     let command = ALL.get(request[0]).and_then(|command| match request.get(1) {
         Some(name) if !command.subcommands.is_empty() => command.subcommand(name),
@@ -339,12 +347,12 @@ fn keys_of<'a>(request: &[&'a [u8]]) -> Result<Vec<(&'a [u8], &'static str)>, &'
     Ok(keys)
 }
 
-fn pair(out: &mut Encoder, key: &str, value: &str) {
+fn write_text_field(out: &mut Encoder, key: &str, value: &str) {
     out.bulk(key.as_bytes());
     out.bulk(value.as_bytes());
 }
 
-fn number(out: &mut Encoder, key: &str, value: i64) {
+fn write_integer_field(out: &mut Encoder, key: &str, value: i64) {
     out.bulk(key.as_bytes());
     out.integer(value);
 }

@@ -119,8 +119,8 @@ fn doctor(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     Flow::Continue
 }
 
-/// Writes the histograms of the named commands, where a container stands for all its subcommands. Commands without
-/// calls are omitted.
+/// Writes the latency histograms for the given commands, expanding containers to their subcommands. Commands that were
+/// never called are omitted.
 fn histogram(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     let mut calls = server.stats.calls();
     calls.retain(|_, calls| calls.histogram.calls() > 0);

@@ -74,10 +74,10 @@ fn stats(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     let peak = server.stats.memory_peak.get();
     let resident = resident_bytes(server).unwrap_or(used.total());
     let keys: u64 = server.backend.keyspace().iter().map(|(keys, _)| keys).sum();
-    let pages = || Figures { allocated: used.total(), active: resident, resident, retained: 0 };
-    let allocator = allocator::figures().unwrap_or_else(pages);
-    let over = |a: u64, b: u64| a as i64 - b as i64;
-    let whole = [
+    let estimate = || Figures { allocated: used.total(), active: resident, resident, retained: 0 };
+    let allocator = allocator::figures().unwrap_or_else(estimate);
+    let difference = |a: u64, b: u64| a as i64 - b as i64;
+    let unsigned = [
         ("peak.allocated", peak),
         ("total.allocated", used.total()),
         ("startup.allocated", 0),
@@ -97,12 +97,12 @@ fn stats(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
         ("allocator.resident", allocator.resident),
     ];
 
-    let percent = |part: u64, of: u64| 100.0 * part as f64 / of.max(1) as f64;
+    let percent = |part: u64, denominator: u64| 100.0 * part as f64 / denominator.max(1) as f64;
     let signed = [
-        ("allocator-fragmentation.bytes", over(allocator.active, allocator.allocated)),
-        ("allocator-rss.bytes", over(allocator.resident, allocator.active)),
-        ("rss-overhead.bytes", over(resident, allocator.resident)),
-        ("fragmentation.bytes", over(resident, used.total())),
+        ("allocator-fragmentation.bytes", difference(allocator.active, allocator.allocated)),
+        ("allocator-rss.bytes", difference(allocator.resident, allocator.active)),
+        ("rss-overhead.bytes", difference(resident, allocator.resident)),
+        ("fragmentation.bytes", difference(resident, used.total())),
     ];
 
     let ratio = |a: u64, b: u64| a as f64 / b.max(1) as f64;
@@ -114,8 +114,8 @@ fn stats(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
         ("rss-overhead.ratio", ratio(resident, allocator.resident)),
         ("fragmentation", ratio(resident, used.total())),
     ];
-    state.out.map(whole.len() + signed.len() + ratios.len());
-    for (name, number) in whole.map(|(name, number)| (name, number as i64)).into_iter().chain(signed) {
+    state.out.map(unsigned.len() + signed.len() + ratios.len());
+    for (name, number) in unsigned.map(|(name, number)| (name, number as i64)).into_iter().chain(signed) {
         state.out.bulk(name.as_bytes());
         state.out.integer(number);
     }

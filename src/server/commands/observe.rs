@@ -79,7 +79,7 @@ fn commandlog_help(_: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     Flow::Continue
 }
 
-/// Runs `command` on the log with this `name`.
+/// Runs `command` on the log called `name`.
 fn with_log(
     server: &Server,
     state: &mut SessionState,
@@ -137,9 +137,9 @@ pub(crate) struct Execution<'a> {
     pub(crate) args: &'a [&'a [u8]],
     pub(crate) took: Duration,
     pub(crate) reply_bytes: usize,
-    /// The commands that it called, if it is a script.
+    /// For a script, the commands that it called.
     pub(crate) called: &'a [Called],
-    /// Whether it blocks its client. It is complete when the client is unblocked.
+    /// Whether the command blocked its client, in which case it completes when the client is unblocked.
     pub(crate) waits: bool,
 }
 
@@ -152,19 +152,20 @@ fn micros(time: Duration) -> u64 {
     time.as_secs() * 1_000_000 + u64::from(time.subsec_micros())
 }
 
-/// Returns the length of a request as an array of bulk strings.
+/// Returns a request's RESP-encoded size.
 #[inline]
 fn request_bytes(args: &[&[u8]]) -> u64 {
-    let head = |number: usize| 4 + number.checked_ilog10().unwrap_or(0) as usize;
-    args.iter().fold(head(args.len()), |sum, arg| sum + head(arg.len()) + arg.len() + 2) as u64
+    let header_len = |number: usize| 4 + number.checked_ilog10().unwrap_or(0) as usize;
+    args.iter().fold(header_len(args.len()), |sum, arg| sum + header_len(arg.len()) + arg.len() + 2) as u64
 }
 
-/// `MONITOR` shows commands that run scripts despite their `SKIP_MONITOR` flag. In Redis the scripts report themselves.
+/// Returns whether `MONITOR` should show `command`. Script commands are shown despite `SKIP_MONITOR`, which Redis sets
+/// only because its scripts report themselves.
 fn is_shown(server: &Server, command: &Registered) -> bool {
     !server.monitors.is_empty() && !command.has(ADMIN) && (!command.has(SKIP_MONITOR) || command.has(REACHES))
 }
 
-/// Returns true if `SLOWLOG` or `MONITOR` has to record a command.
+/// Returns whether `SLOWLOG` or `MONITOR` needs to record the command.
 #[inline]
 pub(crate) fn is_seen(server: &Server, command: &Registered, took: Duration) -> bool {
     is_slow(server, command, took) || is_shown(server, command)
@@ -188,14 +189,14 @@ fn record(server: &Server, state: &mut SessionState, execution: &Execution<'_>) 
     let Execution { command, args, took, reply_bytes, called, waits } = execution;
     let sizes = [(&server.large_requests, request_bytes(args)), (&server.large_replies, *reply_bytes as u64)];
     let at = server.env.wall();
-    let args = without_secrets(command.name, args);
+    let args = redact_secrets(command.name, args);
     if is_shown(server, command) {
         server.monitors.show(at, state.db, &state.client.peer, &args);
     }
 
     for Called { db, command, args, took } in *called {
         let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
-        let args = without_secrets(command, &args);
+        let args = redact_secrets(command, &args);
         if !server.monitors.is_empty() {
             server.monitors.show(at, *db, "lua", &args);
         }
@@ -222,7 +223,7 @@ fn record(server: &Server, state: &mut SessionState, execution: &Execution<'_>) 
     }
 }
 
-/// Records the slow command of a client that was blocked, once it is complete.
+/// Records the deferred slow log entry, if any, when a client is unblocked.
 pub(crate) fn released(server: &Server, state: &mut SessionState) {
     if let Some((args, entry)) = state.slow.take() {
         let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
@@ -230,9 +231,9 @@ pub(crate) fn released(server: &Server, state: &mut SessionState) {
     }
 }
 
-/// Returns the arguments with passwords replaced.
-fn without_secrets<'a>(command: &str, args: &[&'a [u8]]) -> Vec<&'a [u8]> {
-    const HIDDEN: &[u8] = b"(redacted)";
+/// Returns the arguments with passwords redacted.
+fn redact_secrets<'a>(command: &str, args: &[&'a [u8]]) -> Vec<&'a [u8]> {
+    const REDACTED: &[u8] = b"(redacted)";
     let after = |word: &[u8], count: usize| {
         let at = args.iter().position(|arg| arg.eq_ignore_ascii_case(word)).map_or(args.len(), |at| at + 1);
         at..at.saturating_add(count).min(args.len())
@@ -241,14 +242,14 @@ fn without_secrets<'a>(command: &str, args: &[&'a [u8]]) -> Vec<&'a [u8]> {
         "auth" => 1..args.len(),
         "hello" => after(b"auth", 2),
         "config|set" => 3..args.len(),
-        // Rules may be passwords, and Redis hides names too.
+        // Rules may contain passwords. Redis also redacts user names.
         "acl|setuser" | "acl|getuser" | "acl|deluser" => 2..args.len(),
         _ => return args.to_vec(),
     };
 
     // In `CONFIG SET`, every second argument is a value. Hide passwords only.
     let is_shown = |at: usize| command == "config|set" && (at.is_multiple_of(2) || !is_password(args[at - 1]));
-    let show = |(at, arg): (usize, &&'a [u8])| if secret.contains(&at) && !is_shown(at) { HIDDEN } else { *arg };
+    let show = |(at, arg): (usize, &&'a [u8])| if secret.contains(&at) && !is_shown(at) { REDACTED } else { *arg };
     args.iter().enumerate().map(show).collect()
 }
 
@@ -264,7 +265,7 @@ mod tests {
     fn passwords_are_redacted() {
         let shown = |command: &str, line: &str| {
             let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-            String::from_utf8(without_secrets(command, &args).join(&b' ')).unwrap()
+            String::from_utf8(redact_secrets(command, &args).join(&b' ')).unwrap()
         };
         assert_eq!(shown("auth", "AUTH me secret"), "AUTH (redacted) (redacted)");
         assert_eq!(shown("hello", "HELLO 3 AUTH me secret SETNAME x"), "HELLO 3 AUTH (redacted) (redacted) SETNAME x");

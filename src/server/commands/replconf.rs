@@ -12,34 +12,34 @@ use crate::server::error::ReplyError;
 use crate::server::replication::master::sender::SyncRequest;
 use crate::server::replication::replica::status::LinkState;
 
-const COPY: Flags = ADMIN | NO_ASYNC_LOADING | NO_MULTI | NOSCRIPT;
+const SYNC_FLAGS: Flags = ADMIN | NO_ASYNC_LOADING | NO_MULTI | NOSCRIPT;
 const ADDRESS_BYTES_MAX: usize = 255;
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command] = &[
-    Command::new("psync", psync, "replicationid offset:integer", Keys::NONE, COPY)
+    Command::new("psync", psync, "replicationid offset:integer", Keys::NONE, SYNC_FLAGS)
         .docs(SERVER, "2.8.0", "", "Starts or resumes a replication stream. Sent by replicas.").arity(-3),
     Command::new("replconf", replconf, "", Keys::NONE, ADMIN | NOSCRIPT | LOADING | STALE | ALLOW_BUSY)
         .docs(SERVER, "3.0.0", "O(1)", "Reports a replica's options and offset. Sent by replicas.").arity(-1),
-    Command::new("sync", sync, "", Keys::NONE, COPY)
+    Command::new("sync", sync, "", Keys::NONE, SYNC_FLAGS)
         .docs(SERVER, "1.0.0", "", "Starts a replication stream with a full copy. Sent by old replicas."),
 ];
 
 /// Returns an error reply if this server cannot serve a replica now. `known` is the replica's position.
-fn refusal(server: &Server, known: Option<(ReplicationId, u64)>) -> Option<&'static str> {
+fn sync_error(server: &Server, known: Option<(ReplicationId, u64)>) -> Option<&'static str> {
     if server.cluster.is_some() {
         return Some("ERR a cluster node cannot have external replicas. BGSAVE on any node saves all slots");
     }
     let is_down = server.replication.replica.role().is_some_and(|(_, link, _)| link != LinkState::Up);
     // After a power loss this server may be behind its own replica until it catches up with its master.
     let stream = server.backend.databases().stream();
-    let lags = |(id, offset)| offset > stream.written() && stream.report().history.id == id;
-    let waits = is_down || server.backend.databases().follows() && known.is_some_and(lags);
-    waits.then_some("NOMASTERLINK Can't SYNC while not connected with my master")
+    let is_behind = |(id, offset)| offset > stream.written() && stream.report().history.id == id;
+    let must_wait = is_down || server.backend.databases().follows() && known.is_some_and(is_behind);
+    must_wait.then_some("NOMASTERLINK Can't SYNC while not connected with my master")
 }
 
 fn sync(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
-    match refusal(server, None) {
+    match sync_error(server, None) {
         Some(text) => state.refuse(text),
         None => Flow::ReplicaLink(SyncRequest { known: None, is_sync: true }),
     }
@@ -66,7 +66,7 @@ fn psync(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     {
         return state.refuse(text);
     }
-    match refusal(server, known) {
+    match sync_error(server, known) {
         Some(text) => state.refuse(text),
         None => Flow::ReplicaLink(SyncRequest { known, is_sync: false }),
     }

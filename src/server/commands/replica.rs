@@ -7,16 +7,16 @@ use crate::server::Server;
 use crate::server::config::value::Master;
 use crate::server::replication::replica::status::LinkState;
 
-const FOLLOW: Flags = ADMIN | NOSCRIPT | NO_ASYNC_LOADING | STALE;
+const REPLICAOF_FLAGS: Flags = ADMIN | NOSCRIPT | NO_ASYNC_LOADING | STALE;
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command] = &[
-    Command::new("replicaof", replicaof, "(host port | NO ONE)", Keys::NONE, FOLLOW)
+    Command::new("replicaof", replicaof, "(host port | NO ONE)", Keys::NONE, REPLICAOF_FLAGS)
         .docs(SERVER, "5.0.0", "O(1)", "Starts replicating from a master, or stops with NO ONE."),
     Command::new("role", role, "", Keys::NONE, NOSCRIPT | LOADING | STALE | FAST)
         .docs(SERVER, "2.8.12", "O(1)", "Returns whether the server is a master or a replica, and its offset.")
         .categories(acl::ADMIN | acl::DANGEROUS),
-    Command::new("slaveof", replicaof, "(host port | NO ONE)", Keys::NONE, FOLLOW)
+    Command::new("slaveof", replicaof, "(host port | NO ONE)", Keys::NONE, REPLICAOF_FLAGS)
         .docs(SERVER, "1.0.0", "O(1)", "Alias of REPLICAOF.").deprecated("5.0.0", "REPLICAOF"),
 ];
 
@@ -24,15 +24,15 @@ fn replicaof(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow 
     if server.replication.failover.is_on() {
         return state.refuse("ERR REPLICAOF not allowed while failing over.");
     }
-    let master = match read_master(args[1], args[2]) {
+    let master = match parse_master(args[1], args[2]) {
         Ok(master) => master,
         Err(text) => return state.refuse(text),
     };
 
-    // Tools repeat this command, so naming a master that is already connected is not consent to a rollback.
+    // Tools send this command repeatedly, so repeating the connected master's address does not authorize a rollback.
     let linked = server.replication.replica.role().filter(|(_, state, _)| *state == LinkState::Up);
-    let is_choice = master.is_some() && linked.map(|(linked, ..)| linked) != master;
-    server.replication.guard.set_consent(is_choice);
+    let is_consent = master.is_some() && linked.map(|(linked, ..)| linked) != master;
+    server.replication.guard.set_consent(is_consent);
     let followed = match &server.cluster {
         Some(cluster) => server.replication.order(cluster, master.as_ref()).map(|()| true),
         None => server.replication.follow(master.clone()),
@@ -46,8 +46,8 @@ fn replicaof(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow 
     }
 }
 
-/// Reads the arguments of `REPLICAOF`. The error is the text of the reply.
-fn read_master(host: &[u8], port: &[u8]) -> Result<Option<Master>, &'static str> {
+/// Parses the `REPLICAOF` arguments, or returns the error reply.
+fn parse_master(host: &[u8], port: &[u8]) -> Result<Option<Master>, &'static str> {
     if host.eq_ignore_ascii_case(b"no") && port.eq_ignore_ascii_case(b"one") {
         return Ok(None);
     }

@@ -11,7 +11,7 @@ use crate::command::registry::{CLUSTER, Keys, LOADING, NOSCRIPT, STALE, help};
 use crate::server::Server;
 use crate::server::cluster::view::{Peer, Report, SENTINEL_MASTER};
 
-/// How long a node is silent before it counts as down, in milliseconds.
+/// How long a node can be unresponsive before it is considered down, in milliseconds.
 const DOWN_AFTER_MS: u64 = 2000;
 const FLAGS: u32 = NOSCRIPT | LOADING | STALE;
 
@@ -74,8 +74,8 @@ fn address(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     Flow::Continue
 }
 
-/// Writes fields as a map of texts.
-fn put(state: &mut SessionState, fields: &[(&str, &str)]) {
+/// Writes `fields` as a string map.
+fn write_fields(state: &mut SessionState, fields: &[(&str, &str)]) {
     state.out.map(fields.len());
     for (name, value) in fields {
         state.out.bulk(name.as_bytes());
@@ -83,13 +83,13 @@ fn put(state: &mut SessionState, fields: &[(&str, &str)]) {
     }
 }
 
-fn put_master(state: &mut SessionState, (leader, report): &(Option<Peer>, Report)) {
+fn write_master(state: &mut SessionState, (leader, report): &(Option<Peer>, Report)) {
     let unknown = Peer::default();
     let flags = if leader.is_some() { "master" } else { "master,s_down,o_down,disconnected" };
     let leader = leader.as_ref().unwrap_or(&unknown);
     let nodes = report.nodes.len();
     let down_after = DOWN_AFTER_MS.to_string();
-    put(
+    write_fields(
         state,
         &[
             ("name", SENTINEL_MASTER),
@@ -118,7 +118,7 @@ fn put_master(state: &mut SessionState, (leader, report): &(Option<Peer>, Report
 
 fn master(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     if let Some(found) = leader_and_report(server, state, args) {
-        put_master(state, &found);
+        write_master(state, &found);
     }
     Flow::Continue
 }
@@ -126,7 +126,7 @@ fn master(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
 fn masters(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     if let Some(found) = leader_and_report(server, state, args) {
         state.out.array(1);
-        put_master(state, &found);
+        write_master(state, &found);
     }
     Flow::Continue
 }
@@ -145,7 +145,7 @@ fn sentinels(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow 
     state.out.array(others.len());
     for node in others {
         let flags = if node.connected { "sentinel" } else { "sentinel,s_down,disconnected" };
-        put(
+        write_fields(
             state,
             &[
                 ("name", &node.name),

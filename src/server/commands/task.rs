@@ -12,11 +12,11 @@ use crate::server::error::ReplyError;
 use crate::server::{Server, auth};
 
 /// Maximum time that writers are paused for the shutdown snapshot.
-const WRITERS_WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
+const WRITE_PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// The polling interval while a pause or kill waits for running requests.
 const DRAIN_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Work that waits for a device. The session that requests it replies when it is done.
+/// Blocking work requested by a session, which replies once the work completes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Task {
     /// Writes a snapshot.
@@ -25,26 +25,25 @@ pub(crate) enum Task {
     Backup { is_anew: bool },
     /// Writes a snapshot if `saves` is set, then loads the file in place.
     Reload { saves: bool },
-    /// Stops the server, after a snapshot if there is to be one. If that fails, the server stops only with `force`.
-    /// With `waits`, replicas get all data first.
+    /// Stops the server, first saving a snapshot if one is required. A failed save aborts the shutdown unless `force`
+    /// is set. If `waits` is set, replicas are given time to catch up first.
     Shutdown { force: bool, waits: bool },
     /// Saves after a flush, so that a restart cannot restore the deleted keys. The reply is already written.
     Emptied,
-    /// Writes the settings to their configuration file.
+    /// Rewrites the configuration file.
     Rewrite,
-    /// Replaces the users by those of the ACL file.
+    /// Reloads the users from the ACL file.
     LoadUsers,
     /// Writes the users to the ACL file.
     SaveUsers,
-    /// Waits for the requests that began before `CLIENT PAUSE`, at most until the pause ends.
+    /// Waits until the requests that started before `CLIENT PAUSE` finish, or the pause ends.
     Drain,
-    /// Waits for the running requests of killed clients. The reply is written already. With `ends_itself` the session
-    /// then ends.
+    /// Waits for killed clients to finish their in-flight requests, then closes this session if `ends_itself` is set.
+    /// The reply is already written.
     Killed { ends_itself: bool },
 }
 
-/// Begins a task. Within a transaction the reply must keep its place among the others, so the task is not deferred
-/// there.
+/// Defers `task`, except inside a transaction, where it runs inline to keep the replies in order.
 pub(super) fn begin(server: &Server, state: &mut SessionState, task: Task) -> Flow {
     if state.messages.is_none() {
         return Flow::Run(task);
@@ -52,10 +51,10 @@ pub(super) fn begin(server: &Server, state: &mut SessionState, task: Task) -> Fl
     state.reply(carry_out(server, task))
 }
 
-/// Carries out a task for a session. Blocks.
+/// Runs `task`, blocking the calling thread.
 ///
 /// # Errors
-/// The task failed. The error is the text of the reply.
+/// Returns the error reply if the task fails.
 pub(crate) fn carry_out(server: &Server, task: Task) -> Result<(), ReplyError> {
     match task {
         Task::Save => server.saves.save(),
@@ -67,9 +66,9 @@ pub(crate) fn carry_out(server: &Server, task: Task) -> Result<(), ReplyError> {
             &auth::file::with_users(&server.config(), &server.users.all()),
         ),
         Task::LoadUsers => {
-            let read = auth::file::load(&COMMANDS, &server.config())?;
+            let loaded = auth::file::load(&COMMANDS, &server.config())?;
             change_users(server, &[], &[], |users| {
-                users.replace(read.clone());
+                users.replace(loaded.clone());
                 Ok(())
             })
         }
@@ -88,7 +87,7 @@ pub(crate) fn carry_out(server: &Server, task: Task) -> Result<(), ReplyError> {
             Ok(())
         }
         Task::Emptied => {
-            // Ignore the result: the log has the error, and writes are refused after it.
+            // Ignore the result: a failed save is logged and causes later writes to be rejected.
             let _ = server.saves.save_last();
             Ok(())
         }
@@ -109,10 +108,10 @@ fn shut_down(server: &Server, force: bool, waits: bool) -> Result<(), ReplyError
     Ok(())
 }
 
-/// Writes the last snapshot while writers wait, then starts the shutdown. No client therefore gets a reply to a write
-/// that the snapshot lacks.
+/// Writes the final snapshot and starts the shutdown. Writers are paused meanwhile, so the snapshot includes every
+/// acknowledged write.
 fn save_and_stop(server: &Server, force: bool) -> Result<(), ReplyError> {
-    server.pause.begin(PauseCause::Shutdown, PauseScope::Writers, server.env.now().after(WRITERS_WAIT_MAX));
+    server.pause.begin(PauseCause::Shutdown, PauseScope::Writers, server.env.now().after(WRITE_PAUSE_MAX));
     let saved = server.saves.save_last();
     if !force && let Err(why) = &saved {
         server.pause.end(PauseCause::Shutdown);
@@ -126,11 +125,11 @@ fn save_and_stop(server: &Server, force: bool) -> Result<(), ReplyError> {
     Ok(())
 }
 
-/// Starts the shutdown according to the named `setting` for signals: `default`, or any of `save`, `nosave`, `now` and
+/// Starts a signal-triggered shutdown with the options in `setting`: `default`, or any of `save`, `nosave`, `now` and
 /// `force`.
 ///
 /// # Errors
-/// The data cannot be saved, and the server continues.
+/// Fails if the data cannot be saved, in which case the server keeps running.
 pub(crate) fn end_as(server: &Server, setting: Setting<String>) -> Result<(), ReplyError> {
     let words = server.config().value(setting).to_ascii_lowercase();
     let given = |word: &str| words.split_ascii_whitespace().any(|given| given == word);

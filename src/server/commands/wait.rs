@@ -1,4 +1,4 @@
-//! `WAIT` and `WAITAOF`: wait until the writes of a session are replicated or on disk.
+//! `WAIT` and `WAITAOF`: wait until a session's writes are replicated or on disk.
 //!
 //! A master asks its replicas for an acknowledgement, and counts those that have the last write of the session. A
 //! server that has had no replica replies at once, whatever the timeout. `WAITAOF` syncs everything written so far
@@ -36,7 +36,7 @@ pub(crate) struct Wanted {
     /// The timeout; zero waits forever.
     timeout: Duration,
     /// For `WAITAOF`, whether the write is on the local disk. `None` for `WAIT`.
-    own: Option<bool>,
+    local_synced: Option<bool>,
     /// The replication offset just past the session's last write.
     offset: u64,
 }
@@ -46,44 +46,44 @@ pub(crate) struct Copies {
     wanted: Wanted,
     /// In a cluster, the writes committed so far.
     written: Option<Copied>,
-    until: Option<Instant>,
+    deadline: Option<Instant>,
 }
 
 impl Wanted {
     /// Starts waiting for the writes committed so far to replicate.
     pub(crate) fn begin(self, server: &Server) -> Copies {
-        let until = (!self.timeout.is_zero()).then(|| Instant::now() + self.timeout);
-        Copies { wanted: self, written: server.cluster.as_ref().map(|cluster| cluster.written()), until }
+        let deadline = (!self.timeout.is_zero()).then(|| Instant::now() + self.timeout);
+        Copies { wanted: self, written: server.cluster.as_ref().map(|cluster| cluster.written()), deadline }
     }
 
     fn reply(self, copies: usize, out: &mut Encoder) {
-        if let Some(own) = self.own {
+        if let Some(local_synced) = self.local_synced {
             out.array(2);
-            out.integer(i64::from(own));
+            out.integer(i64::from(local_synced));
         }
         out.integer(copies as i64);
     }
 
     /// Returns the number of replicas that have the last write.
     fn replicas(self, server: &Server) -> usize {
-        server.replication.replicas.count(self.offset, self.own.is_some())
+        server.replication.replicas.count(self.offset, self.local_synced.is_some())
     }
 }
 
 impl Copies {
     /// Completes when enough replicas have the writes, or on timeout.
     pub(crate) async fn over(&self, server: &Server) {
-        let Wanted { copies, offset, own, .. } = self.wanted;
+        let Wanted { copies, offset, local_synced, .. } = self.wanted;
         let copied = async {
             match server.cluster.as_ref().zip(self.written.as_ref()) {
                 Some((cluster, written)) => cluster.copied(written, copies).await,
-                None => server.replication.replicas.reached(offset, own.is_some(), copies).await,
+                None => server.replication.replicas.reached(offset, local_synced.is_some(), copies).await,
             }
         };
-        match self.until {
-            Some(until) => {
+        match self.deadline {
+            Some(deadline) => {
                 // Ignore the result: the reply reports the replica count even after a timeout.
-                let _ = timeout_at(until, copied).await;
+                let _ = timeout_at(deadline, copied).await;
             }
             None => copied.await,
         }
@@ -101,13 +101,13 @@ impl Copies {
 
 /// Returns the offset that a replica must reach to have the session's last write. If the write belongs to an earlier
 /// stream with higher offsets, every replica received it in its full resync.
-fn last_write(server: &Server, state: &SessionState) -> u64 {
+fn last_write_offset(server: &Server, state: &SessionState) -> u64 {
     let stream = server.backend.databases().stream();
     if stream.is_on() { state.written_offset.min(stream.written()) } else { 0 }
 }
 
 /// Replies with the replica count once it is high enough. In transactions and scripts it replies immediately.
-fn count_copies(server: &Server, state: &mut SessionState, wanted: Wanted) -> Flow {
+fn wait_for_replicas(server: &Server, state: &mut SessionState, wanted: Wanted) -> Flow {
     let databases = server.backend.databases();
     let may_wait = state.messages.is_none();
     let copies = match &server.cluster {
@@ -117,7 +117,7 @@ fn count_copies(server: &Server, state: &mut SessionState, wanted: Wanted) -> Fl
         None => wanted.replicas(server),
     };
 
-    // The first replica may have connected a moment ago, before the stream begins.
+    // The first replica may have just connected, in which case the stream has not started yet.
     let has_replicas = databases.stream().is_on() || !server.replication.replicas.is_empty();
     if copies < wanted.copies && may_wait && has_replicas {
         if let Err(error) = databases.propagate(&["REPLCONF", "GETACK", "*"]) {
@@ -150,7 +150,11 @@ fn wait(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
         Err(text) => state.refuse(text),
         Ok(timeout) => {
             let copies = usize::try_from(copies).unwrap_or_default();
-            count_copies(server, state, Wanted { copies, timeout, own: None, offset: last_write(server, state) })
+            wait_for_replicas(
+                server,
+                state,
+                Wanted { copies, timeout, local_synced: None, offset: last_write_offset(server, state) },
+            )
         }
     }
 }
@@ -176,12 +180,16 @@ fn waitaof(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     }
 
     if server.cluster.is_some() {
-        return count_copies(server, state, Wanted { copies, timeout, own: Some(true), offset: 0 });
+        return wait_for_replicas(server, state, Wanted { copies, timeout, local_synced: Some(true), offset: 0 });
     }
-    let is_stored = server.config().logs_writes();
-    if local > 0 && !is_stored {
+    let is_persistent = server.config().logs_writes();
+    if local > 0 && !is_persistent {
         return state.refuse("ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.");
     }
-    state.syncs = is_stored;
-    count_copies(server, state, Wanted { copies, timeout, own: Some(is_stored), offset: last_write(server, state) })
+    state.syncs = is_persistent;
+    wait_for_replicas(
+        server,
+        state,
+        Wanted { copies, timeout, local_synced: Some(is_persistent), offset: last_write_offset(server, state) },
+    )
 }

@@ -5,19 +5,20 @@
 use super::value::SettingValue;
 use crate::server::error::{ServerError, failure};
 
-/// Letters in the order of `CONFIG GET`. The position of a letter is its bit. `A` stands for the first ten, `g` to `d`.
+/// The class letters in `CONFIG GET` order. Each letter's index is its bit number. `A` is shorthand for the first ten,
+/// `g` to `d`.
 const LETTERS: &[u8] = b"g$lshzxetdKEmnocaSTIV";
 
 /// The first bit of the Redis 8 classes, which are accepted but emit no events.
 const FIRST_SILENT: u32 = 14;
 
-/// All letters, as the error message lists them.
-const LETTERS_KNOWN: &str = "Ag$lshzxeKEtmdn";
+/// The letters listed in the error message.
+const VALID_LETTERS: &str = "Ag$lshzxeKEtmdn";
 
-/// The bits of `A`: all event classes except missed and new keys.
+/// The mask for `A`, which covers every class except key-miss and new-key events.
 const ALL: u32 = (1 << 10) - 1;
 
-/// A set of classes of keyspace events, and of the channels that they go to.
+/// The enabled keyspace event classes and the channel types they are published to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct EventClasses(pub(super) u32);
 
@@ -27,7 +28,7 @@ impl EventClasses {
         self.0 == 0
     }
 
-    /// Returns whether the set has the class with this letter.
+    /// Returns whether the class identified by `letter` is enabled.
     pub(crate) fn has(self, letter: u8) -> bool {
         LETTERS.iter().position(|known| *known == letter).is_some_and(|bit| self.0 >> bit & 1 == 1)
     }
@@ -44,7 +45,7 @@ impl SettingValue for EventClasses {
             b'A' => Some(bits | ALL),
             letter => Some(bits | 1 << LETTERS.iter().position(|&known| known == letter)?),
         });
-        bits.map(EventClasses).ok_or_else(|| failure!("Invalid event class character. Use '{LETTERS_KNOWN}'."))
+        bits.map(EventClasses).ok_or_else(|| failure!("Invalid event class character. Use '{VALID_LETTERS}'."))
     }
 
     /// Writes the letters as Redis does: `A` for all classes, then the others.

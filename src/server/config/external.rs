@@ -15,7 +15,7 @@ use crate::server::error::{ServerError, failure};
 
 const PREFIX: &str = "AIKV_";
 const DEFAULT_PREFIX: &str = "AIKV_DEFAULT_";
-/// Each password, with the setting that names its file.
+/// Pairs each password setting with its password file setting.
 const PASSWORD_FILES: [(&Parameter, Setting<String>); 2] = [
     (setting::REQUIREPASS.parameter, setting::REQUIREPASS_FILE),
     (setting::MASTERAUTH.parameter, setting::MASTERAUTH_FILE),
@@ -26,7 +26,7 @@ impl Config {
     /// [warning](Self::warnings).
     ///
     /// # Errors
-    /// A value is refused.
+    /// Fails if a variable has an invalid value.
     pub(crate) fn read_variables(
         &mut self,
         variables: &[(OsString, OsString)],
@@ -34,9 +34,9 @@ impl Config {
     ) -> Result<(), ServerError> {
         let is_default = |variable: &OsString| variable.to_string_lossy().starts_with(DEFAULT_PREFIX);
         let variables = variables.iter().filter(|(variable, _)| !is_default(variable));
-        let dir_of_file = self.has(setting::DIR.parameter).then(|| self.data_dir.clone());
+        let configured_dir = self.has(setting::DIR.parameter).then(|| self.data_dir.clone());
         self.read_prefixed(PREFIX, variables, |_, parameter| has_flag(parameter))?;
-        if let Some(dir) = dir_of_file.filter(|dir| *dir != self.data_dir) {
+        if let Some(dir) = configured_dir.filter(|dir| *dir != self.data_dir) {
             let used = self.data_dir.display();
             let dir = dir.display();
             self.sources.warnings.push(format!(
@@ -49,7 +49,7 @@ impl Config {
     /// Applies default-value variables, such as those in a container image, to settings that are still unset.
     ///
     /// # Errors
-    /// A value is refused.
+    /// Fails if a variable has an invalid value.
     pub(crate) fn read_defaults(&mut self, variables: &[(OsString, OsString)]) -> Result<(), ServerError> {
         self.read_prefixed(DEFAULT_PREFIX, variables.iter(), Config::has)
     }
@@ -58,13 +58,13 @@ impl Config {
         &mut self,
         prefix: &str,
         variables: impl Iterator<Item = &'v (OsString, OsString)>,
-        is_decided: impl Fn(&Config, &Parameter) -> bool,
+        is_overridden: impl Fn(&Config, &Parameter) -> bool,
     ) -> Result<(), ServerError> {
         for (variable, value) in variables {
             let variable = variable.to_string_lossy();
             let Some(name) = variable.strip_prefix(prefix) else { continue };
-            match parameter_of(prefix, name, &value.to_string_lossy()) {
-                Ok(parameter) if is_decided(self, parameter) => {}
+            match parameter_for_variable(prefix, name, &value.to_string_lossy()) {
+                Ok(parameter) if is_overridden(self, parameter) => {}
                 Ok(parameter) => {
                     let text = value.to_str().ok_or_else(|| failure!("{variable}: this is not UTF-8 text"))?;
                     self.set_external(parameter, text).map_err(|why| why.about(&variable))?;
@@ -92,7 +92,7 @@ impl Config {
                 return Err(failure!("{} and {file} are both set: remove one", password.name));
             }
 
-            let line = only_line(env, Path::new(&path)).map_err(|why| failure!("{file} {path}: {why}"))?;
+            let line = read_single_line(env, Path::new(&path)).map_err(|why| failure!("{file} {path}: {why}"))?;
             if line.trim() != line {
                 self.sources.warnings.push(format!(
                     "{file} {path}: the spaces at the start or end of its line are part of the password"
@@ -125,25 +125,25 @@ impl Config {
         ))
     }
 
-    /// Returns the settings with the values of the `file` in place of external ones.
+    /// Returns a copy in which externally supplied values are replaced with those from `file`.
     ///
     /// # Errors
-    /// An external password has changed, and the next start would undo that.
+    /// Fails if an external password was changed at runtime, because a restart would revert it.
     pub(super) fn without_external(&self, file: &Config) -> Result<Config, ServerError> {
-        let mut own = self.clone();
+        let mut config = self.clone();
         for parameter in PARAMETERS {
             match self.sources.external.0.get(parameter.name) {
-                Some(value) if *value == self.get(parameter) => own.set(parameter.name, &file.get(parameter))?,
+                Some(value) if *value == self.get(parameter) => config.set(parameter.name, &file.get(parameter))?,
                 _ if parameter.is_secret() => self.check_unchanged(parameter)?,
                 _ => {}
             }
         }
-        Ok(own)
+        Ok(config)
     }
 }
 
-/// Returns the setting of a variable, or the reason to ignore it.
-fn parameter_of(prefix: &str, name: &str, value: &str) -> Result<&'static Parameter, String> {
+/// Returns the setting that an environment variable controls, or why the variable is ignored.
+fn parameter_for_variable(prefix: &str, name: &str, value: &str) -> Result<&'static Parameter, String> {
     let name = name.to_ascii_lowercase().replace('_', "-");
     let Some(parameter) = Parameter::find(if name == "data-dir" { "dir" } else { &name }) else {
         let names: Vec<&str> = PARAMETERS.iter().map(|parameter| parameter.name).collect();
@@ -159,7 +159,7 @@ fn parameter_of(prefix: &str, name: &str, value: &str) -> Result<&'static Parame
     Ok(parameter)
 }
 
-fn only_line<E: Env>(env: &E, path: &Path) -> Result<String, ServerError> {
+fn read_single_line<E: Env>(env: &E, path: &Path) -> Result<String, ServerError> {
     let bytes = plain::lines(&source::read_regular(env, path)?)?.into_owned();
     let text = String::from_utf8(bytes).map_err(|_| "this is not UTF-8 text")?;
     match text.lines().filter(|line| !line.trim().is_empty()).collect::<Vec<_>>()[..] {

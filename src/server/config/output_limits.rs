@@ -10,12 +10,12 @@ use crate::server::error::ServerError;
 
 const CLASSES: [&str; 3] = ["normal", "slave", "pubsub"];
 
-/// The limits of one class.
+/// Output buffer limits for one client class.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct OutputLimit {
-    /// Bytes beyond which the client is closed at once.
+    /// A client that exceeds this many bytes is disconnected immediately.
     pub(crate) hard: u64,
-    /// Bytes beyond which the client is closed after `seconds`.
+    /// A client that exceeds this many bytes for `seconds` is disconnected.
     pub(crate) soft: u64,
     pub(crate) seconds: u64,
 }
@@ -25,8 +25,8 @@ pub(crate) struct OutputLimit {
 pub(crate) struct OutputLimits([OutputLimit; 3]);
 
 impl OutputLimits {
-    /// Returns these limits with the changes of `text`.
-    fn and(mut self, text: &str) -> Option<OutputLimits> {
+    /// Returns these limits with the overrides in `text` applied.
+    fn with_overrides(mut self, text: &str) -> Option<OutputLimits> {
         let words: Vec<&str> = text.split_whitespace().collect();
         let (groups, rest) = words.as_chunks::<4>();
         for [class, hard, soft, seconds] in groups {
@@ -48,17 +48,17 @@ impl OutputLimits {
         self.0[1]
     }
 
-    /// Returns the limit for clients that receive messages.
+    /// Returns the limit for Pub/Sub clients.
     pub(crate) fn for_subscribers(&self) -> OutputLimit {
         self.0[2]
     }
 }
 
 impl SettingValue for OutputLimits {
-    /// Classes that the text does not name have no limits.
+    /// Classes omitted from `text` are unlimited.
     fn parse(text: &str) -> Result<OutputLimits, ServerError> {
         Ok(OutputLimits::default()
-            .and(text)
+            .with_overrides(text)
             .ok_or("expected groups of: class (normal, replica or pubsub), hard limit, soft limit, seconds")?)
     }
 
@@ -77,10 +77,10 @@ mod tests {
     fn omitted_classes_keep_their_limits() {
         let limits = OutputLimits::parse("normal 0 0 0 slave 256mb 64mb 60 pubsub 32mb 8mb 60").unwrap();
         assert_eq!(limits.show(), "normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60");
-        let changed = limits.and("Replica 1 2 3").unwrap();
+        let changed = limits.with_overrides("Replica 1 2 3").unwrap();
         assert_eq!(changed.show(), "normal 0 0 0 slave 1 2 3 pubsub 33554432 8388608 60");
-        for wrong in ["normal 0 0", "strange 0 0 0", "pubsub 1 -1 0", "pubsub 1 1 x"] {
-            assert_eq!(limits.and(wrong), None, "{wrong}");
+        for invalid in ["normal 0 0", "strange 0 0 0", "pubsub 1 -1 0", "pubsub 1 1 x"] {
+            assert_eq!(limits.with_overrides(invalid), None, "{invalid}");
         }
     }
 }

@@ -17,18 +17,18 @@ use crate::server::error::{ServerError, failure};
 use crate::server::host::HostEnv;
 
 impl Config {
-    /// Returns the settings that a backup records. A cluster has none.
+    /// Returns the settings to record in a backup. Cluster backups record none.
     pub(crate) fn recorded(&self) -> BTreeMap<String, String> {
         // Release 0.1.0 rejects backups that contain settings.
         if self.value(setting::COMPATIBLE_WITH) == Some(Release::V0_1_0) {
             return BTreeMap::new();
         }
 
-        let usual = Config { engine: self.engine, ..Config::default() };
+        let defaults = Config { engine: self.engine, ..Config::default() };
         let is_recorded = |parameter: &&Parameter| match (parameter.name, self.engine) {
             _ if self.is_in_cluster() => false,
             ("engine", EngineKind::Memory) => true,
-            ("aclfile" | "appendfsync", _) | (_, EngineKind::Memory) => self.get(parameter) != usual.get(parameter),
+            ("aclfile" | "appendfsync", _) | (_, EngineKind::Memory) => self.get(parameter) != defaults.get(parameter),
             _ => false,
         };
         let recorded = RECORDED_SETTINGS.into_iter().filter_map(Parameter::find).filter(is_recorded);
@@ -46,7 +46,7 @@ impl Config {
     /// Applies the settings recorded in a restored directory. Does nothing for other directories.
     ///
     /// # Errors
-    /// The settings would hide the restored data, or the disk fails.
+    /// Fails on an I/O error, or if the configured settings would hide the restored data.
     pub(crate) fn apply_restored_settings(&mut self) -> Result<(), ServerError> {
         let disk = HostEnv.disk();
         let path = self.data_dir.join(SETTINGS_FILE);
@@ -65,10 +65,10 @@ impl Config {
         for (parameter, value) in lines() {
             restored.set(parameter.name, value).map_err(|why| failed(&why))?;
         }
-        let takes_all = restored.has_data() && self.needs_settings_of(&restored)?;
+        let apply_all = restored.has_data() && self.needs_settings_of(&restored)?;
 
         for (parameter, value) in
-            lines().filter(|(parameter, _)| takes_all || ["appendfsync", "databases"].contains(&parameter.name))
+            lines().filter(|(parameter, _)| apply_all || ["appendfsync", "databases"].contains(&parameter.name))
         {
             if !self.has(parameter) {
                 tracing::info!(
@@ -100,8 +100,8 @@ impl Config {
     /// Returns whether the current settings would hide the `restored` data or fail to persist new writes.
     fn needs_settings_of(&self, restored: &Config) -> Result<bool, ServerError> {
         if self.engine == restored.engine {
-            let has_chosen = self.has(setting::SAVE.parameter) || self.has(setting::APPENDONLY.parameter);
-            return Ok(!has_chosen && !self.logs_writes() && self.save_points.is_empty());
+            let is_explicit = self.has(setting::SAVE.parameter) || self.has(setting::APPENDONLY.parameter);
+            return Ok(!is_explicit && !self.logs_writes() && self.save_points.is_empty());
         }
 
         match (self.has(setting::ENGINE.parameter), self.has_data()) {
@@ -119,7 +119,7 @@ impl Config {
         }
     }
 
-    /// Returns whether the directory has files that this engine loads.
+    /// Returns whether the data directory contains files that the configured engine would load.
     pub(crate) fn has_data(&self) -> bool {
         let log_dir = self.value(setting::APPENDDIRNAME);
         let log = self.value(setting::APPENDFILENAME);

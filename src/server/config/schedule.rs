@@ -11,14 +11,14 @@ use crate::server::error::ServerError;
 const UNITS: [(char, u32); 4] = [('d', 86_400), ('h', 3600), ('m', 60), ('s', 1)];
 const HOUR_MS: u64 = 3_600_000;
 /// The `backup-keep` units, in hours. `m` is rejected because it could mean minutes or months.
-const AGES: [(&str, u64); 5] = [("h", 1), ("d", 24), ("w", 7 * 24), ("mo", 30 * 24), ("y", 365 * 24)];
+const AGE_UNITS: [(&str, u64); 5] = [("h", 1), ("d", 24), ("w", 7 * 24), ("mo", 30 * 24), ("y", 365 * 24)];
 
-/// A length of time in seconds.
+/// A duration in seconds.
 #[derive(Clone, Copy)]
 pub(crate) struct Period(u32);
 
 impl Period {
-    /// Returns none for 0.
+    /// Returns the duration, or `None` if it is zero.
     pub(crate) fn time(self) -> Option<std::time::Duration> {
         (self.0 > 0).then(|| std::time::Duration::from_secs(self.0.into()))
     }
@@ -45,8 +45,10 @@ pub(crate) struct TimeOfDay(u32);
 
 impl SettingValue for TimeOfDay {
     fn parse(text: &str) -> Result<TimeOfDay, ServerError> {
-        let below = |text: &str, end: u32| text.parse().ok().filter(|number: &u32| *number < end);
-        let minutes = text.split_once(':').and_then(|(hour, minute)| Some(below(hour, 24)? * 60 + below(minute, 60)?));
+        let parse_below = |text: &str, end: u32| text.parse().ok().filter(|number: &u32| *number < end);
+        let minutes = text
+            .split_once(':')
+            .and_then(|(hour, minute)| Some(parse_below(hour, 24)? * 60 + parse_below(minute, 60)?));
         minutes.map(TimeOfDay).ok_or_else(|| "argument must be a time from 00:00 to 23:59".into())
     }
 
@@ -68,8 +70,8 @@ impl Schedule {
         (period_ms > 0).then(|| Schedule { period_ms, offset_ms: offset_ms(config) })
     }
 
-    /// Returns whether the current period lacks its backup. One from the future, made under a wrong clock, does not
-    /// count.
+    /// Returns whether the current period still needs a backup. A backup dated in a future period because of clock
+    /// error does not count.
     pub(crate) fn is_due(self, last_ms: Option<u64>, now_ms: u64) -> bool {
         let period = |ms: u64| ms.saturating_sub(self.offset_ms) / self.period_ms;
         last_ms.map(period) != Some(period(now_ms))
@@ -90,7 +92,7 @@ impl Schedule {
 pub(crate) enum Keep {
     /// Keep the latest N backups, plus one from each of the last N scheduled periods. 0 keeps all.
     Count(u32),
-    /// Numbers of periods, each with its entry of [`AGES`].
+    /// How many periods to keep for each unit in [`AGE_UNITS`].
     Ages(Vec<(u32, (&'static str, u64))>),
 }
 
@@ -100,7 +102,8 @@ impl SettingValue for Keep {
             return Ok(Keep::Count(count));
         }
         let age = |word: &str| {
-            AGES.iter()
+            AGE_UNITS
+                .iter()
                 .find_map(|unit| Some((word.strip_suffix(unit.0)?.parse().ok().filter(|count| *count > 0)?, *unit)))
         };
         let ages: Option<Vec<_>> = text.to_ascii_lowercase().replace(',', " ").split_whitespace().map(age).collect();

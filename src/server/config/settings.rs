@@ -14,7 +14,7 @@ use crate::planted;
 use crate::server::host::{HostEnv, Mutex, run_blocking};
 
 /// Callback that applies new settings. It also receives the previous ones.
-type Apply = dyn Fn(&Config, &Config) + Send + Sync;
+type ApplyFn = dyn Fn(&Config, &Config) + Send + Sync;
 
 /// The active configuration.
 #[derive(Default)]
@@ -22,8 +22,8 @@ pub(crate) struct Settings {
     current: Mutex<Arc<Config>>,
     /// Serializes updates. Never held during a request to other cluster nodes.
     writer: Mutex<()>,
-    apply: OnceLock<Box<Apply>>,
-    // Copies of the settings that every batch reads.
+    apply: OnceLock<Box<ApplyFn>>,
+    // Lock-free copies of the settings that are read for every batch.
     syncs_always: AtomicBool,
     syncs_every_second: AtomicBool,
     bulk_bytes_max: AtomicI64,
@@ -36,7 +36,7 @@ pub(crate) struct Settings {
 impl Settings {
     pub(crate) fn new(config: Config) -> Settings {
         let settings = Settings::default();
-        settings.copy(&config);
+        settings.cache_hot_settings(&config);
         *settings.current.lock() = Arc::new(config);
         settings
     }
@@ -56,12 +56,12 @@ impl Settings {
 
     /// Replaces the configuration with the result of `change`, unless that fails.
     pub(crate) fn try_update<E>(&self, change: impl FnOnce(&Config) -> Result<Config, E>) -> Result<(), E> {
-        // Another writer may be waiting for the disk.
+        // The lock holder may be doing disk I/O, so avoid blocking the runtime while waiting.
         let _writer = self.writer.try_lock().unwrap_or_else(|| run_blocking(|| self.writer.lock()));
         planted!(HostEnv, "server_settings_unlocked" => drop(_writer));
         let before = self.get();
         let next = change(&before)?;
-        self.copy(&next);
+        self.cache_hot_settings(&next);
         if let Some(apply) = self.apply.get() {
             apply(&before, &next);
         }
@@ -69,7 +69,7 @@ impl Settings {
         Ok(())
     }
 
-    /// Changes the settings in a way that cannot fail.
+    /// Applies an infallible change to the settings.
     pub(crate) fn update(&self, change: impl FnOnce(&mut Config)) {
         let Ok(()) = self.try_update(|config| {
             let mut next = config.clone();
@@ -83,7 +83,7 @@ impl Settings {
         self.update(|config| config.store(setting.name(), &value.show()).expect("a formatted value parses back"));
     }
 
-    fn copy(&self, config: &Config) {
+    fn cache_hot_settings(&self, config: &Config) {
         // In a cluster, replies wait for a majority instead.
         let always = config.logs_writes() && config.appendfsync == AppendFsync::Always && !config.is_in_cluster();
         let reply_limit = config.value(setting::CLIENT_OUTPUT_BUFFER_LIMIT).for_normal_clients();
@@ -113,7 +113,7 @@ impl Settings {
         self.query_buffer_bytes_max.load(Ordering::Relaxed)
     }
 
-    /// Returns the hard limit for the replies of a batch; 0 for none.
+    /// Returns the hard limit on a batch's reply size, or 0 if unlimited.
     pub(crate) fn reply_bytes_max(&self) -> u64 {
         self.reply_bytes_max.load(Ordering::Relaxed)
     }

@@ -19,24 +19,24 @@ const EMPTY_DATABASES_MAX: usize = 16;
 
 pub(super) fn text(server: &Server, fields: &FigureList) -> String {
     let mut redis = Exposition::new("redis");
-    let mut own = Exposition::new("aidb");
+    let mut native = Exposition::new("aidb");
     for figure in fields.iter() {
         match figure.name.strip_prefix("aidb_") {
-            Some(name) => show(&mut own, name, figure),
-            None => show(&mut redis, &figure.name, figure),
+            Some(name) => export_figure(&mut native, name, figure),
+            None => export_figure(&mut redis, &figure.name, figure),
         }
     }
 
-    show_instance(&mut redis, server, fields);
-    show_commands(&mut redis, server);
-    show_replicas(&mut redis, fields);
-    show_own(&mut own, server, fields);
+    export_instance(&mut redis, server, fields);
+    export_commands(&mut redis, server);
+    export_replicas(&mut redis, fields);
+    export_native(&mut native, server, fields);
     let engine = server.backend.engine().map(|engine| engine.statistics().to_prometheus());
-    redis.into_text() + &own.into_text() + &engine.unwrap_or_default()
+    redis.into_text() + &native.into_text() + &engine.unwrap_or_default()
 }
 
-/// Adds the metric of a figure, if it has one.
-fn show(text: &mut Exposition, name: &str, figure: &Figure) {
+/// Exports `figure` if it has a metric.
+fn export_figure(text: &mut Exposition, name: &str, figure: &Figure) {
     let Some((metric, value)) = figure.metric.as_ref().zip(figure.value.number()) else { return };
     let (kind, name) = match metric.kind {
         MetricKind::Counter => (COUNTER, format!("{name}_total")),
@@ -52,7 +52,7 @@ fn borrowed<'l>(labels: &'l [(&'l str, String)]) -> Vec<(&'l str, &'l str)> {
     labels.iter().map(|(label, value)| (*label, &**value)).collect()
 }
 
-fn show_instance(text: &mut Exposition, server: &Server, fields: &FigureList) {
+fn export_instance(text: &mut Exposition, server: &Server, fields: &FigureList) {
     text.gauge("up", "1 while the server runs.", 1.0);
     text.gauge(
         "start_time_seconds",
@@ -63,14 +63,14 @@ fn show_instance(text: &mut Exposition, server: &Server, fields: &FigureList) {
         ["role", "redis_version", "redis_build_id", "redis_mode", "os", "maxmemory_policy", "tcp_port", "run_id"];
     text.head("instance_info", "Always 1; the labels have the role and the version of the server.", GAUGE);
     text.series("instance_info", &borrowed(&labels.map(|label| (label, fields.text(label)))), 1);
-    let slowest = server.slowlog.newest(1).pop();
+    let latest = server.slowlog.newest(1).pop();
     text.gauge("slowlog_length", "Commands in the slow log.", server.slowlog.len() as f64);
     text.gauge(
         "slowlog_last_id",
         "The number of the last slow command.",
-        slowest.as_ref().map_or(0.0, |slow| slow.id as f64),
+        latest.as_ref().map_or(0.0, |slow| slow.id as f64),
     );
-    let seconds = slowest.map_or(0.0, |slow| slow.amount as f64 / 1e6);
+    let seconds = latest.map_or(0.0, |slow| slow.amount as f64 / 1e6);
     text.gauge("last_slow_execution_duration_seconds", "Seconds that the last slow command took.", seconds);
 
     for (name, part, help) in [
@@ -79,7 +79,8 @@ fn show_instance(text: &mut Exposition, server: &Server, fields: &FigureList) {
     ] {
         text.head(name, help, GAUGE);
         let empty = (0..server.backend.databases().count().min(EMPTY_DATABASES_MAX)).map(|db| (db, 0));
-        let counts: BTreeMap<_, _> = empty.chain(fields.numbered("db").map(|(db, of)| (db, of.count(part)))).collect();
+        let counts: BTreeMap<_, _> =
+            empty.chain(fields.numbered("db").map(|(db, entry)| (db, entry.count(part)))).collect();
         for (db, count) in &counts {
             text.series(name, &[("db", &format!("db{db}"))], count);
         }
@@ -94,7 +95,7 @@ fn show_instance(text: &mut Exposition, server: &Server, fields: &FigureList) {
     }
 }
 
-fn show_commands(text: &mut Exposition, server: &Server) {
+fn export_commands(text: &mut Exposition, server: &Server) {
     let commands = server.stats.calls();
     let mut counter = |name, help, figure: fn(&Calls) -> f64| {
         text.head(name, help, COUNTER);
@@ -102,10 +103,10 @@ fn show_commands(text: &mut Exposition, server: &Server) {
             text.series(name, &[("cmd", command)], figure(calls));
         }
     };
-    counter("commands_total", "Calls of a command.", |of| of.calls as f64);
-    counter("commands_duration_seconds_total", "Seconds spent on a command.", |of| of.time.as_secs_f64());
-    counter("commands_rejected_calls_total", "Calls that were not executed.", |of| of.rejected as f64);
-    counter("commands_failed_calls_total", "Calls that ended with an error.", |of| of.failed as f64);
+    counter("commands_total", "Calls of a command.", |entry| entry.calls as f64);
+    counter("commands_duration_seconds_total", "Seconds spent on a command.", |entry| entry.time.as_secs_f64());
+    counter("commands_rejected_calls_total", "Calls that were not executed.", |entry| entry.rejected as f64);
+    counter("commands_failed_calls_total", "Calls that ended with an error.", |entry| entry.failed as f64);
     let timed = || commands.iter().filter(|(_, calls)| calls.histogram.calls() > 0);
     let totals = |text: &mut Exposition, name: &str, command: &str, calls: &Calls| {
         text.series(&format!("{name}_sum"), &[("cmd", command)], calls.time.as_micros());
@@ -130,7 +131,7 @@ fn show_commands(text: &mut Exposition, server: &Server) {
     }
 }
 
-fn show_replicas(text: &mut Exposition, fields: &FigureList) {
+fn export_replicas(text: &mut Exposition, fields: &FigureList) {
     for (name, part, help) in [
         ("connected_slave_offset_bytes", "offset", "Offset that a replica has acknowledged."),
         ("connected_slave_lag_seconds", "lag", "Seconds since the last acknowledgement of a replica."),
@@ -141,7 +142,7 @@ fn show_replicas(text: &mut Exposition, fields: &FigureList) {
             let names = [("slave_ip", "ip"), ("slave_port", "port"), ("slave_state", "state")];
             let mut labels = names.map(|(label, part)| (label, replica.part(part))).to_vec();
 
-            // Replicas behind a proxy share their address, and Prometheus keeps only one of two equal series.
+            // Replicas behind a proxy share an address. Number them, because Prometheus drops duplicate series.
             let count = seen.entry(labels.clone()).or_default();
             *count += 1;
             if *count > 1 {
@@ -152,7 +153,7 @@ fn show_replicas(text: &mut Exposition, fields: &FigureList) {
     }
 }
 
-fn show_own(text: &mut Exposition, server: &Server, fields: &FigureList) {
+fn export_native(text: &mut Exposition, server: &Server, fields: &FigureList) {
     text.gauge("ready", "1 if /readyz succeeds, else 0.", health::serves_all(server).is_ok().into());
     text.head("health", "1 for the current health state, 0 for the others.", GAUGE);
     for state in HealthState::ALL.map(|state| state.to_string()) {

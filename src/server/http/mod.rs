@@ -2,9 +2,9 @@
 //! values or secrets.
 //!
 //! **Invariant:** HTTP clients can consume only bounded resources. A connection carries one request of at most
-//! [`REQUEST_BYTES_MAX`] and lasts at most [`CONNECTION_TIME`]. Above [`CONNECTIONS_MAX`], the oldest connection is
+//! [`REQUEST_BYTES_MAX`] and lasts at most [`CONNECTION_TIMEOUT`]. Above [`CONNECTIONS_MAX`], the oldest connection is
 //! closed so that idle peers cannot lock out a probe. Statistics are collected on one blocking thread, at most once per
-//! [`FRESH_TIME`]. **Checked by** `malformed_requests_are_refused_and_idle_peers_block_no_client`.
+//! [`CACHE_TTL`]. **Checked by** `malformed_requests_are_refused_and_idle_peers_block_no_client`.
 
 mod health;
 mod metrics;
@@ -32,12 +32,12 @@ use crate::server::host::{HostEnv, Instant, Task, TcpListener, TcpStream, accept
 use crate::server::storage::loading::Loading;
 
 const REQUEST_BYTES_MAX: usize = 16 << 10;
-const CONNECTION_TIME: Duration = Duration::from_secs(10);
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of open connections per listening address.
 const CONNECTIONS_MAX: usize = 32;
 /// The delay between accepts, which limits the connection rate.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(4);
-const FRESH_TIME: Duration = Duration::from_millis(500);
+const ACCEPT_DELAY: Duration = Duration::from_millis(4);
+const CACHE_TTL: Duration = Duration::from_millis(500);
 const TEXT: &str = "text/plain; charset=utf-8";
 
 #[derive(Default)]
@@ -47,21 +47,21 @@ pub(crate) struct HttpState {
 }
 
 struct Documents {
-    made: Instant,
+    rendered_at: Instant,
     metrics: String,
     page: String,
 }
 
-/// Serves connections until the server stops, also while it loads its data.
+/// Serves HTTP connections until the server stops, even while it is loading data.
 pub(crate) async fn accept(server: Arc<Server>, listener: TcpListener) {
-    let each = |stream, peer| {
+    let handle = |stream, peer| {
         let server = server.clone();
         serve(stream, move |request| respond(server.clone(), request, peer))
     };
     tokio::select! {
         biased;
         () = server.stopping.wait() => {}
-        () = accept_bounded(listener, each) => {}
+        () = accept_bounded(listener, handle) => {}
     }
 }
 
@@ -84,10 +84,10 @@ pub(crate) async fn accept_bounded<F: Future<Output = ()> + Send + 'static>(
 ) {
     let OpenConnections(open) = &mut OpenConnections::default();
     let next = || async {
-        sleep(ACCEPT_PAUSE).await;
+        sleep(ACCEPT_DELAY).await;
         Listener::accept(&listener).await
     };
-    let welcome = |(stream, peer)| {
+    let on_accept = |(stream, peer)| {
         open.retain(|task| !task.is_finished());
         if open.len() == CONNECTIONS_MAX
             && let Some(oldest) = open.pop_front()
@@ -95,13 +95,13 @@ pub(crate) async fn accept_bounded<F: Future<Output = ()> + Send + 'static>(
             oldest.abort();
         }
         if !listener.is_one_too_many(&stream) {
-            open.push_back(Task::spawn("http", timeout(CONNECTION_TIME, serve(stream, peer))));
+            open.push_back(Task::spawn("http", timeout(CONNECTION_TIMEOUT, serve(stream, peer))));
         }
     };
-    accept_each(next, welcome).await;
+    accept_each(next, on_accept).await;
 }
 
-/// Serves a connection while a restore fills the directory, and there is no server yet.
+/// Serves a connection before the server exists, while a restore is still populating the data directory.
 pub(crate) async fn serve_restoring(stream: TcpStream, loading: &Loading) {
     let why = match loading.awaits_disk.load(std::sync::atomic::Ordering::Relaxed) {
         true => "the disk fails all reads".to_owned(),
@@ -109,8 +109,8 @@ pub(crate) async fn serve_restoring(stream: TcpStream, loading: &Loading) {
     };
     let respond = move |request: Request<Incoming>| {
         std::future::ready(match request.uri().path() {
-            "/healthz" => line(StatusCode::OK, "ok"),
-            _ => line(StatusCode::SERVICE_UNAVAILABLE, &why),
+            "/healthz" => text_response(StatusCode::OK, "ok"),
+            _ => text_response(StatusCode::SERVICE_UNAVAILABLE, &why),
         })
     };
     serve(stream, respond).await;
@@ -130,17 +130,17 @@ async fn serve<F: Future<Output = Response<String>>>(stream: TcpStream, respond:
 
 async fn respond(server: Arc<Server>, request: Request<Incoming>, peer: SocketAddr) -> Response<String> {
     if server.is_protected() && !peer.ip().to_canonical().is_loopback() {
-        return line(
+        return text_response(
             StatusCode::FORBIDDEN,
             "protected mode refuses remote clients: set a password, or protected-mode no",
         );
     }
 
     if ![Method::GET, Method::HEAD].contains(request.method()) {
-        return line(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are served");
+        return text_response(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are served");
     }
     if !request.body().is_end_stream() {
-        return line(StatusCode::PAYLOAD_TOO_LARGE, "requests must not have a body");
+        return text_response(StatusCode::PAYLOAD_TOO_LARGE, "requests must not have a body");
     }
 
     let checked = |check: health::Verdict| check.map(|()| (TEXT, "ok\n".to_owned()));
@@ -154,23 +154,23 @@ async fn respond(server: Arc<Server>, request: Request<Incoming>, peer: SocketAd
             documents(server).await.map(|all| ("text/plain; version=0.0.4; charset=utf-8", all.metrics.clone()))
         }
         "/" => documents(server).await.map(|all| ("text/html; charset=utf-8", all.page.clone())),
-        _ => return line(StatusCode::NOT_FOUND, "the paths are /, /metrics, /healthz, /readyz and /stopz"),
+        _ => return text_response(StatusCode::NOT_FOUND, "the paths are /, /metrics, /healthz, /readyz and /stopz"),
     };
 
     match content {
-        Ok((kind, body)) => response(StatusCode::OK, kind, body),
-        Err(why) => line(StatusCode::SERVICE_UNAVAILABLE, why),
+        Ok((content_type, body)) => response(StatusCode::OK, content_type, body),
+        Err(why) => text_response(StatusCode::SERVICE_UNAVAILABLE, why),
     }
 }
 
 async fn documents(server: Arc<Server>) -> Result<Arc<Documents>, &'static str> {
     let mut last = server.http.last.clone().lock_owned().await;
-    if let Some(fresh) = last.as_ref().filter(|last| Instant::now() < last.made + FRESH_TIME) {
+    if let Some(fresh) = last.as_ref().filter(|last| Instant::now() < last.rendered_at + CACHE_TTL) {
         return Ok(fresh.clone());
     }
 
     // Move the lock guard into the thread, which may outlive this connection.
-    let made = unblock("figures", move || {
+    let rendering = unblock("figures", move || {
         let mut fields = info::figures(&server);
         let report = server.cluster.as_ref().map(|cluster| cluster.report());
         if let Some(report) = &report {
@@ -178,19 +178,19 @@ async fn documents(server: Arc<Server>) -> Result<Arc<Documents>, &'static str> 
         }
         let metrics = metrics::text(&server, &fields);
         let page = page::html(&server, &fields, report.as_ref());
-        last.insert(Arc::new(Documents { made: Instant::now(), metrics, page })).clone()
+        last.insert(Arc::new(Documents { rendered_at: Instant::now(), metrics, page })).clone()
     });
-    made.await.map_err(|_| health::STOPPING)
+    rendering.await.map_err(|_| health::STOPPING)
 }
 
-fn line(status: StatusCode, text: &str) -> Response<String> {
+fn text_response(status: StatusCode, text: &str) -> Response<String> {
     response(status, TEXT, format!("{text}\n"))
 }
 
-fn response(status: StatusCode, kind: &'static str, body: String) -> Response<String> {
+fn response(status: StatusCode, content_type: &'static str, body: String) -> Response<String> {
     Response::builder()
         .status(status)
-        .header(header::CONTENT_TYPE, kind)
+        .header(header::CONTENT_TYPE, content_type)
         .header(header::DATE, httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_micros(HostEnv.wall().0)))
         .header(header::ALLOW, "GET, HEAD")
         .header(header::CACHE_CONTROL, "no-store")

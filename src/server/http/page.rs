@@ -21,14 +21,16 @@ const STYLE: &str = include_str!("page.css");
 const FREE_BYTES_MIN: f64 = (1 << 30) as f64;
 const CERTIFICATE_SECONDS_MIN: u64 = 14 * 86_400;
 
-/// A figure: its label, and its value if the server has one.
+/// A label and its value, if available.
 type Row = (&'static str, Option<String>);
 
 pub(super) fn html(server: &Server, fields: &FigureList, report: Option<&Report>) -> String {
     let problems = problems(server, fields, report);
     let banner = match problems.is_empty() {
         true => "<section class=good><h2>Nothing needs attention</h2></section>".to_owned(),
-        false => format!("<section class=bad><h2>Needs attention</h2><ul>{}</ul></section>", each("li", &problems)),
+        false => {
+            format!("<section class=bad><h2>Needs attention</h2><ul>{}</ul></section>", wrap_each("li", &problems))
+        }
     };
     let role = match (report, &*fields.text("role")) {
         (Some(_), _) => "cluster node".to_owned(),
@@ -45,7 +47,7 @@ pub(super) fn html(server: &Server, fields: &FigureList, report: Option<&Report>
         HealthState::Healthy => ("bad", "needs attention".to_owned()),
         state => ("bad", state.to_string()),
     };
-    let name = escaped(&format!("{}:{port}", machine(server)));
+    let name = escaped(&format!("{}:{port}", host_name(server)));
     let plots = server.http.trends.html();
     format!(
         "<!doctype html><html lang=en><meta charset=utf-8><meta name=viewport content='width=device-width'>\
@@ -59,7 +61,7 @@ pub(super) fn html(server: &Server, fields: &FigureList, report: Option<&Report>
 }
 
 /// Returns the host name if it is available, and otherwise the server's first address.
-fn machine(server: &Server) -> String {
+fn host_name(server: &Server) -> String {
     let mut name = [0; 256];
     let file = server.env.disk().open("/proc/sys/kernel/hostname".as_ref(), OpenMode::Read);
     match file.and_then(|file| file.read_at(&mut name, 0)) {
@@ -110,7 +112,7 @@ fn problems(server: &Server, fields: &FigureList, report: Option<&Report>) -> Ve
         (number("aidb_cluster_settings_differing") > 0.0, "settings differ between nodes"),
         (number("aidb_cluster_clock_correction_ms").abs() >= 1000.0, "this node's clock differs from the others"),
     ];
-    let found = rules.into_iter().filter_map(|(is_so, text)| is_so.then_some(text));
+    let found = rules.into_iter().filter_map(|(applies, text)| applies.then_some(text));
     let expiring = server.tls.certificates().into_iter().filter(|(.., seconds)| *seconds < CERTIFICATE_SECONDS_MIN);
     let expiring = expiring.map(|(name, _, seconds)| format!("the {name} certificate has {} left", time(seconds)));
     let nodes = report
@@ -119,12 +121,12 @@ fn problems(server: &Server, fields: &FigureList, report: Option<&Report>) -> Ve
         .filter_map(|node| Some(format!("{} {}", address(node), peer_problem(node)?)));
     let mut problems: Vec<String> = nodes.collect();
     problems.extend(health::serves_all(server).err().map(str::to_owned));
-    problems.extend(server.repair_status().map(repair_in_words));
+    problems.extend(server.repair_status().map(describe_repair));
     problems.extend(found.map(str::to_owned).chain(expiring));
     problems
 }
 
-fn repair_in_words(RepairStatus { words, groups_left, copied_bytes }: RepairStatus) -> String {
+fn describe_repair(RepairStatus { words, groups_left, copied_bytes }: RepairStatus) -> String {
     match (groups_left, copied_bytes) {
         (0, _) | (1, 0) => words.to_owned(),
         (1, _) => format!("{words} ({} copied)", size(copied_bytes as f64)),
@@ -151,9 +153,12 @@ fn nodes(report: &Report, now_ms: u64) -> String {
 
 fn replicas(fields: &FigureList) -> String {
     let end = fields.number("master_repl_offset").unwrap_or(0.0) as u64;
-    let row = |(_, of): (_, &FigureValue)| {
-        let behind = size(end.saturating_sub(of.count("offset")) as f64);
-        (of.part("state") != "online", [format!("{}:{}", of.part("ip"), of.part("port")), of.part("state"), behind])
+    let row = |(_, entry): (_, &FigureValue)| {
+        let behind = size(end.saturating_sub(entry.count("offset")) as f64);
+        (
+            entry.part("state") != "online",
+            [format!("{}:{}", entry.part("ip"), entry.part("port")), entry.part("state"), behind],
+        )
     };
     let rows: Vec<_> = fields.numbered("slave").map(row).collect();
     if rows.is_empty() { String::new() } else { section("Replicas", &table(["address", "state", "lag"], rows)) }
@@ -163,9 +168,9 @@ fn cards(server: &Server, fields: &FigureList) -> String {
     let plain = |name| fields.number(name).map(count);
     let bytes = |name| fields.number(name).map(size);
     let rate = |name| fields.number(name).map(|kilobytes| format!("{}/s", size(kilobytes * 1024.0)));
-    let served: u64 = fields.numbered("db").map(|(_, of)| of.count("keys")).sum();
-    let divided = server.cluster.as_ref().filter(|cluster| !cluster.has_one_group());
-    let keys = divided.map_or(served, |cluster| cluster.stored_keys().iter().map(|(keys, _)| keys).sum());
+    let served: u64 = fields.numbered("db").map(|(_, entry)| entry.count("keys")).sum();
+    let sharded = server.cluster.as_ref().filter(|cluster| !cluster.has_one_group());
+    let keys = sharded.map_or(served, |cluster| cluster.stored_keys().iter().map(|(keys, _)| keys).sum());
     let scrubbed = fields.number("aidb_scrub_age_seconds").map(|seconds| format!("{} ago", time(seconds as u64)));
     let syncs =
         fields.number("aidb_disk_syncs").filter(|syncs| *syncs > 0.0).zip(fields.number("aidb_disk_sync_seconds"));
@@ -185,7 +190,7 @@ fn cards(server: &Server, fields: &FigureList) -> String {
 
     let data = [
         ("keys", Some(count(keys as f64))),
-        ("of which led here", divided.map(|_| count(served as f64))),
+        ("of which led here", sharded.map(|_| count(served as f64))),
         ("replication factor", plain("aidb_cluster_copies")),
         ("expired", plain("expired_keys")),
         ("evicted", plain("evicted_keys")),
@@ -205,7 +210,10 @@ fn cards(server: &Server, fields: &FigureList) -> String {
 
     let backups = [
         ("schedule", Some(schedule)),
-        ("next", Schedule::of(&config).map(|of| format!("in {}", time(of.left_ms(server.now_ms()) / 1000)))),
+        (
+            "next",
+            Schedule::of(&config).map(|schedule| format!("in {}", time(schedule.left_ms(server.now_ms()) / 1000))),
+        ),
         ("now", (fields.text("aidb_backup_in_progress") == "1").then(|| "running".to_owned())),
         ("newest", plain("aidb_backup_number").map(|number| format!("number {number}"))),
         ("age", fields.number("aidb_backup_age_seconds").map(|seconds| time(seconds as u64))),
@@ -225,16 +233,16 @@ fn section(title: &'static str, html: &str) -> String {
 }
 
 /// Renders a table, highlighting rows whose flag is true.
-fn table<const N: usize>(heads: [&str; N], rows: impl IntoIterator<Item = (bool, [String; N])>) -> String {
+fn table<const N: usize>(headers: [&str; N], rows: impl IntoIterator<Item = (bool, [String; N])>) -> String {
     let row = |(is_bad, cells): (bool, [String; N])| {
-        format!("<tr{}>{}</tr>", if is_bad { " class=bad" } else { "" }, each("td", &cells))
+        format!("<tr{}>{}</tr>", if is_bad { " class=bad" } else { "" }, wrap_each("td", &cells))
     };
     let rows: String = rows.into_iter().map(row).collect();
-    format!("<table><tr>{}</tr>{rows}</table>", each("th", &heads))
+    format!("<table><tr>{}</tr>{rows}</table>", wrap_each("th", &headers))
 }
 
 /// Wraps each string in an HTML element.
-fn each(tag: &'static str, texts: &[impl AsRef<str>]) -> String {
+fn wrap_each(tag: &'static str, texts: &[impl AsRef<str>]) -> String {
     texts.iter().map(|text| format!("<{tag}>{}</{tag}>", escaped(text.as_ref()))).collect()
 }
 

@@ -24,9 +24,9 @@ pub(crate) struct Trends(Mutex<Samples>);
 
 #[derive(Default)]
 struct Samples {
-    /// The moment of the last sample, with all calls and syncs until then.
+    /// When the last sample was taken, and the cumulative call and sync totals at that time.
     totals: Option<(Mono, Calls, (u64, Duration))>,
-    /// A value for each plot, oldest first.
+    /// The samples, oldest first. Each holds one value per plot.
     values: VecDeque<[f64; PLOTS.len()]>,
 }
 
@@ -39,25 +39,25 @@ impl Trends {
         let now = server.env.now();
         let mut calls = Calls::default();
         let syncs = syncs(server);
-        for of in server.stats.calls().into_values() {
-            calls.add(of);
+        for command_calls in server.stats.calls().into_values() {
+            calls.add(command_calls);
         }
 
         let mut samples = self.0.lock();
-        let Some((then, earlier, synced)) = samples.totals.replace((now, calls, syncs)) else { return };
-        let timed = calls.histogram.since(&earlier.histogram);
+        let Some((prev_time, prev_calls, prev_syncs)) = samples.totals.replace((now, calls, syncs)) else { return };
+        let timed = calls.histogram.since(&prev_calls.histogram);
         if samples.values.len() == SAMPLES_MAX {
             samples.values.pop_front();
         }
 
         samples.values.push_back([
-            calls.calls.saturating_sub(earlier.calls) as f64 / now.since(then).as_secs_f64().max(0.001),
+            calls.calls.saturating_sub(prev_calls.calls) as f64 / now.since(prev_time).as_secs_f64().max(0.001),
             if timed.calls() == 0 { 0.0 } else { timed.percentile(99.0) },
-            (syncs.1 - synced.1).as_micros() as f64 / (syncs.0 - synced.0).max(1) as f64,
+            (syncs.1 - prev_syncs.1).as_micros() as f64 / (syncs.0 - prev_syncs.0).max(1) as f64,
         ]);
     }
 
-    /// Returns a section for each plot. Its scale runs from zero to its peak.
+    /// Renders each plot as an HTML section, scaled from zero to its peak.
     pub(super) fn html(&self) -> String {
         let samples = self.0.lock().values.clone();
         let seconds = samples.len().next_multiple_of(60).max(60);

@@ -1,6 +1,6 @@
 //! Number formatting for the status page.
 
-/// Returns a count with separators.
+/// Formats a count with thousands separators.
 pub(super) fn count(number: f64) -> String {
     match number.round() as u64 {
         number @ 0..1000 => number.to_string(),

@@ -22,7 +22,7 @@ pub(crate) enum FigureValue {
 }
 
 impl FigureValue {
-    /// Returns it as a number, if it is one. A good state is 1, and a bad one 0.
+    /// Returns the numeric value, if any. A status maps to 1 for success and 0 for failure.
     pub(crate) fn number(&self) -> Option<f64> {
         match self {
             FigureValue::Integer(number) => Some(*number as f64),
@@ -32,12 +32,12 @@ impl FigureValue {
         }
     }
 
-    /// Returns one of its parts as text; empty if it is absent.
+    /// Returns the named part as text, or an empty string if it is missing.
     pub(crate) fn part(&self, name: &str) -> String {
         self.find(name).map(ToString::to_string).unwrap_or_default()
     }
 
-    /// Returns one of its parts as a count; 0 if it is absent.
+    /// Returns the named part as a count, or 0 if it is missing.
     pub(crate) fn count(&self, name: &str) -> u64 {
         self.find(name).and_then(FigureValue::number).unwrap_or_default() as u64
     }
@@ -82,7 +82,7 @@ pub(crate) struct Figure {
     pub(crate) metric: Option<Metric>,
 }
 
-/// A figure as Prometheus sees it.
+/// Describes how a figure is exported to Prometheus.
 pub(crate) struct Metric {
     pub(crate) kind: MetricKind,
     pub(crate) help: &'static str,
@@ -114,14 +114,14 @@ impl FigureList {
         self.0.push(Figure { name: name.into(), value: value.into(), metric: None });
     }
 
-    /// Adds 0 for features that this server lacks; monitoring tools read them by name.
+    /// Adds zero-valued fields for unsupported features, because monitoring tools expect them.
     pub(crate) fn zeros(&mut self, names: &[&'static str]) {
         for name in names {
             self.field(*name, 0);
         }
     }
 
-    /// Adds a number that rises and falls.
+    /// Adds a gauge.
     pub(crate) fn gauge(
         &mut self,
         name: &'static str,
@@ -131,7 +131,7 @@ impl FigureList {
         self.metric(MetricKind::Gauge, name, value.into(), help)
     }
 
-    /// Adds a number that only rises.
+    /// Adds a monotonic counter.
     pub(crate) fn counter(
         &mut self,
         name: &'static str,
@@ -142,7 +142,7 @@ impl FigureList {
     }
 
     fn metric(&mut self, kind: MetricKind, name: &'static str, value: FigureValue, help: &'static str) -> &mut Metric {
-        assert!(value.number().is_some(), "the metric {name} is a number");
+        assert!(value.number().is_some(), "the metric {name} must be numeric");
         self.field(name, value);
         self.0.last_mut().expect("it was just added").metric.insert(Metric {
             kind,
@@ -156,7 +156,7 @@ impl FigureList {
         self.0.iter()
     }
 
-    /// Returns a figure as text; empty if it is absent.
+    /// Returns the named figure as text, or an empty string if it is missing.
     pub(crate) fn text(&self, name: &str) -> String {
         self.get(name).map(ToString::to_string).unwrap_or_default()
     }
@@ -165,7 +165,7 @@ impl FigureList {
         self.get(name)?.number()
     }
 
-    /// Lists figures such as `db0` or `slave1`, with their numbers.
+    /// Iterates over indexed figures such as `db0` or `slave1`, yielding each index and value.
     pub(crate) fn numbered(&self, prefix: &str) -> impl Iterator<Item = (usize, &FigureValue)> {
         self.iter().filter_map(move |figure| Some((figure.name.strip_prefix(prefix)?.parse().ok()?, &figure.value)))
     }
@@ -174,7 +174,7 @@ impl FigureList {
         self.iter().find(|figure| figure.name == name).map(|figure| &figure.value)
     }
 
-    /// Returns the lines of `INFO`.
+    /// Formats the figures as `INFO` lines.
     pub(crate) fn lines(&self) -> String {
         let mut text = String::new();
         for figure in self.iter() {

@@ -1,5 +1,5 @@
 //! [`LatencyLog`] records events that took at least `latency-monitor-threshold`, for `LATENCY`. [`Histogram`] counts
-//! the calls of a command by their duration.
+//! a command's calls by duration.
 //!
 //! The events are commands (`fast-command` for those that Redis flags as fast), active expiry (`expire-cycle`), disk
 //! syncs (`fsync`), and time that writes spent waiting for compactions and flushes (`write-stall`). For each event, the
@@ -14,18 +14,18 @@ use crate::server::host::{HostEnv, Mutex};
 
 /// Maximum number of samples per event, at most one per second.
 const SAMPLES_MAX: usize = 160;
-/// Lines of a graph.
-const GRAPH_LINES: u64 = 4;
+/// The `LATENCY GRAPH` height, in lines.
+const GRAPH_HEIGHT: u64 = 4;
 
-/// The longest duration within a second.
+/// The highest latency observed during one second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Sample {
-    /// Seconds since 1970.
+    /// Unix time in seconds.
     pub(crate) at: u64,
     pub(crate) millis: u64,
 }
 
-/// The samples of one event.
+/// One event's latency history.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Event {
     pub(crate) samples: VecDeque<Sample>,
@@ -85,7 +85,7 @@ impl LatencyLog {
         self.events.lock().clone()
     }
 
-    /// Deletes the named events, or all if `names` is empty; returns their number.
+    /// Clears the named events, or all events if `names` is empty. Returns how many were cleared.
     pub(crate) fn reset(&self, names: &[&[u8]]) -> usize {
         let mut events = self.events.lock();
         let before = events.len();
@@ -96,7 +96,7 @@ impl LatencyLog {
 }
 
 impl Event {
-    /// Draws the samples as columns, the latest on the right, with the age of each below it.
+    /// Draws the samples as a bar chart from oldest to newest, labeling each bar with its age.
     pub(crate) fn graph(&self, name: &str, now: u64) -> String {
         let millis = || self.samples.iter().map(|sample| sample.millis);
         let low = millis().min().unwrap_or(0);
@@ -104,9 +104,9 @@ impl Event {
         let mut text = format!("{name} - high {high} ms, low {low} ms (all time high {} ms)\n", self.millis_max);
         text += &"-".repeat(80);
         text.push('\n');
-        let height = |millis: u64| 1 + (millis - low) * (GRAPH_LINES - 1) / (high - low).max(1);
+        let height = |millis: u64| 1 + (millis - low) * (GRAPH_HEIGHT - 1) / (high - low).max(1);
 
-        for line in (1..=GRAPH_LINES).rev() {
+        for line in (1..=GRAPH_HEIGHT).rev() {
             let mark = |millis| match height(millis) {
                 height if height == line => '_',
                 height if height > line => '|',
@@ -137,7 +137,7 @@ fn age(seconds: u64) -> String {
 
 const BUCKETS: usize = 24;
 
-/// Counts of calls by duration, in buckets that double in width.
+/// A call latency histogram with power-of-two buckets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Histogram([u32; BUCKETS]);
 
@@ -155,7 +155,7 @@ impl Histogram {
         self.0[bucket.min(BUCKETS - 1)] += 1;
     }
 
-    /// Adds the counts of another histogram.
+    /// Merges `other` into this histogram.
     pub(super) fn add(&mut self, other: &Histogram) {
         for (count, more) in self.0.iter_mut().zip(other.0) {
             *count = count.saturating_add(more);
@@ -167,31 +167,31 @@ impl Histogram {
         self.0.iter().map(|count| u64::from(*count)).sum()
     }
 
-    /// Lists the upper end of each bucket that has calls, in microseconds, with the number of calls up to it.
+    /// Returns each non-empty bucket's upper bound in microseconds, with the cumulative call count.
     pub(crate) fn steps(&self) -> Vec<(u64, u64)> {
         let mut sum = 0;
         let mut steps = Vec::new();
         for (bucket, count) in self.0.iter().enumerate().filter(|(_, count)| **count > 0) {
             sum += u64::from(*count);
-            steps.push((upper_end(bucket) as u64, sum));
+            steps.push((upper_bound(bucket) as u64, sum));
         }
         steps
     }
 
-    /// Returns an estimate of the percentile `percent`, in microseconds.
+    /// Estimates the given percentile, in microseconds.
     pub(crate) fn percentile(&self, percent: f64) -> f64 {
-        let wanted = (self.calls() as f64 * percent / 100.0).ceil() as u64;
+        let rank = (self.calls() as f64 * percent / 100.0).ceil() as u64;
         let mut sum = 0;
         let reaches = |count: &u32| {
             sum += u64::from(*count);
-            sum >= wanted
+            sum >= rank
         };
-        self.0.iter().position(reaches).map_or(0.0, upper_end)
+        self.0.iter().position(reaches).map_or(0.0, upper_bound)
     }
 }
 
-/// Returns the upper end of a bucket in microseconds, as a histogram with two significant digits reports it.
-fn upper_end(bucket: usize) -> f64 {
+/// Returns a bucket's upper bound in microseconds, matching a histogram with two significant digits of precision.
+fn upper_bound(bucket: usize) -> f64 {
     let nanoseconds = 1024_u64 << bucket;
     (nanoseconds + (nanoseconds >> 7) - 1) as f64 / 1000.0
 }
@@ -201,10 +201,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_worst_of_each_second_is_kept() {
+    fn keeps_the_maximum_per_second() {
         let log = LatencyLog::default();
         log.note("command", Duration::from_secs(9));
-        assert!(log.events().is_empty(), "nothing is noted until somebody says from when on");
+        assert!(log.events().is_empty(), "nothing should be recorded without a threshold");
         for (at, millis) in [(1, 5), (1, 9), (1, 7), (3, 20)] {
             log.add("command", Sample { at, millis });
         }

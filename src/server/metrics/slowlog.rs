@@ -12,14 +12,14 @@ use crate::server::host::Mutex;
 
 /// Maximum number of arguments per entry. If there are more, the last one says how many were omitted.
 const ARGS_MAX: usize = 32;
-/// Bytes kept of each argument.
+/// Arguments are truncated to this many bytes.
 const ARG_BYTES_MAX: usize = 128;
 
 /// One slow command.
 #[derive(Clone, Debug)]
 pub(crate) struct SlowCommand {
     pub(crate) id: u64,
-    /// Seconds since 1970.
+    /// Unix time in seconds.
     pub(crate) at: u64,
     /// The duration in microseconds or the size in bytes, depending on the log.
     pub(crate) amount: u64,
@@ -38,21 +38,25 @@ impl SlowCommand {
 /// The slow commands, newest first.
 #[derive(Debug)]
 pub(crate) struct SlowLog {
-    /// Commands with at least this amount are recorded. A negative value disables the log.
+    /// The minimum duration or size to record. A negative value disables the log.
     threshold: AtomicI64,
     entries_max: AtomicUsize,
-    kept: Mutex<Kept>,
+    kept: Mutex<LogState>,
 }
 
 #[derive(Debug, Default)]
-struct Kept {
+struct LogState {
     entries: VecDeque<SlowCommand>,
     next_id: u64,
 }
 
 impl Default for SlowLog {
     fn default() -> SlowLog {
-        SlowLog { threshold: AtomicI64::new(-1), entries_max: AtomicUsize::new(0), kept: Mutex::new(Kept::default()) }
+        SlowLog {
+            threshold: AtomicI64::new(-1),
+            entries_max: AtomicUsize::new(0),
+            kept: Mutex::new(LogState::default()),
+        }
     }
 }
 
@@ -63,20 +67,20 @@ impl SlowLog {
         self.entries_max.store(entries_max, Ordering::Relaxed);
     }
 
-    /// Returns true if a command with this amount must be recorded.
+    /// Returns whether `amount` reaches the logging threshold.
     #[inline]
     pub(crate) fn wants(&self, amount: u64) -> bool {
         let threshold = self.threshold.load(Ordering::Relaxed);
         u64::try_from(threshold).is_ok_and(|threshold| amount >= threshold)
     }
 
-    /// Records a command with its arguments, and numbers the entry.
+    /// Records a command with its arguments, assigning it the next ID.
     pub(crate) fn note(&self, args: &[&[u8]], entry: SlowCommand) {
         let entries_max = self.entries_max.load(Ordering::Relaxed);
         let mut kept = self.kept.lock();
         let id = kept.next_id;
         kept.next_id += 1;
-        kept.entries.push_front(SlowCommand { id, args: shortened(args), ..entry });
+        kept.entries.push_front(SlowCommand { id, args: truncate_args(args), ..entry });
         kept.entries.truncate(entries_max);
     }
 
@@ -96,14 +100,14 @@ impl SlowLog {
     }
 }
 
-/// Shortens arguments to the kept size.
-fn shortened(args: &[&[u8]]) -> Vec<Vec<u8>> {
+/// Truncates the arguments to [`ARGS_MAX`] and [`ARG_BYTES_MAX`].
+fn truncate_args(args: &[&[u8]]) -> Vec<Vec<u8>> {
     let shown = if args.len() > ARGS_MAX { ARGS_MAX - 1 } else { args.len() };
-    let short = |arg: &&[u8]| match arg.len().checked_sub(ARG_BYTES_MAX) {
+    let truncate_arg = |arg: &&[u8]| match arg.len().checked_sub(ARG_BYTES_MAX) {
         None | Some(0) => arg.to_vec(),
         Some(more) => [&arg[..ARG_BYTES_MAX], format!("... ({more} more bytes)").as_bytes()].concat(),
     };
-    let mut kept: Vec<Vec<u8>> = args[..shown].iter().map(short).collect();
+    let mut kept: Vec<Vec<u8>> = args[..shown].iter().map(truncate_arg).collect();
     if shown < args.len() {
         kept.push(format!("... ({} more arguments)", args.len() - shown).into_bytes());
     }
@@ -121,7 +125,7 @@ mod tests {
     #[test]
     fn newest_entries_are_kept_with_truncated_arguments() {
         let log = SlowLog::default();
-        assert!(!log.wants(9_000_000), "nothing is slow until somebody says what is");
+        assert!(!log.wants(9_000_000), "nothing should be logged without a threshold");
         log.set(10, 2);
         assert!(log.wants(10) && !log.wants(9));
         for number in 0..3u8 {

@@ -13,7 +13,7 @@ use x509_cert::ext::pkix::name::GeneralName;
 use crate::server::Server;
 use crate::server::config::setting;
 
-/// Returns the name in a verified certificate; `None` if it has none, or the setting is off.
+/// Returns the user name from a verified certificate, or `None` if it has none or the setting is off.
 ///
 /// # Errors
 /// Fails if the certificate cannot be parsed, since the client's permissions are then unknown.

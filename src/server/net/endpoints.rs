@@ -23,8 +23,8 @@ use crate::server::error::{ServerError, failure};
 use crate::server::host::{Host, HostEnv, Mutex, Runtime, Task, TcpListener, run_blocking};
 use crate::server::{Server, http};
 
-/// Maximum number of 1 ms pauses while waiting for stopped tasks to close their sockets.
-const PAUSES_MAX: usize = 1000;
+/// How many times to poll, at 1 ms intervals, for aborted tasks to close their sockets.
+const CLOSE_POLLS_MAX: usize = 1000;
 
 /// A port's protocol. `INFO` and the startup banner report the first available port in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,18 +44,18 @@ impl PortKind {
     }
 }
 
-/// An address that the settings ask for.
+/// A configured listening address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Endpoint {
     address: SocketAddr,
     kind: PortKind,
-    /// An IPv6 socket for all addresses would also claim the IPv4 addresses, which have a socket of their own.
+    /// Sets `IPV6_V6ONLY`, so that an IPv6 wildcard socket does not conflict with a separate IPv4 socket.
     only_v6: bool,
-    /// The address may be absent on this machine.
+    /// Whether the address is skipped if it is unavailable on this machine.
     is_optional: bool,
 }
 
-/// A socket that listens.
+/// A listening socket and its endpoint.
 pub(crate) struct Bound {
     endpoint: Endpoint,
     listener: TcpListener,
@@ -70,21 +70,21 @@ impl Bound {
 }
 
 /// Why an address cannot be bound.
-struct Refusal {
+struct BindError {
     text: ServerError,
     is_in_use: bool,
 }
 
-impl From<ServerError> for Refusal {
-    fn from(text: ServerError) -> Refusal {
-        Refusal { text, is_in_use: false }
+impl From<ServerError> for BindError {
+    fn from(text: ServerError) -> BindError {
+        BindError { text, is_in_use: false }
     }
 }
 
-/// Lists the addresses of the settings.
+/// Returns the configured endpoints.
 fn endpoints(config: &Config) -> Result<Vec<Endpoint>, ServerError> {
     let tls_port = config.value(setting::TLS_PORT);
-    // With port 0 the system chooses a port, unless clients have another way in.
+    // Port 0 requests an ephemeral port, unless clients can use TLS or a Unix socket instead.
     let has_plain = config.port != 0 || tls_port == 0 && config.value(setting::UNIXSOCKET).is_empty();
     let http_bind = Some(config.value(setting::HTTP_BIND)).filter(|names| !names.is_empty());
     let mut all = Vec::new();
@@ -106,7 +106,7 @@ fn endpoints(config: &Config) -> Result<Vec<Endpoint>, ServerError> {
     Ok(all)
 }
 
-/// Binds all configured addresses. Sockets that systemd has `passed` take their place.
+/// Binds all configured addresses, except where systemd has `passed` a socket of the same kind.
 ///
 /// # Errors
 /// Fails if an address cannot be bound. The message names it and suggests a fix.
@@ -119,14 +119,14 @@ pub(crate) fn bind(config: &Config, passed: Vec<TcpListener>) -> Result<Vec<Boun
     };
 
     let addressed = passed.into_iter().filter_map(|listener| Some((Listener::local_addr(&listener).ok()?, listener)));
-    let of_passed = |(address, listener)| {
+    let from_inherited = |(address, listener)| {
         let endpoint = Endpoint { address, kind: kind(address), only_v6: false, is_optional: false };
         Bound { endpoint, listener }
     };
-    let mut bound: Vec<Bound> = addressed.map(of_passed).collect();
+    let mut bound: Vec<Bound> = addressed.map(from_inherited).collect();
     let mut wanted = endpoints(config)?;
     wanted.retain(|wanted| !bound.iter().any(|passed| passed.endpoint.kind == wanted.kind));
-    bound.extend(bind_all(&wanted, config, false).map_err(|refusal| refusal.text)?);
+    bound.extend(bind_all(&wanted, config, false).map_err(|bind_error| bind_error.text)?);
     let is_for_clients = |endpoint: &Endpoint| endpoint.kind != PortKind::Http;
     if wanted.iter().any(is_for_clients) && !bound.iter().any(|bound| is_for_clients(&bound.endpoint)) {
         return Err(failure!("none of the addresses {} can be bound; see --bind", config.bind.join(" ")));
@@ -134,7 +134,7 @@ pub(crate) fn bind(config: &Config, passed: Vec<TcpListener>) -> Result<Vec<Boun
     Ok(bound)
 }
 
-/// Binds those of the configured addresses that are free. systemd may hold others.
+/// Binds whichever configured addresses are free, since systemd may hold the rest.
 pub(super) fn bind_free(config: &Config) -> Result<Vec<(PortKind, TcpListener)>, ServerError> {
     let fixed = endpoints(config)?.into_iter().filter(|endpoint| endpoint.address.port() != 0);
     Ok(fixed.filter_map(|endpoint| Some((endpoint.kind, bind_one(endpoint, config).ok()?))).collect())
@@ -142,23 +142,23 @@ pub(super) fn bind_free(config: &Config) -> Result<Vec<(PortKind, TcpListener)>,
 
 /// Binds `wanted`, skipping optional addresses that fail. With `reports_overlap`, an optional address that is already
 /// in use is an error.
-fn bind_all(wanted: &[Endpoint], config: &Config, reports_overlap: bool) -> Result<Vec<Bound>, Refusal> {
+fn bind_all(wanted: &[Endpoint], config: &Config, reports_overlap: bool) -> Result<Vec<Bound>, BindError> {
     let mut all = Vec::new();
     for endpoint in wanted {
         match bind_one(*endpoint, config) {
             Ok(listener) => all.push(Bound { endpoint: *endpoint, listener }),
-            Err(refusal) if endpoint.is_optional && !(reports_overlap && refusal.is_in_use) => {}
-            Err(refusal) => return Err(refusal),
+            Err(bind_error) if endpoint.is_optional && !(reports_overlap && bind_error.is_in_use) => {}
+            Err(bind_error) => return Err(bind_error),
         }
     }
     Ok(all)
 }
 
-fn bind_one(endpoint: Endpoint, config: &Config) -> Result<TcpListener, Refusal> {
+fn bind_one(endpoint: Endpoint, config: &Config) -> Result<TcpListener, BindError> {
     let address = endpoint.address;
     let setting = endpoint.kind.setting();
     let options = ListenOptions { backlog: config.tcp_backlog, only_v6: endpoint.only_v6 };
-    let listener = Host::listen(address, options).map_err(|error| Refusal {
+    let listener = Host::listen(address, options).map_err(|error| BindError {
         text: match error.kind() {
             io::ErrorKind::AddrInUse => {
                 failure!(
@@ -185,35 +185,35 @@ fn set_mark(listener: &TcpListener, mark: u32) -> Result<(), ServerError> {
     marked.map_err(|error| failure!("socket-mark-id {mark}: {error}; this requires Linux and CAP_NET_ADMIN"))
 }
 
-/// The endpoints of a running server.
+/// A running server's listening sockets.
 #[derive(Default)]
-pub(crate) struct Endpoints(Mutex<Option<Open>>);
+pub(crate) struct Endpoints(Mutex<Option<OpenEndpoints>>);
 
-struct Open {
+struct OpenEndpoints {
     server: Weak<Server>,
-    serving: Vec<Serving>,
+    acceptors: Vec<Acceptor>,
 }
 
 /// An endpoint, and the task that accepts its connections.
-struct Serving {
+struct Acceptor {
     endpoint: Endpoint,
     address: SocketAddr,
-    accepting: Task,
+    task: Task,
 }
 
-impl Serving {
-    fn start(server: &Arc<Server>, bound: Bound) -> Option<Serving> {
+impl Acceptor {
+    fn start(server: &Arc<Server>, bound: Bound) -> Option<Acceptor> {
         let Bound { endpoint, listener } = bound;
         let address = Listener::local_addr(&listener).ok()?;
-        let accepting = match endpoint.kind {
+        let task = match endpoint.kind {
             PortKind::Plain => Task::spawn("accept", listener::accept(server.clone(), listener, listener::welcome)),
             PortKind::Tls => Task::spawn("accept", listener::accept(server.clone(), listener, super::tls::welcome)),
             PortKind::Http => Task::spawn("accept", http::accept(server.clone(), listener)),
         };
-        Some(Serving { endpoint, address, accepting })
+        Some(Acceptor { endpoint, address, task })
     }
 
-    /// Returns whether this is the socket of `wanted`. The system may have chosen its port.
+    /// Returns whether this socket matches `wanted`, by either its configured or its OS-assigned port.
     fn serves(&self, wanted: &Endpoint) -> bool {
         self.endpoint == *wanted || Endpoint { address: self.address, ..self.endpoint } == *wanted
     }
@@ -222,40 +222,40 @@ impl Serving {
 impl Endpoints {
     /// Accepts connections for `server` at its initial addresses.
     pub(crate) fn open(&self, server: &Arc<Server>, bound: Vec<Bound>) {
-        let serving = bound.into_iter().filter_map(|bound| Serving::start(server, bound)).collect();
-        *self.0.lock() = Some(Open { server: Arc::downgrade(server), serving });
+        let acceptors = bound.into_iter().filter_map(|bound| Acceptor::start(server, bound)).collect();
+        *self.0.lock() = Some(OpenEndpoints { server: Arc::downgrade(server), acceptors });
     }
 
     /// Stops accepting connections, and frees the addresses.
     pub(crate) fn close(&self) {
         let open = self.0.lock().take();
         if let Some(mut open) = open {
-            close(&mut open.serving);
+            close(&mut open.acceptors);
         }
     }
 
-    /// Returns the first address, if the server has bound one, and whether it speaks TLS.
+    /// Returns the first bound client address, if any, and whether it uses TLS.
     pub(crate) fn first(&self) -> Option<(SocketAddr, bool)> {
         let open = self.0.lock();
-        let first = open.as_ref()?.serving.iter().find(|known| known.endpoint.kind != PortKind::Http)?;
+        let first = open.as_ref()?.acceptors.iter().find(|acceptor| acceptor.endpoint.kind != PortKind::Http)?;
         Some((first.address, first.endpoint.kind == PortKind::Tls))
     }
 
     /// Formats the listening addresses for display.
     pub(crate) fn names(&self) -> Vec<String> {
         let open = self.0.lock();
-        let name = |known: &Serving| match known.endpoint.kind {
-            PortKind::Plain => known.address.to_string(),
-            PortKind::Tls => format!("{} (TLS)", known.address),
-            PortKind::Http => format!("http://{}", known.address),
+        let name = |acceptor: &Acceptor| match acceptor.endpoint.kind {
+            PortKind::Plain => acceptor.address.to_string(),
+            PortKind::Tls => format!("{} (TLS)", acceptor.address),
+            PortKind::Http => format!("http://{}", acceptor.address),
         };
-        open.iter().flat_map(|open| open.serving.iter().map(name)).collect()
+        open.iter().flat_map(|open| open.acceptors.iter().map(name)).collect()
     }
 
-    /// Listens on the addresses of `next`, if they differ from those of `before`.
+    /// Rebinds the sockets if the addresses differ between `before` and `next`.
     ///
     /// # Errors
-    /// An address cannot be bound. The server then listens on the old ones.
+    /// Fails if an address cannot be bound, in which case the server keeps its previous addresses.
     pub(crate) fn change(&self, before: &Config, next: &Config) -> Result<(), ServerError> {
         let wanted = endpoints(next)?;
         if wanted == endpoints(before)? {
@@ -267,39 +267,40 @@ impl Endpoints {
         }
 
         let mut open = self.0.lock();
-        let Some((Some(server), serving)) = open.as_mut().map(|open| (open.server.upgrade(), &mut open.serving)) else {
+        let Some((Some(server), acceptors)) = open.as_mut().map(|open| (open.server.upgrade(), &mut open.acceptors))
+        else {
             return Err("the listening sockets were provided by the host application".into());
         };
         let missing: Vec<Endpoint> =
-            wanted.iter().filter(|wanted| !serving.iter().any(|known| known.serves(wanted))).copied().collect();
+            wanted.iter().filter(|wanted| !acceptors.iter().any(|acceptor| acceptor.serves(wanted))).copied().collect();
         let (mut kept, mut old): (Vec<_>, Vec<_>) =
-            serving.drain(..).partition(|known| wanted.iter().any(|wanted| known.serves(wanted)));
+            acceptors.drain(..).partition(|acceptor| wanted.iter().any(|wanted| acceptor.serves(wanted)));
         let old_endpoints: Vec<Endpoint> =
-            old.iter().map(|known| Endpoint { address: known.address, ..known.endpoint }).collect();
+            old.iter().map(|acceptor| Endpoint { address: acceptor.address, ..acceptor.endpoint }).collect();
         let mut bound = bind_all(&missing, next, !old.is_empty());
-        if bound.as_ref().is_err_and(|refusal| refusal.is_in_use) && !old.is_empty() {
+        if bound.as_ref().is_err_and(|bind_error| bind_error.is_in_use) && !old.is_empty() {
             close(&mut old);
             bound = bind_all(&missing, next, false);
         }
 
-        let start = |bound: Vec<Bound>| bound.into_iter().filter_map(|bound| Serving::start(&server, bound));
+        let start = |bound: Vec<Bound>| bound.into_iter().filter_map(|bound| Acceptor::start(&server, bound));
         let result = match bound {
             Ok(bound) => {
                 kept.extend(start(bound));
                 close(&mut old);
                 Ok(())
             }
-            Err(refusal) => {
+            Err(bind_error) => {
                 if old.is_empty() {
                     kept.extend(start(bind_all(&old_endpoints, before, false).unwrap_or_default()));
                 }
                 kept.append(&mut old);
-                Err(refusal.text)
+                Err(bind_error.text)
             }
         };
 
-        kept.sort_by_key(|known| known.endpoint.kind);
-        *serving = kept;
+        kept.sort_by_key(|acceptor| acceptor.endpoint.kind);
+        *acceptors = kept;
         drop(open);
 
         if result.is_ok() {
@@ -310,16 +311,16 @@ impl Endpoints {
     }
 }
 
-/// Ends the tasks, and waits until another thread has closed their sockets.
-fn close(old: &mut Vec<Serving>) {
-    const PAUSE: Duration = Duration::from_millis(1);
-    for known in old.iter() {
-        known.accepting.abort();
+/// Aborts the accept tasks and waits for the runtime to drop their sockets.
+fn close(old: &mut Vec<Acceptor>) {
+    const POLL_INTERVAL: Duration = Duration::from_millis(1);
+    for acceptor in old.iter() {
+        acceptor.task.abort();
     }
-    let is_open = || old.iter().any(|known| !known.accepting.is_finished());
+    let is_open = || old.iter().any(|acceptor| !acceptor.task.is_finished());
     run_blocking(|| {
-        for _ in (0..PAUSES_MAX).take_while(|_| is_open()) {
-            HostEnv.sleep(PAUSE);
+        for _ in (0..CLOSE_POLLS_MAX).take_while(|_| is_open()) {
+            HostEnv.sleep(POLL_INTERVAL);
         }
     });
     old.clear();

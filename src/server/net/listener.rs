@@ -41,8 +41,7 @@ pub(crate) async fn accept<L: Listener>(
     accept_for(&server, || listener.accept(), |(stream, peer)| welcome(&server, &listener, stream, peer)).await;
 }
 
-/// Passes each connection that `accept` yields to `welcome`, from the time when the server answers clients until it
-/// stops.
+/// Waits until the server can answer clients, then passes each accepted connection to `welcome` until shutdown.
 pub(super) async fn accept_for<C, F: Future<Output = io::Result<C>>>(
     server: &Server,
     accept: impl Fn() -> F,
@@ -64,7 +63,7 @@ pub(super) async fn accept_for<C, F: Future<Output = io::Result<C>>>(
     }
 }
 
-/// Starts the session of a new connection, or refuses it.
+/// Starts a session for a new connection, or rejects it.
 pub(crate) fn welcome<L: Listener>(server: &Arc<Server>, listener: &L, stream: L::Stream, peer: SocketAddr) {
     match admit(server, listener, &stream, peer) {
         Ok(local) => begin(server, stream, peer.to_string(), local, None, |stream, why| refuse(server, stream, why)),
@@ -75,7 +74,7 @@ pub(crate) fn welcome<L: Listener>(server: &Arc<Server>, listener: &L, stream: L
 /// Configures a new connection, and returns its local address.
 ///
 /// # Errors
-/// The connection has to be refused with this reply.
+/// Returns the error reply if the connection must be rejected.
 pub(super) fn admit<L: Listener>(
     server: &Server,
     listener: &L,
@@ -93,21 +92,21 @@ pub(super) fn admit<L: Listener>(
     Ok(listener.address_of(stream).map(|address| address.to_string()).unwrap_or_default())
 }
 
-/// Starts the session of a client, whose certificate may name a `user`. If there are too many clients, calls `refused`
-/// instead.
+/// Starts a client session, or calls `on_reject` if the client limit is reached. `user` comes from the client's
+/// certificate, if any.
 pub(super) fn begin<IO>(
     server: &Arc<Server>,
     stream: IO,
     peer: String,
     local: String,
     user: Option<String>,
-    refused: impl FnOnce(IO, &'static [u8]),
+    on_reject: impl FnOnce(IO, &'static [u8]),
 ) where
     IO: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
     let registered = server.clients.register(peer, local, server.env.now(), server.config().maxclients);
     match registered {
-        None => refused(stream, TOO_MANY),
+        None => on_reject(stream, TOO_MANY),
         Some(_) if server.stopping.is_set() => {}
         Some(registration) => {
             if let Some(user) = user {
@@ -122,7 +121,7 @@ pub(super) fn begin<IO>(
 pub(super) fn refuse<IO: AsyncWrite + Send + Unpin + 'static>(server: &Server, mut stream: IO, why: &'static [u8]) {
     server.stats.rejected.add(1);
     Host::spawn("refuse", async move {
-        // The buffer of a new socket has room for this text, so the write does not wait for the peer.
+        // The reply fits in a new socket's send buffer, so this write never waits for the peer.
         let _ = stream.write_all(why).await;
         let _ = stream.shutdown().await;
     });
@@ -137,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn loopback_in_all_its_forms() {
+    fn recognizes_all_loopback_addresses() {
         for (peer, expected) in [
             ("127.0.0.1:1", true),
             ("127.9.9.9:1", true),

@@ -31,7 +31,7 @@ impl Probes {
         Ok(Probes(bind_free(config)?.into_iter().map(accept).collect()))
     }
 
-    /// Frees the ports.
+    /// Stops answering probes and waits until the ports are released.
     pub(crate) async fn close(self) {
         for task in &self.0 {
             task.abort();
@@ -46,7 +46,7 @@ async fn answer(kind: PortKind, mut stream: TcpStream, loading: Arc<Loading>) {
     match kind {
         PortKind::Http => http::serve_restoring(stream, &loading).await,
         PortKind::Plain => {
-            // Ignore the results: the client tries again in any case.
+            // Ignore the results: the client will retry anyway.
             let _ = stream.read(&mut [0; 4096]).await;
             let _ = stream.write_all(&[b"-", REFUSAL, b"\r\n"].concat()).await;
         }

@@ -18,30 +18,30 @@ use crate::server::Server;
 use crate::server::host::{Host, Runtime, TcpListener, TcpStream, timeout};
 use crate::server::tls::reason;
 
-/// How long a client may be silent before its handshake, and how long that may take.
-const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
-/// The first byte of a TLS connection: a record of the handshake.
-const HANDSHAKE: u8 = 0x16;
+/// The timeout for a client's first bytes, and again for the handshake itself.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The TLS handshake record type, which is the first byte that a TLS client sends.
+const HANDSHAKE_RECORD: u8 = 0x16;
 /// Large enough for a whole plaintext request, because closing with unread input would discard the error reply.
 const FIRST_BYTES_MAX: usize = 4096;
-const PLAIN: &[u8] = b"-ERR this port speaks TLS\r\n";
+const PLAINTEXT_ERROR: &[u8] = b"-ERR this port speaks TLS\r\n";
 
-/// Begins the handshake of a new connection in a task of its own.
+/// Spawns a task to run the TLS handshake for a new connection.
 pub(crate) fn welcome(server: &Arc<Server>, listener: &TcpListener, stream: TcpStream, peer: SocketAddr) {
     let admitted = listener::admit(server, listener, &stream, peer);
     if admitted == Err(listener::TOO_MANY) {
-        // This connection has one of the last file descriptors: close it at once.
+        // File descriptors are nearly exhausted, so close the connection without a handshake.
         return server.stats.rejected.add(1);
     }
 
     let server = server.clone();
     Host::spawn("handshake", async move {
-        let handshaken = tokio::select! {
+        let result = tokio::select! {
             biased;
             () = server.stopping.wait() => return,
-            handshaken = handshake(&server, stream) => handshaken,
+            result = handshake(&server, stream) => result,
         };
-        match handshaken.and_then(|stream| Ok((certified_user(&server, &stream)?, stream))) {
+        match result.and_then(|stream| Ok((certified_user(&server, &stream)?, stream))) {
             Ok((user, stream)) => match admitted {
                 Ok(local) => listener::begin(&server, stream, peer.to_string(), local, user, |stream, why| {
                     listener::refuse(&server, stream, why);
@@ -60,18 +60,18 @@ pub(crate) fn welcome(server: &Arc<Server>, listener: &TcpListener, stream: TcpS
 
 async fn handshake(server: &Server, mut stream: TcpStream) -> io::Result<TlsStream<Replayed<TcpStream>>> {
     let mut first = Vec::with_capacity(FIRST_BYTES_MAX);
-    if timeout(HANDSHAKE_TIME, stream.read_buf(&mut first)).await?? == 0 {
+    if timeout(HANDSHAKE_TIMEOUT, stream.read_buf(&mut first)).await?? == 0 {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
-    if first[0] != HANDSHAKE {
+    if first[0] != HANDSHAKE_RECORD {
         return Err(reply_in_plaintext(stream).await);
     }
     let _permit = server.tls.handshakes.acquire().await.map_err(io::Error::other)?;
     let config = server.tls.context().server.clone().ok_or_else(|| io::Error::other("tls-port was closed"))?;
-    timeout(HANDSHAKE_TIME, TlsAcceptor::from(config).accept(Replayed::new(first, stream))).await?
+    timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(config).accept(Replayed::new(first, stream))).await?
 }
 
-/// Returns the name of the user in the client's certificate.
+/// Returns the user name from the client's certificate.
 fn certified_user<IO>(server: &Server, stream: &TlsStream<IO>) -> io::Result<Option<String>> {
     let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
     certificate.map_or(Ok(None), |certificate| certified_user::named_by(server, certificate))
@@ -79,7 +79,7 @@ fn certified_user<IO>(server: &Server, stream: &TlsStream<IO>) -> io::Result<Opt
 
 /// Sends a plaintext error to a client that connected without TLS.
 async fn reply_in_plaintext(mut stream: TcpStream) -> io::Error {
-    let _ = stream.write_all(PLAIN).await;
+    let _ = stream.write_all(PLAINTEXT_ERROR).await;
     let _ = stream.shutdown().await;
     io::Error::new(io::ErrorKind::InvalidData, "it does not speak TLS")
 }

@@ -17,36 +17,36 @@ use crate::server::error::{ServerError, failure};
 use crate::server::host::HostEnv;
 use crate::server::os::umask;
 
-/// A Unix socket in use.
+/// A listening Unix socket.
 pub(crate) struct Local {
     listener: UnixListener,
     path: PathBuf,
     /// Whether the server created the socket file and must remove it on shutdown.
-    is_own: bool,
+    owns_file: bool,
 }
 
 impl Drop for Local {
     fn drop(&mut self) {
-        if self.is_own {
-            // Ignore the result: the file may be gone already.
+        if self.owns_file {
+            // Ignore the result: the file may already have been removed.
             let _ = HostEnv.disk().remove(&self.path);
         }
     }
 }
 
 impl Local {
-    /// Takes a socket that systemd has opened.
+    /// Wraps a socket inherited from systemd.
     pub(crate) fn passed(listener: UnixListener) -> Local {
         let address = listener.local_addr().ok();
         let path = address.and_then(|address| address.as_pathname().map(Path::to_owned)).unwrap_or_default();
-        Local { listener, path, is_own: false }
+        Local { listener, path, owns_file: false }
     }
 }
 
 /// Listens on the configured Unix socket, if there is one.
 ///
 /// # Errors
-/// The path is in use, or the socket cannot be created.
+/// Fails if the path is in use or the socket cannot be created.
 pub(crate) fn bind(config: &Config) -> Result<Option<Local>, ServerError> {
     let name = config.value(setting::UNIXSOCKET);
     if name.is_empty() {
@@ -57,11 +57,11 @@ pub(crate) fn bind(config: &Config) -> Result<Option<Local>, ServerError> {
     remove_stale_socket(&path)?;
     let failed = |error: std::io::Error| format!("cannot listen on {name}: {error}; see unixsocket");
     let listener = UnixListener::bind(&path).map_err(failed)?;
-    let local = Local { listener, path, is_own: true };
+    let local = Local { listener, path, owns_file: true };
     let group = config.value(setting::UNIXSOCKETGROUP);
     if !group.is_empty() {
-        let refused = |error| format!("cannot change the group of {name} to {group}: {error}; see unixsocketgroup");
-        rustix::fs::chown(&local.path, None, Some(group_id(&group)?)).map_err(refused)?;
+        let chown_error = |error| format!("cannot change the group of {name} to {group}: {error}; see unixsocketgroup");
+        rustix::fs::chown(&local.path, None, Some(group_id(&group)?)).map_err(chown_error)?;
     }
 
     let FileMode(mode) = config.value(setting::UNIXSOCKETPERM);
@@ -73,12 +73,12 @@ pub(crate) fn bind(config: &Config) -> Result<Option<Local>, ServerError> {
     Ok(Some(local))
 }
 
-/// Finds a group of the system by its name, or takes its number.
+/// Resolves a group name or numeric group ID.
 fn group_id(group: &str) -> Result<Gid, ServerError> {
     const GROUPS: &str = "/etc/group";
     let groups = read_file(HostEnv.disk(), Path::new(GROUPS)).unwrap_or_default();
     let groups = String::from_utf8_lossy(&groups);
-    // A line has name, password, number and members.
+    // Each line has the form `name:password:gid:members`.
     let listed = groups.lines().find_map(|line| line.strip_prefix(group)?.strip_prefix(':')?.split(':').nth(1));
     let id = listed.unwrap_or(group).parse().ok().filter(|id| *id != u32::MAX);
     id.map(Gid::from_raw).ok_or_else(|| failure!("unixsocketgroup: {GROUPS} has no group {group}; use its numeric ID"))

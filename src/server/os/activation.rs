@@ -21,10 +21,10 @@ pub(crate) struct Passed {
 }
 
 impl Passed {
-    /// Takes the sockets that `LISTEN_FDS` counts. Later calls return none.
+    /// Takes ownership of the sockets passed through `LISTEN_FDS`. Later calls return no sockets.
     ///
     /// # Errors
-    /// One of them does not listen for connections.
+    /// Fails if any of them is not a listening socket.
     pub(crate) fn take() -> Result<Passed, ServerError> {
         let mut sockets = ListenFd::from_env();
         let mut passed = Passed::default();

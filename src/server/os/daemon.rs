@@ -29,22 +29,22 @@ use crate::server::config::{Config, setting};
 use crate::server::host::{HostEnv, Mutex};
 
 /// The environment variable that marks the background process.
-const MARK: &str = "AIKV_IN_BACKGROUND";
-/// The environment variable with the supervisor's socket.
-const SUPERVISOR: &str = "NOTIFY_SOCKET";
+const DAEMON_ENV_VAR: &str = "AIKV_IN_BACKGROUND";
+/// The environment variable that holds the supervisor's socket path.
+const SUPERVISOR_ENV_VAR: &str = "NOTIFY_SOCKET";
 
-/// Changes the log level; set once the log exists.
+/// The callback that changes the log level. It is set when logging is initialized.
 static SET_LEVEL: OnceLock<Box<dyn Fn(LevelFilter) + Send + Sync>> = OnceLock::new();
 
-/// A log file that is reopened for each line. After the file was moved away, the next line creates a new one.
+/// A log file that is reopened for each line, so that it is recreated after log rotation.
 struct LogFile {
     path: PathBuf,
-    writing: Mutex<()>,
+    write_lock: Mutex<()>,
 }
 
 impl LogFile {
     fn append(&self, line: &[u8]) -> std::io::Result<()> {
-        let _alone = self.writing.lock();
+        let _guard = self.write_lock.lock();
         let disk = HostEnv.disk();
         let file = match disk.open(&self.path, OpenMode::ReadWrite) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
@@ -57,11 +57,11 @@ impl LogFile {
 }
 
 /// Writes lines to a [`LogFile`].
-struct Line<'f>(&'f LogFile);
+struct LineWriter<'f>(&'f LogFile);
 
-impl std::io::Write for Line<'_> {
+impl std::io::Write for LineWriter<'_> {
     fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
-        // Ignore the result: a log that cannot be written, as on a full disk, must not stop the server.
+        // Ignore the result: a logging failure, such as a full disk, must not stop the server.
         let _ = self.0.append(line);
         Ok(line.len())
     }
@@ -72,10 +72,10 @@ impl std::io::Write for Line<'_> {
 }
 
 impl<'f> MakeWriter<'f> for LogFile {
-    type Writer = Line<'f>;
+    type Writer = LineWriter<'f>;
 
-    fn make_writer(&'f self) -> Line<'f> {
-        Line(self)
+    fn make_writer(&'f self) -> LineWriter<'f> {
+        LineWriter(self)
     }
 }
 
@@ -93,12 +93,12 @@ fn begin(level: &str, writer: BoxMakeWriter, colours: bool, syslog: Option<Syslo
     let (filter, handle) = reload::Layer::new(filter(level));
     let lines = tracing_subscriber::fmt::layer().with_writer(writer).with_ansi(colours);
     let lines = lines.fmt_fields(log_format::plain_fields()).event_format(LineFormat);
-    // The system's log has its own times and levels.
-    let copies = syslog.map(|syslog| {
-        let copies = tracing_subscriber::fmt::layer().with_writer(syslog).with_target(false).with_ansi(false);
-        copies.fmt_fields(log_format::plain_fields()).without_time().with_level(false)
+    // Syslog records the timestamp and level itself.
+    let syslog_layer = syslog.map(|syslog| {
+        let syslog_layer = tracing_subscriber::fmt::layer().with_writer(syslog).with_target(false).with_ansi(false);
+        syslog_layer.fmt_fields(log_format::plain_fields()).without_time().with_level(false)
     });
-    if tracing_subscriber::registry().with(filter).with(lines).with(copies).try_init().is_ok() {
+    if tracing_subscriber::registry().with(filter).with(lines).with(syslog_layer).try_init().is_ok() {
         let set_level = move |level: LevelFilter| {
             let _ = handle.reload(level);
         };
@@ -108,10 +108,10 @@ fn begin(level: &str, writer: BoxMakeWriter, colours: bool, syslog: Option<Syslo
 
 /// Logs to standard error at the given `loglevel`. Output is colored only on a terminal.
 pub fn log_to_stderr(level: &str) {
-    begin_on_stderr(level, None);
+    init_stderr_log(level, None);
 }
 
-fn begin_on_stderr(level: &str, syslog: Option<Syslog>) {
+fn init_stderr_log(level: &str, syslog: Option<Syslog>) {
     begin(level, BoxMakeWriter::new(std::io::stderr), std::io::stderr().is_terminal(), syslog);
 }
 
@@ -124,10 +124,10 @@ pub fn begin_log(config: &Config) -> Result<(), String> {
     let name = config.value(setting::LOGFILE);
     let syslog = Syslog::of(config)?;
     if name.is_empty() {
-        begin_on_stderr(&config.loglevel, syslog);
+        init_stderr_log(&config.loglevel, syslog);
         return Ok(());
     }
-    let file = LogFile { path: HostEnv.disk().absolute(Path::new(&name)), writing: Mutex::new(()) };
+    let file = LogFile { path: HostEnv.disk().absolute(Path::new(&name)), write_lock: Mutex::new(()) };
     file.append(b"").map_err(|error| format!("cannot write the log to {name}: {error}; see logfile"))?;
     begin(&config.loglevel, BoxMakeWriter::new(file), false, syslog);
     Ok(())
@@ -146,43 +146,43 @@ pub fn starts_in_background(config: &Config) -> bool {
     config.value(setting::DAEMONIZE) && !is_in_background() && supervisor(config).is_none()
 }
 
-/// Returns the socket of the supervisor, if there is one and the settings ask to notify it.
+/// Returns the supervisor's socket, if there is one and notifications are enabled.
 fn supervisor(config: &Config) -> Option<OsString> {
     let is_supervised = matches!(config.value(setting::SUPERVISED), Supervisor::Systemd | Supervisor::Auto);
-    if is_supervised { std::env::var_os(SUPERVISOR) } else { None }
+    if is_supervised { std::env::var_os(SUPERVISOR_ENV_VAR) } else { None }
 }
 
 fn is_in_background() -> bool {
-    std::env::var_os(MARK).is_some()
+    std::env::var_os(DAEMON_ENV_VAR).is_some()
 }
 
 /// Spawns this binary as a daemon with the same arguments. Returns whether the child is serving clients; if not, the
 /// child has reported why.
 ///
 /// # Errors
-/// The process cannot be started.
+/// Fails if the process cannot be spawned.
 pub fn start_in_background(arguments: &[String]) -> Result<bool, String> {
     let failed = |error: std::io::Error| format!("cannot start in the background: {error}; see daemonize");
     let mut command = Command::new(std::env::current_exe().map_err(failed)?);
-    command.args(arguments).env(MARK, "yes").stdin(Stdio::null()).stdout(Stdio::piped());
+    command.args(arguments).env(DAEMON_ENV_VAR, "yes").stdin(Stdio::null()).stdout(Stdio::piped());
     let mut server = command.spawn().map_err(failed)?;
     let mut reported = Vec::new();
     if let Some(mut output) = server.stdout.take() {
         output.read_to_end(&mut reported).map_err(failed)?;
     }
     let _ = std::io::stdout().write_all(&reported);
-    // A running server prints its addresses and then closes its output. Without any output it has failed.
+    // On success, the child prints its addresses and closes stdout. No output means that it failed.
     if reported.is_empty() { server.wait().map_err(failed).map(|_| false) } else { Ok(true) }
 }
 
-/// Informs the system that the server runs: writes the pid file, which is removed on drop, and notifies the supervisor.
+/// Manages the pid file and supervisor notifications. The pid file is removed on drop.
 pub(crate) struct Service {
     pid_file: Option<PathBuf>,
     supervisor: Option<OsString>,
 }
 
 impl Service {
-    /// Must be called when the server accepts clients and has printed its addresses.
+    /// Reports readiness. Call this once the server accepts clients and has printed its addresses.
     pub(crate) fn begin(config: &Config) -> Service {
         let name = config.value(setting::PIDFILE);
         let path = (!name.is_empty()).then(|| HostEnv.disk().absolute(Path::new(&name)));
@@ -194,7 +194,7 @@ impl Service {
         let service = Service { pid_file, supervisor: supervisor(config) };
         service.send("READY=1\nSTATUS=Ready to accept connections\n");
         if is_in_background() {
-            leave_terminal();
+            detach_from_terminal();
         }
         service
     }
@@ -215,7 +215,7 @@ impl Service {
 impl Drop for Service {
     fn drop(&mut self) {
         if let Some(path) = &self.pid_file {
-            // Ignore the result: the file may be gone already.
+            // Ignore the result: the file may already have been removed.
             let _ = HostEnv.disk().remove(path);
         }
     }
@@ -226,18 +226,18 @@ fn send(name: &OsStr, text: &str) -> std::io::Result<usize> {
     use std::os::unix::net::{SocketAddr, UnixDatagram};
     let address = match name.as_encoded_bytes().strip_prefix(b"@") {
         #[cfg(target_os = "linux")]
-        Some(hidden) => <SocketAddr as std::os::linux::net::SocketAddrExt>::from_abstract_name(hidden)?,
+        Some(abstract_name) => <SocketAddr as std::os::linux::net::SocketAddrExt>::from_abstract_name(abstract_name)?,
         _ => SocketAddr::from_pathname(name)?,
     };
     UnixDatagram::unbound()?.send_to_addr(text.as_bytes(), &address)
 }
 
-/// Detaches the process from its terminal, and closes its output for callers that wait for the end of it.
-fn leave_terminal() {
+/// Detaches from the terminal and redirects output to `/dev/null`, which releases a parent that is waiting for EOF.
+fn detach_from_terminal() {
     // Ignore failures: they mean that there is no terminal.
     let _ = rustix::process::setsid();
-    if let Ok(nothing) = rustix::fs::open("/dev/null", OFlags::RDWR, Mode::empty()) {
-        let _ = rustix::stdio::dup2_stderr(&nothing);
-        let _ = rustix::stdio::dup2_stdout(&nothing);
+    if let Ok(dev_null) = rustix::fs::open("/dev/null", OFlags::RDWR, Mode::empty()) {
+        let _ = rustix::stdio::dup2_stderr(&dev_null);
+        let _ = rustix::stdio::dup2_stdout(&dev_null);
     }
 }

@@ -23,17 +23,17 @@ pub(crate) fn set(format: LogFormat) {
     FORMAT.store(format as u8, Ordering::Relaxed);
 }
 
-fn is(format: LogFormat) -> bool {
+fn is_active(format: LogFormat) -> bool {
     FORMAT.load(Ordering::Relaxed) == format as u8
 }
 
 /// Formats a message as a log line, or returns it unchanged in plain text mode. This matters in containers, where all
 /// output is merged into the log.
 pub fn log_line(level: Level, message: &str) -> String {
-    if is(LogFormat::Legacy) {
+    if is_active(LogFormat::Legacy) {
         return message.to_owned();
     }
-    structured_line(is(LogFormat::Json), level, &EventFields { message: message.into(), others: Vec::new() })
+    structured_line(is_active(LogFormat::Json), level, &EventFields { message: message.into(), others: Vec::new() })
 }
 
 fn structured_line(is_json: bool, level: Level, EventFields { message, others }: &EventFields) -> String {
@@ -53,7 +53,7 @@ fn structured_line(is_json: bool, level: Level, EventFields { message, others }:
         false => format!("timestamp={time} pid={pid} level={level} message={message}"),
     };
     for (name, value) in others {
-        // An LSM level, for example, must not replace the log level.
+        // Prefix reserved names so that, for example, an LSM level cannot overwrite the log level.
         let prefix = if ["timestamp", "pid", "level"].contains(name) { "event_" } else { "" };
         let _ = match is_json {
             true => write!(line, r#","{prefix}{name}":{value}"#),
@@ -127,12 +127,12 @@ pub(super) struct LineFormat;
 
 impl<S: Subscriber + for<'a> LookupSpan<'a>, N: for<'a> FormatFields<'a> + 'static> FormatEvent<S, N> for LineFormat {
     fn format_event(&self, context: &FmtContext<'_, S, N>, mut writer: Writer<'_>, event: &Event<'_>) -> fmt::Result {
-        if is(LogFormat::Legacy) {
+        if is_active(LogFormat::Legacy) {
             return Format::default().with_target(false).format_event(context, writer, event);
         }
         let mut fields = EventFields::default();
         event.record(&mut fields);
-        writeln!(writer, "{}", structured_line(is(LogFormat::Json), *event.metadata().level(), &fields))
+        writeln!(writer, "{}", structured_line(is_active(LogFormat::Json), *event.metadata().level(), &fields))
     }
 }
 

@@ -16,7 +16,7 @@ impl Signals {
         Host::signals().map(Signals).map_err(|error| failure!("cannot listen for signals: {error}"))
     }
 
-    /// Waits for a signal, and returns the setting that says how it ends the server.
+    /// Waits for a shutdown signal, and returns the setting that holds its shutdown options.
     pub(crate) async fn received(&mut self) -> Setting<String> {
         loop {
             match self.0.recv().await {

@@ -17,12 +17,12 @@ use tracing_subscriber::fmt::MakeWriter;
 use crate::server::config::{Config, setting};
 use crate::server::error::{ServerError, failure};
 
-/// The socket of the log daemon.
-const DAEMON: &str = "/dev/log";
-/// The numbers of the facilities `user` and `local0`.
+/// The syslog daemon's socket.
+const SOCKET_PATH: &str = "/dev/log";
+/// The `user` and `local0` facility codes.
 const USER: u8 = 1;
 const LOCAL0: u8 = 16;
-/// The severity of a line without a level: informational.
+/// The default severity for lines without a level.
 const INFORMATIONAL: u8 = 6;
 
 /// Sends lines to the log daemon.
@@ -34,23 +34,23 @@ pub(super) struct Syslog {
 }
 
 impl Syslog {
-    /// Returns the writer that the settings ask for, if `syslog-enabled` is on.
+    /// Creates the syslog writer, or returns `None` if `syslog-enabled` is off.
     ///
     /// # Errors
-    /// The system has no sockets left.
+    /// Fails if the socket cannot be created.
     pub(super) fn of(config: &Config) -> Result<Option<Syslog>, ServerError> {
         if !config.value(setting::SYSLOG_ENABLED) {
             return Ok(None);
         }
-        let syslog = Syslog::to(
-            Path::new(DAEMON),
+        let syslog = Syslog::new(
+            Path::new(SOCKET_PATH),
             &config.value(setting::SYSLOG_IDENT),
             &config.value(setting::SYSLOG_FACILITY),
         );
         syslog.map(Some).map_err(|error| failure!("cannot write to syslog: {error}; see syslog-enabled"))
     }
 
-    fn to(daemon: &Path, ident: &str, facility: &str) -> io::Result<Syslog> {
+    fn new(daemon: &Path, ident: &str, facility: &str) -> io::Result<Syslog> {
         let number = facility.to_ascii_lowercase().strip_prefix("local").and_then(|number| number.parse::<u8>().ok());
         let facility = number.map_or(USER, |number| LOCAL0 + number);
         let socket = UnixDatagram::unbound()?;
@@ -105,10 +105,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_daemon_gets_priority_name_and_text() {
+    fn sends_priority_ident_and_message() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
-        let syslog = Syslog::to(&path, "redis", "local3").unwrap();
+        let syslog = Syslog::new(&path, "redis", "local3").unwrap();
         let line = |text: &str| syslog.make_writer().write_all(text.as_bytes()).unwrap();
         line("nobody listens yet\n");
         let daemon = UnixDatagram::bind(&path).unwrap();
@@ -117,6 +117,6 @@ mod tests {
         let len = daemon.recv(&mut received).unwrap();
         let expected = format!("<158>redis[{}]: ready", std::process::id());
         assert_eq!(std::str::from_utf8(&received[..len]), Ok(&*expected));
-        assert_eq!(Syslog::to(&path, "redis", "user").unwrap().facility, USER);
+        assert_eq!(Syslog::new(&path, "redis", "user").unwrap().facility, USER);
     }
 }

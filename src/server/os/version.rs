@@ -16,7 +16,7 @@ pub(crate) fn commit() -> Option<&'static str> {
     COMMIT.get().copied().filter(|commit| !commit.is_empty())
 }
 
-/// Returns number and commit.
+/// Returns the version number, followed by the commit if it is known.
 pub(crate) fn full() -> String {
     commit().map_or(NUMBER.to_owned(), |commit| format!("{NUMBER} ({commit})"))
 }

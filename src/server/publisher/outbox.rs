@@ -14,14 +14,14 @@ use super::Post;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Source {
     pub(super) group: usize,
-    /// How often its databases have been reopened.
+    /// How many times the group's databases have been reopened.
     pub(super) opening: u64,
 }
 
 struct Entry {
     number: u64,
     client: u64,
-    /// `None` for a `PUBLISH` that only waits for earlier messages of its client.
+    /// `None` for a `PUBLISH`, which waits only for the same client's earlier messages.
     source: Option<Source>,
     is_confirmed: bool,
     posts: Vec<Post>,
@@ -31,13 +31,19 @@ struct Entry {
 #[derive(Default)]
 pub(super) struct Outbox {
     entries: VecDeque<Entry>,
-    added: u64,
+    last_number: u64,
 }
 
 impl Outbox {
     pub(super) fn push(&mut self, client: u64, source: Option<Source>, posts: Vec<Post>) {
-        self.added += 1;
-        self.entries.push_back(Entry { number: self.added, client, source, is_confirmed: source.is_none(), posts });
+        self.last_number += 1;
+        self.entries.push_back(Entry {
+            number: self.last_number,
+            client,
+            source,
+            is_confirmed: source.is_none(),
+            posts,
+        });
     }
 
     pub(super) fn has_client(&self, client: u64) -> bool {
@@ -55,16 +61,16 @@ impl Outbox {
 
     /// Marks entries from the `confirmed` sources as committed up to `last`, and returns those ready to send. Drops
     /// unconfirmed entries from past leader terms, because the outcome of their writes is unknown.
-    pub(super) fn take(&mut self, confirmed: &[Source], last: u64, is_over: impl Fn(Source) -> bool) -> Vec<Post> {
+    pub(super) fn take(&mut self, confirmed: &[Source], last: u64, has_ended: impl Fn(Source) -> bool) -> Vec<Post> {
         let mut posts = Vec::new();
         let mut waiting_sources = BTreeSet::new();
         let mut waiting_clients = BTreeSet::new();
         self.entries.retain_mut(|entry| {
             entry.is_confirmed |=
                 entry.number <= last && entry.source.is_some_and(|source| confirmed.contains(&source));
-            let is_behind = waiting_clients.contains(&entry.client)
+            let is_blocked = waiting_clients.contains(&entry.client)
                 || entry.source.is_some_and(|source| waiting_sources.contains(&source));
-            let waits = if entry.is_confirmed { is_behind } else { !entry.source.is_some_and(&is_over) };
+            let waits = if entry.is_confirmed { is_blocked } else { !entry.source.is_some_and(&has_ended) };
             if waits {
                 waiting_sources.extend(entry.source);
                 waiting_clients.insert(entry.client);
@@ -76,11 +82,11 @@ impl Outbox {
         posts
     }
 
-    /// Takes the entries of one client out of their order. Only a planted bug does that.
+    /// Removes one client's entries, bypassing the ordering. Used only by a planted bug.
     pub(super) fn take_of(&mut self, client: u64) -> Vec<Post> {
-        let (own, others) = std::mem::take(&mut self.entries).into_iter().partition(|entry| entry.client == client);
+        let (taken, others) = std::mem::take(&mut self.entries).into_iter().partition(|entry| entry.client == client);
         self.entries = others;
-        own.into_iter().flat_map(|entry| entry.posts).collect()
+        taken.into_iter().flat_map(|entry| entry.posts).collect()
     }
 }
 
@@ -91,7 +97,7 @@ mod tests {
     const A: Source = Source { group: 0, opening: 1 };
     const B: Source = Source { group: 1, opening: 1 };
 
-    /// Fills an outbox with messages whose texts are their numbers.
+    /// Builds an outbox in which each message's payload is its sequence number.
     fn outbox(entries: &[(u64, Option<Source>)]) -> Outbox {
         let mut outbox = Outbox::default();
         for ((client, source), text) in entries.iter().zip(1..) {
@@ -105,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_confirmation_releases_the_earlier_messages_of_all_clients() {
+    fn confirmation_releases_earlier_messages_from_any_client() {
         let mut outbox = outbox(&[(1, Some(A)), (2, Some(B)), (3, Some(A)), (4, Some(A))]);
         assert_eq!(texts(&outbox.take(&[A], 3, |_| false)), [1, 3]);
         assert_eq!(texts(&outbox.take(&[A, B], 4, |_| false)), [2, 4]);

@@ -17,10 +17,10 @@ use crate::planted;
 use crate::server::clients::pause::{PauseCause, PauseScope};
 use crate::server::host::{HostEnv, Mutex};
 
-/// Writers wait this long without `TIMEOUT`.
+/// How long writers stay paused if no `TIMEOUT` is given.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
-/// The least time that a replica gets to become the master, however soon `TIMEOUT` ends.
-const HANDOVER_TIME_MIN: Duration = Duration::from_secs(1);
+/// The minimum time allowed for the replica's promotion, even if `TIMEOUT` expires sooner.
+const PROMOTION_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 enum Step {
@@ -34,10 +34,10 @@ enum Step {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct FailoverPlan {
-    /// The replica that becomes the master; `None` for the first that has all data.
+    /// The replica to promote, or `None` for the first one that catches up.
     pub(crate) target: Option<(String, u16)>,
     pub(crate) until: Option<Mono>,
-    /// After the timeout the target becomes the master even if it lacks writes.
+    /// Whether to promote the target after the timeout even if it is missing writes.
     pub(crate) forces: bool,
 }
 
@@ -46,7 +46,7 @@ pub(crate) struct FailoverPlan {
 pub(crate) struct Failover(Mutex<Step>);
 
 impl Failover {
-    /// Returns the word for `INFO`.
+    /// Returns the state name shown in `INFO`.
     pub(super) fn word(&self) -> &'static str {
         match *self.0.lock() {
             Step::None => "no-failover",
@@ -123,10 +123,10 @@ impl Replication {
         true
     }
 
-    /// Takes the next step of a failover, if there is one. Must be called regularly.
+    /// Advances the failover in progress, if any. Must be called periodically.
     pub(crate) fn advance_failover(&self) {
         let step = self.failover.0.lock().clone();
-        let is_late = |plan: &FailoverPlan| plan.until.is_some_and(|until| self.env.now() >= until);
+        let has_timed_out = |plan: &FailoverPlan| plan.until.is_some_and(|until| self.env.now() >= until);
         let is_up = || self.replica.role().is_some_and(|(_, link, _)| link == LinkState::Up);
         let end = || {
             *self.failover.0.lock() = Step::None;
@@ -139,13 +139,13 @@ impl Replication {
                 let is_drained = self.pause.is_drained(&self.clients);
                 let written = self.backend.databases().stream().written();
                 let mut replicas = self.replicas.positions().into_iter();
-                let is_wanted = |host: &str, port| plan.target.as_ref().is_none_or(|(h, p)| h == host && *p == port);
-                let ready = replicas.find(|(host, port, acked)| *acked >= written && is_wanted(host, *port));
+                let is_candidate = |host: &str, port| plan.target.as_ref().is_none_or(|(h, p)| h == host && *p == port);
+                let ready = replicas.find(|(host, port, acked)| *acked >= written && is_candidate(host, *port));
                 planted!(self.env, "server_failover_to_lagging" =>
                     let ready = plan.target.clone().map(|(host, port)| (host, port, written)).or(ready));
                 let target = match ready {
                     Some((host, port, _)) if is_drained => Some((host, port)),
-                    _ if plan.target.is_some() && plan.forces && is_late(&plan) => plan.target.clone(),
+                    _ if plan.target.is_some() && plan.forces && has_timed_out(&plan) => plan.target.clone(),
                     _ => None,
                 };
 
@@ -154,19 +154,19 @@ impl Replication {
                     self.env.reached("server.failed_over");
                     tracing::info!(host = %target.0, port = %target.1, "failover: promoting the replica");
                     // The replica promotes itself even if this server has timed out, so give it time to answer.
-                    let until = plan.until.map(|until| until.max(self.env.now().after(HANDOVER_TIME_MIN)));
+                    let until = plan.until.map(|until| until.max(self.env.now().after(PROMOTION_TIMEOUT_MIN)));
                     planted!(self.env, "server_handover_given_up_at_once" => let until = plan.until);
                     *self.failover.0.lock() = Step::InProgress(FailoverPlan { until, ..plan });
                     if let Err(error) = self.follow(Some(target)) {
                         self.abort_failover(&error.reason());
                     }
-                } else if is_late(&plan) {
+                } else if has_timed_out(&plan) {
                     self.abort_failover("no replica caught up in time");
                 }
             }
             Step::InProgress(_) | Step::Accepted(_) if is_up() => end(),
-            Step::Accepted(plan) if is_late(&plan) => end(),
-            Step::InProgress(plan) if is_late(&plan) && !plan.forces => {
+            Step::Accepted(plan) if has_timed_out(&plan) => end(),
+            Step::InProgress(plan) if has_timed_out(&plan) && !plan.forces => {
                 self.abort_failover("the replica was not promoted in time");
             }
             Step::InProgress(_) | Step::Accepted(_) => {}

@@ -54,7 +54,7 @@ pub(crate) mod replica;
 pub(crate) struct Replication {
     env: HostEnv,
     commands: &'static CommandTable,
-    /// Finds a data command in that table.
+    /// Looks up a data command in `commands`.
     find_data: FindCommand,
     settings: Arc<Settings>,
     backend: Arc<Backend>,
@@ -67,7 +67,7 @@ pub(crate) struct Replication {
     tls: Arc<Tls>,
     stats: Arc<Stats>,
     stopping: Arc<Latch>,
-    /// The port at which the server listens.
+    /// The server's listening port.
     port: AtomicU16,
     pub(crate) replica: ReplicaState,
     pub(crate) replicas: Replicas,
@@ -76,7 +76,7 @@ pub(crate) struct Replication {
 }
 
 impl Replication {
-    /// Creates the state of a master without replicas.
+    /// Creates the initial state: a master with no replicas.
     pub(crate) fn new(
         find_data: FindCommand,
         publisher: Arc<Publisher>,
@@ -109,7 +109,7 @@ impl Replication {
         }
     }
 
-    /// Applies changed settings, under which the server listens at `port`.
+    /// Applies new settings. `port` is the port that the server now listens on.
     pub(crate) fn adopt(&self, config: &Config, port: u16) {
         self.port.store(port, Ordering::Relaxed);
         self.replica.adopt(config);
@@ -119,7 +119,7 @@ impl Replication {
     /// Resumes the master or replica role once the data is loaded.
     ///
     /// # Errors
-    /// The storage fails, or the key file cannot be read.
+    /// Fails on a storage error or if the key file is unreadable.
     pub(crate) fn resume(self: &Arc<Self>) -> Result<(), ServerError> {
         self.read_restore()?;
         self.prepare_stream()?;

@@ -22,14 +22,14 @@ pub(super) const FUNCTIONS: &[Native] = &[
     ("tohex", to_hex),
 ];
 
-/// Converts an argument: rounds it, and takes its lowest 32 bits.
+/// Rounds an argument to an integer and returns its low 32 bits.
 #[inline]
 fn bits(call: &Call<'_>, at: c_int) -> Outcome<i32> {
     if call.arguments < at {
         return Err(bad_argument(at, call.name, "number expected, got no value"));
     }
     let number = call.number(at)?;
-    // Beyond 2^53 a double lacks its lowest bits. NaN becomes 0.
+    // Doubles above 2^53 have lost their low bits. NaN maps to 0.
     let rounded = || number.round_ties_even().rem_euclid(4_294_967_296.0) as i64;
     Ok(Item::Number(number).integer().unwrap_or_else(rounded) as i32)
 }
@@ -39,8 +39,8 @@ fn push(bits: i32, call: &mut Call<'_>) -> Outcome {
     Ok(())
 }
 
-fn fold(call: &mut Call<'_>, join: impl Fn(i32, i32) -> i32) -> Outcome {
-    let all = (2..=call.arguments).try_fold(bits(call, 1)?, |all, at| bits(call, at).map(|next| join(all, next)))?;
+fn fold(call: &mut Call<'_>, op: impl Fn(i32, i32) -> i32) -> Outcome {
+    let all = (2..=call.arguments).try_fold(bits(call, 1)?, |all, at| bits(call, at).map(|next| op(all, next)))?;
     push(all, call)
 }
 
@@ -50,9 +50,9 @@ fn shift(call: &mut Call<'_>, shift: impl Fn(i32, u32) -> i32) -> Outcome {
 
 fn to_hex(call: &mut Call<'_>) -> Outcome {
     let value = bits(call, 1)?;
-    let wanted = if call.arguments > 1 { bits(call, 2)? } else { 8 };
-    let digits = if wanted < 0 { b"0123456789ABCDEF" } else { b"0123456789abcdef" };
-    call.buffer.extend((0..wanted.unsigned_abs().min(8)).rev().map(|at| digits[(value >> (4 * at)) as usize & 15]));
+    let width = if call.arguments > 1 { bits(call, 2)? } else { 8 };
+    let digits = if width < 0 { b"0123456789ABCDEF" } else { b"0123456789abcdef" };
+    call.buffer.extend((0..width.unsigned_abs().min(8)).rev().map(|at| digits[(value >> (4 * at)) as usize & 15]));
     call.push_buffer();
     Ok(())
 }

@@ -27,7 +27,7 @@ use crate::server::host::HostEnv;
 
 /// A call's arguments, or an error reply if they are missing or invalid.
 pub(super) type Words<'a, 'w> = Result<&'a mut [&'w [u8]], &'static str>;
-/// The keys of a script, and its other arguments.
+/// A script's `KEYS` and `ARGV`.
 pub(super) type Given<'a> = (&'a [&'a [u8]], &'a [&'a [u8]]);
 
 /// Runs commands for a script.
@@ -35,29 +35,29 @@ pub(super) trait Host {
     /// Runs a command, and writes its reply.
     fn call(&mut self, words: Words<'_, '_>, out: &mut Encoder) -> Result<(), CallError>;
 
-    /// Replies whether the client may send a request.
+    /// Writes a reply saying whether the client's ACL rules permit the request.
     fn check(&mut self, words: Words<'_, '_>, out: &mut Encoder) -> Result<(), CallError>;
 
     /// Called periodically with the current time while the script runs.
     fn note_time(&mut self, _now: Mono) {}
 }
 
-/// Why a call has no reply.
+/// The reason that a call produced no reply.
 pub(super) enum CallError {
     /// An error reply: `redis.call` raises it, and `redis.pcall` returns it.
     Reply(Vec<u8>),
-    /// The script has to end.
+    /// The script must terminate.
     Ended,
     /// A panic, caught because it must not unwind through Lua.
     Panic(Box<dyn Any + Send>),
 }
 
-/// One run of a script.
+/// The state of a single script execution.
 pub(super) struct Invocation<'a> {
     host: &'a mut dyn Host,
     control: &'a Control,
-    given: Given<'a>,
-    /// Gets the reply of the script.
+    args: Given<'a>,
+    /// Receives the script's reply.
     out: &'a mut Encoder,
     /// The result of the last call. It is stored here so that a Lua error cannot skip its destructor.
     reply: Encoder,
@@ -65,23 +65,23 @@ pub(super) struct Invocation<'a> {
 }
 
 impl<'a> Invocation<'a> {
-    pub(super) fn new(host: &'a mut dyn Host, control: &'a Control, given: Given<'a>, out: &'a mut Encoder) -> Self {
-        Invocation { host, control, given, out, reply: Encoder::default(), error: None }
+    pub(super) fn new(host: &'a mut dyn Host, control: &'a Control, args: Given<'a>, out: &'a mut Encoder) -> Self {
+        Invocation { host, control, args, out, reply: Encoder::default(), error: None }
     }
 
-    /// Passes the values of `stack` to the host. Returns its reply.
-    fn ask(&mut self, stack: &Stack, only_checks: bool) -> Option<&[u8]> {
+    /// Calls the host with the values on `stack` as arguments, and returns its reply.
+    fn ask(&mut self, stack: &Stack, check_only: bool) -> Option<&[u8]> {
         let host = &mut *self.host;
         let out = &mut self.reply;
         out.clear(1 << 16);
-        let ask = |words: Words<'_, '_>| if only_checks { host.check(words, out) } else { host.call(words, out) };
-        let asked = catch_unwind(AssertUnwindSafe(|| with_words(stack, ask)));
-        self.error = asked.map_or_else(|panic| Some(CallError::Panic(panic)), Result::err);
+        let ask = |words: Words<'_, '_>| if check_only { host.check(words, out) } else { host.call(words, out) };
+        let result = catch_unwind(AssertUnwindSafe(|| with_words(stack, ask)));
+        self.error = result.map_or_else(|panic| Some(CallError::Panic(panic)), Result::err);
         self.error.is_none().then(|| self.reply.bytes())
     }
 }
 
-/// Converts the arguments of a call, which are strings and numbers.
+/// Converts a call's string and number arguments to byte slices, and passes them to `take`.
 fn with_words<R>(stack: &Stack, take: impl FnOnce(Words<'_, '_>) -> R) -> R {
     let mut words = Vec::with_capacity(stack.len() as usize);
     let mut numbers = Vec::new();
@@ -89,8 +89,8 @@ fn with_words<R>(stack: &Stack, take: impl FnOnce(Words<'_, '_>) -> R) -> R {
         match stack.get(index) {
             Item::Text(text) => words.push(text),
             Item::Number(number) => {
-                let whole = Item::Number(number).integer();
-                numbers.push((words.len(), whole.map_or_else(|| spell(number), |whole| whole.to_string())));
+                let integer = Item::Number(number).integer();
+                numbers.push((words.len(), integer.map_or_else(|| spell(number), |integer| integer.to_string())));
                 words.push(&[]);
             }
             _ => return take(Err("ERR Lua redis lib command arguments must be strings or integers")),
@@ -110,18 +110,18 @@ fn with_words<R>(stack: &Stack, take: impl FnOnce(Words<'_, '_>) -> R) -> R {
 #[derive(Debug, Default)]
 pub(super) struct HostSlot(AtomicPtr<Invocation<'static>>);
 
-/// Empties the slot when a script ends, even by a panic.
-struct Lent<'s>(&'s HostSlot);
+/// Clears the slot when the script ends, even if it panics.
+struct SlotGuard<'s>(&'s HostSlot);
 
-impl Drop for Lent<'_> {
+impl Drop for SlotGuard<'_> {
     fn drop(&mut self) {
         self.0.0.store(ptr::null_mut(), Ordering::Relaxed);
     }
 }
 
 impl HostSlot {
-    /// Creates the functions of a state that use the slot: in the table `redis` for scripts, and in `host` for the
-    /// prelude.
+    /// Registers the Lua functions that use this slot. Scripts find theirs in the `redis` table, and the prelude finds
+    /// its own in `host`.
     pub(super) fn define(
         self: &Arc<Self>,
         lua: &Lua,
@@ -140,7 +140,7 @@ impl HostSlot {
         for (table, name, function) in functions {
             let slot = self.clone();
             let control = control.clone();
-            // SAFETY: Lua runs this function, and its caller uses the invocation no more.
+            // SAFETY: this function is called by Lua, and its caller has finished using the invocation.
             let fail = move |lua: &Lua, ()| match unsafe { slot.running() }.and_then(|running| running.error.take()) {
                 Some(CallError::Reply(text)) if name == "pcall" => error_table(lua, &text),
                 Some(CallError::Reply(text)) => Err(mlua::Error::external(ErrorReply(text))),
@@ -159,7 +159,7 @@ impl HostSlot {
         host.raw_set("watch", lua.create_function(watch)?)
     }
 
-    /// Sets the hook of the slot's state. At intervals of `instructions`, it passes the time to the host and `check`.
+    /// Installs a hook that passes the current time to the host and to `check` every `instructions` instructions.
     pub(super) fn set_hook(
         self: &Arc<Self>,
         lua: &Lua,
@@ -177,24 +177,25 @@ impl HostSlot {
         })
     }
 
-    /// Calls `run`, which runs a script. Meanwhile the functions use `invocation`.
+    /// Makes `invocation` available to the Lua functions while `run` executes a script.
     pub(super) fn lend<R>(&self, mut invocation: Invocation<'_>, run: impl FnOnce() -> R) -> R {
         let before = self.0.swap(ptr::from_mut(&mut invocation).cast(), Ordering::Relaxed);
         assert!(before.is_null(), "a state runs one script at a time");
-        let _lent = Lent(self);
+        let _guard = SlotGuard(self);
         run()
     }
 
     /// # Safety
-    /// The caller is a function of the slot's state, so it runs on the thread that has called `lend`. It drops the
-    /// reference before it returns or runs Lua code. No finalizer is such code, since scripts cannot make one.
+    /// The caller must be a function in this slot's Lua state, which ensures that it runs on the thread that called
+    /// `lend`. It must drop the reference before returning or running Lua code. Finalizers are not a concern, because
+    /// scripts cannot create them.
     unsafe fn running<'r>(&self) -> Option<&'r mut Invocation<'static>> {
         unsafe { self.0.load(Ordering::Relaxed).as_mut() }
     }
 }
 
 /// # Safety
-/// `function` expects these `upvalues`.
+/// `upvalues` must be the upvalues that `function` expects.
 pub(super) unsafe fn closure(
     lua: &Lua,
     function: lua_CFunction,
@@ -203,10 +204,10 @@ pub(super) unsafe fn closure(
     unsafe { lua.exec_raw(upvalues, |state| ffi::lua_pushcclosure(state, function, ffi::lua_gettop(state))) }
 }
 
-/// Runs the `body` of a function, which returns the number of its results, or `None` after an error.
+/// Runs a Lua function's `body`, which returns its result count, or `None` on error.
 ///
 /// # Safety
-/// As [`Stack::new`]. The function's upvalues are its slot, and the function that reports errors.
+/// Same as [`Stack::new`]. In addition, the upvalues must be the slot and the error-reporting function.
 #[inline]
 unsafe fn enter(state: *mut lua_State, body: fn(&mut Stack, &mut Invocation<'_>) -> Option<c_int>) -> c_int {
     unsafe {
@@ -222,10 +223,10 @@ unsafe fn enter(state: *mut lua_State, body: fn(&mut Stack, &mut Invocation<'_>)
     }
 }
 
-unsafe extern "C-unwind" fn call<const ONLY_CHECKS: bool>(state: *mut lua_State) -> c_int {
+unsafe extern "C-unwind" fn call<const CHECK_ONLY: bool>(state: *mut lua_State) -> c_int {
     let body = |stack: &mut Stack, running: &mut Invocation<'_>| {
-        let mut reply = running.ask(stack, ONLY_CHECKS)?;
-        // Thousands of arguments may fill the stack.
+        let mut reply = running.ask(stack, CHECK_ONLY)?;
+        // Drop the arguments first, because thousands of them could have filled the stack.
         stack.truncate(0);
         reply::push(stack, &mut reply);
         Some(1)
@@ -236,7 +237,7 @@ unsafe extern "C-unwind" fn call<const ONLY_CHECKS: bool>(state: *mut lua_State)
 /// Returns `KEYS` and `ARGV`.
 unsafe extern "C-unwind" fn lists(state: *mut lua_State) -> c_int {
     let body = |stack: &mut Stack, running: &mut Invocation<'_>| {
-        let (keys, arguments) = running.given;
+        let (keys, arguments) = running.args;
         stack.push_array(keys.len(), |stack, at| stack.push_text(keys[at]));
         stack.push_array(arguments.len(), |stack, at| stack.push_text(arguments[at]));
         Some(2)
@@ -244,7 +245,7 @@ unsafe extern "C-unwind" fn lists(state: *mut lua_State) -> c_int {
     unsafe { enter(state, body) }
 }
 
-/// Writes its argument as the reply of the script.
+/// Writes its argument as the script's reply.
 unsafe extern "C-unwind" fn write_reply(state: *mut lua_State) -> c_int {
     let body = |stack: &mut Stack, running: &mut Invocation<'_>| {
         ReplyWriter { out: running.out, resp3: running.control.resp3.load(Ordering::Relaxed) }.write(stack, 1, 0);
@@ -275,7 +276,7 @@ mod tests {
     use super::*;
     use crate::server::script::vm::Vm;
 
-    /// Replies with the first word, and panics at a check.
+    /// A host that echoes the first argument, and panics on ACL checks.
     struct Echo;
 
     impl Host for Echo {

@@ -33,13 +33,13 @@ pub(crate) struct Settings {
     /// ratio of 0 allows any gaps.
     sparse_converts: bool,
     sparse_ratio: i64,
-    /// Arrays up to this index may have any gaps.
+    /// Arrays up to this length may be arbitrarily sparse.
     sparse_safe: i64,
     write_depth: usize,
     read_depth: usize,
     digits: usize,
     keep_buffer: bool,
-    /// How to write infinity and NaN: refuse them, write them, or write null.
+    /// How infinity and NaN are encoded: as an error, literally, or as null.
     write_invalid: Invalid,
     read_invalid: bool,
     /// Whether decoded arrays get a metatable with [`ARRAY_FLAG`].
@@ -70,7 +70,7 @@ impl Default for Settings {
     }
 }
 
-/// The settings of one Lua state.
+/// The `cjson` settings for one Lua state.
 #[derive(Clone, Default)]
 pub(super) struct Shared(Arc<Mutex<Settings>>);
 
@@ -81,22 +81,22 @@ impl Shared {
     }
 }
 
-/// A table on Lua's stack that is partly read or written. An object has its current key above it.
+/// A partially encoded or decoded table on the Lua stack. An object's current key sits just above it.
 #[derive(Clone, Copy)]
 enum Open {
     Array { done: c_int, len: c_int },
     Object,
 }
 
-/// The memory of the library in one Lua state.
+/// The library's working memory in one Lua state.
 #[derive(Default)]
 pub(super) struct State {
     pub(super) settings: Shared,
-    /// Open tables are kept in a list, because the thread's stack is small.
+    /// The open tables. This replaces recursion, which could overflow the thread's small stack.
     open: Vec<Open>,
 }
 
-/// Starts a call of `encode` or `decode`.
+/// Prepares for an `encode` or `decode` call, and returns the current settings.
 fn begin(call: &mut Call<'_>) -> Outcome<Settings> {
     call.json.open.clear();
     if call.arguments == 1 {
@@ -120,11 +120,11 @@ fn define_settings(lua: &Lua, cjson: &Table, settings: &Shared) -> mlua::Result<
     let shared = settings.clone();
     define(lua, cjson, "encode_sparse_array", move |_, args: Args| {
         let mut settings = shared.0.lock();
-        if let Some(converts) = truth(&args, 1, "encode_sparse_array")? {
+        if let Some(converts) = bool_arg(&args, 1, "encode_sparse_array")? {
             settings.sparse_converts = converts;
         }
-        settings.sparse_ratio = whole(&args, 2, "encode_sparse_array", 0, settings.sparse_ratio)?;
-        settings.sparse_safe = whole(&args, 3, "encode_sparse_array", 0, settings.sparse_safe)?;
+        settings.sparse_ratio = int_arg(&args, 2, "encode_sparse_array", 0, settings.sparse_ratio)?;
+        settings.sparse_safe = int_arg(&args, 3, "encode_sparse_array", 0, settings.sparse_safe)?;
         Ok((settings.sparse_converts, settings.sparse_ratio, settings.sparse_safe))
     })?;
 
@@ -138,7 +138,7 @@ fn define_settings(lua: &Lua, cjson: &Table, settings: &Shared) -> mlua::Result<
         define(lua, cjson, name, move |_, args: Args| {
             let mut settings = shared.0.lock();
             let field = field(&mut settings);
-            *field = whole(&args, 1, name, 1, *field as i64)?.min(max) as usize;
+            *field = int_arg(&args, 1, name, 1, *field as i64)?.min(max) as usize;
             Ok(*field)
         })?;
     }
@@ -146,28 +146,28 @@ fn define_settings(lua: &Lua, cjson: &Table, settings: &Shared) -> mlua::Result<
     let shared = settings.clone();
     define(lua, cjson, "encode_keep_buffer", move |_, args: Args| {
         let mut settings = shared.0.lock();
-        settings.keep_buffer = truth(&args, 1, "encode_keep_buffer")?.unwrap_or(settings.keep_buffer);
+        settings.keep_buffer = bool_arg(&args, 1, "encode_keep_buffer")?.unwrap_or(settings.keep_buffer);
         Ok(settings.keep_buffer)
     })?;
     let shared = settings.clone();
     define(lua, cjson, "decode_invalid_numbers", move |_, args: Args| {
         let mut settings = shared.0.lock();
-        settings.read_invalid = truth(&args, 1, "decode_invalid_numbers")?.unwrap_or(settings.read_invalid);
+        settings.read_invalid = bool_arg(&args, 1, "decode_invalid_numbers")?.unwrap_or(settings.read_invalid);
         Ok(settings.read_invalid)
     })?;
     let shared = settings.clone();
     define(lua, cjson, "decode_array_with_array_mt", move |_, args: Args| {
         let mut settings = shared.0.lock();
-        settings.flags_arrays = truth(&args, 1, "decode_array_with_array_mt")?.unwrap_or(settings.flags_arrays);
+        settings.flags_arrays = bool_arg(&args, 1, "decode_array_with_array_mt")?.unwrap_or(settings.flags_arrays);
         Ok(settings.flags_arrays)
     })?;
     let shared = settings.clone();
     define(lua, cjson, "encode_invalid_numbers", move |lua, args: Args| {
         let mut settings = shared.0.lock();
-        let says_null = matches!(args.first(), Some(Value::String(word)) if *word == "null");
-        if says_null {
+        let is_null = matches!(args.first(), Some(Value::String(word)) if *word == "null");
+        if is_null {
             settings.write_invalid = Invalid::Null;
-        } else if let Some(written) = truth(&args, 1, "encode_invalid_numbers")? {
+        } else if let Some(written) = bool_arg(&args, 1, "encode_invalid_numbers")? {
             settings.write_invalid = if written { Invalid::Written } else { Invalid::Refused };
         }
         Ok(match settings.write_invalid {
@@ -177,8 +177,8 @@ fn define_settings(lua: &Lua, cjson: &Table, settings: &Shared) -> mlua::Result<
     })
 }
 
-/// Parses a boolean, or `on` and `off`.
-fn truth(args: &Args, at: usize, name: &str) -> Result<Option<bool>, Raised> {
+/// Parses a boolean argument, also accepting `on` and `off`.
+fn bool_arg(args: &Args, at: usize, name: &str) -> Result<Option<bool>, Raised> {
     match args.get(at - 1) {
         None | Some(Value::Nil) => Ok(None),
         Some(Value::Boolean(value)) => Ok(Some(*value)),
@@ -187,9 +187,9 @@ fn truth(args: &Args, at: usize, name: &str) -> Result<Option<bool>, Raised> {
     }
 }
 
-fn whole(args: &Args, at: usize, name: &str, min: i64, present: i64) -> Result<i64, Raised> {
+fn int_arg(args: &Args, at: usize, name: &str, min: i64, current: i64) -> Result<i64, Raised> {
     if matches!(args.get(at - 1), None | Some(Value::Nil)) {
-        return Ok(present);
+        return Ok(current);
     }
     let value = number_at(args, at, name)? as i64;
     let bound = i64::from(i32::MAX);

@@ -1,7 +1,7 @@
 //! Function libraries. `FUNCTION LOAD` runs a library once to collect the functions that it registers, and `FCALL` runs
 //! it again in each Lua state that calls one of them.
 //!
-//! The text of a library is stored as a record of its own, and survives a restart. Local variables of a library belong
+//! Each library's source is stored as a separate record, and survives a restart. A library's local variables belong
 //! to one of several Lua states, and are lost with that state.
 //!
 //! **In a cluster** with several groups all nodes have the same libraries. Clients of Redis Cluster send each change to
@@ -32,56 +32,56 @@ use crate::server::words::split;
 pub(crate) const NOT_FOUND: &str = "ERR Library not found";
 
 /// The time limit for a library to register its functions.
-const LOAD_MAX: Duration = Duration::from_millis(500);
+const LOAD_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How long a cluster node accepts a repeated deletion of a library.
-const REPEAT_TIME: Duration = Duration::from_secs(10);
+/// How long a cluster node treats a repeated library deletion as a success.
+const REPEAT_WINDOW: Duration = Duration::from_secs(10);
 
-/// A function of a library.
+/// A function registered by a library.
 #[derive(Debug)]
 pub(crate) struct Function {
     pub(crate) name: Vec<u8>,
     pub(crate) description: Option<Vec<u8>>,
-    /// Its flags, in the order of [`FLAGS`].
+    /// The function's flags, in [`FLAGS`] order.
     pub(crate) flags: Vec<&'static str>,
     pub(super) writes: bool,
 }
 
-/// A library.
+/// A loaded function library.
 #[derive(Debug)]
 pub(crate) struct Library {
     pub(crate) name: Vec<u8>,
-    /// The whole text, including the line that names the library.
+    /// The full source, including the `#!lua` header.
     pub(crate) text: Vec<u8>,
     pub(crate) functions: Vec<Function>,
 }
 
-/// An immutable set of all libraries of a server.
+/// An immutable snapshot of the server's libraries.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Libraries {
     pub(crate) by_name: BTreeMap<Vec<u8>, Arc<Library>>,
-    /// Whether all nodes of a cluster have these libraries, so that a change may arrive at each of them.
+    /// Whether the libraries are cluster-wide, in which case clients may send the same change to every node.
     is_shared: bool,
-    /// The libraries that were deleted lately, with the time.
+    /// Recently deleted libraries and when they were deleted.
     deleted: BTreeMap<Vec<u8>, Mono>,
-    /// Names a stored library that has failed to load, and the reason.
+    /// The error from a stored library that failed to load, if any.
     failure: Option<String>,
 }
 
-/// A change of the libraries. It may be tried several times.
+/// An edit to the library set. It may be retried.
 pub(crate) type Edit<'e> = dyn Fn(&mut Libraries) -> Result<(), Vec<u8>> + 'e;
 
-/// The functions that a library registers, each with its code.
-type Registered = Vec<(Function, Callback)>;
+/// The functions that a library registers, paired with their callbacks.
+type Registrations = Vec<(Function, Callback)>;
 
 impl Libraries {
-    /// Finds a function by name, in upper or lower case, with its library.
+    /// Looks up a function and its library by function name, ignoring case.
     pub(super) fn function(&self, name: &[u8]) -> Option<(&Arc<Library>, &Function)> {
         let mut all = self.by_name.values().flat_map(|library| library.functions.iter().map(move |one| (library, one)));
         all.find(|(_, function)| function.name.eq_ignore_ascii_case(name))
     }
 
-    /// Returns whether another library has the name of `library`.
+    /// Returns whether a different library already uses this library's name.
     pub(crate) fn has_name_conflict(&self, library: &Library) -> bool {
         self.by_name.get(&library.name).is_some_and(|other| !self.is_shared || other.text != library.text)
     }
@@ -108,7 +108,7 @@ impl Libraries {
         if self.by_name.remove(name).is_some() || is_repeated { Ok(()) } else { Err(NOT_FOUND.into()) }
     }
 
-    /// Returns the difference to `next`, both as a write batch and as `FUNCTION` commands.
+    /// Returns the changes that turn this set into `next`, both as a write batch and as `FUNCTION` commands.
     fn changes_to<'l>(&'l self, next: &'l Libraries) -> (WriteBatch, Vec<Vec<&'l [u8]>>) {
         let mut writes = WriteBatch::new();
         let mut logged = Vec::new();
@@ -128,7 +128,7 @@ impl Libraries {
 }
 
 fn is_recent(time: Mono) -> bool {
-    HostEnv.now().since(time) < REPEAT_TIME
+    HostEnv.now().since(time) < REPEAT_WINDOW
 }
 
 impl Scripts {
@@ -137,22 +137,22 @@ impl Scripts {
         self.libraries.lock().clone()
     }
 
-    /// Loads the stored libraries. A library that fails to load stays in the store, and the log names it.
+    /// Loads the stored libraries. Any that fail to load are logged and left in the store.
     ///
     /// # Errors
-    /// The store fails.
+    /// Fails on a storage error.
     pub(crate) fn open(&self, databases: &Databases<HostEnv>) -> crate::base::Result<()> {
         self.read(databases.store())
     }
 
-    /// Returns the error of a library that failed to load when the store was read last.
+    /// Returns the error if a library failed to load the last time the store was read.
     pub(crate) fn load_failure(&self) -> Option<String> {
         self.libraries().failure.clone()
     }
 
-    /// As [`open`](Self::open), from any store.
+    /// Like [`open`](Self::open), but reads from `store`.
     pub(crate) fn read(&self, store: &dyn Store) -> crate::base::Result<()> {
-        let _alone = self.updating.lock();
+        let _guard = self.updating.lock();
         let (low, high) = function_keys();
         let mut libraries = Libraries::default();
         let mut walk = store.walk(&low, &high, false)?;
@@ -188,9 +188,9 @@ impl Scripts {
         Ok(current.changes_to(&next).0)
     }
 
-    /// Changes the libraries in memory and in the store, or neither.
+    /// Applies `change` atomically to both memory and the store.
     pub(crate) fn change(&self, databases: &Databases<HostEnv>, change: &Edit<'_>) -> Result<(), Vec<u8>> {
-        let _alone = self.updating.lock();
+        let _guard = self.updating.lock();
         let mut current = self.libraries.lock();
         let mut next = Libraries::clone(&current);
         change(&mut next)?;
@@ -201,7 +201,7 @@ impl Scripts {
         }
 
         *current = Arc::new(next);
-        // Idle states may hold functions of removed libraries.
+        // Discard idle Lua states, which may still hold functions from removed libraries.
         self.idle.lock().clear();
         Ok(())
     }
@@ -210,7 +210,7 @@ impl Scripts {
     pub(crate) fn read_library(&self, text: &[u8]) -> Result<Arc<Library>, Vec<u8>> {
         let (name, code) = parse(text)?;
         let vm = self.vm().map_err(|error| format!("ERR no Lua state for the library: {error}").into_bytes())?;
-        vm.begin(0, Some(LOAD_MAX));
+        vm.begin(0, Some(LOAD_TIMEOUT));
         let registered = register(&vm, &code)?;
         if registered.is_empty() {
             return Err(b"ERR No functions registered".to_vec());
@@ -221,23 +221,22 @@ impl Scripts {
 }
 
 impl Library {
-    /// Returns a function's code in `vm`. The library runs there first, unless it has done so before.
+    /// Returns the named function's callback in `vm`, running the library there first if necessary.
     pub(super) fn load_into(self: &Arc<Library>, vm: &mut Vm, name: &[u8]) -> Result<Callback, Vec<u8>> {
         // The VM keeps the library alive, so its address is a unique ID.
         let id = Arc::as_ptr(self) as usize;
         if !vm.functions.contains_key(&id) {
             let (_, code) = parse(&self.text)?;
-            vm.begin(0, Some(LOAD_MAX));
-            let codes = register(vm, &code)?.into_iter().map(|(function, code)| (function.name, code)).collect();
-            vm.functions.insert(id, (self.clone(), codes));
+            vm.begin(0, Some(LOAD_TIMEOUT));
+            let callbacks = register(vm, &code)?.into_iter().map(|(function, code)| (function.name, code)).collect();
+            vm.functions.insert(id, (self.clone(), callbacks));
         }
-        let code = vm.functions.get(&id).and_then(|(_, codes)| codes.get(name));
+        let code = vm.functions.get(&id).and_then(|(_, callbacks)| callbacks.get(name));
         code.cloned().ok_or_else(|| b"ERR Function not found".to_vec())
     }
 }
 
-/// Parses the first line, `#!lua name=..`. Returns the name and the remaining code, which begins with the end of that
-/// line.
+/// Parses the `#!lua name=..` header. Returns the library name and the code, which starts with the header's newline.
 fn parse(text: &[u8]) -> Result<(Vec<u8>, Vec<u8>), Vec<u8>> {
     if !text.starts_with(b"#!") {
         return Err(b"ERR Missing library metadata".to_vec());
@@ -275,34 +274,34 @@ fn check_name(name: &[u8]) -> Result<(), Vec<u8>> {
 }
 
 /// Runs a library and returns the functions that it registers.
-fn register(vm: &Vm, code: &[u8]) -> Result<Registered, Vec<u8>> {
-    let reported = |error: mlua::Error| [b"ERR Error registering functions: ERR ", &text_of(&error).0[..]].concat();
+fn register(vm: &Vm, code: &[u8]) -> Result<Registrations, Vec<u8>> {
+    let to_reply = |error: mlua::Error| [b"ERR Error registering functions: ERR ", &text_of(&error).0[..]].concat();
     let chunk = vm.compile("@user_function", code);
     let chunk = chunk.map_err(|why| format!("ERR Error compiling function: {why}").into_bytes())?;
     // Set to `None` after the run, so that later registrations fail.
-    let registered = Arc::new(Mutex::<Option<Registered>>::new(Some(Vec::new())));
-    let noted = registered.clone();
+    let registered = Arc::new(Mutex::<Option<Registrations>>::new(Some(Vec::new())));
+    let sink = registered.clone();
     let register = define_with(&vm.lua, move |_, args: Variadic<Value>| {
-        let mut registered = noted.lock();
+        let mut registered = sink.lock();
         let Some(registered) = &mut *registered else {
             return refuse("redis.register_function can only be called on FUNCTION LOAD command");
         };
-        let (function, code) = function_of(&args)?;
+        let (function, code) = parse_registration(&args)?;
         if registered.iter().any(|(other, _)| other.name == function.name) {
             return refuse("Function already exists in the library");
         }
         registered.push((function, code));
         Ok(())
     });
-    let ran = vm.load(chunk, register.map_err(reported)?);
+    let result = vm.load(chunk, register.map_err(to_reply)?);
     let registered = registered.lock().take().unwrap_or_default();
-    let (fine, value) = ran.map_err(reported)?;
-    if fine {
+    let (succeeded, value) = result.map_err(to_reply)?;
+    if succeeded {
         return Ok(registered);
     }
 
     let text = match &value {
-        Value::Table(table) => table.raw_get::<mlua::LuaString>("err").map_err(reported)?.as_bytes().to_vec(),
+        Value::Table(table) => table.raw_get::<mlua::LuaString>("err").map_err(to_reply)?.as_bytes().to_vec(),
         _ => b"ERR error in error handling".to_vec(),
     };
     Err([b"ERR Error registering functions: ", &text[..]].concat())
@@ -320,10 +319,10 @@ fn text_of_value(value: &Value) -> Option<Vec<u8>> {
     }
 }
 
-/// Parses the arguments of `redis.register_function`: a name and a function, or a table with further fields.
-fn function_of(args: &[Value]) -> Result<(Function, Callback), Raised> {
+/// Parses the `redis.register_function` arguments: either a name and a callback, or a table of named arguments.
+fn parse_registration(args: &[Value]) -> Result<(Function, Callback), Raised> {
     let (function, code) = match args {
-        [Value::Table(named)] => described(named)?,
+        [Value::Table(named)] => parse_named_args(named)?,
         [_] => {
             return refuse(
                 "calling redis.register_function with a single argument is only applicable to Lua table (representing named \
@@ -346,7 +345,7 @@ fn function_of(args: &[Value]) -> Result<(Function, Callback), Raised> {
 }
 
 /// Parses the table that describes a function.
-fn described(named: &Table) -> Result<(Function, Callback), Raised> {
+fn parse_named_args(named: &Table) -> Result<(Function, Callback), Raised> {
     let mut name = None;
     let mut code = None;
     let mut description = None;
@@ -363,7 +362,7 @@ fn described(named: &Table) -> Result<(Function, Callback), Raised> {
             (b"callback", _) => {
                 return refuse("callback argument given to redis.register_function must be a function");
             }
-            (b"flags", Value::Table(given)) => flags = flags_of(&given)?,
+            (b"flags", Value::Table(given)) => flags = parse_flags(&given)?,
             (b"flags", _) => {
                 return refuse("flags argument to redis.register_function must be a table representing function flags");
             }
@@ -371,9 +370,10 @@ fn described(named: &Table) -> Result<(Function, Callback), Raised> {
         }
     }
 
-    let no_text = |what: &str| refuse(&format!("{what} argument given to redis.register_function must be a string"));
-    let description = description.transpose().or_else(no_text)?;
-    let Some(name) = name.transpose().or_else(no_text)? else {
+    let not_a_string =
+        |what: &str| refuse(&format!("{what} argument given to redis.register_function must be a string"));
+    let description = description.transpose().or_else(not_a_string)?;
+    let Some(name) = name.transpose().or_else(not_a_string)? else {
         return refuse("redis.register_function must get a function name argument");
     };
     let Some(code) = code else { return refuse("redis.register_function must get a callback argument") };
@@ -381,7 +381,7 @@ fn described(named: &Table) -> Result<(Function, Callback), Raised> {
     Ok((Function { name, description, flags, writes }, code))
 }
 
-fn flags_of(given: &Table) -> Result<Vec<&'static str>, Raised> {
+fn parse_flags(given: &Table) -> Result<Vec<&'static str>, Raised> {
     let mut named = Vec::new();
     for flag in given.sequence_values::<Value>() {
         let flag = flag?;
@@ -400,14 +400,14 @@ mod tests {
 
     #[test]
     fn the_first_line_names_the_library() {
-        let refusal = |text: &str| String::from_utf8(parse(text.as_bytes()).unwrap_err()).unwrap();
-        assert_eq!(refusal("x"), "ERR Missing library metadata");
-        assert_eq!(refusal("#!lua\nx"), "ERR Library name was not given");
-        assert_eq!(refusal("#!js name=a\nx"), "ERR Engine 'js' not found");
-        assert_eq!(refusal("#!lua name=a b\nx"), "ERR Invalid metadata value given: b");
-        assert!(refusal("#!lua name=a name=b\nx").ends_with("given multiple times"));
-        assert!(refusal("#!lua name=a-b\nx").starts_with("ERR Library names can only contain"));
-        assert_eq!(refusal("#!lua name=\"a\nx"), "ERR Invalid library metadata");
+        let parse_error = |text: &str| String::from_utf8(parse(text.as_bytes()).unwrap_err()).unwrap();
+        assert_eq!(parse_error("x"), "ERR Missing library metadata");
+        assert_eq!(parse_error("#!lua\nx"), "ERR Library name was not given");
+        assert_eq!(parse_error("#!js name=a\nx"), "ERR Engine 'js' not found");
+        assert_eq!(parse_error("#!lua name=a b\nx"), "ERR Invalid metadata value given: b");
+        assert!(parse_error("#!lua name=a name=b\nx").ends_with("given multiple times"));
+        assert!(parse_error("#!lua name=a-b\nx").starts_with("ERR Library names can only contain"));
+        assert_eq!(parse_error("#!lua name=\"a\nx"), "ERR Invalid library metadata");
         for line in ["#!lua name=a_1", "#!LUA Name=a_1", "#!lua name=\"a_1\"", "#!lua 'name=a_1'", "#!lua\tname=a_1\r"]
         {
             assert_eq!(parse(format!("{line}\nx").as_bytes()).unwrap(), (b"a_1".to_vec(), b"\nx".to_vec()), "{line}");

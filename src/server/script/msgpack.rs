@@ -129,8 +129,8 @@ fn write_table(stack: &mut Stack, out: &mut Vec<u8>, depth: usize) {
     }
 }
 
-/// Unpacks up to `limit` values from `offset` on. With a limit, the first result is the offset after them, or -1 at the
-/// end.
+/// Unpacks up to `limit` values starting at `offset`. If there is a limit, the first result is the next offset, or -1
+/// at the end of the input.
 fn unpack(call: &mut Call<'_>, limit: Option<usize>, offset: f64) -> Outcome {
     let bytes = call.text(1)?;
     let len = bytes.len();
@@ -202,7 +202,7 @@ impl<'t> Reader<'t> {
         Ok(())
     }
 
-    fn push_table(&mut self, stack: &mut Stack, len: usize, has_keys: bool, depth: usize) -> Outcome {
+    fn push_table(&mut self, stack: &mut Stack, len: usize, is_map: bool, depth: usize) -> Outcome {
         if depth == READ_DEPTH_MAX {
             return Err("Bad data format in input.".into());
         }
@@ -210,7 +210,7 @@ impl<'t> Reader<'t> {
         stack.push_table(0);
         for number in 1..=len {
             self.push_value(stack, depth + 1)?;
-            if !has_keys {
+            if !is_map {
                 stack.set_element(number as c_int);
                 continue;
             }

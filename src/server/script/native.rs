@@ -18,30 +18,30 @@ use super::json;
 use super::stack::{Item, Stack};
 use crate::server::host::Mutex;
 
-/// The buffer keeps this much memory between calls.
-const KEPT_BYTES_MAX: usize = 16 << 10;
+/// Maximum buffer capacity retained between calls.
+const RETAINED_BYTES_MAX: usize = 16 << 10;
 
-/// The error is a text for the script, without its position.
+/// A native function's result. The error is the message to raise, without the script position.
 pub(super) type Outcome<T = ()> = Result<T, String>;
 
-/// A function with its name. It pushes its results.
+/// A native function and its name. The function pushes its results onto the stack.
 pub(super) type Native = (&'static str, fn(&mut Call<'_>) -> Outcome);
 
-/// The memory that all functions of one Lua state use.
+/// Scratch memory shared by all native functions in one Lua state.
 #[derive(Default)]
 struct Scratch {
     buffer: Vec<u8>,
     json: json::State,
 }
 
-/// Creates the libraries of one Lua state.
+/// Builds the native libraries for one Lua state.
 pub(super) struct Natives<'l> {
     pub(super) lua: &'l Lua,
     scratch: *mut Scratch,
 }
 
 impl Natives<'_> {
-    /// Gives `lua` the memory of the functions. Returns the settings of `cjson` too.
+    /// Attaches the scratch memory to `lua`. Also returns a handle to the `cjson` settings.
     pub(super) fn new(lua: &Lua) -> (Natives<'_>, json::Shared) {
         let owner = Arc::new(Mutex::new(Scratch::default()));
         let scratch = owner.data_ptr();
@@ -63,8 +63,8 @@ impl Natives<'_> {
 }
 
 unsafe extern "C-unwind" fn enter(state: *mut lua_State) -> c_int {
-    // SAFETY: no function runs Lua code, so only one at a time has the scratch. The text of an error is dropped before
-    // Lua raises it.
+    // SAFETY: native functions never run Lua code, so only one can borrow the scratch memory at a time. The error
+    // message is dropped before Lua raises it.
     unsafe {
         let (name, run) = *ffi::lua_touserdata(state, ffi::lua_upvalueindex(1)).cast::<Native>();
         let Scratch { buffer, json } = &mut *ffi::lua_touserdata(state, ffi::lua_upvalueindex(2)).cast();
@@ -79,7 +79,7 @@ unsafe extern "C-unwind" fn enter(state: *mut lua_State) -> c_int {
         }
 
         call.buffer.clear();
-        call.buffer.shrink_to(KEPT_BYTES_MAX);
+        call.buffer.shrink_to(RETAINED_BYTES_MAX);
         call.len() - call.arguments
     }
 }
@@ -121,7 +121,7 @@ impl<'c> Call<'c> {
         bad_argument(at, self.name, &format!("{wanted} expected, got {got}"))
     }
 
-    /// Converts an argument to a number; strings with a number are accepted.
+    /// Returns an argument as a number, coercing numeric strings.
     #[inline]
     pub(super) fn number(&self, at: c_int) -> Outcome<f64> {
         let number = match (at <= self.arguments).then(|| self.get(at)) {
@@ -132,12 +132,12 @@ impl<'c> Call<'c> {
         number.ok_or_else(|| self.expected(at, "number"))
     }
 
-    /// As [`number`](Self::number), for an optional argument.
+    /// Like [`number`](Self::number), but returns `default` if the argument is missing.
     pub(super) fn number_or(&self, at: c_int, default: f64) -> Outcome<f64> {
         if at <= self.arguments { self.number(at) } else { Ok(default) }
     }
 
-    /// Converts an argument to a string; numbers are accepted.
+    /// Returns an argument as a string, coercing numbers.
     pub(super) fn text(&mut self, at: c_int) -> Outcome<&'c [u8]> {
         let text = if at <= self.arguments { self.coerce_text(at).map(std::ptr::from_ref) } else { None };
         // SAFETY: arguments stay on the stack for the whole call, and Lua never moves a string.

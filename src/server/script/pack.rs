@@ -36,11 +36,11 @@ fn size(call: &mut Call<'_>) -> Outcome {
     Ok(())
 }
 
-/// One item of a format.
+/// One field in a format string.
 struct Item {
     kind: u8,
     size: usize,
-    /// Padding bytes before it.
+    /// Number of padding bytes before the field.
     padding: usize,
     big_endian: bool,
 }
@@ -51,7 +51,7 @@ impl Item {
     }
 }
 
-/// Parses a format.
+/// A format string parser.
 struct Layout<'c> {
     format: &'c [u8],
     at: usize,
@@ -65,7 +65,7 @@ impl<'c> Layout<'c> {
         Ok(Layout { format: call.text(1)?, at: 0, alignment: 1, big_endian: false, caller: call.name })
     }
 
-    /// Parses the number at this position, if there is one. It is below 2^31, so that sums of sizes cannot overflow.
+    /// Parses an optional number. It must be below 2^31, so that adding sizes cannot overflow.
     fn number(&mut self) -> Outcome<Option<usize>> {
         let digits = self.format[self.at..].iter().take_while(|byte| byte.is_ascii_digit()).count();
         let text = &self.format[self.at..self.at + digits];
@@ -111,8 +111,8 @@ impl<'c> Layout<'c> {
                     return Err(bad_argument(1, self.caller, &why));
                 }
             };
-            let to = if kind == b'c' || size == 0 { 1 } else { size.min(self.alignment) };
-            let padding = if to > 1 { (to - (len & (to - 1))) & (to - 1) } else { 0 };
+            let align = if kind == b'c' || size == 0 { 1 } else { size.min(self.alignment) };
+            let padding = if align > 1 { (align - (len & (align - 1))) & (align - 1) } else { 0 };
             return Ok(Some(Item { kind, size, padding, big_endian: self.big_endian }));
         }
         Ok(None)
@@ -143,7 +143,7 @@ fn pack(call: &mut Call<'_>) -> Outcome {
                     (_, number) if number < 0.0 => number as i64 as u64,
                     (_, number) => number as u64,
                 };
-                put(call.buffer, &item, bits);
+                write_integer(call.buffer, &item, bits);
             }
         }
         at += 1;
@@ -153,7 +153,7 @@ fn pack(call: &mut Call<'_>) -> Outcome {
 }
 
 /// Appends an integer. Bytes beyond the eighth are zero.
-fn put(out: &mut Vec<u8>, item: &Item, bits: u64) {
+fn write_integer(out: &mut Vec<u8>, item: &Item, bits: u64) {
     let byte = |at: usize| if at < 8 { (bits >> (8 * at)) as u8 } else { 0 };
     match item.big_endian {
         true => out.extend((0..item.size).rev().map(byte)),

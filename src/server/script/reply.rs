@@ -19,10 +19,10 @@ use super::stack::{Item, Stack, TOP};
 use crate::command::number::parse_integer;
 use crate::resp::Encoder;
 
-/// The deepest nesting of tables in a reply.
+/// Maximum table nesting depth in a reply.
 const DEPTH_MAX: usize = 200;
 
-/// Pushes the first of `replies`, which this server has written, and advances past it.
+/// Consumes the first reply in `replies` and pushes it as a Lua value. The input must come from this server.
 pub(super) fn push(stack: &mut Stack, replies: &mut &[u8]) {
     let kind = replies[0];
     let end = replies.iter().position(|&byte| byte == b'\r').expect("a reply has whole lines");
@@ -43,7 +43,7 @@ pub(super) fn push(stack: &mut Stack, replies: &mut &[u8]) {
         }
         (b'_', _) => stack.push_nil(),
         (b'#', _) => stack.push_boolean(line == b"t"),
-        (b',', _) => push_named(stack, "double", |stack| stack.push_number(double(line))),
+        (b',', _) => push_named(stack, "double", |stack| stack.push_number(parse_double(line))),
         (b'(', _) => push_named(stack, "big_number", |stack| stack.push_text(line)),
         (b'%', Ok(len)) => push_named(stack, "map", |stack| push_entries(stack, replies, len, push)),
         (b'~', Ok(len)) => {
@@ -57,7 +57,7 @@ pub(super) fn push(stack: &mut Stack, replies: &mut &[u8]) {
     }
 }
 
-/// Returns the next `len` bytes, and advances past the end of their line.
+/// Consumes and returns the next `len` bytes, skipping the CR LF after them.
 fn take<'b>(replies: &mut &'b [u8], len: usize) -> &'b [u8] {
     let taken = &replies[..len];
     *replies = &replies[len + 2..];
@@ -76,7 +76,7 @@ fn set_field(stack: &mut Stack, name: &str, push_value: impl FnOnce(&mut Stack))
     stack.set();
 }
 
-/// Pushes a table whose `len` keys are replies.
+/// Pushes a table with `len` entries, reading each key from `replies`.
 fn push_entries(stack: &mut Stack, replies: &mut &[u8], len: usize, push_value: fn(&mut Stack, &mut &[u8])) {
     stack.reserve();
     stack.push_table(0);
@@ -88,11 +88,11 @@ fn push_entries(stack: &mut Stack, replies: &mut &[u8], len: usize, push_value: 
     }
 }
 
-fn double(text: &[u8]) -> f64 {
+fn parse_double(text: &[u8]) -> f64 {
     std::str::from_utf8(text).ok().and_then(|text| text.parse().ok()).unwrap_or(f64::NAN)
 }
 
-/// Writes the return value of a script.
+/// Encodes a script's return value as a reply.
 pub(super) struct ReplyWriter<'o> {
     pub(super) out: &'o mut Encoder,
     /// Whether the script has selected RESP3 with `redis.setresp`.
@@ -118,8 +118,8 @@ impl ReplyWriter<'_> {
         }
     }
 
-    /// Writes a table as the reply type that one of its fields names, or else as an array. It leaves those fields on
-    /// the stack.
+    /// Writes a table as the reply type selected by a field such as `err` or `map`, or otherwise as an array. The
+    /// inspected fields are left on the stack.
     fn write_table(&mut self, stack: &mut Stack, table: c_int, depth: usize) {
         if let Item::Text(text) = stack.field(table, "err") {
             self.out.error(text.strip_prefix(b"-").unwrap_or(text));
@@ -169,7 +169,7 @@ fn count_entries(stack: &mut Stack) -> usize {
     count
 }
 
-/// Returns format and text of a table that is a verbatim string.
+/// Returns the format and text if the table represents a verbatim string.
 fn verbatim(stack: &mut Stack, table: c_int) -> Option<(&str, &[u8])> {
     let Item::Table = stack.field(table, "verbatim_string") else { return None };
     let fields = stack.len();

@@ -24,11 +24,11 @@ pub(super) enum Item<'s> {
 }
 
 impl Item<'_> {
-    /// Returns a number that has no fraction.
+    /// Returns the value as an integer, if it is a number with no fractional part.
     #[inline]
     pub(super) fn integer(self) -> Option<i64> {
         let Item::Number(number) = self else { return None };
-        Some(number as i64).filter(|whole| *whole < i64::MAX && *whole as f64 == number)
+        Some(number as i64).filter(|truncated| *truncated < i64::MAX && *truncated as f64 == number)
     }
 }
 
@@ -39,12 +39,12 @@ pub(super) const TOP: c_int = -1;
 /// them.
 pub(super) struct Stack(*mut lua_State);
 
-// SAFETY, for all methods: the contract of `new`.
+// SAFETY: every method relies on the contract documented on `new`.
 impl Stack {
     /// # Safety
-    /// Lua has called the running function with `state`. Its users keep the invariant of the module, name only values
-    /// that are there, apply the methods for tables only to tables, and [`reserve`](Self::reserve) space for each level
-    /// of a recursion.
+    /// `state` must be the state that Lua passed to the running function. Callers must uphold the module invariant, use
+    /// only valid indexes, call table methods only on tables, and [`reserve`](Self::reserve) space at each level of
+    /// recursion.
     pub(super) unsafe fn new(state: *mut lua_State) -> Stack {
         Stack(state)
     }
@@ -53,7 +53,7 @@ impl Stack {
         unsafe { ffi::lua_gettop(self.0) }
     }
 
-    /// Returns a value. The lowest has index 1, and negative indexes count from the [`TOP`].
+    /// Returns the value at `index`. The bottom of the stack is 1, and negative indexes count from the [`TOP`].
     #[inline]
     pub(super) fn get(&self, index: c_int) -> Item<'_> {
         unsafe {
@@ -132,7 +132,7 @@ impl Stack {
         unsafe { ffi::lua_pushlstring_(self.0, text.as_ptr().cast(), text.len()) }
     }
 
-    /// Pushes a table of `len` values. `push` pushes the one at an index, from 0 on.
+    /// Pushes an array of `len` values, calling `push` with each zero-based index to produce them.
     #[inline]
     pub(super) fn push_array(&mut self, len: usize, mut push: impl FnMut(&mut Stack, usize)) {
         // Saturating is safe because such a table would exceed the memory limit.
@@ -183,7 +183,7 @@ impl Stack {
         unsafe { ffi::lua_rawseti_(self.0, -2, number) }
     }
 
-    /// Pops a key, and pushes the next key of the table below it, and its value. Returns false after the last one.
+    /// Pops a key and pushes the next key and value from the table below it. Returns false when no entries remain.
     pub(super) fn next_entry(&mut self) -> bool {
         unsafe { ffi::lua_next(self.0, -2) != 0 }
     }

@@ -2,7 +2,7 @@
 //! grows.
 //!
 //! Without `appendonly`, `BGREWRITEAOF` writes a file for other servers to load, and then closes it. It does the same
-//! for data on disk, which has a log of its own.
+//! for data on disk, which has its own log.
 //!
 //! Callers such as [`AppendOnlyLog::adopt`] and [`rewrite`](AppendOnlyLog::rewrite) only record a request and return. One
 //! background thread carries out the recorded requests one after another, and ends when none is left.
@@ -28,37 +28,38 @@ use crate::server::error::ServerError;
 use crate::server::host::{HostEnv, Mutex};
 
 /// The polling interval while waiting for another rewrite.
-const TURN: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The delay before a failed rewrite is retried.
-const RETRY: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_secs(60);
 
-/// The settings of the log, for data in memory.
+/// The memory engine's AOF settings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Settings {
-    on: bool,
+    enabled: bool,
     /// Whether the base file is an RDB file.
     has_snapshot: bool,
-    /// Growth since the last rewrite that starts the next one, in percent; 0 disables automatic rewrites.
-    growth: u64,
-    /// The least size for an automatic rewrite, in bytes.
+    /// The percentage growth since the last rewrite that triggers the next one. 0 disables automatic rewrites.
+    growth_percent: u64,
+    /// The minimum log size for an automatic rewrite, in bytes.
     bytes_min: u64,
-    /// Whether the log has the times of its commands (`aof-timestamp-enabled`).
-    is_dated: bool,
+    /// Whether commands are annotated with timestamps (`aof-timestamp-enabled`).
+    has_timestamps: bool,
 }
 
 /// Pending requests, and the state of the last rewrite.
 #[derive(Default)]
 struct Work {
     settings: Settings,
-    /// A rewrite was requested.
-    asked: bool,
-    /// A thread is running, or the data is not loaded yet. `writing_since` is when the current write began.
+    /// Whether a rewrite is pending.
+    rewrite_requested: bool,
+    /// Set while a thread is running jobs, and until the data is loaded. `writing_since` is when the current write
+    /// started.
     busy: bool,
     writing_since: Option<Mono>,
     /// When the last attempt failed; `None` after a success.
-    failed: Option<Mono>,
+    failed_at: Option<Mono>,
     /// Size of the log after it was loaded or rewritten, in bytes.
-    bytes_then: u64,
+    base_bytes: u64,
     report: Report,
 }
 
@@ -73,7 +74,7 @@ pub(crate) struct Report {
     pub(crate) count: u64,
     /// Failures since the last success.
     pub(crate) failures: u64,
-    /// Size of the log in bytes: the current one, and the one after the last load or rewrite.
+    /// The log's current size and its size after the last load or rewrite, in bytes.
     pub(crate) bytes: Option<(u64, u64)>,
 }
 
@@ -85,25 +86,25 @@ pub(crate) struct AppendOnlyLog {
     work: Mutex<Work>,
 }
 
-/// A job of the background thread.
+/// A job for the background thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Job {
     /// Create a log for databases that may hold data.
-    Begin,
+    Create,
     /// Rewrite the log.
     Rewrite,
     /// Close the log.
-    End,
+    Close,
 }
 
 impl Settings {
     fn of(config: &Config) -> Settings {
         Settings {
-            on: config.engine == EngineKind::Memory && config.logs_writes(),
+            enabled: config.engine == EngineKind::Memory && config.logs_writes(),
             has_snapshot: config.value(setting::AOF_USE_RDB_PREAMBLE),
-            growth: config.value(setting::AUTO_AOF_REWRITE_PERCENTAGE),
+            growth_percent: config.value(setting::AUTO_AOF_REWRITE_PERCENTAGE),
             bytes_min: config.value(setting::AUTO_AOF_REWRITE_MIN_SIZE),
-            is_dated: config.value(setting::AOF_TIMESTAMP_ENABLED),
+            has_timestamps: config.value(setting::AOF_TIMESTAMP_ENABLED),
         }
     }
 }
@@ -125,41 +126,40 @@ impl AppendOnlyLog {
     /// Loads the log into the databases, if `appendonly` is on, and attaches it for further commands.
     ///
     /// # Errors
-    /// The log cannot be loaded; no file was touched.
+    /// Fails if the log cannot be loaded, in which case no file is modified.
     pub(super) fn load_at_start(&self, config: &Config) -> Result<(), ServerError> {
-        if !Settings::of(config).on {
+        if !Settings::of(config).enabled {
             return Ok(());
         }
-        let takes_torn = config.value(setting::AOF_LOAD_TRUNCATED);
-        self.load(takes_torn).map_err(ServerError::from)
+        let allow_truncated = config.value(setting::AOF_LOAD_TRUNCATED);
+        self.load(allow_truncated).map_err(ServerError::from)
     }
 
-    /// Creates the log if `appendonly` is on and no log exists. The log begins with the data that a snapshot has
-    /// loaded.
+    /// Creates the log if `appendonly` is on and none exists, seeding it with any data loaded from a snapshot.
     ///
     /// # Errors
-    /// The disk failed.
+    /// Fails on an I/O error.
     pub(crate) fn begin_if_missing(&self) -> Result<(), ServerError> {
         let settings = self.work.lock().settings;
-        if settings.on && self.databases.command_log().is_none() {
-            self.work.lock().bytes_then = self.begin(settings)?;
+        if settings.enabled && self.databases.command_log().is_none() {
+            self.work.lock().base_bytes = self.begin(settings)?;
         }
         self.work.lock().busy = false;
         Ok(())
     }
 
-    /// Returns the path of a log that exists and holds data, but was not loaded.
+    /// Returns the path of a non-empty log that was not loaded, if any.
     pub(super) fn left_out(&self) -> Option<PathBuf> {
         let files = Files::find(&self.env, &self.paths).ok()?;
         self.check_names().ok()?;
-        let holds = |path: &PathBuf| {
+        let has_data = |path: &PathBuf| {
             let opened = self.env.disk().open(path, OpenMode::Read);
             opened.and_then(|file| file.len()).is_ok_and(|bytes| bytes > 0)
         };
-        files.paths(&self.paths).into_iter().rev().find(holds)
+        files.paths(&self.paths).into_iter().rev().find(has_data)
     }
 
-    /// Refuses names that contain a path.
+    /// Checks that the directory and file names have no path components.
     fn check_names(&self) -> Result<()> {
         let is_plain = |name: &str| !name.is_empty() && !name.contains('/') && !name.starts_with('.');
         match [&self.paths.dir_name, &self.paths.file_name].into_iter().find(|name| !is_plain(name)) {
@@ -170,10 +170,11 @@ impl AppendOnlyLog {
         }
     }
 
-    fn load(&self, takes_torn: bool) -> Result<()> {
+    fn load(&self, allow_truncated: bool) -> Result<()> {
         self.check_names()?;
         let AppendOnlyLog { env, paths, databases, .. } = self;
-        let Some(LoadedLog { files, needs_rewrite }) = append_only::load(env, databases, paths, takes_torn)? else {
+        let Some(LoadedLog { files, needs_rewrite }) = append_only::load(env, databases, paths, allow_truncated)?
+        else {
             return Ok(());
         };
         if let Some((path, at)) = &files.torn {
@@ -189,8 +190,8 @@ impl AppendOnlyLog {
         HostEnv.reached("server.append_only_loaded");
         tracing::info!(commands = %files.commands, dir = %paths.dir().display(), "loaded the append-only file");
         let mut work = self.work.lock();
-        work.bytes_then = files.bytes;
-        work.asked |= needs_rewrite;
+        work.base_bytes = files.bytes;
+        work.rewrite_requested |= needs_rewrite;
         Ok(())
     }
 
@@ -198,11 +199,11 @@ impl AppendOnlyLog {
     pub(crate) fn adopt(self: &Arc<Self>, config: &Config) {
         let settings = Settings::of(config);
         if let Some(log) = self.databases.command_log() {
-            log.set_dated(settings.is_dated);
+            log.set_dated(settings.has_timestamps);
         }
-        self.note(|work| {
-            if work.settings.on != settings.on {
-                work.failed = None;
+        self.update_work(|work| {
+            if work.settings.enabled != settings.enabled {
+                work.failed_at = None;
             }
             work.settings = settings;
         });
@@ -211,24 +212,24 @@ impl AppendOnlyLog {
     /// Starts a rewrite in the background. Returns false if one is running or requested.
     pub(crate) fn rewrite(self: &Arc<Self>) -> bool {
         let mut is_new = false;
-        self.note(|work| {
-            is_new = work.writing_since.is_none() && !work.asked;
-            work.asked |= is_new;
+        self.update_work(|work| {
+            is_new = work.writing_since.is_none() && !work.rewrite_requested;
+            work.rewrite_requested |= is_new;
         });
         is_new
     }
 
-    /// Rewrites the log on this thread, after a rewrite that is running.
+    /// Rewrites the log on the calling thread, first waiting for any rewrite in progress.
     ///
     /// # Errors
-    /// The log could not be written. A later attempt follows in the background.
+    /// Fails if the log cannot be written. The rewrite is then retried in the background.
     pub(crate) fn rewrite_now(&self) -> Result<(), ServerError> {
         self.rewrite_if(|| true)
     }
 
     /// Waits until the log contains the last full resync, or a rewrite has failed.
     pub(crate) fn await_copy(&self) {
-        // Ignore the result: a failure is logged, and refused writes name it.
+        // Ignore the result: a failure is logged, and is also reported when writes are rejected.
         let _ = self.rewrite_if(|| self.databases.command_log().is_some_and(|log| log.is_outdated()));
     }
 
@@ -240,31 +241,31 @@ impl AppendOnlyLog {
             let mut work = self.work.lock();
             if !work.busy {
                 work.busy = true;
-                work.asked = true;
-                work.failed = None;
+                work.rewrite_requested = true;
+                work.failed_at = None;
                 break;
             }
             drop(work);
-            self.env.sleep(TURN);
+            self.env.sleep(POLL_INTERVAL);
         }
 
         self.run();
         let mut work = self.work.lock();
-        work.asked |= work.failed.is_some();
-        if work.failed.is_none() { Ok(()) } else { Err("cannot write the append-only file, see the log".into()) }
+        work.rewrite_requested |= work.failed_at.is_some();
+        if work.failed_at.is_none() { Ok(()) } else { Err("cannot write the append-only file, see the log".into()) }
     }
 
     /// Requests a rewrite if the log has grown enough, and retries after a failure. Must be called each second.
     pub(crate) fn check_auto_rewrite(self: &Arc<Self>) {
         let log = self.databases.command_log();
-        self.note(|work| {
-            let Settings { growth, bytes_min, .. } = work.settings;
+        self.update_work(|work| {
+            let Settings { growth_percent, bytes_min, .. } = work.settings;
             let bytes = log.as_ref().map_or(0, |log| log.bytes());
             // An outdated log needs no new request if the rewrite after a load is already running.
             let refuses_writes = log.is_some_and(|log| log.is_stopped() || log.is_outdated() && !work.busy);
-            let limit = work.bytes_then.max(1).saturating_mul(100 + growth) / 100;
-            let has_grown = growth > 0 && bytes > bytes_min && bytes >= limit;
-            work.asked |= (has_grown || refuses_writes) && self.may_try(work);
+            let limit = work.base_bytes.max(1).saturating_mul(100 + growth_percent) / 100;
+            let has_grown = growth_percent > 0 && bytes > bytes_min && bytes >= limit;
+            work.rewrite_requested |= (has_grown || refuses_writes) && self.may_retry(work);
         });
     }
 
@@ -274,27 +275,27 @@ impl AppendOnlyLog {
         let work = self.work.lock();
         Report {
             writing: work.writing_since.map(|since| self.env.now().since(since)),
-            bytes: bytes.map(|bytes| (bytes, work.bytes_then)),
+            bytes: bytes.map(|bytes| (bytes, work.base_bytes)),
             ..work.report
         }
     }
 
-    fn may_try(&self, work: &Work) -> bool {
-        work.failed.is_none_or(|failed| self.env.now().since(failed) >= RETRY)
+    fn may_retry(&self, work: &Work) -> bool {
+        work.failed_at.is_none_or(|failed_at| self.env.now().since(failed_at) >= RETRY_DELAY)
     }
 
     fn next_job(&self, work: &Work) -> Option<Job> {
-        match (work.settings.on, self.databases.command_log().is_some()) {
-            (false, true) => Some(Job::End),
-            (true, false) if self.may_try(work) => Some(Job::Begin),
-            (_, false) if work.asked => Some(Job::Begin),
-            (_, true) if work.asked => Some(Job::Rewrite),
+        match (work.settings.enabled, self.databases.command_log().is_some()) {
+            (false, true) => Some(Job::Close),
+            (true, false) if self.may_retry(work) => Some(Job::Create),
+            (_, false) if work.rewrite_requested => Some(Job::Create),
+            (_, true) if work.rewrite_requested => Some(Job::Rewrite),
             _ => None,
         }
     }
 
-    /// Changes the pending requests, and starts the thread if there is a job.
-    fn note(self: &Arc<Self>, change: impl FnOnce(&mut Work)) {
+    /// Updates the pending work, and starts the background thread if there is a job to run.
+    fn update_work(self: &Arc<Self>, change: impl FnOnce(&mut Work)) {
         let mut work = self.work.lock();
         change(&mut work);
         let Some(job) = self.next_job(&work) else { return };
@@ -302,17 +303,17 @@ impl AppendOnlyLog {
             return;
         }
         work.busy = true;
-        work.writing_since = (job != Job::End).then(|| self.env.now());
+        work.writing_since = (job != Job::Close).then(|| self.env.now());
         let appending = self.clone();
         if let Err(error) = self.env.spawn("aikv-aof", move || appending.run()) {
             work.busy = false;
             work.writing_since = None;
-            work.failed = Some(self.env.now());
+            work.failed_at = Some(self.env.now());
             tracing::error!(%error, "cannot start a thread for the append-only file");
         }
     }
 
-    /// Carries out pending jobs until none is left.
+    /// Runs pending jobs until none remain.
     fn run(&self) {
         loop {
             let (job, settings) = {
@@ -322,15 +323,15 @@ impl AppendOnlyLog {
                     work.writing_since = None;
                     return;
                 };
-                work.asked = false;
-                work.writing_since = (job != Job::End).then(|| self.env.now());
+                work.rewrite_requested = false;
+                work.writing_since = (job != Job::Close).then(|| self.env.now());
                 (job, work.settings)
             };
 
             let done = match job {
-                Job::Begin => self.begin(settings),
+                Job::Create => self.begin(settings),
                 Job::Rewrite => append_only::rewrite(&self.env, &self.databases, settings.has_snapshot),
-                Job::End => self.end(),
+                Job::Close => self.end(),
             };
             let now = self.env.now();
             let mut work = self.work.lock();
@@ -338,16 +339,16 @@ impl AppendOnlyLog {
 
             match done {
                 Ok(bytes) => {
-                    work.failed = None;
+                    work.failed_at = None;
                     HostEnv.reached("server.append_only_written");
-                    work.bytes_then = bytes;
+                    work.base_bytes = bytes;
                     if took.is_some() {
                         work.report = Report { last: took, count: work.report.count + 1, ..Report::default() };
                     }
                 }
                 Err(error) => {
                     tracing::error!(%error, "cannot rewrite the append-only file");
-                    work.failed = Some(now);
+                    work.failed_at = Some(now);
                     work.report.failures += 1;
                 }
             }
@@ -355,9 +356,9 @@ impl AppendOnlyLog {
     }
 
     /// Creates a log for databases that may hold data; returns its size in bytes.
-    fn begin(&self, Settings { has_snapshot, is_dated, .. }: Settings) -> Result<u64> {
+    fn begin(&self, Settings { has_snapshot, has_timestamps, .. }: Settings) -> Result<u64> {
         self.check_names()?;
-        append_only::begin(&self.env, &self.databases, &self.paths, has_snapshot, is_dated)
+        append_only::begin(&self.env, &self.databases, &self.paths, has_snapshot, has_timestamps)
     }
 
     fn end(&self) -> Result<u64> {

@@ -13,7 +13,7 @@ pub(crate) enum LeaderTerm {}
 #[derive(Clone, Debug)]
 pub(crate) enum LeadPin {}
 
-/// The leadership under which a client is blocked on a key, and the slot of that key.
+/// The slot that a client is blocked on, and the leader term in which it blocked.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LeaderBinding {
     pub(crate) group: usize,

@@ -1,7 +1,7 @@
 //! Tracks loading the data into memory, during which the server already answers clients.
 //!
 //! As in Redis, commands that need no data work, and others get the error `LOADING`. Connections first wait for
-//! [`GRACE_TIME`]. Most loads are complete by then, so clients need not retry.
+//! [`GRACE_PERIOD`]. Most loads are complete by then, so clients need not retry.
 //!
 //! **Invariant:** partly loaded data is never saved, logged or changed. A shutdown during the load therefore leaves all
 //! files unchanged. **Checked by** `clients_are_answered_while_data_is_loaded_and_nothing_is_saved`.
@@ -15,8 +15,8 @@ use crate::planted;
 use crate::server::host::{HostEnv, Latch, sleep};
 use crate::server::table::Registered;
 
-/// How long connections wait for the data before the server answers without it.
-const GRACE_TIME: Duration = Duration::from_millis(100);
+/// How long new connections wait for the load before the server starts answering them anyway.
+const GRACE_PERIOD: Duration = Duration::from_millis(100);
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) const REFUSAL: &[u8] = b"LOADING Redis is loading the dataset in memory";
 
@@ -24,15 +24,15 @@ pub(crate) const REFUSAL: &[u8] = b"LOADING Redis is loading the dataset in memo
 pub(crate) struct Loading {
     /// Whether the server answers clients during the load.
     answers: bool,
-    /// When the load began, in seconds since 1970.
+    /// When the load started, in Unix seconds.
     pub(crate) began_seconds: u64,
-    /// Nothing is loaded yet, since the disk fails all reads.
+    /// Whether the load is stalled because every disk read fails.
     pub(crate) awaits_disk: AtomicBool,
     read_bytes: AtomicU64,
-    all_bytes: AtomicU64,
-    /// Set by the first of [`end`](Self::end) and [`abandon`](Self::abandon).
+    total_bytes: AtomicU64,
+    /// Set by whichever of [`end`](Self::end) and [`abandon`](Self::abandon) is called first.
     is_decided: AtomicBool,
-    over: Latch,
+    finished: Latch,
 }
 
 impl Loading {
@@ -43,23 +43,23 @@ impl Loading {
             began_seconds: env.wall().0 / 1_000_000,
             awaits_disk: AtomicBool::new(false),
             read_bytes: AtomicU64::new(0),
-            all_bytes: AtomicU64::new(0),
+            total_bytes: AtomicU64::new(0),
             is_decided: AtomicBool::new(false),
-            over: Latch::default(),
+            finished: Latch::default(),
         }
     }
 
-    /// Records how many bytes of a file were read, and its size.
-    pub(crate) fn note(&self, read_bytes: u64, all_bytes: u64) {
+    /// Records the bytes read so far and the total file size.
+    pub(crate) fn note(&self, read_bytes: u64, total_bytes: u64) {
         self.read_bytes.store(read_bytes, Ordering::Relaxed);
-        self.all_bytes.store(all_bytes, Ordering::Relaxed);
+        self.total_bytes.store(total_bytes, Ordering::Relaxed);
     }
 
-    /// Returns a function that [notes](Self::note) the progress of a restore, and logs it from time to time.
+    /// Returns a callback that [records](Self::note) restore progress and logs it periodically.
     pub(crate) fn reporter(&self) -> impl FnMut(u64, u64) {
         let mut reported_at = HostEnv.now();
-        move |done, all| {
-            self.note(done, all);
+        move |done, total| {
+            self.note(done, total);
             if HostEnv.now().since(reported_at) >= REPORT_INTERVAL {
                 reported_at = HostEnv.now();
                 tracing::info!(percent = %self.percent(), "loading the data");
@@ -68,19 +68,19 @@ impl Loading {
     }
 
     pub(crate) fn percent(&self) -> u64 {
-        let (done, all) = self.progress();
-        done * 100 / all.max(1)
+        let (done, total) = self.progress();
+        done * 100 / total.max(1)
     }
 
     /// Returns the bytes read and the size of the file.
     pub(crate) fn progress(&self) -> (u64, u64) {
-        (self.read_bytes.load(Ordering::Relaxed), self.all_bytes.load(Ordering::Relaxed))
+        (self.read_bytes.load(Ordering::Relaxed), self.total_bytes.load(Ordering::Relaxed))
     }
 
     /// Marks the load as complete, unless it is abandoned.
     pub(crate) fn end(&self) {
         if !self.is_decided.swap(true, Ordering::AcqRel) {
-            self.over.set();
+            self.finished.set();
         }
     }
 
@@ -93,26 +93,26 @@ impl Loading {
 
     #[inline]
     pub(crate) fn is_over(&self) -> bool {
-        self.over.is_set()
+        self.finished.is_set()
     }
 
     /// Completes when the server may answer clients.
     pub(crate) async fn answers(&self) {
         tokio::select! {
             biased;
-            () = self.over.wait() => {}
-            () = sleep(GRACE_TIME), if self.answers => {}
+            () = self.finished.wait() => {}
+            () = sleep(GRACE_PERIOD), if self.answers => {}
         }
     }
 
     /// Returns the command if it may be executed now.
     ///
     /// # Errors
-    /// The command needs the data. The error is the text of the reply.
+    /// Returns the `LOADING` error reply if the command needs the data.
     pub(crate) fn admit(&self, command: &'static Registered) -> Result<&'static Registered, Vec<u8>> {
         // DEBUG has subcommands that load and save data.
-        let needs_none = command.has(LOADING) && command.name != "debug";
-        if self.is_over() || needs_none { Ok(command) } else { Err(REFUSAL.to_vec()) }
+        let is_allowed = command.has(LOADING) && command.name != "debug";
+        if self.is_over() || is_allowed { Ok(command) } else { Err(REFUSAL.to_vec()) }
     }
 }
 

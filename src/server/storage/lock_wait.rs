@@ -27,19 +27,19 @@ pub(crate) enum Turn {
     #[default]
     None,
     Ticket(Ticket<HostEnv>),
-    /// The wait has ended with this error reply.
+    /// The wait failed with this error reply.
     Busy(&'static str),
 }
 
-/// Why a request does not get its locks.
+/// The reason that a request could not acquire its locks.
 pub(crate) enum LockedOut {
-    /// The session has to [`wait`](Turn::wait), and to repeat the request.
+    /// The session must [`wait`](Turn::wait) and then retry the request.
     Queued,
     Busy(&'static str),
 }
 
 impl Turn {
-    /// Takes the locks of `plan` if they are free, or reserved for this session.
+    /// Acquires the locks for `plan` if they are free or reserved for this session.
     pub(crate) fn hold<'d>(
         &mut self,
         databases: &'d Databases<HostEnv>,
@@ -56,14 +56,15 @@ impl Turn {
         })
     }
 
-    /// Returns whether the request has to [`wait`](Self::wait), or has waited.
+    /// Returns whether the request is queued for its locks, including after its [`wait`](Self::wait) has ended.
     #[inline]
     pub(crate) fn is_queued(&self) -> bool {
         matches!(self, Turn::Ticket(_))
     }
 
-    /// Waits until the locks are reserved for this session, which must then execute its request at once. With
-    /// `is_brief` it returns after [`WAIT_MIN`] at the latest, and keeps its place. Returns whether the wait is over.
+    /// Waits until the locks are reserved for this session, which must then execute its request immediately. If
+    /// `is_brief` is set, returns after at most [`WAIT_MIN`] without leaving the queue. Returns whether the wait is
+    /// over.
     pub(crate) async fn wait(&mut self, scripts: &Scripts, client: &Client, is_brief: bool) -> bool {
         let Turn::Ticket(ticket) = self else { return true };
         let kill = call::KILL;

@@ -22,9 +22,8 @@ use crate::server::clients::pause::Pause;
 use crate::server::host::HostEnv;
 use crate::server::metrics::stats::Stats;
 
-/// The most input to make room for at once, in bytes. The rest of a long pipeline follows when the first part is
-/// stored.
-const COMING_BYTES_MAX: u64 = 64 << 10;
+/// Maximum number of input bytes to make room for at once. Longer pipelines are processed in several rounds.
+const INCOMING_BYTES_MAX: u64 = 64 << 10;
 
 /// The result of evicting keys before a batch.
 #[derive(Clone, Copy, Debug)]
@@ -43,9 +42,9 @@ pub(crate) struct Before {
 /// Memory in use, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct UsedMemory {
-    /// The data, or what the engine holds of it in memory.
+    /// The dataset, or the part of it that the engine keeps in memory.
     pub(crate) data: u64,
-    /// Buffers of clients.
+    /// Client buffers.
     pub(crate) buffers: u64,
     /// Lua states.
     pub(crate) lua: u64,
@@ -84,27 +83,27 @@ impl MemoryLimit {
             };
         }
 
-        let mut coming = 0;
+        let mut incoming = 0;
         let mut requests_max = usize::MAX;
-        // Scripts call commands that take memory.
+        // Include scripts, because they may call commands that allocate.
         for (number, (_, args)) in requests.enumerate().filter(|(_, (spec, _))| spec.flags & (DENYOOM | REACHES) != 0) {
             let bytes = bytes_of(args);
-            if coming > 0 && coming + bytes > COMING_BYTES_MAX {
+            if incoming > 0 && incoming + bytes > INCOMING_BYTES_MAX {
                 requests_max = number;
                 break;
             }
-            coming += bytes;
+            incoming += bytes;
         }
 
-        if coming > COMING_BYTES_MAX && databases.bytes_beside() >= coming {
+        if incoming > INCOMING_BYTES_MAX && databases.bytes_beside() >= incoming {
             // The request was already counted as a client buffer, so avoid counting it twice.
-            databases.set_bytes_beside(self.bytes_beside().saturating_sub(coming));
+            databases.set_bytes_beside(self.overhead_bytes().saturating_sub(incoming));
         }
 
-        let made = if coming == 0 { Some(Eviction::Enough) } else { self.make_room(context, coming, coming) };
+        let made = if incoming == 0 { Some(Eviction::Enough) } else { self.make_room(context, incoming, incoming) };
         let locks_all = made.is_none();
         let made = made.unwrap_or(Eviction::Some);
-        let is_granted = coming > 0 && made != Eviction::Nothing && databases.evicts();
+        let is_granted = incoming > 0 && made != Eviction::Nothing && databases.evicts();
         planted!(HostEnv, "server_room_taken_by_others" => let is_granted = made == Eviction::Some);
         Before { made, requests_max, is_granted, locks_all, counted_bytes: databases.counted_bytes() }
     }
@@ -113,8 +112,8 @@ impl MemoryLimit {
     pub(crate) fn evict_after(&self, context: Context, before: Before) {
         let databases = self.backend.databases();
         if !databases.fits_memory(0) {
-            let taken = databases.counted_bytes().saturating_sub(before.counted_bytes);
-            self.make_room(context.next(), 0, taken);
+            let added = databases.counted_bytes().saturating_sub(before.counted_bytes);
+            self.make_room(context.next(), 0, added);
         }
     }
 
@@ -129,15 +128,15 @@ impl MemoryLimit {
         !self.backend.databases().fits_memory(WRITE_BYTES) && !self.backend.databases().evicts()
     }
 
-    /// Returns `None` if the keys to evict are locked.
-    fn make_room(&self, context: Context, coming: u64, bytes_max: u64) -> Option<Eviction> {
+    /// Evicts keys to fit `incoming` more bytes. Returns `None` if the candidates are locked.
+    fn make_room(&self, context: Context, incoming: u64, bytes_max: u64) -> Option<Eviction> {
         if self.pause.blocks_writes(&HostEnv) {
-            // During a pause no key may be evicted.
+            // Keys must not be evicted while writes are paused.
             return Some(Eviction::Enough);
         }
         let databases = self.backend.databases();
-        let made = databases.try_evict(context, coming, bytes_max, &mut |plan| self.notifier.evicted(plan));
-        // Ignore a failure of the log: the next commands meet the same failure and report it.
+        let made = databases.try_evict(context, incoming, bytes_max, &mut |plan| self.notifier.evicted(plan));
+        // Ignore a failed log write: the next commands will hit the same error and report it.
         made.unwrap_or(Some(Eviction::Some))
     }
 
@@ -154,24 +153,24 @@ impl MemoryLimit {
         used
     }
 
-    /// Returns the memory besides the data that counts towards the limit.
-    fn bytes_beside(&self) -> u64 {
+    /// Returns the non-data memory that counts toward the limit.
+    fn overhead_bytes(&self) -> u64 {
         let limit = self.notifier.settings.get().max_memory().bytes;
         let counted =
             self.clients.all().into_iter().filter(|client| client.notes(|notes| notes.input_bytes as u64 <= limit));
         counted.map(|client| client.held_bytes()).sum::<u64>() + self.backend.scripts.lasting_bytes() as u64
     }
 
-    /// Counts the memory besides the data, and evicts keys until the limit holds. Called periodically, on a thread that
-    /// may wait for locks.
+    /// Recomputes non-data memory usage and evicts keys until usage is within the limit. Called periodically from a
+    /// thread that may block on locks.
     pub(crate) fn enforce_limit(&self, now_ms: u64) {
         let databases = self.backend.databases();
         self.note_memory_peak();
         self.backend.scripts.collect_garbage();
-        databases.set_bytes_beside(self.bytes_beside());
+        databases.set_bytes_beside(self.overhead_bytes());
         if !self.pause.blocks_writes(&HostEnv) {
             let context = Context { now_ms, seed: HostEnv.rand_u64() };
-            // Ignore a failure of the log: the next commands meet the same failure and report it.
+            // Ignore a failed log write: the next commands will hit the same error and report it.
             let _ = databases.evict(context, 0, u64::MAX, &mut |plan| self.notifier.evicted(plan));
         }
     }

@@ -20,7 +20,7 @@ fn is_external(config: &Config) -> bool {
 
 /// Returns whether to keep a history, because stored ACL rules could override the password. Cluster nodes always do,
 /// since they may get their first password later.
-fn is_kept(config: &Config) -> bool {
+fn needs_history(config: &Config) -> bool {
     let stores_rules = config.sources.origin.is_some() || !config.value(setting::ACLFILE).is_empty();
     config.is_in_cluster() || is_external(config) && stores_rules
 }
@@ -43,7 +43,7 @@ pub(crate) fn read(config: &Config) -> PasswordHistory {
             "cannot read the password history; a password change may be missed"
         )
     };
-    let stored = if is_external(config) && is_kept(config) { read().inspect_err(warn).ok() } else { None };
+    let stored = if is_external(config) && needs_history(config) { read().inspect_err(warn).ok() } else { None };
     PasswordHistory::new(&stored.unwrap_or_default(), config.requirepass.reveal())
 }
 
@@ -59,7 +59,7 @@ pub(crate) fn write(config: &Config) {
         Ok(disk.create_dir_all(&config.data_dir).and_then(|()| write_file_atomic(disk, &path, &bytes))?)
     };
 
-    if is_kept(config)
+    if needs_history(config)
         && let Err(why) = write()
     {
         tracing::warn!(

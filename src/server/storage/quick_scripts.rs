@@ -11,32 +11,32 @@ use std::time::Duration;
 
 use crate::base::hash::hash64;
 
-const QUICK: Duration = Duration::from_millis(5);
+const QUICK_THRESHOLD: Duration = Duration::from_millis(5);
 const SCRIPTS_MAX: usize = 32;
 
 /// Hashes of each quick script's source, digest or function name, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct QuickScripts(VecDeque<u64>);
 
-fn name_of(args: &[&[u8]]) -> u64 {
+fn script_id(args: &[&[u8]]) -> u64 {
     hash64(args.get(1).copied().unwrap_or_default(), 0)
 }
 
 impl QuickScripts {
     pub(crate) fn contains(&self, args: &[&[u8]]) -> bool {
-        self.0.contains(&name_of(args))
+        self.0.contains(&script_id(args))
     }
 
-    /// Records the time of a request that has run a script.
+    /// Records how long a script took to run.
     pub(crate) fn note(&mut self, args: &[&[u8]], took: Duration) {
-        let name = name_of(args);
-        if took > QUICK {
-            self.0.retain(|other| *other != name);
-        } else if !self.0.contains(&name) {
+        let id = script_id(args);
+        if took > QUICK_THRESHOLD {
+            self.0.retain(|other| *other != id);
+        } else if !self.0.contains(&id) {
             if self.0.len() == SCRIPTS_MAX {
                 self.0.pop_front();
             }
-            self.0.push_back(name);
+            self.0.push_back(id);
         }
     }
 }
@@ -51,10 +51,10 @@ mod tests {
         let request: [&[u8]; 3] = [b"FCALL", b"report", b"0"];
         assert!(!scripts.contains(&request));
 
-        scripts.note(&request, QUICK);
+        scripts.note(&request, QUICK_THRESHOLD);
         assert!(scripts.contains(&request) && !scripts.contains(&[b"FCALL", b"other", b"0"]));
 
-        scripts.note(&request, 2 * QUICK);
+        scripts.note(&request, 2 * QUICK_THRESHOLD);
         assert!(!scripts.contains(&request));
     }
 }

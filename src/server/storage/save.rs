@@ -30,9 +30,9 @@ use crate::server::error::{ReplyError, ServerError, failure};
 use crate::server::host::{HostEnv, Mutex};
 
 /// How long save points wait after a failed snapshot.
-const RETRY_AFTER: Duration = Duration::from_secs(5);
-/// The delay before a failed snapshot is retried without a save point, while writes are refused until one succeeds.
-const RETRY_REFUSED_AFTER: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// Retry delay when no save point is due but writes are being rejected until a snapshot succeeds.
+const STUCK_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// Maximum number of reload retries caused by concurrent writes.
 const RELOADS_MAX: u32 = 10;
 
@@ -43,20 +43,20 @@ const AT_REPLICA: &str = "ERR a replica cannot reload its data: use REPLICAOF NO
 /// A view of all data.
 #[derive(Default)]
 pub(crate) struct View {
-    /// A snapshot of each group of slots that this server has.
+    /// A snapshot of each slot group stored on this server.
     pub(crate) snapshots: Vec<DatabaseSnapshot>,
     /// The keys held by other cluster nodes.
     pub(crate) remote: Vec<Box<dyn RemoteKeys + Send>>,
 }
 
-/// The state of snapshots.
+/// Snapshot status and statistics.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Progress {
     /// When the running snapshot began.
     pub(crate) began: Option<Mono>,
-    /// Whether it runs in the background, so that no client waits for it.
+    /// Whether the running snapshot is a background save, which no client is waiting for.
     is_in_background: bool,
-    /// When the last successful snapshot was written, in seconds since 1970.
+    /// When the last successful snapshot was written, in Unix seconds.
     pub(crate) last_seconds: u64,
     /// How long the last snapshot took.
     pub(crate) took: Option<Duration>,
@@ -64,9 +64,9 @@ pub(crate) struct Progress {
     pub(crate) failed: Option<Mono>,
     /// The number of successful snapshots.
     pub(crate) saves: u64,
-    /// The count of key changes that the last snapshot includes.
+    /// The key change counter as of the last snapshot.
     saved_changes: u64,
-    /// The data loaded at start.
+    /// Statistics about the data loaded at startup.
     pub(crate) loaded: Loaded,
 }
 
@@ -80,7 +80,7 @@ pub(crate) struct Saves {
     progress: Mutex<Progress>,
     ended: Condvar<HostEnv>,
     stopping: AtomicBool,
-    /// Whether `BGSAVE CANCEL` ends the running snapshot. It changes under the lock of `progress`.
+    /// Set by `BGSAVE CANCEL` to stop the running snapshot. Modified only while `progress` is locked.
     is_cancelled: AtomicBool,
     /// Held by [`save_last`](Self::save_last), so that a shutdown and a `FLUSHALL`, or two shutdowns, do not interrupt
     /// each other.
@@ -88,19 +88,19 @@ pub(crate) struct Saves {
     /// Whether writes are refused after a failed snapshot.
     stops_writes: AtomicBool,
 
-    /// The number of keys that the running snapshot has written, and that it will write.
+    /// The running snapshot's progress: keys written and total keys.
     keys: [AtomicU64; 2],
-    /// Whether the last request to shut down asked for a snapshot, or for none.
-    at_end: Mutex<Option<bool>>,
+    /// The explicit `SAVE` or `NOSAVE` choice from the latest shutdown request, if any.
+    shutdown_override: Mutex<Option<bool>>,
 }
 
-/// Returns the number of key changes since the start.
+/// Returns the number of key changes since startup.
 fn changes(backend: &Backend) -> u64 {
     backend.stats().changes.load(Ordering::Relaxed)
 }
 
 impl Saves {
-    /// The server's start counts as the time of the last snapshot.
+    /// Creates the scheduler, treating server startup as the time of the last snapshot.
     pub(crate) fn new(
         backend: Arc<Backend>,
         settings: Arc<Settings>,
@@ -123,7 +123,7 @@ impl Saves {
             stops_writes: AtomicBool::new(false),
 
             keys: Default::default(),
-            at_end: Mutex::new(None),
+            shutdown_override: Mutex::new(None),
         })
     }
 
@@ -131,15 +131,15 @@ impl Saves {
         *self.progress.lock()
     }
 
-    /// Returns how many keys the running snapshot has written, and how many there are; zeros if none is running.
+    /// Returns the running snapshot's written and total key counts, or zeros if none is running.
     pub(crate) fn keys(&self) -> (u64, u64) {
-        let [written, all] = &self.keys;
-        (written.load(Ordering::Relaxed), all.load(Ordering::Relaxed))
+        let [written, total] = &self.keys;
+        (written.load(Ordering::Relaxed), total.load(Ordering::Relaxed))
     }
 
-    fn set_keys(&self, written: u64, all: u64) {
+    fn set_keys(&self, written: u64, total: u64) {
         self.keys[0].store(written, Ordering::Relaxed);
-        self.keys[1].store(all, Ordering::Relaxed);
+        self.keys[1].store(total, Ordering::Relaxed);
     }
 
     /// Records statistics about the data loaded at startup.
@@ -147,7 +147,7 @@ impl Saves {
         self.progress.lock().loaded = loaded;
     }
 
-    /// Writes the snapshot that [`begin`](Self::begin) has marked, of the data that `view` returns.
+    /// Writes the data returned by `view` to `path`, completing the snapshot started by [`begin`](Self::begin).
     fn write(&self, path: &Path, view: impl FnOnce() -> Result<(u64, View)>) -> Result<Saved> {
         let env = &HostEnv;
         let written = (|| {
@@ -159,16 +159,16 @@ impl Saves {
             let dir = path.parent().unwrap_or(path);
             env.disk().create_dir_all(dir).map_err(|error| Error::io("create", dir, error))?;
             self.settings.get().warn_if_unencrypted(path);
-            let here = snapshots.iter().flat_map(DatabaseSnapshot::sizes).map(|(keys, _)| keys);
-            let all = here.chain(remote.iter().map(|part| part.summary().keys)).sum();
-            let go_on = &mut |written| {
-                self.set_keys(written, all);
-                let has_to_end = self.stopping.load(Ordering::Acquire) || self.is_cancelled.load(Ordering::Acquire);
-                if has_to_end { Err(Error::closed()) } else { Ok(()) }
+            let local_keys = snapshots.iter().flat_map(DatabaseSnapshot::sizes).map(|(keys, _)| keys);
+            let total = local_keys.chain(remote.iter().map(|part| part.summary().keys)).sum();
+            let on_progress = &mut |written| {
+                self.set_keys(written, total);
+                let should_stop = self.stopping.load(Ordering::Acquire) || self.is_cancelled.load(Ordering::Acquire);
+                if should_stop { Err(Error::closed()) } else { Ok(()) }
             };
             let saved = match remote.is_empty() {
-                true => dump::save_parts_as(env, &snapshots, path, self.options(), go_on),
-                false => dump::save_with_remote(env, (&snapshots, &mut remote), path, self.options(), go_on),
+                true => dump::save_parts_as(env, &snapshots, path, self.options(), on_progress),
+                false => dump::save_with_remote(env, (&snapshots, &mut remote), path, self.options(), on_progress),
             };
             Ok((changes, saved?))
         })();
@@ -200,7 +200,7 @@ impl Saves {
         written.map(|(_, saved)| saved)
     }
 
-    /// Returns how files are written.
+    /// Returns the configured RDB file options.
     fn options(&self) -> SaveOptions {
         let [compresses, has_checksum] =
             [setting::RDBCOMPRESSION, setting::RDBCHECKSUM].map(|option| self.settings.value(option));
@@ -210,12 +210,12 @@ impl Saves {
     /// Applies changed settings.
     pub(crate) fn adopt(&self, config: &Config) {
         let stops = config.value(setting::STOP_WRITES_ON_BGSAVE_ERROR);
-        let depends = config.engine == EngineKind::Memory && !config.save_points.is_empty();
-        self.stops_writes.store(stops && depends, Ordering::Relaxed);
+        let relies_on_snapshots = config.engine == EngineKind::Memory && !config.save_points.is_empty();
+        self.stops_writes.store(stops && relies_on_snapshots, Ordering::Relaxed);
         self.update_write_refusal();
     }
 
-    /// Refuses writes while the last snapshot has failed, if the settings ask for that: such writes could be lost.
+    /// Rejects writes after a failed snapshot, if so configured, because they might never be persisted.
     fn update_write_refusal(&self) {
         self.backend.databases().refuse_writes(self.refuses_writes());
     }
@@ -233,9 +233,9 @@ impl Saves {
         }
     }
 
-    /// Marks a snapshot as running and returns a function that yields the change count and the view. With `freezes`, a
-    /// single group's data is frozen immediately.
-    fn begin(&self, freezes: bool) -> Result<impl FnOnce() -> Result<(u64, View)> + Send + use<>, ReplyError> {
+    /// Marks a snapshot as running and returns a function that yields the change count and the view. With `freeze_now`,
+    /// a single group's data is frozen immediately.
+    fn begin(&self, freeze_now: bool) -> Result<impl FnOnce() -> Result<(u64, View)> + Send + use<>, ReplyError> {
         let take_view = self.cluster.clone().map(|cluster| cluster.prepare_view(self.options())).transpose()?;
         let mut progress = self.progress.lock();
         if progress.began.is_some() || self.stopping.load(Ordering::Acquire) {
@@ -248,21 +248,24 @@ impl Saves {
         drop(progress);
         let backend = self.backend.clone();
         let freeze = |backend: &Backend| backend.databases().freeze(HostEnv.wall().millis());
-        let mut early = None;
-        if freezes && backend.has_one_group() {
+        let mut frozen = None;
+        if freeze_now && backend.has_one_group() {
             let changes = changes(&backend);
-            // After an error the data is frozen again below, which reports it.
-            early = freeze(&backend).ok().map(|data| (changes, data));
+            // Ignore an error here, because the closure below retries and reports it.
+            frozen = freeze(&backend).ok().map(|data| (changes, data));
         }
 
         Ok(move || {
-            let (changes, early) = match early {
+            let (changes, frozen) = match frozen {
                 Some((changes, data)) => (changes, Some(data)),
                 None => (changes(&backend), None),
             };
-            let own =
-                move || Ok(View { snapshots: vec![early.map_or_else(|| freeze(&backend), Ok)?], remote: Vec::new() });
-            Ok((changes, if let Some(take_view) = take_view { take_view(Box::new(own))? } else { own()? }))
+            let local_view =
+                move || Ok(View { snapshots: vec![frozen.map_or_else(|| freeze(&backend), Ok)?], remote: Vec::new() });
+            Ok((
+                changes,
+                if let Some(take_view) = take_view { take_view(Box::new(local_view))? } else { local_view()? },
+            ))
         })
     }
 
@@ -270,7 +273,7 @@ impl Saves {
     /// snapshot includes the changes of that transaction.
     ///
     /// # Errors
-    /// Another snapshot is running, another node has to write it, or the system cannot create a thread.
+    /// Fails if a snapshot is already running, another node must write it, or the thread cannot be spawned.
     pub(crate) fn save_in_background(self: &Arc<Self>, in_transaction: bool) -> Result<(), ReplyError> {
         let view = self.begin(!in_transaction)?;
         let saves = self.clone();
@@ -297,7 +300,7 @@ impl Saves {
         is_running
     }
 
-    /// Writes a snapshot. Blocks.
+    /// Writes a snapshot, blocking the calling thread.
     pub(crate) fn save(&self) -> Result<(), ReplyError> {
         self.save_to(&self.settings.get().dump_path())
     }
@@ -331,44 +334,45 @@ impl Saves {
         let now = HostEnv.now();
         let age = (HostEnv.wall().0 / 1_000_000).saturating_sub(progress.last_seconds);
         let is_due = config.save_points.iter().any(|point| changes >= point.changes && age >= point.seconds);
-        let waited = |least| progress.failed.is_none_or(|failed| now.since(failed) > least);
+        let waited = |delay| progress.failed.is_none_or(|failed| now.since(failed) > delay);
         let is_stuck = progress.failed.is_some() && self.stops_writes.load(Ordering::Relaxed);
-        let may_try = is_due && waited(RETRY_AFTER) || is_stuck && waited(RETRY_REFUSED_AFTER);
+        let may_try = is_due && waited(RETRY_DELAY) || is_stuck && waited(STUCK_RETRY_DELAY);
         if may_try && progress.began.is_none() {
             tracing::info!(%changes, seconds = %age, "save point reached: saving");
-            // Ignore the result: either another snapshot has just begun, or the next attempt reports the failure.
+            // Ignore the result: either another snapshot has just started, or the next attempt reports the failure.
             let _ = self.save_in_background(false);
         }
     }
 
-    /// Interrupts a running snapshot, and writes one of the current data.
+    /// Interrupts any running snapshot and saves the current data.
     pub(crate) fn save_last(&self) -> Result<(), ReplyError> {
-        let _turn = self.last_save.lock();
+        let _guard = self.last_save.lock();
         loop {
             self.stop();
             self.stopping.store(false, Ordering::Release);
             match self.save() {
-                // A client or a save point has begun another one meanwhile.
+                // A client or save point started another snapshot in the meantime, so try again.
                 Err(error) if error.as_ref() == IN_PROGRESS.as_bytes() => {}
                 saved => return saved,
             }
         }
     }
 
-    /// Returns true if a snapshot must be written before the replies of a batch. After all data was deleted, the last
-    /// snapshot still holds it and would restore it. `has_flushed` tells whether the batch was to empty all databases.
+    /// Returns whether a snapshot must be written before a batch's replies are sent. This is needed after all data is
+    /// deleted, because a restart would otherwise restore it from the last snapshot. `has_flushed` is true if the batch
+    /// asked to flush all databases.
     pub(crate) fn has_to_save(&self, plan: &Plan, has_flushed: bool) -> bool {
         if !plan.exchanged() || self.cluster.is_some() {
             return false;
         }
         let config = self.settings.get();
-        let depends = config.engine == EngineKind::Memory && !config.save_points.is_empty();
-        depends && (has_flushed || self.backend.keyspace().iter().all(|(keys, _)| *keys == 0))
+        let relies_on_snapshots = config.engine == EngineKind::Memory && !config.save_points.is_empty();
+        relies_on_snapshots && (has_flushed || self.backend.keyspace().iter().all(|(keys, _)| *keys == 0))
     }
 
-    /// Writes a snapshot if `saves` is set, then loads the file in place. If clients change data meanwhile, both steps
-    /// are repeated, so that no change is lost. A replica loads nothing, since its data has to stay at a position in
-    /// the stream of its master.
+    /// Writes a snapshot if `saves` is set, then reloads the data from the file. If clients write in between, both
+    /// steps are retried so that nothing is lost. Replicas skip the reload, because their data must match an offset in
+    /// the master's stream.
     pub(crate) fn reload(&self, saves: bool) -> Result<(), ReplyError> {
         if !self.backend.has_one_group() {
             return Err(IN_CLUSTER.into());
@@ -396,9 +400,9 @@ impl Saves {
                 changes(&self.backend) == before
             };
             let may_differ = !saves;
-            let still = || !is_replica() && (!saves || is_unchanged());
+            let can_replace = || !is_replica() && (!saves || is_unchanged());
             planted!(HostEnv, "server_log_outlives_reload" => let may_differ = false);
-            let loaded = dump::reload_if(&HostEnv, databases, &path, context, may_differ, &mut |_, _| (), &still)
+            let loaded = dump::reload_if(&HostEnv, databases, &path, context, may_differ, &mut |_, _| (), &can_replace)
                 .and_then(|loaded| self.backend.scripts.open(databases).map(|()| loaded))
                 .map_err(|error| format!("ERR Error trying to load the RDB dump, check server logs: {error}"))?;
             if loaded.is_none() {
@@ -406,8 +410,8 @@ impl Saves {
             }
 
             self.tracking.flushed();
-            // Until the log is rewritten, a crash would bring the old data back, or cost the position in the new stream
-            // for replicas.
+            // Rewrite the AOF now. Otherwise a crash would restore the old data or lose the offset in the new
+            // replication stream.
             if (!saves || databases.stream().is_on()) && databases.command_log().is_some() {
                 self.backend.appending().rewrite_now().map_err(|error| format!("ERR The data is loaded: {error}"))?;
             }
@@ -418,40 +422,40 @@ impl Saves {
 
     /// Sets whether the shutdown writes a snapshot, regardless of save points.
     pub(crate) fn save_at_end(&self, saves: bool) {
-        *self.at_end.lock() = Some(saves);
+        *self.shutdown_override.lock() = Some(saves);
     }
 
-    /// Lets the save points decide about the last snapshot again.
+    /// Clears the override, so that save points again decide whether to save on shutdown.
     pub(crate) fn reset_at_end(&self) {
-        *self.at_end.lock() = None;
+        *self.shutdown_override.lock() = None;
     }
 
-    /// Returns true if the shutdown writes a snapshot. By default it does for data in memory with save points, once
-    /// that data is loaded.
+    /// Returns whether to save on shutdown. By default, the memory engine does so if it has save points and has
+    /// finished loading.
     pub(crate) fn saves_at_end(&self) -> bool {
         if !self.loading.is_over() {
             return false;
         }
         let config = self.settings.get();
-        let said = *self.at_end.lock();
-        said.unwrap_or(config.engine == EngineKind::Memory && !config.save_points.is_empty())
+        let requested = *self.shutdown_override.lock();
+        requested.unwrap_or(config.engine == EngineKind::Memory && !config.save_points.is_empty())
     }
 
-    /// Interrupts the running snapshot and writes the last one, when no client can change data.
+    /// Interrupts any running snapshot and writes the final one if needed. Call this once clients can no longer write.
     pub(crate) fn save_finally(&self) {
         self.stop();
         if self.saves_at_end() && (self.unsaved_changes() > 0 || self.progress().saves == 0) {
-            // Ignore the result: the log has the error, and the previous file is still in place.
+            // Ignore the result: the error is logged, and the previous file is still intact.
             let _ = self.save_last();
         }
     }
 }
 
-/// Loads the snapshot at the start of a server with its data in memory, if there is one. `progress` receives the bytes
-/// read so far and the size of the file.
+/// Loads the memory engine's RDB file at startup, if it exists. `progress` receives the bytes read so far and the file
+/// size.
 ///
 /// # Errors
-/// The snapshot cannot be loaded. The message has the reason and the solution.
+/// Fails if the file cannot be loaded. The message gives the cause and suggests a fix.
 pub(crate) fn load_at_start(
     env: &HostEnv,
     config: &Config,

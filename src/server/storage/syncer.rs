@@ -49,7 +49,7 @@ impl Syncer {
     /// Starts the thread; `sync` makes everything committed so far durable.
     ///
     /// # Errors
-    /// The system cannot create the thread.
+    /// Fails if the thread cannot be spawned.
     pub(crate) fn start(env: &HostEnv, sync: impl Fn() -> Result<()> + Send + 'static) -> std::io::Result<Arc<Syncer>> {
         let syncer = Arc::new(Syncer {
             state: Mutex::new(State::default()),
@@ -70,7 +70,7 @@ impl Syncer {
     /// Waits until everything committed before this call is durable.
     ///
     /// # Errors
-    /// The sync failed. The state on the device is unknown.
+    /// Fails if the sync fails, in which case the on-disk state is unknown.
     pub(crate) async fn synced(&self) -> Result<()> {
         let (sender, receiver) = oneshot::channel();
         {
@@ -100,12 +100,12 @@ impl Syncer {
         self.is_failing.load(Ordering::Relaxed)
     }
 
-    /// Returns the age of the present sync.
+    /// Returns how long the current sync has been running.
     pub(crate) fn age(&self) -> Duration {
         self.underway.age(HostEnv.now())
     }
 
-    /// Returns whether writes may have waited for the present sync for more than [`UNSYNCED_MAX`].
+    /// Returns whether any write may have remained unsynced for longer than [`UNSYNCED_MAX`].
     #[inline]
     pub(crate) fn is_overdue(&self) -> bool {
         planted!(HostEnv, "server_everysec_unbounded" => return false);
@@ -113,18 +113,18 @@ impl Syncer {
         deadline != 0 && HostEnv.now().0 > deadline
     }
 
-    /// Answers all waiting sessions, then ends the thread.
+    /// Completes all pending syncs, then stops the thread.
     pub(crate) fn stop(&self) {
         self.state.lock().stop = true;
         self.changed.notify_one();
         let thread = self.thread.lock().take();
         if let Some(thread) = thread {
-            assert!(thread.join(), "the syncer's thread does not panic");
+            assert!(thread.join(), "the syncer thread panicked");
         }
     }
 
     fn run(&self, sync: &dyn Fn() -> Result<()>) {
-        let mut began = HostEnv.now();
+        let mut started = HostEnv.now();
         let mut state = self.state.lock();
         loop {
             if !state.waiting.is_empty() || state.tick {
@@ -132,21 +132,21 @@ impl Syncer {
                 state.tick = false;
                 drop(state);
                 // The oldest unsynced write can date back to the start of the previous sync.
-                self.deadline.store(began.after(UNSYNCED_MAX).0, Ordering::Relaxed);
-                began = HostEnv.now();
+                self.deadline.store(started.after(UNSYNCED_MAX).0, Ordering::Relaxed);
+                started = HostEnv.now();
                 HostEnv.reached("server.syncing");
-                let outcome = self.underway.during(began, sync);
+                let outcome = self.underway.during(started, sync);
                 planted!(HostEnv, "server_sync_answers_late_write" => let group = group.into_iter().chain(self.state.lock().waiting.drain(..)).collect());
                 self.syncs.fetch_add(1, Ordering::Relaxed);
-                let has_failed = self.is_failing.swap(outcome.is_err(), Ordering::Relaxed);
+                let was_failing = self.is_failing.swap(outcome.is_err(), Ordering::Relaxed);
 
                 match &outcome {
-                    Ok(()) if has_failed => tracing::warn!("writes are durable again"),
+                    Ok(()) if was_failing => tracing::warn!("writes are durable again"),
                     Ok(()) => {}
                     Err(error) => {
                         self.failures.fetch_add(1, Ordering::Relaxed);
                         // Log only the first of consecutive failures.
-                        if !has_failed {
+                        if !was_failing {
                             tracing::error!(%error, "cannot make writes durable");
                         }
                     }
@@ -178,8 +178,8 @@ mod tests {
     #[test]
     fn one_sync_serves_a_group_and_failures_reach_everybody() {
         let failing = Arc::new(AtomicU64::new(0));
-        let seen = failing.clone();
-        let syncer = Syncer::start(&HostEnv, move || match seen.load(Ordering::SeqCst) {
+        let should_fail = failing.clone();
+        let syncer = Syncer::start(&HostEnv, move || match should_fail.load(Ordering::SeqCst) {
             0 => Ok(()),
             _ => Err(Error::closed()),
         })

@@ -6,24 +6,24 @@ use crate::command::registry::{self, Registry};
 pub(crate) mod names;
 pub(crate) mod request;
 
-/// The version of Redis whose commands the server reports to clients.
+/// The Redis version that the server reports to clients.
 pub(crate) const REDIS_VERSION: &str = "7.4.0";
 
 /// The server's commands by name, built by the handler layer.
 pub(crate) type CommandTable = Registry<Dispatch>;
 
-/// A command of either kind.
+/// A registered data or session command.
 pub(crate) type Registered = registry::Registered<Dispatch>;
 
 /// How a command is executed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Dispatch {
-    /// As part of a batch, on data.
+    /// Runs against the data as part of a batch.
     Data(command::CommandFn),
-    /// By the session.
+    /// Runs in the session.
     Session(HandlerId),
 }
 
-/// The number of the function that executes a session command.
+/// Identifies a session command's handler.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HandlerId(pub(crate) usize);

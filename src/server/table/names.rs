@@ -16,19 +16,19 @@ pub(crate) struct CommandNames {
 }
 
 impl CommandNames {
-    /// Renames commands. Each pair has the original name and the new one; an empty new name disables the command.
+    /// Applies `renamed`, a list of `(old, new)` name pairs. An empty new name disables the command.
     ///
     /// # Errors
-    /// There is no such command, or two commands get the same name.
+    /// Fails if a command is unknown or two commands are given the same name.
     pub(crate) fn new(table: &'static CommandTable, renamed: &[(String, String)]) -> Result<CommandNames, ServerError> {
         let mut names = CommandNames { table, renamed: BTreeMap::new() };
         for (old, new) in renamed {
-            let wrong = |why: &str| failure!("rename-command {old} {new:?}: {why}");
-            let command = names.get(old.as_bytes()).ok_or_else(|| wrong("there is no such command"))?;
+            let invalid = |why: &str| failure!("rename-command {old} {new:?}: {why}");
+            let command = names.get(old.as_bytes()).ok_or_else(|| invalid("there is no such command"))?;
             names.renamed.insert(old.to_ascii_lowercase().into_bytes(), None);
             if !new.is_empty() {
                 if names.renamed.get(new.to_ascii_lowercase().as_bytes()).is_some_and(Option::is_some) {
-                    return Err(wrong("another command has that name"));
+                    return Err(invalid("another command has that name"));
                 }
                 // Only warn, because the configuration may predate the command that the new name hides.
                 if let Some(hidden) = names.get(new.as_bytes()) {
@@ -53,7 +53,7 @@ impl CommandNames {
         self.renamed.get(&name.to_ascii_lowercase()).copied().unwrap_or_else(|| self.table.get(name))
     }
 
-    /// As [`get`](Self::get) for a request; replaces the name in the request by the original one.
+    /// Like [`get`](Self::get), but takes a request and restores the command's original name in it.
     #[inline]
     pub(crate) fn find(&self, args: &mut [&[u8]]) -> Option<&'static Registered> {
         let command = self.get(args[0]);
@@ -72,7 +72,7 @@ mod tests {
     use crate::server::commands::COMMANDS;
 
     #[test]
-    fn a_renamed_command_has_its_new_name_alone() {
+    fn renaming_removes_the_original_name() {
         let renamed = |pairs: &[(&str, &str)]| {
             let pairs: Vec<_> = pairs.iter().map(|(old, new)| ((*old).to_owned(), (*new).to_owned())).collect();
             CommandNames::new(&COMMANDS, &pairs)

@@ -19,7 +19,7 @@ use crate::server::config::value::Setting;
 use crate::server::config::{Config, setting};
 use crate::server::error::{ServerError, failure};
 
-/// Words that stand for all suites.
+/// Keywords that select every suite.
 const ALL: [&str; 7] = ["ALL", "DEFAULT", "HIGH", "ECDHE", "KECDHE", "EECDH", "KEECDH"];
 /// TLS 1.2 cipher suites, each with its OpenSSL name and matching keywords.
 const CIPHERS: [(&str, &[&str], SupportedCipherSuite); 6] = [
@@ -38,13 +38,13 @@ const CIPHERS: [(&str, &[&str], SupportedCipherSuite); 6] = [
     ("ECDHE-RSA-AES128-GCM-SHA256", &["AES128", "AES", "AESGCM", "RSA", "ARSA"], TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256),
     ("ECDHE-RSA-CHACHA20-POLY1305", &["CHACHA20", "RSA", "ARSA"], TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256),
 ];
-/// Suites of TLS 1.3.
+/// TLS 1.3 cipher suites.
 const CIPHERSUITES: [(&str, &[&str], SupportedCipherSuite); 3] = [
     ("TLS_AES_256_GCM_SHA384", &[], TLS13_AES_256_GCM_SHA384),
     ("TLS_AES_128_GCM_SHA256", &[], TLS13_AES_128_GCM_SHA256),
     ("TLS_CHACHA20_POLY1305_SHA256", &[], TLS13_CHACHA20_POLY1305_SHA256),
 ];
-/// Versions that OpenSSL may still have, and this server does not.
+/// Obsolete protocol versions that OpenSSL may support but this server does not.
 const OLD_PROTOCOLS: [&str; 4] = ["SSLv2", "SSLv3", "TLSv1", "TLSv1.1"];
 
 /// Returns a crypto provider restricted to the configured cipher suites.
@@ -52,8 +52,8 @@ const OLD_PROTOCOLS: [&str; 4] = ["SSLv2", "SSLv3", "TLSv1", "TLSv1.1"];
 /// # Errors
 /// Fails if a list selects no suite. The message lists the supported ones.
 pub(super) fn provider(config: &Config) -> Result<CryptoProvider, ServerError> {
-    let mut chosen = selected(config, setting::TLS_CIPHERSUITES, &CIPHERSUITES)?;
-    chosen.extend(selected(config, setting::TLS_CIPHERS, &CIPHERS)?);
+    let mut chosen = select_suites(config, setting::TLS_CIPHERSUITES, &CIPHERSUITES)?;
+    chosen.extend(select_suites(config, setting::TLS_CIPHERS, &CIPHERS)?);
     #[allow(deprecated, reason = "ring has no post-quantum key exchange, but builds without cmake")]
     let provider = ring::default_provider();
     Ok(CryptoProvider { cipher_suites: chosen, ..provider })
@@ -61,7 +61,7 @@ pub(super) fn provider(config: &Config) -> Result<CryptoProvider, ServerError> {
 
 type Suite = (&'static str, &'static [&'static str], SupportedCipherSuite);
 
-fn selected(
+fn select_suites(
     config: &Config,
     setting: Setting<String>,
     suites: &[Suite],
@@ -70,12 +70,12 @@ fn selected(
     let mut is_chosen = vec![text.trim().is_empty(); suites.len()];
     for word in text.split([':', ',', ' ', ';']).filter(|word| !word.is_empty() && !word.starts_with(['+', '@'])) {
         let (adds, kinds) = word.strip_prefix(['!', '-']).map_or((true, word), |rest| (false, rest));
-        for (chosen, (name, known, _)) in is_chosen.iter_mut().zip(suites) {
-            let is = |kind: &str| {
+        for (chosen, (name, keywords, _)) in is_chosen.iter_mut().zip(suites) {
+            let matches_suite = |kind: &str| {
                 let kind = kind.to_ascii_uppercase();
-                kind == *name || known.contains(&&*kind) || ALL.contains(&&*kind)
+                kind == *name || keywords.contains(&&*kind) || ALL.contains(&&*kind)
             };
-            if kinds.split('+').all(is) {
+            if kinds.split('+').all(matches_suite) {
                 *chosen = adds;
             }
         }
@@ -89,7 +89,7 @@ fn selected(
     Ok(chosen)
 }
 
-/// Returns the TLS versions of `tls-protocols`.
+/// Parses the `tls-protocols` setting.
 ///
 /// # Errors
 /// Fails if a version is unknown or none of the listed versions is supported.
@@ -117,7 +117,7 @@ pub(super) fn versions(config: &Config) -> Result<Vec<&'static SupportedProtocol
 mod tests {
     use super::*;
 
-    fn with(setting: &str, value: &str) -> Config {
+    fn config_with(setting: &str, value: &str) -> Config {
         let mut config = Config::default();
         config.set(setting, value).unwrap();
         config
@@ -125,8 +125,9 @@ mod tests {
 
     #[test]
     fn openssl_keywords_select_ciphers() {
-        let count = |setting, value| provider(&with(setting, value)).map(|provider| provider.cipher_suites.len() - 3);
-        for (words, left) in [
+        let count =
+            |setting, value| provider(&config_with(setting, value)).map(|provider| provider.cipher_suites.len() - 3);
+        for (words, expected) in [
             ("", 6),
             ("DEFAULT:!MEDIUM", 6),
             ("HIGH:!aNULL:!MD5:@STRENGTH", 6),
@@ -134,7 +135,7 @@ mod tests {
             ("ecdhe-rsa-aes256-gcm-sha384", 1),
             ("AES256:-ECDSA", 1),
         ] {
-            assert_eq!(count("tls-ciphers", words), Ok(left), "{words}");
+            assert_eq!(count("tls-ciphers", words), Ok(expected), "{words}");
         }
 
         assert!(
@@ -143,13 +144,13 @@ mod tests {
                 .to_string()
                 .contains("choose from ECDHE-ECDSA-AES256-GCM-SHA384:")
         );
-        let suites = provider(&with("tls-ciphersuites", "TLS_AES_128_GCM_SHA256")).unwrap().cipher_suites;
+        let suites = provider(&config_with("tls-ciphersuites", "TLS_AES_128_GCM_SHA256")).unwrap().cipher_suites;
         assert_eq!(suites.len(), 7);
     }
 
     #[test]
     fn old_protocols_are_left_out() {
-        let count = |value| versions(&with("tls-protocols", value)).map(|versions| versions.len());
+        let count = |value| versions(&config_with("tls-protocols", value)).map(|versions| versions.len());
         assert_eq!([count(""), count("TLSv1.3"), count("TLSv1.1 TLSv1.2")], [Ok(2), Ok(1), Ok(1)]);
         assert!(count("TLSv1 SSLv3").unwrap_err().to_string().contains("leaves no version"));
         assert!(count("TLSv2").unwrap_err().to_string().contains("unknown version"));

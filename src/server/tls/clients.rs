@@ -14,21 +14,21 @@ use super::files::Listed;
 pub(super) struct ClientCheck {
     pub(super) by_chain: Arc<dyn ClientCertVerifier>,
     pub(super) listed: Listed,
-    /// The same as those of `by_chain`.
+    /// Must match the algorithms that `by_chain` uses.
     pub(super) algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl ClientCertVerifier for ClientCheck {
     fn verify_client_cert(
         &self,
-        shown: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        if self.listed.has(shown, now) {
+        if self.listed.has(end_entity, now) {
             return Ok(ClientCertVerified::assertion());
         }
-        self.by_chain.verify_client_cert(shown, intermediates, now)
+        self.by_chain.verify_client_cert(end_entity, intermediates, now)
     }
 
     fn client_auth_mandatory(&self) -> bool {

@@ -28,14 +28,14 @@ use crate::server::host::HostEnv;
 /// Marks a password-protected private key in both PEM formats.
 const ENCRYPTED: &[u8] = b"ENCRYPTED";
 
-/// Describes the certificates of a file, by the one that expires first.
+/// Summarizes a certificate file using its earliest-expiring certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Summary {
-    /// Its serial number, in hexadecimal digits.
+    /// The serial number in hexadecimal.
     pub(super) serial: String,
-    /// The end of its validity, in seconds since 1970.
+    /// The expiry time in Unix seconds.
     pub(super) ends: u64,
-    /// The hash of all certificates. It changes with a renewed file.
+    /// A hash of all the certificates, used to detect a renewed file.
     hash: u64,
 }
 
@@ -43,7 +43,7 @@ impl Summary {
     fn of(certificate: &Certificate, all: &[CertificateDer<'_>]) -> Summary {
         let certificate = certificate.tbs_certificate();
         let serial = certificate.serial_number().as_bytes().iter().map(|byte| format!("{byte:02X}")).collect();
-        let hash = all.iter().fold(0, |hash, one| hash64(one, hash));
+        let hash = all.iter().fold(0, |hash, der| hash64(der, hash));
         Summary { serial, ends: certificate.validity().not_after.to_unix_duration().as_secs(), hash }
     }
 }
@@ -69,8 +69,8 @@ impl Listed {
     /// Returns whether the peer's certificate is itself listed and currently valid. Small deployments use one
     /// self-signed certificate everywhere, which chain verification rejects because it is marked as a CA. The handshake
     /// still proves that the peer holds the key.
-    pub(super) fn has(&self, shown: &CertificateDer<'_>, now: UnixTime) -> bool {
-        self.0.iter().filter(|(bytes, _)| bytes == shown).any(|(_, certificate)| {
+    pub(super) fn has(&self, presented: &CertificateDer<'_>, now: UnixTime) -> bool {
+        self.0.iter().filter(|(bytes, _)| bytes == presented).any(|(_, certificate)| {
             let validity = certificate.tbs_certificate().validity();
             let [from, to] = [validity.not_before, validity.not_after].map(|time| time.to_unix_duration().as_secs());
             (from..=to).contains(&now.as_secs())
@@ -93,14 +93,14 @@ impl Listed {
     }
 }
 
-/// A setting that names a file.
+/// A file path and the setting that it came from.
 struct Source {
     setting: Setting<String>,
     path: PathBuf,
 }
 
 impl Source {
-    /// Returns the file that a setting names, if it names one.
+    /// Returns the file configured by `setting`, or `None` if it is unset.
     fn of(config: &Config, setting: Setting<String>) -> Option<Source> {
         let path = PathBuf::from(config.value(setting));
         (!path.as_os_str().is_empty()).then_some(Source { setting, path })
@@ -108,15 +108,15 @@ impl Source {
 
     fn read(&self) -> Result<Zeroizing<Vec<u8>>, ServerError> {
         let read = read_file(HostEnv.disk(), &self.path);
-        read.map(Zeroizing::new).map_err(|error| self.wrong(&format!("cannot be read: {error}")))
+        read.map(Zeroizing::new).map_err(|error| self.file_error(&format!("cannot be read: {error}")))
     }
 
-    fn wrong(&self, why: &str) -> ServerError {
+    fn file_error(&self, why: &str) -> ServerError {
         failure!("{} {} {why}", self.setting, self.path.display())
     }
 }
 
-/// Reads the certificate and the key that two settings name. Without either of them there is no identity.
+/// Loads the certificate and key configured by the two settings. Returns `None` if neither is set.
 ///
 /// # Errors
 /// Fails if only one is set or the files are unusable. The message names the file and suggests a fix.
@@ -133,17 +133,18 @@ pub(super) fn identity(
         (None, Some(_)) => return Err(failure!("{key} needs {certificate}, the certificate of the key")),
     };
     let mut chain = certificates(&certificate)?;
-    let first = Certificate::from_der(&chain[0]).map_err(|error| certificate.wrong(&format!("is damaged: {error}")))?;
+    let first =
+        Certificate::from_der(&chain[0]).map_err(|error| certificate.file_error(&format!("is damaged: {error}")))?;
     let summary = Summary::of(&first, &chain);
     if summary.ends <= now_seconds() {
         let end = first.tbs_certificate().validity().not_after;
-        return Err(certificate.wrong(&format!("has expired at {end}: renew the certificate")));
+        return Err(certificate.file_error(&format!("has expired at {end}: renew the certificate")));
     }
 
     let signing = signing_key(&key)?;
     let public = first.tbs_certificate().subject_public_key_info().subject_public_key.raw_bytes();
     if !signing.public_key().is_some_and(|known| known.ends_with(public)) {
-        return Err(key.wrong(&format!("is not the key of the certificate in {}", certificate.path.display())));
+        return Err(key.file_error(&format!("is not the key of the certificate in {}", certificate.path.display())));
     }
     if let Some(authorities) = authorities {
         authorities.certificates.complete(&mut chain);
@@ -155,7 +156,7 @@ fn signing_key(source: &Source) -> Result<Arc<dyn rustls::sign::SigningKey>, Ser
     let bytes = source.read()?;
     if bytes.windows(ENCRYPTED.len()).any(|window| window == ENCRYPTED) {
         let path = source.path.display();
-        return Err(source.wrong(&format!(
+        return Err(source.file_error(&format!(
             "is protected by a password, which is not supported; decrypt it with `openssl pkey -in {path} -out \
              {path}.plain`, and set {} to the new file",
             source.setting
@@ -163,21 +164,21 @@ fn signing_key(source: &Source) -> Result<Arc<dyn rustls::sign::SigningKey>, Ser
     }
 
     let key = PrivateKeyDer::from_pem_slice(&bytes)
-        .map_err(|_| source.wrong("has no private key; expected `-----BEGIN PRIVATE KEY-----`"))?;
+        .map_err(|_| source.file_error("has no private key; expected `-----BEGIN PRIVATE KEY-----`"))?;
     any_supported_type(&key).map_err(|_| {
-        source.wrong(
+        source.file_error(
             "has a key of an unsupported kind; use RSA with 2048, 3072 or 4096 bits, or the curve P-256, P-384 or Ed25519",
         )
     })
 }
 
-/// Reads all certificates of a file; at least one.
+/// Reads all certificates from a file, failing if there are none.
 fn certificates(source: &Source) -> Result<Vec<CertificateDer<'static>>, ServerError> {
     let bytes = source.read()?;
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
-    let found = found.map_err(|error| source.wrong(&format!("is damaged: {error}")))?;
+    let found = found.map_err(|error| source.file_error(&format!("is damaged: {error}")))?;
     if found.is_empty() {
-        return Err(source.wrong("has no certificate; expected `-----BEGIN CERTIFICATE-----`"));
+        return Err(source.file_error("has no certificate; expected `-----BEGIN CERTIFICATE-----`"));
     }
     Ok(found)
 }
@@ -189,16 +190,16 @@ pub(super) fn now_seconds() -> u64 {
 /// Loads the CA certificates from `tls-ca-cert-file` and `tls-ca-cert-dir`. Returns `None` if neither is set.
 ///
 /// # Errors
-/// A file cannot be read, or there is no certificate that is still valid.
+/// Fails if a file is unreadable or no valid certificate remains.
 pub(super) fn authorities(config: &Config) -> Result<Option<Authorities>, ServerError> {
     let file = Source::of(config, setting::TLS_CA_CERT_FILE);
     let dir = Source::of(config, setting::TLS_CA_CERT_DIR);
     let Some(named) = file.as_ref().or(dir.as_ref()) else { return Ok(None) };
     let mut found = file.as_ref().map_or(Ok(Vec::new()), certificates)?;
     if let Some(dir) = &dir {
-        let files = files_in(&dir.path).map_err(|error| dir.wrong(&format!("cannot be read: {error}")))?;
+        let files = files_in(&dir.path).map_err(|error| dir.file_error(&format!("cannot be read: {error}")))?;
         for path in files {
-            // Such directories have other files as well, such as lists of revoked certificates.
+            // Skip files without certificates, because CA directories also hold revocation lists and other files.
             found.extend(certificates(&Source { setting: dir.setting, path }).unwrap_or_default());
         }
     }
@@ -209,16 +210,16 @@ pub(super) fn authorities(config: &Config) -> Result<Option<Authorities>, Server
     let mut valid = Vec::new();
     for certificate in &found {
         let Ok(parsed) = Certificate::from_der(certificate) else { continue };
-        let of_this = Summary::of(&parsed, &found);
-        let is_first = summary.as_ref().is_none_or(|first| of_this.ends < first.ends);
-        if of_this.ends > now && roots.add(certificate.clone()).is_ok() {
+        let candidate = Summary::of(&parsed, &found);
+        let expires_first = summary.as_ref().is_none_or(|first| candidate.ends < first.ends);
+        if candidate.ends > now && roots.add(certificate.clone()).is_ok() {
             valid.push((certificate.clone(), parsed));
-            if is_first {
-                summary = Some(of_this);
+            if expires_first {
+                summary = Some(candidate);
             }
         }
     }
-    let summary = summary.ok_or_else(|| named.wrong("has no certificate that is still valid: renew it"))?;
+    let summary = summary.ok_or_else(|| named.file_error("has no certificate that is still valid: renew it"))?;
     Ok(Some(Authorities { roots: Arc::new(roots), certificates: Listed(valid.into()), summary }))
 }
 

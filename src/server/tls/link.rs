@@ -31,7 +31,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 /// call. The future is cancel-safe, and the caller should apply a timeout.
 ///
 /// # Errors
-/// The server cannot be reached, or the handshake failed; the text gives the reason.
+/// Fails if the server is unreachable or the handshake fails.
 pub(crate) async fn connect(tls: &Tls, source: Option<IpAddr>, host: &str, port: u16) -> io::Result<Box<dyn Stream>> {
     let (stream, address) = connect_from(source, host, port).await?;
     let Some(config) = tls.context().client.clone() else { return Ok(Box::new(stream)) };
@@ -52,14 +52,14 @@ async fn connect_from(source: Option<IpAddr>, host: &str, port: u16) -> io::Resu
     Err(failure)
 }
 
-/// Builds the TLS client configuration, with `own` as the client certificate.
+/// Builds the TLS client configuration, with `identity` as the client certificate.
 ///
 /// # Errors
 /// Fails if no CA is configured to verify the master.
 pub(super) fn config(
     provider: &Arc<CryptoProvider>,
     versions: &[&'static SupportedProtocolVersion],
-    own: Option<&Identity>,
+    identity: Option<&Identity>,
     authorities: Option<&Authorities>,
 ) -> Result<Arc<ClientConfig>, ServerError> {
     let authorities = authorities.ok_or(
@@ -73,8 +73,8 @@ pub(super) fn config(
     let builder = ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(versions);
     let builder = builder.map_err(|error| failure!("tls-protocols and the ciphers are incompatible: {error}"))?;
     let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
-    let config = match own {
-        Some(own) => builder.with_client_cert_resolver(Arc::new(OneCertificate(own.key.clone()))),
+    let config = match identity {
+        Some(identity) => builder.with_client_cert_resolver(Arc::new(OneCertificate(identity.key.clone()))),
         None => builder.with_no_client_auth(),
     };
     Ok(Arc::new(config))
@@ -106,17 +106,17 @@ impl fmt::Debug for ByChain {
 impl ServerCertVerifier for ByChain {
     fn verify_server_cert(
         &self,
-        shown: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         _name: &ServerName<'_>,
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if self.listed.has(shown, now) {
+        if self.listed.has(end_entity, now) {
             return Ok(ServerCertVerified::assertion());
         }
-        let shown = ParsedCertificate::try_from(shown)?;
-        verify_server_cert_signed_by_trust_anchor(&shown, &self.roots, intermediates, now, self.algorithms.all)?;
+        let end_entity = ParsedCertificate::try_from(end_entity)?;
+        verify_server_cert_signed_by_trust_anchor(&end_entity, &self.roots, intermediates, now, self.algorithms.all)?;
         Ok(ServerCertVerified::assertion())
     }
 

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `files` | certificates and keys, read from the files of the settings |
 //! | `ciphers` | TLS versions and cipher suites |
-//! | `clients` | the check of a client's certificate |
+//! | `clients` | client certificate verification |
 //! | `link` | connections to a master |
 //!
 //! Reloading certificates replaces the active [`Context`]. All files are reloaded by `CONFIG SET` of any TLS setting,
@@ -50,7 +50,7 @@ const HANDSHAKES_MAX: usize = 256;
 /// Maximum number of sessions cached for resumption, at about 300 bytes each. In Redis, 0 means unlimited.
 const SESSIONS_MAX: usize = 1 << 17;
 
-/// The TLS state of a server.
+/// The server's TLS state.
 pub(super) struct Tls {
     context: Mutex<Arc<Context>>,
     pub(crate) handshakes: Semaphore,
@@ -61,11 +61,11 @@ pub(super) struct Tls {
 #[derive(Default)]
 struct Renewal {
     at: Mono,
-    /// Why the files could not be used. It is logged once.
+    /// The last reload error, kept so that it is logged only once.
     failure: Option<ServerError>,
 }
 
-/// The configurations of new connections. Both are absent without `tls-port` and `tls-replication`.
+/// The TLS configurations for new connections. Both are `None` if `tls-port` and `tls-replication` are off.
 #[derive(Default)]
 pub(super) struct Context {
     pub(crate) server: Option<Arc<ServerConfig>>,
@@ -73,7 +73,7 @@ pub(super) struct Context {
     certificates: Certificates,
 }
 
-/// The certificates of a context.
+/// Summaries of the certificates that a context uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Certificates {
     server: Option<Summary>,
@@ -88,7 +88,7 @@ impl Default for Tls {
 }
 
 impl Context {
-    /// Reads the files of the settings.
+    /// Loads the configured certificates and keys.
     ///
     /// # Errors
     /// Fails if a file is missing or unusable. The message names it and suggests a fix.
@@ -129,8 +129,8 @@ impl Context {
 }
 
 impl Tls {
-    /// Uses `context` for new connections. `CONFIG SET` calls it after the settings have changed, so that
-    /// [`renew`](Self::renew) never brings back a context of older settings.
+    /// Installs `context` for new connections. `CONFIG SET` calls this after updating the settings, so that
+    /// [`renew`](Self::renew) cannot reinstate a context built from older settings.
     pub(super) fn adopt(&self, context: Context) {
         *self.context.lock() = Arc::new(context);
     }
@@ -172,7 +172,7 @@ impl Tls {
         renewal.failure = failure;
     }
 
-    /// Returns the certificates in use: their names in `INFO`, serial numbers, and the seconds until they expire.
+    /// Returns each active certificate's `INFO` name, serial number and seconds until expiry.
     pub(super) fn certificates(&self) -> Vec<(&'static str, String, u64)> {
         let Certificates { server, client, authorities } = self.context().certificates.clone();
         let now = files::now_seconds();
@@ -196,13 +196,14 @@ pub(crate) fn reason(error: &io::Error) -> String {
     known.iter().find(|(name, _)| text.contains(name)).map_or(text, |(_, reason)| (*reason).to_owned())
 }
 
-/// Returns the flags with which `redis-cli` connects to the TLS port.
+/// Returns the `redis-cli` flags needed to connect to the TLS port.
 pub(super) fn client_flags(config: &Config) -> String {
     let named = [("--cacert", setting::TLS_CA_CERT_FILE), ("--cacertdir", setting::TLS_CA_CERT_DIR)];
     let named = named.map(|(flag, setting)| (flag, config.value(setting)));
     let authorities = named.iter().find(|(_, path)| !path.is_empty()).map(|(flag, path)| format!(" {flag} {path}"));
-    let own = if config.value(setting::TLS_AUTH_CLIENTS) == ClientAuth::Yes { " --cert FILE --key FILE" } else { "" };
-    format!(" --tls{}{own}", authorities.unwrap_or_default())
+    let cert_flags =
+        if config.value(setting::TLS_AUTH_CLIENTS) == ClientAuth::Yes { " --cert FILE --key FILE" } else { "" };
+    format!(" --tls{}{cert_flags}", authorities.unwrap_or_default())
 }
 
 /// Presents one certificate to every peer. Unlike rustls' resolvers, it accepts X.509 v1, as Redis does.
@@ -240,26 +241,26 @@ fn server_config(
     Ok(Arc::new(server))
 }
 
-/// Returns the check of client certificates that `tls-auth-clients` asks for.
+/// Builds the client certificate verifier selected by `tls-auth-clients`.
 fn client_verifier(
     config: &Config,
     provider: &Arc<CryptoProvider>,
     authorities: Option<&Authorities>,
 ) -> Result<Arc<dyn ClientCertVerifier>, ServerError> {
-    let checks = config.value(setting::TLS_AUTH_CLIENTS);
-    if checks == ClientAuth::No {
+    let client_auth = config.value(setting::TLS_AUTH_CLIENTS);
+    if client_auth == ClientAuth::No {
         return Ok(WebPkiClientVerifier::no_client_auth());
     }
 
     let authorities = authorities.ok_or_else(|| {
-        let word = checks.word();
+        let word = client_auth.word();
         format!(
             "tls-auth-clients {word} verifies client certificates: set tls-ca-cert-file or tls-ca-cert-dir to \
              their CA, or set tls-auth-clients to no"
         )
     })?;
     let verifier = WebPkiClientVerifier::builder_with_provider(authorities.roots.clone(), provider.clone());
-    let verifier = if checks == ClientAuth::Optional { verifier.allow_unauthenticated() } else { verifier };
+    let verifier = if client_auth == ClientAuth::Optional { verifier.allow_unauthenticated() } else { verifier };
     let by_chain = verifier.build().map_err(|error| failure!("tls-ca-cert-file: {error}"))?;
     let algorithms = provider.signature_verification_algorithms;
     Ok(Arc::new(ClientCheck { by_chain, listed: authorities.certificates.clone(), algorithms }))

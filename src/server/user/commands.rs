@@ -8,30 +8,31 @@ use super::unsupported_commands;
 use crate::command::registry::{Categories, Spec, category_names};
 use crate::server::table::{CommandTable, Registered};
 
-/// The permitted commands of a selector.
+/// The commands that a selector permits.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CommandSet {
-    /// A bit for each [`Spec::id`], set if the command is an exception from `from_all`. The last word is not 0.
+    /// A bitmap, indexed by [`Spec::id`], of the commands that are exceptions to `default_allow`. Trailing zero words
+    /// are trimmed.
     exceptions: Vec<u64>,
-    /// Whether every command is permitted. The bits need not be read then.
+    /// Whether every command is permitted, which lets checks skip the bitmap.
     all: bool,
     /// Whether the rules begin with `+@all` instead of `-@all`.
-    from_all: bool,
-    /// Permitted first arguments of commands that are not permitted as a whole.
+    default_allow: bool,
+    /// First arguments for which an otherwise forbidden command is permitted.
     first_args: Vec<(u16, Vec<u8>)>,
-    /// The later rules in lower case, each with its sign.
+    /// The rules after the initial `+@all` or `-@all`, lowercased and including their sign.
     rules: Vec<String>,
 }
 
 impl CommandSet {
-    /// Returns true if it permits every command.
+    /// Returns whether every command is permitted.
     pub(super) fn is_all(&self) -> bool {
         self.all
     }
 
     /// Permits all commands, or none.
     pub(super) fn set_all(&mut self, permit: bool) {
-        *self = CommandSet { all: permit, from_all: permit, ..CommandSet::default() };
+        *self = CommandSet { all: permit, default_allow: permit, ..CommandSet::default() };
     }
 
     /// Returns true if a request may call `command`.
@@ -39,10 +40,12 @@ impl CommandSet {
     pub(super) fn permits(&self, command: &Spec, args: &[&[u8]]) -> bool {
         let id = command.id;
         let is_exception = || self.exceptions.get(usize::from(id / 64)).is_some_and(|word| word >> (id % 64) & 1 == 1);
-        self.all || self.from_all != is_exception() || {
+        self.all || self.default_allow != is_exception() || {
             let first = args.get(1);
             first.is_some_and(|first| {
-                self.first_args.iter().any(|(of, permitted)| *of == id && permitted.eq_ignore_ascii_case(first))
+                self.first_args
+                    .iter()
+                    .any(|(command_id, permitted)| *command_id == id && permitted.eq_ignore_ascii_case(first))
             })
         }
     }
@@ -50,7 +53,7 @@ impl CommandSet {
     /// Applies a rule such as `get`, `config|get`, `select|0` or `@read`, ignoring ASCII case.
     ///
     /// # Errors
-    /// There is no such command or category, or the rule is malformed.
+    /// Fails if the command or category is unknown, or the rule is malformed.
     pub(super) fn apply(&mut self, table: &CommandTable, rule: &[u8], permit: bool) -> Result<(), RuleError> {
         let rule = std::str::from_utf8(rule).map_err(|_| RuleError::Unknown)?.to_ascii_lowercase();
         if let Some(category) = rule.strip_prefix('@') {
@@ -68,7 +71,7 @@ impl CommandSet {
         } else if !unsupported_commands::is_command(&rule) {
             self.permit_first_argument(table, &rule, permit)?;
         }
-        self.note(&rule, permit);
+        self.record_rule(&rule, permit);
         Ok(())
     }
 
@@ -113,21 +116,21 @@ impl CommandSet {
         let word = usize::from(command.id / 64);
         let bit = 1 << (command.id % 64);
         self.exceptions.resize(self.exceptions.len().max(word + 1), 0);
-        if permit == self.from_all {
+        if permit == self.default_allow {
             self.exceptions[word] &= !bit
         } else {
             self.exceptions[word] |= bit
         }
 
         while self.exceptions.pop_if(|last| *last == 0).is_some() {}
-        self.first_args.retain(|(of, _)| *of != command.id);
+        self.first_args.retain(|(command_id, _)| *command_id != command.id);
         for sub in &command.subcommands {
             self.set(sub, permit);
         }
     }
 
-    /// Adds a rule to the list. It replaces earlier ones on the same command and its subcommands.
-    fn note(&mut self, rule: &str, permit: bool) {
+    /// Appends a rule, replacing earlier rules for the same command and its subcommands.
+    fn record_rule(&mut self, rule: &str, permit: bool) {
         let replaces =
             |other: &str| other[1..].strip_prefix(rule).is_some_and(|rest| rest.is_empty() || rest.starts_with('|'));
         self.rules.retain(|other| !replaces(other));
@@ -136,7 +139,7 @@ impl CommandSet {
 
     /// Returns the rules in the order in which they apply.
     pub(crate) fn describe(&self) -> String {
-        let mut text = (if self.from_all { "+@all" } else { "-@all" }).to_owned();
+        let mut text = (if self.default_allow { "+@all" } else { "-@all" }).to_owned();
         for rule in &self.rules {
             text = format!("{text} {rule}");
         }

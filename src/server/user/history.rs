@@ -16,7 +16,7 @@ use std::sync::Arc;
 use super::set::UserSet;
 use super::{DEFAULT, Hash, User, hash};
 
-/// The current and retired passwords of the `default` user. The default value changes no user.
+/// The `default` user's current and retired passwords. Applying an empty history has no effect.
 #[derive(Clone, Default)]
 pub(crate) struct PasswordHistory {
     /// The hash of the password configured at startup.
@@ -33,7 +33,7 @@ impl fmt::Debug for PasswordHistory {
 }
 
 impl PasswordHistory {
-    /// The stored form of a last password that is not known, as after a restore.
+    /// The placeholder stored when the previous password is unknown, such as after a restore.
     pub(crate) const UNKNOWN: &[u8] = &[0; 32];
 
     /// Adds `password` to the `stored` history. If the history is empty, no password is retired.
@@ -62,7 +62,7 @@ impl PasswordHistory {
         self.replace_retired(users)
     }
 
-    /// Gives the user `default` the current password in place of retired ones. Returns whether it had any.
+    /// Replaces the `default` user's retired passwords with the current one. Returns whether there were any.
     pub(crate) fn replace_retired(&self, users: &mut UserSet) -> bool {
         let user = users.get_mut(DEFAULT).expect("the default user always exists");
         if !self.has_retired(user) {
@@ -76,8 +76,8 @@ impl PasswordHistory {
     }
 
     fn has_retired(&self, user: &User) -> bool {
-        let none = user.needs_no_password.then(|| hash(b""));
-        user.passwords.iter().chain(&none).any(|password| self.retired.contains(&hash(password)))
+        let empty_password = user.needs_no_password.then(|| hash(b""));
+        user.passwords.iter().chain(&empty_password).any(|password| self.retired.contains(&hash(password)))
     }
 }
 
@@ -85,8 +85,8 @@ impl PasswordHistory {
 mod tests {
     use super::*;
 
-    /// Starts with each password in turn, always with the same stored rules. Returns the passwords that let in at the
-    /// end.
+    /// Simulates one startup per password in `starts`, each with the same stored rules. Returns the passwords accepted
+    /// after the last one.
     fn accepted(rules: &str, starts: &[&str]) -> String {
         let passwords = rules.bytes().map(|letter| hash(&[letter])).collect();
         let user = Arc::new(User { passwords, ..User::default_with(rules) });

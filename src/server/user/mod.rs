@@ -23,28 +23,28 @@ use selector::{Denial, Selector};
 /// The SHA-256 of a password.
 pub(super) type Hash = [u8; 32];
 
-/// The user of clients that have not logged in as another one.
+/// The user that clients run as until they authenticate as someone else.
 pub(crate) const DEFAULT: &[u8] = b"default";
 
-/// Returns whether a name or a pattern has white space or a NUL, which would break its line in an ACL file.
+/// Returns whether a name or pattern contains whitespace or NUL, which an ACL file cannot represent.
 fn has_separator(word: &[u8]) -> bool {
     const VERTICAL_TAB: u8 = 0x0b;
     word.iter().any(|byte| byte.is_ascii_whitespace() || matches!(*byte, b'\0' | VERTICAL_TAB))
 }
 
-/// A user and its permissions. It is replaced as a whole when its rules change.
+/// A user and its permissions. Changing the rules replaces the whole value.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct User {
     pub(crate) name: Vec<u8>,
-    /// Distinguishes it from a deleted user of the same name.
+    /// Distinguishes this user from a deleted one with the same name.
     pub(super) id: u64,
     pub(super) is_on: bool,
     /// Whether any password is accepted.
     pub(super) needs_no_password: bool,
-    /// Has no effect here, where `RESTORE` checks every payload.
+    /// The `sanitize-payload` flag. It has no effect, because `RESTORE` always validates payloads.
     pub(super) sanitizes: bool,
     pub(super) passwords: Vec<Hash>,
-    /// The root selector, then those in parentheses. There is always a root selector.
+    /// The root selector, which is always present, followed by any parenthesized selectors.
     pub(super) selectors: Vec<Selector>,
 }
 
@@ -54,12 +54,12 @@ impl fmt::Debug for User {
     }
 }
 
-/// Returns the hash under which a password is kept.
+/// Hashes a password for storage.
 pub(super) fn hash(password: &[u8]) -> Hash {
     Sha256::digest(password).into()
 }
 
-/// Returns a hash in hexadecimal digits.
+/// Formats bytes as hexadecimal.
 pub(super) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -78,7 +78,7 @@ impl User {
         user
     }
 
-    /// Replaces all passwords by `password`, as `requirepass` does. An empty one means that none is needed.
+    /// Replaces all passwords with `password`, as `requirepass` does. An empty password means that none is required.
     pub(super) fn set_password(&mut self, password: &str) {
         self.needs_no_password = password.is_empty();
         self.passwords = if password.is_empty() { Vec::new() } else { vec![hash(password.as_bytes())] };
@@ -96,11 +96,12 @@ impl User {
         self.is_on && self.needs_no_password
     }
 
-    /// Returns true if a client may log in with `password`. The time depends on the number of passwords only.
+    /// Returns whether a client may log in with `password`. The comparison time depends only on the number of
+    /// passwords.
     pub(super) fn accepts(&self, password: &[u8]) -> bool {
         let given = hash(password);
-        let differs = |known: &Hash| known.iter().zip(&given).fold(0, |all, (a, b)| all | (a ^ b)) != 0;
-        let matches = self.passwords.iter().fold(false, |found, known| found | !differs(known));
+        let differs = |stored: &Hash| stored.iter().zip(&given).fold(0, |all, (a, b)| all | (a ^ b)) != 0;
+        let matches = self.passwords.iter().fold(false, |found, stored| found | !differs(stored));
         self.is_on && (self.needs_no_password || matches)
     }
 
@@ -153,7 +154,7 @@ impl User {
         flags
     }
 
-    /// Returns the rules that make a new user equal to this one.
+    /// Returns the ACL rules that would recreate this user.
     pub(crate) fn describe(&self) -> Vec<u8> {
         let mut text = self.flags().join(" ").into_bytes();
         for hash in &self.passwords {

@@ -2,15 +2,15 @@
 
 use crate::command::glob;
 
-/// A glob pattern and its form.
+/// A glob pattern, classified so that simple cases match quickly.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Pattern {
     text: Vec<u8>,
-    form: Form,
+    kind: PatternKind,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Form {
+enum PatternKind {
     /// A literal name.
     Exact,
     /// A literal prefix followed by `*`.
@@ -20,13 +20,13 @@ enum Form {
 
 impl Pattern {
     pub(super) fn new(text: &[u8]) -> Pattern {
-        let is_plain = |text: &[u8]| !text.iter().any(|byte| b"*?[\\".contains(byte));
-        let form = match text {
-            text if is_plain(text) => Form::Exact,
-            [prefix @ .., b'*'] if is_plain(prefix) => Form::Prefix,
-            _ => Form::Glob,
+        let is_literal = |text: &[u8]| !text.iter().any(|byte| b"*?[\\".contains(byte));
+        let kind = match text {
+            text if is_literal(text) => PatternKind::Exact,
+            [prefix @ .., b'*'] if is_literal(prefix) => PatternKind::Prefix,
+            _ => PatternKind::Glob,
         };
-        Pattern { text: text.to_vec(), form }
+        Pattern { text: text.to_vec(), kind }
     }
 
     /// Returns the pattern as it was written.
@@ -36,10 +36,10 @@ impl Pattern {
 
     #[inline]
     pub(super) fn matches(&self, name: &[u8]) -> bool {
-        match self.form {
-            Form::Exact => self.text == name,
-            Form::Prefix => name.starts_with(&self.text[..self.text.len() - 1]),
-            Form::Glob => glob::matches(&self.text, name),
+        match self.kind {
+            PatternKind::Exact => self.text == name,
+            PatternKind::Prefix => name.starts_with(&self.text[..self.text.len() - 1]),
+            PatternKind::Glob => glob::matches(&self.text, name),
         }
     }
 }
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_form_matches_as_its_glob() {
+    fn fast_paths_agree_with_the_glob_matcher() {
         for text in ["", "a", "a*", "*", "a**", "a?", "[ab]*", "a\\*", "a*b", "a\\"] {
             for name in ["", "a", "ab", "a*", "b", "aab", "a\\"] {
                 let text = text.as_bytes();

@@ -19,7 +19,7 @@ use super::selector::Selector;
 use super::{Hash, User, hash};
 use crate::server::table::CommandTable;
 
-/// Why a rule is refused.
+/// The reason that an ACL rule is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RuleError {
     Unknown,
@@ -34,7 +34,7 @@ pub(crate) enum RuleError {
 }
 
 impl RuleError {
-    /// Returns the text for clients.
+    /// Returns the error message sent to clients.
     pub(crate) fn text(self) -> &'static str {
         match self {
             RuleError::Unknown => "Unknown command or category name in ACL",
@@ -60,7 +60,7 @@ impl RuleError {
     }
 }
 
-/// A refused list of rules: the rule, and the reason. The rule may be a secret.
+/// An invalid rule and the reason it was rejected. The rule may contain a secret.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) enum Refusal {
     /// The selector starting at this word has no closing parenthesis.
@@ -106,7 +106,7 @@ impl User {
             ([b'!', digits @ ..], _) => self.remove_password(&parse_hash(digits)?)?,
             ([b'(', inner @ .., b')'], _) => {
                 let mut selector = Selector::new(context.all_channels);
-                // No pattern has a space, so quotes have no meaning here.
+                // Patterns cannot contain spaces, so there is no quoting to handle.
                 for rule in inner.split(u8::is_ascii_whitespace) {
                     // In a saved file, this rule would end the selector early.
                     if rule.ends_with(b")") {
@@ -141,8 +141,8 @@ fn parse_hash(digits: &[u8]) -> Result<Hash, RuleError> {
         b'a'..=b'f' => Some(byte - b'a' + 10),
         _ => None,
     };
-    let (pairs, odd) = digits.as_chunks::<2>();
-    if !odd.is_empty() {
+    let (pairs, remainder) = digits.as_chunks::<2>();
+    if !remainder.is_empty() {
         return Err(RuleError::NotAHash);
     }
 
@@ -195,20 +195,20 @@ impl Refusal {
                 format!("{}: this selector has no closing parenthesis", String::from_utf8_lossy(word))
             }
             Refusal::Rule(rule, error) => {
-                let shown = match &rule[..] {
+                let redacted = match &rule[..] {
                     [sign @ (b'>' | b'<' | b'#' | b'!'), ..] => format!("{}...", char::from(*sign)),
                     rule => String::from_utf8_lossy(rule).into_owned(),
                 };
-                format!("{shown}: {}", error.text())
+                format!("{redacted}: {}", error.text())
             }
         }
     }
 }
 
-/// The commands that rules may name, and the initial permissions for new users.
+/// The commands that rules may refer to, and the initial permissions for new users.
 #[derive(Clone, Copy)]
 pub(crate) struct RuleContext {
     pub(crate) commands: &'static CommandTable,
-    /// Whether new users, new selectors and `reset` have all channels (`acl-pubsub-default`).
+    /// Whether new users, new selectors and `reset` grant access to all channels (`acl-pubsub-default`).
     pub(crate) all_channels: bool,
 }

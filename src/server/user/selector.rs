@@ -10,28 +10,29 @@ use crate::server::host::HostEnv;
 use crate::server::table::CommandTable;
 
 /// A bit mask of key access types.
-type Uses = u8;
-const READS: Uses = 1;
-const WRITES: Uses = 2;
+type AccessMask = u8;
+const READS: AccessMask = 1;
+const WRITES: AccessMask = 2;
 
-/// Why a request is refused. A later variant is the more specific one, and is reported if several selectors refuse.
+/// The reason that a request was denied. Variants are ordered from least to most specific, and the most specific is
+/// reported if several selectors deny the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Denial {
     /// No selector permits the command.
     Command,
     /// The user lacks the required access to the key at this argument index.
     Key(usize),
-    /// The argument at this position is a channel that the user may not use.
+    /// The user may not access the channel at this argument index.
     Channel(usize),
 }
 
-/// Permitted commands, keys and channels. A request needs one selector that permits all of it.
+/// A set of permitted commands, keys and channels. A single selector must permit the entire request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Selector {
     pub(crate) commands: CommandSet,
-    /// Patterns of keys and the permitted uses; `None` permits all keys.
-    keys: Option<Vec<(Uses, Pattern)>>,
-    /// Patterns of channels; `None` permits all channels.
+    /// Key patterns and the access that each grants, or `None` to permit all keys.
+    keys: Option<Vec<(AccessMask, Pattern)>>,
+    /// Channel patterns, or `None` to permit all channels.
     channels: Option<Vec<Pattern>>,
 }
 
@@ -49,7 +50,7 @@ impl Selector {
         selector
     }
 
-    /// Returns true if it permits everything.
+    /// Returns whether the selector permits everything.
     pub(super) fn is_all(&self) -> bool {
         self.commands.is_all() && self.keys.is_none() && self.channels.is_none()
     }
@@ -63,7 +64,7 @@ impl Selector {
         if let Some(patterns) = &self.keys {
             let mut denied = None;
             command.key_uses(args, &mut |at, uses| {
-                if denied.is_none() && uses_of(uses).is_some_and(|uses| !permits_key(patterns, args[at], uses)) {
+                if denied.is_none() && access_mask(uses).is_some_and(|uses| !permits_key(patterns, args[at], uses)) {
                     denied = Some(at);
                 }
             });
@@ -92,7 +93,7 @@ impl Selector {
     /// Applies a rule about commands, keys or channels.
     ///
     /// # Errors
-    /// The rule is unknown, or has no effect.
+    /// Fails if the rule is unknown or would have no effect.
     pub(super) fn apply(&mut self, table: &CommandTable, rule: &[u8]) -> Result<(), RuleError> {
         match (rule, rule.to_ascii_lowercase().as_slice()) {
             ([], _) => {}
@@ -107,12 +108,12 @@ impl Selector {
             (_, b"resetdbs" | [b'd', b'b', b'=', ..]) => return Err(RuleError::OfDatabases),
             ([b'~', pattern @ ..], _) => self.add_key(pattern, READS | WRITES)?,
             ([b'%', rest @ ..], _) => {
-                let (uses, pattern) = parse_uses(rest).ok_or(RuleError::Syntax)?;
+                let (uses, pattern) = parse_access(rest).ok_or(RuleError::Syntax)?;
                 self.add_key(pattern, uses)?;
             }
             ([b'&', pattern @ ..], _) => {
                 let patterns = self.channels.as_mut().ok_or(RuleError::AfterAllChannels)?;
-                let pattern = checked(pattern)?;
+                let pattern = parse_pattern(pattern)?;
                 if !patterns.contains(&pattern) {
                     patterns.push(pattern);
                 }
@@ -123,9 +124,9 @@ impl Selector {
         Ok(())
     }
 
-    fn add_key(&mut self, pattern: &[u8], uses: Uses) -> Result<(), RuleError> {
+    fn add_key(&mut self, pattern: &[u8], uses: AccessMask) -> Result<(), RuleError> {
         let patterns = self.keys.as_mut().ok_or(RuleError::AfterAllKeys)?;
-        let pattern = checked(pattern)?;
+        let pattern = parse_pattern(pattern)?;
         match patterns.iter_mut().find(|(_, known)| *known == pattern) {
             Some((permitted, _)) => *permitted |= uses,
             None => patterns.push((uses, pattern)),
@@ -135,11 +136,12 @@ impl Selector {
 
     /// Returns the rules for keys, separated by spaces.
     pub(crate) fn describe_keys(&self) -> Vec<u8> {
-        // `%RW~*` is shown as `~*`, which replaces the patterns before it and permits none behind it.
-        let is_all = |(uses, pattern): &(Uses, Pattern)| *uses == READS | WRITES && pattern.text() == b"*";
+        // `%RW~*` is displayed as `~*`. List it alone, because `~*` overrides earlier patterns and makes later ones
+        // invalid.
+        let is_all = |(uses, pattern): &(AccessMask, Pattern)| *uses == READS | WRITES && pattern.text() == b"*";
         let patterns = self.keys.as_ref().filter(|patterns| !patterns.iter().any(is_all));
         let Some(patterns) = patterns else { return b"~*".to_vec() };
-        let rule = |(uses, pattern): &(Uses, Pattern)| {
+        let rule = |(uses, pattern): &(AccessMask, Pattern)| {
             let prefix: &[u8] = match *uses {
                 READS => b"%R~",
                 WRITES => b"%W~",
@@ -161,7 +163,7 @@ impl Selector {
         let keys = self.describe_keys();
         let mut channels = self.describe_channels();
         if self.channels.is_some() {
-            // New users may have all channels, if `acl-pubsub-default` says so.
+            // Reset first, because `acl-pubsub-default` may give new users access to all channels.
             channels = [&b"resetchannels "[..], &channels].concat().trim_ascii_end().to_vec();
         }
         let parts = [keys, channels, self.commands.describe().into_bytes()];
@@ -169,8 +171,8 @@ impl Selector {
     }
 }
 
-/// Creates a pattern. It has no spaces, because files separate rules by them.
-fn checked(pattern: &[u8]) -> Result<Pattern, RuleError> {
+/// Parses a pattern, rejecting whitespace because ACL files use it to separate rules.
+fn parse_pattern(pattern: &[u8]) -> Result<Pattern, RuleError> {
     if super::has_separator(pattern) {
         return Err(RuleError::Syntax);
     }
@@ -178,26 +180,26 @@ fn checked(pattern: &[u8]) -> Result<Pattern, RuleError> {
 }
 
 /// Parses the letters after `%` in `%RW~pattern`.
-fn parse_uses(rest: &[u8]) -> Option<(Uses, &[u8])> {
+fn parse_access(rest: &[u8]) -> Option<(AccessMask, &[u8])> {
     let tilde = rest.iter().position(|&byte| byte == b'~')?;
     let mut uses = 0;
     for letter in &rest[..tilde] {
-        let use_of = match letter {
+        let bit = match letter {
             b'r' | b'R' => READS,
             b'w' | b'W' => WRITES,
             _ => return None,
         };
-        if uses & use_of != 0 {
+        if uses & bit != 0 {
             return None;
         }
-        uses |= use_of;
+        uses |= bit;
     }
     (uses != 0).then(|| (uses, &rest[tilde + 1..]))
 }
 
 /// Converts key spec flags to an access mask. Returns `None` if the argument is a channel.
 #[inline]
-fn uses_of(words: &str) -> Option<Uses> {
+fn access_mask(words: &str) -> Option<AccessMask> {
     match words {
         "RO access" => Some(READS),
         "RW update" | "OW update" => Some(WRITES),
@@ -211,13 +213,13 @@ fn uses_of(words: &str) -> Option<Uses> {
 }
 
 #[inline]
-fn permits_key(patterns: &[(Uses, Pattern)], key: &[u8], uses: Uses) -> bool {
+fn permits_key(patterns: &[(AccessMask, Pattern)], key: &[u8], uses: AccessMask) -> bool {
     planted!(HostEnv, "acl_reader_writes" => let uses = if uses == READS | WRITES { READS } else { uses });
     patterns.iter().any(|(permitted, pattern)| permitted & uses == uses && pattern.matches(key))
 }
 
 fn permits_channel(patterns: &[Pattern], name: &[u8], is_pattern: bool) -> bool {
-    // A pattern of channels must be permitted literally: it could match more than any other pattern does.
+    // A subscription pattern must equal a permitted pattern, because it could otherwise match forbidden channels.
     patterns.iter().any(|pattern| if is_pattern { pattern.text() == name } else { pattern.matches(name) })
 }
 

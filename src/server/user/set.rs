@@ -9,7 +9,7 @@ use crate::server::error::{ServerError, failure};
 use crate::server::table::CommandTable;
 use crate::server::words::quote;
 
-/// All users by name. There is always a user `default`.
+/// All users, keyed by name. The `default` user is always present.
 pub(crate) type UserSet = BTreeMap<Vec<u8>, Arc<User>>;
 
 /// Returns a set containing only the `default` user, with full permissions and the `requirepass` password.
@@ -26,11 +26,11 @@ pub(crate) fn admin_hashes(commands: &CommandTable, users: &UserSet) -> Option<V
     let is_admin = |user: &&Arc<User>| meet.is_some_and(|meet| user.check(meet, &request).is_ok());
     let (admins, others): (Vec<_>, Vec<_>) = users.values().filter(|user| user.is_on).partition(is_admin);
     let users = if admins.is_empty() { others } else { admins };
-    let are_locked = users.iter().all(|user| !user.needs_no_password);
-    are_locked.then(|| users.iter().flat_map(|user| user.passwords.clone()).collect())
+    let all_need_passwords = users.iter().all(|user| !user.needs_no_password);
+    all_need_passwords.then(|| users.iter().flat_map(|user| user.passwords.clone()).collect())
 }
 
-/// Returns true if a name has no space and no NUL, which separate names in files.
+/// Returns whether `name` is free of whitespace and NUL, which act as separators in files.
 pub(crate) fn is_name(name: &[u8]) -> bool {
     !super::has_separator(name)
 }
@@ -38,17 +38,18 @@ pub(crate) fn is_name(name: &[u8]) -> bool {
 /// Adds a user from its name and rules.
 ///
 /// # Errors
-/// The user is there already, or a rule is refused. The message names the user and the rule, but no password.
+/// Fails if the user already exists or a rule is invalid. The message identifies the user and rule, with passwords
+/// redacted.
 pub(crate) fn add(users: &mut UserSet, name: &[u8], rules: &[&[u8]], context: RuleContext) -> Result<(), ServerError> {
-    let shown = String::from_utf8_lossy(name);
+    let display_name = String::from_utf8_lossy(name);
     if name.is_empty() || !is_name(name) {
-        return Err(failure!("user {shown:?}: names cannot contain spaces"));
+        return Err(failure!("user {display_name:?}: names cannot contain spaces"));
     }
     if users.contains_key(name) {
-        return Err(failure!("Duplicate user '{shown}' found: put all its rules on one line"));
+        return Err(failure!("Duplicate user '{display_name}' found: put all its rules on one line"));
     }
     let mut user = User::new(name, context.all_channels);
-    user.apply_all(rules, context).map_err(|refusal| failure!("user {shown}: {}", refusal.explain()))?;
+    user.apply_all(rules, context).map_err(|refusal| failure!("user {display_name}: {}", refusal.explain()))?;
     users.insert(name.to_vec(), Arc::new(user));
     Ok(())
 }
@@ -56,7 +57,7 @@ pub(crate) fn add(users: &mut UserSet, name: &[u8], rules: &[&[u8]], context: Ru
 /// Parses the cluster's users, independently of this node's settings.
 ///
 /// # Errors
-/// A line is wrong, or the user `default` is missing.
+/// Fails if a line is invalid or the `default` user is missing.
 pub(crate) fn parse_shared(commands: &'static CommandTable, text: &[u8]) -> Result<UserSet, ServerError> {
     const NAME: &str = "the users of the cluster";
     let users = parse_lines(text, NAME, RuleContext { commands, all_channels: false })?;
@@ -66,16 +67,16 @@ pub(crate) fn parse_shared(commands: &'static CommandTable, text: &[u8]) -> Resu
 pub(crate) fn parse_lines(text: &[u8], name: &str, context: RuleContext) -> Result<UserSet, ServerError> {
     let mut users = UserSet::new();
     for (number, line) in text.split(|byte| *byte == b'\n').enumerate() {
-        let here = |why: ServerError| why.about(format_args!("{name}: line {}", number + 1));
+        let with_location = |why: ServerError| why.about(format_args!("{name}: line {}", number + 1));
         let words: Vec<&[u8]> = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()).collect();
         match &words[..] {
             [] => {}
             [first, ..] if first.starts_with(b"#") => {}
             [first, user, rules @ ..] if first.eq_ignore_ascii_case(b"user") => {
-                add(&mut users, user, rules, context).map_err(here)?;
+                add(&mut users, user, rules, context).map_err(with_location)?;
             }
             _ => {
-                return Err(here(
+                return Err(with_location(
                     "a line has the form `user NAME RULES`, for example `user reader on nopass ~* +@read`".into(),
                 ));
             }
@@ -84,7 +85,7 @@ pub(crate) fn parse_lines(text: &[u8], name: &str, context: RuleContext) -> Resu
     Ok(users)
 }
 
-/// Adds the user `default` with `password`, unless there are rules for it.
+/// Adds the `default` user with `password`, unless it is already defined.
 pub(crate) fn with_default(mut users: UserSet, password: &str) -> UserSet {
     for (name, user) in default_alone(password) {
         users.entry(name).or_insert(user);
@@ -92,12 +93,12 @@ pub(crate) fn with_default(mut users: UserSet, password: &str) -> UserSet {
     users
 }
 
-/// Removes the user `default` if [`with_default`] would add the same again.
+/// Removes the `default` user if [`with_default`] would recreate it unchanged.
 pub(crate) fn remove_plain_default(users: &mut UserSet, password: &str) {
     users.retain(|name, user| name != DEFAULT || *user.without_id() != User::default_with(password));
 }
 
-/// Returns the rules of a user as words of a settings file. Words with special characters are in quotes.
+/// Formats a user's rules for a configuration file, quoting words that contain special characters.
 pub(crate) fn quoted_rules(user: &User) -> String {
     let mut line = String::new();
     for word in user.describe().split(|byte| *byte == b' ') {
@@ -106,7 +107,7 @@ pub(crate) fn quoted_rules(user: &User) -> String {
     line.trim_start().to_owned()
 }
 
-/// Appends a space and a word to a line of a settings file.
+/// Appends a space and `word` to a configuration line, quoting the word if necessary.
 pub(crate) fn put_word(line: &mut String, word: &[u8]) {
     match std::str::from_utf8(word) {
         Ok(word)

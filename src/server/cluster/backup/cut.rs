@@ -24,7 +24,7 @@ use crate::server::error::{ReplyError, ServerError, failure};
 use crate::server::host::{HostEnv, Mutex, sleep, timeout};
 use crate::server::storage::save::View;
 
-/// The steps of a cut.
+/// Opcodes for the cut protocol's steps.
 const MARK: u8 = 5;
 const RELEASE: u8 = 7;
 const FORGET: u8 = 8;
@@ -32,11 +32,11 @@ const FORGET: u8 = 8;
 const DONE: u8 = 0;
 
 const ATTEMPTS: usize = 10;
-/// The pause before another attempt. An election may be under way.
-const PAUSE: Duration = Duration::from_millis(250);
+/// Delay between attempts, which gives any election in progress time to finish.
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// How long to wait for local replicas to apply the cut. Groups that take longer are read from their leaders.
-const CATCH_UP_TIME: Duration = Duration::from_secs(2);
-/// The polling interval during that wait.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often to check whether local replicas have applied the cut.
 const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// For each group, the node that wrote the cut marker and holds the snapshot.
@@ -45,8 +45,8 @@ type Markers = BTreeMap<usize, NodeId>;
 /// The cut that this node is coordinating.
 #[derive(Default)]
 pub(crate) struct Marks {
-    /// Held during a cut, since a snapshot and a backup may overlap.
-    alone: tokio::sync::Mutex<()>,
+    /// Serializes cuts, because a snapshot and a backup may be requested concurrently.
+    exclusive: tokio::sync::Mutex<()>,
     /// The cut's ID, the deadline for markers, and the markers received so far.
     marked: Mutex<Option<(CutId, Mono, Markers)>>,
     was_marked: Notify,
@@ -55,9 +55,10 @@ pub(crate) struct Marks {
 
 impl Marks {
     fn note(&self, number: u64, node: NodeId, groups: Vec<usize>) {
-        // After the deadline, another group may already have released its replies (D15).
-        let counts = |(id, until, _): &&mut (CutId, Mono, Markers)| number_of(id) == number && HostEnv.now() < *until;
-        if let Some((.., marked)) = self.marked.lock().as_mut().filter(counts) {
+        // Ignore markers that miss the deadline, because another group may already have released its replies.
+        let is_current =
+            |(id, until, _): &&mut (CutId, Mono, Markers)| request_number(id) == number && HostEnv.now() < *until;
+        if let Some((.., marked)) = self.marked.lock().as_mut().filter(is_current) {
             marked.extend(groups.into_iter().map(|group| (group, node)));
             self.was_marked.notify_waiters();
         }
@@ -80,7 +81,7 @@ fn random_cut_id() -> CutId {
 }
 
 /// Returns the request number that identifies a cut in question frames.
-fn number_of(id: &CutId) -> u64 {
+fn request_number(id: &CutId) -> u64 {
     get_u64(id, 0).expect("16 bytes")
 }
 
@@ -100,7 +101,7 @@ pub(super) fn decode_groups(data: &[u8]) -> Vec<usize> {
 impl Cluster {
     /// Executes one step of another node's cut, passing any marked groups to `marked`. Returns false for an unknown
     /// step.
-    fn take_step(&self, step: u8, id: &[u8], marked: impl FnOnce(Vec<usize>) + Send + 'static) -> bool {
+    fn execute_step(&self, step: u8, id: &[u8], marked: impl FnOnce(Vec<usize>) + Send + 'static) -> bool {
         match (step, CutId::try_from(id)) {
             (MARK, Ok(id)) => {
                 self.node.want_cut(id);
@@ -113,7 +114,7 @@ impl Cluster {
         true
     }
 
-    /// Answers a request for a step of a cut; `None` if it is not understood.
+    /// Handles one step requested by a cut's coordinator. Returns `None` if the request is not recognized.
     pub(crate) async fn answer_step(&self, request: &[u8]) -> Option<Outcome> {
         let (step, id) = request.split_first()?;
         let (sender, marked) = oneshot::channel();
@@ -121,7 +122,7 @@ impl Cluster {
             // Ignore the result: the wait below may have timed out.
             let _ = sender.send(groups);
         };
-        if !self.take_step(*step, id, report) {
+        if !self.execute_step(*step, id, report) {
             return None;
         }
         let groups = timeout(MARK_TIME, marked).await.ok().and_then(Result::ok).unwrap_or_default();
@@ -130,8 +131,8 @@ impl Cluster {
 
     /// Handles a question or answer frame from a node on an earlier release. Returns false if it is not recognized.
     pub(crate) fn handle_question(&self, from: NodeId, kind: FrameKind, body: &[u8]) -> bool {
-        let Some((number, what, data)) = decode_ask(body) else { return false };
-        if kind == FrameKind::Told && what == DONE {
+        let Some((number, code, data)) = decode_ask(body) else { return false };
+        if kind == FrameKind::Told && code == DONE {
             self.marks.note(number, from, decode_groups(data));
             return true;
         }
@@ -139,7 +140,7 @@ impl Cluster {
         let answer = move |groups: Vec<usize>| {
             links.ask(from, FrameKind::Told, encode_ask(number, DONE, &encode_groups(&groups)))
         };
-        kind == FrameKind::Ask && self.take_step(what, data, answer)
+        kind == FrameKind::Ask && self.execute_step(code, data, answer)
     }
 
     fn release_replies(&self, id: CutId) {
@@ -147,7 +148,7 @@ impl Cluster {
         self.marks.was_released.notify_waiters();
     }
 
-    /// Waits while replies of these groups are held back.
+    /// Waits until none of these groups is holding back replies for a cut.
     pub(crate) async fn replies_may_leave(&self, leads: &[(usize, LeaderTerm)]) {
         let held = || leads.iter().filter_map(|(group, _)| self.node.holds_replies(*group)).max();
         while held().is_some() {
@@ -175,12 +176,12 @@ impl Cluster {
         })
     }
 
-    /// Takes a view of all groups at one consistent cut, for a file with these `options`.
+    /// Captures a consistent view of all groups. Remote keys are encoded with `options`.
     ///
     /// # Errors
     /// Fails if the nodes cannot agree on a cut or a leader is unreachable.
     pub(crate) async fn cut(&self, options: SaveOptions) -> Result<View, ServerError> {
-        let _alone = self.marks.alone.lock().await;
+        let _guard = self.marks.exclusive.lock().await;
         let groups: Vec<usize> = (0..self.groups()).collect();
         for _ in 0..ATTEMPTS {
             if !self.wait_for_leaders(&groups).await {
@@ -189,24 +190,24 @@ impl Cluster {
             }
 
             let id = random_cut_id();
-            let ask_others = self.connect_for(id).await;
-            let began = HostEnv.now();
+            let broadcast = self.connect_for(id).await;
+            let started = HostEnv.now();
             self.node.want_cut(id);
-            let markers = self.mark(id, &ask_others).await;
-            ask_others(RELEASE);
+            let markers = self.mark(id, &broadcast).await;
+            broadcast(RELEASE);
             self.release_replies(id);
             let mut view = None;
             if let Some(markers) = markers {
-                let held = HostEnv.now().since(began).as_secs_f64() * 1000.0;
+                let held = HostEnv.now().since(started).as_secs_f64() * 1000.0;
                 tracing::info!(replies_held_ms = %format!("{held:.1}"), "took a consistent cut of all slot groups");
                 view = Some(self.view(id, markers, options).await);
             }
 
-            ask_others(FORGET);
+            broadcast(FORGET);
             self.node.forget_cut(id);
             match view {
                 Some(view) => return view,
-                None => sleep(PAUSE).await,
+                None => sleep(RETRY_DELAY).await,
             }
         }
         Err(failure!("the nodes did not agree on a cut within {} ms", MARK_TIME.as_millis()))
@@ -215,10 +216,10 @@ impl Cluster {
     /// Connects to the other nodes before any replies are held. Returns a function that sends a step to all of them.
     async fn connect_for(&self, id: CutId) -> impl Fn(u8) + Sync {
         let mut queues = Vec::new();
-        let mut released = Vec::new();
+        let mut legacy_nodes = Vec::new();
         for node in self.links.members().others() {
             if self.links.version(node) < VERSION_WITH_GOSSIP {
-                released.push(node);
+                legacy_nodes.push(node);
             } else if let Ok(mut requester) = self.links.requester(node).await {
                 let (queue, mut steps) = mpsc::unbounded_channel();
                 let marks = self.marks.clone();
@@ -227,7 +228,7 @@ impl Cluster {
                     while let Some(step) = steps.recv().await {
                         let reply = requester.ask(RequestKind::Cut, &[&[step][..], &id].concat()).await;
                         let Ok(Outcome::Done(marked)) = reply else { return };
-                        marks.note(number_of(&id), node, decode_groups(&marked));
+                        marks.note(request_number(&id), node, decode_groups(&marked));
                     }
                 });
             }
@@ -238,19 +239,19 @@ impl Cluster {
                 // Ignore the result: the receiving task may have ended.
                 let _ = queue.send(step);
             }
-            for node in &released {
-                self.links.ask(*node, FrameKind::Ask, encode_ask(number_of(&id), step, &id));
+            for node in &legacy_nodes {
+                self.links.ask(*node, FrameKind::Ask, encode_ask(request_number(&id), step, &id));
             }
         }
     }
 
-    /// Asks all leaders to mark a cut. Returns them, if all groups were marked in time.
-    async fn mark(&self, id: CutId, ask_others: &(impl Fn(u8) + Sync)) -> Option<Markers> {
+    /// Asks every leader to write a cut marker. Returns the markers, or `None` on timeout.
+    async fn mark(&self, id: CutId, broadcast: &(impl Fn(u8) + Sync)) -> Option<Markers> {
         let marks = self.marks.clone();
-        let own = self.number;
+        let local_id = self.number;
         *marks.marked.lock() = Some((id, HostEnv.now().after(MARK_TIME), Markers::new()));
-        ask_others(MARK);
-        self.node.mark_cut(id, move |groups| marks.note(number_of(&id), own, groups));
+        broadcast(MARK);
+        self.node.mark_cut(id, move |groups| marks.note(request_number(&id), local_id, groups));
         let all = async {
             loop {
                 let marked = self.marks.was_marked.notified();
@@ -265,9 +266,9 @@ impl Cluster {
 
     /// Collects a cut's snapshots from local replicas, falling back to the nodes that wrote the markers.
     async fn view(&self, id: CutId, mut missing: Markers, options: SaveOptions) -> Result<View, ServerError> {
-        // The meta group has the libraries of functions.
+        // Include the meta group, which stores the function libraries.
         let mut stores = vec![self.node.store(self.meta_group()).applied_data()];
-        let until = HostEnv.now().after(CATCH_UP_TIME);
+        let until = HostEnv.now().after(CATCH_UP_TIMEOUT);
         loop {
             missing.retain(|group, _| self.node.take_cut(id, *group).map(|store| stores.push(store)).is_none());
             if HostEnv.now() >= until || !missing.keys().any(|group| self.has_replica(*group)) {

@@ -28,7 +28,7 @@ use crate::server::host::{Host, HostEnv, Runtime};
 /// Maximum size of the key data in one reply.
 const PART_BYTES: usize = 1 << 20;
 
-/// The keys that another node sends.
+/// A stream of keys from another node.
 pub(super) struct NodeKeys {
     address: String,
     summary: KeySummary,
@@ -37,7 +37,7 @@ pub(super) struct NodeKeys {
 }
 
 /// Extracts the payload from a reply sent by the node at `address`.
-fn bytes_of(reply: std::io::Result<Outcome>, address: &str) -> Result<bytes::Bytes, ServerError> {
+fn reply_payload(reply: std::io::Result<Outcome>, address: &str) -> Result<bytes::Bytes, ServerError> {
     let why = match reply {
         Ok(Outcome::Done(bytes)) => return Ok(bytes),
         Ok(Outcome::Refused(why)) => why,
@@ -54,7 +54,7 @@ impl RemoteKeys for NodeKeys {
 
     fn read(&mut self, out: &mut Vec<u8>) -> Result<Option<u64>> {
         let reply = self.runtime.block_on(self.requester.reply());
-        match KeysReply::decode(&bytes_of(reply, &self.address).map_err(Error::timed_out)?) {
+        match KeysReply::decode(&reply_payload(reply, &self.address).map_err(Error::timed_out)?) {
             Some(KeysReply::Part(bytes)) => out.extend_from_slice(bytes),
             Some(KeysReply::End(keys)) => return Ok(Some(keys)),
             _ => return Err(Error::invalid_argument(format_args!("unexpected reply from {}", self.address))),
@@ -76,7 +76,7 @@ impl Cluster {
         let request = [&id[..], &[options.compresses.into()], &encode_groups(groups)].concat();
         let connected = self.links.requester(node).await;
         let mut requester = connected.map_err(|error| failure!("cannot reach {address} for its keys: {error}"))?;
-        let first = bytes_of(requester.ask(RequestKind::Keys, &request).await, &address)?;
+        let first = reply_payload(requester.ask(RequestKind::Keys, &request).await, &address)?;
         let Some(KeysReply::Summary(keys, expires, expires_fields)) = KeysReply::decode(&first) else {
             return Err(failure!("unexpected reply from {address}"));
         };
@@ -84,7 +84,7 @@ impl Cluster {
         Ok(NodeKeys { address, summary, requester, runtime: Host::current() })
     }
 
-    /// Answers a request for keys.
+    /// Streams the requested groups' keys to the node that is saving.
     pub(crate) async fn send_keys(&self, request: &[u8], to: mpsc::Sender<Outcome>) {
         let taken = request.split_first_chunk().and_then(|(id, rest): (&CutId, _)| {
             let (compresses, groups) = rest.split_first()?;
@@ -99,7 +99,7 @@ impl Cluster {
             let send = move || {
                 let options = SaveOptions { compresses, ..SaveOptions::default() };
                 if let Err(error) = encode(stores, now_ms, options, reply.clone()) {
-                    // Ignore the result: the other node may be gone.
+                    // Ignore the result: the other node may have disconnected.
                     let _ = reply(Outcome::Refused(error.to_string()));
                 }
             };
@@ -111,7 +111,7 @@ impl Cluster {
     }
 }
 
-/// Sends the summary and the keys of `stores`. Blocks while the other node does not read.
+/// Sends a summary of `stores` followed by their keys. Blocks if the receiver falls behind.
 fn encode(
     stores: Vec<Arc<dyn Store>>,
     now_ms: u64,

@@ -41,9 +41,9 @@ impl Cluster {
     }
 
     /// Copies the backup origin that the load left in `store` into the initial cluster metadata.
-    pub(crate) fn restore_origin(first: &mut ClusterMetadata, store: &dyn Store) -> Result<(), ServerError> {
+    pub(crate) fn restore_origin(initial: &mut ClusterMetadata, store: &dyn Store) -> Result<(), ServerError> {
         if let Some(origin) = store.get(FIRST_ORIGIN)? {
-            first.set(ORIGIN, str::from_utf8(&origin).ok());
+            initial.set(ORIGIN, str::from_utf8(&origin).ok());
         }
         Ok(())
     }
@@ -59,7 +59,7 @@ impl Cluster {
         Ok(self.known_metadata().ok_or(NOT_FORMED)?.settings.get(name).cloned())
     }
 
-    /// Returns a cut of all groups, and the users. Blocks.
+    /// Returns a consistent view of all groups, along with the ACL users. Blocks the calling thread.
     ///
     /// # Errors
     /// Fails if no cut can be taken, or if this node's users and functions may be stale.

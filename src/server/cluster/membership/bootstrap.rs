@@ -38,18 +38,18 @@ use crate::server::error::{ServerError, failure};
 use crate::server::host::{HostEnv, TcpStream, timeout};
 use crate::server::table::CommandTable;
 
-/// The next step of an idle server, after another one has connected to it.
-enum Next {
-    Stay,
+/// What an idle server does after handling a request.
+enum NextStep {
+    StayIdle,
     Join(ListedNode),
-    /// Bootstrap a cluster with this address.
-    Found(ListedNode),
+    /// Create a new cluster, using this as the node's address.
+    CreateCluster(ListedNode),
 }
 
 /// An attempt to join a cluster.
-type Attempt<'a> = Pin<Box<dyn Future<Output = Result<Admission, ServerError>> + Send + 'a>>;
+type JoinAttempt<'a> = Pin<Box<dyn Future<Output = Result<Admission, ServerError>> + Send + 'a>>;
 
-/// The port and the secret with which an idle server waits for others.
+/// The cluster bus listener and secret that an idle server uses to accept peers.
 pub(crate) struct BootstrapListener {
     listener: Sockets,
     guard: Guard,
@@ -59,11 +59,11 @@ impl Cluster {
     /// Binds the bootstrap listener. Returns `None` unless the server should start idle.
     ///
     /// # Errors
-    /// The directory has other data, the secret cannot be read, or the port for nodes is taken.
+    /// Fails if the directory holds other data, the secret is unreadable, or the cluster bus port is in use.
     pub(crate) fn bootstrap_listener(config: &Config) -> Result<Option<BootstrapListener>, ServerError> {
-        let has_way =
+        let has_configured_peers =
             [setting::CLUSTER_NODES, setting::CLUSTER_JOIN].into_iter().any(|name| !config.value(name).is_empty());
-        if !config.is_in_cluster() || has_way || NodeDir::within(&config.data_dir).has_cluster() {
+        if !config.is_in_cluster() || has_configured_peers || NodeDir::within(&config.data_dir).has_cluster() {
             return Ok(None);
         }
         crate::server::cluster::data_dir_check::check(config)?;
@@ -76,19 +76,19 @@ impl Cluster {
 }
 
 impl BootstrapListener {
-    /// Waits until this server has a cluster, and records that in its directory.
+    /// Waits until this server joins or creates a cluster, and records the membership in the data directory.
     ///
     /// # Errors
-    /// The directory cannot be written.
+    /// Fails if the data directory is not writable.
     pub(crate) async fn hold(
         self,
         commands: &'static CommandTable,
         config: &Config,
-        named: &mut Introductions,
+        introductions: &mut Introductions,
     ) -> Result<(), ServerError> {
         let dir = NodeDir::within(&config.data_dir);
         let applicant = applicant(commands, config, &self.guard)?;
-        let mut joining: Option<(ListedNode, Attempt<'_>)> = None;
+        let mut joining: Option<(ListedNode, JoinAttempt<'_>)> = None;
         loop {
             let seed = joining.as_ref().map(|(seed, _)| seed.clone());
             let next = tokio::select! {
@@ -98,25 +98,25 @@ impl BootstrapListener {
                     Err(why) => {
                         tracing::error!(error = %why, "cannot create or join a cluster");
                         joining = None;
-                        Next::Stay
+                        NextStep::StayIdle
                     }
                 },
-                Some(address) = named.0.recv(), if seed.is_none() => Next::Join(address),
+                Some(address) = introductions.0.recv(), if seed.is_none() => NextStep::Join(address),
                 Ok(accepted) = self.listener.accept() => {
                     let from = accepted.1.ip();
                     answer_request(&applicant, config, seed.as_ref(), &self.listener, accepted).await.unwrap_or_else(|error| {
                         if let Some(why) = reason(&error) {
                             tracing::warn!(%from, reason = %why, "refused a connection");
                         }
-                        Next::Stay
+                        NextStep::StayIdle
                     })
                 }
             };
 
             match next {
-                Next::Stay => {}
-                Next::Join(seed) => joining = Some((seed.clone(), Box::pin(applicant.join_at(seed)))),
-                Next::Found(own) => return join::found(&dir, &own),
+                NextStep::StayIdle => {}
+                NextStep::Join(seed) => joining = Some((seed.clone(), Box::pin(applicant.join_at(seed)))),
+                NextStep::CreateCluster(own) => return join::found(&dir, &own),
             }
         }
     }
@@ -129,8 +129,8 @@ async fn answer_request(
     seed: Option<&ListedNode>,
     listener: &Sockets,
     (stream, from): (TcpStream, SocketAddr),
-) -> io::Result<Next> {
-    let reached = listener.address_of(&stream)?.ip();
+) -> io::Result<NextStep> {
+    let local_ip = listener.address_of(&stream)?.ip();
     let mut wire = BufReader::new(applicant.guard.accept(Box::new(stream), from.ip()).await?);
     let other = read_hello::<HostEnv>(&mut wire).await?;
     let is_trusted =
@@ -141,24 +141,24 @@ async fn answer_request(
     wire.flush().await?;
     let (kind, data) = timeout(HELLO_TIME, read_request::<HostEnv>(&mut wire)).await??;
     let address_for = |other: ListedNode| {
-        let own = config.own_address(reached)?;
+        let own = config.own_address(local_ip)?;
         applicant.check_reach(&own, &other).map(|()| own)
     };
     let invitation = std::str::from_utf8(&data).ok().map(ListedNode::parse);
-    let again = Outcome::Elsewhere(NodeId(0));
+    let retry = Outcome::Elsewhere(NodeId(0));
     let answered = match (kind, read_application(Program::Server, &data), invitation) {
         (RequestKind::Join, ..) if !is_trusted => Err(UNPROVEN.into()),
         (RequestKind::Join, Some((token, other)), _)
             if seed.is_none_or(|seed| *seed == other && applicant.token <= token) =>
         {
-            address_for(other).map(|own| (again, Next::Found(own)))
+            address_for(other).map(|own| (retry, NextStep::CreateCluster(own)))
         }
         (RequestKind::Invite, _, Some(Ok(other))) if seed.is_none() => {
-            address_for(other.clone()).map(|_| (Outcome::Done(Bytes::new()), Next::Join(other)))
+            address_for(other.clone()).map(|_| (Outcome::Done(Bytes::new()), NextStep::Join(other)))
         }
-        _ => Ok((again, Next::Stay)),
+        _ => Ok((retry, NextStep::StayIdle)),
     };
-    let (outcome, next) = answered.unwrap_or_else(|why| (Outcome::Refused(why.into()), Next::Stay));
+    let (outcome, next) = answered.unwrap_or_else(|why| (Outcome::Refused(why.into()), NextStep::StayIdle));
     write_frame(&mut wire, FrameKind::Reply, &outcome.encode()).await?;
     wire.flush().await.map(|()| next)
 }

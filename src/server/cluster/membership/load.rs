@@ -48,19 +48,19 @@ use crate::server::table::CommandTable;
 const NEW_DIR: &str = "cluster.new";
 /// The scratch directory for backup files, relative to the staging directory.
 const SCRATCH_DIR: &str = "backup";
-/// The interval for polling the other nodes.
-const PAUSE: Duration = Duration::from_millis(200);
-/// Databases that an append-only file may use.
+/// How often to poll the other nodes.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Number of databases available when replaying an append-only file.
 const DATABASES: usize = 16;
 
-/// The data that `cluster-load` names.
+/// The data source selected by `cluster-load`.
 enum LoadSource {
     File(PathBuf),
     /// A backup, and the backup origin that the new cluster will use.
     Backup(Box<OpenBackup<HostEnv>>, u64),
     Databases {
         snapshot: DatabaseSnapshot,
-        /// Keeps a server from starting on the directory that is read.
+        /// Prevents a server from starting in the source directory during the load.
         _lock: Option<<<HostEnv as Env>::Disk as Disk>::DirLock>,
     },
 }
@@ -73,7 +73,7 @@ fn exists(path: &Path) -> bool {
 }
 
 impl Cluster {
-    /// Loads the data with which the settings begin a cluster, unless there is a cluster already. Blocks.
+    /// Loads the configured initial data, unless the cluster already exists. Blocks the calling thread.
     ///
     /// # Errors
     /// Fails for the same reasons as [`open`](Self::open).
@@ -101,10 +101,10 @@ impl Cluster {
     }
 }
 
-/// Loads the data that `cluster-load` names, unless there is a cluster already.
+/// Loads the `cluster-load` source, unless the cluster already exists.
 ///
 /// # Errors
-/// The data cannot be loaded. Nothing has changed, and the text says what to do.
+/// Fails if the data cannot be loaded, in which case no cluster is created. The message suggests a fix.
 pub(crate) fn load(config: &Config, members: &NodeList, progress: Progress<'_>) -> Result<(), ServerError> {
     let name = config.value(setting::CLUSTER_LOAD);
     if name.is_empty() || NodeDir::within(&config.data_dir).has(NodeFile::Engine) {
@@ -115,7 +115,7 @@ pub(crate) fn load(config: &Config, members: &NodeList, progress: Progress<'_>) 
         .map_err(|why| failure!("cluster-load: {why}; the source is unchanged, and no cluster was created"))
 }
 
-/// Loads the newest backup of `backup-target`, if all nodes on the list are empty.
+/// Restores the newest backup from `backup-target` if every listed node is empty.
 fn restore(
     commands: &'static CommandTable,
     config: &Config,
@@ -134,18 +134,18 @@ fn restore(
         if answers.iter().any(|(_, has_data)| *has_data == Some(true)) {
             return Ok(());
         }
-        let Some((silent, _)) = answers.iter().find(|(_, has_data)| has_data.is_none()) else { break };
+        let Some((unresponsive, _)) = answers.iter().find(|(_, has_data)| has_data.is_none()) else { break };
         if !std::mem::replace(&mut has_warned, true) {
             if repository.choose_unattended().is_ok_and(|choice| choice == Choice::Nothing) {
                 tracing::warn!(backup_target = %target, "the target has no backup to restore");
                 return Ok(());
             }
             tracing::warn!(
-                node = %members.node(*silent),
+                node = %members.node(*unresponsive),
                 "the restore waits for all other nodes, which may have newer data: start the missing node"
             );
         }
-        run_blocking(|| HostEnv.sleep(PAUSE));
+        run_blocking(|| HostEnv.sleep(POLL_INTERVAL));
     }
 
     let advice = format!("Start this node with --cluster-load {target} --cluster-load-backup N");
@@ -174,7 +174,7 @@ fn bootstrap_from(
     NodeDir::new(&new).clear(&[])?;
     note_groups(&NodeDir::new(&new), groups)?;
     let bootstrap = Bootstrap::begin(HostEnv, &new, engine_options(&HostEnv, config)?, groups + 1)?;
-    let loaded = fill(config, &bootstrap, groups, &source, progress)?;
+    let loaded = load_groups(config, &bootstrap, groups, &source, progress)?;
     let log_bytes = config.value(setting::CLUSTER_LOG_BYTES);
     let member = NodeConfig { number: members.own, nodes: members.len() as u64, lanes: 1, log_bytes };
     bootstrap.finish(member)?;
@@ -184,8 +184,8 @@ fn bootstrap_from(
     Ok(())
 }
 
-/// Loads the data into the databases of all groups.
-fn fill(
+/// Distributes the data in `source` across the slot groups.
+fn load_groups(
     config: &Config,
     bootstrap: &Bootstrap<HostEnv>,
     groups: usize,
@@ -236,7 +236,7 @@ fn move_libraries(from: &dyn Store, to: &dyn Store) -> Result<()> {
     to.write(&mut puts).and_then(|_| from.write(&mut deletes)).map(drop)
 }
 
-/// Finds the data at `path`, and opens it for reading.
+/// Detects what kind of source `path` is, and opens it for reading.
 fn open(config: &Config, path: &Path) -> Result<LoadSource, ServerError> {
     let name = path.display();
     let number = Some(config.value(setting::CLUSTER_LOAD_BACKUP)).filter(|number| *number > 0);
@@ -269,12 +269,12 @@ fn open(config: &Config, path: &Path) -> Result<LoadSource, ServerError> {
         ));
     }
 
-    let is_log = |dir: &Path| HostEnv.disk().list(dir).is_ok_and(|files| manifest(&files).is_some());
+    let is_aof_dir = |dir: &Path| HostEnv.disk().list(dir).is_ok_and(|files| manifest(&files).is_some());
     let log = path.join(config.value(setting::APPENDDIRNAME));
     let dump = path.join(&config.dbfilename);
-    match (manifest(&entries).is_some(), is_log(&log), exists(&dump)) {
-        (true, ..) => open_log(config, path),
-        (_, true, false) => open_log(config, &log),
+    match (manifest(&entries).is_some(), is_aof_dir(&log), exists(&dump)) {
+        (true, ..) => replay_aof(config, path),
+        (_, true, false) => replay_aof(config, &log),
         (_, false, true) => Ok(LoadSource::File(dump)),
         (_, true, true) => {
             Err(failure!("both {} and {} exist: specify which one to load", log.display(), dump.display()))
@@ -285,7 +285,7 @@ fn open(config: &Config, path: &Path) -> Result<LoadSource, ServerError> {
     }
 }
 
-/// Returns the name of an append-only file, if its manifest is among `entries`.
+/// Returns the append-only file's name, if its manifest is among `entries`.
 fn manifest(entries: &[crate::env::DirEntry]) -> Option<&str> {
     entries.iter().filter_map(|entry| entry.name.to_str()?.strip_suffix(".manifest")).max()
 }
@@ -298,7 +298,7 @@ fn open_engine(config: &Config, dir: &Path) -> Result<LoadSource, ServerError> {
         Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
             return Err(failure!("{name} is in use by another process: stop that server first"));
         }
-        // A backup may be on a disk that is read-only.
+        // Proceed without the lock, because the source may be on a read-only disk.
         Err(_) => None,
     };
 
@@ -312,8 +312,8 @@ fn open_engine(config: &Config, dir: &Path) -> Result<LoadSource, ServerError> {
     Ok(LoadSource::Databases { snapshot, _lock: lock })
 }
 
-/// Executes the commands of an append-only directory in memory.
-fn open_log(config: &Config, dir: &Path) -> Result<LoadSource, ServerError> {
+/// Replays an append-only directory into memory.
+fn replay_aof(config: &Config, dir: &Path) -> Result<LoadSource, ServerError> {
     let dir = HostEnv.disk().absolute(dir);
     let files = HostEnv.disk().list(&dir).map_err(|error| failure!("cannot list {}: {error}", dir.display()))?;
     let paths = LogPaths {

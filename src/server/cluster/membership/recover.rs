@@ -20,9 +20,9 @@ impl Cluster {
     /// Fails if recovery is refused or on a disk error. The message suggests a fix.
     pub(crate) fn recover_at_start(commands: &'static CommandTable, config: &Config) -> Result<(), ServerError> {
         let dir = NodeDir::within(&config.data_dir);
-        let is_ordered = config.value(setting::CLUSTER_RECOVER);
-        recovery::tidy_up(&dir, is_ordered)?;
-        if !is_ordered {
+        let is_requested = config.value(setting::CLUSTER_RECOVER);
+        recovery::tidy_up(&dir, is_requested)?;
+        if !is_requested {
             return Ok(());
         }
 

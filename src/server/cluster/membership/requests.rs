@@ -15,7 +15,7 @@ impl Cluster {
     /// may still have taken effect.
     ///
     /// # Errors
-    /// The change is refused, or its outcome is unknown.
+    /// Fails if the change is rejected or its outcome is unknown.
     pub(crate) fn ask_meta_leader(
         self: &Arc<Self>,
         kind: RequestKind,
@@ -44,7 +44,7 @@ impl Cluster {
     pub(crate) fn forget(self: &Arc<Self>, name: &[u8]) -> Result<(), ReplyError> {
         let members = self.links.members();
         let text = String::from_utf8_lossy(name).to_lowercase();
-        let is_named = |node: &NodeId| {
+        let matches_name = |node: &NodeId| {
             let address = members.node(*node);
             text == "myself" && *node == self.number
                 || text == address.host
@@ -53,7 +53,7 @@ impl Cluster {
         };
 
         // Send the node ID, which is the only form that leaders on every release accept.
-        let id = match members.all().filter(is_named).collect::<Vec<_>>()[..] {
+        let id = match members.all().filter(matches_name).collect::<Vec<_>>()[..] {
             [] => name.to_vec(),
             [node] => members.name(node).into_bytes(),
             _ => {
@@ -71,10 +71,11 @@ impl Cluster {
     /// # Errors
     /// Fails if the server is unreachable or declines.
     pub(crate) fn invite(&self, address: &ListedNode) -> Result<(), ReplyError> {
-        let own = self.links.members().node(self.number).to_string();
+        let own_address = self.links.members().node(self.number).to_string();
         let links = self.links.clone();
         let to = address.clone();
-        let invited = async move { links.requester_at(&to).await?.ask(RequestKind::Invite, own.as_bytes()).await };
+        let invited =
+            async move { links.requester_at(&to).await?.ask(RequestKind::Invite, own_address.as_bytes()).await };
         Err(ReplyError::because(match self.block_on(invited).ok_or("ERR this node has shut down")? {
             Ok(Outcome::Done(_)) => return Ok(()),
             Ok(Outcome::Refused(why)) => format!("{address} cannot join: {why}"),

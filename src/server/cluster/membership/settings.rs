@@ -29,13 +29,13 @@ use crate::server::host::{Host, HostEnv, Instant, Runtime, sleep, unblock};
 use crate::server::table::CommandTable;
 use crate::server::user::set::{UserSet, admin_hashes};
 
-/// How long to wait for a listed name to resolve to this machine, and the same timeout when the other nodes have
+/// How long to wait for a listed name to resolve to this machine. The shorter timeout applies when the other nodes have
 /// already formed a cluster.
-const NAME_TIME: Duration = Duration::from_secs(600);
-const OUTSIDER_TIME: Duration = Duration::from_secs(20);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(600);
+const OUTSIDER_TIMEOUT: Duration = Duration::from_secs(20);
 /// The intervals for resolving this node's host name during startup and afterwards.
-const START_PAUSE: Duration = Duration::from_millis(200);
-const PAUSE: Duration = Duration::from_secs(2);
+const STARTUP_RESOLVE_INTERVAL: Duration = Duration::from_millis(200);
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Returns the number of slot groups in a sharded cluster.
 pub(crate) fn many_groups() -> usize {
@@ -44,10 +44,10 @@ pub(crate) fn many_groups() -> usize {
 
 /// Name resolution and local address checks, replaceable in tests.
 struct Machine<'m> {
-    /// Looks up a name.
-    addresses_of: &'m dyn Fn(&str) -> Vec<IpAddr>,
-    /// Returns whether this machine has an address.
-    has: &'m dyn Fn(IpAddr) -> bool,
+    /// Resolves a host name.
+    resolve: &'m dyn Fn(&str) -> Vec<IpAddr>,
+    /// Returns whether an IP address belongs to this machine.
+    is_local_ip: &'m dyn Fn(IpAddr) -> bool,
 }
 
 /// Resolves a host name. May block.
@@ -60,7 +60,7 @@ fn own_port(config: &Config) -> u16 {
     Some(config.value(setting::CLUSTER_ANNOUNCE_PORT)).filter(|port| *port != 0).unwrap_or(config.port)
 }
 
-/// Lists the IP addresses in the setting `bind`.
+/// Returns the IP addresses in the `bind` setting.
 fn bound_ips(config: &Config) -> impl Iterator<Item = IpAddr> {
     config.bind.iter().filter_map(|entry| bind_ip(entry).ok())
 }
@@ -70,22 +70,22 @@ fn find_own_entry(nodes: &[ListedNode], config: &Config, machine: &Machine<'_>) 
     let port = own_port(config);
     let announced = [setting::CLUSTER_ANNOUNCE_IP, setting::CLUSTER_ANNOUNCE_HOSTNAME]
         .map(|name| config.value(name).to_lowercase());
-    let alike: Vec<usize> = (0..nodes.len()).filter(|at| nodes[*at].port == port).collect();
-    let only = |holds: &dyn Fn(&ListedNode) -> bool| -> Vec<usize> {
-        alike.iter().copied().filter(|at| holds(&nodes[*at])).collect()
+    let same_port: Vec<usize> = (0..nodes.len()).filter(|at| nodes[*at].port == port).collect();
+    let filter_entries = |predicate: &dyn Fn(&ListedNode) -> bool| -> Vec<usize> {
+        same_port.iter().copied().filter(|at| predicate(&nodes[*at])).collect()
     };
-    let named = only(&|node| announced.contains(&node.host));
-    let own = match (&named[..], &alike[..]) {
+    let named = filter_entries(&|node| announced.contains(&node.host));
+    let own = match (&named[..], &same_port[..]) {
         ([own], _) | (_, [own]) => *own,
         (_, []) => return Err(failure!("this node is not on the list: no entry matches --port {port}")),
         _ => {
             let bound: Vec<IpAddr> = bound_ips(config).collect();
-            let bound = only(&|node| (machine.addresses_of)(&node.host).iter().any(|ip| bound.contains(ip)));
-            let here = only(&|node| (machine.addresses_of)(&node.host).into_iter().any(machine.has));
+            let bound = filter_entries(&|node| (machine.resolve)(&node.host).iter().any(|ip| bound.contains(ip)));
+            let here = filter_entries(&|node| (machine.resolve)(&node.host).into_iter().any(machine.is_local_ip));
             match (&bound[..], &here[..]) {
                 ([own], _) | (_, [own]) => *own,
                 (_, []) => {
-                    let count = alike.len();
+                    let count = same_port.len();
                     return Err(failure!(
                         "none of the {count} entries with port {port} is a local address: see --cluster-announce-ip"
                     ));
@@ -102,13 +102,13 @@ fn find_own_entry(nodes: &[ListedNode], config: &Config, machine: &Machine<'_>) 
 /// Resolves the IP address at which clients reach this node, or returns an empty string. May block.
 fn own_ip(members: &NodeList, config: &Config) -> String {
     let own = members.node(members.own);
-    // Some systems look up their own name as a loopback address, which no other machine reaches.
-    let is_reached = |ip: &IpAddr| own.is_loopback() || !(ip.is_loopback() || ip.is_unspecified());
-    let ip = look_up(&own.host).into_iter().chain(bound_ips(config)).find(is_reached);
+    // Some systems resolve their own host name to a loopback address, which other machines cannot reach.
+    let is_reachable = |ip: &IpAddr| own.is_loopback() || !(ip.is_loopback() || ip.is_unspecified());
+    let ip = look_up(&own.host).into_iter().chain(bound_ips(config)).find(is_reachable);
     ip.map(|ip| ip.to_string()).unwrap_or_default()
 }
 
-/// Returns whether the settings announce the host of `address`, or the server listens there.
+/// Returns whether this server announces or listens on the host in `address`.
 fn has_host(address: &ListedNode, config: &Config) -> bool {
     let announced = [setting::CLUSTER_ANNOUNCE_IP, setting::CLUSTER_ANNOUNCE_HOSTNAME]
         .map(|name| config.value(name).to_lowercase());
@@ -116,7 +116,7 @@ fn has_host(address: &ListedNode, config: &Config) -> bool {
     announced.contains(&address.host) || address.ip().is_some_and(|ip| listens(ip) && Host::has_address(ip))
 }
 
-fn first_of(nodes: Vec<ListedNode>, own: NodeId) -> NodeList {
+fn initial_node_list(nodes: Vec<ListedNode>, own: NodeId) -> NodeList {
     let mut members = NodeList::founding(Program::Server, nodes, own);
     members.groups = many_groups();
     members
@@ -128,12 +128,12 @@ pub(in crate::server::cluster) fn guard_of(config: &Config) -> Result<Guard, Ser
     if file.is_empty() { Ok(Guard::default()) } else { Guard::open(Program::Server, Path::new(&file)) }
 }
 
-/// Returns the passwords that let a server join: those of the administrators.
+/// Returns the administrator passwords, any of which authorizes a server to join.
 pub(crate) fn passwords_of(commands: &CommandTable, users: &UserSet) -> Passwords {
     Passwords(admin_hashes(commands, users))
 }
 
-/// As [`passwords_of`], for the users of the settings.
+/// Like [`passwords_of`], but reads the users from the configuration.
 pub(crate) fn passwords_at_start(commands: &'static CommandTable, config: &Config) -> Result<Passwords, ServerError> {
     Ok(passwords_of(commands, &auth::file::at_start(commands, config)?))
 }
@@ -174,8 +174,8 @@ impl NodeSettings for Config {
         if nodes.is_empty() {
             return Ok(None);
         }
-        let own = find_own_entry(&nodes, self, &Machine { addresses_of: &look_up, has: &Host::has_address });
-        Ok(Some(first_of(nodes, own.map_err(|why| why.about("cluster-nodes"))?)))
+        let own = find_own_entry(&nodes, self, &Machine { resolve: &look_up, is_local_ip: &Host::has_address });
+        Ok(Some(initial_node_list(nodes, own.map_err(|why| why.about("cluster-nodes"))?)))
     }
 
     fn has_port(&self) -> bool {
@@ -185,22 +185,20 @@ impl NodeSettings for Config {
     /// Prefers an announced address, then a bound address, and falls back to `reached`.
     fn own_address(&self, reached: IpAddr) -> Result<ListedNode, ServerError> {
         let announced = [setting::CLUSTER_ANNOUNCE_HOSTNAME, setting::CLUSTER_ANNOUNCE_IP].map(|name| self.value(name));
-        let is_better = |ip: &IpAddr| !ip.is_loopback() && !ip.is_unspecified();
-        // A connection within this machine comes from 127.0.0.1, wherever the server listens.
+        let is_routable = |ip: &IpAddr| !ip.is_loopback() && !ip.is_unspecified();
+        // A local connection comes from 127.0.0.1 regardless of which address the server is bound to.
         let is_unbound = reached.is_loopback() && bound_ips(self).all(|ip| ip != reached && !ip.is_unspecified());
-        let better = bound_ips(self).find(is_better);
+        let routable = bound_ips(self).find(is_routable);
         let first = bound_ips(self).next();
-        let bound = if is_unbound { better.or(first) } else { better };
+        let bound = if is_unbound { routable.or(first) } else { routable };
         let host = announced.into_iter().chain(bound.map(|ip| ip.to_string())).find(|host| !host.is_empty());
         let port = |settings: [Setting<u16>; 2], default: u64| {
             settings.into_iter().map(|setting| self.value(setting).into()).find(|port| *port != 0).unwrap_or(default)
         };
-        let port_for_clients = port([setting::CLUSTER_ANNOUNCE_PORT, setting::PORT], 0);
-        let port_for_nodes = port(
-            [setting::CLUSTER_ANNOUNCE_BUS_PORT, setting::CLUSTER_PORT],
-            port_for_clients + u64::from(PORT_OFFSET),
-        );
-        ListedNode::at(&host.unwrap_or(reached.to_canonical().to_string()), port_for_clients, Some(port_for_nodes))
+        let client_port = port([setting::CLUSTER_ANNOUNCE_PORT, setting::PORT], 0);
+        let bus_port =
+            port([setting::CLUSTER_ANNOUNCE_BUS_PORT, setting::CLUSTER_PORT], client_port + u64::from(PORT_OFFSET));
+        ListedNode::at(&host.unwrap_or(reached.to_canonical().to_string()), client_port, Some(bus_port))
     }
 
     fn check_reach(&self, nodes: &NodeList) -> Result<(), ServerError> {
@@ -225,7 +223,7 @@ impl NodeSettings for Config {
             ));
         }
 
-        // Users may have passwords too.
+        // ACL users may provide passwords even if `requirepass` is unset.
         let has_users = !self.sources.users.is_empty() || !self.value(setting::ACLFILE).is_empty();
         if self.protected_mode && self.requirepass.is_empty() && !has_users {
             return Err("remote clients are refused without a password: set --requirepass, the same on all nodes, or \
@@ -239,16 +237,16 @@ impl NodeSettings for Config {
         address.port == own_port(self) && has_host(address, self)
     }
 
-    fn new_address(&self, place: &NodeAddresses, own: &ListedNode) -> Result<Option<ListedNode>, ServerError> {
-        // The operator may have changed the entry of one of the first nodes.
-        let first = parse_nodes(&place.admission.list)?;
+    fn new_address(&self, stored: &NodeAddresses, own: &ListedNode) -> Result<Option<ListedNode>, ServerError> {
+        // The operator may have edited an initial member's entry.
+        let first = parse_nodes(&stored.admission.list)?;
         let listed = self.listed_nodes()?;
-        let at = place.admission.own.0 as usize - 1;
+        let at = stored.admission.own.0 as usize - 1;
         let entry = listed.get(at).filter(|entry| listed.len() == first.len() && **entry != first[at]);
-        if let Some(entry) = entry.filter(|entry| !place.was_here || entry.ip().is_none() || self.is_here(entry)) {
+        if let Some(entry) = entry.filter(|entry| !stored.was_here || entry.ip().is_none() || self.is_here(entry)) {
             return Ok(Some(entry.clone()));
         }
-        if !place.was_here {
+        if !stored.was_here {
             return Ok(None);
         }
 
@@ -270,19 +268,19 @@ impl Cluster {
         }
         let Ok(guard) = guard_of(config) else { return };
         let Ok(applicant) = applicant(commands, config, &guard) else { return };
-        let began = Instant::now();
+        let started = Instant::now();
         let mut has_warned = false;
 
         while let Err(why) = applicant.find_own().await {
             let is_outsider =
-                !dir.has_cluster() && applicant.is_outsider(&names, began.elapsed() > OUTSIDER_TIME).await;
-            if is_outsider || began.elapsed() > NAME_TIME {
+                !dir.has_cluster() && applicant.is_outsider(&names, started.elapsed() > OUTSIDER_TIMEOUT).await;
+            if is_outsider || started.elapsed() > RESOLVE_TIMEOUT {
                 return;
             }
             if !std::mem::replace(&mut has_warned, true) {
                 tracing::warn!(reason = %why, "waiting for this server's host name to resolve");
             }
-            sleep(START_PAUSE).await;
+            sleep(STARTUP_RESOLVE_INTERVAL).await;
         }
     }
 
@@ -295,7 +293,7 @@ impl Cluster {
                 Ok(ip) if !ip.is_empty() => *self.own_ip.lock() = ip,
                 _ => {}
             }
-            sleep(PAUSE).await;
+            sleep(RESOLVE_INTERVAL).await;
         }
     }
 }
@@ -309,7 +307,7 @@ mod tests {
     use crate::server::commands::COMMANDS;
     use crate::server::user::set::parse_shared;
 
-    /// Returns settings of a node in the test network: `db1` to `db3` have the addresses 10.0.0.1 to 10.0.0.3.
+    /// Builds a node configuration. In the test network, `db1` to `db3` resolve to 10.0.0.1 to 10.0.0.3.
     fn config(settings: &[(&str, &str)]) -> Config {
         let mut config = Config::default();
         for (name, value) in settings {
@@ -318,20 +316,20 @@ mod tests {
         config
     }
 
-    /// Reads the list at the machine with the address `own`.
+    /// Parses the node list as if this machine's IP address were `own`.
     fn read(own: &str, config: &Config) -> Result<NodeList, String> {
-        let addresses_of = |host: &str| {
+        let resolve = |host: &str| {
             let known = host.strip_prefix("db").map(|number| format!("10.0.0.{number}"));
             known.as_deref().unwrap_or(host).parse().into_iter().collect()
         };
-        let has = |ip: IpAddr| ip.is_loopback() || ip.to_string() == own;
+        let is_local_ip = |ip: IpAddr| ip.is_loopback() || ip.to_string() == own;
         let nodes = config.listed_nodes()?;
-        let own = find_own_entry(&nodes, config, &Machine { addresses_of: &addresses_of, has: &has })?;
-        Ok(first_of(nodes, own))
+        let own = find_own_entry(&nodes, config, &Machine { resolve: &resolve, is_local_ip: &is_local_ip })?;
+        Ok(initial_node_list(nodes, own))
     }
 
     #[test]
-    fn an_index_in_the_list_is_a_number() {
+    fn node_ids_follow_list_order() {
         let read = |list: &str, port: &str| read("10.0.0.1", &config(&[("cluster-nodes", list), ("port", port)]));
         let members = read("127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003", "7002").unwrap();
         assert_eq!((members.own, members.others().collect::<Vec<_>>()), (NodeId(2), vec![NodeId(1), NodeId(3)]));
@@ -355,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_finds_itself_among_equal_ports() {
+    fn finds_own_entry_when_ports_are_equal() {
         let list = ("cluster-nodes", "db1:6379,DB2:6379,db3:6379@7000");
         for (own, settings, expected) in [
             ("10.0.0.2", &[][..], 2),
@@ -371,13 +369,13 @@ mod tests {
             assert_eq!((&*members.node(NodeId(2)).host, members.node(NodeId(3)).link_port), ("db2", 7000));
         }
 
-        let alike = ("cluster-nodes", "127.0.0.1:7001,127.0.0.2:7001,127.0.0.3:7001");
-        let members = read("10.0.0.1", &config(&[alike, ("port", "7001"), ("bind", "127.0.0.2")])).unwrap();
+        let same_port = ("cluster-nodes", "127.0.0.1:7001,127.0.0.2:7001,127.0.0.3:7001");
+        let members = read("10.0.0.1", &config(&[same_port, ("port", "7001"), ("bind", "127.0.0.2")])).unwrap();
         assert_eq!(members.own, NodeId(2));
     }
 
     #[test]
-    fn the_metadata_changes_the_nodes_and_not_the_list() {
+    fn membership_changes_preserve_the_list_hash() {
         let list = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003";
         let first = read("10.0.0.1", &config(&[("cluster-nodes", list), ("port", "7001")])).unwrap();
         let member = |node| Member {
@@ -399,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn released_nodes_have_the_same_hash_of_a_list() {
+    fn list_hash_matches_earlier_releases() {
         let read = |list| read("10.0.0.1", &config(&[("cluster-nodes", list), ("port", "7001")])).unwrap();
         let members = read("127.0.0.1:7001 [::1]:7002,127.0.0.1:7003");
         assert_eq!(members.hash(), hash64(b"127.0.0.1:7001,[::1]:7002,127.0.0.1:7003", 0));
@@ -410,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_that_nobody_reaches_is_refused() {
+    fn rejects_unreachable_configurations() {
         let list = ("cluster-nodes", "db1:6379,db2:6379,db3:6379");
         let secret = ("cluster-secret-file", "secret");
         let bind = ("bind", "10.0.0.1");
@@ -436,7 +434,8 @@ mod tests {
         assert_eq!(check(&[("cluster-nodes", local)]), Ok(()));
     }
 
-    /// Returns the address of node 2, which was at `before`. No machine has an address of 203.0.113.0/24.
+    /// Returns node 2's new address, given that it used to be `before`. 203.0.113.0/24 is reserved, so it is never
+    /// local.
     fn address(before: &str, was_here: bool, settings: &[(&str, &str)]) -> String {
         let nodes = vec![(NodeId(2), before.to_owned(), String::new())];
         let list = format!("db1:6379,{before},db3:6379");
@@ -458,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_has_joined_under_an_entry_of_the_list_keeps_it() {
+    fn joined_node_keeps_its_listed_address() {
         for (address, was_here) in
             [("db1:6379", false), ("db9:6379", false), ("203.0.113.2:6379", false), ("203.0.113.9:6379", true)]
         {
@@ -473,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_and_an_address_behind_nat_stay_until_the_list_changes() {
+    fn host_names_and_nat_addresses_change_only_with_the_list() {
         for before in ["db2:6379", "203.0.113.2:6379"] {
             assert_eq!(address(before, false, &[]), before);
             let grown = format!("db1:6379,{before},db3:6379,db4:6379");
@@ -494,7 +493,10 @@ mod tests {
             passwords("user default on nopass +ping\nuser app on >weak ~* +@read\nuser root on >strong +@all");
         assert!(cluster.admit(&hello, &with("strong")));
         assert!(!cluster.admit(&hello, &with("weak")) && !cluster.admit(&hello, &[]));
-        assert!(!cluster.admit(&Hello { identity: 8, ..hello }, &with("strong")), "a proof names its sender");
+        assert!(
+            !cluster.admit(&Hello { identity: 8, ..hello }, &with("strong")),
+            "a proof must be bound to its sender"
+        );
         assert!(passwords("user default on nopass ~* &* +@all").admit(&hello, &[]));
         let without_admin = passwords("user default off\nuser app on >weak ~* +@read");
         assert!(without_admin.admit(&hello, &with("weak")) && !without_admin.admit(&hello, &[]));

@@ -13,7 +13,7 @@ use crate::server::config::setting::{self, LIMITS};
 use crate::server::user::set::format_lines;
 
 /// Settings that must match on all nodes, in addition to the encoding limits and the users.
-const AGREED: [&Parameter; 6] = [
+const MUST_MATCH: [&Parameter; 6] = [
     setting::CLUSTER_KEYSPACE_EVENTS.parameter,
     setting::DATABASES.parameter,
     setting::MASTERAUTH.parameter,
@@ -25,16 +25,16 @@ const AGREED: [&Parameter; 6] = [
 const USERS: &str = "users-or-requirepass";
 
 impl Cluster {
-    /// Returns the checksums of this node's settings, by name. Users that the cluster shares need none.
+    /// Returns this node's setting checksums, keyed by name. Users are omitted once they are shared cluster-wide.
     pub(crate) fn setting_checksums(&self) -> BTreeMap<String, u32> {
         let config = self.parts.settings.get();
-        let names = AGREED.into_iter().chain(LIMITS.iter().map(|(setting, _)| setting.parameter));
-        let settings = names.map(|agreed| (agreed.name, config.get(agreed).into_bytes()));
+        let names = MUST_MATCH.into_iter().chain(LIMITS.iter().map(|(setting, _)| setting.parameter));
+        let settings = names.map(|param| (param.name, config.get(param).into_bytes()));
         let users = (!self.has_shared_users()).then(|| (USERS, format_lines(&self.parts.users.all())));
         settings.chain(users).map(|(name, value)| (name.to_owned(), crc32fast::hash(&value))).collect()
     }
 
-    /// Lists the settings in which connected nodes differ from this one, each with those nodes.
+    /// Maps each mismatched setting to the connected nodes whose value differs from this node's.
     pub(crate) fn differing_settings(&self) -> BTreeMap<String, BTreeSet<NodeId>> {
         let mut reports = self.reports();
         let mut differing = BTreeMap::<_, BTreeSet<_>>::new();
@@ -48,13 +48,13 @@ impl Cluster {
         differing
     }
 
-    /// Describes the differences for the log; empty if there are none.
+    /// Formats the mismatches for the log. Returns an empty string if there are none.
     pub(crate) fn disagreement(&self) -> String {
         let members = self.links.members();
-        let words = |(name, nodes): (String, BTreeSet<NodeId>)| {
+        let describe = |(name, nodes): (String, BTreeSet<NodeId>)| {
             let nodes = nodes.into_iter().filter(|node| members.has(*node)).map(|node| members.node(node).to_string());
             format!("{name} at {}", nodes.collect::<Vec<_>>().join(" and "))
         };
-        self.differing_settings().into_iter().map(words).collect::<Vec<_>>().join("; ")
+        self.differing_settings().into_iter().map(describe).collect::<Vec<_>>().join("; ")
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! These are stored in the cluster metadata, and a node could serve its slots from a stale copy. Each node therefore
 //! asks the meta group leader for the latest revision twice a second. Once it has that revision, it holds a lease for
-//! [`LEASE_TIME`], measured from the request. Without a lease, client requests wait and are eventually rejected.
+//! [`LEASE_DURATION`], measured from the request. Without a lease, client requests wait and are eventually rejected.
 //!
 //! **Invariant:** once a change is acknowledged, each node has it or holds no lease. The leader delays its reply until
 //! every node has reported the revision, or its lease has run out. A new leader assumes that all nodes got a lease when
@@ -32,39 +32,39 @@ use crate::server::cluster::node::Cluster;
 use crate::server::cluster::view::LeaseState;
 use crate::server::host::{Changes, HostEnv, Mutex, sleep, timeout};
 
-/// The length of a lease. It outlasts an election in the meta group.
-const LEASE_TIME: Duration = Duration::from_secs(4);
+/// How long a lease lasts. This is long enough to ride out a meta group election.
+const LEASE_DURATION: Duration = Duration::from_secs(4);
 /// How long the leader assumes that a lease lasts, allowing for a faster clock.
-const GRANT_TIME: Duration = Duration::from_millis(4400);
-/// The pause after a renewal, and after a failed attempt.
-const RENEW_PAUSE: Duration = Duration::from_millis(500);
-const PAUSE: Duration = Duration::from_millis(20);
+const GRANT_DURATION: Duration = Duration::from_millis(4400);
+/// How often the lease is renewed, and how soon a failed renewal is retried.
+const RENEW_INTERVAL: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// How long clients wait for a lease while the node is connected to a majority, and how long otherwise.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 const WAIT_TIMEOUT_WITHOUT_QUORUM: Duration = Duration::from_secs(2);
 
-/// The lease of this node, and those that it has granted.
+/// This node's lease, and the leases it has granted as leader.
 #[derive(Default)]
 pub(crate) struct Lease {
     /// When the lease expires, in monotonic nanoseconds.
     until: AtomicU64,
     /// When clients started waiting for a renewal.
-    missed_at: Mutex<Option<Mono>>,
-    /// Announces a renewal.
+    waiting_since: Mutex<Option<Mono>>,
+    /// Notified whenever the lease is renewed.
     changes: Changes,
     grants: Mutex<Grants>,
 }
 
 #[derive(Default)]
 struct Grants {
-    /// The latest term in which this node has led the meta group, and when it noticed that.
+    /// The latest term in which this node led the meta group, and when it first observed that term.
     term: (LeaderTerm, Mono),
-    /// The last request of each node: its arrival, and the revision that the node had.
+    /// When each node's latest request arrived, and the revision that it reported.
     requests: BTreeMap<NodeId, (Mono, u64)>,
 }
 
 impl Grants {
-    /// Returns a time after which no earlier leader has granted a lease.
+    /// Returns an upper bound on when any previous leader last granted a lease.
     fn since(&mut self, lead: LeaderTerm) -> Mono {
         if self.term.0 < lead {
             self.term = (lead, HostEnv.now());
@@ -74,7 +74,7 @@ impl Grants {
 }
 
 impl Cluster {
-    /// Returns whether this node may act on its users, functions and common settings now.
+    /// Returns whether this node can currently rely on its users, functions and shared settings.
     pub(crate) fn lease_state(&self) -> LeaseState {
         let now = HostEnv.now();
         planted!(HostEnv, "cluster_serves_without_lease" => return LeaseState::Held);
@@ -86,14 +86,14 @@ impl Cluster {
             return LeaseState::Held;
         }
         let wait_limit = if self.has_majority() { WAIT_TIMEOUT } else { WAIT_TIMEOUT_WITHOUT_QUORUM };
-        let missed_at = *self.lease.missed_at.lock().get_or_insert(now);
-        if now.since(missed_at) < wait_limit { LeaseState::Awaited } else { LeaseState::Missing }
+        let waiting_since = *self.lease.waiting_since.lock().get_or_insert(now);
+        if now.since(waiting_since) < wait_limit { LeaseState::Awaited } else { LeaseState::Missing }
     }
 
-    /// Waits until this node holds a lease, or its clients have waited long enough.
+    /// Waits until this node holds a lease or the client timeout expires.
     pub(crate) async fn wait_for_lease(&self) {
         let is_over = || self.lease_state() != LeaseState::Awaited;
-        while timeout(RENEW_PAUSE / 5, self.lease.changes.until(is_over)).await.is_err() {}
+        while timeout(RENEW_INTERVAL / 5, self.lease.changes.until(is_over)).await.is_err() {}
     }
 
     /// Renews this node's lease in a loop.
@@ -102,12 +102,12 @@ impl Cluster {
         let mut had_majority = false;
         loop {
             if !std::mem::replace(&mut had_majority, self.has_majority()) && had_majority {
-                *self.lease.missed_at.lock() = None;
+                *self.lease.waiting_since.lock() = None;
             }
 
             // The client timeout starts when the lease expires, not when the first client arrives.
             self.lease_state();
-            let began = HostEnv.now();
+            let requested_at = HostEnv.now();
             let next_hop = self.way_to_meta_leader();
             let mut request = Vec::new();
             for number in &[self.number.0, self.known_revision()] {
@@ -119,21 +119,22 @@ impl Cluster {
             let outcome = tokio::select! {
                 biased;
                 () = self.changes.until(|| self.way_to_meta_leader() != next_hop) => None,
-                outcome = timeout(LEASE_TIME, asked) => outcome.ok().flatten(),
+                outcome = timeout(LEASE_DURATION, asked) => outcome.ok().flatten(),
             };
             let revision = if let Some(Outcome::Done(reply)) = outcome { get_u64(&reply, 0) } else { None };
-            let has_latest =
-                async |revision| timeout(LEASE_TIME, self.adoptions.until(|| self.known_revision() >= revision)).await;
+            let has_latest = async |revision| {
+                timeout(LEASE_DURATION, self.adoptions.until(|| self.known_revision() >= revision)).await
+            };
 
             match revision {
                 Some(revision) if has_latest(revision).await.is_ok() => {
-                    self.lease.until.store(began.after(LEASE_TIME).0, Ordering::Release);
-                    HostEnv.observe(&LeaseEvent::Renewed(began.after(LEASE_TIME)));
-                    *self.lease.missed_at.lock() = None;
+                    self.lease.until.store(requested_at.after(LEASE_DURATION).0, Ordering::Release);
+                    HostEnv.observe(&LeaseEvent::Renewed(requested_at.after(LEASE_DURATION)));
+                    *self.lease.waiting_since.lock() = None;
                     self.lease.changes.notify();
-                    sleep(RENEW_PAUSE.saturating_sub(HostEnv.now().since(began))).await;
+                    sleep(RENEW_INTERVAL.saturating_sub(HostEnv.now().since(requested_at))).await;
                 }
-                _ => sleep(if next_hop.is_some() { PAUSE } else { 2 * PAUSE }).await,
+                _ => sleep(if next_hop.is_some() { RETRY_DELAY } else { 2 * RETRY_DELAY }).await,
             }
         }
     }
@@ -154,7 +155,7 @@ impl Cluster {
         is_confirmed.then_some(metadata.revision).ok_or(Unchanged::NotLeader)
     }
 
-    /// Waits until no node holds a lease on a revision before that of `metadata`, which was committed under `lead`.
+    /// Waits until no node holds a lease on a revision older than `metadata`, which was committed in term `lead`.
     pub(crate) async fn wait_for_stale_leases(&self, metadata: &ClusterMetadata, lead: LeaderTerm) {
         planted!(HostEnv, "cluster_acknowledged_before_leases" => return);
         let committed_at = HostEnv.now();
@@ -168,21 +169,21 @@ impl Cluster {
                     false => self.links.status(*node).map_or(0, |status| status.roster),
                 };
                 let granted_at = asked_at.max(since).min(committed_at);
-                revision.max(reported) < metadata.revision && HostEnv.now().since(granted_at) < GRANT_TIME
+                revision.max(reported) < metadata.revision && HostEnv.now().since(granted_at) < GRANT_DURATION
             };
 
             // A removed node may not know about its removal yet.
-            let was_here = |node: &&NodeId| {
-                metadata.has(**node) || requests.contains_key(node) || self.has_just_gone(metadata, **node)
+            let is_recent_member = |node: &&NodeId| {
+                metadata.has(**node) || requests.contains_key(node) || self.was_recently_removed(metadata, **node)
             };
-            if !metadata.nodes.keys().filter(was_here).any(may_hold) {
+            if !metadata.nodes.keys().filter(is_recent_member).any(may_hold) {
                 return;
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
-    fn has_just_gone(&self, metadata: &ClusterMetadata, node: NodeId) -> bool {
-        u128::from(self.now_ms().saturating_sub(metadata.nodes[&node].since_ms)) < 4 * GRANT_TIME.as_millis()
+    fn was_recently_removed(&self, metadata: &ClusterMetadata, node: NodeId) -> bool {
+        u128::from(self.now_ms().saturating_sub(metadata.nodes[&node].since_ms)) < 4 * GRANT_DURATION.as_millis()
     }
 }

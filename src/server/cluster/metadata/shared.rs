@@ -25,14 +25,15 @@ use crate::server::host::{HostEnv, Instant};
 /// Settings whose authoritative value is in the cluster metadata, where `CONFIG SET` updates it.
 pub(crate) const SETTINGS: [&Parameter; 2] =
     [setting::CLUSTER_COPIES.parameter, setting::CLUSTER_REPLACE_AFTER.parameter];
-/// Also cluster-wide with a single slot group, because applications expect it to survive a failover.
+/// This setting is also cluster-wide if there is only one slot group, because applications expect it to survive a
+/// failover.
 const EVENTS: &Parameter = setting::NOTIFY_KEYSPACE_EVENTS.parameter;
 /// Maximum number of compare-and-set attempts.
 const ATTEMPTS: usize = 16;
 
 impl Cluster {
     /// Lists the settings that `CONFIG SET` changes for all nodes.
-    fn common_settings(&self) -> impl Iterator<Item = &'static Parameter> {
+    fn cluster_wide_settings(&self) -> impl Iterator<Item = &'static Parameter> {
         SETTINGS.into_iter().chain(self.has_one_group().then_some(EVENTS))
     }
 
@@ -45,18 +46,19 @@ impl Cluster {
         self.ask_meta_leader(RequestKind::Setting, request.as_bytes(), &mut false)
     }
 
-    /// Lists those of the `changed` settings that `CONFIG SET` changes for all nodes, with their values in `next`.
+    /// Returns the cluster-wide settings among `changed`, with their values from `next`.
     pub(crate) fn common_among(&self, changed: &[(&str, &str)], next: &Config) -> Vec<(&'static str, String)> {
         let is_changed = |common: &&Parameter| changed.iter().any(|(name, _)| name.eq_ignore_ascii_case(common.name));
-        self.common_settings().filter(is_changed).map(|common| (common.name, next.get(common))).collect()
+        self.cluster_wide_settings().filter(is_changed).map(|common| (common.name, next.get(common))).collect()
     }
 
     /// Atomically updates cluster-wide settings, and blocks until the change commits.
     ///
     /// # Errors
-    /// As [`share_setting`](Self::share_setting).
+    /// Same as [`share_setting`](Self::share_setting).
     pub(crate) fn share_settings(self: &Arc<Self>, settings: &[(&str, String)]) -> Result<(), ReplyError> {
-        together(None, settings).map_or(Ok(()), |(kind, request)| self.ask_meta_leader(kind, &request, &mut false))
+        combine_requests(None, settings)
+            .map_or(Ok(()), |(kind, request)| self.ask_meta_leader(kind, &request, &mut false))
     }
 
     /// Updates the metadata by compare-and-set, atomically with `settings`, and blocks until the change commits.
@@ -74,11 +76,12 @@ impl Cluster {
         let refusal = |why: &str| ReplyError::because(why);
         let mut is_in_doubt = false;
         let mut attempt = |is_in_doubt: &mut bool| {
-            // An empty request changes nothing, and brings this node's copy up to date.
+            // Send an empty request to bring this node's copy up to date.
             self.ask_meta_leader(kind, &[], is_in_doubt)?;
             let metadata =
                 self.known_metadata().ok_or_else(|| refusal("this node has no copy of the metadata yet: try again"))?;
-            let Some((kind, request)) = together(request(&metadata)?.map(|request| (kind, request)), settings) else {
+            let Some((kind, request)) = combine_requests(request(&metadata)?.map(|request| (kind, request)), settings)
+            else {
                 return Ok(true);
             };
             if request.len() >= REQUEST_BYTES_MAX - 1 {
@@ -93,17 +96,17 @@ impl Cluster {
                 done => done.map(|()| true),
             }
         };
-        let decided = (0..ATTEMPTS).map(|_| attempt(&mut is_in_doubt)).find(|done| *done != Ok(false));
-        let decided = decided.unwrap_or_else(|| Err(refusal("too many concurrent metadata changes: try again")));
+        let result = (0..ATTEMPTS).map(|_| attempt(&mut is_in_doubt)).find(|done| *done != Ok(false));
+        let result = result.unwrap_or_else(|| Err(refusal("too many concurrent metadata changes: try again")));
 
-        // The conflict may have been with an earlier attempt of this very change.
-        decided.map(drop).map_err(|why| if is_in_doubt { ReplyError::UnknownOutcome } else { why })
+        // The change may have conflicted with its own earlier attempt, so it may have taken effect.
+        result.map(drop).map_err(|why| if is_in_doubt { ReplyError::UnknownOutcome } else { why })
     }
 
     /// Changes the cluster's function libraries. `change` computes the writes from this node's current libraries.
     ///
     /// # Errors
-    /// As [`compare_and_set`](Self::compare_and_set).
+    /// Same as [`compare_and_set`](Self::compare_and_set).
     pub(crate) fn share_libraries(
         self: &Arc<Self>,
         change: &dyn Fn() -> Result<WriteBatch, ReplyError>,
@@ -124,14 +127,19 @@ impl Cluster {
         })
     }
 
-    /// Carries out a request that changes settings, libraries or users, if this node leads the meta group. Returns the
-    /// revision.
-    pub(crate) async fn change_shared(&self, kind: RequestKind, data: &[u8], asked: Instant) -> Result<u64, Unchanged> {
+    /// Commits a change to the settings, libraries or users, and returns the resulting revision. Fails unless this node
+    /// leads the meta group.
+    pub(crate) async fn change_shared(
+        &self,
+        kind: RequestKind,
+        data: &[u8],
+        requested_at: Instant,
+    ) -> Result<u64, Unchanged> {
         let parts = if kind == RequestKind::Together { decode_together(data) } else { Some(vec![(kind, data)]) };
         let parts = parts.ok_or_else(Unchanged::not_understood)?;
-        let changed = self.change_metadata(Some(asked), |metadata, writes| {
+        let changed = self.change_metadata(Some(requested_at), |metadata, writes| {
             for (kind, data) in parts {
-                share(metadata, writes, kind, data)?;
+                apply_change(metadata, writes, kind, data)?;
             }
             Ok(())
         });
@@ -167,7 +175,7 @@ impl Cluster {
     fn apply_settings(&self, metadata: &ClusterMetadata, is_first: bool) {
         let config = self.parts.settings.get();
         for (common, value) in
-            self.common_settings().filter_map(|common| Some((common, metadata.settings.get(common.name)?)))
+            self.cluster_wide_settings().filter_map(|common| Some((common, metadata.settings.get(common.name)?)))
         {
             let name = common.name;
             if config.get(common) == *value {
@@ -187,14 +195,17 @@ impl Cluster {
 }
 
 /// Combines `first` and `settings` into one atomic request. Returns `None` if both are empty.
-fn together(first: Option<(RequestKind, Vec<u8>)>, settings: &[(&str, String)]) -> Option<(RequestKind, Vec<u8>)> {
+fn combine_requests(
+    first: Option<(RequestKind, Vec<u8>)>,
+    settings: &[(&str, String)],
+) -> Option<(RequestKind, Vec<u8>)> {
     let settings = settings.iter().map(|(name, value)| (RequestKind::Setting, format!("{name} {value}").into_bytes()));
     let mut requests: Vec<_> = first.into_iter().chain(settings).collect();
     if requests.len() > 1 { Some((RequestKind::Together, encode_together(&requests))) } else { requests.pop() }
 }
 
 /// Applies a request that changes settings, libraries or users.
-fn share(
+fn apply_change(
     metadata: &mut ClusterMetadata,
     writes: &mut WriteBatch,
     kind: RequestKind,
@@ -208,7 +219,7 @@ fn share(
     }
 }
 
-/// Carries out a request to change a setting.
+/// Applies a setting change.
 fn set(metadata: &mut ClusterMetadata, request: &[u8]) -> Result<(), Unchanged> {
     let text = std::str::from_utf8(request).map_err(|_| Unchanged::not_understood())?;
     let (name, value) = text.split_once(' ').map_or((text, None), |(name, value)| (name, Some(value)));
@@ -216,7 +227,7 @@ fn set(metadata: &mut ClusterMetadata, request: &[u8]) -> Result<(), Unchanged> 
     Ok(())
 }
 
-/// Carries out a request to change the libraries. An empty one changes nothing.
+/// Applies a library change. An empty request is a no-op.
 fn store(metadata: &mut ClusterMetadata, batch: &mut WriteBatch, request: &[u8]) -> Result<(), Unchanged> {
     let mut from = Decoder::new(request);
     let Some(base) = from.u64() else { return Ok(()) };

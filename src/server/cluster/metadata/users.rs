@@ -39,8 +39,8 @@ use crate::server::user::rules::RuleContext;
 use crate::server::user::set::{UserSet, format_lines, parse_lines, parse_shared};
 use crate::server::user::{DEFAULT, User};
 
-/// The pause between two attempts to share a changed password.
-const PAUSE: Duration = Duration::from_millis(50);
+/// Delay between attempts to replicate a changed password.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 impl Cluster {
     /// Returns the cluster users cached by the previous run, or `None` if the configured users apply.
@@ -56,19 +56,19 @@ impl Cluster {
         }
 
         let path = self.dir.path(NodeFile::Users);
-        let refusal = |why: ServerError| {
+        let read_error = |why: ServerError| {
             failure!("cannot read {}: {why}; remove it to fetch the users from the other nodes", path.display())
         };
-        let Some(bytes) = self.dir.read_bytes(NodeFile::Users).map_err(|error| refusal(error.into()))? else {
+        let Some(bytes) = self.dir.read_bytes(NodeFile::Users).map_err(|error| read_error(error.into()))? else {
             return Ok(None);
         };
         let bytes = match unseal(self.keys.as_ref(), &path, &bytes) {
-            Err(error) if !error.is_corruption() => return Err(refusal(error.into())),
+            Err(error) if !error.is_corruption() => return Err(read_error(error.into())),
             unsealed => unsealed.ok(),
         };
         let parse = |lines: &[u8]| parse_shared(self.parts.users.commands, lines);
-        let Some((users, kept)) =
-            bytes.and_then(|bytes| decode_users(&bytes)).and_then(|kept| Some((parse(&kept.lines).ok()?, kept)))
+        let Some((users, cached)) =
+            bytes.and_then(|bytes| decode_users(&bytes)).and_then(|cached| Some((parse(&cached.lines).ok()?, cached)))
         else {
             tracing::error!(
                 path = %path.display(),
@@ -78,37 +78,37 @@ impl Cluster {
             return parse(b"user default off").map(Some);
         };
 
-        self.users_lines.lock().clone_from(&kept.lines);
+        self.users_lines.lock().clone_from(&cached.lines);
         if self.keys.is_some() {
             // Rewrite the file, which may be plaintext or encrypted with a key that is being retired.
-            self.write_users(&kept);
+            self.write_users(&cached);
         }
 
         tracing::info!("the cluster's users override requirepass and the users in this node's settings");
         let mut overridden = UserSet::clone(&self.parts.users.all());
-        overridden.retain(|_, own| lacks_password_of(&users, own));
+        overridden.retain(|_, configured| lacks_password_of(&users, configured));
         let _ = self.overridden_users.set(overridden);
-        self.users_revision.store(kept.revision, Ordering::Relaxed);
+        self.users_revision.store(cached.revision, Ordering::Relaxed);
         Ok(Some(users))
     }
 
     /// Merges a backup's users, if any, over the configured ones and stores them in the initial metadata. A
     /// passwordless `default` user inherits the configured credentials, and an external password replaces the backup's.
-    pub(crate) fn restore_users(&self, first: &mut ClusterMetadata, store: &dyn Store) -> Result<(), ServerError> {
+    pub(crate) fn restore_users(&self, initial: &mut ClusterMetadata, store: &dyn Store) -> Result<(), ServerError> {
         let Some(lines) = store.get(FIRST_USERS)?.filter(|lines| !lines.is_empty()) else { return Ok(()) };
         let context = RuleContext { commands: self.parts.users.commands, all_channels: false };
         let mut users = UserSet::clone(&self.parts.users.all());
-        let own = users[DEFAULT].clone();
+        let configured = users[DEFAULT].clone();
         users.extend(parse_lines(&lines, "the users of the backup", context)?);
         if let Some(restored) = users.get_mut(DEFAULT).filter(|restored| restored.is_open()) {
-            Arc::make_mut(restored).log_in_as(&own);
+            Arc::make_mut(restored).log_in_as(&configured);
         }
 
         let config = self.parts.settings.get();
         if config.is_external(setting::REQUIREPASS.parameter) {
             PasswordHistory::new(PasswordHistory::UNKNOWN, config.requirepass.reveal()).apply(&mut users);
         }
-        first.set_users(format_lines(&users));
+        initial.set_users(format_lines(&users));
         Ok(())
     }
 
@@ -117,14 +117,14 @@ impl Cluster {
         let config = self.parts.settings.get();
         let mut is_pending = config.sources.password_history.has_changed;
         while is_pending {
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
             if self.lease_state() == LeaseState::Held && self.known_metadata().is_some() {
                 let cluster = self.clone();
                 let history = config.sources.password_history.clone();
                 is_pending = !matches!(unblock("password", move || cluster.share_password(&history)).await, Ok(Ok(())));
             }
         }
-        // Ignore the result: the next start repeats all this.
+        // Ignore the result: if the write fails, the password is shared again at the next startup.
         let _ = unblock("password", move || password_history::write(&config)).await;
     }
 
@@ -145,7 +145,9 @@ impl Cluster {
     /// Returns whether the cluster's users still override a password configured on this node.
     pub(crate) fn ignores_a_password(&self) -> bool {
         let users = self.parts.users.all();
-        self.overridden_users.get().is_some_and(|own| own.values().any(|own| lacks_password_of(&users, own)))
+        self.overridden_users
+            .get()
+            .is_some_and(|configured| configured.values().any(|configured| lacks_password_of(&users, configured)))
     }
 
     /// Returns whether this node authenticates against the cluster's users.
@@ -157,7 +159,7 @@ impl Cluster {
     /// if users are not shared yet, and returns the new text.
     ///
     /// # Errors
-    /// As [`compare_and_set`](Self::compare_and_set).
+    /// Same as [`compare_and_set`](Self::compare_and_set).
     pub(crate) fn share_users(
         self: &Arc<Self>,
         settings: &[(&str, String)],
@@ -208,7 +210,7 @@ impl Cluster {
         }
     }
 
-    /// Warns if protected mode refuses all clients on other machines, although users have passwords.
+    /// Warns if protected mode rejects all remote clients because the `default` user has no password.
     pub(crate) fn warn_of_protected_mode(&self) {
         if self.parts.settings.get().protected_mode
             && self.parts.users.is_open()
@@ -222,9 +224,9 @@ impl Cluster {
     }
 }
 
-fn lacks_password_of(users: &UserSet, own: &User) -> bool {
-    let user = users.get(&own.name).filter(|user| user.is_on);
-    user.is_some_and(|user| own.passwords.iter().any(|password| !user.passwords.contains(password)))
+fn lacks_password_of(users: &UserSet, configured: &User) -> bool {
+    let user = users.get(&configured.name).filter(|user| user.is_on);
+    user.is_some_and(|user| configured.passwords.iter().any(|password| !user.passwords.contains(password)))
 }
 
 fn revision_of(metadata: &ClusterMetadata) -> u64 {

@@ -31,13 +31,13 @@ enum Format {
     Redis,
 }
 
-/// The source of the settings.
+/// The file that the settings were loaded from.
 #[derive(Clone, Debug)]
 pub(crate) struct Origin {
     /// The absolute path of the file.
     pub(crate) path: PathBuf,
     format: Format,
-    /// Whether it had no settings at start, such as after a failed copy.
+    /// Whether the file contained no settings at startup, which may indicate a failed copy.
     pub(super) was_empty: bool,
 }
 
@@ -45,8 +45,8 @@ impl Format {
     fn of(bytes: &[u8]) -> Format {
         let mut lines = bytes.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
         let first = lines.find(|line| !line.is_empty() && !line.starts_with(b"#")).unwrap_or_default();
-        let behind_name = first.iter().position(|byte| b" \t=\"'".contains(byte)).map_or(&b""[..], |at| &first[at..]);
-        let is_toml = first.starts_with(b"[") || behind_name.trim_ascii_start().starts_with(b"=");
+        let after_name = first.iter().position(|byte| b" \t=\"'".contains(byte)).map_or(&b""[..], |at| &first[at..]);
+        let is_toml = first.starts_with(b"[") || after_name.trim_ascii_start().starts_with(b"=");
         if is_toml { Format::Toml } else { Format::Redis }
     }
 
@@ -87,10 +87,10 @@ fn text<'b>(bytes: &'b [u8], name: &str) -> Result<&'b str, ServerError> {
     })
 }
 
-/// Reads the settings from the file or the stream `name`. Only a file can be rewritten.
+/// Reads the settings from the file or stream at `name`. Settings read from a stream cannot be rewritten.
 ///
 /// # Errors
-/// The file cannot be read, or a setting is wrong. The message names the place and the solution.
+/// Fails if the file is unreadable or a setting is invalid. The message gives the location and suggests a fix.
 pub(crate) fn read<E: Env>(env: &E, commands: &'static CommandTable, name: &str) -> Result<Config, ServerError> {
     let path = Path::new(name);
     let is_stream = source::is_stream(name);
@@ -110,25 +110,24 @@ pub(crate) fn read<E: Env>(env: &E, commands: &'static CommandTable, name: &str)
 
 /// Atomically replaces the file at `path`, preserving its owner and permissions.
 pub(crate) fn replace_file<E: Env>(env: &E, path: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    // Follow a symbolic link, and replace the file that it names.
+    // Resolve symlinks, so that the target is replaced instead of the link.
     let path = path.canonicalize().unwrap_or_else(|_| env.disk().absolute(path));
-    let like_before = |new: &Path| {
+    let copy_permissions = |new: &Path| {
         use rustix::fs::{Gid, Mode, Uid, chmod, chown, stat};
         let Ok(before) = stat(&path) else { return Ok(()) };
         chmod(new, Mode::from_raw_mode(before.st_mode & 0o7777))?;
-        // Ignore the result: only root can change the owner. For another user, the file belongs to that user from now
-        // on.
+        // Ignore the result: only root can change the owner, so any other user ends up owning the file.
         let _ = chown(new, Some(Uid::from_raw(before.st_uid)), Some(Gid::from_raw(before.st_gid)));
         Ok(())
     };
-    write_file_atomic_as(env.disk(), &path, bytes, like_before)
+    write_file_atomic_as(env.disk(), &path, bytes, copy_permissions)
 }
 
-/// Writes the settings of `config` to the file they were read from. Blocks on the disk.
+/// Writes `config` back to the file it was loaded from. Performs blocking I/O.
 ///
 /// # Errors
-/// There is no such file, it is no longer valid, or it cannot be written; or an included user has changed. The error is
-/// the text of the reply.
+/// Returns an error reply if the file is missing, invalid or unwritable, or if a user defined in an included file has
+/// changed.
 pub(crate) fn rewrite<E: Env>(env: &E, commands: &'static CommandTable, config: &Config) -> Result<(), ReplyError> {
     let Some(origin) = &config.sources.origin else {
         return Err("ERR The server is running without a config file".into());
@@ -137,7 +136,7 @@ pub(crate) fn rewrite<E: Env>(env: &E, commands: &'static CommandTable, config: 
     let path = &origin.path;
     let name = path.display().to_string();
     let old = read_file(env.disk(), path).map_err(|error| failed(failure!("{name}: {error}")))?;
-    let mark = if old.starts_with(plain::BYTE_ORDER_MARK) { plain::BYTE_ORDER_MARK } else { b"" };
+    let bom = if old.starts_with(plain::BYTE_ORDER_MARK) { plain::BYTE_ORDER_MARK } else { b"" };
     let old_text = plain::lines(&old).map_err(|why| failed(failure!("{name}: {why}")))?;
     let before = origin.format.settings(env, commands, &old_text, &name).map_err(failed)?;
     let (config, unwritten) = without_included(config, &before);
@@ -147,15 +146,15 @@ pub(crate) fn rewrite<E: Env>(env: &E, commands: &'static CommandTable, config: 
         return Err(failed(failure!("cannot write {found} to {name}: remove it from the settings and users")));
     }
 
-    let again = origin.format.settings(env, commands, &new, &name).map_err(failed)?;
-    if let Some(lost) = PARAMETERS.iter().find(|parameter| again.get(parameter) != config.get(parameter)) {
+    let reparsed = origin.format.settings(env, commands, &new, &name).map_err(failed)?;
+    if let Some(lost) = PARAMETERS.iter().find(|parameter| reparsed.get(parameter) != config.get(parameter)) {
         return Err(failed(failure!("cannot update {name} with {}: edit the file by hand", lost.name)));
     }
-    if again.own_users() != config.sources.users {
+    if reparsed.own_users() != config.sources.users {
         return Err(failed(failure!("cannot update {name} with the users: edit the file by hand")));
     }
     if *new != *old_text {
-        replace_file(env, path, &[mark, &new].concat()).map_err(|error| failed(failure!("{name}: {error}")))?;
+        replace_file(env, path, &[bom, &new].concat()).map_err(|error| failed(failure!("{name}: {error}")))?;
     }
 
     if unwritten.is_empty() {
@@ -169,7 +168,7 @@ pub(crate) fn rewrite<E: Env>(env: &E, commands: &'static CommandTable, config: 
 /// deleted. `file` is the configuration currently on disk.
 fn without_included(config: &Config, file: &Config) -> (Config, Vec<String>) {
     let current = with_default(config.sources.users.clone(), config.requirepass.reveal());
-    let usual = default_alone(config.requirepass.reveal());
+    let default_only = default_alone(config.requirepass.reveal());
     let is_written = |name: &Vec<u8>| {
         current.get(name) == file.sources.included_users.get(name).or(config.sources.included_users.get(name))
     };
@@ -179,13 +178,13 @@ fn without_included(config: &Config, file: &Config) -> (Config, Vec<String>) {
     users.retain(|name, _| !file.sources.included_users.contains_key(name));
 
     // Do not save an external password's hash, because it would remain valid after the password is rotated.
-    if users == usual || config.is_external(setting::REQUIREPASS.parameter) {
+    if users == default_only || config.is_external(setting::REQUIREPASS.parameter) {
         remove_plain_default(&mut users, config.requirepass.reveal());
     }
 
-    let mut own = config.clone();
-    own.sources.users = users;
-    (own, changed)
+    let mut filtered = config.clone();
+    filtered.sources.users = users;
+    (filtered, changed)
 }
 
 #[cfg(test)]

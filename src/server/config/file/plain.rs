@@ -45,10 +45,10 @@ const LOOKALIKES: [(char, &str); 16] = [
     ('\u{2019}', "a curly quote"),
 ];
 
-/// Returns the text of a file. Its lines end with LF or CR LF.
+/// Decodes a file's text and normalizes its line endings to LF or CR LF.
 ///
 /// # Errors
-/// The encoding is not supported, or a character ends a line only in some programs. The message names the line.
+/// Fails on an unsupported encoding, or on an ambiguous line ending, which is reported with its line number.
 pub(crate) fn lines(bytes: &[u8]) -> Result<Cow<'_, [u8]>, ServerError> {
     let text = match bytes {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
@@ -66,19 +66,19 @@ pub(crate) fn lines(bytes: &[u8]) -> Result<Cow<'_, [u8]>, ServerError> {
 }
 
 fn from_utf16(bytes: &[u8], low_and_high: fn([u8; 2]) -> (u8, u8)) -> Result<Vec<u8>, ServerError> {
-    let (pairs, odd) = bytes.as_chunks::<2>();
+    let (pairs, remainder) = bytes.as_chunks::<2>();
     let units: Vec<u16> = pairs
         .iter()
         .map(|pair| low_and_high(*pair))
         .map(|(low, high)| u16::from(low) | (u16::from(high) << 8))
         .collect();
     match String::from_utf16(&units) {
-        Ok(text) if odd.is_empty() => Ok(text.into_bytes()),
+        Ok(text) if remainder.is_empty() => Ok(text.into_bytes()),
         _ => Err("invalid UTF-16 text: save it as UTF-8".into()),
     }
 }
 
-/// Replaces each CR without a following LF by LF.
+/// Replaces each lone CR with LF.
 fn with_line_feeds(mut text: Cow<'_, [u8]>) -> Cow<'_, [u8]> {
     let is_lone = |text: &[u8], at: usize| text[at] == b'\r' && text.get(at + 1) != Some(&b'\n');
     if (0..text.len()).any(|at| is_lone(&text, at)) {
@@ -90,12 +90,13 @@ fn with_line_feeds(mut text: Cow<'_, [u8]>) -> Cow<'_, [u8]> {
     text
 }
 
-/// Finds the first line that [`lines`] refuses. Returns its index, and the name of the character that is the reason.
+/// Returns the index of the first line that [`lines`] would reject, along with the offending character's name.
 pub(crate) fn first_ambiguous_line_end(text: &[u8]) -> Option<(usize, &'static str)> {
     text.split(|byte| *byte == b'\n').enumerate().find_map(|(index, line)| Some((index, ambiguous_line_end(line)?)))
 }
 
-/// Names a character at which other programs end this line or the text, unless it is part of a value.
+/// Describes the first character that other programs would treat as ending the line or the file. Line breaks inside a
+/// value are allowed.
 fn ambiguous_line_end(line: &[u8]) -> Option<&'static str> {
     if line.contains(&0) {
         return Some("a NUL byte");
@@ -134,8 +135,8 @@ fn ambiguous_line_end(line: &[u8]) -> Option<&'static str> {
     None
 }
 
-/// Names a character outside plain quotes that looks like a space or a quote. Text pasted from a web page often has
-/// such characters.
+/// Returns an error message if an unquoted character merely resembles a space or quote. Such characters are common in
+/// text pasted from web pages.
 pub(super) fn lookalike(line: &[u8]) -> Option<String> {
     let mut quote = None;
     for character in String::from_utf8_lossy(line).chars() {
@@ -163,17 +164,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_read_however_they_were_saved() {
+    fn normalizes_encodings_and_line_endings() {
         let text = "# ä\nport 1\n";
         let utf16 = |unit: fn(u16) -> [u8; 2]| -> Vec<u8> {
             "\u{feff}".encode_utf16().chain(text.encode_utf16()).flat_map(unit).collect()
         };
-        let marked = [BYTE_ORDER_MARK, text.as_bytes()].concat();
-        let lone = text.replace('\n', "\r").into_bytes();
-        for saved in [utf16(u16::to_le_bytes), utf16(u16::to_be_bytes), marked, lone, text.as_bytes().to_vec()] {
+        let with_bom = [BYTE_ORDER_MARK, text.as_bytes()].concat();
+        let cr_only = text.replace('\n', "\r").into_bytes();
+        for saved in [utf16(u16::to_le_bytes), utf16(u16::to_be_bytes), with_bom, cr_only, text.as_bytes().to_vec()] {
             assert_eq!(lines(&saved).unwrap(), text.as_bytes(), "{saved:?}");
         }
-        assert_eq!(lines(b"a\r\nb\r\n").unwrap(), &b"a\r\nb\r\n"[..], "these are left as they are");
+        assert_eq!(lines(b"a\r\nb\r\n").unwrap(), &b"a\r\nb\r\n"[..], "CR LF should be preserved");
         assert_eq!(lines(b"# latin \xe4\n\x0c\n").unwrap(), &b"# latin \xe4\n\x0c\n"[..]);
     }
 
@@ -205,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn lookalikes_count_outside_of_quotes() {
+    fn detects_lookalikes_outside_quotes() {
         assert!(lookalike("port\u{a0}1".as_bytes()).unwrap().contains("a no-break space (U+00A0)"));
         assert!(lookalike("requirepass \u{201c}x\u{201d}".as_bytes()).unwrap().contains("curly quote"));
         assert_eq!(lookalike("requirepass \"it's\u{a0}\"".as_bytes()), None);

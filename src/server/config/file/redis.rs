@@ -34,13 +34,13 @@ const MULTI_WORD_SETTINGS: [&str; 9] = [
     "shutdown-on-sigint",
     "shutdown-on-sigterm",
 ];
-/// The comment before the directives that a rewrite appends.
-const ADDED: &[u8] = b"# Written by CONFIG REWRITE\n";
+/// The comment written above any directives that a rewrite appends.
+const REWRITE_HEADER: &[u8] = b"# Written by CONFIG REWRITE\n";
 
-/// Parses the settings in `bytes`, the content of the file `name`.
+/// Parses a `redis.conf`. `name` is used in error messages.
 ///
 /// # Errors
-/// A line is wrong. The message names it and the solution.
+/// Fails on an invalid line. The message identifies the line and suggests a fix.
 pub(super) fn settings<E: Env>(
     env: &E,
     commands: &'static CommandTable,
@@ -52,10 +52,10 @@ pub(super) fn settings<E: Env>(
     reader.finish()
 }
 
-/// Adds the settings of the files that `pattern` names.
+/// Applies the settings from all files matching `pattern`.
 ///
 /// # Errors
-/// As for [`settings`], or a file cannot be read.
+/// Fails if a file is unreadable, or in the same cases as [`settings`].
 pub(crate) fn include<E: Env>(
     env: &E,
     commands: &'static CommandTable,
@@ -72,7 +72,7 @@ struct Reader<'e, E: Env> {
     env: &'e E,
     commands: &'static CommandTable,
     config: Config,
-    /// Whether a line has defined save points, which replace the default ones.
+    /// Whether a `save` line has been seen. The first one replaces the default save points.
     has_saves: bool,
     /// Each `user` line's location, whether it came from an included file, and its words. They are applied last because
     /// they depend on other settings.
@@ -82,40 +82,40 @@ struct Reader<'e, E: Env> {
 impl<E: Env> Reader<'_, E> {
     fn read(&mut self, bytes: &[u8], name: &str, depth: usize) -> Result<(), ServerError> {
         for (number, line) in bytes.split(|byte| *byte == b'\n').enumerate() {
-            let here = |why: ServerError| why.about(format_args!("{name}: line {}", number + 1));
-            let words = directive(line).map_err(here)?;
+            let with_location = |why: ServerError| why.about(format_args!("{name}: line {}", number + 1));
+            let words = directive(line).map_err(with_location)?;
             let Some((directive, values)) = words.split_first() else { continue };
             if directive.eq_ignore_ascii_case("user") {
                 self.users.push((format!("{name}: line {}", number + 1), depth > 0, values.to_vec()));
                 continue;
             }
             if !directive.eq_ignore_ascii_case("include") {
-                self.apply(&directive.to_ascii_lowercase(), values).map_err(here)?;
+                self.apply(&directive.to_ascii_lowercase(), values).map_err(with_location)?;
                 continue;
             }
-            self.include(values, depth, &here)?;
+            self.include(values, depth, &with_location)?;
         }
         Ok(())
     }
 
-    /// Reads the files of an `include`. `here` adds the place of that line to an error.
+    /// Processes an `include` directive. `with_location` adds the directive's location to an error.
     fn include(
         &mut self,
         values: &[String],
         depth: usize,
-        here: &dyn Fn(ServerError) -> ServerError,
+        with_location: &dyn Fn(ServerError) -> ServerError,
     ) -> Result<(), ServerError> {
-        for path in self.included(values, depth).map_err(here)? {
+        for path in self.resolve_include(values, depth).map_err(with_location)? {
             let file = path.display().to_string();
-            let bytes =
-                source::read_regular(self.env, &path).map_err(|error| here(failure!("include {file}: {error}")))?;
+            let bytes = source::read_regular(self.env, &path)
+                .map_err(|error| with_location(failure!("include {file}: {error}")))?;
             let bytes = plain::lines(&bytes).map_err(|why| failure!("{file}: {why}"))?;
             self.read(&bytes, &file, depth + 1)?;
         }
         Ok(())
     }
 
-    /// Adds the users, and returns the settings.
+    /// Applies the deferred `user` lines and returns the configuration.
     fn finish(self) -> Result<Config, ServerError> {
         let Reader { commands, mut config, users, .. } = self;
         let context = config.rule_context(commands);
@@ -166,8 +166,8 @@ impl<E: Env> Reader<'_, E> {
         self.config.set(parameter.name, value.trim_start()).map_err(|why| failure!("{name}: {why}"))
     }
 
-    /// Lists the files that an `include` names. The last part of its path may contain `*`, `?` and `[..]`.
-    fn included(&self, values: &[String], depth: usize) -> Result<Vec<PathBuf>, ServerError> {
+    /// Expands an `include` path, whose last component may contain `*`, `?` and `[..]`.
+    fn resolve_include(&self, values: &[String], depth: usize) -> Result<Vec<PathBuf>, ServerError> {
         let [pattern] = values else { return Err("include takes the name of one file".into()) };
         if depth == DEPTH_MAX {
             return Err(failure!("include {pattern}: circular include"));
@@ -181,11 +181,11 @@ impl<E: Env> Reader<'_, E> {
 
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let entries = self.env.disk().list(dir).map_err(|error| failure!("include {pattern}: {error}"))?;
-        let fits = entries.iter().filter(|entry| {
+        let matching = entries.iter().filter(|entry| {
             let entry_name = entry.name.to_string_lossy();
             !entry.is_dir && glob::matches(name.as_bytes(), entry_name.as_bytes())
         });
-        Ok(fits.map(|entry| dir.join(&entry.name)).collect())
+        Ok(matching.map(|entry| dir.join(&entry.name)).collect())
     }
 }
 
@@ -201,10 +201,10 @@ fn directive(line: &[u8]) -> Result<Vec<String>, ServerError> {
     words::split(line)?.into_iter().map(text).collect()
 }
 
-/// Returns the content of the file `old`, updated to the settings of `config`.
+/// Returns the file contents `old`, updated to match `config`.
 ///
 /// # Errors
-/// As for [`settings`], if the file has changed since it was read.
+/// Fails like [`settings`] if the file has become invalid since it was loaded.
 pub(super) fn rewritten<E: Env>(
     env: &E,
     commands: &'static CommandTable,
@@ -216,11 +216,11 @@ pub(super) fn rewritten<E: Env>(
     let mut new = Vec::with_capacity(old.len());
     let mut written = BTreeSet::new();
     let mut has_includes = false;
-    let has_other_users = before.own_users() != config.sources.users;
+    let users_changed = before.own_users() != config.sources.users;
     for line in old.split_inclusive(|byte| *byte == b'\n') {
         let words = directive(line).unwrap_or_default();
         has_includes |= words.first().is_some_and(|name| name.eq_ignore_ascii_case("include"));
-        if has_other_users && words.first().is_some_and(|name| name.eq_ignore_ascii_case("user")) {
+        if users_changed && words.first().is_some_and(|name| name.eq_ignore_ascii_case("user")) {
             if written.insert("user") {
                 put_users(&mut new, config);
             }
@@ -233,9 +233,11 @@ pub(super) fn rewritten<E: Env>(
             .filter(|parameter| config.differs(&before, parameter))
         {
             None => new.extend_from_slice(line),
-            // A master needs no such line, and old releases of Redis would refuse it.
+            // Drop `replicaof` on a master, because old Redis releases reject `replicaof no one`.
             Some(parameter) if parameter.name == "replicaof" && config.get(parameter).is_empty() => {}
-            Some(parameter) if written.insert(parameter.name) => put(&mut new, parameter, &config.get(parameter)),
+            Some(parameter) if written.insert(parameter.name) => {
+                put_setting(&mut new, parameter, &config.get(parameter))
+            }
             // The first occurrence already has the new value, so drop this line.
             Some(_) => {}
         }
@@ -243,23 +245,23 @@ pub(super) fn rewritten<E: Env>(
 
     let after = settings(env, commands, &new, name)?;
     let mut missing = PARAMETERS.iter().filter(|parameter| config.differs(&after, parameter)).peekable();
-    let lacks_users = has_other_users && !written.contains("user");
+    let lacks_users = users_changed && !written.contains("user");
     if missing.peek().is_some() || lacks_users {
         if !new.is_empty() && !new.ends_with(b"\n") {
             new.push(b'\n');
         }
-        if !old.windows(ADDED.len()).any(|window| window == ADDED) {
-            new.extend_from_slice(ADDED);
+        if !old.windows(REWRITE_HEADER.len()).any(|window| window == REWRITE_HEADER) {
+            new.extend_from_slice(REWRITE_HEADER);
         }
     }
 
     for parameter in missing {
         let value = config.get(parameter);
         if parameter.name == "save" && has_includes && !value.is_empty() {
-            // Save points of an included file would be combined with these.
-            put(&mut new, parameter, "");
+            // Clear the save points first, or they would be added to those from included files.
+            put_setting(&mut new, parameter, "");
         }
-        put(&mut new, parameter, &value);
+        put_setting(&mut new, parameter, &value);
     }
 
     if lacks_users {
@@ -278,7 +280,7 @@ fn put_users(file: &mut Vec<u8>, config: &Config) {
 }
 
 /// Appends the lines for one setting.
-fn put(file: &mut Vec<u8>, parameter: &Parameter, value: &str) {
+fn put_setting(file: &mut Vec<u8>, parameter: &Parameter, value: &str) {
     let words: Vec<&str> = value.split_whitespace().collect();
     let lines = match parameter.name {
         "replicaof" if words.is_empty() => vec![vec!["no", "one"]],

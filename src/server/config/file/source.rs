@@ -11,14 +11,14 @@ use rustix::fs::{FileType, Mode, OFlags, open, stat};
 
 use crate::env::{Env, read_file};
 
-/// The name of the standard input.
+/// The file name that stands for standard input.
 pub(crate) const STDIN: &str = "-";
 
 fn is_pipe(path: &Path) -> bool {
     stat(path).is_ok_and(|found| matches!(FileType::from_raw_mode(found.st_mode), FileType::Fifo | FileType::Socket))
 }
 
-/// Returns whether the settings under this name can be read only once.
+/// Returns whether `name` is standard input or a pipe, which can be read only once.
 pub(crate) fn is_stream(name: &str) -> bool {
     name == STDIN || is_pipe(Path::new(name))
 }
@@ -37,7 +37,7 @@ pub(super) fn read_stream(name: &str) -> io::Result<Vec<u8>> {
 /// Reads a file that the server may have to read again later.
 ///
 /// # Errors
-/// It is a pipe, or cannot be read.
+/// Fails if `path` is a pipe or is unreadable.
 pub(crate) fn read_regular<E: Env>(env: &E, path: &Path) -> io::Result<Vec<u8>> {
     if is_pipe(path) {
         return Err(io::Error::other("it is a pipe, which can be read only once: write it to a file"));

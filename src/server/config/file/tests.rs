@@ -9,7 +9,7 @@ use crate::server::config::parameters::Parameter;
 use crate::server::config::setting;
 use crate::server::user::set::add;
 
-/// The directives of Debian's package of Redis 7.0, with some comments.
+/// The directives from Debian's Redis 7.0 package, plus a comment.
 const DEBIAN: &str = r#"# A comment.
 bind 127.0.0.1 -::1
 protected-mode yes
@@ -86,11 +86,11 @@ rdb-save-incremental-fsync yes
 jemalloc-bg-thread yes
 "#;
 
-struct File(tempfile::TempDir);
+struct ConfigFile(tempfile::TempDir);
 
-impl File {
-    fn new(text: impl AsRef<[u8]>) -> File {
-        let file = File(tempfile::tempdir().unwrap());
+impl ConfigFile {
+    fn new(text: impl AsRef<[u8]>) -> ConfigFile {
+        let file = ConfigFile(tempfile::tempdir().unwrap());
         fs::write(file.path(), text).unwrap();
         file
     }
@@ -111,29 +111,29 @@ impl File {
     }
 }
 
-fn refusal(text: &str) -> String {
-    File::new(text).read().unwrap_err().to_string()
+fn parse_error(text: &str) -> String {
+    ConfigFile::new(text).read().unwrap_err().to_string()
 }
 
 #[test]
 fn the_debian_config_is_accepted() {
-    let file = File::new(DEBIAN);
+    let file = ConfigFile::new(DEBIAN);
     let config = file.read().unwrap();
     let get = |name: &str| config.get(Parameter::find(name).unwrap());
     assert_eq!((get("daemonize"), get("dir"), get("engine")), ("yes".into(), "/var/lib/redis".into(), "memory".into()));
-    assert_eq!(get("save"), "3600 1 300 100 60 10000", "without a word on it, as in Redis");
+    assert_eq!(get("save"), "3600 1 300 100 60 10000", "the Redis default should apply");
     assert_eq!(get("proc-title-template"), "{title} {listen-addr} {server-mode}");
     assert_eq!(get("auto-aof-rewrite-min-size"), "67108864");
     let limits = "normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60";
     assert_eq!((get("client-output-buffer-limit"), get("slave-priority")), (limits.into(), "100".into()));
     assert!(config.without_effect().any(|name| name == "lazyfree-lazy-expire"));
-    assert_eq!(file.changed(&[]), DEBIAN, "nothing has changed, so nothing is written otherwise");
+    assert_eq!(file.changed(&[]), DEBIAN, "a rewrite without changes should preserve the file");
 }
 
 #[test]
-fn names_of_redis_8_and_valkey_are_taken() {
+fn accepts_redis_8_and_valkey_names() {
     let text = "primaryauth secret\narray-slice-size 4096\nshutdown-on-sigterm nosave now\nnotify-keyspace-events KEAo";
-    let config = File::new(text).read().unwrap();
+    let config = ConfigFile::new(text).read().unwrap();
     assert_eq!(
         (config.value(setting::MASTERAUTH), config.value(setting::SHUTDOWN_ON_SIGTERM)),
         ("secret".into(), "nosave now".into())
@@ -142,14 +142,14 @@ fn names_of_redis_8_and_valkey_are_taken() {
 }
 
 #[test]
-fn the_file_of_a_promoted_replica_names_no_master() {
-    let promoted = |file: &File| {
+fn rewrite_clears_replicaof_after_promotion() {
+    let promoted = |file: &ConfigFile| {
         let mut config = file.read().unwrap();
         config.set("replicaof", "").unwrap();
         rewrite(&StdEnv, &COMMANDS, &config).unwrap();
         fs::read_to_string(file.path()).unwrap()
     };
-    let file = File::new("slaveof 127.0.0.1 7000\nport 7001\n");
+    let file = ConfigFile::new("slaveof 127.0.0.1 7000\nport 7001\n");
     assert_eq!(promoted(&file), "port 7001\n");
     let included = file.0.path().join("other.conf");
     fs::write(&included, "replicaof 127.0.0.1 7000").unwrap();
@@ -158,8 +158,8 @@ fn the_file_of_a_promoted_replica_names_no_master() {
 }
 
 #[test]
-fn lines_add_up_and_files_include_others() {
-    let file = File::new("\u{feff}SAVE 900 1\r\nsave 60 100\r\nrequirepass \"a b\\x21\"\r\ninclude ");
+fn combines_repeated_directives_and_includes() {
+    let file = ConfigFile::new("\u{feff}SAVE 900 1\r\nsave 60 100\r\nrequirepass \"a b\\x21\"\r\ninclude ");
     fs::write(file.0.path().join("one.conf"), "port 7001\nmaxclients 5").unwrap();
     fs::write(file.0.path().join("two.conf"), "port 7002").unwrap();
     let text = fs::read_to_string(file.path()).unwrap() + file.0.path().join("*.conf").to_str().unwrap();
@@ -170,7 +170,7 @@ fn lines_add_up_and_files_include_others() {
         ("900 1 60 100".into(), 7002, 5)
     );
     assert_eq!(config.requirepass.reveal(), "a b!");
-    assert_eq!(File::new("save 900 1\nsave \"\"").read().unwrap().get(Parameter::find("save").unwrap()), "");
+    assert_eq!(ConfigFile::new("save 900 1\nsave \"\"").read().unwrap().get(Parameter::find("save").unwrap()), "");
 }
 
 #[test]
@@ -179,7 +179,7 @@ fn a_password_counts_however_its_file_was_saved() {
         let utf16 = "\u{feff}".encode_utf16().chain(text.encode_utf16()).flat_map(u16::to_le_bytes).collect();
         let saved = [text.replace('\n', "\r"), text.replace('\n', "\r\n"), format!("\u{feff}{text}")];
         for saved in saved.map(String::into_bytes).into_iter().chain([utf16, text.trim_end().as_bytes().to_vec()]) {
-            let file = File::new(&saved);
+            let file = ConfigFile::new(&saved);
             assert_eq!(file.read().unwrap().requirepass.reveal(), "x y", "{saved:?}");
             file.changed(&[("timeout", "5")]);
             let again = file.read().unwrap();
@@ -188,15 +188,15 @@ fn a_password_counts_however_its_file_was_saved() {
     }
 
     for text in ["port\u{a0}1", "[server]\nport =\u{a0}1"] {
-        assert!(refusal(text).contains("a no-break space (U+00A0)"), "{}", refusal(text));
+        assert!(parse_error(text).contains("a no-break space (U+00A0)"), "{}", parse_error(text));
     }
-    let warnings = |text: &str| File::new(text).read().unwrap().warnings();
+    let warnings = |text: &str| ConfigFile::new(text).read().unwrap().warnings();
     assert!(
         warnings("# shop\n\n")[0].ends_with("settings: the file contains no settings") && warnings("port 1").is_empty()
     );
-    let latin = File::new(b"[server]\n# \xe4\nport = 1").read().unwrap_err().to_string();
+    let latin = ConfigFile::new(b"[server]\n# \xe4\nport = 1").read().unwrap_err().to_string();
     assert!(latin.ends_with(": line 2 is not UTF-8 text: save the file as UTF-8"), "{latin}");
-    assert!(refusal("# shop\0requirepass x\n").contains(": line 1: found a NUL byte"));
+    assert!(parse_error("# shop\0requirepass x\n").contains(": line 1: found a NUL byte"));
 }
 
 #[test]
@@ -212,22 +212,22 @@ fn errors_name_the_line_and_the_remedy() {
         ("loadmodule x.so", "remove the line"),
         ("include /no/such/file", "include /no/such/file: "),
     ] {
-        assert!(refusal(text).contains(expected), "{text}: {}", refusal(text));
+        assert!(parse_error(text).contains(expected), "{text}: {}", parse_error(text));
     }
 
-    let file = File::new("");
+    let file = ConfigFile::new("");
     fs::write(file.path(), format!("include {}", file.path().display())).unwrap();
     assert!(file.read().unwrap_err().to_string().contains("circular include"));
 }
 
 #[test]
 fn a_rewrite_keeps_comments_and_order() {
-    let file = File::new("# one\nport 6379\n\nsave 900 1\nsave 60 1\n# two\ntimeout 0\nrequirepass old\n# end");
+    let file = ConfigFile::new("# one\nport 6379\n\nsave 900 1\nsave 60 1\n# two\ntimeout 0\nrequirepass old\n# end");
     let changes = [("timeout", "5"), ("save", "3600 1 60 10"), ("requirepass", "a \"b"), ("maxclients", "7")];
     let expected = "# one\nport 6379\n\nsave 3600 1\nsave 60 10\n# two\ntimeout 5\nrequirepass \"a \\\"b\"\n# end\n\
                     # Written by CONFIG REWRITE\nmaxclients 7\n";
     assert_eq!(file.changed(&changes), expected);
-    assert_eq!(file.changed(&[]), expected, "once more changes nothing");
+    assert_eq!(file.changed(&[]), expected, "rewriting should be idempotent");
     assert!(file.changed(&[("maxclients", "8"), ("hz", "20")]).ends_with("REWRITE\nmaxclients 8\nhz 20\n"));
 }
 
@@ -252,30 +252,31 @@ fn a_rewrite_leaves_included_users_to_their_file() {
     config.sources.users.remove(&b"app"[..]);
     config.set("replicaof", "db2 6379").unwrap();
     assert!(rewrite(&StdEnv, &COMMANDS, &config).unwrap_err().to_string().contains("change app there"));
-    assert_eq!(start().get(Parameter::find("replicaof").unwrap()), "db2 6379", "the role is written all the same");
+    assert_eq!(start().get(Parameter::find("replicaof").unwrap()), "db2 6379", "the role should still be saved");
     assert!(!fs::read_to_string(&main).unwrap().contains("user app"));
 }
 
 #[test]
 fn a_rewritten_toml_file_keeps_comments_and_order() {
-    let file = File::new("# one\n[server]\nport = 6380 # two\ntimeout = 0x1 # three\n\n[storage]\ndata_dir = \"x\"");
+    let file =
+        ConfigFile::new("# one\n[server]\nport = 6380 # two\ntimeout = 0x1 # three\n\n[storage]\ndata_dir = \"x\"");
     let changes = [("timeout", "5"), ("requirepass", "a \"b"), ("appendfsync", "no"), ("latency-tracking", "no")];
     let again = "# one\n[server]\nport = 6380 # two\ntimeout = 5 # three\nrequirepass = 'a \"b'\n\n[storage]\n\
                  data_dir = \"x\"\nappendfsync = \"no\"\n\n[compat]\nlatency_tracking = false\n";
     assert_eq!(file.changed(&changes), again);
-    assert_eq!(File::new("[server]\n# none\n").changed(&[("timeout", "5")]), "[server]\ntimeout = 5\n# none\n");
-    assert_eq!(File::new("").changed(&[("timeout", "5")]), "# Written by CONFIG REWRITE\ntimeout 5\n");
+    assert_eq!(ConfigFile::new("[server]\n# none\n").changed(&[("timeout", "5")]), "[server]\ntimeout = 5\n# none\n");
+    assert_eq!(ConfigFile::new("").changed(&[("timeout", "5")]), "# Written by CONFIG REWRITE\ntimeout 5\n");
 }
 
 #[test]
 fn a_rewrite_leaves_a_file_that_the_next_start_reads() {
     let conf = "port 6379\n";
     let toml = "[server]\nport = 6379\n";
-    // TOML keeps the separator as it is. In front of `#` it would seem to begin a line with a comment.
+    // TOML does not escape the separator, so a `#` after it would look like the start of a comment line.
     for (text, value, is_written) in
         [(conf, "a\u{2029}#b", true), (toml, "a\u{2029}b", true), (toml, "a\u{2029}#b", false)]
     {
-        let file = File::new(text);
+        let file = ConfigFile::new(text);
         let config = file.read().unwrap().changed(&[("masterauth", value)]).unwrap();
         assert_eq!(rewrite(&StdEnv, &COMMANDS, &config).is_ok(), is_written, "{value:?} into {text:?}");
         let read = file.read().unwrap().get(Parameter::find("masterauth").unwrap());
@@ -285,7 +286,7 @@ fn a_rewrite_leaves_a_file_that_the_next_start_reads() {
 
 #[test]
 fn an_invalid_file_is_not_rewritten() {
-    let file = File::new("port 6379\n");
+    let file = ConfigFile::new("port 6379\n");
     let config = file.read().unwrap();
     fs::write(file.path(), "no settings").unwrap();
     let text = rewrite(&StdEnv, &COMMANDS, &config).unwrap_err().to_string();
@@ -301,7 +302,7 @@ fn an_invalid_file_is_not_rewritten() {
 #[test]
 fn a_rewrite_preserves_file_permissions() {
     use std::os::unix::fs::PermissionsExt as _;
-    let file = File::new("requirepass x\n");
+    let file = ConfigFile::new("requirepass x\n");
     fs::set_permissions(file.path(), fs::Permissions::from_mode(0o600)).unwrap();
     let link = file.0.path().join("link");
     std::os::unix::fs::symlink(file.path(), &link).unwrap();
@@ -315,9 +316,9 @@ fn a_rewrite_preserves_file_permissions() {
 fn toml_permissions_are_equal_in_each_notation() {
     for literal in ["0o027", "27", "\"027\"", "\"0o27\"", "0x17"] {
         let text = format!("[storage]\ndata-umask = {literal}\n[compat]\nunixsocketperm = {literal}\n");
-        let config = File::new(&text).read().unwrap();
-        for rights in [setting::DATA_UMASK, setting::UNIXSOCKETPERM] {
-            assert_eq!(config.value(rights).0, 0o27, "{rights} = {literal}");
+        let config = ConfigFile::new(&text).read().unwrap();
+        for mode_setting in [setting::DATA_UMASK, setting::UNIXSOCKETPERM] {
+            assert_eq!(config.value(mode_setting).0, 0o27, "{mode_setting} = {literal}");
         }
     }
 }
@@ -325,7 +326,7 @@ fn toml_permissions_are_equal_in_each_notation() {
 #[test]
 fn a_rewrite_keeps_a_umask_that_equals_the_default() {
     for text in ["[server]\ntimeout = 1\n", "timeout 1\n"] {
-        let file = File::new(text);
+        let file = ConfigFile::new(text);
         let mut config = file.read().unwrap();
         config.set("data-umask", "77").unwrap();
         rewrite(&StdEnv, &COMMANDS, &config).unwrap();
@@ -335,7 +336,7 @@ fn a_rewrite_keeps_a_umask_that_equals_the_default() {
 
 #[test]
 fn a_period_without_a_unit_gets_a_warning() {
-    let warnings = |text: &str| File::new(text).read().unwrap().warnings();
+    let warnings = |text: &str| ConfigFile::new(text).read().unwrap().warnings();
     assert!(warnings("scrub-every 7")[0].starts_with("scrub-every: a number without a unit means seconds, here 7s"));
     assert!(warnings("scrub-every 7\nscrub-every 7d\nbackup-every 0").is_empty());
 }

@@ -16,11 +16,11 @@ use crate::server::user::User;
 use crate::server::user::set::{add, quoted_rules};
 use crate::server::words;
 
-/// The section with the users.
+/// The section that defines ACL users.
 const USERS: &str = "users";
 
 impl Config {
-    /// Applies a TOML document; `origin` names it in errors.
+    /// Applies a TOML document. `origin` identifies it in error messages.
     ///
     /// # Errors
     /// Fails on invalid TOML, an unknown section or key, or an invalid value. The message identifies the problem.
@@ -83,8 +83,8 @@ impl Config {
     }
 }
 
-/// Returns the digits of a file mode written as a prefixed number, such as `0o077`, at `path` in `document`. Formatting
-/// the parsed value would give different digits.
+/// Returns the octal digits for a file mode written with a radix prefix, such as `0o077`, at `path` in `document`.
+/// Formatting the parsed value in decimal would change the mode.
 fn octal_text(parameter: &Parameter, value: &toml::Value, document: &str, path: [&str; 2]) -> Option<String> {
     let is_octal = [setting::DATA_UMASK, setting::UNIXSOCKETPERM].iter().any(|mode| mode.name() == parameter.name);
     if !is_octal {
@@ -109,7 +109,7 @@ fn toml_text(value: &toml::Value) -> Option<String> {
     }
 }
 
-/// Finds the parameter `key` of `section`. `_` and `-` are equivalent.
+/// Looks up `key` in `section`, treating `_` and `-` as equivalent.
 fn parameter_of(section: &str, key: &str) -> Option<&'static Parameter> {
     let key = key.replace('_', "-");
     let named = PARAMETERS.iter().find(|parameter| parameter.toml_key().replace('_', "-") == key);
@@ -118,10 +118,10 @@ fn parameter_of(section: &str, key: &str) -> Option<&'static Parameter> {
         .filter(|parameter| parameter.section == section)
 }
 
-/// Returns the content of the file `old`, updated to the settings of `config`.
+/// Returns the file contents `old`, updated to match `config`.
 ///
 /// # Errors
-/// The file is no longer valid, because it has changed since it was read.
+/// Fails if the file has become invalid since it was loaded.
 pub(super) fn rewritten(
     commands: &'static CommandTable,
     old: &str,
@@ -158,14 +158,14 @@ pub(super) fn rewritten(
     let missing = PARAMETERS.iter().filter(|parameter| !written.contains(&parameter.name)).filter(differs);
     let mut new_sections = String::new();
     for section in ["server", "storage", "cluster", "compat", USERS] {
-        let of_section = missing.clone().filter(|parameter| parameter.section == section);
+        let missing_in_section = missing.clone().filter(|parameter| parameter.section == section);
         let line = |parameter: &Parameter| {
             let key = parameter.toml_key().replace('-', "_");
             format!("{key} = {}\n", literal(parameter, &config.get(parameter)))
         };
         let lines: String = match section {
             USERS => new_users(&before, config),
-            _ => of_section.map(line).collect(),
+            _ => missing_in_section.map(line).collect(),
         };
         let last = ends.iter().filter(|(name, _)| *name == section).map(|(_, end)| *end).max();
 
@@ -173,8 +173,8 @@ pub(super) fn rewritten(
             _ if lines.is_empty() => {}
             Some(end) => {
                 let at = old[end..].find('\n').map_or(old.len(), |line_end| end + line_end + 1);
-                let ended = if old[..at].ends_with('\n') { "" } else { "\n" };
-                edits.push((at..at, format!("{ended}{lines}")));
+                let newline = if old[..at].ends_with('\n') { "" } else { "\n" };
+                edits.push((at..at, format!("{newline}{lines}")));
             }
             None => new_sections += &format!("\n[{section}]\n{lines}"),
         }
@@ -193,7 +193,7 @@ pub(super) fn rewritten(
     Ok(new + &new_sections)
 }
 
-/// Returns the edit for a user in the file: other rules, or the removal of its line.
+/// Returns the edit that updates a user's rules, or removes the line if the user was deleted.
 fn edit_user(
     old: &str,
     config: &Config,
@@ -210,7 +210,7 @@ fn edit_user(
     }
 }
 
-/// Returns lines for the users that the file lacks.
+/// Formats the users that are not in the file yet.
 fn new_users(before: &Config, config: &Config) -> String {
     let new = config.sources.users.values().filter(|user| !before.sources.users.contains_key(&user.name));
     let name = |user: &User| toml::Value::String(String::from_utf8_lossy(&user.name).into_owned());
@@ -221,7 +221,7 @@ fn rules_literal(user: &User) -> String {
     toml::Value::String(quoted_rules(user)).to_string()
 }
 
-/// Returns the offset after the header of a section that has no keys.
+/// Returns the offset just past an empty section's header.
 fn header_end(text: &str, section: &str) -> Option<usize> {
     let header = format!("[{section}]");
     let mut at = 0;

@@ -7,7 +7,7 @@ use super::{ANY, MAX, Parameter, SettingKind, bytes, fixed, kept, number};
 
 const MIN: i64 = i32::MIN as i64;
 
-/// Older names of settings and those of Valkey, each with the current one.
+/// Maps legacy and Valkey setting names to their canonical names.
 pub(crate) const OLD_NAMES: &[(&str, &str)] = &[
     ("aof_rewrite_cpulist", "aof-rewrite-cpulist"),
     ("bgsave_cpulist", "bgsave-cpulist"),
@@ -40,7 +40,7 @@ pub(crate) const OLD_NAMES: &[(&str, &str)] = &[
     ("zset-max-ziplist-value", "zset-max-listpack-value"),
 ];
 
-/// Explains why this server lacks the feature of a setting, and names the alternative.
+/// Explains why a setting is unsupported, suggesting an alternative if there is one.
 pub(super) fn refusal(name: &str) -> &'static str {
     match name {
         "gopher-enabled" => "only the Redis protocol is available",
@@ -54,7 +54,7 @@ pub(super) fn refusal(name: &str) -> &'static str {
 /// Settings accepted only for Redis compatibility.
 #[rustfmt::skip]
 pub(super) const KEPT: &[Parameter] = &[
-    // Features that this server lacks.
+    // Unsupported features.
     fixed("gopher-enabled", SettingKind::Flag, "no"),
     fixed("import-mode", SettingKind::Flag, "no"),
     fixed("rdma-port", number(0, 65535), "0"),
@@ -69,7 +69,7 @@ pub(super) const KEPT: &[Parameter] = &[
     kept("repl-diskless-sync-max-replicas", number(0, MAX), "0"),
     kept("repl-disable-tcp-nodelay", SettingKind::Flag, "no"),
     kept("rdb-del-sync-files", SettingKind::Flag, "no"),
-    // A cluster.
+    // Redis Cluster.
     kept("cluster-announce-human-nodename", SettingKind::Text, ""),
     kept("cluster-allow-pubsubshard-when-down", SettingKind::Flag, "yes"),
     kept("cluster-allow-reads-when-down", SettingKind::Flag, "no"),
@@ -87,7 +87,7 @@ pub(super) const KEPT: &[Parameter] = &[
     kept("tls-dh-params-file", SettingKind::Text, ""),
     kept("tls-key-file-pass", SettingKind::Text, ""),
     kept("tls-session-cache-timeout", number(0, MAX), "300"),
-    // The layout of small values in Redis. The layout of AiDb does not depend on their size.
+    // Redis' compact encodings for small values. AiDb's layout does not depend on value size.
     kept("list-max-listpack-size", number(MIN, MAX), "-2"),
     kept("list-compress-depth", number(0, MAX), "0"),
     kept("hll-sparse-max-bytes", bytes(0, ANY), "3000"),
@@ -120,7 +120,7 @@ pub(super) const KEPT: &[Parameter] = &[
     // Access control.
     kept("enable-module-command", SettingKind::Word(&["no", "yes", "local"]), "no"),
     kept("hide-user-data-from-log", SettingKind::Flag, "no"),
-    // Settings of Valkey, and of older and newer releases of Redis.
+    // Settings from Valkey and from older and newer Redis releases.
     kept("active-defrag-cycle-us", number(0, MAX), "500"),
     kept("cluster-announce-client-ipv4", SettingKind::Text, ""),
     kept("cluster-announce-client-ipv6", SettingKind::Text, ""),
@@ -158,7 +158,7 @@ pub(super) const KEPT: &[Parameter] = &[
     kept("vm-page-size", bytes(0, ANY), "32"),
     kept("vm-pages", bytes(0, ANY), "134217728"),
     kept("vm-swap-file", SettingKind::Text, "/tmp/redis.swap"),
-    // Settings of Redis 8.8 and Valkey 9.1.
+    // Settings from Redis 8.8 and Valkey 9.1.
     kept("aof-load-corrupt-tail-max-size", bytes(0, ANY), "0"),
     kept("array-slice-size", number(256, 65536), "4096"),
     kept("array-sparse-kmax", number(0, 256), "10"),

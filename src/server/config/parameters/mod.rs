@@ -46,24 +46,24 @@ pub enum SettingKind {
 pub enum Effect {
     /// Read at startup and rejected by `CONFIG SET`.
     AtStart,
-    /// Changeable while running.
+    /// Can be changed at runtime.
     Live,
-    /// Stored and reported, without effect.
+    /// Stored and reported, but has no effect.
     Kept,
-    /// Without effect, and only the default is accepted.
+    /// Has no effect, and accepts only its default.
     Fixed,
 }
 
 /// One setting.
 #[derive(Clone, Copy, Debug)]
 pub struct Parameter {
-    /// Its name on the command line and in `CONFIG`.
+    /// The name used on the command line and in `CONFIG`.
     pub name: &'static str,
-    /// Its section in the TOML file.
+    /// The TOML section that contains the setting.
     pub section: &'static str,
     /// The accepted values.
     pub kind: SettingKind,
-    /// When it takes effect.
+    /// When the setting takes effect.
     pub effect: Effect,
     /// The default value. Sizes may include a unit.
     pub default: &'static str,
@@ -72,10 +72,10 @@ pub struct Parameter {
 }
 
 impl Parameter {
-    /// Finds a parameter by its name or an older name, in upper or lower case.
+    /// Looks up a parameter by name or alias, ignoring case.
     pub fn find(name: &str) -> Option<&'static Parameter> {
-        let in_use = OLD_NAMES.iter().find(|(old, _)| old.eq_ignore_ascii_case(name));
-        let name = in_use.map_or(name, |(_, name)| name);
+        let alias = OLD_NAMES.iter().find(|(old, _)| old.eq_ignore_ascii_case(name));
+        let name = alias.map_or(name, |(_, name)| name);
         PARAMETERS.iter().find(|parameter| parameter.name.eq_ignore_ascii_case(name))
     }
 
@@ -89,7 +89,7 @@ impl Parameter {
         self.name.ends_with("pass") || self.name == "masterauth"
     }
 
-    /// Checks a value. Returns it as a number if the parameter is numeric.
+    /// Validates `value`, and returns the parsed number if the parameter is numeric.
     pub(super) fn check(&self, value: &str) -> Result<i64, ServerError> {
         if self.effect == Effect::Fixed && !value.eq_ignore_ascii_case(self.default) {
             let why = compat::refusal(self.name);
@@ -104,17 +104,17 @@ impl Parameter {
             SettingKind::Word(words) => Err(failure!("argument(s) must be one of the following: {}", words.join(", "))),
             SettingKind::Number { min, max } => {
                 let number = value.parse().map_err(|_| "argument couldn't be parsed into an integer".to_owned())?;
-                within(number, min, max)
+                check_range(number, min, max)
             }
             SettingKind::Bytes { min, max } => {
                 let number = bytes_of(value).ok_or("argument must be a memory value")?;
-                within(number, min, max)
+                check_range(number, min, max)
             }
         }
     }
 }
 
-fn within(number: i64, min: i64, max: i64) -> Result<i64, ServerError> {
+fn check_range(number: i64, min: i64, max: i64) -> Result<i64, ServerError> {
     if (min..=max).contains(&number) {
         Ok(number)
     } else {
@@ -159,9 +159,9 @@ const fn fixed(name: &'static str, kind: SettingKind, default: &'static str) -> 
 
 /// All settings.
 pub const PARAMETERS: &[Parameter] =
-    &joined::<{ setting::ALL.len() + compat::KEPT.len() }>(&[setting::ALL, compat::KEPT]);
+    &concat_parameters::<{ setting::ALL.len() + compat::KEPT.len() }>(&[setting::ALL, compat::KEPT]);
 
-const fn joined<const LEN: usize>(parts: &[&[Parameter]]) -> [Parameter; LEN] {
+const fn concat_parameters<const LEN: usize>(parts: &[&[Parameter]]) -> [Parameter; LEN] {
     let mut all = [parts[0][0]; LEN];
     let mut part = 0;
     let mut first = 0;

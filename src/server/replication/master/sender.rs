@@ -46,18 +46,18 @@ const READ_BYTES: usize = 4 << 10;
 /// Maximum number of snapshot chunks queued for the connection.
 const CHUNKS_MAX: usize = 4;
 /// Interval for keepalives while a snapshot is prepared, and for timeout checks.
-const BEAT: Duration = Duration::from_secs(1);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A `SYNC` or `PSYNC` request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SyncRequest {
     /// The replica's replication ID and offset, if it has any.
     pub(crate) known: Option<(ReplicationId, u64)>,
-    /// Whether it was `SYNC`, whose reply begins with the snapshot.
+    /// Whether this is a legacy `SYNC`, whose reply starts directly with the snapshot.
     pub(crate) is_sync: bool,
 }
 
-/// Serves a replica until either side closes the connection. `input` has bytes that were read already.
+/// Serves a replica until either side closes the connection. `input` holds any bytes already read from it.
 pub(crate) async fn serve<IO: AsyncRead + AsyncWrite>(
     replication: &Arc<Replication>,
     client: &Arc<Client>,
@@ -73,11 +73,11 @@ pub(crate) async fn serve<IO: AsyncRead + AsyncWrite>(
     let mut sender = Sender { replication, client, link, options, writer };
     let why = tokio::select! {
         biased;
-        ended = dismissal(client, principal, request) => match ended {
+        ended = wait_for_termination(client, principal, request) => match ended {
             Some(why) => why.to_owned(),
             None => return,
         },
-        ended = receive(replication, link, reader, input) => ended,
+        ended = receive_acks(replication, link, reader, input) => ended,
         ended = sender.run(request) => match ended {
             Ok(()) => return,
             Err(why) => why,
@@ -86,8 +86,9 @@ pub(crate) async fn serve<IO: AsyncRead + AsyncWrite>(
     tracing::info!(replica = %client.peer, reason = %why, "replica disconnected");
 }
 
-/// Completes when another session ends this one, or with the reason when its user has lost permission to replicate.
-async fn dismissal(client: &Client, principal: &Principal, request: SyncRequest) -> Option<&'static str> {
+/// Waits until this session must end. Returns `None` if it was killed or drained, or the reason if its user lost
+/// permission to replicate.
+async fn wait_for_termination(client: &Client, principal: &Principal, request: SyncRequest) -> Option<&'static str> {
     let command: &[&[u8]] = if request.is_sync { &[b"sync"] } else { &[b"psync", b"?", b"-1"] };
     while client.called(call::KILL | call::DRAIN) == 0 {
         client.withdraw(call::ACCESS);
@@ -99,8 +100,8 @@ async fn dismissal(client: &Client, principal: &Principal, request: SyncRequest)
     None
 }
 
-/// Receives acknowledgements until the replica closes the connection; returns the reason.
-async fn receive<IO: AsyncRead>(
+/// Processes acknowledgements until the connection ends, and returns why it ended.
+async fn receive_acks<IO: AsyncRead>(
     replication: &Replication,
     link: &ReplicaLink,
     reader: &mut ReadHalf<IO>,
@@ -114,7 +115,7 @@ async fn receive<IO: AsyncRead>(
             if let [name, options @ ..] = &args[..]
                 && name.eq_ignore_ascii_case(b"replconf")
             {
-                acknowledge(replication, link, options);
+                handle_ack(replication, link, options);
             }
         }
 
@@ -133,8 +134,8 @@ async fn receive<IO: AsyncRead>(
     }
 }
 
-/// Reads `ACK <offset> [FACK <offset>]`.
-fn acknowledge(replication: &Replication, link: &ReplicaLink, options: &[&[u8]]) {
+/// Handles `REPLCONF ACK <offset> [FACK <offset>]`.
+fn handle_ack(replication: &Replication, link: &ReplicaLink, options: &[&[u8]]) {
     let offset = |name: &str| {
         let pair = options.chunks_exact(2).find(|pair| pair[0].eq_ignore_ascii_case(name.as_bytes()))?;
         u64::try_from(parse_integer(pair[1])?).ok()
@@ -144,13 +145,13 @@ fn acknowledge(replication: &Replication, link: &ReplicaLink, options: &[&[u8]])
     }
 }
 
-/// Runs work that waits for the storage.
+/// Runs blocking storage work on a separate thread.
 async fn on_thread<R: Send + 'static>(work: impl FnOnce() -> Result<R> + Send + 'static) -> Result<R, ServerError> {
     let done = unblock("feed", work).await;
     done?.map_err(ServerError::from)
 }
 
-/// Sends to a replica.
+/// The sending half of a replica connection.
 struct Sender<'s, IO> {
     replication: &'s Arc<Replication>,
     client: &'s Client,
@@ -160,7 +161,7 @@ struct Sender<'s, IO> {
 }
 
 impl<IO: AsyncWrite> Sender<'_, IO> {
-    /// Sends until the stream ends for this replica.
+    /// Resyncs the replica, then streams to it until the stream ends.
     async fn run(&mut self, request: SyncRequest) -> Result<(), ServerError> {
         let databases = self.replication.backend.databases().clone();
         let id = self.replication.new_stream_id();
@@ -186,31 +187,32 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
             }
             None => {
                 replicas.refused.add(u64::from(request.known.is_some()));
-                let Some(reader) = self.copy(request).await? else { return Ok(()) };
+                let Some(reader) = self.full_resync(request).await? else { return Ok(()) };
                 reader
             }
         };
         self.link.sent.store(reader.offset(), Ordering::Relaxed);
         replicas.note_online(self.link, &reader);
-        self.follow(reader).await
+        self.send_stream(reader).await
     }
 
     /// Sends bytes, failing if the replica reads nothing for `repl-timeout`.
     async fn send(&mut self, mut bytes: &[u8]) -> Result<(), ServerError> {
-        let silence_max = self.replication.config().value(setting::REPL_TIMEOUT);
+        let repl_timeout = self.replication.config().value(setting::REPL_TIMEOUT);
         while !bytes.is_empty() {
-            let written = timeout(silence_max, self.writer.write(bytes)).await.map_err(|_| "it has stopped reading")?;
+            let written =
+                timeout(repl_timeout, self.writer.write(bytes)).await.map_err(|_| "it has stopped reading")?;
             match written? {
                 0 => return Err("it has closed the connection".into()),
                 written => bytes = &bytes[written..],
             }
         }
-        let flushed = timeout(silence_max, self.writer.flush()).await.map_err(|_| "it has stopped reading")?;
+        let flushed = timeout(repl_timeout, self.writer.flush()).await.map_err(|_| "it has stopped reading")?;
         flushed.map_err(ServerError::from)
     }
 
     /// Runs a full resync. Returns a stream reader at the snapshot's offset, unless only a snapshot was requested.
-    async fn copy(&mut self, request: SyncRequest) -> Result<Option<Reader<HostEnv>>, ServerError> {
+    async fn full_resync(&mut self, request: SyncRequest) -> Result<Option<Reader<HostEnv>>, ServerError> {
         let databases = self.replication.backend.databases().clone();
         HostEnv.reached("server.copy_begun");
         let ReplicaCopy { moment: snapshot, id, position, reader } =
@@ -226,8 +228,8 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
         });
         if reader.is_some() && self.options.takes_eof {
             // The replica sends empty lines as keepalives while it loads the snapshot.
-            while timeout(BEAT, self.replication.replicas.first_ack(self.link)).await.is_err() {
-                self.check_silence()?;
+            while timeout(HEARTBEAT_INTERVAL, self.replication.replicas.first_ack(self.link)).await.is_err() {
+                self.check_timeout()?;
             }
         }
         Ok(reader)
@@ -243,7 +245,7 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
         reader: Option<&Reader<HostEnv>>,
     ) -> Result<(), ServerError> {
         let replication = self.replication.clone();
-        let began = self.replication.env.now();
+        let started = self.replication.env.now();
         replication.replicas.full.add(1);
         let was_refusing = replication.backend.refuses_writes();
         if !request.is_sync {
@@ -257,23 +259,23 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
         let write = move |sink| {
             dump::save_for_replica_as::<HostEnv>(&snapshot, parts, is_valkey, (id, position), created, sink)
         };
-        let mark = replication.new_stream_id().to_string();
+        let eof_marker = replication.new_stream_id().to_string();
 
         if self.options.takes_eof {
-            self.send(format!("$EOF:{mark}\r\n").as_bytes()).await?;
+            self.send(format!("$EOF:{eof_marker}\r\n").as_bytes()).await?;
         } else {
             let measure = write.clone();
             let length = on_thread(move || measure(Box::new(|_: &[u8]| Ok(()))));
-            let length = self.await_alive(length).await?;
+            let length = self.with_keepalives(length).await?;
             self.send(format!("${length}\r\n").as_bytes()).await?;
         }
 
         self.link.set_phase(SyncPhase::Copies);
-        let (pieces, mut received) = mpsc::channel::<Vec<u8>>(CHUNKS_MAX);
+        let (chunks, mut received) = mpsc::channel::<Vec<u8>>(CHUNKS_MAX);
         let runtime = Host::current();
-        let sink = move |bytes: &[u8]| runtime.block_on(pieces.send(bytes.to_vec())).map_err(|_| Error::closed());
+        let sink = move |bytes: &[u8]| runtime.block_on(chunks.send(bytes.to_vec())).map_err(|_| Error::closed());
         let written = unblock("snapshot", move || write(Box::new(sink)));
-        while let Some(piece) = received.recv().await {
+        while let Some(chunk) = received.recv().await {
             if reader.is_some_and(Reader::is_cut_off) {
                 HostEnv.reached("server.copy_outrun");
                 return Err("the backlog overflowed during its full resync; see repl-backlog-disk-size and \
@@ -283,15 +285,15 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
             if !was_refusing && replication.backend.refuses_writes() {
                 return Err("its full resync pins old data on a disk that has begun to refuse writes".into());
             }
-            self.send(&piece).await?;
+            self.send(&chunk).await?;
         }
 
         let bytes = written.await??;
         if self.options.takes_eof {
-            self.send(mark.as_bytes()).await?;
+            self.send(eof_marker.as_bytes()).await?;
         }
 
-        let seconds = replication.env.now().since(began).as_secs_f64();
+        let seconds = replication.env.now().since(started).as_secs_f64();
         tracing::info!(
             replica = %self.link.name(),
             %bytes,
@@ -302,21 +304,24 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
         Ok(())
     }
 
-    /// Waits for `work`, and sends an empty line each second meanwhile.
-    async fn await_alive<R>(&mut self, work: impl Future<Output = Result<R, ServerError>>) -> Result<R, ServerError> {
+    /// Awaits `work`, sending an empty line every second as a keepalive.
+    async fn with_keepalives<R>(
+        &mut self,
+        work: impl Future<Output = Result<R, ServerError>>,
+    ) -> Result<R, ServerError> {
         tokio::pin!(work);
         loop {
             tokio::select! {
                 biased;
                 done = &mut work => return done,
-                () = sleep(BEAT) => {}
+                () = sleep(HEARTBEAT_INTERVAL) => {}
             }
             self.send(b"\n").await?;
         }
     }
 
-    /// Sends the stream as it grows.
-    async fn follow(&mut self, mut reader: Reader<HostEnv>) -> Result<(), ServerError> {
+    /// Tails the replication stream and sends it to the replica.
+    async fn send_stream(&mut self, mut reader: Reader<HostEnv>) -> Result<(), ServerError> {
         let replication = self.replication.clone();
         let mut bytes = Vec::new();
         loop {
@@ -339,14 +344,14 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
             tokio::select! {
                 biased;
                 () = news => {}
-                () = sleep(BEAT) => {}
+                () = sleep(HEARTBEAT_INTERVAL) => {}
             }
-            self.check_silence()?;
+            self.check_timeout()?;
         }
     }
 
     /// Fails if the replica has sent nothing for `repl-timeout`.
-    fn check_silence(&self) -> Result<(), ServerError> {
+    fn check_timeout(&self) -> Result<(), ServerError> {
         let silence = self.replication.env.now().since(Mono(self.link.heard.load(Ordering::Relaxed))).as_secs();
         if silence > self.replication.settings.value(setting::REPL_TIMEOUT).as_secs() {
             return Err(failure!("it has been silent for {silence} s"));

@@ -13,19 +13,19 @@ use crate::server::error::ReplyError;
 use crate::server::replication::Replication;
 
 const NONE: u8 = 0;
-const WAITS: u8 = 1;
+const WAITING: u8 = 1;
 const ABORTED: u8 = 2;
 /// The interval for polling replica acknowledgements.
-const PAUSE: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The state of a shutdown that waits for replicas.
+/// Tracks whether a shutdown is waiting for replicas.
 #[derive(Debug, Default)]
 pub(crate) struct PendingShutdown(AtomicU8);
 
 impl PendingShutdown {
-    /// Ends the wait, and with it the shutdown. Returns false if none waits.
+    /// Aborts the pending shutdown. Returns false if there is none.
     pub(crate) fn abort(&self) -> bool {
-        self.0.compare_exchange(WAITS, ABORTED, Ordering::AcqRel, Ordering::Acquire).is_ok()
+        self.0.compare_exchange(WAITING, ABORTED, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 }
 
@@ -36,10 +36,10 @@ impl Replication {
         databases.stream().is_on() && !databases.follows() && !self.replicas.is_empty()
     }
 
-    /// Waits until every replica has all data. Blocks.
+    /// Blocks until every replica has caught up or `shutdown-timeout` expires.
     ///
     /// # Errors
-    /// `SHUTDOWN ABORT` has ended the wait. The error is the text of the reply.
+    /// Returns an error reply if `SHUTDOWN ABORT` cancels the wait.
     pub(crate) fn await_replicas(&self) -> Result<(), ReplyError> {
         let databases = self.backend.databases();
         let pending = &self.pending_shutdown.0;
@@ -48,12 +48,12 @@ impl Replication {
             return Ok(());
         }
 
-        let until = self.env.now().after(Duration::from_secs(seconds));
-        self.pause.begin(PauseCause::Shutdown, PauseScope::Writers, until);
-        pending.store(WAITS, Ordering::Release);
+        let deadline = self.env.now().after(Duration::from_secs(seconds));
+        self.pause.begin(PauseCause::Shutdown, PauseScope::Writers, deadline);
+        pending.store(WAITING, Ordering::Release);
         // Ignore the result: replicas acknowledge within a second even without `GETACK`.
         let _ = databases.propagate(&["REPLCONF", "GETACK", "*"]);
-        while pending.load(Ordering::Acquire) == WAITS {
+        while pending.load(Ordering::Acquire) == WAITING {
             let is_drained = self.pause.is_drained(&self.clients);
             let lagging = self.replicas.lagging(databases.stream().written());
             if is_drained && lagging == 0 {
@@ -63,7 +63,7 @@ impl Replication {
                 break;
             }
 
-            if self.env.now() >= until {
+            if self.env.now() >= deadline {
                 tracing::warn!(
                     replicas = %lagging,
                     %seconds,
@@ -71,7 +71,7 @@ impl Replication {
                 );
                 break;
             }
-            self.env.sleep(PAUSE);
+            self.env.sleep(POLL_INTERVAL);
         }
 
         if pending.swap(NONE, Ordering::AcqRel) == ABORTED {
@@ -80,7 +80,7 @@ impl Replication {
             return Err("ERR Errors trying to SHUTDOWN. Check logs.".into());
         }
 
-        // Writes that wait now are refused, since replicas would not get them.
+        // Reject the paused writes, because they would never reach the replicas.
         databases.refuse_writes(true);
         Ok(())
     }

@@ -40,11 +40,11 @@ const SETTING: &str = "replicaof";
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 const CHECK_INTERVAL_IDLE: Duration = Duration::from_millis(50);
 /// How long the set of unlinked groups must be stable before a link opens, since elections finish one by one.
-const SETTLE: Duration = Duration::from_millis(100);
+const SETTLE_DELAY: Duration = Duration::from_millis(100);
 /// Maximum unapplied bytes per link for links to merge. The master's backlog must cover this much.
 const MERGE_BYTES_MAX: u64 = 64 << 10;
 
-/// A link of this node, which ends when it is dropped.
+/// A replication link whose task is aborted on drop.
 struct RunningLink {
     status: Arc<LinkStatus>,
     task: Task,
@@ -56,20 +56,20 @@ impl Drop for RunningLink {
     }
 }
 
-/// The links of this node.
+/// This node's replication links.
 #[derive(Default)]
 struct GroupLinks {
     links: Vec<RunningLink>,
-    /// The groups that wait for a link, and since when.
+    /// The groups waiting for a link, and when that set last changed.
     waiting: (Vec<LinkMember>, Mono),
 }
 
-/// Keeps links for the groups that this node leads, until the server stops.
+/// Maintains links for the groups that this node leads, until the server stops.
 pub(super) async fn run(replication: Arc<Replication>, cluster: Arc<Cluster>) {
     let mut links = GroupLinks::default();
     loop {
         let (number, master) = replication.replica.current();
-        let pause = if master.is_some() { CHECK_INTERVAL } else { CHECK_INTERVAL_IDLE };
+        let interval = if master.is_some() { CHECK_INTERVAL } else { CHECK_INTERVAL_IDLE };
         if number > 0 {
             let replication = replication.clone();
             let cluster = cluster.clone();
@@ -77,57 +77,57 @@ pub(super) async fn run(replication: Arc<Replication>, cluster: Arc<Cluster>) {
                 links.reconcile(&replication, &cluster, number, master);
                 links
             };
-            let Ok(looked) = unblock("follow", reconcile).await else { return };
-            links = looked;
+            let Ok(reconciled) = unblock("follow", reconcile).await else { return };
+            links = reconciled;
         }
 
         tokio::select! {
             biased;
             () = replication.stopping.wait() => return,
             () = replication.replica.term_over(number) => {}
-            () = sleep(pause), if number > 0 => {}
+            () = sleep(interval), if number > 0 => {}
         }
     }
 }
 
 impl GroupLinks {
-    /// Brings the links in line with order `number` and with the groups that this node leads.
+    /// Opens, merges and closes links to match order `number` and the groups that this node leads.
     fn reconcile(&mut self, replication: &Arc<Replication>, cluster: &Cluster, number: u64, master: Option<Master>) {
-        let (obeying, are_all) = replication.obey(cluster, number, master.as_ref());
+        let (accepted, is_complete) = replication.obey(cluster, number, master.as_ref());
         let Some(master) = master else { return self.links.clear() };
         let now = replication.env.now();
         self.links.retain(|link| {
             let members = link.status.members.lock().clone();
-            let is_over = |member: &&LinkMember| replication.backend.groups()[member.group].term() != member.term;
-            let over: Vec<&LinkMember> = members.iter().filter(is_over).collect();
+            let is_stale = |member: &&LinkMember| replication.backend.groups()[member.group].term() != member.term;
+            let stale: Vec<&LinkMember> = members.iter().filter(is_stale).collect();
             let mut members = link.status.members.lock();
-            members.retain(|member| !over.contains(&member));
+            members.retain(|member| !stale.contains(&member));
             !members.is_empty()
         });
 
-        let is_close = |link: &RunningLink| {
+        let is_caught_up = |link: &RunningLink| {
             let [received, applied] =
                 [&link.status.received, &link.status.applied].map(|at| at.load(Ordering::Relaxed));
             link.status.state() == LinkState::Up && received.saturating_sub(applied) <= MERGE_BYTES_MAX
         };
-        let merges = self.links.len() > 1 && self.links.iter().all(is_close);
-        if merges {
+        let should_merge = self.links.len() > 1 && self.links.iter().all(is_caught_up);
+        if should_merge {
             self.links.clear();
         }
 
-        let is_filled = |member: &LinkMember| self.links.iter().any(|link| link.status.members.lock().contains(member));
-        let waiting: Vec<LinkMember> = obeying.into_iter().filter(|member| !is_filled(member)).collect();
+        let has_link = |member: &LinkMember| self.links.iter().any(|link| link.status.members.lock().contains(member));
+        let waiting: Vec<LinkMember> = accepted.into_iter().filter(|member| !has_link(member)).collect();
         if waiting != self.waiting.0 {
             self.waiting = (waiting, now);
         }
-        if !self.waiting.0.is_empty() && (merges || now.since(self.waiting.1) >= SETTLE) {
+        if !self.waiting.0.is_empty() && (should_merge || now.since(self.waiting.1) >= SETTLE_DELAY) {
             let members = std::mem::take(&mut self.waiting.0);
             self.links.push(open(replication, members, master));
         }
 
-        let are_all = are_all && self.waiting.0.is_empty() && cluster.leaderless().is_empty();
+        let is_complete = is_complete && self.waiting.0.is_empty() && cluster.leaderless().is_empty();
         let links = self.links.iter().map(|link| link.status.clone()).collect::<Vec<_>>();
-        replication.replica.set_links(number, links, are_all && !self.links.is_empty(), now);
+        replication.replica.set_links(number, links, is_complete && !self.links.is_empty(), now);
     }
 }
 
@@ -138,8 +138,8 @@ fn open(replication: &Arc<Replication>, groups: Vec<LinkMember>, master: Master)
     };
     let status = Arc::new(LinkStatus::new(groups.into_iter().filter_map(begin).collect()));
     let replication = replication.clone();
-    let kept = status.clone();
-    let task = Task::spawn("link", async move { keep_link(&replication, &kept, &master).await });
+    let task_status = status.clone();
+    let task = Task::spawn("link", async move { keep_link(&replication, &task_status, &master).await });
     RunningLink { status, task }
 }
 
@@ -172,31 +172,31 @@ impl Replication {
 
     /// Stores an order in the groups that this node leads. Returns the groups that accepted it, and whether all did.
     fn obey(&self, cluster: &Cluster, number: u64, master: Option<&Master>) -> (Vec<LinkMember>, bool) {
-        let mut obeying = Vec::new();
-        let mut are_all = true;
-        let mut begins = false;
+        let mut accepted = Vec::new();
+        let mut is_complete = true;
+        let mut became_replica = false;
         for (group, databases) in self.backend.groups().iter().enumerate() {
             let Some(lead) = cluster.lead(group) else { continue };
             let term = databases.term();
-            let followed = databases.follows();
-            // Recheck the leadership, to be sure that `term` was read under it.
-            let obeyed =
+            let was_replica = databases.follows();
+            // Recheck leadership to confirm that it did not change while `term` was being read.
+            let result =
                 if cluster.lead(group) == Some(lead) { databases.obey(term, number, master) } else { Ok(None) };
 
-            match obeyed {
-                Ok(Some(term)) => obeying.push(LinkMember { group, term }),
+            match result {
+                Ok(Some(term)) => accepted.push(LinkMember { group, term }),
                 Err(error) if *error.kind() != ErrorKind::Closed => {
                     self.backend.write_failed(&error);
-                    are_all = false;
+                    is_complete = false;
                 }
-                _ => are_all = false,
+                _ => is_complete = false,
             }
-            begins |= !followed && databases.follows();
+            became_replica |= !was_replica && databases.follows();
         }
 
-        if begins {
+        if became_replica {
             self.unblock_writers();
         }
-        (obeying, are_all)
+        (accepted, is_complete)
     }
 }

@@ -108,8 +108,8 @@ impl Replication {
         }
 
         let was_own_restore = self.guard.is_own_restore.swap(false, Relaxed);
-        let former = self.guard.restore.swap(master.restore, Relaxed);
-        if former == master.restore && !was_own_restore {
+        let previous = self.guard.restore.swap(master.restore, Relaxed);
+        if previous == master.restore && !was_own_restore {
             return;
         }
 

@@ -31,20 +31,20 @@ use crate::server::replication::Replication;
 use crate::server::tls;
 
 /// Bounds for the reconnection backoff.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// Retry delay after a failed full resync.
-const PAUSE_AFTER_COPY: Duration = Duration::from_secs(10);
+const FAILED_RESYNC_DELAY: Duration = Duration::from_secs(10);
 /// Retry delay after an unloadable snapshot. It is long because retries fail until the master's data changes.
-const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(180);
+const BAD_SNAPSHOT_DELAY: Duration = Duration::from_secs(180);
 /// Retry delay after a full resync runs out of space. Enabling `flush-before-load` ends it early.
-const PAUSE_WITHOUT_SPACE: Duration = Duration::from_secs(30);
-/// The interval of acknowledgements.
-const BEAT: Duration = Duration::from_secs(1);
+const NO_SPACE_DELAY: Duration = Duration::from_secs(30);
+/// How often acknowledgements are sent.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 const READ_BYTES: usize = 256 << 10;
 const NO_SLOTS: &str = "other nodes lead the slots of this link now";
 
-/// Follows the masters that `REPLICAOF` chooses, until the server stops.
+/// Replicates from whichever master `REPLICAOF` selects, until the server stops.
 pub(crate) async fn run(replication: Arc<Replication>) {
     if let Some(cluster) = replication.cluster.clone() {
         return super::cluster::run(replication, cluster).await;
@@ -69,56 +69,56 @@ pub(crate) async fn run(replication: Arc<Replication>) {
 pub(super) async fn keep_link(replication: &Arc<Replication>, status: &Arc<LinkStatus>, master: &Master) -> Infallible {
     let waiting = replication.clone();
     let members = status.clone();
-    // A client's last write may still be under way.
+    // Wait for client writes that are still in flight.
     let await_batches = move || {
         for target in &members.targets(&waiting) {
             target.databases.await_batches();
         }
     };
     let _ = unblock("link", await_batches).await;
-    let mut pause = PAUSE_MIN;
+    let mut delay = BACKOFF_MIN;
 
     loop {
         let Err(why) = Link { replication, status, master }.run().await.map_err(String::from);
         let state = status.state();
         status.set_state(LinkState::Down);
-        let before = std::mem::replace(&mut status.phase.lock().error, why.to_string());
+        let previous_error = std::mem::replace(&mut status.phase.lock().error, why.to_string());
         let lacks_space = status.lacks_space.swap(false, Ordering::Relaxed);
         match state {
-            _ if lacks_space => pause = PAUSE_WITHOUT_SPACE,
+            _ if lacks_space => delay = NO_SPACE_DELAY,
             // Reset the backoff only if the previous error was cleared, since a failing command would fail again.
-            LinkState::Up if before.is_empty() => pause = PAUSE_MIN,
+            LinkState::Up if previous_error.is_empty() => delay = BACKOFF_MIN,
             // Full resyncs are expensive for the master.
-            _ if status.has_refused_copy.swap(false, Ordering::Relaxed) => pause = PAUSE_AFTER_REFUSAL,
-            LinkState::Copying => pause = PAUSE_AFTER_COPY,
+            _ if status.has_refused_copy.swap(false, Ordering::Relaxed) => delay = BAD_SNAPSHOT_DELAY,
+            LinkState::Copying => delay = FAILED_RESYNC_DELAY,
             _ => {}
         }
 
-        if why != before {
+        if why != previous_error {
             tracing::warn!(
                 host = %master.0,
                 port = %master.1,
                 reason = %why,
-                retry_in = ?pause,
+                retry_in = ?delay,
                 "no link to the master"
             );
         }
         if lacks_space {
             await_space(replication).await;
-        } else if pause == PAUSE_AFTER_REFUSAL {
-            await_other_types(replication).await;
+        } else if delay == BAD_SNAPSHOT_DELAY {
+            await_type_filter_change(replication).await;
         } else {
-            sleep(pause).await;
+            sleep(delay).await;
         }
-        pause = (pause * 2).min(PAUSE_MAX);
+        delay = (delay * 2).min(BACKOFF_MAX);
     }
 }
 
 /// Waits before retrying a full resync that ran out of space.
 async fn await_space(replication: &Replication) {
     let flushed = replication.flushes_before_copy();
-    for _ in 0..PAUSE_WITHOUT_SPACE.as_secs() {
-        sleep(BEAT).await;
+    for _ in 0..NO_SPACE_DELAY.as_secs() {
+        sleep(HEARTBEAT_INTERVAL).await;
         if !flushed && replication.flushes_before_copy() {
             return;
         }
@@ -126,10 +126,10 @@ async fn await_space(replication: &Replication) {
 }
 
 /// Waits after a rejected snapshot until the retry is due or `leave-out-types` changes.
-async fn await_other_types(replication: &Replication) {
+async fn await_type_filter_change(replication: &Replication) {
     let left_out = replication.settings.value(setting::LEAVE_OUT_TYPES);
-    for _ in 0..PAUSE_AFTER_REFUSAL.as_secs() {
-        sleep(BEAT).await;
+    for _ in 0..BAD_SNAPSHOT_DELAY.as_secs() {
+        sleep(HEARTBEAT_INTERVAL).await;
         if replication.settings.value(setting::LEAVE_OUT_TYPES) != left_out {
             return;
         }
@@ -144,9 +144,9 @@ struct Link<'l> {
 }
 
 /// Closes the spool on drop, which stops the apply thread.
-struct Closing(Arc<Spool>);
+struct SpoolGuard(Arc<Spool>);
 
-impl Drop for Closing {
+impl Drop for SpoolGuard {
     fn drop(&mut self) {
         self.0.close();
     }
@@ -161,8 +161,8 @@ enum Phase {
 }
 
 impl Link<'_> {
-    /// Returns how long the master may be silent.
-    fn silence_max(&self) -> Duration {
+    /// Returns how long to wait for an unresponsive master.
+    fn repl_timeout(&self) -> Duration {
         self.replication.config().value(setting::REPL_TIMEOUT)
     }
 
@@ -174,8 +174,8 @@ impl Link<'_> {
             return Err(NO_SLOTS.into());
         }
 
-        let repairs = self.replication.repair.wants_copy.load(Ordering::Relaxed);
-        let mut known = if repairs { None } else { replica::common_state(&mut targets)? };
+        let needs_repair = self.replication.repair.wants_copy.load(Ordering::Relaxed);
+        let mut known = if needs_repair { None } else { replica::common_state(&mut targets)? };
         self.status.keep(&targets);
         if self.status.wants_copy.load(Ordering::Relaxed) {
             known = None;
@@ -186,7 +186,7 @@ impl Link<'_> {
 
         let (host, port) = self.master;
         let connected = timeout(
-            self.silence_max(),
+            self.repl_timeout(),
             tls::connect(
                 &self.replication.tls,
                 self.replication.settings.value(setting::BIND_SOURCE_ADDR),
@@ -239,7 +239,7 @@ impl Link<'_> {
         let name = format!("replication/spool-{}", members.first().ok_or(NO_SLOTS)?.group);
         let spool = Arc::new(Spool::new(is_plain.then(|| config.data_dir.join(name))));
         let phase = copy.as_ref().map_or(Phase::Stream, |copy| Phase::Snapshot(copy.end));
-        let closing = Closing(spool.clone());
+        let spool_guard = SpoolGuard(spool.clone());
         let (ended, mut end) = oneshot::channel();
         let replication = self.replication.clone();
         let status = self.status.clone();
@@ -256,7 +256,7 @@ impl Link<'_> {
             status: self.status,
             spool: &spool,
             phase,
-            silence_max: self.silence_max(),
+            repl_timeout: self.repl_timeout(),
         };
 
         tokio::select! {
@@ -270,9 +270,9 @@ impl Link<'_> {
                     // The rest of the snapshot will never arrive.
                     spool.clear();
                 }
-                drop(closing);
+                drop(spool_guard);
                 if self.replication.holds_stream() {
-                    // The thread applies the rest only after the pause.
+                    // Report the link as down now, because the apply thread cannot finish until the pause ends.
                     self.status.set_state(LinkState::Down);
                 }
                 let _ = end.await;
@@ -307,7 +307,7 @@ impl Link<'_> {
 
         loop {
             send(stream, &handshake.take_output()).await?;
-            let read = timeout(self.silence_max(), stream.read_buf(input)).await;
+            let read = timeout(self.repl_timeout(), stream.read_buf(input)).await;
             if read.map_err(|_| "it does not answer")?? == 0 {
                 return Err("it closed the connection".into());
             }
@@ -325,13 +325,13 @@ impl Link<'_> {
     }
 }
 
-/// Passes bytes to the spool, and acknowledges.
+/// Copies the master's data into the spool and sends acknowledgements.
 struct Transfer<'t> {
     replication: &'t Replication,
     status: &'t LinkStatus,
     spool: &'t Spool,
     phase: Phase,
-    silence_max: Duration,
+    repl_timeout: Duration,
 }
 
 impl Transfer<'_> {
@@ -344,23 +344,23 @@ impl Transfer<'_> {
         let replication = self.replication;
         let status = self.status;
         let spool = self.spool;
-        let mut beat = Interval::new(BEAT);
+        let mut heartbeat = Interval::new(HEARTBEAT_INTERVAL);
         let mut tail = Vec::new();
-        self.take(&input, &mut tail);
+        self.spool_input(&input, &mut tail);
         let syncing = keep_synced(replication, status);
         tokio::pin!(syncing);
 
         loop {
             input.clear();
             let has_space = spool.has_space();
-            let acknowledges = tokio::select! {
-                // Reading comes last, since a busy master always has more to read.
+            let should_ack = tokio::select! {
+                // Poll the read last, so that a busy master cannot starve the other branches.
                 biased;
                 () = spool.space(), if !has_space => false,
                 () = status.acknowledge.notified() => true,
-                () = beat.tick() => {
+                () = heartbeat.tick() => {
                     let silence = replication.env.now().since(Mono(status.heard.load(Ordering::Relaxed)));
-                    if silence > self.silence_max && has_space {
+                    if silence > self.repl_timeout && has_space {
                         return Err(failure!("it has been silent for {} s", silence.as_secs()));
                     }
                     if status.state() == LinkState::Up && replication.repair.wants_copy.load(Ordering::Relaxed) {
@@ -373,19 +373,19 @@ impl Transfer<'_> {
                     if read? == 0 {
                         return Err("it closed the connection".into());
                     }
-                    self.take(&input, &mut tail)
+                    self.spool_input(&input, &mut tail)
                 }
             };
 
-            if acknowledges {
-                let sent = timeout(self.silence_max, send(&mut writer, &self.acknowledgement())).await;
+            if should_ack {
+                let sent = timeout(self.repl_timeout, send(&mut writer, &self.acknowledgement())).await;
                 sent.map_err(|_| "it has stopped reading")??;
             }
         }
     }
 
-    /// Forwards bytes. Returns whether the snapshot must now be acknowledged to the master.
-    fn take(&mut self, bytes: &[u8], tail: &mut Vec<u8>) -> bool {
+    /// Appends `bytes` to the spool. Returns true if they complete the snapshot, which must then be acknowledged.
+    fn spool_input(&mut self, bytes: &[u8], tail: &mut Vec<u8>) -> bool {
         if bytes.is_empty() {
             return false;
         }
@@ -399,16 +399,16 @@ impl Transfer<'_> {
                 status.received.fetch_add(count, Ordering::Relaxed);
                 return false;
             }
-            Phase::Snapshot(SnapshotEnd::After(left)) if count < *left => *left -= count,
-            Phase::Snapshot(SnapshotEnd::After(left)) => {
-                status.received.fetch_add(count - *left, Ordering::Relaxed);
+            Phase::Snapshot(SnapshotEnd::After(remaining)) if count < *remaining => *remaining -= count,
+            Phase::Snapshot(SnapshotEnd::After(remaining)) => {
+                status.received.fetch_add(count - *remaining, Ordering::Relaxed);
                 self.phase = Phase::Stream;
             }
-            Phase::Snapshot(SnapshotEnd::Before(mark)) => {
+            Phase::Snapshot(SnapshotEnd::Before(eof_marker)) => {
                 // The master sends nothing after the EOF marker until it gets an acknowledgement.
                 tail.extend_from_slice(&bytes[bytes.len().saturating_sub(ID_BYTES)..]);
                 tail.drain(..tail.len().saturating_sub(ID_BYTES));
-                if tail == mark {
+                if tail == eof_marker {
                     self.phase = Phase::Stream;
                 }
             }
@@ -438,10 +438,10 @@ async fn send(writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> std::io::
     writer.flush().await
 }
 
-/// Syncs the applied data each second, so that the master learns how much survives a power loss.
+/// Syncs applied data once a second, so that the durable offset can be reported to the master.
 async fn keep_synced(replication: &Replication, status: &LinkStatus) {
     loop {
-        sleep(BEAT).await;
+        sleep(HEARTBEAT_INTERVAL).await;
         let applied = status.applied.load(Ordering::Relaxed);
         let syncs = replication.settings.syncs_every_second() || replication.settings.syncs_always();
         if syncs

@@ -21,22 +21,22 @@ use crate::server::host::{HostEnv, Mutex};
 use crate::server::replication::Replication;
 
 /// Initial retry delay after a failed resync. It doubles up to 64 times this value.
-const RETRY_PAUSE: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_secs(30);
 /// Minimum delay before a second read confirms corruption.
-const CONFIRMING_PAUSE: Duration = Duration::from_millis(200);
+const CONFIRM_DELAY: Duration = Duration::from_millis(200);
 
 /// The state of a replica's corruption repair.
 #[derive(Default)]
 pub(crate) struct ReplicaRepair {
     /// Tells the link to reconnect and request a full resync.
     pub(super) wants_copy: AtomicBool,
-    /// A resync ran out of space alongside the corrupt data.
+    /// Whether a resync ran out of space because the corrupt data was still on disk.
     pub(super) lacks_space: AtomicBool,
-    state: Mutex<Attempts>,
+    state: Mutex<RepairState>,
 }
 
 #[derive(Default)]
-struct Attempts {
+struct RepairState {
     history: RepairHistory,
     /// The current repair's attempt count, and the time of its next attempt.
     next: Option<(u32, Mono)>,
@@ -50,7 +50,7 @@ impl ReplicaRepair {
         self.state.lock().history.is_failing(HostEnv.wall().0 / 1000)
     }
 
-    /// Returns the number of repairs that have ended.
+    /// Returns the number of completed repairs.
     pub(crate) fn count(&self) -> u64 {
         self.state.lock().repairs
     }
@@ -99,14 +99,14 @@ impl Replication {
         RepairStatus { words, groups_left: usize::from(!is_replaced), copied_bytes: copied_bytes.unwrap_or(0) }
     }
 
-    /// Takes the next step of a repair. Call it each second; it may block.
+    /// Advances the repair, if any. Call this once a second from a thread that may block.
     pub(crate) fn advance_repair(&self) {
         self.drop_replaced().unwrap_or_else(|error| tracing::warn!(%error, "the repair failed and will be retried"));
         if let Some(engine) = self.own_engine() {
             engine.set_has_replicas(!self.replicas.positions().is_empty());
         }
 
-        if !self.begins_attempt() {
+        if !self.try_start_attempt() {
             return;
         }
         if let Some(engine) = self.own_engine() {
@@ -119,12 +119,12 @@ impl Replication {
     }
 
     /// Returns whether a resync attempt is due, and if so schedules the next one.
-    fn begins_attempt(&self) -> bool {
+    fn try_start_attempt(&self) -> bool {
         let link = match self.replica.role() {
             Some((_, link, _)) if self.is_damaged() => Some(link),
             _ => None,
         };
-        let Attempts { history, next, replaced, .. } = &mut *self.repair.state.lock();
+        let RepairState { history, next, replaced, .. } = &mut *self.repair.state.lock();
         if link.is_none() || replaced.is_some() {
             *next = None;
             // Transient corruption does not justify flushing the data before the next resync.
@@ -135,14 +135,14 @@ impl Replication {
 
         let now = self.env.now();
         let (count, due) = next.get_or_insert_with(|| {
-            let pause = history.begin(self.env.wall().0 / 1000).max(CONFIRMING_PAUSE);
-            (0, now.after(pause))
+            let delay = history.begin(self.env.wall().0 / 1000).max(CONFIRM_DELAY);
+            (0, now.after(delay))
         });
         if now < *due || link == Some(LinkState::Copying) {
             return false;
         }
 
-        *due = now.after(RETRY_PAUSE * (1 << (*count).min(6)));
+        *due = now.after(RETRY_DELAY * (1 << (*count).min(6)));
         *count += 1;
         true
     }

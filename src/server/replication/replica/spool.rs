@@ -20,15 +20,15 @@ use crate::server::host::{HostEnv, Mutex};
 const MEMORY_BYTES_MAX: usize = 16 << 20;
 const CHUNK_BYTES: usize = 256 << 10;
 const FILE_BYTES_MIN: u64 = 4 << 20;
-/// Spill files may use the available space divided by this number.
-const SPACE_PARTS: u64 = 4;
+/// Spill files may use at most `1 / SPACE_DIVISOR` of the available space.
+const SPACE_DIVISOR: u64 = 4;
 
 /// A byte queue that spills to disk.
 pub(super) struct Spool {
     state: Mutex<State>,
     filled: Condvar<HostEnv>,
-    /// Signalled when there is space again.
-    taken: Notify,
+    /// Notified when the consumer frees up space.
+    space_freed: Notify,
 }
 
 enum Chunk {
@@ -42,7 +42,7 @@ struct State {
     memory_bytes: usize,
     /// The path for spill files, or `None` if spilling is disabled or has failed.
     path: Option<PathBuf>,
-    /// The bytes in all files.
+    /// The total size of the spill files.
     file_bytes: u64,
     /// Set when there is no room for another spill file, and cleared when one has been consumed.
     is_full: bool,
@@ -64,10 +64,10 @@ impl SpoolFile {
         let disk = HostEnv.disk();
         let dir = path.parent().expect("a file path has a parent");
         disk.create_dir_all(dir)?;
-        let share = disk.free_space(dir)?.saturating_add(file_bytes) / SPACE_PARTS;
+        let budget = disk.free_space(dir)?.saturating_add(file_bytes) / SPACE_DIVISOR;
         // Grow the file size with the spool to limit the number of open files.
         let bytes_max = FILE_BYTES_MIN.max(file_bytes / 8);
-        if file_bytes + bytes_max > share {
+        if file_bytes + bytes_max > budget {
             return Ok(None);
         }
         let file = disk.open(path, OpenMode::CreateNew)?;
@@ -77,14 +77,14 @@ impl SpoolFile {
 }
 
 impl Spool {
-    /// Creates an empty spool. Without a path all bytes stay in memory.
+    /// Creates an empty spool. If `path` is `None`, it never spills to disk.
     pub(super) fn new(path: Option<PathBuf>) -> Spool {
-        // Ignore the result: a file is there only if an earlier process has left it.
+        // Ignore the result: the file exists only if a previous process left it behind.
         if let Some(path) = &path {
             let _ = HostEnv.disk().remove(path);
         }
         let state = State { path, ..State::default() };
-        Spool { state: Mutex::new(state), filled: Condvar::<HostEnv>::default(), taken: Notify::new() }
+        Spool { state: Mutex::new(state), filled: Condvar::<HostEnv>::default(), space_freed: Notify::new() }
     }
 
     /// Appends bytes.
@@ -110,7 +110,7 @@ impl Spool {
         self.filled.notify_one();
     }
 
-    /// Ends the spool. The thread that takes bytes gets an error once none is left.
+    /// Closes the spool. The consumer gets an error once it has drained the remaining bytes.
     pub(super) fn close(&self) {
         self.state.lock().is_closed = true;
         self.filled.notify_one();
@@ -124,23 +124,23 @@ impl Spool {
         state.file_bytes = 0;
     }
 
-    /// Returns whether the link may read on.
+    /// Returns whether the link may keep reading.
     pub(super) fn has_space(&self) -> bool {
         let state = self.state.lock();
         state.memory_bytes < MEMORY_BYTES_MAX || state.path.is_some() && !state.is_full
     }
 
-    /// Completes when there is space.
+    /// Waits until the spool has space.
     pub(super) async fn space(&self) {
         while !self.has_space() {
-            self.taken.notified().await;
+            self.space_freed.notified().await;
         }
     }
 
-    /// Waits for bytes, and appends some to `to`.
+    /// Blocks until data is available, then appends the next chunk to `to`.
     ///
     /// # Errors
-    /// The link has ended and no byte is left, or the disk fails.
+    /// Fails on an I/O error, or if the spool is closed and empty.
     pub(super) fn take(&self, to: &mut Vec<u8>) -> io::Result<()> {
         let mut state = self.filled();
         match state.chunks.pop_front() {
@@ -165,11 +165,11 @@ impl Spool {
         }
 
         drop(state);
-        self.taken.notify_one();
+        self.space_freed.notify_one();
         Ok(())
     }
 
-    /// Waits until there are bytes, or the link has ended.
+    /// Blocks until the spool has data or is closed.
     fn filled(&self) -> MutexGuard<'_, HostEnv, State> {
         let mut state = self.state.lock();
         while state.chunks.is_empty() && !state.is_closed {
@@ -180,8 +180,8 @@ impl Spool {
 }
 
 impl State {
-    /// Appends bytes to the last file, or to a new one if the memory is used up. Returns false if they have to stay in
-    /// memory.
+    /// Appends `bytes` to the current spill file, or starts a new file if the memory buffer is full. Returns false if
+    /// the caller must buffer them in memory instead.
     fn write(&mut self, bytes: &[u8]) -> io::Result<bool> {
         let has_file = matches!(self.chunks.back(), Some(Chunk::File(file)) if file.end < file.bytes_max);
         let Some(path) = &self.path else { return Ok(false) };
@@ -208,30 +208,30 @@ impl State {
 mod tests {
     use super::*;
 
-    /// Pushes twice the memory in pieces, and returns whether the link had to stop, and the bytes that come out.
-    fn passed_on(path: Option<PathBuf>) -> (bool, Vec<u8>) {
+    /// Sends twice the memory limit through a spool. Returns whether it ever filled up, and the bytes read back.
+    fn round_trip(path: Option<PathBuf>) -> (bool, Vec<u8>) {
         let spool = Spool::new(path);
-        let mut has_stopped = false;
+        let mut was_full = false;
         let mut all = Vec::new();
         for number in 0..2 * MEMORY_BYTES_MAX / CHUNK_BYTES {
-            has_stopped |= !spool.has_space();
+            was_full |= !spool.has_space();
             spool.push(&[number as u8; CHUNK_BYTES]);
         }
         spool.close();
         while spool.take(&mut all).is_ok() {}
         assert!(spool.has_space());
-        (has_stopped, all)
+        (was_full, all)
     }
 
     #[test]
     fn bytes_come_out_in_order() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("replication/spool");
-        for (path, stops) in [(None, true), (Some(path.clone()), false)] {
-            let (has_stopped, all) = passed_on(path);
+        for (path, expect_full) in [(None, true), (Some(path.clone()), false)] {
+            let (was_full, all) = round_trip(path);
             let chunks = (0..2 * MEMORY_BYTES_MAX / CHUNK_BYTES).map(|number| vec![number as u8; CHUNK_BYTES]);
             let expected = chunks.collect::<Vec<_>>().concat();
-            assert!(has_stopped == stops && all == expected);
+            assert!(was_full == expect_full && all == expected);
         }
         assert!(HostEnv.disk().open(&path, OpenMode::Read).is_err(), "no file remains");
     }

@@ -27,27 +27,27 @@ use crate::server::storage::loading;
 use crate::server::table::Registered;
 
 /// Minimum interval between full resyncs of a diverged replica.
-const REPAIR_PAUSE: Duration = Duration::from_secs(3600);
+const REPAIR_INTERVAL_MIN: Duration = Duration::from_secs(3600);
 
 /// Number of unapplied stream bytes at which a replica counts as far behind.
 const FAR_BEHIND_BYTES: u64 = 64 << 20;
 const MASTER_DOWN: &[u8] = b"MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.";
 
 #[derive(Debug, Default)]
-struct Following {
-    /// Grows with each change of the master.
+struct FollowState {
+    /// Increases whenever the master changes.
     term: u64,
     master: Option<Master>,
     links: Vec<Arc<LinkStatus>>,
     /// When some slots lost their link, or `None` if all are covered.
     partial_since: Option<Mono>,
-    repaired: Option<Mono>,
+    last_repair: Option<Mono>,
     /// Whether any previous link has been up since this server became a replica.
     was_up: bool,
 }
 
-impl Following {
-    /// Returns whether this replica has ever had the stream of a master.
+impl FollowState {
+    /// Returns whether this replica has ever been in sync with a master.
     fn was_linked(&self) -> bool {
         self.was_up || self.links.iter().any(|link| link.phase.lock().was_up)
     }
@@ -67,26 +67,26 @@ impl Following {
 /// The current master and the links to it.
 #[derive(Default)]
 pub(crate) struct ReplicaState {
-    following: Mutex<Following>,
+    following: Mutex<FollowState>,
     changed: Notify,
     /// Caches whether there is a master, so that commands can check without locking.
     has_master: AtomicBool,
-    /// Commands that have failed here and not at the master.
+    /// Number of replicated commands that succeeded on the master but failed here.
     pub(super) unexpected: AtomicU64,
-    /// Whether clients may not read while the link is down (`replica-serve-stale-data`).
+    /// Whether reads are rejected while the link is down (`replica-serve-stale-data no`).
     hides_stale: AtomicBool,
     /// Whether the data was flushed for a full resync that has not finished.
     pub(super) is_emptied: AtomicBool,
 }
 
 impl ReplicaState {
-    /// Returns the term, and its master.
+    /// Returns the current term and master.
     pub(super) fn current(&self) -> (u64, Option<Master>) {
         let following = self.following.lock();
         (following.term, following.master.clone())
     }
 
-    /// Completes when `term` is over.
+    /// Waits until `term` ends.
     pub(super) async fn term_over(&self, term: u64) {
         loop {
             let changed = self.changed.notified();
@@ -107,21 +107,21 @@ impl ReplicaState {
         }
         self.has_master.store(master.is_some(), Ordering::Relaxed);
         self.is_emptied.fetch_and(master.is_some(), Ordering::Relaxed);
-        let repaired = following.repaired;
+        let last_repair = following.last_repair;
         let was_up = master.is_some() && following.was_linked();
-        *following = Following { term, master, links: Vec::new(), partial_since: Some(now), repaired, was_up };
+        *following = FollowState { term, master, links: Vec::new(), partial_since: Some(now), last_repair, was_up };
         drop(following);
         self.changed.notify_waiters();
         true
     }
 
-    /// Records the links if `term` is still current. `are_all` is true if they cover every slot that needs one.
-    pub(super) fn set_links(&self, term: u64, links: Vec<Arc<LinkStatus>>, are_all: bool, now: Mono) {
+    /// Records the links if `term` is still current. `covers_all_slots` is true if no slot still needs a link.
+    pub(super) fn set_links(&self, term: u64, links: Vec<Arc<LinkStatus>>, covers_all_slots: bool, now: Mono) {
         let mut following = self.following.lock();
         if following.term == term {
             following.was_up = following.was_linked();
             following.links = links;
-            following.partial_since = if are_all { None } else { following.partial_since.or(Some(now)) };
+            following.partial_since = if covers_all_slots { None } else { following.partial_since.or(Some(now)) };
         }
     }
 
@@ -135,9 +135,9 @@ impl ReplicaState {
     /// Returns whether diverged data may be resynced now. Divergence is rare, so one full resync per hour is enough.
     pub(super) fn begin_repair(&self, now: Mono) -> bool {
         let mut following = self.following.lock();
-        let is_due = following.repaired.is_none_or(|repaired| now.since(repaired) >= REPAIR_PAUSE);
+        let is_due = following.last_repair.is_none_or(|last_repair| now.since(last_repair) >= REPAIR_INTERVAL_MIN);
         if is_due {
-            following.repaired = Some(now);
+            following.last_repair = Some(now);
         }
         is_due
     }
@@ -148,19 +148,19 @@ impl ReplicaState {
         self.hides_stale.store(!serves, Ordering::Relaxed);
     }
 
-    /// Returns whether clients may not read now, since the data may be old or is missing.
+    /// Returns whether reads must be rejected because the data may be stale or missing.
     #[inline]
     pub(crate) fn hides_data(&self) -> bool {
         (self.hides_stale.load(Ordering::Relaxed) || self.is_emptied.load(Ordering::Relaxed))
             && self.role().is_some_and(|(_, link, _)| link != LinkState::Up)
     }
 
-    /// Returns how many commands have failed here and not at the master.
+    /// Returns how many replicated commands succeeded on the master but failed here.
     pub(crate) fn unexpected_errors(&self) -> u64 {
         self.unexpected.load(Ordering::Relaxed)
     }
 
-    /// Returns the master, the state of the link, and the offset of the applied data; `None` for a master.
+    /// Returns the master's address, the link state and the applied offset, or `None` if this server is a master.
     pub(crate) fn role(&self) -> Option<(Master, LinkState, i64)> {
         let following = self.following.lock();
         let master = following.master.clone()?;
@@ -175,12 +175,12 @@ impl ReplicaState {
         (phase.state == LinkState::Copying).then(|| link.copied_bytes.load(Ordering::Relaxed))
     }
 
-    /// Returns the offset of the applied data.
+    /// Returns the applied replication offset.
     pub(crate) fn applied(&self) -> u64 {
         self.following.lock().slowest().0.applied.load(Ordering::Relaxed)
     }
 
-    /// Writes the fields of `INFO replication` that only a replica has. Returns false for a master.
+    /// Adds the replica-only `INFO replication` fields. Returns false if this server is a master.
     #[rustfmt::skip]
     pub(crate) fn report(&self, replication: &Replication, list: &mut FigureList) -> bool {
         let following = self.following.lock();
@@ -234,7 +234,7 @@ let copied = read(&link.copied_bytes);
 }
 
 impl Replication {
-    /// Returns whether this server follows a master, or its cluster does.
+    /// Returns whether this server or its cluster is replicating from a master.
     #[inline]
     pub(crate) fn follows(&self) -> bool {
         self.replica.has_master.load(Ordering::Relaxed) || self.backend.databases().follows()
@@ -247,10 +247,10 @@ impl Replication {
         let (link, phase) = following.slowest();
         let was_linked = following.was_linked();
         drop(following);
-        let left = link.received.load(Ordering::Relaxed).saturating_sub(link.applied.load(Ordering::Relaxed));
+        let unapplied = link.received.load(Ordering::Relaxed).saturating_sub(link.applied.load(Ordering::Relaxed));
         match phase.state {
             LinkState::Copying => Some("a full resync is in progress"),
-            LinkState::Up => (left > FAR_BEHIND_BYTES).then_some("it is far behind its master"),
+            LinkState::Up => (unapplied > FAR_BEHIND_BYTES).then_some("it is far behind its master"),
             _ => (!was_linked && self.is_empty()).then_some("it has never synced with its master"),
         }
     }
@@ -259,7 +259,7 @@ impl Replication {
         self.backend.keyspace().iter().all(|(keys, _)| *keys == 0)
     }
 
-    /// Fails at a replica whose data may be old or incomplete.
+    /// Fails if this server is a replica whose data may be stale or incomplete.
     pub(crate) fn check_link(&self) -> Result<(), &'static str> {
         match self.replica.role() {
             Some((_, state, _)) if state != LinkState::Up => {
@@ -308,10 +308,10 @@ impl Replication {
         Some(if is_emptied { loading::REFUSAL } else { MASTER_DOWN })
     }
 
-    /// Follows a master from now on, or none. Returns false if nothing has changed.
+    /// Starts replicating from `master`, or promotes this server if it is `None`. Returns false if nothing changed.
     ///
     /// # Errors
-    /// The storage refuses the change. The error is the text of the reply.
+    /// Returns an error reply if the change cannot be stored.
     pub(crate) fn follow(&self, master: Option<Master>) -> Result<bool, ReplyError> {
         if self.replica.current().1 == master {
             return Ok(false);
@@ -356,24 +356,24 @@ impl Replication {
     /// loading.
     ///
     /// # Errors
-    /// The storage fails.
+    /// Fails on a storage error.
     pub(crate) fn follow_at_start(&self) -> Result<(), ServerError> {
         if self.cluster.is_some() {
             return Ok(());
         }
         let config = self.config();
         let history = self.backend.databases().stream_history()?;
-        let is_known = history.is_some();
+        let has_history = history.is_some();
         let has_config_file = config.sources.origin.is_some();
         let stored_master = if has_config_file { None } else { history.and_then(|history| history.master) };
         let master = config.value(setting::REPLICAOF).or(stored_master);
 
-        if master.is_some() || is_known {
+        if master.is_some() || has_history {
             let id = ReplicationId::random(|| self.env.rand_u64());
             let term = self.backend.databases().follow(master.clone(), id)?;
 
-            let has_aside = self.backend.aside.lock().is_some();
-            self.replica.is_emptied.store(has_aside && self.is_empty(), Ordering::Relaxed);
+            let has_quarantine = self.backend.aside.lock().is_some();
+            self.replica.is_emptied.store(has_quarantine && self.is_empty(), Ordering::Relaxed);
             self.settings.set(setting::REPLICAOF, &master);
             self.replica.begin(term, master, self.env.now());
         }
@@ -383,8 +383,8 @@ impl Replication {
     /// Unblocks clients waiting in write commands, because this server has become read-only.
     pub(super) fn unblock_writers(&self) {
         for client in self.clients.all() {
-            let waits = client.notes(|notes| notes.blocked.then_some(notes.command));
-            if waits
+            let blocked_command = client.notes(|notes| notes.blocked.then_some(notes.command));
+            if blocked_command
                 .and_then(|command| self.commands.find(command.as_bytes()))
                 .is_some_and(|command| command.has(WRITE))
             {

@@ -4,7 +4,7 @@ use super::{ARRAY_FLAG, Open, begin};
 use crate::server::script::native::{Call, Outcome};
 use crate::server::script::stack::Stack;
 
-/// The next token of a text.
+/// A JSON token.
 #[derive(Clone, Copy)]
 enum Token {
     ObjectBegin,
@@ -16,11 +16,11 @@ enum Token {
     /// A string, whose bytes are in the reader's buffer.
     Text,
     Number(f64),
-    Truth(bool),
+    Boolean(bool),
     Null,
     End,
     /// An invalid token, with the reason.
-    Wrong(&'static str),
+    Invalid(&'static str),
 }
 
 impl Token {
@@ -34,10 +34,10 @@ impl Token {
             Token::Comma => "T_COMMA",
             Token::Text => "T_STRING",
             Token::Number(_) => "T_NUMBER",
-            Token::Truth(_) => "T_BOOLEAN",
+            Token::Boolean(_) => "T_BOOLEAN",
             Token::Null => "T_NULL",
             Token::End => "T_END",
-            Token::Wrong(why) => why,
+            Token::Invalid(why) => why,
         }
     }
 }
@@ -45,15 +45,15 @@ impl Token {
 struct Reader<'t> {
     text: &'t [u8],
     at: usize,
-    /// The last string.
+    /// The contents of the latest string token.
     buffer: &'t mut Vec<u8>,
-    /// Where the last token began, counting from 1.
-    began: usize,
+    /// The 1-based position of the latest token.
+    token_start: usize,
     invalid_numbers: bool,
     flags_arrays: bool,
 }
 
-/// Parses a text with a single value.
+/// Implements `cjson.decode`.
 pub(super) fn decode(call: &mut Call<'_>) -> Outcome {
     let settings = begin(call)?;
     let text = call.text(1)?;
@@ -61,7 +61,7 @@ pub(super) fn decode(call: &mut Call<'_>) -> Outcome {
         text,
         at: 0,
         buffer: call.buffer,
-        began: 1,
+        token_start: 1,
         invalid_numbers: settings.read_invalid,
         flags_arrays: settings.flags_arrays,
     };
@@ -74,7 +74,7 @@ pub(super) fn decode(call: &mut Call<'_>) -> Outcome {
             Token::ObjectBegin | Token::ArrayBegin => {
                 if open.len() >= settings.read_depth {
                     let depth = open.len() + 1;
-                    let at = reader.began;
+                    let at = reader.token_start;
                     return Err(format!("Found too many nested data structures ({depth}) at character {at}"));
                 }
                 if let Some((table, next)) = reader.push_table(stack, token)? {
@@ -85,7 +85,7 @@ pub(super) fn decode(call: &mut Call<'_>) -> Outcome {
             }
             Token::Text => stack.push_text(reader.buffer),
             Token::Number(number) => stack.push_number(number),
-            Token::Truth(value) => stack.push_boolean(value),
+            Token::Boolean(value) => stack.push_boolean(value),
             Token::Null => stack.push_null(),
             other => return Err(reader.expected("value", other)),
         }
@@ -98,7 +98,8 @@ pub(super) fn decode(call: &mut Call<'_>) -> Outcome {
 }
 
 impl Reader<'_> {
-    /// Starts a table after its opening `bracket`. Unless it is empty, returns it with the token of its first value.
+    /// Pushes a table for the opening `bracket`. Returns its state and its first value's token, or `None` if it is
+    /// empty.
     fn push_table(&mut self, stack: &mut Stack, bracket: Token) -> Outcome<Option<(Open, Token)>> {
         stack.reserve();
         stack.push_table(0);
@@ -144,7 +145,7 @@ impl Reader<'_> {
     }
 
     fn expected(&self, what: &str, found: Token) -> String {
-        format!("Expected {what} but found {} at character {}", found.name(), self.began)
+        format!("Expected {what} but found {} at character {}", found.name(), self.token_start)
     }
 
     /// Pushes an object's key from `token`, and parses the colon after it.
@@ -161,7 +162,7 @@ impl Reader<'_> {
         while matches!(self.text.get(self.at), Some(b' ' | b'\t' | b'\n' | b'\r')) {
             self.at += 1;
         }
-        self.began = self.at + 1;
+        self.token_start = self.at + 1;
         let Some(&byte) = self.text.get(self.at) else { return Token::End };
         let simple = match byte {
             b'{' => Token::ObjectBegin,
@@ -181,7 +182,7 @@ impl Reader<'_> {
     fn word(&mut self) -> Token {
         let rest = &self.text[self.at..];
         for (word, token) in
-            [(&b"true"[..], Token::Truth(true)), (b"false", Token::Truth(false)), (b"null", Token::Null)]
+            [(&b"true"[..], Token::Boolean(true)), (b"false", Token::Boolean(false)), (b"null", Token::Null)]
         {
             if rest.starts_with(word) {
                 self.at += word.len();
@@ -192,12 +193,12 @@ impl Reader<'_> {
         let is_part = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'-' | b'.');
         let len = rest.iter().position(|byte| !is_part(byte)).unwrap_or(rest.len());
         match number(&rest[..len]) {
-            Some((number, plain)) if plain || self.invalid_numbers => {
+            Some((number, is_valid_json)) if is_valid_json || self.invalid_numbers => {
                 self.at += len;
                 Token::Number(number)
             }
-            Some(_) => Token::Wrong("invalid number"),
-            None => Token::Wrong("invalid token"),
+            Some(_) => Token::Invalid("invalid number"),
+            None => Token::Invalid("invalid token"),
         }
     }
 
@@ -208,8 +209,8 @@ impl Reader<'_> {
             let start = self.at;
             match self.text.get(self.at) {
                 None => {
-                    self.began = start + 1;
-                    return Token::Wrong("unexpected end of string");
+                    self.token_start = start + 1;
+                    return Token::Invalid("unexpected end of string");
                 }
                 Some(b'"') => {
                     self.at += 1;
@@ -217,8 +218,8 @@ impl Reader<'_> {
                 }
                 Some(b'\\') => {
                     if let Err(why) = self.escape() {
-                        self.began = start + 1;
-                        return Token::Wrong(why);
+                        self.token_start = start + 1;
+                        return Token::Invalid(why);
                     }
                 }
                 Some(&byte) => {
@@ -248,29 +249,28 @@ impl Reader<'_> {
 
     /// Parses `\uXXXX`, or two of them that form a surrogate pair.
     fn unicode(&mut self) -> Result<(), &'static str> {
-        const WHY: &str = "invalid unicode escape code";
+        const INVALID_ESCAPE: &str = "invalid unicode escape code";
         let unit = |at: usize| {
             let digits = self.text.get(at..at + 6).filter(|code| code.starts_with(b"\\u"))?;
             let digits = std::str::from_utf8(&digits[2..]).ok().filter(|digits| !digits.starts_with('+'))?;
             u32::from_str_radix(digits, 16).ok()
         };
-        let first = unit(self.at).ok_or(WHY)?;
+        let first = unit(self.at).ok_or(INVALID_ESCAPE)?;
         let (code, len) = match first {
             0xd800..0xdc00 => match unit(self.at + 6) {
                 Some(second @ 0xdc00..0xe000) => (0x10000 + ((first - 0xd800) << 10) + (second - 0xdc00), 12),
-                _ => return Err(WHY),
+                _ => return Err(INVALID_ESCAPE),
             },
             _ => (first, 6),
         };
-        let character = char::from_u32(code).ok_or(WHY)?;
+        let character = char::from_u32(code).ok_or(INVALID_ESCAPE)?;
         self.buffer.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
         self.at += len;
         Ok(())
     }
 }
 
-/// Parses a number, and tells whether JSON permits its form. Hexadecimal numbers, infinity and the like are not valid
-/// JSON.
+/// Parses a number, and also returns whether it is valid JSON. Hexadecimal numbers and infinity, for example, are not.
 fn number(word: &[u8]) -> Option<(f64, bool)> {
     let text = std::str::from_utf8(word).ok()?;
     let digits = text.strip_prefix('-').unwrap_or(text);
@@ -283,6 +283,6 @@ fn number(word: &[u8]) -> Option<(f64, bool)> {
     }
 
     let value: f64 = text.parse().ok()?;
-    let leads = digits.len() > 1 && digits.starts_with('0') && digits.as_bytes()[1].is_ascii_digit();
-    Some((value, digits.starts_with(|first: char| first.is_ascii_digit()) && !leads))
+    let has_leading_zero = digits.len() > 1 && digits.starts_with('0') && digits.as_bytes()[1].is_ascii_digit();
+    Some((value, digits.starts_with(|first: char| first.is_ascii_digit()) && !has_leading_zero))
 }

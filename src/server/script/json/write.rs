@@ -27,7 +27,7 @@ pub(super) fn encode(call: &mut Call<'_>) -> Outcome {
             continue;
         }
 
-        // No value ends with an opening bracket.
+        // Add a comma unless this is the first element. No value ends in an opening bracket, so this test is exact.
         if !matches!(out.last(), Some(b'[' | b'{')) {
             out.push(b',');
         }
@@ -44,7 +44,7 @@ pub(super) fn encode(call: &mut Call<'_>) -> Outcome {
     Ok(())
 }
 
-/// Writes and pops the topmost value. A table is only opened.
+/// Encodes and pops the top value. A table is only opened, and stays on the stack for the caller to traverse.
 fn write_value(settings: &Settings, stack: &mut Stack, open: &mut Vec<Open>, out: &mut Vec<u8>) -> Outcome {
     match stack.get(TOP) {
         Item::Other if !stack.is_null(TOP) => {
@@ -130,22 +130,23 @@ fn write_number(settings: &Settings, number: f64, out: &mut Vec<u8>) -> Outcome 
         return Ok(());
     }
 
-    // The shortest text of a number is also the rounded one, unless it has more digits or C would use an exponent.
+    // Try Rust's shortest representation first. It matches `%g` unless it has too many digits or C would use an
+    // exponent.
     let start = out.len();
     let digits = settings.digits.min(f64::DIGITS as usize);
     let written = match Item::Number(number).integer() {
-        Some(whole) if whole != 0 => write!(out, "{whole}"),
+        Some(integer) if integer != 0 => write!(out, "{integer}"),
         _ => write!(out, "{number}"),
     };
     if written.is_err() || out.len() - start > digits || number.abs() < 1e-4 {
         out.truncate(start);
-        out.extend_from_slice(general(number, settings.digits).as_bytes());
+        out.extend_from_slice(format_general(number, settings.digits).as_bytes());
     }
     Ok(())
 }
 
 /// Formats a number with at most `digits` digits, like C's `%g`.
-fn general(number: f64, digits: usize) -> String {
+fn format_general(number: f64, digits: usize) -> String {
     if number == 0.0 {
         return if number.is_sign_negative() { "-0" } else { "0" }.to_owned();
     }
@@ -185,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_as_c_writes_them() {
+    fn formats_numbers_like_printf() {
         let cases = [
             (1.5, "1.5"),
             (0.1, "0.1"),
@@ -198,8 +199,8 @@ mod tests {
             (100000000000000.0, "1e+14"),
         ];
         for (number, text) in cases {
-            assert_eq!(general(number, 14), text);
+            assert_eq!(format_general(number, 14), text);
         }
-        assert_eq!(general(0.1, 16), "0.1");
+        assert_eq!(format_general(0.1, 16), "0.1");
     }
 }

@@ -1,20 +1,20 @@
-//! Tests the libraries for scripts that go beyond Redis 7.0. Each script has the reply of a real server.
+//! Tests the libraries for scripts that go beyond Redis 7.0. The expected replies come from a real server.
 
 use super::Client;
 
-async fn agree(cases: &[(&str, &str)]) {
+async fn assert_replies(cases: &[(&str, &str)]) {
     let mut client = Client::start();
     for (script, reply) in cases {
-        let reported = client.eval(script);
-        let reported = reported.split(" script: ").next().unwrap_or_default();
-        assert_eq!(reported, *reply, "{script}");
+        let actual = client.eval(script);
+        let actual = actual.split(" script: ").next().unwrap_or_default();
+        assert_eq!(actual, *reply, "{script}");
     }
 }
 
 #[rustfmt::skip]
 #[tokio::test]
 async fn bit_works_as_in_redis() {
-    agree(&[
+    assert_replies(&[
         (r"return bit.tohex(255)", r"$8 000000ff"),
         (r"return bit.tohex(255,4)", r"$4 00ff"),
         (r"return bit.tohex(255,-4)", r"$4 00FF"),
@@ -41,7 +41,7 @@ async fn bit_works_as_in_redis() {
 #[rustfmt::skip]
 #[tokio::test]
 async fn struct_works_as_in_redis() {
-    agree(&[
+    assert_replies(&[
         (r"return struct.pack('>I2','5')", r"$2 \x00\x05"),
         (r"return struct.pack('HH',1,2)", r"$4 \x01\x00\x02\x00"),
         (r"return struct.pack('<!4bi',1,2)", r"$8 \x01\x00\x00\x00\x02\x00\x00\x00"),
@@ -87,7 +87,7 @@ async fn struct_works_as_in_redis() {
 #[rustfmt::skip]
 #[tokio::test]
 async fn struct_refuses_sizes_and_offsets_that_overflow() {
-    agree(&[
+    assert_replies(&[
         (r"return struct.size('c2147483647c9')", r":2147483656"),
         (r"return struct.size('c99999999999999999999c9')", r"-ERR user_script:1: integral size overflow"),
         (r"return struct.unpack('b','a',0/0)", r"-ERR user_script:1: bad argument #3 to 'unpack' (offset must be 1 or greater)"),
@@ -100,7 +100,7 @@ async fn struct_refuses_sizes_and_offsets_that_overflow() {
 #[rustfmt::skip]
 #[tokio::test]
 async fn cmsgpack_works_as_in_redis() {
-    agree(&[
+    assert_replies(&[
         (r"return cmsgpack.pack(1)", r"$1 \x01"),
         (r"return cmsgpack.pack(-1)", r"$1 \xff"),
         (r"return cmsgpack.pack(200)", r"$2 \xcc\xc8"),
@@ -155,7 +155,7 @@ async fn cmsgpack_works_as_in_redis() {
 #[rustfmt::skip]
 #[tokio::test]
 async fn cjson_works_as_in_redis() {
-    agree(&[
+    assert_replies(&[
         (r"return cjson.encode({a=1})", r#"$7 {"a":1}"#),
         (r"return cjson.encode({})", r"$2 {}"),
         (r"return cjson.encode({1,2,nil,4})", r"$12 [1,2,null,4]"),
@@ -206,8 +206,8 @@ async fn cjson_works_as_in_redis() {
 }
 
 #[tokio::test]
-async fn server_is_a_second_name_of_redis() {
-    agree(&[("return server == redis and server.call('ping')", "+PONG")]).await;
+async fn server_is_an_alias_for_redis() {
+    assert_replies(&[("return server == redis and server.call('ping')", "+PONG")]).await;
 }
 
 #[tokio::test]
@@ -223,6 +223,6 @@ async fn cjson_can_keep_empty_arrays() {
         assert_eq!(client.eval(&format!("cjson.decode_array_with_array_mt(true) {script}")), reply, "{script}");
     }
 
-    // Unlike in Redis, settings end with the script that changed them.
+    // Unlike in Redis, the settings are reset when the script ends.
     assert_eq!(client.eval("return cjson.encode(cjson.decode('[]'))"), "$2 {}");
 }

@@ -9,7 +9,7 @@
 //! not arrived after [`TURNS_MAX`] turns, the server has little else to do, and the command blocks as usual.
 //!
 //! **Credit.** Prefetching a cached record wastes a lookup, so each key costs one credit and each read that hit the
-//! disk earns [`CREDIT_OF_READ`]. Sessions skip prefetching when the credit runs out.
+//! disk earns [`CREDIT_PER_READ`]. Sessions skip prefetching when the credit runs out.
 //!
 //! The page cache holds the reads in flight, so they need neither io_uring, which many containers forbid, nor buffers
 //! of their own.
@@ -25,14 +25,14 @@ use crate::server::host::{Host, HostEnv, Runtime};
 
 /// Maximum number of times that a session yields while waiting for its records.
 const TURNS_MAX: usize = 8;
-/// The number of wasted prefetches that cost about as much as one move to another thread.
-const CREDIT_OF_READ: u32 = 32;
+/// Credit earned per disk read. This many wasted prefetches cost about as much as one thread handoff.
+const CREDIT_PER_READ: u32 = 32;
 /// Maximum number of keys prefetched per batch. Also caps the credit.
 pub(crate) const KEYS_MAX: usize = 1024;
-/// Maximum number of keys in one turn. Starting a read takes some microseconds.
-const KEYS_OF_TURN: usize = 64;
+/// Maximum number of keys prefetched before yielding, because starting each read takes a few microseconds.
+const KEYS_PER_TURN: usize = 64;
 
-/// The data that some requests will read.
+/// The keys and members that a batch is about to read.
 pub(crate) struct Wanted<'a> {
     pub(crate) keys: Vec<&'a [u8]>,
     /// Pairs of key and collection member.
@@ -52,12 +52,12 @@ impl Prefetcher {
         self.credit.load(Ordering::Relaxed) > 0
     }
 
-    /// Records that `reads` reads needed the device, and that `keys` keys were prefetched.
+    /// Adds credit for `reads` disk reads, and charges for `keys` prefetched keys.
     #[inline]
     pub(crate) fn note(&self, reads: u32, keys: u32) {
         if reads > 0 || keys > 0 {
             // Lost updates are harmless, since the credit is only an estimate.
-            let credit = self.credit.load(Ordering::Relaxed).saturating_add(reads.saturating_mul(CREDIT_OF_READ));
+            let credit = self.credit.load(Ordering::Relaxed).saturating_add(reads.saturating_mul(CREDIT_PER_READ));
             self.credit.store(credit.saturating_sub(keys).min(KEYS_MAX as u32), Ordering::Relaxed);
         }
     }
@@ -66,7 +66,7 @@ impl Prefetcher {
     /// memory.
     pub(crate) async fn fetch<K>(&self, keys: &[K], prefetch: impl Fn(&K) -> bool) {
         let mut missing = Vec::new();
-        for (turn, keys) in keys.chunks(KEYS_OF_TURN).enumerate() {
+        for (turn, keys) in keys.chunks(KEYS_PER_TURN).enumerate() {
             if turn > 0 {
                 Host::yield_now().await;
             }
@@ -80,7 +80,7 @@ impl Prefetcher {
             }
             planted!(HostEnv, "srv_prefetch_keeps_turn" => continue);
             Host::yield_now().await;
-            // The device answers about in order, so stop at the first record that is still missing.
+            // Reads complete roughly in order, so stop at the first record that is still missing.
             let arrived = missing.iter().take_while(|key| prefetch(key)).count();
             missing.drain(..arrived);
         }
@@ -97,25 +97,25 @@ mod tests {
         let prefetcher = Prefetcher::default();
         assert!(!prefetcher.is_on());
         prefetcher.note(1, 0);
-        prefetcher.note(0, CREDIT_OF_READ - 1);
+        prefetcher.note(0, CREDIT_PER_READ - 1);
         assert!(prefetcher.is_on());
         prefetcher.note(0, 1);
         assert!(!prefetcher.is_on());
         prefetcher.note(u32::MAX, 0);
         prefetcher.note(0, KEYS_MAX as u32);
-        assert!(!prefetcher.is_on(), "a long time of cold reads is soon forgotten");
+        assert!(!prefetcher.is_on(), "the credit should be capped");
     }
 
-    /// Prefetches three keys from a device that answers during the turn of another task. Returns the probes and their
-    /// results.
-    async fn probes_beside_a_device() -> Vec<(u8, bool)> {
+    /// Prefetches three keys from a fake disk that responds once another task has run. Returns each probe and its
+    /// result.
+    async fn probes_with_async_disk() -> Vec<(u8, bool)> {
         let prefetcher = Prefetcher::default();
         let has_answered = Cell::new(false);
         let probes = RefCell::new(Vec::new());
         let prefetch = |key: &u8| {
-            let is_there = *key == 2 || has_answered.get();
-            probes.borrow_mut().push((*key, is_there));
-            is_there
+            let is_cached = *key == 2 || has_answered.get();
+            probes.borrow_mut().push((*key, is_cached));
+            is_cached
         };
         tokio::join!(biased; prefetcher.fetch(&[1, 2, 3], prefetch), async { has_answered.set(true) });
         assert!(prefetcher.is_on());
@@ -125,17 +125,17 @@ mod tests {
     #[tokio::test]
     async fn all_reads_start_before_the_session_yields() {
         let expected = [(1, false), (2, true), (3, false), (1, true), (3, true)];
-        assert_eq!(probes_beside_a_device().await, expected);
+        assert_eq!(probes_with_async_disk().await, expected);
         #[cfg(debug_assertions)]
         {
             crate::env::plant("srv_prefetch_keeps_turn");
-            assert_ne!(probes_beside_a_device().await, expected);
+            assert_ne!(probes_with_async_disk().await, expected);
             crate::env::plant("");
         }
     }
 
     #[tokio::test]
-    async fn a_device_that_never_answers_is_left_to_the_command() {
+    async fn gives_up_on_an_unresponsive_disk() {
         let probes = Cell::new(0);
         let never = |(): &()| {
             probes.set(probes.get() + 1);
