@@ -10,12 +10,12 @@
 
 use sha2::{Digest, Sha256};
 
-/// The length from which members are shortened in keys, and the length of the shortened form.
+/// Members of at least this length are abbreviated in keys, to exactly this length.
 pub(super) const LONG_BYTES_MIN: usize = 1024;
-/// The number of a long member's first bytes that its key contains.
+/// How many leading bytes an abbreviated member keeps.
 pub(super) const KEPT_BYTES: usize = LONG_BYTES_MIN - 32;
 
-/// Returns whether a member is shortened in keys, with its full form in the value.
+/// Returns whether a member is abbreviated in its key, and therefore stored in full in the value.
 #[inline]
 pub(super) fn is_long(member: &[u8]) -> bool {
     member.len() >= LONG_BYTES_MIN

@@ -53,7 +53,7 @@ pub(super) struct ValueType {
     pub(super) upkeep: Upkeep,
     /// Returns the encoding that Redis would choose.
     pub(super) encoding: fn(&Object<'_>) -> &'static str,
-    /// Estimates the bytes of a value outside its record.
+    /// Estimates how many bytes a value stores outside its record.
     pub(super) element_bytes: fn(&mut Ctx<'_>, SizeQuery<'_>) -> Result<u64, Failure>,
     pub(super) export: fn(&mut Ctx<'_>, key: &[u8], &mut dyn Receiver) -> Outcome,
     pub(super) importer: fn() -> Box<dyn Importer>,
@@ -70,7 +70,7 @@ pub fn modules() -> impl Iterator<Item = (&'static str, u32)> {
     ALL.iter().filter_map(ValueType::module).map(|module| (module.name, module.release))
 }
 
-/// Returns the type of a record.
+/// Looks up the registry entry for `kind`.
 pub(super) fn of(kind: Kind) -> &'static ValueType {
     ALL.iter().find(|known| known.kind == kind).expect("every kind has a type")
 }
@@ -89,7 +89,7 @@ pub(super) struct SizeQuery<'k> {
     pub(super) samples: u64,
 }
 
-/// As [`sampled_bytes`], for a type whose small values are packed.
+/// Like [`sampled_bytes`], but also handles detached packed collections.
 fn collection_bytes(ctx: &mut Ctx<'_>, query: SizeQuery<'_>) -> Result<u64, Failure> {
     if query.len == packed::format::DETACHED_SIZE {
         return packed::element_bytes(ctx, query.id);
@@ -97,7 +97,7 @@ fn collection_bytes(ctx: &mut Ctx<'_>, query: SizeQuery<'_>) -> Result<u64, Fail
     sampled_bytes(ctx, query)
 }
 
-/// Estimates the bytes of a collection with `len` elements from the first `samples`.
+/// Estimates a collection's size in bytes by extrapolating from its first `samples` elements.
 fn sampled_bytes(ctx: &mut Ctx<'_>, SizeQuery { id, len, samples, .. }: SizeQuery<'_>) -> Result<u64, Failure> {
     let low = ctx.element_key(id);
     let high = [&low[..], &[0xff]].concat();

@@ -13,7 +13,7 @@ use crate::env::Env;
 const MEMBERS_MIN: usize = 4;
 
 impl Spec {
-    /// Returns the key of a request, and one member that the request looks up there.
+    /// Returns a request's key and one member that it will look up.
     #[doc(hidden)]
     pub fn member<'a>(&self, args: &[&'a [u8]]) -> Option<(&'a [u8], &'a [u8])> {
         let member = match self.name {

@@ -10,7 +10,7 @@ use crate::command::{Ctx, Failure, Outcome};
 use crate::persistence::rdb::module::{Field, ModuleId};
 use crate::persistence::value::{Kind, Piece, Shape};
 
-/// The limits at which collected pieces are written.
+/// An import flushes its buffer when it reaches either of these limits.
 const PARTS_MAX: usize = if cfg!(test) { 100 } else { 4096 };
 pub(super) const GATHERED_BYTES_MAX: usize = if cfg!(test) { 4 << 10 } else { 1 << 20 };
 
@@ -36,7 +36,7 @@ pub(in crate::command) type NewImporter = fn() -> Box<dyn Importer>;
 
 pub(in crate::command) type Emit<'e> = &'e mut dyn FnMut(&[&[u8]]) -> Result<()>;
 
-/// Receives the value of a key.
+/// A sink for an exported value.
 pub(in crate::command) trait Receiver {
     /// Starts the value.
     fn begin(&mut self, shape: Shape);
@@ -48,31 +48,31 @@ pub(in crate::command) trait Receiver {
     }
 }
 
-/// Exports the value of a key, which must exist and have this type.
+/// Exports the value at `key`, which must exist and be of type `kind`.
 pub(in crate::command) fn export(ctx: &mut Ctx<'_>, key: &[u8], kind: format::Kind, to: &mut dyn Receiver) -> Outcome {
     (super::of(kind).export)(ctx, key, to)
 }
 
-/// Collects the pieces of one value, and writes them.
+/// Buffers one value's pieces and writes them to the database.
 pub(in crate::command) trait Importer: Send + Sync {
-    /// Adds a piece. Returns whether the caller should now [`put`](Self::put) the collected pieces.
+    /// Buffers a piece. Returns `true` if the caller should now flush with [`put`](Self::put).
     fn gather(&mut self, piece: Piece<'_>) -> bool {
-        unreachable!("a module has no {piece:?}")
+        unreachable!("a module importer received {piece:?}")
     }
 
-    /// As [`gather`](Self::gather), for the value of a [`Module`]. It fails if the field does not belong there.
+    /// Like [`gather`](Self::gather), but for a [`Module`] value. Fails on an unexpected field.
     fn gather_field(&mut self, field: Field<'_>) -> Result<bool, Failure> {
-        unreachable!("only a module has a {field:?}")
+        unreachable!("a non-module importer received {field:?}")
     }
 
-    /// Returns the size of the collected pieces.
+    /// Returns the number of buffered bytes.
     fn gathered(&self) -> usize;
 
     /// Adds the buffered pieces to the value at `key`. Fails if the result would be invalid.
     fn put(&mut self, ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome;
 
-    /// Ends the value. Returns whether the key exists: it does not if a collection is empty, or all its fields have
-    /// expired.
+    /// Finishes the import. Returns `false` if no key was created, because the collection is empty or all its fields
+    /// have expired.
     fn end(&mut self, ctx: &mut Ctx<'_>, key: &[u8], expiry: Option<u64>) -> Result<bool, Failure> {
         if self.gathered() > 0 {
             self.put(ctx, key)?;
@@ -89,7 +89,7 @@ pub(in crate::command) trait Importer: Send + Sync {
 pub(in crate::command) struct ValueBuilder {
     importer: Box<dyn Importer>,
     expiry: Option<u64>,
-    /// Whether a part of the value is in the database.
+    /// Whether any of the value has been written yet.
     has_begun: bool,
 }
 
@@ -102,7 +102,7 @@ impl ValueBuilder {
         ValueBuilder { importer: (of_kind.importer)(), expiry, has_begun: false }
     }
 
-    /// Returns `None` if no type reads this format.
+    /// Creates a builder for a module value. Returns `None` if no type supports this module id and version.
     pub(in crate::command) fn of_module(id: ModuleId, expiry: Option<u64>) -> Option<ValueBuilder> {
         let importer = super::ALL.iter().find_map(|known| {
             let module = known.module()?;
@@ -141,7 +141,7 @@ impl ValueBuilder {
 
 type Import = fn(&mut Ctx<'_>, key: &[u8], &Parts) -> Outcome;
 
-/// Collected pieces of a list, a set, a sorted set or a hash.
+/// The import buffer for lists, sets, sorted sets and hashes.
 pub(super) struct Parts {
     import: Import,
     bytes: Vec<u8>,
@@ -169,7 +169,7 @@ impl Parts {
         self.parts.push(Part { name_end, value_end: self.bytes.len(), score, expiry });
     }
 
-    /// Lists names with values. Elements and members are names with an empty value.
+    /// Iterates over the buffered names and values. Only hash fields have a non-empty value.
     fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8], &Part)> {
         let mut start = 0;
         self.parts.iter().map(move |part| {
@@ -182,17 +182,17 @@ impl Parts {
         self.parts.len()
     }
 
-    /// Lists elements or members.
+    /// Iterates over list elements or set members.
     pub(super) fn items(&self) -> impl Iterator<Item = &[u8]> {
         self.iter().map(|(name, ..)| name)
     }
 
-    /// Lists members with their scores.
+    /// Iterates over `(score, member)` pairs.
     pub(super) fn scored(&self) -> impl Iterator<Item = (f64, &[u8])> {
         self.iter().map(|(name, _, part)| (part.score, name))
     }
 
-    /// Lists fields: name, value and expiry.
+    /// Iterates over hash fields as `(name, value, expiry)`.
     pub(super) fn fields(&self) -> impl Iterator<Item = (&[u8], &[u8], Option<u64>)> {
         self.iter().map(|(name, value, part)| (name, value, part.expiry))
     }

@@ -16,9 +16,9 @@ use crate::resp::Encoder;
 enum Overflow {
     /// Wrap around, discarding the high bits.
     Wrap,
-    /// Use the nearest number that fits.
+    /// Clamp to the type's minimum or maximum.
     Saturate,
-    /// Change nothing.
+    /// Leave the field unchanged.
     Fail,
 }
 
@@ -29,7 +29,7 @@ enum Action {
     Add(i64),
 }
 
-/// The type of an integer: `i5`, `u63`.
+/// A field's integer type, such as `i5` or `u63`.
 #[derive(Clone, Copy)]
 struct Type {
     signed: bool,
@@ -59,7 +59,7 @@ impl Type {
         if self.signed { number << rest >> rest } else { ((number << rest) as u128 >> rest) as i128 }
     }
 
-    /// Fits a number into the type. Returns `None` if it overflows and should fail.
+    /// Applies the overflow policy to `number`. Returns `None` if it overflows under `FAIL`.
     fn fit(self, number: i128, overflow: Overflow) -> Option<i128> {
         let (min, max) = match self.signed {
             true => (-(1i128 << (self.bits - 1)), (1 << (self.bits - 1)) - 1),
@@ -81,7 +81,7 @@ struct Operation {
     overflow: Overflow,
 }
 
-/// Parses all operations of a request.
+/// Parses the operations in a request.
 fn parse(args: &[&[u8]]) -> Result<Vec<Operation>, Failure> {
     let mut operations = Vec::new();
     let mut overflow = Overflow::Wrap;
@@ -125,7 +125,7 @@ impl Operation {
         (first, len, ((first + len as u64) * 8 - end) as u32)
     }
 
-    /// Reads the integer; bits beyond the string are 0.
+    /// Reads the field. Bits past the end of the string read as 0.
     fn read(&self, ctx: &Ctx<'_>, body: Option<&Body<'_>>) -> Result<i128, Failure> {
         let (first, len, trailing_bits) = self.position();
         let mut bytes = [0; 9];

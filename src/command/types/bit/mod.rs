@@ -46,8 +46,7 @@ pub(super) const COMMANDS: &[Command] = &[
             "Writes one bit of a string and returns its old value.").key_flags(&["RW access update"]),
 ];
 
-/// Parses a bit offset. With `width`, also accepts the index of an integer of that width: `#2` begins at bit 2 *
-/// `width`.
+/// Parses a bit offset. If `width` is given, `#N` is also accepted and means `N * width`.
 fn offset(text: &[u8], width: Option<u32>) -> Result<u64, Failure> {
     let number = match (text, width) {
         ([b'#', number @ ..], Some(width)) => parse_integer(number).and_then(|number| number.checked_mul(width.into())),

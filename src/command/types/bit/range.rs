@@ -8,11 +8,11 @@ use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
 use std::ops::{ControlFlow, Range};
 
-/// The first and the last position of a range, as the client gives them.
+/// Inclusive range bounds as sent by the client.
 #[derive(Clone, Copy)]
 struct Bounds {
     start: i64,
-    /// `None` for the end of the string.
+    /// `None` means the end of the string.
     end: Option<i64>,
     /// Bits per position: 8 for `BYTE`, 1 for `BIT`.
     unit: u64,
@@ -30,7 +30,7 @@ impl Bounds {
     }
 }
 
-/// Parses `BYTE` or `BIT`, and returns the bits in a position.
+/// Parses `BYTE` or `BIT`, and returns the unit size in bits.
 fn unit(text: &[u8]) -> Result<u64, Failure> {
     match text {
         _ if text.eq_ignore_ascii_case(b"byte") => Ok(8),
@@ -62,7 +62,7 @@ fn visit(
         each(begins, bytes)
     };
 
-    // The bytes at the borders are visited separately.
+    // The partial bytes at either end need masking, so they are visited separately.
     let inner_start = range.start.div_ceil(8) * 8;
     let inner_end = range.end / 8 * 8;
     let border = |bit: u64| {

@@ -7,7 +7,7 @@ use crate::command::types::string::Body;
 use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
 
-/// Returns the mask of a bit in its byte.
+/// Returns the mask that selects bit `offset` within its byte.
 fn mask(offset: u64) -> u8 {
     0x80 >> (offset % 8)
 }

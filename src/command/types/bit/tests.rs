@@ -26,7 +26,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The bits of a string, in whole bytes.
+/// A reference bitmap, padded to a whole number of bytes.
 #[derive(Default)]
 struct Model(Vec<bool>);
 

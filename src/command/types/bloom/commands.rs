@@ -36,12 +36,12 @@ pub(super) const COMMANDS: &[Command] = &[
         .docs(BLOOM, "8.0.0", "O(bytes)", "Returns the next chunk of a Bloom filter, for BF.LOADCHUNK."),
 ];
 
-/// Redis' bounds. It silently clamps a higher error rate.
+/// Parameter limits, as in Redis. A higher error rate is silently clamped.
 const ERROR_RATE_MAX: f64 = 0.25;
 const CAPACITY_MAX: i64 = 1 << 30;
 const EXPANSION_MAX: i64 = 1 << 15;
 
-/// The parameters of a new filter, where the command specifies them.
+/// Parameters for a new filter. Unset fields fall back to the configured defaults.
 #[derive(Default)]
 struct Parameters {
     error_rate: Option<f64>,
@@ -161,7 +161,7 @@ fn add(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     add_items(ctx, args[1], Some(Parameters::default()), &args[2..], out)
 }
 
-/// Adds items until the filter is full. The reply then ends with an error, and the earlier items stay.
+/// Adds items in order. If the filter fills up, the reply ends with an error and the items already added are kept.
 fn add_items(
     ctx: &mut Ctx<'_>,
     key: &[u8],
@@ -213,7 +213,7 @@ fn add_items(
 
 fn exists(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let filter = match BloomFilter::open(ctx, args[1]) {
-        // As in Redis, a key of another type has no items.
+        // As in Redis, a key of the wrong type is treated as an empty filter.
         Err(failure) if failure.text() == Failure::WRONG_TYPE.text() => None,
         opened => opened?,
     };

@@ -15,9 +15,9 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Range;
 
-/// Smaller filters skip the free space check.
+/// Filters below this size skip the free space check.
 const MEASURED_BYTES_MIN: u64 = 1 << 20;
-/// Larger layers miss the CPU cache, so an add prefetches its chunks together.
+/// Layers of at least this size miss the CPU cache, so an add prefetches all the chunks that it needs.
 const WARMED_BYTES_MIN: u64 = 512 << 10;
 /// Memory overhead per modified chunk.
 const CHANGED_PIECE_BYTES: usize = 48;
@@ -26,7 +26,7 @@ const CHUNK_BYTES: u64 = if cfg!(test) { 1000 } else { 1 << 20 };
 pub(super) const TOO_LARGE: Failure =
     Failure::Text("ERR the filter would be too large: choose a lower capacity or a higher error rate");
 
-/// The filter of a key.
+/// A handle to the Bloom filter stored at a key.
 pub(super) struct BloomFilter {
     pub(super) chain: Chain,
     id: u64,
@@ -35,7 +35,7 @@ pub(super) struct BloomFilter {
     changed: BTreeMap<u64, Vec<u8>>,
 }
 
-/// The two hashes of an item, from which all its probes follow.
+/// An item's two base hashes, from which all its probes are derived.
 #[derive(Clone, Copy)]
 struct Hashes(u64, u64);
 
@@ -59,7 +59,7 @@ fn has_bit(piece: &[u8], at: usize, mask: u8) -> bool {
     piece.get(at).is_some_and(|byte| byte & mask != 0)
 }
 
-/// Fails unless there is space for `bytes` further bytes of a filter.
+/// Fails if there is not enough free space to grow a filter by `bytes`.
 fn check_space(ctx: &Ctx<'_>, bytes: u64) -> Outcome {
     let free = if bytes < MEASURED_BYTES_MIN { bytes } else { ctx.free_bytes() };
     if bytes <= free {
@@ -85,7 +85,7 @@ impl BloomFilter {
         Ok(BloomFilter { chain, id: ctx.new_id(key)?, expiry: None, changed: BTreeMap::new() })
     }
 
-    /// Writes the changed pieces and the record.
+    /// Writes the modified chunks and the key's record.
     pub(super) fn store(&mut self, ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
         let prefix = ctx.element_prefix(self.id);
         for (number, piece) in std::mem::take(&mut self.changed) {
@@ -177,7 +177,7 @@ impl BloomFilter {
         Ok(())
     }
 
-    /// Changes a piece, and writes it if it then differs.
+    /// Applies `change` to a stored chunk, and writes it back only if it was modified.
     fn change_piece(&self, ctx: &mut Ctx<'_>, number: u64, change: impl FnOnce(&mut [u8])) -> Outcome {
         let raw = piece_key(ctx.element_prefix(self.id), number);
         let mut piece = [0; PIECE_BYTES as usize];
@@ -191,7 +191,8 @@ impl BloomFilter {
         Ok(())
     }
 
-    /// Returns the bytes from `at` to the end of their layer; `None` after the last layer.
+    /// Returns the byte range from `at` to the end of the layer containing it, or `None` if `at` is past the last
+    /// layer.
     pub(super) fn rest_of_layer(&self, at: u64) -> Option<Range<u64>> {
         self.chain.placed().map(|(start, layer)| at..start + layer.bits / 8).find(|rest| !rest.is_empty())
     }
@@ -216,7 +217,7 @@ impl BloomFilter {
         Ok(chunk)
     }
 
-    /// Replaces the bytes from `at` on.
+    /// Overwrites the bit array with `chunk`, starting at byte `at`.
     pub(super) fn write_chunk(&self, ctx: &mut Ctx<'_>, mut at: u64, mut chunk: &[u8]) -> Outcome {
         while !chunk.is_empty() {
             let offset = (at % PIECE_BYTES) as usize;
@@ -229,7 +230,7 @@ impl BloomFilter {
     }
 }
 
-/// Checks that the record has the size of its layers, and that every piece lies within them.
+/// Checks that the recorded size matches the layers, and that every chunk is in bounds.
 pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
     let bytes = Chain::decode(value.payload).map(|chain| chain.bytes());
     if bytes.is_none() || bytes != value.header.split.map(|(_, size)| size) {

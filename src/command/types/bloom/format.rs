@@ -8,7 +8,7 @@
 //! | 8 | items of all layers |
 //! | 4 | layers, at least one |
 //! | 4 | options: 1 size not rounded to a power of two (required), 4 64-bit hashes (required), 8 non-scaling |
-//! | 4 | expansion: the capacity of a layer, divided by that of the one before |
+//! | 4 | expansion: the capacity ratio between consecutive layers |
 //! | 53 each | layer: bytes u64, bits u64, items u64, error rate f64, bits/item f64, probes u32, capacity u64, 0 u8 |
 //!
 //! **The bit arrays** of all layers are concatenated, with bit 0 as the least significant bit of a byte, and split into
@@ -32,7 +32,7 @@ pub(super) const LAYERS_MAX: usize = 1100;
 /// Maximum bits, items and capacity per layer, chosen so that sums over all layers cannot overflow.
 const COUNT_MAX: u64 = 1 << 48;
 
-/// The parameters and counts of a filter.
+/// A filter's metadata: its options and its layers.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Chain {
     pub(super) options: u32,
@@ -51,8 +51,8 @@ pub(super) struct Layer {
 }
 
 impl Layer {
-    /// Sizes an empty layer; `None` if it would be too large.
-    #[expect(clippy::approx_constant, reason = "with the digits of Redis, so that both round alike")]
+    /// Creates an empty layer sized for `capacity` items. Returns `None` if it would be too large.
+    #[expect(clippy::approx_constant, reason = "must match Redis' constants to get the same rounding")]
     pub(super) fn new(capacity: u64, error_rate: f64) -> Option<Layer> {
         const LN_2: f64 = 0.693_147_180_559_945;
         const LN_2_SQUARED: f64 = 0.480_453_013_918_201;
@@ -93,12 +93,12 @@ impl Chain {
         self.layers.iter().map(|layer| layer.bits / 8).sum()
     }
 
-    /// Lists the layers, each with the offset of its first byte.
+    /// Iterates over the layers and their starting byte offsets.
     pub(super) fn placed(&self) -> impl Iterator<Item = (u64, &Layer)> {
         self.layers.iter().scan(0, |start, layer| Some((std::mem::replace(start, *start + layer.bits / 8), layer)))
     }
 
-    /// Returns the payload of the record.
+    /// Encodes the record payload.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(128);
         put_u64(&mut out, self.items());
@@ -119,7 +119,7 @@ impl Chain {
         out
     }
 
-    /// Reads a payload; `None` if it is malformed, or has other options.
+    /// Decodes a record payload. Returns `None` if it is malformed or uses unsupported options.
     pub fn decode(payload: &[u8]) -> Option<Chain> {
         let mut from = Decoder::new(payload);
         let items = from.u64()?;
@@ -134,7 +134,7 @@ impl Chain {
     }
 }
 
-/// Returns the store key of a piece.
+/// Returns the store key for chunk `number`.
 pub(super) fn piece_key(prefix: [u8; ELEMENT_PREFIX_BYTES], number: u64) -> [u8; ELEMENT_PREFIX_BYTES + 9] {
     let mut raw = [PIECES; _];
     raw[..ELEMENT_PREFIX_BYTES].copy_from_slice(&prefix);
@@ -142,7 +142,7 @@ pub(super) fn piece_key(prefix: [u8; ELEMENT_PREFIX_BYTES], number: u64) -> [u8;
     raw
 }
 
-/// Reads the offset of a piece's first byte from its store key.
+/// Returns a chunk's starting byte offset, given its store key.
 pub(super) fn piece_start(raw: &[u8]) -> Option<u64> {
     let number = raw.get(ELEMENT_PREFIX_BYTES..)?.strip_prefix(&[PIECES])?;
     u64::from_be_bytes(number.try_into().ok()?).checked_mul(PIECE_BYTES)

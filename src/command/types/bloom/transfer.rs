@@ -58,10 +58,10 @@ pub(super) fn rewrite(ctx: &mut Ctx<'_>, key: &[u8], emit: Emit<'_>) -> Outcome 
     Ok(())
 }
 
-/// A filter that is being imported.
+/// Rebuilds a filter from imported module fields.
 #[derive(Default)]
 pub(super) struct FilterImporter {
-    /// All numbers so far, doubles as their bits.
+    /// The numeric fields received so far. Doubles are stored as their bit patterns.
     numbers: Vec<u64>,
     /// The byte length of each layer's bit array.
     lens: Vec<u64>,
@@ -69,7 +69,7 @@ pub(super) struct FilterImporter {
     bytes: Vec<u8>,
     written: u64,
     filter: Option<BloomFilter>,
-    /// Set after the last field.
+    /// The decoded metadata, available once the last field has arrived.
     chain: Option<Chain>,
 }
 

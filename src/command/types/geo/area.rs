@@ -27,12 +27,12 @@ pub(super) fn distance(a: GeoPoint, b: GeoPoint) -> f64 {
     2.0 * EARTH_RADIUS * (along * along + from.cos() * to.cos() * across * across).sqrt().asin()
 }
 
-/// The shape of an area; lengths in metres.
+/// The search area's shape. Lengths are in metres.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Shape {
-    /// Its radius.
+    /// A circle with the given radius.
     Circle(f64),
-    /// Its width and height.
+    /// A box with the given width and height.
     Box(f64, f64),
 }
 
@@ -44,7 +44,7 @@ pub(super) struct Area {
 }
 
 impl Area {
-    /// Returns the distance of a point from the centre, if it lies within the area.
+    /// Returns the distance from the centre to `point`, or `None` if the point is outside the area.
     pub(super) fn holds(&self, point: GeoPoint) -> Option<f64> {
         if let Shape::Box(width, height) = self.shape {
             let same_latitude = GeoPoint { latitude: point.latitude, ..self.middle };
@@ -62,7 +62,7 @@ impl Area {
         }
     }
 
-    /// Returns the south-western and the north-eastern corner of the bounding box.
+    /// Returns the bounding box's south-west and north-east corners.
     fn bounds(&self) -> (GeoPoint, GeoPoint) {
         let (half_width, half_height) = match self.shape {
             Shape::Circle(radius) => (radius, radius),
@@ -105,7 +105,7 @@ impl Area {
         steps.clamp(1, STEPS_MAX as i32) as u32
     }
 
-    /// Returns the cells that cover the area, the one at the centre first.
+    /// Returns the cells that cover the area, starting with the centre cell.
     pub(super) fn cells(&self) -> Vec<Cell> {
         let (low, high) = self.bounds();
         let mut steps = self.steps();
@@ -132,7 +132,7 @@ impl Area {
         let mut cells = Vec::with_capacity(9);
         for (east, north) in [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)] {
             let cell = middle.offset_by(east, north);
-            // On a map of four cells, the same neighbour lies on both sides.
+            // A 2x2 grid wraps around to the same neighbour on both sides, so skip duplicates.
             if reaches(east, north) && !cells.contains(&cell) {
                 cells.push(cell);
             }

@@ -22,7 +22,7 @@ pub(super) struct GeoPoint {
     pub(super) latitude: f64,
 }
 
-/// A cell: its column and row, counted from the south-west, and the number of halvings.
+/// A cell in a grid with `2^steps` columns and rows, numbered from the south-west.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Cell {
     column: u32,
@@ -35,19 +35,19 @@ fn spread(bits: u32) -> u64 {
     (0..32).fold(0, |spread, bit| spread | u64::from(bits >> bit & 1) << (2 * bit))
 }
 
-/// Extracts every second bit, from the lowest on.
+/// Extracts the even-numbered bits. The inverse of `spread`.
 fn gather(bits: u64) -> u32 {
     (0..32).fold(0, |gathered, bit| gathered | ((bits >> (2 * bit) & 1) as u32) << bit)
 }
 
 impl Cell {
-    /// Returns the cell of a point; latitudes range up to `latitude_max`.
+    /// Returns the cell containing `point`, on a grid whose latitudes extend to `latitude_max`.
     fn around(point: GeoPoint, steps: u32, latitude_max: f64) -> Cell {
         let index = |degrees: f64, max: f64| ((degrees + max) / (max + max) * f64::from(1u32 << steps)) as u32;
         Cell { column: index(point.longitude, LONGITUDE_MAX), row: index(point.latitude, latitude_max), steps }
     }
 
-    /// Returns the cell of a point.
+    /// Returns the cell containing `point`.
     pub(super) fn of(point: GeoPoint, steps: u32) -> Cell {
         Cell::around(point, steps, LATITUDE_MAX)
     }
@@ -56,21 +56,20 @@ impl Cell {
         spread(self.row) | spread(self.column) << 1
     }
 
-    /// Returns the cell at a distance in columns to the east and rows to the north. It wraps around at the edges of the
-    /// map.
+    /// Returns the cell `east` columns and `north` rows away, wrapping around at the map edges.
     pub(super) fn offset_by(self, east: i32, north: i32) -> Cell {
         let last = (1u32 << self.steps) - 1;
         let moved = |index: u32, by: i32| if by == 0 { index } else { index.wrapping_add_signed(by) & last };
         Cell { column: moved(self.column, east), row: moved(self.row, north), ..self }
     }
 
-    /// Returns the range of scores in the cell: the first one, and the exclusive end.
+    /// Returns the half-open score range that the cell covers.
     pub(super) fn scores(self) -> (f64, f64) {
         let rest = 2 * (STEPS_MAX - self.steps);
         ((self.bits() << rest) as f64, ((self.bits() + 1) << rest) as f64)
     }
 
-    /// Returns the south-western and the north-eastern corner.
+    /// Returns the south-west and north-east corners.
     pub(super) fn corners(self) -> (GeoPoint, GeoPoint) {
         let degrees = |index: u32, max: f64| -max + f64::from(index) / f64::from(1u32 << self.steps) * (max + max);
         let corner =
@@ -79,12 +78,12 @@ impl Cell {
     }
 }
 
-/// Returns the score of a point.
+/// Encodes a point as a sorted set score.
 pub(super) fn score(point: GeoPoint) -> f64 {
     Cell::of(point, STEPS_MAX).bits() as f64
 }
 
-/// Returns the centre of the cell for a score. Any score gives a point, even if no point has that score.
+/// Decodes a score to its cell's centre. Accepts any score, even one that is not a valid geohash.
 pub(super) fn point_of(score: f64) -> GeoPoint {
     let bits = if score < 0.0 { score as i64 as u64 } else { score as u64 };
     let (low, high) = Cell { column: gather(bits >> 1), row: gather(bits), steps: STEPS_MAX }.corners();

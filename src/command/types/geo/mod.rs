@@ -72,7 +72,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .key_flags(&["OW update", "RO access"]),
 ];
 
-/// Returns the key specifications of a search that may store its result; its options begin at `options`.
+/// Returns the key specs for a search that can store its result. `options` is the index of the first option.
 const fn storing_at(options: isize) -> [KeySpec; 3] {
     const ONE: Find = Find::Range { last: 0, step: 1, limit: 0 };
     [
@@ -82,7 +82,8 @@ const fn storing_at(options: isize) -> [KeySpec; 3] {
     ]
 }
 
-/// Finds the keys of `GEORADIUS` and `GEORADIUSBYMEMBER`. If there are several destination keys, the last one counts.
+/// Finds the keys in a `GEORADIUS` or `GEORADIUSBYMEMBER` request. If several destinations are given, the last one
+/// wins.
 fn radius_keys(args: &[&[u8]], found: OnKey<'_>) {
     const OPTIONS_AT: usize = 5;
     if args.len() > 1 {
@@ -116,7 +117,7 @@ fn parse_point(longitude: &[u8], latitude: &[u8]) -> Result<GeoPoint, Failure> {
     Ok(GeoPoint { longitude, latitude })
 }
 
-/// Parses a unit of length. Returns its length in metres.
+/// Parses a distance unit and returns the number of metres per unit.
 fn unit(text: &[u8]) -> Result<f64, Failure> {
     match text.to_ascii_lowercase().as_slice() {
         b"m" => Ok(1.0),
@@ -131,7 +132,7 @@ fn reply_distance(distance: f64, out: &mut Encoder) {
     out.bulk(format!("{distance:.4}").as_bytes());
 }
 
-/// Replies with longitude and latitude, to 17 digits after the point.
+/// Replies with the longitude and latitude, to 17 decimal places.
 fn reply_point(point: GeoPoint, out: &mut Encoder) {
     out.array(2);
     for degrees in [point.longitude, point.latitude] {

@@ -31,7 +31,7 @@ pub(super) fn geoadd(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Ou
     add(ctx, args[1], options, &members, out)
 }
 
-/// Replies for each member: `answer` formats its point, and `absent` replies for a missing one.
+/// Writes one reply per requested member, using `answer` if the member exists and `absent` otherwise.
 fn each(
     ctx: &mut Ctx<'_>,
     args: &[&[u8]],

@@ -30,7 +30,7 @@ impl<'k> DerefMut for Hash<'k> {
 }
 
 impl<'k> Hash<'k> {
-    /// Opens the hash at a key; `None` if there is no such key.
+    /// Opens the hash at `key`, or returns `None` if the key does not exist.
     ///
     /// # Errors
     /// `WRONGTYPE`, or any storage error.
@@ -38,7 +38,7 @@ impl<'k> Hash<'k> {
         Ok(open_table(ctx, key, false)?.map(Hash))
     }
 
-    /// As [`open`](Self::open), for a command that only finds or lists fields.
+    /// Like [`open`](Self::open), but for commands that only look up or list fields.
     pub(super) fn read(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Option<Hash<'k>>, Failure> {
         Ok(read_table(ctx, key)?.map(Hash))
     }
@@ -56,7 +56,7 @@ impl<'k> Hash<'k> {
         Hash(Table::new(key, Kind::Hash))
     }
 
-    /// Calls `decide` with the cell of a field, and applies the change that it returns.
+    /// Calls `decide` with the field's current cell, and applies the change that it returns.
     ///
     /// # Errors
     /// Any error from the store or from `decide`.
@@ -85,7 +85,7 @@ impl<'k> Hash<'k> {
         Ok(())
     }
 
-    /// Sets a field, and removes its expiry. Returns whether it is new.
+    /// Sets a field and clears its expiry. Returns `true` if the field is new.
     ///
     /// # Errors
     /// Any storage error.
@@ -99,7 +99,7 @@ impl<'k> Hash<'k> {
         Ok(new)
     }
 
-    /// Writes the record; an empty hash is removed.
+    /// Writes the record, or deletes the key if the hash is empty.
     ///
     /// # Errors
     /// Fails if the key is too long, or on a storage error.
@@ -108,7 +108,7 @@ impl<'k> Hash<'k> {
     }
 }
 
-/// Returns the value of a field; `None` if the hash has no such field, or there is no hash.
+/// Returns a field's value, or `None` if the key or the field does not exist.
 ///
 /// # Errors
 /// `WRONGTYPE`, or any storage error.
@@ -116,12 +116,12 @@ pub(in crate::command) fn value_of(ctx: &mut Ctx<'_>, key: &[u8], field: &[u8]) 
     Hash::read(ctx, key)?.map_or(Ok(None), |hash| hash.find(ctx, field, |cell| cell.value.to_vec()))
 }
 
-/// As [`Hash::read`].
+/// Like [`Hash::read`], but returns the underlying table.
 pub(super) fn read_table<'k>(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Option<Table<'k>>, Failure> {
     open_table(ctx, key, true)
 }
 
-/// Opens the table of a hash without its expired fields.
+/// Opens a hash's table, removing or hiding any expired fields.
 fn open_table<'k>(ctx: &mut Ctx<'_>, key: &'k [u8], may_hide: bool) -> Result<Option<Table<'k>>, Failure> {
     let Some(mut table) = Table::open(ctx, key, Kind::Hash)? else { return Ok(None) };
     planted!(ctx, "cmd_due_field_shown" => return Ok(Some(table)));
@@ -154,7 +154,7 @@ pub(in crate::command) fn remove_due_fields(ctx: &mut Ctx<'_>, key: &[u8], limit
     Table::open(ctx, key, Kind::Hash)?.map_or(Ok(0), |table| remove_due(ctx, key, table, limit))
 }
 
-/// Returns the encoding of a hash for `OBJECT ENCODING`.
+/// Returns the name that `OBJECT ENCODING` reports for a hash.
 pub(in crate::command) fn encoding(header: &Header) -> &'static str {
     match (header.encoding, header.fields) {
         (Encoding::Raw, _) => "hashtable",

@@ -11,7 +11,7 @@ use crate::command::types::member_table::MemberChange;
 use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
 
-/// The latest possible expiry of a field, in milliseconds since 1970.
+/// Maximum field expiry, as a Unix timestamp in milliseconds.
 const TIME_MAX: i64 = (1 << 46) - 1;
 
 // Per-field reply codes, as in Redis.
@@ -21,7 +21,7 @@ const CONDITION_NOT_MET: i64 = 0;
 const DONE: i64 = 1;
 const REMOVED: i64 = 2;
 
-/// The error for a count of fields below 1.
+/// The error returned when `numfields` is less than 1.
 pub(super) const NOT_POSITIVE: &str = "ERR Number of fields must be a positive integer";
 
 /// Parses `FIELDS numfields field ..` at the end of a request.
@@ -43,15 +43,15 @@ pub(super) fn fields<'a, 'b>(
     Ok(fields)
 }
 
-/// Separates the conditions from `FIELDS numfields field ..`. Valkey takes several before the fields, and Redis 8 one
-/// after them.
+/// Separates the conditions from `FIELDS numfields field ..`. Valkey accepts several conditions before the field list,
+/// and Redis 8 accepts one after it.
 fn conditions<'a, 'b>(args: &'b [&'a [u8]]) -> (Conditions, &'b [&'a [u8]]) {
     let start = args.iter().position(|word| word.eq_ignore_ascii_case(b"fields")).unwrap_or(0);
     let count = args.get(start + 1).and_then(|count| usize::try_from(parse_integer(count)?).ok());
     let end = count.map_or(args.len(), |count| count.saturating_add(start + 2).min(args.len()));
     match (Conditions::parse(&[&args[..start], &args[end..]].concat()), Conditions::parse(&args[..1])) {
         (Ok(conditions), _) => (conditions, &args[start..end]),
-        // The remaining arguments are not a field list, and get the corresponding error.
+        // The remaining arguments are not a valid field list, which the caller will report.
         (_, Ok(conditions)) => (conditions, &args[1..]),
         _ => (Conditions::default(), args),
     }
@@ -136,7 +136,7 @@ pub(super) fn save_expiry(
 pub(super) fn answer(ctx: &mut Ctx<'_>, when: When, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let hash = Hash::read(ctx, args[1])?;
     let fields = fields(ctx, &args[2..], NOT_POSITIVE)?;
-    // The base of the returned times: now, or 1970.
+    // Replies are relative to either the current time or the Unix epoch.
     let base = when.resolve(0, ctx.now_ms).unwrap_or(0) as u64;
     out.array(fields.len());
     for field in fields {
@@ -151,7 +151,7 @@ pub(super) fn answer(ctx: &mut Ctx<'_>, when: When, args: &[&[u8]], out: &mut En
     Ok(())
 }
 
-/// `HPERSIST`: removes the expiry of fields.
+/// `HPERSIST`: clears the expiry on the given fields.
 pub(super) fn hpersist(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let key = args[1];
     let mut hash = Hash::open(ctx, key)?;

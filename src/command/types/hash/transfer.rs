@@ -21,7 +21,7 @@ pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Ou
     Ok(exported?)
 }
 
-/// Logs the commands that create the hash at a key, instead of the running command.
+/// Logs commands that recreate the hash at `key`, in place of the running command.
 pub(in crate::command) fn log_fields(ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
     let Some(hash) = Hash::open(ctx, key)? else { return Ok(()) };
     let mut fields = Vec::new();
@@ -38,7 +38,7 @@ pub(in crate::command) fn log_fields(ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
     Ok(())
 }
 
-/// Adds fields to the hash at a key, which must not have them yet. Expired ones are skipped.
+/// Adds imported fields to the hash at `key`. Expired fields are skipped, and a duplicate field is an error.
 pub(super) fn import(ctx: &mut Ctx<'_>, key: &[u8], parts: &Parts) -> Outcome {
     let mut hash = Hash::open_or_new(ctx, key)?;
     hash.expect_members(parts.len())?;

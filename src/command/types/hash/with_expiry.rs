@@ -18,7 +18,7 @@ use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
 use std::collections::BTreeMap;
 
-/// The effect of a command on the expiry of its fields.
+/// How a command changes its fields' expiry.
 #[derive(Clone, Copy)]
 enum FieldExpiry {
     Keep,
@@ -26,9 +26,9 @@ enum FieldExpiry {
     At(u64),
 }
 
-/// A request for `HSETEX` or `HGETEX`.
+/// Parsed `HSETEX` or `HGETEX` arguments.
 struct Request<'r, 'a> {
-    /// The fields; for `HSETEX` each with its value.
+    /// Field names for `HGETEX`, or alternating names and values for `HSETEX`.
     items: &'r [&'a [u8]],
     expiry: Option<FieldExpiry>,
     /// The `XX`/`NX` condition on the key, and the `FXX`/`FNX` condition on the fields.
@@ -84,7 +84,7 @@ impl<'r, 'a> Request<'r, 'a> {
         if request.items.is_empty() { Err(Failure::Text("ERR missing FIELDS argument")) } else { Ok(request) }
     }
 
-    /// Returns whether a hash meets the conditions of `HSETEX`.
+    /// Returns whether the hash satisfies the `NX`/`XX` and `FNX`/`FXX` conditions.
     fn allows(&self, ctx: &Ctx<'_>, hash: Option<&Hash<'_>>) -> Result<bool, Failure> {
         if let Some(wanted) = self.fields_exist {
             for field in self.items.iter().step_by(2) {
@@ -152,7 +152,7 @@ pub(super) fn hgetdel(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> O
     get_and_change(ctx, hash, args[1], fields, FieldExpiry::At(0), out)
 }
 
-/// Replies with the values of fields, and changes their expiry. A time in the past removes them.
+/// Replies with each field's value and updates its expiry. An expiry in the past deletes the field.
 fn get_and_change(
     ctx: &mut Ctx<'_>,
     mut hash: Option<Hash<'_>>,

@@ -48,7 +48,7 @@ pub(super) fn pfdebug(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> O
     Ok(())
 }
 
-/// The number of elements in the self-test, which checks at each power of ten.
+/// Number of elements that the self-test adds. The estimate is checked at every power of ten.
 const ELEMENTS: u64 = 100_000;
 
 pub(super) fn pfselftest(ctx: &mut Ctx<'_>, _: &[&[u8]], out: &mut Encoder) -> Outcome {
@@ -89,7 +89,7 @@ pub(super) fn pfselftest(ctx: &mut Ctx<'_>, _: &[&[u8]], out: &mut Encoder) -> O
             return failed("dense/sparse disagree".to_owned());
         }
 
-        // Six times the standard error. Of ten elements, two may share a register.
+        // Allow six standard errors, rounded up because even two out of ten elements can share a register.
         let allowed = (6.0 * 1.04 / (REGISTERS as f64).sqrt() * number as f64).ceil() as u64;
         if count.abs_diff(number) > allowed {
             return failed(format!("Too big error. card:{number} abserr:{}", count.abs_diff(number)));

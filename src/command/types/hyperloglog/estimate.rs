@@ -6,7 +6,7 @@
 use super::format::REGISTERS;
 use crate::base::coding::get_u64;
 
-/// Bits of a hash that choose the register, and the remaining bits.
+/// A hash is split into `INDEX_BITS` that select the register and `RUN_BITS` that determine its value.
 const INDEX_BITS: u32 = REGISTERS.trailing_zeros();
 const RUN_BITS: usize = 64 - INDEX_BITS as usize;
 
@@ -32,7 +32,8 @@ pub(in crate::command) fn murmur64(element: &[u8], seed: u64) -> u64 {
     hash ^ hash >> SHIFT
 }
 
-/// Returns the register of an element, and its value: the number of trailing zeros in the rest of its hash, plus one.
+/// Returns an element's register index and value. The value is one more than the number of trailing zeros in the
+/// remaining hash bits.
 pub(super) fn register_of(element: &[u8]) -> (usize, u8) {
     let hash = murmur64(element, 0xadc8_3b19);
     let run = (hash >> INDEX_BITS | 1 << RUN_BITS).trailing_zeros() + 1;
@@ -54,7 +55,7 @@ pub(super) fn count(registers: &[u8; REGISTERS]) -> u64 {
     (HALF_OVER_LN_2 * all * all / sum).round() as u64
 }
 
-/// The correction for registers that are still 0.
+/// Correction term for empty registers.
 fn sigma(mut x: f64) -> f64 {
     if x == 1.0 {
         return f64::INFINITY;
@@ -72,7 +73,7 @@ fn sigma(mut x: f64) -> f64 {
     }
 }
 
-/// The correction for registers with the greatest value.
+/// Correction term for saturated registers.
 fn tau(mut x: f64) -> f64 {
     if x == 0.0 || x == 1.0 {
         return 0.0;

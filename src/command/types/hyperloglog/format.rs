@@ -33,9 +33,9 @@ pub const REGISTERS: usize = 1 << 14;
 pub const HEADER_BYTES: usize = 16;
 /// Length of a dense value.
 pub const DENSE_BYTES: usize = HEADER_BYTES + REGISTERS * 6 / 8;
-/// The longest sparse value: the setting `hll-sparse-max-bytes`.
+/// Maximum size of the sparse encoding (`hll-sparse-max-bytes`).
 pub const SPARSE_BYTES_MAX: usize = 3000;
-/// The greatest value of a sparse register.
+/// Largest register value that the sparse encoding can represent.
 pub const SPARSE_VALUE_MAX: u8 = 32;
 
 pub(super) const MAGIC: &[u8; 4] = b"HYLL";
@@ -52,11 +52,11 @@ const VALUES: u8 = 0x80;
 /// A run of equal registers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RegisterRun {
-    /// Their value.
+    /// The value shared by all registers in the run.
     pub value: u8,
     /// The number of registers.
     pub len: usize,
-    /// The length of the run's encoding.
+    /// The encoded size in bytes.
     pub bytes: usize,
 }
 
@@ -74,7 +74,7 @@ impl RegisterRun {
         Some(RegisterRun { value: 0, len: (len << 8 | usize::from(*bytes.get(1)?)) + 1, bytes: 2 })
     }
 
-    /// Appends `len` registers with `value`; at most four if the value is not 0.
+    /// Encodes a run of `len` registers. Unless `value` is 0, `len` must be at most 4.
     pub fn encode(out: &mut Vec<u8>, value: u8, len: usize) {
         let Some(rest) = len.checked_sub(1) else { return };
         if value > 0 {
@@ -87,7 +87,7 @@ impl RegisterRun {
         }
     }
 
-    /// Joins two runs of the same value if one byte can encode them.
+    /// Merges two runs with the same non-zero value, if the result fits in one byte.
     pub fn join(self, next: RegisterRun) -> Option<u8> {
         let len = self.len + next.len;
         if self.value == 0 || self.value != next.value || len > VALUES_MAX {

@@ -8,8 +8,8 @@
 //! | `estimate` | maps elements to registers, and registers to an estimate |
 //! | `debug` | commands that show the internal state |
 //!
-//! The hash of an element chooses one of 16,384 registers. The register keeps the longest run of zeros that such a hash
-//! began with.
+//! Each element's hash selects one of 16,384 registers, which tracks the longest run of trailing zeros seen in the
+//! remaining hash bits.
 //!
 //! Source: Flajolet and others, "HyperLogLog", 2007; `hyperloglog.c` of Redis 7, for error texts, and for when the
 //! bytes change.
@@ -50,10 +50,10 @@ pub(super) const COMMANDS: &[Command] = &[
 /// The value has a valid header but is truncated.
 const CORRUPTED: Failure = Failure::Text("INVALIDOBJ Corrupted HLL object detected");
 
-/// Reads the value and the expiry of a key; `None` if there is no such key.
+/// Reads the sketch at `key` and its expiry. Returns `None` if the key does not exist.
 fn read(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Option<(Sketch, Option<u64>)>, Failure> {
     let Some(body) = Body::open(ctx, key)? else { return Ok(None) };
-    // A string longer than any sketch may still have a valid header. Its registers are not read.
+    // If the string is too long to be a sketch, read only its header, which may still be valid.
     let len = if body.len() > format::DENSE_BYTES as u64 { format::HEADER_BYTES } else { body.len() as usize };
     let mut bytes = vec![0; len];
     body.read(ctx, 0, &mut bytes)?;
@@ -61,7 +61,7 @@ fn read(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Option<(Sketch, Option<u64>)>, 
     Ok(Some((Sketch::parse(bytes).ok_or(invalid)?, body.expiry())))
 }
 
-/// Writes a value to its key.
+/// Stores a sketch at `key`.
 fn write(ctx: &mut Ctx<'_>, key: &[u8], sketch: &Sketch, expiry: Option<u64>) -> Outcome {
     ctx.put(key, Header::string(Encoding::Raw, expiry), &[sketch.bytes()])
 }
@@ -84,7 +84,7 @@ fn pfadd(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     Ok(())
 }
 
-/// Merges the values of some keys into `registers`. Returns whether one of them is dense.
+/// Merges the sketches at `keys` into `registers`. Returns whether any of them is dense.
 fn merge(ctx: &mut Ctx<'_>, keys: &[&[u8]], registers: &mut [u8; REGISTERS]) -> Result<bool, Failure> {
     let mut is_dense = false;
     for key in keys {

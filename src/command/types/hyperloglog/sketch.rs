@@ -13,7 +13,7 @@ use crate::base::coding::{get_u64, put_u64};
 use crate::command::{Failure, Outcome};
 use std::ops::Range;
 
-/// The highest bit of the cached estimate. It marks the estimate as out of date.
+/// The cached estimate's top bit, which marks it as stale.
 const STALE: u8 = 0x80;
 /// How many runs to examine for merging after an update.
 const JOINED_MAX: usize = 5;
@@ -25,7 +25,7 @@ pub(super) struct Sketch {
 }
 
 impl Default for Sketch {
-    /// Creates an empty one.
+    /// Creates an empty sketch.
     fn default() -> Sketch {
         let mut bytes = MAGIC.to_vec();
         bytes.resize(HEADER_BYTES, 0);
@@ -36,7 +36,7 @@ impl Default for Sketch {
 }
 
 impl Sketch {
-    /// Parses the bytes of a string; `None` if the header is invalid.
+    /// Parses a string value. Returns `None` if the header is invalid.
     pub(super) fn parse(bytes: Vec<u8>) -> Option<Sketch> {
         let is_valid = bytes.len() >= HEADER_BYTES
             && bytes.starts_with(MAGIC)
@@ -52,7 +52,7 @@ impl Sketch {
         self.bytes[ENCODING_AT] == DENSE
     }
 
-    /// Returns the cached estimate, unless it is out of date.
+    /// Returns the cached estimate, or `None` if it is stale.
     pub(super) fn count(&self) -> Option<u64> {
         let count = get_u64(&self.bytes, COUNT_AT)?;
         let is_current = self.bytes[HEADER_BYTES - 1] & STALE == 0;
@@ -65,7 +65,7 @@ impl Sketch {
         self.bytes[COUNT_AT..HEADER_BYTES].copy_from_slice(&kept);
     }
 
-    /// Marks the estimate as out of date.
+    /// Invalidates the cached estimate.
     pub(super) fn forget_count(&mut self) {
         self.bytes[HEADER_BYTES - 1] |= STALE;
     }
@@ -73,14 +73,14 @@ impl Sketch {
     /// Estimates the number of distinct elements.
     ///
     /// # Errors
-    /// The registers are truncated. This also applies to the methods below.
+    /// Fails if the registers are truncated, as do the methods below.
     pub(super) fn estimate(&self) -> Result<u64, Failure> {
         let mut registers = [0; REGISTERS];
         self.visit(&mut |register, value| registers[register] = value)?;
         Ok(estimate::count(&registers))
     }
 
-    /// Lists the runs of a sparse value: the number of the first register, the range of the run's bytes, and the run.
+    /// Iterates over a sparse sketch, yielding `(first register, byte range, run)`.
     pub(super) fn runs(&self) -> impl Iterator<Item = (usize, Range<usize>, RegisterRun)> {
         let mut first = 0;
         let mut at = HEADER_BYTES;
@@ -93,7 +93,7 @@ impl Sketch {
         })
     }
 
-    /// Visits the registers that are not 0, in order.
+    /// Visits the non-zero registers in order.
     pub(super) fn visit(&self, each: &mut dyn FnMut(usize, u8)) -> Outcome {
         if self.is_dense() {
             let registers = &self.bytes[HEADER_BYTES..];
@@ -135,7 +135,7 @@ impl Sketch {
         Ok(true)
     }
 
-    /// Raises a register to a value. Returns whether it was lower.
+    /// Sets a register to `value` if it is currently lower. Returns whether it changed.
     pub(super) fn raise(&mut self, number: usize, value: u8) -> Result<bool, Failure> {
         if !self.is_dense() {
             if value <= SPARSE_VALUE_MAX
@@ -154,7 +154,7 @@ impl Sketch {
         Ok(raised)
     }
 
-    /// Raises a register in a sparse value; `None` if the value would become too long.
+    /// The sparse case of `raise`. Returns `None` if the result would exceed the sparse size limit.
     fn raise_sparse(&mut self, number: usize, value: u8) -> Result<Option<bool>, Failure> {
         let mut before = HEADER_BYTES;
         let mut found = None;

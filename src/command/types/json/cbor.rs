@@ -11,9 +11,9 @@ use ciborium_ll::{Decoder, Header, simple};
 use half::{bf16, f16};
 use std::ops::RangeInclusive;
 
-/// The low five bits of these tags are: float, signed, little-endian, and two for the size.
+/// Typed array tags. The low five bits hold the float, signed and little-endian flags, followed by a two-bit size.
 const TYPED_ARRAYS: RangeInclusive<u64> = 64..=87;
-/// The private tag of Redis for little-endian numbers in bfloat16.
+/// Redis' private tag for little-endian bfloat16 arrays.
 const BFLOAT_ARRAY: u64 = 0x1_0000;
 /// Decimal digits needed to round-trip any 16-bit float.
 const HALF_DIGITS_MAX: i32 = 5;
@@ -22,7 +22,7 @@ fn malformed(what: &str) -> Failure {
     Failure::Message(format!("ERR a JSON document in CBOR has {what}"))
 }
 
-/// Returns the text of a document.
+/// Converts a CBOR document to JSON text.
 pub(super) fn to_json(cbor: &[u8]) -> Result<Vec<u8>, Failure> {
     let mut converter = Converter { rest: cbor, out: Vec::new() };
     let header = converter.header()?;
@@ -33,7 +33,7 @@ pub(super) fn to_json(cbor: &[u8]) -> Result<Vec<u8>, Failure> {
     Ok(converter.out)
 }
 
-/// The type of the numbers in a typed array.
+/// A typed array's element type.
 #[derive(Clone, Copy)]
 enum Element {
     Unsigned,
@@ -131,7 +131,7 @@ impl<'c> Converter<'c> {
         let is_little_endian = tag == BFLOAT_ARRAY || tag & 4 != 0;
         let (element, size) = match tag {
             BFLOAT_ARRAY => (Element::Bfloat, 2),
-            // 76 is reserved, and the others are floats of 128 bits.
+            // Tag 76 is reserved, and 83 and 87 are 128-bit floats.
             _ if matches!(tag, 76 | 83 | 87) || !TYPED_ARRAYS.contains(&tag) => {
                 return Err(malformed(&format!("the unknown tag {tag}")));
             }
@@ -164,7 +164,7 @@ impl<'c> Converter<'c> {
     }
 }
 
-/// Appends a number of `size` bytes.
+/// Appends a `size`-byte array element as a JSON number.
 fn put_element(out: &mut Vec<u8>, element: Element, size: usize, bits: u64) {
     let unused_bits = 64 - 8 * size;
     match (element, size) {

@@ -14,14 +14,14 @@ use crate::command::{Ctx, Failure, Outcome};
 use std::borrow::Cow;
 use std::ops::ControlFlow;
 
-/// A value in a document. Nodes sort in the order of the text.
+/// A reference to a value in a document. Nodes sort in text order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct JsonNode {
     /// Where the value starts.
     pub(super) at: TextPosition,
     /// Where the name starts, for an object member. Otherwise equal to `at`.
     entry: TextPosition,
-    /// The number of arrays and objects around it.
+    /// The number of enclosing arrays and objects.
     depth: u32,
 }
 
@@ -43,9 +43,9 @@ pub(super) const CONTINUE: Visited = Ok(ControlFlow::Continue(()));
 /// What a pass is searching for. Every pass also stops at the container's closing bracket.
 #[derive(Clone, Copy)]
 enum Goal<'n> {
-    /// After this many commas.
+    /// Stop after this many commas.
     Commas(usize),
-    /// At this name.
+    /// Stop at the member with this name.
     Name(&'n MemberName),
     None,
 }
@@ -53,9 +53,9 @@ enum Goal<'n> {
 /// Where a pass stopped.
 struct Stop {
     at: TextPosition,
-    /// The number of the container's commas that were passed.
+    /// How many commas the pass crossed, excluding those in nested containers.
     commas: usize,
-    /// False at the closing bracket.
+    /// `false` if the pass reached the closing bracket instead.
     is_at_goal: bool,
 }
 
@@ -64,7 +64,7 @@ struct Stop {
 enum ScanEnd {
     Goal,
     ClosingBracket,
-    /// An array or object begins, which the pass may be able to step over.
+    /// The scan reached a nested container, which the pass may be able to skip.
     Nested,
 }
 
@@ -78,7 +78,7 @@ struct Pass<'n> {
 }
 
 impl Pass<'_> {
-    /// Skips a link's text, unless the pass may end inside it.
+    /// Advances past a link's text and returns `true`, or returns `false` if the pass might end inside it.
     fn skips(&mut self, link: &Link) -> bool {
         let summary = &link.summary;
         if summary.closed > self.depth {
@@ -138,7 +138,7 @@ pub(super) struct Document<'d, 'c> {
 }
 
 impl<'d, 'c> Document<'d, 'c> {
-    /// Returns `None` if there is no such key.
+    /// Opens the document at `key`, or returns `None` if the key does not exist.
     pub(super) fn open(ctx: &'d mut Ctx<'c>, key: &[u8]) -> Result<Option<Document<'d, 'c>>, Failure> {
         let Some(stored) = StoredText::read(ctx, key)? else { return Ok(None) };
         Ok(Some(Document { rope: Rope::new(ctx, stored)?, shortcuts: Shortcuts::default() }))
@@ -212,17 +212,17 @@ impl<'d, 'c> Document<'d, 'c> {
         Ok(self.rope.rest(node.at)?[0])
     }
 
-    /// Returns the text of a scalar, or the opening bracket of any other value.
+    /// Returns a scalar's text, or a container's opening bracket.
     pub(super) fn first_token(&self, node: JsonNode) -> Result<&[u8], Failure> {
         self.token(node.at)
     }
 
-    /// Returns the name of a member, as a token.
+    /// Returns an object member's name token.
     pub(super) fn name(&self, member: JsonNode) -> Result<&[u8], Failure> {
         self.token(member.entry)
     }
 
-    /// Returns the position after a value.
+    /// Returns the position just past a value.
     fn end(&self, node: JsonNode) -> Result<TextPosition, Failure> {
         let first = self.first_token(node)?;
         if !token::is_container(first[0]) {
@@ -236,7 +236,7 @@ impl<'d, 'c> Document<'d, 'c> {
         self.rope.distance(node.at, self.end(node)?)
     }
 
-    /// Appends the text of a value.
+    /// Appends a value's JSON text to `out`.
     pub(super) fn copy(&self, node: JsonNode, out: &mut Vec<u8>) -> Outcome {
         let first = self.first_token(node)?;
         if token::is_container(first[0]) {
@@ -247,7 +247,7 @@ impl<'d, 'c> Document<'d, 'c> {
         Ok(())
     }
 
-    /// Returns the text of a value.
+    /// Returns a value's JSON text.
     pub(super) fn text(&self, node: JsonNode) -> Result<Cow<'_, [u8]>, Failure> {
         if !token::is_container(self.first_byte(node)?) {
             return self.first_token(node).map(Cow::Borrowed);
@@ -258,7 +258,7 @@ impl<'d, 'c> Document<'d, 'c> {
         Ok(text.into())
     }
 
-    /// Returns whether a value equals a compact text; see [`token::equal`].
+    /// Compares a value with the compact JSON in `other`, using [`token::equal`].
     pub(super) fn equals(&self, node: JsonNode, other: &[u8]) -> Result<bool, Failure> {
         let mut scanned = 0;
         let first = self.first_token(node)?;
@@ -289,14 +289,14 @@ impl<'d, 'c> Document<'d, 'c> {
         Ok(self.search(container, || self.extent(container))?.0)
     }
 
-    /// Returns the node of the entry at a normalized position.
+    /// Returns the node for the array element or object member at a normalized position.
     #[inline]
     fn entry(&self, entry: TextPosition, depth: u32, is_member: bool) -> Result<JsonNode, Failure> {
         let at = if is_member { self.rope.normal(entry.plus(self.token(entry)?.len()))? } else { entry };
         Ok(JsonNode { at, entry, depth })
     }
 
-    /// Returns the first value in an array or object; `None` if it is empty, or a scalar.
+    /// Returns a container's first child, or `None` for an empty container or a scalar.
     pub(super) fn first_child(&self, node: JsonNode) -> Result<Option<JsonNode>, Failure> {
         let bracket = self.first_byte(node)?;
         if !token::is_container(bracket) {
@@ -309,14 +309,14 @@ impl<'d, 'c> Document<'d, 'c> {
         self.entry(first, node.depth + 1, bracket == b'{').map(Some)
     }
 
-    /// Returns the value that lies `count` places after a value of an array or object.
+    /// Returns the sibling `count` positions after `node`.
     pub(super) fn sibling(&self, node: JsonNode, count: usize) -> Result<Option<JsonNode>, Failure> {
         if count == 0 {
             return Ok(Some(node));
         }
         let is_member = node.entry != node.at;
 
-        // The neighbour of a scalar is usually in the same leaf, and needs no pass.
+        // Fast path: a scalar's next sibling is usually in the same leaf.
         let rest = self.rope.rest(node.at)?;
         if count == 1 && !token::is_container(rest[0]) {
             let comma = token::end(rest, 0);
@@ -333,7 +333,7 @@ impl<'d, 'c> Document<'d, 'c> {
         self.entry(stop.at, node.depth, is_member).map(Some)
     }
 
-    /// Returns the value at an index of an array.
+    /// Returns the array element at `index`.
     pub(super) fn item(&self, array: JsonNode, index: usize) -> Result<Option<JsonNode>, Failure> {
         if let Some(children) = self.listed_children(array) {
             return Ok(children.item(index));
@@ -361,7 +361,7 @@ impl<'d, 'c> Document<'d, 'c> {
         Ok(Some(JsonNode { at, entry: stop.at, depth: node.depth + 1 }))
     }
 
-    /// Visits the values in an array or object. A scalar has none.
+    /// Visits a container's direct children. Does nothing for a scalar.
     pub(super) fn visit_children(&self, node: JsonNode, each: &mut dyn FnMut(JsonNode) -> Visited) -> Visited {
         let mut next = self.first_child(node)?;
         while let Some(child) = next {
@@ -373,8 +373,7 @@ impl<'d, 'c> Document<'d, 'c> {
         CONTINUE
     }
 
-    /// Visits a value and its descendants in text order, arrays and objects only. The nodes do not include member
-    /// names.
+    /// Visits every array and object at or below `node`, in text order. The visited nodes do not carry member names.
     pub(super) fn visit_containers(&self, node: JsonNode, each: &mut dyn FnMut(JsonNode) -> Visited) -> Visited {
         if !token::is_container(self.first_byte(node)?) {
             return CONTINUE;
@@ -425,7 +424,7 @@ impl<'d, 'c> Document<'d, 'c> {
 
     // --- mutations: nodes that start before the modified node stay valid ---
 
-    /// Returns the node of a value that may have been replaced. The new text may have moved on to the next leaf.
+    /// Renormalizes a node whose value may have been replaced, because the new text can start in the next leaf.
     pub(super) fn locate_again(&self, node: JsonNode) -> Result<JsonNode, Failure> {
         Ok(JsonNode { at: self.rope.normal(node.at)?, entry: self.rope.normal(node.entry)?, ..node })
     }
@@ -435,7 +434,7 @@ impl<'d, 'c> Document<'d, 'c> {
         self.rope.splice(from, to, new)
     }
 
-    /// Replaces a value by a compact text.
+    /// Replaces a value with the compact JSON in `text`.
     pub(super) fn replace(&mut self, node: JsonNode, text: &[u8]) -> Outcome {
         let old = self.first_token(node)?;
         if token::is_container(old[0]) || token::is_container(text[0]) {
@@ -454,12 +453,12 @@ impl<'d, 'c> Document<'d, 'c> {
         Ok(len)
     }
 
-    /// Adds `entries`, with commas between them, before a value of an array or object.
+    /// Inserts comma-separated `entries` before `node` in its container.
     pub(super) fn insert_before(&mut self, node: JsonNode, entries: &[u8]) -> Outcome {
         self.splice(node.entry, node.entry, &[entries, b","].concat())
     }
 
-    /// Removes the values of one array or object from `first` to `last`, both included.
+    /// Removes the siblings from `first` to `last` inclusive.
     pub(super) fn remove(&mut self, first: JsonNode, last: JsonNode) -> Outcome {
         let end = self.end(last)?;
         if self.rope.rest(end)?[0] == b',' {

@@ -44,10 +44,10 @@ pub(super) const COMMANDS: &[Command] = &[
 #[derive(Clone)]
 enum Edited {
     OtherType,
-    /// An array had no value to remove.
+    /// The array was empty, so nothing was removed.
     Unchanged,
     Integer(usize),
-    /// The token of a number.
+    /// A number, as JSON text.
     Number(Vec<u8>),
     Text(Vec<u8>),
 }
@@ -141,7 +141,7 @@ fn compute(
         if let Number::Integer(integer) = old
             && let Some(operand) = operand.to_i64()
         {
-            // A signed integer stays signed.
+            // A value that fits in `i64` must not overflow into the `u64` range.
             let max = if old.to_i64().is_some() { i64::MAX.into() } else { u64::MAX.into() };
             let new = integer_op(integer, operand.into()).filter(|new| (i64::MIN.into()..=max).contains(new));
             token::put(&mut token, &new.ok_or(data_errors::JSON_OVERFLOW)?);
@@ -197,7 +197,7 @@ fn strappend(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     reply(path, &results, "a string", out)
 }
 
-/// As [`edit`] for arrays, with the reply.
+/// Applies [`edit`] to the matching arrays and writes the reply.
 fn edit_arrays(
     ctx: &mut Ctx<'_>,
     key: &[u8],
@@ -218,7 +218,7 @@ fn item(document: &Document<'_, '_>, array: JsonNode, index: usize) -> Result<Js
     document.item(array, index)?.ok_or_else(super::stored::malformed)
 }
 
-/// Inserts `texts` before `index`, or at the end.
+/// Inserts `texts` before `index`, or appends them if `index` is `None`.
 fn insert(ctx: &mut Ctx<'_>, args: &[&[u8]], index: Option<i64>, texts: &[&[u8]], out: &mut Encoder) -> Outcome {
     let path = Path::new(ctx, args[2])?;
     let values = texts.iter().map(|json| text::compact(json)).collect::<Result<Vec<_>, Failure>>()?;
@@ -255,7 +255,7 @@ fn pop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     };
 
     let (path, index) = match rest {
-        // Redis treats any other index as the last element.
+        // Redis pops the last element if the index is not a valid integer.
         [path, index, ..] if ctx.is_replayed() => (Path::new(ctx, path)?, integer(index).unwrap_or(-1)),
         [path, index] => (Path::new(ctx, path)?, integer(index)?),
         rest => (Path::or_root(ctx, rest)?, -1),

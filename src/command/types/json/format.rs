@@ -21,12 +21,12 @@
 //!
 //! | field | |
 //! |---|---|
-//! | number | of the element |
-//! | bytes | of the text |
-//! | values | its commas and opening brackets |
+//! | number | element number |
+//! | bytes | text length |
+//! | values | number of commas and opening brackets |
 //! | closed | the levels from its beginning down to the floor |
 //! | opened | the levels from the floor up to its end |
-//! | commas, names | on the floor |
+//! | commas, names | number of each on the floor |
 //! | length, then bytes | leaves: a Bloom filter of the names on the floor, two bytes per name; pages: empty |
 //!
 //! The filter takes `h = hash64(name with its quotes and colon, 0)`. Probe `i` of 8 is bit
@@ -50,7 +50,7 @@ pub(super) const PAGE_LEAVES: usize = if cfg!(test) { 3 } else { 32 };
 pub(super) const IN_LEAVES: u8 = 0xff;
 const FILTER_BYTES_PER_NAME: usize = 2;
 const PROBES: u32 = 8;
-/// The varints of a link before its filter.
+/// Number of varints that precede the filter in an encoded link.
 const LINK_FIELDS: usize = 7;
 
 /// The structure of a span of text, in enough detail for a search to skip it.
@@ -65,7 +65,7 @@ pub(super) struct Summary {
 }
 
 impl Summary {
-    /// Returns the summary of this text followed by the `next` one.
+    /// Combines this summary with the one for the span immediately after it.
     pub(super) fn then(self, next: Summary) -> Summary {
         let mut both = Summary { bytes: self.bytes + next.bytes, values: self.values + next.values, ..self };
         if next.closed > self.opened {
@@ -85,13 +85,13 @@ impl Summary {
         both
     }
 
-    /// Returns the summary of the texts of `links`.
+    /// Combines the summaries of consecutive links.
     pub(super) fn of_all(links: &[Link]) -> Summary {
         links.iter().fold(Summary::default(), |all, link| all.then(link.summary))
     }
 }
 
-/// The name of a member, as a token.
+/// A member name token and its hash.
 #[derive(Debug)]
 pub(super) struct MemberName {
     pub(super) token: Vec<u8>,
@@ -104,7 +104,7 @@ impl MemberName {
     }
 }
 
-/// Lists the bits of a name in a filter of `bytes`: the byte, and the mask.
+/// Returns the `(byte offset, bit mask)` probes for `hash` in a filter that is `bytes` long.
 fn probes(hash: u64, bytes: usize) -> impl Iterator<Item = (usize, u8)> {
     (0..PROBES).map(move |probe| {
         let mixed = (hash as u32).wrapping_add(probe.wrapping_mul((hash >> 32) as u32));
@@ -119,8 +119,8 @@ fn filter_may_have(filter: &[u8], name: &MemberName) -> bool {
     probes(name.hash, filter.len()).all(|(at, mask)| filter[at] & mask != 0)
 }
 
-/// Returns false if no leaf of a page has the name on its floor; `None` if the page is malformed. It decodes only the
-/// filters.
+/// Returns whether any leaf in an encoded page may have `name` on its floor, decoding only the filters. Returns `None`
+/// if the page is malformed.
 pub(super) fn page_may_have(mut page: &[u8], name: &MemberName) -> Option<bool> {
     while !page.is_empty() {
         let mut at = 0;
@@ -170,7 +170,7 @@ impl Link {
                 }
                 b']' | b'}' if summary.opened > 0 => summary.opened -= 1,
                 b']' | b'}' => {
-                    // The minimum depth decreases.
+                    // The floor drops a level, so the commas and names seen so far are no longer on it.
                     summary.closed += 1;
                     summary.commas = 0;
                     names.clear();
@@ -200,7 +200,7 @@ impl Link {
         Link { number, summary: Summary::of_all(leaves), filter: Bytes::new() }
     }
 
-    /// Returns false if the floor of the text lacks this name.
+    /// Returns `false` if `name` is definitely not on this span's floor.
     pub(super) fn may_have(&self, name: &MemberName) -> bool {
         if self.filter.is_empty() {
             return self.summary.names > 0;
@@ -231,7 +231,7 @@ impl Link {
         out
     }
 
-    /// Reads one link or more; `None` if they are malformed.
+    /// Decodes one or more links. Returns `None` if the input is malformed.
     pub fn decode_all(encoded: &Bytes) -> Option<Vec<Link>> {
         let mut from = Decoder::new(encoded);
         let mut links = Vec::with_capacity(PAGE_LEAVES);
@@ -253,7 +253,7 @@ impl Link {
     }
 }
 
-/// Cuts a text that begins with a token into leaves.
+/// Splits `text` into leaves. It must start at a token boundary.
 pub(super) fn cut(mut text: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         if text.is_empty() {

@@ -66,7 +66,7 @@ pub(super) const TYPE: ValueType = ValueType {
 const NO_KEY: Failure = data_errors::JSON_NO_KEY;
 const NO_PATH: Failure = data_errors::JSON_NO_PATH;
 
-/// Returns the error for a legacy path that leads to no value of the `wanted` type.
+/// Returns the error for a legacy path that matches no value of type `wanted`.
 fn no_path_to(wanted: &str) -> Failure {
     Failure::Message(data_errors::JSON_NO_PATH_OF_TYPE.fill(&[&wanted]))
 }

@@ -16,7 +16,7 @@ use crate::command::{Ctx, Failure};
 use std::str::Chars;
 
 const BYTES_MAX: usize = 64 << 10;
-/// Maximum parenthesis depth in a condition: for clients, and for a master or log.
+/// Maximum parenthesis depth in a condition. Commands replayed from a master or a log get the higher limit.
 const NESTING_MAX: usize = 32;
 const REPLAYED_NESTING_MAX: usize = 128;
 /// Nesting levels charged per filter, whose evaluation uses more stack.
@@ -24,7 +24,7 @@ const FILTER_NESTING: usize = 8;
 /// Indexes are clamped to this magnitude, which exceeds any array length.
 const INDEX_MAX: i128 = 1 << 40;
 
-/// A path as a client has sent it.
+/// An unparsed path, as sent by the client.
 #[derive(Clone, Copy)]
 pub(super) struct Path<'a>(pub(super) &'a str);
 
@@ -32,7 +32,7 @@ pub(super) struct Path<'a>(pub(super) &'a str);
 #[derive(Debug)]
 pub(super) struct ParsedPath {
     pub(super) segments: Vec<PathSegment>,
-    /// The paths in its filters that begin with `$`.
+    /// The absolute (`$`) paths used inside filters.
     pub(super) absolute: Vec<Vec<PathSegment>>,
 }
 
@@ -52,7 +52,7 @@ pub(super) enum Selector {
     Filter(Test),
 }
 
-/// The condition of a filter.
+/// A filter condition.
 #[derive(Debug)]
 pub(super) enum Test {
     Any(Vec<Test>),
@@ -61,9 +61,9 @@ pub(super) enum Test {
     Constant(bool),
     Exists(Operand),
     Compare(Operand, Comparison, Operand),
-    /// `=~` with a pattern in the path.
+    /// `=~` with a literal pattern.
     Matches(Operand, Pattern),
-    /// `=~` with patterns in the document.
+    /// `=~` with patterns read from the document.
     MatchesValue(Operand, Operand),
 }
 
@@ -78,10 +78,10 @@ pub(super) struct Comparison {
 /// One side of a comparison.
 #[derive(Debug)]
 pub(super) enum Operand {
-    /// The token of a scalar.
+    /// A scalar, as JSON text.
     Literal(Vec<u8>),
     Relative(Vec<PathSegment>),
-    /// The index of a path in [`ParsedPath::absolute`].
+    /// An index into [`ParsedPath::absolute`].
     Absolute(usize),
 }
 
@@ -107,7 +107,7 @@ impl<'a> Path<'a> {
         match rest {
             [] => Ok(Path(".")),
             [text] => Path::new(ctx, text),
-            // Redis ignores further arguments, and replicates them.
+            // Redis ignores extra arguments but still replicates them.
             [text, ..] if ctx.is_replayed() => Path::new(ctx, text),
             _ => Err(Failure::SYNTAX),
         }
@@ -242,7 +242,7 @@ impl<'a> Parser<'a> {
         word
     }
 
-    /// Reads a quoted string. It may contain the escapes of RFC 9535, section 2.3.1.1.
+    /// Parses a quoted string, with the escapes defined in RFC 9535, section 2.3.1.1.
     fn string(&mut self) -> Option<String> {
         let mut letters = self.rest.trim_start().chars();
         let quote = letters.next().filter(|quote| matches!(quote, '"' | '\''))?;
@@ -280,7 +280,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Reads the segments after `$` or `@` in a filter. The first one needs no dot.
+    /// Parses the segments after `$` or `@` in a filter, where the leading dot is optional.
     fn inner_segments(&mut self) -> Option<Vec<PathSegment>> {
         let mut segments = Vec::new();
         if self.rest.starts_with(|letter: char| letter == '*' || !letter.is_whitespace() && is_in_bare_name(letter)) {
@@ -302,7 +302,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Reads the selectors after an opening bracket.
+    /// Parses the selectors after an opening bracket.
     fn bracketed(&mut self) -> Option<Vec<Selector>> {
         let mut selectors = Vec::new();
         while selectors.is_empty() || self.eat(",") {
@@ -338,7 +338,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Reads tests that are joined by `&&` and `||`.
+    /// Parses a sequence of tests joined by `&&` and `||`.
     fn condition(&mut self, nesting: usize) -> Option<Test> {
         self.nesting += nesting;
         if self.nesting > self.nesting_max {
@@ -373,7 +373,7 @@ impl<'a> Parser<'a> {
         Some(if is_negated { Test::Not(test.into()) } else { test })
     }
 
-    /// Reads a comparison, or a single operand.
+    /// Parses a comparison or a lone operand.
     fn comparison(&mut self) -> Option<Test> {
         let left = self.operand()?;
         let Some(operator) = ["==", "!=", "<=", ">=", "<", ">", "=~"].into_iter().find(|operator| self.eat(operator))

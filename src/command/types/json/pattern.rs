@@ -48,7 +48,7 @@ fn compile_limited(pattern: &str) -> Option<Arc<Regex>> {
 }
 
 impl Pattern {
-    /// Compiles a pattern; `None` if it is invalid or beyond the limits.
+    /// Compiles a pattern. Returns `None` if it is invalid or exceeds the limits.
     pub(super) fn new(pattern: &str) -> Option<Pattern> {
         let states = states(pattern);
         if states > STATES_MAX {

@@ -45,7 +45,7 @@ const DEBUG: &[Command] = &[
         .docs(JSON, "8.0.0", "O(touched values)", "Returns the stored bytes of the values at a path."),
 ];
 
-/// Replies with a whole document, or with null.
+/// Replies with the whole document, or null if the key does not exist.
 fn reply_whole(ctx: &mut Ctx<'_>, key: &[u8], is_legacy: bool, out: &mut Encoder) -> Outcome {
     let Some(stored) = StoredText::read(ctx, key)? else {
         out.null();
@@ -60,7 +60,7 @@ fn reply_whole(ctx: &mut Ctx<'_>, key: &[u8], is_legacy: bool, out: &mut Encoder
     })
 }
 
-/// Appends the first match of a path, or an array of all matches.
+/// Appends a JSON array of the path's matches, or just the first match if `only_first` is set.
 fn put_matches(document: &Document<'_, '_>, path: Path<'_>, only_first: bool, text: &mut Vec<u8>) -> Outcome {
     let matches = document.find(path)?;
     if only_first {
@@ -78,7 +78,7 @@ fn put_matches(document: &Document<'_, '_>, path: Path<'_>, only_first: bool, te
     Ok(())
 }
 
-/// Replies with the text of the values at `paths`; with null if there is no such key.
+/// Replies with the values at `paths` as JSON text, or null if the key does not exist.
 fn reply_text(ctx: &mut Ctx<'_>, key: &[u8], paths: &[Path<'_>], spacing: Spacing<'_>, out: &mut Encoder) -> Outcome {
     let is_legacy = paths.iter().all(|path| path.is_legacy());
     let is_compact = spacing == Spacing::default();
@@ -155,22 +155,23 @@ fn mget(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     Ok(())
 }
 
-/// The errors that a command returns when it finds no suitable value. A missing key or path with no error replies null.
+/// The errors that a command returns when it finds no suitable value. If `key` or `path` is `None`, that case replies
+/// null instead.
 #[derive(Default)]
 struct Misses {
-    /// For a missing key, unless the path is a legacy one.
+    /// Returned if the key is missing. Not used for legacy paths.
     key: Option<Failure>,
-    /// For a legacy path without a match.
+    /// Returned if a legacy path matches nothing.
     path: Option<Failure>,
     /// Restricts the command to the JSON type that starts with this byte. The error is for a legacy path that matches
     /// another type.
     only: Option<(u8, fn() -> Failure)>,
 }
 
-/// Replies for one value.
+/// A callback that writes the reply for one match.
 type Answer<'a> = &'a dyn Fn(&Document<'_, '_>, JsonNode, &mut Encoder) -> Outcome;
 
-/// Runs a command with a key and an optional path.
+/// Runs a read command whose arguments are `key [path]`.
 fn inspect(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder, misses: Misses, answer: Answer<'_>) -> Outcome {
     let path = Path::or_root(ctx, &args[2..])?;
     match Document::open(ctx, args[1])? {
@@ -323,7 +324,7 @@ fn resp(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     })
 }
 
-/// Counts the names and values in each array and object of a text, in the order of their opening brackets.
+/// Counts the names and values in each container, ordered by opening bracket.
 fn count_entries(text: &[u8]) -> Vec<usize> {
     let mut counts = Vec::new();
     let mut open: Vec<usize> = Vec::new();
@@ -343,7 +344,7 @@ fn count_entries(text: &[u8]) -> Vec<usize> {
     counts
 }
 
-/// Writes a value as nested replies.
+/// Encodes a JSON value as nested RESP replies.
 pub(super) fn encode(text: &[u8], out: &mut Encoder) {
     let mut counts = count_entries(text).into_iter();
     for token in token::all(text) {

@@ -9,7 +9,7 @@
 //!   order.
 //!
 //! **Checked by** `edits_apply_in_every_encoding` and
-//! `a_value_that_matches_twice_is_changed_twice_although_its_leaf_is_divided`.
+//! `duplicate_match_is_edited_twice_across_leaf_split`.
 //!
 //! **Work limit.** The rope counts its command's steps and fails at the limit. A step is one visited value or
 //! [`STEP_BYTES`] of text.
@@ -27,7 +27,7 @@ use std::ops::Range;
 const LEAF_BYTES_MAX: usize = LEAF_BYTES + LEAF_BYTES / 2;
 /// A leaf that shrinks below this size is merged with a neighbour.
 const LEAF_BYTES_MIN: usize = LEAF_BYTES / 4;
-/// A document that has used more element numbers is rewritten, long before they run out.
+/// A document is rewritten once it has used this many element numbers, so that they never overflow.
 const NUMBERS_MAX: u32 = 1 << 30;
 
 /// Step budget per command, in addition to [`PASSES_MAX`] passes over the document.
@@ -70,7 +70,7 @@ struct Part<Content> {
     number: Option<u32>,
     /// `None` once the part is modified, in which case `content` is loaded.
     link: Option<Link>,
-    /// The previous link of a leaf in which only scalars were replaced. It is still valid except for its length.
+    /// The leaf's previous link, kept if only scalars were replaced. It is still valid except for the length.
     link_before: Option<Box<Link>>,
     content: OnceCell<Content>,
 }
@@ -105,7 +105,7 @@ impl<Content> Part<Content> {
     fn change(&mut self) -> &mut Content {
         self.link = None;
         self.link_before = None;
-        self.content.get_mut().expect("the caller has read it")
+        self.content.get_mut().expect("a part must be loaded before it is modified")
     }
 }
 
@@ -123,7 +123,7 @@ impl Leaf {
         if let LeafText::Shared(shared) = text {
             *text = LeafText::Own(shared.to_vec());
         }
-        let LeafText::Own(text) = text else { unreachable!("it was just copied") };
+        let LeafText::Own(text) = text else { unreachable!("the text was made owned above") };
         text
     }
 
@@ -149,7 +149,7 @@ pub(super) struct Rope<'r, 'c> {
     parts: Option<Parts>,
     pages: Vec<Page>,
     bytes: usize,
-    /// The numbers of removed elements.
+    /// Element numbers to delete when the changes are stored.
     removed: Vec<u32>,
     steps_left: Cell<usize>,
 }
@@ -232,7 +232,8 @@ impl<'r, 'c> Rope<'r, 'c> {
         Ok(leaf.content.get_or_init(|| LeafText::Shared(text)).bytes())
     }
 
-    /// Moves a position at the end of a leaf or page to the beginning of the next one. It reads no leaf.
+    /// Normalizes a position by moving it from the end of a leaf or page to the start of the next. Does not load any
+    /// leaf.
     #[inline]
     pub(super) fn normal(&self, mut at: TextPosition) -> Result<TextPosition, Failure> {
         if at.leaf == 0 && at.offset == 0 {
@@ -245,14 +246,14 @@ impl<'r, 'c> Rope<'r, 'c> {
         Ok(if at.leaf as usize >= leaves.len() { at.next_page() } else { at })
     }
 
-    /// Returns the text from a normalized position to the end of its leaf. It is not empty.
+    /// Returns the rest of the leaf from a normalized position. The result is never empty.
     #[inline]
     pub(super) fn rest(&self, at: TextPosition) -> Result<&[u8], Failure> {
         let leaf = self.leaves(at.page)?.get(at.leaf as usize).ok_or_else(malformed)?;
         self.text(leaf)?.get(at.offset as usize..).filter(|rest| !rest.is_empty()).ok_or_else(malformed)
     }
 
-    /// Returns the position of the byte before a normalized position, which is not the first.
+    /// Returns the position one byte before `at`, which must be normalized and not at the start of the document.
     pub(super) fn before(&self, at: TextPosition) -> Result<TextPosition, Failure> {
         if at.offset > 0 {
             return Ok(TextPosition { offset: at.offset - 1, ..at });
@@ -263,8 +264,8 @@ impl<'r, 'c> Rope<'r, 'c> {
         Ok(TextPosition { page, leaf, offset: leaves[leaf as usize].len() as u32 - 1 })
     }
 
-    /// Moves past whole pages and leaves, as long as `skips` accepts their links. Returns a normalized position. `name`
-    /// is the goal of a search.
+    /// Skips whole pages and leaves while `skips` accepts their links. Returns a normalized position. `name` is the
+    /// member being searched for, if any.
     #[inline]
     pub(super) fn skip(
         &self,
@@ -298,7 +299,8 @@ impl<'r, 'c> Rope<'r, 'c> {
             return Ok(true);
         }
 
-        // Most pages of a large object lack the name. Testing their filters costs a fraction of decoding them.
+        // Most pages in a large object do not contain the name, and probing their filters is much cheaper than decoding
+        // them.
         let (Some(name), Some(parts), None) = (name, self.parts, page.content.get()) else { return Ok(false) };
         self.spend(PAGE_LEAVES)?;
         Ok(!parts.page_may_have(self.ctx, link, name)? && skips(&link.without_names()))
@@ -424,7 +426,7 @@ impl<'r, 'c> Rope<'r, 'c> {
         self.removed.extend(empty.filter_map(|page| page.number));
     }
 
-    /// Splits a long leaf, and its page if that gets too long. The text before `at` stays in its place.
+    /// Splits an oversized leaf, and its page too if necessary. Positions before `at` remain valid.
     fn split_leaf(&mut self, at: TextPosition) -> Outcome {
         let text = self.change_leaf(at)?;
         let tail = text.split_off(at.offset as usize);
@@ -517,14 +519,14 @@ impl<'r, 'c> Rope<'r, 'c> {
     }
 }
 
-/// The writes for a changed document.
+/// The writes needed to store a modified document.
 pub(super) enum Rewrite {
     Whole(Vec<u8>),
     Leaves { parts: Parts, pages: Vec<Link>, elements: Vec<(u32, Vec<u8>)>, removed: Vec<u32> },
 }
 
 impl Rewrite {
-    /// Stores the document at its key, which keeps its expiry.
+    /// Stores the document at `key`, preserving its expiry.
     pub(super) fn put(self, ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
         match self {
             Rewrite::Whole(text) => stored::put(ctx, key, &text),

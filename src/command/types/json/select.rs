@@ -20,12 +20,12 @@ const MATCH_STEPS: usize = 4;
 type OnNode<'e> = &'e mut dyn FnMut(JsonNode) -> Visited;
 
 impl Document<'_, '_> {
-    /// Lists the matches of a path.
+    /// Returns all nodes that match `path`.
     pub(super) fn find(&self, path: Path<'_>) -> Result<Vec<JsonNode>, Failure> {
         self.select(&path.parse(self.ctx())?)
     }
 
-    /// As [`find`](Self::find), for a parsed path.
+    /// Like [`find`](Self::find), but takes an already parsed path.
     pub(super) fn select(&self, path: &ParsedPath) -> Result<Vec<JsonNode>, Failure> {
         let absolute = vec![OnceCell::new(); path.absolute.len()];
         Search { document: self, path, absolute, patterns: RefCell::default() }.list(&path.segments)
@@ -53,7 +53,7 @@ fn break_if(is_found: bool) -> ControlFlow<()> {
 }
 
 impl Search<'_, '_> {
-    /// Lists the matches of segments that begin at the root.
+    /// Evaluates `segments` from the root and collects the matches.
     fn list(&self, segments: &[PathSegment]) -> Result<Vec<JsonNode>, Failure> {
         let mut matches = Vec::new();
         let _ = self.follow(JsonNode::root(), segments, &mut |node| {
@@ -65,7 +65,7 @@ impl Search<'_, '_> {
         Ok(matches)
     }
 
-    /// Visits the matches of segments that begin at `node`.
+    /// Evaluates `segments` from `node`, calling `found` for each match.
     fn follow(&self, node: JsonNode, segments: &[PathSegment], found: OnNode<'_>) -> Visited {
         let Some((segment, rest)) = segments.split_first() else { return found(node) };
         let mut select_in = |parent| {
@@ -79,7 +79,7 @@ impl Search<'_, '_> {
         if segment.descends { self.document.visit_containers(node, &mut select_in) } else { select_in(node) }
     }
 
-    /// Visits the values that a selector chooses in `parent`.
+    /// Visits the children of `parent` that match `selector`.
     fn apply(&self, selector: &Selector, parent: JsonNode, found: OnNode<'_>) -> Visited {
         let document = self.document;
         document.spend(1)?;
@@ -98,7 +98,7 @@ impl Search<'_, '_> {
         }
     }
 
-    /// Source: RFC 9535, 2.3.4.2.2.
+    /// Visits the elements in an array slice, as defined in RFC 9535, section 2.3.4.2.2.
     fn slice(&self, array: JsonNode, start: Option<i64>, end: Option<i64>, step: i64, found: OnNode<'_>) -> Visited {
         let len = self.document.len(array)? as i64;
         let from_start = |bound: i64| if bound < 0 { bound + len } else { bound };
@@ -118,7 +118,7 @@ impl Search<'_, '_> {
                     return CONTINUE;
                 }
 
-                // The text can only be read forward.
+                // The text can only be scanned forward, so collect the elements and then visit them in reverse.
                 let mut items = Vec::new();
                 let first = last - (last - below - 1) / stride * stride;
                 let _ = self.visit_items(array, first, last + 1, stride, &mut |item| {
@@ -154,7 +154,7 @@ impl Search<'_, '_> {
         CONTINUE
     }
 
-    /// Returns whether a test holds for the `current` value.
+    /// Evaluates a filter test with `current` as `@`.
     fn holds(&self, test: &Test, current: JsonNode) -> Result<bool, Failure> {
         self.document.spend(1)?;
         match test {
@@ -181,7 +181,7 @@ impl Search<'_, '_> {
         }
     }
 
-    /// Returns whether `accepts` breaks at any of an operand's matches. A literal has none.
+    /// Visits an operand's matches, and returns whether `accepts` stopped early. A literal has no matches.
     fn any_node(&self, operand: &Operand, current: JsonNode, accepts: OnNode<'_>) -> Result<bool, Failure> {
         match operand {
             Operand::Literal(_) => Ok(false),

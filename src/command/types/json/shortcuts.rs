@@ -10,8 +10,8 @@
 //! | the ends of all long arrays and objects | eight passes over the document | scanning values that a pass skips |
 //!
 //! **Invariant:** tables never affect results, and any change to the document drops them all. A table is not built if
-//! it would exhaust the command's memory budget. **Checked by** `many_searches_in_one_value_scan_it_a_few_times` and
-//! `a_descent_finds_its_members_after_the_ends_of_values_are_listed`.
+//! it would exhaust the command's memory budget. **Checked by** `repeated_searches_stay_within_work_limit` and
+//! `recursive_descent_works_with_end_index`.
 
 use super::document::{CONTINUE, Document, JsonNode};
 use super::format::MemberName;
@@ -23,7 +23,7 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-// The bounds are low in tests, so that short documents get their tables.
+// Tests use low thresholds so that even short documents build indexes.
 /// Number of passes over the document after which searches are counted, and after which ends are indexed.
 const COUNTED_AFTER_PASSES: usize = if cfg!(test) { 1 } else { 2 };
 const ENDS_AFTER_PASSES: usize = if cfg!(test) { 2 } else { 8 };
@@ -35,7 +35,7 @@ const LONG_STEPS_MIN: usize = if cfg!(test) { 1 } else { 16 };
 const SEARCHES_MIN: usize = if cfg!(test) { 2 } else { 4 };
 /// Steps needed to index one child, in addition to scanning its text.
 const LISTED_VALUE_STEPS: usize = if cfg!(test) { 0 } else { 3 };
-/// The memory of an entry in any of the tables.
+/// Estimated memory per index entry.
 const ENTRY_BYTES: usize = 64;
 
 /// An index of a container's children: array elements in order, or object members sorted by name hash.
@@ -74,7 +74,7 @@ struct Searches {
 /// Per-command indexes that avoid rescanning the same text.
 #[derive(Default)]
 pub(super) struct Shortcuts {
-    /// The steps of all passes since the last change.
+    /// Total steps spent on passes since the document last changed.
     steps: Cell<usize>,
     searches: RefCell<BTreeMap<TextPosition, Searches>>,
     /// Maps an opening bracket to the position after its closing one.
@@ -86,13 +86,13 @@ impl Document<'_, '_> {
         self.shortcuts.steps.get() >= passes * (self.rope.len() / STEP_BYTES).max(PASS_STEPS_MIN)
     }
 
-    /// Returns the ends of long arrays and objects, if they are listed.
+    /// Returns the index of container ends, if it has been built.
     #[inline]
     pub(super) fn listed_ends(&self) -> Option<&BTreeMap<TextPosition, TextPosition>> {
         self.shortcuts.ends.get().filter(|ends| !ends.is_empty())
     }
 
-    /// Returns the values of an array or object, if they are listed.
+    /// Returns a container's child index, if it has been built.
     #[inline]
     pub(super) fn listed_children(&self, container: JsonNode) -> Option<Rc<Children>> {
         self.shortcuts.searches.borrow().get(&container.at)?.children.clone()
@@ -109,7 +109,7 @@ impl Document<'_, '_> {
         Ok(())
     }
 
-    /// Records a search in an array or object that took `steps`.
+    /// Records that a search in `container` took `steps`.
     #[inline]
     pub(super) fn count_search(&self, container: JsonNode, steps: usize) -> Outcome {
         if steps < LONG_STEPS_MIN || !self.has_passed(COUNTED_AFTER_PASSES) {

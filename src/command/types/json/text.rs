@@ -5,7 +5,7 @@
 //! feature that would affect the user's whole application.
 //!
 //! **Invariant:** in compact text, every string and number is in canonical form, and objects have no duplicate names.
-//! **Checked by** `compact_text_has_one_spelling_and_no_name_twice`.
+//! **Checked by** `compact_normalizes_and_deduplicates`.
 
 use super::token;
 use crate::command::{Ctx, Failure, Outcome};
@@ -15,7 +15,7 @@ use std::ops::Range;
 pub(super) const DEPTH_MAX: usize = 128;
 pub(super) const VALUES_MAX: usize = 10_000_000;
 pub(super) const BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 256 << 20 };
-/// An integer of up to this many bytes fits into 64 bits.
+/// An integer literal of at most this length always fits in 64 bits.
 const SHORT_INTEGER_BYTES: usize = 18;
 
 /// Valid JSON in compact form.
@@ -28,7 +28,7 @@ pub(super) struct Compact {
 }
 
 impl Compact {
-    /// Counts the memory for `copies` of the text, and fails if they exceed a limit.
+    /// Charges `copies` copies of the text to the memory budget. Fails if that exceeds the budget or a size limit.
     pub(super) fn reserve(&self, ctx: &Ctx<'_>, copies: usize) -> Outcome {
         let bytes = self.text.len().saturating_mul(copies);
         check_size(bytes, self.values.saturating_mul(copies))?;
@@ -73,7 +73,7 @@ pub(super) fn compact(json: &[u8]) -> Result<Compact, Failure> {
     Ok(parser.out)
 }
 
-/// The offsets of a member in the output.
+/// An object member's byte offsets in the output.
 #[derive(Clone, Copy)]
 struct Member {
     name: u32,
@@ -95,12 +95,12 @@ struct Parser<'j> {
     json: &'j str,
     at: usize,
     out: Compact,
-    /// The members of all open objects.
+    /// Stack of members parsed so far in objects that are still open.
     members: Vec<Member>,
 }
 
 impl Parser<'_> {
-    /// Builds a syntax error. Clients expect `serde_json`'s messages, so `why` is used only if its syntax check passes.
+    /// Builds a syntax error. Clients expect `serde_json`'s messages, so `why` is used only if it finds no error.
     #[cold]
     fn invalid(&self, why: &str) -> Failure {
         let why = match serde_json::from_str::<IgnoredAny>(self.json) {
@@ -122,7 +122,7 @@ impl Parser<'_> {
         self.byte()
     }
 
-    /// Copies the next byte if it is `mark`.
+    /// If the next non-whitespace byte is `mark`, copies it to the output and returns `true`.
     fn eat(&mut self, mark: u8) -> bool {
         let is_next = self.peek() == Some(mark);
         if is_next {
@@ -195,13 +195,13 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// Ends the object whose members begin with number `first`. It is rewritten if it has duplicate names.
+    /// Finishes the object whose members are `self.members[first..]`, removing any duplicate names.
     fn close_members(&mut self, first: usize) {
         let text = &mut self.out.text;
         let members = &mut self.members[first..];
         let Some(start) = members.first().map(|member| member.name as usize) else { return };
 
-        // Most names differ in length, which is the cheaper comparison.
+        // Compare lengths first, because that is cheap and most names differ in length.
         members.sort_unstable_by_key(|member| (member.name().len(), &text[member.name()], member.name));
         let is_same = |a: &Member, b: &Member| text[a.name()] == text[b.name()];
         if members.windows(2).any(|pair| is_same(&pair[0], &pair[1])) {
@@ -239,14 +239,14 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// Skips one of `marks`, if it comes next.
+    /// Skips the next byte if it is one of `marks`.
     fn skip_any(&mut self, marks: &[u8]) -> bool {
         let is_next = self.byte().is_some_and(|byte| marks.contains(&byte));
         self.at += usize::from(is_next);
         is_next
     }
 
-    /// Skips one digit or more.
+    /// Skips one or more digits.
     fn skip_digits(&mut self) -> Outcome {
         let start = self.at;
         while self.byte().is_some_and(|byte| byte.is_ascii_digit()) {
@@ -296,7 +296,7 @@ pub(super) struct Spacing<'a> {
 }
 
 impl Spacing<'_> {
-    /// Adds the white space to a compact text. It stops at [`BYTES_MAX`].
+    /// Pretty-prints compact JSON. Fails if the output exceeds [`BYTES_MAX`].
     pub(super) fn apply(self, text: &[u8]) -> Result<Vec<u8>, Failure> {
         let mut out = Vec::with_capacity(text.len());
         let mut depth = 0_usize;
@@ -304,7 +304,7 @@ impl Spacing<'_> {
         for token in token::all(text) {
             let closes = matches!(token[0], b']' | b'}');
             depth = depth.saturating_sub(usize::from(closes));
-            // An empty array or object stays on its line.
+            // Empty arrays and objects are printed on one line.
             if previous == b',' || token::is_container(previous) != closes {
                 check_size(out.len() + self.newline.len() + depth * self.indent.len(), 0)?;
                 out.extend_from_slice(self.newline);

@@ -7,7 +7,8 @@ use crate::base::coding::get_u64;
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
-/// Returns a word whose lowest set bit lies in the first byte of `word` that equals `byte`; 0 if there is none.
+/// Searches `word` for `byte`. The result's lowest set bit falls in the first matching byte, and it is 0 if none
+/// matches.
 #[inline(always)]
 fn mark_first(word: u64, byte: u8) -> u64 {
     const ONES: u64 = u64::MAX / 0xff;
@@ -62,7 +63,7 @@ pub(super) fn end(text: &[u8], at: usize) -> usize {
     }
 }
 
-/// Returns the offset of the first bracket from `at` on, or else the length of the text. `at` lies between tokens.
+/// Returns the offset of the next bracket at or after the token boundary `at`, or `text.len()` if there is none.
 #[inline]
 pub(super) fn next_bracket(text: &[u8], mut at: usize) -> usize {
     while at < text.len() && !matches!(text[at], b'[' | b'{' | b']' | b'}') {
@@ -71,7 +72,7 @@ pub(super) fn next_bracket(text: &[u8], mut at: usize) -> usize {
     at
 }
 
-/// Lists the tokens of a text.
+/// Iterates over the tokens in `text`.
 pub(super) fn all(mut text: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         if text.is_empty() {
@@ -81,12 +82,12 @@ pub(super) fn all(mut text: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// Returns whether a value is an array or an object, by its first byte.
+/// Returns whether a value that starts with byte `first` is an array or object.
 pub(super) fn is_container(first: u8) -> bool {
     matches!(first, b'[' | b'{')
 }
 
-/// Returns the length of the value with which a text begins.
+/// Returns the length of the first value in `text`.
 fn value_len(text: &[u8]) -> usize {
     let mut len = 0;
     let mut depth = 0;
@@ -104,7 +105,7 @@ fn value_len(text: &[u8]) -> usize {
     len
 }
 
-/// Lists the names and values of an object, with the colon in the name. The values of an array have empty names.
+/// Iterates over a container's `(name, value)` pairs. Names include the colon, and are empty for array elements.
 pub(super) fn entries(container: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     let is_object = container.starts_with(b"{");
     let mut rest = container.get(1..container.len().saturating_sub(1)).unwrap_or_default();
@@ -128,12 +129,12 @@ pub(super) fn unquote(token: &[u8]) -> Cow<'_, [u8]> {
     quoted.get(1..quoted.len().saturating_sub(1)).unwrap_or_default().into()
 }
 
-/// Appends the token of a string or a number.
+/// Appends a scalar as JSON text.
 pub(super) fn put(out: &mut Vec<u8>, scalar: &(impl serde::Serialize + ?Sized)) {
     serde_json::to_writer(out, scalar).expect("serializing a scalar to a vector cannot fail");
 }
 
-/// The value of a number.
+/// A parsed JSON number.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Number {
     /// An integer that fits in an `i64` or a `u64`.
@@ -142,7 +143,7 @@ pub(super) enum Number {
 }
 
 impl Number {
-    /// Returns `None` for a token of another type.
+    /// Parses a token, or returns `None` if it is not a number.
     pub(super) fn of(token: &[u8]) -> Option<Number> {
         if !matches!(token.first(), Some(b'-' | b'0'..=b'9')) {
             return None;
@@ -183,8 +184,8 @@ pub(super) fn order(left: &[u8], right: &[u8]) -> Option<Ordering> {
     }
 }
 
-/// Returns whether two values are equal. The order of members does not count, and no integer equals a float. Adds the
-/// bytes that it has read to `scanned`.
+/// Returns whether two values are equal, ignoring member order. An integer never equals a float. Adds the number of
+/// bytes read to `scanned`.
 pub(super) fn equal(left: &[u8], right: &[u8], scanned: &mut usize) -> bool {
     if left == right {
         return true;
@@ -194,7 +195,7 @@ pub(super) fn equal(left: &[u8], right: &[u8], scanned: &mut usize) -> bool {
             *scanned += left.len() + right.len();
             let [left, right] = [left, right].map(|container| {
                 let mut entries: Vec<_> = entries(container).collect();
-                // The sort is stable, so the values of an array stay in their order.
+                // The sort is stable, so array elements keep their order.
                 entries.sort_by_key(|(name, _)| *name);
                 entries
             });

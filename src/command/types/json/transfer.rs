@@ -1,4 +1,4 @@
-//! Exports documents in version 3 of their module type, and imports them in each version.
+//! Exports documents in module encoding version 3, and imports all the versions below.
 //!
 //! | version | written by | fields |
 //! |---|---|---|
@@ -44,7 +44,7 @@ fn put_json(ctx: &mut Ctx<'_>, key: &[u8], json: Vec<u8>) -> Outcome {
     stored::put(ctx, key, &document.text)
 }
 
-/// Adds a part of a string field to `bytes`. Returns whether the string is complete.
+/// Appends a string field's next chunk to `bytes`. Returns whether the string is complete.
 fn gather_part(bytes: &mut Vec<u8>, len: u64, part: &[u8]) -> Result<bool, Failure> {
     text::check_size(usize::try_from(len).unwrap_or(usize::MAX), 0)?;
     bytes.extend_from_slice(part);
@@ -98,7 +98,7 @@ impl Importer for StringImporter {
     }
 }
 
-/// The types of nodes in version 0.
+/// Node type tags in encoding version 0.
 mod node {
     pub(super) const NULL: u64 = 0x1;
     pub(super) const STRING: u64 = 0x2;
@@ -107,19 +107,20 @@ mod node {
     pub(super) const BOOLEAN: u64 = 0x10;
     pub(super) const OBJECT: u64 = 0x20;
     pub(super) const ARRAY: u64 = 0x40;
-    /// A name. The node of its value follows.
+    /// A member name, followed by its value node.
     pub(super) const MEMBER: u64 = 0x80;
 }
 
-/// Imports version 0. Nodes are converted to text unchecked, because validating that text detects misplaced ones.
+/// Imports encoding version 0. The tree is converted to text without checks, because parsing that text later catches
+/// misplaced nodes.
 #[derive(Default)]
 struct TreeImporter {
     json: Vec<u8>,
-    /// The open arrays and objects: the closing bracket, and the number of missing values.
+    /// Stack of open containers, as `(closing bracket, values remaining)`.
     open: Vec<(u8, u64)>,
     /// The type of the node whose content comes next.
     node: Option<u64>,
-    /// The parts of a string so far.
+    /// The bytes received so far for the current string.
     string: Vec<u8>,
     is_complete: bool,
 }

@@ -31,7 +31,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .docs(JSON, "8.0.0", "O(touched values)", "Sets a document, or the values at a path.").key_flags(&["RW access update"]),
 ];
 
-/// The effect of a new value on an existing one.
+/// How a write treats an existing value at its path.
 #[derive(Clone, Copy, PartialEq)]
 enum Mode {
     Replace,
@@ -40,7 +40,7 @@ enum Mode {
     Merge,
 }
 
-/// Puts a value at a path. Returns whether it did.
+/// Writes a value at `path`. Returns whether anything was written.
 fn put(ctx: &mut Ctx<'_>, key: &[u8], path: &[u8], json: &[u8], mode: Mode) -> Result<bool, Failure> {
     let path = Path::new(ctx, path)?;
     let mut exists = stored::header(ctx, key)?.is_some();
@@ -74,7 +74,7 @@ fn is_empty(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<bool, Failure> {
     Document::open(ctx, key)?.map_or(Ok(false), |document| document.is_empty())
 }
 
-/// As [`put`], in an existing document.
+/// Like [`put`], but requires the document to exist.
 fn put_within(ctx: &mut Ctx<'_>, key: &[u8], path: Path<'_>, value: &Compact, mode: Mode) -> Result<bool, Failure> {
     let path = path.parse(ctx);
     let mut document = Document::open(ctx, key)?.ok_or(data_errors::JSON_NO_ROOT)?;
@@ -112,7 +112,7 @@ fn put_within(ctx: &mut Ctx<'_>, key: &[u8], path: Path<'_>, value: &Compact, mo
     Ok(true)
 }
 
-/// Adds the member at the end of a definite path. Returns false if the path before it leads to no object.
+/// Adds the member that a definite path refers to. Returns `false` if its parent is missing or not an object.
 fn add_member(document: &mut Document<'_, '_>, mut path: ParsedPath, value: &Compact) -> Result<bool, Failure> {
     let last = path.segments.pop().and_then(|mut segment| segment.selectors.pop());
     let Some(Selector::Name(name)) = last else { return Err(data_errors::JSON_SET_OUT_OF_RANGE) };
@@ -125,7 +125,7 @@ fn add_member(document: &mut Document<'_, '_>, mut path: ParsedPath, value: &Com
     Ok(true)
 }
 
-/// Source: RFC 7396.
+/// Applies a JSON merge patch (RFC 7396) to `target`.
 fn apply_patch(document: &mut Document<'_, '_>, target: JsonNode, patch: &[u8]) -> Outcome {
     document.spend(patch.len() / STEP_BYTES)?;
     if !patch.starts_with(b"{") || document.first_byte(target)? != b'{' {
@@ -164,7 +164,7 @@ fn apply_patch(document: &mut Document<'_, '_>, target: JsonNode, patch: &[u8]) 
     Ok(())
 }
 
-/// Finds the member of an object for each of the `changes`.
+/// Looks up the member of `object` that each change refers to.
 fn find_members(
     document: &Document<'_, '_>,
     object: JsonNode,
@@ -207,7 +207,7 @@ fn confirm(is_set: bool, out: &mut Encoder) {
     if is_set { out.ok() } else { out.null() }
 }
 
-/// Returns whether the operand of `FORMAT` means JSON text.
+/// Returns whether a `FORMAT` argument selects JSON text.
 fn is_text_format(format: &[u8]) -> bool {
     format.eq_ignore_ascii_case(b"json") || format.eq_ignore_ascii_case(b"string")
 }
@@ -278,7 +278,7 @@ fn remove_key(ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
     Ok(())
 }
 
-/// Removes the matches of a path below the root. Returns the number of the outermost ones.
+/// Removes the values that match a non-root path. Returns their count, excluding matches nested in other matches.
 fn remove_matches(ctx: &mut Ctx<'_>, key: &[u8], path: Path<'_>) -> Result<usize, Failure> {
     let Some(mut document) = Document::open(ctx, key)? else { return Ok(0) };
     let targets = document.outermost(document.find(path)?)?;

@@ -22,7 +22,7 @@ const ITEM_BYTES: usize = size_of::<Box<[u8]>>();
 #[derive(Debug, Default)]
 pub(in crate::command) struct CachedEnds([CachedEnd; 2]);
 
-/// The outermost elements of one end, the outermost first.
+/// The elements cached at one end, outermost first.
 #[derive(Debug, Default)]
 pub(super) struct CachedEnd {
     items: VecDeque<Box<[u8]>>,
@@ -70,7 +70,7 @@ impl CachedEnds {
         &mut self.0[usize::from(end == End::Right)]
     }
 
-    /// Removes the outermost `count` elements of an end. `len` elements remain in the list.
+    /// Removes `count` elements from one end. `len` is the list's length after the removal.
     pub(super) fn cut(&mut self, end: End, count: u64, len: u64) {
         (0..count).map_while(|_| self.end_mut(end).pop()).count();
         self.end_mut(end.other()).truncate(len);
@@ -78,12 +78,12 @@ impl CachedEnds {
 }
 
 impl CachedEnd {
-    /// Lists the elements, the outermost first.
+    /// Iterates over the cached elements, outermost first.
     pub(super) fn items(&self) -> impl DoubleEndedIterator<Item = &[u8]> + ExactSizeIterator {
         self.items.iter().map(|item| &item[..])
     }
 
-    /// Replaces the elements. `items` has the innermost first.
+    /// Replaces the cached elements with `items`, which are ordered innermost first.
     pub(super) fn fill(&mut self, items: Vec<Box<[u8]>>) {
         *self = CachedEnd::default();
         for item in items {

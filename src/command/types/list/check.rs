@@ -1,4 +1,4 @@
-//! Checks the invariants of a stored list against every element. For tests and tools.
+//! Checks a stored list's invariants against every element. For tests and tools.
 
 use super::cached_ends::CachedEnds;
 use super::format::{ElementPosition, LIMITS, ListLimits, Payload, parse_count};
@@ -21,7 +21,7 @@ pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<
     check_with(LIMITS, value, report)
 }
 
-/// Compares the elements in memory with the stored ones.
+/// Checks that the cached head and tail match the stored elements.
 fn check_ends(value: &StoredValue<'_>, ends: &CachedEnds, report: &mut Report<'_>) -> Result<()> {
     let mut items = Vec::new();
     value.visit_elements(|raw, item| items.extend(ElementPosition::parse(raw).map(|_| item.to_vec())))?;

@@ -18,16 +18,16 @@ use std::ops::ControlFlow;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Located {
     pub(super) location: ElementPosition,
-    /// The stored count of its stretch, if the stretch is uneven.
+    /// The stored count for the element's stretch, if that stretch is uneven.
     pub(super) stored: Option<u64>,
-    /// The number of elements before it in an uneven stretch.
+    /// The element's index within its stretch, if that stretch is uneven.
     pub(super) offset: u64,
-    /// The number of uneven stretches before its own.
+    /// The number of uneven stretches that precede the element's stretch.
     pub(super) passed: u32,
 }
 
 impl ElementPosition {
-    /// Returns the last location before the next position.
+    /// Returns the greatest fractional location at `position`.
     pub(super) fn last(position: u64) -> ElementPosition {
         ElementPosition { position, fraction: u128::MAX }
     }
@@ -40,7 +40,7 @@ impl Span {
         raw
     }
 
-    /// Reads the stored count of a stretch.
+    /// Reads a stretch's stored element count.
     pub(super) fn count(&self, ctx: &Ctx<'_>, stretch: u64) -> Result<Option<u64>, Failure> {
         let Some(value) = ctx.element(&self.count_key(ctx, stretch))? else { return Ok(None) };
         Ok(Some(decode_count(&value).ok_or_else(|| damaged("malformed list stretch count"))?))
@@ -66,9 +66,9 @@ impl Span {
         Ok(())
     }
 
-    /// Finds the location of an index, which must exist.
+    /// Locates the element at `index`, which must be in bounds.
     pub(super) fn locate(&self, ctx: &Ctx<'_>, index: u64) -> Result<Located, Failure> {
-        assert!(index < self.len, "index {index} of {}", self.len);
+        assert!(index < self.len, "index {index} is out of bounds for length {}", self.len);
         let mut left = index;
         let mut position = self.first;
         let mut passed = 0;
@@ -139,7 +139,7 @@ impl Span {
         Ok(found.ok_or_else(|| damaged("a list has fewer elements than its recorded length"))?)
     }
 
-    /// Changes the number of elements of a stretch, and stores its count.
+    /// Adjusts a stretch's element count by `change`, making the stretch uneven if it was not already.
     fn recount(&mut self, ctx: &mut Ctx<'_>, stretch: u64, change: i64) -> Outcome {
         let count = match self.count(ctx, stretch)? {
             Some(count) => count,
@@ -154,14 +154,14 @@ impl Span {
         Ok(())
     }
 
-    /// Returns the first and the last position of the list in a stretch.
+    /// Returns a stretch's first and last position, clamped to the list's bounds.
     fn positions(&self, stretch: u64) -> (u64, u64) {
         let low = stretch * self.limits.stretch;
         (low.max(self.first), (low + (self.limits.stretch - 1)).min(self.last))
     }
 
-    /// Inserts an element before the one at `index`, which must not be the first. Space is kept beside the neighbour
-    /// `pivot`.
+    /// Inserts an element before `index`, which must not be 0. `pivot` says which neighbour to leave the most room next
+    /// to.
     pub(super) fn insert(&mut self, ctx: &mut Ctx<'_>, index: u64, pivot: End, item: Vec<u8>) -> Outcome {
         let location = loop {
             let low = self.locate(ctx, index - 1)?.location;
@@ -178,7 +178,7 @@ impl Span {
         Ok(())
     }
 
-    /// Spreads the elements of a stretch evenly.
+    /// Respaces a stretch's elements evenly.
     fn spread(&mut self, ctx: &mut Ctx<'_>, stretch: u64) -> Outcome {
         let (low, high) = self.positions(stretch);
         let from = self.key(ctx, ElementPosition::at(low));
@@ -208,7 +208,7 @@ impl Span {
         Ok(())
     }
 
-    /// Removes elements from the middle. The first and the last one must not be among them.
+    /// Removes interior elements. `locations` must not include the first or last element.
     pub(super) fn punch(&mut self, ctx: &mut Ctx<'_>, locations: &[ElementPosition]) -> Outcome {
         let stretch = |location: &ElementPosition| location.position / self.limits.stretch;
         let counts: Vec<(u64, usize)> = locations
@@ -224,7 +224,8 @@ impl Span {
     }
 }
 
-/// Finds a location between two neighbours, away from the pivot; `None` if fractions of this length leave no space.
+/// Picks a location between two neighbours, leaving most of the gap on the pivot's side. Returns `None` if there is no
+/// room at a precision of `fraction_bytes`.
 fn between(low: ElementPosition, high: ElementPosition, pivot: End, fraction_bytes: u32) -> Option<ElementPosition> {
     if high.position - low.position > 1 {
         let position = if pivot == End::Right { low.position + 1 } else { high.position - 1 };
@@ -241,7 +242,7 @@ fn between(low: ElementPosition, high: ElementPosition, pivot: End, fraction_byt
     let step = (room / 16).max(1);
     let exact = (if pivot == End::Right { from + step } else { to - step }) << unused;
 
-    // Take the shortest fraction above that of the lower neighbour.
+    // Truncate to the shortest fraction that still sorts after the lower neighbour.
     let shortened = (0..16).map(|bytes| exact & !(u128::MAX >> 8 >> (8 * bytes)));
     let fraction = shortened.into_iter().find(|&fraction| fraction > low.fraction).unwrap_or(exact);
     Some(ElementPosition { position: low.position, fraction })

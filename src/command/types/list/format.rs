@@ -36,7 +36,7 @@ pub use self::ElementPosition as Place;
 const ELEMENTS: u8 = 1;
 const COUNTS: u8 = 2;
 
-/// The first position of a new list. It lies in the middle, so that both ends can grow without limit.
+/// A new list starts in the middle of the position range, so that it has room to grow at both ends.
 pub(super) const POSITION_START: u64 = 1 << 63;
 
 /// Thresholds that select a list's encoding. Tests lower them to cover every encoding.
@@ -45,7 +45,7 @@ pub(crate) struct ListLimits {
     /// Maximum element count and byte size for a packed list.
     pub(super) items: u64,
     pub(super) bytes: usize,
-    /// Positions in a stretch.
+    /// Number of positions per stretch.
     pub(super) stretch: u64,
     /// Maximum length of a fractional position, in bytes.
     pub(super) fraction: u32,
@@ -57,22 +57,22 @@ pub(crate) struct ListLimits {
 pub(crate) const LIMITS: ListLimits =
     ListLimits { items: packed::ITEMS_MAX as u64, bytes: packed::BYTES_MAX, stretch: 256, fraction: 16, singles: 256 };
 
-/// The location of an element.
+/// An element's location in a split list, as a fixed-point number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ElementPosition {
-    /// The position.
+    /// The integer part.
     pub position: u64,
-    /// The distance towards the next position, in units of 2^-128.
+    /// The fractional part, in units of 2^-128.
     pub fraction: u128,
 }
 
 impl ElementPosition {
-    /// Returns the location at a position.
+    /// Returns the location at `position` with no fractional part.
     pub fn at(position: u64) -> ElementPosition {
         ElementPosition { position, fraction: 0 }
     }
 
-    /// Appends the location to the prefix of an element's store key.
+    /// Appends the encoded location to a list's key prefix.
     #[inline]
     pub fn put(self, raw: &mut Vec<u8>) {
         raw.push(ELEMENTS);
@@ -95,19 +95,19 @@ impl ElementPosition {
     }
 }
 
-/// Appends a stretch to the prefix of its count's store key.
+/// Appends the key suffix for a stretch's count to a list's key prefix.
 pub fn put_stretch(raw: &mut Vec<u8>, stretch: u64) {
     raw.push(COUNTS);
     raw.extend_from_slice(&stretch.to_be_bytes());
 }
 
-/// Reads stretch and count from an entry of part 2.
+/// Decodes a part 2 entry into `(stretch, count)`.
 pub fn parse_count(raw: &[u8], value: &[u8]) -> Option<(u64, u64)> {
     let (&COUNTS, stretch) = raw.get(ELEMENT_PREFIX_BYTES..)?.split_first()? else { return None };
     Some((u64::from_be_bytes(stretch.try_into().ok()?), decode_count(value)?))
 }
 
-/// Returns the bytes of a count.
+/// Encodes a stretch count.
 pub fn encode_count(count: u64) -> Vec<u8> {
     let mut value = Vec::with_capacity(4);
     put_u32(&mut value, u32::try_from(count).expect("a list is rewritten long before this overflows"));
@@ -118,21 +118,21 @@ pub(super) fn decode_count(value: &[u8]) -> Option<u64> {
     if value.len() == size_of::<u32>() { get_u32(value, 0).map(u64::from) } else { None }
 }
 
-/// The payload of a split list's record.
+/// A split list's record payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Payload {
     /// Position of the first element.
     pub first: u64,
     /// Position of the last element.
     pub last: u64,
-    /// Stretches with a stored count.
+    /// Number of stretches that have a stored count.
     pub uneven: u32,
     /// The list's size as a single Redis listpack, or 0.
     pub weight: u32,
 }
 
 impl Payload {
-    /// Returns the bytes.
+    /// Encodes the payload.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(24);
         put_u64(&mut out, self.first);
@@ -142,7 +142,7 @@ impl Payload {
         out
     }
 
-    /// Decodes the bytes; `None` if they are malformed.
+    /// Decodes a payload, or returns `None` if it is malformed.
     pub fn decode(payload: &[u8]) -> Option<Payload> {
         let mut decoder = Decoder::new(payload);
         let payload =

@@ -46,7 +46,8 @@ pub(super) const TYPE: ValueType = ValueType {
     file_form: FileFormat::Pieces(value::Kind::List),
     commands: &[blocking::COMMANDS, ends::COMMANDS, elements::COMMANDS],
     upkeep: Upkeep {
-        // Even a short split list is deleted as a range, since the tombstones of a long queue may lie before it.
+        // Use a range delete even for a short split list, because a long-lived queue may have left many tombstones
+        // before its head.
         delete_elements: |ctx, id, size| {
             super::packed::delete_unread(ctx, id, size);
             Ok(())

@@ -30,12 +30,12 @@ enum Step {
 }
 
 thread_local! {
-    /// The next steps for the function below, and the model that it has to match. It is static, since commands take
-    /// only bytes.
+    /// The queued steps for `run`, and the reference model. They are thread-local because command handlers only take
+    /// byte string arguments.
     static STEP: RefCell<(VecDeque<Step>, VecDeque<Vec<u8>>)> = const { RefCell::new((VecDeque::new(), VecDeque::new())) };
 }
 
-/// An element: short, long or a number. Most are equal, so that one removal leaves many holes.
+/// Maps `number` to a short, long or numeric element. Most results are equal, so that one removal leaves many holes.
 fn item(number: u8) -> Vec<u8> {
     match number % 12 {
         0 => vec![b'x'; 40],
@@ -45,8 +45,8 @@ fn item(number: u8) -> Vec<u8> {
     }
 }
 
-/// Applies a step to the list and the model. Indexes are taken modulo the length. A kept range ends at the given
-/// distance from the end.
+/// Applies a step to the list and the model. Indexes are taken modulo the length, and the second argument of `Keep`
+/// counts from the tail.
 fn act(ctx: &mut Ctx<'_>, list: &mut List<'_>, model: &mut VecDeque<Vec<u8>>, step: &Step) -> Outcome {
     let len = model.len();
     let index = |number: u8| usize::from(number) % len;
@@ -97,7 +97,7 @@ fn act(ctx: &mut Ctx<'_>, list: &mut List<'_>, model: &mut VecDeque<Vec<u8>>, st
     Ok(())
 }
 
-/// Applies the next step of [`STEP`], then reads the list in every way.
+/// Applies the next step from [`STEP`], then checks every read path against the model.
 fn run(ctx: &mut Ctx<'_>, args: &[&[u8]], _: &mut Encoder) -> Outcome {
     STEP.with_borrow_mut(|(steps, model)| {
         let step = steps.pop_front().expect("set by the test");
@@ -117,7 +117,7 @@ fn run(ctx: &mut Ctx<'_>, args: &[&[u8]], _: &mut Encoder) -> Outcome {
             list.range(ctx, at as u64, 1, End::Left, &mut |found| assert_eq!(found, item, "at {at}"))?;
         }
 
-        // What is read here stays in memory for the next steps.
+        // These reads also populate the head and tail cache for later steps.
         let some = (list.len() / 3 + 1) as usize;
         for range in [0..some, model.len() - some..model.len(), some / 2..some] {
             let index = range.start as u64;
@@ -158,22 +158,25 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Checks the only stored list.
+/// Checks the invariants of the one list in the store.
 fn check(store: &dyn Store) {
     let (low, high) = epoch_range(Zone::Record, 0);
-    let walk = store.walk(&low, &high, false).expect("memory works");
+    let walk = store.walk(&low, &high, false).expect("the in-memory store cannot fail");
     if walk.key().is_some() {
-        let record = walk.value().expect("memory works");
+        let record = walk.value().expect("the in-memory store cannot fail");
         let header = Header::decode(record).expect("a record");
         assert_eq!(header.kind, Kind::List);
         let mut wrong = Vec::new();
         let payload = &record[header.payload_at..];
         let value = StoredValue { store, epoch: 0, header: &header, payload, companion: None };
-        check_with(SMALL, &value, &mut |what| wrong.push(what)).expect("memory works");
+        check_with(SMALL, &value, &mut |what| wrong.push(what)).expect("the in-memory store cannot fail");
         assert_eq!(wrong, Vec::<String>::new());
     } else {
         let (low, high) = epoch_range(Zone::Element, 0);
-        assert!(store.walk(&low, &high, false).expect("memory works").key().is_none(), "elements of no list");
+        assert!(
+            store.walk(&low, &high, false).expect("the in-memory store cannot fail").key().is_none(),
+            "found orphaned list elements"
+        );
     }
 }
 
@@ -218,7 +221,7 @@ fn commands_cost_what_they_return_or_change() {
         assert_eq!(client.cost(request), expected, "{request}");
     }
 
-    // A queue costs the same at both ends. With a hole in its middle, it needs two more reads of counts.
+    // Pops cost the same at both ends. A hole in the middle adds two stretch count reads.
     assert_eq!(client.cost("LSET q 700 hole"), [1, 0, 0, 2]);
     assert_eq!(client.cost("LREM q 1 hole"), [2, 1, 700, 3]);
     assert_eq!(client.cost("LPOP q"), [4, 0, 0, 2]);
@@ -229,7 +232,7 @@ fn commands_cost_what_they_return_or_change() {
     assert_eq!(client.databases.size(0), (0, 0));
 }
 
-/// Lists are rewritten after losing most of their middle, or growing mostly at one place.
+/// A list is rewritten after most of its interior is removed, or after many insertions at one position.
 #[test]
 fn fragmented_lists_are_rewritten() {
     let mut client = Counted::new();

@@ -35,7 +35,7 @@ impl Weight {
         self.0.is_some()
     }
 
-    /// Adds elements. The limit applies to the length of their text, as in Redis.
+    /// Accounts for added elements. As in Redis, the limit check uses their text length rather than their encoded size.
     pub(super) fn add<'a>(&mut self, items: impl Iterator<Item = &'a [u8]> + Clone) {
         let Some(weight) = self.0 else { return };
         let text: u64 = items.clone().map(|item| item.len() as u64).sum();
@@ -63,7 +63,7 @@ pub(in crate::command::types) fn entry_bytes(item: &[u8]) -> u32 {
     entry + 1 + u32::from(entry > 127) + u32::from(entry >= 16_383)
 }
 
-/// As [`entry_bytes`], for an integer.
+/// Returns an integer's size in a listpack.
 pub(in crate::command::types) fn integer_bytes(number: i64) -> u32 {
     match number {
         0..=127 => 2,

@@ -34,7 +34,7 @@ pub(in crate::command) fn check(value: &StoredValue<'_>, report: &mut Report<'_>
     Ok(())
 }
 
-/// Totals over the members of a table.
+/// State accumulated while scanning a table's members.
 #[derive(Default)]
 struct Seen {
     members: BTreeSet<Vec<u8>>,

@@ -34,21 +34,21 @@ use crate::command::types::{member, packed};
 #[doc(hidden)]
 pub use self::put_sort_key as put_place;
 
-/// The part of the elements that holds the members.
+/// Key tag for member entries.
 pub const MEMBERS: u8 = 1;
-/// The part that lists fields by their expiry.
+/// Key tag for the field expiry index.
 pub const TIMES: u8 = 2;
 /// The offset of a member's hash in its store key.
 pub(super) const SORT_KEY_AT: usize = ELEMENT_PREFIX_BYTES + 1;
 const HASH_BYTES: usize = 4;
 const EXPIRY: u8 = 1;
 
-/// The data of a member.
+/// The data stored with a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Cell<'a> {
-    /// The value of a field; empty in sets.
+    /// The hash field's value. Empty for set members.
     pub value: &'a [u8],
-    /// The expiry of the field.
+    /// The hash field's expiry time, if any.
     pub expiry: Option<u64>,
 }
 
@@ -59,7 +59,7 @@ pub fn put_sort_key(raw: &mut Vec<u8>, member: &[u8]) {
     member::put(raw, member);
 }
 
-/// Completes the store key of a member, which begins with the table's id.
+/// Appends a member's key suffix to the table's key prefix.
 #[inline]
 pub fn put_member_key(raw: &mut Vec<u8>, member: &[u8]) {
     raw.push(MEMBERS);
@@ -79,7 +79,7 @@ pub(super) fn parse_time(rest: &[u8]) -> Option<(u64, &[u8])> {
     Some((u64::from_be_bytes(*time), sort_key))
 }
 
-/// Completes the store key of the first member whose hash is `hash` or greater.
+/// Appends a key suffix that seeks to the first member whose hash is at least `hash`.
 pub(super) fn put_hash_key(raw: &mut Vec<u8>, hash: u32) {
     raw.push(MEMBERS);
     raw.extend_from_slice(&hash.to_be_bytes());
@@ -90,7 +90,7 @@ pub(super) fn hash_of(sort_key: &[u8]) -> u32 {
     sort_key.first_chunk().map_or(0, |hash| u32::from_be_bytes(*hash))
 }
 
-/// Encodes the value of a member's element.
+/// Encodes the store value for a member.
 #[inline]
 pub fn encode_element(kind: Kind, member: &[u8], cell: Cell<'_>) -> Vec<u8> {
     let long = if member::is_long(member) { member } else { &[] };
@@ -110,7 +110,7 @@ pub fn encode_element(kind: Kind, member: &[u8], cell: Cell<'_>) -> Vec<u8> {
     out
 }
 
-/// Reads the element at `sort_key`: member and cell. Returns `None` if it is malformed.
+/// Decodes a stored element into its member and cell. Returns `None` if it is malformed.
 #[inline]
 pub fn decode_element<'a>(kind: Kind, sort_key: &'a [u8], stored: &'a [u8]) -> Option<(&'a [u8], Cell<'a>)> {
     let short = sort_key.get(HASH_BYTES..)?;
@@ -129,7 +129,7 @@ pub fn decode_element<'a>(kind: Kind, sort_key: &'a [u8], stored: &'a [u8]) -> O
     Some((member, Cell { value: decoder.rest(), expiry }))
 }
 
-/// Appends a member to a packed table; `timed` states whether its fields have expiry items.
+/// Appends a member to a packed table. `timed` must be set if the table stores an expiry item per field.
 pub fn put_packed(out: &mut Vec<u8>, kind: Kind, timed: bool, member: &[u8], cell: Cell<'_>) {
     packed::put(out, member);
     if kind == Kind::Hash {
@@ -140,7 +140,7 @@ pub fn put_packed(out: &mut Vec<u8>, kind: Kind, timed: bool, member: &[u8], cel
     }
 }
 
-/// Reads the expiry item of a packed field.
+/// Decodes a packed field's expiry item.
 pub(super) fn decode_packed_time(item: &[u8]) -> Option<Option<u64>> {
     match item.len() {
         0 => Some(None),
@@ -149,12 +149,12 @@ pub(super) fn decode_packed_time(item: &[u8]) -> Option<Option<u64>> {
     }
 }
 
-/// Encodes the payload of a split table's record.
+/// Encodes a split table's record payload, which is its removed element count.
 pub fn encode_removed(removed: u32) -> [u8; 4] {
     removed.to_le_bytes()
 }
 
-/// Decodes the payload of a split table's record.
+/// Decodes the removed element count from a split table's record payload.
 pub fn decode_removed(payload: &[u8]) -> Option<u32> {
     if payload.len() == size_of::<u32>() { get_u32(payload, 0) } else { None }
 }

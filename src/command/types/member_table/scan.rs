@@ -42,13 +42,13 @@ pub(in crate::command) fn scan<'k>(
     Ok(())
 }
 
-/// Options for scanning members of any type.
+/// Options shared by `HSCAN`, `SSCAN` and `ZSCAN`.
 pub(in crate::command) struct Options<'a> {
     /// The number of members to read.
     pub(in crate::command) count: i64,
-    /// The pattern for members.
+    /// The `MATCH` pattern, if any.
     pub(in crate::command) pattern: Option<&'a [u8]>,
-    /// Whether each member comes with its value or score.
+    /// Whether to return each member's value or score.
     pub(in crate::command) values: bool,
 }
 
@@ -74,7 +74,7 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    /// Collects members from `cursor` on. Returns the next cursor; 0 at the end.
+    /// Collects members starting at `cursor`. Returns the next cursor, or 0 if the scan is complete.
     fn collect(&self, ctx: &Ctx<'_>, table: &Table<'_>, cursor: u32, found: &mut Found) -> Result<i64, Failure> {
         let split = table.header().split.is_some();
         let end = table.scan_end(ctx, cursor, self.count)?;

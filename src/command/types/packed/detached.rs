@@ -35,7 +35,7 @@ const CHANGES_MAX: u64 = (1 << 14) - 1;
 /// A small collection stored as a base plus two levels of patches.
 pub(super) struct Detached {
     id: u64,
-    /// The payload of the record, which is well-formed.
+    /// The record payload, already validated.
     payload: RecordPayload,
     older: Option<Value>,
 }
@@ -89,7 +89,7 @@ impl Detached {
         Ok((Detached { id, payload, older }, items, members))
     }
 
-    /// Writes `items` as the base under a new id, and the record for `key` with a count of `members`.
+    /// Stores `items` as the base under a new id, and writes the record for `key`.
     pub(super) fn create(ctx: &mut Ctx<'_>, key: &[u8], header: Header, items: &[u8], members: u64) -> Outcome {
         let id = ctx.new_id(key)?;
         ctx.set_element(&DetachedPart::Base.key(ctx.element_prefix(id)), Some(items));
@@ -183,7 +183,7 @@ pub(in crate::command::types) fn delete_unread(ctx: &mut Ctx<'_>, id: u64, size:
     }
 }
 
-/// Returns the bytes of the elements of a detached collection.
+/// Returns the stored size of a detached collection's base and older patches.
 pub(in crate::command::types) fn element_bytes(ctx: &Ctx<'_>, id: u64) -> Result<u64, Failure> {
     let mut bytes = 0;
     for part in [DetachedPart::OlderPatches, DetachedPart::Base] {

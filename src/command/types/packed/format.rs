@@ -20,7 +20,7 @@
 //! | payload of the record | |
 //! |---|---|
 //! | varint | members |
-//! | varint | changes since the base was written; the count may stop |
+//! | varint | changes since the base was written (saturating) |
 //! | u8 | 1 if there are older patches, or else 0 |
 //! | rest | the recent patches |
 //!
@@ -71,7 +71,7 @@ impl DetachedPart {
     }
 }
 
-/// Returns the bytes in front of the items of a counted payload.
+/// Returns the header that precedes the items in a counted payload.
 pub(super) fn count_prefix(members: u64) -> Vec<u8> {
     let mut prefix = Vec::with_capacity(COUNT_BYTES);
     prefix.extend_from_slice(&COUNTED);
@@ -98,7 +98,7 @@ pub struct DetachedPayload<'p> {
 }
 
 impl<'p> DetachedPayload<'p> {
-    /// Returns the bytes.
+    /// Encodes the payload.
     pub fn encode(&self) -> Vec<u8> {
         let mut payload = Vec::with_capacity(8 + self.recent.len());
         put_varint(&mut payload, self.members);
@@ -108,7 +108,7 @@ impl<'p> DetachedPayload<'p> {
         payload
     }
 
-    /// Returns `None` if the bytes are malformed. Patches are checked when they are applied.
+    /// Decodes a payload, or returns `None` if it is malformed. Patches are validated only when they are applied.
     pub fn decode(payload: &'p [u8]) -> Option<DetachedPayload<'p>> {
         let mut decoder = Decoder::new(payload);
         let members = decoder.varint().filter(|members| *members <= u32::MAX.into())?;
@@ -126,7 +126,7 @@ pub(super) struct PatchStep<'p> {
 }
 
 impl<'p> PatchStep<'p> {
-    /// Takes the first step of `patches`; `None` at their end, or if it is cut short.
+    /// Consumes the next step from `patches`. Returns `None` if the input is empty or truncated.
     #[inline(always)]
     pub(super) fn take(patches: &mut &'p [u8]) -> Option<PatchStep<'p>> {
         let [low, high, removed, inserted, rest @ ..] = *patches else { return None };

@@ -63,10 +63,10 @@ impl Filter {
     }
 }
 
-/// The value of a key that is a list, hash, set or sorted set.
+/// An open list, hash, set or sorted set, in either encoding.
 pub(in crate::command::types) enum Opened {
     Packed(PackedItems),
-    /// The payload of a record with an element for each member.
+    /// The record payload for a collection that stores each member as a separate element.
     Split(RecordPayload),
 }
 
@@ -133,11 +133,11 @@ pub(in crate::command::types) fn stored_len(
     Ok((len, header.fields))
 }
 
-/// A small collection's items. Each member is followed by `extra_items` items, a count that the data type passes to each
-/// method.
+/// A small collection's items. Each member is followed by `extra_items` more items, and the caller passes that count to
+/// the methods that need it.
 pub(in crate::command::types) struct PackedItems {
     bytes: RecordPayload,
-    /// The number of members, once it is known.
+    /// The member count, computed lazily.
     len: Cell<Option<u64>>,
     origin: Origin,
     /// Whether the store is known to have the feature marker.
@@ -154,7 +154,7 @@ impl Default for PackedItems {
 }
 
 impl PackedItems {
-    /// Takes items with `len` members, which will be written whole.
+    /// Wraps encoded items that contain `len` members. They are written in full when saved.
     pub(in crate::command::types) fn new(items: Vec<u8>, len: u64) -> PackedItems {
         PackedItems::with(items.into(), Some(len))
     }
@@ -212,7 +212,7 @@ impl PackedItems {
         Ok(())
     }
 
-    /// Inserts the items of a new `member` at an offset.
+    /// Inserts `new`, the encoded items for `member`, at offset `at`.
     pub(in crate::command::types) fn insert(&mut self, at: usize, member: &[u8], new: &[u8]) {
         self.replace(at..at, new);
         self.len.set(self.len.get().map(|len| len + 1));
@@ -221,7 +221,7 @@ impl PackedItems {
         }
     }
 
-    /// Removes the items of a member.
+    /// Removes the member whose items occupy `range`.
     pub(in crate::command::types) fn remove(&mut self, range: Range<usize>) {
         self.replace(range, &[]);
         self.len.set(self.len.get().map(|len| len.saturating_sub(1)));
@@ -244,7 +244,7 @@ impl PackedItems {
         self.bytes.splice(range, new);
     }
 
-    /// Returns whether the store has the items outside their record.
+    /// Returns whether the items are stored outside the record.
     pub(in crate::command::types) fn is_detached(&self) -> bool {
         matches!(self.origin, Origin::Detached(_))
     }
@@ -276,7 +276,7 @@ impl PackedItems {
     }
 
     fn put_whole(self, ctx: &mut Ctx<'_>, key: &[u8], header: Header) -> Outcome {
-        // Each item has at least one byte.
+        // Every item takes at least one byte, so a short payload cannot exceed the limit and need not be counted.
         let extra_items = extra_items_per_member(&header);
         let may_be_many = self.bytes.len() > ITEMS_MAX * (1 + extra_items);
         if !may_be_many || self.len(extra_items)? <= ITEMS_MAX as u64 || !Feature::EDITED_COLLECTIONS.is_usable(ctx) {
@@ -308,8 +308,8 @@ pub(super) fn put_apart(ctx: &mut Ctx<'_>, key: &[u8], header: Header, payload: 
     PackedItems::in_record(payload.into()).detach(ctx, key, header)
 }
 
-/// Checks the encoding of a committed value, and returns its items; `None` if it has an element for each member, or
-/// cannot be read.
+/// Validates a committed value's encoding and returns its items. Returns `None` if the collection is split or cannot be
+/// decoded.
 pub(in crate::command::types) fn checked_items(
     value: &StoredValue<'_>,
     report: &mut Report<'_>,

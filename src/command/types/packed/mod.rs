@@ -46,13 +46,13 @@ pub(super) const UPKEEP: Upkeep = Upkeep {
     ..Upkeep::PLAIN
 };
 
-/// Returns the number of items after each member: a value or a score, and an expiry.
+/// Returns how many items follow each member: one for a value or score, plus one if fields have expiries.
 #[inline]
 pub(super) fn extra_items_per_member(header: &Header) -> usize {
     usize::from(matches!(header.kind, Kind::Hash | Kind::Zset)) + usize::from(header.fields.is_some())
 }
 
-/// Returns whether a hash, set or sorted set stays in its record. `len` counts its members.
+/// Returns whether a hash, set or sorted set is small enough to stay packed. `len` computes its member count.
 #[inline]
 pub(super) fn fits(ctx: &Ctx<'_>, encoding: Encoding, bytes: usize, len: impl FnOnce() -> u64) -> bool {
     let usual = if ctx.is_in_place() { SMALL_BYTES_MAX } else { SMALL_BYTES_MAX_ON_DISK };
@@ -65,8 +65,8 @@ pub(super) fn may_hold(encoding: Encoding, bytes: usize, len: usize) -> bool {
     encoding != Encoding::Raw && bytes as u64 <= SMALL_BYTES_MAX || bytes <= BYTES_MAX && len <= ITEMS_MAX
 }
 
-/// Searches a payload in which each member is followed by `extra_items` items. Returns the offset of `wanted`, or else the
-/// number of members.
+/// Searches a payload in which each member is followed by `extra_items` items. The inner result is `Ok(offset)` if
+/// `wanted` is found, and `Err(member count)` otherwise.
 #[inline]
 fn search(payload: &[u8], extra_items: usize, wanted: Option<&[u8]>) -> Result<Result<usize, u64>, Failure> {
     let mut rest = payload;
@@ -88,7 +88,7 @@ fn search(payload: &[u8], extra_items: usize, wanted: Option<&[u8]>) -> Result<R
 
 /// Counts the members in a payload where each member is followed by `extra_items` items.
 pub(super) fn count(payload: &[u8], extra_items: usize) -> Result<u64, Failure> {
-    Ok(search(payload, extra_items, None)?.expect_err("no member is wanted"))
+    Ok(search(payload, extra_items, None)?.expect_err("a search without a target cannot match"))
 }
 
 #[inline(always)]
@@ -114,17 +114,17 @@ pub(super) fn put(out: &mut Vec<u8>, item: &[u8]) {
     put_slice(out, item);
 }
 
-/// Lists the items of a payload.
+/// Iterates over a payload's items.
 pub(super) fn items(payload: &[u8]) -> Items<'_> {
     items_from(payload, 0)
 }
 
-/// Lists the items from an offset on.
+/// Iterates over the items starting at byte offset `at`.
 pub(super) fn items_from(payload: &[u8], at: usize) -> Items<'_> {
     Items { rest: &payload[at..], end: payload.len() }
 }
 
-/// The items of a packed collection. If the bytes are malformed, the last item is an error.
+/// An iterator over packed items. On malformed input it yields one error and then ends.
 pub(super) struct Items<'a> {
     rest: &'a [u8],
     end: usize,
@@ -147,7 +147,7 @@ impl<'a> Iterator for Items<'a> {
         }
 
         let Some(item) = take_item(&mut self.rest) else {
-            // The error is the last item.
+            // End the iteration after reporting the error.
             self.rest = &[];
             return Some(Err(truncated()));
         };
@@ -165,7 +165,10 @@ mod tests {
         for item in &[&b"a"[..], b"", b"long"] {
             put(&mut payload, item);
         }
-        assert_eq!(items(&payload).map(|item| item.expect("whole")).collect::<Vec<_>>(), [&b"a"[..], b"", b"long"]);
+        assert_eq!(
+            items(&payload).map(|item| item.expect("the payload is intact")).collect::<Vec<_>>(),
+            [&b"a"[..], b"", b"long"]
+        );
         payload.pop();
         let mut cut = items(&payload).skip(2);
         assert!(cut.next().is_some_and(|item| item.is_err()) && cut.next().is_none());

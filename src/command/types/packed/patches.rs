@@ -13,8 +13,7 @@ pub(super) struct Patch {
 }
 
 impl Patch {
-    /// Returns the patch that replaces the bytes `old` at an offset by `new`. Their common prefix and suffix are
-    /// omitted.
+    /// Returns the patch that replaces `old` with `new` at offset `at`, leaving out their common prefix and suffix.
     pub(super) fn between(at: usize, old: &[u8], new: &[u8]) -> Patch {
         let front = old.iter().zip(new).take_while(|(old, new)| old == new).count();
         let old = &old[front..];
@@ -37,7 +36,7 @@ impl Patch {
     }
 }
 
-/// The difference between earlier and later bytes. **Invariant:** the patches ascend, and no two of them touch.
+/// A diff between two byte strings. **Invariant:** the patches are sorted, and never overlap or adjoin.
 /// **Checked by** `joined_patches_repeat_their_changes` and `changes_of_one_place_replace_each_other`.
 pub(super) struct Patches(Vec<Patch>);
 
@@ -107,7 +106,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Changes `bytes`, and returns the stored patches for that.
+    /// Applies `changes` to `bytes`, and returns the equivalent encoded patches.
     fn change_all(bytes: &mut Vec<u8>, changes: Vec<(usize, u8, [u8; 3])>) -> Vec<u8> {
         let mut patches = Patches::of(&[]);
         for (start, lengths, new) in changes {

@@ -27,7 +27,7 @@ impl<'k> DerefMut for Set<'k> {
 }
 
 impl<'k> Set<'k> {
-    /// Opens the set at a key; `None` if there is no such key.
+    /// Opens the set at `key`, or returns `None` if the key does not exist.
     ///
     /// # Errors
     /// `WRONGTYPE`, or any storage error.
@@ -35,7 +35,7 @@ impl<'k> Set<'k> {
         Ok(open_table(ctx, key)?.map(Set))
     }
 
-    /// Creates an empty set. Saving it replaces any value of the key.
+    /// Creates an empty set. Saving it overwrites any existing value at `key`.
     pub(super) fn new(key: &'k [u8]) -> Set<'k> {
         Set(Table::new(key, Kind::Set))
     }
@@ -65,7 +65,7 @@ impl<'k> Set<'k> {
         Ok(new)
     }
 
-    /// Adds a member that is not in the set.
+    /// Adds a member that the caller knows is not in the set.
     ///
     /// # Errors
     /// Any storage error.
@@ -74,7 +74,7 @@ impl<'k> Set<'k> {
         self.grown(ctx, member)
     }
 
-    /// Writes the record; an empty set is removed.
+    /// Writes the record, or deletes the key if the set is empty.
     ///
     /// # Errors
     /// Fails if the key is too long, or on a storage error.
@@ -82,7 +82,7 @@ impl<'k> Set<'k> {
         self.0.save(ctx)
     }
 
-    /// Updates the encoding of a set after `member` was added.
+    /// Updates the set's encoding after `member` was added.
     #[inline]
     fn grown(&mut self, ctx: &Ctx<'_>, member: &[u8]) -> Outcome {
         let (small, limit) = match self.header().encoding {
@@ -97,12 +97,12 @@ impl<'k> Set<'k> {
     }
 }
 
-/// Opens the table of a set.
+/// Opens a set's underlying table.
 pub(super) fn open_table<'k>(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Option<Table<'k>>, Failure> {
     Table::open(ctx, key, Kind::Set)
 }
 
-/// Returns the encoding of a set for `OBJECT ENCODING`.
+/// Returns the name that `OBJECT ENCODING` reports for a set.
 pub(in crate::command) fn encoding(header: &Header) -> &'static str {
     match header.encoding {
         Encoding::ByValue => "intset",

@@ -18,7 +18,7 @@ pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Ou
     Ok(exported?)
 }
 
-/// Adds members to the set at a key, which must not have them yet.
+/// Adds imported members to the set at `key`. A duplicate member is an error.
 pub(super) fn import(ctx: &mut Ctx<'_>, key: &[u8], parts: &Parts) -> Outcome {
     let mut set = Set::open(ctx, key)?.unwrap_or_else(|| Set::new(key));
     set.expect_members(parts.len())?;

@@ -1,4 +1,4 @@
-//! Checks the invariants of a stored stream against every element. For tests and tools.
+//! Checks a stored stream's invariants against every element. For tests and tools.
 
 use super::format::{
     self, Consumer, Group, Names, Payload, Pending, decode_entry, parse_entry, parse_inside, parse_owned, parse_pending,
@@ -27,7 +27,7 @@ pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<
     Ok(())
 }
 
-/// The totals of a stream's elements.
+/// State accumulated while scanning a stream's elements.
 #[derive(Default)]
 struct Seen {
     names: Names,
@@ -36,7 +36,7 @@ struct Seen {
     inside: BTreeMap<u64, GroupContents>,
 }
 
-/// The elements of one group.
+/// The consumers and pending entries found for one group.
 #[derive(Default)]
 struct GroupContents {
     consumers: BTreeMap<Vec<u8>, Consumer>,

@@ -49,7 +49,7 @@ const NAMES_BYTES_MAX: usize = 768;
 /// Marks an unknown number or an unset time.
 const NONE: u64 = u64::MAX;
 
-/// The payload of a stream's record.
+/// A stream's record payload.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Payload {
     /// The last id issued.
@@ -60,7 +60,7 @@ pub struct Payload {
     pub deleted: Id,
     /// The number of entries ever added.
     pub added: u64,
-    /// The number of the next group.
+    /// The number to assign to the next group.
     pub next_group: u64,
     /// The number of groups.
     pub groups: u64,
@@ -81,40 +81,40 @@ pub struct Group {
     pub pending: u64,
     /// The number of consumers.
     pub consumers: u64,
-    /// The number of the next consumer.
+    /// The number to assign to the next consumer.
     pub next_consumer: u64,
     /// The generation under which the pending entries are stored.
     pub round: u32,
-    /// The number of entries of this round that are no longer pending.
+    /// How many pending entries have been removed during this round.
     pub removed: u32,
 }
 
 /// A consumer in a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Consumer {
-    /// Its number in the group.
+    /// The consumer's unique number within its group.
     pub number: u64,
-    /// The time of its last request, in milliseconds since 1970.
+    /// When the consumer last sent a request, as a Unix timestamp in milliseconds.
     pub seen: u64,
-    /// The time when it last received an entry.
+    /// When the consumer last received an entry.
     pub active: Option<u64>,
-    /// The number of entries pending for it.
+    /// The number of pending entries that the consumer owns.
     pub pending: u64,
 }
 
 /// An entry that was delivered and not acknowledged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pending {
-    /// The time of its last delivery, in milliseconds since 1970.
+    /// When the entry was last delivered, as a Unix timestamp in milliseconds.
     pub time: u64,
     /// The delivery count.
     pub count: u64,
-    /// The name of the consumer that owns it.
+    /// The owning consumer's name.
     pub consumer: Vec<u8>,
 }
 
 impl Payload {
-    /// Returns the bytes.
+    /// Encodes the payload.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(PAYLOAD_BYTES);
         for id in [self.last, self.first, self.deleted] {
@@ -126,7 +126,7 @@ impl Payload {
         out
     }
 
-    /// Decodes the bytes; `None` if they are malformed.
+    /// Decodes a payload, or returns `None` if it is malformed.
     pub fn decode(payload: &[u8]) -> Option<Payload> {
         let mut decoder = Decoder::new(payload);
         let [last, first, deleted] = [id(&mut decoder)?, id(&mut decoder)?, id(&mut decoder)?];
@@ -136,7 +136,7 @@ impl Payload {
 }
 
 impl Group {
-    /// Returns the value of group `name`.
+    /// Encodes the store value for the group called `name`.
     pub fn encode(&self, name: &[u8]) -> Vec<u8> {
         let mut out = Vec::with_capacity(88);
         put_u64(&mut out, self.number);
@@ -154,7 +154,7 @@ impl Group {
         out
     }
 
-    /// Reads name and value of a group from its element; `None` if it is malformed.
+    /// Decodes a group's name and state from its store key and value. Returns `None` if they are malformed.
     pub fn parse<'e>(raw: &'e [u8], value: &'e [u8]) -> Option<(&'e [u8], Group)> {
         let (&GROUPS, name) = raw.get(ELEMENT_PREFIX_BYTES..)?.split_first()? else { return None };
         let mut decoder = Decoder::new(value);
@@ -174,7 +174,7 @@ impl Group {
 }
 
 impl Consumer {
-    /// Returns the value of consumer `name`.
+    /// Encodes the store value for the consumer called `name`.
     pub fn encode(&self, name: &[u8]) -> Vec<u8> {
         let mut out = Vec::with_capacity(32);
         let numbers = [self.number, self.seen, self.active.unwrap_or(NONE), self.pending];
@@ -185,7 +185,7 @@ impl Consumer {
         out
     }
 
-    /// Reads name and value of a consumer from its element; `None` if it is malformed.
+    /// Decodes a consumer's name and state from its store key and value. Returns `None` if they are malformed.
     pub fn parse<'e>(raw: &'e [u8], value: &'e [u8]) -> Option<(&'e [u8], Consumer)> {
         let (CONSUMERS, name) = inside(raw)? else { return None };
         let mut decoder = Decoder::new(value);
@@ -200,22 +200,22 @@ impl Consumer {
 }
 
 impl Pending {
-    /// Returns the state of an entry that is pending for no consumer, after `count` deliveries.
+    /// Creates an unowned pending entry that has been delivered `count` times.
     pub(super) fn unowned(count: u64) -> Pending {
         Pending { time: NONE, count, consumer: Vec::new() }
     }
 
-    /// Returns the name of the consumer that owns the entry, if one does.
+    /// Returns the owning consumer's name, if any.
     pub(super) fn owner(&self) -> Option<&[u8]> {
         (self.time != NONE).then_some(&self.consumer)
     }
 
-    /// Returns the time of the last delivery; 0 without an owner.
+    /// Returns the last delivery time, or 0 if the entry is unowned.
     pub(super) fn delivered_ms(&self) -> u64 {
         self.owner().map_or(0, |_| self.time)
     }
 
-    /// Returns whether the entry has been pending for `min_idle` milliseconds. An entry without an owner always has.
+    /// Returns whether the entry has been idle for at least `min_idle` milliseconds. Always true for unowned entries.
     pub(super) fn is_idle_for(&self, min_idle: u64, now_ms: u64) -> bool {
         self.owner().is_none() || now_ms.saturating_sub(self.time) >= min_idle
     }
@@ -225,7 +225,7 @@ impl Pending {
         self.count.saturating_add(1).min(i64::MAX as u64)
     }
 
-    /// Returns the value.
+    /// Encodes the store value.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(16 + self.consumer.len());
         put_u64(&mut out, self.time);
@@ -250,7 +250,7 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// Makes keys that begin with `prefix`: zone, epoch and id.
+    /// Creates a key builder. `prefix` consists of the zone, epoch and id.
     pub fn new(prefix: Vec<u8>) -> Keys {
         Keys { prefix }
     }
@@ -265,30 +265,30 @@ impl Keys {
         raw
     }
 
-    /// Returns the key of an entry.
+    /// Returns the store key for an entry.
     pub fn entry(&self, id: Id) -> Vec<u8> {
         self.key(ENTRIES, &[&sorted(id)])
     }
 
-    /// Returns the key of a group.
+    /// Returns the store key for a group.
     pub fn group(&self, name: &[u8]) -> Vec<u8> {
         let mut raw = self.key(GROUPS, &[]);
         member::put(&mut raw, name);
         raw
     }
 
-    /// Returns the half-open key range of all groups.
+    /// Returns the half-open key range covering all groups.
     pub fn groups(&self) -> (Vec<u8>, Vec<u8>) {
         (self.key(GROUPS, &[]), self.key(GROUPS + 1, &[]))
     }
 
     /// Returns the half-open key range of a group's consumers and pending entries.
     pub fn inside(&self, group: u64) -> (Vec<u8>, Vec<u8>) {
-        let end = group.checked_add(1).expect("groups are counted one by one");
+        let end = group.checked_add(1).expect("group numbers are sequential and cannot overflow");
         (self.key(INSIDE_GROUPS, &[&group.to_be_bytes()]), self.key(INSIDE_GROUPS, &[&end.to_be_bytes()]))
     }
 
-    /// Returns the key of a consumer.
+    /// Returns the store key for a consumer.
     pub fn consumer(&self, group: u64, name: &[u8]) -> Vec<u8> {
         let mut raw = self.key(INSIDE_GROUPS, &[&group.to_be_bytes(), &[CONSUMERS]]);
         member::put(&mut raw, name);
@@ -301,23 +301,23 @@ impl Keys {
         (end(CONSUMERS), end(CONSUMERS + 1))
     }
 
-    /// Returns the key of a pending entry.
+    /// Returns the store key for a pending entry.
     pub fn pending(&self, group: &Group, id: Id) -> Vec<u8> {
         let number = group.number.to_be_bytes();
         let round = group.round.to_be_bytes();
         self.key(INSIDE_GROUPS, &[&number, &[PENDING], &round, &sorted(id)])
     }
 
-    /// Returns the key that lists an entry under the consumer that owns it.
+    /// Returns a pending entry's key in the per-consumer index.
     pub fn owned(&self, group: &Group, consumer: u64, id: Id) -> Vec<u8> {
         let number = group.number.to_be_bytes();
         let round = group.round.to_be_bytes();
         self.key(INSIDE_GROUPS, &[&number, &[OWNED], &round, &consumer.to_be_bytes(), &sorted(id)])
     }
 
-    /// Returns the key ranges of the pending entries in a group's round: by id, and by consumer.
+    /// Returns the key ranges for a group's current round: the pending entries, and their per-consumer index.
     pub fn round(&self, group: &Group) -> [(Vec<u8>, Vec<u8>); 2] {
-        let end = group.round.checked_add(1).expect("the last round is never left");
+        let end = group.round.checked_add(1).expect("round numbers never overflow");
         let key = |kind: u8, round: u32| {
             self.key(INSIDE_GROUPS, &[&group.number.to_be_bytes(), &[kind], &round.to_be_bytes()])
         };
@@ -325,26 +325,26 @@ impl Keys {
     }
 }
 
-/// Returns the first key after `raw`.
+/// Returns the smallest key greater than `raw`.
 pub fn behind(mut raw: Vec<u8>) -> Vec<u8> {
     raw.push(0);
     raw
 }
 
-/// Reads the id from the key of an entry; `None` for other keys.
+/// Parses an entry key into its id. Returns `None` for other keys.
 pub fn parse_entry(raw: &[u8]) -> Option<Id> {
     let (&ENTRIES, id) = raw.get(ELEMENT_PREFIX_BYTES..)?.split_first()? else { return None };
     parse_sorted(id)
 }
 
-/// Reads round and id from the key of a pending entry; `None` for other keys.
+/// Parses a pending entry key into `(round, id)`. Returns `None` for other keys.
 pub fn parse_pending(raw: &[u8]) -> Option<(u32, Id)> {
     let (PENDING, rest) = inside(raw)? else { return None };
     let (round, id) = rest.split_first_chunk()?;
     Some((u32::from_be_bytes(*round), parse_sorted(id)?))
 }
 
-/// Reads round, consumer and id from the key that lists a pending entry under its consumer; `None` for other keys.
+/// Parses a per-consumer index key into `(round, consumer, id)`. Returns `None` for other keys.
 pub fn parse_owned(raw: &[u8]) -> Option<(u32, u64, Id)> {
     let (OWNED, rest) = inside(raw)? else { return None };
     let (round, rest) = rest.split_first_chunk()?;
@@ -352,13 +352,13 @@ pub fn parse_owned(raw: &[u8]) -> Option<(u32, u64, Id)> {
     Some((u32::from_be_bytes(*round), u64::from_be_bytes(*consumer), parse_sorted(id)?))
 }
 
-/// Reads the group's number from the key of an element in a group; `None` for other keys.
+/// Extracts the group number from a group-scoped key. Returns `None` for other keys.
 pub fn parse_inside(raw: &[u8]) -> Option<u64> {
     inside(raw)?;
     Some(u64::from_be_bytes(*raw.get(ELEMENT_PREFIX_BYTES + 1..)?.first_chunk()?))
 }
 
-/// Returns the kind and the rest of the key of an element in a group.
+/// Splits a group-scoped key into its tag and the remaining bytes.
 fn inside(raw: &[u8]) -> Option<(u8, &[u8])> {
     let (&INSIDE_GROUPS, rest) = raw.get(ELEMENT_PREFIX_BYTES..)?.split_first()? else { return None };
     let (kind, rest) = rest.get(8..)?.split_first()?;
@@ -387,14 +387,14 @@ pub fn decode_entry(value: &[u8]) -> Option<(usize, Fields<'_>)> {
 pub(super) struct Names(pub(super) Vec<u8>);
 
 impl Names {
-    /// Splits the payload of a record; `None` if it is malformed.
+    /// Splits a record payload into its fixed part and the shared names. Returns `None` if it is malformed.
     pub(super) fn split_off(mut payload: Vec<u8>) -> Option<(Payload, Names)> {
         let head = Payload::decode(payload.get(..PAYLOAD_BYTES)?)?;
         payload.drain(..PAYLOAD_BYTES);
         Some((head, Names(payload)))
     }
 
-    /// Returns the names of an entry.
+    /// Extracts an entry's field names. The result is empty if they are too long to share.
     pub(super) fn of(entry: &[u8]) -> Names {
         let Some((count @ 1.., fields)) = decode_entry(entry) else { return Names::default() };
         let mut names = Vec::new();
@@ -464,14 +464,14 @@ fn id(decoder: &mut Decoder<'_>) -> Option<Id> {
     Some(Id { ms: decoder.u64()?, seq: decoder.u64()? })
 }
 
-/// Appends a name that is shortened in the key.
+/// Appends `name` in full if the key only holds an abbreviation.
 fn put_long_name(out: &mut Vec<u8>, name: &[u8]) {
     if member::is_long(name) {
         out.extend_from_slice(name);
     }
 }
 
-/// Returns the full name from the key and the value.
+/// Returns the full name, which is in the value if the key abbreviates it.
 fn whole_name<'e>(in_key: &'e [u8], in_value: &'e [u8]) -> Option<&'e [u8]> {
     match (member::is_long(in_key), member::is_long(in_value)) {
         (false, false) => in_value.is_empty().then_some(in_key),

@@ -6,7 +6,7 @@ use crate::resp::Encoder;
 use std::fmt;
 use std::io::Write;
 
-/// The longest text of an id.
+/// Maximum length of an id argument.
 const TEXT_BYTES_MAX: usize = 127;
 const INVALID: Failure = Failure::Text("ERR Invalid stream ID specified as stream command argument");
 
@@ -20,12 +20,12 @@ pub struct Id {
 }
 
 impl Id {
-    /// Before every entry.
+    /// The smallest id, which sorts before every entry.
     pub const MIN: Id = Id { ms: 0, seq: 0 };
     /// The greatest possible id.
     pub const MAX: Id = Id { ms: u64::MAX, seq: u64::MAX };
 
-    /// Returns the next id, unless this is the last one.
+    /// Returns the next id, or `None` on overflow.
     pub fn next(self) -> Option<Id> {
         match (self.seq.checked_add(1), self.ms.checked_add(1)) {
             (Some(seq), _) => Some(Id { seq, ..self }),
@@ -34,7 +34,7 @@ impl Id {
         }
     }
 
-    /// Returns the previous id, unless this is the first one.
+    /// Returns the previous id, or `None` on underflow.
     pub fn previous(self) -> Option<Id> {
         match (self.seq.checked_sub(1), self.ms.checked_sub(1)) {
             (Some(seq), _) => Some(Id { seq, ..self }),
@@ -45,15 +45,15 @@ impl Id {
 
     /// Replies with the id.
     pub(super) fn reply(self, out: &mut Encoder) {
-        // Two numbers of 20 digits and a hyphen.
+        // Room for two 20-digit numbers and a hyphen.
         let mut text = [0; 41];
         let mut room = &mut text[..];
-        write!(room, "{self}").expect("there is room for every id");
+        write!(room, "{self}").expect("the buffer fits any id");
         let len = 41 - room.len();
         out.bulk(&text[..len]);
     }
 
-    /// Parses `ms` or `ms-seq`. Without the second part, `seq` is the default.
+    /// Parses `ms` or `ms-seq`, using `seq` if the sequence number is omitted.
     ///
     /// # Errors
     /// The text is not an id.
@@ -69,15 +69,15 @@ impl Id {
         }
     }
 
-    /// Parses several ids, whose second part is 0 by default.
+    /// Parses several ids. Omitted sequence numbers default to 0.
     ///
     /// # Errors
-    /// A text is not an id.
+    /// Any of the texts is not a valid id.
     pub(super) fn parse_all(texts: &[&[u8]]) -> Result<Vec<Id>, Failure> {
         texts.iter().map(|text| Id::parse(text, 0)).collect()
     }
 
-    /// As [`parse`](Self::parse), and accepts `-` for the first id and `+` for the last one.
+    /// Like [`parse`](Self::parse), but also accepts `-` and `+` for the minimum and maximum id.
     ///
     /// # Errors
     /// The text is not an id.

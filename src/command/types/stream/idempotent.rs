@@ -23,11 +23,11 @@ fn ignored(ctx: &mut Ctx<'_>, _: &[&[u8]], out: &mut Encoder) -> Outcome {
     Ok(())
 }
 
-/// Parses `IDMP producer id` or `IDMPAUTO producer` of `XADD`. Returns the remaining arguments, or `None` for another
-/// word.
+/// Parses the `XADD` option `IDMP producer id` or `IDMPAUTO producer`. Returns the remaining arguments, or `None` if
+/// `args` starts with neither.
 ///
 /// # Errors
-/// A client has sent the option.
+/// Fails if the option came from a client.
 pub(super) fn option<'r, 'a>(ctx: &Ctx<'_>, args: &'r [&'a [u8]]) -> Result<Option<&'r [&'a [u8]]>, Failure> {
     let rest = match args {
         [name, _, _, rest @ ..] if name.eq_ignore_ascii_case(b"idmp") => rest,

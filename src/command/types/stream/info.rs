@@ -41,7 +41,7 @@ fn help_xinfo(_: &mut Ctx<'_>, _: &[&[u8]], out: &mut Encoder) -> Outcome {
     Ok(())
 }
 
-/// Replies with a number after its name.
+/// Writes a field name followed by its integer value.
 fn number(out: &mut Encoder, name: &str, value: u64) {
     out.bulk(name.as_bytes());
     out.integer(value as i64);
@@ -52,7 +52,7 @@ fn id(out: &mut Encoder, name: &str, id: Id) {
     id.reply(out);
 }
 
-/// Replies with the number of entries that a group has read, and its lag, if they are known.
+/// Writes a group's `entries-read` and `lag` fields. Unknown values are null.
 fn progress(out: &mut Encoder, stream: &Stream<'_>, group: &Group<'_>) {
     let read = group.head.read.map(|read| read as i64);
     for (name, value) in [("entries-read", read), ("lag", stream.lag(&group.head))] {
@@ -137,7 +137,7 @@ fn stream(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     Ok(())
 }
 
-/// Replies with up to `count` entries, and with as many pending ones for each group and consumer.
+/// Writes the `FULL` sections. `count` limits the entries, and each group's and consumer's pending list.
 fn reply_full(ctx: &Ctx<'_>, stream: &Stream<'_>, count: Option<u64>, out: &mut Encoder) -> Outcome {
     out.bulk(b"entries");
     reply_range(ctx, stream, (Id::MIN, Id::MAX), false, count, out)?;
@@ -169,7 +169,7 @@ fn reply_full(ctx: &Ctx<'_>, stream: &Stream<'_>, count: Option<u64>, out: &mut 
     })
 }
 
-/// Replies with the time of an entry's last delivery, and the number of its deliveries.
+/// Writes a pending entry's last delivery time and delivery count.
 fn delivered(out: &mut Encoder, pending: &Pending) {
     out.integer(pending.delivered_ms() as i64);
     out.integer(pending.count as i64);

@@ -14,10 +14,10 @@ use super::id::Id;
 use crate::command::Ctx;
 use std::collections::BTreeMap;
 
-/// The changes of a group since it was opened.
+/// The changes made to a group since it was opened.
 pub(super) struct GroupChanges {
     before: Group,
-    /// Changed entries in the order of the changes, each with its new state; `None` if it is no longer pending.
+    /// Each changed entry and its new state, in change order. `None` means that it is no longer pending.
     entries: Vec<(Id, Option<Pending>)>,
 }
 
@@ -34,7 +34,7 @@ impl GroupChanges {
         self.entries.push((id, None));
     }
 
-    /// Logs the changes of group `name` in the stream `key`, whose new state is `after`.
+    /// Logs the changes to group `name` in the stream at `key`. `after` is the group's new state.
     pub(super) fn log(
         &mut self,
         ctx: &mut Ctx<'_>,

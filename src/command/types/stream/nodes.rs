@@ -43,7 +43,7 @@ pub(super) fn may_fill(ctx: &Ctx<'_>, count: u64, fields: &[&[u8]]) -> bool {
     bytes >= bytes_max(ctx) || count >= entries_max(ctx) || count.is_multiple_of(MEASURED_EVERY)
 }
 
-/// Counts the entries of the first node, up to `count_max`.
+/// Counts the entries that Redis would put in the first node, up to `count_max`.
 pub(super) fn first_len(ctx: &Ctx<'_>, stream: &Stream<'_>, count_max: u64) -> Result<u64, Failure> {
     let count_max = count_max.min(entries_max(ctx));
     let bytes_max = bytes_max(ctx);

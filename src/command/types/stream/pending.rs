@@ -111,7 +111,7 @@ fn xnack(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     Ok(())
 }
 
-/// The requested range of pending entries.
+/// Arguments for the extended form of `XPENDING`.
 struct XpendingArgs<'a> {
     min_idle: u64,
     range: (Id, Id),
@@ -190,7 +190,7 @@ fn xpending(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     Ok(())
 }
 
-/// Replies with the number of pending entries, the first and the last one, and the number for each consumer.
+/// Writes the `XPENDING` summary: the total count, the lowest and highest id, and per-consumer counts.
 fn summary(ctx: &Ctx<'_>, group: &Group<'_>, out: &mut Encoder) -> Outcome {
     out.array(4);
     out.integer(group.head.pending as i64);

@@ -37,7 +37,7 @@ const STILL_REFERRED_TO: i64 = 2;
 pub(super) enum References {
     /// `KEEPREF`: the entry stays pending.
     Keep,
-    /// `DELREF`: the entry stops being pending.
+    /// `DELREF`: the entry is also removed from every pending list.
     Delete,
     /// `ACKED`: the entry is removed only if no group refers to it.
     Respect,
@@ -67,7 +67,7 @@ impl<'n> Groups<'n> {
         Ok(names)
     }
 
-    /// Opens those of the named groups that exist.
+    /// Opens the named groups, skipping any that do not exist.
     pub(super) fn open(ctx: &Ctx<'_>, stream: &Stream<'_>, names: &'n [Vec<u8>]) -> Result<Groups<'n>, Failure> {
         let mut groups = Vec::new();
         for name in names {
@@ -81,7 +81,7 @@ impl<'n> Groups<'n> {
         self.0.iter().any(|(group, _)| group.head.last < id)
     }
 
-    /// Returns whether entry `id` is pending in a group.
+    /// Returns whether entry `id` is pending in any group.
     pub(super) fn have_pending(&self, ctx: &Ctx<'_>, id: Id) -> Result<bool, Failure> {
         for (group, _) in &self.0 {
             if group.pending(ctx, id)?.is_some() {
@@ -91,7 +91,8 @@ impl<'n> Groups<'n> {
         Ok(false)
     }
 
-    /// Acknowledges entry `id` in the group `only`, or in all. Returns whether it was pending.
+    /// Acknowledges entry `id` in the group `only`, or in every group if that is `None`. Returns whether it was
+    /// pending.
     pub(super) fn acknowledge(&mut self, ctx: &mut Ctx<'_>, only: Option<&[u8]>, id: Id) -> Result<bool, Failure> {
         let mut was_pending = false;
         for (group, has_changed) in self.0.iter_mut().filter(|(group, _)| only.is_none_or(|only| only == group.name)) {
@@ -104,7 +105,7 @@ impl<'n> Groups<'n> {
         Ok(was_pending)
     }
 
-    /// Saves and logs the changed groups of the stream at `key`.
+    /// Saves and logs every modified group.
     pub(super) fn store(self, ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
         for (mut group, _) in self.0.into_iter().filter(|(_, has_changed)| *has_changed) {
             group.log(ctx, key);
@@ -114,7 +115,7 @@ impl<'n> Groups<'n> {
     }
 }
 
-/// Logs the removal of entries, if there are any, instead of the running command.
+/// Logs an `XDEL` for `ids` in place of the running command. Does nothing if `ids` is empty.
 pub(super) fn log_removed(ctx: &mut Ctx<'_>, key: &[u8], ids: &[Id]) {
     if ctx.is_logged() && !ids.is_empty() {
         let ids: Vec<String> = ids.iter().map(Id::to_string).collect();
@@ -122,7 +123,7 @@ pub(super) fn log_removed(ctx: &mut Ctx<'_>, key: &[u8], ids: &[Id]) {
     }
 }
 
-/// Parses the option and `IDS numids id ..`, in any order.
+/// Parses the reference policy and `IDS numids id ..`, in either order.
 fn parse<'r, 'a>(mut rest: Arguments<'r, 'a>) -> Result<(References, &'r [&'a [u8]]), Failure> {
     const MISCOUNTED: Failure = Failure::Text("ERR The `numids` parameter must match the number of arguments");
     let mut references = None;
@@ -140,7 +141,8 @@ fn parse<'r, 'a>(mut rest: Arguments<'r, 'a>) -> Result<(References, &'r [&'a [u
     Ok((references.unwrap_or(References::Keep), ids.ok_or(Failure::Text("ERR IDS option is required"))?))
 }
 
-/// `XDELEX`; and `XACKDEL`, which removes only entries that are pending in `group`.
+/// Implements `XDELEX`, or `XACKDEL` if `group` is given. The latter only removes entries that are pending in that
+/// group.
 fn remove(ctx: &mut Ctx<'_>, key: &[u8], group: Option<&[u8]>, options: &[&[u8]], out: &mut Encoder) -> Outcome {
     let stream = Stream::open(ctx, key)?;
     let (references, ids) = parse(Arguments(options))?;

@@ -13,13 +13,13 @@ use std::collections::BTreeMap;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// Adds entries, and trims the stream to a length.
+    /// Adds entries, optionally with `MAXLEN`.
     Add(u8, Option<u8>),
     Delete(Vec<u8>),
     KeepLength(u8),
     KeepFrom(u8),
     Read(u8, u8),
-    /// Sets the group back to an earlier id.
+    /// Moves the group's last delivered id.
     Again(u8),
     Acknowledge(Vec<u8>),
     Claim(u8, Vec<u8>),
@@ -34,7 +34,7 @@ struct Model {
     last: u64,
     entries: Vec<u64>,
     delivered: u64,
-    /// The consumer of each pending entry.
+    /// Maps each pending entry to its owner.
     pending: BTreeMap<u64, u8>,
 }
 
@@ -129,7 +129,7 @@ impl Model {
         }
     }
 
-    /// Assigns up to `count` of these entries to a consumer. Those deleted from the stream stop being pending.
+    /// Assigns up to `count` of `ids` to a consumer. Deleted entries are dropped from the pending list instead.
     fn claim(&mut self, who: u8, count: usize, ids: &[u64]) {
         for id in ids.iter().take(count) {
             if !self.entries.contains(id) {
@@ -181,7 +181,7 @@ impl Receiver for Exported {
     }
 }
 
-/// Exports a stream, imports its pieces into another one, and compares both.
+/// Exports a stream, imports it under another key, and checks that both export identically.
 fn rebuild(ctx: &mut Ctx<'_>, args: &[&[u8]], _: &mut Encoder) -> Outcome {
     let mut told = Exported::default();
     let mut again = Exported::default();
@@ -224,7 +224,8 @@ fn commands_cost_what_they_return_or_change() {
         ("XREAD COUNT 10 STREAMS s 2500", [1, 1, 9, 0]),
         ("XREAD STREAMS s 5003", [1, 0, 0, 0]),
         ("XDEL s 2500", [2, 0, 0, 2]),
-        // If most entries are removed or most remain, the shorter part is scanned, from both ends after the first 256.
+        // After 256 entries a trim scans from both ends, so its cost depends on the shorter of the removed and kept
+        // parts.
         ("XTRIM s MINID 1000", [1, 2, 1739, 2]),
         ("XTRIM s MAXLEN 100", [1, 2, 456, 2]),
         ("XTRIM s MAXLEN 0", [1, 1, 99, 101]),
@@ -235,7 +236,8 @@ fn commands_cost_what_they_return_or_change() {
     client.check();
 }
 
-/// A backlog is removed in parts, and entries after a part are not read. One walk measures the first node.
+/// With `LIMIT`, a backlog is removed in batches without reading past each batch. One extra scan measures the first
+/// node.
 #[test]
 fn an_approximate_trim_costs_what_it_may_remove() {
     let mut client = Counted::new();
@@ -249,7 +251,7 @@ fn an_approximate_trim_costs_what_it_may_remove() {
     client.check();
 }
 
-/// The clock is at 1.
+/// The test clock is fixed at 1 ms.
 #[test]
 fn ids_increase_when_the_clock_goes_backwards() {
     let mut client = Counted::new();
@@ -275,7 +277,7 @@ fn rounds_end_when_most_was_acknowledged() {
         }
     }
 
-    assert_eq!(dear, 4, "a round for each 1,064 entries");
+    assert_eq!(dear, 4, "expected a new round every 1,064 entries");
     assert!(client.words("XPENDING s g").0.starts_with("*4\r\n:10\r\n$3\r\n1-0\r\n$4\r\n10-0\r\n"));
     client.check();
 }

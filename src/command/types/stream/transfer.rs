@@ -22,7 +22,7 @@ impl From<Id> for StreamId {
     }
 }
 
-/// Runs a scan whose steps may fail. The first failure ends it.
+/// Adapts a scan to a fallible callback, stopping at the first error and returning it.
 fn each_step(walk: impl FnOnce(&mut dyn FnMut(Outcome) -> ControlFlow<()>) -> Outcome) -> Outcome {
     let mut exported = Ok(());
     walk(&mut |step| {
@@ -32,7 +32,7 @@ fn each_step(walk: impl FnOnce(&mut dyn FnMut(Outcome) -> ControlFlow<()>) -> Ou
     exported
 }
 
-/// Exports the stream at a key with its groups.
+/// Exports the stream at `key`, including its consumer groups.
 pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Outcome {
     let Some(stream) = Stream::open(ctx, key)? else { return Ok(()) };
     to.begin(Shape { kind: Kind::Stream, len: stream.len, first_expiry: None });
@@ -83,7 +83,7 @@ fn export_group(ctx: &Ctx<'_>, group: &Group<'_>, to: &mut dyn Receiver) -> Outc
     })
 }
 
-/// A collected piece.
+/// An owned copy of a stream piece, buffered for import.
 #[derive(Debug)]
 enum Part {
     Entry(Id, Vec<u8>),
@@ -93,7 +93,7 @@ enum Part {
     Pending { id: Id, time: u64, count: u64 },
 }
 
-/// Collected pieces of a stream, which is imported in several steps.
+/// Buffers a stream's pieces and imports them in batches.
 #[derive(Debug, Default)]
 pub(super) struct Parts {
     parts: Vec<Part>,

@@ -49,7 +49,7 @@ impl<'a> Comparison<'a> {
         Some(Comparison { compares_digest, wants_equal, operand })
     }
 
-    /// Returns whether both are the same option, whatever their operands.
+    /// Returns whether both use the same condition, ignoring their operands.
     pub(super) fn is_like(self, other: Comparison<'_>) -> bool {
         (self.compares_digest, self.wants_equal) == (other.compares_digest, other.wants_equal)
     }

@@ -17,7 +17,7 @@
 //! With the `edited-collections` feature, a string larger than 1 KiB also moves into one wide chunk when it is renamed
 //! or its expiry changes again. Subsequent changes of that kind write only the record.
 //!
-//! **Why not always inline?** On disk, that would save a quarter of the cost of a 100 KB `SET` and half that of an
+//! **Why not always inline?** On disk, that would save a quarter of the cost for a 100 KB `SET` and half for an
 //! uncached `GET`; in memory, nothing. But `SCAN` would read every value, and `EXPIRE` would rewrite it.
 //!
 //! Release 0.1.0 stored strings of any length inline. They remain readable, and are split on the next write.
@@ -60,7 +60,7 @@ pub fn parse_number(raw: &[u8]) -> Option<u32> {
     Some(u32::from_be_bytes(number.try_into().ok()?))
 }
 
-/// Returns whether this is a valid piece of a string of `len` bytes.
+/// Returns whether a stored chunk is valid for a string that is `len` bytes long.
 pub(in crate::command) fn is_piece(raw: &[u8], piece: &[u8], len: u64, width: u8) -> bool {
     let end = |number| u64::from(number) * PIECE_BYTES as u64 + piece.len() as u64;
     (1..=PIECE_BYTES * usize::from(width)).contains(&piece.len())

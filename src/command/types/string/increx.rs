@@ -34,9 +34,9 @@ trait Number: Copy {
     const ENCODING: Encoding;
 
     fn parse(text: &[u8]) -> Option<Self>;
-    /// Parses the value of a key.
+    /// Parses a key's stored value.
     fn stored(text: &[u8]) -> Result<Self, Failure>;
-    /// Returns the least and the greatest number.
+    /// Returns the type's minimum and maximum.
     fn limits() -> (Self, Self);
     fn is_below(self, other: Self) -> bool;
     fn checked_add(self, other: Self) -> Option<Self>;
@@ -125,7 +125,7 @@ impl Number for LongDouble {
     }
 }
 
-/// The options of a request. Each may be given once.
+/// Parsed `INCREX` options. None may be repeated.
 #[derive(Default)]
 struct Options<'a> {
     increment: Option<&'a [u8]>,
@@ -223,7 +223,7 @@ fn add<N: Number>(ctx: &mut Ctx<'_>, key: &[u8], options: &Options<'_>, out: &mu
     store(ctx, key, sum, expiry, new_expiry)
 }
 
-/// Sets a key to a number. `old` is the expiry that the key has.
+/// Stores `number` at `key`. `old` is the key's current expiry.
 fn store<N: Number>(ctx: &mut Ctx<'_>, key: &[u8], number: N, old: Option<u64>, new: NewExpiry) -> Outcome {
     let (expiry, event) = match new {
         NewExpiry::At(at) if at <= ctx.now_ms => {

@@ -2,7 +2,7 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `whole` | set and get strings, also several at once |
+//! | `whole` | set and get whole strings, including multi-key commands |
 //! | `compare` | conditions on the value of a string; digests |
 //! | `substring` | lengths, ranges, appending |
 //! | `number` | strings that are numbers |
@@ -61,10 +61,10 @@ pub(super) const TYPE: ValueType = ValueType {
     importer: || Box::<transfer::TextImporter>::default(),
 };
 
-/// The longest string: the setting `proto-max-bulk-len`.
+/// Maximum string length (`proto-max-bulk-len`).
 pub(in crate::command) const STRING_BYTES_MAX: u64 = 512 * 1024 * 1024;
 
-/// Returns the encoding of a string for `OBJECT ENCODING`.
+/// Returns the name that `OBJECT ENCODING` reports for a string.
 fn encoding(object: &Object<'_>) -> &'static str {
     const EMBEDDED_BYTES_MAX: usize = 44;
     let value = object.payload();

@@ -22,7 +22,7 @@ enum Step {
     Copy,
 }
 
-/// Lengths near the limits of pieces and of unsplit strings.
+/// Generates lengths, biased towards the chunk size and the inline size limit.
 fn length() -> impl Strategy<Value = usize> {
     let borders = prop::sample::select(vec![0, 1, PIECE_BYTES, WHOLE_BYTES_MAX, 2 * WHOLE_BYTES_MAX]);
     prop_oneof![(borders, 0usize..3).prop_map(|(border, more)| (border + more).saturating_sub(1)), 0usize..70_000]
@@ -40,7 +40,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Bytes that differ between positions and between calls.
+/// Generates test data that varies with both the offset and `seed`.
 fn bytes(len: usize, seed: usize) -> Vec<u8> {
     (0..len).map(|at| (at / 7 + at + seed * 31) as u8 | 1).collect()
 }
@@ -131,7 +131,7 @@ fn long_string_commands_cost_what_they_return_or_change() {
     client.check();
 }
 
-/// Stores a string of any length whole in its record, as release 0.1.0 did.
+/// Stores a string inline regardless of its length, as release 0.1.0 did.
 fn put_whole(ctx: &mut Ctx<'_>, args: &[&[u8]], _: &mut Encoder) -> Outcome {
     ctx.put_record(args[1], Header::string(Encoding::ByValue, None), &[args[2]])
 }

@@ -26,7 +26,7 @@ pub(in crate::command) struct Options {
     pub(in crate::command) only_present: bool,
     greater: bool,
     less: bool,
-    /// Whether the reply also counts members with a changed score.
+    /// `CH`: count updated members in the reply, as well as added ones.
     pub(in crate::command) changed: bool,
     increment: bool,
 }
@@ -64,7 +64,7 @@ impl Options {
         Ok(())
     }
 
-    /// Returns the new score of a member whose score is `old`; `None` to keep it.
+    /// Returns the score to store, or `None` if the options rule out the update. `old` is the member's current score.
     fn decide(&self, old: Option<f64>, given: f64) -> Result<Option<f64>, Failure> {
         let Some(old) = old else { return Ok((!self.only_present).then_some(given)) };
         if self.only_absent {
@@ -90,10 +90,10 @@ fn zadd(ctx: &mut Ctx<'_>, args: &[&[u8]], increment: bool, out: &mut Encoder) -
     add(ctx, args[1], options, &pairs, out)
 }
 
-/// Sets the scores of members, as the options allow, and writes the reply of `ZADD`.
+/// Adds or updates members subject to `options`, and writes the `ZADD` reply.
 ///
 /// # Errors
-/// The key has another type, the store fails, or a sum is not a number.
+/// `WRONGTYPE`, a storage error, or an increment that produces NaN.
 pub(in crate::command) fn add(
     ctx: &mut Ctx<'_>,
     key: &[u8],

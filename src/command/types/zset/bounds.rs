@@ -10,7 +10,7 @@ use crate::command::Failure;
 use crate::command::model::number::split_sign;
 use std::ops::ControlFlow;
 
-/// Up to this size, a set with different scores is searched linearly, as Redis does with small sets.
+/// Mixed-score sets up to this size are searched linearly, as in Redis.
 const LINEAR_SEARCH_MAX: u64 = 128;
 const NOT_A_SCORE: Failure = Failure::Text("ERR min or max is not a float");
 const NOT_A_STRING: Failure = Failure::Text("ERR min or max not valid string range item");
@@ -30,7 +30,7 @@ pub(super) fn score(text: &[u8]) -> Result<f64, Failure> {
     parse_score(text).ok_or(Failure::NOT_FLOAT)
 }
 
-/// Parses the same texts as `strtod`, except `nan`: decimal, hexadecimal, `inf`.
+/// Parses what `strtod` accepts (decimal, hexadecimal and `inf`), except for `nan`.
 fn number(text: &[u8]) -> Option<f64> {
     let (negative, digits) = split_sign(text);
     let value = match digits {
@@ -41,7 +41,7 @@ fn number(text: &[u8]) -> Option<f64> {
     Some(if negative { -value } else { value })
 }
 
-/// Parses hexadecimal digits with a point and a binary exponent. Digits beyond 64 bits only affect the rounding.
+/// Parses a hexadecimal float with an optional binary exponent. Digits beyond 64 bits only affect rounding.
 fn hexadecimal(text: &[u8]) -> Option<f64> {
     let split = text.iter().position(|byte| matches!(byte, b'p' | b'P'));
     let (digits, exponent) = match split {
@@ -71,12 +71,12 @@ fn hexadecimal(text: &[u8]) -> Option<f64> {
     }
 
     let exponent = exponent.saturating_add(scale).clamp(-2200, 2200);
-    // Scale in two steps: a subnormal number is then rounded once, and an exponent beyond the range does no harm.
+    // Scale in two steps, so that subnormals are rounded only once and the scale factor does not overflow prematurely.
     let half = exponent / 2;
     seen.then(|| value as f64 * 2f64.powi(half) * 2f64.powi(exponent - half))
 }
 
-/// Parses a bound of a range of scores: the number, and whether it is excluded.
+/// Parses a score range bound into `(score, is_exclusive)`.
 fn score_bound(text: &[u8]) -> Result<(f64, bool), Failure> {
     let (excluded, text) = match text {
         [b'(', rest @ ..] => (true, rest),
@@ -87,12 +87,12 @@ fn score_bound(text: &[u8]) -> Result<(f64, bool), Failure> {
     Ok((value.ok_or(NOT_A_SCORE)?, excluded))
 }
 
-/// A bound of a range of members.
+/// A lexicographic range bound.
 #[derive(Clone, Copy)]
 pub(super) enum Name<'a> {
     First,
     Last,
-    /// The member, and whether it is excluded.
+    /// A member name, and whether the bound is exclusive.
     Member(&'a [u8], bool),
 }
 
@@ -106,7 +106,7 @@ fn name_bound(text: &[u8]) -> Result<Name<'_>, Failure> {
     }
 }
 
-/// A range of entries, as a client gives it.
+/// A range as specified by the client.
 pub(super) enum Bounds<'a> {
     /// By score, as sort keys.
     Scores(Vec<u8>, Vec<u8>),
@@ -114,7 +114,7 @@ pub(super) enum Bounds<'a> {
     Names(Name<'a>, Name<'a>),
 }
 
-/// The position of a range in the set.
+/// A range resolved against a particular set.
 pub(super) enum Part {
     /// A half-open range of sort keys.
     SortKeys(Vec<u8>, Vec<u8>),
@@ -143,7 +143,7 @@ impl<'a> Bounds<'a> {
         }
     }
 
-    /// Finds the members in the range. The set must not be empty.
+    /// Resolves the bounds against `zset`, which must not be empty.
     pub(super) fn part(self, zset: &mut Zset<'_, '_>) -> Result<Part, Failure> {
         let (min, max) = match self {
             Bounds::Scores(low, high) => return Ok(Part::SortKeys(low, high)),
@@ -188,7 +188,7 @@ impl<'a> Bounds<'a> {
 }
 
 impl Name<'_> {
-    /// Returns whether a member is at or above the bound.
+    /// Returns whether `member` satisfies this lower bound.
     fn is_reached(self, member: &[u8]) -> bool {
         match self {
             Name::First => true,
@@ -197,7 +197,7 @@ impl Name<'_> {
         }
     }
 
-    /// Returns whether a member is above the bound.
+    /// Returns whether `member` lies beyond this upper bound.
     fn is_passed(self, member: &[u8]) -> bool {
         match self {
             Name::First => true,

@@ -7,7 +7,7 @@ use super::format;
 use super::handle::ScoredMember;
 use std::collections::VecDeque;
 
-/// An entry without its page number: sort key and value.
+/// An entry's sort key and value, without the page number.
 pub(super) type PageEntry = (Vec<u8>, Vec<u8>);
 
 /// Memory overhead per entry.
@@ -47,7 +47,7 @@ impl CachedPage {
         self.number
     }
 
-    /// Returns the approximate memory in bytes.
+    /// Returns the approximate memory usage in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -62,7 +62,7 @@ impl CachedPage {
         self.entries.map(Vec::from)
     }
 
-    /// Returns up to `count` entries from one end, the outermost first, if they are cached.
+    /// Returns up to `count` entries starting from one end, or `None` if the page is too large to cache.
     pub(super) fn outermost(&self, count: u64, from_end: bool) -> Option<Vec<ScoredMember>> {
         let entries = self.entries.as_ref()?;
         let count = entries.len().min(count as usize);

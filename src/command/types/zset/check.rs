@@ -1,4 +1,4 @@
-//! Checks the invariants of a stored sorted set, independently of the code that writes it.
+//! Checks a stored sorted set's invariants, independently of the code that writes it.
 
 use super::directory::Directory;
 use super::format::{self, LAST, Page, Part, RANKED_PAGE};
@@ -69,7 +69,7 @@ pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<
     Ok(())
 }
 
-/// The elements of a split set.
+/// A split set's elements, as read from the store.
 struct Stored {
     /// Names by sort key.
     members: BTreeMap<Vec<u8>, Vec<u8>>,
@@ -100,7 +100,7 @@ fn read(set: &StoredValue<'_>, report: &mut Report<'_>) -> Result<Stored> {
     Ok(Stored { members, entries, fences })
 }
 
-/// Compares the directory in memory with the stored `size` and `fences`.
+/// Checks the cached directory against the stored `size` and `fences`.
 fn check_directory(cached: &Directory, size: u64, fences: &[(Vec<u8>, Page)], report: &mut Report<'_>) {
     let is_stored = |number| fences.iter().any(|(_, page)| page.number == number);
     if cached.live() != size || !cached.open().all(|open| is_stored(open.number())) {
@@ -111,7 +111,7 @@ fn check_directory(cached: &Directory, size: u64, fences: &[(Vec<u8>, Page)], re
     }
 }
 
-/// Returns whether the cached entries of a page, if there are any, have these sort keys.
+/// Returns whether a page's cached entries match `sort_keys`. An uncached page always matches.
 fn agrees<'p>(cached: &Directory, number: u32, sort_keys: impl Iterator<Item = &'p Vec<u8>> + Clone) -> bool {
     let kept = cached.open().filter(|open| open.number() == number).filter_map(|open| open.entries());
     kept.into_iter().all(|kept| kept.iter().map(|(sort_key, _)| sort_key).eq(sort_keys.clone()))

@@ -31,12 +31,12 @@ use crate::command::types::member;
 #[doc(hidden)]
 pub use self::sort_key as place;
 
-/// Below every sort key.
+/// A sentinel that sorts before every sort key.
 pub(super) const FIRST: &[u8] = &[];
-/// Above every sort key: the end of the last page.
+/// A sentinel that sorts after every sort key. The last page ends here.
 pub(super) const LAST: &[u8] = &[0xff; 8];
 
-/// The page of all entries of a ranked set.
+/// The page number that a ranked set uses for all its entries.
 pub(super) const RANKED_PAGE: u32 = 0;
 
 const MEMBERS: u8 = 1;
@@ -53,13 +53,13 @@ const CODE_BYTES: usize = 8;
 pub struct Page {
     /// The page's number, which is unique in the set.
     pub number: u32,
-    /// The number of its entries.
+    /// The number of live entries in the page.
     pub live: u32,
-    /// The number of entries removed from it.
+    /// The number of entries deleted from the page.
     pub dead: u32,
 }
 
-/// Converts a score to an integer with the same order.
+/// Maps a score to an integer that sorts in the same order.
 fn code(score: f64) -> u64 {
     let bits = if score == 0.0 { 0 } else { score.to_bits() };
     if bits & SIGN == 0 { bits | SIGN } else { !bits }
@@ -69,12 +69,12 @@ fn score(code: u64) -> f64 {
     f64::from_bits(if code & SIGN == 0 { !code } else { code & !SIGN })
 }
 
-/// Returns the first possible sort key of a score.
+/// Returns the inclusive lower bound for sort keys with this score.
 pub(super) fn from_score(score: f64) -> Vec<u8> {
     code(score).to_be_bytes().to_vec()
 }
 
-/// Returns the exclusive end of the sort keys of a score.
+/// Returns the exclusive upper bound for sort keys with this score.
 pub(super) fn past_score(score: f64) -> Vec<u8> {
     (code(score) + 1).to_be_bytes().to_vec()
 }
@@ -109,15 +109,15 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// Takes the common prefix of all keys.
+    /// Creates a key builder from the set's key prefix.
     ///
     /// # Panics
-    /// The prefix does not have the length of zone, epoch and id.
+    /// Panics if `prefix` is not exactly as long as a zone, epoch and id.
     pub fn new(prefix: Vec<u8>) -> Keys {
-        Keys { prefix: prefix.try_into().expect("zone, epoch and id") }
+        Keys { prefix: prefix.try_into().expect("the prefix must consist of zone, epoch and id") }
     }
 
-    /// Returns the keys of set `id` in the selected database.
+    /// Returns the key builder for set `id` in the selected database.
     pub(super) fn of(ctx: &Ctx<'_>, id: u64) -> Keys {
         Keys { prefix: ctx.element_prefix(id) }
     }
@@ -131,7 +131,7 @@ impl Keys {
         key
     }
 
-    /// Returns the key of a member.
+    /// Returns the store key for a member.
     pub fn member(&self, name: &[u8]) -> Vec<u8> {
         let mut key = self.members_from(member::hash(name), name.len());
         member::put(&mut key, name);
@@ -147,14 +147,14 @@ impl Keys {
         self.key(ENTRIES, &[], 0)
     }
 
-    /// Returns the key of an entry, or the first possible key at or after a sort key in its page.
+    /// Returns the store key for `sort_key` in `page`. Also usable as a seek key.
     pub fn entry(&self, page: u32, sort_key: &[u8]) -> Vec<u8> {
         let mut key = self.key(ENTRIES, &page.to_be_bytes(), sort_key.len());
         key.extend_from_slice(sort_key);
         key
     }
 
-    /// As [`entry`](Self::entry), for the sort key of a score and a member.
+    /// Like [`entry`](Self::entry), but builds the sort key from a score and a member.
     pub(super) fn scored_entry(&self, page: u32, score: f64, name: &[u8]) -> Vec<u8> {
         let mut key = self.key(ENTRIES, &page.to_be_bytes(), CODE_BYTES + name.len().min(member::LONG_BYTES_MIN));
         key.extend_from_slice(&code(score).to_be_bytes());
@@ -162,7 +162,7 @@ impl Keys {
         key
     }
 
-    /// Returns the key of the fence with this end.
+    /// Returns the fence key for the page that ends at `end`.
     pub fn fence(&self, end: &[u8]) -> Vec<u8> {
         self.key(FENCES, end, 0)
     }
@@ -180,7 +180,7 @@ pub fn member_value(score: f64, name: &[u8]) -> Vec<u8> {
     value
 }
 
-/// Returns the item of a score in a packed set. -0 becomes 0.
+/// Encodes a score for a packed set, normalizing -0 to 0.
 pub(super) fn packed_score(score: f64) -> [u8; 8] {
     (score + 0.0).to_bits().to_le_bytes()
 }
@@ -190,43 +190,43 @@ pub(super) fn long(name: &[u8]) -> &[u8] {
     if member::is_long(name) { name } else { &[] }
 }
 
-/// Reads the score of a member.
+/// Decodes the score from a member's value.
 pub(super) fn member_score(value: &[u8]) -> Option<f64> {
     Decoder::new(value).u64().map(f64::from_bits)
 }
 
-/// Reads hash, member and score.
+/// Decodes a member element into `(hash, member, score)`.
 pub fn parse_member<'k>(key: &'k [u8], value: &'k [u8]) -> Option<(u32, &'k [u8], f64)> {
     let (hash, name) = key.get(ELEMENT_PREFIX_BYTES + 1..)?.split_first_chunk()?;
     let whole = if name.len() == member::LONG_BYTES_MIN { value.get(8..)? } else { name };
     Some((u32::from_be_bytes(*hash), whole, member_score(value)?))
 }
 
-/// Returns the hash in the key of a member.
+/// Extracts the hash from a member key.
 pub(super) fn member_hash(key: &[u8]) -> Option<u32> {
     Some(u32::from_be_bytes(*key.get(ELEMENT_PREFIX_BYTES + 1..)?.first_chunk()?))
 }
 
-/// Returns the sort key of an entry's key.
+/// Extracts the sort key from an entry key.
 pub(super) fn sort_key_of(key: &[u8]) -> &[u8] {
     &key[ENTRY_SORT_KEY_AT..]
 }
 
-/// Reads page, score and member of an entry.
+/// Decodes an entry into `(page, score, member)`.
 pub fn parse_entry<'k>(key: &'k [u8], value: &'k [u8]) -> Option<(u32, f64, &'k [u8])> {
     let (page, sort_key) = key.get(ELEMENT_PREFIX_BYTES + 1..)?.split_first_chunk()?;
     let (score, name) = read_sort_key(sort_key, value)?;
     Some((u32::from_be_bytes(*page), score, name))
 }
 
-/// Reads score and member of an entry whose page is known.
+/// Decodes a sort key and its value into `(score, member)`.
 pub(super) fn read_sort_key<'k>(sort_key: &'k [u8], value: &'k [u8]) -> Option<(f64, &'k [u8])> {
     let (code, name) = sort_key.split_first_chunk()?;
     let whole = if name.len() == member::LONG_BYTES_MIN { value } else { name };
     Some((score(u64::from_be_bytes(*code)), whole))
 }
 
-/// Returns the value of a fence.
+/// Encodes a fence value.
 pub fn fence_value(page: Page) -> Vec<u8> {
     let mut value = Vec::with_capacity(12);
     for number in [page.number, page.live, page.dead] {
@@ -235,21 +235,21 @@ pub fn fence_value(page: Page) -> Vec<u8> {
     value
 }
 
-/// Reads the end of a page and the data of its fence.
+/// Decodes a fence into its page's end bound and metadata.
 pub fn parse_fence<'k>(key: &'k [u8], value: &[u8]) -> Option<(&'k [u8], Page)> {
     let mut numbers = Decoder::new(value);
     let page = Page { number: numbers.u32()?, live: numbers.u32()?, dead: numbers.u32()? };
     numbers.is_empty().then_some((key.get(FENCE_END_AT..)?, page))
 }
 
-/// Returns the payload of a split set's record.
+/// Encodes a split set's record payload.
 pub fn split_payload(next_page: u32) -> Vec<u8> {
     let mut payload = Vec::with_capacity(8);
     put_u32(&mut payload, next_page);
     payload
 }
 
-/// Reads the payload of a split set's record.
+/// Decodes the next page number from a split set's record payload.
 pub fn parse_split_payload(payload: &[u8]) -> Option<u32> {
     if payload.len() == size_of::<u32>() { get_u32(payload, 0) } else { None }
 }
@@ -262,7 +262,7 @@ pub(super) enum Part {
     Fence,
 }
 
-/// Returns the part in a store key.
+/// Returns the part that a store key belongs to.
 pub(super) fn part_of(key: &[u8]) -> Option<Part> {
     match *key.get(ELEMENT_PREFIX_BYTES)? {
         MEMBERS => Some(Part::Member),

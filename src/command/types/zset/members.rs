@@ -5,18 +5,18 @@ use super::handle::Scan;
 use crate::command::db::damaged;
 use crate::command::{Ctx, Failure};
 
-/// Returns the score of a member.
+/// Returns a member's score.
 pub(super) fn score(ctx: &Ctx<'_>, keys: &Keys, name: &[u8]) -> Result<Option<f64>, Failure> {
     let Some(value) = ctx.element(&keys.member(name))? else { return Ok(None) };
     Ok(Some(format::member_score(&value).ok_or_else(|| damaged("malformed score"))?))
 }
 
-/// Sets the score of a member.
+/// Sets a member's score.
 pub(super) fn put(ctx: &mut Ctx<'_>, keys: &Keys, score: f64, name: &[u8]) {
     ctx.put_element(&keys.member(name), format::member_value(score, name));
 }
 
-/// Visits members from the hash `from` on, for one call of a scan. Returns the next cursor.
+/// Visits one `ZSCAN` batch, starting at hash `from`. Returns the next cursor.
 pub(super) fn scan(ctx: &Ctx<'_>, keys: &Keys, from: u32, count: i64, visit: &mut Scan<'_>) -> Result<u32, Failure> {
     let low = keys.members_from(from, 0);
     let high = keys.members_end();

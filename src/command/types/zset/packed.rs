@@ -18,18 +18,18 @@ const SCORE_ITEMS: usize = 1;
 pub(super) struct Packed {
     items: PackedItems,
     len: usize,
-    /// Scratch buffer for the items of one pair.
+    /// Scratch buffer for encoding one pair.
     scratch: Vec<u8>,
 }
 
-/// A pair, and its range in the payload.
+/// A decoded pair and its byte range in the payload.
 struct Pair<'p> {
     name: &'p [u8],
     score: f64,
     at: Range<usize>,
 }
 
-/// Lists the pairs of a payload from an offset on.
+/// Iterates over the pairs starting at byte offset `at`.
 fn pairs(payload: &[u8], at: usize) -> impl Iterator<Item = Result<Pair<'_>, Failure>> {
     let mut items = packed::items_from(payload, at);
     std::iter::from_fn(move || {
@@ -111,7 +111,7 @@ impl Packed {
 
     /// Removes an existing member.
     pub(super) fn remove(&mut self, name: &[u8]) -> Outcome {
-        let at = self.find(name)?.expect("the caller has seen the member").at;
+        let at = self.find(name)?.expect("the caller checked that the member exists").at;
         self.items.remove(at);
         self.len -= 1;
         Ok(())
@@ -130,7 +130,7 @@ impl Packed {
         Ok(count)
     }
 
-    /// Visits the entries of a span.
+    /// Visits the entries in `span`.
     pub(super) fn walk(&self, span: Span<'_>, visit: &mut Visit<'_>) -> Outcome {
         let skip = span.skip as usize;
         let limit = usize::try_from(span.limit).unwrap_or(usize::MAX);

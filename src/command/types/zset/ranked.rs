@@ -35,7 +35,7 @@ impl Ranked {
         Ok(count.ok_or_else(|| damaged("a sorted set without pages is not in memory"))?)
     }
 
-    /// Visits the entries of a span.
+    /// Visits the entries in `span`.
     pub(super) fn walk(&self, ctx: &Ctx<'_>, span: Span<'_>, visit: &mut Visit<'_>) -> Outcome {
         let mut from = self.keys.entry(RANKED_PAGE, span.low);
         let mut to = self.keys.entry(RANKED_PAGE, span.high);
@@ -56,7 +56,7 @@ impl Ranked {
         Ok(())
     }
 
-    /// Sets the score of a member; `old` is its current score, if it exists.
+    /// Sets a member's score. `old` is its current score, or `None` for a new member.
     pub(super) fn set(&self, ctx: &mut Ctx<'_>, name: &[u8], old: Option<f64>, score: f64) {
         planted!(ctx, "cmd_old_score_kept" => let old = None);
         if let Some(old) = old {
@@ -66,7 +66,7 @@ impl Ranked {
         members::put(ctx, &self.keys, score, name);
     }
 
-    /// Returns the entry at one end, unless its member is long.
+    /// Fast path for reading the first or last entry. Returns `None` if that member is long.
     pub(super) fn outermost(&self, ctx: &Ctx<'_>, from_end: bool) -> Option<ScoredMember> {
         let key =
             ctx.nth_element(&self.keys.entry(RANKED_PAGE, FIRST), &self.keys.entry(RANKED_PAGE, LAST), from_end, 0)?;
@@ -77,7 +77,7 @@ impl Ranked {
         Some((score, name.to_vec()))
     }
 
-    /// Removes members, given with their scores in order.
+    /// Removes `entries`, which must be sorted.
     pub(super) fn remove(&self, ctx: &mut Ctx<'_>, entries: &[ScoredMember]) {
         let key_of = |(score, name): &ScoredMember| self.keys.scored_entry(RANKED_PAGE, *score, name);
         if let [first, .., last] = entries

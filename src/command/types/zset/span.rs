@@ -13,10 +13,10 @@ pub(super) struct Span<'s> {
 }
 
 impl Span<'_> {
-    /// Everything, lowest first.
+    /// The whole set, in ascending order.
     pub(super) const ALL: Span<'static> = Span { low: FIRST, high: LAST, skip: 0, limit: u64::MAX, backward: false };
 
-    /// `limit` entries from a rank on.
+    /// Selects up to `limit` entries starting at rank `start`.
     pub(super) fn ranks(start: u64, limit: u64, backward: bool) -> Span<'static> {
         Span { skip: start, limit, backward, ..Span::ALL }
     }

@@ -19,7 +19,7 @@ pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Ou
     Ok(exported?)
 }
 
-/// Adds members to the sorted set at a key, which must not have them yet.
+/// Adds imported members to the sorted set at `key`. A duplicate member is an error.
 pub(super) fn import(ctx: &mut Ctx<'_>, key: &[u8], parts: &Parts) -> Outcome {
     let mut zset = Zset::open_or_new(ctx, key)?;
     if zset.len() > 0 {

@@ -9,10 +9,10 @@ use serde_json_path::JsonPath;
 use serde_json_path::functions::{LogicalType, NodesType, ValueType};
 use std::cmp::Ordering;
 
-/// A translated path names an operator by its index here. It negates `==` for `!=`.
+/// Translated paths refer to operators by their index in this array. `!=` is translated as a negated `==`.
 pub(super) const OPERATORS: [&str; 7] = ["==", "!=", "<=", ">=", "<", ">", "=~"];
 
-/// Lists the matches of a path that begins with `$`; `None` if it is invalid.
+/// Returns the matches for a `$` path, or `None` if the path is invalid.
 pub(super) fn find<'v>(path: &str, root: &'v Value) -> Option<Vec<&'v Value>> {
     let mut translator = Translator { rest: path.strip_prefix('$')? };
     let translated = translator.query('$')?;
@@ -105,7 +105,7 @@ impl<'a> Translator<'a> {
 
         match bounds[..] {
             [None] => return None,
-            // Within a filter, the crate finds nothing at a negative index.
+            // The crate does not match negative indexes inside filters, so use an equivalent slice.
             [Some(index @ ..0)] => bounds.push((index < -1).then_some(index + 1)),
             _ => {}
         }
