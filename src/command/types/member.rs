@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_members_that_differ_late_have_different_keys() {
+    fn long_members_with_common_prefix_have_distinct_keys() {
         let key = |member: &[u8]| {
             let mut raw = Vec::new();
             put(&mut raw, member);

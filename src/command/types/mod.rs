@@ -72,7 +72,7 @@ pub fn modules() -> impl Iterator<Item = (&'static str, u32)> {
 
 /// Looks up the registry entry for `kind`.
 pub(super) fn of(kind: Kind) -> &'static ValueType {
-    ALL.iter().find(|known| known.kind == kind).expect("every kind has a type")
+    ALL.iter().find(|value_type| value_type.kind == kind).expect("every kind has a type")
 }
 
 pub(super) fn upkeep_of(kind: Kind) -> &'static Upkeep {
@@ -101,13 +101,13 @@ fn collection_bytes(ctx: &mut Ctx<'_>, query: SizeQuery<'_>) -> Result<u64, Fail
 fn sampled_bytes(ctx: &mut Ctx<'_>, SizeQuery { id, len, samples, .. }: SizeQuery<'_>) -> Result<u64, Failure> {
     let low = ctx.element_key(id);
     let high = [&low[..], &[0xff]].concat();
-    let mut walk = ctx.elements(&low, &high, false)?;
-    let mut seen = 0;
+    let mut iter = ctx.elements(&low, &high, false)?;
+    let mut sampled = 0;
     let mut bytes = 0;
-    while seen < samples {
-        let Some((raw, value)) = walk.next()? else { return Ok(bytes) };
+    while sampled < samples {
+        let Some((raw, value)) = iter.next()? else { return Ok(bytes) };
         bytes += (raw.len() + value.len()) as u64;
-        seen += 1;
+        sampled += 1;
     }
-    Ok(bytes * len.max(seen) / seen.max(1))
+    Ok(bytes * len.max(sampled) / sampled.max(1))
 }

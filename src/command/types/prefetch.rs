@@ -43,9 +43,9 @@ impl<E: Env> Batch<'_, E> {
     /// Prefetches members into the CPU cache if the leading `requests` target the same in-memory collection.
     #[doc(hidden)]
     pub fn warm_members<'a>(&mut self, db: usize, requests: impl Iterator<Item = (&'a Spec, &'a [&'a [u8]])> + Clone) {
-        let wanted = requests.map_while(|(spec, args)| spec.member(args));
-        let Some((key, _)) = wanted.clone().next() else { return };
-        let members = wanted.map_while(|(other, member)| (other == key).then_some(member));
+        let lookups = requests.map_while(|(spec, args)| spec.member(args));
+        let Some((key, _)) = lookups.clone().next() else { return };
+        let members = lookups.map_while(|(other, member)| (other == key).then_some(member));
         if members.clone().nth(MEMBERS_MIN - 1).is_some() {
             self.warm_elements(db, key, members, put_member_key);
         }

@@ -49,8 +49,13 @@ pub(in crate::command) trait Receiver {
 }
 
 /// Exports the value at `key`, which must exist and be of type `kind`.
-pub(in crate::command) fn export(ctx: &mut Ctx<'_>, key: &[u8], kind: format::Kind, to: &mut dyn Receiver) -> Outcome {
-    (super::of(kind).export)(ctx, key, to)
+pub(in crate::command) fn export(
+    ctx: &mut Ctx<'_>,
+    key: &[u8],
+    kind: format::Kind,
+    receiver: &mut dyn Receiver,
+) -> Outcome {
+    (super::of(kind).export)(ctx, key, receiver)
 }
 
 /// Buffers one value's pieces and writes them to the database.
@@ -90,26 +95,26 @@ pub(in crate::command) struct ValueBuilder {
     importer: Box<dyn Importer>,
     expiry: Option<u64>,
     /// Whether any of the value has been written yet.
-    has_begun: bool,
+    has_started: bool,
 }
 
 impl ValueBuilder {
     pub(in crate::command) fn new(kind: Kind, expiry: Option<u64>) -> ValueBuilder {
-        let of_kind = super::ALL
+        let value_type = super::ALL
             .iter()
-            .find(|known| matches!(known.file_form, FileFormat::Pieces(of) if of == kind))
+            .find(|candidate| matches!(candidate.file_form, FileFormat::Pieces(piece_kind) if piece_kind == kind))
             .expect("every kind has a type");
-        ValueBuilder { importer: (of_kind.importer)(), expiry, has_begun: false }
+        ValueBuilder { importer: (value_type.importer)(), expiry, has_started: false }
     }
 
     /// Creates a builder for a module value. Returns `None` if no type supports this module id and version.
     pub(in crate::command) fn of_module(id: ModuleId, expiry: Option<u64>) -> Option<ValueBuilder> {
-        let importer = super::ALL.iter().find_map(|known| {
-            let module = known.module()?;
+        let importer = super::ALL.iter().find_map(|candidate| {
+            let module = candidate.module()?;
             let other = module.other_versions.iter().find(|(other, _)| *other == id).map(|(_, importer)| *importer);
-            if module.id == id { Some(known.importer) } else { other }
+            if module.id == id { Some(candidate.importer) } else { other }
         })?;
-        Some(ValueBuilder { importer: importer(), expiry, has_begun: false })
+        Some(ValueBuilder { importer: importer(), expiry, has_started: false })
     }
 
     pub(in crate::command) fn gather_field(&mut self, field: Field<'_>) -> Result<bool, Failure> {
@@ -135,15 +140,15 @@ impl ValueBuilder {
     }
 
     fn begin(&mut self, ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
-        if std::mem::replace(&mut self.has_begun, true) { Ok(()) } else { ctx.expect_absent(key) }
+        if std::mem::replace(&mut self.has_started, true) { Ok(()) } else { ctx.expect_absent(key) }
     }
 }
 
-type Import = fn(&mut Ctx<'_>, key: &[u8], &Parts) -> Outcome;
+type ImportFn = fn(&mut Ctx<'_>, key: &[u8], &Parts) -> Outcome;
 
 /// The import buffer for lists, sets, sorted sets and hashes.
 pub(super) struct Parts {
-    import: Import,
+    import: ImportFn,
     bytes: Vec<u8>,
     parts: Vec<Part>,
 }
@@ -158,7 +163,7 @@ struct Part {
 }
 
 impl Parts {
-    pub(super) fn importer(import: Import) -> Box<dyn Importer> {
+    pub(super) fn importer(import: ImportFn) -> Box<dyn Importer> {
         Box::new(Parts { import, bytes: Vec::new(), parts: Vec::new() })
     }
 

@@ -31,22 +31,22 @@ enum Action {
 
 /// A field's integer type, such as `i5` or `u63`.
 #[derive(Clone, Copy)]
-struct Type {
+struct FieldType {
     signed: bool,
     bits: u32,
 }
 
-impl Type {
-    fn parse(text: &[u8]) -> Result<Type, Failure> {
+impl FieldType {
+    fn parse(text: &[u8]) -> Result<FieldType, Failure> {
         let (signed, bits) = match text {
             [b'i', bits @ ..] => (true, bits),
             [b'u', bits @ ..] => (false, bits),
             _ => (false, &text[..0]),
         };
-        let most = if signed { 64 } else { 63 };
+        let bits_max = if signed { 64 } else { 63 };
         let bits = parse_integer(bits).and_then(|bits| u32::try_from(bits).ok());
-        match bits.filter(|bits| (1..=most).contains(bits)) {
-            Some(bits) => Ok(Type { signed, bits }),
+        match bits.filter(|bits| (1..=bits_max).contains(bits)) {
+            Some(bits) => Ok(FieldType { signed, bits }),
             None => Err(Failure::Text(
                 "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.",
             )),
@@ -76,7 +76,7 @@ impl Type {
 
 struct Operation {
     action: Action,
-    kind: Type,
+    kind: FieldType,
     offset: u64,
     overflow: Overflow,
 }
@@ -102,10 +102,10 @@ fn parse(args: &[&[u8]]) -> Result<Vec<Operation>, Failure> {
             }
             _ => return Err(Failure::SYNTAX),
         };
-        let own = rest.take(if action.is_some() { 3 } else { 2 }).ok_or(Failure::SYNTAX)?;
-        let kind = Type::parse(own[0])?;
-        let offset = offset(own[1], Some(kind.bits))?;
-        let action = action.map_or(Ok(Action::Get), |action| integer(own[2]).map(action))?;
+        let operands = rest.take(if action.is_some() { 3 } else { 2 }).ok_or(Failure::SYNTAX)?;
+        let kind = FieldType::parse(operands[0])?;
+        let offset = offset(operands[1], Some(kind.bits))?;
+        let action = action.map_or(Ok(Action::Get), |action| integer(operands[2]).map(action))?;
         operations.push(Operation { action, kind, offset, overflow });
     }
     Ok(operations)
@@ -132,8 +132,8 @@ impl Operation {
         if let Some(body) = body {
             body.read(ctx, first, &mut bytes[..len])?;
         }
-        let all = bytes[..len].iter().fold(0i128, |all, byte| all << 8 | i128::from(*byte));
-        Ok(self.kind.wrap(all >> trailing_bits))
+        let window = bytes[..len].iter().fold(0i128, |window, byte| window << 8 | i128::from(*byte));
+        Ok(self.kind.wrap(window >> trailing_bits))
     }
 
     fn write(&self, ctx: &mut Ctx<'_>, body: &mut Body<'_>, number: i128) -> Outcome {
@@ -171,11 +171,11 @@ pub(super) fn bitfield_ro(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) 
 }
 
 fn execute(ctx: &mut Ctx<'_>, key: &[u8], operations: &[Operation], out: &mut Encoder) -> Outcome {
-    let last = operations.iter().filter(|operation| operation.writes()).map(|operation| {
+    let write_ends = operations.iter().filter(|operation| operation.writes()).map(|operation| {
         let (first, len, _) = operation.position();
         first + len as u64
     });
-    let Some(len) = last.max() else {
+    let Some(len) = write_ends.max() else {
         ctx.reads(true);
         let body = Body::open(ctx, key)?;
         out.array(operations.len());

@@ -40,38 +40,38 @@ fn unit(text: &[u8]) -> Result<u64, Failure> {
 }
 
 /// Returns the mask of bits that fall within `range`, for the byte that starts at bit offset `first`.
-fn inside(range: &Range<u64>, first: u64) -> u8 {
+fn range_mask(range: &Range<u64>, first: u64) -> u8 {
     let before = range.start.saturating_sub(first).min(8);
     let past_end = (first + 8).saturating_sub(range.end).min(8);
     ((0xffu32 >> before) & (0xff << past_end)) as u8
 }
 
-/// Visits the bytes that cover a bit range. `each` receives a slice and its bit offset. In the first and last byte,
-/// bits outside the range are taken from `outside`.
+/// Visits the bytes that cover a bit range. `visitor` receives a slice and its bit offset. In the first and last byte,
+/// bits outside the range are taken from `padding`.
 fn visit(
     ctx: &Ctx<'_>,
     body: &Body<'_>,
     range: &Range<u64>,
-    outside: u8,
-    each: &mut dyn FnMut(u64, &[u8]) -> ControlFlow<()>,
+    padding: u8,
+    visitor: &mut dyn FnMut(u64, &[u8]) -> ControlFlow<()>,
 ) -> Outcome {
     let mut first = range.start / 8 * 8;
     let mut at = |bytes: &[u8]| {
-        let begins = first;
+        let bit_offset = first;
         first += bytes.len() as u64 * 8;
-        each(begins, bytes)
+        visitor(bit_offset, bytes)
     };
 
     // The partial bytes at either end need masking, so they are visited separately.
     let inner_start = range.start.div_ceil(8) * 8;
     let inner_end = range.end / 8 * 8;
-    let border = |bit: u64| {
+    let partial_byte = |bit: u64| {
         let mut byte = [0];
-        let mask = inside(range, bit);
+        let mask = range_mask(range, bit);
         body.read(ctx, bit / 8, &mut byte)?;
-        Ok::<_, Failure>([byte[0] & mask | outside & !mask])
+        Ok::<_, Failure>([byte[0] & mask | padding & !mask])
     };
-    if range.start < inner_start && at(&border(inner_start - 8)?).is_break() {
+    if range.start < inner_start && at(&partial_byte(inner_start - 8)?).is_break() {
         return Ok(());
     }
 
@@ -85,7 +85,7 @@ fn visit(
     }
 
     if !stopped && inner_end < range.end && inner_end >= inner_start {
-        let _ = at(&border(inner_end)?);
+        let _ = at(&partial_byte(inner_end)?);
     }
     Ok(())
 }
@@ -126,7 +126,7 @@ fn carry_save_add(sum: &mut u64, a: u64, b: u64) -> u64 {
 }
 
 /// Finds the first byte that differs from `skipped`.
-fn first_other(bytes: &[u8], skipped: u8) -> Option<usize> {
+fn first_mismatch(bytes: &[u8], skipped: u8) -> Option<usize> {
     let start = 32 * bytes.as_chunks().0.iter().take_while(|block| **block == [skipped; 32]).count();
     Some(start + bytes[start..].iter().position(|byte| *byte != skipped)?)
 }
@@ -141,9 +141,9 @@ pub(super) fn bitcount(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> 
 
     let mut count = 0;
     // Detect reversed negative bounds before clamping, which could make both of them 0.
-    let is_backward = bounds.start < 0 && bounds.end.is_some_and(|end| end < bounds.start);
+    let is_reversed = bounds.start < 0 && bounds.end.is_some_and(|end| end < bounds.start);
     if let Some(body) = Body::open(ctx, args[1])?
-        && !is_backward
+        && !is_reversed
     {
         let range = bounds.to_bit_range(body.len());
         if range.start < range.end {
@@ -188,7 +188,7 @@ pub(super) fn bitpos(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Ou
 
     let skipped = if set { 0 } else { 0xff };
     let mut found = None;
-    visit(ctx, &body, &range, skipped, &mut |first, bytes| match first_other(bytes, skipped) {
+    visit(ctx, &body, &range, skipped, &mut |first, bytes| match first_mismatch(bytes, skipped) {
         Some(at) => {
             found = Some(first + at as u64 * 8 + u64::from((bytes[at] ^ skipped).leading_zeros()));
             ControlFlow::Break(())

@@ -16,8 +16,9 @@ enum Step {
 
 fn step() -> impl Strategy<Value = Step> {
     let position = || prop_oneof![0usize..40, 4090 * 8..4102 * 8usize, 16_380 * 8..16_390 * 8usize, 0usize..LEN];
-    let signed =
-        move || (position(), any::<bool>()).prop_map(|(at, back)| if back { -1 - at as i64 } else { at as i64 });
+    let signed = move || {
+        (position(), any::<bool>()).prop_map(|(at, from_end)| if from_end { -1 - at as i64 } else { at as i64 })
+    };
     prop_oneof![
         4 => (position(), any::<bool>()).prop_map(|(at, on)| Step::Set(at, on)),
         2 => (position(), 1u32..64, any::<u64>()).prop_map(|(at, bits, value)| Step::Field(at, bits, value)),
@@ -51,7 +52,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: scaled(16, 64) as u32, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn bits_agree_with_a_list(steps in prop::collection::vec(step(), 1..30)) {
+    fn bit_commands_match_model(steps in prop::collection::vec(step(), 1..30)) {
         let mut client = Counted::new();
         let mut model = Model::default();
         for step in steps {
@@ -80,13 +81,13 @@ proptest! {
                     let end = to.map_or(i64::MAX, |to| position(to) * 8 + 7);
                     let range: Vec<_> = model.between(position(from) * 8, end).collect();
                     let found = range.iter().find(|(_, bit)| *bit == on).map(|(at, _)| *at as i64);
-                    let behind = match (on, to) {
+                    let fallback = match (on, to) {
                         (false, None) if !range.is_empty() => model.0.len() as i64,
                         (false, _) if len == 0 => 0,
                         _ => -1,
                     };
                     let to = to.map_or(String::new(), |to| format!(" {to}"));
-                    (format!("BITPOS k {} {from}{to}", u8::from(on)), found.unwrap_or(behind))
+                    (format!("BITPOS k {} {from}{to}", u8::from(on)), found.unwrap_or(fallback))
                 }
             };
             prop_assert_eq!(client.words(&request).0, format!(":{expected}\r\n"), "{}", request);
@@ -96,7 +97,7 @@ proptest! {
 }
 
 #[test]
-fn a_bit_costs_a_piece_and_a_range_its_pieces() {
+fn bit_commands_touch_only_needed_chunks() {
     let mut client = Counted::new();
     client.run(&[b"SET", b"long", &vec![0; 2 << 20]]);
     for (request, bytes_max, steps_max) in [

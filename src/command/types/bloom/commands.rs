@@ -60,7 +60,7 @@ fn error_rate(text: &[u8]) -> Result<f64, Failure> {
     }
 }
 
-fn bounded(name: &str, text: &[u8], min: i64, max: i64) -> Result<u32, Failure> {
+fn parse_bounded(name: &str, text: &[u8], min: i64, max: i64) -> Result<u32, Failure> {
     match parse_integer(text) {
         Some(number) if (min..=max).contains(&number) => Ok(number as u32),
         Some(_) => Err(Failure::Message(format!("ERR {name} must be in the range [{min}, {max}]"))),
@@ -90,7 +90,7 @@ impl Parameters {
         let mut filter = BloomFilter::new(ctx, key, chain)?;
         filter.store(ctx, key)?;
 
-        if ctx.is_replayed() && !self.is_complete() {
+        if ctx.is_replayed() && !self.is_fully_specified() {
             ctx.module_settings().count_guessed_filter();
         }
         let growth = if is_fixed { "NONSCALING".to_owned() } else { format!("EXPANSION {expansion}") };
@@ -100,14 +100,14 @@ impl Parameters {
     }
 
     /// Returns whether every parameter was given explicitly.
-    fn is_complete(&self) -> bool {
+    fn is_fully_specified(&self) -> bool {
         self.error_rate.is_some() && self.capacity.is_some() && (self.is_fixed || self.expansion.is_some())
     }
 }
 
 fn reserve(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let error_rate = error_rate(args[2])?;
-    let capacity = bounded("capacity", args[3], 1, CAPACITY_MAX)?.into();
+    let capacity = parse_bounded("capacity", args[3], 1, CAPACITY_MAX)?.into();
     let mut expansion = None;
     let mut is_fixed = false;
     let mut rest = args[4..].iter();
@@ -115,7 +115,7 @@ fn reserve(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         match &option.to_ascii_lowercase()[..] {
             b"nonscaling" => is_fixed = true,
             b"expansion" => {
-                expansion = Some(bounded("expansion", rest.next().ok_or(Failure::SYNTAX)?, 0, EXPANSION_MAX)?)
+                expansion = Some(parse_bounded("expansion", rest.next().ok_or(Failure::SYNTAX)?, 0, EXPANSION_MAX)?)
             }
             _ => return Err(Failure::SYNTAX),
         }
@@ -136,15 +136,15 @@ fn reserve(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
 fn insert(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let mut parameters = Parameters::default();
-    let mut creates = true;
+    let mut may_create = true;
     let mut rest = args[2..].iter();
     let mut next = || rest.next().ok_or(Failure::SYNTAX);
     loop {
         match &next()?.to_ascii_lowercase()[..] {
-            b"capacity" => parameters.capacity = Some(bounded("capacity", next()?, 1, CAPACITY_MAX)?.into()),
+            b"capacity" => parameters.capacity = Some(parse_bounded("capacity", next()?, 1, CAPACITY_MAX)?.into()),
             b"error" => parameters.error_rate = Some(error_rate(next()?)?),
-            b"expansion" => parameters.expansion = Some(bounded("expansion", next()?, 0, EXPANSION_MAX)?),
-            b"nocreate" => creates = false,
+            b"expansion" => parameters.expansion = Some(parse_bounded("expansion", next()?, 0, EXPANSION_MAX)?),
+            b"nocreate" => may_create = false,
             b"nonscaling" => parameters.is_fixed = true,
             b"items" => break,
             _ => return Err(Failure::SYNTAX),
@@ -153,7 +153,7 @@ fn insert(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
     match rest.as_slice() {
         [] => Err(Failure::SYNTAX),
-        items => add_items(ctx, args[1], creates.then_some(parameters), items, out),
+        items => add_items(ctx, args[1], may_create.then_some(parameters), items, out),
     }
 }
 
@@ -234,7 +234,7 @@ fn card(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 fn info(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let chain = BloomFilter::open(ctx, args[1])?.ok_or(data_errors::BLOOM_NO_KEY)?.chain;
     let layers = chain.layers.len() as u64;
-    let mut figures = vec![
+    let mut stats = vec![
         ("capacity", "Capacity", Some(chain.layers.iter().map(|layer| layer.capacity).sum())),
         // Include Redis' per-filter and per-layer overhead.
         ("size", "Size", Some(chain.bytes() + 32 + 64 * layers)),
@@ -242,24 +242,24 @@ fn info(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         ("items", "Number of items inserted", Some(chain.items())),
         ("expansion", "Expansion rate", (chain.options == SCALING).then_some(chain.expansion.into())),
     ];
-    figures.retain(|(option, ..)| args.get(2).is_none_or(|wanted| wanted.eq_ignore_ascii_case(option.as_bytes())));
-    if figures.is_empty() || args.len() > 3 {
+    stats.retain(|(option, ..)| args.get(2).is_none_or(|wanted| wanted.eq_ignore_ascii_case(option.as_bytes())));
+    if stats.is_empty() || args.len() > 3 {
         return Err(Failure::Text("ERR Invalid information value"));
     }
 
     let has_names = args.len() == 2 || out.protocol == Protocol::Resp3;
     if has_names {
-        out.map(figures.len())
+        out.map(stats.len())
     } else {
         out.array(1)
     }
 
-    for (_, name, figure) in figures {
+    for (_, name, stat) in stats {
         if has_names {
             out.simple(name);
         }
-        match figure {
-            Some(figure) => out.integer(figure as i64),
+        match stat {
+            Some(stat) => out.integer(stat as i64),
             None => out.null(),
         }
     }

@@ -16,13 +16,13 @@ use std::collections::btree_map::Entry;
 use std::ops::Range;
 
 /// Filters below this size skip the free space check.
-const MEASURED_BYTES_MIN: u64 = 1 << 20;
+const SPACE_CHECK_BYTES_MIN: u64 = 1 << 20;
 /// Layers of at least this size miss the CPU cache, so an add prefetches all the chunks that it needs.
-const WARMED_BYTES_MIN: u64 = 512 << 10;
+const PREFETCH_BYTES_MIN: u64 = 512 << 10;
 /// Memory overhead per modified chunk.
-const CHANGED_PIECE_BYTES: usize = 48;
+const DIRTY_CHUNK_OVERHEAD: usize = 48;
 /// Maximum chunk size for `BF.SCANDUMP` and exports.
-const CHUNK_BYTES: u64 = if cfg!(test) { 1000 } else { 1 << 20 };
+const DUMP_CHUNK_BYTES: u64 = if cfg!(test) { 1000 } else { 1 << 20 };
 pub(super) const TOO_LARGE: Failure =
     Failure::Text("ERR the filter would be too large: choose a lower capacity or a higher error rate");
 
@@ -32,7 +32,7 @@ pub(super) struct BloomFilter {
     id: u64,
     expiry: Option<u64>,
     /// Modified chunks that are not stored yet, by chunk number.
-    changed: BTreeMap<u64, Vec<u8>>,
+    dirty: BTreeMap<u64, Vec<u8>>,
 }
 
 /// An item's two base hashes, from which all its probes are derived.
@@ -61,7 +61,7 @@ fn has_bit(piece: &[u8], at: usize, mask: u8) -> bool {
 
 /// Fails if there is not enough free space to grow a filter by `bytes`.
 fn check_space(ctx: &Ctx<'_>, bytes: u64) -> Outcome {
-    let free = if bytes < MEASURED_BYTES_MIN { bytes } else { ctx.free_bytes() };
+    let free = if bytes < SPACE_CHECK_BYTES_MIN { bytes } else { ctx.free_bytes() };
     if bytes <= free {
         return Ok(());
     }
@@ -75,20 +75,20 @@ impl BloomFilter {
         let Some((header, payload)) = ctx.collection(key, Kind::Bloom)? else { return Ok(None) };
         let (chain, (id, _)) =
             Chain::decode(&payload).zip(header.split).ok_or_else(|| damaged("malformed Bloom filter record"))?;
-        Ok(Some(BloomFilter { chain, id, expiry: header.expiry, changed: BTreeMap::new() }))
+        Ok(Some(BloomFilter { chain, id, expiry: header.expiry, dirty: BTreeMap::new() }))
     }
 
     /// Creates an empty filter for a key that does not exist.
     pub(super) fn new(ctx: &mut Ctx<'_>, key: &[u8], chain: Chain) -> Result<BloomFilter, Failure> {
         check_space(ctx, chain.bytes())?;
         super::FEATURE.mark(ctx)?;
-        Ok(BloomFilter { chain, id: ctx.new_id(key)?, expiry: None, changed: BTreeMap::new() })
+        Ok(BloomFilter { chain, id: ctx.new_id(key)?, expiry: None, dirty: BTreeMap::new() })
     }
 
     /// Writes the modified chunks and the key's record.
     pub(super) fn store(&mut self, ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
         let prefix = ctx.element_prefix(self.id);
-        for (number, piece) in std::mem::take(&mut self.changed) {
+        for (number, piece) in std::mem::take(&mut self.dirty) {
             ctx.put_element(&piece_key(prefix, number), piece);
         }
 
@@ -103,7 +103,7 @@ impl BloomFilter {
         let prefix = ctx.element_prefix(self.id);
         'layers: for (start, layer) in self.chain.placed() {
             for (number, at, mask) in hashes.probes(start, *layer) {
-                let is_set = match self.changed.get(&number) {
+                let is_set = match self.dirty.get(&number) {
                     Some(piece) => has_bit(piece, at, mask),
                     None => ctx.element(&piece_key(prefix, number))?.is_some_and(|piece| has_bit(&piece, at, mask)),
                 };
@@ -133,20 +133,20 @@ impl BloomFilter {
         Ok(())
     }
 
-    /// Adds a new item to the last layer. `is_alone` is true if this is the command's only item.
-    pub(super) fn add(&mut self, ctx: &mut Ctx<'_>, item: &[u8], is_alone: bool) -> Outcome {
+    /// Adds a new item to the last layer. `is_only_item` is true if this is the command's only item.
+    pub(super) fn add(&mut self, ctx: &mut Ctx<'_>, item: &[u8], is_only_item: bool) -> Outcome {
         let end = self.chain.bytes();
         let last = self.chain.layers.last_mut().expect("a filter has a layer");
         last.items += 1;
 
         let prefix = ctx.element_prefix(self.id);
         let probes = Hashes::of(item).probes(end - last.bits / 8, *last);
-        if ctx.is_in_place() && last.bits / 8 >= WARMED_BYTES_MIN {
+        if ctx.is_in_place() && last.bits / 8 >= PREFETCH_BYTES_MIN {
             ctx.warm_elements(&probes.clone().map(|(number, ..)| piece_key(prefix, number)).collect::<Vec<_>>());
         }
 
         // In a large layer, one item's probes rarely share a chunk, so in-memory updates need no working copies.
-        if is_alone && ctx.is_in_place() && last.bits / 8 >= u64::from(last.probes) * PIECE_BYTES {
+        if is_only_item && ctx.is_in_place() && last.bits / 8 >= u64::from(last.probes) * PIECE_BYTES {
             for (number, at, mask) in probes {
                 ctx.set_bits_in_place(&piece_key(prefix, number), at, mask);
             }
@@ -154,15 +154,15 @@ impl BloomFilter {
         }
 
         for (number, at, mask) in probes {
-            let piece = match self.changed.entry(number) {
-                Entry::Occupied(changed) => changed.into_mut(),
+            let piece = match self.dirty.entry(number) {
+                Entry::Occupied(dirty) => dirty.into_mut(),
                 Entry::Vacant(unchanged) => {
                     let stored = ctx.element(&piece_key(prefix, number))?.unwrap_or_default();
                     if has_bit(&stored, at, mask) {
                         continue;
                     }
                     // The batch takes ownership of this copy.
-                    ctx.collected().add_changed(CHANGED_PIECE_BYTES + stored.len())?;
+                    ctx.collected().add_changed(DIRTY_CHUNK_OVERHEAD + stored.len())?;
                     unchanged.insert(stored.into_vec())
                 }
             };
@@ -178,7 +178,7 @@ impl BloomFilter {
     }
 
     /// Applies `change` to a stored chunk, and writes it back only if it was modified.
-    fn change_piece(&self, ctx: &mut Ctx<'_>, number: u64, change: impl FnOnce(&mut [u8])) -> Outcome {
+    fn modify_chunk(&self, ctx: &mut Ctx<'_>, number: u64, change: impl FnOnce(&mut [u8])) -> Outcome {
         let raw = piece_key(ctx.element_prefix(self.id), number);
         let mut piece = [0; PIECE_BYTES as usize];
         let old: Value = ctx.element(&raw)?.unwrap_or_default();
@@ -200,14 +200,14 @@ impl BloomFilter {
     /// Reads a dump chunk starting at byte `at`, without crossing a layer boundary. Returns no bytes at the end of the
     /// filter.
     pub(super) fn read_chunk(&self, ctx: &Ctx<'_>, at: u64) -> Result<Vec<u8>, Failure> {
-        let Some(end) = self.rest_of_layer(at).map(|rest| rest.end.min(at + CHUNK_BYTES)) else {
+        let Some(end) = self.rest_of_layer(at).map(|rest| rest.end.min(at + DUMP_CHUNK_BYTES)) else {
             return Ok(Vec::new());
         };
         let prefix = ctx.element_prefix(self.id);
         let mut chunk = vec![0; (end - at) as usize];
-        let mut walk =
+        let mut iter =
             ctx.elements(&piece_key(prefix, at / PIECE_BYTES), &piece_key(prefix, end.div_ceil(PIECE_BYTES)), false)?;
-        while let Some((raw, piece)) = walk.next()? {
+        while let Some((raw, piece)) = iter.next()? {
             let start = piece_start(raw).ok_or_else(|| damaged("malformed Bloom filter chunk"))?;
             let wanted = piece.iter().skip(at.saturating_sub(start) as usize);
             for (to, from) in chunk[start.saturating_sub(at) as usize..].iter_mut().zip(wanted) {
@@ -222,7 +222,7 @@ impl BloomFilter {
         while !chunk.is_empty() {
             let offset = (at % PIECE_BYTES) as usize;
             let (part, rest) = chunk.split_at(chunk.len().min(PIECE_BYTES as usize - offset));
-            self.change_piece(ctx, at / PIECE_BYTES, |piece| piece[offset..][..part.len()].copy_from_slice(part))?;
+            self.modify_chunk(ctx, at / PIECE_BYTES, |piece| piece[offset..][..part.len()].copy_from_slice(part))?;
             at += part.len() as u64;
             chunk = rest;
         }

@@ -70,17 +70,17 @@ impl Layer {
             && self.error_rate < 1.0
     }
 
-    fn decode(from: &mut Decoder<'_>) -> Option<Layer> {
-        let bytes = from.u64()?;
+    fn decode(decoder: &mut Decoder<'_>) -> Option<Layer> {
+        let bytes = decoder.u64()?;
         let layer = Layer {
-            bits: from.u64()?,
-            items: from.u64()?,
-            error_rate: f64::from_bits(from.u64()?),
-            bits_per_item: f64::from_bits(from.u64()?),
-            probes: from.u32()?,
-            capacity: from.u64()?,
+            bits: decoder.u64()?,
+            items: decoder.u64()?,
+            error_rate: f64::from_bits(decoder.u64()?),
+            bits_per_item: f64::from_bits(decoder.u64()?),
+            probes: decoder.u32()?,
+            capacity: decoder.u64()?,
         };
-        (from.u8()? == 0 && bytes == layer.bits / 8 && layer.is_valid()).then_some(layer)
+        (decoder.u8()? == 0 && bytes == layer.bits / 8 && layer.is_valid()).then_some(layer)
     }
 }
 
@@ -121,16 +121,16 @@ impl Chain {
 
     /// Decodes a record payload. Returns `None` if it is malformed or uses unsupported options.
     pub fn decode(payload: &[u8]) -> Option<Chain> {
-        let mut from = Decoder::new(payload);
-        let items = from.u64()?;
-        let count = from.u32()? as usize;
-        let options = from.u32()?;
-        let expansion = from.u32()?;
+        let mut decoder = Decoder::new(payload);
+        let items = decoder.u64()?;
+        let count = decoder.u32()? as usize;
+        let options = decoder.u32()?;
+        let expansion = decoder.u32()?;
         if !(1..=LAYERS_MAX).contains(&count) || !matches!(options, SCALING | FIXED) {
             return None;
         }
-        let layers = (0..count).map(|_| Layer::decode(&mut from)).collect::<Option<_>>()?;
-        Some(Chain { options, expansion, layers }).filter(|chain| from.is_empty() && chain.items() == items)
+        let layers = (0..count).map(|_| Layer::decode(&mut decoder)).collect::<Option<_>>()?;
+        Some(Chain { options, expansion, layers }).filter(|chain| decoder.is_empty() && chain.items() == items)
     }
 }
 

@@ -14,7 +14,7 @@ use crate::persistence::rdb::module::ModuleId;
 pub(super) const ID: ModuleId = ModuleId::new(b"MBbloom--", 4);
 const MALFORMED: Failure = Failure::Text("ERR inconsistent Bloom filter fields");
 
-pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Outcome {
+pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], receiver: &mut dyn Receiver) -> Outcome {
     let Some(filter) = BloomFilter::open(ctx, key)? else { return Ok(()) };
     let chain = &filter.chain;
     // A `DUMP` payload is not sparse, so charge the filter's full size to the memory budget.
@@ -22,7 +22,7 @@ pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Ou
 
     let mut put = |fields: &[Field<'_>]| -> Result<(), Error> {
         for field in fields {
-            to.field(*field)?;
+            receiver.field(*field)?;
         }
         Ok(())
     };
@@ -64,7 +64,7 @@ pub(super) struct FilterImporter {
     /// The numeric fields received so far. Doubles are stored as their bit patterns.
     numbers: Vec<u64>,
     /// The byte length of each layer's bit array.
-    lens: Vec<u64>,
+    layer_lens: Vec<u64>,
     /// Buffered bit array data, which belongs at offset `written`.
     bytes: Vec<u8>,
     written: u64,
@@ -88,23 +88,23 @@ impl FilterImporter {
             (exponent == 0 && layer.is_valid()).then_some(layer)
         };
         let layers: Vec<Layer> = layers.iter().map(layer).collect::<Option<_>>().ok_or(MALFORMED)?;
-        let has_all = count > 0
+        let is_complete = count > 0
             && layers.len() as u64 == count
-            && layers.iter().map(|layer| layer.bits / 8).eq(self.lens.iter().copied());
+            && layers.iter().map(|layer| layer.bits / 8).eq(self.layer_lens.iter().copied());
         let chain = Chain { options, expansion: expansion.try_into().map_err(|_| MALFORMED)?, layers };
-        if has_all && chain.items() == items { Ok(chain) } else { Err(MALFORMED) }
+        if is_complete && chain.items() == items { Ok(chain) } else { Err(MALFORMED) }
     }
 }
 
 impl Importer for FilterImporter {
     fn gather_field(&mut self, field: Field<'_>) -> Result<bool, Failure> {
         match field {
-            _ if self.numbers.len() + self.lens.len() > 4 + 8 * LAYERS_MAX => return Err(MALFORMED),
+            _ if self.numbers.len() + self.layer_lens.len() > 4 + 8 * LAYERS_MAX => return Err(MALFORMED),
             Field::Begin(_) => {}
             Integer(number) => self.numbers.push(number),
             Double(number) => self.numbers.push(number.to_bits()),
             Field::Bytes { len, at, part } => {
-                self.lens.extend((at == 0).then_some(len));
+                self.layer_lens.extend((at == 0).then_some(len));
                 self.bytes.extend_from_slice(part);
             }
             Field::End => self.chain = Some(self.read_chain()?),

@@ -9,22 +9,22 @@ use super::grid::{Cell, GeoPoint, STEPS_MAX};
 
 const EARTH_RADIUS: f64 = 6_372_797.560_856;
 /// Half the width of the Web Mercator map, in metres.
-const MAP_EDGE: f64 = 20_037_726.37;
+const MERCATOR_MAX: f64 = 20_037_726.37;
 
 /// Returns the distance between two latitudes in metres.
-fn between_latitudes(a: f64, b: f64) -> f64 {
+fn latitude_distance(a: f64, b: f64) -> f64 {
     EARTH_RADIUS * (b.to_radians() - a.to_radians()).abs()
 }
 
 /// Returns the distance between two points in metres, by the haversine formula.
 pub(super) fn distance(a: GeoPoint, b: GeoPoint) -> f64 {
-    let across = ((b.longitude.to_radians() - a.longitude.to_radians()) / 2.0).sin();
-    if across == 0.0 {
-        return between_latitudes(a.latitude, b.latitude);
+    let sin_lon = ((b.longitude.to_radians() - a.longitude.to_radians()) / 2.0).sin();
+    if sin_lon == 0.0 {
+        return latitude_distance(a.latitude, b.latitude);
     }
     let (from, to) = (a.latitude.to_radians(), b.latitude.to_radians());
-    let along = ((to - from) / 2.0).sin();
-    2.0 * EARTH_RADIUS * (along * along + from.cos() * to.cos() * across * across).sqrt().asin()
+    let sin_lat = ((to - from) / 2.0).sin();
+    2.0 * EARTH_RADIUS * (sin_lat * sin_lat + from.cos() * to.cos() * sin_lon * sin_lon).sqrt().asin()
 }
 
 /// The search area's shape. Lengths are in metres.
@@ -48,17 +48,17 @@ impl Area {
     pub(super) fn holds(&self, point: GeoPoint) -> Option<f64> {
         if let Shape::Box(width, height) = self.shape {
             let same_latitude = GeoPoint { latitude: point.latitude, ..self.middle };
-            if between_latitudes(point.latitude, self.middle.latitude) > height / 2.0
+            if latitude_distance(point.latitude, self.middle.latitude) > height / 2.0
                 || distance(point, same_latitude) > width / 2.0
             {
                 return None;
             }
         }
 
-        let far = distance(self.middle, point);
+        let metres = distance(self.middle, point);
         match self.shape {
-            Shape::Circle(radius) if far > radius => None,
-            _ => Some(far),
+            Shape::Circle(radius) if metres > radius => None,
+            _ => Some(metres),
         }
     }
 
@@ -91,7 +91,7 @@ impl Area {
         }
 
         let mut steps = -1;
-        while radius < MAP_EDGE {
+        while radius < MERCATOR_MAX {
             radius *= 2.0;
             steps += 1;
         }
@@ -121,7 +121,7 @@ impl Area {
         }
 
         let (south_west, north_east) = middle.corners();
-        let reaches = |east: i32, north: i32| {
+        let intersects = |east: i32, north: i32| {
             steps < 2
                 || !(north < 0 && south_west.latitude < low.latitude
                     || north > 0 && north_east.latitude > high.latitude
@@ -133,7 +133,7 @@ impl Area {
         for (east, north) in [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)] {
             let cell = middle.offset_by(east, north);
             // A 2x2 grid wraps around to the same neighbour on both sides, so skip duplicates.
-            if reaches(east, north) && !cells.contains(&cell) {
+            if intersects(east, north) && !cells.contains(&cell) {
                 cells.push(cell);
             }
         }
@@ -149,15 +149,15 @@ mod tests {
 
     proptest! {
         #[test]
-        fn cells_cover_the_area(longitude in -170.0..170.0, latitude in -60.0..60.0, size in 1.0..500_000.0, east in -1.0..1.0, north in -1.0..1.0, round: bool) {
+        fn cells_cover_the_area(longitude in -170.0..170.0, latitude in -60.0..60.0, size in 1.0..500_000.0, east in -1.0..1.0, north in -1.0..1.0, is_circle: bool) {
             let middle = GeoPoint { longitude, latitude };
-            let shape = if round { Shape::Circle(size) } else { Shape::Box(size, size * 2.0) };
+            let shape = if is_circle { Shape::Circle(size) } else { Shape::Box(size, size * 2.0) };
             let area = Area { middle, shape };
-            let there = GeoPoint { longitude: longitude + east * 5.0, latitude: latitude + north * 5.0 };
+            let location = GeoPoint { longitude: longitude + east * 5.0, latitude: latitude + north * 5.0 };
             let cells = area.cells();
             prop_assert!(cells.len() <= 9);
-            if area.holds(there).is_some() {
-                let score = score(there);
+            if area.holds(location).is_some() {
+                let score = score(location);
                 prop_assert!(cells.iter().any(|cell| (cell.scores().0..cell.scores().1).contains(&score)));
             }
         }

@@ -42,14 +42,14 @@ fn gather(bits: u64) -> u32 {
 
 impl Cell {
     /// Returns the cell containing `point`, on a grid whose latitudes extend to `latitude_max`.
-    fn around(point: GeoPoint, steps: u32, latitude_max: f64) -> Cell {
+    fn containing(point: GeoPoint, steps: u32, latitude_max: f64) -> Cell {
         let index = |degrees: f64, max: f64| ((degrees + max) / (max + max) * f64::from(1u32 << steps)) as u32;
         Cell { column: index(point.longitude, LONGITUDE_MAX), row: index(point.latitude, latitude_max), steps }
     }
 
     /// Returns the cell containing `point`.
     pub(super) fn of(point: GeoPoint, steps: u32) -> Cell {
-        Cell::around(point, steps, LATITUDE_MAX)
+        Cell::containing(point, steps, LATITUDE_MAX)
     }
 
     fn bits(self) -> u64 {
@@ -58,15 +58,15 @@ impl Cell {
 
     /// Returns the cell `east` columns and `north` rows away, wrapping around at the map edges.
     pub(super) fn offset_by(self, east: i32, north: i32) -> Cell {
-        let last = (1u32 << self.steps) - 1;
-        let moved = |index: u32, by: i32| if by == 0 { index } else { index.wrapping_add_signed(by) & last };
+        let mask = (1u32 << self.steps) - 1;
+        let moved = |index: u32, by: i32| if by == 0 { index } else { index.wrapping_add_signed(by) & mask };
         Cell { column: moved(self.column, east), row: moved(self.row, north), ..self }
     }
 
     /// Returns the half-open score range that the cell covers.
     pub(super) fn scores(self) -> (f64, f64) {
-        let rest = 2 * (STEPS_MAX - self.steps);
-        ((self.bits() << rest) as f64, ((self.bits() + 1) << rest) as f64)
+        let shift = 2 * (STEPS_MAX - self.steps);
+        ((self.bits() << shift) as f64, ((self.bits() + 1) << shift) as f64)
     }
 
     /// Returns the south-west and north-east corners.
@@ -98,7 +98,7 @@ pub(super) fn point_of(score: f64) -> GeoPoint {
 /// character is always `0`.
 pub(super) fn to_base32(point: GeoPoint) -> String {
     const BASE32_ALPHABET: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
-    let bits = Cell::around(point, STEPS_MAX, 90.0).bits();
+    let bits = Cell::containing(point, STEPS_MAX, 90.0).bits();
     let letter = |number: u32| char::from(BASE32_ALPHABET[(bits >> (2 * STEPS_MAX - 5 * (number + 1)) & 31) as usize]);
     (0..10).map(letter).chain(['0']).collect()
 }
@@ -111,23 +111,23 @@ mod tests {
     const PALERMO: GeoPoint = GeoPoint { longitude: 13.361389, latitude: 38.115556 };
 
     #[test]
-    fn a_known_point_has_its_known_score_and_letters() {
+    fn encodes_known_point() {
         assert_eq!(score(PALERMO), 3_479_099_956_230_698.0);
         assert_eq!(to_base32(point_of(score(PALERMO))), "sqc8b49rny0");
     }
 
     proptest! {
         #[test]
-        fn a_point_lies_in_its_cell_and_its_score_too(longitude in -180.0..180.0, latitude in -85.0..85.0, steps in 1u32..=26) {
-            let there = GeoPoint { longitude, latitude };
-            let cell = Cell::of(there, steps);
+        fn cell_contains_point_and_score(longitude in -180.0..180.0, latitude in -85.0..85.0, steps in 1u32..=26) {
+            let location = GeoPoint { longitude, latitude };
+            let cell = Cell::of(location, steps);
             let (low, high) = cell.corners();
             prop_assert!(low.longitude <= longitude + 1e-9 && longitude <= high.longitude + 1e-9);
             prop_assert!(low.latitude <= latitude + 1e-9 && latitude <= high.latitude + 1e-9);
             let (first, end) = cell.scores();
-            prop_assert!((first..end).contains(&score(there)));
-            let back = point_of(score(there));
-            prop_assert!((back.longitude - longitude).abs() < 1e-5 && (back.latitude - latitude).abs() < 1e-5);
+            prop_assert!((first..end).contains(&score(location)));
+            let decoded = point_of(score(location));
+            prop_assert!((decoded.longitude - longitude).abs() < 1e-5 && (decoded.latitude - latitude).abs() < 1e-5);
             prop_assert_eq!(cell.offset_by(1, -1).offset_by(-1, 1), cell);
         }
     }

@@ -25,8 +25,8 @@ use grid::{GeoPoint, LATITUDE_MAX, LONGITUDE_MAX};
 use search::GeoCommand;
 
 const RADIUS: Keys = Keys::Found(radius_keys);
-const POINT_KEYS: &[KeySpec] = &storing_at(6);
-const MEMBER_KEYS: &[KeySpec] = &storing_at(5);
+const POINT_KEYS: &[KeySpec] = &store_key_specs(6);
+const MEMBER_KEYS: &[KeySpec] = &store_key_specs(5);
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
@@ -73,7 +73,7 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 /// Returns the key specs for a search that can store its result. `options` is the index of the first option.
-const fn storing_at(options: isize) -> [KeySpec; 3] {
+const fn store_key_specs(options: isize) -> [KeySpec; 3] {
     const ONE: Find = Find::Range { last: 0, step: 1, limit: 0 };
     [
         KeySpec { uses: "RO access", begin: Begin::Index(1), find: ONE },
@@ -84,13 +84,13 @@ const fn storing_at(options: isize) -> [KeySpec; 3] {
 
 /// Finds the keys in a `GEORADIUS` or `GEORADIUSBYMEMBER` request. If several destinations are given, the last one
 /// wins.
-fn radius_keys(args: &[&[u8]], found: OnKey<'_>) {
-    const OPTIONS_AT: usize = 5;
+fn radius_keys(args: &[&[u8]], on_key: OnKey<'_>) {
+    const OPTIONS_START: usize = 5;
     if args.len() > 1 {
-        found(1, "RO access");
+        on_key(1, "RO access");
     }
 
-    let mut at = OPTIONS_AT;
+    let mut at = OPTIONS_START;
     let mut target = None;
     while at + 1 < args.len() {
         if args[at].eq_ignore_ascii_case(b"store") || args[at].eq_ignore_ascii_case(b"storedist") {
@@ -101,7 +101,7 @@ fn radius_keys(args: &[&[u8]], found: OnKey<'_>) {
     }
 
     if let Some(target) = target {
-        found(target, "OW update");
+        on_key(target, "OW update");
     }
 }
 

@@ -19,8 +19,8 @@ pub(super) fn geoadd(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Ou
         rest = tail;
     }
 
-    let (members, odd) = rest.as_chunks::<3>();
-    if members.is_empty() || !odd.is_empty() || options.only_absent && options.only_present {
+    let (members, remainder) = rest.as_chunks::<3>();
+    if members.is_empty() || !remainder.is_empty() || options.only_absent && options.only_present {
         return Err(Failure::SYNTAX);
     }
 
@@ -31,31 +31,31 @@ pub(super) fn geoadd(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Ou
     add(ctx, args[1], options, &members, out)
 }
 
-/// Writes one reply per requested member, using `answer` if the member exists and `absent` otherwise.
-fn each(
+/// Writes one reply per requested member, using `on_found` if the member exists and `on_missing` otherwise.
+fn reply_per_member(
     ctx: &mut Ctx<'_>,
     args: &[&[u8]],
     out: &mut Encoder,
-    absent: fn(&mut Encoder),
-    answer: impl Fn(grid::GeoPoint, &mut Encoder),
+    on_missing: fn(&mut Encoder),
+    on_found: impl Fn(grid::GeoPoint, &mut Encoder),
 ) -> Outcome {
     let zset = Zset::open(ctx, args[1])?;
     out.array(args.len() - 2);
     for name in &args[2..] {
         match zset.as_ref().map_or(Ok(None), |zset| zset.score(name))? {
-            Some(score) => answer(grid::point_of(score), out),
-            None => absent(out),
+            Some(score) => on_found(grid::point_of(score), out),
+            None => on_missing(out),
         }
     }
     Ok(())
 }
 
 pub(super) fn geopos(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    each(ctx, args, out, Encoder::null_array, reply_point)
+    reply_per_member(ctx, args, out, Encoder::null_array, reply_point)
 }
 
 pub(super) fn geohash(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    each(ctx, args, out, Encoder::null, |point, out| out.bulk(grid::to_base32(point).as_bytes()))
+    reply_per_member(ctx, args, out, Encoder::null, |point, out| out.bulk(grid::to_base32(point).as_bytes()))
 }
 
 pub(super) fn geodist(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {

@@ -67,19 +67,19 @@ impl<'k> Hash<'k> {
         field: &[u8],
         decide: impl FnOnce(Option<Cell<'_>>) -> Result<MemberChange<'v>, Failure>,
     ) -> Outcome {
-        let mut large = false;
+        let mut is_oversized = false;
         let mut is_new = false;
         let bytes_max = ctx.limit(Limit::HashBytes);
         self.0.update(ctx, field, |old| {
             let change = decide(old)?;
             if let MemberChange::Put(cell) = &change {
-                large = field.len().max(cell.value.len()) as u64 > bytes_max;
+                is_oversized = field.len().max(cell.value.len()) as u64 > bytes_max;
                 is_new = old.is_none();
             }
             Ok(change)
         })?;
 
-        if large || is_new && self.len()? > ctx.limit(Limit::HashFields) {
+        if is_oversized || is_new && self.len()? > ctx.limit(Limit::HashFields) {
             self.0.set_encoding(Encoding::Raw);
         }
         Ok(())

@@ -12,13 +12,13 @@ use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
 
 /// Maximum field expiry, as a Unix timestamp in milliseconds.
-const TIME_MAX: i64 = (1 << 46) - 1;
+const EXPIRY_MAX: i64 = (1 << 46) - 1;
 
 // Per-field reply codes, as in Redis.
 const NO_FIELD: i64 = -2;
-const NO_TIME: i64 = -1;
+const NO_EXPIRY: i64 = -1;
 const CONDITION_NOT_MET: i64 = 0;
-const DONE: i64 = 1;
+const UPDATED: i64 = 1;
 const REMOVED: i64 = 2;
 
 /// The error returned when `numfields` is less than 1.
@@ -28,7 +28,7 @@ pub(super) const NOT_POSITIVE: &str = "ERR Number of fields must be a positive i
 pub(super) fn fields<'a, 'b>(
     ctx: &Ctx<'_>,
     args: &'b [&'a [u8]],
-    wrong_count: &'static str,
+    count_error: &'static str,
 ) -> Result<&'b [&'a [u8]], Failure> {
     let [word, count, fields @ ..] = args else {
         return Err(Failure::Text("ERR The `numfields` parameter must match the number of arguments"));
@@ -37,7 +37,7 @@ pub(super) fn fields<'a, 'b>(
     if !word.eq_ignore_ascii_case(b"fields") && !ctx.is_replayed() {
         return Err(Failure::Text("ERR Mandatory argument FIELDS is missing or not at the right position"));
     }
-    if at_least(count, 1, wrong_count)? != fields.len() as u64 {
+    if at_least(count, 1, count_error)? != fields.len() as u64 {
         return Err(Failure::Text("ERR The `numfields` parameter must match the number of arguments"));
     }
     Ok(fields)
@@ -61,7 +61,7 @@ fn conditions<'a, 'b>(args: &'b [&'a [u8]]) -> (Conditions, &'b [&'a [u8]]) {
 pub(super) fn time(ctx: &Ctx<'_>, when: When, text: &[u8]) -> Result<u64, Failure> {
     let time = unsigned(text, "ERR invalid expire time, must be >= 0")? as i64;
     // Valkey has no maximum expiry time.
-    let time = when.resolve(time, ctx.now_ms).filter(|time| *time <= TIME_MAX || ctx.is_replayed());
+    let time = when.resolve(time, ctx.now_ms).filter(|time| *time <= EXPIRY_MAX || ctx.is_replayed());
     time.map(|time| time as u64).ok_or_else(|| invalid(ctx.command))
 }
 
@@ -70,8 +70,8 @@ pub(super) fn log_expiry(ctx: &mut Ctx<'_>, key: &[u8], at: Option<u64>, fields:
     let at = at.map(|at| at.to_string());
     let count = fields.len().to_string();
     let name: &[u8] = if at.is_some() { b"HPEXPIREAT" } else { b"HPERSIST" };
-    let front = at.iter().map(String::as_bytes).chain([b"FIELDS", count.as_bytes()]);
-    ctx.propagate_as(&words(name, key, front.chain(fields.iter().copied())));
+    let leading_args = at.iter().map(String::as_bytes).chain([b"FIELDS", count.as_bytes()]);
+    ctx.propagate_as(&words(name, key, leading_args.chain(fields.iter().copied())));
 }
 
 /// `HEXPIRE`, `HPEXPIRE`, `HEXPIREAT` and `HPEXPIREAT`. A time in the past removes the field.
@@ -94,12 +94,12 @@ pub(super) fn expire(ctx: &mut Ctx<'_>, when: When, args: &[&[u8]], out: &mut En
                     reply = CONDITION_NOT_MET;
                     return Ok(MemberChange::Keep);
                 }
-                reply = if at <= now_ms { REMOVED } else { DONE };
+                reply = if at <= now_ms { REMOVED } else { UPDATED };
                 Ok(if at <= now_ms { MemberChange::Remove } else { MemberChange::Expire(Some(at)) })
             })?;
         }
 
-        if reply == DONE || reply == REMOVED {
+        if reply == UPDATED || reply == REMOVED {
             changed.push(*field);
         }
         out.integer(reply);
@@ -143,7 +143,7 @@ pub(super) fn answer(ctx: &mut Ctx<'_>, when: When, args: &[&[u8]], out: &mut En
         let expiry = hash.as_ref().map_or(Ok(None), |hash| hash.find(ctx, field, |cell| cell.expiry))?;
         out.integer(match expiry {
             None => NO_FIELD,
-            Some(None) => NO_TIME,
+            Some(None) => NO_EXPIRY,
             Some(Some(expiry)) if when.in_seconds() => (expiry - base).div_ceil(1000) as i64,
             Some(Some(expiry)) => (expiry - base) as i64,
         });
@@ -162,11 +162,11 @@ pub(super) fn hpersist(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> 
         let mut reply = NO_FIELD;
         if let Some(hash) = &mut hash {
             hash.update(ctx, field, |old| {
-                reply = old.map_or(NO_FIELD, |old| if old.expiry.is_some() { DONE } else { NO_TIME });
-                Ok(if reply == DONE { MemberChange::Expire(None) } else { MemberChange::Keep })
+                reply = old.map_or(NO_FIELD, |old| if old.expiry.is_some() { UPDATED } else { NO_EXPIRY });
+                Ok(if reply == UPDATED { MemberChange::Expire(None) } else { MemberChange::Keep })
             })?;
         }
-        if reply == DONE {
+        if reply == UPDATED {
             changed.push(*field);
         }
         out.integer(reply);

@@ -10,15 +10,15 @@ use crate::persistence::value::{Kind, Piece, Shape};
 use std::ops::ControlFlow;
 
 /// Exports the hash at a key, or nothing if all its fields have expired.
-pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Outcome {
+pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], receiver: &mut dyn Receiver) -> Outcome {
     let Some(hash) = Hash::open(ctx, key)? else { return Ok(()) };
-    to.begin(Shape { kind: Kind::Hash, len: hash.len()?, first_expiry: hash.header().fields });
-    let mut exported = Ok(());
+    receiver.begin(Shape { kind: Kind::Hash, len: hash.len()?, first_expiry: hash.header().fields });
+    let mut result = Ok(());
     hash.walk(ctx, 0, &mut |_, name, Cell { value, expiry }| {
-        exported = to.piece(Piece::Field { name, value, expiry });
-        if exported.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        result = receiver.piece(Piece::Field { name, value, expiry });
+        if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
-    Ok(exported?)
+    Ok(result?)
 }
 
 /// Logs commands that recreate the hash at `key`, in place of the running command.

@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Copy)]
 enum FieldExpiry {
     Keep,
-    Never,
+    Persist,
     At(u64),
 }
 
@@ -37,11 +37,11 @@ struct Request<'r, 'a> {
 }
 
 impl<'r, 'a> Request<'r, 'a> {
-    /// Parses the arguments after the key, for `HSETEX` if `sets` is true and otherwise for `HGETEX`.
-    fn parse(ctx: &Ctx<'_>, args: &'r [&'a [u8]], sets: bool) -> Result<Request<'r, 'a>, Failure> {
+    /// Parses the arguments after the key, for `HSETEX` if `is_hsetex` is true and otherwise for `HGETEX`.
+    fn parse(ctx: &Ctx<'_>, args: &'r [&'a [u8]], is_hsetex: bool) -> Result<Request<'r, 'a>, Failure> {
         let mut request = Request { items: &[], expiry: None, key_exists: None, fields_exist: None };
-        let plain = if sets { "KEEPTTL" } else { "PERSIST" };
-        let only_one = |is_repeated: bool, names: &str| match is_repeated {
+        let ttl_flag = if is_hsetex { "KEEPTTL" } else { "PERSIST" };
+        let reject_repeat = |is_repeated: bool, names: &str| match is_repeated {
             // Valkey applies the last of any repeated options, but replicates all of them.
             true if !ctx.is_replayed() => {
                 Err(Failure::Message(format!("ERR Only one of {names} arguments can be specified")))
@@ -60,23 +60,23 @@ impl<'r, 'a> Request<'r, 'a> {
                 let count = parse_integer(rest.word().ok_or_else(|| Failure::arity(ctx.command))?);
                 let count = count.filter(|count| (1..=i32::MAX.into()).contains(count));
                 let count = count.ok_or(Failure::Text("ERR invalid number of fields"))? as u64;
-                let items = rest.take(if sets { 2 * count } else { count });
+                let items = rest.take(if is_hsetex { 2 * count } else { count });
                 request.items = items.ok_or(Failure::Text("ERR wrong number of arguments"))?;
-            } else if when.is_some() || is(plain) {
+            } else if when.is_some() || is(ttl_flag) {
                 if request.expiry.is_some() {
-                    only_one(true, &format!("EX, PX, EXAT, PXAT or {plain}"))?;
+                    reject_repeat(true, &format!("EX, PX, EXAT, PXAT or {ttl_flag}"))?;
                 }
                 request.expiry = Some(match when {
-                    None if sets => FieldExpiry::Keep,
-                    None => FieldExpiry::Never,
+                    None if is_hsetex => FieldExpiry::Keep,
+                    None => FieldExpiry::Persist,
                     Some(when) => {
                         FieldExpiry::At(time(ctx, when, rest.word().ok_or(Failure::Text("ERR missing expire time"))?)?)
                     }
                 });
-            } else if sets && (is("fnx") || is("fxx")) {
-                only_one(request.fields_exist.replace(is("fxx")).is_some(), "FXX or FNX")?;
-            } else if sets && (is("nx") || is("xx")) {
-                only_one(request.key_exists.replace(is("xx")).is_some(), "XX or NX")?;
+            } else if is_hsetex && (is("fnx") || is("fxx")) {
+                reject_repeat(request.fields_exist.replace(is("fxx")).is_some(), "FXX or FNX")?;
+            } else if is_hsetex && (is("nx") || is("xx")) {
+                reject_repeat(request.key_exists.replace(is("xx")).is_some(), "XX or NX")?;
             } else {
                 return Err(Failure::Message(format!("ERR unknown argument: {}", String::from_utf8_lossy(name))));
             }
@@ -85,7 +85,7 @@ impl<'r, 'a> Request<'r, 'a> {
     }
 
     /// Returns whether the hash satisfies the `NX`/`XX` and `FNX`/`FXX` conditions.
-    fn allows(&self, ctx: &Ctx<'_>, hash: Option<&Hash<'_>>) -> Result<bool, Failure> {
+    fn conditions_hold(&self, ctx: &Ctx<'_>, hash: Option<&Hash<'_>>) -> Result<bool, Failure> {
         if let Some(wanted) = self.fields_exist {
             for field in self.items.iter().step_by(2) {
                 if hash.map_or(Ok(None), |hash| hash.find(ctx, field, |_| ()))?.is_some() != wanted {
@@ -101,7 +101,7 @@ pub(super) fn hsetex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Ou
     let key = args[1];
     let request = Request::parse(ctx, &args[2..], true)?;
     let hash = Hash::open(ctx, key)?;
-    let is_allowed = request.allows(ctx, hash.as_ref())?;
+    let is_allowed = request.conditions_hold(ctx, hash.as_ref())?;
     out.integer(i64::from(is_allowed));
     ctx.propagate_nothing();
     if !is_allowed {
@@ -117,7 +117,7 @@ pub(super) fn hsetex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Ou
             let expiry = match request.expiry {
                 Some(FieldExpiry::Keep) => old.and_then(|old| old.expiry),
                 Some(FieldExpiry::At(at)) => Some(at),
-                Some(FieldExpiry::Never) | None => None,
+                Some(FieldExpiry::Persist) | None => None,
             };
             if let Some(at) = expiry {
                 expiring.entry(at).or_default().push(field);
@@ -143,17 +143,17 @@ pub(super) fn hsetex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Ou
 pub(super) fn hgetex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let hash = Hash::open(ctx, args[1])?;
     let request = Request::parse(ctx, &args[2..], false)?;
-    get_and_change(ctx, hash, args[1], request.items, request.expiry.unwrap_or(FieldExpiry::Keep), out)
+    get_and_update_expiry(ctx, hash, args[1], request.items, request.expiry.unwrap_or(FieldExpiry::Keep), out)
 }
 
 pub(super) fn hgetdel(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let hash = Hash::open(ctx, args[1])?;
     let fields = fields(ctx, &args[2..], NOT_POSITIVE)?;
-    get_and_change(ctx, hash, args[1], fields, FieldExpiry::At(0), out)
+    get_and_update_expiry(ctx, hash, args[1], fields, FieldExpiry::At(0), out)
 }
 
 /// Replies with each field's value and updates its expiry. An expiry in the past deletes the field.
-fn get_and_change(
+fn get_and_update_expiry(
     ctx: &mut Ctx<'_>,
     mut hash: Option<Hash<'_>>,
     key: &[u8],
@@ -178,7 +178,7 @@ fn get_and_change(
             let change = match expiry {
                 FieldExpiry::At(at) if at <= now_ms => MemberChange::Remove,
                 FieldExpiry::At(at) => MemberChange::Expire(Some(at)),
-                FieldExpiry::Never if old.expiry.is_some() => MemberChange::Expire(None),
+                FieldExpiry::Persist if old.expiry.is_some() => MemberChange::Expire(None),
                 _ => return Ok(MemberChange::Keep),
             };
             changed.push(*field);

@@ -49,10 +49,10 @@ pub(super) fn pfdebug(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> O
 }
 
 /// Number of elements that the self-test adds. The estimate is checked at every power of ten.
-const ELEMENTS: u64 = 100_000;
+const SELF_TEST_ELEMENTS: u64 = 100_000;
 
 pub(super) fn pfselftest(ctx: &mut Ctx<'_>, _: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let failed = |what: String| Err(Failure::Message(format!("ERR TESTFAILED {what}")));
+    let failed = |reason: String| Err(Failure::Message(format!("ERR TESTFAILED {reason}")));
     let values: Vec<u8> = (0..REGISTERS).map(|_| ctx.random() as u8 & 63).collect();
     let mut registers = vec![0; REGISTERS * 6 / 8];
     for (number, value) in values.iter().enumerate() {
@@ -67,13 +67,13 @@ pub(super) fn pfselftest(ctx: &mut Ctx<'_>, _: &[&[u8]], out: &mut Encoder) -> O
     }
 
     let seed = ctx.random();
-    let mut plain = [0; REGISTERS];
+    let mut reference = [0; REGISTERS];
     let mut sketch = Sketch::default();
     let mut checkpoint = 1;
-    for number in 1..=ELEMENTS {
+    for number in 1..=SELF_TEST_ELEMENTS {
         let element = (number ^ seed).to_string();
         let (at, run) = register_of(element.as_bytes());
-        plain[at] = run.max(plain[at]);
+        reference[at] = run.max(reference[at]);
         sketch.raise(at, run)?;
         if number != checkpoint {
             continue;
@@ -84,14 +84,14 @@ pub(super) fn pfselftest(ctx: &mut Ctx<'_>, _: &[&[u8]], out: &mut Encoder) -> O
             return failed("sparse encoding not used".to_owned());
         }
 
-        let count = estimate::count(&plain);
+        let count = estimate::count(&reference);
         if sketch.estimate()? != count {
             return failed("dense/sparse disagree".to_owned());
         }
 
         // Allow six standard errors, rounded up because even two out of ten elements can share a register.
-        let allowed = (6.0 * 1.04 / (REGISTERS as f64).sqrt() * number as f64).ceil() as u64;
-        if count.abs_diff(number) > allowed {
+        let tolerance = (6.0 * 1.04 / (REGISTERS as f64).sqrt() * number as f64).ceil() as u64;
+        if count.abs_diff(number) > tolerance {
             return failed(format!("Too big error. card:{number} abserr:{}", count.abs_diff(number)));
         }
     }

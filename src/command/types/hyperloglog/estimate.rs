@@ -46,13 +46,13 @@ pub(super) fn count(registers: &[u8; REGISTERS]) -> u64 {
     for value in registers {
         histogram[usize::from(*value)] += 1;
     }
-    let all = REGISTERS as f64;
-    let mut sum = all * tau((all - f64::from(histogram[RUN_BITS + 1])) / all);
-    for with_value in histogram[1..=RUN_BITS].iter().rev() {
-        sum = (sum + f64::from(*with_value)) * 0.5;
+    let total = REGISTERS as f64;
+    let mut sum = total * tau((total - f64::from(histogram[RUN_BITS + 1])) / total);
+    for frequency in histogram[1..=RUN_BITS].iter().rev() {
+        sum = (sum + f64::from(*frequency)) * 0.5;
     }
-    sum += all * sigma(f64::from(histogram[0]) / all);
-    (HALF_OVER_LN_2 * all * all / sum).round() as u64
+    sum += total * sigma(f64::from(histogram[0]) / total);
+    (HALF_OVER_LN_2 * total * total / sum).round() as u64
 }
 
 /// Correction term for empty registers.
@@ -64,10 +64,10 @@ fn sigma(mut x: f64) -> f64 {
     let mut sum = x;
     loop {
         x *= x;
-        let before = sum;
+        let previous = sum;
         sum += x * weight;
         weight += weight;
-        if sum == before {
+        if sum == previous {
             return sum;
         }
     }
@@ -82,10 +82,10 @@ fn tau(mut x: f64) -> f64 {
     let mut sum = 1.0 - x;
     loop {
         x = x.sqrt();
-        let before = sum;
+        let previous = sum;
         weight *= 0.5;
         sum -= (1.0 - x) * (1.0 - x) * weight;
-        if sum == before {
+        if sum == previous {
             return sum / 3.0;
         }
     }
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn estimates_are_good_at_any_size() {
+    fn estimates_stay_within_four_percent() {
         let mut registers = [0u8; REGISTERS];
         let mut size = 1u32;
         for number in 1..=200_000u32 {

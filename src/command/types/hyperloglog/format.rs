@@ -44,10 +44,10 @@ pub(super) const COUNT_AT: usize = 8;
 pub(super) const DENSE: u8 = 0;
 pub(super) const SPARSE: u8 = 1;
 
-const SHORT_ZEROS_MAX: usize = 64;
-const VALUES_MAX: usize = 4;
-const LONG_ZEROS: u8 = 0x40;
-const VALUES: u8 = 0x80;
+const ZERO_RUN_MAX: usize = 64;
+const VAL_RUN_MAX: usize = 4;
+const XZERO_OPCODE: u8 = 0x40;
+const VAL_OPCODE: u8 = 0x80;
 
 /// A run of equal registers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,11 +64,11 @@ impl RegisterRun {
     /// Decodes the first run; `None` if it is truncated.
     pub fn decode(bytes: &[u8]) -> Option<RegisterRun> {
         let first = *bytes.first()?;
-        if first & VALUES != 0 {
+        if first & VAL_OPCODE != 0 {
             return Some(RegisterRun { value: (first >> 2 & 31) + 1, len: usize::from(first & 3) + 1, bytes: 1 });
         }
         let len = usize::from(first & 63);
-        if first & LONG_ZEROS == 0 {
+        if first & XZERO_OPCODE == 0 {
             return Some(RegisterRun { value: 0, len: len + 1, bytes: 1 });
         }
         Some(RegisterRun { value: 0, len: (len << 8 | usize::from(*bytes.get(1)?)) + 1, bytes: 2 })
@@ -78,37 +78,37 @@ impl RegisterRun {
     pub fn encode(out: &mut Vec<u8>, value: u8, len: usize) {
         let Some(rest) = len.checked_sub(1) else { return };
         if value > 0 {
-            assert!(len <= VALUES_MAX && value <= SPARSE_VALUE_MAX, "{len} registers of {value}");
-            out.push(VALUES | (value - 1) << 2 | rest as u8);
-        } else if len <= SHORT_ZEROS_MAX {
+            assert!(len <= VAL_RUN_MAX && value <= SPARSE_VALUE_MAX, "{len} registers of {value}");
+            out.push(VAL_OPCODE | (value - 1) << 2 | rest as u8);
+        } else if len <= ZERO_RUN_MAX {
             out.push(rest as u8);
         } else {
-            out.extend_from_slice(&[LONG_ZEROS | (rest >> 8) as u8, rest as u8]);
+            out.extend_from_slice(&[XZERO_OPCODE | (rest >> 8) as u8, rest as u8]);
         }
     }
 
     /// Merges two runs with the same non-zero value, if the result fits in one byte.
     pub fn join(self, next: RegisterRun) -> Option<u8> {
         let len = self.len + next.len;
-        if self.value == 0 || self.value != next.value || len > VALUES_MAX {
+        if self.value == 0 || self.value != next.value || len > VAL_RUN_MAX {
             return None;
         }
-        Some(VALUES | (self.value - 1) << 2 | (len - 1) as u8)
+        Some(VAL_OPCODE | (self.value - 1) << 2 | (len - 1) as u8)
     }
 }
 
 /// Reads a dense register.
-pub fn register(registers: &[u8], number: usize) -> u8 {
-    let at = number * 6 / 8;
-    let shift = number * 6 % 8;
+pub fn register(registers: &[u8], index: usize) -> u8 {
+    let at = index * 6 / 8;
+    let shift = index * 6 % 8;
     let high = registers.get(at + 1).copied().unwrap_or(0);
     ((u16::from(high) << 8 | u16::from(registers[at])) >> shift) as u8 & 63
 }
 
 /// Sets a dense register.
-pub fn set_register(registers: &mut [u8], number: usize, value: u8) {
-    let at = number * 6 / 8;
-    let shift = number * 6 % 8;
+pub fn set_register(registers: &mut [u8], index: usize, value: u8) {
+    let at = index * 6 / 8;
+    let shift = index * 6 % 8;
     let mask = 63u16 << shift;
     let value = u16::from(value) << shift;
     registers[at] = registers[at] & !(mask as u8) | value as u8;
@@ -125,19 +125,19 @@ mod tests {
     proptest! {
         #[test]
         fn runs_round_trip(value in 0u8..=32, len in 1usize..=REGISTERS) {
-            let len = if value == 0 { len } else { 1 + len % VALUES_MAX };
+            let len = if value == 0 { len } else { 1 + len % VAL_RUN_MAX };
             let mut bytes = Vec::new();
             RegisterRun::encode(&mut bytes, value, len);
             prop_assert_eq!(RegisterRun::decode(&bytes), Some(RegisterRun { value, len, bytes: bytes.len() }));
         }
 
         #[test]
-        fn registers_leave_their_neighbours_alone(values in prop::collection::vec(0u8..64, 64)) {
+        fn set_register_preserves_neighbours(values in prop::collection::vec(0u8..64, 64)) {
             let mut registers = vec![0xff; 48];
-            for (number, value) in values.iter().enumerate() {
-                set_register(&mut registers, number, *value);
+            for (index, value) in values.iter().enumerate() {
+                set_register(&mut registers, index, *value);
             }
-            prop_assert_eq!((0..64).map(|number| register(&registers, number)).collect::<Vec<_>>(), values);
+            prop_assert_eq!((0..64).map(|index| register(&registers, index)).collect::<Vec<_>>(), values);
         }
     }
 }

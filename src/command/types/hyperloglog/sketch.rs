@@ -16,7 +16,7 @@ use std::ops::Range;
 /// The cached estimate's top bit, which marks it as stale.
 const STALE: u8 = 0x80;
 /// How many runs to examine for merging after an update.
-const JOINED_MAX: usize = 5;
+const MERGE_SCAN_RUNS: usize = 5;
 
 /// A Redis-encoded HyperLogLog with a valid header.
 #[derive(Clone, Debug)]
@@ -60,9 +60,9 @@ impl Sketch {
     }
 
     pub(super) fn keep_count(&mut self, count: u64) {
-        let mut kept = Vec::with_capacity(8);
-        put_u64(&mut kept, count);
-        self.bytes[COUNT_AT..HEADER_BYTES].copy_from_slice(&kept);
+        let mut encoded = Vec::with_capacity(8);
+        put_u64(&mut encoded, count);
+        self.bytes[COUNT_AT..HEADER_BYTES].copy_from_slice(&encoded);
     }
 
     /// Invalidates the cached estimate.
@@ -94,32 +94,32 @@ impl Sketch {
     }
 
     /// Visits the non-zero registers in order.
-    pub(super) fn visit(&self, each: &mut dyn FnMut(usize, u8)) -> Outcome {
+    pub(super) fn visit(&self, visitor: &mut dyn FnMut(usize, u8)) -> Outcome {
         if self.is_dense() {
             let registers = &self.bytes[HEADER_BYTES..];
-            for (number, value) in (0..REGISTERS).map(|number| (number, register(registers, number))) {
+            for (index, value) in (0..REGISTERS).map(|index| (index, register(registers, index))) {
                 if value > 0 {
-                    each(number, value);
+                    visitor(index, value);
                 }
             }
             return Ok(());
         }
 
         let mut end = 0;
-        let mut read = HEADER_BYTES;
+        let mut consumed = HEADER_BYTES;
         for (first, range, run) in self.runs() {
             end = first + run.len;
-            read = range.end;
+            consumed = range.end;
             if end > REGISTERS {
                 break;
             }
             if run.value > 0 {
-                for number in first..end {
-                    each(number, run.value);
+                for index in first..end {
+                    visitor(index, run.value);
                 }
             }
         }
-        if (end, read) == (REGISTERS, self.bytes.len()) { Ok(()) } else { Err(CORRUPTED) }
+        if (end, consumed) == (REGISTERS, self.bytes.len()) { Ok(()) } else { Err(CORRUPTED) }
     }
 
     /// Converts the value to the dense encoding. Returns whether it was sparse.
@@ -130,16 +130,16 @@ impl Sketch {
         let mut dense = self.bytes[..HEADER_BYTES].to_vec();
         dense[ENCODING_AT] = DENSE;
         dense.resize(DENSE_BYTES, 0);
-        self.visit(&mut |number, value| set_register(&mut dense[HEADER_BYTES..], number, value))?;
+        self.visit(&mut |index, value| set_register(&mut dense[HEADER_BYTES..], index, value))?;
         self.bytes = dense;
         Ok(true)
     }
 
     /// Sets a register to `value` if it is currently lower. Returns whether it changed.
-    pub(super) fn raise(&mut self, number: usize, value: u8) -> Result<bool, Failure> {
+    pub(super) fn raise(&mut self, index: usize, value: u8) -> Result<bool, Failure> {
         if !self.is_dense() {
             if value <= SPARSE_VALUE_MAX
-                && let Some(raised) = self.raise_sparse(number, value)?
+                && let Some(raised) = self.raise_sparse(index, value)?
             {
                 return Ok(raised);
             }
@@ -147,23 +147,23 @@ impl Sketch {
         }
 
         let registers = &mut self.bytes[HEADER_BYTES..];
-        let raised = register(registers, number) < value;
+        let raised = register(registers, index) < value;
         if raised {
-            set_register(registers, number, value);
+            set_register(registers, index, value);
         }
         Ok(raised)
     }
 
     /// The sparse case of `raise`. Returns `None` if the result would exceed the sparse size limit.
-    fn raise_sparse(&mut self, number: usize, value: u8) -> Result<Option<bool>, Failure> {
-        let mut before = HEADER_BYTES;
+    fn raise_sparse(&mut self, index: usize, value: u8) -> Result<Option<bool>, Failure> {
+        let mut previous_run_start = HEADER_BYTES;
         let mut found = None;
         for (first, range, run) in self.runs() {
-            if number < first + run.len {
+            if index < first + run.len {
                 found = Some((first, range, run));
                 break;
             }
-            before = range.start;
+            previous_run_start = range.start;
         }
 
         let (first, range, run) = found.ok_or(CORRUPTED)?;
@@ -172,22 +172,22 @@ impl Sketch {
         }
 
         let mut new = Vec::with_capacity(5);
-        RegisterRun::encode(&mut new, run.value, number - first);
+        RegisterRun::encode(&mut new, run.value, index - first);
         RegisterRun::encode(&mut new, value, 1);
-        RegisterRun::encode(&mut new, run.value, first + run.len - 1 - number);
+        RegisterRun::encode(&mut new, run.value, first + run.len - 1 - index);
         if new.len() > run.bytes && self.bytes.len() + new.len() - run.bytes > SPARSE_BYTES_MAX {
             return Ok(None);
         }
 
         self.bytes.splice(range, new);
-        self.join(before);
+        self.join(previous_run_start);
         self.forget_count();
         Ok(Some(true))
     }
 
     /// Merges adjacent runs with equal values, starting at byte offset `at`.
     fn join(&mut self, mut at: usize) {
-        for _ in 0..JOINED_MAX {
+        for _ in 0..MERGE_SCAN_RUNS {
             let Some(run) = RegisterRun::decode(&self.bytes[at..]) else { break };
             let next = RegisterRun::decode(&self.bytes[at + run.bytes..]);
             match next.and_then(|next| run.join(next)) {

@@ -18,8 +18,8 @@ const BFLOAT_ARRAY: u64 = 0x1_0000;
 /// Decimal digits needed to round-trip any 16-bit float.
 const HALF_DIGITS_MAX: i32 = 5;
 
-fn malformed(what: &str) -> Failure {
-    Failure::Message(format!("ERR a JSON document in CBOR has {what}"))
+fn malformed(problem: &str) -> Failure {
+    Failure::Message(format!("ERR a JSON document in CBOR has {problem}"))
 }
 
 /// Converts a CBOR document to JSON text.
@@ -35,7 +35,7 @@ pub(super) fn to_json(cbor: &[u8]) -> Result<Vec<u8>, Failure> {
 
 /// A typed array's element type.
 #[derive(Clone, Copy)]
-enum Element {
+enum ElementType {
     Unsigned,
     Signed,
     Float,
@@ -130,14 +130,14 @@ impl<'c> Converter<'c> {
     fn typed_array(&mut self, tag: u64) -> Outcome {
         let is_little_endian = tag == BFLOAT_ARRAY || tag & 4 != 0;
         let (element, size) = match tag {
-            BFLOAT_ARRAY => (Element::Bfloat, 2),
+            BFLOAT_ARRAY => (ElementType::Bfloat, 2),
             // Tag 76 is reserved, and 83 and 87 are 128-bit floats.
             _ if matches!(tag, 76 | 83 | 87) || !TYPED_ARRAYS.contains(&tag) => {
                 return Err(malformed(&format!("the unknown tag {tag}")));
             }
-            _ if tag & 16 != 0 => (Element::Float, 2 << (tag & 3)),
-            _ if tag & 8 != 0 => (Element::Signed, 1 << (tag & 3)),
-            _ => (Element::Unsigned, 1_usize << (tag & 3)),
+            _ if tag & 16 != 0 => (ElementType::Float, 2 << (tag & 3)),
+            _ if tag & 8 != 0 => (ElementType::Signed, 1 << (tag & 3)),
+            _ => (ElementType::Unsigned, 1_usize << (tag & 3)),
         };
 
         let header @ Header::Bytes(_) = self.header()? else { return Err(malformed("a typed array without bytes")) };
@@ -165,26 +165,26 @@ impl<'c> Converter<'c> {
 }
 
 /// Appends a `size`-byte array element as a JSON number.
-fn put_element(out: &mut Vec<u8>, element: Element, size: usize, bits: u64) {
+fn put_element(out: &mut Vec<u8>, element: ElementType, size: usize, bits: u64) {
     let unused_bits = 64 - 8 * size;
     match (element, size) {
-        (Element::Unsigned, _) => token::put(out, &bits),
-        (Element::Signed, _) => token::put(out, &((bits << unused_bits) as i64 >> unused_bits)),
-        (Element::Bfloat, _) => {
+        (ElementType::Unsigned, _) => token::put(out, &bits),
+        (ElementType::Signed, _) => token::put(out, &((bits << unused_bits) as i64 >> unused_bits)),
+        (ElementType::Bfloat, _) => {
             let exact = bf16::from_bits(bits as u16);
-            token::put(out, &shortest(exact.into(), |near| bf16::from_f64(near) == exact));
+            token::put(out, &shortest_round_trip(exact.into(), |candidate| bf16::from_f64(candidate) == exact));
         }
-        (Element::Float, 2) => {
+        (ElementType::Float, 2) => {
             let exact = f16::from_bits(bits as u16);
-            token::put(out, &shortest(exact.into(), |near| f16::from_f64(near) == exact));
+            token::put(out, &shortest_round_trip(exact.into(), |candidate| f16::from_f64(candidate) == exact));
         }
-        (Element::Float, 4) => token::put(out, &f32::from_bits(bits as u32)),
-        (Element::Float, _) => token::put(out, &f64::from_bits(bits)),
+        (ElementType::Float, 4) => token::put(out, &f32::from_bits(bits as u32)),
+        (ElementType::Float, _) => token::put(out, &f64::from_bits(bits)),
     }
 }
 
 /// Rounds a 16-bit float to the fewest digits for which `round_trips` is true. Integral values are not rounded.
-fn shortest(exact: f64, round_trips: impl Fn(f64) -> bool) -> f64 {
+fn shortest_round_trip(exact: f64, round_trips: impl Fn(f64) -> bool) -> f64 {
     if !exact.is_finite() || exact.fract() == 0.0 {
         return exact;
     }
@@ -193,5 +193,5 @@ fn shortest(exact: f64, round_trips: impl Fn(f64) -> bool) -> f64 {
         let scale = 10_f64.powi(digits - 1 - exponent);
         (exact * scale).round() / scale
     });
-    rounded.find(|near| round_trips(*near)).unwrap_or(exact)
+    rounded.find(|candidate| round_trips(*candidate)).unwrap_or(exact)
 }

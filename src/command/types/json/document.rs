@@ -42,7 +42,7 @@ pub(super) const CONTINUE: Visited = Ok(ControlFlow::Continue(()));
 
 /// What a pass is searching for. Every pass also stops at the container's closing bracket.
 #[derive(Clone, Copy)]
-enum Goal<'n> {
+enum Target<'n> {
     /// Stop after this many commas.
     Commas(usize),
     /// Stop at the member with this name.
@@ -51,18 +51,18 @@ enum Goal<'n> {
 }
 
 /// Where a pass stopped.
-struct Stop {
+struct PassResult {
     at: TextPosition,
     /// How many commas the pass crossed, excluding those in nested containers.
     commas: usize,
     /// `false` if the pass reached the closing bracket instead.
-    is_at_goal: bool,
+    found_target: bool,
 }
 
 /// Why a scan stopped before the end of its text.
 #[derive(Clone, Copy, PartialEq)]
 enum ScanEnd {
-    Goal,
+    Target,
     ClosingBracket,
     /// The scan reached a nested container, which the pass may be able to skip.
     Nested,
@@ -70,7 +70,7 @@ enum ScanEnd {
 
 /// The state of a pass.
 struct Pass<'n> {
-    goal: Goal<'n>,
+    target: Target<'n>,
     /// Nesting depth relative to the container being scanned.
     depth: usize,
     commas: usize,
@@ -79,7 +79,7 @@ struct Pass<'n> {
 
 impl Pass<'_> {
     /// Advances past a link's text and returns `true`, or returns `false` if the pass might end inside it.
-    fn skips(&mut self, link: &Link) -> bool {
+    fn try_skip(&mut self, link: &Link) -> bool {
         let summary = &link.summary;
         if summary.closed > self.depth {
             return false;
@@ -87,9 +87,9 @@ impl Pass<'_> {
 
         if summary.closed == self.depth {
             // The span reaches our container's depth, so the commas and names in its summary belong to our container.
-            match self.goal {
-                Goal::Commas(count) if self.commas + summary.commas >= count => return false,
-                Goal::Name(name) if link.may_have(name) => return false,
+            match self.target {
+                Target::Commas(count) if self.commas + summary.commas >= count => return false,
+                Target::Name(name) if link.may_have(name) => return false,
                 _ => self.commas += summary.commas,
             }
         }
@@ -104,11 +104,11 @@ impl Pass<'_> {
             match text[at] {
                 b'"' => {
                     if self.depth == 0
-                        && let Goal::Name(name) = self.goal
+                        && let Target::Name(name) = self.target
                         && text.get(at + name.token.len() - 1) == Some(&b':')
                         && text[at..].starts_with(&name.token)
                     {
-                        return Some((at, ScanEnd::Goal));
+                        return Some((at, ScanEnd::Target));
                     }
                     at = token::string_end(text, at);
                     continue;
@@ -119,8 +119,8 @@ impl Pass<'_> {
                 b']' | b'}' => self.depth -= 1,
                 b',' if self.depth == 0 => {
                     self.commas += 1;
-                    if matches!(self.goal, Goal::Commas(count) if count == self.commas) {
-                        return Some((at + 1, ScanEnd::Goal));
+                    if matches!(self.target, Target::Commas(count) if count == self.commas) {
+                        return Some((at + 1, ScanEnd::Target));
                     }
                 }
                 _ => {}
@@ -158,14 +158,14 @@ impl<'d, 'c> Document<'d, 'c> {
         Ok(self.rope.len() == 2 && token::is_container(self.first_byte(JsonNode::root())?))
     }
 
-    /// Scans a container from the token boundary `at` until it reaches `goal` or the closing bracket.
-    fn pass(&self, mut at: TextPosition, goal: Goal<'_>) -> Result<Stop, Failure> {
+    /// Scans a container from the token boundary `at` until it reaches `target` or the closing bracket.
+    fn pass(&self, mut at: TextPosition, target: Target<'_>) -> Result<PassResult, Failure> {
         let steps_left = self.rope.steps_left();
-        let name = if let Goal::Name(name) = goal { Some(name) } else { None };
+        let name = if let Target::Name(name) = target { Some(name) } else { None };
         let ends = self.listed_ends();
-        let mut pass = Pass { goal, depth: 0, commas: 0, stops_at_nested: ends.is_some() };
+        let mut pass = Pass { target, depth: 0, commas: 0, stops_at_nested: ends.is_some() };
         loop {
-            at = self.rope.skip(at, name, |link| pass.skips(link))?;
+            at = self.rope.skip(at, name, |link| pass.try_skip(link))?;
             let text = self.rope.rest(at)?;
             let end = pass.scan(text);
 
@@ -183,8 +183,8 @@ impl<'d, 'c> Document<'d, 'c> {
                 },
                 Some((_, end)) => {
                     self.count_pass(steps_left - self.rope.steps_left())?;
-                    let is_at_goal = end == ScanEnd::Goal;
-                    return Ok(Stop { at: self.rope.normal(at)?, commas: pass.commas, is_at_goal });
+                    let found_target = end == ScanEnd::Target;
+                    return Ok(PassResult { at: self.rope.normal(at)?, commas: pass.commas, found_target });
                 }
             }
         }
@@ -228,7 +228,7 @@ impl<'d, 'c> Document<'d, 'c> {
         if !token::is_container(first[0]) {
             return self.rope.normal(node.at.plus(first.len()));
         }
-        self.rope.normal(self.pass(node.at.plus(1), Goal::None)?.at.plus(1))
+        self.rope.normal(self.pass(node.at.plus(1), Target::None)?.at.plus(1))
     }
 
     /// Returns the length of a value's text.
@@ -277,7 +277,7 @@ impl<'d, 'c> Document<'d, 'c> {
     /// Returns the number of values in an array or object, and the position of its closing bracket.
     pub(super) fn extent(&self, container: JsonNode) -> Result<(usize, TextPosition), Failure> {
         let first = self.rope.normal(container.at.plus(1))?;
-        let stop = self.pass(first, Goal::None)?;
+        let stop = self.pass(first, Target::None)?;
         Ok((stop.commas + usize::from(stop.at != first), stop.at))
     }
 
@@ -326,8 +326,8 @@ impl<'d, 'c> Document<'d, 'c> {
             }
         }
 
-        let stop = self.pass(node.at, Goal::Commas(count))?;
-        if !stop.is_at_goal {
+        let stop = self.pass(node.at, Target::Commas(count))?;
+        if !stop.found_target {
             return Ok(None);
         }
         self.entry(stop.at, node.depth, is_member).map(Some)
@@ -353,8 +353,8 @@ impl<'d, 'c> Document<'d, 'c> {
             return children.member(self, name);
         }
 
-        let stop = self.search(node, || self.pass(node.at.plus(1), Goal::Name(name)))?;
-        if !stop.is_at_goal {
+        let stop = self.search(node, || self.pass(node.at.plus(1), Target::Name(name)))?;
+        if !stop.found_target {
             return Ok(None);
         }
         let at = self.rope.normal(stop.at.plus(name.token.len()))?;
@@ -362,10 +362,10 @@ impl<'d, 'c> Document<'d, 'c> {
     }
 
     /// Visits a container's direct children. Does nothing for a scalar.
-    pub(super) fn visit_children(&self, node: JsonNode, each: &mut dyn FnMut(JsonNode) -> Visited) -> Visited {
+    pub(super) fn visit_children(&self, node: JsonNode, visitor: &mut dyn FnMut(JsonNode) -> Visited) -> Visited {
         let mut next = self.first_child(node)?;
         while let Some(child) = next {
-            if each(child)?.is_break() {
+            if visitor(child)?.is_break() {
                 return Ok(ControlFlow::Break(()));
             }
             next = self.sibling(child, 1)?;
@@ -374,7 +374,7 @@ impl<'d, 'c> Document<'d, 'c> {
     }
 
     /// Visits every array and object at or below `node`, in text order. The visited nodes do not carry member names.
-    pub(super) fn visit_containers(&self, node: JsonNode, each: &mut dyn FnMut(JsonNode) -> Visited) -> Visited {
+    pub(super) fn visit_containers(&self, node: JsonNode, visitor: &mut dyn FnMut(JsonNode) -> Visited) -> Visited {
         if !token::is_container(self.first_byte(node)?) {
             return CONTINUE;
         }
@@ -388,7 +388,7 @@ impl<'d, 'c> Document<'d, 'c> {
 
             if let Some(bracket) = text.get(offset) {
                 if token::is_container(*bracket) {
-                    if each(JsonNode { at, entry: at, depth })?.is_break() {
+                    if visitor(JsonNode { at, entry: at, depth })?.is_break() {
                         return Ok(ControlFlow::Break(()));
                     }
                     depth += 1;

@@ -42,8 +42,8 @@ pub(super) const COMMANDS: &[Command] = &[
 
 /// The result for one match.
 #[derive(Clone)]
-enum Edited {
-    OtherType,
+enum EditResult {
+    WrongType,
     /// The array was empty, so nothing was removed.
     Unchanged,
     Integer(usize),
@@ -52,23 +52,23 @@ enum Edited {
     Text(Vec<u8>),
 }
 
-impl Edited {
+impl EditResult {
     fn encode(&self, out: &mut Encoder) {
         match self {
-            Edited::OtherType | Edited::Unchanged => out.null(),
-            Edited::Integer(integer) => out.integer(*integer as i64),
-            Edited::Number(token) => encode(token, out),
-            Edited::Text(text) => out.bulk(text),
+            EditResult::WrongType | EditResult::Unchanged => out.null(),
+            EditResult::Integer(integer) => out.integer(*integer as i64),
+            EditResult::Number(token) => encode(token, out),
+            EditResult::Text(text) => out.bulk(text),
         }
     }
 
     /// Returns the number as JSON, and `null` for any other result.
     fn number_text(&self) -> &[u8] {
-        if let Edited::Number(token) = self { token } else { b"null" }
+        if let EditResult::Number(token) = self { token } else { b"null" }
     }
 }
 
-type Change<'c> = &'c dyn Fn(&mut Document<'_, '_>, JsonNode) -> Result<Edited, Failure>;
+type EditFn<'c> = &'c dyn Fn(&mut Document<'_, '_>, JsonNode) -> Result<EditResult, Failure>;
 
 /// Applies `change` to every match in reverse text order. Memory is reserved for one copy of `added` per match.
 fn edit(
@@ -76,8 +76,8 @@ fn edit(
     key: &[u8],
     path: Path<'_>,
     added: &[Compact],
-    change: Change<'_>,
-) -> Result<Vec<Edited>, Failure> {
+    change: EditFn<'_>,
+) -> Result<Vec<EditResult>, Failure> {
     let mut document = Document::open(ctx, key)?.ok_or(NO_KEY)?;
     let matches = document.find(path)?;
     for value in added {
@@ -85,35 +85,35 @@ fn edit(
     }
 
     // The sort is stable, so a value that matches twice gets its results in order.
-    let mut places: Vec<usize> = (0..matches.len()).collect();
-    places.sort_by_key(|place| Reverse(matches[*place]));
-    let mut results = vec![Edited::OtherType; matches.len()];
-    for place in places {
-        let node = document.locate_again(matches[place])?;
-        results[place] = change(&mut document, node)?;
+    let mut order: Vec<usize> = (0..matches.len()).collect();
+    order.sort_by_key(|match_index| Reverse(matches[*match_index]));
+    let mut results = vec![EditResult::WrongType; matches.len()];
+    for match_index in order {
+        let node = document.locate_again(matches[match_index])?;
+        results[match_index] = change(&mut document, node)?;
     }
 
-    if results.iter().any(|result| !matches!(result, Edited::OtherType | Edited::Unchanged)) {
+    if results.iter().any(|result| !matches!(result, EditResult::WrongType | EditResult::Unchanged)) {
         document.finish()?.put(ctx, key)?;
         ctx.notify(key, Class::Module, ctx.command);
     }
     Ok(results)
 }
 
-fn reply_all(results: &[Edited], out: &mut Encoder) {
+fn reply_all(results: &[EditResult], out: &mut Encoder) {
     out.array(results.len());
     for result in results {
         result.encode(out);
     }
 }
 
-fn last<'r>(results: &'r [Edited], wanted: &str) -> Result<&'r Edited, Failure> {
-    results.iter().rfind(|result| !matches!(result, Edited::OtherType)).ok_or_else(|| no_path_to(wanted))
+fn last_result<'r>(results: &'r [EditResult], expected_type: &str) -> Result<&'r EditResult, Failure> {
+    results.iter().rfind(|result| !matches!(result, EditResult::WrongType)).ok_or_else(|| no_path_to(expected_type))
 }
 
-fn reply(path: Path<'_>, results: &[Edited], wanted: &str, out: &mut Encoder) -> Outcome {
+fn reply(path: Path<'_>, results: &[EditResult], expected_type: &str, out: &mut Encoder) -> Outcome {
     if path.is_legacy() {
-        last(results, wanted)?.encode(out)
+        last_result(results, expected_type)?.encode(out)
     } else {
         reply_all(results, out)
     }
@@ -136,7 +136,7 @@ fn compute(
     let operand = Number::of(&text::compact(args[3])?.text).ok_or(Failure::Text("ERR bad input number"))?;
 
     let results = edit(ctx, args[1], path, &[], &|document, node| {
-        let Some(old) = Number::of(document.first_token(node)?) else { return Ok(Edited::OtherType) };
+        let Some(old) = Number::of(document.first_token(node)?) else { return Ok(EditResult::WrongType) };
         let mut token = Vec::new();
         if let Number::Integer(integer) = old
             && let Some(operand) = operand.to_i64()
@@ -153,14 +153,14 @@ fn compute(
             token::put(&mut token, &new);
         }
         document.replace(node, &token)?;
-        Ok(Edited::Number(token))
+        Ok(EditResult::Number(token))
     })?;
 
     match out.protocol {
         Protocol::Resp3 => reply_all(&results, out),
-        Protocol::Resp2 if path.is_legacy() => out.bulk(last(&results, "a number")?.number_text()),
+        Protocol::Resp2 if path.is_legacy() => out.bulk(last_result(&results, "a number")?.number_text()),
         Protocol::Resp2 => {
-            let numbers: Vec<&[u8]> = results.iter().map(Edited::number_text).collect();
+            let numbers: Vec<&[u8]> = results.iter().map(EditResult::number_text).collect();
             out.bulk(&[b"[", &numbers.join(&b',')[..], b"]"].concat());
         }
     }
@@ -170,14 +170,14 @@ fn compute(
 fn toggle(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let path = Path::new(ctx, args[2])?;
     let results = edit(ctx, args[1], path, &[], &|document, node| {
-        let truth = match document.first_byte(node)? {
+        let toggled = match document.first_byte(node)? {
             b't' => false,
             b'f' => true,
-            _ => return Ok(Edited::OtherType),
+            _ => return Ok(EditResult::WrongType),
         };
-        let token = truth.to_string().into_bytes();
+        let token = toggled.to_string().into_bytes();
         document.replace(node, &token)?;
-        Ok(if path.is_legacy() { Edited::Text(token) } else { Edited::Integer(truth.into()) })
+        Ok(if path.is_legacy() { EditResult::Text(token) } else { EditResult::Integer(toggled.into()) })
     })?;
     reply(path, &results, "a bool", out)
 }
@@ -188,11 +188,11 @@ fn strappend(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let suffix = added[0].text.strip_prefix(b"\"").ok_or_else(|| expected("string"))?;
 
     let results = edit(ctx, args[1], path, &added, &|document, node| {
-        let [old @ .., b'"'] = document.first_token(node)? else { return Ok(Edited::OtherType) };
+        let [old @ .., b'"'] = document.first_token(node)? else { return Ok(EditResult::WrongType) };
         document.spend(old.len() / STEP_BYTES)?;
         let new = [old, suffix].concat();
         document.replace(node, &new)?;
-        Ok(Edited::Integer(token::unquote(&new).len()))
+        Ok(EditResult::Integer(token::unquote(&new).len()))
     })?;
     reply(path, &results, "a string", out)
 }
@@ -204,11 +204,11 @@ fn edit_arrays(
     path: Path<'_>,
     added: &[Compact],
     out: &mut Encoder,
-    change: Change<'_>,
+    change: EditFn<'_>,
 ) -> Outcome {
     let results = edit(ctx, key, path, added, &|document, node| match document.first_byte(node)? {
         b'[' => change(document, node),
-        _ => Ok(Edited::OtherType),
+        _ => Ok(EditResult::WrongType),
     })?;
     reply(path, &results, "an array", out)
 }
@@ -228,7 +228,9 @@ fn insert(ctx: &mut Ctx<'_>, args: &[&[u8]], index: Option<i64>, texts: &[&[u8]]
         for value in &values {
             array.check_room(1, value)?;
         }
-        let Some(index) = index else { return Ok(Edited::Integer(document.append(array, &entries)? + values.len())) };
+        let Some(index) = index else {
+            return Ok(EditResult::Integer(document.append(array, &entries)? + values.len()));
+        };
 
         let len = document.len(array)?;
         let from_start = if index < 0 { index + len as i64 } else { index };
@@ -239,7 +241,7 @@ fn insert(ctx: &mut Ctx<'_>, args: &[&[u8]], index: Option<i64>, texts: &[&[u8]]
             }
             _ => return Err(data_errors::JSON_INSERT_OUT_OF_RANGE),
         }
-        Ok(Edited::Integer(len + values.len()))
+        Ok(EditResult::Integer(len + values.len()))
     })
 }
 
@@ -264,12 +266,12 @@ fn pop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     edit_arrays(ctx, args[1], path, &[], out, &|document, array| {
         let len = document.len(array)?;
         if len == 0 {
-            return Ok(Edited::Unchanged);
+            return Ok(EditResult::Unchanged);
         }
         let popped = item(document, array, nearest(index, len))?;
         let text = document.text(popped)?.into_owned();
         document.remove(popped, popped)?;
-        Ok(Edited::Text(text))
+        Ok(EditResult::Text(text))
     })
 }
 
@@ -287,6 +289,6 @@ fn trim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
                 document.remove(item(document, array, removed.start)?, item(document, array, removed.end - 1)?)?;
             }
         }
-        Ok(Edited::Integer(end - first))
+        Ok(EditResult::Integer(end - first))
     })
 }

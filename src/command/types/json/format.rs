@@ -67,22 +67,22 @@ pub(super) struct Summary {
 impl Summary {
     /// Combines this summary with the one for the span immediately after it.
     pub(super) fn then(self, next: Summary) -> Summary {
-        let mut both = Summary { bytes: self.bytes + next.bytes, values: self.values + next.values, ..self };
+        let mut combined = Summary { bytes: self.bytes + next.bytes, values: self.values + next.values, ..self };
         if next.closed > self.opened {
             return Summary {
-                bytes: both.bytes,
-                values: both.values,
+                bytes: combined.bytes,
+                values: combined.values,
                 closed: self.closed + next.closed - self.opened,
                 ..next
             };
         }
 
         if next.closed == self.opened {
-            both.commas += next.commas;
-            both.names += next.names;
+            combined.commas += next.commas;
+            combined.names += next.names;
         }
-        both.opened = self.opened - next.closed + next.opened;
-        both
+        combined.opened = self.opened - next.closed + next.opened;
+        combined
     }
 
     /// Combines the summaries of consecutive links.
@@ -130,12 +130,12 @@ pub(super) fn page_may_have(mut page: &[u8], name: &MemberName) -> Option<bool> 
             at += 1;
         }
 
-        let mut from = Decoder::new(&page[at..]);
-        let filter = from.slice()?;
+        let mut decoder = Decoder::new(&page[at..]);
+        let filter = decoder.slice()?;
         if !filter.is_empty() && filter_may_have(filter, name) {
             return Some(true);
         }
-        page = from.rest();
+        page = decoder.rest();
     }
     Some(false)
 }
@@ -233,11 +233,11 @@ impl Link {
 
     /// Decodes one or more links. Returns `None` if the input is malformed.
     pub fn decode_all(encoded: &Bytes) -> Option<Vec<Link>> {
-        let mut from = Decoder::new(encoded);
+        let mut decoder = Decoder::new(encoded);
         let mut links = Vec::with_capacity(PAGE_LEAVES);
-        while links.is_empty() || !from.is_empty() {
-            let number = from.varint()?.try_into().ok()?;
-            let mut field = |max: usize| usize::try_from(from.varint()?).ok().filter(|field| *field <= max);
+        while links.is_empty() || !decoder.is_empty() {
+            let number = decoder.varint()?.try_into().ok()?;
+            let mut field = |max: usize| usize::try_from(decoder.varint()?).ok().filter(|field| *field <= max);
             let bytes = field(BYTES_MAX).filter(|bytes| *bytes > 0)?;
             let summary = Summary {
                 bytes,
@@ -247,7 +247,7 @@ impl Link {
                 commas: field(bytes)?,
                 names: field(bytes)?,
             };
-            links.push(Link { number, summary, filter: encoded.slice_ref(from.slice()?) });
+            links.push(Link { number, summary, filter: encoded.slice_ref(decoder.slice()?) });
         }
         Some(links)
     }

@@ -66,13 +66,13 @@ pub(super) const TYPE: ValueType = ValueType {
 const NO_KEY: Failure = data_errors::JSON_NO_KEY;
 const NO_PATH: Failure = data_errors::JSON_NO_PATH;
 
-/// Returns the error for a legacy path that matches no value of type `wanted`.
-fn no_path_to(wanted: &str) -> Failure {
-    Failure::Message(data_errors::JSON_NO_PATH_OF_TYPE.fill(&[&wanted]))
+/// Returns the error for a legacy path that matches no value of type `type_name`.
+fn no_path_to(type_name: &str) -> Failure {
+    Failure::Message(data_errors::JSON_NO_PATH_OF_TYPE.fill(&[&type_name]))
 }
 
-fn expected(wanted: &str) -> Failure {
-    Failure::Message(format!("WRONGTYPE wrong type of path value - expected {wanted}"))
+fn expected(type_name: &str) -> Failure {
+    Failure::Message(format!("WRONGTYPE wrong type of path value - expected {type_name}"))
 }
 
 fn wrong_arity(ctx: &Ctx<'_>) -> Failure {

@@ -143,14 +143,14 @@ impl<'a> Path<'a> {
             is_replayed,
             nesting: 0,
             nesting_max,
-            patterns: 0,
+            pattern_count: 0,
             absolute: Vec::new(),
-            later_form: None,
+            newer_syntax: None,
             has_json_escape: false,
         };
         let segments = parser.segments(Vec::new());
-        if let Some(form) = parser.later_form {
-            admit_logged_form(ctx, form, Release::V0_2_0)?;
+        if let Some(syntax) = parser.newer_syntax {
+            admit_logged_form(ctx, syntax, Release::V0_2_0)?;
         }
         if parser.has_json_escape {
             admit_logged_form(ctx, "an escape sequence in a JSON path", Release::V0_3_0)?;
@@ -169,8 +169,8 @@ impl<'a> Path<'a> {
     }
 }
 
-fn is_in_bare_name(letter: char) -> bool {
-    letter.is_alphanumeric() || !letter.is_ascii() || "-_`~+#%$^/:@".contains(letter)
+fn is_bare_name_char(ch: char) -> bool {
+    ch.is_alphanumeric() || !ch.is_ascii() || "-_`~+#%$^/:@".contains(ch)
 }
 
 fn name_selector(name: &str) -> Selector {
@@ -180,9 +180,9 @@ fn name_selector(name: &str) -> Selector {
     Selector::Name(MemberName::new(token))
 }
 
-/// Decodes the escape sequence that starts with a backslash and `letter`, and continues in `rest`.
-fn unescape(letter: char, rest: &mut Chars<'_>) -> Option<char> {
-    match letter {
+/// Decodes the escape sequence that starts with a backslash and `ch`, and continues in `rest`.
+fn unescape(ch: char, rest: &mut Chars<'_>) -> Option<char> {
+    match ch {
         'b' => Some('\u{8}'),
         'f' => Some('\u{c}'),
         'n' => Some('\n'),
@@ -215,52 +215,52 @@ struct Parser<'a> {
     nesting: usize,
     nesting_max: usize,
     /// Number of regular expressions parsed so far.
-    patterns: usize,
+    pattern_count: usize,
     absolute: Vec<Vec<PathSegment>>,
     /// Syntax in the path that release 0.1.1 cannot parse.
-    later_form: Option<&'static str>,
+    newer_syntax: Option<&'static str>,
     /// Whether a string has an escape that release 0.2.0 cannot parse.
     has_json_escape: bool,
 }
 
 impl<'a> Parser<'a> {
-    fn eat(&mut self, mark: &str) -> bool {
+    fn eat(&mut self, prefix: &str) -> bool {
         self.rest = self.rest.trim_start();
-        let Some(rest) = self.rest.strip_prefix(mark) else { return false };
+        let Some(rest) = self.rest.strip_prefix(prefix) else { return false };
         self.rest = rest;
         true
     }
 
-    fn expect(&mut self, mark: &str) -> Option<()> {
-        self.eat(mark).then_some(())
+    fn expect(&mut self, prefix: &str) -> Option<()> {
+        self.eat(prefix).then_some(())
     }
 
-    fn word(&mut self, has: impl Fn(char) -> bool) -> &'a str {
+    fn word(&mut self, predicate: impl Fn(char) -> bool) -> &'a str {
         let rest = self.rest.trim_start();
-        let word = rest.split(|letter| !has(letter)).next().unwrap_or_default();
+        let word = rest.split(|ch| !predicate(ch)).next().unwrap_or_default();
         self.rest = &rest[word.len()..];
         word
     }
 
     /// Parses a quoted string, with the escapes defined in RFC 9535, section 2.3.1.1.
     fn string(&mut self) -> Option<String> {
-        let mut letters = self.rest.trim_start().chars();
-        let quote = letters.next().filter(|quote| matches!(quote, '"' | '\''))?;
+        let mut chars = self.rest.trim_start().chars();
+        let quote = chars.next().filter(|quote| matches!(quote, '"' | '\''))?;
         let mut text = String::new();
         loop {
-            match letters.next()? {
-                '\\' => match letters.next()? {
-                    letter if letter == quote || letter == '\\' => text.push(letter),
-                    letter => {
-                        text.push(unescape(letter, &mut letters)?);
+            match chars.next()? {
+                '\\' => match chars.next()? {
+                    ch if ch == quote || ch == '\\' => text.push(ch),
+                    ch => {
+                        text.push(unescape(ch, &mut chars)?);
                         self.has_json_escape = true;
                     }
                 },
-                letter if letter == quote => break,
-                letter => text.push(letter),
+                ch if ch == quote => break,
+                ch => text.push(ch),
             }
         }
-        self.rest = letters.as_str();
+        self.rest = chars.as_str();
         Some(text)
     }
 
@@ -283,19 +283,19 @@ impl<'a> Parser<'a> {
     /// Parses the segments after `$` or `@` in a filter, where the leading dot is optional.
     fn inner_segments(&mut self) -> Option<Vec<PathSegment>> {
         let mut segments = Vec::new();
-        if self.rest.starts_with(|letter: char| letter == '*' || !letter.is_whitespace() && is_in_bare_name(letter)) {
-            self.later_form = Some("a name without a dot in a filter");
+        if self.rest.starts_with(|ch: char| ch == '*' || !ch.is_whitespace() && is_bare_name_char(ch)) {
+            self.newer_syntax = Some("a name without a dot in a filter");
             segments.push(PathSegment { descends: false, selectors: vec![self.bare_selector()?] });
         }
         self.segments(segments)
     }
 
     fn bare_selector(&mut self) -> Option<Selector> {
-        match self.word(is_in_bare_name) {
+        match self.word(is_bare_name_char) {
             "" => self.expect("*").map(|()| Selector::Wildcard),
             name => {
                 if name.contains('~') {
-                    self.later_form = Some("a bare name with ~");
+                    self.newer_syntax = Some("a bare name with ~");
                 }
                 Some(name_selector(name))
             }
@@ -324,7 +324,7 @@ impl<'a> Parser<'a> {
     fn index_or_slice(&mut self) -> Option<Selector> {
         let mut bounds = Vec::new();
         while bounds.is_empty() || bounds.len() < 3 && self.eat(":") {
-            let bound = match self.word(|letter| letter.is_ascii_digit() || letter == '-') {
+            let bound = match self.word(|ch| ch.is_ascii_digit() || ch == '-') {
                 "" => None,
                 digits => Some(digits.parse::<i128>().ok()?.clamp(-INDEX_MAX, INDEX_MAX) as i64),
             };
@@ -399,8 +399,8 @@ impl<'a> Parser<'a> {
     }
 
     fn pattern_test(&mut self, left: Operand, right: Operand) -> Option<Test> {
-        self.patterns += 1;
-        if self.patterns > PATTERNS_MAX && !self.is_replayed {
+        self.pattern_count += 1;
+        if self.pattern_count > PATTERNS_MAX && !self.is_replayed {
             return None;
         }
 
@@ -433,7 +433,7 @@ impl<'a> Parser<'a> {
             token::put(&mut token, &text);
             return Some(Operand::Literal(token));
         }
-        let word = self.word(|letter| letter.is_ascii_alphanumeric() || "+-.".contains(letter));
+        let word = self.word(|ch| ch.is_ascii_alphanumeric() || "+-.".contains(ch));
         text::compact(word.as_bytes()).ok().map(|literal| Operand::Literal(literal.text))
     }
 }

@@ -68,8 +68,8 @@ fn put_matches(document: &Document<'_, '_>, path: Path<'_>, only_first: bool, te
     }
 
     text.push(b'[');
-    for (place, node) in matches.into_iter().enumerate() {
-        if place > 0 {
+    for (position, node) in matches.into_iter().enumerate() {
+        if position > 0 {
             text.push(b',');
         }
         document.copy(node, text)?;
@@ -149,7 +149,7 @@ fn mget(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         }
         match reply_text(ctx, key, &[path], Spacing::default(), out) {
             Err(failure) if failure.text() == NO_PATH.text() => out.null(),
-            replied => replied?,
+            result => result?,
         }
     }
     Ok(())
@@ -158,26 +158,32 @@ fn mget(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 /// The errors that a command returns when it finds no suitable value. If `key` or `path` is `None`, that case replies
 /// null instead.
 #[derive(Default)]
-struct Misses {
+struct LookupErrors {
     /// Returned if the key is missing. Not used for legacy paths.
     key: Option<Failure>,
     /// Returned if a legacy path matches nothing.
     path: Option<Failure>,
     /// Restricts the command to the JSON type that starts with this byte. The error is for a legacy path that matches
     /// another type.
-    only: Option<(u8, fn() -> Failure)>,
+    required_type: Option<(u8, fn() -> Failure)>,
 }
 
 /// A callback that writes the reply for one match.
-type Answer<'a> = &'a dyn Fn(&Document<'_, '_>, JsonNode, &mut Encoder) -> Outcome;
+type ReplyFn<'a> = &'a dyn Fn(&Document<'_, '_>, JsonNode, &mut Encoder) -> Outcome;
 
 /// Runs a read command whose arguments are `key [path]`.
-fn inspect(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder, misses: Misses, answer: Answer<'_>) -> Outcome {
+fn inspect(
+    ctx: &mut Ctx<'_>,
+    args: &[&[u8]],
+    out: &mut Encoder,
+    errors: LookupErrors,
+    reply_one: ReplyFn<'_>,
+) -> Outcome {
     let path = Path::or_root(ctx, &args[2..])?;
     match Document::open(ctx, args[1])? {
-        Some(document) => reply(&document, path, out, misses, answer),
-        None if path.is_legacy() => null_unless(None, out),
-        None => null_unless(misses.key, out),
+        Some(document) => reply(&document, path, out, errors, reply_one),
+        None if path.is_legacy() => error_or_null(None, out),
+        None => error_or_null(errors.key, out),
     }
 }
 
@@ -185,31 +191,31 @@ fn reply(
     document: &Document<'_, '_>,
     path: Path<'_>,
     out: &mut Encoder,
-    misses: Misses,
-    answer: Answer<'_>,
+    errors: LookupErrors,
+    reply_one: ReplyFn<'_>,
 ) -> Outcome {
     let matches = document.find(path)?;
     if path.is_legacy() {
-        let Some(first) = matches.first() else { return null_unless(misses.path, out) };
-        return match misses.only {
+        let Some(first) = matches.first() else { return error_or_null(errors.path, out) };
+        return match errors.required_type {
             Some((byte, error)) if document.first_byte(*first)? != byte => Err(error()),
-            _ => answer(document, *first, out),
+            _ => reply_one(document, *first, out),
         };
     }
 
     let start = out.len();
     out.array(matches.len());
     for node in matches {
-        match misses.only {
+        match errors.required_type {
             Some((byte, _)) if document.first_byte(node)? != byte => out.null(),
-            _ => answer(document, node, out)?,
+            _ => reply_one(document, node, out)?,
         }
         text::check_size(out.len() - start, 0)?;
     }
     Ok(())
 }
 
-fn null_unless(failure: Option<Failure>, out: &mut Encoder) -> Outcome {
+fn error_or_null(failure: Option<Failure>, out: &mut Encoder) -> Outcome {
     failure.map_or(Ok(()), Err)?;
     out.null();
     Ok(())
@@ -219,7 +225,7 @@ fn kind(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if out.protocol == Protocol::Resp3 {
         out.array(1);
     }
-    inspect(ctx, args, out, Misses::default(), &|document, node, out| {
+    inspect(ctx, args, out, LookupErrors::default(), &|document, node, out| {
         out.bulk(match document.first_byte(node)? {
             b'n' => b"null",
             b't' | b'f' => b"boolean",
@@ -234,8 +240,9 @@ fn kind(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 }
 
 fn strlen(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let misses = Misses { key: Some(NO_KEY), path: Some(NO_PATH), only: Some((b'"', || expected("string"))) };
-    inspect(ctx, args, out, misses, &|document, string, out| {
+    let errors =
+        LookupErrors { key: Some(NO_KEY), path: Some(NO_PATH), required_type: Some((b'"', || expected("string"))) };
+    inspect(ctx, args, out, errors, &|document, string, out| {
         out.integer(token::unquote(document.first_token(string)?).len() as i64);
         Ok(())
     })
@@ -247,18 +254,24 @@ fn reply_len(document: &Document<'_, '_>, container: JsonNode, out: &mut Encoder
 }
 
 fn arrlen(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let misses = Misses { key: Some(NO_KEY), path: Some(NO_PATH), only: Some((b'[', || no_path_to("an array"))) };
-    inspect(ctx, args, out, misses, &reply_len)
+    let errors =
+        LookupErrors { key: Some(NO_KEY), path: Some(NO_PATH), required_type: Some((b'[', || no_path_to("an array"))) };
+    inspect(ctx, args, out, errors, &reply_len)
 }
 
 fn objlen(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let misses = Misses { key: Some(no_path_to("an object")), path: None, only: Some((b'{', || expected("object"))) };
-    inspect(ctx, args, out, misses, &reply_len)
+    let errors = LookupErrors {
+        key: Some(no_path_to("an object")),
+        path: None,
+        required_type: Some((b'{', || expected("object"))),
+    };
+    inspect(ctx, args, out, errors, &reply_len)
 }
 
 fn objkeys(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let misses = Misses { key: Some(NO_KEY), path: None, only: Some((b'{', || no_path_to("an object"))) };
-    inspect(ctx, args, out, misses, &|document, object, out| {
+    let errors =
+        LookupErrors { key: Some(NO_KEY), path: None, required_type: Some((b'{', || no_path_to("an object"))) };
+    inspect(ctx, args, out, errors, &|document, object, out| {
         out.array(document.len(object)?);
         let visited = document.visit_children(object, &mut |member| {
             out.bulk(&token::unquote(document.name(member)?));
@@ -273,14 +286,14 @@ fn arrindex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         return Err(wrong_arity(ctx));
     }
     let path = Path::new(ctx, args[2])?;
-    let wanted = text::compact(args[3])?.text;
+    let needle = text::compact(args[3])?.text;
     let bound = |at: usize| args.get(at).map_or(Ok(0), |text| integer(text));
     let start = bound(4)?;
     let stop = bound(5)?;
     let document = Document::open(ctx, args[1])?.ok_or(NO_PATH)?;
 
-    let misses = Misses { key: None, path: Some(NO_PATH), only: Some((b'[', || expected("array"))) };
-    reply(&document, path, out, misses, &|document, array, out| {
+    let errors = LookupErrors { key: None, path: Some(NO_PATH), required_type: Some((b'[', || expected("array"))) };
+    reply(&document, path, out, errors, &|document, array, out| {
         let len = document.len(array)?;
         let first = nearest(start, len);
         // A `stop` of 0 means the end of the array.
@@ -289,7 +302,7 @@ fn arrindex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         let mut next = document.item(array, first)?;
         for index in first..end {
             let Some(item) = next else { break };
-            if document.equals(item, &wanted)? {
+            if document.equals(item, &needle)? {
                 out.integer(index as i64);
                 return Ok(());
             }
@@ -311,14 +324,20 @@ fn memory(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         return Ok(());
     };
 
-    reply(&document, path, out, Misses { path: Some(NO_PATH), ..Misses::default() }, &|document, node, out| {
-        out.integer(document.bytes(node)? as i64);
-        Ok(())
-    })
+    reply(
+        &document,
+        path,
+        out,
+        LookupErrors { path: Some(NO_PATH), ..LookupErrors::default() },
+        &|document, node, out| {
+            out.integer(document.bytes(node)? as i64);
+            Ok(())
+        },
+    )
 }
 
 fn resp(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    inspect(ctx, args, out, Misses { path: Some(NO_PATH), ..Misses::default() }, &|document, node, out| {
+    inspect(ctx, args, out, LookupErrors { path: Some(NO_PATH), ..LookupErrors::default() }, &|document, node, out| {
         encode(&document.text(node)?, out);
         Ok(())
     })

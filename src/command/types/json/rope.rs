@@ -28,13 +28,13 @@ const LEAF_BYTES_MAX: usize = LEAF_BYTES + LEAF_BYTES / 2;
 /// A leaf that shrinks below this size is merged with a neighbour.
 const LEAF_BYTES_MIN: usize = LEAF_BYTES / 4;
 /// A document is rewritten once it has used this many element numbers, so that they never overflow.
-const NUMBERS_MAX: u32 = 1 << 30;
+const ELEMENT_NUMBERS_MAX: u32 = 1 << 30;
 
 /// Step budget per command, in addition to [`PASSES_MAX`] passes over the document.
 const STEPS_MAX: usize = if cfg!(test) { 200_000 } else { 16_000_000 };
 const PASSES_MAX: usize = 16;
 pub(super) const STEP_BYTES: usize = 16;
-const TOO_LONG: Failure =
+const STEP_LIMIT_EXCEEDED: Failure =
     Failure::Text("ERR this JSON path may take too long in this document: use fewer '..', lists and filters");
 
 /// A position in the text. Only [normalized](Rope::normal) positions are unique and compare in text order.
@@ -71,7 +71,7 @@ struct Part<Content> {
     /// `None` once the part is modified, in which case `content` is loaded.
     link: Option<Link>,
     /// The leaf's previous link, kept if only scalars were replaced. It is still valid except for the length.
-    link_before: Option<Box<Link>>,
+    previous_link: Option<Box<Link>>,
     content: OnceCell<Content>,
 }
 
@@ -80,31 +80,31 @@ type Leaf = Part<LeafText>;
 
 enum LeafText {
     Shared(Value),
-    Own(Vec<u8>),
+    Owned(Vec<u8>),
 }
 
 impl LeafText {
     fn bytes(&self) -> &[u8] {
         match self {
             LeafText::Shared(text) => text,
-            LeafText::Own(text) => text,
+            LeafText::Owned(text) => text,
         }
     }
 }
 
 impl<Content> Part<Content> {
     fn stored(link: Link) -> Part<Content> {
-        Part { number: Some(link.number), link: Some(link), link_before: None, content: OnceCell::new() }
+        Part { number: Some(link.number), link: Some(link), previous_link: None, content: OnceCell::new() }
     }
 
     fn new(content: Content) -> Part<Content> {
-        Part { number: None, link: None, link_before: None, content: content.into() }
+        Part { number: None, link: None, previous_link: None, content: content.into() }
     }
 
     /// Marks the part as modified and returns its content, which must be loaded.
-    fn change(&mut self) -> &mut Content {
+    fn content_mut(&mut self) -> &mut Content {
         self.link = None;
-        self.link_before = None;
+        self.previous_link = None;
         self.content.get_mut().expect("a part must be loaded before it is modified")
     }
 }
@@ -117,13 +117,13 @@ impl Leaf {
         }
     }
 
-    /// Like [`change`](Part::change), but first copies the text if it is shared.
-    fn change_text(&mut self) -> &mut Vec<u8> {
-        let text = self.change();
+    /// Like [`content_mut`](Part::change), but first copies the text if it is shared.
+    fn text_mut(&mut self) -> &mut Vec<u8> {
+        let text = self.content_mut();
         if let LeafText::Shared(shared) = text {
-            *text = LeafText::Own(shared.to_vec());
+            *text = LeafText::Owned(shared.to_vec());
         }
-        let LeafText::Own(text) = text else { unreachable!("the text was made owned above") };
+        let LeafText::Owned(text) = text else { unreachable!("the text was made owned above") };
         text
     }
 
@@ -157,37 +157,37 @@ pub(super) struct Rope<'r, 'c> {
 impl<'r, 'c> Rope<'r, 'c> {
     pub(super) fn new(ctx: &'r Ctx<'c>, stored: StoredText) -> Result<Rope<'r, 'c>, Failure> {
         let mut parts = None;
-        let mut whole = Summary::default();
+        let mut total = Summary::default();
         let pages = match stored {
             StoredText::Leaves(stored_parts, links) => {
                 parts = Some(stored_parts);
-                whole = Summary::of_all(&links);
+                total = Summary::of_all(&links);
                 links.into_iter().map(Page::stored).collect()
             }
             StoredText::Whole(text) if text.len() <= RECORD_BYTES_MAX => {
-                whole.bytes = text.len();
-                vec![Page::new(vec![Leaf::new(LeafText::Own(text))])]
+                total.bytes = text.len();
+                vec![Page::new(vec![Leaf::new(LeafText::Owned(text))])]
             }
             StoredText::Whole(text) => {
                 ctx.collected().add(text.len())?;
                 paginate(cut(&text).map(|text| {
                     let link = Link::to_leaf(0, text);
-                    whole = whole.then(link.summary);
-                    Leaf { link: Some(link), ..Leaf::new(LeafText::Own(text.to_vec())) }
+                    total = total.then(link.summary);
+                    Leaf { link: Some(link), ..Leaf::new(LeafText::Owned(text.to_vec())) }
                 }))
             }
         };
 
         // Replayed commands have no step limit, because a replica must apply whatever its master executed.
-        let pass = whole.values + whole.bytes / STEP_BYTES;
-        let steps = if ctx.is_replayed() { usize::MAX } else { STEPS_MAX + PASSES_MAX * pass };
-        Ok(Rope { ctx, parts, pages, bytes: whole.bytes, removed: Vec::new(), steps_left: steps.into() })
+        let steps_per_pass = total.values + total.bytes / STEP_BYTES;
+        let steps = if ctx.is_replayed() { usize::MAX } else { STEPS_MAX + PASSES_MAX * steps_per_pass };
+        Ok(Rope { ctx, parts, pages, bytes: total.bytes, removed: Vec::new(), steps_left: steps.into() })
     }
 
     /// Charges work to the command's step budget, and fails once that is exhausted.
     #[inline]
     pub(super) fn spend(&self, steps: usize) -> Outcome {
-        let Some(left) = self.steps_left.get().checked_sub(steps) else { return Err(TOO_LONG) };
+        let Some(left) = self.steps_left.get().checked_sub(steps) else { return Err(STEP_LIMIT_EXCEEDED) };
         self.steps_left.set(left);
         Ok(())
     }
@@ -264,22 +264,22 @@ impl<'r, 'c> Rope<'r, 'c> {
         Ok(TextPosition { page, leaf, offset: leaves[leaf as usize].len() as u32 - 1 })
     }
 
-    /// Skips whole pages and leaves while `skips` accepts their links. Returns a normalized position. `name` is the
+    /// Skips whole pages and leaves while `try_skip` accepts their links. Returns a normalized position. `name` is the
     /// member being searched for, if any.
     #[inline]
     pub(super) fn skip(
         &self,
         at: TextPosition,
         name: Option<&MemberName>,
-        mut skips: impl FnMut(&Link) -> bool,
+        mut try_skip: impl FnMut(&Link) -> bool,
     ) -> Result<TextPosition, Failure> {
         let mut at = self.normal(at)?;
         while at.offset == 0 {
             self.spend(1)?;
             let page = self.pages.get(at.page as usize).ok_or_else(malformed)?;
-            if at.leaf == 0 && self.skips_page(page, name, &mut skips)? {
+            if at.leaf == 0 && self.try_skip_page(page, name, &mut try_skip)? {
                 at = at.next_page();
-            } else if self.leaves(at.page)?[at.leaf as usize].link.as_ref().is_some_and(&mut skips) {
+            } else if self.leaves(at.page)?[at.leaf as usize].link.as_ref().is_some_and(&mut try_skip) {
                 at = self.normal(at.next_leaf())?;
             } else {
                 break;
@@ -288,14 +288,14 @@ impl<'r, 'c> Rope<'r, 'c> {
         Ok(at)
     }
 
-    fn skips_page(
+    fn try_skip_page(
         &self,
         page: &Page,
         name: Option<&MemberName>,
-        mut skips: impl FnMut(&Link) -> bool,
+        mut try_skip: impl FnMut(&Link) -> bool,
     ) -> Result<bool, Failure> {
         let Some(link) = &page.link else { return Ok(false) };
-        if skips(link) {
+        if try_skip(link) {
             return Ok(true);
         }
 
@@ -303,7 +303,7 @@ impl<'r, 'c> Rope<'r, 'c> {
         // them.
         let (Some(name), Some(parts), None) = (name, self.parts, page.content.get()) else { return Ok(false) };
         self.spend(PAGE_LEAVES)?;
-        Ok(!parts.page_may_have(self.ctx, link, name)? && skips(&link.without_names()))
+        Ok(!parts.page_may_have(self.ctx, link, name)? && try_skip(&link.without_names()))
     }
 
     /// Visits each leaf that overlaps `from..to`, with the overlapping range.
@@ -311,7 +311,7 @@ impl<'r, 'c> Rope<'r, 'c> {
         &self,
         from: TextPosition,
         to: TextPosition,
-        mut each: impl FnMut(&Leaf, Range<usize>) -> Outcome,
+        mut visitor: impl FnMut(&Leaf, Range<usize>) -> Outcome,
     ) -> Outcome {
         let mut at = self.normal(from)?;
         let to = self.normal(to)?;
@@ -319,7 +319,7 @@ impl<'r, 'c> Rope<'r, 'c> {
             self.spend(1)?;
             let leaf = &self.leaves(at.page)?[at.leaf as usize];
             let end = if at.shares_leaf(to) { to.offset as usize } else { leaf.len() };
-            each(leaf, at.offset as usize..end)?;
+            visitor(leaf, at.offset as usize..end)?;
             at = self.normal(at.next_leaf())?;
         }
         Ok(())
@@ -345,15 +345,15 @@ impl<'r, 'c> Rope<'r, 'c> {
     }
 
     /// Loads a page, marks it as modified and returns its leaves.
-    fn change_page(&mut self, page: u32) -> Result<&mut Vec<Leaf>, Failure> {
+    fn page_mut(&mut self, page: u32) -> Result<&mut Vec<Leaf>, Failure> {
         self.leaves(page)?;
-        Ok(self.pages[page as usize].change())
+        Ok(self.pages[page as usize].content_mut())
     }
 
     /// Loads the leaf at a normalized position, marks it as modified and returns its text.
-    fn change_leaf(&mut self, at: TextPosition) -> Result<&mut Vec<u8>, Failure> {
+    fn leaf_mut(&mut self, at: TextPosition) -> Result<&mut Vec<u8>, Failure> {
         self.rest(at)?;
-        Ok(self.change_page(at.page)?[at.leaf as usize].change_text())
+        Ok(self.page_mut(at.page)?[at.leaf as usize].text_mut())
     }
 
     /// Replaces the tokens in `from..to` with `new`.
@@ -368,7 +368,7 @@ impl<'r, 'c> Rope<'r, 'c> {
             self.remove_after_leaf(from, to)?;
         }
 
-        let text = self.change_leaf(from)?;
+        let text = self.leaf_mut(from)?;
         let range = from.offset as usize..end.unwrap_or(text.len());
         text.splice(range, new.iter().copied());
 
@@ -384,13 +384,13 @@ impl<'r, 'c> Rope<'r, 'c> {
     /// Replaces the `len`-byte scalar at a normalized position with another scalar. Unlike a plain splice, this avoids
     /// recomputing the leaf's summary.
     pub(super) fn replace_scalar(&mut self, at: TextPosition, len: usize, new: &[u8]) -> Outcome {
-        let leaf = &mut self.change_page(at.page)?[at.leaf as usize];
-        let link_before = leaf.link_before.take().or_else(|| leaf.link.clone().map(Box::new));
-        let is_undivided = leaf.len() + new.len() - len <= LEAF_BYTES_MAX;
+        let leaf = &mut self.page_mut(at.page)?[at.leaf as usize];
+        let previous_link = leaf.previous_link.take().or_else(|| leaf.link.clone().map(Box::new));
+        let fits_in_leaf = leaf.len() + new.len() - len <= LEAF_BYTES_MAX;
 
         self.splice(at, at.plus(len), new)?;
-        if is_undivided {
-            self.change_page(at.page)?[at.leaf as usize].link_before = link_before;
+        if fits_in_leaf {
+            self.page_mut(at.page)?[at.leaf as usize].previous_link = previous_link;
         }
         Ok(())
     }
@@ -398,7 +398,7 @@ impl<'r, 'c> Rope<'r, 'c> {
     /// Removes the text from the end of the leaf containing `from` up to, but excluding, `to`.
     fn remove_after_leaf(&mut self, from: TextPosition, to: TextPosition) -> Outcome {
         if to.offset > 0 {
-            self.change_leaf(to)?.drain(..to.offset as usize);
+            self.leaf_mut(to)?.drain(..to.offset as usize);
         }
         for page in from.page..=to.page {
             let first = if page == from.page { from.leaf as usize + 1 } else { 0 };
@@ -415,7 +415,7 @@ impl<'r, 'c> Rope<'r, 'c> {
     }
 
     fn remove_leaves(&mut self, page: u32, range: Range<usize>) -> Outcome {
-        let numbers: Vec<u32> = self.change_page(page)?.drain(range).filter_map(|leaf| leaf.number).collect();
+        let numbers: Vec<u32> = self.page_mut(page)?.drain(range).filter_map(|leaf| leaf.number).collect();
         self.removed.extend(numbers);
         Ok(())
     }
@@ -428,7 +428,7 @@ impl<'r, 'c> Rope<'r, 'c> {
 
     /// Splits an oversized leaf, and its page too if necessary. Positions before `at` remain valid.
     fn split_leaf(&mut self, at: TextPosition) -> Outcome {
-        let text = self.change_leaf(at)?;
+        let text = self.leaf_mut(at)?;
         let tail = text.split_off(at.offset as usize);
         let mut parts = cut(&tail);
         if text.len() < LEAF_BYTES_MIN
@@ -441,9 +441,9 @@ impl<'r, 'c> Rope<'r, 'c> {
 
         text.shrink_to(LEAF_BYTES_MAX);
 
-        let leaves = self.change_page(at.page)?;
+        let leaves = self.page_mut(at.page)?;
         let next = at.leaf as usize + 1;
-        leaves.splice(next..next, parts.map(|text| Leaf::new(LeafText::Own(text.to_vec()))));
+        leaves.splice(next..next, parts.map(|text| Leaf::new(LeafText::Owned(text.to_vec()))));
         if leaves.len() > 2 * PAGE_LEAVES {
             let pages = paginate(leaves.split_off(next.max(PAGE_LEAVES)));
             let next = at.page as usize + 1;
@@ -453,7 +453,7 @@ impl<'r, 'c> Rope<'r, 'c> {
     }
 
     /// Merges a page's undersized leaves with their neighbors.
-    fn join_short_leaves(&mut self, page: u32) -> Outcome {
+    fn merge_small_leaves(&mut self, page: u32) -> Outcome {
         let mut at = TextPosition { page, leaf: 0, offset: 0 };
         while let [leaf, next, ..] = &self.leaves(page)?[at.leaf as usize..] {
             let is_short = leaf.has_shrunk() || next.has_shrunk();
@@ -462,7 +462,7 @@ impl<'r, 'c> Rope<'r, 'c> {
                 continue;
             }
             let text = self.text(next)?.to_vec();
-            self.change_leaf(at)?.extend_from_slice(&text);
+            self.leaf_mut(at)?.extend_from_slice(&text);
             self.remove_leaves(page, at.leaf as usize + 1..at.leaf as usize + 2)?;
         }
         Ok(())
@@ -473,7 +473,7 @@ impl<'r, 'c> Rope<'r, 'c> {
         // This threshold is lower than for a new document, so that documents do not flip between formats.
         let stays_in_leaves = self.bytes > LEAF_BYTES && Feature::JSON_LEAVES.is_usable(self.ctx);
         let mut parts = match self.parts {
-            Some(parts) if stays_in_leaves && parts.numbers < NUMBERS_MAX => parts,
+            Some(parts) if stays_in_leaves && parts.numbers < ELEMENT_NUMBERS_MAX => parts,
             _ => {
                 self.steps_left.set(usize::MAX);
                 let mut text = Vec::with_capacity(self.bytes);
@@ -485,7 +485,7 @@ impl<'r, 'c> Rope<'r, 'c> {
 
         for page in 0..self.pages.len() {
             if self.pages[page].link.is_none() {
-                self.join_short_leaves(page as u32)?;
+                self.merge_small_leaves(page as u32)?;
             }
         }
 
@@ -498,15 +498,16 @@ impl<'r, 'c> Rope<'r, 'c> {
             }
 
             let mut leaves = Vec::new();
-            for mut leaf in page.change().drain(..) {
+            for mut leaf in page.content_mut().drain(..) {
                 if let Some(link) = leaf.link {
                     leaves.push(link);
                     continue;
                 }
                 let number = leaf.number.unwrap_or_else(|| parts.new_number());
-                let link_before = leaf.link_before.take();
-                let text = std::mem::take(leaf.change_text());
-                leaves.push(link_before.map_or_else(|| Link::to_leaf(number, &text), |link| link.resized(text.len())));
+                let previous_link = leaf.previous_link.take();
+                let text = std::mem::take(leaf.text_mut());
+                leaves
+                    .push(previous_link.map_or_else(|| Link::to_leaf(number, &text), |link| link.resized(text.len())));
                 elements.push((number, text));
             }
 

@@ -28,13 +28,13 @@ impl Document<'_, '_> {
     /// Like [`find`](Self::find), but takes an already parsed path.
     pub(super) fn select(&self, path: &ParsedPath) -> Result<Vec<JsonNode>, Failure> {
         let absolute = vec![OnceCell::new(); path.absolute.len()];
-        Search { document: self, path, absolute, patterns: RefCell::default() }.list(&path.segments)
+        Search { document: self, path, absolute, patterns: RefCell::default() }.collect_matches(&path.segments)
     }
 }
 
 /// A value in a comparison.
 #[derive(Clone, Copy)]
-enum Side<'s> {
+enum OperandValue<'s> {
     Scalar(&'s [u8]),
     Container(JsonNode),
 }
@@ -54,7 +54,7 @@ fn break_if(is_found: bool) -> ControlFlow<()> {
 
 impl Search<'_, '_> {
     /// Evaluates `segments` from the root and collects the matches.
-    fn list(&self, segments: &[PathSegment]) -> Result<Vec<JsonNode>, Failure> {
+    fn collect_matches(&self, segments: &[PathSegment]) -> Result<Vec<JsonNode>, Failure> {
         let mut matches = Vec::new();
         let _ = self.follow(JsonNode::root(), segments, &mut |node| {
             self.document.spend(MATCH_STEPS)?;
@@ -65,12 +65,12 @@ impl Search<'_, '_> {
         Ok(matches)
     }
 
-    /// Evaluates `segments` from `node`, calling `found` for each match.
-    fn follow(&self, node: JsonNode, segments: &[PathSegment], found: OnNode<'_>) -> Visited {
-        let Some((segment, rest)) = segments.split_first() else { return found(node) };
+    /// Evaluates `segments` from `node`, calling `on_match` for each match.
+    fn follow(&self, node: JsonNode, segments: &[PathSegment], on_match: OnNode<'_>) -> Visited {
+        let Some((segment, rest)) = segments.split_first() else { return on_match(node) };
         let mut select_in = |parent| {
             for selector in &segment.selectors {
-                if self.apply(selector, parent, &mut |child| self.follow(child, rest, found))?.is_break() {
+                if self.apply(selector, parent, &mut |child| self.follow(child, rest, on_match))?.is_break() {
                     return Ok(ControlFlow::Break(()));
                 }
             }
@@ -80,26 +80,27 @@ impl Search<'_, '_> {
     }
 
     /// Visits the children of `parent` that match `selector`.
-    fn apply(&self, selector: &Selector, parent: JsonNode, found: OnNode<'_>) -> Visited {
+    fn apply(&self, selector: &Selector, parent: JsonNode, on_match: OnNode<'_>) -> Visited {
         let document = self.document;
         document.spend(1)?;
         match selector {
-            Selector::Name(name) => document.member(parent, name)?.map_or(CONTINUE, found),
-            Selector::Wildcard => document.visit_children(parent, found),
-            Selector::Filter(test) => document
-                .visit_children(parent, &mut |child| if self.holds(test, child)? { found(child) } else { CONTINUE }),
+            Selector::Name(name) => document.member(parent, name)?.map_or(CONTINUE, on_match),
+            Selector::Wildcard => document.visit_children(parent, on_match),
+            Selector::Filter(test) => document.visit_children(parent, &mut |child| {
+                if self.evaluate(test, child)? { on_match(child) } else { CONTINUE }
+            }),
             _ if document.first_byte(parent)? != b'[' => CONTINUE,
             Selector::Index(index) => {
                 let index = if *index < 0 { index + document.len(parent)? as i64 } else { *index };
                 let Ok(index) = usize::try_from(index) else { return CONTINUE };
-                document.item(parent, index)?.map_or(CONTINUE, found)
+                document.item(parent, index)?.map_or(CONTINUE, on_match)
             }
-            Selector::Slice { start, end, step } => self.slice(parent, *start, *end, *step, found),
+            Selector::Slice { start, end, step } => self.slice(parent, *start, *end, *step, on_match),
         }
     }
 
     /// Visits the elements in an array slice, as defined in RFC 9535, section 2.3.4.2.2.
-    fn slice(&self, array: JsonNode, start: Option<i64>, end: Option<i64>, step: i64, found: OnNode<'_>) -> Visited {
+    fn slice(&self, array: JsonNode, start: Option<i64>, end: Option<i64>, step: i64, on_match: OnNode<'_>) -> Visited {
         let len = self.document.len(array)? as i64;
         let from_start = |bound: i64| if bound < 0 { bound + len } else { bound };
         let (start, end) = (start.map(from_start), end.map(from_start));
@@ -109,7 +110,7 @@ impl Search<'_, '_> {
             Ordering::Greater => {
                 let low = start.unwrap_or(0).clamp(0, len);
                 let high = end.unwrap_or(len).clamp(0, len);
-                self.visit_items(array, low, high, stride, found)
+                self.visit_items(array, low, high, stride, on_match)
             }
             Ordering::Less => {
                 let last = start.unwrap_or(len).clamp(-1, len - 1);
@@ -126,7 +127,7 @@ impl Search<'_, '_> {
                     CONTINUE
                 })?;
                 for item in items.into_iter().rev() {
-                    if found(item)?.is_break() {
+                    if on_match(item)?.is_break() {
                         return Ok(ControlFlow::Break(()));
                     }
                 }
@@ -136,7 +137,7 @@ impl Search<'_, '_> {
     }
 
     /// Visits every `stride`-th array element in `low..high`.
-    fn visit_items(&self, array: JsonNode, low: i64, high: i64, stride: i64, found: OnNode<'_>) -> Visited {
+    fn visit_items(&self, array: JsonNode, low: i64, high: i64, stride: i64, on_match: OnNode<'_>) -> Visited {
         let mut index = low;
         let mut previous = None;
         while index < high {
@@ -145,7 +146,7 @@ impl Search<'_, '_> {
                 Some(previous) => self.document.sibling(previous, stride as usize)?,
             };
             let Some(item) = next else { break };
-            if found(item)?.is_break() {
+            if on_match(item)?.is_break() {
                 return Ok(ControlFlow::Break(()));
             }
             previous = next;
@@ -155,19 +156,19 @@ impl Search<'_, '_> {
     }
 
     /// Evaluates a filter test with `current` as `@`.
-    fn holds(&self, test: &Test, current: JsonNode) -> Result<bool, Failure> {
+    fn evaluate(&self, test: &Test, current: JsonNode) -> Result<bool, Failure> {
         self.document.spend(1)?;
         match test {
             Test::Any(tests) | Test::All(tests) => {
-                let decisive = matches!(test, Test::Any(_));
+                let short_circuit_on = matches!(test, Test::Any(_));
                 for test in tests {
-                    if self.holds(test, current)? == decisive {
-                        return Ok(decisive);
+                    if self.evaluate(test, current)? == short_circuit_on {
+                        return Ok(short_circuit_on);
                     }
                 }
-                Ok(!decisive)
+                Ok(!short_circuit_on)
             }
-            Test::Not(test) => Ok(!self.holds(test, current)?),
+            Test::Not(test) => Ok(!self.evaluate(test, current)?),
             Test::Constant(truth) => Ok(*truth),
             Test::Exists(operand) => self.any_node(operand, current, &mut |_| Ok(ControlFlow::Break(()))),
             Test::Compare(left, comparison, right) => self.any_value(left, current, &mut |left| {
@@ -181,23 +182,23 @@ impl Search<'_, '_> {
         }
     }
 
-    /// Visits an operand's matches, and returns whether `accepts` stopped early. A literal has no matches.
-    fn any_node(&self, operand: &Operand, current: JsonNode, accepts: OnNode<'_>) -> Result<bool, Failure> {
+    /// Visits an operand's matches, and returns whether `predicate` stopped early. A literal has no matches.
+    fn any_node(&self, operand: &Operand, current: JsonNode, predicate: OnNode<'_>) -> Result<bool, Failure> {
         match operand {
             Operand::Literal(_) => Ok(false),
-            Operand::Relative(segments) => Ok(self.follow(current, segments, accepts)?.is_break()),
+            Operand::Relative(segments) => Ok(self.follow(current, segments, predicate)?.is_break()),
             Operand::Absolute(index) => {
-                let known = &self.absolute[*index];
-                let nodes = match known.get() {
+                let cached = &self.absolute[*index];
+                let nodes = match cached.get() {
                     Some(nodes) => nodes,
                     None => {
-                        let nodes = self.list(&self.path.absolute[*index])?;
-                        known.get_or_init(|| nodes)
+                        let nodes = self.collect_matches(&self.path.absolute[*index])?;
+                        cached.get_or_init(|| nodes)
                     }
                 };
 
                 for node in nodes {
-                    if accepts(*node)?.is_break() {
+                    if predicate(*node)?.is_break() {
                         return Ok(true);
                     }
                 }
@@ -206,31 +207,37 @@ impl Search<'_, '_> {
         }
     }
 
-    /// Returns whether `accepts` holds for any value of an operand.
+    /// Returns whether `predicate` holds for any value of an operand.
     fn any_value(
         &self,
         operand: &Operand,
         current: JsonNode,
-        accepts: &mut dyn FnMut(Side<'_>) -> Result<bool, Failure>,
+        predicate: &mut dyn FnMut(OperandValue<'_>) -> Result<bool, Failure>,
     ) -> Result<bool, Failure> {
         if let Operand::Literal(token) = operand {
-            return accepts(Side::Scalar(token));
+            return predicate(OperandValue::Scalar(token));
         }
         self.any_node(operand, current, &mut |node| {
             let first = self.document.first_token(node)?;
-            let side = if token::is_container(first[0]) { Side::Container(node) } else { Side::Scalar(first) };
-            accepts(side).map(break_if)
+            let side =
+                if token::is_container(first[0]) { OperandValue::Container(node) } else { OperandValue::Scalar(first) };
+            predicate(side).map(break_if)
         })
     }
 
-    fn compare(&self, left: Side<'_>, comparison: Comparison, right: Side<'_>) -> Result<bool, Failure> {
+    fn compare(
+        &self,
+        left: OperandValue<'_>,
+        comparison: Comparison,
+        right: OperandValue<'_>,
+    ) -> Result<bool, Failure> {
         let document = self.document;
         let order = match (left, right) {
-            (Side::Scalar(left), Side::Scalar(right)) => {
+            (OperandValue::Scalar(left), OperandValue::Scalar(right)) => {
                 document.spend(1 + (left.len() + right.len()) / STEP_BYTES)?;
                 token::order(left, right)
             }
-            (Side::Container(left), Side::Container(right)) if comparison.equal => {
+            (OperandValue::Container(left), OperandValue::Container(right)) if comparison.equal => {
                 let is_equal = left == right || document.equals(left, &document.text(right)?)?;
                 is_equal.then_some(Ordering::Equal)
             }
@@ -245,8 +252,8 @@ impl Search<'_, '_> {
         })
     }
 
-    fn matches(&self, value: Side<'_>, pattern: &Pattern) -> Result<bool, Failure> {
-        let Side::Scalar(string @ [b'"', ..]) = value else { return Ok(false) };
+    fn matches(&self, value: OperandValue<'_>, pattern: &Pattern) -> Result<bool, Failure> {
+        let OperandValue::Scalar(string @ [b'"', ..]) = value else { return Ok(false) };
         let text = token::unquote(string);
         self.document.spend(pattern.steps(&text))?;
         Ok(pattern.is_match(&text))
@@ -256,8 +263,8 @@ impl Search<'_, '_> {
     fn pattern_at(&self, node: JsonNode) -> Result<Option<Pattern>, Failure> {
         let document = self.document;
         let string @ [b'"', ..] = document.first_token(node)? else { return Ok(None) };
-        if let Some(known) = self.patterns.borrow().get(string) {
-            return Ok(known.clone());
+        if let Some(cached) = self.patterns.borrow().get(string) {
+            return Ok(cached.clone());
         }
         document.spend(COMPILE_STEPS)?;
         let pattern = Pattern::new(&String::from_utf8_lossy(&token::unquote(string)));

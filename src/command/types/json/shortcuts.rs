@@ -34,7 +34,7 @@ const LONG_STEPS_MIN: usize = if cfg!(test) { 1 } else { 16 };
 /// Minimum number of searches in a container before its children are indexed.
 const SEARCHES_MIN: usize = if cfg!(test) { 2 } else { 4 };
 /// Steps needed to index one child, in addition to scanning its text.
-const LISTED_VALUE_STEPS: usize = if cfg!(test) { 0 } else { 3 };
+const STEPS_PER_CHILD: usize = if cfg!(test) { 0 } else { 3 };
 /// Estimated memory per index entry.
 const ENTRY_BYTES: usize = 64;
 
@@ -63,11 +63,11 @@ impl Children {
 
 /// Statistics on the expensive searches in one container.
 #[derive(Default)]
-struct Searches {
+struct SearchStats {
     count: usize,
     steps: usize,
     /// The total search cost at which to index the children; `None` until the container has been measured.
-    steps_max: Option<usize>,
+    index_threshold: Option<usize>,
     children: Option<Rc<Children>>,
 }
 
@@ -76,13 +76,13 @@ struct Searches {
 pub(super) struct Shortcuts {
     /// Total steps spent on passes since the document last changed.
     steps: Cell<usize>,
-    searches: RefCell<BTreeMap<TextPosition, Searches>>,
+    searches: RefCell<BTreeMap<TextPosition, SearchStats>>,
     /// Maps an opening bracket to the position after its closing one.
     ends: OnceCell<BTreeMap<TextPosition, TextPosition>>,
 }
 
 impl Document<'_, '_> {
-    fn has_passed(&self, passes: usize) -> bool {
+    fn has_spent_passes(&self, passes: usize) -> bool {
         self.shortcuts.steps.get() >= passes * (self.rope.len() / STEP_BYTES).max(PASS_STEPS_MIN)
     }
 
@@ -102,8 +102,8 @@ impl Document<'_, '_> {
     #[inline]
     pub(super) fn count_pass(&self, steps: usize) -> Outcome {
         self.shortcuts.steps.update(|sum| sum + steps);
-        if steps >= LONG_STEPS_MIN && self.shortcuts.ends.get().is_none() && self.has_passed(ENDS_AFTER_PASSES) {
-            let ends = self.list_ends()?;
+        if steps >= LONG_STEPS_MIN && self.shortcuts.ends.get().is_none() && self.has_spent_passes(ENDS_AFTER_PASSES) {
+            let ends = self.build_end_index()?;
             self.shortcuts.ends.get_or_init(|| ends);
         }
         Ok(())
@@ -112,40 +112,40 @@ impl Document<'_, '_> {
     /// Records that a search in `container` took `steps`.
     #[inline]
     pub(super) fn count_search(&self, container: JsonNode, steps: usize) -> Outcome {
-        if steps < LONG_STEPS_MIN || !self.has_passed(COUNTED_AFTER_PASSES) {
+        if steps < LONG_STEPS_MIN || !self.has_spent_passes(COUNTED_AFTER_PASSES) {
             return Ok(());
         }
         self.count_long_search(container, steps)
     }
 
     fn count_long_search(&self, container: JsonNode, steps: usize) -> Outcome {
-        let collected = self.ctx().collected();
-        let mut all = self.shortcuts.searches.borrow_mut();
-        if !all.contains_key(&container.at) && !collected.can_spare((all.len() + 1) * ENTRY_BYTES) {
+        let memory = self.ctx().collected();
+        let mut by_container = self.shortcuts.searches.borrow_mut();
+        if !by_container.contains_key(&container.at) && !memory.can_spare((by_container.len() + 1) * ENTRY_BYTES) {
             return Ok(());
         }
 
-        let searches = all.entry(container.at).or_default();
+        let searches = by_container.entry(container.at).or_default();
         searches.count += 1;
         searches.steps += steps;
-        if searches.count < SEARCHES_MIN || searches.steps_max.is_some_and(|max| searches.steps < max) {
+        if searches.count < SEARCHES_MIN || searches.index_threshold.is_some_and(|max| searches.steps < max) {
             return Ok(());
         }
 
         // The calls below never re-enter `count_search`, so holding the borrow is safe.
         let (len, close) = self.extent(container)?;
         let bytes = self.rope.distance(container.at, close)?;
-        let fits = collected.can_spare(bytes + len * ENTRY_BYTES);
-        let steps_max = if fits { bytes / STEP_BYTES + len * LISTED_VALUE_STEPS } else { usize::MAX };
-        searches.steps_max = Some(steps_max);
-        if searches.steps >= steps_max {
-            collected.add(len * ENTRY_BYTES)?;
-            searches.children = Some(Rc::new(self.list_children(container, len)?));
+        let fits = memory.can_spare(bytes + len * ENTRY_BYTES);
+        let index_threshold = if fits { bytes / STEP_BYTES + len * STEPS_PER_CHILD } else { usize::MAX };
+        searches.index_threshold = Some(index_threshold);
+        if searches.steps >= index_threshold {
+            memory.add(len * ENTRY_BYTES)?;
+            searches.children = Some(Rc::new(self.build_child_index(container, len)?));
         }
         Ok(())
     }
 
-    fn list_children(&self, container: JsonNode, len: usize) -> Result<Children, Failure> {
+    fn build_child_index(&self, container: JsonNode, len: usize) -> Result<Children, Failure> {
         let is_object = self.first_byte(container)? == b'{';
         let mut children = Vec::with_capacity(len);
         let _ = self.visit_children(container, &mut |child| {
@@ -162,35 +162,35 @@ impl Document<'_, '_> {
 
     /// Builds the index of container ends. The root must be a container. Entries that might exceed the memory budget
     /// are omitted.
-    fn list_ends(&self) -> Result<BTreeMap<TextPosition, TextPosition>, Failure> {
-        let collected = self.ctx().collected();
+    fn build_end_index(&self) -> Result<BTreeMap<TextPosition, TextPosition>, Failure> {
+        let memory = self.ctx().collected();
         let mut ends = BTreeMap::new();
-        if !collected.can_spare(self.rope.len()) {
+        if !memory.can_spare(self.rope.len()) {
             return Ok(ends);
         }
 
         // Stack of unclosed brackets, with their byte offsets in the document.
         let mut open = Vec::new();
         let mut leaf = TextPosition::default();
-        let mut passed = 0;
-        while passed < self.rope.len() {
+        let mut leaf_start = 0;
+        while leaf_start < self.rope.len() {
             let text = self.rope.rest(leaf)?;
             self.spend(1 + text.len() / STEP_BYTES)?;
 
             let mut offset = token::next_bracket(text, 0);
             while let Some(bracket) = text.get(offset) {
                 if token::is_container(*bracket) {
-                    open.push((leaf.plus(offset), passed + offset));
+                    open.push((leaf.plus(offset), leaf_start + offset));
                 } else if let Some((start, start_offset)) = open.pop()
-                    && passed + offset - start_offset >= LONG_STEPS_MIN * STEP_BYTES
-                    && collected.can_spare(self.rope.len() + ends.len() * ENTRY_BYTES)
+                    && leaf_start + offset - start_offset >= LONG_STEPS_MIN * STEP_BYTES
+                    && memory.can_spare(self.rope.len() + ends.len() * ENTRY_BYTES)
                 {
                     ends.insert(start, leaf.plus(offset + 1));
                 }
                 offset = token::next_bracket(text, offset + 1);
             }
 
-            passed += text.len();
+            leaf_start += text.len();
             leaf = self.rope.normal(leaf.plus(text.len()))?;
         }
         Ok(ends)

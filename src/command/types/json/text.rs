@@ -75,13 +75,13 @@ pub(super) fn compact(json: &[u8]) -> Result<Compact, Failure> {
 
 /// An object member's byte offsets in the output.
 #[derive(Clone, Copy)]
-struct Member {
+struct MemberOffsets {
     name: u32,
     value: u32,
     end: u32,
 }
 
-impl Member {
+impl MemberOffsets {
     fn name(self) -> Range<usize> {
         self.name as usize..self.value as usize
     }
@@ -96,18 +96,18 @@ struct Parser<'j> {
     at: usize,
     out: Compact,
     /// Stack of members parsed so far in objects that are still open.
-    members: Vec<Member>,
+    members: Vec<MemberOffsets>,
 }
 
 impl Parser<'_> {
-    /// Builds a syntax error. Clients expect `serde_json`'s messages, so `why` is used only if it finds no error.
+    /// Builds a syntax error. Clients expect `serde_json`'s messages, so `reason` is used only if it finds no error.
     #[cold]
-    fn invalid(&self, why: &str) -> Failure {
-        let why = match serde_json::from_str::<IgnoredAny>(self.json) {
+    fn invalid(&self, reason: &str) -> Failure {
+        let reason = match serde_json::from_str::<IgnoredAny>(self.json) {
             Err(error) => error.to_string(),
-            Ok(_) => format!("{why} at byte {}", self.at),
+            Ok(_) => format!("{reason} at byte {}", self.at),
         };
-        Failure::Message(format!("ERR invalid JSON: {why}"))
+        Failure::Message(format!("ERR invalid JSON: {reason}"))
     }
 
     fn byte(&self) -> Option<u8> {
@@ -122,14 +122,14 @@ impl Parser<'_> {
         self.byte()
     }
 
-    /// If the next non-whitespace byte is `mark`, copies it to the output and returns `true`.
-    fn eat(&mut self, mark: u8) -> bool {
-        let is_next = self.peek() == Some(mark);
-        if is_next {
+    /// If the next non-whitespace byte is `expected`, copies it to the output and returns `true`.
+    fn eat(&mut self, expected: u8) -> bool {
+        let matched = self.peek() == Some(expected);
+        if matched {
             self.at += 1;
-            self.out.text.push(mark);
+            self.out.text.push(expected);
         }
-        is_next
+        matched
     }
 
     /// Copies a value nested inside `depth` arrays and objects.
@@ -173,7 +173,7 @@ impl Parser<'_> {
             check_size(self.out.text.len(), self.out.values)?;
         }
 
-        self.close_members(first_member);
+        self.finish_object(first_member);
 
         if self.eat(close) { Ok(()) } else { Err(self.invalid("expected a comma or a bracket")) }
     }
@@ -191,21 +191,24 @@ impl Parser<'_> {
 
         let value = self.out.text.len() as u32;
         self.value(depth)?;
-        self.members.push(Member { name, value, end: self.out.text.len() as u32 });
+        self.members.push(MemberOffsets { name, value, end: self.out.text.len() as u32 });
         Ok(())
     }
 
     /// Finishes the object whose members are `self.members[first..]`, removing any duplicate names.
-    fn close_members(&mut self, first: usize) {
+    fn finish_object(&mut self, first: usize) {
         let text = &mut self.out.text;
         let members = &mut self.members[first..];
         let Some(start) = members.first().map(|member| member.name as usize) else { return };
 
         // Compare lengths first, because that is cheap and most names differ in length.
         members.sort_unstable_by_key(|member| (member.name().len(), &text[member.name()], member.name));
-        let is_same = |a: &Member, b: &Member| text[a.name()] == text[b.name()];
-        if members.windows(2).any(|pair| is_same(&pair[0], &pair[1])) {
-            let mut kept: Vec<_> = members.chunk_by(is_same).map(|same| (same[0], same[same.len() - 1])).collect();
+        let same_name = |a: &MemberOffsets, b: &MemberOffsets| text[a.name()] == text[b.name()];
+        if members.windows(2).any(|pair| same_name(&pair[0], &pair[1])) {
+            let mut kept: Vec<_> = members
+                .chunk_by(same_name)
+                .map(|duplicates| (duplicates[0], duplicates[duplicates.len() - 1]))
+                .collect();
             kept.sort_unstable_by_key(|(first, _)| first.name);
             let mut unique = Vec::new();
             for (first, last) in kept {
@@ -239,11 +242,11 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// Skips the next byte if it is one of `marks`.
-    fn skip_any(&mut self, marks: &[u8]) -> bool {
-        let is_next = self.byte().is_some_and(|byte| marks.contains(&byte));
-        self.at += usize::from(is_next);
-        is_next
+    /// Skips the next byte if it is one of `candidates`.
+    fn skip_any(&mut self, candidates: &[u8]) -> bool {
+        let matched = self.byte().is_some_and(|byte| candidates.contains(&byte));
+        self.at += usize::from(matched);
+        matched
     }
 
     /// Skips one or more digits.

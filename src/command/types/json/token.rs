@@ -10,7 +10,7 @@ use std::cmp::Ordering;
 /// Searches `word` for `byte`. The result's lowest set bit falls in the first matching byte, and it is 0 if none
 /// matches.
 #[inline(always)]
-fn mark_first(word: u64, byte: u8) -> u64 {
+fn find_byte(word: u64, byte: u8) -> u64 {
     const ONES: u64 = u64::MAX / 0xff;
     let difference = word ^ (ONES * byte as u64);
     difference.wrapping_sub(ONES) & !difference & (ONES << 7)
@@ -22,12 +22,12 @@ pub(super) fn string_end(text: &[u8], at: usize) -> usize {
     // Scan eight bytes at a time. Most strings end in the first step, which reduces branch mispredictions.
     let mut at = at + 1;
     while let Some(word) = get_u64(text, at) {
-        let marks = mark_first(word, b'"') | mark_first(word, b'\\');
-        if marks == 0 {
+        let hits = find_byte(word, b'"') | find_byte(word, b'\\');
+        if hits == 0 {
             at += 8;
             continue;
         }
-        at += marks.trailing_zeros() as usize / 8;
+        at += hits.trailing_zeros() as usize / 8;
         if text[at] == b'"' {
             return at + 1;
         }

@@ -16,15 +16,15 @@ const NAME: &[u8; 9] = b"ReJSON-RL";
 pub(super) const ID: ModuleId = ModuleId::new(NAME, 3);
 pub(super) const OTHER_VERSIONS: &[(ModuleId, NewImporter)] = &[
     (ModuleId::new(NAME, 0), || Box::<TreeImporter>::default()),
-    (ModuleId::new(NAME, 2), || StringImporter::of(Content::TextAndIndex)),
-    (ModuleId::new(NAME, 4), || StringImporter::of(Content::Cbor)),
+    (ModuleId::new(NAME, 2), || StringImporter::boxed(Content::TextAndIndex)),
+    (ModuleId::new(NAME, 4), || StringImporter::boxed(Content::Cbor)),
 ];
 const MALFORMED: Failure = Failure::Text("ERR the fields of a JSON document do not match its encoding version");
 
-pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Outcome {
+pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], receiver: &mut dyn Receiver) -> Outcome {
     let Some(text) = stored::load(ctx, key)? else { return Ok(()) };
     for field in [Field::Begin(ID), Field::Bytes { len: text.len() as u64, at: 0, part: &text }, Field::End] {
-        to.field(field)?;
+        receiver.field(field)?;
     }
     Ok(())
 }
@@ -34,7 +34,7 @@ pub(super) fn rewrite(ctx: &mut Ctx<'_>, key: &[u8], emit: Emit<'_>) -> Outcome 
 }
 
 pub(super) fn text_importer() -> Box<dyn Importer> {
-    StringImporter::of(Content::Text)
+    StringImporter::boxed(Content::Text)
 }
 
 fn put_json(ctx: &mut Ctx<'_>, key: &[u8], json: Vec<u8>) -> Outcome {
@@ -45,7 +45,7 @@ fn put_json(ctx: &mut Ctx<'_>, key: &[u8], json: Vec<u8>) -> Outcome {
 }
 
 /// Appends a string field's next chunk to `bytes`. Returns whether the string is complete.
-fn gather_part(bytes: &mut Vec<u8>, len: u64, part: &[u8]) -> Result<bool, Failure> {
+fn append_chunk(bytes: &mut Vec<u8>, len: u64, part: &[u8]) -> Result<bool, Failure> {
     text::check_size(usize::try_from(len).unwrap_or(usize::MAX), 0)?;
     bytes.extend_from_slice(part);
     Ok(bytes.len() as u64 >= len)
@@ -66,7 +66,7 @@ struct StringImporter {
 }
 
 impl StringImporter {
-    fn of(content: Content) -> Box<dyn Importer> {
+    fn boxed(content: Content) -> Box<dyn Importer> {
         Box::new(StringImporter { content, bytes: Vec::new(), is_complete: false })
     }
 }
@@ -76,7 +76,7 @@ impl Importer for StringImporter {
         match field {
             Field::Begin(_) => {}
             Field::Bytes { len: len @ 1.., part, .. } if !self.is_complete => {
-                self.is_complete = gather_part(&mut self.bytes, len, part)?;
+                self.is_complete = append_chunk(&mut self.bytes, len, part)?;
             }
             Field::End if self.is_complete => {}
             _ if self.is_complete && self.content == Content::TextAndIndex => {}
@@ -128,9 +128,9 @@ struct TreeImporter {
 impl TreeImporter {
     /// Finishes a value, and closes every container that it completes.
     fn end_value(&mut self) {
-        while let Some((bracket, missing)) = self.open.last_mut() {
-            *missing -= 1;
-            if *missing > 0 {
+        while let Some((bracket, remaining)) = self.open.last_mut() {
+            *remaining -= 1;
+            if *remaining > 0 {
                 return self.json.push(b',');
             }
             self.json.push(*bracket);
@@ -146,7 +146,7 @@ impl TreeImporter {
             (node::FLOAT, Field::Double(float)) => token::put(&mut self.json, &float),
             (node::BOOLEAN, Field::Bytes { len: 1, part, .. }) => token::put(&mut self.json, &(part == b"1")),
             (node::STRING | node::MEMBER, Field::Bytes { len, part, .. }) => {
-                if !gather_part(&mut self.string, len, part)? {
+                if !append_chunk(&mut self.string, len, part)? {
                     self.node = Some(node);
                     return Ok(());
                 }

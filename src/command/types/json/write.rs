@@ -53,21 +53,21 @@ fn put(ctx: &mut Ctx<'_>, key: &[u8], path: &[u8], json: &[u8], mode: Mode) -> R
         exists = false;
     }
 
-    let is_set = match mode {
+    let written = match mode {
         Mode::OnlyExisting if !exists => false,
         Mode::OnlyNew if exists && path.is_root() => false,
-        Mode::Merge if exists => put_within(ctx, key, path, &value, mode)?,
+        Mode::Merge if exists => put_in_document(ctx, key, path, &value, mode)?,
         _ if path.is_root() => {
             value.reserve(ctx, 1)?;
             stored::put(ctx, key, &value.text)?;
             true
         }
-        _ => put_within(ctx, key, path, &value, mode)?,
+        _ => put_in_document(ctx, key, path, &value, mode)?,
     };
-    if is_set {
+    if written {
         ctx.notify(key, Class::Module, ctx.command);
     }
-    Ok(is_set)
+    Ok(written)
 }
 
 fn is_empty(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<bool, Failure> {
@@ -75,7 +75,13 @@ fn is_empty(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<bool, Failure> {
 }
 
 /// Like [`put`], but requires the document to exist.
-fn put_within(ctx: &mut Ctx<'_>, key: &[u8], path: Path<'_>, value: &Compact, mode: Mode) -> Result<bool, Failure> {
+fn put_in_document(
+    ctx: &mut Ctx<'_>,
+    key: &[u8],
+    path: Path<'_>,
+    value: &Compact,
+    mode: Mode,
+) -> Result<bool, Failure> {
     let path = path.parse(ctx);
     let mut document = Document::open(ctx, key)?.ok_or(data_errors::JSON_NO_ROOT)?;
     let path = path?;
@@ -175,11 +181,12 @@ fn find_members(
         return changes.iter().map(|(name, _)| document.member(object, &MemberName::new(name.to_vec()))).collect();
     }
 
-    let places: Map<&[u8], usize> = changes.iter().enumerate().map(|(place, (name, _))| (*name, place)).collect();
+    let index_by_name: Map<&[u8], usize> =
+        changes.iter().enumerate().map(|(index, (name, _))| (*name, index)).collect();
     let mut members = vec![None; changes.len()];
     let _ = document.visit_children(object, &mut |member| {
-        if let Some(place) = places.get(document.name(member)?) {
-            members[*place] = Some(member);
+        if let Some(index) = index_by_name.get(document.name(member)?) {
+            members[*index] = Some(member);
         }
         CONTINUE
     })?;
@@ -203,8 +210,8 @@ fn put_without_nulls(patch: &[u8], out: &mut Vec<u8>) {
     out.push(b'}');
 }
 
-fn confirm(is_set: bool, out: &mut Encoder) {
-    if is_set { out.ok() } else { out.null() }
+fn reply_ok_or_null(written: bool, out: &mut Encoder) {
+    if written { out.ok() } else { out.null() }
 }
 
 /// Returns whether a `FORMAT` argument selects JSON text.
@@ -227,7 +234,7 @@ fn set(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
             _ => return Err(Failure::SYNTAX),
         }
     }
-    confirm(put(ctx, args[1], args[2], args[3], mode)?, out);
+    reply_ok_or_null(put(ctx, args[1], args[2], args[3], mode)?, out);
     Ok(())
 }
 
@@ -239,17 +246,17 @@ fn merge(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         }
         _ => return Err(Failure::SYNTAX),
     }
-    confirm(put(ctx, args[1], args[2], args[3], Mode::Merge)?, out);
+    reply_ok_or_null(put(ctx, args[1], args[2], args[3], Mode::Merge)?, out);
     Ok(())
 }
 
 fn mset(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let (triples, []) = args[1..].as_chunks() else { return Err(wrong_arity(ctx)) };
-    let mut are_set = true;
+    let mut all_written = true;
     for [key, path, json] in triples {
-        are_set &= put(ctx, key, path, json, Mode::Replace)?;
+        all_written &= put(ctx, key, path, json, Mode::Replace)?;
     }
-    confirm(are_set, out);
+    reply_ok_or_null(all_written, out);
     Ok(())
 }
 

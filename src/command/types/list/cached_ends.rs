@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 pub(super) const ITEMS_MAX: usize = 1024;
 const BYTES_MAX: usize = 64 << 10;
 /// Memory overhead per element.
-const ITEM_BYTES: usize = size_of::<Box<[u8]>>();
+const ITEM_OVERHEAD: usize = size_of::<Box<[u8]>>();
 
 /// The cached head and tail elements of a list.
 #[derive(Debug, Default)]
@@ -93,7 +93,7 @@ impl CachedEnd {
 
     /// Pushes a new outermost element, evicting the innermost ones if the cache is full.
     pub(super) fn push(&mut self, item: Box<[u8]>) {
-        self.bytes += item.len() + ITEM_BYTES;
+        self.bytes += item.len() + ITEM_OVERHEAD;
         self.items.push_front(item);
         while self.items.len() > ITEMS_MAX || self.bytes > BYTES_MAX {
             self.truncate(self.items.len() as u64 - 1);
@@ -102,7 +102,7 @@ impl CachedEnd {
 
     fn pop(&mut self) -> Option<Box<[u8]>> {
         let item = self.items.pop_front()?;
-        self.bytes -= item.len() + ITEM_BYTES;
+        self.bytes -= item.len() + ITEM_OVERHEAD;
         Some(item)
     }
 
@@ -111,7 +111,7 @@ impl CachedEnd {
         while self.items.len() as u64 > len
             && let Some(item) = self.items.pop_back()
         {
-            self.bytes -= item.len() + ITEM_BYTES;
+            self.bytes -= item.len() + ITEM_OVERHEAD;
         }
     }
 }

@@ -26,14 +26,14 @@ fn check_ends(value: &StoredValue<'_>, ends: &CachedEnds, report: &mut Report<'_
     let mut items = Vec::new();
     value.visit_elements(|raw, item| items.extend(ElementPosition::parse(raw).map(|_| item.to_vec())))?;
     for end in [End::Left, End::Right] {
-        let kept = ends.end(end).items();
-        let is_equal = |(kept, stored): (&[u8], &Vec<u8>)| kept == stored;
-        let agrees = match end {
-            _ if kept.len() > items.len() => false,
-            End::Left => kept.zip(&items).all(is_equal),
-            End::Right => kept.zip(items.iter().rev()).all(is_equal),
+        let cached = ends.end(end).items();
+        let is_equal = |(cached, stored): (&[u8], &Vec<u8>)| cached == stored;
+        let is_consistent = match end {
+            _ if cached.len() > items.len() => false,
+            End::Left => cached.zip(&items).all(is_equal),
+            End::Right => cached.zip(items.iter().rev()).all(is_equal),
         };
-        if !agrees {
+        if !is_consistent {
             report(format!("cached elements at the list's {end:?} end differ from {items:?}"));
         }
     }
@@ -44,8 +44,8 @@ pub(super) fn check_with(limits: ListLimits, value: &StoredValue<'_>, report: &m
     let StoredValue { header, payload, .. } = *value;
     if let Some(payload) = packed::checked_items(value, report)? {
         let items = packed::items(&payload).try_fold(0, |count, item| item.map(|_| count + 1)).unwrap_or(0);
-        let small = items <= limits.items && payload.len() <= limits.bytes;
-        if items == 0 || !small || header.encoding != Encoding::ByValue {
+        let within_limits = items <= limits.items && payload.len() <= limits.bytes;
+        if items == 0 || !within_limits || header.encoding != Encoding::ByValue {
             report(format!("a packed list of {items} elements and {} bytes, {:?}", payload.len(), header.encoding));
         }
         return Ok(());

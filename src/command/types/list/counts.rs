@@ -69,11 +69,11 @@ impl Span {
     /// Locates the element at `index`, which must be in bounds.
     pub(super) fn locate(&self, ctx: &Ctx<'_>, index: u64) -> Result<Located, Failure> {
         assert!(index < self.len, "index {index} is out of bounds for length {}", self.len);
-        let mut left = index;
+        let mut remaining = index;
         let mut position = self.first;
         let mut passed = 0;
         if self.uneven > 0 {
-            if let Some(located) = self.near_end(ctx, index)? {
+            if let Some(located) = self.locate_near_end(ctx, index)? {
                 return Ok(located);
             }
             let low = self.count_key(ctx, self.first / self.limits.stretch);
@@ -87,27 +87,27 @@ impl Span {
                     parse_count(raw, value).ok_or_else(|| damaged("malformed list stretch count"))?;
                 let start = (stretch * self.limits.stretch).max(self.first);
                 let even = start.saturating_sub(position);
-                if left < even {
+                if remaining < even {
                     break;
                 }
 
-                left -= even;
-                if left < count {
-                    let location = self.nth(ctx, start, left)?;
-                    return Ok(Located { location, stored: Some(count), offset: left, passed });
+                remaining -= even;
+                if remaining < count {
+                    let location = self.nth(ctx, start, remaining)?;
+                    return Ok(Located { location, stored: Some(count), offset: remaining, passed });
                 }
 
-                left -= count;
+                remaining -= count;
                 passed += 1;
                 position = (stretch + 1) * self.limits.stretch;
             }
         }
-        Ok(Located { location: ElementPosition::at(position + left), stored: None, offset: 0, passed })
+        Ok(Located { location: ElementPosition::at(position + remaining), stored: None, offset: 0, passed })
     }
 
     /// Fast path for an index in the first or last stretch, if that stretch is even. This keeps queue operations cheap
     /// when the list has holes elsewhere.
-    fn near_end(&self, ctx: &Ctx<'_>, index: u64) -> Result<Option<Located>, Failure> {
+    fn locate_near_end(&self, ctx: &Ctx<'_>, index: u64) -> Result<Option<Located>, Failure> {
         let from_end = self.len - 1 - index;
         let locations =
             [(self.first, self.first.checked_add(index), 0), (self.last, self.last.checked_sub(from_end), self.uneven)];
@@ -122,25 +122,25 @@ impl Span {
         Ok(None)
     }
 
-    /// Returns the location of the element reached by skipping `before` elements, starting at `position`.
-    fn nth(&self, ctx: &Ctx<'_>, position: u64, before: u64) -> Result<ElementPosition, Failure> {
+    /// Returns the location of the element reached by skipping `skip` elements, starting at `position`.
+    fn nth(&self, ctx: &Ctx<'_>, position: u64, skip: u64) -> Result<ElementPosition, Failure> {
         let low = self.key(ctx, ElementPosition::at(position));
         let high = self.key_after(ctx, ElementPosition::last(self.last));
-        let mut left = before;
+        let mut remaining = skip;
         let mut found = None;
         self.walk_keys(ctx, &low, &high, End::Left, &mut |location, _| {
-            if left == 0 {
+            if remaining == 0 {
                 found = Some(location);
                 return ControlFlow::Break(());
             }
-            left -= 1;
+            remaining -= 1;
             ControlFlow::Continue(())
         })?;
         Ok(found.ok_or_else(|| damaged("a list has fewer elements than its recorded length"))?)
     }
 
-    /// Adjusts a stretch's element count by `change`, making the stretch uneven if it was not already.
-    fn recount(&mut self, ctx: &mut Ctx<'_>, stretch: u64, change: i64) -> Outcome {
+    /// Adjusts a stretch's element count by `delta`, making the stretch uneven if it was not already.
+    fn adjust_count(&mut self, ctx: &mut Ctx<'_>, stretch: u64, delta: i64) -> Outcome {
         let count = match self.count(ctx, stretch)? {
             Some(count) => count,
             None => {
@@ -149,7 +149,7 @@ impl Span {
                 high - low + 1
             }
         };
-        let count = count.checked_add_signed(change).ok_or_else(|| damaged("a count in a list is too small"))?;
+        let count = count.checked_add_signed(delta).ok_or_else(|| damaged("a count in a list is too small"))?;
         self.put_count(ctx, stretch, count);
         Ok(())
     }
@@ -168,10 +168,10 @@ impl Span {
             let high = self.locate(ctx, index)?.location;
             match between(low, high, pivot, self.limits.fraction) {
                 Some(location) => break location,
-                None => self.spread(ctx, low.position / self.limits.stretch)?,
+                None => self.respace(ctx, low.position / self.limits.stretch)?,
             }
         };
-        self.recount(ctx, location.position / self.limits.stretch, 1)?;
+        self.adjust_count(ctx, location.position / self.limits.stretch, 1)?;
         let raw = self.key(ctx, location);
         ctx.put_element(&raw, item);
         self.len += 1;
@@ -179,7 +179,7 @@ impl Span {
     }
 
     /// Respaces a stretch's elements evenly.
-    fn spread(&mut self, ctx: &mut Ctx<'_>, stretch: u64) -> Outcome {
+    fn respace(&mut self, ctx: &mut Ctx<'_>, stretch: u64) -> Outcome {
         let (low, high) = self.positions(stretch);
         let from = self.key(ctx, ElementPosition::at(low));
         let to = self.key_after(ctx, ElementPosition::last(high));
@@ -191,13 +191,14 @@ impl Span {
             ControlFlow::Continue(())
         })?;
         self.delete_at(ctx, &locations);
-        let each = (items.len() as u64).div_ceil(high - low + 1);
-        let unused = 128 - 8 * self.limits.fraction;
-        let gap = (u128::MAX >> unused) / u128::from(each);
+        let per_position = (items.len() as u64).div_ceil(high - low + 1);
+        let unused_bits = 128 - 8 * self.limits.fraction;
+        let gap = (u128::MAX >> unused_bits) / u128::from(per_position);
         let mut position = low;
         for (number, item) in (0..).zip(items) {
-            position = low + number / each;
-            let location = ElementPosition { position, fraction: (gap * u128::from(number % each)) << unused };
+            position = low + number / per_position;
+            let location =
+                ElementPosition { position, fraction: (gap * u128::from(number % per_position)) << unused_bits };
             let raw = self.key(ctx, location);
             ctx.put_element(&raw, item);
         }
@@ -216,7 +217,7 @@ impl Span {
             .map(|locations| (stretch(&locations[0]), locations.len()))
             .collect();
         for (stretch, count) in counts {
-            self.recount(ctx, stretch, -(count as i64))?;
+            self.adjust_count(ctx, stretch, -(count as i64))?;
         }
         self.delete_at(ctx, locations);
         self.len -= locations.len() as u64;
@@ -235,12 +236,12 @@ fn between(low: ElementPosition, high: ElementPosition, pivot: End, fraction_byt
         return Some(ElementPosition::at(high.position));
     }
 
-    let unused = 128 - 8 * fraction_bytes;
-    let from = low.fraction >> unused;
-    let to = if high.position == low.position { high.fraction } else { u128::MAX } >> unused;
+    let unused_bits = 128 - 8 * fraction_bytes;
+    let from = low.fraction >> unused_bits;
+    let to = if high.position == low.position { high.fraction } else { u128::MAX } >> unused_bits;
     let room = to.checked_sub(from).filter(|&room| room > 1)?;
     let step = (room / 16).max(1);
-    let exact = (if pivot == End::Right { from + step } else { to - step }) << unused;
+    let exact = (if pivot == End::Right { from + step } else { to - step }) << unused_bits;
 
     // Truncate to the shortest fraction that still sorts after the lower neighbour.
     let shortened = (0..16).map(|bytes| exact & !(u128::MAX >> 8 >> (8 * bytes)));
@@ -253,7 +254,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hundreds_fit_beside_a_pivot_and_32_in_the_worst_order() {
+    fn gap_fits_hundreds_of_inserts_and_32_at_worst() {
         for (pivot, expected) in [(End::Right, 1626), (End::Left, 846)] {
             let mut low = ElementPosition::at(7);
             let mut high = ElementPosition::at(8);

@@ -170,7 +170,7 @@ mod tests {
         }
 
         #[test]
-        fn decoders_survive_anything(bytes: Vec<u8>) {
+        fn decoders_never_panic(bytes: Vec<u8>) {
             ElementPosition::parse(&bytes);
             parse_count(&bytes, &bytes);
             Payload::decode(&bytes);

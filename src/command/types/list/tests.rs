@@ -17,7 +17,7 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
-const SMALL: ListLimits = ListLimits { items: 3, bytes: 30, stretch: 4, fraction: 1, singles: 2 };
+const SMALL_LIMITS: ListLimits = ListLimits { items: 3, bytes: 30, stretch: 4, fraction: 1, singles: 2 };
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -32,7 +32,7 @@ enum Step {
 thread_local! {
     /// The queued steps for `run`, and the reference model. They are thread-local because command handlers only take
     /// byte string arguments.
-    static STEP: RefCell<(VecDeque<Step>, VecDeque<Vec<u8>>)> = const { RefCell::new((VecDeque::new(), VecDeque::new())) };
+    static STATE: RefCell<(VecDeque<Step>, VecDeque<Vec<u8>>)> = const { RefCell::new((VecDeque::new(), VecDeque::new())) };
 }
 
 /// Maps `number` to a short, long or numeric element. Most results are equal, so that one removal leaves many holes.
@@ -47,7 +47,7 @@ fn item(number: u8) -> Vec<u8> {
 
 /// Applies a step to the list and the model. Indexes are taken modulo the length, and the second argument of `Keep`
 /// counts from the tail.
-fn act(ctx: &mut Ctx<'_>, list: &mut List<'_>, model: &mut VecDeque<Vec<u8>>, step: &Step) -> Outcome {
+fn apply_step(ctx: &mut Ctx<'_>, list: &mut List<'_>, model: &mut VecDeque<Vec<u8>>, step: &Step) -> Outcome {
     let len = model.len();
     let index = |number: u8| usize::from(number) % len;
     match step {
@@ -97,19 +97,20 @@ fn act(ctx: &mut Ctx<'_>, list: &mut List<'_>, model: &mut VecDeque<Vec<u8>>, st
     Ok(())
 }
 
-/// Applies the next step from [`STEP`], then checks every read path against the model.
+/// Applies the next step from [`STATE`], then checks every read path against the model.
 fn run(ctx: &mut Ctx<'_>, args: &[&[u8]], _: &mut Encoder) -> Outcome {
-    STEP.with_borrow_mut(|(steps, model)| {
+    STATE.with_borrow_mut(|(steps, model)| {
         let step = steps.pop_front().expect("set by the test");
-        let mut list = List::open_with(ctx, args[1], SMALL)?.unwrap_or_else(|| List::new_with(args[1], SMALL));
+        let mut list =
+            List::open_with(ctx, args[1], SMALL_LIMITS)?.unwrap_or_else(|| List::new_with(args[1], SMALL_LIMITS));
         assert_eq!(list.len(), model.len() as u64);
         if model.is_empty() && !matches!(step, Step::Push(..)) {
             return Ok(());
         }
 
-        act(ctx, &mut list, model, &step)?;
+        apply_step(ctx, &mut list, model, &step)?;
         list.store(ctx)?;
-        let Some(list) = List::open_with(ctx, args[1], SMALL)? else {
+        let Some(list) = List::open_with(ctx, args[1], SMALL_LIMITS)? else {
             assert!(model.is_empty());
             return Ok(());
         };
@@ -118,8 +119,8 @@ fn run(ctx: &mut Ctx<'_>, args: &[&[u8]], _: &mut Encoder) -> Outcome {
         }
 
         // These reads also populate the head and tail cache for later steps.
-        let some = (list.len() / 3 + 1) as usize;
-        for range in [0..some, model.len() - some..model.len(), some / 2..some] {
+        let third = (list.len() / 3 + 1) as usize;
+        for range in [0..third, model.len() - third..model.len(), third / 2..third] {
             let index = range.start as u64;
             let count = range.len() as u64;
             let mut found = Vec::new();
@@ -166,11 +167,12 @@ fn check(store: &dyn Store) {
         let record = walk.value().expect("the in-memory store cannot fail");
         let header = Header::decode(record).expect("a record");
         assert_eq!(header.kind, Kind::List);
-        let mut wrong = Vec::new();
+        let mut violations = Vec::new();
         let payload = &record[header.payload_at..];
         let value = StoredValue { store, epoch: 0, header: &header, payload, companion: None };
-        check_with(SMALL, &value, &mut |what| wrong.push(what)).expect("the in-memory store cannot fail");
-        assert_eq!(wrong, Vec::<String>::new());
+        check_with(SMALL_LIMITS, &value, &mut |violation| violations.push(violation))
+            .expect("the in-memory store cannot fail");
+        assert_eq!(violations, Vec::<String>::new());
     } else {
         let (low, high) = epoch_range(Zone::Element, 0);
         assert!(
@@ -186,10 +188,10 @@ proptest! {
     #[test]
     fn lists_agree_with_a_deque(steps in prop::collection::vec(step(), 1..150)) {
         let mut client = Counted::new();
-        STEP.with_borrow_mut(|(_, model)| model.clear());
+        STATE.with_borrow_mut(|(_, model)| model.clear());
         for steps in steps.chunks(3) {
             let steps = steps.iter().map(|step| {
-                STEP.with_borrow_mut(|(next, _)| next.push_back(step.clone()));
+                STATE.with_borrow_mut(|(next, _)| next.push_back(step.clone()));
                 (run as CommandFn, vec![&b"LPUSH"[..], b"list", b""])
             });
             let (replies, _) = client.batch(&steps.collect::<Vec<_>>());

@@ -8,15 +8,15 @@ use crate::persistence::value::{Kind, Piece, Shape};
 use std::ops::ControlFlow;
 
 /// Exports the list at a key.
-pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Outcome {
+pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], receiver: &mut dyn Receiver) -> Outcome {
     let Some(list) = List::open(ctx, key)? else { return Ok(()) };
-    to.begin(Shape { kind: Kind::List, len: list.len(), first_expiry: None });
-    let mut exported = Ok(());
+    receiver.begin(Shape { kind: Kind::List, len: list.len(), first_expiry: None });
+    let mut result = Ok(());
     list.walk(ctx, 0, End::Left, &mut |item| {
-        exported = to.piece(Piece::Item(item));
-        if exported.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        result = receiver.piece(Piece::Item(item));
+        if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
-    Ok(exported?)
+    Ok(result?)
 }
 
 /// Appends elements to the list at a key.

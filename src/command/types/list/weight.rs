@@ -38,8 +38,8 @@ impl Weight {
     /// Accounts for added elements. As in Redis, the limit check uses their text length rather than their encoded size.
     pub(super) fn add<'a>(&mut self, items: impl Iterator<Item = &'a [u8]> + Clone) {
         let Some(weight) = self.0 else { return };
-        let text: u64 = items.clone().map(|item| item.len() as u64).sum();
-        self.0 = (u64::from(weight) + text <= WEIGHT_MAX).then(|| weight + items.map(entry_bytes).sum::<u32>());
+        let text_bytes: u64 = items.clone().map(|item| item.len() as u64).sum();
+        self.0 = (u64::from(weight) + text_bytes <= WEIGHT_MAX).then(|| weight + items.map(entry_bytes).sum::<u32>());
     }
 
     /// Subtracts `count` elements equal to `item`.

@@ -13,22 +13,22 @@ use std::collections::BTreeSet;
 pub(in crate::command) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
     let StoredValue { header, payload, .. } = *value;
     let sample = value.companion::<Sample>();
-    let mut seen = Seen { integers: true, ..Seen::default() };
+    let mut contents = TableContents { all_integers: true, ..TableContents::default() };
     match packed::checked_items(value, report)? {
-        Some(items) => seen.packed(header, items, report),
-        None => seen.elements(value, report)?,
+        Some(items) => contents.packed(header, items, report),
+        None => contents.elements(value, report)?,
     }
 
-    let kept =
+    let cached =
         sample.zip(format::decode_removed(payload)).into_iter().flat_map(|(sample, removed)| sample.members(removed));
-    for member in kept.filter(|member| !seen.has(member)) {
+    for member in cached.filter(|member| !contents.contains_member(member)) {
         report(format!("{member:?} is cached but missing from {header:?}"));
     }
 
-    if seen.times.first().map(|(time, _)| *time) != header.fields {
-        report(format!("next field expiry is {:?} in {header:?}", seen.times.first()));
+    if contents.expiries.first().map(|(time, _)| *time) != header.fields {
+        report(format!("next field expiry is {:?} in {header:?}", contents.expiries.first()));
     }
-    if header.kind == Kind::Set && header.encoding == Encoding::ByValue && !seen.integers {
+    if header.kind == Kind::Set && header.encoding == Encoding::ByValue && !contents.all_integers {
         report(format!("non-integer member in intset {header:?}"));
     }
     Ok(())
@@ -36,23 +36,23 @@ pub(in crate::command) fn check(value: &StoredValue<'_>, report: &mut Report<'_>
 
 /// State accumulated while scanning a table's members.
 #[derive(Default)]
-struct Seen {
+struct TableContents {
     members: BTreeSet<Vec<u8>>,
-    integers: bool,
+    all_integers: bool,
     /// Field expiry times, with their sort keys.
-    times: BTreeSet<(u64, Vec<u8>)>,
+    expiries: BTreeSet<(u64, Vec<u8>)>,
 }
 
-impl Seen {
+impl TableContents {
     fn member(&mut self, member: &[u8], cell: Cell<'_>) {
         let mut sort_key = Vec::new();
         format::put_sort_key(&mut sort_key, member);
-        self.integers &= parse_integer(member).is_some();
-        self.times.extend(cell.expiry.map(|expiry| (expiry, sort_key.clone())));
+        self.all_integers &= parse_integer(member).is_some();
+        self.expiries.extend(cell.expiry.map(|expiry| (expiry, sort_key.clone())));
         self.members.insert(sort_key);
     }
 
-    fn has(&self, member: &[u8]) -> bool {
+    fn contains_member(&self, member: &[u8]) -> bool {
         let mut sort_key = Vec::new();
         format::put_sort_key(&mut sort_key, member);
         self.members.contains(&sort_key)
@@ -83,7 +83,7 @@ impl Seen {
             report(format!("unknown payload {payload:?}"));
         }
 
-        let mut listed = BTreeSet::new();
+        let mut expiry_index = BTreeSet::new();
         value.visit_elements(|raw, stored| {
             let rest = &raw[ELEMENT_PREFIX_BYTES..];
             if rest.first() == Some(&format::MEMBERS) {
@@ -98,15 +98,15 @@ impl Seen {
             } else {
                 match format::parse_time(rest) {
                     Some((time, sort_key)) => {
-                        listed.insert((time, sort_key.to_vec()));
+                        expiry_index.insert((time, sort_key.to_vec()));
                     }
                     None => report(format!("unknown element {raw:?}")),
                 }
             }
         })?;
 
-        if listed != self.times {
-            report(format!("expiry index: {listed:?}, field expiry times: {:?}", self.times));
+        if expiry_index != self.expiries {
+            report(format!("expiry index: {expiry_index:?}, field expiry times: {:?}", self.expiries));
         }
         Ok(())
     }

@@ -93,18 +93,19 @@ pub(super) fn hash_of(sort_key: &[u8]) -> u32 {
 /// Encodes the store value for a member.
 #[inline]
 pub fn encode_element(kind: Kind, member: &[u8], cell: Cell<'_>) -> Vec<u8> {
-    let long = if member::is_long(member) { member } else { &[] };
+    let long_member = if member::is_long(member) { member } else { &[] };
     if kind == Kind::Set {
-        return long.to_vec();
+        return long_member.to_vec();
     }
 
-    let mut out = Vec::with_capacity(1 + cell.value.len() + if long.is_empty() { 0 } else { 10 + long.len() });
+    let mut out =
+        Vec::with_capacity(1 + cell.value.len() + if long_member.is_empty() { 0 } else { 10 + long_member.len() });
     out.push(if cell.expiry.is_some() { EXPIRY } else { 0 });
     if let Some(expiry) = cell.expiry {
         put_u64(&mut out, expiry);
     }
-    if !long.is_empty() {
-        put_slice(&mut out, long);
+    if !long_member.is_empty() {
+        put_slice(&mut out, long_member);
     }
     out.extend_from_slice(cell.value);
     out
@@ -113,10 +114,10 @@ pub fn encode_element(kind: Kind, member: &[u8], cell: Cell<'_>) -> Vec<u8> {
 /// Decodes a stored element into its member and cell. Returns `None` if it is malformed.
 #[inline]
 pub fn decode_element<'a>(kind: Kind, sort_key: &'a [u8], stored: &'a [u8]) -> Option<(&'a [u8], Cell<'a>)> {
-    let short = sort_key.get(HASH_BYTES..)?;
-    let is_long = member::is_long(short);
+    let in_key = sort_key.get(HASH_BYTES..)?;
+    let is_long = member::is_long(in_key);
     if kind == Kind::Set {
-        return (is_long != stored.is_empty()).then_some((if is_long { stored } else { short }, Cell::default()));
+        return (is_long != stored.is_empty()).then_some((if is_long { stored } else { in_key }, Cell::default()));
     }
 
     let mut decoder = Decoder::new(stored);
@@ -125,17 +126,17 @@ pub fn decode_element<'a>(kind: Kind, sort_key: &'a [u8], stored: &'a [u8]) -> O
         EXPIRY => Some(decoder.u64()?),
         _ => return None,
     };
-    let member = if is_long { decoder.slice()? } else { short };
+    let member = if is_long { decoder.slice()? } else { in_key };
     Some((member, Cell { value: decoder.rest(), expiry }))
 }
 
-/// Appends a member to a packed table. `timed` must be set if the table stores an expiry item per field.
-pub fn put_packed(out: &mut Vec<u8>, kind: Kind, timed: bool, member: &[u8], cell: Cell<'_>) {
+/// Appends a member to a packed table. `has_expiries` must be set if the table stores an expiry item per field.
+pub fn put_packed(out: &mut Vec<u8>, kind: Kind, has_expiries: bool, member: &[u8], cell: Cell<'_>) {
     packed::put(out, member);
     if kind == Kind::Hash {
         packed::put(out, cell.value);
     }
-    if timed {
+    if has_expiries {
         packed::put(out, cell.expiry.map(u64::to_le_bytes).as_ref().map_or(&[], |time| &time[..]));
     }
 }
@@ -177,7 +178,7 @@ mod tests {
         }
 
         #[test]
-        fn decoders_survive_anything(sort_key: Vec<u8>, stored: Vec<u8>) {
+        fn decoders_never_panic(sort_key: Vec<u8>, stored: Vec<u8>) {
             decode_element(Kind::Hash, &sort_key, &stored);
             decode_element(Kind::Set, &sort_key, &stored);
             parse_time(&sort_key);

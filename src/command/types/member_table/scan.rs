@@ -26,17 +26,17 @@ pub(in crate::command) fn scan<'k>(
     open: impl FnOnce(&mut Ctx<'_>, &'k [u8]) -> Result<Option<Table<'k>>, Failure>,
 ) -> Outcome {
     let cursor = parse_cursor(args[2]).ok_or(Failure::Text("ERR invalid cursor"))?;
-    let mut next = 0;
+    let mut next_cursor = 0;
     let mut found = Found::default();
     if let Some(table) = open(ctx, args[1])? {
         let options = Options::parse(&args[3..], table.header().kind)?;
         if let Ok(cursor) = u32::try_from(cursor) {
-            next = options.collect(ctx, &table, cursor, &mut found)?;
+            next_cursor = options.collect(ctx, &table, cursor, &mut found)?;
         }
     }
 
     out.array(2);
-    out.bulk_integer(next);
+    out.bulk_integer(next_cursor);
     out.array(found.len());
     found.reply(out);
     Ok(())
@@ -78,19 +78,19 @@ impl<'a> Options<'a> {
     fn collect(&self, ctx: &Ctx<'_>, table: &Table<'_>, cursor: u32, found: &mut Found) -> Result<i64, Failure> {
         let split = table.header().split.is_some();
         let end = table.scan_end(ctx, cursor, self.count)?;
-        let mut next = end.map_or(0, i64::from);
-        let mut last = cursor;
+        let mut next_cursor = end.map_or(0, i64::from);
+        let mut last_hash = cursor;
         let mut examined = 0;
         let bytes_max = ctx.collected().scan_bytes_max();
         table.walk_below(ctx, cursor, end, &mut |hash, member, cell| {
             let is_full = examined >= self.count || (examined > 0 && found.bytes() >= bytes_max);
-            if split && is_full && hash != last {
-                next = i64::from(hash);
+            if split && is_full && hash != last_hash {
+                next_cursor = i64::from(hash);
                 return ControlFlow::Break(());
             }
 
             examined += 1;
-            last = hash;
+            last_hash = hash;
             if table.shows(&cell) && self.pattern.is_none_or(|pattern| glob::matches(pattern, member)) {
                 found.push(member);
                 if self.values {
@@ -99,6 +99,6 @@ impl<'a> Options<'a> {
             }
             ControlFlow::Continue(())
         })?;
-        Ok(next)
+        Ok(next_cursor)
     }
 }

@@ -26,7 +26,7 @@ use crate::planted;
 const RECENT_BYTES_MAX: u64 = 256;
 /// Older patches are folded once rewriting the base amortizes to at most this many bytes per change since the last
 /// fold. Folding saves reads a lookup.
-const FOLD_SHARE_BYTES: u64 = 100;
+const FOLD_BYTES_PER_CHANGE: u64 = 100;
 /// Spare capacity for one more member, which usually avoids a reallocation.
 const SPARE_BYTES: usize = 144;
 /// The change count saturates here, so that it fits in two bytes.
@@ -49,12 +49,12 @@ fn read_part(ctx: &Ctx<'_>, id: u64, part: DetachedPart) -> Result<Value, Failur
     Ok(value.ok_or_else(|| damaged("packed collection items are missing"))?)
 }
 
-/// Applies `patches` to `earlier`, and returns the result prefixed with `front`.
-fn patched(front: &[u8], earlier: &[u8], patches: &[u8]) -> Result<Vec<u8>> {
-    let mut later = Vec::with_capacity(front.len() + earlier.len() + patches.len() + SPARE_BYTES);
-    later.extend_from_slice(front);
-    put_patched(&mut later, earlier, patches).ok_or_else(|| damaged("malformed packed collection patch"))?;
-    Ok(later)
+/// Applies `patches` to `input`, and returns the result prefixed with `front`.
+fn apply_patches(front: &[u8], input: &[u8], patches: &[u8]) -> Result<Vec<u8>> {
+    let mut output = Vec::with_capacity(front.len() + input.len() + patches.len() + SPARE_BYTES);
+    output.extend_from_slice(front);
+    put_patched(&mut output, input, patches).ok_or_else(|| damaged("malformed packed collection patch"))?;
+    Ok(output)
 }
 
 /// Returns the fully patched items, prefixed with `front`, along with the older patches.
@@ -69,9 +69,9 @@ fn read(
 
     let items = match (&older, payload.recent) {
         (None, []) if front.is_empty() => base.into(),
-        (None, recent) => patched(front, &base, recent)?.into(),
-        (Some(older), []) => patched(front, &base, older)?.into(),
-        (Some(older), recent) => patched(front, &patched(&[], &base, older)?, recent)?.into(),
+        (None, recent) => apply_patches(front, &base, recent)?.into(),
+        (Some(older), []) => apply_patches(front, &base, older)?.into(),
+        (Some(older), recent) => apply_patches(front, &apply_patches(&[], &base, older)?, recent)?.into(),
     };
     Ok((items, older))
 }
@@ -117,12 +117,12 @@ impl Detached {
             DetachedPayload { members, changes: before.changes.min(CHANGES_MAX - 1) + 1, recent: &recent, ..before };
 
         // Accept twice the cost if folding now avoids creating the older patch level at all.
-        let share_max =
-            ctx.internal_limit("cmd.fold_share_bytes", FOLD_SHARE_BYTES) * if after.has_older { 1 } else { 2 };
-        let is_fold_cheap = items.len() as u64 <= share_max * after.changes;
+        let fold_bytes_per_change =
+            ctx.internal_limit("cmd.fold_share_bytes", FOLD_BYTES_PER_CHANGE) * if after.has_older { 1 } else { 2 };
+        let is_fold_cheap = items.len() as u64 <= fold_bytes_per_change * after.changes;
         let is_full = recent.len() as u64 > ctx.internal_limit("cmd.patch_bytes", RECENT_BYTES_MAX);
-        let is_due = is_full || after.has_older && is_fold_cheap;
-        if !is_due {
+        let needs_merge = is_full || after.has_older && is_fold_cheap;
+        if !needs_merge {
             return put_record(ctx, key, header, self.id, after);
         }
 
@@ -209,6 +209,7 @@ pub(super) fn checked(value: &StoredValue<'_>, id: u64) -> Result<Option<(u64, V
         return Ok(None);
     }
 
-    let items = patched(&[], &base, &older.unwrap_or_default()).and_then(|items| patched(&[], &items, payload.recent));
+    let items = apply_patches(&[], &base, &older.unwrap_or_default())
+        .and_then(|items| apply_patches(&[], &items, payload.recent));
     Ok(items.ok().map(|items| (payload.members, items)))
 }

@@ -153,18 +153,18 @@ impl<'p> PatchStep<'p> {
     }
 }
 
-/// Applies `patches` to `earlier` and appends the result. Returns `None` if they are malformed.
-pub fn put_patched(out: &mut Vec<u8>, earlier: &[u8], mut patches: &[u8]) -> Option<()> {
+/// Applies `patches` to `input` and appends the result. Returns `None` if they are malformed.
+pub fn put_patched(out: &mut Vec<u8>, input: &[u8], mut patches: &[u8]) -> Option<()> {
     let mut at = 0;
     while let Some(PatchStep { kept, removed, inserted }) = PatchStep::take(&mut patches) {
-        if at + kept + removed > earlier.len() {
+        if at + kept + removed > input.len() {
             return None;
         }
-        out.extend_from_slice(&earlier[at..at + kept]);
+        out.extend_from_slice(&input[at..at + kept]);
         out.extend_from_slice(inserted);
         at += kept + removed;
     }
-    out.extend_from_slice(&earlier[at..]);
+    out.extend_from_slice(&input[at..]);
     patches.is_empty().then_some(())
 }
 
@@ -174,7 +174,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn the_example_holds() {
+    fn encoding_matches_documented_example() {
         let mut recent = Vec::new();
         PatchStep { kept: 3, removed: 1, inserted: b"8" }.put(&mut recent);
         let payload = DetachedPayload { members: 1, changes: 1, has_older: false, recent: &recent };
@@ -190,19 +190,19 @@ mod tests {
     }
 
     #[test]
-    fn a_long_step_is_divided() {
-        let earlier = vec![1; 140_000];
+    fn long_step_is_split() {
+        let input = vec![1; 140_000];
         let mut patches = Vec::new();
         PatchStep { kept: 135_000, removed: 300, inserted: &[2; 600] }.put(&mut patches);
 
         let mut items = Vec::new();
-        put_patched(&mut items, &earlier, &patches).unwrap();
-        assert!(items == [&earlier[..135_000], &[2; 600], &earlier[135_300..]].concat());
+        put_patched(&mut items, &input, &patches).unwrap();
+        assert!(items == [&input[..135_000], &[2; 600], &input[135_300..]].concat());
     }
 
     proptest! {
         #[test]
-        fn decoders_survive_anything(base: Vec<u8>, payload: Vec<u8>) {
+        fn decoders_never_panic(base: Vec<u8>, payload: Vec<u8>) {
             put_patched(&mut Vec::new(), &base, &payload);
             prop_assert!(DetachedPayload::decode(&payload).is_none_or(|decoded| decoded.encode() == payload));
             prop_assert!(parse_count(&payload).1 <= payload.len());

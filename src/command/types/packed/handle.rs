@@ -94,12 +94,12 @@ pub(in crate::command::types) fn open(
         None => {
             let is_expensive = is_stored && ctx.is_expensive_to_rewrite(payload.len());
             let origin = if is_expensive { Origin::Record } else { Origin::Cheap };
-            Ok(Some((header, Opened::Packed(PackedItems { origin, ..PackedItems::in_record(payload) }))))
+            Ok(Some((header, Opened::Packed(PackedItems { origin, ..PackedItems::from_payload(payload) }))))
         }
         Some((id, DETACHED_SIZE)) => {
             let (detached, bytes, len) = Detached::open(ctx, id, payload)?;
             let origin = Origin::Detached(Box::new(detached));
-            let items = PackedItems { origin, is_marked: true, ..PackedItems::with(bytes, Some(len)) };
+            let items = PackedItems { origin, has_feature_marker: true, ..PackedItems::with(bytes, Some(len)) };
             Ok(Some((Header { split: None, ..header }, Opened::Packed(items))))
         }
         Some(_) => Ok(Some((header, Opened::Split(payload)))),
@@ -141,7 +141,7 @@ pub(in crate::command::types) struct PackedItems {
     len: Cell<Option<u64>>,
     origin: Origin,
     /// Whether the store is known to have the feature marker.
-    is_marked: bool,
+    has_feature_marker: bool,
     /// This command's changes. Not tracked for `Origin::Cheap`.
     changes: Vec<Patch>,
     filter: Option<Box<Filter>>,
@@ -165,17 +165,17 @@ impl PackedItems {
             bytes,
             len: Cell::new(len),
             origin: Origin::Cheap,
-            is_marked: false,
+            has_feature_marker: false,
             changes: Vec::new(),
             filter: None,
         }
     }
 
     #[inline]
-    fn in_record(mut payload: RecordPayload) -> PackedItems {
-        let (len, items_at) = format::parse_count(&payload);
-        payload.skip(items_at);
-        PackedItems { is_marked: len.is_some(), ..PackedItems::with(payload, len) }
+    fn from_payload(mut payload: RecordPayload) -> PackedItems {
+        let (len, items_start) = format::parse_count(&payload);
+        payload.skip(items_start);
+        PackedItems { has_feature_marker: len.is_some(), ..PackedItems::with(payload, len) }
     }
 
     #[inline]
@@ -250,7 +250,7 @@ impl PackedItems {
     }
 
     /// Returns whether to save in the detached encoding, which is used for small changes to large collections.
-    fn is_patched(&self, ctx: &Ctx<'_>) -> bool {
+    fn should_patch(&self, ctx: &Ctx<'_>) -> bool {
         let is_long = match self.origin {
             Origin::Cheap => return false,
             Origin::Record => ctx.is_expensive_to_rewrite(self.bytes.len()),
@@ -268,7 +268,7 @@ impl PackedItems {
     /// # Errors
     /// Fails if the key is too long, or on a storage error.
     pub(in crate::command::types) fn save(self, ctx: &mut Ctx<'_>, key: &[u8], header: Header) -> Outcome {
-        if !self.is_patched(ctx) {
+        if !self.should_patch(ctx) {
             return self.put_whole(ctx, key, header);
         }
         let Origin::Detached(detached) = &self.origin else { return self.detach(ctx, key, header) };
@@ -278,8 +278,9 @@ impl PackedItems {
     fn put_whole(self, ctx: &mut Ctx<'_>, key: &[u8], header: Header) -> Outcome {
         // Every item takes at least one byte, so a short payload cannot exceed the limit and need not be counted.
         let extra_items = extra_items_per_member(&header);
-        let may_be_many = self.bytes.len() > ITEMS_MAX * (1 + extra_items);
-        if !may_be_many || self.len(extra_items)? <= ITEMS_MAX as u64 || !Feature::EDITED_COLLECTIONS.is_usable(ctx) {
+        let may_need_count = self.bytes.len() > ITEMS_MAX * (1 + extra_items);
+        if !may_need_count || self.len(extra_items)? <= ITEMS_MAX as u64 || !Feature::EDITED_COLLECTIONS.is_usable(ctx)
+        {
             return ctx.put_changed_record(key, header, &[], self.bytes);
         }
 
@@ -296,7 +297,7 @@ impl PackedItems {
 
     fn mark(&self, ctx: &mut Ctx<'_>) -> Outcome {
         planted!(ctx, "cmd_patches_skip_gate" => return Ok(()));
-        if self.is_marked { Ok(()) } else { Feature::EDITED_COLLECTIONS.mark(ctx) }
+        if self.has_feature_marker { Ok(()) } else { Feature::EDITED_COLLECTIONS.mark(ctx) }
     }
 }
 
@@ -305,7 +306,7 @@ pub(super) fn put_apart(ctx: &mut Ctx<'_>, key: &[u8], header: Header, payload: 
     if !Feature::EDITED_COLLECTIONS.is_usable(ctx) {
         return ctx.put_record(key, header, &[&payload]);
     }
-    PackedItems::in_record(payload.into()).detach(ctx, key, header)
+    PackedItems::from_payload(payload.into()).detach(ctx, key, header)
 }
 
 /// Validates a committed value's encoding and returns its items. Returns `None` if the collection is split or cannot be
@@ -316,8 +317,8 @@ pub(in crate::command::types) fn checked_items(
 ) -> Result<Option<Vec<u8>>> {
     let (len, items) = match value.header.split {
         None => {
-            let (len, items_at) = format::parse_count(value.payload);
-            (len, value.payload[items_at..].to_vec())
+            let (len, items_start) = format::parse_count(value.payload);
+            (len, value.payload[items_start..].to_vec())
         }
         Some((id, DETACHED_SIZE)) => {
             let Some((len, items)) = detached::checked(value, id)? else {

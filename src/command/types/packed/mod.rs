@@ -55,8 +55,8 @@ pub(super) fn extra_items_per_member(header: &Header) -> usize {
 /// Returns whether a hash, set or sorted set is small enough to stay packed. `len` computes its member count.
 #[inline]
 pub(super) fn fits(ctx: &Ctx<'_>, encoding: Encoding, bytes: usize, len: impl FnOnce() -> u64) -> bool {
-    let usual = if ctx.is_in_place() { SMALL_BYTES_MAX } else { SMALL_BYTES_MAX_ON_DISK };
-    encoding != Encoding::Raw && bytes as u64 <= ctx.internal_limit("cmd.small_bytes", usual)
+    let default_limit = if ctx.is_in_place() { SMALL_BYTES_MAX } else { SMALL_BYTES_MAX_ON_DISK };
+    encoding != Encoding::Raw && bytes as u64 <= ctx.internal_limit("cmd.small_bytes", default_limit)
         || bytes <= BYTES_MAX && len() <= ITEMS_MAX as u64
 }
 
@@ -66,16 +66,16 @@ pub(super) fn may_hold(encoding: Encoding, bytes: usize, len: usize) -> bool {
 }
 
 /// Searches a payload in which each member is followed by `extra_items` items. The inner result is `Ok(offset)` if
-/// `wanted` is found, and `Err(member count)` otherwise.
+/// `target` is found, and `Err(member count)` otherwise.
 #[inline]
-fn search(payload: &[u8], extra_items: usize, wanted: Option<&[u8]>) -> Result<Result<usize, u64>, Failure> {
+fn search(payload: &[u8], extra_items: usize, target: Option<&[u8]>) -> Result<Result<usize, u64>, Failure> {
     let mut rest = payload;
     let mut count = 0;
     while !rest.is_empty() {
         let at = payload.len() - rest.len();
         let member = take_item(&mut rest).ok_or_else(truncated)?;
         // Compare the last byte first, because members often share a prefix.
-        if wanted.is_some_and(|wanted| member.last() == wanted.last() && member == wanted) {
+        if target.is_some_and(|target| member.last() == target.last() && member == target) {
             return Ok(Ok(at));
         }
         for _ in 0..extra_items {
@@ -170,7 +170,7 @@ mod tests {
             [&b"a"[..], b"", b"long"]
         );
         payload.pop();
-        let mut cut = items(&payload).skip(2);
-        assert!(cut.next().is_some_and(|item| item.is_err()) && cut.next().is_none());
+        let mut tail = items(&payload).skip(2);
+        assert!(tail.next().is_some_and(|item| item.is_err()) && tail.next().is_none());
     }
 }

@@ -15,11 +15,11 @@ pub(super) struct Patch {
 impl Patch {
     /// Returns the patch that replaces `old` with `new` at offset `at`, leaving out their common prefix and suffix.
     pub(super) fn between(at: usize, old: &[u8], new: &[u8]) -> Patch {
-        let front = old.iter().zip(new).take_while(|(old, new)| old == new).count();
-        let old = &old[front..];
-        let new = &new[front..];
-        let back = old.iter().rev().zip(new.iter().rev()).take_while(|(old, new)| old == new).count();
-        Patch { at: at + front, removed: old.len() - back, inserted: new.len() - back }
+        let prefix_len = old.iter().zip(new).take_while(|(old, new)| old == new).count();
+        let old = &old[prefix_len..];
+        let new = &new[prefix_len..];
+        let suffix_len = old.iter().rev().zip(new.iter().rev()).take_while(|(old, new)| old == new).count();
+        Patch { at: at + prefix_len, removed: old.len() - suffix_len, inserted: new.len() - suffix_len }
     }
 
     pub(super) fn is_empty(self) -> bool {
@@ -37,7 +37,7 @@ impl Patch {
 }
 
 /// A diff between two byte strings. **Invariant:** the patches are sorted, and never overlap or adjoin.
-/// **Checked by** `joined_patches_repeat_their_changes` and `changes_of_one_place_replace_each_other`.
+/// **Checked by** `merged_patches_reproduce_changes` and `changes_at_same_offset_coalesce`.
 pub(super) struct Patches(Vec<Patch>);
 
 impl Patches {
@@ -71,20 +71,20 @@ impl Patches {
         let removed_end = change.at + change.removed;
         let first = self.0.partition_point(|patch| patch.end() < change.at);
         let after = self.0.partition_point(|patch| patch.at <= removed_end);
-        let touched = &self.0[first..after];
-        let start = touched.first().map_or(change.at, |patch| patch.at.min(change.at));
-        let end = touched.last().map_or(removed_end, |patch| patch.end().max(removed_end));
+        let overlapping = &self.0[first..after];
+        let start = overlapping.first().map_or(change.at, |patch| patch.at.min(change.at));
+        let end = overlapping.last().map_or(removed_end, |patch| patch.end().max(removed_end));
 
-        let mut joined =
+        let mut merged =
             Patch { at: start, removed: end - start, inserted: end - start - change.removed + change.inserted };
-        for patch in touched {
-            joined.removed = joined.removed + patch.removed - patch.inserted;
+        for patch in overlapping {
+            merged.removed = merged.removed + patch.removed - patch.inserted;
         }
 
         for later in &mut self.0[after..] {
             later.at = later.at - change.removed + change.inserted;
         }
-        self.0.splice(first..after, (!joined.is_empty()).then_some(joined));
+        self.0.splice(first..after, (!merged.is_empty()).then_some(merged));
     }
 
     /// Encodes the patches, taking inserted bytes from `later`, the fully patched data.
@@ -107,7 +107,7 @@ mod tests {
     use proptest::prelude::*;
 
     /// Applies `changes` to `bytes`, and returns the equivalent encoded patches.
-    fn change_all(bytes: &mut Vec<u8>, changes: Vec<(usize, u8, [u8; 3])>) -> Vec<u8> {
+    fn apply_changes(bytes: &mut Vec<u8>, changes: Vec<(usize, u8, [u8; 3])>) -> Vec<u8> {
         let mut patches = Patches::of(&[]);
         for (start, lengths, new) in changes {
             let start = start % (bytes.len() + 1);
@@ -127,24 +127,24 @@ mod tests {
 
     proptest! {
         #[test]
-        fn joined_patches_repeat_their_changes(
+        fn merged_patches_reproduce_changes(
             base in prop::collection::vec(0..3_u8, 0..200),
             first in prop::collection::vec(any::<(usize, u8, [u8; 3])>(), 0..20),
             second in prop::collection::vec(any::<(usize, u8, [u8; 3])>(), 0..20),
         ) {
             let mut items = base.clone();
-            let older = change_all(&mut items, first);
+            let older = apply_changes(&mut items, first);
             prop_assert_eq!(&patched(&base, &older), &items);
 
-            let recent = change_all(&mut items, second);
-            let mut both = Patches::of(&older);
-            both.add_stored(&recent);
-            prop_assert_eq!(&patched(&base, &both.encode(&items)), &items);
+            let recent = apply_changes(&mut items, second);
+            let mut combined = Patches::of(&older);
+            combined.add_stored(&recent);
+            prop_assert_eq!(&patched(&base, &combined.encode(&items)), &items);
         }
     }
 
     #[test]
-    fn changes_of_one_place_replace_each_other() {
+    fn changes_at_same_offset_coalesce() {
         let mut patches = Patches::of(&[]);
         for _ in 0..100 {
             patches.add(Patch { at: 1, removed: 1, inserted: 1 });

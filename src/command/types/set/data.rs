@@ -60,7 +60,7 @@ impl<'k> Set<'k> {
             Ok(if new { MemberChange::Put(Cell::default()) } else { MemberChange::Keep })
         })?;
         if new {
-            self.grown(ctx, member)?;
+            self.update_encoding(ctx, member)?;
         }
         Ok(new)
     }
@@ -71,7 +71,7 @@ impl<'k> Set<'k> {
     /// Any storage error.
     pub(super) fn add_unknown(&mut self, ctx: &mut Ctx<'_>, member: &[u8]) -> Outcome {
         self.0.add_unknown(ctx, member)?;
-        self.grown(ctx, member)
+        self.update_encoding(ctx, member)
     }
 
     /// Writes the record, or deletes the key if the set is empty.
@@ -84,15 +84,15 @@ impl<'k> Set<'k> {
 
     /// Updates the set's encoding after `member` was added.
     #[inline]
-    fn grown(&mut self, ctx: &Ctx<'_>, member: &[u8]) -> Outcome {
-        let (small, limit) = match self.header().encoding {
+    fn update_encoding(&mut self, ctx: &Ctx<'_>, member: &[u8]) -> Outcome {
+        let (compact_encoding, limit) = match self.header().encoding {
             Encoding::Raw => return Ok(()),
             Encoding::ByValue if parse_integer(member).is_some() => (Encoding::ByValue, Limit::SetIntegers),
             _ => (Encoding::Text, Limit::SetMembers),
         };
-        let is_long = small == Encoding::Text && member.len() as u64 > ctx.limit(Limit::SetBytes);
+        let is_long = compact_encoding == Encoding::Text && member.len() as u64 > ctx.limit(Limit::SetBytes);
         let is_large = is_long || self.len()? > ctx.limit(limit);
-        self.0.set_encoding(if is_large { Encoding::Raw } else { small });
+        self.0.set_encoding(if is_large { Encoding::Raw } else { compact_encoding });
         Ok(())
     }
 }

@@ -35,7 +35,7 @@ pub(super) const TYPE: ValueType = ValueType {
     importer: || Parts::importer(transfer::import),
 };
 
-const TWO: Keys = Keys::Range { first: 1, last: 2, step: 1 };
+const FIRST_TWO: Keys = Keys::Range { first: 1, last: 2, step: 1 };
 
 #[rustfmt::skip]
 const COMMANDS: &[Command] = &[
@@ -64,7 +64,7 @@ const COMMANDS: &[Command] = &[
             "Returns every member of a set.").tips(&["nondeterministic_output_order"]),
     Command::new("smismember", members::smismember, "key (member)+", Keys::FIRST, READONLY | FAST)
         .docs(SET, "6.2.0", "O(members)", "Checks which of the given members a set contains."),
-    Command::new("smove", members::smove, "source destination member", TWO, WRITE | FAST)
+    Command::new("smove", members::smove, "source destination member", FIRST_TWO, WRITE | FAST)
         .docs(SET, "1.0.0", "O(1)",
             "Transfers a member between two sets.").key_flags(&["RW access delete", "RW insert"]),
     Command::new("spop", random::spop, "key [count]", Keys::FIRST, WRITE | FAST)

@@ -7,15 +7,15 @@ use crate::persistence::value::{Kind, Piece, Shape};
 use std::ops::ControlFlow;
 
 /// Exports the set at a key.
-pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Outcome {
+pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], receiver: &mut dyn Receiver) -> Outcome {
     let Some(set) = Set::open(ctx, key)? else { return Ok(()) };
-    to.begin(Shape { kind: Kind::Set, len: set.len()?, first_expiry: None });
-    let mut exported = Ok(());
+    receiver.begin(Shape { kind: Kind::Set, len: set.len()?, first_expiry: None });
+    let mut result = Ok(());
     set.walk(ctx, 0, &mut |_, member, _| {
-        exported = to.piece(Piece::Item(member));
-        if exported.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        result = receiver.piece(Piece::Item(member));
+        if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
-    Ok(exported?)
+    Ok(result?)
 }
 
 /// Adds imported members to the set at `key`. A duplicate member is an error.

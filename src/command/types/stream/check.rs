@@ -16,24 +16,24 @@ pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<
         report(format!("stream {header:?} has invalid payload {payload:?}"));
         return Ok(());
     };
-    let mut seen = Seen { names, ..Seen::default() };
+    let mut stream = StreamContents { names, ..StreamContents::default() };
     value.visit_elements(|raw, stored| {
-        if !seen.element(raw, stored) {
+        if !stream.add_element(raw, stored) {
             report(format!("malformed stream element: {raw:?}"));
         }
     })?;
-    seen.entries(&head, report);
-    seen.groups(&head, report);
+    stream.check_entries(&head, report);
+    stream.groups(&head, report);
     Ok(())
 }
 
 /// State accumulated while scanning a stream's elements.
 #[derive(Default)]
-struct Seen {
+struct StreamContents {
     names: Names,
-    ends: Option<(Id, Id)>,
+    id_range: Option<(Id, Id)>,
     groups: BTreeMap<u64, Group>,
-    inside: BTreeMap<u64, GroupContents>,
+    contents: BTreeMap<u64, GroupContents>,
 }
 
 /// The consumers and pending entries found for one group.
@@ -44,11 +44,11 @@ struct GroupContents {
     owned: BTreeSet<(u32, u64, Id)>,
 }
 
-impl Seen {
+impl StreamContents {
     /// Records an element. Returns false if it is malformed.
-    fn element(&mut self, raw: &[u8], value: &[u8]) -> bool {
+    fn add_element(&mut self, raw: &[u8], value: &[u8]) -> bool {
         if let Some(id) = parse_entry(raw) {
-            self.ends = Some((self.ends.map_or(id, |(first, _)| first), id));
+            self.id_range = Some((self.id_range.map_or(id, |(first, _)| first), id));
             return decode_entry(self.names.restore(value, &mut Vec::new()).unwrap_or(value))
                 .is_some_and(|(count, fields)| fields.count() == 2 * count);
         }
@@ -57,24 +57,24 @@ impl Seen {
             return self.groups.insert(group.number, group).is_none();
         }
         let Some(group) = parse_inside(raw) else { return false };
-        let inside = self.inside.entry(group).or_default();
+        let contents = self.contents.entry(group).or_default();
         if let Some((name, consumer)) = Consumer::parse(raw, value) {
-            return inside.consumers.insert(name.to_vec(), consumer).is_none();
+            return contents.consumers.insert(name.to_vec(), consumer).is_none();
         }
 
         match (parse_pending(raw), parse_owned(raw)) {
             (Some(location), _) => {
-                Pending::decode(value).map(|pending| inside.pending.insert(location, pending)).is_some()
+                Pending::decode(value).map(|pending| contents.pending.insert(location, pending)).is_some()
             }
-            (_, Some(location)) => value.is_empty() && inside.owned.insert(location),
+            (_, Some(location)) => value.is_empty() && contents.owned.insert(location),
             _ => false,
         }
     }
 
-    fn entries(&self, head: &Payload, report: &mut Report<'_>) {
-        let first = self.ends.map_or(Id::MIN, |(first, _)| first);
-        if head.first != first || self.ends.is_some_and(|(_, last)| last > head.last) {
-            report(format!("first and last entries {:?}, recorded {head:?}", self.ends));
+    fn check_entries(&self, head: &Payload, report: &mut Report<'_>) {
+        let first = self.id_range.map_or(Id::MIN, |(first, _)| first);
+        if head.first != first || self.id_range.is_some_and(|(_, last)| last > head.last) {
+            report(format!("first and last entries {:?}, recorded {head:?}", self.id_range));
         }
     }
 
@@ -82,15 +82,15 @@ impl Seen {
         if head.groups != self.groups.len() as u64 || self.groups.keys().any(|number| *number >= head.next_group) {
             report(format!("groups {:?}, recorded {head:?}", self.groups));
         }
-        for (number, inside) in &self.inside {
+        for (number, contents) in &self.contents {
             let Some(group) = self.groups.get(number) else {
                 report(format!("found elements of nonexistent group {number}"));
                 continue;
             };
-            inside.check(group, report);
+            contents.check(group, report);
         }
 
-        let empty = |group: &&Group| !self.inside.contains_key(&group.number);
+        let empty = |group: &&Group| !self.contents.contains_key(&group.number);
         for group in self.groups.values().filter(empty).filter(|group| (group.consumers, group.pending) != (0, 0)) {
             report(format!("found no elements for {group:?}"));
         }

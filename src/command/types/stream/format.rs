@@ -36,7 +36,7 @@ use crate::command::types::member;
 
 const ENTRIES: u8 = 1;
 const GROUPS: u8 = 2;
-const INSIDE_GROUPS: u8 = 3;
+const GROUP_SCOPED: u8 = 3;
 
 const CONSUMERS: u8 = 1;
 const PENDING: u8 = 2;
@@ -169,7 +169,7 @@ impl Group {
             round: decoder.u32()?,
             removed: decoder.u32()?,
         };
-        Some((whole_name(name, decoder.rest())?, group))
+        Some((full_name(name, decoder.rest())?, group))
     }
 }
 
@@ -195,7 +195,7 @@ impl Consumer {
             active: Some(decoder.u64()?).filter(|active| *active != NONE),
             pending: decoder.u64()?,
         };
-        Some((whole_name(name, decoder.rest())?, consumer))
+        Some((full_name(name, decoder.rest())?, consumer))
     }
 }
 
@@ -267,7 +267,7 @@ impl Keys {
 
     /// Returns the store key for an entry.
     pub fn entry(&self, id: Id) -> Vec<u8> {
-        self.key(ENTRIES, &[&sorted(id)])
+        self.key(ENTRIES, &[&encode_key_id(id)])
     }
 
     /// Returns the store key for a group.
@@ -285,19 +285,19 @@ impl Keys {
     /// Returns the half-open key range of a group's consumers and pending entries.
     pub fn inside(&self, group: u64) -> (Vec<u8>, Vec<u8>) {
         let end = group.checked_add(1).expect("group numbers are sequential and cannot overflow");
-        (self.key(INSIDE_GROUPS, &[&group.to_be_bytes()]), self.key(INSIDE_GROUPS, &[&end.to_be_bytes()]))
+        (self.key(GROUP_SCOPED, &[&group.to_be_bytes()]), self.key(GROUP_SCOPED, &[&end.to_be_bytes()]))
     }
 
     /// Returns the store key for a consumer.
     pub fn consumer(&self, group: u64, name: &[u8]) -> Vec<u8> {
-        let mut raw = self.key(INSIDE_GROUPS, &[&group.to_be_bytes(), &[CONSUMERS]]);
+        let mut raw = self.key(GROUP_SCOPED, &[&group.to_be_bytes(), &[CONSUMERS]]);
         member::put(&mut raw, name);
         raw
     }
 
     /// Returns the half-open key range of a group's consumers.
     pub fn consumers(&self, group: u64) -> (Vec<u8>, Vec<u8>) {
-        let end = |kind| self.key(INSIDE_GROUPS, &[&group.to_be_bytes(), &[kind]]);
+        let end = |kind| self.key(GROUP_SCOPED, &[&group.to_be_bytes(), &[kind]]);
         (end(CONSUMERS), end(CONSUMERS + 1))
     }
 
@@ -305,21 +305,21 @@ impl Keys {
     pub fn pending(&self, group: &Group, id: Id) -> Vec<u8> {
         let number = group.number.to_be_bytes();
         let round = group.round.to_be_bytes();
-        self.key(INSIDE_GROUPS, &[&number, &[PENDING], &round, &sorted(id)])
+        self.key(GROUP_SCOPED, &[&number, &[PENDING], &round, &encode_key_id(id)])
     }
 
     /// Returns a pending entry's key in the per-consumer index.
     pub fn owned(&self, group: &Group, consumer: u64, id: Id) -> Vec<u8> {
         let number = group.number.to_be_bytes();
         let round = group.round.to_be_bytes();
-        self.key(INSIDE_GROUPS, &[&number, &[OWNED], &round, &consumer.to_be_bytes(), &sorted(id)])
+        self.key(GROUP_SCOPED, &[&number, &[OWNED], &round, &consumer.to_be_bytes(), &encode_key_id(id)])
     }
 
     /// Returns the key ranges for a group's current round: the pending entries, and their per-consumer index.
     pub fn round(&self, group: &Group) -> [(Vec<u8>, Vec<u8>); 2] {
         let end = group.round.checked_add(1).expect("round numbers never overflow");
         let key = |kind: u8, round: u32| {
-            self.key(INSIDE_GROUPS, &[&group.number.to_be_bytes(), &[kind], &round.to_be_bytes()])
+            self.key(GROUP_SCOPED, &[&group.number.to_be_bytes(), &[kind], &round.to_be_bytes()])
         };
         [PENDING, OWNED].map(|kind| (key(kind, group.round), key(kind, end)))
     }
@@ -334,14 +334,14 @@ pub fn behind(mut raw: Vec<u8>) -> Vec<u8> {
 /// Parses an entry key into its id. Returns `None` for other keys.
 pub fn parse_entry(raw: &[u8]) -> Option<Id> {
     let (&ENTRIES, id) = raw.get(ELEMENT_PREFIX_BYTES..)?.split_first()? else { return None };
-    parse_sorted(id)
+    decode_key_id(id)
 }
 
 /// Parses a pending entry key into `(round, id)`. Returns `None` for other keys.
 pub fn parse_pending(raw: &[u8]) -> Option<(u32, Id)> {
     let (PENDING, rest) = inside(raw)? else { return None };
     let (round, id) = rest.split_first_chunk()?;
-    Some((u32::from_be_bytes(*round), parse_sorted(id)?))
+    Some((u32::from_be_bytes(*round), decode_key_id(id)?))
 }
 
 /// Parses a per-consumer index key into `(round, consumer, id)`. Returns `None` for other keys.
@@ -349,7 +349,7 @@ pub fn parse_owned(raw: &[u8]) -> Option<(u32, u64, Id)> {
     let (OWNED, rest) = inside(raw)? else { return None };
     let (round, rest) = rest.split_first_chunk()?;
     let (consumer, id) = rest.split_first_chunk()?;
-    Some((u32::from_be_bytes(*round), u64::from_be_bytes(*consumer), parse_sorted(id)?))
+    Some((u32::from_be_bytes(*round), u64::from_be_bytes(*consumer), decode_key_id(id)?))
 }
 
 /// Extracts the group number from a group-scoped key. Returns `None` for other keys.
@@ -360,7 +360,7 @@ pub fn parse_inside(raw: &[u8]) -> Option<u64> {
 
 /// Splits a group-scoped key into its tag and the remaining bytes.
 fn inside(raw: &[u8]) -> Option<(u8, &[u8])> {
-    let (&INSIDE_GROUPS, rest) = raw.get(ELEMENT_PREFIX_BYTES..)?.split_first()? else { return None };
+    let (&GROUP_SCOPED, rest) = raw.get(ELEMENT_PREFIX_BYTES..)?.split_first()? else { return None };
     let (kind, rest) = rest.get(8..)?.split_first()?;
     Some((*kind, rest))
 }
@@ -446,11 +446,11 @@ impl<'e> Iterator for Fields<'e> {
     }
 }
 
-fn sorted(id: Id) -> [u8; 16] {
+fn encode_key_id(id: Id) -> [u8; 16] {
     (u128::from(id.ms) << 64 | u128::from(id.seq)).to_be_bytes()
 }
 
-fn parse_sorted(raw: &[u8]) -> Option<Id> {
+fn decode_key_id(raw: &[u8]) -> Option<Id> {
     let number = u128::from_be_bytes(raw.try_into().ok()?);
     Some(Id { ms: (number >> 64) as u64, seq: number as u64 })
 }
@@ -472,7 +472,7 @@ fn put_long_name(out: &mut Vec<u8>, name: &[u8]) {
 }
 
 /// Returns the full name, which is in the value if the key abbreviates it.
-fn whole_name<'e>(in_key: &'e [u8], in_value: &'e [u8]) -> Option<&'e [u8]> {
+fn full_name<'e>(in_key: &'e [u8], in_value: &'e [u8]) -> Option<&'e [u8]> {
     match (member::is_long(in_key), member::is_long(in_value)) {
         (false, false) => in_value.is_empty().then_some(in_key),
         (true, true) => Some(in_value),
@@ -516,7 +516,7 @@ mod tests {
         }
 
         #[test]
-        fn decoders_survive_anything(bytes: Vec<u8>) {
+        fn decoders_never_panic(bytes: Vec<u8>) {
             Payload::decode(&bytes);
             Pending::decode(&bytes);
             Group::parse(&bytes, &bytes);

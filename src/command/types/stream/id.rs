@@ -47,9 +47,9 @@ impl Id {
     pub(super) fn reply(self, out: &mut Encoder) {
         // Room for two 20-digit numbers and a hyphen.
         let mut text = [0; 41];
-        let mut room = &mut text[..];
-        write!(room, "{self}").expect("the buffer fits any id");
-        let len = 41 - room.len();
+        let mut unwritten = &mut text[..];
+        write!(unwritten, "{self}").expect("the buffer fits any id");
+        let len = 41 - unwritten.len();
         out.bulk(&text[..len]);
     }
 
@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn neighbours_cross_milliseconds_and_end_at_the_ends() {
+    fn next_and_previous_carry_and_stop_at_bounds() {
         let id = |ms, seq| Id { ms, seq };
         assert_eq!([id(1, 2).next(), id(1, u64::MAX).next(), Id::MAX.next()], [Some(id(1, 3)), Some(id(2, 0)), None]);
         assert_eq!(
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_are_read_as_clients_write_them() {
+    fn parses_client_id_syntax() {
         let read = |text: &str| Id::parse(text.as_bytes(), 7).ok().map(|id| id.to_string());
         for (text, expected) in [("5", "5-7"), ("5-6", "5-6"), ("18446744073709551615-0", "18446744073709551615-0")] {
             assert_eq!(read(text).as_deref(), Some(expected), "{text}");

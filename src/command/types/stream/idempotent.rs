@@ -11,14 +11,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("xcfgset", ignored, "key [IDMP-DURATION seconds] [IDMP-MAXSIZE count]", Keys::FIRST, WRITE | FAST | SYSCMD)
+    Command::new("xcfgset", no_op, "key [IDMP-DURATION seconds] [IDMP-MAXSIZE count]", Keys::FIRST, WRITE | FAST | SYSCMD)
         .docs(STREAM, "8.6.0", "O(1)", "Has no effect; only a master may send it."),
-    Command::new("xidmprecord", ignored, "key producer request id", Keys::FIRST, WRITE | DENYOOM | FAST | SYSCMD)
+    Command::new("xidmprecord", no_op, "key producer request id", Keys::FIRST, WRITE | DENYOOM | FAST | SYSCMD)
         .docs(STREAM, "8.6.2", "O(1)", "Has no effect; only a master may send it."),
 ];
 
-fn ignored(ctx: &mut Ctx<'_>, _: &[&[u8]], out: &mut Encoder) -> Outcome {
-    admit(ctx)?;
+fn no_op(ctx: &mut Ctx<'_>, _: &[&[u8]], out: &mut Encoder) -> Outcome {
+    require_replayed(ctx)?;
     out.ok();
     Ok(())
 }
@@ -34,10 +34,10 @@ pub(super) fn option<'r, 'a>(ctx: &Ctx<'_>, args: &'r [&'a [u8]]) -> Result<Opti
         [name, _, rest @ ..] if name.eq_ignore_ascii_case(b"idmpauto") => rest,
         _ => return Ok(None),
     };
-    admit(ctx).map(|()| Some(rest))
+    require_replayed(ctx).map(|()| Some(rest))
 }
 
-fn admit(ctx: &Ctx<'_>) -> Outcome {
+fn require_replayed(ctx: &Ctx<'_>) -> Outcome {
     static HAS_WARNED: AtomicBool = AtomicBool::new(false);
     if !ctx.is_replayed() {
         return Err(Failure::Text(

@@ -34,7 +34,7 @@ const XINFO: &[Command] = &[
 ];
 
 /// The default `COUNT` for `XINFO STREAM FULL`.
-const FULL_COUNT: u64 = 10;
+const DEFAULT_FULL_COUNT: u64 = 10;
 
 fn help_xinfo(_: &mut Ctx<'_>, _: &[&[u8]], out: &mut Encoder) -> Outcome {
     help(out, XINFO);
@@ -53,7 +53,7 @@ fn id(out: &mut Encoder, name: &str, id: Id) {
 }
 
 /// Writes a group's `entries-read` and `lag` fields. Unknown values are null.
-fn progress(out: &mut Encoder, stream: &Stream<'_>, group: &Group<'_>) {
+fn reply_progress(out: &mut Encoder, stream: &Stream<'_>, group: &Group<'_>) {
     let read = group.head.read.map(|read| read as i64);
     for (name, value) in [("entries-read", read), ("lag", stream.lag(&group.head))] {
         out.bulk(name.as_bytes());
@@ -74,7 +74,7 @@ fn groups(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         number(out, "consumers", group.head.consumers);
         number(out, "pending", group.head.pending);
         id(out, "last-delivered-id", group.head.last);
-        progress(out, &stream, group);
+        reply_progress(out, &stream, group);
         Ok(())
     })
 }
@@ -100,9 +100,9 @@ fn stream(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let stream = Stream::open(ctx, args[2])?.ok_or(Failure::NO_KEY)?;
     let full = match &args[3..] {
         [] => None,
-        [word] if word.eq_ignore_ascii_case(b"full") => Some(FULL_COUNT),
+        [word] if word.eq_ignore_ascii_case(b"full") => Some(DEFAULT_FULL_COUNT),
         [word, name, count] if word.eq_ignore_ascii_case(b"full") && name.eq_ignore_ascii_case(b"count") => {
-            Some(u64::try_from(integer(count)?).unwrap_or(FULL_COUNT))
+            Some(u64::try_from(integer(count)?).unwrap_or(DEFAULT_FULL_COUNT))
         }
         _ => return Err(malformed(args)),
     };
@@ -148,7 +148,7 @@ fn reply_full(ctx: &Ctx<'_>, stream: &Stream<'_>, count: Option<u64>, out: &mut 
         out.bulk(b"name");
         out.bulk(group.name);
         id(out, "last-delivered-id", group.head.last);
-        progress(out, stream, group);
+        reply_progress(out, stream, group);
         number(out, "pel-count", group.head.pending);
         out.bulk(b"pending");
         let start = out.len();
@@ -157,7 +157,7 @@ fn reply_full(ctx: &Ctx<'_>, stream: &Stream<'_>, count: Option<u64>, out: &mut 
             out.array(4);
             id.reply(out);
             out.bulk(&pending.consumer);
-            delivered(out, &pending);
+            reply_delivery(out, &pending);
             emitted += 1;
             if count == Some(emitted) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
@@ -170,7 +170,7 @@ fn reply_full(ctx: &Ctx<'_>, stream: &Stream<'_>, count: Option<u64>, out: &mut 
 }
 
 /// Writes a pending entry's last delivery time and delivery count.
-fn delivered(out: &mut Encoder, pending: &Pending) {
+fn reply_delivery(out: &mut Encoder, pending: &Pending) {
     out.integer(pending.delivered_ms() as i64);
     out.integer(pending.count as i64);
 }
@@ -196,7 +196,7 @@ fn reply_consumer(
     for id in ids {
         out.array(3);
         id.reply(out);
-        delivered(out, &group.pending(ctx, id)?.unwrap_or_default());
+        reply_delivery(out, &group.pending(ctx, id)?.unwrap_or_default());
     }
     Ok(())
 }

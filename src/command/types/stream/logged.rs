@@ -47,10 +47,10 @@ impl GroupChanges {
             ctx.propagate_as(&[b"XGROUP", b"CREATECONSUMER", key, name, consumer]);
         }
         let entries = std::mem::take(&mut self.entries);
-        for alike in entries.chunk_by(|a, b| a.1 == b.1) {
-            let ids: Vec<String> = alike.iter().map(|(id, _)| id.to_string()).collect();
+        for run in entries.chunk_by(|a, b| a.1 == b.1) {
+            let ids: Vec<String> = run.iter().map(|(id, _)| id.to_string()).collect();
             let ids = ids.iter().map(|id| id.as_bytes());
-            let Some(Pending { time, count, consumer }) = &alike[0].1 else {
+            let Some(Pending { time, count, consumer }) = &run[0].1 else {
                 ctx.propagate_as(&[&b"XACK"[..], key, name].into_iter().chain(ids).collect::<Vec<_>>());
                 continue;
             };

@@ -14,13 +14,13 @@ use crate::command::{Ctx, Failure};
 use std::ops::ControlFlow;
 
 /// Fixed overhead per node: the listpack header and terminator, plus four small integers.
-const NODE_BYTES: u64 = 15;
+const NODE_OVERHEAD: u64 = 15;
 /// Fixed overhead per entry, and the typical size of an encoded id.
-const ENTRY_BYTES: u64 = 4;
+const ENTRY_OVERHEAD: u64 = 4;
 const ID_BYTES: u64 = 5;
 /// `XADD` measures the first node at least once per this many entries, because older entries may be larger than new
 /// ones.
-const MEASURED_EVERY: u64 = 32;
+const MEASURE_INTERVAL: u64 = 32;
 
 /// Returns the maximum number of entries per node.
 pub(super) fn entries_max(ctx: &Ctx<'_>) -> u64 {
@@ -38,9 +38,10 @@ fn packed_bytes<'i>(items: impl Iterator<Item = &'i [u8]>) -> u64 {
 /// Estimates from a new entry's `fields` whether the first `count` entries may fill a node, without reading the store.
 pub(super) fn may_fill(ctx: &Ctx<'_>, count: u64, fields: &[&[u8]]) -> bool {
     let [names, values] = [0, 1].map(|first| packed_bytes(fields[first..].iter().copied().step_by(2)));
-    let text: u64 = fields.iter().map(|item| item.len() as u64).sum();
-    let bytes = (ENTRY_BYTES + ID_BYTES + values).saturating_mul(count).saturating_add(NODE_BYTES + names + text);
-    bytes >= bytes_max(ctx) || count >= entries_max(ctx) || count.is_multiple_of(MEASURED_EVERY)
+    let text_bytes: u64 = fields.iter().map(|item| item.len() as u64).sum();
+    let bytes =
+        (ENTRY_OVERHEAD + ID_BYTES + values).saturating_mul(count).saturating_add(NODE_OVERHEAD + names + text_bytes);
+    bytes >= bytes_max(ctx) || count >= entries_max(ctx) || count.is_multiple_of(MEASURE_INTERVAL)
 }
 
 /// Counts the entries that Redis would put in the first node, up to `count_max`.
@@ -53,7 +54,7 @@ pub(super) fn first_len(ctx: &Ctx<'_>, stream: &Stream<'_>, count_max: u64) -> R
     }
 
     let mut count = 0;
-    let mut bytes = NODE_BYTES;
+    let mut bytes = NODE_OVERHEAD;
     let mut first_names = Vec::new();
     stream.walk(ctx, (Id::MIN, Id::MAX), false, &mut |id, value| {
         let Some((_, fields)) = decode_entry(value) else { return ControlFlow::Break(()) };
@@ -68,7 +69,7 @@ pub(super) fn first_len(ctx: &Ctx<'_>, stream: &Stream<'_>, count_max: u64) -> R
         }
 
         let id_bytes = integer_bytes((id.ms - first.ms) as i64) + integer_bytes(id.seq.wrapping_sub(first.seq) as i64);
-        bytes += ENTRY_BYTES + u64::from(id_bytes) + packed_bytes(fields.skip(1).step_by(2));
+        bytes += ENTRY_OVERHEAD + u64::from(id_bytes) + packed_bytes(fields.skip(1).step_by(2));
         count += 1;
         if count < count_max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;

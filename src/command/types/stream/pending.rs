@@ -51,7 +51,7 @@ fn xack(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 struct XnackArgs {
     ids: Vec<Id>,
     /// Computes the new delivery count from the old one.
-    deliveries: fn(u64) -> u64,
+    adjust_count: fn(u64) -> u64,
     /// `RETRYCOUNT`: overrides the delivery count.
     count: Option<u64>,
     /// `FORCE`: also adds entries that are not pending.
@@ -60,7 +60,7 @@ struct XnackArgs {
 
 impl XnackArgs {
     fn parse(mode: &[u8], mut rest: Arguments<'_, '_>) -> Result<XnackArgs, Failure> {
-        let deliveries: fn(u64) -> u64 = match mode.to_ascii_lowercase().as_slice() {
+        let adjust_count: fn(u64) -> u64 = match mode.to_ascii_lowercase().as_slice() {
             b"silent" => |count| count.saturating_sub(1),
             b"fail" => |count| count,
             b"fatal" => |_| i64::MAX as u64,
@@ -85,29 +85,29 @@ impl XnackArgs {
             }
         }
         let ids = Id::parse_all(ids.ok_or(Failure::Text("ERR syntax error, expected IDS keyword"))?)?;
-        Ok(XnackArgs { ids, deliveries, count, force })
+        Ok(XnackArgs { ids, adjust_count, count, force })
     }
 }
 
 fn xnack(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let (stream, mut group) = open(ctx, args[1], args[2], "")?;
     let request = XnackArgs::parse(args[3], Arguments(&args[4..]))?;
-    let mut returned = 0;
+    let mut released = 0;
     for id in request.ids {
         let old = group.pending(ctx, id)?;
         if old.is_some() || request.force && stream.get(ctx, id)?.is_some() {
-            let count = request.count.unwrap_or((request.deliveries)(old.as_ref().map_or(0, |old| old.count)));
+            let count = request.count.unwrap_or((request.adjust_count)(old.as_ref().map_or(0, |old| old.count)));
             group.assign(ctx, id, old.as_ref(), &Pending::unowned(count))?;
-            returned += 1;
+            released += 1;
         }
     }
 
-    if returned > 0 {
+    if released > 0 {
         group.store(ctx)?;
         // Wake blocked consumers, which can now claim the entries. The empty name emits no keyspace event.
         ctx.announce(args[1], Class::Stream, "");
     }
-    out.integer(returned);
+    out.integer(released);
     Ok(())
 }
 
@@ -141,7 +141,7 @@ impl<'a> XpendingArgs<'a> {
 fn xpending(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if args.len() == 3 {
         let (_, group) = open(ctx, args[1], args[2], "")?;
-        return summary(ctx, &group, out);
+        return reply_summary(ctx, &group, out);
     }
     if !(6..=9).contains(&args.len()) {
         return Err(Failure::SYNTAX);
@@ -152,7 +152,7 @@ fn xpending(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let start = out.len();
     let now_ms = ctx.now_ms;
     let mut emitted = 0;
-    let mut answer = |id: Id, pending: &Pending| {
+    let mut reply_pending = |id: Id, pending: &Pending| {
         if pending.is_idle_for(query.min_idle, now_ms) {
             out.array(4);
             id.reply(out);
@@ -166,7 +166,7 @@ fn xpending(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
     match query.consumer {
         _ if query.count == 0 => {}
-        None => group.walk(ctx, query.range, &mut |id, pending| answer(id, &pending))?,
+        None => group.walk(ctx, query.range, &mut |id, pending| reply_pending(id, &pending))?,
         Some(name) => {
             if let Some(consumer) = group.consumer(ctx, name)?.copied() {
                 let mut failed = None;
@@ -175,7 +175,7 @@ fn xpending(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
                         return ControlFlow::Break(());
                     }
                     match group.pending(ctx, id) {
-                        Ok(pending) => answer(id, &pending.unwrap_or_default()),
+                        Ok(pending) => reply_pending(id, &pending.unwrap_or_default()),
                         Err(failure) => {
                             failed = Some(failure);
                             ControlFlow::Break(())
@@ -191,7 +191,7 @@ fn xpending(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 }
 
 /// Writes the `XPENDING` summary: the total count, the lowest and highest id, and per-consumer counts.
-fn summary(ctx: &Ctx<'_>, group: &Group<'_>, out: &mut Encoder) -> Outcome {
+fn reply_summary(ctx: &Ctx<'_>, group: &Group<'_>, out: &mut Encoder) -> Outcome {
     out.array(4);
     out.integer(group.head.pending as i64);
     let mut first = None;

@@ -30,7 +30,7 @@ pub(super) const COMMANDS: &[Command] = &[
 // Per-id reply codes, as in Redis.
 const NOT_FOUND: i64 = -1;
 const REMOVED: i64 = 1;
-const STILL_REFERRED_TO: i64 = 2;
+const STILL_REFERENCED: i64 = 2;
 
 /// How to handle consumer group references to a removed entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,10 +95,10 @@ impl<'n> Groups<'n> {
     /// pending.
     pub(super) fn acknowledge(&mut self, ctx: &mut Ctx<'_>, only: Option<&[u8]>, id: Id) -> Result<bool, Failure> {
         let mut was_pending = false;
-        for (group, has_changed) in self.0.iter_mut().filter(|(group, _)| only.is_none_or(|only| only == group.name)) {
+        for (group, is_dirty) in self.0.iter_mut().filter(|(group, _)| only.is_none_or(|only| only == group.name)) {
             if let Some(pending) = group.pending(ctx, id)? {
                 group.release(ctx, id, &pending)?;
-                *has_changed = true;
+                *is_dirty = true;
                 was_pending = true;
             }
         }
@@ -107,7 +107,7 @@ impl<'n> Groups<'n> {
 
     /// Saves and logs every modified group.
     pub(super) fn store(self, ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
-        for (mut group, _) in self.0.into_iter().filter(|(_, has_changed)| *has_changed) {
+        for (mut group, _) in self.0.into_iter().filter(|(_, is_dirty)| *is_dirty) {
             group.log(ctx, key);
             group.store(ctx)?;
         }
@@ -125,13 +125,13 @@ pub(super) fn log_removed(ctx: &mut Ctx<'_>, key: &[u8], ids: &[Id]) {
 
 /// Parses the reference policy and `IDS numids id ..`, in either order.
 fn parse<'r, 'a>(mut rest: Arguments<'r, 'a>) -> Result<(References, &'r [&'a [u8]]), Failure> {
-    const MISCOUNTED: Failure = Failure::Text("ERR The `numids` parameter must match the number of arguments");
+    const COUNT_MISMATCH: Failure = Failure::Text("ERR The `numids` parameter must match the number of arguments");
     let mut references = None;
     let mut ids = None;
     while let Some(word) = rest.word() {
         if word.eq_ignore_ascii_case(b"ids") {
             let count = at_least(rest.value()?, 1, "ERR Number of IDs must be a positive integer")?;
-            ids = Some(rest.take(count).ok_or(MISCOUNTED)?);
+            ids = Some(rest.take(count).ok_or(COUNT_MISMATCH)?);
         } else if references.is_none() {
             references = Some(References::parse(word).ok_or(Failure::SYNTAX)?);
         } else {
@@ -174,7 +174,7 @@ fn remove(ctx: &mut Ctx<'_>, key: &[u8], group: Option<&[u8]>, options: &[&[u8]]
 
         match references {
             References::Respect if groups.have_unread(id) || groups.have_pending(ctx, id)? => {
-                out.integer(STILL_REFERRED_TO);
+                out.integer(STILL_REFERENCED);
                 continue;
             }
             References::Delete => {

@@ -16,15 +16,15 @@ enum Step {
     /// Adds entries, optionally with `MAXLEN`.
     Add(u8, Option<u8>),
     Delete(Vec<u8>),
-    KeepLength(u8),
-    KeepFrom(u8),
+    TrimMaxLen(u8),
+    TrimMinId(u8),
     Read(u8, u8),
     /// Moves the group's last delivered id.
-    Again(u8),
+    SetId(u8),
     Acknowledge(Vec<u8>),
     Claim(u8, Vec<u8>),
-    ClaimAny(u8, u8),
-    Forget(u8),
+    AutoClaim(u8, u8),
+    DeleteConsumer(u8),
     Rebuild,
 }
 
@@ -43,14 +43,14 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         6 => (1u8..90, prop::option::weighted(0.3, 0u8..200)).prop_map(|(count, keep)| Step::Add(count, keep)),
         2 => ids().prop_map(Step::Delete),
-        1 => (0u8..200).prop_map(Step::KeepLength),
-        1 => any::<u8>().prop_map(Step::KeepFrom),
-        6 => (0u8..4, 1u8..90).prop_map(|(who, count)| Step::Read(who, count)),
-        1 => any::<u8>().prop_map(Step::Again),
+        1 => (0u8..200).prop_map(Step::TrimMaxLen),
+        1 => any::<u8>().prop_map(Step::TrimMinId),
+        6 => (0u8..4, 1u8..90).prop_map(|(consumer, count)| Step::Read(consumer, count)),
+        1 => any::<u8>().prop_map(Step::SetId),
         4 => ids().prop_map(Step::Acknowledge),
-        2 => (0u8..4, ids()).prop_map(|(who, ids)| Step::Claim(who, ids)),
-        2 => (0u8..4, 1u8..20).prop_map(|(who, count)| Step::ClaimAny(who, count)),
-        1 => (0u8..4).prop_map(Step::Forget),
+        2 => (0u8..4, ids()).prop_map(|(consumer, ids)| Step::Claim(consumer, ids)),
+        2 => (0u8..4, 1u8..20).prop_map(|(consumer, count)| Step::AutoClaim(consumer, count)),
+        1 => (0u8..4).prop_map(Step::DeleteConsumer),
         1 => Just(Step::Rebuild),
     ]
 }
@@ -65,8 +65,8 @@ impl Model {
         numbers.iter().map(|number| self.id(*number)).collect()
     }
 
-    fn act(&mut self, client: &mut Counted, step: &Step) {
-        let listed = |ids: &[u64]| ids.iter().map(|id| format!(" {id}")).collect::<String>();
+    fn apply(&mut self, client: &mut Counted, step: &Step) {
+        let format_ids = |ids: &[u64]| ids.iter().map(|id| format!(" {id}")).collect::<String>();
         match step {
             Step::Add(count, keep) => {
                 for _ in 0..*count {
@@ -74,53 +74,53 @@ impl Model {
                     self.entries.push(self.last);
                     let trim = keep.map_or(String::new(), |keep| format!("MAXLEN {keep} "));
                     client.words(&format!("XADD s {trim}{} f {}", self.last, self.last));
-                    let gone = keep.map_or(0, |keep| self.entries.len().saturating_sub(keep.into()));
-                    self.entries.drain(..gone);
+                    let trimmed = keep.map_or(0, |keep| self.entries.len().saturating_sub(keep.into()));
+                    self.entries.drain(..trimmed);
                 }
             }
             Step::Delete(numbers) => {
                 let ids = self.ids(numbers);
-                client.words(&format!("XDEL s{}", listed(&ids)));
+                client.words(&format!("XDEL s{}", format_ids(&ids)));
                 self.entries.retain(|id| !ids.contains(id));
             }
-            Step::KeepLength(keep) => {
+            Step::TrimMaxLen(keep) => {
                 client.words(&format!("XTRIM s MAXLEN {keep}"));
                 self.entries.drain(..self.entries.len().saturating_sub((*keep).into()));
             }
-            Step::KeepFrom(number) => {
+            Step::TrimMinId(number) => {
                 let first = self.id(*number);
                 client.words(&format!("XTRIM s MINID {first}"));
                 self.entries.retain(|id| *id >= first);
             }
-            Step::Read(who, count) => {
-                client.words(&format!("XREADGROUP GROUP g c{who} COUNT {count} STREAMS s >"));
+            Step::Read(consumer, count) => {
+                client.words(&format!("XREADGROUP GROUP g c{consumer} COUNT {count} STREAMS s >"));
                 let new = self.entries.iter().copied().filter(|id| *id > self.delivered);
                 let new: Vec<u64> = new.take((*count).into()).collect();
                 self.delivered = new.last().copied().unwrap_or(self.delivered);
-                self.pending.extend(new.into_iter().map(|id| (id, *who)));
+                self.pending.extend(new.into_iter().map(|id| (id, *consumer)));
             }
-            Step::Again(number) => {
+            Step::SetId(number) => {
                 self.delivered = self.id(*number);
                 client.words(&format!("XGROUP SETID s g {}", self.delivered));
             }
             Step::Acknowledge(numbers) => {
                 let ids = self.ids(numbers);
-                client.words(&format!("XACK s g{}", listed(&ids)));
+                client.words(&format!("XACK s g{}", format_ids(&ids)));
                 self.pending.retain(|id, _| !ids.contains(id));
             }
-            Step::Claim(who, numbers) => {
+            Step::Claim(consumer, numbers) => {
                 let ids = self.ids(numbers);
-                client.words(&format!("XCLAIM s g c{who} 0{} JUSTID", listed(&ids)));
-                self.claim(*who, ids.len(), &ids);
+                client.words(&format!("XCLAIM s g c{consumer} 0{} JUSTID", format_ids(&ids)));
+                self.claim(*consumer, ids.len(), &ids);
             }
-            Step::ClaimAny(who, count) => {
-                client.words(&format!("XAUTOCLAIM s g c{who} 0 0 COUNT {count}"));
+            Step::AutoClaim(consumer, count) => {
+                client.words(&format!("XAUTOCLAIM s g c{consumer} 0 0 COUNT {count}"));
                 let ids: Vec<u64> = self.pending.keys().copied().collect();
-                self.claim(*who, (*count).into(), &ids);
+                self.claim(*consumer, (*count).into(), &ids);
             }
-            Step::Forget(who) => {
-                client.words(&format!("XGROUP DELCONSUMER s g c{who}"));
-                self.pending.retain(|_, other| other != who);
+            Step::DeleteConsumer(consumer) => {
+                client.words(&format!("XGROUP DELCONSUMER s g c{consumer}"));
+                self.pending.retain(|_, other| other != consumer);
             }
             Step::Rebuild => {
                 assert_eq!(client.run_as(rebuild, &[b"COPY", b"s", b"s2"]).0, b"");
@@ -130,12 +130,12 @@ impl Model {
     }
 
     /// Assigns up to `count` of `ids` to a consumer. Deleted entries are dropped from the pending list instead.
-    fn claim(&mut self, who: u8, count: usize, ids: &[u64]) {
+    fn claim(&mut self, consumer: u8, count: usize, ids: &[u64]) {
         for id in ids.iter().take(count) {
             if !self.entries.contains(id) {
                 self.pending.remove(id);
             } else if let Some(owner) = self.pending.get_mut(id) {
-                *owner = who;
+                *owner = consumer;
             }
         }
     }
@@ -152,12 +152,12 @@ impl Model {
         let expected: String = self.entries.iter().rev().map(entry).collect();
         assert_eq!(client.words("XREVRANGE s + -").0, format!("{count}{expected}"));
 
-        for who in [None, Some(0), Some(1), Some(2), Some(3)] {
-            let name = who.map_or(String::new(), |who| format!(" c{who}"));
-            let told = client.words(&format!("XPENDING s g - + 100000{name}")).0;
-            let owned = self.pending.iter().filter(|(_, owner)| who.is_none_or(|who| who == **owner));
+        for consumer in [None, Some(0), Some(1), Some(2), Some(3)] {
+            let name = consumer.map_or(String::new(), |consumer| format!(" c{consumer}"));
+            let output = client.words(&format!("XPENDING s g - + 100000{name}")).0;
+            let owned = self.pending.iter().filter(|(_, owner)| consumer.is_none_or(|consumer| consumer == **owner));
             let expected: Vec<String> = owned.map(|(id, owner)| format!("{id}-0 c{owner}")).collect();
-            let lines: Vec<&str> = told.lines().collect();
+            let lines: Vec<&str> = output.lines().collect();
             let found: Vec<String> = lines[1..].chunks(7).map(|lines| format!("{} {}", lines[2], lines[4])).collect();
             assert_eq!(found, expected, "{name}");
         }
@@ -167,9 +167,9 @@ impl Model {
 
 /// Records an exported stream as text and as pieces.
 #[derive(Default)]
-struct Exported(Vec<String>, Parts);
+struct ExportRecorder(Vec<String>, Parts);
 
-impl Receiver for Exported {
+impl Receiver for ExportRecorder {
     fn begin(&mut self, shape: Shape) {
         self.0.push(format!("{shape:?}"));
     }
@@ -183,12 +183,12 @@ impl Receiver for Exported {
 
 /// Exports a stream, imports it under another key, and checks that both export identically.
 fn rebuild(ctx: &mut Ctx<'_>, args: &[&[u8]], _: &mut Encoder) -> Outcome {
-    let mut told = Exported::default();
-    let mut again = Exported::default();
-    export(ctx, args[1], &mut told)?;
-    told.1.put(ctx, args[2])?;
-    export(ctx, args[2], &mut again)?;
-    assert_eq!(again.0, told.0);
+    let mut output = ExportRecorder::default();
+    let mut reexported = ExportRecorder::default();
+    export(ctx, args[1], &mut output)?;
+    output.1.put(ctx, args[2])?;
+    export(ctx, args[2], &mut reexported)?;
+    assert_eq!(reexported.0, output.0);
     Ok(())
 }
 
@@ -201,7 +201,7 @@ proptest! {
         let mut model = Model::default();
         client.words("XGROUP CREATE s g 0 MKSTREAM");
         for step in &steps {
-            model.act(&mut client, step);
+            model.apply(&mut client, step);
             model.compare(&mut client);
         }
     }
@@ -239,7 +239,7 @@ fn commands_cost_what_they_return_or_change() {
 /// With `LIMIT`, a backlog is removed in batches without reading past each batch. One extra scan measures the first
 /// node.
 #[test]
-fn an_approximate_trim_costs_what_it_may_remove() {
+fn approximate_trim_cost_is_bounded_by_limit() {
     let mut client = Counted::new();
     for number in 1..=2000 {
         client.words(&format!("XADD s {number} f v"));
@@ -265,19 +265,19 @@ fn ids_increase_when_the_clock_goes_backwards() {
 /// A consumer that acknowledges its entries leaves few tombstones, at the cost of an occasional rewrite.
 #[test]
 #[ignore = "long: run with --ignored"]
-fn rounds_end_when_most_was_acknowledged() {
+fn acknowledging_most_entries_starts_new_round() {
     let mut client = Counted::new();
     client.words("XGROUP CREATE s g 0 MKSTREAM");
-    let mut dear = 0;
+    let mut rewrites = 0;
     for number in 1..=5000 {
         client.words(&format!("XADD s {number} f v"));
         client.words("XREADGROUP GROUP g c STREAMS s >");
         if number > 10 {
-            dear += u64::from(client.cost(&format!("XACK s g {number}"))[3] > 4);
+            rewrites += u64::from(client.cost(&format!("XACK s g {number}"))[3] > 4);
         }
     }
 
-    assert_eq!(dear, 4, "expected a new round every 1,064 entries");
+    assert_eq!(rewrites, 4, "expected a new round every 1,064 entries");
     assert!(client.words("XPENDING s g").0.starts_with("*4\r\n:10\r\n$3\r\n1-0\r\n$4\r\n10-0\r\n"));
     client.check();
 }

@@ -23,36 +23,36 @@ impl From<Id> for StreamId {
 }
 
 /// Adapts a scan to a fallible callback, stopping at the first error and returning it.
-fn each_step(walk: impl FnOnce(&mut dyn FnMut(Outcome) -> ControlFlow<()>) -> Outcome) -> Outcome {
-    let mut exported = Ok(());
+fn try_scan(walk: impl FnOnce(&mut dyn FnMut(Outcome) -> ControlFlow<()>) -> Outcome) -> Outcome {
+    let mut result = Ok(());
     walk(&mut |step| {
-        exported = step;
-        if exported.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        result = step;
+        if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
-    exported
+    result
 }
 
 /// Exports the stream at `key`, including its consumer groups.
-pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Outcome {
+pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], receiver: &mut dyn Receiver) -> Outcome {
     let Some(stream) = Stream::open(ctx, key)? else { return Ok(()) };
-    to.begin(Shape { kind: Kind::Stream, len: stream.len, first_expiry: None });
-    each_step(|step| {
+    receiver.begin(Shape { kind: Kind::Stream, len: stream.len, first_expiry: None });
+    try_scan(|step| {
         stream.walk(ctx, (Id::MIN, Id::MAX), false, &mut |id, value| {
             let Some((_, parts)) = decode_entry(value) else {
                 return step(Err(damaged("malformed stream entry").into()));
             };
             let fields: Vec<&[u8]> = parts.collect();
-            step(to.piece(Piece::Entry(id.into(), &fields)).map_err(Failure::from))
+            step(receiver.piece(Piece::Entry(id.into(), &fields)).map_err(Failure::from))
         })
     })?;
 
     let format::Payload { last, deleted, added, .. } = stream.head;
-    to.piece(Piece::Stream(StreamState { last: last.into(), max_deleted: deleted.into(), added }))?;
-    walk_groups(ctx, &stream, &mut |group| export_group(ctx, group, to))
+    receiver.piece(Piece::Stream(StreamState { last: last.into(), max_deleted: deleted.into(), added }))?;
+    walk_groups(ctx, &stream, &mut |group| export_group(ctx, group, receiver))
 }
 
-fn export_group(ctx: &Ctx<'_>, group: &Group<'_>, to: &mut dyn Receiver) -> Outcome {
-    to.piece(Piece::Group { name: group.name, last: group.head.last.into(), read: group.head.read })?;
+fn export_group(ctx: &Ctx<'_>, group: &Group<'_>, receiver: &mut dyn Receiver) -> Outcome {
+    receiver.piece(Piece::Group { name: group.name, last: group.head.last.into(), read: group.head.read })?;
     let mut owned = 0;
     group.walk_consumers(ctx, &mut |_, consumer| {
         owned += consumer.pending;
@@ -60,22 +60,22 @@ fn export_group(ctx: &Ctx<'_>, group: &Group<'_>, to: &mut dyn Receiver) -> Outc
     })?;
 
     if owned < group.head.pending {
-        each_step(|step| {
+        try_scan(|step| {
             group.walk(ctx, (Id::MIN, Id::MAX), &mut |id, pending| {
                 let piece = Piece::Pending { id: id.into(), delivered_ms: 0, count: pending.count };
-                step(if pending.owner().is_none() { to.piece(piece).map_err(Failure::from) } else { Ok(()) })
+                step(if pending.owner().is_none() { receiver.piece(piece).map_err(Failure::from) } else { Ok(()) })
             })
         })?;
     }
 
     group.walk_consumers(ctx, &mut |name, consumer| {
-        to.piece(Piece::Consumer { name, seen_ms: consumer.seen, active_ms: consumer.active })?;
-        each_step(|step| {
+        receiver.piece(Piece::Consumer { name, seen_ms: consumer.seen, active_ms: consumer.active })?;
+        try_scan(|step| {
             group.walk_owned(ctx, consumer, Id::MIN, &mut |id| {
                 let pending = group.pending(ctx, id).and_then(|pending| {
                     let Pending { time, count, .. } =
                         pending.ok_or_else(|| damaged("a consumer has an entry that is not pending"))?;
-                    Ok(to.piece(Piece::Pending { id: id.into(), delivered_ms: time, count })?)
+                    Ok(receiver.piece(Piece::Pending { id: id.into(), delivered_ms: time, count })?)
                 });
                 step(pending)
             })
@@ -127,12 +127,12 @@ impl Importer for Parts {
     fn put(&mut self, ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
         self.bytes = 0;
         let parts = std::mem::take(&mut self.parts);
-        let before = std::mem::take(&mut self.group);
+        let previous_group = std::mem::take(&mut self.group);
         let mut stream = match Stream::open(ctx, key)? {
             Some(stream) => stream,
             None => Stream::new(ctx, key)?,
         };
-        let mut group = before.as_ref().map_or(Ok(None), |name| Group::open(ctx, &stream, name))?;
+        let mut group = previous_group.as_ref().map_or(Ok(None), |name| Group::open(ctx, &stream, name))?;
 
         for part in &parts {
             match part {
@@ -158,7 +158,7 @@ impl Importer for Parts {
                     group = Some(Group::new(&mut stream, name, *last, *read));
                     self.consumer = None;
                 }
-                part => self.put_pending(ctx, group.as_mut().ok_or(GROUPLESS)?, part)?,
+                part => self.put_pending(ctx, group.as_mut().ok_or(MISSING_GROUP)?, part)?,
             }
         }
 
@@ -192,9 +192,9 @@ impl Parts {
                 };
                 group.assign(ctx, *id, None, &pending)
             }
-            _ => Err(GROUPLESS),
+            _ => Err(MISSING_GROUP),
         }
     }
 }
 
-const GROUPLESS: Failure = Failure::Text("ERR a stream has consumers without a group");
+const MISSING_GROUP: Failure = Failure::Text("ERR a stream has consumers without a group");

@@ -65,13 +65,13 @@ impl<'a> Comparison<'a> {
                 return Err(Failure::Text("ERR must be exactly 16 hexadecimal characters"));
             }
             Some(body) if self.compares_digest => digest_of(ctx, &body)?.as_bytes().eq_ignore_ascii_case(self.operand),
-            Some(body) => has_bytes(ctx, &body, self.operand)?,
+            Some(body) => body_equals(ctx, &body, self.operand)?,
         };
         Ok(is_equal == self.wants_equal)
     }
 }
 
-fn has_bytes(ctx: &Ctx<'_>, body: &Body<'_>, bytes: &[u8]) -> Result<bool, Failure> {
+fn body_equals(ctx: &Ctx<'_>, body: &Body<'_>, bytes: &[u8]) -> Result<bool, Failure> {
     if body.len() != bytes.len() as u64 {
         return Ok(false);
     }

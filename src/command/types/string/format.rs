@@ -61,8 +61,8 @@ pub fn parse_number(raw: &[u8]) -> Option<u32> {
 }
 
 /// Returns whether a stored chunk is valid for a string that is `len` bytes long.
-pub(in crate::command) fn is_piece(raw: &[u8], piece: &[u8], len: u64, width: u8) -> bool {
-    let end = |number| u64::from(number) * PIECE_BYTES as u64 + piece.len() as u64;
-    (1..=PIECE_BYTES * usize::from(width)).contains(&piece.len())
+pub(in crate::command) fn is_piece(raw: &[u8], chunk: &[u8], len: u64, width: u8) -> bool {
+    let end = |number| u64::from(number) * PIECE_BYTES as u64 + chunk.len() as u64;
+    (1..=PIECE_BYTES * usize::from(width)).contains(&chunk.len())
         && parse_number(raw).is_some_and(|number| end(number) <= len && number.is_multiple_of(width.into()))
 }

@@ -35,7 +35,7 @@ trait Number: Copy {
 
     fn parse(text: &[u8]) -> Option<Self>;
     /// Parses a key's stored value.
-    fn stored(text: &[u8]) -> Result<Self, Failure>;
+    fn parse_stored(text: &[u8]) -> Result<Self, Failure>;
     /// Returns the type's minimum and maximum.
     fn limits() -> (Self, Self);
     fn is_below(self, other: Self) -> bool;
@@ -54,7 +54,7 @@ impl Number for i64 {
         parse_integer(text)
     }
 
-    fn stored(text: &[u8]) -> Result<i64, Failure> {
+    fn parse_stored(text: &[u8]) -> Result<i64, Failure> {
         integer(text)
     }
 
@@ -92,7 +92,7 @@ impl Number for LongDouble {
         LongDouble::parse(text)
     }
 
-    fn stored(text: &[u8]) -> Result<LongDouble, Failure> {
+    fn parse_stored(text: &[u8]) -> Result<LongDouble, Failure> {
         let value = LongDouble::parse(text).ok_or(Failure::NOT_FLOAT)?;
         if value.is_infinite() { Err(data_errors::INFINITE_VALUE) } else { Ok(value) }
     }
@@ -129,14 +129,14 @@ impl Number for LongDouble {
 #[derive(Default)]
 struct Options<'a> {
     increment: Option<&'a [u8]>,
-    has_fraction: bool,
+    is_float: bool,
     saturates: bool,
     low: Option<&'a [u8]>,
     high: Option<&'a [u8]>,
     expiry: Option<(When, &'a [u8])>,
     persists: bool,
     /// `ENX`: keep the key's expiry if it already has one.
-    only_first_expiry: bool,
+    keep_existing_expiry: bool,
 }
 
 impl<'a> Options<'a> {
@@ -147,21 +147,21 @@ impl<'a> Options<'a> {
             let is_repeated = match name.to_ascii_lowercase().as_slice() {
                 b"saturate" => set(&mut options.saturates),
                 b"persist" => set(&mut options.persists),
-                b"enx" => set(&mut options.only_first_expiry),
+                b"enx" => set(&mut options.keep_existing_expiry),
                 b"lbound" => options.low.replace(rest.value()?).is_some(),
                 b"ubound" => options.high.replace(rest.value()?).is_some(),
                 by @ (b"byint" | b"byfloat") => {
-                    options.has_fraction = by == b"byfloat";
+                    options.is_float = by == b"byfloat";
                     options.increment.replace(rest.value()?).is_some()
                 }
                 _ => options.expiry.replace((When::from_option(name).ok_or(Failure::SYNTAX)?, rest.value()?)).is_some(),
             };
-            if is_repeated || options.persists && (options.expiry.is_some() || options.only_first_expiry) {
+            if is_repeated || options.persists && (options.expiry.is_some() || options.keep_existing_expiry) {
                 return Err(Failure::SYNTAX);
             }
         }
 
-        if options.only_first_expiry && options.expiry.is_none() {
+        if options.keep_existing_expiry && options.expiry.is_none() {
             return Err(Failure::Text("ERR ENX flag requires an expiration"));
         }
         Ok(options)
@@ -170,7 +170,7 @@ impl<'a> Options<'a> {
 
 fn increx(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let options = Options::parse(Arguments(&args[2..]))?;
-    if !options.has_fraction {
+    if !options.is_float {
         return add::<i64>(ctx, args[1], &options, out);
     }
     if options.increment.and_then(LongDouble::parse).is_some_and(LongDouble::is_infinite) {
@@ -182,10 +182,10 @@ fn increx(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 fn add<N: Number>(ctx: &mut Ctx<'_>, key: &[u8], options: &Options<'_>, out: &mut Encoder) -> Outcome {
     let parse = |name: &str, text| N::parse(text).ok_or_else(|| Failure::Message(format!("ERR {name} {}", N::INVALID)));
     let increment = parse("Increment", options.increment.unwrap_or(b"1"))?;
-    let zero = N::stored(b"0")?;
-    let (least, greatest) = N::limits();
-    let low = options.low.map_or(Ok(least), |text| parse("LBOUND", text))?;
-    let high = options.high.map_or(Ok(greatest), |text| parse("UBOUND", text))?;
+    let zero = N::parse_stored(b"0")?;
+    let (min, max) = N::limits();
+    let low = options.low.map_or(Ok(min), |text| parse("LBOUND", text))?;
+    let high = options.high.map_or(Ok(max), |text| parse("UBOUND", text))?;
     if high.is_below(low) {
         return Err(Failure::Text("ERR LBOUND can't be greater than UBOUND"));
     }
@@ -193,7 +193,7 @@ fn add<N: Number>(ctx: &mut Ctx<'_>, key: &[u8], options: &Options<'_>, out: &mu
     let at =
         options.expiry.map(|(when, text)| expiry::parse_option(when, text, ctx.now_ms, ctx.command)).transpose()?;
     let (value, expiry) = match ctx.get(key)? {
-        Some(object) => (N::stored(Text::of(&object)?.digits())?, object.header().expiry),
+        Some(object) => (N::parse_stored(Text::of(&object)?.digits())?, object.header().expiry),
         None => (zero, None),
     };
     out.array(2);
@@ -216,7 +216,7 @@ fn add<N: Number>(ctx: &mut Ctx<'_>, key: &[u8], options: &Options<'_>, out: &mu
     }
 
     let new_expiry = match at {
-        Some(at) if expiry.is_none() || !options.only_first_expiry => NewExpiry::At(at),
+        Some(at) if expiry.is_none() || !options.keep_existing_expiry => NewExpiry::At(at),
         _ if options.persists => NewExpiry::None,
         _ => NewExpiry::Keep,
     };

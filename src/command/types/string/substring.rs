@@ -96,11 +96,11 @@ fn getrange(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     };
     let text = Text::of(&object)?;
     let len = text.len() as i64;
-    let from_end = |at: i64| if at < 0 { (len + at).max(0) } else { at };
-    let (from, to) = (from_end(start), from_end(end).min(len - 1));
-    let backwards = start < 0 && end < 0 && start > end;
+    let resolve_offset = |at: i64| if at < 0 { (len + at).max(0) } else { at };
+    let (from, to) = (resolve_offset(start), resolve_offset(end).min(len - 1));
+    let is_reversed = start < 0 && end < 0 && start > end;
     match text {
-        _ if backwards || from > to => out.bulk(b""),
+        _ if is_reversed || from > to => out.bulk(b""),
         Text::Whole(value) => out.bulk(&value[from as usize..=to as usize]),
         Text::Pieces(pieces) => return pieces.reply(ctx, from as u64, to as u64 + 1, out),
     }

@@ -24,8 +24,11 @@ enum Step {
 
 /// Generates lengths, biased towards the chunk size and the inline size limit.
 fn length() -> impl Strategy<Value = usize> {
-    let borders = prop::sample::select(vec![0, 1, PIECE_BYTES, WHOLE_BYTES_MAX, 2 * WHOLE_BYTES_MAX]);
-    prop_oneof![(borders, 0usize..3).prop_map(|(border, more)| (border + more).saturating_sub(1)), 0usize..70_000]
+    let boundaries = prop::sample::select(vec![0, 1, PIECE_BYTES, WHOLE_BYTES_MAX, 2 * WHOLE_BYTES_MAX]);
+    prop_oneof![
+        (boundaries, 0usize..3).prop_map(|(boundary, delta)| (boundary + delta).saturating_sub(1)),
+        0usize..70_000
+    ]
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -132,12 +135,12 @@ fn long_string_commands_cost_what_they_return_or_change() {
 }
 
 /// Stores a string inline regardless of its length, as release 0.1.0 did.
-fn put_whole(ctx: &mut Ctx<'_>, args: &[&[u8]], _: &mut Encoder) -> Outcome {
+fn put_inline(ctx: &mut Ctx<'_>, args: &[&[u8]], _: &mut Encoder) -> Outcome {
     ctx.put_record(args[1], Header::string(Encoding::ByValue, None), &[args[2]])
 }
 
 #[test]
-fn long_strings_in_one_piece_are_read_and_put_in_pieces_by_the_next_write() {
+fn legacy_inline_string_is_chunked_on_next_write() {
     let value = bytes(50_000, 0);
     for (request, expected) in [
         ("APPEND k more", [&value[..], b"more"].concat()),
@@ -146,7 +149,7 @@ fn long_strings_in_one_piece_are_read_and_put_in_pieces_by_the_next_write() {
         ("COPY k other", value.clone()),
     ] {
         let mut client = Counted::new();
-        client.run_as(put_whole, &[b"SET", b"k", &value]);
+        client.run_as(put_inline, &[b"SET", b"k", &value]);
         assert_eq!(client.run(&[b"GET", b"k"]).0, bulk(&value));
         assert_eq!(client.words("STRLEN k").0, ":50000\r\n");
         client.words(request);
@@ -170,16 +173,16 @@ fn long_strings_are_not_numbers() {
 }
 
 #[test]
-fn pieces_are_wide_once_all_nodes_know_that_and_until_a_part_changes() {
+fn wide_chunks_need_cluster_support_and_split_on_update() {
     let mut client = Counted::new();
     let mut value = bytes(100_000, 0);
     let common = Arc::<Common>::default();
     client.databases = Databases::open_part(client.store.clone(), 2, common.clone(), 0..SLOTS).unwrap();
-    for (version, pieces) in [(6, 25), (7, 4)] {
+    for (version, chunks) in [(6, 25), (7, 4)] {
         common.set_cluster_version(version);
         client.run(&[b"SET", b"k", &value]);
         let (reply, cost) = client.run(&[b"GET", b"k"]);
-        assert!(reply == bulk(&value) && cost.steps == pieces, "version {version}: {cost:?}");
+        assert!(reply == bulk(&value) && cost.steps == chunks, "version {version}: {cost:?}");
         client.check();
     }
 

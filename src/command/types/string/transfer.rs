@@ -7,16 +7,16 @@ use crate::command::{Ctx, Failure, Outcome};
 use crate::persistence::value::{Kind, Piece, Shape};
 
 /// Exports the string at a key.
-pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Outcome {
+pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], receiver: &mut dyn Receiver) -> Outcome {
     let Some(object) = ctx.get(key)? else { return Ok(()) };
     let text = Text::of(&object)?;
-    to.begin(Shape { kind: Kind::String, len: text.len(), first_expiry: None });
+    receiver.begin(Shape { kind: Kind::String, len: text.len(), first_expiry: None });
     match text {
-        Text::Whole(bytes) => Ok(to.piece(Piece::Text(bytes))?),
+        Text::Whole(bytes) => Ok(receiver.piece(Piece::Text(bytes))?),
         Text::Pieces(pieces) => {
             // Pass a long string as one piece, so that it is compressed as a whole.
-            let whole = pieces.to_vec(ctx)?;
-            to.piece(Piece::Text(&whole)).map_err(Failure::from)
+            let contents = pieces.to_vec(ctx)?;
+            receiver.piece(Piece::Text(&contents)).map_err(Failure::from)
         }
     }
 }

@@ -65,12 +65,12 @@ impl Options {
     }
 
     /// Returns the score to store, or `None` if the options rule out the update. `old` is the member's current score.
-    fn decide(&self, old: Option<f64>, given: f64) -> Result<Option<f64>, Failure> {
-        let Some(old) = old else { return Ok((!self.only_present).then_some(given)) };
+    fn new_score(&self, old: Option<f64>, operand: f64) -> Result<Option<f64>, Failure> {
+        let Some(old) = old else { return Ok((!self.only_present).then_some(operand)) };
         if self.only_absent {
             return Ok(None);
         }
-        let new = if self.increment { old + given } else { given };
+        let new = if self.increment { old + operand } else { operand };
         if new.is_nan() {
             return Err(data_errors::SCORE_IS_NAN);
         }
@@ -81,8 +81,8 @@ impl Options {
 /// `ZADD`, or `ZINCRBY` if `increment`.
 fn zadd(ctx: &mut Ctx<'_>, args: &[&[u8]], increment: bool, out: &mut Encoder) -> Outcome {
     let mut options = Options { increment, ..Options::default() };
-    let (pairs, odd) = options.parse(&args[2..]).as_chunks::<2>();
-    if pairs.is_empty() || !odd.is_empty() {
+    let (pairs, remainder) = options.parse(&args[2..]).as_chunks::<2>();
+    if pairs.is_empty() || !remainder.is_empty() {
         return Err(Failure::SYNTAX);
     }
     options.check(pairs.len())?;
@@ -103,13 +103,13 @@ pub(in crate::command) fn add(
 ) -> Outcome {
     let mut added = 0;
     let mut updated = 0;
-    let mut last = None;
+    let mut last_score = None;
     let mut zset = Zset::open_or_new(ctx, key)?;
     zset.expect_members(pairs.len())?;
-    for &(given, member) in pairs {
+    for &(operand, member) in pairs {
         let old = zset.score(member)?;
-        last = options.decide(old, given)?;
-        let Some(new) = last.filter(|new| old != Some(*new)) else { continue };
+        last_score = options.new_score(old, operand)?;
+        let Some(new) = last_score.filter(|new| old != Some(*new)) else { continue };
         zset.set(member, old, new)?;
         *(if old.is_some() { &mut updated } else { &mut added }) += 1;
     }
@@ -117,7 +117,7 @@ pub(in crate::command) fn add(
     if added + updated > 0 {
         zset.save(if options.increment { "zincr" } else { "zadd" })?;
     }
-    match (options.increment, last) {
+    match (options.increment, last_score) {
         (false, _) => out.integer(if options.changed { added + updated } else { added }),
         (true, Some(score)) => out.double(score),
         (true, None) => out.null(),

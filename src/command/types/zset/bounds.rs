@@ -19,8 +19,8 @@ const NOT_A_STRING: Failure = Failure::Text("ERR min or max not valid string ran
 pub(in crate::command) fn parse_score(text: &[u8]) -> Option<f64> {
     let value = number(text)?;
     let digits = text.split(|byte| matches!(byte, b'e' | b'E' | b'p' | b'P')).next().unwrap_or_default();
-    let named = text.iter().any(|byte| matches!(byte, b'n' | b'N'));
-    let overflows = value.is_infinite() && !named;
+    let is_inf_literal = text.iter().any(|byte| matches!(byte, b'n' | b'N'));
+    let overflows = value.is_infinite() && !is_inf_literal;
     let underflows = value == 0.0 && digits.iter().any(|byte| matches!(byte, b'1'..=b'9'));
     (!overflows && !underflows).then_some(value)
 }
@@ -35,14 +35,14 @@ fn number(text: &[u8]) -> Option<f64> {
     let (negative, digits) = split_sign(text);
     let value = match digits {
         [b'+' | b'-', ..] => return None,
-        [b'0', b'x' | b'X', digits @ ..] => hexadecimal(digits)?,
+        [b'0', b'x' | b'X', digits @ ..] => parse_hex_float(digits)?,
         digits => std::str::from_utf8(digits).ok()?.parse::<f64>().ok().filter(|value| !value.is_nan())?,
     };
     Some(if negative { -value } else { value })
 }
 
 /// Parses a hexadecimal float with an optional binary exponent. Digits beyond 64 bits only affect rounding.
-fn hexadecimal(text: &[u8]) -> Option<f64> {
+fn parse_hex_float(text: &[u8]) -> Option<f64> {
     let split = text.iter().position(|byte| matches!(byte, b'p' | b'P'));
     let (digits, exponent) = match split {
         Some(at) => (&text[..at], std::str::from_utf8(&text[at + 1..]).ok()?.parse::<i32>().ok()?),
@@ -50,30 +50,30 @@ fn hexadecimal(text: &[u8]) -> Option<f64> {
     };
     let mut value = 0u64;
     let mut scale = 0i32;
-    let mut seen = false;
-    let mut point = false;
+    let mut has_digits = false;
+    let mut after_point = false;
 
     for &digit in digits {
-        if digit == b'.' && !point {
-            point = true;
+        if digit == b'.' && !after_point {
+            after_point = true;
             continue;
         }
 
         let digit = u64::from(char::from(digit).to_digit(16)?);
-        seen = true;
+        has_digits = true;
         if value >> 60 == 0 {
             value = value << 4 | digit;
-            scale -= if point { 4 } else { 0 };
+            scale -= if after_point { 4 } else { 0 };
         } else {
             value |= u64::from(digit != 0);
-            scale += if point { 0 } else { 4 };
+            scale += if after_point { 0 } else { 4 };
         }
     }
 
     let exponent = exponent.saturating_add(scale).clamp(-2200, 2200);
     // Scale in two steps, so that subnormals are rounded only once and the scale factor does not overflow prematurely.
     let half = exponent / 2;
-    seen.then(|| value as f64 * 2f64.powi(half) * 2f64.powi(exponent - half))
+    has_digits.then(|| value as f64 * 2f64.powi(half) * 2f64.powi(exponent - half))
 }
 
 /// Parses a score range bound into `(score, is_exclusive)`.
@@ -124,10 +124,10 @@ pub(super) enum Part {
 
 impl<'a> Bounds<'a> {
     pub(super) fn scores(min: &[u8], max: &[u8]) -> Result<Bounds<'a>, Failure> {
-        let (min, above) = score_bound(min)?;
-        let (max, below) = score_bound(max)?;
-        let low = if above { past_score(min) } else { from_score(min) };
-        let high = if below { from_score(max) } else { past_score(max) };
+        let (min, min_excluded) = score_bound(min)?;
+        let (max, max_excluded) = score_bound(max)?;
+        let low = if min_excluded { past_score(min) } else { from_score(min) };
+        let high = if max_excluded { from_score(max) } else { past_score(max) };
         Ok(Bounds::Scores(low, high))
     }
 
@@ -149,35 +149,35 @@ impl<'a> Bounds<'a> {
             Bounds::Scores(low, high) => return Ok(Part::SortKeys(low, high)),
             Bounds::Names(min, max) => (min, max),
         };
-        let mut shared = 0.0;
-        let mut last = 0.0;
+        let mut first_score = 0.0;
+        let mut last_score = 0.0;
         if matches!(min, Name::Member(..)) || matches!(max, Name::Member(..)) {
-            zset.walk(Span::ranks(0, 1, false), &mut |score, _| shared = score)?;
-            zset.walk(Span::ranks(0, 1, true), &mut |score, _| last = score)?;
+            zset.walk(Span::ranks(0, 1, false), &mut |score, _| first_score = score)?;
+            zset.walk(Span::ranks(0, 1, true), &mut |score, _| last_score = score)?;
         }
 
-        if shared != last {
+        if first_score != last_score {
             return search_mixed_scores(zset, min, max);
         }
         if [min, max].iter().any(|bound| matches!(bound, Name::Member(name, _) if is_in_run(name))) {
-            let mut rank = |bound: Name<'_>, past: bool| match bound {
+            let mut rank = |bound: Name<'_>, is_upper: bool| match bound {
                 Name::First => Ok(0),
                 Name::Last => Ok(zset.len()),
                 Name::Member(name, excluded) => {
-                    let is_passed = excluded != past && zset.score(name)?.is_some();
-                    Ok::<_, Failure>(zset.rank(shared, name)? + u64::from(is_passed))
+                    let is_passed = excluded != is_upper && zset.score(name)?.is_some();
+                    Ok::<_, Failure>(zset.rank(first_score, name)? + u64::from(is_passed))
                 }
             };
             return Ok(Part::Ranks(rank(min, false)?, rank(max, true)?));
         }
 
-        let sort_key = |bound: Name<'_>, past: bool| match bound {
+        let sort_key = |bound: Name<'_>, is_upper: bool| match bound {
             Name::First => FIRST.to_vec(),
             Name::Last => LAST.to_vec(),
             Name::Member(name, excluded) => {
-                let mut sort_key = format::sort_key(shared, name);
+                let mut sort_key = format::sort_key(first_score, name);
                 // Appending a zero byte gives the sort key's immediate successor.
-                if excluded != past {
+                if excluded != is_upper {
                     sort_key.push(0);
                 }
                 sort_key
@@ -210,21 +210,21 @@ impl Name<'_> {
 /// Resolves a lexicographic range in a set with differing scores. The result is exact if score order agrees with member
 /// order, and otherwise matches Redis' search.
 fn search_mixed_scores(zset: &mut Zset<'_, '_>, min: Name<'_>, max: Name<'_>) -> Result<Part, Failure> {
-    let mut begins = false;
-    let mut ends = false;
-    zset.walk(Span::ranks(0, 1, false), &mut |_, member| begins = !max.is_passed(member))?;
-    zset.walk(Span::ranks(0, 1, true), &mut |_, member| ends = min.is_reached(member))?;
-    if !begins || !ends {
+    let mut first_within_max = false;
+    let mut last_within_min = false;
+    zset.walk(Span::ranks(0, 1, false), &mut |_, member| first_within_max = !max.is_passed(member))?;
+    zset.walk(Span::ranks(0, 1, true), &mut |_, member| last_within_min = min.is_reached(member))?;
+    if !first_within_max || !last_within_min {
         return Ok(Part::Ranks(0, 0));
     }
 
-    let mut first_of = |from: u64, wanted: &dyn Fn(&[u8]) -> bool| {
+    let mut find_first = |from: u64, predicate: &dyn Fn(&[u8]) -> bool| {
         let mut low = from;
         let mut high = zset.len();
         if high <= LINEAR_SEARCH_MAX {
             let mut rank = from;
             zset.visit_ranks(from, high - from, false, &mut |_, member| {
-                if wanted(member) {
+                if predicate(member) {
                     return ControlFlow::Break(());
                 }
                 rank += 1;
@@ -236,13 +236,13 @@ fn search_mixed_scores(zset: &mut Zset<'_, '_>, min: Name<'_>, max: Name<'_>) ->
         while low < high {
             let middle = low + (high - low) / 2;
             let mut found = false;
-            zset.walk(Span::ranks(middle, 1, false), &mut |_, member| found = wanted(member))?;
+            zset.walk(Span::ranks(middle, 1, false), &mut |_, member| found = predicate(member))?;
             (low, high) = if found { (low, middle) } else { (middle + 1, high) };
         }
         Ok::<_, Failure>(low)
     };
-    let start = first_of(0, &|member| min.is_reached(member))?;
-    Ok(Part::Ranks(start, first_of(start, &|member| max.is_passed(member))?))
+    let start = find_first(0, &|member| min.is_reached(member))?;
+    Ok(Part::Ranks(start, find_first(start, &|member| max.is_passed(member))?))
 }
 
 #[cfg(test)]
@@ -250,7 +250,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scores_are_read_as_strtod_reads_them() {
+    fn score_parsing_matches_strtod() {
         let cases = [
             ("1", 1.0),
             ("-1.5e3", -1500.0),

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 pub(super) type PageEntry = (Vec<u8>, Vec<u8>);
 
 /// Memory overhead per entry.
-const ENTRY_BYTES: usize = 2 * size_of::<Vec<u8>>();
+const ENTRY_OVERHEAD: usize = 2 * size_of::<Vec<u8>>();
 /// Maximum size of a cached page. For a larger page only the number is kept, to avoid trying to cache it again.
 const BYTES_MAX: usize = 64 << 10;
 
@@ -24,19 +24,20 @@ pub(super) struct CachedPage {
     bytes: usize,
 }
 
-fn bytes_of((sort_key, value): &PageEntry) -> usize {
-    sort_key.len() + value.len() + ENTRY_BYTES
+fn entry_size((sort_key, value): &PageEntry) -> usize {
+    sort_key.len() + value.len() + ENTRY_OVERHEAD
 }
 
 impl CachedPage {
     /// Caches the entries read from a page.
     pub(super) fn new(number: u32, entries: Vec<PageEntry>) -> CachedPage {
-        let mut page = CachedPage { number, bytes: entries.iter().map(bytes_of).sum(), entries: Some(entries.into()) };
-        page.bound();
+        let mut page =
+            CachedPage { number, bytes: entries.iter().map(entry_size).sum(), entries: Some(entries.into()) };
+        page.drop_if_oversized();
         page
     }
 
-    fn bound(&mut self) {
+    fn drop_if_oversized(&mut self) {
         if self.bytes > BYTES_MAX {
             self.entries = None;
             self.bytes = 0;
@@ -80,9 +81,9 @@ impl CachedPage {
     pub(super) fn insert(&mut self, sort_key: &[u8], value: &[u8]) {
         if let Some(entries) = &mut self.entries {
             let entry = (sort_key.to_vec(), value.to_vec());
-            self.bytes += bytes_of(&entry);
+            self.bytes += entry_size(&entry);
             entries.insert(entries.partition_point(|(other, _)| other[..] < *sort_key), entry);
-            self.bound();
+            self.drop_if_oversized();
         }
     }
 
@@ -90,9 +91,9 @@ impl CachedPage {
     pub(super) fn remove(&mut self, sort_key: &[u8]) {
         if let Some(entries) = &mut self.entries
             && let Ok(at) = entries.binary_search_by(|(other, _)| other[..].cmp(sort_key))
-            && let Some(gone) = entries.remove(at)
+            && let Some(removed) = entries.remove(at)
         {
-            self.bytes -= bytes_of(&gone);
+            self.bytes -= entry_size(&removed);
         }
     }
 }

@@ -20,7 +20,7 @@ pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<
 
     value.check_count(report)?;
     let (_, size) = header.split.unwrap_or_default();
-    let Stored { mut members, mut entries, fences } = read(value, report)?;
+    let SetContents { mut members, mut entries, fences } = read(value, report)?;
     if members.len() as u64 != size {
         report(format!("{} members, the record says {size}", members.len()));
     }
@@ -34,26 +34,29 @@ pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<
 
     let mut from = Vec::new();
     for (end, page) in &fences {
-        let here: Vec<_> = entries.range((page.number, from.clone())..(page.number, end.clone())).collect();
-        if cached.is_some_and(|cached| !agrees(cached, page.number, here.iter().map(|((_, sort_key), _)| sort_key))) {
+        let page_entries: Vec<_> = entries.range((page.number, from.clone())..(page.number, end.clone())).collect();
+        if cached.is_some_and(|cached| {
+            !cache_matches(cached, page.number, page_entries.iter().map(|((_, sort_key), _)| sort_key))
+        }) {
             report(format!("{page:?} differs from its cached copy"));
         }
 
         let is_fragmented = page.dead > LIVE_MAX + TOMBSTONE_SLACK;
-        if here.len() != page.live as usize || page.live > LIVE_MAX || is_fragmented || page.number >= next_page {
-            report(format!("{page:?} up to {end:?} holds {} entries", here.len()));
+        if page_entries.len() != page.live as usize || page.live > LIVE_MAX || is_fragmented || page.number >= next_page
+        {
+            report(format!("{page:?} up to {end:?} holds {} entries", page_entries.len()));
         }
         if page.live == 0 && end != LAST {
             report(format!("{page:?} is empty and not the last"));
         }
 
-        for ((_, sort_key), name) in &here {
+        for ((_, sort_key), name) in &page_entries {
             if members.remove(sort_key).as_ref() != Some(name) {
                 report(format!("entry without a member: {name:?}"));
             }
         }
 
-        let sort_keys: Vec<_> = here.into_iter().map(|(at, _)| at.clone()).collect();
+        let sort_keys: Vec<_> = page_entries.into_iter().map(|(at, _)| at.clone()).collect();
         for at in &sort_keys {
             entries.remove(at);
         }
@@ -70,7 +73,7 @@ pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<
 }
 
 /// A split set's elements, as read from the store.
-struct Stored {
+struct SetContents {
     /// Names by sort key.
     members: BTreeMap<Vec<u8>, Vec<u8>>,
     /// Names by page and sort key.
@@ -78,12 +81,12 @@ struct Stored {
     fences: Vec<(Vec<u8>, Page)>,
 }
 
-fn read(set: &StoredValue<'_>, report: &mut Report<'_>) -> Result<Stored> {
+fn read(set: &StoredValue<'_>, report: &mut Report<'_>) -> Result<SetContents> {
     let mut members = BTreeMap::new();
     let mut entries = BTreeMap::new();
     let mut fences = Vec::new();
     set.visit_elements(|key, value| {
-        let known = match format::part_of(key) {
+        let parsed = match format::part_of(key) {
             Some(Part::Member) => format::parse_member(key, value).map(|(_, name, score)| {
                 members.insert(format::sort_key(score, name), name.to_vec());
             }),
@@ -93,11 +96,11 @@ fn read(set: &StoredValue<'_>, report: &mut Report<'_>) -> Result<Stored> {
             Some(Part::Fence) => format::parse_fence(key, value).map(|(end, page)| fences.push((end.to_vec(), page))),
             None => None,
         };
-        if known.is_none() {
+        if parsed.is_none() {
             report(format!("unknown element {key:?}"));
         }
     })?;
-    Ok(Stored { members, entries, fences })
+    Ok(SetContents { members, entries, fences })
 }
 
 /// Checks the cached directory against the stored `size` and `fences`.
@@ -112,14 +115,16 @@ fn check_directory(cached: &Directory, size: u64, fences: &[(Vec<u8>, Page)], re
 }
 
 /// Returns whether a page's cached entries match `sort_keys`. An uncached page always matches.
-fn agrees<'p>(cached: &Directory, number: u32, sort_keys: impl Iterator<Item = &'p Vec<u8>> + Clone) -> bool {
-    let kept = cached.open().filter(|open| open.number() == number).filter_map(|open| open.entries());
-    kept.into_iter().all(|kept| kept.iter().map(|(sort_key, _)| sort_key).eq(sort_keys.clone()))
+fn cache_matches<'p>(cached: &Directory, number: u32, sort_keys: impl Iterator<Item = &'p Vec<u8>> + Clone) -> bool {
+    let cached_entries = cached.open().filter(|open| open.number() == number).filter_map(|open| open.entries());
+    cached_entries
+        .into_iter()
+        .all(|cached_entries| cached_entries.iter().map(|(sort_key, _)| sort_key).eq(sort_keys.clone()))
 }
 
 fn check_packed(encoding: Encoding, payload: &[u8], report: &mut Report<'_>) {
     let items: Vec<&[u8]> = packed::items(payload).map_while(|item| item.ok()).collect();
-    let (pairs, odd) = items.as_chunks::<2>();
+    let (pairs, remainder) = items.as_chunks::<2>();
     let scores = pairs.iter().map_while(|[name, score]| Some(format::sort_key(format::member_score(score)?, name)));
     let sort_keys: Vec<Vec<u8>> = scores.collect();
     let in_order = sort_keys.windows(2).all(|pair| pair[0] < pair[1]);
@@ -127,7 +132,7 @@ fn check_packed(encoding: Encoding, payload: &[u8], report: &mut Report<'_>) {
     names.sort_unstable();
     names.dedup();
     let fits = !pairs.is_empty() && packed::may_hold(encoding, payload.len(), pairs.len());
-    if !odd.is_empty() || sort_keys.len() != pairs.len() || !in_order || names.len() != pairs.len() || !fits {
+    if !remainder.is_empty() || sort_keys.len() != pairs.len() || !in_order || names.len() != pairs.len() || !fits {
         report(format!("malformed packed sorted set: {payload:?}"));
     }
 }

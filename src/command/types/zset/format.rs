@@ -198,8 +198,8 @@ pub(super) fn member_score(value: &[u8]) -> Option<f64> {
 /// Decodes a member element into `(hash, member, score)`.
 pub fn parse_member<'k>(key: &'k [u8], value: &'k [u8]) -> Option<(u32, &'k [u8], f64)> {
     let (hash, name) = key.get(ELEMENT_PREFIX_BYTES + 1..)?.split_first_chunk()?;
-    let whole = if name.len() == member::LONG_BYTES_MIN { value.get(8..)? } else { name };
-    Some((u32::from_be_bytes(*hash), whole, member_score(value)?))
+    let full_name = if name.len() == member::LONG_BYTES_MIN { value.get(8..)? } else { name };
+    Some((u32::from_be_bytes(*hash), full_name, member_score(value)?))
 }
 
 /// Extracts the hash from a member key.
@@ -222,8 +222,8 @@ pub fn parse_entry<'k>(key: &'k [u8], value: &'k [u8]) -> Option<(u32, f64, &'k 
 /// Decodes a sort key and its value into `(score, member)`.
 pub(super) fn read_sort_key<'k>(sort_key: &'k [u8], value: &'k [u8]) -> Option<(f64, &'k [u8])> {
     let (code, name) = sort_key.split_first_chunk()?;
-    let whole = if name.len() == member::LONG_BYTES_MIN { value } else { name };
-    Some((score(u64::from_be_bytes(*code)), whole))
+    let full_name = if name.len() == member::LONG_BYTES_MIN { value } else { name };
+    Some((score(u64::from_be_bytes(*code)), full_name))
 }
 
 /// Encodes a fence value.
@@ -237,9 +237,9 @@ pub fn fence_value(page: Page) -> Vec<u8> {
 
 /// Decodes a fence into its page's end bound and metadata.
 pub fn parse_fence<'k>(key: &'k [u8], value: &[u8]) -> Option<(&'k [u8], Page)> {
-    let mut numbers = Decoder::new(value);
-    let page = Page { number: numbers.u32()?, live: numbers.u32()?, dead: numbers.u32()? };
-    numbers.is_empty().then_some((key.get(FENCE_END_AT..)?, page))
+    let mut decoder = Decoder::new(value);
+    let page = Page { number: decoder.u32()?, live: decoder.u32()?, dead: decoder.u32()? };
+    decoder.is_empty().then_some((key.get(FENCE_END_AT..)?, page))
 }
 
 /// Encodes a split set's record payload.
@@ -278,7 +278,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn codes_of_the_scores_that_are_special() {
+    fn special_scores_sort_and_round_trip() {
         let scores = [f64::NEG_INFINITY, f64::MIN, -1.0, -f64::MIN_POSITIVE, 0.0, 5e-324, 1.0, f64::MAX, f64::INFINITY];
         assert!(scores.windows(2).all(|pair| sort_key(pair[0], b"z") < sort_key(pair[1], b"a")));
         assert!(scores.iter().all(|&each| score(code(each)) == each));
@@ -289,7 +289,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn places_sort_as_score_and_member(a: (f64, Vec<u8>), b: (f64, Vec<u8>)) {
+        fn sort_keys_order_by_score_then_member(a: (f64, Vec<u8>), b: (f64, Vec<u8>)) {
             prop_assume!(!a.0.is_nan() && !b.0.is_nan());
             let order = a.0.partial_cmp(&b.0).expect("no NaN").then_with(|| a.1.cmp(&b.1));
             prop_assert_eq!(sort_key(a.0, &a.1).cmp(&sort_key(b.0, &b.1)), order);
@@ -298,7 +298,7 @@ mod tests {
         }
 
         #[test]
-        fn an_end_lies_between(a: Vec<u8>, b: Vec<u8>) {
+        fn separator_lies_between_its_inputs(a: Vec<u8>, b: Vec<u8>) {
             prop_assume!(a < b);
             let end = end_between(&a, &b);
             prop_assert!(a < end && end <= b);

@@ -135,20 +135,20 @@ impl Packed {
         let skip = span.skip as usize;
         let limit = usize::try_from(span.limit).unwrap_or(usize::MAX);
         let mut reversed = Vec::with_capacity(if span.backward { self.len } else { 0 });
-        let mut within = 0;
+        let mut matched = 0;
         for pair in pairs(self.items.bytes(), 0) {
             let Pair { score, name, .. } = pair?;
-            if !is_before(score, name, span.high) || !span.backward && within >= skip.saturating_add(limit) {
+            if !is_before(score, name, span.high) || !span.backward && matched >= skip.saturating_add(limit) {
                 break;
             }
-            if within == 0 && is_before(score, name, span.low) {
+            if matched == 0 && is_before(score, name, span.low) {
                 continue;
             }
 
-            within += 1;
+            matched += 1;
             if span.backward {
                 reversed.push((score, name));
-            } else if within > skip && visit(score, name).is_break() {
+            } else if matched > skip && visit(score, name).is_break() {
                 break;
             }
         }

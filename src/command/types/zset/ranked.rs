@@ -15,7 +15,7 @@ use crate::planted;
 /// Number of members to prefetch at a time.
 const PREFETCH_BATCH: usize = 32;
 /// Minimum number of entries for a range delete.
-const RANGE_MIN: usize = 8;
+const RANGE_DELETE_MIN: usize = 8;
 
 /// A command's handle to a large in-memory sorted set, which gets ranks from the store.
 #[derive(Debug)]
@@ -81,7 +81,7 @@ impl Ranked {
     pub(super) fn remove(&self, ctx: &mut Ctx<'_>, entries: &[ScoredMember]) {
         let key_of = |(score, name): &ScoredMember| self.keys.scored_entry(RANKED_PAGE, *score, name);
         if let [first, .., last] = entries
-            && entries.len() >= RANGE_MIN
+            && entries.len() >= RANGE_DELETE_MIN
             && !is_in_run(&first.1)
             && !is_in_run(&last.1)
             && let from = key_of(first)

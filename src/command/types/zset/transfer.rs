@@ -7,16 +7,16 @@ use crate::command::{Ctx, Failure, Outcome};
 use crate::persistence::value::{Kind, Piece, Shape};
 
 /// Exports the sorted set at a key, in order.
-pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Outcome {
+pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], receiver: &mut dyn Receiver) -> Outcome {
     let Some(mut zset) = Zset::open(ctx, key)? else { return Ok(()) };
-    to.begin(Shape { kind: Kind::Zset, len: zset.len(), first_expiry: None });
-    let mut exported = Ok(());
+    receiver.begin(Shape { kind: Kind::Zset, len: zset.len(), first_expiry: None });
+    let mut result = Ok(());
     zset.walk(Span::ALL, &mut |score, member| {
-        if exported.is_ok() {
-            exported = to.piece(Piece::Scored(score, member));
+        if result.is_ok() {
+            result = receiver.piece(Piece::Scored(score, member));
         }
     })?;
-    Ok(exported?)
+    Ok(result?)
 }
 
 /// Adds imported members to the sorted set at `key`. A duplicate member is an error.
@@ -25,7 +25,7 @@ pub(super) fn import(ctx: &mut Ctx<'_>, key: &[u8], parts: &Parts) -> Outcome {
     if zset.len() > 0 {
         for (score, member) in parts.scored() {
             if zset.score(member)?.is_some() {
-                return Err(TWICE);
+                return Err(DUPLICATE_MEMBER);
             }
             zset.set(member, None, score)?;
         }
@@ -36,7 +36,7 @@ pub(super) fn import(ctx: &mut Ctx<'_>, key: &[u8], parts: &Parts) -> Outcome {
     let mut entries: Vec<(f64, &[u8])> = parts.scored().map(|(score, member)| (score + 0.0, member)).collect();
     entries.sort_unstable_by(|a, b| a.1.cmp(b.1));
     if entries.windows(2).any(|pair| pair[0].1 == pair[1].1) {
-        return Err(TWICE);
+        return Err(DUPLICATE_MEMBER);
     }
 
     entries.sort_by(|a, b| a.0.total_cmp(&b.0));
@@ -44,4 +44,4 @@ pub(super) fn import(ctx: &mut Ctx<'_>, key: &[u8], parts: &Parts) -> Outcome {
     zset.put()
 }
 
-const TWICE: Failure = Failure::Text("ERR a sorted set has a member twice");
+const DUPLICATE_MEMBER: Failure = Failure::Text("ERR a sorted set has a member twice");

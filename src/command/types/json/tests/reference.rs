@@ -38,25 +38,25 @@ impl<'a> Translator<'a> {
         self.rest.strip_prefix(token).map(|rest| self.rest = rest).is_some()
     }
 
-    fn word(&mut self, has: impl Fn(char) -> bool) -> &'a str {
+    fn word(&mut self, predicate: impl Fn(char) -> bool) -> &'a str {
         let rest = self.rest.trim_start();
-        let word = rest.split(|letter| !has(letter)).next().unwrap_or_default();
+        let word = rest.split(|ch| !predicate(ch)).next().unwrap_or_default();
         self.rest = &rest[word.len()..];
         word
     }
 
     fn string(&mut self) -> Option<String> {
-        let mut letters = self.rest.trim_start().chars();
-        let quote = letters.next().filter(|quote| matches!(quote, '"' | '\''))?;
+        let mut chars = self.rest.trim_start().chars();
+        let quote = chars.next().filter(|quote| matches!(quote, '"' | '\''))?;
         let mut text = String::new();
         loop {
-            match letters.next()? {
-                '\\' => text.push(letters.next().filter(|letter| [quote, '\\'].contains(letter))?),
-                letter if letter == quote => break,
-                letter => text.push(letter),
+            match chars.next()? {
+                '\\' => text.push(chars.next().filter(|ch| [quote, '\\'].contains(ch))?),
+                ch if ch == quote => break,
+                ch => text.push(ch),
             }
         }
-        self.rest = letters.as_str();
+        self.rest = chars.as_str();
         Some(text)
     }
 
@@ -91,15 +91,14 @@ impl<'a> Translator<'a> {
     }
 
     fn bare_name(&mut self) -> Option<String> {
-        let name =
-            self.word(|letter| letter.is_alphanumeric() || !letter.is_ascii() || "-_`~+#%$^/:@".contains(letter));
+        let name = self.word(|ch| ch.is_alphanumeric() || !ch.is_ascii() || "-_`~+#%$^/:@".contains(ch));
         (!name.is_empty()).then(|| name.to_owned())
     }
 
     fn index_or_slice(&mut self) -> Option<String> {
         let mut bounds = Vec::new();
         while bounds.is_empty() || bounds.len() < 3 && self.eat(":") {
-            let digits = self.word(|letter| letter.is_ascii_digit() || letter == '-');
+            let digits = self.word(|ch| ch.is_ascii_digit() || ch == '-');
             bounds.push(if digits.is_empty() { None } else { Some(digits.parse::<i64>().ok()?) });
         }
 
@@ -117,8 +116,8 @@ impl<'a> Translator<'a> {
 
     fn condition(&mut self) -> Option<String> {
         let mut text = self.test()?;
-        while let Some(joint) = ["&&", "||"].into_iter().find(|joint| self.eat(joint)) {
-            text = text + joint + &self.test()?;
+        while let Some(op) = ["&&", "||"].into_iter().find(|op| self.eat(op)) {
+            text = text + op + &self.test()?;
         }
         Some(text)
     }
@@ -159,7 +158,7 @@ impl<'a> Translator<'a> {
         if let Some(text) = self.string() {
             return Some(Term::Literal(text.into()));
         }
-        self.word(|letter| letter.is_ascii_alphanumeric() || "+-.".contains(letter)).parse().ok().map(Term::Literal)
+        self.word(|ch| ch.is_ascii_alphanumeric() || "+-.".contains(ch)).parse().ok().map(Term::Literal)
     }
 }
 
@@ -175,7 +174,7 @@ fn order(left: &Value, right: &Value) -> Option<Ordering> {
     }
 }
 
-fn holds(left: &[&Value], operator: &ValueType<'_>, right: &[&Value]) -> LogicalType {
+fn compare_any(left: &[&Value], operator: &ValueType<'_>, right: &[&Value]) -> LogicalType {
     let operator = operator.as_value().and_then(|index| OPERATORS.get(index.as_u64()? as usize)).unwrap_or(&"");
     let compare = |left: &Value, right: &Value| match (*operator, left, right) {
         ("=~", Value::String(text), Value::String(pattern)) => {
@@ -193,20 +192,20 @@ fn holds(left: &[&Value], operator: &ValueType<'_>, right: &[&Value]) -> Logical
 
 #[serde_json_path::function]
 fn compare_path_path(left: NodesType, operator: ValueType, right: NodesType) -> LogicalType {
-    holds(&left.all(), &operator, &right.all())
+    compare_any(&left.all(), &operator, &right.all())
 }
 
 #[serde_json_path::function]
 fn compare_path_literal(left: NodesType, operator: ValueType, right: ValueType) -> LogicalType {
-    holds(&left.all(), &operator, right.as_value().as_slice())
+    compare_any(&left.all(), &operator, right.as_value().as_slice())
 }
 
 #[serde_json_path::function]
 fn compare_literal_path(left: ValueType, operator: ValueType, right: NodesType) -> LogicalType {
-    holds(left.as_value().as_slice(), &operator, &right.all())
+    compare_any(left.as_value().as_slice(), &operator, &right.all())
 }
 
 #[serde_json_path::function]
 fn compare_literal_literal(left: ValueType, operator: ValueType, right: ValueType) -> LogicalType {
-    holds(left.as_value().as_slice(), &operator, right.as_value().as_slice())
+    compare_any(left.as_value().as_slice(), &operator, right.as_value().as_slice())
 }
