@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// An entry in the backup catalog.
 #[derive(Debug)]
 pub struct ListedBackup {
-    /// Its number.
+    /// The backup number.
     pub number: u64,
     /// The manifest, or an error if it is corrupt.
     pub manifest: Result<BackupManifest>,
@@ -24,7 +24,7 @@ pub struct ListedBackup {
 /// The backup to restore when no number is given.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Choice {
-    /// There is no backup.
+    /// The repository has no backups.
     Nothing,
     /// The backup with this number.
     Backup(u64),
@@ -34,7 +34,7 @@ pub enum Choice {
 
 /// A point-in-time listing of the stored pieces.
 pub(super) struct Inventory {
-    /// The length of each piece.
+    /// Each piece's size in bytes.
     pub(super) pieces: BTreeMap<PieceId, u64>,
     /// Pieces that failed verification.
     pub(super) damaged: BTreeSet<PieceId>,
@@ -46,12 +46,12 @@ impl Inventory {
         self.pieces.get(&piece.id) == Some(&piece.bytes) && !self.damaged.contains(&piece.id)
     }
 
-    /// Lists the usable pieces with the same bytes, oldest first.
+    /// Returns the usable pieces with the same contents as `piece`, oldest first.
     pub(super) fn copies(&self, piece: &StoredPiece) -> &[PieceId] {
         self.usable.get(&piece.fingerprint()).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns the piece if it is usable, or else its newest copy.
+    /// Returns the ID of `piece` if it is usable, and otherwise the ID of its newest usable copy.
     pub(super) fn resolve(&self, piece: &StoredPiece) -> Option<PieceId> {
         if self.is_usable(piece) { Some(piece.id) } else { self.copies(piece).last().copied() }
     }
@@ -71,10 +71,11 @@ impl<E: Env> Repository<E> {
     /// Reads the given backups' manifests and checks that their pieces are usable. `numbers` must be listed before
     /// `inventory` is taken, or a concurrent backup would appear to have missing pieces.
     pub(super) fn check_backups(&self, numbers: Vec<u64>, inventory: &Inventory) -> Result<Vec<ListedBackup>> {
-        let is_whole = |manifest: &BackupManifest| manifest.pieces().all(|piece| inventory.resolve(piece).is_some());
+        let has_all_pieces =
+            |manifest: &BackupManifest| manifest.pieces().all(|piece| inventory.resolve(piece).is_some());
         let read = |number| match self.manifest(Some(number)) {
             Err(error) if !is_lost(&error) => Err(error),
-            manifest => Ok(ListedBackup { number, is_sound: manifest.as_ref().is_ok_and(is_whole), manifest }),
+            manifest => Ok(ListedBackup { number, is_sound: manifest.as_ref().is_ok_and(has_all_pieces), manifest }),
         };
         numbers.into_iter().map(read).collect()
     }
@@ -84,9 +85,9 @@ impl<E: Env> Repository<E> {
     /// # Errors
     /// Any storage error.
     pub fn catalog(&self) -> Result<Vec<ListedBackup>> {
-        let mut all = self.check_backups(self.numbers()?, &self.inventory()?)?;
-        all.retain(|backup| !backup.manifest.as_ref().is_err_and(|error| *error.kind() == ErrorKind::NotFound));
-        Ok(all)
+        let mut backups = self.check_backups(self.numbers()?, &self.inventory()?)?;
+        backups.retain(|backup| !backup.manifest.as_ref().is_err_and(|error| *error.kind() == ErrorKind::NotFound));
+        Ok(backups)
     }
 
     /// Selects a backup for a manual restore: the newest one, unless the choice is ambiguous.
@@ -94,12 +95,13 @@ impl<E: Env> Repository<E> {
     /// # Errors
     /// Any storage error.
     pub fn choose(&self) -> Result<Choice> {
-        let all = self.catalog()?;
-        Ok(self.newest_unless(&all, |newest| {
-            if !is_single_lineage(&all, newest) {
+        let backups = self.catalog()?;
+        Ok(self.newest_if_unambiguous(&backups, |newest| {
+            if !is_single_lineage(&backups, newest) {
                 return Some(SEVERAL_ORIGINS);
             }
-            (newest.keys == 0 && manifests(&all).any(|other| other.keys > 0)).then_some("its newest backup has no keys")
+            (newest.keys == 0 && manifests(&backups).any(|other| other.keys > 0))
+                .then_some("its newest backup has no keys")
         }))
     }
 
@@ -108,38 +110,39 @@ impl<E: Env> Repository<E> {
     /// # Errors
     /// Any storage error.
     pub fn choose_unattended(&self) -> Result<Choice> {
-        let mut all = self.catalog()?;
+        let mut backups = self.catalog()?;
         let origins: BTreeSet<u64> =
-            manifests(&all).filter(|backup| backup.keys > 0).map(|backup| backup.origin).collect();
+            manifests(&backups).filter(|backup| backup.keys > 0).map(|backup| backup.origin).collect();
         if !origins.is_empty() {
-            all.retain(|backup| !backup.manifest.as_ref().is_ok_and(|manifest| !origins.contains(&manifest.origin)));
+            backups
+                .retain(|backup| !backup.manifest.as_ref().is_ok_and(|manifest| !origins.contains(&manifest.origin)));
         }
-        Ok(self.newest_unless(&all, |newest| {
-            (origins.len() > 1 && !is_single_lineage(&all, newest)).then_some(SEVERAL_ORIGINS)
+        Ok(self.newest_if_unambiguous(&backups, |newest| {
+            (origins.len() > 1 && !is_single_lineage(&backups, newest)).then_some(SEVERAL_ORIGINS)
         }))
     }
 
-    fn newest_unless(
+    fn newest_if_unambiguous(
         &self,
-        all: &[ListedBackup],
+        backups: &[ListedBackup],
         ambiguity: impl Fn(&BackupManifest) -> Option<&'static str>,
     ) -> Choice {
-        let Some(newest) = all.last() else { return Choice::Nothing };
-        let why = match &newest.manifest {
+        let Some(newest) = backups.last() else { return Choice::Nothing };
+        let reason = match &newest.manifest {
             Ok(manifest) if newest.is_sound => ambiguity(manifest),
             _ => Some("its newest backup is damaged"),
         };
         let mut seen = BTreeSet::new();
         let now_ms = self.env.wall().millis();
-        let sound = all.iter().rev().filter(|backup| backup.is_sound).flat_map(|backup| &backup.manifest);
-        let candidates: String = sound
+        let intact = backups.iter().rev().filter(|backup| backup.is_sound).flat_map(|backup| &backup.manifest);
+        let candidates: String = intact
             .filter(|backup| seen.insert((backup.origin, backup.keys > 0)))
             .map(|backup| format!("\n  {backup}, {} minutes old", now_ms.saturating_sub(backup.created_ms) / 60_000))
             .collect();
 
-        match why {
-            Some(why) if !candidates.is_empty() => {
-                Choice::Unclear(format!("{}: {why}. The newest intact backups are:{candidates}", self.location))
+        match reason {
+            Some(reason) if !candidates.is_empty() => {
+                Choice::Unclear(format!("{}: {reason}. The newest intact backups are:{candidates}", self.location))
             }
             // With no candidate, let the restore itself report the corruption.
             _ => Choice::Backup(newest.number),
@@ -148,7 +151,7 @@ impl<E: Env> Repository<E> {
 }
 
 impl Choice {
-    /// Returns the number, if there is a backup.
+    /// Returns the chosen backup number, or `None` if there are no backups.
     ///
     /// # Errors
     /// Fails if the choice is ambiguous, with a message that ends in `advice`.
@@ -156,7 +159,7 @@ impl Choice {
         match self {
             Choice::Nothing => Ok(None),
             Choice::Backup(number) => Ok(Some(number)),
-            Choice::Unclear(why) => Err(Error::new(ErrorKind::InvalidArgument, format!("{why}\n{advice}"))),
+            Choice::Unclear(reason) => Err(Error::new(ErrorKind::InvalidArgument, format!("{reason}\n{advice}"))),
         }
     }
 }

@@ -42,7 +42,7 @@ pub struct BackupSource<'s, E: Env> {
     pub engine: Option<&'s Engine<E>>,
     /// Keys stored on other nodes.
     pub remote: Vec<Box<dyn RemoteKeys + Send>>,
-    /// The lines of an ACL file.
+    /// The users, in ACL file format.
     pub users: Vec<u8>,
 }
 
@@ -51,12 +51,12 @@ pub struct BackupSource<'s, E: Env> {
 pub struct BackupContext {
     /// The server's storage settings.
     pub settings: BTreeMap<String, String>,
-    /// The number of the server's last backup here, or 0 for none. A target without that or a later backup is rejected
-    /// as the wrong one.
+    /// The number of the last backup that the server wrote to this target, or 0 if none. A target that has neither that
+    /// backup nor a later one is assumed to be the wrong target, and is rejected.
     pub last_number: u64,
 }
 
-/// A new backup.
+/// The result of a successful backup.
 pub struct CreatedBackup {
     /// The backup's manifest.
     pub manifest: BackupManifest,
@@ -64,7 +64,7 @@ pub struct CreatedBackup {
     pub damaged_pieces: usize,
 }
 
-/// One attempt at a backup.
+/// The state of one backup attempt.
 struct Upload<E: Env> {
     repository: Repository<E>,
     is_cancelled: Box<dyn Fn() -> bool>,
@@ -80,11 +80,11 @@ struct Upload<E: Env> {
     written: RefCell<Vec<PieceId>>,
 }
 
-/// The pieces that a backup may share, by file and position.
+/// Existing pieces that a new backup may reuse, keyed by file name and piece index.
 type SharedPieces = BTreeMap<(String, usize), StoredPiece>;
 
 impl<E: Env> Repository<E> {
-    /// As [`create_with`](Self::create_with), without a context.
+    /// Like [`create_with`](Self::create_with), but uses the default context.
     ///
     /// # Errors
     /// Same as `create_with`.
@@ -103,7 +103,7 @@ impl<E: Env> Repository<E> {
     /// unaffected.
     ///
     /// # Durability
-    /// The backup survives a power loss once this returns. Until then it is complete or absent.
+    /// The backup survives a power loss once this returns. An earlier crash leaves it either complete or absent.
     pub fn create_with(
         &self,
         source: BackupSource<'_, E>,
@@ -140,7 +140,7 @@ impl<E: Env> Repository<E> {
         let outcome = self.storage.put_new(&manifest_key(number), &created.manifest.encode().as_slice())?;
         // `Exists` can also come from our own retried request, so compare the contents.
         if outcome == PutOutcome::Exists && self.intact_manifest(number)?.as_ref() != Some(&created.manifest) {
-            return Err(upload.superseded());
+            return Err(upload.superseded_error());
         }
 
         upload.check_claim()?;
@@ -151,7 +151,7 @@ impl<E: Env> Repository<E> {
 }
 
 impl<E: Env> Upload<E> {
-    /// Lists the pieces of unfinished backups, with their lengths.
+    /// Returns the ID and size of each piece left by unfinished backups.
     fn leftovers(&self) -> impl Iterator<Item = (PieceId, u64)> {
         self.inventory.pieces.iter().filter(|(id, _)| id.backup > self.newest).map(|(id, bytes)| (*id, *bytes))
     }
@@ -173,22 +173,23 @@ impl<E: Env> Upload<E> {
     /// share can be unmounted at any time.
     fn check_uploaded(&self, manifest: &BackupManifest) -> Result<()> {
         let pieces = self.repository.pieces()?;
-        // A purge may have removed the fence of a very slow writer.
+        // The fence alone is not enough, because a purge may have removed it if this writer was very slow.
         if self.repository.is_superseded(self.claim)? {
-            return Err(self.superseded());
+            return Err(self.superseded_error());
         }
 
         planted!(self.repository.env, "repository_put_error_ignored" => return Ok(()));
         match manifest.pieces().find(|piece| pieces.get(&piece.id) != Some(&piece.bytes)) {
-            Some(piece) => Err(self.lost(piece.id.key())),
+            Some(piece) => Err(self.lost_object_error(piece.id.key())),
             None if self.newest > 0 && !self.repository.manifests()?.contains_key(&self.newest) => {
-                Err(self.lost(manifest_key(self.newest)))
+                Err(self.lost_object_error(manifest_key(self.newest)))
             }
             None => Ok(()),
         }
     }
 
-    /// Checks that the manifest reached the same volume as the claim, which only a later backup removes.
+    /// Checks that the manifest was written to the same volume as the claim. Only a later backup removes the claim, so
+    /// it must otherwise still exist.
     fn check_claim(&self) -> Result<()> {
         let repository = &self.repository;
         let number = self.claim.backup;
@@ -197,14 +198,14 @@ impl<E: Env> Upload<E> {
         }
         // Best-effort cleanup, so that the wrong directory is not mistaken for the target later.
         let _ = repository.storage.delete(&manifest_key(number));
-        Err(self.lost(self.claim.key()))
+        Err(self.lost_object_error(self.claim.key()))
     }
 
-    fn lost(&self, key: String) -> Error {
+    fn lost_object_error(&self, key: String) -> Error {
         Error::not_found(format_args!("{} has lost {key} during this backup", self.repository.location))
     }
 
-    fn superseded(&self) -> Error {
+    fn superseded_error(&self) -> Error {
         Error::conflict(format_args!("another process has begun a backup in {}", self.repository.location))
     }
 
@@ -218,25 +219,25 @@ impl<E: Env> Upload<E> {
             None => BackupManifest { number: self.newest, ..BackupManifest::default() },
         };
         let failed = self.repository.scrub(&self.inventory, &newest, now_ms, &|| self.check_cancelled())?;
-        let placed =
+        let by_position =
             newest.files.iter().flat_map(|(name, pieces)| (0..).map(|at| (name.clone(), at)).zip(pieces.clone()));
-        Ok((placed.filter(|(_, piece)| !failed.contains(&piece.id)).collect(), failed.len()))
+        Ok((by_position.filter(|(_, piece)| !failed.contains(&piece.id)).collect(), failed.len()))
     }
 
-    /// Writes all pieces.
+    /// Uploads all pieces and builds the manifest.
     fn write(
         self: &Rc<Self>,
         source: BackupSource<'_, E>,
         settings: BTreeMap<String, String>,
     ) -> Result<CreatedBackup> {
         let BackupSource { origin, now_ms, snapshots, engine, mut remote, users } = source;
-        let own_keys = snapshots.iter().flat_map(DatabaseSnapshot::sizes).map(|(keys, _)| keys);
+        let local_keys = snapshots.iter().flat_map(DatabaseSnapshot::sizes).map(|(keys, _)| keys);
         let mut manifest = BackupManifest {
             origin,
             settings,
             number: self.claim.backup,
             created_ms: now_ms,
-            keys: own_keys.chain(remote.iter().map(|part| part.summary().keys)).sum(),
+            keys: local_keys.chain(remote.iter().map(|part| part.summary().keys)).sum(),
             databases: snapshots.iter().map(|snapshot| snapshot.sizes().count()).max().unwrap_or(1),
             is_encrypted: self.repository.keys.as_ref().is_some_and(|keys| keys.current() != 0),
             users: self.seal(users),
@@ -244,13 +245,14 @@ impl<E: Env> Upload<E> {
             ..BackupManifest::default()
         };
 
-        let (in_engine, others): (Vec<_>, Vec<_>) = snapshots.into_iter().partition(|of| of.slice().is_some());
+        let (in_engine, in_memory): (Vec<_>, Vec<_>) =
+            snapshots.into_iter().partition(|snapshot| snapshot.slice().is_some());
         assert!(engine.is_some() || in_engine.is_empty(), "an engine snapshot requires its engine");
-        if !others.is_empty() || !remote.is_empty() {
-            manifest.dump = self.write_dump(&others, &mut remote)?;
+        if !in_memory.is_empty() || !remote.is_empty() {
+            manifest.dump = self.write_dump(&in_memory, &mut remote)?;
         }
 
-        drop((others, remote));
+        drop((in_memory, remote));
         let (shared, damaged_pieces) = self.scrub(now_ms)?;
         let Some(engine) = engine else { return Ok(CreatedBackup { manifest, damaged_pieces }) };
         engine.with_pinned_files(|files| {
@@ -276,18 +278,18 @@ impl<E: Env> Upload<E> {
         let upload = self.clone();
         let state = written.clone();
         let sink = move |bytes: &[u8]| {
-            let (pieces, rest) = &mut *state.borrow_mut();
+            let (pieces, pending) = &mut *state.borrow_mut();
             for part in bytes.chunks(upload.piece_bytes) {
-                if rest.len() + part.len() > upload.piece_bytes {
-                    pieces.push(upload.put(&upload.seal(std::mem::take(rest)))?);
+                if pending.len() + part.len() > upload.piece_bytes {
+                    pieces.push(upload.put(&upload.seal(std::mem::take(pending)))?);
                 }
-                rest.extend_from_slice(part);
+                pending.extend_from_slice(part);
             }
             Ok(())
         };
         save_to_sink(&self.repository.env, snapshots, remote, Box::new(sink))?;
-        let (mut pieces, rest) = written.take();
-        pieces.push(self.put(&self.seal(rest))?);
+        let (mut pieces, pending) = written.take();
+        pieces.push(self.put(&self.seal(pending))?);
         Ok(pieces)
     }
 
@@ -314,15 +316,15 @@ impl<E: Env> Upload<E> {
         shared: &SharedPieces,
         buffer: &mut Vec<u8>,
     ) -> Result<(String, Vec<StoredPiece>)> {
-        let failed = |error| Error::read(file.path, error);
+        let read_error = |error| Error::read(file.path, error);
         let name = file.path.file_name().expect("a table has a name").to_string_lossy().into_owned();
-        let opened = self.repository.env.disk().open(file.path, OpenMode::Read).map_err(failed)?;
+        let opened = self.repository.env.disk().open(file.path, OpenMode::Read).map_err(read_error)?;
         let mut pieces = Vec::new();
         let mut verify = Some(file.verify);
         for offset in (0..file.bytes).step_by(self.piece_bytes) {
             self.check_cancelled()?;
             buffer.resize((file.bytes - offset).min(self.piece_bytes as u64) as usize, 0);
-            opened.read_exact_at(buffer, offset).map_err(failed)?;
+            opened.read_exact_at(buffer, offset).map_err(read_error)?;
             if let Some(piece) = shared.get(&(name.clone(), pieces.len())).filter(|piece| piece.holds(buffer)) {
                 pieces.push(*piece);
                 continue;

@@ -1,40 +1,40 @@
 //! The backup repository format. Integers are little-endian.
 //!
 //! ```text
-//! manifests/000007                              backup 7; an empty one says that this number was given up
-//! pieces/000007-00000000000000ab-4294967298     the third piece that attempt 1 at backup 7 has written; its hash ends with `ab`
-//! damaged/000007-00000000000000ab-4294967298    empty: that piece has failed a check
-//! claims/000007-00000001                        empty: that attempt has begun, and later ones may use its pieces
+//! manifests/000007                              backup 7; an empty manifest fences an abandoned backup
+//! pieces/000007-00000000000000ab-4294967298     third piece from attempt 1 at backup 7; its hash ends in `ab`
+//! damaged/000007-00000000000000ab-4294967298    empty marker: the piece failed verification
+//! claims/000007-00000001                        empty marker: later attempts may reuse this attempt's pieces
 //! ```
 //!
 //! A piece name consists of the backup number, the low 64 bits of its hash, and a serial number, which is the attempt
 //! times 2^32 plus a counter. The attempt is a random number of at least 1. Release 0.1.0 used a random number instead
 //! of the hash, and just the counter as the serial.
 //!
-//! Objects with other names are left alone. In a manifest, `v` is a varint, and slices and lists have their length in
-//! front, as a varint.
+//! Objects with other names are ignored. In the manifest layout below, `v` is a varint, and slices and lists are
+//! prefixed with a varint length.
 //!
 //! | size | field |
 //! |---|---|
 //! | 8 | magic `AIKVBKUP` |
 //! | 4 | format version: 2 if it has settings, else 1 |
-//! | 8 | its origin: the random number of the server or cluster. A restore keeps the high 32 bits |
-//! | v, v | number of the backup; its time in milliseconds since 1970 |
+//! | 8 | origin: the server's or cluster's random ID. A restore preserves the high 32 bits |
+//! | v, v | backup number; creation time in milliseconds since 1970 |
 //! | v, v | approximate key count; number of databases |
 //! | 1 | 1 if the users and each piece of the RDB file are [encrypted](crate::log::sealed::format), else 0 |
-//! | slice | the users, as the lines of an ACL file |
-//! | list | the files of the engine, each: its name as a slice, and a list of pieces |
-//! | list | the stores in that engine, each: the prefix of its keys as a slice, and its sequence number v |
-//! | list | the pieces of the RDB file |
-//! | list | only in version 2: the settings, each its name and its value as slices of UTF-8 |
-//! | 4 | CRC-32 of all bytes before |
+//! | slice | users, in ACL file format |
+//! | list | engine files, each a name (slice) and a list of pieces |
+//! | list | engine stores, each a key prefix (slice) and a sequence number (v) |
+//! | list | RDB file pieces |
+//! | list | version 2 only: settings, each a name and a value (UTF-8 slices) |
+//! | 4 | CRC-32 of all preceding bytes |
 //!
-//! A piece is: the three parts of its name (v, 8, v), length v, XXH3-128 of its bytes (16).
+//! A piece is encoded as the three parts of its name (v, 8, v), its length (v) and its XXH3-128 hash (16).
 //!
 //! **Validity.** Objects are written atomically, so any invalid byte is corruption. File names consist of letters,
 //! digits, `-` and `.`, and must not start with a dot. Format changes require a new version.
 //!
-//! Example: the piece above, with 5 bytes, begins `07 ab00000000000000 8280808010 05`.
+//! For example, if the piece above is 5 bytes long, its encoding starts with `07 ab00000000000000 8280808010 05`.
 
 use crate::base::checksum::crc32;
 use crate::base::coding::{Decoder, put_slice, put_u32, put_u64, put_varint};
@@ -64,7 +64,7 @@ pub(super) fn manifest_number(key: &str) -> Option<u64> {
     key.strip_prefix(MANIFESTS)?.parse().ok().filter(|number| manifest_key(*number) == key)
 }
 
-/// One attempt at a backup.
+/// Identifies one backup attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Claim {
     pub(super) backup: u64,
@@ -126,7 +126,7 @@ impl PieceId {
     }
 }
 
-/// A part of a file, stored as one object.
+/// A file chunk, stored as one object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct StoredPiece {
     pub(super) id: PieceId,
@@ -156,19 +156,19 @@ impl StoredPiece {
         out.extend(piece.hash.to_le_bytes());
     }
 
-    fn take(from: &mut Decoder<'_>) -> Option<StoredPiece> {
-        let id = PieceId { backup: from.varint()?, hash: from.u64()?, serial: from.varint()? };
-        let bytes = from.varint().filter(|bytes| *bytes <= PIECE_BYTES_MAX)?;
-        Some(StoredPiece { id, bytes, hash: u128::from_le_bytes(from.take(16)?.try_into().ok()?) })
+    fn take(decoder: &mut Decoder<'_>) -> Option<StoredPiece> {
+        let id = PieceId { backup: decoder.varint()?, hash: decoder.u64()?, serial: decoder.varint()? };
+        let bytes = decoder.varint().filter(|bytes| *bytes <= PIECE_BYTES_MAX)?;
+        Some(StoredPiece { id, bytes, hash: u128::from_le_bytes(decoder.take(16)?.try_into().ok()?) })
     }
 }
 
-/// The description of a backup.
+/// A backup's metadata and the list of its pieces.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BackupManifest {
     /// Identifies the server or cluster that created the backup.
     pub origin: u64,
-    /// Later backups have higher numbers.
+    /// The backup number, which increases with each backup.
     pub number: u64,
     /// The snapshot time, in milliseconds since 1970.
     pub created_ms: u64,
@@ -250,14 +250,14 @@ impl BackupManifest {
     /// # Errors
     /// Returns the reason if the bytes are not a valid manifest for that backup.
     pub fn decode(bytes: &[u8], number: u64) -> Result<BackupManifest, &'static str> {
-        let checked = bytes.split_last_chunk().filter(|(front, crc)| crc32(&[], &[front]).to_le_bytes() == **crc);
-        let fields = checked.and_then(|(front, _)| front.strip_prefix(MAGIC)).ok_or("backup manifest checksum")?;
-        let mut from = Decoder::new(fields);
-        let Some(version @ (VERSION | VERSION_WITH_SETTINGS)) = from.u32() else {
+        let checked = bytes.split_last_chunk().filter(|(body, crc)| crc32(&[], &[body]).to_le_bytes() == **crc);
+        let fields = checked.and_then(|(body, _)| body.strip_prefix(MAGIC)).ok_or("backup manifest checksum")?;
+        let mut decoder = Decoder::new(fields);
+        let Some(version @ (VERSION | VERSION_WITH_SETTINGS)) = decoder.u32() else {
             return Err("this backup was written by a later version");
         };
-        let manifest = match take_fields(&mut from, version) {
-            Some(manifest) if from.is_empty() => manifest,
+        let manifest = match decode_fields(&mut decoder, version) {
+            Some(manifest) if decoder.is_empty() => manifest,
             _ => return Err("malformed backup manifest"),
         };
         if manifest.number != number {
@@ -275,12 +275,12 @@ impl fmt::Display for BackupManifest {
     }
 }
 
-/// Puts magic, version and checksum around the `fields` of a manifest.
+/// Wraps encoded manifest `fields` in the magic number, version and checksum.
 pub fn frame(fields: &[u8]) -> Vec<u8> {
     frame_as(VERSION, fields)
 }
 
-/// As [`frame`], for fields that end with settings.
+/// Like [`frame`], but for version 2, whose fields end with the settings.
 pub fn frame_with_settings(fields: &[u8]) -> Vec<u8> {
     frame_as(VERSION_WITH_SETTINGS, fields)
 }
@@ -292,31 +292,31 @@ fn frame_as(version: u32, fields: &[u8]) -> Vec<u8> {
     out
 }
 
-fn take_fields(from: &mut Decoder<'_>, version: u32) -> Option<BackupManifest> {
-    let text = |from: &mut Decoder<'_>| String::from_utf8(from.slice()?.to_vec()).ok();
+fn decode_fields(decoder: &mut Decoder<'_>, version: u32) -> Option<BackupManifest> {
+    let text = |decoder: &mut Decoder<'_>| String::from_utf8(decoder.slice()?.to_vec()).ok();
     Some(BackupManifest {
-        origin: from.u64()?,
-        number: from.varint()?,
-        created_ms: from.varint()?,
-        keys: from.varint()?,
-        databases: from.varint().filter(|count| (1..=DATABASES_MAX).contains(count))? as usize,
-        is_encrypted: from.u8().filter(|flag| *flag <= 1)? == 1,
-        users: from.slice()?.to_vec(),
-        files: take_list(from, |from| Some((take_name(from)?, take_list(from, StoredPiece::take)?)))?,
-        slices: take_list(from, |from| {
-            let prefix = from.slice()?.to_vec();
-            Some(EngineSlice { prefix, seq: from.varint().map(SeqNum).filter(|seq| *seq <= SeqNum::MAX)? })
+        origin: decoder.u64()?,
+        number: decoder.varint()?,
+        created_ms: decoder.varint()?,
+        keys: decoder.varint()?,
+        databases: decoder.varint().filter(|count| (1..=DATABASES_MAX).contains(count))? as usize,
+        is_encrypted: decoder.u8().filter(|flag| *flag <= 1)? == 1,
+        users: decoder.slice()?.to_vec(),
+        files: decode_list(decoder, |decoder| Some((decode_name(decoder)?, decode_list(decoder, StoredPiece::take)?)))?,
+        slices: decode_list(decoder, |decoder| {
+            let prefix = decoder.slice()?.to_vec();
+            Some(EngineSlice { prefix, seq: decoder.varint().map(SeqNum).filter(|seq| *seq <= SeqNum::MAX)? })
         })?,
-        dump: take_list(from, StoredPiece::take)?,
+        dump: decode_list(decoder, StoredPiece::take)?,
         settings: match version {
             VERSION => BTreeMap::new(),
-            _ => take_list(from, |from| text(from).zip(text(from)))?.into_iter().collect(),
+            _ => decode_list(decoder, |decoder| text(decoder).zip(text(decoder)))?.into_iter().collect(),
         },
     })
 }
 
-fn take_name(from: &mut Decoder<'_>) -> Option<String> {
-    let name = from.slice()?;
+fn decode_name(decoder: &mut Decoder<'_>) -> Option<String> {
+    let name = decoder.slice()?;
     let is_plain = name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(byte));
     (is_plain && *name.first()? != b'.').then(|| String::from_utf8_lossy(name).into_owned())
 }
@@ -328,6 +328,6 @@ fn put_list<T>(out: &mut Vec<u8>, items: &[T], put: impl Fn(&mut Vec<u8>, &T)) {
     }
 }
 
-fn take_list<T>(from: &mut Decoder<'_>, take: impl Fn(&mut Decoder<'_>) -> Option<T>) -> Option<Vec<T>> {
-    (0..from.varint()?).map(|_| take(from)).collect()
+fn decode_list<T>(decoder: &mut Decoder<'_>, take: impl Fn(&mut Decoder<'_>) -> Option<T>) -> Option<Vec<T>> {
+    (0..decoder.varint()?).map(|_| take(decoder)).collect()
 }

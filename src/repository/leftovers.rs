@@ -29,8 +29,8 @@ impl<E: Env> Repository<E> {
             return Err(Error::not_found(format_args!("{} has lost backup {number_min}", self.location)));
         }
 
-        let begun = pieces.keys().map(|id| id.backup).chain(claims.iter().map(|claim| claim.backup));
-        let unfinished: BTreeSet<u64> = begun.filter(|number| *number > newest).collect();
+        let started = pieces.keys().map(|id| id.backup).chain(claims.iter().map(|claim| claim.backup));
+        let unfinished: BTreeSet<u64> = started.filter(|number| *number > newest).collect();
         for number in &unfinished {
             let key = manifest_key(*number);
             if !manifests.contains_key(number) {
@@ -43,14 +43,14 @@ impl<E: Env> Repository<E> {
         Ok((newest, manifests.keys().chain(&unfinished).max().map_or(1, |last| last.saturating_add(1))))
     }
 
-    /// Deletes `pieces` from attempt `own` and the attempts that it fenced, unless another attempt may be using them.
-    /// Also deletes the claim for `own`.
-    pub(super) fn discard(&self, own: Claim, pieces: &[PieceId]) -> Result<()> {
-        let claims: BTreeSet<Claim> = pieces.iter().filter_map(|id| id.claim()).chain([own]).collect();
+    /// Deletes `own_claim` and the given `pieces`, which belong to this attempt or to those that it fenced. The pieces
+    /// are kept if another attempt may be using them.
+    pub(super) fn discard(&self, own_claim: Claim, pieces: &[PieceId]) -> Result<()> {
+        let claims: BTreeSet<Claim> = pieces.iter().filter_map(|id| id.claim()).chain([own_claim]).collect();
         for claim in &claims {
             self.storage.delete(&claim.key())?;
         }
-        if self.claims()?.iter().any(|other| other.backup >= own.backup) || self.is_superseded(own)? {
+        if self.claims()?.iter().any(|other| other.backup >= own_claim.backup) || self.is_superseded(own_claim)? {
             return Ok(());
         }
         for id in pieces {
@@ -59,9 +59,9 @@ impl<E: Env> Repository<E> {
         Ok(())
     }
 
-    /// Returns whether another process has completed or fenced a backup numbered `own.backup` or higher.
-    pub(super) fn is_superseded(&self, own: Claim) -> Result<bool> {
-        Ok(self.manifests()?.range(own.backup..).next().is_some())
+    /// Returns whether another process has completed or fenced a backup numbered `own_claim.backup` or higher.
+    pub(super) fn is_superseded(&self, own_claim: Claim) -> Result<bool> {
+        Ok(self.manifests()?.range(own_claim.backup..).next().is_some())
     }
 
     /// Deletes the `unused` leftovers and all claims up to a completed backup, since later attempts cannot use them.
@@ -73,7 +73,7 @@ impl<E: Env> Repository<E> {
             }
         }
 
-        // Ignore the errors: a claim takes no space.
+        // Errors can be ignored, because a stale claim is an empty object.
         let claims = self.claims().unwrap_or_default();
         for claim in claims.iter().filter(|claim| claim.backup <= number) {
             if self.storage.delete(&claim.key()).is_err() {

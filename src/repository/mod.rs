@@ -57,7 +57,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The planted bugs that the simulator finds by running the whole server: the name and the effect of each.
+/// The name and effect of each planted bug. The simulator detects these by running the whole server.
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("repository_failed_delete_ignored", "a purge deletes the pieces of a backup whose manifest could not be deleted"),
     ("repository_ignores_cut", "a backup has each group as of the flush, not as of the cut"),
@@ -78,7 +78,7 @@ pub struct Repository<E: Env> {
     keys: Option<KeyRing>,
 }
 
-/// Returns whether `location` names a repository, and no other kind of directory.
+/// Returns whether `location` is a bucket, or a directory that contains a backup repository.
 pub fn is_repository<E: Env>(env: &E, location: &str) -> bool {
     let has = |dir: &&str| env.disk().list(&Path::new(location).join(dir)).is_ok();
     location::is_remote(location) || [MANIFESTS, PIECES].iter().any(has)
@@ -88,7 +88,7 @@ impl<E: Env> Repository<E> {
     /// Opens a directory or `s3://BUCKET/PREFIX`. Backups are encrypted with the same `keys` as the data.
     ///
     /// # Errors
-    /// As [`location::open`].
+    /// Same as [`location::open`].
     pub fn open(env: E, location: &str, keys: Option<KeyRing>) -> Result<Repository<E>> {
         let repository = Repository::connect(env, location, keys, || false)?;
         repository.create_dir().map(|()| repository)
@@ -98,7 +98,7 @@ impl<E: Env> Repository<E> {
     /// during a bucket outage unless `gives_up` returns true.
     ///
     /// # Errors
-    /// As [`location::connect`].
+    /// Same as [`location::connect`].
     pub fn connect(
         env: E,
         location: &str,
@@ -137,7 +137,7 @@ impl<E: Env> Repository<E> {
         Ok(complete(&self.manifests()?))
     }
 
-    /// Reads the manifest of backup `number`, or of the newest one. It needs no keys.
+    /// Reads the manifest of backup `number`, or of the newest backup if `None`. No encryption keys are needed.
     ///
     /// # Errors
     /// [`NotFound`](crate::ErrorKind::NotFound) if there is no such backup. Also fails on a corrupt manifest or a
@@ -166,8 +166,8 @@ impl<E: Env> Repository<E> {
     /// Any storage error.
     pub fn newest_of(&self, origin: u64) -> Result<Option<BackupManifest>> {
         let manifests = self.numbers()?.into_iter().rev().map(|number| self.intact_manifest(number));
-        let is_other = |manifest: &BackupManifest| manifest.origin != origin;
-        manifests.filter_map(Result::transpose).find(|read| !read.as_ref().is_ok_and(is_other)).transpose()
+        let has_other_origin = |manifest: &BackupManifest| manifest.origin != origin;
+        manifests.filter_map(Result::transpose).find(|read| !read.as_ref().is_ok_and(has_other_origin)).transpose()
     }
 
     /// Returns whether the repository has backup `number` from `origin`, or a later one that may have replaced it. A
@@ -189,14 +189,14 @@ impl<E: Env> Repository<E> {
         self.list(MANIFESTS, manifest_number)
     }
 
-    /// Lists the length of each piece.
+    /// Returns piece sizes by ID.
     fn pieces(&self) -> Result<BTreeMap<PieceId, u64>> {
         self.list(PIECES, |key| PieceId::parse(PIECES, key))
     }
 
     fn list<K: Ord>(&self, prefix: &str, parse: fn(&str) -> Option<K>) -> Result<BTreeMap<K, u64>> {
-        let known = |object: ObjectInfo| Some((parse(&object.key)?, object.bytes));
-        Ok(self.storage.list(prefix)?.into_iter().filter_map(known).collect())
+        let parse_object = |object: ObjectInfo| Some((parse(&object.key)?, object.bytes));
+        Ok(self.storage.list(prefix)?.into_iter().filter_map(parse_object).collect())
     }
 
     /// Returns an object's full path, for error messages.

@@ -15,10 +15,10 @@ use std::collections::BTreeSet;
 const FAILED_DELETES_MAX: usize = 4;
 
 impl<E: Env> Repository<E> {
-    /// As [`retain`](Self::retain), for the newest `keep` backups.
+    /// Like [`retain`](Self::retain), with a policy that keeps the newest `keep` backups.
     ///
     /// # Errors
-    /// `keep` is 0, or as [`retain`](Self::retain).
+    /// Fails if `keep` is 0, and in the same cases as [`retain`](Self::retain).
     pub fn purge(&self, keep: usize, origin: Option<u64>) -> Result<usize> {
         if keep == 0 {
             return Err(Error::invalid_argument("keep is 0, must be at least 1"));
@@ -30,33 +30,34 @@ impl<E: Env> Repository<E> {
     /// all backups together and also deletes corrupt manifests older than the retained ones.
     ///
     /// # Errors
-    /// The storage fails, or has refused a delete. The remaining backups are intact.
+    /// Fails on a storage error or a denied delete. The remaining backups stay intact.
     pub fn retain(&self, retention: &Retention, origin: Option<u64>) -> Result<usize> {
         let manifests = self.manifests()?;
         let inventory = self.inventory()?;
-        let all = self.check_backups(complete(&manifests), &inventory)?;
-        let Some(newest) = all.last().map(|backup| backup.number) else { return Ok(0) };
-        let intact = all.iter().rev().filter_map(|backup| Some((backup.manifest.as_ref().ok()?, backup.is_sound)));
-        let own: Vec<_> = intact.filter(|(backup, _)| origin.is_none_or(|origin| origin == backup.origin)).collect();
-        let kept = retention.kept(&own);
+        let backups = self.check_backups(complete(&manifests), &inventory)?;
+        let Some(newest) = backups.last().map(|backup| backup.number) else { return Ok(0) };
+        let intact = backups.iter().rev().filter_map(|backup| Some((backup.manifest.as_ref().ok()?, backup.is_sound)));
+        let candidates: Vec<_> =
+            intact.filter(|(backup, _)| origin.is_none_or(|origin| origin == backup.origin)).collect();
+        let kept = retention.kept(&candidates);
         let oldest = kept.first().copied().unwrap_or(0);
-        let mut old: BTreeSet<u64> =
-            own.iter().map(|(backup, _)| backup.number).filter(|number| !kept.contains(number)).collect();
+        let mut expired: BTreeSet<u64> =
+            candidates.iter().map(|(backup, _)| backup.number).filter(|number| !kept.contains(number)).collect();
         if origin.is_none() {
-            old.extend(all.iter().map(|backup| backup.number).filter(|number| *number < oldest));
+            expired.extend(backups.iter().map(|backup| backup.number).filter(|number| *number < oldest));
         }
 
-        let mut deletes = Deletes { storage: &*self.storage, first_error: None };
-        let mut deleted = deletes.each(old.iter().copied(), manifest_key);
+        let mut deleter = Deleter { storage: &*self.storage, first_error: None };
+        let mut deleted = deleter.delete_all(expired.iter().copied(), manifest_key);
         // Deletes appear to succeed while a network share is unmounted, so confirm them with a fresh listing.
-        let left = self.manifests()?;
-        deleted.retain(|number| left.contains_key(&newest) && !left.contains_key(number));
-        planted!(self.env, "repository_failed_delete_ignored" => let deleted = old.clone());
-        let mut needed = BTreeSet::new();
+        let remaining = self.manifests()?;
+        deleted.retain(|number| remaining.contains_key(&newest) && !remaining.contains_key(number));
+        planted!(self.env, "repository_failed_delete_ignored" => let deleted = expired.clone());
+        let mut referenced = BTreeSet::new();
 
-        for backup in all.iter().filter(|backup| !deleted.contains(&backup.number)) {
+        for backup in backups.iter().filter(|backup| !deleted.contains(&backup.number)) {
             match &backup.manifest {
-                Ok(manifest) => needed
+                Ok(manifest) => referenced
                     .extend(manifest.pieces().flat_map(|piece| [Some(piece.id), inventory.resolve(piece)]).flatten()),
                 Err(error) => {
                     tracing::warn!(
@@ -64,37 +65,44 @@ impl<E: Env> Repository<E> {
                         %error,
                         "backup cannot be restored; keeping it until `aidb backup purge`"
                     );
-                    needed.extend(inventory.pieces.keys().filter(|id| id.backup <= backup.number));
+                    referenced.extend(inventory.pieces.keys().filter(|id| id.backup <= backup.number));
                 }
             }
         }
 
-        planted!(self.env, "repository_purges_shared" => needed.retain(|id| id.backup >= oldest));
-        let unused = inventory.pieces.keys().filter(|id| id.backup <= newest && !needed.contains(id));
-        let gone = deletes.each(unused, |id| id.key());
-        let marks = inventory.damaged.iter().filter(|id| gone.contains(id) || !inventory.pieces.contains_key(id));
-        deletes.each(marks, |id| id.key_in(DAMAGED));
-        deletes.each(manifests.range(..oldest).filter(|(_, bytes)| **bytes == 0), |(number, _)| manifest_key(*number));
-        deletes.first_error.map_or(Ok(deleted.len()), Err)
+        planted!(self.env, "repository_purges_shared" => referenced.retain(|id| id.backup >= oldest));
+        let unreferenced = inventory.pieces.keys().filter(|id| id.backup <= newest && !referenced.contains(id));
+        let removed = deleter.delete_all(unreferenced, |id| id.key());
+        let stale_markers =
+            inventory.damaged.iter().filter(|id| removed.contains(id) || !inventory.pieces.contains_key(id));
+        deleter.delete_all(stale_markers, |id| id.key_in(DAMAGED));
+        deleter.delete_all(manifests.range(..oldest).filter(|(_, bytes)| **bytes == 0), |(number, _)| {
+            manifest_key(*number)
+        });
+        deleter.first_error.map_or(Ok(deleted.len()), Err)
     }
 }
 
 /// Best-effort deletion that continues past errors.
-struct Deletes<'s> {
+struct Deleter<'s> {
     storage: &'s dyn ArchiveStorage,
-    /// The first error.
+    /// Reported to the caller after the remaining deletes have been attempted.
     first_error: Option<Error>,
 }
 
-impl Deletes<'_> {
+impl Deleter<'_> {
     /// Tries to delete each of the `objects`, and returns those that were deleted.
-    fn each<T: Copy + Ord>(&mut self, objects: impl Iterator<Item = T>, key: impl Fn(T) -> String) -> BTreeSet<T> {
-        let mut gone = BTreeSet::new();
+    fn delete_all<T: Copy + Ord>(
+        &mut self,
+        objects: impl Iterator<Item = T>,
+        key: impl Fn(T) -> String,
+    ) -> BTreeSet<T> {
+        let mut removed = BTreeSet::new();
         let mut consecutive_failures = 0;
         for object in objects {
             match self.storage.delete(&key(object)) {
                 Ok(()) => {
-                    gone.insert(object);
+                    removed.insert(object);
                     consecutive_failures = 0;
                 }
                 Err(error) => {
@@ -107,6 +115,6 @@ impl Deletes<'_> {
                 break;
             }
         }
-        gone
+        removed
     }
 }

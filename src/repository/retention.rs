@@ -16,9 +16,10 @@ use std::collections::BTreeSet;
 pub enum Retention {
     /// Keep this many of the newest backups (at least 1).
     Count(usize),
-    /// Keep the newest backup in each period, and every backup in the most recent of the shortest periods.
+    /// Keep the newest backup in each period. For the shortest period length, also keep every backup in the latest
+    /// period.
     Periods(Vec<Periods>),
-    /// As [`Periods`](Retention::Periods), and also as many of the newest backups as there are periods.
+    /// Like [`Periods`](Retention::Periods), but also keep the newest `count` backups.
     CountAndPeriods(Periods),
 }
 
@@ -43,17 +44,17 @@ impl Retention {
     /// Returns the numbers of the `backups` to keep. The input is ordered newest first, with a flag for whether each is
     /// intact.
     pub(super) fn kept(&self, backups: &[(&BackupManifest, bool)]) -> BTreeSet<u64> {
-        let among = |(needs_keys, needs_soundness): (bool, bool)| {
+        let choose_among = |(needs_keys, must_be_intact): (bool, bool)| {
             let candidates = backups
                 .iter()
-                .filter(|(backup, is_sound)| (backup.keys > 0 || !needs_keys) && (*is_sound || !needs_soundness));
+                .filter(|(backup, is_sound)| (backup.keys > 0 || !needs_keys) && (*is_sound || !must_be_intact));
             self.choose(&candidates.map(|(backup, _)| *backup).collect::<Vec<_>>())
         };
-        [(false, false), (false, true), (true, false), (true, true)].into_iter().flat_map(among).collect()
+        [(false, false), (false, true), (true, false), (true, true)].into_iter().flat_map(choose_among).collect()
     }
 
     fn choose(&self, backups: &[&BackupManifest]) -> Vec<u64> {
-        let kinds = match self {
+        let tiers = match self {
             Retention::Count(count) => {
                 return backups.iter().take((*count).max(1)).map(|backup| backup.number).collect();
             }
@@ -61,13 +62,13 @@ impl Retention {
                 let rules = [Retention::Count(periods.count), Retention::Periods(vec![*periods])];
                 return rules.iter().flat_map(|rule| rule.choose(backups)).collect();
             }
-            Retention::Periods(kinds) => kinds,
+            Retention::Periods(tiers) => tiers,
         };
-        let shortest = kinds.iter().min_by_key(|periods| periods.length_ms);
+        let shortest = tiers.iter().min_by_key(|periods| periods.length_ms);
         let is_in_current_period =
             |backup| shortest.is_none_or(|periods| periods.period_of(backup) == periods.period_of(backups[0]));
         let mut kept: Vec<_> = backups.iter().filter(|backup| is_in_current_period(backup)).collect();
-        for periods in kinds {
+        for periods in tiers {
             let mut seen = BTreeSet::new();
             kept.extend(backups.iter().filter(|backup| seen.insert(periods.period_of(backup))).take(periods.count));
         }
@@ -79,7 +80,7 @@ impl Retention {
 mod tests {
     use super::*;
 
-    /// Purges after each backup. Backups are `(time, keys, is_intact)`. Returns the times of those retained.
+    /// Adds each `(time, keys, is_intact)` backup and purges after it. Returns the times of the retained backups.
     fn kept(retention: &Retention, backups: impl IntoIterator<Item = (u64, u64, bool)>) -> Vec<u64> {
         let mut all = Vec::new();
         for (number, (created_ms, keys, is_sound)) in (1..).zip(backups) {
@@ -91,13 +92,13 @@ mod tests {
         all.iter().map(|(backup, _)| backup.created_ms).collect()
     }
 
-    fn by_periods(kinds: &[(usize, u64)], times: impl IntoIterator<Item = u64>) -> Vec<u64> {
-        let kinds = kinds.iter().map(|&(count, length_ms)| Periods { count, length_ms, offset_ms: 0 });
-        kept(&Retention::Periods(kinds.collect()), times.into_iter().map(|time| (time, 1, true)))
+    fn by_periods(tiers: &[(usize, u64)], times: impl IntoIterator<Item = u64>) -> Vec<u64> {
+        let tiers = tiers.iter().map(|&(count, length_ms)| Periods { count, length_ms, offset_ms: 0 });
+        kept(&Retention::Periods(tiers.collect()), times.into_iter().map(|time| (time, 1, true)))
     }
 
     #[test]
-    fn many_backups_in_one_period_push_no_other_period_out() {
+    fn busy_period_does_not_evict_other_periods() {
         assert_eq!(by_periods(&[(3, 10)], [0, 10, 20, 21, 30, 31, 32, 33]), [10, 21, 30, 31, 32, 33]);
     }
 

@@ -36,13 +36,13 @@ impl<E: Env> Repository<E> {
         let is_older =
             |id: &PieceId| id.backup < newest.number && !current.contains_key(id) && !inventory.damaged.contains(id);
         let older = inventory.pieces.iter().filter(|(id, _)| id.claim().is_some() && is_older(id));
-        let (due, rest) = split_due(current.clone(), newest, now_ms);
+        let (due, not_due) = split_due(current.clone(), newest, now_ms);
         failed.extend(self.check_all(due, true, check_cancelled)?);
         let older = older.map(|(id, bytes)| (*id, (id.hash, *bytes))).collect();
         failed.extend(self.check_all(split_due(older, newest, now_ms).0, false, check_cancelled)?);
 
         if let Some(first) = failed.first().copied() {
-            failed.extend(self.check_all(rest, true, check_cancelled)?);
+            failed.extend(self.check_all(not_due, true, check_cancelled)?);
             let count = failed.len();
             let first = self.path(&first.key());
             tracing::warn!(
@@ -55,23 +55,23 @@ impl<E: Env> Repository<E> {
         Ok(failed)
     }
 
-    /// Returns the corrupt `pieces`. If `are_shared` is set, inaccessible ones are included.
+    /// Verifies `pieces` and returns the corrupt ones, plus the inaccessible ones if `include_inaccessible` is set.
     fn check_all(
         &self,
         pieces: Pieces,
-        are_shared: bool,
+        include_inaccessible: bool,
         check_cancelled: &dyn Fn() -> Result<()>,
     ) -> Result<Vec<PieceId>> {
         let mut failed = Vec::new();
         for (id, fingerprint @ (_, bytes)) in pieces {
             check_cancelled()?;
             let read = || self.storage.read(&id.key(), 0..bytes.min(PIECE_BYTES_MAX));
-            let is_failure =
+            let is_retryable =
                 |error: &Error| matches!(LogError::of(error), Some(LogError::RemoteStorage { retryable: true, .. }));
             match if self.is_remote() { read() } else { insist(read) } {
                 Ok(content) if StoredPiece::of(id, &content).fingerprint() == fingerprint => {}
                 // The piece was deleted or is inaccessible, for example in a cold storage class.
-                Err(error) if !is_failure(&error) => failed.extend(are_shared.then_some(id)),
+                Err(error) if !is_retryable(&error) => failed.extend(include_inaccessible.then_some(id)),
                 // The bucket is unavailable. Give up, since every remaining piece would also be retried for minutes.
                 Err(error) if self.is_remote() => return Err(error),
                 _ => {
@@ -83,7 +83,7 @@ impl<E: Env> Repository<E> {
         Ok(failed)
     }
 
-    /// Records that a piece has failed a check.
+    /// Records that a piece failed verification.
     pub(super) fn mark_damaged(&self, id: PieceId) -> Result<()> {
         self.storage.put_new(&id.key_in(DAMAGED), &b"".as_slice()).map(drop)
     }
@@ -91,10 +91,10 @@ impl<E: Env> Repository<E> {
 
 /// Partitions `pieces` into those that became due between the `last` backup and `now_ms`, and the rest.
 fn split_due(pieces: Pieces, last: &BackupManifest, now_ms: u64) -> (Pieces, Pieces) {
-    let turns = pieces.values().map(|(_, bytes)| bytes).sum::<u64>().div_ceil(ROTATION_BYTES).max(1);
+    let rotation_len = pieces.values().map(|(_, bytes)| bytes).sum::<u64>().div_ceil(ROTATION_BYTES).max(1);
     pieces.into_iter().partition(|(_, (hash, _))| {
         let cycle = |ms: u64| ms.saturating_add(hash % CYCLE_MS) / CYCLE_MS;
-        cycle(last.created_ms) != cycle(now_ms) || hash % turns == last.number % turns
+        cycle(last.created_ms) != cycle(now_ms) || hash % rotation_len == last.number % rotation_len
     })
 }
 
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_week_of_backups_reads_every_piece_and_each_backup_a_share() {
+    fn scrubbing_is_spread_across_backups_and_covers_every_piece() {
         let hashes = (0..1000_u64).map(|serial| (serial, serial.wrapping_mul(0x9e37_79b9_7f4a_7c15)));
         let all: Pieces = hashes.map(|(serial, hash)| (PieceId { backup: 1, hash, serial }, (hash, 8 << 20))).collect();
         for (backups, period_ms) in [(7, 86_400_000), (28, 21_600_000), (125, 1)] {

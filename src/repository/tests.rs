@@ -14,16 +14,16 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 const NOW: Context = Context { now_ms: 1_000, seed: 7 };
 
-/// The data of a server, and its repository.
-struct Served {
+/// A server's databases and backup repository.
+struct TestServer {
     databases: Databases<StdEnv>,
     engine: Option<Engine<StdEnv>>,
     repository: Repository<StdEnv>,
     scratch: PathBuf,
 }
 
-impl Served {
-    fn open(dir: &Path, is_on_disk: bool, keys: Option<KeyRing>) -> Served {
+impl TestServer {
+    fn open(dir: &Path, is_on_disk: bool, keys: Option<KeyRing>) -> TestServer {
         let options = Options { encryption: keys.clone(), ..Options::default() };
         let engine = is_on_disk.then(|| Engine::open_in(StdEnv, dir.join("data"), options).unwrap());
         let store: Arc<dyn Store> = match engine.clone() {
@@ -31,7 +31,7 @@ impl Served {
             None => Arc::new(MemoryStore::<StdEnv>::new()),
         };
         let repository = Repository::open(StdEnv, dir.join("backups").to_str().unwrap(), keys).unwrap();
-        Served { databases: Databases::open(store, 2).unwrap(), engine, repository, scratch: dir.join("scratch") }
+        TestServer { databases: Databases::open(store, 2).unwrap(), engine, repository, scratch: dir.join("scratch") }
     }
 
     fn source(&self) -> BackupSource<'_, StdEnv> {
@@ -41,11 +41,11 @@ impl Served {
     }
 
     fn back_up(&self, request: &str) -> Result<BackupManifest> {
-        ask(&self.databases, request);
+        run_command(&self.databases, request);
         self.repository.create(self.source(), || false)
     }
 
-    /// Begins a backup, and cancels it once it has written a piece.
+    /// Starts a backup and cancels it after the first piece.
     fn interrupt(&self) {
         let repository = self.repository.clone();
         let before = self.repository.pieces().unwrap();
@@ -53,28 +53,28 @@ impl Served {
         self.repository.create(self.source(), has_written).unwrap_err();
     }
 
-    /// Makes a server on disk whose key `k` is in a table that no compaction rewrites.
-    fn with_table(dir: &Path) -> Served {
-        let served = Served::open(dir, true, None);
-        ask(&served.databases, "set k v");
-        served.engine.as_ref().unwrap().force_compaction().unwrap();
-        served
+    /// Creates an on-disk server with key `k` in a fully compacted table, which will not be rewritten.
+    fn with_table(dir: &Path) -> TestServer {
+        let server = TestServer::open(dir, true, None);
+        run_command(&server.databases, "set k v");
+        server.engine.as_ref().unwrap().force_compaction().unwrap();
+        server
     }
 
-    fn soundness(&self) -> Vec<(u64, bool)> {
+    fn backup_health(&self) -> Vec<(u64, bool)> {
         self.repository.catalog().unwrap().iter().map(|backup| (backup.number, backup.is_sound)).collect()
     }
 
-    /// Restores a backup, and returns its key `k`.
-    fn restored(&self, number: u64) -> Result<String> {
+    /// Restores a backup and returns the value of `k`.
+    fn restored_value(&self, number: u64) -> Result<String> {
         let groups = [Databases::open(Arc::new(MemoryStore::<StdEnv>::new()), 2)?];
         self.repository.backup(Some(number))?.load(&groups, NOW, &self.scratch, &mut |_, _| ())?;
-        Ok(ask(&groups[0], "get k"))
+        Ok(run_command(&groups[0], "get k"))
     }
 }
 
-/// Returns the last line of the reply to a request in database 1.
-fn ask<E: Env>(databases: &Databases<E>, request: &str) -> String {
+/// Runs `request` against database 1 and returns the last line of the reply.
+fn run_command<E: Env>(databases: &Databases<E>, request: &str) -> String {
     let words: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
     let (run, spec) = find_command(&words).unwrap();
     let mut plan = Plan::new();
@@ -92,71 +92,71 @@ fn flip_a_bit(path: &Path) {
 }
 
 #[test]
-fn a_backup_has_its_snapshot_and_no_later_write() {
+fn backup_excludes_writes_after_its_snapshot() {
     let dir = tempfile::tempdir().unwrap();
-    let served = Served::open(dir.path(), true, None);
-    ask(&served.databases, "set k then");
-    let source = served.source();
-    ask(&served.databases, "flushall");
-    ask(&served.databases, "set k now");
-    served.engine.as_ref().unwrap().force_compaction().unwrap();
-    served.repository.create(source, || false).unwrap();
-    assert_eq!(served.restored(1).unwrap(), "then");
+    let server = TestServer::open(dir.path(), true, None);
+    run_command(&server.databases, "set k then");
+    let source = server.source();
+    run_command(&server.databases, "flushall");
+    run_command(&server.databases, "set k now");
+    server.engine.as_ref().unwrap().force_compaction().unwrap();
+    server.repository.create(source, || false).unwrap();
+    assert_eq!(server.restored_value(1).unwrap(), "then");
 }
 
 #[test]
-fn shared_pieces_outlive_their_first_backup_and_damage_is_named() {
+fn shared_pieces_survive_purge_and_corruption_is_reported() {
     let dir = tempfile::tempdir().unwrap();
-    let served = Served::with_table(dir.path());
-    let first = served.back_up("get k").unwrap();
-    let second = served.back_up("get k").unwrap();
+    let server = TestServer::with_table(dir.path());
+    let first = server.back_up("get k").unwrap();
+    let second = server.back_up("get k").unwrap();
     assert!(second.new_bytes() < first.new_bytes());
-    assert_eq!(served.repository.purge(1, Some(7)).unwrap(), 1);
-    assert_eq!(served.repository.pieces().unwrap().len(), second.pieces().count());
-    assert_eq!(served.restored(2).unwrap(), "v");
+    assert_eq!(server.repository.purge(1, Some(7)).unwrap(), 1);
+    assert_eq!(server.repository.pieces().unwrap().len(), second.pieces().count());
+    assert_eq!(server.restored_value(2).unwrap(), "v");
 
     let table = &second.files[0].0;
-    let piece = served.repository.path(&second.files[0].1[0].id.key());
+    let piece = server.repository.path(&second.files[0].1[0].id.key());
     flip_a_bit(&piece);
-    assert!(served.restored(2).unwrap_err().to_string().contains(piece.to_str().unwrap()));
+    assert!(server.restored_value(2).unwrap_err().to_string().contains(piece.to_str().unwrap()));
     StdDisk.remove(&piece).unwrap();
-    assert_eq!(served.restored(served.back_up("get k").unwrap().number).unwrap(), "v");
+    assert_eq!(server.restored_value(server.back_up("get k").unwrap().number).unwrap(), "v");
     flip_a_bit(&dir.path().join("data").join(table));
-    assert!(served.repository.create(served.source(), || false).unwrap_err().is_corruption());
+    assert!(server.repository.create(server.source(), || false).unwrap_err().is_corruption());
 }
 
 #[test]
 fn a_corrupt_manifest_keeps_its_pieces_without_blocking_purges() {
     let dir = tempfile::tempdir().unwrap();
-    let served = Served::open(dir.path(), false, None);
+    let server = TestServer::open(dir.path(), false, None);
     for number in 1..=3 {
-        served.back_up(&format!("set k {number}")).unwrap();
+        server.back_up(&format!("set k {number}")).unwrap();
     }
 
-    let damaged = served.repository.path(&manifest_key(1));
-    flip_a_bit(&damaged);
-    assert_eq!(served.repository.purge(1, Some(7)).unwrap(), 1);
-    flip_a_bit(&damaged);
-    assert_eq!([1, 3].map(|number| served.restored(number).unwrap()), ["1", "3"]);
-    flip_a_bit(&damaged);
-    assert_eq!(served.repository.purge(1, None).unwrap(), 1);
-    assert_eq!(served.repository.storage.list("").unwrap().len(), 2);
+    let manifest_path = server.repository.path(&manifest_key(1));
+    flip_a_bit(&manifest_path);
+    assert_eq!(server.repository.purge(1, Some(7)).unwrap(), 1);
+    flip_a_bit(&manifest_path);
+    assert_eq!([1, 3].map(|number| server.restored_value(number).unwrap()), ["1", "3"]);
+    flip_a_bit(&manifest_path);
+    assert_eq!(server.repository.purge(1, None).unwrap(), 1);
+    assert_eq!(server.repository.storage.list("").unwrap().len(), 2);
 }
 
 #[test]
-fn an_encrypted_backup_shows_nothing_and_needs_its_key() {
+fn encrypted_backup_has_no_plaintext_and_requires_key() {
     for is_on_disk in [true, false] {
         let dir = tempfile::tempdir().unwrap();
-        let mut served = Served::open(dir.path(), is_on_disk, KeyRing::new(1, [(1, [7; 32])]).ok());
-        served.back_up("set k bookkeeper").unwrap();
-        for object in served.repository.storage.list("").unwrap() {
-            let bytes = served.repository.storage.read(&object.key, 0..object.bytes).unwrap();
+        let mut server = TestServer::open(dir.path(), is_on_disk, KeyRing::new(1, [(1, [7; 32])]).ok());
+        server.back_up("set k bookkeeper").unwrap();
+        for object in server.repository.storage.list("").unwrap() {
+            let bytes = server.repository.storage.read(&object.key, 0..object.bytes).unwrap();
             assert!(!String::from_utf8_lossy(&bytes).contains("bookkeeper"), "{}", object.key);
         }
-        assert_eq!(served.restored(1).unwrap(), "bookkeeper");
-        assert_eq!(served.repository.backup(None).unwrap().users, b"user bookkeeper\n");
-        served.repository.keys = None;
-        assert_eq!(*served.restored(1).unwrap_err().kind(), ErrorKind::Key);
+        assert_eq!(server.restored_value(1).unwrap(), "bookkeeper");
+        assert_eq!(server.repository.backup(None).unwrap().users, b"user bookkeeper\n");
+        server.repository.keys = None;
+        assert_eq!(*server.restored_value(1).unwrap_err().kind(), ErrorKind::Key);
     }
 }
 
@@ -164,8 +164,8 @@ fn an_encrypted_backup_shows_nothing_and_needs_its_key() {
 fn a_superseded_backup_fails_and_the_next_one_removes_its_leftovers() {
     for step in 0..4 {
         let dir = tempfile::tempdir().unwrap();
-        let [slow, fast] = [true, false].map(|is_on_disk| Served::open(dir.path(), is_on_disk, None));
-        ask(&slow.databases, "set k slow");
+        let [slow, fast] = [true, false].map(|is_on_disk| TestServer::open(dir.path(), is_on_disk, None));
+        run_command(&slow.databases, "set k slow");
         let steps = Cell::new(0);
         let overtake = move || {
             if steps.replace(steps.get() + 1) == step {
@@ -174,40 +174,42 @@ fn a_superseded_backup_fails_and_the_next_one_removes_its_leftovers() {
             false
         };
         assert_eq!(*slow.repository.create(slow.source(), overtake).unwrap_err().kind(), ErrorKind::Conflict);
-        let restored = slow.repository.numbers().unwrap().into_iter().map(|number| slow.restored(number).unwrap());
-        assert_eq!(restored.collect::<Vec<_>>(), ["fast"]);
+        let restored_value =
+            slow.repository.numbers().unwrap().into_iter().map(|number| slow.restored_value(number).unwrap());
+        assert_eq!(restored_value.collect::<Vec<_>>(), ["fast"]);
         let next = slow.back_up("get k").unwrap();
         slow.repository.purge(1, Some(7)).unwrap();
         assert_eq!(slow.repository.storage.list("").unwrap().len(), next.pieces().count() + 1);
     }
 }
 
-/// A storage whose writer dies after some steps: before a change, or before its reply.
+/// Simulates a writer crash after `steps` steps. Each mutation has one step before it is applied and one before it
+/// returns.
 #[derive(Debug)]
-struct Faulty {
+struct FaultyStorage {
     storage: Arc<dyn ArchiveStorage>,
     steps: AtomicI64,
-    /// The prefix of the keys that it refuses to delete.
-    locked: Option<&'static str>,
+    /// Deletes are denied for keys with this prefix.
+    locked_prefix: Option<&'static str>,
 }
 
-impl Faulty {
-    fn change<R>(&self, change: impl FnOnce() -> Result<R>) -> Result<R> {
+impl FaultyStorage {
+    fn mutate<R>(&self, mutate: impl FnOnce() -> Result<R>) -> Result<R> {
         let step = || if self.steps.fetch_sub(1, Ordering::Relaxed) > 0 { Ok(()) } else { Err(Error::closed()) };
-        step().and_then(|()| change()).and_then(|result| step().map(|()| result))
+        step().and_then(|()| mutate()).and_then(|result| step().map(|()| result))
     }
 }
 
-impl ArchiveStorage for Faulty {
+impl ArchiveStorage for FaultyStorage {
     fn put_new(&self, key: &str, source: &dyn ObjectSource) -> Result<PutOutcome> {
-        self.change(|| self.storage.put_new(key, source))
+        self.mutate(|| self.storage.put_new(key, source))
     }
 
     fn delete(&self, key: &str) -> Result<()> {
-        if self.locked.is_some_and(|prefix| key.starts_with(prefix)) {
+        if self.locked_prefix.is_some_and(|prefix| key.starts_with(prefix)) {
             return Err(Error::read_only());
         }
-        self.change(|| self.storage.delete(key))
+        self.mutate(|| self.storage.delete(key))
     }
 
     fn head(&self, key: &str) -> Result<Option<u64>> {
@@ -224,24 +226,27 @@ impl ArchiveStorage for Faulty {
 }
 
 #[test]
-fn a_crash_at_any_change_leaves_whole_backups() {
+fn backups_stay_intact_after_crash_at_any_write() {
     for operation in 0_i64.. {
         let dir = tempfile::tempdir().unwrap();
-        let mut served = Served::open(dir.path(), false, None);
-        served.back_up("set k 1").unwrap();
-        served.repository.storage =
-            Arc::new(Faulty { storage: served.repository.storage, steps: operation.into(), locked: None });
-        let is_created = served.back_up("set k 2").is_ok();
-        let is_purged = is_created && served.repository.purge(1, Some(7)).is_ok();
-        let served = Served::open(dir.path(), false, None);
-        let numbers = served.repository.numbers().unwrap();
+        let mut server = TestServer::open(dir.path(), false, None);
+        server.back_up("set k 1").unwrap();
+        server.repository.storage = Arc::new(FaultyStorage {
+            storage: server.repository.storage,
+            steps: operation.into(),
+            locked_prefix: None,
+        });
+        let is_created = server.back_up("set k 2").is_ok();
+        let is_purged = is_created && server.repository.purge(1, Some(7)).is_ok();
+        let server = TestServer::open(dir.path(), false, None);
+        let numbers = server.repository.numbers().unwrap();
         assert!(numbers.contains(if is_created { &2 } else { &1 }), "at {operation}");
         for number in numbers {
-            assert_eq!(served.restored(number).unwrap(), number.to_string());
+            assert_eq!(server.restored_value(number).unwrap(), number.to_string());
         }
 
-        served.back_up("set k 3").and_then(|_| served.repository.purge(1, Some(7))).unwrap();
-        assert_eq!(served.repository.storage.list("").unwrap().len(), 2, "at {operation}");
+        server.back_up("set k 3").and_then(|_| server.repository.purge(1, Some(7))).unwrap();
+        assert_eq!(server.repository.storage.list("").unwrap().len(), 2, "at {operation}");
         if is_purged {
             return assert!(operation > 5);
         }
@@ -249,7 +254,7 @@ fn a_crash_at_any_change_leaves_whole_backups() {
 }
 
 #[test]
-fn a_manifest_names_no_file_outside_its_directory() {
+fn manifest_rejects_path_traversal() {
     for (name, is_valid) in [("000007.sst", true), ("../x", false), ("/x", false), ("..", false), ("", false)] {
         let manifest =
             BackupManifest { databases: 1, files: vec![(name.to_owned(), Vec::new())], ..Default::default() };
@@ -260,90 +265,93 @@ fn a_manifest_names_no_file_outside_its_directory() {
 #[test]
 fn reuploading_a_corrupt_piece_repairs_earlier_backups() {
     let dir = tempfile::tempdir().unwrap();
-    let served = Served::with_table(dir.path());
-    flip_a_bit(&served.repository.path(&served.back_up("get k").unwrap().files[0].1[0].id.key()));
+    let server = TestServer::with_table(dir.path());
+    flip_a_bit(&server.repository.path(&server.back_up("get k").unwrap().files[0].1[0].id.key()));
     let damaged_pieces =
-        || served.repository.create_with(served.source(), Default::default(), || false).unwrap().damaged_pieces;
+        || server.repository.create_with(server.source(), Default::default(), || false).unwrap().damaged_pieces;
     assert_eq!([damaged_pieces(), damaged_pieces()], [1, 0]);
-    assert_eq!([1, 2, 3].map(|number| served.restored(number).unwrap()), ["v"; 3]);
-    assert_eq!(served.soundness(), [(1, true), (2, true), (3, true)]);
-    served.repository.purge(1, None).unwrap();
-    assert_eq!(served.repository.storage.list(format::DAMAGED).unwrap(), []);
+    assert_eq!([1, 2, 3].map(|number| server.restored_value(number).unwrap()), ["v"; 3]);
+    assert_eq!(server.backup_health(), [(1, true), (2, true), (3, true)]);
+    server.repository.purge(1, None).unwrap();
+    assert_eq!(server.repository.storage.list(format::DAMAGED).unwrap(), []);
 }
 
 #[test]
 fn a_backup_is_listed_as_corrupt_until_it_verifies() {
     let dir = tempfile::tempdir().unwrap();
-    let served = Served::open(dir.path(), false, None);
-    let [_, second, _] = [1, 2, 3].map(|value| served.back_up(&format!("set k {value}")).unwrap());
-    let piece = served.repository.path(&second.dump[0].id.key());
+    let server = TestServer::open(dir.path(), false, None);
+    let [_, second, _] = [1, 2, 3].map(|value| server.back_up(&format!("set k {value}")).unwrap());
+    let piece = server.repository.path(&second.dump[0].id.key());
     flip_a_bit(&piece);
-    served.back_up("set k 4").and_then(|_| served.repository.purge(3, Some(7))).unwrap();
-    assert_eq!(served.soundness(), [(1, true), (2, false), (3, true), (4, true)]);
+    server.back_up("set k 4").and_then(|_| server.repository.purge(3, Some(7))).unwrap();
+    assert_eq!(server.backup_health(), [(1, true), (2, false), (3, true), (4, true)]);
     for is_sound in [true, false] {
         flip_a_bit(&piece);
-        let verified = served.repository.backup(Some(2)).unwrap().verify(&served.scratch, &mut |_, _| ());
-        assert_eq!((verified.is_ok(), served.soundness()[1].1), (is_sound, is_sound));
+        let verified = server.repository.backup(Some(2)).unwrap().verify(&server.scratch, &mut |_, _| ());
+        assert_eq!((verified.is_ok(), server.backup_health()[1].1), (is_sound, is_sound));
     }
 }
 
 #[test]
 fn an_attempt_reuses_only_intact_claimed_pieces() {
-    for (rots, is_claimed) in [(false, true), (true, true), (false, false)] {
+    for (is_corrupt, is_claimed) in [(false, true), (true, true), (false, false)] {
         let dir = tempfile::tempdir().unwrap();
-        let served = Served::with_table(dir.path());
-        served.interrupt();
-        let (first, _) = served.repository.pieces().unwrap().pop_first().unwrap();
-        if rots {
-            flip_a_bit(&served.repository.path(&first.key()));
+        let server = TestServer::with_table(dir.path());
+        server.interrupt();
+        let (first, _) = server.repository.pieces().unwrap().pop_first().unwrap();
+        if is_corrupt {
+            flip_a_bit(&server.repository.path(&first.key()));
         }
         if !is_claimed {
-            served.repository.storage.delete(&first.claim().unwrap().key()).unwrap();
+            server.repository.storage.delete(&first.claim().unwrap().key()).unwrap();
         }
 
-        let next = served.back_up("get k").unwrap();
-        assert_eq!(next.files[0].1[0].id == first, is_claimed && !rots);
-        assert_eq!(served.repository.pieces().unwrap().len(), next.pieces().count());
-        assert_eq!(served.restored(next.number).unwrap(), "v");
+        let next = server.back_up("get k").unwrap();
+        assert_eq!(next.files[0].1[0].id == first, is_claimed && !is_corrupt);
+        assert_eq!(server.repository.pieces().unwrap().len(), next.pieces().count());
+        assert_eq!(server.restored_value(next.number).unwrap(), "v");
     }
 }
 
 #[test]
-fn refused_deletes_harm_no_backup() {
-    for locked in ["", MANIFESTS, "manifests/000002"] {
+fn denied_deletes_leave_backups_intact() {
+    for locked_prefix in ["", MANIFESTS, "manifests/000002"] {
         let dir = tempfile::tempdir().unwrap();
-        let mut served = Served::with_table(dir.path());
-        served.repository.storage =
-            Arc::new(Faulty { storage: served.repository.storage, steps: i64::MAX.into(), locked: Some(locked) });
-        served.interrupt();
+        let mut server = TestServer::with_table(dir.path());
+        server.repository.storage = Arc::new(FaultyStorage {
+            storage: server.repository.storage,
+            steps: i64::MAX.into(),
+            locked_prefix: Some(locked_prefix),
+        });
+        server.interrupt();
         for number in 2..=4 {
-            assert_eq!(served.back_up(&format!("set k {number}")).unwrap().number, number);
+            assert_eq!(server.back_up(&format!("set k {number}")).unwrap().number, number);
         }
 
-        served.repository.purge(1, Some(7)).unwrap_err();
-        let numbers = served.repository.numbers().unwrap();
-        assert_eq!(numbers.contains(&3), !locked.ends_with('2'));
+        server.repository.purge(1, Some(7)).unwrap_err();
+        let numbers = server.repository.numbers().unwrap();
+        assert_eq!(numbers.contains(&3), !locked_prefix.ends_with('2'));
         for number in numbers {
-            assert_eq!(served.restored(number).unwrap(), number.to_string());
+            assert_eq!(server.restored_value(number).unwrap(), number.to_string());
         }
     }
 }
 
 #[test]
-fn a_backup_fails_if_its_share_is_unmounted_meanwhile() {
+fn backup_fails_if_target_is_unmounted_midway() {
     for is_on_disk in [true, false] {
         let dir = tempfile::tempdir().unwrap();
-        let served = Served::open(dir.path(), is_on_disk, None);
+        let server = TestServer::open(dir.path(), is_on_disk, None);
         let [share, away] = ["backups", "away"].map(|name| dir.path().join(name));
         let unmount = move || StdDisk.rename(&share, &away).is_ok() && StdDisk.create_dir_all(&share).is_err();
-        assert!(served.repository.create(served.source(), unmount).unwrap_err().to_string().contains("has lost"));
+        assert!(server.repository.create(server.source(), unmount).unwrap_err().to_string().contains("has lost"));
     }
 }
 
 #[test]
 fn restore_picks_the_newest_backup_only_if_unambiguous() {
     const OTHER: u64 = 1 << 40;
-    // Each backup has its origin and its keys. Then come the choices with and without an operator.
+    // Each case lists its backups as `(origin, keys)`, then the expected manual and unattended choices.
     for (backups, expected) in [
         (&[(7, 0), (7, 5)][..], [Some(2), Some(2)]),
         (&[(7, 5), (7, 0)], [None, Some(2)]),
@@ -353,7 +361,7 @@ fn restore_picks_the_newest_backup_only_if_unambiguous() {
         (&[(7, 5), (8, 5), (7, 5)], [None, None]),
     ] {
         let dir = tempfile::tempdir().unwrap();
-        let repository = Served::open(dir.path(), false, None).repository;
+        let repository = TestServer::open(dir.path(), false, None).repository;
         for (number, &(origin, keys)) in (1..).zip(backups) {
             let manifest = BackupManifest { origin, number, keys, databases: 1, ..Default::default() };
             repository.storage.put_new(&manifest_key(number), &manifest.encode().as_slice()).unwrap();
@@ -383,7 +391,7 @@ fn an_export_that_does_not_fit_fails_before_writes_are_rejected() {
     let engine = Engine::open_in(env.clone(), "/data", options).unwrap();
     let databases = Databases::<TestEnv>::open(Arc::new(EngineStore::new(engine.clone())), 2).unwrap();
     databases.protect_reserve_of(&engine);
-    ask(&databases, &format!("set large {}", "x".repeat(DATA_BYTES as usize)));
+    run_command(&databases, &format!("set large {}", "x".repeat(DATA_BYTES as usize)));
     engine.force_compaction().unwrap();
 
     let repository = Repository::open(env.clone(), "/backups", None).unwrap();
@@ -405,11 +413,11 @@ fn an_export_that_does_not_fit_fails_before_writes_are_rejected() {
     };
 
     for export in [&save as &dyn Fn() -> Result<()>, &rewrite, &back_up] {
-        // The export fits on the disk, but only by taking the reserve.
+        // The export would fit on the disk, but only by using the reserved space.
         env.set_room(Some(DATA_BYTES * 5 / 4));
         let exported = export();
         engine.measure_disk();
-        assert_eq!(ask(&databases, "set k v"), "+OK");
+        assert_eq!(run_command(&databases, "set k v"), "+OK");
         assert_eq!(exported.unwrap_err().kind(), &ErrorKind::NoSpace);
     }
 

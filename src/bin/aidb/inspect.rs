@@ -92,7 +92,7 @@ fn open_view(dir: &Path, keyspace: Option<&str>, keys: &KeyFile) -> Result<ReadO
     }
 }
 
-/// Prints the value of a key, and fails if it has none.
+/// Prints a key's value. Returns an error if the key does not exist.
 pub(crate) fn get(options: &Get) -> Result<(), String> {
     let view = open_view(&options.dir, options.keyspace.as_deref(), &options.key_file)?;
     let key = unescape(&options.key)?;
@@ -119,12 +119,12 @@ pub(crate) fn scan(options: &Scan) -> Result<(), String> {
     let limit = options.limit.unwrap_or(usize::MAX);
 
     if let Some(server) = ServerKeys::open(&view, &options.server)? {
-        let wanted = |key: &[u8]| {
+        let in_range = |key: &[u8]| {
             key.starts_with(prefix.as_deref().unwrap_or_default())
                 && from.as_deref() <= Some(key)
                 && to.as_deref().is_none_or(|to| key < to)
         };
-        for (key, kind) in server.list(wanted, limit, options.reverse)? {
+        for (key, kind) in server.list(in_range, limit, options.reverse)? {
             match options.keys || !out.is_open() {
                 true => out.line(&escape(&key))?,
                 false => out.line(&format!("{}\t{}", escape(&key), escape(&server.summary(&key, kind)?)))?,
@@ -155,7 +155,7 @@ pub(crate) fn scan(options: &Scan) -> Result<(), String> {
     out.flush()
 }
 
-/// Prints the tables of the database in `dir`, level by level.
+/// Prints the database's tables, grouped by level.
 pub(crate) fn levels(dir: &Path, keys: &KeyFile) -> Result<(), String> {
     let view = open_view(dir, None, keys)?;
     let mut out = Output::new();
@@ -169,11 +169,11 @@ pub(crate) fn levels(dir: &Path, keys: &KeyFile) -> Result<(), String> {
         }
 
         out.line("level  table         bytes      entries  tombstones  encrypted  sequence numbers  keys")?;
-        let mut values: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
+        let mut blob_files: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
         for (level, table) in tables.map_err(|error| error.to_string())? {
-            for used in &table.values {
-                let sum = values.entry(used.file_no).or_default();
-                *sum = (sum.0 + used.records, sum.1 + used.bytes);
+            for blob_ref in &table.values {
+                let sum = blob_files.entry(blob_ref.file_no).or_default();
+                *sum = (sum.0 + blob_ref.records, sum.1 + blob_ref.bytes);
             }
 
             out.line(&format!(
@@ -191,7 +191,7 @@ pub(crate) fn levels(dir: &Path, keys: &KeyFile) -> Result<(), String> {
             ))?;
         }
 
-        for (number, (records, bytes)) in values {
+        for (number, (records, bytes)) in blob_files {
             out.line(&format!("values {number:06}  {bytes:>11}  {records:>11}  alive"))?;
         }
     }
@@ -199,7 +199,7 @@ pub(crate) fn levels(dir: &Path, keys: &KeyFile) -> Result<(), String> {
     out.flush()
 }
 
-/// Prints the statistics of the database in `dir`, as a table or as Prometheus text.
+/// Prints the database statistics as a table or in Prometheus text format.
 pub(crate) fn stats(dir: &Path, prometheus: bool, keys: &KeyFile) -> Result<(), String> {
     let statistics = open_view(dir, None, keys)?.statistics();
     let mut out = Output::new();
@@ -207,7 +207,7 @@ pub(crate) fn stats(dir: &Path, prometheus: bool, keys: &KeyFile) -> Result<(), 
     out.flush()
 }
 
-/// Checks the database in `dir` and fails if it finds an error.
+/// Verifies the database in `dir`. Returns an error if it is corrupt.
 pub(crate) fn verify(dir: &Path, keys: &KeyFile) -> Result<(), String> {
     let report = open_view(dir, None, keys)?.verify();
     let mut out = Output::new();

@@ -2,7 +2,7 @@
 //!
 //! Every failure prints one line to standard error and exits with 1 for an error or corruption, or 2 for invalid usage.
 //! It never panics on user input or file contents.
-#![allow(clippy::disallowed_methods, reason = "a tool at the edge: it runs the engine on the real system")]
+#![allow(clippy::disallowed_methods, reason = "the CLI always runs on the real system, never in the simulator")]
 
 mod aof;
 mod bench;

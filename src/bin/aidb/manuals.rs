@@ -11,13 +11,13 @@ const SERVER_ABOUT: &str = "aikv is a Redis-compatible server that stores data o
 Each flag can also be set in the configuration file or as an environment variable: AIKV_HTTP_PORT for --http-port. Flags override variables, which override the file. \
 The service reads /etc/aikv/aikv.toml and /etc/default/aikv. The manual is in /usr/share/doc/aikv, and aidb(1) restores backups.";
 
-/// Fills `man` and `completions` in `dir`.
-pub(crate) fn write(tool: Command, dir: &Path) -> io::Result<()> {
+/// Generates the `man` and `completions` subdirectories of `dir`.
+pub(crate) fn write(cli: Command, dir: &Path) -> io::Result<()> {
     let man = dir.join("man");
     let completions = dir.join("completions");
     std::fs::create_dir_all(&man)?;
     std::fs::create_dir_all(&completions)?;
-    for (name, mut command) in [("aidb", tool), ("aikv", server())] {
+    for (name, mut command) in [("aidb", cli), ("aikv", server())] {
         clap_mangen::generate_to(command.clone(), &man)?;
         for shell in [Shell::Bash, Shell::Fish, Shell::Zsh] {
             clap_complete::generate_to(shell, &mut command, name, &completions)?;
@@ -26,7 +26,7 @@ pub(crate) fn write(tool: Command, dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Describes the command line of `aikv`, which has a parser of its own.
+/// Builds a clap description of the `aikv` command line, because `aikv` itself does not use clap.
 fn server() -> Command {
     let flag = |name: &'static str, help: &'static str| Arg::new(name).long(name).value_name("VALUE").help(help);
     let setting = |parameter: &Parameter| match parameter.kind {

@@ -5,7 +5,8 @@
 
 use std::io::{self, BufWriter, ErrorKind, StdoutLock, Write};
 
-/// Standard output that may be closed. Later writes are then dropped, and [`is_open`](Output::is_open) returns false.
+/// Buffered standard output that tolerates a broken pipe. Once the reader closes the pipe, writes are discarded and
+/// [`is_open`](Output::is_open) returns false.
 pub(crate) struct Output {
     out: BufWriter<StdoutLock<'static>>,
     open: bool,
@@ -22,8 +23,8 @@ impl Output {
         self.open
     }
 
-    fn handle_result(&mut self, done: io::Result<()>) -> Result<(), String> {
-        match done {
+    fn handle_result(&mut self, result: io::Result<()>) -> Result<(), String> {
+        match result {
             Err(error) if error.kind() == ErrorKind::BrokenPipe => self.open = false,
             Err(error) => return Err(format!("standard output: {error}")),
             Ok(()) => {}
@@ -36,8 +37,8 @@ impl Output {
         if !self.open {
             return Ok(());
         }
-        let done = self.out.write_all(bytes);
-        self.handle_result(done)
+        let result = self.out.write_all(bytes);
+        self.handle_result(result)
     }
 
     /// Writes a line.
@@ -51,8 +52,8 @@ impl Output {
         if !self.open {
             return Ok(());
         }
-        let done = self.out.flush();
-        self.handle_result(done)
+        let result = self.out.flush();
+        self.handle_result(result)
     }
 }
 
@@ -63,17 +64,17 @@ pub(crate) fn print_line(line: &str) -> Result<(), String> {
     out.flush()
 }
 
-/// Prints `line` on standard error, and ignores a closed one.
+/// Prints `line` to standard error, ignoring write errors.
 pub(crate) fn print_stderr(line: std::fmt::Arguments<'_>) {
     let _ = writeln!(io::stderr(), "{line}");
 }
 
-/// Returns bytes as printable ASCII.
+/// Escapes `bytes` as printable ASCII.
 pub(crate) fn escape(bytes: &[u8]) -> String {
     bytes.escape_ascii().to_string()
 }
 
-/// Returns the bytes that [`escape`] prints as `text`; other text is returned unchanged.
+/// Decodes the escape sequences that [`escape`] produces. All other characters pass through unchanged.
 pub(crate) fn unescape(text: &str) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();

@@ -19,9 +19,9 @@ pub(crate) fn restrict() -> Mode {
 
 /// Calls [`restrict`] if `dir` is a server's data directory.
 pub(crate) fn restrict_for(dir: &Path, keys: &KeyFile) {
-    let inherited = restrict();
-    if !inherited.contains(Mode::RWXO) && !is_server_dir(dir, keys) {
-        rustix::process::umask(inherited);
+    let inherited_umask = restrict();
+    if !inherited_umask.contains(Mode::RWXO) && !is_server_dir(dir, keys) {
+        rustix::process::umask(inherited_umask);
     }
 }
 
@@ -32,21 +32,21 @@ pub(crate) fn create_with_permissions<T>(
     keys: &KeyFile,
     fill: impl FnOnce() -> Result<T, String>,
 ) -> Result<T, String> {
-    let failed = |error| format!("{}: {error}", dir.display());
+    let with_path = |error| format!("{}: {error}", dir.display());
     let is_new = !dir.exists();
     if let Some(parent) = dir.parent() {
-        fs::create_dir_all(parent).map_err(failed)?;
+        fs::create_dir_all(parent).map_err(with_path)?;
     }
 
-    let inherited = restrict();
-    let filled = fill()?;
-    if !inherited.contains(Mode::RWXO) && !is_server_dir(dir, keys) {
-        relax_recursively(dir, inherited).map_err(failed)?;
+    let inherited_umask = restrict();
+    let output = fill()?;
+    if !inherited_umask.contains(Mode::RWXO) && !is_server_dir(dir, keys) {
+        relax_recursively(dir, inherited_umask).map_err(with_path)?;
         if is_new {
-            relax(dir, inherited).map_err(failed)?;
+            relax(dir, inherited_umask).map_err(with_path)?;
         }
     }
-    Ok(filled)
+    Ok(output)
 }
 
 /// Gives everything under `dir` the permissions that it would have had with `mask`.
@@ -66,23 +66,23 @@ fn relax_recursively(dir: &Path, mask: Mode) -> io::Result<()> {
 }
 
 fn relax(path: &Path, mask: Mode) -> io::Result<()> {
-    let usual = Mode::from_raw_mode(if path.is_dir() { 0o777 } else { 0o666 });
-    Ok(rustix::fs::chmod(path, usual - mask)?)
+    let default_mode = Mode::from_raw_mode(if path.is_dir() { 0o777 } else { 0o666 });
+    Ok(rustix::fs::chmod(path, default_mode - mask)?)
 }
 
 fn is_server_dir(dir: &Path, keys: &KeyFile) -> bool {
     if dir.join("raft").is_dir() {
-        // A replicated map has its node in the directory `node`.
+        // Cluster servers and replicated maps both have a Raft log, but a map's directory is named `node`.
         return !fs::canonicalize(dir).is_ok_and(|dir| dir.ends_with("node"));
     }
     let has_layout = || DB::open_read_only(dir, keys.options().ok()?).ok()?.contains_key(LAYOUT_KEY).ok();
     // If the database is unreadable, infer its kind from the permissions of the existing files.
-    has_layout().unwrap_or_else(|| !is_open_to_others(dir))
+    has_layout().unwrap_or_else(|| !has_world_readable_file(dir))
 }
 
-fn is_open_to_others(dir: &Path) -> bool {
-    let is_open = |entry: fs::DirEntry| {
+fn has_world_readable_file(dir: &Path) -> bool {
+    let is_world_readable = |entry: fs::DirEntry| {
         entry.metadata().is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o004 != 0)
     };
-    fs::read_dir(dir).is_ok_and(|entries| entries.flatten().any(is_open))
+    fs::read_dir(dir).is_ok_and(|entries| entries.flatten().any(is_world_readable))
 }

@@ -21,7 +21,7 @@ use std::time::Duration;
 /// Minimum interval between progress lines.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Opens the backups of a server; `None` if `location` has none.
+/// Opens the server backup repository at `location`, or returns `None` if there is none.
 pub(crate) fn find(location: &Path, keys: &KeyFile) -> Result<Option<Repository<StdEnv>>, String> {
     let Some(location) = location.to_str().filter(|location| is_repository(&StdEnv, location)) else { return Ok(None) };
     crate::permissions::restrict();
@@ -32,11 +32,11 @@ pub(crate) fn find(location: &Path, keys: &KeyFile) -> Result<Option<Repository<
 }
 
 fn error_text(error: Error) -> String {
-    let advice = if *error.kind() == ErrorKind::Key { "; pass the encryption keys with --key-file" } else { "" };
-    format!("{error}{advice}")
+    let hint = if *error.kind() == ErrorKind::Key { "; pass the encryption keys with --key-file" } else { "" };
+    format!("{error}{hint}")
 }
 
-fn time_of(manifest: &BackupManifest) -> String {
+fn creation_time(manifest: &BackupManifest) -> String {
     time(manifest.created_ms.saturating_mul(1000))
 }
 
@@ -44,9 +44,9 @@ pub(crate) fn list(repository: &Repository<StdEnv>) -> Result<(), String> {
     let mut outcome = Ok(());
     for ListedBackup { number, manifest, is_sound } in repository.catalog().map_err(error_text)? {
         match manifest {
-            Ok(manifest) if is_sound => print_line(&format!("{}  {manifest}", time_of(&manifest)))?,
+            Ok(manifest) if is_sound => print_line(&format!("{}  {manifest}", creation_time(&manifest)))?,
             Ok(manifest) => {
-                print_line(&format!("{}  {manifest}, DAMAGED", time_of(&manifest)))?;
+                print_line(&format!("{}  {manifest}, DAMAGED", creation_time(&manifest)))?;
                 outcome =
                     Err(format!("backup {number} is damaged: `aidb backup verify --number {number}` names the piece"));
             }
@@ -65,13 +65,13 @@ pub(crate) fn purge(repository: &Repository<StdEnv>, keep: usize) -> Result<(), 
 fn create_scratch() -> Result<PathBuf, String> {
     let name = format!("aidb-verify-{:016x}", StdEnv.rand_u64());
     let create = |path: PathBuf| std::fs::DirBuilder::new().mode(0o700).create(&path).map(|()| path);
-    let temporary = std::env::temp_dir();
+    let temp_root = std::env::temp_dir();
 
-    let mut created = create(temporary.join(&name));
+    let mut created = create(temp_root.join(&name));
     if created.is_err() && std::env::var_os("TMPDIR").is_none() {
         created = create(name.into()).or(created);
     }
-    created.map_err(|error| format!("cannot create a directory in {}: {error}; see TMPDIR", temporary.display()))
+    created.map_err(|error| format!("cannot create a directory in {}: {error}; see TMPDIR", temp_root.display()))
 }
 
 pub(crate) fn verify(repository: &Repository<StdEnv>, number: Option<u64>) -> Result<(), String> {
@@ -87,7 +87,7 @@ pub(crate) fn verify(repository: &Repository<StdEnv>, number: Option<u64>) -> Re
     print_line(&format!("{}; {keys} keys read: sound", backup.manifest))
 }
 
-/// Restores a backup as the directory of a single server.
+/// Restores a backup into a data directory for a standalone server.
 pub(crate) fn restore(
     repository: &Repository<StdEnv>,
     number: Option<u64>,
@@ -100,7 +100,7 @@ pub(crate) fn restore(
     let number = if number.is_some() { number } else { choose().map_err(error_text)? };
     let backup = repository.backup(number).map_err(error_text)?;
     let manifest = &backup.manifest;
-    let mut settings = settings_of(&backup.manifest);
+    let mut settings = restored_settings(&backup.manifest);
     let users = settings.remove("aclfile").unwrap_or(USERS_FILE.to_owned());
     let lines: String = settings.iter().map(|(name, value)| format!("{name} {value}\n")).collect();
     let origin = format!("{:016x}\n", manifest.related_origin(StdEnv.rand_u64()));
@@ -117,7 +117,7 @@ pub(crate) fn restore(
     };
     let expired = with_progress("restored", |progress| backup.restore_for(compatible_with, &plan, progress))
         .map_err(error_text)?;
-    print_line(&format!("{}: restored {manifest}, taken at {}", dir.display(), time_of(manifest)))?;
+    print_line(&format!("{}: restored {manifest}, taken at {}", dir.display(), creation_time(manifest)))?;
     if expired > 0 {
         print_stderr(format_args!("aidb: {expired} keys have expired since the backup"));
     }
@@ -125,8 +125,9 @@ pub(crate) fn restore(
     if let Some(name) = plan.dump {
         keys.warn_unencrypted(&dir.join(name));
     }
-    let is_open = |line: &str| line.starts_with("user default on ") && line.split(' ').any(|rule| rule == "nopass");
-    if String::from_utf8_lossy(&backup.users).lines().any(is_open) {
+    let is_passwordless_default =
+        |line: &str| line.starts_with("user default on ") && line.split(' ').any(|rule| rule == "nopass");
+    if String::from_utf8_lossy(&backup.users).lines().any(is_passwordless_default) {
         print_stderr(format_args!(
             "aidb: {users} lets the default user log in without a password, regardless of requirepass"
         ));
@@ -138,12 +139,12 @@ pub(crate) fn restore(
     if !backup.users.is_empty() || manifest.settings.contains_key("aclfile") {
         settings.insert("aclfile".to_owned(), users);
     }
-    let flags: String = settings.iter().map(|(name, value)| format!(" --{name} {}", quoted(value))).collect();
-    print_line(&format!("serve it with: aikv --dir {}{flags}", quoted(&dir.to_string_lossy())))
+    let flags: String = settings.iter().map(|(name, value)| format!(" --{name} {}", shell_quote(value))).collect();
+    print_line(&format!("serve it with: aikv --dir {}{flags}", shell_quote(&dir.to_string_lossy())))
 }
 
 /// Returns the storage settings for the restored directory.
-fn settings_of(manifest: &BackupManifest) -> BTreeMap<String, String> {
+fn restored_settings(manifest: &BackupManifest) -> BTreeMap<String, String> {
     let mut settings = manifest.settings.clone();
     settings.retain(|name, value| RECORDED_SETTINGS.contains(&&**name) && is_free_name(value));
     let mut set = |name: &str, value: &str| settings.insert(name.to_owned(), value.to_owned());
@@ -159,7 +160,7 @@ fn settings_of(manifest: &BackupManifest) -> BTreeMap<String, String> {
 }
 
 /// Quotes a value for the shell. The server joins a flag's words, so single spaces need no quotes.
-fn quoted(value: &str) -> String {
+fn shell_quote(value: &str) -> String {
     let is_plain = |word: &str| {
         !word.is_empty() && word.chars().all(|letter| letter.is_alphanumeric() || "/._-+:,=@".contains(letter))
     };
@@ -169,12 +170,12 @@ fn quoted(value: &str) -> String {
 /// Runs `work` with a progress bar on a terminal, or with periodic progress lines otherwise.
 fn with_progress<R>(verb: &str, work: impl FnOnce(&mut dyn FnMut(u64, u64)) -> R) -> R {
     let bar = bar("{percent}%", 100);
-    let mut shown = (StdEnv.now(), 0);
-    let result = work(&mut |done, all| {
-        let percent = done * 100 / all.max(1);
+    let mut last_report = (StdEnv.now(), 0);
+    let result = work(&mut |done, total| {
+        let percent = done * 100 / total.max(1);
         bar.set_position(percent);
-        if bar.is_hidden() && percent != shown.1 && StdEnv.now().since(shown.0) >= PROGRESS_INTERVAL {
-            shown = (StdEnv.now(), percent);
+        if bar.is_hidden() && percent != last_report.1 && StdEnv.now().since(last_report.0) >= PROGRESS_INTERVAL {
+            last_report = (StdEnv.now(), percent);
             print_stderr(format_args!("aidb: {percent}% {verb}"));
         }
     });

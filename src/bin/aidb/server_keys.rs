@@ -1,4 +1,4 @@
-//! [`ServerKeys`]: the keys of a server for `aidb get` and `scan`, as its clients see them.
+//! [`ServerKeys`]: lets `aidb get` and `aidb scan` read a server's keys as Redis clients see them.
 
 use aidb::ReadOnly;
 use aidb::command::Failure;
@@ -22,7 +22,7 @@ pub(crate) struct ServerView {
     raw: bool,
 }
 
-/// One database of a server.
+/// A read-only view of one numbered Redis database.
 pub(crate) struct ServerKeys {
     snapshot: DatabaseSnapshot,
     db: usize,
@@ -69,20 +69,20 @@ impl ServerKeys {
         if reply.is_empty() {
             return Ok(None);
         }
-        Ok(Some(leaves(reply.bytes()).join(&b'\n')))
+        Ok(Some(flatten_reply(reply.bytes()).join(&b'\n')))
     }
 
-    /// Lists the first `limit` keys that are `wanted`, in order. A server stores keys by their hashes, so all of them
-    /// are read.
+    /// Returns the first `limit` keys that pass `filter`, in sorted order. This scans the whole database, because the
+    /// server stores keys in hash order.
     pub(crate) fn list(
         &self,
-        wanted: impl Fn(&[u8]) -> bool,
+        filter: impl Fn(&[u8]) -> bool,
         limit: usize,
         reverse: bool,
     ) -> Result<Vec<(Vec<u8>, Kind)>, String> {
         let mut keys = BTreeMap::new();
         let visited = self.snapshot.visit(self.db, &mut |ctx, key| {
-            if wanted(key)
+            if filter(key)
                 && let Some(header) = ctx.header(key)?
             {
                 keys.insert(key.to_vec(), header.kind);
@@ -108,8 +108,8 @@ impl ServerKeys {
 }
 
 /// Flattens a RESP2 reply into its strings and numbers.
-fn leaves(mut reply: &[u8]) -> Vec<&[u8]> {
-    let mut leaves = Vec::new();
+fn flatten_reply(mut reply: &[u8]) -> Vec<&[u8]> {
+    let mut scalars = Vec::new();
     while let Some(end) = reply.iter().position(|byte| *byte == b'\r') {
         let kind = reply[0];
         let line = &reply[1..end];
@@ -117,12 +117,12 @@ fn leaves(mut reply: &[u8]) -> Vec<&[u8]> {
         match (kind, String::from_utf8_lossy(line).parse::<usize>()) {
             (b'*', _) => {}
             (b'$', Ok(len)) => {
-                leaves.push(&reply[..len]);
+                scalars.push(&reply[..len]);
                 reply = &reply[len + 2..];
             }
-            (b'$', Err(_)) => leaves.push(b""),
-            _ => leaves.push(line),
+            (b'$', Err(_)) => scalars.push(b""),
+            _ => scalars.push(line),
         }
     }
-    leaves
+    scalars
 }

@@ -18,9 +18,9 @@ fn listen(scratch: Option<PathBuf>) -> io::Result<()> {
         runtime.spawn(async move {
             signals.recv().await;
             // Retry, because the command is still running and may create more files.
-            let is_refilled =
+            let removal_needs_retry =
                 |dir| std::fs::remove_dir_all(dir).is_err_and(|error| error.kind() == io::ErrorKind::DirectoryNotEmpty);
-            while scratch.as_ref().is_some_and(is_refilled) {}
+            while scratch.as_ref().is_some_and(removal_needs_retry) {}
             std::process::exit(128 + kind.as_raw_value());
         });
     }

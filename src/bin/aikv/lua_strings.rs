@@ -5,15 +5,13 @@
 //! option to change this, so the linker redirects every `luaS_newlstr` call here (`build.rs`). Lua still creates the
 //! string, and this module moves it to the correct chain.
 //!
-//! **Invariant:** a string is in the chain of the hash that it stores. Lua computes that hash nowhere else, so its
-//! tables, its collector and the growth of the string table need no change. **Checked by**
-//! `similar_strings_keep_their_identity_and_get_their_own_hashes`.
+//! **Invariant:** every string is linked into the chain for its stored hash. Lua never recomputes that hash, so tables,
+//! garbage collection and string table resizing work unchanged. **Checked by**
+//! `similar_long_strings_are_interned_by_full_hash`.
 //!
-//! **Limits:** Linux only. The structures are the first fields of those in Lua 5.1.5, the last version of 5.1.
-#![expect(
-    unsafe_code,
-    reason = "it reads and links the strings of Lua; a test checks their identity across collections"
-)]
+//! **Limits:** Linux only. The structs below mirror the leading fields of their counterparts in Lua 5.1.5, the final
+//! 5.1 release.
+#![expect(unsafe_code, reason = "relinks Lua's interned strings; a test checks their identity across collections")]
 
 use std::ffi::{c_int, c_void};
 use std::slice;
@@ -21,51 +19,52 @@ use std::slice;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Lua already hashes every byte of strings shorter than this.
-const LONG_BYTES: usize = 32;
+const LONG_STRING_BYTES: usize = 32;
 /// The garbage collector's two white color bits. An object with the previous cycle's white is dead but not yet swept.
-const WHITES: u8 = 0b11;
+const WHITE_BITS: u8 = 0b11;
 
 #[repr(C)]
-struct Thread {
+struct LuaState {
     _next: *mut c_void,
     _flags: [u8; 3],
     _stack: [*mut c_void; 2],
-    shared: *mut Shared,
+    global: *mut GlobalState,
 }
 
 #[repr(C)]
-struct Shared {
-    chains: *mut *mut Text,
+struct GlobalState {
+    chains: *mut *mut TString,
     _strings: u32,
-    /// A power of two.
+    /// Always a power of two.
     chain_count: c_int,
     _allocator: [*mut c_void; 2],
-    white: u8,
+    current_white: u8,
 }
 
-/// The header of a string. Its bytes follow.
+/// Lua's string header, which the string's bytes follow in memory.
 #[repr(C)]
-struct Text {
-    next: *mut Text,
+struct TString {
+    next: *mut TString,
     _kind: u8,
-    colour: u8,
+    marked: u8,
     _keyword: u8,
     hash: u32,
     len: usize,
 }
 
 unsafe extern "C-unwind" {
-    fn __real_luaS_newlstr(thread: *mut Thread, bytes: *const u8, len: usize) -> *mut Text;
+    fn __real_luaS_newlstr(thread: *mut LuaState, bytes: *const u8, len: usize) -> *mut TString;
 }
 
-/// Returns the link to the first string that `is_wanted` in the chain of `hash`, or the null link at its end.
+/// Searches the chain for `hash`. Returns the link to the first string that satisfies `predicate`, or the chain's
+/// terminating null link.
 ///
 /// # Safety
-/// `shared` belongs to a Lua state that runs on this thread.
-unsafe fn find(shared: *mut Shared, hash: u32, is_wanted: impl Fn(*mut Text) -> bool) -> *mut *mut Text {
+/// `global` must belong to a Lua state that is running on this thread.
+unsafe fn find(global: *mut GlobalState, hash: u32, predicate: impl Fn(*mut TString) -> bool) -> *mut *mut TString {
     unsafe {
-        let mut link = (*shared).chains.add(hash as usize & ((*shared).chain_count as usize - 1));
-        while !(*link).is_null() && !is_wanted(*link) {
+        let mut link = (*global).chains.add(hash as usize & ((*global).chain_count as usize - 1));
+        while !(*link).is_null() && !predicate(*link) {
             link = &raw mut (**link).next;
         }
         link
@@ -73,31 +72,31 @@ unsafe fn find(shared: *mut Shared, hash: u32, is_wanted: impl Fn(*mut Text) -> 
 }
 
 #[unsafe(no_mangle)]
-unsafe extern "C-unwind" fn __wrap_luaS_newlstr(thread: *mut Thread, bytes: *const u8, len: usize) -> *mut Text {
+unsafe extern "C-unwind" fn __wrap_luaS_newlstr(thread: *mut LuaState, bytes: *const u8, len: usize) -> *mut TString {
     // SAFETY: Lua passes its running thread and `len` bytes. On OOM it longjmps over this frame, which has nothing
     // to drop.
     unsafe {
-        if len < LONG_BYTES {
+        if len < LONG_STRING_BYTES {
             return __real_luaS_newlstr(thread, bytes, len);
         }
-        let shared = (*thread).shared;
-        let wanted = slice::from_raw_parts(bytes, len);
-        let hash = xxh3_64(wanted) as u32;
-        let is_equal = |text: *mut Text| {
-            (*text).hash == hash && slice::from_raw_parts(text.add(1).cast::<u8>(), (*text).len) == wanted
+        let global = (*thread).global;
+        let contents = slice::from_raw_parts(bytes, len);
+        let hash = xxh3_64(contents) as u32;
+        let is_equal = |text: *mut TString| {
+            (*text).hash == hash && slice::from_raw_parts(text.add(1).cast::<u8>(), (*text).len) == contents
         };
-        let known = *find(shared, hash, is_equal);
-        if !known.is_null() {
-            if (*known).colour & !(*shared).white & WHITES != 0 {
-                (*known).colour ^= WHITES;
+        let interned = *find(global, hash, is_equal);
+        if !interned.is_null() {
+            if (*interned).marked & !(*global).current_white & WHITE_BITS != 0 {
+                (*interned).marked ^= WHITE_BITS;
             }
-            return known;
+            return interned;
         }
 
         let new = __real_luaS_newlstr(thread, bytes, len);
-        *find(shared, (*new).hash, |text| text == new) = (*new).next;
+        *find(global, (*new).hash, |text| text == new) = (*new).next;
         (*new).hash = hash;
-        (*new).next = find(shared, hash, |_| true).replace(new);
+        (*new).next = find(global, hash, |_| true).replace(new);
         new
     }
 }
@@ -107,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn similar_strings_keep_their_identity_and_get_their_own_hashes() {
+    fn similar_long_strings_are_interned_by_full_hash() {
         let lua = mlua::Lua::new();
         let script = "local kept = {}
             local function document(id) return string.format('%06d', id) .. string.rep('x', 400) end
@@ -123,7 +122,7 @@ mod tests {
         for text in all {
             // SAFETY: the header precedes the bytes, and `text` keeps both alive.
             assert_eq!(
-                unsafe { (*text.as_bytes().as_ptr().cast::<Text>().sub(1)).hash },
+                unsafe { (*text.as_bytes().as_ptr().cast::<TString>().sub(1)).hash },
                 xxh3_64(&text.as_bytes()) as u32
             );
         }

@@ -23,18 +23,18 @@ fn main() -> ExitCode {
     let arguments: Result<Vec<String>, _> = std::env::args_os().skip(1).map(OsString::into_string).collect();
     let arguments = match arguments {
         Ok(arguments) => arguments,
-        Err(argument) => return failure(&format!("the argument {argument:?} is not UTF-8 text")),
+        Err(argument) => return report_failure(&format!("the argument {argument:?} is not UTF-8 text")),
     };
     let variables: Vec<_> = std::env::vars_os().collect();
-    let shown = without_secrets(&arguments);
+    let redacted = without_secrets(&arguments);
 
-    if shown != arguments
-        && let Err(error) = title::show_only(&shown)
+    if redacted != arguments
+        && let Err(error) = title::show_only(&redacted)
     {
-        let advice = "move them to a configuration file";
+        let hint = "move them to a configuration file";
         let _ = writeln!(
             std::io::stderr(),
-            "aikv: cannot hide command-line passwords from the process list ({error}): {advice}"
+            "aikv: cannot hide command-line passwords from the process list ({error}): {hint}"
         );
     }
 
@@ -53,16 +53,16 @@ fn main() -> ExitCode {
             server::restrict_files(&config);
             server::begin_log(&config).and_then(|()| server::run(*config))
         }
-        Err(why) => Err(why),
+        Err(message) => Err(message),
     };
 
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
-        Err(why) => failure(&why),
+        Err(message) => report_failure(&message),
     }
 }
 
-fn failure(why: &str) -> ExitCode {
-    let _ = writeln!(std::io::stderr(), "{}", server::log_line(tracing::Level::ERROR, &format!("aikv: {why}")));
+fn report_failure(message: &str) -> ExitCode {
+    let _ = writeln!(std::io::stderr(), "{}", server::log_line(tracing::Level::ERROR, &format!("aikv: {message}")));
     ExitCode::FAILURE
 }

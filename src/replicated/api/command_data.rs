@@ -21,9 +21,9 @@ pub(crate) const KEY_BYTES_MAX: usize = 65_000;
 /// Maximum size of a call, and of one command's writes.
 pub(crate) const CALL_BYTES_MAX: usize = 100 << 20;
 /// Per-write overhead in a log entry.
-const WRITE_BYTES: usize = 9;
+const WRITE_OVERHEAD_BYTES: usize = 9;
 
-/// Checks the length of a key.
+/// Returns `key`, or an error if it exceeds [`KEY_BYTES_MAX`].
 pub(crate) fn checked(key: &[u8]) -> Result<&[u8]> {
     match key.len() {
         ..=KEY_BYTES_MAX => Ok(key),
@@ -31,13 +31,13 @@ pub(crate) fn checked(key: &[u8]) -> Result<&[u8]> {
     }
 }
 
-/// Checks the size of a call.
+/// Returns an error if a call exceeds [`CALL_BYTES_MAX`].
 pub(crate) fn check_size(bytes: usize) -> Result<()> {
     if bytes <= CALL_BYTES_MAX {
         return Ok(());
     }
-    let most = CALL_BYTES_MAX >> 20;
-    Err(Error::invalid_argument(format_args!("a call of {bytes} bytes exceeds the limit of {most} MiB: split it")))
+    let limit_mib = CALL_BYTES_MAX >> 20;
+    Err(Error::invalid_argument(format_args!("a call of {bytes} bytes exceeds the limit of {limit_mib} MiB: split it")))
 }
 
 /// A [command](crate::replicated::Cluster::command)'s view of the map, which includes all earlier writes and its own.
@@ -59,7 +59,7 @@ pub(crate) struct CommandWrites {
     deletes: BTreeSet<Vec<u8>>,
     /// Each value is prefixed with its deadline.
     puts: Tree,
-    /// The leases of those puts that have one.
+    /// The lease ID for each put that is attached to a lease.
     leases: BTreeMap<Vec<u8>, u64>,
 }
 
@@ -114,7 +114,7 @@ impl<'a> Data<'a> {
     /// Returns when a key expires, or `None` if it has no TTL or does not exist.
     ///
     /// # Errors
-    /// As [`get`](Self::get).
+    /// Same as [`get`](Self::get).
     pub fn expires_at(&self, key: impl AsRef<[u8]>) -> Result<Option<SystemTime>> {
         let key = user_key(checked(key.as_ref())?);
         let deadline_ms = match self.writes.puts.get(&key) {
@@ -132,7 +132,7 @@ impl<'a> Data<'a> {
     /// Sets a key's value and clears any TTL.
     ///
     /// # Errors
-    /// The key has more than 65,000 bytes, or the command's writes more than 100 MiB.
+    /// Fails if the key exceeds 65,000 bytes or the command's writes exceed 100 MiB.
     pub fn put(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
         self.put_with_ttl(key, value, Duration::MAX)
     }
@@ -141,7 +141,7 @@ impl<'a> Data<'a> {
     /// [`Replicated::put_with_ttl`](crate::replicated::Replicated::put_with_ttl).
     ///
     /// # Errors
-    /// As [`put`](Self::put).
+    /// Same as [`put`](Self::put).
     pub fn put_with_ttl(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) -> Result<()> {
         let key = self.count_write(key.as_ref(), value.as_ref().len())?;
         let deadline_ms = self.now_ms.saturating_add(millis(ttl));
@@ -156,7 +156,7 @@ impl<'a> Data<'a> {
     /// [`Replicated::put_with_lease`](crate::replicated::Replicated::put_with_lease).
     ///
     /// # Errors
-    /// As [`put`](Self::put). If the lease has ended, the whole call fails with
+    /// Same as [`put`](Self::put). If the lease has ended, the whole call fails with
     /// [`NotFound`](crate::ErrorKind::NotFound).
     pub fn put_with_lease(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: LeaseId) -> Result<()> {
         let lease = lease.checked()?;
@@ -169,7 +169,7 @@ impl<'a> Data<'a> {
     /// [holder](crate::replicated::Lock::token) still has its lock.
     ///
     /// # Errors
-    /// As [`get`](Self::get).
+    /// Same as [`get`](Self::get).
     pub fn has_lease(&self, lease: LeaseId) -> Result<bool> {
         is_lease_live(self.store, lease.0)
     }
@@ -177,7 +177,7 @@ impl<'a> Data<'a> {
     /// Removes a key.
     ///
     /// # Errors
-    /// As [`put`](Self::put).
+    /// Same as [`put`](Self::put).
     pub fn delete(&mut self, key: impl AsRef<[u8]>) -> Result<()> {
         let key = self.count_write(key.as_ref(), 0)?;
         self.hidden.lock().add(&key, &successor(&key));
@@ -189,11 +189,11 @@ impl<'a> Data<'a> {
     /// Removes all keys in a range, using one small write regardless of how many there are.
     ///
     /// # Errors
-    /// The command's writes have more than 100 MiB.
+    /// Fails if the command's writes exceed 100 MiB.
     pub fn delete_range<K: AsRef<[u8]>>(&mut self, range: impl RangeBounds<K>) -> Result<()> {
         let (low, high) = span(Bounds::from_range(&range));
         if low < high {
-            self.set_bytes(self.bytes + WRITE_BYTES + low.len() + high.len())?;
+            self.set_bytes(self.bytes + WRITE_OVERHEAD_BYTES + low.len() + high.len())?;
             self.hidden.lock().add(&low, &high);
             self.writes.puts.remove_range(&low, Some(&high), &mut Default::default());
             self.writes.ranges.push((low, high));
@@ -204,7 +204,7 @@ impl<'a> Data<'a> {
     /// Accounts for a write's size, replacing any earlier write to the same key. Returns the store key.
     fn count_write(&mut self, key: &[u8], value_bytes: usize) -> Result<Vec<u8>> {
         let key = user_key(checked(key)?);
-        let size = |value_bytes| WRITE_BYTES + key.len() + value_bytes;
+        let size = |value_bytes| WRITE_OVERHEAD_BYTES + key.len() + value_bytes;
         let replaced_bytes = match self.writes.puts.get(&key) {
             Some(put) => size(split_put(&put).1.len()),
             None if self.writes.deletes.contains(&key) => size(0),
@@ -260,14 +260,14 @@ mod tests {
         vec(prop_oneof![Just(0), Just(1), Just(0xff)], 0..3)
     }
 
-    fn store_of(keys: impl Iterator<Item: AsRef<[u8]>>) -> MemoryStore<StdEnv> {
+    fn store_with_keys(keys: impl Iterator<Item: AsRef<[u8]>>) -> MemoryStore<StdEnv> {
         let store = MemoryStore::new();
         let mut batch = WriteBatch::new();
         for key in keys {
             batch.put(user_key(key.as_ref()), "old");
         }
-        for beside in &[b"j\xff", b"l\0"] {
-            batch.put(beside, "not the user's");
+        for internal_key in &[b"j\xff", b"l\0"] {
+            batch.put(internal_key, "internal record");
         }
         store.write(&mut batch).unwrap();
         store
@@ -279,14 +279,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_scan_shows_the_writes_before_it_from_both_ends(
+        fn scans_see_earlier_writes_in_both_directions(
             mut model in btree_map(key(), Just(b"old".to_vec()), 0..12),
             steps in vec((0..12u8, key(), key()), 0..60),
         ) {
-            let store = store_of(model.keys());
+            let store = store_with_keys(model.keys());
             let mut data = Data::new(&store, 0);
             let mut scan = data.prefix("");
-            let mut wanted = model.clone();
+            let mut expected = model.clone();
             for (step, key, other) in steps {
                 match step {
                     0 | 1 => {
@@ -299,19 +299,19 @@ mod tests {
                     }
                     5 => {
                         data.delete_range(key.clone()..other.clone()).unwrap();
-                        model.retain(|of, _| !(&key..&other).contains(&of));
+                        model.retain(|candidate, _| !(&key..&other).contains(&candidate));
                     }
                     6 => {
                         scan = data.range(key.clone()..);
-                        wanted = model.clone().split_off(&key);
+                        expected = model.clone().split_off(&key);
                     }
                     7 => {
                         scan = data.prefix(&key);
-                        wanted = model.clone();
-                        wanted.retain(|of, _| of.starts_with(&key));
+                        expected = model.clone();
+                        expected.retain(|candidate, _| candidate.starts_with(&key));
                     }
-                    8 | 9 => prop_assert_eq!(scan.next().map(pair), wanted.pop_first()),
-                    _ => prop_assert_eq!(scan.next_back().map(pair), wanted.pop_last()),
+                    8 | 9 => prop_assert_eq!(scan.next().map(pair), expected.pop_first()),
+                    _ => prop_assert_eq!(scan.next_back().map(pair), expected.pop_last()),
                 }
                 prop_assert_eq!(data.get(&other).unwrap().map(Vec::from), model.get(&other).cloned());
             }
@@ -324,8 +324,8 @@ mod tests {
     }
 
     #[test]
-    fn the_keys_taken_from_an_end_become_one_range() {
-        let store = store_of((0..100u8).map(|key| [key]));
+    fn popped_keys_coalesce_into_one_hidden_range() {
+        let store = store_with_keys((0..100u8).map(|key| [key]));
         let mut data = Data::new(&store, 0);
         for _ in 0..40 {
             data.delete(pair(data.prefix("").next().unwrap()).0).unwrap();

@@ -32,7 +32,7 @@ impl Revision {
         Revision { cluster, index: index + 1, writes: 0 }
     }
 
-    /// Returns the revision `writes` writes later in the same entry.
+    /// Advances the revision by `writes` within the same log entry.
     pub(crate) fn later_by(self, writes: u32) -> Revision {
         Revision { writes: self.writes + writes, ..self }
     }
@@ -81,8 +81,8 @@ impl FromStr for Revision {
 
     fn from_str(text: &str) -> Result<Revision, Error> {
         let parse = || {
-            let (place, cluster) = text.split_once('@')?;
-            let (index, writes) = place.split_once('.')?;
+            let (position, cluster) = text.split_once('@')?;
+            let (index, writes) = position.split_once('.')?;
             Some(Revision {
                 cluster: u64::from_str_radix(cluster, 16).ok()?,
                 index: index.parse().ok()?,

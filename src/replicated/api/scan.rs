@@ -21,8 +21,8 @@ pub(crate) struct Hidden(Tree);
 pub(crate) type SharedHidden = Arc<parking_lot::Mutex<Hidden>>;
 
 impl Hidden {
-    /// Returns the range that begins before `key`, and ends there or later.
-    fn reaching(&self, key: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
+    /// Returns the range with `low < key <= high`, if any.
+    fn range_reaching(&self, key: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
         let mut cursor = self.0.cursor();
         cursor.seek_below(key);
         let low = cursor.key()?;
@@ -33,25 +33,25 @@ impl Hidden {
         Some((low.to_vec(), high.to_vec()))
     }
 
-    /// Returns the range that has `key`.
+    /// Returns the range that contains `key`, if any.
     pub(crate) fn around(&self, key: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
         if self.0.len() == 0 {
             return None;
         }
-        self.reaching(&successor(key))
+        self.range_reaching(&successor(key))
     }
 
-    /// Adds the keys in `low..high`.
+    /// Hides the keys in `low..high`.
     pub(crate) fn add(&mut self, low: &[u8], high: &[u8]) {
-        // The new range absorbs those that it touches.
-        let low = self.reaching(low).map_or_else(|| low.to_vec(), |(low, _)| low);
+        // Merge with any overlapping or adjacent ranges.
+        let low = self.range_reaching(low).map_or_else(|| low.to_vec(), |(low, _)| low);
         let high = self.around(high).map_or_else(|| high.to_vec(), |(_, high)| high);
         self.0.remove_range(&low, Some(&high), &mut Default::default());
         self.0.insert(&low, &high);
     }
 }
 
-/// Reads the deadline and the value of a command's put.
+/// Splits a buffered put into its deadline and value.
 pub(crate) fn split_put(put: &[u8]) -> (u64, &[u8]) {
     split_number(put).expect("each put is prefixed with its deadline")
 }
@@ -62,7 +62,7 @@ pub(crate) fn span(Bounds { low, high }: Bounds) -> (Vec<u8>, Vec<u8>) {
     (key(low), high.map_or_else(|| USER_KEYS.1.to_vec(), key))
 }
 
-/// Moves a walk that is within the range in `low..high` past that range.
+/// Moves `walk`, which must be inside `low..high`, past that range.
 fn skip_range(walk: &mut (dyn Walk + '_), low: &[u8], high: &[u8], backward: bool) -> Result<()> {
     if !backward {
         return walk.seek(high);
@@ -71,7 +71,7 @@ fn skip_range(walk: &mut (dyn Walk + '_), low: &[u8], high: &[u8], backward: boo
     if walk.key() != Some(low) {
         walk.seek(low)?;
     }
-    // The range includes `low`.
+    // The lower bound is inclusive, so step over it too.
     if walk.key() == Some(low) {
         walk.next()?;
     }
@@ -84,13 +84,13 @@ fn skip_range(walk: &mut (dyn Walk + '_), low: &[u8], high: &[u8], backward: boo
 #[must_use = "a scan reads nothing until it is iterated"]
 pub struct Scan<'a> {
     store: Result<&'a dyn Store>,
-    /// The writes of the command when the scan was created.
+    /// A snapshot of the command's puts, taken when the scan was created.
     puts: Option<Tree>,
     hidden: Option<(Hidden, SharedHidden)>,
-    /// The keys that are left: in `low..high`.
+    /// `low..high` is the range that remains to be scanned.
     low: Vec<u8>,
     high: Vec<u8>,
-    /// The walks from the front and from the back, once they have begun.
+    /// The forward and backward cursors, each opened on first use.
     walks: [Option<Box<dyn Walk + 'a>>; 2],
 }
 
@@ -100,7 +100,7 @@ impl<'a> Scan<'a> {
         Scan { store, puts: None, hidden: None, low, high, walks: [None, None] }
     }
 
-    /// Adds the writes of a command.
+    /// Overlays a command's uncommitted writes on the scan.
     pub(crate) fn below(self, puts: &Tree, hidden: &SharedHidden) -> Scan<'a> {
         Scan { puts: Some(puts.clone()), hidden: Some((hidden.lock().clone(), hidden.clone())), ..self }
     }
@@ -111,20 +111,20 @@ impl<'a> Scan<'a> {
             Some(walk) => walk,
             none => none.insert(self.store.clone()?.walk(&self.low, &self.high, backward)?),
         };
-        let is_left = |key: &&[u8]| *self.low <= **key && **key < *self.high;
+        let in_range = |key: &&[u8]| *self.low <= **key && **key < *self.high;
 
         if let Some((hidden, shared)) = &self.hidden {
-            let mut passed = 0;
-            while let Some(key) = walk.key().filter(is_left)
+            let mut skipped = 0;
+            while let Some(key) = walk.key().filter(in_range)
                 && let Some((low, high)) = hidden.around(key)
             {
-                passed += 1;
+                skipped += 1;
                 skip_range(&mut **walk, &low, &high, backward)?;
             }
 
-            // The store has no key between the passed ranges, so they become one.
-            if passed > 1 {
-                match walk.key().filter(is_left) {
+            // No stored key lies between the skipped ranges, so they can be merged.
+            if skipped > 1 {
+                match walk.key().filter(in_range) {
                     Some(key) if backward => shared.lock().add(&successor(key), &self.high),
                     Some(key) => shared.lock().add(&self.low, key),
                     None => shared.lock().add(&self.low, &self.high),
@@ -132,10 +132,10 @@ impl<'a> Scan<'a> {
             }
         }
 
-        Ok(walk.key().filter(is_left).map(<[u8]>::to_vec))
+        Ok(walk.key().filter(in_range).map(<[u8]>::to_vec))
     }
 
-    /// Returns the next put of the command, unless the key `stored` comes first.
+    /// Returns the command's next buffered put, unless the `stored` key precedes it in scan order.
     fn next_put(&self, backward: bool, stored: Option<&[u8]>) -> Option<(Vec<u8>, Value)> {
         let mut cursor = self.puts.as_ref()?.cursor();
         if backward {
@@ -145,7 +145,7 @@ impl<'a> Scan<'a> {
         }
         let key = cursor.key().filter(|key| *self.low <= **key && **key < *self.high)?;
 
-        // A put replaces a stored value of the same key.
+        // A buffered put shadows a stored value with the same key.
         let comes_first = stored.is_none_or(|stored| if backward { key >= stored } else { key <= stored });
         if !comes_first {
             return None;
@@ -182,7 +182,7 @@ impl<'a> Scan<'a> {
     fn advance(&mut self, backward: bool) -> Option<Result<Entry>> {
         let entry = self.step(backward);
         if entry.is_err() {
-            // An empty range ends the scan.
+            // Empty the remaining range so that the scan stops after the error.
             self.high.clear();
         }
         entry.transpose()

@@ -25,9 +25,9 @@ pub struct Statistics {
     /// Commands that exceeded the [timeout](crate::replicated::Cluster::command_timeout) on this node and still occupy
     /// a thread each.
     pub stuck_commands: Vec<String>,
-    /// The bytes of entries in the node's log.
+    /// The total size of the entries in the node's log.
     pub log_bytes: u64,
-    /// The free bytes on its disk, if the system reports them.
+    /// Free disk space in bytes, if the operating system reports it.
     pub free_bytes: Option<u64>,
     /// Statistics for the underlying engine, such as its size on disk.
     pub engine: crate::lsm::Statistics,
@@ -36,7 +36,7 @@ pub struct Statistics {
 impl<P: Platform> Shared<P> {
     pub(crate) fn statistics(&self) -> Statistics {
         let backlogs = [&self.writes.backlog, &self.reads.backlog];
-        let of_handle = Statistics {
+        let handle_stats = Statistics {
             waiting_calls: backlogs.iter().map(|backlog| backlog.calls.load(Ordering::Relaxed)).sum(),
             waiting_bytes: backlogs.iter().map(|backlog| backlog.bytes.load(Ordering::Relaxed)).sum(),
             watches: self.feed.watches.load(Ordering::Relaxed),
@@ -45,13 +45,13 @@ impl<P: Platform> Shared<P> {
             ..Statistics::default()
         };
 
-        let Ok(node) = self.node() else { return of_handle };
+        let Ok(node) = self.node() else { return handle_stats };
         Statistics {
             running_command: node.commands.running(),
             stuck_commands: node.commands.stuck(),
             log_bytes: node.membership.node.raft().log_bytes(),
             engine: node.membership.node.engine().statistics(),
-            ..of_handle
+            ..handle_stats
         }
     }
 }

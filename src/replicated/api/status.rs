@@ -17,8 +17,8 @@ use crate::replicated::node::{GROUP, MapNode};
 use crate::replicated::supervisor::Shared;
 use crate::runtime::Platform;
 
-/// The cluster as one node sees it; see [`Replicated::status`](crate::replicated::Replicated::status). It prints as a
-/// line for each node.
+/// One node's view of the cluster; see [`Replicated::status`](crate::replicated::Replicated::status). Its `Display`
+/// output has one line per node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Status {
@@ -28,7 +28,7 @@ pub struct Status {
     pub leader: Option<String>,
     /// All nodes, in the order in which they joined.
     pub nodes: Vec<NodeStatus>,
-    /// The latest term that this node knows. Each election begins a higher one.
+    /// The highest term that this node has seen. Every election starts a new term.
     pub term: u64,
     /// The staleness of [`local`](crate::replicated::Replicated::local): the time since it was last known to be
     /// current, accurate to about two seconds. It is zero while the node keeps up with a leader. After a restart it is
@@ -43,33 +43,33 @@ impl Status {
         self.leader.as_ref() == Some(&self.own)
     }
 
-    /// Returns the status without the figures that change all the time.
-    fn outline(&self) -> Status {
-        let steady = |health: NodeHealth| NodeHealth { cause: String::new(), ..health };
-        let outline = |node: &NodeStatus| NodeStatus {
+    /// Strips the constantly changing fields, so that comparing two statuses detects only significant changes.
+    fn normalized(&self) -> Status {
+        let without_cause = |health: NodeHealth| NodeHealth { cause: String::new(), ..health };
+        let normalized = |node: &NodeStatus| NodeStatus {
             lag: node.lag.map(|_| 0),
-            health: node.health.clone().map(steady),
+            health: node.health.clone().map(without_cause),
             ..node.clone()
         };
-        let nodes = self.nodes.iter().map(outline).collect();
+        let nodes = self.nodes.iter().map(normalized).collect();
         Status { nodes, local_age: None, ..self.clone() }
     }
 }
 
-/// One node of a [`Status`].
+/// One node's entry in a [`Status`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NodeStatus {
-    /// Its address.
+    /// The node's address.
     pub address: String,
-    /// Whether it is a voter. A joining node becomes one once it has all the data.
+    /// Whether the node is a voter. A joining node becomes one once it has caught up.
     pub votes: bool,
-    /// Whether it is being removed and will shut down.
+    /// Whether the node is being removed and will shut down.
     pub is_leaving: bool,
-    /// The number of log entries that it had not applied at its last report (sent twice a second), or `None` if it is
-    /// not connected.
+    /// How many log entries the node had yet to apply at its last report (sent twice a second), or `None` if it is not
+    /// connected.
     pub lag: Option<u64>,
-    /// The state of its disk and data. None if it is not connected, or runs a release before 0.1.1.
+    /// The node's disk and data health, or `None` if it is not connected or runs a release older than 0.1.1.
     pub health: Option<NodeHealth>,
 }
 
@@ -105,7 +105,8 @@ impl fmt::Display for Status {
     }
 }
 
-/// The [`Status`] now, and after each change; see [`Replicated::changes`](crate::replicated::Replicated::changes).
+/// Yields the current [`Status`], then a new one after each change; see
+/// [`Replicated::changes`](crate::replicated::Replicated::changes).
 ///
 /// It is both a blocking [`Iterator`] and a runtime-independent [`Stream`]. A slow reader sees only the latest status.
 /// When the node stops, the stream yields a final status without a leader and then ends.
@@ -121,24 +122,24 @@ impl<P: Platform> StatusChanges<P> {
         StatusChanges { shared, last: None, waker: WakerKey::default() }
     }
 
-    /// Awaits the next status, or `None` once the node has ended.
+    /// Waits for the next status. Returns `None` once the node has stopped.
     pub async fn recv(&mut self) -> Option<Status> {
         std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
     }
 
-    fn step(&mut self) -> Poll<Option<Status>> {
-        let has_ended = self.shared.failure().is_some();
+    fn poll_change(&mut self) -> Poll<Option<Status>> {
+        let has_stopped = self.shared.failure().is_some();
         let status = match self.shared.node() {
             Ok(node) => Some(node.status()),
             Err(_) => self.last.clone().map(|last| Status { leader: None, ..last }),
         };
 
-        let outline = status.as_ref().map(Status::outline);
-        if outline != self.last {
-            self.last = outline;
+        let normalized = status.as_ref().map(Status::normalized);
+        if normalized != self.last {
+            self.last = normalized;
             return Poll::Ready(status);
         }
-        if has_ended { Poll::Ready(None) } else { Poll::Pending }
+        if has_stopped { Poll::Ready(None) } else { Poll::Pending }
     }
 }
 
@@ -147,7 +148,7 @@ impl<P: Platform> Iterator for StatusChanges<P> {
 
     fn next(&mut self) -> Option<Status> {
         let shared = self.shared.clone();
-        shared.status_changed.wait(None, || self.step()).flatten()
+        shared.status_changed.wait(None, || self.poll_change()).flatten()
     }
 }
 
@@ -157,7 +158,7 @@ impl<P: Platform> Stream for StatusChanges<P> {
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Status>> {
         let changes = self.get_mut();
         changes.shared.status_changed.enter(&mut changes.waker, context);
-        changes.step()
+        changes.poll_change()
     }
 }
 
@@ -174,14 +175,14 @@ impl<P: Platform> fmt::Debug for StatusChanges<P> {
 }
 
 impl<P: Platform> MapNode<P> {
-    /// Records whether the data here is current, and returns its [age](Status::local_age).
+    /// Returns the [age](Status::local_age) of the local data, resetting it first if the node is caught up.
     pub(crate) fn local_age(&self) -> Option<Duration> {
         let membership = &self.membership;
         let now_ms = self.membership.now_ms();
-        let keeps_up = |leader| {
+        let is_caught_up = |leader| {
             leader == membership.number || membership.links.applied(leader).is_some_and(|index| index <= self.applied())
         };
-        if membership.reached_leader(GROUP).is_some_and(keeps_up) {
+        if membership.reached_leader(GROUP).is_some_and(is_caught_up) {
             self.current_ms.store(now_ms, Ordering::Relaxed);
         }
 
@@ -230,7 +231,7 @@ impl<P: Platform> MapNode<P> {
         let members = self.membership.links.members();
         let missing = members.others().filter(|node| !membership.links.is_up(*node));
         let missing = missing.map(|node| members.node(node).to_string()).collect::<Vec<_>>().join(" and ");
-        let refusal = membership.links.refusal().map(|why| format!(" ({why})")).unwrap_or_default();
+        let refusal = membership.links.refusal().map(|reason| format!(" ({reason})")).unwrap_or_default();
         let leader = membership.reached_leader(GROUP).and_then(|leader| members.address(leader));
 
         if membership.links.cluster() == 0 && !missing.is_empty() {

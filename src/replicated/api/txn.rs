@@ -11,8 +11,7 @@ use crate::replicated::{LeaseId, Revision};
 
 /// A condition in a [`Txn`]. Negate it with `!condition`.
 ///
-/// The conditions on values and revisions are false for a key that does not exist, and for a revision of another
-/// cluster.
+/// Value and revision conditions are false if the key does not exist or the revision comes from another cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use = "a condition does nothing until it is given to `Txn::when`"]
 pub struct Condition(Check<Vec<u8>>);
@@ -42,7 +41,7 @@ impl Condition {
         Condition::new(key.as_ref(), Predicate::Created(revision))
     }
 
-    /// The [last put](crate::replicated::Versioned::modified) of the key has this revision.
+    /// The key was last [modified](crate::replicated::Versioned::modified) at this revision.
     pub fn modified(key: impl AsRef<[u8]>, revision: Revision) -> Condition {
         Condition::new(key.as_ref(), Predicate::Modified(revision))
     }
@@ -53,8 +52,7 @@ impl Condition {
         Condition::new(key.as_ref(), Predicate::UnchangedSince(revision))
     }
 
-    /// The lease has not ended. [`Lock::held`](crate::replicated::Lock::held) is this condition for the lease of a
-    /// lock.
+    /// The lease is still live. To check a lock's lease, use [`Lock::held`](crate::replicated::Lock::held).
     pub fn lease(lease: LeaseId) -> Condition {
         Condition::new(&[], Predicate::Lease(lease.0))
     }
@@ -133,7 +131,7 @@ impl Txn {
         Txn { lease: Some(lease), ..self }
     }
 
-    /// Returns the bytes of its request.
+    /// Validates the transaction and encodes it as a request.
     pub(crate) fn into_request(self) -> Result<Vec<u8>> {
         for check in &self.checks {
             checked(without_prefix(&check.key))?;
@@ -158,7 +156,7 @@ pub struct TxnOutcome {
     /// The revision of the last write, or of the reads if nothing was written. A watch from this revision yields
     /// exactly the later changes.
     ///
-    /// Each write has a revision of its own, so the earlier keys of a batch have lower ones.
+    /// Every write gets a distinct revision, so earlier keys in the batch have lower revisions than this.
     pub revision: Revision,
 }
 

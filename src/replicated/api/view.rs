@@ -29,17 +29,17 @@ impl View {
     /// Returns the value of a key.
     ///
     /// # Errors
-    /// The key is too long, the disk fails, or the node is closed.
+    /// Fails if the key is too long, on an I/O error, or if the node is closed.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
         let store = self.store.clone()?;
         let key = user_key(checked(key.as_ref())?);
         store.get(&key)
     }
 
-    /// Returns the value of a key with its revisions.
+    /// Returns a key's value and revisions.
     ///
     /// # Errors
-    /// The map [records no revisions](Versioned) yet, or as [`get`](Self::get).
+    /// Fails if the map does not [track revisions](Versioned) yet, and in the same cases as [`get`](Self::get).
     pub fn get_versioned(&self, key: impl AsRef<[u8]>) -> Result<Option<Versioned>> {
         let store = self.store.clone()?;
         let Some(recording) = recording_of(&*store, self.revision.cluster)? else {
@@ -56,7 +56,7 @@ impl View {
     /// Returns when a key expires in cluster time, or `None` if it has no TTL or does not exist.
     ///
     /// # Errors
-    /// As [`get`](Self::get).
+    /// Same as [`get`](Self::get).
     pub fn expires_at(&self, key: impl AsRef<[u8]>) -> Result<Option<SystemTime>> {
         let store = self.store.clone()?;
         let key = user_key(checked(key.as_ref())?);

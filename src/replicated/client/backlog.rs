@@ -17,9 +17,9 @@ use crate::base::{Error, ErrorKind, Result};
 use crate::runtime::tasks::Changes;
 
 /// Memory overhead of a call, in addition to its request.
-const CALL_BYTES: u64 = 400;
+const CALL_OVERHEAD_BYTES: u64 = 400;
 
-/// The number and the memory of unfinished calls.
+/// Tracks how many calls are pending and how much memory they use.
 #[derive(Default)]
 pub(crate) struct Backlog {
     pub(crate) calls: AtomicU64,
@@ -35,7 +35,7 @@ pub(crate) enum Drain {
     Stalled,
 }
 
-/// The share of one call in a [`Backlog`], until it is dropped.
+/// One call's reservation in a [`Backlog`], released on drop.
 pub(crate) struct Charge {
     backlog: Arc<Backlog>,
     bytes: u64,
@@ -54,16 +54,17 @@ impl Backlog {
         bytes_max: u64,
         drain: impl FnOnce() -> Drain,
     ) -> Result<(Arc<Charge>, Interest)> {
-        // A refused call is counted too, until its charge is dropped.
-        let own_bytes = request_bytes as u64 + CALL_BYTES;
-        let charge = Arc::new(Charge { backlog: self.clone(), bytes: own_bytes, is_abandoned: AtomicBool::new(false) });
+        // Count the call up front. If it is rejected, dropping the charge undoes this.
+        let call_bytes = request_bytes as u64 + CALL_OVERHEAD_BYTES;
+        let charge =
+            Arc::new(Charge { backlog: self.clone(), bytes: call_bytes, is_abandoned: AtomicBool::new(false) });
         let calls = self.calls.fetch_add(1, Ordering::Relaxed);
-        let bytes = self.bytes.fetch_add(own_bytes, Ordering::Relaxed);
+        let bytes = self.bytes.fetch_add(call_bytes, Ordering::Relaxed);
 
-        let excess_bytes = (bytes + own_bytes).saturating_sub(bytes_max);
+        let excess_bytes = (bytes + call_bytes).saturating_sub(bytes_max);
         if bytes > 0
             && excess_bytes > 0
-            && let Some(reason) = self.refusal(excess_bytes, bytes_max, drain())
+            && let Some(reason) = self.rejection_reason(excess_bytes, bytes_max, drain())
         {
             let remedy = "await some, or raise Cluster::waiting_bytes_max";
             let message = format!("{calls} calls with {bytes} bytes are already waiting, and {reason}: {remedy}");
@@ -74,8 +75,8 @@ impl Backlog {
         Ok((charge, interest))
     }
 
-    /// Returns the reason, if any, why the backlog must not exceed its limit by `excess_bytes`.
-    fn refusal(&self, excess_bytes: u64, bytes_max: u64, drain: Drain) -> Option<&'static str> {
+    /// Returns the reason to reject a call that puts the backlog `excess_bytes` over its limit, or `None` to admit it.
+    fn rejection_reason(&self, excess_bytes: u64, bytes_max: u64, drain: Drain) -> Option<&'static str> {
         match drain {
             Drain::Stalled => Some("the leader is making no progress"),
             _ if excess_bytes <= bytes_max / 4 => None,
@@ -86,7 +87,7 @@ impl Backlog {
         }
     }
 
-    /// Completes when all calls have ended. A view or a query ends after it has left its queue.
+    /// Waits until all calls have completed, including views and queries, which keep running after they are dequeued.
     pub(crate) async fn drained(&self) {
         self.emptied.until(|| self.calls.load(Ordering::SeqCst) == 0).await;
     }

@@ -25,57 +25,57 @@ use crate::runtime::tasks::{Changes, timeout};
 /// Timeout for a call that waits through outages. Once its queue is closed, the default timeout applies instead.
 pub(crate) const THROUGH_OUTAGES: Duration = Duration::from_secs(366 * 24 * 3600);
 
-/// The alarm of a queue in which no call can time out.
+/// The `alarm` value when no call can time out.
 const NO_ALARM: Mono = Mono(u64::MAX);
 
 /// Callback that receives a call's outcome.
 pub(crate) type Finish = Box<dyn FnOnce(Reply) + Send>;
 
-struct Waiting {
+struct PendingCall {
     request: Vec<u8>,
-    /// When the call was made, and its own timeout if it has one.
+    /// When the call was queued.
     since: Mono,
-    time: Option<Duration>,
-    /// None once the caller has an outcome.
+    call_timeout: Option<Duration>,
+    /// `None` once the caller has received a result.
     finish: Option<Finish>,
 }
 
 #[derive(Default)]
 struct Calls {
     /// Keyed by ticket, starting at 1.
-    waiting: BTreeMap<u64, Waiting>,
+    waiting: BTreeMap<u64, PendingCall>,
     last_ticket: u64,
-    /// The calls up to this ticket are in the in-flight attempt.
-    sent_to: u64,
+    /// The highest ticket in the in-flight attempt.
+    last_sent_ticket: u64,
     /// The calls up to this ticket are *open*: an attempt may have executed them, or still may.
-    open_to: u64,
-    /// The calls without an outcome: those with a deadline of their own, and the others.
+    last_open_ticket: u64,
+    /// Calls that still await a result, split by whether they have an explicit deadline.
     deadlines: BTreeSet<(Mono, u64)>,
     with_default_timeout: BTreeSet<u64>,
     /// When the leader last made progress. The default timeout does not run while earlier calls keep completing.
     progress_at: Mono,
-    /// The time until which the timer sleeps.
+    /// When the timeout task will next wake up.
     alarm: Option<Mono>,
-    /// The error for all further calls.
+    /// Set once the queue is closed. New calls fail with this error.
     closed: Option<Error>,
 }
 
 impl Calls {
-    /// Returns the next time at which a call times out, and its ticket.
+    /// Returns the deadline and ticket of the next call to time out.
     fn next_due(&self, default_timeout: Duration) -> Option<(Mono, u64)> {
         let with_default_timeout = self.with_default_timeout.first().map(|ticket| {
-            let waits_since = self.waiting[ticket].since.max(self.progress_at);
-            (waits_since.after(default_timeout), *ticket)
+            let waiting_since = self.waiting[ticket].since.max(self.progress_at);
+            (waiting_since.after(default_timeout), *ticket)
         });
         let with_deadline = self.deadlines.first().copied();
         [with_default_timeout, with_deadline].into_iter().flatten().min()
     }
 
-    /// Stops the timeout of a call, and takes the receiver of its outcome. The call keeps its place.
-    fn take_finish(&mut self, ticket: u64) -> Option<Finish> {
+    /// Cancels a call's timeout and takes its completion callback. The call stays in the queue.
+    fn take_callback(&mut self, ticket: u64) -> Option<Finish> {
         let call = self.waiting.get_mut(&ticket)?;
-        match call.time {
-            Some(time) => self.deadlines.remove(&(call.since.after(time), ticket)),
+        match call.call_timeout {
+            Some(call_timeout) => self.deadlines.remove(&(call.since.after(call_timeout), ticket)),
             None => self.with_default_timeout.remove(&ticket),
         };
         call.finish.take()
@@ -86,7 +86,7 @@ impl Calls {
 #[derive(Default)]
 pub(crate) struct CallQueue<P: Platform> {
     pub(crate) writes: bool,
-    /// The timeout for calls without their own deadline.
+    /// The timeout for calls that do not specify one.
     default_timeout: Duration,
     calls: Mutex<P, Calls>,
     pub(crate) backlog: Arc<Backlog>,
@@ -103,9 +103,9 @@ impl<P: Platform> CallQueue<P> {
         Arc::new(CallQueue { writes, default_timeout, ..CallQueue::default() })
     }
 
-    /// Adds a call after all earlier ones, with a deadline after `time`. Returns its ticket, unless the queue is
-    /// closed.
-    pub(crate) fn push(&self, request: Vec<u8>, time: Option<Duration>, finish: Finish) -> Option<u64> {
+    /// Appends a call and returns its ticket. `call_timeout` overrides the default timeout. If the queue is closed,
+    /// fails the call and returns `None`.
+    pub(crate) fn push(&self, request: Vec<u8>, call_timeout: Option<Duration>, finish: Finish) -> Option<u64> {
         let mut calls = self.calls.lock();
         if let Some(error) = calls.closed.clone() {
             drop(calls);
@@ -116,9 +116,9 @@ impl<P: Platform> CallQueue<P> {
         calls.last_ticket += 1;
         let ticket = calls.last_ticket;
         let since = P::current().now();
-        let due = since.after(time.unwrap_or(self.default_timeout));
-        calls.waiting.insert(ticket, Waiting { request, since, time, finish: Some(finish) });
-        if time.is_some() {
+        let due = since.after(call_timeout.unwrap_or(self.default_timeout));
+        calls.waiting.insert(ticket, PendingCall { request, since, call_timeout, finish: Some(finish) });
+        if call_timeout.is_some() {
             calls.deadlines.insert((due, ticket));
         } else {
             calls.with_default_timeout.insert(ticket);
@@ -134,12 +134,12 @@ impl<P: Platform> CallQueue<P> {
         Some(ticket)
     }
 
-    /// Returns the time for which calls have waited without any progress of the leader.
+    /// Returns how long calls have been waiting without the leader making progress.
     pub(crate) fn stalled_for(&self) -> Duration {
         let calls = self.calls.lock();
         let Some((_, first)) = calls.waiting.first_key_value() else { return Duration::ZERO };
-        let waits_since = first.since.max(calls.progress_at);
-        P::current().now().since(waits_since)
+        let waiting_since = first.since.max(calls.progress_at);
+        P::current().now().since(waiting_since)
     }
 
     /// Rejects new calls. Queued calls continue.
@@ -148,13 +148,13 @@ impl<P: Platform> CallQueue<P> {
         let calls = &mut *guard;
         calls.closed.get_or_insert(error);
 
-        // A closing node waits for its calls, so none may wait through an outage any more.
+        // Shutdown waits for pending calls, so apply the default timeout to any that would wait through an outage.
         for (ticket, call) in &mut calls.waiting {
-            let lacks_outcome = call.finish.is_some();
-            if lacks_outcome && call.time == Some(THROUGH_OUTAGES) {
+            let is_pending = call.finish.is_some();
+            if is_pending && call.call_timeout == Some(THROUGH_OUTAGES) {
                 calls.deadlines.remove(&(call.since.after(THROUGH_OUTAGES), *ticket));
                 calls.with_default_timeout.insert(*ticket);
-                call.time = None;
+                call.call_timeout = None;
                 calls.alarm = None;
             }
         }
@@ -165,21 +165,21 @@ impl<P: Platform> CallQueue<P> {
         self.withdrawn.notify();
     }
 
-    /// Fails a call with an error that guarantees it had no effect. If that is uncertain, the call continues, or with
-    /// `force` completes with an unknown outcome. Returns whether the call was ended.
+    /// Fails a call with `error` if it is certain to have had no effect. Otherwise the call keeps running, unless
+    /// `force` is set, in which case it fails with an unknown outcome. Returns whether the call was failed.
     pub(crate) fn withdraw(&self, ticket: u64, error: Error, force: bool) -> bool {
         let mut calls = self.calls.lock();
-        let leader_may_know = ticket <= calls.sent_to.max(calls.open_to);
-        let may_have_run = leader_may_know && self.writes;
+        let may_have_reached_leader = ticket <= calls.last_sent_ticket.max(calls.last_open_ticket);
+        let may_have_run = may_have_reached_leader && self.writes;
         planted!(P::current(), "replicated_open_call_refused" => let may_have_run = false);
         if may_have_run && !force {
             // An error would promise that the write had no effect.
             return false;
         }
 
-        let Some(finish) = calls.take_finish(ticket) else { return false };
+        let Some(finish) = calls.take_callback(ticket) else { return false };
         // A call that may have reached the leader stays queued, because later calls are numbered by position.
-        if !leader_may_know {
+        if !may_have_reached_leader {
             calls.waiting.remove(&ticket);
         }
         drop(calls);
@@ -196,9 +196,9 @@ impl<P: Platform> CallQueue<P> {
             let now = P::current().now();
             let (due, next) = self.set_alarm();
             if due <= now
-                && let Some((ticket, time)) = next
+                && let Some((ticket, call_timeout)) = next
             {
-                self.withdraw(ticket, timed_out(time), true);
+                self.withdraw(ticket, timed_out(call_timeout), true);
                 continue;
             }
 
@@ -206,7 +206,7 @@ impl<P: Platform> CallQueue<P> {
             if due == NO_ALARM {
                 rearmed.await;
             } else {
-                // Ignore the result: the next call is looked up after both events.
+                // Whether the timer fires or is rearmed, the next iteration recomputes the deadline.
                 let _ = timeout::<P, _>(due.since(now), rearmed).await;
             }
         }
@@ -221,59 +221,59 @@ impl<P: Platform> CallQueue<P> {
         };
 
         calls.alarm = Some(due);
-        let time = calls.waiting[&ticket].time.unwrap_or(self.default_timeout);
-        (due, Some((ticket, time)))
+        let call_timeout = calls.waiting[&ticket].call_timeout.unwrap_or(self.default_timeout);
+        (due, Some((ticket, call_timeout)))
     }
 
-    /// Waits for a call. Returns the ticket of the first one, or `None` if the queue is closed and empty.
+    /// Waits until a call is queued and returns the first ticket, or `None` if the queue is closed and empty.
     pub(crate) async fn first(&self) -> Option<u64> {
         let mut first = None;
-        let has_news = || {
+        let is_ready = || {
             let calls = self.calls.lock();
             first = calls.waiting.keys().next().copied();
             first.is_some() || calls.closed.is_some()
         };
-        self.filled.until(has_news).await;
+        self.filled.until(is_ready).await;
         first
     }
 
-    /// Completes when the queue is closed, and no caller waits for an outcome.
+    /// Waits until the queue is closed and every caller has a result.
     pub(crate) async fn closed_and_idle(&self) {
         let is_idle = |calls: &Calls| calls.closed.is_some() && calls.next_due(self.default_timeout).is_none();
         self.withdrawn.until(|| is_idle(&self.calls.lock())).await;
     }
 
-    /// Begins an attempt with the first calls, as long as `take` accepts their requests.
+    /// Starts an attempt, adding calls from the front of the queue until `take` returns false.
     pub(crate) fn begin_attempt(&self, mut take: impl FnMut(u64, &[u8]) -> bool) {
         let mut calls = self.calls.lock();
-        debug_assert_eq!(calls.sent_to, 0, "only one attempt may be in flight");
+        debug_assert_eq!(calls.last_sent_ticket, 0, "only one attempt may be in flight");
 
-        let mut sent_to = 0;
+        let mut last_sent_ticket = 0;
         for (ticket, call) in &calls.waiting {
             if !take(*ticket, &call.request) {
                 break;
             }
-            sent_to = *ticket;
+            last_sent_ticket = *ticket;
         }
-        calls.sent_to = sent_to;
+        calls.last_sent_ticket = last_sent_ticket;
     }
 
-    /// Records that the in-flight attempt may execute its calls without an answer.
+    /// Marks the in-flight writes as open, because the leader may execute them even if no answer arrives.
     pub(crate) fn leave_open(&self) {
         let mut calls = self.calls.lock();
         if self.writes {
-            calls.open_to = calls.open_to.max(calls.sent_to);
+            calls.last_open_ticket = calls.last_open_ticket.max(calls.last_sent_ticket);
         }
     }
 
-    /// Ends the in-flight attempt. Its calls that have timed out are dropped, unless they are open.
+    /// Ends the in-flight attempt and removes its timed-out calls, except for open ones.
     pub(crate) fn end_attempt(&self) {
         let mut calls = self.calls.lock();
-        let sent_to = std::mem::take(&mut calls.sent_to);
-        let open_to = calls.open_to;
+        let last_sent_ticket = std::mem::take(&mut calls.last_sent_ticket);
+        let last_open_ticket = calls.last_open_ticket;
 
-        let is_obsolete = |ticket: &u64, call: &mut Waiting| *ticket > open_to && call.finish.is_none();
-        for obsolete in calls.waiting.extract_if(..=sent_to, is_obsolete) {
+        let is_obsolete = |ticket: &u64, call: &mut PendingCall| *ticket > last_open_ticket && call.finish.is_none();
+        for obsolete in calls.waiting.extract_if(..=last_sent_ticket, is_obsolete) {
             drop(obsolete);
         }
     }
@@ -281,13 +281,13 @@ impl<P: Platform> CallQueue<P> {
     /// Lists the tickets of the open calls.
     pub(crate) fn open(&self) -> Vec<u64> {
         let calls = self.calls.lock();
-        calls.waiting.range(..=calls.open_to).map(|(ticket, _)| *ticket).collect()
+        calls.waiting.range(..=calls.last_open_ticket).map(|(ticket, _)| *ticket).collect()
     }
 
     /// Removes the first call if its caller already has a result. Returns whether a call was removed.
     pub(crate) fn pop_ended(&self) -> bool {
         let mut calls = self.calls.lock();
-        debug_assert_eq!(calls.sent_to, 0, "calls must stay queued while their attempt is in flight");
+        debug_assert_eq!(calls.last_sent_ticket, 0, "calls must stay queued while their attempt is in flight");
 
         let Some(first) = calls.waiting.first_entry() else { return false };
         if first.get().finish.is_some() {
@@ -297,10 +297,10 @@ impl<P: Platform> CallQueue<P> {
         true
     }
 
-    /// Ends the first call, which is in the in-flight attempt, with the leader's reply.
+    /// Completes the first queued call with the leader's reply. The call must belong to the in-flight attempt.
     pub(crate) fn reply(&self, ticket: u64, reply: Reply) {
         let mut calls = self.calls.lock();
-        let finish = calls.take_finish(ticket);
+        let finish = calls.take_callback(ticket);
         let first = calls.waiting.pop_first().map(|(first, _)| first);
         assert_eq!(first, Some(ticket), "calls must complete in order");
         calls.progress_at = P::current().now();
@@ -311,14 +311,14 @@ impl<P: Platform> CallQueue<P> {
         }
     }
 
-    /// Passes an answer to the in-flight attempt. Returns it if it is for another one.
+    /// Delivers `answer` to the in-flight attempt, or gives it back if it belongs to a different attempt.
     pub(crate) fn receive(&self, answer: Answer) -> Option<Answer> {
         let mut awaited = self.awaited.lock();
         if awaited.as_ref().is_none_or(|(attempt, _)| *attempt != answer.attempt) {
             return Some(answer);
         }
 
-        // The real answer follows, so the attempt stays awaited.
+        // This is only a progress notice, so keep waiting for the final answer.
         if answer.verdict == Verdict::Queued {
             self.calls.lock().progress_at = P::current().now();
             return None;

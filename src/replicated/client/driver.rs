@@ -29,22 +29,22 @@ use crate::runtime::Platform;
 use crate::runtime::tasks::{sleep, timeout};
 
 /// Maximum size of an attempt, unless its first call is larger.
-const ATTEMPT_BYTES: usize = 1 << 20;
+const ATTEMPT_BYTES_MAX: usize = 1 << 20;
 /// Initial retry timeout. It is extended by the same amount per `RETRY_TIMEOUT_BYTES`, and doubles on the first
 /// retries.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_TIMEOUT_BYTES: usize = 4 << 20;
 const RETRY_FACTOR_MAX: u32 = 4;
 /// Retry delay after an answer that completed no call.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// The task that empties a queue.
+/// The task that drains a [`CallQueue`].
 pub(crate) struct Driver<'s, P: Platform> {
     shared: &'s Shared<P>,
     queue: &'s CallQueue<P>,
-    /// The session of the writes, or [`NO_SESSION`].
+    /// The session ID used for writes, or [`NO_SESSION`].
     session: u64,
-    /// The number of the queue's first call in the session.
+    /// The sequence number, within the session, of the first queued call.
     first_call: u64,
     /// Maximum number of calls in the next attempt.
     window: usize,
@@ -53,7 +53,7 @@ pub(crate) struct Driver<'s, P: Platform> {
 }
 
 impl<'s, P: Platform> Driver<'s, P> {
-    /// Runs until the queue is closed, and all its calls have an outcome.
+    /// Runs until the queue is closed and every call has a result.
     pub(crate) async fn run(shared: &'s Shared<P>, queue: &'s CallQueue<P>) {
         let attempt = P::current().rand_u64();
         let driver = Driver { shared, queue, session: NO_SESSION, first_call: 1, window: CALLS_MAX, attempt };
@@ -73,15 +73,15 @@ impl<'s, P: Platform> Driver<'s, P> {
             let route = shared.leader();
 
             if self.queue.pop_ended() {
-                // The leader may know the call, so its number is used up.
+                // The leader may have seen the call, so its sequence number cannot be reused.
                 self.first_call += 1;
             } else if let Some(failure) = failure {
                 self.queue.withdraw(first, failure, true);
             } else if let Some((node, leader)) = route {
                 let skips_backoff = self.attempt(&node, leader, first).await;
                 if !skips_backoff {
-                    // A leader that is stepping down gives up each attempt at once.
-                    sleep::<P>(PAUSE).await;
+                    // Back off, because a leader that is stepping down rejects every attempt immediately.
+                    sleep::<P>(RETRY_DELAY).await;
                 }
             } else {
                 shared.changes.until(|| shared.leader().is_some() || shared.failure().is_some()).await;
@@ -89,8 +89,8 @@ impl<'s, P: Platform> Driver<'s, P> {
         }
     }
 
-    /// Sends the calls from the ticket `first` on to `leader`, or the request for a session. Returns whether the next
-    /// attempt may follow at once.
+    /// Sends `leader` a batch of calls starting at ticket `first`, or a session request if one is needed. Returns
+    /// whether the next attempt can start without a backoff.
     async fn attempt(&mut self, node: &Arc<MapNode<P>>, leader: NodeId, first: u64) -> bool {
         self.attempt = self.attempt.wrapping_add(1);
         let mut body = Attempt::head(self.attempt, self.session, self.first_call);
@@ -99,9 +99,9 @@ impl<'s, P: Platform> Driver<'s, P> {
         if self.queue.writes && self.session == NO_SESSION {
             body.extend(Request::Begin.encode());
         } else {
-            let unmet = self.take_calls(node.protocol_with(leader), &mut body, &mut tickets);
+            let unsupported = self.take_calls(node.protocol_with(leader), &mut body, &mut tickets);
             if tickets.is_empty() {
-                if let Some((ticket, need)) = unmet {
+                if let Some((ticket, need)) = unsupported {
                     self.queue.withdraw(ticket, node.lacks(leader, need), true);
                 }
                 return true;
@@ -115,7 +115,7 @@ impl<'s, P: Platform> Driver<'s, P> {
         }
 
         let skips_backoff = match answer {
-            Some(answer) => self.conclude(answer, first, &tickets),
+            Some(answer) => self.handle_answer(answer, first, &tickets),
             None => true,
         };
         self.queue.end_attempt();
@@ -125,16 +125,16 @@ impl<'s, P: Platform> Driver<'s, P> {
     /// Appends calls from the front of the queue to `body` and their tickets to `tickets`. If it stops at a call that a
     /// leader at `protocol` cannot execute, returns that call's ticket and required feature.
     fn take_calls(&self, protocol: u32, body: &mut Vec<u8>, tickets: &mut Vec<u64>) -> Option<(u64, Need<'static>)> {
-        let mut unmet = None;
+        let mut unsupported = None;
         self.queue.begin_attempt(|ticket, request| {
-            let is_full = tickets.len() >= self.window || body.len() + request.len() > ATTEMPT_BYTES;
+            let is_full = tickets.len() >= self.window || body.len() + request.len() > ATTEMPT_BYTES_MAX;
             if is_full && !tickets.is_empty() {
                 return false;
             }
             if let Some(need) = Request::need(request)
                 && need.release.protocol() > protocol
             {
-                unmet = Some((ticket, need));
+                unsupported = Some((ticket, need));
                 return false;
             }
 
@@ -142,10 +142,11 @@ impl<'s, P: Platform> Driver<'s, P> {
             tickets.push(ticket);
             true
         });
-        unmet
+        unsupported
     }
 
-    /// Sends an attempt, and resends it for as long as an answer is possible. An answer to any copy counts.
+    /// Sends an attempt and retransmits it until any transmission is answered. Returns `None` if an answer can no
+    /// longer arrive.
     async fn exchange(&self, node: &Arc<MapNode<P>>, leader: NodeId, body: Vec<u8>) -> Option<Answer> {
         let (sender, mut answer) = oneshot::channel();
         let shared = self.shared;
@@ -154,10 +155,10 @@ impl<'s, P: Platform> Driver<'s, P> {
 
         // A leader still replies during a transfer, so only stop waiting once there is a different leader.
         let is_lost = || {
-            let has_other = shared.leader().is_some_and(|(_, now)| now != leader);
-            has_other
+            let leader_changed = shared.leader().is_some_and(|(_, latest)| latest != leader);
+            leader_changed
                 || node.connection(leader) != connection
-                || !shared.node().is_ok_and(|now| Arc::ptr_eq(&now, node))
+                || !shared.node().is_ok_and(|latest| Arc::ptr_eq(&latest, node))
         };
 
         let retry_timeout = RETRY_TIMEOUT * (1 + (body.len() / RETRY_TIMEOUT_BYTES) as u32);
@@ -172,19 +173,20 @@ impl<'s, P: Platform> Driver<'s, P> {
                 () = shared.changes.until(is_lost) => return None,
             }
 
-            // This copy may still be executed, whatever the answer to a later one says.
+            // The leader may still execute this transmission, regardless of how it answers a later one.
             self.queue.leave_open();
             factor = (factor * 2).min(RETRY_FACTOR_MAX);
         }
     }
 
-    /// Acts on the answer to an attempt with the calls `tickets`. Returns as [`attempt`](Self::attempt).
-    fn conclude(&mut self, Answer { verdict, replies, .. }: Answer, first: u64, tickets: &[u64]) -> bool {
+    /// Handles the answer to the attempt that carried `tickets`. Returns whether the next attempt can start without a
+    /// backoff.
+    fn handle_answer(&mut self, Answer { verdict, replies, .. }: Answer, first: u64, tickets: &[u64]) -> bool {
         let mut replies: Vec<Reply> = replies.iter().map(|reply| decode_or_unknown(decode_reply(reply))).collect();
         let refusal = if verdict == Verdict::Refused { replies.pop().and_then(Result::err) } else { None };
 
         if tickets.is_empty() {
-            // The attempt has asked for a session.
+            // An attempt without calls is a session request.
             self.session = replies.pop().and_then(granted_session).unwrap_or(NO_SESSION);
         } else if verdict == Verdict::Done {
             let is_partial = replies.len() < tickets.len();
@@ -196,13 +198,13 @@ impl<'s, P: Platform> Driver<'s, P> {
             self.first_call += 1;
             self.queue.reply(*ticket, reply);
         }
-        // The leader has executed no further call of this attempt, so those can be withdrawn.
+        // The leader did not execute the attempt's remaining calls, so they can be withdrawn.
         self.queue.end_attempt();
 
         if verdict == Verdict::Expired {
             self.session = NO_SESSION;
             planted!(P::current(), "replicated_repeated_after_expiry" => return true);
-            // A new session would execute the open calls again.
+            // Fail the open calls, because resending them in a new session could execute them twice.
             let error = Error::timed_out("this handle's session has expired");
             for ticket in self.queue.open() {
                 self.queue.withdraw(ticket, error.clone(), true);
@@ -217,7 +219,7 @@ impl<'s, P: Platform> Driver<'s, P> {
     }
 }
 
-/// Reads the reply to a request for a session.
+/// Extracts the session ID from the reply to a session request.
 fn granted_session(reply: Reply) -> Option<u64> {
     let Ok(Some(reply)) = reply else { return None };
     split_number(&reply).map(|(session, _)| session)

@@ -17,21 +17,21 @@ use std::time::Duration;
 
 use crate::env::Mono;
 
-/// While ahead of the clocks, the time runs slow by one part in this many.
-const SLEW: u32 = 16;
+/// While cluster time is ahead of the node clocks, it runs slow by `1 / SLEW_DIVISOR`.
+const SLEW_DIVISOR: u32 = 16;
 /// The grace period is the time since the last write divided by this, up to a limit, so it is short after a planned
 /// leadership transfer.
 const GRACE_DIVISOR: u32 = 4;
 const GRACE_MAX: Duration = Duration::from_secs(1);
-/// A clock that is further behind the stored time is wrong.
-const BEHIND_MS_MAX: u64 = 1000;
+/// A clock that lags the stored time by more than this is considered wrong.
+const CLOCK_LAG_MS_MAX: u64 = 1000;
 
-/// The clocks of the nodes at one moment.
+/// A sample of the node clocks.
 #[derive(Clone, Copy)]
 pub(crate) struct ClockReading {
-    /// Their median; the earlier one of two that differ.
+    /// The median clock, or the earlier one if there are two and they disagree.
     pub(crate) median_ms: u64,
-    /// How far ahead the later clock is, until the nodes agree.
+    /// How far ahead the later clock is, or `None` once the nodes agree.
     pub(crate) dispute_ms: Option<u64>,
     pub(crate) at: Mono,
 }
@@ -42,7 +42,7 @@ pub(crate) struct LeaderTime {
     /// The last time taken from the store or the nodes' clocks, and the monotonic time at which it was taken.
     base_ms: u64,
     base_at: Mono,
-    /// The time of the last call or expiry, and the time in the store.
+    /// The cluster time at the last call or expiry, and the last persisted cluster time.
     now_ms: u64,
     stored_ms: u64,
     /// Keys with deadlines up to this time are invisible to all callers, even if they are still stored.
@@ -50,14 +50,14 @@ pub(crate) struct LeaderTime {
     grace_until: Mono,
     is_in_grace: bool,
     is_disputed: bool,
-    /// The store may have provisional deadlines.
+    /// Whether the store may contain provisional deadlines.
     pub(crate) has_provisional: bool,
     /// The time jump that is deferred until those deadlines have been shifted.
     held_jump_ms: Option<u64>,
 }
 
 impl LeaderTime {
-    /// Begins a leadership with the time of the last write.
+    /// Starts a new term's clock at `stored_ms`, the timestamp of the last write.
     pub(crate) fn after(stored_ms: u64, has_provisional: bool, now: Mono) -> LeaderTime {
         LeaderTime {
             base_ms: stored_ms,
@@ -72,20 +72,20 @@ impl LeaderTime {
 
     /// Starts the grace period.
     pub(crate) fn grant_grace(&mut self, clocks: ClockReading) {
-        let idle = Duration::from_millis(self.best_of(clocks).saturating_sub(self.stored_ms));
+        let idle = Duration::from_millis(self.best_estimate_ms(clocks).saturating_sub(self.stored_ms));
         self.grace_until = clocks.at.after((idle / GRACE_DIVISOR).min(GRACE_MAX));
     }
 
-    /// Returns the median of the clocks. In a dispute it returns the later clock, if the earlier one is far behind the
+    /// Returns the median clock. During a dispute, returns the later clock instead if the earlier one is far behind the
     /// last write.
-    fn best_of(&self, clocks: ClockReading) -> u64 {
+    fn best_estimate_ms(&self, clocks: ClockReading) -> u64 {
         match clocks.dispute_ms {
-            Some(lead_ms) if clocks.median_ms + BEHIND_MS_MAX < self.stored_ms => clocks.median_ms + lead_ms,
+            Some(lead_ms) if clocks.median_ms + CLOCK_LAG_MS_MAX < self.stored_ms => clocks.median_ms + lead_ms,
             _ => clocks.median_ms,
         }
     }
 
-    /// Moves the time to a reading of the clocks.
+    /// Advances cluster time using a new clock sample.
     pub(crate) fn advance(&mut self, clocks: ClockReading) {
         self.is_in_grace = clocks.at < self.grace_until;
         self.is_disputed = clocks.dispute_ms.is_some();
@@ -93,10 +93,10 @@ impl LeaderTime {
             self.expired_ms = self.stored_ms;
         }
 
-        let passed = clocks.at.since(self.base_at);
-        let slewed = passed - passed / SLEW;
+        let elapsed = clocks.at.since(self.base_at);
+        let slewed = elapsed - elapsed / SLEW_DIVISOR;
         let slewed_ms = self.base_ms.saturating_add(slewed.as_millis() as u64);
-        let best_ms = self.best_of(clocks);
+        let best_ms = self.best_estimate_ms(clocks);
         self.now_ms = slewed_ms;
         self.held_jump_ms = None;
 
@@ -128,27 +128,27 @@ impl LeaderTime {
         self.is_in_grace
     }
 
-    /// Returns whether the time may still jump, so that a new deadline is provisional.
+    /// Returns whether cluster time may still jump, which makes new deadlines provisional.
     pub(crate) fn is_provisional(&self) -> bool {
         self.is_disputed || self.held_jump_ms.is_some()
     }
 
-    /// Returns the time by which the provisional deadlines have to move, once the nodes agree.
+    /// Returns how far to shift the provisional deadlines, once the nodes agree on the time.
     pub(crate) fn held_jump_ms(&self) -> Option<u64> {
         self.held_jump_ms
     }
 
-    /// Returns whether the store has an earlier time.
+    /// Returns whether cluster time has advanced since it was last persisted.
     pub(crate) fn is_unstored(&self) -> bool {
         self.now_ms > self.stored_ms
     }
 
-    /// Returns whether a time was stored during the grace period.
+    /// Returns whether cluster time was persisted during the grace period.
     pub(crate) fn has_stored_in_grace(&self) -> bool {
         self.stored_ms > self.expired_ms
     }
 
-    /// Records that a write has stored the time.
+    /// Records that a write has persisted the current cluster time.
     pub(crate) fn note_stored(&mut self) {
         assert!(self.now_ms >= self.stored_ms, "cluster time must be monotonic");
         self.stored_ms = self.now_ms;
@@ -179,13 +179,13 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_behind_the_last_write_loses_a_dispute() {
+    fn dispute_ignores_clock_older_than_last_write() {
         let mut time = LeaderTime::after(2 * HOUR_MS, false, Mono(0));
         assert_eq!(read(&mut time, clocks(HOUR_MS + 20_000, Some(HOUR_MS), 0)), 2 * HOUR_MS + 20_000);
     }
 
     #[test]
-    fn a_jump_waits_for_the_provisional_deadlines() {
+    fn time_jump_waits_for_provisional_deadlines() {
         let mut time = LeaderTime::after(0, false, Mono(0));
         assert_eq!(read(&mut time, clocks(5000, Some(10_000), 0)), 5000);
         assert!(time.is_provisional());
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn no_key_expires_in_the_grace() {
+    fn no_key_expires_during_grace_period() {
         let mut time = LeaderTime::after(1000, false, Mono(0));
         time.grant_grace(clocks(7000, None, 0));
         let expired = [0, 999, 1000].map(|ms| {

@@ -19,23 +19,23 @@ use crate::replicated::storage::expiry::Unexpired;
 use crate::runtime::Platform;
 
 /// Maximum number of stuck threads per command. Further calls to it are rejected until one returns.
-const STUCK_MAX: usize = 3;
+const STUCK_THREADS_MAX: usize = 3;
 
-/// The reply and the writes of a command.
+/// A command's reply and buffered writes.
 type Effect = Result<(Vec<u8>, CommandWrites)>;
 
-/// Runs the command or query `name`, and turns its panic into an error.
+/// Runs the command or query `name`, converting a panic into an error.
 pub(crate) fn guarded<P: Platform, T>(kind: &str, name: &str, run: impl FnOnce() -> Result<T>) -> Result<T> {
     P::catch_panic(run).unwrap_or_else(|payload| {
         if P::is_crash(&*payload) {
             resume_unwind(payload);
         }
-        let what = format!("the {kind} {name:?} panicked and changed nothing: {}", message(&*payload));
-        Err(Error::new(ErrorKind::Panicked, what))
+        let description = format!("the {kind} {name:?} panicked and changed nothing: {}", message(&*payload));
+        Err(Error::new(ErrorKind::Panicked, description))
     })
 }
 
-/// One call of a command.
+/// A request to run a command.
 pub(crate) struct Invocation<P: Platform> {
     pub(crate) name: String,
     pub(crate) command: Arc<Command>,
@@ -46,9 +46,9 @@ pub(crate) struct Invocation<P: Platform> {
     pub(crate) hidden_ms: Option<u64>,
 }
 
-/// The invocation that waits for a thread, and the effect that waits for the leader.
+/// Passes an invocation to the command thread, and its effect back to the leader.
 #[derive(Default)]
-struct Slots<P: Platform> {
+struct Mailbox<P: Platform> {
     invocation: Option<Invocation<P>>,
     effect: Option<Effect>,
 }
@@ -56,7 +56,7 @@ struct Slots<P: Platform> {
 /// The state shared with one command thread.
 #[derive(Default)]
 struct CommandThread<P: Platform> {
-    slots: Mutex<P, Slots<P>>,
+    mailbox: Mutex<P, Mailbox<P>>,
     changed: Condvar<P>,
     is_retired: Arc<AtomicBool>,
 }
@@ -70,39 +70,40 @@ impl<P: Platform> CommandThread<P> {
             let reply = guarded::<P, _>("command", &name, || command(&mut data, &argument));
             let effect = reply.map(|reply| (reply, data.finish()));
 
-            self.slots.lock().effect = Some(effect);
+            self.mailbox.lock().effect = Some(effect);
             self.changed.notify_all();
         }
     }
 
     fn next(&self) -> Option<Invocation<P>> {
-        let mut slots = self.slots.lock();
-        while slots.invocation.is_none() && !self.is_retired.load(Ordering::SeqCst) {
-            self.changed.wait(&mut slots);
+        let mut mailbox = self.mailbox.lock();
+        while mailbox.invocation.is_none() && !self.is_retired.load(Ordering::SeqCst) {
+            self.changed.wait(&mut mailbox);
         }
-        slots.invocation.take()
+        mailbox.invocation.take()
     }
 
-    /// Waits for the effect of an invocation, at most `until`, and only until the thread is retired.
-    fn call(&self, invocation: Invocation<P>, until: Mono) -> Option<Effect> {
-        self.slots.lock().invocation = Some(invocation);
+    /// Submits an invocation and waits for its effect. Returns `None` if `deadline` passes or the thread is retired
+    /// first.
+    fn call(&self, invocation: Invocation<P>, deadline: Mono) -> Option<Effect> {
+        self.mailbox.lock().invocation = Some(invocation);
         self.changed.notify_all();
 
-        let mut slots = self.slots.lock();
-        while slots.effect.is_none() && !self.is_retired.load(Ordering::SeqCst) {
-            let left = until.since(P::current().now());
-            if left.is_zero() {
+        let mut mailbox = self.mailbox.lock();
+        while mailbox.effect.is_none() && !self.is_retired.load(Ordering::SeqCst) {
+            let remaining = deadline.since(P::current().now());
+            if remaining.is_zero() {
                 return None;
             }
-            self.changed.wait_for(&mut slots, left);
+            self.changed.wait_for(&mut mailbox, remaining);
         }
-        slots.effect.take()
+        mailbox.effect.take()
     }
 
     fn retire(&self) {
         self.is_retired.store(true, Ordering::SeqCst);
-        // A thread that has just checked the flag holds the lock until it waits, and so gets the notification.
-        drop(self.slots.lock());
+        // Take the lock to avoid a lost wakeup: a thread that has just checked the flag holds it until it waits.
+        drop(self.mailbox.lock());
         self.changed.notify_all();
     }
 }
@@ -111,7 +112,7 @@ struct Threads<P: Platform> {
     current: Option<(Arc<CommandThread<P>>, P::Join)>,
     /// The running command and its start time.
     running: Option<(String, Mono)>,
-    /// The abandoned commands.
+    /// Commands that were abandoned and may still be running.
     stuck: Vec<(String, Weak<CommandThread<P>>)>,
     is_closed: bool,
 }
@@ -127,15 +128,15 @@ impl<P: Platform> Default for Threads<P> {
 pub(crate) struct CommandRunner<P: Platform>(Mutex<P, Threads<P>>);
 
 impl<P: Platform> CommandRunner<P> {
-    /// Returns the effect of a command, or `None` if it has exceeded `time`, or the runner is closed.
-    pub(crate) fn run(&self, invocation: Invocation<P>, time: Duration) -> Option<Effect> {
+    /// Runs a command. Returns `None` if it exceeds `timeout` or the runner is closed.
+    pub(crate) fn run(&self, invocation: Invocation<P>, timeout: Duration) -> Option<Effect> {
         let now = P::current().now();
         let thread = match self.begin(&invocation.name, now) {
             Ok(Some(thread)) => thread,
             Ok(None) => return None,
             Err(error) => return Some(Err(error)),
         };
-        let effect = thread.call(invocation, now.after(time));
+        let effect = thread.call(invocation, now.after(timeout));
 
         let mut threads = self.0.lock();
         let running = threads.running.take();
@@ -150,7 +151,8 @@ impl<P: Platform> CommandRunner<P> {
         if threads.is_closed { None } else { effect }
     }
 
-    /// Returns the thread for a command, unless the runner is closed.
+    /// Marks the command as running and returns the command thread, spawning it if necessary. Returns `None` if the
+    /// runner is closed.
     fn begin(&self, name: &str, now: Mono) -> Result<Option<Arc<CommandThread<P>>>> {
         let mut threads = self.0.lock();
         if threads.is_closed {
@@ -162,18 +164,18 @@ impl<P: Platform> CommandRunner<P> {
         // A thread drops its reference when its command returns.
         threads.stuck.retain(|(_, thread)| thread.strong_count() > 0);
         let stuck_calls = threads.stuck.iter().filter(|(stuck, _)| stuck == name).count();
-        if stuck_calls >= STUCK_MAX {
+        if stuck_calls >= STUCK_THREADS_MAX {
             return Err(Error::timed_out(format_args!(
-                "{STUCK_MAX} earlier calls of the command {name:?} are stuck at the leader: restart its process"
+                "{STUCK_THREADS_MAX} earlier calls of the command {name:?} are stuck at the leader: restart its process"
             )));
         }
 
         if threads.current.is_none() {
             let thread = Arc::new(CommandThread::default());
-            let own = thread.clone();
-            let started = P::current().spawn("aidb-commands", move || own.serve());
-            let no_thread = |error| Error::new(ErrorKind::Io, format!("the leader cannot start a thread: {error}"));
-            threads.current = Some((thread, started.map_err(no_thread)?));
+            let worker = thread.clone();
+            let started = P::current().spawn("aidb-commands", move || worker.serve());
+            let spawn_error = |error| Error::new(ErrorKind::Io, format!("the leader cannot start a thread: {error}"));
+            threads.current = Some((thread, started.map_err(spawn_error)?));
         }
 
         threads.running = Some((name.to_owned(), now));
@@ -187,7 +189,7 @@ impl<P: Platform> CommandRunner<P> {
         Some((name, P::current().now().since(since)))
     }
 
-    /// Lists the commands that were given up, and have not returned.
+    /// Returns the names of abandoned commands that are still running.
     pub(crate) fn stuck(&self) -> Vec<String> {
         let threads = self.0.lock();
         let still_stuck = threads.stuck.iter().filter(|(_, thread)| thread.strong_count() > 0);
@@ -204,7 +206,7 @@ impl<P: Platform> CommandRunner<P> {
         threads.is_closed = true;
         if let Some((thread, join)) = threads.current.take() {
             thread.retire();
-            // A command that runs may never return.
+            // Only join an idle thread, because a running command may never return.
             if threads.running.is_none() {
                 join.join();
             }

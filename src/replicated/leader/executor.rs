@@ -22,13 +22,13 @@ use crate::replicated::node::{GROUP, MapNode};
 use crate::runtime::Platform;
 
 /// The session expiry interval is the session lifetime divided by this, clamped to these limits.
-const SESSIONS_PAUSE_DIVISOR: u32 = 4;
-const SESSIONS_PAUSE_MIN: Duration = Duration::from_millis(100);
-const SESSIONS_PAUSE_MAX: Duration = Duration::from_secs(60);
-/// The shortest pause between two batches of expired keys.
-const BATCH_PAUSE: Duration = Duration::from_millis(2);
+const SESSION_SWEEP_DIVISOR: u32 = 4;
+const SESSION_SWEEP_INTERVAL_MIN: Duration = Duration::from_millis(100);
+const SESSION_SWEEP_INTERVAL_MAX: Duration = Duration::from_secs(60);
+/// Minimum delay between expiry batches.
+const EXPIRY_BATCH_DELAY: Duration = Duration::from_millis(2);
 /// A node receives progress notices after waiting this long.
-const LONG_WAIT: Duration = Duration::from_millis(20);
+const PROGRESS_NOTICE_THRESHOLD: Duration = Duration::from_millis(20);
 /// Interval between progress notices during a write stall.
 const STALL_NOTICE_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -41,14 +41,15 @@ struct QueuedAttempt {
 
 #[derive(Default)]
 struct Queue {
-    /// The last attempt of each node that has sent one.
+    /// The latest attempt from each waiting node.
     attempts: VecDeque<QueuedAttempt>,
-    /// The leader or the clocks may have changed.
+    /// Set when the leader or the clocks may have changed.
     is_woken: bool,
     is_closed: bool,
 }
 
-/// The attempts of one kind, and the thread that executes them. Reads have their own, so that no command delays them.
+/// A queue of attempts served by one thread. Reads and writes use separate executors so that a slow command cannot
+/// delay reads.
 #[derive(Default)]
 pub(crate) struct Executor<P: Platform> {
     queue: Mutex<P, Queue>,
@@ -67,7 +68,7 @@ impl<P: Platform> Executor<P> {
         self.filled.notify_one();
     }
 
-    /// Lets the thread look for expired keys.
+    /// Wakes the executor thread to check for expired keys.
     pub(crate) fn wake(&self) {
         self.queue.lock().is_woken = true;
         self.filled.notify_one();
@@ -78,43 +79,44 @@ impl<P: Platform> Executor<P> {
         self.filled.notify_one();
     }
 
-    /// Executes attempts until closed. `expires` is set for the write executor, which also removes expired keys.
-    pub(crate) fn run(&self, node: &Arc<MapNode<P>>, expires: bool) {
+    /// Executes attempts until closed. `runs_expiry` is set for the write executor, which also removes expired keys.
+    pub(crate) fn run(&self, node: &Arc<MapNode<P>>, runs_expiry: bool) {
         let env = P::current();
-        let pause = (node.cluster.memory / SESSIONS_PAUSE_DIVISOR).clamp(SESSIONS_PAUSE_MIN, SESSIONS_PAUSE_MAX);
-        let mut sessions_at = env.now().after(pause);
-        let mut wait = pause;
+        let sweep_interval =
+            (node.cluster.memory / SESSION_SWEEP_DIVISOR).clamp(SESSION_SWEEP_INTERVAL_MIN, SESSION_SWEEP_INTERVAL_MAX);
+        let mut next_sweep_at = env.now().after(sweep_interval);
+        let mut wait = sweep_interval;
 
         while let Some(next) = self.next(wait) {
             if let Some(QueuedAttempt { from, body, .. }) = next {
-                if expires {
-                    self.await_disks(node, from, &body);
+                if runs_expiry {
+                    self.wait_out_write_stall(node, from, &body);
                 }
                 answer(node, from, &body);
                 self.send_progress_notices(node);
             }
 
-            wait = SESSIONS_PAUSE_MAX;
-            if expires && let Some((lead, _pin)) = node.pin_lead() {
+            wait = SESSION_SWEEP_INTERVAL_MAX;
+            if runs_expiry && let Some((lead, _pin)) = node.pin_lead() {
                 let leader = Leader::under(node, lead);
-                // After an error, the next tick wakes this thread.
-                let due_in = leader.expire_keys().unwrap_or(pause);
+                // Errors can be ignored, because the next tick wakes this thread to retry.
+                let next_expiry_in = leader.expire_keys().unwrap_or(sweep_interval);
 
-                if env.now() >= sessions_at {
-                    let began = env.now();
+                if env.now() >= next_sweep_at {
+                    let started_at = env.now();
                     let has_more = leader.expire_sessions().unwrap_or(false);
-                    sessions_at = began.after(if has_more { BATCH_PAUSE } else { pause });
+                    next_sweep_at = started_at.after(if has_more { EXPIRY_BATCH_DELAY } else { sweep_interval });
                 }
 
-                let sessions_in = sessions_at.since(env.now());
-                wait = due_in.min(sessions_in).max(BATCH_PAUSE);
+                let next_sweep_in = next_sweep_at.since(env.now());
+                wait = next_expiry_in.min(next_sweep_in).max(EXPIRY_BATCH_DELAY);
             }
         }
     }
 
     /// Delays the attempt from `from` during a write stall, sending progress notices so that waiting calls do not time
     /// out.
-    fn await_disks(&self, node: &MapNode<P>, from: NodeId, body: &[u8]) {
+    fn wait_out_write_stall(&self, node: &MapNode<P>, from: NodeId, body: &[u8]) {
         let env = P::current();
         let delay = node.membership.node.engine().write_delay();
         if !delay.is_zero() {
@@ -134,11 +136,12 @@ impl<P: Platform> Executor<P> {
         }
     }
 
-    /// Waits for an attempt, for at most `time`. Returns `None` once it is closed.
-    fn next(&self, time: Duration) -> Option<Option<QueuedAttempt>> {
+    /// Waits up to `timeout` for an attempt. Returns `Some(None)` if none arrived, and `None` if the executor is
+    /// closed.
+    fn next(&self, timeout: Duration) -> Option<Option<QueuedAttempt>> {
         let mut queue = self.queue.lock();
         if queue.attempts.is_empty() && !queue.is_closed && !queue.is_woken {
-            self.filled.wait_for(&mut queue, time);
+            self.filled.wait_for(&mut queue, timeout);
         }
         queue.is_woken = false;
         if queue.is_closed {
@@ -153,7 +156,7 @@ impl<P: Platform> Executor<P> {
         let queue = self.queue.lock();
         let mut waiting = Vec::new();
         for queued in &queue.attempts {
-            if now.since(queued.since) >= LONG_WAIT
+            if now.since(queued.since) >= PROGRESS_NOTICE_THRESHOLD
                 && let Some((attempt, _)) = split_number(&queued.body)
             {
                 waiting.push((queued.from, attempt));
@@ -173,7 +176,7 @@ fn send_queued_notice<P: Platform>(node: &MapNode<P>, to: NodeId, attempt: u64) 
     }
 }
 
-/// Executes an attempt of the node `from`, and sends the answer when it is confirmed.
+/// Executes an attempt sent by node `from`, and answers once a quorum has confirmed it.
 fn answer<P: Platform>(node: &Arc<MapNode<P>>, from: NodeId, body: &[u8]) {
     let Some(attempt) = Attempt::decode(body) else { return };
     let mut answer = Answer { attempt: attempt.number, verdict: Verdict::NotLeader, replies: Vec::new() };
@@ -192,7 +195,7 @@ fn answer<P: Platform>(node: &Arc<MapNode<P>>, from: NodeId, body: &[u8]) {
     };
 
     if answer.verdict == Verdict::Done && answer.replies.is_empty() {
-        // This turn was spent removing keys.
+        // This turn only removed keys, so send a progress notice to keep the caller from timing out.
         send_queued_notice(node, from, attempt.number);
     }
 
@@ -204,22 +207,22 @@ fn answer<P: Platform>(node: &Arc<MapNode<P>>, from: NodeId, body: &[u8]) {
     });
 
     let has_ttls = attempt.requests.iter().take(executed).any(|request| matches!(request, Request::Expiring(_)));
-    let own = node.clone();
-    let confirmed = move |confirmation| {
+    let this_node = node.clone();
+    let on_confirmation = move |confirmation| {
         drop(pin);
         // The TTLs may have run out during an election. Retrying the attempt restarts them.
-        let is_outdated = has_ttls && own.membership.node.term(GROUP) != lead.0;
+        let is_outdated = has_ttls && this_node.membership.node.term(GROUP) != lead.0;
         if confirmation != Confirmation::Reached || answer.verdict == Verdict::Lost || is_outdated {
-            return own.send_answer(from, Answer { verdict: Verdict::Lost, replies: Vec::new(), ..answer });
+            return this_node.send_answer(from, Answer { verdict: Verdict::Lost, replies: Vec::new(), ..answer });
         }
 
         // Every write acknowledged before the call has been applied by now.
         for (reply, wants_index) in answer.replies.iter_mut().zip(wants_index) {
             if wants_index {
-                *reply = encode_reply(Ok(Some(&numbered(own.applied(), reply))));
+                *reply = encode_reply(Ok(Some(&numbered(this_node.applied(), reply))));
             }
         }
-        own.send_answer(from, answer);
+        this_node.send_answer(from, answer);
     };
-    node.membership.node.ask(GROUP, lead, Box::new(confirmed));
+    node.membership.node.ask(GROUP, lead, Box::new(on_confirmation));
 }

@@ -12,91 +12,91 @@ use crate::replicated::format::{USER_KEYS, is_reply_key, successor};
 
 /// The budget is the log size divided by this, clamped to these limits. The log has more than that left, even after a
 /// restart.
-const LOG_DIVISOR: u64 = 1024;
-const BYTES_MIN: u64 = 4 << 10;
-const BYTES_MAX: u64 = 32 << 10;
-/// The longest batch whose deletes become ranges while the log has space.
-const RANGES_BYTES_MAX: usize = 1 << 20;
+const BUDGET_DIVISOR: u64 = 1024;
+const BUDGET_BYTES_MIN: u64 = 4 << 10;
+const BUDGET_BYTES_MAX: u64 = 32 << 10;
+/// While the log still has space, deletes are only rewritten as ranges if the resulting batch is at most this large.
+const REWRITTEN_BYTES_MAX: usize = 1 << 20;
 /// Per-entry overhead in the log.
-const ENTRY_BYTES: u64 = 192;
+const ENTRY_OVERHEAD_BYTES: u64 = 192;
 
-/// The bytes that were spent since the disk became full.
+/// Tracks how much of the delete budget has been spent since the disk filled up.
 #[derive(Default)]
 pub(crate) struct Allowance {
     spent_bytes: u64,
 }
 
-/// A batch whose deletes have become ranges, and the kinds of writes that it had before.
+/// A batch with its point deletes rewritten as range deletes, plus flags that describe the original batch.
 #[derive(Default)]
-struct RangedBatch {
+struct RewrittenBatch {
     batch: WriteBatch,
     has_range: bool,
     has_delete: bool,
     has_user_put: bool,
 }
 
-impl RangedBatch {
-    /// Each write keeps its position, by which its revision is counted.
-    fn of(batch: &WriteBatch) -> RangedBatch {
-        let mut ranged = RangedBatch::default();
+impl RewrittenBatch {
+    /// Rewrites `batch`, preserving the position of each write because revisions are derived from it.
+    fn rewrite(batch: &WriteBatch) -> RewrittenBatch {
+        let mut rewritten = RewrittenBatch::default();
         for write in batch.iter() {
             match write.kind {
                 ValueKind::RangeDelete => {
-                    ranged.has_range = true;
-                    ranged.batch.delete_range(write.key..write.value);
+                    rewritten.has_range = true;
+                    rewritten.batch.delete_range(write.key..write.value);
                 }
                 // Any call may delete stored replies, so this does not count as freeing space.
-                ValueKind::Delete if is_reply_key(write.key) => ranged.batch.delete(write.key),
+                ValueKind::Delete if is_reply_key(write.key) => rewritten.batch.delete(write.key),
                 ValueKind::Delete => {
-                    ranged.has_delete = true;
-                    ranged.batch.delete_range(write.key..&successor(write.key)[..]);
+                    rewritten.has_delete = true;
+                    rewritten.batch.delete_range(write.key..&successor(write.key)[..]);
                 }
                 kind => {
-                    ranged.has_user_put |= kind == ValueKind::Put && write.key.starts_with(USER_KEYS.0);
-                    ranged.batch.put(write.key, write.value);
+                    rewritten.has_user_put |= kind == ValueKind::Put && write.key.starts_with(USER_KEYS.0);
+                    rewritten.batch.put(write.key, write.value);
                 }
             }
         }
-        ranged
+        rewritten
     }
 }
 
 impl Allowance {
-    /// Returns the batch to stage for `batch`, or the error of `room`. The batch will grow by `late_bytes`. The disk
-    /// `is_tight` while flushes fail.
+    /// Returns the batch to stage in place of `batch`, or the error in `space_check` if the write is rejected.
+    /// `extra_bytes` is how much will be appended to the batch later.
     pub(crate) fn admit(
         &mut self,
         batch: WriteBatch,
-        late_bytes: usize,
-        room: Result<()>,
-        is_tight: bool,
+        extra_bytes: usize,
+        space_check: Result<()>,
+        is_flush_failing: bool,
         log_bytes: u64,
     ) -> Result<WriteBatch> {
-        if room.is_ok() {
+        if space_check.is_ok() {
             self.spent_bytes = 0;
-            if !is_tight {
+            if !is_flush_failing {
                 return Ok(batch);
             }
         }
 
-        let ranged = RangedBatch::of(&batch);
-        let Err(full) = room else {
-            // As ranges, many deletes might exceed the size of an entry.
-            return Ok(if ranged.batch.bytes() <= RANGES_BYTES_MAX { ranged.batch } else { batch });
+        let rewritten = RewrittenBatch::rewrite(&batch);
+        let Err(no_space) = space_check else {
+            // Rewriting many deletes as ranges could exceed the maximum entry size.
+            return Ok(if rewritten.batch.bytes() <= REWRITTEN_BYTES_MAX { rewritten.batch } else { batch });
         };
 
-        let bytes = (ranged.batch.bytes() + late_bytes) as u64 + ENTRY_BYTES;
-        let bytes_max = (log_bytes / LOG_DIVISOR).clamp(BYTES_MIN, BYTES_MAX);
-        let is_short_range_delete = ranged.has_range && !ranged.has_user_put && bytes <= bytes_max;
+        let bytes = (rewritten.batch.bytes() + extra_bytes) as u64 + ENTRY_OVERHEAD_BYTES;
+        let bytes_max = (log_bytes / BUDGET_DIVISOR).clamp(BUDGET_BYTES_MIN, BUDGET_BYTES_MAX);
+        let is_short_range_delete = rewritten.has_range && !rewritten.has_user_put && bytes <= bytes_max;
         if is_short_range_delete {
-            return Ok(ranged.batch);
+            return Ok(rewritten.batch);
         }
 
-        let frees_space = ranged.has_range || ranged.has_delete;
+        let frees_space = rewritten.has_range || rewritten.has_delete;
         if !frees_space || self.spent_bytes + bytes > bytes_max {
-            return Err(full);
+            return Err(no_space);
         }
         self.spent_bytes += bytes;
-        Ok(ranged.batch)
+        Ok(rewritten.batch)
     }
 }

@@ -1,7 +1,7 @@
 //! [`TermStore`]: the map's store, fenced to one leader's term.
 //!
-//! A [`ReplicaStore`] is empty while the node is not the leader, and includes other leaders' writes once it is again. A
-//! long-running command could otherwise observe both states.
+//! A [`ReplicaStore`] appears empty while the node is not the leader, and includes other leaders' writes once the node
+//! is re-elected. Without fencing, a long-running command could observe either state.
 //!
 //! **Invariant:** a read succeeds only if the node is still the leader in the same term when it finishes. A scan sees
 //! the state as of its start. **Checked by** `the_reads_of_a_deposed_command_fail`.
@@ -27,7 +27,7 @@ pub(crate) struct TermStore<E: Env> {
 
 impl<E: Env> TermStore<E> {
     /// Returns a finished read's result if this node is still the leader in the same term.
-    fn checked<T>(&self, read: Result<T>) -> Result<T> {
+    fn fenced<T>(&self, read: Result<T>) -> Result<T> {
         if self.is_revoked.as_ref().is_some_and(|is_revoked| is_revoked.load(Ordering::SeqCst)) {
             return Err(Error::timed_out("the leader has abandoned this command"));
         }
@@ -38,15 +38,15 @@ impl<E: Env> TermStore<E> {
 
 impl<E: Env> Store for TermStore<E> {
     fn get(&self, key: &[u8]) -> Result<Option<Value>> {
-        self.checked(self.replica.get(key))
+        self.fenced(self.replica.get(key))
     }
 
     fn walk<'s>(&'s self, from: &[u8], to: &[u8], backward: bool) -> Result<Box<dyn Walk + 's>> {
-        self.checked(self.replica.walk(from, to, backward))
+        self.fenced(self.replica.walk(from, to, backward))
     }
 
     fn horizon(&self, from: &[u8], to: &[u8], live_max: usize, dead_max: usize) -> Result<Option<Vec<u8>>> {
-        self.checked(self.replica.horizon(from, to, live_max, dead_max))
+        self.fenced(self.replica.horizon(from, to, live_max, dead_max))
     }
 
     fn write(&self, writes: &mut WriteBatch) -> Result<Position> {
@@ -63,7 +63,7 @@ impl<E: Env> Store for TermStore<E> {
     }
 
     fn freeze(&self) -> Result<Arc<dyn Store>> {
-        self.checked(self.replica.freeze())
+        self.fenced(self.replica.freeze())
     }
 
     fn persistent(&self) -> bool {

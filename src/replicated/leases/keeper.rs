@@ -26,13 +26,13 @@ const MARGIN_DIVISOR: u32 = 10;
 /// Divisors of the TTL that give the renewal period, and how early a renewal may be sent in order to share a message.
 const PERIOD_DIVISOR: u32 = 3;
 const GRID_DIVISOR: u32 = 12;
-/// Delay before a refused renewal is repeated.
-const RETRY_PAUSE: Duration = Duration::from_millis(30);
+/// Delay before retrying a rejected renewal.
+const RETRY_DELAY: Duration = Duration::from_millis(30);
 /// Maximum leases per message, and maximum messages in flight.
 const MESSAGE_LEASES_MAX: usize = 4096;
-const MESSAGES_MAX: usize = 1024;
+const IN_FLIGHT_MESSAGES_MAX: usize = 1024;
 
-/// A lease as its holder knows it.
+/// The holder's view of a lease.
 pub(crate) struct HeldLease<P: Platform> {
     pub(crate) lease: u64,
     pub(crate) ttl: Duration,
@@ -44,7 +44,7 @@ pub(crate) struct HeldLease<P: Platform> {
 }
 
 impl<P: Platform> HeldLease<P> {
-    /// Returns the time for which the lease is sure to last.
+    /// Returns how much longer the lease is guaranteed to be valid.
     pub(crate) fn remaining(&self) -> Duration {
         if self.has_ended() {
             return Duration::ZERO;
@@ -60,11 +60,12 @@ impl<P: Platform> HeldLease<P> {
         self.has_ended.load(Ordering::SeqCst)
     }
 
-    /// Records that the leader has acknowledged a grant or a renewal that was sent at the uptime `sent_at`.
+    /// Extends the lease after the leader acknowledges a grant or renewal. `sent_at` is the uptime when the request was
+    /// sent.
     fn extend(&self, sent_at: Mono) {
-        let time = self.ttl - self.ttl / MARGIN_DIVISOR;
-        planted!(P::current(), "replicated_holder_trusts_too_long" => let time = 4 * self.ttl);
-        self.valid_until.fetch_max(sent_at.after(time).0, Ordering::SeqCst);
+        let validity = self.ttl - self.ttl / MARGIN_DIVISOR;
+        planted!(P::current(), "replicated_holder_trusts_too_long" => let validity = 4 * self.ttl);
+        self.valid_until.fetch_max(sent_at.after(validity).0, Ordering::SeqCst);
         self.changed.notify();
     }
 
@@ -74,45 +75,45 @@ impl<P: Platform> HeldLease<P> {
     }
 }
 
-/// A message that has no answer yet.
+/// An in-flight renewal message.
 struct SentRenewal {
     attempt: u64,
-    /// The uptime before it was sent.
+    /// The uptime just before the message was sent.
     sent_at: Mono,
     leases: Vec<u64>,
 }
 
 #[derive(Default)]
-struct KeptLeases<P: Platform> {
+struct KeeperState<P: Platform> {
     /// The leases with their next renewal times, and an index ordered by those times.
     held_leases: BTreeMap<u64, (Arc<HeldLease<P>>, Mono)>,
-    agenda: BTreeSet<(Mono, u64)>,
+    by_due_time: BTreeSet<(Mono, u64)>,
     sent: VecDeque<SentRenewal>,
     is_closed: bool,
 }
 
-impl<P: Platform> KeptLeases<P> {
+impl<P: Platform> KeeperState<P> {
     fn schedule(&mut self, lease: u64, at: Mono) {
         if let Some((_, due)) = self.held_leases.get_mut(&lease) {
-            self.agenda.remove(&(*due, lease));
-            self.agenda.insert((at, lease));
+            self.by_due_time.remove(&(*due, lease));
+            self.by_due_time.insert((at, lease));
             *due = at;
         }
     }
 
     fn remove(&mut self, lease: u64) -> Option<Arc<HeldLease<P>>> {
         let (held_lease, due) = self.held_leases.remove(&lease)?;
-        self.agenda.remove(&(due, lease));
+        self.by_due_time.remove(&(due, lease));
         Some(held_lease)
     }
 
     fn next_due(&self) -> Option<Mono> {
-        self.agenda.first().map(|(due, _)| *due)
+        self.by_due_time.first().map(|(due, _)| *due)
     }
 }
 
-/// Returns the moment of the next renewal, for a lease that is renewed at `now`.
-fn renewal_after(now: Mono, ttl: Duration) -> Mono {
+/// Returns when a lease that is renewed at `now` is next due.
+fn next_renewal_at(now: Mono, ttl: Duration) -> Mono {
     let due = now.after(ttl / PERIOD_DIVISOR);
     let grid_nanos = (ttl / GRID_DIVISOR).as_nanos() as u64;
     Mono(due.0 - due.0 % grid_nanos)
@@ -126,7 +127,7 @@ struct LeaderRoute {
     connection: Option<u64>,
 }
 
-fn route_of<P: Platform>(shared: &Shared<P>) -> Option<LeaderRoute> {
+fn current_route<P: Platform>(shared: &Shared<P>) -> Option<LeaderRoute> {
     let (node, leader) = shared.leader()?;
     Some(LeaderRoute { leader, term: node.membership.node.term(GROUP), connection: node.connection(leader) })
 }
@@ -134,14 +135,14 @@ fn route_of<P: Platform>(shared: &Shared<P>) -> Option<LeaderRoute> {
 /// Tracks a handle's leases and schedules their renewals.
 #[derive(Default)]
 pub(crate) struct LeaseKeeper<P: Platform> {
-    kept: Mutex<P, KeptLeases<P>>,
-    /// Announces an earlier renewal.
+    state: Mutex<P, KeeperState<P>>,
+    /// Signaled when the next renewal moves to an earlier time.
     rescheduled: Changes,
 }
 
 impl<P: Platform> LeaseKeeper<P> {
-    /// Begins to renew a lease that was asked for at the uptime `asked_at`.
-    pub(crate) fn keep(&self, lease: u64, ttl: Duration, asked_at: Mono) -> Arc<HeldLease<P>> {
+    /// Starts renewing a lease. `requested_at` is the uptime when the lease was requested.
+    pub(crate) fn keep(&self, lease: u64, ttl: Duration, requested_at: Mono) -> Arc<HeldLease<P>> {
         let held_lease = Arc::new(HeldLease {
             lease,
             ttl,
@@ -149,26 +150,26 @@ impl<P: Platform> LeaseKeeper<P> {
             has_ended: AtomicBool::new(false),
             changed: Wakeup::default(),
         });
-        held_lease.extend(asked_at);
+        held_lease.extend(requested_at);
 
         let env = P::current();
         let now = env.now();
-        // The lease counts from its request, so after a slow grant it is renewed at once.
-        let waited = env.uptime().since(asked_at);
-        let due = if waited < ttl / GRID_DIVISOR { renewal_after(now, ttl) } else { now };
+        // Validity is measured from the request, so renew immediately if the grant was slow.
+        let waited = env.uptime().since(requested_at);
+        let due = if waited < ttl / GRID_DIVISOR { next_renewal_at(now, ttl) } else { now };
 
-        let mut kept = self.kept.lock();
-        if kept.is_closed {
+        let mut state = self.state.lock();
+        if state.is_closed {
             held_lease.has_ended.store(true, Ordering::SeqCst);
             return held_lease;
         }
 
-        let is_first = kept.next_due().is_none_or(|next| due < next);
-        kept.held_leases.insert(lease, (held_lease.clone(), due));
-        kept.agenda.insert((due, lease));
-        drop(kept);
+        let is_earliest = state.next_due().is_none_or(|next| due < next);
+        state.held_leases.insert(lease, (held_lease.clone(), due));
+        state.by_due_time.insert((due, lease));
+        drop(state);
 
-        if is_first {
+        if is_earliest {
             self.rescheduled.notify();
         }
         held_lease
@@ -176,41 +177,43 @@ impl<P: Platform> LeaseKeeper<P> {
 
     /// Stops renewing a lease. Returns false if it had already ended.
     pub(crate) fn release(&self, lease: u64) -> bool {
-        let removed = self.kept.lock().remove(lease);
+        let removed = self.state.lock().remove(lease);
         let Some(held_lease) = removed else { return false };
         held_lease.end();
         true
     }
 
     pub(crate) fn count(&self) -> usize {
-        self.kept.lock().held_leases.len()
+        self.state.lock().held_leases.len()
     }
 
-    /// Ends all leases for their holders. The leader lets them expire.
+    /// Marks all leases as ended locally and stops renewing them, so that they expire on the leader.
     pub(crate) fn close(&self) {
-        let kept = std::mem::replace(&mut *self.kept.lock(), KeptLeases { is_closed: true, ..KeptLeases::default() });
-        for (held_lease, _) in kept.held_leases.values() {
+        let state =
+            std::mem::replace(&mut *self.state.lock(), KeeperState { is_closed: true, ..KeeperState::default() });
+        for (held_lease, _) in state.held_leases.values() {
             held_lease.end();
         }
     }
 
-    /// Sends the renewals. Never completes.
+    /// Sends renewals as they become due. Never returns.
     pub(crate) async fn run(&self, shared: &Shared<P>) {
-        // An answer to an earlier process may still arrive.
+        // Start at a random number, because answers addressed to a previous process may still arrive.
         let mut attempt = P::current().rand_u64();
         let mut route = None;
 
         loop {
-            self.rescheduled.until(|| self.kept.lock().next_due().is_some()).await;
+            self.rescheduled.until(|| self.state.lock().next_due().is_some()).await;
 
-            // Renewals in progress may be lost, and a new leader knows none of the earlier ones.
+            // Renew every lease if the route has changed, because in-flight renewals may be lost and a new leader has
+            // not seen the earlier ones.
             let previous_route = route;
-            route = route_of(shared);
+            route = current_route(shared);
             if route != previous_route {
                 self.make_all_due();
             }
 
-            let rerouted = shared.changes.until(|| route_of(shared) != route);
+            let rerouted = shared.changes.until(|| current_route(shared) != route);
             let (Some(route), Ok(node)) = (route, shared.node()) else {
                 rerouted.await;
                 continue;
@@ -221,52 +224,52 @@ impl<P: Platform> LeaseKeeper<P> {
             }
             drop(node);
 
-            let Some(due) = self.kept.lock().next_due() else { continue };
+            let Some(due) = self.state.lock().next_due() else { continue };
             tokio::select! {
                 biased;
                 () = rerouted => {}
-                () = self.rescheduled.until(|| self.kept.lock().next_due().is_some_and(|next| next < due)) => {}
+                () = self.rescheduled.until(|| self.state.lock().next_due().is_some_and(|next| next < due)) => {}
                 () = sleep::<P>(due.since(P::current().now())) => {}
             }
         }
     }
 
     fn make_all_due(&self) {
-        let kept = &mut *self.kept.lock();
-        kept.agenda.clear();
-        for (lease, (_, due)) in &mut kept.held_leases {
+        let state = &mut *self.state.lock();
+        state.by_due_time.clear();
+        for (lease, (_, due)) in &mut state.held_leases {
             *due = Mono(0);
-            kept.agenda.insert((*due, *lease));
+            state.by_due_time.insert((*due, *lease));
         }
     }
 
-    /// Sends one message with leases that are due. Returns false if there are none.
+    /// Sends one batch of due renewals. Returns false if none are due.
     fn send_due(&self, node: &MapNode<P>, leader: NodeId, attempt: u64) -> bool {
         let env = P::current();
         let now = env.now();
         let sent_at = env.uptime();
 
-        let mut kept = self.kept.lock();
-        let due = kept.agenda.range(..=(now, u64::MAX)).take(MESSAGE_LEASES_MAX);
+        let mut state = self.state.lock();
+        let due = state.by_due_time.range(..=(now, u64::MAX)).take(MESSAGE_LEASES_MAX);
         let leases: Vec<u64> = due.map(|(_, lease)| *lease).collect();
         if leases.is_empty() {
             return false;
         }
 
         for lease in &leases {
-            let (held_lease, _) = &kept.held_leases[lease];
-            let next = renewal_after(now, held_lease.ttl);
-            kept.schedule(*lease, next);
+            let (held_lease, _) = &state.held_leases[lease];
+            let next = next_renewal_at(now, held_lease.ttl);
+            state.schedule(*lease, next);
         }
 
         let mut body = Attempt::head(attempt, NO_SESSION, 0);
         body.extend(Lookup::Renewal(leases.clone()).request());
 
-        if kept.sent.len() == MESSAGES_MAX {
-            kept.sent.pop_front();
+        if state.sent.len() == IN_FLIGHT_MESSAGES_MAX {
+            state.sent.pop_front();
         }
-        kept.sent.push_back(SentRenewal { attempt, sent_at, leases });
-        drop(kept);
+        state.sent.push_back(SentRenewal { attempt, sent_at, leases });
+        drop(state);
 
         node.send_renewal(leader, body);
         true
@@ -274,23 +277,23 @@ impl<P: Platform> LeaseKeeper<P> {
 
     /// Handles an answer if it belongs to a renewal.
     pub(crate) fn receive(&self, answer: &Answer) {
-        let mut kept = self.kept.lock();
-        let Some(at) = kept.sent.iter().rposition(|sent| sent.attempt == answer.attempt) else { return };
-        let sent = kept.sent.remove(at).expect("the position was just found");
+        let mut state = self.state.lock();
+        let Some(at) = state.sent.iter().rposition(|sent| sent.attempt == answer.attempt) else { return };
+        let sent = state.sent.remove(at).expect("the position was just found");
 
         let Some(ended) = ended_leases(answer) else {
-            let retry_at = P::current().now().after(RETRY_PAUSE);
+            let retry_at = P::current().now().after(RETRY_DELAY);
             for lease in sent.leases {
-                kept.schedule(lease, retry_at);
+                state.schedule(lease, retry_at);
             }
-            drop(kept);
+            drop(state);
             return self.rescheduled.notify();
         };
 
-        let ended: Vec<_> = ended.into_iter().filter_map(|lease| kept.remove(lease)).collect();
-        let still_kept = sent.leases.iter().filter_map(|lease| kept.held_leases.get(lease));
-        let renewed: Vec<_> = still_kept.map(|(held_lease, _)| held_lease.clone()).collect();
-        drop(kept);
+        let ended: Vec<_> = ended.into_iter().filter_map(|lease| state.remove(lease)).collect();
+        let still_held = sent.leases.iter().filter_map(|lease| state.held_leases.get(lease));
+        let renewed: Vec<_> = still_held.map(|(held_lease, _)| held_lease.clone()).collect();
+        drop(state);
 
         for held_lease in ended {
             held_lease.end();

@@ -21,8 +21,8 @@ use crate::runtime::Platform;
 
 /// Maximum number of queued messages. On overflow the oldest is dropped, and its holder retries.
 const MESSAGES_MAX: usize = 1024;
-/// Delay after an error of the store, or a probe that has failed.
-const ERROR_PAUSE: Duration = Duration::from_millis(50);
+/// Retry delay after a store error or a failed probe.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A quorum check that this node is still the leader.
 #[derive(Clone, Copy, PartialEq)]
@@ -35,9 +35,9 @@ struct Probe {
 struct RenewalInbox {
     attempts: VecDeque<(NodeId, Vec<u8>)>,
     answered_probes: Vec<(Probe, Confirmation)>,
-    /// The leader or the leases may have changed.
+    /// Set when the leader or the leases may have changed.
     is_woken: bool,
-    /// The thread's next probe is scheduled.
+    /// Whether the thread has a timer running for its next probe.
     has_timer: bool,
     is_closed: bool,
 }
@@ -50,14 +50,14 @@ pub(crate) struct Renewals<P: Platform> {
 }
 
 impl<P: Platform> Renewals<P> {
-    fn change(&self, change: impl FnOnce(&mut RenewalInbox)) {
-        change(&mut self.inbox.lock());
+    fn update(&self, update: impl FnOnce(&mut RenewalInbox)) {
+        update(&mut self.inbox.lock());
         self.filled.notify_one();
     }
 
-    /// Adds an attempt with a renewal.
+    /// Queues a renewal attempt.
     pub(crate) fn push(&self, from: NodeId, attempt: Vec<u8>) {
-        self.change(|inbox| {
+        self.update(|inbox| {
             if inbox.attempts.len() == MESSAGES_MAX {
                 inbox.attempts.pop_front();
             }
@@ -76,17 +76,17 @@ impl<P: Platform> Renewals<P> {
     }
 
     pub(crate) fn close(&self) {
-        self.change(|inbox| inbox.is_closed = true);
+        self.update(|inbox| inbox.is_closed = true);
     }
 
-    /// Waits for work, for at most `time`. Returns `None` once it is closed.
-    fn next(&self, time: Option<Duration>) -> Option<RenewalInbox> {
+    /// Waits up to `timeout` for work and drains the inbox. Returns `None` if the inbox is closed.
+    fn next(&self, timeout: Option<Duration>) -> Option<RenewalInbox> {
         let mut inbox = self.inbox.lock();
         let has_work = !inbox.attempts.is_empty() || !inbox.answered_probes.is_empty() || inbox.is_woken;
         if !has_work && !inbox.is_closed {
-            inbox.has_timer = time.is_some();
-            if let Some(time) = time {
-                self.filled.wait_for(&mut inbox, time);
+            inbox.has_timer = timeout.is_some();
+            if let Some(timeout) = timeout {
+                self.filled.wait_for(&mut inbox, timeout);
             } else {
                 self.filled.wait(&mut inbox);
             }
@@ -104,7 +104,7 @@ impl<P: Platform> Renewals<P> {
         let mut wait = None;
 
         while let Some(inbox) = self.next(wait) {
-            // Renewals come first, so that a probe ends no lease whose renewal has arrived.
+            // Handle renewals first, so that a probe cannot expire a lease whose renewal has already arrived.
             for (from, attempt) in &inbox.attempts {
                 answer_renewal(node, *from, attempt);
             }
@@ -112,28 +112,28 @@ impl<P: Platform> Renewals<P> {
             let answered = inbox.answered_probes.into_iter().find(|(probe, _)| in_flight == Some(*probe));
             if let Some((_, confirmation)) = answered {
                 in_flight = None;
-                // A node that is ending fails each probe at once.
+                // Back off, because a node that is shutting down fails every probe immediately.
                 if confirmation != Confirmation::Reached {
-                    wait = Some(ERROR_PAUSE);
+                    wait = Some(RETRY_DELAY);
                     continue;
                 }
             }
 
             wait = None;
             if let Some((lead, pin)) = node.pin_lead() {
-                // A probe counts only for the leadership under which it was sent.
+                // A probe is only valid in the term in which it was sent.
                 if in_flight.is_some_and(|probe| probe.lead != lead) {
                     in_flight = None;
                 }
                 let confirmed = answered.map(|(probe, _)| probe).filter(|probe| probe.lead == lead);
-                wait = maintain(node, (lead, pin), confirmed, &mut in_flight).unwrap_or(Some(ERROR_PAUSE));
+                wait = drive_probes(node, (lead, pin), confirmed, &mut in_flight).unwrap_or(Some(RETRY_DELAY));
             }
         }
     }
 }
 
-/// Acts on a `confirmed` probe, and sends the next one if it is due. Otherwise returns the time until then.
-fn maintain<P: Platform>(
+/// Applies a `confirmed` probe and sends the next one if it is due. If it is not due yet, returns how long to wait.
+fn drive_probes<P: Platform>(
     node: &Arc<MapNode<P>>,
     (lead, pin): (LeaderTerm, LeadPin),
     confirmed: Option<Probe>,
@@ -142,7 +142,7 @@ fn maintain<P: Platform>(
     let leader = Leader::under(node, lead);
     let mut term = leader.term()?;
     let has_staged = match confirmed {
-        // On a full disk the silences stay in memory.
+        // If the disk is full, the time that each lease has gone unrenewed is only tracked in memory.
         Some(probe) => term.confirm_probe(probe.at).unwrap_or(false),
         None => false,
     };
@@ -168,16 +168,16 @@ fn maintain<P: Platform>(
 
     let probe = Probe { lead, at: now };
     *in_flight = Some(probe);
-    let own = node.clone();
+    let this_node = node.clone();
     let answered = move |confirmation| {
         drop(pin);
-        own.renewals.change(|inbox| inbox.answered_probes.push((probe, confirmation)));
+        this_node.renewals.update(|inbox| inbox.answered_probes.push((probe, confirmation)));
     };
     node.membership.node.ask(GROUP, lead, Box::new(answered));
     Ok(None)
 }
 
-/// Renews the leases of an attempt, and sends the answer when it is confirmed.
+/// Renews the leases listed in an attempt, and answers once a quorum has confirmed this leader.
 fn answer_renewal<P: Platform>(node: &Arc<MapNode<P>>, from: NodeId, body: &[u8]) {
     let Some(attempt) = Attempt::decode(body) else { return };
     let [Request::Get(key)] = attempt.requests[..] else { return };
@@ -188,14 +188,14 @@ fn answer_renewal<P: Platform>(node: &Arc<MapNode<P>>, from: NodeId, body: &[u8]
     let renewed = Leader::under(node, lead).term().and_then(|mut term| term.renew(&leases));
     let Ok(ended) = renewed else { return node.send_answer(from, refusal) };
 
-    let own = node.clone();
+    let this_node = node.clone();
     let confirmed = move |confirmation| {
         drop(pin);
         if confirmation != Confirmation::Reached {
-            return own.send_answer(from, refusal);
+            return this_node.send_answer(from, refusal);
         }
         let replies = vec![encode_reply(Ok(Some(&encode_leases(&ended))))];
-        own.send_answer(from, Answer { verdict: Verdict::Done, replies, ..refusal });
+        this_node.send_answer(from, Answer { verdict: Verdict::Done, replies, ..refusal });
     };
     node.membership.node.ask(GROUP, lead, Box::new(confirmed));
 }

@@ -38,17 +38,17 @@ const SEARCH_TOMBSTONES: usize = 64;
 /// Time jumps smaller than this leave provisional deadlines unchanged.
 const JUMP_MS_MIN: u64 = 100;
 
-/// Returns [`EXPIRY_BATCH_BYTES`], or less in a simulated world.
+/// Returns [`EXPIRY_BATCH_BYTES`], which the simulator may lower.
 pub(crate) fn expiry_batch_bytes(env: &impl Env) -> usize {
     env.limit("replicated.portion_bytes", EXPIRY_BATCH_BYTES as u64) as usize
 }
 
-/// Returns a duration in milliseconds, rounded up. One that is too long for that is [`NEVER`].
+/// Converts a duration to milliseconds, rounding up and saturating at [`NEVER`].
 pub(crate) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(NEVER)
 }
 
-/// Returns the deadline that lies `time_ms` after `from_ms`. It is never [`NEVER`], so the key keeps a deadline.
+/// Adds `time_ms` to `from_ms`, saturating just below [`NEVER`] so that the result is still a deadline.
 pub(crate) fn deadline_after(from_ms: u64, time_ms: u64) -> u64 {
     from_ms.saturating_add(time_ms).min(NEVER - 1)
 }
@@ -74,11 +74,11 @@ pub(crate) fn deadline_of(store: &dyn Store, key: &[u8]) -> Result<Option<u64>> 
     let deadline_ms = leading_number(&record)?;
     let Some(value) = store.get(key)? else { return Ok(None) };
 
-    let is_of_this_value = record == deadline_record(deadline_ms, &value);
-    Ok(is_of_this_value.then_some(deadline_ms))
+    let matches_value = record == deadline_record(deadline_ms, &value);
+    Ok(matches_value.then_some(deadline_ms))
 }
 
-/// Adds the records by which a key with `value` expires.
+/// Adds the deadline record and schedule entry that make `key` expire at `deadline_ms`.
 pub(crate) fn put_deadline(batch: &mut WriteBatch, key: &[u8], value: &[u8], deadline_ms: u64) {
     batch.put(deadline_key(key), deadline_record(deadline_ms, value));
     batch.put(schedule_key(deadline_ms, key), []);
@@ -100,12 +100,12 @@ impl ScheduleStart {
         Ok(ScheduleStart(first_key(store, SCHEDULE_KEYS.0, SCHEDULE_KEYS.1)?))
     }
 
-    /// Returns a time before which no key expires.
+    /// Returns a lower bound on the next deadline.
     pub(crate) fn due_ms(&self) -> u64 {
         self.0.as_deref().and_then(scheduled).map_or(NEVER, |(deadline_ms, _)| deadline_ms)
     }
 
-    /// Records that a key has got a deadline.
+    /// Lowers the bound, if necessary, to cover a newly set deadline.
     pub(crate) fn note(&mut self, deadline_ms: u64) {
         if deadline_ms != NEVER && deadline_ms <= self.due_ms() {
             self.0 = Some(schedule_key(deadline_ms, &[]));
@@ -117,29 +117,29 @@ impl ScheduleStart {
         let store = staging.store();
         let start = self.0.as_deref().unwrap_or(SCHEDULE_KEYS.0);
         let due_end = schedule_key(now_ms.saturating_add(1), &[]);
-        let horizon = store.horizon(start, &due_end, EXPIRY_BATCH_ENTRIES + 1, EXPIRY_BATCH_TOMBSTONES)?;
+        let scan_limit = store.horizon(start, &due_end, EXPIRY_BATCH_ENTRIES + 1, EXPIRY_BATCH_TOMBSTONES)?;
 
-        let mut walk = store.walk(start, horizon.as_ref().unwrap_or(&due_end), false)?;
+        let mut walk = store.walk(start, scan_limit.as_ref().unwrap_or(&due_end), false)?;
         let mut scanned = 0;
-        while let Some(place) = walk.key() {
+        while let Some(entry_key) = walk.key() {
             if scanned == EXPIRY_BATCH_ENTRIES || staging.batch.bytes() >= bytes_max {
-                return Ok(ScheduleStart(Some(place.to_vec())));
+                return Ok(ScheduleStart(Some(entry_key.to_vec())));
             }
 
-            let (deadline_ms, key) = scheduled(place).ok_or_else(|| malformed("a deadline"))?;
+            let (deadline_ms, key) = scheduled(entry_key).ok_or_else(|| malformed("a deadline"))?;
             staging.expire(&format::user_key(key), deadline_ms)?;
             scanned += 1;
             walk.next()?;
         }
 
-        if horizon.is_some() {
-            return Ok(ScheduleStart(horizon));
+        if scan_limit.is_some() {
+            return Ok(ScheduleStart(scan_limit));
         }
 
         // Any number of tombstones may precede the next deadline, so leave them until they are due.
-        let horizon = store.horizon(&due_end, SCHEDULE_KEYS.1, 1, SEARCH_TOMBSTONES)?;
-        let next = first_key(store, &due_end, horizon.as_deref().unwrap_or(SCHEDULE_KEYS.1))?;
-        Ok(ScheduleStart(next.or(horizon)))
+        let scan_limit = store.horizon(&due_end, SCHEDULE_KEYS.1, 1, SEARCH_TOMBSTONES)?;
+        let next = first_key(store, &due_end, scan_limit.as_deref().unwrap_or(SCHEDULE_KEYS.1))?;
+        Ok(ScheduleStart(next.or(scan_limit)))
     }
 }
 
@@ -192,7 +192,7 @@ impl Unexpired {
         }
     }
 
-    /// Returns the deadline record of a key if that is overdue, with its time.
+    /// Returns the key's deadline and deadline record, if the deadline has passed.
     fn overdue_record(&self, key: &[u8]) -> Result<Option<(u64, Value)>> {
         if !key.starts_with(USER_KEYS.0) {
             return Ok(None);
@@ -203,14 +203,14 @@ impl Unexpired {
     }
 }
 
-/// Returns whether an overdue record is that of `value`.
+/// Returns whether there is an overdue deadline record and it applies to `value`.
 fn is_overdue(record: Option<&(u64, Value)>, value: &[u8]) -> bool {
     record.is_some_and(|(deadline_ms, record)| *record == deadline_record(*deadline_ms, value))
 }
 
 impl FixedStore for Unexpired {
     fn get(&self, key: &[u8]) -> Result<Option<Value>> {
-        // The deadline is read first, since the leader may remove both in between.
+        // Read the deadline before the value, because the leader may delete both between the two reads.
         let record = self.overdue_record(key)?;
         let value = self.store.get(key)?;
         Ok(value.filter(|value| !is_overdue(record.as_ref(), value)))
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_last_put_of_a_key_decides_its_expiry() {
+    fn last_put_determines_expiry() {
         let store = MemoryStore::<StdEnv>::new();
         let keys = [b"ka", b"kb", b"kc", b"kd", b"ke", b"kf"];
         write(&store, RULES, |staging| {
@@ -304,7 +304,7 @@ mod tests {
             write(&store, RULES, |staging| ScheduleStart::default().expire(staging, 10, EXPIRY_BATCH_BYTES).unwrap());
         assert_eq!(keys.map(|key| store.get(key).unwrap().is_some()), [false, true, true, true, true, true]);
         write(&store, RULES, |staging| start.expire(staging, start.due_ms(), EXPIRY_BATCH_BYTES).unwrap());
-        assert_eq!(store.walk(b"d", b"f", false).unwrap().key(), None, "no record stays");
+        assert_eq!(store.walk(b"d", b"f", false).unwrap().key(), None, "all deadline records must be removed");
     }
 
     #[test]
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn only_provisional_deadlines_move_with_a_jump() {
+    fn time_jump_shifts_only_provisional_deadlines() {
         let store = MemoryStore::<StdEnv>::new();
         write(&store, StagingRules { is_provisional: true, ..RULES }, |staging| {
             for key in [b"ka", b"kb", b"kc"] {

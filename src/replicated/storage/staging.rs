@@ -22,40 +22,40 @@ use crate::replicated::format::{
 };
 
 /// Per-write overhead in a batch.
-const WRITE_BYTES: usize = 16;
+const WRITE_OVERHEAD_BYTES: usize = 16;
 
 /// The map state that determines which bookkeeping writes are needed.
 #[derive(Clone, Copy)]
 pub(crate) struct StagingRules {
-    /// The store may have deadlines. Otherwise no write needs to read one.
+    /// Whether the store may contain deadlines. If not, writes skip the deadline lookup.
     pub(crate) has_deadlines: bool,
     /// Keys with deadlines up to this time have expired.
     pub(crate) expired_ms: u64,
-    /// New deadlines are [provisional](crate::replicated::leader::clock).
+    /// Whether new deadlines are [provisional](crate::replicated::leader::clock).
     pub(crate) is_provisional: bool,
     /// The revision at which revision tracking started.
     pub(crate) recording: Option<Revision>,
 }
 
 impl StagingRules {
-    /// The rules of a map with nothing but values.
+    /// Rules for a map without TTLs or revision tracking.
     #[cfg(test)]
     pub(crate) const PLAIN: StagingRules =
         StagingRules { has_deadlines: false, expired_ms: 0, is_provisional: false, recording: None };
 }
 
-/// The put that has created a key.
+/// Identifies the put that created a key.
 #[derive(Clone, Copy)]
 enum Creation {
     Stored(Revision),
-    /// The write with this number in the batch, from 1.
+    /// A put in this batch, by 1-based position.
     Staged(u32),
 }
 
-/// The version of a key after the writes so far.
+/// A key's version, reflecting the writes staged so far.
 #[derive(Default)]
 struct StagedVersion {
-    /// The lease in the store, or [`NO_LEASE`].
+    /// The key's lease before this batch, or [`NO_LEASE`].
     stored_lease: u64,
     /// None if the key does not exist.
     creation: Option<Creation>,
@@ -75,15 +75,15 @@ impl StagedVersions {
 
     /// Returns an upper bound on the bytes that [`add_to`](Self::add_to) adds.
     pub(crate) fn bytes_max(&self) -> usize {
-        let of_key = |(key, version): (&Vec<u8>, &StagedVersion)| {
+        let bytes_for_key = |(key, version): (&Vec<u8>, &StagedVersion)| {
             let attachments = usize::from(version.stored_lease != NO_LEASE) + usize::from(version.lease != NO_LEASE);
-            KeyVersion::BYTES_MAX + (1 + attachments) * (WRITE_BYTES + key.len() + size_of::<u64>())
+            KeyVersion::BYTES_MAX + (1 + attachments) * (WRITE_OVERHEAD_BYTES + key.len() + size_of::<u64>())
         };
-        self.0.iter().map(of_key).sum()
+        self.0.iter().map(bytes_for_key).sum()
     }
 
-    /// Adds the versions and attachments to their batch, which begins at `place`.
-    pub(crate) fn add_to(&self, batch: &mut WriteBatch, place: Revision) {
+    /// Appends the version and lease attachment records to `batch`, which starts at revision `batch_start`.
+    pub(crate) fn add_to(&self, batch: &mut WriteBatch, batch_start: Revision) {
         for (key, version) in &self.0 {
             if version.lease != version.stored_lease {
                 if version.stored_lease != NO_LEASE {
@@ -97,14 +97,14 @@ impl StagedVersions {
             // This write also stops watches from mistaking a following delete of the key for an expiry.
             let created = match version.creation {
                 Some(Creation::Stored(revision)) => revision,
-                Some(Creation::Staged(put)) => place.later_by(put),
+                Some(Creation::Staged(put)) => batch_start.later_by(put),
                 None => {
                     batch.delete(version_key(key));
                     continue;
                 }
             };
             debug_assert!(version.put > 0, "a staged key that exists has a put in the batch");
-            let modified = place.later_by(version.put);
+            let modified = batch_start.later_by(version.put);
             batch.put(version_key(key), KeyVersion { created, modified, lease: version.lease }.encode());
         }
     }
@@ -123,14 +123,14 @@ pub(crate) struct Staging<'s> {
     pub(crate) versions: StagedVersions,
     /// The earliest deadline that the batch sets.
     pub(crate) deadline_ms_min: u64,
-    /// The number of the user's last write in the batch, from 1.
+    /// The 1-based position of the last user write in the batch.
     pub(crate) last_write: u32,
-    /// The ranges that the batch has deleted, and the overdue keys that it has removed for a write.
+    /// The ranges that this batch has deleted, and the keys that it has expired.
     cleared: Hidden,
     expired: BTreeSet<Vec<u8>>,
     /// The last lease that was verified to be live.
     checked_lease: u64,
-    /// Set by a planted bug: a put of an equal value leaves the deadline as it is.
+    /// Enables a planted bug in which rewriting the same value fails to clear the deadline.
     pub(crate) overlooks_equal_puts: bool,
 }
 
@@ -150,12 +150,13 @@ impl<'s> Staging<'s> {
         }
     }
 
-    /// Returns the store, without the staged writes.
+    /// Returns the underlying store, which does not reflect the staged writes.
     pub(crate) fn store(&self) -> &'s dyn Store {
         self.store
     }
 
-    /// Stages the writes of an entry, whose puts attach to `lease`. With `now_ms`, each value is prefixed with its TTL.
+    /// Stages every write in `entry`, attaching the puts to `lease`. If `now_ms` is set, each value in `entry` must be
+    /// prefixed with its TTL.
     pub(crate) fn write_all(&mut self, entry: &[u8], now_ms: Option<u64>, lease: u64) -> Result<()> {
         for write in writes(entry) {
             let write = write.ok_or_else(|| malformed("a write"))?;
@@ -172,7 +173,7 @@ impl<'s> Staging<'s> {
         Ok(())
     }
 
-    /// Stages a put with a deadline or [`NEVER`], and with a lease or [`NO_LEASE`].
+    /// Stages a put. Pass [`NEVER`] for no deadline and [`NO_LEASE`] for no lease.
     pub(crate) fn put(&mut self, key: &[u8], value: &[u8], deadline_ms: u64, lease: u64) -> Result<()> {
         self.check_lease(lease, deadline_ms)?;
         let mut previous_deadline = self.previous_deadline(key)?;
@@ -181,20 +182,20 @@ impl<'s> Staging<'s> {
         }
 
         self.batch.put(key, value);
-        let number = self.note_write();
+        let position = self.record_user_write();
 
         if deadline_ms == NEVER {
             self.clear_deadline(key, previous_deadline);
         } else {
-            if let Some(former_ms) = previous_deadline {
-                self.batch.delete(schedule_key(former_ms, key));
+            if let Some(previous_ms) = previous_deadline {
+                self.batch.delete(schedule_key(previous_ms, key));
             }
             self.set_deadline(key, value, deadline_ms);
         }
 
         if let Some(version) = self.version(key, true)? {
-            version.creation.get_or_insert(Creation::Staged(number));
-            version.put = number;
+            version.creation.get_or_insert(Creation::Staged(position));
+            version.put = position;
             version.lease = lease;
         }
         Ok(())
@@ -203,26 +204,26 @@ impl<'s> Staging<'s> {
     pub(crate) fn delete(&mut self, key: &[u8]) -> Result<()> {
         let previous_deadline = self.previous_deadline(key)?;
         self.batch.delete(key);
-        self.note_write();
+        self.record_user_write();
 
         self.clear_deadline(key, previous_deadline);
         self.clear_version(key)
     }
 
-    /// Schedule entries remain until their deadlines unless the range is the whole map, and attachments remain until
-    /// their leases end.
+    /// Stages a range delete. Schedule entries remain until their deadlines unless the range is the whole map, and
+    /// attachments remain until their leases end.
     pub(crate) fn delete_range(&mut self, low: &[u8], high: &[u8]) {
         if low >= high {
             return;
         }
 
         self.batch.delete_range(low..high);
-        self.note_write();
+        self.record_user_write();
         if self.rules.has_deadlines || self.rules.recording.is_some() {
             self.cleared.add(low, high);
         }
 
-        // An earlier write of this batch may have set the first deadline.
+        // Even if the store has no deadlines, an earlier write in this batch may have set one.
         if self.rules.has_deadlines || self.deadline_ms_min != NEVER {
             let is_whole_map = (low, high) == format::USER_KEYS;
             let end = if is_whole_map { SCHEDULE_KEYS.1.to_vec() } else { deadline_key(high) };
@@ -244,7 +245,7 @@ impl<'s> Staging<'s> {
             return Ok(());
         }
 
-        // A deadline counts only for the value with which it was set.
+        // A deadline only applies to the value that it was set with.
         if deadline_of(self.store, key)?.is_some() {
             // Watches recognize an expiry by the order of these two deletes.
             self.batch.delete(key);
@@ -262,7 +263,8 @@ impl<'s> Staging<'s> {
         Ok(())
     }
 
-    /// Moves the deadline of a key from `from_ms` to `to_ms`, unless the key is gone. No watch sees that.
+    /// Moves a key's deadline from `from_ms` to `to_ms`, unless the key has expired or been deleted. Watches are not
+    /// notified.
     pub(crate) fn postpone(&mut self, key: &[u8], from_ms: u64, to_ms: u64) -> Result<()> {
         if from_ms > self.rules.expired_ms
             && let Some(value) = self.store.get(key)?
@@ -273,8 +275,8 @@ impl<'s> Staging<'s> {
         Ok(())
     }
 
-    /// Records that the batch's last write is a user write, and returns its number.
-    fn note_write(&mut self) -> u32 {
+    /// Marks the batch's last write as a user write, and returns its position.
+    fn record_user_write(&mut self) -> u32 {
         self.last_write = self.batch.len() as u32;
         self.last_write
     }
@@ -294,7 +296,7 @@ impl<'s> Staging<'s> {
         Ok(())
     }
 
-    /// Returns whether the batch has removed the stored value of a key.
+    /// Returns whether this batch has expired or range-deleted the key's stored value.
     fn is_cleared(&self, key: &[u8]) -> bool {
         self.expired.contains(key) || self.cleared.around(key).is_some()
     }
@@ -323,10 +325,10 @@ impl<'s> Staging<'s> {
     }
 
     fn clear_deadline(&mut self, key: &[u8], previous_deadline: Option<u64>) {
-        if let Some(former_ms) = previous_deadline {
-            self.batch.delete(schedule_key(former_ms, key));
+        if let Some(previous_ms) = previous_deadline {
+            self.batch.delete(schedule_key(previous_ms, key));
         }
-        // An earlier write of this batch may have set one.
+        // An earlier write in this batch may also have set a deadline.
         if previous_deadline.is_some() || self.deadline_ms_min != NEVER {
             self.batch.delete(deadline_key(key));
         }
@@ -350,7 +352,7 @@ impl<'s> Staging<'s> {
         Ok(self.versions.0.get_mut(key))
     }
 
-    /// Returns the version that a key has before its first write in this batch.
+    /// Reads a key's version from before its first write in this batch.
     fn read_version(&self, key: &[u8], is_put: bool, recording: Revision) -> Result<StagedVersion> {
         let mut version = StagedVersion::default();
         if self.is_cleared(key) {

@@ -22,7 +22,7 @@ struct SlotState<T> {
     waker: Option<Waker>,
 }
 
-/// A call that has begun. Await it on any runtime, or [`wait`](Self::wait) for it.
+/// An in-flight call. Await it on any runtime, or block with [`wait`](Self::wait).
 ///
 /// Dropping it discards the result but does not stop the call. Use [`cancel`](Self::cancel) for that.
 /// Dropped calls count towards [`Cluster::waiting_bytes_max`](crate::replicated::Cluster::waiting_bytes_max) until they
@@ -30,32 +30,32 @@ struct SlotState<T> {
 #[must_use = "the call runs anyway, and may fail"]
 pub struct Call<T, P: Platform = StdEnv> {
     slot: Arc<Slot<T, P>>,
-    /// Its queue, and its ticket there.
+    /// The call's queue and ticket, used to cancel it.
     pub(crate) place: Option<(Weak<CallQueue<P>>, u64)>,
     pub(crate) interest: Interest,
 }
 
-/// The other end of a [`Call`].
+/// The sending half of a [`Call`], which supplies its result.
 pub(crate) struct Promise<T, P: Platform> {
     slot: Option<Arc<Slot<T, P>>>,
-    /// Returns the outcome if this is dropped unused.
-    dropped: fn() -> Error,
+    /// Builds the error that the call receives if this promise is dropped unfulfilled.
+    drop_error: fn() -> Error,
 }
 
 impl<T, P: Platform> Call<T, P> {
-    /// Begins a call whose outcome is unknown if its promise is dropped.
+    /// Creates a call that fails with an unknown outcome if its promise is dropped.
     pub(crate) fn new() -> (Promise<T, P>, Call<T, P>) {
         Call::or_else(|| Error::unknown("the node has stopped"))
     }
 
-    /// Begins a call that fails with the error of `dropped` if its promise is dropped.
-    pub(crate) fn or_else(dropped: fn() -> Error) -> (Promise<T, P>, Call<T, P>) {
+    /// Creates a call that fails with `drop_error()` if its promise is dropped.
+    pub(crate) fn or_else(drop_error: fn() -> Error) -> (Promise<T, P>, Call<T, P>) {
         let state = Mutex::<P, _>::new(SlotState { outcome: None, waker: None });
         let slot = Arc::new(Slot { state, filled: Condvar::<P>::default() });
-        (Promise { slot: Some(slot.clone()), dropped }, Call { slot, place: None, interest: Interest::default() })
+        (Promise { slot: Some(slot.clone()), drop_error }, Call { slot, place: None, interest: Interest::default() })
     }
 
-    /// Returns a call that was refused before it began.
+    /// Creates a call that has already failed with `error`.
     pub(crate) fn failed(error: Error) -> Call<T, P> {
         let (promise, call) = Call::new();
         promise.keep(Err(error));
@@ -70,10 +70,10 @@ impl<T, P: Platform> Call<T, P> {
         queue.withdraw(*ticket, Error::timed_out("the call was cancelled"), false)
     }
 
-    /// Blocks until the call has ended.
+    /// Blocks until the call completes.
     ///
     /// # Errors
-    /// Those of the call.
+    /// Returns the call's error if it failed.
     pub fn wait(self) -> Result<T> {
         let mut state = self.slot.state.lock();
         loop {
@@ -116,8 +116,8 @@ impl<T, P: Platform> Promise<T, P> {
 
 impl<T, P: Platform> Drop for Promise<T, P> {
     fn drop(&mut self) {
-        let dropped = self.dropped;
-        self.fill(|| Err(dropped()));
+        let drop_error = self.drop_error;
+        self.fill(|| Err(drop_error()));
     }
 }
 

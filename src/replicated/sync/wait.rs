@@ -72,9 +72,9 @@ impl<P: Platform> Wake for Parker<P> {
     }
 }
 
-/// Blocks the calling thread until `future` completes, for at most `time`.
+/// Blocks the calling thread until `future` completes. Returns `None` if `time` elapses first.
 pub(crate) fn block_on<P: Platform, F: Future>(time: Option<Duration>, future: F) -> Option<F::Output> {
-    let until = time.map(|time| P::current().now().after(time));
+    let deadline = time.map(|time| P::current().now().after(time));
     let parker = Arc::new(Parker::<P>::default());
     let waker = Waker::from(parker.clone());
     let mut future = pin!(future);
@@ -86,11 +86,11 @@ pub(crate) fn block_on<P: Platform, F: Future>(time: Option<Duration>, future: F
 
         let mut is_woken = parker.is_woken.lock();
         while !std::mem::take(&mut *is_woken) {
-            match until.map(|until| until.since(P::current().now())) {
+            match deadline.map(|deadline| deadline.since(P::current().now())) {
                 None => parker.woken.wait(&mut is_woken),
                 Some(Duration::ZERO) => return None,
-                Some(left) => {
-                    parker.woken.wait_for(&mut is_woken, left);
+                Some(remaining) => {
+                    parker.woken.wait_for(&mut is_woken, remaining);
                 }
             }
         }
@@ -101,7 +101,7 @@ pub(crate) fn block_on<P: Platform, F: Future>(time: Option<Duration>, future: F
 struct AlarmSet<P: Platform> {
     /// Keyed by deadline and sequence number. An alarm fires when its promise is dropped.
     promises: BTreeMap<(Mono, u64), Promise<(), P>>,
-    last_number: u64,
+    last_id: u64,
     is_closed: bool,
 }
 
@@ -115,49 +115,49 @@ impl<P: Platform> AlarmSet<P> {
 #[derive(Default)]
 pub(crate) struct Alarms<P: Platform> {
     set: Mutex<P, AlarmSet<P>>,
-    /// Announces an earlier alarm.
+    /// Signaled when a new alarm becomes the earliest.
     rearmed: Changes,
 }
 
 /// Removes an alarm when its future is dropped.
-struct ArmedAlarm<'a, P: Platform> {
+struct AlarmGuard<'a, P: Platform> {
     alarms: &'a Alarms<P>,
     key: (Mono, u64),
 }
 
-impl<P: Platform> Drop for ArmedAlarm<'_, P> {
+impl<P: Platform> Drop for AlarmGuard<'_, P> {
     fn drop(&mut self) {
-        // A promise wakes its task when it is dropped, so the lock is released first.
+        // Dropping a promise wakes its task, so release the lock first.
         let promise = self.alarms.set.lock().promises.remove(&self.key);
         drop(promise);
     }
 }
 
 impl<P: Platform> Alarms<P> {
-    /// Completes after `time`, or when the node has ended.
+    /// Sleeps until `time` has elapsed or the node stops.
     pub(crate) async fn sleep(&self, time: Duration) {
         let (promise, fired) = Call::new();
-        let Some(_armed) = self.arm(P::current().now().after(time), promise) else { return };
+        let Some(_guard) = self.arm(P::current().now().after(time), promise) else { return };
         // Ignore the result: the promise is only ever dropped.
         let _ = fired.await;
     }
 
-    fn arm(&self, at: Mono, promise: Promise<(), P>) -> Option<ArmedAlarm<'_, P>> {
+    fn arm(&self, at: Mono, promise: Promise<(), P>) -> Option<AlarmGuard<'_, P>> {
         let mut set = self.set.lock();
         if set.is_closed {
             return None;
         }
 
-        let is_first = set.first().is_none_or(|first| at < first);
-        set.last_number += 1;
-        let key = (at, set.last_number);
+        let is_earliest = set.first().is_none_or(|first| at < first);
+        set.last_id += 1;
+        let key = (at, set.last_id);
         set.promises.insert(key, promise);
         drop(set);
 
-        if is_first {
+        if is_earliest {
             self.rearmed.notify();
         }
-        Some(ArmedAlarm { alarms: self, key })
+        Some(AlarmGuard { alarms: self, key })
     }
 
     /// Fires all current and future alarms.
@@ -178,7 +178,7 @@ impl<P: Platform> Alarms<P> {
 
             let Some(next) = self.set.lock().first() else { continue };
             let rearmed = self.rearmed.until(|| self.set.lock().first().is_some_and(|first| first < next));
-            // Ignore the result: either event calls for a recheck.
+            // Whether the timer fires or is rearmed, the next iteration rechecks the alarms.
             let _ = timeout::<P, _>(next.since(now), rearmed).await;
         }
     }

@@ -15,60 +15,60 @@ pub(crate) struct Wakeup<P: Platform> {
     notifier: Notifier<P>,
 }
 
-/// Forgets a task when its future is dropped.
-struct EnteredTask<'w, P: Platform> {
+/// Deregisters a task's waker when its future is dropped.
+struct Registration<'w, P: Platform> {
     wakeup: &'w Wakeup<P>,
     key: WakerKey,
 }
 
-impl<P: Platform> Drop for EnteredTask<'_, P> {
+impl<P: Platform> Drop for Registration<'_, P> {
     fn drop(&mut self) {
         self.wakeup.leave(&mut self.key);
     }
 }
 
 impl<P: Platform> Wakeup<P> {
-    /// Announces a change. Call it after the change.
+    /// Wakes all waiters. Must be called after the change is visible.
     pub(crate) fn notify(&self) {
         self.changes.fetch_add(1, Ordering::SeqCst);
         self.notifier.notify();
     }
 
-    /// Blocks until `step` is ready, for at most `time`.
-    pub(crate) fn wait<T>(&self, time: Option<Duration>, mut step: impl FnMut() -> Poll<T>) -> Option<T> {
+    /// Blocks until `poll` returns `Ready`, or returns `None` if `timeout` elapses first.
+    pub(crate) fn wait<T>(&self, timeout: Option<Duration>, mut poll: impl FnMut() -> Poll<T>) -> Option<T> {
         let env = P::current();
-        let until = time.map(|time| env.now().after(time));
+        let deadline = timeout.map(|timeout| env.now().after(timeout));
         loop {
-            // The count is read before the step, so that a change during the step ends the wait.
+            // Read the counter before polling, so that a concurrent change is not missed.
             let seen = self.changes.load(Ordering::SeqCst);
-            if let Poll::Ready(ready) = step() {
+            if let Poll::Ready(ready) = poll() {
                 return Some(ready);
             }
 
-            let left = until.map(|until| until.since(env.now()));
-            if left == Some(Duration::ZERO) {
+            let remaining = deadline.map(|deadline| deadline.since(env.now()));
+            if remaining == Some(Duration::ZERO) {
                 return None;
             }
-            self.notifier.wait(&env, left, || self.changes.load(Ordering::SeqCst) != seen);
+            self.notifier.wait(&env, remaining, || self.changes.load(Ordering::SeqCst) != seen);
         }
     }
 
-    /// Completes when `holds` returns true. It is called now, and after each change.
-    pub(crate) async fn until(&self, mut holds: impl FnMut() -> bool) {
-        let mut entered = EnteredTask { wakeup: self, key: WakerKey::default() };
-        let step = |context: &mut Context<'_>| {
-            self.enter(&mut entered.key, context);
-            if holds() { Poll::Ready(()) } else { Poll::Pending }
+    /// Waits until `condition` returns true, checking immediately and after each change.
+    pub(crate) async fn until(&self, mut condition: impl FnMut() -> bool) {
+        let mut registration = Registration { wakeup: self, key: WakerKey::default() };
+        let poll = |context: &mut Context<'_>| {
+            self.enter(&mut registration.key, context);
+            if condition() { Poll::Ready(()) } else { Poll::Pending }
         };
-        poll_fn(step).await;
+        poll_fn(poll).await;
     }
 
-    /// Wakes a task at the next change. Call it before the step.
+    /// Registers a task to be woken by the next change. Call this before checking the condition.
     pub(crate) fn enter(&self, key: &mut WakerKey, context: &Context<'_>) {
         self.notifier.enter(key, context.waker());
     }
 
-    /// Forgets a task.
+    /// Deregisters a task.
     pub(crate) fn leave(&self, key: &mut WakerKey) {
         self.notifier.leave(key);
     }

@@ -23,28 +23,28 @@ use crate::replicated::{Change, ChangeKind, Revision};
 /// Maximum size of a subscription's buffer.
 const BUFFER_BYTES: u64 = 64 << 10;
 
-/// A write of an entry.
+/// A write decoded from a log entry.
 pub(crate) struct LoggedWrite<'e> {
     write: Write<'e>,
     is_expiry: bool,
     /// The revision after this write, without the cluster ID.
     pub(crate) revision: Revision,
-    /// The value of a put, once a watch has wanted it. All watches share it.
+    /// A put's value, copied when the first watch needs it and then shared between watches.
     value: Option<Value>,
 }
 
-/// Lists the writes of an entry.
+/// Decodes the writes in a log entry.
 pub(crate) fn logged_writes(entry: &Entry) -> impl Iterator<Item = Result<LoggedWrite<'_>>> {
-    let mut deleted_before: &[u8] = &[];
+    let mut previous_delete: &[u8] = &[];
     (1..).zip(writes(&entry.data)).map(move |(count, write)| {
         let write = match write.ok_or_else(|| malformed("an entry"))? {
-            // On a full disk a delete is written as a range of one key.
+            // When the disk is full, a point delete is logged as a single-key range.
             Write::DeleteRange(key, Some(end)) if end.strip_suffix(&[0]) == Some(key) => Write::Delete(key),
             write => write,
         };
         let deleted = if let Write::Delete(key) = write { key } else { &[] };
-        let is_expiry = announces_expiry(deleted_before, deleted);
-        deleted_before = deleted;
+        let is_expiry = marks_expiry(previous_delete, deleted);
+        previous_delete = deleted;
 
         let revision = Revision { cluster: 0, index: entry.mark.index, writes: count };
         Ok(LoggedWrite { write, is_expiry, revision, value: None })
@@ -52,14 +52,14 @@ pub(crate) fn logged_writes(entry: &Entry) -> impl Iterator<Item = Result<Logged
 }
 
 /// Returns whether deleting `record` immediately before `key` marks that key as expired.
-fn announces_expiry(record: &[u8], key: &[u8]) -> bool {
+fn marks_expiry(record: &[u8], key: &[u8]) -> bool {
     match scheduled(record) {
-        Some((_, of_user)) => key.strip_prefix(USER_KEYS.0) == Some(of_user),
+        Some((_, scheduled_key)) => key.strip_prefix(USER_KEYS.0) == Some(scheduled_key),
         None => attached(record) == Some(key),
     }
 }
 
-/// The watched keys of the group: those with the prefix `low`, which lie below `high`.
+/// The watched store keys: `low` is the prefix, and `high` is its exclusive upper bound.
 #[derive(Clone)]
 pub(crate) struct WatchedKeys {
     pub(crate) low: Vec<u8>,
@@ -67,7 +67,7 @@ pub(crate) struct WatchedKeys {
 }
 
 impl WatchedKeys {
-    /// Returns a write as a change, if it is watched.
+    /// Converts a write to a [`Change`], or returns `None` if it touches no watched key.
     pub(crate) fn change_of(&self, logged: &mut LoggedWrite<'_>) -> Option<Change> {
         let low = &self.low[..];
         let high = &self.high[..];
@@ -96,7 +96,7 @@ impl WatchedKeys {
 
 struct Subscription {
     keys: WatchedKeys,
-    /// The first entry whose changes it has, and the entry at which it was cut.
+    /// The first log index that this subscription covers, and the index at which it was cut, if any.
     first_index: u64,
     cut_index: Option<u64>,
     changes: VecDeque<Change>,
@@ -118,7 +118,7 @@ impl Subscription {
         }
     }
 
-    /// Ends the buffer before the entry at `index`. The watch reads that whole entry from the log.
+    /// Stops buffering and discards any changes from entry `index`, which the watch will read in full from the log.
     fn cut(&mut self, index: u64) {
         while self.changes.back().is_some_and(|change| change.revision.index == index) {
             self.changes.pop_back();
@@ -127,25 +127,25 @@ impl Subscription {
     }
 }
 
-/// The buffered changes of a subscription.
+/// Changes taken from a subscription's buffer.
 pub(crate) struct Delivery {
     pub(crate) changes: VecDeque<Change>,
     /// The changes cover all entries before this index.
     pub(crate) end_index: u64,
-    /// No later entry is applied yet. The next change wakes the watch.
+    /// Whether the watch has caught up with the applied entries. If so, the next change wakes it.
     pub(crate) is_current: bool,
 }
 
 /// The watch subscriptions, indexed by prefix.
 #[derive(Default)]
 pub(crate) struct Dispatch {
-    /// The first entry that was not dispatched yet. After a restart of the node, entries before it are applied again.
+    /// The next log index to dispatch. Earlier entries, which a restarted node applies again, are ignored.
     next_index: u64,
     subscriptions: BTreeMap<u64, Subscription>,
-    last_number: u64,
-    /// The subscriptions of each prefix, and the number of prefixes of each length.
+    last_id: u64,
+    /// Subscription IDs by prefix, and a count of the prefixes with each length.
     by_prefix: BTreeMap<Vec<u8>, BTreeSet<u64>>,
-    lengths: BTreeMap<usize, usize>,
+    prefix_lengths: BTreeMap<usize, usize>,
 }
 
 impl Dispatch {
@@ -153,14 +153,14 @@ impl Dispatch {
         self.subscriptions.len()
     }
 
-    /// Begins a subscription with the next entry. Returns its number.
+    /// Creates a subscription that starts at the next entry, and returns its ID.
     pub(crate) fn subscribe(&mut self, keys: WatchedKeys) -> u64 {
-        self.last_number += 1;
-        let numbers = self.by_prefix.entry(keys.low.clone()).or_default();
-        if numbers.is_empty() {
-            *self.lengths.entry(keys.low.len()).or_default() += 1;
+        self.last_id += 1;
+        let ids = self.by_prefix.entry(keys.low.clone()).or_default();
+        if ids.is_empty() {
+            *self.prefix_lengths.entry(keys.low.len()).or_default() += 1;
         }
-        numbers.insert(self.last_number);
+        ids.insert(self.last_id);
 
         let subscription = Subscription {
             keys,
@@ -170,23 +170,23 @@ impl Dispatch {
             bytes: 0,
             waker: None,
         };
-        self.subscriptions.insert(self.last_number, subscription);
-        self.last_number
+        self.subscriptions.insert(self.last_id, subscription);
+        self.last_id
     }
 
-    /// Ends a subscription. Returns its waker, which the caller drops outside its lock.
-    pub(crate) fn unsubscribe(&mut self, number: u64) -> Option<Waker> {
-        let subscription = self.subscriptions.remove(&number)?;
+    /// Removes a subscription. Returns its waker so that the caller can drop it outside the lock.
+    pub(crate) fn unsubscribe(&mut self, id: u64) -> Option<Waker> {
+        let subscription = self.subscriptions.remove(&id)?;
         let prefix = &subscription.keys.low;
-        let numbers = self.by_prefix.get_mut(prefix)?;
-        numbers.remove(&number);
+        let ids = self.by_prefix.get_mut(prefix)?;
+        ids.remove(&id);
 
-        if numbers.is_empty() {
+        if ids.is_empty() {
             self.by_prefix.remove(prefix);
-            let count = self.lengths.get_mut(&prefix.len())?;
+            let count = self.prefix_lengths.get_mut(&prefix.len())?;
             *count -= 1;
             if *count == 0 {
-                self.lengths.remove(&prefix.len());
+                self.prefix_lengths.remove(&prefix.len());
             }
         }
 
@@ -199,8 +199,8 @@ impl Dispatch {
 
     /// Takes the buffered changes for a watch that resumes at entry `index`. Returns `None` if the watch must read that
     /// entry from the log.
-    pub(crate) fn take(&mut self, number: u64, index: u64, waker: &Waker) -> Option<Delivery> {
-        let subscription = self.subscriptions.get_mut(&number).expect("a watch has its subscription");
+    pub(crate) fn take(&mut self, id: u64, index: u64, waker: &Waker) -> Option<Delivery> {
+        let subscription = self.subscriptions.get_mut(&id).expect("a subscription lives as long as its watch");
         if index < subscription.first_index {
             return None;
         }
@@ -219,9 +219,9 @@ impl Dispatch {
         })
     }
 
-    /// Returns the first entry from `index` on that may have a change for a subscription.
-    pub(crate) fn quiet_until(&self, number: u64, index: u64) -> u64 {
-        let subscription = &self.subscriptions[&number];
+    /// Returns the first log index at or after `index` that may contain a change for the subscription.
+    pub(crate) fn quiet_until(&self, id: u64, index: u64) -> u64 {
+        let subscription = &self.subscriptions[&id];
         if index < subscription.first_index {
             return index;
         }
@@ -236,7 +236,7 @@ impl Dispatch {
         self.subscriptions.values_mut().filter_map(|subscription| subscription.waker.take()).collect()
     }
 
-    /// Dispatches the last `entries` up to the index `applied`. Returns the wakers of the watches that have news.
+    /// Dispatches the newly applied `entries`, up to index `applied`. Returns the wakers for the affected watches.
     pub(crate) fn publish(&mut self, env: &impl Env, applied: u64, entries: &[Entry]) -> Vec<Waker> {
         let mut wakers = Vec::new();
         for entry in entries {
@@ -251,7 +251,7 @@ impl Dispatch {
             if dispatched.is_ok() {
                 self.next_index += 1;
             } else {
-                // Each watch reads the entry itself, and ends with its error.
+                // The entry is malformed. Each watch will read it from the log and report the error.
                 self.skip_to(entry.mark.index + 1, &mut wakers);
             }
         }
@@ -275,24 +275,24 @@ impl Dispatch {
     fn dispatch(&mut self, env: &impl Env, entry: &Entry, wakers: &mut Vec<Waker>) -> Result<()> {
         let bytes_max = env.limit("replicated.buffer_bytes", BUFFER_BYTES) as usize;
         let mut touched = BTreeSet::new();
-        let mut numbers = Vec::new();
+        let mut ids = Vec::new();
 
         for logged in logged_writes(entry) {
             let mut logged = logged?;
-            self.find_watchers(env, logged.write, &mut numbers);
-            for number in numbers.drain(..) {
-                let subscription = self.subscriptions.get_mut(&number).expect("every indexed subscription exists");
+            self.find_watchers(env, logged.write, &mut ids);
+            for id in ids.drain(..) {
+                let subscription = self.subscriptions.get_mut(&id).expect("every indexed subscription exists");
                 if subscription.cut_index.is_none()
                     && let Some(change) = subscription.keys.change_of(&mut logged)
                 {
                     subscription.push(change, bytes_max);
-                    touched.insert(number);
+                    touched.insert(id);
                 }
             }
         }
 
-        for number in touched {
-            let subscription = self.subscriptions.get_mut(&number).expect("the subscription was just updated");
+        for id in touched {
+            let subscription = self.subscriptions.get_mut(&id).expect("the subscription was just updated");
             if let Some(last) = subscription.changes.back_mut() {
                 last.ends_batch = true;
             }
@@ -301,23 +301,23 @@ impl Dispatch {
         Ok(())
     }
 
-    /// Adds the subscriptions that a write may concern to `numbers`.
-    fn find_watchers(&self, env: &impl Env, write: Write<'_>, numbers: &mut Vec<u64>) {
+    /// Appends the IDs of the subscriptions that `write` may affect to `ids`.
+    fn find_watchers(&self, env: &impl Env, write: Write<'_>, ids: &mut Vec<u64>) {
         let (Write::Put(key, _) | Write::Delete(key) | Write::DeleteRange(key, _)) = write;
-        for (length, _) in self.lengths.range(..=key.len()) {
+        for (length, _) in self.prefix_lengths.range(..=key.len()) {
             if let Some(watchers) = self.by_prefix.get(&key[..*length]) {
-                numbers.extend(watchers);
+                ids.extend(watchers);
             }
         }
 
-        // A range also has the prefixes that begin within it.
+        // A range delete also affects every prefix that starts inside the range.
         let Write::DeleteRange(from, to) = write else { return };
         planted!(env, "replicated_dispatch_misses_range" => return);
-        for (prefix, within) in self.by_prefix.range::<[u8], _>((Excluded(from), Unbounded)) {
+        for (prefix, watchers) in self.by_prefix.range::<[u8], _>((Excluded(from), Unbounded)) {
             if to.is_some_and(|to| **prefix >= *to) {
                 break;
             }
-            numbers.extend(within);
+            ids.extend(watchers);
         }
     }
 }
@@ -337,20 +337,20 @@ mod tests {
         Entry { mark: EntryId { index, term: 1 }, data: data.into() }
     }
 
-    /// Returns a dispatch before entry 1, with a waiting subscription for each prefix.
+    /// Creates a `Dispatch` that expects entry 1 next, with one waiting subscription per prefix.
     fn watching(prefixes: &[&str]) -> Dispatch {
         let mut dispatch = Dispatch::default();
         dispatch.publish(&StdEnv, 0, &[]);
         for prefix in prefixes {
             let keys = WatchedKeys { low: prefix.as_bytes().to_vec(), high: [prefix.as_bytes(), b"\xff"].concat() };
-            let number = dispatch.subscribe(keys);
-            dispatch.take(number, 1, Waker::noop());
+            let id = dispatch.subscribe(keys);
+            dispatch.take(id, 1, Waker::noop());
         }
         dispatch
     }
 
     #[test]
-    fn a_write_wakes_only_the_watches_of_its_key() {
+    fn write_wakes_only_matching_watches() {
         let woken = |write| watching(&["k", "ka", "kab", "kb", "kb"]).publish(&StdEnv, 1, &[entry(1, &[write])]).len();
         assert_eq!(woken(Write::Put(b"kc", b"")), 1);
         assert_eq!(woken(Write::Delete(b"kabc")), 3);
@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_buffer_is_cut_before_an_entry() {
+    fn overflow_cuts_buffer_at_entry_boundary() {
         let mut dispatch = watching(&["ka", "kb"]);
         let half = [0; BUFFER_BYTES as usize / 2];
         let entries =
@@ -370,6 +370,6 @@ mod tests {
         let delivery = dispatch.take(1, 1, Waker::noop()).unwrap();
         assert_eq!((delivery.changes.len(), delivery.end_index, delivery.is_current), (1, 2, false));
         assert!(dispatch.take(1, 2, Waker::noop()).is_none(), "the watch reads entry 2 from the log");
-        assert_eq!(dispatch.quiet_until(2, 1), 3, "the quiet watch needs no log");
+        assert_eq!(dispatch.quiet_until(2, 1), 3, "the unaffected watch must not need to read the log");
     }
 }

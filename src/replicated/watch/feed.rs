@@ -30,12 +30,12 @@ const RECENT_BYTES_MAX: u64 = 4 << 20;
 /// Log read size for a lagging watch. At least one entry is always read.
 const READ_BYTES: u64 = 256 << 10;
 /// How long a node stays prompt after a request, and how often a node with readers repeats the request.
-const PROMPT_TIME: Duration = Duration::from_secs(3);
-const PROMPT_PAUSE: Duration = Duration::from_millis(500);
+const PROMPT_MODE_DURATION: Duration = Duration::from_secs(3);
+const PROMPT_REQUEST_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Consecutive entries, and their memory.
+/// A cache of consecutive, recently applied entries.
 #[derive(Default)]
-struct Recent {
+struct RecentEntries {
     entries: VecDeque<Entry>,
     bytes: usize,
 }
@@ -44,26 +44,26 @@ struct Recent {
 #[derive(Default)]
 pub(crate) struct Feed<P: Platform> {
     applied: AtomicU64,
-    recent: Mutex<P, Recent>,
+    recent: Mutex<P, RecentEntries>,
     dispatch: Mutex<P, Dispatch>,
     /// The number of watches.
     pub(crate) watches: AtomicU64,
-    /// Wakes the watches that are behind, or wait for the node to open.
+    /// Wakes watches that are catching up or waiting for the node to open.
     pub(crate) wakeup: Wakeup<P>,
-    /// Wakes the tasks that wait for an index.
+    /// Signaled when the applied index advances.
     advanced: Changes,
-    /// Held during a read of the log, which delays the rounds.
-    reading: tokio::sync::Mutex<()>,
+    /// Allows only one log read at a time, because log reads delay Raft rounds.
+    log_read_lock: tokio::sync::Mutex<()>,
 }
 
 impl<P: Platform> Feed<P> {
-    /// Records the applied index, with the last `entries` up to it.
+    /// Advances the applied index and delivers the newly applied `entries` to watches.
     pub(crate) fn publish(&self, applied: u64, entries: &[Entry]) {
         let env = P::current();
         for entry in entries {
             env.observe(entry);
         }
-        self.remember(applied, entries);
+        self.cache_recent(applied, entries);
 
         let wakers = self.dispatch.lock().publish(&env, applied, entries);
         for waker in wakers {
@@ -73,13 +73,13 @@ impl<P: Platform> Feed<P> {
         self.advanced.notify();
     }
 
-    fn remember(&self, applied: u64, entries: &[Entry]) {
+    fn cache_recent(&self, applied: u64, entries: &[Entry]) {
         let size = |entry: &Entry| size_of::<Entry>() + entry.data.len();
         let mut recent = self.recent.lock();
         let is_watched = self.watches.load(Ordering::Relaxed) > 0;
         let has_gap = self.applied() + entries.len() as u64 != applied;
         if !is_watched || has_gap {
-            *recent = Recent::default();
+            *recent = RecentEntries::default();
         }
 
         if is_watched {
@@ -93,7 +93,7 @@ impl<P: Platform> Feed<P> {
         self.applied.store(applied, Ordering::Release);
     }
 
-    /// As [`Dispatch::subscribe`].
+    /// See [`Dispatch::subscribe`].
     pub(crate) fn subscribe(&self, keys: WatchedKeys) -> u64 {
         let mut dispatch = self.dispatch.lock();
         let subscription = dispatch.subscribe(keys);
@@ -109,17 +109,17 @@ impl<P: Platform> Feed<P> {
         drop(waker);
     }
 
-    /// As [`Dispatch::take`].
+    /// See [`Dispatch::take`].
     pub(crate) fn take(&self, subscription: u64, index: u64, waker: &Waker) -> Option<Delivery> {
         self.dispatch.lock().take(subscription, index, waker)
     }
 
-    /// As [`Dispatch::quiet_until`].
+    /// See [`Dispatch::quiet_until`].
     pub(crate) fn quiet_until(&self, subscription: u64, index: u64) -> u64 {
         self.dispatch.lock().quiet_until(subscription, index)
     }
 
-    /// Wakes all watches, after an event that may end them.
+    /// Wakes all watches so that they can check whether they must terminate.
     pub(crate) fn wake_all(&self) {
         let wakers = self.dispatch.lock().take_wakers();
         for waker in wakers {
@@ -132,12 +132,12 @@ impl<P: Platform> Feed<P> {
         self.applied.load(Ordering::Acquire)
     }
 
-    /// Completes when the entry at `index` is applied.
+    /// Waits until the entry at `index` has been applied.
     pub(crate) async fn reach(&self, index: u64) {
         self.advanced.until(|| self.applied() >= index).await;
     }
 
-    /// Returns the entry at `index`, if it is in memory.
+    /// Returns the entry at `index` if it is cached.
     pub(crate) fn recent(&self, index: u64) -> Option<Entry> {
         let recent = self.recent.lock();
         let first_index = recent.entries.front()?.mark.index;
@@ -146,11 +146,11 @@ impl<P: Platform> Feed<P> {
     }
 }
 
-/// The time until which a node is prompt, and that of its next request to the others.
+/// When this node leaves prompt mode, and when it may next ask its peers to be prompt.
 #[derive(Default)]
 pub(crate) struct Promptness {
     until: Mono,
-    asks_at: Mono,
+    next_request_at: Mono,
 }
 
 impl<P: Platform> MapNode<P> {
@@ -160,7 +160,7 @@ impl<P: Platform> MapNode<P> {
         let (promise, call) = Call::or_else(Error::closed);
         let node = self.clone();
         self.spawn("history", async move {
-            let _alone = node.feed.reading.lock().await;
+            let _guard = node.feed.log_read_lock.lock().await;
             let bytes = P::current().limit("replicated.read_bytes", READ_BYTES);
             let entries =
                 run_blocking::<P, _>(|| node.membership.node.raft().applied_entries(GroupId::at(GROUP), index, bytes));
@@ -169,25 +169,25 @@ impl<P: Platform> MapNode<P> {
         call
     }
 
-    /// Makes this node prompt for a while.
+    /// Puts this node in prompt mode for [`PROMPT_MODE_DURATION`].
     pub(crate) fn be_prompt(&self) {
         let mut promptness = self.promptness.lock();
-        promptness.until = P::current().now().after(PROMPT_TIME);
+        promptness.until = P::current().now().after(PROMPT_MODE_DURATION);
         self.membership.node.raft().set_prompt(GroupId::at(GROUP), true);
     }
 
-    /// Makes all nodes prompt for a while, unless this one leads.
+    /// If this node is a follower, asks all nodes to enter prompt mode. Requests are rate-limited.
     pub(crate) fn ask_for_promptness(&self) {
         let now = P::current().now();
         let mut promptness = self.promptness.lock();
-        if now < promptness.asks_at {
+        if now < promptness.next_request_at {
             return;
         }
-        let follows = self.membership.reached_leader(GROUP).is_some_and(|leader| leader != self.membership.number);
-        if !follows {
+        let is_follower = self.membership.reached_leader(GROUP).is_some_and(|leader| leader != self.membership.number);
+        if !is_follower {
             return;
         }
-        promptness.asks_at = now.after(PROMPT_PAUSE);
+        promptness.next_request_at = now.after(PROMPT_REQUEST_INTERVAL);
         drop(promptness);
 
         self.be_prompt();
@@ -198,7 +198,7 @@ impl<P: Platform> MapNode<P> {
         }
     }
 
-    /// Keeps the nodes prompt while this one has watches. Ends the promptness for which no node asks any more.
+    /// Renews prompt mode while this node has watches, and turns it off once the last request has expired.
     pub(crate) fn review_promptness(&self) {
         if self.feed.watches.load(Ordering::Relaxed) > 0 {
             self.ask_for_promptness();

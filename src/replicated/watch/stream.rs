@@ -31,15 +31,15 @@ use crate::replicated::sync::wait::block_on;
 use crate::replicated::{Call, Revision};
 use crate::runtime::Platform;
 
-/// A committed write, as a [`Watch`] yields it.
+/// A committed write, yielded by a [`Watch`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Change {
     /// The key, or the beginning of a deleted range.
     pub key: Vec<u8>,
-    /// The new value; none unless the change is a put.
+    /// The new value for a put, and `None` otherwise.
     pub value: Option<Value>,
-    /// The kind of the write.
+    /// The type of change.
     pub kind: ChangeKind,
     /// The revision of this change. A new watch from this revision, on any node, resumes with the next change.
     pub revision: Revision,
@@ -80,12 +80,12 @@ pub struct Watch<P: Platform = StdEnv> {
     shared: Arc<Shared<P>>,
     keys: WatchedKeys,
     subscription: u64,
-    /// The changes from the place `yielded` to the place `read`.
+    /// Buffered changes with revisions after `yielded`, up to and including `read`.
     changes: VecDeque<Change>,
     yielded: Revision,
     read: Revision,
-    /// The read of the log that is in progress.
-    reading: Option<Call<Option<Vec<Entry>>, P>>,
+    /// The log read in progress, if any.
+    log_read: Option<Call<Option<Vec<Entry>>, P>>,
     /// The waker registration used while the node is opening or the watch is catching up.
     waker: WakerKey,
     requires_leader: bool,
@@ -96,16 +96,16 @@ impl<P: Platform> Watch<P> {
     /// Watches the user keys under a prefix.
     pub(crate) fn new(shared: Arc<Shared<P>>, prefix: &[u8], after: Revision) -> Watch<P> {
         let (low, high) = span(Bounds::from_prefix(prefix));
-        Watch::of_keys(shared, WatchedKeys { low, high }, after)
+        Watch::with_keys(shared, WatchedKeys { low, high }, after)
     }
 
     /// Watches a raw store key prefix, such as a lock queue.
     pub(crate) fn of_group_prefix(shared: Arc<Shared<P>>, prefix: Vec<u8>, after: Revision) -> Watch<P> {
-        let high = Bounds::from_prefix(&prefix).high.expect("no key of the group begins with ff");
-        Watch::of_keys(shared, WatchedKeys { low: prefix, high }, after)
+        let high = Bounds::from_prefix(&prefix).high.expect("no store key starts with 0xff");
+        Watch::with_keys(shared, WatchedKeys { low: prefix, high }, after)
     }
 
-    fn of_keys(shared: Arc<Shared<P>>, keys: WatchedKeys, after: Revision) -> Watch<P> {
+    fn with_keys(shared: Arc<Shared<P>>, keys: WatchedKeys, after: Revision) -> Watch<P> {
         let subscription = shared.feed.subscribe(keys.clone());
         if let Ok(node) = shared.node() {
             node.ask_for_promptness();
@@ -120,7 +120,7 @@ impl<P: Platform> Watch<P> {
             changes: VecDeque::new(),
             yielded: after,
             read,
-            reading: None,
+            log_read: None,
             waker: WakerKey::default(),
             requires_leader: false,
             has_ended: false,
@@ -146,10 +146,10 @@ impl<P: Platform> Watch<P> {
         self.read.max(Revision { index, writes: 0, ..self.read })
     }
 
-    /// Blocks until the next change, for at most `time`. Returns `None` if none has come.
+    /// Blocks until the next change. Returns `None` if `time` elapses first.
     ///
     /// # Errors
-    /// The error that [ends](Self) the watch, and afterwards [`Closed`](ErrorKind::Closed).
+    /// Returns the error that [terminates](Self) the watch once, and [`Closed`](ErrorKind::Closed) from then on.
     pub fn next_timeout(&mut self, time: Duration) -> Result<Option<Change>> {
         block_on::<P, _>(Some(time), self.recv()).transpose()
     }
@@ -157,7 +157,7 @@ impl<P: Platform> Watch<P> {
     /// Awaits the next change. No change is lost if the future is dropped.
     ///
     /// # Errors
-    /// As [`next_timeout`](Self::next_timeout).
+    /// Same as [`next_timeout`](Self::next_timeout).
     pub async fn recv(&mut self) -> Result<Change> {
         poll_fn(|context| self.poll_change(context)).await.unwrap_or_else(|| Err(Error::closed()))
     }
@@ -165,15 +165,15 @@ impl<P: Platform> Watch<P> {
     fn poll_change(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Change>>> {
         while !self.has_ended {
             if let Some(change) = self.changes.pop_front() {
-                debug_assert!(change.revision > self.yielded, "a watch yields changes in the order of the log");
+                debug_assert!(change.revision > self.yielded, "a watch must yield changes in log order");
                 self.yielded = change.revision;
                 return Poll::Ready(Some(Ok(change)));
             }
 
-            // An idle watch keeps no buffer.
+            // Free the buffer so that an idle watch does not hold on to memory.
             self.changes = VecDeque::new();
             self.yielded = self.read;
-            if let Err(error) = ready!(self.read_on(context)) {
+            if let Err(error) = ready!(self.poll_fill(context)) {
                 self.has_ended = true;
                 return Poll::Ready(Some(Err(error)));
             }
@@ -182,21 +182,21 @@ impl<P: Platform> Watch<P> {
     }
 
     /// Buffers more changes, or skips entries that have none for this watch.
-    fn read_on(&mut self, context: &mut Context<'_>) -> Poll<Result<()>> {
+    fn poll_fill(&mut self, context: &mut Context<'_>) -> Poll<Result<()>> {
         if let Poll::Ready(advanced) = self.advance(context) {
             return Poll::Ready(advanced);
         }
 
-        // The watch is registered by now, so it misses neither event.
+        // The waker is already registered, so a failure or leader loss after these checks still wakes the watch.
         if let Some(failure) = self.shared.failure() {
             return Poll::Ready(Err(failure));
         }
         if self.requires_leader && self.shared.is_leaderless() {
-            let why = match self.shared.node() {
+            let reason = match self.shared.node() {
                 Ok(node) => node.timeout_reason(),
                 Err(error) => error.to_string(),
             };
-            return Poll::Ready(Err(Error::timed_out(format_args!("the watch has no leader: {why}"))));
+            return Poll::Ready(Err(Error::timed_out(format_args!("the watch has no leader: {reason}"))));
         }
         Poll::Pending
     }
@@ -212,7 +212,7 @@ impl<P: Platform> Watch<P> {
             }
         };
 
-        if self.reading.is_none()
+        if self.log_read.is_none()
             && let Some(delivery) = node.feed.take(self.subscription, self.read.index, context.waker())
         {
             return self.accept(delivery);
@@ -222,7 +222,7 @@ impl<P: Platform> Watch<P> {
         self.catch_up(&node, context)
     }
 
-    /// Returns the node, once it is open and knows its cluster.
+    /// Returns the node, or `None` until it is open and knows its cluster ID.
     fn open_node(&mut self) -> Result<Option<Arc<MapNode<P>>>> {
         let Ok(node) = self.shared.node() else { return Ok(None) };
         let cluster = node.membership.links.cluster();
@@ -233,17 +233,17 @@ impl<P: Platform> Watch<P> {
         if self.read.cluster == 0 {
             self.read.cluster = cluster;
         } else if self.read.cluster != cluster {
-            return Err(self.gone("it belongs to another cluster"));
+            return Err(self.revision_unavailable("it belongs to another cluster"));
         }
         Ok(Some(node))
     }
 
-    /// Takes the changes of the subscription.
+    /// Buffers the changes delivered by the subscription.
     fn accept(&mut self, Delivery { mut changes, end_index, is_current }: Delivery) -> Poll<Result<()>> {
-        // The watch may have begun at a later revision than this node had, or have read further in the log.
+        // Skip changes that the watch is already past, because it started ahead of this node or read them from the log.
         changes.retain(|change| change.revision > self.read);
         if !changes.is_empty() && P::current().buggify("replicated.revision_gone") {
-            return Poll::Ready(Err(self.gone("the simulation has dropped the log")));
+            return Poll::Ready(Err(self.revision_unavailable("the simulation has dropped the log")));
         }
 
         for change in &mut changes {
@@ -254,15 +254,15 @@ impl<P: Platform> Watch<P> {
         if self.changes.is_empty() && is_current { Poll::Pending } else { Poll::Ready(Ok(())) }
     }
 
-    /// Reads the next entries from memory or from the log, or begins to.
+    /// Reads the next entries from the recent entry cache, or else starts or polls a log read.
     fn catch_up(&mut self, node: &Arc<MapNode<P>>, context: &mut Context<'_>) -> Poll<Result<()>> {
-        if let Some(reading) = &mut self.reading {
-            let read = ready!(Pin::new(reading).poll(context));
-            self.reading = None;
+        if let Some(log_read) = &mut self.log_read {
+            let read = ready!(Pin::new(log_read).poll(context));
+            self.log_read = None;
             return Poll::Ready(match read {
-                Ok(Some(entries)) => self.add_all(&entries),
-                Ok(None) => Err(self.gone("this node's log has been truncated past it")),
-                // The node has opened its directory again.
+                Ok(Some(entries)) => self.buffer_entries(&entries),
+                Ok(None) => Err(self.revision_unavailable("this node's log has been truncated past it")),
+                // The node was reopened during the read, so retry.
                 Err(error) if *error.kind() == ErrorKind::Closed => Ok(()),
                 Err(error) => Err(error),
             });
@@ -272,31 +272,31 @@ impl<P: Platform> Watch<P> {
             return Poll::Pending;
         }
         if let Some(entry) = node.feed.recent(self.read.index) {
-            return Poll::Ready(self.add(&entry));
+            return Poll::Ready(self.buffer_entry(&entry));
         }
 
         planted!(P::current(), "replicated_watch_skips_gap" => self.read.index = node.feed.applied());
-        self.reading = Some(node.read_log(self.read.index));
+        self.log_read = Some(node.read_log(self.read.index));
         Poll::Ready(Ok(()))
     }
 
-    fn gone(&self, why: &str) -> Error {
+    fn revision_unavailable(&self, reason: &str) -> Error {
         Error::not_found(format_args!(
-            "the revision {} is gone because {why}: take a snapshot and watch from its revision",
+            "the revision {} is gone because {reason}: take a snapshot and watch from its revision",
             self.read
         ))
     }
 
-    fn add_all(&mut self, entries: &[Entry]) -> Result<()> {
+    fn buffer_entries(&mut self, entries: &[Entry]) -> Result<()> {
         for entry in entries {
-            self.add(entry)?;
+            self.buffer_entry(entry)?;
         }
         Ok(())
     }
 
-    /// Adds the watched changes of the next entry.
-    fn add(&mut self, entry: &Entry) -> Result<()> {
-        assert_eq!(entry.mark.index, self.read.index, "a watch reads each entry");
+    /// Buffers the watched changes in `entry`, which must be the next log entry.
+    fn buffer_entry(&mut self, entry: &Entry) -> Result<()> {
+        assert_eq!(entry.mark.index, self.read.index, "a watch must not skip entries");
         for logged in logged_writes(entry) {
             let mut logged = logged?;
             logged.revision.cluster = self.read.cluster;

@@ -60,9 +60,9 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
         ..AofConfig::default()
     };
     let (aof, _) = Aof::open(StdEnv, with_log(&options.location.dir)?, config).map_err(error_text)?;
-    let done = archive_all(&aof, options);
+    let result = archive_all(&aof, options);
     let closed = aof.close().map_err(error_text);
-    done?;
+    result?;
     closed?;
     let mut output = Output::new();
     let archived = aof.segments().iter().filter(|segment| !segment.archived_key.is_empty()).count();

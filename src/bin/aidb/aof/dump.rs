@@ -34,7 +34,7 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    /// Prints the operations in a database's WAL, continuing past corruption.
+    /// Returns options that dump a database WAL's operations, continuing past corruption.
     pub(crate) fn for_wal(file: PathBuf, keys_file: Option<PathBuf>, limit: Option<usize>) -> Options {
         Options { file, keys: Keys { keys_file }, records: Some(PayloadFormat::Operations), limit }
     }
@@ -50,7 +50,7 @@ enum PayloadFormat {
     Operations,
 }
 
-/// Prints the frames of the segment in `options`.
+/// Prints the segment's header and frames.
 pub(crate) fn run(options: &Options) -> Result<(), String> {
     let keys = options.keys.ring()?;
     let image = Image::open(&options.file, keys.as_ref())?;
@@ -58,24 +58,24 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     let start = image.read(0, HEADER_BYTES)?;
     let header = SegmentHeader::decode(&start).map_err(|fault| format!("{name}: the segment header {fault}"))?;
 
-    // Headers can be printed without the key, and so can the frames if payloads are not requested.
+    // Segment and frame headers are not encrypted, so the key is only needed to print payloads.
     let key = match options.records {
         Some(_) => segment_key(keys.as_ref(), &header, &options.file).map_err(error_text)?,
         None => None,
     };
     let mut output = Output::new();
-    output.line(&describe(&header))?;
+    output.line(&format_header(&header))?;
     let limit = options.limit.unwrap_or(usize::MAX);
-    let dump = Dump { image: &image, header, key, shown: options.records, limit };
-    let damaged = dump.frames(&mut output)?;
+    let dump = Dump { image: &image, header, key, payload_format: options.records, limit };
+    let frame_after_corruption = dump.print_frames(&mut output)?;
     output.flush()?;
-    match damaged {
+    match frame_after_corruption {
         None => Ok(()),
         Some(offset) => Err(format!("{name} is damaged: a valid frame follows at offset {offset}")),
     }
 }
 
-fn describe(header: &SegmentHeader) -> String {
+fn format_header(header: &SegmentHeader) -> String {
     let key = match header.key_id {
         0 => "not encrypted".to_owned(),
         id => format!("encrypted with key {id}"),
@@ -96,7 +96,7 @@ struct Dump<'a> {
     image: &'a Image,
     header: SegmentHeader,
     key: Option<SegmentKey>,
-    shown: Option<PayloadFormat>,
+    payload_format: Option<PayloadFormat>,
     limit: usize,
 }
 
@@ -105,8 +105,8 @@ impl Dump<'_> {
         self.header.base_lsn.saturating_add(offset - HEADER_BYTES as u64)
     }
 
-    /// Reads the frame at `offset`: its header and the stored payload.
-    fn frame(&self, offset: u64) -> Result<Result<(FrameHeader, Vec<u8>), Fault>, String> {
+    /// Reads the header and stored payload of the frame at `offset`.
+    fn read_frame(&self, offset: u64) -> Result<Result<(FrameHeader, Vec<u8>), Fault>, String> {
         let bytes = self.image.read(offset, FRAME_BYTES)?;
         let frame = FrameHeader::decode(&bytes, &self.header.location(self.lsn(offset)));
         let frame = match frame.and_then(|frame| self.header.admit(&frame).map(|()| frame)) {
@@ -124,28 +124,28 @@ impl Dump<'_> {
         Ok(Ok((frame, stored)))
     }
 
-    /// Prints all frames; returns the offset of a valid frame that follows an invalid one.
-    fn frames(&self, output: &mut Output) -> Result<Option<u64>, String> {
+    /// Prints the frames. If a valid frame follows an invalid one, which indicates corruption, returns its offset.
+    fn print_frames(&self, output: &mut Output) -> Result<Option<u64>, String> {
         let mut offset = HEADER_BYTES as u64;
-        let mut shown = 0;
-        let mut damaged = None;
-        while output.is_open() && shown < self.limit {
-            shown += 1;
-            match self.frame(offset)? {
+        let mut printed = 0;
+        let mut frame_after_corruption = None;
+        while output.is_open() && printed < self.limit {
+            printed += 1;
+            match self.read_frame(offset)? {
                 Ok((frame, mut stored)) => {
-                    self.line(output, offset, &frame)?;
-                    if self.shown.is_some() {
-                        self.records(output, offset, &frame, &mut stored)?;
+                    self.print_frame(output, offset, &frame)?;
+                    if self.payload_format.is_some() {
+                        self.print_records(output, offset, &frame, &mut stored)?;
                     }
                     offset += frame.frame_bytes();
                 }
                 Err(fault) => {
                     output.line(&format!("# offset {offset}: what follows {fault}"))?;
-                    if self.shown != Some(PayloadFormat::Operations) {
+                    if self.payload_format != Some(PayloadFormat::Operations) {
                         return self.find_frame_after(offset, true);
                     }
                     let Some(next) = self.find_frame_after(offset, false)? else { break };
-                    damaged = damaged.or(Some(next));
+                    frame_after_corruption = frame_after_corruption.or(Some(next));
                     output.line(&format!("# offset {next}: a valid frame"))?;
                     offset = next;
                 }
@@ -155,10 +155,10 @@ impl Dump<'_> {
                 break;
             }
         }
-        Ok(damaged)
+        Ok(frame_after_corruption)
     }
 
-    fn line(&self, output: &mut Output, offset: u64, frame: &FrameHeader) -> Result<(), String> {
+    fn print_frame(&self, output: &mut Output, offset: u64, frame: &FrameHeader) -> Result<(), String> {
         let kind = match frame.kind {
             FrameKind::Data => "data",
             FrameKind::Mark => "mark",
@@ -177,7 +177,13 @@ impl Dump<'_> {
         output.line(&format!("{offset}\t{lsn}\t{kind}\t{count}\t{id}\t{ts}\t{durable}\t{tag}\t{len}"))
     }
 
-    fn records(&self, output: &mut Output, offset: u64, frame: &FrameHeader, stored: &mut [u8]) -> Result<(), String> {
+    fn print_records(
+        &self,
+        output: &mut Output,
+        offset: u64,
+        frame: &FrameHeader,
+        stored: &mut [u8],
+    ) -> Result<(), String> {
         if frame.tagged
             && let Some(key) = &self.key
             && !key.open_frame(frame, self.lsn(offset), stored)
@@ -186,14 +192,14 @@ impl Dump<'_> {
         }
 
         let payload = stored.get(..frame.len as usize).unwrap_or_default();
-        let show = |record: &[u8]| match self.shown {
+        let show = |record: &[u8]| match self.payload_format {
             Some(PayloadFormat::Hex) => hex(record),
             _ => record.escape_ascii().to_string(),
         };
         if frame.kind != FrameKind::Data {
             return output.line(&format!("\t{}", show(payload)));
         }
-        if self.shown == Some(PayloadFormat::Operations) {
+        if self.payload_format == Some(PayloadFormat::Operations) {
             return operations(output, payload);
         }
 
@@ -210,10 +216,10 @@ impl Dump<'_> {
     /// Searches for a valid frame after offset `end`. With `must_prove_durable`, a frame counts only if it shows that
     /// the log was durable beyond `end`.
     fn find_frame_after(&self, end: u64, must_prove_durable: bool) -> Result<Option<u64>, String> {
-        const STEP: usize = 1 << 16;
+        const WINDOW_BYTES: usize = 1 << 16;
         let mut start = end + ALIGN;
         loop {
-            let window = self.image.read(start, STEP)?;
+            let window = self.image.read(start, WINDOW_BYTES)?;
             let mut at = 0;
             while at + FRAME_BYTES <= window.len() {
                 let offset = start + at as u64;
@@ -227,7 +233,7 @@ impl Dump<'_> {
                 at += ALIGN as usize;
             }
 
-            if window.len() < STEP {
+            if window.len() < WINDOW_BYTES {
                 return Ok(None);
             }
             start += at as u64;
@@ -240,7 +246,7 @@ pub(crate) fn operations(output: &mut Output, payload: &[u8]) -> Result<(), Stri
     for record in LogRecords::new(payload) {
         let (_, record) = match record {
             Ok(record) => record,
-            Err(what) => return output.line(&format!("\t{what}: {}", payload.escape_ascii())),
+            Err(error) => return output.line(&format!("\t{error}: {}", payload.escape_ascii())),
         };
         for (seq, operation) in (record.first.0..).zip(record.operations()) {
             let Operation { keyspace, kind, key, value } = operation?;

@@ -1,4 +1,4 @@
-//! The bytes of a segment, from a segment file or from its archived object.
+//! Reads a segment's bytes from either a segment file or an archived object.
 
 use super::location::error_text;
 use aidb::aof::archive::object::ObjectReader;
@@ -12,12 +12,12 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The offset of the magic in a segment or an object.
-const MAGIC_AT: u64 = 4;
+/// Offset of the magic number, in both segment files and archived objects.
+const MAGIC_OFFSET: u64 = 4;
 const OBJECT_MAGIC: &[u8] = b"AiDbObj";
 const WINDOW_BYTES: usize = 1 << 20;
 
-/// A segment that is read from start to end.
+/// A buffered segment reader, optimized for sequential access.
 pub(super) struct Image {
     source: Box<dyn ReadAt>,
     /// The read-ahead buffer and its offset in the segment.
@@ -25,45 +25,45 @@ pub(super) struct Image {
 }
 
 impl Image {
-    /// Opens a segment file, or the image of an archived segment, whose blocks are decrypted with `keys`.
+    /// Opens a segment file or an archived object. `keys` is used to decrypt the object's blocks.
     pub(super) fn open(path: &Path, keys: Option<&KeyRing>) -> Result<Image, String> {
         let opened = File::open(path).and_then(|file| Ok((file.metadata()?.len(), file)));
         let (bytes, file) = opened.map_err(|error| format!("{}: {error}", path.display()))?;
         let file = LocalFile { file, path: path.to_path_buf(), bytes };
         let mut magic = [0; OBJECT_MAGIC.len()];
-        let read = file.read_at(&mut magic, MAGIC_AT).map_err(error_text)?;
+        let read = file.read_at(&mut magic, MAGIC_OFFSET).map_err(error_text)?;
         let source: Box<dyn ReadAt> = if magic[..read] == *OBJECT_MAGIC {
             let key = path.to_string_lossy();
-            Box::new(ObjectReader::open(Arc::new(OneObject(file)), &key, bytes, keys).map_err(error_text)?)
+            Box::new(ObjectReader::open(Arc::new(SingleFileArchive(file)), &key, bytes, keys).map_err(error_text)?)
         } else {
             Box::new(file)
         };
         Ok(Image { source, window: RefCell::default() })
     }
 
-    /// Returns up to `len` bytes at `offset`; fewer only at the end.
+    /// Reads `len` bytes at `offset`, or fewer if the segment ends first.
     pub(super) fn read(&self, offset: u64, len: usize) -> Result<Vec<u8>, String> {
         // Clamp the length to the end of the segment.
         let len = len.min(usize::try_from(self.bytes().saturating_sub(offset)).unwrap_or(usize::MAX));
         let (start, window) = &mut *self.window.borrow_mut();
-        let inside = |start: u64, window: &[u8]| {
+        let read_buffered = |start: u64, window: &[u8]| {
             let at = usize::try_from(offset.checked_sub(start)?).ok()?;
             window.get(at..at.checked_add(len)?).map(<[u8]>::to_vec)
         };
-        if let Some(bytes) = inside(*start, window) {
+        if let Some(bytes) = read_buffered(*start, window) {
             return Ok(bytes);
         }
 
-        let mut fresh = std::mem::take(window);
-        fresh.resize(len.max(WINDOW_BYTES), 0);
-        let read = self.source.read_at(&mut fresh, offset).map_err(error_text)?;
-        fresh.truncate(read);
+        let mut new_window = std::mem::take(window);
+        new_window.resize(len.max(WINDOW_BYTES), 0);
+        let read = self.source.read_at(&mut new_window, offset).map_err(error_text)?;
+        new_window.truncate(read);
         *start = offset;
-        *window = fresh;
+        *window = new_window;
         Ok(window[..len.min(read)].to_vec())
     }
 
-    /// Returns the number of bytes.
+    /// Returns the segment size in bytes.
     pub(super) fn bytes(&self) -> u64 {
         self.source.bytes()
     }
@@ -78,16 +78,16 @@ struct LocalFile {
 
 impl ReadAt for LocalFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> aidb::Result<usize> {
-        let mut done = 0;
-        while done < buffer.len() {
-            match self.file.read_at(&mut buffer[done..], offset + done as u64) {
+        let mut filled = 0;
+        while filled < buffer.len() {
+            match self.file.read_at(&mut buffer[filled..], offset + filled as u64) {
                 Ok(0) => break,
-                Ok(count) => done += count,
+                Ok(count) => filled += count,
                 Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(aidb::Error::io("read", &self.path, error)),
             }
         }
-        Ok(done)
+        Ok(filled)
     }
 
     fn bytes(&self) -> u64 {
@@ -101,18 +101,18 @@ impl ReadAt for LocalFile {
 
 /// Presents a local file as a read-only archive that returns this file for every key.
 #[derive(Debug)]
-struct OneObject(LocalFile);
+struct SingleFileArchive(LocalFile);
 
-impl OneObject {
-    fn refuse<T>(&self) -> aidb::Result<T> {
+impl SingleFileArchive {
+    fn unsupported<T>(&self) -> aidb::Result<T> {
         let error = std::io::Error::from(std::io::ErrorKind::Unsupported);
         Err(aidb::Error::io("change", &self.0.path, error))
     }
 }
 
-impl ArchiveStorage for OneObject {
+impl ArchiveStorage for SingleFileArchive {
     fn put_new(&self, _key: &str, _source: &dyn ObjectSource) -> aidb::Result<PutOutcome> {
-        self.refuse()
+        self.unsupported()
     }
 
     fn head(&self, _key: &str) -> aidb::Result<Option<u64>> {
@@ -128,10 +128,10 @@ impl ArchiveStorage for OneObject {
     }
 
     fn list(&self, _prefix: &str) -> aidb::Result<Vec<ObjectInfo>> {
-        self.refuse()
+        self.unsupported()
     }
 
     fn delete(&self, _key: &str) -> aidb::Result<()> {
-        self.refuse()
+        self.unsupported()
     }
 }

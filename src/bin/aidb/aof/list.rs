@@ -1,4 +1,4 @@
-//! `aidb aof list`: the segments of a log, as a table or as JSON.
+//! `aidb aof list`: prints a log's segments as a table or as JSON.
 //!
 //! Reads the segment headers, and the manifest entries for segments that exist only in the archive. It is read-only and
 //! takes no lock, so it can run alongside the writer. It does not contact the archive.
@@ -62,13 +62,13 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
 
 /// Reads the headers of all segment files in `dir`, oldest first.
 pub(super) fn read_all(dir: &Path) -> Result<Vec<Segment>, String> {
-    let failed = |error: std::io::Error| format!("{}: {error}", dir.display());
+    let with_path = |error: std::io::Error| format!("{}: {error}", dir.display());
     let mut segments = Vec::new();
-    for entry in std::fs::read_dir(dir).map_err(failed)? {
-        let name = entry.map_err(failed)?.file_name().to_string_lossy().into_owned();
+    for entry in std::fs::read_dir(dir).map_err(with_path)? {
+        let name = entry.map_err(with_path)?.file_name().to_string_lossy().into_owned();
         let number = name.strip_suffix(".log").and_then(|digits| digits.parse().ok());
         if number.is_some_and(|number| segment_name(number) == name)
-            && let Some(segment) = read_one(&dir.join(&name), name)?
+            && let Some(segment) = read_segment(&dir.join(&name), name)?
         {
             segments.push(segment);
         }
@@ -81,16 +81,16 @@ pub(super) fn read_all(dir: &Path) -> Result<Vec<Segment>, String> {
     Ok(segments)
 }
 
-/// Reads one header; `None` if the file was dropped meanwhile.
-fn read_one(path: &Path, name: String) -> Result<Option<Segment>, String> {
-    let failed = |error: std::io::Error| format!("{}: {error}", path.display());
+/// Reads a segment's header. Returns `None` if the file was deleted after the directory was listed.
+fn read_segment(path: &Path, name: String) -> Result<Option<Segment>, String> {
+    let with_path = |error: std::io::Error| format!("{}: {error}", path.display());
     let mut file = match File::open(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        opened => opened.map_err(failed)?,
+        opened => opened.map_err(with_path)?,
     };
     let mut bytes = Vec::with_capacity(HEADER_BYTES);
-    file.by_ref().take(HEADER_BYTES as u64).read_to_end(&mut bytes).map_err(failed)?;
-    let file_bytes = file.metadata().map_err(failed)?.len();
+    file.by_ref().take(HEADER_BYTES as u64).read_to_end(&mut bytes).map_err(with_path)?;
+    let file_bytes = file.metadata().map_err(with_path)?.len();
     let header = SegmentHeader::decode(&bytes)
         .map_err(|fault| format!("{}: offset 0: the segment header {fault}", path.display()))?;
     Ok(Some(Segment { name, header, file_bytes, next: None }))
@@ -114,7 +114,7 @@ fn archived_row(entry: &SegmentEntry) -> String {
     row(entry.number, "remote", &columns, &time(entry.base_ts))
 }
 
-/// Returns a line of the table; `columns` are first id, records, position, frame bytes, file bytes, key.
+/// Formats a table row. `columns` holds the first ID, record count, LSN, frame bytes, file bytes and key ID.
 fn row(number: u64, status: &str, columns: &[String; 6], start_time: &str) -> String {
     let [base_id, records, base_lsn, frames, file, key_id] = columns;
     format!(

@@ -1,6 +1,7 @@
 //! `aidb aof metrics`: prints metrics derived from a log directory, in the Prometheus text format.
 //!
-//! Reads without a lock and changes nothing. Only the log's own process can serve its counters ([`Aof::prometheus`]).
+//! The command is read-only and takes no lock. Runtime counters are only available from the process that has the log
+//! open ([`Aof::prometheus`]).
 
 use super::Output;
 use super::list::read_all;

@@ -1,17 +1,17 @@
 //! `aidb aof`: command-line tools for record logs.
 //!
-//! | file | job |
+//! | Module | Purpose |
 //! |---|---|
-//! | `location` | the directory and the keys, shared by all |
-//! | `image` | the bytes of a segment |
-//! | `show` | the format of bytes and times |
-//! | `append` | records from standard input |
-//! | `archive` | sealed segments to a directory or S3 |
-//! | `list` | the segments |
-//! | `dump` | the frames of a segment |
-//! | `tail` | records, also while the log grows |
-//! | `verify` | every byte of a log |
-//! | `metrics` | the metrics of a directory, for Prometheus |
+//! | `location` | directory and key options shared by the commands |
+//! | `image` | reads segment files and archived objects |
+//! | `show` | formats records and timestamps |
+//! | `append` | appends records from standard input |
+//! | `archive` | uploads sealed segments to a directory or S3 |
+//! | `list` | lists segments |
+//! | `dump` | prints a segment's frames |
+//! | `tail` | prints records and follows new ones |
+//! | `verify` | checks a log for corruption |
+//! | `metrics` | prints Prometheus metrics |
 //!
 //! Each command is one function that returns an error as text, and `main` prints it. Output goes through [`Output`],
 //! which treats a closed pipe as a normal end.

@@ -14,20 +14,20 @@ pub(super) enum Format {
     Json,
 }
 
-/// Returns two hexadecimal digits for each byte.
+/// Encodes `bytes` as lowercase hexadecimal.
 pub(super) fn hex(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(2 * bytes.len());
     for byte in bytes {
-        // Writing to a string does not fail.
+        // Writing to a `String` cannot fail.
         let _ = write!(text, "{byte:02x}");
     }
     text
 }
 
-/// Returns microseconds since 1970 as `2026-11-21T14:05:00.000000Z`.
+/// Formats a Unix timestamp in microseconds, for example as `2026-11-21T14:05:00.000000Z`.
 pub(crate) fn time(us: u64) -> String {
     let days = us / 86_400_000_000;
-    let rest = us % 86_400_000_000;
+    let time_of_day_us = us % 86_400_000_000;
     // Days since 0000-03-01, in eras of 400 years; H. Hinnant, "chrono-compatible low-level date algorithms".
     let days = days + 719_468;
     let era = days / 146_097;
@@ -38,8 +38,8 @@ pub(crate) fn time(us: u64) -> String {
     let day = day - (153 * month + 2) / 5 + 1;
     let month = if month < 10 { month + 3 } else { month - 9 };
     let year = year + era * 400 + u64::from(month <= 2);
-    let seconds = rest / 1_000_000;
-    let us = rest % 1_000_000;
+    let seconds = time_of_day_us / 1_000_000;
+    let us = time_of_day_us % 1_000_000;
     let hours = seconds / 3600;
     let minutes = seconds / 60 % 60;
     let seconds = seconds % 60;

@@ -61,7 +61,7 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    fn from(&self) -> CursorStart {
+    fn cursor_start(&self) -> CursorStart {
         match (self.from_id, self.from_lsn, self.from_time) {
             (Some(id), ..) => CursorStart::Id(id),
             (_, Some(lsn), _) => CursorStart::Lsn(Lsn(lsn)),
@@ -71,13 +71,13 @@ impl Options {
     }
 }
 
-/// Prints the records that `options` select.
+/// Prints the selected records.
 pub(super) fn run(options: &Options) -> Result<(), String> {
     let encryption = options.location.keys.ring()?;
     let archive = options.archived.for_reading()?;
     let config = AofConfig { encryption, archive, ..AofConfig::default() };
     let reader = Aof::open_read_only(StdEnv, existing(&options.location.dir)?, config).map_err(error_text)?;
-    let mut cursor = reader.cursor(options.from()).map_err(error_text)?.follow(options.follow);
+    let mut cursor = reader.cursor(options.cursor_start()).map_err(error_text)?.follow(options.follow);
     if options.written {
         cursor = cursor.visibility(Visibility::Written);
     }
@@ -95,7 +95,7 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
             continue;
         }
 
-        // There are no more records yet: flush the output before the wait.
+        // The cursor has caught up, so flush the output before blocking.
         output.flush()?;
         if !output.is_open() {
             break;

@@ -27,7 +27,7 @@ pub(crate) struct Options {
     archived: Archived,
 }
 
-/// Prints each fault and their number, and fails if there is one.
+/// Prints each fault, followed by a summary. Returns an error if any fault was found.
 pub(super) fn run(options: &Options) -> Result<(), String> {
     let dir = with_log(&options.location.dir)?;
     let encryption = options.location.keys.ring()?;

@@ -1,20 +1,20 @@
 //! [`Client`]: runs one thread's operations against any [`Store`] and verifies every result.
 //!
-//! Each operation returns the bytes of the keys and values that it has written or read.
+//! Each operation returns the number of key and value bytes that it wrote or read.
 
 use super::data::{Batch, Key, Ledger, Values, number_of};
 use super::meter::{Meter, Outcome};
 use super::store::{Reader, Scan, Store};
 use std::ops::Range;
 
-/// The state that the threads of a workload share.
+/// State shared by a workload's threads.
 #[derive(Clone, Copy)]
 pub(super) struct Target<'a> {
     pub store: &'a dyn Store,
     pub key_bytes: u32,
     pub values: &'a Values,
     pub ledger: &'a Ledger,
-    /// The generation of this workload's writes; 0 if it only reads.
+    /// The generation that this workload writes, or 0 if it is read-only.
     pub generation: u8,
 }
 
@@ -25,8 +25,8 @@ pub(super) struct Client<'a> {
     value: Vec<u8>,
 }
 
-/// A reader that is opened by the first read. In some engines it holds a snapshot, which would slow a thread that only
-/// writes.
+/// A reader that is opened on first use. In some engines a reader holds a snapshot, which would slow down a write-only
+/// thread.
 struct LazyReader<'a>(&'a dyn Store, Option<Box<dyn Reader + 'a>>);
 
 impl LazyReader<'_> {
@@ -41,7 +41,7 @@ impl<'a> Target<'a> {
         Client { target: self, reader: LazyReader(self.store, None), key: Key::new(self.key_bytes), value: Vec::new() }
     }
 
-    /// Times `operation` for each of the key `numbers`.
+    /// Runs and times `operation` for each key in `numbers`.
     pub(super) fn each(
         self,
         mut meter: Meter<'_>,
@@ -57,7 +57,7 @@ impl<'a> Target<'a> {
         Ok(meter.finish())
     }
 
-    /// Times writes of the keys of `numbers`, in batches of `size`.
+    /// Writes the keys in `numbers` in batches of `size`, and times the writes.
     pub(super) fn batches(
         self,
         mut meter: Meter<'_>,
@@ -68,36 +68,37 @@ impl<'a> Target<'a> {
         let mut value = Vec::new();
         let mut batch = Batch::default();
         while let Some(first) = numbers.next() {
-            let taken: Vec<u64> = std::iter::once(first).chain(numbers.by_ref().take(size as usize - 1)).collect();
+            let batch_numbers: Vec<u64> =
+                std::iter::once(first).chain(numbers.by_ref().take(size as usize - 1)).collect();
             batch.clear();
-            for number in &taken {
+            for number in &batch_numbers {
                 self.values.write(*number, self.generation, &mut value);
                 batch.push(key.set(*number), &value);
             }
 
             self.store.write(&batch)?;
-            for number in &taken {
+            for number in &batch_numbers {
                 self.ledger.set(*number, self.generation);
             }
 
-            if !meter.tick(taken.len() as u64, taken.len() as u64 * self.entry_bytes()) {
+            if !meter.tick(batch_numbers.len() as u64, batch_numbers.len() as u64 * self.entry_bytes()) {
                 break;
             }
         }
         Ok(meter.finish())
     }
 
-    /// Times a scan of at most `entries_max` entries from one end.
+    /// Times a scan of up to `entries_max` entries, starting at the first or last key.
     pub(super) fn scan(self, mut meter: Meter<'_>, scan: Scan<'_>, entries_max: u64) -> Result<Outcome, String> {
         let first =
             if let Scan::Back = scan { self.ledger.before(self.ledger.keys()) } else { self.ledger.at_or_after(0) };
-        self.walk(&mut *self.store.reader()?, (scan, first), entries_max, || meter.tick(1, self.entry_bytes()))?;
+        self.verify_scan(&mut *self.store.reader()?, (scan, first), entries_max, || meter.tick(1, self.entry_bytes()))?;
         Ok(meter.finish())
     }
 
     /// Verifies up to `entries_max` entries from a scan that must start at key `expected`, stopping early if
     /// `should_continue` returns false. Returns the number of entries seen.
-    fn walk(
+    fn verify_scan(
         &self,
         reader: &mut dyn Reader,
         (scan, mut expected): (Scan<'_>, Option<u64>),
@@ -106,21 +107,21 @@ impl<'a> Target<'a> {
     ) -> Result<u64, String> {
         let mut seen = 0;
         let mut wants_more = entries_max > 0;
-        let mut checked = Ok(());
+        let mut result = Ok(());
         reader.scan(scan, &mut |key, value| {
             let found = number_of(key, self.key_bytes)
                 .ok_or_else(|| "wrong answer: found a key that was never written".to_string());
-            checked = found.and_then(|found| {
+            result = found.and_then(|found| {
                 check_position(Some(found), expected)?;
                 expected =
                     if let Scan::Back = scan { self.ledger.before(found) } else { self.ledger.at_or_after(found + 1) };
                 self.check(found, self.ledger.get(found), Some(value))
             });
             seen += 1;
-            wants_more = wants_more && checked.is_ok() && should_continue() && seen < entries_max;
+            wants_more = wants_more && result.is_ok() && should_continue() && seen < entries_max;
             wants_more
         })?;
-        if wants_more { check_position(None, expected) } else { checked }.map(|()| seen)
+        if wants_more { check_position(None, expected) } else { result }.map(|()| seen)
     }
 
     pub(super) fn entry_bytes(&self) -> u64 {
@@ -168,13 +169,13 @@ impl Client<'_> {
     pub(super) fn get(&mut self, number: u64) -> Result<u64, String> {
         let target = &self.target;
         let before = self.target.ledger.get(number);
-        let mut checked = Ok(());
+        let mut result = Ok(());
         match self
             .reader
             .open()?
-            .get(self.key.set(number), &mut |value| checked = target.check(number, before, Some(value)))?
+            .get(self.key.set(number), &mut |value| result = target.check(number, before, Some(value)))?
         {
-            Some(()) => checked.map(|()| target.entry_bytes()),
+            Some(()) => result.map(|()| target.entry_bytes()),
             None => target.check(number, before, None).map(|()| 0),
         }
     }
@@ -190,11 +191,11 @@ impl Client<'_> {
     /// Seeks to key `number` and reads up to `entries` entries.
     pub(super) fn seek(&mut self, number: u64, entries: u64) -> Result<u64, String> {
         let start = (Scan::From(self.key.set(number)), self.target.ledger.at_or_after(number));
-        Ok(self.target.walk(self.reader.open()?, start, entries, || true)? * self.target.entry_bytes())
+        Ok(self.target.verify_scan(self.reader.open()?, start, entries, || true)? * self.target.entry_bytes())
     }
 }
 
-/// Checks that a cursor is at the expected key; `None` stands for the end.
+/// Checks that a cursor is at the expected key. `None` means that the cursor is exhausted.
 fn check_position(found: Option<u64>, expected: Option<u64>) -> Result<(), String> {
     if found == expected {
         return Ok(());
@@ -205,6 +206,6 @@ fn check_position(found: Option<u64>, expected: Option<u64>) -> Result<(), Strin
 
 /// Splits `operations` into one contiguous range per thread.
 pub(super) fn shares(operations: u64, threads: u32) -> impl Iterator<Item = Range<u64>> {
-    let at = move |thread: u32| (u128::from(operations) * u128::from(thread) / u128::from(threads)) as u64;
-    (0..threads).map(move |thread| at(thread)..at(thread + 1))
+    let range_start = move |thread: u32| (u128::from(operations) * u128::from(thread) / u128::from(threads)) as u64;
+    (0..threads).map(move |thread| range_start(thread)..range_start(thread + 1))
 }

@@ -48,7 +48,7 @@ impl Key {
         Key([vec![b'0'; key_bytes as usize], vec![b'.']].concat())
     }
 
-    /// Sets the buffer to the key of `number`.
+    /// Encodes `number` into the buffer and returns the key.
     pub(super) fn set(&mut self, mut number: u64) -> &[u8] {
         for digit in self.0.iter_mut().rev().skip(1).take(U64_DIGITS) {
             *digit = b'0' + (number % 10) as u8;
@@ -57,14 +57,14 @@ impl Key {
         &self.0[..self.0.len() - 1]
     }
 
-    /// Sets the buffer to a key that is never written and sorts directly after the key of `number`.
+    /// Returns a key that is never written and sorts directly after key `number`.
     pub(super) fn set_missing(&mut self, number: u64) -> &[u8] {
         self.set(number);
         &self.0
     }
 }
 
-/// Returns the number of `key`, if it has the benchmark's format.
+/// Parses a key back into its number. Returns `None` if the key is malformed.
 pub(super) fn number_of(key: &[u8], key_bytes: u32) -> Option<u64> {
     if key.len() != key_bytes as usize {
         return None;
@@ -75,7 +75,7 @@ pub(super) fn number_of(key: &[u8], key_bytes: u32) -> Option<u64> {
     })
 }
 
-/// The source of values.
+/// Generates and verifies values.
 pub(super) struct Values {
     pool: Vec<u8>,
     pub value_bytes: usize,
@@ -90,37 +90,37 @@ impl Values {
         let mut random = Random::new(seed);
         let mut pool = Vec::new();
         while pool.len() < POOL_BYTES_MIN + value_bytes {
-            let piece: Vec<u8> = (0..50).map(|_| b' ' + random.below(95) as u8).collect();
-            pool.extend_from_slice(&piece);
-            pool.extend_from_slice(&piece);
+            let chunk: Vec<u8> = (0..50).map(|_| b' ' + random.below(95) as u8).collect();
+            pool.extend_from_slice(&chunk);
+            pool.extend_from_slice(&chunk);
         }
         Values { pool, value_bytes, seed, unchecked_bits: 0 }
     }
 
-    fn rest(&self, number: u64, generation: u8) -> &[u8] {
-        let draw = Random::new(self.seed ^ number ^ u64::from(generation) << 56).next();
-        let start = draw as usize % POOL_BYTES_MIN;
+    fn payload(&self, number: u64, generation: u8) -> &[u8] {
+        let hash = Random::new(self.seed ^ number ^ u64::from(generation) << 56).next();
+        let start = hash as usize % POOL_BYTES_MIN;
         &self.pool[start..start + self.value_bytes - 1]
     }
 
-    /// Writes the value of `number` in `generation` to `out`.
+    /// Replaces the contents of `out` with the value for key `number` in `generation`.
     pub(super) fn write(&self, number: u64, generation: u8, out: &mut Vec<u8>) {
         out.clear();
         out.push(generation);
-        out.extend_from_slice(self.rest(number, generation));
+        out.extend_from_slice(self.payload(number, generation));
     }
 
-    /// Returns the generation of `value` if it is whole and belongs to `number`.
+    /// Returns the generation that wrote `value`, or `None` if the value is corrupt or belongs to another key.
     pub(super) fn generation_of(&self, number: u64, value: &[u8]) -> Option<u8> {
-        let (&generation, rest) = value.split_first()?;
+        let (&generation, payload) = value.split_first()?;
         if number & self.unchecked_bits != 0 {
             return (value.len() == self.value_bytes).then_some(generation);
         }
-        (rest == self.rest(number, generation)).then_some(generation)
+        (payload == self.payload(number, generation)).then_some(generation)
     }
 }
 
-/// Entries of one size that are written together.
+/// A write batch of fixed-size entries.
 #[derive(Default)]
 pub(super) struct Batch {
     entries: Vec<u8>,
@@ -149,12 +149,12 @@ impl Batch {
 /// The expected state of each key: absent, or the generation that last wrote it.
 pub(super) struct Ledger {
     generations: Vec<AtomicU8>,
-    /// The generation of the last workload that wrote.
+    /// The most recently written generation.
     pub last: u8,
 }
 
 impl Ledger {
-    /// Creates the ledger of an empty database for `num` keys.
+    /// Creates a ledger in which all `num` keys are absent.
     pub(super) fn new(num: u64) -> Ledger {
         Ledger::from_bytes(vec![0; usize::try_from(num).expect("bounded by the options")], 0)
     }
@@ -167,34 +167,34 @@ impl Ledger {
         self.generations.iter().map(|generation| generation.load(Ordering::Relaxed)).collect()
     }
 
-    /// Returns the generation of `number`; 0 if it is absent.
+    /// Returns the generation that last wrote key `number`, or 0 if the key is absent.
     #[inline]
     pub(super) fn get(&self, number: u64) -> u8 {
         self.generations[number as usize].load(Ordering::Relaxed)
     }
 
-    /// Records that `number` was written in `generation`, or deleted if that is 0.
+    /// Records that key `number` was written in `generation`. Generation 0 records a deletion.
     #[inline]
     pub(super) fn set(&self, number: u64, generation: u8) {
         self.generations[number as usize].store(generation, Ordering::Relaxed);
     }
 
-    /// Returns the number of keys, present or not.
+    /// Returns the size of the key range, including absent keys.
     pub(super) fn keys(&self) -> u64 {
         self.generations.len() as u64
     }
 
-    /// Returns the number of present keys.
+    /// Returns the number of live keys.
     pub(super) fn present(&self) -> u64 {
         self.generations.iter().filter(|generation| generation.load(Ordering::Relaxed) != 0).count() as u64
     }
 
-    /// Returns the first present key at or after `number`.
+    /// Returns the first live key at or after `number`.
     pub(super) fn at_or_after(&self, number: u64) -> Option<u64> {
         (number..self.keys()).find(|&number| self.get(number) != 0)
     }
 
-    /// Returns the last present key before `number`.
+    /// Returns the last live key before `number`.
     pub(super) fn before(&self, number: u64) -> Option<u64> {
         (0..number).rev().find(|&number| self.get(number) != 0)
     }
@@ -205,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_sort_as_their_numbers() {
+    fn keys_sort_numerically() {
         let mut key = Key::new(16);
         assert_eq!(key.set(1_234), b"0000000000001234");
         assert_eq!(key.set(7), b"0000000000000007");

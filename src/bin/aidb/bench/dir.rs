@@ -1,9 +1,9 @@
 //! The benchmark directory, and the safeguard against deleting unrelated files.
 //!
 //! ```text
-//! <dir>/LOCK               held while a run works here
+//! <dir>/LOCK               held while a benchmark is running
 //! <dir>/aidb-bench.state   one line of JSON (State), then one byte per key: the ledger. Absent while a workload writes
-//! <dir>/aidb-bench.marker  says that the directory is ours
+//! <dir>/aidb-bench.marker  identifies a directory created by the benchmark
 //! <dir>/db/                the database; deleted by each fill
 //! ```
 //!
@@ -37,7 +37,7 @@ impl State {
     }
 }
 
-/// The directory of a run.
+/// A locked benchmark directory.
 pub(super) struct BenchDir {
     dir: PathBuf,
     temporary: bool,
@@ -52,27 +52,28 @@ impl BenchDir {
             let unique = format!("aidb-bench-{}-{:016x}", std::process::id(), StdEnv.rand_u64());
             std::env::temp_dir().join(unique)
         });
-        let fail = |error| format!("cannot use {}: {error}", dir.display());
-        StdEnv.disk().create_dir_all(&dir).map_err(fail)?;
-        let names = StdEnv.disk().list(&dir).map_err(fail)?;
+        let with_path = |error| format!("cannot use {}: {error}", dir.display());
+        StdEnv.disk().create_dir_all(&dir).map_err(with_path)?;
+        let names = StdEnv.disk().list(&dir).map_err(with_path)?;
         if !names.iter().all(|entry| entry.belongs_to_volume()) && !dir.join(MARKER).is_file() {
             return Err(format!("{} is not empty and not a benchmark directory: choose another --dir", dir.display()));
         }
 
-        fs::write(dir.join(MARKER), "made by aidb bench; its next run may delete what is in here\n").map_err(fail)?;
+        fs::write(dir.join(MARKER), "made by aidb bench; its next run may delete what is in here\n")
+            .map_err(with_path)?;
         let lock = StdEnv.disk().lock_dir(&dir).map_err(|error| match error.kind() {
             ErrorKind::WouldBlock => format!("{} is in use by another run", dir.display()),
-            _ => fail(error),
+            _ => with_path(error),
         })?;
         Ok(BenchDir { dir, temporary, _lock: lock })
     }
 
-    /// Returns the directory of the database.
+    /// Returns the database path.
     pub(super) fn database(&self) -> PathBuf {
         self.dir.join("db")
     }
 
-    /// Returns the directory itself.
+    /// Returns the path of the benchmark directory.
     pub(super) fn dir(&self) -> &Path {
         &self.dir
     }
@@ -88,7 +89,7 @@ impl BenchDir {
         }
     }
 
-    /// Deletes the record of the loaded data: the database's content is unknown until [`save_state`](Self::save_state).
+    /// Deletes the state file. The database contents are unknown until the next [`save_state`](Self::save_state).
     pub(super) fn delete_state(&self) -> Result<(), String> {
         match fs::remove_file(self.dir.join(STATE)) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(format!("cannot remove {STATE}: {error}")),
@@ -96,7 +97,7 @@ impl BenchDir {
         }
     }
 
-    /// Records the content of the database.
+    /// Saves the ledger so that a later run can verify its reads.
     pub(super) fn save_state(&self, options: &Options, ledger: &Ledger) -> Result<(), String> {
         if self.temporary {
             return Ok(());
@@ -108,18 +109,18 @@ impl BenchDir {
         fs::write(self.dir.join(STATE), bytes).map_err(|error| format!("cannot write {STATE}: {error}"))
     }
 
-    /// Returns the content of the database as the last run recorded it, or `None` if it must be filled first.
+    /// Loads the ledger saved by the previous run. Returns `None` if the database must be filled first.
     pub(super) fn load_state(&self, options: &Options) -> Result<Option<Ledger>, String> {
         let bytes = match fs::read(self.dir.join(STATE)) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             other => other.map_err(|error| format!("cannot read {STATE}: {error}"))?,
         };
-        let damaged = || format!("{} is damaged: begin with a fill", self.dir.join(STATE).display());
-        let line = bytes.iter().position(|&byte| byte == b'\n').ok_or_else(damaged)?;
-        let state: State = serde_json::from_slice(&bytes[..line]).map_err(|_| damaged())?;
-        let ledger = &bytes[line + 1..];
+        let corrupt = || format!("{} is damaged: begin with a fill", self.dir.join(STATE).display());
+        let newline = bytes.iter().position(|&byte| byte == b'\n').ok_or_else(corrupt)?;
+        let state: State = serde_json::from_slice(&bytes[..newline]).map_err(|_| corrupt())?;
+        let ledger = &bytes[newline + 1..];
         if ledger.len() as u64 != state.num {
-            return Err(damaged());
+            return Err(corrupt());
         }
 
         if state != State::from_options(options, state.generation) {
@@ -133,13 +134,13 @@ impl BenchDir {
         Ok(Some(Ledger::from_bytes(ledger.to_vec(), state.generation)))
     }
 
-    /// Returns the bytes of all files of the database.
+    /// Returns the total size of the database files.
     pub(super) fn database_bytes(&self) -> u64 {
-        fn walk(dir: &Path) -> u64 {
+        fn dir_bytes(dir: &Path) -> u64 {
             let entries = StdEnv.disk().list(dir).unwrap_or_default();
-            entries.iter().map(|entry| if entry.is_dir { walk(&dir.join(&entry.name)) } else { entry.bytes }).sum()
+            entries.iter().map(|entry| if entry.is_dir { dir_bytes(&dir.join(&entry.name)) } else { entry.bytes }).sum()
         }
-        walk(&self.database())
+        dir_bytes(&self.database())
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 const NANOS_MAX: u64 = 600_000_000_000;
-const PROGRESS_EVERY: u64 = 512;
+const PROGRESS_INTERVAL_OPS: u64 = 512;
 
 /// Returns the CPU time used by all threads of this process.
 pub(super) fn process_cpu() -> Duration {
@@ -13,12 +13,12 @@ pub(super) fn process_cpu() -> Duration {
     Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or(0))
 }
 
-/// Returns an empty histogram of nanoseconds, exact to 3 digits.
+/// Creates a histogram of nanosecond latencies with three significant digits.
 pub(super) fn histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, NANOS_MAX, 3).expect("constant bounds are valid")
 }
 
-/// The state that the threads of a workload share with the thread that waits for them.
+/// Progress counters and a stop flag, shared between the workload threads and the main thread.
 #[derive(Default)]
 pub(super) struct Progress {
     done: AtomicU64,
@@ -31,7 +31,7 @@ impl Progress {
         self.done.load(Ordering::Relaxed)
     }
 
-    /// Counts an operation that must be repeated.
+    /// Records a retry.
     pub(super) fn retry(&self) {
         self.retries.fetch_add(1, Ordering::Relaxed);
     }
@@ -40,7 +40,7 @@ impl Progress {
         self.retries.load(Ordering::Relaxed)
     }
 
-    /// Asks every thread to end.
+    /// Signals all threads to stop.
     pub(super) fn stop(&self) {
         self.stop.store(true, Ordering::Relaxed);
     }
@@ -56,20 +56,20 @@ pub(super) struct Meter<'a> {
     entries_per_sample: u64,
     since_sample: u64,
     since_progress: u64,
-    /// The start of the current sample.
+    /// When the current sample started.
     pub last: Instant,
     outcome: Outcome,
 }
 
-/// The result of one thread.
+/// One thread's measurements.
 pub(super) struct Outcome {
     /// Entries written or read, or lookups answered.
     pub operations: u64,
     /// Bytes of keys and values written or read.
     pub bytes: u64,
-    /// Nanoseconds of each sample.
+    /// Sample latencies in nanoseconds.
     pub latency: Histogram<u64>,
-    /// The time at which the thread ended.
+    /// When the thread finished.
     pub end: Instant,
 }
 
@@ -80,7 +80,7 @@ impl<'a> Meter<'a> {
         Meter { progress, entries_per_sample, since_sample: 0, since_progress: 0, last, outcome }
     }
 
-    /// Records `entries` operations over `bytes` bytes; returns false once the thread must end.
+    /// Records `entries` operations that transferred `bytes` bytes. Returns `false` if the thread should stop.
     #[inline]
     pub(super) fn tick(&mut self, entries: u64, bytes: u64) -> bool {
         self.outcome.operations += entries;
@@ -95,7 +95,7 @@ impl<'a> Meter<'a> {
         }
 
         self.since_progress += entries;
-        if self.since_progress >= PROGRESS_EVERY {
+        if self.since_progress >= PROGRESS_INTERVAL_OPS {
             self.progress.done.fetch_add(self.since_progress, Ordering::Relaxed);
             self.since_progress = 0;
             return !self.progress.stopped();

@@ -6,7 +6,7 @@
 //!
 //! `benches/peers` compiles `client`, `data`, `meter` and `store` too, and runs them on other engines.
 //!
-//! Source: `db_bench.cc` of LevelDB and RocksDB, for the definition of each workload.
+//! The workload definitions follow `db_bench.cc` in LevelDB and RocksDB.
 
 mod client;
 mod data;
@@ -35,8 +35,8 @@ use store::Aidb;
 use work::Job;
 use workload::Workload;
 
-const SETTLE_TIME_MAX: Duration = Duration::from_secs(120);
-const POLL_TIME: Duration = Duration::from_millis(50);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs the workloads in `options`.
 pub(crate) fn run(options: &Options) -> Result<(), String> {
@@ -45,7 +45,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     let dir = BenchDir::take(options)?;
     let json_on_stdout = options.json.as_deref() == Some(Path::new("-"));
     let print = |line: &str| {
-        // A closed pipe is not a failure: the reader has enough output.
+        // Ignore write errors, because a closed pipe only means that the reader has seen enough.
         let _ =
             if json_on_stdout { writeln!(std::io::stderr(), "{line}") } else { writeln!(std::io::stdout(), "{line}") };
     };
@@ -82,12 +82,12 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     Ok(())
 }
 
-/// The database of a run and its expected content.
+/// The database under test and its expected contents.
 struct Bench<'a> {
     options: &'a Options,
     dir: &'a BenchDir,
     values: Values,
-    /// None before the first fill of a fresh directory.
+    /// `None` until the first workload has run.
     loaded: Option<(DB, Ledger)>,
 }
 
@@ -97,7 +97,7 @@ impl<'a> Bench<'a> {
         Ok(Bench { options, dir, values, loaded: None })
     }
 
-    /// Prepares the database for `workload`: an empty one for a fill, otherwise the loaded one.
+    /// Returns an empty database for a fill workload, and the previously loaded one for any other.
     fn prepare(&mut self, workload: Workload) -> Result<(DB, Ledger), String> {
         let loaded = self.loaded.take();
         let ledger = if workload.is_fill() {
@@ -154,7 +154,7 @@ impl<'a> Bench<'a> {
         Ok(row)
     }
 
-    /// Starts the threads of `workload` and waits for them.
+    /// Spawns the workload's threads, waits for them and combines their measurements.
     fn measure(&self, workload: Workload, job: &Job<'_>) -> Result<Row, String> {
         let reads = self.options.reads.unwrap_or(self.options.num);
         let operations = workload.operations(self.options.num, reads);
@@ -174,12 +174,12 @@ impl<'a> Bench<'a> {
             }
             while !bar.is_hidden() && threads.iter().any(|thread| !thread.is_finished()) {
                 bar.set_position(job.progress.done());
-                std::thread::sleep(POLL_TIME);
+                std::thread::sleep(POLL_INTERVAL);
             }
 
-            let outcomes: Result<Vec<Outcome>, String> = threads.into_iter().map(joined).collect();
+            let outcomes: Result<Vec<Outcome>, String> = threads.into_iter().map(join_worker).collect();
             job.progress.stop();
-            (outcomes, background.map(joined))
+            (outcomes, background.map(join_worker))
         });
 
         let cpu = meter::process_cpu().saturating_sub(cpu);
@@ -203,7 +203,7 @@ impl<'a> Bench<'a> {
     }
 }
 
-/// Returns `outcome`; a failure also stops the other threads.
+/// Passes `outcome` through, stopping the other threads if it is an error.
 fn stop_on_error(job: &Job<'_>, outcome: Result<Outcome, String>) -> Result<Outcome, String> {
     if outcome.is_err() {
         job.progress.stop();
@@ -211,39 +211,39 @@ fn stop_on_error(job: &Job<'_>, outcome: Result<Outcome, String>) -> Result<Outc
     outcome
 }
 
-fn joined(thread: ScopedJoinHandle<'_, Result<Outcome, String>>) -> Result<Outcome, String> {
+fn join_worker(thread: ScopedJoinHandle<'_, Result<Outcome, String>>) -> Result<Outcome, String> {
     thread.join().unwrap_or_else(|_| Err("a workload thread panicked".into()))
 }
 
-/// Flushes and waits until no compaction is due, or for [`SETTLE_TIME_MAX`].
+/// Flushes the memtable, then waits up to [`SETTLE_TIMEOUT`] for pending compactions.
 fn settle(db: &DB, options: &Options) -> aidb::Result<()> {
     db.flush()?;
     let engine = options.engine();
-    let due = |statistics: &Statistics| {
+    let needs_compaction = |statistics: &Statistics| {
         let mut bytes_max = engine.level_bytes_base;
-        let mut over = false;
+        let mut over_target = false;
         for level in statistics.levels.iter().skip(1).take(engine.levels_max.saturating_sub(2)) {
-            over |= level.bytes > bytes_max;
+            over_target |= level.bytes > bytes_max;
             bytes_max = bytes_max.saturating_mul(engine.level_size_multiplier);
         }
-        over || statistics.levels.first().is_some_and(|level| level.files >= engine.l0_compaction_files as u64)
+        over_target || statistics.levels.first().is_some_and(|level| level.files >= engine.l0_compaction_files as u64)
     };
 
     let start = Instant::now();
-    while due(&db.statistics()) && start.elapsed() < SETTLE_TIME_MAX {
-        std::thread::sleep(POLL_TIME);
+    while needs_compaction(&db.statistics()) && start.elapsed() < SETTLE_TIMEOUT {
+        std::thread::sleep(POLL_INTERVAL);
     }
     Ok(())
 }
 
 /// Returns the write amplification between two statistics snapshots: file bytes written per user byte.
 fn write_amplification(before: &Statistics, after: &Statistics) -> Option<f64> {
-    let written = |at: &Statistics| at.wal.bytes + at.flush_bytes + at.compaction_bytes_written;
-    let user = after.write_bytes.saturating_sub(before.write_bytes);
-    (user > 0).then(|| written(after).saturating_sub(written(before)) as f64 / user as f64)
+    let written = |stats: &Statistics| stats.wal.bytes + stats.flush_bytes + stats.compaction_bytes_written;
+    let user_bytes = after.write_bytes.saturating_sub(before.write_bytes);
+    (user_bytes > 0).then(|| written(after).saturating_sub(written(before)) as f64 / user_bytes as f64)
 }
 
-/// A progress bar on standard error, hidden if that is not a terminal.
+/// Creates a progress bar on standard error. It is hidden unless standard error is a terminal.
 fn bar(name: &str, operations: u64, hidden: bool) -> ProgressBar {
     if hidden || !std::io::stderr().is_terminal() {
         return ProgressBar::hidden();

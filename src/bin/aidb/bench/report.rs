@@ -15,7 +15,7 @@ pub(super) struct Row {
     pub seconds: f64,
     pub ops_per_second: f64,
     pub mb_per_second: f64,
-    /// The operations of one latency sample: a batch in fillbatch, 1000 entries in scans, otherwise 1.
+    /// Operations per latency sample: the batch size for `fillbatch`, 1000 for scans, and 1 otherwise.
     pub operations_per_sample: u64,
     pub p50_us: f64,
     pub p99_us: f64,
@@ -23,11 +23,11 @@ pub(super) struct Row {
     pub max_us: f64,
     /// Process CPU time, including background threads.
     pub cpu_us_per_op: f64,
-    /// Bytes written to files over bytes of keys and values written, background work included; null if none were.
+    /// File bytes written per user byte, including background work. `None` if nothing was written.
     pub write_amplification: Option<f64>,
-    /// Bytes of files over bytes of live keys and values; null if the database is empty.
+    /// File bytes per byte of live data. `None` if the database is empty.
     pub space_amplification: Option<f64>,
-    /// In readwhilewriting, the rate of the writing thread.
+    /// The background writer's throughput in `readwhilewriting`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub writer_ops_per_second: Option<f64>,
     /// Number of retries, for transactional workloads.
@@ -36,7 +36,7 @@ pub(super) struct Row {
 }
 
 impl Row {
-    /// Combines the `outcomes` of one workload's threads, without amplification.
+    /// Combines the per-thread `outcomes`. The caller fills in the amplification fields.
     pub(super) fn new(
         workload: Workload,
         operations_per_sample: u64,
@@ -119,7 +119,7 @@ pub(super) fn head() -> String {
     )
 }
 
-/// One line of the table.
+/// Formats a table row.
 pub(super) fn line(row: &Row) -> String {
     let amplification = |value: Option<f64>| value.map_or("-".to_string(), |value| format!("{value:.2}"));
     let mut line = format!(

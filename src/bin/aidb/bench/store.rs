@@ -1,14 +1,14 @@
-//! [`Store`] and [`Reader`]: an engine as the workloads see it. `benches/peers` implements them for other engines too.
+//! [`Store`] and [`Reader`]: the engine interface for workloads. `benches/peers` implements it for other engines.
 
 use super::data::Batch;
 use aidb::{DB, WriteBatch, WriteOptions};
 
-/// An open store, which several threads use.
+/// An open store, shared between threads.
 pub(super) trait Store: Sync {
     /// Writes an entry.
     fn put(&self, key: &[u8], value: &[u8]) -> Result<(), String>;
 
-    /// Writes the entries of `batch` at once.
+    /// Writes all entries as a single batch.
     fn write(&self, batch: &Batch) -> Result<(), String>;
 
     /// Deletes a key.
@@ -21,21 +21,21 @@ pub(super) trait Store: Sync {
 /// The start and direction of a scan.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Scan<'a> {
-    /// At the first entry, forwards.
+    /// Forward from the first entry.
     All,
-    /// At a key or the first one after it, forwards.
+    /// Forward from the first entry at or after this key.
     From(&'a [u8]),
-    /// At the last entry, backwards.
+    /// Backward from the last entry.
     Back,
 }
 
-/// Reads for one thread.
+/// A per-thread read handle.
 pub(super) trait Reader {
     /// Calls `check` with the value; returns `None` if the key is absent.
     fn get(&mut self, key: &[u8], check: &mut dyn FnMut(&[u8])) -> Result<Option<()>, String>;
 
-    /// Calls `take` with each entry, key and value, until it returns false or there are no more.
-    fn scan(&mut self, scan: Scan<'_>, take: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), String>;
+    /// Calls `visit` with each key and value until it returns `false` or the scan ends.
+    fn scan(&mut self, scan: Scan<'_>, visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), String>;
 }
 
 /// An AiDb database and its write options.
@@ -50,17 +50,17 @@ impl Store for Aidb {
         if self.1.durability.is_none() {
             return self.0.put(key, value).map_err(text);
         }
-        let mut own = WriteBatch::new();
-        own.put(key, value);
-        self.0.write_opt(own, self.1).map(drop).map_err(text)
+        let mut write_batch = WriteBatch::new();
+        write_batch.put(key, value);
+        self.0.write_opt(write_batch, self.1).map(drop).map_err(text)
     }
 
     fn write(&self, batch: &Batch) -> Result<(), String> {
-        let mut own = WriteBatch::new();
+        let mut write_batch = WriteBatch::new();
         for (key, value) in batch.iter() {
-            own.put(key, value);
+            write_batch.put(key, value);
         }
-        self.0.write_opt(own, self.1).map(drop).map_err(text)
+        self.0.write_opt(write_batch, self.1).map(drop).map_err(text)
     }
 
     fn delete(&self, key: &[u8]) -> Result<(), String> {
@@ -77,7 +77,7 @@ impl Reader for &DB {
         Ok(DB::get(self, key).map_err(text)?.map(|value| check(&value)))
     }
 
-    fn scan(&mut self, scan: Scan<'_>, take: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), String> {
+    fn scan(&mut self, scan: Scan<'_>, visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), String> {
         let mut cursor = self.iter().into_cursor().map_err(text)?;
         match scan {
             Scan::All => cursor.seek_to_first(),
@@ -85,7 +85,7 @@ impl Reader for &DB {
             Scan::Back => cursor.seek_to_last(),
         }
         .map_err(text)?;
-        while cursor.valid() && take(cursor.key(), cursor.value().map_err(text)?) {
+        while cursor.valid() && visit(cursor.key(), cursor.value().map_err(text)?) {
             if let Scan::Back = scan { cursor.prev() } else { cursor.next() }.map_err(text)?;
         }
         Ok(())

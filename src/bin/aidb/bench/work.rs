@@ -1,4 +1,4 @@
-//! The operations of each thread of a workload.
+//! Runs one thread's share of a workload.
 
 use super::client::{Client, Target};
 use super::data::{Key, Random};
@@ -9,7 +9,7 @@ use super::workload::Workload;
 use aidb::{DB, TransactionOptions};
 use std::ops::Range;
 
-/// A workload that is running.
+/// A running workload.
 pub(super) struct Job<'a> {
     pub db: &'a DB,
     pub options: &'a Options,
@@ -30,7 +30,7 @@ impl From<aidb::Error> for Failure {
 }
 
 impl Job<'_> {
-    /// Runs the operations `range` of `workload` as thread number `thread`.
+    /// Runs the operations in `range`, which is the share of `workload` assigned to `thread`.
     pub(super) fn work(&self, workload: Workload, thread: u32, range: Range<u64>) -> Result<Outcome, String> {
         let target = self.target;
         let options = self.options;

@@ -1,4 +1,4 @@
-//! The workloads, with their common names from db_bench.
+//! The benchmark workloads, named as in db_bench.
 
 use clap::ValueEnum;
 
@@ -54,7 +54,7 @@ impl Workload {
         self.is_fill() || self.is_transactional() || rewrites
     }
 
-    /// True if it runs transactions, which may have to be retried.
+    /// True if the workload runs transactions, which may need retries.
     pub(crate) fn is_transactional(self) -> bool {
         matches!(self, Workload::Txn | Workload::TxnLocked)
     }

@@ -14,7 +14,7 @@ use std::path::Path;
 pub(super) fn current(out: &mut Output, bytes: &[u8]) -> Result<bool, String> {
     match decode_current(bytes) {
         Ok(number) => out.line(&format!("MANIFEST-{number:06}"))?,
-        Err(what) => out.line(&format!("# offset 0: {what}: {}", escape(bytes)))?,
+        Err(reason) => out.line(&format!("# offset 0: {reason}: {}", escape(bytes)))?,
     }
     Ok(decode_current(bytes).is_ok())
 }
@@ -26,12 +26,12 @@ pub(super) fn cold(out: &mut Output, bytes: &[u8]) -> Result<bool, String> {
             out.line(&format!("pair {pair:016x}, {levels} cold levels, the other directory is {}", other.display()))?;
             Ok(true)
         }
-        Err(what) => out.line(&format!("# offset 0: {what}: {}", escape(bytes))).map(|()| false),
+        Err(reason) => out.line(&format!("# offset 0: {reason}: {}", escape(bytes))).map(|()| false),
     }
 }
 
 /// Returns the file's encryption key, or `None` if it has no key header.
-fn key_of(
+fn open_file_key(
     kind: FileKind,
     file: &Path,
     number: u64,
@@ -42,29 +42,29 @@ fn key_of(
     header.map(open).transpose()
 }
 
-/// Prints up to `limit` edits from the MANIFEST `file`. Returns false on corruption, which does not include a torn
-/// tail.
+/// Prints up to `limit` edits from the MANIFEST `file`. Returns false if it is corrupt. A torn tail does not count as
+/// corruption.
 pub(super) fn edits(out: &mut Output, file: &Path, keys: Option<&KeyRing>, limit: usize) -> Result<bool, String> {
     let bytes = &read(file)?;
     let number = number(file)?;
-    let key = key_of(FileKind::Manifest, file, number, salvaged_key_header(bytes, number), keys)?;
+    let key = open_file_key(FileKind::Manifest, file, number, salvaged_key_header(bytes, number), keys)?;
     out.line(&format!("# MANIFEST {number}, {} bytes", bytes.len()))?;
     if let Some(key) = &key {
         out.line(&format!("# encrypted with key {}", key.header().key_id))?;
     }
 
     let parts = parts(bytes, number, key.as_ref());
-    let last_good = parts.iter().rposition(|part| part.content.is_ok());
-    let mut is_intact = last_good.is_some();
+    let last_valid = parts.iter().rposition(|part| part.content.is_ok());
+    let mut is_intact = last_valid.is_some();
     for (at, part) in parts.iter().enumerate().take(limit) {
         match &part.content {
             Ok(edit) => {
                 out.line(&format!("# offset {}: edit of {} bytes", part.offset, part.bytes))?;
                 print_edit(out, edit)?;
             }
-            Err(what) => out.line(&format!("# offset {}: {} bytes: {what}", part.offset, part.bytes))?,
+            Err(reason) => out.line(&format!("# offset {}: {} bytes: {reason}", part.offset, part.bytes))?,
         }
-        is_intact &= part.content.is_ok() || last_good.is_some_and(|last| at > last);
+        is_intact &= part.content.is_ok() || last_valid.is_some_and(|last| at > last);
     }
     Ok(is_intact)
 }
@@ -138,10 +138,10 @@ fn print_tree(out: &mut Output, tree: &TreeEdit) -> Result<(), String> {
             out.line(&format!("keyspace {keyspace}:   with {count} range tombstones, from {begin} to below {end}"))?;
         }
 
-        for used in &info.values {
-            let number = used.file_no;
-            let bytes = used.bytes;
-            let records = used.records;
+        for blob_ref in &info.values {
+            let number = blob_ref.file_no;
+            let bytes = blob_ref.bytes;
+            let records = blob_ref.records;
             out.line(&format!("keyspace {keyspace}:   refers to {records} values, {bytes} bytes, in {number:06}"))?;
         }
     }
@@ -163,16 +163,16 @@ pub(super) fn backup(out: &mut Output, file: &Path, keys: Option<&KeyRing>, limi
     let outline = backup::Outline::decode(bytes, number);
     let opened = match outline.and_then(|outline| Ok((outline.key_header()?, outline))) {
         Ok((header, outline)) => {
-            let key = key_of(FileKind::Manifest, file, outline.manifest_no, header, keys)?;
+            let key = open_file_key(FileKind::Manifest, file, outline.manifest_no, header, keys)?;
             outline.open(key.as_ref())
         }
-        Err(damage) => Err(damage),
+        Err(corruption) => Err(corruption),
     };
 
     let manifest = match opened {
         Ok(manifest) => manifest,
-        Err((offset, what)) => {
-            out.line(&format!("# offset {offset}: {what}"))?;
+        Err((offset, reason)) => {
+            out.line(&format!("# offset {offset}: {reason}"))?;
             return Ok(false);
         }
     };
@@ -201,13 +201,13 @@ pub(super) fn backup_log(out: &mut Output, file: &Path, keys: Option<&KeyRing>, 
     out.line(&format!("# log of backup {number}, {} bytes", bytes.len()))?;
     let header = match backup::log_key_header(bytes, number) {
         Ok(header) => header,
-        Err((offset, what)) => {
-            out.line(&format!("# offset {offset}: {what}"))?;
+        Err((offset, reason)) => {
+            out.line(&format!("# offset {offset}: {reason}"))?;
             return Ok(false);
         }
     };
     let mut at = backup::LOG_HEADER_BYTES + if header.is_some() { KEY_HEADER_BYTES } else { 0 };
-    let key = key_of(FileKind::BackupLog, file, number, header, keys)?;
+    let key = open_file_key(FileKind::BackupLog, file, number, header, keys)?;
 
     for _ in 0..limit {
         let Some(rest) = bytes.get(at..).filter(|rest| !rest.is_empty()) else { break };

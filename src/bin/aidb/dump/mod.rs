@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `table` | tables |
 //! | `values` | blob files |
-//! | `manifest` | MANIFEST, CURRENT, COLD, the parts of a backup, and its log |
+//! | `manifest` | MANIFEST, CURRENT, COLD, backup manifests and backup logs |
 
 mod manifest;
 mod table;
@@ -42,7 +42,7 @@ pub(crate) struct Options {
     keys: KeyFile,
 }
 
-/// The kind of a file.
+/// The file types that can be dumped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Table,
@@ -93,7 +93,7 @@ fn read(file: &Path) -> Result<Vec<u8>, String> {
     std::fs::read(file).map_err(|error| format!("{}: {error}", file.display()))
 }
 
-/// Returns the number in a file's name, which its checksums cover.
+/// Parses the file number from the file name. The number is needed because the file's checksums cover it.
 fn number(file: &Path) -> Result<u64, String> {
     let name = file.file_name().unwrap_or_default().to_string_lossy();
     let digits: String =
@@ -109,13 +109,13 @@ fn kind(path: &Path) -> Result<Option<Kind>, String> {
     let len = file.metadata().map_err(error_text)?.len();
     let mut first = [0; 11];
     let mut last = [0; 8];
-    let tail = len.saturating_sub(last.len() as u64);
+    let tail_offset = len.saturating_sub(last.len() as u64);
     if len >= first.len() as u64 {
         file.read_exact_at(&mut first, 0).map_err(error_text)?;
-        file.read_exact_at(&mut last, tail).map_err(error_text)?;
+        file.read_exact_at(&mut last, tail_offset).map_err(error_text)?;
     }
 
-    let by_bytes = match &first {
+    let by_magic = match &first {
         _ if last == aidb::lsm::table::format::MAGIC => Some(Kind::Table),
         [_, _, _, _, magic @ ..] if *magic == aof::MAGIC => Some(Kind::Segment),
         [b'A', b'I', b'D', b'B', rest @ ..] => match &rest[..4] {
@@ -141,5 +141,5 @@ fn kind(path: &Path) -> Result<Option<Kind>, String> {
         _ if in_wal => Some(Kind::Segment),
         _ => None,
     };
-    Ok(by_bytes.or_else(by_name))
+    Ok(by_magic.or_else(by_name))
 }

@@ -18,19 +18,19 @@ pub(super) fn print(
 ) -> Result<bool, String> {
     let mut table = Salvage::open(&StdEnv, path, number, keys).map_err(|error| error.to_string())?;
     out.line(&format!("# table {number}, {} bytes", table.file_bytes()))?;
-    describe(out, &table)?;
-    let mut left = limit;
-    let mut failed = None;
+    print_metadata(out, &table)?;
+    let mut remaining = limit;
+    let mut print_error = None;
     out.line("# sequence number\tkind\tkey\tvalue")?;
-    let walked = table.blocks(&mut |handle, block| {
-        if left == 0 || !out.is_open() {
+    let result = table.blocks(&mut |handle, block| {
+        if remaining == 0 || !out.is_open() {
             return Ok(());
         }
         let mut key = Vec::new();
         let mut print = || -> Result<(), String> {
             out.line(&format!("# offset {}: block of {} bytes, {} entries", handle.offset, handle.bytes, block.len()))?;
-            for at in 0..block.len().min(left) {
-                let (tag, value) = block.read(at, &mut key)?;
+            for position in 0..block.len().min(remaining) {
+                let (tag, value) = block.read(position, &mut key)?;
                 out.line(&format!(
                     "{}\t{:?}\t{}\t{}",
                     tag.seq(),
@@ -39,17 +39,17 @@ pub(super) fn print(
                     escape(&block.bytes()[value])
                 ))?;
             }
-            left -= block.len().min(left);
+            remaining -= block.len().min(remaining);
             Ok(())
         };
-        failed = failed.take().or(print().err());
+        print_error = print_error.take().or(print().err());
         Ok(())
     });
-    walked.map_err(|error| error.to_string())?;
-    failed.map_or(Ok(()), Err)?;
+    result.map_err(|error| error.to_string())?;
+    print_error.map_or(Ok(()), Err)?;
 
     for problem in table.problems() {
-        let key = |key: &Option<Vec<u8>>, none: &str| key.as_deref().map_or(none.to_owned(), escape);
+        let key = |key: &Option<Vec<u8>>, placeholder: &str| key.as_deref().map_or(placeholder.to_owned(), escape);
         let after = key(&problem.after, "the first");
         let before = key(&problem.before, "the last");
         let keys = if problem.loses_entries { format!(", keys from {after} to {before}") } else { String::new() };
@@ -60,7 +60,7 @@ pub(super) fn print(
     Ok(table.problems().is_empty())
 }
 
-fn describe(out: &mut Output, table: &Salvage<StdEnv>) -> Result<(), String> {
+fn print_metadata(out: &mut Output, table: &Salvage<StdEnv>) -> Result<(), String> {
     let part = |part: BlockHandle| match part.bytes {
         0 => "none".to_owned(),
         bytes => format!("offset {} of {bytes} bytes", part.offset),
@@ -87,9 +87,9 @@ fn describe(out: &mut Output, table: &Salvage<StdEnv>) -> Result<(), String> {
     }
 
     if let Some(properties) = table.properties() {
-        let internal = |(key, tag): &(Vec<u8>, Tag)| format!("{} {tag:?}", escape(key));
-        out.line(&format!("# smallest: {}", internal(&properties.smallest)))?;
-        out.line(&format!("# largest: {}", internal(&properties.largest)))?;
+        let format_internal_key = |(key, tag): &(Vec<u8>, Tag)| format!("{} {tag:?}", escape(key));
+        out.line(&format!("# smallest: {}", format_internal_key(&properties.smallest)))?;
+        out.line(&format!("# largest: {}", format_internal_key(&properties.largest)))?;
     }
     Ok(())
 }

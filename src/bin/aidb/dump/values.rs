@@ -25,20 +25,20 @@ pub(super) fn print(
     let info = file.info();
     out.line(&format!("# blob file {number}, {} bytes, {} values", info.file_bytes, info.records))?;
     out.line("# offset\tbytes\tkey\tvalue")?;
-    let mut left = limit;
-    let mut failed = None;
-    let read = file.records(&mut |reference, key, value| {
-        if left > 0 && out.is_open() {
+    let mut remaining = limit;
+    let mut print_error = None;
+    let result = file.records(&mut |reference, key, value| {
+        if remaining > 0 && out.is_open() {
             let line = format!("{}\t{}\t{}\t{}", reference.offset, reference.bytes, escape(key), escape(value));
-            failed = failed.take().or(out.line(&line).err());
-            left -= 1;
+            print_error = print_error.take().or(out.line(&line).err());
+            remaining -= 1;
         }
         Ok(())
     });
 
-    failed.map_or(Ok(()), Err)?;
-    if let Err(error) = &read {
+    print_error.map_or(Ok(()), Err)?;
+    if let Err(error) = &result {
         out.line(&format!("# {error}"))?;
     }
-    Ok(read.is_ok())
+    Ok(result.is_ok())
 }
