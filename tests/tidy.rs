@@ -284,7 +284,11 @@ fn around_the_host(source: &Source) -> Vec<String> {
     let offence = |(number, line): (usize, &&str)| {
         let is_unbiased = line.ends_with("select! {") && code().find(|next| next.0 > number)?.1.trim() != "biased;";
         let mut names = of_tokio.iter().map(String::as_str).chain(others);
-        let is_allowed = |name: &str| line.contains("tokio::net::Unix") || name == "StdEnv" && is_generic;
+        // The replicated map has its own `watch` module, which is unrelated to tokio's channel.
+        let is_own_watch = line.starts_with("use super::watch::") || line.starts_with("pub use watch::");
+        let is_allowed = |name: &str| {
+            line.contains("tokio::net::Unix") || name == "StdEnv" && is_generic || name == "watch::" && is_own_watch
+        };
         let named = names.find(|name| line.contains(name) && !is_allowed(name));
         let what = named.or(is_unbiased.then_some("a select! without `biased;`"))?;
         Some(format!("{}:{}: {what} breaks replay; see src/server/host.rs", source.path, number + 1))

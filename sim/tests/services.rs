@@ -283,7 +283,7 @@ fn a_lost_write_is_reported_and_replayed() {
     }
 
     let word_after = |label| report.split_once(label).unwrap().1.split_whitespace().next().unwrap();
-    let page = std::fs::read_to_string(word_after("look:")).unwrap();
+    let page = std::fs::read_to_string(word_after("report:")).unwrap();
     assert!(page.contains("<th>api<th>user") && page.contains("<td>INFO counted count=1<td>"), "{page}");
     let replay = run_child("a_lost_write_is_reported_and_replayed", &[(aidb_sim::REPLAY, word_after("SIM_REPLAY="))]);
     assert!(replay.contains(report.split_once("the last events").unwrap().1), "{report}\n{replay}");

@@ -104,7 +104,9 @@ impl KeyRing {
         for (number, line) in text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty()) {
             let wrong = || {
                 let number = number + 1;
-                Error::invalid_argument(format_args!("line {number} is not a number and 64 hexadecimal digits"))
+                Error::invalid_argument(format_args!(
+                    "line {number} must be a key ID followed by 64 hexadecimal digits"
+                ))
             };
             if current == Some(0) {
                 return Err(Error::invalid_argument(
@@ -498,15 +500,15 @@ mod tests {
         for (keys, expected) in [
             (
                 None,
-                "dir/x.log: encryption key 2 is needed to read it, and no keys were given: open it with a key ring that has this one",
+                "dir/x.log: encryption key 2 is needed to read it, but no keys were given: open it with a key ring that contains this key",
             ),
             (
                 Some(&without),
-                "dir/x.log: encryption key 2 is not in the key ring: add it, for as long as there are files of it",
+                "dir/x.log: encryption key 2 is not in the key ring: add it, and keep it for as long as any file is encrypted with it",
             ),
             (
                 Some(&wrong),
-                "dir/x.log: encryption key 2 is not the key this file was written with: the key ring has another under its number",
+                "dir/x.log: encryption key 2 is not the key this file was written with: the key ring has a different key with that number",
             ),
         ] {
             let error = segment_key(keys, &header, file).unwrap_err();

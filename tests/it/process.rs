@@ -160,7 +160,10 @@ fn encrypted_data_is_served_with_its_key_file_and_left_alone_without() {
     assert!(text.contains("encryption key 1 is not the key") && text.contains("key-file"), "{text}");
     assert!(refused_in(&dir, &["--key-file", "/no/such/file"]).contains("cannot read key-file /no/such/file"));
     let text = refused_in(&dir, &["--key-file", dir.join("CURRENT").to_str().expect("text")]);
-    assert!(text.contains("CURRENT: ") && text.contains("line 1 is not a number and 64 hexadecimal digits"), "{text}");
+    assert!(
+        text.contains("CURRENT: ") && text.contains("line 1 must be a key ID followed by 64 hexadecimal digits"),
+        "{text}"
+    );
     assert_eq!(image(&dir), before, "who has no key changes nothing");
 
     for file in [first, both, both] {

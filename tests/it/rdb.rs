@@ -169,7 +169,7 @@ fn the_cli_imports_and_exports_rdb_files() {
     let (code, text) = aidb(&import);
     assert!(code == Some(0) && text.contains("1 keys imported"), "{text}");
     let (code, text) = aidb(&import);
-    assert!(code == Some(1) && text.contains("has 1 keys: --replace"), "{text}");
+    assert!(code == Some(1) && text.contains("has 1 keys: pass --replace"), "{text}");
     let server = Process::start(&disk, &[]);
     server.connect().ask("ZSCORE z a", "$3\r\n1.5\r\n");
     assert_eq!(server.terminate(), Some(0));

@@ -48,7 +48,7 @@ fn each_fault_reaches_a_program_and_shrinks_to_one_line() {
             said.contains("the order is broken") && said.contains("faults to 1 in") && said.contains(line),
             "{said}"
         );
-        let page = said.lines().find_map(|line| line.trim().strip_prefix("look:")).unwrap();
+        let page = said.lines().find_map(|line| line.trim().strip_prefix("report:")).unwrap();
         let page = std::fs::read_to_string(page.trim()).unwrap();
         assert!(page.contains("<th>node 2") && page.contains("starts") && !page.contains("<0>"), "{page}");
     }
