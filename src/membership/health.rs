@@ -266,7 +266,7 @@ impl<P: Platform> Membership<P> {
         };
         let lacking = (0..self.node.groups()).filter(lacks).count();
         if lacking > 0 {
-            return Some(format!("it is missing its replicas of {lacking} groups"));
+            return Some(format!("{lacking} of its Raft replicas are not ready yet"));
         }
 
         // The planner assigns groups to a new node a few at a time, and an unresponsive node may block it indefinitely.
@@ -276,7 +276,7 @@ impl<P: Platform> Membership<P> {
                 let may_get_more = metadata.copies_to_come() > 0 || metadata.staying().all(|node| self.answers(node));
                 has_joined && self.is_changing(&metadata) && may_get_more
             });
-        awaits_plan.then(|| "the cluster is still assigning replicas to it".to_owned())
+        awaits_plan.then(|| "it is waiting for the replica placement".to_owned())
     }
 }
 

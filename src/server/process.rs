@@ -132,7 +132,10 @@ async fn serve(config: Config) -> Result<(), ServerError> {
         let (state, mut introductions) = Idle::new();
         let _ = server.idle.set(state);
         let server = server.loaded()?;
-        print_addresses(&server, "none yet: waiting for CLUSTER MEET, for example from `redis-cli --cluster create`");
+        print_addresses(
+            &server,
+            "not available yet: waiting for CLUSTER MEET, for example from `redis-cli --cluster create`",
+        );
         service = Some(Service::begin(&config));
         tokio::select! {
             biased;

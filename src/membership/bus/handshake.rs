@@ -141,7 +141,9 @@ impl<P: Platform> Links<P> {
             return Err(broken(format!("the peer was started with a different {alike}")));
         }
         if self.cluster() != 0 && ![0, self.cluster()].contains(&greeting.cluster) {
-            return Err(broken("the peer belongs to another cluster with the same node list"));
+            return Err(broken(
+                "cluster ID mismatch: the peer belongs to another cluster; check each node's data directory",
+            ));
         }
 
         if greeting.cluster != 0

@@ -615,7 +615,7 @@ impl<P: Platform> Links<P> {
 
             let members = self.members();
             if members.has(node) {
-                self.log_refusal(result, format!("cannot talk to the node at {}", members.node(node)));
+                self.log_refusal(result, format!("cannot connect to the node at {}", members.node(node)));
             }
 
             // Ignore the result: either is a reason to try again.

@@ -169,8 +169,7 @@ fn read_version(input: &mut Input<'_>) -> Result<u16> {
     input.is_valkey = front.starts_with(format::VALKEY);
     let magic = if input.is_valkey { format::VALKEY } else { format::MAGIC };
     let digits = front.strip_prefix(magic).filter(|digits| digits.iter().all(u8::is_ascii_digit));
-    let digits = digits
-        .ok_or_else(|| input.wrong(offset, "an RDB file begins with REDIS and four digits, or VALKEY and three"))?;
+    let digits = digits.ok_or_else(|| input.wrong(offset, "not an RDB file: the REDIS or VALKEY header is missing"))?;
     let version = digits.iter().fold(0, |number, digit| number * 10 + u16::from(digit - b'0'));
     if version < if input.is_valkey { VALKEY_VERSION } else { format::VERSION } {
         return Err(input.wrong(offset, format_args!("unknown RDB version {version}")));

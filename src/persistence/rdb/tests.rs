@@ -171,7 +171,7 @@ fn packed_values() {
 #[test]
 fn errors_report_their_cause_and_offset() {
     let refusal = |bytes: &[u8]| read(bytes).unwrap_err().to_string();
-    assert!(refusal(b"").contains("offset 0: an RDB file begins with REDIS"));
+    assert!(refusal(b"").contains("offset 0: not an RDB file"));
     assert!(refusal(b"REDIS0000\xff").contains("version 0"));
     assert!(refusal(&file(b"\x08\x01k")).contains("offset 9: key \"k\" has a value of unknown type 8"));
     assert!(refusal(b"REDIS0014\x1c\x01k").contains("key \"k\" has a Redis 8 array"));

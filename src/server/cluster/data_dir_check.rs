@@ -4,6 +4,7 @@
 //! fails in that case, before anything is modified. Earlier releases could create directories with both kinds of data.
 //! Those are served according to the flags, and the hidden data is reported in the log.
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use super::NodeDir;
@@ -20,7 +21,7 @@ use crate::server::storage::opening::engine_options;
 
 fn exists(path: &Path) -> bool {
     let opened = HostEnv.disk().open(path, OpenMode::Read);
-    !matches!(opened, Err(error) if error.kind() == std::io::ErrorKind::NotFound)
+    !opened.is_err_and(|error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory))
 }
 
 /// Returns whether a standalone engine contains keys or functions. An unreadable engine is assumed to.

@@ -413,7 +413,10 @@ impl Cluster {
             let members = self.links.members();
             if let Some(status) = status.changed(self.describe_state(&members, &|node| members.node(node).to_string()))
             {
-                tracing::info!("{status}");
+                match self.node.is_new() || self.has_majority() {
+                    true => tracing::info!("{status}"),
+                    false => tracing::warn!("{status}"),
+                }
             }
 
             match disagreement.changed(self.disagreement()) {

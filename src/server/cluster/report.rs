@@ -212,7 +212,8 @@ impl Cluster {
         members.all().filter_map(words).flatten().collect()
     }
 
-    /// Describes the state of the cluster in words; `name` formats the address of a node.
+    /// Describes the state of the cluster in words; `name` formats the address of a node. Scripts match the two healthy
+    /// states, so their wording must not change.
     pub(super) fn describe_state(&self, members: &NodeList, name: &dyn Fn(NodeId) -> String) -> String {
         let leaders: Vec<Option<NodeId>> = (0..self.groups()).map(|group| self.leader(group)).collect();
         let led_by = |node: Option<NodeId>| leaders.iter().filter(|leader| **leader == node).count();
@@ -225,23 +226,24 @@ impl Cluster {
 
         match self.metadata().filter(|metadata| self.is_changing(metadata)) {
             _ if self.node.is_new() && (absent.is_empty() || self.links.cluster() != 0) => {
-                "this node is new, and gets the data of the others".to_owned()
+                "joining: this node is receiving data from its peers".to_owned()
             }
             _ if self.node.is_new() => {
-                format!("this node is new, and has to meet all others first: waiting for {absent_names}")
+                format!("bootstrapping the cluster: waiting for {absent_names}")
             }
             _ if leaderless > 0 && !self.has_majority() => {
-                format!("waiting for {absent_names}; a majority of {} nodes has to run", self.voting_nodes().len())
+                let voters = self.voting_nodes().len();
+                format!("waiting for {absent_names}; no quorum without {} of the {voters} nodes", voters / 2 + 1)
             }
             _ if leaderless > 0 => {
-                format!("the nodes choose leaders for {leaderless} of {} groups of slots{missing}", leaders.len())
+                format!("electing leaders for {leaderless} of {} groups{missing}", leaders.len())
             }
             _ if self.lease_state() != LeaseState::Held && self.links.cluster() == 0 => {
-                format!("waiting for all {} nodes to take part for the first time{missing}", members.len())
+                format!("waiting for all {} initial nodes to bootstrap the cluster{missing}", members.len())
             }
             _ if self.lease_state() != LeaseState::Held => {
                 format!(
-                    "waiting for a majority of {} nodes to confirm the users and functions{missing}",
+                    "waiting for a majority of the {} nodes to confirm the cluster metadata{missing}",
                     self.voting_nodes().len()
                 )
             }

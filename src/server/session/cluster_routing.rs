@@ -83,7 +83,7 @@ const WITHOUT_LEASE: [&str; 24] = [
 const WITH_LEASE: [&str; 3] = ["cluster|countkeysinslot", "cluster|forget", "cluster|getkeysinslot"];
 /// Commands that wait for a lease, but fall back to the last known users on timeout.
 const LOGINS: [&str; 2] = ["auth", "hello"];
-const NO_LEASE: &str = "no majority has confirmed this node's users and functions: see CLUSTER INFO";
+const NO_LEASE: &str = "this node cannot confirm a quorum: see CLUSTER INFO";
 
 /// Why a request cannot be executed now.
 #[derive(Debug, PartialEq, Eq)]
