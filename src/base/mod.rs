@@ -12,6 +12,9 @@ pub mod hash;
 pub mod health;
 pub mod key;
 pub mod limits;
+#[cfg(feature = "command")]
+#[doc(hidden)]
+pub mod memory_pool;
 pub(crate) mod panics;
 pub(crate) mod prefetch;
 pub mod release;

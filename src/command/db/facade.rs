@@ -14,6 +14,7 @@ use super::{
 };
 use crate::base::Result;
 use crate::base::export_guard::ExportGuard;
+use crate::base::memory_pool::MemoryPool;
 use crate::command::Failure;
 use crate::command::model::eviction::MaxMemory;
 use crate::command::model::limits::Limits;
@@ -485,6 +486,12 @@ impl<E: Env> Databases<E> {
     #[doc(hidden)]
     pub fn set_changed_bytes_max(&self, bytes_max: u64) {
         self.common.changed_bytes_max.store(bytes_max, Ordering::Relaxed);
+    }
+
+    /// Returns the pool for transient memory, which all groups of a server share.
+    #[doc(hidden)]
+    pub fn memory_pool(&self) -> &Arc<MemoryPool> {
+        &self.common.memory_pool
     }
 
     /// Sets the function that measures free disk space or memory. Only the first call has an effect.

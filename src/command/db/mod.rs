@@ -124,6 +124,7 @@ use self::upkeep::leftovers::{Leftovers, has_copy_markers};
 use self::upkeep::maxmemory::Evictor;
 use self::upkeep::next_expiry::NextExpiry;
 use crate::base::export_guard::ExportGuard;
+use crate::base::memory_pool::MemoryPool;
 use crate::base::release::Release;
 use crate::base::{ErrorKind, Result};
 use crate::command::Failure;
@@ -222,6 +223,7 @@ pub struct Common {
     collected_bytes_max: AtomicU64,
     /// Maximum bytes for one command's pending changes and undo values; 0 means unlimited.
     changed_bytes_max: AtomicU64,
+    memory_pool: Arc<MemoryPool>,
     /// The version of the protocol that all nodes understand; 0 if it is unknown, or there is no cluster.
     cluster_version: AtomicU32,
     /// The release that has to read all data.
