@@ -23,6 +23,8 @@ mod transfer;
 mod types;
 
 pub use db::{Batch, Change, Class, Commit, CommitFailure, Context, Ctx, Databases, Message, Plan};
+#[doc(hidden)]
+pub use model::request_memory;
 pub use model::failure::Failure;
 #[doc(hidden)]
 pub use model::module_settings;

@@ -13,4 +13,6 @@ pub mod module_settings;
 pub mod number;
 pub(super) mod propagation;
 pub mod refusals;
+#[doc(hidden)]
+pub mod request_memory;
 pub mod slot;

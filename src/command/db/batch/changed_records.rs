@@ -5,6 +5,7 @@
 //! **Invariant:** `deltas` is the sum of (after - before) over all entries. **Checked by** `stores_agree`, which
 //! compares the counters with a full scan.
 
+use super::working_set::CHANGE_BYTES;
 use crate::base::hash::Map;
 use crate::command::model::format::{Header, key_hash, position, put_record_key};
 use std::collections::BTreeMap;
@@ -136,6 +137,8 @@ pub(in crate::command::db) struct ChangedRecords {
     /// Store keys of records, with the LRU clock that each gets after the write.
     pub(in crate::command::db) touches: Vec<(Vec<u8>, u32)>,
     pool: Vec<Vec<u8>>,
+    /// The approximate memory of the entries.
+    pub(super) bytes: usize,
 }
 
 impl ChangedRecords {
@@ -155,6 +158,7 @@ impl ChangedRecords {
             self.ordered.clear();
         }
 
+        self.bytes = 0;
         self.keys.clear();
         self.expired.clear();
         self.deltas.clear();
@@ -215,6 +219,7 @@ impl ChangedRecords {
             now: KeyState::Unchanged,
         };
         self.entries.push(entry);
+        self.bytes += CHANGE_BYTES + key.bytes.len();
 
         // Build the index once there are too many entries for a linear search.
         if at == LINEAR_MAX {
@@ -240,6 +245,7 @@ impl ChangedRecords {
         let before = entry.delta();
         let old = std::mem::replace(&mut entry.now, now);
         let after = entry.delta();
+        self.bytes = (self.bytes + entry.now.bytes()).saturating_sub(old.bytes());
 
         if before != after {
             let change =

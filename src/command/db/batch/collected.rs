@@ -9,6 +9,7 @@
 //!
 //! Neither limit applies on a replica, which must apply whatever its master executed.
 
+use super::working_set::WorkingSet;
 use crate::base::{Error, Result};
 use crate::command::Failure;
 use crate::command::db::Ctx;
@@ -35,6 +36,7 @@ pub(in crate::command) struct Collected {
     copies: u64,
     /// Whether the command pops or samples more than one element.
     wants_multiple: bool,
+    pub(in crate::command::db) working_set: WorkingSet,
 }
 
 impl Collected {
@@ -80,14 +82,14 @@ impl Collected {
     #[inline]
     pub(in crate::command::db) fn check_undo(&self, bytes: usize) -> Result<()> {
         let fits = self.changed_bytes_max == 0 || self.changed_bytes.get() + bytes as u64 <= self.changed_bytes_max;
-        if fits { Ok(()) } else { self.add_changed(bytes) }
+        if fits { self.working_set.reserve(self.changed_bytes.get() as usize + bytes) } else { self.add_changed(bytes) }
     }
 
     #[inline]
     fn check(&self) -> Result<()> {
         match self.exceeded_limit() {
             Some(_) => Err(Error::invalid_argument("the command exceeds its memory limit")),
-            None => Ok(()),
+            None => self.working_set.reserve((self.bytes.get() + self.changed_bytes.get()) as usize),
         }
     }
 

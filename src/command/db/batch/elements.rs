@@ -9,6 +9,7 @@
 //! its savepoint. **Tripped by** `cmd_range_last`. **Checked by** `reads_walks_undo_and_commit_agree_with_a_map`.
 
 use super::collected::Collected;
+use super::working_set::CHANGE_BYTES;
 use super::inline_key::InlineKey;
 use crate::base::Result;
 use crate::command::store::{Store, Walk};
@@ -45,6 +46,14 @@ pub(in crate::command::db) struct Elements {
     undo: Vec<Undo>,
     /// The memory of the values in `undo`.
     undo_bytes: usize,
+    /// The approximate memory of `entries`.
+    pub(super) bytes: usize,
+}
+
+/// Returns the approximate memory of an entry, or 0 if there is none.
+#[inline]
+fn entry_bytes(key_bytes: usize, entry: Option<&New>) -> usize {
+    entry.map_or(0, |new| CHANGE_BYTES + key_bytes + new.as_ref().map_or(0, Vec::len))
 }
 
 /// Returns the half-open range between `from` and `to`, which is empty if they are reversed.
@@ -58,6 +67,7 @@ impl Elements {
             self.entries.clear();
             self.ranges.clear();
         }
+        self.bytes = 0;
         self.begin_command();
     }
 
@@ -78,10 +88,11 @@ impl Elements {
             self.undo_bytes -= step.value_bytes();
             match step {
                 Undo::Entry(key, Some(old)) => {
-                    self.entries.insert(key, old);
+                    self.bytes += entry_bytes(key.len(), Some(&old));
+                    self.bytes -= entry_bytes(key.len(), self.entries.insert(key, old).as_ref());
                 }
                 Undo::Entry(key, None) => {
-                    self.entries.remove(&*key);
+                    self.bytes -= entry_bytes(key.len(), self.entries.remove(&*key).as_ref());
                 }
                 Undo::RangeAdded(from) => {
                     self.ranges.remove(&from);
@@ -149,7 +160,9 @@ impl Elements {
     /// Sets an element, or removes it.
     pub(in crate::command::db) fn set(&mut self, key: &[u8], new: New) {
         let key = InlineKey::from(key);
+        self.bytes += entry_bytes(key.len(), Some(&new));
         let old = self.entries.insert(key.clone(), new);
+        self.bytes -= entry_bytes(key.len(), old.as_ref());
         self.save(Undo::Entry(key, old));
     }
 
@@ -163,6 +176,7 @@ impl Elements {
         while let Some((key, _)) = self.entries.range::<[u8], _>(between(from, to)).next() {
             let key = key.clone();
             let old = self.entries.remove(&*key);
+            self.bytes -= entry_bytes(key.len(), old.as_ref());
             self.save(Undo::Entry(key, old));
         }
 

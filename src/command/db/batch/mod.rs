@@ -26,6 +26,7 @@ pub(super) mod reads;
 pub(super) mod record_access;
 pub(super) mod rights;
 pub(super) mod services;
+pub(super) mod working_set;
 
 use self::changes::{Called, Change, Message, Notice};
 use self::ctx::Ctx;

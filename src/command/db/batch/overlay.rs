@@ -169,6 +169,7 @@ impl BatchOverlay {
         self.companions.clear();
         self.logged.clear();
         self.output.reset();
+        self.collected.working_set.reset();
         self.locks.lacked.clear();
         self.locks.planned.rewind();
         self.undo.states.shrink_to(KEPT_STATES_MAX);

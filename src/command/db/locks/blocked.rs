@@ -353,7 +353,12 @@ impl<E: Env> Batch<'_, E> {
         ctx.is_served = true;
         let args = waiter.args_for(key);
 
-        if let Err(failure) = ctx.run(waiter.run, waiter.spec, &args, &mut out) {
+        // Nothing would retry a blocked command that was denied memory.
+        let was_forced = std::mem::replace(&mut ctx.work.collected.working_set.is_forced, true);
+        let outcome = ctx.run(waiter.run, waiter.spec, &args, &mut out);
+        ctx.work.collected.working_set.is_forced = was_forced;
+
+        if let Err(failure) = outcome {
             self.undo();
             if matches!(failure, Failure::Empty(_)) {
                 return Attempt::FoundNothing;

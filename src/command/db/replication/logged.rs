@@ -182,6 +182,7 @@ impl Ctx<'_> {
 
         self.work.collected.begin(writes);
         let result = run(self, args, out).map_err(|failure| self.work.collected.explain(spec.name, failure));
+        let result = self.settle_memory(result, out.len().saturating_sub(reply_start));
 
         // The commands that a script calls have counted its changes already.
         let changed = self.work.changed;

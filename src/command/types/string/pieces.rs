@@ -128,6 +128,7 @@ impl Pieces {
 
     /// Replies with the bytes in `from..to`, which must exist.
     pub(super) fn reply(&self, ctx: &Ctx<'_>, from: u64, to: u64, out: &mut Encoder) -> Outcome {
+        ctx.reserve_reply((to - from) as usize)?;
         out.bulk_in_parts((to - from) as usize, |out| self.read(ctx, from, to, &mut |bytes| out.raw(bytes)))
     }
 

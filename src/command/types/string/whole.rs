@@ -297,10 +297,11 @@ fn getex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 }
 
 fn mget(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let start = out.len();
     out.array(args.len() - 1);
     for key in &args[1..] {
         match reply_value(ctx, key, out) {
-            Ok(_) => {}
+            Ok(_) => ctx.reserve_reply(out.len() - start)?,
             Err(Failure::Text(_)) => out.null(),
             Err(failure) => return Err(failure),
         }

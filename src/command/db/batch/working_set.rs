@@ -1,0 +1,155 @@
+//! [`WorkingSet`]: reserves a batch's memory in its client's share of the memory pool.
+//!
+//! The working set consists of the batch's replies, its changes with the copies that the commit will make, the Lua
+//! state of a running script, and whatever the running command has [collected](super::collected). A command whose
+//! reservation is denied ends like one that lacks a lock: it is rolled back, and its session runs it again later.
+
+use super::Batch;
+use super::overlay::BatchOverlay;
+use crate::base::{Error, Result};
+use crate::command::db::{Ctx, Plan};
+use crate::command::model::request_memory::{RequestMemory, SMALL_BYTES_MAX};
+use crate::command::{Failure, Outcome};
+use crate::env::Env;
+use std::sync::Arc;
+
+/// The memory that a changed key or element takes besides its bytes, in each of its copies.
+pub(super) const CHANGE_BYTES: usize = 128;
+
+/// The memory of one batch. Batches without a client, such as those of a replica, are not charged.
+#[derive(Clone, Debug, Default)]
+pub(in crate::command::db) struct WorkingSet {
+    memory: Option<Arc<RequestMemory>>,
+    /// How many copies of a change exist during the commit.
+    copies: usize,
+    /// Whether the running command cannot be repeated, and therefore takes its memory regardless of the limits.
+    pub(in crate::command::db) is_forced: bool,
+    /// The replies of completed commands and the Lua state.
+    other_bytes: usize,
+    /// The whole working set at the end of the last command.
+    settled_bytes: usize,
+}
+
+impl WorkingSet {
+    /// Starts a batch.
+    #[inline]
+    pub(super) fn reset(&mut self) {
+        self.is_forced = false;
+        self.other_bytes = 0;
+        self.settled_bytes = 0;
+        if let Some(memory) = &self.memory {
+            memory.set_shortage(0);
+        }
+    }
+
+    /// Makes sure that the running command may hold `bytes` in total.
+    ///
+    /// # Errors
+    /// The pool is short of memory. The command has to pass the error on.
+    #[inline]
+    pub(super) fn reserve(&self, bytes: usize) -> Result<()> {
+        let total = self.settled_bytes + bytes;
+        if total <= SMALL_BYTES_MAX { Ok(()) } else { self.grow(total) }
+    }
+
+    #[cold]
+    fn grow(&self, total: usize) -> Result<()> {
+        match &self.memory {
+            Some(memory) if memory.try_reserve(total) => {}
+            Some(memory) if self.is_forced => memory.set(memory.buffers(), total),
+            Some(memory) => {
+                memory.set_shortage(total);
+                return Err(Error::invalid_argument("the memory pool is exhausted"));
+            }
+            None => {}
+        }
+        Ok(())
+    }
+
+    fn is_denied(&self) -> bool {
+        !self.is_forced && self.memory.as_ref().is_some_and(|memory| memory.shortage() > 0)
+    }
+}
+
+impl BatchOverlay {
+    #[inline]
+    fn changed_bytes(&self) -> usize {
+        self.records.bytes + self.elements.bytes
+    }
+}
+
+impl Ctx<'_> {
+    /// Reserves the memory that a finished command leaves behind, and returns the command's final outcome.
+    #[inline]
+    pub(in crate::command::db) fn settle_memory(&mut self, outcome: Outcome, reply_bytes: usize) -> Outcome {
+        let changed_bytes = self.work.changed_bytes();
+        let set = &mut self.work.collected.working_set;
+        if outcome.is_err() {
+            return if set.is_denied() { Err(Failure::Unlocked) } else { outcome };
+        }
+
+        // The reply to a script's call becomes part of the Lua state.
+        if !self.is_called {
+            set.other_bytes += reply_bytes;
+        }
+        set.settled_bytes = set.other_bytes + changed_bytes * set.copies;
+        set.reserve(0).map_err(|_| Failure::Unlocked)
+    }
+
+    /// Reserves memory for a reply that is about to grow to `bytes`.
+    #[inline]
+    pub(in crate::command) fn reserve_reply(&self, bytes: usize) -> Outcome {
+        Ok(self.work.collected.working_set.reserve(bytes)?)
+    }
+
+    /// Changes the memory reserved for the running script from `before` to `now` bytes.
+    ///
+    /// # Errors
+    /// Returns [`Failure::Unlocked`] if the pool is short of memory. The script must end with that failure.
+    #[doc(hidden)]
+    pub fn resize_script_memory(&mut self, before: usize, now: usize) -> Outcome {
+        let set = &mut self.work.collected.working_set;
+        set.other_bytes = set.other_bytes + now - before;
+        set.settled_bytes = set.settled_bytes + now - before;
+        if now <= before { Ok(()) } else { set.reserve(0).map_err(|_| Failure::Unlocked) }
+    }
+
+    /// Returns the client's share of the pool, if the running command can be repeated after a shortage.
+    #[doc(hidden)]
+    pub fn request_memory(&self) -> Option<&RequestMemory> {
+        let set = &self.work.collected.working_set;
+        if set.is_forced { None } else { set.memory.as_deref() }
+    }
+}
+
+impl<E: Env> Batch<'_, E> {
+    /// Lets the remaining commands exceed the pool's limits, because the batch can no longer be repeated.
+    #[doc(hidden)]
+    pub fn force_memory(&mut self) {
+        self.plan.work.collected.working_set.is_forced = true;
+    }
+}
+
+impl Plan {
+    /// Creates a plan whose batches are charged to `memory`, with `copies` of each change. After
+    /// [`Executed::Unlocked`](super::Executed::Unlocked), the caller must check [`lacks_memory`](Self::lacks_memory).
+    #[doc(hidden)]
+    pub fn charged_to(memory: Arc<RequestMemory>, copies: usize) -> Plan {
+        let mut plan = Plan::new();
+        plan.work.collected.working_set = WorkingSet { memory: Some(memory), copies, ..WorkingSet::default() };
+        plan
+    }
+
+    /// Returns whether the last command was rolled back because the pool is short of memory.
+    #[doc(hidden)]
+    pub fn lacks_memory(&self) -> bool {
+        self.work.collected.working_set.is_denied()
+    }
+
+    /// Returns the size of the last batch's changes, which the plan keeps until its next batch.
+    #[doc(hidden)]
+    #[inline]
+    pub fn retained_bytes(&self) -> usize {
+        self.work.changed_bytes()
+    }
+}
