@@ -23,13 +23,13 @@ mod transfer;
 mod types;
 
 pub use db::{Batch, Change, Class, Commit, CommitFailure, Context, Ctx, Databases, Message, Plan};
-#[doc(hidden)]
-pub use model::request_memory;
 pub use model::failure::Failure;
 #[doc(hidden)]
 pub use model::module_settings;
 #[doc(hidden)]
 pub use model::refusals;
+#[doc(hidden)]
+pub use model::request_memory;
 pub use model::{eviction, format, glob, limits, long_double, number, slot};
 pub use store::{EngineStore, MemoryStore, Store};
 pub use transfer::replay::Replayer;

@@ -222,6 +222,13 @@ impl Parser {
         self.spans.len() * (size_of::<Span>() + size_of::<&[u8]>())
     }
 
+    /// Returns the total bytes and the number of arguments of the complete requests.
+    #[doc(hidden)]
+    #[inline]
+    pub fn complete_size(&self) -> (usize, usize) {
+        (self.consumable, self.ends.last().copied().unwrap_or(0))
+    }
+
     fn step(&mut self, buffer: &mut [u8]) -> Result<Step, ProtocolError> {
         if self.args_left > 0 {
             return self.argument(buffer);

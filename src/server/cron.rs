@@ -105,6 +105,7 @@ fn run_blocking_checks(server: &Arc<Server>, tick: u64) {
         let used = server.memory.note_memory_peak();
         allocator::choose_pages(&server.config(), used.data);
         let cluster = server.cluster.clone().map(net::node::replicated);
+        server.pressure.tick();
         server.backend.charge_memory(used.buffers + used.lua, cluster.as_deref());
         server.backend.check_disk(cluster.as_deref());
 

@@ -95,9 +95,11 @@ use publisher::Publisher;
 use replication::Replication;
 use script::Scripts;
 use storage::backend::Backend;
+use storage::footprint::Footprint;
 use storage::loading::Loading;
 use storage::maxmemory::MemoryLimit;
 use storage::password_history;
+use storage::pressure::MemoryPressure;
 use storage::save::{self, Saves};
 use storage::syncer::Syncer;
 use table::names::CommandNames;
@@ -291,6 +293,7 @@ pub struct Server {
     loading: Arc<Loading>,
     syncer: Arc<Syncer>,
     memory: MemoryLimit,
+    pressure: Arc<MemoryPressure>,
     tls: Arc<Tls>,
     /// This server's node, if it belongs to a cluster.
     cluster: Option<Arc<Cluster>>,
@@ -415,6 +418,7 @@ impl Server {
             stopping.clone(),
         ));
         let backups = Backups::new(&publisher, replication.clone(), users.clone(), stopping.clone())?;
+        let pressure = MemoryPressure::new(backend.clone(), clients.clone(), stats.clone());
         let memory = MemoryLimit {
             backend: backend.clone(),
             clients: clients.clone(),
@@ -426,7 +430,7 @@ impl Server {
         #[rustfmt::skip]
         let server = Server {
             settings, stats, latency, clients, pubsub, tracking, pause, users, names, scripts, backend, saves, loading, syncer,
-            memory, tls, cluster, publisher, replication, backups, addresses, stopping,
+            memory, pressure, tls, cluster, publisher, replication, backups, addresses, stopping,
             env: HostEnv,
             network_writer: Mutex::new(()),
             slowlog: SlowLog::default(),
@@ -444,6 +448,10 @@ impl Server {
         Ok(Arc::new(server).connected())
     }
 
+    fn footprint(&self) -> Footprint {
+        Footprint::on(&self.backend, self.cluster.is_some())
+    }
+
     /// Registers callbacks with the lower layers and applies the initial configuration.
     fn connected(self: Arc<Self>) -> Arc<Server> {
         let server = Arc::downgrade(&self);
@@ -455,6 +463,7 @@ impl Server {
             }
         });
         self.adopt(&config);
+        self.pressure.tick();
         if config.loglevel != Config::default().loglevel {
             daemon::set_log_level(&config.loglevel);
         }
@@ -489,6 +498,9 @@ impl Server {
         // Some settings take effect only on loaded data.
         self.settings.update(|_| {});
         Host::spawn("housekeeping", cron::run(self.clone()));
+        if self.pressure.is_limited() {
+            Host::spawn("memory", self.pressure.clone().relieve(self.stopping.clone()));
+        }
         Host::spawn("replica", replication::replica::link::run(self.replication.clone()));
         Host::spawn("shutdown", shut_down_gracefully(self.clone()));
         Ok(())

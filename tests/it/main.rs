@@ -23,6 +23,8 @@ mod machines;
 mod manual;
 mod master;
 mod membership;
+#[cfg(target_os = "linux")]
+mod memory_pool;
 mod operation;
 mod outputs;
 mod peers;

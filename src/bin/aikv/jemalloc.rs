@@ -25,7 +25,8 @@ static OPTIONS: &[u8; 21] = b"thp:always,narenas:8\0";
 /// Registers jemalloc with the server, and disables huge pages until the server enables them.
 pub(crate) fn register() {
     allocator::set_allocator(Allocator { name: "jemalloc", figures: || figures().ok() });
-    allocator::set_thrift_switch(shorten_decay);
+    allocator::set_thrift_switch(|| set_decay(1000));
+    allocator::set_purge_switch(|| set_decay(0));
     allocator::set_thread_thrift_switch(shrink_thread_cache);
     if disable_transparent_huge_pages(true).is_ok() {
         allocator::set_huge_pages_switch(|allows| {
@@ -35,15 +36,14 @@ pub(crate) fn register() {
     }
 }
 
-/// Shortens the time for which free pages are kept, in both existing and future arenas.
-fn shorten_decay() {
-    const DECAY_MS: isize = 1000;
+/// Sets the time for which free pages are kept, in both existing and future arenas.
+fn set_decay(milliseconds: isize) {
     let present = (0..arenas::narenas::read().unwrap_or(0)).map(|arena| format!("arena.{arena}.dirty_decay_ms\0"));
     for name in ["arenas.dirty_decay_ms\0".to_owned()].into_iter().chain(present) {
         // SAFETY: both options have the type `ssize_t`, and the number of the arena is in range.
         #[expect(unsafe_code, reason = "no safe function sets this option")]
         // Ignore the result: an arena that no thread has used yet does not exist.
-        let _ = unsafe { raw::write(name.as_bytes(), DECAY_MS) };
+        let _ = unsafe { raw::write(name.as_bytes(), milliseconds) };
     }
 }
 

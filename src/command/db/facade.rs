@@ -488,6 +488,12 @@ impl<E: Env> Databases<E> {
         self.common.changed_bytes_max.store(bytes_max, Ordering::Relaxed);
     }
 
+    /// Returns whether commands are copied to an append-only file or a replication stream.
+    #[doc(hidden)]
+    pub fn logs_commands(&self) -> bool {
+        self.propagator.wants_commands()
+    }
+
     /// Returns the pool for transient memory, which all groups of a server share.
     #[doc(hidden)]
     pub fn memory_pool(&self) -> &Arc<MemoryPool> {

@@ -12,6 +12,7 @@
 //! [`Registration`] removes it when dropped. **Checked by** `the_registry_is_bounded_and_drops_closed_clients`.
 
 pub(crate) mod filter;
+mod memory;
 pub(crate) mod monitors;
 pub(crate) mod notify;
 pub(crate) mod pause;
@@ -28,6 +29,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::Notify;
 
+use self::memory::{ClientMemory, ClientPool, SharedFrame};
+use crate::base::memory_pool::Reservation;
 use crate::env::{Env, Mono};
 use crate::planted;
 use crate::resp::Protocol;
@@ -124,6 +127,7 @@ pub struct Client {
     notes: Mutex<ClientInfo>,
     outbox: Mutex<Outbox>,
     outbox_limit: Arc<OutboxLimit>,
+    memory: ClientMemory,
     calls: AtomicU8,
     wake: Notify,
     route: OnceLock<Route>,
@@ -152,6 +156,7 @@ struct OutboxLimit {
     bytes_max: AtomicU64,
     /// Clients closed because they exceeded it.
     overflows: AtomicU64,
+    memory: ClientPool,
 }
 
 /// Messages for a client that are not replies to its requests.
@@ -164,6 +169,8 @@ struct Outbox {
     before_reply: Option<usize>,
     /// For how many seconds the messages have exceeded the soft limit.
     seconds: u64,
+    /// Covers the list of `frames`, once it is long.
+    reservation: Option<Reservation>,
 }
 
 /// Bit flags with which other sessions signal a session.
@@ -200,6 +207,7 @@ impl Client {
             since: now,
             notes: Mutex::new(ClientInfo { active: now, ..ClientInfo::default() }),
             outbox: Mutex::new(Outbox::default()),
+            memory: ClientMemory::new(&outbox_limit.memory),
             outbox_limit,
             calls: AtomicU8::new(0),
             wake: Notify::new(),
@@ -347,8 +355,13 @@ impl Client {
 
     /// Puts a message into the outbox. The session sends it after the replies that it has written by then.
     pub fn post(&self, frame: Bytes) {
+        self.post_shared(&mut frame.into());
+    }
+
+    /// Like [`post`](Self::post), for a message that other clients may receive too.
+    fn post_shared(&self, frame: &mut SharedFrame) {
         let mut outbox = self.outbox.lock();
-        outbox.bytes += frame.len() as u64;
+        outbox.bytes += frame.bytes.len() as u64;
         let bytes_max = self.outbox_limit.bytes_max.load(Ordering::Relaxed);
         planted!(HostEnv, "srv_outbox_unbounded" => let bytes_max = 0);
         if bytes_max != 0 && outbox.bytes > bytes_max {
@@ -356,7 +369,14 @@ impl Client {
             drop(outbox);
             return self.give_up();
         }
-        outbox.frames.push(frame);
+        if !self.charge_message(&mut outbox, frame) {
+            *outbox = Outbox::default();
+            drop(outbox);
+            return self.evict();
+        }
+
+        outbox.frames.push(frame.bytes.clone());
+        self.memory.outbox_bytes.store(outbox.bytes as usize, Ordering::Relaxed);
         drop(outbox);
         self.call(call::MAIL);
     }
@@ -416,6 +436,7 @@ impl Client {
     pub fn collect(&self) -> Vec<Bytes> {
         self.withdraw(call::MAIL);
         let mut outbox = self.outbox.lock();
+        self.memory.outbox_bytes.store(0, Ordering::Relaxed);
         let Some(before) = outbox.before_reply else { return std::mem::take(&mut *outbox).frames };
         outbox.before_reply = Some(0);
         let frames: Vec<Bytes> = outbox.frames.drain(..before).collect();

@@ -52,9 +52,9 @@ impl Monitors {
             quote(&mut line, arg);
         }
         line.push_str("\r\n");
-        let frame = Bytes::from(line);
+        let mut frame = Bytes::from(line).into();
         for client in self.clients.lock().iter() {
-            client.post(frame.clone());
+            client.post_shared(&mut frame);
         }
     }
 }

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Client;
+use super::memory::SharedFrame;
 use crate::command::{self, glob};
 use crate::resp::{Encoder, Protocol};
 use crate::server::host::Mutex;
@@ -61,21 +62,22 @@ pub(crate) struct PubSub {
 /// One message, encoded for each protocol when it is first needed.
 struct Frames<'a> {
     parts: &'a [&'a [u8]],
-    encoded: [Option<Bytes>; 2],
+    encoded: [Option<SharedFrame>; 2],
 }
 
 impl Frames<'_> {
     fn post(&mut self, client: &Client) {
-        client.post_as(|notes| {
+        // Keep the client info locked, so that the protocol cannot change before the message is posted.
+        client.notes(|notes| {
             let frame = self.encoded[usize::from(notes.protocol == Protocol::Resp3)].get_or_insert_with(|| {
                 let mut out = Encoder::new(notes.protocol);
                 out.push(self.parts.len());
                 for part in self.parts {
                     out.bulk(part);
                 }
-                Bytes::copy_from_slice(out.bytes())
+                Bytes::copy_from_slice(out.bytes()).into()
             });
-            Some(frame.clone())
+            client.post_shared(frame);
         });
     }
 }

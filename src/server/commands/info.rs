@@ -250,7 +250,7 @@ fn stats_section(server: &Server, list: &mut FigureList) {
     list.counter("expired_keys", server.backend.stats().expired_keys.load(Ordering::Relaxed), "Keys that have expired.");
     list.field("expired_stale_perc", "0.00");
     list.field("expired_time_cap_reached_count", 0);
-    list.counter("evicted_clients", 0, "Always 0, since evicted clients are not counted.");
+    list.counter("evicted_clients", server.clients.evictions(), "Clients disconnected to make room in the memory pool.");
     list.zeros(&["total_forks", "migrate_cached_sockets", "slave_expires_tracked_keys"]);
     list.zeros(&["active_defrag_hits", "active_defrag_misses", "active_defrag_key_hits", "active_defrag_key_misses"]);
     list.zeros(&["io_threads_active", "io_threaded_reads_processed", "io_threaded_writes_processed"]);

@@ -66,6 +66,8 @@ pub(crate) struct SessionState {
     pub(crate) turn: Turn,
     /// How long that request has waited for them.
     pub(crate) key_wait: Duration,
+    /// Whether the next request is to be rejected, because it has waited for memory in vain.
+    pub(crate) lacks_memory: bool,
     /// The scripts that may share a batch with other requests.
     pub(crate) quick_scripts: QuickScripts,
     /// The slow command that blocks the client: its arguments and its log entry.
@@ -113,6 +115,8 @@ pub(crate) enum Flow {
     Stalled,
     /// Retry the request when it has got its [`Turn`].
     Queue,
+    /// Retry the request once the memory pool covers its shortage.
+    Memory,
     /// Retry the request after `CLIENT PAUSE`.
     Paused,
 }
@@ -135,6 +139,7 @@ impl SessionState {
             messages: None,
             turn: Turn::None,
             key_wait: Duration::ZERO,
+            lacks_memory: false,
             quick_scripts: QuickScripts::default(),
             slow: None,
             has_unknown_outcome: false,

@@ -5,21 +5,24 @@
 //! in Redis, a command that fails does not undo the others. If the storage refuses the batch, the whole transaction
 //! fails.
 //!
-//! If a queued script needs another key that is locked, the transaction is rolled back and retried with that lock.
+//! If a queued script needs another key that is locked, the transaction is rolled back and retried with that lock. The
+//! same happens if the memory pool is short, unless a session command has already had an effect.
 //!
 //! Source: `multi.c` of Redis 7.0, for the error texts.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::observe::{self, Execution};
 use super::task::Task;
 use super::{Command, Flow, SessionState};
 use crate::command::Commit;
-use crate::command::db::{Called, CommitFailure, Eviction, Executed, WatchFlag, WatchedKey};
+use crate::command::db::{Called, CommitFailure, Eviction, Executed, WatchFlag, WatchedKey, bytes_of};
 use crate::command::registry::{
     ALLOW_BUSY, DENYOOM, FAST, Keys, LOADING, NO_MULTI, NOSCRIPT, REACHES, SKIP_SLOWLOG, STALE, TRANSACTIONS, WHOLE,
     WRITE,
 };
+use crate::command::request_memory::SMALL_BYTES_MAX;
 use crate::command::slot::slot;
 use crate::command::{Context, Failure, Plan};
 use crate::env::Env;
@@ -35,6 +38,12 @@ const FLAGS: u32 = NOSCRIPT | LOADING | STALE | FAST | ALLOW_BUSY;
 /// The session commands that a transaction may execute twice.
 const REPEATABLE: [&str; 9] =
     ["echo", "info", "ping", "publish", "script|exists", "script|load", "select", "spublish", "time"];
+/// The overhead of a queued request and of each of its arguments.
+const QUEUED_REQUEST_BYTES: usize = 64;
+const QUEUED_ARG_BYTES: usize = 32;
+/// The reply to a request for which the memory pool has no room.
+pub(crate) const LACKS_MEMORY: &str =
+    "OOM not enough memory for this request: retry later, split it into smaller ones, or give the server more memory";
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
@@ -57,9 +66,26 @@ pub(crate) struct Queue {
     requests: Vec<(&'static Registered, Vec<Vec<u8>>)>,
     /// Whether a request was refused, so that EXEC refuses too.
     broken: bool,
+    /// Whether the requests were dropped for lack of memory. Later ones are not kept either.
+    is_dropped: bool,
+    bytes: usize,
+}
+
+/// The result of one request in a transaction, for statistics and monitors.
+struct Trace {
+    took: Duration,
+    has_failed: bool,
+    reply_bytes: usize,
+    called: Vec<Called>,
 }
 
 impl Queue {
+    /// Returns the memory of the queued requests.
+    #[inline]
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Returns the number of queued requests.
     pub(crate) fn len(&self) -> usize {
         self.requests.len()
@@ -122,7 +148,9 @@ pub(crate) fn queue(
             queue.broken = true;
             state.out.error(Failure::OUT_OF_MEMORY.text().as_bytes());
         }
+        Ok(_) if queue.is_dropped => state.out.simple("QUEUED"),
         Ok(command) => {
+            queue.bytes += QUEUED_REQUEST_BYTES + args.len() * QUEUED_ARG_BYTES + bytes_of(args) as usize;
             queue.requests.push((command, args.iter().map(|arg| arg.to_vec()).collect()));
             state.out.simple("QUEUED");
         }
@@ -132,6 +160,18 @@ pub(crate) fn queue(
         }
     }
     true
+}
+
+/// Rejects a request for lack of memory. An open transaction fails with it and frees its queue.
+pub(crate) fn reject_for_memory(server: &Server, state: &mut SessionState, command: Option<&Registered>) -> Flow {
+    if let Some(queue) = &mut state.queue {
+        *queue = Queue { broken: true, is_dropped: true, ..Queue::default() };
+        if command.is_some_and(|command| command.name == "exec") {
+            abandon(server, state);
+            return abort(state, LACKS_MEMORY.as_bytes());
+        }
+    }
+    state.refuse(LACKS_MEMORY)
 }
 
 fn multi(_: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
@@ -211,7 +251,7 @@ fn exec(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     }
     let flow = execute(server, state, &queue);
     match flow {
-        Flow::Queue => state.queue = Some(queue),
+        Flow::Queue | Flow::Memory => state.queue = Some(queue),
         _ => forget(server, state),
     }
     flow
@@ -246,7 +286,15 @@ fn abort(state: &mut SessionState, reason: &[u8]) -> Flow {
 
 fn execute(server: &Server, state: &mut SessionState, queue: &Queue) -> Flow {
     let requests: Vec<_> = queue.requests().collect();
-    let mut plan = Plan::new();
+    let footprint = server.footprint();
+    let memory = state.client.memory();
+    let needed = requests.iter().map(|(command, args)| footprint.of(command, args) + size_of::<Trace>()).sum();
+    if needed > SMALL_BYTES_MAX && !memory.try_reserve(needed) {
+        memory.set_shortage(needed);
+        return Flow::Memory;
+    }
+
+    let mut plan = Plan::charged_to(memory.clone(), footprint.copies);
     plan.note_reads(state.tracks.notes_reads());
     plan.set_no_touch(state.no_touch);
     plan.guard(state.principal.clone());
@@ -281,6 +329,7 @@ fn execute(server: &Server, state: &mut SessionState, queue: &Queue) -> Flow {
     let flow = loop {
         match attempt(server, state, &requests, &mut plan, context) {
             Some(flow) => break flow,
+            None if plan.lacks_memory() => return Flow::Memory,
             None => plan.widen(),
         }
     };
@@ -290,8 +339,8 @@ fn execute(server: &Server, state: &mut SessionState, queue: &Queue) -> Flow {
     if flow == Flow::Continue && server.saves.has_to_save(&plan, flushes) { Flow::Run(Task::Emptied) } else { flow }
 }
 
-/// Executes the requests of a transaction. Returns `None`, with nothing changed, if a script among them needs more
-/// locks.
+/// Executes the requests of a transaction. Returns `None`, with nothing changed, if one of them needs more locks or
+/// memory.
 fn attempt(
     server: &Server,
     state: &mut SessionState,
@@ -327,13 +376,15 @@ fn attempt(
     let mut flow = Flow::Continue;
     state.out.array(requests.len());
     state.messages = Some(Vec::new());
-    let mut calls = Vec::new();
-    let mut traces = Vec::new();
+    let mut traces = Vec::with_capacity(requests.len());
 
     for (command, args) in requests {
         let errors = state.out.errors();
         let began = server.env.now();
         let start = state.out.len();
+        if matches!(command.run, Dispatch::Session(_)) && !REPEATABLE.contains(&command.name) {
+            batch.force_memory();
+        }
         match command.run {
             _ if is_refused(state, command, args) => {}
             Dispatch::Data(run) => {
@@ -355,10 +406,12 @@ fn attempt(
         for message in state.messages.iter_mut().flat_map(std::mem::take) {
             batch.publish(message.into());
         }
-        let mut one = Calls::default();
-        one.count(state.out.errors() > errors, server.env.now().since(began), server.stats.histograms());
-        calls.push((command.name, one));
-        traces.push((state.out.len().saturating_sub(start), batch.take_called()));
+        traces.push(Trace {
+            took: server.env.now().since(began),
+            has_failed: state.out.errors() > errors,
+            reply_bytes: state.out.len().saturating_sub(start),
+            called: batch.take_called(),
+        });
     }
 
     if !has_session_commands && !state.client.begin_effects() {
@@ -367,7 +420,7 @@ fn attempt(
         return Some(Flow::Close);
     }
 
-    note(server, state, requests, &calls, &traces);
+    note(server, state, requests, &traces);
     // Keys that have expired meanwhile serve no blocked client.
     batch.read_clock(false, &|| server.now_us());
     batch.serve(0);
@@ -434,23 +487,19 @@ fn refusal(denial: Denial) -> String {
     )
 }
 
-/// Counts the commands of a transaction, and reports them to `MONITOR` and `SLOWLOG`. `traces` has the bytes of each
-/// reply, and the calls of each script.
-fn note(
-    server: &Server,
-    state: &mut SessionState,
-    requests: &[(&'static Registered, Vec<&[u8]>)],
-    calls: &[(&'static str, Calls)],
-    traces: &[(usize, Vec<Called>)],
-) {
-    for ((&(command, ref args), (_, calls)), &(reply_bytes, ref called)) in requests.iter().zip(calls).zip(traces) {
-        observe::executed(
-            server,
-            state,
-            &Execution { command, args, took: calls.time, reply_bytes, called, waits: false },
-        );
+/// Counts the commands of a transaction, and reports them to `MONITOR` and `SLOWLOG`.
+fn note(server: &Server, state: &mut SessionState, requests: &[(&'static Registered, Vec<&[u8]>)], traces: &[Trace]) {
+    // Each entry holds a histogram, so keep one per command name.
+    let mut calls: Vec<(&'static str, Calls)> = Vec::new();
+    for (&(command, ref args), &Trace { took, has_failed, reply_bytes, ref called }) in requests.iter().zip(traces) {
+        let at = calls.iter().position(|(name, _)| *name == command.name).unwrap_or_else(|| {
+            calls.push((command.name, Calls::default()));
+            calls.len() - 1
+        });
+        calls[at].1.count(has_failed, took, server.stats.histograms());
+        observe::executed(server, state, &Execution { command, args, took, reply_bytes, called, waits: false });
     }
-    server.stats.count(state.client.id, calls, Vec::new());
+    server.stats.count(state.client.id, &calls, Vec::new());
 }
 
 /// Returns the command that a request calls. The error is the reply if there is none.

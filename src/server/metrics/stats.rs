@@ -69,6 +69,11 @@ pub struct Stats {
     /// The number of key lock waits, and the total nanoseconds of completed waits.
     pub(crate) key_waits: Counter,
     pub(crate) key_wait_nanos: Counter,
+    /// Requests that waited for the memory pool, and those that it rejected.
+    pub(crate) memory_waits: Counter,
+    pub(crate) memory_rejections: Counter,
+    /// How often the caches were shrunk to make room in the pool.
+    pub(crate) cache_shrinks: Counter,
     by_name: [Mutex<ByName>; SHARDS],
     histograms: AtomicBool,
 }
@@ -183,6 +188,9 @@ impl Stats {
             &self.memory_peak,
             &self.key_waits,
             &self.key_wait_nanos,
+            &self.memory_waits,
+            &self.memory_rejections,
+            &self.cache_shrinks,
         ];
         for counter in all {
             counter.set(0);

@@ -65,6 +65,22 @@ pub(crate) fn minimize_retention() {
     }
 }
 
+static PURGE: OnceLock<fn()> = OnceLock::new();
+
+/// Registers a callback that makes the allocator return free pages immediately, until the thrift switch is called.
+#[doc(hidden)]
+pub fn set_purge_switch(switch: fn()) {
+    let _ = PURGE.set(switch);
+}
+
+/// Sets whether the allocator returns free pages immediately, which is slower but makes all freed memory available.
+pub(crate) fn set_purging(is_on: bool) {
+    match PURGE.get() {
+        Some(switch) if is_on => switch(),
+        _ => minimize_retention(),
+    }
+}
+
 static THREAD_THRIFT: OnceLock<fn()> = OnceLock::new();
 
 /// Registers a callback that shrinks the allocator's cache for the calling thread.

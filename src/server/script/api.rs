@@ -49,6 +49,11 @@ pub(super) fn define_host(lua: &Lua, host: &Table, control: &Arc<Control>, slot:
         state.is_tainted.store(true, Ordering::Relaxed);
         Ok(())
     })?;
+    let state = control.clone();
+    define(lua, host, "starve", move |_, ()| {
+        state.is_starved.store(true, Ordering::Relaxed);
+        Ok(())
+    })?;
     let redis = redis(lua, control)?;
     slot.define(lua, control, &redis, host)?;
     host.raw_set("redis", redis)?;

@@ -22,6 +22,7 @@
 mod api;
 mod bits;
 pub(crate) mod body;
+mod heap;
 mod host;
 pub(crate) mod json;
 pub(crate) mod library;

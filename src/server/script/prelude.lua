@@ -12,6 +12,14 @@ local getfenv, real = getfenv, getfenv(0)
 
 local READONLY = 'Attempt to modify a readonly table'
 
+-- Passes on the results of a protected call, and tells the host if it ran out of memory.
+local function note_starvation(fine, ...)
+    if not fine and (...) == 'not enough memory' then
+        host.starve()
+    end
+    return fine, ...
+end
+
 -- Maps each guard to its real table.
 local behind = {}
 
@@ -64,7 +72,7 @@ local function settle(fine, ...)
     if fine then
         return fine, ...
     end
-    return false, plain((...))
+    return note_starvation(false, plain((...)))
 end
 
 -- Lua's matcher uses stack for each repetition, so refuse patterns that do not fit. Under pcall its errors lack the function's name.
@@ -154,9 +162,9 @@ function known.setfenv(at, environment)
 end
 
 function known.xpcall(fun, handler)
-    return xpcall(fun, function(problem)
+    return note_starvation(xpcall(fun, function(problem)
         return handler(host.reveal(problem))
-    end)
+    end))
 end
 
 function libraries.coroutine.resume(...)

@@ -11,6 +11,7 @@ use std::time::Duration;
 use mlua::{Function, Value};
 
 use super::body::Body;
+use super::heap::ScriptHeap;
 use super::host::{CallError, Given, Host, Invocation, Words};
 use super::vm::{Control, End, ScriptLine, Vm, text_of};
 use super::{GuestCall, Running, Scripts, has_side_effects, sha1};
@@ -53,6 +54,8 @@ pub(crate) const COMMANDS: &[Command] = &[
 
 /// After this time a script passes the other sessions to another thread, and can be killed.
 const LONG: Duration = Duration::from_millis(10);
+/// After this time a script's memory is charged to the pool. A shorter one cannot allocate much.
+const CHARGED_AFTER: Duration = Duration::from_millis(1);
 const NOT_ALLOWED: &str = refusals::NOT_IN_SCRIPT.0;
 const WRITES: &str = refusals::WRITE_IN_READ_ONLY_SCRIPT.0;
 const NO_MEMORY: Failure =
@@ -207,10 +210,23 @@ fn run(ctx: &mut Ctx<'_>, scripts: &Scripts, vm: Vm, task: &Task<'_>, out: &mut 
         Some(sessions) if ctx.now_ms != 0 => sessions.stale_refusal(),
         _ => None,
     };
-    let mut calls = Calls { ctx, scripts, control, task, stale_refusal, listed: None, yields_after: LONG, end: None };
+    let heap = ScriptHeap::begin(ctx, &vm);
+    let mut calls = Calls {
+        ctx,
+        scripts,
+        vm: &vm,
+        heap,
+        control,
+        task,
+        stale_refusal,
+        listed: None,
+        yields_after: LONG,
+        end: None,
+    };
     let ran = vm.run(&task.function, Invocation::new(&mut calls, control, task.given, out), task.named);
-    let Calls { ctx, end, listed, .. } = calls;
+    let Calls { ctx, end, listed, heap, .. } = calls;
     drop(listed);
+    let end = end.or(heap.end(ctx, &vm).err());
     ctx.select(db);
     let outcome = match (end, control.why()) {
         (None, End::No) => finish(scripts, vm, task, ran),
@@ -221,7 +237,8 @@ fn run(ctx: &mut Ctx<'_>, scripts: &Scripts, vm: Vm, task: &Task<'_>, out: &mut 
         (Some(end), _) => {
             drop(ran);
             // The script will be retried. Discard the state after a function, which may have changed library variables.
-            if !task.named && vm.reset_hook().is_ok() {
+            let lacks_memory = ctx.request_memory().is_some_and(|memory| memory.shortage() > 0);
+            if !task.named && !lacks_memory && vm.reset_hook().is_ok() {
                 scripts.keep(vm);
             }
             Err(end)
@@ -272,6 +289,8 @@ fn failed(name: &str, text: String, location: Option<ScriptLine>) -> Failure {
 struct Calls<'a, 'c, 's, 'v> {
     ctx: &'a mut Ctx<'c>,
     scripts: &'s Scripts,
+    vm: &'v Vm,
+    heap: ScriptHeap,
     control: &'v Arc<Control>,
     task: &'v Task<'v>,
     /// The error for commands that need data, if this replica must not serve it.
@@ -303,6 +322,12 @@ impl Host for Calls<'_, '_, '_, '_> {
 
     fn note_time(&mut self, now: Mono) {
         let time = now.since(self.control.began());
+        if time >= CHARGED_AFTER
+            && let Err(failure) = self.heap.charge(self.ctx, self.vm)
+        {
+            self.end = Some(failure);
+            self.control.end(End::Killed);
+        }
         if time >= self.yields_after {
             self.listed.get_or_insert_with(|| Listed::new(self.scripts, self.control, self.task));
             // Repeat with backoff, because the runtime may not have had a spare thread.

@@ -26,7 +26,7 @@ use crate::base::hash::{Map, scatter};
 use crate::env::{Env, Mono};
 use crate::server::host::{HostEnv, Mutex};
 
-const MEMORY_BYTES_MAX: usize = 256 << 20;
+pub(super) const MEMORY_BYTES_MAX: usize = 256 << 20;
 /// A state that holds more bytes than this after a script is discarded.
 const KEPT_BYTES_MAX: usize = 16 << 20;
 /// Maximum amount of garbage that an idle state may keep.
@@ -61,6 +61,8 @@ pub(crate) struct Control {
     pub(super) resp3: AtomicBool,
     /// Whether a script has modified the state in a way that the next script could observe.
     pub(super) is_tainted: AtomicBool,
+    /// Whether an allocation has failed during the script.
+    pub(super) is_starved: AtomicBool,
     random: AtomicU64,
     /// Memory of the state at the last check, in bytes.
     held: AtomicUsize,
@@ -78,6 +80,7 @@ impl Control {
             time: AtomicU64::new(u64::MAX),
             resp3: AtomicBool::new(false),
             is_tainted: AtomicBool::new(false),
+            is_starved: AtomicBool::new(false),
             random: AtomicU64::new(0),
             held: AtomicUsize::new(0),
         }
@@ -98,6 +101,7 @@ impl Control {
         self.time.store(time.map_or(u64::MAX, |time| time.as_nanos() as u64), Ordering::Relaxed);
         self.began.store(HostEnv.now().0, Ordering::Relaxed);
         self.resp3.store(false, Ordering::Relaxed);
+        self.is_starved.store(false, Ordering::Relaxed);
         self.random.store(seed, Ordering::Relaxed);
     }
 
@@ -359,7 +363,17 @@ impl Vm {
     /// Runs a script, or a library function if `named` is set. Returns its error, with text and position; `None` if it
     /// has replied.
     pub(super) fn run(&self, task: &Function, invocation: Invocation<'_>, named: bool) -> mlua::Result<Option<Value>> {
-        self.host.lend(invocation, || self.run.call((task, named)))
+        let ran = self.host.lend(invocation, || self.run.call((task, named)));
+        let error = match &ran {
+            Ok(Some(Value::String(text))) => text.as_bytes().to_vec(),
+            Ok(Some(Value::Table(located))) => {
+                located.raw_get("err").map_or(Vec::new(), |text: mlua::LuaString| text.as_bytes().to_vec())
+            }
+            Err(error) => text_of(error).0,
+            Ok(_) => return ran,
+        };
+        self.control.is_starved.fetch_or(error.ends_with(b"not enough memory"), Ordering::Relaxed);
+        ran
     }
 
     /// Runs a library, which registers functions with `register`.

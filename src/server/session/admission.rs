@@ -59,6 +59,10 @@ pub(super) fn authorize(
     requests: Requests<'_>,
     has_lease: bool,
 ) -> Result<Unit, Flow> {
+    if std::mem::take(&mut state.lacks_memory) {
+        return Err(transaction::reject_for_memory(server, state, requests.list[0].command));
+    }
+
     let is_plain = has_lease
         && !state.needs_auth()
         && state.queue.is_none()

@@ -16,10 +16,12 @@ use crate::command::number::parse_cursor;
 use crate::resp::Encoder;
 use crate::server::Server;
 use crate::server::commands::SessionState;
+use crate::server::commands::transaction::LACKS_MEMORY;
 use crate::server::storage::run::CommandRun;
 use crate::server::table::request::Request;
 
-/// Executes a request in `groups`, in ascending order, and appends one reply. Returns true if data was written.
+/// Executes a request in `groups`, in ascending order, and appends one reply. Returns whether data was written, or
+/// `None` if the request has no reply yet because it has to wait for memory.
 pub(super) fn execute(
     server: &Server,
     state: &mut SessionState,
@@ -27,11 +29,16 @@ pub(super) fn execute(
     request: &Request,
     args: &[&[u8]],
     groups: &[usize],
-) -> bool {
+) -> Option<bool> {
     let mut wrote = false;
     let mut ask = |state: &mut SessionState, group: usize| {
         let mut out = Encoder::new(state.out.protocol);
-        wrote |= execute_in(server, state, plan, request, args, group, &mut out);
+        if !plan.lacks_memory() {
+            wrote |= execute_in(server, state, plan, request, args, group, &mut out);
+        }
+        if plan.lacks_memory() {
+            out.error(LACKS_MEMORY);
+        }
         out.bytes().to_vec()
     };
     let reply = match request.command.map(|command| command.name) {
@@ -50,12 +57,15 @@ pub(super) fn execute(
         _ => join(&groups.iter().map(|group| ask(state, *group)).collect::<Vec<_>>()),
     };
 
+    if plan.lacks_memory() && !wrote {
+        return None;
+    }
     if reply.starts_with(b"-") {
         state.out.error(reply[1..].trim_ascii_end());
     } else {
         state.out.raw(&reply);
     }
-    wrote
+    Some(wrote)
 }
 
 /// Executes a request in one group.

@@ -25,6 +25,7 @@ use crate::env::Env;
 use crate::planted;
 use crate::resp::{Encoder, Parser};
 use crate::server::Server;
+use crate::server::clients::Client;
 use crate::server::commands::observe::{self, Execution};
 use crate::server::commands::state::Replies;
 use crate::server::commands::task::Task;
@@ -73,6 +74,8 @@ pub(super) struct Executor {
     calls: Vec<(&'static str, Calls)>,
     /// The number of error replies already added to the statistics.
     counted_errors: u64,
+    /// Whether the last run ended early for lack of memory, so that its replies should be sent first.
+    is_cut_short: bool,
 
     /// The number of requests that the last call has executed.
     pub(super) executed: usize,
@@ -87,7 +90,7 @@ pub(super) struct Executor {
 }
 
 impl Executor {
-    /// Executes the parsed requests from index `from`. It ends when all are executed, the output is large, or the
+    /// Executes the parsed requests at `indexes`. It ends when all are executed, the output is large, or the
     /// session has to do something else.
     #[inline(never)] // The cost table counts instructions by this symbol.
     pub(super) fn execute(
@@ -96,20 +99,22 @@ impl Executor {
         state: &mut SessionState,
         parser: &Parser,
         input: &[u8],
-        from: usize,
+        indexes: Range<usize>,
     ) -> Flow {
         let mut args = recycle(std::mem::take(&mut self.spare));
         let mut requests = std::mem::take(&mut self.requests);
-        for index in from..parser.len() {
+        for index in indexes {
             requests.push(request(server, parser.request(index, input).iter(), &mut args));
         }
 
         self.writes.clear();
+        self.is_cut_short = false;
         (self.executed, self.reply_off, self.needs_sync, self.blocked) = Default::default();
         let mut flow = Flow::Continue;
         while self.executed < requests.len()
             && flow == Flow::Continue
             && self.blocked.is_none()
+            && !self.is_cut_short
             && state.out.len() < BATCH_BYTES_MAX
         {
             flow = self.step(server, state, Requests { list: &requests[self.executed..], args: &args });
@@ -156,6 +161,13 @@ impl Executor {
             }
             self.report(server, state);
         }
+    }
+
+    /// Returns the approximate memory that is kept for the next batch.
+    pub(super) fn retained_bytes(&self) -> usize {
+        self.requests.capacity() * (size_of::<Request>() + size_of::<RunCost>())
+            + self.spare.capacity() * size_of::<&[u8]>()
+            + self.plan.as_deref().map_or(0, Plan::retained_bytes)
     }
 
     /// Frees the memory that is kept for the next batch.
@@ -254,7 +266,7 @@ impl Executor {
         let errors = state.out.errors();
         let began = server.env.now();
         let flow = COMMANDS.run(call.handler, server, state, args);
-        let is_queued = flow == Flow::Queue;
+        let is_queued = matches!(flow, Flow::Queue | Flow::Memory);
         let flow = if state.withdraw_unknown() { Flow::Close } else { flow };
         if is_queued {
             let group = call.awaits_commit.then_some(state.group);
@@ -333,12 +345,20 @@ impl Executor {
             principal: Some(&state.principal),
         };
 
-        let plan = self.plan.get_or_insert_default();
+        let plan = self.plan.get_or_insert_with(|| new_plan(server, &state.client));
         plan.set_no_touch(state.no_touch);
         let mut report = server.backend.execute(plan, run, &mut state.out);
         planted!(HostEnv, "server_idle_write_unsynced" => report.ran_write_command = false);
         self.needs_sync |= (report.stored || report.ran_write_command) && always;
         self.pending_replies.note(report.start..state.out.len(), admitted, report.requests, report.stored);
+        if state.client.memory().shortage() > 0 {
+            if report.requests == 0 {
+                return Flow::Memory;
+            }
+            // The request may be small enough on its own.
+            state.client.memory().set_shortage(0);
+            self.is_cut_short = true;
+        }
         if report.requests == 0 {
             return if report.is_locked_out { Flow::Queue } else { Flow::Continue };
         }
@@ -383,8 +403,10 @@ impl Executor {
         let start = state.out.len();
         let errors = state.out.errors();
         let began = server.env.now();
-        let wrote =
-            all_slots::execute(server, state, self.plan.get_or_insert_default(), request, requests.args, groups);
+        let plan = self.plan.get_or_insert_with(|| new_plan(server, &state.client));
+        let Some(wrote) = all_slots::execute(server, state, plan, request, requests.args, groups) else {
+            return Flow::Memory;
+        };
         self.pending_replies.note_everywhere(&(start..state.out.len()), groups, wrote);
 
         if let Some(command) = request.command {
@@ -452,6 +474,10 @@ impl Executor {
         replace(&mut state.out, &self.writes, &refusal(error));
         self.writes.clear();
     }
+}
+
+fn new_plan(server: &Server, client: &Client) -> Box<Plan> {
+    Box::new(Plan::charged_to(client.memory().clone(), server.footprint().copies))
 }
 
 /// Appends the arguments of a request to `args`, and finds its command.

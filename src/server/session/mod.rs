@@ -19,11 +19,12 @@
 //! before the session ends is still sent.
 //!
 //! **Memory:** a task is as large as its largest state even when idle, so futures for rare operations are boxed.
+//! Buffers and working sets are reserved in the memory pool; see [`memory`].
 //!
 //! **Invariants:**
 //! - Replies leave in the order of their requests. A message goes after all replies that were written before it, and in
 //!   front of all later ones ([`SessionState::gather`]).
-//! - A batch of requests ends at [`BATCH_BYTES_MAX`] of input or output, so that one connection cannot occupy a thread
+//! - A batch of requests ends at `BATCH_BYTES_MAX` of input or output, so that one connection cannot occupy a thread
 //!   for long.
 //! - Before a session waits for a device, another thread takes over the other sessions; see `storage::blocking`.
 //!
@@ -32,8 +33,10 @@
 
 mod admission;
 mod all_slots;
+mod backlog;
 mod cluster_routing;
 mod execute;
+mod memory;
 mod upkeep;
 
 use crate::command::db::Observed;
@@ -59,8 +62,9 @@ use crate::server::error::ReplyError;
 use crate::server::host::{Host, HostEnv, Instant, Runtime, sleep_until, timeout, unblock};
 use crate::server::replication::master::sender::{self, SyncRequest};
 use crate::server::storage::run::BlockedRequest;
-use crate::server::table::request::BATCH_BYTES_MAX;
+use backlog::MessageBacklog;
 use execute::Executor;
+use memory::SessionMemory;
 use upkeep::Upkeep;
 
 /// Maximum number of requests in one batch.
@@ -69,8 +73,6 @@ const BATCH_REQUESTS_MAX: usize = 4096;
 const READ_BYTES_MIN: usize = 512;
 const READ_BYTES_BUSY: usize = 16 << 10;
 const READ_BYTES_MAX: usize = 256 << 10;
-/// The buffer for a long argument grows by at most this factor in one step.
-const INPUT_GROWTH: usize = 4;
 /// The timeout for shutting down the connection.
 const CLOSE_TIME: Duration = Duration::from_secs(1);
 /// Maximum capacity retained by each of the input and output buffers until cleanup. Reusing them matters because
@@ -107,15 +109,18 @@ where
         ending: false,
         sync_request: None,
         upkeep: Upkeep::default(),
+        memory: SessionMemory::default(),
+        backlog: MessageBacklog::default(),
     };
 
     let (mut reader, mut writer) = tokio::io::split(io);
     session.run(&mut reader, &mut writer).await;
     if let Some(request) = session.sync_request.take() {
         session.consume();
+        let input = std::mem::take(&mut session.input);
+        session.release_memory();
         let server = &session.server;
         let state = &session.state;
-        let input = std::mem::take(&mut session.input);
         Box::pin(sender::serve(
             &server.replication,
             &state.client,
@@ -129,6 +134,7 @@ where
     }
 
     session.leave();
+    session.release_memory();
     // Ignore the result: the peer may have disconnected, or may not read the end of a TLS connection.
     let _ = timeout(CLOSE_TIME, writer.shutdown()).await;
 }
@@ -180,16 +186,14 @@ struct Session {
     /// Set when the client is a replica that gets the stream of changes from now on.
     sync_request: Option<SyncRequest>,
     upkeep: Upkeep,
+    memory: SessionMemory,
+    backlog: MessageBacklog,
 }
 
 impl Session {
     async fn run<IO: AsyncRead + AsyncWrite>(&mut self, reader: &mut ReadHalf<IO>, writer: &mut WriteHalf<IO>) {
         loop {
-            while self.more
-                && !self.ending
-                && matches!(self.hold, BlockedOn::No)
-                && self.state.out.len() < BATCH_BYTES_MAX
-            {
+            while self.more && !self.ending && matches!(self.hold, BlockedOn::No) && self.has_room_for_replies() {
                 let has_waited = self.state.turn.is_queued();
                 if has_waited {
                     Box::pin(self.wait_for_keys(writer)).await;
@@ -206,6 +210,17 @@ impl Session {
                 return;
             }
         }
+    }
+
+    /// Returns whether more requests may run before the pending output is sent.
+    #[inline]
+    fn has_room_for_replies(&mut self) -> bool {
+        // A session in a lock queue has to take its turn, or it would block those behind it.
+        self.state.turn.is_queued()
+            || self.state.out.len() < self.memory.batch_bytes_max()
+                && !self.memory.blocks_requests()
+                && self.backlog.is_empty()
+                && (!self.state.client.has_large_outbox() || self.fill_backlog())
     }
 
     /// Waits for the next request's locks. During a long wait, it sends the replies to earlier requests.
@@ -250,8 +265,8 @@ impl Session {
 
             // Stricter limits apply until a request authenticates the client, so parse one request at a time.
             let requests_max = if self.state.needs_auth() { 1 } else { BATCH_REQUESTS_MAX };
-            self.broken =
-                self.parser.parse(&mut self.input, requests_max, BATCH_BYTES_MAX).err().map(|(_, error)| error);
+            let bytes_max = self.memory.batch_bytes_max();
+            self.broken = self.parser.parse(&mut self.input, requests_max, bytes_max).err().map(|(_, error)| error);
             self.more = !self.parser.is_empty() || self.broken.is_some();
             if self.more && self.server.backend.prefetcher.is_on() && !self.state.needs_auth() {
                 let keys = execute::keys_to_prefetch(&self.server, &self.state, &self.parser, &self.input);
@@ -260,11 +275,17 @@ impl Session {
         }
 
         if self.next < self.parser.len() {
+            let admitted = self.next..self.next + self.reserve_requests();
+            if admitted.is_empty() {
+                return;
+            }
+
             self.server.pause.enter(&self.state.client);
-            let flow = self.executor.execute(&self.server, &mut self.state, &self.parser, &self.input, self.next);
+            let flow = self.executor.execute(&self.server, &mut self.state, &self.parser, &self.input, admitted);
             self.server.pause.leave(&self.state.client);
             self.next += self.executor.executed;
             self.finish(flow).await;
+            self.release_requests(flow);
             if self.next == self.parser.len() && !std::mem::replace(&mut self.upkeep.is_busy, true) {
                 self.executor.free_memory();
             }
@@ -292,7 +313,7 @@ impl Session {
 
         self.executor.count_errors(&self.server, &mut self.state, false);
         match flow {
-            Flow::Continue | Flow::Queue => {}
+            Flow::Continue | Flow::Queue | Flow::Memory => {}
             Flow::Close => self.ending = true,
             Flow::Paused => self.hold = BlockedOn::Paused,
             Flow::Sleep(pause) => self.hold = BlockedOn::Pause(Instant::now() + pause),
@@ -315,7 +336,8 @@ impl Session {
             }
         }
 
-        let is_put_off = flow == Flow::Paused || executed == 0 && matches!(flow, Flow::Queue | Flow::Stalled);
+        let is_put_off =
+            flow == Flow::Paused || executed == 0 && matches!(flow, Flow::Queue | Flow::Stalled | Flow::Memory);
         let retry = if is_put_off { None } else { self.retry.take() };
         let repeated = if executed == 1 { retry } else { None };
         if let Some(waiting) = blocked {
@@ -410,7 +432,8 @@ impl Session {
                 return false;
             }
             idle = self.output.is_empty() && !self.unflushed;
-            if idle && (self.more || self.ending || drains || self.peer_closed) {
+            let has_work = self.more || !self.backlog.is_empty() || !self.state.out.is_empty();
+            if idle && (has_work || self.ending || drains || self.peer_closed) {
                 return true;
             }
         }
@@ -428,13 +451,16 @@ impl Session {
             | if drains { 0 } else { call::DRAIN }
             | if takes_mail { call::MAIL | call::SHARD } else { 0 }
             | if waits { call::UNBLOCK | call::UNBLOCK_ERROR | call::LEAD } else { 0 };
-        self.make_room();
+        let reads = reads && self.make_room();
+        self.charge_buffers();
+        let lacks_memory = self.memory.is_waiting();
         let room = self.input.capacity() - self.input.len();
         let client = self.state.client.clone();
         let mut read = None;
         let mut held = None;
         tokio::select! {
             biased;
+            () = self.memory.reserved(), if lacks_memory => self.end_memory_wait(),
             written = send(writer, &self.output[self.sent..], &mut self.unflushed), if !idle => match written {
                 Ok(written) => self.note_sent(written),
                 Err(_) => return false,
@@ -442,7 +468,10 @@ impl Session {
             received = reader.read_buf(&mut self.input), if reads => read = Some(received.unwrap_or(0)),
             () = client.calls(calls) => {}
             reply = self.hold.over(&self.server) => held = Some(reply),
-            () = self.upkeep.due() => self.run_upkeep(),
+            () = self.upkeep.due() => {
+                self.run_upkeep();
+                self.check_progress();
+            }
         }
 
         if let Some(reply) = held
@@ -469,9 +498,15 @@ impl Session {
             subscribe::leave_moved(&self.server, &mut self.state);
         }
 
-        if !self.ending {
+        if !self.ending && self.state.client.has_large_outbox() {
+            self.fill_backlog();
+        } else if !self.ending && self.backlog.is_empty() {
             self.state.begin_reply();
         }
+        if !self.backlog.is_empty() {
+            return self.take_backlog_chunk();
+        }
+
         std::mem::swap(&mut self.output, self.state.out.buffer());
         if !self.output.is_empty() {
             self.server.backend.databases().observe(|| Observed::Sent(&self.output));
@@ -492,6 +527,8 @@ impl Session {
     /// Records that `written` bytes of output were sent.
     fn note_sent(&mut self, written: usize) {
         self.sent += written;
+        self.memory.has_progress = true;
+        self.memory.is_write_only = false;
         self.server.stats.writes.add(1);
         if self.sent == self.output.len() {
             self.server.stats.output_bytes.add(self.sent as u64);
@@ -509,6 +546,7 @@ impl Session {
         }
 
         self.more = true;
+        self.memory.has_progress = true;
         self.upkeep.schedule();
         let input_bytes = self.input.len();
         if input_bytes > LONG_INPUT_BYTES {
@@ -529,25 +567,6 @@ impl Session {
             return false;
         }
         true
-    }
-
-    /// Reserves memory for the next read.
-    fn make_room(&mut self) {
-        let spare = self.input.capacity() - self.input.len();
-        let missing = self.parser.missing(self.input.len());
-        if missing > self.read_bytes && spare < missing {
-            // For a long argument, grow with the bytes received instead of trusting the announced length. The allocator
-            // retains outgrown buffers for a while, so derive the sizes by dividing the final length, which keeps their
-            // sum to a third of it.
-            let received = self.input.len();
-            let mut capacity = received + missing;
-            while capacity > (INPUT_GROWTH * received).max(received + (1 << 20)) {
-                capacity /= INPUT_GROWTH;
-            }
-            self.input.reserve_exact(capacity.saturating_sub(received).max(self.read_bytes));
-        } else if spare < self.read_bytes / 2 {
-            self.input.reserve(self.read_bytes);
-        }
     }
 
     /// Unblocks the client to execute its request again, if that is due. Returns false if the request has its reply.
@@ -737,11 +756,14 @@ impl Session {
         self.next = 0;
         if consumed == self.input.len() {
             self.input.clear();
-            if self.input.capacity() > KEPT_BYTES_MAX {
+            if self.input.capacity() > self.kept_input_bytes() {
                 self.input.shrink_to(READ_BYTES_BUSY);
             }
         } else if consumed > 0 {
             self.input.drain(..consumed);
+            if self.input.capacity() / 8 > self.input.len().max(self.kept_input_bytes()) {
+                self.input.shrink_to(2 * self.input.len());
+            }
         }
     }
 }
@@ -791,6 +813,8 @@ impl BlockedOn {
     }
 }
 
+#[cfg(test)]
+mod memory_tests;
 #[cfg(test)]
 pub(super) mod tests;
 #[cfg(test)]

@@ -4,6 +4,7 @@ use super::*;
 use crate::server::commands::COMMANDS;
 use crate::server::config::Config;
 use crate::server::table::Dispatch;
+use crate::server::table::request::BATCH_BYTES_MAX;
 
 /// A session whose requests the test executes.
 pub(crate) struct Talk {
@@ -38,7 +39,7 @@ impl Talk {
         let mut next = 0;
         parser.parse(&mut input, 100, BATCH_BYTES_MAX).unwrap();
         while next < parser.len() {
-            let flow = executor.execute(&self.server, &mut self.state, &parser, &input, next);
+            let flow = executor.execute(&self.server, &mut self.state, &parser, &input, next..parser.len());
             if flow == Flow::Close {
                 break;
             }

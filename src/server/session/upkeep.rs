@@ -65,6 +65,7 @@ impl Session {
 
     fn free_memory(&mut self) {
         self.executor.free_memory();
+        self.memory.retained_bytes = 0;
         self.output = Vec::new();
         *self.state.out.buffer() = Vec::new();
         if self.input.is_empty() {

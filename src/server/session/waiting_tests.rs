@@ -7,15 +7,16 @@ use super::tests::{Talk, server};
 use super::*;
 use crate::command::{Batch, Context, Plan};
 use crate::server::clients::Client;
+use crate::server::table::request::BATCH_BYTES_MAX;
 
 /// A connection whose session runs as a task.
-struct Peer {
-    client: Arc<Client>,
-    stream: BufReader<DuplexStream>,
+pub(super) struct Peer {
+    pub(super) client: Arc<Client>,
+    pub(super) stream: BufReader<DuplexStream>,
 }
 
 impl Peer {
-    async fn send(server: &Arc<Server>, requests: &str) -> Peer {
+    pub(super) async fn send(server: &Arc<Server>, requests: &str) -> Peer {
         let registration = server.clients.register("peer".into(), "here".into(), server.env.now(), 10).unwrap();
         let client = registration.client.clone();
         let (mut ours, theirs) = tokio::io::duplex(4096);
@@ -35,7 +36,7 @@ impl Peer {
     }
 
     /// Returns the next line of the replies; an empty one at the end of the connection.
-    async fn line(&mut self) -> String {
+    pub(super) async fn line(&mut self) -> String {
         let mut line = String::new();
         self.stream.read_line(&mut line).await.unwrap();
         line.trim_end().to_owned()

@@ -56,6 +56,10 @@ pub(crate) struct Backend {
     allowed_bytes: Option<u64>,
     /// The memory of the Raft log, as of the last second.
     raft_log_bytes: AtomicU64,
+    /// Whether the caches have given up their memory for large requests.
+    are_caches_shrunk: AtomicBool,
+    /// The process's memory limit as of the last configuration change, or 0 if it is unknown.
+    process_limit: AtomicU64,
 }
 
 /// Allowance for data that other nodes may have written since they last reported their free space.
@@ -130,6 +134,8 @@ impl Backend {
             compaction: ManualCompaction::default(),
             allowed_bytes,
             raft_log_bytes: AtomicU64::new(0),
+            process_limit: AtomicU64::new(0),
+            are_caches_shrunk: AtomicBool::new(false),
             aside: Mutex::new(aside.filter(|aside| aside.bytes().is_some()).map(Arc::new)),
             engine,
             appending,
@@ -239,7 +245,8 @@ impl Backend {
         );
         run.execute(&mut batch, count, &mut report, out);
         if report.requests == 0 {
-            return report.is_killed.then_some(report);
+            drop(batch);
+            return (report.is_killed || plan.lacks_memory()).then_some(report);
         }
 
         run.tracking.read(run.client, batch.take_reads());
@@ -420,6 +427,7 @@ impl Backend {
             MaxMemory { bytes: 0, ..config.max_memory() }
         });
         let allowed_bytes = system_memory::allowed_bytes(&HostEnv);
+        self.process_limit.store(allowed_bytes.unwrap_or(0), Ordering::Relaxed);
         databases.set_collected_bytes_max(config.collected_bytes_max(allowed_bytes));
         databases.set_changed_bytes_max(config.changed_bytes_max(allowed_bytes));
         self.appending.adopt(config);
@@ -444,6 +452,7 @@ impl Backend {
     fn fit_caches(&self, store: &EngineStore<HostEnv>) {
         store.follow_engine();
         let bytes_max = store.engine().memory_budget().map(budget::companion_bytes_max);
+        let bytes_max = bytes_max.map(|bytes| if self.are_caches_shrunk() { bytes / 8 } else { bytes });
         for databases in &self.groups {
             databases.limit_companions(bytes_max);
         }
@@ -456,9 +465,27 @@ impl Backend {
             self.raft_log_bytes.store(cluster.map_or(0, Replicated::log_memory_bytes), Ordering::Relaxed);
             let active = allocator::figures().map(|figures| figures.active);
             let parts = self.parts_with(store, &store.engine().statistics());
-            store.engine().charge_memory(parts.charge(overhead, active, self.allowed_bytes));
+            let charge = parts.charge(overhead, active, self.allowed_bytes);
+            store.engine().charge_memory(if self.are_caches_shrunk() { parts.budget } else { charge });
         }
         self.fit_caches(store);
+    }
+
+    pub(super) fn process_limit(&self) -> Option<u64> {
+        Some(self.process_limit.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
+    }
+
+    pub(super) fn are_caches_shrunk(&self) -> bool {
+        self.are_caches_shrunk.load(Ordering::Relaxed)
+    }
+
+    /// Shrinks the caches to their minimum now, or lets the next [`charge_memory`](Self::charge_memory) restore them.
+    pub(super) fn set_caches_shrunk(&self, are_shrunk: bool) {
+        self.are_caches_shrunk.store(are_shrunk, Ordering::Relaxed);
+        if are_shrunk && let Some(store) = &self.engine {
+            store.engine().charge_memory(store.engine().memory_budget().unwrap_or(0));
+            self.fit_caches(store);
+        }
     }
 
     /// Measures the disk, which other programs may fill or free. Called each second.

@@ -75,6 +75,30 @@ pub(super) fn companion_bytes_max(budget: u64) -> usize {
     (budget / COMPANION_PART) as usize
 }
 
+/// The limits of the pool for transient memory, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct PoolLimits {
+    pub(super) shared: usize,
+    pub(super) hard: usize,
+    /// The hard limit once temporary memory outside the pool has been freed.
+    pub(super) potential: usize,
+}
+
+/// Gives the pool what remains of `allowed` beside the `held` bytes, of which `temporary` may soon be freed. Unless the
+/// caches are shrunk, they may still grow to fill the engine's `budget`.
+pub(super) fn pool_limits(allowed: u64, budget: u64, held: u64, temporary: u64, is_shrunk: bool) -> PoolLimits {
+    // The margin covers socket buffers and errors in the estimates. The floor keeps a server usable whose in-memory
+    // dataset has outgrown RAM.
+    let usable = (allowed - allowed / 16).saturating_sub(PROGRAM_BYTES);
+    let beside = |taken: u64| usize::try_from(usable.saturating_sub(taken).max(allowed / 8)).unwrap_or(usize::MAX);
+    let beside_caches = beside(held.max(budget));
+    PoolLimits {
+        shared: beside_caches / 2,
+        hard: if is_shrunk { beside(held) } else { beside_caches },
+        potential: beside(held - temporary),
+    }
+}
+
 /// The disk engine's memory usage by component, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MemoryParts {
@@ -123,6 +147,17 @@ impl MemoryParts {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_pool_gets_what_the_engine_leaves() {
+        let limits = |held: u64, is_shrunk| {
+            let limits = pool_limits(256 << 20, 150 << 20, held << 20, 30 << 20, is_shrunk);
+            [limits.shared >> 20, limits.hard >> 20, limits.potential >> 20]
+        };
+        assert_eq!(limits(40, false), [37, 74, 214]);
+        assert_eq!(limits(40, true), [37, 184, 214]);
+        assert_eq!(limits(300, true), [16, 32, 32]);
+    }
 
     #[test]
     fn the_budget_is_the_lower_of_setting_and_container() {

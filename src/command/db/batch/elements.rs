@@ -9,8 +9,8 @@
 //! its savepoint. **Tripped by** `cmd_range_last`. **Checked by** `reads_walks_undo_and_commit_agree_with_a_map`.
 
 use super::collected::Collected;
-use super::working_set::CHANGE_BYTES;
 use super::inline_key::InlineKey;
+use super::working_set::CHANGE_BYTES;
 use crate::base::Result;
 use crate::command::store::{Store, Walk};
 use crate::lsm::WriteBatch;

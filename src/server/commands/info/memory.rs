@@ -68,6 +68,22 @@ let total = system_memory::memory_bytes(&server.env).unwrap_or(0);
     list.gauge("mem_clients_slaves", 0, "Always 0, since replicas share the backlog.");
     list.zeros(&["mem_cluster_links", "mem_aof_buffer", "active_defrag_running", "lazyfree_pending_objects", "lazyfreed_objects"]);
     budget(server, list);
+    pool(server, list);
+}
+
+/// Adds the state of the pool for transient memory.
+#[rustfmt::skip]
+fn pool(server: &Server, list: &mut FigureList) {
+    let pool = &server.pressure.pool;
+    let limit = |bytes: usize| if server.pressure.is_limited() { bytes } else { 0 };
+    list.gauge("aidb_pool_used_bytes", pool.used(), "Bytes reserved for requests, replies and messages.");
+    list.gauge("aidb_pool_peak_bytes", pool.peak(), "Peak usage of the memory pool in bytes.");
+    list.gauge("aidb_pool_shared_bytes", limit(pool.shared_limit()), "Pool usage above which large requests take turns; 0 for none.");
+    list.gauge("aidb_pool_limit_bytes", limit(pool.hard_limit()), "The current size of the memory pool; 0 if it is unlimited.");
+    list.gauge("aidb_pool_waiting_clients", server.pressure.waiting_clients(), "Clients waiting for memory.");
+    list.counter("aidb_pool_waits", server.stats.memory_waits.get(), "Waits for memory.");
+    list.counter("aidb_pool_rejections", server.stats.memory_rejections.get(), "Requests rejected for lack of memory.");
+    list.counter("aidb_pool_cache_shrinks", server.stats.cache_shrinks.get(), "Times that the caches were shrunk for requests.");
 }
 
 /// Adds the disk engine's breakdown of `used_memory_dataset`.

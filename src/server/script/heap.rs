@@ -1,0 +1,67 @@
+//! [`ScriptHeap`]: charges the growth of a running script's Lua state to the memory pool.
+//!
+//! Lua cannot reserve before each allocation, so the state is charged at intervals, and in between its own memory limit
+//! is lowered to what the pool could still grant. A script that reaches the lowered limit is rolled back and run again
+//! with more memory, even if it has caught the error.
+
+use std::sync::atomic::Ordering;
+
+use super::vm::{MEMORY_BYTES_MAX, Vm};
+use crate::command::db::Ctx;
+use crate::command::{Failure, Outcome};
+
+/// A state may always grow by this much, which covers small scripts and their garbage.
+const FREE_BYTES: usize = 1 << 20;
+
+/// The memory of one run of a script.
+pub(super) struct ScriptHeap {
+    /// The size of the state up to which nothing is charged.
+    base: usize,
+    charged: usize,
+    limit: usize,
+}
+
+impl ScriptHeap {
+    pub(super) fn begin(ctx: &Ctx<'_>, vm: &Vm) -> ScriptHeap {
+        let mut heap = ScriptHeap { base: vm.held_bytes() + FREE_BYTES, charged: 0, limit: MEMORY_BYTES_MAX };
+        heap.follow_pool(ctx, vm);
+        heap
+    }
+
+    /// Charges the state's growth. After an error the script has to end with it.
+    pub(super) fn charge(&mut self, ctx: &mut Ctx<'_>, vm: &Vm) -> Outcome {
+        let grown = vm.held_bytes().saturating_sub(self.base);
+        if grown > self.charged {
+            ctx.resize_script_memory(std::mem::replace(&mut self.charged, grown), grown)?;
+            self.follow_pool(ctx, vm);
+        }
+        Ok(())
+    }
+
+    /// Restores the state's limit. Fails if the script has to run again because it reached the lowered one.
+    pub(super) fn end(mut self, ctx: &mut Ctx<'_>, vm: &Vm) -> Outcome {
+        let limit = self.limit;
+        self.set_limit(vm, MEMORY_BYTES_MAX);
+        ctx.resize_script_memory(self.charged, 0)?;
+
+        match ctx.request_memory() {
+            Some(memory) if limit < MEMORY_BYTES_MAX && vm.control.is_starved.load(Ordering::Relaxed) => {
+                memory.set_shortage(limit + limit / 4);
+                Err(Failure::Unlocked)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn follow_pool(&mut self, ctx: &Ctx<'_>, vm: &Vm) {
+        if let Some(memory) = ctx.request_memory() {
+            self.set_limit(vm, (self.base + memory.work()).saturating_add(memory.headroom()).min(MEMORY_BYTES_MAX));
+        }
+    }
+
+    fn set_limit(&mut self, vm: &Vm, limit: usize) {
+        if limit != std::mem::replace(&mut self.limit, limit) {
+            vm.lua.set_memory_limit(limit).expect("the state has accepted a limit before");
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! Tests sessions that compete for a small memory pool.
+
+use super::tests::{Talk, server};
+use super::waiting_tests::Peer;
+use super::*;
+use crate::server::host::sleep;
+
+const MIB: usize = 1 << 20;
+
+/// Starts a server whose pool has `hard` bytes, with a string of 1 MiB at the key `large`.
+fn server_with_pool(hard: usize) -> Arc<Server> {
+    let server = server();
+    Talk::begin(&server).say(&format!("SETRANGE large {} x", MIB - 1));
+    server.pressure.fix_limits(hard / 4, hard);
+    server
+}
+
+async fn until(holds: impl Fn() -> bool) {
+    while !holds() {
+        sleep(Duration::from_millis(1)).await;
+    }
+}
+
+/// Encodes a command of two words and a long value.
+fn with_value(command: &str, key: &str, bytes: usize) -> String {
+    let bulk = |word: &str| format!("${}\r\n{word}\r\n", word.len());
+    format!("*3\r\n{}{}{}", bulk(command), bulk(key), bulk(&"v".repeat(bytes)))
+}
+
+async fn read_large(mut peer: Peer) {
+    assert_eq!(peer.line().await, format!("${MIB}"));
+    assert_eq!(peer.line().await.len(), MIB);
+}
+
+/// Lets eight clients ask for `large` before any of them reads, and returns the size of the replies held by then.
+async fn unread_reply_bytes(server: &Arc<Server>) -> usize {
+    let mut peers = Vec::new();
+    for _ in 0..8 {
+        let peer = Peer::send(server, "GET large").await;
+        peer.client.notes(|notes| notes.no_evict = true);
+        peers.push(peer);
+    }
+    let served = || peers.iter().filter(|peer| peer.client.notes(|notes| notes.command == "get")).count();
+    let is_full = || server.pressure.pool.used() + 2 * MIB > server.pressure.pool.hard_limit();
+    until(|| served() == 8 || is_full() && served() + server.pressure.waiting_clients() == 8).await;
+    let bytes = served() * MIB;
+
+    let mut small = Peer::send(server, "PING\nSET k v\nEVAL \"return 7\" 0").await;
+    assert_eq!([small.line().await, small.line().await, small.line().await], ["+PONG", "+OK", ":7"]);
+
+    let readers: Vec<_> = peers.into_iter().map(|peer| tokio::spawn(read_large(peer))).collect();
+    for reader in readers {
+        reader.await.unwrap();
+    }
+    bytes
+}
+
+#[tokio::test]
+async fn concurrent_readers_stay_within_the_pool() {
+    let server = server_with_pool(4 * MIB);
+    assert!(unread_reply_bytes(&server).await <= 4 * MIB);
+    until(|| server.clients.is_empty()).await;
+    assert_eq!(server.pressure.pool.used(), 0);
+
+    #[cfg(debug_assertions)]
+    {
+        crate::env::plant("server_replies_uncharged");
+        assert!(unread_reply_bytes(&server_with_pool(8 * MIB - 1)).await >= 8 * MIB);
+        crate::env::plant("");
+    }
+}
+
+#[tokio::test]
+async fn concurrent_uploads_take_turns() {
+    let server = server_with_pool(8 * MIB);
+    let upload =
+        |server: Arc<Server>| async move { Peer::send(&server, &with_value("SET", "k", MIB)).await.line().await };
+    let writers: Vec<_> = (0..8).map(|_| tokio::spawn(upload(server.clone()))).collect();
+    for writer in writers {
+        assert_eq!(writer.await.unwrap(), "+OK");
+    }
+    assert!(server.stats.memory_waits.get() > 0 && server.pressure.pool.peak() <= 9 * MIB);
+}
+
+#[tokio::test]
+async fn a_request_that_can_never_fit_is_rejected_without_effect() {
+    let server = server_with_pool(2 * MIB);
+    for request in [
+        &with_value("SET", "k", MIB),
+        "MGET large large large",
+        "EVAL \"redis.call('set', 'k', 1) redis.pcall('mget', 'large', 'large', 'large')\" 0",
+        "EVAL \"redis.call('set', 'k', 1) pcall(string.rep, ('x'):rep(1000), 9000)\" 0",
+    ] {
+        let mut peer = Peer::send(&server, &format!("{request}\nEXISTS k")).await;
+        assert!(peer.line().await.starts_with("-OOM not enough memory"), "{request:.80}");
+        assert_eq!(peer.line().await, ":0");
+    }
+
+    let mut peer = Peer::send(&server, "MULTI\nSET k v\nMGET large large large\nEXEC\nEXISTS k").await;
+    assert_eq!([peer.line().await, peer.line().await, peer.line().await], ["+OK", "+QUEUED", "+QUEUED"]);
+    assert!(peer.line().await.starts_with("-EXECABORT Transaction discarded because of: OOM"));
+    assert_eq!(peer.line().await, ":0");
+}
+
+#[tokio::test]
+async fn a_request_that_is_retried_with_more_memory_takes_effect_once() {
+    let server = server_with_pool(16 * MIB);
+    server.pressure.fix_limits(0, 16 * MIB);
+    let script = "EVAL \"redis.call('incr', 'n') return #string.rep(('x'):rep(1000), 2000)\" 0";
+    let mut peer = Peer::send(&server, &format!("{script}\nMULTI\nINCR n\nGETDEL large\nEXEC")).await;
+    for line in [":2000000", "+OK", "+QUEUED", "+QUEUED", "*2", ":2"] {
+        assert_eq!(peer.line().await, line);
+    }
+    read_large(peer).await;
+    assert!(server.stats.memory_waits.get() > 0);
+}
+
+#[tokio::test]
+async fn transactions_that_cannot_all_fit_do_not_deadlock() {
+    let server = server_with_pool(6 * MIB);
+    let transact = |server: Arc<Server>| async move {
+        let mut peer = Peer::send(&server, &format!("MULTI\n{}EXEC", with_value("SET", "k", 20_000).repeat(50))).await;
+        for _ in 0..=50 {
+            assert!(peer.line().await.starts_with('+'));
+        }
+        peer.line().await
+    };
+    let clients: Vec<_> = (0..8).map(|_| tokio::spawn(transact(server.clone()))).collect();
+    for client in clients {
+        assert_eq!(client.await.unwrap(), "*50");
+    }
+}
+
+#[tokio::test]
+async fn a_stalled_reader_is_evicted_for_a_waiting_request() {
+    let server = server_with_pool(2 * MIB);
+    let idle = Peer::send(&server, "PING").await;
+    let mut stalled = Peer::send(&server, "GET large").await;
+    stalled.line().await;
+
+    read_large(Peer::send(&server, "GET large").await).await;
+    assert!(stalled.client.is_killed() && !idle.client.is_killed());
+    assert_eq!(server.clients.evictions(), 1);
+}
+
+#[tokio::test]
+async fn subscribers_share_a_backlog_and_are_evicted_when_it_fills_the_pool() {
+    let server = server_with_pool(2 * MIB);
+    let mut subscribers = Vec::new();
+    for _ in 0..5 {
+        let mut peer = Peer::send(&server, "SUBSCRIBE news").await;
+        while peer.line().await != ":1" {}
+        subscribers.push(peer);
+    }
+
+    let mut publisher = Talk::begin(&server);
+    let message = |number: usize| format!("{number:050000}");
+    for number in 0..20 {
+        publisher.say(&format!("PUBLISH news {}", message(number)));
+    }
+    assert!((1_000_000..2 * MIB).contains(&server.pressure.pool.used()));
+
+    let mut reader = subscribers.pop().unwrap();
+    reader.stream.write_all(b"UNSUBSCRIBE\n").await.unwrap();
+    for number in 0..20 {
+        while reader.line().await != "$50000" {}
+        assert!(reader.line().await == message(number));
+    }
+    while reader.line().await != ":0" {}
+    assert_eq!(server.clients.evictions(), 0);
+
+    for number in 0..40 {
+        publisher.say(&format!("PUBLISH news {}", message(number)));
+    }
+    assert_eq!(server.clients.evictions(), 4);
+    assert!(!reader.client.is_killed());
+}

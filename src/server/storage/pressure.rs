@@ -1,0 +1,254 @@
+//! [`MemoryPressure`]: sizes the [`MemoryPool`] from the process's memory limit, and makes room when it runs short.
+//!
+//! A request that does not fit within the pool's shared limit queues for *priority*, which one client has at a time and
+//! which lets it reserve up to the hard limit. If that is not enough either, the server escalates:
+//!
+//! 1. It shrinks its caches and returns free pages to the OS, which raises the hard limit.
+//! 2. The request waits for other clients to release memory.
+//! 3. Stalled clients are disconnected, largest first.
+//! 4. The request is rejected, at once if it could only fit by taking memory from clients that queue behind it.
+//!
+//! **Invariant:** every wait ends, because a waiting session holds no key locks and keeps sending its replies, and both
+//! the wait with priority and priority itself are limited in time. **Checked by**
+//! `transactions_that_cannot_all_fit_do_not_deadlock` and `a_stalled_reader_is_evicted_for_a_waiting_request`.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::backend::Backend;
+use super::budget::{self, PoolLimits};
+use crate::base::memory_pool::MemoryPool;
+use crate::command::request_memory::RequestMemory;
+use crate::server::clients::{Client, Clients};
+use crate::server::host::{Instant, Latch, Mutex, sleep, unblock};
+use crate::server::metrics::stats::Stats;
+use crate::server::os::allocator;
+
+/// How often the request with priority checks for room. No other request polls.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// How long a request waits for the memory that it wants before it settles for what it needs.
+const WANTED_WAIT_MAX: Duration = Duration::from_millis(if cfg!(test) { 20 } else { 2000 });
+/// How long the request with priority waits before it is rejected.
+const WAIT_MAX: Duration = Duration::from_secs(15);
+/// The caches grow again after this many seconds without pressure.
+const CALM_SECONDS: u32 = 2;
+/// From this size on, a request with priority is checked against freshly measured limits.
+const MEASURED_BYTES_MIN: usize = 1 << 20;
+
+/// The working set that a request waits for, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Demand {
+    /// The amount without which it cannot continue.
+    pub(crate) needed: usize,
+    /// The amount with which it will probably finish.
+    pub(crate) wanted: usize,
+}
+
+/// The exclusive right to reserve beyond the pool's shared limit.
+pub(crate) struct Priority {
+    memory: Arc<RequestMemory>,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Drop for Priority {
+    fn drop(&mut self) {
+        self.memory.set_priority(false);
+    }
+}
+
+/// Decides which requests get memory when the pool is short.
+pub(crate) struct MemoryPressure {
+    pub(crate) pool: Arc<MemoryPool>,
+    backend: Arc<Backend>,
+    clients: Arc<Clients>,
+    stats: Arc<Stats>,
+    priority: Arc<Semaphore>,
+    sizing: Mutex<Sizing>,
+    /// The hard limit that the pool can reach once the memtables are flushed.
+    potential_bytes: AtomicUsize,
+    waiting_clients: AtomicUsize,
+    /// The memory that waiting clients cannot release until their requests have run.
+    parked_bytes: AtomicUsize,
+}
+
+#[derive(Default)]
+struct Sizing {
+    /// For how many more calm seconds the caches stay shrunk.
+    shrunk_seconds: u32,
+    /// Limits that replace the measured ones, for tests.
+    fixed: Option<PoolLimits>,
+}
+
+/// Counts a client as waiting until it is dropped.
+struct Parked<'p> {
+    pressure: &'p MemoryPressure,
+    bytes: usize,
+}
+
+impl Drop for Parked<'_> {
+    fn drop(&mut self) {
+        self.pressure.waiting_clients.fetch_sub(1, Relaxed);
+        self.pressure.parked_bytes.fetch_sub(self.bytes, Relaxed);
+    }
+}
+
+impl MemoryPressure {
+    pub(crate) fn new(backend: Arc<Backend>, clients: Arc<Clients>, stats: Arc<Stats>) -> Arc<MemoryPressure> {
+        let pool = backend.databases().memory_pool().clone();
+        clients.set_pool(pool.clone());
+        Arc::new(MemoryPressure {
+            pool,
+            backend,
+            clients,
+            stats,
+            priority: Arc::new(Semaphore::new(1)),
+            sizing: Mutex::default(),
+            potential_bytes: usize::MAX.into(),
+            waiting_clients: 0.into(),
+            parked_bytes: 0.into(),
+        })
+    }
+
+    /// Returns whether the pool has limits, which requires the process's own limit to be known.
+    pub(crate) fn is_limited(&self) -> bool {
+        self.backend.process_limit().is_some()
+    }
+
+    /// Returns whether the pool is so full that sessions should keep their buffers small.
+    pub(crate) fn is_high(&self) -> bool {
+        self.pool.used() > self.pool.shared_limit() / 4 * 3
+    }
+
+    /// Returns whether the pool stays usable if another client waits while it holds `bytes`.
+    pub(crate) fn can_park(&self, bytes: usize) -> bool {
+        self.parked_bytes.load(Relaxed) + bytes <= self.pool.shared_limit()
+    }
+
+    pub(crate) fn waiting_clients(&self) -> usize {
+        self.waiting_clients.load(Relaxed)
+    }
+
+    /// Waits until `demand` is reserved for a client that holds `parked_bytes` of requests meanwhile. Returns `None` if
+    /// the request has to be rejected.
+    pub(crate) async fn reserve(
+        self: Arc<Self>,
+        memory: Arc<RequestMemory>,
+        priority: Option<Priority>,
+        demand: Demand,
+        parked_bytes: usize,
+    ) -> Option<Priority> {
+        self.stats.memory_waits.add(1);
+        self.waiting_clients.fetch_add(1, Relaxed);
+        self.parked_bytes.fetch_add(parked_bytes, Relaxed);
+        let _parked = Parked { pressure: &self, bytes: parked_bytes };
+
+        let priority = match priority {
+            Some(priority) => priority,
+            None => Priority { _permit: self.priority.clone().acquire_owned().await.ok()?, memory: memory.clone() },
+        };
+        memory.set_priority(true);
+
+        // Without the caches as a cushion, the limit must reflect what earlier requests have added to the memtables.
+        let is_limit_stale = demand.wanted >= MEASURED_BYTES_MIN && self.backend.are_caches_shrunk();
+        if !is_limit_stale && memory.try_reserve(demand.wanted) {
+            return Some(priority);
+        }
+
+        let began = Instant::now();
+        loop {
+            self.shrink_caches().await;
+            let attainable = self.potential_bytes.load(Relaxed).saturating_sub(self.parked_bytes.load(Relaxed));
+            let is_urgent = demand.wanted > attainable || Instant::now() >= began + WANTED_WAIT_MAX;
+            if memory.try_reserve(demand.wanted) || is_urgent && memory.try_reserve(demand.needed) {
+                return Some(priority);
+            }
+            if demand.needed > attainable || Instant::now() >= began + WAIT_MAX {
+                return None;
+            }
+            if is_urgent {
+                self.evict_largest(|client| client.is_stalled() && !Arc::ptr_eq(client.memory(), &memory));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Makes room for memory that was taken without waiting, such as messages for subscribers, until the server stops.
+    pub(crate) async fn relieve(self: Arc<Self>, stopping: Arc<Latch>) {
+        loop {
+            tokio::select! {
+                biased;
+                () = stopping.wait() => return,
+                () = self.clients.overdrawn() => {}
+            }
+
+            self.shrink_caches().await;
+            while self.pool.used() > self.pool.hard_limit()
+                && self.evict_largest(|client| client.is_stalled() || client.lags())
+            {
+                sleep(POLL_INTERVAL).await;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Disconnects the candidate that holds the most memory. Returns false if there is none.
+    fn evict_largest(&self, is_candidate: impl Fn(&Client) -> bool) -> bool {
+        let clients = self.clients.all().into_iter().filter(|client| is_candidate(client));
+        let evictable = clients.filter(|client| !client.notes(|notes| notes.no_evict));
+        let Some(largest) = evictable.max_by_key(|client| client.pooled_bytes()) else { return false };
+        largest.evict();
+        true
+    }
+
+    async fn shrink_caches(self: &Arc<Self>) {
+        let pressure = self.clone();
+        // Ignore the result: the work is abandoned only when the server stops.
+        let _ = unblock("shrink", move || pressure.resize(|_| CALM_SECONDS)).await;
+    }
+
+    /// Updates the limits, and lets the caches grow once the pressure is over. Called once a second.
+    pub(crate) fn tick(&self) {
+        let is_calm = self.pool.used() <= self.pool.shared_limit() && self.priority.available_permits() > 0;
+        self.resize(|seconds| if is_calm { seconds.saturating_sub(1) } else { seconds });
+    }
+
+    /// Applies `change` to the time for which the caches stay shrunk, and measures the limits again.
+    fn resize(&self, change: impl FnOnce(u32) -> u32) {
+        let Some(allowed) = self.backend.process_limit() else { return };
+        let mut sizing = self.sizing.lock();
+        sizing.shrunk_seconds = change(sizing.shrunk_seconds);
+        let is_shrunk = sizing.shrunk_seconds > 0;
+        if is_shrunk != self.backend.are_caches_shrunk() {
+            self.stats.cache_shrinks.add(u64::from(is_shrunk));
+            self.backend.set_caches_shrunk(is_shrunk);
+            self.backend.scripts.collect_garbage();
+            allocator::set_purging(is_shrunk);
+        }
+
+        let limits = sizing.fixed.unwrap_or_else(|| self.measure(allowed, is_shrunk));
+        self.pool.set_limits(limits.shared, limits.hard);
+        self.potential_bytes.store(limits.potential, Relaxed);
+    }
+
+    fn measure(&self, allowed: u64, is_shrunk: bool) -> PoolLimits {
+        let (counted, memtables, budget) = match self.backend.memory_parts() {
+            Some(parts) => (parts.total(), parts.memtables, parts.budget),
+            None => (self.backend.held_bytes(), 0, 0),
+        };
+
+        // The allocator also sees memory that nobody counts, but not the memtables, which are mapped.
+        let active = allocator::figures().map_or(0, |figures| figures.active);
+        let held = counted.max(active.saturating_sub(self.pool.used() as u64) + memtables);
+        budget::pool_limits(allowed, budget, held, held - counted + memtables, is_shrunk)
+    }
+
+    #[cfg(test)]
+    pub(crate) fn fix_limits(&self, shared: usize, hard: usize) {
+        self.sizing.lock().fixed = Some(PoolLimits { shared, hard, potential: hard });
+        self.pool.set_limits(shared, hard);
+        self.potential_bytes.store(hard, Relaxed);
+    }
+}

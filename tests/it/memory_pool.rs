@@ -1,0 +1,154 @@
+//! Client loads that add up to several times a 256 MiB container, on one server and on a three-node cluster. The tests
+//! need permission to create memory cgroups.
+#![allow(clippy::disallowed_methods, reason = "a test is the outside world")]
+
+use std::path::PathBuf;
+use std::process::Command;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::{fs, thread};
+
+use crate::cluster::{free_addresses, until};
+use crate::support::{Process, Raw, command, request, skip};
+
+const LIMIT_BYTES: usize = 256 << 20;
+
+/// A memory cgroup, removed when dropped.
+struct Cgroup(PathBuf);
+
+impl Cgroup {
+    fn create() -> Option<Cgroup> {
+        static NEXT: AtomicUsize = AtomicUsize::new(0);
+        let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
+        let (parent, file) = match groups.lines().find_map(|line| line.split_once(":memory:")) {
+            Some((_, path)) => (format!("memory{path}"), "memory.limit_in_bytes"),
+            None => (groups.lines().find_map(|line| line.strip_prefix("0::"))?.to_owned(), "memory.max"),
+        };
+
+        let number = NEXT.fetch_add(1, Ordering::Relaxed);
+        let group = Cgroup(format!("/sys/fs/cgroup/{parent}/aikv-pool-{}-{number}", std::process::id()).into());
+        fs::create_dir(&group.0).ok()?;
+        fs::write(group.0.join(file), LIMIT_BYTES.to_string()).ok()?;
+        Some(group)
+    }
+}
+
+impl Drop for Cgroup {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir(&self.0);
+    }
+}
+
+/// A server in its own cgroup.
+struct Container {
+    process: Process,
+    _group: Cgroup,
+    _dir: tempfile::TempDir,
+}
+
+impl Container {
+    fn start(flags: &[&str]) -> Option<Container> {
+        let group = Cgroup::create()?;
+        let dir = tempfile::tempdir().unwrap();
+        let server = command(dir.path(), flags);
+        let mut shell = Command::new("sh");
+        shell.args(["-c", r#"echo $$ >"$0/cgroup.procs" && exec "$@""#]).arg(&group.0);
+        shell.arg(server.get_program()).args(server.get_args()).args(["--bind", "127.0.0.1", "--threads", "2"]);
+        let (process, mut output) = Process::run(&mut shell);
+        thread::spawn(move || std::io::copy(&mut output, &mut std::io::stderr()));
+        Some(Container { process, _group: group, _dir: dir })
+    }
+}
+
+/// Returns text that does not compress well.
+fn noise(bytes: usize) -> String {
+    (1..=bytes as u64 / 16).map(|at| format!("{:016x}", at.wrapping_mul(0x9e37_79b9_7f4a_7c15))).collect()
+}
+
+/// Runs `client` on `count` connections at once, and checks meanwhile that the server answers.
+fn together(server: &Process, count: usize, client: impl Fn(Raw) + Sync) {
+    thread::scope(|scope| {
+        let clients: Vec<_> = (0..count).map(|_| scope.spawn(|| client(server.connect()))).collect();
+        for client in clients {
+            server.connect().ask("PING", "+PONG\r\n");
+            client.join().unwrap();
+        }
+    });
+}
+
+fn read_one_hash(server: &Process) {
+    let mut client = server.connect();
+    let value = noise(20_000);
+    for field in 100..600 {
+        client.send(request(&["HSET", "{b}hash", &field.to_string(), &value]));
+        client.expect(":1\r\n");
+    }
+
+    together(server, 30, |mut client| {
+        client.ask("HGETALL {b}hash", "*1000\r\n");
+        assert_eq!((0..1000).map(|_| client.bulk().unwrap().len()).sum::<usize>(), 500 * 20_003);
+    });
+}
+
+fn write_large_values(server: &Process) {
+    let set = request(&["SET", "{b}large", &noise(8 << 20)]);
+    together(server, 40, |mut client| {
+        client.send(&set);
+        client.expect("+OK\r\n");
+    });
+}
+
+fn write_long_transaction(server: &Process) {
+    const SETS: usize = 100_000;
+    let value = noise(96);
+    let sets: Vec<u8> = (0..SETS).flat_map(|key| request(&["SET", &format!("{{b}}{key}"), &value])).collect();
+    let mut client = server.connect();
+    client.send([b"MULTI\r\n", &sets[..], b"EXEC\r\n"].concat());
+    client.expect(format!("+OK\r\n{}", "+QUEUED\r\n".repeat(SETS)));
+    assert_eq!(client.line().trim_end(), format!("*{SETS}"));
+    client.expect("+OK\r\n".repeat(SETS));
+}
+
+/// Each backlog stays below `client-output-buffer-limit`.
+fn publish_to_slow_subscribers(server: &Process) {
+    let mut subscribers: Vec<Raw> = (0..16).map(|_| server.connect()).collect();
+    for (channel, subscriber) in subscribers.iter_mut().enumerate() {
+        subscriber.ask(&format!("SUBSCRIBE {channel}"), "*3\r\n");
+    }
+
+    let mut publisher = server.connect();
+    let message = noise(100_000);
+    for number in 0..16 * 250 {
+        publisher.send(request(&["PUBLISH", &(number % 16).to_string(), &message]));
+        assert!(publisher.line().starts_with(':'));
+    }
+
+    publisher.send("INFO stats\r\n");
+    assert!(!String::from_utf8(publisher.bulk().unwrap()).unwrap().contains("evicted_clients:0"));
+}
+
+/// Sends every load to the first node, which leads the slot of `{b}`.
+fn survives_all_loads(nodes: Option<Vec<Container>>) {
+    let Some(nodes) = nodes else { return skip("a memory cgroup cannot be created") };
+    until(|| nodes[0].process.connect().line_after("SET {b} ready").starts_with("+OK").then_some(()));
+    for load in [write_large_values, read_one_hash, write_long_transaction, publish_to_slow_subscribers] {
+        load(&nodes[0].process);
+        for node in &nodes {
+            node.process.connect().ask("PING", "+PONG\r\n");
+        }
+    }
+}
+
+#[test]
+#[ignore = "long: moves a gigabyte through a server"]
+fn a_server_survives_loads_larger_than_its_container() {
+    survives_all_loads(Container::start(&[]).map(|server| vec![server]));
+}
+
+#[test]
+#[ignore = "long: moves a gigabyte through a cluster"]
+fn a_cluster_survives_loads_larger_than_its_containers() {
+    let addresses = free_addresses();
+    let list = addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+    let start = |port: u16| Container::start(&["--port", &port.to_string(), "--cluster-nodes", &list]);
+    survives_all_loads(addresses.iter().map(|address| start(address.port())).collect());
+}
