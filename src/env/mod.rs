@@ -19,6 +19,8 @@ mod condvar;
 mod disk;
 mod disks;
 mod memory;
+#[doc(hidden)]
+pub mod memory_limit;
 mod net;
 mod planted;
 mod pool;

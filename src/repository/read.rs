@@ -13,7 +13,7 @@ use crate::command::store::SliceStore;
 use crate::command::{Context, Databases};
 use crate::env::{Disk, DiskFile, Env, Mutex, OpenMode};
 use crate::log::sealed::format::unseal;
-use crate::lsm::{Engine, Options};
+use crate::lsm::{Compression, Engine, MEMORY_BYTES_MIN, Options};
 use crate::persistence::rdb::module::ModuleHead;
 use crate::persistence::rdb::{Input, read_front};
 use crate::persistence::value::{Content, Head, Piece, PieceResult};
@@ -29,6 +29,8 @@ pub struct OpenBackup<E: Env> {
     inventory: OnceLock<Inventory>,
     /// The pieces that have failed their check.
     damaged: Mutex<E, Vec<PieceId>>,
+    /// Options for the engines that read and restore the backup.
+    pub(super) options: Options,
     /// The backup's manifest.
     pub manifest: BackupManifest,
     /// Its users, as the lines of an ACL file.
@@ -50,6 +52,7 @@ impl<E: Env> Repository<E> {
             users: Vec::new(),
             inventory: OnceLock::new(),
             damaged: Mutex::<E, _>::default(),
+            options: Options { encryption: self.keys.clone(), ..Options::default() },
         };
         backup.users = backup.unseal(&manifest_key(backup.manifest.number), backup.manifest.users.clone())?;
         Ok(backup)
@@ -57,6 +60,15 @@ impl<E: Env> Repository<E> {
 }
 
 impl<E: Env> OpenBackup<E> {
+    /// Makes a restore use a server's compression and stay within its `maxmemory`, where 0 means no limit.
+    #[doc(hidden)]
+    pub fn configure(&mut self, compression: Compression, memory_bytes: u64) {
+        // One engine reads the backup while another writes the data.
+        let share = usize::try_from(memory_bytes / 2).unwrap_or(usize::MAX).max(MEMORY_BYTES_MIN);
+        self.options.memory_bytes = (memory_bytes > 0).then_some(share);
+        self.options.compression = compression;
+    }
+
     /// Loads the backup into each slot group's empty databases. `scratch` must be an empty directory with room for the
     /// backup.
     ///
@@ -152,7 +164,7 @@ impl<E: Env> OpenBackup<E> {
     }
 
     fn read_engine(&self, content: &mut dyn Content, dir: &Path, progress: Progress<'_>) -> Result<()> {
-        let options = Options { encryption: self.repository.keys.clone(), ..Options::default() };
+        let options = self.options.clone().within_container(&self.repository.env);
         let engine = Engine::open_read_only_in(self.repository.env.clone(), dir, options)?;
         // The receiver decides which keys have expired.
         let snapshot = |slice| DatabaseSnapshot::of(Arc::new(SliceStore::new(&engine, slice)), 0);

@@ -166,7 +166,7 @@ impl<E: Env> OpenBackup<E> {
             file.sync(SyncKind::All).map_err(failed)?;
             0
         } else {
-            let options = Options { encryption: self.repository.keys.clone(), compatible_with, ..Options::default() };
+            let options = Options { compatible_with, ..self.options.clone() }.within_container(env);
             let engine = Engine::open_in(env.clone(), &data, options)?;
             let databases = Databases::open(Arc::new(EngineStore::new(engine.clone())), self.manifest.databases)?;
             let loaded = self.load_within(work, &databases, progress)?;

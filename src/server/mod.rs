@@ -407,7 +407,13 @@ impl Server {
         let syncer = backend.start_syncer(latency.clone())?;
         let loading = Arc::new(Loading::begin(&HostEnv, config.engine == EngineKind::Memory));
         let saves = Saves::new(backend.clone(), settings.clone(), loading.clone(), tracking.clone(), replicated);
-        let publisher = Arc::new(Publisher::new(notifier.clone(), backend.clone(), syncer.clone(), cluster.clone()));
+        let publisher = Arc::new(Publisher::new(
+            notifier.clone(),
+            backend.clone(),
+            syncer.clone(),
+            cluster.clone(),
+            clients.clone(),
+        ));
         let replication = Arc::new(Replication::new(
             commands::find_data,
             publisher.clone(),

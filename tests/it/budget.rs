@@ -1,14 +1,16 @@
 //! The memory budget and `COMPACT` on a disk-backed server.
 #![allow(clippy::disallowed_methods, reason = "a test is the outside world")]
 
-use crate::support::{InProcess, Raw, eventually, request};
+use aidb::base::hash::scatter;
+
+use crate::support::{InProcess, Process, Raw, command, eventually, request};
 
 fn on_disk(dir: &tempfile::TempDir, maxmemory: &str) -> InProcess {
     let dir = dir.path().to_str().expect("a name in UTF-8");
     InProcess::start(&[("engine", "aidb"), ("dir", dir), ("maxmemory", maxmemory)])
 }
 
-fn figure(client: &mut Raw, name: &str) -> u64 {
+pub(crate) fn figure(client: &mut Raw, name: &str) -> u64 {
     client.send(request(&["INFO", "everything"]));
     let info = String::from_utf8(client.bulk().expect("INFO has a reply")).expect("INFO is text");
     let value = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
@@ -71,4 +73,76 @@ fn compact_frees_deleted_values() {
 
     let in_memory = InProcess::start(&[]);
     assert!(in_memory.connect().line_after("COMPACT").starts_with("-ERR COMPACT is for data on disk"));
+}
+
+/// Returns `bytes` hexadecimal digits, which only an entropy coder such as zstd can compress.
+pub(crate) fn digits(seed: u64, bytes: usize) -> String {
+    (0..bytes as u64 / 16).map(|at| format!("{:016x}", scatter(seed << 24 | at))).collect()
+}
+
+#[test]
+fn zstd_writes_smaller_tables() {
+    let table_bytes = |compression| {
+        let dir = tempfile::tempdir().unwrap();
+        let server = InProcess::start(&[
+            ("engine", "aidb"),
+            ("dir", dir.path().to_str().unwrap()),
+            ("compression", compression),
+        ]);
+        let mut client = server.connect();
+        client.ask(&format!("SET key {}", digits(1, 16_000)), "+OK\r\n");
+        client.ask("COMPACT", "+OK\r\n");
+        eventually("COMPACT ends", || figure(&mut client, "aidb_compact_completed") == 1);
+        figure(&mut client, "aidb_disk_table_bytes")
+    };
+    assert!(!cfg!(feature = "zstd") || table_bytes("zstd") < table_bytes("lz4") / 4 * 3);
+}
+
+#[test]
+fn a_rate_limited_compact_can_be_cancelled_and_resumed() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = on_disk(&dir, "0");
+    let mut client = server.connect();
+    client.ask("COMPACT CANCEL", "-ERR no COMPACT is in progress\r\n");
+    client.ask("COMPACT NOW", "-ERR syntax error\r\n");
+    assert!(client.line_after("CONFIG SET compaction-rate-limit 50").contains("at least 1mb"));
+
+    let value = digits(1, 16_000);
+    for key in 0..128 {
+        client.send(request(&["SET", &key.to_string(), &value]));
+        client.expect("+OK\r\n");
+    }
+    client.ask("CONFIG SET compaction-rate-limit 1mb", "+OK\r\n");
+    client.ask("COMPACT\r\nCOMPACT CANCEL\r\nCONFIG SET compaction-rate-limit 0", "+OK\r\n+OK\r\n+OK\r\n");
+    eventually("COMPACT stops", || figure(&mut client, "aidb_compact_in_progress") == 0);
+    assert_eq!(figure(&mut client, "aidb_compact_completed"), 0);
+    assert!(figure(&mut client, "aidb_compact_left_bytes") > 0);
+
+    client.ask("COMPACT", "+OK\r\n");
+    eventually("COMPACT ends", || figure(&mut client, "aidb_compact_completed") == 1);
+}
+
+#[test]
+fn flushes_are_logged_with_their_client() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = dir.path().join("log");
+    let flags = ["--loglevel", "notice"];
+    let mut command = command(&dir.path().join("data"), &flags);
+    let (server, _output) = Process::run(command.stderr(std::fs::File::create(&log).unwrap()));
+    let mut client = server.connect();
+    client.ask("CLIENT SETNAME cleaner", "+OK\r\n");
+    client.ask("FLUSHALL", "+OK\r\n");
+    client.ask("FLUSHALL NEVER", "-ERR syntax error\r\n");
+    client.ask("MULTI\r\nSELECT 3\r\nFLUSHDB\r\nEXEC", "+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n+OK\r\n+OK\r\n");
+    client.ask("SET key value", "+OK\r\n");
+    client.ask("EVAL \"return redis.call('flushall')\" 0", "+OK\r\n");
+    assert_eq!(server.terminate(), Some(0));
+
+    let text = std::fs::read_to_string(log).unwrap();
+    let lines: Vec<&str> = text.lines().filter(|line| line.contains("FLUSH")).collect();
+    assert_eq!(lines.len(), 3, "{text}");
+    assert!(lines[1].contains("FLUSHDB") && lines[1].contains("db=3"), "{text}");
+    for field in ["addr=127.0.0.1:", "user=default", "name=cleaner"] {
+        assert!(lines.iter().all(|line| line.contains(field)), "{text}");
+    }
 }

@@ -1,6 +1,7 @@
 //! The encryption key file option, shared by all commands that open a database or log.
 
 use crate::output::print_stderr;
+use aidb::env::StdEnv;
 use aidb::{KeyRing, Options};
 use std::path::{Path, PathBuf};
 
@@ -26,9 +27,9 @@ impl KeyFile {
         }
     }
 
-    /// Returns the engine's options with these keys.
+    /// Returns the engine's options with these keys, sized for the container's memory limit.
     pub(crate) fn options(&self) -> Result<Options, String> {
-        Ok(Options { encryption: self.ring()?, ..Options::default() })
+        Ok(Options { encryption: self.ring()?, ..Options::default() }.within_container(&StdEnv))
     }
 }
 

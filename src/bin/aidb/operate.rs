@@ -20,7 +20,7 @@ fn open(dir: &Path, keys: &KeyFile) -> Result<DB, String> {
     // Otherwise the engine would create and lock an empty directory.
     crate::directory::expect_database(dir)?;
     permissions::restrict_for(dir, keys);
-    DB::open(dir, options).map_err(|error| error.to_string())
+    DB::open_among_peers(StdEnv, dir, options).map_err(|error| error.to_string())
 }
 
 pub(crate) const COMPACT_HELP: &str = "Examples:

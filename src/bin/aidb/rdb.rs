@@ -80,7 +80,13 @@ impl Data {
         }
 
         let options = Options { create_if_missing: create, compatible_with, ..self.keys.options()? };
-        let engine = DB::open(&self.data_dir, options).map_err(|error| error.to_string())?;
+        // An import may need partitioned indexes to stay within its memory budget.
+        let opened = if create {
+            DB::open(&self.data_dir, options)
+        } else {
+            DB::open_among_peers(StdEnv, &self.data_dir, options)
+        };
+        let engine = opened.map_err(|error| error.to_string())?;
         let store = Arc::new(EngineStore::new(engine));
         // Unlike `Databases::open`, this writes no format marker, so an export does not prevent a downgrade.
         let databases = Databases::open_part(store.clone(), self.databases as usize, Arc::default(), 0..SLOTS);
@@ -338,7 +344,7 @@ pub(crate) fn recount(dir: &Path, keys: &KeyFile, has_lost: bool) -> Result<(), 
     }
 
     let recount = || {
-        let store = EngineStore::new(DB::open(dir, options)?);
+        let store = EngineStore::new(DB::open_among_peers(StdEnv, dir, options)?);
         let count = aidb::command::db::recount(&store, has_lost, ReplicationId::random(|| StdEnv.rand_u64()))?;
         store.engine().close().map(|()| count)
     };

@@ -43,6 +43,7 @@ fn flush(ctx: &mut Ctx<'_>, all: bool, args: &[&[u8]], out: &mut Encoder) -> Out
     }
 
     let here = ctx.db();
+    ctx.note_flush((!all).then_some(here));
     if all {
         for db in 0..ctx.db_count() {
             ctx.select(db);

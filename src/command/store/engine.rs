@@ -191,6 +191,10 @@ impl<E: Env> Store for EngineStore<E> {
         Ok(Arc::new(FrozenEngine(self.engine.snapshot())))
     }
 
+    fn memory_budget(&self) -> Option<u64> {
+        self.engine.memory_budget()
+    }
+
     fn readers(&self) -> Readers {
         Readers::of(&self.engine, Peers::None)
     }

@@ -196,6 +196,12 @@ pub trait Store: Send + Sync {
     /// Returns whether writes survive a process exit. If so, every batch also writes the counters.
     fn persistent(&self) -> bool;
 
+    /// Returns the storage engine's memory budget in bytes, if it has one.
+    #[doc(hidden)]
+    fn memory_budget(&self) -> Option<u64> {
+        None
+    }
+
     /// Returns the releases and nodes that must be able to read the data.
     #[doc(hidden)]
     fn readers(&self) -> Readers {

@@ -82,7 +82,7 @@ pub(in crate::lsm) struct Core<E: Env> {
     pub(in crate::lsm) space: SpaceMonitor<E>,
     pub(in crate::lsm) gauge: DiskSpaceGauge,
     pub(in crate::lsm) memory: MemoryAccount,
-    pub(super) limiter: RateLimiter<E>,
+    pub(in crate::lsm) limiter: RateLimiter<E>,
     pub(in crate::lsm) scrub: Scrub<E>,
     /// Set as the first step of closing.
     pub(in crate::lsm) closing: AtomicBool,

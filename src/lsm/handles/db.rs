@@ -88,9 +88,10 @@ impl<E: Env> Engine<E> {
         Self::open_dir(env, path.as_ref(), options, Declarations::default(), false)
     }
 
-    /// Opens the engine of a node, whose cluster may have nodes of an earlier release.
-    #[cfg(all(feature = "cluster", target_os = "linux"))]
-    pub(crate) fn open_among_peers(env: E, path: &Path, options: Options) -> Result<Engine<E>> {
+    /// Opens an engine without upgrading its format automatically, because an earlier release may still use the data:
+    /// another cluster node, or the application that the `aidb` CLI is maintaining it for.
+    #[doc(hidden)]
+    pub fn open_among_peers(env: E, path: &Path, options: Options) -> Result<Engine<E>> {
         Self::open_dir(env, path, options, Declarations::default(), true)
     }
 

@@ -22,8 +22,7 @@ impl<E: Env> Engine<E> {
         let core = self.core();
         let own = KeyspaceOptions { memtable_bytes: Some(memtable_bytes), ..KeyspaceOptions::default() };
         own.over(&core.options).validate()?;
-        core.memory.set_wanted_cache_bytes(block_cache_bytes as u64);
-        core.fit_cache();
+        self.set_cache_bytes(block_cache_bytes);
 
         core.check_caller()?;
         core.run_as_leader(|leader| {
@@ -31,6 +30,20 @@ impl<E: Env> Engine<E> {
             leader.memtables.configure(core, core.tree.id, own);
             Ok(())
         })
+    }
+
+    /// Changes [`Options::block_cache_bytes`].
+    #[doc(hidden)]
+    pub fn set_cache_bytes(&self, bytes: usize) {
+        let core = self.core();
+        core.memory.set_wanted_cache_bytes(bytes as u64);
+        core.fit_cache();
+    }
+
+    /// Changes [`Options::background_bytes_per_second`], including for running jobs.
+    #[doc(hidden)]
+    pub fn set_background_rate(&self, bytes_per_second: u64) {
+        self.core().limiter.set_rate(bytes_per_second);
     }
 
     /// Changes [`Options::memory_bytes`].

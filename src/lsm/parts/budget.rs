@@ -9,6 +9,7 @@
 //! | the remainder, at least 1/16 | the block cache |
 
 use super::options::Options;
+use crate::env::{Env, memory_limit};
 
 /// Minimum memory budget, enough for up to three flush and compaction threads.
 pub const MEMORY_BYTES_MIN: usize = 4 << 20;
@@ -23,6 +24,9 @@ const WHOLE_BYTES_MAX: u64 = 16 << 20;
 
 /// Memtables grow with the budget only up to this size, which bounds the log replay at open.
 const GROWN_MEMTABLE_BYTES_MAX: usize = 256 << 20;
+
+/// Memory that an offline job needs for code, stacks and I/O buffers.
+const OFFLINE_OVERHEAD_BYTES: u64 = 24 << 20;
 
 /// A memory budget, divided into shares.
 #[derive(Clone, Copy, Debug)]
@@ -98,6 +102,17 @@ impl Budget {
 }
 
 impl Options {
+    /// Returns these options with a budget for an offline job, such as a restore, if the process has a container memory
+    /// limit. The budget is a third of the usable memory, because such a job may open two engines.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn within_container<E: Env>(self, env: &E) -> Options {
+        let Some(limit) = memory_limit::container_bytes(env) else { return self };
+        let share = (limit.saturating_sub(OFFLINE_OVERHEAD_BYTES) / 3).max(Budget::bytes_min(&self));
+        let share = usize::try_from(share).unwrap_or(usize::MAX);
+        Options { memory_bytes: Some(self.memory_bytes.map_or(share, |bytes| bytes.min(share))), ..self }
+    }
+
     /// Returns these options under a budget of `bytes`, with the sizes that are at their defaults grown to use it.
     pub(in crate::lsm) fn sized_for(mut self, bytes: usize) -> Options {
         let default = Options::default();

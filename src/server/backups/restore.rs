@@ -123,7 +123,8 @@ fn choose(config: &Config) -> Result<Option<OpenBackup<HostEnv>>, ServerError> {
         tracing::warn!(backup_target = %target, "the target has no backup to restore: starting empty");
         return Ok(None);
     };
-    let backup = repository.backup(Some(number))?;
+    let mut backup = repository.backup(Some(number))?;
+    backup.configure(config.value(setting::COMPRESSION).into(), config.value(setting::MAXMEMORY));
     if backup.manifest.keys == 0 {
         tracing::warn!(backup_target = %target, "the newest backup has no keys: `aidb backup list` shows earlier ones");
     }

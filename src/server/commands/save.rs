@@ -14,8 +14,8 @@ pub(super) const COMMANDS: &[Command] = &[
         .docs(SERVER, "1.0.0", "O(1)", "Rewrites the append-only file in the background."),
     Command::new("bgsave", bgsave, "[SCHEDULE|CANCEL]", Keys::NONE, ADMIN | NOSCRIPT | NO_ASYNC_LOADING)
         .docs(SERVER, "1.0.0", "O(1)", "Writes all databases to the RDB file in the background, or ends that."),
-    Command::new("compact", compact, "", Keys::NONE, ADMIN | NOSCRIPT | NO_ASYNC_LOADING | STALE)
-        .docs(SERVER, "1.0.0", "O(1)", "Rewrites the data on disk in the background, to free the space of deleted values."),
+    Command::new("compact", compact, "[CANCEL]", Keys::NONE, ADMIN | NOSCRIPT | NO_ASYNC_LOADING | STALE)
+        .docs(SERVER, "1.0.0", "O(1)", "Starts or cancels a background compaction, which frees the disk space of deleted values."),
     Command::new("lastsave", lastsave, "", Keys::NONE, LOADING | STALE | FAST)
         .docs(SERVER, "1.0.0", "O(1)", "Returns the Unix time at which the RDB file was last written.")
         .categories(acl::ADMIN | acl::DANGEROUS).tips(&["nondeterministic_output"]),
@@ -42,11 +42,20 @@ fn rewrite(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     Flow::Continue
 }
 
-fn compact(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+fn compact(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     let Some(engine) = server.backend.engine() else {
         return state
             .refuse("ERR COMPACT is for data on disk; for data in memory, BGREWRITEAOF shortens the append-only file");
     };
+    match args {
+        [_] => {}
+        [_, option] if option.eq_ignore_ascii_case(b"cancel") => {
+            let was_running = server.backend.compaction.cancel();
+            return if was_running { state.ok() } else { state.refuse("ERR no COMPACT is in progress") };
+        }
+        _ => return state.refuse(SYNTAX),
+    }
+
     let stopping = server.stopping.clone();
     match server.backend.compaction.start(engine, move || stopping.is_set()) {
         true => state.ok(),

@@ -75,10 +75,18 @@ pub(crate) fn ineffective_settings(config: &Config, users: &UserSet) -> Vec<Inef
             "the default user's ACL rules take precedence",
         ),
     ];
-    let rules = rules.into_iter().chain(restore_rules(config));
+    let rules = rules.into_iter().chain(restore_rules(config)).chain(disk_engine_rules(config));
     let is_changed = |name: &&'static str| Parameter::find(name).is_some_and(|found| !is(name, found.default));
     let kept = config.without_effect().filter(is_changed).filter_map(|name| Some((name, instead(config, name)?)));
     rules.filter(|(_, applies, _)| *applies).map(|(name, _, why)| (name, why)).chain(kept).collect()
+}
+
+/// Lists the settings that only the disk engine honors.
+fn disk_engine_rules(config: &Config) -> [(&'static str, bool, &'static str); 2] {
+    [setting::COMPRESSION.parameter, setting::COMPACTION_RATE_LIMIT.parameter].map(|parameter| {
+        let is_ignored = config.engine == EngineKind::Memory && config.get(parameter) != parameter.default;
+        (parameter.name, is_ignored, "it applies only to --engine aidb")
+    })
 }
 
 /// Lists the configurations in which `backup-restore-if-empty` has no effect.

@@ -165,6 +165,9 @@ pub enum AppendFsync {
 /// The floor for the limit on memory that one command may use to collect elements.
 const COLLECTED_BYTES_MIN: u64 = 32 << 20;
 
+/// The lowest `compaction-rate-limit`. A smaller number has probably lost its unit.
+const COMPACTION_RATE_MIN: u64 = 1_000_000;
+
 /// The server configuration.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -325,11 +328,18 @@ impl Config {
         self.sources.given.0.contains_key(parameter.name)
     }
 
-    /// Returns whether a parameter's effect differs in `other`. Setting `data-umask` explicitly counts as a difference,
-    /// even with its default value.
+    /// Returns whether a parameter's effect differs in `other`. Some parameters adapt while they are unset, so setting
+    /// one explicitly counts as a difference, even with its default value.
     pub(crate) fn differs(&self, other: &Config, parameter: &Parameter) -> bool {
-        let is_umask = parameter.name == setting::DATA_UMASK.name();
-        self.get(parameter) != other.get(parameter) || is_umask && self.has(parameter) && !other.has(parameter)
+        let adaptive =
+            [setting::DATA_UMASK.name(), setting::BLOCK_CACHE_BYTES.name(), setting::REPL_BACKLOG_DISK_SIZE.name()];
+        let is_pinned = adaptive.contains(&parameter.name) && self.has(parameter) && !other.has(parameter);
+        self.get(parameter) != other.get(parameter) || is_pinned
+    }
+
+    /// Returns whether `block-cache-bytes` was set, either by name or through its field.
+    pub(crate) fn has_cache_size(&self) -> bool {
+        self.has(setting::BLOCK_CACHE_BYTES.parameter) || self.block_cache_bytes != setting::BLOCK_CACHE_BYTES.default()
     }
 
     /// Returns the entries of `cluster-nodes`.
@@ -525,6 +535,14 @@ impl Config {
                  routing table"
                     .to_owned(),
             );
+        }
+
+        self.validate_storage()
+    }
+
+    fn validate_storage(&self) -> Result<(), String> {
+        if (1..COMPACTION_RATE_MIN).contains(&self.value(setting::COMPACTION_RATE_LIMIT)) {
+            return Err("compaction-rate-limit: must be at least 1mb (per second), or 0 for no limit".to_owned());
         }
 
         let MaxMemory { bytes, policy, .. } = self.max_memory();

@@ -15,8 +15,8 @@ use super::parameters::SettingKind::{Flag, Text, Word};
 use super::parameters::{ANY, MAX, Parameter, bytes, number};
 use super::schedule::{Keep, Period, TimeOfDay};
 use super::value::{
-    BytesOrPercent, ClientAuth, DefaultChannels, DisklessLoad, EndpointType, ErrorRate, EventScope, FileMode, Groups,
-    LogFormat, Master, Setting, SettingValue, Supervisor,
+    BytesOrPercent, ClientAuth, Codec, DefaultChannels, DisklessLoad, EndpointType, ErrorRate, EventScope, FileMode,
+    Groups, LogFormat, Master, Setting, SettingValue, Supervisor,
 };
 use super::{AppendFsync, Config, DebugCommand, EngineKind, SavePoint, Secret};
 use crate::command::limits::Limit;
@@ -184,7 +184,11 @@ settings! {
     MEMTABLE_BYTES in memtable_bytes: usize = storage "memtable-bytes", bytes(64 << 10, 4 << 30), AtStart, "64mb",
         "memtable (write buffer) size that triggers a flush; capped at an eighth of the memory budget";
     BLOCK_CACHE_BYTES in block_cache_bytes: usize = storage "block-cache-bytes", bytes(0, 1 << 40), AtStart, "256mb",
-        "block cache size, limited by the memory budget; up to half is used to cache hot keys";
+        "size of the block and hot key caches; if unset, they grow with maxmemory or the container limit";
+    COMPRESSION: Codec = storage "compression", Word(Codec::WORDS), AtStart, "lz4",
+        "compression for new data files: lz4, zstd (smaller but slower) or none";
+    COMPACTION_RATE_LIMIT: u64 = storage "compaction-rate-limit", bytes(0, 1 << 40), Live, "0",
+        "bytes per second that flushes and compactions may write, such as 50mb; 0 = no limit";
     KEY_FILE in key_file: PathBuf = storage "key-file", Text, AtStart, "",
         "key file for encryption at rest; new files use the last key";
     DATA_UMASK: FileMode = storage "data-umask", Text, AtStart, "77",

@@ -10,6 +10,7 @@ use std::time::Duration;
 use super::parameters::{Parameter, bytes_of};
 use super::{AppendFsync, DebugCommand, EngineKind, SavePoint, Secret};
 use crate::command::module_settings::ForeignTypes;
+use crate::lsm::Compression;
 use crate::server::error::ServerError;
 
 /// A setting whose values have the type `T`. It is displayed as its name.
@@ -141,6 +142,20 @@ words! {
 words! {
     /// Whether clients with TLS need a certificate.
     enum ClientAuth { Yes = "yes", No = "no", Optional = "optional" }
+}
+words! {
+    /// The compression algorithm for data files.
+    enum Codec { Lz4 = "lz4", Zstd = "zstd", None = "none" }
+}
+
+impl From<Codec> for Compression {
+    fn from(codec: Codec) -> Compression {
+        match codec {
+            Codec::Lz4 => Compression::Lz4,
+            Codec::Zstd => Compression::Zstd,
+            Codec::None => Compression::None,
+        }
+    }
 }
 
 /// Implements [`SettingValue`] from a parsing expression and a formatting expression.

@@ -6,6 +6,7 @@ pub(crate) mod daemon;
 pub(crate) mod log_format;
 pub(crate) mod signals;
 mod syslog;
-pub(crate) mod system_memory;
 pub(crate) mod umask;
 pub(crate) mod version;
+
+pub(crate) use crate::env::memory_limit as system_memory;

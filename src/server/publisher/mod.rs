@@ -13,6 +13,7 @@ use crate::command::Plan;
 use crate::command::db::Notice;
 use crate::env::Env;
 use crate::planted;
+use crate::server::clients::Clients;
 use crate::server::clients::notify::Notifier;
 use crate::server::clients::pubsub::{ChannelKind, Message};
 use crate::server::cluster::Cluster;
@@ -53,6 +54,7 @@ pub(crate) struct Publisher {
     pub(crate) backend: Arc<Backend>,
     pub(crate) syncer: Arc<Syncer>,
     pub(crate) cluster: Option<Arc<Cluster>>,
+    clients: Arc<Clients>,
     outbox: Mutex<Outbox>,
 }
 
@@ -62,8 +64,9 @@ impl Publisher {
         backend: Arc<Backend>,
         syncer: Arc<Syncer>,
         cluster: Option<Arc<Cluster>>,
+        clients: Arc<Clients>,
     ) -> Publisher {
-        Publisher { notifier, backend, syncer, cluster, outbox: Mutex::default() }
+        Publisher { notifier, backend, syncer, cluster, clients, outbox: Mutex::default() }
     }
 
     /// Publishes a message of client `author`, at replicas and other nodes too; returns the number of subscribers on
@@ -106,6 +109,9 @@ impl Publisher {
     /// Announces a batch of client `author` in `group`: its changes to clients that track keys, its events and its
     /// messages. The caller holds the locks of the batch.
     pub(crate) fn announce(&self, group: usize, plan: &Plan, author: u64) {
+        for db in plan.flushes() {
+            self.log_flush(group, *db, author);
+        }
         self.notifier.tracking.committed(plan, author);
         if plan.messages().is_empty() && self.notifier.settings.events().is_empty() {
             return;
@@ -126,6 +132,20 @@ impl Publisher {
             _ if posts.is_empty() => {}
             Some(_) => self.outbox.lock().push(author, Some(self.source(group)), posts),
             None => self.send(&posts),
+        }
+    }
+
+    /// Logs who has flushed `db`, or all databases. Slot groups commit independently, so each gets its own line.
+    #[cold]
+    fn log_flush(&self, group: usize, db: Option<usize>, author: u64) {
+        let command = if db.is_some() { "FLUSHDB" } else { "FLUSHALL" };
+        let group = (!self.backend.has_one_group()).then_some(group);
+        match self.clients.get(author) {
+            Some(client) => {
+                let (user, name) = client.notes(|notes| (notes.user.clone(), notes.name.clone()));
+                tracing::info!(db, group, client = author, addr = %client.peer, %user, %name, "{command} executed");
+            }
+            None => tracing::info!(db, group, "{command} replicated from the master"),
         }
     }
 

@@ -14,7 +14,7 @@ use super::blocking::store::YieldingStore;
 use super::budget::{self, MemoryParts};
 use super::compact::ManualCompaction;
 use super::lock_wait::{LockedOut, Turn};
-use super::opening::{open_engine, open_error};
+use super::opening::{cache_bytes, open_engine, open_error};
 use super::run::{BlockedRequest, CommandRun, RunReport, data_command, locked_out};
 use super::syncer::Syncer;
 use crate::base::{Error, ErrorKind, Result};
@@ -431,9 +431,10 @@ impl Backend {
         databases.set_collected_bytes_max(config.collected_bytes_max(allowed_bytes));
         databases.set_changed_bytes_max(config.changed_bytes_max(allowed_bytes));
         self.appending.adopt(config);
-        if let Some(engine) = self.engine()
-            && let Err(error) = engine.set_scrub_every(config.value(setting::SCRUB_EVERY).time())
-        {
+
+        let Some(engine) = self.engine() else { return };
+        engine.set_background_rate(config.value(setting::COMPACTION_RATE_LIMIT));
+        if let Err(error) = engine.set_scrub_every(config.value(setting::SCRUB_EVERY).time()) {
             tracing::warn!(%error, "scrub-every has no effect");
         }
     }
@@ -443,6 +444,7 @@ impl Backend {
         let Some(store) = &self.engine else { return Ok(()) };
         let budget = budget::budget_bytes(config, self.allowed_bytes);
         store.engine().set_memory_budget(budget)?;
+        store.engine().set_cache_bytes(cache_bytes(config, budget));
         budget::announce(config, budget);
         self.fit_caches(store);
         Ok(())

@@ -1,6 +1,7 @@
 //! [`ManualCompaction`]: runs `COMPACT` and reports its progress to `INFO`.
 //!
-//! It runs on a blocking thread, one at a time, and ends with the server. The next `COMPACT` resumes it.
+//! It runs on a blocking thread, one at a time, until it is done, cancelled or the server stops. The next `COMPACT`
+//! resumes an unfinished one.
 
 use std::sync::Arc;
 
@@ -12,6 +13,7 @@ use crate::server::host::{Host, HostEnv, Mutex, Runtime};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CompactionProgress {
     pub(crate) is_running: bool,
+    is_cancelled: bool,
     /// The bytes to rewrite: at the beginning, and now.
     all_bytes: u64,
     pub(crate) left_bytes: u64,
@@ -55,13 +57,14 @@ impl ManualCompaction {
                 let mut progress = shared.lock();
                 progress.all_bytes = progress.all_bytes.max(left_bytes);
                 progress.left_bytes = left_bytes;
-                !is_stopping()
+                !is_stopping() && !progress.is_cancelled
             });
 
             let mut progress = shared.lock();
             progress.is_running = false;
             match compacted {
                 Ok(()) if is_stopping() => {}
+                Ok(()) if progress.is_cancelled => tracing::info!("COMPACT cancelled"),
                 Err(error) if *error.kind() == ErrorKind::Closed => {}
                 Ok(()) => {
                     tracing::info!("COMPACT finished");
@@ -75,6 +78,13 @@ impl ManualCompaction {
             }
         });
         true
+    }
+
+    /// Stops the compaction after its current step. Returns false if none is running.
+    pub(crate) fn cancel(&self) -> bool {
+        let mut progress = self.0.lock();
+        progress.is_cancelled = progress.is_running;
+        progress.is_running
     }
 
     pub(crate) fn progress(&self) -> CompactionProgress {

@@ -40,15 +40,27 @@ pub(crate) fn engine_options(env: &HostEnv, config: &Config) -> Result<Options, 
     // Large string chunks go to blob files. Records stay in the tables, since scans read all of them.
     let separated_value_bytes_min = Some(command::string::format::WHOLE_BYTES_MAX + 64);
     let compatible_with = config.value(setting::COMPATIBLE_WITH);
+    let memory_bytes = budget::budget_bytes(config, allowed);
     Ok(Options {
-        memory_bytes: budget::budget_bytes(config, allowed),
+        memory_bytes,
         memtable_bytes: config.memtable_bytes,
-        block_cache_bytes: config.block_cache_bytes,
+        block_cache_bytes: cache_bytes(config, memory_bytes),
+        compression: config.value(setting::COMPRESSION).into(),
         encryption,
         separated_value_bytes_min,
         compatible_with,
         ..Options::default()
     })
+}
+
+/// Returns the cache size to request. Unless `block-cache-bytes` is set, the caches may use all that is left of a
+/// `budget` that the operator has chosen. They do not grow with the machine's memory, which other programs may need.
+pub(super) fn cache_bytes(config: &Config, budget: Option<usize>) -> usize {
+    let is_chosen = || config.max_memory().bytes > 0 || system_memory::container_bytes(&HostEnv).is_some();
+    match budget {
+        Some(bytes) if !config.has_cache_size() && is_chosen() => bytes,
+        _ => config.block_cache_bytes,
+    }
 }
 
 /// Returns the maximum WAL segment size for a disk with `free_bytes`. A segment is preallocated and keeps its space
@@ -148,5 +160,21 @@ pub(super) fn open_error(config: &Config, error: &Error) -> ServerError {
             failure!("cannot open the data in {dir}: {error}; {WAY_OUT}")
         }
         _ => failure!("cannot open the data in {dir}: {error}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cache_grows_with_maxmemory_unless_its_size_is_set() {
+        let mut config = Config::default();
+        config.set("maxmemory", "3gb").unwrap();
+        assert_eq!(cache_bytes(&config, Some(3 << 30)), 3 << 30);
+        assert_eq!(cache_bytes(&Config { block_cache_bytes: 0, ..config.clone() }, Some(3 << 30)), 0);
+
+        config.set("block-cache-bytes", "256mb").unwrap();
+        assert_eq!(cache_bytes(&config, Some(3 << 30)), 256 << 20);
     }
 }

@@ -156,6 +156,7 @@ const VALUES: &[(&str, &[&str])] = &[
     ("dbfilename", &["saved.rdb"]),
     ("latency-tracking-info-percentiles", &["0", "100"]),
     ("leave-out-types", &["vectorset"]),
+    ("compaction-rate-limit", &["0", "20mb"]),
     ("maxmemory-clients", &["0", "100mb"]),
     ("scrub-every", &["0", "1s", "1h"]),
     ("shutdown-on-sigint", &["nosave", "now"]),

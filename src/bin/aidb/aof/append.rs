@@ -110,7 +110,8 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
         config = config.archive(archive);
     }
 
-    let config = config.build().map_err(error_text)?;
+    let mut config = config.build().map_err(error_text)?;
+    config.pending_bytes_max = super::location::within_container(config.pending_bytes_max);
     let (aof, _) = Aof::open(StdEnv, &options.location.dir, config).map_err(error_text)?;
     let mut output = Output::new();
     let appended = copy(&aof, options, &mut std::io::stdin().lock(), &mut output);

@@ -74,7 +74,11 @@ impl Archived {
     fn config(&self, open: fn(&str) -> aidb::Result<Arc<dyn ArchiveStorage>>) -> Result<Option<ArchiveConfig>, String> {
         let Some(target) = &self.archive else { return Ok(None) };
         let archive = ArchiveConfig::new(open(target).map_err(error_text)?);
-        Ok(Some(ArchiveConfig { prefix: self.prefix.clone(), ..archive }))
+        Ok(Some(ArchiveConfig {
+            prefix: self.prefix.clone(),
+            cache_bytes: within_container(archive.cache_bytes as u64) as usize,
+            ..archive
+        }))
     }
 }
 
@@ -83,4 +87,9 @@ impl Keys {
     pub(super) fn ring(&self) -> Result<Option<KeyRing>, String> {
         self.keys_file.as_deref().map(read).transpose()
     }
+}
+
+/// Limits a buffer or cache size to an eighth of the container's memory.
+pub(super) fn within_container(bytes: u64) -> u64 {
+    aidb::env::memory_limit::container_bytes(&StdEnv).map_or(bytes, |limit| bytes.min(limit / 8))
 }

@@ -1,6 +1,7 @@
 //! Options for `aidb bench`, and their validation.
 
 use super::workload::Workload;
+use aidb::env::{StdEnv, memory_limit};
 use aidb::{Compression, Durability, MemtableKind, Options as EngineOptions};
 use clap::{Args, ValueEnum};
 use std::path::PathBuf;
@@ -205,6 +206,10 @@ impl Options {
                 BlockCompression::Zstd => Compression::Zstd,
             };
         }
-        options
+
+        // A budget changes the table format and with it the results, so apply one only if memory could run out.
+        let unbudgeted_bytes = options.memtable_bytes.saturating_mul(4).saturating_add(options.block_cache_bytes);
+        let is_tight = memory_limit::container_bytes(&StdEnv).is_some_and(|limit| limit / 2 < unbudgeted_bytes as u64);
+        if is_tight { options.within_container(&StdEnv) } else { options }
     }
 }

@@ -275,6 +275,11 @@ impl<'c> Ctx<'c> {
         stored.checked_add_signed(added).expect("the key count is never negative")
     }
 
+    /// Records a `FLUSHDB` of `db`, or a `FLUSHALL`, for the server's log.
+    pub(in crate::command) fn note_flush(&mut self, db: Option<usize>) {
+        self.work.output.flushes.push(db);
+    }
+
     /// Removes all keys of this database.
     pub fn flush(&mut self) {
         assert!(self.exclusive, "flush without the exclusive lock");

@@ -305,6 +305,13 @@ impl Plan {
         self.work.output.exchanged
     }
 
+    /// Lists the database of each `FLUSHDB` in the last batch, with `None` for a `FLUSHALL`.
+    #[doc(hidden)]
+    #[inline]
+    pub fn flushes(&self) -> &[Option<usize>] {
+        &self.work.output.flushes
+    }
+
     /// Lists the messages published in the last batch, in order. The list is empty if its commit failed.
     pub fn messages(&self) -> &[Message] {
         self.work.output.changes.messages()

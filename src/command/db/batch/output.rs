@@ -23,6 +23,8 @@ pub(in crate::command::db) struct BatchOutput {
     pub(in crate::command::db) line: Option<WaitingLine>,
     /// The commit has flushed or swapped a database.
     pub(in crate::command::db) exchanged: bool,
+    /// The database of each `FLUSHDB`, or `None` for `FLUSHALL`.
+    pub(in crate::command::db) flushes: Vec<Option<usize>>,
 }
 
 /// The events of a batch, added to the shared counters at its end.
@@ -42,6 +44,7 @@ impl BatchOutput {
         self.called.clear();
         self.tally = Tally::default();
         self.exchanged = false;
+        self.flushes.clear();
     }
 
     pub(in crate::command::db) fn begin_command(&mut self) {

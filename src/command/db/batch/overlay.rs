@@ -134,6 +134,7 @@ pub struct UndoPoint {
     companions: usize,
     logged: usize,
     messages: usize,
+    flushes: usize,
     layout: Option<Layout>,
 }
 
@@ -271,6 +272,7 @@ impl BatchOverlay {
             companions: self.companions.mark(),
             logged: self.logged.mark(),
             messages: self.output.changes.messages().len(),
+            flushes: self.output.flushes.len(),
             layout: self.layout.clone(),
         }
     }
@@ -294,6 +296,7 @@ impl BatchOverlay {
             let undone = self.records.replace(at as usize, now);
             self.records.recycle(undone);
         }
+        self.output.flushes.truncate(mark.flushes);
 
         SurvivingEffects {
             expired: self.records.expired.split_off(mark.expired),

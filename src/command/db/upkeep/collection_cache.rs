@@ -167,6 +167,10 @@ impl<E: Env> CollectionCache<E> {
     /// Creates an empty cache for the collections in `store`.
     pub(in crate::command::db) fn of(store: &dyn Store, share: Arc<CompanionShare>) -> CollectionCache<E> {
         let bytes_max = store.limit("cmd.directories", BYTES_MAX) as usize;
+        if let Some(budget) = store.memory_budget() {
+            // The server keeps adjusting this limit, but restores and imports do not.
+            share.bytes_max.store((budget / 8) as usize, Ordering::Relaxed);
+        }
         CollectionCache { idle: Mutex::<E, _>::new(Idle::default()), bytes_max, share }
     }
 

@@ -75,6 +75,8 @@ struct Loader<'d, E: Env> {
     keys: u64,
     /// The keys so far, by database.
     seen: BTreeMap<u64, SeenKeys>,
+    /// How many more keys the filters in `seen` may be sized for, at one byte each.
+    seen_keys_left: u64,
     /// The number of keys that the file announces.
     announced: u64,
     /// The number of keys that are skipped, for their group or their type.
@@ -305,10 +307,16 @@ impl<'d, E: Env> Loader<'d, E> {
         let begin = |databases: Option<&'d Databases<E>>| databases.map(|of| of.begin_loading(context)).transpose();
         let groups: Vec<_> = groups.into_iter().collect();
         let settings = groups.iter().flatten().next().map(|databases| databases.module_settings());
+        let budget = groups.iter().flatten().find_map(|databases| databases.store().memory_budget());
+        let budget = budget.unwrap_or(u64::MAX);
         let parts: Vec<_> = groups.into_iter().map(begin).collect::<Result<_>>()?;
         let is_replicated = parts.iter().flatten().any(Loading::is_replicated);
         Ok(Loader {
-            batch_bytes: if is_replicated { REPLICATED_BATCH_BYTES } else { BATCH_BYTES },
+            batch_bytes: if is_replicated {
+                REPLICATED_BATCH_BYTES
+            } else {
+                (budget / 32).min(BATCH_BYTES as u64) as usize
+            },
             count: parts.iter().flatten().next().map_or(0, Loading::count),
             parts,
             origin: Origin::Detached,
@@ -321,6 +329,7 @@ impl<'d, E: Env> Loader<'d, E> {
             stream: None,
             keys: 0,
             seen: BTreeMap::new(),
+            seen_keys_left: budget / 8,
             announced: 0,
             skipped: 0,
             settings,
@@ -508,7 +517,9 @@ impl<E: Env> Content for Loader<'_, E> {
     fn size(&mut self, db: u64, keys: u64) {
         self.announced += keys;
         self.keys = keys;
-        self.seen.entry(db).or_insert_with(|| SeenKeys::expecting(keys));
+        let expected = keys.min(self.seen_keys_left);
+        self.seen_keys_left -= expected;
+        self.seen.entry(db).or_insert_with(|| SeenKeys::expecting(expected));
     }
 
     fn key_use(&mut self, used: KeyUse) {

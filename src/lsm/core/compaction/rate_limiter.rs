@@ -9,6 +9,7 @@
 
 use crate::env::{Env, Mono, Mutex};
 use crate::lsm::core::state::Core;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Bytes written between two checks.
@@ -48,19 +49,30 @@ impl Paid {
 /// Limits the write rate of flushes and compactions.
 pub(in crate::lsm) struct RateLimiter<E: Env> {
     /// The rate; 0 for no limit.
-    bytes_per_second: u64,
+    bytes_per_second: AtomicU64,
     paid: Mutex<E, Paid>,
 }
 
 impl<E: Env> RateLimiter<E> {
     pub(in crate::lsm) fn new(env: &E, bytes_per_second: u64) -> RateLimiter<E> {
         let now = env.now();
-        RateLimiter { bytes_per_second, paid: Mutex::<E, _>::new(Paid { flushes: now, all: now }) }
+        RateLimiter {
+            bytes_per_second: bytes_per_second.into(),
+            paid: Mutex::<E, _>::new(Paid { flushes: now, all: now }),
+        }
+    }
+
+    pub(in crate::lsm) fn set_rate(&self, bytes_per_second: u64) {
+        self.bytes_per_second.store(bytes_per_second, Ordering::Relaxed);
     }
 
     /// Charges `bytes` to `writer`, and sleeps as long as the rate limit requires.
     fn pay(&self, core: &Core<E>, writer: Writer, bytes: u64) {
-        let nanos = u128::from(bytes) * 1_000_000_000 / u128::from(self.bytes_per_second);
+        let rate = self.bytes_per_second.load(Ordering::Relaxed);
+        if rate == 0 {
+            return;
+        }
+        let nanos = u128::from(bytes) * 1_000_000_000 / u128::from(rate);
         let cost = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
         let until = self.paid.lock().add(writer, cost, core.env.now());
 
@@ -101,7 +113,8 @@ impl LimitedWrites {
     #[inline]
     pub(in crate::lsm) fn keep<E: Env>(&mut self, core: &Core<E>, bytes: usize, written: impl FnOnce() -> u64) {
         self.entries += bytes as u64;
-        if self.entries >= CHUNK_BYTES && core.limiter.bytes_per_second > 0 {
+        // Report even without a limit, so that one that is set later is not charged for earlier output.
+        if self.entries >= CHUNK_BYTES {
             self.entries = 0;
             let written = written();
             core.limiter.pay(core, self.writer, written.saturating_sub(self.reported));

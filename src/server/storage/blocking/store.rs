@@ -160,6 +160,10 @@ impl Store for YieldingStore {
         if is_known { self.0.require(need) } else { run_blocking(|| self.0.require(need)) }
     }
 
+    fn memory_budget(&self) -> Option<u64> {
+        self.0.memory_budget()
+    }
+
     fn persistent(&self) -> bool {
         self.0.persistent()
     }

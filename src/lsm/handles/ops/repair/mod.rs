@@ -96,7 +96,7 @@ pub fn repair_in<E: Env>(env: &E, path: impl AsRef<Path>, options: RepairOptions
 fn repair_dir<E: Env>(env: &E, path: &Path, options: RepairOptions) -> Result<RepairReport> {
     let RepairOptions { dry_run, options } = options;
     options.validate()?;
-    let options = Options { create_if_missing: false, error_if_exists: false, ..options };
+    let options = Options { create_if_missing: false, error_if_exists: false, ..options }.within_budget();
     let dirs = Dirs::lock(env, path, &options)?;
     let mut report = RepairReport { dry_run, ..RepairReport::default() };
     let findings = RepairScan::at(env, &dirs, &options, &mut report)?;

@@ -1,0 +1,79 @@
+//! Finds out how much memory the process may use on Linux. Other platforms report no limit.
+//!
+//! A container or service is killed when it exceeds its cgroup's `memory.max`, and throttled almost to a halt while it
+//! exceeds `memory.high`, so the lower of the two counts. `/proc/self/cgroup` names the process's cgroup, and each
+//! ancestor may have its own limits. Inside a container, that name may refer to the host's hierarchy, which is not
+//! visible; the limits are then found at the root.
+
+use super::{Disk, DiskFile, Env, OpenMode};
+use std::path::Path;
+
+/// Read size for `/proc` and `/sys` files, which do not report their length.
+const READ_BYTES: usize = 4096;
+
+/// Reads the beginning of a `/proc` or `/sys` file.
+pub fn text<E: Env>(env: &E, path: &Path) -> Option<String> {
+    let file = env.disk().open(path, OpenMode::Read).ok()?;
+    let mut bytes = [0; READ_BYTES];
+    let read = file.read_at(&mut bytes, 0).ok()?;
+    String::from_utf8(bytes[..read].to_vec()).ok()
+}
+
+/// Returns the machine's memory in bytes.
+pub fn memory_bytes<E: Env>(env: &E) -> Option<u64> {
+    let text = text(env, Path::new("/proc/meminfo"))?;
+    let kilobytes: u64 = text.strip_prefix("MemTotal:")?.split_whitespace().next()?.parse().ok()?;
+    Some(kilobytes * 1024)
+}
+
+/// Returns the container or service memory limit in bytes, if it is below the machine's memory.
+pub fn container_bytes<E: Env>(env: &E) -> Option<u64> {
+    let limit = cgroup_limit(&|path| text(env, path))?;
+    memory_bytes(env).is_none_or(|machine| limit < machine).then_some(limit)
+}
+
+/// Returns the memory that this process may use in bytes: the container limit, or else the machine's memory.
+pub fn allowed_bytes<E: Env>(env: &E) -> Option<u64> {
+    container_bytes(env).or_else(|| memory_bytes(env))
+}
+
+/// Returns the lowest limit among the process's cgroups and their ancestors.
+fn cgroup_limit(read: &dyn Fn(&Path) -> Option<String>) -> Option<u64> {
+    let limit_of = |line: &str| {
+        let (controllers, name) = line.split_once(':')?.1.split_once(':')?;
+        let (root, files): (&str, &[&str]) = match controllers {
+            "" => ("/sys/fs/cgroup", &["memory.max", "memory.high"]),
+            _ if controllers.split(',').any(|one| one == "memory") => {
+                ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
+            }
+            _ => return None,
+        };
+
+        let dirs = Path::new(name.trim_start_matches('/')).ancestors();
+        let paths = dirs.flat_map(|dir| files.iter().map(move |file| Path::new(root).join(dir).join(file)));
+        // Without a limit, a file contains "max", or a number close to `i64::MAX` in cgroup v1.
+        paths.filter_map(|path| read(&path)?.trim().parse::<u64>().ok()).filter(|bytes| *bytes < 1 << 62).min()
+    };
+    read(Path::new("/proc/self/cgroup"))?.lines().filter_map(limit_of).min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn limit(groups: &str, files: &[(&str, &str)]) -> Option<u64> {
+        cgroup_limit(&|path| match path.strip_prefix("/sys/fs/cgroup") {
+            Ok(path) => files.iter().find(|(name, _)| path == Path::new(name)).map(|(_, text)| format!("{text}\n")),
+            Err(_) => Some(groups.to_owned()),
+        })
+    }
+
+    #[test]
+    fn the_lowest_hard_or_soft_limit_of_any_ancestor_counts() {
+        assert_eq!(limit("0::/a/b", &[("a/b/memory.max", "max"), ("a/b/memory.high", "max")]), None);
+        assert_eq!(limit("0::/a/b", &[("a/b/memory.max", "900"), ("a/memory.high", "500")]), Some(500));
+        assert_eq!(limit("0::/hidden", &[("memory.max", "300"), ("memory.high", "500")]), Some(300));
+        assert_eq!(limit("3:cpu:/\n2:memory:/a", &[("memory/a/memory.limit_in_bytes", "700")]), Some(700));
+        assert_eq!(limit("2:memory:/", &[("memory/memory.limit_in_bytes", "9223372036854771712")]), None);
+    }
+}
