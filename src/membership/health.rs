@@ -118,6 +118,16 @@ impl<P: Platform> Membership<P> {
         self.has_fallen_behind.load(Ordering::Relaxed) && !self.has_healthy_peer()
     }
 
+    /// Returns whether this node's clients can reach the leader of a single-group cluster, directly or through a relay.
+    /// A peer accepts them only once it has connected to this node, which a stale DNS cache can delay.
+    pub fn can_forward_clients(&self) -> bool {
+        let can_relay = |node| self.links.connects_back(node) && self.links.view_of(node, GroupId::at(0)).is_some();
+        match self.reached_leader(0) {
+            Some(leader) => leader == self.number || self.links.connects_back(leader),
+            None => self.links.members().others().any(can_relay),
+        }
+    }
+
     /// Returns whether each group keeps a majority without this node.
     pub fn may_stop(&self) -> bool {
         // When all disks are full, a node has to stop to get a larger one.

@@ -403,6 +403,14 @@ impl<P: Platform> Links<P> {
         self.peer(node)?.gossip.lock().as_ref()?.0.groups.get(&group).cloned()
     }
 
+    /// Returns whether a connected node reports that it has a connection to this one too. Releases without gossip are
+    /// assumed to have one.
+    pub(crate) fn connects_back(&self, node: NodeId) -> bool {
+        let own = self.members().own;
+        let reported = self.find_in_gossip(|from, gossip| (from == node).then(|| gossip.addresses.contains_key(&own)));
+        reported.unwrap_or_else(|| self.is_up(node) && self.version(node) < VERSION_WITH_GOSSIP)
+    }
+
     /// Returns the last entry of the first group that a connected node has reported as applied.
     pub(crate) fn applied(&self, node: NodeId) -> Option<u64> {
         Some(self.peer(node)?.gossip.lock().as_ref()?.0.applied)

@@ -69,6 +69,7 @@ impl Cluster {
     unreachable_methods! {
         async fn admit_writes() -> ();
         fn backup_origin() -> Result<u64, ServerError>;
+        fn can_forward_clients() -> bool;
         fn close() -> crate::Result<()>;
         fn common_among(&[(&str, &str)], &Config) -> Vec<(&'static str, String)>;
         fn confirm_blocking(Vec<(usize, LeaderTerm)>) -> Vec<usize>;

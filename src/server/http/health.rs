@@ -43,6 +43,8 @@ pub(super) fn serves_clients(server: &Server) -> Verdict {
     if let Some(cluster) = &server.cluster {
         unless(!cluster.leaderless().is_empty(), "some slots have no leader")?;
         unless(cluster.lease_state() != LeaseState::Held, "this node is waiting for a majority")?;
+        let is_unreachable = cluster.has_one_group() && !cluster.can_forward_clients();
+        unless(is_unreachable, "the leader has not connected to this node yet")?;
     } else {
         has_data(server)?;
     }
