@@ -1,5 +1,5 @@
 # promtool test rules alerts.test.yml
-# A server is well for half an hour, and then has every problem.
+# A server is healthy for half an hour, and then has every problem.
 rule_files: [alerts.yml]
 tests:
   - interval: 1m
@@ -46,7 +46,7 @@ tests:
           - { labels: '{alertname="AikvCopiesMissing"}', value: 1 }
           - { labels: '{alertname="AikvFrequentElections"}', value: 1 }
           - { labels: '{alertname="AikvCertificateExpires"}', value: 1 }
-  # A server vanishes from the targets. The problems of other programs do not count.
+  # A server vanishes from the targets. Problems in other services are ignored.
   - interval: 1m
     input_series:
       - { series: 'aidb_ready{job="pods",instance="aikv"}', values: 1x10 }

@@ -1,5 +1,5 @@
-# Alert rules for a Prometheus that scrapes the http-port of each server. They find the servers by their metrics.
-# One that has not answered for a day needs the label `job` or `app` with the value `aikv`.
+# Alerting rules for a Prometheus that scrapes each server's http-port. Servers are identified by their metrics, so one
+# that has been down for over a day is only reported if its `job` or `app` label is `aikv`.
 groups:
   - name: aikv
     rules:
@@ -7,26 +7,26 @@ groups:
         expr: (up{job="aikv"} or up{app="aikv"} or (up and on (job, instance) last_over_time(aidb_ready[1d]))) == 0
         for: 1m
         labels: { severity: critical }
-        annotations: { summary: "The server does not answer." }
+        annotations: { summary: "The server is not responding." }
       - alert: AikvAbsent
         expr: group by (job, namespace) (last_over_time(aidb_ready[1d])) unless on (job, namespace) aidb_ready or on () absent(aidb_ready)
         for: 5m
         labels: { severity: critical }
-        annotations: { summary: "Prometheus has no figures of any server here." }
+        annotations: { summary: "Prometheus is not receiving metrics from any server in this job." }
       - alert: AikvNotReady
         expr: aidb_ready == 0
         for: 2m
         labels: { severity: critical }
-        annotations: { summary: "Clients get errors. /readyz has the reason." }
+        annotations: { summary: "Clients are getting errors. See /readyz for the reason." }
       - alert: AikvDataDamaged
         expr: aidb_health{state="damaged"} == 1
         for: 5m
         labels: { severity: critical }
-        annotations: { summary: "Data is damaged, and no repair has ended. The log names the file and the way out." }
+        annotations: { summary: "Data is corrupt and has not been repaired. See the log for the file and the remedy." }
       - alert: AikvDiskFailing
         expr: aidb_disk_failing == 1
         labels: { severity: critical }
-        annotations: { summary: "The disk has damaged data again soon after a repair. Replace it." }
+        annotations: { summary: "The disk corrupted data again soon after a repair. Replace it." }
       - alert: AikvDiskUnhealthy
         expr: aidb_health{state=~"slow|stalled|full"} == 1
         for: 1m
@@ -35,7 +35,7 @@ groups:
       - alert: AikvDataRepaired
         expr: increase(aidb_disk_repairs_total[1h]) > 0
         labels: { severity: warning }
-        annotations: { summary: "The server has replaced damaged data by a copy. Check its disk." }
+        annotations: { summary: "The server repaired corrupt data from another copy. Check its disk." }
       - alert: AikvDiskNearlyFull
         expr: aidb_disk_free_bytes < 2^30 or aidb_disk_free_bytes < aidb_disk_table_bytes / 5
         for: 5m
@@ -50,21 +50,21 @@ groups:
         expr: rate(aidb_disk_write_stall_seconds_total[5m]) > 0.1
         for: 10m
         labels: { severity: warning }
-        annotations: { summary: "Writes wait for compactions." }
+        annotations: { summary: "Writes are stalled by compaction." }
       - alert: AikvBackupFailed
         expr: aidb_backup_last_status == 0
         for: 15m
         labels: { severity: warning }
-        annotations: { summary: "The last backup has failed. The log has the reason." }
+        annotations: { summary: "The last backup failed. See the log for the reason." }
       - alert: AikvBackupDamaged
         expr: max_over_time(aidb_backup_last_damaged_pieces[1h]) > 0
         labels: { severity: warning }
-        annotations: { summary: "The target has damaged earlier backups. `aidb backup list` shows which are sound." }
+        annotations: { summary: "The backup target contains corrupt backups. `aidb backup list` shows which are intact." }
       - alert: AikvBackupLate
         expr: aidb_backup_late == 1
         for: 5m
         labels: { severity: critical }
-        annotations: { summary: "One and a half periods have passed without a backup." }
+        annotations: { summary: "No backup has completed for 1.5 backup intervals." }
       - alert: AikvReplicaLinkDown
         expr: redis_master_link_up == 0 and on (job, instance) aidb_ready
         for: 5m
@@ -74,12 +74,12 @@ groups:
         expr: redis_connected_slave_lag_seconds > 30 and on (job, instance) aidb_ready
         for: 5m
         labels: { severity: warning }
-        annotations: { summary: "A replica acknowledges nothing." }
+        annotations: { summary: "A replica has stopped acknowledging writes." }
       - alert: AikvCopiesMissing
         expr: aidb_cluster_copies_missing > 0
         for: 10m
         labels: { severity: warning }
-        annotations: { summary: "The cluster has fewer copies than it should." }
+        annotations: { summary: "The cluster is under-replicated." }
       - alert: AikvFrequentElections
         expr: increase(aidb_cluster_elections_total[15m]) / aidb_cluster_groups > 10
         for: 5m

@@ -1,242 +1,277 @@
-"""The life of a release of the chart, beside a client that must lose no acknowledged write.
-
-    python3 tests/chart/scenarios.py DIRECTORY_OF_THE_PROGRAMS [GROUPS]
-
-It needs root, helm, ip, curl, openssl, redis-cli and PyYAML. All servers listen in a network namespace of the test.
-"""
+"""What operators do to a release, including their mistakes. Each scenario starts with an empty namespace."""
 
 import os
-import random
-import socket
-import ssl
-import subprocess
-import sys
-import tempfile
-import threading
-import time
-from concurrent.futures import ThreadPoolExecutor
+import signal
+from pathlib import Path
 
-from pods import GATEWAY, Cluster, render, run, until
+from release import CHART, NAME, PROJECT, Release, node_id, replies_with
+from rendering import render
+from support import TIMEOUT_SECONDS, run, until
+from workload import Client, Writer
 
-
-def encode(*words):
-    return (f"*{len(words)}\r\n" + "".join(f"${len(str(word))}\r\n{word}\r\n" for word in words)).encode()
+COMMIT_0_2_0 = "61e8412"
+BACKUPS = {"target": "/backups/shop", "claimName": "backups"}
+TLS = {"secretName": "certificate"}
 
 
-class Client:
-    """Connects through the service, and follows redirections."""
-
-    def __init__(self, cluster):
-        self.cluster = cluster
-        self.stream = None
-
-    def _connect(self, pod):
-        service = self.cluster.objects["Service", self.cluster.name]["spec"]["ports"][0]
-        connection = socket.create_connection((pod.ip, service["port"]), timeout=3)
-        if service["name"] == "tls":
-            tls = ssl.create_default_context(cafile=self.cluster.dir / "account/ca.crt")
-            connection = tls.wrap_socket(connection, server_hostname=GATEWAY)
-        self.stream = connection.makefile("rwb")
-        self._exchange("AUTH", self.cluster.secrets[self.cluster.name]["password"].decode())
-
-    def _exchange(self, *words):
-        self.stream.write(encode(*words))
-        self.stream.flush()
-        line = self.stream.readline().decode().rstrip()
-        if line.startswith("$") and line != "$-1":
-            return self.stream.readline().decode().rstrip()
-        return line
-
-    def ask(self, *words):
-        """Returns the reply, or None after an error."""
-        try:
-            pods = list(self.cluster.pods.values())
-            if self.stream is None:
-                self._connect(random.choice([pod for pod in pods if pod.is_ready()]))
-            reply = self._exchange(*words)
-            if reply.startswith("-MOVED"):
-                self._connect([pod for pod in pods if f" {pod.name}." in reply][0])
-                reply = self._exchange(*words)
-        except (OSError, IndexError):
-            reply = ""
-        if reply and not reply.startswith("-"):
-            return reply
-        self.stream = None
-        return None
+def check_cluster(writer: Writer, step: str) -> None:
+    writer.release.await_full_replication()
+    writer.check(step)
 
 
-class Writer:
-    """Writes new keys all the time."""
-
-    def __init__(self, cluster):
-        self.cluster = cluster
-        self.acknowledged = []
-        self.longest_pause = 0.0
-        self.is_running = True
-        self.thread = threading.Thread(target=self._write, daemon=True)
-        self.thread.start()
-
-    def _write(self):
-        client = Client(self.cluster)
-        key = 0
-        last = time.monotonic()
-        while self.is_running:
-            key += 1
-            if client.ask("SET", key, key) == "+OK":
-                self.acknowledged.append(key)
-                self.longest_pause = max(self.longest_pause, time.monotonic() - last)
-                last = time.monotonic()
-            time.sleep(0.05)
-
-    def check(self):
-        count = len(self.acknowledged)
-        if self.is_running:
-            until("more writes are acknowledged", lambda: len(self.acknowledged) > count + 10)
-        client = Client(self.cluster)
-        lost = [key for key in self.acknowledged[:count] if until("a read succeeds", lambda: client.ask("GET", key)) != str(key)]
-        assert not lost, f"acknowledged writes are lost: {lost}"
-
-    def stop(self):
-        self.is_running = False
-        self.thread.join()
+def back_up(release: Release) -> None:
+    until("a backup succeeds", Client(release, timeout=60).send, "BACKUP")
 
 
-def at_node(pod, *words):
-    return run(*pod.inside("bash", "-c", 'REDISCLI_AUTH=$(</etc/aikv/secrets/password) redis-cli -p "$NODE_PORT" "$@"', "-", *words))
+def scaling(release: Release) -> None:
+    release.install({"zones": True})
+    writer = Writer(release)
+    check_cluster(writer, "install")
+    for ordinal, pod in release.pods().items():
+        until(f"{pod.name} has its zone", replies_with, pod, "CONFIG GET availability-zone", f"zone-{ordinal}")
+        if os.path.exists("/proc/net/if_inet6"):
+            pod.sandbox.execute("curl", "--fail", "http://[::1]:9121/healthz")
 
+    # The worst case for a new pod is that its peers cached its name as missing just before it started.
+    peers = [pod.ip for pod in release.pods().values()]
+    host = f"{NAME}-3.{NAME}-nodes.{release.namespace}.svc"
+    release.dns.cache_as_missing(peers, host, TIMEOUT_SECONDS)
+    release.start_upgrade({"cluster": {"nodes": 5}})
+    new = until("the new pod exists", lambda: release.pods().get(3))
+    until("the new pod has started", lambda: new.ip and new.passes("startupProbe"))
+    release.dns.cache_as_missing(peers, host)
+    until("the new pod is ready", lambda: new.is_ready)
+    client = Client(release, timeout=30)
+    # A single error could be due to an election.
+    replies = (client.send_to((new.ip, 6379), "GET 1") for _ in range(2))
+    assert not all("LOADING" in reply and new.passes("readinessProbe") for reply in replies), "ready but not serving"
+    check_cluster(writer, "scale up to five nodes")
+    ids = [node_id(release.pods()[ordinal]) for ordinal in range(5)]
 
-def await_whole(cluster):
-    """Waits until the cluster has the pods as its nodes, and no others."""
-    count = len(cluster.pods)
-    fields = [f"cluster_known_nodes:{count}", f"aidb_cluster_nodes_ready:{count}", "aidb_cluster_copies_missing:0"]
-    for pod in cluster.pods.values():
-        until(f"{pod.name} has {fields}", lambda: pod.is_ready() and set(fields) <= set(at_node(pod, "CLUSTER", "INFO").split()))
-        until(f"{pod.name} may stop", lambda: pod.answers("/stopz"))
+    release.rollback()
+    check_cluster(writer, "scale down by rolling back")
 
+    release.upgrade({"cluster": {"nodes": 5}})
+    check_cluster(writer, "scale up on the old volumes")
+    assert [ordinal for ordinal in range(5) if node_id(release.pods()[ordinal]) == ids[ordinal]] == [0, 1, 2]
 
-def refusal(values):
-    try:
-        render(values)
-    except subprocess.CalledProcessError as error:
-        return error.stderr
-    return ""
+    release.lose_volume(0)
+    release.evict(1)
+    check_cluster(writer, "lose a volume and evict the next pod")
 
-
-def odd_values(name):
-    def pod(values):
-        return render(values)["StatefulSet", name]["spec"]["template"]["spec"]
-
-    assert "backups.target" in refusal({"backups": {"target": "/backups2", "claimName": "backups"}})
-    assert "tls.secretName" in refusal({"tls": {"clientCertificates": True}})
-    assert "0.2.0" in refusal({"image": {"tag": "0.1.1"}})
-    assert "pullSecrets" in refusal({"image": {"pullSecrets": ["registry"]}})
-    assert "cluster.nodes=3" in refusal({"cluster": {"nodes": 5, "recoverAt": 0}})
-    assert "quotes" in refusal({"settings": {"data-umask": 0o77}})
-    assert "--data-umask=077" in pod({"settings": {"data-umask": "077"}})["containers"][0]["args"]
-
-    # Kubernetes refuses a request above the limit.
-    assert "memory" not in pod({"resources": {"limits": {"memory": "256Mi"}}})["containers"][0]["resources"]["requests"]
-    assert "runAsUser" not in pod({"podSecurityContext": {"runAsUser": None}})["securityContext"]
-
-    rules = render({"tls": {"secretName": "certificate"}})["NetworkPolicy", name]["spec"]["ingress"]
-    assert [port["port"] for rule in rules if "from" not in rule for port in rule["ports"]] == [6380, 9121]
-    print("ok: odd values", flush=True)
-
-
-def life_of_a_cluster(cluster, groups):
-    def upgrade(nodes, recover_at=-1, **more):
-        backups = {"target": "/backups/cluster", "claimName": "backups"}
-        cluster.apply({"cluster": {"nodes": nodes, "groups": groups, "recoverAt": recover_at}, "backups": backups, "zones": True, **more})
-
-    def passed(scenario):
-        await_whole(cluster)
-        writer.check()
-        print(f"ok: {scenario}; {len(writer.acknowledged)} writes, the longest pause {writer.longest_pause:.1f} s", flush=True)
-        writer.longest_pause = 0.0
-
-    upgrade(3)
-    writer = Writer(cluster)
-    passed("install")
-    if os.path.exists("/proc/net/if_inet6"):
-        run(*cluster.pods[0].inside("curl", "--fail", "http://[::1]:9121/healthz"))
-
-    changed = {"settings": {"timeout": 3600000, "lazyfree-lazy-expire": True}}
-    upgrade(3, **changed)
-    assert all(at_node(pod, "CONFIG", "GET", "timeout").split() == ["timeout", "3600000"] for pod in cluster.pods.values())
-    passed("roll")
-
-    upgrade(5, **changed)
-    passed("grow from three to five")
-    names = {ordinal: at_node(pod, "CLUSTER", "MYID") for ordinal, pod in cluster.pods.items()}
-
-    upgrade(3, **changed)
-    passed("shrink")
-
-    upgrade(5, **changed)
-    passed("grow again, on the old volumes")
-    assert [at_node(pod, "CLUSTER", "MYID") == names[ordinal] for ordinal, pod in cluster.pods.items()] == [True] * 3 + [False] * 2
-
-    # The next pod is deleted as soon as the disruption budget allows it.
-    cluster.lose(0)
-    cluster.create(0)
-    cluster.await_ready()
-    cluster.delete([1])
-    cluster.create(1)
-    passed("lose a volume")
-
-    # The recovery below has to prefer its survivor to this older backup.
-    until("a backup is made", lambda: Client(cluster).ask("BACKUP") == "+OK")
-    assert "sound" in run(*cluster.pods[1].inside("aidb", "backup", "verify", "/backups/cluster"))
-    upgrade(3, **changed)
-    passed("shrink again")
-
-    # The survivor has all writes once it may stop.
+    release.upgrade({"cluster": {"nodes": 3}})
+    check_cluster(writer, "scale down again")
     writer.stop()
-    await_whole(cluster)
-    cluster.scale_to_zero()
-    for lost in [0, 2]:
-        cluster.delete_claim(lost)
-    upgrade(3, recover_at=1)
-    passed("recover from one survivor")
-
-    cluster.uninstall()
-    print("ok: uninstall", flush=True)
 
 
-def life_of_a_server(cluster):
-    values = {"mode": "server", "tls": {"secretName": "certificate"}, "backups": {"target": "/backups/server", "claimName": "backups"}}
-    cluster.apply(values)
-    writer = Writer(cluster)
-    writer.check()
+def recovery(release: Release) -> None:
+    release.install({"backups": BACKUPS, "zones": True})
+    writer = Writer(release)
+    check_cluster(writer, "install")
+
+    # Recovery must prefer the survivor's data to this older backup.
+    back_up(release)
+    release.pods()[1].sandbox.execute("aidb", "backup", "verify", BACKUPS["target"])
+    writer.check("back up")
     writer.stop()
-    until("a backup is made", lambda: Client(cluster).ask("BACKUP") == "+OK")
+    release.await_full_replication()
 
-    cluster.lose(0)
-    cluster.apply(values)
-    writer.check()
-    cluster.uninstall()
-    print("ok: one server with TLS restores itself", flush=True)
-
-
-def main():
-    if "IN_NAMESPACES" not in os.environ:
-        os.execvpe("unshare", ["unshare", "--net", "--mount", sys.executable, *sys.argv], {**os.environ, "IN_NAMESPACES": "1"})
-
-    with tempfile.TemporaryDirectory() as directory, ThreadPoolExecutor(16) as starter:
-        cluster = Cluster(directory, sys.argv[1], starter)
-        try:
-            odd_values(cluster.name)
-            life_of_a_cluster(cluster, int(sys.argv[2]) if len(sys.argv) > 2 else 1)
-            cluster.delete_claim(0)
-            life_of_a_server(cluster)
-        except BaseException:
-            for log in sorted(cluster.dir.glob("*.log")):
-                print(f"--- {log.name}", *log.read_text().splitlines()[-25:], sep="\n")
-            raise
-        finally:
-            for pod in cluster.pods.values():
-                pod.kill()
+    release.api.call("PATCH", f"{release.set_path}/scale", {"spec": {"replicas": 0}})
+    release.await_rollout()
+    release.delete_claim(0)
+    release.delete_claim(2)
+    release.upgrade({"cluster": {"recoverAt": 1}})
+    check_cluster(writer, "recover from one survivor")
 
 
-if __name__ == "__main__":
-    main()
+def enabling_tls(release: Release) -> None:
+    release.install({})
+    writer = Writer(release)
+    check_cluster(writer, "install")
+
+    plaintext_only = {pod.ip for pod in release.pods().values()}
+    settings = {"timeout": 3600000, "lazyfree-lazy-expire": True}
+    release.start_upgrade({"tls": {**TLS, "allowPlaintext": True}, "settings": settings})
+    endpoints = until("the TLS port has an endpoint", release.endpoints, "tls")
+    assert plaintext_only.isdisjoint(ip for ip, _ in endpoints), "TLS clients are routed to a pod without TLS"
+    check_cluster(writer, "enable TLS in a rolling restart")
+    for pod in release.pods().values():
+        until(f"{pod.name} has the new setting", replies_with, pod, "CONFIG GET timeout", "3600000")
+
+    release.upgrade({"tls": {"allowPlaintext": False}})
+    until("the plaintext port has no endpoints", lambda: not release.endpoints("redis"))
+    check_cluster(writer, "close the plaintext port")
+    writer.stop()
+
+
+def restricted_user(release: Release) -> None:
+    release.install({"cluster": {"groups": release.groups, "nodes": 5}})
+    writer = Writer(release)
+    check_cluster(writer, "install")
+    pods = release.pods()
+    as_admin = "--user admin --pass sesame"
+    until("the admin user exists", replies_with, pods[0], "ACL SETUSER admin on >sesame +@all", "OK")
+    until("default is restricted", replies_with, pods[0], f"{as_admin} ACL SETUSER default -@dangerous", "OK")
+
+    departed = node_id(pods[4])
+    release.upgrade({"cluster": {"nodes": 4}})
+    assert "cannot leave the cluster: NOPERM" in pods[4].log.read_text()
+    until("the node is removed", replies_with, pods[0], f"{as_admin} CLUSTER FORGET {departed}", "OK")
+    check_cluster(writer, "scale down without permission")
+
+    release.edit_secret({"admin-user": "admin", "admin-password": "sesame"})
+    release.upgrade({"cluster": {"nodes": 3}})
+    check_cluster(writer, "scale down as the admin user")
+    writer.stop()
+
+
+def hung_pod(release: Release) -> None:
+    release.install({})
+    writer = Writer(release)
+    check_cluster(writer, "install")
+    pod = release.pods()[0]
+    restarts = pod.restarts
+    pod.sandbox.signal(signal.SIGSTOP)
+    until("the hung container is restarted", lambda: pod.restarts > restarts)
+    check_cluster(writer, "restart after a failed liveness probe")
+    writer.stop()
+
+
+def forgotten_values(release: Release) -> None:
+    # The pods stay pending, because their Secret does not exist.
+    release.helm("install", CHART, "--set=cluster.groups=32,existingSecret=own")
+    assert "cluster.groups cannot change from 32 to 1" in release.upgrade_error("--set=settings.timeout=1")
+    assert "existingSecret was own" in release.upgrade_error("--set=cluster.groups=32")
+    assert "mode cannot change" in release.upgrade_error("--reuse-values", "--set=mode=server")
+    assert release.api.find(release.set_path)["metadata"]["generation"] == 1
+
+
+def platform_values(release: Release) -> None:
+    release.api.call("POST", "/apis/scheduling.k8s.io/v1/priorityclasses", {"metadata": {"name": "high"}, "value": 9})
+    terms = {"nodeSelectorTerms": [{"matchExpressions": [{"key": "spot", "operator": "DoesNotExist"}]}]}
+    values = {
+        "mode": "server",
+        "podLabels": {"team": "shop"},
+        "priorityClassName": "high",
+        "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}},
+        "service": {"type": "NodePort", "nodePort": 30079, "annotations": {"owner": "shop"}},
+        "extraEnv": [{"name": "AWS_CA_BUNDLE", "value": "/etc/s3/tls.crt"}],
+        "extraVolumes": [{"name": "s3", "secret": TLS}],
+        "extraVolumeMounts": [{"name": "s3", "mountPath": "/etc/s3"}],
+    }
+    release.install(values)
+    pod = release.pods()[0]
+    assert pod.metadata["labels"]["team"] == "shop"
+    assert pod.spec["priority"] == 9
+    assert pod.spec["affinity"] == values["affinity"]
+    assert "BEGIN CERTIFICATE" in pod.sandbox.execute("bash", "-c", 'cat "$AWS_CA_BUNDLE"')
+    service = release.api.find(f"{release.prefix}/services/{NAME}")
+    assert service["metadata"]["annotations"]["owner"] == "shop"
+    assert service["spec"]["ports"][0]["nodePort"] == 30079
+
+    # Argo CD runs the hook again on every sync.
+    secret = release.secret()
+    objects = render(values, f"--namespace={release.namespace}")
+    for kind in ["ServiceAccount", "Role", "RoleBinding", "Job"]:
+        hook = objects[kind, f"{NAME}-secret"]
+        group = "api/v1" if hook["apiVersion"] == "v1" else f"apis/{hook['apiVersion']}"
+        path = f"/{group}/namespaces/{release.namespace}/{kind.lower()}s"
+        release.api.call("POST", path, hook)
+    until("the Job succeeds", lambda: release.api.find(f"{path}/{NAME}-secret")["status"].get("succeeded"))
+    assert release.secret() == secret
+
+
+def roll_back_broken_upgrade(writer: Writer) -> None:
+    release = writer.release
+    old = release.pods()[0]
+    release.start_upgrade({"settings": {"misspelled": 1}})
+    until("the new pod crashes", lambda: any(pod is not old and pod.restarts for pod in release.pods().values()))
+    release.edit_secret({"password": "rotated"})
+    release.rollback()
+    assert release.secret()["password"] == "rotated"
+    writer.check("roll back a broken upgrade and keep the new password")
+
+
+def standalone(release: Release) -> None:
+    values = {"mode": "server", "tls": TLS, "backups": BACKUPS}
+    release.install(values)
+    writer = Writer(release)
+    writer.check("install with TLS")
+    writer.stop()
+    roll_back_broken_upgrade(writer)
+
+    back_up(release)
+    release.lose_volume(0)
+    writer.check("restore a lost volume from the backup")
+
+    release.uninstall()
+    release.install(values)
+    assert release.secret()["password"] == "rotated"
+    writer.check("reinstall")
+
+
+def chart_0_2_0(release: Release) -> Path:
+    directory = release.api.dir / release.namespace
+    directory.mkdir()
+    archive = directory / "dist.tar"
+    run("git", "-C", PROJECT, "archive", f"--output={archive}", COMMIT_0_2_0, "dist")
+    run("tar", "-xf", archive, "-C", directory)
+    return directory / "dist/helm/aikv"
+
+
+def cluster_upgrade(release: Release) -> None:
+    release.install({"tls": TLS, "zones": True}, chart_0_2_0(release))
+    secret = release.secret()
+    writer = Writer(release)
+    check_cluster(writer, "install chart 0.2.0")
+
+    release.start_upgrade({"settings": {"compatible-with": "0.2.0"}})
+    (port,) = release.api.find(f"{release.prefix}/services/{NAME}")["spec"]["ports"]
+    assert port["targetPort"] == 6380, "the old pods do not name their TLS port"
+    check_cluster(writer, "upgrade")
+
+    release.rollback()
+    check_cluster(writer, "roll back to chart 0.2.0")
+    assert release.secret() == secret
+    writer.stop()
+
+
+def standalone_upgrade(release: Release) -> None:
+    release.install({"mode": "server"}, chart_0_2_0(release))
+    secret = release.secret()
+    writer = Writer(release)
+    writer.check("install chart 0.2.0")
+
+    release.upgrade({"settings": {"compatible-with": "0.2.0"}})
+    writer.check("upgrade")
+    release.rollback()
+    writer.check("roll back to chart 0.2.0")
+    writer.stop()
+
+    # Follow the advice in the chart's notes.
+    notes = release.upgrade({})
+    assert "--cascade=orphan" in notes
+    pods = release.pods()
+    release.api.call("DELETE", release.set_path, {"propagationPolicy": "Orphan"})
+    until("the StatefulSet is gone", lambda: not release.api.find(release.set_path))
+    assert "WARNING" not in release.upgrade({"existingSecret": NAME} if "existingSecret" in notes else {})
+    assert release.pods() == pods, "switching the policy restarted the pod"
+    assert release.secret() == secret
+    roll_back_broken_upgrade(writer)
+
+
+SCENARIOS = {
+    scenario.__name__.replace("_", "-"): scenario
+    for scenario in [
+        scaling,
+        recovery,
+        enabling_tls,
+        restricted_user,
+        hung_pod,
+        forgotten_values,
+        platform_values,
+        standalone,
+        cluster_upgrade,
+        standalone_upgrade,
+    ]
+}

@@ -1,6 +1,6 @@
 apiVersion: v2
 name: aikv
-description: A Redis-compatible server for more data than memory, alone or as a cluster that loses no acknowledged write
+description: A Redis-compatible server for datasets larger than memory, standalone or as a cluster that loses no acknowledged write
 type: application
 version: 0.3.0
 appVersion: 0.3.0

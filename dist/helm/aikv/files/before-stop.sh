@@ -1,37 +1,57 @@
 # shellcheck shell=bash
-# Runs before Kubernetes stops a node. It returns when the cluster can do without the node.
+# The preStop hook, which returns once the node can stop safely. Kubernetes ends it after `cluster.stopSeconds`.
 #
-# A pod beyond the wanted number leaves the cluster. Any other one will return, and only waits until each group keeps a majority.
-set -u
-account=/var/run/secrets/kubernetes.io/serviceaccount
-REDISCLI_AUTH=$(</etc/aikv/secrets/password)
-export REDISCLI_AUTH
+# A pod that is being scaled away leaves the cluster. Any other pod will come back, so it only waits until every group
+# has a quorum without it.
+secrets=/etc/aikv/secrets
+ordinal=${POD_NAME##*-}
 
-passes() { curl --silent --fail --max-time 5 --output /dev/null "http://127.0.0.1:9121$1"; }
+passes() { curl --silent --noproxy '*' --fail --max-time 5 --output /dev/null "http://127.0.0.1:9121$1"; }
 
-# Prints the wanted number of pods: 0 once the release is removed, and nothing if the API does not answer.
-wanted_pods() {
-    local host=$KUBERNETES_SERVICE_HOST reply
-    [[ $host != *:* ]] || host="[$host]"
-    reply=$(curl --silent --max-time 5 --retry 3 --write-out ' %{http_code}' --cacert $account/ca.crt \
-        --header "Authorization: Bearer $(<$account/token)" \
-        "https://$host:$KUBERNETES_SERVICE_PORT/apis/apps/v1/namespaces/$(<$account/namespace)/statefulsets/${POD_NAME%-*}/scale")
+# Prints the desired (`spec`) or actual (`status`) pod count: 0 after an uninstall, and nothing if the API is down.
+pod_count() {
+    local reply
+    reply=$(call_api "/apis/apps/v1/namespaces/$POD_NAMESPACE/statefulsets/${POD_NAME%-*}/scale")
     case ${reply##* } in
-        200) if [[ $reply =~ \"spec\":[^}]*\"replicas\":\ *([0-9]+) ]]; then echo "${BASH_REMATCH[1]}"; else echo 0; fi ;;
+        200) if [[ $reply =~ \"$1\":[^}]*\"replicas\":\ *([0-9]+) ]]; then echo "${BASH_REMATCH[1]}"; else echo 0; fi ;;
         401 | 403 | 404) echo 0 ;;
     esac
 }
 
-# The server ends by itself once the others have its copies.
+run_as_admin() {
+    local user=() password=$secrets/password
+    if [ -s $secrets/admin-user ]; then
+        user=(--user "$(<$secrets/admin-user)") password=$secrets/admin-password
+    fi
+    REDISCLI_AUTH=$(<$password) timeout 60 redis-cli -p "$NODE_PORT" "${user[@]}" "$@" 2>&1
+}
+
+# The server exits by itself once its replicas have moved. Fails if access is denied, because retrying would not help.
 leave() {
+    local reply is_leaving=''
     while passes /healthz; do
-        redis-cli -p "$NODE_PORT" CLUSTER FORGET MYSELF
+        reply=$(run_as_admin CLUSTER FORGET MYSELF)
+        [[ $reply != *OK ]] || is_leaving=yes
+        if [[ -z $is_leaving && $reply =~ NOPERM|NOAUTH ]]; then
+            # Kubernetes discards a hook's output, so write to the container's log.
+            echo "cannot leave the cluster: $reply. Run CLUSTER FORGET for $POD_NAME as an administrator," \
+                "and set admin-user and admin-password in the Secret before you scale down again" >>/proc/1/fd/2
+            return 1
+        fi
         sleep 2
     done
 }
 
-# A cluster that has not served for half a minute loses nothing by this stop.
-await_majority() {
+# Pods that still hold replicas must stop one at a time, or each would count on the other for a quorum.
+await_higher_ordinals() {
+    local count
+    until count=$(pod_count status) && [ -n "$count" ] && ((count <= ordinal + 1)); do sleep 2; done
+    # Let the failure detector notice the last of them.
+    sleep 3
+}
+
+# Gives up once the node has not served for 30 seconds, because stopping it then makes nothing worse.
+await_quorum() {
     local served=$SECONDS
     until passes /stopz || ((SECONDS - served > 30)); do
         if passes '/readyz?clients'; then served=$SECONDS; fi
@@ -39,13 +59,15 @@ await_majority() {
     done
 }
 
-# The service stops sending clients meanwhile.
+# Give the Service time to stop routing clients here.
 sleep 5
-wanted=$(wanted_pods)
-if [ "$wanted" = 0 ]; then
+desired=$(pod_count spec)
+if [ "$desired" = 0 ]; then
     exit
-elif [ -n "$wanted" ] && ((wanted >= 3 && ${POD_NAME##*-} >= wanted)); then
-    leave
-else
-    await_majority
+elif [ -z "$desired" ] || ((desired < 3 || ordinal < desired)); then
+    await_quorum
+elif ! leave; then
+    await_higher_ordinals
+    await_quorum
+    exit 1
 fi

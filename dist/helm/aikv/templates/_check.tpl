@@ -1,26 +1,36 @@
-{{/* Refuses values that the schema allows, but that would fail in the pods or mean something else there. */}}
+{{/* Rejects values that pass the schema but would fail or be misinterpreted in the pods. */}}
 {{- define "aikv.check" -}}
 {{- $backups := .Values.backups }}
 {{- $isOnClaim := and $backups.claimName (regexMatch "^/backups(/|$)" $backups.target) }}
 {{- if and $backups.target (not (hasPrefix "s3://" $backups.target)) (not $isOnClaim) }}
-{{- fail "backups.target is neither s3://BUCKET/PREFIX nor a directory below /backups with backups.claimName" }}
+{{- fail "backups.target must be s3://BUCKET/PREFIX, or a directory under /backups with backups.claimName set" }}
 {{- end }}
 
 {{- if and .Values.tls.clientCertificates (not .Values.tls.secretName) }}
-{{- fail "tls.clientCertificates needs tls.secretName" }}
+{{- fail "tls.clientCertificates requires tls.secretName" }}
 {{- end }}
 
 {{- if regexMatch "^v?0[.]1[.]" .Values.image.tag }}
-{{- fail "image.tag is older than 0.2.0, which the chart needs. The page on Kubernetes in the manual has the way back" }}
+{{- fail "image.tag must be 0.2.0 or later. To downgrade further, see the Kubernetes page in the manual" }}
 {{- end }}
 
 {{- if and (ge (int .Values.cluster.recoverAt) 0) (gt (int .Values.cluster.nodes) 3) }}
-{{- fail "cluster.recoverAt needs cluster.nodes=3. Add nodes after the recovery" }}
+{{- fail "cluster.recoverAt requires cluster.nodes=3. Add nodes after the recovery" }}
+{{- end }}
+
+{{- if and (eq .Values.mode "cluster") (eq (toString .Values.podManagementPolicy) "OrderedReady") }}
+{{- fail "podManagementPolicy=OrderedReady requires mode=server, because a cluster's first pod cannot become ready alone" }}
+{{- end }}
+
+{{- range $label, $_ := include "aikv.selector" . | fromYaml }}
+{{- if hasKey ($.Values.podLabels | default dict) $label }}
+{{- fail (printf "podLabels must not set %s, which the chart uses to select its pods" $label) }}
+{{- end }}
 {{- end }}
 
 {{- range list "data-umask" "unixsocketperm" }}
 {{- if kindIs "float64" (get ($.Values.settings | default dict) .) }}
-{{- fail (printf "put the value of settings.%s in quotes, since YAML turns 077 into 63" .) }}
+{{- fail (printf "put the value of settings.%s in quotes, because YAML parses 077 as 63" .) }}
 {{- end }}
 {{- end }}
 {{- end }}

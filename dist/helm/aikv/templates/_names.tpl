@@ -1,9 +1,9 @@
-{{/* The name of all objects. A pod's label of its revision adds 11 characters to it. */}}
+{{/* The base name for all objects. It leaves room for the 11 characters that a pod's revision label adds. */}}
 {{- define "aikv.name" -}}
 {{- ternary .Release.Name (printf "%s-aikv" .Release.Name) (contains "aikv" .Release.Name) | trunc 52 | trimSuffix "-" -}}
 {{- end }}
 
-{{/* The domain of the pods' names. */}}
+{{/* The pods' DNS domain. */}}
 {{- define "aikv.domain" -}}
 {{ include "aikv.name" . }}-nodes.{{ .Release.Namespace }}.svc
 {{- end }}
@@ -22,7 +22,7 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end }}
 
-{{/* Writes a value as the server reads it. YAML turns `yes` into a boolean, and Helm a large number into 1e+09. */}}
+{{/* Formats a setting for the server, because YAML parses `yes` as a boolean and Helm prints large numbers as 1e+09. */}}
 {{- define "aikv.setting" -}}
 {{- if kindIs "bool" . }}{{ ternary "yes" "no" . }}{{ else if kindIs "float64" . }}{{ toJson . }}{{ else }}{{ . }}{{ end -}}
 {{- end }}

@@ -1,5 +1,5 @@
 {{- if and (eq .Values.mode "cluster") .Values.tls.secretName }}
-# A node cannot close its plain ports, which ask for no certificate. Only other nodes may reach them.
+# Cluster nodes cannot close their plaintext ports, which require no certificate, so restrict those to other nodes.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -10,7 +10,7 @@ spec:
     matchLabels: {{- include "aikv.selector" . | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
-    - ports: [{ port: 6380 }, { port: 9121 }]
+    - ports: [{ port: 6380 }, { port: 9121 }{{ if .Values.tls.allowPlaintext }}, { port: 6379 }{{ end }}]
     - from:
         - podSelector:
             matchLabels: {{- include "aikv.selector" . | nindent 14 }}

@@ -2,7 +2,12 @@
 {{- $domain := include "aikv.domain" . }}
 {{- $isCluster := eq .Values.mode "cluster" }}
 {{- $backups := .Values.backups }}
+{{- $installed := include "aikv.installed" . | fromYaml }}
+{{- $readsNodeZone := include "aikv.readsNodeZone" . }}
+{{- $recovers := and $isCluster (ge (int .Values.cluster.recoverAt) 0) }}
+{{- $hasPlaintextPort := or $isCluster (not .Values.tls.secretName) .Values.tls.allowPlaintext }}
 {{- include "aikv.check" . }}
+{{- include "aikv.checkUpgrade" . }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -11,27 +16,27 @@ metadata:
 spec:
   serviceName: {{ $name }}-nodes
   replicas: {{ ternary .Values.cluster.nodes 1 $isCluster }}
+  # With ordered startup, a cluster would never get a quorum and a rollback would not replace a broken pod. The field is
+  # immutable, so an existing StatefulSet keeps its policy.
+  podManagementPolicy: {{ .Values.podManagementPolicy | default $installed.podManagementPolicy | default "Parallel" }}
   {{- if $isCluster }}
-  # No node is ready alone.
-  podManagementPolicy: Parallel
-  # Clients and leaders settle before the next node stops.
+  # Lets clients and leaders settle before the next node stops.
   minReadySeconds: 10
   {{- end }}
   selector:
     matchLabels: {{- include "aikv.selector" . | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "aikv.selector" . | nindent 8 }}
+      labels: {{- merge (include "aikv.selector" . | fromYaml) (.Values.podLabels | default dict) | toYaml | nindent 8 }}
       annotations: {{- merge (dict) .Values.podAnnotations (dict "prometheus.io/scrape" "true" "prometheus.io/port" "9121") | toYaml | nindent 8 }}
     spec:
       serviceAccountName: {{ $name }}
       automountServiceAccountToken: {{ $isCluster }}
-      enableServiceLinks: false
       terminationGracePeriodSeconds: {{ ternary (int .Values.cluster.stopSeconds) 60 $isCluster }}
-      securityContext: {{- toYaml .Values.podSecurityContext | nindent 8 }}
-      imagePullSecrets: {{- toYaml .Values.image.pullSecrets | nindent 8 }}
-      nodeSelector: {{- toYaml .Values.nodeSelector | nindent 8 }}
-      tolerations: {{- toYaml .Values.tolerations | nindent 8 }}
+      {{- include "aikv.podDefaults" . | nindent 6 }}
+      {{- with .Values.affinity }}
+      affinity: {{- toYaml . | nindent 8 }}
+      {{- end }}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -47,22 +52,28 @@ spec:
         {{- end }}
       containers:
         - name: aikv
-          image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
-          {{- if and $isCluster (ge (int .Values.cluster.recoverAt) 0) }}
+          {{- include "aikv.containerDefaults" . | nindent 10 }}
+          {{- if or $readsNodeZone $recovers }}
           command:
             - bash
             - -c
-            - '[ "$POD_NAME" != {{ $name }}-{{ .Values.cluster.recoverAt }} ] || set -- "$@" --cluster-recover; exec aikv "$@"'
+            - |
+              {{- if $readsNodeZone }}
+              {{- include "aikv.script" (list . "find-zone.sh") | nindent 14 }}
+              {{- end }}
+              {{- if $recovers }}
+              [ "$POD_NAME" != {{ $name }}-{{ .Values.cluster.recoverAt }} ] || set -- "$@" --cluster-recover
+              {{- end }}
+              exec aikv "$@"
             - aikv
           {{- end }}
           args:
             - --requirepass-file=/etc/aikv/secrets/password
-            # A pod may have only an IPv6 address, or its machine no IPv6 at all.
+            # Works both in IPv6-only pods and on hosts without IPv6.
             - "--bind=* -::*"
             - --http-port=9121
             {{- if $isCluster }}
-            # The list stays that of the first nodes. Later pods join them.
+            # The first three pods bootstrap the cluster, and any others join it.
             - --cluster-nodes={{ $name }}-0.{{ $domain }}:6379,{{ $name }}-1.{{ $domain }}:6379,{{ $name }}-2.{{ $domain }}:6379
             - --cluster-announce-hostname=$(POD_NAME).{{ $domain }}
             - --cluster-groups={{ .Values.cluster.groups }}
@@ -77,7 +88,7 @@ spec:
             {{- if .Values.tls.clientCertificates }}
             - --tls-ca-cert-file=/etc/aikv/tls/ca.crt
             {{- end }}
-            {{- if not $isCluster }}
+            {{- if not $hasPlaintextPort }}
             - --port=0
             {{- end }}
             {{- end }}
@@ -93,22 +104,48 @@ spec:
           env:
             - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
             {{- if $isCluster }}
-            # The port at which the node answers for itself.
+            - { name: POD_NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
+            # The port on which commands run on this node instead of being proxied to the leader.
             - { name: NODE_PORT, value: "{{ ternary 26379 6379 (eq (int .Values.cluster.groups) 1) }}" }
             {{- end }}
             {{- if .Values.zones }}
             - { name: AIKV_AVAILABILITY_ZONE, valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } } }
             {{- end }}
-          {{- if $backups.secretName }}
+            {{- if $readsNodeZone }}
+            - { name: NODE_NAME, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }
+            {{- end }}
+            {{- with .Values.extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+          {{- if or $backups.secretName .Values.extraEnvFrom }}
           envFrom:
-            - secretRef: { name: {{ $backups.secretName | quote }} }
+            {{- with $backups.secretName }}
+            - secretRef: { name: {{ quote . }} }
+            {{- end }}
+            {{- with .Values.extraEnvFrom }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
           {{- end }}
           ports:
+            {{- if $hasPlaintextPort }}
             - { name: redis, containerPort: 6379 }
+            {{- end }}
+            {{- if .Values.tls.secretName }}
+            - { name: tls, containerPort: 6380 }
+            {{- end }}
             - { name: http, containerPort: 9121 }
-          # The port answers once the node has found its name and opened its data, and during a restore.
-          startupProbe: { httpGet: { path: /healthz, port: http }, periodSeconds: 2, failureThreshold: 1800 }
-          livenessProbe: { httpGet: { path: /healthz, port: http }, timeoutSeconds: 5, failureThreshold: 6 }
+          # The HTTP port opens once the node has resolved its name and opened its data, or has started a restore.
+          startupProbe:
+            httpGet: { path: /healthz, port: http }
+            periodSeconds: 2
+            failureThreshold: 1800
+            terminationGracePeriodSeconds: 60
+          livenessProbe:
+            httpGet: { path: /healthz, port: http }
+            timeoutSeconds: 5
+            failureThreshold: 6
+            # A hung server must not get the pod's grace period, which is meant for moving replicas.
+            terminationGracePeriodSeconds: 60
           readinessProbe: { httpGet: { path: "/readyz?clients", port: http }, periodSeconds: 2 }
           lifecycle:
             preStop:
@@ -118,13 +155,12 @@ spec:
                   - bash
                   - -c
                   - |
-                    {{- .Files.Get "files/before-stop.sh" | nindent 20 }}
+                    {{- include "aikv.script" (list . "before-stop.sh") | nindent 20 }}
                 {{- else }}
                 command: [sleep, "5"]
                 {{- end }}
           resources: {{- toYaml .Values.resources | nindent 12 }}
-          securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: { drop: [ALL] } }
-          # Nothing lies below /run/secrets, where it would hide the token of the service account.
+          # A mount at /run/secrets would hide the service account token.
           volumeMounts:
             - { name: data, mountPath: /data }
             - { name: scratch, mountPath: /tmp }
@@ -135,15 +171,21 @@ spec:
             {{- if $backups.claimName }}
             - { name: backups, mountPath: /backups }
             {{- end }}
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
       volumes:
         - { name: scratch, emptyDir: {} }
-        # 288 is 0440: the group of the volumes may read.
+        # 288 is mode 0440, which lets the fsGroup read the files.
         - { name: secrets, secret: { secretName: {{ include "aikv.secret" . | quote }}, defaultMode: 288 } }
         {{- if .Values.tls.secretName }}
         - { name: tls, secret: { secretName: {{ .Values.tls.secretName | quote }}, defaultMode: 288 } }
         {{- end }}
         {{- if $backups.claimName }}
         - { name: backups, persistentVolumeClaim: { claimName: {{ $backups.claimName | quote }} } }
+        {{- end }}
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
         {{- end }}
   volumeClaimTemplates:
     - metadata: { name: data }
