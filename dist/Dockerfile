@@ -1,5 +1,5 @@
 # After dist/build:  docker build -t aikv -f dist/Dockerfile target/dist
-# The base must be at least as new as the system that has built the package.
+# The base image's glibc must be at least as new as that of the system that built the package.
 ARG BASE=debian:trixie-slim
 FROM $BASE
 COPY aikv_*.deb /tmp/
@@ -11,9 +11,9 @@ RUN useradd --system --uid 999 --user-group aikv \
 USER 999
 WORKDIR /data
 VOLUME /data
-# These are defaults: a file, a flag or AIKV_DIR wins. Protected mode refuses other machines until there is a password.
+# A config file, flag or AIKV_DIR overrides these defaults. Protected mode rejects remote clients until a password is set.
 ENV AIKV_DEFAULT_DIR=/data AIKV_DEFAULT_BIND=0.0.0.0
 EXPOSE 6379
-# Any reply counts, also NOAUTH and LOADING. Replace this check if a file or a flag chooses another port.
+# Any reply counts, including NOAUTH and LOADING. Replace this check if a config file or flag changes the port.
 HEALTHCHECK --interval=10s --timeout=8s --start-period=5m CMD redis-cli -p "${AIKV_PORT:-6379}" PING >/dev/null || exit 1
 ENTRYPOINT ["aikv"]

@@ -1,5 +1,5 @@
-# Three nodes that look like one server. Write `password` and `secret` into the directory `secrets` beside this file first:
-# see docs/server/install.md.
+# A three-node cluster that clients see as one server. First create secrets/password and secrets/secret next to this
+# file: see docs/server/install.md.
 name: aikv
 
 x-node: &node

@@ -729,6 +729,25 @@ fn the_chart_has_the_version_of_the_crate() {
     assert!(chart.contains(&format!("\nversion: {version}\nappVersion: {version}\n")));
 }
 
+/// Helm reads only files inside the chart, and a default Windows clone has no symlinks.
+#[test]
+fn the_chart_has_a_copy_of_the_alerting_rules() {
+    let read = |path: &str| fs::read_to_string(root().join(path)).unwrap();
+    let original = "dist/prometheus/alerts.yml";
+    let copy = "dist/helm/aikv/files/alerts.yml";
+    assert!(read(original) == read(copy), "{copy} differs from {original}");
+}
+
+/// Without a timeout, a hung job runs for six hours.
+#[test]
+fn every_workflow_job_has_a_timeout() {
+    for entry in fs::read_dir(root().join(".github/workflows")).unwrap() {
+        let path = entry.unwrap().path();
+        let text = fs::read_to_string(&path).unwrap();
+        assert_eq!(text.matches("\n    timeout-minutes:").count(), text.matches("\n    runs-on:").count(), "{path:?}");
+    }
+}
+
 /// If a second package named a program, `cargo run` would not know which one to start.
 #[test]
 fn cargo_run_starts_the_server() {

@@ -14,10 +14,10 @@ jobs:
   run:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
-    # The tests make network namespaces.
+    # The tests create network namespaces.
     container: { image: "rust:1.95-bookworm", options: --privileged }
     steps:
-      # The checks of upgrades build earlier releases.
+      # The upgrade tests build earlier releases.
       - uses: actions/checkout@v4
         with: { fetch-depth: 0, persist-credentials: false }
       - uses: mamba-org/setup-micromamba@v2

@@ -10,7 +10,7 @@ jobs:
   check:
     strategy:
       fail-fast: false
-      matrix: { check: [fuzz, sweep, miri] }
+      matrix: { check: [fuzz, sweep, miri, audit] }
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     steps:
@@ -43,6 +43,18 @@ jobs:
       - run: rustup component add clippy && git config --global safe.directory "$PWD"
       - run: .ci/run packages ${{ matrix.steps }}
 
+  chart:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container: { image: "rust:1.95-bookworm", options: --privileged }
+    steps:
+      - uses: actions/checkout@v4
+        with: { fetch-depth: 0, persist-credentials: false }
+      - uses: mamba-org/setup-micromamba@v2
+        with: { init-shell: none }
+      - run: git config --global safe.directory "$PWD"
+      - run: .ci/run packages whole-chart
+
   planted:
     strategy:
       fail-fast: false
@@ -60,7 +72,7 @@ jobs:
   newest:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
-    # The tests make network namespaces, and none may be skipped.
+    # The tests create network namespaces, and none may be skipped.
     container: { image: "rust:bookworm", options: --privileged }
     steps:
       - uses: actions/checkout@v4

@@ -10,16 +10,27 @@ env:
   IMAGE: ghcr.io/${{ github.repository }}
 
 jobs:
-  packages:
-    strategy:
-      # An old system, since the programs need at least its C library.
-      matrix: { system: [ubuntu-22.04, ubuntu-22.04-arm] }
-    runs-on: ${{ matrix.system }}
-    permissions: { contents: read, packages: write }
+  verify:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
     steps:
       - uses: actions/checkout@v4
         with: { persist-credentials: false }
       - run: dist/publish check "$TAG"
+      - run: rustup update stable
+      - run: dist/publish verify "$TAG"
+
+  packages:
+    needs: verify
+    strategy:
+      # Build on an old system, because the binaries require its glibc version or later.
+      matrix: { system: [ubuntu-22.04, ubuntu-22.04-arm] }
+    runs-on: ${{ matrix.system }}
+    timeout-minutes: 120
+    permissions: { contents: read, packages: write }
+    steps:
+      - uses: actions/checkout@v4
+        with: { persist-credentials: false }
       - run: sudo apt-get -q update && sudo apt-get -q -y install dpkg-dev redis-tools
       - run: rustup update stable && rustup component add llvm-tools && cargo install --locked cargo-deb
       - run: dist/build
@@ -36,6 +47,7 @@ jobs:
   release:
     needs: packages
     runs-on: ubuntu-24.04
+    timeout-minutes: 20
     permissions: { contents: write, packages: write }
     env: { GH_TOKEN: "${{ github.token }}" }
     steps:
@@ -47,9 +59,23 @@ jobs:
       - run: dist/publish chart "$TAG" "$IMAGE"
       - run: dist/publish release "$TAG" "$IMAGE"
 
+  # A published crate cannot be replaced, so this waits until the release exists.
+  crates:
+    needs: release
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    environment: crates-io
+    steps:
+      - uses: actions/checkout@v4
+        with: { persist-credentials: false }
+      - run: rustup update stable
+      - run: dist/publish crates "$TAG"
+        env: { CARGO_REGISTRY_TOKEN: "${{ secrets.CARGO_REGISTRY_TOKEN }}" }
+
   manual:
     needs: release
     runs-on: ubuntu-24.04
+    timeout-minutes: 30
     permissions: { contents: read, pages: write, id-token: write }
     environment: github-pages
     steps:
