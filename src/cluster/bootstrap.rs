@@ -68,12 +68,18 @@ impl<E: Env> Bootstrap<E> {
     /// # Errors
     /// Fails on an I/O error.
     pub fn finish(self, member: NodeConfig) -> Result<()> {
-        self.commit(member)?;
+        self.finish_at(member, None)
+    }
+
+    /// Like [`finish`](Self::finish), but starts the log at `first_index` if given, which must be partly random.
+    pub(crate) fn finish_at(self, member: NodeConfig, first_index: Option<u64>) -> Result<()> {
+        self.commit(member, first_index)?;
         self.engine.close()
     }
 
-    fn commit(&self, member: NodeConfig) -> Result<()> {
-        let first = raft::first_entry(&self.env);
+    fn commit(&self, member: NodeConfig, first_index: Option<u64>) -> Result<()> {
+        let mut first = raft::first_entry(&self.env);
+        first.index = first_index.unwrap_or(first.index);
         let mut batch = WriteBatch::new();
         for group in 0..self.groups {
             let generation = Generation::first_of(GroupId::at(group));
@@ -175,7 +181,7 @@ mod tests {
 
         let is_cluster = |env: &TestEnv| StoppedLog::open(env, &dir.join(LOG_DIR)).is_ok();
         assert!(!is_cluster(&env.fork_durable()));
-        bootstrap.commit(NodeConfig { number: NodeId(1), nodes: 3, lanes: 1, log_bytes: 1 << 20 }).unwrap();
+        bootstrap.commit(NodeConfig { number: NodeId(1), nodes: 3, lanes: 1, log_bytes: 1 << 20 }, None).unwrap();
         let left = env.fork_durable();
         assert!(is_cluster(&left));
         let options = Options { wal: false, durability: Durability::Buffered, ..Options::default() };

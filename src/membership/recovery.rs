@@ -68,6 +68,9 @@ pub struct Recovery<'r, P: Platform> {
 /// The latest data of a group, and its last entry.
 type LatestCopy = (Arc<dyn Store>, u64);
 
+/// Adapts a group's recovered data, given its last index. May return the index at which the new log has to start.
+type Reseed<'a> = &'a dyn Fn(&dyn Store, u64) -> crate::Result<Option<u64>>;
+
 fn beside<P: Platform>(dir: &NodeDir<P>, suffix: &str) -> NodeDir<P> {
     let mut name = dir.0.as_os_str().to_owned();
     name.push(suffix);
@@ -168,6 +171,11 @@ impl<P: Platform> Recovery<'_, P> {
     /// # Errors
     /// Fails if recovery is refused or on an I/O error. The message gives the remedy.
     pub fn run(self) -> Result<(), Failure> {
+        self.run_with(&|_, _| Ok(None))
+    }
+
+    /// Like [`run`](Self::run), for an application whose data refers to log positions.
+    pub(crate) fn run_with(self, reseed: Reseed<'_>) -> Result<(), Failure> {
         let setting = self.applicant.settings.program().names().recover;
         if is_recovered(self.dir) {
             tracing::warn!(
@@ -176,10 +184,10 @@ impl<P: Platform> Recovery<'_, P> {
             );
             return Ok(());
         }
-        self.recover().map_err(|why| why.about(setting))
+        self.recover(reseed).map_err(|why| why.about(setting))
     }
 
-    fn recover(&self) -> Result<(), Failure> {
+    fn recover(&self, reseed: Reseed<'_>) -> Result<(), Failure> {
         let env = P::current();
         let dir = self.dir;
         if !dir.has(NodeFile::Engine) {
@@ -212,7 +220,8 @@ impl<P: Platform> Recovery<'_, P> {
 
         let new = beside(dir, ".recovering");
         // The others may have returned during the copy.
-        let filled = self.fill(&new, &copies, &*meta, &former).and_then(|()| self.check_no_majority(&former, &*meta));
+        let filled =
+            self.fill(&new, &copies, &*meta, &former, reseed).and_then(|()| self.check_no_majority(&former, &*meta));
         if filled.is_err() {
             // Ignore the result: the first error is the one to report.
             let _ = new.clear(&[]);
@@ -315,6 +324,7 @@ impl<P: Platform> Recovery<'_, P> {
         copies: &[LatestCopy],
         meta: &dyn Store,
         former: &ClusterMetadata,
+        reseed: Reseed<'_>,
     ) -> Result<(), Failure> {
         let env = P::current();
         new.clear(&[])?;
@@ -324,9 +334,11 @@ impl<P: Platform> Recovery<'_, P> {
 
         let bootstrap = Bootstrap::begin(env.clone(), &new.0, self.options.clone(), copies.len() + 1)?;
         let is_log_position_key = |key: &[u8]| key == APPLIED || key == CUT;
-        for (group, (store, _)) in copies.iter().enumerate() {
+        let mut first_index = None;
+        for (group, (store, last)) in copies.iter().enumerate() {
             let new_store = bootstrap.store(group);
             copy(&**store, &*new_store, is_log_position_key).map_err(|error| self.with_remedy(error))?;
+            first_index = first_index.max(reseed(&*new_store, *last)?);
             if self.applicant.settings.program() == Program::Server {
                 // `aidb repair` may have dropped keys of the survivor.
                 recount_copy(&env, &*new_store)?;
@@ -347,7 +359,8 @@ impl<P: Platform> Recovery<'_, P> {
         drop(new_meta);
 
         let nodes = self.members.len() as u64;
-        Ok(bootstrap.finish(NodeConfig { number: self.members.own, nodes, lanes: 1, log_bytes: self.log_bytes })?)
+        let member = NodeConfig { number: self.members.own, nodes, lanes: 1, log_bytes: self.log_bytes };
+        Ok(bootstrap.finish_at(member, first_index)?)
     }
 
     /// Adds the lossless remedy to a corruption error from a replica.

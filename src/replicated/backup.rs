@@ -11,6 +11,7 @@ use super::api::command_data::{check_size, checked};
 use super::format::{NO_LEASE, RECORDING, SILENCE_KEYS, TIME, user_key};
 use super::leases::store::attached_lease;
 use super::node::{GROUP, node_dir, node_options};
+use super::storage::continuity::{continue_after_restore, save_marks};
 use super::storage::expiry::{deadline_of, put_deadline, stored_number};
 use super::storage::versions::lease_ttl_ms;
 use super::supervisor::Shared;
@@ -154,7 +155,8 @@ pub(crate) fn write<P: Platform>(view: &View, median_ms: Option<u64>, dir: &Path
         };
         copy(view.iter(), add, |batch| engine.write(batch).map(drop))?;
         engine.flush()?;
-        engine.close()
+        engine.close()?;
+        save_marks::<P>(view, partial, options)
     })
 }
 
@@ -191,8 +193,10 @@ pub(crate) fn found<P: Platform>(shared: &Shared<P>, backup: &Path, nodes: usize
         let bootstrap = Bootstrap::begin(P::current(), partial, shared.options.clone(), GROUPS)?;
         let store = bootstrap.store(GROUP);
         copy(source.iter(), add, |mut batch| store.write(&mut batch).map(drop))?;
+        let first_index = continue_after_restore::<P>(&*store, backup, &shared.options)?;
         let log_bytes = shared.cluster.log_bytes;
-        bootstrap.finish(NodeConfig { number: NodeId(1), nodes: nodes as u64, lanes: 1, log_bytes })
+        bootstrap
+            .finish_at(NodeConfig { number: NodeId(1), nodes: nodes as u64, lanes: 1, log_bytes }, Some(first_index))
     })
 }
 

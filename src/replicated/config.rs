@@ -181,9 +181,10 @@ impl Cluster {
 
     /// Adds a query for [`query`](super::Replicated::query): a function that reads a current view, and writes nothing.
     ///
-    /// A query runs on the calling node, concurrently with commands and up to 15 other queries. A panic fails only that
-    /// call. A query that has [timed out](Self::command_timeout) occupies one of the 16 slots until it returns, and if
-    /// all slots are held this way, new queries fail immediately.
+    /// A query runs on the calling node, concurrently with commands and other queries. A panic fails only that call.
+    /// Each query has 16 slots for concurrent calls, and a node runs at most 256 calls in total. A call that has [timed
+    /// out](Self::command_timeout) occupies its slot until it returns, and if all 16 are held this way, new calls to
+    /// that query fail immediately.
     pub fn query(
         mut self,
         name: impl Into<String>,

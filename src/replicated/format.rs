@@ -28,6 +28,9 @@
 //! | 2 | grant | TTL (8), maybe: lock name, slice: value, only if free (1) | a [`Granted`]; empty if the lock is held |
 //! | 3 | revoke | lease (8) | |
 //!
+//! Since 0.3.0, a grant for a lock carries its *owner* in the command's `call_once` field: the identity of the node's
+//! directory (8) and a random number that identifies the process (8). A 0.2.0 leader ignores that field.
+//!
 //! A [`Check`] is a negation flag (1), the key as a slice, and a predicate: 1 exists; 2 equals, with the value as a
 //! slice; 3 created at, 4 modified at or 5 unchanged since, with a revision; or 6 lease is live, with the lease (8).
 //!
@@ -36,6 +39,7 @@
 //! | `k` | the value | the value |
 //! | `v` | the value with its revisions | slice: its [`KeyVersion`]; the value |
 //! | `w` | renewal of the leases (8 each) that follow | those of them that have ended (8 each) |
+//! | `x` (0.3.0) | the locks left by earlier processes of the owner that follows | their leases (8 each) |
 //!
 //! The reply to request 6 is an index (8), followed by a time (8) if the view must hide keys that have expired by then.
 //!
@@ -55,15 +59,17 @@
 //! | `d`, user key | its deadline (8), a hash of its value (8) |
 //! | `e`, deadline (8), user key | empty. Valid only while `d` has the same deadline |
 //! | `p`, user key | its deadline (8), if it was set during a clock dispute |
-//! | `u` | the revision since which the map records revisions |
+//! | `u` | the revision since which the map records revisions; a recovery stores it with cluster ID 0 |
 //! | `ul` | the number of the last lease (8) |
 //! | `v`, user key | [`KeyVersion`]: cluster (8); varints: lease, then index and writes at creation and at last change |
-//! | `w`, lease (8) | its time to live (8); 0 while its keys are being removed |
+//! | `w`, lease (8) | its time to live (8), or 0 while its keys are being removed; for a lock, an optional owner (16) |
 //! | `x`, lease (8), store key | empty: the key is attached. For a user key, valid only while `v` has the same lease |
 //! | `y`, slice: name of a lock, lease (8) | the value of that holder or waiter |
 //! | `z`, lease (8) | how long (8) earlier leaders went without a renewal |
 //!
-//! The keys from `u` on need release 0.2.0. Earlier releases ignore `p`.
+//! The keys from `u` on need release 0.2.0. Earlier releases ignore `p`, and 0.2.0 ignores owners.
+//!
+//! A backup's `REVISION` file holds the next log index (8), the last lease ID (8) and a hash of both (8).
 //!
 //! Integers in keys are big-endian, and times are milliseconds since 1970. Within an entry, deleting a key immediately
 //! after its `e` or `x` record denotes an expiry.
@@ -151,6 +157,8 @@ pub const VERSION_WITH_EXPIRY: u32 = EXPIRY.release.protocol();
 pub(crate) const EXPIRY: Need<'static> = Need { release: Release::V0_1_1, feature: "keys-that-expire" };
 /// The feature required by a map with key revisions, leases or locks. An older leader would not maintain them.
 pub(crate) const LEASES: Need<'static> = Need { release: Release::V0_2_0, feature: "leases-and-revisions" };
+/// Locks record their owner. This needs no format marker, because an older leader just lets such locks expire.
+pub(crate) const LOCK_OWNERS: Need<'static> = Need { release: Release::V0_3_0, feature: "lock-owners" };
 
 /// Returns the error for bytes that this version cannot read.
 pub(crate) fn malformed(what: &str) -> Error {
@@ -427,9 +435,16 @@ impl<'a> Request<'a> {
         match Request::take(&mut Decoder::new(encoded))? {
             Request::Expiring(_) => Some(EXPIRY),
             Request::Command { name: OPERATION, .. } => Some(LEASES),
+            request if Lookup::is_for_orphans(request) => Some(LOCK_OWNERS),
             Request::Get(key) if !key.starts_with(USER_KEYS.0) => Some(LEASES),
             _ => None,
         }
+    }
+
+    /// Returns the owner of the lock that it requests, if it names one.
+    pub(crate) fn lock_owner(self) -> Option<LockOwner> {
+        let Request::Command { name: OPERATION, once, .. } = self else { return None };
+        LockOwner::decode(once?)
     }
 
     /// Returns whether it runs a user-defined command.
@@ -497,6 +512,49 @@ pub fn decode_leases(bytes: &[u8]) -> Option<Vec<u64>> {
     Some(leases.iter().copied().map(u64::from_le_bytes).collect())
 }
 
+/// The process that holds a lock or waits for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LockOwner {
+    /// The identity of the node's Raft log, which changes when the directory is replaced.
+    pub(crate) directory: u64,
+    /// A random number that changes with each `Replicated::open`.
+    pub(crate) incarnation: u64,
+}
+
+impl LockOwner {
+    pub(crate) fn encode(self) -> Vec<u8> {
+        numbered(self.directory, &self.incarnation.to_le_bytes())
+    }
+
+    /// Decodes an owner. Returns `None` if `bytes` is empty or malformed.
+    pub fn decode(bytes: &[u8]) -> Option<LockOwner> {
+        let mut from = Decoder::new(bytes);
+        let owner = LockOwner { directory: from.u64()?, incarnation: from.u64()? };
+        from.is_empty().then_some(owner)
+    }
+}
+
+/// Upper bounds on the revisions and fencing tokens that a map had issued when it was backed up.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct HighWaterMarks {
+    pub(crate) index: u64,
+    pub(crate) lease: u64,
+}
+
+impl HighWaterMarks {
+    pub(crate) fn encode(self) -> Vec<u8> {
+        let mut out = numbered(self.index, &self.lease.to_le_bytes());
+        let checksum = hash64(&out, 0);
+        put_u64(&mut out, checksum);
+        out
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<HighWaterMarks> {
+        let marks = HighWaterMarks { index: get_u64(bytes, 0)?, lease: get_u64(bytes, 8)? };
+        bytes.starts_with(&marks.encode()).then_some(marks)
+    }
+}
+
 /// The meaning of the key in a [`Request::Get`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -507,6 +565,8 @@ pub enum Lookup {
     Versioned(Vec<u8>),
     /// Renews these leases.
     Renewal(Vec<u64>),
+    /// Lists the leases of the locks that earlier processes on this owner's directory left behind.
+    Orphans(LockOwner),
 }
 
 impl Lookup {
@@ -516,6 +576,7 @@ impl Lookup {
             Lookup::Value(key) => Request::Get(key).encode(),
             Lookup::Versioned(key) => Request::Get(&version_key(key)).encode(),
             Lookup::Renewal(leases) => Request::Get(&[LEASE_KEYS.0, &encode_leases(leases)].concat()).encode(),
+            Lookup::Orphans(owner) => Request::Get(&[&b"x"[..], &owner.encode()].concat()).encode(),
         }
     }
 
@@ -525,8 +586,13 @@ impl Lookup {
             (b'k', _) => Some(Lookup::Value(key.to_vec())),
             (b'v', key) => Some(Lookup::Versioned(user_key(key))),
             (b'w', leases) => decode_leases(leases).map(Lookup::Renewal),
+            (b'x', owner) => LockOwner::decode(owner).map(Lookup::Orphans),
             _ => None,
         }
+    }
+
+    pub(crate) fn is_for_orphans(request: Request<'_>) -> bool {
+        matches!(request, Request::Get([b'x', ..]))
     }
 
     /// Returns whether a request is a renewal, which has a path of its own.
@@ -684,6 +750,11 @@ pub enum Operation<B> {
 impl<B: AsRef<[u8]>> Operation<B> {
     /// Returns the bytes of its request.
     pub fn request(&self) -> Vec<u8> {
+        self.request_by(None)
+    }
+
+    /// Like [`request`](Self::request), naming the `owner` of the requested lock.
+    pub fn request_by(&self, owner: Option<LockOwner>) -> Vec<u8> {
         let mut out = Vec::new();
         match self {
             Operation::Transaction { lease, checks, then, otherwise } => {
@@ -708,7 +779,7 @@ impl<B: AsRef<[u8]>> Operation<B> {
                 put_u64(&mut out, *lease);
             }
         }
-        Request::Command { name: OPERATION, once: None, argument: &out }.encode()
+        Request::Command { name: OPERATION, once: owner.map(LockOwner::encode).as_deref(), argument: &out }.encode()
     }
 }
 
@@ -909,52 +980,4 @@ impl Answer {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn attempt(session: u64, requests: &[Request<'_>]) -> Vec<u8> {
-        let requests = requests.iter().flat_map(|request| request.encode());
-        Attempt::head(1, session, 0).into_iter().chain(requests).collect()
-    }
-
-    #[test]
-    fn the_example_is_what_is_sent() {
-        let body = attempt(0, &[Request::Get(&user_key(b"a"))]);
-        assert_eq!((body[0], &body[1..24], &body[24..]), (1, &[0; 23][..], &[5, 2, 0x6b, 0x61][..]));
-    }
-
-    #[test]
-    fn an_attempt_has_reads_or_writes() {
-        let swap = Request::Swap { key: b"k", old: None, new: Some(b"") };
-        let writes = [Request::Write(b"w"), swap, Request::Command { name: b"c", once: Some(b"o"), argument: b"a" }];
-        assert_eq!(Attempt::decode(&attempt(7, &writes)).unwrap().requests, writes);
-        assert!(Attempt::decode(&attempt(0, &[Request::Begin])).is_some());
-        for (session, requests) in [(0, &writes[..]), (7, &[swap, Request::Index]), (7, &[]), (7, &[swap; 257])] {
-            assert_eq!(Attempt::decode(&attempt(session, requests)), None);
-        }
-    }
-
-    #[test]
-    fn an_error_arrives_with_its_kind_and_text() {
-        let sent = Error::conflict("seat 3 is taken");
-        let arrived = decode_reply(&encode_reply(Err(&sent))).unwrap().unwrap_err();
-        assert_eq!((arrived.kind(), arrived.to_string()), (sent.kind(), sent.to_string()));
-        assert_eq!(decode_reply(&encode_reply(Ok(Some(b"")))).unwrap().unwrap(), Some(Vec::new()));
-    }
-
-    #[test]
-    fn the_key_layout_is_frozen() {
-        assert_eq!(reply_key(2, 257), b"r\0\0\0\0\0\0\0\x02\x01");
-        assert_eq!((deadline_key(b"kx"), deadline_key(USER_KEYS.1)), (b"dx".to_vec(), b"e".to_vec()));
-        assert_eq!(schedule_key(258, b"kx"), b"e\0\0\0\0\0\0\x01\x02x");
-        assert_eq!(scheduled(&schedule_key(258, b"kx")), Some((258, &b"x"[..])));
-        assert_eq!((version_key(b"kx"), version_key(USER_KEYS.1)), (b"vx".to_vec(), b"w".to_vec()));
-        assert_eq!(attached(&attachment_key(258, b"kx")), Some(&b"kx"[..]));
-        assert_eq!(queue_key(b"ab", 258), b"y\x02ab\0\0\0\0\0\0\x01\x02");
-        assert_eq!([lease_key(258), silence_key(258)], [b"w\0\0\0\0\0\0\x01\x02", b"z\0\0\0\0\0\0\x01\x02"]);
-        assert_eq!(provisional_key(b"kx"), b"px");
-        assert_eq!(session_of(&session_key(2)), Some(2));
-        assert_eq!(expiry_key(258, b"x"), b"t\0\0\0\0\0\0\x01\x02x");
-        assert_eq!(SessionRecord { last_call: 1, used_ms: 2 }.encode(), b"\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0");
-    }
-}
+mod tests;

@@ -130,6 +130,12 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("replicated_silence_forgotten", "a lease that nobody renews outlasts repeated elections"),
     ("replicated_holder_trusts_too_long", "a holder relies on its lease after the leader may have ended it"),
     ("replicated_lock_jumps_queue", "a waiter takes the lock when the one before it gives up"),
+    ("replicated_lagging_waiter_stays", "a waiter on a node with a full or hung disk blocks the lock queue"),
+    ("replicated_unlock_not_retried", "a lock stays held after an unlock that failed during an outage"),
+    ("replicated_orphans_kept", "a restarted node leaves its previous locks in place"),
+    ("replicated_lock_owner_not_loaded", "a new leader does not know which process owns each lock"),
+    ("replicated_plain_lease_orphaned", "a restart revokes the node's plain leases along with its locks"),
+    ("replicated_live_lock_orphaned", "taking a lock revokes the other locks of the same process"),
     ("replicated_cache_never_reloads", "a cache does not reload after its revision is compacted away"),
     ("replicated_dispatch_misses_range", "a watch misses a deleted range that begins before its prefix"),
 ];
@@ -339,6 +345,28 @@ impl<P: Platform> Replicated<P> {
         self.calls.grant(ttl).wait()
     }
 
+    /// Revokes any node's lease, and blocks until its keys are deleted. Succeeds if the lease has already ended.
+    ///
+    /// A [fencing token](Lock::token) is the ID of the lock's lease, so this can also break a lock or depose an elected
+    /// leader. **A holder on another node finds out only at its next renewal.** Until then, [`Lease::is_valid`] and
+    /// [`Lock::is_held`] still return true there, so revoke only if the holder is dead or its writes are fenced.
+    ///
+    /// ```no_run
+    /// # fn example(db: &aidb::replicated::Replicated) -> aidb::Result<()> {
+    /// if let Some(holder) = db.election("scheduler").leader().wait()? {
+    ///     db.revoke(aidb::replicated::LeaseId(holder.token))?;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Fails if the ID is 0, if a node runs a release before 0.2.0, or with any of the [common
+    /// errors](Self#errors-of-all-calls).
+    pub fn revoke(&self, lease: LeaseId) -> Result<()> {
+        self.calls.revoke(lease).wait()
+    }
+
     /// Sets the value of a key, which is deleted when the lease ends. Returns the revision of the write. Any later
     /// write of the key replaces its lease.
     ///
@@ -349,7 +377,8 @@ impl<P: Platform> Replicated<P> {
     }
 
     /// Blocks until the caller acquires the lock, in first-come, first-served order. If the holder's process dies, the
-    /// lock is released after `ttl`.
+    /// lock is released after `ttl`, or as soon as its node restarts. A waiter loses its position if its node lags
+    /// behind the leader for several seconds.
     ///
     /// Lock names are a separate namespace from keys. Locks are not reentrant: a second call waits for the first
     /// handle, even on the same thread. For a deadline, use [`with_timeout`](AsyncReplicated::with_timeout).

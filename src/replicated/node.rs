@@ -12,6 +12,7 @@ use super::leader::command_runner::CommandRunner;
 use super::leader::executor::Executor;
 use super::leader::term::TermState;
 use super::leases::renewals::Renewals;
+use super::storage::continuity::continue_after_recovery;
 use super::storage::expiry::stored_number;
 use super::supervisor::Shared;
 use super::watch::feed::{Feed, Promptness};
@@ -66,7 +67,7 @@ pub(crate) struct MapNode<P: Platform> {
     threads: Mutex<P, Vec<P::Join>>,
     /// The log's commit index when the node was opened, and whether the log had entries.
     committed: u64,
-    had_entries: bool,
+    pub(crate) had_entries: bool,
     pub(crate) term_state: Mutex<P, TermState>,
     pub(crate) commands: CommandRunner<P>,
     pub(crate) feed: Arc<Feed<P>>,
@@ -118,7 +119,9 @@ impl<P: Platform> MapNode<P> {
                 log_bytes: cluster.log_bytes,
                 applicant: &Applicant::new(cluster.clone(), &guard, Passwords::default()),
             };
-            recovery.run().map_err(refused)?;
+            recovery
+                .run_with(&|store, last| continue_after_recovery::<P>(store, last, &shared.options).map(Some))
+                .map_err(refused)?;
         }
 
         let founders =
@@ -431,8 +434,14 @@ impl<P: Platform> MapNode<P> {
 }
 
 /// Names a feature in an error.
-fn feature_name(need: Need<'_>) -> &'static str {
-    if need == EXPIRY { "keys that expire" } else { "leases and revisions of keys" }
+fn feature_name(need: Need<'_>) -> &str {
+    if need == EXPIRY {
+        "keys that expire"
+    } else if need == LEASES {
+        "leases and revisions of keys"
+    } else {
+        need.feature
+    }
 }
 
 /// Returns the engine options used each time the node opens, rejecting those that a node cannot honor.

@@ -8,16 +8,19 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use super::Cluster;
 use super::client::call_queue::CallQueue;
 use super::client::driver::Driver;
 use super::client::queries::QueryPermits;
 use super::leases::keeper::LeaseKeeper;
+use super::leases::ownership::Ownership;
+use super::leases::revocations::Revocations;
+use super::leases::waiters::LockWaiters;
 use super::node::{GROUP, MapNode};
 use super::sync::promise::Promise;
 use super::sync::wait::Alarms;
 use super::sync::wakeup::Wakeup;
 use super::watch::feed::Feed;
+use super::{AsyncReplicated, Cluster};
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, Mutex, NodeId};
 use crate::lsm::Options;
@@ -38,6 +41,9 @@ pub(crate) struct Shared<P: Platform> {
     pub(crate) reads: Arc<CallQueue<P>>,
     pub(crate) feed: Arc<Feed<P>>,
     pub(crate) keeper: LeaseKeeper<P>,
+    pub(crate) ownership: Ownership<P>,
+    pub(crate) revocations: Revocations<P>,
+    pub(crate) waiters: LockWaiters<P>,
     pub(crate) alarms: Alarms<P>,
     pub(crate) queries: QueryPermits,
     is_leaderless: AtomicBool,
@@ -67,13 +73,16 @@ impl<P: Platform> Shared<P> {
         Shared {
             writes: CallQueue::new(true, cluster.timeout),
             reads: CallQueue::new(false, cluster.timeout),
+            queries: QueryPermits::new(cluster.queries.keys().cloned()),
             cluster: Arc::new(cluster),
             dir: P::current().disk().absolute(dir),
             options,
             feed: Arc::default(),
             keeper: LeaseKeeper::default(),
+            ownership: Ownership::default(),
+            revocations: Revocations::default(),
+            waiters: LockWaiters::default(),
             alarms: Alarms::default(),
-            queries: QueryPermits::default(),
             is_leaderless: AtomicBool::new(false),
             status_changed: Wakeup::default(),
             state: Default::default(),
@@ -213,6 +222,8 @@ pub(crate) async fn supervise<P: Platform>(shared: Arc<Shared<P>>, opened: Promi
         }
     });
 
+    P::Runtime::spawn("locks", release_stuck_locks(shared.clone()));
+
     let mut opened = Some(opened);
     let ended = serve(&shared, &mut opened).await;
 
@@ -221,6 +232,7 @@ pub(crate) async fn supervise<P: Platform>(shared: Arc<Shared<P>>, opened: Promi
         Err(error) => error.clone(),
     };
     shared.fail(reason);
+    shared.ownership.release();
     // Ignore the result: the task of the calls has ended either way.
     let _ = drained.await;
 
@@ -228,6 +240,18 @@ pub(crate) async fn supervise<P: Platform>(shared: Arc<Shared<P>>, opened: Promi
         opened.keep(ended.clone());
     }
     ended
+}
+
+/// Releases the locks and queue positions that this node cannot use, until the node has stopped.
+async fn release_stuck_locks<P: Platform>(shared: Arc<Shared<P>>) {
+    let calls = AsyncReplicated { shared: shared.clone(), time: None, waiting_bytes_max: u64::MAX };
+    let orphans = shared.ownership.revoke_orphans(&calls);
+    let work = async { tokio::join!(biased; orphans, shared.waiters.run(&calls), shared.revocations.run(&calls)) };
+    tokio::select! {
+        biased;
+        () = shared.changes.until(|| shared.failure().is_some()) => {}
+        _ = work => {}
+    }
 }
 
 /// Reopens the node in a loop, like a process supervisor. A failure on the first open is fatal.
@@ -270,6 +294,7 @@ async fn serve_once<P: Platform>(
         node => node?,
     };
 
+    shared.ownership.claim(&shared.dir, &node);
     let started = node.start();
     if started.is_ok() {
         node.replay().await;

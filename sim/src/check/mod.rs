@@ -130,7 +130,7 @@ pub fn checker(kind: &str) -> &'static str {
         "copy-apart" | "wait-broken" => "write history",
         "lost-reply" | "stale-cache" | "wrong-rights" | "broken-pause" => "session model",
         "lost-message" | "messages-apart" => "subscribers",
-        "lost-lease" | "false-holder" => "leases",
+        "lost-lease" | "false-holder" | "idle-lock" => "leases",
         "wrong-outcome" | "wrong-revision" | "wrong-expiry" | "wrong-change" | "wrong-cache" => "map model",
         "stale-metadata" | "lost-setting" => "registers",
         "false-refusal" | "stranger-admitted" => "members",

@@ -132,6 +132,8 @@ pub(crate) struct MapHistory {
     promises: BTreeMap<u64, u64>,
     /// The highest token that has held each lock.
     tokens: BTreeMap<String, u64>,
+    /// The tokens that each node's latest process has held.
+    tokens_by_node: BTreeMap<u8, Vec<u64>>,
 }
 
 impl MapHistory {
@@ -158,6 +160,13 @@ impl MapHistory {
     /// Records that a holder is about to give its lease up.
     pub(crate) fn release(&mut self, lease: u64) {
         self.promises.remove(&lease);
+    }
+
+    /// Records that a node restarts, which gives up its locks but not its plain leases.
+    pub(crate) fn note_restart(&mut self, node: u8) {
+        for token in self.tokens_by_node.remove(&node).unwrap_or_default() {
+            self.release(token);
+        }
     }
 
     /// Adds an entry that a node applies at `now_ns`, unless another one has before.
@@ -461,7 +470,8 @@ impl MapHistory {
         self.tokens.get(lock).copied().unwrap_or(0)
     }
 
-    pub(crate) fn note_holder(&mut self, lock: &str, token: u64) {
+    pub(crate) fn note_holder(&mut self, node: u8, lock: &str, token: u64) {
+        self.tokens_by_node.entry(node).or_default().push(token);
         self.tokens.insert(lock.to_owned(), token.max(self.last_token(lock)));
     }
 

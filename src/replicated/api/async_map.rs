@@ -20,7 +20,7 @@ use crate::replicated::client::call_queue::CallQueue;
 use crate::replicated::client::queries::run_query;
 use crate::replicated::config::address;
 use crate::replicated::format::{
-    KeyVersion, Lookup, NEVER, Reply, Request, USER_KEYS, malformed, numbered, split_number, user_key,
+    KeyVersion, Lookup, NEVER, Operation, Reply, Request, USER_KEYS, malformed, numbered, split_number, user_key,
 };
 use crate::replicated::leases::handle::begin_grant;
 use crate::replicated::leases::lock::{acquire, try_acquire};
@@ -159,7 +159,7 @@ impl<P: Platform> AsyncReplicated<P> {
     }
 
     /// Puts a request into a queue. `finish` gets its reply, and holds `more_bytes` until then.
-    fn enqueue<T: Send + 'static>(
+    pub(crate) fn enqueue<T: Send + 'static>(
         &self,
         queue: &Arc<CallQueue<P>>,
         request: Vec<u8>,
@@ -196,7 +196,7 @@ impl<P: Platform> AsyncReplicated<P> {
     }
 
     /// Like [`begin_write`](Self::begin_write), in any queue.
-    fn begin<T: Send + 'static>(
+    pub(crate) fn begin<T: Send + 'static>(
         &self,
         queue: &Arc<CallQueue<P>>,
         request: Result<Vec<u8>>,
@@ -279,6 +279,16 @@ impl<P: Platform> AsyncReplicated<P> {
         self.within_deadline(async move {
             let new = granting.await?.ok_or_else(|| malformed("the reply to a grant"))?;
             new.lease.when_valid().await
+        })
+    }
+
+    /// Begins a [`revoke`](Replicated::revoke).
+    pub fn revoke(&self, lease: LeaseId) -> Call<(), P> {
+        let shared = self.shared.clone();
+        let request = lease.checked().map(|lease| Operation::<&[u8]>::Revoke(lease).request());
+        self.begin_write(request, move |_| {
+            shared.keeper.release(lease.0);
+            Ok(())
         })
     }
 

@@ -1,11 +1,12 @@
 //! [`QueryPermits`]: limits the number of threads that run a handle's queries.
 //!
 //! Threads cannot be killed, so a query holds its permit until it returns, even after its call has timed out. Permits
-//! survive when the node is reopened.
+//! survive when the node is reopened. Each query name has its own permits, so a stuck query does not block the others.
 //!
-//! **Invariant:** queries use at most [`QUERIES_MAX`] runtime threads, leaving the rest for the node and its shutdown.
+//! **Invariant:** queries use at most [`THREADS_MAX`] runtime threads, leaving the rest for the node and its shutdown.
 //! **Checked by** `queries_that_have_timed_out_keep_their_permits`.
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,23 +21,35 @@ use crate::replicated::supervisor::Shared;
 use crate::runtime::Platform;
 use crate::runtime::tasks::{timeout, unblock};
 
-/// Maximum number of concurrent queries.
-const QUERIES_MAX: usize = 16;
+/// Maximum number of concurrent calls to one query, and to all queries together.
+const CALLS_MAX: usize = 16;
+const THREADS_MAX: usize = 256;
 
-/// A semaphore that limits concurrent queries.
+/// The limits on concurrent queries.
 pub(crate) struct QueryPermits {
+    by_name: BTreeMap<String, PermitPool>,
+    total: PermitPool,
+}
+
+impl QueryPermits {
+    pub(crate) fn new(names: impl Iterator<Item = String>) -> QueryPermits {
+        let by_name = names.map(|name| (name, PermitPool::new(CALLS_MAX))).collect();
+        QueryPermits { by_name, total: PermitPool::new(THREADS_MAX) }
+    }
+}
+
+/// A semaphore that detects when all of its permits are stuck.
+struct PermitPool {
     permits: Arc<Semaphore>,
     /// The last time at which a query has taken or returned a permit.
     last_used: Arc<AtomicU64>,
 }
 
-impl Default for QueryPermits {
-    fn default() -> QueryPermits {
-        QueryPermits { permits: Arc::new(Semaphore::new(QUERIES_MAX)), last_used: Arc::default() }
+impl PermitPool {
+    fn new(permits: usize) -> PermitPool {
+        PermitPool { permits: Arc::new(Semaphore::new(permits)), last_used: Arc::default() }
     }
-}
 
-impl QueryPermits {
     /// Waits for a permit. Returns `None` once all permits have been held for longer than the query timeout `time`.
     async fn acquire<P: Platform>(&self, time: Duration) -> Option<OwnedSemaphorePermit> {
         let mut acquiring = pin!(self.permits.clone().acquire_owned());
@@ -62,19 +75,26 @@ pub(crate) async fn run_query<P: Platform>(
     query: impl FnOnce() -> Result<Vec<u8>> + Send + 'static,
 ) -> Result<Vec<u8>> {
     let time = shared.cluster.command_time();
-    let Some(permit) = shared.queries.acquire::<P>(time).await else {
-        return Err(Error::timed_out(format_args!(
-            "{QUERIES_MAX} earlier queries have not returned in {time:?} and still hold their threads: restart \
-             this process if they are stuck"
-        )));
+    let stuck = |what: String| {
+        Error::timed_out(format_args!(
+            "{what} have not returned in {time:?} and still hold their threads: restart this process if they are stuck"
+        ))
     };
+    let own = &shared.queries.by_name[&name];
+    let total = &shared.queries.total;
+    let permits = [
+        own.acquire::<P>(time).await.ok_or_else(|| stuck(format!("{CALLS_MAX} earlier queries named {name:?}")))?,
+        total.acquire::<P>(time).await.ok_or_else(|| stuck(format!("{THREADS_MAX} earlier queries")))?,
+    ];
 
     let own_name = name.clone();
-    let last_used = shared.queries.last_used.clone();
+    let last_used = [own.last_used.clone(), total.last_used.clone()];
     let running = unblock::<P, _, _>("query", move || {
         let reply = guarded::<P, _>("query", &own_name, query);
-        last_used.fetch_max(P::current().now().0, Ordering::SeqCst);
-        drop(permit);
+        for last_used in last_used {
+            last_used.fetch_max(P::current().now().0, Ordering::SeqCst);
+        }
+        drop(permits);
         reply
     });
 

@@ -28,7 +28,8 @@ use crate::planted;
 use crate::raft::{LeaderTerm, not_leader};
 use crate::replicated::Revision;
 use crate::replicated::format::{
-    self, Attempt, CALLS_MAX, LEASES, LeaseOrder, Lookup, NEVER, Operation, REVISION_BYTES, Request,
+    self, Attempt, CALLS_MAX, LEASES, LOCK_OWNERS, LeaseOrder, LockOwner, Lookup, NEVER, Operation, REVISION_BYTES,
+    Request,
 };
 use crate::replicated::format::{
     NO_LEASE, NO_SESSION, SessionRecord, Verdict, encode_reply, malformed, numbered, split_number,
@@ -90,8 +91,8 @@ struct CallEffect {
     reply: Vec<u8>,
     /// The reply ends with the revision after this many of the batch's writes.
     revision_after: Option<u32>,
-    /// The lease that it grants, with its time to live.
-    granted: Option<(u64, Duration)>,
+    /// The lease that it grants, with its time to live and its owner.
+    granted: Option<(u64, Duration, Option<LockOwner>)>,
 }
 
 impl CallEffect {
@@ -201,7 +202,8 @@ impl<'n, P: Platform> Leader<'n, P> {
             return Ok(Admission::AfterPause);
         }
 
-        let is_versioned_read = matches!(request, Request::Get(key) if !key.starts_with(format::USER_KEYS.0));
+        let is_versioned_read = matches!(request, Request::Get(key) if !key.starts_with(format::USER_KEYS.0))
+            && !Lookup::is_for_orphans(request);
         let needs_revisions = operation.is_some() || is_versioned_read;
         if needs_revisions && term.state.recording.is_none() {
             // A call that is in progress stages its writes without revisions.
@@ -215,6 +217,12 @@ impl<'n, P: Platform> Leader<'n, P> {
             && !term.revoke(*lease)?
         {
             return Ok(Admission::NextTurn);
+        }
+
+        // A delayed request from a dead process cannot get here once its successor has locks, because the successor's
+        // session has replaced its own.
+        if let Some(owner) = request.lock_owner() {
+            term.revoke_orphans(owner)?;
         }
 
         // Views on older releases cannot hide expired keys, so they wait for the last expiry batch.
@@ -267,6 +275,9 @@ impl<'n, P: Platform> Leader<'n, P> {
                 let found = self.read_visible(hidden_ms, |store| read_versioned(store, &key, recording))?;
                 let reply = found.map(|(version, value)| version.with_value(&value));
                 Ok(encode_reply(Ok(reply.as_deref())))
+            }
+            (Some(Lookup::Orphans(owner)), _) => {
+                Ok(encode_reply(Ok(Some(&format::encode_leases(&term.state.leases.orphans(owner))))))
             }
             _ => Err(malformed("a read")),
         }
@@ -384,7 +395,7 @@ impl<'n, P: Platform> Leader<'n, P> {
         planted!(P::current(), "replicated_equal_value_keeps_deadline" => staging.overlooks_equal_puts = true);
 
         let applied = if let Some(Operation::Grant(order)) = &operation {
-            self.grant(&mut term, order, &mut staging.batch)
+            self.grant(&mut term, order, request.lock_owner(), &mut staging.batch)
         } else {
             // Reads and renewals go on meanwhile.
             term.state.is_in_call = true;
@@ -424,8 +435,9 @@ impl<'n, P: Platform> Leader<'n, P> {
 
         let granted = effect.granted;
         let reply = self.write_call(&mut term, session, call, effect, staging)?;
-        if let Some((lease, ttl)) = granted {
+        if let Some((lease, ttl, owner)) = granted {
             term.state.leases.grant(lease, ttl, P::current().now());
+            term.state.leases.set_owner(lease, owner);
             self.node.renewals.wake_if_idle();
         }
         Ok(reply)
@@ -470,15 +482,25 @@ impl<'n, P: Platform> Leader<'n, P> {
         Ok(reply)
     }
 
-    fn grant(&self, term: &mut Term<'_, P>, order: &LeaseOrder<&[u8]>, batch: &mut WriteBatch) -> Result<CallEffect> {
+    fn grant(
+        &self,
+        term: &mut Term<'_, P>,
+        order: &LeaseOrder<&[u8]>,
+        mut owner: Option<LockOwner>,
+        batch: &mut WriteBatch,
+    ) -> Result<CallEffect> {
+        if owner.is_some() && self.node.check_all_have(LOCK_OWNERS).is_err() {
+            owner = None;
+        }
+
         let now_ms = term.state.time.now_ms();
-        let Some(granted) = term.state.holders.grant(&self.store, order, now_ms, batch)? else {
+        let Some(granted) = term.state.holders.grant(&self.store, order, owner, now_ms, batch)? else {
             return Ok(CallEffect::default());
         };
         Ok(CallEffect {
             reply: encode_reply(Ok(Some(&granted.encode()))),
             revision_after: Some(batch.len() as u32),
-            granted: Some((granted.lease, Duration::from_millis(order.ttl_ms))),
+            granted: Some((granted.lease, Duration::from_millis(order.ttl_ms), owner)),
         })
     }
 

@@ -19,7 +19,7 @@ use crate::lsm::WriteBatch;
 use crate::planted;
 use crate::raft::LeaderTerm;
 use crate::replicated::Revision;
-use crate::replicated::format::{self, EXPIRY, LEASES, NEVER, REVISION_BYTES, numbered, silence_key};
+use crate::replicated::format::{self, EXPIRY, LEASES, LockOwner, NEVER, REVISION_BYTES, numbered, silence_key};
 use crate::replicated::leases::store::{LastHolders, load_leases, remove_lease};
 use crate::replicated::leases::table::{EndedLease, LeaseTable};
 use crate::replicated::node::MapNode;
@@ -275,6 +275,16 @@ impl<'a, P: Platform> Term<'a, P> {
         leases.ended.swap(0, at);
         self.remove_ended_leases()?;
         Ok(self.state.leases.ended.back().is_none_or(|ended| ended.lease != lease))
+    }
+
+    /// Revokes the locks that earlier incarnations of `owner` left behind, and removes one batch of their keys.
+    pub(crate) fn revoke_orphans(&mut self, owner: LockOwner) -> Result<()> {
+        planted!(P::current(), "replicated_live_lock_orphaned" => let owner = LockOwner { incarnation: 0, ..owner });
+        let orphans = self.state.leases.orphans(owner);
+        for lease in &orphans {
+            self.state.leases.end(*lease, false);
+        }
+        if orphans.is_empty() { Ok(()) } else { self.remove_ended_leases() }
     }
 
     /// Removes one batch of ended leases and their keys. A lease with more keys moves to the back so that it does not

@@ -5,11 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::keeper::HeldLease;
+use super::revocations::revoke_with_retries;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::StdEnv;
+use crate::planted;
 use crate::replicated::api::command_data::checked;
 use crate::replicated::client::call_queue::THROUGH_OUTAGES;
-use crate::replicated::format::{Granted, LeaseOrder, NO_LEASE, Operation, malformed};
+use crate::replicated::format::{Granted, LeaseOrder, LockOwner, NO_LEASE, Operation, malformed};
 use crate::replicated::storage::expiry::millis;
 use crate::replicated::{AsyncReplicated, Call, Revision, Wait};
 use crate::runtime::Platform;
@@ -102,8 +104,8 @@ impl<P: Platform> Lease<P> {
     /// Revokes the lease, and blocks until its keys are deleted.
     ///
     /// # Errors
-    /// Any of the [common errors](crate::replicated::Replicated#errors-of-all-calls). The lease then expires on its
-    /// own.
+    /// Any of the [common errors](crate::replicated::Replicated#errors-of-all-calls). The node then keeps retrying in
+    /// the background for as long as it is open.
     pub fn close(self) -> Result<()> {
         self.close_async().wait()
     }
@@ -111,12 +113,7 @@ impl<P: Platform> Lease<P> {
     /// Begins a [`close`](Self::close).
     pub fn close_async(self) -> Call<(), P> {
         self.calls.shared.keeper.release(self.held_lease.lease);
-        self.revoke(&self.calls)
-    }
-
-    fn revoke(&self, calls: &AsyncReplicated<P>) -> Call<(), P> {
-        let request = Operation::<&[u8]>::Revoke(self.held_lease.lease).request();
-        calls.begin_write(Ok(request), |_| Ok(()))
+        revoke_with_retries(&self.calls, self.held_lease.lease)
     }
 
     /// Completes when the lease is valid or has ended. Returns whether it is valid.
@@ -148,8 +145,7 @@ impl<P: Platform> Drop for Lease<P> {
     fn drop(&mut self) {
         let was_kept = self.calls.shared.keeper.release(self.held_lease.lease);
         if was_kept {
-            // Nobody is left to retry this call, and a new leader would restart the lease's TTL.
-            drop(self.revoke(&self.calls.with_timeout(THROUGH_OUTAGES)));
+            drop(revoke_with_retries(&self.calls.with_timeout(THROUGH_OUTAGES), self.held_lease.lease));
         }
     }
 }
@@ -175,7 +171,7 @@ pub(crate) struct LockOrder {
     pub(crate) only_if_free: bool,
 }
 
-fn grant_request(ttl: Duration, lock: Option<&LockOrder>) -> Result<Vec<u8>> {
+fn grant_request(ttl: Duration, lock: Option<&LockOrder>, owner: Option<LockOwner>) -> Result<Vec<u8>> {
     if !(TTL_MIN..=TTL_MAX).contains(&ttl) {
         return Err(Error::invalid_argument(format_args!(
             "invalid lease TTL {ttl:?}: it must be between {TTL_MIN:?} and one year"
@@ -188,7 +184,7 @@ fn grant_request(ttl: Duration, lock: Option<&LockOrder>) -> Result<Vec<u8>> {
         order.value = &lock.value;
         order.only_if_free = lock.only_if_free;
     }
-    Ok(Operation::Grant(order).request())
+    Ok(Operation::Grant(order).request_by(owner))
 }
 
 /// Starts granting a lease, yielding `None` if the lock is not free. Renewals start when the reply arrives, and the
@@ -207,9 +203,12 @@ pub(crate) fn begin_grant<P: Platform>(
         Ok(Some(NewLease { lease: Lease { calls: unlimited, held_lease }, granted, revision }))
     };
 
+    let owner = if lock.is_some() { calls.shared.ownership.owner() } else { None };
+    planted!(P::current(), "replicated_plain_lease_orphaned" => let owner = calls.shared.ownership.owner());
+
     // The call outlives a caller that gives up. Only its reply names the lease, which would otherwise block its lock
     // until it expires.
-    let request = grant_request(ttl, lock);
+    let request = grant_request(ttl, lock, owner);
     let mut call = CancelOnDrop(calls.with_timeout(THROUGH_OUTAGES).begin_write(request, keep));
     let shared = calls.shared.clone();
     let has_deadline = calls.time.is_some();

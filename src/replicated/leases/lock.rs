@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use super::handle::{LockOrder, NewLease, begin_grant};
 use super::store::queued;
+use super::waiters::PROBE_INTERVAL;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::StdEnv;
 use crate::lsm::Value;
@@ -107,7 +108,9 @@ pub(crate) fn acquire<P: Platform>(
     value: &[u8],
     ttl: Duration,
 ) -> Wait<'static, Result<Lock<P>>, P> {
-    let order = LockOrder { name: name.to_vec(), value: value.to_vec(), only_if_free: false };
+    // A lagging node would not notice its turn, so it polls for a free lock instead of joining the queue.
+    let only_if_free = calls.shared.waiters.is_lagging();
+    let mut order = LockOrder { name: name.to_vec(), value: value.to_vec(), only_if_free };
     let entering = begin_grant(calls, ttl, Some(&order));
     let unlimited = calls.without_limits();
 
@@ -120,9 +123,19 @@ pub(crate) fn acquire<P: Platform>(
                 return Ok(Lock { lease: waiter.lease });
             }
 
-            // The queue entry expired, for example during a partition, so rejoin at the back.
+            if order.only_if_free {
+                unlimited.shared.alarms.sleep(PROBE_INTERVAL).await;
+            }
+
+            // The queue entry expired or was withdrawn, so rejoin at the back.
+            order.only_if_free = unlimited.shared.waiters.is_lagging();
             waiter = match begin_grant(&unlimited, ttl, Some(&order)).await {
                 Ok(waiter) => waiter,
+                // The caller would have kept waiting through a full disk if it had stayed in the queue.
+                Err(error) if *error.kind() == ErrorKind::NoSpace => {
+                    pause_after(&unlimited, Error::timed_out(error)).await?;
+                    None
+                }
                 Err(error) => {
                     pause_after(&unlimited, error).await?;
                     None
@@ -146,12 +159,17 @@ async fn pause_after<P: Platform>(calls: &AsyncReplicated<P>, error: Error) -> R
 
 /// Completes when a waiter holds its lock. Returns false if its lease has ended before.
 async fn await_turn<P: Platform>(calls: &AsyncReplicated<P>, name: &[u8], waiter: &NewLease<P>) -> Result<bool> {
+    if waiter.granted.previous == NO_LEASE {
+        return Ok(waiter.lease.settled().await);
+    }
+
+    let registered = calls.shared.waiters.register(waiter.granted.lease);
     tokio::select! {
         biased;
         () = waiter.lease.ended() => return Ok(false),
         first = await_queue_front(calls, name, waiter) => first?,
     }
-    Ok(waiter.lease.settled().await)
+    Ok(registered.promote() && waiter.lease.settled().await)
 }
 
 /// Completes when the waiter is at the front of the queue.

@@ -17,7 +17,7 @@ use crate::env::Env;
 use crate::lsm::WriteBatch;
 use crate::planted;
 use crate::replicated::format::{
-    self, Granted, KeyVersion, LAST_LEASE, LEASE_KEYS, LeaseOrder, SILENCE_KEYS, USER_KEYS,
+    self, Granted, KeyVersion, LAST_LEASE, LEASE_KEYS, LeaseOrder, LockOwner, SILENCE_KEYS, USER_KEYS,
 };
 use crate::replicated::format::{NO_LEASE, TTL_OF_ENDED};
 use crate::replicated::format::{attachment_key, lease_key, malformed, numbered, queue_key, silence_key, version_key};
@@ -26,27 +26,36 @@ use crate::replicated::storage::expiry::{leading_number, stored_number};
 /// Maximum number of locks whose holders the leader caches.
 const HOLDERS_MAX: usize = 4096;
 
-/// Reads the number stored for each lease in a key range.
-fn numbers_by_lease(store: &dyn Store, (from, to): (&[u8], &[u8])) -> Result<BTreeMap<u64, u64>> {
-    let mut numbers = BTreeMap::new();
+/// Reads the record stored for each lease in a key range.
+fn records_by_lease<T>(
+    store: &dyn Store,
+    (from, to): (&[u8], &[u8]),
+    decode: fn(&[u8]) -> Result<T>,
+) -> Result<BTreeMap<u64, T>> {
+    let mut records = BTreeMap::new();
     let mut walk = store.walk(from, to, false)?;
     while let Some(key) = walk.key() {
         let lease = format::lease_of(key).ok_or_else(|| malformed("a lease"))?;
-        numbers.insert(lease, leading_number(walk.value()?)?);
+        records.insert(lease, decode(walk.value()?)?);
         walk.next()?;
     }
-    Ok(numbers)
+    Ok(records)
+}
+
+fn ttl_and_owner(record: &[u8]) -> Result<(u64, Option<LockOwner>)> {
+    let (ttl_ms, owner) = format::split_number(record).ok_or_else(|| malformed("a lease"))?;
+    Ok((ttl_ms, LockOwner::decode(owner)))
 }
 
 /// Reads the leases for a new leader.
 pub(crate) fn load_leases(env: &impl Env, store: &dyn Store) -> Result<LeaseTable> {
-    let ttls = numbers_by_lease(store, LEASE_KEYS)?;
-    let silences = numbers_by_lease(store, SILENCE_KEYS)?;
+    let leases = records_by_lease(store, LEASE_KEYS, ttl_and_owner)?;
+    let silences = records_by_lease(store, SILENCE_KEYS, leading_number)?;
     planted!(env, "replicated_silence_forgotten" => let silences = BTreeMap::new());
 
     let now = env.now();
     let mut table = LeaseTable::default();
-    for (lease, ttl_ms) in ttls {
+    for (lease, (ttl_ms, owner)) in leases {
         if ttl_ms == TTL_OF_ENDED {
             table.ended.push_back(EndedLease { lease, has_expired: true, resume_at: None });
             continue;
@@ -56,6 +65,8 @@ pub(crate) fn load_leases(env: &impl Env, store: &dyn Store) -> Result<LeaseTabl
         let silence = silences.get(&lease).copied().map(Duration::from_millis);
         planted!(env, "replicated_lease_not_restarted" => let silence = Some(2 * ttl));
         table.inherit(lease, ttl, silence, now);
+        planted!(env, "replicated_lock_owner_not_loaded" => continue);
+        table.set_owner(lease, owner);
     }
     Ok(table)
 }
@@ -76,6 +87,7 @@ impl LastHolders {
         &mut self,
         store: &dyn Store,
         order: &LeaseOrder<&[u8]>,
+        owner: Option<LockOwner>,
         now_ms: u64,
         batch: &mut WriteBatch,
     ) -> Result<Option<Granted>> {
@@ -107,7 +119,7 @@ impl LastHolders {
         }
 
         batch.put(LAST_LEASE, numbered(lease, &[]));
-        batch.put(lease_key(lease), numbered(order.ttl_ms, &[]));
+        batch.put(lease_key(lease), numbered(order.ttl_ms, &owner.map(LockOwner::encode).unwrap_or_default()));
         Ok(Some(granted))
     }
 }

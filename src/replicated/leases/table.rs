@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use crate::env::Mono;
+use crate::replicated::format::LockOwner;
 
 /// The longest and the shortest pause between two probes.
 const PROBE_PAUSE_MAX: Duration = Duration::from_millis(250);
@@ -74,6 +75,9 @@ pub(crate) struct LeaseTable {
     /// The leases by the time at which they are due.
     agenda: BTreeSet<(Mono, u64)>,
     pub(crate) ended: VecDeque<EndedLease>,
+    /// The owner of each live lease that has one, and the reverse index.
+    owners: BTreeMap<u64, LockOwner>,
+    by_owner: BTreeSet<(LockOwner, u64)>,
     /// The time at which the last probe was confirmed, or the first lease came.
     confirmed_at: Mono,
 }
@@ -116,6 +120,21 @@ impl LeaseTable {
         self.insert(lease, timer);
     }
 
+    pub(crate) fn set_owner(&mut self, lease: u64, owner: Option<LockOwner>) {
+        if let Some(owner) = owner {
+            self.owners.insert(lease, owner);
+            self.by_owner.insert((owner, lease));
+        }
+    }
+
+    /// Lists the live leases that belong to other incarnations of the directory that `owner` runs on.
+    pub(crate) fn orphans(&self, owner: LockOwner) -> Vec<u64> {
+        let first = (LockOwner { incarnation: 0, ..owner }, 0);
+        let last = (LockOwner { incarnation: u64::MAX, ..owner }, u64::MAX);
+        let others = self.by_owner.range(first..(owner, 0)).chain(self.by_owner.range((owner, u64::MAX)..last));
+        others.map(|(_, lease)| *lease).collect()
+    }
+
     /// Restarts a lease's TTL. Returns false if it has ended.
     pub(crate) fn renew(&mut self, lease: u64, now: Mono) -> bool {
         self.change(lease, |timer| {
@@ -138,6 +157,9 @@ impl LeaseTable {
 
     /// Queues a live lease for removal.
     pub(crate) fn end(&mut self, lease: u64, has_expired: bool) {
+        if let Some(owner) = self.owners.remove(&lease) {
+            self.by_owner.remove(&(owner, lease));
+        }
         if let Some(timer) = self.leases.remove(&lease) {
             self.agenda.remove(&(timer.due(), lease));
             self.ended.push_back(EndedLease { lease, has_expired, resume_at: None });

@@ -46,7 +46,11 @@ pub(crate) fn recording_of(store: &dyn Store, cluster: u64) -> Result<Option<Rev
     if cluster == 0 || start.cluster == cluster {
         return Ok(Some(start));
     }
-    // A recovery has begun a new log, which is later than all stored revisions.
+    if start.cluster == 0 {
+        // A recovery stored this revision before the new cluster had an ID.
+        return Ok(Some(Revision { cluster, ..start }));
+    }
+    // The recovery used the 0.2.0 format, which does not record where the new log starts.
     Ok(Some(Revision { cluster, ..Revision::default() }))
 }
 

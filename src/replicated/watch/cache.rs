@@ -4,16 +4,16 @@
 //! **Invariant:** the cache shows the keys as of its revision, and keeps advancing while the node keeps up with a
 //! leader. **Tripped by** `replicated_cache_never_reloads`.
 
-use std::collections::BTreeMap;
 use std::fmt;
-use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::persistent_map::PersistentMap;
 use crate::base::{Error, Result};
 use crate::env::{Mutex, StdEnv};
 use crate::lsm::Value;
 use crate::planted;
+use crate::replicated::format::successor;
 use crate::replicated::sync::wakeup::Wakeup;
 use crate::replicated::{AsyncReplicated, Change, ChangeKind, Revision, View, Wait};
 use crate::runtime::tasks::{Latch, run_blocking, sleep};
@@ -22,23 +22,21 @@ use crate::runtime::{Platform, Runtime};
 /// Delay before a load that has failed is repeated.
 const RELOAD_PAUSE: Duration = Duration::from_millis(200);
 
-type Entries = BTreeMap<Vec<u8>, Value>;
-
 /// An immutable snapshot of a [`Cache`] at one revision. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Cached {
-    entries: Arc<Entries>,
+    entries: PersistentMap,
     revision: Revision,
 }
 
 impl Cached {
     fn load(view: &View, prefix: &[u8]) -> Result<Cached> {
-        let mut entries = Entries::new();
+        let mut entries = PersistentMap::default();
         for entry in view.prefix(prefix) {
             let entry = entry?;
-            entries.insert(entry.key, entry.value);
+            entries.insert(&entry.key, entry.value);
         }
-        Ok(Cached { entries: Arc::new(entries), revision: view.revision() })
+        Ok(Cached { entries, revision: view.revision() })
     }
 
     /// Returns the value of a key. Keys include the prefix.
@@ -48,7 +46,7 @@ impl Cached {
 
     /// Iterates over the keys and values in lexicographic key order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&[u8], &Value)> + ExactSizeIterator {
-        self.entries.iter().map(|(key, value)| (&key[..], value))
+        self.entries.iter()
     }
 
     /// Returns the number of keys.
@@ -58,7 +56,7 @@ impl Cached {
 
     /// Returns whether there is no key.
     pub fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+        self.len() == 0
     }
 
     /// Returns the revision of its last change, or of its load.
@@ -67,20 +65,10 @@ impl Cached {
     }
 
     fn apply(&mut self, change: Change) {
-        let entries = Arc::make_mut(&mut self.entries);
         match (change.kind, change.value) {
-            (ChangeKind::DeleteRange { end }, _) => {
-                let range = (Bound::Included(change.key), end.map_or(Bound::Unbounded, Bound::Excluded));
-                for deleted in entries.extract_if(range, |_, _| true) {
-                    drop(deleted);
-                }
-            }
-            (_, Some(value)) => {
-                entries.insert(change.key, value);
-            }
-            (_, None) => {
-                entries.remove(&change.key);
-            }
+            (ChangeKind::DeleteRange { end }, _) => self.entries.remove_range(&change.key, end.as_deref()),
+            (_, Some(value)) => self.entries.insert(&change.key, value),
+            (_, None) => self.entries.remove_range(&change.key, Some(&successor(&change.key))),
         }
         self.revision = change.revision;
     }
@@ -138,7 +126,7 @@ impl<P: Platform> Cache<P> {
         self.shared.content.lock().cached.get(key).cloned()
     }
 
-    /// Returns a snapshot of all keys. If a change arrives while the snapshot is alive, the cache copies its keys once.
+    /// Returns a snapshot of all keys. It shares unchanged keys with the cache, so it is cheap to take and to keep.
     pub fn current(&self) -> Cached {
         self.shared.content.lock().cached.clone()
     }
@@ -191,8 +179,10 @@ impl<P: Platform> CacheFollower<P> {
             self.follow().await;
             planted!(P::current(), "replicated_cache_never_reloads" => return);
 
-            let Some(loaded) = self.reload().await else { return };
-            self.change(|cached| *cached = loaded);
+            let Some(mut loaded) = self.reload().await else { return };
+            self.change(|cached| std::mem::swap(cached, &mut loaded));
+            // Freeing the previous keys must not block readers or lease renewals.
+            run_blocking::<P, _>(|| drop(loaded));
         }
     }
 

@@ -3,4 +3,5 @@
 pub(super) mod cache;
 pub(super) mod dispatch;
 pub(super) mod feed;
+mod persistent_map;
 pub(super) mod stream;

@@ -3,9 +3,11 @@
 
 use super::golden::same_as;
 use super::{corpus, fuzz, rewriting};
-use aidb::Options;
-use aidb::replicated::format::{Attempt, Check, KeyVersion, LeaseOrder, Lookup, Operation, Predicate, user_key};
+use aidb::replicated::format::{
+    Attempt, Check, KeyVersion, LeaseOrder, LockOwner, Lookup, Operation, Predicate, user_key,
+};
 use aidb::replicated::{ChangeKind, Cluster, Condition, Replicated, Revision, Txn};
+use aidb::{Options, Release};
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -45,8 +47,20 @@ fn examples() -> Vec<(&'static str, Vec<u8>)> {
 
 #[test]
 fn calls_are_sent_as_in_version_8() {
+    assert_golden("formats/v8", examples());
+}
+
+#[test]
+fn lock_owners_are_sent_as_in_version_9() {
+    let owner = LockOwner::decode(b"0123456789abcdef").unwrap();
+    let order = LeaseOrder { ttl_ms: 5000, lock: Some(&b"lock"[..]), value: &b"value"[..], only_if_free: true };
+    let grant = attempt(2, &Operation::Grant(order).request_by(Some(owner)));
+    assert_golden("formats/v9", vec![("owned", grant), ("orphans", attempt(0, &Lookup::Orphans(owner).request()))]);
+}
+
+fn assert_golden(dir: &str, examples: Vec<(&str, Vec<u8>)>) {
     let mut lines = String::new();
-    for (name, bytes) in examples() {
+    for (name, bytes) in examples {
         fuzz::replicated::call(&bytes);
         lines += &format!("{name} {}\n", bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>());
         if rewriting() {
@@ -54,23 +68,23 @@ fn calls_are_sent_as_in_version_8() {
         }
     }
 
-    let golden = corpus("formats/v8").join(CALLS);
+    let golden = corpus(dir).join(CALLS);
     if rewriting() {
         fs::write(&golden, &lines).unwrap();
     }
     same_as(&golden, lines.as_bytes());
 }
 
-fn open(dir: &Path) -> Replicated {
+fn open(dir: &Path, compatible_with: Option<Release>) -> Replicated {
     let own = format!("127.{}.{}.100:7001", 1 + std::process::id() / 250 % 250, 1 + std::process::id() % 250);
     let cluster = Cluster::new(&own, [&own]).log_bytes(1 << 20).timeout(Duration::from_secs(60));
-    Replicated::open(dir, cluster, Options::default()).unwrap()
+    Replicated::open(dir, cluster, Options { compatible_with, ..Options::default() }).unwrap()
 }
 
 /// Leaves a directory whose leases nobody has revoked.
 fn write_directory(archive: &Path) {
     let dir = tempfile::tempdir().unwrap();
-    let db = open(dir.path());
+    let db = open(dir.path(), Some(Release::V0_2_0));
     db.put("early", "before the records").unwrap();
     let lasting = db.election("scheduler").campaign("first", Duration::from_secs(3600)).wait().unwrap();
     db.put_with_lease("plan", "A", lasting.lease().id()).unwrap();
@@ -94,7 +108,7 @@ fn a_directory_of_version_8_keeps_its_leases_and_revisions() {
     let dir = tempfile::tempdir().unwrap();
     assert!(Command::new("tar").arg("-xzf").arg(&archive).arg("-C").arg(dir.path()).status().unwrap().success());
 
-    let db = open(dir.path());
+    let db = open(dir.path(), None);
     let [early, plan] = ["early", "plan"].map(|key| db.get_versioned(key).unwrap().unwrap());
     assert!(early.created == early.modified && early.modified < plan.created && plan.created < plan.modified);
 

@@ -586,7 +586,7 @@ impl MapClient {
         };
         let Some(lock) = lock else { return Ok(()) };
 
-        self.run.history.borrow_mut().note_holder(LOCK, lock.token());
+        self.run.history.borrow_mut().note_holder(self.node.number(), LOCK, lock.token());
         let has_successor = || self.run.history.borrow().last_token(LOCK) > lock.token();
         self.hold(choices, lock.lease(), "a newer token holds the lock", has_successor);
         self.write_fenced(choices, &lock)?;

@@ -2,6 +2,7 @@
 
 use super::Action;
 use super::client::{MapClient, NodeHandles, PREFIXES, copy_key, remove_keys};
+use super::lock_liveness;
 use super::waits::close_during_waits;
 use crate::api::test::run_until_done;
 use crate::check::replicated::{Finding, MapHistory};
@@ -110,6 +111,9 @@ pub(in crate::profile) fn run(config: &WorldConfig, workload: &Workload) -> Run 
         let of_nodes = own.clone();
         let program = move |node: &SimNode| process(node, &of_nodes).map_err(|error| error.to_string());
         run_until_done(&env, own.seed, own.workload.nodes, program);
+        if roll(own.seed, "lock liveness", 0).is_multiple_of(4) {
+            lock_liveness::check(&env, &own);
+        }
         own.enforce(&env, Ok(()));
     };
     let outcome = crate::run(config, |harness| {
@@ -129,6 +133,7 @@ fn process(node: &SimNode, run: &Rc<MapRun>) -> Result<()> {
         .timeout(Duration::from_millis(workload.patience_ms.into()))
         .log_bytes(workload.log_bytes);
     let options = Options { memtable_bytes: workload.memtable_bytes, ..Options::default() };
+    run.history.borrow_mut().note_restart(node.number());
     let db = Replicated::open_in(env.clone(), "/db", cluster, options)?;
 
     let prefix = PREFIXES[roll(run.seed, "prefix", node.number().into()) as usize % PREFIXES.len()];

@@ -6,7 +6,7 @@
 //! expire, in some runs under constant leader changes, and each node's watch and cache must then catch up.
 //!
 //! In some runs the map remembers calls for seconds only, and must have forgotten all at the end. In some the nodes
-//! close while they wait for a lock.
+//! close while they wait for a lock. A quarter of the runs end with the check in `lock_liveness`.
 //!
 //! Applications match [`Profile`](super::Profile) and [`Workload`](super::Workload) exhaustively, so neither can gain a
 //! variant. These cases therefore use the [`cluster`](super::cluster) profile's seeds starting at [`FIRST_SEED`], which
@@ -18,6 +18,8 @@
 mod client;
 #[cfg(target_os = "linux")]
 mod drive;
+#[cfg(target_os = "linux")]
+mod lock_liveness;
 #[cfg(target_os = "linux")]
 mod waits;
 
@@ -51,6 +53,12 @@ pub const PLANTED: &[&str] = &[
     "replicated_silence_forgotten",
     "replicated_holder_trusts_too_long",
     "replicated_lock_jumps_queue",
+    "replicated_lagging_waiter_stays",
+    "replicated_unlock_not_retried",
+    "replicated_orphans_kept",
+    "replicated_lock_owner_not_loaded",
+    "replicated_plain_lease_orphaned",
+    "replicated_live_lock_orphaned",
 ];
 
 const NODES: u8 = 3;

@@ -2,7 +2,7 @@
 
 use super::scenarios::{SECOND, kind, scenario};
 use super::{Map, open_map};
-use aidb::env::{Env, EnvJoin};
+use aidb::env::{Disk, Env, EnvJoin};
 use aidb::replicated::{ChangeKind, Cluster, Condition, Data, KnownNodes, LeaseId, Replicated, Revision, Txn};
 use aidb::{ErrorKind, Options, Release, Result, WriteBatch};
 use aidb_sim::{FaultConfig, SimEnv, SimNode};
@@ -334,6 +334,120 @@ fn tokens_and_conditions_stay_right_after_a_recovery() {
 }
 
 #[test]
+fn revisions_and_tokens_increase_across_recoveries_and_restores() {
+    scenario(1, |node, _: &()| {
+        let mut last = (Revision::default(), 0);
+        let mut advance = |db: &Map| -> Result<()> {
+            let seen = db.get_versioned("key")?.map_or(last.0, |key| key.modified);
+            let now = (db.put_versioned("key", "")?, db.lock("lock", SECOND)?.token());
+            assert!(last.0 <= seen && seen < now.0 && last.1 < now.1, "{last:?}, then {seen} and {now:?}");
+            last = now;
+            Ok(())
+        };
+
+        for round in 0..2 {
+            let db = open_alone(node, |cluster| cluster)?;
+            advance(&db)?;
+            db.backup(format!("/backup{round}"))?;
+            db.close()?;
+            advance(&open_alone(node, Cluster::recover)?)?;
+        }
+
+        // Each restore loses writes whose revisions the application has seen.
+        for round in [1, 0] {
+            let cluster = Cluster::over(node.net()).log_bytes(1 << 20).founded_on(format!("/backup{round}"));
+            advance(&Replicated::open_in(node.env(), format!("/restored{round}"), cluster, Options::default())?)?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_waiter_on_a_hung_disk_is_skipped_and_a_holder_there_is_not() {
+    play(|places| {
+        let nodes = places.three();
+        nodes[2].hand_over()?;
+        let kept = nodes[2].lock("kept", 5 * SECOND)?;
+        let holder = nodes[0].lock("lock", 600 * SECOND)?;
+        let waiting = nodes[2].to_async().lock("lock", 600 * SECOND);
+        let token = Rc::new(Cell::new(0));
+        let noted = token.clone();
+        let waiter = places.env.spawn_local("waiter", move || noted.set(waiting.wait().unwrap().token()));
+        nodes[2].put("queued", "")?;
+
+        places.env.delay_syncs(3, 10 * SECOND, 10 * SECOND);
+        holder.unlock()?;
+        let next = nodes[1].to_async().with_timeout(7 * SECOND).lock("lock", SECOND).wait()?.token();
+        waiter.join();
+        assert!(token.get() > next && kept.is_held());
+        Ok(())
+    });
+}
+
+#[test]
+fn a_failed_unlock_takes_effect_after_the_outage() {
+    play(|places| {
+        let db = places.open_with(0, places.cluster(0).timeout(4 * SECOND), Options::default());
+        let others = [1, 2].map(|node| places.open(node));
+        others[0].put("ready", "")?;
+        let lock = db.lock("lock", 600 * SECOND)?;
+        drop(others);
+        places.env.sleep(3 * SECOND);
+        assert_eq!(kind(lock.unlock()), ErrorKind::TimedOut);
+
+        let other = places.open(1);
+        other.to_async().with_timeout(10 * SECOND).lock("lock", SECOND).wait()?.unlock()
+    });
+}
+
+#[test]
+fn a_restart_releases_locks_once_all_nodes_record_owners() {
+    play(|places| {
+        let older = Options { compatible_with: Some(Release::V0_2_0), ..Options::default() };
+        let [db, other] = [0, 1].map(|node| places.open(node));
+        let third = places.open_with(2, places.cluster(2), older);
+        third.put("ready", "")?;
+        let unowned = db.lock("unowned", 600 * SECOND)?;
+        third.close()?;
+        let third = places.open(2);
+        third.snapshot()?;
+        places.env.sleep(SECOND);
+
+        let _owned = db.lock("owned", 600 * SECOND)?;
+        let plain = db.grant(600 * SECOND)?;
+        db.put_with_lease("service", "up", plain.id())?;
+        db.close()?;
+        let db = places.open(0);
+        assert!(db.try_lock("owned", SECOND)?.is_some());
+        assert!(db.try_lock("unowned", SECOND)?.is_none() && db.get("service")?.is_some());
+
+        for lease in [plain.id(), plain.id(), LeaseId(unowned.token()), LeaseId(u64::MAX)] {
+            other.revoke(lease)?;
+        }
+        assert_eq!((db.get("service")?, kind(db.revoke(LeaseId(0)))), (None, ErrorKind::NotFound));
+        let lock = db.try_lock("unowned", SECOND)?.expect("it was revoked");
+        other.revoke(lock.lease().id())?;
+        assert!(lock.lease().ended().wait_timeout(SECOND / 2).is_some());
+        Ok(())
+    });
+}
+
+#[test]
+fn a_lock_outlasts_a_restart_while_its_holder_may_be_alive() {
+    scenario(1, |node, _: &()| {
+        let db = open_alone(node, |cluster| cluster)?;
+        let _lock = db.lock("lock", 600 * SECOND)?;
+        db.close()?;
+
+        // A handle that is reopening its directory holds only this file lock.
+        let _reopening = node.env().disk().lock_dir("/db/node.lock".as_ref()).unwrap();
+        let db = open_alone(node, |cluster| cluster)?;
+        assert!(db.try_lock("lock", SECOND)?.is_none());
+        db.close()
+    });
+}
+
+#[test]
 fn a_lease_takes_all_its_keys_and_no_other() {
     scenario(1, |node, _: &()| {
         let db = open_alone(node, |cluster| cluster)?;
@@ -461,7 +575,7 @@ fn queries_that_have_timed_out_keep_their_permits() {
         let begun = Arc::new(AtomicU32::new(0));
         let counted = begun.clone();
         let db = open_alone(node, |cluster| {
-            cluster.command_timeout(SECOND).query("report", move |_, _| {
+            cluster.command_timeout(SECOND).query("other", |_, _| Ok(Vec::new())).query("report", move |_, _| {
                 if counted.fetch_add(1, Ordering::Relaxed) < 16 {
                     SimEnv::default().sleep(5 * SECOND);
                 }
@@ -475,6 +589,7 @@ fn queries_that_have_timed_out_keep_their_permits() {
         }
 
         assert_eq!(begun.load(Ordering::Relaxed), 16);
+        db.query("other", "")?;
         node.env().sleep(5 * SECOND);
         db.query("report", "")?;
         db.close()
