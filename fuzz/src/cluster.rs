@@ -1,8 +1,8 @@
 //! Cluster log records, entry writes and messages: decoded data round-trips.
 
 use aidb::cluster::bus::format::{
-    Greeting, Hello, PassedClient, Status, decode_ask, decode_frame_head, decode_published, encode_ask,
-    encode_published, is_intact,
+    Greeting, Hello, PassedClient, Status, decode_ask, decode_part_head, decode_published, decode_shard_published,
+    encode_ask, encode_published, encode_shard_published, is_intact,
 };
 use aidb::cluster::bus::gossip::format::{Credentials, Gossip};
 use aidb::cluster::bus::request::format::{KeysReply, Outcome, decode_request, decode_together, encode_request};
@@ -88,11 +88,11 @@ pub fn message(input: &[u8]) {
         assert_eq!(Hello::decode(&hello.encode()), Some(hello));
     }
     if let Some((head, body)) = input.split_first_chunk()
-        && let Some((kind, len)) = decode_frame_head(head)
+        && let Some((kind, part, len)) = decode_part_head(*head)
         && len == body.len()
         && is_intact(head, body)
     {
-        assert_eq!(aidb::cluster::bus::format::frame_head(kind, body), *head);
+        assert_eq!(aidb::cluster::bus::format::part_head(kind, part, body), *head);
     }
 }
 
@@ -106,6 +106,9 @@ pub fn request(input: &[u8]) {
     }
     if let Some((channel, message)) = decode_published(input) {
         assert_eq!(decode_published(&encode_published(channel, message)), Some((channel, message)));
+    }
+    if let Some((channel, message)) = decode_shard_published(input) {
+        assert_eq!(encode_shard_published(channel, message), input);
     }
     let _ = (Greeting::decode(input), Credentials::decode(input), decode_together(input));
     let keys = aidb::KeyRing::new(1, [(1, [7; 32])]).ok();

@@ -21,4 +21,15 @@ impl fmt::Display for NodeId {
 pub trait Net: Send + Sync + 'static {
     /// Sends `message` to node `to` on a best-effort basis. Never blocks.
     fn send(&self, to: NodeId, message: Bytes);
+
+    /// Returns whether a message to `to` would have to wait behind bulk data that [`send_urgent`](Self::send_urgent)
+    /// can overtake.
+    fn is_backlogged(&self, _to: NodeId) -> bool {
+        false
+    }
+
+    /// Like [`send`](Self::send), for a small message that may overtake earlier ones.
+    fn send_urgent(&self, to: NodeId, message: Bytes) {
+        self.send(to, message);
+    }
 }

@@ -531,6 +531,12 @@ impl<P: Platform> LinkOwner for Membership<P> {
         }
     }
 
+    fn receive_shard_published(&self, channel: &[u8], message: &[u8]) {
+        if let Some(service) = self.service() {
+            service.receive_shard_published(channel, message);
+        }
+    }
+
     fn admit_client(&self, from: NodeId, client: PassedClient) -> Option<ServeClient> {
         self.service()?.admit_client(from, client)
     }

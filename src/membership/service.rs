@@ -87,6 +87,9 @@ pub trait Service<P: Platform>: Send + Sync {
     /// Passes a message to the subscribers of this node.
     fn receive_published(&self, _channel: &[u8], _message: &[u8]) {}
 
+    /// Passes a shard channel's message to the subscribers on this node.
+    fn receive_shard_published(&self, _channel: &[u8], _message: &[u8]) {}
+
     /// Returns the function that serves a client of another node; `None` if this node cannot.
     fn admit_client(&self, _from: NodeId, _client: PassedClient) -> Option<ServeClient> {
         None

@@ -23,6 +23,7 @@
 //! | skips or rejects parts of an invalid change | [`RaftCore::changed_by`] reports it before it is applied |
 //! | stops acknowledging entries while it requests a snapshot | [`repair`] uses its own request |
 //! | panics if it cannot read an entry | the follower gets a snapshot, or [`RaftCore::check_log`] stops the node |
+//! | resends entries after every heartbeat reply | [`backlog`] holds them back while the link is busy |
 //! | lets an empty replica vote for any candidate | [`RecoveringReplica`] ignores elections (D13) |
 //!
 //! **Invariants:** no message is sent before the state it depends on is durable (D1). The one exception is that a
@@ -42,6 +43,7 @@
 //!
 //! Source: Ongaro, "Consensus: Bridging Theory and Practice", 3, 6.4, 9.6 and 10.2.1.
 
+mod backlog;
 mod changes;
 mod ready;
 mod repair;
@@ -407,7 +409,17 @@ impl<E: Env> RaftCore<E> {
     ///
     /// # Errors
     /// This node has lost entries that it had acknowledged, and must stop.
-    pub(super) fn step(&mut self, mut message: Message) -> Result<()> {
+    pub(super) fn step(&mut self, message: Message) -> Result<()> {
+        // raft-rs refuses only messages of other terms and of unknown nodes.
+        self.step_by(message, |node, message| drop(node.step(message)))
+    }
+
+    /// Applies the guards to a message, and lets `deliver` pass it to raft-rs.
+    fn step_by(
+        &mut self,
+        mut message: Message,
+        deliver: impl FnOnce(&mut RawNode<RaftStorage<E>>, ::raft::eraftpb::Message),
+    ) -> Result<()> {
         if message.kind == MessageKind::RecoveryRequest {
             self.handle_recovery_request(&message);
             return Ok(());
@@ -436,8 +448,7 @@ impl<E: Env> RaftCore<E> {
         let sender = message.sender();
         let index = message.index;
         let is_acknowledgement = message.kind == MessageKind::AppendEntriesReply && !message.refuses;
-        // raft-rs refuses only messages of other terms and of unknown nodes.
-        let _ = self.node.step(message_to_proto(message));
+        deliver(&mut self.node, message_to_proto(message));
 
         // raft-rs misses the end of a snapshot if the follower had acknowledged its index before.
         if is_acknowledgement && self.offered(sender).is_some_and(|offered| offered <= index) {

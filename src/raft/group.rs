@@ -33,7 +33,7 @@ use super::snapshot::Snapshots;
 use super::types::{Entry, EntryId, Generation, GroupId, ReplicaId};
 use super::wire::format::{Message, MessageKind};
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Env, Mutex, NodeId};
+use crate::env::{Env, Mutex, Net, NodeId};
 use crate::log::Lsn;
 use crate::log::notifier::Notifier;
 use crate::planted;
@@ -302,7 +302,7 @@ impl<E: Env> GroupDriver<E> {
     }
 
     /// Handles a message from another node, unless it is for a replica that was replaced since it arrived.
-    pub(super) fn step(&mut self, message: Message) -> Result<()> {
+    pub(super) fn step(&mut self, message: Message, net: &dyn Net) -> Result<()> {
         if message.receiver() != self.core.own() {
             return Ok(());
         }
@@ -319,7 +319,7 @@ impl<E: Env> GroupDriver<E> {
         self.group.env.observe(&self.group.id);
         self.has_input = true;
         let was_recovering = self.core.is_recovering();
-        self.core.step(message)?;
+        self.core.step_with_backpressure(message, net)?;
 
         if was_recovering && !self.core.is_recovering() {
             self.group.env.reached("raft.cluster_found_new");

@@ -1,7 +1,9 @@
 //! [`Outbox`]: a round's outgoing messages, batched by destination node.
+//!
+//! Heartbeats and their replies bypass a backlogged link's queue, so that large entries cannot cause an election.
 
 use super::types::GroupId;
-use super::wire::format::{Message, put_message};
+use super::wire::format::{Message, MessageKind, put_message};
 use crate::env::{Net, NodeId};
 use std::collections::BTreeMap;
 
@@ -10,7 +12,15 @@ const BATCH_BYTES: usize = 1 << 20;
 
 pub(super) struct Outbox<'n> {
     net: &'n dyn Net,
-    joined: BTreeMap<NodeId, Vec<u8>>,
+    joined: BTreeMap<NodeId, Batch>,
+}
+
+#[derive(Default)]
+struct Batch {
+    ordinary: Vec<u8>,
+    urgent: Vec<u8>,
+    /// The state of the link, which is looked up at the first heartbeat.
+    is_backlogged: Option<bool>,
 }
 
 impl Outbox<'_> {
@@ -20,7 +30,14 @@ impl Outbox<'_> {
 
     pub(super) fn send(&mut self, group: GroupId, message: &Message) {
         let to = message.receiver().node();
-        let joined = self.joined.entry(to).or_default();
+        let batch = self.joined.entry(to).or_default();
+        if matches!(message.kind, MessageKind::Heartbeat | MessageKind::HeartbeatReply)
+            && *batch.is_backlogged.get_or_insert_with(|| self.net.is_backlogged(to))
+        {
+            return put_message(&mut batch.urgent, group, message);
+        }
+
+        let joined = &mut batch.ordinary;
         if joined.len() >= BATCH_BYTES {
             self.net.send(to, std::mem::take(joined).into());
         }
@@ -28,8 +45,13 @@ impl Outbox<'_> {
     }
 
     pub(super) fn flush(&mut self) {
-        for (to, joined) in std::mem::take(&mut self.joined) {
-            self.net.send(to, joined.into());
+        for (to, batch) in std::mem::take(&mut self.joined) {
+            if !batch.urgent.is_empty() {
+                self.net.send_urgent(to, batch.urgent.into());
+            }
+            if !batch.ordinary.is_empty() {
+                self.net.send(to, batch.ordinary.into());
+            }
         }
     }
 }

@@ -225,6 +225,9 @@ pub trait Listener: Send + Sync + 'static {
     /// Configures a connection. A peer that disappears silently is detected after twice `keepalive`; zero disables
     /// this.
     fn prepare(&self, _stream: &Self::Stream, _keepalive: Duration) {}
+
+    /// Limits the data that the kernel queues for a connection without sending it yet. Data in flight is not limited.
+    fn limit_unsent(&self, _stream: &Self::Stream, _bytes: u32) {}
 }
 
 /// A real or simulated network between nodes, which also acts as the local node's listener.

@@ -236,6 +236,12 @@ impl Listener for TcpListener {
             let _ = socket2::SockRef::from(stream).set_tcp_keepalive(&keepalive);
         }
     }
+
+    #[cfg(target_os = "linux")]
+    fn limit_unsent(&self, stream: &TcpStream, bytes: u32) {
+        // Ignore the result: the connection works without the limit.
+        let _ = socket2::SockRef::from(stream).set_tcp_notsent_lowat(bytes);
+    }
 }
 
 impl Network for TcpListener {

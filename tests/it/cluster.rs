@@ -759,7 +759,7 @@ fn messages_reach_subscribers_on_every_node() {
         raw.expect("*3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n$2\r\nhi\r\n");
     }
 
-    // A channel of a slot moves with the slot.
+    // A shard subscription survives when its slot's leader changes.
     cluster.nodes[2].take().expect("it runs").kill();
     let addresses = cluster.addresses.clone();
     let mut client = Client::new(&addresses);
@@ -768,8 +768,10 @@ fn messages_reach_subscribers_on_every_node() {
     let mut listener = cluster.node(heir).connect();
     listener.ask("SSUBSCRIBE foo", "*3\r\n$10\r\nssubscribe\r\n$3\r\nfoo\r\n:1\r\n");
     cluster.revive(2);
-    listener.expect("*3\r\n$12\r\nsunsubscribe\r\n$3\r\nfoo\r\n:0\r\n");
     cluster.settle();
+    cluster.node(2).connect().ask("SPUBLISH foo hi", ":0\r\n");
+    listener.expect("*3\r\n$8\r\nsmessage\r\n$3\r\nfoo\r\n$2\r\nhi\r\n");
+    listener.ask("SUNSUBSCRIBE foo", "*3\r\n$12\r\nsunsubscribe\r\n$3\r\nfoo\r\n:0\r\n");
     listener.ask("SSUBSCRIBE foo", &format!("-MOVED 12182 {}\r\n", addresses[2]));
 }
 

@@ -7,8 +7,12 @@
 //! | 4 | length of the body, at most 128 MiB |
 //! | 4 | CRC-32C of what follows |
 //! | 1 | kind: 1 HELLO, 3 RAFT, 4 STATUS, 5 ASK, 6 TOLD, 7 PUBLISHED, 8 CLIENT, 9 REQUEST, 10 REPLY; others are reserved and close the connection |
-//! | 7 | 0 |
+//! | 1 | [`FramePart`]: 0 a whole message, 1 a fragment, 2 the last fragment |
+//! | 6 | 0 |
 //! | ... | body |
+//!
+//! Since protocol version 9, a Raft connection splits large messages into fragments so that heartbeats can be sent in
+//! between. Only whole messages may come between the fragments of a message.
 //!
 //! HELLO is the first frame in each direction. It holds the protocol version (4, always 1), 1 if the sender's log is
 //! new and nobody relies on it, else 0 (4), the sender's ID (8), a hash of its configured node list (8), its log
@@ -52,6 +56,7 @@
 //! version 6 appends to HELLO and STATUS.
 //!
 //! PUBLISHED carries a pub/sub message to subscribers on any node: 0 (1), channel length (4), channel, message.
+//! Since version 9, a first byte of 1 denotes a shard channel.
 //!
 //! ASK is a request to a node, and TOLD is the reply, which is sent on the reverse connection:
 //!
@@ -103,13 +108,33 @@ pub enum FrameKind {
     Reply = 10,
 }
 
+/// The part of a message that a frame carries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum FramePart {
+    /// The entire message.
+    Whole = 0,
+    /// Any fragment but the last.
+    Fragment = 1,
+    /// The fragment that completes the message.
+    LastFragment = 2,
+}
+
 /// Returns the frame header for `body`.
 ///
 /// # Panics
 /// It is longer than [`BODY_BYTES_MAX`].
 pub fn frame_head(kind: FrameKind, body: &[u8]) -> [u8; FRAME_HEAD_BYTES] {
+    part_head(kind, FramePart::Whole, body)
+}
+
+/// Like [`frame_head`], for any part of a message.
+///
+/// # Panics
+/// `body` is longer than [`BODY_BYTES_MAX`].
+pub fn part_head(kind: FrameKind, part: FramePart, body: &[u8]) -> [u8; FRAME_HEAD_BYTES] {
     assert!(body.len() <= BODY_BYTES_MAX, "a frame of {} bytes", body.len());
-    let checked = [kind as u8, 0, 0, 0, 0, 0, 0, 0];
+    let checked = [kind as u8, part as u8, 0, 0, 0, 0, 0, 0];
     let mut head = Vec::with_capacity(FRAME_HEAD_BYTES);
     put_u32(&mut head, body.len() as u32);
     put_u32(&mut head, crc32c(&[], &[&checked, body]));
@@ -133,6 +158,13 @@ pub fn decode_frame_head(head: &[u8; FRAME_HEAD_BYTES]) -> Option<(FrameKind, us
     };
     let len = Decoder::new(head).u32()? as usize;
     (len <= BODY_BYTES_MAX).then_some((kind, len))
+}
+
+/// Like [`decode_frame_head`], but also accepts fragments.
+pub fn decode_part_head(mut head: [u8; FRAME_HEAD_BYTES]) -> Option<(FrameKind, FramePart, usize)> {
+    let code = std::mem::take(&mut head[9]);
+    let part = *[FramePart::Whole, FramePart::Fragment, FramePart::LastFragment].get(usize::from(code))?;
+    decode_frame_head(&head).map(|(kind, len)| (kind, part, len))
 }
 
 /// Returns whether `body` matches the checksum in `head`.
@@ -462,17 +494,46 @@ pub fn encode_published(channel: &[u8], message: &[u8]) -> Vec<u8> {
 
 /// Reads PUBLISHED: channel and message. Returns `None` for an unknown kind.
 pub fn decode_published(body: &[u8]) -> Option<(&[u8], &[u8])> {
+    decode_published_as(0, body)
+}
+
+/// Like [`encode_published`], for a shard channel.
+pub fn encode_shard_published(channel: &[u8], message: &[u8]) -> Vec<u8> {
+    let mut out = encode_published(channel, message);
+    out[0] = 1;
+    out
+}
+
+/// Like [`decode_published`], for a shard channel.
+pub fn decode_shard_published(body: &[u8]) -> Option<(&[u8], &[u8])> {
+    decode_published_as(1, body)
+}
+
+fn decode_published_as(expected: u8, body: &[u8]) -> Option<(&[u8], &[u8])> {
     let mut from = Decoder::new(body);
     let kind = from.u8()?;
     let len = from.u32()? as usize;
     let channel = from.take(len)?;
-    (kind == 0).then_some((channel, from.rest()))
+    (kind == expected).then_some((channel, from.rest()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    #[test]
+    fn fragments_and_shard_messages_are_frozen() {
+        for (part, code) in [(FramePart::Fragment, 1), (FramePart::LastFragment, 2)] {
+            let head = part_head(FrameKind::Raft, part, b"ab");
+            assert_eq!(head[8..], [3, code, 0, 0, 0, 0, 0, 0]);
+            assert_eq!((decode_part_head(head), decode_frame_head(&head)), (Some((FrameKind::Raft, part, 2)), None));
+        }
+
+        let body = encode_shard_published(b"c", b"m");
+        assert_eq!(body, b"\x01\x01\0\0\0cm");
+        assert_eq!((decode_shard_published(&body), decode_published(&body)), (Some((&b"c"[..], &b"m"[..])), None));
+    }
 
     #[test]
     fn a_changed_frame_is_noticed() {

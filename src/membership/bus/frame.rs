@@ -20,6 +20,8 @@ use crate::runtime::tasks::timeout;
 
 /// Maximum bytes queued for a peer, not counting the message that crosses the limit.
 const OUTBOX_BYTES_MAX: usize = 16 << 20;
+/// Maximum number of queued heartbeat batches. On overflow the oldest is dropped.
+const URGENT_MAX: usize = 256;
 /// Maximum bytes of pub/sub messages sent before Raft messages get another turn.
 const PUBLISHED_BYTES: usize = 64 << 10;
 /// Idle timeout after which a connection is considered broken.
@@ -36,6 +38,10 @@ pub(super) struct Outbox {
     pub(super) bytes: usize,
     pub(super) published: VecDeque<Bytes>,
     pub(super) published_bytes: usize,
+    /// RAFT frames that overtake all others.
+    pub(super) urgent: VecDeque<Bytes>,
+    /// A message is being sent in fragments.
+    pub(super) is_fragmenting: bool,
 }
 
 impl Outbox {
@@ -48,6 +54,13 @@ impl Outbox {
             self.messages.push_back((kind, message));
         }
         has_room
+    }
+
+    pub(super) fn push_urgent(&mut self, message: Bytes) {
+        if self.urgent.len() == URGENT_MAX {
+            self.urgent.pop_front();
+        }
+        self.urgent.push_back(message);
     }
 
     /// Returns some published messages, if no Raft messages wait.
@@ -113,7 +126,7 @@ pub(super) async fn read_frame<P: Platform>(
 }
 
 /// Appends the next `len` bytes to `body`. This may take any time, as long as some bytes arrive.
-async fn read<P: Platform>(
+pub(super) async fn read<P: Platform>(
     reader: &mut BufReader<impl AsyncRead + Unpin>,
     body: &mut Vec<u8>,
     len: usize,
@@ -197,7 +210,7 @@ mod tests {
             crate::env::plant(bug);
             let published = std::iter::repeat_n(Bytes::from(vec![0; 1 << 10]), 100).collect();
             let messages = [(FrameKind::Raft, Bytes::from_static(b"heartbeat"))].into();
-            let mut outbox = Outbox { messages, bytes: 9, published, published_bytes: 100 << 10 };
+            let mut outbox = Outbox { messages, bytes: 9, published, published_bytes: 100 << 10, ..Outbox::default() };
             assert_eq!(outbox.take_published::<crate::env::StdEnv>().len(), ahead);
             outbox.messages.clear();
             assert_eq!(

@@ -9,6 +9,8 @@
 //! sends its STATUS instead if the peer supports it. A refused connection means that the process has exited, so its
 //! groups need not wait for an election timeout.
 //!
+//! **Heartbeats** overtake the queue of a backlogged connection, even in the middle of a message (see `fragments`).
+//!
 //! **Gossip** in each STATUS lists the leaders and addresses that the sender can reach, so a node learns them even when
 //! its direct link is broken.
 //!
@@ -41,12 +43,14 @@ use tokio::sync::Notify;
 
 use super::LinkOwner;
 use super::clock::{Clocks, Reading};
+use super::fragments::{Fragmenter, UNSENT_BYTES_MAX, fragment_bytes};
 use super::frame::{HELLO_TIME, Meter, Outbox, frame, read_frame, read_hello, write_frame};
 use super::peer_ids::PeerIdentities;
 use super::transport::{Guard, Wire, broken, reason};
 use super::versions::Versions;
+use crate::base::release::Release;
 use crate::cluster::bus::format::{
-    BODY_BYTES_MAX, FrameKind, LedGroup, PassedClient, Purpose, Status, encode_published,
+    BODY_BYTES_MAX, FrameKind, LedGroup, PassedClient, Purpose, Status, encode_published, encode_shard_published,
 };
 use crate::cluster::bus::gossip::format::{Gossip, GroupView, Vitals};
 use crate::cluster::bus::request::format::Outcome;
@@ -65,6 +69,8 @@ const PUBLISHED_BYTES_MAX: usize = 8 << 20;
 pub(crate) const VERSION_WITH_REQUESTS: u32 = 5;
 /// The first version that has gossip and leases.
 pub const VERSION_WITH_GOSSIP: u32 = 6;
+/// The first version that forwards shard channel messages to a group's replicas.
+const VERSION_WITH_SHARD_MESSAGES: u32 = Release::V0_3_0.protocol();
 /// How long a starting node waits for HELLOs from all peers, any of which may know that its directory is stale.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(1);
 /// Initial and maximum reconnect backoff.
@@ -168,22 +174,35 @@ struct Peer<P: Platform> {
 impl<P: Platform> Peer<P> {
     /// Sends the messages in the outbox, and keep-alives while it is empty, until the connection breaks.
     async fn write_to(&self, writer: &mut (impl AsyncWriteExt + Unpin), sent: &Meter) -> io::Result<()> {
+        let fragment_bytes = fragment_bytes::<P>(self.version.load(Ordering::Relaxed));
+        let fragmenter = Fragmenter::<P> { outbox: &self.outbox, sent, fragment_bytes };
         loop {
-            let (published, messages) = {
+            let (published, messages, has_urgent) = {
                 let mut outbox = self.outbox.lock();
-                (outbox.take_published::<P>(), std::mem::take(&mut outbox.messages))
+                (outbox.take_published::<P>(), std::mem::take(&mut outbox.messages), !outbox.urgent.is_empty())
             };
+            if has_urgent {
+                fragmenter.write_urgent(writer).await?;
+            }
+
             let is_idle = messages.is_empty() && published.is_empty();
             for published in published {
-                write_frame(writer, FrameKind::Published, &published).await?;
+                fragmenter.write(writer, FrameKind::Published, &published).await?;
                 planted!(P::current(), "link_message_repeated" => write_frame(writer, FrameKind::Published, &published).await?);
                 sent.count(&published);
             }
 
             for (kind, message) in messages {
-                write_frame(writer, kind, &message).await?;
+                fragmenter.write(writer, kind, &message).await?;
                 sent.count(&message);
-                self.outbox.lock().bytes -= message.len();
+                let has_urgent = {
+                    let mut outbox = self.outbox.lock();
+                    outbox.bytes -= message.len();
+                    !outbox.urgent.is_empty()
+                };
+                if has_urgent {
+                    fragmenter.write_urgent(writer).await?;
+                }
             }
 
             writer.flush().await?;
@@ -198,17 +217,35 @@ impl<P: Platform> Net for Links<P> {
     fn send(&self, to: NodeId, message: Bytes) {
         self.post(to, FrameKind::Raft, message);
     }
+
+    fn is_backlogged(&self, to: NodeId) -> bool {
+        let Some(peer) = self.peer(to) else { return false };
+        let outbox = peer.outbox.lock();
+        outbox.is_fragmenting || outbox.bytes > fragment_bytes::<P>(peer.version.load(Ordering::Relaxed))
+    }
+
+    fn send_urgent(&self, to: NodeId, message: Bytes) {
+        self.enqueue(to, |outbox| {
+            outbox.push_urgent(message);
+            true
+        });
+    }
 }
 
 impl<P: Platform> Links<P> {
     /// Puts a message into the outbox of a node.
     fn post(&self, to: NodeId, kind: FrameKind, message: Bytes) {
+        self.enqueue(to, |outbox| outbox.push::<P>(kind, message));
+    }
+
+    /// Calls `push` on a node's outbox if messages may be sent to it. `push` returns whether it added one.
+    fn enqueue(&self, to: NodeId, push: impl FnOnce(&mut Outbox) -> bool) {
         let Some(peer) = self.peer(to) else { return };
         let mut outbox = peer.outbox.lock();
         let is_there = peer.connected.load(Ordering::Relaxed) && self.may_talk();
         // Since the peer's HELLO, the data may have started to need a newer release.
         let can_read = self.unmet_need(peer.version.load(Ordering::Relaxed)).is_none();
-        if is_there && can_read && outbox.push::<P>(kind, message) {
+        if is_there && can_read && push(&mut outbox) {
             peer.filled.notify_one();
         }
     }
@@ -461,13 +498,29 @@ impl<P: Platform> Links<P> {
 
     /// Sends published messages to all connected nodes that understand them.
     pub fn spread(&self, channel: &[u8], message: &[u8]) {
+        self.publish(|_, version| version >= VERSION_WITH_REQUESTS, || encode_published(channel, message));
+    }
+
+    /// Sends a shard channel's message to the connected nodes that host a replica of its slot.
+    pub fn spread_to_shard(&self, has_replica: impl Fn(NodeId) -> bool, channel: &[u8], message: &[u8]) {
+        let is_receiver = |node, version| version >= VERSION_WITH_SHARD_MESSAGES && has_replica(node);
+        self.publish(is_receiver, || encode_shard_published(channel, message));
+    }
+
+    /// Returns whether `node` is connected and exchanges shard channel messages with this one.
+    pub fn shares_shard_messages(&self, node: NodeId) -> bool {
+        self.version(node) >= VERSION_WITH_SHARD_MESSAGES
+    }
+
+    /// Queues a PUBLISHED frame for the peers that `is_receiver` selects by ID and protocol version.
+    fn publish(&self, is_receiver: impl Fn(NodeId, u32) -> bool, encode: impl Fn() -> Vec<u8>) {
         let mut encoded = None;
-        for peer in self.peers.read().values() {
+        for (node, peer) in self.peers.read().iter() {
             let is_there = peer.connected.load(Ordering::Acquire);
-            if !is_there || peer.version.load(Ordering::Relaxed) < VERSION_WITH_REQUESTS {
+            if !is_there || !is_receiver(*node, peer.version.load(Ordering::Relaxed)) {
                 continue;
             }
-            let published: &Bytes = encoded.get_or_insert_with(|| encode_published(channel, message).into());
+            let published: &Bytes = encoded.get_or_insert_with(|| encode().into());
             let mut outbox = peer.outbox.lock();
             if published.len() <= BODY_BYTES_MAX && outbox.published_bytes < PUBLISHED_BYTES_MAX {
                 outbox.published_bytes += published.len();
@@ -825,6 +878,7 @@ pub async fn connect<P: Platform, N: Network>(
         match timeout::<P, _>(HELLO_TIME, network.connect(address)).await {
             Ok(Ok(stream)) => {
                 network.prepare(&stream, Duration::ZERO);
+                network.limit_unsent(&stream, UNSENT_BYTES_MAX);
                 return Ok((guard.connect(Box::new(stream)).await?, address.ip()));
             }
             Ok(Err(error)) => failure = error,

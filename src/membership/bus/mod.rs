@@ -13,6 +13,7 @@ use passwords::Passwords;
 use transport::Wire;
 
 pub mod clock;
+mod fragments;
 pub mod frame;
 mod handshake;
 mod incarnations;
@@ -69,6 +70,9 @@ pub trait LinkOwner: Send + Sync {
 
     /// Passes a message to the subscribers of this node.
     fn receive_published(&self, channel: &[u8], message: &[u8]);
+
+    /// Passes a shard channel's message to the subscribers on this node.
+    fn receive_shard_published(&self, _channel: &[u8], _message: &[u8]) {}
 
     /// Returns the function that serves a client of another node; `None` if this node cannot.
     fn admit_client(&self, from: NodeId, client: PassedClient) -> Option<ServeClient>;

@@ -92,6 +92,12 @@ impl<P: Platform> Listener for Sockets<P> {
         // Nodes send keep-alives of their own.
         self.0.first().inspect(|listener| listener.prepare(stream, Duration::ZERO));
     }
+
+    fn limit_unsent(&self, stream: &Self::Stream, bytes: u32) {
+        if let Some(listener) = self.0.first() {
+            listener.limit_unsent(stream, bytes);
+        }
+    }
 }
 
 impl<P: Platform> Network for Sockets<P> {

@@ -121,6 +121,39 @@ fn a_node_that_lost_entries_reports_damage() {
 }
 
 #[test]
+fn a_backlogged_link_gets_urgent_heartbeats_and_few_resends() {
+    struct Backlogged(std::sync::mpsc::Sender<&'static str>);
+    impl crate::env::Net for Backlogged {
+        fn send(&self, _: NodeId, _: Bytes) {
+            self.0.send("entries").unwrap();
+        }
+        fn is_backlogged(&self, _: NodeId) -> bool {
+            true
+        }
+        fn send_urgent(&self, _: NodeId, _: Bytes) {
+            self.0.send("heartbeat").unwrap();
+        }
+    }
+
+    let (sender, sent) = std::sync::mpsc::channel();
+    let net = Backlogged(sender);
+    let mut outbox = crate::raft::outbox::Outbox::new(&net);
+    let mut leader = elected();
+    for _ in 0..25 {
+        leader.tick();
+        leader.tick();
+        leader.step_with_backpressure(message(MessageKind::HeartbeatReply, 2), &net).unwrap();
+        for message in settle(&mut leader).0 {
+            outbox.send(crate::raft::GroupId(1), &message);
+        }
+        outbox.flush();
+    }
+
+    let (entries, heartbeats): (Vec<_>, Vec<_>) = sent.try_iter().partition(|kind| *kind == "entries");
+    assert_eq!((entries.len(), heartbeats.len(), leader.is_leader()), (1, 2 * 25, true));
+}
+
+#[test]
 fn applied_entries_count_as_committed() {
     // The log only knows that its base is committed.
     assert_eq!(RaftCore::new(log(3).1, replica(), 3, 7).unwrap().applied_to(), 3);

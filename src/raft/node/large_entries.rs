@@ -1,8 +1,10 @@
 //! [`LargeEntries`]: entries that may take longer to write than an election timeout.
 //!
 //! A node sends nothing while it writes such entries, so it first tells the followers in every group it leads to
-//! suspend their timeouts.
+//! suspend their timeouts. On a slow link the writing and applying start much later, so the suspension is renewed when
+//! the entries have been transmitted.
 
+use super::worker::WorkerState;
 use super::{Node, TICK};
 use crate::env::{Env, Mono};
 use crate::raft::outbox::Outbox;
@@ -53,6 +55,23 @@ impl<E: Env> Node<E> {
             self.large_entries.record(bytes, self.env.now());
             self.repeat_announcement();
         }
+    }
+
+    /// Suspends the timeouts again if a link has finished sending this worker's large entry since the last tick.
+    pub(super) fn renew_suspension(&self, state: &mut WorkerState<E>) {
+        let finished = state.receiving_large.extract_if(.., |node, _| !self.net.is_backlogged(*node));
+        let Some(bytes) = finished.map(|(_, bytes)| bytes).max() else { return };
+
+        self.announce_if_large(bytes);
+        for driver in &mut state.drivers {
+            driver.core.suspend_timeouts(ticks_to_write(bytes));
+        }
+    }
+
+    /// Records the nodes that have not received a large entry by the time this node has written it.
+    pub(super) fn note_slow_receivers(&self, state: &mut WorkerState<E>, bytes: usize) {
+        let nodes = state.drivers.iter().flat_map(|driver| driver.core.others()).map(|replica| replica.node());
+        state.receiving_large.extend(nodes.filter(|node| self.net.is_backlogged(*node)).map(|node| (node, bytes)));
     }
 
     /// Repeats the last announcement while it holds, since any other heartbeat would cancel it at the receiver.

@@ -105,6 +105,9 @@ impl<E: Env> Node<E> {
 
         // Write, send, apply and answer, until no group has work left.
         while self.persist_and_apply(&mut active, &mut state.pending_frame)? {}
+        if entry_bytes_max >= LARGE_BYTES {
+            self.note_slow_receivers(state, entry_bytes_max);
+        }
         self.renew_replicas(state, input.renewals)?;
 
         if is_batching {
@@ -126,7 +129,7 @@ impl<E: Env> Node<E> {
 
         for (group, message) in messages {
             if takes_entries || message.entries.is_empty() {
-                state.driver(group).step(message)?;
+                state.driver(group).step(message, &*self.net)?;
             }
         }
         Ok(())
@@ -171,6 +174,7 @@ impl<E: Env> Node<E> {
     fn tick(&self, state: &mut WorkerState<E>, round: Round) -> Result<()> {
         // Time in which the process was suspended does not count, since it received no messages.
         state.tick_at = round.now.after(TICK);
+        self.renew_suspension(state);
 
         // The large entries of another worker hold up the links and the log, which all workers share.
         if self.workers.len() > 1 && self.large_entries.are_in_flight(round.now) {

@@ -2,11 +2,12 @@
 
 use super::TICK;
 use super::inbox::Inbox;
-use crate::env::{Condvar, Env, EnvCondvar, Mono, Mutex, Underway};
+use crate::env::{Condvar, Env, EnvCondvar, Mono, Mutex, NodeId, Underway};
 use crate::raft::core::PendingReady;
 use crate::raft::group::GroupDriver;
 use crate::raft::types::GroupId;
 use crate::raft::wire::format::Message;
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
@@ -38,6 +39,8 @@ pub(super) struct WorkerState<E: Env> {
     pub(super) ticks: usize,
     /// The time at which a round last handled requests.
     pub(super) proposed_at: Mono,
+    /// The nodes to which a large entry is still being sent, with its size.
+    pub(super) receiving_large: BTreeMap<NodeId, usize>,
 }
 
 /// The frame of a round, and the continuation of each group once it is durable.
@@ -57,6 +60,7 @@ impl<E: Env> Worker<E> {
             tick_at: now.after(TICK),
             ticks: 0,
             proposed_at: now,
+            receiving_large: BTreeMap::new(),
         };
         Worker {
             inbox: Default::default(),

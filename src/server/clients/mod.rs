@@ -187,7 +187,7 @@ pub mod call {
     pub const UNBLOCK_ERROR: u8 = 16;
     /// Unblock from a key if another node leads its slot.
     pub const LEAD: u8 = 32;
-    /// Unsubscribe from shard channels whose slots another node leads.
+    /// Unsubscribe from shard channels whose messages no longer reach this node.
     pub const SHARD: u8 = 64;
     /// Recheck the client's permissions for the key it is blocked on and the channels it subscribes to.
     pub const ACCESS: u8 = 128;

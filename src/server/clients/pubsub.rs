@@ -99,6 +99,11 @@ impl PubSub {
         }
     }
 
+    #[cfg(target_os = "linux")]
+    pub(crate) fn has_subscribers(&self, kind: ChannelKind) -> bool {
+        !self.by_kind.lock()[kind as usize].is_empty()
+    }
+
     /// Sends a message to the subscribers; returns their number.
     pub(crate) fn publish(&self, kind: ChannelKind, channel: &[u8], message: &[u8]) -> usize {
         Self::deliver(&self.by_kind.lock(), kind, channel, message)

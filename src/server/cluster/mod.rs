@@ -7,6 +7,7 @@
 //! | `membership/` | the settings and commands that create a cluster, and add nodes to it |
 //! | `metadata/` | cluster-wide users, functions and settings, and their lease |
 //! | `backup/` | one consistent cut of all slots |
+//! | `shard_channels` | delivers `SPUBLISH` messages to a slot's replicas |
 //! | `idle` | a server that waits for `CLUSTER MEET` |
 //! | `data_dir_check` | detects whether a directory holds cluster or standalone data |
 //! | `unsupported` | stubs for non-Linux platforms, where the Raft library is unavailable |
@@ -27,6 +28,7 @@ mod metadata;
 pub(crate) mod node;
 mod report;
 mod service;
+mod shard_channels;
 pub(crate) mod view;
 
 pub(crate) use node::{Cluster, Copied};

@@ -388,11 +388,7 @@ impl Cluster {
             return;
         }
 
-        // Sessions check whether the slots of their sharded channels have moved.
-        let listeners = clients.all().into_iter().filter(|client| client.notes(|notes| notes.subscriptions[2] > 0));
-        for client in listeners {
-            client.call(call::SHARD);
-        }
+        self.review_shard_subscriptions();
     }
 
     /// Notifies Sentinel clients of a leader change. Both arguments index the [report](Self::report).

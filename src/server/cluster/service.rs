@@ -45,8 +45,13 @@ impl Service<HostEnv> for Cluster {
         self.notify_clients();
     }
 
+    fn adopted(&self) {
+        self.review_shard_subscriptions();
+    }
+
     fn tick(&self) {
         *self.checksums.lock() = self.setting_checksums();
+        self.tick_shard_subscriptions();
     }
 
     fn status(&self) -> Status {
@@ -91,6 +96,10 @@ impl Service<HostEnv> for Cluster {
 
     fn receive_published(&self, channel: &[u8], message: &[u8]) {
         self.parts.notifier.pubsub.publish(ChannelKind::Channel, channel, message);
+    }
+
+    fn receive_shard_published(&self, channel: &[u8], message: &[u8]) {
+        self.parts.notifier.pubsub.publish(ChannelKind::Shard, channel, message);
     }
 
     fn admit_client(&self, from: NodeId, client: PassedClient) -> Option<ServeClient> {

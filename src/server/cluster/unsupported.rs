@@ -103,6 +103,7 @@ impl Cluster {
         fn makes_backups() -> bool;
         fn master() -> (Option<usize>, Report);
         fn may_stop() -> bool;
+        fn misses_shard_messages(&[u8]) -> bool;
         fn moved(u16, bool) -> String;
         fn now_ms() -> u64;
         fn now_us() -> u64;
@@ -117,6 +118,7 @@ impl Cluster {
         fn share_users(&[(&str, String)], impl FnMut(Option<&[u8]>) -> Result<Vec<u8>, ReplyError>) -> Result<(), ReplyError>;
         fn shared_setting(&str) -> Result<Option<String>, ServerError>;
         fn spread(&[u8], &[u8]) -> ();
+        fn spread_to_shard(&[u8], &[u8]) -> ();
         fn stored_keys() -> Vec<(u64, u64)>;
         fn syncs() -> (u64, std::time::Duration);
         fn view_for_backup() -> Result<(View, UserSet), ServerError>;

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use super::state::Replies;
 use super::{Command, Flow, SessionState};
 use crate::command::registry::{FAST, Keys, LOADING, MESSAGES, NOSCRIPT, PUBSUB, STALE, acl, help};
-use crate::command::slot::slot;
 use crate::resp::{Encoder, Protocol};
 use crate::server::Server;
 use crate::server::clients::call;
@@ -63,6 +62,10 @@ impl Subscriptions {
     /// Returns the number of subscriptions of each kind.
     pub(crate) fn counts(&self) -> [usize; 3] {
         [0, 1, 2].map(|kind| self.0[kind].len())
+    }
+
+    pub(crate) fn has_shard_channel(&self, name: &[u8]) -> bool {
+        self.0[ChannelKind::Shard as usize].contains(name)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -153,13 +156,12 @@ pub(crate) fn leave_all(server: &Server, state: &mut SessionState) {
     note(state);
 }
 
-/// Unsubscribes from shard channels whose slots another node leads, and notifies the client, as Redis does. The client
-/// then subscribes there.
+/// Unsubscribes from shard channels whose messages no longer reach this node, and notifies the client, as Redis does
+/// when a slot moves. The client then subscribes at the leader.
 pub(crate) fn leave_moved(server: &Server, state: &mut SessionState) {
     let Some(cluster) = server.cluster.as_ref().filter(|cluster| !cluster.has_one_group()) else { return };
     let shard = state.subscriptions.0[ChannelKind::Shard as usize].iter();
-    let moved: Vec<Vec<u8>> =
-        shard.filter(|name| cluster.elsewhere(slot(name), state.client.has_tls()).is_some()).cloned().collect();
+    let moved: Vec<Vec<u8>> = shard.filter(|name| cluster.misses_shard_messages(name)).cloned().collect();
     if !moved.is_empty() {
         let names: Vec<&[u8]> = moved.iter().map(Vec::as_slice).collect();
         leave(server, state, ChannelKind::Shard, "sunsubscribe", &names);

@@ -85,10 +85,10 @@ impl Publisher {
 
     /// Passes a message to replicas and other nodes.
     fn pass_on(&self, kind: ChannelKind, channel: &[u8], text: &[u8]) {
-        if kind == ChannelKind::Channel
-            && let Some(cluster) = &self.cluster
-        {
-            cluster.spread(channel, text);
+        match &self.cluster {
+            Some(cluster) if kind == ChannelKind::Shard => cluster.spread_to_shard(channel, text),
+            Some(cluster) => cluster.spread(channel, text),
+            None => {}
         }
         let command: &[u8] = if kind == ChannelKind::Shard { b"SPUBLISH" } else { b"PUBLISH" };
         if let Err(error) = self.backend.databases().propagate(&[command, channel, text]) {

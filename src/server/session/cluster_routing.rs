@@ -186,6 +186,10 @@ fn scope_of_session(
             let needs_group = has_data || scope != SlotScope::Anywhere;
             Ok(needs_group.then_some(scope))
         }
+        // The subscription may have outlived this node's leadership.
+        ("sunsubscribe", _) if args[1..].iter().any(|name| state.subscriptions.has_shard_channel(name)) => {
+            scope_of(command, args, SlotScope::Anywhere).map(|_| None)
+        }
         ("watch", _) => scope_of(command, args, watched).map(Some),
         ("cluster|countkeysinslot" | "cluster|getkeysinslot", _) => {
             let slot = integer(args[2]).and_then(|slot| u16::try_from(slot).ok());

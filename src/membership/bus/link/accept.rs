@@ -9,10 +9,13 @@ use std::sync::atomic::Ordering;
 use tokio::io::{AsyncRead, AsyncWriteExt, BufReader, ReadHalf, WriteHalf, join, split};
 
 use super::{KEEPALIVE_INTERVAL, Links, STATUS_BYTES_MAX, VERSION_WITH_GOSSIP, VERSION_WITH_REQUESTS, clock_ms};
-use crate::cluster::bus::format::{BODY_BYTES_MAX, FrameKind, PassedClient, Purpose, Start, Status, decode_published};
+use crate::cluster::bus::format::{
+    FrameKind, PassedClient, Purpose, Start, Status, decode_published, decode_shard_published,
+};
 use crate::cluster::bus::gossip::format::Gossip;
 use crate::cluster::bus::request::format::Outcome;
 use crate::env::NodeId;
+use crate::membership::bus::fragments::Reassembler;
 use crate::membership::bus::frame::{HELLO_TIME, read_frame, read_hello, write_frame};
 use crate::membership::bus::request::{read_request, serve_requests};
 use crate::membership::bus::transport::{Wire, broken};
@@ -170,8 +173,9 @@ impl<P: Platform> Links<P> {
         receive: impl Fn(&[u8]) -> bool,
     ) -> io::Result<()> {
         let mut body = Vec::new();
+        let mut reassembler = Reassembler::default();
         loop {
-            let kind = read_frame::<P>(reader, &mut body, BODY_BYTES_MAX).await?;
+            let kind = reassembler.read::<P>(reader, &mut body).await?;
             let is_understood = match kind {
                 _ if !self.may_talk() => false,
                 FrameKind::Hello | FrameKind::Status | FrameKind::Client | FrameKind::Request | FrameKind::Reply => {
@@ -197,6 +201,13 @@ impl<P: Platform> Links<P> {
 
     /// Passes a published message to the subscribers of this node. Returns false if it is malformed.
     fn deliver_published(&self, body: &[u8]) -> bool {
+        if let Some((channel, message)) = decode_shard_published(body) {
+            if let Some(owner) = self.owner() {
+                owner.receive_shard_published(channel, message);
+            }
+            return true;
+        }
+
         let Some((channel, message)) = decode_published(body) else { return false };
         if let Some(owner) = self.owner() {
             owner.receive_published(channel, message);
