@@ -284,7 +284,11 @@ fn around_the_host(source: &Source) -> Vec<String> {
     let offence = |(number, line): (usize, &&str)| {
         let is_unbiased = line.ends_with("select! {") && code().find(|next| next.0 > number)?.1.trim() != "biased;";
         let mut names = of_tokio.iter().map(String::as_str).chain(others);
-        let is_allowed = |name: &str| line.contains("tokio::net::Unix") || name == "StdEnv" && is_generic;
+        // The replicated map has its own `watch` module, which is unrelated to tokio's channel.
+        let is_own_watch = line.starts_with("use super::watch::") || line.starts_with("pub use watch::");
+        let is_allowed = |name: &str| {
+            line.contains("tokio::net::Unix") || name == "StdEnv" && is_generic || name == "watch::" && is_own_watch
+        };
         let named = names.find(|name| line.contains(name) && !is_allowed(name));
         let what = named.or(is_unbiased.then_some("a select! without `biased;`"))?;
         Some(format!("{}:{}: {what} breaks replay; see src/server/host.rs", source.path, number + 1))
@@ -723,6 +727,25 @@ fn the_chart_has_the_version_of_the_crate() {
     let chart = fs::read_to_string(root().join("dist/helm/aikv/Chart.yaml")).unwrap();
     let version = env!("CARGO_PKG_VERSION");
     assert!(chart.contains(&format!("\nversion: {version}\nappVersion: {version}\n")));
+}
+
+/// Helm reads only files inside the chart, and a default Windows clone has no symlinks.
+#[test]
+fn the_chart_has_a_copy_of_the_alerting_rules() {
+    let read = |path: &str| fs::read_to_string(root().join(path)).unwrap();
+    let original = "dist/prometheus/alerts.yml";
+    let copy = "dist/helm/aikv/files/alerts.yml";
+    assert!(read(original) == read(copy), "{copy} differs from {original}");
+}
+
+/// Without a timeout, a hung job runs for six hours.
+#[test]
+fn every_workflow_job_has_a_timeout() {
+    for entry in fs::read_dir(root().join(".github/workflows")).unwrap() {
+        let path = entry.unwrap().path();
+        let text = fs::read_to_string(&path).unwrap();
+        assert_eq!(text.matches("\n    timeout-minutes:").count(), text.matches("\n    runs-on:").count(), "{path:?}");
+    }
 }
 
 /// If a second package named a program, `cargo run` would not know which one to start.

@@ -28,6 +28,8 @@ pub use model::failure::Failure;
 pub use model::module_settings;
 #[doc(hidden)]
 pub use model::refusals;
+#[doc(hidden)]
+pub use model::request_memory;
 pub use model::{eviction, format, glob, limits, long_double, number, slot};
 pub use store::{EngineStore, MemoryStore, Store};
 pub use transfer::replay::Replayer;

@@ -118,6 +118,16 @@ impl<P: Platform> Membership<P> {
         self.has_fallen_behind.load(Ordering::Relaxed) && !self.has_healthy_peer()
     }
 
+    /// Returns whether this node's clients can reach the leader of a single-group cluster, directly or through a relay.
+    /// A peer accepts them only once it has connected to this node, which a stale DNS cache can delay.
+    pub fn can_forward_clients(&self) -> bool {
+        let can_relay = |node| self.links.connects_back(node) && self.links.view_of(node, GroupId::at(0)).is_some();
+        match self.reached_leader(0) {
+            Some(leader) => leader == self.number || self.links.connects_back(leader),
+            None => self.links.members().others().any(can_relay),
+        }
+    }
+
     /// Returns whether each group keeps a majority without this node.
     pub fn may_stop(&self) -> bool {
         // When all disks are full, a node has to stop to get a larger one.
@@ -266,7 +276,7 @@ impl<P: Platform> Membership<P> {
         };
         let lacking = (0..self.node.groups()).filter(lacks).count();
         if lacking > 0 {
-            return Some(format!("it is missing its replicas of {lacking} groups"));
+            return Some(format!("{lacking} of its Raft replicas are not ready yet"));
         }
 
         // The planner assigns groups to a new node a few at a time, and an unresponsive node may block it indefinitely.
@@ -276,7 +286,7 @@ impl<P: Platform> Membership<P> {
                 let may_get_more = metadata.copies_to_come() > 0 || metadata.staying().all(|node| self.answers(node));
                 has_joined && self.is_changing(&metadata) && may_get_more
             });
-        awaits_plan.then(|| "the cluster is still assigning replicas to it".to_owned())
+        awaits_plan.then(|| "it is waiting for the replica placement".to_owned())
     }
 }
 

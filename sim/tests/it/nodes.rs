@@ -48,7 +48,7 @@ fn each_fault_is_injected_and_shrinks_to_one_event() {
             report.contains("the order is broken") && report.contains("faults to 1 in") && report.contains(line),
             "{report}"
         );
-        let page = report.lines().find_map(|line| line.trim().strip_prefix("look:")).unwrap();
+        let page = report.lines().find_map(|line| line.trim().strip_prefix("report:")).unwrap();
         let page = std::fs::read_to_string(page.trim()).unwrap();
         assert!(page.contains("<th>node 2") && page.contains("starts") && !page.contains("<0>"), "{page}");
     }

@@ -388,11 +388,7 @@ impl Cluster {
             return;
         }
 
-        // Sessions check whether the slots of their sharded channels have moved.
-        let listeners = clients.all().into_iter().filter(|client| client.notes(|notes| notes.subscriptions[2] > 0));
-        for client in listeners {
-            client.call(call::SHARD);
-        }
+        self.review_shard_subscriptions();
     }
 
     /// Notifies Sentinel clients of a leader change. Both arguments index the [report](Self::report).
@@ -413,7 +409,10 @@ impl Cluster {
             let members = self.links.members();
             if let Some(status) = status.changed(self.describe_state(&members, &|node| members.node(node).to_string()))
             {
-                tracing::info!("{status}");
+                match self.node.is_new() || self.has_majority() {
+                    true => tracing::info!("{status}"),
+                    false => tracing::warn!("{status}"),
+                }
             }
 
             match disagreement.changed(self.disagreement()) {

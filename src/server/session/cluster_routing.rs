@@ -83,7 +83,7 @@ const WITHOUT_LEASE: [&str; 24] = [
 const WITH_LEASE: [&str; 3] = ["cluster|countkeysinslot", "cluster|forget", "cluster|getkeysinslot"];
 /// Commands that wait for a lease, but fall back to the last known users on timeout.
 const LOGINS: [&str; 2] = ["auth", "hello"];
-const NO_LEASE: &str = "no majority has confirmed this node's users and functions: see CLUSTER INFO";
+const NO_LEASE: &str = "this node cannot confirm a quorum: see CLUSTER INFO";
 
 /// Why a request cannot be executed now.
 #[derive(Debug, PartialEq, Eq)]
@@ -185,6 +185,10 @@ fn scope_of_session(
             }
             let needs_group = has_data || scope != SlotScope::Anywhere;
             Ok(needs_group.then_some(scope))
+        }
+        // The subscription may have outlived this node's leadership.
+        ("sunsubscribe", _) if args[1..].iter().any(|name| state.subscriptions.has_shard_channel(name)) => {
+            scope_of(command, args, SlotScope::Anywhere).map(|_| None)
         }
         ("watch", _) => scope_of(command, args, watched).map(Some),
         ("cluster|countkeysinslot" | "cluster|getkeysinslot", _) => {

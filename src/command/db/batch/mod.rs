@@ -26,6 +26,7 @@ pub(super) mod reads;
 pub(super) mod record_access;
 pub(super) mod rights;
 pub(super) mod services;
+pub(super) mod working_set;
 
 use self::changes::{Called, Change, Message, Notice};
 use self::ctx::Ctx;
@@ -302,6 +303,13 @@ impl Plan {
     /// Returns whether the last batch has flushed or swapped a database. No single change reports that.
     pub fn exchanged(&self) -> bool {
         self.work.output.exchanged
+    }
+
+    /// Lists the database of each `FLUSHDB` in the last batch, with `None` for a `FLUSHALL`.
+    #[doc(hidden)]
+    #[inline]
+    pub fn flushes(&self) -> &[Option<usize>] {
+        &self.work.output.flushes
     }
 
     /// Lists the messages published in the last batch, in order. The list is empty if its commit failed.
