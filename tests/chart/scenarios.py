@@ -36,7 +36,8 @@ def scaling(release: Release) -> None:
     peers = [pod.ip for pod in release.pods().values()]
     host = f"{NAME}-3.{NAME}-nodes.{release.namespace}.svc"
     release.dns.cache_as_missing(peers, host, TIMEOUT_SECONDS)
-    release.start_upgrade({"cluster": {"nodes": 5}})
+    # Add only one pod, because a second new one could relay its clients.
+    release.start_upgrade({"cluster": {"nodes": 4}})
     new = until("the new pod exists", lambda: release.pods().get(3))
     until("the new pod has started", lambda: new.ip and new.passes("startupProbe"))
     release.dns.cache_as_missing(peers, host)
@@ -45,15 +46,15 @@ def scaling(release: Release) -> None:
     # A single error could be due to an election.
     replies = (client.send_to((new.ip, 6379), "GET 1") for _ in range(2))
     assert not all("LOADING" in reply and new.passes("readinessProbe") for reply in replies), "ready but not serving"
-    check_cluster(writer, "scale up to five nodes")
-    ids = [node_id(release.pods()[ordinal]) for ordinal in range(5)]
+    check_cluster(writer, "scale up to four nodes")
+    ids = [node_id(release.pods()[ordinal]) for ordinal in range(4)]
 
     release.rollback()
     check_cluster(writer, "scale down by rolling back")
 
     release.upgrade({"cluster": {"nodes": 5}})
-    check_cluster(writer, "scale up on the old volumes")
-    assert [ordinal for ordinal in range(5) if node_id(release.pods()[ordinal]) == ids[ordinal]] == [0, 1, 2]
+    check_cluster(writer, "scale up to five nodes, one on its old volume")
+    assert [ordinal for ordinal in range(4) if node_id(release.pods()[ordinal]) == ids[ordinal]] == [0, 1, 2]
 
     release.lose_volume(0)
     release.evict(1)
