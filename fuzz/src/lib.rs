@@ -41,6 +41,8 @@ pub mod replicated;
 #[cfg(feature = "json")]
 pub mod resp;
 #[cfg(feature = "server")]
+pub mod resume;
+#[cfg(feature = "server")]
 pub mod scratch;
 #[cfg(feature = "server")]
 pub mod script;
@@ -139,6 +141,8 @@ pub const TARGETS: &[(&str, Check)] = &[
     ("node_files", texts::node_files),
     #[cfg(feature = "server")]
     ("tls_files", tls::files),
+    #[cfg(feature = "server")]
+    ("resumed_connection", resume::formats),
     #[cfg(all(feature = "cluster", target_os = "linux"))]
     ("raft_node", raft::node),
     #[cfg(all(feature = "cluster", target_os = "linux"))]

@@ -136,6 +136,12 @@ impl NodeList {
         Some(super::exits::LET_GO.fill(&[&day, &dir]))
     }
 
+    /// Returns whether a node is known to have been removed.
+    #[doc(hidden)]
+    pub fn has_left(&self, node: NodeId) -> bool {
+        self.gone.contains_key(&node)
+    }
+
     /// Returns a non-loopback address from the list, if any, preferring those of other nodes.
     pub fn open_address(&self) -> Option<&ListedNode> {
         self.others().chain([self.own]).map(|node| self.node(node)).find(|address| !address.is_loopback())

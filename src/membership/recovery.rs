@@ -33,6 +33,7 @@ use crate::cluster::metadata::format::{self, FIRST, FIRST_FORMER};
 use crate::cluster::metadata::{ClusterMetadata, stored};
 use crate::cluster::unquarantine::Losses;
 use crate::cluster::{Bootstrap, Stopped, find_node};
+use crate::command::db::format::RECEIPT_KEYS;
 use crate::command::db::recount_copy;
 use crate::command::slot::slots_of;
 use crate::command::store::Store;
@@ -334,12 +335,15 @@ impl<P: Platform> Recovery<'_, P> {
 
         let bootstrap = Bootstrap::begin(env.clone(), &new.0, self.options.clone(), copies.len() + 1)?;
         let is_log_position_key = |key: &[u8]| key == APPLIED || key == CUT;
+        let is_server = self.applicant.settings.program() == Program::Server;
+        // No client connection outlives its cluster.
+        let is_obsolete = |key: &[u8]| is_log_position_key(key) || is_server && key.starts_with(RECEIPT_KEYS.0);
         let mut first_index = None;
         for (group, (store, last)) in copies.iter().enumerate() {
             let new_store = bootstrap.store(group);
-            copy(&**store, &*new_store, is_log_position_key).map_err(|error| self.with_remedy(error))?;
+            copy(&**store, &*new_store, is_obsolete).map_err(|error| self.with_remedy(error))?;
             first_index = first_index.max(reseed(&*new_store, *last)?);
-            if self.applicant.settings.program() == Program::Server {
+            if is_server {
                 // `aidb repair` may have dropped keys of the survivor.
                 recount_copy(&env, &*new_store)?;
             }

@@ -129,8 +129,8 @@ pub struct Parser {
     consumable: usize,
     /// Arguments of all complete requests and of the current one.
     spans: Vec<Span>,
-    /// For each complete request, the end of its arguments in `spans`.
-    ends: Vec<usize>,
+    /// For each complete request, the end of its arguments in `spans`, and its end in the buffer.
+    ends: Vec<(u32, u32)>,
     error: Option<ProtocolError>,
 }
 
@@ -184,15 +184,22 @@ impl Parser {
     /// Returns the arguments of the complete request number `index`; the first is the command's name.
     #[inline]
     pub fn request<'p>(&'p self, index: usize, buffer: &'p [u8]) -> Args<'p> {
-        let start = if index == 0 { 0 } else { self.ends[index - 1] };
-        Args { spans: &self.spans[start..self.ends[index]], buffer }
+        let start = if index == 0 { 0 } else { self.ends[index - 1].0 as usize };
+        Args { spans: &self.spans[start..self.ends[index].0 as usize], buffer }
+    }
+
+    /// Returns the length of the first `count` complete requests.
+    #[doc(hidden)]
+    #[inline]
+    pub fn bytes_before(&self, count: usize) -> usize {
+        if count == 0 { 0 } else { self.ends[count - 1].1 as usize }
     }
 
     /// Drops the complete requests and returns the number of bytes that the caller must remove from the front of its
     /// buffer.
     pub fn consume(&mut self) -> usize {
         let consumed = self.consumable;
-        let complete = self.ends.last().copied().unwrap_or(0);
+        let complete = self.ends.last().map_or(0, |(args, _)| *args as usize);
         self.ends.clear();
         self.spans.drain(..complete);
         for span in &mut self.spans {
@@ -226,7 +233,7 @@ impl Parser {
     #[doc(hidden)]
     #[inline]
     pub fn complete_size(&self) -> (usize, usize) {
-        (self.consumable, self.ends.last().copied().unwrap_or(0))
+        (self.consumable, self.ends.last().map_or(0, |(args, _)| *args as usize))
     }
 
     fn step(&mut self, buffer: &mut [u8]) -> Result<Step, ProtocolError> {
@@ -364,7 +371,7 @@ impl Parser {
     }
 
     fn complete(&mut self) {
-        self.ends.push(self.spans.len());
+        self.ends.push((self.spans.len() as u32, self.at as u32));
         self.consumable = self.at;
     }
 }

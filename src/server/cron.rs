@@ -203,7 +203,8 @@ fn close_clients(server: &Server) {
     let now = server.env.now();
     for client in server.clients.all() {
         let (active, waits) = client.notes(|notes| (notes.active, notes.waits()));
-        if !waits && !client.is_blocked() && now.since(active).as_secs() > limit {
+        // Only the leader knows whether a relayed client is waiting, and applies the timeout itself.
+        if !waits && !client.is_blocked() && !client.is_relayed() && now.since(active).as_secs() > limit {
             client.kill();
         }
     }

@@ -40,6 +40,8 @@ mod os;
 mod process;
 mod publisher;
 mod replication;
+#[doc(hidden)]
+pub mod resume;
 mod script;
 mod session;
 mod storage;
@@ -93,6 +95,7 @@ use os::activation::Passed;
 use os::daemon;
 use publisher::Publisher;
 use replication::Replication;
+use resume::attachments::Attachments;
 use script::Scripts;
 use storage::backend::Backend;
 use storage::footprint::Footprint;
@@ -159,6 +162,11 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("link_not_renewed", "a node does not connect again after a link has broken"),
     ("link_silence_unnoticed", "a node counts a silent peer as connected"),
     ("link_stranger_admitted", "a node listens to a server with a different node list"),
+    ("resume_reads_unreceipted", "a receipt omits the unacknowledged replies to earlier reads"),
+    ("resume_receipts_expire", "the leader deletes the receipts of a connection that is still open"),
+    ("resume_replay_unconfirmed", "a leader replays a receipt without confirming that it still leads"),
+    ("resume_unfenced", "a session keeps running after its connection has resumed on the same leader"),
+    ("resume_waiter_unreceipted", "the batch that serves a blocked client stores no receipt for it"),
     ("server_budget_ignored", "with data on disk, the caches grow beyond maxmemory"),
     ("server_failover_to_lagging", "FAILOVER TO does not wait until its target has all writes"),
     ("server_killed_client_goes_on", "a client writes after the reply to the CLIENT KILL that has ended it"),
@@ -246,8 +254,11 @@ pub const MARKS: &[&str] = &[
     "server.pause_draining",
     "server.queued_for_locks",
     "server.read_withdrawn",
+    "server.receipt_replayed",
+    "server.receipts_deleted",
     "server.replicas_caught_up",
     "server.replying",
+    "server.resumed",
     "server.saving",
     "server.served_at_timeout",
     "server.stream_resumed",
@@ -284,6 +295,7 @@ pub struct Server {
     pubsub: Arc<PubSub>,
     tracking: Arc<Tracking>,
     monitors: Monitors,
+    attachments: Attachments,
     pause: Arc<Pause>,
     users: Arc<Users>,
     names: Arc<CommandNames>,
@@ -443,6 +455,7 @@ impl Server {
             large_requests: SlowLog::default(),
             large_replies: SlowLog::default(),
             monitors: Monitors::default(),
+            attachments: Attachments::default(),
             idle: OnceLock::new(),
             endpoints: Endpoints::default(), http: Default::default(),
             health: Mutex::default(),
@@ -516,7 +529,7 @@ impl Server {
     fn loaded(self: Arc<Self>) -> Result<Arc<Server>, ServerError> {
         if let Err(why) = self.load() {
             self.stop();
-            for client in &self.clients.all() {
+            for client in &self.clients.all_with_hidden() {
                 client.kill();
             }
             return Err(why);
@@ -661,13 +674,13 @@ async fn shut_down_gracefully(server: Arc<Server>) {
         cluster.leave().await;
     }
 
-    for client in &server.clients.all() {
+    for client in &server.clients.all_with_hidden() {
         client.drain();
     }
     let drained = async {
         while !server.clients.is_empty() {
             // Include connections that were accepted meanwhile.
-            for client in &server.clients.all() {
+            for client in &server.clients.all_with_hidden() {
                 client.drain();
             }
             let _ = timeout(Duration::from_millis(50), server.clients.left()).await;
@@ -680,7 +693,7 @@ async fn shut_down_gracefully(server: Arc<Server>) {
             while !server.clients.is_empty() {
                 // An endless script would keep its session forever, and another one may follow it.
                 server.scripts.end_all();
-                for client in &server.clients.all() {
+                for client in &server.clients.all_with_hidden() {
                     client.kill();
                 }
                 let _ = timeout(Duration::from_millis(50), server.clients.left()).await;
@@ -707,5 +720,6 @@ async fn shut_down_gracefully(server: Arc<Server>) {
     if let Some(cluster) = &server.cluster {
         cluster.disconnect().await;
     }
+    server.clients.finish_closing().await;
     server.stopped.set();
 }

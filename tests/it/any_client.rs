@@ -21,10 +21,11 @@ struct Nodes {
     dir: tempfile::TempDir,
     ports: Vec<u16>,
     running: Vec<Option<Process>>,
+    flags: &'static [&'static str],
 }
 
 impl Nodes {
-    fn start() -> Nodes {
+    fn start(flags: &'static [&'static str]) -> Nodes {
         let is_free = |port: u16| {
             [port, port + 10_000, port + NODE_PORT].iter().all(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok())
         };
@@ -34,7 +35,7 @@ impl Nodes {
         let first = first.expect("free ports");
         let dir = tempfile::tempdir().expect("a directory");
         let ports = (first..first + NODES as u16).collect();
-        let mut nodes = Nodes { dir, ports, running: (0..NODES).map(|_| None).collect() };
+        let mut nodes = Nodes { dir, ports, flags, running: (0..NODES).map(|_| None).collect() };
         for at in 0..NODES {
             nodes.revive(at);
         }
@@ -45,8 +46,8 @@ impl Nodes {
         let list = self.ports.iter().map(|port| format!("127.0.0.1:{port}")).collect::<Vec<_>>().join(",");
         let dir = self.dir.path().join(at.to_string());
         let port = self.ports[at].to_string();
-        self.running[at] =
-            Some(Process::start(&dir, &["--port", &port, "--cluster-nodes", &list, "--cluster-groups", "1"]));
+        let flags = ["--port", &port, "--cluster-nodes", &list, "--cluster-groups", "1"];
+        self.running[at] = Some(Process::start(&dir, &[&flags[..], self.flags].concat()));
     }
 
     fn connect(&self, at: usize) -> Raw {
@@ -78,7 +79,7 @@ impl Nodes {
 
 #[test]
 fn any_node_looks_like_one_server() {
-    let nodes = Nodes::start();
+    let nodes = Nodes::start(&[]);
     let leader = nodes.leader();
     let one = (leader + 1) % NODES;
     let other = (leader + 2) % NODES;
@@ -112,7 +113,7 @@ fn any_node_looks_like_one_server() {
 
 #[test]
 fn clients_find_the_next_leader_at_the_same_address() {
-    let mut nodes = Nodes::start();
+    let mut nodes = Nodes::start(&["--compatible-with", "0.2.0"]);
     let leader = nodes.leader();
     let survivor = (leader + 1) % NODES;
     let mut raw = nodes.connect(survivor);
@@ -136,7 +137,7 @@ fn clients_find_the_next_leader_at_the_same_address() {
     listener.ask("SUBSCRIBE news", "*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n");
 
     nodes.running[leader].take().expect("it runs").kill();
-    // Sessions do not move, so all of them end.
+    // Under `compatible-with`, connections are not resumed.
     for raw in &mut [raw, blocked, listener] {
         assert_eq!(raw.rest(), "");
     }
@@ -165,4 +166,57 @@ fn clients_find_the_next_leader_at_the_same_address() {
     let mut alone = nodes.connect(leader);
     let told = alone.line_after("GET kept");
     assert!(told.starts_with("-LOADING "), "{told}");
+}
+
+#[test]
+fn connections_keep_their_state_when_the_leader_crashes() {
+    const DIGEST: &str = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
+    let mut nodes = Nodes::start(&[]);
+    let leader = nodes.leader();
+    let survivor = (leader + 1) % NODES;
+    let mut admin = nodes.connect(leader);
+    admin.ask("ACL SETUSER app on >secret ~* &* +@all", "+OK\r\n");
+    admin.ask("SCRIPT LOAD \"return 1\"", &format!("$40\r\n{DIGEST}\r\n"));
+    for mut node in (0..NODES).map(|at| nodes.connect_to_node(at)) {
+        until(|| {
+            node.ask(&format!("SCRIPT EXISTS {DIGEST}"), "*1\r\n");
+            (node.line_after("") == ":1\r\n").then_some(())
+        });
+    }
+
+    let [mut raw, mut watcher, mut worker, mut reader, mut listener] = [(); 5].map(|()| nodes.connect(survivor));
+    let id = raw.line_after("CLIENT ID");
+    for request in ["AUTH app secret", "SELECT 2", "SET n 5", "CLIENT SETNAME kept", "MULTI"] {
+        raw.ask(request, "+OK\r\n");
+    }
+    raw.ask("INCR n", "+QUEUED\r\n");
+    watcher.ask("WATCH n", "+OK\r\n");
+    worker.ask("PING\r\nBLPOP jobs 0", "+PONG\r\n");
+    reader.ask("PING\r\nXREAD BLOCK 0 STREAMS log $", "+PONG\r\n");
+    listener.ask("SUBSCRIBE news", "*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n");
+
+    nodes.running[leader].take().expect("it runs").kill();
+    watcher.ask("XADD log 1-1 a b", "$3\r\n1-1\r\n");
+    reader.expect("*1\r\n*2\r\n$3\r\nlog\r\n*1\r\n*2\r\n$3\r\n1-1\r\n");
+    watcher.ask("MULTI\r\nINCR n\r\nEXEC", "+OK\r\n+QUEUED\r\n*-1\r\n");
+    watcher.ask("RPUSH jobs a", ":1\r\n");
+    worker.expect("*2\r\n$4\r\njobs\r\n$1\r\na\r\n");
+
+    raw.ask("EXEC", "*1\r\n:6\r\n");
+    raw.ask("ACL WHOAMI", "$3\r\napp\r\n");
+    raw.ask("CLIENT GETNAME", "$4\r\nkept\r\n");
+    raw.ask("CLIENT ID", &id);
+    raw.ask(&format!("EVALSHA {DIGEST} 0"), ":1\r\n");
+    listener.ask("PING", "*2\r\n$4\r\npong\r\n$0\r\n\r\n");
+    raw.ask("PUBLISH news hi", ":1\r\n");
+    listener.expect("*3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n$2\r\nhi\r\n");
+
+    // A write that follows a large reply waits for its acknowledgement.
+    raw.ask("SETRANGE large 999999 x", ":1000000\r\n");
+    raw.send("GET large\r\nINCR n\r\n");
+    assert_eq!(raw.bulk().map(|value| value.len()), Some(1_000_000));
+    raw.expect(":7\r\n");
+
+    watcher.ask("CLIENT KILL USER app", ":1\r\n");
+    assert_eq!(raw.rest(), "");
 }

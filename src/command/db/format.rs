@@ -10,6 +10,7 @@
 //! | `ids` | u64: exclusive upper bound on collection numbers, raised before a number beyond it is allocated |
 //! | `copy`, epoch u32, id u64 | the key for which these elements are being copied; no record refers to them yet |
 //! | `feature`, its name | empty: the store contains data that only binaries with this feature can read |
+//! | `receipt`, connection, part | replies stored with a write in a cluster; see `server/resume/format.rs` |
 //! | `redis8` | the id of a replication stream, 20 bytes: its snapshot was written by Redis 8 or later |
 //! | `function`, name of a library | version u8 = 1, text of the library |
 //!
@@ -27,6 +28,9 @@ pub const LAYOUT_KEY: &[u8] = b"\x00layout";
 pub const IDS_KEY: &[u8] = b"\x00ids";
 /// Store key for the replication id of a Redis 8 or later master.
 pub(super) const REDIS_8_KEY: &[u8] = b"\x00redis8";
+/// The half-open range of receipt keys.
+#[doc(hidden)]
+pub const RECEIPT_KEYS: (&[u8], &[u8]) = (b"\x00receipt", b"\x00receipu");
 const COPY_PREFIX: &[u8] = b"\x00copy";
 const FEATURE_PREFIX: &[u8] = b"\x00feature";
 const COUNT_PREFIX: &[u8] = b"\x00count";

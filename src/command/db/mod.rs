@@ -84,9 +84,11 @@ pub use batch::ctx::Ctx;
 pub use batch::elements::Merged;
 pub use batch::keys::VisitKey;
 #[doc(hidden)]
-pub use batch::observed::{Observed, ObservedCommand, ObservedCommit, Occasion};
+pub use batch::observed::{AttachmentEvent, Observed, ObservedCommand, ObservedCommit, Occasion};
 pub use batch::overlay::UndoPoint;
 pub(in crate::command) use batch::payload::RecordPayload;
+#[doc(hidden)]
+pub use batch::receipts::WaiterReceipt;
 pub use batch::record_access::Object;
 pub use batch::rights::Rights;
 pub use batch::{Batch, Executed};

@@ -855,7 +855,8 @@ impl<P: Platform> Links<P> {
     }
 
     /// Returns the version that a node understood on its last connection, or `None` if it has had none since the start.
-    pub(crate) fn last_version(&self, node: NodeId) -> Option<u32> {
+    #[doc(hidden)]
+    pub fn last_version(&self, node: NodeId) -> Option<u32> {
         Some(self.peer(node)?.version.load(Ordering::Relaxed)).filter(|version| *version != 0)
     }
 

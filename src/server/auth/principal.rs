@@ -81,6 +81,15 @@ impl Principal {
         Principal { access: access_of(&user), user, generation, ..self }
     }
 
+    /// Restores the login that the client had on an earlier leader, if any. Returns `None` if its user is now missing or
+    /// off.
+    pub(crate) fn resumed(&self, name: Option<&[u8]>) -> Option<Principal> {
+        let Some(name) = name else { return Some(Principal::new(&self.users, self.client.clone())) };
+        let generation = self.users.generation();
+        let user = self.users.get(name).filter(|user| user.is_on)?;
+        Some(Principal { access: access_of(&user), user, generation, ..self.clone() })
+    }
+
     /// Returns true if no user has changed since this principal was created.
     #[inline]
     pub(crate) fn is_current(&self) -> bool {

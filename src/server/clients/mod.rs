@@ -8,9 +8,11 @@
 //! about to take effect and then checks the kill flag, while the killer sets the flag and then waits for any announced
 //! request, so at least one of them sees the other.
 //!
-//! **Invariants:** identifiers grow and are never reused. A client is registered exactly as long as its session runs:
-//! [`Registration`] removes it when dropped. **Checked by** `the_registry_is_bounded_and_drops_closed_clients`.
+//! **Invariants:** identifiers grow and are never reused, except that a resumed connection keeps its own. A client is
+//! registered exactly as long as its session runs: [`Registration`] removes it when dropped. **Checked by**
+//! `the_registry_is_bounded_and_drops_closed_clients`.
 
+mod closing;
 pub(crate) mod filter;
 mod memory;
 pub(crate) mod monitors;
@@ -145,6 +147,10 @@ pub struct Client {
     key_wait_nanos: AtomicU64,
     /// Whether it has sent `CLIENT CAPA redirect`.
     can_redirect: AtomicBool,
+    /// Whether this is the entry node's end of a resumable connection, whose session is registered separately.
+    is_relayed: AtomicBool,
+    /// Whether that session is on this node, and is listed and counted in place of this client.
+    is_hidden: AtomicBool,
 }
 
 const NOT_WAITING: u64 = u64::MAX;
@@ -219,6 +225,8 @@ impl Client {
             key_wait_since: AtomicU64::new(NOT_WAITING),
             key_wait_nanos: AtomicU64::new(0),
             can_redirect: AtomicBool::new(false),
+            is_relayed: AtomicBool::new(false),
+            is_hidden: AtomicBool::new(false),
         }
     }
 
@@ -331,6 +339,10 @@ impl Client {
     pub(super) fn key_wait(&self, now: Mono) -> Option<Duration> {
         let since = self.key_wait_since.load(Ordering::Relaxed);
         (since != NOT_WAITING).then(|| now.since(Mono(since)))
+    }
+
+    pub(super) fn is_relayed(&self) -> bool {
+        self.is_relayed.load(Ordering::Relaxed)
     }
 
     /// Records `CLIENT CAPA redirect`.
@@ -534,7 +546,10 @@ impl Client {
 #[derive(Debug, Default)]
 pub struct Clients {
     all: Mutex<BTreeMap<u64, Arc<Client>>>,
+    /// The number of clients that are not hidden.
     count: AtomicUsize,
+    /// The number of connections that are lingering after their clients were unregistered.
+    closing: AtomicUsize,
     next_id: AtomicU64,
     outbox_limit: Arc<OutboxLimit>,
     /// Signalled when a client disconnects.
@@ -562,14 +577,35 @@ impl Clients {
         now: Mono,
         clients_max: usize,
     ) -> Option<Registration> {
+        self.register_as(None, peer, local, now, clients_max)
+    }
+
+    /// Returns an identifier that this process has not issued before.
+    pub(super) fn new_id(&self) -> u64 {
+        self.next_id.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// Like [`register`](Self::register), but uses the given identifier if it is free.
+    pub(super) fn register_as(
+        self: &Arc<Self>,
+        id: Option<u64>,
+        peer: String,
+        local: String,
+        now: Mono,
+        clients_max: usize,
+    ) -> Option<Registration> {
         let count = self.count.fetch_add(1, Ordering::AcqRel);
         if count >= clients_max {
             self.count.fetch_sub(1, Ordering::AcqRel);
             return None;
         }
-        let id = self.next_id.fetch_add(1, Ordering::Relaxed) + 1;
+        let mut all = self.all.lock();
+        let mut id = id.unwrap_or_else(|| self.new_id());
+        while all.contains_key(&id) {
+            id = self.new_id();
+        }
         let client = Arc::new(Client::new(id, peer, local, now, self.outbox_limit.clone()));
-        self.all.lock().insert(client.id, client.clone());
+        all.insert(client.id, client.clone());
         Some(Registration { clients: self.clone(), client })
     }
 
@@ -580,11 +616,16 @@ impl Clients {
 
     /// Returns true if no client is connected.
     pub fn is_empty(&self) -> bool {
-        self.len() == 0
+        self.len() == 0 && self.all.lock().is_empty()
     }
 
     /// Returns every connection, oldest first.
     pub fn all(&self) -> Vec<Arc<Client>> {
+        self.all.lock().values().filter(|client| !client.is_hidden.load(Ordering::Relaxed)).cloned().collect()
+    }
+
+    /// Like [`all`](Self::all), but returns both ends of a resumable connection whose session is on this node.
+    pub(super) fn all_with_hidden(&self) -> Vec<Arc<Client>> {
         self.all.lock().values().cloned().collect()
     }
 
@@ -617,11 +658,26 @@ pub struct Registration {
     pub client: Arc<Client>,
 }
 
+impl Registration {
+    /// Marks the client as the entry node's end of a resumable connection, and hides it if its session `is_local`.
+    #[cfg(target_os = "linux")]
+    pub(super) fn set_relayed(&self, is_local: bool) {
+        self.client.is_relayed.store(true, Ordering::Relaxed);
+        match (self.client.is_hidden.swap(is_local, Ordering::Relaxed), is_local) {
+            (false, true) => _ = self.clients.count.fetch_sub(1, Ordering::AcqRel),
+            (true, false) => _ = self.clients.count.fetch_add(1, Ordering::AcqRel),
+            _ => {}
+        }
+    }
+}
+
 impl Drop for Registration {
     fn drop(&mut self) {
         let removed = self.clients.all.lock().remove(&self.client.id);
         assert!(removed.is_some(), "client {} was registered once", self.client.id);
-        self.clients.count.fetch_sub(1, Ordering::AcqRel);
+        if !self.client.is_hidden.load(Ordering::Relaxed) {
+            self.clients.count.fetch_sub(1, Ordering::AcqRel);
+        }
         self.clients.left.notify_one();
     }
 }

@@ -229,6 +229,26 @@ impl Tracking {
         }
     }
 
+    /// Invalidates all keys for client `id` and for those that redirect to it, because it may have missed
+    /// invalidations before its connection was resumed.
+    pub(crate) fn resumed(&self, id: u64) {
+        if !self.is_on() {
+            return;
+        }
+        let mut table = self.table.lock();
+        let mut affected = Vec::new();
+        for (own, tracker) in &mut table.trackers {
+            if *own == id || tracker.targets.redirect == id {
+                tracker.broken = false;
+                tracker.client.notes(|notes| notes.tracking_broken = false);
+                affected.push(*own);
+            }
+        }
+        for id in affected {
+            table.notify(&self.clients, id, None, None);
+        }
+    }
+
     pub(crate) fn sizes(&self) -> Sizes {
         let table = self.table.lock();
         Sizes {

@@ -19,6 +19,7 @@ use crate::cluster::bus::format::PassedClient;
 use crate::env::NodeId;
 use crate::membership::bus::{ServeClient, transport};
 use crate::server::host::HostEnv;
+use crate::server::resume::format::NodeNotice;
 
 mod backup;
 pub(crate) mod data_dir_check;
@@ -41,6 +42,9 @@ pub(crate) type Sockets = transport::Sockets<HostEnv>;
 pub(crate) trait ClusterEvents: Send + Sync {
     /// Returns a handler for a forwarded client, if this node is the leader or can relay the connection.
     fn admit_client(self: Arc<Self>, from: NodeId, client: PassedClient) -> Option<ServeClient>;
+
+    /// Handles a notice about resumable connections from another node.
+    fn receive_notice(&self, from: NodeId, notice: NodeNotice<'_>);
 
     /// Reports new shared settings before the change is acknowledged to clients.
     fn settings_changed(&self, settings: &BTreeMap<String, String>);

@@ -38,7 +38,7 @@ use crate::server::clients::{Client, Route, call};
 use crate::server::config::value::Groups;
 use crate::server::config::{AppendFsync, Config, setting};
 use crate::server::error::{ReplyError, ServerError, failure};
-use crate::server::host::{Host, HostEnv, Mutex, Runtime, run_blocking, sleep, timeout};
+use crate::server::host::{Host, HostEnv, Instant, Mutex, Runtime, run_blocking, sleep, timeout};
 use crate::server::storage::opening::engine_options;
 use crate::server::storage::{Replicated, TakeView};
 use crate::server::user::set::UserSet;
@@ -71,6 +71,8 @@ pub(crate) struct Cluster {
     seen: Mutex<Vec<(Option<LeaderTerm>, u64)>>,
     /// The last known leader in a single-group cluster.
     last_leader: Mutex<Option<NodeId>>,
+    /// The latest term in which this node has served the single group, and when it began to.
+    last_lead: Mutex<(LeaderTerm, Instant)>,
     pub(super) marks: Arc<Marks>,
     pub(super) lease: Lease,
     /// The revision of the active users, or 0 if they come from the settings.
@@ -246,6 +248,7 @@ impl Cluster {
             keys,
             node_listener: Mutex::new(node_listener),
             last_leader: Mutex::new(None),
+            last_lead: Mutex::new((LeaderTerm::default(), Instant::now())),
             parts,
             events: OnceLock::new(),
             runtime: Host::current(),
@@ -351,6 +354,20 @@ impl Cluster {
         self.links.members().others().filter(|node| self.links.takes_requests(*node))
     }
 
+    /// Returns when this node began to serve the single group in term `lead`.
+    pub(crate) fn leads_since(&self, lead: LeaderTerm) -> Instant {
+        let mut last = self.last_lead.lock();
+        if last.0 < lead {
+            *last = (lead, Instant::now());
+        }
+        last.1
+    }
+
+    /// Returns the term in which this node leads the single group, even during a transfer.
+    pub(crate) fn held_lead(&self) -> Option<LeaderTerm> {
+        Some(LeaderTerm(self.node.term(0))).filter(|lead| self.holds(0, *lead))
+    }
+
     /// Completes when this node stops leading the single group in term `lead`.
     pub(crate) async fn lead_ends(&self, lead: LeaderTerm) {
         self.changes.until(|| !self.holds(0, lead)).await;
@@ -377,6 +394,9 @@ impl Cluster {
         }
 
         if self.has_one_group() {
+            if let Some(lead) = self.lead(0) {
+                self.leads_since(lead);
+            }
             if let Some(leader) = self.leader(0) {
                 let before = self.last_leader.lock().replace(leader);
                 let members = self.links.members();

@@ -8,7 +8,7 @@ use super::Cluster;
 use super::membership::settings::passwords_of;
 use super::metadata::shared::SETTINGS;
 use super::view::LeaseState;
-use crate::cluster::bus::format::{FrameKind, PassedClient, Status};
+use crate::cluster::bus::format::{FrameKind, PassedClient, Status, decode_ask};
 use crate::cluster::bus::request::format::{Outcome, RequestKind};
 use crate::cluster::metadata::ClusterMetadata;
 use crate::command::store::Store;
@@ -20,6 +20,7 @@ use crate::membership::{NodeSettings, Reply, Service};
 use crate::server::clients::pubsub::ChannelKind;
 use crate::server::error::ServerError;
 use crate::server::host::{HostEnv, Instant};
+use crate::server::resume::format::NodeNotice;
 
 impl Service<HostEnv> for Cluster {
     fn settings(&self) -> Arc<dyn NodeSettings> {
@@ -38,7 +39,14 @@ impl Service<HostEnv> for Cluster {
     }
 
     fn receive_question(self: Arc<Self>, from: NodeId, kind: FrameKind, body: &[u8]) -> bool {
-        self.handle_question(from, kind, body)
+        let asked = if kind == FrameKind::Ask { decode_ask(body) } else { None };
+        let Some(notice) = asked.and_then(|(_, what, data)| NodeNotice::decode(what, data)) else {
+            return self.handle_question(from, kind, body);
+        };
+        if let Some(events) = self.events() {
+            events.receive_notice(from, notice);
+        }
+        true
     }
 
     fn changed(&self) {

@@ -5,12 +5,14 @@ use std::sync::Arc;
 use super::state::Replies;
 use super::task::Task;
 use super::{Command, Flow, SYNTAX, SessionState, integer, tracking};
+use crate::base::ErrorKind;
 use crate::command::registry::{ADMIN, CONNECTION, Flags, Keys, LOADING, NOSCRIPT, STALE, help};
 use crate::env::{Env, Mono};
 use crate::server::Server;
 use crate::server::clients::filter::{ClientFilter, FilterPurpose, FilterScope};
 use crate::server::clients::pause::{PauseCause, PauseScope};
 use crate::server::clients::{Client, call};
+use crate::server::error::ReplyError;
 
 const FLAGS: Flags = NOSCRIPT | LOADING | STALE;
 const NONDETERMINISTIC: &[&str] = &["nondeterministic_output"];
@@ -289,7 +291,7 @@ fn kill(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
 }
 
 /// Closes clients: the others at once, and this connection after its reply.
-fn end(server: &Server, state: &SessionState, clients: &[Arc<Client>]) -> Flow {
+fn end(server: &Server, state: &mut SessionState, clients: &[Arc<Client>]) -> Flow {
     let mut ends_itself = false;
     for client in clients {
         if client.id == state.client.id {
@@ -299,6 +301,10 @@ fn end(server: &Server, state: &SessionState, clients: &[Arc<Client>]) -> Flow {
         }
     }
 
+    if !forbid_resuming(server, clients.iter().map(|client| client.id).filter(|id| *id != state.client.id)) {
+        return state.fail(&ReplyError::UnknownOutcome);
+    }
+
     // Delay the reply until no killed client's request is taking effect, including those from earlier kills.
     if server.clients.any_outlives_kill() {
         Flow::Run(Task::Killed { ends_itself })
@@ -306,5 +312,27 @@ fn end(server: &Server, state: &SessionState, clients: &[Arc<Client>]) -> Flow {
         Flow::Close
     } else {
         Flow::Continue
+    }
+}
+
+/// Keeps killed clients from resuming their connections on a later leader. Returns false if this node may have lost
+/// leadership before that was committed.
+fn forbid_resuming(server: &Server, client_ids: impl Iterator<Item = u64>) -> bool {
+    let Some(cluster) = &server.cluster else { return true };
+    let client_ids = client_ids.collect();
+    let mut markers = server.attachments.kill(&client_ids);
+    if markers.is_empty() {
+        return true;
+    }
+
+    // A connection may have resumed on this node since the clients were listed.
+    for client in client_ids.iter().filter_map(|id| server.clients.get(*id)) {
+        client.kill();
+    }
+    let Some((lead, _pin)) = cluster.pin_lead(0) else { return false };
+    match server.backend.databases().store().write(&mut markers) {
+        Ok(_) => cluster.confirm_blocking(vec![(0, lead)]).is_empty(),
+        // An operator must be able to close clients while the disks are full.
+        Err(error) => *error.kind() != ErrorKind::NotLeader,
     }
 }

@@ -249,6 +249,7 @@ fn call(server: &Server, state: &mut SessionState, group: usize, requests: &[Vec
             notes_reads: false,
             admits_all: true,
             principal: None,
+            journal: None,
         };
         let ran = server.backend.execute(&mut plan, run, &mut out);
         state.wrote |= ran.stored;

@@ -18,6 +18,7 @@ pub(crate) mod observe;
 mod replconf;
 mod replica;
 mod save;
+mod saved_state;
 mod script;
 pub(crate) mod sentinel;
 pub(crate) mod state;

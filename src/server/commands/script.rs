@@ -90,8 +90,7 @@ fn flush_scripts(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> F
     if !is_flush(args) {
         return state.refuse("ERR SCRIPT FLUSH only support SYNC|ASYNC option");
     }
-    *server.scripts.bodies.lock() = Default::default();
-    server.scripts.idle.lock().clear();
+    server.scripts.flush();
     state.ok()
 }
 
@@ -125,7 +124,7 @@ fn load_script(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flo
         return state.refuse(format!("ERR Error compiling script (new function): {why}"));
     }
 
-    server.scripts.bodies.lock().keep(&body, true);
+    server.scripts.cache(&body, true);
     state.out.bulk(body.digest.as_bytes());
     Flow::Continue
 }

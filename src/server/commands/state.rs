@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::saved_state::Resumable;
 use super::subscribe::Subscriptions;
 use super::task::Task;
 use super::tracking::ClientTracking;
@@ -90,6 +91,8 @@ pub(crate) struct SessionState {
     pub(crate) written_offset: u64,
     /// The properties of the client, if it is a replica.
     pub(crate) replica: ReplicaOptions,
+    /// Set if the connection can move to another leader.
+    pub(crate) resumable: Option<Box<Resumable>>,
 }
 
 /// The outcome of a request: the next action of its session. Every stage returns it, from admission to the command.
@@ -119,6 +122,10 @@ pub(crate) enum Flow {
     Memory,
     /// Retry the request after `CLIENT PAUSE`.
     Paused,
+    /// Retry the request once the client's entry node has acknowledged all earlier replies.
+    AwaitAck,
+    /// End the session, and leave the request to the connection's next one.
+    Detach,
 }
 
 impl SessionState {
@@ -151,6 +158,7 @@ impl SessionState {
             syncs: false,
             written_offset: 0,
             replica: ReplicaOptions::default(),
+            resumable: None,
         }
     }
 

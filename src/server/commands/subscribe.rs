@@ -68,6 +68,10 @@ impl Subscriptions {
         self.0[ChannelKind::Shard as usize].contains(name)
     }
 
+    pub(super) fn by_kind(&self) -> &[BTreeSet<Vec<u8>>; 3] {
+        &self.0
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.counts() == [0; 3]
     }
@@ -93,11 +97,36 @@ fn confirm(state: &mut SessionState, word: &str, name: Option<&[u8]>, count: i64
     if state.replies == Replies::On { write(&mut state.out) } else { state.push_message(write) }
 }
 
+fn add(server: &Server, state: &mut SessionState, kind: ChannelKind, name: &[u8]) {
+    if state.subscriptions.0[kind as usize].insert(name.to_vec()) {
+        server.pubsub.subscribe(kind, name, &state.client);
+        if let Some(resumable) = &mut state.resumable {
+            resumable.note_subscription(kind, name, true);
+        }
+    }
+}
+
+/// Ends a subscription that was just removed from the session's own list.
+fn unregister(server: &Server, state: &mut SessionState, kind: ChannelKind, name: &[u8]) {
+    server.pubsub.unsubscribe(kind, name, &state.client);
+    if let Some(resumable) = &mut state.resumable {
+        resumable.note_subscription(kind, name, false);
+    }
+}
+
+/// Restores a resumed session's subscriptions, without confirming them again.
+pub(super) fn restore(server: &Server, state: &mut SessionState, by_kind: &[BTreeSet<Vec<u8>>; 3]) {
+    for kind in [ChannelKind::Channel, ChannelKind::Pattern, ChannelKind::Shard] {
+        for name in &by_kind[kind as usize] {
+            add(server, state, kind, name);
+        }
+    }
+    note(state);
+}
+
 fn join(server: &Server, state: &mut SessionState, kind: ChannelKind, word: &str, names: &[&[u8]]) -> Flow {
     for name in names {
-        if state.subscriptions.0[kind as usize].insert(name.to_vec()) {
-            server.pubsub.subscribe(kind, name, &state.client);
-        }
+        add(server, state, kind, name);
         confirm(state, word, Some(name), count(state, kind));
     }
     note(state);
@@ -111,7 +140,7 @@ fn leave(server: &Server, state: &mut SessionState, kind: ChannelKind, word: &st
     };
     let leave = |name: &Vec<u8>| {
         if state.subscriptions.0[kind as usize].remove(name) {
-            server.pubsub.unsubscribe(kind, name, &state.client);
+            unregister(server, state, kind, name);
         }
         count(state, kind)
     };
@@ -150,7 +179,7 @@ pub(crate) fn are_permitted(state: &SessionState) -> bool {
 pub(crate) fn leave_all(server: &Server, state: &mut SessionState) {
     for kind in [ChannelKind::Channel, ChannelKind::Pattern, ChannelKind::Shard] {
         for name in std::mem::take(&mut state.subscriptions.0[kind as usize]) {
-            server.pubsub.unsubscribe(kind, &name, &state.client);
+            unregister(server, state, kind, &name);
         }
     }
     note(state);
@@ -221,6 +250,8 @@ fn sunsubscribe(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Fl
 /// Publishes a message. Within a transaction, holds it until the transaction is stored.
 fn send(server: &Server, state: &mut SessionState, kind: ChannelKind, args: &[&[u8]]) -> Flow {
     let receivers = match &mut state.messages {
+        // The previous leader may have published it, and messages are delivered at most once.
+        None if state.resumable.as_ref().is_some_and(|resumable| resumable.journal.is_in_doubt()) => 0,
         None => server.publisher.publish(state.client.id, kind, args[1], args[2]),
         Some(messages) => {
             messages.push(Message { kind, channel: args[1].to_vec(), text: args[2].to_vec() });

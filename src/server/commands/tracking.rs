@@ -5,6 +5,7 @@
 use super::{Flow, SYNTAX, SessionState, integer};
 use crate::server::Server;
 use crate::server::clients::tracking::TrackingOptions;
+use crate::server::resume::format::{Properties, flag};
 use crate::server::table::Registered;
 
 /// The commands whose reads are tracked.
@@ -58,6 +59,39 @@ pub(crate) fn leave(server: &Server, state: &mut SessionState) {
         server.tracking.end(state.client.id);
         note(state);
     }
+}
+
+/// Adds the tracking options to a session's saved state.
+pub(super) fn save(state: &SessionState, saved: &mut Properties) {
+    let Some((targets, choice)) = &state.tracks.on else { return };
+    saved.set(flag::TRACKS, true);
+    saved.set(flag::BROADCAST, targets.broadcast);
+    saved.set(flag::NO_LOOP, targets.no_loop);
+    saved.set(flag::OPT_IN, *choice == Choice::OptIn);
+    saved.set(flag::OPT_OUT, *choice == Choice::OptOut);
+    saved.tracking_redirect = targets.redirect;
+    saved.tracking_prefixes.clone_from(&targets.prefixes);
+}
+
+/// Restores a resumed session's tracking options.
+pub(super) fn restore(server: &Server, state: &mut SessionState, saved: &Properties) {
+    if !saved.has(flag::TRACKS) {
+        return;
+    }
+    let targets = TrackingOptions {
+        redirect: saved.tracking_redirect,
+        broadcast: saved.has(flag::BROADCAST),
+        prefixes: saved.tracking_prefixes.clone(),
+        no_loop: saved.has(flag::NO_LOOP),
+    };
+    let choice = match (saved.has(flag::OPT_IN), saved.has(flag::OPT_OUT)) {
+        (true, _) => Choice::OptIn,
+        (_, true) => Choice::OptOut,
+        _ => Choice::All,
+    };
+    server.tracking.begin(&state.client, &targets);
+    state.tracks = ClientTracking { on: Some((targets, choice)), is_exception: saved.has(flag::CACHING) };
+    note(state);
 }
 
 /// Copies the tracking state to the client info.

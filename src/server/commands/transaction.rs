@@ -30,6 +30,7 @@ use crate::planted;
 use crate::server::Server;
 use crate::server::host::HostEnv;
 use crate::server::metrics::stats::Calls;
+use crate::server::resume::format::{Properties, flag};
 use crate::server::script::{Scripts, changes_data};
 use crate::server::table::{Dispatch, Registered};
 use crate::server::user::selector::Denial;
@@ -109,6 +110,8 @@ pub(crate) struct Watching {
     keys: Vec<WatchedKey>,
     /// The group of slots of the keys.
     group: usize,
+    /// Whether keys were watched on an earlier leader, so that they count as changed.
+    is_lost: bool,
 }
 
 impl Watching {
@@ -150,8 +153,7 @@ pub(crate) fn queue(
         }
         Ok(_) if queue.is_dropped => state.out.simple("QUEUED"),
         Ok(command) => {
-            queue.bytes += QUEUED_REQUEST_BYTES + args.len() * QUEUED_ARG_BYTES + bytes_of(args) as usize;
-            queue.requests.push((command, args.iter().map(|arg| arg.to_vec()).collect()));
+            push(state, command, args);
             state.out.simple("QUEUED");
         }
         Err(text) => {
@@ -172,6 +174,37 @@ pub(crate) fn reject_for_memory(server: &Server, state: &mut SessionState, comma
         }
     }
     state.refuse(LACKS_MEMORY)
+}
+
+/// Adds a request to the open transaction.
+#[inline]
+fn push(state: &mut SessionState, command: &'static Registered, args: &[&[u8]]) {
+    let Some(queue) = &mut state.queue else { return };
+    queue.bytes += QUEUED_REQUEST_BYTES + args.len() * QUEUED_ARG_BYTES + bytes_of(args) as usize;
+    queue.requests.push((command, args.iter().map(|arg| arg.to_vec()).collect()));
+    if let Some(resumable) = &mut state.resumable {
+        resumable.note_queued(args);
+    }
+}
+
+/// Adds the transaction's flags to a session's saved state.
+pub(super) fn save(state: &SessionState, saved: &mut Properties) {
+    saved.set(flag::IN_MULTI, state.queue.is_some());
+    saved.set(flag::MULTI_BROKEN, state.queue.as_ref().is_some_and(|queue| queue.broken));
+    saved.set(flag::WATCHES, state.watching.is_lost || !state.watching.keys.is_empty());
+}
+
+/// Restores a resumed session's transaction. Returns false if this node does not know a queued command.
+pub(super) fn restore(state: &mut SessionState, saved: &Properties, queued: &[Vec<Vec<u8>>]) -> bool {
+    state.watching.is_lost = saved.has(flag::WATCHES);
+    state.queue =
+        saved.has(flag::IN_MULTI).then(|| Queue { broken: saved.has(flag::MULTI_BROKEN), ..Queue::default() });
+    for args in queued {
+        let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
+        let Some(Ok(command)) = super::COMMANDS.get(args[0]).map(|command| command.called(&args)) else { return false };
+        push(state, command, &args);
+    }
+    true
 }
 
 fn multi(_: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
@@ -236,7 +269,7 @@ fn unwatch(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
 
 /// Ends the watches of a session.
 pub(crate) fn forget(server: &Server, state: &mut SessionState) {
-    let Watching { watch, keys, group } = std::mem::take(&mut state.watching);
+    let Watching { watch, keys, group, .. } = std::mem::take(&mut state.watching);
     if !keys.is_empty() {
         state.client.notes(|notes| notes.watched = 0);
         server.backend.groups()[group].unwatch(&keys, &watch);
@@ -366,7 +399,12 @@ fn attempt(
     // Memory for the whole transaction was checked before, so do not stop halfway.
     batch.admit_all();
     batch.begin_transaction();
-    if !batch.unchanged(&state.watching.keys, &state.watching.watch) {
+    // If the session's term has ended, the confirmation fails and the next leader runs the transaction.
+    let is_deposed = state
+        .resumable
+        .as_ref()
+        .is_some_and(|resumable| resumable.journal.attachment.opening != databases.openings() && !requests.is_empty());
+    if is_deposed || state.watching.is_lost || !batch.unchanged(&state.watching.keys, &state.watching.watch) {
         state.out.null_array();
         return Some(Flow::Continue);
     }
@@ -432,6 +470,9 @@ fn attempt(
         || !state.watching.keys.is_empty()
         || requests.iter().any(|(command, _)| matches!(command.run, Dispatch::Data(_)));
     planted!(HostEnv, "cluster_messages_await_other_group" => let has_group = true);
+    if state.resumable.is_some() {
+        state.add_transaction_receipt(&mut batch);
+    }
     let committed = batch.commit_and_notify(|plan| match has_group {
         true => server.publisher.announce(state.group, plan, state.client.id),
         false => server.publisher.announce_without_group(plan, state.client.id),
@@ -448,6 +489,9 @@ fn conclude(
     ran_write_command: bool,
 ) {
     state.messages = None;
+    if let Some(resumable) = &mut state.resumable {
+        resumable.journal.end_batch(committed.as_ref().is_ok_and(|commit| commit.position.is_some()));
+    }
     match committed {
         Ok(commit) => {
             state.syncs |= ran_write_command && server.awaits_syncs();

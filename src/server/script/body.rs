@@ -23,9 +23,9 @@ pub(crate) struct Body {
     /// The text without the `#!` line. The end of that line stays, so that line numbers are unchanged.
     pub(crate) code: Vec<u8>,
     /// Whether the script may write; `None` if it has no `#!` line.
-    pub(super) writes: Option<bool>,
+    pub(crate) writes: Option<bool>,
     /// Whether its flags allow it to run when memory is used up.
-    pub(super) allows_oom: bool,
+    pub(crate) allows_oom: bool,
 }
 
 impl Body {
@@ -73,6 +73,19 @@ struct Cached {
     body: Arc<Body>,
     /// When an evaluated script was last used; `None` for a loaded one.
     used: Option<u64>,
+    /// The cache version that added it.
+    #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only used in cluster mode"))]
+    added_at: u64,
+}
+
+/// The changes that bring a copy of the cache to a later version.
+#[cfg(target_os = "linux")]
+pub(crate) struct CacheChanges {
+    pub(crate) version: u64,
+    /// Whether the copy has to be emptied first.
+    pub(crate) is_flushed: bool,
+    /// Each new script, and whether it came from `SCRIPT LOAD`.
+    pub(crate) added: Vec<(Arc<Body>, bool)>,
 }
 
 /// The script cache, keyed by digest.
@@ -82,9 +95,41 @@ pub(crate) struct Bodies {
     /// Evaluated scripts, by their last use.
     evaluated: BTreeMap<u64, String>,
     clock: u64,
+    /// Counts additions and flushes.
+    version: u64,
+    #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only used in cluster mode"))]
+    flushed_at: u64,
 }
 
 impl Bodies {
+    pub(crate) fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// Returns the oldest changes after `version`, with about `bytes_max` of scripts.
+    #[cfg(target_os = "linux")]
+    pub(crate) fn changes_since(&self, version: u64, bytes_max: usize) -> CacheChanges {
+        let mut newer: Vec<&Cached> = self.by_digest.values().filter(|cached| cached.added_at > version).collect();
+        newer.sort_by_key(|cached| cached.added_at);
+
+        let mut changes =
+            CacheChanges { version: self.version, is_flushed: self.flushed_at > version, added: Vec::new() };
+        let mut bytes = 0;
+        for cached in newer {
+            changes.added.push((cached.body.clone(), cached.used.is_none()));
+            bytes += cached.body.code.len();
+            if bytes >= bytes_max {
+                changes.version = cached.added_at;
+                break;
+            }
+        }
+        changes
+    }
+
+    pub(super) fn flush(&mut self) {
+        *self = Bodies { version: self.version + 1, flushed_at: self.version + 1, ..Bodies::default() };
+    }
+
     /// Returns the number of scripts, and the size of their texts in bytes.
     pub(super) fn size(&self) -> (usize, usize) {
         (self.by_digest.len(), self.by_digest.values().map(|cached| cached.body.code.len()).sum())
@@ -119,7 +164,8 @@ impl Bodies {
             self.evaluated.insert(self.clock, body.digest.clone());
             used = Some(self.clock);
         }
-        self.by_digest.insert(body.digest.clone(), Cached { body: body.clone(), used });
+        self.version += 1;
+        self.by_digest.insert(body.digest.clone(), Cached { body: body.clone(), used, added_at: self.version });
         if self.evaluated.len() > EVALUATED_MAX
             && let Some((_, oldest)) = self.evaluated.pop_first()
         {

@@ -45,7 +45,7 @@ use crate::env::{Env, Mono};
 use crate::resp::Encoder;
 use crate::server::clients::Client;
 use crate::server::clients::pubsub::Message;
-use crate::server::host::{HostEnv, Mutex};
+use crate::server::host::{Changes, HostEnv, Mutex};
 use crate::server::table::names::CommandNames;
 use crate::server::table::{HandlerId, Registered};
 use body::{Bodies, Body};
@@ -88,6 +88,8 @@ pub(crate) struct Scripts {
     /// The client under which scripts call session commands.
     client: Arc<Client>,
     pub(crate) bodies: Mutex<Bodies>,
+    /// Signals a new version of the script cache.
+    pub(crate) cache_changes: Changes,
     libraries: Mutex<Arc<Libraries>>,
     /// Held while the libraries are changed or read from the store, so that neither undoes the other.
     updating: Mutex<()>,
@@ -132,6 +134,7 @@ impl Scripts {
             names,
             client: Client::guest(),
             bodies: Mutex::new(Bodies::default()),
+            cache_changes: Changes::default(),
             libraries: Mutex::new(Arc::default()),
             updating: Mutex::new(()),
             idle: Mutex::new(Vec::new()),
@@ -148,6 +151,24 @@ impl Scripts {
     /// Returns the session commands, unless the server has ended.
     pub(crate) fn sessions(&self) -> Option<Arc<dyn SessionCommands>> {
         self.sessions.get()?.upgrade()
+    }
+
+    /// Adds a script to the cache. One that `is_loaded` by `SCRIPT LOAD` is never evicted.
+    pub(crate) fn cache(&self, body: &Arc<Body>, is_loaded: bool) {
+        let mut bodies = self.bodies.lock();
+        let version = bodies.version();
+        bodies.keep(body, is_loaded);
+        if bodies.version() != version {
+            drop(bodies);
+            self.cache_changes.notify();
+        }
+    }
+
+    /// Empties the script cache.
+    pub(crate) fn flush(&self) {
+        self.bodies.lock().flush();
+        self.idle.lock().clear();
+        self.cache_changes.notify();
     }
 
     pub(super) fn set_threshold(&self, threshold: Duration) {

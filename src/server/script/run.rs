@@ -106,7 +106,7 @@ fn run_body(
         }
     };
 
-    scripts.bodies.lock().keep(body, false);
+    scripts.cache(body, false);
     let reads = reads || body.writes == Some(false);
     run(ctx, scripts, vm, &Task { function, name: &body.digest, args, given, reads, named: false }, out)
 }

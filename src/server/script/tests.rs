@@ -66,6 +66,7 @@ impl Client {
                     notes_reads: false,
                     admits_all: false,
                     principal: None,
+                    journal: None,
                 };
 
                 let mut plan = Plan::new();

@@ -98,6 +98,7 @@ fn execute_in(
         notes_reads: false,
         admits_all: true,
         principal: None,
+        journal: None,
     };
     server.backend.execute(plan, run, out).stored
 }

@@ -12,8 +12,8 @@
 //! A pipeline is therefore executed in runs of one group each. It waits once, at its end, for all groups.
 //!
 //! **With one group of slots** the cluster looks like a single server: any command may access any keys. Where a request
-//! would otherwise be sent to another node, the session ends, and the client finds the new leader when it connects
-//! again. See `cluster::forward`.
+//! would otherwise be sent to another node, the session ends, and its connection is resumed on the new leader or
+//! closed. See `net::node::forward`.
 //!
 //! **If the node loses leadership of a group** before confirmation, replies to reads become `MOVED`. The outcome of a
 //! write is unknown, so the connection is closed after the preceding replies, which tells the client not to retry
@@ -94,6 +94,8 @@ pub(super) enum RouteError {
     Later(usize),
     /// The session ends without a reply, since its leadership has ended.
     Ended,
+    /// The same for a resumable connection, whose next session executes the request.
+    Detached,
 }
 
 /// The keys that a request accesses.
@@ -285,10 +287,19 @@ impl PendingReplies {
         let known = self.leads.iter().find(|(entered, _)| *entered == group).map(|(_, lead)| *lead);
         if let Some(known) = known {
             // If requests were executed under an earlier leadership, answer them first.
-            return if cluster.lead(group) == Some(known) { Ok(group) } else { Err(RouteError::Later(group)) };
+            let refusal = if state.resumable.is_some() { RouteError::Detached } else { RouteError::Later(group) };
+            return if cluster.lead(group) == Some(known) { Ok(group) } else { Err(refusal) };
         }
 
-        match cluster.pin_lead(group) {
+        let pinned = cluster.pin_lead(group);
+        if state
+            .resumable
+            .as_ref()
+            .is_some_and(|resumable| pinned.as_ref().is_none_or(|(lead, _)| *lead != resumable.lead))
+        {
+            return Err(RouteError::Detached);
+        }
+        match pinned {
             Some((lead, pin)) => {
                 self.leads.push((group, lead));
                 self.pins.push(pin);

@@ -15,8 +15,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::admission::{self, Unit};
-use super::all_slots;
 use super::cluster_routing::{PendingReplies, RouteError, RoutedRequests};
+use super::{all_slots, resumable};
 use crate::base::Error;
 use crate::command::Plan;
 use crate::command::db::Called;
@@ -101,10 +101,17 @@ impl Executor {
         input: &[u8],
         indexes: Range<usize>,
     ) -> Flow {
+        let resolved;
         let mut args = recycle(std::mem::take(&mut self.spare));
         let mut requests = std::mem::take(&mut self.requests);
         for index in indexes {
             requests.push(request(server, parser.request(index, input).iter(), &mut args));
+        }
+        if state.resumable.is_some() {
+            resolved = resumable::resolved_args(state);
+            for (at, arg) in resolved.iter().flatten().filter(|(at, _)| *at < requests[0].args.end as u64) {
+                args[*at as usize] = arg;
+            }
         }
 
         self.writes.clear();
@@ -178,9 +185,15 @@ impl Executor {
 
     /// Takes the first of the `parsed` requests through its stages, with the following ones that fit into the same
     /// batch.
-    fn step(&mut self, server: &Server, state: &mut SessionState, parsed: Requests<'_>) -> Flow {
+    fn step(&mut self, server: &Server, state: &mut SessionState, mut parsed: Requests<'_>) -> Flow {
         if state.client.is_killed() {
             return Flow::Close;
+        }
+        if state.resumable.is_some() {
+            match resumable::admit(server, state, parsed, self.executed) {
+                Ok(admitted) => parsed = admitted,
+                Err(flow) => return flow,
+            }
         }
         let (requests, has_lease) = match admission::admit(server, state, parsed) {
             Ok(admitted) => admitted,
@@ -196,7 +209,7 @@ impl Executor {
             Ok(Routed::Group(admitted, group)) => self.run_batch(server, state, requests, admitted, group),
             Ok(Routed::Everywhere(groups)) => self.run_everywhere(server, state, requests, &groups),
             Ok(Routed::Session(call)) => self.run_session(server, state, requests.args_of(first), call),
-            Err(flow @ Flow::Elect(_)) => flow,
+            Err(flow @ (Flow::Elect(_) | Flow::Detach)) => flow,
             Err(flow) => {
                 let refused = first.command.or_else(|| COMMANDS.get(requests.args_of(first)[0]));
                 if let Some(command) = refused
@@ -242,6 +255,7 @@ impl Executor {
             RouteError::Reply(text) => state.refuse(text),
             RouteError::Later(group) => Flow::Elect(group),
             RouteError::Ended => Flow::Close,
+            RouteError::Detached => Flow::Detach,
         })
     }
 
@@ -324,6 +338,9 @@ impl Executor {
         let always = server.awaits_syncs();
         let client = state.client.id;
         self.costs.clear();
+        if state.resumable.is_some() && requests.iter().any(Request::may_write) {
+            state.prepare_receipt(false);
+        }
         let run = CommandRun {
             requests,
             args,
@@ -343,11 +360,15 @@ impl Executor {
             notes_reads: state.tracks.notes_reads(),
             admits_all: room.is_granted,
             principal: Some(&state.principal),
+            journal: state.resumable.as_mut().map(|resumable| &mut resumable.journal),
         };
 
         let plan = self.plan.get_or_insert_with(|| new_plan(server, &state.client));
         plan.set_no_touch(state.no_touch);
         let mut report = server.backend.execute(plan, run, &mut state.out);
+        if let Some(resumable) = &mut state.resumable {
+            resumable.journal.end_batch(report.stored);
+        }
         planted!(HostEnv, "server_idle_write_unsynced" => report.ran_write_command = false);
         self.needs_sync |= (report.stored || report.ran_write_command) && always;
         self.pending_replies.note(report.start..state.out.len(), admitted, report.requests, report.stored);

@@ -107,7 +107,11 @@ impl Session {
         let reply_bytes = resident_bytes(self.state.out.len(), self.state.out.capacity())
             + resident_bytes(self.output.len(), self.output.capacity());
         planted!(HostEnv, "server_replies_uncharged" => let reply_bytes = 0);
-        let bytes = self.request_bytes() + reply_bytes + self.backlog.list_bytes() + self.memory.retained_bytes;
+        let bytes = self.request_bytes()
+            + reply_bytes
+            + self.backlog.list_bytes()
+            + self.memory.retained_bytes
+            + self.state.resumable.as_ref().map_or(0, |resumable| resumable.held_bytes());
         bytes / GRANULE_BYTES * GRANULE_BYTES
     }
 

@@ -37,6 +37,7 @@ mod backlog;
 mod cluster_routing;
 mod execute;
 mod memory;
+mod resumable;
 mod upkeep;
 
 use crate::command::db::Observed;
@@ -54,17 +55,21 @@ use crate::planted;
 use crate::resp::{Limits, Parser, ProtocolError};
 use crate::server::Server;
 use crate::server::auth::Principal;
-use crate::server::clients::{Registration, call};
+use crate::server::clients::{Client, Registration, call};
 use crate::server::commands::task::{self, Task};
 use crate::server::commands::wait::Copies;
 use crate::server::commands::{Flow, SessionState, observe, subscribe, transaction};
 use crate::server::error::ReplyError;
 use crate::server::host::{Host, HostEnv, Instant, Runtime, sleep_until, timeout, unblock};
 use crate::server::replication::master::sender::{self, SyncRequest};
+use crate::server::resume::attachments::Attachment;
 use crate::server::storage::run::BlockedRequest;
 use backlog::MessageBacklog;
 use execute::Executor;
 use memory::SessionMemory;
+use resumable::Framing;
+#[cfg(target_os = "linux")]
+pub(crate) use resumable::{Takeover, serve_resumable};
 use upkeep::Upkeep;
 
 /// Maximum number of requests in one batch.
@@ -86,33 +91,7 @@ pub(crate) async fn serve<IO>(server: Arc<Server>, registration: Registration, i
 where
     IO: AsyncRead + AsyncWrite + Unpin,
 {
-    server.backend.databases().observe(|| Observed::Connected { peer: &registration.client.peer });
-    let seed = server.env.rand_u64();
-    let principal = Principal::new(&server.users, registration.client.clone()).certified();
-    let state = SessionState::new(registration.client.clone(), principal, seed);
-    let mut session = Session {
-        server,
-        state,
-        executor: Executor::default(),
-        parser: Parser::new(Limits::default()),
-        next: 0,
-        input: Vec::new(),
-        more: false,
-        broken: None,
-        read_bytes: READ_BYTES_MIN,
-        output: Vec::new(),
-        sent: 0,
-        unflushed: false,
-        hold: BlockedOn::No,
-        retry: None,
-        peer_closed: false,
-        ending: false,
-        sync_request: None,
-        upkeep: Upkeep::default(),
-        memory: SessionMemory::default(),
-        backlog: MessageBacklog::default(),
-    };
-
+    let mut session = Session::new(server, registration.client.clone());
     let (mut reader, mut writer) = tokio::io::split(io);
     session.run(&mut reader, &mut writer).await;
     if let Some(request) = session.sync_request.take() {
@@ -135,6 +114,11 @@ where
 
     session.leave();
     session.release_memory();
+    // After a shutdown or a leader change, the peer does not expect the close and may still be sending.
+    let is_unexpected = registration.client.called(call::DRAIN) != 0 || session.server.cluster.is_some();
+    if is_unexpected && !session.peer_closed && registration.client.needs_linger() {
+        return Box::pin(registration.into_closing().linger(tokio::io::join(reader, writer))).await;
+    }
     // Ignore the result: the peer may have disconnected, or may not read the end of a TLS connection.
     let _ = timeout(CLOSE_TIME, writer.shutdown()).await;
 }
@@ -150,6 +134,8 @@ enum BlockedOn {
     Key(BlockedRequest, Option<Instant>),
     /// Other nodes or replicas do not have the last writes yet (`WAIT`).
     Copies(Copies),
+    /// The entry node has not acknowledged the replies up to this input offset.
+    Ack(Arc<Attachment>, u64),
 }
 
 /// The timeout of a blocked request that is repeated, such as a claim of entries that become idle.
@@ -188,9 +174,41 @@ struct Session {
     upkeep: Upkeep,
     memory: SessionMemory,
     backlog: MessageBacklog,
+    /// Set if the peer is the entry node of a resumable connection.
+    framing: Option<Box<Framing>>,
 }
 
 impl Session {
+    fn new(server: Arc<Server>, client: Arc<Client>) -> Session {
+        server.backend.databases().observe(|| Observed::Connected { peer: &client.peer });
+        let seed = server.env.rand_u64();
+        let principal = Principal::new(&server.users, client.clone()).certified();
+        let state = SessionState::new(client, principal, seed);
+        Session {
+            server,
+            state,
+            executor: Executor::default(),
+            parser: Parser::new(Limits::default()),
+            next: 0,
+            input: Vec::new(),
+            more: false,
+            broken: None,
+            read_bytes: READ_BYTES_MIN,
+            output: Vec::new(),
+            sent: 0,
+            unflushed: false,
+            hold: BlockedOn::No,
+            retry: None,
+            peer_closed: false,
+            ending: false,
+            sync_request: None,
+            upkeep: Upkeep::default(),
+            memory: SessionMemory::default(),
+            backlog: MessageBacklog::default(),
+            framing: None,
+        }
+    }
+
     async fn run<IO: AsyncRead + AsyncWrite>(&mut self, reader: &mut ReadHalf<IO>, writer: &mut WriteHalf<IO>) {
         loop {
             while self.more && !self.ending && matches!(self.hold, BlockedOn::No) && self.has_room_for_replies() {
@@ -280,6 +298,7 @@ impl Session {
                 return;
             }
 
+            self.note_boundaries(admitted.end);
             self.server.pause.enter(&self.state.client);
             let flow = self.executor.execute(&self.server, &mut self.state, &self.parser, &self.input, admitted);
             self.server.pause.leave(&self.state.client);
@@ -298,7 +317,9 @@ impl Session {
         let mut blocked = self.executor.blocked.take();
         if self.server.cluster.is_some() {
             let settled = self.executor.pending_replies.confirm(&self.server, &mut self.state, &mut blocked);
-            self.ending |= !settled.await;
+            if !settled.await {
+                self.abandon();
+            }
         }
 
         if self.executor.needs_sync
@@ -306,6 +327,10 @@ impl Session {
         {
             HostEnv.reached("server.writes_denied");
             self.executor.deny_writes(&self.server, &mut self.state, &error);
+            if self.framing.is_some() {
+                // The receipts still have the original replies.
+                self.abandon();
+            }
             if matches!(flow, Flow::Copy(_)) {
                 flow = Flow::Continue;
             }
@@ -315,6 +340,8 @@ impl Session {
         match flow {
             Flow::Continue | Flow::Queue | Flow::Memory => {}
             Flow::Close => self.ending = true,
+            Flow::Detach => Box::pin(self.detach()).await,
+            Flow::AwaitAck => self.await_ack(),
             Flow::Paused => self.hold = BlockedOn::Paused,
             Flow::Sleep(pause) => self.hold = BlockedOn::Pause(Instant::now() + pause),
             Flow::Run(task) => self.carry_out(task).await,
@@ -341,7 +368,7 @@ impl Session {
         let retry = if is_put_off { None } else { self.retry.take() };
         let repeated = if executed == 1 { retry } else { None };
         if let Some(waiting) = blocked {
-            let timeout = Duration::from_millis(waiting.empty.timeout_ms);
+            let timeout = self.note_blocked(&waiting, Duration::from_millis(waiting.empty.timeout_ms));
             let deadline =
                 repeated.map_or((!timeout.is_zero()).then(|| Instant::now() + timeout), |retry| retry.deadline);
             let again = waiting.retry_after().map(|pause| Instant::now() + pause);
@@ -408,7 +435,14 @@ impl Session {
     where
         IO: AsyncRead + AsyncWrite,
     {
-        if matches!(self.hold, BlockedOn::Key(..)) && (self.peer_closed || self.state.client.called(call::DRAIN) != 0) {
+        let drains = self.state.client.called(call::DRAIN) != 0;
+        if self.framing.is_some() {
+            if drains {
+                Box::pin(self.detach()).await;
+            }
+            self.ending |= self.peer_closed && !self.more;
+        }
+        if matches!(self.hold, BlockedOn::Key(..)) && (self.peer_closed || drains) {
             self.leave_key().await;
             self.ending = true;
         }
@@ -417,7 +451,6 @@ impl Session {
         }
 
         let mut idle = self.output.is_empty() && !self.unflushed;
-        let drains = self.state.client.called(call::DRAIN) != 0;
         // Drop paused requests on shutdown, because a new master may already have taken over.
         let is_abandoned = drains && matches!(self.hold, BlockedOn::Paused);
         if idle && (self.ending || is_abandoned || (drains || self.peer_closed) && !self.more) {
@@ -439,7 +472,8 @@ impl Session {
         }
 
         let waits = matches!(self.hold, BlockedOn::Key(..));
-        let reads = !self.ending && !self.peer_closed;
+        let awaits_ack = matches!(self.hold, BlockedOn::Ack(..));
+        let reads = !self.ending && (!self.peer_closed || awaits_ack);
         let takes_mail = idle;
         planted!(HostEnv, "srv_waits_deaf" => let reads = reads && !waits);
         planted!(HostEnv, "srv_waits_without_mail" => let takes_mail = takes_mail && !waits);
@@ -452,6 +486,9 @@ impl Session {
             | if takes_mail { call::MAIL | call::SHARD } else { 0 }
             | if waits { call::UNBLOCK | call::UNBLOCK_ERROR | call::LEAD } else { 0 };
         let reads = reads && self.make_room();
+        if awaits_ack && self.gives_up_on_ack(reads) {
+            return true;
+        }
         self.charge_buffers();
         let lacks_memory = self.memory.is_waiting();
         let room = self.input.capacity() - self.input.len();
@@ -504,13 +541,18 @@ impl Session {
             self.state.begin_reply();
         }
         if !self.backlog.is_empty() {
-            return self.take_backlog_chunk();
+            self.take_backlog_chunk();
+            return self.frame_chunk(self.backlog.is_empty());
         }
 
+        let head = if self.framing.is_some() { self.frame_head() } else { None };
         std::mem::swap(&mut self.output, self.state.out.buffer());
         if !self.output.is_empty() {
             self.server.backend.databases().observe(|| Observed::Sent(&self.output));
             HostEnv.reached("server.replying");
+        }
+        if let Some((head, records)) = head {
+            self.frame_output(head, &records);
         }
     }
 
@@ -531,7 +573,8 @@ impl Session {
         self.memory.is_write_only = false;
         self.server.stats.writes.add(1);
         if self.sent == self.output.len() {
-            self.server.stats.output_bytes.add(self.sent as u64);
+            let overhead_bytes = self.framing.as_ref().map_or(0, |framing| framing.overhead_bytes);
+            self.server.stats.output_bytes.add(self.sent.saturating_sub(overhead_bytes) as u64);
             self.output.clear();
             self.output.shrink_to(KEPT_BYTES_MAX);
             self.sent = 0;
@@ -623,24 +666,33 @@ impl Session {
             None => None,
         };
 
+        if served {
+            self.server.backend.leave(&waiting);
+        }
+
+        // A resumable connection retries a request that has failed only because the leadership ended.
+        if reply.as_ref().is_some_and(|reply| reply.is_ok() || self.framing.is_some()) {
+            HostEnv.reached("server.element_served");
+            if let Some((cluster, binding)) = self.server.cluster.as_ref().zip(waiting.binding)
+                && !binding.holds(cluster).await
+            {
+                // The element served to the client may be lost.
+                HostEnv.reached("server.element_in_doubt");
+                return self.abandon();
+            }
+        }
+
         match reply {
             None => waiting.empty.reply(&mut self.state.out),
             Some(Err(text)) => self.state.out.error(text),
             Some(Ok(reply)) => {
-                HostEnv.reached("server.element_served");
-                if let Some((cluster, binding)) = self.server.cluster.as_ref().zip(waiting.binding)
-                    && !binding.holds(cluster).await
-                {
-                    // The element served to the client may be lost, so close the connection.
-                    HostEnv.reached("server.element_in_doubt");
-                    self.ending = true;
-                    return;
-                }
-
                 if self.server.awaits_syncs()
                     && let Err(error) = self.server.syncer.synced().await
                 {
                     self.server.backend.write_failed(&error);
+                    if self.framing.is_some() {
+                        return self.abandon();
+                    }
                     return self.state.out.error(format!("MISCONF Errors writing to storage: {error}"));
                 }
 
@@ -650,11 +702,8 @@ impl Session {
                     None => self.state.out.raw(&reply),
                 }
                 waiting.invalidate_outdated(&self.server.tracking, self.state.client.id);
+                self.note_served();
             }
-        }
-
-        if served {
-            self.server.backend.leave(&waiting);
         }
     }
 
@@ -680,6 +729,13 @@ impl Session {
         client.withdraw(call::UNBLOCK | call::UNBLOCK_ERROR | call::LEAD);
         let BlockedOn::Key(waiting, _) = &self.hold else { return };
         let moved = server.cluster.as_ref().zip(waiting.binding).filter(|(cluster, binding)| binding.is_over(cluster));
+        if moved.is_some() && self.framing.is_some() {
+            client.drain();
+            if !asked {
+                return;
+            }
+        }
+        let moved = if self.framing.is_none() { moved } else { None };
         if moved.is_none() && !with_error {
             if asked {
                 self.release(None).await;
@@ -754,6 +810,9 @@ impl Session {
     fn consume(&mut self) {
         let consumed = self.parser.consume();
         self.next = 0;
+        if let Some(framing) = &mut self.framing {
+            framing.consumed += consumed as u64;
+        }
         if consumed == self.input.len() {
             self.input.clear();
             if self.input.capacity() > self.kept_input_bytes() {
@@ -802,6 +861,10 @@ impl BlockedOn {
             BlockedOn::Pause(until) => sleep_until(*until).await,
             BlockedOn::Paused => server.pause.over(&server.env).await,
             BlockedOn::Copies(copies) => copies.over(server).await,
+            // This needs no waker, because the session polls it after the read that receives the acknowledgement.
+            BlockedOn::Ack(attachment, offset) => {
+                poll_fn(|_| if attachment.acknowledged() >= *offset { Poll::Ready(()) } else { Poll::Pending }).await;
+            }
             BlockedOn::Key(waiting, None) => return (&mut waiting.reply).await.ok(),
             BlockedOn::Key(waiting, Some(until)) => tokio::select! {
                 biased;

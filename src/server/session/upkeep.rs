@@ -66,6 +66,9 @@ impl Session {
     fn free_memory(&mut self) {
         self.executor.free_memory();
         self.memory.retained_bytes = 0;
+        if let Some(resumable) = &mut self.state.resumable {
+            resumable.journal.free_memory();
+        }
         self.output = Vec::new();
         *self.state.out.buffer() = Vec::new();
         if self.input.is_empty() {

@@ -234,6 +234,10 @@ impl Backend {
         if run.principal.is_some_and(|principal| !principal.is_current()) {
             return Some(report);
         }
+        if run.journal.as_ref().is_some_and(|journal| journal.attachment.opening != self.databases().openings()) {
+            // The session's term has ended since it was admitted.
+            return Some(report);
+        }
         if run.admits_all {
             batch.admit_all();
         }
@@ -251,6 +255,9 @@ impl Backend {
 
         run.tracking.read(run.client, batch.take_reads());
         report.ran_write_command = batch.ran_write_command();
+        if run.journal.is_some() {
+            run.add_receipts(&mut batch, &report, out);
+        }
         match batch.commit_and_notify(run.announce) {
             Ok(commit) => report.stored = commit.position.is_some(),
             Err(failure) => {

@@ -21,6 +21,7 @@ use crate::server::auth::{Access, Principal};
 use crate::server::clients::tracking::Tracking;
 use crate::server::clients::{Client, call};
 use crate::server::host::{HostEnv, Mutex};
+use crate::server::resume::journal::{BACKLOG_BYTES_MAX, Journal};
 use crate::server::table::Dispatch;
 use crate::server::table::request::{BATCH_BYTES_MAX, Request};
 
@@ -73,6 +74,8 @@ pub(crate) struct CommandRun<'a> {
     pub(crate) admits_all: bool,
     /// The client's permissions, or `None` if the requests are internal or already authorized.
     pub(crate) principal: Option<&'a Arc<Principal>>,
+    /// Stores the replies with the writes, if the connection is resumable.
+    pub(crate) journal: Option<&'a mut Journal>,
 }
 
 impl CommandRun<'_> {
@@ -210,9 +213,39 @@ impl CommandRun<'_> {
                 writes.push(start..out.len());
             }
 
-            if out.len() >= BATCH_BYTES_MAX {
+            if out.len() >= BACKLOG_BYTES_MAX && self.is_output_full(report.requests, out) {
                 break;
             }
+        }
+    }
+
+    /// Returns whether the replies have to be sent before the request at index `next` runs.
+    fn is_output_full(&self, next: usize, out: &Encoder) -> bool {
+        let overflows_receipt =
+            |journal: &Journal| journal.is_full(out.len()) && self.requests.get(next).is_some_and(Request::may_write);
+        out.len() >= BATCH_BYTES_MAX || self.journal.as_deref().is_some_and(overflows_receipt)
+    }
+
+    /// Adds the receipt for the executed requests to their batch, and prepares the one for a blocked request.
+    #[inline(never)]
+    pub(super) fn add_receipts(&mut self, batch: &mut Batch<'_, HostEnv>, report: &RunReport, out: &Encoder) {
+        let Some(journal) = &mut self.journal else { return };
+        let answered = report.requests - usize::from(report.waiting.is_some());
+        if let Some(waiting) = &report.waiting
+            && self.requests[answered].may_write()
+        {
+            journal.add_waiter(&waiting.waiter, answered, Some(out.bytes()));
+        }
+
+        if !batch.needs_receipt() {
+            if journal.is_in_doubt() {
+                batch.drop_messages();
+            }
+        } else if let Some(last) = self.requests[..answered].iter().rposition(Request::may_write) {
+            // Reads after the last write can simply be repeated.
+            let later_bytes: usize = self.costs[last + 1..answered].iter().map(|cost| cost.reply_bytes).sum();
+            let end = if journal.is_silent { report.start } else { out.len() - later_bytes };
+            journal.add_receipt(batch, last + 1, Some(&out.bytes()[..end]));
         }
     }
 }
@@ -267,6 +300,11 @@ impl BlockedRequest {
         for key in self.waiter.outdated_keys() {
             tracking.invalidate(client, key);
         }
+    }
+
+    /// Returns the request as it will be executed, for example with `$` replaced by an ID.
+    pub(crate) fn args(&self) -> &[Vec<u8>] {
+        self.waiter.args()
     }
 
     /// Returns when to retry a request that can succeed just because time has passed.

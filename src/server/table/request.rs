@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use super::{Dispatch, Registered};
+use crate::command::registry::{REACHES, READONLY, WRITE};
 
 /// Bytes of input or output after which a batch of requests ends.
 pub(crate) const BATCH_BYTES_MAX: usize = 1 << 20;
@@ -19,6 +20,11 @@ pub(crate) struct Request {
 impl Request {
     pub(crate) fn is_data(&self) -> bool {
         self.command.is_some_and(|command| matches!(command.run, Dispatch::Data(_)))
+    }
+
+    /// Returns whether this is a write, or a script that is allowed to write.
+    pub(crate) fn may_write(&self) -> bool {
+        self.command.is_some_and(|command| command.has(WRITE) || command.has(REACHES) && !command.has(READONLY))
     }
 
     pub(crate) fn flushes_all(&self) -> bool {

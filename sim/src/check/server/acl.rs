@@ -45,7 +45,7 @@ impl AclUsers {
     }
 
     /// Records the reply to a request that changes a tracked user.
-    fn note_reply(&mut self, args: &Words, reply: &Reply, now: Time) {
+    pub(super) fn note_reply(&mut self, args: &Words, reply: &Reply, now: Time) {
         let [command, _, name, ..] = &args[..] else { return };
         if command != b"acl" {
             return;
@@ -69,16 +69,14 @@ impl AclUsers {
         user.register.allowed(moment).into_iter().map(rules_of).collect()
     }
 
-    /// Checks the reply to a command that `user` ran in the given interval, and tracks logins and ACL changes.
+    /// Checks the reply to a command that `user` ran after `began`, and tracks logins.
     pub(super) fn check_access(
-        &mut self,
+        &self,
         user: &mut Option<Vec<u8>>,
-        (began, now): (Time, Time),
+        began: Time,
         (spec, args): (&Spec, &Words),
         reply: &Reply,
     ) -> CheckResult {
-        self.note_reply(args, reply, now);
-
         let has_run = match reply.error() {
             None => true,
             Some(text) if code(text) == "WRONGTYPE" => true,

@@ -39,8 +39,9 @@ pub(super) struct RanCommand {
 }
 
 /// A batch that has taken its locks and is waiting for the store's result.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct OpenBatch {
+    place: Place,
     /// When it had its locks: in the order of events, and by its node's clock.
     began: Time,
     locked: WallReading,
@@ -123,7 +124,7 @@ fn check_notifications(changes: &[KeyChange], commit: &ObservedCommit<'_>) -> Ch
 impl ServerModel {
     pub(super) fn begin_batch(&mut self, place: Place) {
         let required = self.acknowledged.get(&place.group).cloned().unwrap_or_default();
-        let batch = OpenBatch { began: self.tick(), locked: wall(place.node), required, ..OpenBatch::default() };
+        let batch = OpenBatch { place, began: self.tick(), locked: wall(place.node), required, ..OpenBatch::default() };
         self.batches.insert(place.fiber, batch);
         self.queueings.remove(&place.fiber);
     }
@@ -230,7 +231,7 @@ impl ServerModel {
 
         // A transaction without data belongs to none of several groups.
         let has_data = !batch.commands.is_empty() || self.watches.iter().any(|watch| watch.place == place);
-        if self.groups == 1 || !commit.is_transaction || has_data {
+        if (self.groups == 1 || !commit.is_transaction || has_data) && !self.is_superseded(place.fiber) {
             batch.messages = self.place_messages(place, commit, batch.began);
         }
 
@@ -562,7 +563,7 @@ impl ServerModel {
         }
 
         self.commit_messages(place, &batch.messages, is_stored);
-        self.release_replies(place, batch, is_stored, has_written);
+        self.release_replies(place, batch, is_stored, has_written, None);
         Ok(())
     }
 
@@ -605,8 +606,23 @@ impl ServerModel {
         }
     }
 
-    /// Passes the commands of a batch to their sessions, which may send these replies from now on.
-    fn release_replies(&mut self, place: Place, batch: OpenBatch, is_stored: bool, has_written: bool) {
+    /// Lets the connection at `port` replay the batches whose threads have died or stalled while storing them.
+    pub(super) fn release_open_batches(&mut self, port: u16) {
+        let submitted: Vec<OpenBatch> = self.batches.values().filter(|batch| !batch.ends.is_empty()).cloned().collect();
+        for batch in submitted {
+            self.release_replies(batch.place, batch, true, true, Some(port));
+        }
+    }
+
+    /// Passes the commands of a batch to their sessions, or `only` to one port. They may send these replies from now on.
+    fn release_replies(
+        &mut self,
+        place: Place,
+        batch: OpenBatch,
+        is_stored: bool,
+        has_written: bool,
+        only: Option<u16>,
+    ) {
         let copy = self.copy(place);
         let depends_on = copy.has.clone();
         let disk_seq = copy.disk_seq;
@@ -640,7 +656,9 @@ impl ServerModel {
                 required: batch.required.clone(),
                 disk_seq,
             };
-            self.note_execution(receiver, execution);
+            if only.is_none_or(|port| self.ports.get(&receiver.fiber) == Some(&port)) {
+                self.note_execution(receiver, execution);
+            }
         }
     }
 }

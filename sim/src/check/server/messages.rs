@@ -39,8 +39,10 @@ pub(super) struct Publication {
     is_shard: bool,
     /// The port of its client; `None` for an event.
     author: Option<u16>,
-    /// Whether it belongs to a script that fails, or to a batch that was refused.
+    /// Whether it belongs to a script that fails.
     is_undone: bool,
+    /// Whether its last batch was refused.
+    is_refused: bool,
     /// When it was requested.
     begun: Time,
     begun_ns: u64,
@@ -53,10 +55,10 @@ pub(super) struct Publication {
 }
 
 /// The subscriptions of a session.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Subscriber(BTreeMap<SubscriptionKey, Subscription>);
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Subscription {
     since: Time,
     /// Indexes of the messages that it received.
@@ -66,6 +68,13 @@ struct Subscription {
 impl Subscriber {
     pub(super) fn is_listening(&self) -> bool {
         !self.0.is_empty()
+    }
+
+    /// Records that the subscriptions were restored, and may have missed messages until `now`.
+    pub(super) fn resume(&mut self, now: Time) {
+        for subscription in self.0.values_mut() {
+            subscription.since = now;
+        }
     }
 
     /// Follows the reply to a command that begins or ends one subscription.
@@ -181,6 +190,7 @@ impl ServerModel {
             post.batch = Some(BatchSpan { place, began, ended: Time::MAX });
             if !commit.is_relayed {
                 post.origin = post.batch;
+                post.is_refused = false;
             }
         }
         numbers
@@ -201,7 +211,7 @@ impl ServerModel {
                 post.left.insert(place.node, self.clock);
             }
             if !is_stored && post.origin.is_some_and(|origin| origin.place == place) {
-                post.is_undone = true;
+                post.is_refused = true;
             }
         }
     }
@@ -236,7 +246,7 @@ impl ServerModel {
             // A replica that restarts, or has another master, may pass a message on again.
             let may_repeat = !post.is_from(node) && (!self.is_cluster || post.author.is_none());
             let is_new = !subscription.received.contains(number);
-            !post.is_undone && post.reaches(&key) && (is_new || may_repeat)
+            !post.is_undone && !post.is_refused && post.reaches(&key) && (is_new || may_repeat)
         });
 
         // Identical events are indistinguishable, so match one that must be delivered.

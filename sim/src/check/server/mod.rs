@@ -13,6 +13,7 @@
 //! | `history.rs`, `content.rs` | the content of a restart, replica, leader or backup | `copy-apart` |
 //! | `durability.rs` | acknowledgements, `WAIT`, `WAITAOF`, reads in a cluster | `lost-write`, `wait-broken`, `unproved-reply` |
 //! | `session.rs` | connections, client caches | `false-refusal`, `lost-reply`, `stale-cache` |
+//! | `resumption.rs` | connections that move to another leader | `lost-reply`, `unproved-reply` |
 //! | `messages.rs` | subscriptions | `messages-apart`, `lost-message` |
 //! | `acl.rs` | ACL permissions | `wrong-rights` |
 //! | `errors.rs` | the kind of an error | |
@@ -28,6 +29,7 @@ mod history;
 mod laws;
 mod messages;
 mod reference;
+mod resumption;
 mod session;
 mod waiters;
 mod watches;
@@ -138,6 +140,9 @@ pub(crate) struct ServerModel {
     killed_ports: BTreeSet<u16>,
     /// By the port of the client.
     sessions: BTreeMap<u16, session::SessionModel>,
+    resumable: BTreeMap<u16, resumption::ResumableConnection>,
+    /// By fiber.
+    attached: BTreeMap<u32, resumption::AttachedSession>,
     waiters: Vec<Rc<waiters::Waiter>>,
     watches: Vec<watches::KeyWatch>,
     /// Each key that a fiber has ever watched.
@@ -195,7 +200,7 @@ impl ServerModel {
             Observed::Refused => self.end_batch(place, false, false)?,
             Observed::Replacing { may_differ } => self.begin_replacement(place, may_differ),
             Observed::Connected { peer } => self.note_connected(place, peer),
-            Observed::Sent(bytes) => self.check_sent(place, bytes)?,
+            Observed::Sent(bytes) => self.check_output(place, bytes)?,
             Observed::Shown(..) | Observed::Reached(_) => {}
         }
         Ok(())

@@ -54,13 +54,15 @@ struct Answered<'a> {
 }
 
 /// The state of `CLIENT TRACKING`.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct ClientCache {
     options: Words,
     /// When tracking began, or when all keys were last invalidated.
     since: Time,
     /// Whether `CLIENT CACHING` has preceded the next command.
     is_flipped: bool,
+    /// Whether the connection was resumed, and all keys have yet to be invalidated.
+    needs_flush: bool,
     /// When each cached key was read.
     read: BTreeMap<Vec<u8>, Time>,
     /// When each key was last invalidated.
@@ -95,7 +97,7 @@ impl ClientCache {
 }
 
 /// A connection, as its server should see it.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct SessionModel {
     pub(super) place: Place,
     /// The requests without a reply, each with the moment at which it was sent.
@@ -123,13 +125,29 @@ pub(super) struct SessionModel {
     pub(super) logged_in: Time,
     cache: Option<ClientCache>,
     pub(super) subscriber: Subscriber,
+    /// Whether it watches keys, and whether it did so before it was resumed.
+    is_watching: bool,
+    has_lost_watch: bool,
+    is_resumed: bool,
+    /// Whether the reply being checked comes from a receipt, and so describes an earlier session.
+    is_replaying: bool,
+    /// When the request being checked was sent.
+    answering: Time,
+    /// When the last request was sent whose reply was checked and then rolled back.
+    rolled_back: Time,
+    /// When an attachment last broke. The messages of earlier requests may be dropped.
+    pub(super) doubted: Time,
+}
+
+/// Returns the port in a client's address.
+pub(super) fn port_of(peer: &str) -> Option<u16> {
+    peer.rsplit(':').next()?.parse().ok()
 }
 
 impl ServerModel {
     /// Records that a fiber serves the client at the address `peer`.
     pub(super) fn note_connected(&mut self, place: Place, peer: &str) {
-        let port = peer.rsplit(':').next().unwrap_or(peer);
-        if let Ok(port) = port.parse() {
+        if let Some(port) = port_of(peer) {
             self.ports.insert(place.fiber, port);
         }
     }
@@ -144,6 +162,9 @@ impl ServerModel {
             self.paused_until_ns.clear();
         }
 
+        for checkpoint in self.checkpoints_of(port) {
+            checkpoint.requests.push_back((now, args.clone()));
+        }
         let session = self.sessions.entry(port).or_default();
         if session.requests.is_empty() {
             session.asked_ns = now_ns();
@@ -152,9 +173,14 @@ impl ServerModel {
     }
 
     pub(super) fn note_execution(&mut self, place: Place, execution: Execution) {
-        if let Some(port) = self.ports.get(&place.fiber)
-            && let Some(session) = self.sessions.get_mut(port)
-        {
+        if self.is_superseded(place.fiber) {
+            return;
+        }
+        let Some(&port) = self.ports.get(&place.fiber) else { return };
+        for checkpoint in self.checkpoints_of(port) {
+            checkpoint.executions.push_back(execution.clone());
+        }
+        if let Some(session) = self.sessions.get_mut(&port) {
             session.executions.push_back(execution);
         }
     }
@@ -177,6 +203,7 @@ impl ServerModel {
 
     /// Checks the bytes received by the client on `port`.
     pub(crate) fn check_received(&mut self, port: u16, bytes: &[u8]) -> CheckResult {
+        self.note_delivery(port, bytes.len());
         let Some(session) = self.sessions.get_mut(&port) else { return Ok(()) };
         if session.place.node == 0 {
             // No session has sent anything yet. A node may refuse a connection without a session.
@@ -207,11 +234,11 @@ impl ServerModel {
     }
 
     /// Checks the replies and messages that a session is about to send.
-    pub(super) fn check_sent(&mut self, place: Place, bytes: &[u8]) -> CheckResult {
-        self.queueings.remove(&place.fiber);
+    pub(super) fn check_sent(&mut self, place: Place, bytes: &[u8], is_replay: bool) -> CheckResult {
         let Some(&port) = self.ports.get(&place.fiber) else { return Ok(()) };
         let Some(mut session) = self.sessions.remove(&port) else { return Ok(()) };
         session.place = place;
+        session.is_replaying = is_replay;
 
         let mut rest = bytes;
         while !rest.is_empty() {
@@ -242,8 +269,11 @@ impl ServerModel {
     /// Checks the reply to a session's oldest pending request.
     fn check_reply(&mut self, session: &mut SessionModel, reply: &Reply) -> CheckResult {
         let (sent, args) = session.take_request(reply)?;
-        self.check_cache(session, sent)?;
-        self.check_subscriber(session, sent)?;
+        session.answering = sent;
+        if !session.is_replaying {
+            self.check_cache(session, sent)?;
+            self.check_subscriber(session, sent)?;
+        }
 
         if let Some(text) = reply.error() {
             // A change of the libraries has an error of its own after a failed sync.
@@ -273,6 +303,12 @@ impl ServerModel {
             self.check_transaction(session, sent, reply)?;
         }
         if ends_transaction || (has_succeeded && matches!(name, "unwatch" | "reset")) {
+            let has_run = name == "exec" && has_succeeded && *reply != Reply::Null;
+            ensure(!(has_run && session.has_lost_watch), "wrong-watch", || {
+                "EXEC ran although its keys were watched on an earlier leader".to_owned()
+            })?;
+            session.is_watching = false;
+            session.has_lost_watch = false;
             self.watches.retain(|watch| watch.place.fiber != session.place.fiber);
         }
 
@@ -319,7 +355,9 @@ impl ServerModel {
             answered.began = execution.began;
             answered.unit = execution.unit;
 
-            if has_succeeded {
+            if has_succeeded && session.is_replaying {
+                self.acknowledge_replay(&execution);
+            } else if has_succeeded {
                 self.acknowledge(&execution)?;
             }
             if execution.write.is_some() {
@@ -358,7 +396,12 @@ impl ServerModel {
                 return ran.args.last() == args.last() && reply.error().is_none() && !self.is_cluster;
             }
             let is_in_selected_db = ran.db == session.db || session.doubtful_dbs.contains(&ran.db);
-            ran.args == *args && ran.reply == *reply && is_in_selected_db
+            // A resumed `XREAD` keeps the ID that it resolved when it first blocked.
+            let is_resolved = session.is_resumed
+                && spec.name == "xread"
+                && ran.args.len() == args.len()
+                && args.iter().zip(&ran.args).all(|(sent, used)| sent == used || sent == b"$" || sent == b"+");
+            (ran.args == *args || is_resolved) && ran.reply == *reply && is_in_selected_db
         };
         session.executions.iter().position(|execution| is_it(&execution.command))
     }
@@ -367,12 +410,19 @@ impl ServerModel {
     fn apply_to_session(&mut self, session: &mut SessionModel, answered: Answered<'_>) -> CheckResult {
         let Answered { spec, args, reply, began, .. } = answered;
         let now = self.tick();
-        self.acl_users.check_access(&mut session.user, (began, now), (spec, args), reply)?;
+        let is_first_reply = session.answering > session.rolled_back;
+        if is_first_reply {
+            self.acl_users.note_reply(args, reply, now);
+        }
+        self.acl_users.check_access(&mut session.user, began, (spec, args), reply)?;
         if let Some(text) = reply.error() {
-            return self.check_error(session.place.node, spec, text);
+            return if session.is_replaying { Ok(()) } else { self.check_error(session.place.node, spec, text) };
         }
 
+        session.is_watching |= spec.name == "watch";
         match spec.name {
+            "watch" | "client|pause" if session.is_replaying => {}
+            "publish" | "spublish" if session.answering < session.doubted => {}
             "wait" => {
                 if let Some(last) = &session.last_write {
                     self.check_wait(last, None, count_in(reply))?;
@@ -386,7 +436,7 @@ impl ServerModel {
                 }
             }
             "watch" => self.check_watched(session, args)?,
-            "client|unpause" => {
+            "client|unpause" if is_first_reply => {
                 self.open_unpauses -= 1;
                 self.unpaused = now;
             }
@@ -440,6 +490,7 @@ impl ServerModel {
 
         if *keys == Reply::Null {
             cache.since = now;
+            cache.needs_flush = false;
             cache.read.clear();
         }
         for key in keys.elements().iter().filter_map(Reply::bytes) {
@@ -451,6 +502,7 @@ impl ServerModel {
     /// Checks that a client knows of all changes that were complete when it `sent` a request.
     fn check_cache(&self, session: &SessionModel, sent: Time) -> CheckResult {
         let Some(cache) = &session.cache else { return Ok(()) };
+        ensure(!cache.needs_flush, "stale-cache", || "a resumed client was not told to flush its cache".to_owned())?;
         for ((node, key), modification) in &self.modified {
             if *node != session.place.node || modification.ended >= sent {
                 continue;
@@ -471,6 +523,28 @@ impl ServerModel {
 }
 
 impl SessionModel {
+    /// Returns to a `checkpoint`, because the `lost_bytes` that were sent after it will never arrive.
+    pub(super) fn roll_back(&mut self, checkpoint: SessionModel, lost_bytes: usize) {
+        let later = std::mem::replace(self, checkpoint);
+        let unread_bytes = later.unread.len() - lost_bytes;
+        let received_bytes = self.unread.len() - unread_bytes;
+        self.unread.drain(..received_bytes);
+        self.owed_bytes = self.owed_bytes.saturating_sub(received_bytes);
+        self.rolled_back = later.rolled_back.max(later.answering);
+        self.doubted = later.doubted;
+    }
+
+    /// Continues on a new session. Executions that it has not replayed were never committed, or are repeated reads.
+    pub(super) fn resume(&mut self, now: Time) {
+        self.executions.clear();
+        self.subscriber.resume(now);
+        self.is_resumed = true;
+        self.has_lost_watch = self.is_watching;
+        if let Some(cache) = &mut self.cache {
+            cache.needs_flush = true;
+        }
+    }
+
     /// Removes the request that a reply answers. Returns it with the moment at which it was sent.
     fn take_request(&mut self, reply: &Reply) -> Result<(Time, Words), (&'static str, String)> {
         // Workloads send only well-formed requests of known commands.

@@ -344,6 +344,26 @@ pub enum Trouble {
     /// Downgrades the node after writes in the current formats. If the flag is set, a new node on the older release
     /// joins instead.
     FormerRelease(bool),
+    /// Interrupts the clients of a single-group cluster twice, while their requests are in flight.
+    Failovers(Interruption, Interruption),
+}
+
+/// What separates a node's clients from their sessions on the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Interruption {
+    /// The leader shuts down gracefully.
+    Transfer,
+    /// The leader is killed, and its last replies are lost.
+    Crash,
+    /// The leader is isolated.
+    Partition,
+    /// The same, while the clients are connected to the leader itself.
+    OwnPartition,
+    /// The links break with replies in flight, and the clients' node notices late.
+    LostReplies,
+    /// The links break, and their requests reach the leader after the connections have resumed.
+    LateRequests,
 }
 
 /// How values become garbage.

@@ -65,6 +65,10 @@ pub(super) fn check_discard(shared: &Shared, node: u8, mark: &str) -> CheckResul
 impl Client {
     /// Writes a table, waits until all nodes are healthy, and starts a fault scenario.
     pub(super) fn trouble(&mut self, (step, node): (StepId, u8), trouble: Trouble) {
+        if let Trouble::Failovers(first, second) = trouble {
+            return self.interrupt_clients(step, [first, second]);
+        }
+
         // A fault or a handover may refuse the write.
         let has_table = (0..FILLS_MAX).any(|_| self.await_health() && self.fill_table(step));
         self.env.sleep(SECOND);
@@ -89,6 +93,7 @@ impl Client {
             Trouble::TwoDamaged(loses_manifests) => self.corrupt_two((step, node), loses_manifests),
             Trouble::DamagedFile(number, harm, thousandths) => self.corrupt_file(node, number, harm, thousandths),
             Trouble::Turnover(pages, keys, removal) => self.churn(step, pages, keys, removal),
+            Trouble::Failovers(..) => unreachable!("it needs no table"),
             Trouble::FormerRelease(joins) => self.start_previous_release(node, joins),
         }
     }

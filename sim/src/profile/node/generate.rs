@@ -18,7 +18,7 @@ use super::focus::{self, ANY_GROUPS, Focus, Groups};
 use super::kinds::{self, APPLICATIONS, OperationKind, REQUESTS, RequestKind};
 use super::request_generator::RequestGenerator;
 use super::settings::{self, Need};
-use super::{admin_requests, backups, fencing, production};
+use super::{admin_requests, backups, failover, fencing, production};
 use crate::base::chooser::Salted;
 use crate::check::linear::Call;
 use crate::check::server::DATABASES;
@@ -86,6 +86,7 @@ impl TopologyKind {
         match profile {
             Profile::Redis => TopologyKind::Single,
             Profile::Replica => TopologyKind::Replicas,
+            _ if failover::turn_of(profile, seed).is_some() => TopologyKind::Cluster,
             _ if seed % CLUSTER_ONE_IN == 1 && cfg!(target_os = "linux") => TopologyKind::Cluster,
             _ if seed.is_multiple_of(REPLICAS_ONE_IN) => TopologyKind::Replicas,
             _ => TopologyKind::Single,
@@ -153,6 +154,8 @@ pub(super) fn case(profile: Profile, seed: u64, planted: &BTreeSet<String>) -> (
     }
     if let Some(turn) = production::turn_of(seed) {
         production::stage(&mut workload, turn / IN_PRODUCTION.len() as u64, &mut generator.random);
+    } else if let Some(turn) = failover::turn_of(profile, seed) {
+        failover::stage(&mut workload, turn, &mut generator.random);
     } else {
         let is_mixed = generator.focus.is_none() && generator.old_nodes.is_empty();
         if is_mixed && generator.one_in(if is_cluster { 2 } else { 16 }) {
@@ -221,11 +224,13 @@ impl Generator {
     fn new(profile: Profile, seed: u64) -> Generator {
         let mut random = Salted::new(seed ^ 0x6e6f_6465);
         let kind = TopologyKind::of(profile, seed);
-        let is_production = production::turn_of(seed).is_some();
+        let failover_turn = failover::turn_of(profile, seed);
+        let is_production = production::turn_of(seed).is_some() || failover_turn.is_some();
         let focus = if is_production { None } else { focus_of(kind, seed, &mut random) };
         let topology = match kind {
             TopologyKind::Single => Topology::Single,
             TopologyKind::Replicas => Topology::Replicas(random.pick(&[2, 2, 3])),
+            TopologyKind::Cluster if failover_turn.is_some() => Topology::Cluster { nodes: 3, groups: 1 },
             TopologyKind::Cluster if is_production => Topology::Cluster { nodes: 3, groups: random.pick(&[1, 1, 2]) },
             TopologyKind::Cluster => cluster(&mut random, focus),
         };
@@ -234,7 +239,7 @@ impl Generator {
             // Every fourth run of each scenario has additional faults.
             (Some(turn), _) => turn / IN_PRODUCTION.len() as u64 % 4 != 3,
             (None, Some(focus)) => focus.is_gentle,
-            (None, None) => random.one_in(4),
+            (None, None) => failover_turn.map_or_else(|| random.one_in(4), |turn| turn.is_multiple_of(2)),
         };
 
         let is_divided = topology.is_cluster() && !topology.has_one_group();

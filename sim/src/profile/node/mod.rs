@@ -21,6 +21,7 @@
 //! | `client.rs` | connections, redirects, and the outcome of a request |
 //! | `data.rs`, `metadata.rs` | application steps on keys; on libraries, users and settings |
 //! | `operator.rs`, `admin_requests.rs` | operator steps; generated admin requests |
+//! | `failover.rs` | exactly-once execution across leader changes and broken links |
 //! | `fencing.rs` | clients that are killed while they write |
 //! | `backups.rs`, `restores.rs` | backups and health checks; restoring a master from backup |
 //! | `disks.rs` | corrupted, slow and hung disks; stopping each node as soon as the previous one is ready |
@@ -60,6 +61,7 @@ mod data;
 mod disks;
 mod drills;
 mod drive;
+mod failover;
 mod fault_scenarios;
 mod fencing;
 mod focus;

@@ -14,7 +14,7 @@ use crate::runtime::scheduler::Process;
 use crate::runtime::world::{Caller, caller};
 use crate::{Loss, SimEnv, host, roll};
 use aidb::ErrorKind;
-use aidb::command::db::{DatabaseSnapshot, Observed, Occasion};
+use aidb::command::db::{AttachmentEvent, DatabaseSnapshot, Observed, Occasion};
 use aidb::command::slot::part_of;
 use aidb::command::{Databases, Failure};
 use aidb::env::{Env, EnvJoin};
@@ -74,6 +74,9 @@ pub(super) fn install(shared: Shared, outside: SimEnv) {
             }
         } else if let Some(event) = event.downcast_ref::<GateEvent>() {
             releases::on_gate_event(&shared, node, *event);
+        } else if let Some(event) = event.downcast_ref::<AttachmentEvent>() {
+            let place = Place { node, group: 0, fiber: world().running().unwrap_or(0) };
+            report(shared.with(|state| state.model.check_attachment(place, event)));
         } else if let Some((host, _)) = event.downcast_ref::<(String, u16)>() {
             report(admin_requests::check_successor(&shared, node, host));
         } else if let Some(databases) = event.downcast_ref::<Arc<Databases<SimEnv>>>() {

@@ -196,7 +196,7 @@ pub(super) fn add_pulse(workload: &mut Workload) {
 }
 
 /// Inserts a step of a further client.
-fn insert(workload: &mut Workload, at: usize, op: Op) {
+pub(super) fn insert(workload: &mut Workload, at: usize, op: Op) {
     let mut last_id: StepId = 0;
     let mut last_client = 0;
     for step in &workload.steps {

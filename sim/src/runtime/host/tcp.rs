@@ -113,7 +113,48 @@ pub(crate) struct Tcp {
     pub(crate) segment_bytes_max: Option<u32>,
 }
 
+/// The open sockets of `node` that lead to `peer`, among those with the given numbers.
+#[derive(Clone)]
+pub(crate) struct SocketFilter {
+    pub(crate) numbers: std::ops::Range<usize>,
+    pub(crate) node: u8,
+    pub(crate) peer: u8,
+}
+
 impl Tcp {
+    /// Returns the number that the next socket gets.
+    pub(crate) fn next_socket(&self) -> usize {
+        self.sockets.len()
+    }
+
+    fn select(&self, filter: &SocketFilter) -> Vec<usize> {
+        let mut sockets = self.of_node(filter.node, SocketState::Open);
+        sockets.retain(|socket| filter.numbers.contains(socket) && self.sockets[socket ^ 1].node == filter.peer);
+        sockets
+    }
+
+    /// Delays whatever is sent to these sockets from now on.
+    pub(crate) fn delay_input(&mut self, filter: &SocketFilter, until_ns: u64) {
+        for socket in self.select(filter) {
+            let socket = &mut self.sockets[socket];
+            socket.last_ns = socket.last_ns.max(until_ns);
+        }
+    }
+
+    /// Breaks the connections of these sockets, which lose their unread input. They notice at `at_ns`, and their peers
+    /// at `peer_at_ns`.
+    pub(crate) fn sever(&mut self, filter: &SocketFilter, at_ns: u64, peer_at_ns: u64) {
+        for socket in self.select(filter) {
+            self.sockets[socket ^ 1].reset(peer_at_ns);
+            let socket = &mut self.sockets[socket];
+            socket.segments.clear();
+            socket.bytes = 0;
+            socket.ends_ns = None;
+            socket.resets_ns = Some(at_ns);
+            socket.wake();
+        }
+    }
+
     fn free_port(&mut self) -> u16 {
         self.numbers += 1;
         FIRST_FREE_PORT + (self.numbers % 20_000) as u16

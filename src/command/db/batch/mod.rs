@@ -23,6 +23,7 @@ pub(super) mod output;
 pub(super) mod overlay;
 pub(super) mod payload;
 pub(super) mod reads;
+pub(super) mod receipts;
 pub(super) mod record_access;
 pub(super) mod rights;
 pub(super) mod services;

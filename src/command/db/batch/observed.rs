@@ -58,6 +58,18 @@ pub enum Observed<'a> {
     Reached(&'static str),
 }
 
+/// An event of a connection that can move between leaders, reported through [`Env::observe`]. Each session that serves
+/// it is an attachment with an increasing `number`.
+#[non_exhaustive]
+pub enum AttachmentEvent {
+    /// This thread is about to look for the connection's receipts.
+    Began { peer: String, number: u64 },
+    /// This thread's session has its state, and its next output starts with replies from receipts.
+    Resumed { replayed_bytes: usize },
+    /// The entry node accepts no more output from an attachment, and will try to resume the connection.
+    Ended { peer: String, number: u64, delivered_bytes: u64, is_in_doubt: bool },
+}
+
 /// A command with its reply.
 pub struct ObservedCommand<'a> {
     pub db: usize,

@@ -17,6 +17,7 @@ use crate::command::db::EmptyReply;
 use crate::command::db::batch::Batch;
 use crate::command::db::batch::changes::Class;
 use crate::command::db::batch::observed::{Observed, ObservedCommand};
+use crate::command::db::batch::receipts::WaiterReceipt;
 use crate::command::db::batch::rights::Rights;
 use crate::command::db::{Ctx, Databases};
 use crate::command::model::format::key_hash;
@@ -26,8 +27,8 @@ use crate::env::{Env, Mutex};
 use crate::planted;
 use crate::resp::{Encoder, Protocol};
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// The options for blocking a client; see [`Ctx::while_waiting`].
@@ -98,9 +99,22 @@ pub struct BlockedClient<E: Env> {
     /// False once the client was served or has left.
     waits: Mutex<E, bool>,
     is_outdated: AtomicBool,
+    receipt: OnceLock<Box<dyn WaiterReceipt>>,
 }
 
 impl<E: Env> BlockedClient<E> {
+    /// Makes the batch that serves the client store a receipt. Call it before the batch that blocked it ends.
+    #[doc(hidden)]
+    pub fn set_receipt(&self, receipt: Box<dyn WaiterReceipt>) {
+        assert!(self.receipt.set(receipt).is_ok(), "a blocked client has one receipt");
+    }
+
+    /// Returns the request with its [replaced arguments](BlockOptions::args).
+    #[doc(hidden)]
+    pub fn args(&self) -> &[Vec<u8>] {
+        &self.args
+    }
+
     /// Returns when the client must unblock and retry, if data can become available merely because time passes.
     #[doc(hidden)]
     pub fn retry_after(&self) -> Option<Duration> {
@@ -242,6 +256,7 @@ impl<E: Env> Batch<'_, E> {
             deliver: request.deliver,
             waits: Mutex::<E, _>::new(true),
             is_outdated: AtomicBool::new(false),
+            receipt: OnceLock::new(),
         });
 
         self.databases.observe(|| Observed::Blocked {
@@ -342,7 +357,9 @@ impl<E: Env> Batch<'_, E> {
         if !*waits {
             return Attempt::Over;
         }
-        if !waiter.is_permitted() {
+        // A client that blocked in an earlier term may have been served by another leader since.
+        let receipt = waiter.receipt.get();
+        if !waiter.is_permitted() || receipt.is_some_and(|receipt| receipt.opening() != self.databases.openings()) {
             return Attempt::Skipped;
         }
 
@@ -378,6 +395,10 @@ impl<E: Env> Batch<'_, E> {
         });
         drop(waits);
 
+        if let Some(receipt) = receipt {
+            let (key, value) = receipt.complete(out.bytes());
+            self.put_receipt(&key, &value);
+        }
         self.databases.reached("cmd.waiter_served");
         let served = ServedClient { waiter: waiter.clone(), reply: out.bytes().to_vec(), changes_seen: self.changes() };
         self.served.push(served);

@@ -7,9 +7,12 @@
 //!                                           -> another one leads: link to it, session there, bytes go both ways
 //! ```
 //!
-//! This keeps ordering, transactions, subscriptions, tracking and blocked commands in one place. When the leader steps
-//! down, its sessions send their confirmed replies and close, and clients reconnect as they would after a Redis
-//! failover. A new connection waits up to `cluster-wait` for a leader, then gets a retryable error and is closed.
+//! This keeps ordering, transactions, subscriptions, tracking and blocked commands in one place. A new connection waits
+//! up to `cluster-wait` for a leader, then gets a retryable error and is closed.
+//!
+//! If all nodes support it, the connection is [resumable](crate::server::resume), and `entry` and `attach` take over
+//! from here. Otherwise its bytes are copied unframed. When the leader steps down, such a session sends its confirmed
+//! replies and closes, and the client reconnects as it would after a Redis failover.
 //!
 //! A node that has lost only its link to the leader relays its clients through a third node (a *detour*).
 //!
@@ -24,6 +27,10 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
 
+use super::attach::{self, Arrival};
+use super::entry::{self, NewConnection};
+use crate::Release;
+use crate::base::hash::hash64;
 use crate::cluster::bus::format::PassedClient;
 use crate::env::{Env, NodeId};
 use crate::membership::bus::ServeClient;
@@ -35,6 +42,7 @@ use crate::server::clients::{Client, Registration, Route, call};
 use crate::server::cluster::{Cluster, Sockets};
 use crate::server::config::setting;
 use crate::server::host::{Host, HostEnv, Instant, Runtime, sleep, timeout_at};
+use crate::server::resume::format::ConnectionId;
 use crate::server::{Server, session};
 
 /// The size of the first read.
@@ -42,7 +50,7 @@ const FIRST_BYTES: usize = 4 << 10;
 /// The size of a read while bytes are forwarded.
 const COPY_BYTES: usize = 16 << 10;
 /// The delay between attempts to reach the leader, which may not know yet that it was elected.
-const PAUSE: Duration = Duration::from_millis(20);
+pub(super) const PAUSE: Duration = Duration::from_millis(20);
 /// The delay before the first detour and between later ones. Most elections finish within this time.
 const DETOUR_PAUSE: Duration = Duration::from_secs(1);
 /// Minimum timeout for connecting to a known leader, regardless of `cluster-wait`.
@@ -54,7 +62,9 @@ const USER_BYTES_MAX: usize = 180;
 const LAST_REPLIES_TIME: Duration = Duration::from_millis(100);
 /// How long a session may take for its last replies when the node that forwards them has left the cluster.
 const DEPARTURE_TIME: Duration = Duration::from_secs(2);
-const NO_LEADER: &[u8] = b"-LOADING the nodes have no leader yet: try again\r\n";
+/// The first protocol version with resumable connections.
+pub(super) const RESUMING_VERSION: u32 = Release::V0_3_0.protocol();
+pub(super) const NO_LEADER: &[u8] = b"-LOADING the nodes have no leader yet: try again\r\n";
 
 /// Serves a new client: at the leader if the cluster has one group of slots, and otherwise here.
 pub(crate) async fn serve_client<IO>(server: Arc<Server>, registration: Registration, io: IO)
@@ -86,25 +96,49 @@ async fn serve_at_leader<IO>(
     let Some(local) = local_with_user(&client) else { return };
     let peer = client.peer.clone();
     let passed = PassedClient { has_tls, peer, local, may_detour: false };
-    let least_time = if cluster.leader_elsewhere().is_some() { PASSING_TIME } else { Duration::ZERO };
-    let until = Instant::now() + server.config().value(setting::CLUSTER_WAIT).max(least_time);
+    let id = connection_id(&server, &cluster, client.id);
+    let resumable_peer = id.with_peer(&passed.peer, 0);
+    let finding = Box::pin(find_leader(&cluster, &passed, &resumable_peer));
     let found = tokio::select! {
         biased;
         () = client.calls(call::KILL | call::DRAIN) => return,
-        found = timeout_at(until, find_leader(&cluster, &passed)) => found,
+        found = timeout_at(leader_deadline(&server, &cluster), finding) => found,
     };
 
     match found {
-        Ok(Leader::Here(lead)) => {
-            serve_under(server, cluster, lead, registration, Replayed::new(first, io), None).await
+        Ok((leader, true)) => {
+            let connection = NewConnection { id, passed, first_bytes: first, leader };
+            entry::serve(server, cluster, registration, io, connection).await;
         }
-        Ok(Leader::There(node, wire)) => forward(&cluster, &client, first, io, node, wire).await,
+        Ok((Leader::Here(lead), false)) => {
+            Box::pin(serve_under(server, cluster, lead, registration, Replayed::new(first, io), None)).await;
+        }
+        Ok((Leader::There(node, wire), false)) => forward(&cluster, registration, first, io, node, wire).await,
         Err(_) => {
             // Ignore the result: the client may be gone.
             let _ = io.write_all(NO_LEADER).await;
-            let _ = io.shutdown().await;
+            registration.into_closing().linger(io).await;
         }
     }
+}
+
+/// Returns the cluster-wide ID of a client of this node.
+pub(super) fn connection_id(server: &Server, cluster: &Cluster, client_id: u64) -> ConnectionId {
+    ConnectionId { node: cluster.number, incarnation: hash64(server.run_id.as_bytes(), 0), number: client_id }
+}
+
+/// Returns when a connection that starts to look for the leader now has to give up.
+pub(super) fn leader_deadline(server: &Server, cluster: &Cluster) -> Instant {
+    let least_time = if cluster.is_led(0) { PASSING_TIME } else { Duration::ZERO };
+    Instant::now() + server.config().value(setting::CLUSTER_WAIT).max(least_time)
+}
+
+/// Returns whether all nodes support resumable connections and `compatible-with` allows them.
+fn are_connections_resumable(cluster: &Cluster) -> bool {
+    let links = &cluster.links;
+    let version = |node| links.last_version(node).or_else(|| Some(cluster.metadata()?.version));
+    links.own_version() >= RESUMING_VERSION
+        && links.members().others().all(|node| version(node) >= Some(RESUMING_VERSION))
 }
 
 /// Encodes a client's local address and certificate user for the leader. Returns `None` if a frame cannot carry the
@@ -134,35 +168,81 @@ async fn first_bytes<IO: AsyncRead + Unpin>(client: &Client, mut io: IO) -> Opti
 }
 
 /// The node that serves a client.
-enum Leader {
+pub(super) enum Leader {
     Here(LeaderTerm),
     There(NodeId, Wire),
 }
 
-/// Repeats the attempt to reach the leader until it accepts the client.
-async fn find_leader(cluster: &Cluster, client: &PassedClient) -> Leader {
+/// Repeats the attempt to reach the leader until it accepts the client. Also returns whether the connection is
+/// resumable, in which case the client was announced as `resumable_peer`.
+pub(super) async fn find_leader(cluster: &Cluster, client: &PassedClient, resumable_peer: &str) -> (Leader, bool) {
     let network = Sockets::default();
     let mut next_detour = Instant::now() + DETOUR_PAUSE;
     loop {
+        let is_resumable = are_connections_resumable(cluster);
         if let Some(lead) = cluster.lead(0) {
-            return Leader::Here(lead);
+            return (Leader::Here(lead), is_resumable);
         }
-        if let Some(node) = cluster.leader_elsewhere()
-            && let Ok(Some(wire)) = cluster.links.pass_on(&network, node, client).await
+
+        let leader = cluster.leader_elsewhere();
+        let pass_on = |node, may_detour| {
+            let peer = if is_resumable { resumable_peer } else { &client.peer };
+            let client = PassedClient { peer: peer.to_owned(), may_detour, ..client.clone() };
+            let network = &network;
+            let has_new_leader = move || cluster.reached_leader(0).is_some_and(|now| Some(now) != leader);
+            async move {
+                tokio::select! {
+                    biased;
+                    wire = cluster.links.pass_on(network, node, &client) => wire.ok().flatten(),
+                    // A partitioned node would use up much of `cluster-wait`.
+                    () = cluster.changes.until(has_new_leader) => None,
+                }
+            }
+        };
+        if let Some(node) = leader
+            && let Some(wire) = pass_on(node, false).await
         {
-            return Leader::There(node, wire);
+            return (Leader::There(node, wire), is_resumable);
         }
 
         if Instant::now() >= next_detour || cluster.is_led(0) && cluster.reached_leader(0).is_none() {
             next_detour = Instant::now() + DETOUR_PAUSE;
-            let client = PassedClient { may_detour: true, ..client.clone() };
             for node in cluster.others_for_clients() {
-                if let Ok(Some(wire)) = cluster.links.pass_on(&network, node, &client).await {
-                    return Leader::There(node, wire);
+                if let Some(wire) = pass_on(node, true).await {
+                    return (Leader::There(node, wire), is_resumable);
                 }
             }
         }
         sleep(PAUSE).await;
+    }
+}
+
+/// Completes when a session has to end, because its term has ended or the link to its forwarding node is down.
+pub(super) async fn must_drain(cluster: &Cluster, lead: LeaderTerm, from: Option<NodeId>) {
+    let lead_ends = async {
+        cluster.lead_ends(lead).await;
+        planted!(HostEnv, "cluster_passed_on_late" => std::future::pending::<()>().await);
+    };
+    tokio::select! {
+        biased;
+        () = lead_ends => {}
+        () = cluster.is_cut_off(from) => {}
+    }
+}
+
+/// Completes when a forwarding node takes no more replies. A removed node loses its cluster link before that.
+pub(super) async fn has_departed(cluster: &Cluster, from: Option<NodeId>) {
+    cluster.is_cut_off(from).await;
+    planted!(HostEnv, "cluster_departure_drops_replies" => return);
+    sleep(DEPARTURE_TIME).await;
+}
+
+/// Completes when no more replies are expected from `node`.
+pub(super) async fn goes_silent(cluster: &Cluster, node: NodeId) {
+    cluster.is_cut_off(Some(node)).await;
+    sleep(LAST_REPLIES_TIME).await;
+    if cluster.links.dismissal().is_some() {
+        sleep(DEPARTURE_TIME).await;
     }
 }
 
@@ -180,30 +260,42 @@ async fn serve_under<IO>(
     let client = registration.client.clone();
     let session = session::serve(server, registration, io);
     tokio::pin!(session);
-    let lead_ends = async {
-        cluster.lead_ends(lead).await;
-        planted!(HostEnv, "cluster_passed_on_late" => std::future::pending::<()>().await);
+    let supervise = async {
+        must_drain(&cluster, lead, from).await;
+        client.drain();
+        has_departed(&cluster, from).await;
     };
     tokio::select! {
         biased;
         () = &mut session => return,
-        () = lead_ends => {}
-        () = cluster.is_cut_off(from) => {}
-    }
-
-    // A removed node loses its cluster link but can still forward the final replies.
-    client.drain();
-    let is_gone = async {
-        cluster.is_cut_off(from).await;
-        planted!(HostEnv, "cluster_departure_drops_replies" => return);
-        sleep(DEPARTURE_TIME).await;
-    };
-    tokio::select! {
-        biased;
-        () = is_gone => client.kill(),
-        () = &mut session => return,
+        () = supervise => client.kill(),
     }
     session.await;
+}
+
+/// Registers the session of a client whose connection is relayed, by another node if it `is_passed_on`.
+pub(super) fn register(
+    server: &Server,
+    client: &PassedClient,
+    is_passed_on: bool,
+    id: Option<u64>,
+) -> Option<Registration> {
+    let PassedClient { has_tls, peer, local, .. } = client.clone();
+    let (local, user) = local.split_once(BEFORE_USER).map_or((&*local, None), |(local, user)| (local, Some(user)));
+    // This node's own clients were counted when they connected.
+    let clients_max = if is_passed_on { server.config().maxclients } else { usize::MAX };
+    server.stats.connections.add(is_passed_on.into());
+    let Some(registration) = server.clients.register_as(id, peer, local.to_owned(), server.env.now(), clients_max)
+    else {
+        server.stats.rejected.add(1);
+        return None;
+    };
+
+    if let Some(user) = user {
+        registration.client.set_certified_user(user.to_owned());
+    }
+    registration.client.set_route(Route { has_tls, is_passed_on, is_at_node: false });
+    Some(registration)
 }
 
 /// Returns a handler that serves a forwarded client on the leader, or relays it there if a detour is allowed.
@@ -217,21 +309,20 @@ pub(crate) fn admit(server: &Arc<Server>, from: NodeId, client: PassedClient) ->
     }
 
     let server = server.clone();
+    if let Some((lead, (peer, id, number))) = lead.zip(ConnectionId::from_peer(&client.peer)) {
+        let passed = PassedClient { peer: peer.to_owned(), ..client };
+        let arrival = Arrival { id, number, lead, passed, from: Some(from) };
+        if cluster.links.own_version() < RESUMING_VERSION {
+            return None;
+        }
+        return Some(Box::new(move |wire| Host::spawn("session", attach::serve(server, cluster, arrival, wire))));
+    }
+
     Some(Box::new(move |mut wire| {
-        let PassedClient { has_tls, peer, local, .. } = client.clone();
-        let (local, user) = local.split_once(BEFORE_USER).map_or((&*local, None), |(local, user)| (local, Some(user)));
-        let registered = server.clients.register(peer, local.to_owned(), server.env.now(), server.config().maxclients);
-        server.stats.connections.add(1);
-        let Some(registration) = registered else {
-            server.stats.rejected.add(1);
+        let Some(registration) = register(&server, &client, true, None) else {
             Host::spawn("refuse", async move { _ = wire.write_all(crate::server::net::listener::TOO_MANY).await });
             return;
         };
-        if let Some(user) = user {
-            registration.client.set_certified_user(user.to_owned());
-        }
-
-        registration.client.set_route(Route { has_tls, is_passed_on: true, is_at_node: false });
         match (lead, leader) {
             (Some(lead), _) => {
                 Host::spawn("session", serve_under(server, cluster, lead, registration, wire, Some(from)))
@@ -258,17 +349,18 @@ async fn forward_again(
     if let Ok(Some(wire)) = cluster.links.pass_on(&Sockets::default(), leader, &client).await {
         tokio::select! {
             biased;
-            () = forward(&cluster, &registration.client,Vec::new(), io,leader, wire) => {}
+            () = forward(&cluster, registration, Vec::new(), io, leader, wire) => {}
             () = cluster.is_cut_off(Some(from)) => {}
         }
     }
 }
 
 /// Proxies bytes in both directions between a client and the leader.
-async fn forward<IO>(cluster: &Cluster, client: &Client, first: Vec<u8>, io: IO, node: NodeId, wire: Wire)
+async fn forward<IO>(cluster: &Cluster, registration: Registration, first: Vec<u8>, io: IO, node: NodeId, wire: Wire)
 where
     IO: AsyncRead + AsyncWrite + Unpin,
 {
+    let client = registration.client.clone();
     let (mut from_client, mut to_client) = split(io);
     let (mut from_leader, mut to_leader) = split(wire);
     let up = async {
@@ -298,14 +390,6 @@ where
         std::future::pending().await
     };
 
-    let is_silent = || async {
-        cluster.is_cut_off(Some(node)).await;
-        sleep(LAST_REPLIES_TIME).await;
-        if cluster.links.dismissal().is_some() {
-            sleep(DEPARTURE_TIME).await;
-        }
-    };
-
     let down = async {
         let mut buffer = Vec::with_capacity(COPY_BYTES);
         loop {
@@ -313,11 +397,12 @@ where
             let read = tokio::select! {
                 biased;
                 read = from_leader.read_buf(&mut buffer) => read,
-                () = is_silent() => return,
+                () = goes_silent(cluster, node) => return,
             };
             if !matches!(read, Ok(1..)) || pass(&mut buffer, &mut to_client).await.is_err() {
                 return;
             }
+            client.notes(|notes| notes.active = HostEnv.now());
         }
     };
 
@@ -326,6 +411,10 @@ where
         () = down => {}
         () = up => {}
         () = client.calls(call::KILL) => {}
+    }
+    drop((from_leader, to_leader));
+    if client.needs_linger() {
+        return registration.into_closing().linger(from_client.unsplit(to_client)).await;
     }
     let _ = to_client.shutdown().await;
 }

@@ -1,6 +1,10 @@
 //! Connects a cluster node to the server's clients.
 
+mod attach;
+mod entry;
 mod forward;
+mod notices;
+mod pipe;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,6 +17,7 @@ use crate::server::Server;
 use crate::server::cluster::{Cluster, ClusterEvents};
 use crate::server::error::ServerError;
 use crate::server::host::{Host, Runtime};
+use crate::server::resume::format::NodeNotice;
 use crate::server::storage::Replicated;
 
 pub(crate) use forward::serve_client;
@@ -26,6 +31,10 @@ pub(crate) fn replicated(cluster: Arc<Cluster>) -> Arc<dyn Replicated> {
 pub(crate) fn start(server: &Arc<Server>) -> Result<(), ServerError> {
     let Some(cluster) = &server.cluster else { return Ok(()) };
     cluster.start(Arc::<Server>::downgrade(server), server.backend.groups().to_vec())?;
+    if cluster.has_one_group() {
+        cluster.links.spawn("receipts", notices::delete_receipts(Arc::downgrade(server), cluster.clone()));
+        cluster.links.spawn("scripts", notices::propagate_scripts(cluster.clone()));
+    }
     if let Some(sockets) = cluster.take_node_listener() {
         Host::spawn("accept", listener::accept(server.clone(), sockets, listener::welcome));
     }
@@ -35,6 +44,10 @@ pub(crate) fn start(server: &Arc<Server>) -> Result<(), ServerError> {
 impl ClusterEvents for Server {
     fn admit_client(self: Arc<Self>, from: NodeId, client: PassedClient) -> Option<ServeClient> {
         forward::admit(&self, from, client)
+    }
+
+    fn receive_notice(&self, from: NodeId, notice: NodeNotice<'_>) {
+        notices::receive(self, from, notice);
     }
 
     fn settings_changed(&self, settings: &BTreeMap<String, String>) {

@@ -13,6 +13,7 @@ use crate::env::{NodeId, plant};
 use crate::membership::bus::clock::Reading;
 use crate::membership::bus::link::clock_ms;
 use crate::server::Server;
+use crate::server::clients::pubsub::ChannelKind;
 use crate::server::cluster::Cluster;
 use crate::server::cluster::view::LeaseState;
 use crate::server::config::Config;
@@ -116,22 +117,23 @@ impl Client {
 }
 
 #[test]
-fn a_forwarded_session_ends_on_leader_change() {
+fn a_subscriber_follows_the_leader() {
     for bug in ["", "cluster_passed_on_late"] {
         let nodes = Nodes::start(23_000, bug);
         let leader = nodes.leader();
         let mut listener = Client::of(nodes.other_than(leader).next().unwrap());
         assert!(listener.ask("SUBSCRIBE news", ":1").contains("subscribe"));
-        until(|| {
+        let next = until(|| {
             cluster(leader).node.leave();
             nodes.other_than(leader).find(|server| cluster(server).lead(0).is_some())
         });
 
         // The next leader publishes to its own sessions, so one that went on here would miss messages.
         if bug.is_empty() {
-            until(|| leader.clients.is_empty().then_some(()));
+            until(|| (!next.pubsub.names(ChannelKind::Channel, None).is_empty()).then_some(()));
         }
-        assert_eq!(listener.ask("PING still", "still").contains("still"), !bug.is_empty());
+        Client::of(next).ask("PUBLISH news moved", "");
+        assert_eq!(listener.ask("PING still", "still").contains("moved"), bug.is_empty());
     }
 }
 

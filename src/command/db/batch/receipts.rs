@@ -1,0 +1,38 @@
+//! Lets the server store a client's replies atomically with its writes, as a *receipt* that survives a failover.
+//!
+//! The server defines their format and lifetime. This layer only adds them to the batch, under
+//! [`RECEIPT_KEYS`](crate::command::db::format::RECEIPT_KEYS).
+
+use super::Batch;
+use super::overlay::CommandsRun;
+use crate::env::Env;
+
+/// Produces the receipt for a blocked client, inside the batch that serves it.
+pub trait WaiterReceipt: Send + Sync {
+    /// Returns the value of [`openings`](crate::command::Databases::openings) under which the client may be served.
+    fn opening(&self) -> u64;
+
+    /// Returns the receipt's key and value.
+    fn complete(&self, reply: &[u8]) -> (Vec<u8>, Vec<u8>);
+}
+
+impl<E: Env> Batch<'_, E> {
+    /// Returns whether a write command has run and the batch has an effect that must not be repeated.
+    #[doc(hidden)]
+    pub fn needs_receipt(&self) -> bool {
+        self.plan.work.ran == CommandsRun::Write && (self.plan.work.changed || !self.plan.messages().is_empty())
+    }
+
+    /// Adds a receipt, which is stored even if the batch's changes cancel each other out.
+    #[doc(hidden)]
+    pub fn put_receipt(&mut self, key: &[u8], value: &[u8]) {
+        self.plan.work.writes.put(key, value);
+        self.plan.work.changed = true;
+    }
+
+    /// Drops the batch's messages, because an earlier leader may have published them.
+    #[doc(hidden)]
+    pub fn drop_messages(&mut self) {
+        self.plan.work.output.changes.take_messages();
+    }
+}

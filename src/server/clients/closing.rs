@@ -1,0 +1,78 @@
+//! [`Closing`]: closes a connection without losing the replies that the client has not read yet.
+//!
+//! The kernel answers input on a closed socket with a reset, and many clients then discard replies that have already
+//! arrived. A server that closes a busy connection therefore sends a FIN and discards further input for a while.
+//!
+//! The client is no longer registered during that time, so a shutdown can close its data meanwhile.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+use super::{Client, Clients, Registration, call};
+use crate::env::Env;
+use crate::server::host::{HostEnv, timeout};
+
+/// How long a closing connection waits for the client to close its side.
+const LINGER_TIME: Duration = Duration::from_secs(2);
+/// The wait ends early after this much silence, because a connection pool notices a FIN only on the next use.
+const QUIET_TIME: Duration = Duration::from_millis(500);
+
+/// A connection whose client is no longer registered, but which a shutdown still waits for.
+pub(crate) struct Closing(Arc<Clients>);
+
+impl Client {
+    /// Returns whether the client may still have replies to read. A killed client is not waited for.
+    pub(crate) fn needs_linger(&self) -> bool {
+        self.called(call::KILL) == 0 && HostEnv.now().since(self.notes(|notes| notes.active)) < LINGER_TIME
+    }
+}
+
+impl Registration {
+    /// Unregisters the client.
+    pub(crate) fn into_closing(self) -> Closing {
+        self.clients.begin_closing()
+    }
+}
+
+impl Closing {
+    /// Sends a FIN, and discards input until the peer closes its side or goes quiet.
+    pub(crate) async fn linger(self, mut io: impl AsyncRead + AsyncWrite + Unpin) {
+        let discard = async {
+            // Ignore the result: on a broken connection the read fails too.
+            let _ = io.shutdown().await;
+            let mut buffer = Vec::with_capacity(4 << 10);
+            while let Ok(Ok(1..)) = timeout(QUIET_TIME, io.read_buf(&mut buffer)).await {
+                buffer.clear();
+            }
+        };
+        let _ = timeout(LINGER_TIME, discard).await;
+    }
+}
+
+impl Drop for Closing {
+    fn drop(&mut self) {
+        self.0.closing.fetch_sub(1, Ordering::AcqRel);
+        self.0.left.notify_one();
+    }
+}
+
+impl Clients {
+    /// Makes a shutdown wait for a connection without a registered client.
+    pub(crate) fn begin_closing(self: &Arc<Self>) -> Closing {
+        self.closing.fetch_add(1, Ordering::AcqRel);
+        Closing(self.clone())
+    }
+
+    /// Waits for the connections that are still closing.
+    pub(crate) async fn finish_closing(&self) {
+        let closed = async {
+            while self.closing.load(Ordering::Acquire) > 0 {
+                self.left().await;
+            }
+        };
+        let _ = timeout(LINGER_TIME, closed).await;
+    }
+}

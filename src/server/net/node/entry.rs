@@ -1,0 +1,455 @@
+//! The entry node's end of a [resumable](crate::server::resume) connection.
+//!
+//! One task per client relays bytes to and from the current leader, and attaches the connection again whenever that
+//! link ends. It never parses the client's input or the replies.
+//!
+//! **Limits:** unanswered input is kept up to [`KEPT_INPUT_BYTES_MAX`], and a frame is held back until it is complete
+//! up to [`WHOLE_FRAME_BYTES_MAX`], both only while the memory pool has room. Beyond that, bytes are still relayed, but
+//! a failover at that moment closes the connection.
+
+use std::future::poll_fn;
+use std::io;
+use std::mem::MaybeUninit;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+
+use super::attach::{self, Arrival};
+use super::forward::{Leader, NO_LEADER, PAUSE, find_leader, goes_silent, leader_deadline};
+use super::pipe::{ByteQueue, Pipe, WINDOW_BYTES};
+use crate::base::memory_pool::Reservation;
+use crate::cluster::bus::format::PassedClient;
+use crate::command::db::AttachmentEvent;
+use crate::env::{Env, NodeId};
+use crate::membership::bus::frame::HELLO_TIME;
+use crate::membership::bus::transport::Wire;
+use crate::planted;
+use crate::server::Server;
+use crate::server::clients::{Client, Registration, call};
+use crate::server::cluster::Cluster;
+use crate::server::host::{Host, HostEnv, Instant, Runtime, sleep, timeout, timeout_at};
+use crate::server::resume::KEPT_INPUT_BYTES_MAX;
+use crate::server::resume::format::{ConnectionId, InputHead, InputKind, OutputHead, ResumePoint};
+
+/// Larger frames are passed to the client as they arrive.
+const WHOLE_FRAME_BYTES_MAX: u64 = 2 << 20;
+/// The size of a read, and the step in which memory is reserved.
+const STEP_BYTES: usize = 16 << 10;
+
+/// How an attachment has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LinkEnd {
+    /// The session has closed the connection, or the client is gone.
+    Closed,
+    /// The session has answered everything that it executed.
+    Detached,
+    Broken,
+}
+
+/// A byte stream with a send buffer.
+struct Buffered<IO> {
+    io: IO,
+    unsent: ByteQueue,
+    is_unflushed: bool,
+}
+
+impl<IO: AsyncRead + AsyncWrite + Unpin> Buffered<IO> {
+    fn new(io: IO) -> Buffered<IO> {
+        Buffered { io, unsent: ByteQueue::default(), is_unflushed: false }
+    }
+
+    /// Completes when the send buffer is empty.
+    fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !self.unsent.is_empty() {
+            let written = ready!(Pin::new(&mut self.io).poll_write(cx, self.unsent.bytes()))?;
+            if written == 0 {
+                return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
+            }
+            planted!(HostEnv, "cluster_short_write_dropped" => let written = self.unsent.len());
+            self.unsent.advance(written);
+            self.is_unflushed = true;
+        }
+        if self.is_unflushed {
+            ready!(Pin::new(&mut self.io).poll_flush(cx))?;
+            self.is_unflushed = false;
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Appends received bytes to `queue`. Returns false if the stream has ended or failed.
+    fn poll_receive(&mut self, cx: &mut Context<'_>, queue: &mut ByteQueue) -> Poll<bool> {
+        let mut space = [const { MaybeUninit::uninit() }; STEP_BYTES];
+        let mut buffer = ReadBuf::uninit(&mut space);
+        let read = ready!(Pin::new(&mut self.io).poll_read(cx, &mut buffer));
+        queue.tail().extend_from_slice(buffer.filled());
+        Poll::Ready(read.is_ok() && !buffer.filled().is_empty())
+    }
+}
+
+/// The link to one session.
+struct LeaderLink {
+    wire: Buffered<Wire>,
+    received: ByteQueue,
+    /// The frame whose replies are being passed on, with the number of bytes still to come.
+    frame: Option<OutputHead>,
+    /// Whether the session has said where its input starts.
+    takes_input: bool,
+    has_answered: bool,
+    owes_ack: bool,
+    has_sent_end: bool,
+    is_write_closed: bool,
+}
+
+/// A client connection and everything that is needed to resume it.
+struct Relay<IO> {
+    client: Arc<Client>,
+    socket: Buffered<IO>,
+    /// The client's input from the offset `kept_from`.
+    input: ByteQueue,
+    kept_from: u64,
+    /// The input offset up to which the current session may have received it.
+    sent: u64,
+    has_input_ended: bool,
+    point: ResumePoint,
+    /// False while the client's output is ahead of `point`, or the state is incomplete.
+    is_resumable: bool,
+    /// The number of reply bytes accepted for the client.
+    delivered_bytes: u64,
+    memory: Reservation,
+    lacks_memory: bool,
+}
+
+/// A client of this node that is ready for its first attachment.
+pub(super) struct NewConnection {
+    pub(super) id: ConnectionId,
+    pub(super) passed: PassedClient,
+    pub(super) first_bytes: Vec<u8>,
+    pub(super) leader: Leader,
+}
+
+/// Serves a client of this node through one leader after another.
+pub(super) async fn serve<IO>(
+    server: Arc<Server>,
+    cluster: Arc<Cluster>,
+    registration: Registration,
+    io: IO,
+    mut connection: NewConnection,
+) where
+    IO: AsyncRead + AsyncWrite + Unpin,
+{
+    let client = registration.client.clone();
+    let mut relay = Relay {
+        client: client.clone(),
+        socket: Buffered::new(io),
+        input: ByteQueue::default(),
+        kept_from: 0,
+        sent: 0,
+        has_input_ended: false,
+        point: ResumePoint::default(),
+        is_resumable: true,
+        delivered_bytes: 0,
+        memory: server.backend.databases().memory_pool().reservation(),
+        lacks_memory: false,
+    };
+    *relay.input.tail() = std::mem::take(&mut connection.first_bytes);
+
+    // Any call wakes this task, which is how the relay notices a drain.
+    tokio::select! {
+        biased;
+        () = client.calls(call::KILL) => {}
+        () = relay.run(&server, &cluster, &registration, connection) => {}
+    }
+
+    if relay.has_input_ended || !client.needs_linger() {
+        // Ignore the result: the client may be gone.
+        let _ = timeout(HELLO_TIME, relay.socket.io.shutdown()).await;
+    } else {
+        registration.into_closing().linger(relay.socket.io).await;
+    }
+}
+
+impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
+    async fn run(
+        &mut self,
+        server: &Arc<Server>,
+        cluster: &Arc<Cluster>,
+        registration: &Registration,
+        NewConnection { id, passed, mut leader, .. }: NewConnection,
+    ) {
+        let mut deadline = None;
+        for number in 0.. {
+            registration.set_relayed(matches!(leader, Leader::Here(_)));
+            let (node, wire): (_, Wire) = match leader {
+                Leader::There(node, wire) => (Some(node), wire),
+                Leader::Here(lead) => {
+                    let (near, far) = Pipe::pair();
+                    let arrival = Arrival { id, number, lead, passed: passed.clone(), from: None };
+                    Host::spawn("session", attach::serve(server.clone(), cluster.clone(), arrival, Box::new(far)));
+                    (None, Box::new(near))
+                }
+            };
+
+            let (end, has_answered) = self.attach(cluster, node, wire).await;
+            if end == LinkEnd::Closed || !self.is_resumable {
+                break;
+            }
+            if end == LinkEnd::Broken {
+                self.point.in_doubt_until = self.point.in_doubt_until.max(self.sent);
+            }
+            HostEnv.observe(&AttachmentEvent::Ended {
+                peer: passed.peer.clone(),
+                number,
+                delivered_bytes: self.delivered_bytes,
+                is_in_doubt: end == LinkEnd::Broken,
+            });
+
+            registration.set_relayed(false);
+            if has_answered {
+                deadline = None;
+            } else {
+                sleep(PAUSE).await;
+            }
+            let until = *deadline.get_or_insert_with(|| leader_deadline(server, cluster));
+            let peer = id.with_peer(&passed.peer, number + 1);
+            let Some(next) = Box::pin(self.next_leader(cluster, &passed, &peer, until)).await else { break };
+            leader = next;
+        }
+
+        // Ignore the result: the client may be gone.
+        let _ = poll_fn(|cx| {
+            // A client may not read its replies until it has written all of its requests.
+            while !self.socket.unsent.is_empty()
+                && self.socket.poll_receive(cx, &mut ByteQueue::default()) == Poll::Ready(true)
+            {}
+            self.socket.poll_send(cx)
+        })
+        .await;
+    }
+
+    /// Waits for a leader that can resume the connection. Returns `None` if the connection has to be closed instead.
+    async fn next_leader(
+        &mut self,
+        cluster: &Cluster,
+        passed: &PassedClient,
+        peer: &str,
+        until: Instant,
+    ) -> Option<Leader> {
+        let gives_up = poll_fn(|cx| {
+            self.read_client(cx);
+            // A client that has closed its side has probably timed out, and may be retrying on another connection.
+            let is_gone = self.has_input_ended || matches!(self.socket.poll_send(cx), Poll::Ready(Err(_)));
+            let is_drained = self.is_draining() && self.point.in_doubt_until <= self.point.answered;
+            if is_gone || is_drained { Poll::Ready(()) } else { Poll::Pending }
+        });
+        let found = tokio::select! {
+            biased;
+            () = gives_up => return None,
+            found = timeout_at(until, find_leader(cluster, passed, peer)) => found,
+        };
+
+        match found {
+            Ok((leader, true)) if Instant::now() <= until => return Some(leader),
+            _ if self.point.is_start() => self.socket.unsent.tail().extend_from_slice(NO_LEADER),
+            _ => tracing::debug!(client = %self.client.id, "client closed: no leader can resume its connection"),
+        }
+        None
+    }
+
+    /// Relays the connection over `wire` until that ends. Also returns whether the session sent any output frame.
+    async fn attach(&mut self, cluster: &Cluster, node: Option<NodeId>, mut wire: Wire) -> (LinkEnd, bool) {
+        // The leader must know of the attachment before it gets any input. Otherwise delayed input could arrive after
+        // the connection has closed and its receipts are gone.
+        let mut greeting = [0; OutputHead::BYTES];
+        let greeted = timeout(HELLO_TIME, wire.read_exact(&mut greeting)).await;
+        if !matches!(greeted, Ok(Ok(_))) || OutputHead::decode(&greeting) != Some(OutputHead::default()) {
+            return (LinkEnd::Detached, false);
+        }
+
+        let mut link = LeaderLink {
+            wire: Buffered::new(wire),
+            received: ByteQueue::default(),
+            frame: None,
+            takes_input: self.point.is_start() && self.kept_from == 0,
+            has_answered: false,
+            owes_ack: false,
+            has_sent_end: false,
+            is_write_closed: false,
+        };
+        if self.point.is_start() && !link.takes_input {
+            return (LinkEnd::Closed, false);
+        }
+        self.point.put(link.wire.unsent.tail());
+        self.sent = self.kept_from;
+
+        let mut silence = pin!(node.map(|node| goes_silent(cluster, node)));
+        let end = poll_fn(|cx| {
+            if let Poll::Ready(end) = self.poll_relay(cx, &mut link) {
+                return Poll::Ready(end);
+            }
+            match silence.as_mut().as_pin_mut() {
+                // A slow client still gets the replies that arrived before the leader stopped.
+                Some(silence) if self.socket.unsent.len() < WINDOW_BYTES => silence.poll(cx).map(|()| LinkEnd::Broken),
+                _ => Poll::Pending,
+            }
+        });
+        (end.await, link.has_answered)
+    }
+
+    /// Moves bytes in both directions until neither can make progress.
+    fn poll_relay(&mut self, cx: &mut Context<'_>, link: &mut LeaderLink) -> Poll<LinkEnd> {
+        loop {
+            while self.socket.unsent.len() < WINDOW_BYTES {
+                match link.wire.poll_receive(cx, &mut link.received) {
+                    Poll::Pending => break,
+                    Poll::Ready(false) => return Poll::Ready(LinkEnd::Broken),
+                    Poll::Ready(true) => {}
+                }
+                if let Some(end) = self.take_frames(link) {
+                    return Poll::Ready(end);
+                }
+                self.charge_memory(link);
+            }
+            let was_output_full = self.socket.unsent.len() >= WINDOW_BYTES;
+            if let Poll::Ready(Err(_)) = self.socket.poll_send(cx) {
+                return Poll::Ready(LinkEnd::Closed);
+            }
+
+            self.read_client(cx);
+            let was_input_full = self.unsent_input().len() >= WINDOW_BYTES;
+            self.send_input(cx, link);
+            self.charge_memory(link);
+
+            let has_room_again = was_output_full && self.socket.unsent.len() < WINDOW_BYTES
+                || was_input_full && self.unsent_input().len() < WINDOW_BYTES;
+            if !has_room_again {
+                return Poll::Pending;
+            }
+        }
+    }
+
+    fn is_draining(&self) -> bool {
+        self.client.called(call::DRAIN) != 0
+    }
+
+    fn unsent_input(&self) -> &[u8] {
+        &self.input.bytes()[(self.sent - self.kept_from) as usize..]
+    }
+
+    fn read_client(&mut self, cx: &mut Context<'_>) {
+        while !self.has_input_ended && !self.is_draining() && self.unsent_input().len() < WINDOW_BYTES {
+            let Poll::Ready(is_open) = self.socket.poll_receive(cx, &mut self.input) else { return };
+            self.has_input_ended = !is_open;
+        }
+    }
+
+    /// Sends input and acknowledgements until none are left or the link is full.
+    fn send_input(&mut self, cx: &mut Context<'_>, link: &mut LeaderLink) {
+        while !link.is_write_closed {
+            match link.wire.poll_send(cx) {
+                Poll::Ready(Ok(())) if link.takes_input => {}
+                // The session's last frames may still be readable.
+                Poll::Ready(Err(_)) => return link.is_write_closed = true,
+                _ => return,
+            }
+
+            let unsent = self.unsent_input();
+            let body = &unsent[..unsent.len().min(WINDOW_BYTES)];
+            let kind = if std::mem::take(&mut link.owes_ack) || !body.is_empty() {
+                InputKind::Data
+            } else if (self.has_input_ended || self.is_draining()) && !link.has_sent_end {
+                link.has_sent_end = true;
+                InputKind::End
+            } else {
+                return;
+            };
+
+            let frame = link.wire.unsent.tail();
+            InputHead { kind, acknowledged: self.point.answered, body_bytes: body.len() as u32 }.put(frame);
+            frame.extend_from_slice(body);
+            self.sent += body.len() as u64;
+        }
+    }
+
+    /// Passes the received frames on to the client. Returns how the attachment ends, if one of them is the last.
+    fn take_frames(&mut self, link: &mut LeaderLink) -> Option<LinkEnd> {
+        loop {
+            if link.frame.is_none() {
+                let (head, body) = link.received.bytes().split_at_checked(OutputHead::BYTES)?;
+                let Some(head) = OutputHead::decode(head) else { return Some(LinkEnd::Closed) };
+                if head == (OutputHead { flags: OutputHead::DETACHES, ..OutputHead::default() }) {
+                    // The node could not start a session.
+                    return Some(LinkEnd::Detached);
+                }
+                let (state, replies) = body.split_at_checked(head.state_bytes as usize)?;
+                let can_wait = head.reply_bytes <= WHOLE_FRAME_BYTES_MAX && !self.lacks_memory;
+                if can_wait && (replies.len() as u64) < head.reply_bytes {
+                    return None;
+                }
+
+                if head.has(OutputHead::REPLACES_STATE) {
+                    self.point.state = Vec::new();
+                }
+                self.point.state.extend_from_slice(state);
+                self.is_resumable = false;
+                link.received.advance(OutputHead::BYTES + head.state_bytes as usize);
+                link.frame = Some(head);
+            }
+
+            let head = link.frame.as_mut()?;
+            let count = head.reply_bytes.min(link.received.len() as u64);
+            if count > 0 {
+                self.socket.unsent.tail().extend_from_slice(&link.received.bytes()[..count as usize]);
+                link.received.advance(count as usize);
+                head.reply_bytes -= count;
+                self.delivered_bytes += count;
+                self.client.notes(|notes| notes.active = HostEnv.now());
+            }
+
+            let head = link.frame.take_if(|head| head.reply_bytes == 0)?;
+            let is_in_range = (self.point.answered..=self.kept_from + self.input.len() as u64).contains(&head.answered);
+            let lacks_input = !link.takes_input && head.answered < self.kept_from;
+            if head.has(OutputHead::CLOSES) || !is_in_range || lacks_input {
+                return Some(LinkEnd::Closed);
+            }
+
+            self.point.answered = head.answered;
+            self.is_resumable = !head.has(OutputHead::UNRESUMABLE);
+            self.sent = self.sent.max(head.answered);
+            self.drop_input_before(head.answered);
+            link.takes_input = true;
+            link.has_answered = true;
+            link.owes_ack |= head.has(OutputHead::WANTS_ACK);
+            if head.has(OutputHead::DETACHES) {
+                return Some(LinkEnd::Detached);
+            }
+        }
+    }
+
+    fn drop_input_before(&mut self, offset: u64) {
+        if offset > self.kept_from {
+            self.input.advance((offset - self.kept_from) as usize);
+            self.kept_from = offset;
+        }
+    }
+
+    /// Charges the buffers to the memory pool, and gives up the input that was sent if it cannot be kept.
+    fn charge_memory(&mut self, link: &LeaderLink) {
+        let other_bytes = self.socket.unsent.capacity()
+            + self.point.state.capacity()
+            + link.received.capacity()
+            + link.wire.unsent.capacity();
+        let charge = |input: &ByteQueue| (input.capacity() + other_bytes) / STEP_BYTES * STEP_BYTES;
+
+        let bytes = charge(&self.input);
+        if bytes != self.memory.bytes() {
+            // Small requests and replies stay resumable under memory pressure.
+            self.lacks_memory = !self.memory.try_resize(bytes) && bytes > WINDOW_BYTES;
+            if self.lacks_memory || self.input.len() > KEPT_INPUT_BYTES_MAX {
+                self.drop_input_before(self.sent);
+            }
+            self.memory.resize(charge(&self.input));
+        }
+    }
+}

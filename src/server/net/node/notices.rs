@@ -1,0 +1,155 @@
+//! The leader's background work for resumable connections: deleting receipts and propagating scripts.
+//!
+//! **Receipts.** Once a second, the leader asks the entry nodes about connections that have receipts but no session. A
+//! closed connection stays closed, so the answer is valid however late it arrives, and a lost one is simply requested
+//! again. A restarted node reports all connections of its earlier incarnations as closed.
+//!
+//! **Scripts.** Clients assume that a script stays cached while their connection is open. The leader therefore sends
+//! each new script to all nodes, and its whole cache to a node that connects. This is asynchronous, so a crash right
+//! after a load can still cause `NOSCRIPT`.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use super::forward::{PAUSE, RESUMING_VERSION, connection_id};
+use crate::cluster::bus::format::{FrameKind, encode_ask};
+use crate::env::{Env, NodeId};
+use crate::raft::LeaderTerm;
+use crate::server::Server;
+use crate::server::cluster::Cluster;
+use crate::server::host::{HostEnv, Instant, run_blocking, sleep};
+use crate::server::resume::format::{ConnectionId, NodeNotice};
+use crate::server::script::body::Body;
+
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a removed node's receipts are kept, so that any next leader knows of the removal and rejects its clients.
+const REMOVAL_GRACE: Duration = Duration::from_secs(10);
+/// Maximum number of connections in one question.
+const QUESTION_IDS_MAX: usize = 1 << 16;
+/// Larger scripts are not propagated.
+const SCRIPT_BYTES_MAX: usize = 1 << 20;
+/// The script bytes sent to a node before a pause, which leaves room for Raft messages.
+const ROUND_BYTES: usize = 128 << 10;
+
+fn send(cluster: &Cluster, to: NodeId, notice: &NodeNotice<'_>) {
+    if cluster.links.version(to) >= RESUMING_VERSION {
+        let (kind, data) = notice.encode();
+        cluster.links.ask(to, FrameKind::Ask, encode_ask(0, kind, &data));
+    }
+}
+
+/// Handles a notice from another node.
+pub(super) fn receive(server: &Server, from: NodeId, notice: NodeNotice<'_>) {
+    let Some(cluster) = &server.cluster else { return };
+    match notice {
+        NodeNotice::WhichAreClosed(ids) => {
+            send(cluster, from, &NodeNotice::Closed(closed_among(server, cluster, &ids)))
+        }
+        NodeNotice::Closed(ids) => server.attachments.note_gone(&ids),
+        NodeNotice::Script { digest, code, writes, allows_oom, is_loaded } => {
+            let body = Body { digest: digest.to_owned(), code: code.to_vec(), writes, allows_oom };
+            server.scripts.cache(&Arc::new(body), is_loaded);
+        }
+        // A late flush from the previous leader must not remove newer scripts.
+        NodeNotice::FlushScripts if cluster.lead(0).is_some() => {}
+        NodeNotice::FlushScripts => server.scripts.flush(),
+    }
+}
+
+/// Selects the connections that entered through this node and are no longer open.
+fn closed_among(server: &Server, cluster: &Cluster, ids: &[ConnectionId]) -> Vec<ConnectionId> {
+    let is_open =
+        |id: &ConnectionId| *id == connection_id(server, cluster, id.number) && server.clients.get(id.number).is_some();
+    ids.iter().copied().filter(|id| id.node == cluster.number && !is_open(id)).collect()
+}
+
+/// Deletes the receipts of closed connections whenever this node leads.
+pub(super) async fn delete_receipts(server: Weak<Server>, cluster: Arc<Cluster>) {
+    // The term in which the table has listed all stored receipts.
+    let mut loaded = None;
+    let mut removed_at = BTreeMap::new();
+    loop {
+        sleep(SWEEP_INTERVAL).await;
+        let Some(server) = server.upgrade().filter(|server| !server.stopping.is_set()) else { return };
+        if loaded.is_none_or(|lead| !cluster.holds(0, lead)) {
+            loaded = None;
+            if cluster.leader_elsewhere().is_some() {
+                server.attachments.forget_unattached();
+            }
+        }
+        let Some(lead) = cluster.lead(0) else { continue };
+        let store = server.backend.databases().store();
+        if loaded != Some(lead) && run_blocking(|| server.attachments.load(store)).is_ok() {
+            loaded = Some(lead);
+        }
+
+        let (mut deletions, unattached) = server.attachments.sweep();
+        for ids in unattached.chunk_by(|one, next| one.node == next.node) {
+            let node = ids[0].node;
+            if node == cluster.number {
+                server.attachments.note_gone(&closed_among(&server, &cluster, ids));
+            } else if !cluster.links.members().has_left(node) {
+                send(&cluster, node, &NodeNotice::WhichAreClosed(ids[..ids.len().min(QUESTION_IDS_MAX)].to_vec()));
+            } else if removed_at.entry(node).or_insert_with(Instant::now).elapsed() >= REMOVAL_GRACE {
+                server.attachments.note_gone(ids);
+            }
+        }
+
+        if !deletions.is_empty() {
+            let pin = cluster.pin_lead(0);
+            if pin.is_some() && store.write(&mut deletions).is_ok() && cluster.is_confirmed(0, lead).await {
+                HostEnv.reached("server.receipts_deleted");
+            } else {
+                loaded = None;
+            }
+        }
+    }
+}
+
+/// How much of the script cache a node has been sent.
+struct ScriptCursor {
+    /// The term and the link, by its start time, to which this applies.
+    epoch: (LeaderTerm, u64),
+    /// The last cache version that was sent.
+    version: u64,
+}
+
+/// Copies the script cache to the other nodes whenever this node leads.
+pub(super) async fn propagate_scripts(cluster: Arc<Cluster>) {
+    let scripts = &cluster.parts.scripts;
+    let mut cursors: BTreeMap<NodeId, ScriptCursor> = BTreeMap::new();
+    let targets = || -> Vec<(NodeId, (LeaderTerm, u64))> {
+        let Some(lead) = cluster.held_lead() else { return Vec::new() };
+        let nodes = cluster.others_for_clients().filter(|node| cluster.links.version(*node) >= RESUMING_VERSION);
+        nodes.map(|node| (node, (lead, cluster.links.since_ms(node)))).collect()
+    };
+
+    loop {
+        let has_work = || {
+            let version = scripts.bodies.lock().version();
+            let is_current =
+                |node, epoch| cursors.get(&node).is_some_and(|at| (at.epoch, at.version) == (epoch, version));
+            version > 0 && targets().into_iter().any(|(node, epoch)| !is_current(node, epoch))
+        };
+        tokio::select! {
+            biased;
+            () = scripts.cache_changes.until(has_work) => {}
+            () = cluster.changes.until(has_work) => {}
+        }
+
+        for (node, epoch) in targets() {
+            let sent = cursors.get(&node).filter(|cursor| cursor.epoch == epoch).map_or(0, |cursor| cursor.version);
+            let changes = scripts.bodies.lock().changes_since(sent, ROUND_BYTES);
+            if changes.is_flushed {
+                send(&cluster, node, &NodeNotice::FlushScripts);
+            }
+            for (body, is_loaded) in changes.added.into_iter().filter(|(body, _)| body.code.len() <= SCRIPT_BYTES_MAX) {
+                let Body { ref digest, ref code, writes, allows_oom } = *body;
+                send(&cluster, node, &NodeNotice::Script { digest, code, writes, allows_oom, is_loaded });
+            }
+            cursors.insert(node, ScriptCursor { epoch, version: changes.version });
+        }
+        sleep(PAUSE).await;
+    }
+}

@@ -1,0 +1,171 @@
+//! Golden bytes for the formats, and the rules for replaying and deleting receipts.
+
+use std::collections::BTreeSet;
+use std::pin::pin;
+use std::task::{Context, Waker};
+
+use proptest::prelude::*;
+
+use super::attachments::Attachments;
+use super::format::*;
+use super::journal::Journal;
+use crate::command::MemoryStore;
+use crate::command::store::Store;
+use crate::env::NodeId;
+use crate::lsm::WriteBatch;
+use crate::server::host::HostEnv;
+
+const ID: ConnectionId = ConnectionId { node: NodeId(3), incarnation: 7, number: 300 };
+
+fn written(put: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
+    let mut out = Vec::new();
+    put(&mut out);
+    out
+}
+
+fn receipt(segments: &[(u64, &str)]) -> Vec<u8> {
+    let mut out = Receipt::begin(&[], 0);
+    for (answered, replies) in segments {
+        put_segment(&mut out, *answered, replies.as_bytes());
+    }
+    out
+}
+
+fn put_state(out: &mut Vec<u8>) {
+    let properties = Properties {
+        flags: flag::AUTHENTICATED | flag::RESP3 | flag::IN_MULTI,
+        client_id: 9,
+        db: 2,
+        still_queued: 0,
+        tracking_redirect: 5,
+        user: b"app".to_vec(),
+        name: "worker".to_owned(),
+        lib_name: "lib".to_owned(),
+        lib_version: "1.0".to_owned(),
+        tracking_prefixes: vec![b"user:".to_vec()],
+    };
+    properties.put(out);
+    put_subscriptions(out, &[[b"news".to_vec()].into(), [b"n*".to_vec()].into(), BTreeSet::new()]);
+    put_subscription(out, 0, b"news", false);
+    put_queued(out, &[b"incr", b"n"]);
+    Blocked { request_end: 40, deadline_ms: 1000, args: vec![(5, b"7-0".to_vec())] }.put(out);
+}
+
+fn samples() -> Vec<(&'static str, Vec<u8>)> {
+    let input = |kind, body_bytes| written(|out| InputHead { kind, acknowledged: 8, body_bytes }.put(out));
+    let notice = |notice: NodeNotice<'_>| {
+        let (kind, data) = notice.encode();
+        [vec![kind], data].concat()
+    };
+    let flags = OutputHead::REPLACES_STATE | OutputHead::WANTS_ACK | OutputHead::DETACHES;
+    let script = NodeNotice::Script {
+        digest: "e0e1",
+        code: b"return 1",
+        writes: Some(false),
+        allows_oom: false,
+        is_loaded: true,
+    };
+    vec![
+        ("peer", ID.with_peer("10.0.0.9:4711", 2).into()),
+        ("resume", written(|out| ResumePoint { answered: 8, in_doubt_until: 16, state: vec![4] }.put(out))),
+        ("data", input(InputKind::Data, 6)),
+        ("end", input(InputKind::End, 0)),
+        ("output", OutputHead { flags, answered: 8, state_bytes: 1, reply_bytes: 4 }.encode()),
+        ("state", written(put_state)),
+        ("receipt_key", ID.receipt_key(1)),
+        ("receipt", receipt(&[(8, ":1\r\n")])),
+        ("receipt_too_large", Receipt::too_large(8)),
+        ("which_are_closed", notice(NodeNotice::WhichAreClosed(vec![ID]))),
+        ("closed", notice(NodeNotice::Closed(vec![ID]))),
+        ("script", notice(script)),
+        ("flush_scripts", notice(NodeNotice::FlushScripts)),
+    ]
+}
+
+#[test]
+fn formats_match_their_golden_bytes() {
+    let mut lines = Vec::new();
+    for (name, bytes) in samples() {
+        assert!(check_resume_formats(&bytes) > 0, "{name}");
+        let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        lines.push(format!("{name} = {hex}"));
+    }
+    assert_eq!(Vec::from_iter(include_str!("../../../corpus/formats/v9/resumable_connections.txt").lines()), lines);
+}
+
+proptest! {
+    #[test]
+    fn decoders_survive_corruption(at: usize, byte: u8, cut in 0..4_usize) {
+        for (_, mut bytes) in samples() {
+            let len = bytes.len();
+            bytes[at % len] = byte;
+            check_resume_formats(&bytes[..len.saturating_sub(cut)]);
+        }
+    }
+}
+
+fn store_with(receipts: &[Vec<u8>]) -> MemoryStore<HostEnv> {
+    let store = MemoryStore::new();
+    let mut writes = WriteBatch::new();
+    for (part, receipt) in (1..).zip(receipts) {
+        writes.put(ID.receipt_key(part), receipt);
+    }
+    store.write(&mut writes).unwrap();
+    store
+}
+
+/// Returns the offset at which a new leader resumes, and the replies that it replays.
+async fn resume(store: &dyn Store, answered: u64) -> Option<(u64, String)> {
+    let attachment = Attachments::default().announce(ID, 1).fence(0).await?;
+    let mut point = ResumePoint { answered, in_doubt_until: 99, state: Vec::new() };
+    let (_, replay) = Journal::open(attachment, store, &mut point).unwrap()?;
+    Some((point.answered, String::from_utf8(replay).unwrap()))
+}
+
+#[tokio::test]
+async fn only_unacknowledged_replies_are_replayed_in_order() {
+    let store = store_with(&[receipt(&[(40, "c")]), Receipt::too_large(10), receipt(&[(20, "a"), (30, "b")])]);
+    assert_eq!(resume(&store, 0).await, None);
+    assert_eq!(resume(&store, 10).await, Some((40, "abc".to_owned())));
+    assert_eq!(resume(&store, 20).await, Some((40, "bc".to_owned())));
+    assert_eq!(resume(&store, 50).await, Some((50, String::new())));
+}
+
+#[tokio::test]
+async fn a_killed_client_cannot_resume_on_the_next_leader() {
+    let store = store_with(&[receipt(&[(10, "a")])]);
+    let table = Attachments::default();
+    table.announce(ID, 0).fence(0).await.unwrap().set_client_id(5);
+    store.write(&mut table.kill(&[5].into())).unwrap();
+    assert_eq!(resume(&store, 10).await, None);
+}
+
+#[tokio::test]
+async fn an_attachment_waits_for_its_predecessor_and_fences_it() {
+    let table = Attachments::default();
+    let first = table.announce(ID, 0).fence(0).await.unwrap();
+    let late = table.announce(ID, 1);
+    let mut next = pin!(table.announce(ID, 2).fence(0));
+    assert!(next.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+    first.superseded().await;
+    drop(first);
+    assert!(next.await.is_some());
+    assert!(late.fence(0).await.is_none());
+}
+
+#[test]
+fn receipts_stay_until_their_connection_is_gone_and_unattached() {
+    let store = store_with(&[receipt(&[(10, "a")]), receipt(&[(20, "b")])]);
+    let table = Attachments::default();
+    table.load(&store).unwrap();
+    let (deletions, unattached) = table.sweep();
+    assert_eq!((deletions.is_empty(), unattached), (true, vec![ID]));
+
+    let pending = table.announce(ID, 1);
+    table.note_gone(&[ID]);
+    assert!(table.sweep().0.is_empty());
+    drop(pending);
+    store.write(&mut table.sweep().0).unwrap();
+    table.load(&store).unwrap();
+    assert!(table.sweep().1.is_empty());
+}

@@ -1,0 +1,343 @@
+//! The additions to a session whose connection can be [resumed](crate::server::resume) on another leader.
+//!
+//! Such a session frames its output, and ends in one of three ways:
+//! - It *closes* the connection, for the same reasons as any session.
+//! - It *detaches* when it is drained or its term ends. It answers what it has executed, and leaves the rest of the
+//!   input, including a blocked request, to the next session.
+//! - It is *abandoned* when a confirmation fails. It sends nothing more, and the receipts decide what has happened.
+//!
+//! Input that reached a session which did not detach is *in doubt*. Without a receipt it has written nothing, but it
+//! may have had other effects, so its messages are dropped and an administrative command closes the connection.
+#![cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "this build has no cluster support"))]
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+
+use super::{BlockedOn, CLOSE_TIME, Session};
+use crate::command::db::AttachmentEvent;
+use crate::command::registry::{ADMIN, REACHES, WRITE};
+use crate::env::Env;
+use crate::server::Server;
+use crate::server::clients::{Client, call};
+use crate::server::commands::{Flow, SessionState};
+use crate::server::host::{HostEnv, Instant, sleep_until, timeout};
+use crate::server::resume::KEPT_INPUT_BYTES_MAX;
+use crate::server::resume::format::{Blocked, OutputHead, SavedState};
+use crate::server::resume::journal::Journal;
+use crate::server::storage::leadership::LeaderTerm;
+use crate::server::storage::run::BlockedRequest;
+use crate::server::table::request::{Request, Requests};
+use crate::server::table::{Dispatch, Registered};
+
+/// Administrative commands that are harmless to repeat.
+const REPEATABLE: [&str; 10] = [
+    "acl|getuser",
+    "acl|list",
+    "acl|users",
+    "client|list",
+    "client|no-evict",
+    "config|get",
+    "latency|latest",
+    "monitor",
+    "slowlog|get",
+    "slowlog|len",
+];
+/// Commands that affect other clients although they are neither administrative nor writes.
+const UNREPEATABLE: [&str; 3] = ["function|kill", "script|flush", "script|kill"];
+
+/// Everything that a session needs to take over a connection.
+pub(crate) struct Takeover {
+    pub(crate) journal: Journal,
+    pub(crate) lead: LeaderTerm,
+    pub(crate) saved: SavedState,
+    /// The input offset at which the session starts.
+    pub(crate) offset: u64,
+    /// The replies from receipts, or `None` for a new connection.
+    pub(crate) replay: Option<Vec<u8>>,
+    /// Requests wait until this time, so that other connections can restore their subscriptions first.
+    pub(crate) starts_at: Instant,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Exit {
+    #[default]
+    Close,
+    Detach,
+    /// The session has sent its last frame, or is abandoned.
+    Done,
+}
+
+/// The position of a session in its connection's input and output.
+#[derive(Default)]
+pub(super) struct Framing {
+    /// The input offset of the start of the input buffer.
+    pub(super) consumed: u64,
+    /// The input offset in the last frame.
+    answered: u64,
+    /// Whether the last executed request was withdrawn while it was blocked.
+    is_withdrawn: bool,
+    wants_ack: bool,
+    /// Whether the entry node has the whole state as of the last frame.
+    is_state_saved: bool,
+    /// What the session does when it ends.
+    exit: Exit,
+    /// The number of bytes in the send buffer that the client will not see.
+    pub(super) overhead_bytes: usize,
+}
+
+/// Serves a resumable connection until it closes or moves on. `io` yields the client's input and takes frames, and must
+/// drain the client when it fails.
+pub(crate) async fn serve_resumable<IO>(server: Arc<Server>, client: Arc<Client>, io: IO, takeover: Takeover)
+where
+    IO: AsyncRead + AsyncWrite + Unpin,
+{
+    let Takeover { journal, lead, saved, offset, replay, starts_at } = takeover;
+    let attachment = journal.attachment.clone();
+    let is_resumed = replay.is_some();
+    let mut session = Session::new(server, client.clone());
+    // The entry node withholds a resumed connection's input until it gets a frame, which `wants_ack` ensures.
+    let framing = Framing { consumed: offset, answered: offset, wants_ack: is_resumed, ..Framing::default() };
+    session.framing = Some(Box::new(framing));
+    session.ending = !session.state.resume(&session.server, journal, lead, saved);
+    session.note_batch();
+
+    let (mut reader, mut writer) = tokio::io::split(io);
+    if let Some(replay) = replay {
+        HostEnv.observe(&AttachmentEvent::Resumed { replayed_bytes: replay.len() });
+        *session.state.out.buffer() = replay;
+        session.take_output();
+        // Ignore the result: a broken link fails the next write too.
+        let _ = session.send_at_once(&mut writer).await;
+    }
+    if Instant::now() < starts_at {
+        sleep_until(starts_at).await;
+    }
+    if is_resumed {
+        session.server.tracking.resumed(client.id);
+    }
+    session.run(&mut reader, &mut writer).await;
+    let is_mid_frame = !session.output.is_empty();
+    session.leave();
+    session.release_memory();
+
+    // A session that was killed or has exceeded a limit must not come back as if its link had broken.
+    let is_done = session.framing.as_ref().is_some_and(|framing| framing.exit == Exit::Done);
+    if client.called(call::KILL) != 0 || !is_done && client.called(call::DRAIN) == 0 {
+        attachment.kill();
+        if !is_done && !is_mid_frame {
+            let last = OutputHead { flags: OutputHead::CLOSES, ..OutputHead::default() };
+            let _ = timeout(CLOSE_TIME, writer.write_all(&last.encode())).await;
+        }
+    }
+}
+
+/// Returns the requests that a resumable session may execute next, or else its next action. `current` is the number of
+/// requests that it has executed since [`Session::note_boundaries`].
+pub(super) fn admit<'r>(
+    server: &Server,
+    state: &mut SessionState,
+    parsed: Requests<'r>,
+    current: usize,
+) -> Result<Requests<'r>, Flow> {
+    let (Some(resumable), Some(cluster)) = (&mut state.resumable, &server.cluster) else { return Ok(parsed) };
+    let first = &parsed.list[0];
+    let name = first.command.map_or("", |command| command.name);
+    // Subscribers may already have moved to the next leader.
+    let would_miss_subscribers = name == "publish" && cluster.lead(0) != Some(resumable.lead);
+    if state.client.called(call::DRAIN) != 0 || would_miss_subscribers {
+        return Err(Flow::Detach);
+    }
+
+    let journal = &mut resumable.journal;
+    journal.current = current;
+    let mut list = parsed.list;
+    let is_run = first.is_data() && state.queue.is_none();
+    let run_until = |list: &'r [Request], ends: fn(&Request) -> bool| {
+        let count = list.iter().take_while(|request| is_run && request.is_data() && !ends(request)).count();
+        &list[..count.max(1)]
+    };
+
+    if journal.is_in_doubt() {
+        let is_safe = match &state.queue {
+            Some(queue) => name != "exec" || queue.requests().all(|(command, _)| is_repeatable(command)),
+            None => first.command.is_none_or(is_repeatable),
+        };
+        if !is_safe {
+            tracing::warn!(client = %state.client.id, command = name, "client closed: outcome unknown after a failover");
+            return Err(Flow::Close);
+        }
+        // A script runs alone, so that no other request decides whether its messages are dropped.
+        list = run_until(list, |request| request.command.is_some_and(|command| command.has(REACHES)));
+    }
+
+    if journal.blocks_writes(state.out.len()) {
+        if name == "exec" || is_run && first.may_write() {
+            return Err(Flow::AwaitAck);
+        }
+        list = run_until(list, Request::may_write);
+    }
+    state.begin_resumable_step(first.is_data());
+    Ok(Requests { list, ..parsed })
+}
+
+fn is_repeatable(command: &Registered) -> bool {
+    let has_effects = command.has(ADMIN) || command.has(WRITE) || UNREPEATABLE.contains(&command.name);
+    matches!(command.run, Dispatch::Data(_)) || !has_effects || REPEATABLE.contains(&command.name)
+}
+
+/// Returns the arguments that the next request had resolved when it blocked on an earlier leader.
+pub(super) fn resolved_args(state: &SessionState) -> Option<Vec<(u64, Vec<u8>)>> {
+    let resumable = state.resumable.as_ref()?;
+    let blocked = resumable.blocked.as_ref()?;
+    (blocked.request_end == resumable.journal.offset_after(1)).then(|| blocked.args.clone())
+}
+
+impl Session {
+    /// Returns the input offset before the parsed request with this index.
+    fn offset_of(&self, index: usize) -> u64 {
+        self.framing.as_ref().map_or(0, |framing| framing.consumed) + self.parser.bytes_before(index) as u64
+    }
+
+    /// Tells the journal where the requests that are about to be executed end.
+    #[inline]
+    pub(super) fn note_boundaries(&mut self, end: usize) {
+        let (Some(framing), Some(resumable)) = (&self.framing, &mut self.state.resumable) else { return };
+        let journal = &mut resumable.journal;
+        journal.current = 0;
+        journal.boundaries.clear();
+        for index in self.next..end + 1 {
+            journal.boundaries.push(framing.consumed + self.parser.bytes_before(index) as u64);
+        }
+    }
+
+    /// Holds the next request until the entry node has all earlier replies.
+    pub(super) fn await_ack(&mut self) {
+        let offset = self.offset_of(self.next);
+        let (Some(framing), Some(resumable)) = (&mut self.framing, &self.state.resumable) else { return };
+        framing.wants_ack = true;
+        self.hold = BlockedOn::Ack(resumable.journal.attachment.clone(), offset);
+    }
+
+    /// Stops waiting for an acknowledgement that is stuck behind more input than the session should read.
+    pub(super) fn gives_up_on_ack(&mut self, can_read: bool) -> bool {
+        let (BlockedOn::Ack(attachment, offset), Some(resumable)) = (&self.hold, &mut self.state.resumable) else {
+            return false;
+        };
+        if can_read && self.input.len() <= KEPT_INPUT_BYTES_MAX && attachment.acknowledged() < *offset {
+            return false;
+        }
+        resumable.journal.waive(*offset);
+        self.hold = BlockedOn::No;
+        true
+    }
+
+    /// Saves what the last request has resolved when it blocked. Returns the part of its `timeout` that remains.
+    pub(super) fn note_blocked(&mut self, waiting: &BlockedRequest, timeout: Duration) -> Duration {
+        let request_end = self.offset_of(self.next);
+        let Some(resumable) = &mut self.state.resumable else { return timeout };
+        let now_ms = self.server.now_ms();
+        if let Some(earlier) = resumable.blocked.as_ref().filter(|blocked| blocked.request_end == request_end) {
+            // A timeout of zero would never expire.
+            return timeout.min(Duration::from_millis(earlier.deadline_ms.saturating_sub(now_ms).max(1)));
+        }
+
+        let sent = self.parser.request(self.next - 1, &self.input);
+        let replaced = (0..).zip(waiting.args()).skip(1).filter(|(at, arg)| sent.get(*at as usize) != Some(arg));
+        let args: Vec<_> = replaced.map(|(at, arg)| (at, arg.clone())).collect();
+        let deadline_ms = if timeout.is_zero() { 0 } else { now_ms.saturating_add(waiting.empty.timeout_ms) };
+        if deadline_ms != 0 || !args.is_empty() {
+            resumable.note_blocked(Blocked { request_end, deadline_ms, args });
+        }
+        timeout
+    }
+
+    /// Records that the reply just written came from the batch that served the blocked request.
+    pub(super) fn note_served(&mut self) {
+        let answered = self.offset_of(self.next);
+        let unsent_bytes = if self.executor.reply_off { self.state.reply_at } else { self.state.out.len() };
+        if let Some(resumable) = &mut self.state.resumable {
+            resumable.journal.note_served(answered, unsent_bytes);
+        }
+    }
+
+    /// Ends the session and leaves its unanswered requests to the next one.
+    pub(super) async fn detach(&mut self) {
+        let is_withdrawn = self.leave_key().await || matches!(self.hold, BlockedOn::Copies(_));
+        self.hold = BlockedOn::No;
+        let Some(framing) = &mut self.framing else { return };
+        framing.is_withdrawn |= is_withdrawn;
+        if !self.ending {
+            framing.exit = Exit::Detach;
+            self.state.begin_reply();
+            self.ending = true;
+        }
+    }
+
+    /// Ends the session because the outcome of its last requests is unknown.
+    pub(super) fn abandon(&mut self) {
+        self.ending = true;
+        if let Some(framing) = &mut self.framing {
+            framing.exit = Exit::Done;
+        }
+    }
+
+    /// Returns the header and state for a frame with the unsent replies, or `None` if there is no need for a frame.
+    pub(super) fn frame_head(&mut self) -> Option<(OutputHead, Vec<u8>)> {
+        let framing = self.framing.as_ref()?;
+        if framing.exit == Exit::Done {
+            self.state.out.truncate(0);
+            return None;
+        }
+        let is_pending = framing.is_withdrawn || matches!(self.hold, BlockedOn::Key(..) | BlockedOn::Copies(_));
+        let answered = self.offset_of(self.next - usize::from(is_pending));
+        if answered == 0 && !is_pending && !self.ending && !framing.wants_ack && self.state.out.is_empty() {
+            // A new connection's state can wait for its first reply.
+            return None;
+        }
+
+        let (records, mut flags) = self.state.take_state_changes(framing.answered, is_pending);
+        let (Some(framing), Some(resumable)) = (&mut self.framing, &mut self.state.resumable) else { return None };
+        let state_flags = flags;
+        if std::mem::take(&mut framing.wants_ack) {
+            flags |= OutputHead::WANTS_ACK;
+        }
+        if self.ending {
+            let detaches = framing.exit == Exit::Detach && self.state.client.called(call::KILL) == 0;
+            flags |= if detaches { OutputHead::DETACHES } else { OutputHead::CLOSES };
+            framing.exit = Exit::Done;
+        }
+
+        let replies = self.state.out.bytes();
+        if answered == framing.answered && replies.is_empty() && records.is_empty() && flags == state_flags {
+            return None;
+        }
+        framing.answered = answered;
+        framing.is_state_saved = flags & OutputHead::UNRESUMABLE == 0;
+        resumable.journal.note_sent(answered, Some(replies));
+        Some((OutputHead { flags, answered, ..OutputHead::default() }, records))
+    }
+
+    /// Frames a chunk of output that answers no input, and may end within a message unless it `is_last`.
+    pub(super) fn frame_chunk(&mut self, is_last: bool) {
+        let Some(framing) = &self.framing else { return };
+        let flags = if is_last && framing.is_state_saved { 0 } else { OutputHead::UNRESUMABLE };
+        self.frame_output(OutputHead { flags, answered: framing.answered, ..OutputHead::default() }, &[]);
+    }
+
+    /// Turns the send buffer into a frame.
+    pub(super) fn frame_output(&mut self, head: OutputHead, records: &[u8]) {
+        let Some(framing) = &mut self.framing else { return };
+        let reply_bytes = self.output.len();
+        let mut prefix =
+            OutputHead { state_bytes: records.len() as u32, reply_bytes: reply_bytes as u64, ..head }.encode();
+        prefix.extend_from_slice(records);
+        framing.overhead_bytes = prefix.len();
+
+        self.output.reserve_exact(prefix.len());
+        self.output.extend_from_slice(&prefix);
+        self.output.copy_within(..reply_bytes, prefix.len());
+        self.output[..prefix.len()].copy_from_slice(&prefix);
+    }
+}
