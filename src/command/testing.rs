@@ -75,6 +75,8 @@ pub(super) struct TestStore {
     cost: Mutex<StdEnv, Cost>,
     is_persistent: bool,
     bug: &'static str,
+    /// The size of a step and of a sorted run; 0 for the usual sizes.
+    pub(super) step_bytes: AtomicU64,
     pub(super) refuses: AtomicBool,
     /// The number of the next read that fails, counted from 1; 0 for none.
     pub(super) fails: AtomicU64,
@@ -153,6 +155,13 @@ impl Store for TestStore {
 
     fn persistent(&self) -> bool {
         self.is_persistent
+    }
+
+    fn limit(&self, name: &'static str, usual: u64) -> u64 {
+        match (name, self.step_bytes.load(Ordering::Relaxed)) {
+            ("cmd.step_bytes" | "cmd.sort_run_bytes", bytes @ 1..) => bytes,
+            _ => usual,
+        }
     }
 
     fn planted(&self, name: &'static str) -> bool {

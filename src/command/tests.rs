@@ -35,6 +35,7 @@ mod planted;
 mod reply_order;
 mod slot_groups;
 mod small_collection_edits;
+mod steps;
 mod waiters;
 mod watch;
 mod zset;

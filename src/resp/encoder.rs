@@ -8,6 +8,8 @@
 //! cannot forge a second reply. **Checked by** `every_type_in_both_protocols` and
 //! `line_ends_in_text_cannot_forge_a_reply`.
 
+use super::deferred::DeferredPart;
+
 /// The protocol version a session speaks, chosen by `HELLO`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Protocol {
@@ -26,6 +28,9 @@ pub struct Encoder {
     out: Vec<u8>,
     errors: u64,
     codes: Vec<(String, u64)>,
+    /// The unencoded parts of large replies, in order.
+    pub(super) deferred: Vec<DeferredPart>,
+    pub(super) may_defer: bool,
 }
 
 /// Maximum number of distinct error codes tracked between collections, since an application could invent any number.
@@ -34,7 +39,7 @@ const CODES_MAX: usize = 32;
 impl Encoder {
     /// Creates an empty encoder for `protocol`.
     pub fn new(protocol: Protocol) -> Encoder {
-        Encoder { protocol, out: Vec::new(), errors: 0, codes: Vec::new() }
+        Encoder { protocol, ..Encoder::default() }
     }
 
     /// Returns everything written since the last [`clear`](Self::clear).
@@ -65,6 +70,7 @@ impl Encoder {
     /// Clears the buffer and keeps at most `capacity_max` bytes of memory for reuse.
     pub fn clear(&mut self, capacity_max: usize) {
         self.out.clear();
+        self.deferred.clear();
         self.out.shrink_to(capacity_max);
     }
 
@@ -72,6 +78,7 @@ impl Encoder {
     pub fn truncate(&mut self, len: usize) {
         assert!(len <= self.out.len(), "cannot truncate to {len} bytes: the buffer has only {}", self.out.len());
         self.out.truncate(len);
+        self.deferred.truncate(self.deferred.partition_point(|part| part.at <= len));
     }
 
     /// Returns the number of error replies written since the encoder was made.
@@ -96,6 +103,9 @@ impl Encoder {
         head(self);
         let len = self.out.len() - end;
         self.out[start..].rotate_right(len);
+        for part in self.deferred.iter_mut().rev().take_while(|part| part.at > start) {
+            part.at += len;
+        }
     }
 
     /// Writes `+OK`.

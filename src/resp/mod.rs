@@ -8,9 +8,12 @@
 //! Source: the Redis serialization protocol specification, and `networking.c` of Redis 7.0 for details that it leaves
 //! open.
 
+mod deferred;
 mod encoder;
 mod inline;
 mod parser;
 
+#[doc(hidden)]
+pub use deferred::ReplyStream;
 pub use encoder::{Encoder, Protocol, decimal, spell};
 pub use parser::{Args, Limits, Parser, ProtocolError, requests_of};

@@ -415,7 +415,7 @@ impl Server {
             users.replace(kept);
         }
 
-        let backend = Arc::new(Backend::open(&config, replicated.as_deref(), scripts.clone(), stats.clone())?);
+        let backend = Arc::new(Backend::open(&config, replicated.as_ref(), scripts.clone(), stats.clone())?);
         let syncer = backend.start_syncer(latency.clone())?;
         let loading = Arc::new(Loading::begin(&HostEnv, config.engine == EngineKind::Memory));
         let saves = Saves::new(backend.clone(), settings.clone(), loading.clone(), tracking.clone(), replicated);

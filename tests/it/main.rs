@@ -18,6 +18,7 @@ mod external_settings;
 mod formats;
 mod http;
 mod kill9;
+mod large_keys;
 mod live_migration;
 mod machines;
 mod manual;

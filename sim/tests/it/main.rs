@@ -35,5 +35,6 @@ mod repair_scenarios;
 mod replicated;
 mod scenarios;
 mod space;
+mod step_scenarios;
 mod support;
 mod txn;

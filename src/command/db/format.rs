@@ -8,7 +8,7 @@
 //! | `count`, epoch u32, stripe u16 | keys i64, keys with an expiry i64: this stripe's share of the counts |
 //! | `count`, epoch u32 | the same counts as u64, from layout version 1; added to the stripes |
 //! | `ids` | u64: exclusive upper bound on collection numbers, raised before a number beyond it is allocated |
-//! | `copy`, epoch u32, id u64 | the key for which these elements are being copied; no record refers to them yet |
+//! | `copy`, epoch u32, id u64 | the key for which these elements are being written; no record refers to them yet |
 //! | `feature`, its name | empty: the store contains data that only binaries with this feature can read |
 //! | `receipt`, connection, part | replies stored with a write in a cluster; see `server/resume/format.rs` |
 //! | `redis8` | the id of a replication stream, 20 bytes: its snapshot was written by Redis 8 or later |
@@ -52,6 +52,11 @@ pub(super) fn parse_copy_key(key: &[u8]) -> Option<(u32, u64)> {
 /// Returns the key range of all copy markers.
 pub(super) fn copy_keys() -> (Vec<u8>, Vec<u8>) {
     (COPY_PREFIX.to_vec(), copy_key(u32::MAX, u64::MAX))
+}
+
+/// Returns the store key of a block of temporary sort data. Only the process that wrote a block reads it.
+pub(super) fn sort_block_key(prefix: &[u8], number: u64) -> Vec<u8> {
+    [prefix, &number.to_be_bytes()].concat()
 }
 
 /// The epoch of each database.

@@ -83,6 +83,7 @@ pub use batch::commit::{Commit, CommitFailure};
 pub use batch::ctx::Ctx;
 pub use batch::elements::Merged;
 pub use batch::keys::VisitKey;
+pub(in crate::command) use batch::large_reply::ElementCursor;
 #[doc(hidden)]
 pub use batch::observed::{AttachmentEvent, Observed, ObservedCommand, ObservedCommit, Occasion};
 pub use batch::overlay::UndoPoint;
@@ -91,6 +92,9 @@ pub(in crate::command) use batch::payload::RecordPayload;
 pub use batch::receipts::WaiterReceipt;
 pub use batch::record_access::Object;
 pub use batch::rights::Rights;
+pub(in crate::command) use batch::sorter::{RowOrder, SortRow, SortedRows, Sorter};
+pub(in crate::command) use batch::steps::StepBudget;
+
 pub use batch::{Batch, Executed};
 pub use locks::blocked::{BlockOptions, BlockedClient, ReplyCallback, Request};
 pub use locks::locking::{KeyLocks, Ticket};

@@ -49,6 +49,7 @@ fn keys(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     })?;
 
     counted.map_err(|error| collected.explain(ctx.command, error.into()))?;
+    ctx.hold_reply(found.bytes() + found.text_bytes())?;
     out.array(found.len());
     found.reply(out);
     Ok(())

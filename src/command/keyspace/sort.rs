@@ -5,7 +5,7 @@
 //!
 //! Source: `sort.c` of Redis 7, for the order of checks, the error texts, and the order of equal elements.
 
-use crate::command::db::Class;
+use crate::command::db::{Class, RowOrder, SortRow, SortedRows, Sorter};
 use crate::command::model::arguments::Arguments;
 use crate::command::model::data_errors;
 use crate::command::model::format::Kind;
@@ -14,13 +14,16 @@ use crate::command::registry::keys::{Begin, Find, KeySpec, OnKey};
 use crate::command::registry::{DENYOOM, GENERIC, Keys, REACHES, READONLY, WRITE, acl};
 use crate::command::types::hash;
 use crate::command::types::list::{End, List};
-use crate::command::types::member_table::Table;
+use crate::command::types::member_table::{Found, Table};
 use crate::command::types::string::Text;
 use crate::command::types::zset::{Zset, parse_score};
 use crate::command::{Command, Ctx, Failure, Outcome};
 use crate::resp::Encoder;
-use std::cmp::Ordering;
+
 use std::ops::ControlFlow;
+
+/// The number of a row whose pattern has no value. Such rows sort before those with a value, whose number is 0.
+const MISSING: f64 = -1.0;
 
 const CATEGORIES: u32 = acl::SET | acl::SORTEDSET | acl::LIST | acl::DANGEROUS;
 
@@ -164,53 +167,62 @@ impl<'a> Pattern<'a> {
             (Pattern::Key { field: Some(field), .. }, Kind::Hash) => hash::value_of(ctx, &key, field),
             (Pattern::Key { field: None, .. }, Kind::String) => match Text::of(&object)? {
                 Text::Whole(bytes) => Ok(Some(bytes.to_vec())),
-                Text::Pieces(pieces) => Ok(Some(pieces.to_vec(ctx)?)),
+                Text::Pieces(pieces) => {
+                    let held = ctx.collected().held();
+                    let value = pieces.to_vec(ctx)?;
+                    ctx.collected().release_to(held);
+                    Ok(Some(value))
+                }
             },
             _ => Ok(None),
         }
     }
 }
 
-/// Reads a key's elements. If `keeps_order` is set, no sorting follows, so only the `LIMIT` range is returned.
-fn read(ctx: &mut Ctx<'_>, key: &[u8], keeps_order: bool, options: &Options<'_>) -> Result<Vec<Vec<u8>>, Failure> {
-    let mut found = Vec::new();
+/// Visits a key's elements. If `keeps_order` is set, no sorting follows, so only the `LIMIT` range is visited.
+fn read(
+    ctx: &mut Ctx<'_>,
+    key: &[u8],
+    keeps_order: bool,
+    options: &Options<'_>,
+    visit: &mut dyn FnMut(&[u8]),
+) -> Outcome {
     let backward = keeps_order && options.descending;
     let window = |len: u64| if keeps_order { options.window(len as usize) } else { (0, len as usize) };
     match ctx.header(key)?.map(|header| header.kind) {
         None => {}
         Some(Kind::List) => {
-            let Some(list) = List::open(ctx, key)? else { return Ok(found) };
+            let Some(list) = List::open(ctx, key)? else { return Ok(()) };
             let (offset, count) = window(list.len());
             if count > 0 {
                 let offset = offset as u64;
                 let (index, end) = if backward { (list.len() - 1 - offset, End::Right) } else { (offset, End::Left) };
-                list.range(ctx, index, count as u64, end, &mut |element| found.push(element.to_vec()))?;
+                list.range(ctx, index, count as u64, end, visit)?;
             }
         }
         Some(Kind::Zset) => {
-            let Some(mut zset) = Zset::open(ctx, key)? else { return Ok(found) };
+            let Some(mut zset) = Zset::open(ctx, key)? else { return Ok(()) };
             let (offset, count) = window(zset.len());
             zset.visit_ranks(offset as u64, count as u64, backward, &mut |_, name| {
-                found.push(name.to_vec());
+                visit(name);
                 ControlFlow::Continue(())
             })?;
         }
         Some(Kind::Set) => {
-            if let Some(table) = Table::open(ctx, key, Kind::Set)? {
-                table.walk(ctx, 0, &mut |_, member, _| {
-                    found.push(member.to_vec());
-                    ControlFlow::Continue(())
-                })?;
-            }
-            if keeps_order {
-                let (offset, count) = options.window(found.len());
-                found = found.split_off(offset);
-                found.truncate(count);
-            }
+            let Some(table) = Table::open(ctx, key, Kind::Set)? else { return Ok(()) };
+            let (offset, count) = window(table.len()?);
+            let mut index = 0;
+            table.walk(ctx, 0, &mut |_, member, _| {
+                if (offset..offset + count).contains(&index) {
+                    visit(member);
+                }
+                index += 1;
+                if index < offset + count { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            })?;
         }
         Some(_) => return Err(Failure::WRONG_TYPE),
     }
-    Ok(found)
+    Ok(())
 }
 
 /// Parses a number as `strtod` does: up to the first NUL, and an empty text is zero.
@@ -220,28 +232,65 @@ fn weight(text: &[u8]) -> Result<f64, Failure> {
     number.ok_or(data_errors::SORT_WEIGHT_NOT_FLOAT)
 }
 
-/// Sorts elements, by the values for their pattern or by themselves.
-fn sort_elements(ctx: &mut Ctx<'_>, elements: Vec<Vec<u8>>, options: &Options<'_>) -> Result<Vec<Vec<u8>>, Failure> {
-    let directed = |order: Ordering| if options.descending { order.reverse() } else { order };
-    let mut weighted = Vec::with_capacity(elements.len());
-    for element in elements {
-        let text = match &options.by {
-            Some(by) => by.read(ctx, &element)?,
-            None => Some(element.clone()),
-        };
-        weighted.push((text, element));
-    }
+/// Like [`read`], but returns the elements as the names of rows in `order`.
+fn collect(
+    ctx: &mut Ctx<'_>,
+    key: &[u8],
+    keeps_order: bool,
+    options: &Options<'_>,
+    order: RowOrder,
+) -> Result<SortedRows, Failure> {
+    let mut elements = Sorter::new(ctx, key, order);
+    read(ctx, key, keeps_order, options, &mut |element| elements.push(SortRow::new(0.0, element)))?;
+    elements.finish()
+}
 
-    if options.alphabetic {
-        weighted.sort_by(|a, b| directed(a.0.cmp(&b.0)));
-        return Ok(weighted.into_iter().map(|(_, element)| element).collect());
-    }
+/// Sorts a key's elements, by the values for their pattern or by themselves, and returns the `LIMIT` range. With
+/// `needs_order`, the result does not depend on the order in which the elements are stored.
+fn sort_elements(
+    ctx: &mut Ctx<'_>,
+    key: &[u8],
+    options: &Options<'_>,
+    needs_order: bool,
+) -> Result<SortedRows, Failure> {
+    let by_text = options.alphabetic && options.by.is_some();
+    let order: RowOrder = match (by_text, options.descending) {
+        (false, false) => SortRow::by_number_and_name,
+        (false, true) => |a, b| SortRow::by_number_and_name(b, a),
+        (true, false) => |a, b| a.number.total_cmp(&b.number).then_with(|| a.extra.cmp(b.extra)),
+        (true, true) => |a, b| b.number.total_cmp(&a.number).then_with(|| b.extra.cmp(a.extra)),
+    };
 
-    let number = |(text, element): (Option<Vec<u8>>, _)| Ok((text.map_or(Ok(0.0), |text| weight(&text))?, element));
-    let mut numbered = weighted.into_iter().map(number).collect::<Result<Vec<(f64, Vec<u8>)>, Failure>>()?;
-    let compare = |a: &(f64, Vec<u8>), b: &(f64, Vec<u8>)| a.0.partial_cmp(&b.0).unwrap_or(Ordering::Equal);
-    numbered.sort_by(|a, b| directed(compare(a, b).then_with(|| a.1.cmp(&b.1))));
-    Ok(numbered.into_iter().map(|(_, element)| element).collect())
+    let mut sorter = Sorter::new(ctx, key, order);
+    let mut parsed = Ok(());
+    let mut push = |name: &[u8], text: Option<&[u8]>| match text {
+        None if by_text => sorter.push(SortRow::new(MISSING, name)),
+        Some(extra) if by_text => sorter.push(SortRow { number: 0.0, name, extra }),
+        Some(text) if !options.alphabetic => match weight(text) {
+            Ok(number) => sorter.push(SortRow::new(number, name)),
+            Err(failure) => parsed = Err(failure),
+        },
+        _ => sorter.push(SortRow::new(0.0, name)),
+    };
+    if let Some(by) = &options.by {
+        // Elements with equal texts keep this order.
+        let order: RowOrder = if needs_order && by_text { SortRow::by_number_and_name } else { SortRow::unsorted };
+        let mut elements = collect(ctx, key, false, options, order)?;
+        while let Some(row) = elements.next()? {
+            push(row.name, by.read(ctx, row.name)?.as_deref());
+        }
+    } else {
+        read(ctx, key, false, options, &mut |element| push(element, Some(element)))?;
+    }
+    parsed?;
+
+    let mut rows = sorter.finish()?;
+    let (offset, count) = options.window(rows.len() as usize);
+    for _ in 0..offset {
+        rows.next()?;
+    }
+    rows.truncate(count as u64);
+    Ok(rows)
 }
 
 /// Implements `SORT`, or `SORT_RO` if `stores` is false.
@@ -263,59 +312,59 @@ fn sort(ctx: &mut Ctx<'_>, args: &[&[u8]], stores: bool, out: &mut Encoder) -> O
     }
 
     ctx.reads(true);
-    let mut elements = read(ctx, key, keeps_order, &options)?;
-    if needs_order && options.alphabetic && options.by.is_some() {
-        // Members with equal weights keep this order.
-        elements.sort_unstable();
+    let mut rows = if keeps_order {
+        collect(ctx, key, true, &options, SortRow::unsorted)?
+    } else {
+        sort_elements(ctx, key, &options, needs_order)?
+    };
+    let has_patterns = !options.get.is_empty();
+    if has_patterns {
+        rows = look_up(ctx, key, rows, &options.get)?;
     }
 
-    if !keeps_order {
-        elements = sort_elements(ctx, elements, &options)?;
-        let (offset, count) = options.window(elements.len());
-        elements = elements.split_off(offset);
-        elements.truncate(count);
+    if let Some(target) = options.target {
+        ctx.reads(false);
+        return store(ctx, target, rows, out);
     }
+    out.array(rows.len() as usize);
+    rows.reply(
+        ctx,
+        out,
+        move |row, out| if has_patterns && row.number == MISSING { out.null() } else { out.bulk(row.name) },
+    )
+}
 
-    let mut found = Vec::with_capacity(elements.len() * options.get.len().max(1));
-    for element in elements {
-        if options.get.is_empty() {
-            found.push(Some(element));
-        } else {
-            for pattern in &options.get {
-                found.push(pattern.read(ctx, &element)?);
-            }
+/// Replaces each element with its values for the `GET` patterns.
+fn look_up(
+    ctx: &mut Ctx<'_>,
+    key: &[u8],
+    mut rows: SortedRows,
+    patterns: &[Pattern<'_>],
+) -> Result<SortedRows, Failure> {
+    let mut values = Sorter::new(ctx, key, SortRow::unsorted);
+    while let Some(row) = rows.next()? {
+        for pattern in patterns {
+            let value = pattern.read(ctx, row.name)?;
+            values.push(value.as_ref().map_or(SortRow::new(MISSING, b""), |value| SortRow::new(0.0, value)));
         }
     }
-
-    match options.target {
-        Some(target) => {
-            ctx.reads(false);
-            store(ctx, target, &found, out)
-        }
-        None => {
-            out.array(found.len());
-            for found in &found {
-                match found {
-                    Some(found) => out.bulk(found),
-                    None => out.null(),
-                }
-            }
-            Ok(())
-        }
-    }
+    values.finish()
 }
 
 /// Stores the result as a list, or removes the key if it is empty. Replies with the length.
-fn store(ctx: &mut Ctx<'_>, key: &[u8], found: &[Option<Vec<u8>>], out: &mut Encoder) -> Outcome {
-    if !found.is_empty() {
-        let items: Vec<&[u8]> = found.iter().map(|found| found.as_deref().unwrap_or_default()).collect();
-        let mut list = List::new(key);
-        list.push(ctx, End::Right, &items)?;
-        list.store(ctx)?;
-        ctx.notify(key, Class::List, "sortstore");
-    } else {
-        ctx.delete(key)?;
+fn store(ctx: &mut Ctx<'_>, key: &[u8], mut rows: SortedRows, out: &mut Encoder) -> Outcome {
+    out.integer(rows.len() as i64);
+    if rows.len() == 0 {
+        return ctx.delete(key).map(drop);
     }
-    out.integer(found.len() as i64);
+
+    let mut list = List::new(key);
+    while rows.len() > 0 {
+        let mut items = Found::default();
+        rows.visit(ctx.step_budget(), |row| items.push(row.name))?;
+        list.push_step(ctx, &items)?;
+    }
+    list.store(ctx)?;
+    ctx.notify(key, Class::List, "sortstore");
     Ok(())
 }

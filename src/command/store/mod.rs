@@ -164,6 +164,22 @@ pub trait Store: Send + Sync {
     #[doc(hidden)]
     fn await_ordered(&self) {}
 
+    /// Lets other sessions run on another thread, because the calling command will take long.
+    #[doc(hidden)]
+    fn yield_thread(&self) {}
+
+    /// Returns whether this is a replicated store that supports [`await_replication`](Self::await_replication).
+    #[doc(hidden)]
+    fn can_await_replication(&self) -> bool {
+        false
+    }
+
+    /// Waits until a majority has the writes so far, which a replicated store holds in memory until then.
+    #[doc(hidden)]
+    fn await_replication(&self) -> Result<()> {
+        Ok(())
+    }
+
     /// Waits until everything up to `position` is durable.
     ///
     /// # Errors

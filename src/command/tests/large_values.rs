@@ -78,7 +78,7 @@ fn a_stored_sort_of_a_set_does_not_depend_on_its_layout() {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn commands_that_would_hold_a_large_value_are_refused() {
+fn large_replies_that_cannot_be_streamed_are_refused() {
     let dir = tempfile::tempdir().unwrap();
     let client = &mut engine(&dir);
     for request in ["HSET h # @", "RPUSH l @", "SADD s @", "ZADD z # @", "XADD x * f @"] {
@@ -87,11 +87,11 @@ fn commands_that_would_hold_a_large_value_are_refused() {
 
     ask(client, "XGROUP CREATE x g 0");
     client.databases.set_collected_bytes_max(1 << 20);
-    let whole = "HGETALL h,HVALS h,DUMP h,LRANGE l 0 -1,SORT l ALPHA STORE t,SMEMBERS s,SUNION s,SINTERSTORE t s s,SDIFFSTORE t s none,\
-                 ZRANGE z 0 -1,ZRANGESTORE t z 0 -1,ZUNIONSTORE t 2 z s,ZINTER 2 z z,XRANGE x - +,\
+    let whole = "HGETALL h,HVALS h,DUMP h,LRANGE l 0 -1,SORT l ALPHA,SMEMBERS s,SUNION s,\
+                 ZRANGE z 0 -1,ZINTER 2 z z,XRANGE x - +,\
                  LPOP l 299,LMPOP 1 l RIGHT COUNT 300,SPOP s 299,SPOP s 300,SRANDMEMBER s 200,SRANDMEMBER s -900,\
                  HRANDFIELD h 300 WITHVALUES,ZRANDMEMBER z 299,ZPOPMIN z 299,ZMPOP 1 z MAX COUNT 200,\
-                 ZREMRANGEBYRANK z 1 -2,XINFO STREAM x FULL COUNT 0,XREADGROUP GROUP g c STREAMS x >";
+                 XINFO STREAM x FULL COUNT 0,XREADGROUP GROUP g c STREAMS x >";
     for request in whole.split(',') {
         assert!(ask(client, request).starts_with("-OOM '"), "{request}");
     }
@@ -104,7 +104,9 @@ fn commands_that_would_hold_a_large_value_are_refused() {
     for request in parts.split(',') {
         assert!(!ask(client, request).starts_with('-'), "{request}");
     }
-    assert_eq!(ask(client, "EXISTS t"), ":0\r\n");
+    for request in ["SORT l ALPHA STORE t", "SINTERSTORE t s s", "ZUNIONSTORE t 2 z s", "ZREMRANGEBYRANK z 1 -2"] {
+        assert!(ask(client, request).starts_with(':'), "{request}");
+    }
     maintain(client);
 }
 

@@ -532,6 +532,18 @@ impl Replicated for Cluster {
         2 * roomy.count() > self.links.members().len()
     }
 
+    fn await_replication(self: Arc<Self>, group: usize) -> crate::Result<()> {
+        // `lead` returns nothing during a leadership transfer, which is waiting for the caller.
+        let leads = [(group, LeaderTerm(self.node.term(group)))];
+        let cluster = self.clone();
+        let confirm = async move {
+            let lost = cluster.confirm(&leads).await;
+            cluster.admit_writes().await;
+            lost.is_empty()
+        };
+        if self.block_on(confirm) == Some(true) { Ok(()) } else { Err(crate::base::Error::not_leader()) }
+    }
+
     fn prepare_view(self: Arc<Self>, options: SaveOptions) -> Result<TakeView, ReplyError> {
         if !self.has_one_group() {
             self.check_cuts()?;

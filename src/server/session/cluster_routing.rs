@@ -534,12 +534,12 @@ impl PendingReplies {
     /// Replaces replies from `lost` groups with redirects. At the first such write, or the first such reply if `ends`
     /// is set, truncates the output and returns false.
     fn correct(&self, out: &mut Encoder, lost: &[usize], ends: bool, moved: &dyn Fn(u16) -> String) -> bool {
-        let given = out.bytes().to_vec();
+        let len = out.len();
+        let mut given = out.take_replies();
         let mut at = 0;
-        out.truncate(at);
         for Reply { span, slots, wrote, .. } in self.replies.iter().filter(|reply| lost.contains(&reply.group)) {
             if *wrote || ends {
-                out.raw(&given[at..span.start]);
+                out.put_back(&mut given, at..span.start);
                 return false;
             }
             if span.is_empty() || span.start < at {
@@ -547,7 +547,7 @@ impl PendingReplies {
                 continue;
             }
 
-            out.raw(&given[at..span.start]);
+            out.put_back(&mut given, at..span.start);
             if slots.is_empty() {
                 out.error(AGAIN);
             }
@@ -557,7 +557,7 @@ impl PendingReplies {
             }
             at = span.end;
         }
-        out.raw(&given[at..]);
+        out.put_back(&mut given, at..len);
         true
     }
 }

@@ -541,15 +541,15 @@ pub(super) fn keys_to_prefetch<'a>(
 
 /// Replaces the replies at `spans`, in ascending order, by the error `text`.
 fn replace(out: &mut Encoder, spans: &[Range<usize>], text: &str) {
-    let replies = out.bytes().to_vec();
-    out.truncate(0);
+    let len = out.len();
+    let mut replies = out.take_replies();
     let mut kept = 0;
     for span in spans {
-        out.raw(&replies[kept..span.start]);
+        out.put_back(&mut replies, kept..span.start);
         out.error(text);
         kept = span.end;
     }
-    out.raw(&replies[kept..]);
+    out.put_back(&mut replies, kept..len);
 }
 
 /// Returns the error reply to a write that the storage refused.

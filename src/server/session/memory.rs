@@ -105,7 +105,8 @@ impl Session {
     #[inline]
     fn buffer_bytes(&self) -> usize {
         let reply_bytes = resident_bytes(self.state.out.len(), self.state.out.capacity())
-            + resident_bytes(self.output.len(), self.output.capacity());
+            + resident_bytes(self.output.len(), self.output.capacity())
+            + self.stream.as_ref().map_or(0, |stream| stream.buffered_bytes());
         planted!(HostEnv, "server_replies_uncharged" => let reply_bytes = 0);
         let bytes = self.request_bytes()
             + reply_bytes
@@ -379,6 +380,7 @@ impl Session {
         self.executor.free_memory();
         self.input = Vec::new();
         self.output = Vec::new();
+        self.stream = None;
         self.state.out.clear(0);
         self.state.queue = None;
         self.state.client.set_backlog_bytes(0);

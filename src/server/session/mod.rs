@@ -38,6 +38,7 @@ mod cluster_routing;
 mod execute;
 mod memory;
 mod resumable;
+mod streaming;
 mod upkeep;
 
 use crate::command::db::Observed;
@@ -52,7 +53,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, Wr
 
 use crate::env::Env;
 use crate::planted;
-use crate::resp::{Limits, Parser, ProtocolError};
+use crate::resp::{Limits, Parser, ProtocolError, ReplyStream};
 use crate::server::Server;
 use crate::server::auth::Principal;
 use crate::server::clients::{Client, Registration, call};
@@ -92,6 +93,8 @@ where
     IO: AsyncRead + AsyncWrite + Unpin,
 {
     let mut session = Session::new(server, registration.client.clone());
+    // Resumable sessions do not stream, because their frames and receipts contain whole replies.
+    session.state.out.allow_deferring();
     let (mut reader, mut writer) = tokio::io::split(io);
     session.run(&mut reader, &mut writer).await;
     if let Some(request) = session.sync_request.take() {
@@ -159,6 +162,8 @@ struct Session {
     /// Replies being sent, and the number of bytes sent so far.
     output: Vec<u8>,
     sent: usize,
+    /// The source of further output, while a large reply is being sent.
+    stream: Option<Box<ReplyStream>>,
     /// Whether the stream still buffers written bytes, as TLS does when the peer is not reading.
     unflushed: bool,
     hold: BlockedOn,
@@ -196,6 +201,7 @@ impl Session {
             read_bytes: READ_BYTES_MIN,
             output: Vec::new(),
             sent: 0,
+            stream: None,
             unflushed: false,
             hold: BlockedOn::No,
             retry: None,
@@ -226,6 +232,10 @@ impl Session {
 
             if !self.exchange(reader, writer).await {
                 return;
+            }
+            if self.stream.is_some() {
+                // A fast peer never makes the session wait, so let others run between chunks.
+                Host::yield_now().await;
             }
         }
     }
@@ -545,6 +555,9 @@ impl Session {
             return self.frame_chunk(self.backlog.is_empty());
         }
 
+        if self.state.out.has_deferred() {
+            return self.begin_stream();
+        }
         let head = if self.framing.is_some() { self.frame_head() } else { None };
         std::mem::swap(&mut self.output, self.state.out.buffer());
         if !self.output.is_empty() {
@@ -578,6 +591,9 @@ impl Session {
             self.output.clear();
             self.output.shrink_to(KEPT_BYTES_MAX);
             self.sent = 0;
+            if self.stream.is_some() {
+                self.continue_stream();
+            }
         }
     }
 

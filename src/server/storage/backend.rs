@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::Replicated;
 use super::append_only::AppendOnlyLog;
 use super::blocking::prefetch::{Prefetcher, Wanted};
-use super::blocking::store::YieldingStore;
+use super::blocking::store::{AwaitReplication, YieldingStore};
 use super::budget::{self, MemoryParts};
 use super::compact::ManualCompaction;
 use super::lock_wait::{LockedOut, Turn};
@@ -70,7 +70,7 @@ impl Backend {
     /// [`load`](Self::load).
     pub(crate) fn open(
         config: &Config,
-        cluster: Option<&dyn Replicated>,
+        cluster: Option<&Arc<dyn Replicated>>,
         scripts: Arc<Scripts>,
         server_stats: Arc<Stats>,
     ) -> Result<Backend, ServerError> {
@@ -91,14 +91,17 @@ impl Backend {
         }
 
         let count = stores.len();
-        let common = cluster.map_or_else(Arc::<Common>::default, Replicated::common);
+        let common = cluster.map_or_else(Arc::<Common>::default, |cluster| cluster.common());
         if let Some(release) = config.value(setting::COMPATIBLE_WITH) {
             common.stay_compatible_with(release);
             tracing::info!(%release, "compatible-with is set: writing only formats that the release can read");
         }
 
         let open = |group: usize| {
-            let store = Arc::new(YieldingStore(stores[group].clone()));
+            let wait = cluster.map(Arc::downgrade).map(|cluster| -> AwaitReplication {
+                Box::new(move || cluster.upgrade().ok_or_else(Error::closed)?.await_replication(group))
+            });
+            let store = Arc::new(YieldingStore(stores[group].clone(), wait));
             let databases = Databases::open_part(store, config.databases, common.clone(), slots_of(group, count))?;
             databases.mark_features()?;
             Ok(Arc::new(databases))

@@ -58,6 +58,12 @@ pub(crate) trait Replicated: Send + Sync {
     /// Returns whether a majority of the nodes, without this one, have reported more than `free_bytes` on their disks.
     fn peers_have_free(&self, free_bytes: u64) -> bool;
 
+    /// Blocks until a majority has the writes of `group` and the disks accept more. The caller may hold key locks.
+    ///
+    /// # Errors
+    /// This node no longer leads the group.
+    fn await_replication(self: Arc<Self>, group: usize) -> Result<()>;
+
     /// Prepares a snapshot with these options. Call it before any data is frozen.
     ///
     /// # Errors

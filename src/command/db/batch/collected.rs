@@ -1,8 +1,8 @@
 //! [`Collected`]: limits the memory that a single command may use to buffer elements.
 //!
-//! An on-disk collection can be larger than RAM, so a command that returns all of it, or builds another collection from
-//! it, could get the process OOM-killed, followed by every replica. Such commands account for the elements that they
-//! read and fail at the limit. Commands that only stream through elements are not charged.
+//! An on-disk collection can be larger than RAM. Most commands therefore work in [steps](super::steps) and
+//! [stream their replies](super::large_reply). The others count the elements that they buffer, and fail at the limit.
+//! Everything that is counted here is also reserved in the [working set](super::working_set).
 //!
 //! Modified Bloom filter chunks and undo values have a separate, higher limit. Clients have no other way to make such a
 //! change atomically, so it is rejected only if the process would not survive it.
@@ -13,6 +13,7 @@ use super::working_set::WorkingSet;
 use crate::base::{Error, Result};
 use crate::command::Failure;
 use crate::command::db::Ctx;
+use crate::command::registry::{DENYOOM, Spec, WRITE};
 use std::cell::Cell;
 
 /// Memory overhead per element.
@@ -34,19 +35,23 @@ pub(in crate::command) struct Collected {
     changed_bytes: Cell<u64>,
     /// How many copies of each element are charged.
     copies: u64,
-    /// Whether the command pops or samples more than one element.
-    wants_multiple: bool,
+    /// Memory that only the pool limits.
+    held_bytes: Cell<usize>,
+    /// Whether the command can only remove data.
+    pub(super) is_cleanup: bool,
     pub(in crate::command::db) working_set: WorkingSet,
 }
 
 impl Collected {
     /// Starts a command.
     #[inline]
-    pub(in crate::command::db) fn begin(&mut self, writes: bool) {
+    pub(in crate::command::db) fn begin(&mut self, spec: &Spec) {
+        let writes = spec.has(WRITE);
+        self.is_cleanup = writes && !spec.has(DENYOOM);
+        self.held_bytes = Cell::new(0);
         self.bytes = Cell::new(0);
         self.changed_bytes = Cell::new(0);
         self.copies = if writes { COPIES_OF_WRITES } else { 1 };
-        self.wants_multiple = false;
     }
 
     /// Counts an element.
@@ -57,6 +62,39 @@ impl Collected {
     pub(in crate::command) fn add(&self, bytes: usize) -> Result<()> {
         self.bytes.set(self.bytes.get() + (bytes as u64 + ELEMENT_BYTES) * self.copies);
         self.check()
+    }
+
+    /// Reserves memory in the pool until the command ends. It does not count toward the per-command limits.
+    ///
+    /// # Errors
+    /// Same as [`add`](Self::add).
+    #[inline]
+    pub(in crate::command) fn hold(&self, bytes: usize) -> Result<()> {
+        self.held_bytes.set(self.held_bytes.get() + bytes);
+        self.check()
+    }
+
+    /// Like [`hold`](Self::hold), for memory that is freed before the command allocates more.
+    pub(in crate::command) fn hold_briefly(&self, bytes: usize) -> Result<()> {
+        let held = self.held();
+        self.hold(bytes)?;
+        self.release_to(held);
+        Ok(())
+    }
+
+    /// Returns the number of bytes beyond which [`add`](Self::add) is certain to fail.
+    pub(in crate::command) fn bytes_left(&self) -> usize {
+        if self.bytes_max == 0 { usize::MAX } else { self.bytes_max.saturating_sub(self.bytes.get()) as usize }
+    }
+
+    /// Returns the current count, for [`release_to`](Self::release_to).
+    pub(in crate::command) fn held(&self) -> usize {
+        self.held_bytes.get()
+    }
+
+    /// Records that the command has freed everything that it counted since `held`.
+    pub(in crate::command) fn release_to(&self, held: usize) {
+        self.held_bytes.set(held);
     }
 
     /// Counts memory for a change that the command has not written yet.
@@ -89,8 +127,14 @@ impl Collected {
     fn check(&self) -> Result<()> {
         match self.exceeded_limit() {
             Some(_) => Err(Error::invalid_argument("the command exceeds its memory limit")),
-            None => self.working_set.reserve((self.bytes.get() + self.changed_bytes.get()) as usize),
+            None => self.working_set.reserve(self.total()),
         }
+    }
+
+    /// Returns all memory that the running command has counted.
+    #[inline]
+    pub(super) fn total(&self) -> usize {
+        (self.bytes.get() + self.changed_bytes.get()) as usize + self.held_bytes.get()
     }
 
     /// Returns the limit that the command has exceeded.
@@ -130,45 +174,10 @@ impl Ctx<'_> {
         &self.work.collected
     }
 
-    /// Declares that the running command pops or samples `count` elements. A single element is always allowed.
-    pub(in crate::command) fn will_collect(&mut self, count: u64) {
-        self.work.collected.wants_multiple = count > 1;
-    }
-
     /// Returns whether the running command holds all elements that it iterates over.
     pub(in crate::command::db) fn collects(&self) -> bool {
-        const ALL: [&str; 22] = [
-            "dump",
-            "hgetall",
-            "hkeys",
-            "hvals",
-            "lrange",
-            "smembers",
-            "sort",
-            "sort_ro",
-            "xautoclaim",
-            "xclaim",
-            "xinfo|stream",
-            "xpending",
-            "xrange",
-            "xread",
-            "xreadgroup",
-            "xrevrange",
-            "zdiff",
-            "zdiffstore",
-            "zinter",
-            "zinterstore",
-            "zunion",
-            "zunionstore",
-        ];
-        const FAMILIES: [&str; 5] = ["georadius", "geosearch", "zrange", "zremrange", "zrevrange"];
+        const ALL: [&str; 6] = ["dump", "xautoclaim", "xclaim", "xinfo|stream", "xpending", "xreadgroup"];
 
-        let collected = &self.work.collected;
-        if collected.bytes_max == 0 {
-            return false;
-        }
-        collected.wants_multiple
-            || ALL.contains(&self.command)
-            || FAMILIES.iter().any(|family| self.command.starts_with(family))
+        self.work.collected.bytes_max != 0 && ALL.contains(&self.command)
     }
 }

@@ -66,20 +66,17 @@ impl CommitFailure {
     pub fn rewrite(&self, out: &mut Encoder) {
         // The reply of a blocked client was already removed.
         let len = out.len();
-        let replies = || self.replies.iter().copied().filter(|(_, to)| *to <= len);
-        let Some((first, _)) = replies().next() else { return };
-
-        let given = out.bytes()[first..].to_vec();
-        out.truncate(first);
+        let replies = self.replies.iter().copied().filter(|(_, to)| *to <= len);
+        let mut given = out.take_replies();
 
         // Keep the bytes between the invalidated replies.
-        let mut at = first;
-        for (from, to) in replies() {
-            out.raw(&given[at - first..from - first]);
+        let mut at = 0;
+        for (from, to) in replies {
+            out.put_back(&mut given, at..from);
             out.error(self.to_string());
             at = to;
         }
-        out.raw(&given[at - first..]);
+        out.put_back(&mut given, at..len);
     }
 }
 
@@ -397,6 +394,11 @@ pub(in crate::command::db) fn collect<E: Env>(databases: &Databases<E>, work: &m
     // The store copies a write once more, and can reuse this memory for that.
     if writes.bytes() >= LARGE_WRITE_BYTES {
         elements.reset();
+    }
+
+    // Growing step by step would leave outgrown buffers of the same size again with the allocator.
+    if records.bytes >= LARGE_WRITE_BYTES {
+        writes.reserve(records.bytes);
     }
 
     let mut totals = Totals { changes: 0, due: u64::MAX };

@@ -63,7 +63,10 @@ impl Ctx<'_> {
                 self.work.collected.check_undo(self.work.elements.saved_bytes())?;
                 Ok(changed.map(Value::from))
             }
-            None => Ok(self.store.get(raw)?),
+            None => {
+                self.reserve_changes()?;
+                Ok(self.store.get(raw)?)
+            }
         }
     }
 
@@ -147,8 +150,7 @@ impl Ctx<'_> {
     pub fn elements(&self, from: &[u8], to: &[u8], backward: bool) -> Result<Merged<'_>, Failure> {
         let walk = self.work.elements.walk(self.store, from, to, backward)?;
         let collected = self.collects().then_some(&self.work.collected);
-        let holds_values = self.command != "hkeys";
-        Ok(walk.counted(collected, holds_values))
+        Ok(walk.counted(collected))
     }
 
     /// Returns the store key at which a scan for `count` entries reaches its tombstone limit; see

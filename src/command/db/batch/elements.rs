@@ -10,6 +10,7 @@
 
 use super::collected::Collected;
 use super::inline_key::InlineKey;
+use super::steps::ELEMENT_WEIGHT;
 use super::working_set::CHANGE_BYTES;
 use crate::base::Result;
 use crate::command::store::{Store, Walk};
@@ -32,6 +33,13 @@ enum Undo {
 }
 
 impl Undo {
+    fn key(&self) -> &[u8] {
+        match self {
+            Undo::Entry(key, _) => key,
+            Undo::RangeAdded(from) | Undo::RangeRemoved(from, _) => from,
+        }
+    }
+
     fn value_bytes(&self) -> usize {
         if let Undo::Entry(_, Some(Some(value))) = self { value.len() } else { 0 }
     }
@@ -46,14 +54,14 @@ pub(in crate::command::db) struct Elements {
     undo: Vec<Undo>,
     /// The memory of the values in `undo`.
     undo_bytes: usize,
-    /// The approximate memory of `entries`.
-    pub(super) bytes: usize,
+    /// The total length of the keys and values in `entries`.
+    data_bytes: usize,
+    /// The [`weight`](Self::weight) after the last step was taken out.
+    weight_after_step: usize,
 }
 
-/// Returns the approximate memory of an entry, or 0 if there is none.
-#[inline]
-fn entry_bytes(key_bytes: usize, entry: Option<&New>) -> usize {
-    entry.map_or(0, |new| CHANGE_BYTES + key_bytes + new.as_ref().map_or(0, Vec::len))
+fn data_bytes(key: &[u8], new: &New) -> usize {
+    key.len() + new.as_ref().map_or(0, Vec::len)
 }
 
 /// Returns the half-open range between `from` and `to`, which is empty if they are reversed.
@@ -66,8 +74,9 @@ impl Elements {
         if !self.is_empty() {
             self.entries.clear();
             self.ranges.clear();
+            self.data_bytes = 0;
+            self.weight_after_step = 0;
         }
-        self.bytes = 0;
         self.begin_command();
     }
 
@@ -84,15 +93,16 @@ impl Elements {
     /// Reverts every change since `mark`.
     pub(in crate::command::db) fn undo_to(&mut self, mark: usize) {
         let kept = mark.min(self.undo.len());
-        for step in self.undo.drain(kept..).rev() {
+        while self.undo.len() > kept
+            && let Some(step) = self.undo.pop()
+        {
             self.undo_bytes -= step.value_bytes();
             match step {
                 Undo::Entry(key, Some(old)) => {
-                    self.bytes += entry_bytes(key.len(), Some(&old));
-                    self.bytes -= entry_bytes(key.len(), self.entries.insert(key, old).as_ref());
+                    self.insert(key, old);
                 }
                 Undo::Entry(key, None) => {
-                    self.bytes -= entry_bytes(key.len(), self.entries.remove(&*key).as_ref());
+                    self.remove(&key);
                 }
                 Undo::RangeAdded(from) => {
                     self.ranges.remove(&from);
@@ -129,6 +139,67 @@ impl Elements {
         self.undo_bytes = self.undo.iter().map(Undo::value_bytes).sum();
     }
 
+    #[inline]
+    fn insert(&mut self, key: InlineKey, new: New) -> Option<New> {
+        let key_bytes = key.len();
+        self.data_bytes += data_bytes(&key, &new);
+        let old = self.entries.insert(key, new)?;
+        self.data_bytes -= key_bytes + old.as_ref().map_or(0, Vec::len);
+        Some(old)
+    }
+
+    fn remove(&mut self, key: &[u8]) -> Option<New> {
+        let old = self.entries.remove(key)?;
+        self.data_bytes -= data_bytes(key, &old);
+        Some(old)
+    }
+
+    /// Returns the approximate memory of the entries.
+    #[inline]
+    pub(super) fn bytes(&self) -> usize {
+        self.data_bytes + self.entries.len() * CHANGE_BYTES
+    }
+
+    /// Returns the size of the changes as a [`StepBudget`](super::steps::StepBudget) counts it.
+    #[inline]
+    pub(super) fn weight(&self) -> usize {
+        self.data_bytes + self.entries.len() * ELEMENT_WEIGHT
+    }
+
+    /// Returns the weight that was added since the last step.
+    pub(super) fn weight_since_step(&self) -> usize {
+        self.weight().saturating_sub(self.weight_after_step)
+    }
+
+    /// Moves the changes to the collection at `from..to` into `writes`. The collection must have been created after the
+    /// latest savepoint, because an undo can no longer revert these changes.
+    pub(super) fn take_step(&mut self, from: &[u8], to: &[u8], writes: &mut WriteBatch) {
+        let step = Elements {
+            entries: self.entries.extract_if(InlineKey::from(from)..InlineKey::from(to), |_, _| true).collect(),
+            ranges: self.ranges.extract_if(from.to_vec()..to.to_vec(), |_, _| true).collect(),
+            ..Elements::default()
+        };
+        step.write_to(writes);
+        self.data_bytes -= step.entries.iter().map(|(key, new)| data_bytes(key, new)).sum::<usize>();
+        self.weight_after_step = self.weight();
+
+        while let Some(undo) = self.undo.pop_if(|undo| (from..to).contains(&undo.key())) {
+            self.undo_bytes -= undo.value_bytes();
+        }
+    }
+
+    /// Copies the changes that affect the keys in `from..to`.
+    pub(super) fn copy_range(&self, from: &[u8], to: &[u8]) -> Elements {
+        let mut copy = Elements::default();
+        for (key, new) in self.entries.range::<[u8], _>(between(from, to)) {
+            copy.insert(key.clone(), new.clone());
+        }
+        let first = self.range_of(from).map_or(from, |(start, _)| start);
+        copy.ranges
+            .extend(self.ranges.range::<[u8], _>(between(first, to)).map(|(start, end)| (start.clone(), end.clone())));
+        copy
+    }
+
     fn save(&mut self, step: Undo) {
         self.undo_bytes += step.value_bytes();
         self.undo.push(step);
@@ -160,9 +231,7 @@ impl Elements {
     /// Sets an element, or removes it.
     pub(in crate::command::db) fn set(&mut self, key: &[u8], new: New) {
         let key = InlineKey::from(key);
-        self.bytes += entry_bytes(key.len(), Some(&new));
-        let old = self.entries.insert(key.clone(), new);
-        self.bytes -= entry_bytes(key.len(), old.as_ref());
+        let old = self.insert(key.clone(), new);
         self.save(Undo::Entry(key, old));
     }
 
@@ -175,8 +244,7 @@ impl Elements {
         // A range hides only the store, so drop the earlier changes within it.
         while let Some((key, _)) = self.entries.range::<[u8], _>(between(from, to)).next() {
             let key = key.clone();
-            let old = self.entries.remove(&*key);
-            self.bytes -= entry_bytes(key.len(), old.as_ref());
+            let old = self.remove(&key);
             self.save(Undo::Entry(key, old));
         }
 
@@ -203,8 +271,7 @@ impl Elements {
         self.write_ranges_to(writes);
 
         // Growing step by step would copy long values several times. The extra eighth is for lengths and records.
-        let bytes: usize = self.entries.iter().map(|(key, new)| key.len() + new.as_ref().map_or(0, Vec::len)).sum();
-        writes.reserve(bytes + bytes / 8);
+        writes.reserve(self.data_bytes + self.data_bytes / 8);
 
         for (key, new) in &self.entries {
             match new {
@@ -238,7 +305,7 @@ impl Elements {
         let mut changed = Changed { current: None, rest: self.entries.range::<[u8], _>(between(from, to)) };
         changed.advance(backward);
         let stored = store.walk(from, to, backward)?;
-        Ok(Merged { elements: self, stored, changed, backward, last: Last::None, collected: None, counts_values: true })
+        Ok(Merged { elements: self, stored, changed, backward, last: Last::None, collected: None })
     }
 }
 
@@ -271,13 +338,12 @@ pub struct Merged<'e> {
     last: Last,
     /// The memory accounting to charge for stored elements, if the command buffers them.
     collected: Option<&'e Collected>,
-    counts_values: bool,
 }
 
 impl<'e> Merged<'e> {
-    /// Charges the returned elements to `collected`, with or without their values.
-    pub(in crate::command::db) fn counted(self, collected: Option<&'e Collected>, counts_values: bool) -> Merged<'e> {
-        Merged { collected, counts_values, ..self }
+    /// Charges the returned elements to `collected`.
+    pub(in crate::command::db) fn counted(self, collected: Option<&'e Collected>) -> Merged<'e> {
+        Merged { collected, ..self }
     }
 
     /// Returns the next element: store key and value.
@@ -309,8 +375,7 @@ impl<'e> Merged<'e> {
                 let key = self.stored.key().expect("compared above");
                 let value = self.stored.value()?;
                 if let Some(collected) = self.collected {
-                    let value_bytes = if self.counts_values { value.len() } else { 0 };
-                    collected.add(key.len() + value_bytes)?;
+                    collected.add(key.len() + value.len())?;
                 }
                 return Ok(Some((key, value)));
             }

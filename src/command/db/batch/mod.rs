@@ -16,7 +16,7 @@ pub(super) mod elements;
 pub(super) mod in_place;
 pub(super) mod inline_key;
 pub(super) mod keys;
-pub(super) mod large_copy;
+pub(super) mod large_reply;
 pub(super) mod nested;
 pub(super) mod observed;
 pub(super) mod output;
@@ -27,6 +27,8 @@ pub(super) mod receipts;
 pub(super) mod record_access;
 pub(super) mod rights;
 pub(super) mod services;
+pub(super) mod sorter;
+pub(super) mod steps;
 pub(super) mod working_set;
 
 use self::changes::{Called, Change, Message, Notice};

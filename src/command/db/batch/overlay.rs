@@ -119,6 +119,8 @@ pub(in crate::command::db) struct BatchOverlay {
     pub(in crate::command::db) replays_redis_8: bool,
     pub(in crate::command::db) collected: Collected,
     pub(in crate::command::db) memo: Memo,
+    /// The number of [steps](super::steps) that the batch has written.
+    pub(super) steps: u64,
     /// A scratch buffer for store keys.
     pub(in crate::command::db) raw: Vec<u8>,
 }
@@ -178,6 +180,7 @@ impl BatchOverlay {
         self.undo.compacted_in_batch = 0;
         self.layout = None;
         self.changed = false;
+        self.steps = 0;
         self.ran = CommandsRun::None;
         if !self.writes.is_empty() {
             self.writes = WriteBatch::default();

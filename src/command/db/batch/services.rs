@@ -3,6 +3,7 @@
 //! This lets command code be compiled once for all environments. Snapshot readers have their own implementation.
 
 use crate::base::Result;
+use crate::base::memory_pool::MemoryPool;
 use crate::command::db::upkeep::last_use::LastUses;
 use crate::command::db::{Companion, Databases, Upkeep};
 use crate::command::model::format::Kind;
@@ -11,6 +12,7 @@ use crate::command::model::module_settings::ModuleSettings;
 use crate::command::store::Readers;
 use crate::env::Env;
 use std::any::Any;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// Services that batches share, besides the store.
@@ -42,9 +44,24 @@ pub(in crate::command::db) trait BatchServices: Sync {
     fn free_bytes(&self) -> u64 {
         u64::MAX
     }
-    /// Returns whether a large copy is written ahead of its batch.
-    fn copies_in_parts(&self) -> bool {
+    /// Returns whether large results are written in [steps](super::steps).
+    fn writes_in_steps(&self) -> bool {
         false
+    }
+
+    /// Returns whether the disk is down to its reserve for compactions.
+    fn is_disk_nearly_full(&self) -> bool {
+        false
+    }
+
+    /// Returns whether the simulator checks each reply when its command ends.
+    fn is_observed(&self) -> bool {
+        false
+    }
+
+    /// Returns the pool for transient memory. Snapshot readers have none.
+    fn pool(&self) -> Option<&Arc<MemoryPool>> {
+        None
     }
     /// Returns whether expired keys stay in the store at this time.
     fn is_expiry_paused(&self, _now_ms: u64) -> bool {
@@ -92,9 +109,23 @@ impl<E: Env> BatchServices for Databases<E> {
         free.min(self.evictor.limit().unwrap_or(u64::MAX))
     }
 
-    fn copies_in_parts(&self) -> bool {
+    fn writes_in_steps(&self) -> bool {
         // Only the databases of a cluster are reopened.
-        self.store.persistent() && self.following.openings() == 0
+        self.is_on_disk
+            && self.store.persistent()
+            && (self.following.openings() == 0 || self.store.can_await_replication())
+    }
+
+    fn is_disk_nearly_full(&self) -> bool {
+        self.common.lacks_space()
+    }
+
+    fn is_observed(&self) -> bool {
+        self.observer().is_some()
+    }
+
+    fn pool(&self) -> Option<&Arc<MemoryPool>> {
+        Some(self.memory_pool())
     }
 
     fn is_expiry_paused(&self, now_ms: u64) -> bool {

@@ -16,7 +16,7 @@ use std::sync::Arc;
 /// The memory that a changed key or element takes besides its bytes, in each of its copies.
 pub(super) const CHANGE_BYTES: usize = 128;
 
-/// The memory of one batch. Batches without a client, such as those of a replica, are not charged.
+/// The memory of one batch. Maintenance batches are not charged.
 #[derive(Clone, Debug, Default)]
 pub(in crate::command::db) struct WorkingSet {
     memory: Option<Arc<RequestMemory>>,
@@ -24,6 +24,8 @@ pub(in crate::command::db) struct WorkingSet {
     copies: usize,
     /// Whether the running command cannot be repeated, and therefore takes its memory regardless of the limits.
     pub(in crate::command::db) is_forced: bool,
+    /// How much a replica may take regardless of the limits, because it has no session that could wait.
+    pub(in crate::command::db) replica_bytes_max: usize,
     /// The replies of completed commands and the Lua state.
     other_bytes: usize,
     /// The whole working set at the end of the last command.
@@ -56,7 +58,7 @@ impl WorkingSet {
     fn grow(&self, total: usize) -> Result<()> {
         match &self.memory {
             Some(memory) if memory.try_reserve(total) => {}
-            Some(memory) if self.is_forced => memory.set(memory.buffers(), total),
+            Some(memory) if self.is_forced || total <= self.replica_bytes_max => memory.set(memory.buffers(), total),
             Some(memory) => {
                 memory.set_shortage(total);
                 return Err(Error::invalid_argument("the memory pool is exhausted"));
@@ -74,7 +76,11 @@ impl WorkingSet {
 impl BatchOverlay {
     #[inline]
     fn changed_bytes(&self) -> usize {
-        self.records.bytes + self.elements.bytes
+        // Unlike elements, records stay in the overlay while the engine copies the write. A replica counts them twice,
+        // because its limit leaves no margin for that.
+        let record_bytes = self.records.bytes * if self.collected.working_set.replica_bytes_max > 0 { 2 } else { 1 };
+        // A command that writes in steps may log far more than it buffers.
+        (record_bytes + self.elements.bytes()).max(self.logged.bytes().len())
     }
 }
 
@@ -94,6 +100,44 @@ impl Ctx<'_> {
         }
         set.settled_bytes = set.other_bytes + changed_bytes * set.copies;
         set.reserve(0).map_err(|_| Failure::Unlocked)
+    }
+
+    /// Returns how much the running command's changes have added to the working set.
+    #[inline]
+    fn unsettled_bytes(&self) -> usize {
+        let set = &self.work.collected.working_set;
+        (set.other_bytes + self.work.changed_bytes() * set.copies).saturating_sub(set.settled_bytes)
+    }
+
+    /// Reserves memory for the changes so far. Commands call this if their arguments do not bound their changes.
+    #[inline]
+    pub(in crate::command) fn reserve_changes(&self) -> Outcome {
+        self.reserve_deletions(0, 0)
+    }
+
+    /// Like [`reserve_changes`](Self::reserve_changes), plus `count` deletions of elements with names of `name_bytes`.
+    #[inline]
+    pub(in crate::command) fn reserve_deletions(&self, count: u64, name_bytes: usize) -> Outcome {
+        let bytes =
+            self.unsettled_bytes() + self.work.collected.total() + count as usize * self.deletion_bytes(name_bytes);
+        Ok(self.work.collected.working_set.reserve(bytes)?)
+    }
+
+    /// Returns the memory that deleting an element takes until the commit.
+    #[inline]
+    pub(super) fn deletion_bytes(&self, name_bytes: usize) -> usize {
+        const KEY_PREFIX_BYTES: usize = 24;
+        (CHANGE_BYTES + KEY_PREFIX_BYTES + name_bytes) * self.work.collected.working_set.copies.max(2)
+    }
+
+    /// Returns how much more memory the running command can count on, though it may have to wait for it.
+    pub(super) fn spare_bytes(&self) -> usize {
+        // With full caches, the hard limit is twice the shared limit.
+        let of_pool = self.shared.pool().map_or(usize::MAX, |pool| (pool.shared_limit() / 4).saturating_mul(7));
+        // A pipeline can commit its earlier commands first, but a transaction or script cannot.
+        let is_atomic = self.is_called || self.work.logged.is_transaction;
+        let earlier = if is_atomic { self.work.collected.working_set.settled_bytes } else { 0 };
+        of_pool.saturating_sub(earlier + self.unsettled_bytes()).min(self.work.collected.bytes_left().saturating_mul(2))
     }
 
     /// Reserves memory for a reply that is about to grow to `bytes`.
@@ -118,7 +162,7 @@ impl Ctx<'_> {
     #[doc(hidden)]
     pub fn request_memory(&self) -> Option<&RequestMemory> {
         let set = &self.work.collected.working_set;
-        if set.is_forced { None } else { set.memory.as_deref() }
+        if set.is_forced || set.replica_bytes_max > 0 { None } else { set.memory.as_deref() }
     }
 }
 

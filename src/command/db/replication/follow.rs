@@ -25,6 +25,7 @@ use crate::command::db::{Context, Databases, Executed, Plan};
 use crate::command::model::failure::FailureKind;
 use crate::command::model::number::parse_integer;
 use crate::command::model::propagation;
+use crate::command::model::request_memory::RequestMemory;
 use crate::command::registry::Spec;
 use crate::env::Env;
 use crate::lsm::WriteBatch;
@@ -33,11 +34,17 @@ use crate::replication::StreamPosition;
 use crate::resp::{Encoder, Protocol};
 use std::ops::Range;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// A time before every expiry.
 const BEFORE_ANY_EXPIRY: Context = Context { now_ms: 0, seed: 0 };
 /// Maximum buffer capacity retained between batches.
 const BYTES_KEPT: usize = 4 << 20;
+
+/// A change exists in the batch's overlay and in the write batch.
+const CHANGE_COPIES: usize = 2;
+const LACKS_MEMORY: &str = "OOM this replica does not have enough memory for it";
 
 /// Finds the function of a request. Returns `None` if there is no such data command, or the number of arguments is
 /// wrong.
@@ -53,6 +60,12 @@ pub struct Diverged {
 }
 
 impl Diverged {
+    /// Returns whether the batch failed because it did not fit in memory.
+    #[doc(hidden)]
+    pub fn lacks_memory(&self) -> bool {
+        self.error == LACKS_MEMORY
+    }
+
     /// Returns whether the data has diverged from the master's. If not, this server cannot apply the command at all.
     #[doc(hidden)]
     pub fn is_of_data(&self) -> bool {
@@ -86,6 +99,7 @@ pub struct Follower<'d, E: Env> {
     db: usize,
     is_in_transaction: bool,
     plan: Plan,
+    memory: Arc<RequestMemory>,
     replies: Encoder,
     requests: Vec<Request>,
     /// The arguments of all requests, and the end of each.
@@ -102,6 +116,10 @@ impl<'d, E: Env> Follower<'d, E> {
     /// Creates a follower that applies commands to `databases` during `term`, starting with `database` selected. `find`
     /// looks up command handlers, for example [`find_command`](crate::command::find_command).
     pub fn new(env: E, databases: &'d Databases<E>, term: u64, database: u32, find: FindCommand) -> Follower<'d, E> {
+        // Replies are discarded, so large ones need not be encoded.
+        let mut replies = Encoder::new(Protocol::Resp2);
+        replies.allow_deferring();
+        let memory = Arc::new(RequestMemory::new(databases.memory_pool()));
         Follower {
             env,
             databases,
@@ -109,8 +127,9 @@ impl<'d, E: Env> Follower<'d, E> {
             term,
             db: database as usize,
             is_in_transaction: false,
-            plan: Plan::new(),
-            replies: Encoder::new(Protocol::Resp2),
+            plan: Plan::charged_to(memory.clone(), CHANGE_COPIES),
+            memory,
+            replies,
             requests: Vec::new(),
             bytes: Vec::new(),
             ends: Vec::new(),
@@ -138,6 +157,23 @@ impl<'d, E: Env> Follower<'d, E> {
     /// Returns whether no command waits for [`commit`](Self::commit).
     pub fn is_empty(&self) -> bool {
         self.requests.is_empty() && self.functions.is_empty() && self.relayed.is_empty()
+    }
+
+    /// Returns the memory of the queued commands.
+    fn queued_bytes(&self) -> usize {
+        // While a transaction arrives, its buffers grow by doubling, and the allocator retains the outgrown ones.
+        let growth = if self.is_in_transaction { 3 } else { 1 };
+        let text_bytes = (self.bytes.len() + self.relayed.len()) * growth;
+        // The commit adds a slice for each argument.
+        text_bytes + size_of_val(&self.requests[..]) + 3 * size_of_val(&self.ends[..])
+    }
+
+    /// Returns how much more memory the next batch may take. In all, it may take half of the process's limit.
+    pub(in crate::command) fn spare_bytes(&self) -> usize {
+        match self.databases.common.changed_bytes_max.load(Ordering::Relaxed) as usize {
+            0 => usize::MAX,
+            third => (third + third / 2).saturating_sub(self.queued_bytes()),
+        }
     }
 
     /// Returns whether the next batch changes any function library.
@@ -211,6 +247,8 @@ impl<'d, E: Env> Follower<'d, E> {
 
         // New keys count as used now.
         databases.begin_uses(self.env.wall().millis());
+        self.memory.set(self.queued_bytes(), 0);
+        self.plan.work.collected.working_set.replica_bytes_max = self.spare_bytes();
         self.plan.clear();
         for request in &self.requests {
             self.plan.add(request.spec, &args[request.args.clone()]);
@@ -270,6 +308,13 @@ impl<'d, E: Env> Follower<'d, E> {
         self.function_requests.clear();
         self.relayed.clear();
         self.relayed.shrink_to(BYTES_KEPT);
+        self.replies.clear(BYTES_KEPT);
+        if self.memory.bytes() > BYTES_KEPT {
+            self.plan = Plan::charged_to(self.memory.clone(), CHANGE_COPIES);
+            self.requests.shrink_to_fit();
+            self.ends.shrink_to_fit();
+        }
+        self.memory.set(0, 0);
     }
 }
 
@@ -290,6 +335,9 @@ fn run_all<E: Env>(
 
         let args = &args[request.args.clone()];
         let executed = batch.execute(request.db, request.run, request.spec, args, replies);
+        if executed == Executed::Unlocked && batch.plan.lacks_memory() {
+            return Ok(BatchRun::Diverged(Diverged { command: request.spec.name, error: LACKS_MEMORY.to_owned() }));
+        }
         if executed == Executed::Unlocked {
             return Ok(BatchRun::LacksLocks);
         }

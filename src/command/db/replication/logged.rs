@@ -180,7 +180,7 @@ impl Ctx<'_> {
         let reply_start = out.len();
         let counted_before = self.work.output.tally.changed;
 
-        self.work.collected.begin(writes);
+        self.work.collected.begin(spec);
         let result = run(self, args, out).map_err(|failure| self.work.collected.explain(spec.name, failure));
         let result = self.settle_memory(result, out.len().saturating_sub(reply_start));
 

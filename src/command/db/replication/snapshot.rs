@@ -42,9 +42,15 @@ pub struct DatabaseSnapshot {
 pub type VisitKeyOf<'v> = dyn FnMut(&mut Ctx<'_>, &[u8]) -> Outcome + 'v;
 
 /// Issues numbers for data that is never written.
-struct SnapshotServices {
+pub(in crate::command::db) struct SnapshotServices {
     next_number: AtomicU64,
     limits: Limits,
+}
+
+impl Default for SnapshotServices {
+    fn default() -> SnapshotServices {
+        SnapshotServices { next_number: AtomicU64::new(FIRST_UNWRITTEN_NUMBER), limits: Limits::default() }
+    }
 }
 
 impl BatchServices for SnapshotServices {
@@ -178,8 +184,7 @@ impl DatabaseSnapshot {
     fn look_with(&self, work: &mut BatchOverlay, db: usize, key: &[u8], visit: &mut VisitKeyOf<'_>) -> Outcome {
         work.reset();
 
-        let services =
-            SnapshotServices { next_number: AtomicU64::new(FIRST_UNWRITTEN_NUMBER), limits: Limits::default() };
+        let services = SnapshotServices::default();
         let context = Context { now_ms: self.now_ms, seed: 0 };
         let mut ctx = Ctx::unlocked(&*self.store, &services, &self.state, work, context, db);
         ctx.command = "save";

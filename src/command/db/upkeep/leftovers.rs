@@ -1,5 +1,5 @@
 //! [`Leftovers`]: the data of unfinished [loads](crate::command::db::Loading) and
-//! [copies](crate::command::db::batch::large_copy), which maintenance deletes.
+//! [stepwise commands](crate::command::db::batch::steps), which maintenance deletes.
 //!
 //! **Invariant:** a load's data is written or deleted only if the databases have not been reopened since it started,
 //! because reopened databases may reuse its epochs. **No checker:** no test reopens the databases during an unfinished
@@ -145,7 +145,11 @@ pub(super) fn copy_markers(store: &dyn Store) -> Result<Vec<(Vec<u8>, Vec<u8>)>>
 fn delete_marked_copies<E: Env>(databases: &Databases<E>, plan: &mut Plan) -> Result<()> {
     let store = &*databases.store;
     for (marker, key) in copy_markers(store)? {
-        // A running copy holds its key's lock, and its commit deletes the marker.
+        // A running command holds its key's lock, and its commit deletes the marker. Waiting for it would delay expiry.
+        if !databases.locks.is_free(&key) {
+            databases.leftovers.note_copy_marker();
+            continue;
+        }
         plan.clear();
         plan.add_key(&key);
         let _locked = databases.locks.lock(plan);

@@ -75,7 +75,10 @@ pub fn payload_of(ctx: &mut Ctx<'_>, key: &[u8], compresses: bool) -> Result<Opt
 
 fn dump(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     match payload_of(ctx, args[1], true)? {
-        Some(payload) => out.bulk(&payload),
+        Some(payload) => {
+            ctx.hold_reply(payload.len())?;
+            out.bulk(&payload);
+        }
         None => out.null(),
     }
     Ok(())
@@ -225,7 +228,7 @@ fn take(ctx: &mut Ctx<'_>, key: &[u8], payload: &[u8], expiry: Option<u64>) -> R
     let mut builder = ValueBuilder::new(rdb::payload_kind(payload).ok_or(BAD_DATA)?, expiry);
     let read = rdb::read_payload(payload, &mut |piece| {
         if builder.gather(piece) {
-            builder.put(ctx, key).map_err(refusal)?;
+            builder.put(ctx, key).and_then(|()| step(ctx, key)).map_err(refusal)?;
         }
         Ok(())
     });
@@ -238,6 +241,12 @@ fn take(ctx: &mut Ctx<'_>, key: &[u8], payload: &[u8], expiry: Option<u64>) -> R
         Failure::Text(_) => BAD_DATA,
         failure => failure,
     })
+}
+
+/// Takes a [step](Ctx::step) in a value that is being restored.
+fn step(ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
+    let split = ctx.header(key)?.and_then(|header| header.split);
+    split.map_or(Ok(()), |(id, _)| ctx.step(key, id))
 }
 
 /// As [`take`], for the value of a module. Type-specific errors are passed on to the client.

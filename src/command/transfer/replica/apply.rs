@@ -38,6 +38,8 @@ const ONE_GROUP: &str = "create the cluster with --cluster-groups 1";
 pub struct StreamApplier<'d, E: Env> {
     parser: Parser,
     commands_max: usize,
+    /// Before this offset, each command or transaction is a batch of its own.
+    unbatched_until: u64,
     noop_copies: NoopCopyFilter,
     router: Router<'d, E>,
 }
@@ -89,12 +91,25 @@ impl<'d, E: Env> StreamApplier<'d, E> {
 
         let parser = Parser::new(Limits { bulk_bytes_max: COMMAND_BYTES_MAX as i64, ..Limits::default() });
         let commands_max = env.limit("repl_batch_commands", BATCH_COMMANDS_MAX) as usize;
-        Ok(StreamApplier { parser, commands_max, noop_copies: NoopCopyFilter::default(), router })
+        Ok(StreamApplier { parser, commands_max, unbatched_until: 0, noop_copies: NoopCopyFilter::default(), router })
     }
 
     /// Returns the stream offset after the commands consumed so far.
     pub fn offset(&self) -> u64 {
         self.router.offset
+    }
+
+    /// Applies each command or transaction before `offset` separately, which needs less memory.
+    #[doc(hidden)]
+    pub fn stop_batching_until(&mut self, offset: u64) {
+        self.unbatched_until = offset;
+    }
+
+    /// Returns whether the queued commands and `unparsed_bytes` more are too large for this replica's memory.
+    #[doc(hidden)]
+    pub fn lacks_memory(&self, unparsed_bytes: usize) -> bool {
+        // Unparsed bytes are copied for the batch, and again for sub-replicas.
+        self.router.followers.iter().flatten().any(|(follower, _)| follower.spare_bytes() <= 3 * unparsed_bytes)
     }
 
     /// Returns whether the terms of all targets are over.
@@ -115,7 +130,8 @@ impl<'d, E: Env> StreamApplier<'d, E> {
         let ahead = router.followers.iter().flatten().filter(|(_, from)| *from > offset).map(|(_, from)| from - offset);
         let stop = ahead.min().and_then(|bytes| usize::try_from(bytes).ok()).filter(|bytes| *bytes <= buffer.len());
         let end = stop.unwrap_or(buffer.len());
-        let parsed = parser.parse(&mut buffer[..end], self.commands_max, BATCH_BYTES_MAX);
+        let commands_max = if offset < self.unbatched_until { 1 } else { self.commands_max };
+        let parsed = parser.parse(&mut buffer[..end], commands_max, BATCH_BYTES_MAX);
         parsed.map_err(|(_, error)| format!("after offset {offset}: {error}"))?;
         let mut args = Vec::new();
         for number in 0..parser.len() {

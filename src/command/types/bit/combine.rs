@@ -3,6 +3,7 @@
 use crate::command::db::{Class, Ctx};
 use crate::command::model::format::Encoding;
 use crate::command::types::string::Body;
+use crate::command::types::string::format::PIECE_BYTES;
 use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
 use std::ops::ControlFlow;
@@ -22,10 +23,10 @@ macro_rules! bytewise {
     };
 }
 
-/// Combines the result so far with the next string.
-fn combine(ctx: &Ctx<'_>, result: &mut [u8], next: &Body<'_>, combine: Combine) -> Outcome {
+/// Combines the result so far with the next string, starting at its byte `from`.
+fn combine(ctx: &Ctx<'_>, from: u64, result: &mut [u8], next: &Body<'_>, combine: Combine) -> Outcome {
     let mut at = 0;
-    next.visit(ctx, 0, next.len(), &mut |part| {
+    next.visit(ctx, from, from + result.len() as u64, &mut |part| {
         combine(&mut result[at..], part);
         at += part.len();
         ControlFlow::Continue(())
@@ -72,29 +73,29 @@ impl BitOperation {
         Err(Failure::Message(format!("ERR BITOP {} must be called with {wanted}.", String::from_utf8_lossy(&name))))
     }
 
-    /// Computes the result into `result`, which must be zeroed.
-    fn run(self, ctx: &Ctx<'_>, result: &mut [u8], first: &Body<'_>, later: &[Body<'_>]) -> Outcome {
+    /// Computes the bytes from offset `from` on into `result`, which must be zeroed.
+    fn run(self, ctx: &Ctx<'_>, from: u64, result: &mut [u8], first: &Body<'_>, later: &[Body<'_>]) -> Outcome {
         let copied: Combine = bytewise!(|_, b| b);
         match self {
             BitOperation::All(operation) => {
-                combine(ctx, result, first, copied)?;
+                combine(ctx, from, result, first, copied)?;
                 for source in later {
-                    combine(ctx, result, source, operation)?;
+                    combine(ctx, from, result, source, operation)?;
                 }
                 Ok(())
             }
-            BitOperation::Not => combine(ctx, result, first, bytewise!(|_, b| !b)),
+            BitOperation::Not => combine(ctx, from, result, first, bytewise!(|_, b| !b)),
             BitOperation::First(operation) => {
                 for source in later {
-                    combine(ctx, result, source, bytewise!(|a, b| a | b))?;
+                    combine(ctx, from, result, source, bytewise!(|a, b| a | b))?;
                 }
-                combine(ctx, result, first, operation)
+                combine(ctx, from, result, first, operation)
             }
             BitOperation::One => {
                 let mut seen = vec![0; result.len()];
                 for source in std::iter::once(first).chain(later) {
                     let mut at = 0;
-                    source.visit(ctx, 0, source.len(), &mut |part| {
+                    source.visit(ctx, from, from + result.len() as u64, &mut |part| {
                         for (next, (once, seen)) in part.iter().zip(result[at..].iter_mut().zip(&mut seen[at..])) {
                             *once = *once & !next | next & !*seen;
                             *seen |= next;
@@ -116,9 +117,15 @@ pub(super) fn bitop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Out
     ctx.reads(true);
     let sources = sources.iter().map(|source| Body::open_or_new(ctx, source)).collect::<Result<Vec<_>, _>>()?;
     ctx.reads(false);
-    let mut result = vec![0; sources.iter().map(Body::len).max().unwrap_or(0) as usize];
+    let len = sources.iter().map(Body::len).max().unwrap_or(0) as usize;
+    out.integer(len as i64);
+    if len / 2 > ctx.step_budget().bytes() {
+        return store_in_steps(ctx, key, operation, &sources, len);
+    }
+
+    let mut result = vec![0; len];
     if !result.is_empty() {
-        operation.run(ctx, &mut result, &sources[0], &sources[1..])?;
+        operation.run(ctx, 0, &mut result, &sources[0], &sources[1..])?;
         ctx.put_string(key, Encoding::Raw, None, &[&result])?;
         ctx.notify(key, Class::String, "set");
     } else {
@@ -131,6 +138,27 @@ pub(super) fn bitop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Out
         BitOperation::First(_) | BitOperation::One => ctx.propagate_as(&[b"SET", key, &result]),
         BitOperation::All(_) | BitOperation::Not => {}
     }
-    out.integer(result.len() as i64);
+
+    Ok(())
+}
+
+/// Computes and stores a result of `len` bytes, one step at a time.
+fn store_in_steps(ctx: &mut Ctx<'_>, key: &[u8], operation: BitOperation, sources: &[Body<'_>], len: usize) -> Outcome {
+    // If the destination has expired, its deletion must be logged before the result.
+    ctx.header(key)?;
+
+    let step_bytes = ctx.step_budget().bytes().next_multiple_of(PIECE_BYTES);
+    let mut result = Body::new(key);
+    for from in (0..len).step_by(step_bytes) {
+        let mut part = vec![0; step_bytes.min(len - from)];
+        operation.run(ctx, from as u64, &mut part, &sources[0], &sources[1..])?;
+        result.push_step(ctx, &part)?;
+        if matches!(operation, BitOperation::First(_) | BitOperation::One) {
+            ctx.propagate_as(&[if from == 0 { b"SET" } else { b"APPEND" }, key, &part]);
+            ctx.reserve_changes()?;
+        }
+    }
+    result.save(ctx)?;
+    ctx.notify(key, Class::String, "set");
     Ok(())
 }

@@ -5,10 +5,12 @@
 use super::area::{Area, Shape};
 use super::grid::{self, GeoPoint};
 use super::{parse_point, reply_distance, reply_point, unit};
+use crate::base::coding::{get_u64, put_u64};
+use crate::command::db::{SortRow, SortedRows};
 use crate::command::model::arguments::Arguments;
 use crate::command::model::data_errors;
 use crate::command::model::number::integer;
-use crate::command::types::zset::{ScoredMember, Zset, parse_score, store};
+use crate::command::types::zset::{NewZset, Zset, parse_score};
 use crate::command::{Ctx, Failure, Outcome};
 use crate::resp::Encoder;
 use std::ops::ControlFlow;
@@ -182,67 +184,60 @@ impl<'a> Query<'a> {
         Err(Failure::Message(text))
     }
 
-    /// Finds the members, in the requested order.
-    fn run(&self, zset: &mut Zset<'_, '_>) -> Result<Vec<Found>, Failure> {
-        let (Some(middle), Some(shape)) = (self.middle, self.shape) else { return Ok(Vec::new()) };
-        let area = Area { middle, shape };
-        let enough = if self.any { self.count } else { None };
-        let is_enough = |found: &Vec<Found>| enough.is_some_and(|enough| found.len() as u64 >= enough);
-        let mut found = Vec::new();
+    /// Finds the members, in the requested order. Each row has the distance in metres, the member and its score.
+    fn run(&self, zset: &mut Zset<'_, '_>, area: Area) -> Result<SortedRows, Failure> {
+        // `COUNT` without `ANY` implies `ASC`, so that the nearest members are returned.
+        let mut found = zset.sorter(match self.descending.or((self.count.is_some() && !self.any).then_some(false)) {
+            Some(false) => |a, b| a.number.total_cmp(&b.number),
+            Some(true) => |a, b| b.number.total_cmp(&a.number),
+            None => SortRow::unsorted,
+        });
+        let enough = if self.any { self.count.unwrap_or(u64::MAX) } else { u64::MAX };
+        let mut extra = Vec::new();
         for cell in area.cells() {
-            if is_enough(&found) {
+            if found.len() >= enough {
                 break;
             }
             let (low, high) = cell.scores();
             zset.visit_scores(low, high, &mut |score, name| {
-                let point = grid::point_of(score);
-                if let Some(distance) = area.holds(point) {
-                    found.push(Found { name: name.to_vec(), score, point, distance });
+                if let Some(distance) = area.holds(grid::point_of(score)) {
+                    extra.clear();
+                    put_u64(&mut extra, score.to_bits());
+                    found.push(SortRow { number: distance, name, extra: &extra });
                 }
-                if is_enough(&found) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+                if found.len() >= enough { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             })?;
         }
 
-        // `COUNT` without `ANY` implies `ASC`, so that the nearest members are returned.
-        let descending = self.descending.or((self.count.is_some() && !self.any).then_some(false));
-        match descending {
-            Some(false) => found.sort_by(|a, b| a.distance.total_cmp(&b.distance)),
-            Some(true) => found.sort_by(|a, b| b.distance.total_cmp(&a.distance)),
-            None => {}
-        }
-        found.truncate(self.count.map_or(usize::MAX, |count| usize::try_from(count).unwrap_or(usize::MAX)));
+        let mut found = found.finish()?;
+        found.truncate(self.count.unwrap_or(u64::MAX));
         Ok(found)
     }
 
-    fn reply(&self, found: &[Found], out: &mut Encoder) {
-        let extras = [self.with_distance, self.with_score, self.with_point].iter().filter(|extras| **extras).count();
-        out.array(found.len());
-        for member in found {
+    fn reply(&self, ctx: &Ctx<'_>, found: SortedRows, out: &mut Encoder) -> Outcome {
+        let Query { with_distance, with_score, with_point, unit, .. } = *self;
+        let extras = [with_distance, with_score, with_point].iter().filter(|extras| **extras).count();
+        out.array(found.len() as usize);
+        found.reply(ctx, out, move |row, out| {
             if extras > 0 {
                 out.array(1 + extras);
             }
-            out.bulk(&member.name);
-            if self.with_distance {
-                reply_distance(member.distance / self.unit, out);
+            out.bulk(row.name);
+            if with_distance {
+                reply_distance(row.number / unit, out);
             }
-            if self.with_score {
-                out.integer(member.score as i64);
+            if with_score {
+                out.integer(score_of(row) as i64);
             }
-
-            if self.with_point {
-                reply_point(member.point, out);
+            if with_point {
+                reply_point(grid::point_of(score_of(row)), out);
             }
-        }
+        })
     }
 }
 
-/// A member within the area.
-struct Found {
-    name: Vec<u8>,
-    score: f64,
-    point: GeoPoint,
-    /// The distance from the centre, in metres.
-    distance: f64,
+fn score_of(row: SortRow<'_>) -> f64 {
+    f64::from_bits(get_u64(row.extra, 0).expect("each row has a score"))
 }
 
 /// Implements all `GEORADIUS` and `GEOSEARCH` variants.
@@ -254,16 +249,19 @@ pub(super) fn search(ctx: &mut Ctx<'_>, kind: GeoCommand, args: &[&[u8]], out: &
     let options = query.begin(zset.as_ref(), kind, args)?;
     query.parse(zset.as_ref(), kind, &args[options..])?;
     query.check(kind, args[0])?;
-    let found = zset.as_mut().map_or(Ok(Vec::new()), |zset| query.run(zset))?;
-    drop(zset);
-    let Some(target) = query.target else {
-        query.reply(&found, out);
-        return Ok(());
+    let mut found = match (&mut zset, query.middle, query.shape) {
+        (Some(zset), Some(middle), Some(shape)) => query.run(zset, Area { middle, shape })?,
+        _ => SortedRows::default(),
     };
-    let scored = |found: Found| (if target.distances { found.distance / query.unit } else { found.score }, found.name);
-    let mut entries: Vec<ScoredMember> = found.into_iter().map(scored).collect();
-    entries.sort_by(|a, b| a.0.total_cmp(&b.0).then_with(|| a.1.cmp(&b.1)));
+    drop(zset);
+    let Some(target) = query.target else { return query.reply(ctx, found, out) };
+
+    let mut result = NewZset::new(ctx, target.key);
+    while let Some(row) = found.next()? {
+        result.push(if target.distances { row.number / query.unit } else { score_of(row) }, row.name);
+    }
+    drop(found);
     ctx.reads(false);
     let event = if kind == GeoCommand::SearchStore { "geosearchstore" } else { "georadiusstore" };
-    store(ctx, target.key, &entries, event, out)
+    result.store(ctx, event, out)
 }

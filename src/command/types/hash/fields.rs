@@ -10,7 +10,6 @@ use crate::command::types::member_table::format::Cell;
 use crate::command::types::packed;
 use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
-use std::ops::ControlFlow;
 
 /// `HSET` and `HMSET`. Returns the number of new fields.
 pub(super) fn set_all(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<i64, Failure> {
@@ -79,7 +78,9 @@ pub(super) fn hmget(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Out
     let hash = Hash::read(ctx, args[1])?;
     out.array(args.len() - 2);
     for field in &args[2..] {
+        let start = out.len();
         reply_value(ctx, hash.as_ref(), field, out)?;
+        ctx.hold_reply(out.len() - start)?;
     }
     Ok(())
 }
@@ -118,13 +119,12 @@ pub(super) fn reply_all(ctx: &mut Ctx<'_>, args: &[&[u8]], fields: bool, values:
     }
 
     let Some(hash) = hash else { return Ok(()) };
-    hash.walk(ctx, 0, &mut |_, field, cell| {
+    hash.reply_all(ctx, out, move |field, value, out| {
         if fields {
             out.bulk(field);
         }
         if values {
-            out.bulk(cell.value);
+            out.bulk(value);
         }
-        ControlFlow::Continue(())
     })
 }

@@ -4,11 +4,10 @@
 
 use super::data::Hash;
 use crate::command::Outcome;
-use crate::command::db::Ctx;
+use crate::command::db::{Ctx, SortRow, Sorter};
 use crate::command::model::arguments::draw_count;
 use crate::command::types::member_table::{PickRng, check_reply};
 use crate::resp::{Encoder, Protocol};
-use std::ops::ControlFlow;
 
 pub(super) fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let (Some(count), with_values) = draw_count(&args[2..], b"withvalues")? else {
@@ -30,7 +29,7 @@ pub(super) fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -
 
     // With values, RESP3 returns pairs, and RESP2 one flat list.
     let pairs = with_values && out.protocol == Protocol::Resp3;
-    let answer = |field: &[u8], value: &[u8], out: &mut Encoder| {
+    let answer = move |field: &[u8], value: &[u8], out: &mut Encoder| {
         if pairs {
             out.array(2);
         }
@@ -42,22 +41,23 @@ pub(super) fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -
 
     let len = hash.len()?;
     let reply_count = if count < 0 { count.unsigned_abs() } else { len.min(count as u64) };
-    ctx.will_collect(reply_count);
+
     let mut rng = PickRng::new(ctx);
     out.array(reply_count as usize * if with_values && !pairs { 2 } else { 1 });
     if count < 0 {
         let start = out.len();
         return hash.pick_with_repeats(ctx, &mut rng, reply_count, with_values, &mut |field, value| {
             answer(field, value, out);
-            check_reply(out.len() - start)
+            check_reply(ctx, out.len() - start)
         });
     }
 
     if reply_count == len {
-        return hash.walk(ctx, 0, &mut |_, field, cell| {
-            answer(field, cell.value, out);
-            ControlFlow::Continue(())
-        });
+        return hash.reply_all(ctx, out, answer);
     }
-    hash.pick_distinct(ctx, &mut rng, reply_count, &mut |field, cell| answer(field, cell.value, out))
+    let mut picked = Sorter::new(ctx, args[1], SortRow::unsorted);
+    hash.pick_distinct(ctx, &mut rng, reply_count, &mut |name, cell| {
+        picked.push(SortRow { number: 0.0, name, extra: if with_values { cell.value } else { &[] } });
+    })?;
+    picked.finish()?.reply(ctx, out, move |row, out| answer(row.name, row.extra, out))
 }

@@ -151,6 +151,7 @@ impl StoredText {
         match self {
             StoredText::Whole(text) => out.extend_from_slice(text),
             StoredText::Leaves(parts, pages) => {
+                ctx.collected().hold_briefly(self.len())?;
                 out.reserve(self.len());
                 for page in pages {
                     let leaves = parts.read_page(ctx, page)?;

@@ -44,7 +44,7 @@ fn lrange(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         return Ok(());
     };
     out.array((to - from) as usize);
-    list.range_again(ctx, from, to - from, &mut |item| out.bulk(item))
+    list.reply_range(ctx, from, to - from, out)
 }
 
 fn lindex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
@@ -168,6 +168,7 @@ impl Search {
         let mut found = Vec::new();
         let mut skip = self.skip;
         let mut compared = 0;
+        let mut counted = Ok(());
         let count = self.count.unwrap_or(1);
         let start = if self.from == End::Left { 0 } else { len - 1 };
         list.walk(ctx, start, self.from, &mut |item| {
@@ -176,12 +177,14 @@ impl Search {
                     skip -= 1;
                 } else {
                     found.push(if self.from == End::Left { compared } else { len - 1 - compared });
+                    counted = ctx.collected().add(size_of::<u64>());
                 }
             }
             compared += 1;
             let done = found.len() as u64 == count && count > 0 || compared == self.most;
-            if done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            if done || counted.is_err() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
+        counted?;
         Ok(found)
     }
 }

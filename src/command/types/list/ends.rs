@@ -106,8 +106,7 @@ pub(super) fn take(
     count: u64,
     out: &mut Encoder,
 ) -> Outcome {
-    ctx.will_collect(count);
-    list.pop(ctx, end, count, &mut |item| out.bulk(item))?;
+    list.reply_popped(ctx, end, count, out)?;
     ctx.notify(key, Class::List, pop_event(end));
     list.store(ctx)
 }

@@ -13,10 +13,12 @@ use super::format::{ElementPosition, LIMITS, ListLimits, Payload};
 use super::span::{End, Span};
 use super::weight::Weight;
 use crate::base::coding::varint_len;
-use crate::command::db::{Class, Ctx, damaged};
+use crate::command::db::{Class, Ctx, ElementCursor, damaged};
 use crate::command::model::format::{Encoding, Header, Kind};
+use crate::command::types::member_table::Found;
 use crate::command::types::packed::{self, Opened, PackedItems};
 use crate::command::{Failure, Outcome};
+use crate::resp::Encoder;
 use std::ops::ControlFlow;
 
 /// Receives each element, and returns whether to continue.
@@ -94,7 +96,7 @@ impl<'k> List<'k> {
         }
 
         if matches!(&self.repr, Repr::Split(span) if span.is_fragmented()) {
-            self.rewrite(ctx)?;
+            self.rewrite(ctx, |_, _| true)?;
         }
         let header = Header { expiry: self.expiry, ..Header::new(Kind::List) };
         match self.repr {
@@ -167,7 +169,33 @@ impl<'k> List<'k> {
         if left == 0 { Ok(()) } else { Err(damaged("a list has fewer elements than its recorded length").into()) }
     }
 
-    /// Like [`range`](Self::range) from the left, but caches an on-disk list's end elements for repeated reads.
+    /// Like [`range`](Self::range), but stops after one step. Returns a cursor over the remaining elements, if any.
+    fn first_step(
+        &self,
+        ctx: &Ctx<'_>,
+        index: u64,
+        count: u64,
+        from: End,
+        each: &mut dyn FnMut(&[u8]),
+    ) -> Result<Option<ElementCursor>, Failure> {
+        let (Repr::Split(span), 2..) = (&self.repr, count) else {
+            return self.range(ctx, index, count, from, each).map(|()| None);
+        };
+        let mut cursor = span.cursor(ctx, index, count, from)?;
+        let is_complete = cursor.visit(ctx, ctx.step_budget(), |_, item| {
+            each(item);
+            Ok(())
+        })?;
+        Ok((!is_complete).then_some(cursor))
+    }
+
+    /// Replies with `count` elements from an index on, which must all exist.
+    pub(super) fn reply_range(&self, ctx: &mut Ctx<'_>, index: u64, count: u64, out: &mut Encoder) -> Outcome {
+        let rest = self.range_again(ctx, index, count, &mut |item| out.bulk(item))?;
+        reply_rest(ctx, rest, out)
+    }
+
+    /// Like [`first_step`](Self::first_step) from the left, but caches an on-disk list's ends for repeated reads.
     ///
     /// # Errors
     /// Any storage error.
@@ -177,16 +205,17 @@ impl<'k> List<'k> {
         index: u64,
         count: u64,
         each: &mut dyn FnMut(&[u8]),
-    ) -> Outcome {
+    ) -> Result<Option<ElementCursor>, Failure> {
         let trailing = self.len() - index - count;
         let (end, outside) = if index <= trailing { (End::Left, index) } else { (End::Right, trailing) };
         let id = match &self.repr {
             Repr::Split(span) if outside + count <= ITEMS_MAX as u64 && !ctx.is_in_place() => span.id,
-            _ => return self.range(ctx, index, count, End::Left, each),
+            _ => return self.first_step(ctx, index, count, End::Left, each),
         };
         let mut ends = CachedEnds::take(ctx, id).unwrap_or_default();
         let (from, to) = (outside as usize, (outside + count) as usize);
 
+        let mut rest = None;
         if ends.end(end).items().len() >= to {
             let wanted = ends.end(end).items().take(to).skip(from);
             match end {
@@ -202,20 +231,22 @@ impl<'k> List<'k> {
                 }
             }
         } else if outside > 0 {
-            self.range(ctx, index, count, End::Left, each)?;
+            rest = self.first_step(ctx, index, count, End::Left, each)?;
         } else {
             let mut items = Vec::with_capacity(to);
-            self.range(ctx, index, count, End::Left, &mut |item| {
+            rest = self.first_step(ctx, index, count, End::Left, &mut |item| {
                 each(item);
                 items.push(Box::from(item));
             })?;
             if end == End::Left {
                 items.reverse();
             }
-            ends.end_mut(end).fill(items);
+            if rest.is_none() {
+                ends.end_mut(end).fill(items);
+            }
         }
         ends.keep(ctx, id);
-        Ok(())
+        Ok(rest)
     }
 
     // --- changing ---
@@ -253,6 +284,23 @@ impl<'k> List<'k> {
             span.push(ctx, end, item)?;
         }
         Ok(())
+    }
+
+    /// Appends elements to a list that the running command has created, and takes a [step](Ctx::step).
+    pub(in crate::command) fn push_step(&mut self, ctx: &mut Ctx<'_>, items: &Found) -> Outcome {
+        self.push(ctx, End::Right, &items.iter().collect::<Vec<_>>())?;
+        if let Repr::Split(span) = &self.repr { ctx.step(self.key, span.id) } else { Ok(()) }
+    }
+
+    /// Replies with `count` elements from an end, and removes them.
+    pub(super) fn reply_popped(&mut self, ctx: &mut Ctx<'_>, end: End, count: u64, out: &mut Encoder) -> Outcome {
+        if count == 1 || self.weight.is_counted() {
+            return self.pop(ctx, end, count, &mut |item| out.bulk(item));
+        }
+        let index = if end == End::Left { 0 } else { self.len() - 1 };
+        let rest = self.first_step(ctx, index, count, end, &mut |item| out.bulk(item))?;
+        reply_rest(ctx, rest, out)?;
+        self.cut(ctx, end, count)
     }
 
     /// Visits `count` elements from an end, and removes them.
@@ -397,25 +445,50 @@ impl<'k> List<'k> {
         let start = if from == End::Left { 0 } else { last };
         let mut index = start;
         let mut found: Vec<(u64, ElementPosition)> = Vec::new();
+        let found_max = if matches!(self.repr, Repr::Split(_)) {
+            ctx.deletions_max(size_of::<(u64, ElementPosition)>())
+        } else {
+            u64::MAX
+        };
+        let mut matches = 0;
+        let mut last_match = start;
+        let mut others = 0;
+        let mut other_bytes = 0;
         let each = &mut |location: ElementPosition, other: &[u8]| {
             if other == item {
-                found.push((index, location));
+                matches += 1;
+                last_match = index;
+                found.extend((matches <= found_max).then_some((index, location)));
+            } else {
+                others += 1;
+                other_bytes += other.len();
             }
             index = if from == End::Left { index + 1 } else { index.wrapping_sub(1) };
-            if found.len() as u64 == count { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            if matches == count { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         };
-
         match &self.repr {
             Repr::Split(span) => span.walk(ctx, start, from, each)?,
             Repr::Packed(..) => self.walk(ctx, start, from, &mut |other| each(ElementPosition::at(0), other))?,
         }
 
-        if from == End::Right {
-            found.reverse();
+        self.weight.remove(item, matches);
+        let searched = start.min(last_match)..=start.max(last_match);
+        let is_split = matches!(self.repr, Repr::Split(_));
+        if start.abs_diff(last_match) + 1 == matches {
+            self.cut(ctx, from, matches)?;
+        } else if matches > found_max
+            || is_split && ctx.should_rewrite(matches, self.len() - matches, other_bytes / others.max(1), 0)
+        {
+            drop(found);
+            self.rewrite(ctx, |index, other| other != item || !searched.contains(&index))?;
+        } else {
+            if from == End::Right {
+                found.reverse();
+            }
+            ctx.reserve_deletions(matches, 0)?;
+            self.remove_found(ctx, &found)?;
         }
-        self.weight.remove(item, found.len() as u64);
-        self.remove_found(ctx, &found)?;
-        Ok(found.len() as u64)
+        Ok(matches)
     }
 
     /// Removes elements by index and location, in ascending order. Elements at the ends are cut off, so that they leave
@@ -467,14 +540,38 @@ impl<'k> List<'k> {
         Ok(())
     }
 
-    /// Rewrites a split list, packed if it is small. The old elements are deleted with their id.
-    fn rewrite(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
-        let count = self.len();
-        let mut items = Vec::new();
-        self.range(ctx, 0, count, End::Left, &mut |item| items.push(item.to_vec()))?;
+    /// Rewrites a split list with the elements that `keeps` accepts, given their indexes. The list is packed if it is
+    /// small. The old elements are deleted with their id.
+    fn rewrite(&mut self, ctx: &mut Ctx<'_>, keeps: impl Fn(u64, &[u8]) -> bool) -> Outcome {
+        let Repr::Split(span) = &self.repr else { unreachable!("only split lists are rewritten") };
+        let mut cursor = span.cursor(ctx, 0, span.len, End::Left)?;
         *self = List { expiry: self.expiry, ..List::new_with(self.key, self.limits) };
-        self.push(ctx, End::Right, &items.iter().map(Vec::as_slice).collect::<Vec<_>>())
+
+        let mut index = 0;
+        loop {
+            let mut items = Found::default();
+            let is_complete = cursor.visit(ctx, ctx.step_budget(), |_, item| {
+                if keeps(index, item) {
+                    items.push(item);
+                }
+                index += 1;
+                Ok(())
+            })?;
+            self.push_step(ctx, &items)?;
+            if is_complete {
+                return Ok(());
+            }
+        }
     }
+}
+
+/// Completes a reply with the elements that did not fit into its first step.
+fn reply_rest(ctx: &Ctx<'_>, rest: Option<ElementCursor>, out: &mut Encoder) -> Outcome {
+    let Some(rest) = rest else { return Ok(()) };
+    rest.reply_rest(ctx, out, |_, item, out| {
+        out.bulk(item);
+        Ok(())
+    })
 }
 
 /// Returns the offset of the element at `index` in a packed list.

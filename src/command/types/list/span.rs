@@ -10,7 +10,7 @@
 //! `cmd_stretch_miscounted`. **Checked by** `lists_agree_with_a_deque`.
 
 use super::format::{ElementPosition, ListLimits, POSITION_START, Payload};
-use crate::command::db::{Ctx, damaged};
+use crate::command::db::{Ctx, ElementCursor, damaged};
 use crate::command::{Failure, Outcome};
 use crate::lsm::Value;
 use crate::planted;
@@ -125,12 +125,23 @@ impl Span {
 
     /// Visits elements from an index toward the other end until `each` breaks.
     pub(super) fn walk(&self, ctx: &Ctx<'_>, index: u64, from: End, each: OnElement<'_>) -> Outcome {
+        let (low, high) = self.keys_from(ctx, index, from)?;
+        self.walk_keys(ctx, &low, &high, from, each)
+    }
+
+    /// Returns a cursor over `count` elements from an index toward the other end.
+    pub(super) fn cursor(&self, ctx: &Ctx<'_>, index: u64, count: u64, from: End) -> Result<ElementCursor, Failure> {
+        let (low, high) = self.keys_from(ctx, index, from)?;
+        Ok(ElementCursor::new(low, high, from == End::Right, count))
+    }
+
+    /// Returns the store key range from an index to the other end.
+    fn keys_from(&self, ctx: &Ctx<'_>, index: u64, from: End) -> Result<(Vec<u8>, Vec<u8>), Failure> {
         let location = self.locate(ctx, index)?.location;
-        let (low, high) = match from {
+        Ok(match from {
             End::Left => (self.key(ctx, location), self.key(ctx, ElementPosition::at(self.last + 1))),
             End::Right => (self.key(ctx, ElementPosition::at(self.first)), self.key_after(ctx, location)),
-        };
-        self.walk_keys(ctx, &low, &high, from, each)
+        })
     }
 
     /// Visits the elements between two store keys.

@@ -106,6 +106,16 @@ impl<'k> Table<'k> {
         Table { key, header, packed, scratch: Vec::new(), removed: 0, changed: false, hidden_until: None }
     }
 
+    /// Creates an empty table that will replace this one, with the same expiry and encoding.
+    pub(in crate::command) fn replacement(&self) -> Table<'k> {
+        Table::with(self.key, Header { split: None, fields: None, ..self.header }, PackedItems::default())
+    }
+
+    /// Takes a [step](Ctx::step). The running command must have created the table.
+    pub(in crate::command) fn step(&self, ctx: &mut Ctx<'_>) -> Outcome {
+        self.header.split.map_or(Ok(()), |(id, _)| ctx.step(self.key, id))
+    }
+
     /// Opens the table of a key; `None` if there is no such key.
     ///
     /// # Errors
@@ -508,7 +518,7 @@ impl<'k> Table<'k> {
     }
 
     fn shows(&self, cell: &Cell<'_>) -> bool {
-        cell.expiry.zip(self.hidden_until).is_none_or(|(expiry, now_ms)| expiry > now_ms)
+        is_shown(cell, self.hidden_until)
     }
 
     /// Counts the members that are not hidden.
@@ -542,6 +552,7 @@ impl<'k> Table<'k> {
         while due.len() < limit
             && let Some((raw, _)) = walk.next()?
         {
+            ctx.collected().hold(raw.len())?;
             due.push(raw);
         }
 
@@ -564,6 +575,7 @@ impl<'k> Table<'k> {
                 ctx.also_propagate(&[b"HDEL", self.key, element(self.header.kind, &member[SORT_KEY_AT..], &stored)?.0]);
             }
             ctx.delete_element(&member);
+            ctx.reserve_changes()?;
             self.resize(-1);
         }
 
@@ -577,6 +589,10 @@ impl<'k> Table<'k> {
         self.header.fields = next_time(ctx, id, next)?;
         Ok(due.len())
     }
+}
+
+fn is_shown(cell: &Cell<'_>, hidden_until: Option<u64>) -> bool {
+    cell.expiry.zip(hidden_until).is_none_or(|(expiry, now_ms)| expiry > now_ms)
 }
 
 /// Returns the expiry index key for the field at `sort_key`.

@@ -22,6 +22,8 @@ const WINDOW_INDEX_BOUND: u64 = 16;
 pub(super) const PICK_ATTEMPTS_MAX: usize = 200;
 /// One random pick costs as much as scanning this many members.
 const PICK_STEPS: u64 = 64;
+/// The memory overhead of remembering that a member was picked.
+pub(super) const SEEN_BYTES: usize = 48;
 /// The longest reply that may repeat members.
 const REPLY_BYTES_MAX: usize = 1 << 30;
 
@@ -47,11 +49,11 @@ impl PickRng {
 ///
 /// # Errors
 /// The reply is too long.
-pub(in crate::command) fn check_reply(len: usize) -> Outcome {
+pub(in crate::command) fn check_reply(ctx: &Ctx<'_>, len: usize) -> Outcome {
     if len > REPLY_BYTES_MAX {
         return Err(Failure::Text("ERR reply is longer than 1 GiB, ask for fewer"));
     }
-    Ok(())
+    Ok(ctx.collected().hold_briefly(len)?)
 }
 
 /// Receives a member and its cell.
@@ -121,11 +123,14 @@ impl Table<'_> {
         if self.is_large_for(count)? {
             let mut seen = BTreeSet::new();
             while (seen.len() as u64) < count {
+                let mut bytes = 0;
                 self.pick_random(ctx, rng, &mut |member, cell| {
                     if seen.insert(member.to_vec()) {
+                        bytes = SEEN_BYTES + member.len();
                         take(member, cell);
                     }
                 })?;
+                ctx.collected().hold(bytes)?;
             }
             return Ok(());
         }
@@ -166,11 +171,15 @@ impl Table<'_> {
         }
 
         let mut all = Found::default();
+        let mut counted = Ok(());
         self.walk(ctx, 0, &mut |_, member, cell| {
+            let value = if with_values { cell.value } else { &[] };
             all.push(member);
-            all.push(if with_values { cell.value } else { &[] });
-            ControlFlow::Continue(())
+            all.push(value);
+            counted = ctx.collected().add(member.len() + value.len());
+            if counted.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
+        counted?;
         for _ in 0..count {
             let at = rng.below(all.len() as u64 / 2) as usize * 2;
             take(all.get(at), all.get(at + 1))?;

@@ -11,9 +11,10 @@
 //! removal increments that counter, so commands that remove members need not know about samples. New members become
 //! eligible with the next range. **Tripped by** `cmd_sample_stale`.
 
-use super::random::{PICK_ATTEMPTS_MAX, PickRng, WINDOW_MEMBERS, window};
+use super::random::{PICK_ATTEMPTS_MAX, PickRng, SEEN_BYTES, WINDOW_MEMBERS, window};
 use super::{Found, Table, element};
 use crate::command::db::{Companion, Ctx};
+use crate::command::types::member::LONG_BYTES_MIN;
 use crate::command::types::member_table::format::SORT_KEY_AT;
 use crate::command::{Failure, Outcome};
 use crate::planted;
@@ -58,6 +59,12 @@ impl Sample {
         let at = self.left.swap_remove(rng.below(self.left.len() as u64) as usize);
         self.members.get(at as usize)
     }
+}
+
+/// Applies [`Ctx::should_rewrite`] to a set whose members resemble those in `sample`.
+fn should_rewrite(ctx: &Ctx<'_>, removed: u64, kept: u64, sample: &Found) -> bool {
+    let bytes = sample.text_bytes() / sample.len();
+    ctx.should_rewrite(removed, kept, bytes, bytes.min(LONG_BYTES_MIN))
 }
 
 impl Table<'_> {
@@ -110,36 +117,85 @@ impl Table<'_> {
         }
         let mut seen = BTreeSet::new();
         while (seen.len() as u64) < count {
+            let mut bytes = 0;
             self.pick_cached(ctx, rng, &mut |member| {
                 if seen.insert(member.to_vec()) {
+                    bytes = SEEN_BYTES + member.len();
                     take(member);
                 }
             })?;
+            ctx.collected().hold(bytes)?;
         }
         Ok(())
     }
 
-    /// Moves `count` random members to `popped`. The table must have more than `count` members, none with an expiry.
+    /// Removes `count` random members and passes them to `take`, a step at a time. The set must have more than
+    /// `count` members.
     ///
     /// # Errors
-    /// Any storage error.
+    /// Any error from the store or from `take`.
     pub(in crate::command) fn pop_several(
         &mut self,
         ctx: &mut Ctx<'_>,
         rng: &mut PickRng,
         count: u64,
-        popped: &mut Found,
+        take: &mut dyn FnMut(&mut Ctx<'_>, &Found) -> Outcome,
     ) -> Outcome {
-        if self.is_large_for(count)? {
-            for _ in 0..count {
-                self.pop(ctx, rng, popped)?;
+        let len = self.len()?;
+        let mut wanted = count;
+        let mut popped = Found::default();
+        let mut rewrites = false;
+        while wanted > 0 && !rewrites && self.is_large_for(wanted)? {
+            let mut budget = ctx.step_budget();
+            while wanted > 0 {
+                self.pop(ctx, rng, &mut popped)?;
+                wanted -= 1;
+                if budget.spend(popped.get(popped.len() - 1).len()).is_break() {
+                    ctx.yield_thread();
+                    break;
+                }
             }
-            return Ok(());
+            take(ctx, &popped)?;
+            rewrites = should_rewrite(ctx, wanted, len - count, &popped);
+            popped.clear();
         }
 
-        self.pick_distinct(ctx, rng, count, &mut |member, _| popped.push(member))?;
-        for member in popped.iter() {
-            self.remove_known(ctx, member)?;
+        // Selection sampling: take each member with the probability `wanted / unseen`.
+        let mut unseen = self.len()?;
+        let mut replacement = None;
+        let mut next = Some(0);
+        while let Some(from) = next
+            && (wanted > 0 || replacement.is_some())
+        {
+            let mut members = Found::default();
+            next = self.visit_step(ctx, from, |member| members.push(member))?;
+            if next.is_some() {
+                ctx.yield_thread();
+                // Members are ordered by hash, so those of the first step have typical lengths.
+                if from == 0 && (rewrites || should_rewrite(ctx, wanted, len - count, &members)) {
+                    replacement = Some(self.replacement());
+                }
+            }
+
+            for member in members.iter() {
+                if rng.below(unseen.max(1)) < wanted {
+                    wanted -= 1;
+                    popped.push(member);
+                    if replacement.is_none() {
+                        self.remove_known(ctx, member)?;
+                    }
+                } else if let Some(replacement) = &mut replacement {
+                    replacement.add_unknown(ctx, member)?;
+                    replacement.step(ctx)?;
+                }
+                unseen = unseen.saturating_sub(1);
+            }
+            take(ctx, &popped)?;
+            popped.clear();
+        }
+
+        if let Some(replacement) = replacement {
+            *self = replacement;
         }
         Ok(())
     }

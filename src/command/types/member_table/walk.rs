@@ -1,8 +1,8 @@
 //! Ordered iteration over one table, or over several in lockstep.
 
 use super::format::{self, Cell, SORT_KEY_AT};
-use super::{PackedMember, Table, element};
-use crate::command::db::{Ctx, Merged};
+use super::{PackedMember, Table, element, is_shown};
+use crate::command::db::{Ctx, ElementCursor, Merged};
 use crate::command::model::format::{Encoding, Kind};
 use crate::command::model::number::parse_integer;
 use crate::command::types::member;
@@ -27,6 +27,59 @@ impl Table<'_> {
             true => visit(hash, member, cell),
             false => ControlFlow::Continue(()),
         })
+    }
+
+    /// Visits one step of the members with a hash of at least `from`. Returns where the next step starts, if any.
+    pub(in crate::command) fn visit_step(
+        &self,
+        ctx: &Ctx<'_>,
+        from: u32,
+        mut visit: impl FnMut(&[u8]),
+    ) -> Result<Option<u32>, Failure> {
+        let mut budget = ctx.step_budget();
+        let mut last = None;
+        let mut next = None;
+        self.walk(ctx, from, &mut |hash, member, _| {
+            if last.is_some_and(|last| hash != last) {
+                next = Some(hash);
+                return ControlFlow::Break(());
+            }
+            visit(member);
+            last = budget.spend(member.len()).is_break().then_some(hash);
+            ControlFlow::Continue(())
+        })?;
+        Ok(next)
+    }
+
+    /// Completes a reply by passing each member and its value to `encode`.
+    pub(in crate::command) fn reply_all(
+        &self,
+        ctx: &Ctx<'_>,
+        out: &mut Encoder,
+        encode: impl Fn(&[u8], &[u8], &mut Encoder) + Send + Sync + 'static,
+    ) -> Outcome {
+        let Some((id, _)) = self.header.split else {
+            return self.walk(ctx, 0, &mut |_, member, cell| {
+                encode(member, cell.value, out);
+                ControlFlow::Continue(())
+            });
+        };
+
+        let kind = self.header.kind;
+        let hidden_until = self.hidden_until;
+        let encode = move |raw: &[u8], stored: &[u8], out: &mut Encoder| {
+            let (member, cell) = element(kind, &raw[SORT_KEY_AT..], stored)?;
+            if is_shown(&cell, hidden_until) {
+                encode(member, cell.value, out);
+            }
+            Ok(())
+        };
+        let (low, high) = member_keys(ctx, id, 0, None);
+        let mut cursor = ElementCursor::new(low, high, false, u64::MAX);
+        if cursor.visit(ctx, ctx.step_budget(), |raw, stored| encode(raw, stored, out))? {
+            return Ok(());
+        }
+        cursor.reply_rest(ctx, out, encode)
     }
 
     /// Returns an exclusive upper hash bound for one scan call if many tombstones follow `from`, to limit the work per

@@ -1,13 +1,13 @@
 //! Intersections, unions and differences of several sets, which are returned or stored.
 //!
 //! All sets are ordered by hash and scanned in lockstep, and when one has a gap the others seek past it. An
-//! intersection therefore costs as much as scanning its smallest set, and needs memory only for the result.
+//! intersection therefore costs as much as scanning its smallest set.
 //!
 //! Source: `t_set.c` of Redis 7.4, for the order of checks and the error texts.
 
 use super::data::Set;
 use crate::base::hash;
-use crate::command::db::{Class, Ctx};
+use crate::command::db::{Class, Ctx, SortRow, SortedRows, Sorter};
 use crate::command::model::arguments::Arguments;
 use crate::command::model::number::{at_least, parse_integer};
 use crate::command::types::member_table::{Found, Ordered, Table};
@@ -145,46 +145,43 @@ fn difference(mut first: Vec<Ordered<'_>>, mut others: Vec<Ordered<'_>>, visit: 
     Ok(())
 }
 
-/// Collects the result. Fails if it exceeds the command's memory budget.
-fn collect(ctx: &mut Ctx<'_>, how: SetOperation, keys: &[&[u8]]) -> Result<Found, Failure> {
-    let mut found = Found::default();
-    let mut counted = Ok(());
-    let collected = ctx.collected().clone();
+/// Collects the result, on disk if it is large.
+fn collect(ctx: &mut Ctx<'_>, how: SetOperation, keys: &[&[u8]]) -> Result<SortedRows, Failure> {
+    let mut found = Sorter::new(ctx, keys[0], SortRow::unsorted);
     combine(ctx, how, keys, &mut |member| {
-        found.push(member);
-        counted = collected.add(member.len());
-        counted.is_ok()
+        found.push(SortRow::new(0.0, member));
+        true
     })?;
-    counted.map_err(|error| collected.explain(ctx.command, error.into()))?;
-    Ok(found)
+    found.finish()
 }
 
 /// `SINTER`, `SUNION` and `SDIFF`.
 pub(super) fn answer(ctx: &mut Ctx<'_>, how: SetOperation, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let found = collect(ctx, how, &args[1..])?;
-    out.set(found.len());
-    found.reply(out);
-    Ok(())
+    out.set(found.len() as usize);
+    found.reply(ctx, out, |row, out| out.bulk(row.name))
 }
 
 /// `SINTERSTORE`, `SUNIONSTORE` and `SDIFFSTORE`.
 pub(super) fn store(ctx: &mut Ctx<'_>, how: SetOperation, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     ctx.reads(true);
     let key = args[1];
-    let found = collect(ctx, how, &args[2..])?;
+    let mut found = collect(ctx, how, &args[2..])?;
+    let len = found.len();
     ctx.reads(false);
     let mut set = Set::new(key);
-    for member in found.iter() {
-        set.add_unknown(ctx, member)?;
+    while let Some(row) = found.next()? {
+        set.add_unknown(ctx, row.name)?;
+        set.step(ctx)?;
     }
 
-    if found.len() > 0 {
+    if len > 0 {
         ctx.notify(key, Class::Set, ctx.command);
         set.save(ctx)?;
     } else {
         ctx.delete(key)?;
     }
-    out.integer(found.len() as i64);
+    out.integer(len as i64);
     Ok(())
 }
 

@@ -8,7 +8,6 @@ use crate::command::model::format::Kind;
 use crate::command::types::packed;
 use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
-use std::ops::ControlFlow;
 
 pub(super) fn sadd(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let mut set = Set::open(ctx, args[1])?.unwrap_or_else(|| Set::new(args[1]));
@@ -90,8 +89,5 @@ pub(super) fn smembers(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> 
     let set = Set::open(ctx, args[1])?;
     out.set(set.as_ref().map_or(Ok(0), |set| set.len())? as usize);
     let Some(set) = set else { return Ok(()) };
-    set.walk(ctx, 0, &mut |_, member, _| {
-        out.bulk(member);
-        ControlFlow::Continue(())
-    })
+    set.reply_all(ctx, out, |member, _, out| out.bulk(member))
 }

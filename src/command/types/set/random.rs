@@ -4,14 +4,13 @@
 
 use super::data::Set;
 use super::members::smembers;
-use crate::command::db::{Class, Ctx};
+use crate::command::db::{Class, Ctx, SortRow, Sorter};
 use crate::command::model::arguments::pop_count;
 use crate::command::model::number::negatable;
 use crate::command::model::propagation::words;
 use crate::command::types::member_table::{Found, PickRng, check_reply};
 use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
-use std::ops::ControlFlow;
 
 pub(super) fn spop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let key = args[1];
@@ -25,11 +24,14 @@ pub(super) fn spop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outc
         return Ok(());
     };
 
-    ctx.will_collect(count.unwrap_or(1));
-    let mut popped = Found::default();
     let mut rng = PickRng::new(ctx);
     match count {
-        None => set.pop(ctx, &mut rng, &mut popped)?,
+        None => {
+            let mut popped = Found::default();
+            set.pop(ctx, &mut rng, &mut popped)?;
+            log_removed(ctx, key, &popped);
+            popped.reply(out);
+        }
         Some(0) => {
             out.set(0);
             return Ok(());
@@ -41,19 +43,27 @@ pub(super) fn spop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outc
             return ctx.delete(key).map(drop);
         }
         Some(count) => {
-            set.pop_several(ctx, &mut rng, count, &mut popped)?;
-            out.set(popped.len());
+            let mut popped = Sorter::new(ctx, key, SortRow::unsorted);
+            set.pop_several(ctx, &mut rng, count, &mut |ctx, members| {
+                for member in members.iter() {
+                    popped.push(SortRow::new(0.0, member));
+                }
+                log_removed(ctx, key, members);
+                ctx.reserve_changes()
+            })?;
+            out.set(popped.len() as usize);
+            popped.finish()?.reply(ctx, out, |row, out| out.bulk(row.name))?;
         }
     }
 
     ctx.notify(key, Class::Set, "spop");
-    if ctx.is_logged() {
-        ctx.propagate_as(&words(b"SREM", key, popped.iter()));
-    }
+    set.save(ctx)
+}
 
-    set.save(ctx)?;
-    popped.reply(out);
-    Ok(())
+fn log_removed(ctx: &mut Ctx<'_>, key: &[u8], members: &Found) {
+    if ctx.is_logged() && members.len() > 0 {
+        ctx.propagate_as(&words(b"SREM", key, members.iter()));
+    }
 }
 
 pub(super) fn srandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
@@ -80,24 +90,22 @@ pub(super) fn srandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) 
         return set.pick_cached(ctx, &mut rng, &mut |member| out.bulk(member));
     };
     let requested = count.unsigned_abs();
-    ctx.will_collect(requested);
 
     if count < 0 {
         out.array(requested as usize);
         let start = out.len();
         return set.pick_with_repeats(ctx, &mut rng, requested, false, &mut |member, _| {
             out.bulk(member);
-            check_reply(out.len() - start)
+            check_reply(ctx, out.len() - start)
         });
     }
 
     let len = set.len()?;
     out.array(requested.min(len) as usize);
     if requested >= len {
-        return set.walk(ctx, 0, &mut |_, member, _| {
-            out.bulk(member);
-            ControlFlow::Continue(())
-        });
+        return set.reply_all(ctx, out, |member, _, out| out.bulk(member));
     }
-    set.pick_several(ctx, &mut rng, requested, &mut |member| out.bulk(member))
+    let mut picked = Sorter::new(ctx, args[1], SortRow::unsorted);
+    set.pick_several(ctx, &mut rng, requested, &mut |member| picked.push(SortRow::new(0.0, member)))?;
+    picked.finish()?.reply(ctx, out, |row, out| out.bulk(row.name))
 }

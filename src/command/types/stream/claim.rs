@@ -94,6 +94,7 @@ impl Claim<'_> {
         if self.just_ids {
             id.reply(out);
         } else {
+            ctx.hold_reply(entry.len())?;
             reply_entry(out, id, &entry)?;
         }
         Ok(Claimed::Yes)

@@ -1,6 +1,6 @@
 //! Commands on entries: XADD, XLEN, XRANGE, XREVRANGE, XDEL, XTRIM, XSETID.
 
-use super::format::decode_entry;
+use super::format::{decode_entry, parse_entry};
 use super::handle::Stream;
 use super::id::Id;
 use super::idempotent;
@@ -176,13 +176,29 @@ pub(super) fn reply_range(
     let start = out.len();
     let mut emitted = 0;
     let mut outcome = Ok(());
+    let mut budget = ctx.step_budget();
+    let mut is_full = false;
+    // The header needs the total, so the entries after the first step are counted now and encoded later.
+    let mut rest = None;
     stream.walk(ctx, range, backward, &mut |id, value| {
-        outcome = reply_entry(out, id, value);
+        if is_full {
+            rest.get_or_insert((id, emitted));
+        } else {
+            outcome = reply_entry(out, id, value);
+            is_full = budget.spend(value.len()).is_break();
+        }
         emitted += 1;
         if outcome.is_err() || count == Some(emitted) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     })?;
     outcome?;
     out.before(start, |out| out.array(emitted as usize));
+
+    if let Some((next, encoded)) = rest {
+        let range = if backward { (range.0, next) } else { (next, range.1) };
+        stream.cursor(range, backward, emitted - encoded).reply_rest(ctx, out, |raw, value, out| {
+            reply_entry(out, parse_entry(raw).ok_or_else(|| damaged("malformed stream element"))?, value)
+        })?;
+    }
     Ok(emitted as usize)
 }
 

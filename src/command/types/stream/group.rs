@@ -24,6 +24,8 @@ use std::ops::ControlFlow;
 const REMOVED_MAX: u64 = 1024;
 /// Groups with more pending entries are not rewritten.
 const REWRITTEN_MAX: u64 = 4096;
+/// How many pending entries are listed at a time when their consumer is removed.
+const LISTED_MAX: usize = if cfg!(test) { 16 } else { 4096 };
 
 /// Receives the name and the state of a consumer.
 pub(super) type EachConsumer<'e> = &'e mut dyn FnMut(&[u8], &Consumer) -> Outcome;
@@ -167,17 +169,35 @@ impl<'g> Group<'g> {
     ///
     /// # Errors
     /// Any storage error.
-    pub(super) fn remove_consumer(&mut self, ctx: &mut Ctx<'_>, name: &[u8]) -> Result<Option<u64>, Failure> {
+    pub(super) fn remove_consumer(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        stream: &mut Stream<'_>,
+        name: &[u8],
+    ) -> Result<Option<u64>, Failure> {
         let Some(&mut consumer) = self.consumer(ctx, name)? else { return Ok(None) };
         if consumer.pending == self.head.pending {
             for (low, high) in &self.keys.round(&self.head) {
                 ctx.delete_elements(low, high);
             }
         } else {
-            let ids = self.owned(ctx, &consumer, Id::MIN, None)?;
-            for id in &ids {
-                ctx.delete_element(&self.keys.pending(&self.head, *id));
+            let relocated = stream.relocate_for(ctx, consumer.pending)?;
+            if relocated.is_some() {
+                self.keys = stream.keys.clone();
+                stream.store(ctx)?;
             }
+            let mut next = Some(Id::MIN);
+            while let Some(from) = next {
+                let ids = self.owned(ctx, &consumer, from, Some(LISTED_MAX as u64))?;
+                for id in &ids {
+                    ctx.delete_element(&self.keys.pending(&self.head, *id));
+                }
+                if let Some(collection) = relocated {
+                    ctx.step(stream.key, collection)?;
+                }
+                next = ids.get(LISTED_MAX - 1).and_then(|last| last.next());
+            }
+
             let low = self.keys.owned(&self.head, consumer.number, Id::MIN);
             let high = behind(self.keys.owned(&self.head, consumer.number, Id::MAX));
             ctx.delete_elements(&low, &high);

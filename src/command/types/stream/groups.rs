@@ -155,8 +155,8 @@ fn create_consumer(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outc
 }
 
 fn del_consumer(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (_, mut group) = open(ctx, args)?;
-    let pending = group.remove_consumer(ctx, args[4])?;
+    let (mut stream, mut group) = open(ctx, args)?;
+    let pending = group.remove_consumer(ctx, &mut stream, args[4])?;
     if pending.is_some() {
         group.store(ctx)?;
         ctx.announce(args[2], Class::Stream, "xgroup-delconsumer");

@@ -9,7 +9,7 @@
 
 use super::format::{Group, Keys, Names, Payload, behind, decode_entry, encode_entry, parse_entry};
 use super::id::Id;
-use crate::command::db::{Ctx, damaged};
+use crate::command::db::{Ctx, ElementCursor, damaged};
 use crate::command::model::format::{Header, Kind};
 use crate::command::{Failure, Outcome};
 use crate::lsm::Value;
@@ -94,7 +94,28 @@ impl<'k> Stream<'k> {
         ctx.put_record(self.key, header, &[&self.head.encode(), &self.names.0])
     }
 
+    /// Prepares to delete `count` elements individually. If that many deletions do not fit in memory, moves the stream
+    /// to a new id and returns it. The caller must then reopen its groups, take [steps](Ctx::step) and save the stream.
+    pub(super) fn relocate_for(&mut self, ctx: &mut Ctx<'_>, count: u64) -> Result<Option<u64>, Failure> {
+        const NAME_BYTES: usize = 64;
+        if count <= ctx.deletions_max(NAME_BYTES) {
+            ctx.reserve_deletions(count, NAME_BYTES)?;
+            return Ok(None);
+        }
+
+        let id = ctx.relocate(self.key, self.id)?;
+        self.id = id;
+        self.keys = Keys::new(ctx.element_key(id));
+        Ok(Some(id))
+    }
+
     // --- reading ---
+
+    /// Returns a cursor over the first `count` entries in an inclusive range of an on-disk stream.
+    pub(super) fn cursor(&self, (from, to): (Id, Id), backward: bool, count: u64) -> ElementCursor {
+        assert!(self.names.0.is_empty(), "entries on disk include their field names");
+        ElementCursor::new(self.keys.entry(from), behind(self.keys.entry(to)), backward, count)
+    }
 
     /// Visits the entries between `from` and `to` inclusive, in either direction, until `each` breaks.
     ///

@@ -368,6 +368,7 @@ impl GroupReader<'_> {
 
         for (delivered_ms, id) in idle {
             let (Some(entry), Some(old)) = (self.stream.get(ctx, id)?, self.group.pending(ctx, id)?) else { continue };
+            ctx.hold_reply(entry.len())?;
             reply_claimed(out, id, &entry, now_ms.saturating_sub(delivered_ms), old.count)?;
             let new = Pending { time: now_ms, count: old.next_count(), consumer: self.name.to_vec() };
             self.group.assign(ctx, id, Some(&old), &new)?;
@@ -392,6 +393,7 @@ impl GroupReader<'_> {
                 out.null_array();
                 continue;
             };
+            ctx.hold_reply(entry.len())?;
             reply_entry(out, id, &entry)?;
             if let Some(old) = self.group.pending(ctx, id)? {
                 let new = Pending { time: ctx.now_ms, count: old.next_count(), consumer: old.consumer.clone() };

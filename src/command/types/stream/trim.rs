@@ -17,6 +17,8 @@ use std::ops::ControlFlow;
 /// Maximum nodes and entries that an approximate trim removes without `LIMIT`.
 const NODES_MAX: u64 = 100;
 const LIMIT_MAX: u64 = 1_000_000;
+/// Maximum number of ids in a logged `XDEL`.
+const DELETED_AT_ONCE_MAX: usize = 1024;
 
 /// The part of a stream to keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -138,12 +140,22 @@ impl Trim {
         let Some(keep) = self.keep else { return Ok(0) };
         let len = stream.len;
         let mut later = Vec::new();
+        let mut relocated = None;
         let front = if self.references.is_some_and(|references| references != References::Keep) {
             let names = Groups::names(ctx, stream)?;
             let mut groups = Groups::open(ctx, stream, &names)?;
             let removals = self.find_removals(ctx, stream, keep, &groups)?;
+            // A pending entry has two elements in each of its groups.
+            relocated =
+                stream.relocate_for(ctx, (2 * names.len() * removals.pending.len() + removals.later.len()) as u64)?;
+            if relocated.is_some() {
+                groups = Groups::open(ctx, stream, &names)?;
+            }
             for id in &removals.pending {
                 groups.acknowledge(ctx, None, *id)?;
+                if let Some(collection) = relocated {
+                    ctx.step(stream.key, collection)?;
+                }
             }
             groups.store(ctx, stream.key)?;
             later = removals.later;
@@ -157,8 +169,14 @@ impl Trim {
         if front > 0 && logs_effect {
             ctx.propagate_as(&[b"XTRIM", stream.key, b"MAXLEN", stream.len.to_string().as_bytes()]);
         }
-        log_removed(ctx, stream.key, &later);
-        Ok(front + stream.delete(ctx, &later)?)
+        for ids in later.chunks(DELETED_AT_ONCE_MAX) {
+            log_removed(ctx, stream.key, ids);
+            stream.delete(ctx, ids)?;
+            if let Some(collection) = relocated {
+                ctx.step(stream.key, collection)?;
+            }
+        }
+        Ok(len - stream.len)
     }
 
     /// Returns the maximum number of entries to remove.
@@ -221,7 +239,8 @@ impl Trim {
                 return ControlFlow::Break(());
             }
 
-            match groups.have_pending(ctx, id) {
+            let held = ctx.collected().hold_briefly((removals.later.len() + removals.pending.len()) * size_of::<Id>());
+            match held.map_err(Failure::from).and_then(|()| groups.have_pending(ctx, id)) {
                 Ok(true) if respects => has_skipped = true,
                 Ok(_) if has_skipped => removals.later.push(id),
                 Ok(is_pending) => {

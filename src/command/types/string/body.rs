@@ -45,7 +45,19 @@ impl<'k> Body<'k> {
     /// # Errors
     /// Same as [`open`](Self::open).
     pub(in crate::command) fn open_or_new(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Body<'k>, Failure> {
-        Ok(Body::open(ctx, key)?.unwrap_or(Body { key, stored: None, repr: Repr::Whole(Vec::new()) }))
+        Ok(Body::open(ctx, key)?.unwrap_or_else(|| Body::new(key)))
+    }
+
+    /// Creates an empty string. Saving it replaces any value of the key.
+    pub(in crate::command) fn new(key: &'k [u8]) -> Body<'k> {
+        Body { key, stored: None, repr: Repr::Whole(Vec::new()) }
+    }
+
+    /// Appends to a [new](Self::new) string, and takes a [step](Ctx::step).
+    pub(in crate::command) fn push_step(&mut self, ctx: &mut Ctx<'_>, part: &[u8]) -> Outcome {
+        assert!(self.stored.is_none(), "readers must not see the steps");
+        self.write(ctx, self.len(), part)?;
+        if let Repr::Pieces(pieces) = &self.repr { pieces.step(ctx, self.key) } else { Ok(()) }
     }
 
     /// Returns whether the key exists.

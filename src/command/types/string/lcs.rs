@@ -61,13 +61,14 @@ struct Table {
 }
 
 impl Table {
-    fn new(a: &[u8], b: &[u8]) -> Result<Table, Failure> {
+    fn new(ctx: &Ctx<'_>, a: &[u8], b: &[u8]) -> Result<Table, Failure> {
         let row = b.len() + 1;
         let cells = (a.len() + 1).saturating_mul(row);
         if cells.saturating_mul(4) as u64 > STRING_BYTES_MAX {
             return Err(Failure::Text("ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len"));
         }
 
+        ctx.collected().hold(cells * size_of::<u32>())?;
         let mut lengths = vec![0u32; cells];
         for i in 1..=a.len() {
             for j in 1..=b.len() {
@@ -131,7 +132,7 @@ fn lcs(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let a = read(args[1])?;
     let b = read(args[2])?;
     let options = Options::parse(&args[3..])?;
-    let table = Table::new(&a, &b)?;
+    let table = Table::new(ctx, &a, &b)?;
     let len = i64::from(table.at(a.len(), b.len()));
     if options.len {
         out.integer(len);

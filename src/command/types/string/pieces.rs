@@ -6,7 +6,7 @@ use super::format::{
     PIECE_BYTES, WHOLE_BYTES_MAX, WIDE, WIDE_STRING_BYTES_MAX, is_piece, parse_number, parse_width, put_number,
 };
 use crate::command::db::features::Feature;
-use crate::command::db::{Ctx, Object, RecordPayload, Upkeep, damaged};
+use crate::command::db::{Ctx, Object, RecordPayload, StepBudget, Upkeep, damaged};
 use crate::command::model::format::{Encoding, Header, Kind};
 use crate::command::model::long_double::LongDouble;
 use crate::command::{Failure, Outcome};
@@ -128,12 +128,36 @@ impl Pieces {
 
     /// Replies with the bytes in `from..to`, which must exist.
     pub(super) fn reply(&self, ctx: &Ctx<'_>, from: u64, to: u64, out: &mut Encoder) -> Outcome {
-        ctx.reserve_reply((to - from) as usize)?;
-        out.bulk_in_parts((to - from) as usize, |out| self.read(ctx, from, to, &mut |bytes| out.raw(bytes)))
+        let len = (to - from) as usize;
+        if len / 2 <= ctx.step_budget().bytes() {
+            ctx.reserve_reply(len)?;
+            return out.bulk_in_parts(len, |out| self.read(ctx, from, to, &mut |bytes| out.raw(bytes)));
+        }
+
+        let pieces = *self;
+        let mut at = from;
+        let mut write_chunk = move |ctx: &Ctx<'_>, budget: StepBudget, out: &mut Encoder| {
+            let end = to.min(at + budget.bytes() as u64);
+            pieces.read(ctx, at, end, &mut |bytes| out.raw(bytes))?;
+            at = end;
+            if at == to {
+                out.raw(b"\r\n");
+            }
+            Ok::<_, Failure>(at == to)
+        };
+        out.raw(format!("${len}\r\n").as_bytes());
+        write_chunk(ctx, ctx.step_budget(), out)?;
+        ctx.reply_rest(Some(self.id), 0, out, move |ctx, budget, out| write_chunk(ctx, budget, out))
+    }
+
+    /// Takes a [step](Ctx::step). The running command must have created the string for `key`.
+    pub(super) fn step(&self, ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
+        ctx.step(key, self.id)
     }
 
     /// Reads the whole string.
     pub(in crate::command) fn to_vec(self, ctx: &Ctx<'_>) -> Result<Vec<u8>, Failure> {
+        ctx.collected().hold(self.len as usize)?;
         let mut bytes = Vec::with_capacity(self.len as usize);
         self.read(ctx, 0, self.len, &mut |piece| bytes.extend_from_slice(piece))?;
         Ok(bytes)

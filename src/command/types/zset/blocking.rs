@@ -3,7 +3,7 @@
 //! As for lists, a command returns [`Failure::Empty`] if there is nothing, and a change that fills a set serves the
 //! blocked clients.
 
-use super::remove::{log_pop, pop, pop_many};
+use super::remove::{log_pop, pop, pop_many, reply_flat};
 use crate::command::db::{EmptyReply, WaitingLine};
 use crate::command::model::number::timeout_ms;
 use crate::command::registry::{BLOCKING, FAST, Keys, NOSCRIPT, SORTED_SET, WRITE};
@@ -32,14 +32,12 @@ fn first(ctx: &mut Ctx<'_>, args: &[&[u8]], from_end: bool, out: &mut Encoder) -
     let [keys @ .., timeout] = &args[1..] else { unreachable!("the command's arity guarantees two arguments") };
     let timeout_ms = timeout_ms(timeout)?;
     for key in keys {
-        if let Some(popped) = pop(ctx, key, from_end, 1)? {
+        let header = |_, out: &mut Encoder| {
+            out.array(3);
+            out.bulk(key);
+        };
+        if pop(ctx, key, from_end, 1, out, header, reply_flat)? {
             log_pop(ctx, key, from_end, 1);
-            for (score, name) in popped {
-                out.array(3);
-                out.bulk(key);
-                out.bulk(&name);
-                out.double(score);
-            }
             return Ok(());
         }
     }

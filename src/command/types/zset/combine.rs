@@ -1,15 +1,17 @@
 //! Commands on several sets: `ZUNION`, `ZINTER`, `ZDIFF`, whose results are returned, stored or counted. Plain sets are
 //! allowed, with a score of 1 for each member.
 //!
-//! The inputs are processed in sequence. A union collects all entries. The other two start with the entries of one set,
-//! the smallest or the first, and look them up in the others.
+//! The inputs are processed in sequence. A union sorts all entries by member. The other two read the entries of one
+//! set, the smallest or the first, a step at a time, and look them up in the others.
 //!
 //! Source: `zunionInterDiffGenericCommand` of Redis 7, for options, error texts and the handling of infinities.
 
 use super::bounds::parse_score;
 use super::handle::{ScoredMember, Zset};
-use super::range::{entries_len, reply_entry, store};
+use super::range::{entries_len, reply_entry};
 use super::span::Span;
+use super::store::NewZset;
+use crate::command::db::{SortRow, Sorter};
 use crate::command::model::arguments::Arguments;
 use crate::command::model::format::Kind;
 use crate::command::model::number::{at_least, integer};
@@ -20,7 +22,6 @@ use crate::command::types::set::SetOperation;
 use crate::command::{Command, Ctx, Failure, Outcome};
 use crate::planted;
 use crate::resp::{Encoder, spell};
-use std::ops::ControlFlow;
 
 const STORING: &[&str] = &["OW update", "RO access"];
 
@@ -115,22 +116,30 @@ impl<'a> Input<'a> {
         if self.is_counted { self.weight } else { score * self.weight }
     }
 
-    /// Returns its members with their weighted scores.
-    fn entries(&self, ctx: &mut Ctx<'_>) -> Result<Vec<ScoredMember>, Failure> {
-        let mut found = Vec::new();
-        if self.kind == Some(Kind::Set) {
-            if let Some(table) = Table::open(ctx, self.key, Kind::Set)? {
-                table.walk(ctx, 0, &mut |_, name, _| {
-                    found.push((number_or_zero(self.weight), name.to_vec()));
-                    ControlFlow::Continue(())
-                })?;
-            }
-        } else if let Some(mut zset) = Zset::open(ctx, self.key)? {
-            zset.walk(Span::ALL, &mut |score, name| {
-                found.push((number_or_zero(self.weighted(score)), name.to_vec()));
-            })?;
+    /// Visits one step of its members with weighted scores, starting at a rank or hash. Returns where the next step
+    /// starts, if there is one.
+    fn visit_step(
+        &self,
+        ctx: &mut Ctx<'_>,
+        from: u64,
+        mut visit: impl FnMut(f64, &[u8]),
+    ) -> Result<Option<u64>, Failure> {
+        if from > 0 {
+            ctx.yield_thread();
         }
-        Ok(found)
+        if self.kind == Some(Kind::Set) {
+            let Some(table) = Table::open(ctx, self.key, Kind::Set)? else { return Ok(None) };
+            return Ok(table
+                .visit_step(ctx, from as u32, |name| visit(number_or_zero(self.weight), name))?
+                .map(u64::from));
+        }
+
+        let budget = ctx.step_budget();
+        let Some(mut zset) = Zset::open(ctx, self.key)? else { return Ok(None) };
+        let mut span = Span { skip: from, ..Span::ALL };
+        let is_complete =
+            zset.visit_step(&mut span, budget, |score, name| visit(number_or_zero(self.weighted(score)), name))?;
+        Ok((!is_complete).then_some(span.skip))
     }
 
     /// Keeps the entries for which `decide` returns a new score. `decide` receives the entry's score and the member's
@@ -217,8 +226,11 @@ fn parse<'a>(ctx: &mut Ctx<'_>, args: &[&'a [u8]], allowed: Allowed) -> Result<R
     Ok(request)
 }
 
-/// Computes the result, in order.
-fn combine(ctx: &mut Ctx<'_>, how: SetOperation, mut request: Request<'_>) -> Result<Vec<ScoredMember>, Failure> {
+/// Receives some entries of a result.
+type OnEntries<'e> = &'e mut dyn FnMut(&mut Ctx<'_>, &[ScoredMember]) -> Outcome;
+
+/// Computes the result a step at a time, in no particular order.
+fn combine(ctx: &mut Ctx<'_>, how: SetOperation, mut request: Request<'_>, emit: OnEntries<'_>) -> Outcome {
     let aggregate = request.aggregate;
     for input in &mut request.inputs {
         input.is_counted = aggregate == Aggregate::Count;
@@ -230,32 +242,51 @@ fn combine(ctx: &mut Ctx<'_>, how: SetOperation, mut request: Request<'_>) -> Re
     }
 
     let (first, others) = request.inputs.split_first().expect("a command names a key");
-    let mut found = first.entries(ctx)?;
-    for other in others {
-        match how {
-            SetOperation::Union => found.extend(other.entries(ctx)?),
-            SetOperation::Intersection => {
-                other.filter(ctx, &mut found, |score, other| other.map(|other| aggregate.join(score, other)))?;
-            }
-            SetOperation::Difference => {
-                other.filter(ctx, &mut found, |score, other| other.is_none().then_some(score))?
-            }
+    if how == SetOperation::Union && !others.is_empty() {
+        return union(ctx, &request.inputs, aggregate, emit);
+    }
+
+    let mut next = Some(0);
+    while let Some(from) = next {
+        let mut found = Vec::new();
+        next = first.visit_step(ctx, from, |score, name| found.push((score, name.to_vec())))?;
+        for other in others {
+            other.filter(ctx, &mut found, |score, other| match how {
+                SetOperation::Difference => other.is_none().then_some(score),
+                _ => other.map(|other| aggregate.join(score, other)),
+            })?;
+        }
+        emit(ctx, &found)?;
+    }
+    Ok(())
+}
+
+fn union(ctx: &mut Ctx<'_>, inputs: &[Input<'_>], aggregate: Aggregate, emit: OnEntries<'_>) -> Outcome {
+    // The sort is stable, so the scores of a member stay in the order of their sets.
+    let mut by_name = Sorter::new(ctx, inputs[0].key, |a, b| a.name.cmp(b.name));
+    for input in inputs {
+        let mut next = Some(0);
+        while let Some(from) = next {
+            next = input.visit_step(ctx, from, |score, name| by_name.push(SortRow::new(score, name)))?;
         }
     }
 
-    if how == SetOperation::Union {
-        // The sort is stable, so the scores of a member stay in the order of their sets.
-        found.sort_by(|a, b| a.1.cmp(&b.1));
-        found.dedup_by(|next, kept| {
-            let same = next.1 == kept.1;
-            if same {
-                kept.0 = aggregate.join(kept.0, next.0);
-            }
-            same
-        });
+    let mut rows = by_name.finish()?;
+    let mut found: Vec<ScoredMember> = Vec::new();
+    loop {
+        let is_complete = rows.visit(ctx.step_budget(), |row| match found.last_mut() {
+            Some((score, name)) if name == row.name => *score = aggregate.join(*score, row.number),
+            _ => found.push((row.number, row.name.to_vec())),
+        })?;
+        if is_complete {
+            return emit(ctx, &found);
+        }
+
+        // The last member may have more scores in the next step.
+        let finished = found.len() - 1;
+        emit(ctx, &found[..finished])?;
+        found.drain(..finished);
     }
-    found.sort_by(|a, b| a.0.partial_cmp(&b.0).expect("no score is NaN").then_with(|| a.1.cmp(&b.1)));
-    Ok(found)
 }
 
 /// `ZUNION`, `ZINTER` and `ZDIFF`.
@@ -263,48 +294,68 @@ fn answer(ctx: &mut Ctx<'_>, how: SetOperation, args: &[&[u8]], out: &mut Encode
     let request =
         parse(ctx, &args[1..], Allowed { weights: how != SetOperation::Difference, scores: true, limit: false })?;
     let with_scores = request.with_scores;
-    let found = combine(ctx, how, request)?;
-    out.array(entries_len(found.len(), with_scores, out.protocol));
-    for (score, name) in &found {
-        reply_entry(*score, name, with_scores, out);
-    }
-    Ok(())
+    let mut result = Sorter::new(ctx, request.inputs[0].key, SortRow::by_number_and_name);
+    combine(ctx, how, request, &mut |_, found| {
+        for (score, name) in found {
+            result.push(SortRow::new(*score, name));
+        }
+        Ok(())
+    })?;
+    out.array(entries_len(result.len() as usize, with_scores, out.protocol));
+    result.finish()?.reply(ctx, out, move |row, out| reply_entry(row.number, row.name, with_scores, out))
 }
 
 /// `ZUNIONSTORE`, `ZINTERSTORE` and `ZDIFFSTORE`.
 fn keep(ctx: &mut Ctx<'_>, how: SetOperation, args: &[&[u8]], event: &'static str, out: &mut Encoder) -> Outcome {
     let request =
         parse(ctx, &args[2..], Allowed { weights: how != SetOperation::Difference, scores: false, limit: false })?;
-    let found = combine(ctx, how, request)?;
+    let key = args[1];
     // Redis 7.4 rejects `AGGREGATE COUNT` even if a later option overrides it, so propagate the result instead.
     let logs_result = ctx.is_logged() && args.windows(2).any(|pair| is_count(pair[0], pair[1]));
-    planted!(ctx, "cmd_result_before_expiry" => let logs_result = { log_result(ctx, args[1], &found); false });
-    store(ctx, args[1], &found, event, out)?;
-    if logs_result {
-        log_result(ctx, args[1], &found);
+    let checks_expiry = logs_result;
+    planted!(ctx, "cmd_result_before_expiry" => let checks_expiry = false);
+    planted!(ctx, "cmd_result_before_expiry" => let logs_result = true);
+    if checks_expiry {
+        // If the destination has expired, its deletion must be logged before the result.
+        ctx.header(key)?;
     }
-    Ok(())
+    if logs_result {
+        ctx.propagate_as(&[b"DEL", key]);
+    }
+
+    let mut result = NewZset::new(ctx, key);
+    combine(ctx, how, request, &mut |ctx, found| {
+        for (score, name) in found {
+            result.push(*score, name);
+        }
+        if logs_result { log_added(ctx, key, found) } else { Ok(()) }
+    })?;
+    result.store(ctx, event, out)
 }
 
 fn is_count(option: &[u8], value: &[u8]) -> bool {
     option.eq_ignore_ascii_case(b"aggregate") && value.eq_ignore_ascii_case(b"count")
 }
 
-/// Logs the commands that replace `key` by these entries, instead of the running command.
-fn log_result(ctx: &mut Ctx<'_>, key: &[u8], entries: &[ScoredMember]) {
+/// Logs the commands that add these entries to `key`, instead of the running command.
+fn log_added(ctx: &mut Ctx<'_>, key: &[u8], entries: &[ScoredMember]) -> Outcome {
     const ENTRIES_MAX: usize = 1024;
-    ctx.propagate_as(&[b"DEL", key]);
     for entries in entries.chunks(ENTRIES_MAX) {
         let scores: Vec<String> = entries.iter().map(|(score, _)| spell(*score)).collect();
         let pairs = scores.iter().zip(entries).flat_map(|(score, (_, name))| [score.as_bytes(), name]);
         ctx.propagate_as(&words(b"ZADD", key, pairs));
     }
+    ctx.reserve_changes()
 }
 
 fn zintercard(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let request = parse(ctx, &args[1..], Allowed { weights: false, scores: false, limit: true })?;
     let limit = if request.limit == 0 { u64::MAX } else { request.limit };
-    let found = combine(ctx, SetOperation::Intersection, request)?;
-    out.integer((found.len() as u64).min(limit) as i64);
+    let mut count = 0;
+    combine(ctx, SetOperation::Intersection, request, &mut |_, found| {
+        count += found.len() as u64;
+        Ok(())
+    })?;
+    out.integer(count.min(limit) as i64);
     Ok(())
 }

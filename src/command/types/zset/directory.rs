@@ -10,7 +10,9 @@
 
 use super::cached_page::{CachedPage, PageEntry};
 use super::format::{FIRST, LAST, Page};
+use super::long::is_in_run;
 use crate::command::db::Companion;
+use std::ops::Range;
 
 /// Maximum fences per group. Larger groups are split.
 const GROUP_MAX: usize = if cfg!(test) { 4 } else { 256 };
@@ -71,6 +73,29 @@ impl Directory {
             before = Some(end);
         }
         (before.as_deref() == Some(LAST)).then_some(directory)
+    }
+
+    /// Copies the fences of the pages that hold `ranks`, which must exist. Also returns the rank of their first entry.
+    pub(super) fn slice(&self, ranks: &Range<u64>) -> (Directory, u64) {
+        // A run of long members is sorted as a whole, so include all of its pages. Only a long fence can divide one.
+        let divides_run = |at: At| is_in_run(self.get(at).0);
+        let mut first = self.select(ranks.start).0;
+        while let Some(previous) = self.previous(first).filter(|previous| divides_run(*previous)) {
+            first = previous;
+        }
+        let mut last = self.select(ranks.end - 1).0;
+        while divides_run(last)
+            && let Some(next) = self.next(last)
+        {
+            last = next;
+        }
+
+        let places = std::iter::successors(Some(first), |at| if *at == last { None } else { self.next(*at) });
+        let fences = places.map(|at| {
+            let (end, page) = self.get(at);
+            (if at == last { LAST } else { end }.to_vec(), page)
+        });
+        (Directory::new(fences).expect("the fences are in order"), self.live_before(first))
     }
 
     /// Lists the cached pages.

@@ -14,7 +14,7 @@ use super::pages::Pages;
 use super::ranked::Ranked;
 use super::span::Span;
 use crate::base::coding::varint_len;
-use crate::command::db::{Class, Ctx, damaged};
+use crate::command::db::{Class, Ctx, RowOrder, Sorter, damaged};
 use crate::command::model::format::{Encoding, Header, Kind};
 use crate::command::model::limits::Limit;
 use crate::command::types::member;
@@ -31,7 +31,7 @@ pub(in crate::command) type Visit<'v> = dyn FnMut(f64, &[u8]) -> ControlFlow<()>
 /// Receives a member during a scan: its hash if the set is large, its score, and its name.
 pub(super) type Scan<'v> = dyn FnMut(Option<u32>, f64, &[u8]) -> ControlFlow<()> + 'v;
 
-enum Body {
+pub(super) enum Body {
     Packed(Packed),
     Pages(Pages, u64),
     Ranked(Ranked, u64),
@@ -39,10 +39,10 @@ enum Body {
 
 /// A handle to the sorted set at a key, in any encoding. Changes must be saved with `save`.
 pub(in crate::command) struct Zset<'a, 'c> {
-    ctx: &'a mut Ctx<'c>,
-    key: &'a [u8],
+    pub(super) ctx: &'a mut Ctx<'c>,
+    pub(super) key: &'a [u8],
     header: Header,
-    body: Body,
+    pub(super) body: Body,
 }
 
 impl Drop for Zset<'_, '_> {
@@ -76,7 +76,7 @@ impl<'a, 'c> Zset<'a, 'c> {
         }
     }
 
-    fn new(ctx: &'a mut Ctx<'c>, key: &'a [u8]) -> Zset<'a, 'c> {
+    pub(super) fn new(ctx: &'a mut Ctx<'c>, key: &'a [u8]) -> Zset<'a, 'c> {
         Zset { ctx, key, header: Header::new(Kind::Zset), body: Body::Packed(Packed::default()) }
     }
 
@@ -101,6 +101,9 @@ impl<'a, 'c> Zset<'a, 'c> {
     pub(super) fn store(ctx: &'a mut Ctx<'c>, key: &'a [u8], entries: &[(f64, &[u8])], event: &'static str) -> Outcome {
         let mut zset = Zset::new(ctx, key);
         zset.fill(entries)?;
+        if let Body::Pages(pages, _) = &zset.body {
+            zset.ctx.step(key, pages.id)?;
+        }
         zset.save(event)
     }
 
@@ -109,6 +112,11 @@ impl<'a, 'c> Zset<'a, 'c> {
             Body::Packed(packed) => packed.len() as u64,
             Body::Pages(_, size) | Body::Ranked(_, size) => *size,
         }
+    }
+
+    /// Creates a sorter for a command that reads this set.
+    pub(in crate::command) fn sorter(&self, order: RowOrder) -> Sorter<'c> {
+        Sorter::new(self.ctx, self.key, order)
     }
 
     /// Prepares for `count` updates to mostly new members.
@@ -243,7 +251,7 @@ impl<'a, 'c> Zset<'a, 'c> {
     }
 
     /// Switches to the large `OBJECT ENCODING` if the set exceeds Redis' listpack limits.
-    fn grow(&mut self, len: u64, member_bytes: usize) {
+    pub(super) fn grow(&mut self, len: u64, member_bytes: usize) {
         if member_bytes as u64 > self.ctx.limit(Limit::ZsetBytes) || len > self.ctx.limit(Limit::ZsetMembers) {
             self.header.encoding = Encoding::Raw;
         }

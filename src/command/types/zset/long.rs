@@ -5,7 +5,6 @@
 //! in true lexicographic order, iteration follows store order until it reaches a run, then reads the whole run and
 //! sorts it.
 
-use super::bounds::Part;
 use super::format::{LAST, from_score, sort_key};
 use super::handle::{ScoredMember, Visit, Zset};
 use super::span::Span;
@@ -19,7 +18,7 @@ pub(super) fn is_in_run(name: &[u8]) -> bool {
 }
 
 /// Returns the first possible sort key in a member's run.
-fn run_of(score: f64, name: &[u8]) -> Vec<u8> {
+pub(super) fn run_of(score: f64, name: &[u8]) -> Vec<u8> {
     [&from_score(score), &name[..KEPT_BYTES]].concat()
 }
 
@@ -70,13 +69,20 @@ impl Zset<'_, '_> {
     /// Returns the entries of a run, sorted.
     fn run(&mut self, run: &[u8]) -> Result<Vec<ScoredMember>, Failure> {
         let mut found: Vec<ScoredMember> = Vec::new();
+        let mut bytes = 0;
+        let bytes_max = self.ctx.collected().bytes_left();
         self.visit_stored(Span { low: run, high: LAST, ..Span::ALL }, &mut |score, name| {
             if !is_in_run(name) || run_of(score, name) != run {
                 return ControlFlow::Break(());
             }
             found.push((score, name.to_vec()));
-            ControlFlow::Continue(())
+            bytes += name.len();
+            if bytes > bytes_max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
+        if bytes > bytes_max {
+            self.ctx.collected().add(bytes)?;
+        }
+        self.ctx.collected().hold_briefly(bytes)?;
         found.sort_unstable_by(|a, b| a.1.cmp(&b.1));
         Ok(found)
     }
@@ -89,24 +95,5 @@ impl Zset<'_, '_> {
         let run = run_of(score, name);
         let before = self.run(&run)?.partition_point(|entry| entry.1[..] < *name);
         Ok(self.count_before(&run)? + before as u64)
-    }
-
-    /// Visits up to `limit` entries in `part`, after skipping `skip`.
-    pub(super) fn walk_part(
-        &mut self,
-        part: &Part,
-        skip: u64,
-        limit: u64,
-        backward: bool,
-        visit: &mut dyn FnMut(f64, &[u8]),
-    ) -> Outcome {
-        match part {
-            Part::SortKeys(low, high) => self.walk(Span { low, high, skip, limit, backward }, visit),
-            Part::Ranks(start, end) => {
-                let left = end.saturating_sub(*start).saturating_sub(skip);
-                let first = if backward { self.len() - end + skip } else { start + skip };
-                if left == 0 { Ok(()) } else { self.walk(Span::ranks(first, limit.min(left), backward), visit) }
-            }
-        }
     }
 }

@@ -7,6 +7,7 @@
 //! | `packed`, `pages`, `ranked` | small sets in their record; large ones on disk, and in memory |
 //! | `members` | the scores of a large set, by member |
 //! | `directory`, `cached_page` | the fences in memory, and the cached pages |
+//! | `large`, `store` | replies, removals and new sets that may not fit in memory |
 //! | `span`, `bounds` | ranges of a set, and their syntax |
 //! | `add`, `read`, `range`, `remove`, `pick`, `combine` | the commands, a family each |
 //! | `blocking` | blocking commands |
@@ -23,6 +24,7 @@ mod combine;
 mod directory;
 pub mod format;
 mod handle;
+mod large;
 mod long;
 mod members;
 mod packed;
@@ -33,12 +35,13 @@ mod ranked;
 mod read;
 mod remove;
 mod span;
+mod store;
 mod transfer;
 
 pub(in crate::command) use add::{Options as AddOptions, add};
 pub(in crate::command) use bounds::parse_score;
-pub(in crate::command) use handle::{ScoredMember, Zset};
-pub(in crate::command) use range::store;
+pub(in crate::command) use handle::Zset;
+pub(in crate::command) use store::NewZset;
 
 use super::transfer::{FileFormat, Parts};
 use super::{SizeQuery, ValueType};

@@ -28,11 +28,11 @@ use super::handle::{ScoredMember, Visit};
 use super::long::is_in_run;
 use super::members;
 use super::span::Span;
-use crate::command::db::damaged;
+use crate::command::db::{Companion, damaged};
 use crate::command::{Ctx, Failure, Outcome};
 use crate::planted;
 use std::cmp::{max, min};
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
 /// Maximum entries per page. Tests use many small pages.
 pub(super) const LIVE_MAX: u32 = if cfg!(test) { 8 } else { 256 };
@@ -60,6 +60,43 @@ pub(super) struct Pages {
     changed: bool,
 }
 
+/// Writes a new set from its entries in store order.
+pub(super) struct PageWriter {
+    pages: Pages,
+    fences: Vec<(Vec<u8>, Page)>,
+    /// The number of entries in the current page, and the store key of the last one.
+    live: u32,
+    last: Vec<u8>,
+}
+
+impl PageWriter {
+    pub(super) fn new(ctx: &Ctx<'_>, id: u64) -> PageWriter {
+        PageWriter { pages: Pages::new(ctx, id, 0), fences: Vec::new(), live: 0, last: Vec::new() }
+    }
+
+    pub(super) fn push(&mut self, ctx: &mut Ctx<'_>, score: f64, name: &[u8]) {
+        if self.live as usize == FILLED {
+            self.end_page(ctx, format::end_between(format::sort_key_of(&self.last), &format::sort_key(score, name)));
+        }
+        members::put(ctx, &self.pages.keys, score, name);
+        self.last = self.pages.keys.scored_entry(self.pages.next_page, score, name);
+        ctx.set_element(&self.last, Some(format::long(name)));
+        self.live += 1;
+    }
+
+    fn end_page(&mut self, ctx: &mut Ctx<'_>, end: Vec<u8>) {
+        let page = Page { number: self.pages.next_page, live: std::mem::take(&mut self.live), dead: 0 };
+        ctx.put_element(&self.pages.keys.fence(&end), format::fence_value(page));
+        self.fences.push((end, page));
+        self.pages.next_page += 1;
+    }
+
+    pub(super) fn finish(mut self, ctx: &mut Ctx<'_>) -> Pages {
+        self.end_page(ctx, LAST.to_vec());
+        Pages { directory: Directory::new(self.fences).map(Box::new), changed: true, ..self.pages }
+    }
+}
+
 impl Pages {
     pub(super) fn new(ctx: &Ctx<'_>, id: u64, next_page: u32) -> Pages {
         Pages { id, next_page, stored_next_page: next_page, keys: Keys::of(ctx, id), directory: None, changed: false }
@@ -77,29 +114,22 @@ impl Pages {
             entries
         };
 
-        let mut pages = Pages::new(ctx, id, 0);
-        let mut fences = Vec::with_capacity(entries.len() / FILLED + 1);
-        let mut chunks = entries.chunks(FILLED).peekable();
-        while let Some(chunk) = chunks.next() {
-            let page = Page { number: pages.next_page, live: chunk.len() as u32, dead: 0 };
-            pages.next_page += 1;
-            for &(score, name) in chunk {
-                members::put(ctx, &pages.keys, score, name);
-                ctx.set_element(&pages.keys.scored_entry(page.number, score, name), Some(format::long(name)));
-            }
-
-            let sort_key = |&(score, name): &(f64, &[u8])| format::sort_key(score, name);
-            let end = match (chunk.last(), chunks.peek()) {
-                (Some(last), Some(next)) => format::end_between(&sort_key(last), &sort_key(&next[0])),
-                _ => LAST.to_vec(),
-            };
-            ctx.put_element(&pages.keys.fence(&end), format::fence_value(page));
-            fences.push((end, page));
+        let mut writer = PageWriter::new(ctx, id);
+        for &(score, name) in entries {
+            writer.push(ctx, score, name);
         }
+        writer.finish(ctx)
+    }
 
-        pages.directory = Directory::new(fences).map(Box::new);
-        pages.changed = true;
-        pages
+    /// Returns a read-only handle to the pages that hold `ranks`, and the rank of its first entry.
+    pub(super) fn slice(&mut self, ctx: &mut Ctx<'_>, ranks: &Range<u64>) -> Result<(Pages, u64), Failure> {
+        let (directory, first_rank) = self.load(ctx)?.slice(ranks);
+        Ok((Pages { directory: Some(Box::new(directory)), ..Pages::new(ctx, self.id, self.next_page) }, first_rank))
+    }
+
+    /// Returns the memory of the directory, if it is loaded.
+    pub(super) fn held_bytes(&self) -> usize {
+        self.directory.as_ref().map_or(0, |directory| directory.bytes())
     }
 
     /// Returns the directory to the batch.
@@ -451,7 +481,8 @@ impl Pages {
     /// Range-deletes a page's entries, starting at sort key `from`.
     fn vacate(&mut self, ctx: &mut Ctx<'_>, number: u32, from: &[u8]) {
         self.directory().close(number);
-        ctx.delete_elements(&self.keys.entry(number, from), &self.keys.entry(number, LAST));
+        // End where the next page begins, so that the deletions of consecutive pages merge into one.
+        ctx.delete_elements(&self.keys.entry(number, from), &self.keys.entry(number + 1, FIRST));
     }
 
     /// Removes the fence of an empty page. The last fence stays, with a new page.

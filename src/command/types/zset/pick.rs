@@ -7,8 +7,9 @@
 //! Source: `t_zset.c` and `scanGenericCommand` of Redis 7, for options and error texts.
 
 use super::handle::Zset;
-use super::range::{entries_len, reply_entry};
+use super::range::{entries_len, reply_entry, reply_span};
 use super::span::Span;
+use crate::command::db::{SortRow, Sorter};
 use crate::command::model::arguments::draw_count;
 use crate::command::model::format::Kind;
 use crate::command::model::glob;
@@ -35,7 +36,7 @@ const PICK_STEPS: u64 = 64;
 
 fn zrandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let (count, with_scores) = draw_count(&args[2..], b"withscores")?;
-    ctx.will_collect(count.map_or(1, i64::unsigned_abs));
+
     let mut rng = PickRng::new(ctx);
 
     let mut zset = match Zset::open(ctx, args[1])? {
@@ -61,32 +62,33 @@ fn zrandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome 
         for _ in 0..requested {
             let span = Span::ranks(rng.below(len), 1, false);
             zset.walk(span, &mut |score, name| reply_entry(score, name, with_scores, out))?;
-            check_reply(out.len() - start)?;
+            check_reply(zset.ctx, out.len() - start)?;
         }
         return Ok(());
     }
 
-    out.array(entries_len(requested.min(len) as usize, with_scores, out.protocol));
     if requested >= len {
-        return zset.walk(Span::ALL, &mut |score, name| reply_entry(score, name, with_scores, out));
+        return reply_span(&mut zset, Span::ALL, with_scores, out);
     }
 
-    let ranks = distinct(&mut rng, requested, len);
+    let mut picked = Sorter::new(zset.ctx, args[1], SortRow::unsorted);
     if requested > len / PICK_STEPS {
-        let mut rank = 0;
-        let mut wanted = ranks.iter().copied().peekable();
-        return zset.walk(Span::ALL, &mut |score, name| {
-            if wanted.next_if_eq(&rank).is_some() {
-                reply_entry(score, name, with_scores, out);
+        // Selection sampling: take each member with the probability `still wanted / still unseen`.
+        let mut unseen = len;
+        zset.walk(Span::ALL, &mut |score, name| {
+            if rng.below(unseen.max(1)) < requested - picked.len() {
+                picked.push(SortRow::new(score, name));
             }
-            rank += 1;
-        });
+            unseen = unseen.saturating_sub(1);
+        })?;
+    } else {
+        zset.ctx.collected().hold(requested as usize * 2 * size_of::<u64>())?;
+        for rank in distinct(&mut rng, requested, len) {
+            zset.walk(Span::ranks(rank, 1, false), &mut |score, name| picked.push(SortRow::new(score, name)))?;
+        }
     }
-
-    for rank in ranks {
-        zset.walk(Span::ranks(rank, 1, false), &mut |score, name| reply_entry(score, name, with_scores, out))?;
-    }
-    Ok(())
+    out.array(entries_len(picked.len() as usize, with_scores, out.protocol));
+    picked.finish()?.reply(zset.ctx, out, move |row, out| reply_entry(row.number, row.name, with_scores, out))
 }
 
 /// Picks `count` distinct numbers below `end`, uniformly over all combinations.

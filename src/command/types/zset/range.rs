@@ -2,9 +2,10 @@
 //!
 //! Each of them parses a [`Query`], and walks the matching [`Span`]. `ZRANGESTORE` stores the result.
 
-use super::bounds::Bounds;
-use super::handle::{ScoredMember, Zset};
+use super::bounds::{Bounds, Part};
+use super::handle::Zset;
 use super::span::Span;
+use super::store::NewZset;
 use crate::command::model::arguments::{Arguments, within};
 use crate::command::model::number::integer;
 use crate::command::registry::{DENYOOM, Keys, READONLY, SORTED_SET, WRITE};
@@ -74,20 +75,32 @@ impl Query<'_> {
         }
     }
 
-    /// Visits the entries in the requested order.
-    pub(super) fn run(self, zset: &mut Zset<'_, '_>, backward: bool, visit: &mut dyn FnMut(f64, &[u8])) -> Outcome {
-        match self {
-            Query::Ranks(start, stop) => match within(start, stop, zset.len()) {
-                Some((from, to)) => zset.walk(Span::ranks(from, to - from, backward), visit),
-                None => Ok(()),
-            },
-            Query::SortKeys(bounds, (offset, count)) => {
-                let part = bounds.part(zset)?;
-                let Ok(skip) = u64::try_from(offset) else { return Ok(()) };
-                let limit = u64::try_from(count).unwrap_or(u64::MAX);
-                zset.walk_part(&part, skip, limit, backward, visit)
+    /// Calls `then` with the requested span, unless the range is known to be empty.
+    pub(super) fn with_span<R>(
+        self,
+        zset: &mut Zset<'_, '_>,
+        backward: bool,
+        then: impl FnOnce(&mut Zset<'_, '_>, Span<'_>) -> Result<R, Failure>,
+    ) -> Result<Option<R>, Failure> {
+        let (part, (offset, count)) = match self {
+            Query::Ranks(start, stop) => {
+                let Some((from, to)) = within(start, stop, zset.len()) else { return Ok(None) };
+                return then(zset, Span::ranks(from, to - from, backward)).map(Some);
             }
-        }
+            Query::SortKeys(bounds, limit) => (bounds.part(zset)?, limit),
+        };
+
+        let Ok(skip) = u64::try_from(offset) else { return Ok(None) };
+        let limit = u64::try_from(count).unwrap_or(u64::MAX);
+        let span = match &part {
+            Part::SortKeys(low, high) => Span { low, high, skip, limit, backward },
+            Part::Ranks(start, end) => {
+                let left @ 1.. = end.saturating_sub(*start).saturating_sub(skip) else { return Ok(None) };
+                let first = if backward { zset.len() - end + skip } else { start + skip };
+                Span::ranks(first, limit.min(left), backward)
+            }
+        };
+        then(zset, span).map(Some)
     }
 }
 
@@ -129,18 +142,22 @@ fn parse<'a>(args: &[&'a [u8]], mut options: Options, stores: bool) -> Result<(Q
 fn range(ctx: &mut Ctx<'_>, args: &[&[u8]], by: Option<By>, backward: Option<bool>, out: &mut Encoder) -> Outcome {
     let options = Options { by, backward, with_scores: false };
     let (query, options) = parse(&args[2..], options, false)?;
-    let mut found = Encoder::new(out.protocol);
-    let mut count = 0;
-    if let Some(mut zset) = Zset::open(ctx, args[1])? {
-        query.run(&mut zset, options.backward == Some(true), &mut |score, name| {
-            count += 1;
-            reply_entry(score, name, options.with_scores, &mut found);
-        })?;
+    let replied = match Zset::open(ctx, args[1])? {
+        Some(mut zset) => query.with_span(&mut zset, options.backward == Some(true), |zset, span| {
+            reply_span(zset, span, options.with_scores, out)
+        })?,
+        None => None,
+    };
+    if replied.is_none() {
+        out.array(0);
     }
-
-    out.array(entries_len(count, options.with_scores, out.protocol));
-    out.raw(found.bytes());
     Ok(())
+}
+
+/// Replies with the members of a span, and optionally their scores.
+pub(super) fn reply_span(zset: &mut Zset<'_, '_>, span: Span<'_>, with_scores: bool, out: &mut Encoder) -> Outcome {
+    let header = |count, out: &mut Encoder| out.array(entries_len(count, with_scores, out.protocol));
+    zset.reply(span, out, header, move |score, name, out| reply_entry(score, name, with_scores, out))
 }
 
 /// Returns the number of elements in a reply with `entries` entries.
@@ -162,33 +179,14 @@ pub(super) fn reply_entry(score: f64, name: &[u8], with_scores: bool, out: &mut 
 fn zrangestore(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let options = Options { by: None, backward: None, with_scores: false };
     let (query, options) = parse(&args[3..], options, true)?;
-    let mut found: Vec<ScoredMember> = Vec::new();
+    let mut result = NewZset::new(ctx, args[1]);
     ctx.reads(true);
     if let Some(mut zset) = Zset::open(ctx, args[2])? {
         let backward = options.backward == Some(true);
-        query.run(&mut zset, backward, &mut |score, name| found.push((score, name.to_vec())))?;
-        if backward {
-            found.reverse();
-        }
+        query.with_span(&mut zset, backward, |zset, span| {
+            zset.walk(span, &mut |score, name| result.push(score, name))
+        })?;
     }
     ctx.reads(false);
-    store(ctx, args[1], &found, "zrangestore", out)
-}
-
-/// Stores entries, which are in order, at a key, or removes the key if there are none. Replies with their number.
-pub(in crate::command) fn store(
-    ctx: &mut Ctx<'_>,
-    key: &[u8],
-    entries: &[ScoredMember],
-    event: &'static str,
-    out: &mut Encoder,
-) -> Outcome {
-    if !entries.is_empty() {
-        let entries: Vec<(f64, &[u8])> = entries.iter().map(|(score, name)| (*score, &name[..])).collect();
-        Zset::store(ctx, key, &entries, event)?;
-    } else {
-        ctx.delete(key)?;
-    }
-    out.integer(entries.len() as i64);
-    Ok(())
+    result.store(ctx, "zrangestore", out)
 }

@@ -1,8 +1,9 @@
 //! Commands that remove members by order: `ZPOPMIN`, `ZPOPMAX`, `ZMPOP`, and ranges by rank, score or name.
 
 use super::bounds::Bounds;
-use super::handle::{ScoredMember, Zset};
+use super::handle::Zset;
 use super::range::{Query, entries_len, reply_entry};
+use super::span::Span;
 use crate::command::model::arguments::{MultiPop, pop_count};
 use crate::command::model::number::integer;
 use crate::command::registry::{FAST, Keys, SORTED_SET, WRITE};
@@ -34,6 +35,11 @@ pub(super) const COMMANDS: &[Command] = &[
             "Removes the members between two scores.").key_flags(&["RW delete"]),
 ];
 
+/// Larger pops stream their replies, and read the entries a second time to remove them.
+const BUFFERED_POP_MAX: u64 = 64;
+
+type EncodeEntry = fn(f64, &[u8], &mut Encoder);
+
 fn by_sort_key(bounds: Bounds<'_>) -> Query<'_> {
     Query::SortKeys(bounds, (0, -1))
 }
@@ -46,10 +52,7 @@ fn remove(ctx: &mut Ctx<'_>, args: &[&[u8]], query: Query<'_>, event: &'static s
             removed = zset.len();
             zset.clear();
         } else {
-            let mut found = Vec::new();
-            query.run(&mut zset, false, &mut |score, name| found.push((score, name.to_vec())))?;
-            removed = found.len() as u64;
-            zset.remove(&found)?;
+            removed = query.with_span(&mut zset, false, |zset, span| zset.remove_span(span))?.unwrap_or(0);
         }
         if removed > 0 {
             zset.save(event)?;
@@ -59,49 +62,56 @@ fn remove(ctx: &mut Ctx<'_>, args: &[&[u8]], query: Query<'_>, event: &'static s
     Ok(())
 }
 
-/// Removes up to `count` entries, at least one, from one end of the set at a key; `None` if there is no set.
+/// Writes a member and its score without an array around them.
+pub(super) fn reply_flat(score: f64, name: &[u8], out: &mut Encoder) {
+    out.bulk(name);
+    out.double(score);
+}
+
+/// Removes up to `count` entries, at least one, from one end of the set at a key, and replies with them. `header`
+/// receives their number. Returns false without a reply if there is no set.
 pub(super) fn pop(
     ctx: &mut Ctx<'_>,
     key: &[u8],
     from_end: bool,
     count: u64,
-) -> Result<Option<Vec<ScoredMember>>, Failure> {
-    ctx.will_collect(count);
-    let Some(mut zset) = Zset::open(ctx, key)? else { return Ok(None) };
-    let mut found = zset.outermost(count, from_end)?;
-    if from_end {
-        found.reverse();
+    out: &mut Encoder,
+    header: impl FnOnce(usize, &mut Encoder),
+    encode: EncodeEntry,
+) -> Result<bool, Failure> {
+    let Some(mut zset) = Zset::open(ctx, key)? else { return Ok(false) };
+    let count = count.min(zset.len());
+    if count > BUFFERED_POP_MAX && zset.ctx.takes_steps() {
+        zset.reply(Span::ranks(0, count, from_end), out, header, encode)?;
+        zset.remove_span(Span::ranks(if from_end { zset.len() - count } else { 0 }, count, false))?;
+    } else {
+        let mut found = zset.outermost(count, from_end)?;
+        header(found.len(), out);
+        for (score, name) in &found {
+            encode(*score, name, out);
+        }
+        if from_end {
+            found.reverse();
+        }
+        zset.remove(&found)?;
     }
-    zset.remove(&found)?;
     zset.save(if from_end { "zpopmax" } else { "zpopmin" })?;
-    if from_end {
-        found.reverse();
-    }
-    Ok(Some(found))
+    Ok(true)
 }
 
 /// `ZPOPMIN`, or `ZPOPMAX` if `from_end`.
 fn zpop(ctx: &mut Ctx<'_>, args: &[&[u8]], from_end: bool, out: &mut Encoder) -> Outcome {
-    let count = pop_count(&args[2..])?;
-    let popped = match count {
-        Some(0) => Zset::open(ctx, args[1])?.map(|_| Vec::new()),
-        count => pop(ctx, args[1], from_end, count.unwrap_or(1))?,
-    };
-    let popped = popped.unwrap_or_default();
-
-    match popped.first() {
+    let has_replied = match pop_count(&args[2..])? {
         // Without a count, the reply is the member and its score in both protocols.
-        Some((score, name)) if count.is_none() => {
-            out.array(2);
-            out.bulk(name);
-            out.double(*score);
+        None => pop(ctx, args[1], from_end, 1, out, |_, out| out.array(2), reply_flat)?,
+        Some(0) => Zset::open(ctx, args[1]).map(|_| false)?,
+        Some(count) => {
+            let header = |count, out: &mut Encoder| out.array(entries_len(count, true, out.protocol));
+            pop(ctx, args[1], from_end, count, out, header, |score, name, out| reply_entry(score, name, true, out))?
         }
-        _ => {
-            out.array(entries_len(popped.len(), true, out.protocol));
-            for (score, name) in &popped {
-                reply_entry(*score, name, true, out);
-            }
-        }
+    };
+    if !has_replied {
+        out.array(0);
     }
     Ok(())
 }
@@ -126,17 +136,19 @@ pub(super) fn log_pop(ctx: &mut Ctx<'_>, key: &[u8], from_end: bool, count: u64)
 pub(super) fn pop_many(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Result<bool, Failure> {
     let MultiPop { keys, end: from_end, count } = MultiPop::parse(args, [("min", false), ("max", true)])?;
     for key in keys {
-        let Some(popped) = pop(ctx, key, from_end, count)? else { continue };
-        log_pop(ctx, key, from_end, count);
-        out.array(2);
-        out.bulk(key);
-        out.array(popped.len());
-        for (score, name) in popped {
+        let header = |count, out: &mut Encoder| {
             out.array(2);
-            out.bulk(&name);
-            out.double(score);
+            out.bulk(key);
+            out.array(count);
+        };
+        let encode: EncodeEntry = |score, name, out| {
+            out.array(2);
+            reply_flat(score, name, out);
+        };
+        if pop(ctx, key, from_end, count, out, header, encode)? {
+            log_pop(ctx, key, from_end, count);
+            return Ok(true);
         }
-        return Ok(true);
     }
     Ok(false)
 }

@@ -199,6 +199,7 @@ impl Applier {
     fn replaced(&self) -> Result<(), Error> {
         let replication = &self.replication;
         self.status.wants_copy.store(false, Ordering::Relaxed);
+        self.status.unbatched_until.store(0, Ordering::Relaxed);
         replication.publisher.notifier.tracking.flushed();
         if replication.backend.has_one_group() {
             replication.backend.scripts.open(replication.backend.databases())?;
@@ -220,7 +221,12 @@ impl Applier {
     ) -> Result<(), ServerError> {
         let mut others = DeferredCommands::default();
         let mut is_first = true;
+        applier.stop_batching_until(self.status.unbatched_until.load(Ordering::Relaxed));
         while !applier.is_over() {
+            if applier.lacks_memory(buffer.len()) {
+                return Err(self.resync_for_memory("a command or transaction", applier.offset()));
+            }
+
             let mut other = |args: &[&[u8]]| match args[0].eq_ignore_ascii_case(b"function") {
                 true => self.change_libraries(args),
                 false => others.take(args),
@@ -332,10 +338,24 @@ impl Applier {
         }
     }
 
+    /// Requests a full resync, whose snapshot will contain the effect of something that is too large to apply.
+    fn resync_for_memory(&self, what: &str, offset: u64) -> ServerError {
+        self.status.wants_copy.store(true, Ordering::Relaxed);
+        failure!("{what} near offset {offset} needs more memory than this replica has; starting a full resync")
+    }
+
     /// Closes the link after a command fails on this replica. Diverged data triggers a full resync.
     fn stop_at(&self, failed: &Diverged, offset: u64) -> ServerError {
         let Diverged { command, error } = failed;
         let replication = &self.replication.replica;
+        if failed.lacks_memory() {
+            if self.status.unbatched_until.fetch_max(offset, Ordering::Relaxed) < offset {
+                return failure!(
+                    "the batch before offset {offset} needs too much memory; retrying its commands separately"
+                );
+            }
+            return self.resync_for_memory(&format!("'{command}'"), offset);
+        }
         if !failed.is_of_data() {
             return failure!("'{command}' before offset {offset} cannot be applied: {error}");
         }

@@ -86,6 +86,8 @@ pub(super) struct LinkStatus {
     pub(super) acknowledge: Notify,
     /// Whether the next handshake requests a full resync.
     pub(super) wants_copy: AtomicBool,
+    /// The end of the last batch that was too large for memory.
+    pub(super) unbatched_until: AtomicU64,
     /// Whether the last snapshot had data that cannot be loaded.
     pub(super) has_refused_copy: AtomicBool,
     /// Whether the next command of the stream could not be applied.

@@ -75,7 +75,7 @@ mod tests {
                 writes.put(key.to_be_bytes(), b"");
             }
             store.write(&mut writes).unwrap();
-            let store = YieldingStore(Arc::new(store));
+            let store = YieldingStore(Arc::new(store), None);
             let mut walk = store.walk(&[0], &[1], false).unwrap();
             while !seen.load(Ordering::SeqCst) {
                 walk.seek(&[0]).unwrap();

@@ -23,7 +23,10 @@ const MANY_BYTES: usize = 1 << 20;
 const VALUE_BYTES: usize = 1 << 20;
 
 /// A store that yields to other sessions during long operations.
-pub(crate) struct YieldingStore(pub(crate) Arc<dyn Store>);
+pub(crate) struct YieldingStore(pub(crate) Arc<dyn Store>, pub(crate) Option<AwaitReplication>);
+
+/// Implements [`Store::await_replication`] for one group of a cluster.
+pub(crate) type AwaitReplication = Box<dyn Fn() -> Result<()> + Send + Sync>;
 
 struct YieldingWalk<'s> {
     walk: Box<dyn Walk + 's>,
@@ -132,6 +135,18 @@ impl Store for YieldingStore {
 
     fn await_ordered(&self) {
         self.0.await_ordered();
+    }
+
+    fn yield_thread(&self) {
+        Host::yield_thread();
+    }
+
+    fn can_await_replication(&self) -> bool {
+        self.1.is_some()
+    }
+
+    fn await_replication(&self) -> Result<()> {
+        self.1.as_ref().map_or(Ok(()), |wait| wait())
     }
 
     fn sync_to(&self, position: Position) -> Result<()> {

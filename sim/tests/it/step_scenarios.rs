@@ -1,0 +1,165 @@
+//! Crashes commands that write in steps. Each must take effect entirely or not at all, and leave nothing behind.
+
+use super::support::{fail_everywhere, noting, planting, power_fails, small, write_fails};
+use aidb::base::Result;
+use aidb::command::db::find_command;
+use aidb::command::store::{Position, Walk};
+use aidb::command::{Context, Databases, EngineStore, HAS_HANDLER_BUGS, MemoryStore, Plan, STEP_PLANTED_BUGS, Store};
+use aidb::env::{Env, StdEnv};
+use aidb::lsm::{Engine, Options, Value, WriteBatch};
+use aidb::resp::{Encoder, Protocol};
+use aidb_sim::story::{healed, world};
+use aidb_sim::{FaultEvent, Outcome, SimEnv, WorldConfig, run};
+use std::cell::Cell;
+use std::sync::Arc;
+
+const NOW: Context = Context { now_ms: 1, seed: 1 };
+
+/// A request that is completed with 140 numbered items, the stepwise command, and a request that shows its effect.
+type Case = (&'static str, &'static str, &'static str, &'static str);
+
+const CASES: &[Case] = &[
+    ("ZADD k", "# m#", "ZUNIONSTORE k 2 k k", "ZRANGE k 0 -1 WITHSCORES"),
+    ("ZADD k", "# m#", "ZREMRANGEBYRANK k 10 69", "ZRANGE k 0 -1"),
+    ("ZADD k", "# m#", "ZPOPMIN k 100", "ZRANGE k 0 -1"),
+    ("ZADD k", "# m#", "COPY k other", "ZRANGE other 0 -1"),
+    ("GEOADD k", "1.# 2 m#", "GEORADIUS k 1 2 200 km STOREDIST k", "ZRANGE k 0 -1 WITHSCORES"),
+    ("SADD k", "m#", "SUNIONSTORE other k", "SMEMBERS other"),
+    ("SADD k", "m# n#", "SPOP k 200", "SCARD k"),
+    ("RPUSH k", "# x x x", "LREM k 0 x", "LRANGE k 0 -1"),
+    ("RPUSH k", "#", "SORT k DESC STORE k", "LRANGE k 0 -1"),
+    ("BITFIELD k", "SET u8 1#00 # SET u8 300000 1", "BITOP NOT k k", "DIGEST k"),
+];
+
+/// An engine on which a few dozen elements fill a step.
+struct SmallSteps(EngineStore<SimEnv>);
+
+impl Store for SmallSteps {
+    fn get(&self, key: &[u8]) -> Result<Option<Value>> {
+        self.0.get(key)
+    }
+
+    fn walk<'s>(&'s self, from: &[u8], to: &[u8], backward: bool) -> Result<Box<dyn Walk + 's>> {
+        self.0.walk(from, to, backward)
+    }
+
+    fn write(&self, writes: &mut WriteBatch) -> Result<Position> {
+        self.0.write(writes)
+    }
+
+    fn sync_to(&self, position: Position) -> Result<()> {
+        self.0.sync_to(position)
+    }
+
+    fn sync(&self) -> Result<()> {
+        self.0.sync()
+    }
+
+    fn freeze(&self) -> Result<Arc<dyn Store>> {
+        self.0.freeze()
+    }
+
+    fn persistent(&self) -> bool {
+        true
+    }
+
+    fn limit(&self, name: &'static str, usual: u64) -> u64 {
+        if matches!(name, "cmd.step_bytes" | "cmd.sort_run_bytes") { 3000 } else { usual }
+    }
+
+    fn planted(&self, name: &'static str) -> bool {
+        self.0.planted(name)
+    }
+}
+
+fn open(env: &SimEnv) -> Result<Databases<SimEnv>> {
+    let options = Options { memtable_bytes: 64 << 10, wal_segment_bytes: 64 << 10, block_bytes: 4096, ..small() };
+    Databases::open(Arc::new(SmallSteps(EngineStore::new(Engine::open_in(env.clone(), "/db", options)?))), 1)
+}
+
+/// Runs a request, and returns its reply unless it fails.
+fn ask<E: Env>(databases: &Databases<E>, request: &str) -> Option<Vec<u8>> {
+    let args: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
+    let (run, spec) = find_command(&args).expect("a known command");
+    let mut plan = Plan::new();
+    let mut out = Encoder::new(Protocol::Resp2);
+    plan.add(spec, &args);
+    let mut batch = databases.begin(&mut plan, NOW);
+    let _ = batch.execute(0, run, spec, &args, &mut out);
+    (batch.commit().is_ok() && out.errors() == 0).then(|| out.bytes().to_vec())
+}
+
+/// Returns a scenario that runs a case under faults, restarts, and compares the data with a store that takes no steps.
+fn scenario(&(front, item, command, read): &Case) -> impl Fn(&WorldConfig) -> Outcome + use<> {
+    let fill = (0..140).fold(front.to_owned(), |line, number| line + " " + &item.replace('#', &number.to_string()));
+    let model = Databases::<StdEnv>::open(Arc::new(MemoryStore::<StdEnv>::new()), 1).unwrap();
+    let states = ["DBSIZE", &fill, command].map(|request| ask(&model, request).and(ask(&model, read)).unwrap());
+    assert_ne!(states[1], states[2], "{command} has no effect");
+
+    move |config| {
+        let requests = [fill.clone(), command.to_owned()];
+        let states = states.clone();
+        run(config, move |harness| {
+            let synced = noting(harness, move |env, synced: &Cell<usize>| {
+                let databases = open(env).ok()?;
+                for request in &requests {
+                    ask(&databases, request)?;
+                    databases.sync().ok()?;
+                    synced.set(synced.get() + 1);
+                }
+                Some(())
+            })
+            .get();
+            healed(harness, move |env| -> Result<()> {
+                let databases = open(env)?;
+                databases.remove_expired(&mut Plan::new(), NOW, 10, &mut |_| ())?;
+                assert_eq!(databases.check()?, Vec::<String>::new());
+                assert_eq!(databases.store().walk(b"\0copy", b"\0copz", false)?.key(), None, "a marker is left");
+                assert!(states[synced..].contains(&ask(&databases, read).unwrap()), "{command} is partial or lost");
+                Ok(())
+            });
+        })
+    }
+}
+
+fn faults(io: u64) -> Vec<FaultEvent> {
+    vec![FaultEvent::process_crash(io, true), power_fails(io, true), write_fails(io)]
+}
+
+#[test]
+fn a_stepwise_store_survives_crashes() {
+    assert_eq!(fail_everywhere(None, scenario(&CASES[0]), |io| vec![FaultEvent::process_crash(io, true)]), None);
+}
+
+#[test]
+#[ignore = "long: run with --ignored"]
+fn stepwise_commands_survive_a_fault_at_every_step() {
+    for case in CASES {
+        let scenario = scenario(case);
+        let calm = scenario(&world(Vec::new()));
+        assert_eq!(calm.violation, None, "{case:?}");
+        for event in (0..calm.mutating_ios).flat_map(faults) {
+            assert_eq!(scenario(&world(vec![event])).violation, None, "{case:?}: {event:?}");
+        }
+    }
+}
+
+#[test]
+#[ignore = "long: run with --ignored"]
+fn planted_bugs_of_stepwise_commands_are_found() {
+    if !HAS_HANDLER_BUGS {
+        return;
+    }
+    for (bug, _) in STEP_PLANTED_BUGS {
+        assert!(
+            CASES.iter().any(|case| fail_everywhere(Some(bug), scenario(case), faults).is_some()),
+            "{bug} is not found"
+        );
+    }
+
+    // A kept marker shows that a case writes steps. The second one deletes in place.
+    let config = planting(Some("cmd_step_marker_kept"), world(Vec::new()));
+    for (number, case) in CASES.iter().enumerate() {
+        assert_eq!(scenario(case)(&config).violation.is_some(), number != 1, "{case:?}");
+    }
+}

@@ -1,0 +1,188 @@
+//! Runs commands in tiny steps, and compares them with the in-memory store, which takes none.
+
+use super::*;
+use crate::command::db::Follower;
+use crate::command::find_command;
+use crate::replication::ReplicationId;
+
+fn stepwise() -> (Client, Arc<TestStore>) {
+    let store = TestStore::as_on_disk("");
+    store.step_bytes.store(700, Ordering::Relaxed);
+    (Client::new(store.clone()), store)
+}
+
+/// Runs requests as one batch, and leaves their large replies unread.
+fn begin_replies(client: &mut Client, requests: &str) -> Encoder {
+    let requests: Vec<_> = requests.split(';').map(split).collect();
+    let mut out = Encoder::new(Protocol::Resp3);
+    out.allow_deferring();
+    let mut batch = client.databases.begin(client.plan.only(&requests), client.context);
+    for args in &requests {
+        assert_eq!(execute(&mut batch, 0, args, &mut out), Executed::Done);
+    }
+    batch.commit().unwrap();
+    assert_eq!(out.errors(), 0, "{}", out.bytes().escape_ascii());
+    out
+}
+
+fn read_replies(mut out: Encoder) -> String {
+    let mut stream = out.take_replies();
+    let mut bytes = Vec::new();
+    while stream.read(&mut bytes).unwrap() {}
+    bytes.escape_ascii().to_string()
+}
+
+/// Runs each of the comma-separated `cases` after `setup`, followed by `read` in the same batch and in the next one.
+fn compare(setup: &[String], cases: &str, read: &str) {
+    for case in cases.split(',') {
+        // Without spare memory, every large removal rewrites its collection.
+        let [expected, roomy, cramped] =
+            [(memory(), 0), (stepwise().0, 0), (stepwise().0, 100)].map(|(mut client, pool_bytes)| {
+                begin_replies(&mut client, &setup.join(";"));
+                if pool_bytes > 0 {
+                    client.databases.memory_pool().set_limits(pool_bytes, pool_bytes);
+                }
+                let replies =
+                    [format!("{case};{read}"), read.to_owned()].map(|requests| begin_replies(&mut client, &requests));
+                client.check();
+                client.reply("FLUSHALL");
+                (replies[0].has_deferred(), replies.map(read_replies))
+            });
+        assert!(roomy.0 && !expected.0, "only the disk streams {case}");
+        assert_eq!(roomy.1, expected.1, "{case}");
+        assert_eq!(cramped.1, expected.1, "{case}");
+    }
+}
+
+#[test]
+fn stepwise_commands_match_the_memory_store() {
+    compare(
+        &[numbered("ZADD z", 140, "# m#"), "EXPIRE z 100".to_owned()],
+        "ZRANGE z (130 5 BYSCORE REV LIMIT 3 90;ZREMRANGEBYSCORE z 20 50,ZPOPMAX z 100,ZUNIONSTORE z 2 z z WEIGHTS 1 -3",
+        "ZRANGE z 0 -1 WITHSCORES;TTL z",
+    );
+}
+
+#[test]
+#[ignore = "long: run with --ignored"]
+fn stepwise_sorted_sets_match_the_memory_store() {
+    compare(
+        &[numbered("ZADD z", 150, "# m#"), numbered("ZADD y", 200, "0 m#"), numbered("SADD s", 140, "m#0")],
+        "ZRANGE y [m11 (m8 BYLEX LIMIT 5 -1,ZREVRANGE z 7 -9,ZRANDMEMBER z 150,ZUNION 3 z y s WITHSCORES,\
+         ZINTER 2 y z AGGREGATE MAX,ZDIFF 2 s z,ZINTERCARD 2 z y,ZINTERSTORE z 2 y z AGGREGATE COUNT,\
+         ZDIFFSTORE z 2 y s,ZRANGESTORE z z 10 120 REV,ZPOPMIN z 70,ZPOPMIN z 999,ZMPOP 1 z MAX COUNT 80,\
+         ZREMRANGEBYRANK z 15 -15;ZADD z 50 new,ZREM z m99;ZREMRANGEBYRANK z -40 -1,COPY y z REPLACE",
+        "ZRANGE z 0 -1 WITHSCORES;ZSCORE z m30;ZRANK z m140",
+    );
+    let long = "x".repeat(1100);
+    compare(
+        &[numbered("ZADD z", 30, &format!("# m# 15 {long}#"))],
+        "ZRANGE z 2 25,ZREVRANGE z 1 30,ZREMRANGEBYRANK z 1 25,ZREMRANGEBYRANK z 30 58,ZUNIONSTORE z 2 z z",
+        "ZRANGE z 0 -1;ZREVRANGE z 0 -1",
+    );
+    compare(
+        &[numbered("GEOADD z", 140, "10.#1 20.#1 m#")],
+        "GEORADIUS z 10 20 500 km DESC COUNT 99 WITHDIST WITHCOORD WITHHASH,GEORADIUS z 10 20 90 km,\
+         GEOSEARCHSTORE z z FROMMEMBER m7 BYRADIUS 70 km STOREDIST",
+        "ZRANGE z 0 -1 WITHSCORES",
+    );
+}
+
+#[test]
+#[ignore = "long: run with --ignored"]
+fn other_stepwise_types_match_the_memory_store() {
+    let padding = "0".repeat(70);
+    compare(
+        &[numbered("RPUSH l", 120, &format!("7 7 7 {padding}# 8")), "MSET w7 b w8 a".to_owned()],
+        "LPOP l 90,RPOP l 600,LREM l 0 7,LREM l -200 7,LREM l 50 8,LREM l 0 7;LREM l 0 8,LTRIM l 300 -9,\
+         SORT l DESC LIMIT 5 400,SORT l ALPHA STORE l,SORT l BY w* ALPHA DESC GET w* GET #,SORT l BY none DESC",
+        "LRANGE l 0 -1;LRANGE l 3 50",
+    );
+    compare(
+        &[
+            numbered("SADD s", 200, "m#"),
+            numbered("SADD t", 140, "m#0"),
+            numbered("HSET h", 70, &format!("# {padding}")),
+        ],
+        "SUNION s t,SDIFFSTORE s s t,SUNIONSTORE s t s,SPOP s 200,HDEL h 60;HGETALL h,HRANDFIELD h 70 WITHVALUES",
+        "SMEMBERS s",
+    );
+    compare(
+        &[format!("SET a {}", "abc".repeat(7000)), "SETRANGE b 30000 end".to_owned()],
+        "GETRANGE a 5 9000,MGET a b,GETDEL a,GETSET a new,BITOP XOR a a b,BITOP ONE a b a,BITOP NOT a b",
+        "GET a",
+    );
+
+    let mut stream: Vec<_> = (1..=120).map(|id| format!("XADD x {id} f v{id}")).collect();
+    stream.push("XGROUP CREATE x g 0".to_owned());
+    for reader in ["one COUNT 40", "none NOACK COUNT 40", "two COUNT 20"] {
+        stream.push(format!("XREADGROUP GROUP g {reader} STREAMS x >"));
+    }
+    compare(
+        &stream,
+        "XREVRANGE x 110 5 COUNT 70,XREAD STREAMS x x 7 60,XINFO STREAM x FULL COUNT 0,XTRIM x MAXLEN 30 DELREF,\
+         XTRIM x MAXLEN 0 ACKED,XGROUP DELCONSUMER x g one",
+        "XRANGE x - +;XPENDING x g - + 200",
+    );
+}
+
+#[test]
+fn a_large_pop_divides_a_set() {
+    for (count, pool_bytes) in [(30, usize::MAX), (30, 100), (220, usize::MAX)] {
+        let (mut client, _) = stepwise();
+        client.databases.memory_pool().set_limits(pool_bytes, pool_bytes);
+        client.run_all(&(numbered("SADD s", 300, "m#") + ";EXPIRE s 100"));
+        let mut members = client.reply(&format!("SPOP s {count}")).into_array();
+        assert_eq!(members.len(), count);
+        members.extend(client.reply("SMEMBERS s").into_array());
+        assert_eq!((members.len(), BTreeSet::from_iter(&members).len()), (300, 300));
+        assert_eq!(client.run_all("TTL s"), ":100\n");
+        client.check();
+    }
+}
+
+#[test]
+fn a_large_removal_writes_the_smaller_part() {
+    for range in ["0 49", "10 -11"] {
+        let (mut client, store) = stepwise();
+        client.reply(&numbered("ZADD z", 400, "# m#"));
+        store.take_cost();
+        client.reply(&format!("ZREMRANGEBYRANK z {range}"));
+        let cost = store.take_cost();
+        assert!(cost.writes < 100, "{range}: {cost:?}");
+    }
+}
+
+#[test]
+fn a_restored_value_is_written_in_steps() {
+    let (mut client, store) = stepwise();
+    client.reply(&numbered("ZADD z", 320, "# m#"));
+    let payload = client.reply("DUMP z").into_bulk();
+    let args: [&[u8]; 4] = [b"RESTORE", b"y", b"0", &payload];
+    store.take_cost();
+
+    let mut batch = client.databases.begin(client.plan.only(&[args]), client.context);
+    let _ = execute(&mut batch, 0, &args, &mut Encoder::new(Protocol::Resp2));
+    assert!(store.take_cost().puts >= 600);
+    batch.commit().unwrap();
+    assert_eq!(client.reply("DUMP y").into_bulk(), payload);
+    client.check();
+}
+
+#[test]
+fn a_replica_reports_a_batch_that_exceeds_its_memory() {
+    let (client, _) = stepwise();
+    let databases = &client.databases;
+    databases.memory_pool().set_limits(0, 0);
+    databases.set_changed_bytes_max(400_000);
+    let term = databases.follow(Some(("master".to_owned(), 6379)), ReplicationId([1; 20])).unwrap();
+    for (keys, fits) in [(10, true), (40, false)] {
+        let mut follower = Follower::new(StdEnv, databases, term, 0, find_command);
+        for key in 0..keys {
+            follower.take(&split(&format!("SETRANGE {key} 15000 x"))).unwrap();
+        }
+        let failed = follower.commit(keys, &mut |_| ()).unwrap().unwrap();
+        assert_eq!(failed.first().map(|failed| failed.lacks_memory()), (!fits).then_some(true));
+    }
+    assert_eq!((databases.size(0).0, databases.memory_pool().used()), (10, 0));
+}
