@@ -34,5 +34,6 @@ mod repair_scenarios;
 mod replicated;
 mod scenarios;
 mod space;
+mod step_scenarios;
 mod support;
 mod txn;
