@@ -56,6 +56,11 @@ impl Encoder {
         !self.deferred.is_empty()
     }
 
+    /// Returns the replies before the offset `end`, unless one of them has a deferred part.
+    pub fn complete_replies(&self, end: usize) -> Option<&[u8]> {
+        self.deferred.first().is_none_or(|part| part.at > end).then(|| &self.bytes()[..end])
+    }
+
     /// Continues the current reply with the chunks that `write_chunk` will produce.
     pub fn defer(&mut self, write_chunk: WriteChunk) {
         assert!(self.may_defer && !self.is_empty(), "a deferred part must follow the start of its reply");

@@ -220,7 +220,7 @@ impl SessionState {
         let Some(Resumable { journal, .. }) = self.resumable.as_deref_mut() else { return };
         if batch.needs_receipt() {
             let end = if journal.is_silent { self.reply_at } else { self.out.len() };
-            journal.add_receipt(batch, 1, Some(&self.out.bytes()[..end]));
+            journal.add_receipt(batch, 1, self.out.complete_replies(end));
         } else if journal.is_in_doubt() {
             batch.drop_messages();
         }

@@ -24,6 +24,7 @@ use crate::command::db::{BlockedClient, WaiterReceipt};
 use crate::command::store::Store;
 use crate::env::Env;
 use crate::planted;
+use crate::resp::Encoder;
 use crate::server::host::HostEnv;
 
 /// Maximum size of the unacknowledged replies that are kept for the next receipt.
@@ -32,6 +33,11 @@ pub(crate) const BACKLOG_BYTES_MAX: usize = 64 << 10;
 const RECEIPT_BYTES_MAX: usize = (1 << 20) + 2 * BACKLOG_BYTES_MAX;
 /// Maximum number of receipts per connection.
 const PARTS_MAX: usize = 1024;
+
+/// Returns the size of the unsent replies, counting a streamed reply as too large for any receipt.
+pub(crate) fn unsent_bytes(out: &Encoder) -> usize {
+    out.len() + if out.has_deferred() { RECEIPT_BYTES_MAX } else { 0 }
+}
 
 /// A receipt's part number, and the input offset that it answers.
 #[derive(Clone, Copy)]

@@ -25,7 +25,7 @@ use crate::server::commands::{Flow, SessionState};
 use crate::server::host::{HostEnv, Instant, sleep_until, timeout};
 use crate::server::resume::KEPT_INPUT_BYTES_MAX;
 use crate::server::resume::format::{Blocked, OutputHead, SavedState};
-use crate::server::resume::journal::Journal;
+use crate::server::resume::journal::{Journal, unsent_bytes};
 use crate::server::storage::leadership::LeaderTerm;
 use crate::server::storage::run::BlockedRequest;
 use crate::server::table::request::{Request, Requests};
@@ -81,6 +81,8 @@ pub(super) struct Framing {
     wants_ack: bool,
     /// Whether the entry node has the whole state as of the last frame.
     is_state_saved: bool,
+    /// The frame to send after the replies that are being streamed.
+    trailer: Option<(OutputHead, Vec<u8>)>,
     /// What the session does when it ends.
     exit: Exit,
     /// The number of bytes in the send buffer that the client will not see.
@@ -101,6 +103,7 @@ where
     let framing = Framing { consumed: offset, answered: offset, wants_ack: is_resumed, ..Framing::default() };
     session.framing = Some(Box::new(framing));
     session.ending = !session.state.resume(&session.server, journal, lead, saved);
+    session.state.out.allow_deferring();
     session.note_batch();
 
     let (mut reader, mut writer) = tokio::io::split(io);
@@ -172,7 +175,7 @@ pub(super) fn admit<'r>(
         list = run_until(list, |request| request.command.is_some_and(|command| command.has(REACHES)));
     }
 
-    if journal.blocks_writes(state.out.len()) {
+    if journal.blocks_writes(unsent_bytes(&state.out)) {
         if name == "exec" || is_run && first.may_write() {
             return Err(Flow::AwaitAck);
         }
@@ -315,7 +318,7 @@ impl Session {
         }
         framing.answered = answered;
         framing.is_state_saved = flags & OutputHead::UNRESUMABLE == 0;
-        resumable.journal.note_sent(answered, Some(replies));
+        resumable.journal.note_sent(answered, self.state.out.complete_replies(replies.len()));
         Some((OutputHead { flags, answered, ..OutputHead::default() }, records))
     }
 
@@ -324,6 +327,25 @@ impl Session {
         let Some(framing) = &self.framing else { return };
         let flags = if is_last && framing.is_state_saved { 0 } else { OutputHead::UNRESUMABLE };
         self.frame_output(OutputHead { flags, answered: framing.answered, ..OutputHead::default() }, &[]);
+    }
+
+    /// Holds back the frame for replies that will be streamed, since their requests are unanswered until the last chunk.
+    pub(super) fn prepare_trailer(&mut self) {
+        let Some(answered) = self.framing.as_ref().map(|framing| framing.answered) else { return };
+        let trailer = self.frame_head();
+        if let Some(framing) = &mut self.framing {
+            framing.answered = answered;
+            framing.trailer = trailer;
+        }
+    }
+
+    /// Puts the frame that ends a stream into the empty send buffer.
+    pub(super) fn frame_trailer(&mut self) {
+        let Some(framing) = &mut self.framing else { return };
+        if let Some((head, records)) = framing.trailer.take() {
+            framing.answered = head.answered;
+            self.frame_output(head, &records);
+        }
     }
 
     /// Turns the send buffer into a frame.

@@ -9,6 +9,7 @@ impl Session {
     /// Starts sending replies that have deferred parts.
     #[cold]
     pub(super) fn begin_stream(&mut self) {
+        self.prepare_trailer();
         self.stream = Some(Box::new(self.state.out.take_replies()));
         self.continue_stream();
     }
@@ -22,8 +23,12 @@ impl Session {
                 // A client that is still receiving a reply is not idle.
                 let now = self.server.env.now();
                 self.state.client.notes(|notes| notes.active = now);
+                self.frame_chunk(false);
             }
-            Ok(false) => self.stream = None,
+            Ok(false) => {
+                self.stream = None;
+                self.frame_trailer();
+            }
             Err(error) => {
                 // Part of the reply has been sent, so the client would misread an error reply or any later reply.
                 tracing::warn!(client = %self.state.client.id, %error, "client closed: cannot read the rest of its reply");

@@ -21,7 +21,7 @@ use crate::server::auth::{Access, Principal};
 use crate::server::clients::tracking::Tracking;
 use crate::server::clients::{Client, call};
 use crate::server::host::{HostEnv, Mutex};
-use crate::server::resume::journal::{BACKLOG_BYTES_MAX, Journal};
+use crate::server::resume::journal::{BACKLOG_BYTES_MAX, Journal, unsent_bytes};
 use crate::server::table::Dispatch;
 use crate::server::table::request::{BATCH_BYTES_MAX, Request};
 
@@ -221,8 +221,9 @@ impl CommandRun<'_> {
 
     /// Returns whether the replies have to be sent before the request at index `next` runs.
     fn is_output_full(&self, next: usize, out: &Encoder) -> bool {
-        let overflows_receipt =
-            |journal: &Journal| journal.is_full(out.len()) && self.requests.get(next).is_some_and(Request::may_write);
+        let overflows_receipt = |journal: &Journal| {
+            journal.is_full(unsent_bytes(out)) && self.requests.get(next).is_some_and(Request::may_write)
+        };
         out.len() >= BATCH_BYTES_MAX || self.journal.as_deref().is_some_and(overflows_receipt)
     }
 
@@ -234,7 +235,7 @@ impl CommandRun<'_> {
         if let Some(waiting) = &report.waiting
             && self.requests[answered].may_write()
         {
-            journal.add_waiter(&waiting.waiter, answered, Some(out.bytes()));
+            journal.add_waiter(&waiting.waiter, answered, out.complete_replies(out.len()));
         }
 
         if !batch.needs_receipt() {
@@ -245,7 +246,7 @@ impl CommandRun<'_> {
             // Reads after the last write can simply be repeated.
             let later_bytes: usize = self.costs[last + 1..answered].iter().map(|cost| cost.reply_bytes).sum();
             let end = if journal.is_silent { report.start } else { out.len() - later_bytes };
-            journal.add_receipt(batch, last + 1, Some(&out.bytes()[..end]));
+            journal.add_receipt(batch, last + 1, out.complete_replies(end));
         }
     }
 }
