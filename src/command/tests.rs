@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 mod concurrency;
+mod disk_eviction;
 mod edge_cases;
 #[cfg(feature = "json")]
 mod error_kinds;

@@ -75,7 +75,7 @@ pub(super) struct LogBuffer {
     room: u64,
     /// The latest possible end of the segment.
     limit: u64,
-    segment_bytes: u64,
+    pub(super) segment_bytes: u64,
     joined_bytes: usize,
     ids_contiguous: bool,
     counts: Counts,

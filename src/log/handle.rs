@@ -495,6 +495,13 @@ impl<E: Env> Log<E> {
         self.0.stage.lock().has_content()
     }
 
+    /// Ends future segments at `bytes_max`, a multiple of 4 KiB, if that is below the configured size.
+    pub(crate) fn limit_segments(&self, bytes_max: u64) {
+        let bytes = self.0.options.segment_bytes.min(bytes_max);
+        self.0.stage.lock().segment_bytes = bytes;
+        self.0.segments.lock().next_segment_bytes = bytes;
+    }
+
     /// Frees preallocated space, except for the reserve (R9) and a small margin. Call this when the log has been idle
     /// for a while. Later appends allocate space again, and a new spare is created once a quarter of a segment is
     /// filled.

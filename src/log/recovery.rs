@@ -304,6 +304,7 @@ impl<E: Env> Opening<'_, E> {
             env: self.env.clone(),
             dir: self.dir.to_path_buf(),
             segment_bytes: self.options.segment_bytes,
+            next_segment_bytes: self.options.segment_bytes,
             spares_max: self.options.spare_segments,
             keys: self.options.keys.clone(),
             closed: Default::default(),

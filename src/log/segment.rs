@@ -268,6 +268,8 @@ pub(super) struct Segments<E: Env> {
     pub(super) env: E,
     pub(super) dir: PathBuf,
     pub(super) segment_bytes: u64,
+    /// The size of new segments, which is `segment_bytes` unless it was lowered at runtime.
+    pub(super) next_segment_bytes: u64,
     pub(super) spares_max: usize,
     /// Keys for readers.
     pub(super) keys: Option<KeyRing>,
@@ -410,7 +412,7 @@ impl<E: Env> Segments<E> {
     /// # Errors
     /// After [`ErrorKind::NoSpace`] nothing has changed.
     pub(super) fn blank_with_space(&mut self) -> Result<SpareFile<E>> {
-        match self.blank_of(NEXT_BYTES_MIN.min(self.segment_bytes)) {
+        match self.blank_of(NEXT_BYTES_MIN.min(self.next_segment_bytes)) {
             Err(error) if *error.kind() == ErrorKind::NoSpace => self.blank_of(NEXT_BYTES_FULL.min(self.segment_bytes)),
             made => made,
         }

@@ -42,6 +42,8 @@ pub use self::data::batch::WriteBatch;
 pub use self::handles::builder::Builder;
 pub use self::handles::byte_range::ByteRange;
 pub use self::handles::db::{CommitInfo, DB, Engine};
+#[doc(hidden)]
+pub use self::handles::disk_usage::DiskUsage;
 pub use self::handles::keyspace::Keyspace;
 pub use self::handles::ops::checkpoint::CheckpointReport;
 pub use self::handles::ops::read_only::ReadOnly;
@@ -58,6 +60,8 @@ pub use self::handles::txn::{TXN_MARKS, TXN_PLANTED_BUGS};
 pub use self::parts::budget::MEMORY_BYTES_MIN;
 pub use self::parts::cold::ColdStorage;
 pub use self::parts::compaction_filter::{CompactionFilter, Verdict};
+#[doc(hidden)]
+pub use self::parts::disk_limit::DiskLimit;
 pub use self::parts::events::{CompactionReason, Event, Listener};
 pub use self::parts::merge::MergeOperator;
 pub use self::parts::options::{

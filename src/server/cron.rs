@@ -1,4 +1,4 @@
-//! Periodic work: expires keys, frees deleted data, enforces `maxmemory`, runs `everysec` syncs and save points,
+//! Periodic work: expires keys, frees deleted data, enforces size limits, runs `everysec` syncs and save points,
 //! closes idle clients, and measures rates.
 //!
 //! A single task drives this work and moves anything that may block on I/O to a blocking thread. Expiry has its own
@@ -51,6 +51,7 @@ pub(super) async fn run(server: Arc<Server>) {
         if let Some(garbage) = databases.store().take_garbage() {
             Host::spawn_blocking("free", move || drop(garbage));
         }
+        server.disk.enforce();
         if databases.is_limited() {
             start_unless_running("evict", &server, &evicting, |server| server.memory.enforce_limit(server.now_ms()));
         }

@@ -15,6 +15,7 @@ impl Server {
         let engine_wait = self.backend.engine().map(|engine| engine.log_wait().max(engine.device_wait()));
         let fullness = match is_full {
             true => Some("the disk refuses writes"),
+            false if self.backend.databases().exceeds_maxdisk() => Some("maxdisk is reached and no key can be evicted"),
             false => self
                 .backend
                 .lacks_space()

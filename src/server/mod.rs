@@ -100,6 +100,7 @@ use script::Scripts;
 use storage::backend::Backend;
 use storage::footprint::Footprint;
 use storage::loading::Loading;
+use storage::maxdisk::DiskQuota;
 use storage::maxmemory::MemoryLimit;
 use storage::password_history;
 use storage::pressure::MemoryPressure;
@@ -306,6 +307,7 @@ pub struct Server {
     syncer: Arc<Syncer>,
     memory: MemoryLimit,
     pressure: Arc<MemoryPressure>,
+    disk: Arc<DiskQuota>,
     tls: Arc<Tls>,
     /// This server's node, if it belongs to a cluster.
     cluster: Option<Arc<Cluster>>,
@@ -437,6 +439,7 @@ impl Server {
         ));
         let backups = Backups::new(&publisher, replication.clone(), users.clone(), stopping.clone())?;
         let pressure = MemoryPressure::new(backend.clone(), clients.clone(), stats.clone());
+        let disk = DiskQuota::new(backend.clone(), pause.clone(), notifier.clone());
         let memory = MemoryLimit {
             backend: backend.clone(),
             clients: clients.clone(),
@@ -448,7 +451,7 @@ impl Server {
         #[rustfmt::skip]
         let server = Server {
             settings, stats, latency, clients, pubsub, tracking, pause, users, names, scripts, backend, saves, loading, syncer,
-            memory, pressure, tls, cluster, publisher, replication, backups, addresses, stopping,
+            memory, pressure, disk, tls, cluster, publisher, replication, backups, addresses, stopping,
             env: HostEnv,
             network_writer: Mutex::new(()),
             slowlog: SlowLog::default(),
@@ -610,6 +613,7 @@ impl Server {
         self.users.configure(config.rule_context(&COMMANDS).all_channels, config.value(setting::ACLLOG_MAX_LEN));
         self.scripts.set_threshold(config.busy_threshold());
         self.backend.adopt(config, self.loading.is_over());
+        self.disk.adopt(config);
         self.saves.adopt(config);
         self.replication.adopt(config, self.port());
     }

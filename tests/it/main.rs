@@ -23,9 +23,11 @@ mod live_migration;
 mod machines;
 mod manual;
 mod master;
+mod maxdisk;
 mod membership;
 #[cfg(target_os = "linux")]
 mod memory_pool;
+mod offline_memory;
 mod operation;
 mod outputs;
 mod peers;

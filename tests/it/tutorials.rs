@@ -188,6 +188,7 @@ pages! {
     sizing: "server/sizing.md",
     tls: "server/tls.md",
     tuning: "server/tuning.md",
+    disk_cache: "server/disk-cache.md",
     #[cfg(target_os = "linux")] backups: "server/backups.md",
     #[cfg(target_os = "linux")]
     #[ignore = "long: run with --ignored"]

@@ -388,6 +388,35 @@ fn a_full_cache_refuses_no_write_while_it_can_evict() {
     assert!(!(seed..seed + scaled(3, 100)).any(|seed| is_cache_refusing(seed, &[])));
 }
 
+#[test]
+fn nothing_is_evicted_from_disk_without_maxdisk() {
+    let flags = ["memtable-bytes 65536", "maxmemory-policy allkeys-random"];
+    assert_shows("server_evicts_without_maxdisk", "lost-key", |seed, planted| {
+        let steps = steps_of([Action::Ballast(70_000), Action::Push(1), Action::Stop(Stop::Terminate, Some(0))]);
+        case_without_faults(seed, Topology::Single, &flags, steps, planted)
+    });
+}
+
+#[test]
+#[ignore = "long: run with --ignored"]
+fn evictions_from_disk_reach_a_replica_and_survive_a_crash() {
+    let flags = ["maxdisk 8mb", "maxmemory-policy allkeys-lru", "compression none", "notify-keyspace-events Ee"];
+    let step = |id: u32| {
+        let action = match id {
+            36 => Action::Stop(Stop::Kill, Some(0)),
+            _ => Action::Send((0..16).map(|key| format!("SETRANGE cached{id}.{key} 16000 x")).collect()),
+        };
+        Step::Client { id, client: 0, op: Op { pause_ms: 30, node: 1, action } }
+    };
+
+    for seed in 0..scaled(1, 10) {
+        let case = case_without_faults(seed, Topology::Replicas(2), &flags, (0..48).map(step).collect(), &[]);
+        let outcome = Profile::Node.run(&case).outcome;
+        assert_eq!(outcome.violation, None);
+        assert!(outcome.marks.contains("cmd.evicted"));
+    }
+}
+
 /// A kept case finds its bug in most of its variants. One that needs more than these depends on a schedule.
 const VARIANTS_MAX: u64 = 10;
 

@@ -160,6 +160,20 @@ impl<E: Env> Databases<E> {
         self.evictor.try_evict(self, context, coming, bytes_max, notify)
     }
 
+    /// Starts tracking accesses to on-disk keys for LRU or LFU eviction. The first call fixes the sketch size.
+    #[doc(hidden)]
+    pub fn enable_access_sketch(&self, bytes: usize) {
+        if let Some(uses) = self.evictor.uses().on_disk() {
+            uses.enable_sketch(bytes);
+        }
+    }
+
+    /// Returns the memory used by [that sketch](Self::enable_access_sketch).
+    #[doc(hidden)]
+    pub fn access_sketch_bytes(&self) -> usize {
+        self.evictor.uses().on_disk().map_or(0, |uses| uses.sketch_bytes())
+    }
+
     /// Sets the initial access time of subsequently created keys.
     #[inline]
     pub(in crate::command) fn begin_uses(&self, now_ms: u64) {
@@ -560,6 +574,24 @@ impl<E: Env> Databases<E> {
     #[doc(hidden)]
     pub fn lacks_space(&self) -> bool {
         self.common.lacks_space()
+    }
+
+    /// Returns the error for a command that is refused because the databases [lack space](Self::lacks_space).
+    #[doc(hidden)]
+    pub fn space_refusal(&self) -> Failure {
+        if self.exceeds_maxdisk() { Failure::EXCEEDS_MAXDISK } else { Failure::LACKS_SPACE }
+    }
+
+    /// Sets whether commands that may add data are refused because of `maxdisk`. Returns the previous state.
+    #[doc(hidden)]
+    pub fn set_exceeds_maxdisk(&self, exceeds: bool) -> bool {
+        self.common.exceeds_maxdisk.swap(exceeds, Ordering::Relaxed)
+    }
+
+    /// Returns whether commands that may add data are refused because of `maxdisk`.
+    #[doc(hidden)]
+    pub fn exceeds_maxdisk(&self) -> bool {
+        self.common.exceeds_maxdisk.load(Ordering::Relaxed)
     }
 
     /// Returns the error that a write command would currently get.

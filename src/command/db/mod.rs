@@ -103,6 +103,8 @@ pub use locks::watchers::{WatchFlag, WatchedKey};
 pub(in crate::command) use upkeep::collection_cache::Companion;
 #[doc(hidden)]
 pub use upkeep::counts::stored_sizes;
+#[doc(hidden)]
+pub use upkeep::disk_eviction::{DiskEviction, EvictionHand};
 pub use upkeep::maintain::Maintained;
 pub use upkeep::maxmemory::{Eviction, bytes_of};
 #[doc(hidden)]
@@ -213,6 +215,8 @@ pub struct Common {
     lacks_replicas: AtomicBool,
     /// The engine's low disk space flag.
     is_disk_nearly_full: OnceLock<Arc<AtomicBool>>,
+    /// Whether the data exceeds `maxdisk` and no key can be evicted.
+    exceeds_maxdisk: AtomicBool,
     export_guard: OnceLock<ExportGuard>,
     /// Whether enough other nodes have disk space to continue without this one.
     peers_have_space: AtomicBool,
@@ -252,7 +256,7 @@ impl Common {
         }
     }
 
-    /// Returns whether the disk is nearly full and the other nodes cannot continue without this one.
+    /// Returns whether `maxdisk` is used up, or the disk is nearly full and the other nodes depend on this one.
     ///
     /// The disk is treated as `maxmemory` is under `noeviction`. Commands that may add data are refused, and all others
     /// pass, as do expiry and the stream of a master. A script that has changed something runs to its end, and so does
@@ -260,7 +264,8 @@ impl Common {
     #[inline]
     fn lacks_space(&self) -> bool {
         let is_nearly_full = self.is_disk_nearly_full.get().is_some_and(|flag| flag.load(Ordering::Relaxed));
-        is_nearly_full && !self.peers_have_space.load(Ordering::Relaxed)
+        (is_nearly_full && !self.peers_have_space.load(Ordering::Relaxed))
+            || self.exceeds_maxdisk.load(Ordering::Relaxed)
     }
 }
 

@@ -246,7 +246,7 @@ const FREQUENCY_UNKNOWN: Failure = Failure::Text(
 );
 
 const FREQUENCY_ON_DISK: Failure = Failure::Text(
-    "ERR access frequency is not tracked for data on disk, whatever the maxmemory policy. It requires --engine memory",
+    "ERR access frequency is not tracked for data on disk without a size limit. It requires maxdisk or --engine memory",
 );
 
 fn object_idletime(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {

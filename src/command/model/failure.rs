@@ -66,6 +66,11 @@ impl Failure {
         "MISCONF Errors writing to storage: No space left on the disk beyond the reserve for compactions. Delete keys or enlarge the \
          disk; writes then resume automatically",
     );
+    /// The data has reached `maxdisk`, and the policy cannot evict any of it.
+    pub(in crate::command) const EXCEEDS_MAXDISK: Failure = Failure::Text(
+        "OOM command not allowed when the data exceeds 'maxdisk' and no key can be evicted. Delete keys, raise maxdisk \
+         or change maxmemory-policy",
+    );
     /// A restart would lose the written data.
     pub const UNSAVED: Failure = Failure::Text(
         "MISCONF a restart would lose new writes: the server is shutting down or its last snapshot has failed (see the \

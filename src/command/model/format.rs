@@ -320,6 +320,13 @@ pub fn parse_time_key(zone: Zone, raw: &[u8]) -> Option<(u64, u64, &[u8])> {
     (position < POSITION_END).then_some((u64::from_be_bytes(*head.last_chunk()?), position, key))
 }
 
+/// Interpolates between two store keys of the same zone and epoch, at the point that `random` selects.
+pub(in crate::command) fn key_between(first: &[u8], last: &[u8], random: u64) -> Vec<u8> {
+    let number = |raw: &[u8]| u64::from_be_bytes(std::array::from_fn(|at| raw.get(5 + at).copied().unwrap_or(0)));
+    let point = number(first) + random % number(last).saturating_sub(number(first)).max(1);
+    [&first[..5], &point.to_be_bytes()].concat()
+}
+
 /// Returns the first store key of `zone` and `epoch`, and their exclusive end.
 pub fn epoch_range(zone: Zone, epoch: u32) -> (Vec<u8>, Vec<u8>) {
     let mut from = Vec::with_capacity(5);

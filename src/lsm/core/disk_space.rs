@@ -14,6 +14,8 @@
 //! writes. The flag stays clear until such a memtable is flushed, because that flush may briefly fill the disk or never
 //! fit.
 //!
+//! A [`DiskLimit`] tightens the same bounds on garbage, flushes and compactions, however much space is free.
+//!
 //! The commit leader measures the disk after each MiB, and the other threads after each flush, compaction and idle
 //! second.
 //!
@@ -23,10 +25,11 @@
 
 use super::memory::MemoryAccount;
 use crate::env::{Disk, Env};
+use crate::lsm::parts::disk_limit::DiskLimit;
 use parking_lot::Mutex;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Below this data size there is nothing to reclaim, so free space is not measured.
 const DATA_BYTES_MIN: u64 = 1 << 20;
@@ -67,6 +70,7 @@ pub(in crate::lsm) struct DiskSpace {
     /// Maximum size of a compaction output file.
     pub(in crate::lsm) file_bytes_max: u64,
     pub(in crate::lsm) is_tight: bool,
+    pub(in crate::lsm) limit: Option<DiskLimit>,
 }
 
 impl DiskSpace {
@@ -82,6 +86,7 @@ impl DiskSpace {
         compaction_bytes: u64::MAX,
         file_bytes_max: u64::MAX,
         is_tight: false,
+        limit: None,
     };
 
     fn of(free_bytes: u64, stored_bytes: u64, unflushed_bytes: u64, largest_file_bytes: u64) -> DiskSpace {
@@ -108,12 +113,29 @@ impl DiskSpace {
             file_bytes_max: (capacity / FILE_PART).max(FILE_BYTES_MIN),
             // A flush writes its table before any WAL space is freed.
             is_tight: spare_bytes < 2 * (unflushed_bytes + slack_bytes),
+            limit: None,
         }
+    }
+
+    fn within(self, limit: DiskLimit) -> DiskSpace {
+        DiskSpace {
+            unflushed_bytes_max: self.unflushed_bytes_max.min(limit.unflushed_bytes()),
+            compaction_bytes: self.compaction_bytes.min(limit.compaction_bytes()),
+            file_bytes_max: self.file_bytes_max.min(limit.file_bytes()),
+            limit: Some(limit),
+            ..self
+        }
+    }
+
+    /// Returns whether there is room to keep WAL segments for reuse.
+    pub(super) fn keeps_spare_segments(self) -> bool {
+        !self.is_tight && self.limit.is_none_or(DiskLimit::has_room_for_spares)
     }
 
     /// Returns the garbage that the disk can afford in a keyspace of `stored_bytes`.
     pub(in crate::lsm) fn garbage_bytes_max(self, stored_bytes: u64) -> u64 {
         let of_all = self.spare_bytes.saturating_mul(2).max(self.slack_bytes / 2);
+        let of_all = self.limit.map_or(of_all, |limit| of_all.min(limit.garbage_bytes()));
         let share = stored_bytes as f64 / self.stored_bytes.max(stored_bytes).max(1) as f64;
         (of_all as f64 * share) as u64
     }
@@ -132,6 +154,10 @@ pub(in crate::lsm) struct DiskSpaceGauge {
     is_nearly_full: Arc<AtomicBool>,
     /// Set once the memtables first fit the reserve, which means that any oversized ones from WAL replay are gone.
     has_covered_memtables: AtomicBool,
+    /// The [`DiskLimit`], or 0 if there is none.
+    limit_bytes: AtomicU64,
+    /// Size of the tables, blob files and memtables, which stand in for the WAL.
+    used_bytes: AtomicU64,
 }
 
 impl Default for DiskSpaceGauge {
@@ -140,6 +166,8 @@ impl Default for DiskSpaceGauge {
             last: Mutex::new(DiskSpace::AMPLE),
             is_nearly_full: Arc::default(),
             has_covered_memtables: AtomicBool::new(false),
+            limit_bytes: AtomicU64::new(0),
+            used_bytes: AtomicU64::new(0),
         }
     }
 }
@@ -152,6 +180,19 @@ impl DiskSpaceGauge {
         DiskSpace { compaction_bytes: room.compaction_bytes.min(bytes_max), ..room }
     }
 
+    #[inline]
+    pub(in crate::lsm) fn limit(&self) -> Option<DiskLimit> {
+        DiskLimit::new(self.limit_bytes.load(Ordering::Relaxed))
+    }
+
+    pub(in crate::lsm) fn set_limit(&self, limit: Option<DiskLimit>) {
+        self.limit_bytes.store(limit.map_or(0, DiskLimit::bytes), Ordering::Relaxed);
+    }
+
+    pub(in crate::lsm) fn used_bytes(&self) -> u64 {
+        self.used_bytes.load(Ordering::Relaxed)
+    }
+
     /// Returns the flag that is set while the disk is nearly full.
     pub(in crate::lsm) fn nearly_full_flag(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.is_nearly_full)
@@ -161,6 +202,8 @@ impl DiskSpaceGauge {
     pub(super) fn measure<E: Env>(&self, env: &E, dir: &Path, memory: &MemoryAccount) -> DiskSpace {
         let sizes = memory.sizes();
         let unflushed_bytes = sizes.full_memtable_bytes + memory.active_memtable_bytes();
+        self.used_bytes.store(sizes.stored_bytes + unflushed_bytes, Ordering::Relaxed);
+
         let room = if sizes.stored_bytes + unflushed_bytes >= DATA_BYTES_MIN
             && let Ok(free_bytes) = env.disk().free_space(dir)
         {
@@ -168,6 +211,7 @@ impl DiskSpaceGauge {
         } else {
             DiskSpace::AMPLE
         };
+        let room = self.limit().map_or(room, |limit| room.within(limit.scaled_to(sizes.stored_bytes)));
 
         self.record(room, unflushed_bytes);
         room

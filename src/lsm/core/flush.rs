@@ -173,7 +173,7 @@ impl<E: Env> FlushJob<'_, E> {
         core.env.reached("lsm.flush");
         core.truncate_log()?;
         core.space.flushed(&core.log);
-        if core.room().is_tight {
+        if !core.room().keeps_spare_segments() {
             core.log.release_space();
         }
         Ok(bytes)
@@ -207,7 +207,7 @@ impl<E: Env> FlushJob<'_, E> {
         let below = BaseExpiryLookup::new(&current.version);
         let mut rewrite = Rewrite::new(&core.env, readers, ranges, tree.merger(), None, Arc::default())
             .between(|key, run| below.expiry(key, run), |key| current.is_in_memory(key, full));
-        let mut hidden = ShadowedBytes::under(&current.version, 0);
+        let mut hidden = ShadowedBytes::under(&current.version, 0).precise(core.gauge.limit().is_some());
         if seqs.len() > 1 {
             hidden.set_own_ranges(sets.iter());
         }

@@ -9,7 +9,7 @@
 //! | `clear` | deleting a prefix or a whole keyspace |
 //! | `multi_get`, `first_last`, `remaining_ttl` | batched lookups; first and last entry; remaining TTL |
 //! | `repair_by_copy` | corruption reports, scrubbing, and repair from a replica |
-//! | `resources` | the memory budget and disk space |
+//! | `resources`, `disk_usage` | the memory budget and free disk space; the size limit for files |
 //! | `sizes`, `pause` | size estimates and keyspace statistics; pausing compactions |
 //! | `export_guard` | keeps exports out of the compaction reserve |
 //! | `features` | the minimum release that the data requires |
@@ -20,6 +20,7 @@ pub(super) mod builder;
 pub(super) mod byte_range;
 mod clear;
 pub mod db;
+pub(super) mod disk_usage;
 #[cfg(feature = "command")]
 mod export_guard;
 mod features;

@@ -7,6 +7,7 @@
 //! | `file_names`, `file_writer`, `crypt` | file names, write buffering and encryption |
 //! | `cold`, `reserve`, `quarantine` | cold storage, the full-disk reserve and quarantine |
 //! | `budget`, `cache`, `value` | the memory budget, block cache and `Value` type |
+//! | `disk_limit` | the shares of a size limit for the files |
 //! | `prefix_filter` | the rule that extracts key prefixes for Bloom filters |
 //! | `gate` | the format marker that locks out older releases |
 //! | `corruption`, `open_retry`, `device_watch` | corruption tracking, retries on open, and hung I/O detection |
@@ -21,6 +22,7 @@ pub(super) mod counters;
 pub mod crypt;
 pub(super) mod declarations;
 pub(super) mod device_watch;
+pub(super) mod disk_limit;
 pub(super) mod events;
 pub(crate) mod file_names;
 pub(super) mod file_writer;

@@ -114,7 +114,7 @@ pub(crate) enum Flow {
     Elect(usize),
     /// Retry the request once this node holds a lease, or after a timeout.
     Lease,
-    /// Retry the request once the cluster's write stall ends.
+    /// Retry the request once the cluster's write stall ends, or there is room under `maxdisk`.
     Stalled,
     /// Retry the request when it has got its [`Turn`].
     Queue,

@@ -348,7 +348,7 @@ fn execute(server: &Server, state: &mut SessionState, queue: &Queue) -> Flow {
     }
 
     if server.backend.lacks_space() && requests.iter().any(|(command, _)| command.has(DENYOOM)) {
-        return abort(state, Failure::LACKS_SPACE.text().as_bytes());
+        return abort(state, server.backend.databases().space_refusal().text().as_bytes());
     }
     let context = state.context(server);
     let room = server.memory.evict_before(context, requests.iter().map(|(command, args)| (&***command, &args[..])));

@@ -35,6 +35,7 @@ use std::time::Duration;
 
 use crate::aof::archive::location;
 use crate::command::eviction::{By, Frequency, MaxMemory, Policy};
+use crate::lsm::DiskLimit;
 use crate::membership::address::{ListedNode, parse_nodes};
 use crate::server::error::ServerError;
 use crate::server::table::CommandTable;
@@ -411,6 +412,17 @@ impl Config {
         }
     }
 
+    /// Returns `maxdisk`, if it is set and the data is on disk.
+    pub(crate) fn disk_limit(&self) -> Option<DiskLimit> {
+        if self.engine == EngineKind::Aidb { DiskLimit::new(self.value(setting::MAXDISK)) } else { None }
+    }
+
+    /// Returns the on-disk replication backlog size. The default is lowered so that it cannot dwarf `maxdisk`.
+    pub(crate) fn disk_backlog_bytes(&self) -> u64 {
+        let share = self.disk_limit().map_or(u64::MAX, |limit| limit.bytes() / 32);
+        self.given(setting::REPL_BACKLOG_DISK_SIZE).unwrap_or(setting::REPL_BACKLOG_DISK_SIZE.default().min(share))
+    }
+
     /// Returns the memory limit for the data, and the eviction policy.
     pub(super) fn max_memory(&self) -> MaxMemory {
         MaxMemory {
@@ -545,10 +557,18 @@ impl Config {
             return Err("compaction-rate-limit: must be at least 1mb (per second), or 0 for no limit".to_owned());
         }
 
+        let maxdisk = self.value(setting::MAXDISK);
+        if (1..DiskLimit::BYTES_MIN).contains(&maxdisk) {
+            return Err(format!("maxdisk: must be at least {}mb, or 0 for no limit", DiskLimit::BYTES_MIN >> 20));
+        }
+        if maxdisk > 0 && self.is_in_cluster() {
+            return Err("maxdisk: not supported in cluster mode; remove it, or use a standalone server".to_owned());
+        }
+
         let MaxMemory { bytes, policy, .. } = self.max_memory();
-        if self.engine == EngineKind::Aidb && bytes > 0 && policy.by != By::Nothing {
-            return Err("maxmemory-policy: keys on disk are never evicted, so only noeviction is accepted with \
-                 maxmemory; for eviction, choose --engine memory"
+        if self.engine == EngineKind::Aidb && bytes > 0 && maxdisk == 0 && policy.by != By::Nothing {
+            return Err("maxmemory-policy: keys on disk are never evicted to meet maxmemory; use noeviction, set \
+                 maxdisk to evict from disk, or choose --engine memory"
                 .to_owned());
         }
         Ok(())
@@ -690,6 +710,17 @@ mod tests {
         assert!(refusal(&evicting).1.unwrap().contains("choose --engine memory"));
         assert!(config.changed(&evicting[..1]).is_ok(), "without a limit it means nothing");
         assert!(refusal(&[("gopher-enabled", "yes")]).1.unwrap().contains("not supported"));
+    }
+
+    #[test]
+    fn maxdisk_needs_a_usable_size_and_a_standalone_server() {
+        let mut config = Config::default();
+        let cache = [("maxmemory-policy", "allkeys-lru"), ("maxmemory", "100mb"), ("maxdisk", "1gb")];
+        assert_eq!(config.changed(&cache).unwrap().disk_backlog_bytes(), 32 << 20);
+        assert!(config.changed(&[("maxdisk", "100")]).unwrap_err().1.unwrap().contains("at least 8mb"));
+
+        config.set("cluster-enabled", "yes").unwrap();
+        assert!(config.changed(&cache).unwrap_err().1.unwrap().contains("not supported in cluster mode"));
     }
 
     #[test]

@@ -185,6 +185,8 @@ settings! {
         "memtable (write buffer) size that triggers a flush; capped at an eighth of the memory budget";
     BLOCK_CACHE_BYTES in block_cache_bytes: usize = storage "block-cache-bytes", bytes(0, 1 << 40), AtStart, "256mb",
         "size of the block and hot key caches; if unset, they grow with maxmemory or the container limit";
+    MAXDISK: u64 = storage "maxdisk", bytes(0, ANY), Live, "0",
+        "size limit for the data files, at which maxmemory-policy evicts keys or rejects writes; 0 = no limit";
     COMPRESSION: Codec = storage "compression", Word(Codec::WORDS), AtStart, "lz4",
         "compression for new data files: lz4, zstd (smaller but slower) or none";
     COMPACTION_RATE_LIMIT: u64 = storage "compaction-rate-limit", bytes(0, 1 << 40), Live, "0",
@@ -240,7 +242,7 @@ settings! {
     MAXMEMORY: u64 = compat "maxmemory", bytes(0, ANY), Live, "0",
         "total memory budget (aidb engine; 0 = automatic) or dataset limit (memory engine; 0 = none), such as 2gb";
     MAXMEMORY_POLICY: String = compat "maxmemory-policy", Word(&["volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl", "allkeys-lru", "allkeys-lfu", "allkeys-random", "noeviction"]), Live, "noeviction",
-        "eviction policy for the memory engine at maxmemory; noeviction rejects writes instead";
+        "eviction policy at maxmemory (memory engine) or maxdisk (aidb engine); noeviction rejects writes instead";
     MAXMEMORY_SAMPLES: usize = compat "maxmemory-samples", number(1, 64), Live, "5",
         "number of keys sampled per eviction";
     LFU_LOG_FACTOR: u32 = compat "lfu-log-factor", number(0, MAX), Live, "10",

@@ -3,7 +3,7 @@
 
 use super::cluster_routing;
 use crate::command::Failure;
-use crate::command::registry::{NO_AUTH, REACHES};
+use crate::command::registry::{DENYOOM, NO_AUTH, REACHES};
 use crate::server::Server;
 use crate::server::auth::Access;
 use crate::server::commands::state::Replies;
@@ -39,6 +39,12 @@ pub(super) fn admit<'r>(
         && !std::mem::take(&mut state.has_awaited_disks)
         && cluster.holds_writes_back()
         && parsed.list[..free].iter().any(|request| writes(server, state, request, parsed.args))
+    {
+        return Err(Flow::Stalled);
+    }
+    if !std::mem::take(&mut state.has_awaited_disks)
+        && server.disk.holds_writes_back()
+        && parsed.list[..free].iter().any(|request| adds_data(server, state, request, parsed.args))
     {
         return Err(Flow::Stalled);
     }
@@ -165,6 +171,15 @@ fn writes(server: &Server, state: &SessionState, request: &Request, args: &[&[u8
         return true;
     }
     changes_data(scripts, command, &args[request.args.clone()])
+}
+
+/// Returns true if a request may add data, as opposed to only reading or deleting it.
+fn adds_data(server: &Server, state: &SessionState, request: &Request, args: &[&[u8]]) -> bool {
+    let may_add = |command: &Registered| match state.queue {
+        Some(_) => command.name == "exec",
+        None => command.flags & (DENYOOM | REACHES) != 0,
+    };
+    request.command.is_some_and(may_add) && writes(server, state, request, args)
 }
 
 /// Rejects a request, closing the connection if it looks like HTTP.

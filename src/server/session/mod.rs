@@ -362,7 +362,10 @@ impl Session {
             Flow::Copy(wanted) => self.hold = BlockedOn::Copies(wanted.begin(&self.server)),
             Flow::Lease => self.server.cluster.as_ref().expect("only cluster nodes have leases").wait_for_lease().await,
             Flow::Stalled => {
-                self.server.cluster.as_ref().expect("a single server waits in its engine").admit_writes().await;
+                match &self.server.cluster {
+                    Some(cluster) => cluster.admit_writes().await,
+                    None => self.server.disk.wait_for_space().await,
+                }
                 self.state.has_awaited_disks = true;
             }
             Flow::Elect(group) => {

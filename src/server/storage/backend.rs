@@ -477,6 +477,7 @@ impl Backend {
             self.raft_log_bytes.store(cluster.map_or(0, Replicated::log_memory_bytes), Ordering::Relaxed);
             let active = allocator::figures().map(|figures| figures.active);
             let parts = self.parts_with(store, &store.engine().statistics());
+            let overhead = overhead + self.databases().access_sketch_bytes() as u64;
             let charge = parts.charge(overhead, active, self.allowed_bytes);
             store.engine().charge_memory(if self.are_caches_shrunk() { parts.budget } else { charge });
         }
@@ -540,7 +541,10 @@ impl Backend {
     /// Returns the memory that the data takes, or that the engine uses, in bytes.
     pub(super) fn held_bytes(&self) -> u64 {
         match &self.engine {
-            Some(store) => self.parts_with(store, &store.engine().statistics()).total(),
+            Some(store) => {
+                self.parts_with(store, &store.engine().statistics()).total()
+                    + self.databases().access_sketch_bytes() as u64
+            }
             None => self.databases().store().in_memory().map_or(0, |memory| memory.held_bytes() as u64),
         }
     }

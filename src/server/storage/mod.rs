@@ -7,6 +7,7 @@
 //! | `blocking`, `quick_scripts` | lets other sessions run during long work |
 //! | `syncer`, `save`, `append_only` | syncs; snapshots; the append-only file |
 //! | `budget`, `maxmemory`, `compact` | memory for data on disk; eviction from memory; `COMPACT` |
+//! | `maxdisk` | the size limit for data on disk, and its eviction |
 //! | `password_history` | the passwords that outlast a restart |
 
 use std::sync::Arc;
@@ -29,6 +30,7 @@ pub(crate) mod footprint;
 pub(crate) mod leadership;
 pub(crate) mod loading;
 pub(crate) mod lock_wait;
+pub(crate) mod maxdisk;
 pub(crate) mod maxmemory;
 pub(crate) mod opening;
 pub(crate) mod password_history;

@@ -79,6 +79,9 @@ pub(super) fn open_engine(env: HostEnv, config: &Config) -> Result<Engine<HostEn
     if let Ok(free_bytes) = env.disk().free_space(dir) {
         options.wal_segment_bytes = options.wal_segment_bytes.min(segment_bytes_max(free_bytes));
     }
+    if let Some(limit) = config.disk_limit() {
+        options.wal_segment_bytes = options.wal_segment_bytes.min(limit.wal_segment_bytes());
+    }
 
     let aside = SetAside::of(HostEnv, dir, &options);
     let open = || Engine::open_in(HostEnv, dir, options.clone());

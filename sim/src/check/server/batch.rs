@@ -395,6 +395,10 @@ impl ServerModel {
     }
 
     fn may_evict(&self, node: u8, value: &KeyValue) -> bool {
+        let limit = if self.setting(node, "engine") == "memory" { "maxmemory" } else { "maxdisk" };
+        if matches!(self.setting(node, limit), "" | "0") {
+            return false;
+        }
         let policy = self.setting(node, "maxmemory-policy");
         policy.starts_with("allkeys") || (policy.starts_with("volatile") && value.entry.expiry.is_some())
     }

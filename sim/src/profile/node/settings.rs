@@ -70,6 +70,7 @@ const EXCLUDED: &[(&str, &str)] = &[
     ("masterauth-file", NO_LOGIN),
     ("masteruser", NO_LOGIN),
     ("maxclients", "its low values lock the operator out; a client sets high ones"),
+    ("maxdisk", "generated runs write less than its minimum; a scenario covers it"),
     ("maxmemory", OF_GENERATOR),
     ("maxmemory-policy", OF_GENERATOR),
     ("min-replicas-max-lag", OF_GENERATOR),

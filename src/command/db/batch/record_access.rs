@@ -469,7 +469,7 @@ impl Ctx<'_> {
         if !self.no_touch
             && let Some(uses) = self.shared.last_uses()
         {
-            uses.note(key.hash, self.now_ms);
+            uses.note(key.hash, self.now_ms, self.seed);
         }
 
         let Some(value) = found else {

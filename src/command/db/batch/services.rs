@@ -4,6 +4,7 @@
 
 use crate::base::Result;
 use crate::base::memory_pool::MemoryPool;
+use crate::command::Failure;
 use crate::command::db::upkeep::last_use::LastUses;
 use crate::command::db::{Companion, Databases, Upkeep};
 use crate::command::model::format::Kind;
@@ -39,6 +40,10 @@ pub(in crate::command::db) trait BatchServices: Sync {
     /// Returns the releases and nodes that must be able to read the data.
     fn readers(&self) -> Readers {
         Readers::default()
+    }
+    /// Returns the error for a write that is refused for lack of space.
+    fn space_refusal(&self) -> Failure {
+        Failure::LACKS_SPACE
     }
     /// Returns the space available for new data, in bytes.
     fn free_bytes(&self) -> u64 {
@@ -94,6 +99,10 @@ impl<E: Env> BatchServices for Databases<E> {
 
     fn last_uses(&self) -> Option<&LastUses> {
         self.evictor.uses().on_disk()
+    }
+
+    fn space_refusal(&self) -> Failure {
+        Databases::space_refusal(self)
     }
 
     fn upkeep(&self, kind: Kind) -> &'static Upkeep {

@@ -209,7 +209,7 @@ impl Ctx<'_> {
             Refusal::LacksSpace => true,
             refusal => return refusal.failure(),
         };
-        (lacks_space && spec.has(DENYOOM)).then_some(Failure::LACKS_SPACE)
+        (lacks_space && spec.has(DENYOOM)).then(|| self.shared.space_refusal())
     }
 
     /// Logs a command as it arrived, if it has changed something and has not replaced its entry.

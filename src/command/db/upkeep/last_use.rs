@@ -3,8 +3,14 @@
 //! A fixed-size table is indexed by the low bits of the key hash, so a collision can make a key appear recently used.
 //! This is rare while there are fewer keys than entries. The table is not persistent: a key not accessed since the
 //! restart counts as idle since then.
+//!
+//! Eviction needs more precision, so `maxdisk` adds an [`AccessSketch`], which costs more memory and time per access.
 
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use super::access_sketch::AccessSketch;
+use super::uses::{pack, unpack};
+use crate::command::model::eviction::{Frequency, Uses};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 const SLOTS: usize = 1 << 16;
 
@@ -13,8 +19,9 @@ pub(in crate::command::db) struct LastUses {
     /// The first use of any key.
     first: AtomicU32,
     last: Box<[AtomicU32]>,
-    /// Whether the selected policy needs the frequency of uses, which this table does not have.
-    wants_frequency: AtomicBool,
+    /// The packed settings of an LFU policy, or 0 for other policies.
+    lfu: AtomicU64,
+    sketch: OnceLock<AccessSketch>,
 }
 
 impl Default for LastUses {
@@ -22,23 +29,54 @@ impl Default for LastUses {
         LastUses {
             first: AtomicU32::new(0),
             last: (0..SLOTS).map(|_| AtomicU32::new(0)).collect(),
-            wants_frequency: AtomicBool::new(false),
+            lfu: AtomicU64::new(0),
+            sketch: OnceLock::new(),
         }
     }
 }
 
 impl LastUses {
-    pub(super) fn set_wants_frequency(&self, wants: bool) {
-        self.wants_frequency.store(wants, Ordering::Relaxed);
+    /// Selects LFU tracking, or LRU for `None`. Switching between them discards the sketch's history.
+    pub(super) fn set_lfu(&self, lfu: Option<Frequency>) {
+        let was_lfu = self.lfu.swap(lfu.map_or(0, pack), Ordering::Relaxed) != 0;
+        if was_lfu != lfu.is_some()
+            && let Some(sketch) = self.sketch.get()
+        {
+            sketch.clear();
+        }
     }
 
-    pub(super) fn wants_frequency(&self) -> bool {
-        self.wants_frequency.load(Ordering::Relaxed)
+    pub(super) fn lfu(&self) -> Option<Frequency> {
+        unpack(self.lfu.load(Ordering::Relaxed))
     }
 
-    /// Records a use.
+    /// Allocates the sketch, unless it exists.
+    pub(in crate::command::db) fn enable_sketch(&self, bytes: usize) {
+        self.sketch.get_or_init(|| AccessSketch::new(bytes));
+    }
+
+    pub(in crate::command::db) fn sketch_bytes(&self) -> usize {
+        self.sketch.get().map_or(0, AccessSketch::bytes)
+    }
+
+    /// Returns a key's eviction rank, which is higher for colder keys.
+    pub(super) fn rank(&self, hash: u64, now_ms: u64) -> u32 {
+        self.sketch.get().map_or(0, |sketch| sketch.rank(hash, now_ms, self.lfu()))
+    }
+
+    /// Returns a key's LFU counter, if it is tracked.
+    pub(super) fn frequency(&self, hash: u64, now_ms: u64) -> Option<u32> {
+        let lfu = self.lfu();
+        Uses::new(now_ms, lfu).frequency(self.sketch.get()?.estimate(hash, now_ms, lfu))
+    }
+
+    /// Records a use. `seed` drives the probabilistic LFU counter.
     #[inline]
-    pub(in crate::command::db) fn note(&self, hash: u64, now_ms: u64) {
+    pub(in crate::command::db) fn note(&self, hash: u64, now_ms: u64, seed: u64) {
+        if let Some(sketch) = self.sketch.get() {
+            sketch.note(hash, now_ms, self.lfu(), seed);
+        }
+
         let now = (now_ms / 1000) as u32;
         self.last[hash as usize % SLOTS].store(now, Ordering::Relaxed);
         if self.first.load(Ordering::Relaxed) == 0 {
@@ -62,8 +100,8 @@ mod tests {
     #[test]
     fn idle_time_falls_back_to_the_first_access_of_any_key() {
         let uses = LastUses::default();
-        uses.note(7, 1_000);
-        uses.note(8, 5_000);
+        uses.note(7, 1_000, 0);
+        uses.note(8, 5_000, 0);
         assert_eq!([7, 8, 9].map(|hash| uses.idle_seconds(hash, 9_000)), [8, 4, 8]);
     }
 }

@@ -18,7 +18,7 @@
 //! approximate the exact order by sampling a few random keys and keeping the best candidates in a pool across samples.
 //! Eviction by TTL is exact.
 //!
-//! This limit does not apply to on-disk data, for which the server gives the engine a memory budget instead.
+//! This limit does not apply to on-disk data, which has a memory budget and [its own eviction](super::disk_eviction).
 
 use super::uses::UseTracker;
 use crate::base::Result;
@@ -29,7 +29,7 @@ use crate::command::db::batch::ctx::Ctx;
 use crate::command::db::batch::overlay::Refusal;
 use crate::command::db::{Class, Context, Databases, Db, Plan, records};
 use crate::command::model::eviction::{By, MaxMemory, Policy, Uses};
-use crate::command::model::format::Zone;
+use crate::command::model::format::{Header, Zone};
 use crate::command::registry::{DENYOOM, Spec};
 use crate::command::store::{InMemory, Store};
 use crate::env::{Env, Mutex};
@@ -40,7 +40,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// The size of the pool of candidates for eviction.
 const POOL_MAX: usize = 16;
 /// Maximum number of keys evicted per batch.
-const GROUP_MAX: u64 = 64;
+pub(super) const GROUP_MAX: u64 = 64;
 /// Eviction pauses after this many groups in which every key was accessed or locked.
 const ROUNDS_MAX: u32 = 16;
 /// Eviction gives up after sampling this many keys that no longer exist.
@@ -73,13 +73,13 @@ pub enum Eviction {
 
 /// A candidate for eviction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Candidate {
+pub(super) struct Candidate {
     /// Its rank among the candidates.
-    rank: u32,
-    db: usize,
-    key: Vec<u8>,
+    pub(super) rank: u32,
+    pub(super) db: usize,
+    pub(super) key: Vec<u8>,
     /// The key's access metadata when it was sampled.
-    touch: u32,
+    pub(super) touch: u32,
 }
 
 /// The best candidates so far. The last one is evicted next.
@@ -339,7 +339,7 @@ impl<E: Env> Evictor<E> {
     }
 
     /// Lists up to `count` keys with the earliest expiry.
-    fn soonest(&self, databases: &Databases<E>, count: usize) -> Result<Vec<Candidate>> {
+    pub(super) fn soonest(&self, databases: &Databases<E>, count: usize) -> Result<Vec<Candidate>> {
         let epochs: Vec<u32> = databases.sizes.lock().iter().map(|db| db.epoch).collect();
 
         let mut soonest = Vec::new();
@@ -359,13 +359,13 @@ impl<E: Env> Evictor<E> {
 }
 
 /// Returns whether a policy is LRU or LFU.
-fn is_by_use(policy: Policy) -> bool {
+pub(super) fn is_by_use(policy: Policy) -> bool {
     matches!(policy.by, By::LastUse | By::Frequency)
 }
 
 /// Picks one of `dbs`, given as epochs with key counts, at random. Returns its index and epoch, or `None` if there are
 /// no keys.
-fn sample_database(dbs: &[(u32, u64)], seed: u64) -> Option<(usize, u32)> {
+pub(super) fn sample_database(dbs: &[(u32, u64)], seed: u64) -> Option<(usize, u32)> {
     let total: u64 = dbs.iter().map(|(_, keys)| keys).sum();
     if total == 0 {
         return None;
@@ -391,7 +391,7 @@ fn expiring_key<'e>(memory: &dyn InMemory, epoch: u32, entry: &'e [u8], raw: &mu
 }
 
 /// Plans the locks of the chosen keys.
-fn plan_of(chosen: &[Candidate]) -> Plan {
+pub(super) fn plan_of(chosen: &[Candidate]) -> Plan {
     let mut plan = Plan::new();
     for candidate in chosen {
         plan.add_key(&candidate.key);
@@ -401,23 +401,35 @@ fn plan_of(chosen: &[Candidate]) -> Plan {
 
 /// Evicts the chosen keys, except for those used or changed since. Returns their number.
 fn evict_chosen<E: Env>(
-    mut batch: Batch<'_, E>,
+    batch: Batch<'_, E>,
     policy: Policy,
     chosen: &[Candidate],
     notify: &mut dyn FnMut(&Plan),
 ) -> Result<u64> {
+    evict_if(batch, policy, chosen, notify, |ctx, candidate, _| {
+        Ok(!is_by_use(policy) || ctx.touch(&candidate.key)? == Some(candidate.touch))
+    })
+}
+
+/// Evicts the chosen keys that the policy still covers and that `confirm` accepts. Returns their number.
+pub(super) fn evict_if<E: Env>(
+    mut batch: Batch<'_, E>,
+    policy: Policy,
+    chosen: &[Candidate],
+    notify: &mut dyn FnMut(&Plan),
+    mut confirm: impl FnMut(&mut Ctx<'_>, &Candidate, &Header) -> Result<bool, Failure>,
+) -> Result<u64> {
     let databases = batch.databases;
     let mut evicted = 0;
-    for Candidate { db, key, touch, .. } in chosen {
+    for candidate @ Candidate { db, key, .. } in chosen {
         batch.begin_command();
         let mut ctx = batch.ctx(*db);
         ctx.no_touch();
 
         // The key was chosen without its lock, so check it again.
-        let header = ctx.header(key).map_err(Failure::into_error)?;
-        let is_evictable = header.is_some_and(|header| header.expiry.is_some() || !policy.volatile);
-        let was_used = is_by_use(policy) && ctx.touch(key).map_err(Failure::into_error)? != Some(*touch);
-        if !is_evictable || was_used {
+        let Some(header) = ctx.header(key).map_err(Failure::into_error)? else { continue };
+        let is_evictable = header.expiry.is_some() || !policy.volatile;
+        if !is_evictable || !confirm(&mut ctx, candidate, &header).map_err(Failure::into_error)? {
             continue;
         }
 

@@ -2,9 +2,11 @@
 //!
 //! [`Upkeep`] holds the hooks that each data type provides for this work.
 
+mod access_sketch;
 pub(super) mod check;
 pub(super) mod collection_cache;
 pub(super) mod counts;
+pub(super) mod disk_eviction;
 pub(super) mod ids;
 pub(super) mod last_use;
 pub(super) mod leftovers;

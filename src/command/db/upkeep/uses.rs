@@ -1,7 +1,7 @@
 //! [`UseTracker`]: tracks key accesses for eviction and `OBJECT`.
 //!
 //! In memory, each record has a *touch*, which holds its last access time or, under an LFU policy, its access
-//! frequency. On disk, a [table](super::last_use) holds approximate access times instead, and frequency is not tracked.
+//! frequency. On disk, a [table](super::last_use) approximates them instead, and tracks frequency only under `maxdisk`.
 
 use super::last_use::LastUses;
 use crate::command::Failure;
@@ -39,7 +39,7 @@ impl UseTracker {
     pub(super) fn configure(&self, settings: &MaxMemory) {
         let is_by_frequency = settings.policy.by == By::Frequency;
         if let Some(last_uses) = &self.on_disk {
-            last_uses.set_wants_frequency(is_by_frequency);
+            last_uses.set_lfu(is_by_frequency.then_some(settings.frequency));
             return;
         }
 
@@ -92,13 +92,13 @@ impl UseTracker {
     }
 }
 
-fn pack(frequency: Frequency) -> u64 {
+pub(super) fn pack(frequency: Frequency) -> u64 {
     let log_factor = u64::from(frequency.log_factor.min(LOG_FACTOR_MAX));
     BY_FREQUENCY | log_factor << LOG_FACTOR_SHIFT | u64::from(frequency.decay_minutes)
 }
 
 #[inline]
-fn unpack(packed: u64) -> Option<Frequency> {
+pub(super) fn unpack(packed: u64) -> Option<Frequency> {
     if packed == 0 {
         return None;
     }
@@ -163,7 +163,7 @@ impl Ctx<'_> {
 
     /// Returns whether an LFU policy is selected although the store does not track access frequency.
     pub fn lacks_frequency(&self) -> bool {
-        self.shared.last_uses().is_some_and(LastUses::wants_frequency)
+        self.shared.last_uses().is_some_and(|uses| uses.lfu().is_some() && uses.sketch_bytes() == 0)
     }
 
     /// Returns the seconds since the last use of a key; `None` if the policy tracks its frequency.
@@ -187,7 +187,9 @@ impl Ctx<'_> {
     /// The key is locked.
     pub fn use_frequency(&mut self, key: &[u8]) -> Result<Option<u32>, Failure> {
         let touch = self.touch(key)?;
-        let Some(uses) = self.uses else { return Ok(None) };
+        let Some(uses) = self.uses else {
+            return Ok(self.shared.last_uses().and_then(|uses| uses.frequency(self.work.memo.hash, self.now_ms)));
+        };
         Ok(uses.frequency(touch.unwrap_or(uses.first())))
     }
 }

@@ -301,6 +301,7 @@ impl<E: Env> LeaderMemtables<E> {
     #[inline]
     pub(super) fn check_memory_and_disk(&mut self, core: &Core<E>, last_seq: SeqNum) {
         let check_bytes = core.budget().map_or(CHECK_BYTES, |budget| CHECK_BYTES.min(budget.bytes / CHECKS_PER_BUDGET));
+        let check_bytes = core.gauge.limit().map_or(check_bytes, |limit| check_bytes.min(limit.check_bytes()));
         if self.unchecked_bytes >= check_bytes {
             self.unchecked_bytes = 0;
             self.check_sizes(core, last_seq);

@@ -28,6 +28,9 @@ const LONG_IDLE: Duration = Duration::from_secs(60);
 /// Maximum sleep while waiting for values to expire. The TTL clock advances during a system suspend, but sleep timers
 /// do not.
 const EXPIRY_WAIT_MAX: Duration = Duration::from_secs(3600);
+/// How often, and how many times, to check whether readers have released the inputs of earlier compactions.
+const PINNED_POLL: Duration = Duration::from_millis(1);
+const PINNED_POLLS_MAX: u32 = 1000;
 
 /// A keyspace and its tables.
 type Candidate<E> = (Arc<Tree<E>>, Arc<Version<E>>);
@@ -89,8 +92,18 @@ impl<'a, E: Env> Compactor<'a, E> {
         self.is_idle = false;
         self.idle_time = Duration::ZERO;
 
+        let mut polls = 0;
         let mut state = core.state.lock();
         while !core.stopping() {
+            if polls < PINNED_POLLS_MAX && self.has_pinned_inputs(&state) {
+                polls += 1;
+                drop(state);
+                core.env.sleep(PINNED_POLL);
+                core.purge_obsolete();
+                state = core.state.lock();
+                continue;
+            }
+
             self.timeout = None;
             if state.compactions.allows_background(core.stall.has_stopped_writers())
                 && let Some(compaction) = self.pick(&mut state)
@@ -101,6 +114,15 @@ impl<'a, E: Env> Compactor<'a, E> {
             self.sleep(&mut state);
         }
         None
+    }
+
+    /// Returns whether a flush or an iterator still holds the inputs of earlier compactions, whose space the next one
+    /// needs under a disk limit. A snapshot's reader may hold them for hours, so it is not waited for.
+    fn has_pinned_inputs(&self, state: &State<E>) -> bool {
+        let Some(limit) = self.core.gauge.limit() else { return false };
+        let tables = state.obsolete.iter().map(|table| table.info().file_bytes);
+        let blobs = state.obsolete_values.iter().map(|file| file.info().file_bytes);
+        tables.chain(blobs).sum::<u64>() > limit.file_bytes() && self.core.snapshots.len() == 0
     }
 
     /// Sleeps until there may be work, and keeps track of the idle time.
@@ -139,9 +161,8 @@ impl<'a, E: Env> Compactor<'a, E> {
         let busy = state.compactions.running();
         planted!(core.env, "compactions_share_inputs" => let busy = &RunningCompactions::default());
         let room = core.room();
-        let fit = |picked: Option<Compaction<E>>, busy: &RunningCompactions<E>| {
-            steps::fit(&core.env, picked?, busy, room.compaction_bytes)
-        };
+        let fit =
+            |picked: Option<Compaction<E>>, busy: &RunningCompactions<E>| steps::fit(&core.env, picked?, busy, room);
 
         if let Some(due) = fit(picker::pick(&trees, busy, oldest, room), busy) {
             return Some(due);

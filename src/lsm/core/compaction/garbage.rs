@@ -22,6 +22,7 @@ use crate::lsm::core::disk_space::DiskSpace;
 use crate::lsm::data::table::Table;
 use crate::lsm::data::ttl::ReadPoint;
 use crate::lsm::data::values::Urgency;
+use crate::lsm::parts::disk_limit::GARBAGE_BYTES_MIN;
 use crate::lsm::parts::events::CompactionReason;
 use crate::lsm::parts::options::CompactionStyle;
 use crate::lsm::versions::version::Version;
@@ -32,8 +33,6 @@ use std::sync::Arc;
 const PERCENT_MAX: u64 = 25;
 /// Garbage allowed in a small keyspace, in memtables. With less, every flush would trigger a full rewrite.
 const MEMTABLES_ALLOWED: u64 = 4;
-/// Minimum amount of garbage that justifies a compaction.
-const BYTES_MIN: u64 = 1 << 20;
 
 /// Returns the estimated garbage of `version`, for readers that have all reached `oldest`.
 pub(in crate::lsm) fn bytes<E: Env>(version: &Version<E>, oldest: ReadPoint) -> u64 {
@@ -45,7 +44,7 @@ pub(in crate::lsm) fn bytes<E: Env>(version: &Version<E>, oldest: ReadPoint) -> 
 /// Returns true if `version` has too little garbage to trigger a compaction, ignoring TTL expiry.
 pub(super) fn is_negligible<E: Env>(version: &Version<E>) -> bool {
     let hidden = version.tables().map(|(_, table)| table.hidden_bytes());
-    hidden.fold(version.values().sizes().2, u64::saturating_add) <= BYTES_MIN
+    hidden.fold(version.values().sizes().2, u64::saturating_add) <= GARBAGE_BYTES_MIN
 }
 
 /// Returns the bytes freed by compacting `table` down to the last level.
@@ -71,7 +70,7 @@ pub(super) fn pick<E: Env>(
     let garbage_bytes = if is_leveled { bytes(keyspace.version, oldest) } else { keyspace.version.values().sizes().2 };
     let stored_bytes = keyspace.version.stored_bytes();
     let usual = (stored_bytes / 100 * PERCENT_MAX).max(MEMTABLES_ALLOWED * keyspace.options.memtable_bytes as u64);
-    if garbage_bytes <= usual.min(room.garbage_bytes_max(stored_bytes)).max(BYTES_MIN) {
+    if garbage_bytes <= usual.min(room.garbage_bytes_max(stored_bytes)).max(GARBAGE_BYTES_MIN) {
         return None;
     }
 

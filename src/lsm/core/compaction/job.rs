@@ -299,7 +299,8 @@ impl<'a, E: Env> Outputs<'a, E> {
             numbers,
             pace: LimitedWrites::new(Writer::Compaction),
             grandparents_passed: 0,
-            hidden: ShadowedBytes::under(&compaction.version, compaction.output_level + 1),
+            hidden: ShadowedBytes::under(&compaction.version, compaction.output_level + 1)
+                .precise(core.gauge.limit().is_some()),
             table_bytes,
             builder_bytes_max: core.budget().map_or(u64::MAX, Budget::builder_bytes),
             splitting_at: if compaction.splits { compaction.tables_below() } else { &compaction.skipped },

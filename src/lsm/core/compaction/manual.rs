@@ -251,8 +251,8 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
             None => picker::with_garbage(keyspace, busy, pass.urgency()),
         };
 
-        let room_bytes = self.core.room().compaction_bytes;
-        picked.and_then(|picked| steps::fit(&self.core.env, picked.rewriting(), busy, room_bytes)).into()
+        let room = self.core.room();
+        picked.and_then(|picked| steps::fit(&self.core.env, picked.rewriting(), busy, room)).into()
     }
 
     /// Runs the compaction that `claim` returns, once its inputs are free. No other compaction starts during the wait.

@@ -132,7 +132,7 @@ pub(in crate::lsm) fn pick<E: Env>(
                 .find_map(|keyspace| pick_l0_with_deletes(keyspace, busy, oldest))
         })
         .or_else(|| trees.iter().find_map(|keyspace| with_garbage(keyspace, busy, Urgency::Due)))
-        .or_else(|| trees.iter().find_map(|keyspace| small_tables::pick(keyspace, busy)))
+        .or_else(|| trees.iter().find_map(|keyspace| small_tables::pick(keyspace, busy, room)))
 }
 
 /// Picks a part of level 0 whose tombstones free a lot of space. This ignores the file count trigger, which could take
@@ -400,7 +400,8 @@ fn parts<E: Env>(tables: &[Arc<Table<E>>]) -> Vec<Vec<Arc<Table<E>>>> {
     parts
 }
 
-fn one_table<E: Env>(
+/// Picks the table in `level` that is cheapest to push down, relative to its size.
+pub(super) fn one_table<E: Env>(
     keyspace: &PickerInput<'_, E>,
     level: usize,
     busy: &RunningCompactions<E>,

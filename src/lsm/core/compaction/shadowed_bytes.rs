@@ -93,6 +93,8 @@ struct Retained {
 pub(in crate::lsm) struct ShadowedBytes<'v, E: Env> {
     /// Older tables: runs and levels, the newest first.
     older: Vec<&'v [Arc<Table<E>>]>,
+    /// Whether keys in small tables are read, instead of counting as average entries.
+    is_precise: bool,
     deletes: Samples,
     puts: Samples,
     short_ranges: Sampler,
@@ -110,6 +112,7 @@ impl<'v, E: Env> ShadowedBytes<'v, E> {
         let older = by_age(version).into_iter().filter(|(of, _)| *of >= level).map(|(_, tables)| tables).collect();
         ShadowedBytes {
             older,
+            is_precise: false,
             deletes: Samples::default(),
             puts: Samples::default(),
             short_ranges: Sampler::default(),
@@ -118,6 +121,11 @@ impl<'v, E: Env> ShadowedBytes<'v, E> {
             bytes: 0,
             reads: 0,
         }
+    }
+
+    /// Trades more reads for an estimate without bias, which eviction under a disk limit depends on.
+    pub(in crate::lsm) fn precise(self, is_precise: bool) -> ShadowedBytes<'v, E> {
+        ShadowedBytes { is_precise, ..self }
     }
 
     /// Sets the range tombstones that are written along with the entries. Needed only if there are snapshots.
@@ -157,19 +165,24 @@ impl<'v, E: Env> ShadowedBytes<'v, E> {
 
     /// Adds the bytes that an entry of `key` hides in older tables.
     #[inline]
-    fn note(&mut self, key: &[u8], kind: ValueKind) {
+    pub(in crate::lsm) fn note(&mut self, key: &[u8], kind: ValueKind) {
         if self.older.is_empty() || kind.is_merge() {
             return;
         }
         let Some(keys) = self.samples(kind).lookups.offer(1, LOOKUPS_EACH) else { return };
 
         let hash = hash64(key, 0);
+        let reads_each = self.reads_each();
         if let Some(bytes) = self.look_up(key, hash) {
             self.bytes += keys * bytes;
-        } else if let Some(keys) = self.samples(kind).reads.offer(keys, READS_EACH) {
+        } else if let Some(keys) = self.samples(kind).reads.offer(keys, reads_each) {
             self.reads += 1;
             self.bytes += keys * self.read(key, hash);
         }
+    }
+
+    fn reads_each(&self) -> u64 {
+        if self.is_precise { 4 * READS_EACH } else { READS_EACH }
     }
 
     fn samples(&mut self, kind: ValueKind) -> &mut Samples {
@@ -192,8 +205,9 @@ impl<'v, E: Env> ShadowedBytes<'v, E> {
                 return Some(place.block.bytes);
             }
             let info = table.info();
+            let is_small = !self.is_precise && info.bytes_with_values() < SMALL_TABLE_BYTES;
             // Avoid reading cold tables, which are on a slow device.
-            return (info.bytes_with_values() < SMALL_TABLE_BYTES || info.is_cold).then(|| average_bytes(table));
+            return (is_small || info.is_cold).then(|| average_bytes(table));
         }
         Some(0)
     }
@@ -227,26 +241,31 @@ impl<'v, E: Env> ShadowedBytes<'v, E> {
     fn measure_ranges(&mut self, ranges: &[Fragment], may_read: bool) {
         let each = ranges.len() / RANGES_MAX + 1;
         for Fragment { begin, end, .. } in ranges.iter().step_by(each) {
-            let mut with_separated = Vec::new();
-            for table in self.older.iter().flat_map(|tables| overlapping(tables, begin, Edge::of_end(end))) {
-                let info = table.info();
-                let in_table = table.bytes_across(begin, end);
-                if may_read && in_table <= SHORT_RANGE_BYTES && !info.values.is_empty() && !info.is_cold {
-                    self.bytes += each as u64 * in_table;
-                    with_separated.push(table);
-                } else {
-                    self.bytes += each as u64 * with_values(table, in_table);
-                }
-            }
+            self.measure_range(begin, end, each as u64, may_read);
+        }
+    }
 
-            if !with_separated.is_empty()
-                && let Some(ranges) = self.short_ranges.offer(each as u64, READS_EACH)
-            {
-                self.reads += with_separated.len() as u64;
-                // Read errors are ignored, because this is only an estimate.
-                let separated = with_separated.iter().map(|table| separated_bytes(table, begin, end).unwrap_or(0));
-                self.bytes += ranges * separated.sum::<u64>();
+    /// Adds `weight` times the bytes that one range tombstone hides.
+    pub(in crate::lsm) fn measure_range(&mut self, begin: &[u8], end: &[u8], weight: u64, may_read: bool) {
+        let mut with_separated = Vec::new();
+        for table in self.older.iter().flat_map(|tables| overlapping(tables, begin, Edge::of_end(end))) {
+            let info = table.info();
+            let in_table = table.bytes_across(begin, end);
+            if may_read && in_table <= SHORT_RANGE_BYTES && !info.values.is_empty() && !info.is_cold {
+                self.bytes += weight * in_table;
+                with_separated.push(table);
+            } else {
+                self.bytes += weight * with_values(table, in_table);
             }
+        }
+
+        if !with_separated.is_empty()
+            && let Some(ranges) = self.short_ranges.offer(weight, self.reads_each())
+        {
+            self.reads += with_separated.len() as u64;
+            // Read errors are ignored, because this is only an estimate.
+            let separated = with_separated.iter().map(|table| separated_bytes(table, begin, end).unwrap_or(0));
+            self.bytes += ranges * separated.sum::<u64>();
         }
     }
 

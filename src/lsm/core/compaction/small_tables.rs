@@ -13,6 +13,7 @@ use super::level_sizes::bytes;
 use super::picker::{PickerInput, in_place};
 use super::plan::Compaction;
 use crate::env::Env;
+use crate::lsm::core::disk_space::DiskSpace;
 use crate::lsm::data::table::Table;
 use crate::lsm::parts::events::CompactionReason;
 use crate::lsm::parts::options::Options;
@@ -23,8 +24,16 @@ use std::sync::Arc;
 const SMALL_BYTES: u64 = 1 << 20;
 
 /// Picks adjacent small tables that are not already being compacted.
-pub(super) fn pick<E: Env>(keyspace: &PickerInput<'_, E>, busy: &RunningCompactions<E>) -> Option<Compaction<E>> {
-    let picked = find(keyspace.version, &keyspace.options, |level, tables| in_place(keyspace, level, tables, busy))?;
+pub(super) fn pick<E: Env>(
+    keyspace: &PickerInput<'_, E>,
+    busy: &RunningCompactions<E>,
+    room: DiskSpace,
+) -> Option<Compaction<E>> {
+    let picked = find(keyspace.version, &keyspace.options, |level, tables| {
+        // Under a small disk limit, tables are small on purpose.
+        let fits = room.limit.is_none_or(|limit| bytes(tables) <= limit.file_bytes());
+        if fits { in_place(keyspace, level, tables, busy) } else { None }
+    })?;
     Some(picked.because(CompactionReason::Small))
 }
 

@@ -20,6 +20,7 @@ use super::level_sizes::bytes;
 use super::picker::{self, PickerInput};
 use super::plan::{Compaction, Work};
 use crate::env::Env;
+use crate::lsm::core::disk_space::DiskSpace;
 use crate::lsm::data::table::Table;
 use crate::lsm::parts::events::CompactionReason;
 use crate::lsm::parts::options::CompactionStyle;
@@ -27,19 +28,20 @@ use crate::lsm::versions::version::overlapping;
 use crate::planted;
 use std::sync::Arc;
 
-/// Returns `compaction`, or its first step if it may write more than `room_bytes`. Returns `None` if it has to wait for
-/// running ones.
+/// Returns `compaction`, or its first step if it may write more than `room` allows. Returns `None` if it has to wait
+/// for running ones.
 pub(in crate::lsm) fn fit<E: Env>(
     env: &E,
     compaction: Compaction<E>,
     busy: &RunningCompactions<E>,
-    room_bytes: u64,
+    room: DiskSpace,
 ) -> Option<Compaction<E>> {
     planted!(env, "space_compaction_undivided" => return Some(compaction));
     if compaction.work != Work::Rewrite {
         return Some(compaction);
     }
 
+    let room_bytes = room.compaction_bytes;
     let needed = compaction.input_bytes();
     if compaction.reason == CompactionReason::Small && is_merge_of_pieces(&compaction, room_bytes) {
         return None;
@@ -57,6 +59,12 @@ pub(in crate::lsm) fn fit<E: Env>(
         return None;
     }
 
+    if room.limit.is_some()
+        && let Some(step) = step_into_upper_level(&keyspace, &compaction, busy, room_bytes)
+    {
+        return fit(env, step.because(compaction.reason), busy, room);
+    }
+
     // If there is no smaller step, run it anyway. The outputs may fit once the garbage is dropped.
     let step =
         first_step(&keyspace, &compaction, busy, room_bytes).map(|step| step.rewriting().because(compaction.reason));
@@ -71,6 +79,27 @@ fn is_merge_of_pieces<E: Env>(merge: &Compaction<E>, room_bytes: u64) -> bool {
     let tables = &merge.inputs[0].1;
     let below = overlapping(merge.tables_below(), tables[0].info().low(), tables[tables.len() - 1].info().high());
     below.len() > 1 && bytes(tables) + bytes(below) > room_bytes
+}
+
+/// Shrinks a compaction from level 0 into a level above the last one. It takes as many of the oldest tables as fit, or
+/// else pushes a table out of the output level first.
+///
+/// Under a disk limit, room is short permanently. Splitting level 0 into yet another level each time would soon reach
+/// level 1, where compactions cannot be split.
+fn step_into_upper_level<E: Env>(
+    keyspace: &PickerInput<'_, E>,
+    compaction: &Compaction<E>,
+    busy: &RunningCompactions<E>,
+    room_bytes: u64,
+) -> Option<Compaction<E>> {
+    let [(0, upper), (level, lower)] = &compaction.inputs[..] else { return None };
+    if keyspace.options.compaction_style == CompactionStyle::Tiered || level + 1 == keyspace.version.levels().len() {
+        return None;
+    }
+
+    let oldest = oldest_within(upper, room_bytes.saturating_sub(bytes(lower)));
+    let smaller = picker::build(keyspace, 0, oldest, busy)?;
+    if smaller.input_bytes() <= room_bytes { Some(smaller) } else { picker::one_table(keyspace, *level, busy) }
 }
 
 fn first_step<E: Env>(

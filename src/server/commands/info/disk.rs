@@ -68,7 +68,18 @@ pub(super) fn section(server: &Server, list: &mut FigureList) {
     list.counter("aidb_cache_block_misses", engine.cache_misses, "Blocks read from tables.");
     list.counter("aidb_cache_index_hits", engine.partition_hits, "Index partitions found in the cache.");
     list.counter("aidb_cache_index_misses", engine.partition_misses, "Index partitions read from tables.");
+    add_maxdisk(server, list);
     add_compaction(server, list);
+}
+
+#[rustfmt::skip]
+fn add_maxdisk(server: &Server, list: &mut FigureList) {
+    let Some(engine) = server.backend.engine() else { return };
+    let Some(limit) = engine.disk_limit() else { return };
+    list.gauge("aidb_maxdisk_bytes", limit.bytes(), "The maxdisk setting.");
+    list.gauge("aidb_maxdisk_used_bytes", engine.used_disk_bytes(), "Size of the tables, blob files and unflushed writes.");
+    list.gauge("aidb_maxdisk_live_bytes", engine.disk_usage().live_bytes, "Estimated size of the flushed data, excluding garbage.");
+    list.counter("aidb_maxdisk_waits", server.disk.waits.load(Ordering::Relaxed), "Writes that waited for eviction or compaction.");
 }
 
 #[rustfmt::skip]

@@ -351,9 +351,8 @@ impl Replication {
             let options = LogOptions { keys: keys(&self.env, &config.key_file)?, ..LogOptions::default() };
             let replication = replication.clone();
             databases.stream().keep_on_disk(move || {
-                let bytes_max = replication
-                    .upgrade()
-                    .map_or(0, |replication| replication.config().value(setting::REPL_BACKLOG_DISK_SIZE));
+                let bytes_max =
+                    replication.upgrade().map_or(0, |replication| replication.config().disk_backlog_bytes());
                 DiskBacklog::open(HostEnv, &dir, bytes_max, options.clone())
             });
         }
@@ -389,7 +388,7 @@ impl Replication {
         let config = self.config();
         self.enforce_min_replicas();
         self.close_lagging_replicas(&config);
-        databases.stream().resize_disk(config.value(setting::REPL_BACKLOG_DISK_SIZE));
+        databases.stream().resize_disk(config.disk_backlog_bytes());
         databases.stream().trim_disk();
         if !databases.stream().is_on() || databases.follows() {
             return;

@@ -1,0 +1,233 @@
+//! [`DiskQuota`] enforces `maxdisk`: it decides when to evict keys, and when writers have to wait or are rejected.
+//!
+//! Deleting a key frees no space until a compaction has run, so two figures are controlled separately:
+//!
+//! - While the *live data* exceeds its [share](DiskLimit), a background thread evicts keys. If the policy covers none,
+//!   commands that may add data are rejected. The engine only accounts for deletes that it has flushed, so the thread
+//!   flushes before either decision.
+//! - While the *files* exceed the limit, such commands wait for eviction and compaction to catch up.
+//!
+//! Writers do not wait for an excess that they did not cause: garbage pinned by a snapshot, or data from before the
+//! limit was lowered. That excess is tolerated, and paid off with half of the space that is reclaimed later.
+//!
+//! **Invariants**
+//! - No key on disk is evicted unless `maxdisk` is set. **Tripped by** `server_evicts_without_maxdisk`.
+//! - Under sustained writes, the files stay within 1.2 times the limit and no write is rejected while keys can be
+//!   evicted. **Checked by** `a_zipf_load_stays_within_maxdisk_and_close_to_exact_lru`.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use super::backend::Backend;
+use crate::base::{ErrorKind, Result};
+use crate::command::Context;
+use crate::command::db::{DiskEviction, EvictionHand};
+use crate::command::eviction::{By, MaxMemory};
+use crate::env::Env;
+use crate::lsm::{DiskLimit, Engine};
+use crate::planted;
+use crate::server::clients::notify::Notifier;
+use crate::server::clients::pause::Pause;
+use crate::server::config::Config;
+use crate::server::host::{Host, HostEnv, Instant, Mutex, Runtime, sleep};
+
+/// A round evicts this fraction of the limit beyond the excess, so that rounds and their flushes are infrequent.
+const HEADROOM_PART: u64 = 64;
+const HEADROOM_BYTES_MAX: u64 = 256 << 20;
+/// The access sketch gets this fraction of the limit within the bounds below, but no more of the memory budget.
+const SKETCH_PART: u64 = 16;
+const SKETCH_BYTES_MIN: u64 = 4 << 20;
+const SKETCH_BYTES_MAX: u64 = 256 << 20;
+/// How often a waiting writer checks for space.
+const POLL: Duration = Duration::from_millis(5);
+/// A writer proceeds after this long, so that it cannot hang if compactions are failing.
+const WAIT_MAX: Duration = Duration::from_secs(30);
+/// The pause after a round that failed or found nothing to evict.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Keeps the disk engine's files within `maxdisk`.
+pub(crate) struct DiskQuota {
+    backend: Arc<Backend>,
+    pause: Arc<Pause>,
+    notifier: Notifier,
+    /// The disk usage above which writers wait, or 0 without a limit.
+    stall_bytes: AtomicU64,
+    is_enforcing: AtomicBool,
+    /// Never held during I/O.
+    state: Mutex<QuotaState>,
+    /// Used only by the enforcing thread.
+    hand: Mutex<EvictionHand>,
+    /// The number of times that a writer has waited.
+    pub(crate) waits: AtomicU64,
+}
+
+#[derive(Default)]
+struct QuotaState {
+    /// The eviction settings, with `maxdisk` as their limit.
+    settings: MaxMemory,
+    /// The excess that writers do not wait for.
+    tolerated_bytes: u64,
+    /// The disk usage when `tolerated_bytes` was last updated.
+    used_bytes: u64,
+    retry_at: Option<Instant>,
+}
+
+impl DiskQuota {
+    pub(crate) fn new(backend: Arc<Backend>, pause: Arc<Pause>, notifier: Notifier) -> Arc<DiskQuota> {
+        Arc::new(DiskQuota {
+            backend,
+            pause,
+            notifier,
+            stall_bytes: AtomicU64::new(0),
+            is_enforcing: AtomicBool::new(false),
+            state: Mutex::default(),
+            hand: Mutex::default(),
+            waits: AtomicU64::new(0),
+        })
+    }
+
+    /// Applies changed settings.
+    pub(crate) fn adopt(&self, config: &Config) {
+        let Some(engine) = self.backend.engine() else { return };
+        let limit = config.disk_limit();
+        planted!(HostEnv, "server_evicts_without_maxdisk" => let limit = limit.or(DiskLimit::new(1)));
+        let settings = limit.map(|limit| MaxMemory { bytes: limit.bytes(), ..config.max_memory() }).unwrap_or_default();
+        if settings == self.state.lock().settings {
+            return;
+        }
+
+        let databases = self.backend.databases();
+        if matches!(settings.policy.by, By::LastUse | By::Frequency) {
+            let wanted = (settings.bytes / SKETCH_PART).clamp(SKETCH_BYTES_MIN, SKETCH_BYTES_MAX);
+            let allowed = engine.memory_budget().unwrap_or(u64::MAX) / SKETCH_PART;
+            databases.enable_access_sketch(wanted.min(allowed) as usize);
+        }
+        engine.set_disk_limit(limit);
+
+        let used_bytes = engine.used_disk_bytes();
+        let tolerated_bytes = used_bytes.saturating_sub(settings.bytes);
+        let mut state = self.state.lock();
+        *state = QuotaState { settings, tolerated_bytes, used_bytes, retry_at: None };
+        self.stall_bytes.store(limit.map_or(0, |limit| limit.stall_bytes() + tolerated_bytes), Ordering::Relaxed);
+        databases.set_exceeds_maxdisk(false);
+    }
+
+    /// Returns whether commands that may add data have to [wait](Self::wait_for_space).
+    #[inline]
+    pub(crate) fn holds_writes_back(&self) -> bool {
+        let stall_bytes = self.stall_bytes.load(Ordering::Relaxed);
+        stall_bytes > 0 && self.is_catching_up(stall_bytes)
+    }
+
+    fn is_catching_up(&self, stall_bytes: u64) -> bool {
+        let databases = self.backend.databases();
+        let is_over = self.backend.engine().is_some_and(|engine| engine.used_disk_bytes() > stall_bytes);
+        // There is no point in delaying a command that will be rejected.
+        is_over && !databases.exceeds_maxdisk() && !databases.follows()
+    }
+
+    /// Waits until eviction and compaction have made room. The session holds no locks.
+    pub(crate) async fn wait_for_space(self: &Arc<Self>) {
+        self.waits.fetch_add(1, Ordering::Relaxed);
+        let deadline = Instant::now() + WAIT_MAX;
+        while self.holds_writes_back() && Instant::now() < deadline {
+            self.enforce();
+            sleep(POLL).await;
+        }
+    }
+
+    /// Starts a round on a blocking thread, if there is a limit and no round is running.
+    pub(crate) fn enforce(self: &Arc<Self>) {
+        if self.stall_bytes.load(Ordering::Relaxed) == 0 || self.is_enforcing.swap(true, Ordering::AcqRel) {
+            return;
+        }
+
+        let quota = self.clone();
+        Host::spawn_blocking("evict", move || {
+            if let Err(error) = quota.run_round() {
+                quota.state.lock().retry_at = Some(Instant::now() + RETRY_PAUSE);
+                // A shutdown closes the engine, and the health state already reports corruption.
+                if *error.kind() != ErrorKind::Closed && !error.is_corruption() {
+                    quota.backend.write_failed(&error);
+                }
+            }
+            quota.is_enforcing.store(false, Ordering::Release);
+        });
+    }
+
+    fn run_round(&self) -> Result<()> {
+        let QuotaState { settings, retry_at, .. } = *self.state.lock();
+        let (Some(engine), Some(limit)) = (self.backend.engine(), DiskLimit::new(settings.bytes)) else {
+            return Ok(());
+        };
+        let databases = self.backend.databases();
+        self.update_tolerance(engine);
+
+        // A replica neither evicts nor rejects anything. It applies its master's evictions.
+        let fits = || databases.follows() || engine.disk_usage().live_bytes <= limit.live_bytes();
+        if !fits() {
+            if retry_at.is_some_and(|at| Instant::now() < at) || self.pause.blocks_writes(&HostEnv) {
+                return Ok(());
+            }
+            engine.flush()?;
+        }
+        if fits() {
+            self.set_full(settings, false);
+            return Ok(());
+        }
+
+        let context = || Context { now_ms: HostEnv.wall().millis(), seed: HostEnv.rand_u64() };
+        let bytes = limit.live_bytes().saturating_sub((limit.bytes() / HEADROOM_PART).min(HEADROOM_BYTES_MAX));
+        let round = DiskEviction::begin(databases, engine, MaxMemory { bytes, ..settings }, context())?;
+        self.set_full(settings, round.is_none());
+        let Some(mut round) = round else { return Ok(()) };
+
+        let mut hand = self.hand.lock();
+        while self.may_continue(settings)
+            && round.step(&mut hand, context(), &mut |plan| self.notifier.evicted(plan))?
+        {
+            self.update_tolerance(engine);
+        }
+        Ok(())
+    }
+
+    /// Returns whether a round that began with `settings` may evict more keys.
+    fn may_continue(&self, settings: MaxMemory) -> bool {
+        !self.pause.blocks_writes(&HostEnv) && self.state.lock().settings == settings
+    }
+
+    /// Starts or stops rejecting writes, unless the decision is based on outdated `settings`.
+    fn set_full(&self, settings: MaxMemory, is_full: bool) {
+        let mut state = self.state.lock();
+        if state.settings != settings {
+            return;
+        }
+        state.retry_at = is_full.then(|| Instant::now() + RETRY_PAUSE);
+        let was_full = self.backend.databases().set_exceeds_maxdisk(is_full);
+        drop(state);
+
+        if is_full && !was_full {
+            tracing::warn!(
+                "maxdisk is reached and maxmemory-policy cannot evict any key: rejecting writes that add data"
+            );
+        }
+    }
+
+    fn update_tolerance(&self, engine: &Engine<HostEnv>) {
+        let pinned_bytes = engine.disk_usage().pinned_bytes;
+        let used_bytes = engine.used_disk_bytes();
+        let mut state = self.state.lock();
+        let Some(limit) = DiskLimit::new(state.settings.bytes) else { return };
+
+        let reclaimed_bytes = state.used_bytes.saturating_sub(used_bytes);
+        let excess_bytes = used_bytes.saturating_sub(limit.bytes());
+        let unpaid_bytes = state.tolerated_bytes.saturating_sub(reclaimed_bytes / 2);
+        // A replica's excess comes from its master, and must not stall writers after a promotion.
+        let excused_bytes = if self.backend.databases().follows() { excess_bytes } else { pinned_bytes };
+
+        state.tolerated_bytes = if excess_bytes == 0 { excused_bytes } else { unpaid_bytes.max(excused_bytes) };
+        state.used_bytes = used_bytes;
+        self.stall_bytes.store(limit.stall_bytes() + state.tolerated_bytes, Ordering::Relaxed);
+    }
+}
