@@ -75,7 +75,7 @@ pub(super) struct LogBuffer {
     allocated_end: u64,
     /// The position that the segment must not grow past.
     limit: u64,
-    segment_bytes: u64,
+    pub(super) segment_bytes: u64,
     joined_bytes: usize,
     ids_contiguous: bool,
     counts: Counts,

@@ -173,7 +173,7 @@ impl<E: Env> FlushJob<'_, E> {
         core.env.reached("lsm.flush");
         core.truncate_log()?;
         core.space.flushed(&core.log);
-        if core.room().is_tight {
+        if !core.room().keeps_spare_segments() {
             core.log.release_space();
         }
         Ok(bytes)
@@ -208,7 +208,7 @@ impl<E: Env> FlushJob<'_, E> {
         let base_expiry = BaseExpiryLookup::new(&current.version);
         let mut rewrite = Rewrite::new(&core.env, readers, ranges, tree.merger(), None, Arc::default())
             .between(|key, run| base_expiry.expiry(key, run), |key| current.is_in_memory(key, full));
-        let mut shadowed = ShadowedBytes::under(&current.version, 0);
+        let mut shadowed = ShadowedBytes::under(&current.version, 0).precise(core.gauge.limit().is_some());
         if seqs.len() > 1 {
             shadowed.set_own_ranges(sets.iter());
         }

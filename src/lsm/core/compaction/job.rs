@@ -300,7 +300,8 @@ impl<'a, E: Env> Outputs<'a, E> {
             numbers,
             throttle: LimitedWrites::new(Writer::Compaction),
             grandparents_passed: 0,
-            shadowed: ShadowedBytes::under(&compaction.version, compaction.output_level + 1),
+            shadowed: ShadowedBytes::under(&compaction.version, compaction.output_level + 1)
+                .precise(core.gauge.limit().is_some()),
             table_bytes,
             builder_bytes_max: core.budget().map_or(u64::MAX, Budget::builder_bytes),
             split_points: if compaction.splits { compaction.tables_below() } else { &compaction.skipped },

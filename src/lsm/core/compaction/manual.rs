@@ -258,8 +258,8 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
             None => picker::pick_for_blob_garbage(keyspace, busy, pass.urgency()),
         };
 
-        let room_bytes = self.core.room().compaction_bytes;
-        picked.and_then(|picked| steps::fit(&self.core.env, picked.rewriting(), busy, room_bytes)).into()
+        let room = self.core.room();
+        picked.and_then(|picked| steps::fit(&self.core.env, picked.rewriting(), busy, room)).into()
     }
 
     /// Runs the compaction that `claim` picks, keeping others from starting while it waits for its inputs. Returns

@@ -132,7 +132,7 @@ pub(in crate::lsm) fn pick<E: Env>(
                 .find_map(|keyspace| pick_l0_with_deletes(keyspace, busy, oldest))
         })
         .or_else(|| trees.iter().find_map(|keyspace| pick_for_blob_garbage(keyspace, busy, GcThreshold::Urgent)))
-        .or_else(|| trees.iter().find_map(|keyspace| small_tables::pick(keyspace, busy)))
+        .or_else(|| trees.iter().find_map(|keyspace| small_tables::pick(keyspace, busy, room)))
 }
 
 /// Picks a part of level 0 whose tombstones free a lot of space. This ignores the file count trigger, which could take
@@ -402,7 +402,8 @@ fn parts<E: Env>(tables: &[Arc<Table<E>>]) -> Vec<Vec<Arc<Table<E>>>> {
     parts
 }
 
-fn pick_min_overlap<E: Env>(
+/// Picks the table in `level` that is cheapest to push down, relative to its size.
+pub(super) fn pick_min_overlap<E: Env>(
     keyspace: &PickerInput<'_, E>,
     level: usize,
     busy: &RunningCompactions<E>,
