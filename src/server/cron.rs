@@ -150,7 +150,7 @@ fn expire(server: &Arc<Server>) {
         match maintained {
             Ok(true) if !server.stopping.is_set() => await_majority(server),
             Ok(_) => return,
-            // The orderly shutdown may have closed the data meanwhile.
+            // A graceful shutdown may have closed the storage in the meantime.
             Err(error) if error.kind() == &ErrorKind::Closed => return,
             // The health state reports the corruption, and other writes continue.
             Err(error) if error.is_corruption() => return,
@@ -159,7 +159,7 @@ fn expire(server: &Arc<Server>) {
     }
 }
 
-/// In a cluster, waits until the writes so far are committed. Pending writes take memory, and delay those of clients.
+/// In a cluster, waits for pending writes to commit, because they use memory and delay client writes.
 fn await_majority(server: &Server) {
     if let Some(cluster) = &server.cluster {
         server.publisher.confirm_blocking(cluster, cluster.leads());

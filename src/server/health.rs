@@ -6,7 +6,7 @@ use crate::base::health::{HealthState, NodeHealth, RepairStatus, stall};
 use crate::server::Server;
 
 impl Server {
-    /// Returns the present health, and logs a change.
+    /// Returns the current health, logging it if it has changed.
     pub(super) fn health(&self) -> NodeHealth {
         if let Some(cluster) = &self.cluster {
             return cluster.own_health();
@@ -56,7 +56,7 @@ impl Server {
         is_damaged.then(|| self.replication.repair_status())
     }
 
-    /// Returns whether other servers have data that this one lacks, so that clients should read there.
+    /// Returns whether clients should read elsewhere because other servers have data that this one lacks.
     pub(super) fn lacks_copies(&self, state: HealthState) -> bool {
         match &self.cluster {
             Some(cluster) if cluster.lags_with_others() => false,

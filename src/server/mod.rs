@@ -387,7 +387,7 @@ impl Server {
         Ok(server.loaded()?)
     }
 
-    /// Opens the data of a server that will listen on `addresses`, and builds its parts from the lowest layer up.
+    /// Opens the storage and builds the server's components, lowest layer first. The server will listen on `addresses`.
     fn open_at(
         mut config: Config,
         addresses: Vec<SocketAddr>,
@@ -618,7 +618,7 @@ impl Server {
         self.replication.adopt(config, self.port());
     }
 
-    /// Returns whether the reply to a write has to wait for its sync.
+    /// Returns whether writes must be synced before they are acknowledged.
     #[inline]
     fn awaits_syncs(&self) -> bool {
         self.settings.syncs_always() || self.syncer.is_overdue() && self.settings.syncs_every_second()
@@ -644,7 +644,7 @@ impl Server {
         self.now_us() / 1000
     }
 
-    /// As [`now_ms`](Self::now_ms), in microseconds.
+    /// Like [`now_ms`](Self::now_ms), but in microseconds.
     fn now_us(&self) -> u64 {
         self.cluster.as_ref().map_or_else(|| self.env.wall().0, |cluster| cluster.now_us())
     }
@@ -695,7 +695,8 @@ async fn shut_down_gracefully(server: Arc<Server>) {
         tracing::warn!(clients = server.clients.len(), "timed out waiting for clients to read their replies");
         let ended = async {
             while !server.clients.is_empty() {
-                // An endless script would keep its session forever, and another one may follow it.
+                // A looping script would keep its session open forever. Kill scripts on every pass, since another may
+                // have started.
                 server.scripts.end_all();
                 for client in &server.clients.all_with_hidden() {
                     client.kill();

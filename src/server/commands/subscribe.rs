@@ -54,7 +54,7 @@ const SUBCOMMANDS: &[Command] = &[
         .docs(MESSAGES, "7.0.0", "O(channels given)", "Counts the subscribers of each given shard channel.").arity(-2),
 ];
 
-/// The subscriptions of a session, by kind.
+/// A session's subscriptions, by kind.
 #[derive(Debug, Default)]
 pub(crate) struct Subscriptions([BTreeSet<Vec<u8>>; 3]);
 
@@ -77,13 +77,13 @@ impl Subscriptions {
     }
 }
 
-/// Returns the count for a reply: channels and patterns together, or shard channels.
+/// Returns the subscription count to report. Shard channels are counted separately from channels and patterns.
 fn count(state: &SessionState, kind: ChannelKind) -> i64 {
     let [channels, patterns, shard] = state.subscriptions.counts();
     (if kind == ChannelKind::Shard { shard } else { channels + patterns }) as i64
 }
 
-/// Confirms a changed subscription. Clients that want no replies get it too, because they expect it like a message.
+/// Confirms a subscription change. Like a message, this is sent even if the client has turned replies off.
 fn confirm(state: &mut SessionState, word: &str, name: Option<&[u8]>, count: i64) {
     let write = |out: &mut Encoder| {
         out.push(3);
@@ -175,7 +175,7 @@ pub(crate) fn are_permitted(state: &SessionState) -> bool {
     })
 }
 
-/// Ends all subscriptions of a session without a confirmation.
+/// Removes all of a session's subscriptions without notifying the client.
 pub(crate) fn leave_all(server: &Server, state: &mut SessionState) {
     for kind in [ChannelKind::Channel, ChannelKind::Pattern, ChannelKind::Shard] {
         for name in std::mem::take(&mut state.subscriptions.0[kind as usize]) {
@@ -238,7 +238,7 @@ fn punsubscribe(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Fl
 }
 
 fn ssubscribe(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
-    // The slot may have moved since the admission.
+    // The slot may have moved since the command was admitted.
     state.client.call(call::SHARD);
     join(server, state, ChannelKind::Shard, "ssubscribe", &args[1..])
 }

@@ -19,17 +19,17 @@ enum Choice {
     OptOut,
 }
 
-/// The tracking state of a session.
+/// A session's tracking state.
 #[derive(Debug, Default)]
 pub(crate) struct ClientTracking {
-    /// Its options, if tracking is on.
+    /// The tracking options, or `None` if tracking is off.
     on: Option<(TrackingOptions, Choice)>,
     /// Whether `CLIENT CACHING` makes an exception for the next command.
     is_exception: bool,
 }
 
 impl ClientTracking {
-    /// Returns true if the reads of the next command are tracked.
+    /// Returns true if the next command's reads are tracked.
     #[inline]
     pub(crate) fn notes_reads(&self) -> bool {
         match &self.on {
@@ -38,13 +38,13 @@ impl ClientTracking {
         }
     }
 
-    /// Returns true if an exception applies to the next command alone.
+    /// Returns true if `CLIENT CACHING` applies to the next command.
     #[inline]
     pub(crate) fn is_for_one(&self) -> bool {
         self.is_exception
     }
 
-    /// Ends the exception after its command, or after its transaction.
+    /// Clears the `CLIENT CACHING` override once its command or transaction has finished.
     #[inline]
     pub(crate) fn command_ended(&mut self, command: Option<&Registered>, is_queued: bool) {
         if self.is_exception && !is_queued && !command.is_some_and(|command| command.name.starts_with("client|")) {
@@ -53,7 +53,7 @@ impl ClientTracking {
     }
 }
 
-/// Ends the tracking of a session.
+/// Turns tracking off for a session.
 pub(crate) fn leave(server: &Server, state: &mut SessionState) {
     if std::mem::take(&mut state.tracks).on.is_some() {
         server.tracking.end(state.client.id);
@@ -107,7 +107,7 @@ fn note(state: &SessionState) {
     });
 }
 
-/// Parses the options of `CLIENT TRACKING`. The error is the reply.
+/// Parses the `CLIENT TRACKING` options. Returns the error reply on failure.
 fn options(server: &Server, args: &[&[u8]]) -> Result<(TrackingOptions, Choice), &'static str> {
     let mut targets = TrackingOptions::default();
     let mut opt_in = false;
@@ -163,7 +163,7 @@ fn options(server: &Server, args: &[&[u8]]) -> Result<(TrackingOptions, Choice),
     }
 }
 
-/// Returns an error that names two overlapping prefixes, if there are any.
+/// Returns an error reply if any two prefixes overlap.
 fn overlap(old: &[Vec<u8>], new: &[Vec<u8>]) -> Option<Vec<u8>> {
     let meet = |one: &[u8], other: &[u8]| one.starts_with(other) || other.starts_with(one);
     let text = |one: &[u8], kind: &[u8], other: &[u8]| {

@@ -39,10 +39,10 @@ const FLAGS: u32 = NOSCRIPT | LOADING | STALE | FAST | ALLOW_BUSY;
 /// The session commands that a transaction may execute twice.
 const REPEATABLE: [&str; 9] =
     ["echo", "info", "ping", "publish", "script|exists", "script|load", "select", "spublish", "time"];
-/// The overhead of a queued request and of each of its arguments.
+/// Memory overhead per queued request and per argument.
 const QUEUED_REQUEST_BYTES: usize = 64;
 const QUEUED_ARG_BYTES: usize = 32;
-/// The reply to a request for which the memory pool has no room.
+/// The error reply when a request does not fit in the memory pool.
 pub(crate) const LACKS_MEMORY: &str =
     "OOM not enough memory for this request: retry later, split it into smaller ones, or give the server more memory";
 
@@ -65,7 +65,7 @@ pub(super) const COMMANDS: &[Command] = &[
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
     requests: Vec<(&'static Registered, Vec<Vec<u8>>)>,
-    /// Whether a request was refused, so that EXEC refuses too.
+    /// Whether a request was rejected, which makes EXEC fail.
     broken: bool,
     /// Whether the requests were dropped for lack of memory. Later ones are not kept either.
     is_dropped: bool,
@@ -81,7 +81,7 @@ struct Trace {
 }
 
 impl Queue {
-    /// Returns the memory of the queued requests.
+    /// Returns the memory used by the queued requests.
     #[inline]
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
@@ -108,9 +108,9 @@ impl Queue {
 pub(crate) struct Watching {
     watch: Arc<WatchFlag>,
     keys: Vec<WatchedKey>,
-    /// The group of slots of the keys.
+    /// The slot group that owns the keys.
     group: usize,
-    /// Whether keys were watched on an earlier leader, so that they count as changed.
+    /// Whether the keys were watched on a previous leader, in which case they count as changed.
     is_lost: bool,
 }
 
@@ -126,7 +126,7 @@ pub(crate) fn bypasses_queue(command: &Registered) -> bool {
     matches!(command.name, "exec" | "discard" | "multi" | "watch" | "quit" | "reset")
 }
 
-/// Queues a request, or refuses it. Returns false if it must be executed at once.
+/// Queues or rejects a request. Returns false if it must run immediately instead.
 pub(crate) fn queue(
     server: &Server,
     state: &mut SessionState,
@@ -267,7 +267,7 @@ fn unwatch(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     state.ok()
 }
 
-/// Ends the watches of a session.
+/// Unwatches all of a session's keys.
 pub(crate) fn forget(server: &Server, state: &mut SessionState) {
     let Watching { watch, keys, group, .. } = std::mem::take(&mut state.watching);
     if !keys.is_empty() {
@@ -387,7 +387,7 @@ fn attempt(
         Err(why) => return Some(state.locked_out(why)),
     };
 
-    // Session commands take effect at once, and data commands only with the commit.
+    // Session commands take effect immediately, whereas data commands take effect on commit.
     let has_session_commands = requests.iter().any(|(command, _)| matches!(command.run, Dispatch::Session(_)));
     if has_session_commands && !state.client.begin_effects() {
         return Some(Flow::Close);
@@ -459,7 +459,7 @@ fn attempt(
     }
 
     note(server, state, requests, &traces);
-    // Keys that have expired meanwhile serve no blocked client.
+    // Refresh the clock so that blocked clients are not served from keys that have since expired.
     batch.read_clock(false, &|| server.now_us());
     batch.serve(0);
     server.tracking.read(state.client.id, batch.take_reads());
@@ -481,7 +481,7 @@ fn attempt(
     Some(flow)
 }
 
-/// Records the write of a transaction, or replaces its reply by the error.
+/// Records a transaction's write, or replaces its reply with an error if the write failed.
 fn conclude(
     server: &Server,
     state: &mut SessionState,
@@ -546,7 +546,7 @@ fn note(server: &Server, state: &mut SessionState, requests: &[(&'static Registe
     server.stats.count(state.client.id, &calls, Vec::new());
 }
 
-/// Returns the command that a request calls. The error is the reply if there is none.
+/// Looks up a request's command. Returns the error reply on failure.
 pub(crate) fn find(server: &Server, args: &[&[u8]]) -> Result<&'static Registered, Vec<u8>> {
     match server.names.get(args[0]) {
         Some(command) => command.called(args),

@@ -210,8 +210,7 @@ pub struct Config {
     pub debug_command: DebugCommand,
     /// The classes of keyspace events that are published.
     pub(crate) events: EventClasses,
-    /// Execution time from which a command is logged as slow, in microseconds. 0 logs all commands, and a negative
-    /// value none.
+    /// The slow log threshold in microseconds. 0 logs every command, and a negative value disables the log.
     pub slowlog_slower_than: i64,
     /// The number of slow commands to keep.
     pub slowlog_entries_max: usize,
@@ -226,15 +225,15 @@ pub struct Config {
     pub(crate) sources: Sources,
 }
 
-/// The parts of the settings that have no public field.
+/// Configuration state that has no public field.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Sources {
-    /// The text of each setting that was given.
+    /// Explicitly configured values, as text.
     given: Given,
     /// The subset that came from environment variables or password files.
     external: Given,
     has_read_passwords: bool,
-    /// Warnings about variables and files with passwords.
+    /// Warnings about password variables and password files.
     warnings: Vec<String>,
     /// Interval settings that were given without a unit.
     periods_without_unit: BTreeSet<&'static str>,
@@ -246,7 +245,7 @@ pub(crate) struct Sources {
     replaced: BTreeMap<&'static str, i64>,
     /// Renamed commands, each with its new name. An empty name disables the command.
     pub(crate) renamed: Vec<(String, String)>,
-    /// The users with which the server starts.
+    /// The initial users.
     pub(crate) users: UserSet,
     /// The subset defined in included files.
     pub(crate) included_users: UserSet,
@@ -255,8 +254,8 @@ pub(crate) struct Sources {
 }
 
 impl Config {
-    /// Returns the defaults of Redis: data in memory that is saved to the working directory, and clients from all
-    /// addresses, as far as protected mode permits.
+    /// Returns Redis' defaults: keep data in memory, save it to the working directory, and accept clients from any
+    /// address that protected mode allows.
     pub(super) fn like_redis() -> Config {
         let save_points = SavePoint::parse_all("3600 1 300 100 60 10000").expect("pairs of numbers");
         let bind = vec!["*".to_owned(), "-::*".to_owned()];
@@ -274,7 +273,7 @@ impl Config {
         let text = match parameter.kind {
             SettingKind::Number { .. } | SettingKind::Bytes { .. } => number.to_string(),
             SettingKind::Flag | SettingKind::Word(_) => value.to_ascii_lowercase(),
-            // Classes that the value does not name keep their limits.
+            // Client classes omitted from the value keep their current limits.
             SettingKind::Text if parameter.name == setting::CLIENT_OUTPUT_BUFFER_LIMIT.name() => {
                 format!("{} {value}", self.get(parameter))
             }
@@ -318,7 +317,7 @@ impl Config {
         self.given(setting).unwrap_or_else(|| setting.default())
     }
 
-    /// Returns the value of a setting, unless it is left at its default. A setting with a field always has one.
+    /// Returns a setting's value, or `None` if it is unset. A setting backed by a field always has a value.
     pub(crate) fn given<T: SettingValue>(&self, setting: Setting<T>) -> Option<T> {
         let text = self.field(setting.name()).or_else(|| self.sources.given.0.get(setting.name()).cloned())?;
         Some(T::parse(&text).expect("a value was parsed when it was set"))
@@ -376,7 +375,7 @@ impl Config {
         replaced.chain(empty).chain(silent).chain(periods).chain(self.sources.warnings.clone()).collect()
     }
 
-    /// Returns the limit for the buffers of all clients together, in bytes; 0 disables it.
+    /// Returns the combined limit for all client buffers, in bytes; 0 disables it.
     pub(crate) fn client_bytes_max(&self) -> u64 {
         match self.value(setting::MAXMEMORY_CLIENTS) {
             BytesOrPercent::Bytes(bytes) => bytes,
@@ -401,8 +400,7 @@ impl Config {
         RuleContext { commands, all_channels: self.value(setting::ACL_PUBSUB_DEFAULT) == DefaultChannels::All }
     }
 
-    /// Returns true if `enable-protected-configs` forbids a client to change a setting, which names a file or
-    /// directory.
+    /// Returns true if this is a path setting that `enable-protected-configs` forbids the client to change.
     pub(super) fn protects(&self, name: &str, is_local: bool) -> bool {
         let leads_to_files = || Parameter::find(name).is_some_and(|found| ["dir", "dbfilename"].contains(&found.name));
         match self.given(setting::ENABLE_PROTECTED_CONFIGS) {
@@ -466,7 +464,7 @@ impl Config {
         self.data_dir.join(&self.dbfilename)
     }
 
-    /// Warns, if the data is encrypted, that `key-file` does not cover an RDB or append-only file.
+    /// Warns that RDB and append-only files are unencrypted even though `key-file` is set.
     pub(crate) fn warn_if_unencrypted(&self, path: &Path) {
         if self.engine == EngineKind::Aidb && !self.key_file.as_os_str().is_empty() {
             tracing::warn!(
@@ -610,7 +608,7 @@ impl Config {
     }
 }
 
-/// Returns the nearest number to `given` that this server supports for a setting.
+/// Clamps `given` to the setting's supported range.
 fn served(name: &str, given: i64) -> i64 {
     let bounds = SERVED.iter().find(|(served, ..)| *served == name);
     bounds.map_or(given, |(_, min, max)| given.clamp(*min, *max))

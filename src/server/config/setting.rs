@@ -44,7 +44,7 @@ macro_rules! settings {
         }
 
         impl Config {
-            /// Stores the value of a setting, whose `text` has the right [kind](Parameter::kind).
+            /// Stores a setting's value. `text` must already match its [kind](Parameter::kind).
             pub(super) fn store(&mut self, name: &'static str, text: &str) -> Result<(), ServerError> {
                 let shown = match name {
                     $($name => {

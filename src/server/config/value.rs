@@ -112,7 +112,7 @@ words!(AppendFsync { EverySecond = "everysec", Always = "always", No = "no" });
 words!(DebugCommand { No = "no", Yes = "yes", Local = "local" });
 words!(EngineKind { Aidb = "aidb", Memory = "memory" });
 words! {
-    /// The channels of a new user.
+    /// The channels that a new user may access.
     enum DefaultChannels { All = "allchannels", None = "resetchannels" }
 }
 words! {
@@ -128,7 +128,7 @@ words! {
     enum EventScope { Own = "own", All = "all" }
 }
 words! {
-    /// The number of groups of slots.
+    /// The number of slot groups.
     enum Groups { One = "1", Many = "32" }
 }
 words! {
@@ -140,7 +140,7 @@ words! {
     enum DisklessLoad { Disabled = "disabled", OnEmpty = "on-empty-db", Swap = "swapdb", FlushBeforeLoad = "flush-before-load", Flush = "flushdb" }
 }
 words! {
-    /// Whether clients with TLS need a certificate.
+    /// Whether TLS clients must present a certificate.
     enum ClientAuth { Yes = "yes", No = "no", Optional = "optional" }
 }
 words! {
@@ -209,7 +209,7 @@ impl SettingValue for Option<Release> {
     }
 }
 
-/// Host and port of a master.
+/// A master's host and port.
 pub(crate) type Master = (String, u16);
 
 impl SettingValue for Option<Master> {
@@ -226,7 +226,7 @@ impl SettingValue for Option<Master> {
     }
 }
 
-/// The permissions of a file.
+/// File permission bits.
 #[derive(Clone, Copy)]
 pub(crate) struct FileMode(pub(crate) u32);
 
@@ -242,7 +242,7 @@ impl SettingValue for FileMode {
     }
 }
 
-/// A rate of false positives.
+/// A false positive rate.
 #[derive(Clone, Copy)]
 pub(crate) struct ErrorRate(pub(crate) f64);
 
@@ -257,7 +257,7 @@ impl SettingValue for ErrorRate {
     }
 }
 
-/// A size, or a part of `maxmemory`.
+/// A size in bytes, or a percentage of `maxmemory`.
 #[derive(Clone, Copy)]
 pub(crate) enum BytesOrPercent {
     Bytes(u64),

@@ -26,7 +26,7 @@ pub(super) fn describe(state: HealthState) -> &'static str {
     }
 }
 
-/// Fails only if a restart is the remedy.
+/// Fails only if the server needs a restart.
 pub(super) fn is_alive(server: &Server) -> Verdict {
     unless(server.backend.needs_restart(), "the disk has failed, and writes are refused until a restart")
 }
@@ -60,13 +60,13 @@ pub(super) fn serves_reads(server: &Server) -> Verdict {
     has_data(server)
 }
 
-/// A full or corrupt disk passes as long as no other server has better data.
+/// Checks the local data. A full or corrupt disk passes unless another server has data that this one lacks.
 fn has_data(server: &Server) -> Verdict {
     let state = server.health().state;
     unless(!state.is_ready() && server.lacks_copies(state), describe(state))
 }
 
-/// Checks that the cluster would serve without this node.
+/// Checks that the cluster would remain available without this node.
 pub(super) fn may_stop(server: &Server) -> Verdict {
     let is_needed = server.cluster.as_ref().is_some_and(|cluster| !cluster.may_stop());
     unless(is_needed, "stopping this node would leave a group with no majority of ready nodes")

@@ -29,7 +29,7 @@ impl Counter {
     }
 }
 
-/// The counters of the server.
+/// Server-wide counters.
 #[derive(Debug, Default)]
 pub struct Stats {
     /// Connections accepted.
@@ -96,9 +96,9 @@ pub struct Calls {
     pub rejected: u64,
     /// Calls answered with an error.
     pub failed: u64,
-    /// Execution time. The commands of a batch share its time evenly.
+    /// Execution time. A batch's time is divided evenly among its commands.
     pub time: Duration,
-    /// Calls by duration.
+    /// The latency histogram.
     pub histogram: Histogram,
 }
 
@@ -125,18 +125,18 @@ impl Calls {
 }
 
 impl Stats {
-    /// Sets whether calls are counted by duration.
+    /// Enables or disables latency histograms.
     pub(crate) fn set_histograms(&self, on: bool) {
         self.histograms.store(on, Ordering::Relaxed);
     }
 
-    /// Returns whether calls are counted by duration.
+    /// Returns whether latency histograms are enabled.
     #[inline]
     pub(crate) fn histograms(&self) -> bool {
         self.histograms.load(Ordering::Relaxed)
     }
 
-    /// Adds the calls of a batch of client `id`, and the codes of its error replies.
+    /// Records the calls and error codes from a batch sent by client `id`.
     pub fn count(&self, id: u64, calls: &[(&'static str, Calls)], errors: Vec<(String, u64)>) {
         let mut by_name = self.by_name[id as usize % SHARDS].lock();
         for (name, calls) in calls {

@@ -104,8 +104,8 @@ pub fn set_huge_pages_switch(allow: fn(bool)) {
     let _ = HUGE_PAGES.set(allow);
 }
 
-/// Allows huge pages while the data in memory is large. A server with `maxmemory` gets none, since it cannot count
-/// their unused parts.
+/// Enables huge pages for large in-memory datasets. They stay off under `maxmemory`, because the server cannot account
+/// for their unused space.
 pub(crate) fn choose_pages(config: &Config, data_bytes: u64) {
     if let Some(allow) = HUGE_PAGES.get() {
         allow(

@@ -23,7 +23,7 @@ use crate::server::storage::leadership::LeaderTerm;
 use crate::server::storage::syncer::Syncer;
 use outbox::{Outbox, Source};
 
-/// The author of changes that no client has requested, such as expiries. No client has this identifier.
+/// The reserved client ID for changes that the server makes itself, such as expirations.
 pub(crate) const SERVER: u64 = 0;
 
 /// A message or keyspace event waiting to be delivered.
@@ -69,8 +69,8 @@ impl Publisher {
         Publisher { notifier, backend, syncer, cluster, clients, outbox: Mutex::default() }
     }
 
-    /// Publishes a message of client `author`, at replicas and other nodes too; returns the number of subscribers on
-    /// this node.
+    /// Publishes a message from client `author` locally, to replicas and to other nodes. Returns the number of local
+    /// subscribers.
     pub(crate) fn publish(&self, author: u64, kind: ChannelKind, channel: &[u8], text: &[u8]) -> usize {
         if let Some(mut outbox) =
             self.cluster.as_ref().map(|_| self.outbox.lock()).filter(|outbox| outbox.has_client(author))
@@ -83,7 +83,7 @@ impl Publisher {
         self.notifier.pubsub.publish(kind, channel, text)
     }
 
-    /// Passes a message to replicas and other nodes.
+    /// Forwards a message to replicas and other nodes.
     fn pass_on(&self, kind: ChannelKind, channel: &[u8], text: &[u8]) {
         match &self.cluster {
             Some(cluster) if kind == ChannelKind::Shard => cluster.spread_to_shard(channel, text),
@@ -106,8 +106,8 @@ impl Publisher {
         }
     }
 
-    /// Announces a batch of client `author` in `group`: its changes to clients that track keys, its events and its
-    /// messages. The caller holds the locks of the batch.
+    /// Publishes the invalidations, keyspace events and messages from a batch that client `author` ran in `group`. The
+    /// caller must hold the batch's locks.
     pub(crate) fn announce(&self, group: usize, plan: &Plan, author: u64) {
         for db in plan.flushes() {
             self.log_flush(group, *db, author);
@@ -171,8 +171,7 @@ impl Publisher {
         self.notifier.pubsub.publish_all(posts.iter().map(|post| &post.message));
     }
 
-    /// As [`Cluster::confirm_writes`] for a session of `client`. The messages of the confirmed writes leave before it
-    /// returns.
+    /// Like [`Cluster::confirm_writes`], on behalf of `client`. Sends the confirmed writes' messages before returning.
     pub(crate) async fn confirm(&self, cluster: &Cluster, leads: &[(usize, LeaderTerm)], client: u64) -> Vec<usize> {
         let covered = self.covered(leads);
         let lost = cluster.confirm_writes(leads).await;
@@ -184,7 +183,7 @@ impl Publisher {
         lost
     }
 
-    /// As [`confirm`](Self::confirm), for a thread that may block.
+    /// The blocking version of [`confirm`](Self::confirm).
     pub(crate) fn confirm_blocking(&self, cluster: &Arc<Cluster>, leads: Vec<(usize, LeaderTerm)>) -> Vec<usize> {
         let covered = self.covered(&leads);
         let lost = cluster.confirm_blocking(leads);
@@ -192,12 +191,12 @@ impl Publisher {
         lost
     }
 
-    /// Returns whether messages wait for a [`flush`](Self::flush), or for their session.
+    /// Returns whether any messages are waiting for their session or a [`flush`](Self::flush).
     pub(crate) fn has_unsent(&self) -> bool {
         self.outbox.lock().last().is_some()
     }
 
-    /// Confirms and sends the messages that no session waits for, such as those of expiries. It blocks meanwhile.
+    /// Confirms and sends messages that no session is waiting for, such as expiry events. Blocks until done.
     pub(crate) fn flush(&self) {
         let Some(cluster) = &self.cluster else { return };
         let groups = self.outbox.lock().groups();

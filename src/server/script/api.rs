@@ -205,7 +205,7 @@ fn redis(lua: &Lua, control: &Arc<Control>) -> mlua::Result<Table> {
         if args.len() != 1 {
             return refuse("redis.set_repl() requires two arguments.");
         }
-        // The changes of a script are always stored as a whole, so the choice has no effect.
+        // All of a script's changes are always stored, so this option has no effect.
         match number_at(&args, 1, "set_repl")? as i64 {
             0..=3 => Ok(()),
             _ => refuse("Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE."),

@@ -20,11 +20,11 @@ pub(super) const FLAGS: [&str; 5] = ["no-writes", "allow-oom", "allow-stale", "n
 #[derive(Debug)]
 pub(crate) struct Body {
     pub(crate) digest: String,
-    /// The text without the `#!` line. The end of that line stays, so that line numbers are unchanged.
+    /// The source without the shebang. Its newline is kept so that line numbers do not change.
     pub(crate) code: Vec<u8>,
     /// Whether the script may write; `None` if it has no `#!` line.
     pub(crate) writes: Option<bool>,
-    /// Whether its flags allow it to run when memory is used up.
+    /// Whether the script may run when the server is out of memory.
     pub(crate) allows_oom: bool,
 }
 
@@ -73,7 +73,7 @@ struct Cached {
     body: Arc<Body>,
     /// When an evaluated script was last used; `None` for a loaded one.
     used: Option<u64>,
-    /// The cache version that added it.
+    /// The cache version at which the script was added.
     #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only used in cluster mode"))]
     added_at: u64,
 }
@@ -82,7 +82,7 @@ struct Cached {
 #[cfg(target_os = "linux")]
 pub(crate) struct CacheChanges {
     pub(crate) version: u64,
-    /// Whether the copy has to be emptied first.
+    /// Whether the copy must be cleared first.
     pub(crate) is_flushed: bool,
     /// Each new script, and whether it came from `SCRIPT LOAD`.
     pub(crate) added: Vec<(Arc<Body>, bool)>,
@@ -106,7 +106,7 @@ impl Bodies {
         self.version
     }
 
-    /// Returns the oldest changes after `version`, with about `bytes_max` of scripts.
+    /// Returns the oldest changes after `version`, up to about `bytes_max` of script source.
     #[cfg(target_os = "linux")]
     pub(crate) fn changes_since(&self, version: u64, bytes_max: usize) -> CacheChanges {
         let mut newer: Vec<&Cached> = self.by_digest.values().filter(|cached| cached.added_at > version).collect();
@@ -130,7 +130,7 @@ impl Bodies {
         *self = Bodies { version: self.version + 1, flushed_at: self.version + 1, ..Bodies::default() };
     }
 
-    /// Returns the number of scripts, and the size of their texts in bytes.
+    /// Returns the number of scripts and their total source size in bytes.
     pub(super) fn size(&self) -> (usize, usize) {
         (self.by_digest.len(), self.by_digest.values().map(|cached| cached.body.code.len()).sum())
     }

@@ -64,7 +64,7 @@ pub(crate) struct GuestCall<'c> {
     pub(crate) client: Arc<Client>,
     /// The selected database, before and after the call.
     pub(crate) db: usize,
-    /// Collects the messages that it publishes. With `None` they are published at once.
+    /// Collects the messages that the command publishes. If `None`, they are published immediately.
     pub(crate) messages: Option<Vec<Message>>,
     pub(crate) out: &'c mut Encoder,
 }
@@ -80,7 +80,7 @@ pub(crate) trait SessionCommands: Send + Sync {
     fn stale_refusal(&self) -> Option<&'static [u8]>;
 }
 
-/// The state that all scripts of a server share.
+/// State shared by all scripts on a server.
 pub(crate) struct Scripts {
     sessions: OnceLock<Weak<dyn SessionCommands>>,
     /// The names by which scripts call commands.
@@ -118,9 +118,9 @@ pub(super) struct Known {
 /// A long-running script.
 #[derive(Debug)]
 pub(crate) struct Running {
-    /// The digest of the script, or the name of the function.
+    /// The script's digest or the function's name.
     pub(crate) name: String,
-    /// The request that runs it.
+    /// The request that started the script.
     pub(crate) request: Vec<Vec<u8>>,
     is_function: bool,
     pub(crate) since: Mono,
@@ -153,7 +153,7 @@ impl Scripts {
         self.sessions.get()?.upgrade()
     }
 
-    /// Adds a script to the cache. One that `is_loaded` by `SCRIPT LOAD` is never evicted.
+    /// Caches a script. `is_loaded` marks scripts from `SCRIPT LOAD`, which are never evicted.
     pub(crate) fn cache(&self, body: &Arc<Body>, is_loaded: bool) {
         let mut bodies = self.bodies.lock();
         let version = bodies.version();
@@ -193,7 +193,7 @@ impl Scripts {
         running.iter().find(|run| now.since(run.since) >= threshold).map(|run| run.busy_text())
     }
 
-    /// Ends all long-running scripts, or functions if `functions` is set. The error explains why there is none.
+    /// Kills all long-running scripts, or functions if `functions` is set. Returns an error reply if there are none.
     pub(crate) fn kill(&self, functions: bool) -> Result<(), &'static str> {
         let running = self.running.lock();
         if running.is_empty() {
@@ -256,7 +256,7 @@ impl Scripts {
         }
     }
 
-    /// Returns the memory of idle Lua states and of those with long-running scripts, in bytes.
+    /// Returns the bytes used by idle Lua states and long-running scripts.
     pub(super) fn held_bytes(&self) -> usize {
         let idle: usize = self.idle.lock().iter().map(Vm::held_bytes).sum();
         idle + self.running.lock().iter().map(|run| run.control.held_bytes()).sum::<usize>()
@@ -267,7 +267,7 @@ impl Scripts {
         self.idle.lock().iter().rev().take(IDLE_MIN).map(Vm::live_bytes).sum()
     }
 
-    /// Frees the garbage of idle states, and the states that are no longer needed.
+    /// Collects garbage in idle states and drops those that are no longer needed.
     pub(super) fn collect_garbage(&self) {
         let mut idle = self.idle.lock();
         let spare = idle.len().saturating_sub(IDLE_MIN);

@@ -52,7 +52,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key_flags(&["RO access"]),
 ];
 
-/// After this time a script passes the other sessions to another thread, and can be killed.
+/// How long a script runs before it moves other sessions to another thread and becomes killable.
 const LONG: Duration = Duration::from_millis(10);
 /// After this time a script's memory is charged to the pool. A shorter one cannot allocate much.
 const CHARGED_AFTER: Duration = Duration::from_millis(1);
@@ -128,12 +128,12 @@ fn fcall(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder, reads: bool) -> O
     run(ctx, scripts, vm, &Task { function, name: &name, args, given, reads: !found.writes, named: true }, out)
 }
 
-/// Refuses a script whose flags say that it `writes`, while too few replicas would get its data.
+/// Rejects a script that declares writes if too few replicas would receive them.
 fn check_replicas(ctx: &Ctx<'_>, writes: bool) -> Result<(), Failure> {
     if writes && ctx.lacks_replicas() { Err(Failure::LACKS_REPLICAS) } else { Ok(()) }
 }
 
-/// Refuses a script when memory is used up, unless its flags allow it to run then.
+/// Rejects a script when the server is out of memory, unless its flags allow it to run.
 fn check_memory(ctx: &mut Ctx<'_>, allows_oom: bool) -> Result<(), Failure> {
     if !allows_oom && ctx.is_out_of_memory() {
         return Err(NO_MEMORY);
@@ -251,7 +251,7 @@ fn run(ctx: &mut Ctx<'_>, scripts: &Scripts, vm: Vm, task: &Task<'_>, out: &mut 
     })
 }
 
-/// Returns the outcome of a script that has ended by itself.
+/// Returns the outcome of a script that was not aborted.
 fn finish(scripts: &Scripts, vm: Vm, task: &Task<'_>, ran: mlua::Result<Option<Value>>) -> Outcome {
     let reported = |error: mlua::Error| {
         let (text, _) = text_of(&error);
@@ -266,7 +266,7 @@ fn finish(scripts: &Scripts, vm: Vm, task: &Task<'_>, ran: mlua::Result<Option<V
 fn problem(name: &str, value: &Value) -> mlua::Result<Failure> {
     let table = match value {
         Value::Table(table) => table,
-        // Memory was used up, so the position is unknown.
+        // Lua ran out of memory, so the position is unknown.
         Value::String(text) => return Ok(failed(name, format!("ERR {}", text.to_string_lossy()), None)),
         _ => return Ok(failed(name, "ERR error in error handling".to_owned(), None)),
     };
@@ -298,7 +298,7 @@ struct Calls<'a, 'c, 's, 'v> {
     listed: Option<Listed<'s>>,
     /// The elapsed time at which the script next moves other sessions off its thread.
     yields_after: Duration,
-    /// The failure that forces the script to end, if a call met one.
+    /// Set when a call fails in a way that must abort the script.
     end: Option<Failure>,
 }
 

@@ -222,7 +222,7 @@ async fn errors_name_file_and_line() {
     }
 }
 
-/// A script leaves nothing to the next one except stored data.
+/// Scripts share no state other than stored data.
 #[tokio::test]
 async fn globals_cannot_be_changed() {
     let mut client = Client::start();
@@ -262,7 +262,7 @@ async fn a_script_is_all_or_nothing() {
         "redis.call('set', 'a', 1) redis.call('lpush', 'l', 1) redis.call('flushdb') redis.call('set', 'b', 1) boom()";
     assert!(client.eval(failing).contains("nonexistent global variable 'boom'"));
     assert_eq!(client.ask(&["exists", "text", "a", "l", "b"]), ":1");
-    // A call that fails is undone alone.
+    // Only the failed call is rolled back.
     let caught = "redis.call('set', 'a', 1) redis.pcall('lpush', 'text', 1) redis.call('rpush', 'l', 2) return redis.call('dbsize')";
     assert_eq!(client.eval(caught), ":3");
     assert_eq!(client.eval("redis.call('flushall') return redis.call('dbsize')"), ":0");
@@ -307,7 +307,7 @@ async fn commands_of_sessions_work_in_scripts() {
     assert_eq!(client.eval("return tostring(math.random())"), client.eval("return tostring(math.random())"));
 }
 
-/// A loop around `pcall` ends too. Other clients continue meanwhile, and no change of the script remains.
+/// Even a loop around `pcall` can be killed. Other clients keep running, and the script's changes are rolled back.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_script_that_runs_for_ever_is_ended() {
     let server = server(|config| config.set("busy-reply-threshold", "1").expect("known"));

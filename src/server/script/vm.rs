@@ -31,20 +31,20 @@ pub(super) const MEMORY_BYTES_MAX: usize = 256 << 20;
 const KEPT_BYTES_MAX: usize = 16 << 20;
 /// Maximum amount of garbage that an idle state may keep.
 const GARBAGE_BYTES_MAX: usize = 256 << 10;
-/// Compiled scripts that a state caches.
+/// Maximum number of compiled scripts cached per state.
 const COMPILED_MAX: usize = 1000;
 /// Stack levels to search for the script's position.
 const LEVELS_MAX: usize = 64;
-/// Instructions between two checks of the clock.
+/// The number of instructions between clock checks.
 const HOOK_INSTRUCTIONS: u32 = 100_000;
-/// The reason why a script has to end.
+/// Why a script must abort.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum End {
-    /// It may continue.
+    /// The script may continue.
     No,
-    /// It has exceeded its time limit.
+    /// The script exceeded its time limit.
     TimedOut,
-    /// `SCRIPT KILL` or the shutdown ends it.
+    /// The script was killed by `SCRIPT KILL` or a shutdown.
     Killed,
 }
 
@@ -54,7 +54,7 @@ pub(crate) struct Control {
     end: AtomicU8,
     /// The script's position when it was ended.
     location: Mutex<Option<ScriptLine>>,
-    /// When it began, and its time limit, both in nanoseconds.
+    /// The script's start time and time limit, in nanoseconds.
     began: AtomicU64,
     time: AtomicU64,
     /// Whether `redis.setresp` has selected RESP3.
@@ -64,7 +64,7 @@ pub(crate) struct Control {
     /// Whether an allocation has failed during the script.
     pub(super) is_starved: AtomicBool,
     random: AtomicU64,
-    /// Memory of the state at the last check, in bytes.
+    /// The state's memory usage in bytes, as of the last check.
     held: AtomicUsize,
 }
 
@@ -86,7 +86,7 @@ impl Control {
         }
     }
 
-    /// Returns the memory of the state at the last check, in bytes.
+    /// Returns the state's memory usage in bytes, as of the last check.
     pub(super) fn held_bytes(&self) -> usize {
         self.held.load(Ordering::Relaxed)
     }
@@ -131,7 +131,7 @@ impl Control {
         self.why() != End::No
     }
 
-    /// Returns a random number from 0 to below 1, determined by the batch's seed.
+    /// Returns a random number in `0.0..1.0`, derived from the batch's seed.
     pub(super) fn chance(&self) -> f64 {
         let state = self.random.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed);
         (scatter(state) >> 11) as f64 / (1_u64 << 53) as f64
@@ -157,11 +157,11 @@ pub(super) fn raise(lua: &Lua, control: &Arc<Control>) -> mlua::Error {
 /// An error raised by a host function.
 #[derive(Debug)]
 pub(super) enum Raised {
-    /// A text that is reported with the caller's position in front, as libraries do.
+    /// A message that is prefixed with the caller's position, as in Lua's standard library.
     Here(String),
     /// An error reply, reported unchanged.
     Reply(Vec<u8>),
-    /// An error of Lua itself.
+    /// An error raised by Lua itself.
     Lua(mlua::Error),
 }
 
@@ -274,7 +274,7 @@ pub(super) fn number_at(args: &[Value], at: usize, name: &str) -> Result<f64, Ra
     })
 }
 
-/// The code of functions, by name.
+/// Compiled functions, by name.
 pub(super) type Functions = BTreeMap<Vec<u8>, Function>;
 
 /// A pooled Lua state that runs one script at a time.
@@ -292,7 +292,7 @@ pub(crate) struct Vm {
     pub(super) functions: Map<usize, (Arc<Library>, Functions)>,
     /// Whether a script has run since the pool last looked for states to drop.
     pub(super) was_used: bool,
-    /// Its memory after the last full collection of garbage.
+    /// Memory usage after the last full garbage collection.
     collected_bytes: usize,
 }
 
@@ -328,7 +328,7 @@ impl Vm {
         vm.reset_hook().map(|()| vm)
     }
 
-    /// Sets the hook that checks the clock, in place of one that has ended a script.
+    /// Installs the clock-checking hook, replacing any hook that aborted a script.
     pub(super) fn reset_hook(&self) -> mlua::Result<()> {
         let watched = self.control.clone();
         *watched.location.lock() = None;
@@ -360,8 +360,8 @@ impl Vm {
         Ok(function)
     }
 
-    /// Runs a script, or a library function if `named` is set. Returns its error, with text and position; `None` if it
-    /// has replied.
+    /// Runs a script, or a library function if `named` is set. Returns the error with its message and position, or
+    /// `None` if the script produced a reply.
     pub(super) fn run(&self, task: &Function, invocation: Invocation<'_>, named: bool) -> mlua::Result<Option<Value>> {
         let ran = self.host.lend(invocation, || self.run.call((task, named)));
         let error = match &ran {
@@ -387,12 +387,12 @@ impl Vm {
         self.json.reset();
     }
 
-    /// Returns the memory of the state in bytes.
+    /// Returns the state's memory usage in bytes.
     pub(super) fn held_bytes(&self) -> usize {
         counted_bytes(&self.lua)
     }
 
-    /// Returns the memory of the state without the garbage that is due to be collected.
+    /// Returns the state's memory usage, excluding garbage that is due for collection.
     pub(super) fn live_bytes(&self) -> usize {
         self.held_bytes().min(self.collected_bytes + GARBAGE_BYTES_MAX)
     }
@@ -401,7 +401,7 @@ impl Vm {
         self.live_bytes() < self.held_bytes()
     }
 
-    /// Returns the state without its garbage.
+    /// Runs a full garbage collection and returns the state.
     pub(super) fn collected(self) -> mlua::Result<Vm> {
         // Repeat, because each cycle only halves Lua's string table and buffer.
         let mut before = usize::MAX;
@@ -418,8 +418,8 @@ impl Vm {
     }
 }
 
-/// Returns the memory of a state. It varies with the addresses of the process, so the simulator sets a limit that makes
-/// it constant.
+/// Returns a state's memory usage. This depends on the address space layout, so the simulator caps it to stay
+/// deterministic.
 fn counted_bytes(lua: &Lua) -> usize {
     (lua.used_memory() as u64).min(HostEnv.limit("server.lua_bytes", u64::MAX)) as usize
 }

@@ -12,7 +12,7 @@ use crate::server::script::changes_data;
 use crate::server::table::request::{Request, Requests};
 use crate::server::table::{Dispatch, HandlerId, Registered};
 
-/// The requests that are executed next, together.
+/// The next requests to execute together.
 pub(super) enum Unit {
     /// This many data commands.
     Data(usize),
@@ -155,7 +155,7 @@ pub(super) fn is_permitted(state: &SessionState, request: &Request, args: &[&[u8
     state.principal.access == Access::Full || request.command.is_some_and(|command| check(command).is_ok())
 }
 
-/// Returns true if a request has to wait for the end of a pause.
+/// Returns true if a request must wait until clients are unpaused.
 fn is_held(server: &Server, state: &SessionState, request: &Request, args: &[&[u8]]) -> bool {
     server.pause.holds(&server.env, || writes(server, state, request, args))
 }

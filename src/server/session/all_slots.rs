@@ -103,7 +103,7 @@ fn execute_in(
     server.backend.execute(plan, run, out).stored
 }
 
-/// Chooses an index with a probability in proportion to its weight.
+/// Picks an index with probability proportional to its weight.
 fn weighted_index(weights: &[u64], chance: u64) -> usize {
     let mut at = scatter(chance) % weights.iter().sum::<u64>().max(1);
     let found = weights.iter().position(|weight| {
@@ -120,7 +120,7 @@ fn line(reply: &[u8]) -> (&[u8], &[u8]) {
     (&reply[..end], reply.get(end + 2..).unwrap_or_default())
 }
 
-/// Parses the number in a line, after the byte for the type.
+/// Parses the number that follows a line's type byte.
 fn number(line: &[u8]) -> u64 {
     line.get(1..).and_then(|text| std::str::from_utf8(text).ok()).and_then(|text| text.parse().ok()).unwrap_or_default()
 }
@@ -154,7 +154,7 @@ fn scan(server: &Server, groups: &[usize], ask: &mut dyn FnMut(usize) -> Vec<u8>
             break;
         }
 
-        // The reply is an array of the cursor, a string, and the array of keys.
+        // The reply has two elements: the cursor string and an array of keys.
         let (_, cursor) = line(&reply);
         let (_, cursor) = line(cursor);
         let (cursor, keys) = line(cursor);

@@ -46,7 +46,7 @@ use crate::server::table::{Dispatch, Registered};
 const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 /// Cross-database commands, which are rejected because a sharded cluster has only one database.
 const ONE_DATABASE: [&str; 2] = ["swapdb", "move"];
-/// The reply to a request about all slots, if another node has taken over some of them meanwhile.
+/// The reply to a node-wide request if another node took over some of the slots while it ran.
 const AGAIN: &str = "TRYAGAIN This node has just lost some slots: ask again";
 
 /// The reply to a data command on the node administration port.
@@ -94,7 +94,7 @@ pub(super) enum RouteError {
     Later(usize),
     /// The session ends without a reply, since its leadership has ended.
     Ended,
-    /// The same for a resumable connection, whose next session executes the request.
+    /// Like `Ended`, but the connection is resumable, so its next session executes the request.
     Detached,
 }
 
@@ -111,9 +111,9 @@ enum SlotScope {
 /// Requests that can be executed now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RoutedRequests {
-    /// Their number, at least one.
+    /// The number of requests, at least one.
     pub(super) requests: usize,
-    /// Their group; `None` for a request that concerns every group that the node leads.
+    /// The slot group, or `None` if the request spans every group that this node leads.
     pub(super) group: Option<usize>,
 }
 
@@ -130,10 +130,10 @@ struct Reply {
 /// Replies that wait for confirmation, with the leaderships that they depend on.
 #[derive(Debug, Default)]
 pub(super) struct PendingReplies {
-    /// The groups of the admitted requests, each with its leadership at that time.
+    /// The groups that requests were admitted to, each with its leader term at admission.
     leads: Vec<(usize, LeaderTerm)>,
     replies: Vec<Reply>,
-    /// The pins of these leaderships, in the same order.
+    /// One pin for each entry in `leads`.
     pins: Vec<LeadPin>,
     /// The slots of all admitted requests.
     slots: Vec<u16>,
@@ -175,7 +175,7 @@ fn scope_of_session(
             let mut has_data = false;
             for (command, args) in queue.requests() {
                 let is_data = matches!(command.run, Dispatch::Data(_));
-                // Libraries of functions belong to all nodes.
+                // Function libraries are shared by all nodes.
                 if command.has(WHOLE) || !is_data && command.has(WRITE) {
                     let name = command.name.replace('|', " ").to_uppercase();
                     return refuse(format!(
@@ -224,7 +224,7 @@ fn depends_on_data(state: &SessionState, command: &Registered, args: &[&[u8]]) -
 fn refuse_while_idle(server: &Server, name: &str) -> Result<(), RouteError> {
     match server.idle.get() {
         Some(idle) if idle.serves(name) => Ok(()),
-        // The client connects again, and reaches the node.
+        // The cluster node has started, so the client will reach it by reconnecting.
         Some(idle) if idle.node().is_some() => Err(RouteError::Ended),
         Some(_) => refuse(
             "CLUSTERDOWN this server has not joined a cluster yet: see `redis-cli --cluster create` and \
@@ -239,8 +239,8 @@ fn needs_lease(name: &str) -> bool {
     !WITHOUT_LEASE.contains(&name) && !WITHOUT_LEASE.contains(&container) || WITH_LEASE.contains(&name)
 }
 
-/// Returns whether the users and functions of this server are known to be the latest; `None` if `request` has to wait
-/// for that.
+/// Returns whether this server's users and functions are known to be current, or `None` if `request` must wait for a
+/// lease.
 #[inline]
 pub(super) fn has_lease(server: &Server, request: &Request) -> Option<bool> {
     match server.cluster.as_ref().map_or(LeaseState::Held, |cluster| cluster.lease_state()) {
@@ -368,7 +368,7 @@ impl PendingReplies {
         Ok(RoutedRequests { requests: requests.len(), group: entered })
     }
 
-    /// Admits requests to the only group of slots.
+    /// Admits requests in a single-group cluster.
     fn admit_all(
         &mut self,
         cluster: &Cluster,
@@ -476,7 +476,7 @@ impl PendingReplies {
         waiting.pin = self.pins.get(at).cloned();
     }
 
-    /// Records that the replies from `start` on were removed, because the client wants none.
+    /// Records that the replies from `start` onward were dropped because the client turned replies off.
     pub(super) fn silence(&mut self, start: usize) {
         for reply in self.replies.iter_mut().filter(|reply| reply.span.end > start) {
             reply.span = start..start;
@@ -511,7 +511,7 @@ impl PendingReplies {
         let stranded = waiting.take_if(is_lost).map(|waiting| (server.backend.leave(&waiting), waiting));
         let ends = cluster.has_one_group();
         if !lost.is_empty() && !is_unknown && !ends {
-            // Wait for the new leader, which the replies name.
+            // Wait for the new leaders, because the redirects need their addresses.
             cluster.wait_for_leaders(&lost).await;
         }
 

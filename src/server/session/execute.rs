@@ -43,7 +43,7 @@ const ARGS_KEPT_MAX: usize = 8192;
 
 /// Where authorized requests are executed.
 enum Routed {
-    /// Data commands, in this group of slots.
+    /// Data commands for one slot group.
     Group(RoutedRequests, usize),
     /// One data command, in each of these groups.
     Everywhere(Vec<usize>),
@@ -57,13 +57,13 @@ struct SessionCall {
     awaits_commit: bool,
 }
 
-/// Executes the requests of one session, and reuses its memory for each batch.
+/// Executes a session's requests, reusing allocations between batches.
 #[derive(Default)]
 pub(super) struct Executor {
     requests: Vec<Request>,
     /// The positions of replies to writes in the output, while they wait for a sync.
     writes: Vec<Range<usize>>,
-    /// An empty list, whose memory the next batch uses for its arguments.
+    /// An empty vector whose allocation is reused for the next batch's arguments.
     spare: Vec<&'static [u8]>,
     /// Scratch memory for batches, freed while the session is idle.
     plan: Option<Box<Plan>>,
@@ -90,8 +90,8 @@ pub(super) struct Executor {
 }
 
 impl Executor {
-    /// Executes the parsed requests at `indexes`. It ends when all are executed, the output is large, or the
-    /// session has to do something else.
+    /// Executes the parsed requests at `indexes`. Stops early if the output grows large or the session has other work
+    /// to do.
     #[inline(never)] // The cost table counts instructions by this symbol.
     pub(super) fn execute(
         &mut self,
@@ -183,8 +183,7 @@ impl Executor {
         *self = Executor { last_command, counted_errors, reply_off, pending_replies, ..Executor::default() };
     }
 
-    /// Takes the first of the `parsed` requests through its stages, with the following ones that fit into the same
-    /// batch.
+    /// Runs the first `parsed` request through all stages, along with any following requests that can share its batch.
     fn step(&mut self, server: &Server, state: &mut SessionState, mut parsed: Requests<'_>) -> Flow {
         if state.client.is_killed() {
             return Flow::Close;
@@ -228,7 +227,7 @@ impl Executor {
         flow
     }
 
-    /// Finds the groups of slots in which authorized requests are executed.
+    /// Routes authorized requests to their slot groups.
     fn route(
         &mut self,
         server: &Server,
@@ -409,7 +408,7 @@ impl Executor {
         if saves { Flow::Run(Task::Emptied) } else { Flow::Continue }
     }
 
-    /// Executes the first request in `groups`, which are all that the node leads.
+    /// Executes the first request in each of `groups`, the groups that this node leads.
     fn run_everywhere(
         &mut self,
         server: &Server,
@@ -539,7 +538,7 @@ pub(super) fn keys_to_prefetch<'a>(
     prefetch::Wanted { keys, members }
 }
 
-/// Replaces the replies at `spans`, in ascending order, by the error `text`.
+/// Replaces the replies at `spans` with the error `text`. The spans must be in ascending order.
 fn replace(out: &mut Encoder, spans: &[Range<usize>], text: &str) {
     let len = out.len();
     let mut replies = out.take_replies();
@@ -569,7 +568,7 @@ fn silence(state: &mut SessionState, start: usize) {
     }
 }
 
-/// Reuses the memory of a list of slices for slices of another lifetime.
+/// Reuses a vector's allocation for slices with a different lifetime.
 fn recycle<'b>(mut list: Vec<&[u8]>) -> Vec<&'b [u8]> {
     list.clear();
     list.into_iter().map(|_| -> &'b [u8] { unreachable!("the list is empty") }).collect()

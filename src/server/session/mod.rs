@@ -75,7 +75,7 @@ use upkeep::Upkeep;
 
 /// Maximum number of requests in one batch.
 const BATCH_REQUESTS_MAX: usize = 4096;
-/// The first, the second and the largest size of a read, in bytes. The size grows while the peer fills it.
+/// The initial, second and maximum read sizes, in bytes. The size grows as long as reads fill the buffer.
 const READ_BYTES_MIN: usize = 512;
 const READ_BYTES_BUSY: usize = 16 << 10;
 const READ_BYTES_MAX: usize = 256 << 10;
@@ -84,7 +84,7 @@ const CLOSE_TIME: Duration = Duration::from_secs(1);
 /// Maximum capacity retained by each of the input and output buffers until cleanup. Reusing them matters because
 /// allocation costs more than the copy.
 const KEPT_BYTES_MAX: usize = 2 * READ_BYTES_MAX;
-/// The size from which an incomplete request counts as memory of its client.
+/// The size at which an incomplete request starts to count toward the client's memory.
 const LONG_INPUT_BYTES: usize = 64 << 10;
 
 /// Serves the connection `io` until either side closes it.
@@ -133,7 +133,7 @@ enum BlockedOn {
     Pause(Instant),
     /// `CLIENT PAUSE`, for all clients or for those that write.
     Paused,
-    /// The client is blocked on a key, until this moment if there is a timeout.
+    /// The client is blocked on a key, with an optional deadline.
     Key(BlockedRequest, Option<Instant>),
     /// Other nodes or replicas do not have the last writes yet (`WAIT`).
     Copies(Copies),
@@ -141,7 +141,7 @@ enum BlockedOn {
     Ack(Arc<Attachment>, u64),
 }
 
-/// The timeout of a blocked request that is repeated, such as a claim of entries that become idle.
+/// The timeout for a blocked request that is retried, such as one waiting to claim idle stream entries.
 struct Retry {
     deadline: Option<Instant>,
 }
@@ -172,9 +172,9 @@ struct Session {
     /// The peer has closed its side. The session ends once it has executed the remaining requests and sent their
     /// replies.
     peer_closed: bool,
-    /// The session reads and executes no more, and ends once its output is sent.
+    /// Whether the session has stopped reading and executing requests, and will close once its output is sent.
     ending: bool,
-    /// Set when the client is a replica that gets the stream of changes from now on.
+    /// Set when the client is a replica that has requested the replication stream.
     sync_request: Option<SyncRequest>,
     upkeep: Upkeep,
     memory: SessionMemory,
@@ -425,7 +425,7 @@ impl Session {
         });
     }
 
-    /// Runs a task that waits for a device on another thread, then replies.
+    /// Runs a blocking I/O task on another thread, then replies.
     async fn carry_out(&mut self, task: Task) {
         let server = self.server.clone();
         let done = unblock("command", move || task::carry_out(&server, task)).await;
@@ -472,8 +472,8 @@ impl Session {
 
         if !idle {
             self.upkeep.schedule();
-            // The peer usually takes all replies at once. Then wait for its next request here, unless there is
-            // something else to do.
+            // The replies usually fit in one write. If so, go straight on to waiting for the next request, unless there
+            // is other work.
             if self.send_at_once(writer).await.is_err() {
                 return false;
             }
@@ -572,7 +572,7 @@ impl Session {
         }
     }
 
-    /// Sends as many replies as the stream takes without waiting.
+    /// Sends as much output as the stream accepts without blocking.
     async fn send_at_once<IO: AsyncWrite>(&mut self, writer: &mut WriteHalf<IO>) -> io::Result<()> {
         let send =
             |cx: &mut Context<'_>| Poll::Ready(poll_send(cx, writer, &self.output[self.sent..], &mut self.unflushed));
@@ -631,14 +631,14 @@ impl Session {
         true
     }
 
-    /// Unblocks the client to execute its request again, if that is due. Returns false if the request has its reply.
+    /// Unblocks the client to retry its request, if a retry is due. Returns false if the request already has a reply.
     fn repeat(&mut self) -> bool {
         let BlockedOn::Key(waiting, _) = &self.hold else { return false };
         let is_unblocked = self.state.client.called(call::UNBLOCK | call::UNBLOCK_ERROR) != 0;
         if self.retry.is_none() || is_unblocked || !self.server.backend.leave(waiting) {
             return false;
         }
-        // The input still has the request.
+        // The request is still in the input buffer.
         self.hold = BlockedOn::No;
         self.next -= 1;
         self.more = true;
@@ -793,7 +793,7 @@ impl Session {
         }
         let BlockedOn::Key(waiting, _) = &self.hold else { return true };
 
-        // The input still has the request that blocks the client.
+        // The blocked request is still in the input buffer.
         let mut args: Vec<&[u8]> = self.parser.request(self.next - 1, &self.input).iter().collect();
         let command = self.server.names.find(&mut args).and_then(|command| command.called(&args).ok());
         let principal = &self.state.principal;

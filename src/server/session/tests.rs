@@ -162,8 +162,8 @@ async fn large_requests_and_replies_have_logs_of_their_own() {
     assert!(client.say("COMMANDLOG GET 1 slow").contains("ECHO $4 seen"));
 }
 
-/// The snapshot of a transaction waits for the locks of that transaction, so it has not ended before the second
-/// command.
+/// A snapshot started inside a transaction waits for the transaction's locks, so it is still pending when the next
+/// command runs.
 #[tokio::test]
 async fn a_cancelled_snapshot_leaves_no_file_and_refuses_no_write() {
     let dir = tempfile::tempdir().unwrap();
@@ -220,7 +220,7 @@ async fn any_stream_can_carry_a_session() {
 /// Asks for a value of `len` bytes over TLS. Returns whether the reply arrives whole.
 #[cfg(target_os = "linux")]
 async fn arrives_over_tls(server: &Arc<Server>, len: usize) -> bool {
-    /// Far more turns of all tasks than a reply takes.
+    /// Far more scheduler turns than a reply needs.
     const TURNS_MAX: usize = 10_000;
     let secrets = crate::server::ClusterSecrets::parse(&"secret ".repeat(5)).unwrap();
     let (ours, theirs) = tokio::io::duplex(16 << 10);
@@ -253,7 +253,7 @@ async fn arrives_over_tls(server: &Arc<Server>, len: usize) -> bool {
     arrives && reading.await.is_ok()
 }
 
-/// A TLS stream takes more bytes than its peer has room for, and passes them on only when it is flushed.
+/// A TLS stream buffers the bytes that its peer cannot accept yet, and sends them only when flushed.
 #[tokio::test]
 #[cfg(target_os = "linux")]
 async fn replies_of_all_sizes_arrive_over_tls() {

@@ -20,12 +20,12 @@ pub(super) struct Upkeep {
     timer: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     /// Whether a batch has ended since the timer was due.
     pub(super) is_busy: bool,
-    /// For how many seconds the unsent replies have exceeded the soft limit.
+    /// How long the unsent replies have exceeded the soft limit.
     seconds_over_limit: u64,
 }
 
 impl Upkeep {
-    /// Starts the timer, unless it runs.
+    /// Starts the timer unless it is already running.
     #[inline]
     pub(super) fn schedule(&mut self) {
         if self.timer.is_none() {

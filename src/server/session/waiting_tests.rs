@@ -35,7 +35,7 @@ impl Peer {
         self.until(|client| client.key_wait(HostEnv.now()).is_some()).await;
     }
 
-    /// Returns the next line of the replies; an empty one at the end of the connection.
+    /// Returns the next reply line, or an empty string if the connection has closed.
     pub(super) async fn line(&mut self) -> String {
         let mut line = String::new();
         self.stream.read_line(&mut line).await.unwrap();
@@ -151,7 +151,7 @@ async fn a_wait_for_keys_is_shown() {
     let mut plan = Plan::new();
     let slow = hold_report(&server, &mut plan);
 
-    // The first reply leaves once the wait has lasted longer than the threshold of the slow log.
+    // The first reply is sent once the wait exceeds the slow log threshold.
     let mut peer = Peer::send(&server, "PING\nSTRLEN report").await;
     assert_eq!(peer.line().await, "+PONG");
     assert!(operator.say("INFO clients").contains("aidb_key_waiting_clients:1 "));

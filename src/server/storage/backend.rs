@@ -37,7 +37,7 @@ use crate::server::script::Scripts;
 
 /// All databases, over the chosen store.
 pub(crate) struct Backend {
-    /// The databases of each group of slots. Outside a cluster there is one group.
+    /// Each slot group's databases. A standalone server has one group.
     groups: Vec<Arc<Databases<HostEnv>>>,
     /// The engine, unless the data is in memory.
     engine: Option<Arc<EngineStore<HostEnv>>>,
@@ -54,7 +54,7 @@ pub(crate) struct Backend {
     pub(crate) compaction: ManualCompaction,
     /// The process's memory limit at startup. Only set for the disk engine.
     allowed_bytes: Option<u64>,
-    /// The memory of the Raft log, as of the last second.
+    /// The Raft log's memory usage, updated once a second.
     raft_log_bytes: AtomicU64,
     /// Whether the caches have given up their memory for large requests.
     are_caches_shrunk: AtomicBool,
@@ -66,7 +66,7 @@ pub(crate) struct Backend {
 const UNREPORTED_BYTES: u64 = 64 << 20;
 
 impl Backend {
-    /// Opens the data that `config` names, or the data of a node of a `cluster`. The caller must then call
+    /// Opens the configured storage, or the node's storage in a `cluster`. The caller must then call
     /// [`load`](Self::load).
     pub(crate) fn open(
         config: &Config,
@@ -153,7 +153,7 @@ impl Backend {
     /// Loads the memory engine's append-only file, then the function libraries, which that file may contain.
     ///
     /// # Errors
-    /// One of them cannot be loaded. The message has the reason and the solution.
+    /// Fails if either cannot be loaded. The message gives the cause and the remedy.
     pub(crate) fn load(&self, config: &Config) -> Result<(), ServerError> {
         self.appending.load_at_start(config)?;
         let databases = self.databases();
@@ -185,7 +185,7 @@ impl Backend {
             }
         }
 
-        // Only the first request waits, so that the keys of the others stay free meanwhile.
+        // Only the first request waits, so that the other requests' keys stay unlocked.
         run.plan(plan, 1);
         loop {
             if lacks_locks {
@@ -275,7 +275,7 @@ impl Backend {
         Some(report)
     }
 
-    /// Replaces the replies of a run that was not stored by errors.
+    /// Replaces a run's replies with errors after its commit fails.
     fn fail_replies(&self, failure: &CommitFailure, report: &mut RunReport, out: &mut Encoder) {
         failure.rewrite(out);
         if let Some(waiting) = report.waiting.take() {
@@ -291,8 +291,8 @@ impl Backend {
         self.groups[waiting.group].leave(&waiting.waiter)
     }
 
-    /// Returns the databases of a server outside a cluster. In a cluster it returns those of the first group, which
-    /// shares limits and counters with the others.
+    /// Returns a standalone server's databases. In a cluster, returns the first group's, which share their limits and
+    /// counters with the other groups.
     pub(crate) fn databases(&self) -> &Arc<Databases<HostEnv>> {
         &self.groups[0]
     }
@@ -302,7 +302,7 @@ impl Backend {
         self.groups.len() == 1
     }
 
-    /// Returns the databases of each group of slots.
+    /// Returns each slot group's databases.
     pub(crate) fn groups(&self) -> &[Arc<Databases<HostEnv>>] {
         &self.groups
     }
@@ -312,7 +312,7 @@ impl Backend {
         part_of(slot(key), self.groups.len())
     }
 
-    /// Starts the thread that syncs the data, and notes in `latency` how long that takes.
+    /// Starts the sync thread, which records its sync times in `latency`.
     pub(crate) fn start_syncer(self: &Arc<Self>, latency: Arc<LatencyLog>) -> Result<Arc<Syncer>, ServerError> {
         let backend = self.clone();
         let sync = move || {
@@ -379,7 +379,7 @@ impl Backend {
         }
     }
 
-    /// Returns whether the engine takes no write until it is opened again.
+    /// Returns whether the engine must be reopened before it accepts writes again.
     pub(crate) fn needs_restart(&self) -> bool {
         self.engine().is_some_and(Engine::is_poisoned)
     }
@@ -419,7 +419,7 @@ impl Backend {
         self.databases().stats()
     }
 
-    /// Applies changed settings. No key is evicted before the data `is_loaded`.
+    /// Applies changed settings. Eviction stays off until `is_loaded` is true.
     pub(crate) fn adopt(&self, config: &Config, is_loaded: bool) {
         let databases = self.databases();
         // Key-miss and new-key events are rarely enabled, so record them only on request.
@@ -449,7 +449,7 @@ impl Backend {
         }
     }
 
-    /// Gives the engine the budget that follows from `config`, if the data is on disk.
+    /// Updates the disk engine's memory budget from `config`.
     pub(crate) fn resize(&self, config: &Config) -> Result<()> {
         let Some(store) = &self.engine else { return Ok(()) };
         let budget = budget::budget_bytes(config, self.allowed_bytes);
@@ -517,7 +517,7 @@ impl Backend {
         self.databases().lacks_space()
     }
 
-    /// Removes deleted data from the disk, and waits for that.
+    /// Reclaims the disk space used by deleted data, blocking until done.
     pub(crate) fn free_deleted_space(&self) -> Result<()> {
         self.engine().map_or(Ok(()), Engine::force_compaction)
     }
@@ -527,7 +527,7 @@ impl Backend {
         self.engine.as_deref().map(EngineStore::engine)
     }
 
-    /// Returns the bytes of the engine's log, if the data is on disk.
+    /// Returns the WAL size in bytes, if the data is on disk.
     pub(crate) fn log_bytes(&self) -> Option<u64> {
         self.engine().map(|engine| engine.statistics().wal.bytes)
     }
@@ -563,8 +563,7 @@ impl Backend {
         }
     }
 
-    /// Returns the number of keys of each database, and of keys with an expiry. In a cluster it counts the keys that
-    /// this node serves.
+    /// Returns each database's total and expiring key counts. In a cluster, only keys served by this node count.
     pub(crate) fn keyspace(&self) -> Vec<(u64, u64)> {
         let size = |db| {
             let sizes = self.groups.iter().map(|databases| databases.size(db));

@@ -37,7 +37,7 @@ pub(super) fn budget_bytes(config: &Config, allowed: Option<u64>) -> Option<usiz
     Some(usize::try_from(bytes).unwrap_or(usize::MAX).max(MEMORY_BYTES_MIN))
 }
 
-/// Fails if the process is `allowed` less memory than a server on disk needs.
+/// Fails if the memory limit `allowed` is too low for the disk engine.
 pub(super) fn check_allowed(allowed: Option<u64>) -> Result<(), ServerError> {
     match allowed {
         Some(bytes) if bytes < ALLOWED_BYTES_MIN => Err(failure!(
@@ -61,7 +61,7 @@ pub(super) fn announce(config: &Config, budget: Option<usize>) {
     }
 }
 
-/// Limits the threads of a process that is `allowed` little memory.
+/// Limits the thread count if the memory limit `allowed` is low.
 pub(super) fn limit_threads(allowed: Option<u64>) {
     if let Some(bytes) = allowed
         && bytes < SMALL_PROCESS_BYTES_MAX
@@ -75,7 +75,7 @@ pub(super) fn companion_bytes_max(budget: u64) -> usize {
     (budget / COMPANION_PART) as usize
 }
 
-/// The limits of the pool for transient memory, in bytes.
+/// The transient memory pool's limits, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PoolLimits {
     pub(super) shared: usize,
@@ -84,8 +84,8 @@ pub(super) struct PoolLimits {
     pub(super) potential: usize,
 }
 
-/// Gives the pool what remains of `allowed` beside the `held` bytes, of which `temporary` may soon be freed. Unless the
-/// caches are shrunk, they may still grow to fill the engine's `budget`.
+/// Computes the pool's limits from what is left of `allowed` after the `held` bytes, of which `temporary` may soon be
+/// freed. Unless the caches are shrunk, they may still grow to fill the engine's `budget`.
 pub(super) fn pool_limits(allowed: u64, budget: u64, held: u64, temporary: u64, is_shrunk: bool) -> PoolLimits {
     // The margin covers socket buffers and errors in the estimates. The floor keeps a server usable whose in-memory
     // dataset has outgrown RAM.
@@ -113,7 +113,7 @@ pub(crate) struct MemoryParts {
 }
 
 impl MemoryParts {
-    /// Takes the parts of the engine from its statistics. The others are 0.
+    /// Fills in the engine's components from its statistics, leaving the rest at 0.
     pub(super) fn of(engine: &Statistics) -> MemoryParts {
         let block_bytes = engine.cache_bytes.saturating_sub(engine.partition_bytes);
         MemoryParts {

@@ -9,21 +9,21 @@ use crate::base::ErrorKind;
 use crate::lsm::Engine;
 use crate::server::host::{Host, HostEnv, Mutex, Runtime};
 
-/// The state of the present compaction, or of the last one.
+/// The progress of the current or most recent compaction.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CompactionProgress {
     pub(crate) is_running: bool,
     is_cancelled: bool,
-    /// The bytes to rewrite: at the beginning, and now.
+    /// The total and remaining bytes to rewrite.
     all_bytes: u64,
     pub(crate) left_bytes: u64,
     pub(crate) error: Option<String>,
-    /// Compactions that have ended without an error.
+    /// The number of successful compactions.
     pub(crate) completed: u64,
 }
 
 impl CompactionProgress {
-    /// Returns the part that is done, 0 to 100.
+    /// Returns the percentage completed.
     pub(crate) fn percent(&self) -> u64 {
         match self.all_bytes {
             0 if self.is_running => 0,
@@ -38,8 +38,8 @@ impl CompactionProgress {
 pub(crate) struct ManualCompaction(Arc<Mutex<CompactionProgress>>);
 
 impl ManualCompaction {
-    /// Starts to compact `engine`, until all is done or the server `is_stopping`. Returns false if a compaction runs
-    /// already.
+    /// Starts compacting `engine`, stopping early if `is_stopping` returns true. Returns false if a compaction is
+    /// already running.
     pub(crate) fn start(&self, engine: &Engine<HostEnv>, is_stopping: impl Fn() -> bool + Send + 'static) -> bool {
         let mut progress = self.0.lock();
         if progress.is_running {

@@ -45,19 +45,20 @@ pub(crate) type TakeView = Box<dyn FnOnce(Box<dyn FnOnce() -> Result<View> + Sen
 
 /// Data replicated across a cluster.
 pub(crate) trait Replicated: Send + Sync {
-    /// Returns the engine below the stores, for its statistics.
+    /// Returns the underlying engine, for statistics.
     fn engine(&self) -> &Engine<HostEnv>;
 
     /// Returns the state that the databases of all groups share.
     fn common(&self) -> Arc<Common>;
 
-    /// Returns the store of each group of slots.
+    /// Returns each slot group's store.
     fn stores(&self) -> Vec<Arc<dyn Store>>;
 
-    /// Returns the memory of the Raft logs of all groups, and of the writes that wait for a majority, in bytes.
+    /// Returns the bytes of memory used by all Raft logs and uncommitted writes.
     fn log_memory_bytes(&self) -> u64;
 
-    /// Returns whether a majority of the nodes, without this one, have reported more than `free_bytes` on their disks.
+    /// Returns whether the peers that report more than `free_bytes` of free disk space form a majority without this
+    /// node.
     fn peers_have_free(&self, free_bytes: u64) -> bool;
 
     /// Blocks until a majority has the writes of `group` and the disks accept more. The caller may hold key locks.

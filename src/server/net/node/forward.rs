@@ -1,4 +1,4 @@
-//! Proxies clients to the leader, so that a single-group cluster looks like one server from any node.
+//! Forwards clients to the leader, so that a single-group cluster looks like one server from any node.
 //!
 //! Sessions always run on the leader. Any other node forwards the whole connection, starting with its first request:
 //!
@@ -45,9 +45,9 @@ use crate::server::host::{Host, HostEnv, Instant, Runtime, sleep, timeout_at};
 use crate::server::resume::format::ConnectionId;
 use crate::server::{Server, session};
 
-/// The size of the first read.
+/// The buffer size for a client's first read.
 const FIRST_BYTES: usize = 4 << 10;
-/// The size of a read while bytes are forwarded.
+/// The buffer size for forwarding.
 const COPY_BYTES: usize = 16 << 10;
 /// The delay between attempts to reach the leader, which may not know yet that it was elected.
 pub(super) const PAUSE: Duration = Duration::from_millis(20);
@@ -55,18 +55,18 @@ pub(super) const PAUSE: Duration = Duration::from_millis(20);
 const DETOUR_PAUSE: Duration = Duration::from_secs(1);
 /// Minimum timeout for connecting to a known leader, regardless of `cluster-wait`.
 const PASSING_TIME: Duration = Duration::from_secs(1);
-/// Separates the local address of a passed client from the user in its certificate.
+/// Separates a forwarded client's local address from its certificate user.
 const BEFORE_USER: &str = " certificate=";
 const USER_BYTES_MAX: usize = 180;
-/// How long the last replies of a leader may take to arrive after its link has ended.
+/// How long to wait for the leader's final replies after its link goes down.
 const LAST_REPLIES_TIME: Duration = Duration::from_millis(100);
-/// How long a session may take for its last replies when the node that forwards them has left the cluster.
+/// How long a session has to send its final replies after the forwarding node leaves the cluster.
 const DEPARTURE_TIME: Duration = Duration::from_secs(2);
 /// The first protocol version with resumable connections.
 pub(super) const RESUMING_VERSION: u32 = Release::V0_3_0.protocol();
 pub(super) const NO_LEADER: &[u8] = b"-LOADING the nodes have no leader yet: try again\r\n";
 
-/// Serves a new client: at the leader if the cluster has one group of slots, and otherwise here.
+/// Serves a new client on the leader in a single-group cluster, and locally otherwise.
 pub(crate) async fn serve_client<IO>(server: Arc<Server>, registration: Registration, io: IO)
 where
     IO: AsyncRead + AsyncWrite + Send + Unpin,
@@ -122,12 +122,12 @@ async fn serve_at_leader<IO>(
     }
 }
 
-/// Returns the cluster-wide ID of a client of this node.
+/// Returns a local client's cluster-wide ID.
 pub(super) fn connection_id(server: &Server, cluster: &Cluster, client_id: u64) -> ConnectionId {
     ConnectionId { node: cluster.number, incarnation: hash64(server.run_id.as_bytes(), 0), number: client_id }
 }
 
-/// Returns when a connection that starts to look for the leader now has to give up.
+/// Returns the deadline for finding a leader, starting from now.
 pub(super) fn leader_deadline(server: &Server, cluster: &Cluster) -> Instant {
     let least_time = if cluster.is_led(0) { PASSING_TIME } else { Duration::ZERO };
     Instant::now() + server.config().value(setting::CLUSTER_WAIT).max(least_time)
@@ -156,7 +156,7 @@ fn local_with_user(client: &Client) -> Option<String> {
     fits.then(|| format!("{}{BEFORE_USER}{user}", client.local))
 }
 
-/// Waits until a client sends something. Returns `None` if its connection ends before.
+/// Waits for the client's first bytes. Returns `None` if it disconnects first.
 async fn first_bytes<IO: AsyncRead + Unpin>(client: &Client, mut io: IO) -> Option<(Vec<u8>, IO)> {
     let mut first = Vec::with_capacity(FIRST_BYTES);
     let read = tokio::select! {
@@ -173,8 +173,8 @@ pub(super) enum Leader {
     There(NodeId, Wire),
 }
 
-/// Repeats the attempt to reach the leader until it accepts the client. Also returns whether the connection is
-/// resumable, in which case the client was announced as `resumable_peer`.
+/// Retries until the leader accepts the client. Also returns whether the connection is resumable, in which case the
+/// client was announced as `resumable_peer`.
 pub(super) async fn find_leader(cluster: &Cluster, client: &PassedClient, resumable_peer: &str) -> (Leader, bool) {
     let network = Sockets::default();
     let mut next_detour = Instant::now() + DETOUR_PAUSE;
@@ -194,7 +194,8 @@ pub(super) async fn find_leader(cluster: &Cluster, client: &PassedClient, resuma
                 tokio::select! {
                     biased;
                     wire = cluster.links.pass_on(network, node, &client) => wire.ok().flatten(),
-                    // A partitioned node would use up much of `cluster-wait`.
+                    // Give up once the leader changes, because waiting for a partitioned node would use up much of
+                    // `cluster-wait`.
                     () = cluster.changes.until(has_new_leader) => None,
                 }
             }
@@ -230,7 +231,7 @@ pub(super) async fn must_drain(cluster: &Cluster, lead: LeaderTerm, from: Option
     }
 }
 
-/// Completes when a forwarding node takes no more replies. A removed node loses its cluster link before that.
+/// Completes when the forwarding node stops accepting replies. A removed node loses its cluster link first.
 pub(super) async fn has_departed(cluster: &Cluster, from: Option<NodeId>) {
     cluster.is_cut_off(from).await;
     planted!(HostEnv, "cluster_departure_drops_replies" => return);
@@ -273,7 +274,7 @@ async fn serve_under<IO>(
     session.await;
 }
 
-/// Registers the session of a client whose connection is relayed, by another node if it `is_passed_on`.
+/// Registers a session for a relayed connection. `is_passed_on` is true if it came from another node.
 pub(super) fn register(
     server: &Server,
     client: &PassedClient,
@@ -336,8 +337,8 @@ pub(crate) fn admit(server: &Arc<Server>, from: NodeId, client: PassedClient) ->
     }))
 }
 
-/// Passes a client of the node `from` on to the leader. If that fails, the connection ends, and the client connects
-/// again.
+/// Relays a client that node `from` forwarded here to the leader. On failure, closes the connection so that the client
+/// reconnects.
 async fn forward_again(
     cluster: Arc<Cluster>,
     registration: Registration,
@@ -355,7 +356,7 @@ async fn forward_again(
     }
 }
 
-/// Proxies bytes in both directions between a client and the leader.
+/// Forwards bytes in both directions between a client and the leader.
 async fn forward<IO>(cluster: &Cluster, registration: Registration, first: Vec<u8>, io: IO, node: NodeId, wire: Wire)
 where
     IO: AsyncRead + AsyncWrite + Unpin,
@@ -372,7 +373,8 @@ where
             loop {
                 let read = tokio::select! {
                     biased;
-                    // This node stops: the leader executes the requests that it has, and then ends the connection.
+                    // This node is shutting down, so stop reading. The leader finishes the requests it has received and
+                    // then closes the connection.
                     () = client.calls(call::DRAIN) => 0,
                     read = from_client.read_buf(&mut buffer) => read?,
                 };

@@ -27,17 +27,17 @@ use crate::server::storage::opening::keys;
 /// The options that a replica has sent with `REPLCONF`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ReplicaOptions {
-    /// The port at which clients reach it.
+    /// The replica's client port.
     pub(crate) port: u16,
-    /// The address at which clients reach it, if it differs from that of the connection.
+    /// The replica's announced address, if it differs from the peer address.
     pub(crate) address: String,
-    /// Whether it takes a snapshot whose length is unknown at first.
+    /// Whether the replica accepts a snapshot of unknown length.
     pub(crate) takes_eof: bool,
-    /// Whether it knows that the id of a stream may change.
+    /// Whether the replica supports replication ID changes.
     pub(crate) knows_ids: bool,
-    /// Whether it has named a version of Valkey from 9 on, and so reads the snapshots of that server.
+    /// Whether the replica announced Valkey 9 or later, and can therefore read Valkey snapshots.
     pub(crate) is_valkey: bool,
-    /// Whether it wants a snapshot without the stream behind it.
+    /// Whether the replica wants only a snapshot, without the command stream.
     pub(crate) wants_snapshot_only: bool,
     pub(crate) parts: SnapshotParts,
 }
@@ -60,10 +60,10 @@ impl Default for ReplicaOptions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum SyncPhase {
-    /// Its snapshot is being prepared.
+    /// The replica is waiting for its snapshot.
     Waits,
     Copies,
-    /// It follows the stream.
+    /// The replica is receiving the command stream.
     Online,
 }
 
@@ -73,15 +73,14 @@ pub(super) struct ReplicaLink {
     port: u16,
     address: String,
     phase: AtomicU8,
-    /// The offset that it has acknowledged, and the one that survives a power loss there. Both are 0 until it has
-    /// loaded its copy.
+    /// The replica's acknowledged and durable offsets. Both are 0 until it has loaded its snapshot.
     pub(super) acked: AtomicU64,
     synced: AtomicU64,
-    /// When it last sent something.
+    /// When the replica was last heard from.
     pub(super) heard: AtomicU64,
-    /// Whether it has acknowledged anything.
+    /// Whether the replica has sent an acknowledgement.
     has_acked: AtomicBool,
-    /// The offset up to which the stream was sent to it.
+    /// The stream offset sent so far.
     pub(super) sent: AtomicU64,
     lag: Mutex<Lag>,
     /// Returns whether the replica reads the current stream. Its session may stay blocked in a send long after a load
@@ -92,16 +91,16 @@ pub(super) struct ReplicaLink {
 /// How far a replica has fallen behind, for `client-output-buffer-limit`.
 #[derive(Debug, Default)]
 struct Lag {
-    /// The fewest bytes that have waited for it. They do not count: a replica may begin far behind, with bytes of the
-    /// backlog.
+    /// The smallest lag seen so far. Only growth beyond this counts, because a replica that resumes from the backlog
+    /// may start far behind.
     least_bytes: Option<u64>,
-    /// For how many seconds the other bytes have exceeded the soft limit.
+    /// How long that growth has exceeded the soft limit.
     seconds: u64,
 }
 
 impl Lag {
-    /// Returns whether the replica has to be closed, now that `bytes` wait for it. Limits below `bytes_min` count as
-    /// that. Must be called once a second.
+    /// Returns whether a replica that is `bytes` behind must be disconnected. Limits below `bytes_min` are raised to
+    /// it. Must be called once a second.
     fn exceeds(&mut self, bytes: u64, limit: OutputLimit, bytes_min: u64) -> bool {
         let grown = bytes - *self.least_bytes.insert(self.least_bytes.unwrap_or(bytes).min(bytes));
         let is_over = |bytes_max: u64| bytes_max != 0 && grown > bytes_max.max(bytes_min);
@@ -125,7 +124,7 @@ pub(crate) struct Replicas {
     pub(super) news: Notify,
     /// Signalled when a replica has acknowledged something.
     acked: Notify,
-    /// When the last replica left; `None` while there is one.
+    /// When the last replica disconnected, or `None` while any is connected.
     idle_since: Mutex<Option<Mono>>,
     /// Held from counting the replicas until the result is stored, so that the periodic check cannot overwrite the
     /// effect of a concurrent `CONFIG SET` with a result based on the old settings.
@@ -149,7 +148,7 @@ impl ReplicaLink {
         self.phase.store(phase as u8, Ordering::Relaxed);
     }
 
-    /// Returns the address of its connection, for messages.
+    /// Returns the peer address, for use in messages.
     pub(super) fn name(&self) -> &str {
         &self.client.peer
     }
@@ -205,7 +204,7 @@ impl Replicas {
         LinkRegistration { replicas: self, link }
     }
 
-    /// Returns since when there has been no replica, as far as earlier calls have seen. Must be called once a second.
+    /// Returns when this method first saw that no replicas remain. Must be called once a second.
     fn idle_since(&self, now: Mono) -> Option<Mono> {
         let is_idle = self.is_empty();
         let mut since = self.idle_since.lock();
@@ -213,7 +212,7 @@ impl Replicas {
         *since
     }
 
-    /// Returns whether no replica is connected, not even one that copies.
+    /// Returns whether no replicas are connected, including any in a full resync.
     pub(crate) fn is_empty(&self) -> bool {
         self.all.lock().is_empty()
     }
@@ -227,7 +226,7 @@ impl Replicas {
         self.online().into_iter().filter(|link| link.is_current.get().is_some_and(|is_current| is_current()))
     }
 
-    /// Records that a replica follows the stream. Its acknowledgements count from now on, the earlier ones too.
+    /// Marks a replica as online. Its acknowledgements now count, including earlier ones.
     pub(super) fn note_online(&self, link: &ReplicaLink, reader: &Reader<HostEnv>) {
         link.is_current.get_or_init(|| Box::new(reader.probe()));
         link.set_phase(SyncPhase::Online);
@@ -278,13 +277,13 @@ impl Replicas {
         }
     }
 
-    /// Returns address, port and acknowledged offset of each replica that follows the stream.
+    /// Returns each online replica's address, port and acknowledged offset.
     pub(crate) fn positions(&self) -> Vec<(String, u16, u64)> {
         let position = |link: Arc<ReplicaLink>| (link.address(), link.port, link.acked.load(Ordering::Relaxed));
         self.current().map(position).collect()
     }
 
-    /// Counts the replicas, copying ones included, that have not acknowledged `offset` yet.
+    /// Counts the replicas that have not acknowledged `offset`, including any in a full resync.
     pub(super) fn lagging(&self, offset: u64) -> usize {
         self.all.lock().values().filter(|link| link.acked.load(Ordering::Relaxed) < offset).count()
     }
@@ -311,7 +310,7 @@ impl Replication {
         self.enforce_min_replicas();
     }
 
-    /// Refuses writes while fewer replicas than `min-replicas-to-write` follow closely.
+    /// Refuses writes while fewer than `min-replicas-to-write` replicas are within the allowed lag.
     fn enforce_min_replicas(&self) {
         let required = self.replicas.required.lock();
         let RequiredReplicas { count, lag_seconds_max } = *required;
@@ -333,8 +332,7 @@ impl Replication {
         }
     }
 
-    /// Connects the stream with the sessions of replicas, and with its backlog on disk. Must be called before the
-    /// stream begins.
+    /// Connects the stream to the replica sessions and the on-disk backlog. Must be called before the stream starts.
     ///
     /// # Errors
     /// The key file cannot be read.
@@ -343,7 +341,7 @@ impl Replication {
         let replication = Arc::downgrade(self);
         let config = self.config();
         if config.logs_writes() && self.cluster.is_none() {
-            // Servers with their data in memory may share a directory, and each holds the lock of its append-only file.
+            // Memory-engine servers may share a directory, but each holds a lock on its own append-only file.
             let dir = config.data_dir.join(match config.engine {
                 EngineKind::Aidb => "replication/backlog".to_owned(),
                 EngineKind::Memory => format!("replication/backlog-{}", config.value(setting::APPENDDIRNAME)),
@@ -381,8 +379,7 @@ impl Replication {
         ReplicationId::random(|| self.env.rand_u64())
     }
 
-    /// Sends a `PING` to replicas when it is due, and ends the stream long after the last one has left. Must be called
-    /// once a second.
+    /// Pings the replicas when due, and ends the stream after a long period without any. Must be called once a second.
     pub(crate) fn check_replicas(&self, second: u64) {
         let databases = self.backend.databases();
         let config = self.config();

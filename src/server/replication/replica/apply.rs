@@ -148,8 +148,7 @@ impl Applier {
         Ok(())
     }
 
-    /// Loads a snapshot, and replaces the data of the targets with it. Returns the bytes of the stream that were read
-    /// already.
+    /// Replaces the targets' data with a snapshot. Returns any stream bytes that were read past its end.
     fn load(&self, targets: &mut Vec<Target<'_, HostEnv>>, copy: AnnouncedCopy) -> Result<Vec<u8>, Error> {
         let replication = &self.replication;
         let spool = self.spool.clone();
@@ -212,7 +211,7 @@ impl Applier {
         Ok(())
     }
 
-    /// Applies the stream. `buffer` has its first bytes.
+    /// Applies the command stream, starting with the bytes already in `buffer`.
     fn apply(
         &self,
         targets: &[Target<'_, HostEnv>],
@@ -398,7 +397,7 @@ impl DeferredCommands {
     fn run(&mut self, replication: &Replication, status: &LinkStatus) {
         for request in self.requests.drain(..) {
             let args: Vec<&[u8]> = request.iter().map(Vec::as_slice).collect();
-            // Ignore the result: no data depends on a message or on the cache of scripts.
+            // Ignore the result: messages and the script cache do not affect the data.
             let _ = execute(replication, &args);
         }
         if std::mem::take(&mut self.acknowledges) {

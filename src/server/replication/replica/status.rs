@@ -26,7 +26,7 @@ pub(crate) enum LinkState {
 }
 
 impl LinkState {
-    /// Returns the word for it in the reply of `ROLE`.
+    /// Returns the state name that `ROLE` reports.
     pub(crate) fn word(self) -> &'static str {
         match self {
             LinkState::Down => "connect",
@@ -59,11 +59,11 @@ impl LinkMember {
 #[derive(Clone, Debug, Default)]
 pub(super) struct LinkPhase {
     pub(super) state: LinkState,
-    /// When the stream last stopped, or the link began.
+    /// When the link last went down, or when it was created.
     pub(super) down_since: Mono,
-    /// Whether the stream has ever arrived.
+    /// Whether the link has ever been up.
     pub(super) was_up: bool,
-    /// The length of the snapshot that is being copied, if it is known.
+    /// The size of the incoming snapshot, if known.
     pub(super) copy_bytes: Option<u64>,
     /// Why the last connection ended. Cleared when the stream resumes.
     pub(super) error: String,
@@ -76,9 +76,9 @@ pub(super) struct LinkStatus {
     pub(super) phase: Mutex<LinkPhase>,
     /// When the master last sent something.
     pub(super) heard: AtomicU64,
-    /// Bytes of the snapshot that have arrived.
+    /// Snapshot bytes received so far.
     pub(super) copied_bytes: AtomicU64,
-    /// The offset up to which the stream has arrived, has been applied, and survives a power loss.
+    /// The received, applied and durable stream offsets.
     pub(super) received: AtomicU64,
     pub(super) applied: AtomicU64,
     pub(super) durable: AtomicU64,
@@ -97,7 +97,7 @@ pub(super) struct LinkStatus {
 }
 
 impl LinkStatus {
-    /// Creates the status of a link that begins now.
+    /// Creates the status for a new link.
     pub(super) fn new(members: Vec<LinkMember>) -> LinkStatus {
         let phase = Mutex::new(LinkPhase { down_since: HostEnv.now(), ..LinkPhase::default() });
         LinkStatus { members: Mutex::new(members), phase, ..LinkStatus::default() }
@@ -135,7 +135,7 @@ impl LinkStatus {
         self.members.lock().iter().map(|member| member.target(replication)).collect()
     }
 
-    /// Removes the members that are not among `targets`. Another link has to fill them.
+    /// Removes members that are not in `targets`. Another link must take them over.
     pub(super) fn keep(&self, targets: &[Target<'_, HostEnv>]) {
         self.members.lock().retain(|member| targets.iter().any(|target| LinkMember::of(target) == *member));
     }

@@ -15,7 +15,7 @@ use crate::env::{Env, Mono};
 use crate::lsm::{Value, WriteBatch};
 use crate::server::host::{Host, HostEnv, Runtime, run_blocking};
 
-/// Entries between two checks of the clock.
+/// The number of entries between clock checks.
 const STEPS: u32 = 256;
 /// The write size at which other sessions are moved to another thread.
 const MANY_BYTES: usize = 1 << 20;

@@ -21,7 +21,7 @@ use crate::server::config::Config;
 /// Only a failing test waits this long.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The servers, and the threads of their sessions, which have the bug.
+/// The servers and their runtime, whose threads have the planted bug enabled.
 struct Nodes {
     servers: Vec<Arc<Server>>,
     runtime: Runtime,
@@ -44,7 +44,7 @@ fn cluster(server: &Server) -> &Cluster {
 }
 
 impl Nodes {
-    /// Starts the servers on nine ports from `first` on, or on later ones if those are taken.
+    /// Starts the servers on nine ports beginning at `first`, trying higher ports if those are in use.
     fn start(first: u16, bug: &'static str) -> Nodes {
         let mut builder = Builder::new_multi_thread();
         let runtime = builder.worker_threads(2).enable_all().on_thread_start(move || plant(bug)).build().unwrap();
@@ -71,7 +71,7 @@ impl Nodes {
         Nodes { servers, runtime, _dir: dir }
     }
 
-    /// Waits until a node leads, and all know it.
+    /// Waits until every node knows the leader.
     fn leader(&self) -> &Arc<Server> {
         let is_known = || {
             let serves =
@@ -106,9 +106,9 @@ impl Client {
         Client(BufReader::new(stream))
     }
 
-    /// Sends requests, and returns the lines up to the one that ends with `last`, or up to the end of the connection.
+    /// Sends requests and reads reply lines until one ends with `last` or the connection closes.
     fn ask(&mut self, requests: &str, last: &str) -> String {
-        // Ignore the results: the connection may have ended, which the lines show.
+        // Ignore the results: the returned lines show whether the connection has closed.
         let _ = write!(self.0.get_mut(), "{requests}\r\n");
         let mut lines = String::new();
         while self.0.read_line(&mut lines).is_ok_and(|count| count > 0) && !lines.trim_end().ends_with(last) {}
@@ -128,7 +128,7 @@ fn a_subscriber_follows_the_leader() {
             nodes.other_than(leader).find(|server| cluster(server).lead(0).is_some())
         });
 
-        // The next leader publishes to its own sessions, so one that went on here would miss messages.
+        // The new leader publishes only to its own sessions, so a session that stayed here would miss messages.
         if bug.is_empty() {
             until(|| (!next.pubsub.names(ChannelKind::Channel, None).is_empty()).then_some(()));
         }
@@ -161,7 +161,7 @@ fn keys_expire_by_the_clock_of_the_majority() {
     let server = nodes.leader();
     for (bug, behind_ms) in [("", HOUR_MS), ("cluster_own_clock", 0)] {
         plant(bug);
-        // This clock is an hour ahead of most others, so that its locks would end early.
+        // This node's clock is an hour ahead of the majority, so its locks would expire early.
         let note = |node| {
             cluster(server).links.clocks.note(
                 NodeId(node),
