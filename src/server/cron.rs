@@ -111,7 +111,7 @@ fn run_blocking_checks(server: &Arc<Server>, tick: u64) {
         server.backend.check_disk(cluster.as_deref());
 
         server.scripts.collect_garbage();
-        note_stalls(server);
+        record_stalls(server);
         server.tls.renew(&server.settings);
     }
     server.replication.advance_failover();
@@ -119,7 +119,7 @@ fn run_blocking_checks(server: &Arc<Server>, tick: u64) {
 }
 
 /// Records how long writes have waited for the storage in the last second.
-fn note_stalls(server: &Server) {
+fn record_stalls(server: &Server) {
     let stalled = server.backend.stall_time();
     let before = server.stats.stalled_nanos.get();
     server.stats.stalled_nanos.set(stalled.as_nanos() as u64);
@@ -168,7 +168,7 @@ fn await_majority(server: &Server) {
 
 /// Closes the clients with the largest buffers until all buffers fit into `bytes_max` (`maxmemory-clients`); 0 disables
 /// the limit.
-fn bound_buffers(server: &Server, bytes_max: u64) {
+fn enforce_buffer_limit(server: &Server, bytes_max: u64) {
     if bytes_max == 0 {
         return;
     }
@@ -195,7 +195,7 @@ fn close_clients(server: &Server) {
         client.check_outbox(messages);
     }
 
-    bound_buffers(server, config.client_bytes_max());
+    enforce_buffer_limit(server, config.client_bytes_max());
     let limit = config.timeout_seconds;
     if limit == 0 {
         return;

@@ -10,7 +10,7 @@ use crate::server::table::Registered;
 
 /// The commands whose reads are tracked.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Choice {
+enum TrackingMode {
     #[default]
     All,
     /// Commands after `CLIENT CACHING YES`.
@@ -23,9 +23,9 @@ enum Choice {
 #[derive(Debug, Default)]
 pub(crate) struct ClientTracking {
     /// The tracking options, or `None` if tracking is off.
-    on: Option<(TrackingOptions, Choice)>,
+    on: Option<(TrackingOptions, TrackingMode)>,
     /// Whether `CLIENT CACHING` makes an exception for the next command.
-    is_exception: bool,
+    has_override: bool,
 }
 
 impl ClientTracking {
@@ -34,21 +34,21 @@ impl ClientTracking {
     pub(crate) fn notes_reads(&self) -> bool {
         match &self.on {
             None => false,
-            Some((targets, choice)) => !targets.broadcast && (*choice == Choice::OptIn) == self.is_exception,
+            Some((targets, choice)) => !targets.broadcast && (*choice == TrackingMode::OptIn) == self.has_override,
         }
     }
 
     /// Returns true if `CLIENT CACHING` applies to the next command.
     #[inline]
     pub(crate) fn is_for_one(&self) -> bool {
-        self.is_exception
+        self.has_override
     }
 
     /// Clears the `CLIENT CACHING` override once its command or transaction has finished.
     #[inline]
     pub(crate) fn command_ended(&mut self, command: Option<&Registered>, is_queued: bool) {
-        if self.is_exception && !is_queued && !command.is_some_and(|command| command.name.starts_with("client|")) {
-            self.is_exception = false;
+        if self.has_override && !is_queued && !command.is_some_and(|command| command.name.starts_with("client|")) {
+            self.has_override = false;
         }
     }
 }
@@ -67,8 +67,8 @@ pub(super) fn save(state: &SessionState, saved: &mut Properties) {
     saved.set(flag::TRACKS, true);
     saved.set(flag::BROADCAST, targets.broadcast);
     saved.set(flag::NO_LOOP, targets.no_loop);
-    saved.set(flag::OPT_IN, *choice == Choice::OptIn);
-    saved.set(flag::OPT_OUT, *choice == Choice::OptOut);
+    saved.set(flag::OPT_IN, *choice == TrackingMode::OptIn);
+    saved.set(flag::OPT_OUT, *choice == TrackingMode::OptOut);
     saved.tracking_redirect = targets.redirect;
     saved.tracking_prefixes.clone_from(&targets.prefixes);
 }
@@ -85,12 +85,12 @@ pub(super) fn restore(server: &Server, state: &mut SessionState, saved: &Propert
         no_loop: saved.has(flag::NO_LOOP),
     };
     let choice = match (saved.has(flag::OPT_IN), saved.has(flag::OPT_OUT)) {
-        (true, _) => Choice::OptIn,
-        (_, true) => Choice::OptOut,
-        _ => Choice::All,
+        (true, _) => TrackingMode::OptIn,
+        (_, true) => TrackingMode::OptOut,
+        _ => TrackingMode::All,
     };
     server.tracking.begin(&state.client, &targets);
-    state.tracks = ClientTracking { on: Some((targets, choice)), is_exception: saved.has(flag::CACHING) };
+    state.tracks = ClientTracking { on: Some((targets, choice)), has_override: saved.has(flag::CACHING) };
     note(state);
 }
 
@@ -108,7 +108,7 @@ fn note(state: &SessionState) {
 }
 
 /// Parses the `CLIENT TRACKING` options. Returns the error reply on failure.
-fn options(server: &Server, args: &[&[u8]]) -> Result<(TrackingOptions, Choice), &'static str> {
+fn options(server: &Server, args: &[&[u8]]) -> Result<(TrackingOptions, TrackingMode), &'static str> {
     let mut targets = TrackingOptions::default();
     let mut opt_in = false;
     let mut opt_out = false;
@@ -157,24 +157,24 @@ fn options(server: &Server, args: &[&[u8]]) -> Result<(TrackingOptions, Choice),
 
     match (opt_in, opt_out) {
         (true, true) => Err("ERR You can't use both OPTIN mode and OPTOUT mode"),
-        (true, false) => Ok((targets, Choice::OptIn)),
-        (false, true) => Ok((targets, Choice::OptOut)),
-        (false, false) => Ok((targets, Choice::All)),
+        (true, false) => Ok((targets, TrackingMode::OptIn)),
+        (false, true) => Ok((targets, TrackingMode::OptOut)),
+        (false, false) => Ok((targets, TrackingMode::All)),
     }
 }
 
 /// Returns an error reply if any two prefixes overlap.
 fn overlap(old: &[Vec<u8>], new: &[Vec<u8>]) -> Option<Vec<u8>> {
-    let meet = |one: &[u8], other: &[u8]| one.starts_with(other) || other.starts_with(one);
+    let is_overlapping = |one: &[u8], other: &[u8]| one.starts_with(other) || other.starts_with(one);
     let text = |one: &[u8], kind: &[u8], other: &[u8]| {
         let rest = b"'. Prefixes for a single client must not overlap.";
         [&b"ERR Prefix '"[..], one, b"' overlaps with ", kind, b" prefix '", other, rest].concat()
     };
     for (at, one) in new.iter().enumerate() {
-        if let Some(other) = old.iter().find(|other| *other != one && meet(one, other)) {
+        if let Some(other) = old.iter().find(|other| *other != one && is_overlapping(one, other)) {
             return Some(text(one, b"an existing", other));
         }
-        if let Some(other) = new[at + 1..].iter().find(|other| meet(one, other)) {
+        if let Some(other) = new[at + 1..].iter().find(|other| is_overlapping(one, other)) {
             return Some(text(one, b"another provided", other));
         }
     }
@@ -204,7 +204,10 @@ pub(super) fn track(server: &Server, state: &mut SessionState, args: &[&[u8]]) -
             );
         }
 
-        if matches!((chosen, choice), (Choice::OptIn, Choice::OptOut) | (Choice::OptOut, Choice::OptIn)) {
+        if matches!(
+            (chosen, choice),
+            (TrackingMode::OptIn, TrackingMode::OptOut) | (TrackingMode::OptOut, TrackingMode::OptIn)
+        ) {
             return state.refuse(
                 "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then re-enabling it \
                  with a different mode.",
@@ -224,7 +227,7 @@ pub(super) fn track(server: &Server, state: &mut SessionState, args: &[&[u8]]) -
         targets.prefixes.push(Vec::new());
     }
     server.tracking.begin(&state.client, &targets);
-    state.tracks = ClientTracking { on: Some((targets, choice)), is_exception: false };
+    state.tracks = ClientTracking { on: Some((targets, choice)), has_override: false };
     note(state);
     state.ok()
 }
@@ -236,14 +239,14 @@ pub(super) fn caching(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> F
         );
     };
     let (needed, refusal) = match args[2].to_ascii_lowercase().as_slice() {
-        b"yes" => (Choice::OptIn, "ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode."),
-        b"no" => (Choice::OptOut, "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode."),
+        b"yes" => (TrackingMode::OptIn, "ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode."),
+        b"no" => (TrackingMode::OptOut, "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode."),
         _ => return state.refuse(SYNTAX),
     };
     if *choice != needed {
         return state.refuse(refusal);
     }
-    state.tracks.is_exception = true;
+    state.tracks.has_override = true;
     state.ok()
 }
 
@@ -258,12 +261,12 @@ pub(super) fn info(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Fl
     if let Some((targets, choice)) = &tracks.on {
         flags.extend(targets.broadcast.then_some("bcast"));
         let (chosen, exception) = match choice {
-            Choice::All => (None, None),
-            Choice::OptIn => (Some("optin"), Some("caching-yes")),
-            Choice::OptOut => (Some("optout"), Some("caching-no")),
+            TrackingMode::All => (None, None),
+            TrackingMode::OptIn => (Some("optin"), Some("caching-yes")),
+            TrackingMode::OptOut => (Some("optout"), Some("caching-no")),
         };
         flags.extend(chosen);
-        if tracks.is_exception {
+        if tracks.has_override {
             flags.extend(exception);
         }
         flags.extend(targets.no_loop.then_some("noloop"));

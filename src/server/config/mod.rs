@@ -88,7 +88,7 @@ impl fmt::Debug for Secret {
 }
 
 /// Supported ranges for settings where Redis accepts wider ones. Other values are clamped, with a warning.
-const SERVED: &[(&str, i64, i64)] = &[
+const SUPPORTED_RANGES: &[(&str, i64, i64)] = &[
     ("client-query-buffer-limit", 1 << 20, 1 << 30),
     ("databases", 1, 1 << 16),
     ("hz", 1, 500),
@@ -402,11 +402,11 @@ impl Config {
 
     /// Returns true if this is a path setting that `enable-protected-configs` forbids the client to change.
     pub(super) fn protects(&self, name: &str, is_local: bool) -> bool {
-        let leads_to_files = || Parameter::find(name).is_some_and(|found| ["dir", "dbfilename"].contains(&found.name));
+        let is_path_setting = || Parameter::find(name).is_some_and(|found| ["dir", "dbfilename"].contains(&found.name));
         match self.given(setting::ENABLE_PROTECTED_CONFIGS) {
             None | Some(DebugCommand::Yes) => false,
             Some(DebugCommand::Local) if is_local => false,
-            Some(_) => leads_to_files(),
+            Some(_) => is_path_setting(),
         }
     }
 
@@ -610,7 +610,7 @@ impl Config {
 
 /// Clamps `given` to the setting's supported range.
 fn served(name: &str, given: i64) -> i64 {
-    let bounds = SERVED.iter().find(|(served, ..)| *served == name);
+    let bounds = SUPPORTED_RANGES.iter().find(|(served, ..)| *served == name);
     bounds.map_or(given, |(_, min, max)| given.clamp(*min, *max))
 }
 

@@ -43,7 +43,7 @@ impl Post {
 }
 
 /// The entries of the outbox that a confirmation will cover.
-struct Covered {
+struct CoveredEntries {
     sources: Vec<Source>,
     last: u64,
 }
@@ -212,13 +212,13 @@ impl Publisher {
         Source { group, opening: self.backend.groups()[group].openings() }
     }
 
-    fn covered(&self, leads: &[(usize, LeaderTerm)]) -> Option<Covered> {
+    fn covered(&self, leads: &[(usize, LeaderTerm)]) -> Option<CoveredEntries> {
         let last = self.outbox.lock().last()?;
-        Some(Covered { sources: leads.iter().map(|(group, _)| self.source(*group)).collect(), last })
+        Some(CoveredEntries { sources: leads.iter().map(|(group, _)| self.source(*group)).collect(), last })
     }
 
-    fn release(&self, covered: Option<Covered>, lost: &[usize]) {
-        let Some(Covered { mut sources, last }) = covered else { return };
+    fn release(&self, covered: Option<CoveredEntries>, lost: &[usize]) {
+        let Some(CoveredEntries { mut sources, last }) = covered else { return };
         sources.retain(|source| !lost.contains(&source.group));
         // Send under the lock, or another thread could overtake these messages.
         let mut outbox = self.outbox.lock();

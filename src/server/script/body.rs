@@ -69,7 +69,7 @@ impl Body {
 }
 
 #[derive(Debug)]
-struct Cached {
+struct CacheEntry {
     body: Arc<Body>,
     /// When an evaluated script was last used; `None` for a loaded one.
     used: Option<u64>,
@@ -91,7 +91,7 @@ pub(crate) struct CacheChanges {
 /// The script cache, keyed by digest.
 #[derive(Debug, Default)]
 pub(crate) struct Bodies {
-    by_digest: BTreeMap<String, Cached>,
+    by_digest: BTreeMap<String, CacheEntry>,
     /// Evaluated scripts, by their last use.
     evaluated: BTreeMap<u64, String>,
     clock: u64,
@@ -109,7 +109,7 @@ impl Bodies {
     /// Returns the oldest changes after `version`, up to about `bytes_max` of script source.
     #[cfg(target_os = "linux")]
     pub(crate) fn changes_since(&self, version: u64, bytes_max: usize) -> CacheChanges {
-        let mut newer: Vec<&Cached> = self.by_digest.values().filter(|cached| cached.added_at > version).collect();
+        let mut newer: Vec<&CacheEntry> = self.by_digest.values().filter(|cached| cached.added_at > version).collect();
         newer.sort_by_key(|cached| cached.added_at);
 
         let mut changes =
@@ -151,7 +151,7 @@ impl Bodies {
     /// Adds a script to the cache. `stays` is set for a loaded script, which is not evicted.
     pub(crate) fn keep(&mut self, body: &Arc<Body>, stays: bool) {
         match self.by_digest.get(&body.digest) {
-            Some(Cached { used: Some(used), .. }) if stays => {
+            Some(CacheEntry { used: Some(used), .. }) if stays => {
                 self.evaluated.remove(used);
             }
             Some(_) => return,
@@ -165,7 +165,7 @@ impl Bodies {
             used = Some(self.clock);
         }
         self.version += 1;
-        self.by_digest.insert(body.digest.clone(), Cached { body: body.clone(), used, added_at: self.version });
+        self.by_digest.insert(body.digest.clone(), CacheEntry { body: body.clone(), used, added_at: self.version });
         if self.evaluated.len() > EVALUATED_MAX
             && let Some((_, oldest)) = self.evaluated.pop_first()
         {

@@ -53,7 +53,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 ];
 
 /// How long a script runs before it moves other sessions to another thread and becomes killable.
-const LONG: Duration = Duration::from_millis(10);
+const LONG_RUNNING_AFTER: Duration = Duration::from_millis(10);
 /// After this time a script's memory is charged to the pool. A shorter one cannot allocate much.
 const CHARGED_AFTER: Duration = Duration::from_millis(1);
 const NOT_ALLOWED: &str = refusals::NOT_IN_SCRIPT.0;
@@ -176,16 +176,16 @@ struct Task<'a> {
 }
 
 /// Lists a long-running script in [`Scripts`] until dropped.
-struct Listed<'s>(&'s Scripts, Arc<Running>);
+struct RunningGuard<'s>(&'s Scripts, Arc<Running>);
 
-impl Drop for Listed<'_> {
+impl Drop for RunningGuard<'_> {
     fn drop(&mut self) {
         self.0.running.lock().retain(|run| !Arc::ptr_eq(run, &self.1));
     }
 }
 
-impl<'s> Listed<'s> {
-    fn new(scripts: &'s Scripts, control: &Arc<Control>, task: &Task<'_>) -> Listed<'s> {
+impl<'s> RunningGuard<'s> {
+    fn new(scripts: &'s Scripts, control: &Arc<Control>, task: &Task<'_>) -> RunningGuard<'s> {
         let run = Arc::new(Running {
             name: task.name.to_owned(),
             request: task.args.iter().map(|arg| arg.to_vec()).collect(),
@@ -194,7 +194,7 @@ impl<'s> Listed<'s> {
             control: control.clone(),
         });
         scripts.running.lock().push(run.clone());
-        Listed(scripts, run)
+        RunningGuard(scripts, run)
     }
 }
 
@@ -220,7 +220,7 @@ fn run(ctx: &mut Ctx<'_>, scripts: &Scripts, vm: Vm, task: &Task<'_>, out: &mut 
         task,
         stale_refusal,
         listed: None,
-        yields_after: LONG,
+        yields_after: LONG_RUNNING_AFTER,
         end: None,
     };
     let ran = vm.run(&task.function, Invocation::new(&mut calls, control, task.given, out), task.named);
@@ -295,7 +295,7 @@ struct Calls<'a, 'c, 's, 'v> {
     task: &'v Task<'v>,
     /// The error for commands that need data, if this replica must not serve it.
     stale_refusal: Option<&'static [u8]>,
-    listed: Option<Listed<'s>>,
+    listed: Option<RunningGuard<'s>>,
     /// The elapsed time at which the script next moves other sessions off its thread.
     yields_after: Duration,
     /// Set when a call fails in a way that must abort the script.
@@ -329,7 +329,7 @@ impl Host for Calls<'_, '_, '_, '_> {
             self.control.end(End::Killed);
         }
         if time >= self.yields_after {
-            self.listed.get_or_insert_with(|| Listed::new(self.scripts, self.control, self.task));
+            self.listed.get_or_insert_with(|| RunningGuard::new(self.scripts, self.control, self.task));
             // Repeat with backoff, because the runtime may not have had a spare thread.
             host::Host::yield_thread();
             self.yields_after = 2 * time;
@@ -408,12 +408,12 @@ impl Calls<'_, '_, '_, '_> {
                 out.bulk((self.ctx.now_us() % 1_000_000).to_string().as_bytes());
                 Ok(())
             }
-            Dispatch::Session(handler) => self.ask_session(command, handler, args, out),
+            Dispatch::Session(handler) => self.call_session_command(command, handler, args, out),
         }
     }
 
     /// Runs a session command.
-    fn ask_session(
+    fn call_session_command(
         &mut self,
         command: &Registered,
         handler: HandlerId,

@@ -145,7 +145,7 @@ async fn a_negative_zero_is_passed_on_as_zero() {
 }
 
 #[tokio::test]
-async fn the_garbage_of_a_script_is_freed_and_never_counts() {
+async fn script_garbage_is_freed_and_not_counted() {
     let mut client = Client::start();
     client.eval("local rows = {} for i = 1, 30000 do rows[i] = {i} end");
     assert!(client.server.scripts.lasting_bytes() < 500_000);
@@ -381,7 +381,7 @@ async fn scripts_that_want_the_same_keys_take_turns() {
 }
 
 #[tokio::test]
-async fn the_command_log_has_the_calls_of_a_script() {
+async fn command_log_includes_script_calls() {
     let dir = tempfile::tempdir().expect("a place for files");
     let file_name = "appendonly.aof".to_owned();
     let paths = LogPaths { data_dir: dir.path().to_path_buf(), dir_name: "log".to_owned(), file_name };
@@ -603,7 +603,7 @@ async fn functions_are_registered_while_their_library_loads() {
 }
 
 #[tokio::test]
-async fn a_reply_beyond_the_memory_of_a_state_fails_the_script_alone() {
+async fn reply_over_the_lua_memory_limit_fails_only_the_script() {
     let mut client = Client::start();
     let script = "local kept = {} \
         for at = 1, 100 do redis.call('setrange', 'k', 2^23 + at, 'x') kept[at] = redis.call('get', 'k') end";

@@ -45,12 +45,13 @@ use crate::server::table::{Dispatch, Registered};
 
 const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 /// Cross-database commands, which are rejected because a sharded cluster has only one database.
-const ONE_DATABASE: [&str; 2] = ["swapdb", "move"];
+const CROSS_DATABASE_COMMANDS: [&str; 2] = ["swapdb", "move"];
 /// The reply to a node-wide request if another node took over some of the slots while it ran.
 const AGAIN: &str = "TRYAGAIN This node has just lost some slots: ask again";
 
 /// The reply to a data command on the node administration port.
-const AT_NODE: &str = "ERR this port is for node administration: send data commands to the client port of any node";
+const ADMIN_PORT_ERROR: &str =
+    "ERR this port is for node administration: send data commands to the client port of any node";
 
 /// The commands that need no lease, and the containers whose subcommands need none.
 const WITHOUT_LEASE: [&str; 24] = [
@@ -145,7 +146,7 @@ fn refuse<T>(text: impl Into<String>) -> Result<T, RouteError> {
 
 /// Returns the keys that a request accesses. If `before` is a slot, they must belong to it too.
 fn scope_of(spec: &Spec, args: &[&[u8]], before: SlotScope) -> Result<SlotScope, RouteError> {
-    if ONE_DATABASE.contains(&spec.name) {
+    if CROSS_DATABASE_COMMANDS.contains(&spec.name) {
         return refuse(format!("ERR {} is not allowed in cluster mode", spec.name.to_uppercase()));
     }
     let mut scope = before;
@@ -376,7 +377,7 @@ impl PendingReplies {
         requests: usize,
     ) -> Result<RoutedRequests, RouteError> {
         if state.client.is_at_node() {
-            return refuse(AT_NODE);
+            return refuse(ADMIN_PORT_ERROR);
         }
         let group = self.enter(cluster, state, 0)?;
         self.slots.extend(std::iter::repeat_n(0, requests));

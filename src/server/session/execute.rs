@@ -42,7 +42,7 @@ use crate::server::table::{HandlerId, Registered};
 const ARGS_KEPT_MAX: usize = 8192;
 
 /// Where authorized requests are executed.
-enum Routed {
+enum Destination {
     /// Data commands for one slot group.
     Group(RoutedRequests, usize),
     /// One data command, in each of these groups.
@@ -158,12 +158,12 @@ impl Executor {
         self.calls.clear();
     }
 
-    /// Counts error replies written after their batch. `is_of_last` attributes them to the last command, whose reply
+    /// Counts error replies written after their batch. `is_deferred` attributes them to the last command, whose reply
     /// was deferred.
     #[inline]
-    pub(super) fn count_errors(&mut self, server: &Server, state: &mut SessionState, is_of_last: bool) {
+    pub(super) fn count_errors(&mut self, server: &Server, state: &mut SessionState, is_deferred: bool) {
         if state.out.errors() != self.counted_errors {
-            if is_of_last {
+            if is_deferred {
                 self.calls_of(self.last_command).failed += 1;
             }
             self.report(server, state);
@@ -205,9 +205,9 @@ impl Executor {
         let routed = admission::authorize(server, state, requests, has_lease)
             .and_then(|unit| self.route(server, state, requests, unit));
         let flow = match routed {
-            Ok(Routed::Group(admitted, group)) => self.run_batch(server, state, requests, admitted, group),
-            Ok(Routed::Everywhere(groups)) => self.run_everywhere(server, state, requests, &groups),
-            Ok(Routed::Session(call)) => self.run_session(server, state, requests.args_of(first), call),
+            Ok(Destination::Group(admitted, group)) => self.run_batch(server, state, requests, admitted, group),
+            Ok(Destination::Everywhere(groups)) => self.run_everywhere(server, state, requests, &groups),
+            Ok(Destination::Session(call)) => self.run_session(server, state, requests.args_of(first), call),
             Err(flow @ (Flow::Elect(_) | Flow::Detach)) => flow,
             Err(flow) => {
                 let refused = first.command.or_else(|| COMMANDS.get(requests.args_of(first)[0]));
@@ -234,19 +234,19 @@ impl Executor {
         state: &mut SessionState,
         requests: Requests<'_>,
         unit: Unit,
-    ) -> Result<Routed, Flow> {
+    ) -> Result<Destination, Flow> {
         let routed = match unit {
             Unit::Data(count) => self
                 .pending_replies
                 .route(server, state, &requests.list[..count], requests.args)
                 .and_then(|admitted| match admitted.group {
-                    Some(group) => Ok(Routed::Group(admitted, group)),
-                    None => self.pending_replies.admit_everywhere(server, state).map(Routed::Everywhere),
+                    Some(group) => Ok(Destination::Group(admitted, group)),
+                    None => self.pending_replies.admit_everywhere(server, state).map(Destination::Everywhere),
                 }),
             Unit::Session(command, handler) => {
                 let admitted =
                     self.pending_replies.admit_session(server, state, command, requests.args_of(&requests.list[0]));
-                admitted.map(|awaits_commit| Routed::Session(SessionCall { command, handler, awaits_commit }))
+                admitted.map(|awaits_commit| Destination::Session(SessionCall { command, handler, awaits_commit }))
             }
         };
 

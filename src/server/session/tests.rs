@@ -272,7 +272,7 @@ async fn replies_of_all_sizes_arrive_over_tls() {
 }
 
 #[test]
-fn the_task_of_a_session_is_small() {
+fn session_task_is_small() {
     fn bytes<F>(_: impl Fn(Arc<Server>, Registration, tokio::io::Empty) -> F) -> usize {
         size_of::<F>()
     }

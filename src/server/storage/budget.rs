@@ -25,7 +25,7 @@ const THRIFTY_BYTES_MAX: usize = 1 << 30;
 const SMALL_PROCESS_BYTES_MAX: u64 = 512 << 20;
 const ALLOWED_BYTES_PER_THREAD: u64 = 1 << 20;
 /// Companions, the cached parts of large collections, may use the budget divided by this number.
-const COMPANION_PART: u64 = 6;
+const COMPANION_DIVISOR: u64 = 6;
 
 /// Returns the engine's budget in bytes. `allowed` is the process's memory limit, if known.
 pub(super) fn budget_bytes(config: &Config, allowed: Option<u64>) -> Option<usize> {
@@ -72,7 +72,7 @@ pub(super) fn limit_threads(allowed: Option<u64>) {
 
 /// Returns the limit for companions under a `budget`.
 pub(super) fn companion_bytes_max(budget: u64) -> usize {
-    (budget / COMPANION_PART) as usize
+    (budget / COMPANION_DIVISOR) as usize
 }
 
 /// The transient memory pool's limits, in bytes.
@@ -90,12 +90,13 @@ pub(super) fn pool_limits(allowed: u64, budget: u64, held: u64, temporary: u64, 
     // The margin covers socket buffers and errors in the estimates. The floor keeps a server usable whose in-memory
     // dataset has outgrown RAM.
     let usable = (allowed - allowed / 16).saturating_sub(PROGRAM_BYTES);
-    let beside = |taken: u64| usize::try_from(usable.saturating_sub(taken).max(allowed / 8)).unwrap_or(usize::MAX);
-    let beside_caches = beside(held.max(budget));
+    let remaining_after =
+        |taken: u64| usize::try_from(usable.saturating_sub(taken).max(allowed / 8)).unwrap_or(usize::MAX);
+    let beside_caches = remaining_after(held.max(budget));
     PoolLimits {
         shared: beside_caches / 2,
-        hard: if is_shrunk { beside(held) } else { beside_caches },
-        potential: beside(held - temporary),
+        hard: if is_shrunk { remaining_after(held) } else { beside_caches },
+        potential: remaining_after(held - temporary),
     }
 }
 

@@ -52,16 +52,16 @@ const COPY_BYTES: usize = 16 << 10;
 /// The delay between attempts to reach the leader, which may not know yet that it was elected.
 pub(super) const PAUSE: Duration = Duration::from_millis(20);
 /// The delay before the first detour and between later ones. Most elections finish within this time.
-const DETOUR_PAUSE: Duration = Duration::from_secs(1);
+const DETOUR_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum timeout for connecting to a known leader, regardless of `cluster-wait`.
-const PASSING_TIME: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// Separates a forwarded client's local address from its certificate user.
-const BEFORE_USER: &str = " certificate=";
+const CERT_USER_SEPARATOR: &str = " certificate=";
 const USER_BYTES_MAX: usize = 180;
 /// How long to wait for the leader's final replies after its link goes down.
-const LAST_REPLIES_TIME: Duration = Duration::from_millis(100);
+const LAST_REPLIES_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long a session has to send its final replies after the forwarding node leaves the cluster.
-const DEPARTURE_TIME: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The first protocol version with resumable connections.
 pub(super) const RESUMING_VERSION: u32 = Release::V0_3_0.protocol();
 pub(super) const NO_LEADER: &[u8] = b"-LOADING the nodes have no leader yet: try again\r\n";
@@ -111,7 +111,7 @@ async fn serve_at_leader<IO>(
             entry::serve(server, cluster, registration, io, connection).await;
         }
         Ok((Leader::Here(lead), false)) => {
-            Box::pin(serve_under(server, cluster, lead, registration, Replayed::new(first, io), None)).await;
+            Box::pin(serve_for_term(server, cluster, lead, registration, Replayed::new(first, io), None)).await;
         }
         Ok((Leader::There(node, wire), false)) => forward(&cluster, registration, first, io, node, wire).await,
         Err(_) => {
@@ -129,8 +129,8 @@ pub(super) fn connection_id(server: &Server, cluster: &Cluster, client_id: u64) 
 
 /// Returns the deadline for finding a leader, starting from now.
 pub(super) fn leader_deadline(server: &Server, cluster: &Cluster) -> Instant {
-    let least_time = if cluster.is_led(0) { PASSING_TIME } else { Duration::ZERO };
-    Instant::now() + server.config().value(setting::CLUSTER_WAIT).max(least_time)
+    let timeout_min = if cluster.is_led(0) { CONNECT_TIMEOUT_MIN } else { Duration::ZERO };
+    Instant::now() + server.config().value(setting::CLUSTER_WAIT).max(timeout_min)
 }
 
 /// Returns whether all nodes support resumable connections and `compatible-with` allows them.
@@ -153,7 +153,7 @@ fn local_with_user(client: &Client) -> Option<String> {
             "client closed: the name in its certificate is too long or not valid text"
         );
     }
-    fits.then(|| format!("{}{BEFORE_USER}{user}", client.local))
+    fits.then(|| format!("{}{CERT_USER_SEPARATOR}{user}", client.local))
 }
 
 /// Waits for the client's first bytes. Returns `None` if it disconnects first.
@@ -177,7 +177,7 @@ pub(super) enum Leader {
 /// client was announced as `resumable_peer`.
 pub(super) async fn find_leader(cluster: &Cluster, client: &PassedClient, resumable_peer: &str) -> (Leader, bool) {
     let network = Sockets::default();
-    let mut next_detour = Instant::now() + DETOUR_PAUSE;
+    let mut next_detour = Instant::now() + DETOUR_INTERVAL;
     loop {
         let is_resumable = are_connections_resumable(cluster);
         if let Some(lead) = cluster.lead(0) {
@@ -207,7 +207,7 @@ pub(super) async fn find_leader(cluster: &Cluster, client: &PassedClient, resuma
         }
 
         if Instant::now() >= next_detour || cluster.is_led(0) && cluster.reached_leader(0).is_none() {
-            next_detour = Instant::now() + DETOUR_PAUSE;
+            next_detour = Instant::now() + DETOUR_INTERVAL;
             for node in cluster.others_for_clients() {
                 if let Some(wire) = pass_on(node, true).await {
                     return (Leader::There(node, wire), is_resumable);
@@ -235,20 +235,20 @@ pub(super) async fn must_drain(cluster: &Cluster, lead: LeaderTerm, from: Option
 pub(super) async fn has_departed(cluster: &Cluster, from: Option<NodeId>) {
     cluster.is_cut_off(from).await;
     planted!(HostEnv, "cluster_departure_drops_replies" => return);
-    sleep(DEPARTURE_TIME).await;
+    sleep(DRAIN_TIMEOUT).await;
 }
 
 /// Completes when no more replies are expected from `node`.
 pub(super) async fn goes_silent(cluster: &Cluster, node: NodeId) {
     cluster.is_cut_off(Some(node)).await;
-    sleep(LAST_REPLIES_TIME).await;
+    sleep(LAST_REPLIES_TIMEOUT).await;
     if cluster.links.dismissal().is_some() {
-        sleep(DEPARTURE_TIME).await;
+        sleep(DRAIN_TIMEOUT).await;
     }
 }
 
 /// Runs a session until it closes or the leader term ends. `from` is the forwarding node, if any.
-async fn serve_under<IO>(
+async fn serve_for_term<IO>(
     server: Arc<Server>,
     cluster: Arc<Cluster>,
     lead: LeaderTerm,
@@ -282,7 +282,8 @@ pub(super) fn register(
     id: Option<u64>,
 ) -> Option<Registration> {
     let PassedClient { has_tls, peer, local, .. } = client.clone();
-    let (local, user) = local.split_once(BEFORE_USER).map_or((&*local, None), |(local, user)| (local, Some(user)));
+    let (local, user) =
+        local.split_once(CERT_USER_SEPARATOR).map_or((&*local, None), |(local, user)| (local, Some(user)));
     // This node's own clients were counted when they connected.
     let clients_max = if is_passed_on { server.config().maxclients } else { usize::MAX };
     server.stats.connections.add(is_passed_on.into());
@@ -326,11 +327,11 @@ pub(crate) fn admit(server: &Arc<Server>, from: NodeId, client: PassedClient) ->
         };
         match (lead, leader) {
             (Some(lead), _) => {
-                Host::spawn("session", serve_under(server, cluster, lead, registration, wire, Some(from)))
+                Host::spawn("session", serve_for_term(server, cluster, lead, registration, wire, Some(from)))
             }
             (None, Some(leader)) => {
                 let client = PassedClient { may_detour: false, ..client };
-                Host::spawn("forward", forward_again(cluster, registration, client, from, wire, leader));
+                Host::spawn("forward", relay_to_leader(cluster, registration, client, from, wire, leader));
             }
             (None, None) => {}
         }
@@ -339,7 +340,7 @@ pub(crate) fn admit(server: &Arc<Server>, from: NodeId, client: PassedClient) ->
 
 /// Relays a client that node `from` forwarded here to the leader. On failure, closes the connection so that the client
 /// reconnects.
-async fn forward_again(
+async fn relay_to_leader(
     cluster: Arc<Cluster>,
     registration: Registration,
     client: PassedClient,

@@ -93,7 +93,7 @@ pub(super) struct ReplicaLink {
 struct Lag {
     /// The smallest lag seen so far. Only growth beyond this counts, because a replica that resumes from the backlog
     /// may start far behind.
-    least_bytes: Option<u64>,
+    baseline_bytes: Option<u64>,
     /// How long that growth has exceeded the soft limit.
     seconds: u64,
 }
@@ -102,7 +102,7 @@ impl Lag {
     /// Returns whether a replica that is `bytes` behind must be disconnected. Limits below `bytes_min` are raised to
     /// it. Must be called once a second.
     fn exceeds(&mut self, bytes: u64, limit: OutputLimit, bytes_min: u64) -> bool {
-        let grown = bytes - *self.least_bytes.insert(self.least_bytes.unwrap_or(bytes).min(bytes));
+        let grown = bytes - *self.baseline_bytes.insert(self.baseline_bytes.unwrap_or(bytes).min(bytes));
         let is_over = |bytes_max: u64| bytes_max != 0 && grown > bytes_max.max(bytes_min);
         self.seconds = if is_over(limit.soft) { self.seconds + 1 } else { 0 };
         is_over(limit.hard) || self.seconds > limit.seconds

@@ -26,9 +26,9 @@ use crate::server::table::Dispatch;
 /// merged into one entry, and applying a large entry can cost a node its leadership.
 const PARTS_UNCONFIRMED_MAX: u64 = 2;
 /// The delay before retrying a confirmation during a leadership transfer.
-const CONFIRM_PAUSE: Duration = Duration::from_millis(5);
+const CONFIRM_RETRY_DELAY: Duration = Duration::from_millis(5);
 /// The polling interval during `CLIENT PAUSE`.
-const PAUSE_CHECK: Duration = Duration::from_millis(10);
+const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Applies spooled data from the master.
 pub(super) struct Applier {
@@ -62,7 +62,7 @@ fn await_end_of_pause(replication: &Replication) -> Result<(), Error> {
         if replication.stopping.is_set() {
             return Err(Error::closed());
         }
-        replication.env.sleep(PAUSE_CHECK);
+        replication.env.sleep(PAUSE_POLL_INTERVAL);
     }
     Ok(())
 }
@@ -333,7 +333,7 @@ impl Applier {
                 self.status.members.lock().retain(|member| !unconfirmed.contains(&member.group));
                 return;
             }
-            self.replication.env.sleep(CONFIRM_PAUSE);
+            self.replication.env.sleep(CONFIRM_RETRY_DELAY);
         }
     }
 

@@ -16,11 +16,11 @@ use crate::lsm::{Value, WriteBatch};
 use crate::server::host::{Host, HostEnv, Runtime, run_blocking};
 
 /// The number of entries between clock checks.
-const STEPS: u32 = 256;
+const ENTRIES_PER_CHECK: u32 = 256;
 /// The write size at which other sessions are moved to another thread.
-const MANY_BYTES: usize = 1 << 20;
+const LARGE_WRITE_BYTES: usize = 1 << 20;
 /// The value size at which a read moves other sessions to another thread.
-const VALUE_BYTES: usize = 1 << 20;
+const LARGE_VALUE_BYTES: usize = 1 << 20;
 
 /// A store that yields to other sessions during long operations.
 pub(crate) struct YieldingStore(pub(crate) Arc<dyn Store>, pub(crate) Option<AwaitReplication>);
@@ -31,7 +31,7 @@ pub(crate) type AwaitReplication = Box<dyn Fn() -> Result<()> + Send + Sync>;
 struct YieldingWalk<'s> {
     walk: Box<dyn Walk + 's>,
     steps: u32,
-    /// When the clock was first checked, after [`STEPS`] entries.
+    /// When the clock was first checked, after [`ENTRIES_PER_CHECK`] entries.
     since: Option<Mono>,
     /// How long the iteration runs before it lets others run again.
     pause: Duration,
@@ -41,7 +41,7 @@ impl YieldingWalk<'_> {
     #[inline]
     fn step(&mut self) {
         self.steps = self.steps.wrapping_add(1);
-        if self.steps.is_multiple_of(STEPS) {
+        if self.steps.is_multiple_of(ENTRIES_PER_CHECK) {
             self.check();
         }
     }
@@ -80,7 +80,7 @@ impl Walk for YieldingWalk<'_> {
 /// Lets other sessions run if a command has read a large value.
 #[inline]
 fn check_value(value: &Option<Value>) {
-    if value.as_ref().is_some_and(|value| value.len() >= VALUE_BYTES) {
+    if value.as_ref().is_some_and(|value| value.len() >= LARGE_VALUE_BYTES) {
         Host::yield_thread();
     }
 }
@@ -123,11 +123,11 @@ impl Store for YieldingStore {
     }
 
     fn write(&self, writes: &mut WriteBatch) -> Result<Position> {
-        if writes.bytes() >= MANY_BYTES { run_blocking(|| self.0.write(writes)) } else { self.0.write(writes) }
+        if writes.bytes() >= LARGE_WRITE_BYTES { run_blocking(|| self.0.write(writes)) } else { self.0.write(writes) }
     }
 
     fn write_in_order(&self, writes: &mut WriteBatch, ordered: &mut dyn FnMut()) -> Result<Position> {
-        match writes.bytes() >= MANY_BYTES {
+        match writes.bytes() >= LARGE_WRITE_BYTES {
             true => run_blocking(|| self.0.write_in_order(writes, ordered)),
             false => self.0.write_in_order(writes, ordered),
         }
