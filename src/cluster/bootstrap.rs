@@ -164,7 +164,7 @@ mod tests {
     use crate::log::test_env::TestEnv;
     use crate::raft::StoppedLog;
 
-    /// Returns whether a power loss right after the bootstrap leaves all data.
+    /// Returns whether all data survives a power loss immediately after the bootstrap.
     fn has_all(bug: Option<&'static str>) -> bool {
         let env = TestEnv::below();
         let dir = Path::new("db");

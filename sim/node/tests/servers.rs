@@ -1,4 +1,4 @@
-//! Whole servers under simulation, in amounts that fit plain `cargo test`; `sim-node sweep` runs them without a limit.
+//! Simulates complete servers with few enough seeds for `cargo test`. Use `sim-node sweep` for longer runs.
 #![allow(clippy::disallowed_methods, reason = "reads the corpus, not a database")]
 
 use aidb_sim::Harm;
@@ -67,8 +67,8 @@ fn case_without_faults(seed: u64, topology: Topology, flags: &[&str], steps: Vec
     case
 }
 
-/// Checks that a bug is found when four connections send the same rounds, and that the seed passes without it. `|`
-/// separates rounds, `,` requests, and `#` stands for a number of its own.
+/// Asserts that `bug` is detected when four connections send the same rounds, and that the seed passes without it. `|`
+/// separates rounds, `,` separates requests, and `#` expands to a number unique to each round.
 fn finds(bug: &str, kind: &str, (topology, flags): (Topology, &[&str]), rounds: &str) {
     let step = |id: u32| {
         let round = |(number, (requests, connection)): (u32, (&str, u8))| {
@@ -202,7 +202,7 @@ fn order(request: &str) -> Action {
     Action::Order(request.to_owned())
 }
 
-/// Checks that one of the first seeds shows a bug as a violation of this `kind`, and passes without the bug.
+/// Asserts that one of the first ten seeds reports `bug` as a `kind` violation, and passes without the bug.
 fn assert_shows(bug: &str, kind: &str, case_of: impl Fn(u64, &[&str]) -> Case) {
     let violation = |seed, planted: &[&str]| Profile::Node.run(&case_of(seed, planted)).outcome.violation;
     let seed = (0..10).find(|seed| violation(*seed, &[bug]).is_some_and(|found| found.kind == kind));
@@ -269,7 +269,7 @@ fn a_killed_client_writes_nothing() {
     });
 }
 
-/// Returns whether one of the first seeds shows a bug with this one step of an operator, and passes without the bug.
+/// Returns whether some seed detects `bug` with a single operator step, and passes without the bug.
 fn step_shows(bug: &str, topology: Topology, more_flags: &[&str], action: &Action) -> bool {
     let flags = [&["scrub-every 2s", "memtable-bytes 65536", "http-port 9121"], more_flags].concat();
     let violation = |seed: u64, planted: &[&str]| {
@@ -367,7 +367,7 @@ fn cases_of_the_first_release_replay() {
     }
 }
 
-/// Lets four clients write three times as much as a cache holds. Returns whether one of them is refused.
+/// Has four clients write three times the cache's capacity, and returns whether any write was rejected.
 fn is_cache_refusing(seed: u64, planted: &[&str]) -> bool {
     let step = |id: u32| {
         let action = Action::Send((0..16).map(|key| format!("SET cached{id}.{key} {:016000} EX 3600", 0)).collect());
@@ -417,7 +417,7 @@ fn evictions_from_disk_reach_a_replica_and_survive_a_crash() {
     }
 }
 
-/// A kept case finds its bug in most of its variants. One that needs more than these depends on a schedule.
+/// Most variants of a saved case should detect its bug. A case that needs more attempts is too schedule-dependent.
 const VARIANTS_MAX: u64 = 10;
 
 /// Parses `AIDB_TEST_SHARD=I/N`. The default is a single shard.

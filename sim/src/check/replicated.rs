@@ -34,11 +34,11 @@ pub(crate) type Finding = (&'static str, String);
 const TIME: &[u8] = b"c";
 const DEADLINE: &[u8] = b"d";
 const SCHEDULE: &[u8] = b"e";
-/// The first byte of the group's keys for leases.
+/// The key prefix for leases.
 const LEASE: &[u8] = b"w";
-/// The first byte of the group's keys for the replies of `call_once`.
+/// The key prefix for stored `call_once` replies.
 const ONCE: &[u8] = b"o";
-/// The key of the revision since which the map records revisions.
+/// The key that stores the revision at which revision tracking began.
 const RECORDING: &[u8] = b"u";
 
 fn text(bytes: &[u8]) -> String {
@@ -57,28 +57,28 @@ fn revision_at(index: u64, writes: u32) -> Revision {
 #[derive(Clone, Debug)]
 pub(crate) struct ModelKey {
     pub(crate) value: String,
-    /// The name of its last put: its value, unless that put has repeated one.
+    /// Identifies the last put. This equals `value` unless the put rewrote an existing value.
     put: String,
     pub(crate) created: Revision,
     pub(crate) modified: Revision,
     deadline_ms: Option<u64>,
 }
 
-/// A committed write of the user's keys.
+/// A committed write to user keys.
 #[derive(Clone, Debug)]
 struct Committed {
     revision: Revision,
     key: String,
     value: Option<String>,
     kind: ChangeKind,
-    /// The time of the cluster before and after its entry.
+    /// The cluster time before and after the log entry.
     time_ms: (u64, u64),
-    /// The keys after it.
+    /// The map's contents after this write.
     keys: BTreeMap<String, ModelKey>,
 }
 
 impl Committed {
-    /// Returns the key and the kind of its change for a watch of `prefix`, which does not end with 0xff.
+    /// Returns the key and change kind that a watch on `prefix` sees for this write. `prefix` must not end with 0xff.
     fn seen_from(&self, prefix: &str) -> Option<(String, ChangeKind)> {
         let ChangeKind::DeleteRange { end } = &self.kind else {
             return self.key.starts_with(prefix).then(|| (self.key.clone(), self.kind.clone()));
@@ -120,10 +120,10 @@ pub(crate) struct MapHistory {
     remembered: BTreeSet<Vec<u8>>,
     /// The name of the next put, if it repeats a value.
     repetition: Option<String>,
-    /// The puts that calls have begun, by their names; and those that were refused.
+    /// The requested lifetime of every put issued so far, by put name.
     lifetimes: BTreeMap<String, Lifetime>,
     refused: BTreeSet<String>,
-    /// The place of each committed put in `writes`, by its name.
+    /// Maps each committed put's name to its index in `writes`.
     puts: BTreeMap<String, usize>,
     /// The live leases, and the leases with at least one expired key.
     leases: BTreeSet<u64>,
@@ -141,12 +141,12 @@ impl MapHistory {
         MapMoment { writes: self.writes.len(), time_ms: self.time_ms }
     }
 
-    /// Records that a call begins to put `value`.
+    /// Records that a call is about to put `value`.
     pub(crate) fn announce(&mut self, value: &str, lifetime: Lifetime) {
         self.lifetimes.insert(value.to_owned(), lifetime);
     }
 
-    /// Records that the put after that of `value`, in the same batch, repeats the value of its key.
+    /// Records that the batch that puts `value` then rewrites a key's existing value.
     pub(crate) fn announce_repetition(&mut self, value: &str, lifetime: Lifetime) {
         self.announce(&repetition_after(value), lifetime);
     }
@@ -169,7 +169,7 @@ impl MapHistory {
         }
     }
 
-    /// Adds an entry that a node applies at `now_ns`, unless another one has before.
+    /// Applies a log entry at `now_ns`. Does nothing if another node has already applied it.
     pub(crate) fn apply(&mut self, entry: &Entry, now_ns: u64) -> Result<(), Finding> {
         if entry.mark.index <= self.last_index {
             return Ok(());
@@ -297,7 +297,7 @@ impl MapHistory {
         Ok(())
     }
 
-    /// Follows the deadlines, the leases, and the records of calls.
+    /// Applies a write to an internal key, such as a deadline, lease or deduplication record.
     fn apply_record(&mut self, write: Write<'_>, (before_ms, after_ms): (u64, u64)) -> Result<(), Finding> {
         let lease_of = |key: &[u8]| Some(u64::from_be_bytes(key.strip_prefix(LEASE)?.try_into().ok()?));
         match write {
@@ -321,7 +321,7 @@ impl MapHistory {
                     return Err(("wrong-expiry", format!("{key} got a deadline that its put did not request")));
                 }
 
-                // The states since the put have the latest deadline.
+                // Backfill the new deadline into every state recorded since the put.
                 for committed in &mut self.writes[self.puts[&model.put]..] {
                     committed.keys.insert(key.clone(), model.clone());
                 }
@@ -440,7 +440,7 @@ impl MapHistory {
         Duration::from_millis(to_ms.saturating_sub(from_ms))
     }
 
-    /// Returns whether the map has a session, or the reply of a `call_once`.
+    /// Returns whether the map still stores any session or `call_once` reply.
     pub(crate) fn remembers_calls(&self) -> bool {
         !self.remembered.is_empty()
     }
@@ -451,12 +451,12 @@ impl MapHistory {
         self.visible(at, key, self.writes[at].time_ms).into_iter().any(holds)
     }
 
-    /// Returns whether a key of a lease has expired.
+    /// Returns whether any key attached to `lease` has expired.
     pub(crate) fn has_expired(&self, lease: u64) -> bool {
         self.expired_leases.contains(&lease)
     }
 
-    /// Returns whether the map has a lease, or a key that is to expire.
+    /// Returns whether the map contains any lease or expiring key.
     pub(crate) fn has_transient_data(&self) -> bool {
         !self.leases.is_empty() || self.keys.values().any(|key| key.deadline_ms.is_some())
     }
@@ -481,7 +481,7 @@ impl MapHistory {
         later.iter().find_map(|write| Some((write, write.seen_from(prefix)?)))
     }
 
-    /// Returns the revision of that change.
+    /// Returns the revision of the first change under `prefix` after `after`.
     pub(crate) fn next_revision(&self, prefix: &str, after: Revision) -> Option<Revision> {
         self.next_change(prefix, after).map(|(write, _)| write.revision)
     }

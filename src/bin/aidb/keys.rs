@@ -20,7 +20,7 @@ impl KeyFile {
         self.key_file.as_deref().map(read).transpose()
     }
 
-    /// Warns that the keys do not protect the RDB file at `path`, if there are keys.
+    /// If a key file was given, warns that the RDB file at `path` is not encrypted.
     pub(crate) fn warn_unencrypted(&self, path: &Path) {
         if self.key_file.is_some() {
             print_stderr(format_args!("aidb: warning: {} is not encrypted, since RDB files never are", path.display()));

@@ -291,7 +291,7 @@ pub(crate) fn export(options: &Export) -> Result<(), String> {
     print_line(&format!("{}: {} keys exported, {} bytes", file.display(), saved.keys, saved.bytes))
 }
 
-/// Writes the data of stopped cluster nodes to an RDB file. The first one is in `dir`.
+/// Exports stopped cluster nodes to an RDB file. `dir` is the first node's directory.
 #[cfg(all(feature = "cluster", target_os = "linux"))]
 fn export_nodes(dir: &Path, options: &Export) -> Result<(), String> {
     let Export { file, with, partial, data } = options;

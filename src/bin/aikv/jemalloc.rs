@@ -36,7 +36,7 @@ pub(crate) fn register() {
     }
 }
 
-/// Sets the time for which free pages are kept, in both existing and future arenas.
+/// Sets how long free pages are retained, in both existing and future arenas.
 fn set_decay(milliseconds: isize) {
     let present = (0..arenas::narenas::read().unwrap_or(0)).map(|arena| format!("arena.{arena}.dirty_decay_ms\0"));
     for name in ["arenas.dirty_decay_ms\0".to_owned()].into_iter().chain(present) {

@@ -102,7 +102,7 @@ pub enum FrameKind {
     Published = 7,
     /// Proxies a client connection.
     Client = 8,
-    /// A request for the whole cluster. Send it only to nodes of [protocol version](Greeting::speaks) 5.
+    /// A cluster-wide request. The receiver must support [protocol version](Greeting::speaks) 5.
     Request = 9,
     /// The reply to a request. A removed node gets one without a request.
     Reply = 10,
@@ -123,7 +123,7 @@ pub enum FramePart {
 /// Returns the frame header for `body`.
 ///
 /// # Panics
-/// It is longer than [`BODY_BYTES_MAX`].
+/// `body` is longer than [`BODY_BYTES_MAX`].
 pub fn frame_head(kind: FrameKind, body: &[u8]) -> [u8; FRAME_HEAD_BYTES] {
     part_head(kind, FramePart::Whole, body)
 }
@@ -255,7 +255,7 @@ pub enum Purpose {
 /// The fields after a [`Hello`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Greeting {
-    /// The version of the messages that the sender understands.
+    /// The protocol version that the sender supports.
     pub speaks: u32,
     /// The purpose of the connection.
     pub purpose: Purpose,
@@ -304,29 +304,29 @@ impl Greeting {
 pub struct Status {
     /// The sender's clock, in milliseconds since 1970.
     pub clock_ms: u64,
-    /// Its port for clients; 0 for none.
+    /// The client port, or 0 if there is none.
     pub port: u16,
-    /// Its port for clients that use TLS; 0 for none.
+    /// The TLS client port, or 0 if there is none.
     pub tls_port: u16,
-    /// Its port for other nodes.
+    /// The cluster bus port.
     pub link_port: u16,
-    /// Its port for clients that address this specific node; 0 for none.
+    /// The port for clients that address this specific node, or 0 if there is none.
     pub node_port: u16,
-    /// Its IP address for clients; empty if it does not know one.
+    /// The client-facing IP address, or empty if unknown.
     pub ip: String,
-    /// Its host name; empty for none.
+    /// The hostname, or empty if unset.
     pub hostname: String,
-    /// Its software version.
+    /// The sender's software version.
     pub program: String,
     /// The revision of the metadata that it has applied, 0 for none.
     pub roster: u64,
     /// The groups that it leads.
     pub leads: Vec<LedGroup>,
-    /// The bytes of its data.
+    /// The sender's data size in bytes.
     pub used_bytes: u64,
     /// The free bytes on its disk.
     pub free_bytes: u64,
-    /// Its availability zone; empty for none.
+    /// The availability zone, or empty if unset.
     pub zone: String,
     /// Checksums, by name, of the settings that should match on all nodes. Only the first 255 are sent.
     pub settings: BTreeMap<String, u32>,
@@ -341,7 +341,7 @@ pub struct LedGroup {
     pub term: u64,
     /// Whether the members match the target in the sender's metadata.
     pub is_settled: bool,
-    /// The voters that the sender reaches, itself included.
+    /// The number of voters that the sender can reach, including itself.
     pub copies: u8,
 }
 
@@ -448,24 +448,24 @@ impl PassedClient {
     }
 }
 
-/// The longest text in a frame, in bytes.
+/// Maximum length of a string field, in bytes.
 const TEXT_BYTES_MAX: usize = 255;
 
-/// Appends a text, cut off at [`TEXT_BYTES_MAX`].
+/// Appends a string, truncated to [`TEXT_BYTES_MAX`].
 pub(super) fn put_text(out: &mut Vec<u8>, text: &str) {
     let text = &text[..text.floor_char_boundary(TEXT_BYTES_MAX)];
     out.extend_from_slice(&(text.len() as u16).to_le_bytes());
     out.extend_from_slice(text.as_bytes());
 }
 
-/// Reads a text without control characters.
+/// Reads a string. Returns `None` if it is malformed or contains control characters.
 pub(super) fn take_text(from: &mut Decoder<'_>) -> Option<String> {
     let len = usize::from(from.u16()?);
     let text = std::str::from_utf8(from.take(len)?).ok()?;
     (len <= TEXT_BYTES_MAX && !text.contains(char::is_control)).then(|| text.to_owned())
 }
 
-/// Returns the body of ASK or TOLD: the number of the question, its kind or the outcome, and data.
+/// Encodes an ASK or TOLD body from the request ID, the request kind or outcome, and the payload.
 pub fn encode_ask(number: u64, kind: u8, data: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     put_u64(&mut out, number);
@@ -585,7 +585,7 @@ mod tests {
         assert_eq!(Status::decode(&[&body[..], b"later"].concat()), Some(status.clone()));
         assert_eq!(Status::decode(&body[..body.len() - 1]), None);
 
-        // Earlier versions end with the texts.
+        // Earlier versions send nothing after the software version.
         assert_eq!(Status::decode(&body[..body.len() - 53]), Some(earlier));
         let peer = "10.0.0.9:4711".to_owned();
         for (has_tls, may_detour) in [(true, false), (false, true)] {

@@ -32,7 +32,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 impl<E: Env> Databases<E> {
     // --- key locks, watches and blocked clients ----------------------------------------------------------------------
 
-    /// Acquires the locks of `plan` if all of them are free, and nobody waits for one.
+    /// Acquires the locks in `plan` if all are free and have no waiters.
     pub fn try_hold<'d>(&'d self, plan: &mut Plan) -> Option<KeyLocks<'d, E>> {
         self.locks.try_hold(plan)
     }
@@ -108,7 +108,7 @@ impl<E: Env> Databases<E> {
         self.evictor.bytes_beside()
     }
 
-    /// Returns whether there is a limit.
+    /// Returns whether a memory limit is set.
     #[inline]
     pub fn is_limited(&self) -> bool {
         self.evictor.limit().is_some()
@@ -357,7 +357,7 @@ impl<E: Env> Databases<E> {
         self.propagator.write_aside(self, writes, commands)
     }
 
-    /// Writes the history, and the position if one is given. Without a history it deletes both.
+    /// Writes the replication history and, if given, the position. Deletes both if `history` is `None`.
     pub(in crate::command) fn write_records(
         &self,
         turn: &Turn<'_, E>,
@@ -376,8 +376,7 @@ impl<E: Env> Databases<E> {
         stream_records::has_stream(&*self.store)
     }
 
-    /// Returns the position of the data in a stream, and the history of that stream; `None` if the data belongs to
-    /// none.
+    /// Returns the data's replication position and history, or `None` if it belongs to no stream.
     ///
     /// # Errors
     /// The store fails.
@@ -602,7 +601,7 @@ impl<E: Env> Databases<E> {
 
     // --- the observer of the simulator -------------------------------------------------------------------------------
 
-    /// Sets the observer, unless there is one.
+    /// Sets the observer. Only the first call has an effect.
     #[doc(hidden)]
     pub fn set_observer(&self, observer: Observer<E>) {
         self.observer.get_or_init(|| observer);

@@ -62,7 +62,7 @@ pub(super) fn sort_block_key(prefix: &[u8], number: u64) -> Vec<u8> {
 /// The epoch of each database.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Layout {
-    /// The next new epoch.
+    /// The next epoch to allocate.
     pub next_epoch: u32,
     /// The epochs, indexed by database.
     pub epochs: Vec<u32>,
@@ -90,7 +90,7 @@ impl Layout {
         match version {
             LAYOUT_VERSION => {}
             LAYOUT_VERSION_WITH_DEAD => {
-                // The dead epochs are those that no database has, so the list is not needed.
+                // Skip the list, because any epoch that no database uses is known to be dead.
                 decode_epochs(&mut decoder, next_epoch)?;
             }
             _ => return None,
@@ -163,12 +163,12 @@ pub(in crate::command) fn feature_key(name: &str) -> Vec<u8> {
     [FEATURE_PREFIX, name.as_bytes()].concat()
 }
 
-/// Returns the name in such a key.
+/// Extracts the name from a feature key.
 pub(super) fn feature_name(key: &[u8]) -> Option<&[u8]> {
     key.strip_prefix(FEATURE_PREFIX)
 }
 
-/// Returns the range of all such keys.
+/// Returns the half-open range of feature keys.
 pub(crate) fn feature_keys() -> (Vec<u8>, Vec<u8>) {
     (feature_key(""), b"\x00featurf".to_vec())
 }

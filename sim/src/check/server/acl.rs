@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 struct UserVersions {
     rules: Vec<Vec<String>>,
     register: Register,
-    /// The number of changes that have a reply. One client makes them, so the replies come in their order.
+    /// The number of changes answered so far. Replies arrive in order because a single client makes all changes.
     answered: u32,
 }
 
@@ -118,7 +118,7 @@ impl AclUsers {
         Ok(())
     }
 
-    /// Returns whether any rules of a user `since` that moment allow a channel or a pattern.
+    /// Returns whether the user may have had access to a channel or pattern at any time after `since`.
     pub(super) fn may_listen(&self, user: Option<&Vec<u8>>, since: Time, name: &[u8], is_pattern: bool) -> bool {
         let Some(user) = user else { return true };
         let allows = |rules: &[String]| selectors(rules).any(|selector| permits_channel(&selector, name, is_pattern));
@@ -162,7 +162,7 @@ fn permits(rules: &[&str], spec: &Spec, args: &Words) -> bool {
     permits_command(rules, spec) && permits_keys(rules, spec, args) && permits_channels(rules, spec, args)
 }
 
-/// The last rule about a command or one of its categories decides.
+/// Returns whether the command is allowed. The last rule that matches its name or category wins.
 fn permits_command(rules: &[&str], spec: &Spec) -> bool {
     let is_about = |name: &str| match name.strip_prefix('@') {
         Some(category) => category == "all" || category_names(spec.categories()).any(|own| own == category),
@@ -193,7 +193,7 @@ fn permits_channels(rules: &[&str], spec: &Spec, args: &Words) -> bool {
     channels.iter().all(|channel| permits_channel(rules, channel, spec.name == "psubscribe"))
 }
 
-/// One pattern must allow all uses of a key. Rules with the same pattern add up.
+/// Returns whether a single pattern grants all the required access to `key`. Rules with the same pattern are combined.
 fn permits_key(rules: &[&str], key: &[u8], reads: bool, writes: bool) -> bool {
     // A rule is `~pattern` for all uses, or `%R~pattern` or `%W~pattern` for one.
     let patterns = || rules.iter().filter_map(|rule| rule.split_once('~'));
@@ -204,7 +204,7 @@ fn permits_key(rules: &[&str], key: &[u8], reads: bool, writes: bool) -> bool {
     patterns().any(|(_, pattern)| matches(pattern.as_bytes(), key) && grants_all_uses(pattern))
 }
 
-/// A subscription to a pattern needs a rule with that very pattern, or one for all channels.
+/// Returns whether the channel is allowed. A pattern subscription requires an identical pattern or `&*`.
 fn permits_channel(rules: &[&str], name: &[u8], is_pattern: bool) -> bool {
     let covers = |allowed: &[u8]| if is_pattern { allowed == name } else { matches(allowed, name) };
     let mut allowed = rules.iter().filter_map(|rule| rule.strip_prefix('&')).map(str::as_bytes);

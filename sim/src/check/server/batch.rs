@@ -23,7 +23,7 @@ use aidb::resp::Protocol;
 use std::rc::Rc;
 
 const HOUR_US: u64 = 3_600_000_000;
-/// How often one request may queue for its locks.
+/// Maximum number of times that a request may queue for its locks.
 const QUEUEINGS_MAX: u32 = 8;
 
 /// A command that a batch has run.
@@ -34,7 +34,7 @@ pub(super) struct RanCommand {
     pub(super) args: Words,
     pub(super) reply: Reply,
     protocol: Protocol,
-    /// The blocked client that it serves.
+    /// The blocked client on whose behalf the command ran.
     served: Option<Rc<Waiter>>,
 }
 
@@ -42,7 +42,7 @@ pub(super) struct RanCommand {
 #[derive(Clone, Default)]
 pub(super) struct OpenBatch {
     place: Place,
-    /// When it had its locks: in the order of events, and by its node's clock.
+    /// The logical time at which the batch acquired its locks. `locked` holds the node's wall time at that point.
     began: Time,
     locked: WallReading,
     /// The writes that were acknowledged when it began.
@@ -53,30 +53,30 @@ pub(super) struct OpenBatch {
     /// One per command, filled in once the batch has been checked.
     ends: Vec<CommandEnd>,
     changes: Rc<[KeyChange]>,
-    /// The number of its write in the history.
+    /// The index of the batch's write in the history.
     number: Option<usize>,
-    /// Whether it comes from a master.
+    /// Whether the batch was replicated from a master.
     is_relayed: bool,
     /// Indexes of the messages that it publishes.
     messages: Vec<usize>,
 }
 
-/// The place of a command in its batch.
+/// Marks where a command ends within its batch.
 #[derive(Clone, Copy)]
 struct CommandEnd {
     /// When its changes become visible.
     unit: Time,
-    /// The number of the batch's changes up to its end.
+    /// The number of changes in the batch up to and including this command.
     changes: usize,
 }
 
 impl OpenBatch {
-    /// Returns the position of the last command that serves no blocked client.
+    /// Returns the index of the last command that did not run on behalf of a blocked client.
     fn last_own_command(&self) -> Option<usize> {
         self.commands.iter().rposition(|command| command.served.is_none())
     }
 
-    /// Records that the client of that command blocks, and returns the command.
+    /// Records that the batch's client blocked on its last command, and returns that command.
     pub(super) fn block(&mut self) -> RanCommand {
         let at = self.last_own_command().expect("a command blocks");
         self.blocks = true;
@@ -88,7 +88,7 @@ impl OpenBatch {
 struct Draft {
     content: Content,
     changes: Vec<KeyChange>,
-    /// The request and the unit of the next changes.
+    /// The request to which subsequent changes are attributed.
     request: Rc<str>,
     unit: Time,
     /// Whether a database was flushed or swapped.
@@ -176,7 +176,8 @@ impl ServerModel {
         Ok(())
     }
 
-    /// Records how far the time of a command in a cluster is from the true time, now or when its batch was `locked`.
+    /// Records a cluster command's clock error, relative to the true time now or at lock acquisition, whichever is
+    /// closer.
     fn measure_clock_error(&mut self, place: Place, locked: WallReading, seen_us: u64) {
         let true_now_us = wall(0).now_us;
         let true_locked_us = true_now_us + locked.now_us - wall(place.node).now_us;
@@ -184,11 +185,11 @@ impl ServerModel {
         self.clock_error_us = self.clock_error_us.max(error_us);
     }
 
-    /// Checks that a command has seen a time between the moment at which its batch was `locked` and now.
+    /// Checks that a command's timestamp lies between lock acquisition and now.
     fn check_time(&self, place: Place, locked: WallReading, seen_us: u64, args: &Words) -> CheckResult {
         let current = wall(place.node);
         if current.ahead_us != locked.ahead_us {
-            // The clock has stepped since the locks.
+            // The clock was stepped after the locks were acquired.
             return Ok(());
         }
         if self.has_clock_stepped && seen_us.abs_diff(current.now_us) > HOUR_US {
@@ -223,13 +224,13 @@ impl ServerModel {
         let (content, changes) = self.run_batch(place, content, &mut batch, commit)?;
         batch.changes = changes.into();
         batch.is_relayed = commit.is_relayed;
-        // The history has a relayed write already, from its master.
+        // The master has already added a replicated write to the history.
         if !batch.changes.is_empty() && !commit.is_relayed {
             batch.number = Some(self.record_write(place, &content, &batch.changes));
         }
         self.copy(place).content = Some(content);
 
-        // A transaction without data belongs to none of several groups.
+        // With multiple groups, a transaction that accesses no data belongs to no group.
         let has_data = !batch.commands.is_empty() || self.watches.iter().any(|watch| watch.place == place);
         if (self.groups == 1 || !commit.is_transaction || has_data) && !self.is_superseded(place.fiber) {
             batch.messages = self.place_messages(place, commit, batch.began);
@@ -271,7 +272,7 @@ impl ServerModel {
             has_exchange: false,
         };
 
-        // A batch without a command of its own comes from active expiry or eviction.
+        // A batch without client commands comes from active expiry or eviction.
         if batch.last_own_command().is_none() {
             self.remove_keys(place, &mut draft, commit, true)?;
         }
@@ -287,14 +288,14 @@ impl ServerModel {
         }
 
         if !commit.has_changes && changes.iter().all(|change| change.delta(self.horizon_ms) == 0) {
-            // Reads leave expired data in the store of a replica, and during a pause.
+            // Reads do not delete expired data on a replica or during a pause.
             undo(&mut content, &changes);
             changes.clear();
         }
         Ok((content, changes))
     }
 
-    /// Adds the `changes` that have led to a node's `content` to the history. Returns the number of the write.
+    /// Appends `changes` to the history and returns the write's index. `content` must already include them.
     fn record_write(&mut self, place: Place, content: &Content, changes: &Rc<[KeyChange]>) -> usize {
         let copy = self.copies.entry((place.node, place.group)).or_default();
         let branch = match copy.branch {
@@ -310,7 +311,7 @@ impl ServerModel {
         self.history.append(branch, changes.clone())
     }
 
-    /// Runs the commands of a batch, and checks that each serves the clients that wait for it.
+    /// Runs a batch's commands, and checks that they wake the right blocked clients.
     fn check_commands(
         &mut self,
         place: Place,
@@ -322,7 +323,7 @@ impl ServerModel {
         let mut offered = 0;
         for command in &batch.commands {
             if let Some(waiter) = &command.served {
-                // No client that has waited for longer may be able to take the same key.
+                // Blocked clients must be served in FIFO order for each key.
                 let name = spec_of(&command.args).map(|spec| keys_of(spec, &command.args)[0]);
                 let is_its_key = |key: &DbKey| key.0 == command.db && Some(&key.1) == name;
                 self.note_passed_over(place, &draft.content, &is_its_key, waiter.since, commit.now_ms);
@@ -505,7 +506,7 @@ impl ServerModel {
             if script_fails(&calls) { reply.error().is_some() } else { reply.elements().len() == calls.len() };
         ensure(is_right, "wrong-reply", || format!("a script returned the wrong reply; {reply} to {}", draft.request))?;
 
-        // A script that has failed has no elements, and so no effect.
+        // A failed script's reply has no elements, so none of its calls are applied.
         let mut db = script.db;
         for (args, reply) in calls.into_iter().zip(reply.elements()) {
             let writes = spec_of(&args).is_some_and(|called| called.has(WRITE)) && reply.error().is_none();
@@ -584,10 +585,10 @@ impl ServerModel {
         Ok(())
     }
 
-    /// Records the stored changes of a batch that has `ended`, for client caches and watches.
+    /// Records a committed batch's changes for the client-side caching and `WATCH` checks.
     fn note_modifications(&mut self, place: Place, changes: &[KeyChange], ended: Time) {
         for change in changes {
-            // A request counts as a whole: two swaps in one script leave the databases as they were.
+            // Only a request's net effect counts. For example, two swaps in one script cancel out.
             let is_of_request =
                 |other: &&KeyChange| other.key == change.key && Rc::ptr_eq(&other.request, &change.request);
             let first = changes.iter().find(is_of_request).unwrap_or(change);
@@ -618,7 +619,7 @@ impl ServerModel {
         }
     }
 
-    /// Passes the commands of a batch to their sessions, or `only` to one port. They may send these replies from now on.
+    /// Hands a batch's results to their sessions, which may then send them. `only` restricts this to one client port.
     fn release_replies(
         &mut self,
         place: Place,

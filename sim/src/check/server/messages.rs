@@ -19,7 +19,7 @@ const CHANNEL: u8 = b'm';
 const PATTERN: u8 = b'p';
 const SHARD_CHANNEL: u8 = b's';
 
-/// The kind of a subscription, and its channel or pattern.
+/// A subscription's kind, and its channel or pattern.
 type SubscriptionKey = (u8, Vec<u8>);
 
 /// The batch that publishes a message.
@@ -37,20 +37,20 @@ pub(super) struct Publication {
     channel: Vec<u8>,
     text: Vec<u8>,
     is_shard: bool,
-    /// The port of its client; `None` for an event.
+    /// The publishing client's port, or `None` for a keyspace event.
     author: Option<u16>,
     /// Whether it belongs to a script that fails.
     is_undone: bool,
     /// Whether its last batch was refused.
     is_refused: bool,
-    /// When it was requested.
+    /// When the client sent the request.
     begun: Time,
     begun_ns: u64,
     /// For each node, the time by which the message had been dispatched to subscribers.
     left: BTreeMap<u8, Time>,
     /// The last batch that has published it, at a master or a replica.
     batch: Option<BatchSpan>,
-    /// Its master's batch, which decides the order at all nodes.
+    /// The master's batch, which determines the delivery order on all nodes.
     origin: Option<BatchSpan>,
 }
 
@@ -77,7 +77,7 @@ impl Subscriber {
         }
     }
 
-    /// Follows the reply to a command that begins or ends one subscription.
+    /// Applies a subscribe or unsubscribe confirmation.
     pub(super) fn confirm(&mut self, reply: &Reply, now: Time) {
         let [Reply::Bulk(command), Reply::Bulk(name), _] = reply.elements() else { return };
         // The commands for patterns and shard channels begin with the same letter as their messages.
@@ -109,7 +109,7 @@ impl Publication {
         }
     }
 
-    /// Returns whether subscribers must get it before another one. Keyspace events have no order here.
+    /// Returns whether this message must be delivered before `other`. Keyspace event order is not checked.
     fn precedes(&self, other: &Publication) -> bool {
         if self.author.is_none() || other.author.is_none() {
             return false;
@@ -151,10 +151,10 @@ impl ServerModel {
         }
     }
 
-    /// Records the reply to a `PUBLISH`: its message has left the node.
+    /// Records a `PUBLISH` reply, which implies that the node has dispatched the message.
     pub(super) fn note_published(&mut self, place: Place, text: &[u8]) {
-        // The messages of a batch follow earlier ones, which may wait for another group. Later ones of its client wait
-        // with them.
+        // A batch's messages queue behind earlier ones, which may be waiting for another group. That also delays later
+        // messages from the same client.
         let is_in_own_batch = |post: &Publication| post.batch.is_some_and(|batch| batch.place.fiber == place.fiber);
         if self.groups > 1 && self.publications.iter().any(is_in_own_batch) {
             return;
@@ -243,7 +243,7 @@ impl ServerModel {
         let is_unique = candidates.len() == 1;
 
         candidates.retain(|(number, post)| {
-            // A replica that restarts, or has another master, may pass a message on again.
+            // A replica may redeliver a message after restarting or switching masters.
             let may_repeat = !post.is_from(node) && (!self.is_cluster || post.author.is_none());
             let is_new = !subscription.received.contains(number);
             !post.is_undone && !post.is_refused && post.reaches(&key) && (is_new || may_repeat)
@@ -264,7 +264,7 @@ impl ServerModel {
 
         let is_new = subscription.received.insert(number);
         let is_late = is_new && subscription.received.iter().any(|other| post.precedes(&self.publications[*other]));
-        // A link that breaks may bring the messages of another node late.
+        // A broken link may delay messages from another node.
         let is_ordered = post.is_from(node)
             || applies("messages of other nodes keep their order", ABRUPT, Nodes::All, lately(post.begun_ns));
         if is_late && is_ordered {

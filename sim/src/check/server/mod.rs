@@ -52,8 +52,8 @@ use history::WriteSet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-/// Runs its arguments as commands, whose words are separated by spaces. The command `fail` ends it with an error, and
-/// `spin` is a long `EXISTS`.
+/// A script that runs each argument as a space-separated command. `fail` raises an error, and `spin` is a slow
+/// `EXISTS`.
 pub(crate) const SCRIPT: &str = "local replies = {} for at, line in ipairs(ARGV) do local words = {} \
     for word in string.gmatch(line, '%S+') do table.insert(words, word) end \
     if line == 'fail' then error('failed') elseif line == 'spin' then words = {'exists', KEYS[1]} \
@@ -85,7 +85,7 @@ struct WallReading {
     ahead_us: i64,
 }
 
-/// The last change of a key that client caches must learn of.
+/// A key's latest change that requires a client-side cache invalidation.
 struct Modification {
     changed: Time,
     /// The end of its batch; `Time::MAX` while a load is in flight.
@@ -101,17 +101,16 @@ pub(crate) struct ServerModel {
     pub(crate) groups: usize,
     settings: BTreeMap<u8, BTreeMap<String, String>>,
     has_clock_stepped: bool,
-    /// The last moment in the order of all events.
+    /// The logical clock that orders all events.
     clock: Time,
-    /// The latest time that a batch or a clock has shown. Contents are compared without the data that has expired by
-    /// then.
+    /// The latest time seen by any batch or clock. Comparisons ignore data that has expired by then.
     horizon_ms: u64,
-    /// The largest distance between the time of a command in a cluster and the true one.
+    /// The largest difference between a cluster command's timestamp and the true time.
     pub(crate) clock_error_us: u64,
     /// Nodes suspected of acknowledging data that is not on disk.
     pub(crate) suspects: Vec<u8>,
     pub(crate) counts: Counts,
-    /// Counts the loads that have begun.
+    /// The number of loads started so far.
     pub(crate) loads: u64,
 
     reference: reference::Reference,
@@ -122,7 +121,7 @@ pub(crate) struct ServerModel {
     answered: BTreeMap<(u8, usize), Time>,
     /// The acknowledged writes, by group.
     acknowledged: BTreeMap<usize, WriteSet>,
-    /// The same writes, with the moments of their replies.
+    /// The acknowledged writes, with their reply times.
     acknowledgements: Vec<(Time, WriteSet)>,
     /// Writes that some node was allowed to discard.
     excused: WriteSet,
@@ -134,23 +133,22 @@ pub(crate) struct ServerModel {
     passed_over: BTreeMap<u32, String>,
     /// By fiber: how often its request has queued for locks.
     queueings: BTreeMap<u32, u32>,
-    /// By fiber: the port of its client.
+    /// The client port that each fiber serves.
     ports: BTreeMap<u32, u16>,
     /// The ports of clients for which a `CLIENT KILL` was sent.
     killed_ports: BTreeSet<u16>,
-    /// By the port of the client.
+    /// Sessions, keyed by client port.
     sessions: BTreeMap<u16, session::SessionModel>,
     resumable: BTreeMap<u16, resumption::ResumableConnection>,
-    /// By fiber.
+    /// Attached sessions, keyed by fiber.
     attached: BTreeMap<u32, resumption::AttachedSession>,
     waiters: Vec<Rc<waiters::Waiter>>,
     watches: Vec<watches::KeyWatch>,
     /// Each key that a fiber has ever watched.
     ever_watched: BTreeSet<(u32, content::DbKey)>,
-    /// By node and name of the key.
+    /// The latest modifications, keyed by node and key name.
     modified: BTreeMap<(u8, Vec<u8>), Modification>,
-    /// By node: the end of its `CLIENT PAUSE`. No pause counts while a `CLIENT UNPAUSE` is in flight, or if one has
-    /// overlapped it.
+    /// When each node's `CLIENT PAUSE` ends. A pause that overlaps a `CLIENT UNPAUSE` is not enforced.
     paused_until_ns: BTreeMap<u8, u64>,
     open_unpauses: u32,
     /// The time of the last reply to a `CLIENT UNPAUSE`.
@@ -210,12 +208,12 @@ impl ServerModel {
         self.copies.entry((place.node, place.group)).or_default()
     }
 
-    /// Returns the data of a group at a node, if the node serves it.
+    /// Returns a node's data for `group`, if the node serves that group.
     fn content(&self, node: u8, group: usize) -> Option<&Content> {
         self.copies.get(&(node, group))?.content.as_ref()
     }
 
-    /// Returns a setting on a node's command line; an empty string if it is not there.
+    /// Returns a node's command-line setting, or an empty string if it is unset.
     fn setting(&self, node: u8, name: &str) -> &str {
         self.settings.get(&node).and_then(|settings| settings.get(name)).map_or("", |value| value)
     }
@@ -259,7 +257,7 @@ fn views(args: &[Vec<u8>]) -> Vec<&[u8]> {
     args.iter().map(Vec::as_slice).collect()
 }
 
-/// Finds the command of a request that has the right number of arguments.
+/// Looks up a request's command. Returns `None` if it is unknown or the argument count is wrong.
 fn spec_of(args: &[Vec<u8>]) -> Option<&'static Spec> {
     let named_by = |words: usize| {
         let name = args.get(..words)?.join(&b'|');
@@ -267,7 +265,7 @@ fn spec_of(args: &[Vec<u8>]) -> Option<&'static Spec> {
         specs().get(name.as_str()).copied()
     };
 
-    // Most names are in lower case, and need no copy. The name of a subcommand has two words.
+    // Try the name as given first, since most are already lowercase. Subcommand names have two words.
     let as_given = str::from_utf8(args.first()?).ok().and_then(|name| specs().get(name).copied());
     let spec = as_given.or_else(|| named_by(1)).or_else(|| named_by(2))?;
     spec.accepts(args.len()).then_some(spec)

@@ -20,7 +20,7 @@ use aidb::command::refusals::{STORE_FAILED, STORE_REPAIRS};
 use aidb::command::registry::{REACHES, READONLY, Spec, WHOLE};
 use std::collections::{BTreeMap, VecDeque};
 
-/// A pause is enforced for half of its time, since the node's clock may be fast.
+/// Only the first half of a pause is enforced, because the node's clock may run fast.
 const ENFORCED_NS_PER_PAUSE_MS: u64 = 500_000;
 
 /// A command that a batch has run for a session.
@@ -28,17 +28,17 @@ const ENFORCED_NS_PER_PAUSE_MS: u64 = 500_000;
 pub(super) struct Execution {
     pub(super) command: RanCommand,
     pub(super) place: Place,
-    /// When its batch had the locks.
+    /// When the batch acquired its locks.
     pub(super) began: Time,
-    /// Its own moment in the order.
+    /// The logical time at which the command took effect.
     pub(super) unit: Time,
-    /// The number of its write.
+    /// The write's index in the history, if the command wrote.
     pub(super) write: Option<usize>,
     /// The writes that the node had after its batch.
     pub(super) depends_on: WriteSet,
     /// The writes that were acknowledged before its batch.
     pub(super) required: WriteSet,
-    /// The last operation of the disk at the node's last write.
+    /// The disk's operation sequence number at the node's last write.
     pub(super) disk_seq: u64,
 }
 
@@ -48,7 +48,7 @@ struct Answered<'a> {
     spec: &'a Spec,
     args: &'a Words,
     reply: &'a Reply,
-    /// As in [`Execution`]. Without a batch, both are the moment of the request.
+    /// Same as in [`Execution`]. If no batch ran, `began` and `unit` are both the request's send time.
     began: Time,
     unit: Time,
 }
@@ -86,7 +86,7 @@ impl ClientCache {
         self.has("BCAST") && (prefixes.peek().is_none() || prefixes.any(|prefix| key.starts_with(prefix)))
     }
 
-    /// Returns the moment up to which the client knows the changes of a key; `None` if it does not cache the key.
+    /// Returns the time up to which the client has seen changes to `key`, or `None` if it does not cache the key.
     fn known_until(&self, key: &[u8]) -> Option<Time> {
         if !self.is_broadcast(key) {
             return self.read.get(key).copied();
@@ -100,21 +100,21 @@ impl ClientCache {
 #[derive(Clone, Default)]
 pub(super) struct SessionModel {
     pub(super) place: Place,
-    /// The requests without a reply, each with the moment at which it was sent.
+    /// Pending requests, with their send times.
     requests: VecDeque<(Time, Words)>,
-    /// The time at which the first of them was sent, or an earlier one.
+    /// A lower bound on the oldest pending request's send time.
     asked_ns: u64,
-    /// The commands that batches have run, and whose replies it has not sent yet.
+    /// Executed commands whose replies have not been sent yet.
     executions: VecDeque<Execution>,
     last_write: Option<Execution>,
     /// The bytes on their way to the client.
     unread: Vec<u8>,
-    /// How many of them the client needs for the reply to the last write.
+    /// How many more bytes the client must read to get the last write's reply.
     owed_bytes: usize,
     /// Whether an error has left a write's outcome unknown.
     is_in_doubt: bool,
     db: usize,
-    /// The databases that a transaction has selected before the storage refused it.
+    /// Databases that may be selected, because a transaction containing `SELECT` hit a storage error.
     doubtful_dbs: Vec<usize>,
     /// The requests of the open transaction.
     queue: Option<Vec<Words>>,
@@ -133,7 +133,7 @@ pub(super) struct SessionModel {
     is_replaying: bool,
     /// When the request being checked was sent.
     answering: Time,
-    /// When the last request was sent whose reply was checked and then rolled back.
+    /// The send time of the last request whose reply was checked and then rolled back.
     rolled_back: Time,
     /// When an attachment last broke. The messages of earlier requests may be dropped.
     pub(super) doubted: Time,
@@ -223,7 +223,7 @@ impl ServerModel {
     pub(crate) fn check_closed(&self, port: u16) -> CheckResult {
         let Some(session) = self.sessions.get(&port) else { return Ok(()) };
         if session.user.is_some() {
-            // A change of its user may end a connection at any time.
+            // An ACL change may close an authenticated connection at any time.
             return Ok(());
         }
 
@@ -250,7 +250,7 @@ impl ServerModel {
             session.unread.extend(frame);
             crate::host::log(|| format!("sends to port {port}: {:.100}", reply.to_string()));
 
-            // RESP2 has no type for pushes, so each array of a subscriber may be one.
+            // RESP2 has no push type, so any array sent to a subscriber may be a push.
             let may_be_push = frame.starts_with(b">") || session.subscriber.is_listening();
             let push_kind = if may_be_push { reply.elements().first().and_then(Reply::bytes) } else { None };
             match push_kind {
@@ -276,7 +276,7 @@ impl ServerModel {
         }
 
         if let Some(text) = reply.error() {
-            // A change of the libraries has an error of its own after a failed sync.
+            // `FUNCTION` commands report a failed sync with a different error.
             session.is_in_doubt |=
                 code(text) == "MISCONF" || (args[0] == b"FUNCTION" && has_bad_disk(session.place.node));
         }
@@ -292,7 +292,7 @@ impl ServerModel {
         self.check_result(session, sent, &args, reply)?;
         let has_succeeded = reply.error().is_none();
         if has_succeeded && name.ends_with("subscribe") && args.len() > 2 {
-            // Each channel has a reply of its own, so the request stays open for the other ones.
+            // Each channel gets a separate reply, so the request stays pending for the remaining channels.
             session.requests.push_front((sent, [&args[..1], &args[2..]].concat()));
         }
 
@@ -347,7 +347,7 @@ impl ServerModel {
         let needs_batch = find_command(&views(args)).is_some() || spec.has(REACHES);
 
         if spec.has(WHOLE) && self.groups > 1 {
-            // It runs in each group that the node leads, and has one reply.
+            // The command runs in every group that the node leads, but produces a single reply.
             session.executions.retain(|execution| execution.command.args != *args);
         } else if let Some(at) = self.find_execution(session, answered) {
             session.skip(at)?;
@@ -384,7 +384,7 @@ impl ServerModel {
         Ok(())
     }
 
-    /// Returns the position of the first execution that has given a reply.
+    /// Returns the index of the first execution that matches the request and its reply.
     fn find_execution(
         &self,
         session: &SessionModel,
@@ -460,12 +460,12 @@ impl ServerModel {
         Ok(())
     }
 
-    /// Checks that an error of memory or of the storage has a cause.
+    /// Checks that an out-of-memory or storage error has a legitimate cause.
     fn check_error(&self, node: u8, spec: &Spec, text: &str) -> CheckResult {
         let has_cause = if code(text) == "OOM" {
             !self.setting(node, "maxmemory").is_empty()
         } else if let Some(values) = STORE_FAILED.values(text) {
-            // The store of a group goes away when its leader is deposed, or stops.
+            // A group's store becomes unavailable when its leader is deposed or shuts down.
             let is_gone = [Error::not_leader(), Error::closed()].iter().any(|error| values[0] == error.to_string());
             has_bad_disk(node) || (self.is_cluster && is_gone)
         } else {
@@ -483,7 +483,7 @@ impl ServerModel {
         ensure(args[1..].iter().all(is_watched), "wrong-watch", || format!("a key is not watched; {}", show(args)))
     }
 
-    /// Follows an invalidation of some `keys`; null stands for all.
+    /// Applies an invalidation message. A null `keys` invalidates everything.
     fn invalidate(&mut self, session: &mut SessionModel, keys: &Reply) {
         let now = self.tick();
         let Some(cache) = &mut session.cache else { return };
@@ -545,7 +545,7 @@ impl SessionModel {
         }
     }
 
-    /// Removes the request that a reply answers. Returns it with the moment at which it was sent.
+    /// Pops the request that `reply` answers, along with its send time.
     fn take_request(&mut self, reply: &Reply) -> Result<(Time, Words), (&'static str, String)> {
         // Workloads send only well-formed requests of known commands.
         let is_garbled = |text: &str| text.starts_with("ERR Protocol") || text.starts_with("ERR unknown command");
@@ -555,7 +555,7 @@ impl SessionModel {
         }
     }
 
-    /// Follows `RESET`.
+    /// Applies `RESET`.
     fn reset(&mut self) {
         self.db = 0;
         self.user = None;

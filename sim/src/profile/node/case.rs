@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 pub const MASTER: u8 = 0;
 /// A placeholder for a running node that held a replica but led no group when the operator last checked.
 pub const FOLLOWER: u8 = u8::MAX;
-/// Numbers that name every node.
+/// A range that covers every node number.
 pub(super) const ALL_NODES: std::ops::RangeInclusive<u8> = 1..=crate::runtime::scheduler::NODES_MAX as u8;
 
 /// The servers of a run.
@@ -23,9 +23,9 @@ pub enum Topology {
     Replicas(u8),
     /// A cluster. More nodes may join.
     Cluster {
-        /// The number of its initial nodes.
+        /// The initial node count.
         nodes: u8,
-        /// The number of its groups of slots.
+        /// The number of slot groups.
         groups: u8,
     },
 }
@@ -100,11 +100,11 @@ pub enum Stop {
     Shutdown,
     /// SIGKILL.
     Kill,
-    /// Its machine loses power.
+    /// The machine loses power.
     PowerLoss,
 }
 
-/// The actions of clients, and then those of operators.
+/// A client or operator action. Client actions are listed first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Action {
@@ -158,11 +158,11 @@ pub enum Action {
     Mute,
     /// Connects to the node as impostors posing as its peers.
     Intrude,
-    /// Starts a new node, which joins by its flag, or by `CLUSTER MEET` if true.
+    /// Starts a new node. It joins with `CLUSTER MEET` if the flag is set, and through its command line otherwise.
     Join(bool),
-    /// Asks the node to forget another one; if true, one that is down, if there is any.
+    /// Tells the node to forget a peer. If the flag is set, prefers a peer that is down.
     Forget(u8, bool),
-    /// Replaces the node's directory by an empty one; if true, all nodes lose power at that moment.
+    /// Empties the node's directory. If the flag is set, all nodes lose power at the same time.
     Wipe(bool),
     /// Replaces the node's directory by the copy from before its last start.
     Restore,
@@ -188,7 +188,7 @@ pub enum Action {
     Failover,
     /// Sends an admin request with space-separated arguments. `@replica0` expands to the first replica's address.
     Order(String),
-    /// Makes the first of these nodes the master. The others follow it, or each other in a chain if true.
+    /// Makes the first listed node the master. The others replicate from it directly, or in a chain if the flag is set.
     Arrange(Vec<u8>, bool),
     /// Starts the first action and, after a delay in milliseconds, the second on the same node.
     Beside(Box<Action>, u32, Box<Action>),
@@ -221,7 +221,7 @@ impl Action {
     }
 }
 
-/// The reason why the write of a client has not run yet.
+/// What is delaying a client's write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Obstacle {
@@ -244,7 +244,7 @@ pub struct Talk {
     pub rounds: Vec<Round>,
 }
 
-/// Requests that are sent together, once their connection has all earlier replies.
+/// Requests that are pipelined once their connection has received all earlier replies.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Round {
     /// The number of the connection.
@@ -314,7 +314,7 @@ pub enum DiskFault {
 pub enum Trouble {
     /// Table reads fail on all nodes for a few seconds. If the flag is set, the nodes restart meanwhile.
     ReadErrors(bool),
-    /// One read of each node returns a wrong bit; if true, while they restart.
+    /// One read on each node returns a flipped bit. If the flag is set, this happens during a restart.
     GarbledReads(bool),
     /// The node's reads of tables hang.
     HangingReads,
@@ -358,7 +358,7 @@ pub enum Interruption {
     Crash,
     /// The leader is isolated.
     Partition,
-    /// The same, while the clients are connected to the leader itself.
+    /// The leader is isolated while the clients are connected directly to it.
     OwnPartition,
     /// The links break with replies in flight, and the clients' node notices late.
     LostReplies,
@@ -372,7 +372,7 @@ pub enum Interruption {
 pub enum Removal {
     /// `DEL`.
     Delete,
-    /// Short values take their place.
+    /// The values are overwritten with short ones.
     Overwrite,
     /// They expire.
     Expire,
@@ -383,18 +383,18 @@ pub enum Removal {
 pub enum TargetFault {
     /// Flips a bit in the chunk selected by the number.
     Rot(u32),
-    /// Its share is not mounted for a while.
+    /// The target is temporarily unmounted.
     Vanish,
-    /// It refuses deletes for a while; if true, only those of manifests.
+    /// The target temporarily rejects deletes. If the flag is set, only manifests are affected.
     RefuseDeletes(bool),
 }
 
 /// A setting on the command line.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Flag {
-    /// The node that gets it; `None` for all.
+    /// The node to configure, or `None` for all nodes.
     pub node: Option<u8>,
-    /// Its name, a space, and its value.
+    /// The name and value, separated by a space.
     pub text: String,
 }
 
@@ -431,7 +431,7 @@ pub struct Workload {
     pub is_hasty: bool,
     /// How long clients wait for a reply.
     pub patience_ms: u32,
-    /// The longest time until a crashed node starts again.
+    /// Maximum delay before a crashed node restarts.
     pub away_ms_max: u32,
     /// The node that loses power after recovery, which a cluster must tolerate. Outside a cluster, all nodes are
     /// killed.

@@ -27,7 +27,7 @@ const FILLS_MAX: u32 = 3;
 const FILL_TIMEOUT_MS: u32 = 5000;
 /// Time limit for writes to resume once disk space is available.
 const RESUMED_SECONDS: u32 = 15;
-/// The start of each value in the table that rots.
+/// The value prefix that lets faults locate the table to corrupt.
 const VALUE_START: &str = "THIS-MAY-ROT:";
 
 /// Checks a coverage point at which a node automatically discards data.
@@ -98,7 +98,7 @@ impl Client {
         }
     }
 
-    /// Writes a table with many blocks. Returns whether that has succeeded.
+    /// Writes a table with many blocks, and returns whether it succeeded.
     fn fill_table(&mut self, step: StepId) -> bool {
         let mut request = command("MSET");
         for key in 0..200 {
@@ -130,8 +130,7 @@ impl Client {
         self.env.sleep(5 * SECOND);
     }
 
-    /// Checks that servers with data on disk accept writes again by themselves, after another program has filled all
-    /// disks for a while.
+    /// Temporarily fills all disks, and checks that disk-backed servers resume accepting writes automatically.
     fn fill_disks(&mut self, step: StepId) {
         let master = self.shared.pick(MASTER);
         let members = self.shared.members();
@@ -147,7 +146,7 @@ impl Client {
             self.ballast((step + more, master), BALLAST_BYTES);
         }
         for node in &members {
-            // These may fail, and must then leave the earlier files as they are.
+            // These commands may fail, but must leave the existing files intact.
             let _ = self.save(*node, false);
             self.ask_node(*node, "BGREWRITEAOF");
         }
@@ -155,7 +154,7 @@ impl Client {
         set_quota(None);
         self.env.tell(|| "all disks have space again".to_owned());
 
-        // An append-only file is tried again only once a minute.
+        // A failed AOF is retried only once a minute, so skip in-memory servers.
         if members.iter().all(|node| setting(&self.shared, *node, "engine") != "memory") {
             let is_served = (0..RESUMED_SECONDS).any(|_| self.write_for(master, 1000).is_some());
             if self.is_calm("writes resume after a full disk") && !is_served {
@@ -171,7 +170,7 @@ impl Client {
         self.write_for(self.shared.pick(MASTER), 6000);
     }
 
-    /// Checks that a node becomes unready while its reads hang, and that the others of its cluster take over.
+    /// Checks that a node becomes unready while its reads hang, and that its peers take over.
     fn hang_reads(&mut self, node: u8) {
         let before = self.env.delayed_syncs(node);
         self.env.cast(node, Spell::ReadsHang, 10 * SECOND);
@@ -226,7 +225,7 @@ impl Client {
         }
 
         for node in self.shared.members().into_iter().filter(|node| Some(*node) != empty) {
-            // Each node loses other keys.
+            // Corrupt different keys on each node.
             let thousandths = 250 * u16::from(node);
             self.env.harm_text(node, VALUE_START.as_bytes(), thousandths);
         }
@@ -261,7 +260,7 @@ impl Client {
             self.env.violation("no-progress", "a write stall causes an election");
         }
 
-        // A shrunk case may lack the port of the probes.
+        // Shrinking may have removed the HTTP port flag.
         let has_probes = self.shared.workload().has_flag(HTTP_FLAG);
         if has_probes && self.is_calm("a write stall leaves nodes ready") && unready_rounds > 1 {
             self.env.violation("no-progress", "a write stall makes all nodes unready");
@@ -274,7 +273,7 @@ impl Client {
         let holders = self.shared.nodes_where(|node_state| node_state.has_copies);
         let [stopped, asked, _] = holders[..] else { return };
 
-        // The voters of the meta group follow the copies.
+        // Give the meta group's voters time to move to the nodes that hold replicas.
         self.env.sleep(3 * SECOND);
         for node in spares {
             self.stop(node, Stop::Kill, ns_after(13_000));

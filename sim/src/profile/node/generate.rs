@@ -29,7 +29,7 @@ use std::collections::BTreeSet;
 
 /// A run with more steps counts as a livelock.
 const STEPS_MAX: u64 = 100_000_000;
-/// The longest stall of a disk: longer than an election.
+/// Maximum disk stall, chosen to outlast an election.
 const STALL_NS_MAX: u64 = 3_000_000_000;
 /// Duration of a membership change, in multiples of the maximum latency.
 const MEMBERSHIP_CHANGE_TRIPS: u64 = 8;
@@ -50,7 +50,7 @@ const NODE_NUMBERS: u32 = 60;
 /// The fault that deposes a leader.
 const ISOLATE: Blow = Blow::Isolate(2500);
 
-/// The ways in which a server outside a cluster stores its data.
+/// Storage configurations for standalone servers.
 const IN_MEMORY_WITH_LOG: &[&str] = &["engine memory", "appendonly yes", "save "];
 const IN_MEMORY_WITH_BOTH: &[&str] = &["engine memory", "appendonly yes", "save 1 5", "aof-use-rdb-preamble no"];
 const IN_MEMORY_WITH_SNAPSHOTS: &[&str] = &["engine memory", "save 1 1"];
@@ -108,20 +108,20 @@ enum Marks {
 /// A run's targeted faults cycle through these sets of coverage points.
 const MARKS_IN_TURN: [Marks; 4] = [Marks::Server, Marks::Server, Marks::Frequent, Marks::Storage];
 
-/// The state of the target at a backup.
+/// The target's condition during a backup.
 #[derive(Clone, Copy)]
 enum TargetState {
     Rotten,
     Vanished,
     RefusingDeletes,
-    /// It may still be nearly full.
+    /// The target works, but may be nearly full.
     Sound,
 }
 
 const TARGET_STATES: [(TargetState, u64); 4] =
     [(TargetState::Rotten, 2), (TargetState::Vanished, 1), (TargetState::RefusingDeletes, 1), (TargetState::Sound, 4)];
 
-/// The choices of a seed.
+/// Makes the random choices for one seed.
 struct Generator {
     random: Salted,
     topology: Topology,
@@ -198,7 +198,7 @@ fn old_nodes(random: &mut Salted, topology: Topology) -> Vec<u8> {
     (1..=topology.nodes()).filter(|node| *node == last || random.one_in(2)).collect()
 }
 
-/// Chooses the topics of a seed's conversations. A cluster has more of them, since it has few seeds.
+/// Picks a seed's conversation topics. Clusters get more topics because fewer seeds run them.
 fn topics(random: &mut Salted, topology: Topology) -> Vec<Topic> {
     use Topic::{Block, Cache, Expired, Flood, Messages, Pipeline, Script, Transaction, Upkeep, User, Wait, Watch};
 
@@ -293,13 +293,13 @@ impl Generator {
         1 + self.below(NODE_NUMBERS) as u8
     }
 
-    /// Returns the node with a `role`, or else any one.
+    /// Returns `role` if it is set, or a random node otherwise.
     fn node_with(&mut self, role: Option<u8>) -> u8 {
         let any = self.node();
         role.unwrap_or(any)
     }
 
-    /// Switches about half of the weights off, but not all.
+    /// Zeroes about half of the weights, keeping at least one.
     fn thin_out<T: Copy + PartialEq>(&mut self, table: &mut [(T, u64)]) {
         let kept = self.random.choose(table);
         for (kind, weight) in table {
@@ -438,8 +438,7 @@ impl Generator {
         Blow::Disk(self.one_of(&faults))
     }
 
-    /// Gives the servers a target and an HTTP port. Backups run beside the operator steps, or in place of
-    /// snapshots.
+    /// Configures a backup target and an HTTP port. Backups run concurrently with operator steps or replace snapshots.
     fn add_backups(&mut self, workload: &mut Workload) {
         workload.flags.extend([backups::TARGET_FLAG, backups::HTTP_FLAG].map(Flag::for_all));
         for setting in settings::generate_all_with(&mut self.random, Need::BackupTarget) {
@@ -496,7 +495,7 @@ impl Generator {
             return self.one_of(&APPLICATIONS).to_vec();
         }
 
-        // About half of a mix are conversations.
+        // Conversations make up about half of a mixed workload.
         let total = total_weight(&mixed);
         for (kind, weight) in &mut mixed {
             if *kind == RequestKind::Talk {
@@ -523,10 +522,10 @@ impl Generator {
 
         let mut ops = Vec::new();
         for id in 0..count {
-            // Half of the requests follow the one before at once.
+            // Half of the requests are sent without a pause.
             let pause_ms = if self.one_in(2) { 0 } else { self.below(3 * length_ms * clients / count) };
             let action = self.request(&kinds, keys, id);
-            // With a focus the first client never waits, so that it writes while the others do.
+            // In a focused run, the first client never blocks, so that it can write while the others are blocked.
             let client = match action {
                 Action::Pop(..) | Action::Listen(_) if self.focus.is_some() => 1 + self.below(clients - 1),
                 Action::Push(_) | Action::Lease(_) if self.focus.is_some() => 0,
@@ -585,7 +584,7 @@ impl Generator {
     fn talk(&mut self, id: u32) -> Action {
         if self.is_touring && self.one_in(2) {
             self.request_generator.choose_commands();
-            // The flags of the run depend on its ballast, so that topic stays.
+            // Keep the ballast topic, because the run's flags depend on it.
             self.topics.retain(|topic| *topic == Topic::Ballast);
             self.topics.extend(topics(&mut self.random, self.topology));
         }
@@ -605,7 +604,7 @@ impl Generator {
         table
     }
 
-    /// Returns the steps of the operators, whose numbers follow those of the `clients`.
+    /// Generates the operator steps. Operators are numbered after the clients.
     fn operations(&mut self, length_ms: u32, clients: u32) -> Vec<(u8, Op)> {
         let kinds = self.operation_kinds();
         let operators = if self.is_gentle { 1 } else { self.one_of(&[1, 1, 2]) };
@@ -704,13 +703,13 @@ impl Generator {
         };
 
         if self.topology.has_replicas() && !self.is_gentle && !self.one_in(4) {
-            // Replicas lag when it begins.
+            // Make the replicas lag when the operation starts.
             return vec![beside(Action::Cut(ALL_NODES.collect(), 500, true), 0, operation)];
         }
         vec![operation]
     }
 
-    /// An upgrade restarts one node after the other.
+    /// Generates the restarts for a rolling upgrade.
     fn upgrade(&mut self, restart: Action) -> Vec<Action> {
         let restarts = self.one_of(&[1, 3]);
         let mut actions = vec![restart.clone()];
@@ -720,7 +719,7 @@ impl Generator {
         actions
     }
 
-    /// Saves, and loads the saved file. The server may die before its log has the loaded data.
+    /// Generates a save and a reload. The server may be killed before the reloaded data reaches its log.
     fn reload_saved_file(&mut self, reload: Action) -> Vec<Action> {
         let delay_ms_max = self.one_of(&[2, 10, 50, 200]);
         let delay_ms = self.below(delay_ms_max);
@@ -753,7 +752,7 @@ impl Generator {
         }
     }
 
-    /// To replace machines, new ones join, and old ones are stopped and forgotten.
+    /// Generates a machine replacement, in which new nodes join and old ones are stopped and forgotten.
     fn replace_machines(&mut self, forget: Action) -> Vec<Action> {
         let joins = vec![Action::Join(false); self.one_of(&[0, 1, 2, 2])];
         let stop = Action::Stop(self.one_of(&[Stop::Terminate, Stop::Kill, Stop::PowerLoss]), None);
@@ -926,7 +925,7 @@ impl Generator {
     fn all_faults(&mut self, seed: u64) -> FaultConfig {
         let faults = FaultConfig::survivable(seed);
         FaultConfig {
-            // A start alone has hundreds of operations.
+            // Startup alone takes hundreds of operations.
             crash: self.rate(&[0, 0, 200, 1000, 3000]),
             frame_lost: self.rate(&[0, 0, 300, 3000]),
             frame_late: self.rate(&[0, 0, 300]),

@@ -108,7 +108,7 @@ pub fn run(case: &Case) -> Run {
     run_counting(case).0
 }
 
-/// As [`run`]; also returns how often each rule was applied.
+/// Like [`run`], but also returns how often each rule was applied.
 pub(super) fn run_counting(case: &Case) -> (Run, RuleCounts) {
     match &case.workload {
         Workload::Node(workload) => drive::run(&case.world, workload),
@@ -119,7 +119,7 @@ pub(super) fn run_counting(case: &Case) -> (Run, RuleCounts) {
     }
 }
 
-/// Bugs of the Raft layer that show in replies.
+/// Planted Raft bugs that are visible in client replies.
 const FOUND_BELOW: [&str; 2] = ["raft_ack_before_sync", "raft_reply_before_commit"];
 
 /// Returns the bugs that can be planted.

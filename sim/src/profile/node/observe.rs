@@ -45,10 +45,10 @@ const BULK_WORK: [&str; 8] = [
 /// Number of initial hits of such a coverage point that trigger a write burst.
 const BURSTS_MAX: u32 = 3;
 
-/// Asks the observer of the world for the state of its run.
+/// An event that retrieves the run's shared state from the observer.
 struct Lookup(Cell<Option<Shared>>);
 
-/// Returns the state of the run that the calling fiber belongs to, unless that is being killed.
+/// Returns the current run's shared state, or `None` if the calling fiber is being killed.
 pub(super) fn current() -> Option<Shared> {
     let lookup = Lookup(Cell::new(None));
     SimEnv::RUNNING.observe(&lookup);
@@ -130,7 +130,7 @@ fn on_metadata_event(shared: &Shared, node: u8, event: &dyn Any) {
     } else if let Some(event) = event.downcast_ref::<LeaseEvent>() {
         let is_upgrading = shared.was_upgrading(shared.with(|state| state.tick()));
         shared.with(|state| match *event {
-            // The leader need not know of a lease from that time, which may outlast the upgrade.
+            // The leader may be unaware of a lease granted mid-upgrade, and that lease may outlast the upgrade.
             LeaseEvent::Renewed(_) if is_upgrading => {}
             LeaseEvent::Renewed(until) => state.leases.note_lease(node, until.0),
             LeaseEvent::Acknowledged(cluster, revision) => state.leases.note_acknowledged(cluster, revision),
@@ -143,7 +143,7 @@ fn on_metadata_event(shared: &Shared, node: u8, event: &dyn Any) {
     }
 }
 
-/// Passes an event of a node's databases to the model.
+/// Forwards a database event to the model.
 fn on_event(databases: &Databases<SimEnv>, event: Observed<'_>) {
     let (Caller::Fiber(world, fiber), Some(shared)) = (caller(), current()) else { return };
     let group = shared.with(|state| part_of(databases.slots().start, state.model.groups));
@@ -252,7 +252,7 @@ fn snapshot_concurrently(shared: &Shared, node: u8) {
 
         let loads_before = loads();
         let Ok(Some(content)) = read(&|| databases.freeze(0)) else { return };
-        // A load that has begun meanwhile may have replaced a part of the data.
+        // A concurrent load may have replaced part of the data.
         if is_serving() && loads() == loads_before {
             let verdict = shared.with(|state| state.model.check_backup(content, 0));
             report(verdict.map_err(|why| ("backup-gap", why)));

@@ -26,7 +26,7 @@ const REMAINDER: u64 = 4;
 const BEYOND_GARBAGE: u8 = 100;
 const BEYOND_BUDGET: u8 = 150;
 const REMOVALS: [Removal; 4] = [Removal::Delete, Removal::Delete, Removal::Overwrite, Removal::Expire];
-/// The settings that keep the data of a server in memory.
+/// The settings that configure an in-memory server.
 const OF_MEMORY: [&str; 5] = ["engine", "appendonly", "save", "maxmemory", "maxmemory-policy"];
 
 /// The kinds of [`Trouble`].
@@ -53,7 +53,7 @@ enum TroubleKind {
     ScaleDown,
 }
 
-/// Lists the kinds that suit a topology, each as often as its weight.
+/// Lists the scenarios for a topology. Repeated entries are picked more often.
 fn kinds(topology: Topology) -> &'static [TroubleKind] {
     use TroubleKind::{
         DamagedFile, FormerRelease, FullCaches, FullDisks, GarbledReads, HangingReads, HangingSyncs, Import,
@@ -170,7 +170,7 @@ pub(super) fn add_flags(workload: &mut Workload, trouble: Trouble, random: &mut 
     if matches!(trouble, Trouble::Turnover(..)) {
         // Sending megabytes in short socket writes would take minutes.
         workload.segment_bytes_max = None;
-        // As in production, small writes do not fill a memtable while space has to come back.
+        // As in production, small writes must not fill a memtable while space is waiting to be reclaimed.
         workload.flags.push(Flag::for_all("memtable-bytes 262144"));
     }
     if needs_tables {
@@ -195,7 +195,7 @@ pub(super) fn add_pulse(workload: &mut Workload) {
     insert(workload, 0, Op { pause_ms: 0, node: MASTER, action: Action::Pulse });
 }
 
-/// Inserts a step of a further client.
+/// Inserts a step that runs on a new client.
 pub(super) fn insert(workload: &mut Workload, at: usize, op: Op) {
     let mut last_id: StepId = 0;
     let mut last_client = 0;

@@ -129,7 +129,7 @@ const ONLY_AT_START: &[(&str, &str)] = &[
     ("scrub-every", "runs that inject corruption rely on the scrub"),
 ];
 
-/// A property of a run, without which some settings are refused or harmful.
+/// A prerequisite without which a setting would be rejected or harmful.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Need {
     BackupTarget,
@@ -175,7 +175,7 @@ struct Setting {
 }
 
 impl Setting {
-    /// Returns its name, a space, and a value.
+    /// Returns the setting's name and a random value, separated by a space.
     fn generate(&self, random: &mut Salted) -> String {
         let at = random.below(self.values.len() as u64) as usize;
         format!("{} {}", self.name, self.values[at])
@@ -189,7 +189,7 @@ fn row<T: Copy>(table: &[(&str, T)], name: &str) -> Option<T> {
 /// Lists the settings that runs may randomize.
 ///
 /// # Panics
-/// A table here names no setting of the server, or a setting has no values.
+/// A table in this file lists an unknown setting, or a setting has no candidate values.
 fn candidates() -> &'static [Setting] {
     static CANDIDATES: OnceLock<Vec<Setting>> = OnceLock::new();
     let Some(program) = Program::installed() else { return &[] };

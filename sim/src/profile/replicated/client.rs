@@ -108,7 +108,7 @@ pub(super) fn remove_keys(data: &mut Data<'_>, argument: &[u8]) -> Result<Vec<u8
     Ok(Vec::new())
 }
 
-/// Returns the end of the range that has only `key`.
+/// Returns the exclusive end of the range containing only `key`.
 fn end_of(key: &str) -> String {
     format!("{key}\0")
 }
@@ -173,7 +173,7 @@ impl StepChoices {
 }
 
 impl MapClient {
-    /// Runs a step. An error asks the process to end.
+    /// Runs a step. An error tells the process to exit.
     pub(super) fn step(&self, id: StepId, action: Action) -> Result<()> {
         let env = self.node.env();
         env.tell(|| format!("step {id} begins: {action:?}"));
@@ -219,7 +219,7 @@ impl MapClient {
         self.enforce(if holds { Ok(()) } else { Err((kind, message())) });
     }
 
-    /// Returns a value that no other put has.
+    /// Generates a unique value and registers it with the model.
     fn new_value(&self, choices: &mut StepChoices, lifetime: Lifetime) -> String {
         choices.values += 1;
         let value = format!("{}.{}", choices.id, choices.values);
@@ -263,7 +263,7 @@ impl MapClient {
 
         let mut batch = WriteBatch::new();
         batch.put(key, &values[0]);
-        // The log grows by deletes of long keys, for which the model keeps no values.
+        // Grow the log by deleting long keys, so that the model has no large values to store.
         for _ in 0..self.run.workload.ballast_bytes / 50_000 {
             batch.delete([b'~'; 50_000]);
         }
@@ -517,7 +517,7 @@ impl MapClient {
         Ok(())
     }
 
-    /// Attaches one of the usual keys to a lease, and one that nobody else writes.
+    /// Attaches two keys to a lease: a contended key, and one that is unique to this step.
     fn attach(&self, choices: &mut StepChoices, lease: &Lease<SimEnv>) -> Result<()> {
         let values = [(); 2].map(|()| self.new_value(choices, Lifetime::Lease(lease.id().0)));
         let key = choices.one_of(&KEYS);
@@ -603,8 +603,8 @@ impl MapClient {
         Ok(())
     }
 
-    /// Takes up to `count` changes from the node's watch, unless another client is using it. With `restarts_watch`, a
-    /// new watch goes on from the revision of the last one.
+    /// Takes up to `count` changes from the node's watch, unless another client is using it. If `restarts_watch` is
+    /// set, a new watch resumes from the previous watch's revision.
     fn watch(&self, count: u64, restarts_watch: bool) -> Result<()> {
         let handles = &self.handles;
         if handles.is_watching.replace(true) {

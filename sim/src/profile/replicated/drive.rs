@@ -28,14 +28,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const SHORT_RETENTION: Duration = Duration::from_secs(2);
 const LONG_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
-/// A step that a client has not begun: its number, its pause and its action.
+/// The ID, delay and action for a step that has not started yet.
 type OpenStep = (StepId, Duration, Action);
 
-/// The state of a run that survives its nodes. It is never borrowed across an operation of the environment.
+/// Run state that survives node crashes. It is never borrowed across an environment call.
 pub(super) struct MapRun {
     pub(super) seed: u64,
     pub(super) workload: Workload,
-    /// The time for which the map remembers sessions and the keys of `call_once`.
+    /// How long the map retains sessions and `call_once` keys.
     pub(super) call_retention: Duration,
     pub(super) history: RefCell<MapHistory>,
     /// The first violation found in a log entry, stored here because the observer cannot end the run itself.
@@ -68,7 +68,7 @@ impl MapRun {
         }
     }
 
-    /// Ends the run if a rule is broken, by this verdict or by an earlier entry.
+    /// Fails the run if `verdict` is an error or the log observer recorded a violation.
     pub(super) fn enforce<T>(&self, env: &SimEnv, verdict: std::result::Result<T, Finding>) -> T {
         match self.finding.take().map_or(verdict, Err) {
             Ok(value) => value,
@@ -122,7 +122,7 @@ pub(in crate::profile) fn run(config: &WorldConfig, workload: &Workload) -> Run 
     Run { outcome, counts: Counts { operations: run.begun.get(), ..Counts::default() }, unavailable: false }
 }
 
-/// Runs one process of a node. After an error the node starts again.
+/// Runs a node's process. The node restarts if this returns an error.
 fn process(node: &SimNode, run: &Rc<MapRun>) -> Result<()> {
     let env = node.env();
     let workload = &run.workload;
@@ -156,7 +156,7 @@ fn process(node: &SimNode, run: &Rc<MapRun>) -> Result<()> {
     Ok(())
 }
 
-/// Runs the steps of the node's clients, until they are done or one of them wants the process to end.
+/// Runs the node's clients until they finish or one returns an error.
 fn run_clients(node: &SimNode, run: &Rc<MapRun>, handles: &Rc<NodeHandles>) -> Result<()> {
     let ending: Rc<RefCell<Option<Error>>> = Rc::default();
     let numbers: Vec<u8> = run.open_steps.borrow().keys().copied().collect();

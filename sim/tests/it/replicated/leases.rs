@@ -1,4 +1,4 @@
-//! Leases, locks, revisions, caches and mass expiry, each in a story: in simulated time, and without other faults.
+//! Scenario tests for leases, locks, revisions, caches and mass expiry, in simulated time without random faults.
 
 use super::scenarios::{SECOND, kind, scenario};
 use super::{Map, open_map};
@@ -12,7 +12,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// The places of some nodes, which one thread directs. The first three are on the list.
+/// Disks and addresses for nodes that a single thread controls. The first three are the initial members.
 struct Places {
     env: SimEnv,
     disks: Vec<SimEnv>,
@@ -36,7 +36,7 @@ impl Places {
         self.open_with(node, self.cluster(node), Options::default())
     }
 
-    /// Opens the first nodes, and waits until they serve.
+    /// Opens the three initial members and waits until they accept writes.
     fn three(&self) -> [Map; 3] {
         let nodes = [0, 1, 2].map(|node| self.open(node));
         nodes[0].put("ready", "").unwrap();
@@ -161,7 +161,7 @@ fn a_lock_that_is_dropped_in_a_long_outage_is_free_afterwards() {
         let others = [1, 2].map(|node| places.open(node));
         let lock = db.to_async().with_timeout(10 * SECOND).lock("lock", 600 * SECOND).wait()?;
 
-        // Such a revoke holds up no close.
+        // A pending revocation must not block `close`.
         drop(others);
         drop(lock);
         let began = places.env.now();
@@ -455,14 +455,14 @@ fn a_lease_takes_all_its_keys_and_no_other() {
         let id = lease.id();
         let mut batch = WriteBatch::new();
 
-        // They are more than one portion.
+        // Attach more keys than one removal batch can hold.
         for key in 0..200u8 {
             batch.put([key; 400], "");
         }
 
         db.transact(Txn::new().then(batch).with_lease(id))?;
 
-        // Three keys leave the lease, each in another way.
+        // Detach three keys from the lease, each in a different way.
         db.put([1; 400], "plain")?;
         db.put_with_ttl([2; 400], "expiring", 100 * SECOND)?;
         let mut batch = WriteBatch::new();
@@ -499,7 +499,7 @@ fn calls_neither_wait_for_a_mass_expiry_nor_see_its_keys() {
         let db = open()?;
         let mut batch = WriteBatch::new();
 
-        // Each portion removes one of them.
+        // The keys are so large that each expiry batch removes only one.
         for key in 0..40u8 {
             batch.put_with_ttl([key; 30_000], "", SECOND);
         }

@@ -140,7 +140,7 @@ fn copy(aof: &Aof, options: &Options, input: &mut impl BufRead, output: &mut Out
     Ok(records)
 }
 
-/// Appends the batch and empties it; returns its number of records.
+/// Appends and clears the batch, and returns the number of records appended.
 fn put(aof: &Aof, options: &Options, batch: &mut Vec<Vec<u8>>, output: &mut Output) -> Result<u64, String> {
     if batch.is_empty() {
         return Ok(0);

@@ -61,7 +61,7 @@ pub(super) fn with_log(dir: &Path) -> Result<&Path, String> {
 }
 
 impl Archived {
-    /// Returns the archive, if one is named, for a command that appends.
+    /// Opens the archive for writing, if one was given.
     pub(super) fn for_writing(&self) -> Result<Option<ArchiveConfig>, String> {
         self.config(|target| location::open(StdEnv, target))
     }

@@ -98,7 +98,7 @@ impl TouchedKey {
     }
 }
 
-/// The change of an epoch's counters.
+/// A change to an epoch's key counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::command::db) struct Delta {
     pub(in crate::command::db) epoch: u32,
@@ -165,7 +165,7 @@ impl ChangedRecords {
         self.touches.clear();
     }
 
-    /// Lists the changed keys from a store key on, in store order, with their new headers.
+    /// Lists the changed keys and their new headers in store order, starting at `from`.
     pub(super) fn listed_from(&mut self, from: Vec<u8>) -> impl Iterator<Item = (Vec<u8>, Option<Header>)> {
         // Entries are only appended, so the map lacks just the latest ones.
         for (at, entry) in self.entries.iter().enumerate().skip(self.ordered.len()) {
@@ -267,7 +267,7 @@ impl ChangedRecords {
         self.pool.pop().unwrap_or_default()
     }
 
-    /// Keeps the buffer of a state that is no longer needed.
+    /// Returns a discarded state's buffer to the pool.
     pub(super) fn recycle(&mut self, now: KeyState) {
         if let KeyState::Present { mut record, .. } = now
             && record.capacity() <= POOL_BYTES_MAX

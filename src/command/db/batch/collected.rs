@@ -30,7 +30,7 @@ pub(in crate::command) struct Collected {
     /// The limit in bytes; 0 for none.
     pub(in crate::command::db) bytes_max: u64,
     bytes: Cell<u64>,
-    /// The limit for changes and their undo; 0 for none.
+    /// The byte limit for pending changes and undo values; 0 means unlimited.
     pub(in crate::command::db) changed_bytes_max: u64,
     changed_bytes: Cell<u64>,
     /// How many copies of each element are charged.
@@ -57,7 +57,8 @@ impl Collected {
     /// Counts an element.
     ///
     /// # Errors
-    /// The limit is exceeded. The command has to pass the error on, and [`explain`](Self::explain) makes it a reply.
+    /// The limit is exceeded. The command must propagate the error, which [`explain`](Self::explain) converts to a
+    /// reply.
     #[inline]
     pub(in crate::command) fn add(&self, bytes: usize) -> Result<()> {
         self.bytes.set(self.bytes.get() + (bytes as u64 + ELEMENT_BYTES) * self.copies);

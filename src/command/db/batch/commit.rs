@@ -160,7 +160,7 @@ impl<E: Env> Batch<'_, E> {
 
         let work = &self.plan.work;
         if work.writes.is_empty() && work.in_place.len() == 0 && work.layout.is_none() {
-            // A later command, or a served client, has removed the new data again.
+            // A later command or an unblocked client removed everything that the batch added.
             stats.changes.fetch_add(tally.changed, Ordering::Relaxed);
             self.raise_watches();
             return Ok(Commit::default());
@@ -216,7 +216,7 @@ impl<E: Env> Batch<'_, E> {
         if self.plan.work.refusal == Refusal::Follows {
             planted!(self.databases, "repl_read_expires" => return !only_reads);
             planted!(self.databases, "repl_maintains" => return only_reads);
-            // The master removes them.
+            // Only the master deletes expired keys.
             return true;
         }
         only_reads && self.stream_position.is_none() && self.databases.is_expiry_paused(self.context.now_ms)
@@ -236,7 +236,7 @@ impl<E: Env> Batch<'_, E> {
         failure
     }
 
-    /// Adds the position in the stream, so that one write has both the data and the position.
+    /// Adds the replication position to the write, so that it is stored atomically with the data.
     fn put_position(&mut self) {
         let Some(position) = self.stream_position else { return };
         planted!(self.databases, "repl_place_apart" => {
@@ -391,12 +391,12 @@ pub(in crate::command::db) fn collect<E: Env>(databases: &Databases<E>, work: &m
     planted!(databases, "cmd_range_last" => elements.write_ranges_to(writes));
     planted!(databases, "cmd_elements_written_first" => { let _ = databases.store.write(writes); });
 
-    // The store copies a write once more, and can reuse this memory for that.
+    // Free the elements now, so that the store can reuse their memory when it copies the write.
     if writes.bytes() >= LARGE_WRITE_BYTES {
         elements.reset();
     }
 
-    // Growing step by step would leave outgrown buffers of the same size again with the allocator.
+    // Reserve up front, because incremental growth would leave as much memory again in freed buffers.
     if records.bytes >= LARGE_WRITE_BYTES {
         writes.reserve(records.bytes);
     }
@@ -462,7 +462,7 @@ fn write_counts<E: Env>(
     stripe.write(&records.deltas, is_live, writes, write)
 }
 
-/// Adds the deletion of all data of an epoch.
+/// Adds range deletions that cover all data in `epoch`.
 pub(in crate::command::db) fn delete_epoch(writes: &mut WriteBatch, epoch: u32) {
     for zone in [Zone::Record, Zone::Element, Zone::Expiry, Zone::Fields] {
         let (low, high) = records::epoch_range(zone, epoch);

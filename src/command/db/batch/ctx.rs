@@ -122,7 +122,7 @@ impl<'c> Ctx<'c> {
         self.now_ms * 1000 + u64::from(self.micros)
     }
 
-    /// Returns whether expired data has to stay in the store: at a replica, and while writes are paused.
+    /// Returns whether expired data must stay in the store, as on a replica or while writes are paused.
     pub(in crate::command) fn keeps_expired(&self) -> bool {
         self.work.refusal == Refusal::Follows || self.shared.is_expiry_paused(self.now_ms)
     }
@@ -130,7 +130,7 @@ impl<'c> Ctx<'c> {
     /// Upgrades a read command's key locks to exclusive, because it needs to write.
     ///
     /// # Errors
-    /// Another batch reads one of them.
+    /// Another batch holds a shared lock on one of the keys.
     pub(in crate::command) fn exclude_readers(&mut self) -> Result<(), Failure> {
         if self.shares
             && let Some(locks) = &mut self.locks
@@ -229,7 +229,7 @@ impl<'c> Ctx<'c> {
         self.is_called
     }
 
-    /// Returns whether the running command runs again for a blocked client.
+    /// Returns whether the command is being retried for a blocked client.
     pub fn is_served(&self) -> bool {
         self.is_served
     }
@@ -240,8 +240,7 @@ impl<'c> Ctx<'c> {
         self.now_ms == 0
     }
 
-    /// Returns the space that a new value may reserve. A replica has to apply what its master has executed, so it has
-    /// no limit.
+    /// Returns the space that a new value may reserve. Replayed commands have no limit, because they must be applied.
     pub(in crate::command) fn free_bytes(&self) -> u64 {
         if self.is_replayed() { u64::MAX } else { self.shared.free_bytes() }
     }

@@ -46,7 +46,7 @@ impl Ctx<'_> {
         raw
     }
 
-    /// As [`element_key`](Self::element_key), without an allocation.
+    /// Like [`element_key`](Self::element_key), but does not allocate.
     #[inline]
     pub(in crate::command) fn element_prefix(&self, id: u64) -> [u8; format::ELEMENT_PREFIX_BYTES] {
         format::element_prefix(self.epoch, id)
@@ -173,7 +173,7 @@ impl Ctx<'_> {
         self.work.companions.keep(id, companion, changed);
     }
 
-    /// Removes all elements of a collection of `size` members: one by one if they are few.
+    /// Removes all elements from a collection with `size` members. Small collections use point deletes.
     pub(in crate::command) fn delete_members(&mut self, id: u64, size: u64) -> Result<(), Failure> {
         if size > self.internal_limit("cmd.elements_deleted", SINGLE_DELETES_MAX) {
             self.delete_collection(id);

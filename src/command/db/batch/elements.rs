@@ -19,7 +19,7 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::ops::Bound;
 
-/// The new bytes of an element; `None` if it was deleted.
+/// An element's new value, or `None` if it was deleted.
 type New = Option<Vec<u8>>;
 
 #[derive(Debug)]
@@ -209,7 +209,7 @@ impl Elements {
         self.entries.is_empty() && self.ranges.is_empty()
     }
 
-    /// Returns the change of a key in the batch; `None` if the caller has to read the store.
+    /// Returns the pending change to `key`, or `None` if the caller must read the store.
     #[inline]
     pub(in crate::command::db) fn get(&self, key: &[u8]) -> Option<Option<&[u8]>> {
         if self.is_empty() {
@@ -309,7 +309,7 @@ impl Elements {
     }
 }
 
-/// The changes in a range, in the direction of a walk.
+/// A cursor over the pending changes in a range.
 struct Changed<'e> {
     current: Option<(&'e [u8], Option<&'e [u8]>)>,
     rest: btree_map::Range<'e, InlineKey, New>,

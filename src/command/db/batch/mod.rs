@@ -63,8 +63,7 @@ pub struct Batch<'d, E: Env> {
     pub(super) block_options: BlockOptions,
     pub(super) retry_ms: Option<u64>,
     pub(super) line: Option<WaitingLine>,
-    /// Databases that the batch has flushed or swapped, even if a later command has swapped them back. Each comes with
-    /// every epoch that it has had meanwhile.
+    /// Every `(database, epoch)` pair produced by a flush or swap in this batch, even if it was later swapped back.
     exchanged: Vec<(usize, u32)>,
     /// Whether this batch swaps in newly loaded data.
     is_load: bool,
@@ -81,7 +80,7 @@ pub struct Batch<'d, E: Env> {
 pub enum Executed {
     /// The command has written its reply.
     Done,
-    /// A blocking command found nothing. `out` has the reply for that. The caller may instead remove the reply and
+    /// A blocking command found no data, and `out` holds its empty reply. The caller may instead remove the reply and
     /// [`wait`](Batch::wait).
     Empty(EmptyReply),
     /// The command needs a lock that the batch does not hold. It has changed nothing and written no reply. The caller
@@ -172,7 +171,7 @@ impl<'d, E: Env> Batch<'d, E> {
         ctx.shares = shares;
         ctx.reading = spec.has(READONLY);
         ctx.reaches = spec.has(REACHES);
-        // In a cluster such a command sees only the slot of its named key.
+        // In a cluster, a command that accesses undeclared keys is confined to its first key's slot.
         if ctx.reaches && ctx.slots != (0..SLOTS) {
             ctx.slots = named_slot(spec, args);
         }
@@ -223,7 +222,7 @@ impl<'d, E: Env> Batch<'d, E> {
         std::mem::take(&mut self.plan.work.output.called)
     }
 
-    /// Adds a message to those of the commands so far.
+    /// Queues a message after those that earlier commands published.
     #[doc(hidden)]
     pub fn publish(&mut self, message: Message) {
         self.plan.work.output.changes.publish(message);

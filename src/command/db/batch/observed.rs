@@ -11,7 +11,7 @@ use crate::command::db::{Batch, DatabaseSnapshot, Databases, Plan, State};
 use crate::env::Env;
 use crate::resp::Protocol;
 
-/// Gets each event on the thread that causes it.
+/// A callback that runs on the thread that emits each event.
 pub(in crate::command::db) type Observer<E> = fn(&Databases<E>, Observed<'_>);
 
 /// An observed event. Batch events are emitted under the batch's locks. A `waiter` is an id that is unique among
@@ -33,7 +33,7 @@ pub enum Observed<'a> {
         key: &'a [u8],
         now_ms: u64,
     },
-    /// A transaction does not run, because of a watched key.
+    /// A transaction was aborted because a watched key changed.
     Aborted {
         now_ms: u64,
     },
@@ -47,14 +47,15 @@ pub enum Observed<'a> {
     Replacing {
         may_differ: bool,
     },
-    /// No batch runs, and the function takes a snapshot with the expired keys.
+    /// The contents can be inspected while no batch is running. The callback takes a snapshot that includes expired
+    /// keys.
     Shown(Occasion, &'a dyn Fn() -> Result<DatabaseSnapshot>),
     /// A session starts on this thread. `Sent` reports the bytes that it sends.
     Connected {
         peer: &'a str,
     },
     Sent(&'a [u8]),
-    /// As [`Env::reached`].
+    /// A coverage point was reached; see [`Env::reached`].
     Reached(&'static str),
 }
 
@@ -131,7 +132,7 @@ pub(in crate::command::db) fn show<E: Env>(databases: &Databases<E>, occasion: O
     show_locked(databases, occasion, exclusive_lock.access.state());
 }
 
-/// As [`show`], for a caller that has the exclusive lock of `state`.
+/// Like [`show`], but the caller already holds the exclusive lock on `state`.
 pub(in crate::command::db) fn show_locked<E: Env>(databases: &Databases<E>, occasion: Occasion, state: &State) {
     let snapshot = || {
         // A group's store appears empty unless this node is its leader.

@@ -27,7 +27,7 @@ pub(in crate::command::db) struct BatchOutput {
     pub(in crate::command::db) flushes: Vec<Option<usize>>,
 }
 
-/// The events of a batch, added to the shared counters at its end.
+/// Per-batch statistics, which are added to the shared counters at commit.
 #[derive(Debug, Default)]
 pub(in crate::command::db) struct Tally {
     pub(in crate::command::db) expired_fields: u64,

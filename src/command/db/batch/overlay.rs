@@ -149,9 +149,9 @@ struct UndoLog {
     /// The undo log size after the last compaction, within the running command and between commands.
     compacted_in_command: usize,
     compacted_in_batch: usize,
-    /// The bytes of saved elements at the latest savepoint, or after the last compaction since.
+    /// The size of the saved element values at the latest savepoint or compaction.
     saved_in_call: Cell<usize>,
-    /// The changes of elements before the latest savepoint: in the overlay, and in place.
+    /// The lengths of the overlay and in-place undo logs at the latest savepoint.
     marked_steps: Cell<(usize, usize)>,
 }
 
@@ -223,7 +223,7 @@ impl BatchOverlay {
             return;
         }
 
-        // The first saved state of an entry is that before the command.
+        // Keep each entry's first saved state, which predates the command.
         let mut seen = Set::default();
         self.undo.states.retain(|(at, _)| seen.insert(*at));
         self.undo.bytes = self.undo.states.iter().map(|(_, state)| state.bytes()).sum();

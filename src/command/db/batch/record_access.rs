@@ -22,8 +22,8 @@ use crate::command::model::format::{self, Header, Kind, USER_KEY_BYTES_MAX};
 use crate::lsm::Value;
 use crate::planted;
 
-/// A payload up to this length stays in its record when it gets its first expiry. Most such keys never change again,
-/// and need one read.
+/// Maximum payload that stays inline when a key first gets an expiry. Most such keys never change again, and an inline
+/// payload takes only one read.
 const FIRST_EXPIRY_BYTES_MAX: usize = 8 << 10;
 
 /// The record of a key.
@@ -52,7 +52,7 @@ impl Object<'_> {
         &record[self.header.payload_at..]
     }
 
-    /// Returns false if the batch has changed the record, and so writes it in any case.
+    /// Returns whether the record came from the store. If not, the batch has changed it and will write it anyway.
     pub(in crate::command) fn is_stored(&self) -> bool {
         matches!(self.bytes, Bytes::Store(_))
     }
@@ -119,7 +119,7 @@ impl Ctx<'_> {
     #[inline]
     fn count_miss(&mut self, key: &[u8]) {
         self.work.output.tally.misses += 1;
-        // `OBJECT` reports no missed key.
+        // `OBJECT` does not emit `keymiss` events.
         if self.work.output.changes.all && !self.command.starts_with("object|") {
             self.announce(key, Class::Missed, "keymiss");
         }
@@ -198,8 +198,8 @@ impl Ctx<'_> {
         self.stage(&key, KeyState::Present { record, header })
     }
 
-    /// As [`put_record`](Self::put_record), with the payload `front` and then `rest`. A changed copy of the old record
-    /// becomes the new one.
+    /// Like [`put_record`](Self::put_record), with `front` followed by `rest` as the payload. Reuses the buffer in
+    /// `rest` if possible.
     pub(in crate::command) fn put_changed_record(
         &mut self,
         key: &[u8],
@@ -272,7 +272,7 @@ impl Ctx<'_> {
         Ok(exists)
     }
 
-    /// As [`remove`](Self::remove), and records the event `del` if the key existed.
+    /// Like [`remove`](Self::remove), but also records a `del` event if the key existed.
     #[inline]
     pub(in crate::command) fn delete(&mut self, key: &[u8]) -> Result<bool, Failure> {
         let existed = self.remove(key)?;
@@ -342,7 +342,8 @@ impl Ctx<'_> {
     /// # Errors
     /// The store fails, or the key is too long.
     pub fn rename(&mut self, from: &[u8], to: &[u8], to_db: usize) -> Result<(), Failure> {
-        // Within a database the elements stay under their id. Another database has another epoch, so it needs a copy.
+        // Within a database, the elements keep their id. Moving to another database changes the epoch, so they must be
+        // copied.
         let keeps_elements = to_db == self.db;
         self.put_elsewhere(from, to, to_db, !keeps_elements)?;
         if keeps_elements {
@@ -385,7 +386,7 @@ impl Ctx<'_> {
             if !self.slots.contains(&format::slot_of_position(position)) {
                 return Err(Failure::CROSS_SLOT);
             }
-            // The plan has the lock of each planned key.
+            // Planned keys are already locked.
             if planned.is_none() && !self.reach(hash) {
                 return Err(Failure::Unlocked);
             }
@@ -531,7 +532,7 @@ impl Ctx<'_> {
         (self.shared.upkeep(kind).delete_elements)(self, id, size)
     }
 
-    /// Changes a key in the batch, without its elements. Returns the previous header.
+    /// Stages a record change without touching its elements, and returns the previous header.
     #[inline]
     fn stage_record(&mut self, key: &Key<'_>, now: KeyState) -> Result<Option<Header>, Failure> {
         self.assert_unshared();

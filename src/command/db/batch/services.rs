@@ -18,7 +18,7 @@ use std::sync::atomic::Ordering;
 
 /// Services that batches share, besides the store.
 pub(in crate::command::db) trait BatchServices: Sync {
-    /// Returns a new number for a collection.
+    /// Allocates a collection number.
     fn new_number(&self) -> Result<u64>;
     /// Takes a collection's companion. The caller holds the key's lock.
     fn take_companion(&self, id: u64) -> Option<Box<dyn Companion>>;
