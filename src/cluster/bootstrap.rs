@@ -93,8 +93,8 @@ impl<E: Env> Bootstrap<E> {
 
     fn create_log(&self, member: NodeConfig, first: EntryId) -> Result<()> {
         let log_dir = self.dir.join(LOG_DIR);
-        let made = self.env.disk().create_dir_all(&log_dir);
-        made.map_err(|error| Error::io("create", &log_dir, error))?;
+        let created = self.env.disk().create_dir_all(&log_dir);
+        created.map_err(|error| Error::io("create", &log_dir, error))?;
         raft::bootstrap(&self.env, &log_dir, member, self.groups, self.keys.clone(), first)
     }
 }
@@ -165,7 +165,7 @@ mod tests {
     use crate::raft::StoppedLog;
 
     /// Returns whether all data survives a power loss immediately after the bootstrap.
-    fn has_all(bug: Option<&'static str>) -> bool {
+    fn survives_power_loss(bug: Option<&'static str>) -> bool {
         let env = TestEnv::below();
         let dir = Path::new("db");
         if let Some(bug) = bug {
@@ -182,10 +182,10 @@ mod tests {
         let is_cluster = |env: &TestEnv| StoppedLog::open(env, &dir.join(LOG_DIR)).is_ok();
         assert!(!is_cluster(&env.fork_durable()));
         bootstrap.commit(NodeConfig { number: NodeId(1), nodes: 3, lanes: 1, log_bytes: 1 << 20 }, None).unwrap();
-        let left = env.fork_durable();
-        assert!(is_cluster(&left));
+        let recovered = env.fork_durable();
+        assert!(is_cluster(&recovered));
         let options = Options { wal: false, durability: Durability::Buffered, ..Options::default() };
-        let engine = Engine::open_in(left, dir, options).unwrap();
+        let engine = Engine::open_in(recovered, dir, options).unwrap();
         (0..2).all(|group| {
             let store = GroupStore { engine: engine.clone(), generation: Generation::first_of(GroupId::at(group)) };
             store.get(b"key").unwrap().is_some_and(|value| *value == *format!("of {group}").as_bytes())
@@ -194,7 +194,7 @@ mod tests {
 
     #[test]
     fn a_cluster_begins_once_its_data_is_durable() {
-        assert!(has_all(None));
-        assert!(!has_all(Some("cluster_load_not_flushed")));
+        assert!(survives_power_loss(None));
+        assert!(!survives_power_loss(Some("cluster_load_not_flushed")));
     }
 }

@@ -69,7 +69,7 @@ fn case_without_faults(seed: u64, topology: Topology, flags: &[&str], steps: Vec
 
 /// Asserts that `bug` is detected when four connections send the same rounds, and that the seed passes without it. `|`
 /// separates rounds, `,` separates requests, and `#` expands to a number unique to each round.
-fn finds(bug: &str, kind: &str, (topology, flags): (Topology, &[&str]), rounds: &str) {
+fn assert_rounds_detect(bug: &str, kind: &str, (topology, flags): (Topology, &[&str]), rounds: &str) {
     let step = |id: u32| {
         let round = |(number, (requests, connection)): (u32, (&str, u8))| {
             let requests = requests.replace('#', &number.to_string()).split(',').map(str::to_owned).collect();
@@ -98,14 +98,14 @@ const SINGLE: (Topology, &[&str]) = (Topology::Single, &[]);
 
 #[test]
 fn time_follows_the_order_of_scripts() {
-    finds("server_clock_before_locks", "time-goes-back", SINGLE, "LUA count;incr count");
+    assert_rounds_detect("server_clock_before_locks", "time-goes-back", SINGLE, "LUA count;incr count");
 }
 
 #[test]
 #[cfg(target_os = "linux")]
 fn messages_follow_the_order_of_commits() {
     let cluster = (Topology::Cluster { nodes: 3, groups: 1 }, &[][..]);
-    finds(
+    assert_rounds_detect(
         "cluster_messages_by_session",
         "messages-apart",
         cluster,
@@ -117,7 +117,7 @@ fn messages_follow_the_order_of_commits() {
 #[cfg(target_os = "linux")]
 fn a_transaction_without_keys_publishes_at_any_node() {
     let cluster = (Topology::Cluster { nodes: 3, groups: 2 }, &[][..]);
-    finds(
+    assert_rounds_detect(
         "cluster_messages_await_other_group",
         "lost-message",
         cluster,
@@ -127,19 +127,24 @@ fn a_transaction_without_keys_publishes_at_any_node() {
 
 #[test]
 fn scripts_that_list_keys_are_isolated() {
-    finds("cmd_listing_unlocked", "wrong-reply", SINGLE, "LUA seat#;keys *;set seat# 1");
+    assert_rounds_detect("cmd_listing_unlocked", "wrong-reply", SINGLE, "LUA seat#;keys *;set seat# 1");
 }
 
 #[test]
 #[cfg(debug_assertions)]
 fn a_replica_gets_the_last_of_two_expiry_times() {
-    finds("cmd_first_expiry_logged", "copy-apart", (Topology::Replicas(2), &[]), "SET lease 1 EX 5000 EX 9000");
+    assert_rounds_detect(
+        "cmd_first_expiry_logged",
+        "copy-apart",
+        (Topology::Replicas(2), &[]),
+        "SET lease 1 EX 5000 EX 9000",
+    );
 }
 
 #[test]
 #[cfg(debug_assertions)]
 fn a_law_finds_a_bug_that_the_reference_has_too() {
-    finds(
+    assert_rounds_detect(
         "cmd_json_edit_drops_expiry",
         "wrong-reply",
         SINGLE,
@@ -149,7 +154,7 @@ fn a_law_finds_a_bug_that_the_reference_has_too() {
 
 #[test]
 fn a_write_is_durable_when_its_reply_leaves() {
-    finds(
+    assert_rounds_detect(
         "server_sync_answers_late_write",
         "lost-write",
         (Topology::Single, &["appendfsync always"]),
@@ -159,7 +164,7 @@ fn a_write_is_durable_when_its_reply_leaves() {
 
 #[test]
 fn no_write_commits_after_the_reply_to_a_pause() {
-    finds("server_pause_undrained", "broken-pause", SINGLE, "incr count#,client pause 20 write");
+    assert_rounds_detect("server_pause_undrained", "broken-pause", SINGLE, "incr count#,client pause 20 write");
 }
 
 #[test]
@@ -173,12 +178,12 @@ fn a_master_loads_its_log_before_it_has_replicas() {
 
 #[test]
 fn a_watch_is_raised_under_the_locks() {
-    finds("cmd_watch_after_unlock", "wrong-watch", SINGLE, "watch count|multi,incr count,exec");
+    assert_rounds_detect("cmd_watch_after_unlock", "wrong-watch", SINGLE, "watch count|multi,incr count,exec");
 }
 
 #[test]
 fn a_client_is_told_when_a_cached_key_expires() {
-    finds(
+    assert_rounds_detect(
         "server_expiry_untracked",
         "stale-cache",
         SINGLE,
@@ -187,9 +192,9 @@ fn a_client_is_told_when_a_cached_key_expires() {
 }
 
 #[test]
-fn a_served_reader_is_told_of_the_rest_of_a_pipeline() {
+fn unblocked_reader_gets_invalidations_for_later_pipelined_writes() {
     let rounds = "hello 3,client tracking on|xadd s * a 1,xadd s * a 2,xread BLOCK 50 STREAMS s $";
-    finds("server_served_read_untracked", "stale-cache", SINGLE, rounds);
+    assert_rounds_detect("server_served_read_untracked", "stale-cache", SINGLE, rounds);
 }
 
 /// Returns the steps of one operator at node 1, without pauses.
@@ -203,23 +208,23 @@ fn order(request: &str) -> Action {
 }
 
 /// Asserts that one of the first ten seeds reports `bug` as a `kind` violation, and passes without the bug.
-fn assert_shows(bug: &str, kind: &str, case_of: impl Fn(u64, &[&str]) -> Case) {
+fn assert_detects(bug: &str, kind: &str, case_of: impl Fn(u64, &[&str]) -> Case) {
     let violation = |seed, planted: &[&str]| Profile::Node.run(&case_of(seed, planted)).outcome.violation;
     let seed = (0..10).find(|seed| violation(*seed, &[bug]).is_some_and(|found| found.kind == kind));
     assert_eq!(violation(seed.unwrap_or_else(|| panic!("no seed finds {bug}")), &[]), None);
 }
 
 #[test]
-fn a_failover_waits_for_the_replica_that_it_names() {
+fn failover_waits_for_target_replica() {
     let actions = [Action::Cut(vec![2], 500, true), order("failover TO @replica0 6379")];
-    assert_shows("server_failover_to_lagging", "lost-write", |seed, planted| {
+    assert_detects("server_failover_to_lagging", "lost-write", |seed, planted| {
         case_without_faults(seed, Topology::Replicas(3), &[], steps_of(actions.clone()), planted)
     });
 }
 
 #[test]
-fn a_failover_whose_time_ends_during_the_handover_leaves_one_master() {
-    assert_shows("server_handover_given_up_at_once", "no-progress", |seed, planted| {
+fn failover_timeout_during_handover_leaves_one_master() {
+    assert_detects("server_handover_given_up_at_once", "no-progress", |seed, planted| {
         let steps = steps_of([order("failover TIMEOUT 150")]);
         let mut case = case_without_faults(seed, Topology::Replicas(2), &[], steps, planted);
         case.world.faults.frame_latency_ns_max = 30_000_000;
@@ -228,7 +233,7 @@ fn a_failover_whose_time_ends_during_the_handover_leaves_one_master() {
 }
 
 #[test]
-fn an_aborted_shutdown_without_a_snapshot_does_not_decide_about_the_next_one() {
+fn aborted_shutdown_nosave_does_not_affect_next_shutdown() {
     // The replica lags, so the first shutdown waits for it.
     let aborted = Action::Beside(Box::new(order("shutdown NOSAVE")), 100, Box::new(order("shutdown ABORT")));
     let actions = [Action::Cut(vec![2], 500, true), Action::Push(1), aborted, Action::Stop(Stop::Terminate, Some(0))];
@@ -247,14 +252,14 @@ fn an_aborted_shutdown_without_a_snapshot_does_not_decide_about_the_next_one() {
 fn a_server_in_memory_restores_no_backup_over_its_files() {
     let flags = ["engine memory", "save 900 1", "backup-target /backups", "backup-restore-if-empty yes"];
     let actions = [Action::Push(1), Action::Backup(None), Action::Push(1), Action::Stop(Stop::Terminate, Some(0))];
-    assert_shows("server_restores_over_files", "lost-write", |seed, planted| {
+    assert_detects("server_restores_over_files", "lost-write", |seed, planted| {
         case_without_faults(seed, Topology::Single, &flags, steps_of(actions.clone()), planted)
     });
 }
 
 #[test]
 #[cfg(target_os = "linux")]
-fn a_node_that_waits_for_no_election_still_reaches_its_leader() {
+fn node_reaches_leader_with_zero_cluster_wait() {
     let cluster = Topology::Cluster { nodes: 3, groups: 1 };
     let mut case = case_without_faults(0, cluster, &["cluster-wait 0"], Vec::new(), &[]);
     case.world.faults.frame_latency_ns_max = 2_000_000;
@@ -263,14 +268,14 @@ fn a_node_that_waits_for_no_election_still_reaches_its_leader() {
 
 #[test]
 fn a_killed_client_writes_nothing() {
-    assert_shows("server_killed_client_goes_on", "wrong-rights", |seed, planted| {
+    assert_detects("server_killed_client_goes_on", "wrong-rights", |seed, planted| {
         let steps = steps_of([Action::Fence(Obstacle::Locks, "id".to_owned())]);
         case_without_faults(seed, Topology::Single, &[], steps, planted)
     });
 }
 
 /// Returns whether some seed detects `bug` with a single operator step, and passes without the bug.
-fn step_shows(bug: &str, topology: Topology, more_flags: &[&str], action: &Action) -> bool {
+fn step_detects(bug: &str, topology: Topology, more_flags: &[&str], action: &Action) -> bool {
     let flags = [&["scrub-every 2s", "memtable-bytes 65536", "http-port 9121"], more_flags].concat();
     let violation = |seed: u64, planted: &[&str]| {
         let op = Op { pause_ms: 0, node: seed as u8 % topology.nodes() + 1, action: action.clone() };
@@ -293,7 +298,7 @@ fn disk_faults_expose_planted_bugs() {
         ("repair_drops_table_early", cluster, DiskFault::Table(Harm::Flip, 500, false)),
         ("repair_unfit_leader_stays", cluster, DiskFault::Slow),
     ];
-    missed.retain(|(bug, topology, fault)| !step_shows(bug, *topology, &[], &Action::Ail(fault.clone())));
+    missed.retain(|(bug, topology, fault)| !step_detects(bug, *topology, &[], &Action::Ail(fault.clone())));
     assert_eq!(missed, []);
 }
 
@@ -313,9 +318,9 @@ fn cluster_wide_faults_expose_planted_bugs() {
 
     missed.retain(|(bug, topology, trouble)| {
         let is_cluster = matches!(topology, Topology::Cluster { .. });
-        let of_cluster = ["block-cache-bytes 65536", "cluster-copies 3", "cluster-log-bytes 1048576"];
-        let flags: &[&str] = if is_cluster { &of_cluster } else { &[] };
-        !step_shows(bug, *topology, flags, &Action::Trouble(*trouble))
+        let cluster_flags = ["block-cache-bytes 65536", "cluster-copies 3", "cluster-log-bytes 1048576"];
+        let flags: &[&str] = if is_cluster { &cluster_flags } else { &[] };
+        !step_detects(bug, *topology, flags, &Action::Trouble(*trouble))
     });
     assert_eq!(missed, []);
 }
@@ -323,7 +328,7 @@ fn cluster_wide_faults_expose_planted_bugs() {
 #[test]
 #[cfg(target_os = "linux")]
 #[ignore = "long: run with --ignored"]
-fn old_nodes_show_planted_bugs_of_the_gate() {
+fn old_nodes_expose_planted_format_gate_bugs() {
     let long_string = (1, Action::Ballast(40_000));
     let go_back = (3, Action::GoBack(Stop::Terminate));
     let stay_away = (3, Action::Stop(Stop::Kill, None));
@@ -368,7 +373,7 @@ fn cases_of_the_first_release_replay() {
 }
 
 /// Has four clients write three times the cache's capacity, and returns whether any write was rejected.
-fn is_cache_refusing(seed: u64, planted: &[&str]) -> bool {
+fn cache_rejects_write(seed: u64, planted: &[&str]) -> bool {
     let step = |id: u32| {
         let action = Action::Send((0..16).map(|key| format!("SET cached{id}.{key} {:016000} EX 3600", 0)).collect());
         Step::Client { id, client: (id % 4) as u8, op: Op { pause_ms: 0, node: 1, action } }
@@ -383,15 +388,15 @@ fn is_cache_refusing(seed: u64, planted: &[&str]) -> bool {
 
 #[test]
 fn a_full_cache_refuses_no_write_while_it_can_evict() {
-    let seed = (0..200).find(|seed| is_cache_refusing(*seed, &["server_room_taken_by_others"]));
+    let seed = (0..200).find(|seed| cache_rejects_write(*seed, &["server_room_taken_by_others"]));
     let seed = seed.expect("a seed shows the race");
-    assert!(!(seed..seed + scaled(3, 100)).any(|seed| is_cache_refusing(seed, &[])));
+    assert!(!(seed..seed + scaled(3, 100)).any(|seed| cache_rejects_write(seed, &[])));
 }
 
 #[test]
 fn nothing_is_evicted_from_disk_without_maxdisk() {
     let flags = ["memtable-bytes 65536", "maxmemory-policy allkeys-random"];
-    assert_shows("server_evicts_without_maxdisk", "lost-key", |seed, planted| {
+    assert_detects("server_evicts_without_maxdisk", "lost-key", |seed, planted| {
         let steps = steps_of([Action::Ballast(70_000), Action::Push(1), Action::Stop(Stop::Terminate, Some(0))]);
         case_without_faults(seed, Topology::Single, &flags, steps, planted)
     });

@@ -66,7 +66,7 @@ pub(crate) struct ModelKey {
 
 /// A committed write to user keys.
 #[derive(Clone, Debug)]
-struct Committed {
+struct CommittedWrite {
     revision: Revision,
     key: String,
     value: Option<String>,
@@ -77,7 +77,7 @@ struct Committed {
     keys: BTreeMap<String, ModelKey>,
 }
 
-impl Committed {
+impl CommittedWrite {
     /// Returns the key and change kind that a watch on `prefix` sees for this write. `prefix` must not end with 0xff.
     fn seen_from(&self, prefix: &str) -> Option<(String, ChangeKind)> {
         let ChangeKind::DeleteRange { end } = &self.kind else {
@@ -112,12 +112,12 @@ pub(crate) struct MapHistory {
     last_index: u64,
     time_ms: u64,
     recording: Revision,
-    writes: Vec<Committed>,
+    writes: Vec<CommittedWrite>,
     keys: BTreeMap<String, ModelKey>,
     /// The group's keys that store a deadline.
     deadlines: BTreeSet<Vec<u8>>,
     /// The group's keys for sessions and for the replies of `call_once`.
-    remembered: BTreeSet<Vec<u8>>,
+    dedup_keys: BTreeSet<Vec<u8>>,
     /// The name of the next put, if it repeats a value.
     repetition: Option<String>,
     /// The requested lifetime of every put issued so far, by put name.
@@ -263,11 +263,13 @@ impl MapHistory {
             }
             Write::DeleteRange(_, end) => {
                 let end = end.and_then(|end| end.strip_prefix(USER_KEYS.0)).map(<[u8]>::to_vec);
-                self.keys.retain(|of, _| *of < key || end.as_ref().is_some_and(|end| of.as_bytes() >= &end[..]));
+                self.keys.retain(|existing, _| {
+                    *existing < key || end.as_ref().is_some_and(|end| existing.as_bytes() >= &end[..])
+                });
                 ChangeKind::DeleteRange { end }
             }
         };
-        self.writes.push(Committed { revision, key, value, kind, time_ms, keys: self.keys.clone() });
+        self.writes.push(CommittedWrite { revision, key, value, kind, time_ms, keys: self.keys.clone() });
         Ok(())
     }
 
@@ -310,14 +312,14 @@ impl MapHistory {
                 };
 
                 // An outage or clock disagreement may extend a deadline.
-                let is_right = match (self.lifetimes.get(&model.put), model.deadline_ms.replace(deadline_ms)) {
-                    (Some(Lifetime::TtlMs(_)), Some(former_ms)) => deadline_ms > former_ms,
+                let is_valid = match (self.lifetimes.get(&model.put), model.deadline_ms.replace(deadline_ms)) {
+                    (Some(Lifetime::TtlMs(_)), Some(previous_ms)) => deadline_ms > previous_ms,
                     (Some(Lifetime::TtlMs(ttl_ms)), None) => {
                         (before_ms + ttl_ms..=after_ms + ttl_ms).contains(&deadline_ms)
                     }
                     _ => false,
                 };
-                if !is_right {
+                if !is_valid {
                     return Err(("wrong-expiry", format!("{key} got a deadline that its put did not request")));
                 }
 
@@ -328,12 +330,12 @@ impl MapHistory {
             }
             Write::Put(RECORDING, record) => self.recording = revision_of(record).expect("a revision"),
             Write::Put(stored, _) if stored.starts_with(ONCE) || session_of(stored).is_some() => {
-                self.remembered.insert(stored.to_vec());
+                self.dedup_keys.insert(stored.to_vec());
             }
             Write::Put(stored, _) => self.leases.extend(lease_of(stored)),
             Write::Delete(stored) => {
                 self.deadlines.remove(stored);
-                self.remembered.remove(stored);
+                self.dedup_keys.remove(stored);
                 let Some(lease) = lease_of(stored) else { return Ok(()) };
                 self.leases.remove(&lease);
                 if let Some((key, _)) = self.keys.iter().find(|(_, model)| self.lease_of(model) == Some(lease)) {
@@ -442,7 +444,7 @@ impl MapHistory {
 
     /// Returns whether the map still stores any session or `call_once` reply.
     pub(crate) fn remembers_calls(&self) -> bool {
-        !self.remembered.is_empty()
+        !self.dedup_keys.is_empty()
     }
 
     /// Returns whether the call that has put `value` may have seen a state of `key` for which `holds` is true.
@@ -476,7 +478,7 @@ impl MapHistory {
     }
 
     /// Returns the next change for a watch of `prefix` after a revision.
-    fn next_change(&self, prefix: &str, after: Revision) -> Option<(&Committed, (String, ChangeKind))> {
+    fn next_change(&self, prefix: &str, after: Revision) -> Option<(&CommittedWrite, (String, ChangeKind))> {
         let later = &self.writes[self.writes.partition_point(|write| write.revision <= after)..];
         later.iter().find_map(|write| Some((write, write.seen_from(prefix)?)))
     }
@@ -489,13 +491,13 @@ impl MapHistory {
     /// Checks the change that a watch on `prefix` yields after a revision.
     pub(crate) fn check_change(&self, prefix: &str, after: Revision, change: &Change) -> Result<(), Finding> {
         let yielded = (change.revision, text(&change.key), change.kind.clone(), change.value.as_deref().map(text));
-        let wanted = self
+        let expected = self
             .next_change(prefix, after)
             .map(|(write, (key, kind))| (write.revision, key, kind, write.value.clone()));
-        if wanted.as_ref() != Some(&yielded) {
+        if expected.as_ref() != Some(&yielded) {
             let yielded = describe(&yielded);
-            let wanted = wanted.as_ref().map_or("nothing".to_owned(), describe);
-            return Err(("wrong-change", format!("a watch on {prefix:?} yielded {yielded}, expected {wanted}")));
+            let expected = expected.as_ref().map_or("nothing".to_owned(), describe);
+            return Err(("wrong-change", format!("a watch on {prefix:?} yielded {yielded}, expected {expected}")));
         }
 
         let index = |revision: Revision| revision.to_string().split('.').next().map(str::to_owned);
@@ -515,19 +517,19 @@ impl MapHistory {
     pub(crate) fn check_cache(&self, prefix: &str, cached: &Cached) -> Result<(), Finding> {
         let writes = self.writes.partition_point(|write| write.revision <= cached.revision());
         let model = writes.checked_sub(1).map(|last| self.writes[last].keys.clone()).unwrap_or_default();
-        let is_wanted = |key: &str, model: &ModelKey| {
+        let is_expected = |key: &str, model: &ModelKey| {
             let is_hidden = cached.get(key).is_none() && model.deadline_ms.is_some_and(|ms| ms <= self.time_ms);
             key.starts_with(prefix) && !is_hidden
         };
 
-        let wanted: Vec<_> = model
+        let expected: Vec<_> = model
             .into_iter()
-            .filter(|(key, model)| is_wanted(key, model))
+            .filter(|(key, model)| is_expected(key, model))
             .map(|(key, model)| (key, model.value))
             .collect();
         let found: Vec<_> = cached.iter().map(|(key, value)| (text(key), text(value))).collect();
-        if found != wanted {
-            return Err(("wrong-cache", format!("a cache of {prefix:?} has {found:?}, expected {wanted:?}")));
+        if found != expected {
+            return Err(("wrong-cache", format!("a cache of {prefix:?} has {found:?}, expected {expected:?}")));
         }
         Ok(())
     }

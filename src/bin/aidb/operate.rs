@@ -67,7 +67,7 @@ pub(crate) fn compact(options: &Compact) -> Result<(), String> {
     }
     .map_err(error_text)?;
 
-    let bytes = |of: &aidb::Statistics| of.levels.iter().map(|level| level.bytes).sum::<u64>();
+    let bytes = |stats: &aidb::Statistics| stats.levels.iter().map(|level| level.bytes).sum::<u64>();
     let after = db.statistics();
     let files = after.levels.iter().map(|level| level.files).sum::<u64>();
     print_line(&format!("{} bytes of tables became {} bytes in {files} tables", bytes(&before), bytes(&after)))?;

@@ -367,11 +367,11 @@ fn save(file: &Path, snapshots: Vec<DatabaseSnapshot>) -> Result<Saved, String> 
 }
 
 /// A progress bar on standard error, hidden if that is not a terminal.
-pub(crate) fn bar(figures: &str, len: u64) -> ProgressBar {
+pub(crate) fn bar(template: &str, len: u64) -> ProgressBar {
     if !std::io::stderr().is_terminal() {
         return ProgressBar::hidden();
     }
-    let style = ProgressStyle::with_template(&format!("[{{wide_bar}}] {figures}"));
+    let style = ProgressStyle::with_template(&format!("[{{wide_bar}}] {template}"));
     let style = style.map_or_else(|_| ProgressStyle::default_bar(), |style| style.progress_chars("=> "));
     ProgressBar::with_draw_target(Some(len), ProgressDrawTarget::stderr()).with_style(style)
 }

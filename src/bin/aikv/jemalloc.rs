@@ -38,8 +38,8 @@ pub(crate) fn register() {
 
 /// Sets how long free pages are retained, in both existing and future arenas.
 fn set_decay(milliseconds: isize) {
-    let present = (0..arenas::narenas::read().unwrap_or(0)).map(|arena| format!("arena.{arena}.dirty_decay_ms\0"));
-    for name in ["arenas.dirty_decay_ms\0".to_owned()].into_iter().chain(present) {
+    let existing = (0..arenas::narenas::read().unwrap_or(0)).map(|arena| format!("arena.{arena}.dirty_decay_ms\0"));
+    for name in ["arenas.dirty_decay_ms\0".to_owned()].into_iter().chain(existing) {
         // SAFETY: both options have the type `ssize_t`, and the number of the arena is in range.
         #[expect(unsafe_code, reason = "no safe function sets this option")]
         // Ignore the result: an arena that no thread has used yet does not exist.

@@ -226,8 +226,8 @@ pub struct Start(pub u64);
 
 impl Start {
     /// Returns the start after this one.
-    pub fn next(self, chance: u64) -> Start {
-        Start((self.count() + 1) << 32 | chance >> 32)
+    pub fn next(self, random_bits: u64) -> Start {
+        Start((self.count() + 1) << 32 | random_bits >> 32)
     }
 
     /// Returns the number of starts, including this one.
@@ -536,7 +536,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_frame_is_noticed() {
+    fn detects_corrupt_frame() {
         let hello =
             Hello { version: VERSION, node: NodeId(3), list: 99, identity: 7, is_new: true, receiver: 0, clock_ms: 1 };
         let mut body = hello.encode();
@@ -569,7 +569,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_arrives_as_it_was_sent() {
+    fn status_round_trips() {
         let ip = "10.0.0.1".to_owned();
         let hostname = "db1".to_owned();
         let program = "0.1.0".to_owned();

@@ -127,27 +127,27 @@ impl AclUsers {
 }
 
 fn accepts_password(rules: &[String], password: &[u8]) -> bool {
-    let mut takes_any = false;
-    let mut has_it = false;
+    let mut is_nopass = false;
+    let mut has_password = false;
     for rule in rules {
         match rule.as_bytes() {
             b"nopass" => {
-                takes_any = true;
-                has_it = false;
+                is_nopass = true;
+                has_password = false;
             }
             b"resetpass" => {
-                takes_any = false;
-                has_it = false;
+                is_nopass = false;
+                has_password = false;
             }
             [b'>', added @ ..] => {
-                takes_any = false;
-                has_it |= added == password;
+                is_nopass = false;
+                has_password |= added == password;
             }
-            [b'<', removed @ ..] => has_it &= removed != password,
+            [b'<', removed @ ..] => has_password &= removed != password,
             _ => {}
         }
     }
-    takes_any || has_it
+    is_nopass || has_password
 }
 
 /// Splits rules into the root selector and any parenthesized selectors.
@@ -164,11 +164,11 @@ fn permits(rules: &[&str], spec: &Spec, args: &Words) -> bool {
 
 /// Returns whether the command is allowed. The last rule that matches its name or category wins.
 fn permits_command(rules: &[&str], spec: &Spec) -> bool {
-    let is_about = |name: &str| match name.strip_prefix('@') {
+    let applies_to = |name: &str| match name.strip_prefix('@') {
         Some(category) => category == "all" || category_names(spec.categories()).any(|own| own == category),
         None => spec.name == name || spec.name.split('|').next() == Some(name),
     };
-    let last = rules.iter().rfind(|rule| rule.strip_prefix(['+', '-']).is_some_and(is_about));
+    let last = rules.iter().rfind(|rule| rule.strip_prefix(['+', '-']).is_some_and(applies_to));
     last.is_some_and(|rule| rule.starts_with('+'))
 }
 

@@ -92,7 +92,7 @@ struct Draft {
     request: Rc<str>,
     unit: Time,
     /// Whether a database was flushed or swapped.
-    has_exchange: bool,
+    has_flush_or_swap: bool,
 }
 
 impl Draft {
@@ -269,7 +269,7 @@ impl ServerModel {
             changes: Vec::new(),
             request: "expiry or eviction".into(),
             unit: self.tick(),
-            has_exchange: false,
+            has_flush_or_swap: false,
         };
 
         // A batch without client commands comes from active expiry or eviction.
@@ -279,8 +279,8 @@ impl ServerModel {
         self.check_commands(place, &mut draft, batch, commit)?;
         self.remove_keys(place, &mut draft, commit, false)?;
 
-        let Draft { mut content, mut changes, request, has_exchange, .. } = draft;
-        if !has_exchange {
+        let Draft { mut content, mut changes, request, has_flush_or_swap, .. } = draft;
+        if !has_flush_or_swap {
             check_notifications(&changes, commit)?;
         }
         if commit.is_at_replica && commit.has_changes && !changes.is_empty() {
@@ -325,8 +325,8 @@ impl ServerModel {
             if let Some(waiter) = &command.served {
                 // Blocked clients must be served in FIFO order for each key.
                 let name = spec_of(&command.args).map(|spec| keys_of(spec, &command.args)[0]);
-                let is_its_key = |key: &DbKey| key.0 == command.db && Some(&key.1) == name;
-                self.note_passed_over(place, &draft.content, &is_its_key, waiter.since, commit.now_ms);
+                let is_served_key = |key: &DbKey| key.0 == command.db && Some(&key.1) == name;
+                self.note_passed_over(place, &draft.content, &is_served_key, waiter.since, commit.now_ms);
             } else if !commit.is_transaction {
                 // A pipeline serves blocked clients after each command, and a transaction only at its end.
                 self.check_offer(place, draft, offered, batch.began, commit.now_ms);
@@ -470,13 +470,13 @@ impl ServerModel {
             return Err(("wrong-reply", format!("{} is wrong; {}: {why}", spec.name, show(args))));
         }
 
-        let is_exchange = spec.has(EXCLUSIVE);
-        draft.has_exchange |= is_exchange;
+        let is_flush_or_swap = spec.has(EXCLUSIVE);
+        draft.has_flush_or_swap |= is_flush_or_swap;
         // `PFCOUNT` may store its estimate.
         if !spec.has(READONLY) || spec.name == "pfcount" {
             let named = keys_of(spec, args);
             self.touch_watches(|watch| {
-                watch.place.node == place.node && (is_exchange || named.contains(&&watch.key.1))
+                watch.place.node == place.node && (is_flush_or_swap || named.contains(&&watch.key.1))
             });
         }
 
@@ -502,9 +502,9 @@ impl ServerModel {
         calls: Vec<Words>,
     ) -> CheckResult {
         let reply = &script.reply;
-        let is_right =
+        let is_valid =
             if script_fails(&calls) { reply.error().is_some() } else { reply.elements().len() == calls.len() };
-        ensure(is_right, "wrong-reply", || format!("a script returned the wrong reply; {reply} to {}", draft.request))?;
+        ensure(is_valid, "wrong-reply", || format!("a script returned the wrong reply; {reply} to {}", draft.request))?;
 
         // A failed script's reply has no elements, so none of its calls are applied.
         let mut db = script.db;
@@ -575,9 +575,9 @@ impl ServerModel {
     /// Checks that no client wrote during `CLIENT PAUSE`.
     fn check_pause(&self, place: Place, batch: &OpenBatch) -> CheckResult {
         let is_paused = self.paused_until_ns.get(&place.node).is_some_and(|until_ns| *until_ns > now_ns());
-        let is_of_client = !batch.is_relayed && !batch.commands.is_empty();
+        let is_from_client = !batch.is_relayed && !batch.commands.is_empty();
         if is_paused
-            && is_of_client
+            && is_from_client
             && let Some(change) = batch.changes.iter().find(|change| change.delta(self.horizon_ms) != 0)
         {
             return Err(("broken-pause", format!("a client wrote during CLIENT PAUSE; {}", change.request)));
@@ -589,10 +589,10 @@ impl ServerModel {
     fn note_modifications(&mut self, place: Place, changes: &[KeyChange], ended: Time) {
         for change in changes {
             // Only a request's net effect counts. For example, two swaps in one script cancel out.
-            let is_of_request =
+            let is_same_request =
                 |other: &&KeyChange| other.key == change.key && Rc::ptr_eq(&other.request, &change.request);
-            let first = changes.iter().find(is_of_request).unwrap_or(change);
-            let last = changes.iter().rfind(is_of_request).unwrap_or(change);
+            let first = changes.iter().find(is_same_request).unwrap_or(change);
+            let last = changes.iter().rfind(is_same_request).unwrap_or(change);
             let modifies = is_modified(first.before.as_ref(), last.after.as_ref());
 
             if modifies && change.key != LIBRARY {

@@ -38,16 +38,16 @@ pub(super) struct Publication {
     text: Vec<u8>,
     is_shard: bool,
     /// The publishing client's port, or `None` for a keyspace event.
-    author: Option<u16>,
+    publisher: Option<u16>,
     /// Whether it belongs to a script that fails.
     is_undone: bool,
     /// Whether its last batch was refused.
     is_refused: bool,
     /// When the client sent the request.
-    begun: Time,
-    begun_ns: u64,
+    requested: Time,
+    requested_ns: u64,
     /// For each node, the time by which the message had been dispatched to subscribers.
-    left: BTreeMap<u8, Time>,
+    dispatched: BTreeMap<u8, Time>,
     /// The last batch that has published it, at a master or a replica.
     batch: Option<BatchSpan>,
     /// The master's batch, which determines the delivery order on all nodes.
@@ -105,16 +105,16 @@ impl Publication {
     fn is_from(&self, node: u8) -> bool {
         match self.batch {
             Some(batch) => batch.place.node == node,
-            None => self.left.keys().next() == Some(&node),
+            None => self.dispatched.keys().next() == Some(&node),
         }
     }
 
     /// Returns whether this message must be delivered before `other`. Keyspace event order is not checked.
     fn precedes(&self, other: &Publication) -> bool {
-        if self.author.is_none() || other.author.is_none() {
+        if self.publisher.is_none() || other.publisher.is_none() {
             return false;
         }
-        if self.author == other.author && self.begun < other.begun {
+        if self.publisher == other.publisher && self.requested < other.requested {
             return true;
         }
 
@@ -137,17 +137,17 @@ impl ServerModel {
                 continue;
             }
 
-            let post = Publication {
+            let publication = Publication {
                 channel: channel.clone(),
                 text: text.clone(),
                 is_shard: name.starts_with(b"s"),
-                author: Some(port),
+                publisher: Some(port),
                 is_undone: script_fails(&calls),
-                begun: self.tick(),
-                begun_ns: now_ns(),
+                requested: self.tick(),
+                requested_ns: now_ns(),
                 ..Publication::default()
             };
-            self.publications.push(post);
+            self.publications.push(publication);
         }
     }
 
@@ -155,19 +155,20 @@ impl ServerModel {
     pub(super) fn note_published(&mut self, place: Place, text: &[u8]) {
         // A batch's messages queue behind earlier ones, which may be waiting for another group. That also delays later
         // messages from the same client.
-        let is_in_own_batch = |post: &Publication| post.batch.is_some_and(|batch| batch.place.fiber == place.fiber);
+        let is_in_own_batch =
+            |publication: &Publication| publication.batch.is_some_and(|batch| batch.place.fiber == place.fiber);
         if self.groups > 1 && self.publications.iter().any(is_in_own_batch) {
             return;
         }
 
-        for post in self.publications.iter_mut().filter(|post| post.text == text) {
-            post.left.entry(place.node).or_insert(self.clock);
+        for publication in self.publications.iter_mut().filter(|publication| publication.text == text) {
+            publication.dispatched.entry(place.node).or_insert(self.clock);
         }
     }
 
     /// Assigns a batch's messages and events their position in the delivery order, and returns their indexes.
     pub(super) fn place_messages(&mut self, place: Place, commit: &ObservedCommit<'_>, began: Time) -> Vec<usize> {
-        let number_of = |text: &Vec<u8>| self.publications.iter().rposition(|post| post.text == *text);
+        let number_of = |text: &Vec<u8>| self.publications.iter().rposition(|publication| publication.text == *text);
         let messages = commit.plan.messages();
         let mut numbers: Vec<usize> = messages.iter().filter_map(|message| number_of(&message.text)).collect();
 
@@ -178,19 +179,19 @@ impl ServerModel {
                 self.publications.push(Publication {
                     channel,
                     text: change.key.to_vec(),
-                    begun: began,
-                    begun_ns: now_ns(),
+                    requested: began,
+                    requested_ns: now_ns(),
                     ..Publication::default()
                 });
             }
         }
 
         for number in &numbers {
-            let post = &mut self.publications[*number];
-            post.batch = Some(BatchSpan { place, began, ended: Time::MAX });
+            let publication = &mut self.publications[*number];
+            publication.batch = Some(BatchSpan { place, began, ended: Time::MAX });
             if !commit.is_relayed {
-                post.origin = post.batch;
-                post.is_refused = false;
+                publication.origin = publication.batch;
+                publication.is_refused = false;
             }
         }
         numbers
@@ -199,19 +200,19 @@ impl ServerModel {
     /// Records the commit result of the batch that published these messages.
     pub(super) fn commit_messages(&mut self, place: Place, numbers: &[usize], is_stored: bool) {
         for number in numbers {
-            let post = &mut self.publications[*number];
+            let publication = &mut self.publications[*number];
             // A replica may have the message before its master's batch ends.
-            for span in [&mut post.batch, &mut post.origin].into_iter().flatten() {
+            for span in [&mut publication.batch, &mut publication.origin].into_iter().flatten() {
                 if span.place == place {
                     span.ended = self.clock;
                 }
             }
 
             if is_stored && !self.is_cluster {
-                post.left.insert(place.node, self.clock);
+                publication.dispatched.insert(place.node, self.clock);
             }
-            if !is_stored && post.origin.is_some_and(|origin| origin.place == place) {
-                post.is_refused = true;
+            if !is_stored && publication.origin.is_some_and(|origin| origin.place == place) {
+                publication.is_refused = true;
             }
         }
     }
@@ -233,7 +234,8 @@ impl ServerModel {
             return fail("a message without a subscription");
         };
 
-        let is_equal = |(_, post): &(usize, &Publication)| post.text == text && post.channel == channel;
+        let is_equal =
+            |(_, publication): &(usize, &Publication)| publication.text == text && publication.channel == channel;
         let mut candidates: Vec<(usize, &Publication)> =
             self.publications.iter().enumerate().filter(is_equal).collect();
         if candidates.is_empty() {
@@ -242,31 +244,39 @@ impl ServerModel {
         }
         let is_unique = candidates.len() == 1;
 
-        candidates.retain(|(number, post)| {
+        candidates.retain(|(number, publication)| {
             // A replica may redeliver a message after restarting or switching masters.
-            let may_repeat = !post.is_from(node) && (!self.is_cluster || post.author.is_none());
+            let may_repeat = !publication.is_from(node) && (!self.is_cluster || publication.publisher.is_none());
             let is_new = !subscription.received.contains(number);
-            !post.is_undone && !post.is_refused && post.reaches(&key) && (is_new || may_repeat)
+            !publication.is_undone && !publication.is_refused && publication.reaches(&key) && (is_new || may_repeat)
         });
 
         // Identical events are indistinguishable, so match one that must be delivered.
-        let owed = candidates.iter().find(|(_, post)| post.begun > subscription.since && post.is_from(node));
-        let Some(&(number, post)) = owed.or(candidates.first()) else {
+        let owed = candidates
+            .iter()
+            .find(|(_, publication)| publication.requested > subscription.since && publication.is_from(node));
+        let Some(&(number, publication)) = owed.or(candidates.first()) else {
             return fail("a duplicate or rolled-back message");
         };
 
         if self.is_cluster
             && is_unique
-            && let Some(batch) = post.batch
+            && let Some(batch) = publication.batch
         {
-            self.require_answer(batch.place, batch.began, || post.show())?;
+            self.require_answer(batch.place, batch.began, || publication.show())?;
         }
 
         let is_new = subscription.received.insert(number);
-        let is_late = is_new && subscription.received.iter().any(|other| post.precedes(&self.publications[*other]));
+        let is_late =
+            is_new && subscription.received.iter().any(|other| publication.precedes(&self.publications[*other]));
         // A broken link may delay messages from another node.
-        let is_ordered = post.is_from(node)
-            || applies("messages of other nodes keep their order", ABRUPT, Nodes::All, lately(post.begun_ns));
+        let is_ordered = publication.is_from(node)
+            || applies(
+                "messages of other nodes keep their order",
+                ABRUPT,
+                Nodes::All,
+                lately(publication.requested_ns),
+            );
         if is_late && is_ordered {
             return fail("a message out of order");
         }
@@ -285,11 +295,12 @@ impl ServerModel {
                 })?;
             }
 
-            for (number, post) in self.publications.iter().enumerate() {
-                let has_left = post.left.get(&session.place.node).is_some_and(|left| *left < sent);
-                let is_owed = post.begun > subscription.since && has_left && post.reaches(key);
+            for (number, publication) in self.publications.iter().enumerate() {
+                let was_dispatched =
+                    publication.dispatched.get(&session.place.node).is_some_and(|dispatched| *dispatched < sent);
+                let is_owed = publication.requested > subscription.since && was_dispatched && publication.reaches(key);
                 if is_owed && !subscription.received.contains(&number) {
-                    return Err(("lost-message", format!("a subscriber missed a message; {}", post.show())));
+                    return Err(("lost-message", format!("a subscriber missed a message; {}", publication.show())));
                 }
             }
         }

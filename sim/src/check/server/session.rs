@@ -44,7 +44,7 @@ pub(super) struct Execution {
 
 /// A command with the reply that its session sends.
 #[derive(Clone, Copy)]
-struct Answered<'a> {
+struct AnsweredCommand<'a> {
     spec: &'a Spec,
     args: &'a Words,
     reply: &'a Reply,
@@ -60,7 +60,7 @@ struct ClientCache {
     /// When tracking began, or when all keys were last invalidated.
     since: Time,
     /// Whether `CLIENT CACHING` has preceded the next command.
-    is_flipped: bool,
+    has_caching_override: bool,
     /// Whether the connection was resumed, and all keys have yet to be invalidated.
     needs_flush: bool,
     /// When each cached key was read.
@@ -77,7 +77,7 @@ impl ClientCache {
     /// Returns whether the server must remember the keys that the next command reads.
     fn tracks_reads(&self) -> bool {
         // `CLIENT CACHING` turns tracking on under `OPTIN`, and off otherwise.
-        !self.has("BCAST") && self.has("OPTIN") == self.is_flipped
+        !self.has("BCAST") && self.has("OPTIN") == self.has_caching_override
     }
 
     /// Returns whether the server must report each change of a key, whether the client has read it or not.
@@ -115,7 +115,7 @@ pub(super) struct SessionModel {
     is_in_doubt: bool,
     db: usize,
     /// Databases that may be selected, because a transaction containing `SELECT` hit a storage error.
-    doubtful_dbs: Vec<usize>,
+    possible_dbs: Vec<usize>,
     /// The requests of the open transaction.
     queue: Option<Vec<Words>>,
     /// Whether a request of the open transaction was refused.
@@ -316,7 +316,7 @@ impl ServerModel {
         if name != "multi"
             && let Some(cache) = &mut session.cache
         {
-            cache.is_flipped = has_succeeded && name == "client|caching";
+            cache.has_caching_override = has_succeeded && name == "client|caching";
         }
 
         if session.requests.is_empty() {
@@ -330,7 +330,7 @@ impl ServerModel {
     fn check_transaction(&mut self, session: &mut SessionModel, sent: Time, reply: &Reply) -> CheckResult {
         let queue = session.queue.take().unwrap_or_default();
         if session.is_in_doubt && reply.error().is_some() {
-            session.doubtful_dbs.extend(queue.iter().filter_map(|args| selected(args, &Reply::Null)));
+            session.possible_dbs.extend(queue.iter().filter_map(|args| selected(args, &Reply::Null)));
         }
 
         for (args, reply) in queue.iter().zip(reply.elements()) {
@@ -342,7 +342,7 @@ impl ServerModel {
     /// Checks the reply to a request that ran directly or through `EXEC`.
     fn check_result(&mut self, session: &mut SessionModel, sent: Time, args: &Words, reply: &Reply) -> CheckResult {
         let Some(spec) = spec_of(args) else { return Ok(()) };
-        let mut answered = Answered { spec, args, reply, began: sent, unit: sent };
+        let mut answered = AnsweredCommand { spec, args, reply, began: sent, unit: sent };
         let has_succeeded = reply.error().is_none();
         let needs_batch = find_command(&views(args)).is_some() || spec.has(REACHES);
 
@@ -378,7 +378,7 @@ impl ServerModel {
         let calls = script_calls(args).unwrap_or_default();
         for (args, reply) in calls.iter().zip(reply.elements()) {
             if let Some(spec) = spec_of(args) {
-                self.apply_to_session(session, Answered { spec, args, reply, ..answered })?;
+                self.apply_to_session(session, AnsweredCommand { spec, args, reply, ..answered })?;
             }
         }
         Ok(())
@@ -388,14 +388,14 @@ impl ServerModel {
     fn find_execution(
         &self,
         session: &SessionModel,
-        Answered { spec, args, reply, .. }: Answered<'_>,
+        AnsweredCommand { spec, args, reply, .. }: AnsweredCommand<'_>,
     ) -> Option<usize> {
-        let is_it = |ran: &RanCommand| {
+        let is_match = |ran: &RanCommand| {
             if spec.name == "function|load" {
                 // Its batch has no reply, so the code of the library identifies it.
                 return ran.args.last() == args.last() && reply.error().is_none() && !self.is_cluster;
             }
-            let is_in_selected_db = ran.db == session.db || session.doubtful_dbs.contains(&ran.db);
+            let is_in_selected_db = ran.db == session.db || session.possible_dbs.contains(&ran.db);
             // A resumed `XREAD` keeps the ID that it resolved when it first blocked.
             let is_resolved = session.is_resumed
                 && spec.name == "xread"
@@ -403,12 +403,12 @@ impl ServerModel {
                 && args.iter().zip(&ran.args).all(|(sent, used)| sent == used || sent == b"$" || sent == b"+");
             (ran.args == *args || is_resolved) && ran.reply == *reply && is_in_selected_db
         };
-        session.executions.iter().position(|execution| is_it(&execution.command))
+        session.executions.iter().position(|execution| is_match(&execution.command))
     }
 
     /// Checks a command's permissions and applies its effect to the session.
-    fn apply_to_session(&mut self, session: &mut SessionModel, answered: Answered<'_>) -> CheckResult {
-        let Answered { spec, args, reply, began, .. } = answered;
+    fn apply_to_session(&mut self, session: &mut SessionModel, answered: AnsweredCommand<'_>) -> CheckResult {
+        let AnsweredCommand { spec, args, reply, began, .. } = answered;
         let now = self.tick();
         let is_first_reply = session.answering > session.rolled_back;
         if is_first_reply {
@@ -476,7 +476,7 @@ impl ServerModel {
 
     /// Checks that the server watches each key of a `WATCH` in the selected database, if that is known.
     fn check_watched(&self, session: &SessionModel, args: &Words) -> CheckResult {
-        if !session.doubtful_dbs.is_empty() {
+        if !session.possible_dbs.is_empty() {
             return Ok(());
         }
         let is_watched = |key: &Vec<u8>| self.ever_watched.contains(&(session.place.fiber, (session.db, key.clone())));
@@ -564,7 +564,7 @@ impl SessionModel {
     }
 
     /// Records the keys that the client caches after a reply.
-    fn note_cached_keys(&mut self, Answered { spec, args, reply, unit, .. }: Answered<'_>) {
+    fn note_cached_keys(&mut self, AnsweredCommand { spec, args, reply, unit, .. }: AnsweredCommand<'_>) {
         let Some(cache) = &mut self.cache else { return };
         // A blocking command that has timed out has read nothing.
         let has_timed_out = spec.name == "xread" && *reply == Reply::Null;
@@ -580,7 +580,7 @@ impl SessionModel {
     /// Checks that requests are queued exactly between `MULTI` and its end, and that `EXEC` runs all of them or none.
     fn check_queueing(&mut self, name: &str, is_queued: bool, reply: &Reply) -> CheckResult {
         let is_open = self.queue.is_some();
-        let is_right = match (name, reply.error()) {
+        let is_valid = match (name, reply.error()) {
             ("multi", None) => {
                 self.queue = Some(Vec::new());
                 self.is_aborted = false;
@@ -595,7 +595,7 @@ impl SessionModel {
                 true
             }
         };
-        ensure(is_right, "wrong-reply", || format!("a transaction is in the wrong state; {reply} to {name}"))
+        ensure(is_valid, "wrong-reply", || format!("a transaction is in the wrong state; {reply} to {name}"))
     }
 
     /// Discards the oldest executions, whose results the client never received. None may have written, unless an error

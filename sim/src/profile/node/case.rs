@@ -196,7 +196,7 @@ pub enum Action {
 
 impl Action {
     pub(super) fn is_operator_action(&self) -> bool {
-        let is_of_client = matches!(
+        let is_client_action = matches!(
             self,
             Action::Calls(..)
                 | Action::Count(_)
@@ -217,7 +217,7 @@ impl Action {
                 | Action::Pulse
                 | Action::Fence(..)
         );
-        !is_of_client
+        !is_client_action
     }
 }
 
@@ -496,12 +496,12 @@ impl Work for Workload {
 
     fn plainer(&self) -> Vec<Workload> {
         let mut all = vec![
-            self.with(|of| of.has_names = false),
-            self.with(|of| of.old_nodes.clear()),
-            self.with(|of| of.segment_bytes_max = None),
-            self.with(|of| of.is_hasty = false),
-            self.with(|of| of.away_ms_max = 0),
-            self.with(|of| of.last_blow = None),
+            self.with(|workload| workload.has_names = false),
+            self.with(|workload| workload.old_nodes.clear()),
+            self.with(|workload| workload.segment_bytes_max = None),
+            self.with(|workload| workload.is_hasty = false),
+            self.with(|workload| workload.away_ms_max = 0),
+            self.with(|workload| workload.last_blow = None),
         ];
 
         for at in 0..self.flags.len() {

@@ -19,16 +19,16 @@ use crate::{Harm, Spell, roll};
 use aidb::env::Env;
 
 /// Minimum interval between the two reads that confirm corruption.
-const PAUSE_NS: u64 = 100_000_000;
+const RECHECK_DELAY_NS: u64 = 100_000_000;
 /// Time for peers to learn of corruption that a node has read.
 const GOSSIP_NS: u64 = 2_000_000_000;
 /// Attempt limit and timeout for writing a scenario's table.
 const FILLS_MAX: u32 = 3;
 const FILL_TIMEOUT_MS: u32 = 5000;
 /// Time limit for writes to resume once disk space is available.
-const RESUMED_SECONDS: u32 = 15;
+const RESUME_TIMEOUT_SECONDS: u32 = 15;
 /// The value prefix that lets faults locate the table to corrupt.
-const VALUE_START: &str = "THIS-MAY-ROT:";
+const VALUE_PREFIX: &str = "THIS-MAY-ROT:";
 
 /// Checks a coverage point at which a node automatically discards data.
 pub(super) fn check_discard(shared: &Shared, node: u8, mark: &str) -> CheckResult {
@@ -46,7 +46,7 @@ pub(super) fn check_discard(shared: &Shared, node: u8, mark: &str) -> CheckResul
     if !targeted_faults.has_lasting_damage() && !is_unreadable {
         return fail("a node discarded intact files");
     }
-    if targeted_faults.watched_ns() < PAUSE_NS {
+    if targeted_faults.watched_ns() < RECHECK_DELAY_NS {
         return fail("a node discarded files without rechecking the corruption after a delay");
     }
 
@@ -103,15 +103,15 @@ impl Client {
         let mut request = command("MSET");
         for key in 0..200 {
             let noise: String = (0..56).map(|at| format!("{:016x}", roll(key, "table", at))).collect();
-            request.extend([format!("{{table}}{key}"), format!("{VALUE_START}{noise}")]);
+            request.extend([format!("{{table}}{key}"), format!("{VALUE_PREFIX}{noise}")]);
         }
 
         let master = self.shared.pick(MASTER);
         let patience_ms = std::mem::replace(&mut self.patience_ms, FILL_TIMEOUT_MS);
         let is_written = self.ask(master, &[request]).is_done();
         // More writes fill the memtable, so that it is flushed.
-        for more in 0..2 {
-            self.ballast((step + more, master), BALLAST_BYTES);
+        for offset in 0..2 {
+            self.ballast((step + offset, master), BALLAST_BYTES);
         }
         self.patience_ms = patience_ms;
         is_written
@@ -142,8 +142,8 @@ impl Client {
 
         self.env.tell(|| "all disks are full".to_owned());
         set_quota(Some((DATA_DIR, 0)));
-        for more in 0..4 {
-            self.ballast((step + more, master), BALLAST_BYTES);
+        for offset in 0..4 {
+            self.ballast((step + offset, master), BALLAST_BYTES);
         }
         for node in &members {
             // These commands may fail, but must leave the existing files intact.
@@ -156,7 +156,7 @@ impl Client {
 
         // A failed AOF is retried only once a minute, so skip in-memory servers.
         if members.iter().all(|node| setting(&self.shared, *node, "engine") != "memory") {
-            let is_served = (0..RESUMED_SECONDS).any(|_| self.write_for(master, 1000).is_some());
+            let is_served = (0..RESUME_TIMEOUT_SECONDS).any(|_| self.write_for(master, 1000).is_some());
             if self.is_calm("writes resume after a full disk") && !is_served {
                 self.env.violation("no-progress", "writes do not resume after a full disk");
             }
@@ -208,7 +208,7 @@ impl Client {
                 self.env.harm(node, "/data/cluster/MANIFEST", Harm::Flip, 0);
                 self.kill(Some(node), false);
             } else {
-                self.env.harm_text(node, VALUE_START.as_bytes(), 500);
+                self.env.harm_text(node, VALUE_PREFIX.as_bytes(), 500);
             }
         }
         self.env.sleep(4 * SECOND);
@@ -227,7 +227,7 @@ impl Client {
         for node in self.shared.members().into_iter().filter(|node| Some(*node) != empty) {
             // Corrupt different keys on each node.
             let thousandths = 250 * u16::from(node);
-            self.env.harm_text(node, VALUE_START.as_bytes(), thousandths);
+            self.env.harm_text(node, VALUE_PREFIX.as_bytes(), thousandths);
         }
         self.env.sleep(4 * SECOND);
     }

@@ -111,15 +111,19 @@ const MARKS_IN_TURN: [Marks; 4] = [Marks::Server, Marks::Server, Marks::Frequent
 /// The target's condition during a backup.
 #[derive(Clone, Copy)]
 enum TargetState {
-    Rotten,
+    Corrupt,
     Vanished,
     RefusingDeletes,
     /// The target works, but may be nearly full.
-    Sound,
+    Healthy,
 }
 
-const TARGET_STATES: [(TargetState, u64); 4] =
-    [(TargetState::Rotten, 2), (TargetState::Vanished, 1), (TargetState::RefusingDeletes, 1), (TargetState::Sound, 4)];
+const TARGET_STATES: [(TargetState, u64); 4] = [
+    (TargetState::Corrupt, 2),
+    (TargetState::Vanished, 1),
+    (TargetState::RefusingDeletes, 1),
+    (TargetState::Healthy, 4),
+];
 
 /// Makes the random choices for one seed.
 struct Generator {
@@ -134,7 +138,7 @@ struct Generator {
     request_generator: RequestGenerator,
     topics: Vec<Topic>,
     /// Whether conversations switch commands and topics during the run.
-    is_touring: bool,
+    rotates_topics: bool,
 }
 
 /// Builds the world and the workload of `seed`, with these planted bugs.
@@ -212,7 +216,7 @@ fn topics(random: &mut Salted, topology: Topology) -> Vec<Topic> {
     topics
 }
 
-fn beside(first: Action, delay_ms: u32, second: Action) -> Action {
+fn concurrently(first: Action, delay_ms: u32, second: Action) -> Action {
     Action::Beside(Box::new(first), delay_ms, Box::new(second))
 }
 
@@ -242,11 +246,11 @@ impl Generator {
             (None, None) => failover_turn.map_or_else(|| random.one_in(4), |turn| turn.is_multiple_of(2)),
         };
 
-        let is_divided = topology.is_cluster() && !topology.has_one_group();
+        let is_multi_group = topology.is_cluster() && !topology.has_one_group();
         let request_seed = random.bits();
-        let databases = if is_divided { 1 } else { random.pick(&[1, 1, 2, DATABASES as u64]) };
+        let databases = if is_multi_group { 1 } else { random.pick(&[1, 1, 2, DATABASES as u64]) };
         // Preserve the counters that check multi-group backups, and the tables that a scenario targets.
-        let may_flush = !is_divided && !is_production;
+        let may_flush = !is_multi_group && !is_production;
         let request_generator = RequestGenerator::new(request_seed, databases, may_flush);
 
         let latency_ns_max = random.pick(&[1_000, 100_000, 2_000_000, 10_000_000]);
@@ -254,7 +258,7 @@ impl Generator {
         if random.one_in(8) {
             topics.push(Topic::Ballast);
         }
-        let is_touring = random.one_in(2);
+        let rotates_topics = random.one_in(2);
 
         let has_upgrade_turn = (seed / CLUSTER_ONE_IN).is_multiple_of(UPGRADE_ONE_IN);
         let is_upgraded = topology.is_cluster() && !is_production && (has_upgrade_turn || random.one_in(12));
@@ -269,7 +273,7 @@ impl Generator {
             latency_ns_max,
             request_generator,
             topics,
-            is_touring,
+            rotates_topics,
         }
     }
 
@@ -316,14 +320,14 @@ impl Generator {
         let clients = self.one_of(&[2, 3, 4, 6]);
         let requests = self.requests(length_ms, clients);
         let operations = self.operations(length_ms, clients);
-        let has_silence = operations.iter().any(|(_, op)| op.action == Action::Mute);
+        let isolates_node = operations.iter().any(|(_, op)| op.action == Action::Mute);
         let steps = self.steps(requests, operations);
 
         Workload {
             topology: self.topology,
             has_names: self.one_in(5),
             old_nodes: self.old_nodes.clone(),
-            flags: self.flags(has_silence),
+            flags: self.flags(isolates_node),
             segment_bytes_max: self.segment_bytes_max(),
             is_hasty: !self.is_gentle && self.one_in(5),
             patience_ms: self.one_of(&[300, 1500, 5000]),
@@ -459,7 +463,7 @@ impl Generator {
                 | Action::Forget(..)
                 | Action::Reload(_)
                 | Action::Order(_) => {
-                    *action = beside(backup, delay_ms, action.clone());
+                    *action = concurrently(backup, delay_ms, action.clone());
                 }
                 _ if !action.is_operator_action() && self.one_in(20) => *action = Action::AskReadiness,
                 _ => {}
@@ -469,10 +473,10 @@ impl Generator {
 
     fn backup(&mut self) -> Action {
         match self.random.choose(&TARGET_STATES) {
-            TargetState::Rotten => Action::HarmTarget(TargetFault::Rot(self.below(1000))),
+            TargetState::Corrupt => Action::HarmTarget(TargetFault::Rot(self.below(1000))),
             TargetState::Vanished => Action::HarmTarget(TargetFault::Vanish),
             TargetState::RefusingDeletes => Action::HarmTarget(TargetFault::RefuseDeletes(self.one_in(2))),
-            TargetState::Sound => {
+            TargetState::Healthy => {
                 let free_bytes = if self.one_in(4) { Some(self.below(2000)) } else { None };
                 Action::Backup(free_bytes)
             }
@@ -576,13 +580,13 @@ impl Generator {
             return vec![self.request_generator.inquiry(), self.request_generator.inquiry()];
         }
 
-        let own = if self.topology.is_cluster() { IN_CLUSTER } else { OUTSIDE_CLUSTER };
-        let row = self.one_of(&[ANYWHERE, own].concat()).replace('#', &id.to_string());
+        let topology_specific = if self.topology.is_cluster() { IN_CLUSTER } else { OUTSIDE_CLUSTER };
+        let row = self.one_of(&[ANYWHERE, topology_specific].concat()).replace('#', &id.to_string());
         row.split(';').map(str::to_owned).collect()
     }
 
     fn talk(&mut self, id: u32) -> Action {
-        if self.is_touring && self.one_in(2) {
+        if self.rotates_topics && self.one_in(2) {
             self.request_generator.choose_commands();
             // Keep the ballast topic, because the run's flags depend on it.
             self.topics.retain(|topic| *topic == Topic::Ballast);
@@ -608,8 +612,8 @@ impl Generator {
     fn operations(&mut self, length_ms: u32, clients: u32) -> Vec<(u8, Op)> {
         let kinds = self.operation_kinds();
         let operators = if self.is_gentle { 1 } else { self.one_of(&[1, 1, 2]) };
-        let least = u32::from(self.topology.is_cluster() || self.focus.is_some());
-        let count = least + self.below(6);
+        let count_min = u32::from(self.topology.is_cluster() || self.focus.is_some());
+        let count = count_min + self.below(6);
 
         let mut ops = self.further_upgrades(clients as u8);
         for _ in 0..count {
@@ -659,9 +663,9 @@ impl Generator {
         if kind == OperationKind::Orders {
             return vec![operation, self.operation(kind), self.operation(kind)];
         }
-        let is_rough_cluster = self.topology.is_cluster() && !self.is_gentle;
+        let is_faulty_cluster = self.topology.is_cluster() && !self.is_gentle;
 
-        if is_rough_cluster
+        if is_faulty_cluster
             && let Action::Stop(how, Some(_)) = operation
             && self.one_in(4)
         {
@@ -678,7 +682,7 @@ impl Generator {
             return self.reload_saved_file(operation);
         }
 
-        let may_overlap = is_rough_cluster && self.focus.is_none_or(|focus| focus.overlaps);
+        let may_overlap = is_faulty_cluster && self.focus.is_none_or(|focus| focus.overlaps);
         if may_overlap
             && self.one_in(2)
             && let Some(actions) = self.with_fault(&operation)
@@ -704,7 +708,7 @@ impl Generator {
 
         if self.topology.has_replicas() && !self.is_gentle && !self.one_in(4) {
             // Make the replicas lag when the operation starts.
-            return vec![beside(Action::Cut(ALL_NODES.collect(), 500, true), 0, operation)];
+            return vec![concurrently(Action::Cut(ALL_NODES.collect(), 500, true), 0, operation)];
         }
         vec![operation]
     }
@@ -726,7 +730,7 @@ impl Generator {
         if self.is_gentle || self.one_in(2) {
             return vec![Action::Save(false), reload];
         }
-        vec![Action::Save(false), beside(reload, delay_ms, Action::Stop(Stop::Kill, Some(0)))]
+        vec![Action::Save(false), concurrently(reload, delay_ms, Action::Stop(Stop::Kill, Some(0)))]
     }
 
     /// Pairs a cluster operation with the fault most likely to break it, if there is one.
@@ -735,7 +739,7 @@ impl Generator {
             Action::Save(_) => {
                 // A slow link delays the backup's request to one leader.
                 let slow = Action::Cut(vec![self.node()], self.one_of(&[30, 100]), false);
-                Some(vec![beside(slow, 0, Action::Save(false))])
+                Some(vec![concurrently(slow, 0, Action::Save(false))])
             }
             Action::Forget(..) => {
                 let failure = if self.one_in(3) {
@@ -745,7 +749,7 @@ impl Generator {
                 };
                 // Inject the fault while the request is in flight or being committed.
                 let delay_ms = self.random.below(MEMBERSHIP_CHANGE_TRIPS * self.latency_ns_max) / 1_000_000;
-                Some(vec![beside(operation.clone(), delay_ms as u32, failure)])
+                Some(vec![concurrently(operation.clone(), delay_ms as u32, failure)])
             }
             Action::Wipe(_) => Some(vec![Action::Join(false), Action::AwaitHealth, Action::Wipe(true)]),
             _ => None,
@@ -807,8 +811,8 @@ impl Generator {
         }
     }
 
-    /// Generates the settings. `has_silence` is true if an operator isolates a node during the run.
-    fn flags(&mut self, has_silence: bool) -> Vec<Flag> {
+    /// Generates the settings. `isolates_node` is true if an operator isolates a node during the run.
+    fn flags(&mut self, isolates_node: bool) -> Vec<Flag> {
         let mut flags = vec![Flag::for_all(self.one_of(&["memtable-bytes 65536", "memtable-bytes 1048576"]))];
         if self.focus.is_some() || !self.one_in(2) {
             flags.push(Flag::for_all("notify-keyspace-events EA"));
@@ -831,9 +835,9 @@ impl Generator {
                 flags.push(Flag::for_all(&setting));
             }
         }
-        flags.extend(self.server_flags(has_silence).into_iter().map(Flag::for_all));
+        flags.extend(self.server_flags(isolates_node).into_iter().map(Flag::for_all));
         for node in 1..=self.topology.nodes() {
-            flags.extend(self.own_flags().into_iter().map(|text| Flag { node: Some(node), text }));
+            flags.extend(self.per_node_flags().into_iter().map(|text| Flag { node: Some(node), text }));
         }
         flags
     }
@@ -851,7 +855,7 @@ impl Generator {
     }
 
     /// Generates the settings shared by all standalone servers.
-    fn server_flags(&mut self, has_silence: bool) -> Vec<&'static str> {
+    fn server_flags(&mut self, isolates_node: bool) -> Vec<&'static str> {
         let mut flags = Vec::new();
         let always = Some("appendfsync always");
         flags.extend(self.one_of(&[None, None, Some("appendfsync no"), always, always]));
@@ -864,7 +868,7 @@ impl Generator {
         if self.topology.has_replicas() {
             // An isolated master can be checked only if it requires a replica.
             let is_exception = self.one_in(6);
-            let needs_replica = has_silence != is_exception;
+            let needs_replica = isolates_node != is_exception;
             if needs_replica {
                 flags.extend(["min-replicas-to-write 1", "min-replicas-max-lag 1"]);
             }
@@ -874,7 +878,7 @@ impl Generator {
     }
 
     /// Generates the settings for one standalone server.
-    fn own_flags(&mut self) -> Vec<String> {
+    fn per_node_flags(&mut self) -> Vec<String> {
         let is_cache = self.topics.contains(&Topic::Ballast) && !self.one_in(4) && !self.allows_downgrade();
         let storage = if self.allows_downgrade() {
             ON_DISK

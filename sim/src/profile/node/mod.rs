@@ -120,7 +120,7 @@ pub(super) fn run_counting(case: &Case) -> (Run, RuleCounts) {
 }
 
 /// Planted Raft bugs that are visible in client replies.
-const FOUND_BELOW: [&str; 2] = ["raft_ack_before_sync", "raft_reply_before_commit"];
+const CLIENT_VISIBLE_RAFT_BUGS: [&str; 2] = ["raft_ack_before_sync", "raft_reply_before_commit"];
 
 /// Returns the bugs that can be planted.
 pub(super) fn planted_bugs(profile: Profile) -> Vec<(&'static str, &'static str)> {
@@ -138,9 +138,9 @@ pub(super) fn planted_bugs(profile: Profile) -> Vec<(&'static str, &'static str)
             replicas
         }
         _ => {
-            let mut below = cluster::all_planted_bugs();
-            below.retain(|(bug, _)| FOUND_BELOW.contains(bug) || cluster::BY_SERVERS.contains(bug));
-            [server, &single, &replicas, repository::PLANTED_BUGS, &below].concat()
+            let mut cluster_bugs = cluster::all_planted_bugs();
+            cluster_bugs.retain(|(bug, _)| CLIENT_VISIBLE_RAFT_BUGS.contains(bug) || cluster::BY_SERVERS.contains(bug));
+            [server, &single, &replicas, repository::PLANTED_BUGS, &cluster_bugs].concat()
         }
     }
 }

@@ -62,15 +62,15 @@ pub(super) fn report(verdict: CheckResult) {
     }
 }
 
-/// Installs this run as the world's observer. Clients started by a coverage point run in the `outside` process.
-pub(super) fn install(shared: Shared, outside: SimEnv) {
+/// Installs this run as the world's observer. Clients started by a coverage point run in the `driver` process.
+pub(super) fn install(shared: Shared, driver: SimEnv) {
     let observer = move |event: &dyn Any| {
         let node = host::process(&world()).node;
         if let Some(Lookup(found)) = event.downcast_ref() {
             found.set(Some(shared.clone()));
         } else if let Some(mark) = event.downcast_ref::<&'static str>() {
             if node > 0 {
-                reach(&shared, &outside, node, mark);
+                on_coverage_point(&shared, &driver, node, mark);
             }
         } else if let Some(event) = event.downcast_ref::<GateEvent>() {
             releases::on_gate_event(&shared, node, *event);
@@ -81,7 +81,7 @@ pub(super) fn install(shared: Shared, outside: SimEnv) {
             report(admin_requests::check_successor(&shared, node, host));
         } else if let Some(databases) = event.downcast_ref::<Arc<Databases<SimEnv>>>() {
             databases.set_observer(on_event);
-            shared.node(node, |of| of.databases.push(Arc::downgrade(databases)));
+            shared.node(node, |node_state| node_state.databases.push(Arc::downgrade(databases)));
         }
         #[cfg(target_os = "linux")]
         on_cluster_event(&shared, node, event);
@@ -103,7 +103,9 @@ fn on_cluster_event(shared: &Shared, node: u8, event: &dyn Any) {
     } else if let Some(stores) = event.downcast_ref::<Vec<Arc<ReplicaStore<SimEnv>>>>() {
         let groups = shared.with(|state| state.model.groups);
         for store in stores.iter().take(groups).map(Arc::downgrade) {
-            shared.node(node, |of| of.applied.push(Rc::new(move || Some(store.upgrade()?.applied_data()))));
+            shared.node(node, |node_state| {
+                node_state.applied.push(Rc::new(move || Some(store.upgrade()?.applied_data())))
+            });
         }
     } else if let Some((group, event)) = event.downcast_ref::<(GroupId, MemberEvent)>() {
         shared.with(|state| {
@@ -218,9 +220,9 @@ fn sleep_trips(trips: u64, bits: u64) {
     SimEnv::RUNNING.sleep(Duration::from_nanos(bits % (trips * trip_ns)));
 }
 
-/// In half of the seeds, starts a writer in the `outside` process when an operator acts or a thread reaches a coverage
+/// In half of the seeds, starts a writer in the `driver` process when an operator acts or a thread reaches a coverage
 /// point. Ordinary steps rarely overlap a full sync or rewrite.
-pub(super) fn write_concurrently(shared: &Shared, outside: &SimEnv) {
+pub(super) fn write_concurrently(shared: &Shared, driver: &SimEnv) {
     let bits = roll(world().seed(), "burst", 0);
     if bits.is_multiple_of(2) || shared.with(|state| state.has_burst) {
         return;
@@ -229,8 +231,8 @@ pub(super) fn write_concurrently(shared: &Shared, outside: &SimEnv) {
 
     // A cluster with several groups has only one database.
     let db = if shared.with(|state| state.model.groups) == 1 { bits / 2 % 2 } else { 0 };
-    let mut client = Client::new(outside, shared, u8::MAX - 1);
-    outside.spawn_local("client at a mark", move || {
+    let mut client = Client::new(driver, shared, u8::MAX - 1);
+    driver.spawn_local("client at a mark", move || {
         client.talk(client.shared.pick(MASTER), &conversation::burst(db));
         client.shared.with(|state| state.has_burst = false);
     });
@@ -243,7 +245,7 @@ pub(super) fn write_concurrently(shared: &Shared, outside: &SimEnv) {
 fn snapshot_concurrently(shared: &Shared, node: u8) {
     let shared = shared.clone();
     SimEnv::new(host::process(&world())).spawn_local("inspector", move || {
-        let Some(databases) = shared.node(node, |of| of.databases.first()?.upgrade()) else { return };
+        let Some(databases) = shared.node(node, |node_state| node_state.databases.first()?.upgrade()) else { return };
         let is_serving = || shared.with(|state| state.model.serves(node, 0));
         let loads = || shared.with(|state| state.model.loads);
         if !is_serving() {
@@ -279,7 +281,7 @@ fn read(snapshot: &dyn Fn() -> aidb::Result<DatabaseSnapshot>) -> Result<Option<
 }
 
 /// Counts a hit of a coverage point and injects any faults scheduled for it.
-fn reach(shared: &Shared, outside: &SimEnv, node: u8, mark: &'static str) {
+fn on_coverage_point(shared: &Shared, driver: &SimEnv, node: u8, mark: &'static str) {
     report(check_discard(shared, node, mark));
     report(check_coverage_point(shared, node, mark));
     if mark == "cmd.log_switched" {
@@ -299,7 +301,7 @@ fn reach(shared: &Shared, outside: &SimEnv, node: u8, mark: &'static str) {
         maybe_delay(shared);
     }
     if visit <= BURSTS_MAX && BULK_WORK.iter().any(|word| mark.contains(word)) {
-        write_concurrently(shared, outside);
+        write_concurrently(shared, driver);
     }
     for strike in &shared.workload().strikes {
         if strike.mark == mark && strike.visit == visit {
@@ -358,7 +360,7 @@ impl Client {
         let findings = Rc::new(RefCell::new(Vec::new()));
         let found = findings.clone();
         let shared = self.shared.clone();
-        let inspector = SimEnv::new(process).spawn_local("inspector", move || inspect_within(&shared, node, &found));
+        let inspector = SimEnv::new(process).spawn_local("inspector", move || inspect_on_node(&shared, node, &found));
         inspector.join();
 
         match findings.take().first() {
@@ -369,16 +371,16 @@ impl Client {
 }
 
 /// Checks the groups that a node serves, and the data that it has applied. It runs in the node's process.
-fn inspect_within(shared: &Shared, node: u8, findings: &RefCell<Vec<String>>) {
-    let groups = shared.node(node, |of| of.databases.clone());
-    let applied = shared.node(node, |of| of.applied.clone());
+fn inspect_on_node(shared: &Shared, node: u8, findings: &RefCell<Vec<String>>) {
+    let groups = shared.node(node, |node_state| node_state.databases.clone());
+    let applied = shared.node(node, |node_state| node_state.applied.clone());
 
     for databases in groups.iter().filter_map(Weak::upgrade) {
         let group = shared.with(|state| part_of(databases.slots().start, state.model.groups));
         if shared.with(|state| state.model.serves(node, group)) {
             databases.show(Occasion::Inspection);
-            let wrong = databases.check().unwrap_or_default();
-            findings.borrow_mut().extend(wrong);
+            let mismatches = databases.check().unwrap_or_default();
+            findings.borrow_mut().extend(mismatches);
         }
     }
 

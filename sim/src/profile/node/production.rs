@@ -27,7 +27,7 @@ const BEYOND_GARBAGE: u8 = 100;
 const BEYOND_BUDGET: u8 = 150;
 const REMOVALS: [Removal; 4] = [Removal::Delete, Removal::Delete, Removal::Overwrite, Removal::Expire];
 /// The settings that configure an in-memory server.
-const OF_MEMORY: [&str; 5] = ["engine", "appendonly", "save", "maxmemory", "maxmemory-policy"];
+const IN_MEMORY_SETTINGS: [&str; 5] = ["engine", "appendonly", "save", "maxmemory", "maxmemory-policy"];
 
 /// The kinds of [`Trouble`].
 #[derive(Clone, Copy)]
@@ -174,7 +174,7 @@ pub(super) fn add_flags(workload: &mut Workload, trouble: Trouble, random: &mut 
         workload.flags.push(Flag::for_all("memtable-bytes 262144"));
     }
     if needs_tables {
-        workload.flags.retain(|flag| !OF_MEMORY.contains(&flag.name()));
+        workload.flags.retain(|flag| !IN_MEMORY_SETTINGS.contains(&flag.name()));
     }
 
     match trouble {

@@ -9,91 +9,91 @@ use super::metadata::TUNED;
 use crate::base::chooser::Salted;
 use std::sync::OnceLock;
 
-const OF_TOPOLOGY: &str = "the supervisor sets it for the topology";
-const OF_GENERATOR: &str = "it must fit other settings or the steps, so the generator chooses it";
-const OF_PROCESS: &str = "it acts on the real process, which all worlds share";
+const SET_BY_SUPERVISOR: &str = "the supervisor sets it for the topology";
+const SET_BY_GENERATOR: &str = "it must fit other settings or the steps, so the generator chooses it";
+const PROCESS_WIDE: &str = "it acts on the real process, which all worlds share";
 const NO_TLS: &str = "TLS for clients and masters is not simulated";
 const NO_SOCKET: &str = "Unix sockets are not simulated";
 const NO_LOGIN: &str = "clients and replicas of a run have no password for the default user";
 const ANNOUNCED: &str = "clients and masters connect to the address that is announced";
 const NEW_CLUSTER: &str = "it bootstraps a new cluster, and the model tracks only one";
-const OF_REFERENCE: &str = "it changes replies, and the reference runs with its default";
+const CHANGES_REPLIES: &str = "it changes replies, and the reference runs with its default";
 
 /// Settings that are never generated from the table.
 const EXCLUDED: &[(&str, &str)] = &[
-    ("acl-pubsub-default", OF_REFERENCE),
-    ("aclfile", OF_TOPOLOGY),
+    ("acl-pubsub-default", CHANGES_REPLIES),
+    ("aclfile", SET_BY_SUPERVISOR),
     ("aof-load-truncated", "without it, an operator must truncate the file after every torn write"),
-    ("appendfsync", OF_GENERATOR),
-    ("appendonly", OF_GENERATOR),
+    ("appendfsync", SET_BY_GENERATOR),
+    ("appendonly", SET_BY_GENERATOR),
     ("availability-zone", "it moves replicas while the operator relies on their placement"),
-    ("backup-target", OF_GENERATOR),
-    ("bind", OF_TOPOLOGY),
+    ("backup-target", SET_BY_GENERATOR),
+    ("bind", SET_BY_SUPERVISOR),
     ("bind-source-addr", "a simulated machine has one address"),
-    ("client-output-buffer-limit", OF_GENERATOR),
+    ("client-output-buffer-limit", SET_BY_GENERATOR),
     ("cluster-announce-bus-port", ANNOUNCED),
     ("cluster-announce-hostname", ANNOUNCED),
     ("cluster-announce-ip", ANNOUNCED),
     ("cluster-announce-port", ANNOUNCED),
     ("cluster-announce-tls-port", NO_TLS),
-    ("cluster-copies", OF_GENERATOR),
-    ("cluster-enabled", OF_TOPOLOGY),
-    ("cluster-groups", OF_TOPOLOGY),
+    ("cluster-copies", SET_BY_GENERATOR),
+    ("cluster-enabled", SET_BY_SUPERVISOR),
+    ("cluster-groups", SET_BY_SUPERVISOR),
     ("cluster-ignore-users", "it drops the guarantee that all nodes have the same users"),
-    ("cluster-join", OF_TOPOLOGY),
-    ("cluster-keyspace-events", OF_GENERATOR),
+    ("cluster-join", SET_BY_SUPERVISOR),
+    ("cluster-keyspace-events", SET_BY_GENERATOR),
     ("cluster-load", NEW_CLUSTER),
     ("cluster-load-backup", NEW_CLUSTER),
-    ("cluster-nodes", OF_TOPOLOGY),
-    ("cluster-port", OF_TOPOLOGY),
+    ("cluster-nodes", SET_BY_SUPERVISOR),
+    ("cluster-port", SET_BY_SUPERVISOR),
     ("cluster-preferred-endpoint-type", ANNOUNCED),
     ("cluster-recover", NEW_CLUSTER),
     ("cluster-recover-with", NEW_CLUSTER),
     ("cluster-rejoin", "the supervisor does not start a removed node again"),
     ("cluster-replace-after", "the metadata steps change it, and the register checker verifies it"),
-    ("cluster-secret-file", OF_TOPOLOGY),
-    ("cluster-sentinel-port", OF_TOPOLOGY),
-    ("compatible-with", OF_GENERATOR),
-    ("daemonize", OF_PROCESS),
-    ("data-umask", OF_PROCESS),
-    ("databases", OF_REFERENCE),
-    ("dir", OF_TOPOLOGY),
+    ("cluster-secret-file", SET_BY_SUPERVISOR),
+    ("cluster-sentinel-port", SET_BY_SUPERVISOR),
+    ("compatible-with", SET_BY_GENERATOR),
+    ("daemonize", PROCESS_WIDE),
+    ("data-umask", PROCESS_WIDE),
+    ("databases", CHANGES_REPLIES),
+    ("dir", SET_BY_SUPERVISOR),
     ("enable-debug-command", "operators send DEBUG"),
-    ("engine", OF_GENERATOR),
+    ("engine", SET_BY_GENERATOR),
     ("http-bind", "a simulated machine has one address"),
-    ("http-port", OF_GENERATOR),
+    ("http-port", SET_BY_GENERATOR),
     ("key-file", "faults locate their target in a table's plaintext; the engine profile covers encryption"),
-    ("log-format", OF_PROCESS),
-    ("logfile", OF_PROCESS),
-    ("loglevel", OF_PROCESS),
+    ("log-format", PROCESS_WIDE),
+    ("logfile", PROCESS_WIDE),
+    ("loglevel", PROCESS_WIDE),
     ("masterauth", NO_LOGIN),
     ("masterauth-file", NO_LOGIN),
     ("masteruser", NO_LOGIN),
     ("maxclients", "its low values lock the operator out; a client sets high ones"),
     ("maxdisk", "generated runs write less than its minimum; a scenario covers it"),
-    ("maxmemory", OF_GENERATOR),
-    ("maxmemory-policy", OF_GENERATOR),
-    ("min-replicas-max-lag", OF_GENERATOR),
-    ("min-replicas-to-write", OF_GENERATOR),
-    ("notify-keyspace-events", OF_GENERATOR),
-    ("pidfile", OF_PROCESS),
-    ("port", OF_TOPOLOGY),
-    ("protected-mode", OF_TOPOLOGY),
-    ("repl-ping-replica-period", OF_GENERATOR),
-    ("repl-timeout", OF_GENERATOR),
+    ("maxmemory", SET_BY_GENERATOR),
+    ("maxmemory-policy", SET_BY_GENERATOR),
+    ("min-replicas-max-lag", SET_BY_GENERATOR),
+    ("min-replicas-to-write", SET_BY_GENERATOR),
+    ("notify-keyspace-events", SET_BY_GENERATOR),
+    ("pidfile", PROCESS_WIDE),
+    ("port", SET_BY_SUPERVISOR),
+    ("protected-mode", SET_BY_SUPERVISOR),
+    ("repl-ping-replica-period", SET_BY_GENERATOR),
+    ("repl-timeout", SET_BY_GENERATOR),
     ("replica-announce-ip", ANNOUNCED),
     ("replica-announce-port", ANNOUNCED),
-    ("replicaof", OF_TOPOLOGY),
+    ("replicaof", SET_BY_SUPERVISOR),
     ("requirepass", NO_LOGIN),
     ("requirepass-file", NO_LOGIN),
-    ("save", OF_GENERATOR),
+    ("save", SET_BY_GENERATOR),
     ("socket-mark-id", "the kernel's TCP is not simulated"),
-    ("stream-node-max-bytes", OF_REFERENCE),
-    ("stream-node-max-entries", OF_REFERENCE),
-    ("supervised", OF_PROCESS),
-    ("syslog-enabled", OF_PROCESS),
-    ("syslog-facility", OF_PROCESS),
-    ("syslog-ident", OF_PROCESS),
+    ("stream-node-max-bytes", CHANGES_REPLIES),
+    ("stream-node-max-entries", CHANGES_REPLIES),
+    ("supervised", PROCESS_WIDE),
+    ("syslog-enabled", PROCESS_WIDE),
+    ("syslog-facility", PROCESS_WIDE),
+    ("syslog-ident", PROCESS_WIDE),
     ("threads", "the worker threads of tokio are not simulated"),
     ("tls-auth-clients", NO_TLS),
     ("tls-auth-clients-user", NO_TLS),
@@ -117,15 +117,15 @@ const EXCLUDED: &[(&str, &str)] = &[
     ("unixsocketperm", NO_SOCKET),
 ];
 
-const OF_COMMAND_LINE: &str = "the checkers read it from the command line";
+const READ_BY_CHECKERS: &str = "the checkers read it from the command line";
 
 /// Settings that a generated `CONFIG SET` never changes.
 const ONLY_AT_START: &[(&str, &str)] = &[
-    ("bf-error-rate", OF_COMMAND_LINE),
-    ("bf-expansion-factor", OF_COMMAND_LINE),
-    ("bf-initial-size", OF_COMMAND_LINE),
+    ("bf-error-rate", READ_BY_CHECKERS),
+    ("bf-expansion-factor", READ_BY_CHECKERS),
+    ("bf-initial-size", READ_BY_CHECKERS),
     ("dbfilename", "the next start would look for the file under its previous name"),
-    ("no-appendfsync-on-rewrite", OF_COMMAND_LINE),
+    ("no-appendfsync-on-rewrite", READ_BY_CHECKERS),
     ("scrub-every", "runs that inject corruption rely on the scrub"),
 ];
 
@@ -182,7 +182,7 @@ impl Setting {
     }
 }
 
-fn row<T: Copy>(table: &[(&str, T)], name: &str) -> Option<T> {
+fn lookup<T: Copy>(table: &[(&str, T)], name: &str) -> Option<T> {
     table.iter().find(|(listed, _)| *listed == name).map(|(_, value)| *value)
 }
 
@@ -206,16 +206,16 @@ fn candidates() -> &'static [Setting] {
         }
 
         let mut settings = Vec::new();
-        for (name, own_values) in all.into_iter().filter(|(name, _)| row(EXCLUDED, name).is_none()) {
-            let values: Vec<String> = match row(VALUES, name) {
+        for (name, own_values) in all.into_iter().filter(|(name, _)| lookup(EXCLUDED, name).is_none()) {
+            let values: Vec<String> = match lookup(VALUES, name) {
                 Some(values) => values.iter().copied().map(str::to_owned).collect(),
                 None => own_values.split_whitespace().map(str::to_owned).collect(),
             };
             assert!(!values.is_empty(), "setting {name} needs values or an exclusion in {}", file!());
 
-            let is_reserved = row(ONLY_AT_START, name).is_some() || TUNED.contains(&name);
+            let is_reserved = lookup(ONLY_AT_START, name).is_some() || TUNED.contains(&name);
             let is_live = !is_reserved && live.iter().any(|(known, _)| *known == name);
-            settings.push(Setting { name, values, is_live, need: row(NEEDS, name) });
+            settings.push(Setting { name, values, is_live, need: lookup(NEEDS, name) });
         }
         settings
     })

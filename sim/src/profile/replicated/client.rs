@@ -26,7 +26,7 @@ const OTHERWISE: &str = "otherwise";
 const REPEATED: &str = "repeated";
 pub(super) const LOCK: &str = "lock";
 /// How often a holder checks its lease.
-const HOLD_PAUSE: Duration = Duration::from_millis(40);
+const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(40);
 
 /// The deadlines of calls, in milliseconds.
 const DEADLINES_MS: [u64; 3] = [5, 100, 1000];
@@ -384,9 +384,9 @@ impl MapClient {
 
     fn require_value(&self, key: &str, began: MapMoment, value: Option<&Value>) {
         let value = value.map(|value| text(value));
-        let is_right =
+        let is_valid =
             self.run.history.borrow().check_read(key, began, |model| model.map(|model| &model.value) == value.as_ref());
-        self.require(is_right, "wrong-read", || format!("a read of {key} returned {value:?}"));
+        self.require(is_valid, "wrong-read", || format!("a read of {key} returned {value:?}"));
     }
 
     fn read_versioned(&self, key: &str) -> Result<Option<Versioned>> {
@@ -402,9 +402,9 @@ impl MapClient {
                 history.shows(model.created, versioned.created) && history.shows(model.modified, versioned.modified);
             model.value == text(&versioned.value) && has_revisions && history.has_lease(model, lease)
         };
-        let is_right = history.check_read(key, began, |model| model.is_some_and(shows));
+        let is_valid = history.check_read(key, began, |model| model.is_some_and(shows));
         drop(history);
-        self.require(is_right, "wrong-revision", || format!("a read of {key} returned {versioned:?}"));
+        self.require(is_valid, "wrong-revision", || format!("a read of {key} returned {versioned:?}"));
         Ok(found)
     }
 
@@ -463,10 +463,10 @@ impl MapClient {
                 model.is_some_and(|model| history.shows(model.created, seen.created))
             }
         };
-        let is_right =
+        let is_valid =
             history.may_have_seen(&written[0], key, |model| (holds(model) != is_negated) == outcome.succeeded);
         drop(history);
-        self.require(is_right, "wrong-outcome", || format!("a transaction on {key} chose the wrong batch"));
+        self.require(is_valid, "wrong-outcome", || format!("a transaction on {key} chose the wrong batch"));
         Ok(())
     }
 
@@ -485,8 +485,8 @@ impl MapClient {
         let seen = text(&self.check_outcome(&values, began, outcome)?);
 
         let shows = |model: Option<&ModelKey>| model.map_or("", |model| &model.value) == seen;
-        let is_right = self.run.history.borrow().may_have_seen(&values[0], key, shows);
-        self.require(is_right, "wrong-read", || format!("a command saw {seen:?} in {key}"));
+        let is_valid = self.run.history.borrow().may_have_seen(&values[0], key, shows);
+        self.require(is_valid, "wrong-read", || format!("a command saw {seen:?} in {key}"));
         if is_once { self.command_again(choices, &values[0], &seen) } else { Ok(()) }
     }
 
@@ -563,7 +563,7 @@ impl MapClient {
                 format!("{what} while the lease was still valid")
             });
             self.rely_on(lease);
-            env.sleep(HOLD_PAUSE);
+            env.sleep(LEASE_CHECK_INTERVAL);
         }
         self.run.history.borrow_mut().release(lease.id().0);
     }

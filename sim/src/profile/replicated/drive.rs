@@ -29,7 +29,7 @@ const SHORT_RETENTION: Duration = Duration::from_secs(2);
 const LONG_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
 /// The ID, delay and action for a step that has not started yet.
-type OpenStep = (StepId, Duration, Action);
+type PendingStep = (StepId, Duration, Action);
 
 /// Run state that survives node crashes. It is never borrowed across an environment call.
 pub(super) struct MapRun {
@@ -40,19 +40,19 @@ pub(super) struct MapRun {
     pub(super) history: RefCell<MapHistory>,
     /// The first violation found in a log entry, stored here because the observer cannot end the run itself.
     finding: RefCell<Option<Finding>>,
-    open_steps: RefCell<BTreeMap<u8, VecDeque<OpenStep>>>,
-    begun: Cell<u64>,
+    pending_steps: RefCell<BTreeMap<u8, VecDeque<PendingStep>>>,
+    steps_started: Cell<u64>,
     /// The revision up to which the watch of each node has yielded all changes.
     pub(super) watched: RefCell<BTreeMap<u8, Revision>>,
 }
 
 impl MapRun {
     fn new(seed: u64, workload: &Workload) -> MapRun {
-        let mut open_steps: BTreeMap<u8, VecDeque<OpenStep>> = BTreeMap::new();
+        let mut pending_steps: BTreeMap<u8, VecDeque<PendingStep>> = BTreeMap::new();
         for step in &workload.steps {
             if let Step::Client { id, client, op } = step {
                 let pause = Duration::from_millis(op.pause_ms.into());
-                open_steps.entry(*client).or_default().push_back((*id, pause, Action::of(op)));
+                pending_steps.entry(*client).or_default().push_back((*id, pause, Action::of(op)));
             }
         }
 
@@ -62,8 +62,8 @@ impl MapRun {
             call_retention: if roll(seed, "memory", 0).is_multiple_of(4) { SHORT_RETENTION } else { LONG_RETENTION },
             history: RefCell::default(),
             finding: RefCell::default(),
-            open_steps: RefCell::new(open_steps),
-            begun: Cell::new(0),
+            pending_steps: RefCell::new(pending_steps),
+            steps_started: Cell::new(0),
             watched: RefCell::default(),
         }
     }
@@ -76,14 +76,14 @@ impl MapRun {
         }
     }
 
-    fn next_step(&self, client: u8) -> Option<OpenStep> {
-        let step = self.open_steps.borrow_mut().get_mut(&client)?.pop_front()?;
-        self.begun.set(self.begun.get() + 1);
+    fn next_step(&self, client: u8) -> Option<PendingStep> {
+        let step = self.pending_steps.borrow_mut().get_mut(&client)?.pop_front()?;
+        self.steps_started.set(self.steps_started.get() + 1);
         Some(step)
     }
 
-    fn has_open_steps(&self) -> bool {
-        self.open_steps.borrow().values().any(|steps| !steps.is_empty())
+    fn has_pending_steps(&self) -> bool {
+        self.pending_steps.borrow().values().any(|steps| !steps.is_empty())
     }
 
     /// Returns whether the map has data that must expire before the run ends.
@@ -105,21 +105,21 @@ pub(in crate::profile) fn run(config: &WorldConfig, workload: &Workload) -> Run 
         }
     };
 
-    let own = run.clone();
-    let outside = move |env: SimEnv| {
+    let driver_run = run.clone();
+    let driver = move |env: SimEnv| {
         assert!(world().observer.set(Box::new(observer)).is_ok(), "a run has one observer");
-        let of_nodes = own.clone();
-        let program = move |node: &SimNode| process(node, &of_nodes).map_err(|error| error.to_string());
-        run_until_done(&env, own.seed, own.workload.nodes, program);
-        if roll(own.seed, "lock liveness", 0).is_multiple_of(4) {
-            lock_liveness::check(&env, &own);
+        let node_run = driver_run.clone();
+        let program = move |node: &SimNode| process(node, &node_run).map_err(|error| error.to_string());
+        run_until_done(&env, driver_run.seed, driver_run.workload.nodes, program);
+        if roll(driver_run.seed, "lock liveness", 0).is_multiple_of(4) {
+            lock_liveness::check(&env, &driver_run);
         }
-        own.enforce(&env, Ok(()));
+        driver_run.enforce(&env, Ok(()));
     };
     let outcome = crate::run(config, |harness| {
-        harness.run_process(outside);
+        harness.run_process(driver);
     });
-    Run { outcome, counts: Counts { operations: run.begun.get(), ..Counts::default() }, unavailable: false }
+    Run { outcome, counts: Counts { operations: run.steps_started.get(), ..Counts::default() }, unavailable: false }
 }
 
 /// Runs a node's process. The node restarts if this returns an error.
@@ -158,20 +158,20 @@ fn process(node: &SimNode, run: &Rc<MapRun>) -> Result<()> {
 
 /// Runs the node's clients until they finish or one returns an error.
 fn run_clients(node: &SimNode, run: &Rc<MapRun>, handles: &Rc<NodeHandles>) -> Result<()> {
-    let ending: Rc<RefCell<Option<Error>>> = Rc::default();
-    let numbers: Vec<u8> = run.open_steps.borrow().keys().copied().collect();
+    let exit_error: Rc<RefCell<Option<Error>>> = Rc::default();
+    let numbers: Vec<u8> = run.pending_steps.borrow().keys().copied().collect();
     let mut threads = Vec::new();
 
     for number in numbers.into_iter().filter(|number| number % node.count() + 1 == node.number()) {
         let client = MapClient { node: node.clone(), run: run.clone(), handles: handles.clone() };
-        let ending = ending.clone();
+        let exit_error = exit_error.clone();
         threads.push(node.env().spawn_local(format!("client {number}"), move || {
-            while ending.borrow().is_none()
+            while exit_error.borrow().is_none()
                 && let Some((id, pause, action)) = client.run.next_step(number)
             {
                 client.node.env().sleep(pause);
                 if let Err(error) = client.step(id, action) {
-                    ending.replace(Some(error));
+                    exit_error.replace(Some(error));
                 }
             }
         }));
@@ -180,7 +180,7 @@ fn run_clients(node: &SimNode, run: &Rc<MapRun>, handles: &Rc<NodeHandles>) -> R
     for thread in threads {
         thread.join();
     }
-    ending.take().map_or(Ok(()), Err)
+    exit_error.take().map_or(Ok(()), Err)
 }
 
 /// Waits until all leases, TTLs and short-lived deduplication records have expired, and the node's watch and cache have
@@ -190,12 +190,12 @@ fn finish(node: &SimNode, run: &Rc<MapRun>, handles: &Rc<NodeHandles>) -> Result
     let client = MapClient { node: node.clone(), run: run.clone(), handles: handles.clone() };
     let churns_leaders = roll(run.seed, "restless", 0).is_multiple_of(4);
 
-    while run.has_open_steps() || run.has_transient_data() {
+    while run.has_pending_steps() || run.has_transient_data() {
         run.enforce(&env, Ok(()));
         handles.check_alive()?;
         env.sleep(POLL_INTERVAL);
         // Transfer leadership so often that no leader outlasts a lease.
-        if churns_leaders && !run.has_open_steps() && run.history.borrow().has_leases() {
+        if churns_leaders && !run.has_pending_steps() && run.history.borrow().has_leases() {
             env.sleep(2 * POLL_INTERVAL);
             // Ignore the result: the next poll retries.
             let _ = handles.db.hand_over();

@@ -13,13 +13,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// Disks and addresses for nodes that a single thread controls. The first three are the initial members.
-struct Places {
+struct TestCluster {
     env: SimEnv,
     disks: Vec<SimEnv>,
     addresses: Vec<String>,
 }
 
-impl Places {
+impl TestCluster {
     fn cluster(&self, node: usize) -> Cluster {
         let pause = |_: &mut Data, _: &[u8]| {
             SimEnv::default().sleep(4 * SECOND);
@@ -37,21 +37,21 @@ impl Places {
     }
 
     /// Opens the three initial members and waits until they accept writes.
-    fn three(&self) -> [Map; 3] {
+    fn open_three(&self) -> [Map; 3] {
         let nodes = [0, 1, 2].map(|node| self.open(node));
         nodes[0].put("ready", "").unwrap();
         nodes
     }
 }
 
-fn play(story: fn(&Places) -> Result<()>) {
+fn with_cluster(body: fn(&TestCluster) -> Result<()>) {
     let note = |node: &SimNode, addresses: &RefCell<Vec<String>>| {
         addresses.replace(node.net().addresses());
         Ok(())
     };
     let test = aidb_sim::test(0..1).faults(|_| FaultConfig::default()).shrink_runs(0);
     test.nodes(4).run(note, move |disks, addresses| {
-        story(&Places { env: SimEnv::default(), disks: disks.to_vec(), addresses: addresses.take() })
+        body(&TestCluster { env: SimEnv::default(), disks: disks.to_vec(), addresses: addresses.take() })
     });
 }
 
@@ -61,8 +61,8 @@ fn open_alone(node: &SimNode, cluster: impl FnOnce(Cluster) -> Cluster) -> Resul
 
 #[test]
 fn a_lease_outlasts_an_outage_and_its_holder_doubts_meanwhile() {
-    play(|places| {
-        let [db, second, third] = places.three();
+    with_cluster(|fixture| {
+        let [db, second, third] = fixture.open_three();
         let lease = db.grant(2 * SECOND)?;
         let revision = db.put_with_lease("service", "up", lease.id())?;
         let mut watch = db.watch("service", revision);
@@ -72,7 +72,7 @@ fn a_lease_outlasts_an_outage_and_its_holder_doubts_meanwhile() {
         assert!(lease.lost().wait_timeout(2 * SECOND).is_some() && !lease.is_valid());
         assert_eq!(kind(strict.next_timeout(6 * SECOND)), ErrorKind::TimedOut);
 
-        let _others = [1, 2].map(|node| places.open(node));
+        let _others = [1, 2].map(|node| fixture.open(node));
         assert_eq!(watch.next_timeout(5 * SECOND)?, None, "no renewal is a change");
         assert!(lease.is_valid() && db.get("service")?.is_some());
         Ok(())
@@ -81,14 +81,14 @@ fn a_lease_outlasts_an_outage_and_its_holder_doubts_meanwhile() {
 
 #[test]
 fn puts_that_have_waited_through_an_outage_keep_their_keys() {
-    play(|places| {
-        let [db, second, third] = places.three();
+    with_cluster(|fixture| {
+        let [db, second, third] = fixture.open_three();
         let mut watch = db.watch("service/", db.snapshot()?.revision());
         let is_over = Rc::new(Cell::new(false));
         let services = [0, 1, 2].map(|service| {
             let calls = db.to_async();
             let is_over = is_over.clone();
-            places.env.spawn_local("service", move || {
+            fixture.env.spawn_local("service", move || {
                 while !is_over.get() {
                     if calls.put_with_ttl(format!("service/{service}"), "up", 4 * SECOND).wait().is_ok() {
                         SimEnv::default().sleep(SECOND * 3 / 2);
@@ -97,12 +97,12 @@ fn puts_that_have_waited_through_an_outage_keep_their_keys() {
             })
         });
 
-        places.env.sleep(SECOND);
+        fixture.env.sleep(SECOND);
         drop((second, third));
-        places.env.sleep(6 * SECOND);
-        let _others = [1, 2].map(|node| places.open(node));
+        fixture.env.sleep(6 * SECOND);
+        let _others = [1, 2].map(|node| fixture.open(node));
         assert_eq!(db.snapshot()?.prefix("service/").count(), 3);
-        places.env.sleep(2 * SECOND);
+        fixture.env.sleep(2 * SECOND);
 
         is_over.set(true);
         while let Some(change) = watch.next_timeout(SECOND / 10)? {
@@ -117,16 +117,16 @@ fn puts_that_have_waited_through_an_outage_keep_their_keys() {
 }
 
 #[test]
-fn a_renewal_waits_behind_no_command_and_writes_nothing() {
-    play(|places| {
-        let nodes = places.three();
+fn renewal_bypasses_slow_commands_and_writes_nothing() {
+    with_cluster(|fixture| {
+        let nodes = fixture.open_three();
         let leases = nodes.each_ref().map(|db| db.grant(SECOND).unwrap());
         let pause = nodes[0].to_async().call("pause", "");
         assert!(leases.iter().all(|lease| lease.lost().wait_timeout(SECOND).is_none()));
         pause.wait()?;
 
         let before = nodes[0].snapshot()?.revision();
-        places.env.sleep(2 * SECOND);
+        fixture.env.sleep(2 * SECOND);
         assert_eq!(nodes[0].snapshot()?.revision(), before);
         Ok(())
     });
@@ -134,11 +134,11 @@ fn a_renewal_waits_behind_no_command_and_writes_nothing() {
 
 #[test]
 fn a_waiter_that_gives_up_before_its_grant_leaves_no_holder() {
-    play(|places| {
-        let nodes = places.three();
+    with_cluster(|fixture| {
+        let nodes = fixture.open_three();
         for db in &nodes {
             let pause = nodes[0].to_async().call("pause", "");
-            places.env.sleep(SECOND / 10);
+            fixture.env.sleep(SECOND / 10);
             assert_eq!(kind(db.to_async().with_timeout(SECOND).lock("lock", 600 * SECOND).wait()), ErrorKind::TimedOut);
             pause.wait()?;
 
@@ -150,38 +150,38 @@ fn a_waiter_that_gives_up_before_its_grant_leaves_no_holder() {
 
 #[test]
 fn a_lock_that_is_dropped_in_a_long_outage_is_free_afterwards() {
-    play(|places| {
-        let [db, second, third] = places.three();
+    with_cluster(|fixture| {
+        let [db, second, third] = fixture.open_three();
         let lock = db.lock("lock", 600 * SECOND)?;
         drop((second, third));
         drop(lock);
         assert_eq!(kind(db.grant(SECOND)), ErrorKind::TimedOut);
-        places.env.sleep(5 * SECOND);
+        fixture.env.sleep(5 * SECOND);
 
-        let others = [1, 2].map(|node| places.open(node));
+        let others = [1, 2].map(|node| fixture.open(node));
         let lock = db.to_async().with_timeout(10 * SECOND).lock("lock", 600 * SECOND).wait()?;
 
         // A pending revocation must not block `close`.
         drop(others);
         drop(lock);
-        let began = places.env.now();
+        let began = fixture.env.now();
         drop(db.close());
-        assert!(places.env.now().since(began) < 30 * SECOND);
+        assert!(fixture.env.now().since(began) < 30 * SECOND);
         Ok(())
     });
 }
 
 #[test]
-fn a_lease_that_nobody_renews_ends_under_repeated_elections() {
-    play(|places| {
-        let [first, second, holder] = places.three();
+fn unrenewed_lease_expires_despite_repeated_elections() {
+    with_cluster(|fixture| {
+        let [first, second, holder] = fixture.open_three();
         let lease = holder.grant(SECOND)?;
         holder.put_with_lease("service", "up", lease.id())?;
         holder.close()?;
         assert!(lease.has_ended());
 
         let ends = (0..20).find(|_| {
-            places.env.sleep(SECOND / 4);
+            fixture.env.sleep(SECOND / 4);
             let leader = if first.status().unwrap().is_leader() { &first } else { &second };
             leader.hand_over().unwrap();
             first.get("service").unwrap().is_none()
@@ -193,8 +193,8 @@ fn a_lease_that_nobody_renews_ends_under_repeated_elections() {
 
 #[test]
 fn waiters_get_a_lock_in_their_order() {
-    play(|places| {
-        let nodes = places.three();
+    with_cluster(|fixture| {
+        let nodes = fixture.open_three();
         let holder = nodes[0].lock("job", 5 * SECOND)?;
         assert!(nodes[1].try_lock("job", SECOND)?.is_none() && nodes[1].try_lock("job/1", SECOND)?.is_some());
         assert_eq!(kind(nodes[1].to_async().with_timeout(SECOND / 4).lock("job", SECOND).wait()), ErrorKind::TimedOut);
@@ -229,8 +229,8 @@ fn waiters_get_a_lock_in_their_order() {
 
 #[test]
 fn the_next_candidate_leads_when_the_leader_is_gone() {
-    play(|places| {
-        let [first, second, observer] = places.three();
+    with_cluster(|fixture| {
+        let [first, second, observer] = fixture.open_three();
         let election = observer.election("scheduler");
         assert_eq!(election.leader().wait()?, None);
 
@@ -251,17 +251,17 @@ fn the_next_candidate_leads_when_the_leader_is_gone() {
 
 #[test]
 fn revisions_stay_exact_while_a_node_joins() {
-    play(|places| {
-        let nodes = places.three();
+    with_cluster(|fixture| {
+        let nodes = fixture.open_three();
         let mut watch = nodes[1].watch("key", nodes[0].snapshot()?.revision());
-        let joining = Cluster::join(&places.addresses[3], &places.addresses[0]).log_bytes(1 << 20);
-        let fourth = places.open_with(3, joining, Options::default());
+        let joining = Cluster::join(&fixture.addresses[3], &fixture.addresses[0]).log_bytes(1 << 20);
+        let fourth = fixture.open_with(3, joining, Options::default());
 
         let mut revisions = Vec::new();
         while !fourth.status()?.nodes.iter().all(|node| node.votes) || revisions.is_empty() {
             let calls = nodes.each_ref().map(|db| db.to_async().put_versioned("key", ""));
             revisions.extend(calls.map(|call| call.wait().unwrap()));
-            places.env.sleep(SECOND / 50);
+            fixture.env.sleep(SECOND / 50);
         }
 
         revisions.sort();
@@ -277,9 +277,9 @@ fn revisions_stay_exact_while_a_node_joins() {
 
 #[test]
 fn new_formats_wait_for_all_nodes_and_then_exclude_older_versions() {
-    play(|places| {
+    with_cluster(|fixture| {
         let former = || Options { compatible_with: Some(Release::V0_1_1), ..Options::default() };
-        let nodes = [places.open(0), places.open(1), places.open_with(2, places.cluster(2), former())];
+        let nodes = [fixture.open(0), fixture.open(1), fixture.open_with(2, fixture.cluster(2), former())];
         nodes[2].put_with_ttl("key", "value", 100 * SECOND)?;
         for db in &nodes {
             let errors = [
@@ -300,13 +300,13 @@ fn new_formats_wait_for_all_nodes_and_then_exclude_older_versions() {
 
         let [first, _second, third] = nodes;
         third.close()?;
-        let third = places.open(2);
+        let third = fixture.open(2);
         third.snapshot()?;
-        places.env.sleep(SECOND);
+        fixture.env.sleep(SECOND);
         first.grant(SECOND)?.close()?;
         third.snapshot()?;
         third.close()?;
-        let refused = Replicated::open_in(places.disks[2].clone(), "/db", places.cluster(2), former()).unwrap_err();
+        let refused = Replicated::open_in(fixture.disks[2].clone(), "/db", fixture.cluster(2), former()).unwrap_err();
         assert!(refused.to_string().contains("leases-and-revisions"), "{refused}");
         Ok(())
     });
@@ -314,15 +314,15 @@ fn new_formats_wait_for_all_nodes_and_then_exclude_older_versions() {
 
 #[test]
 fn tokens_and_conditions_stay_right_after_a_recovery() {
-    play(|places| {
-        let [db, second, third] = places.three();
+    with_cluster(|fixture| {
+        let [db, second, third] = fixture.open_three();
         let before = db.put_versioned("key", "old")?;
         let lock = db.lock("lock", SECOND)?;
         db.snapshot()?;
         drop((db, second, third));
 
-        let alone = Cluster::new(&places.addresses[0], &places.addresses[..1]).log_bytes(1 << 20).recover();
-        let db = places.open_with(0, alone, Options::default());
+        let alone = Cluster::new(&fixture.addresses[0], &fixture.addresses[..1]).log_bytes(1 << 20).recover();
+        let db = fixture.open_with(0, alone, Options::default());
         assert!(db.lock("lock", SECOND)?.token() > lock.token());
         assert!(!db.transact(Txn::new().when(Condition::modified("key", before)))?.succeeded);
 
@@ -364,18 +364,18 @@ fn revisions_and_tokens_increase_across_recoveries_and_restores() {
 
 #[test]
 fn a_waiter_on_a_hung_disk_is_skipped_and_a_holder_there_is_not() {
-    play(|places| {
-        let nodes = places.three();
+    with_cluster(|fixture| {
+        let nodes = fixture.open_three();
         nodes[2].hand_over()?;
         let kept = nodes[2].lock("kept", 5 * SECOND)?;
         let holder = nodes[0].lock("lock", 600 * SECOND)?;
         let waiting = nodes[2].to_async().lock("lock", 600 * SECOND);
         let token = Rc::new(Cell::new(0));
         let noted = token.clone();
-        let waiter = places.env.spawn_local("waiter", move || noted.set(waiting.wait().unwrap().token()));
+        let waiter = fixture.env.spawn_local("waiter", move || noted.set(waiting.wait().unwrap().token()));
         nodes[2].put("queued", "")?;
 
-        places.env.delay_syncs(3, 10 * SECOND, 10 * SECOND);
+        fixture.env.delay_syncs(3, 10 * SECOND, 10 * SECOND);
         holder.unlock()?;
         let next = nodes[1].to_async().with_timeout(7 * SECOND).lock("lock", SECOND).wait()?.token();
         waiter.join();
@@ -386,38 +386,38 @@ fn a_waiter_on_a_hung_disk_is_skipped_and_a_holder_there_is_not() {
 
 #[test]
 fn a_failed_unlock_takes_effect_after_the_outage() {
-    play(|places| {
-        let db = places.open_with(0, places.cluster(0).timeout(4 * SECOND), Options::default());
-        let others = [1, 2].map(|node| places.open(node));
+    with_cluster(|fixture| {
+        let db = fixture.open_with(0, fixture.cluster(0).timeout(4 * SECOND), Options::default());
+        let others = [1, 2].map(|node| fixture.open(node));
         others[0].put("ready", "")?;
         let lock = db.lock("lock", 600 * SECOND)?;
         drop(others);
-        places.env.sleep(3 * SECOND);
+        fixture.env.sleep(3 * SECOND);
         assert_eq!(kind(lock.unlock()), ErrorKind::TimedOut);
 
-        let other = places.open(1);
+        let other = fixture.open(1);
         other.to_async().with_timeout(10 * SECOND).lock("lock", SECOND).wait()?.unlock()
     });
 }
 
 #[test]
 fn a_restart_releases_locks_once_all_nodes_record_owners() {
-    play(|places| {
+    with_cluster(|fixture| {
         let older = Options { compatible_with: Some(Release::V0_2_0), ..Options::default() };
-        let [db, other] = [0, 1].map(|node| places.open(node));
-        let third = places.open_with(2, places.cluster(2), older);
+        let [db, other] = [0, 1].map(|node| fixture.open(node));
+        let third = fixture.open_with(2, fixture.cluster(2), older);
         third.put("ready", "")?;
         let unowned = db.lock("unowned", 600 * SECOND)?;
         third.close()?;
-        let third = places.open(2);
+        let third = fixture.open(2);
         third.snapshot()?;
-        places.env.sleep(SECOND);
+        fixture.env.sleep(SECOND);
 
         let _owned = db.lock("owned", 600 * SECOND)?;
         let plain = db.grant(600 * SECOND)?;
         db.put_with_lease("service", "up", plain.id())?;
         db.close()?;
-        let db = places.open(0);
+        let db = fixture.open(0);
         assert!(db.try_lock("owned", SECOND)?.is_some());
         assert!(db.try_lock("unowned", SECOND)?.is_none() && db.get("service")?.is_some());
 
@@ -546,7 +546,7 @@ fn a_quiet_watch_and_a_cache_outlast_the_log() {
 }
 
 #[test]
-fn some_seeds_of_a_test_lose_the_revision_of_a_watch() {
+fn buggify_sometimes_invalidates_watch_revision() {
     let losses = Rc::new(RefCell::new(BTreeMap::new()));
     let noted = losses.clone();
     let test = aidb_sim::test(0..12).faults(|_| FaultConfig { buggify: true, ..FaultConfig::default() });
@@ -572,8 +572,8 @@ fn some_seeds_of_a_test_lose_the_revision_of_a_watch() {
 #[test]
 fn queries_that_have_timed_out_keep_their_permits() {
     scenario(1, |node, _: &()| {
-        let begun = Arc::new(AtomicU32::new(0));
-        let counted = begun.clone();
+        let started = Arc::new(AtomicU32::new(0));
+        let counted = started.clone();
         let db = open_alone(node, |cluster| {
             cluster.command_timeout(SECOND).query("other", |_, _| Ok(Vec::new())).query("report", move |_, _| {
                 if counted.fetch_add(1, Ordering::Relaxed) < 16 {
@@ -588,7 +588,7 @@ fn queries_that_have_timed_out_keep_their_permits() {
             assert!(calls.into_iter().all(|call| kind(call.wait()) == ErrorKind::TimedOut));
         }
 
-        assert_eq!(begun.load(Ordering::Relaxed), 16);
+        assert_eq!(started.load(Ordering::Relaxed), 16);
         db.query("other", "")?;
         node.env().sleep(5 * SECOND);
         db.query("report", "")?;

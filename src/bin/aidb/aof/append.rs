@@ -114,7 +114,7 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
     config.pending_bytes_max = super::location::within_container(config.pending_bytes_max);
     let (aof, _) = Aof::open(StdEnv, &options.location.dir, config).map_err(error_text)?;
     let mut output = Output::new();
-    let appended = copy(&aof, options, &mut std::io::stdin().lock(), &mut output);
+    let appended = append_all(&aof, options, &mut std::io::stdin().lock(), &mut output);
 
     // Keep the records that were read before a failure.
     let closed = aof.close().map_err(error_text);
@@ -127,21 +127,21 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
     Ok(())
 }
 
-fn copy(aof: &Aof, options: &Options, input: &mut impl BufRead, output: &mut Output) -> Result<u64, String> {
+fn append_all(aof: &Aof, options: &Options, input: &mut impl BufRead, output: &mut Output) -> Result<u64, String> {
     let mut batch: Vec<Vec<u8>> = Vec::new();
     let mut records = 0;
-    while let Some(record) = next(input, options.input)? {
+    while let Some(record) = read_record(input, options.input)? {
         batch.push(record);
         if batch.len() == usize::from(options.batch) {
-            records += put(aof, options, &mut batch, output)?;
+            records += append_pending(aof, options, &mut batch, output)?;
         }
     }
-    records += put(aof, options, &mut batch, output)?;
+    records += append_pending(aof, options, &mut batch, output)?;
     Ok(records)
 }
 
 /// Appends and clears the batch, and returns the number of records appended.
-fn put(aof: &Aof, options: &Options, batch: &mut Vec<Vec<u8>>, output: &mut Output) -> Result<u64, String> {
+fn append_pending(aof: &Aof, options: &Options, batch: &mut Vec<Vec<u8>>, output: &mut Output) -> Result<u64, String> {
     if batch.is_empty() {
         return Ok(0);
     }
@@ -165,7 +165,7 @@ fn put(aof: &Aof, options: &Options, batch: &mut Vec<Vec<u8>>, output: &mut Outp
 }
 
 /// Reads the next record, or none at the end of the input.
-fn next(input: &mut impl BufRead, format: Input) -> Result<Option<Vec<u8>>, String> {
+fn read_record(input: &mut impl BufRead, format: Input) -> Result<Option<Vec<u8>>, String> {
     let failed = |error| format!("standard input: {error}");
     let mut record = Vec::new();
     if format == Input::Lines {
@@ -216,7 +216,7 @@ mod tests {
     fn splits_input_into_records() {
         let all = |mut input: &[u8], format| {
             let mut records = Vec::new();
-            while let Some(record) = next(&mut input, format)? {
+            while let Some(record) = read_record(&mut input, format)? {
                 records.push(record);
             }
             Ok::<_, String>(records)

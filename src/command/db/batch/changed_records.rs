@@ -258,8 +258,8 @@ impl ChangedRecords {
     /// Returns whether `deltas` matches the totals recomputed from the entries.
     pub(super) fn deltas_match(&self) -> bool {
         let add = |(keys, expires): (i64, i64), delta: Delta| (keys + delta.keys, expires + delta.expires);
-        let of_entries = self.entries.iter().map(TouchedKey::delta).fold((0, 0), add);
-        of_entries == self.deltas.iter().copied().fold((0, 0), add)
+        let recomputed = self.entries.iter().map(TouchedKey::delta).fold((0, 0), add);
+        recomputed == self.deltas.iter().copied().fold((0, 0), add)
     }
 
     /// Returns an empty buffer for a record.

@@ -19,7 +19,7 @@ use std::cell::Cell;
 /// Memory overhead per element.
 const ELEMENT_BYTES: u64 = 16;
 /// A write command holds several copies of each element: as read, as modified, and in the write batch.
-const COPIES_OF_WRITES: u64 = 4;
+const COPIES_PER_WRITE: u64 = 4;
 
 /// Divides the limit for a single scan call, because its reply is copied and its buffers grow by doubling.
 const SCAN_SHARE: u64 = 4;
@@ -51,7 +51,7 @@ impl Collected {
         self.held_bytes = Cell::new(0);
         self.bytes = Cell::new(0);
         self.changed_bytes = Cell::new(0);
-        self.copies = if writes { COPIES_OF_WRITES } else { 1 };
+        self.copies = if writes { COPIES_PER_WRITE } else { 1 };
     }
 
     /// Counts an element.

@@ -20,12 +20,12 @@ use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::ops::Bound;
 
 /// An element's new value, or `None` if it was deleted.
-type New = Option<Vec<u8>>;
+type PendingValue = Option<Vec<u8>>;
 
 #[derive(Debug)]
 enum Undo {
     /// The previous change of this key, if any.
-    Entry(InlineKey, Option<New>),
+    Entry(InlineKey, Option<PendingValue>),
     /// The range that begins here was added.
     RangeAdded(Vec<u8>),
     /// This range was removed.
@@ -48,7 +48,7 @@ impl Undo {
 /// A batch's uncommitted element writes and range deletions.
 #[derive(Debug, Default)]
 pub(in crate::command::db) struct Elements {
-    entries: BTreeMap<InlineKey, New>,
+    entries: BTreeMap<InlineKey, PendingValue>,
     /// Maps the first key of each deleted range to its end.
     ranges: BTreeMap<Vec<u8>, Vec<u8>>,
     undo: Vec<Undo>,
@@ -60,7 +60,7 @@ pub(in crate::command::db) struct Elements {
     weight_after_step: usize,
 }
 
-fn data_bytes(key: &[u8], new: &New) -> usize {
+fn data_bytes(key: &[u8], new: &PendingValue) -> usize {
     key.len() + new.as_ref().map_or(0, Vec::len)
 }
 
@@ -140,7 +140,7 @@ impl Elements {
     }
 
     #[inline]
-    fn insert(&mut self, key: InlineKey, new: New) -> Option<New> {
+    fn insert(&mut self, key: InlineKey, new: PendingValue) -> Option<PendingValue> {
         let key_bytes = key.len();
         self.data_bytes += data_bytes(&key, &new);
         let old = self.entries.insert(key, new)?;
@@ -148,7 +148,7 @@ impl Elements {
         Some(old)
     }
 
-    fn remove(&mut self, key: &[u8]) -> Option<New> {
+    fn remove(&mut self, key: &[u8]) -> Option<PendingValue> {
         let old = self.entries.remove(key)?;
         self.data_bytes -= data_bytes(key, &old);
         Some(old)
@@ -229,7 +229,7 @@ impl Elements {
     }
 
     /// Sets an element, or removes it.
-    pub(in crate::command::db) fn set(&mut self, key: &[u8], new: New) {
+    pub(in crate::command::db) fn set(&mut self, key: &[u8], new: PendingValue) {
         let key = InlineKey::from(key);
         let old = self.insert(key.clone(), new);
         self.save(Undo::Entry(key, old));
@@ -305,14 +305,14 @@ impl Elements {
         let mut changed = Changed { current: None, rest: self.entries.range::<[u8], _>(between(from, to)) };
         changed.advance(backward);
         let stored = store.walk(from, to, backward)?;
-        Ok(Merged { elements: self, stored, changed, backward, last: Last::None, collected: None })
+        Ok(Merged { elements: self, stored, changed, backward, last: LastSource::None, collected: None })
     }
 }
 
 /// A cursor over the pending changes in a range.
 struct Changed<'e> {
     current: Option<(&'e [u8], Option<&'e [u8]>)>,
-    rest: btree_map::Range<'e, InlineKey, New>,
+    rest: btree_map::Range<'e, InlineKey, PendingValue>,
 }
 
 impl Changed<'_> {
@@ -323,7 +323,7 @@ impl Changed<'_> {
 }
 
 /// The source of the entry returned last.
-enum Last {
+enum LastSource {
     None,
     Stored,
     Changed,
@@ -335,7 +335,7 @@ pub struct Merged<'e> {
     stored: Box<dyn Walk + 'e>,
     changed: Changed<'e>,
     backward: bool,
-    last: Last,
+    last: LastSource,
     /// The memory accounting to charge for stored elements, if the command buffers them.
     collected: Option<&'e Collected>,
 }
@@ -353,11 +353,11 @@ impl<'e> Merged<'e> {
     #[expect(clippy::should_implement_trait, reason = "it lends the entry, which Iterator cannot")]
     pub fn next(&mut self) -> Result<Option<(&[u8], &[u8])>> {
         match self.last {
-            Last::None => {}
-            Last::Stored => self.stored.next()?,
-            Last::Changed => self.changed.advance(self.backward),
+            LastSource::None => {}
+            LastSource::Stored => self.stored.next()?,
+            LastSource::Changed => self.changed.advance(self.backward),
         }
-        self.last = Last::None;
+        self.last = LastSource::None;
 
         loop {
             self.skip_deleted()?;
@@ -371,7 +371,7 @@ impl<'e> Merged<'e> {
             };
 
             if order == Ordering::Less {
-                self.last = Last::Stored;
+                self.last = LastSource::Stored;
                 let key = self.stored.key().expect("compared above");
                 let value = self.stored.value()?;
                 if let Some(collected) = self.collected {
@@ -386,7 +386,7 @@ impl<'e> Merged<'e> {
             }
             match changed {
                 Some((key, Some(value))) => {
-                    self.last = Last::Changed;
+                    self.last = LastSource::Changed;
                     return Ok(Some((key, value)));
                 }
                 _ => self.changed.advance(self.backward),
@@ -406,7 +406,7 @@ impl<'e> Merged<'e> {
         while self.changed.current.is_some_and(|(changed, _)| changed < key) {
             self.changed.advance(self.backward);
         }
-        self.last = Last::None;
+        self.last = LastSource::None;
         Ok(())
     }
 

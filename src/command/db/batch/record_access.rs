@@ -232,8 +232,8 @@ impl Ctx<'_> {
     pub fn set_expiry(&mut self, key: &[u8], expiry: Option<u64>) -> Result<(), Failure> {
         let (header, payload, is_expensive) = self.record(key)?;
         let may_change_again = header.expiry.is_some() || payload.len() > FIRST_EXPIRY_BYTES_MAX;
-        let is_apart = is_expensive && may_change_again && expiry.is_some();
-        self.put_again(key, Header { expiry, ..header }, &payload, is_apart)
+        let may_split = is_expensive && may_change_again && expiry.is_some();
+        self.rewrite_record(key, Header { expiry, ..header }, &payload, may_split)
     }
 
     /// Sets the expiry of an existing key, and logs that. A time in the past removes the key.
@@ -322,7 +322,7 @@ impl Ctx<'_> {
         let result = if copies {
             self.put_copy(to, from_epoch, header, &payload)
         } else {
-            self.put_again(to, header, &payload, is_expensive)
+            self.rewrite_record(to, header, &payload, is_expensive)
         };
         self.select(from_db);
         result
@@ -493,9 +493,9 @@ impl Ctx<'_> {
         Ok((header, payload, is_expensive))
     }
 
-    /// Rewrites a payload under a new header or name. If `is_apart` is set, the type may move it out of the record.
-    fn put_again(&mut self, key: &[u8], header: Header, payload: &[u8], is_apart: bool) -> Result<(), Failure> {
-        if is_apart {
+    /// Rewrites a payload under a new header or name. If `may_split` is set, the type may move it out of the record.
+    fn rewrite_record(&mut self, key: &[u8], header: Header, payload: &[u8], may_split: bool) -> Result<(), Failure> {
+        if may_split {
             (self.shared.upkeep(header.kind).put_apart)(self, key, header, payload.to_vec())
         } else {
             self.put(key, header, &[payload])
