@@ -91,8 +91,8 @@ const fn family_count() -> usize {
 /// Copies `families` into `all`, after the first `filled` ones. Returns how many are filled then.
 const fn append(all: &mut [&'static [Command]], filled: usize, families: &[&'static [Command]]) -> usize {
     let (_, rest) = all.split_at_mut(filled);
-    let (room, _) = rest.split_at_mut(families.len());
-    room.copy_from_slice(families);
+    let (destination, _) = rest.split_at_mut(families.len());
+    destination.copy_from_slice(families);
     filled + families.len()
 }
 

@@ -322,7 +322,7 @@ fn assert_same(path: &std::path::Path, expected: &str, found: &str) {
     assert_eq!(expected.lines().count(), found.lines().count(), "{}", path.display());
 }
 
-fn scripts_hold(new: impl Fn(&tempfile::TempDir) -> Client) {
+fn check_scripts(new: impl Fn(&tempfile::TempDir) -> Client) {
     for (path, script) in scripts() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let mut client = new(&dir);
@@ -332,13 +332,13 @@ fn scripts_hold(new: impl Fn(&tempfile::TempDir) -> Client) {
 }
 
 #[test]
-fn scripts_give_the_replies_of_redis_in_memory() {
-    scripts_hold(|_| memory());
+fn scripts_match_redis_in_memory() {
+    check_scripts(|_| memory());
 }
 
 #[test]
-fn scripts_give_the_replies_of_redis_on_the_engine() {
-    scripts_hold(engine);
+fn scripts_match_redis_on_disk() {
+    check_scripts(engine);
 }
 
 #[derive(Debug, Clone)]
@@ -553,30 +553,30 @@ proptest! {
     }
 
     #[test]
-    fn a_batch_is_its_commands_one_by_one(steps in prop::collection::vec(step(), 1..40)) {
-        let mut together = memory();
-        let mut apart = memory();
+    fn batching_does_not_change_replies(steps in prop::collection::vec(step(), 1..40)) {
+        let mut batched = memory();
+        let mut unbatched = memory();
         for step in &steps {
-            let expected = together.step(step);
+            let expected = batched.step(step);
             let found = match step {
                 Step::Batch(requests) => {
                     let one = |request: &Vec<String>| {
-                        let reply = apart.step(&Step::Batch(vec![request.clone()])).remove(0);
+                        let reply = unbatched.step(&Step::Batch(vec![request.clone()])).remove(0);
                         if request[0] != "SELECT" {
-                            apart.context = apart.context.next();
+                            unbatched.context = unbatched.context.next();
                         }
                         reply
                     };
                     let replies = requests.iter().map(one).collect();
-                    apart.context = together.context;
+                    unbatched.context = batched.context;
                     replies
                 }
-                other => apart.step(other),
+                other => unbatched.step(other),
             };
             prop_assert_eq!(expected, found, "{:?}", step);
         }
-        together.check_sizes();
-        apart.check_sizes();
+        batched.check_sizes();
+        unbatched.check_sizes();
     }
 }
 
@@ -772,11 +772,11 @@ fn sessions_on_many_threads_lose_no_update() {
                 let mut plan = Plan::new();
                 for round in 0..300u64 {
                     let shared = format!("shared:{}", round % 5);
-                    let own = format!("own:{thread}:{}", round % 50);
+                    let private_key = format!("own:{thread}:{}", round % 50);
                     let requests: [Vec<&[u8]>; 4] = [
                         vec![b"INCR", shared.as_bytes()],
-                        vec![b"SET", own.as_bytes(), b"v", b"PX", b"50"],
-                        vec![b"DEL", if round % 3 == 0 { own.as_bytes() } else { b"none" }],
+                        vec![b"SET", private_key.as_bytes(), b"v", b"PX", b"50"],
+                        vec![b"DEL", if round % 3 == 0 { private_key.as_bytes() } else { b"none" }],
                         if round % 100 == 99 { vec![b"SWAPDB", b"1", b"2"] } else { vec![b"DBSIZE"] },
                     ];
 

@@ -438,7 +438,7 @@ impl<E: Env> Databases<E> {
         common: Arc<Common>,
         slots: Range<u16>,
     ) -> Result<Databases<E>> {
-        let Stored { state, counts } = Stored::read(&*store, count, upkeep_of)?;
+        let StoredState { state, counts } = StoredState::read(&*store, count, upkeep_of)?;
         let has_copy_markers = has_copy_markers(&*store)?;
         let ids = Ids::open(store.clone())?;
         let evictor = Evictor::new(store.clone());
@@ -488,7 +488,7 @@ impl<E: Env> Databases<E> {
         exchange();
 
         let count = state.dbs.len();
-        let Stored { state: fresh, counts } = Stored::read(&*self.store, count, self.upkeep_of)?;
+        let StoredState { state: new_state, counts } = StoredState::read(&*self.store, count, self.upkeep_of)?;
         self.ids.reload()?;
         self.counts.replace(counts);
         for db in 0..count {
@@ -500,8 +500,8 @@ impl<E: Env> Databases<E> {
         self.leftovers.note_copy_marker();
         self.due.lower_to(0);
 
-        *self.sizes.lock() = fresh.dbs.clone();
-        *state = fresh;
+        *self.sizes.lock() = new_state.dbs.clone();
+        *state = new_state;
         show_locked(self, Occasion::Replacement, state);
         Ok(())
     }
@@ -717,15 +717,15 @@ impl<E: Env> Databases<E> {
 }
 
 /// The stored state of databases when they are opened.
-struct Stored {
+struct StoredState {
     state: State,
     counts: StoredCounts,
 }
 
-impl Stored {
+impl StoredState {
     /// Reads the layout and the counters of `count` databases, and creates missing ones. Deletes the data of unused
     /// epochs.
-    fn read(store: &dyn Store, count: usize, upkeep_of: UpkeepOf) -> Result<Stored> {
+    fn read(store: &dyn Store, count: usize, upkeep_of: UpkeepOf) -> Result<StoredState> {
         let stored = store.get(LAYOUT_KEY)?;
         if stored.is_some() {
             // Refuse data with unknown features, before any key is read or changed.
@@ -765,7 +765,7 @@ impl Stored {
             let sum = read_counts(store, epoch, &mut counts)?;
             dbs.push(Arc::new(Db::new(epoch, sum)));
         }
-        Ok(Stored { state: State { dbs, next_epoch: layout.next_epoch }, counts })
+        Ok(StoredState { state: State { dbs, next_epoch: layout.next_epoch }, counts })
     }
 }
 

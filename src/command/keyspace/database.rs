@@ -42,14 +42,14 @@ fn flush(ctx: &mut Ctx<'_>, all: bool, args: &[&[u8]], out: &mut Encoder) -> Out
         _ => return Err(Failure::SYNTAX),
     }
 
-    let here = ctx.db();
-    ctx.note_flush((!all).then_some(here));
+    let selected_db = ctx.db();
+    ctx.note_flush((!all).then_some(selected_db));
     if all {
         for db in 0..ctx.db_count() {
             ctx.select(db);
             ctx.flush();
         }
-        ctx.select(here);
+        ctx.select(selected_db);
     } else {
         ctx.flush();
     }
@@ -61,8 +61,8 @@ fn swapdb(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let number = |text, message| integer_32(text).map_err(|_| Failure::Text(message));
     let a = number(args[1], "ERR invalid first DB index")?;
     let b = number(args[2], "ERR invalid second DB index")?;
-    let known = |number: i32| usize::try_from(number).ok().filter(|&db| db < ctx.db_count()).ok_or(Failure::DB_RANGE);
-    let (a, b) = (known(a)?, known(b)?);
+    let check_index = |number: i32| usize::try_from(number).ok().filter(|&db| db < ctx.db_count()).ok_or(Failure::DB_RANGE);
+    let (a, b) = (check_index(a)?, check_index(b)?);
     ctx.swap(a, b);
     out.ok();
     Ok(())

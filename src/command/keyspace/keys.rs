@@ -104,7 +104,7 @@ fn rename(ctx: &mut Ctx<'_>, only_absent: bool, args: &[&[u8]], out: &mut Encode
             return Err(Failure::NO_KEY);
         }
         if !only_absent {
-            replace_by_left_out(ctx, to)?;
+            delete_overwritten_key(ctx, to)?;
         }
         out.ok();
         return Ok(());
@@ -131,7 +131,7 @@ fn rename(ctx: &mut Ctx<'_>, only_absent: bool, args: &[&[u8]], out: &mut Encode
 }
 
 /// Deletes a key that a replayed command overwrote with a value skipped by `leave-out-types`.
-fn replace_by_left_out(ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
+fn delete_overwritten_key(ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
     if ctx.delete(key)? {
         ctx.propagate_as(&[b"DEL", key]);
     }
@@ -165,26 +165,26 @@ fn copy(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     ctx.reads(true);
     let exists = ctx.header(from)?.is_some();
     ctx.reads(false);
-    let copies = exists && (replace || in_db(ctx, to_db, |ctx| ctx.header(to))?.is_none());
-    if copies {
+    let should_copy = exists && (replace || in_db(ctx, to_db, |ctx| ctx.header(to))?.is_none());
+    if should_copy {
         ctx.copy(from, to, to_db)?;
         in_db(ctx, to_db, |ctx| ctx.notify(to, Class::Generic, "copy_to"));
     } else if replace && ctx.may_lack_keys() {
-        in_db(ctx, to_db, |ctx| replace_by_left_out(ctx, to))?;
+        in_db(ctx, to_db, |ctx| delete_overwritten_key(ctx, to))?;
     } else {
         // Expiring the source counts as a change, but replay assumes that every logged `COPY` succeeded.
         ctx.propagate_nothing();
     }
-    out.integer(i64::from(copies));
+    out.integer(i64::from(should_copy));
     Ok(())
 }
 
 /// Runs `work` with database `db` selected.
 fn in_db<R>(ctx: &mut Ctx<'_>, db: usize, work: impl FnOnce(&mut Ctx<'_>) -> R) -> R {
-    let here = ctx.db();
+    let selected_db = ctx.db();
     ctx.select(db);
     let result = work(ctx);
-    ctx.select(here);
+    ctx.select(selected_db);
     result
 }
 
@@ -196,21 +196,21 @@ fn move_to(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         return Err(SAME_OBJECT);
     }
 
-    let moves = ctx.header(key)?.is_some() && in_db(ctx, to_db, |ctx| ctx.header(key))?.is_none();
-    if moves {
+    let should_move = ctx.header(key)?.is_some() && in_db(ctx, to_db, |ctx| ctx.header(key))?.is_none();
+    if should_move {
         ctx.rename(key, key, to_db)?;
         ctx.notify(key, Class::Generic, "move_from");
         in_db(ctx, to_db, |ctx| ctx.notify(key, Class::Generic, "move_to"));
     }
-    out.integer(i64::from(moves));
+    out.integer(i64::from(should_move));
     Ok(())
 }
 
-/// Calls `answer` with the value of a key to write the reply. This does not count as a use of the key.
-fn object(ctx: &mut Ctx<'_>, key: &[u8], out: &mut Encoder, answer: impl Fn(&Object<'_>, &mut Encoder)) -> Outcome {
+/// Calls `write_reply` with the value of a key to write the reply. This does not count as a use of the key.
+fn object(ctx: &mut Ctx<'_>, key: &[u8], out: &mut Encoder, write_reply: impl Fn(&Object<'_>, &mut Encoder)) -> Outcome {
     ctx.no_touch();
     match ctx.get(key)? {
-        Some(object) => answer(&object, out),
+        Some(object) => write_reply(&object, out),
         None => out.null(),
     }
     Ok(())

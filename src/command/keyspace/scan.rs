@@ -39,16 +39,16 @@ fn keys(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let pattern = args[1];
     let mut found = Found::default();
     let collected = ctx.collected().clone();
-    let mut counted = Ok(());
+    let mut reservation = Ok(());
     ctx.walk_keys(0, &mut |_, key, _| {
         if glob::matches(pattern, key) {
             found.push(key);
-            counted = collected.add(key.len());
+            reservation = collected.add(key.len());
         }
-        if counted.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        if reservation.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
 
-    counted.map_err(|error| collected.explain(ctx.command, error.into()))?;
+    reservation.map_err(|error| collected.explain(ctx.command, error.into()))?;
     ctx.hold_reply(found.bytes() + found.text_bytes())?;
     out.array(found.len());
     found.reply(out);
@@ -84,8 +84,8 @@ fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         }
         examined += 1;
         last = position;
-        let typed = kind.is_none_or(|kind: &[u8]| kind.eq_ignore_ascii_case(header.kind.name().as_bytes()));
-        if typed && !header.expired(now_ms) && pattern.is_none_or(|pattern| glob::matches(pattern, key)) {
+        let type_matches = kind.is_none_or(|kind: &[u8]| kind.eq_ignore_ascii_case(header.kind.name().as_bytes()));
+        if type_matches && !header.expired(now_ms) && pattern.is_none_or(|pattern| glob::matches(pattern, key)) {
             found.push(key);
         }
         ControlFlow::Continue(())

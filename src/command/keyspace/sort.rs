@@ -27,10 +27,10 @@ const MISSING: f64 = -1.0;
 
 const CATEGORIES: u32 = acl::SET | acl::SORTEDSET | acl::LIST | acl::DANGEROUS;
 
-const SORTED: KeySpec =
+const SOURCE_KEY: KeySpec =
     KeySpec { uses: "RO access", begin: Begin::Index(1), find: Find::Range { last: 0, step: 1, limit: 0 } };
-const REACHED: KeySpec = KeySpec { uses: "RO access", begin: Begin::Unknown, find: Find::Unknown };
-const STORED: KeySpec = KeySpec { uses: "OW update", begin: Begin::Unknown, find: Find::Unknown };
+const PATTERN_KEYS: KeySpec = KeySpec { uses: "RO access", begin: Begin::Unknown, find: Find::Unknown };
+const DESTINATION_KEY: KeySpec = KeySpec { uses: "OW update", begin: Begin::Unknown, find: Find::Unknown };
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
@@ -38,12 +38,12 @@ pub(super) const COMMANDS: &[Command] = &[
         "key [BY pattern] [LIMIT offset count] [GET pattern]+ [ASC|DESC] [ALPHA] [STORE destination]",
         Keys::Found(|args, found| keys(args, true, found)), WRITE | DENYOOM | REACHES)
         .docs(GENERIC, "1.0.0", "O(N*log(N))", "Returns or stores the elements of a list, set or sorted set in order.")
-        .categories(CATEGORIES).key_specs(&[SORTED, REACHED, STORED]),
+        .categories(CATEGORIES).key_specs(&[SOURCE_KEY, PATTERN_KEYS, DESTINATION_KEY]),
     Command::new("sort_ro", |ctx, args, out| sort(ctx, args, false, out),
         "key [BY pattern] [LIMIT offset count] [GET pattern]+ [ASC|DESC] [ALPHA]",
         Keys::Found(|args, found| keys(args, false, found)), READONLY | REACHES)
         .docs(GENERIC, "7.0.0", "O(N*log(N))", "Returns the elements of a list, set or sorted set in order.")
-        .categories(CATEGORIES).key_specs(&[SORTED, REACHED]),
+        .categories(CATEGORIES).key_specs(&[SOURCE_KEY, PATTERN_KEYS]),
 ];
 
 /// The parsed options.
@@ -58,7 +58,7 @@ struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
-    fn parse(args: &[&'a [u8]], stores: bool) -> Result<Options<'a>, Failure> {
+    fn parse(args: &[&'a [u8]], allows_store: bool) -> Result<Options<'a>, Failure> {
         let mut options = Options::default();
         let mut rest = Arguments(args);
         while let Some(name) = rest.word() {
@@ -67,7 +67,7 @@ impl<'a> Options<'a> {
                 b"desc" => options.descending = true,
                 b"alpha" => options.alphabetic = true,
                 b"limit" => options.limit = Some(rest.limit()?),
-                b"store" if stores => options.target = Some(rest.value()?),
+                b"store" if allows_store => options.target = Some(rest.value()?),
                 b"by" => options.by = Some(Pattern::parse(rest.value()?)),
                 b"get" => options.get.push(Pattern::parse(rest.value()?)),
                 _ => return Err(Failure::SYNTAX),
@@ -96,11 +96,11 @@ impl<'a> Options<'a> {
 }
 
 /// Finds the keys that a request names.
-fn keys(args: &[&[u8]], stores: bool, found: OnKey<'_>) {
+fn keys(args: &[&[u8]], allows_store: bool, found: OnKey<'_>) {
     if args.len() > 1 {
         found(1, "RO access");
     }
-    if !stores {
+    if !allows_store {
         return;
     }
 
@@ -226,7 +226,7 @@ fn read(
 }
 
 /// Parses a number as `strtod` does: up to the first NUL, and an empty text is zero.
-fn weight(text: &[u8]) -> Result<f64, Failure> {
+fn parse_weight(text: &[u8]) -> Result<f64, Failure> {
     let text = text.split(|&byte| byte == 0).next().unwrap_or_default();
     let number = if text.is_empty() { Some(0.0) } else { parse_score(text.trim_ascii_start()) };
     number.ok_or(data_errors::SORT_WEIGHT_NOT_FLOAT)
@@ -266,7 +266,7 @@ fn sort_elements(
     let mut push = |name: &[u8], text: Option<&[u8]>| match text {
         None if by_text => sorter.push(SortRow::new(MISSING, name)),
         Some(extra) if by_text => sorter.push(SortRow { number: 0.0, name, extra }),
-        Some(text) if !options.alphabetic => match weight(text) {
+        Some(text) if !options.alphabetic => match parse_weight(text) {
             Ok(number) => sorter.push(SortRow::new(number, name)),
             Err(failure) => parsed = Err(failure),
         },
@@ -293,9 +293,9 @@ fn sort_elements(
     Ok(rows)
 }
 
-/// Implements `SORT`, or `SORT_RO` if `stores` is false.
-fn sort(ctx: &mut Ctx<'_>, args: &[&[u8]], stores: bool, out: &mut Encoder) -> Outcome {
-    let mut options = Options::parse(&args[2..], stores)?;
+/// Implements `SORT`, or `SORT_RO` if `allows_store` is false.
+fn sort(ctx: &mut Ctx<'_>, args: &[&[u8]], allows_store: bool, out: &mut Encoder) -> Outcome {
+    let mut options = Options::parse(&args[2..], allows_store)?;
     options.check_rights(ctx, args)?;
     let key = args[1];
     // Only the read of the elements counts as a hit or a miss.

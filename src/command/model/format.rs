@@ -430,8 +430,8 @@ mod tests {
         #[test]
         fn headers_round_trip(kind in 1u8..=6, encoding in 0u8..3, times: [Option<u64>; 2], split: Option<(u64, u64)>) {
             let kind = Kind::from_u8(kind).expect("in range");
-            let texts = matches!(kind, Kind::String | Kind::Set);
-            let encoding = [Encoding::ByValue, Encoding::Raw, Encoding::Text][usize::from(encoding) % (2 + usize::from(texts))];
+            let allows_text = matches!(kind, Kind::String | Kind::Set);
+            let encoding = [Encoding::ByValue, Encoding::Raw, Encoding::Text][usize::from(encoding) % (2 + usize::from(allows_text))];
             let fields = if kind == Kind::Hash { times[1] } else { None };
             let header = Header { encoding, expiry: times[0], fields, split, ..Header::new(kind) }.with_payload_offset();
             let mut out = Vec::new();

@@ -89,7 +89,7 @@ impl<E: Env> EngineStore<E> {
     }
 
     /// Applies `writes` to the cache, then calls `commit` to write them to the engine.
-    fn write_by(
+    fn write_with(
         &self,
         writes: &mut WriteBatch,
         commit: impl FnOnce(WriteBatch) -> Result<CommitInfo>,
@@ -102,9 +102,9 @@ impl<E: Env> EngineStore<E> {
         let written = commit(std::mem::replace(writes, next));
 
         // The cache was already updated, so it is stale if the write failed.
-        let is_outdated = written.is_err();
-        planted!(self.engine.env(), "cmd_refused_record_cached" => let is_outdated = false);
-        if is_outdated && let Some(cache) = &self.cache {
+        let is_cache_stale = written.is_err();
+        planted!(self.engine.env(), "cmd_refused_record_cached" => let is_cache_stale = false);
+        if is_cache_stale && let Some(cache) = &self.cache {
             cache.clear();
         }
         Ok(Position(written?.lsn.0))
@@ -158,14 +158,14 @@ impl<E: Env> Store for EngineStore<E> {
 
     fn write(&self, writes: &mut WriteBatch) -> Result<Position> {
         let options = WriteOptions { durability: Some(Durability::Os) };
-        self.write_by(writes, |batch| self.engine.write_opt(batch, options))
+        self.write_with(writes, |batch| self.engine.write_opt(batch, options))
     }
 
     fn write_in_order(&self, writes: &mut WriteBatch, ordered: &mut dyn FnMut()) -> Result<Position> {
         if writes.is_empty() {
             return self.write(writes);
         }
-        self.write_by(writes, |batch| self.engine.write_in_order(batch, ordered))
+        self.write_with(writes, |batch| self.engine.write_in_order(batch, ordered))
     }
 
     fn await_ordered(&self) {

@@ -311,9 +311,9 @@ pub trait InMemory {
         None
     }
 
-    /// Samples entries in `from..to`, with their touches, while `show` returns true. Sampling is approximately uniform,
+    /// Samples entries in `from..to`, with their touches, while `visit` returns true. Sampling is approximately uniform,
     /// with replacement, and seeded by `random`. An empty range yields nothing.
-    fn pick(&self, from: &[u8], to: &[u8], random: u64, show: &mut dyn FnMut(&[u8], u32) -> bool);
+    fn pick(&self, from: &[u8], to: &[u8], random: u64, visit: &mut dyn FnMut(&[u8], u32) -> bool);
 }
 
 /// The in-memory store's element trees. All elements of a collection are in the same tree.

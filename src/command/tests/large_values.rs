@@ -33,7 +33,7 @@ fn maintain(client: &Client) {
 }
 
 #[test]
-fn copy_and_move_take_values_beyond_the_limit_of_a_command() {
+fn copy_and_move_handle_values_above_the_memory_limit() {
     let dir = tempfile::tempdir().unwrap();
     let client = &mut engine(&dir);
     fill(client, "HSET large # @");
@@ -48,7 +48,7 @@ fn copy_and_move_take_values_beyond_the_limit_of_a_command() {
 }
 
 #[test]
-fn parts_of_a_copy_without_a_commit_are_deleted() {
+fn uncommitted_copy_is_cleaned_up() {
     for restarts in [false, true] {
         let dir = tempfile::tempdir().unwrap();
         let store = plain_engine(&dir);
@@ -66,7 +66,7 @@ fn parts_of_a_copy_without_a_commit_are_deleted() {
 }
 
 #[test]
-fn a_stored_sort_of_a_set_does_not_depend_on_its_layout() {
+fn sort_store_ignores_set_insertion_order() {
     let dir = tempfile::tempdir().unwrap();
     let client = &mut engine(&dir);
     let [one, other] = ["b c a", "c a b"].map(|members| {
@@ -87,21 +87,21 @@ fn large_replies_that_cannot_be_streamed_are_refused() {
 
     ask(client, "XGROUP CREATE x g 0");
     client.databases.set_collected_bytes_max(1 << 20);
-    let whole = "HGETALL h,HVALS h,DUMP h,LRANGE l 0 -1,SORT l ALPHA,SMEMBERS s,SUNION s,\
+    let oversized_requests = "HGETALL h,HVALS h,DUMP h,LRANGE l 0 -1,SORT l ALPHA,SMEMBERS s,SUNION s,\
                  ZRANGE z 0 -1,ZINTER 2 z z,XRANGE x - +,\
                  LPOP l 299,LMPOP 1 l RIGHT COUNT 300,SPOP s 299,SPOP s 300,SRANDMEMBER s 200,SRANDMEMBER s -900,\
                  HRANDFIELD h 300 WITHVALUES,ZRANDMEMBER z 299,ZPOPMIN z 299,ZMPOP 1 z MAX COUNT 200,\
                  XINFO STREAM x FULL COUNT 0,XREADGROUP GROUP g c STREAMS x >";
-    for request in whole.split(',') {
+    for request in oversized_requests.split(',') {
         assert!(ask(client, request).starts_with("-OOM '"), "{request}");
     }
 
     for size in ["LLEN l", "SCARD s", "ZCARD z"] {
         assert_eq!(ask(client, size), format!(":{FIELDS}\r\n"), "a refused command removes nothing");
     }
-    let parts = "RPOP l 5,SPOP s,SRANDMEMBER s 2,ZPOPMAX z 2,XREADGROUP GROUP g c COUNT 5 STREAMS x >,\
+    let small_requests = "RPOP l 5,SPOP s,SRANDMEMBER s 2,ZPOPMAX z 2,XREADGROUP GROUP g c COUNT 5 STREAMS x >,\
                  HKEYS h,HSCAN h 0,LRANGE l 200 209,LPOS l none,SINTERCARD 2 s s,SDIFF s s,ZRANGE z 200 209,XRANGE x - + COUNT 9";
-    for request in parts.split(',') {
+    for request in small_requests.split(',') {
         assert!(!ask(client, request).starts_with('-'), "{request}");
     }
     for request in ["SORT l ALPHA STORE t", "SINTERSTORE t s s", "ZUNIONSTORE t 2 z s", "ZREMRANGEBYRANK z 1 -2"] {
@@ -112,7 +112,7 @@ fn large_replies_that_cannot_be_streamed_are_refused() {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn a_scan_returns_a_large_value_in_parts_whatever_its_count_is() {
+fn scan_caps_reply_size_regardless_of_count() {
     let dir = tempfile::tempdir().unwrap();
     let client = &mut engine(&dir);
     client.databases.set_collected_bytes_max(1 << 20);
@@ -133,7 +133,7 @@ fn a_scan_returns_a_large_value_in_parts_whatever_its_count_is() {
 }
 
 #[test]
-fn a_scan_passes_few_tombstones_in_one_call() {
+fn scan_limits_tombstones_per_call() {
     // With more removals, hashes and sets would be rewritten without their tombstones.
     const ADDED: usize = 1000;
     for (add, remove, scan) in [
@@ -187,7 +187,7 @@ fn repeated_changes_of_an_element_take_little_memory_and_are_undone() {
 }
 
 #[test]
-fn the_undo_of_a_command_counts_against_its_limit() {
+fn undo_data_counts_toward_the_memory_limit() {
     let dir = tempfile::tempdir().unwrap();
     let client = &mut engine(&dir);
     client.databases.set_changed_bytes_max(100_000);

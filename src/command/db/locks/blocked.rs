@@ -97,7 +97,7 @@ pub struct BlockedClient<E: Env> {
     rights: Option<Arc<dyn Rights>>,
     deliver: ReplyCallback,
     /// False once the client was served or has left.
-    waits: Mutex<E, bool>,
+    is_waiting: Mutex<E, bool>,
     is_outdated: AtomicBool,
     receipt: OnceLock<Box<dyn WaiterReceipt>>,
 }
@@ -151,17 +151,17 @@ impl<E: Env> BlockedClient<E> {
         let mut args: Vec<&[u8]> = all.clone().take(first).collect();
         if matches!(self.spec.keys, Keys::Found(_)) {
             // In stream commands, an id for each key follows the keys.
-            let own = || self.keys.iter().filter(|&&at| self.args[at] == key);
-            args.extend(own().map(|&at| &self.args[at][..]));
-            args.extend(own().map(|&at| &self.args[at + self.keys.len()][..]));
+            let matching = || self.keys.iter().filter(|&&at| self.args[at] == key);
+            args.extend(matching().map(|&at| &self.args[at][..]));
+            args.extend(matching().map(|&at| &self.args[at + self.keys.len()][..]));
             return args;
         }
 
         if let Some(count) = self.spec.keys.count_at() {
             args[count] = b"1";
         }
-        let own = self.keys.iter().copied().find(|&at| self.args[at] == key).unwrap_or(first);
-        args.push(&self.args[own]);
+        let matching = self.keys.iter().copied().find(|&at| self.args[at] == key).unwrap_or(first);
+        args.push(&self.args[matching]);
         args.extend(all.skip(last + 1));
         args
     }
@@ -169,17 +169,17 @@ impl<E: Env> BlockedClient<E> {
     /// Ends the wait, and leaves the queues of the keys. Returns false if the client has been served.
     pub(in crate::command::db) fn leave(self: &Arc<Self>, databases: &Databases<E>) -> bool {
         // From here on no batch serves the client, although it is still in the queues.
-        let mut waits = self.waits.lock();
-        let waited = std::mem::take(&mut *waits);
+        let mut is_waiting = self.is_waiting.lock();
+        let was_waiting = std::mem::take(&mut *is_waiting);
         databases.observe(|| Observed::Left { waiter: Arc::as_ptr(self).addr() });
-        planted!(databases, "cmd_leaver_served" => *waits = true);
-        drop(waits);
+        planted!(databases, "cmd_leaver_served" => *is_waiting = true);
+        drop(is_waiting);
         databases.reached("cmd.waiter_left");
 
         for &at in &self.keys {
             databases.locks.watchers().change_waiters(self.db, &self.args[at], &mut |waiters| waiters.remove(self));
         }
-        waited
+        was_waiting
     }
 }
 
@@ -201,7 +201,7 @@ type ServedAt = BTreeMap<(usize, Vec<u8>), usize>;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Attempt {
     /// The client was served or is no longer waiting.
-    Over,
+    Finished,
     /// The client stays blocked for a reason that does not affect others.
     Skipped,
     /// The client stays blocked, as does the rest of its line.
@@ -254,7 +254,7 @@ impl<E: Env> Batch<'_, E> {
             retry_ms: self.retry_ms.take(),
             rights,
             deliver: request.deliver,
-            waits: Mutex::<E, _>::new(true),
+            is_waiting: Mutex::<E, _>::new(true),
             is_outdated: AtomicBool::new(false),
             receipt: OnceLock::new(),
         });
@@ -341,7 +341,7 @@ impl<E: Env> Batch<'_, E> {
             }
 
             self.databases.locks.watchers().change_waiters(db, key, &mut |waiters| {
-                if attempt == Attempt::Over {
+                if attempt == Attempt::Finished {
                     waiters.remove(&waiter);
                 }
                 if let Some(next) = waiters.next_in_line(waiter.place) {
@@ -353,9 +353,9 @@ impl<E: Env> Batch<'_, E> {
 
     /// Runs the command of a blocked client, as if `key` were its only key.
     fn serve_client(&mut self, db: usize, key: &[u8], waiter: &Arc<BlockedClient<E>>) -> Attempt {
-        let mut waits = waiter.waits.lock();
-        if !*waits {
-            return Attempt::Over;
+        let mut is_waiting = waiter.is_waiting.lock();
+        if !*is_waiting {
+            return Attempt::Finished;
         }
         // A client that blocked in an earlier term may have been served by another leader since.
         let receipt = waiter.receipt.get();
@@ -388,12 +388,12 @@ impl<E: Env> Batch<'_, E> {
             out.error(failure.text().as_bytes());
         }
 
-        *waits = false;
+        *is_waiting = false;
         let id = Some(Arc::as_ptr(waiter).addr());
         self.databases.observe(|| {
             Observed::Ran(ObservedCommand { waiter: id, ..self.ran(db, &args, out.bytes(), out.protocol) })
         });
-        drop(waits);
+        drop(is_waiting);
 
         if let Some(receipt) = receipt {
             let (key, value) = receipt.complete(out.bytes());
@@ -402,16 +402,16 @@ impl<E: Env> Batch<'_, E> {
         self.databases.reached("cmd.waiter_served");
         let served = ServedClient { waiter: waiter.clone(), reply: out.bytes().to_vec(), changes_seen: self.changes() };
         self.served.push(served);
-        Attempt::Over
+        Attempt::Finished
     }
 
     /// Sends each served client its reply, or the error if the commit failed.
     pub(in crate::command::db) fn deliver(&mut self, refusal: Option<&str>) {
         for ServedClient { waiter, reply, changes_seen } in self.served.drain(..) {
             let has_read = |key: &[u8]| waiter.keys.iter().any(|at| waiter.args[*at] == key);
-            let mut later = (changes_seen..).map_while(|at| self.plan.work.output.changes.get(at));
+            let mut later_changes = (changes_seen..).map_while(|at| self.plan.work.output.changes.get(at));
             let is_outdated = waiter.spec.has(READONLY)
-                && (self.plan.exchanged() || later.any(|change| change.modifies && has_read(change.key)));
+                && (self.plan.exchanged() || later_changes.any(|change| change.modifies && has_read(change.key)));
             waiter.is_outdated.store(is_outdated, Ordering::Relaxed);
 
             let result = match refusal {

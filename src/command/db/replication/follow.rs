@@ -40,7 +40,7 @@ use std::sync::atomic::Ordering;
 /// A time before every expiry.
 const BEFORE_ANY_EXPIRY: Context = Context { now_ms: 0, seed: 0 };
 /// Maximum buffer capacity retained between batches.
-const BYTES_KEPT: usize = 4 << 20;
+const RETAINED_BYTES_MAX: usize = 4 << 20;
 
 /// A change exists in the batch's overlay and in the write batch.
 const CHANGE_COPIES: usize = 2;
@@ -172,7 +172,7 @@ impl<'d, E: Env> Follower<'d, E> {
     pub(in crate::command) fn spare_bytes(&self) -> usize {
         match self.databases.common.changed_bytes_max.load(Ordering::Relaxed) as usize {
             0 => usize::MAX,
-            third => (third + third / 2).saturating_sub(self.queued_bytes()),
+            third_of_limit => (third_of_limit + third_of_limit / 2).saturating_sub(self.queued_bytes()),
         }
     }
 
@@ -202,12 +202,12 @@ impl<'d, E: Env> Follower<'d, E> {
             put_functions(&mut self.functions, args)?;
             self.function_requests.push(args.iter().map(|arg| arg.to_vec()).collect());
         } else {
-            return self.take_data(args);
+            return self.queue_data_command(args);
         }
         Ok(true)
     }
 
-    fn take_data(&mut self, args: &[&[u8]]) -> Result<bool, String> {
+    fn queue_data_command(&mut self, args: &[&[u8]]) -> Result<bool, String> {
         let Some((mut run, mut spec)) = (self.find)(args) else { return Ok(false) };
         let start = self.ends.len();
 
@@ -217,16 +217,16 @@ impl<'d, E: Env> Follower<'d, E> {
                 let rewritten: Vec<&[u8]> = rewritten.iter().map(|arg| &arg[..]).collect();
                 let found = (self.find)(&rewritten);
                 (run, spec) = found.ok_or_else(|| format!("malformed command '{}'", spec.name))?;
-                self.keep(&rewritten);
+                self.push_args(&rewritten);
             }
-            None => self.keep(args),
+            None => self.push_args(args),
         }
 
         self.requests.push(Request { db: self.db, run, spec, args: start..self.ends.len() });
         Ok(true)
     }
 
-    fn keep(&mut self, args: &[&[u8]]) {
+    fn push_args(&mut self, args: &[&[u8]]) {
         for arg in args {
             self.bytes.extend_from_slice(arg);
             self.ends.push(self.bytes.len());
@@ -303,13 +303,13 @@ impl<'d, E: Env> Follower<'d, E> {
         self.requests.clear();
         self.ends.clear();
         self.bytes.clear();
-        self.bytes.shrink_to(BYTES_KEPT);
+        self.bytes.shrink_to(RETAINED_BYTES_MAX);
         self.functions.clear();
         self.function_requests.clear();
         self.relayed.clear();
-        self.relayed.shrink_to(BYTES_KEPT);
-        self.replies.clear(BYTES_KEPT);
-        if self.memory.bytes() > BYTES_KEPT {
+        self.relayed.shrink_to(RETAINED_BYTES_MAX);
+        self.replies.clear(RETAINED_BYTES_MAX);
+        if self.memory.bytes() > RETAINED_BYTES_MAX {
             self.plan = Plan::charged_to(self.memory.clone(), CHANGE_COPIES);
             self.requests.shrink_to_fit();
             self.ends.shrink_to_fit();
@@ -329,7 +329,7 @@ fn run_all<E: Env>(
     replies: &mut Encoder,
 ) -> Result<BatchRun> {
     for request in requests {
-        replies.clear(BYTES_KEPT);
+        replies.clear(RETAINED_BYTES_MAX);
         let changes_before = batch.changes();
         let errors_before = replies.errors();
 

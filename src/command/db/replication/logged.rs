@@ -168,7 +168,7 @@ impl Ctx<'_> {
         self.work.ran = self.work.ran.max(ran);
         if self.work.refusal != Refusal::None
             && writes
-            && let Some(failure) = self.refusal_of(spec)
+            && let Some(failure) = self.write_rejection(spec)
         {
             return Err(failure);
         }
@@ -194,7 +194,7 @@ impl Ctx<'_> {
         if result.is_err() {
             self.work.logged.replaced = outer_replaced;
         } else if self.is_logged() {
-            self.log_changed(changed, spec, args);
+            self.log_if_changed(changed, spec, args);
             self.work.logged.replaced |= outer_replaced;
         }
         result
@@ -202,7 +202,7 @@ impl Ctx<'_> {
 
     /// Returns the error of a command that writes, if it is refused.
     #[cold]
-    fn refusal_of(&self, spec: &Spec) -> Option<Failure> {
+    fn write_rejection(&self, spec: &Spec) -> Option<Failure> {
         let lacks_space = match self.work.refusal {
             // Once a script has changed something, finish it.
             Refusal::LacksSpace | Refusal::LacksSpaceForScripts if self.is_called => !self.work.changed,
@@ -213,7 +213,7 @@ impl Ctx<'_> {
     }
 
     /// Logs a command as it arrived, if it has changed something and has not replaced its entry.
-    fn log_changed(&mut self, changed: bool, spec: &Spec, args: &[&[u8]]) {
+    fn log_if_changed(&mut self, changed: bool, spec: &Spec, args: &[&[u8]]) {
         let logged = &mut self.work.logged;
         if changed && !logged.replaced && spec.has(WRITE) {
             logged.push(self.db, args);

@@ -166,13 +166,13 @@ impl DatabaseSnapshot {
     pub fn libraries(&self) -> Result<Vec<Vec<u8>>> {
         let (low, high) = function_keys();
         let mut walk = self.store.walk(&low, &high, false)?;
-        let mut texts = Vec::new();
+        let mut sources = Vec::new();
         while walk.key().is_some() {
             let text = decode_library(walk.value()?).ok_or_else(|| damaged("unknown function library encoding"))?;
-            texts.push(text.to_vec());
+            sources.push(text.to_vec());
             walk.next()?;
         }
-        Ok(texts)
+        Ok(sources)
     }
 
     /// Visits one key of database `db`, which need not exist.

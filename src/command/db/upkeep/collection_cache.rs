@@ -102,7 +102,7 @@ impl BatchCompanions {
 
 /// The companions that no batch has taken, in the order of their last use.
 #[derive(Default)]
-struct Idle {
+struct IdleCompanions {
     companions: Map<u64, (u64, Box<dyn Companion>)>,
     /// Maps the time of the last use to the id.
     order: BTreeMap<u64, u64>,
@@ -112,7 +112,7 @@ struct Idle {
     reported_bytes: usize,
 }
 
-impl Idle {
+impl IdleCompanions {
     fn take(&mut self, id: u64) -> Option<Box<dyn Companion>> {
         let (used, companion) = self.companions.remove(&id)?;
         self.order.remove(&used);
@@ -158,7 +158,7 @@ impl Idle {
 
 /// An LRU cache of companions, keyed by collection id.
 pub(in crate::command::db) struct CollectionCache<E: Env> {
-    idle: Mutex<E, Idle>,
+    idle: Mutex<E, IdleCompanions>,
     bytes_max: usize,
     share: Arc<CompanionShare>,
 }
@@ -171,7 +171,7 @@ impl<E: Env> CollectionCache<E> {
             // The server keeps adjusting this limit, but restores and imports do not.
             share.bytes_max.store((budget / 8) as usize, Ordering::Relaxed);
         }
-        CollectionCache { idle: Mutex::<E, _>::new(Idle::default()), bytes_max, share }
+        CollectionCache { idle: Mutex::<E, _>::new(IdleCompanions::default()), bytes_max, share }
     }
 
     /// Takes a collection's companion. The caller holds the key's lock.
@@ -229,27 +229,27 @@ mod tests {
         }
     }
 
-    fn of_pages(pages: usize) -> Box<Pages> {
+    fn with_pages(pages: usize) -> Box<Pages> {
         Box::new(Pages(pages))
     }
 
     #[test]
-    fn an_undo_forgets_what_the_command_has_changed() {
+    fn undo_drops_changed_companions() {
         let mut taken = BatchCompanions::default();
-        taken.keep(1, of_pages(3), true);
+        taken.keep(1, with_pages(3), true);
         taken.begin_command();
-        taken.keep(2, of_pages(3), true);
-        taken.keep(3, of_pages(3), false);
+        taken.keep(2, with_pages(3), true);
+        taken.keep(3, with_pages(3), false);
         taken.undo_to(0);
         assert_eq!([1, 2, 3].map(|id| taken.take(id).is_some()), [true, false, true]);
     }
 
     #[test]
-    fn the_cache_keeps_what_was_used_last() {
+    fn evicts_least_recently_used() {
         let cache = CollectionCache::<StdEnv>::of(&MemoryStore::<StdEnv>::new(), Arc::default());
         let mut taken = BatchCompanions::default();
         let mut put = |id, pages| {
-            taken.keep(id, of_pages(pages), true);
+            taken.keep(id, with_pages(pages), true);
             cache.give_back(&mut taken);
         };
         for id in 1..=3 {
@@ -265,13 +265,13 @@ mod tests {
     }
 
     #[test]
-    fn the_caches_of_all_groups_keep_one_limit() {
+    fn group_caches_share_one_limit() {
         let share = Arc::new(CompanionShare::default());
         let caches = [(); 3].map(|()| CollectionCache::<StdEnv>::of(&MemoryStore::<StdEnv>::new(), share.clone()));
         let held_bytes = || share.held_bytes();
         let mut taken = BatchCompanions::default();
         for id in 0..30 {
-            taken.keep(id, of_pages(2), true);
+            taken.keep(id, with_pages(2), true);
             caches[id as usize % 3].give_back(&mut taken);
         }
 

@@ -66,12 +66,12 @@ impl<E: Env> Leftovers<E> {
         }
 
         let epochs = self.epochs.lock().clone();
-        for left in epochs {
-            if delete_epochs(databases, left.opening, std::iter::once(left.epoch)).is_err() {
+        for leftover in epochs {
+            if delete_epochs(databases, leftover.opening, std::iter::once(leftover.epoch)).is_err() {
                 self.has_epochs.store(true, Ordering::Release);
                 return;
             }
-            self.epochs.lock().retain(|other| *other != left);
+            self.epochs.lock().retain(|other| *other != leftover);
         }
     }
 

@@ -42,7 +42,7 @@ const POOL_MAX: usize = 16;
 /// Maximum number of keys evicted per batch.
 pub(super) const GROUP_MAX: u64 = 64;
 /// Eviction pauses after this many groups in which every key was accessed or locked.
-const ROUNDS_MAX: u32 = 16;
+const FAILED_ROUNDS_MAX: u32 = 16;
 /// Eviction gives up after sampling this many keys that no longer exist.
 const MISSES_MAX: u32 = 1000;
 /// Maximum bytes that one call frees beyond what is required, which bounds its latency when far over the limit.
@@ -54,7 +54,7 @@ pub(in crate::command::db) struct Evictor<E: Env> {
     /// The limit in bytes, 0 for none.
     limit: AtomicU64,
     /// Bytes of buffers and scripts.
-    beside: AtomicU64,
+    overhead_bytes: AtomicU64,
     settings: Mutex<E, MaxMemory>,
     pool: Mutex<E, Pool>,
     uses: UseTracker,
@@ -88,12 +88,12 @@ struct Pool(Vec<Candidate>);
 
 impl Pool {
     fn offer(&mut self, candidate: Candidate) {
-        if self.0.iter().any(|known| known.db == candidate.db && known.key == candidate.key) {
+        if self.0.iter().any(|existing| existing.db == candidate.db && existing.key == candidate.key) {
             return;
         }
 
-        debug_assert!(self.0.is_sorted_by_key(|known| known.rank));
-        let at = self.0.partition_point(|known| known.rank < candidate.rank);
+        debug_assert!(self.0.is_sorted_by_key(|existing| existing.rank));
+        let at = self.0.partition_point(|existing| existing.rank < candidate.rank);
         self.0.insert(at, candidate);
         if self.0.len() > POOL_MAX {
             self.0.remove(0);
@@ -108,7 +108,7 @@ impl<E: Env> Evictor<E> {
             uses: UseTracker::new(store.clone()),
             store,
             limit: AtomicU64::new(0),
-            beside: AtomicU64::new(0),
+            overhead_bytes: AtomicU64::new(0),
             settings: Mutex::<E, _>::new(MaxMemory::default()),
             pool: Mutex::<E, _>::new(Pool::default()),
         }
@@ -153,11 +153,11 @@ impl<E: Env> Evictor<E> {
 
     /// Sets the memory overhead, which is the memory used for anything but data.
     pub(in crate::command::db) fn set_bytes_beside(&self, bytes: u64) {
-        self.beside.store(bytes, Ordering::Relaxed);
+        self.overhead_bytes.store(bytes, Ordering::Relaxed);
     }
 
     pub(in crate::command::db) fn bytes_beside(&self) -> u64 {
-        self.beside.load(Ordering::Relaxed)
+        self.overhead_bytes.load(Ordering::Relaxed)
     }
 
     /// Returns the bytes that count toward the limit: data plus overhead.
@@ -166,25 +166,25 @@ impl<E: Env> Evictor<E> {
         held + self.bytes_beside()
     }
 
-    /// Returns whether `coming` more bytes are within the limit.
+    /// Returns whether `additional` more bytes are within the limit.
     #[inline]
-    pub(in crate::command::db) fn fits(&self, coming: u64) -> bool {
+    pub(in crate::command::db) fn fits(&self, additional: u64) -> bool {
         let Some(limit) = self.limit() else { return true };
-        self.counted_bytes().saturating_add(coming) <= limit
+        self.counted_bytes().saturating_add(additional) <= limit
     }
 
-    /// Evicts keys until `coming` more bytes are within the limit, or slightly more than `bytes_max` are freed. Blocks
+    /// Evicts keys until `additional` more bytes are within the limit, or slightly more than `bytes_max` are freed. Blocks
     /// if all candidates are locked.
     pub(in crate::command::db) fn evict(
         &self,
         databases: &Databases<E>,
         mut context: Context,
-        coming: u64,
+        additional: u64,
         bytes_max: u64,
         notify: &mut dyn FnMut(&Plan),
     ) -> Result<Eviction> {
         loop {
-            if let Some(eviction) = self.try_evict(databases, context, coming, bytes_max, notify)? {
+            if let Some(eviction) = self.try_evict(databases, context, additional, bytes_max, notify)? {
                 let was_locked_out = eviction == Eviction::Some && databases.locks.is_all_locked();
                 if !was_locked_out {
                     return Ok(eviction);
@@ -193,11 +193,11 @@ impl<E: Env> Evictor<E> {
 
             context = context.next();
             let settings = *self.settings.lock();
-            let chosen = self.choose(databases, &settings, context, coming)?;
+            let chosen = self.choose(databases, &settings, context, additional)?;
 
             let mut plan = plan_of(&chosen);
             let batch = databases.begin(&mut plan, context);
-            if !self.fits(coming) {
+            if !self.fits(additional) {
                 // Contended keys are always accessed during the wait, so evict them regardless of recency.
                 let policy = Policy { by: By::Chance, ..settings.policy };
                 evict_chosen(batch, policy, &chosen, notify)?;
@@ -210,25 +210,25 @@ impl<E: Env> Evictor<E> {
         &self,
         databases: &Databases<E>,
         mut context: Context,
-        coming: u64,
+        additional: u64,
         bytes_max: u64,
         notify: &mut dyn FnMut(&Plan),
     ) -> Result<Option<Eviction>> {
         // A replica never evicts. Its master does, and replicates the deletions.
-        if databases.following.has_master() || self.fits(coming) {
+        if databases.following.has_master() || self.fits(additional) {
             return Ok(Some(Eviction::Enough));
         }
         // No eviction makes room for a request that exceeds the limit alone.
-        if coming > self.limit.load(Ordering::Relaxed) {
+        if additional > self.limit.load(Ordering::Relaxed) {
             return Ok(Some(Eviction::Nothing));
         }
 
         let stop_below_bytes = self.counted_bytes().saturating_sub(bytes_max.saturating_add(SPARE_BYTES));
         let mut failed_rounds = 0;
-        while !self.fits(coming) {
+        while !self.fits(additional) {
             context = context.next();
             let settings = *self.settings.lock();
-            let mut chosen = self.choose(databases, &settings, context, coming)?;
+            let mut chosen = self.choose(databases, &settings, context, additional)?;
             if chosen.is_empty() {
                 return Ok(Some(Eviction::Nothing));
             }
@@ -245,7 +245,7 @@ impl<E: Env> Evictor<E> {
             }
 
             failed_rounds = if evicted == 0 { failed_rounds + 1 } else { 0 };
-            if failed_rounds == ROUNDS_MAX {
+            if failed_rounds == FAILED_ROUNDS_MAX {
                 return Ok(None);
             }
         }
@@ -254,23 +254,23 @@ impl<E: Env> Evictor<E> {
 
     /// Returns the number of keys to evict next: half of the estimate from the average size, since the evicted keys may
     /// be larger.
-    fn group_len(&self, databases: &Databases<E>, coming: u64) -> usize {
+    fn group_len(&self, databases: &Databases<E>, additional: u64) -> usize {
         let counted = self.counted_bytes();
-        let excess = (counted + coming).saturating_sub(self.limit.load(Ordering::Relaxed));
+        let excess = (counted + additional).saturating_sub(self.limit.load(Ordering::Relaxed));
         let keys: u64 = databases.sizes.lock().iter().map(|db| db.counts().0).sum();
         let average = (counted / keys.max(1)).max(1);
         (excess / average / 2 + 1).min(GROUP_MAX) as usize
     }
 
-    /// Chooses the next group of keys to make room for `coming` bytes; none if the policy evicts no keys.
+    /// Chooses the next group of keys to make room for `additional` bytes; none if the policy evicts no keys.
     fn choose(
         &self,
         databases: &Databases<E>,
         settings: &MaxMemory,
         context: Context,
-        coming: u64,
+        additional: u64,
     ) -> Result<Vec<Candidate>> {
-        let count = self.group_len(databases, coming);
+        let count = self.group_len(databases, additional);
         let Some(memory) = self.store.in_memory() else { return Ok(Vec::new()) };
 
         let mut chosen = Vec::new();
@@ -299,7 +299,7 @@ impl<E: Env> Evictor<E> {
         Ok(chosen)
     }
 
-    /// Samples random keys while `show` returns true. They come from one random database, weighted by its number of
+    /// Samples random keys while `visit` returns true. They come from one random database, weighted by its number of
     /// keys.
     fn sample(
         &self,
@@ -307,7 +307,7 @@ impl<E: Env> Evictor<E> {
         memory: &dyn InMemory,
         policy: Policy,
         context: Context,
-        show: &mut dyn FnMut(Candidate) -> bool,
+        visit: &mut dyn FnMut(Candidate) -> bool,
     ) {
         let evictable = |db: &Db| {
             let (keys, expiring) = db.counts();
@@ -334,7 +334,7 @@ impl<E: Env> Evictor<E> {
             };
 
             let rank = uses.map_or(0, |uses| uses.eviction_rank(touch));
-            show(Candidate { rank, db, key: key.to_vec(), touch })
+            visit(Candidate { rank, db, key: key.to_vec(), touch })
         });
     }
 

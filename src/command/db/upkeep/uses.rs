@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The LFU flag in the packed settings. Below it lie 31 bits of the log factor, and 32 of the decay time.
-const BY_FREQUENCY: u64 = 1 << 63;
+const LFU_FLAG: u64 = 1 << 63;
 const LOG_FACTOR_SHIFT: u32 = 32;
 const LOG_FACTOR_MAX: u32 = i32::MAX as u32;
 
@@ -37,13 +37,13 @@ impl UseTracker {
 
     /// Selects the kind of touch that the policy needs.
     pub(super) fn configure(&self, settings: &MaxMemory) {
-        let is_by_frequency = settings.policy.by == By::Frequency;
+        let is_lfu = settings.policy.by == By::Frequency;
         if let Some(last_uses) = &self.on_disk {
-            last_uses.set_lfu(is_by_frequency.then_some(settings.frequency));
+            last_uses.set_lfu(is_lfu.then_some(settings.frequency));
             return;
         }
 
-        let packed = if is_by_frequency { pack(settings.frequency) } else { 0 };
+        let packed = if is_lfu { pack(settings.frequency) } else { 0 };
         self.frequency.store(packed, Ordering::Relaxed);
     }
 
@@ -94,7 +94,7 @@ impl UseTracker {
 
 pub(super) fn pack(frequency: Frequency) -> u64 {
     let log_factor = u64::from(frequency.log_factor.min(LOG_FACTOR_MAX));
-    BY_FREQUENCY | log_factor << LOG_FACTOR_SHIFT | u64::from(frequency.decay_minutes)
+    LFU_FLAG | log_factor << LOG_FACTOR_SHIFT | u64::from(frequency.decay_minutes)
 }
 
 #[inline]
@@ -102,7 +102,7 @@ pub(super) fn unpack(packed: u64) -> Option<Frequency> {
     if packed == 0 {
         return None;
     }
-    let log_factor = ((packed ^ BY_FREQUENCY) >> LOG_FACTOR_SHIFT) as u32;
+    let log_factor = ((packed ^ LFU_FLAG) >> LOG_FACTOR_SHIFT) as u32;
     Some(Frequency { log_factor, decay_minutes: packed as u32 })
 }
 

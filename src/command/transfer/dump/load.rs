@@ -106,7 +106,7 @@ pub fn load<E: Env>(
     progress: Progress<'_>,
 ) -> Result<Loaded> {
     let mut loader = Loader { origin: Origin::File, ..Loader::begin([Some(databases)], context)? };
-    read_whole(env, &mut loader, path, progress)?;
+    read_file(env, &mut loader, path, progress)?;
     if let Some(id) = loader.stream {
         let master = databases.stream_history()?.and_then(|history| history.master);
         let position = loader.position;
@@ -139,7 +139,7 @@ pub fn load_parts<'d, E: Env>(
     progress: Progress<'_>,
 ) -> Result<Loaded> {
     load_from(groups, context, |loader| match source {
-        Source::File(path) => read_whole(env, loader, path, progress),
+        Source::File(path) => read_file(env, loader, path, progress),
         Source::Databases(snapshot) => export_all(std::slice::from_ref(snapshot), loader, progress),
     })
 }
@@ -157,7 +157,7 @@ pub(crate) fn load_from<'d, E: Env>(
     Ok(loaded)
 }
 
-/// Like [`load`], for a server that already has clients, so the data ends up belonging to no stream. Checks `still`
+/// Like [`load`], for a server that already has clients, so the data ends up belonging to no stream. Checks `should_commit`
 /// under exclusive access, and if it is false, leaves the databases unchanged and returns `None`.
 ///
 /// # Errors
@@ -168,9 +168,9 @@ pub fn load_if<E: Env>(
     path: &Path,
     context: Context,
     progress: Progress<'_>,
-    still: &dyn Fn() -> bool,
+    should_commit: &dyn Fn() -> bool,
 ) -> Result<Option<Loaded>> {
-    reload_if(env, databases, path, context, false, progress, still)
+    reload_if(env, databases, path, context, false, progress, should_commit)
 }
 
 /// Like [`load_if`]. If the file `may_differ` from the current data, the command log accepts no commands until it is
@@ -186,7 +186,7 @@ pub fn reload_if<E: Env>(
     context: Context,
     may_differ: bool,
     progress: Progress<'_>,
-    still: &dyn Fn() -> bool,
+    should_commit: &dyn Fn() -> bool,
 ) -> Result<Option<Loaded>> {
     let mut loader = Loader::begin([Some(databases)], context)?;
     if may_differ {
@@ -194,13 +194,13 @@ pub fn reload_if<E: Env>(
             part.expect_other_data();
         }
     }
-    read_whole(env, &mut loader, path, progress)?;
+    read_file(env, &mut loader, path, progress)?;
     let loaded = loader.loaded;
-    Ok(loader.finish_if(still)?.then_some(loaded))
+    Ok(loader.finish_if(should_commit)?.then_some(loaded))
 }
 
 /// Loads a file alongside the current databases.
-fn read_whole<E: Env>(env: &E, loader: &mut dyn Content, path: &Path, progress: Progress<'_>) -> Result<()> {
+fn read_file<E: Env>(env: &E, loader: &mut dyn Content, path: &Path, progress: Progress<'_>) -> Result<()> {
     let (file, end) = open(env, path)?;
     if end < env.limit("rdb.parallel_bytes", PARALLEL_BYTES_MIN) {
         read_opened(&file, path, end, loader, progress)?;
@@ -209,9 +209,9 @@ fn read_whole<E: Env>(env: &E, loader: &mut dyn Content, path: &Path, progress: 
 
     let name = path.to_path_buf();
     let done = Arc::new(AtomicU64::new(0));
-    let noted = done.clone();
+    let reader_progress = done.clone();
     let read = move |content: &mut dyn Content| {
-        read_opened(&file, &name, end, content, &mut |read, _| noted.store(read, Ordering::Relaxed))
+        read_opened(&file, &name, end, content, &mut |read, _| reader_progress.store(read, Ordering::Relaxed))
     };
     read_beside(env, path, read, loader, &mut || progress(done.load(Ordering::Relaxed), end))?;
     progress(end, end);
@@ -339,10 +339,10 @@ impl<'d, E: Env> Loader<'d, E> {
         })
     }
 
-    /// Replaces the databases, if `still` returns true. Returns whether it did.
-    fn finish_if(self, still: &dyn Fn() -> bool) -> Result<bool> {
+    /// Replaces the databases, if `should_commit` returns true. Returns whether it did.
+    fn finish_if(self, should_commit: &dyn Fn() -> bool) -> Result<bool> {
         self.report_left_out();
-        self.parts.into_iter().flatten().try_fold(true, |all, part| Ok(part.finish_if(still)? && all))
+        self.parts.into_iter().flatten().try_fold(true, |all, part| Ok(part.finish_if(should_commit)? && all))
     }
 
     /// Logs and counts the keys that were left out of a whole file.
@@ -538,8 +538,8 @@ impl<E: Env> Content for Loader<'_, E> {
     }
 
     fn module_field(&mut self, field: Field<'_>) -> PieceResult {
-        let is_due = self.key.as_mut().map_or(Ok(false), |(.., builder)| builder.gather_field(field));
-        if is_due.map_err(refusal)? { self.put_gathered() } else { Ok(()) }
+        let should_flush = self.key.as_mut().map_or(Ok(false), |(.., builder)| builder.gather_field(field));
+        if should_flush.map_err(refusal)? { self.put_gathered() } else { Ok(()) }
     }
 
     fn piece(&mut self, piece: Piece<'_>) -> PieceResult {

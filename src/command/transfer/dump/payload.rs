@@ -148,13 +148,13 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         return Ok(());
     }
 
-    let is_gone = expiry.is_some_and(|expiry| expiry <= ctx.now_ms);
-    let expiry = if is_gone { None } else { expiry };
-    if !take(ctx, key, payload, expiry)? {
+    let is_expired = expiry.is_some_and(|expiry| expiry <= ctx.now_ms);
+    let expiry = if is_expired { None } else { expiry };
+    if !restore_value(ctx, key, payload, expiry)? {
         return Err(BAD_DATA);
     }
 
-    if is_gone {
+    if is_expired {
         ctx.remove(key)?;
         if exists {
             ctx.notify(key, Class::Generic, "del");
@@ -186,12 +186,12 @@ fn log_restored(ctx: &mut Ctx<'_>, key: &[u8], payload: &[u8], expiry: Option<u6
     let at = expiry.unwrap_or(0).to_string();
     let log = |ctx: &mut Ctx<'_>, payload: &[u8]| {
         let idle = options.idle_seconds.map(|seconds| ("IDLETIME", seconds.to_string()));
-        let used = idle.or(options.frequency.map(|count| ("FREQ", count.to_string())));
-        let used = used.iter().flat_map(|(name, number)| [name.as_bytes(), number.as_bytes()]);
+        let access_option = idle.or(options.frequency.map(|count| ("FREQ", count.to_string())));
+        let access_option = access_option.iter().flat_map(|(name, number)| [name.as_bytes(), number.as_bytes()]);
         ctx.propagate_as(&words(
             b"RESTORE",
             key,
-            [at.as_bytes(), payload, b"REPLACE", b"ABSTTL"].into_iter().chain(used),
+            [at.as_bytes(), payload, b"REPLACE", b"ABSTTL"].into_iter().chain(access_option),
         ));
     };
 
@@ -219,10 +219,10 @@ fn log_restored(ctx: &mut Ctx<'_>, key: &[u8], payload: &[u8], expiry: Option<u6
 const BAD_DATA: Failure = Failure::Text("ERR Bad data format");
 
 /// Creates a key from a payload. Returns whether the value has any content.
-fn take(ctx: &mut Ctx<'_>, key: &[u8], payload: &[u8], expiry: Option<u64>) -> Result<bool, Failure> {
+fn restore_value(ctx: &mut Ctx<'_>, key: &[u8], payload: &[u8], expiry: Option<u64>) -> Result<bool, Failure> {
     if let Some(id) = rdb::payload_module(payload) {
         let unknown = || Failure::Message(format!("ERR Bad data format: this server does not read the {id}"));
-        return take_module(ctx, key, payload, ValueBuilder::of_module(id, expiry).ok_or_else(unknown)?);
+        return restore_module_value(ctx, key, payload, ValueBuilder::of_module(id, expiry).ok_or_else(unknown)?);
     }
 
     let mut builder = ValueBuilder::new(rdb::payload_kind(payload).ok_or(BAD_DATA)?, expiry);
@@ -249,14 +249,14 @@ fn step(ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
     split.map_or(Ok(()), |(id, _)| ctx.step(key, id))
 }
 
-/// As [`take`], for the value of a module. Type-specific errors are passed on to the client.
-fn take_module(ctx: &mut Ctx<'_>, key: &[u8], payload: &[u8], mut builder: ValueBuilder) -> Result<bool, Failure> {
-    let mut taken = Ok(());
+/// As [`restore_value`], for the value of a module. Type-specific errors are passed on to the client.
+fn restore_module_value(ctx: &mut Ctx<'_>, key: &[u8], payload: &[u8], mut builder: ValueBuilder) -> Result<bool, Failure> {
+    let mut outcome = Ok(());
     let read = rdb::read_module_payload(payload, &mut |field| {
-        taken = builder.gather_field(field).and_then(|is_due| if is_due { builder.put(ctx, key) } else { Ok(()) });
-        taken.clone().map_err(refusal)
+        outcome = builder.gather_field(field).and_then(|should_flush| if should_flush { builder.put(ctx, key) } else { Ok(()) });
+        outcome.clone().map_err(refusal)
     });
-    taken?;
+    outcome?;
     read.map_err(|_| BAD_DATA)?;
     builder.end(ctx, key)
 }

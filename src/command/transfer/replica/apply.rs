@@ -32,7 +32,7 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 /// The longest command, and its longest argument.
 const COMMAND_BYTES_MAX: usize = 3 << 30;
 
-const ONE_GROUP: &str = "create the cluster with --cluster-groups 1";
+const SINGLE_GROUP_HINT: &str = "create the cluster with --cluster-groups 1";
 
 /// Routes a replication stream to a connection's targets, and applies it in batches.
 pub struct StreamApplier<'d, E: Env> {
@@ -141,11 +141,11 @@ impl<'d, E: Env> StreamApplier<'d, E> {
                 continue;
             }
             let taken = router.take(&args, other);
-            taken.map_err(|why| format!("a command after offset {offset} cannot be applied: {why}"))?;
+            taken.map_err(|reason| format!("a command after offset {offset} cannot be applied: {reason}"))?;
         }
 
         let consumed = parser.consume();
-        for follower in router.begun() {
+        for follower in router.active_followers() {
             follower.relay(&buffer[..consumed]);
         }
 
@@ -175,11 +175,11 @@ impl<'d, E: Env> StreamApplier<'d, E> {
     /// The store fails. Each target has applied either all of its batch or none of it.
     pub fn commit(&mut self, notify: &mut dyn FnMut(usize, &Plan)) -> Result<Applied> {
         let Router { followers, offset, database, .. } = &mut self.router;
-        let is_divided = followers.len() > 1;
+        let has_several_groups = followers.len() > 1;
         let mut applied = Applied::default();
         for (group, target) in followers.iter_mut().enumerate() {
             let Some((follower, _)) = target.as_mut().filter(|(_, from)| from < offset) else { continue };
-            if is_divided {
+            if has_several_groups {
                 follower.select(*database);
             }
             applied.changes_functions |= follower.changes_functions();
@@ -195,7 +195,7 @@ impl<'d, E: Env> StreamApplier<'d, E> {
 
 impl<'d, E: Env> Router<'d, E> {
     /// Lists the followers whose positions the stream has reached.
-    fn begun(&mut self) -> impl Iterator<Item = &mut Follower<'d, E>> {
+    fn active_followers(&mut self) -> impl Iterator<Item = &mut Follower<'d, E>> {
         let offset = self.offset;
         self.followers.iter_mut().flatten().filter(move |(_, from)| *from <= offset).map(|(follower, _)| follower)
     }
@@ -230,7 +230,7 @@ impl<'d, E: Env> Router<'d, E> {
             return if self.follower(group).is_some() { other(args) } else { Ok(()) };
         } else {
             return match (self.find)(args) {
-                Some((_, spec)) => self.divide(spec, args),
+                Some((_, spec)) => self.route_by_keys(spec, args),
                 None => self.take_unknown(args, other),
             };
         }
@@ -246,7 +246,7 @@ impl<'d, E: Env> Router<'d, E> {
     }
 
     /// Passes a data command to the groups of its keys.
-    fn divide(&mut self, spec: &Spec, args: &[&[u8]]) -> Result<(), String> {
+    fn route_by_keys(&mut self, spec: &Spec, args: &[&[u8]]) -> Result<(), String> {
         let name = spec.name;
         let mut groups = Vec::new();
         spec.key_positions(args, &mut |at| groups.push(self.group_of(args[at])));
@@ -261,7 +261,7 @@ impl<'d, E: Env> Router<'d, E> {
             }
             ("flushdb", ..) => Ok(()),
             (_, 1.., _) | ("move" | "swapdb", ..) => {
-                Err(format!("'{name}' uses a database other than 0, which this cluster does not support; {ONE_GROUP}"))
+                Err(format!("'{name}' uses a database other than 0, which this cluster does not support; {SINGLE_GROUP_HINT}"))
             }
             (_, _, [group]) => self.route(*group, args),
             ("mset" | "msetnx", ..) => {
@@ -282,9 +282,9 @@ impl<'d, E: Env> Router<'d, E> {
                 }
                 Ok(())
             }
-            (_, _, []) => Err(format!("'{name}' names no key, so it cannot be routed to a slot; {ONE_GROUP}")),
+            (_, _, []) => Err(format!("'{name}' names no key, so it cannot be routed to a slot; {SINGLE_GROUP_HINT}")),
             _ if groups.iter().all(|group| self.follower(*group).is_none()) => Ok(()),
-            _ => Err(format!("'{name}' has keys in several slots; give them one hash tag, or {ONE_GROUP}")),
+            _ => Err(format!("'{name}' has keys in several slots; give them one hash tag, or {SINGLE_GROUP_HINT}")),
         }
     }
 
@@ -296,18 +296,18 @@ impl<'d, E: Env> Router<'d, E> {
 
     /// Routes command `name` to a group with only that group's keys. Each key starts a run of `step` arguments.
     fn route_own_keys(&mut self, group: usize, name: &[u8], items: &[&[u8]], step: usize) -> Result<(), String> {
-        let own = items.chunks(step).filter(|item| self.group_of(item[0]) == group).flatten().copied();
-        let args: Vec<&[u8]> = std::iter::once(name).chain(own).collect();
+        let group_items = items.chunks(step).filter(|item| self.group_of(item[0]) == group).flatten().copied();
+        let args: Vec<&[u8]> = std::iter::once(name).chain(group_items).collect();
         self.route(group, &args)
     }
 
     /// Passes `MSETEX` to a group with its own keys. The master has checked the condition, on all keys.
     fn route_msetex(&mut self, group: usize, args: &[&[u8]]) -> Result<(), String> {
         let (pairs, options) = string::counted_pairs(args).map_err(|failure| failure.text().into_owned())?;
-        let own: Vec<_> = pairs.iter().filter(|[key, _]| self.group_of(key) == group).copied().collect();
+        let group_items: Vec<_> = pairs.iter().filter(|[key, _]| self.group_of(key) == group).copied().collect();
         let is_condition = |word: &[u8]| word.eq_ignore_ascii_case(b"nx") || word.eq_ignore_ascii_case(b"xx");
-        let count = own.len().to_string();
-        let mut request = [&[args[0], count.as_bytes()], own.as_flattened()].concat();
+        let count = group_items.len().to_string();
+        let mut request = [&[args[0], count.as_bytes()], group_items.as_flattened()].concat();
         request.extend(options.iter().filter(|word| !is_condition(word)));
         self.route(group, &request)
     }

@@ -58,42 +58,42 @@ impl BitOperation {
             b"OR" => BitOperation::All(bytewise!(|a, b| a | b)),
             b"XOR" => BitOperation::All(bytewise!(|a, b| a ^ b)),
             b"NOT" => BitOperation::Not,
-            b"DIFF" => BitOperation::First(bytewise!(|later, first| first & !later)),
-            b"DIFF1" => BitOperation::First(bytewise!(|later, first| later & !first)),
-            b"ANDOR" => BitOperation::First(bytewise!(|later, first| later & first)),
+            b"DIFF" => BitOperation::First(bytewise!(|others, first| first & !others)),
+            b"DIFF1" => BitOperation::First(bytewise!(|others, first| others & !first)),
+            b"ANDOR" => BitOperation::First(bytewise!(|others, first| others & first)),
             b"ONE" => BitOperation::One,
             _ => return Err(Failure::SYNTAX),
         };
 
-        let wanted = match operation {
+        let requirement = match operation {
             BitOperation::Not if sources > 1 => "a single source key",
             BitOperation::First(_) if sources < 2 => "at least two source keys",
             _ => return Ok(operation),
         };
-        Err(Failure::Message(format!("ERR BITOP {} must be called with {wanted}.", String::from_utf8_lossy(&name))))
+        Err(Failure::Message(format!("ERR BITOP {} must be called with {requirement}.", String::from_utf8_lossy(&name))))
     }
 
     /// Computes the bytes from offset `from` on into `result`, which must be zeroed.
-    fn run(self, ctx: &Ctx<'_>, from: u64, result: &mut [u8], first: &Body<'_>, later: &[Body<'_>]) -> Outcome {
-        let copied: Combine = bytewise!(|_, b| b);
+    fn run(self, ctx: &Ctx<'_>, from: u64, result: &mut [u8], first: &Body<'_>, others: &[Body<'_>]) -> Outcome {
+        let copy: Combine = bytewise!(|_, b| b);
         match self {
             BitOperation::All(operation) => {
-                combine(ctx, from, result, first, copied)?;
-                for source in later {
+                combine(ctx, from, result, first, copy)?;
+                for source in others {
                     combine(ctx, from, result, source, operation)?;
                 }
                 Ok(())
             }
             BitOperation::Not => combine(ctx, from, result, first, bytewise!(|_, b| !b)),
             BitOperation::First(operation) => {
-                for source in later {
+                for source in others {
                     combine(ctx, from, result, source, bytewise!(|a, b| a | b))?;
                 }
                 combine(ctx, from, result, first, operation)
             }
             BitOperation::One => {
                 let mut seen = vec![0; result.len()];
-                for source in std::iter::once(first).chain(later) {
+                for source in std::iter::once(first).chain(others) {
                     let mut at = 0;
                     source.visit(ctx, from, from + result.len() as u64, &mut |part| {
                         for (next, (once, seen)) in part.iter().zip(result[at..].iter_mut().zip(&mut seen[at..])) {

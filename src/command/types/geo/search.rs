@@ -48,7 +48,7 @@ struct Target<'a> {
 struct Query<'a> {
     /// The centre; `None` if it is a member of a missing set.
     middle: Option<GeoPoint>,
-    has_middle: bool,
+    has_centre: bool,
     shape: Option<Shape>,
     /// The unit of distances, in metres.
     unit: f64,
@@ -62,13 +62,13 @@ struct Query<'a> {
     target: Option<Target<'a>>,
 }
 
-fn length(text: &[u8], error_text: &'static str) -> Result<f64, Failure> {
+fn parse_length(text: &[u8], error_text: &'static str) -> Result<f64, Failure> {
     parse_score(text).ok_or(Failure::Text(error_text))
 }
 
 impl<'a> Query<'a> {
     fn set_radius(&mut self, radius: &[u8], name: &[u8]) -> Outcome {
-        let radius = length(radius, "ERR need numeric radius")?;
+        let radius = parse_length(radius, "ERR need numeric radius")?;
         if radius < 0.0 {
             return Err(Failure::Text("ERR radius cannot be negative"));
         }
@@ -78,8 +78,8 @@ impl<'a> Query<'a> {
     }
 
     fn set_box(&mut self, width: &[u8], height: &[u8], name: &[u8]) -> Outcome {
-        let width = length(width, "ERR need numeric width")?;
-        let height = length(height, "ERR need numeric height")?;
+        let width = parse_length(width, "ERR need numeric width")?;
+        let height = parse_length(height, "ERR need numeric height")?;
         if width < 0.0 || height < 0.0 {
             return Err(Failure::Text("ERR height or width cannot be negative"));
         }
@@ -90,7 +90,7 @@ impl<'a> Query<'a> {
 
     /// Sets the centre to a member.
     fn set_member(&mut self, zset: Option<&Zset<'_, '_>>, name: &[u8]) -> Outcome {
-        self.has_middle = true;
+        self.has_centre = true;
         if let Some(zset) = zset {
             let score = zset.score(name)?.ok_or(data_errors::GEO_NO_MEMBER)?;
             self.middle = Some(grid::point_of(score));
@@ -99,7 +99,7 @@ impl<'a> Query<'a> {
     }
 
     /// Parses the positional arguments. Returns the index of the first option.
-    fn begin(&mut self, zset: Option<&Zset<'_, '_>>, kind: GeoCommand, args: &[&'a [u8]]) -> Result<usize, Failure> {
+    fn parse_positional(&mut self, zset: Option<&Zset<'_, '_>>, kind: GeoCommand, args: &[&'a [u8]]) -> Result<usize, Failure> {
         match kind {
             GeoCommand::Point { .. } => {
                 self.middle = Some(parse_point(args[2], args[3])?);
@@ -151,7 +151,7 @@ impl<'a> Query<'a> {
                 b"fromlonlat" if searches && by_point != Some(false) => {
                     by_point = Some(true);
                     self.middle = Some(parse_point(rest.value()?, rest.value()?)?);
-                    self.has_middle = true;
+                    self.has_centre = true;
                 }
                 b"byradius" if searches && !matches!(self.shape, Some(Shape::Box(..))) => {
                     self.set_radius(rest.value()?, rest.value()?)?;
@@ -165,17 +165,17 @@ impl<'a> Query<'a> {
         Ok(())
     }
 
-    /// Refuses options that exclude each other; `called` is the command's name in the request.
-    fn check(&self, kind: GeoCommand, called: &[u8]) -> Outcome {
-        let called = String::from_utf8_lossy(called);
+    /// Refuses options that exclude each other; `command_name` is the command's name in the request.
+    fn check(&self, kind: GeoCommand, command_name: &[u8]) -> Outcome {
+        let command_name = String::from_utf8_lossy(command_name);
         let searches = kind.searches();
         let text = if self.target.is_some() && (self.with_distance || self.with_score || self.with_point) {
             let what = if searches { "GEOSEARCHSTORE" } else { "STORE option in GEORADIUS" };
             format!("ERR {what} is not compatible with WITHDIST, WITHHASH and WITHCOORD options")
-        } else if searches && !self.has_middle {
-            format!("ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for {called}")
+        } else if searches && !self.has_centre {
+            format!("ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for {command_name}")
         } else if searches && self.shape.is_none() {
-            format!("ERR exactly one of BYRADIUS and BYBOX can be specified for {called}")
+            format!("ERR exactly one of BYRADIUS and BYBOX can be specified for {command_name}")
         } else if self.any && self.count.is_none() {
             "ERR the ANY argument requires COUNT argument".to_owned()
         } else {
@@ -192,10 +192,10 @@ impl<'a> Query<'a> {
             Some(true) => |a, b| b.number.total_cmp(&a.number),
             None => SortRow::unsorted,
         });
-        let enough = if self.any { self.count.unwrap_or(u64::MAX) } else { u64::MAX };
+        let limit = if self.any { self.count.unwrap_or(u64::MAX) } else { u64::MAX };
         let mut extra = Vec::new();
         for cell in area.cells() {
-            if found.len() >= enough {
+            if found.len() >= limit {
                 break;
             }
             let (low, high) = cell.scores();
@@ -205,7 +205,7 @@ impl<'a> Query<'a> {
                     put_u64(&mut extra, score.to_bits());
                     found.push(SortRow { number: distance, name, extra: &extra });
                 }
-                if found.len() >= enough { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+                if found.len() >= limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             })?;
         }
 
@@ -246,7 +246,7 @@ pub(super) fn search(ctx: &mut Ctx<'_>, kind: GeoCommand, args: &[&[u8]], out: &
     ctx.reads(true);
     let mut zset = Zset::open(ctx, source)?;
     let mut query = Query::default();
-    let options = query.begin(zset.as_ref(), kind, args)?;
+    let options = query.parse_positional(zset.as_ref(), kind, args)?;
     query.parse(zset.as_ref(), kind, &args[options..])?;
     query.check(kind, args[0])?;
     let mut found = match (&mut zset, query.middle, query.shape) {

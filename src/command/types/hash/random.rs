@@ -29,7 +29,7 @@ pub(super) fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -
 
     // With values, RESP3 returns pairs, and RESP2 one flat list.
     let pairs = with_values && out.protocol == Protocol::Resp3;
-    let answer = move |field: &[u8], value: &[u8], out: &mut Encoder| {
+    let encode_field = move |field: &[u8], value: &[u8], out: &mut Encoder| {
         if pairs {
             out.array(2);
         }
@@ -47,17 +47,17 @@ pub(super) fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -
     if count < 0 {
         let start = out.len();
         return hash.pick_with_repeats(ctx, &mut rng, reply_count, with_values, &mut |field, value| {
-            answer(field, value, out);
+            encode_field(field, value, out);
             check_reply(ctx, out.len() - start)
         });
     }
 
     if reply_count == len {
-        return hash.reply_all(ctx, out, answer);
+        return hash.reply_all(ctx, out, encode_field);
     }
     let mut picked = Sorter::new(ctx, args[1], SortRow::unsorted);
     hash.pick_distinct(ctx, &mut rng, reply_count, &mut |name, cell| {
         picked.push(SortRow { number: 0.0, name, extra: if with_values { cell.value } else { &[] } });
     })?;
-    picked.finish()?.reply(ctx, out, move |row, out| answer(row.name, row.extra, out))
+    picked.finish()?.reply(ctx, out, move |row, out| encode_field(row.name, row.extra, out))
 }

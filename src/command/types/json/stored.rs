@@ -260,8 +260,8 @@ fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
         }
         _ => report(format!("an element beyond the numbers of its document: {raw:?}")),
     })?;
-    if let Err(wrong) = check_leaves(&value.payload[1..], elements) {
-        report(wrong.to_owned());
+    if let Err(violation) = check_leaves(&value.payload[1..], elements) {
+        report(violation.to_owned());
     }
     Ok(())
 }

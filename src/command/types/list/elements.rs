@@ -104,8 +104,8 @@ fn lrem(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         return Ok(());
     };
     let from = if count < 0 { End::Right } else { End::Left };
-    let most = if count == 0 { u64::MAX } else { count.unsigned_abs() };
-    let removed = list.remove(ctx, args[3], from, most)?;
+    let limit = if count == 0 { u64::MAX } else { count.unsigned_abs() };
+    let removed = list.remove(ctx, args[3], from, limit)?;
     out.integer(removed as i64);
     if removed == 0 {
         return Ok(());
@@ -129,19 +129,19 @@ fn ltrim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 }
 
 /// Options of `LPOS`.
-struct Search {
+struct LposOptions {
     /// The number of matches to skip, and the end to begin at.
     skip: u64,
     from: End,
     /// The number of matches to return, 0 for all; without it the reply is a single number.
     count: Option<u64>,
     /// The number of elements to compare, 0 for all.
-    most: u64,
+    limit: u64,
 }
 
-impl Search {
-    fn parse(args: &[&[u8]]) -> Result<Search, Failure> {
-        let mut search = Search { skip: 0, from: End::Left, count: None, most: 0 };
+impl LposOptions {
+    fn parse(args: &[&[u8]]) -> Result<LposOptions, Failure> {
+        let mut search = LposOptions { skip: 0, from: End::Left, count: None, limit: 0 };
         for option in args.chunks(2) {
             let [name, value] = option else { return Err(Failure::SYNTAX) };
             if name.eq_ignore_ascii_case(b"rank") {
@@ -154,7 +154,7 @@ impl Search {
             } else if name.eq_ignore_ascii_case(b"count") {
                 search.count = Some(at_least(value, 0, "ERR COUNT can't be negative")?);
             } else if name.eq_ignore_ascii_case(b"maxlen") {
-                search.most = at_least(value, 0, "ERR MAXLEN can't be negative")?;
+                search.limit = at_least(value, 0, "ERR MAXLEN can't be negative")?;
             } else {
                 return Err(Failure::SYNTAX);
             }
@@ -163,28 +163,28 @@ impl Search {
     }
 
     /// Lists the requested indexes.
-    fn run(&self, ctx: &Ctx<'_>, list: &List<'_>, wanted: &[u8]) -> Result<Vec<u64>, Failure> {
+    fn run(&self, ctx: &Ctx<'_>, list: &List<'_>, needle: &[u8]) -> Result<Vec<u64>, Failure> {
         let len = list.len();
         let mut found = Vec::new();
         let mut skip = self.skip;
         let mut compared = 0;
-        let mut counted = Ok(());
+        let mut reservation = Ok(());
         let count = self.count.unwrap_or(1);
         let start = if self.from == End::Left { 0 } else { len - 1 };
         list.walk(ctx, start, self.from, &mut |item| {
-            if item == wanted {
+            if item == needle {
                 if skip > 0 {
                     skip -= 1;
                 } else {
                     found.push(if self.from == End::Left { compared } else { len - 1 - compared });
-                    counted = ctx.collected().add(size_of::<u64>());
+                    reservation = ctx.collected().add(size_of::<u64>());
                 }
             }
             compared += 1;
-            let done = found.len() as u64 == count && count > 0 || compared == self.most;
-            if done || counted.is_err() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            let done = found.len() as u64 == count && count > 0 || compared == self.limit;
+            if done || reservation.is_err() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
-        counted?;
+        reservation?;
         Ok(found)
     }
 }
@@ -193,7 +193,7 @@ const RANK_ZERO: &str = "ERR RANK can't be zero: use 1 to start from the first m
     negative to start from the end of the list";
 
 fn lpos(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let search = Search::parse(&args[3..])?;
+    let search = LposOptions::parse(&args[3..])?;
     let found = match List::open(ctx, args[1])? {
         Some(list) => search.run(ctx, &list, args[2])?,
         None => Vec::new(),

@@ -113,13 +113,13 @@ impl<'k> List<'k> {
 
     // --- reading ---
 
-    /// Visits elements starting at an existing index until `each` breaks, in reverse if `from` is the right end.
+    /// Visits elements starting at an existing index until `visit_item` breaks, in reverse if `from` is the right end.
     ///
     /// # Errors
     /// Any storage error.
-    pub(super) fn walk(&self, ctx: &Ctx<'_>, index: u64, from: End, each: OnItem<'_>) -> Outcome {
+    pub(super) fn walk(&self, ctx: &Ctx<'_>, index: u64, from: End, visit_item: OnItem<'_>) -> Outcome {
         match &self.repr {
-            Repr::Split(span) => span.walk(ctx, index, from, &mut |_, item| each(item)),
+            Repr::Split(span) => span.walk(ctx, index, from, &mut |_, item| visit_item(item)),
             Repr::Packed(_, packed) => {
                 let mut items = packed::items(packed.bytes()).collect::<Result<Vec<_>, _>>()?;
                 if from == End::Right {
@@ -130,7 +130,7 @@ impl<'k> List<'k> {
                 }
 
                 for item in items {
-                    if each(item).is_break() {
+                    if visit_item(item).is_break() {
                         break;
                     }
                 }
@@ -149,19 +149,19 @@ impl<'k> List<'k> {
         index: u64,
         count: u64,
         from: End,
-        each: &mut dyn FnMut(&[u8]),
+        visit_item: &mut dyn FnMut(&[u8]),
     ) -> Outcome {
         if count == 1
             && let Repr::Split(span) = &self.repr
         {
-            each(&span.get(ctx, index)?.1);
+            visit_item(&span.get(ctx, index)?.1);
             return Ok(());
         }
 
         let mut left = count;
         if left > 0 {
             self.walk(ctx, index, from, &mut |item| {
-                each(item);
+                visit_item(item);
                 left -= 1;
                 if left == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             })?;
@@ -176,14 +176,14 @@ impl<'k> List<'k> {
         index: u64,
         count: u64,
         from: End,
-        each: &mut dyn FnMut(&[u8]),
+        visit_item: &mut dyn FnMut(&[u8]),
     ) -> Result<Option<ElementCursor>, Failure> {
         let (Repr::Split(span), 2..) = (&self.repr, count) else {
-            return self.range(ctx, index, count, from, each).map(|()| None);
+            return self.range(ctx, index, count, from, visit_item).map(|()| None);
         };
         let mut cursor = span.cursor(ctx, index, count, from)?;
         let is_complete = cursor.visit(ctx, ctx.step_budget(), |_, item| {
-            each(item);
+            visit_item(item);
             Ok(())
         })?;
         Ok((!is_complete).then_some(cursor))
@@ -204,16 +204,16 @@ impl<'k> List<'k> {
         ctx: &mut Ctx<'_>,
         index: u64,
         count: u64,
-        each: &mut dyn FnMut(&[u8]),
+        visit_item: &mut dyn FnMut(&[u8]),
     ) -> Result<Option<ElementCursor>, Failure> {
         let trailing = self.len() - index - count;
-        let (end, outside) = if index <= trailing { (End::Left, index) } else { (End::Right, trailing) };
+        let (end, end_offset) = if index <= trailing { (End::Left, index) } else { (End::Right, trailing) };
         let id = match &self.repr {
-            Repr::Split(span) if outside + count <= ITEMS_MAX as u64 && !ctx.is_in_place() => span.id,
-            _ => return self.first_step(ctx, index, count, End::Left, each),
+            Repr::Split(span) if end_offset + count <= ITEMS_MAX as u64 && !ctx.is_in_place() => span.id,
+            _ => return self.first_step(ctx, index, count, End::Left, visit_item),
         };
         let mut ends = CachedEnds::take(ctx, id).unwrap_or_default();
-        let (from, to) = (outside as usize, (outside + count) as usize);
+        let (from, to) = (end_offset as usize, (end_offset + count) as usize);
 
         let mut rest = None;
         if ends.end(end).items().len() >= to {
@@ -221,21 +221,21 @@ impl<'k> List<'k> {
             match end {
                 End::Left => {
                     for item in wanted {
-                        each(item);
+                        visit_item(item);
                     }
                 }
                 End::Right => {
                     for item in wanted.rev() {
-                        each(item);
+                        visit_item(item);
                     }
                 }
             }
-        } else if outside > 0 {
-            rest = self.first_step(ctx, index, count, End::Left, each)?;
+        } else if end_offset > 0 {
+            rest = self.first_step(ctx, index, count, End::Left, visit_item)?;
         } else {
             let mut items = Vec::with_capacity(to);
             rest = self.first_step(ctx, index, count, End::Left, &mut |item| {
-                each(item);
+                visit_item(item);
                 items.push(Box::from(item));
             })?;
             if end == End::Left {
@@ -307,12 +307,12 @@ impl<'k> List<'k> {
     ///
     /// # Errors
     /// Any storage error.
-    pub(super) fn pop(&mut self, ctx: &mut Ctx<'_>, end: End, count: u64, each: &mut dyn FnMut(&[u8])) -> Outcome {
+    pub(super) fn pop(&mut self, ctx: &mut Ctx<'_>, end: End, count: u64, visit_item: &mut dyn FnMut(&[u8])) -> Outcome {
         let index = if end == End::Left { 0 } else { self.len() - 1 };
         let mut weight = self.weight;
-        let mut each = |item: &[u8]| {
+        let mut visit_item = |item: &[u8]| {
             weight.remove(item, 1);
-            each(item);
+            visit_item(item);
         };
 
         if let Repr::Split(span) = &mut self.repr
@@ -320,7 +320,7 @@ impl<'k> List<'k> {
             && count == 1
             && span.uneven == 0
         {
-            each(&span.pop_even(ctx, end)?);
+            visit_item(&span.pop_even(ctx, end)?);
             self.weight = weight;
             return Ok(());
         }
@@ -332,14 +332,14 @@ impl<'k> List<'k> {
                 is_cached = cached.len() as u64 >= count;
                 if is_cached {
                     for item in cached.take(count as usize) {
-                        each(item);
+                        visit_item(item);
                     }
                 }
             });
         }
 
         if !is_cached {
-            self.range(ctx, index, count, end, &mut each)?;
+            self.range(ctx, index, count, end, &mut visit_item)?;
         }
         self.weight = weight;
         self.cut(ctx, end, count)
@@ -390,7 +390,7 @@ impl<'k> List<'k> {
     pub(super) fn set(&mut self, ctx: &mut Ctx<'_>, index: u64, item: &[u8]) -> Outcome {
         match &mut self.repr {
             Repr::Packed(_, packed) => {
-                packed.replace(offset(packed, index)?..offset(packed, index + 1)?, &item_of(item));
+                packed.replace(offset(packed, index)?..offset(packed, index + 1)?, &encode_item(item));
                 self.split_if_large(ctx)
             }
             Repr::Split(span) => {
@@ -424,7 +424,7 @@ impl<'k> List<'k> {
             Repr::Packed(len, packed) => {
                 let at = offset(packed, index)?;
                 *len += 1;
-                packed.splice(at..at, &item_of(item), *len);
+                packed.splice(at..at, &encode_item(item), *len);
                 return self.split_if_large(ctx);
             }
             Repr::Split(span) if index == 0 => span.push(ctx, End::Left, item)?,
@@ -454,7 +454,7 @@ impl<'k> List<'k> {
         let mut last_match = start;
         let mut others = 0;
         let mut other_bytes = 0;
-        let each = &mut |location: ElementPosition, other: &[u8]| {
+        let visit_item = &mut |location: ElementPosition, other: &[u8]| {
             if other == item {
                 matches += 1;
                 last_match = index;
@@ -467,8 +467,8 @@ impl<'k> List<'k> {
             if matches == count { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         };
         match &self.repr {
-            Repr::Split(span) => span.walk(ctx, start, from, each)?,
-            Repr::Packed(..) => self.walk(ctx, start, from, &mut |other| each(ElementPosition::at(0), other))?,
+            Repr::Split(span) => span.walk(ctx, start, from, visit_item)?,
+            Repr::Packed(..) => self.walk(ctx, start, from, &mut |other| visit_item(ElementPosition::at(0), other))?,
         }
 
         self.weight.remove(item, matches);
@@ -540,9 +540,9 @@ impl<'k> List<'k> {
         Ok(())
     }
 
-    /// Rewrites a split list with the elements that `keeps` accepts, given their indexes. The list is packed if it is
+    /// Rewrites a split list with the elements that `should_keep` accepts, given their indexes. The list is packed if it is
     /// small. The old elements are deleted with their id.
-    fn rewrite(&mut self, ctx: &mut Ctx<'_>, keeps: impl Fn(u64, &[u8]) -> bool) -> Outcome {
+    fn rewrite(&mut self, ctx: &mut Ctx<'_>, should_keep: impl Fn(u64, &[u8]) -> bool) -> Outcome {
         let Repr::Split(span) = &self.repr else { unreachable!("only split lists are rewritten") };
         let mut cursor = span.cursor(ctx, 0, span.len, End::Left)?;
         *self = List { expiry: self.expiry, ..List::new_with(self.key, self.limits) };
@@ -551,7 +551,7 @@ impl<'k> List<'k> {
         loop {
             let mut items = Found::default();
             let is_complete = cursor.visit(ctx, ctx.step_budget(), |_, item| {
-                if keeps(index, item) {
+                if should_keep(index, item) {
                     items.push(item);
                 }
                 index += 1;
@@ -584,7 +584,7 @@ fn offset(packed: &PackedItems, index: u64) -> Result<usize, Failure> {
 }
 
 /// Returns an element as an item of a packed list.
-fn item_of(element: &[u8]) -> Vec<u8> {
+fn encode_item(element: &[u8]) -> Vec<u8> {
     let mut item = Vec::with_capacity(element.len() + 2);
     packed::put(&mut item, element);
     item

@@ -123,10 +123,10 @@ impl Span {
         Ok((location, value))
     }
 
-    /// Visits elements from an index toward the other end until `each` breaks.
-    pub(super) fn walk(&self, ctx: &Ctx<'_>, index: u64, from: End, each: OnElement<'_>) -> Outcome {
+    /// Visits elements from an index toward the other end until `visit` breaks.
+    pub(super) fn walk(&self, ctx: &Ctx<'_>, index: u64, from: End, visit: OnElement<'_>) -> Outcome {
         let (low, high) = self.keys_from(ctx, index, from)?;
-        self.walk_keys(ctx, &low, &high, from, each)
+        self.walk_keys(ctx, &low, &high, from, visit)
     }
 
     /// Returns a cursor over `count` elements from an index toward the other end.
@@ -145,11 +145,11 @@ impl Span {
     }
 
     /// Visits the elements between two store keys.
-    pub(super) fn walk_keys(&self, ctx: &Ctx<'_>, low: &[u8], high: &[u8], from: End, each: OnElement<'_>) -> Outcome {
+    pub(super) fn walk_keys(&self, ctx: &Ctx<'_>, low: &[u8], high: &[u8], from: End, visit: OnElement<'_>) -> Outcome {
         let mut walk = ctx.elements(low, high, from == End::Right)?;
         while let Some((raw, item)) = walk.next()? {
             let location = ElementPosition::parse(raw).ok_or_else(|| damaged("malformed list element"))?;
-            if each(location, item).is_break() {
+            if visit(location, item).is_break() {
                 break;
             }
         }

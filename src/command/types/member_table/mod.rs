@@ -270,7 +270,7 @@ impl<'k> Table<'k> {
         Entries {
             items: packed::items(self.packed.bytes()),
             kind: self.header.kind,
-            timed: self.header.fields.is_some(),
+            has_expiries: self.header.fields.is_some(),
         }
     }
 
@@ -340,9 +340,9 @@ impl<'k> Table<'k> {
     fn split_if_large(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
         // A corrupt payload is reported by the split.
         let len = || self.len().unwrap_or(u64::MAX);
-        let stays =
+        let keeps_encoding =
             self.header.split.is_some() || packed::fits(ctx, self.header.encoding, self.packed.bytes().len(), len);
-        if stays { Ok(()) } else { self.split(ctx) }
+        if keeps_encoding { Ok(()) } else { self.split(ctx) }
     }
 
     /// Recomputes a packed table's earliest expiry, and drops the expiry items if no field expires.
@@ -359,27 +359,27 @@ impl<'k> Table<'k> {
     }
 
     /// Repacks the members, with or without expiry items. None of them may have an expiry.
-    fn repack(&mut self, timed: bool) -> Outcome {
+    fn repack(&mut self, has_expiries: bool) -> Outcome {
         let mut items = Vec::with_capacity(self.packed.bytes().len() + self.len()? as usize);
         for entry in self.entries() {
             let PackedMember { member, cell, .. } = entry?;
-            format::put_packed(&mut items, self.header.kind, timed, member, cell);
+            format::put_packed(&mut items, self.header.kind, has_expiries, member, cell);
         }
         self.packed.replace(0..self.packed.bytes().len(), &items);
-        self.header.fields = timed.then_some(u64::MAX);
+        self.header.fields = has_expiries.then_some(u64::MAX);
         Ok(())
     }
 
     /// Removes the expired fields of a packed table. Returns the count.
     fn remove_due_packed(&mut self, ctx: &mut Ctx<'_>) -> Result<usize, Failure> {
-        let mut due = self.entries().collect::<Result<Vec<_>, _>>()?;
-        due.retain(|entry| entry.cell.expiry.is_some_and(|expiry| expiry <= ctx.now_ms));
+        let mut expired = self.entries().collect::<Result<Vec<_>, _>>()?;
+        expired.retain(|entry| entry.cell.expiry.is_some_and(|expiry| expiry <= ctx.now_ms));
         if ctx.is_logged() {
-            ctx.also_propagate(&words(b"HDEL", self.key, due.iter().map(|entry| entry.member)));
+            ctx.also_propagate(&words(b"HDEL", self.key, expired.iter().map(|entry| entry.member)));
         }
 
         // Remove back to front, so that the remaining ranges stay valid.
-        let ranges: Vec<_> = due.into_iter().rev().map(|entry| entry.range).collect();
+        let ranges: Vec<_> = expired.into_iter().rev().map(|entry| entry.range).collect();
         for range in &ranges {
             self.packed.remove(range.clone());
         }
@@ -443,7 +443,7 @@ impl<'k> Table<'k> {
                 cell.expiry
             }
         };
-        self.move_time(ctx, id, &raw[SORT_KEY_AT..], old.flatten(), new)
+        self.update_expiry_index(ctx, id, &raw[SORT_KEY_AT..], old.flatten(), new)
     }
 
     fn resize(&mut self, change: i64) {
@@ -456,7 +456,7 @@ impl<'k> Table<'k> {
 
     /// Moves a field to another expiry in the index.
     #[inline]
-    fn move_time(
+    fn update_expiry_index(
         &mut self,
         ctx: &mut Ctx<'_>,
         id: u64,
@@ -475,7 +475,7 @@ impl<'k> Table<'k> {
         }
 
         let next = match self.header.fields {
-            Some(next) if old == Some(next) => next_time(ctx, id, next)?,
+            Some(next) if old == Some(next) => earliest_expiry(ctx, id, next)?,
             next => next,
         };
         let next = next.into_iter().chain(new).min();
@@ -488,11 +488,11 @@ impl<'k> Table<'k> {
     /// for now.
     fn rewrite(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
         let kind = self.header.kind;
-        let timed = self.header.fields.is_some();
+        let has_expiries = self.header.fields.is_some();
         let mut payload = Vec::new();
         let mut len = 0;
         self.walk(ctx, 0, &mut |_, member, cell| {
-            format::put_packed(&mut payload, kind, timed, member, cell);
+            format::put_packed(&mut payload, kind, has_expiries, member, cell);
             len += 1;
             if payload.len() > REWRITE_BYTES_MAX { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
@@ -545,30 +545,30 @@ impl<'k> Table<'k> {
         let Some(next) = self.header.fields.filter(|&next| next <= now_ms) else { return Ok(0) };
         self.changed = true;
         let Some((id, size)) = self.header.split else { return self.remove_due_packed(ctx) };
-        let mut due = Found::default();
+        let mut expired = Found::default();
         let low = time_key(ctx, id, next, &[]);
         let high = time_key(ctx, id, now_ms.saturating_add(1), &[]);
         let mut walk = ctx.elements(&low, &high, false)?;
-        while due.len() < limit
+        while expired.len() < limit
             && let Some((raw, _)) = walk.next()?
         {
             ctx.collected().hold(raw.len())?;
-            due.push(raw);
+            expired.push(raw);
         }
 
         drop(walk);
-        if due.len() as u64 == size {
+        if expired.len() as u64 == size {
             // Saving the table removes the key with all its elements.
             ctx.also_propagate(&[b"DEL", self.key]);
             self.header.split = Some((id, 0));
             self.header.fields = None;
-            return Ok(due.len());
+            return Ok(expired.len());
         }
 
-        for raw in due.iter() {
+        for raw in expired.iter() {
             let mut member = ctx.element_key(id);
             member.push(format::MEMBERS);
-            member.extend_from_slice(time_of(raw)?.1);
+            member.extend_from_slice(parse_expiry_key(raw)?.1);
             if ctx.is_logged()
                 && let Some(stored) = ctx.element(&member)?
             {
@@ -579,15 +579,15 @@ impl<'k> Table<'k> {
             self.resize(-1);
         }
 
-        if due.len() as u64 > ctx.internal_limit("cmd.times_deleted", SINGLE_DELETES_MAX) {
-            ctx.delete_elements(&low, &[due.get(due.len() - 1), &[0]].concat());
+        if expired.len() as u64 > ctx.internal_limit("cmd.times_deleted", SINGLE_DELETES_MAX) {
+            ctx.delete_elements(&low, &[expired.get(expired.len() - 1), &[0]].concat());
         } else {
-            for raw in due.iter() {
+            for raw in expired.iter() {
                 ctx.delete_element(raw);
             }
         }
-        self.header.fields = next_time(ctx, id, next)?;
-        Ok(due.len())
+        self.header.fields = earliest_expiry(ctx, id, next)?;
+        Ok(expired.len())
     }
 }
 
@@ -603,16 +603,16 @@ fn time_key(ctx: &Ctx<'_>, id: u64, expiry: u64, sort_key: &[u8]) -> Vec<u8> {
 }
 
 /// Parses an expiry index key into the expiry and sort key.
-fn time_of(raw: &[u8]) -> Result<(u64, &[u8]), Failure> {
+fn parse_expiry_key(raw: &[u8]) -> Result<(u64, &[u8]), Failure> {
     Ok(format::parse_time(&raw[SORT_KEY_AT - 1..]).ok_or_else(|| damaged("malformed field expiry time"))?)
 }
 
 /// Returns the earliest field expiry at or after `from`.
-fn next_time(ctx: &Ctx<'_>, id: u64, from: u64) -> Result<Option<u64>, Failure> {
+fn earliest_expiry(ctx: &Ctx<'_>, id: u64, from: u64) -> Result<Option<u64>, Failure> {
     let mut end = ctx.element_key(id);
     end.push(format::TIMES + 1);
     let mut walk = ctx.elements(&time_key(ctx, id, from, &[]), &end, false)?;
-    walk.next()?.map(|(raw, _)| Ok(time_of(raw)?.0)).transpose()
+    walk.next()?.map(|(raw, _)| Ok(parse_expiry_key(raw)?.0)).transpose()
 }
 
 /// Reads the element at `sort_key`.
@@ -633,7 +633,7 @@ struct PackedMember<'a> {
 struct Entries<'a> {
     items: packed::Items<'a>,
     kind: Kind,
-    timed: bool,
+    has_expiries: bool,
 }
 
 impl<'a> Entries<'a> {
@@ -643,7 +643,7 @@ impl<'a> Entries<'a> {
 
     fn rest(&mut self, start: usize, member: &'a [u8]) -> Result<PackedMember<'a>, Failure> {
         let value = if self.kind == Kind::Hash { self.item()? } else { &[] };
-        let expiry = if self.timed {
+        let expiry = if self.has_expiries {
             format::decode_packed_time(self.item()?).ok_or_else(|| damaged("malformed packed field expiry time"))?
         } else {
             None

@@ -57,14 +57,14 @@ pub(in crate::command) fn check_reply(ctx: &Ctx<'_>, len: usize) -> Outcome {
 }
 
 /// Receives a member and its cell.
-type Take<'t> = dyn FnMut(&[u8], Cell<'_>) + 't;
+type MemberVisitor<'t> = dyn FnMut(&[u8], Cell<'_>) + 't;
 
 impl Table<'_> {
     /// Visits a random member of a table, which must not be empty.
     ///
     /// # Errors
     /// Any storage error.
-    pub(in crate::command) fn pick_random(&self, ctx: &Ctx<'_>, rng: &mut PickRng, take: &mut Take<'_>) -> Outcome {
+    pub(in crate::command) fn pick_random(&self, ctx: &Ctx<'_>, rng: &mut PickRng, take: &mut MemberVisitor<'_>) -> Outcome {
         let len = self.len()?;
         let Some((id, _)) = self.header.split else {
             let entry = self.entries().nth(rng.below(len) as usize).expect("it was counted")?;
@@ -88,7 +88,7 @@ impl Table<'_> {
         self.take_nth(ctx, rng.below(len), take)
     }
 
-    pub(super) fn take_nth(&self, ctx: &Ctx<'_>, mut number: u64, take: &mut Take<'_>) -> Outcome {
+    pub(super) fn take_nth(&self, ctx: &Ctx<'_>, mut number: u64, take: &mut MemberVisitor<'_>) -> Outcome {
         let mut taken = false;
         self.walk(ctx, 0, &mut |_, member, cell| {
             if number > 0 {
@@ -116,9 +116,9 @@ impl Table<'_> {
         ctx: &Ctx<'_>,
         rng: &mut PickRng,
         count: u64,
-        take: &mut Take<'_>,
+        take: &mut MemberVisitor<'_>,
     ) -> Outcome {
-        let mut left = self.len()?;
+        let mut unseen = self.len()?;
         let mut wanted = count;
         if self.is_large_for(count)? {
             let mut seen = BTreeSet::new();
@@ -139,11 +139,11 @@ impl Table<'_> {
             if wanted == 0 {
                 return ControlFlow::Break(());
             }
-            if rng.below(left.max(1)) < wanted {
+            if rng.below(unseen.max(1)) < wanted {
                 take(member, cell);
                 wanted -= 1;
             }
-            left -= u64::from(left > 0);
+            unseen -= u64::from(unseen > 0);
             ControlFlow::Continue(())
         })
     }
@@ -171,15 +171,15 @@ impl Table<'_> {
         }
 
         let mut all = Found::default();
-        let mut counted = Ok(());
+        let mut reservation = Ok(());
         self.walk(ctx, 0, &mut |_, member, cell| {
             let value = if with_values { cell.value } else { &[] };
             all.push(member);
             all.push(value);
-            counted = ctx.collected().add(member.len() + value.len());
-            if counted.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            reservation = ctx.collected().add(member.len() + value.len());
+            if reservation.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
-        counted?;
+        reservation?;
         for _ in 0..count {
             let at = rng.below(all.len() as u64 / 2) as usize * 2;
             take(all.get(at), all.get(at + 1))?;
@@ -193,7 +193,7 @@ impl Table<'_> {
 pub(super) fn window(ctx: &Ctx<'_>, id: u64, len: u64, members: u64, rng: &mut PickRng) -> (Vec<u8>, Vec<u8>) {
     // Windows may extend beyond both edges, so that each hash is in the same number of windows.
     let window = (HASHES * members / len).clamp(1, HASHES);
-    let edge = |hash: u64| {
+    let boundary_key = |hash: u64| {
         let mut raw = ctx.element_key(id);
         match u32::try_from(hash) {
             Ok(hash) => format::put_hash_key(&mut raw, hash),
@@ -202,5 +202,5 @@ pub(super) fn window(ctx: &Ctx<'_>, id: u64, len: u64, members: u64, rng: &mut P
         raw
     };
     let end = 1 + rng.below(HASHES + window - 1);
-    (edge(end.saturating_sub(window)), edge(end.min(HASHES)))
+    (boundary_key(end.saturating_sub(window)), boundary_key(end.min(HASHES)))
 }

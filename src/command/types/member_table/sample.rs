@@ -30,7 +30,7 @@ const BYTES_MAX: usize = 64 << 10;
 pub(in crate::command) struct Sample {
     members: Found,
     /// Indexes of the members not yet picked.
-    left: Vec<u32>,
+    remaining: Vec<u32>,
     /// The table's removal counter when the sample was cached. The sample is stale if they differ.
     removed: u32,
     /// Average member count for the last range's width; 0 before the first read.
@@ -39,24 +39,24 @@ pub(in crate::command) struct Sample {
 
 impl Companion for Sample {
     fn bytes(&self) -> usize {
-        self.members.bytes() + self.left.capacity() * size_of::<u32>() + size_of::<Sample>()
+        self.members.bytes() + self.remaining.capacity() * size_of::<u32>() + size_of::<Sample>()
     }
 }
 
 impl Sample {
     /// Lists the members not yet picked, if the sample is valid for this removal count.
     pub(super) fn members(&self, removed: u32) -> impl Iterator<Item = &[u8]> {
-        let left = if self.removed == removed { &self.left[..] } else { &[] };
-        left.iter().map(|at| self.members.get(*at as usize))
+        let remaining = if self.removed == removed { &self.remaining[..] } else { &[] };
+        remaining.iter().map(|at| self.members.get(*at as usize))
     }
 
     fn is_exhausted(&self) -> bool {
-        self.left.len() * 2 <= self.members.len()
+        self.remaining.len() * 2 <= self.members.len()
     }
 
     /// Takes a random member, of which there must be one.
     fn take(&mut self, rng: &mut PickRng) -> &[u8] {
-        let at = self.left.swap_remove(rng.below(self.left.len() as u64) as usize);
+        let at = self.remaining.swap_remove(rng.below(self.remaining.len() as u64) as usize);
         self.members.get(at as usize)
     }
 }
@@ -81,7 +81,7 @@ impl Table<'_> {
         let Some((id, _)) = self.header.split else { return self.pick_random(ctx, rng, &mut |member, _| take(member)) };
         let mut sample = self.sample(ctx, id, rng)?;
         take(sample.take(rng));
-        self.keep(ctx, id, sample);
+        self.cache_sample(ctx, id, sample);
         Ok(())
     }
 
@@ -97,7 +97,7 @@ impl Table<'_> {
         let mut sample = self.sample(ctx, id, rng)?;
         popped.push(sample.take(rng));
         self.remove_known(ctx, popped.get(popped.len() - 1))?;
-        self.keep(ctx, id, sample);
+        self.cache_sample(ctx, id, sample);
         Ok(())
     }
 
@@ -217,7 +217,7 @@ impl Table<'_> {
         Ok(sample)
     }
 
-    fn keep(&self, ctx: &mut Ctx<'_>, id: u64, mut sample: Box<Sample>) {
+    fn cache_sample(&self, ctx: &mut Ctx<'_>, id: u64, mut sample: Box<Sample>) {
         if sample.bytes() <= BYTES_MAX && self.header.split.is_some_and(|(_, size)| size > 0) {
             sample.removed = self.removed;
             ctx.keep_companion(id, sample, true);
@@ -242,7 +242,7 @@ impl Table<'_> {
             }
             // A range never has more members than the table, and almost never more than twice the average.
             if rng.below(len.min(2 * sample.width)) < sample.members.len() as u64 {
-                sample.left = (0..sample.members.len() as u32).collect();
+                sample.remaining = (0..sample.members.len() as u32).collect();
                 return Ok(());
             }
         }
@@ -250,7 +250,7 @@ impl Table<'_> {
         // Every attempt was rejected, so the hashes are skewed. Fall back to a scan.
         sample.members.clear();
         self.take_nth(ctx, rng.below(len), &mut |member, _| sample.members.push(member))?;
-        sample.left = vec![0];
+        sample.remaining = vec![0];
         Ok(())
     }
 }

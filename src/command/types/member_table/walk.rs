@@ -107,25 +107,25 @@ impl Table<'_> {
     }
 
     /// Returns whether Redis would return the members in numeric order, which some applications rely on.
-    fn has_integers(&self) -> bool {
+    fn is_intset(&self) -> bool {
         self.header.kind == Kind::Set && self.header.encoding == Encoding::ByValue
     }
 
     fn walk_packed(&self, from: u32, visit: &mut Visit<'_>) -> Outcome {
         // A scan may have begun while the table was split.
-        let mut show = |PackedMember { member, cell, .. }| match from == 0 || member::hash(member) >= from {
+        let mut visit_entry = |PackedMember { member, cell, .. }| match from == 0 || member::hash(member) >= from {
             true => visit(0, member, cell),
             false => ControlFlow::Continue(()),
         };
 
-        if self.has_integers() {
+        if self.is_intset() {
             let mut entries = Vec::with_capacity(self.len()? as usize);
             for entry in self.entries() {
                 entries.push(entry?);
             }
             entries.sort_by_cached_key(|entry| parse_integer(entry.member));
             for entry in entries {
-                if show(entry).is_break() {
+                if visit_entry(entry).is_break() {
                     break;
                 }
             }
@@ -133,7 +133,7 @@ impl Table<'_> {
         }
 
         for entry in self.entries() {
-            if show(entry?).is_break() {
+            if visit_entry(entry?).is_break() {
                 break;
             }
         }
@@ -240,7 +240,7 @@ pub(in crate::command) struct Ordered<'t> {
     /// The current member's sort key; empty at the end.
     sort_key: Vec<u8>,
     /// The current member, if it is long.
-    long: Vec<u8>,
+    long_member: Vec<u8>,
     source: Source<'t>,
 }
 
@@ -286,7 +286,7 @@ impl<'t> Ordered<'t> {
     }
 
     fn begin(source: Source<'t>) -> Result<Ordered<'t>, Failure> {
-        let mut walk = Ordered { sort_key: Vec::new(), long: Vec::new(), source };
+        let mut walk = Ordered { sort_key: Vec::new(), long_member: Vec::new(), source };
         walk.next()?;
         Ok(walk)
     }
@@ -298,7 +298,7 @@ impl<'t> Ordered<'t> {
 
     /// Returns the current member.
     pub(in crate::command) fn member(&self) -> &[u8] {
-        if self.long.is_empty() { &self.sort_key[4..] } else { &self.long }
+        if self.long_member.is_empty() { &self.sort_key[4..] } else { &self.long_member }
     }
 
     /// Moves to the next member.
@@ -307,7 +307,7 @@ impl<'t> Ordered<'t> {
     /// Any storage error.
     pub(in crate::command) fn next(&mut self) -> Outcome {
         self.sort_key.clear();
-        self.long.clear();
+        self.long_member.clear();
         let member = match &mut self.source {
             Source::Packed(members) => {
                 let Some((sort_key, member)) = members.next() else { return Ok(()) };
@@ -321,7 +321,7 @@ impl<'t> Ordered<'t> {
             }
         };
         if self.sort_key[4..] != *member {
-            self.long.extend_from_slice(member);
+            self.long_member.extend_from_slice(member);
         }
         Ok(())
     }
