@@ -77,7 +77,7 @@ pub const COMMANDS: &[&[Command]] = &{
     all
 };
 
-/// Counts the families of commands: those on keys of any type, that of `DUMP`, and those of each type.
+/// Counts the command families: generic key commands, `DUMP`, and each data type's commands.
 const fn family_count() -> usize {
     let mut count = keyspace::COMMANDS.len() + 1;
     let mut at = 0;
@@ -88,7 +88,7 @@ const fn family_count() -> usize {
     count
 }
 
-/// Copies `families` into `all`, after the first `filled` ones. Returns how many are filled then.
+/// Copies `families` into `all` at index `filled`. Returns the next free index.
 const fn append(all: &mut [&'static [Command]], filled: usize, families: &[&'static [Command]]) -> usize {
     let (_, rest) = all.split_at_mut(filled);
     let (destination, _) = rest.split_at_mut(families.len());
@@ -107,7 +107,7 @@ impl<E: Env> Databases<E> {
     /// Opens `count` databases over `store`. Further databases in the store are kept, but are not accessible.
     ///
     /// # Errors
-    /// The store fails, or contains other data.
+    /// The store fails or contains unrecognized data.
     pub fn open(store: Arc<dyn Store>, count: usize) -> Result<Databases<E>> {
         let databases = Databases::open_part(store, count, Arc::default(), 0..slot::SLOTS)?;
         databases.mark_features()?;
@@ -129,11 +129,10 @@ impl<E: Env> Databases<E> {
 }
 
 impl db::DatabaseSnapshot {
-    /// Reads the databases of a store that does not change, without the keys and fields that have expired at `now_ms`.
-    /// Nothing is written.
+    /// Opens a read-only snapshot of an immutable store, hiding keys and fields that have expired by `now_ms`.
     ///
     /// # Errors
-    /// The store fails, or contains other data.
+    /// The store fails or contains unrecognized data.
     pub fn of(store: Arc<dyn Store>, now_ms: u64) -> Result<Self> {
         db::features::stored_needs(&*store, types::upkeep_of)?;
         Self::read(store, now_ms)

@@ -14,12 +14,12 @@ use std::sync::{Arc, LazyLock};
 
 static REGISTRY: LazyLock<Registry<CommandFn>> = LazyLock::new(|| Registry::new(COMMANDS));
 
-/// Splits a request whose words have no spaces.
+/// Splits a request into arguments at each space.
 pub(super) fn split(request: &str) -> Vec<&[u8]> {
     request.split(' ').map(str::as_bytes).collect()
 }
 
-/// Finds the command that a request calls, or the error that it gets.
+/// Looks up a request's command, or returns its error reply.
 pub(super) fn called(args: &[&[u8]]) -> Result<&'static Registered<CommandFn>, Vec<u8>> {
     REGISTRY.get(args[0]).expect("a data command").called(args)
 }
@@ -31,7 +31,7 @@ pub(super) fn execute(batch: &mut Batch<'_, StdEnv>, db: usize, args: &[&[u8]], 
 }
 
 impl Plan {
-    /// Replaces the planned requests by these, which are valid.
+    /// Resets the plan to cover only `requests`, which must be valid.
     pub(super) fn only<'a>(&mut self, requests: &[impl AsRef<[&'a [u8]]>]) -> &mut Plan {
         self.clear();
         for args in requests.iter().map(AsRef::as_ref) {
@@ -58,9 +58,9 @@ impl Databases<StdEnv> {
 pub(super) struct Cost {
     pub(super) gets: u64,
     pub(super) walks: u64,
-    /// The steps of all scans.
+    /// The number of times any iterator was advanced.
     pub(super) steps: u64,
-    /// All written operations, and the puts and range deletes among them.
+    /// The total number of write operations, including `puts` and range deletes (`ranges`).
     pub(super) writes: u64,
     pub(super) puts: u64,
     pub(super) ranges: u64,
@@ -68,22 +68,22 @@ pub(super) struct Cost {
     pub(super) bytes: u64,
 }
 
-/// A store in memory that counts its calls. On request it refuses writes or fails to read. It may have a planted bug.
+/// An in-memory store that counts accesses, and can inject read errors, write errors and a planted bug.
 #[derive(Default)]
 pub(super) struct TestStore {
     memory: MemoryStore,
     cost: Mutex<StdEnv, Cost>,
     is_persistent: bool,
     bug: &'static str,
-    /// The size of a step and of a sorted run; 0 for the usual sizes.
+    /// Overrides the step size and the sorted run size; 0 keeps the defaults.
     pub(super) step_bytes: AtomicU64,
     pub(super) refuses: AtomicBool,
-    /// The number of the next read that fails, counted from 1; 0 for none.
+    /// Makes the nth read from now fail, counting from 1; 0 disables this.
     pub(super) fails: AtomicU64,
 }
 
 impl TestStore {
-    /// Creates a store that counts as persistent. It has the planted `bug`, unless that is empty.
+    /// Creates a store that claims to be persistent. `bug` is the planted bug to enable, or empty for none.
     pub(super) fn as_on_disk(bug: &'static str) -> Arc<TestStore> {
         Arc::new(TestStore { is_persistent: true, bug, ..TestStore::default() })
     }
@@ -169,7 +169,7 @@ impl Store for TestStore {
     }
 }
 
-/// A client whose requests are counted.
+/// A client that measures the cost of each request.
 pub(super) struct Counted {
     pub(super) store: Arc<TestStore>,
     pub(super) databases: Databases<StdEnv>,
@@ -188,12 +188,12 @@ impl Counted {
         self.run_as(called(args).expect("valid").run, args)
     }
 
-    /// As [`run`](Self::run), with another function instead of the command's own.
+    /// Like [`run`](Self::run), but with a custom handler.
     pub(super) fn run_as(&mut self, run: CommandFn, args: &[&[u8]]) -> (Vec<u8>, Cost) {
         self.batch(&[(run, args.to_vec())])
     }
 
-    /// Runs requests in one batch, each with a function instead of the command's own.
+    /// Runs requests in one batch, each with a custom handler.
     pub(super) fn batch(&mut self, requests: &[(CommandFn, Vec<&[u8]>)]) -> (Vec<u8>, Cost) {
         let command = |args: &[&[u8]]| called(args).expect("valid");
         self.store.take_cost();
@@ -213,14 +213,14 @@ impl Counted {
         (out.bytes().to_vec(), self.store.take_cost())
     }
 
-    /// Runs a request of words without spaces, which must succeed.
+    /// Runs a space-separated request and asserts that it succeeds.
     pub(super) fn words(&mut self, request: &str) -> (String, Cost) {
         let (reply, cost) = self.run(&split(request));
         assert!(!reply.starts_with(b"-"), "{request}: {}", String::from_utf8_lossy(&reply));
         (String::from_utf8_lossy(&reply).into_owned(), cost)
     }
 
-    /// As [`words`](Self::words). Returns the gets, the scans, their steps, and the writes.
+    /// Like [`words`](Self::words), but returns `[gets, walks, steps, writes]`.
     pub(super) fn cost(&mut self, request: &str) -> [u64; 4] {
         let Cost { gets, walks, steps, writes, .. } = self.words(request).1;
         [gets, walks, steps, writes]

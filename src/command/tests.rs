@@ -45,7 +45,7 @@ mod zset_costs;
 const START_MS: u64 = 1_750_000_000_000;
 const DATABASES: usize = 16;
 
-/// A client of databases with its own clock.
+/// A test client with a manually advanced clock.
 struct Client {
     databases: Databases<StdEnv>,
     plan: Plan,
@@ -63,12 +63,12 @@ fn engine(dir: &tempfile::TempDir) -> Client {
     Client::new(Arc::new(EngineStore::with_cache(engine)))
 }
 
-/// Opens an engine with the default options, and without a cache of records.
+/// Opens an engine with default options and no record cache.
 fn plain_engine(dir: &tempfile::TempDir) -> Arc<dyn Store> {
     Arc::new(EngineStore::new(Engine::open_in(StdEnv, dir.path(), Options::default()).expect("a fresh directory")))
 }
 
-/// Returns `front`, followed by `count` times `item` with its number in place of `#`.
+/// Returns `front` followed by `count` copies of `item`, with `#` replaced by each copy's index.
 fn numbered(front: &str, count: usize, item: &str) -> String {
     (0..count).fold(front.to_owned(), |line, number| line + " " + &item.replace('#', &number.to_string()))
 }
@@ -134,7 +134,7 @@ impl Client {
             .expect("the test store does not fail")
     }
 
-    /// Runs a scan to its end, and calls `before` ahead of each request. Returns the pages.
+    /// Runs a scan to completion, calling `before` ahead of each request. Returns the pages.
     fn scan(&mut self, command: &str, options: &str, mut before: impl FnMut(&mut Client, usize)) -> Vec<Vec<Reply>> {
         let mut cursor = b"0".to_vec();
         let mut pages = Vec::new();
@@ -486,7 +486,7 @@ const TEMPLATES: &[&str] = &[
     "FLUSHALL",
 ];
 
-/// Random requests on few keys, so that they affect each other.
+/// Generates random requests over a small key set, so that they interact.
 fn request() -> impl Strategy<Value = Vec<String>> {
     let words = (0..TEMPLATES.len(), any::<[u8; 8]>());
     words.prop_map(move |(template, random)| {
@@ -631,7 +631,7 @@ fn a_flush_leaves_nothing_in_the_store() {
     client.check();
 }
 
-/// Counts the searches of maintenance in the store.
+/// Counts store scans to verify that maintenance stays idle.
 #[test]
 fn active_expiry_removes_keys_once_and_idles_until_the_next_is_due() {
     let store = TestStore::as_on_disk("");
@@ -657,8 +657,8 @@ fn active_expiry_removes_keys_once_and_idles_until_the_next_is_due() {
     client.check();
 }
 
-/// A repair that loses a table may keep the entries of the indexes by time, and lose their records or bring older ones
-/// back.
+/// When a repair drops a table, expiry index entries may survive while their records are lost or revert to older
+/// versions.
 #[test]
 fn orphaned_index_entries_do_not_stop_expiry() {
     let store = TestStore::as_on_disk("");
@@ -681,7 +681,7 @@ fn orphaned_index_entries_do_not_stop_expiry() {
         orphans.put(entry, []);
     }
 
-    // Half of the records go, and the others lose their times.
+    // Delete half of the keys, and clear the expiry times of the rest.
     for number in 0..10 {
         let kept = number + 10;
         client.run_all(&format!("DEL s{number} h{number};PERSIST s{kept};HPERSIST h{kept} FIELDS 1 f"));

@@ -172,7 +172,7 @@ pub struct Context {
 }
 
 impl Context {
-    /// Returns the context of the next command in the batch: the same time, and another seed.
+    /// Returns the context for the batch's next command, which has the same timestamp but a new seed.
     pub fn next(self) -> Context {
         // One step of a linear congruential generator.
         const MULTIPLIER: u64 = 0x5851_f42d_4c95_7f2d;
@@ -186,9 +186,9 @@ pub struct Databases<E: Env> {
     store: Arc<dyn Store>,
     upkeep_of: UpkeepOf,
     is_on_disk: bool,
-    /// The hash slots that belong here.
+    /// The hash slots that these databases own.
     slots: Range<u16>,
-    /// The databases of the layout, for callers that only need sizes and may hold other locks.
+    /// A copy of the layout's database list, so that sizes can be read while holding other locks.
     sizes: Mutex<E, Vec<Arc<Db>>>,
 
     locks: LockManager<E>,
@@ -221,22 +221,22 @@ pub struct Common {
     /// Whether enough other nodes have disk space to continue without this one.
     peers_have_space: AtomicBool,
     companions: Arc<CompanionShare>,
-    /// The keys that clients are blocked on, and those among them whose removal ends a wait.
+    /// The number of keys with blocked clients, and how many of those keys unblock a client when deleted.
     awaited_keys: [AtomicU64; 2],
     /// Whether to record events for new and missed keys.
     records_all_events: AtomicBool,
-    /// Whether no client gets keyspace events, so that one change of each key is enough.
+    /// Whether keyspace events have no recipients, in which case recording one change per key is enough.
     has_no_events: AtomicBool,
-    /// The time until which expired keys stay, in milliseconds since 1970.
+    /// Expired keys are not removed before this Unix time, in milliseconds.
     expiry_paused_until_ms: AtomicU64,
     /// Maximum bytes of elements that one command may buffer; 0 means unlimited.
     collected_bytes_max: AtomicU64,
     /// Maximum bytes for one command's pending changes and undo values; 0 means unlimited.
     changed_bytes_max: AtomicU64,
     memory_pool: Arc<MemoryPool>,
-    /// The version of the protocol that all nodes understand; 0 if it is unknown, or there is no cluster.
+    /// The protocol version that all nodes support, or 0 if it is unknown or there is no cluster.
     cluster_version: AtomicU32,
-    /// The release that has to read all data.
+    /// The release that must remain able to read all data.
     compatible_with: OnceLock<Release>,
     free_bytes: OnceLock<Box<dyn Fn() -> u64 + Send + Sync>>,
     attached: OnceLock<Arc<dyn Any + Send + Sync>>,
@@ -258,9 +258,9 @@ impl Common {
 
     /// Returns whether `maxdisk` is used up, or the disk is nearly full and the other nodes depend on this one.
     ///
-    /// The disk is treated as `maxmemory` is under `noeviction`. Commands that may add data are refused, and all others
-    /// pass, as do expiry and the stream of a master. A script that has changed something runs to its end, and so does
-    /// a transaction that was admitted.
+    /// A full disk behaves like `maxmemory` under `noeviction`: only commands that may add data are rejected. Expiry
+    /// and replication from a master continue. Admitted transactions and scripts that have already written run to
+    /// completion.
     #[inline]
     fn lacks_space(&self) -> bool {
         let is_nearly_full = self.is_disk_nearly_full.get().is_some_and(|flag| flag.load(Ordering::Relaxed));
@@ -318,7 +318,7 @@ impl State {
 pub struct Stats {
     /// Expired keys that were removed.
     pub expired_keys: AtomicU64,
-    /// Expired fields of hashes that were removed.
+    /// Expired hash fields that were removed.
     pub expired_fields: AtomicU64,
     /// Evicted keys.
     pub evicted_keys: AtomicU64,
@@ -423,14 +423,15 @@ impl Plan {
     }
 }
 
-/// Returns whether a command can share the locks of its keys. `PFCOUNT` stores its result in the value.
+/// Returns whether shared key locks suffice for a command. `PFCOUNT` is excluded because it caches its result in the
+/// value.
 #[inline]
 fn only_reads(spec: &Spec) -> bool {
     spec.flags & (READONLY | BLOCKING) == READONLY && spec.name != "pfcount"
 }
 
 impl<E: Env> Databases<E> {
-    /// Opens databases whose values `upkeep_of` maintains.
+    /// Opens the databases. `upkeep_of` supplies each data type's housekeeping hooks.
     pub(super) fn open_with(
         upkeep_of: UpkeepOf,
         store: Arc<dyn Store>,
@@ -496,7 +497,7 @@ impl<E: Env> Databases<E> {
         }
         self.companions.forget();
 
-        // Maintenance has seen nothing of the new content.
+        // The new data may contain copy markers and expired keys, so make maintenance look for both.
         self.leftovers.note_copy_marker();
         self.due.lower_to(0);
 
@@ -523,7 +524,7 @@ impl<E: Env> Databases<E> {
         Batch::begin(self, held, plan, context)
     }
 
-    /// Starts to watch `key`: a change raises `watch`.
+    /// Starts watching `key`. The `watch` flag is raised when the key changes.
     ///
     /// # Errors
     /// The store fails.
@@ -540,7 +541,7 @@ impl<E: Env> Databases<E> {
         self.begin(plan, context).watch(db, key, watch)
     }
 
-    /// Shows the current state of one key in database `db`, under its lock. Changes by `visit` are dropped.
+    /// Calls `visit` on a key in database `db` while holding its lock. Any changes are discarded.
     ///
     /// # Errors
     /// The store or `visit` fails.
@@ -645,8 +646,8 @@ impl<E: Env> Databases<E> {
         Some(raw)
     }
 
-    /// As [`prefetch`](Self::prefetch), and then for an element of the key. `complete` gets the size in the record, and
-    /// finishes the store key.
+    /// Like [`prefetch`](Self::prefetch), but also prefetches one element. `complete` receives the element prefix and
+    /// the value's size, and appends the rest of the store key.
     pub(in crate::command) fn prefetch_element(
         &self,
         db: usize,
@@ -664,7 +665,7 @@ impl<E: Env> Databases<E> {
         self.store.prefetch(&element_key)
     }
 
-    /// Returns the prefix of a record's elements and its size, as a hint.
+    /// Returns a record's element prefix and size. The key is not locked, so they may be stale.
     fn peek_element_prefix(&self, raw: &[u8]) -> Option<([u8; records::ELEMENT_PREFIX_BYTES], u64)> {
         let Ok(Some(record)) = self.store.peek(raw) else { return None };
         let (id, size) = records::Header::decode(&record)?.split?;
@@ -686,7 +687,7 @@ impl<E: Env> Databases<E> {
     /// # Errors
     /// Same as [`sync_to`](Self::sync_to).
     pub fn sync(&self) -> Result<()> {
-        // Read the offset first: these syncs need not cover later writes.
+        // Read the offset first, because the syncs below may not cover later writes.
         let stream = self.propagator.stream();
         let written = stream.written();
 
@@ -716,7 +717,7 @@ impl<E: Env> Databases<E> {
     }
 }
 
-/// The stored state of databases when they are opened.
+/// The state that is read from the store when the databases are opened.
 struct StoredState {
     state: State,
     counts: StoredCounts,
@@ -784,7 +785,7 @@ fn orphaned_epochs(store: &dyn Store, layout: &Layout) -> Result<Vec<u32>> {
                 orphaned.push(epoch);
             }
 
-            // One key of each epoch is enough.
+            // Skip to the next epoch.
             let (_, next) = records::epoch_range(zone, epoch);
             walk.seek(&next)?;
         }

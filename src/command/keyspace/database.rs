@@ -34,7 +34,7 @@ fn dbsize(ctx: &mut Ctx<'_>, _: &[&[u8]], out: &mut Encoder) -> Outcome {
     Ok(())
 }
 
-/// `FLUSHDB`, and `FLUSHALL` if `all`.
+/// Implements `FLUSHDB`, or `FLUSHALL` if `all` is set.
 fn flush(ctx: &mut Ctx<'_>, all: bool, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     match &args[1..] {
         [] => {}
@@ -61,7 +61,8 @@ fn swapdb(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let number = |text, message| integer_32(text).map_err(|_| Failure::Text(message));
     let a = number(args[1], "ERR invalid first DB index")?;
     let b = number(args[2], "ERR invalid second DB index")?;
-    let check_index = |number: i32| usize::try_from(number).ok().filter(|&db| db < ctx.db_count()).ok_or(Failure::DB_RANGE);
+    let check_index =
+        |number: i32| usize::try_from(number).ok().filter(|&db| db < ctx.db_count()).ok_or(Failure::DB_RANGE);
     let (a, b) = (check_index(a)?, check_index(b)?);
     ctx.swap(a, b);
     out.ok();

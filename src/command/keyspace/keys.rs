@@ -75,7 +75,7 @@ fn del(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     Ok(())
 }
 
-/// `EXISTS` and `TOUCH`: a key named twice counts twice.
+/// Implements `EXISTS` and `TOUCH`. A repeated key is counted each time.
 fn exists(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let mut found = 0;
     if ctx.command == "touch" {
@@ -96,7 +96,7 @@ fn kind(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     Ok(())
 }
 
-/// `RENAME`, and `RENAMENX` if `only_absent`.
+/// Implements `RENAME`, or `RENAMENX` if `only_absent` is set.
 fn rename(ctx: &mut Ctx<'_>, only_absent: bool, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let (from, to) = (args[1], args[2]);
     if ctx.header(from)?.is_none() {
@@ -206,8 +206,13 @@ fn move_to(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     Ok(())
 }
 
-/// Calls `write_reply` with the value of a key to write the reply. This does not count as a use of the key.
-fn object(ctx: &mut Ctx<'_>, key: &[u8], out: &mut Encoder, write_reply: impl Fn(&Object<'_>, &mut Encoder)) -> Outcome {
+/// Calls `write_reply` with a key's value, without counting this as an access.
+fn object(
+    ctx: &mut Ctx<'_>,
+    key: &[u8],
+    out: &mut Encoder,
+    write_reply: impl Fn(&Object<'_>, &mut Encoder),
+) -> Outcome {
     ctx.no_touch();
     match ctx.get(key)? {
         Some(object) => write_reply(&object, out),

@@ -22,7 +22,7 @@ use crate::resp::Encoder;
 
 use std::ops::ControlFlow;
 
-/// The number of a row whose pattern has no value. Such rows sort before those with a value, whose number is 0.
+/// The sort weight for a failed pattern lookup. Such rows sort before those with a value, whose weight is 0.
 const MISSING: f64 = -1.0;
 
 const CATEGORIES: u32 = acl::SET | acl::SORTEDSET | acl::LIST | acl::DANGEROUS;
@@ -76,7 +76,7 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    /// Refuses patterns unless the client may read every key, because the keys follow from the elements.
+    /// Rejects patterns unless the client may read every key, because the keys they expand to are not known in advance.
     fn check_rights(&self, ctx: &Ctx<'_>, args: &[&[u8]]) -> Result<(), Failure> {
         let option = match self.by {
             Some(Pattern::Key { .. }) => "BY",
@@ -87,7 +87,7 @@ impl<'a> Options<'a> {
         if may_read { Ok(()) } else { Err(Failure::Message(refusals::SORT_DENIED.fill(&[&option]))) }
     }
 
-    /// Returns the requested part of `len` elements: the number to skip, and the number to return.
+    /// Returns the `LIMIT` offset and count, clamped to `len` elements.
     fn window(&self, len: usize) -> (usize, usize) {
         let (offset, count) = self.limit.unwrap_or((0, -1));
         let offset = usize::try_from(offset).unwrap_or(if offset < 0 { 0 } else { len }).min(len);
@@ -95,7 +95,7 @@ impl<'a> Options<'a> {
     }
 }
 
-/// Finds the keys that a request names.
+/// Reports the argument indexes of the source and destination keys.
 fn keys(args: &[&[u8]], allows_store: bool, found: OnKey<'_>) {
     if args.len() > 1 {
         found(1, "RO access");
@@ -124,14 +124,14 @@ fn keys(args: &[&[u8]], allows_store: bool, found: OnKey<'_>) {
     }
 }
 
-/// A pattern for each element.
+/// A `BY` or `GET` pattern, which is expanded for each element.
 #[derive(Clone, Copy)]
 enum Pattern<'a> {
     /// The element itself.
     Element,
-    /// A constant, without a `*`. It gives no value.
+    /// A pattern without a `*`, which never yields a value.
     Constant,
-    /// A key, with the parts of its name before and after the element; or a field of the hash at that key.
+    /// The key formed by placing the element between `before` and `after`, with an optional hash field.
     Key { before: &'a [u8], after: &'a [u8], field: Option<&'a [u8]> },
 }
 
@@ -225,7 +225,7 @@ fn read(
     Ok(())
 }
 
-/// Parses a number as `strtod` does: up to the first NUL, and an empty text is zero.
+/// Parses a number like `strtod`: parsing stops at the first NUL, and an empty string is zero.
 fn parse_weight(text: &[u8]) -> Result<f64, Failure> {
     let text = text.split(|&byte| byte == 0).next().unwrap_or_default();
     let number = if text.is_empty() { Some(0.0) } else { parse_score(text.trim_ascii_start()) };
@@ -245,8 +245,8 @@ fn collect(
     elements.finish()
 }
 
-/// Sorts a key's elements, by the values for their pattern or by themselves, and returns the `LIMIT` range. With
-/// `needs_order`, the result does not depend on the order in which the elements are stored.
+/// Sorts a key's elements, using the `BY` pattern if given, and returns the `LIMIT` range. If `needs_order` is set, the
+/// result is independent of storage order.
 fn sort_elements(
     ctx: &mut Ctx<'_>,
     key: &[u8],
@@ -273,7 +273,7 @@ fn sort_elements(
         _ => sorter.push(SortRow::new(0.0, name)),
     };
     if let Some(by) = &options.by {
-        // Elements with equal texts keep this order.
+        // The sort is stable, so this order breaks ties.
         let order: RowOrder = if needs_order && by_text { SortRow::by_number_and_name } else { SortRow::unsorted };
         let mut elements = collect(ctx, key, false, options, order)?;
         while let Some(row) = elements.next()? {
@@ -302,7 +302,7 @@ fn sort(ctx: &mut Ctx<'_>, args: &[&[u8]], allows_store: bool, out: &mut Encoder
     ctx.reads(false);
     let mut keeps_order = matches!(options.by, Some(Pattern::Constant | Pattern::Element));
 
-    // Stored results and those for scripts need a defined order, which sets do not have.
+    // Sets are unordered, but results that are stored or returned to a script must be deterministic.
     let needs_order = (options.target.is_some() || ctx.is_called())
         && ctx.header(key)?.is_some_and(|header| header.kind == Kind::Set);
     if keeps_order && needs_order {

@@ -19,7 +19,7 @@ pub(in crate::command) enum FailureKind<'r> {
 }
 
 impl FailureKind<'_> {
-    /// Returns the kind that the error in `reply` was declared with.
+    /// Classifies an error reply.
     pub(in crate::command) fn of(reply: &str) -> FailureKind<'_> {
         let store_error = STORE_FAILED.values(reply).or_else(|| STORE_REPAIRS.values(reply));
         if let Some(&[cause]) = store_error.as_deref() {
@@ -34,16 +34,16 @@ impl FailureKind<'_> {
 /// A command's error reply.
 #[derive(Clone, Debug)]
 pub enum Failure {
-    /// A fixed text, with its code.
+    /// A static message, including its error code.
     Text(&'static str),
-    /// A formatted text, with its code.
+    /// A formatted message, including its error code.
     Message(String),
     /// The store failed.
     Store(Error),
     /// A blocking command found nothing, so its client may block.
     Empty(EmptyReply),
-    /// The command accesses a key that it did not name, and whose lock the batch does not hold. Its changes are undone,
-    /// and it runs again in a batch with that lock: see [`Plan::widen`](crate::command::Plan::widen).
+    /// The command accessed an undeclared key that the batch has not locked. It is rolled back and retried in a batch
+    /// that holds the lock; see [`Plan::widen`](crate::command::Plan::widen).
     Unlocked,
 }
 
@@ -89,12 +89,12 @@ impl Failure {
     /// There is no database with this number.
     pub const DB_RANGE: Failure = Failure::Text("ERR DB index is out of range");
 
-    /// Returns the error for a number of arguments that `command` does not take.
+    /// Returns the "wrong number of arguments" error for `command`.
     pub(in crate::command) fn arity(command: &str) -> Failure {
         Failure::Message(format!("ERR wrong number of arguments for '{command}' command"))
     }
 
-    /// Returns the store's error, where no other failure is possible.
+    /// Extracts the store error. Any other failure is unexpected, and is reported as corruption.
     pub fn into_error(self) -> Error {
         match self {
             Failure::Store(error) => error,
@@ -115,7 +115,7 @@ impl Failure {
     }
 }
 
-/// The options of a blocking command that found nothing.
+/// Describes how a blocking command waits and replies when it finds no data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EmptyReply {
     /// The timeout in milliseconds; 0 means none.

@@ -43,14 +43,14 @@ use crate::base::limits;
 
 /// The longest user key in bytes. Its store key adds up to 64 bytes.
 pub const USER_KEY_BYTES_MAX: usize = limits::KEY_BYTES_MAX - 64;
-/// All positions are below this.
+/// The exclusive upper bound on positions.
 pub const POSITION_END: u64 = 1 << 46;
 const FLAG_EXPIRY: u8 = 1;
 const FLAG_SPLIT: u8 = 2;
 const ENCODING_SHIFT: u8 = 2;
 const FLAG_FIELDS: u8 = 16;
 const FLAGS_KNOWN: u8 = 0b1_1111;
-/// Length of the common prefix in the store keys of one collection's elements: zone, epoch and id.
+/// Length of the prefix that a collection's element keys share: zone, epoch and id.
 pub const ELEMENT_PREFIX_BYTES: usize = 13;
 /// Length of a record's store key before the user key: zone, epoch and position.
 pub(in crate::command) const RECORD_PREFIX_BYTES: usize = 11;
@@ -59,7 +59,7 @@ pub(in crate::command) const RECORD_PREFIX_BYTES: usize = 11;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Zone {
-    /// The databases' own data.
+    /// Database metadata.
     System = 0,
     /// One record for each key.
     Record = 1,
@@ -67,7 +67,7 @@ pub enum Zone {
     Element = 2,
     /// Keys by expiry time.
     Expiry = 3,
-    /// Hashes by the next expiry time of a field.
+    /// Hashes by earliest field expiry.
     Fields = 4,
 }
 
@@ -105,7 +105,7 @@ impl Kind {
         .find(|kind| *kind as u8 == number)
     }
 
-    /// Returns the reply of `TYPE`.
+    /// Returns the name that `TYPE` reports.
     pub const fn name(self) -> &'static str {
         match self {
             Kind::String => "string",
@@ -128,9 +128,9 @@ pub enum Encoding {
     /// Inferred from the value: `int`, `embstr` or `raw` for a string, and the most compact encoding for a collection.
     #[default]
     ByValue = 0,
-    /// A string that has grown in place (`raw`), or a collection that has passed the limits of small ones.
+    /// A string that has grown in place (`raw`), or a collection that has outgrown the compact encoding.
     Raw = 1,
-    /// Text by its length, even if it looks like an integer; or a small set that has had members other than integers.
+    /// A string reported as text even if it looks like an integer, or a small set that has held non-integer members.
     Text = 2,
 }
 
@@ -143,9 +143,9 @@ pub struct Header {
     pub encoding: Encoding,
     /// The expiry of the key, in milliseconds since 1970.
     pub expiry: Option<u64>,
-    /// The next expiry of a hash's field, in milliseconds since 1970.
+    /// The earliest hash field expiry, in milliseconds since 1970.
     pub fields: Option<u64>,
-    /// Id and number of elements of a split collection, or length of a split string.
+    /// A split value's id and size. The size is a collection's element count or a string's length.
     pub split: Option<(u64, u64)>,
     /// The offset of the payload in the record.
     pub payload_at: usize,
@@ -219,7 +219,7 @@ impl Header {
     }
 }
 
-/// Hashes a user key, for its position and all other uses.
+/// Hashes a user key. The same hash is used everywhere, including in the key's position.
 #[inline]
 pub fn key_hash(key: &[u8]) -> u64 {
     hash64(key, 0)
@@ -231,7 +231,7 @@ pub fn position(key: &[u8], key_hash: u64) -> u64 {
     first_position(slot(key)) | key_hash >> 32
 }
 
-/// Returns the position at which the keys of a slot begin.
+/// Returns the first position in a slot.
 #[inline]
 pub(in crate::command) fn first_position(slot: u16) -> u64 {
     u64::from(slot) << 32
@@ -243,7 +243,7 @@ pub(in crate::command) fn slot_of_position(position: u64) -> u16 {
     (position >> 32) as u16
 }
 
-/// Begins a store key of `zone` and `epoch`.
+/// Appends the store key prefix for `zone` and `epoch`.
 #[inline]
 pub fn put_prefix(out: &mut Vec<u8>, zone: Zone, epoch: u32) {
     out.push(zone as u8);
@@ -289,12 +289,12 @@ pub fn parse_record_key(raw: &[u8]) -> Option<(u64, &[u8])> {
     (position < POSITION_END).then_some((position, key))
 }
 
-/// Appends the store key that lists a user key under its expiry.
+/// Appends a user key's expiry index key.
 pub fn put_expiry_key(out: &mut Vec<u8>, epoch: u32, expiry: u64, position: u64, key: &[u8]) {
     put_time_key(out, Zone::Expiry, epoch, expiry, position, key);
 }
 
-/// Appends the store key that lists a user key under a time: in [`Zone::Expiry`] or [`Zone::Fields`].
+/// Appends an index key for `zone`, which is [`Zone::Expiry`] or [`Zone::Fields`].
 pub fn put_time_key(out: &mut Vec<u8>, zone: Zone, epoch: u32, time: u64, position: u64, key: &[u8]) {
     put_prefix(out, zone, epoch);
     out.extend_from_slice(&time.to_be_bytes());
@@ -327,7 +327,7 @@ pub(in crate::command) fn key_between(first: &[u8], last: &[u8], random: u64) ->
     [&first[..5], &point.to_be_bytes()].concat()
 }
 
-/// Returns the first store key of `zone` and `epoch`, and their exclusive end.
+/// Returns the half-open store key range for `zone` and `epoch`.
 pub fn epoch_range(zone: Zone, epoch: u32) -> (Vec<u8>, Vec<u8>) {
     let mut from = Vec::with_capacity(5);
     put_prefix(&mut from, zone, epoch);
@@ -359,12 +359,12 @@ pub fn epoch_of(raw: &[u8]) -> Option<u32> {
     Some(u32::from_be_bytes(*raw.get(1..)?.first_chunk()?))
 }
 
-/// Reads the id in the store key of an element.
+/// Extracts the collection id from an element's store key.
 pub fn id_of(raw: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(*raw.get(5..)?.first_chunk()?))
 }
 
-/// Returns the first store key of a collection's elements, and their exclusive end.
+/// Returns the half-open store key range that holds a collection's elements.
 pub fn element_range(epoch: u32, id: u64) -> (Vec<u8>, Vec<u8>) {
     let mut from = Vec::with_capacity(ELEMENT_PREFIX_BYTES);
     let mut to = Vec::with_capacity(ELEMENT_PREFIX_BYTES);

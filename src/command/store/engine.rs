@@ -32,7 +32,8 @@ pub struct EngineStore<E: Env = StdEnv> {
 }
 
 impl<E: Env> EngineStore<E> {
-    /// Uses `engine`, which must contain only the databases. Other keys would be read as part of them.
+    /// Creates a store over `engine`, which must hold no other data: any other keys would be misread as database
+    /// entries.
     pub fn new(engine: Engine<E>) -> EngineStore<E> {
         EngineStore { engine, cache: None, lent: AtomicUsize::new(0) }
     }

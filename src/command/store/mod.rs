@@ -59,18 +59,18 @@ impl Readers {
     }
 }
 
-/// The other nodes that get the data of a store.
+/// The other nodes that receive a store's data.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Peers {
-    /// The store belongs to no cluster.
+    /// The store is not part of a cluster.
     #[default]
     None,
     /// A cluster will be bootstrapped from this data, and will reject nodes that cannot read it.
     Future,
-    /// The cluster runs, and the releases of its nodes are unknown.
+    /// The cluster is running, but its nodes' releases are unknown.
     Unknown,
-    /// All nodes understand this version of the protocol.
+    /// All nodes support this protocol version.
     Speak(u32),
 }
 
@@ -99,8 +99,7 @@ pub trait Store: Send + Sync {
         keys.iter().enumerate().map(|(at, key)| self.get_touched(key, &|before| touch(at, before))).collect()
     }
 
-    /// Starts reading `key` from disk without blocking. Returns false if [`get`](Self::get) is known to still have to
-    /// wait for it.
+    /// Starts reading `key` from disk in the background. Returns false if [`get`](Self::get) is known to block.
     fn prefetch(&self, _key: &[u8]) -> bool {
         true
     }
@@ -164,7 +163,7 @@ pub trait Store: Send + Sync {
     #[doc(hidden)]
     fn await_ordered(&self) {}
 
-    /// Lets other sessions run on another thread, because the calling command will take long.
+    /// Lets other sessions move to another thread during a long-running command.
     #[doc(hidden)]
     fn yield_thread(&self) {}
 
@@ -174,7 +173,7 @@ pub trait Store: Send + Sync {
         false
     }
 
-    /// Waits until a majority has the writes so far, which a replicated store holds in memory until then.
+    /// Waits until all previous writes have reached a quorum. A replicated store buffers them in memory until then.
     #[doc(hidden)]
     fn await_replication(&self) -> Result<()> {
         Ok(())
@@ -236,7 +235,7 @@ pub trait Store: Send + Sync {
         usual
     }
 
-    /// Returns whether a [planted bug](crate::command::PLANTED_BUGS) is switched on. Only a test can do that.
+    /// Returns whether a [planted bug](crate::command::PLANTED_BUGS) is enabled, which happens only in tests.
     fn planted(&self, _name: &'static str) -> bool {
         false
     }
@@ -244,16 +243,16 @@ pub trait Store: Send + Sync {
 
 /// A store that never changes, such as a snapshot. As a [`Store`] it refuses writes, and has nothing to sync.
 pub(crate) trait FixedStore: Send + Sync {
-    /// As [`Store::get`].
+    /// Same as [`Store::get`].
     fn get(&self, key: &[u8]) -> Result<Option<Value>>;
 
-    /// As [`Store::walk`].
+    /// Same as [`Store::walk`].
     fn walk<'s>(&'s self, from: &[u8], to: &[u8], backward: bool) -> Result<Box<dyn Walk + 's>>;
 
-    /// As [`Store::freeze`].
+    /// Same as [`Store::freeze`].
     fn freeze(&self) -> Result<Arc<dyn Store>>;
 
-    /// As [`Store::slice`].
+    /// Same as [`Store::slice`].
     fn slice(&self) -> Option<EngineSlice> {
         None
     }
@@ -305,13 +304,13 @@ pub trait InMemory {
     /// Returns the touch of an entry, if it exists.
     fn touch_of(&self, key: &[u8]) -> Option<u32>;
 
-    /// Returns the trees of the elements, if batches may change them in place.
+    /// Returns the element trees, if batches may modify them in place.
     #[doc(hidden)]
     fn element_trees(&self) -> Option<ElementTrees<'_>> {
         None
     }
 
-    /// Samples entries in `from..to`, with their touches, while `visit` returns true. Sampling is approximately uniform,
+    /// Samples entries in `from..to`, with their touches, while `visit` returns true. Sampling is roughly uniform,
     /// with replacement, and seeded by `random`. An empty range yields nothing.
     fn pick(&self, from: &[u8], to: &[u8], random: u64, visit: &mut dyn FnMut(&[u8], u32) -> bool);
 }
@@ -321,21 +320,20 @@ pub trait InMemory {
 #[derive(Clone, Copy)]
 pub struct ElementTrees<'s>(pub(in crate::command) &'s dyn LockedTrees);
 
-/// Gives access to the tree of a store key, under its lock.
+/// Provides locked access to the tree that contains a store key.
 pub(in crate::command) trait LockedTrees: Sync {
     fn read(&self, key: &[u8], read: &mut dyn FnMut(&Tree));
 
-    /// Changes an element, and notes its old state in one of the `logs` of the batch, or in a new one. Returns that
-    /// log, and the replaced value.
+    /// Modifies an element, and records its old state in one of the batch's undo `logs` or in a new one. Returns that
+    /// log and the previous value.
     fn change(&self, logs: &[LogId], key: &[u8], edit: Edit<'_>) -> (LogId, Option<Value>);
 
-    /// As [`Store::write`], and makes the changes of `logs` final at the same moment.
+    /// Like [`Store::write`], but atomically commits the changes in `logs` as well.
     fn commit(&self, writes: &mut WriteBatch, logs: &[LogId]) -> Result<Position>;
 
     fn revert_last(&self, log: LogId);
 
-    /// Drops the repeated changes of elements among the last `count` of a log, and lowers `count`. Returns the bytes of
-    /// the freed entries.
+    /// Deduplicates the last `count` entries in an undo log by element, and updates `count`. Returns the bytes freed.
     fn compact(&self, log: LogId, count: &mut usize) -> usize;
 
     /// Returns the number of logs that are neither committed nor reverted.
@@ -369,7 +367,7 @@ pub trait Walk {
     fn seek(&mut self, key: &[u8]) -> Result<()>;
 }
 
-/// Rounds a size up as jemalloc does: to one of four classes for each doubling.
+/// Rounds up to a jemalloc size class. There are four classes per power of two.
 #[inline]
 fn allocated(bytes: usize) -> usize {
     let mask = (bytes.next_power_of_two() / 8).max(16) - 1;

@@ -4,12 +4,12 @@ use super::*;
 
 const FIELDS: usize = 300;
 
-/// Executes one request, given as words.
+/// Executes a space-separated request.
 fn ask(client: &mut Client, line: &str) -> String {
     String::from_utf8_lossy(&client.batch(&[split(line)]).concat()).into_owned()
 }
 
-/// Adds 3 MB by requests in which `#` is a number and `@` a value that ends with it.
+/// Writes 3 MB by repeating `request`, with `#` replaced by a counter and `@` by a large unique value.
 fn fill(client: &mut Client, request: &str) {
     let value = "v".repeat(10_000) + "#";
     for at in 0..FIELDS {
@@ -163,7 +163,7 @@ fn scan_limits_tombstones_per_call() {
 fn repeated_changes_of_an_element_take_little_memory_and_are_undone() {
     use crate::command::testing::Counted;
 
-    /// Changes one element a thousand times, and undoes the later half.
+    /// Updates one element 1,000 times, then rolls back the last 500 updates.
     const REPEAT: CommandFn = |ctx, _, out| {
         let raw = ctx.element_key(1);
         let mut middle = None;
@@ -191,7 +191,7 @@ fn undo_data_counts_toward_the_memory_limit() {
     let dir = tempfile::tempdir().unwrap();
     let client = &mut engine(&dir);
     client.databases.set_changed_bytes_max(100_000);
-    // The second command replaces 50 pieces that only its batch has.
+    // The second command overwrites 50 uncommitted pieces, so their old values must be kept for undo.
     let fill = format!("SETRANGE k 0 {}", "x".repeat(50 << 12));
     let change = (0..50).fold("BITFIELD k".to_owned(), |line, piece| line + &format!(" SET u8 #{} 1", piece << 12));
     let replies = client.batch(&[split(&fill), split(&change)]);

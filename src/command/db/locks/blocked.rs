@@ -36,7 +36,7 @@ use std::time::Duration;
 pub struct BlockOptions {
     /// Replacement arguments, by position. For example, `$` is resolved to an id.
     pub args: Vec<(usize, Vec<u8>)>,
-    /// Whether an error ends the wait, for example when the group of a consumer is deleted.
+    /// Whether an error unblocks the client, for example when its consumer group is deleted.
     pub fails: bool,
     /// Whether to keep the command's changes even though it found no data.
     pub keeps: bool,
@@ -54,7 +54,7 @@ impl Ctx<'_> {
         self.work.output.line = Some(line);
     }
 
-    /// Asks that a blocked client repeats the running command after `millis`, even if none of its keys changes.
+    /// Makes the blocked client retry the running command after `millis`, even if none of its keys changes.
     pub(in crate::command) fn retry_after(&mut self, millis: u64) {
         self.work.output.retry_ms = Some(millis);
     }
@@ -63,15 +63,15 @@ impl Ctx<'_> {
 /// Receives the reply for a blocked client, or the error.
 pub type ReplyCallback = Box<dyn Fn(Result<Vec<u8>, String>) + Send + Sync>;
 
-/// The request of a blocked client.
+/// A blocked client's request.
 pub struct Request<'a> {
     /// The database index.
     pub db: usize,
-    /// The command's function.
+    /// The command handler.
     pub run: CommandFn,
-    /// Its specification.
+    /// The command specification.
     pub spec: &'static Spec,
-    /// Its arguments.
+    /// The command arguments.
     pub args: &'a [&'a [u8]],
     /// The protocol of the reply.
     pub protocol: Protocol,
@@ -85,7 +85,7 @@ pub struct BlockedClient<E: Env> {
     run: CommandFn,
     spec: &'static Spec,
     args: Vec<Vec<u8>>,
-    /// The positions of the keys that it waits for.
+    /// The argument indexes of the keys that the client is blocked on.
     keys: Vec<usize>,
     /// The hashes of the command's destination keys, as in `BLMOVE`.
     targets: Vec<u64>,
@@ -96,14 +96,14 @@ pub struct BlockedClient<E: Env> {
     retry_ms: Option<u64>,
     rights: Option<Arc<dyn Rights>>,
     deliver: ReplyCallback,
-    /// False once the client was served or has left.
+    /// Cleared once the client has been served or has stopped waiting.
     is_waiting: Mutex<E, bool>,
     is_outdated: AtomicBool,
     receipt: OnceLock<Box<dyn WaiterReceipt>>,
 }
 
 impl<E: Env> BlockedClient<E> {
-    /// Makes the batch that serves the client store a receipt. Call it before the batch that blocked it ends.
+    /// Sets the receipt to store when the client is served. Must be called before the batch that blocked it ends.
     #[doc(hidden)]
     pub fn set_receipt(&self, receipt: Box<dyn WaiterReceipt>) {
         assert!(self.receipt.set(receipt).is_ok(), "a blocked client has one receipt");
@@ -166,9 +166,9 @@ impl<E: Env> BlockedClient<E> {
         args
     }
 
-    /// Ends the wait, and leaves the queues of the keys. Returns false if the client has been served.
+    /// Unblocks the client and removes it from its keys' queues. Returns false if it has already been served.
     pub(in crate::command::db) fn leave(self: &Arc<Self>, databases: &Databases<E>) -> bool {
-        // From here on no batch serves the client, although it is still in the queues.
+        // Clearing the flag stops batches from serving the client, even though it is still queued.
         let mut is_waiting = self.is_waiting.lock();
         let was_waiting = std::mem::take(&mut *is_waiting);
         databases.observe(|| Observed::Left { waiter: Arc::as_ptr(self).addr() });
@@ -183,7 +183,7 @@ impl<E: Env> BlockedClient<E> {
     }
 }
 
-/// A client that a batch has served. It gets its reply at the commit.
+/// A served client, whose reply is held back until the batch commits.
 pub(in crate::command::db) struct ServedClient<E: Env> {
     waiter: Arc<BlockedClient<E>>,
     reply: Vec<u8>,
@@ -194,7 +194,7 @@ pub(in crate::command::db) struct ServedClient<E: Env> {
 /// The first client in each line, keyed by arrival number.
 type Heads<E> = BTreeMap<u64, Arc<BlockedClient<E>>>;
 
-/// The number of changes in the batch when a key of a database was last served.
+/// Maps a database and key to the batch's change count when that key's waiters were last served.
 type ServedAt = BTreeMap<(usize, Vec<u8>), usize>;
 
 /// The outcome of an attempt to serve a client.
@@ -271,7 +271,7 @@ impl<E: Env> Batch<'_, E> {
         waiter
     }
 
-    /// Serves the clients blocked on keys that changed from change number `from` on.
+    /// Serves the clients blocked on changed keys, starting at change index `from`.
     pub fn serve(&mut self, from: usize) {
         if self.databases.locks.watchers().is_empty() {
             return;
@@ -285,7 +285,7 @@ impl<E: Env> Batch<'_, E> {
             }
             at = self.changes();
         });
-        // A served client adds changes of its own, which may serve further clients.
+        // Serving a client can change more keys, which may unblock further clients.
         while self.serve_change(at, &mut served_at) {
             at += 1;
         }
@@ -312,7 +312,7 @@ impl<E: Env> Batch<'_, E> {
             return true;
         }
 
-        // The clients have seen all changes that were there when the key was last served.
+        // Skip this change if the key's waiters have already been tried since it was made.
         let db = change.db;
         let key = change.key.to_vec();
         let seen = served_at.entry((db, key.clone())).or_default();
@@ -332,7 +332,7 @@ impl<E: Env> Batch<'_, E> {
         heads
     }
 
-    /// Serves the clients of a key in the order of their arrival, until each line finds nothing.
+    /// Serves a key's waiters in FIFO order until every line runs out of data.
     fn serve_key(&mut self, db: usize, key: &[u8], mut heads: Heads<E>) {
         while let Some((_, waiter)) = heads.pop_first() {
             let attempt = self.serve_client(db, key, &waiter);
@@ -381,7 +381,7 @@ impl<E: Env> Batch<'_, E> {
                 return Attempt::FoundNothing;
             }
             if !waiter.fails {
-                // The key has another type.
+                // The key holds the wrong type for this client.
                 return Attempt::Skipped;
             }
             out.truncate(0);

@@ -42,15 +42,14 @@ const BEFORE_ANY_EXPIRY: Context = Context { now_ms: 0, seed: 0 };
 /// Maximum buffer capacity retained between batches.
 const RETAINED_BYTES_MAX: usize = 4 << 20;
 
-/// A change exists in the batch's overlay and in the write batch.
+/// Each change is held twice: in the overlay and in the write batch.
 const CHANGE_COPIES: usize = 2;
 const LACKS_MEMORY: &str = "OOM this replica does not have enough memory for it";
 
-/// Finds the function of a request. Returns `None` if there is no such data command, or the number of arguments is
-/// wrong.
+/// Looks up a request's handler. Returns `None` if it is not a known data command or has the wrong arity.
 pub type FindCommand = fn(&[&[u8]]) -> Option<(CommandFn, &'static Spec)>;
 
-/// A command that has failed here, although the master has executed it.
+/// A command that succeeded on the master but failed on this replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Diverged {
     /// The name of the command.
@@ -77,14 +76,14 @@ struct Request {
     db: usize,
     run: CommandFn,
     spec: &'static Spec,
-    /// Its arguments, by their number in `ends`.
+    /// The arguments, as a range of indexes into `Follower::ends`.
     args: Range<usize>,
 }
 
 /// The outcome of running a batch's commands.
 enum BatchRun {
     Complete,
-    /// The batch has to be repeated with more locks.
+    /// The batch must be retried with more locks.
     LacksLocks,
     Diverged(Diverged),
 }
@@ -102,7 +101,7 @@ pub struct Follower<'d, E: Env> {
     memory: Arc<RequestMemory>,
     replies: Encoder,
     requests: Vec<Request>,
-    /// The arguments of all requests, and the end of each.
+    /// The concatenated arguments of all requests. `ends` holds each argument's end offset.
     bytes: Vec<u8>,
     ends: Vec<usize>,
     /// Function library changes, and the corresponding requests for the command log.
@@ -154,12 +153,12 @@ impl<'d, E: Env> Follower<'d, E> {
         !self.is_in_transaction
     }
 
-    /// Returns whether no command waits for [`commit`](Self::commit).
+    /// Returns whether there is nothing to [`commit`](Self::commit).
     pub fn is_empty(&self) -> bool {
         self.requests.is_empty() && self.functions.is_empty() && self.relayed.is_empty()
     }
 
-    /// Returns the memory of the queued commands.
+    /// Estimates the memory used by queued commands.
     fn queued_bytes(&self) -> usize {
         // While a transaction arrives, its buffers grow by doubling, and the allocator retains the outgrown ones.
         let growth = if self.is_in_transaction { 3 } else { 1 };
@@ -168,7 +167,7 @@ impl<'d, E: Env> Follower<'d, E> {
         text_bytes + size_of_val(&self.requests[..]) + 3 * size_of_val(&self.ends[..])
     }
 
-    /// Returns how much more memory the next batch may take. In all, it may take half of the process's limit.
+    /// Returns the next batch's remaining memory allowance. A batch may use up to half of the process limit.
     pub(in crate::command) fn spare_bytes(&self) -> usize {
         match self.databases.common.changed_bytes_max.load(Ordering::Relaxed) as usize {
             0 => usize::MAX,
@@ -245,7 +244,7 @@ impl<'d, E: Env> Follower<'d, E> {
         let starts = std::iter::once(0).chain(self.ends.iter().copied());
         let args: Vec<&[u8]> = starts.zip(&self.ends).map(|(start, end)| &self.bytes[start..*end]).collect();
 
-        // New keys count as used now.
+        // Give new keys the current time as their access time.
         databases.begin_uses(self.env.wall().millis());
         self.memory.set(self.queued_bytes(), 0);
         self.plan.work.collected.working_set.replica_bytes_max = self.spare_bytes();
@@ -298,7 +297,7 @@ impl<'d, E: Env> Follower<'d, E> {
         Ok(Some(Vec::new()))
     }
 
-    /// Forgets a batch's commands that was written.
+    /// Resets the buffers after a batch has been written.
     fn clear(&mut self) {
         self.requests.clear();
         self.ends.clear();
@@ -318,7 +317,7 @@ impl<'d, E: Env> Follower<'d, E> {
     }
 }
 
-/// Runs a batch's commands, up to one that fails.
+/// Runs a batch's commands, stopping at the first failure.
 ///
 /// # Errors
 /// The store failed during a command. This does not indicate divergence, so the batch must be retried.

@@ -41,12 +41,12 @@ pub(in crate::command::db) struct Logged {
     pub(in crate::command::db) on: bool,
     commands: Vec<Command>,
     bytes: Vec<u8>,
-    /// The running command is not logged as it arrived.
+    /// Whether to skip logging the running command verbatim.
     replaced: bool,
-    /// The current group. The commands of a transaction form one.
+    /// The current group number. All commands in a transaction share it.
     group: u32,
     pub(in crate::command::db) is_transaction: bool,
-    /// The position after a batch from a master, whose bytes are already in the stream.
+    /// For a batch from a master, the position at which it ends. Its bytes are already in the stream.
     pub(in crate::command::db) relayed: Option<StreamPosition>,
 }
 
@@ -150,11 +150,10 @@ impl Ctx<'_> {
         }
     }
 
-    /// Runs a command, and logs it if it has changed something. Batches call it for their commands, and scripts for
-    /// those that they call.
+    /// Runs a command, and logs it if it changed any data. Both batches and scripts run their commands this way.
     ///
     /// # Errors
-    /// The errors of the command. Then nothing is logged, and the caller undoes the command.
+    /// Returns the command's error. Nothing is logged in that case, and the caller must roll the command back.
     #[inline]
     pub(in crate::command::db) fn run(
         &mut self,
@@ -184,7 +183,7 @@ impl Ctx<'_> {
         let result = run(self, args, out).map_err(|failure| self.work.collected.explain(spec.name, failure));
         let result = self.settle_memory(result, out.len().saturating_sub(reply_start));
 
-        // The commands that a script calls have counted its changes already.
+        // Avoid double counting: a script's changes were already counted by the commands it called.
         let changed = self.work.changed;
         if changed && result.is_ok() && self.work.output.tally.changed == counted_before {
             self.work.output.tally.changed += changes(spec.name, args, &out.bytes()[reply_start..]);
@@ -200,11 +199,11 @@ impl Ctx<'_> {
         result
     }
 
-    /// Returns the error of a command that writes, if it is refused.
+    /// Returns the error with which to reject a write command, if any.
     #[cold]
     fn write_rejection(&self, spec: &Spec) -> Option<Failure> {
         let lacks_space = match self.work.refusal {
-            // Once a script has changed something, finish it.
+            // A script that has already written must run to completion.
             Refusal::LacksSpace | Refusal::LacksSpaceForScripts if self.is_called => !self.work.changed,
             Refusal::LacksSpace => true,
             refusal => return refusal.failure(),
@@ -212,7 +211,7 @@ impl Ctx<'_> {
         (lacks_space && spec.has(DENYOOM)).then(|| self.shared.space_refusal())
     }
 
-    /// Logs a command as it arrived, if it has changed something and has not replaced its entry.
+    /// Logs a command verbatim if it changed data and did not log a replacement.
     fn log_if_changed(&mut self, changed: bool, spec: &Spec, args: &[&[u8]]) {
         let logged = &mut self.work.logged;
         if changed && !logged.replaced && spec.has(WRITE) {

@@ -38,10 +38,10 @@ pub struct DatabaseSnapshot {
     pub(in crate::command) export_guard: ExportGuard,
 }
 
-/// Receives a key, and may read it.
+/// A callback that receives a key and a context for reading it.
 pub type VisitKeyOf<'v> = dyn FnMut(&mut Ctx<'_>, &[u8]) -> Outcome + 'v;
 
-/// Issues numbers for data that is never written.
+/// Batch services for snapshot readers, whose changes never reach the store.
 pub(in crate::command::db) struct SnapshotServices {
     next_number: AtomicU64,
     limits: Limits,
@@ -82,7 +82,7 @@ impl BatchServices for SnapshotServices {
 }
 
 impl DatabaseSnapshot {
-    /// Takes a snapshot of `databases`. The caller holds the lock of their layout, `state`.
+    /// Takes a snapshot of `databases`. The caller must hold the layout lock that guards `state`.
     pub(in crate::command::db) fn take<E: Env>(
         databases: &Databases<E>,
         state: &State,
@@ -105,7 +105,7 @@ impl DatabaseSnapshot {
         })
     }
 
-    /// Reads the databases of a store whose features were checked.
+    /// Reads the databases in `store`. The caller must have checked that its format features are supported.
     pub(in crate::command) fn read(store: Arc<dyn Store>, now_ms: u64) -> Result<DatabaseSnapshot> {
         let layout = match store.get(LAYOUT_KEY)? {
             Some(bytes) => Layout::decode(&bytes).ok_or_else(|| damaged("malformed database layout"))?,
@@ -136,8 +136,7 @@ impl DatabaseSnapshot {
         self.state.dbs.iter().map(|db| db.counts())
     }
 
-    /// Returns the position of the data in a replication stream, and the history of that stream; `None` if the data
-    /// belongs to none.
+    /// Returns the snapshot's replication position and history, or `None` if it is not part of a stream.
     ///
     /// # Errors
     /// The store fails.
@@ -145,7 +144,7 @@ impl DatabaseSnapshot {
         stream_state(&*self.store)
     }
 
-    /// Returns whether any field of a hash has an expiry.
+    /// Returns whether any hash field has an expiry.
     ///
     /// # Errors
     /// The store fails.

@@ -20,9 +20,9 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Small in tests, so that companions get evicted.
+/// The cache capacity. Tests use a small one to exercise eviction.
 const BYTES_MAX: u64 = if cfg!(test) { 4 << 10 } else { 64 << 20 };
-/// The memory of a cached companion in the two maps.
+/// The map overhead per cached companion.
 const ENTRY_BYTES: usize = 96;
 
 /// Cached state derived from a collection, such as the elements at both ends of a list.
@@ -50,7 +50,7 @@ impl CompanionShare {
     }
 }
 
-/// The companions of one batch, by the id of the collection.
+/// The companions that a batch has taken, keyed by collection id.
 #[derive(Debug, Default)]
 pub(in crate::command::db) struct BatchCompanions {
     companions: Map<u64, Box<dyn Companion>>,
@@ -63,7 +63,7 @@ impl BatchCompanions {
         self.changed.clear();
     }
 
-    /// Lists each changed companion once.
+    /// Deduplicates the list of changed companions.
     pub(in crate::command::db) fn compact(&mut self) {
         self.changed.sort_unstable();
         self.changed.dedup();
@@ -100,11 +100,11 @@ impl BatchCompanions {
     }
 }
 
-/// The companions that no batch has taken, in the order of their last use.
+/// The companions not in use by any batch, in LRU order.
 #[derive(Default)]
 struct IdleCompanions {
     companions: Map<u64, (u64, Box<dyn Companion>)>,
-    /// Maps the time of the last use to the id.
+    /// Collection ids, keyed by last access time.
     order: BTreeMap<u64, u64>,
     clock: u64,
     bytes: usize,
@@ -190,7 +190,7 @@ impl<E: Env> CollectionCache<E> {
         self.share.held_bytes.fetch_sub(removed.reported_bytes, Ordering::Relaxed);
     }
 
-    /// Sets the limit for all groups together, and evicts companions of this one while that is exceeded.
+    /// Sets the limit shared by all groups, and evicts from this cache while the total exceeds it.
     pub(in crate::command::db) fn limit_share(&self, bytes_max: Option<usize>) {
         self.share.bytes_max.store(bytes_max.unwrap_or(0), Ordering::Relaxed);
         if self.share.is_exceeded() {

@@ -16,7 +16,7 @@ const SLOTS: usize = 1 << 16;
 
 /// Last access times in Unix seconds, indexed by key hash.
 pub(in crate::command::db) struct LastUses {
-    /// The first use of any key.
+    /// When any key was first accessed.
     first: AtomicU32,
     last: Box<[AtomicU32]>,
     /// The packed settings of an LFU policy, or 0 for other policies.
@@ -50,7 +50,7 @@ impl LastUses {
         unpack(self.lfu.load(Ordering::Relaxed))
     }
 
-    /// Allocates the sketch, unless it exists.
+    /// Allocates the sketch if it does not exist yet.
     pub(in crate::command::db) fn enable_sketch(&self, bytes: usize) {
         self.sketch.get_or_init(|| AccessSketch::new(bytes));
     }
@@ -84,7 +84,7 @@ impl LastUses {
         }
     }
 
-    /// Returns the seconds since the last use of a key, or at most since the first use of any key.
+    /// Returns a key's idle time, capped at the time since any key was first accessed.
     pub(super) fn idle_seconds(&self, hash: u64, now_ms: u64) -> u32 {
         let now = (now_ms / 1000) as u32;
         let last = self.last[hash as usize % SLOTS].load(Ordering::Relaxed);

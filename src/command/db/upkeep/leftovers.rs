@@ -14,7 +14,7 @@ use crate::env::{Env, Mutex};
 use crate::lsm::WriteBatch;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// An epoch of an unfinished load.
+/// An epoch left behind by an unfinished load.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct LeftoverEpoch {
     opening: u64,
@@ -39,7 +39,7 @@ impl<E: Env> Leftovers<E> {
         }
     }
 
-    /// Deletes the data of an unfinished load: now, or by maintenance if the store refuses that.
+    /// Deletes an unfinished load's data. If the write fails, maintenance retries it later.
     pub(in crate::command::db) fn discard_load(
         &self,
         databases: &Databases<E>,
@@ -58,7 +58,7 @@ impl<E: Env> Leftovers<E> {
         self.epochs.lock().contains(&LeftoverEpoch { opening, epoch })
     }
 
-    /// Tries again to delete the data of unfinished loads. A failure was logged when the load ended.
+    /// Retries deleting unfinished loads. Errors are ignored because `discard_load` already logged the first one.
     pub(super) fn delete_loads(&self, databases: &Databases<E>) {
         let has_epochs = self.has_epochs.swap(false, Ordering::AcqRel);
         if !has_epochs {
@@ -80,7 +80,7 @@ impl<E: Env> Leftovers<E> {
         self.may_have_copy_markers.store(true, Ordering::Release);
     }
 
-    /// Deletes the elements of copies that no batch has completed. After a failure the next call tries again.
+    /// Deletes the elements of abandoned copies. If this fails, the next call retries.
     pub(super) fn delete_copies(&self, databases: &Databases<E>, plan: &mut Plan) -> Result<()> {
         let may_have_markers = self.may_have_copy_markers.swap(false, Ordering::AcqRel);
         if !may_have_markers {
@@ -95,7 +95,7 @@ impl<E: Env> Leftovers<E> {
     }
 }
 
-/// Writes data of a load, unless the databases were reopened since it began.
+/// Writes a batch for a load. Fails if the databases have been reopened since the load started.
 pub(in crate::command::db) fn write_in_opening<E: Env>(
     databases: &Databases<E>,
     opening: u64,

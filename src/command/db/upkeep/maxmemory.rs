@@ -37,7 +37,7 @@ use crate::planted;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The size of the pool of candidates for eviction.
+/// The capacity of the eviction candidate pool.
 const POOL_MAX: usize = 16;
 /// Maximum number of keys evicted per batch.
 pub(super) const GROUP_MAX: u64 = 64;
@@ -53,7 +53,7 @@ pub(in crate::command::db) struct Evictor<E: Env> {
     store: Arc<dyn Store>,
     /// The limit in bytes, 0 for none.
     limit: AtomicU64,
-    /// Bytes of buffers and scripts.
+    /// Memory used by buffers and scripts.
     overhead_bytes: AtomicU64,
     settings: Mutex<E, MaxMemory>,
     pool: Mutex<E, Pool>,
@@ -65,16 +65,16 @@ pub(in crate::command::db) struct Evictor<E: Env> {
 pub enum Eviction {
     /// There is enough memory.
     Enough,
-    /// Keys were evicted, but freeing enough memory would take one call too long.
+    /// Keys were evicted, but the call stopped early to bound its latency.
     Some,
-    /// There is no memory: the policy evicts no keys, or none is left.
+    /// Memory cannot be freed, because the policy forbids eviction or no evictable key remains.
     Nothing,
 }
 
 /// A candidate for eviction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Candidate {
-    /// Its rank among the candidates.
+    /// The eviction priority. Higher ranks are evicted first.
     pub(super) rank: u32,
     pub(super) db: usize,
     pub(super) key: Vec<u8>,
@@ -122,7 +122,7 @@ impl<E: Env> Evictor<E> {
         }
 
         *self.settings.lock() = settings;
-        // The ranks of the candidates may come from another policy.
+        // Discard the candidates, which may have been ranked under a different policy.
         *self.pool.lock() = Pool::default();
         self.limit.store(settings.bytes, Ordering::Relaxed);
     }
@@ -166,15 +166,15 @@ impl<E: Env> Evictor<E> {
         held + self.bytes_beside()
     }
 
-    /// Returns whether `additional` more bytes are within the limit.
+    /// Returns whether `additional` bytes would fit within the limit.
     #[inline]
     pub(in crate::command::db) fn fits(&self, additional: u64) -> bool {
         let Some(limit) = self.limit() else { return true };
         self.counted_bytes().saturating_add(additional) <= limit
     }
 
-    /// Evicts keys until `additional` more bytes are within the limit, or slightly more than `bytes_max` are freed. Blocks
-    /// if all candidates are locked.
+    /// Evicts keys until `additional` bytes fit within the limit, or slightly more than `bytes_max` have been freed.
+    /// Blocks if all candidates are locked.
     pub(in crate::command::db) fn evict(
         &self,
         databases: &Databases<E>,
@@ -218,7 +218,7 @@ impl<E: Env> Evictor<E> {
         if databases.following.has_master() || self.fits(additional) {
             return Ok(Some(Eviction::Enough));
         }
-        // No eviction makes room for a request that exceeds the limit alone.
+        // Eviction cannot help a request that exceeds the limit by itself.
         if additional > self.limit.load(Ordering::Relaxed) {
             return Ok(Some(Eviction::Nothing));
         }
@@ -262,7 +262,7 @@ impl<E: Env> Evictor<E> {
         (excess / average / 2 + 1).min(GROUP_MAX) as usize
     }
 
-    /// Chooses the next group of keys to make room for `additional` bytes; none if the policy evicts no keys.
+    /// Chooses the next keys to evict to make room for `additional` bytes. Returns none if the policy forbids eviction.
     fn choose(
         &self,
         databases: &Databases<E>,
@@ -381,8 +381,7 @@ pub(super) fn sample_database(dbs: &[(u32, u64)], seed: u64) -> Option<(usize, u
     None
 }
 
-/// Returns the key that an `entry` of the expiry index lists, with the touch of its record. `raw` is a scratch buffer
-/// for a store key.
+/// Resolves an expiry index `entry` to its key and that key's access metadata. `raw` is a scratch buffer.
 fn expiring_key<'e>(memory: &dyn InMemory, epoch: u32, entry: &'e [u8], raw: &mut Vec<u8>) -> Option<(&'e [u8], u32)> {
     let (_, position, key) = records::parse_expiry_key(entry)?;
     raw.clear();
@@ -390,7 +389,7 @@ fn expiring_key<'e>(memory: &dyn InMemory, epoch: u32, entry: &'e [u8], raw: &mu
     Some((key, memory.touch_of(raw)?))
 }
 
-/// Plans the locks of the chosen keys.
+/// Returns a plan that locks the chosen keys.
 pub(super) fn plan_of(chosen: &[Candidate]) -> Plan {
     let mut plan = Plan::new();
     for candidate in chosen {
@@ -399,7 +398,7 @@ pub(super) fn plan_of(chosen: &[Candidate]) -> Plan {
     plan
 }
 
-/// Evicts the chosen keys, except for those used or changed since. Returns their number.
+/// Evicts the chosen keys, skipping any accessed or changed since they were sampled. Returns the number evicted.
 fn evict_chosen<E: Env>(
     batch: Batch<'_, E>,
     policy: Policy,
@@ -441,7 +440,7 @@ pub(super) fn evict_if<E: Env>(
         ctx.also_propagate(&[b"DEL", key]);
     }
 
-    // A consumer blocked on the key gets an error when the key is gone.
+    // Stream consumers blocked on an evicted key must be woken with an error.
     batch.serve(0);
     batch.commit_and_notify(notify).map_err(|failure| failure.error().clone())?;
     databases.stats().evicted_keys.fetch_add(evicted, Ordering::Relaxed);
@@ -464,7 +463,7 @@ impl<E: Env> Batch<'_, E> {
         !self.is_limited || !spec.has(DENYOOM) || self.databases.evictor.fits(self.taken + bytes_of(args))
     }
 
-    /// Counts the arguments of an admitted request.
+    /// Charges an admitted request's arguments against the memory limit.
     pub(in crate::command::db) fn charge_memory(&mut self, args: &[&[u8]]) {
         self.taken += bytes_of(args);
     }
@@ -482,7 +481,7 @@ impl Ctx<'_> {
         self.is_full
     }
 
-    /// Exempts the commands that the running one calls from the memory limit.
+    /// Exempts nested commands from the memory limit.
     pub fn admit_all(&mut self) {
         self.is_full = false;
     }

@@ -26,7 +26,7 @@ use std::any::Any;
 
 pub(super) type UpkeepOf = fn(Kind) -> &'static Upkeep;
 
-/// Receives the description of an error.
+/// A callback that receives a description of each inconsistency.
 pub(in crate::command) type Report<'r> = dyn FnMut(String) + 'r;
 
 type Put = fn(&mut Ctx<'_>, key: &[u8], Header, payload: &[&[u8]]) -> Outcome;
@@ -36,21 +36,20 @@ type Gather = fn(&Ctx<'_>, id: u64, size: u64, payload: &[u8]) -> Result<Option<
 pub(in crate::command) struct Upkeep {
     /// The format feature that this type requires, if early releases do not support it.
     pub(in crate::command) feature: Option<Feature>,
-    /// Writes a record, whose payload may be too long to stay in it.
+    /// Writes a record, whose payload may be too large to store inline.
     pub(in crate::command) put: Put,
-    /// Writes a record with a long payload whose expiry or name changes. It may move the payload to elements, so that
-    /// the next such change writes little.
+    /// Rewrites a large record when its expiry or name changes. May move the payload to elements, which makes the next
+    /// such change cheap.
     pub(in crate::command) put_apart: fn(&mut Ctx<'_>, key: &[u8], Header, payload: Vec<u8>) -> Outcome,
-    /// Reverses [`put_apart`](Self::put_apart): returns the payload for a record that is not split; `None` if the value
-    /// is too large for that.
+    /// Reverses [`put_apart`](Self::put_apart). Returns the inline payload, or `None` if the value is too large.
     pub(in crate::command) gather: Gather,
     /// Deletes the elements of a value that is removed or replaced.
     pub(in crate::command) delete_elements: fn(&mut Ctx<'_>, id: u64, size: u64) -> Outcome,
-    /// Deletes the elements of a value that has expired. It reads none of them.
+    /// Deletes an expired value's elements without reading them.
     pub(in crate::command) delete_expired: fn(&mut Ctx<'_>, id: u64, size: u64),
-    /// Removes up to `limit` expired fields. Returns their number.
+    /// Removes up to `limit` expired fields. Returns the number removed.
     pub(in crate::command) remove_due_fields: fn(&mut Ctx<'_>, key: &[u8], limit: usize) -> Result<usize, Failure>,
-    /// Reports the broken invariants of a value.
+    /// Reports any invariants that a value violates.
     pub(in crate::command) check: fn(&StoredValue<'_>, &mut Report<'_>) -> Result<()>,
 }
 
@@ -98,7 +97,7 @@ impl StoredValue<'_> {
         Ok(())
     }
 
-    /// Checks that the record counts the elements of part 1.
+    /// Checks that the size in the record matches the number of elements in part 1.
     pub(in crate::command) fn check_count(&self, report: &mut Report<'_>) -> Result<()> {
         let mut count = 0;
         self.visit_elements(|raw, _| {

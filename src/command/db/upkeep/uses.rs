@@ -13,7 +13,7 @@ use crate::persistence::value::KeyUse;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The LFU flag in the packed settings. Below it lie 31 bits of the log factor, and 32 of the decay time.
+/// The top bit of the packed LFU settings. It is followed by a 31-bit log factor and a 32-bit decay time.
 const LFU_FLAG: u64 = 1 << 63;
 const LOG_FACTOR_SHIFT: u32 = 32;
 const LOG_FACTOR_MAX: u32 = i32::MAX as u32;
@@ -35,7 +35,7 @@ impl UseTracker {
         UseTracker { store, on_disk, frequency: AtomicU64::new(0), latest_seconds: AtomicU64::new(0) }
     }
 
-    /// Selects the kind of touch that the policy needs.
+    /// Selects access time or frequency tracking, depending on the policy.
     pub(super) fn configure(&self, settings: &MaxMemory) {
         let is_lfu = settings.policy.by == By::Frequency;
         if let Some(last_uses) = &self.on_disk {
@@ -52,8 +52,8 @@ impl UseTracker {
         self.on_disk.as_ref()
     }
 
-    /// Returns how a use at `now_ms` updates touches, if the store has them. Time 0 means that a log is loading, which
-    /// uses no keys.
+    /// Returns the touch codec for an access at `now_ms`, if the store keeps touches. A time of 0 indicates log replay,
+    /// which does not count as an access.
     #[inline]
     pub(in crate::command::db) fn at(&self, now_ms: u64) -> Option<Uses> {
         if self.on_disk.is_some() || now_ms == 0 {
@@ -63,8 +63,8 @@ impl UseTracker {
         Some(Uses::new(now_ms, frequency))
     }
 
-    /// As [`at`](Self::at). Snapshots and loads that have no timestamp use the time of the last write or maintenance
-    /// round.
+    /// Like [`at`](Self::at), but falls back to the time of the last write or maintenance round, for snapshots and
+    /// loads that have no timestamp.
     pub(super) fn at_or_latest(&self, now_ms: u64) -> Option<Uses> {
         let latest_ms = self.latest_seconds.load(Ordering::Relaxed) * 1000;
         self.at(now_ms.max(latest_ms))
@@ -125,7 +125,7 @@ impl Ctx<'_> {
         Ok(raw)
     }
 
-    /// Returns the touch of a key; `None` if the key is not in the store, or the store keeps none.
+    /// Returns a key's touch, or `None` if the key is not stored or the store keeps no touches.
     pub(super) fn touch(&mut self, key: &[u8]) -> Result<Option<u32>, Failure> {
         let raw = self.record_key(key)?;
         Ok(self.store.in_memory().and_then(|memory| memory.touch_of(&raw)))
@@ -166,7 +166,7 @@ impl Ctx<'_> {
         self.shared.last_uses().is_some_and(|uses| uses.lfu().is_some() && uses.sketch_bytes() == 0)
     }
 
-    /// Returns the seconds since the last use of a key; `None` if the policy tracks its frequency.
+    /// Returns a key's idle time, or `None` if the policy tracks frequency instead.
     ///
     /// # Errors
     /// The key is locked.
@@ -176,7 +176,7 @@ impl Ctx<'_> {
             return Ok(uses.idle_seconds(touch.unwrap_or(uses.first())));
         }
 
-        // The lookup of the touch has left the hash of the key in the memo.
+        // The call to `touch` above memoized the key's hash.
         let Some(last_uses) = self.shared.last_uses() else { return Ok(Some(0)) };
         Ok(Some(last_uses.idle_seconds(self.work.memo.hash, self.now_ms)))
     }

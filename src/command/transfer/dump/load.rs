@@ -21,9 +21,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The size at which collected data is written to the store.
+/// Buffered data is written to the store once it reaches this size.
 const BATCH_BYTES: usize = if cfg!(test) { 1 << 10 } else { 4 << 20 };
-/// The write batch size in a running cluster. A node applies a batch at once, and sends no heartbeats meanwhile.
+/// The write batch size in a running cluster. It is small because a node sends no heartbeats while applying a batch.
 const REPLICATED_BATCH_BYTES: usize = 128 << 10;
 
 /// Minimum file size for reading on a separate thread.
@@ -41,51 +41,51 @@ pub struct Loaded {
     pub expired: u64,
 }
 
-/// Tells how the data of a load relates to a replication stream.
+/// How the loaded data relates to a replication stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Origin {
     /// The data will not belong to any stream.
     Detached,
     /// The data continues the stream recorded in the file, if any.
     File,
-    /// It comes from a master.
+    /// The data comes from a master.
     Master,
 }
 
 /// The state of a load.
 struct Loader<'d, E: Env> {
-    /// One for each group of slots, unless its keys are skipped. There is one group outside a cluster.
+    /// One load per slot group, or `None` if the group is skipped. A standalone server has a single group.
     parts: Vec<Option<Loading<'d, E>>>,
-    /// The number of databases of each group.
+    /// The number of databases per group.
     count: usize,
     origin: Origin,
     now_ms: u64,
-    /// The current key, with its part and its database, unless it is skipped.
+    /// The current key's group, database, name and value builder; `None` if the key is skipped.
     key: Option<(usize, usize, Vec<u8>, ValueBuilder)>,
     /// That key's idle time or access frequency.
     used: KeyUse,
-    /// Bytes since the last write, and the number at which the next one is due.
+    /// Bytes buffered since the last write. They are flushed on reaching `batch_bytes`.
     gathered: usize,
     batch_bytes: usize,
     loaded: Loaded,
-    /// The position in a replication stream that the file names, and the id of that stream.
+    /// The replication position recorded in the file. `stream` is the matching replication id.
     position: StreamPosition,
     stream: Option<ReplicationId>,
-    /// The number of keys of the current database, if the file says it.
+    /// The current database's key count, if the file declares it.
     keys: u64,
-    /// The keys so far, by database.
+    /// Per-database filters for detecting duplicate keys.
     seen: BTreeMap<u64, SeenKeys>,
     /// How many more keys the filters in `seen` may be sized for, at one byte each.
     seen_keys_left: u64,
     /// The number of keys that the file announces.
     announced: u64,
-    /// The number of keys that are skipped, for their group or their type.
+    /// The number of keys skipped because of their group or type.
     skipped: u64,
     /// `None` if all groups are skipped.
     settings: Option<&'d ModuleSettings>,
     /// The number of keys that are left out, by type.
     left_out: BTreeMap<ForeignType, u64>,
-    /// Whether the file names Redis 8 or later as its writer.
+    /// Whether the file was written by Redis 8 or later.
     is_from_redis_8: bool,
     /// The master's function libraries when there are several groups, since they belong to no group.
     shared_libraries: Vec<Vec<u8>>,
@@ -144,7 +144,7 @@ pub fn load_parts<'d, E: Env>(
     })
 }
 
-/// As [`load_parts`], with the keys that `read` passes on.
+/// Like [`load_parts`], but loads the keys that `read` produces.
 pub(crate) fn load_from<'d, E: Env>(
     groups: impl IntoIterator<Item = &'d Databases<E>>,
     context: Context,
@@ -157,8 +157,8 @@ pub(crate) fn load_from<'d, E: Env>(
     Ok(loaded)
 }
 
-/// Like [`load`], for a server that already has clients, so the data ends up belonging to no stream. Checks `should_commit`
-/// under exclusive access, and if it is false, leaves the databases unchanged and returns `None`.
+/// Like [`load`], for a server that already has clients, so the data ends up belonging to no stream. Calls
+/// `should_commit` under exclusive access. If it returns false, leaves the databases unchanged and returns `None`.
 ///
 /// # Errors
 /// Same as [`load`].
@@ -226,15 +226,15 @@ pub fn load_front<E: Env>(env: &E, databases: &Databases<E>, path: &Path, contex
     load_base(env, databases, path, context).map(|base| base.end)
 }
 
-/// The snapshot with which a log begins.
+/// The snapshot at the start of a command log.
 pub(in crate::command) struct LoadedBase {
-    /// The offset of its end.
+    /// The file offset at which the snapshot ends.
     pub(in crate::command) end: u64,
-    /// Whether it names Redis 8 or later as its writer.
+    /// Whether the snapshot was written by Redis 8 or later.
     pub(in crate::command) is_from_redis_8: bool,
 }
 
-/// As [`load_front`].
+/// Like [`load_front`], but also reports whether Redis 8 or later wrote the snapshot.
 pub(in crate::command) fn load_base<E: Env>(
     env: &E,
     databases: &Databases<E>,
@@ -252,7 +252,7 @@ pub(in crate::command) fn load_base<E: Env>(
     Ok(base)
 }
 
-/// A snapshot from a master that was read completely, and has not replaced the databases yet.
+/// A master's snapshot that has been fully received but not yet installed.
 pub struct Received<'d, E: Env>(Loader<'d, E>);
 
 /// Loads a snapshot alongside each slot group's current databases, skipping keys of groups that have none. `read`
@@ -287,8 +287,8 @@ impl<E: Env> Received<'_, E> {
         (self.0.parts.len() > 1).then_some(&self.0.shared_libraries)
     }
 
-    /// Replaces the databases of a group, unless `term` is over. `offset` is the position of the data in the stream of
-    /// `history`. Returns whether it did.
+    /// Installs a group's databases at replication `offset` in `history`, unless `term` has ended. Returns whether they
+    /// were installed.
     ///
     /// # Errors
     /// The store fails. The databases are then unchanged.
@@ -304,7 +304,8 @@ impl<E: Env> Received<'_, E> {
 
 impl<'d, E: Env> Loader<'d, E> {
     fn begin(groups: impl IntoIterator<Item = Option<&'d Databases<E>>>, context: Context) -> Result<Loader<'d, E>> {
-        let begin = |databases: Option<&'d Databases<E>>| databases.map(|of| of.begin_loading(context)).transpose();
+        let begin =
+            |databases: Option<&'d Databases<E>>| databases.map(|group| group.begin_loading(context)).transpose();
         let groups: Vec<_> = groups.into_iter().collect();
         let settings = groups.iter().flatten().next().map(|databases| databases.module_settings());
         let budget = groups.iter().flatten().find_map(|databases| databases.store().memory_budget());
@@ -358,7 +359,7 @@ impl<'d, E: Env> Loader<'d, E> {
         if self.parts.len() == 1 { 0 } else { part_of(slot(key), self.parts.len()) }
     }
 
-    /// Skips a key of a type that this server lacks, if the settings allow that.
+    /// Skips a key with an unsupported type, if the settings allow it.
     fn leave_out(&mut self, head: ModuleHead<'_>) -> PieceResult {
         let foreign = ForeignType::of_id(head.id).ok_or_else(|| head.refusal())?;
         if !self.settings.is_some_and(|settings| settings.leaves_out(foreign)) {
@@ -366,7 +367,7 @@ impl<'d, E: Env> Loader<'d, E> {
         }
 
         self.skipped += 1;
-        // Each node of a cluster counts the keys of its own slots.
+        // In a cluster, each node counts only the keys in slots that it owns.
         if self.parts[self.part_of(head.key)].is_some() {
             *self.left_out.entry(foreign).or_default() += 1;
         }
@@ -468,7 +469,7 @@ impl<E: Env> Content for Loader<'_, E> {
     fn about(&mut self, name: &[u8], value: &[u8]) -> PieceResult {
         let number = || parse_integer(value).and_then(|number| u64::try_from(number).ok());
         match name {
-            // It is -1 if the stream begins with a SELECT.
+            // The value is -1 if the stream begins with a SELECT.
             b"repl-stream-db" => self.position.database = number().and_then(|db| u32::try_from(db).ok()).unwrap_or(0),
             b"repl-offset" => self.position.offset = number().unwrap_or(0),
             b"repl-id" => self.stream = ReplicationId::parse(value),

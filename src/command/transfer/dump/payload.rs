@@ -27,7 +27,7 @@ pub(in crate::command) const COMMANDS: &[Command] = &[
         .categories(acl::DANGEROUS | acl::KEYSPACE).key_flags(&["OW update"]),
 ];
 
-/// A value that is being converted to a payload.
+/// Serializes a value into a `DUMP` payload.
 struct Payload {
     out: Vec<u8>,
     compresses: bool,
@@ -207,7 +207,7 @@ fn log_restored(ctx: &mut Ctx<'_>, key: &[u8], payload: &[u8], expiry: Option<u6
         return Ok(());
     }
 
-    // No payload with expiring fields suits both Redis and Valkey.
+    // Redis and Valkey encode expiring fields differently, so log commands instead of a payload.
     ctx.propagate_as(&[b"DEL", key]);
     hash::log_fields(ctx, key)?;
     if expiry.is_some() {
@@ -249,11 +249,18 @@ fn step(ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
     split.map_or(Ok(()), |(id, _)| ctx.step(key, id))
 }
 
-/// As [`restore_value`], for the value of a module. Type-specific errors are passed on to the client.
-fn restore_module_value(ctx: &mut Ctx<'_>, key: &[u8], payload: &[u8], mut builder: ValueBuilder) -> Result<bool, Failure> {
+/// Like [`restore_value`], but for a module type. Type-specific errors are returned to the client.
+fn restore_module_value(
+    ctx: &mut Ctx<'_>,
+    key: &[u8],
+    payload: &[u8],
+    mut builder: ValueBuilder,
+) -> Result<bool, Failure> {
     let mut outcome = Ok(());
     let read = rdb::read_module_payload(payload, &mut |field| {
-        outcome = builder.gather_field(field).and_then(|should_flush| if should_flush { builder.put(ctx, key) } else { Ok(()) });
+        outcome = builder
+            .gather_field(field)
+            .and_then(|should_flush| if should_flush { builder.put(ctx, key) } else { Ok(()) });
         outcome.clone().map_err(refusal)
     });
     outcome?;
@@ -261,7 +268,7 @@ fn restore_module_value(ctx: &mut Ctx<'_>, key: &[u8], payload: &[u8], mut build
     builder.end(ctx, key)
 }
 
-/// Converts the failure into an error for the reader of a file.
+/// Converts a command failure into an RDB reader error.
 pub(super) fn refusal(failure: Failure) -> PieceError {
     match failure {
         Failure::Store(error) => PieceError::Failed(error),

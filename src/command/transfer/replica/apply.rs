@@ -29,7 +29,7 @@ use crate::resp::{Limits, Parser};
 /// Maximum commands and bytes per batch. A transaction may exceed them.
 const BATCH_COMMANDS_MAX: u64 = 4096;
 const BATCH_BYTES_MAX: usize = 1 << 20;
-/// The longest command, and its longest argument.
+/// The maximum size of a command or a single argument.
 const COMMAND_BYTES_MAX: usize = 3 << 30;
 
 const SINGLE_GROUP_HINT: &str = "create the cluster with --cluster-groups 1";
@@ -38,7 +38,7 @@ const SINGLE_GROUP_HINT: &str = "create the cluster with --cluster-groups 1";
 pub struct StreamApplier<'d, E: Env> {
     parser: Parser,
     commands_max: usize,
-    /// Before this offset, each command or transaction is a batch of its own.
+    /// Before this offset, each command or transaction is applied in a separate batch.
     unbatched_until: u64,
     noop_copies: NoopCopyFilter,
     router: Router<'d, E>,
@@ -46,14 +46,14 @@ pub struct StreamApplier<'d, E: Env> {
 
 /// Passes commands to the followers of their groups.
 struct Router<'d, E: Env> {
-    /// By group: its follower, and the offset of its data when the connection began.
+    /// Each group's follower, with its replication offset at the time of connecting.
     followers: Vec<Option<(Follower<'d, E>, u64)>>,
     find: FindCommand,
     /// `None` without a target.
     settings: Option<&'d ModuleSettings>,
     /// The stream offset after the commands consumed so far.
     offset: u64,
-    /// With several groups: the database that the stream has selected, and whether it is within a transaction.
+    /// The database that the stream has selected. Like `is_in_transaction`, it is tracked only with several groups.
     database: u32,
     is_in_transaction: bool,
 }
@@ -112,13 +112,13 @@ impl<'d, E: Env> StreamApplier<'d, E> {
         self.router.followers.iter().flatten().any(|(follower, _)| follower.spare_bytes() <= 3 * unparsed_bytes)
     }
 
-    /// Returns whether the terms of all targets are over.
+    /// Returns whether every target's term has ended.
     pub fn is_over(&self) -> bool {
         self.router.followers.iter().all(Option::is_none)
     }
 
-    /// Takes whole commands from the front of `buffer`, at most those of a batch. Returns false if it needs more bytes.
-    /// Commands that are not about data go to `other`.
+    /// Consumes up to one batch of complete commands from `buffer`, passing non-data commands to `other`. Returns false
+    /// if more bytes are needed.
     ///
     /// # Errors
     /// A command is malformed or cannot be applied. The message names the command and the remedy.
@@ -168,8 +168,8 @@ impl<'d, E: Env> StreamApplier<'d, E> {
         !router.is_in_transaction && router.followers.iter().flatten().all(|(follower, _)| follower.may_commit())
     }
 
-    /// Writes one batch with the new position to each target. Calls `notify` with its group and its changes, under its
-    /// locks. A target whose term is over gets no further commands.
+    /// Commits one batch per target, including the new position. Calls `notify` with the group and the changes while
+    /// the batch holds its locks. Targets whose term has ended are dropped.
     ///
     /// # Errors
     /// The store fails. Each target has applied either all of its batch or none of it.
@@ -245,7 +245,7 @@ impl<'d, E: Env> Router<'d, E> {
         }
     }
 
-    /// Passes a data command to the groups of its keys.
+    /// Routes a data command to the groups that own its keys.
     fn route_by_keys(&mut self, spec: &Spec, args: &[&[u8]]) -> Result<(), String> {
         let name = spec.name;
         let mut groups = Vec::new();
@@ -260,9 +260,9 @@ impl<'d, E: Env> Router<'d, E> {
                 Ok(())
             }
             ("flushdb", ..) => Ok(()),
-            (_, 1.., _) | ("move" | "swapdb", ..) => {
-                Err(format!("'{name}' uses a database other than 0, which this cluster does not support; {SINGLE_GROUP_HINT}"))
-            }
+            (_, 1.., _) | ("move" | "swapdb", ..) => Err(format!(
+                "'{name}' uses a database other than 0, which this cluster does not support; {SINGLE_GROUP_HINT}"
+            )),
             (_, _, [group]) => self.route(*group, args),
             ("mset" | "msetnx", ..) => {
                 for to in &groups {
@@ -301,7 +301,8 @@ impl<'d, E: Env> Router<'d, E> {
         self.route(group, &args)
     }
 
-    /// Passes `MSETEX` to a group with its own keys. The master has checked the condition, on all keys.
+    /// Routes `MSETEX` with only the group's keys. Drops `NX` and `XX`, which the master already checked against all
+    /// keys.
     fn route_msetex(&mut self, group: usize, args: &[&[u8]]) -> Result<(), String> {
         let (pairs, options) = string::counted_pairs(args).map_err(|failure| failure.text().into_owned())?;
         let group_items: Vec<_> = pairs.iter().filter(|[key, _]| self.group_of(key) == group).copied().collect();

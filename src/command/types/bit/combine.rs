@@ -23,7 +23,7 @@ macro_rules! bytewise {
     };
 }
 
-/// Combines the result so far with the next string, starting at its byte `from`.
+/// Combines `result` with the bytes of `next` that start at offset `from`.
 fn combine(ctx: &Ctx<'_>, from: u64, result: &mut [u8], next: &Body<'_>, combine: Combine) -> Outcome {
     let mut at = 0;
     next.visit(ctx, from, from + result.len() as u64, &mut |part| {
@@ -44,9 +44,9 @@ enum BitOperation {
     /// Combines all strings in turn.
     All(Combine),
     Not,
-    /// Combines the union of the later strings with the first one.
+    /// Combines the first string with the union of the others.
     First(Combine),
-    /// Finds the bits that exactly one string has.
+    /// Keeps the bits that are set in exactly one string.
     One,
 }
 
@@ -70,7 +70,10 @@ impl BitOperation {
             BitOperation::First(_) if sources < 2 => "at least two source keys",
             _ => return Ok(operation),
         };
-        Err(Failure::Message(format!("ERR BITOP {} must be called with {requirement}.", String::from_utf8_lossy(&name))))
+        Err(Failure::Message(format!(
+            "ERR BITOP {} must be called with {requirement}.",
+            String::from_utf8_lossy(&name)
+        )))
     }
 
     /// Computes the bytes from offset `from` on into `result`, which must be zeroed.

@@ -46,7 +46,7 @@ struct Target<'a> {
 /// The parsed request.
 #[derive(Default)]
 struct Query<'a> {
-    /// The centre; `None` if it is a member of a missing set.
+    /// The centre; `None` if it was given as a member and the set does not exist.
     middle: Option<GeoPoint>,
     has_centre: bool,
     shape: Option<Shape>,
@@ -99,7 +99,12 @@ impl<'a> Query<'a> {
     }
 
     /// Parses the positional arguments. Returns the index of the first option.
-    fn parse_positional(&mut self, zset: Option<&Zset<'_, '_>>, kind: GeoCommand, args: &[&'a [u8]]) -> Result<usize, Failure> {
+    fn parse_positional(
+        &mut self,
+        zset: Option<&Zset<'_, '_>>,
+        kind: GeoCommand,
+        args: &[&'a [u8]],
+    ) -> Result<usize, Failure> {
         match kind {
             GeoCommand::Point { .. } => {
                 self.middle = Some(parse_point(args[2], args[3])?);
@@ -165,7 +170,7 @@ impl<'a> Query<'a> {
         Ok(())
     }
 
-    /// Refuses options that exclude each other; `command_name` is the command's name in the request.
+    /// Rejects conflicting or missing options. `command_name` is spelled as the client sent it.
     fn check(&self, kind: GeoCommand, command_name: &[u8]) -> Outcome {
         let command_name = String::from_utf8_lossy(command_name);
         let searches = kind.searches();

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 pub(super) const RECORD_BYTES_MAX: usize = 2 * LEAF_BYTES;
 /// Up to this many consecutive leaves are read with point lookups. Longer runs use a range scan.
 const SINGLE_READS_MAX: usize = 4;
-/// Up to this many elements are deleted one by one, and more as a range.
+/// Up to this many elements are deleted individually. Larger counts use a range delete.
 const SINGLE_DELETES_MAX: u32 = 64;
 
 pub(super) const UPKEEP: Upkeep = Upkeep {
@@ -81,7 +81,7 @@ impl Parts {
         text.filter(|text| text.len() == leaf.summary.bytes).ok_or_else(malformed)
     }
 
-    /// Appends the texts of leaves with consecutive numbers.
+    /// Appends the text of consecutively numbered leaves to `out`.
     fn read_run(self, ctx: &Ctx<'_>, run: &[Link], out: &mut Vec<u8>) -> Outcome {
         if run.len() <= SINGLE_READS_MAX {
             for leaf in run {
@@ -101,7 +101,7 @@ impl Parts {
         Ok(())
     }
 
-    /// Sets an element, or removes it.
+    /// Writes an element, or deletes it if `content` is `None`.
     pub(super) fn set(self, ctx: &mut Ctx<'_>, number: u32, content: Option<impl AsRef<[u8]> + Into<Vec<u8>>>) {
         let raw = self.key(ctx, number);
         ctx.set_element(&raw, content);
@@ -184,7 +184,7 @@ pub(super) fn load(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Option<Vec<u8>>, Fai
     }
 }
 
-/// Sets a key to a compact text. The key keeps its expiry.
+/// Stores compact JSON text at `key`, preserving the key's expiry.
 pub(super) fn put(ctx: &mut Ctx<'_>, key: &[u8], text: &[u8]) -> Outcome {
     let (expiry, old_parts) = match ctx.get(key)? {
         Some(old) if old.header().kind != Kind::Json => return Err(Failure::WRONG_TYPE),
@@ -242,7 +242,7 @@ pub(super) fn put(ctx: &mut Ctx<'_>, key: &[u8], text: &[u8]) -> Outcome {
     parts.put_record(ctx, key, expiry, &pages)
 }
 
-/// Returns the bytes of a document's text outside its record.
+/// Returns how many bytes of a document are stored outside its record.
 pub(super) fn element_bytes(ctx: &mut Ctx<'_>, query: SizeQuery<'_>) -> Result<u64, Failure> {
     let has_leaves = ctx.get(query.key)?.is_some_and(|object| Parts::of(object.header(), object.payload()).is_some());
     if !has_leaves {
@@ -266,7 +266,7 @@ fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Checks that the links reach each element once and summarize it, and that the leaves make compact text.
+/// Checks that each element has exactly one link with a correct summary, and that the leaves form compact JSON.
 fn check_leaves(links: &[u8], mut elements: BTreeMap<u32, Bytes>) -> Result<(), &'static str> {
     let pages = Link::decode_all(&Bytes::copy_from_slice(links)).ok_or("a record with malformed links")?;
     let mut text = Vec::new();

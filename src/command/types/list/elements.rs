@@ -130,12 +130,12 @@ fn ltrim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
 /// Options of `LPOS`.
 struct LposOptions {
-    /// The number of matches to skip, and the end to begin at.
+    /// The number of matches to skip.
     skip: u64,
     from: End,
-    /// The number of matches to return, 0 for all; without it the reply is a single number.
+    /// The number of matches to return, or 0 for all. If `None`, the reply is a single index instead of an array.
     count: Option<u64>,
-    /// The number of elements to compare, 0 for all.
+    /// The maximum number of elements to compare, or 0 for no limit.
     limit: u64,
 }
 
@@ -162,7 +162,7 @@ impl LposOptions {
         Ok(search)
     }
 
-    /// Lists the requested indexes.
+    /// Returns the indexes of the matching elements.
     fn run(&self, ctx: &Ctx<'_>, list: &List<'_>, needle: &[u8]) -> Result<Vec<u64>, Failure> {
         let len = list.len();
         let mut found = Vec::new();

@@ -97,7 +97,7 @@ fn pop(ctx: &mut Ctx<'_>, end: End, args: &[&[u8]], out: &mut Encoder) -> Outcom
     if taken == 0 { Ok(()) } else { take(ctx, args[1], list, end, taken, out) }
 }
 
-/// Replies with elements from an end, and removes them. The list must not be empty.
+/// Pops `count` elements from `end` and replies with them. The list must not be empty.
 pub(super) fn take(
     ctx: &mut Ctx<'_>,
     key: &[u8],
@@ -127,8 +127,8 @@ fn rpoplpush(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     Ok(())
 }
 
-/// Moves an element from an end of one list to an end of another, or of the same, and replies with it. Returns false
-/// without a reply if there is none.
+/// Pops an element from one list, pushes it onto another or the same list, and replies with it. Returns false without
+/// replying if the source does not exist.
 pub(super) fn transfer(
     ctx: &mut Ctx<'_>,
     from: (&[u8], End),

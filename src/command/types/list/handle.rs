@@ -113,7 +113,7 @@ impl<'k> List<'k> {
 
     // --- reading ---
 
-    /// Visits elements starting at an existing index until `visit_item` breaks, in reverse if `from` is the right end.
+    /// Visits elements from an existing index until `visit_item` breaks, in reverse if `from` is the right end.
     ///
     /// # Errors
     /// Any storage error.
@@ -139,7 +139,7 @@ impl<'k> List<'k> {
         }
     }
 
-    /// Visits `count` elements from an index on, which must all exist.
+    /// Visits `count` elements starting at `index`. The range must be in bounds.
     ///
     /// # Errors
     /// Any storage error.
@@ -189,7 +189,7 @@ impl<'k> List<'k> {
         Ok((!is_complete).then_some(cursor))
     }
 
-    /// Replies with `count` elements from an index on, which must all exist.
+    /// Replies with `count` elements starting at `index`. The range must be in bounds.
     pub(super) fn reply_range(&self, ctx: &mut Ctx<'_>, index: u64, count: u64, out: &mut Encoder) -> Outcome {
         let rest = self.range_again(ctx, index, count, &mut |item| out.bulk(item))?;
         reply_rest(ctx, rest, out)
@@ -251,7 +251,7 @@ impl<'k> List<'k> {
 
     // --- changing ---
 
-    /// Adds elements at an end, one after the other.
+    /// Pushes each of `items` onto `end`, in order.
     ///
     /// # Errors
     /// Any storage error.
@@ -307,7 +307,13 @@ impl<'k> List<'k> {
     ///
     /// # Errors
     /// Any storage error.
-    pub(super) fn pop(&mut self, ctx: &mut Ctx<'_>, end: End, count: u64, visit_item: &mut dyn FnMut(&[u8])) -> Outcome {
+    pub(super) fn pop(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        end: End,
+        count: u64,
+        visit_item: &mut dyn FnMut(&[u8]),
+    ) -> Outcome {
         let index = if end == End::Left { 0 } else { self.len() - 1 };
         let mut weight = self.weight;
         let mut visit_item = |item: &[u8]| {
@@ -410,7 +416,7 @@ impl<'k> List<'k> {
         }
     }
 
-    /// Inserts an element beside the one at `pivot`: before it, or after it if `side` is the right.
+    /// Inserts an element on the given `side` of the one at index `pivot`.
     ///
     /// # Errors
     /// Any storage error.
@@ -540,8 +546,8 @@ impl<'k> List<'k> {
         Ok(())
     }
 
-    /// Rewrites a split list with the elements that `should_keep` accepts, given their indexes. The list is packed if it is
-    /// small. The old elements are deleted with their id.
+    /// Rewrites a split list, retaining the elements that `should_keep` accepts, and packs it if it is small enough.
+    /// The old elements are deleted along with their collection id.
     fn rewrite(&mut self, ctx: &mut Ctx<'_>, should_keep: impl Fn(u64, &[u8]) -> bool) -> Outcome {
         let Repr::Split(span) = &self.repr else { unreachable!("only split lists are rewritten") };
         let mut cursor = span.cursor(ctx, 0, span.len, End::Left)?;
@@ -583,7 +589,7 @@ fn offset(packed: &PackedItems, index: u64) -> Result<usize, Failure> {
     Ok(items.position())
 }
 
-/// Returns an element as an item of a packed list.
+/// Encodes an element for a packed list.
 fn encode_item(element: &[u8]) -> Vec<u8> {
     let mut item = Vec::with_capacity(element.len() + 2);
     packed::put(&mut item, element);

@@ -32,7 +32,7 @@ impl End {
     }
 }
 
-/// Visits an element: its location, and its bytes.
+/// A callback that receives each element's position and bytes.
 pub(super) type OnElement<'a> = &'a mut dyn FnMut(ElementPosition, &[u8]) -> ControlFlow<()>;
 
 /// The range of positions that a split list's elements occupy.
@@ -43,7 +43,7 @@ pub(super) struct Span {
     pub(super) first: u64,
     /// Less than `first` if there are no elements.
     pub(super) last: u64,
-    /// Stretches with a stored count.
+    /// The number of uneven stretches, each of which has a stored count.
     pub(super) uneven: u32,
     pub(super) limits: ListLimits,
 }
@@ -156,7 +156,7 @@ impl Span {
         Ok(())
     }
 
-    /// Removes `count` elements from an end. Some must remain.
+    /// Removes `count` elements from an end. At least one element must remain.
     pub(super) fn cut(&mut self, ctx: &mut Ctx<'_>, end: End, count: u64) -> Outcome {
         assert!(count < self.len, "{count} of {} elements", self.len);
         if count == 0 {
@@ -211,8 +211,8 @@ impl Span {
         Ok(())
     }
 
-    /// Deletes the `count` elements between two store keys. `even` is the position of the first one if their stretches
-    /// are even.
+    /// Deletes the `count` elements in `low..high`. If their positions are consecutive, `even` is the first position,
+    /// which avoids a scan.
     fn delete(&self, ctx: &mut Ctx<'_>, low: &[u8], high: &[u8], even: Option<u64>, count: u64) -> Outcome {
         if count > self.limits.singles {
             ctx.delete_elements(low, high);

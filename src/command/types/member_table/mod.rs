@@ -14,7 +14,7 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `walk` | iterates over members in order, also of several tables in parallel |
+//! | `walk` | iterates over members in order, in one table or several in lockstep |
 //! | `random` | random members |
 //! | `sample` | caches members for upcoming random picks |
 //! | `scan` | the options and replies of `HSCAN` and `SSCAN` |
@@ -56,9 +56,9 @@ pub(in crate::command) enum MemberChange<'v> {
     Keep,
     /// Insert or overwrite the member.
     Put(Cell<'v>),
-    /// If it exists, set its expiry and keep its value.
+    /// Set the member's expiry, if it exists, and keep its value.
     Expire(Option<u64>),
-    /// Remove it, if it exists.
+    /// Remove the member, if it exists.
     Remove,
 }
 
@@ -87,9 +87,9 @@ pub(in crate::command) struct Table<'k> {
     packed: PackedItems,
     /// Scratch buffer for the items of one member.
     scratch: Vec<u8>,
-    /// Elements removed since the table was last written whole.
+    /// The number of elements removed since the table was last rewritten.
     removed: u32,
-    /// The record differs from the one in the store.
+    /// Whether the record has unsaved changes.
     changed: bool,
     /// Reads skip fields that have expired by this time.
     hidden_until: Option<u64>,
@@ -194,7 +194,7 @@ impl<'k> Table<'k> {
         }
     }
 
-    /// Adds a member to a set. The set must not have it, which is not checked.
+    /// Adds a member to a set. The caller must ensure that it is not already present.
     ///
     /// # Errors
     /// Any storage error.
@@ -224,7 +224,7 @@ impl<'k> Table<'k> {
         Ok(found)
     }
 
-    /// Removes a member without an expiry. The table must have it, which is not checked.
+    /// Removes a member. The caller must ensure that it exists and has no expiry.
     ///
     /// # Errors
     /// Any storage error.
@@ -237,8 +237,8 @@ impl<'k> Table<'k> {
         Ok(())
     }
 
-    /// Writes the record if it has changed, or removes the key if the table is empty. Call it after all changes were
-    /// recorded for notifications.
+    /// Writes the record if it has changed, or removes the key if the table is empty. Record the command's keyspace
+    /// events before calling this.
     ///
     /// # Errors
     /// Fails if the key is too long, or on a storage error.
@@ -454,7 +454,7 @@ impl<'k> Table<'k> {
         self.changed = true;
     }
 
-    /// Moves a field to another expiry in the index.
+    /// Moves a field's expiry index entry from `old` to `new`, and updates the table's earliest expiry.
     #[inline]
     fn update_expiry_index(
         &mut self,
@@ -625,11 +625,11 @@ fn element<'a>(kind: Kind, sort_key: &'a [u8], stored: &'a [u8]) -> Result<(&'a 
 struct PackedMember<'a> {
     member: &'a [u8],
     cell: Cell<'a>,
-    /// Its position in the payload.
+    /// The member's byte range in the payload.
     range: Range<usize>,
 }
 
-/// The members of a packed table.
+/// An iterator over a packed table's members.
 struct Entries<'a> {
     items: packed::Items<'a>,
     kind: Kind,

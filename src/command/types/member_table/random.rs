@@ -24,7 +24,7 @@ pub(super) const PICK_ATTEMPTS_MAX: usize = 200;
 const PICK_STEPS: u64 = 64;
 /// The memory overhead of remembering that a member was picked.
 pub(super) const SEEN_BYTES: usize = 48;
-/// The longest reply that may repeat members.
+/// The maximum size of a reply that may repeat members.
 const REPLY_BYTES_MAX: usize = 1 << 30;
 
 /// A random number generator.
@@ -64,7 +64,12 @@ impl Table<'_> {
     ///
     /// # Errors
     /// Any storage error.
-    pub(in crate::command) fn pick_random(&self, ctx: &Ctx<'_>, rng: &mut PickRng, take: &mut MemberVisitor<'_>) -> Outcome {
+    pub(in crate::command) fn pick_random(
+        &self,
+        ctx: &Ctx<'_>,
+        rng: &mut PickRng,
+        take: &mut MemberVisitor<'_>,
+    ) -> Outcome {
         let len = self.len()?;
         let Some((id, _)) = self.header.split else {
             let entry = self.entries().nth(rng.below(len) as usize).expect("it was counted")?;
@@ -148,8 +153,8 @@ impl Table<'_> {
         })
     }
 
-    /// Visits `count` random members, with duplicates. If the table has at most `count` members, it is read into memory
-    /// first, with the values if `with_values`.
+    /// Visits `count` random members, sampled with replacement. A table with at most `count` members is first read into
+    /// memory, including its values if `with_values` is set.
     ///
     /// # Errors
     /// Any error from the store or from `take`.

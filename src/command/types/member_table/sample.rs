@@ -33,7 +33,7 @@ pub(in crate::command) struct Sample {
     remaining: Vec<u32>,
     /// The table's removal counter when the sample was cached. The sample is stale if they differ.
     removed: u32,
-    /// Average member count for the last range's width; 0 before the first read.
+    /// The width of the last hash range, as an expected member count; 0 before the first read.
     width: u64,
 }
 
@@ -54,7 +54,7 @@ impl Sample {
         self.remaining.len() * 2 <= self.members.len()
     }
 
-    /// Takes a random member, of which there must be one.
+    /// Removes and returns a random member. The sample must not be empty.
     fn take(&mut self, rng: &mut PickRng) -> &[u8] {
         let at = self.remaining.swap_remove(rng.below(self.remaining.len() as u64) as usize);
         self.members.get(at as usize)
@@ -171,7 +171,7 @@ impl Table<'_> {
             next = self.visit_step(ctx, from, |member| members.push(member))?;
             if next.is_some() {
                 ctx.yield_thread();
-                // Members are ordered by hash, so those of the first step have typical lengths.
+                // Members are ordered by hash, so the first step is a representative sample of their lengths.
                 if from == 0 && (rewrites || should_rewrite(ctx, wanted, len - count, &members)) {
                     replacement = Some(self.replacement());
                 }

@@ -13,7 +13,7 @@ use std::ops::ControlFlow;
 /// How many times to advance an iterator before falling back to a seek.
 const STEPS_MAX: usize = 8;
 
-/// Visits a member: its hash, its name, its cell. The hash is 0 in a packed table.
+/// A callback that receives each member's hash, name and cell. The hash is 0 in a packed table.
 pub(in crate::command) type Visit<'v> = dyn FnMut(u32, &[u8], Cell<'_>) -> ControlFlow<()> + 'v;
 
 impl Table<'_> {
@@ -29,7 +29,7 @@ impl Table<'_> {
         })
     }
 
-    /// Visits one step of the members with a hash of at least `from`. Returns where the next step starts, if any.
+    /// Visits members from hash `from` until the step budget runs out. Returns the hash to resume at, if any.
     pub(in crate::command) fn visit_step(
         &self,
         ctx: &Ctx<'_>,
@@ -201,12 +201,12 @@ impl Found {
         self.ends.clear();
     }
 
-    /// Returns the memory in bytes.
+    /// Returns the allocated size in bytes.
     pub(in crate::command) fn bytes(&self) -> usize {
         self.bytes.capacity() + self.ends.capacity() * size_of::<usize>()
     }
 
-    /// Returns the length of all strings together.
+    /// Returns the total length of the strings.
     pub(in crate::command) fn text_bytes(&self) -> usize {
         self.bytes.len()
     }
@@ -235,11 +235,11 @@ impl Found {
     }
 }
 
-/// An iterator over members of sets, ordered by hash and name: of one split set, or of several packed ones together.
+/// Iterates over one split set, or the union of several packed sets, ordered by hash and then name.
 pub(in crate::command) struct Ordered<'t> {
     /// The current member's sort key; empty at the end.
     sort_key: Vec<u8>,
-    /// The current member, if it is long.
+    /// The current member, if it is too long to fit in its sort key.
     long_member: Vec<u8>,
     source: Source<'t>,
 }
