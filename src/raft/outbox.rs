@@ -19,7 +19,7 @@ pub(super) struct Outbox<'n> {
 struct Batch {
     ordinary: Vec<u8>,
     urgent: Vec<u8>,
-    /// The state of the link, which is looked up at the first heartbeat.
+    /// Whether the link is backlogged. Looked up lazily on the first heartbeat.
     is_backlogged: Option<bool>,
 }
 

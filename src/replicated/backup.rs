@@ -28,10 +28,10 @@ use crate::runtime::Platform;
 
 /// Write batch size for copying data.
 const BATCH_BYTES: usize = 1 << 20;
-/// A node has the group of the map and the meta group.
+/// Each node runs two Raft groups: the map's group and the meta group.
 const GROUPS: usize = 2;
 
-/// Passes `entries` to `write` in batches, to which `add` adds each.
+/// Collects `entries` into batches using `add`, and passes each batch to `write`.
 fn copy(
     entries: impl Iterator<Item = Result<Entry>>,
     add: impl Fn(&mut WriteBatch, Entry) -> Result<()>,
@@ -54,7 +54,7 @@ fn partial_of<P: Platform>(dir: &Path) -> NodeDir<P> {
     NodeDir::new(name)
 }
 
-/// Returns whether `dir` has a file at any depth. An attempt that has failed leaves only directories and its lock.
+/// Returns whether `dir` contains a file at any depth. Ignores lock files, which a failed attempt leaves behind.
 fn has_files(disk: &impl Disk, dir: &Path) -> bool {
     let Ok(entries) = disk.list(dir) else { return false };
     let is_or_has_file =
@@ -84,7 +84,7 @@ struct RemainingTimes<P: Platform> {
     /// Cluster time and monotonic time at the start of the backup.
     begun_ms: u64,
     begun: Mono,
-    /// The time by which this machine's clock is behind those of the other nodes.
+    /// How far the local clock lags behind the cluster's median clock.
     lag: Duration,
     env: P,
 }
@@ -116,7 +116,7 @@ impl<P: Platform> RemainingTimes<P> {
             return Ok(Some(remaining.saturating_sub(elapsed).saturating_add(self.lag)));
         }
 
-        // Nobody renews a lease in a backup.
+        // Leases are never renewed in a backup, so the key gets its lease's TTL instead.
         let lease = if self.has_leases { attached_lease(&*self.store, &key)? } else { NO_LEASE };
         if lease == NO_LEASE {
             return Ok(None);
@@ -214,7 +214,7 @@ pub fn rescue(nodes: impl IntoIterator<Item: AsRef<Path>>, backup: impl AsRef<Pa
     read_stopped(nodes, options.clone(), |view| write::<StdEnv>(&view, None, backup.as_ref(), &options))
 }
 
-/// Passes the latest data of stopped nodes to `read`.
+/// Calls `read` with the most recent data found among the stopped nodes.
 fn read_stopped<P: Platform, T>(
     nodes: impl Iterator<Item = (P, PathBuf)>,
     options: Options,
@@ -244,8 +244,8 @@ fn has_node<P: Platform>(env: &P, dir: &Path) -> bool {
     env.disk().open(&node_dir::<P>(dir).path(NodeFile::Engine), OpenMode::Read).is_ok()
 }
 
-/// Copies the map into memory, as [`rescue`] reads it from the stopped nodes that `machines` have in `dir`. The
-/// simulator calls it.
+/// Loads the map into memory from the stopped nodes in `dir` on `machines`, reading it the same way as [`rescue`]. Used
+/// by the simulator.
 #[doc(hidden)]
 pub fn load_stopped<P: Platform>(machines: &[P], dir: &Path, options: Options) -> Result<View> {
     let nodes = machines.iter().filter(|env| has_node(*env, dir)).map(|env| (env.clone(), dir.to_owned()));
@@ -254,7 +254,7 @@ pub fn load_stopped<P: Platform>(machines: &[P], dir: &Path, options: Options) -
         let memory = MemoryStore::<P>::new();
         let mut batch = WriteBatch::new();
 
-        // These are the first and the last prefix of the map's keys.
+        // This range spans all of the map's key prefixes.
         let mut walk = store.walk(TIME, SILENCE_KEYS.1, false)?;
         while let Some(key) = walk.key() {
             batch.put(key, walk.value()?);

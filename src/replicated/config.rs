@@ -20,7 +20,7 @@ use crate::membership::{Failure, NodeSettings, Program};
 pub(crate) type Command = dyn Fn(&mut Data<'_>, &[u8]) -> Result<Vec<u8>> + Send + Sync;
 type Query = dyn Fn(&View, &[u8]) -> Result<Vec<u8>> + Send + Sync;
 
-/// The defaults of the settings with these names.
+/// Defaults for the corresponding [`Cluster`] settings.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const WAITING_BYTES_MAX: u64 = 256 << 20;
 const LOG_BYTES: u64 = 1 << 30;
@@ -59,7 +59,7 @@ pub struct Cluster {
     seed: Option<String>,
     pub(crate) secret_file: Option<PathBuf>,
     pub(crate) backup: Option<PathBuf>,
-    /// The directories of further survivors, if this node is to recover.
+    /// If recovery was requested, the directories of the other surviving nodes.
     pub(crate) recovery: Option<Vec<PathBuf>>,
     pub(crate) commands: BTreeMap<String, Arc<Command>>,
     pub(crate) queries: BTreeMap<String, Arc<Query>>,
@@ -71,16 +71,16 @@ pub struct Cluster {
     pub(crate) memory: Duration,
     pub(crate) log_bytes: u64,
     pub(crate) history_bytes: u64,
-    /// A copy of the option, for the hello with which a node joins.
+    /// Copied from the engine options, for use in the join handshake.
     pub(crate) compatible_with: Option<Release>,
 }
 
-/// A network that knows the addresses of its nodes, such as that of the simulator.
+/// A network that knows its nodes' addresses, such as the simulator's.
 pub trait KnownNodes {
     /// Returns the address of this node.
     fn own_address(&self) -> String;
 
-    /// Lists the addresses of all nodes, in the same order on each.
+    /// Returns all node addresses. The order must be the same on every node.
     fn addresses(&self) -> Vec<String>;
 }
 
@@ -120,7 +120,7 @@ impl Cluster {
         Cluster { seed: Some(any_node.as_ref().to_owned()), ..Cluster::new(own, [""; 0]) }
     }
 
-    /// Like [`new`](Self::new), with the addresses of a network. A simulated test passes `node.net()`.
+    /// Like [`new`](Self::new), but takes the addresses from `network`. Simulation tests pass `node.net()`.
     pub fn over(network: impl KnownNodes) -> Cluster {
         Cluster::new(network.own_address(), network.addresses())
     }
@@ -261,7 +261,7 @@ impl Cluster {
         Cluster { first_nodes: vec![self.own.clone()], seed: None, ..self }
     }
 
-    /// Checks that there is a secret, unless all addresses of the settings are loopback.
+    /// Requires a secret unless all configured addresses are loopback.
     pub(crate) fn check_secret(&self) -> Result<(), Failure> {
         let addresses = [self.own()?].into_iter().chain(self.contacts()?).collect();
         self.check_reach(&NodeList::founding(Program::Library, addresses, NodeId(1)))
@@ -280,7 +280,7 @@ impl Cluster {
     }
 }
 
-/// Reads the address of a node.
+/// Parses a node address.
 pub(crate) fn address(text: &str) -> Result<ListedNode, Failure> {
     Program::Library.address(text)
 }

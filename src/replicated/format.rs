@@ -87,13 +87,13 @@ pub const CALLS_MAX: usize = 256;
 
 /// The half-open range of user keys.
 pub const USER_KEYS: (&[u8], &[u8]) = (b"k", b"l");
-/// The keys of the sessions.
+/// Key range for session records.
 pub const SESSION_KEYS: (&[u8], &[u8]) = (b"s", b"t");
-/// The key of the number of the last session.
+/// Key that stores the last session ID.
 pub const LAST_SESSION: &[u8] = b"n";
-/// The key of the cluster's time.
+/// Key that stores the cluster time.
 pub(crate) const TIME: &[u8] = b"c";
-/// The keys of the deadlines, and those of their schedule.
+/// Key ranges for deadlines and for the expiry schedule.
 pub(crate) const DEADLINE_KEYS: (&[u8], &[u8]) = (b"d", b"e");
 pub(crate) const SCHEDULE_KEYS: (&[u8], &[u8]) = (b"e", b"f");
 
@@ -111,7 +111,7 @@ pub(crate) const SILENCE_KEYS: (&[u8], &[u8]) = (b"z", b"{");
 /// The name of the command that carries an [`Operation`].
 const OPERATION: &[u8] = b"\xff";
 
-/// The codes of [`Request`].
+/// Wire tags for [`Request`].
 mod request_kind {
     pub(crate) const BEGIN: u8 = 1;
     pub(crate) const WRITE: u8 = 2;
@@ -122,14 +122,14 @@ mod request_kind {
     pub(crate) const EXPIRING: u8 = 7;
 }
 
-/// The codes of [`Operation`].
+/// Wire tags for [`Operation`].
 mod operation_kind {
     pub(crate) const TRANSACTION: u8 = 1;
     pub(crate) const GRANT: u8 = 2;
     pub(crate) const REVOKE: u8 = 3;
 }
 
-/// The codes of [`Predicate`].
+/// Wire tags for [`Predicate`].
 mod predicate_kind {
     pub(crate) const EXISTS: u8 = 1;
     pub(crate) const VALUE: u8 = 2;
@@ -139,19 +139,19 @@ mod predicate_kind {
     pub(crate) const LEASE: u8 = 6;
 }
 
-/// The first byte of a [`Reply`] that is not empty.
+/// Wire tags for a non-empty [`Reply`].
 const REPLY_VALUE: u8 = 1;
 const REPLY_ERROR: u8 = 2;
 
 /// Sentinel IDs for no session and no lease.
 pub(crate) const NO_SESSION: u64 = 0;
 pub(crate) const NO_LEASE: u64 = 0;
-/// The stored time to live of a lease whose keys are being removed.
+/// Sentinel TTL for an ended lease whose keys are being removed.
 pub(crate) const TTL_OF_ENDED: u64 = 0;
 
-/// The deadline, or the time to live, of a key that does not expire.
+/// Sentinel deadline or TTL for a key that never expires.
 pub const NEVER: u64 = u64::MAX;
-/// The first protocol version whose leaders let keys expire.
+/// The first protocol version that supports key expiry.
 pub const VERSION_WITH_EXPIRY: u32 = EXPIRY.release.protocol();
 /// The feature required by a map with TTLs. An older leader would never expire keys.
 pub(crate) const EXPIRY: Need<'static> = Need { release: Release::V0_1_1, feature: "keys-that-expire" };
@@ -173,12 +173,12 @@ pub(crate) fn deadline_key(key: &[u8]) -> Vec<u8> {
     }
 }
 
-/// Returns the stored deadline of a key with `value`.
+/// Encodes the deadline record for a key that holds `value`.
 pub(crate) fn deadline_record(deadline_ms: u64, value: &[u8]) -> Vec<u8> {
     numbered(deadline_ms, &hash64(value, 0).to_le_bytes())
 }
 
-/// Returns the key in the schedule for a [`user_key`].
+/// Returns the expiry schedule key for a [`user_key`].
 pub(crate) fn schedule_key(deadline_ms: u64, key: &[u8]) -> Vec<u8> {
     [SCHEDULE_KEYS.0, &deadline_ms.to_be_bytes(), without_prefix(key)].concat()
 }
@@ -212,7 +212,7 @@ pub(crate) fn lease_key(lease: u64) -> Vec<u8> {
     [LEASE_KEYS.0, &lease.to_be_bytes()].concat()
 }
 
-/// Returns the key of a lease's silence.
+/// Returns the key that stores how long a lease has gone without renewal.
 pub(crate) fn silence_key(lease: u64) -> Vec<u8> {
     [SILENCE_KEYS.0, &lease.to_be_bytes()].concat()
 }
@@ -232,14 +232,14 @@ pub fn attached(key: &[u8]) -> Option<&[u8]> {
     key.strip_prefix(ATTACHMENT)?.get(size_of::<u64>()..)
 }
 
-/// Returns the beginning of all keys in the queue of a lock.
+/// Returns the key prefix for a lock's queue.
 pub(crate) fn queue_prefix(name: &[u8]) -> Vec<u8> {
     let mut prefix = QUEUE.to_vec();
     put_slice(&mut prefix, name);
     prefix
 }
 
-/// Returns the place of a lease in the queue of a lock.
+/// Returns the key for a lease's entry in a lock's queue.
 pub(crate) fn queue_key(name: &[u8], lease: u64) -> Vec<u8> {
     [&queue_prefix(name)[..], &lease.to_be_bytes()].concat()
 }
@@ -264,7 +264,7 @@ pub fn session_key(session: u64) -> Vec<u8> {
     [SESSION_KEYS.0, &session.to_be_bytes()].concat()
 }
 
-/// Reads the number of a session from its key.
+/// Extracts the session ID from a session key.
 pub fn session_of(key: &[u8]) -> Option<u64> {
     let number = key.strip_prefix(SESSION_KEYS.0)?;
     number.try_into().ok().map(u64::from_be_bytes)
@@ -275,7 +275,7 @@ pub fn replies_key(session: u64) -> Vec<u8> {
     [b"r", &session.to_be_bytes()[..]].concat()
 }
 
-/// Returns the key of the reply to a call.
+/// Returns the key that stores a call's reply.
 pub fn reply_key(session: u64, call: u64) -> Vec<u8> {
     let slot = (call % CALLS_MAX as u64) as u8;
     [replies_key(session), vec![slot]].concat()
@@ -286,47 +286,47 @@ pub(crate) fn is_reply_key(key: &[u8]) -> bool {
     key.starts_with(b"r")
 }
 
-/// Returns the key of the reply to a `call_once`.
+/// Returns the key that stores a `call_once` reply.
 pub fn once_key(key: &[u8]) -> Vec<u8> {
     [b"o", key].concat()
 }
 
-/// Returns the key by which a `call_once` at `time_ms` expires.
+/// Returns the expiry index key for a `call_once` made at `time_ms`.
 pub fn expiry_key(time_ms: u64, key: &[u8]) -> Vec<u8> {
     [b"t", &time_ms.to_be_bytes()[..], key].concat()
 }
 
-/// Reads the key of a `call_once` from its [`expiry_key`].
+/// Extracts the idempotency key from an [`expiry_key`].
 pub fn once_of(expiry_key: &[u8]) -> Option<&[u8]> {
     expiry_key.get(1 + size_of::<u64>()..)
 }
 
-/// Returns a value with `number` in front of `rest`.
+/// Returns `rest` prefixed with `number`.
 pub fn numbered(number: u64, rest: &[u8]) -> Vec<u8> {
     [&number.to_le_bytes()[..], rest].concat()
 }
 
-/// Reads a value of [`numbered`].
+/// Splits a value encoded by [`numbered`].
 pub fn split_number(value: &[u8]) -> Option<(u64, &[u8])> {
     Some((get_u64(value, 0)?, &value[size_of::<u64>()..]))
 }
 
-/// The record of a session.
+/// A session's persistent state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SessionRecord {
-    /// The number of its last executed call, 0 for none.
+    /// The sequence number of the last executed call, or 0 if there is none.
     pub last_call: u64,
-    /// The time of that call.
+    /// When the last call was executed.
     pub used_ms: u64,
 }
 
 impl SessionRecord {
-    /// Returns the stored value.
+    /// Encodes the record for storage.
     pub fn encode(self) -> Vec<u8> {
         numbered(self.last_call, &self.used_ms.to_le_bytes())
     }
 
-    /// Like [`encode`](Self::encode), with the first call whose reply is stored.
+    /// Like [`encode`](Self::encode), but appends the number of the first call that has a stored reply.
     pub(crate) fn encode_with(self, first_stored: Option<u64>) -> Vec<u8> {
         let mut value = self.encode();
         if let Some(call) = first_stored {
@@ -340,7 +340,7 @@ impl SessionRecord {
         get_u64(value, 16)
     }
 
-    /// Reads the stored value.
+    /// Decodes a stored record.
     pub fn decode(value: &[u8]) -> Option<SessionRecord> {
         Some(SessionRecord { last_call: get_u64(value, 0)?, used_ms: get_u64(value, 8)? })
     }
@@ -349,7 +349,7 @@ impl SessionRecord {
 /// A call as the leader receives it. User keys include their prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Request<'a> {
-    /// Begins a session. The reply has its number.
+    /// Starts a session. The reply contains the session ID.
     Begin,
     /// Applies the writes of an entry.
     Write(&'a [u8]),
@@ -357,11 +357,11 @@ pub enum Request<'a> {
     Swap { key: &'a [u8], old: Option<&'a [u8]>, new: Option<&'a [u8]> },
     /// Runs a user-defined command.
     Command { name: &'a [u8], once: Option<&'a [u8]>, argument: &'a [u8] },
-    /// Reads a key. The reply is empty if there is none.
+    /// Reads a key. The reply is empty if the key does not exist.
     Get(&'a [u8]),
-    /// Asks for an index up to which the log has all acknowledged writes.
+    /// Requests a log index that covers all acknowledged writes.
     Index,
-    /// As `Write`, with a time to live in front of each value.
+    /// Like `Write`, but each value is prefixed with its TTL.
     Expiring(&'a [u8]),
 }
 
@@ -381,7 +381,7 @@ fn take_maybe<'a>(from: &mut Decoder<'a>) -> Option<Option<&'a [u8]>> {
 }
 
 impl<'a> Request<'a> {
-    /// Returns its bytes in an attempt.
+    /// Encodes the request for inclusion in an attempt.
     pub fn encode(self) -> Vec<u8> {
         let mut out = Vec::new();
         match self {
@@ -430,7 +430,7 @@ impl<'a> Request<'a> {
         })
     }
 
-    /// Returns the feature that a leader needs for the request with these bytes.
+    /// Returns the feature that the leader must support to execute an encoded request.
     pub(crate) fn need(encoded: &[u8]) -> Option<Need<'static>> {
         match Request::take(&mut Decoder::new(encoded))? {
             Request::Expiring(_) => Some(EXPIRY),
@@ -441,18 +441,18 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Returns the owner of the lock that it requests, if it names one.
+    /// Returns the lock owner specified in the request, if any.
     pub(crate) fn lock_owner(self) -> Option<LockOwner> {
         let Request::Command { name: OPERATION, once, .. } = self else { return None };
         LockOwner::decode(once?)
     }
 
-    /// Returns whether it runs a user-defined command.
+    /// Returns whether the request runs a user-defined command.
     pub(crate) fn is_user_command(self) -> bool {
         matches!(self, Request::Command { name, .. } if name != OPERATION)
     }
 
-    /// Returns the operation that it carries, if it is one.
+    /// Decodes the operation that the request carries, if any.
     ///
     /// # Errors
     /// The operation is malformed.
@@ -465,7 +465,7 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Returns whether it changes nothing, and so needs no session.
+    /// Returns whether the request is read-only and therefore needs no session.
     pub fn is_read(self) -> bool {
         matches!(self, Request::Get(_) | Request::Index)
     }
@@ -479,7 +479,7 @@ fn take_flag(from: &mut Decoder<'_>) -> Option<bool> {
     }
 }
 
-/// The bytes of a revision.
+/// Encoded size of a revision.
 pub(crate) const REVISION_BYTES: usize = 8 + 8 + 4;
 
 /// Appends a revision.
@@ -498,7 +498,7 @@ pub fn revision_of(bytes: &[u8]) -> Option<Revision> {
     take_revision(&mut Decoder::new(bytes))
 }
 
-/// Returns the bytes of a list of leases.
+/// Encodes a list of lease IDs.
 pub(crate) fn encode_leases(leases: &[u64]) -> Vec<u8> {
     leases.iter().flat_map(|lease| lease.to_le_bytes()).collect()
 }
@@ -561,7 +561,7 @@ impl HighWaterMarks {
 pub enum Lookup {
     /// Reads the value of this [`user_key`].
     Value(Vec<u8>),
-    /// Reads its version too.
+    /// Reads both the value and its version.
     Versioned(Vec<u8>),
     /// Renews these leases.
     Renewal(Vec<u64>),
@@ -570,7 +570,7 @@ pub enum Lookup {
 }
 
 impl Lookup {
-    /// Returns the bytes of its request.
+    /// Encodes the lookup as a request.
     pub fn request(&self) -> Vec<u8> {
         match self {
             Lookup::Value(key) => Request::Get(key).encode(),
@@ -580,7 +580,7 @@ impl Lookup {
         }
     }
 
-    /// Reads the key of a request. Returns `None` if it is malformed.
+    /// Decodes a lookup from a request's key. Returns `None` if it is malformed.
     pub fn decode(key: &[u8]) -> Option<Lookup> {
         match key.split_first()? {
             (b'k', _) => Some(Lookup::Value(key.to_vec())),
@@ -595,20 +595,20 @@ impl Lookup {
         matches!(request, Request::Get([b'x', ..]))
     }
 
-    /// Returns whether a request is a renewal, which has a path of its own.
+    /// Returns whether a request is a lease renewal. Renewals are handled separately from other reads.
     pub(crate) fn is_renewal(request: Request<'_>) -> bool {
         matches!(request, Request::Get(key) if key.starts_with(LEASE_KEYS.0))
     }
 }
 
-/// The revisions and the lease of a key. Both revisions are of one cluster.
+/// A key's revisions and lease. Both revisions belong to the same cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyVersion {
     /// The revision of the put that created the key.
     pub created: Revision,
-    /// The revision of its last put.
+    /// The revision of the most recent put.
     pub modified: Revision,
-    /// Its lease, 0 for none.
+    /// The attached lease, or 0 if there is none.
     pub lease: u64,
 }
 
@@ -616,7 +616,7 @@ impl KeyVersion {
     /// Maximum encoded size: the cluster ID, plus varints for the lease and two revisions.
     pub(crate) const BYTES_MAX: usize = 8 + 10 + 2 * (10 + 5);
 
-    /// Returns the stored value.
+    /// Encodes the version for storage.
     pub fn encode(self) -> Vec<u8> {
         let mut out = numbered(self.modified.cluster, &[]);
         put_varint(&mut out, self.lease);
@@ -627,7 +627,7 @@ impl KeyVersion {
         out
     }
 
-    /// Reads the stored value.
+    /// Decodes a stored version.
     pub fn decode(value: &[u8]) -> Option<KeyVersion> {
         let mut from = Decoder::new(value);
         let cluster = from.u64()?;
@@ -645,7 +645,7 @@ impl KeyVersion {
         out
     }
 
-    /// Reads that reply.
+    /// Splits a [`Lookup::Versioned`] reply into the version and the value.
     pub fn split(reply: &[u8]) -> Option<(KeyVersion, &[u8])> {
         let mut from = Decoder::new(reply);
         Some((KeyVersion::decode(from.slice()?)?, from.rest()))
@@ -658,19 +658,19 @@ impl KeyVersion {
 pub enum Predicate<B> {
     /// The key exists.
     Exists,
-    /// It has this value.
+    /// The key has this value.
     Value(B),
-    /// It was created at this revision.
+    /// The key was created at this revision.
     Created(Revision),
-    /// Its last put has this revision.
+    /// The key was last modified at this revision.
     Modified(Revision),
-    /// Its last put has this revision, or an earlier one.
+    /// The key was last modified at or before this revision.
     UnchangedSince(Revision),
     /// This lease has not ended. The key is not read.
     Lease(u64),
 }
 
-/// A condition of a transaction.
+/// A transaction condition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Check<B> {
     /// Whether the predicate is negated.
@@ -725,17 +725,17 @@ fn take_check<'a>(from: &mut Decoder<'a>) -> Option<Check<&'a [u8]>> {
 /// The request for a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseOrder<B> {
-    /// Its time to live.
+    /// The lease's TTL.
     pub ttl_ms: u64,
     /// The lock whose queue the lease joins.
     pub lock: Option<B>,
-    /// The value of its queue entry.
+    /// The value to store in the lock queue entry.
     pub value: B,
-    /// Whether it is granted only if that queue is empty.
+    /// Whether to grant the lease only if the lock queue is empty.
     pub only_if_free: bool,
 }
 
-/// A write that needs the revisions of keys, or leases. `B` is a string of bytes.
+/// A write that depends on key revisions or leases. `B` is a byte string type.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Operation<B> {
@@ -748,7 +748,7 @@ pub enum Operation<B> {
 }
 
 impl<B: AsRef<[u8]>> Operation<B> {
-    /// Returns the bytes of its request.
+    /// Encodes the operation as a request.
     pub fn request(&self) -> Vec<u8> {
         self.request_by(None)
     }
@@ -813,9 +813,9 @@ impl<'a> Operation<&'a [u8]> {
 pub struct Granted {
     /// The new lease.
     pub lease: u64,
-    /// The first lease in the queue of the lock: the holder.
+    /// The lease at the front of the lock queue, which holds the lock.
     pub first: u64,
-    /// The lease before the new one in that queue, 0 for none.
+    /// The new lease's predecessor in the queue, or 0 if there is none.
     pub previous: u64,
 }
 
@@ -847,7 +847,7 @@ pub struct Attempt<'a> {
 }
 
 impl Attempt<'_> {
-    /// Returns the bytes in front of the requests.
+    /// Encodes the header that precedes the requests.
     pub fn head(number: u64, session: u64, first_call: u64) -> Vec<u8> {
         let mut out = Vec::new();
         for field in [number, session, first_call] {
@@ -856,13 +856,13 @@ impl Attempt<'_> {
         out
     }
 
-    /// Reads the body of a frame. Returns `None` if it is malformed.
+    /// Decodes a frame body. Returns `None` if it is malformed.
     pub fn decode(body: &[u8]) -> Option<Attempt<'_>> {
         let mut from = Decoder::new(body);
         let number = from.u64()?;
         let session = from.u64()?;
         let first_call = from.u64()?;
-        // The numbers of its calls must not overflow.
+        // Reject an attempt whose call numbers could overflow.
         first_call.checked_add(CALLS_MAX as u64)?;
 
         let mut requests = Vec::new();
@@ -893,10 +893,10 @@ const KINDS: [ErrorKind; 7] = [
     ErrorKind::Panicked,
     ErrorKind::TimedOut,
 ];
-/// The longest text of an error.
+/// Maximum length of an error message.
 const TEXT_BYTES_MAX: usize = 4 << 10;
 
-/// Returns the bytes of a reply.
+/// Encodes a reply.
 pub fn encode_reply(reply: Result<Option<&[u8]>, &Error>) -> Vec<u8> {
     match reply {
         Ok(None) => Vec::new(),
@@ -932,13 +932,13 @@ pub enum Verdict {
     /// Like `Done`, but the last reply is a refusal that the session did not record, so another attempt may still
     /// execute that call.
     Refused = 1,
-    /// The receiver does not lead, and has executed nothing.
+    /// The receiver is not the leader and executed nothing.
     NotLeader = 2,
     /// The leader has lost its majority, and the calls may still take effect.
     Lost = 3,
     /// The session has expired, and the attempt has executed nothing.
     Expired = 4,
-    /// The attempt waits behind other work, which makes progress. Its answer follows.
+    /// The attempt is queued behind other work that is making progress. The final answer will follow.
     Queued = 5,
 }
 
@@ -949,12 +949,12 @@ pub struct Answer {
     pub attempt: u64,
     /// The attempt's outcome.
     pub verdict: Verdict,
-    /// The replies to its first calls, each as [`encode_reply`] returns it.
+    /// Replies to a prefix of the attempt's calls, each encoded by [`encode_reply`].
     pub replies: Vec<Vec<u8>>,
 }
 
 impl Answer {
-    /// Returns the body of the frame.
+    /// Encodes the answer as a frame body.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = numbered(self.attempt, &[self.verdict as u8]);
         for reply in &self.replies {
@@ -963,7 +963,7 @@ impl Answer {
         out
     }
 
-    /// Reads the body of a frame. Returns `None` if it is malformed.
+    /// Decodes a frame body. Returns `None` if it is malformed.
     pub fn decode(body: &[u8]) -> Option<Answer> {
         let mut from = Decoder::new(body);
         let verdicts =

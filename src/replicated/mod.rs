@@ -12,7 +12,7 @@
 //! let cluster = Cluster::new(&me, ["a:7000", "b:7000", "c:7000"]).secret_file("secret");
 //! let db = Replicated::open("data", cluster, aidb::Options::default())?;
 //!
-//! db.put("apple", "red")?; // on the disks of a majority when it returns
+//! db.put("apple", "red")?; // durable on a quorum when it returns
 //! assert_eq!(db.get("apple")?.unwrap(), b"red"); // sees every acknowledged write
 //! let is_owner = db.compare_and_set("owner", None, Some(me.as_bytes()))?;
 //! db.close()?;
@@ -102,7 +102,7 @@ use crate::runtime::Runtime;
 use node::{check_presence, node_dir, node_options};
 use supervisor::{Shared, supervise};
 
-/// Bugs that a test can switch on in this layer, each with its effect.
+/// The planted bugs that tests can enable in this layer, and their effects.
 #[doc(hidden)]
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("replicated_open_call_refused", "a call that may have taken effect is reported as refused"),
@@ -152,7 +152,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
 /// - [`NoSpace`](crate::ErrorKind::NoSpace): the leader's disk is full and it is transferring leadership, or no
 ///   majority has space for the write.
 /// - Any error that stopped the node, such as a stale data directory. The message gives the remedy.
-/// - [`Corruption`](crate::ErrorKind::Corruption): every replica is corrupt, or the one that a view reads is.
+/// - [`Corruption`](crate::ErrorKind::Corruption): every replica is corrupt, or a view read hit local corruption.
 ///
 /// After a disk read, write or sync fails, the node tries to reopen its directory once a second. Calls wait for this
 /// until they time out.
@@ -166,8 +166,8 @@ impl Replicated {
     /// Opens the node in `dir`, or creates it there. It returns without waiting for the other nodes, unless it has to
     /// join them.
     ///
-    /// The node keeps a log of its own, so `options.wal` and `options.durability` have no effect. `options.encryption`
-    /// covers both log and data. A `compaction_filter` is refused.
+    /// The node uses the Raft log instead of a WAL, so `options.wal` and `options.durability` have no effect.
+    /// `options.encryption` covers both log and data. A `compaction_filter` is rejected.
     ///
     /// # Errors
     /// Fails if a setting is invalid, the port or directory is in use, the directory is corrupt or holds other data, or
@@ -189,7 +189,7 @@ impl Replicated {
     /// never bootstrap a second cluster.
     ///
     /// # Errors
-    /// `dir` has a node of a cluster already, or as [`open`](Self::open).
+    /// Fails if `dir` already contains a cluster node, or for the same reasons as [`open`](Self::open).
     pub fn found(dir: impl AsRef<Path>, cluster: Cluster, options: Options) -> Result<()> {
         let node = node_dir::<StdEnv>(dir.as_ref());
         if node.has(NodeFile::Addresses) || node.has(NodeFile::Member) {
@@ -212,10 +212,10 @@ impl Replicated {
 }
 
 impl<P: Platform> Replicated<P> {
-    /// As [`open`](Replicated::open), in an environment such as a node of the simulator.
+    /// Like [`open`](Replicated::open), but runs in `env`, such as a simulated node.
     ///
     /// # Errors
-    /// As [`open`](Replicated::open).
+    /// Same as [`open`](Replicated::open).
     pub fn open_in(env: P, dir: impl AsRef<Path>, cluster: Cluster, options: Options) -> Result<Replicated<P>> {
         let presence = options.clone();
         let shared = Arc::new(Shared::new(dir.as_ref(), cluster, node_options(options)?));
@@ -225,7 +225,7 @@ impl<P: Platform> Replicated<P> {
         let path = shared.dir.clone();
 
         let run = move || {
-            // In a simulation, only this thread is sure to be on the node's disk.
+            // Check here because, in a simulation, only this thread is guaranteed to see the node's disk.
             if let Err(error) = check_presence::<P>(&path, &presence) {
                 return ended.keep(Err(error));
             }
@@ -298,7 +298,7 @@ impl<P: Platform> Replicated<P> {
         self.calls.compare_and_set(key, old, new).wait()
     }
 
-    /// Like [`get`](Self::get), with the revisions and the lease of the key.
+    /// Like [`get`](Self::get), but also returns the key's revisions and lease.
     ///
     /// # Errors
     /// Fails if a node runs a release before 0.2.0, or with any of the [common errors](Self#errors-of-all-calls).
@@ -306,10 +306,10 @@ impl<P: Platform> Replicated<P> {
         self.calls.get_versioned(key).wait()
     }
 
-    /// Like [`put`](Self::put), and returns the revision of the write.
+    /// Like [`put`](Self::put), but returns the write's revision.
     ///
     /// # Errors
-    /// As [`transact`](Self::transact).
+    /// Same as [`transact`](Self::transact).
     pub fn put_versioned(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<Revision> {
         self.calls.put_versioned(key, value).wait()
     }
@@ -317,8 +317,8 @@ impl<P: Platform> Replicated<P> {
     /// Atomically checks a transaction's conditions and writes one of its two batches.
     ///
     /// # Errors
-    /// A node runs a release before 0.2.0. [`NotFound`](crate::ErrorKind::NotFound): a put is for a lease that has
-    /// ended. Those of [`write`](Self::write).
+    /// Fails if a node runs a release before 0.2.0, or with [`NotFound`](crate::ErrorKind::NotFound) if a put uses a
+    /// lease that has ended. The errors from [`write`](Self::write) also apply.
     pub fn transact(&self, txn: Txn) -> Result<TxnOutcome> {
         self.calls.transact(txn).wait()
     }
@@ -371,7 +371,7 @@ impl<P: Platform> Replicated<P> {
     /// write of the key replaces its lease.
     ///
     /// # Errors
-    /// As [`transact`](Self::transact).
+    /// Same as [`transact`](Self::transact).
     pub fn put_with_lease(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: LeaseId) -> Result<Revision> {
         self.calls.put_with_lease(key, value, lease).wait()
     }
@@ -384,7 +384,7 @@ impl<P: Platform> Replicated<P> {
     /// handle, even on the same thread. For a deadline, use [`with_timeout`](AsyncReplicated::with_timeout).
     ///
     /// # Errors
-    /// As [`grant`](Self::grant). Once the caller is in the queue, it waits through outages, and fails only when the
+    /// Same as [`grant`](Self::grant). Once the caller is in the queue, it waits through outages, and fails only when the
     /// node ends.
     pub fn lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Lock<P>> {
         self.calls.lock(name, ttl).wait()
@@ -393,7 +393,7 @@ impl<P: Platform> Replicated<P> {
     /// Like [`lock`](Self::lock), but returns `None` at once if another caller holds the lock.
     ///
     /// # Errors
-    /// As [`grant`](Self::grant).
+    /// Same as [`grant`](Self::grant).
     pub fn try_lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Option<Lock<P>>> {
         self.calls.try_lock(name, ttl).wait()
     }
@@ -406,7 +406,7 @@ impl<P: Platform> Replicated<P> {
     /// Loads the keys that begin with `prefix` into memory, and keeps them up to date until the cache is dropped.
     ///
     /// # Errors
-    /// As [`snapshot`](Self::snapshot).
+    /// Same as [`snapshot`](Self::snapshot).
     pub fn cache(&self, prefix: impl AsRef<[u8]>) -> Result<Cache<P>> {
         self.calls.cache(prefix).wait()
     }
@@ -425,7 +425,7 @@ impl<P: Platform> Replicated<P> {
     /// after a restart, or on another node.
     ///
     /// # Errors
-    /// As [`call`](Self::call).
+    /// Same as [`call`](Self::call).
     pub fn call_once(&self, key: impl AsRef<[u8]>, name: &str, argument: impl AsRef<[u8]>) -> Result<Vec<u8>> {
         self.calls.call_once(key, name, argument).wait()
     }
@@ -508,7 +508,7 @@ impl<P: Platform> Replicated<P> {
     /// Transfers leadership to another node, if this one is the leader. No calls fail as a result.
     ///
     /// # Errors
-    /// The cluster has no other node, or none takes over in [time](Cluster::timeout).
+    /// Fails if the cluster has no other node, or if none takes over within the [timeout](Cluster::timeout).
     pub fn hand_over(&self) -> Result<()> {
         self.calls.hand_over().wait()
     }
@@ -517,7 +517,7 @@ impl<P: Platform> Replicated<P> {
     /// afterwards.
     ///
     /// # Errors
-    /// There is no such node, fewer than three would stay, or the others have no majority without it.
+    /// Fails if the node is unknown, fewer than three nodes would remain, or the others have no quorum without it.
     pub fn forget(&self, node: impl AsRef<str>) -> Result<()> {
         self.calls.forget(node).wait()
     }
@@ -531,7 +531,8 @@ impl<P: Platform> Replicated<P> {
     /// suffix until it is complete and durable.
     ///
     /// # Errors
-    /// `dir` or its `.partial` is not empty, the disk fails, or as [`snapshot`](Self::snapshot).
+    /// Fails if `dir` or its `.partial` sibling is not empty, on a disk error, or for the same reasons as
+    /// [`snapshot`](Self::snapshot).
     pub fn backup(&self, dir: impl AsRef<Path>) -> Result<()> {
         let view = self.snapshot()?;
         let node = self.calls.shared.node()?;
@@ -548,7 +549,7 @@ impl<P: Platform> Replicated<P> {
     /// immediately.
     ///
     /// # Errors
-    /// The node had ended by a failure, or the disk fails.
+    /// Fails if the node had already stopped with an error, or on a disk error.
     pub fn close(mut self) -> Result<()> {
         match self.stop() {
             Some(ending) => ending.wait(),

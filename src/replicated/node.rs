@@ -72,7 +72,7 @@ pub(crate) struct MapNode<P: Platform> {
     pub(crate) commands: CommandRunner<P>,
     pub(crate) feed: Arc<Feed<P>>,
     pub(crate) promptness: Mutex<P, Promptness>,
-    /// The last time at which the data here is known to have been current, 0 for none.
+    /// When the local replica was last known to be up to date, or 0 if never.
     pub(crate) current_ms: AtomicU64,
 }
 
@@ -95,7 +95,7 @@ fn listen<P: Platform>(own: &ListedNode) -> Result<Sockets<P>, Failure> {
 }
 
 impl<P: Platform> MapNode<P> {
-    /// Opens the directory, after joining a cluster or loading a backup if the settings ask for that. Blocks.
+    /// Opens the directory, first joining a cluster or loading a backup if configured to. This call blocks.
     pub(crate) fn open(shared: &Arc<Shared<P>>, stopping: Arc<Latch>) -> Result<Arc<MapNode<P>>> {
         let cluster = &shared.cluster;
         let dir = node_dir::<P>(&shared.dir);
@@ -188,7 +188,7 @@ impl<P: Platform> MapNode<P> {
         self.membership.start(self, Vec::new()).map_err(refused)
     }
 
-    /// Starts a thread whose panic ends the node.
+    /// Spawns a thread. If it panics, the node stops.
     fn start_thread(self: &Arc<Self>, name: &'static str, work: fn(&Arc<Self>)) -> Result<()> {
         let node = self.clone();
         let run = move || {
@@ -219,7 +219,7 @@ impl<P: Platform> MapNode<P> {
         }
     }
 
-    /// Transfers the leadership of the map, if this node has it. Tries for `time`.
+    /// Transfers leadership if this node is the leader, retrying for up to `time`.
     pub(crate) async fn hand_over(&self, time: Duration) -> Result<()> {
         let raft = self.membership.node.raft();
         let group = GroupId::at(GROUP);
@@ -319,8 +319,8 @@ impl<P: Platform> MapNode<P> {
         applied
     }
 
-    /// Returns the data that this node has applied. Fails while the node has no copy of the map, or less than before
-    /// its restart.
+    /// Returns a view of the locally applied data. Fails until the node has received the map and caught up to where it
+    /// was before restarting.
     pub(crate) fn view(&self) -> Result<View> {
         let node = &self.membership.node;
         let is_new = node.is_recovering(GROUP) && !self.is_alone();
@@ -366,10 +366,10 @@ impl<P: Platform> MapNode<P> {
         ))
     }
 
-    /// Fails unless all nodes have a feature.
+    /// Fails unless all nodes support a feature.
     pub(crate) fn check_all_have(&self, need: Need<'_>) -> Result<()> {
         let membership = &self.membership;
-        // Once the map has data of that release, older nodes are refused.
+        // Older nodes are already rejected once the map contains data that requires this release.
         if membership.node.engine().needed_release().is_some_and(|needed| needed >= need.release) {
             return Ok(());
         }
@@ -400,7 +400,7 @@ impl<P: Platform> MapNode<P> {
         if links.is_up(to) { Some(links.since_ms(to)) } else { None }
     }
 
-    /// Sends an attempt to the leader. It may get lost.
+    /// Sends an attempt to the leader. Delivery is not guaranteed.
     pub(crate) fn send(&self, leader: NodeId, writes: bool, attempt: Vec<u8>) {
         if leader == self.membership.number {
             self.executor(writes).push(leader, attempt);
@@ -409,7 +409,7 @@ impl<P: Platform> MapNode<P> {
         }
     }
 
-    /// Sends a renewal of leases to the leader. It may get lost.
+    /// Sends a lease renewal to the leader. Delivery is not guaranteed.
     pub(crate) fn send_renewal(&self, leader: NodeId, attempt: Vec<u8>) {
         if leader == self.membership.number {
             self.renewals.push(leader, attempt);
@@ -418,13 +418,13 @@ impl<P: Platform> MapNode<P> {
         }
     }
 
-    /// Sends an answer to the node of its attempt. It may get lost.
+    /// Sends an answer to the node that made the attempt. Delivery is not guaranteed.
     pub(crate) fn send_answer(&self, to: NodeId, answer: Answer) {
         if to != self.membership.number {
             return self.membership.links.ask(to, FrameKind::Told, answer.encode());
         }
 
-        // Each queue hands back an answer that it does not await.
+        // Offer the answer to each queue in turn. A queue that is not waiting for it hands it back.
         self.with_shared(|shared| {
             let Some(answer) = shared.writes.receive(answer) else { return };
             let Some(answer) = shared.reads.receive(answer) else { return };
@@ -433,7 +433,7 @@ impl<P: Platform> MapNode<P> {
     }
 }
 
-/// Names a feature in an error.
+/// Returns a feature's name for use in error messages.
 fn feature_name(need: Need<'_>) -> &str {
     if need == EXPIRY {
         "keys that expire"
@@ -493,7 +493,7 @@ impl<P: Platform> Service<P> for MapNode<P> {
     }
 
     fn first_settings(&self, metadata: &mut ClusterMetadata, _: &dyn Store) -> Result<(), Failure> {
-        // Every node has all data.
+        // Every node holds a full replica.
         metadata.set(COPIES, Some(&NODES_MAX.to_string()));
         Ok(())
     }

@@ -27,12 +27,12 @@ use crate::lsm::Options;
 use crate::runtime::tasks::{Changes, Latch, timeout};
 use crate::runtime::{Platform, Runtime};
 
-/// Delay before a node that has failed opens again.
+/// Delay before reopening a failed node.
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
 /// How long a node must be without a leader to count as leaderless. This is longer than an election.
 const LEADERLESS_TIME: Duration = Duration::from_secs(3);
 
-/// The state of a handle.
+/// State shared between a handle and its background tasks.
 pub(crate) struct Shared<P: Platform> {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) dir: PathBuf,
@@ -48,7 +48,7 @@ pub(crate) struct Shared<P: Platform> {
     pub(crate) queries: QueryPermits,
     is_leaderless: AtomicBool,
     state: Mutex<P, State<P>>,
-    /// Announces changes of the state, of leaders and of connections.
+    /// Notified when the node state, the leader or a connection changes.
     pub(crate) changes: Changes,
     /// Signals the same changes to the application.
     pub(crate) status_changed: Wakeup<P>,
@@ -90,7 +90,7 @@ impl<P: Platform> Shared<P> {
         }
     }
 
-    /// Announces a change of the state, of leaders or of connections.
+    /// Wakes everything that waits for a state, leader or connection change.
     pub(crate) fn notify(&self) {
         self.changes.notify();
         self.status_changed.notify();
@@ -118,7 +118,7 @@ impl<P: Platform> Shared<P> {
         self.state.lock().failure.clone()
     }
 
-    /// Returns the open node, with the leader if it reaches one.
+    /// Returns the open node and the leader's ID, if a leader is reachable.
     pub(crate) fn leader(&self) -> Option<(Arc<MapNode<P>>, NodeId)> {
         let node = self.node().ok()?;
         let leader = node.membership.reached_leader(GROUP)?;
@@ -153,7 +153,7 @@ impl<P: Platform> Shared<P> {
         }
     }
 
-    /// Refuses further calls. The node stops when the earlier ones have ended.
+    /// Rejects new calls. The node stops once pending calls have completed.
     pub(crate) fn close(&self) {
         for queue in [&self.writes, &self.reads] {
             queue.close(Error::closed());
@@ -233,7 +233,7 @@ pub(crate) async fn supervise<P: Platform>(shared: Arc<Shared<P>>, opened: Promi
     };
     shared.fail(reason);
     shared.ownership.release();
-    // Ignore the result: the task of the calls has ended either way.
+    // Ignore the result: the `calls` task has finished either way.
     let _ = drained.await;
 
     if let Some(opened) = opened {
@@ -289,7 +289,7 @@ async fn serve_once<P: Platform>(
     opened: &mut Option<Promise<(), P>>,
 ) -> Result<()> {
     let node = match MapNode::open(shared, stopping.clone()) {
-        // The handle was closed while the node waited for its admission.
+        // The handle was closed while the node was waiting to join.
         Err(_) if stopping.is_set() => return Ok(()),
         node => node?,
     };

@@ -27,13 +27,13 @@ pub struct OpenBackup<E: Env> {
     pub(super) repository: Repository<E>,
     /// Used to find duplicates of a bad piece. Loaded on the first failed read.
     inventory: OnceLock<Inventory>,
-    /// The pieces that have failed their check.
+    /// The pieces that failed hash verification.
     damaged: Mutex<E, Vec<PieceId>>,
     /// Options for the engines that read and restore the backup.
     pub(super) options: Options,
     /// The backup's manifest.
     pub manifest: BackupManifest,
-    /// Its users, as the lines of an ACL file.
+    /// The backed-up users, in ACL file format.
     pub users: Vec<u8>,
 }
 
@@ -44,7 +44,7 @@ impl<E: Env> Repository<E> {
     /// Opens backup `number`, or the newest one.
     ///
     /// # Errors
-    /// As [`manifest`](Self::manifest); [`Key`](ErrorKind::Key) if a key is missing.
+    /// Same as [`manifest`](Self::manifest); [`Key`](ErrorKind::Key) if a key is missing.
     pub fn backup(&self, number: Option<u64>) -> Result<OpenBackup<E>> {
         let mut backup = OpenBackup {
             repository: self.clone(),
@@ -89,7 +89,7 @@ impl<E: Env> OpenBackup<E> {
     /// backups do not share them. If all pieces are intact, their markers are cleared.
     ///
     /// # Errors
-    /// As [`load`](Self::load).
+    /// Same as [`load`](Self::load).
     pub fn verify(&self, scratch: &Path, progress: Progress<'_>) -> Result<u64> {
         let mut count = KeyCount(0);
         let read = self.read(&mut count, scratch, progress);

@@ -43,11 +43,11 @@ const PRE_MARKER_FILES: [&str; 2] = ["LOCK", "INCOMPLETE.tmp"];
 
 /// The contents of a restored directory. A name that comes from a backup must be [free](is_free_name).
 pub struct RestorePlan<'p> {
-    /// The directory. It is created if it is missing.
+    /// The target directory, which is created if missing.
     pub dir: &'p Path,
     /// The RDB file name for an in-memory backup. If unset, the keys are restored into an engine.
     pub dump: Option<&'p str>,
-    /// Further files, with their contents.
+    /// Names and contents of additional files to create.
     pub files: Vec<(&'p str, Vec<u8>)>,
     /// Whether the directory may already contain unrelated files. Engine files are never allowed.
     pub allows_others: bool,
@@ -92,7 +92,7 @@ impl<E: Env> OpenBackup<E> {
     /// Like [`restore`](Self::restore), but writes formats that release `compatible_with` can read.
     ///
     /// # Errors
-    /// As [`restore`](Self::restore), or the backup has keys that need a later release.
+    /// Same as [`restore`](Self::restore). Also fails if the backup contains keys that require a later release.
     pub fn restore_for(
         &self,
         compatible_with: Option<Release>,
@@ -129,7 +129,7 @@ impl<E: Env> OpenBackup<E> {
     /// tables.
     ///
     /// # Errors
-    /// As [`load`](Self::load).
+    /// Same as [`load`](Self::load).
     pub fn load_within(&self, dir: &Path, databases: &Databases<E>, progress: Progress<'_>) -> Result<Loaded> {
         let env = &self.repository.env;
         let work = dir.join(WORK_DIR);
@@ -209,7 +209,7 @@ fn split_leftovers<D: Disk>(disk: &D, dir: &Path) -> io::Result<(Vec<DirEntry>, 
     Ok(entries.into_iter().partition(|entry| is_of_engine(&entry.name) || names.iter().any(|name| entry.name == *name)))
 }
 
-/// Counts a missing file or directory as an empty one.
+/// Treats a missing file or directory as empty.
 fn or_default<T: Default>(result: io::Result<T>) -> io::Result<T> {
     result.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(T::default()) } else { Err(error) })
 }
@@ -233,7 +233,7 @@ fn remove_all<D: Disk>(disk: &D, dir: &Path) -> io::Result<()> {
     or_default(disk.remove_empty_dir(dir))
 }
 
-/// Moves all files but the lock, durably.
+/// Moves everything except the lock file, and syncs the destination.
 fn move_all<D: Disk>(disk: &D, from: &Path, to: &Path) -> io::Result<()> {
     disk.create_dir_all(to)?;
     for entry in disk.list(from)?.iter().filter(|entry| entry.name != "LOCK") {

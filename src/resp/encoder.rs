@@ -47,7 +47,7 @@ impl Encoder {
         &self.out
     }
 
-    /// Returns the buffer itself, to send or replace its content.
+    /// Returns the underlying buffer so that the caller can send or replace its contents.
     pub fn buffer(&mut self) -> &mut Vec<u8> {
         &mut self.out
     }
@@ -62,7 +62,7 @@ impl Encoder {
         self.out.is_empty()
     }
 
-    /// Returns the allocated bytes of memory, used or not.
+    /// Returns the buffer's capacity in bytes.
     pub fn capacity(&self) -> usize {
         self.out.capacity()
     }
@@ -74,7 +74,7 @@ impl Encoder {
         self.out.shrink_to(capacity_max);
     }
 
-    /// Removes everything written after the first `len` bytes, for a reply that proved to be wrong.
+    /// Discards everything after the first `len` bytes. Used to roll back a reply.
     pub fn truncate(&mut self, len: usize) {
         assert!(len <= self.out.len(), "cannot truncate to {len} bytes: the buffer has only {}", self.out.len());
         self.out.truncate(len);
@@ -193,13 +193,13 @@ impl Encoder {
         });
     }
 
-    /// Announces `len` elements.
+    /// Writes the header for an array of `len` elements.
     #[inline]
     pub fn array(&mut self, len: usize) {
         self.length(b'*', len);
     }
 
-    /// Announces `pairs` keys, each followed by its value (RESP2: a flat array).
+    /// Writes the header for a map of `pairs` key-value pairs (RESP2: a flat array).
     pub fn map(&mut self, pairs: usize) {
         match self.protocol {
             Protocol::Resp2 => self.length(b'*', pairs * 2),
@@ -207,12 +207,12 @@ impl Encoder {
         }
     }
 
-    /// Announces `len` elements without order (RESP2: an array).
+    /// Writes the header for a set of `len` elements (RESP2: an array).
     pub fn set(&mut self, len: usize) {
         self.length(self.resp3_or(b'~', b'*'), len);
     }
 
-    /// Announces a push message of `len` elements, which is not the reply to a request (RESP2: an array).
+    /// Writes the header for an out-of-band push message of `len` elements (RESP2: an array).
     pub fn push(&mut self, len: usize) {
         self.length(self.resp3_or(b'>', b'*'), len);
     }
@@ -313,7 +313,7 @@ impl Encoder {
 
 const WHOLE_MAX: f64 = (1u64 << 52) as f64;
 
-/// Formats a number: plain if that takes few zeros, otherwise with an exponent.
+/// Formats a number in decimal notation, or in scientific notation if it would need many zeros.
 ///
 /// Source: `fpconv_dtoa`, used by Redis since 7.2, for the limit between the two forms.
 pub fn spell(value: f64) -> String {
@@ -334,7 +334,7 @@ pub fn spell(value: f64) -> String {
     let len = digits.len() as i32;
     let exponent = exponent.parse::<i32>().expect("the format has an exponent");
 
-    // The value is the digits, as a whole number, times 10 to this power.
+    // The value equals `digits * 10^power`.
     let power = exponent - (len - 1);
     let sign = if value.is_sign_negative() { "-" } else { "" };
     if power >= 0 && exponent.abs() < len + 7 {

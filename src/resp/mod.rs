@@ -1,9 +1,9 @@
 //! Layer 2: the Redis wire protocol, RESP2 and RESP3, without any I/O.
 //!
-//! [`Parser`] splits the bytes of a client into requests, which are byte ranges of the caller's read buffer.
-//! [`Encoder`] writes replies into a byte vector. Neither uses a socket, a clock or a lock. So a test, a fuzzer and a
-//! simulated world call them exactly as the server does. Command logs have the same format, without the forms that only
-//! clients may use; their reader is in `persistence`.
+//! [`Parser`] splits client input into requests, which are byte ranges in the caller's read buffer. [`Encoder`] writes
+//! replies into a byte vector. Neither uses sockets, clocks or locks, so tests, fuzzers and the simulator call them
+//! exactly as the server does. Command logs use the same format minus the client-only forms, and are read by
+//! `persistence`.
 //!
 //! Source: the Redis serialization protocol specification, and `networking.c` of Redis 7.0 for details that it leaves
 //! open.

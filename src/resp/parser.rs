@@ -23,7 +23,7 @@ use std::fmt;
 
 use super::inline;
 
-/// Limits for the requests of a peer.
+/// Size limits for incoming requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Maximum length of an inline command or a count line. Default 64 KiB.
@@ -119,11 +119,11 @@ pub struct Parser {
     pub limits: Limits,
     /// Offset in the buffer of the first unparsed byte.
     at: usize,
-    /// Number of bytes from `at` on that are known to have no line end.
+    /// How many bytes after `at` have already been searched for a line ending.
     scanned: usize,
-    /// Number of missing arguments of the current request; 0 between requests.
+    /// Number of arguments remaining in the current request, or 0 between requests.
     args_left: u32,
-    /// Announced length of the argument that begins at `at`, once its line has been read.
+    /// Declared length of the argument starting at `at`, once its length line has been parsed.
     bulk_len: Option<u32>,
     /// Offset after the last complete request.
     consumable: usize,
@@ -181,7 +181,7 @@ impl Parser {
         self.ends.is_empty()
     }
 
-    /// Returns the arguments of the complete request number `index`; the first is the command's name.
+    /// Returns the arguments of the complete request at `index`, starting with the command name.
     #[inline]
     pub fn request<'p>(&'p self, index: usize, buffer: &'p [u8]) -> Args<'p> {
         let start = if index == 0 { 0 } else { self.ends[index - 1].0 as usize };
@@ -214,8 +214,7 @@ impl Parser {
         consumed
     }
 
-    /// Returns the number of missing bytes of the current argument, given the buffer's length. The buffer needs at
-    /// least this much more space.
+    /// Returns how many more bytes the buffer needs to complete the current argument.
     pub fn missing(&self, buffer_len: usize) -> usize {
         match self.bulk_len {
             Some(len) => (self.at + len as usize + 2).saturating_sub(buffer_len),
@@ -223,8 +222,7 @@ impl Parser {
         }
     }
 
-    /// Returns the memory that the current request needs in addition to the buffer, for its ranges and for a list of
-    /// slices.
+    /// Returns the memory needed for the current request's spans and argument slices, excluding the buffer itself.
     pub fn memory(&self) -> usize {
         self.spans.len() * (size_of::<Span>() + size_of::<&[u8]>())
     }

@@ -17,37 +17,37 @@ const BATCH_DELAY: Duration = Duration::from_millis(1);
 /// Maximum size of the messages queued for a round.
 const INBOX_BYTES_MAX: usize = 64 << 20;
 
-/// Groups that share their rounds.
+/// A set of groups that are processed in the same rounds.
 pub(super) struct Worker<E: Env> {
     pub(super) inbox: Mutex<E, Inbox>,
-    /// Wakes the worker's thread for input in the inbox.
+    /// Wakes the worker thread when input arrives.
     pub(super) called: Condvar<E>,
-    /// A round holds this lock from its beginning to its end.
+    /// Locked for the duration of each round.
     pub(super) state: Mutex<E, WorkerState<E>>,
     pub(super) round: Underway,
 }
 
-/// The state that the rounds of a worker own.
+/// Worker state that persists between rounds.
 pub(super) struct WorkerState<E: Env> {
     /// Every n-th group of the node, in order, where n is `worker_count`.
     pub(super) drivers: Vec<GroupDriver<E>>,
     worker_count: usize,
-    /// The frame of the last round, while the disk is full.
+    /// The last round's frame, if it could not be written because the disk is full.
     pub(super) pending_frame: Option<PendingFrame>,
     /// The time of the next tick, and the number of ticks so far.
     pub(super) tick_at: Mono,
     pub(super) ticks: usize,
-    /// The time at which a round last handled requests.
+    /// When a round last handled requests.
     pub(super) proposed_at: Mono,
-    /// The nodes to which a large entry is still being sent, with its size.
+    /// The size of the large entry still being sent to each node, if any.
     pub(super) receiving_large: BTreeMap<NodeId, usize>,
 }
 
-/// The frame of a round, and the continuation of each group once it is durable.
+/// A round's log frame, and the work that each group resumes once it is durable.
 pub(super) struct PendingFrame {
     pub(super) bytes: Vec<u8>,
     pub(super) readies: Vec<(GroupId, PendingReady)>,
-    /// The groups whose tombstones are in the frame. Such a frame has nothing else.
+    /// The groups whose tombstones are in the frame. Tombstones never share a frame with other records.
     pub(super) renewed: Vec<GroupId>,
 }
 
@@ -70,7 +70,7 @@ impl<E: Env> Worker<E> {
         }
     }
 
-    /// Queues messages that have arrived in a packet of `bytes` bytes. A full inbox drops them, and Raft repeats them.
+    /// Queues the messages from a packet of size `bytes`. Drops them if the inbox is full, since Raft retransmits.
     pub(super) fn deliver(&self, messages: Vec<(GroupId, Message)>, bytes: usize) {
         let mut inbox = self.inbox.lock();
         if messages.is_empty() || inbox.bytes >= INBOX_BYTES_MAX {
@@ -90,7 +90,7 @@ impl<E: Env> Worker<E> {
 
     /// Blocks until the next round is `due`, or input needs one sooner. Breaks if the node is closed.
     pub(super) fn wait(&self, env: &E, due: Mono) -> ControlFlow<()> {
-        // No round takes input while a frame waits for space.
+        // Rounds do not consume input while a frame is waiting for disk space.
         let awaits_space = self.state.lock().pending_frame.is_some();
 
         let mut inbox = self.inbox.lock();
@@ -109,14 +109,14 @@ impl<E: Env> Worker<E> {
 }
 
 impl<E: Env> WorkerState<E> {
-    /// Returns the driver of a group of this worker.
+    /// Returns the driver for `group`, which must belong to this worker.
     pub(super) fn driver(&mut self, group: GroupId) -> &mut GroupDriver<E> {
         let driver = &mut self.drivers[group.index() / self.worker_count];
         debug_assert_eq!(driver.group.id, group, "a group belongs to one worker");
         driver
     }
 
-    /// Returns whether the data of a group ends before its log begins.
+    /// Returns whether any group has a gap between its applied data and the start of its log.
     pub(super) fn lacks_data(&self) -> bool {
         self.drivers.iter().any(|driver| driver.core.lacks_data())
     }
@@ -133,9 +133,9 @@ impl<E: Env> WorkerState<E> {
         queued > 0 && queued * 2 < in_flight && now < self.proposed_at.after(BATCH_DELAY)
     }
 
-    /// Returns when the next round is due, after one that has left new requests waiting.
+    /// Returns when the next round is due, given that the last one left requests queued.
     pub(super) fn batch_deadline(&self, now: Mono) -> Mono {
-        // That round may have answered requests in flight, which ends the batching delay.
+        // The last round may have answered in-flight requests, which ends the batching delay.
         if self.is_batching(now) { self.proposed_at.after(BATCH_DELAY) } else { now }
     }
 }

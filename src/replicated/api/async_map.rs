@@ -34,19 +34,19 @@ use crate::replicated::{
 use crate::runtime::Platform;
 use crate::runtime::tasks::{sleep, timeout};
 
-/// Interval between checks of whether this node has its copy of the map.
+/// How often to check whether the local replica is ready.
 const COPY_PAUSE: Duration = Duration::from_millis(10);
-/// The keyspace of a batch that names none.
+/// The keyspace used by writes that do not specify one.
 const DEFAULT_KEYSPACE: u32 = 0;
-/// The memory of the task that waits for a view.
+/// Estimated memory usage of a task waiting for a view.
 const TASK_BYTES: usize = 8 << 10;
 
 /// The `async` version of [`Replicated`], usable on any runtime; see [`Replicated::to_async`]. Cheap to clone.
 ///
-/// A call begins when its method returns, and not when it is awaited. Writes take effect in that order, also through
-/// clones. A read sees a write once that one's [`Call`] has ended. Errors are those of the blocking calls, and
-/// [`WouldBlock`](crate::ErrorKind::WouldBlock) while [too many calls](crate::replicated::Cluster::waiting_bytes_max)
-/// are waiting.
+/// A call starts when its method returns, not when it is awaited. Writes take effect in that order, even across clones.
+/// A read sees a write once the write's [`Call`] has completed. Calls fail with the same errors as the blocking API, or
+/// with [`WouldBlock`](crate::ErrorKind::WouldBlock) while [too many
+/// calls](crate::replicated::Cluster::waiting_bytes_max) are waiting.
 ///
 /// ```no_run
 /// # async fn example(db: &aidb::replicated::Replicated) -> aidb::Result<()> {
@@ -67,7 +67,7 @@ pub struct AsyncReplicated<P: Platform = StdEnv> {
     pub(crate) waiting_bytes_max: u64,
 }
 
-/// Returns the request for a batch.
+/// Encodes a batch as a write request.
 fn request_of(batch: &WriteBatch) -> Result<Vec<u8>> {
     let has_ttls = batch.iter().any(|write| write.kind == ValueKind::PutTtl);
     let entry = entry_of(batch, has_ttls)?;
@@ -85,7 +85,7 @@ pub(crate) fn entry_of(batch: &WriteBatch, has_ttls: bool) -> Result<Vec<u8>> {
         let key = user_key(checked(write.key)?);
         match (write.keyspace, write.kind) {
             (DEFAULT_KEYSPACE, ValueKind::PutTtl) => {
-                // Counted from time 0, the expiry is the time to live.
+                // With a base time of 0, the computed expiry equals the TTL.
                 let mut value = write.value.to_vec();
                 ttl::format::set_expiry(&mut value, 0);
                 let (ttl_us, value) = ttl::format::decode(&value).expect("the batch has encoded it");
@@ -158,7 +158,7 @@ impl<P: Platform> AsyncReplicated<P> {
         }
     }
 
-    /// Puts a request into a queue. `finish` gets its reply, and holds `more_bytes` until then.
+    /// Queues a request and passes its reply to `finish`. `extra_bytes` is the memory that `finish` holds meanwhile.
     pub(crate) fn enqueue<T: Send + 'static>(
         &self,
         queue: &Arc<CallQueue<P>>,
@@ -186,7 +186,7 @@ impl<P: Platform> AsyncReplicated<P> {
         call
     }
 
-    /// Begins a write with the bytes of its request. `convert` turns its reply into its outcome.
+    /// Starts a write from an encoded request. `convert` maps the reply to the call's result.
     pub(crate) fn begin_write<T: Send + 'static>(
         &self,
         request: Result<Vec<u8>>,
@@ -195,7 +195,7 @@ impl<P: Platform> AsyncReplicated<P> {
         self.begin(&self.shared.writes, request, convert)
     }
 
-    /// Like [`begin_write`](Self::begin_write), in any queue.
+    /// Like [`begin_write`](Self::begin_write), but uses the given queue.
     pub(crate) fn begin<T: Send + 'static>(
         &self,
         queue: &Arc<CallQueue<P>>,
@@ -212,13 +212,13 @@ impl<P: Platform> AsyncReplicated<P> {
         }
     }
 
-    /// Begins a [`get`](Replicated::get).
+    /// Starts a [`get`](Replicated::get).
     pub fn get(&self, key: impl AsRef<[u8]>) -> Call<Option<Value>, P> {
         let request = checked(key.as_ref()).map(|key| Request::Get(&user_key(key)).encode());
         self.begin(&self.shared.reads, request, |value| Ok(value.map(Value::from)))
     }
 
-    /// Begins a [`get_versioned`](Replicated::get_versioned).
+    /// Starts a [`get_versioned`](Replicated::get_versioned).
     pub fn get_versioned(&self, key: impl AsRef<[u8]>) -> Call<Option<Versioned>, P> {
         let request = checked(key.as_ref()).map(|key| Lookup::Versioned(user_key(key)).request());
         self.begin(&self.shared.reads, request, |reply| {
@@ -228,38 +228,38 @@ impl<P: Platform> AsyncReplicated<P> {
         })
     }
 
-    /// Begins a [`put`](Replicated::put).
+    /// Starts a [`put`](Replicated::put).
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Call<(), P> {
         let mut batch = WriteBatch::new();
         batch.put(key, value);
         self.write(batch)
     }
 
-    /// Begins a [`put_with_ttl`](Replicated::put_with_ttl).
+    /// Starts a [`put_with_ttl`](Replicated::put_with_ttl).
     pub fn put_with_ttl(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) -> Call<(), P> {
         let mut batch = WriteBatch::new();
         batch.put_with_ttl(key, value, ttl);
         self.write(batch)
     }
 
-    /// Begins a [`delete`](Replicated::delete).
+    /// Starts a [`delete`](Replicated::delete).
     pub fn delete(&self, key: impl AsRef<[u8]>) -> Call<(), P> {
         let mut batch = WriteBatch::new();
         batch.delete(key);
         self.write(batch)
     }
 
-    /// Begins a [`write`](Replicated::write).
+    /// Starts a [`write`](Replicated::write).
     pub fn write(&self, batch: WriteBatch) -> Call<(), P> {
         self.begin_write(request_of(&batch), |_| Ok(()))
     }
 
-    /// Begins a [`put_versioned`](Replicated::put_versioned).
+    /// Starts a [`put_versioned`](Replicated::put_versioned).
     pub fn put_versioned(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Call<Revision, P> {
         self.write_for_revision(Txn::new().put(key, value))
     }
 
-    /// Begins a [`put_with_lease`](Replicated::put_with_lease).
+    /// Starts a [`put_with_lease`](Replicated::put_with_lease).
     pub fn put_with_lease(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: LeaseId) -> Call<Revision, P> {
         self.write_for_revision(Txn::new().put(key, value).with_lease(lease))
     }
@@ -268,12 +268,12 @@ impl<P: Platform> AsyncReplicated<P> {
         self.begin_write(txn.into_request(), |reply| Ok(TxnOutcome::of_reply(reply)?.revision))
     }
 
-    /// Begins a [`transact`](Replicated::transact).
+    /// Starts a [`transact`](Replicated::transact).
     pub fn transact(&self, txn: Txn) -> Call<TxnOutcome, P> {
         self.begin_write(txn.into_request(), TxnOutcome::of_reply)
     }
 
-    /// Begins a [`grant`](Replicated::grant).
+    /// Starts a [`grant`](Replicated::grant).
     pub fn grant(&self, ttl: Duration) -> Wait<'static, Result<Lease<P>>, P> {
         let granting = begin_grant(self, ttl, None);
         self.within_deadline(async move {
@@ -282,7 +282,7 @@ impl<P: Platform> AsyncReplicated<P> {
         })
     }
 
-    /// Begins a [`revoke`](Replicated::revoke).
+    /// Starts a [`revoke`](Replicated::revoke).
     pub fn revoke(&self, lease: LeaseId) -> Call<(), P> {
         let shared = self.shared.clone();
         let request = lease.checked().map(|lease| Operation::<&[u8]>::Revoke(lease).request());
@@ -292,55 +292,55 @@ impl<P: Platform> AsyncReplicated<P> {
         })
     }
 
-    /// Begins a [`lock`](Replicated::lock). The waiter leaves the queue when the result is dropped, or at the
+    /// Starts a [`lock`](Replicated::lock). The waiter leaves the queue when the result is dropped, or at the
     /// [deadline](Self::with_timeout).
     pub fn lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Wait<'static, Result<Lock<P>>, P> {
         acquire(self, name.as_ref(), &[], ttl)
     }
 
-    /// Begins a [`try_lock`](Replicated::try_lock).
+    /// Starts a [`try_lock`](Replicated::try_lock).
     pub fn try_lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Wait<'static, Result<Option<Lock<P>>>, P> {
         try_acquire(self, name.as_ref(), ttl)
     }
 
-    /// As [`election`](Replicated::election). Its waits have the [deadline](Self::with_timeout) of these calls.
+    /// Same as [`election`](Replicated::election). The election inherits this handle's [deadline](Self::with_timeout).
     pub fn election(&self, name: impl AsRef<[u8]>) -> Election<P> {
         Election::new(self.clone(), name.as_ref())
     }
 
-    /// Begins a [`cache`](Replicated::cache).
+    /// Starts a [`cache`](Replicated::cache).
     pub fn cache(&self, prefix: impl AsRef<[u8]>) -> Call<Cache<P>, P> {
         let calls = self.without_limits();
         let prefix = prefix.as_ref().to_vec();
         self.read_view(prefix.len(), |view| async move { Cache::start(calls, prefix, &view) })
     }
 
-    /// Begins a [`compare_and_set`](Replicated::compare_and_set).
+    /// Starts a [`compare_and_set`](Replicated::compare_and_set).
     pub fn compare_and_set(&self, key: impl AsRef<[u8]>, old: Option<&[u8]>, new: Option<&[u8]>) -> Call<bool, P> {
         let request = checked(key.as_ref()).map(|key| Request::Swap { key: &user_key(key), old, new }.encode());
         // The reply is empty if the key had the old value.
         self.begin_write(request, |reply| Ok(reply.is_none()))
     }
 
-    /// Begins a [`call`](Replicated::call).
+    /// Starts a [`call`](Replicated::call).
     pub fn call(&self, name: &str, argument: impl AsRef<[u8]>) -> Call<Vec<u8>, P> {
         let request = Request::Command { name: name.as_bytes(), once: None, argument: argument.as_ref() };
         self.begin_write(Ok(request.encode()), |reply| Ok(reply.unwrap_or_default()))
     }
 
-    /// Begins a [`call_once`](Replicated::call_once).
+    /// Starts a [`call_once`](Replicated::call_once).
     pub fn call_once(&self, key: impl AsRef<[u8]>, name: &str, argument: impl AsRef<[u8]>) -> Call<Vec<u8>, P> {
         let command = |once| Request::Command { name: name.as_bytes(), once: Some(once), argument: argument.as_ref() };
         let request = checked(key.as_ref()).map(|key| command(key).encode());
         self.begin_write(request, |reply| Ok(reply.unwrap_or_default()))
     }
 
-    /// Begins a [`snapshot`](Replicated::snapshot).
+    /// Starts a [`snapshot`](Replicated::snapshot).
     pub fn snapshot(&self) -> Call<View, P> {
         self.read_view(0, |view| async { Ok(view) })
     }
 
-    /// Begins a [`query`](Replicated::query).
+    /// Starts a [`query`](Replicated::query).
     pub fn query(&self, name: &str, argument: impl AsRef<[u8]>) -> Call<Vec<u8>, P> {
         let Some(query) = self.shared.cluster.queries.get(name).cloned() else {
             return Call::failed(Error::invalid_argument(format_args!(
@@ -357,7 +357,7 @@ impl<P: Platform> AsyncReplicated<P> {
         )
     }
 
-    /// Begins a call that passes a current view to `read`, which holds `bytes`.
+    /// Starts a call that passes an up-to-date view to `read`. `bytes` is the memory that `read` captures.
     fn read_view<T: Send + 'static, F: Future<Output = Result<T>> + Send>(
         &self,
         bytes: usize,
@@ -395,23 +395,23 @@ impl<P: Platform> AsyncReplicated<P> {
         })
     }
 
-    /// As [`watch`](Replicated::watch).
+    /// Same as [`watch`](Replicated::watch).
     pub fn watch(&self, prefix: impl AsRef<[u8]>, after: Revision) -> Watch<P> {
         Watch::new(self.shared.clone(), prefix.as_ref(), after)
     }
 
-    /// As [`changes`](Replicated::changes).
+    /// Same as [`changes`](Replicated::changes).
     pub fn changes(&self) -> StatusChanges<P> {
         StatusChanges::new(self.shared.clone())
     }
 
-    /// Begins a [`hand_over`](Replicated::hand_over).
+    /// Starts a [`hand_over`](Replicated::hand_over).
     pub fn hand_over(&self) -> Call<(), P> {
         let time = self.time.unwrap_or(self.shared.cluster.timeout);
         self.at_node("hand-over", |node| async move { node.hand_over(time).await })
     }
 
-    /// Begins a [`forget`](Replicated::forget).
+    /// Starts a [`forget`](Replicated::forget).
     pub fn forget(&self, node: impl AsRef<str>) -> Call<(), P> {
         let address = node.as_ref().to_owned();
         let time = self.time;
@@ -447,7 +447,7 @@ impl<P: Platform> AsyncReplicated<P> {
     }
 }
 
-/// Completes with `work`, or with none after `time`.
+/// Awaits `work`, returning `None` if `time` elapses first.
 async fn within<P: Platform, F: Future>(time: Option<Duration>, work: F) -> Option<F::Output> {
     match time {
         Some(time) => timeout::<P, _>(time, work).await.ok(),
@@ -473,7 +473,7 @@ impl<P: Platform> MapNode<P> {
         timeout::<P, _>(time, wait).await.map_err(late)?
     }
 
-    /// Returns the name that the metadata has for the node at an address.
+    /// Looks up a node's name in the cluster metadata by its address.
     fn name_of(&self, node: &str) -> Result<String> {
         let wanted = address(node).map_err(Error::invalid_argument)?;
         let members = self.membership.links.members();

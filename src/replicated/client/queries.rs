@@ -41,7 +41,7 @@ impl QueryPermits {
 /// A semaphore that detects when all of its permits are stuck.
 struct PermitPool {
     permits: Arc<Semaphore>,
-    /// The last time at which a query has taken or returned a permit.
+    /// When a permit was last acquired or released.
     last_used: Arc<AtomicU64>,
 }
 
@@ -68,7 +68,7 @@ impl PermitPool {
     }
 }
 
-/// Runs the query `name` on a thread of its own, and waits for it as long as a command may run.
+/// Runs the query `name` on a dedicated thread, waiting up to the command timeout.
 pub(crate) async fn run_query<P: Platform>(
     shared: &Shared<P>,
     name: String,

@@ -52,27 +52,27 @@ const TURN: Duration = Duration::from_millis(50);
 const HAND_OVER_TIME: Duration = Duration::from_millis(500);
 /// A put's TTL restarts if its reply is delayed by more than this.
 const LATE_REPLY_MS: u64 = 500;
-/// The bytes of the stored reply to an operation, beside its revision.
+/// Space reserved for an operation's stored reply, excluding the revision.
 const OPERATION_REPLY_BYTES: usize = 64;
 
-/// A session during an attempt.
+/// Session state, loaded for the duration of an attempt.
 #[derive(Default)]
 struct OpenSession {
     number: u64,
     last_call: u64,
-    /// The time of that call.
+    /// When the last call was executed.
     used_ms: u64,
     /// The first call whose reply is stored.
     first_stored: Option<u64>,
 }
 
-/// The decision about the next call of an attempt.
+/// When an attempt's next call may run.
 #[derive(PartialEq)]
 enum Admission {
     Now,
-    /// The turn was spent on other work. The node retries immediately.
+    /// The time slice was spent on other work, so the sender retries immediately.
     NextTurn,
-    /// The node sends it again after a pause.
+    /// The sender retries after a delay.
     AfterPause,
 }
 
@@ -85,13 +85,13 @@ struct CallContext {
     recording: Option<Revision>,
 }
 
-/// The outcome of a call, beside its writes.
+/// What a call produces in addition to its writes.
 #[derive(Default)]
 struct CallEffect {
     reply: Vec<u8>,
     /// The reply ends with the revision after this many of the batch's writes.
     revision_after: Option<u32>,
-    /// The lease that it grants, with its time to live and its owner.
+    /// The ID, TTL and owner of the granted lease, if any.
     granted: Option<(u64, Duration, Option<LockOwner>)>,
 }
 
@@ -124,8 +124,8 @@ impl<'n, P: Platform> Leader<'n, P> {
         }
     }
 
-    /// Executes the first calls of an attempt, and adds their replies. An error concerns the next call, which has had
-    /// no effect.
+    /// Executes a prefix of the attempt's calls and appends their replies. An error applies to the first unanswered
+    /// call, which had no effect.
     pub(crate) fn execute(&self, from: NodeId, attempt: &Attempt<'_>, replies: &mut Vec<Vec<u8>>) -> Result<Verdict> {
         let Some(mut session) = self.session(attempt.session)? else { return Ok(Verdict::Expired) };
         let is_repeated = attempt.session != NO_SESSION && attempt.first_call <= session.last_call;
@@ -141,7 +141,8 @@ impl<'n, P: Platform> Leader<'n, P> {
                 }
                 self.repeat(&session, call, request)?
             } else {
-                // A holder cannot renew its lease before it has the answer, and a command may take long.
+                // Reply before running a possibly slow command, because the holder cannot renew its new lease until
+                // then.
                 if has_granted && request.is_user_command() {
                     break;
                 }
@@ -173,7 +174,7 @@ impl<'n, P: Platform> Leader<'n, P> {
         Ok(Verdict::Done)
     }
 
-    /// Advances the time for a call, and does the work that has to come before it.
+    /// Advances cluster time and performs any work that must precede the call.
     fn admit(
         &self,
         term: &mut Term<'_, P>,
@@ -192,7 +193,7 @@ impl<'n, P: Platform> Leader<'n, P> {
         if is_first {
             match term.expire_batch() {
                 Ok(has_staged) => has_expired = has_staged,
-                // Reads go on, and so do the deletes that free the disk.
+                // A full disk must not block reads, or the deletes that would free space.
                 Err(error) if *error.kind() == ErrorKind::NoSpace => {}
                 Err(error) => return Err(error),
             }
@@ -206,7 +207,7 @@ impl<'n, P: Platform> Leader<'n, P> {
             && !Lookup::is_for_orphans(request);
         let needs_revisions = operation.is_some() || is_versioned_read;
         if needs_revisions && term.state.recording.is_none() {
-            // A call that is in progress stages its writes without revisions.
+            // Wait for the call in progress, because it is staging its writes without revisions.
             if term.state.is_in_call {
                 return Ok(Admission::AfterPause);
             }
@@ -271,7 +272,7 @@ impl<'n, P: Platform> Leader<'n, P> {
                 Ok(encode_reply(Ok(value.as_deref())))
             }
             (Some(Lookup::Versioned(key)), Some(recording)) => {
-                // The lock keeps writes from coming between the value and its version.
+                // Hold the lock so that the value and its version are read atomically.
                 let found = self.read_visible(hidden_ms, |store| read_versioned(store, &key, recording))?;
                 let reply = found.map(|(version, value)| version.with_value(&value));
                 Ok(encode_reply(Ok(reply.as_deref())))
@@ -303,7 +304,7 @@ impl<'n, P: Platform> Leader<'n, P> {
         Ok(Some(OpenSession { number, last_call, used_ms, first_stored: SessionRecord::first_stored(&record) }))
     }
 
-    /// Gives the handle of a node a new session, in place of its previous one.
+    /// Starts a new session for a node's handle, replacing the previous one.
     fn begin_session(&self, term: &mut Term<'_, P>, node: NodeId, attempt: u64) -> Result<Vec<u8>> {
         let handle = self.store.get(&format::handle_key(node.0))?;
         let (mut session, begun_by) = handle.as_deref().and_then(split_number).unwrap_or_default();
@@ -326,7 +327,7 @@ impl<'n, P: Platform> Leader<'n, P> {
         Ok(encode_reply(Ok(Some(&numbered(session, &[])))))
     }
 
-    /// Returns the reply to a call that was executed before.
+    /// Returns the stored reply for a call that has already been executed.
     fn repeat(&self, session: &OpenSession, call: u64, request: Request<'_>) -> Result<Vec<u8>> {
         let slot = self.store.get(&format::reply_key(session.number, call))?;
         let reply = match slot.as_deref().and_then(split_number) {
@@ -338,7 +339,7 @@ impl<'n, P: Platform> Leader<'n, P> {
         if let Request::Expiring(entry) = request
             && reply.is_empty()
         {
-            // Ignore the result: the call has taken effect, whatever becomes of its deadlines.
+            // Ignore the result: the call has taken effect even if its TTLs cannot be restarted.
             let _ = self.restart_ttls(entry, session.used_ms);
         }
         Ok(reply)
@@ -376,7 +377,7 @@ impl<'n, P: Platform> Leader<'n, P> {
         Ok(())
     }
 
-    /// Executes a call of the attempt that begins with `first_call`, and writes its effect together with its reply.
+    /// Executes a call and writes its effects atomically with its reply. `first_call` is the attempt's first call.
     fn record<'t>(
         &'t self,
         mut term: Term<'t, P>,
@@ -397,7 +398,7 @@ impl<'n, P: Platform> Leader<'n, P> {
         let applied = if let Some(Operation::Grant(order)) = &operation {
             self.grant(&mut term, order, request.lock_owner(), &mut staging.batch)
         } else {
-            // Reads and renewals go on meanwhile.
+            // Release the lock so that reads and renewals can proceed during the call.
             term.state.is_in_call = true;
             drop(term);
             let applied = self.apply(request, operation, context, &mut staging);
@@ -423,7 +424,7 @@ impl<'n, P: Platform> Leader<'n, P> {
             }
         };
 
-        // The handle has the replies of its earlier attempts.
+        // The handle has received the replies to earlier attempts, so they can be deleted.
         if let Some(first) = session.first_stored.take_if(|first| *first < first_call) {
             for call in (first..=session.last_call).take(CALLS_MAX) {
                 staging.batch.delete(format::reply_key(session.number, call));
@@ -443,7 +444,7 @@ impl<'n, P: Platform> Leader<'n, P> {
         Ok(reply)
     }
 
-    /// Stages the writes of a call with its session and its reply. Returns the complete reply.
+    /// Stages a call's writes along with the session record and reply. Returns the complete reply.
     fn write_call(
         &self,
         term: &mut Term<'_, P>,
@@ -455,7 +456,7 @@ impl<'n, P: Platform> Leader<'n, P> {
         let reply_key = format::reply_key(session.number, call);
         if !reply.is_empty() {
             session.first_stored.get_or_insert(call);
-            // A reply with a revision is stored below, once the place of the batch is known.
+            // A reply that includes a revision is stored below, once the batch's log position is known.
             if revision_after.is_none() {
                 batch.put(&reply_key, numbered(call, &reply));
             }
@@ -535,7 +536,7 @@ impl<'n, P: Platform> Leader<'n, P> {
             (Request::Swap { key, old, new }, None) => {
                 let present = self.read_visible(context.hidden_ms, |store| store.get(key))?;
                 if present.as_deref() != old {
-                    // Any reply that is not empty reports the mismatch.
+                    // A non-empty reply signals a mismatch.
                     return Ok(CallEffect::of(encode_reply(Ok(Some(&[])))));
                 }
                 match new {
@@ -618,7 +619,7 @@ impl<'n, P: Platform> Leader<'n, P> {
             self.node.term_state.lock().commands_from = P::current().now().after(HAND_OVER_TIME);
             let node = self.node.clone();
             self.node.spawn("hand-over", async move {
-                // Ignore the result: without a successor this node goes on.
+                // Ignore the result: if no other node takes over, this one remains the leader.
                 let _ = node.hand_over(node.cluster.timeout).await;
             });
         }
@@ -628,7 +629,7 @@ impl<'n, P: Platform> Leader<'n, P> {
     /// Removes some keys whose TTL or lease has expired. Returns the time until more are due.
     pub(crate) fn expire_keys(&self) -> Result<Duration> {
         let maintained = self.term()?.maintain();
-        // An error may have come after a write.
+        // A write may have been staged before the error occurred.
         let may_have_staged = !matches!(maintained, Ok((false, _)));
         if may_have_staged {
             self.propose();
@@ -636,7 +637,7 @@ impl<'n, P: Platform> Leader<'n, P> {
         maintained.map(|(_, due_in)| due_in)
     }
 
-    /// Removes some expired sessions and keys of `call_once`. Returns whether there are more.
+    /// Removes one batch of expired sessions and `call_once` keys. Returns whether more remain.
     pub(crate) fn expire_sessions(&self) -> Result<bool> {
         let now_ms = self.term()?.state.time.now_ms();
         let before_ms = now_ms.saturating_sub(millis(self.node.cluster.memory));

@@ -33,7 +33,7 @@ const HELD_PAUSE: Duration = Duration::from_millis(20);
 /// No background expiry batch starts while this many bytes are uncommitted, because every call would wait for them too.
 const UNCOMMITTED_BYTES_MAX: usize = 2 * EXPIRY_BATCH_BYTES;
 
-/// The state of a leadership.
+/// The leader's per-term state.
 #[derive(Default)]
 pub(crate) struct TermState {
     lead: LeaderTerm,
@@ -42,7 +42,7 @@ pub(crate) struct TermState {
     allowance: Allowance,
     /// A call is between its reads and its writes.
     pub(crate) is_in_call: bool,
-    /// No command begins before this moment.
+    /// The earliest time at which the next command may start.
     pub(crate) commands_from: Mono,
     /// The revision at which revision tracking started.
     pub(crate) recording: Option<Revision>,
@@ -101,7 +101,7 @@ impl<'a, P: Platform> Term<'a, P> {
         ClockReading { median_ms, dispute_ms, at: P::current().now() }
     }
 
-    /// Advances the time, unless a call is in progress.
+    /// Advances cluster time, unless a call is in progress.
     pub(crate) fn advance(&mut self) {
         if !self.state.is_in_call {
             let clocks = self.read_clocks();
@@ -126,13 +126,13 @@ impl<'a, P: Platform> Term<'a, P> {
         StagingRules {
             has_deadlines: self.state.schedule.due_ms() != NEVER,
             expired_ms: time.expiring_ms(),
-            // Only a leader of this release moves such deadlines.
+            // Older leaders do not shift provisional deadlines.
             is_provisional: time.is_provisional() && self.node.check_all_have(LEASES).is_ok(),
             recording: self.state.recording,
         }
     }
 
-    /// Prepares the write of a batch whose earliest deadline is `deadline_ms`, and which was staged by `rules`.
+    /// Prepares to write a batch that was staged under `rules` and whose earliest deadline is `deadline_ms`.
     pub(crate) fn admit_deadline(&mut self, deadline_ms: u64, rules: StagingRules) -> Result<()> {
         if deadline_ms != NEVER {
             self.node.admit(EXPIRY)?;
@@ -201,7 +201,7 @@ impl<'a, P: Platform> Term<'a, P> {
 
         let now_ms = self.state.time.now_ms();
         planted!(P::current(), "replicated_expiry_early" => let now_ms = now_ms + 100);
-        // Without a majority no renewal arrives, and a delete in the log might commit later.
+        // Expire nothing without a quorum: renewals cannot arrive, but a logged delete could still commit later.
         if !self.has_due_keys(now_ms) || !self.node.membership.has_majority() {
             return Ok(false);
         }
@@ -210,7 +210,7 @@ impl<'a, P: Platform> Term<'a, P> {
             if self.state.time.has_stored_in_grace() || !self.state.time.is_unstored() {
                 return Ok(false);
             }
-            // The stored time shortens the grace of the next leader, so keys expire under repeated elections too.
+            // Storing the time shortens the next leader's grace period, so keys expire despite repeated elections.
             self.write(WriteBatch::new(), None)?;
             return Ok(true);
         }
@@ -218,7 +218,7 @@ impl<'a, P: Platform> Term<'a, P> {
         let mut staging = Staging::new(self.store, self.rules());
         let schedule = self.state.schedule.expire(&mut staging, now_ms, expiry_batch_bytes(&P::current()))?;
 
-        // Readers hide the remaining keys only by a time that is stored.
+        // Store the time if due keys remain, because readers only hide keys based on a stored time.
         let has_write = !staging.batch.is_empty() || schedule.due_ms() <= now_ms;
         if has_write {
             // This write also stops watches from mistaking the next delete for an expiry.
@@ -330,7 +330,7 @@ impl<'a, P: Platform> Term<'a, P> {
             return Ok(ended);
         }
 
-        // Otherwise the next leader would count on from the stored silence.
+        // Delete the stored silence, or the next leader would resume counting from it.
         let mut batch = WriteBatch::new();
         for lease in &silent {
             batch.delete(silence_key(*lease));

@@ -16,7 +16,7 @@ use crate::replicated::storage::expiry::millis;
 use crate::replicated::{AsyncReplicated, Call, Revision, Wait};
 use crate::runtime::Platform;
 
-/// The shortest and the longest time to live of a lease.
+/// Minimum and maximum lease TTL.
 const TTL_MIN: Duration = Duration::from_millis(100);
 const TTL_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
@@ -52,7 +52,7 @@ impl fmt::Display for LeaseId {
 /// | [has ended](Self::has_ended) | it is never valid again. Grant a new one |
 #[must_use = "dropping a lease revokes it"]
 pub struct Lease<P: Platform = StdEnv> {
-    /// Calls without a deadline and a limit, so that no revoke is refused.
+    /// A handle with no deadline or memory limit, so that revocations are never rejected.
     calls: AsyncReplicated<P>,
     pub(crate) held_lease: Arc<HeldLease<P>>,
 }
@@ -110,7 +110,7 @@ impl<P: Platform> Lease<P> {
         self.close_async().wait()
     }
 
-    /// Begins a [`close`](Self::close).
+    /// Starts a [`close`](Self::close).
     pub fn close_async(self) -> Call<(), P> {
         self.calls.shared.keeper.release(self.held_lease.lease);
         revoke_with_retries(&self.calls, self.held_lease.lease)
@@ -156,14 +156,14 @@ impl<P: Platform> fmt::Debug for Lease<P> {
     }
 }
 
-/// A new lease, with its place in the queue of a lock if it has one.
+/// A newly granted lease and, for a lock, its queue position.
 pub(crate) struct NewLease<P: Platform> {
     pub(crate) lease: Lease<P>,
     pub(crate) granted: Granted,
     pub(crate) revision: Revision,
 }
 
-/// The lock for which a lease is wanted.
+/// The lock to request along with a lease.
 #[derive(Clone)]
 pub(crate) struct LockOrder {
     pub(crate) name: Vec<u8>,
@@ -206,8 +206,8 @@ pub(crate) fn begin_grant<P: Platform>(
     let owner = if lock.is_some() { calls.shared.ownership.owner() } else { None };
     planted!(P::current(), "replicated_plain_lease_orphaned" => let owner = calls.shared.ownership.owner());
 
-    // The call outlives a caller that gives up. Only its reply names the lease, which would otherwise block its lock
-    // until it expires.
+    // The call keeps running if the caller gives up, because the lease ID in its reply is needed to revoke the lease.
+    // Otherwise the lease would block the lock until it expired.
     let request = grant_request(ttl, lock, owner);
     let mut call = CancelOnDrop(calls.with_timeout(THROUGH_OUTAGES).begin_write(request, keep));
     let shared = calls.shared.clone();
@@ -231,7 +231,7 @@ pub(crate) fn begin_grant<P: Platform>(
         };
 
         match outcome {
-            // The node has ended. If there is a lease, it has no keys and expires by itself.
+            // The node has stopped. If a lease was granted, it has no keys and will simply expire.
             Err(error) if *error.kind() == ErrorKind::Unknown => {
                 Err(Error::timed_out(format_args!("no lease was granted in time ({error})")))
             }
@@ -240,7 +240,7 @@ pub(crate) fn begin_grant<P: Platform>(
     }
 }
 
-/// Withdraws a call that has not left this node when its caller gives up.
+/// Cancels the call on drop, unless it has already been sent.
 struct CancelOnDrop<T, P: Platform>(Call<T, P>);
 
 impl<T, P: Platform> Drop for CancelOnDrop<T, P> {

@@ -22,13 +22,13 @@ use crate::replicated::format::{self, NO_LEASE, queue_key, queue_prefix};
 use crate::replicated::{AsyncReplicated, Call, Condition, Lease, Revision, View, Wait, Watch};
 use crate::runtime::Platform;
 
-/// Delay before a waiter repeats a call that has failed.
+/// Delay before a waiter retries a failed call.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// A lock that this node holds, or the leadership of an [`Election`]; see
 /// [`Replicated::lock`](crate::replicated::Replicated::lock).
 ///
-/// It has a [`Lease`] of its own. Dropping the handle releases the lock, without waiting.
+/// Each lock is backed by a dedicated [`Lease`]. Dropping the handle releases the lock in the background.
 ///
 /// A process can be paused right after checking [`is_held`](Self::is_held), so guard writes to the map with
 /// [`held`](Self::held), and have external stores check the fencing [`token`](Self::token).
@@ -62,7 +62,7 @@ impl<P: Platform> Lock<P> {
         Condition::lease(self.lease.id())
     }
 
-    /// Returns its lease. Keys that attach to it are gone before the next holder gets the lock.
+    /// Returns the lock's lease. Keys attached to it are deleted before the next holder acquires the lock.
     pub fn lease(&self) -> &Lease<P> {
         &self.lease
     }
@@ -70,12 +70,12 @@ impl<P: Platform> Lock<P> {
     /// Releases the lock, and blocks until that has committed.
     ///
     /// # Errors
-    /// As [`Lease::close`].
+    /// Same as [`Lease::close`].
     pub fn unlock(self) -> Result<()> {
         self.lease.close()
     }
 
-    /// Begins an [`unlock`](Self::unlock).
+    /// Starts an [`unlock`](Self::unlock).
     pub fn unlock_async(self) -> Call<(), P> {
         self.lease.close_async()
     }
@@ -157,7 +157,7 @@ async fn pause_after<P: Platform>(calls: &AsyncReplicated<P>, error: Error) -> R
     Ok(())
 }
 
-/// Completes when a waiter holds its lock. Returns false if its lease has ended before.
+/// Waits until `waiter` holds the lock. Returns false if its lease ends first.
 async fn await_turn<P: Platform>(calls: &AsyncReplicated<P>, name: &[u8], waiter: &NewLease<P>) -> Result<bool> {
     if waiter.granted.previous == NO_LEASE {
         return Ok(waiter.lease.settled().await);
@@ -202,7 +202,7 @@ async fn await_queue_front<P: Platform>(calls: &AsyncReplicated<P>, name: &[u8],
     Ok(())
 }
 
-/// Completes when a store key with `prefix` may have changed after a revision.
+/// Waits until a store key under `prefix` may have changed since revision `after`.
 async fn await_change<P: Platform>(calls: &AsyncReplicated<P>, prefix: Vec<u8>, after: Revision) -> Result<()> {
     match Watch::of_group_prefix(calls.shared.clone(), prefix, after).recv().await {
         Ok(_) => Ok(()),
@@ -216,9 +216,9 @@ async fn await_change<P: Platform>(calls: &AsyncReplicated<P>, prefix: Vec<u8>, 
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Elected {
-    /// The value of its campaign, such as its address.
+    /// The value that the leader campaigned with, such as its address.
     pub value: Value,
-    /// Its [token](Lock::token).
+    /// The leader's [fencing token](Lock::token).
     pub token: u64,
 }
 
@@ -252,7 +252,7 @@ impl<P: Platform> Election<P> {
     /// [unlock](Lock::unlock) the result to resign.
     ///
     /// # Errors
-    /// As [`Replicated::lock`](crate::replicated::Replicated::lock).
+    /// Same as [`Replicated::lock`](crate::replicated::Replicated::lock).
     pub fn campaign(&self, value: impl AsRef<[u8]>, ttl: Duration) -> Wait<'static, Result<Lock<P>>, P> {
         acquire(&self.calls, &self.name, value.as_ref(), ttl)
     }
@@ -260,7 +260,7 @@ impl<P: Platform> Election<P> {
     /// Returns the current leader, which may not know yet that it was elected, or may have died within the last TTL.
     ///
     /// # Errors
-    /// As [`Replicated::snapshot`](crate::replicated::Replicated::snapshot).
+    /// Same as [`Replicated::snapshot`](crate::replicated::Replicated::snapshot).
     pub fn leader(&self) -> Wait<'static, Result<Option<Elected>>, P> {
         let viewing = self.calls.snapshot();
         let name = self.name.clone();
@@ -270,7 +270,7 @@ impl<P: Platform> Election<P> {
     /// Waits until the leader differs from `known`, and returns it. `None` means no leader.
     ///
     /// # Errors
-    /// The node has ended, or the [deadline](AsyncReplicated::with_timeout) has passed. It waits through outages.
+    /// Fails if the node stops or the [deadline](AsyncReplicated::with_timeout) passes. Outages only delay the result.
     pub fn next_leader(&self, known: Option<&Elected>) -> Wait<'static, Result<Option<Elected>>, P> {
         let calls = self.calls.without_limits();
         let name = self.name.clone();

@@ -71,7 +71,7 @@ pub(crate) fn load_leases(env: &impl Env, store: &dyn Store) -> Result<LeaseTabl
     Ok(table)
 }
 
-/// Returns the first or the last lease in the queue of a lock, among those in `from..to`.
+/// Returns the first lease in `from..to` that is queued for a lock, or the last one if `is_last` is set.
 pub(crate) fn queued(store: &dyn Store, name: &[u8], (from, to): (u64, u64), is_last: bool) -> Result<Option<u64>> {
     let walk = store.walk(&queue_key(name, from), &queue_key(name, to), is_last)?;
     Ok(walk.key().and_then(format::lease_of))

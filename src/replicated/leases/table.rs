@@ -20,19 +20,19 @@ use std::time::Duration;
 use crate::env::Mono;
 use crate::replicated::format::LockOwner;
 
-/// The longest and the shortest pause between two probes.
+/// Maximum and minimum interval between probes.
 const PROBE_PAUSE_MAX: Duration = Duration::from_millis(250);
 const PROBE_PAUSE_MIN: Duration = Duration::from_millis(10);
 /// A longer gap between confirmations means that the leader lost its quorum.
 const GAP_MAX: Duration = Duration::from_millis(750);
-/// The shortest silence that is stored. Holders renew at once when the leader changes.
+/// Minimum silence worth storing. Holders renew immediately after a leader change.
 const SILENCE_MIN: Duration = Duration::from_millis(50);
 /// Maximum number of leases that one probe expires or stores silence for.
 const PROBE_LEASES_MAX: usize = 4096;
 
 struct LeaseTimer {
     ttl: Duration,
-    /// When its TTL was last restarted, and its silence before then.
+    /// When the TTL was last restarted, and the silence accumulated before then.
     since: Mono,
     earlier_silence: Duration,
     /// When its silence is next stored, or `None` once this leader has seen a renewal.
@@ -41,7 +41,7 @@ struct LeaseTimer {
 }
 
 impl LeaseTimer {
-    /// Returns the silence, under all leaders together, at which the lease ends.
+    /// Returns the total silence, summed across leaders, at which the lease expires.
     fn silence_max(&self) -> Duration {
         2 * self.ttl
     }
@@ -51,7 +51,7 @@ impl LeaseTimer {
         self.since.after(self.ttl.min(silence_left))
     }
 
-    /// Returns the time at which the lease ends, or its silence is stored.
+    /// Returns when the lease expires or its silence must be stored, whichever comes first.
     fn due(&self) -> Mono {
         match self.store_at {
             Some(store_at) => self.deadline().min(store_at),
@@ -60,7 +60,7 @@ impl LeaseTimer {
     }
 }
 
-/// A lease that has ended, and whose keys the store may still have.
+/// An ended lease whose keys may still be in the store.
 pub(crate) struct EndedLease {
     pub(crate) lease: u64,
     pub(crate) has_expired: bool,
@@ -72,13 +72,13 @@ pub(crate) struct EndedLease {
 #[derive(Default)]
 pub(crate) struct LeaseTable {
     leases: BTreeMap<u64, LeaseTimer>,
-    /// The leases by the time at which they are due.
+    /// Leases ordered by due time.
     agenda: BTreeSet<(Mono, u64)>,
     pub(crate) ended: VecDeque<EndedLease>,
     /// The owner of each live lease that has one, and the reverse index.
     owners: BTreeMap<u64, LockOwner>,
     by_owner: BTreeSet<(LockOwner, u64)>,
-    /// The time at which the last probe was confirmed, or the first lease came.
+    /// When the last probe was confirmed or the first lease was added.
     confirmed_at: Mono,
 }
 
@@ -92,7 +92,7 @@ impl LeaseTable {
         assert!(replaced.is_none(), "lease IDs are unique");
     }
 
-    /// Changes a lease, and its position in `agenda`. Returns false if it has ended.
+    /// Updates a lease's timer and reschedules it. Returns false if the lease has ended.
     fn change(&mut self, lease: u64, change: impl FnOnce(&mut LeaseTimer)) -> bool {
         let Some(timer) = self.leases.get_mut(&lease) else { return false };
         self.agenda.remove(&(timer.due(), lease));
@@ -108,7 +108,7 @@ impl LeaseTable {
         self.insert(lease, timer);
     }
 
-    /// Adds a lease of an earlier leader, with its stored silence.
+    /// Adds a lease granted by an earlier leader, along with its stored silence.
     pub(crate) fn inherit(&mut self, lease: u64, ttl: Duration, silence: Option<Duration>, now: Mono) {
         let timer = LeaseTimer {
             ttl,
@@ -148,7 +148,7 @@ impl LeaseTable {
         self.leases.get(&lease).is_some_and(|timer| timer.has_stored_silence)
     }
 
-    /// Records whether the store has the silence of a lease.
+    /// Records whether the store holds a silence record for `lease`.
     pub(crate) fn note_stored_silence(&mut self, lease: u64, is_stored: bool) {
         if let Some(timer) = self.leases.get_mut(&lease) {
             timer.has_stored_silence = is_stored;
@@ -166,7 +166,7 @@ impl LeaseTable {
         }
     }
 
-    /// Returns the moment for the next probe, or `None` without leases.
+    /// Returns when the next probe is due, or `None` if there are no leases.
     pub(crate) fn probe_at(&self) -> Option<Mono> {
         let (due, _) = self.agenda.first()?;
         let earliest = self.confirmed_at.after(PROBE_PAUSE_MIN);
@@ -230,8 +230,8 @@ mod tests {
         Mono(ms * 1_000_000)
     }
 
-    /// Confirms each probe at once, until lease 1 ends or `until_ms` has passed. Returns the last moment, and the last
-    /// stored silence.
+    /// Confirms each probe immediately until lease 1 ends or `until_ms` passes. Returns the last confirmation time and
+    /// the last stored silence.
     fn lead(table: &mut LeaseTable, until_ms: u64) -> (Mono, Option<Duration>) {
         let mut stored = None;
         while let Some(now) = table.probe_at().filter(|now| *now <= at(until_ms)) {

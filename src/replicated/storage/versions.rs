@@ -22,7 +22,7 @@ use crate::replicated::{LeaseId, Revision};
 pub struct Versioned {
     /// The value.
     pub value: Value,
-    /// The revision of the put that has created the key, after it was last deleted.
+    /// The revision of the put that most recently created the key.
     pub created: Revision,
     /// The revision of its last put. A watch shows the same one in
     /// [`Change::revision`](crate::replicated::Change::revision).
@@ -54,7 +54,7 @@ pub(crate) fn recording_of(store: &dyn Store, cluster: u64) -> Result<Option<Rev
     Ok(Some(Revision { cluster, ..Revision::default() }))
 }
 
-/// Returns the stored version of a key. Revisions of the cluster before a recovery become `recording`.
+/// Returns a key's stored version. Revisions that predate a recovery are replaced with `recording`.
 pub(crate) fn stored_version(store: &dyn Store, key: &[u8], recording: Revision) -> Result<Option<KeyVersion>> {
     let Some(record) = store.get(&version_key(key))? else { return Ok(None) };
     let version = KeyVersion::decode(&record).ok_or_else(|| malformed("the version of a key"))?;
@@ -64,7 +64,7 @@ pub(crate) fn stored_version(store: &dyn Store, key: &[u8], recording: Revision)
     Ok(Some(KeyVersion { created: recording, modified: recording, ..version }))
 }
 
-/// Returns the version and the value of a key. No write may come between its reads.
+/// Returns a key's version and value. The caller must prevent concurrent writes.
 pub(crate) fn read_versioned(
     store: &dyn Store,
     key: &[u8],
@@ -76,18 +76,18 @@ pub(crate) fn read_versioned(
     Ok(Some((version, value)))
 }
 
-/// Returns the time to live of a lease, or `None` if it has ended.
+/// Returns a lease's TTL, or `None` if it has ended.
 pub(crate) fn lease_ttl_ms(store: &dyn Store, lease: u64) -> Result<Option<u64>> {
     let ttl_ms = stored_number(store, &lease_key(lease))?;
     Ok(ttl_ms.filter(|ttl_ms| *ttl_ms != TTL_OF_ENDED))
 }
 
-/// Returns whether a lease has not ended.
+/// Returns whether a lease is still live.
 pub(crate) fn is_lease_live(store: &dyn Store, lease: u64) -> Result<bool> {
     Ok(lease_ttl_ms(store, lease)?.is_some())
 }
 
-/// Returns whether a condition of a transaction holds.
+/// Evaluates a transaction condition.
 pub(crate) fn holds(store: &dyn Store, check: &Check<&[u8]>, recording: Revision) -> Result<bool> {
     let compares = |wanted: Revision, compare: fn(KeyVersion, Revision) -> bool| -> Result<bool> {
         let is_of_this_cluster = wanted.cluster == 0 || wanted.cluster == recording.cluster;

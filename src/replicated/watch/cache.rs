@@ -19,7 +19,7 @@ use crate::replicated::{AsyncReplicated, Change, ChangeKind, Revision, View, Wai
 use crate::runtime::tasks::{Latch, run_blocking, sleep};
 use crate::runtime::{Platform, Runtime};
 
-/// Delay before a load that has failed is repeated.
+/// Delay before retrying a failed load.
 const RELOAD_PAUSE: Duration = Duration::from_millis(200);
 
 /// An immutable snapshot of a [`Cache`] at one revision. Cheap to clone.
@@ -54,12 +54,12 @@ impl Cached {
         self.entries.len()
     }
 
-    /// Returns whether there is no key.
+    /// Returns whether the snapshot contains no keys.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Returns the revision of its last change, or of its load.
+    /// Returns the revision at which the contents were last changed or loaded.
     pub fn revision(&self) -> Revision {
         self.revision
     }
@@ -76,7 +76,7 @@ impl Cached {
 
 struct CacheContent {
     cached: Cached,
-    /// Counts the changes.
+    /// Incremented on every change.
     version: u64,
     /// The task has stopped applying changes.
     has_ended: bool,
@@ -98,12 +98,12 @@ struct SharedCache<P: Platform> {
 /// during an outage they return the last known state. Writes from one batch become visible atomically.
 pub struct Cache<P: Platform = StdEnv> {
     shared: Arc<SharedCache<P>>,
-    /// The version that [`changed`](Self::changed) has last returned.
+    /// The version last returned by [`changed`](Self::changed).
     seen: u64,
 }
 
 impl<P: Platform> Cache<P> {
-    /// Loads the keys of a view, and starts the task. Call it in a task of the node.
+    /// Loads the keys from `view` and spawns the background task. Must be called on the node's runtime.
     pub(crate) fn start(calls: AsyncReplicated<P>, prefix: Vec<u8>, view: &View) -> Result<Cache<P>> {
         let cached = run_blocking::<P, _>(|| Cached::load(view, &prefix))?;
         let content = Mutex::<P, _>::new(CacheContent { cached, version: 0, has_ended: false });
@@ -186,7 +186,7 @@ impl<P: Platform> CacheFollower<P> {
         }
     }
 
-    /// Loads the keys from a current view, and repeats that after an error. Returns `None` once the node has ended.
+    /// Loads the keys from an up-to-date view, retrying on errors. Returns `None` once the node has stopped.
     async fn reload(&self) -> Option<Cached> {
         let SharedCache { calls, prefix, .. } = &*self.0;
         while calls.shared.failure().is_none() {

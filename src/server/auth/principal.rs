@@ -22,9 +22,9 @@ use crate::server::user::selector::Denial;
 pub(crate) enum Access {
     /// Not authenticated: only authentication commands are allowed.
     Unauthenticated,
-    /// Everything. Commands are not checked.
+    /// Unrestricted: permission checks are skipped.
     Full,
-    /// Everything that the rules of its user permit.
+    /// Restricted by the user's ACL rules.
     Limited,
 }
 
@@ -35,7 +35,7 @@ pub(crate) struct Principal {
     client: Arc<Client>,
     pub(crate) user: Arc<User>,
     pub(crate) access: Access,
-    /// The generation of the users when `access` was determined.
+    /// The user table generation from which `access` was computed.
     generation: u64,
 }
 
@@ -44,7 +44,7 @@ impl Principal {
         &self.client
     }
 
-    /// Creates the principal of a new connection: the user `default`, if that needs no password.
+    /// Creates a new connection's principal, which is logged in as `default` if that user needs no password.
     pub(crate) fn new(users: &Arc<Users>, client: Arc<Client>) -> Principal {
         let generation = users.generation();
         let user = users.default_user();
@@ -57,19 +57,19 @@ impl Principal {
         Principal { access: Access::Full, ..Principal::new(users, client) }
     }
 
-    /// Shows the user to other clients, in `CLIENT LIST`.
+    /// Publishes the user name for `CLIENT LIST`.
     pub(crate) fn publish_user_name(&self) {
         self.client.notes(|notes| notes.user = String::from_utf8_lossy(&self.user.name).into_owned());
     }
 
-    /// Logs the client in. Returns `None` if the name or the password is wrong, or the user is off.
+    /// Logs the client in. Returns `None` if the credentials are wrong or the user is disabled.
     pub(crate) fn logged_in(&self, name: &[u8], password: &[u8]) -> Option<Principal> {
         let generation = self.users.generation();
         let user = self.users.get(name).filter(|user| user.accepts(password))?;
         Some(Principal { access: access_of(&user), user, generation, ..self.clone() })
     }
 
-    /// Logs the client in as the user that its certificate names. If that user is missing or off, the client stays
+    /// Logs the client in as the user named in its certificate. If that user is missing or disabled, the client remains
     /// `default`, as in Redis.
     pub(crate) fn certified(self) -> Principal {
         let Some(name) = self.client.certified_user().map(str::as_bytes) else { return self };
@@ -131,7 +131,7 @@ impl Principal {
         self.users.commands.get(request[0]).is_some_and(|command| self.check_now(command, request).is_ok())
     }
 
-    /// Returns true if the client may subscribe to a channel, or to a pattern of channels.
+    /// Returns true if the client may subscribe to the given channel or pattern.
     pub(crate) fn permits_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         self.access == Access::Full || self.user.permits_channel(name, is_pattern)
     }
@@ -170,7 +170,7 @@ fn access_of(user: &User) -> Access {
 }
 
 impl Denial {
-    /// Returns the reply to a refused request, which names neither key nor channel.
+    /// Returns the error reply for a denied request, without revealing the key or channel.
     pub(crate) fn reply(self, user: &User, command: &Spec) -> Vec<u8> {
         match self {
             Denial::Command => [b"NOPERM ", &self.explain(user, command, &[])[..]].concat(),

@@ -43,7 +43,7 @@ use crate::server::host::{HostEnv, Mutex};
 #[doc(hidden)]
 pub use self::ClientInfo as Notes;
 
-/// The state of a session that others can read.
+/// Session state that is visible to other sessions.
 #[derive(Clone, Debug, Default)]
 pub struct ClientInfo {
     /// Name given with `CLIENT SETNAME`.
@@ -52,7 +52,7 @@ pub struct ClientInfo {
     pub lib_name: String,
     /// Version given with `CLIENT SETINFO LIB-VER`.
     pub lib_version: String,
-    /// Name of its user.
+    /// The client's user name.
     pub user: String,
     /// Selected database.
     pub db: usize,
@@ -60,7 +60,7 @@ pub struct ClientInfo {
     pub protocol: Protocol,
     /// Name of the last command executed.
     pub command: &'static str,
-    /// When it was executed.
+    /// When the last command was executed.
     pub active: Mono,
     /// Bytes in the read buffer.
     pub input_bytes: usize,
@@ -78,7 +78,7 @@ pub struct ClientInfo {
     pub queued: Option<usize>,
     /// Whether it is blocked on a key.
     pub blocked: bool,
-    /// Whether it runs `MONITOR`.
+    /// Whether the client is in `MONITOR` mode.
     pub monitors: bool,
     /// Whether the client is a replica receiving the replication stream.
     pub is_replica: bool,
@@ -86,19 +86,19 @@ pub struct ClientInfo {
     pub tracks: bool,
     /// Whether it tracks by prefix (`BCAST`).
     pub tracks_prefixes: bool,
-    /// The client that receives its invalidations instead; 0 for none.
+    /// ID of the client that invalidations are redirected to, or 0 if there is none.
     pub tracking_redirect: u64,
-    /// Whether that client has disconnected.
+    /// Whether the redirect target has disconnected.
     pub tracking_broken: bool,
 }
 
 impl ClientInfo {
-    /// Returns true if it is idle because it waits for messages or a blocked command.
+    /// Returns true if the client is expected to be idle because it is blocked or waiting for messages.
     pub(super) fn waits(&self) -> bool {
         self.blocked || self.monitors || self.is_replica || self.listens()
     }
 
-    /// Returns true if it is subscribed to channels.
+    /// Returns true if the client has any subscriptions.
     pub(super) fn listens(&self) -> bool {
         self.subscriptions != [0; 3]
     }
@@ -118,7 +118,7 @@ pub struct Route {
 /// One connection, as other sessions see it.
 #[derive(Debug)]
 pub struct Client {
-    /// Its identifier, unique for the life of the process.
+    /// The client ID, which is unique for the lifetime of the process.
     pub id: u64,
     /// The peer's address.
     pub peer: String,
@@ -137,7 +137,7 @@ pub struct Client {
     certified_user: OnceLock<String>,
     /// Whether the client is waiting for a pause to end or for its writes to replicate.
     is_held: AtomicBool,
-    /// The epoch of the [pauses](pause) in which its running requests began; 0 between requests.
+    /// The [pause](pause) epoch in which the running requests started, or 0 between requests.
     pause_epoch: AtomicU64,
     /// Whether the running requests are past the point where a kill can cancel them.
     has_effects: AtomicBool,
@@ -155,12 +155,12 @@ pub struct Client {
 
 const NOT_WAITING: u64 = u64::MAX;
 
-/// The limit for the outboxes of all clients.
+/// The outbox size limit that applies to every client.
 #[derive(Debug, Default)]
 struct OutboxLimit {
-    /// Bytes of messages that may wait for a client; 0 disables the limit.
+    /// Maximum bytes queued per client, or 0 for no limit.
     bytes_max: AtomicU64,
-    /// Clients closed because they exceeded it.
+    /// Number of clients disconnected for exceeding the limit.
     overflows: AtomicU64,
     memory: ClientPool,
 }
@@ -170,12 +170,11 @@ struct OutboxLimit {
 struct Outbox {
     frames: Vec<Bytes>,
     bytes: u64,
-    /// Messages that go in front of the reply to a blocked command. `None` unless such a reply is waiting to be
-    /// written.
+    /// How many messages must be sent before a blocked command's reply. `None` unless such a reply is pending.
     before_reply: Option<usize>,
-    /// For how many seconds the messages have exceeded the soft limit.
+    /// How long the outbox has been over the soft limit, in seconds.
     seconds: u64,
-    /// Covers the list of `frames`, once it is long.
+    /// Memory reserved for the `frames` vector itself, once it grows large.
     reservation: Option<Reservation>,
 }
 
@@ -200,7 +199,7 @@ pub mod call {
 }
 
 impl Client {
-    /// Creates an unregistered client, under which scripts call commands.
+    /// Creates an unregistered client for commands called from scripts.
     pub(super) fn guest() -> Arc<Client> {
         Arc::new(Client::new(0, String::new(), String::new(), Mono(0), Arc::default()))
     }
@@ -239,19 +238,19 @@ impl Client {
         self.uses_socket() || self.peer.parse::<SocketAddr>().is_ok_and(|peer| peer.ip().to_canonical().is_loopback())
     }
 
-    /// Returns how the client has reached this server.
+    /// Returns how the client connected to this server.
     pub fn route(&self) -> Route {
         self.route.get().copied().unwrap_or_default()
     }
 
-    /// Records how the client has reached this server. Only the first call has an effect.
+    /// Records how the client connected to this server. Only the first call has an effect.
     #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only used in cluster mode"))]
     #[cfg(target_os = "linux")]
     pub(super) fn set_route(&self, route: Route) {
         let _ = self.route.set(route);
     }
 
-    /// Returns the name of the user in its certificate.
+    /// Returns the user name from the client's TLS certificate.
     pub(super) fn certified_user(&self) -> Option<&str> {
         self.certified_user.get().map(String::as_str)
     }
@@ -296,7 +295,7 @@ impl Client {
         self.call(call::KILL | call::DRAIN);
     }
 
-    /// Returns whether the session has to end.
+    /// Returns whether the client has been killed.
     #[inline]
     pub(super) fn is_killed(&self) -> bool {
         planted!(HostEnv, "server_killed_client_goes_on" => return false);
@@ -365,7 +364,7 @@ impl Client {
         self.wake.notify_one();
     }
 
-    /// Puts a message into the outbox. The session sends it after the replies that it has written by then.
+    /// Queues a message in the outbox. The session sends it after any replies already written.
     pub fn post(&self, frame: Bytes) {
         self.post_shared(&mut frame.into());
     }
@@ -438,13 +437,13 @@ impl Client {
         self.kill();
     }
 
-    /// Returns the memory of the client's buffers in bytes, for input and for unsent messages.
+    /// Returns the bytes used by the client's buffers and unsent messages.
     pub fn held_bytes(&self) -> u64 {
         let noted = self.notes(|notes| (notes.input_bytes + notes.buffer_bytes) as u64);
         noted + self.outbox.lock().bytes
     }
 
-    /// Empties the outbox, except for messages that follow a reply that is not written yet.
+    /// Drains the outbox, except for messages that must follow a pending reply.
     pub fn collect(&self) -> Vec<Bytes> {
         self.withdraw(call::MAIL);
         let mut outbox = self.outbox.lock();
@@ -557,14 +556,14 @@ pub struct Clients {
 }
 
 impl Clients {
-    /// Makes sessions check again whether their clients may wait for keys and listen to channels.
+    /// Tells every session to recheck its permissions for blocked keys and subscribed channels.
     pub(crate) fn recheck_permissions(&self) {
         for client in &self.all() {
             client.call(call::ACCESS);
         }
     }
 
-    /// Returns whether a request of a killed client still takes effect.
+    /// Returns whether any killed client has a request that is still taking effect.
     pub(super) fn any_outlives_kill(&self) -> bool {
         self.all().iter().any(|client| client.outlives_kill())
     }
@@ -629,7 +628,7 @@ impl Clients {
         self.all.lock().values().cloned().collect()
     }
 
-    /// Sets how many bytes of messages may wait for a client; 0 disables the limit.
+    /// Sets the maximum bytes queued per client. 0 means no limit.
     pub(super) fn set_outbox_bytes_max(&self, bytes_max: u64) {
         self.outbox_limit.bytes_max.store(bytes_max, Ordering::Relaxed);
     }

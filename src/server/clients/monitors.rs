@@ -20,7 +20,7 @@ pub(crate) struct Monitors {
 }
 
 impl Monitors {
-    /// Starts to send every command to `client`.
+    /// Starts sending every command to `client`.
     pub(crate) fn join(&self, client: &Arc<Client>) {
         let mut clients = self.clients.lock();
         if !clients.iter().any(|other| other.id == client.id) {
@@ -39,13 +39,13 @@ impl Monitors {
         self.count.store(clients.len(), Ordering::Release);
     }
 
-    /// Returns true if no client monitors.
+    /// Returns true if no client is monitoring.
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.count.load(Ordering::Acquire) == 0
     }
 
-    /// Sends a command of the client at `peer` to all monitoring clients.
+    /// Broadcasts a command received from `peer` to all monitors.
     pub(crate) fn show(&self, at: Wall, db: usize, peer: &str, args: &[&[u8]]) {
         let mut line = format!("+{}.{:06} [{db} {peer}]", at.0 / 1_000_000, at.0 % 1_000_000);
         for arg in args {

@@ -104,12 +104,12 @@ impl PubSub {
         !self.by_kind.lock()[kind as usize].is_empty()
     }
 
-    /// Sends a message to the subscribers; returns their number.
+    /// Publishes a message and returns the number of receivers.
     pub(crate) fn publish(&self, kind: ChannelKind, channel: &[u8], message: &[u8]) -> usize {
         Self::deliver(&self.by_kind.lock(), kind, channel, message)
     }
 
-    /// Sends messages to their subscribers, with no others between them.
+    /// Publishes `messages` without interleaving any others.
     pub(crate) fn publish_all<'m>(&self, messages: impl Iterator<Item = &'m Message>) {
         let by_kind = self.by_kind.lock();
         for Message { kind, channel, text } in messages {

@@ -26,16 +26,16 @@ use crate::command::Plan;
 use crate::resp::{Encoder, Protocol};
 use crate::server::host::Mutex;
 
-/// The tracking options of a client.
+/// A client's tracking options.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TrackingOptions {
-    /// The client that receives the invalidations instead; 0 for none.
+    /// ID of the client that invalidations are redirected to, or 0 if there is none.
     pub(crate) redirect: u64,
-    /// Whether it is notified by prefix instead of by keys that it has read.
+    /// Whether to track key prefixes instead of the keys that the client has read.
     pub(crate) broadcast: bool,
-    /// The prefixes of the keys to notify it of; if empty, all keys.
+    /// The key prefixes to track. An empty prefix matches all keys.
     pub(crate) prefixes: Vec<Vec<u8>>,
-    /// Whether its own changes are excluded.
+    /// Whether to skip invalidations for the client's own writes.
     pub(crate) no_loop: bool,
 }
 
@@ -54,7 +54,7 @@ struct Table {
     readers: BTreeMap<Vec<u8>, Vec<u64>>,
     /// The clients that track each prefix.
     prefixes: BTreeMap<Vec<u8>, Vec<u64>>,
-    /// The key evicted last.
+    /// The most recently evicted key.
     evicted: Vec<u8>,
 }
 
@@ -73,7 +73,7 @@ pub(crate) struct Tracking {
 pub(crate) struct Sizes {
     pub(crate) clients: usize,
     pub(crate) keys: usize,
-    /// Pairs of a key and a client that has read it.
+    /// Number of (key, reader) pairs.
     pub(crate) items: usize,
     pub(crate) prefixes: usize,
 }
@@ -89,7 +89,7 @@ impl Tracking {
         self.clients.get(id)
     }
 
-    /// Sets how many keys the table holds at most; 0 disables the limit.
+    /// Sets the maximum number of tracked keys. 0 means no limit.
     pub(crate) fn set_keys_max(&self, keys_max: usize) {
         self.keys_max.store(keys_max, Ordering::Relaxed);
         if self.is_on() {
@@ -97,7 +97,7 @@ impl Tracking {
         }
     }
 
-    /// Returns true if a client tracks keys.
+    /// Returns true if any client has tracking enabled.
     #[inline]
     pub(crate) fn is_on(&self) -> bool {
         self.count.load(Ordering::Acquire) != 0
@@ -129,7 +129,7 @@ impl Tracking {
         self.count.store(table.trackers.len(), Ordering::Release);
     }
 
-    /// Returns true if the client that receives the invalidations of client `id` has disconnected.
+    /// Returns true if the redirect target for client `id` has disconnected.
     pub(crate) fn is_broken(&self, id: u64) -> bool {
         self.table.lock().trackers.get(&id).is_some_and(|tracker| tracker.broken)
     }
@@ -149,7 +149,7 @@ impl Tracking {
         self.bound(&mut table);
     }
 
-    /// Notifies client `id` alone that `key` has changed, if it has read it.
+    /// Invalidates `key` for client `id` only, provided that the client has read it.
     pub(crate) fn invalidate(&self, id: u64, key: &[u8]) {
         let mut table = self.table.lock();
         if table.readers.get_mut(key).is_some_and(|readers| readers.extract_if(.., |reader| *reader == id).count() > 0)
@@ -162,7 +162,7 @@ impl Tracking {
     fn bound(&self, table: &mut Table) {
         let keys_max = self.keys_max.load(Ordering::Relaxed);
         while keys_max != 0 && table.readers.len() > keys_max {
-            // Evict in the order of names, which reaches every key in turn.
+            // Evict round-robin in key order.
             let behind = (Bound::Excluded(&table.evicted), Bound::Unbounded);
             let next = table.readers.range::<Vec<u8>, _>(behind).next().or(table.readers.first_key_value());
             let Some(key) = next.map(|(key, _)| key.clone()) else { break };
@@ -278,7 +278,7 @@ impl Table {
         }
     }
 
-    /// Notifies a client that `keys` have changed, or all keys.
+    /// Sends a client an invalidation for `keys`, or for all keys if `None`.
     fn notify(&mut self, clients: &Clients, id: u64, keys: Option<&[&[u8]]>, author: Option<u64>) {
         let Some(tracker) = self.trackers.get_mut(&id) else { return };
         if tracker.targets.no_loop && author == Some(id) {
@@ -307,8 +307,8 @@ impl Table {
     }
 }
 
-/// Puts the invalidation of `keys`, or of all keys, into the outbox of `target`. A RESP2 client receives only those of
-/// other clients, as messages, and only while it is subscribed to a channel.
+/// Posts an invalidation for `keys` (all keys if `None`) to `target`. A RESP2 client only receives redirected
+/// invalidations, as pub/sub messages, and only while it has a subscription.
 fn post(target: &Client, keys: Option<&[&[u8]]>, for_others: bool) {
     target.post_as(|notes| {
         let mut out = Encoder::new(notes.protocol);
@@ -342,7 +342,7 @@ fn post(target: &Client, keys: Option<&[&[u8]]>, for_others: bool) {
 mod tests {
     use super::*;
 
-    /// Returns the messages for a client as text.
+    /// Drains a client's outbox and returns it as text.
     fn received(client: &Client) -> String {
         let frames: Vec<u8> = client.collect().concat();
         String::from_utf8(frames).unwrap().replace("\r\n", " ")

@@ -67,11 +67,11 @@ pub(crate) struct Cluster {
     events: OnceLock<Weak<dyn ClusterEvents>>,
     /// The runtime for the node's tasks.
     runtime: Host,
-    /// For each group, the leadership and the term seen last.
+    /// Each group's last observed leadership and term.
     seen: Mutex<Vec<(Option<LeaderTerm>, u64)>>,
     /// The last known leader in a single-group cluster.
     last_leader: Mutex<Option<NodeId>>,
-    /// The latest term in which this node has served the single group, and when it began to.
+    /// The latest term in which this node led the single group, and when it started serving.
     last_lead: Mutex<(LeaderTerm, Instant)>,
     pub(super) marks: Arc<Marks>,
     pub(super) lease: Lease,
@@ -117,7 +117,7 @@ impl Debouncer {
     }
 }
 
-/// Returns the number of groups of slots: that of the data in `dir`, or else the configured one.
+/// Returns the number of slot groups. Existing data in `dir` takes precedence over the configuration.
 pub(super) fn groups_in(dir: &NodeDir, config: &Config) -> Result<usize, ServerError> {
     let set = if config.value(setting::CLUSTER_GROUPS) == Groups::One { 1 } else { many_groups() };
     if !dir.has(NodeFile::Engine) {
@@ -153,7 +153,7 @@ pub(super) fn note_groups(dir: &NodeDir, groups: usize) -> Result<(), ServerErro
 /// one machine.
 ///
 /// # Errors
-/// An address cannot be bound; the text names it.
+/// Fails if an address cannot be bound.
 fn bind_link_port(members: &NodeList, config: &Config) -> Result<Sockets, ServerError> {
     let own = members.node(members.own);
     let port = match config.value(setting::CLUSTER_PORT) {
@@ -304,8 +304,8 @@ impl Cluster {
         self.events.get()?.upgrade()
     }
 
-    /// Runs `work` as a task of this node, and blocks until it is done. Returns `None` if the node ends before. The
-    /// calling thread may outlive the runtime, so it must not wait for a timer itself.
+    /// Spawns `work` on the node's runtime and blocks until it completes. Returns `None` if the node stops first. The
+    /// calling thread may outlive the runtime, so it must not wait on a timer itself.
     pub(crate) fn block_on<R: Send + 'static>(&self, work: impl Future<Output = R> + Send + 'static) -> Option<R> {
         let (sender, result) = oneshot::channel();
         self.runtime.enter(|| self.links.spawn("blocking", async move { _ = sender.send(work.await) }));
@@ -317,14 +317,14 @@ impl Cluster {
         (0..self.groups()).filter_map(|group| Some((group, self.lead(group)?))).collect()
     }
 
-    /// As [`confirm`](Membership::confirm), and then waits while a backup holds the replies back.
+    /// Like [`confirm`](Membership::confirm), but also waits while a backup is holding back replies.
     pub(crate) async fn confirm_writes(&self, leads: &[(usize, LeaderTerm)]) -> Vec<usize> {
         let lost = self.confirm(leads).await;
         self.replies_may_leave(leads).await;
         lost
     }
 
-    /// As [`confirm_writes`](Self::confirm_writes), for a thread that may block.
+    /// Blocking version of [`confirm_writes`](Self::confirm_writes).
     pub(crate) fn confirm_blocking(self: &Arc<Self>, leads: Vec<(usize, LeaderTerm)>) -> Vec<usize> {
         let cluster = self.clone();
         let all = leads.iter().map(|(group, _)| *group).collect();
@@ -337,7 +337,7 @@ impl Cluster {
         self.block_on(confirm).unwrap_or(all)
     }
 
-    /// Returns how a client has reached this node.
+    /// Returns how a client connected to this node.
     pub(crate) fn route(&self, client: &Client) -> Route {
         let port = client.local.rsplit(':').next().and_then(|port| port.parse::<u16>().ok()).filter(|port| *port != 0);
         let is_at_node = self.has_one_group() && port == Some(self.node_port);
@@ -386,7 +386,7 @@ impl Cluster {
         if std::mem::replace(&mut *self.seen.lock(), now.clone()) != now {
             // Tracking clients may have missed invalidations.
             notifier.tracking.flushed();
-            // Another node may lead the keys that blocked clients wait for, so each session checks that.
+            // Wake blocked sessions so that they check whether their keys now have a different leader.
             let blocked = clients.all().into_iter().filter(|client| client.notes(|notes| notes.blocked));
             for client in blocked {
                 client.call(call::LEAD);
@@ -420,7 +420,7 @@ impl Cluster {
         self.receive_published(b"+switch-master", text.as_bytes());
     }
 
-    /// Logs the leaders, or the nodes that this one waits for, and settings that differ.
+    /// Logs changes in the leaders, the peers being waited for, and mismatched settings.
     async fn log_changes(self: Arc<Self>) {
         let mut status = Debouncer::default();
         let mut disagreement = Debouncer::default();
@@ -451,8 +451,8 @@ impl Cluster {
         (0..self.groups()).filter(|group| !self.is_led(*group)).collect()
     }
 
-    /// Returns the redirect error for a slot. It may name this node, if that has just begun to lead. A client with TLS
-    /// is sent to a TLS port.
+    /// Returns the redirect error for a slot, which may point to this node if it was just elected. TLS clients are
+    /// redirected to a TLS port.
     pub(crate) fn moved(&self, slot: u16, has_tls: bool) -> String {
         let members = self.links.members();
         match self.leader(part_of(slot, self.groups())).filter(|leader| members.has(*leader)) {
@@ -461,7 +461,7 @@ impl Cluster {
         }
     }
 
-    /// As [`moved`](Self::moved), if another node leads the slot.
+    /// Like [`moved`](Self::moved), but returns `None` unless another node leads the slot.
     pub(crate) fn elsewhere(&self, slot: u16, has_tls: bool) -> Option<String> {
         let leader = self.leader(part_of(slot, self.groups()));
         leader.filter(|leader| *leader != self.number).map(|_| self.moved(slot, has_tls))
@@ -469,7 +469,7 @@ impl Cluster {
 
     /// Sends a published message to the other nodes.
     pub(crate) fn spread(&self, channel: &[u8], text: &[u8]) {
-        // With one group of slots, all clients are at the leader.
+        // In a single-group cluster, the leader serves all clients.
         if !self.has_one_group() {
             self.links.spread(channel, text);
         }

@@ -23,7 +23,7 @@ type NodeDir = crate::membership::node_dir::NodeDir<crate::HostEnv>;
 /// Stub for the log positions that `WAIT` tracks.
 pub(crate) enum Copied {}
 
-/// The bootstrap of an idle server.
+/// Stub for an idle server's bootstrap listener.
 pub(crate) enum BootstrapListener {}
 
 /// A stub for the cluster node. The Linux version documents each function.

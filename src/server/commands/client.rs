@@ -290,7 +290,7 @@ fn kill(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     }
 }
 
-/// Closes clients: the others at once, and this connection after its reply.
+/// Disconnects `clients`. The calling connection closes after its reply, and all others close immediately.
 fn end(server: &Server, state: &mut SessionState, clients: &[Arc<Client>]) -> Flow {
     let mut ends_itself = false;
     for client in clients {

@@ -18,7 +18,7 @@ use crate::server::host::run_blocking;
 use crate::server::storage::run::CommandRun;
 use crate::server::table::request::Request;
 
-/// The longest pause of `DEBUG SLEEP`.
+/// Maximum `DEBUG SLEEP` duration.
 const SLEEP_MAX: Duration = Duration::from_secs(3600);
 /// Keys that `DEBUG POPULATE` writes in one batch.
 const POPULATE_KEYS: usize = 1000;
@@ -155,7 +155,7 @@ fn reply_digest(state: &mut SessionState, digest: Result<dump::Digest, Error>) {
     }
 }
 
-/// Replies with an example of a type, for tests of clients.
+/// Replies with a sample value of the given RESP type, for testing client libraries.
 fn protocol(state: &mut SessionState, kind: &[u8]) -> Flow {
     let out = &mut state.out;
     match kind.to_ascii_lowercase().as_slice() {
@@ -208,7 +208,7 @@ fn protocol(state: &mut SessionState, kind: &[u8]) -> Flow {
     Flow::Continue
 }
 
-/// Executes data commands in a group of slots, and returns their replies.
+/// Executes data commands in a slot group and returns their replies.
 fn call(server: &Server, state: &mut SessionState, group: usize, requests: &[Vec<Vec<u8>>]) -> Vec<u8> {
     let args: Vec<&[u8]> = requests.iter().flatten().map(Vec::as_slice).collect();
     let mut at = 0;

@@ -186,7 +186,7 @@ let now = server.env.now();
         "Seconds since the running snapshot began, or -1.").named(&["rdb_current_bgsave_duration_sec"]);
     list.counter("rdb_saves", saves.saves, "Snapshots written.");
 
-    // Nothing forks here, so nothing is copied on writes.
+    // The server never forks, so the copy-on-write statistics are always zero.
     list.zeros(&["rdb_last_cow_size", "current_cow_peak", "current_cow_size", "current_cow_size_age"]);
     list.zeros(&["module_fork_in_progress", "module_fork_last_cow_size"]);
     let (written, all) = server.saves.keys();

@@ -75,7 +75,7 @@ pub(crate) static COMMANDS: LazyLock<Commands> = LazyLock::new(|| {
     Commands { table, handlers: handlers.into_inner() }
 });
 
-/// The table of commands, and the functions of its session commands.
+/// The command table, together with the session command handlers.
 pub(crate) struct Commands {
     table: CommandTable,
     handlers: Vec<Handler>,

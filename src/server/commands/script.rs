@@ -129,7 +129,7 @@ fn load_script(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flo
     Flow::Continue
 }
 
-/// Changes the libraries and replies.
+/// Applies `change` to the function libraries. On failure, writes the error reply.
 fn change(server: &Server, state: &mut SessionState, change: &Edit<'_>) -> Result<(), Flow> {
     if let Some(cluster) = &server.cluster
         && server.is_sharded()

@@ -28,11 +28,11 @@ pub(crate) const SYNTAX: &str = "ERR syntax error";
 /// Whether replies are sent (`CLIENT REPLY`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Replies {
-    /// All of them.
+    /// Send all replies.
     On,
-    /// None until switched on again.
+    /// Suppress replies until they are turned back on.
     Off,
-    /// All but the reply to the next command.
+    /// Suppress only the next command's reply.
     SkipNext,
 }
 
@@ -49,7 +49,7 @@ pub(crate) struct SessionState {
     pub(crate) replies: Replies,
     /// Replies not sent yet.
     pub(crate) out: Encoder,
-    /// Where the reply to the running command begins in `out`. Messages go in front of it.
+    /// Offset in `out` where the running command's reply starts. Push messages are inserted before it.
     pub(crate) reply_at: usize,
     /// Whether its commands leave the access time of keys unchanged (`CLIENT NO-TOUCH`).
     pub(crate) no_touch: bool,
@@ -57,17 +57,17 @@ pub(crate) struct SessionState {
     pub(crate) queue: Option<Queue>,
     /// Keys that the next EXEC depends on.
     pub(crate) watching: Watching,
-    /// Channels and patterns it is subscribed to.
+    /// The client's channel and pattern subscriptions.
     pub(crate) subscriptions: Subscriptions,
-    /// Its tracking options (`CLIENT TRACKING`).
+    /// The `CLIENT TRACKING` options.
     pub(crate) tracks: ClientTracking,
     /// Messages to publish once the running transaction is stored.
     pub(crate) messages: Option<Vec<Message>>,
     /// The next request's place in the lock queue.
     pub(crate) turn: Turn,
-    /// How long that request has waited for them.
+    /// How long the next request has waited for its key locks.
     pub(crate) key_wait: Duration,
-    /// Whether the next request is to be rejected, because it has waited for memory in vain.
+    /// Whether to reject the next request because its wait for memory failed.
     pub(crate) lacks_memory: bool,
     /// The scripts that may share a batch with other requests.
     pub(crate) quick_scripts: QuickScripts,
@@ -81,9 +81,9 @@ pub(crate) struct SessionState {
     pub(crate) wrote: bool,
     /// Slot groups for which the session timed out waiting for an election.
     pub(crate) leaderless: Vec<usize>,
-    /// The next requests have waited for a write stall, and need not wait for another one.
+    /// Whether the next requests have already waited out a write stall, and so need not wait again.
     pub(crate) has_awaited_disks: bool,
-    /// The group of slots of the running session command.
+    /// The running session command's slot group.
     pub(crate) group: usize,
     /// Whether the reply to the running command must wait until everything written so far is on disk.
     pub(crate) syncs: bool,
@@ -95,7 +95,7 @@ pub(crate) struct SessionState {
     pub(crate) resumable: Option<Box<Resumable>>,
 }
 
-/// The outcome of a request: the next action of its session. Every stage returns it, from admission to the command.
+/// What a session should do next. Returned by every stage of request processing, from admission to execution.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Flow {
     /// Execute the next command.
@@ -110,21 +110,21 @@ pub(crate) enum Flow {
     Copy(Wanted),
     /// Turn the connection into a replication link.
     ReplicaLink(SyncRequest),
-    /// Retry the request after an election in this group of slots, or after a timeout.
+    /// Retry the request after an election in this slot group, or after a timeout.
     Elect(usize),
     /// Retry the request once this node holds a lease, or after a timeout.
     Lease,
     /// Retry the request once the cluster's write stall ends, or there is room under `maxdisk`.
     Stalled,
-    /// Retry the request when it has got its [`Turn`].
+    /// Retry the request when its [`Turn`] comes.
     Queue,
-    /// Retry the request once the memory pool covers its shortage.
+    /// Retry the request once the memory pool has room for it.
     Memory,
     /// Retry the request after `CLIENT PAUSE`.
     Paused,
     /// Retry the request once the client's entry node has acknowledged all earlier replies.
     AwaitAck,
-    /// End the session, and leave the request to the connection's next one.
+    /// End the session, leaving the request for the connection's next session.
     Detach,
 }
 
@@ -183,7 +183,7 @@ impl SessionState {
         renewed.map(|principal| self.become_principal(principal)).is_some()
     }
 
-    /// Begins another reply, after the pending messages.
+    /// Starts a new reply, after writing any pending messages.
     pub(crate) fn begin_reply(&mut self) {
         self.reply_at = self.out.len();
         self.gather();
@@ -198,7 +198,7 @@ impl SessionState {
         }
     }
 
-    /// Writes a message in front of the reply to the running command, even if the client wants no replies.
+    /// Inserts a message before the running command's reply, even if replies are turned off.
     pub(crate) fn push_message(&mut self, write: impl FnOnce(&mut Encoder)) {
         let at = self.reply_at;
         let len = self.out.len();
@@ -212,7 +212,7 @@ impl SessionState {
         Context { now_ms: server.now_ms(), seed: self.seed }
     }
 
-    /// Records that a write of this session is stored, for `WAIT`.
+    /// Records the replication offset after this session's latest write, for `WAIT`.
     #[inline]
     pub(crate) fn note_write(&mut self, server: &Server) {
         self.written_offset = server.backend.databases().stream().written();
@@ -238,7 +238,7 @@ impl SessionState {
         Flow::Continue
     }
 
-    /// Queues a request that has not got its locks, or refuses it.
+    /// Queues or rejects a request that could not acquire its locks.
     pub(crate) fn locked_out(&mut self, why: LockedOut) -> Flow {
         match why {
             LockedOut::Queued => Flow::Queue,

@@ -37,7 +37,7 @@ fn one_field(text: &str) -> String {
     text.replace(':', ";").replace(|letter: char| letter.is_control() || ",=".contains(letter), " ")
 }
 
-/// Returns the number of syncs of the server's log, and their time.
+/// Returns the number of log syncs and their total duration.
 pub(crate) fn syncs(server: &Server) -> (u64, Duration) {
     let own = || (server.syncer.counts().0, Duration::from_nanos(server.backend.sync_nanos.load(Ordering::Relaxed)));
     server.cluster.as_ref().map_or_else(own, |cluster| cluster.syncs())

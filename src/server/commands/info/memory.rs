@@ -71,7 +71,7 @@ let total = system_memory::memory_bytes(&server.env).unwrap_or(0);
     pool(server, list);
 }
 
-/// Adds the state of the pool for transient memory.
+/// Adds the transient memory pool's statistics.
 #[rustfmt::skip]
 fn pool(server: &Server, list: &mut FigureList) {
     let pool = &server.pressure.pool;
