@@ -48,7 +48,7 @@ fn copy(
 }
 
 /// Returns the temporary directory that is renamed to `dir` when complete.
-fn partial_of<P: Platform>(dir: &Path) -> NodeDir<P> {
+fn partial_dir<P: Platform>(dir: &Path) -> NodeDir<P> {
     let mut name = dir.as_os_str().to_owned();
     name.push(".partial");
     NodeDir::new(name)
@@ -65,7 +65,7 @@ fn has_files(disk: &impl Disk, dir: &Path) -> bool {
 /// Runs `fill` on an empty sibling directory and renames it to `dir`. The files are removed on error.
 fn create<P: Platform>(dir: &Path, fill: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
     let env = P::current();
-    let partial = partial_of::<P>(dir);
+    let partial = partial_dir::<P>(dir);
     if let Err(error) = fill(&partial.0) {
         // Ignore the result: the first error names the cause.
         let _ = partial.clear(&[]);
@@ -78,28 +78,28 @@ fn create<P: Platform>(dir: &Path, fill: impl FnOnce(&Path) -> Result<()>) -> Re
 }
 
 /// Converts a view's deadlines to TTLs, which the backup's engine measures with the local clock.
-struct RemainingTimes<P: Platform> {
+struct TtlConverter<P: Platform> {
     store: Arc<dyn Store>,
     has_leases: bool,
     /// Cluster time and monotonic time at the start of the backup.
-    begun_ms: u64,
-    begun: Mono,
+    start_ms: u64,
+    started_at: Mono,
     /// How far the local clock lags behind the cluster's median clock.
     lag: Duration,
     env: P,
 }
 
-impl<P: Platform> RemainingTimes<P> {
+impl<P: Platform> TtlConverter<P> {
     /// `median_ms` is the median of the nodes' clocks, if it includes any peer's.
-    fn of(view: &View, median_ms: Option<u64>) -> Result<RemainingTimes<P>> {
+    fn of(view: &View, median_ms: Option<u64>) -> Result<TtlConverter<P>> {
         let env = P::current();
         let store = view.store.clone()?;
         let wall_ms = env.wall().millis();
         let median_ms = median_ms.unwrap_or(wall_ms);
-        Ok(RemainingTimes {
+        Ok(TtlConverter {
             has_leases: store.get(RECORDING)?.is_some(),
-            begun_ms: median_ms.max(stored_number(&*store, TIME)?.unwrap_or(0)),
-            begun: env.now(),
+            start_ms: median_ms.max(stored_number(&*store, TIME)?.unwrap_or(0)),
+            started_at: env.now(),
             lag: Duration::from_millis(median_ms.saturating_sub(wall_ms)),
             store,
             env,
@@ -108,11 +108,11 @@ impl<P: Platform> RemainingTimes<P> {
 
     /// Returns a user key's TTL, if it has one. The local clock's lag is added so that no other machine expires it
     /// early.
-    fn of_key(&self, key: &[u8]) -> Result<Option<Duration>> {
+    fn key_ttl(&self, key: &[u8]) -> Result<Option<Duration>> {
         let key = user_key(key);
         if let Some(deadline_ms) = deadline_of(&*self.store, &key)? {
-            let remaining = Duration::from_millis(deadline_ms.saturating_sub(self.begun_ms));
-            let elapsed = self.env.now().since(self.begun);
+            let remaining = Duration::from_millis(deadline_ms.saturating_sub(self.start_ms));
+            let elapsed = self.env.now().since(self.started_at);
             return Ok(Some(remaining.saturating_sub(elapsed).saturating_add(self.lag)));
         }
 
@@ -126,28 +126,29 @@ impl<P: Platform> RemainingTimes<P> {
     }
 }
 
-/// Writes a view as a database in the new directory `dir`. `median_ms` is as for [`RemainingTimes::of`].
+/// Writes a view as a database in the new directory `dir`. `median_ms` is as for [`TtlConverter::of`].
 pub(crate) fn write<P: Platform>(view: &View, median_ms: Option<u64>, dir: &Path, options: &Options) -> Result<()> {
     let env = P::current();
-    let remaining = RemainingTimes::<P>::of(view, median_ms)?;
+    let remaining = TtlConverter::<P>::of(view, median_ms)?;
     let dir: PathBuf = env.disk().absolute(dir).components().collect();
     if env.disk().list(&dir).is_ok_and(|entries| !entries.is_empty()) {
         return Err(Error::invalid_argument(format_args!("{} is not empty: specify a new directory", dir.display())));
     }
 
-    let partial = partial_of::<P>(&dir);
+    let partial = partial_dir::<P>(&dir);
     if has_files(env.disk(), &partial.0) {
-        let what = format!(
+        let message = format!(
             "{partial} contains files, possibly from a running or interrupted backup: remove it, or specify \
              another directory"
         );
-        return Err(Error::invalid_argument(what));
+        return Err(Error::invalid_argument(message));
     }
 
     create::<P>(&dir, |partial| {
-        let engine = Engine::open_in(env, partial, Options { durability: Durability::Buffered, ..plain(options) })?;
+        let engine =
+            Engine::open_in(env, partial, Options { durability: Durability::Buffered, ..backup_options(options) })?;
         let add = |batch: &mut WriteBatch, Entry { key, value }| {
-            match remaining.of_key(&key)? {
+            match remaining.key_ttl(&key)? {
                 Some(ttl) => batch.put_with_ttl(key, value, ttl),
                 None => batch.put(key, value),
             }
@@ -161,18 +162,18 @@ pub(crate) fn write<P: Platform>(view: &View, median_ms: Option<u64>, dir: &Path
 }
 
 /// Returns the options for a backup: only the storage format, without directories or user callbacks.
-fn plain(options: &Options) -> Options {
+fn backup_options(options: &Options) -> Options {
     Options { encryption: options.encryption.clone(), compression: options.compression, ..Options::default() }
 }
 
 /// Creates the first node's directory for a cluster of `nodes` nodes, seeded from `backup`.
 pub(crate) fn found<P: Platform>(shared: &Shared<P>, backup: &Path, nodes: usize) -> Result<()> {
-    let options = Options { merge_operator: shared.options.merge_operator.clone(), ..plain(&shared.options) };
+    let options = Options { merge_operator: shared.options.merge_operator.clone(), ..backup_options(&shared.options) };
     let source = Engine::open_read_only_in(P::current(), backup, options)?;
     if let Some(name) = source.keyspaces().first() {
-        let what =
+        let message =
             format!("{} has the keyspace {name}, but a replicated map does not support keyspaces", backup.display());
-        return Err(Error::invalid_argument(what));
+        return Err(Error::invalid_argument(message));
     }
 
     let add = |batch: &mut WriteBatch, Entry { key, value }| {
@@ -188,7 +189,7 @@ pub(crate) fn found<P: Platform>(shared: &Shared<P>, backup: &Path, nodes: usize
 
     // The partial directory is inside the node's own, so it can only hold leftovers from an earlier start.
     let dir = node_dir::<P>(&shared.dir).0;
-    partial_of::<P>(&dir).clear(&[])?;
+    partial_dir::<P>(&dir).clear(&[])?;
     create::<P>(&dir, |partial| {
         let bootstrap = Bootstrap::begin(P::current(), partial, shared.options.clone(), GROUPS)?;
         let store = bootstrap.store(GROUP);

@@ -28,11 +28,11 @@ const HISTORY_BYTES: u64 = 16 << 20;
 /// Minimum value of [`Cluster::log_bytes`].
 const LOG_BYTES_MIN: u64 = 1 << 20;
 /// The default of [`Cluster::remember`].
-const REMEMBER_TIME: Duration = Duration::from_secs(24 * 3600);
+const DEFAULT_RETENTION: Duration = Duration::from_secs(24 * 3600);
 /// The default of [`Cluster::command_timeout`].
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 /// An explicit limit on waiting calls applies after this long without progress.
-const STALL_TIME: Duration = Duration::from_millis(250);
+const STALL_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A node's configuration: its own address, the cluster's nodes, and the commands that it can run.
 ///
@@ -107,7 +107,7 @@ impl Cluster {
             command_timeout: None,
             waiting_bytes_max: WAITING_BYTES_MAX,
             has_waiting_limit: false,
-            memory: REMEMBER_TIME,
+            memory: DEFAULT_RETENTION,
             log_bytes: LOG_BYTES,
             history_bytes: HISTORY_BYTES,
             compatible_with: None,
@@ -227,7 +227,7 @@ impl Cluster {
 
     /// Returns how long calls may make no progress before `waiting_bytes_max` is enforced.
     pub(crate) fn stall_time(&self) -> Duration {
-        if self.has_waiting_limit { STALL_TIME } else { self.timeout / 2 }
+        if self.has_waiting_limit { STALL_TIMEOUT } else { self.timeout / 2 }
     }
 
     /// Sets how long a call may spend finding a leader and waiting for its reply. The default is 10 seconds. The timer

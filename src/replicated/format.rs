@@ -875,8 +875,8 @@ impl Attempt<'_> {
 
         let has_reads = session == NO_SESSION;
         let fits = |request: &Request<'_>| *request != Request::Begin && request.is_read() == has_reads;
-        let is_of_one_kind = requests == [Request::Begin] || requests.iter().all(fits);
-        is_of_one_kind.then_some(Attempt { number, session, first_call, requests })
+        let is_homogeneous = requests == [Request::Begin] || requests.iter().all(fits);
+        is_homogeneous.then_some(Attempt { number, session, first_call, requests })
     }
 }
 
@@ -884,7 +884,7 @@ impl Attempt<'_> {
 pub type Reply = Result<Option<Vec<u8>>, Error>;
 
 /// The error kinds that have a wire code, indexed by code. Any other kind is sent as the first.
-const KINDS: [ErrorKind; 7] = [
+const ERROR_KINDS: [ErrorKind; 7] = [
     ErrorKind::Io,
     ErrorKind::InvalidArgument,
     ErrorKind::Conflict,
@@ -894,7 +894,7 @@ const KINDS: [ErrorKind; 7] = [
     ErrorKind::TimedOut,
 ];
 /// Maximum length of an error message.
-const TEXT_BYTES_MAX: usize = 4 << 10;
+const MESSAGE_BYTES_MAX: usize = 4 << 10;
 
 /// Encodes a reply.
 pub fn encode_reply(reply: Result<Option<&[u8]>, &Error>) -> Vec<u8> {
@@ -902,9 +902,9 @@ pub fn encode_reply(reply: Result<Option<&[u8]>, &Error>) -> Vec<u8> {
         Ok(None) => Vec::new(),
         Ok(Some(value)) => [&[REPLY_VALUE], value].concat(),
         Err(error) => {
-            let code = KINDS.iter().position(|kind| kind == error.kind()).unwrap_or(0);
+            let code = ERROR_KINDS.iter().position(|kind| kind == error.kind()).unwrap_or(0);
             let text = error.to_string();
-            let text = &text[..text.floor_char_boundary(TEXT_BYTES_MAX)];
+            let text = &text[..text.floor_char_boundary(MESSAGE_BYTES_MAX)];
             [&[REPLY_ERROR, code as u8], text.as_bytes()].concat()
         }
     }
@@ -916,7 +916,7 @@ pub fn decode_reply(bytes: &[u8]) -> Option<Reply> {
         [] => Some(Ok(None)),
         [REPLY_VALUE, value @ ..] => Some(Ok(Some(value.to_vec()))),
         [REPLY_ERROR, code, text @ ..] => {
-            let kind = KINDS.get(usize::from(*code)).unwrap_or(&KINDS[0]).clone();
+            let kind = ERROR_KINDS.get(usize::from(*code)).unwrap_or(&ERROR_KINDS[0]).clone();
             let text = std::str::from_utf8(text).ok()?;
             Some(Err(Error::new(kind, text.to_owned())))
         }

@@ -204,8 +204,8 @@ impl Replicated {
         db.close()?;
 
         if !node.has(NodeFile::Addresses) {
-            let what = format!("cannot write to {node}: free some disk space and retry");
-            return Err(Error::new(crate::ErrorKind::Io, what));
+            let message = format!("cannot write to {node}: free some disk space and retry");
+            return Err(Error::new(crate::ErrorKind::Io, message));
         }
         Ok(())
     }
@@ -217,19 +217,19 @@ impl<P: Platform> Replicated<P> {
     /// # Errors
     /// Same as [`open`](Replicated::open).
     pub fn open_in(env: P, dir: impl AsRef<Path>, cluster: Cluster, options: Options) -> Result<Replicated<P>> {
-        let presence = options.clone();
+        let user_options = options.clone();
         let shared = Arc::new(Shared::new(dir.as_ref(), cluster, node_options(options)?));
         let (opened, opening) = Call::new();
         let (ended, ending) = Call::new();
-        let own = shared.clone();
+        let thread_shared = shared.clone();
         let path = shared.dir.clone();
 
         let run = move || {
             // Check here because, in a simulation, only this thread is guaranteed to see the node's disk.
-            if let Err(error) = check_presence::<P>(&path, &presence) {
+            if let Err(error) = check_presence::<P>(&path, &user_options) {
                 return ended.keep(Err(error));
             }
-            let outcome = P::Runtime::run(1, supervise(own, opened));
+            let outcome = P::Runtime::run(1, supervise(thread_shared, opened));
             ended.keep(outcome.unwrap_or_else(|error| Err(Error::io("start the threads for", &path, error))));
         };
         let thread =

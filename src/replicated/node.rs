@@ -45,10 +45,10 @@ const FEATURES: &[FeatureKeys] = &[
     FeatureKeys { range: (RECORDING, SILENCE_KEYS.1), need: LEASES },
 ];
 /// Delay between leadership transfer attempts.
-const HAND_OVER_PAUSE: Duration = Duration::from_millis(50);
+const TRANSFER_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Opening waits for log replay until it has made no progress for this long, polling at the given interval.
 const REPLAY_STALL_TIMEOUT: Duration = Duration::from_secs(2);
-const REPLAY_PAUSE: Duration = Duration::from_millis(10);
+const REPLAY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Returns the node's subdirectory within the user's directory, which keeps it from being opened as a plain database.
 pub(crate) fn node_dir<P: Platform>(dir: &Path) -> NodeDir<P> {
@@ -80,7 +80,7 @@ fn invalid(why: Failure) -> Error {
     Error::invalid_argument(why)
 }
 
-fn refused(why: Failure) -> Error {
+fn io_error(why: Failure) -> Error {
     Error::new(ErrorKind::Io, why.into())
 }
 
@@ -106,7 +106,7 @@ impl<P: Platform> MapNode<P> {
             None => Guard::default(),
         };
 
-        recovery::tidy_up(&dir, cluster.recovery.is_some()).map_err(refused)?;
+        recovery::tidy_up(&dir, cluster.recovery.is_some()).map_err(io_error)?;
         if let Some(others) = &cluster.recovery {
             let Some(members) = cluster.find_own().map_err(invalid)? else {
                 return Err(Error::invalid_argument("Cluster::recover requires the node list from Cluster::new"));
@@ -121,7 +121,7 @@ impl<P: Platform> MapNode<P> {
             };
             recovery
                 .run_with(&|store, last| continue_after_recovery::<P>(store, last, &shared.options).map(Some))
-                .map_err(refused)?;
+                .map_err(io_error)?;
         }
 
         let founders =
@@ -133,18 +133,18 @@ impl<P: Platform> MapNode<P> {
             founders,
             &stopping,
         );
-        let place = place.map_err(|why| if cluster.find_own().is_err() { invalid(why) } else { refused(why) })?;
+        let place = place.map_err(|why| if cluster.find_own().is_err() { invalid(why) } else { io_error(why) })?;
         if guard.is_open() && !place.members.are_on_one_machine() {
             return Err(Error::invalid_argument("the first line of the secret file is `none`: nodes need a secret"));
         }
 
-        let listener = listen(&own).map_err(refused)?;
+        let listener = listen(&own).map_err(io_error)?;
         let is_founder = !place.has_joined && place.members.own == NodeId(1) && !dir.has(NodeFile::Engine);
         if is_founder && let Some(backup) = &cluster.backup {
             found(shared, backup, place.members.len())?;
         }
 
-        dir.create().map_err(refused)?;
+        dir.create().map_err(io_error)?;
         let data = (dir.clone(), shared.options.clone(), cluster.log_bytes);
         let is_new = !dir.has(NodeFile::Engine);
         let membership = match Membership::open(place, data, (listener, guard), stopping.clone()) {
@@ -185,18 +185,18 @@ impl<P: Platform> MapNode<P> {
         self.start_thread("aidb-writes", |node| node.writes.run(node, true))?;
         self.start_thread("aidb-reads", |node| node.reads.run(node, false))?;
         self.start_thread("aidb-leases", |node| node.renewals.run(node))?;
-        self.membership.start(self, Vec::new()).map_err(refused)
+        self.membership.start(self, Vec::new()).map_err(io_error)
     }
 
     /// Spawns a thread. If it panics, the node stops.
     fn start_thread(self: &Arc<Self>, name: &'static str, work: fn(&Arc<Self>)) -> Result<()> {
         let node = self.clone();
         let run = move || {
-            let died = |message: &str| node.with_shared(|shared| shared.fail(Error::panicked(name, message)));
-            report_panic(|| work(&node), died);
+            let on_panic = |message: &str| node.with_shared(|shared| shared.fail(Error::panicked(name, message)));
+            report_panic(|| work(&node), on_panic);
         };
         let thread = P::current().spawn(name, run);
-        self.threads.lock().push(thread.map_err(|error| refused(failure!("cannot start a thread: {error}")))?);
+        self.threads.lock().push(thread.map_err(|error| io_error(failure!("cannot start a thread: {error}")))?);
         Ok(())
     }
 
@@ -205,7 +205,7 @@ impl<P: Platform> MapNode<P> {
         let mut applied = self.applied();
         let mut since = Instant::<P>::now();
         while applied < self.committed && since.elapsed() < REPLAY_STALL_TIMEOUT && !self.membership.node.has_ended() {
-            sleep::<P>(REPLAY_PAUSE).await;
+            sleep::<P>(REPLAY_POLL_INTERVAL).await;
             if self.applied() > applied {
                 applied = self.applied();
                 since = Instant::<P>::now();
@@ -234,7 +234,7 @@ impl<P: Platform> MapNode<P> {
             }
 
             raft.hand_over(group, lead);
-            sleep::<P>(HAND_OVER_PAUSE).await;
+            sleep::<P>(TRANSFER_RETRY_DELAY).await;
         }
         Ok(())
     }
@@ -460,12 +460,12 @@ pub(crate) fn node_options(options: Options) -> Result<Options> {
 
 /// Enforces `error_if_exists` and `create_if_missing` before the node joins a cluster.
 pub(crate) fn check_presence<P: Platform>(dir: &Path, options: &Options) -> Result<()> {
-    let what = match node_dir::<P>(dir).has_cluster() {
+    let problem = match node_dir::<P>(dir).has_cluster() {
         true if options.error_if_exists => "already contains a node, and Options::error_if_exists is set",
         false if !options.create_if_missing => "contains no node, and Options::create_if_missing is off",
         _ => return Ok(()),
     };
-    Err(Error::invalid_argument(format_args!("{} {what}", dir.display())))
+    Err(Error::invalid_argument(format_args!("{} {problem}", dir.display())))
 }
 
 /// Rejects a directory that holds other data, because the node would ignore it and start empty.
@@ -475,7 +475,7 @@ fn check_dir<P: Platform>(dir: &Path) -> Result<()> {
     }
 
     let has = |file: &str| P::current().disk().open(&dir.join(file), OpenMode::Read).is_ok();
-    let what = if has("NODES") || has("STARTS") {
+    let problem = if has("NODES") || has("STARTS") {
         "a node's internal files: specify the directory above it"
     } else if has("CURRENT") {
         "a database: specify an empty directory, and pass this one to Cluster::founded_on"
@@ -484,7 +484,7 @@ fn check_dir<P: Platform>(dir: &Path) -> Result<()> {
     } else {
         return Ok(());
     };
-    Err(Error::invalid_argument(format_args!("{} contains {what}", dir.display())))
+    Err(Error::invalid_argument(format_args!("{} contains {problem}", dir.display())))
 }
 
 impl<P: Platform> Service<P> for MapNode<P> {

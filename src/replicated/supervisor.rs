@@ -28,9 +28,9 @@ use crate::runtime::tasks::{Changes, Latch, timeout};
 use crate::runtime::{Platform, Runtime};
 
 /// Delay before reopening a failed node.
-const REOPEN_PAUSE: Duration = Duration::from_secs(1);
+const REOPEN_DELAY: Duration = Duration::from_secs(1);
 /// How long a node must be without a leader to count as leaderless. This is longer than an election.
-const LEADERLESS_TIME: Duration = Duration::from_secs(3);
+const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// State shared between a handle and its background tasks.
 pub(crate) struct Shared<P: Platform> {
@@ -125,7 +125,7 @@ impl<P: Platform> Shared<P> {
         Some((node, leader))
     }
 
-    /// Returns whether the node has had no leader for [`LEADERLESS_TIME`].
+    /// Returns whether the node has had no leader for [`LEADERLESS_TIMEOUT`].
     pub(crate) fn is_leaderless(&self) -> bool {
         self.is_leaderless.load(Ordering::SeqCst)
     }
@@ -134,7 +134,7 @@ impl<P: Platform> Shared<P> {
     async fn watch_leader(&self) {
         let has_leader = || self.leader().is_some();
         loop {
-            let found = timeout::<P, _>(LEADERLESS_TIME, self.changes.until(has_leader)).await;
+            let found = timeout::<P, _>(LEADERLESS_TIMEOUT, self.changes.until(has_leader)).await;
             if found.is_err() {
                 self.is_leaderless.store(true, Ordering::SeqCst);
                 self.feed.wake_all();
@@ -187,7 +187,7 @@ impl<P: Platform> Shared<P> {
     }
 
     /// Publishes the open node to callers, or the reason why there is none.
-    fn show(&self, node: Option<Arc<MapNode<P>>>, last_error: Option<Error>) {
+    fn publish(&self, node: Option<Arc<MapNode<P>>>, last_error: Option<Error>) {
         let mut state = self.state.lock();
         state.node = node;
         state.last_error = last_error;
@@ -198,36 +198,36 @@ impl<P: Platform> Shared<P> {
 
 /// Runs the node until the handle is closed or the node fails. `opened` receives the result of the first open.
 pub(crate) async fn supervise<P: Platform>(shared: Arc<Shared<P>>, opened: Promise<(), P>) -> Result<()> {
-    let own = shared.clone();
+    let task_shared = shared.clone();
     let (sender, drained) = oneshot::channel();
     P::Runtime::spawn("calls", async move {
-        tokio::join!(biased; Driver::run(&own, &own.writes), Driver::run(&own, &own.reads));
-        own.reads.backlog.drained().await;
+        tokio::join!(biased; Driver::run(&task_shared, &task_shared.writes), Driver::run(&task_shared, &task_shared.reads));
+        task_shared.reads.backlog.drained().await;
 
-        let mut state = own.state.lock();
+        let mut state = task_shared.state.lock();
         state.is_drained = true;
         state.stopping.set();
         // Ignore the result: the supervisor may have panicked.
         let _ = sender.send(());
     });
 
-    let own = shared.clone();
+    let task_shared = shared.clone();
     P::Runtime::spawn("leases", async move {
         tokio::select! {
             biased;
-            () = own.changes.until(|| own.failure().is_some()) => {}
-            () = own.alarms.run() => {}
-            () = own.keeper.run(&own) => {}
-            () = own.watch_leader() => {}
+            () = task_shared.changes.until(|| task_shared.failure().is_some()) => {}
+            () = task_shared.alarms.run() => {}
+            () = task_shared.keeper.run(&task_shared) => {}
+            () = task_shared.watch_leader() => {}
         }
     });
 
     P::Runtime::spawn("locks", release_stuck_locks(shared.clone()));
 
     let mut opened = Some(opened);
-    let ended = serve(&shared, &mut opened).await;
+    let result = serve(&shared, &mut opened).await;
 
-    let reason = match &ended {
+    let reason = match &result {
         Ok(()) => Error::closed(),
         Err(error) => error.clone(),
     };
@@ -237,9 +237,9 @@ pub(crate) async fn supervise<P: Platform>(shared: Arc<Shared<P>>, opened: Promi
     let _ = drained.await;
 
     if let Some(opened) = opened {
-        opened.keep(ended.clone());
+        opened.keep(result.clone());
     }
-    ended
+    result
 }
 
 /// Releases the locks and queue positions that this node cannot use, until the node has stopped.
@@ -256,24 +256,24 @@ async fn release_stuck_locks<P: Platform>(shared: Arc<Shared<P>>) {
 
 /// Reopens the node in a loop, like a process supervisor. A failure on the first open is fatal.
 async fn serve<P: Platform>(shared: &Arc<Shared<P>>, opened: &mut Option<Promise<(), P>>) -> Result<()> {
-    let mut ended = Ok(());
+    let mut result = Ok(());
     while let Some(stopping) = shared.begin() {
-        if ended.is_err() {
-            let is_stopped = timeout::<P, _>(REOPEN_PAUSE, stopping.wait()).await.is_ok();
+        if result.is_err() {
+            let is_stopped = timeout::<P, _>(REOPEN_DELAY, stopping.wait()).await.is_ok();
             if is_stopped {
                 break;
             }
         }
 
-        ended = serve_once(shared, stopping, opened).await;
+        result = serve_once(shared, stopping, opened).await;
         let has_opened = opened.is_none();
-        match &ended {
-            Err(error) if has_opened && is_retryable(error) => shared.show(None, Some(error.clone())),
+        match &result {
+            Err(error) if has_opened && is_retryable(error) => shared.publish(None, Some(error.clone())),
             Err(_) => break,
             Ok(()) => {}
         }
     }
-    ended
+    result
 }
 
 /// Returns whether reopening may fix the error. An earlier instance may still hold the directory lock.
@@ -298,7 +298,7 @@ async fn serve_once<P: Platform>(
     let started = node.start();
     if started.is_ok() {
         node.replay().await;
-        shared.show(Some(node.clone()), None);
+        shared.publish(Some(node.clone()), None);
         if let Some(opened) = opened.take() {
             opened.keep(Ok(()));
         }
@@ -312,7 +312,7 @@ async fn serve_once<P: Platform>(
         shared.fail(failure.clone());
     }
 
-    shared.show(None, failure.clone());
+    shared.publish(None, failure.clone());
     let closed = node.stop().await;
 
     match shared.failure().or(failure) {

@@ -204,7 +204,7 @@ impl<E: Env> OpenBackup<E> {
     fn fetch_from(&self, id: PieceId, piece: &StoredPiece) -> Result<Vec<u8>> {
         let key = id.key();
         let number = self.manifest.number;
-        let what = match self.repository.storage.read(&key, 0..piece.bytes) {
+        let problem = match self.repository.storage.read(&key, 0..piece.bytes) {
             Ok(content) if piece.holds(&content) => return Ok(content),
             Ok(_) => {
                 self.damaged.lock().push(id);
@@ -213,7 +213,7 @@ impl<E: Env> OpenBackup<E> {
             Err(error) if *error.kind() == ErrorKind::NotFound => "is missing",
             Err(error) => return Err(error),
         };
-        Err(Error::corruption(&self.repository.path(&key), 0, format_args!("this piece of backup {number} {what}")))
+        Err(Error::corruption(&self.repository.path(&key), 0, format_args!("this piece of backup {number} {problem}")))
     }
 
     fn unseal(&self, key: &str, bytes: Vec<u8>) -> Result<Vec<u8>> {

@@ -61,11 +61,11 @@ pub fn restore_mark<E: Env>(env: &E) -> (&'static str, Vec<u8>) {
 
 /// Returns whether a file name taken from a backup is safe to create: it must be a plain name that is not reserved.
 pub fn is_free_name(name: &str) -> bool {
-    let is_taken = ["", ".", "..", ORIGIN_FILE, RESTORE_FILE, SETTINGS_FILE, WORK_DIR]
+    let is_reserved = ["", ".", "..", ORIGIN_FILE, RESTORE_FILE, SETTINGS_FILE, WORK_DIR]
         .iter()
         .chain(&PRE_MARKER_FILES)
-        .any(|own| name == *own);
-    !is_taken && !is_of_engine(name.as_ref()) && !name.contains(['/', '\\']) && !name.contains(char::is_control)
+        .any(|reserved| name == *reserved);
+    !is_reserved && !is_of_engine(name.as_ref()) && !name.contains(['/', '\\']) && !name.contains(char::is_control)
 }
 
 /// Returns whether `dir` contains engine files other than leftovers from a restore.
@@ -114,14 +114,14 @@ impl<E: Env> OpenBackup<E> {
         disk.sync_dir(dir).map_err(failed)?;
         let names = plan.files.iter().map(|(name, _)| *name).chain(plan.dump);
         let work = dir.join(WORK_DIR);
-        let mark = dir.join(INCOMPLETE);
+        let marker = dir.join(INCOMPLETE);
         let text = names.fold(MARKER_TEXT.to_owned(), |text, name| text + name + "\n");
-        write_file_atomic(disk, &mark, text.as_bytes()).map_err(failed)?;
+        write_file_atomic(disk, &marker, text.as_bytes()).map_err(failed)?;
         let built = self.build(plan, compatible_with, &work, progress);
         let moved = built.and_then(|expired| move_all(disk, &work.join("data"), dir).map(|()| expired).map_err(failed));
         let cleared = remove_all(disk, &work);
         let expired = moved?;
-        cleared.and_then(|()| disk.remove(&mark)).and_then(|()| disk.sync_dir(dir)).map_err(failed)?;
+        cleared.and_then(|()| disk.remove(&marker)).and_then(|()| disk.sync_dir(dir)).map_err(failed)?;
         Ok(expired)
     }
 
@@ -199,8 +199,8 @@ impl RestorePlan<'_> {
 fn split_leftovers<D: Disk>(disk: &D, dir: &Path) -> io::Result<(Vec<DirEntry>, Vec<DirEntry>)> {
     let mut entries = or_default(disk.list(dir))?;
     entries.retain(|entry| !entry.belongs_to_volume() && PRE_MARKER_FILES.iter().all(|name| entry.name != *name));
-    let mark = String::from_utf8(or_default(read_file(disk, &dir.join(INCOMPLETE)))?).unwrap_or_default();
-    let names = match mark.strip_prefix(MARKER_TEXT) {
+    let marker = String::from_utf8(or_default(read_file(disk, &dir.join(INCOMPLETE)))?).unwrap_or_default();
+    let names = match marker.strip_prefix(MARKER_TEXT) {
         None => return Ok(entries.into_iter().partition(|entry| entry.name == WORK_DIR)),
         // Markers written by release 0.1.0 have no file list.
         Some("") => vec![WORK_DIR, USERS_FILE, DUMP_FILE],

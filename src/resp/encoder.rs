@@ -223,12 +223,12 @@ impl Encoder {
         let mut digits = [0; 20];
         // Most scores are whole numbers up to 2^52.
         let is_whole = value.abs() <= WHOLE_MAX && value.fract() == 0.0 && (value != 0.0 || value.is_sign_positive());
-        let spelled;
+        let formatted;
         let text = if is_whole {
             decimal(value as i64, &mut digits)
         } else {
-            spelled = spell(value);
-            spelled.as_bytes()
+            formatted = spell(value);
+            formatted.as_bytes()
         };
 
         match self.protocol {
@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn integers_at_the_edges() {
+    fn integer_boundary_values() {
         for value in [0, 9, 10, -1, i64::MAX, i64::MIN] {
             assert_eq!(written(Protocol::Resp2, |e| e.integer(value)), format!(":{value}\r\n"));
         }
@@ -431,14 +431,14 @@ mod tests {
     }
 
     #[test]
-    fn doubles_without_a_finite_value() {
+    fn non_finite_doubles() {
         assert_eq!(written(Protocol::Resp3, |e| e.double(f64::INFINITY)), ",inf\r\n");
         assert_eq!(written(Protocol::Resp3, |e| e.double(f64::NEG_INFINITY)), ",-inf\r\n");
         assert_eq!(written(Protocol::Resp3, |e| e.double(f64::NAN)), ",nan\r\n");
     }
 
     #[test]
-    fn doubles_as_redis_spells_them() {
+    fn doubles_are_formatted_like_redis() {
         let cases = [
             (0.0, "0"),
             (-0.0, "-0"),

@@ -95,14 +95,14 @@ impl<E: Env> Worker<E> {
 
         let mut inbox = self.inbox.lock();
         while inbox.may_sleep() || awaits_space {
-            let left = due.since(env.now());
+            let remaining = due.since(env.now());
             if inbox.closed {
                 return ControlFlow::Break(());
             }
-            if left.is_zero() {
+            if remaining.is_zero() {
                 break;
             }
-            self.called.wait_for(&mut inbox, left);
+            self.called.wait_for(&mut inbox, remaining);
         }
         ControlFlow::Continue(())
     }

@@ -35,7 +35,7 @@ use crate::runtime::Platform;
 use crate::runtime::tasks::{sleep, timeout};
 
 /// How often to check whether the local replica is ready.
-const COPY_PAUSE: Duration = Duration::from_millis(10);
+const REPLICA_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The keyspace used by writes that do not specify one.
 const DEFAULT_KEYSPACE: u32 = 0;
 /// Estimated memory usage of a task waiting for a view.
@@ -68,7 +68,7 @@ pub struct AsyncReplicated<P: Platform = StdEnv> {
 }
 
 /// Encodes a batch as a write request.
-fn request_of(batch: &WriteBatch) -> Result<Vec<u8>> {
+fn encode_request(batch: &WriteBatch) -> Result<Vec<u8>> {
     let has_ttls = batch.iter().any(|write| write.kind == ValueKind::PutTtl);
     let entry = entry_of(batch, has_ttls)?;
     let request = if has_ttls { Request::Expiring(&entry) } else { Request::Write(&entry) };
@@ -131,19 +131,19 @@ impl<P: Platform> AsyncReplicated<P> {
         let Some(time) = self.time else { return Wait::new(work) };
         let until = P::current().now().after(time);
         let shared = self.shared.clone();
-        let late = move || Error::timed_out(format_args!("the wait exceeded its deadline of {time:?}"));
+        let timeout_error = move || Error::timed_out(format_args!("the wait exceeded its deadline of {time:?}"));
 
         Wait::new(async move {
             tokio::select! {
                 biased;
                 outcome = work => outcome,
-                () = shared.alarms.sleep(until.since(P::current().now())) => Err(shared.failure().unwrap_or_else(late)),
+                () = shared.alarms.sleep(until.since(P::current().now())) => Err(shared.failure().unwrap_or_else(timeout_error)),
             }
         })
     }
 
     /// Returns whether the cluster is draining `queue`.
-    fn drain_of(&self, queue: &CallQueue<P>) -> Drain {
+    fn drain_state(&self, queue: &CallQueue<P>) -> Drain {
         let shared = &self.shared;
         if shared.is_leaderless() || queue.stalled_for() >= shared.cluster.stall_time() {
             return Drain::Stalled;
@@ -163,11 +163,11 @@ impl<P: Platform> AsyncReplicated<P> {
         &self,
         queue: &Arc<CallQueue<P>>,
         request: Vec<u8>,
-        more_bytes: usize,
+        extra_bytes: usize,
         finish: impl FnOnce(Reply, Arc<Charge>, Promise<T, P>) + Send + 'static,
     ) -> Call<T, P> {
-        let drain = || self.drain_of(queue);
-        let bytes = request.capacity() + more_bytes;
+        let drain = || self.drain_state(queue);
+        let bytes = request.capacity() + extra_bytes;
         let charge =
             check_size(request.len()).and_then(|()| queue.backlog.charge(bytes, self.waiting_bytes_max, drain));
 
@@ -251,7 +251,7 @@ impl<P: Platform> AsyncReplicated<P> {
 
     /// Starts a [`write`](Replicated::write).
     pub fn write(&self, batch: WriteBatch) -> Call<(), P> {
-        self.begin_write(request_of(&batch), |_| Ok(()))
+        self.begin_write(encode_request(&batch), |_| Ok(()))
     }
 
     /// Starts a [`put_versioned`](Replicated::put_versioned).
@@ -381,13 +381,14 @@ impl<P: Platform> AsyncReplicated<P> {
             let hidden_ms = split_number(rest).map(|(time_ms, _)| time_ms);
 
             node.clone().spawn("view", async move {
-                let left = time.map(|time| time.saturating_sub(P::current().now().since(since)));
+                let remaining = time.map(|time| time.saturating_sub(P::current().now().since(since)));
                 let work = async {
-                    let View { store, revision } = node.view_at(index, left.unwrap_or(node.cluster.timeout)).await?;
+                    let View { store, revision } =
+                        node.view_at(index, remaining.unwrap_or(node.cluster.timeout)).await?;
                     let store = store.map(|store| Unexpired::over(store, hidden_ms));
                     read(View { store, revision }).await
                 };
-                let outcome = within::<P, _>(left, work).await;
+                let outcome = within::<P, _>(remaining, work).await;
 
                 drop(charge);
                 promise.keep(outcome.unwrap_or_else(|| Err(Error::timed_out("the read exceeded its deadline"))));
@@ -408,15 +409,15 @@ impl<P: Platform> AsyncReplicated<P> {
     /// Starts a [`hand_over`](Replicated::hand_over).
     pub fn hand_over(&self) -> Call<(), P> {
         let time = self.time.unwrap_or(self.shared.cluster.timeout);
-        self.at_node("hand-over", |node| async move { node.hand_over(time).await })
+        self.spawn_on_node("hand-over", |node| async move { node.hand_over(time).await })
     }
 
     /// Starts a [`forget`](Replicated::forget).
     pub fn forget(&self, node: impl AsRef<str>) -> Call<(), P> {
         let address = node.as_ref().to_owned();
         let time = self.time;
-        self.at_node("forget", |node| async move {
-            let name = node.name_of(&address)?;
+        self.spawn_on_node("forget", |node| async move {
+            let name = node.member_name(&address)?;
             let mut is_open = false;
             let changing = node.membership.request_change(RequestKind::Forget, name.as_bytes(), &mut is_open);
 
@@ -430,7 +431,7 @@ impl<P: Platform> AsyncReplicated<P> {
     }
 
     /// Starts a call that runs as a task on the open node.
-    fn at_node<F: Future<Output = Result<()>> + Send + 'static>(
+    fn spawn_on_node<F: Future<Output = Result<()>> + Send + 'static>(
         &self,
         name: &'static str,
         task: impl FnOnce(Arc<MapNode<P>>) -> F,
@@ -464,17 +465,18 @@ impl<P: Platform> MapNode<P> {
                 match self.view() {
                     Ok(view) if view.revision.index > index => return Ok(view),
                     Err(error) if !error.is_retryable() => return Err(error),
-                    _ => sleep::<P>(COPY_PAUSE).await,
+                    _ => sleep::<P>(REPLICA_POLL_INTERVAL).await,
                 }
             }
         };
 
-        let late = |_| Error::timed_out(format_args!("this node has not caught up with the leader in {time:?}"));
-        timeout::<P, _>(time, wait).await.map_err(late)?
+        let timeout_error =
+            |_| Error::timed_out(format_args!("this node has not caught up with the leader in {time:?}"));
+        timeout::<P, _>(time, wait).await.map_err(timeout_error)?
     }
 
     /// Looks up a node's name in the cluster metadata by its address.
-    fn name_of(&self, node: &str) -> Result<String> {
+    fn member_name(&self, node: &str) -> Result<String> {
         let wanted = address(node).map_err(Error::invalid_argument)?;
         let members = self.membership.links.members();
         if let Some(node) = members.all().find(|node| *members.node(*node) == wanted) {

@@ -55,8 +55,8 @@ impl PermitPool {
         let mut acquiring = pin!(self.permits.clone().acquire_owned());
         loop {
             let last_used = self.last_used.load(Ordering::SeqCst);
-            let left = Mono(last_used).after(time).since(P::current().now());
-            if let Ok(permit) = timeout::<P, _>(left, &mut acquiring).await {
+            let remaining = Mono(last_used).after(time).since(P::current().now());
+            if let Ok(permit) = timeout::<P, _>(remaining, &mut acquiring).await {
                 self.last_used.fetch_max(P::current().now().0, Ordering::SeqCst);
                 return permit.ok();
             }
@@ -80,17 +80,17 @@ pub(crate) async fn run_query<P: Platform>(
             "{what} have not returned in {time:?} and still hold their threads: restart this process if they are stuck"
         ))
     };
-    let own = &shared.queries.by_name[&name];
+    let pool = &shared.queries.by_name[&name];
     let total = &shared.queries.total;
     let permits = [
-        own.acquire::<P>(time).await.ok_or_else(|| stuck(format!("{CALLS_MAX} earlier queries named {name:?}")))?,
+        pool.acquire::<P>(time).await.ok_or_else(|| stuck(format!("{CALLS_MAX} earlier queries named {name:?}")))?,
         total.acquire::<P>(time).await.ok_or_else(|| stuck(format!("{THREADS_MAX} earlier queries")))?,
     ];
 
-    let own_name = name.clone();
-    let last_used = [own.last_used.clone(), total.last_used.clone()];
+    let query_name = name.clone();
+    let last_used = [pool.last_used.clone(), total.last_used.clone()];
     let running = unblock::<P, _, _>("query", move || {
-        let reply = guarded::<P, _>("query", &own_name, query);
+        let reply = guarded::<P, _>("query", &query_name, query);
         for last_used in last_used {
             last_used.fetch_max(P::current().now().0, Ordering::SeqCst);
         }

@@ -46,10 +46,10 @@ use crate::runtime::Platform;
 const REPLY_BYTES_MAX: usize = 8 << 20;
 /// Maximum size of a response batch, and maximum time spent on it before other nodes get a turn.
 const ANSWER_BYTES: usize = 8 << 20;
-const TURN: Duration = Duration::from_millis(50);
+const TIME_SLICE: Duration = Duration::from_millis(50);
 /// After a stuck command, the next one waits this long for the leadership transfer to start, because it could get stuck
 /// too and block the transfer.
-const HAND_OVER_TIME: Duration = Duration::from_millis(500);
+const TRANSFER_GRACE_PERIOD: Duration = Duration::from_millis(500);
 /// A put's TTL restarts if its reply is delayed by more than this.
 const LATE_REPLY_MS: u64 = 500;
 /// Space reserved for an operation's stored reply, excluding the revision.
@@ -128,13 +128,13 @@ impl<'n, P: Platform> Leader<'n, P> {
     /// call, which had no effect.
     pub(crate) fn execute(&self, from: NodeId, attempt: &Attempt<'_>, replies: &mut Vec<Vec<u8>>) -> Result<Verdict> {
         let Some(mut session) = self.session(attempt.session)? else { return Ok(Verdict::Expired) };
-        let is_repeated = attempt.session != NO_SESSION && attempt.first_call <= session.last_call;
-        let until = P::current().now().after(TURN);
+        let is_retry = attempt.session != NO_SESSION && attempt.first_call <= session.last_call;
+        let until = P::current().now().after(TIME_SLICE);
         let mut bytes = 0;
         let mut has_granted = false;
 
         for (call, request) in (attempt.first_call..).zip(attempt.requests.iter().copied()) {
-            let reply = if is_repeated {
+            let reply = if is_retry {
                 // New calls wait for the next attempt, which proves that the handle received these replies.
                 if call > session.last_call {
                     break;
@@ -307,11 +307,11 @@ impl<'n, P: Platform> Leader<'n, P> {
     /// Starts a new session for a node's handle, replacing the previous one.
     fn begin_session(&self, term: &mut Term<'_, P>, node: NodeId, attempt: u64) -> Result<Vec<u8>> {
         let handle = self.store.get(&format::handle_key(node.0))?;
-        let (mut session, begun_by) = handle.as_deref().and_then(split_number).unwrap_or_default();
+        let (mut session, creating_attempt) = handle.as_deref().and_then(split_number).unwrap_or_default();
         let attempt = numbered(attempt, &[]);
 
         // A repeated attempt gets the same session again.
-        if begun_by != attempt {
+        if creating_attempt != attempt {
             let mut batch = WriteBatch::new();
             // The range delete lets this batch through on a full disk, where the handle needs a session to free space.
             end_session(session, &mut batch);
@@ -364,8 +364,8 @@ impl<'n, P: Platform> Leader<'n, P> {
 
             // A later write may have replaced the put, so both its deadline and its value have to match.
             let expected_ms = put_ms.saturating_add(ttl_ms);
-            let is_of_this_call = deadline_ms <= expected_ms && expected_ms - deadline_ms < LATE_REPLY_MS;
-            if is_of_this_call && self.store.get(key)?.as_deref() == Some(value) {
+            let deadline_matches = deadline_ms <= expected_ms && expected_ms - deadline_ms < LATE_REPLY_MS;
+            if deadline_matches && self.store.get(key)?.as_deref() == Some(value) {
                 staging.postpone(key, deadline_ms, deadline_after(now_ms, ttl_ms))?;
             }
         }
@@ -470,10 +470,10 @@ impl<'n, P: Platform> Leader<'n, P> {
             return Ok(reply);
         }
 
-        let mut add = |place: Revision, batch: &mut WriteBatch| {
-            versions.add_to(batch, place);
+        let mut add = |position: Revision, batch: &mut WriteBatch| {
+            versions.add_to(batch, position);
             if let Some(writes) = revision_after {
-                format::put_revision(&mut reply, place.later_by(writes));
+                format::put_revision(&mut reply, position.later_by(writes));
                 batch.put(&reply_key, numbered(call, &reply));
             }
         };
@@ -572,8 +572,9 @@ impl<'n, P: Platform> Leader<'n, P> {
         let name = String::from_utf8_lossy(name);
         let Some(command) = self.node.cluster.commands.get(&*name).cloned() else {
             let leader = self.node.own_address();
-            let what = format!("the leader {leader} has no command {name:?}: give all nodes the same Cluster::command");
-            return Err(Error::invalid_argument(what));
+            let message =
+                format!("the leader {leader} has no command {name:?}: give all nodes the same Cluster::command");
+            return Err(Error::invalid_argument(message));
         };
 
         let invocation = Invocation {
@@ -593,9 +594,9 @@ impl<'n, P: Platform> Leader<'n, P> {
 
         if reply.len() > REPLY_BYTES_MAX {
             let len = reply.len();
-            let most = REPLY_BYTES_MAX >> 20;
+            let limit_mib = REPLY_BYTES_MAX >> 20;
             return Err(Error::invalid_argument(format!(
-                "the command {name:?} returned {len} bytes; the limit is {most} MiB"
+                "the command {name:?} returned {len} bytes; the limit is {limit_mib} MiB"
             )));
         }
 
@@ -609,21 +610,21 @@ impl<'n, P: Platform> Leader<'n, P> {
     /// which is recorded so that the same call does not also block the next leader.
     fn abandon_command(&self, name: &str, time: Duration) -> Error {
         let leader = self.node.own_address();
-        let what = format!(
+        let message = format!(
             "the command {name:?} has not returned at {leader} in {time:?} and will have no effect; see \
              Cluster::command_timeout"
         );
 
         if !self.node.commands.is_closed() {
-            tracing::warn!("{what}");
-            self.node.term_state.lock().commands_from = P::current().now().after(HAND_OVER_TIME);
+            tracing::warn!("{message}");
+            self.node.term_state.lock().commands_from = P::current().now().after(TRANSFER_GRACE_PERIOD);
             let node = self.node.clone();
             self.node.spawn("hand-over", async move {
                 // Ignore the result: if no other node takes over, this one remains the leader.
                 let _ = node.hand_over(node.cluster.timeout).await;
             });
         }
-        Error::timed_out(what)
+        Error::timed_out(message)
     }
 
     /// Removes some keys whose TTL or lease has expired. Returns the time until more are due.

@@ -29,7 +29,7 @@ use crate::replicated::storage::versions::recording_of;
 use crate::runtime::Platform;
 
 /// Delay before rechecking keys that are due but not yet allowed to expire.
-const HELD_PAUSE: Duration = Duration::from_millis(20);
+const GRACE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// No background expiry batch starts while this many bytes are uncommitted, because every call would wait for them too.
 const UNCOMMITTED_BYTES_MAX: usize = 2 * EXPIRY_BATCH_BYTES;
 
@@ -150,9 +150,10 @@ impl<'a, P: Platform> Term<'a, P> {
 
         let replica = &self.store.replica;
         let room = replica.check_room();
-        let is_tight = replica.lacks_space();
+        let is_low_on_space = replica.lacks_space();
         let late_bytes = late.as_ref().map_or(0, |late| late.bytes_max);
-        let mut batch = self.state.allowance.admit(batch, late_bytes, room, is_tight, self.node.cluster.log_bytes)?;
+        let mut batch =
+            self.state.allowance.admit(batch, late_bytes, room, is_low_on_space, self.node.cluster.log_bytes)?;
 
         match late {
             None => replica.write_under(self.store.lead, &mut batch)?,
@@ -160,8 +161,8 @@ impl<'a, P: Platform> Term<'a, P> {
                 let cluster = self.node.membership.links.cluster();
                 let mut add =
                     |index, writes, batch: &mut WriteBatch| (late.add)(Revision { cluster, index, writes }, batch);
-                let placed = PositionedWrites { bytes_max: late_bytes, add: &mut add };
-                replica.write_positioned(self.store.lead, &mut batch, Some(placed))?;
+                let positioned = PositionedWrites { bytes_max: late_bytes, add: &mut add };
+                replica.write_positioned(self.store.lead, &mut batch, Some(positioned))?;
             }
         }
 
@@ -178,11 +179,11 @@ impl<'a, P: Platform> Term<'a, P> {
         self.node.admit(LEASES)?;
 
         let mut start = None;
-        let mut add = |place: Revision, batch: &mut WriteBatch| {
+        let mut add = |position: Revision, batch: &mut WriteBatch| {
             let mut record = Vec::new();
-            format::put_revision(&mut record, place);
+            format::put_revision(&mut record, position);
             batch.put(format::RECORDING, record);
-            start = Some(place);
+            start = Some(position);
         };
         self.write(WriteBatch::new(), Some(LateWrites { bytes_max: 2 * REVISION_BYTES, add: &mut add }))?;
         self.state.recording = start;
@@ -258,7 +259,7 @@ impl<'a, P: Platform> Term<'a, P> {
         let due_in = if !self.state.leases.ended.is_empty() || time.held_jump_ms().is_some() {
             Duration::ZERO
         } else if time.is_in_grace() && self.has_due_keys(time.now_ms()) {
-            HELD_PAUSE
+            GRACE_POLL_INTERVAL
         } else {
             Duration::from_millis(self.state.schedule.due_ms().saturating_sub(time.now_ms()))
         };
@@ -293,11 +294,11 @@ impl<'a, P: Platform> Term<'a, P> {
         assert!(!self.state.is_in_call, "keys must not change during a call");
         let bytes_max = expiry_batch_bytes(&P::current());
         let mut batch = WriteBatch::new();
-        let mut begun = 0;
+        let mut processed = 0;
         let mut unfinished = None;
 
         for ended in &self.state.leases.ended {
-            begun += 1;
+            processed += 1;
             if let Some(resume_at) = remove_lease(self.store, ended, &mut batch, bytes_max)? {
                 unfinished = Some(EndedLease { resume_at: Some(resume_at), ..*ended });
             }
@@ -307,7 +308,7 @@ impl<'a, P: Platform> Term<'a, P> {
         }
 
         self.write(batch, None)?;
-        self.state.leases.ended.drain(..begun);
+        self.state.leases.ended.drain(..processed);
         self.state.leases.ended.extend(unfinished);
         Ok(())
     }

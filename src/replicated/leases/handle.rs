@@ -143,8 +143,8 @@ impl<P: Platform> Lease<P> {
 
 impl<P: Platform> Drop for Lease<P> {
     fn drop(&mut self) {
-        let was_kept = self.calls.shared.keeper.release(self.held_lease.lease);
-        if was_kept {
+        let was_renewing = self.calls.shared.keeper.release(self.held_lease.lease);
+        if was_renewing {
             drop(revoke_with_retries(&self.calls.with_timeout(THROUGH_OUTAGES), self.held_lease.lease));
         }
     }
@@ -195,11 +195,11 @@ pub(crate) fn begin_grant<P: Platform>(
     lock: Option<&LockOrder>,
 ) -> impl Future<Output = Result<Option<NewLease<P>>>> + Send + use<P> {
     let unlimited = calls.without_limits();
-    let asked_at = P::current().uptime();
+    let requested_at = P::current().uptime();
     let keep = move |reply: Option<Vec<u8>>| {
         let Some(reply) = reply else { return Ok(None) };
         let (granted, revision) = Granted::decode(&reply).ok_or_else(|| malformed("the reply to a grant"))?;
-        let held_lease = unlimited.shared.keeper.keep(granted.lease, ttl, asked_at);
+        let held_lease = unlimited.shared.keeper.keep(granted.lease, ttl, requested_at);
         Ok(Some(NewLease { lease: Lease { calls: unlimited, held_lease }, granted, revision }))
     };
 

@@ -23,7 +23,7 @@ use crate::replicated::{AsyncReplicated, Call, Condition, Lease, Revision, View,
 use crate::runtime::Platform;
 
 /// Delay before a waiter retries a failed call.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A lock that this node holds, or the leadership of an [`Election`]; see
 /// [`Replicated::lock`](crate::replicated::Replicated::lock).
@@ -111,11 +111,11 @@ pub(crate) fn acquire<P: Platform>(
     // A lagging node would not notice its turn, so it polls for a free lock instead of joining the queue.
     let only_if_free = calls.shared.waiters.is_lagging();
     let mut order = LockOrder { name: name.to_vec(), value: value.to_vec(), only_if_free };
-    let entering = begin_grant(calls, ttl, Some(&order));
+    let first_grant = begin_grant(calls, ttl, Some(&order));
     let unlimited = calls.without_limits();
 
     calls.within_deadline(async move {
-        let mut waiter = entering.await?;
+        let mut waiter = first_grant.await?;
         loop {
             if let Some(waiter) = waiter
                 && await_turn(&unlimited, &order.name, &waiter).await?
@@ -133,11 +133,11 @@ pub(crate) fn acquire<P: Platform>(
                 Ok(waiter) => waiter,
                 // The caller would have kept waiting through a full disk if it had stayed in the queue.
                 Err(error) if *error.kind() == ErrorKind::NoSpace => {
-                    pause_after(&unlimited, Error::timed_out(error)).await?;
+                    back_off(&unlimited, Error::timed_out(error)).await?;
                     None
                 }
                 Err(error) => {
-                    pause_after(&unlimited, error).await?;
+                    back_off(&unlimited, error).await?;
                     None
                 }
             };
@@ -146,14 +146,14 @@ pub(crate) fn acquire<P: Platform>(
 }
 
 /// Sleeps after a transient error, and propagates any other.
-async fn pause_after<P: Platform>(calls: &AsyncReplicated<P>, error: Error) -> Result<()> {
+async fn back_off<P: Platform>(calls: &AsyncReplicated<P>, error: Error) -> Result<()> {
     if let Some(failure) = calls.shared.failure() {
         return Err(failure);
     }
     if !error.is_retryable() {
         return Err(error);
     }
-    calls.shared.alarms.sleep(RETRY_PAUSE).await;
+    calls.shared.alarms.sleep(RETRY_DELAY).await;
     Ok(())
 }
 
@@ -196,7 +196,7 @@ async fn await_queue_front<P: Platform>(calls: &AsyncReplicated<P>, name: &[u8],
         };
         match found {
             Ok(found) => (previous, revision) = found,
-            Err(error) => pause_after(calls, error).await?,
+            Err(error) => back_off(calls, error).await?,
         }
     }
     Ok(())
@@ -208,7 +208,7 @@ async fn await_change<P: Platform>(calls: &AsyncReplicated<P>, prefix: Vec<u8>, 
         Ok(_) => Ok(()),
         Err(error) if *error.kind() == ErrorKind::NotFound => Ok(()),
         // The log could not be read, so fall back to polling the data.
-        Err(error) => pause_after(calls, Error::timed_out(error)).await,
+        Err(error) => back_off(calls, Error::timed_out(error)).await,
     }
 }
 
@@ -290,7 +290,7 @@ impl<P: Platform> Election<P> {
                         };
                         await_change(&calls, watched, revision).await?;
                     }
-                    Err(error) => pause_after(&calls, error).await?,
+                    Err(error) => back_off(&calls, error).await?,
                 }
             }
         })

@@ -113,9 +113,9 @@ impl LastHolders {
                 return Ok(None);
             }
 
-            let place = queue_key(name, lease);
-            batch.put(attachment_key(lease, &place), []);
-            batch.put(place, order.value);
+            let entry_key = queue_key(name, lease);
+            batch.put(attachment_key(lease, &entry_key), []);
+            batch.put(entry_key, order.value);
         }
 
         batch.put(LAST_LEASE, numbered(lease, &[]));
@@ -145,8 +145,8 @@ pub(crate) fn remove_lease(
         }
 
         let key = format::attached(attachment).ok_or_else(|| malformed("an attachment"))?;
-        let is_of_user = key.starts_with(USER_KEYS.0);
-        if is_of_user && attached_lease(store, key)? != lease {
+        let is_user_key = key.starts_with(USER_KEYS.0);
+        if is_user_key && attached_lease(store, key)? != lease {
             // The key is no longer attached to the lease, for example after a range delete.
             batch.delete(attachment);
         } else {
@@ -158,7 +158,7 @@ pub(crate) fn remove_lease(
                 batch.delete(key);
                 batch.delete(attachment);
             }
-            if is_of_user {
+            if is_user_key {
                 batch.delete(version_key(key));
             }
         }

@@ -21,8 +21,8 @@ use crate::env::Mono;
 use crate::replicated::format::LockOwner;
 
 /// Maximum and minimum interval between probes.
-const PROBE_PAUSE_MAX: Duration = Duration::from_millis(250);
-const PROBE_PAUSE_MIN: Duration = Duration::from_millis(10);
+const PROBE_INTERVAL_MAX: Duration = Duration::from_millis(250);
+const PROBE_INTERVAL_MIN: Duration = Duration::from_millis(10);
 /// A longer gap between confirmations means that the leader lost its quorum.
 const GAP_MAX: Duration = Duration::from_millis(750);
 /// Minimum silence worth storing. Holders renew immediately after a leader change.
@@ -73,7 +73,7 @@ pub(crate) struct EndedLease {
 pub(crate) struct LeaseTable {
     leases: BTreeMap<u64, LeaseTimer>,
     /// Leases ordered by due time.
-    agenda: BTreeSet<(Mono, u64)>,
+    schedule: BTreeSet<(Mono, u64)>,
     pub(crate) ended: VecDeque<EndedLease>,
     /// The owner of each live lease that has one, and the reverse index.
     owners: BTreeMap<u64, LockOwner>,
@@ -87,7 +87,7 @@ impl LeaseTable {
         if self.leases.is_empty() {
             self.confirmed_at = timer.since;
         }
-        self.agenda.insert((timer.due(), lease));
+        self.schedule.insert((timer.due(), lease));
         let replaced = self.leases.insert(lease, timer);
         assert!(replaced.is_none(), "lease IDs are unique");
     }
@@ -95,9 +95,9 @@ impl LeaseTable {
     /// Updates a lease's timer and reschedules it. Returns false if the lease has ended.
     fn change(&mut self, lease: u64, change: impl FnOnce(&mut LeaseTimer)) -> bool {
         let Some(timer) = self.leases.get_mut(&lease) else { return false };
-        self.agenda.remove(&(timer.due(), lease));
+        self.schedule.remove(&(timer.due(), lease));
         change(timer);
-        self.agenda.insert((timer.due(), lease));
+        self.schedule.insert((timer.due(), lease));
         true
     }
 
@@ -161,16 +161,16 @@ impl LeaseTable {
             self.by_owner.remove(&(owner, lease));
         }
         if let Some(timer) = self.leases.remove(&lease) {
-            self.agenda.remove(&(timer.due(), lease));
+            self.schedule.remove(&(timer.due(), lease));
             self.ended.push_back(EndedLease { lease, has_expired, resume_at: None });
         }
     }
 
     /// Returns when the next probe is due, or `None` if there are no leases.
     pub(crate) fn probe_at(&self) -> Option<Mono> {
-        let (due, _) = self.agenda.first()?;
-        let earliest = self.confirmed_at.after(PROBE_PAUSE_MIN);
-        let latest = self.confirmed_at.after(PROBE_PAUSE_MAX);
+        let (due, _) = self.schedule.first()?;
+        let earliest = self.confirmed_at.after(PROBE_INTERVAL_MIN);
+        let latest = self.confirmed_at.after(PROBE_INTERVAL_MAX);
         Some((*due).clamp(earliest, latest))
     }
 
@@ -184,7 +184,7 @@ impl LeaseTable {
 
         let mut silences = Vec::new();
         for _ in 0..PROBE_LEASES_MAX {
-            let Some(&(due, lease)) = self.agenda.first() else { break };
+            let Some(&(due, lease)) = self.schedule.first() else { break };
             if due > probed_at {
                 break;
             }
@@ -201,7 +201,7 @@ impl LeaseTable {
             });
         }
 
-        debug_assert_eq!(self.agenda.len(), self.leases.len(), "each lease is scheduled exactly once");
+        debug_assert_eq!(self.schedule.len(), self.leases.len(), "each lease is scheduled exactly once");
         silences
     }
 
@@ -216,7 +216,7 @@ impl LeaseTable {
                 timer.since = now;
             }
         }
-        self.agenda = self.leases.iter().map(|(lease, timer)| (timer.due(), *lease)).collect();
+        self.schedule = self.leases.iter().map(|(lease, timer)| (timer.due(), *lease)).collect();
     }
 }
 
@@ -232,7 +232,7 @@ mod tests {
 
     /// Confirms each probe immediately until lease 1 ends or `until_ms` passes. Returns the last confirmation time and
     /// the last stored silence.
-    fn lead(table: &mut LeaseTable, until_ms: u64) -> (Mono, Option<Duration>) {
+    fn run_leader(table: &mut LeaseTable, until_ms: u64) -> (Mono, Option<Duration>) {
         let mut stored = None;
         while let Some(now) = table.probe_at().filter(|now| *now <= at(until_ms)) {
             stored = table.confirm(now, now).pop().map(|(_, silence)| silence).or(stored);
@@ -244,23 +244,23 @@ mod tests {
     fn a_lease_expires_one_ttl_after_the_last_renewal() {
         let mut table = LeaseTable::default();
         table.grant(1, TTL, at(0));
-        lead(&mut table, 1500);
+        run_leader(&mut table, 1500);
         assert!(table.renew(1, at(1500)));
-        assert_eq!(lead(&mut table, 10_000), (at(3500), None));
+        assert_eq!(run_leader(&mut table, 10_000), (at(3500), None));
         assert!(!table.renew(1, at(3500)) && table.ended[0].has_expired);
     }
 
     #[test]
-    fn a_gap_between_confirmations_gives_the_full_time_again() {
+    fn confirmation_gap_restarts_the_ttl() {
         let mut table = LeaseTable::default();
         table.grant(1, TTL, at(0));
-        lead(&mut table, 1500);
+        run_leader(&mut table, 1500);
         table.confirm(at(1750), at(60_000));
-        assert_eq!(lead(&mut table, 100_000).0, at(61_750), "twice its time, less the silence before");
+        assert_eq!(run_leader(&mut table, 100_000).0, at(61_750), "twice its time, less the silence before");
     }
 
     #[test]
-    fn a_silent_lease_ends_although_every_confirmation_is_slow() {
+    fn unrenewed_lease_expires_despite_slow_confirmations() {
         let mut table = LeaseTable::default();
         table.grant(1, TTL, at(0));
         for second in 0..6 {
@@ -271,12 +271,12 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_lease_ends_although_each_leader_lasts_a_moment() {
+    fn unrenewed_lease_expires_despite_frequent_elections() {
         let mut stored = None;
         let terms = (1..100).find(|_| {
             let mut table = LeaseTable::default();
             table.inherit(1, TTL, stored, at(0));
-            stored = lead(&mut table, 300).1;
+            stored = run_leader(&mut table, 300).1;
             !table.ended.is_empty()
         });
         assert!(terms.is_some_and(|terms| (14..=20).contains(&terms)), "{terms:?}");

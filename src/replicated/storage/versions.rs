@@ -89,18 +89,18 @@ pub(crate) fn is_lease_live(store: &dyn Store, lease: u64) -> Result<bool> {
 
 /// Evaluates a transaction condition.
 pub(crate) fn holds(store: &dyn Store, check: &Check<&[u8]>, recording: Revision) -> Result<bool> {
-    let compares = |wanted: Revision, compare: fn(KeyVersion, Revision) -> bool| -> Result<bool> {
-        let is_of_this_cluster = wanted.cluster == 0 || wanted.cluster == recording.cluster;
+    let compares = |expected: Revision, compare: fn(KeyVersion, Revision) -> bool| -> Result<bool> {
+        let is_same_cluster = expected.cluster == 0 || expected.cluster == recording.cluster;
         let found = read_versioned(store, check.key, recording)?;
-        Ok(is_of_this_cluster && found.is_some_and(|(version, _)| compare(version, wanted)))
+        Ok(is_same_cluster && found.is_some_and(|(version, _)| compare(version, expected)))
     };
 
     let is_true = match check.predicate {
         Predicate::Exists => store.get(check.key)?.is_some(),
-        Predicate::Value(wanted) => store.get(check.key)?.as_deref() == Some(wanted),
-        Predicate::Created(wanted) => compares(wanted, |version, wanted| version.created == wanted)?,
-        Predicate::Modified(wanted) => compares(wanted, |version, wanted| version.modified == wanted)?,
-        Predicate::UnchangedSince(wanted) => compares(wanted, |version, wanted| version.modified <= wanted)?,
+        Predicate::Value(expected) => store.get(check.key)?.as_deref() == Some(expected),
+        Predicate::Created(expected) => compares(expected, |version, expected| version.created == expected)?,
+        Predicate::Modified(expected) => compares(expected, |version, expected| version.modified == expected)?,
+        Predicate::UnchangedSince(expected) => compares(expected, |version, expected| version.modified <= expected)?,
         Predicate::Lease(lease) => is_lease_live(store, lease)?,
     };
     Ok(is_true != check.is_negated)

@@ -20,7 +20,7 @@ use crate::runtime::tasks::{Latch, run_blocking, sleep};
 use crate::runtime::{Platform, Runtime};
 
 /// Delay before retrying a failed load.
-const RELOAD_PAUSE: Duration = Duration::from_millis(200);
+const RELOAD_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// An immutable snapshot of a [`Cache`] at one revision. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -139,11 +139,11 @@ impl<P: Platform> Cache<P> {
     pub fn changed(&mut self) -> Wait<'_, Result<Cached>, P> {
         let Cache { shared, seen } = self;
         Wait::new(async move {
-            let has_news = || {
+            let should_wake = || {
                 let content = shared.content.lock();
                 content.version != *seen || content.has_ended
             };
-            shared.changed.until(has_news).await;
+            shared.changed.until(should_wake).await;
 
             let content = shared.content.lock();
             if content.version == *seen {
@@ -195,7 +195,7 @@ impl<P: Platform> CacheFollower<P> {
             if let Ok(loaded) = loaded {
                 return Some(loaded);
             }
-            sleep::<P>(RELOAD_PAUSE).await;
+            sleep::<P>(RELOAD_RETRY_DELAY).await;
         }
         None
     }

@@ -359,8 +359,8 @@ impl Client {
     }
 
     /// Signals the session with the given [`call`] flags.
-    pub fn call(&self, what: u8) {
-        self.calls.fetch_or(what, Ordering::SeqCst);
+    pub fn call(&self, mask: u8) {
+        self.calls.fetch_or(mask, Ordering::SeqCst);
         self.wake.notify_one();
     }
 
@@ -455,20 +455,20 @@ impl Client {
         frames
     }
 
-    /// Returns which of the flags in `of` are pending.
+    /// Returns which of the flags in `mask` are pending.
     #[inline]
-    pub fn called(&self, of: u8) -> u8 {
-        self.calls.load(Ordering::Acquire) & of
+    pub fn called(&self, mask: u8) -> u8 {
+        self.calls.load(Ordering::Acquire) & mask
     }
 
-    /// Clears the flags in `what`.
-    pub fn withdraw(&self, what: u8) {
-        self.calls.fetch_and(!what, Ordering::AcqRel);
+    /// Clears the flags in `mask`.
+    pub fn withdraw(&self, mask: u8) {
+        self.calls.fetch_and(!mask, Ordering::AcqRel);
     }
 
-    /// Waits until one of the flags in `of` is set.
-    pub async fn calls(&self, of: u8) {
-        while self.called(of) == 0 {
+    /// Waits until one of the flags in `mask` is set.
+    pub async fn calls(&self, mask: u8) {
+        while self.called(mask) == 0 {
             self.wake.notified().await;
         }
     }

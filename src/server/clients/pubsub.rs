@@ -145,10 +145,10 @@ impl PubSub {
     /// Returns how many subscribers would receive a message.
     pub(crate) fn receivers(&self, kind: ChannelKind, channel: &[u8]) -> usize {
         let by_kind = self.by_kind.lock();
-        let named = by_kind[kind as usize].get(channel).map_or(0, Vec::len);
+        let direct = by_kind[kind as usize].get(channel).map_or(0, Vec::len);
         let matching =
             by_kind[ChannelKind::Pattern as usize].iter().filter(|(pattern, _)| glob::matches(pattern, channel));
-        named + if kind == ChannelKind::Channel { matching.map(|(_, clients)| clients.len()).sum() } else { 0 }
+        direct + if kind == ChannelKind::Channel { matching.map(|(_, clients)| clients.len()).sum() } else { 0 }
     }
 
     /// Lists the names that have subscribers, limited to those that match `pattern`.

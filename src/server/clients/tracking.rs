@@ -42,7 +42,7 @@ pub(crate) struct TrackingOptions {
 #[derive(Debug)]
 struct Tracker {
     client: Arc<Client>,
-    targets: TrackingOptions,
+    options: TrackingOptions,
     /// Whether the client that receives the invalidations has disconnected.
     broken: bool,
 }
@@ -93,7 +93,7 @@ impl Tracking {
     pub(crate) fn set_keys_max(&self, keys_max: usize) {
         self.keys_max.store(keys_max, Ordering::Relaxed);
         if self.is_on() {
-            self.bound(&mut self.table.lock());
+            self.evict_excess(&mut self.table.lock());
         }
     }
 
@@ -104,13 +104,13 @@ impl Tracking {
     }
 
     /// Starts tracking for a client, or changes its options.
-    pub(crate) fn begin(&self, client: &Arc<Client>, targets: &TrackingOptions) {
+    pub(crate) fn begin(&self, client: &Arc<Client>, options: &TrackingOptions) {
         let mut table = self.table.lock();
         table.leave_prefixes(client.id);
-        for prefix in &targets.prefixes {
+        for prefix in &options.prefixes {
             table.prefixes.entry(prefix.clone()).or_default().push(client.id);
         }
-        let tracker = Tracker { client: client.clone(), targets: targets.clone(), broken: false };
+        let tracker = Tracker { client: client.clone(), options: options.clone(), broken: false };
         table.trackers.insert(client.id, tracker);
         self.count.store(table.trackers.len(), Ordering::Release);
     }
@@ -146,7 +146,7 @@ impl Tracking {
                 readers.push(id);
             }
         }
-        self.bound(&mut table);
+        self.evict_excess(&mut table);
     }
 
     /// Invalidates `key` for client `id` only, provided that the client has read it.
@@ -159,12 +159,12 @@ impl Tracking {
     }
 
     /// Evicts keys beyond the limit, and notifies their readers.
-    fn bound(&self, table: &mut Table) {
+    fn evict_excess(&self, table: &mut Table) {
         let keys_max = self.keys_max.load(Ordering::Relaxed);
         while keys_max != 0 && table.readers.len() > keys_max {
             // Evict round-robin in key order.
-            let behind = (Bound::Excluded(&table.evicted), Bound::Unbounded);
-            let next = table.readers.range::<Vec<u8>, _>(behind).next().or(table.readers.first_key_value());
+            let after_evicted = (Bound::Excluded(&table.evicted), Bound::Unbounded);
+            let next = table.readers.range::<Vec<u8>, _>(after_evicted).next().or(table.readers.first_key_value());
             let Some(key) = next.map(|(key, _)| key.clone()) else { break };
             table.notify_readers(&self.clients, &key, None);
             table.evicted = key;
@@ -205,13 +205,13 @@ impl Tracking {
             table.prefixes.iter().map(|(prefix, ids)| (prefix.clone(), ids.clone())).collect();
         for (prefix, ids) in listeners {
             let first = keys.partition_point(|key| *key < &prefix[..]);
-            let fitting = keys[first..].iter().take_while(|key| key.starts_with(&prefix)).count();
-            let fitting = &keys[first..first + fitting];
-            if fitting.is_empty() {
+            let matching = keys[first..].iter().take_while(|key| key.starts_with(&prefix)).count();
+            let matching = &keys[first..first + matching];
+            if matching.is_empty() {
                 continue;
             }
             for id in &ids {
-                table.notify(&self.clients, *id, Some(fitting), author);
+                table.notify(&self.clients, *id, Some(matching), author);
             }
         }
     }
@@ -237,11 +237,11 @@ impl Tracking {
         }
         let mut table = self.table.lock();
         let mut affected = Vec::new();
-        for (own, tracker) in &mut table.trackers {
-            if *own == id || tracker.targets.redirect == id {
+        for (tracker_id, tracker) in &mut table.trackers {
+            if *tracker_id == id || tracker.options.redirect == id {
                 tracker.broken = false;
                 tracker.client.notes(|notes| notes.tracking_broken = false);
-                affected.push(*own);
+                affected.push(*tracker_id);
             }
         }
         for id in affected {
@@ -272,7 +272,7 @@ impl Table {
     fn notify_readers(&mut self, clients: &Clients, key: &[u8], author: Option<u64>) {
         for id in self.readers.remove(key).unwrap_or_default() {
             // A client that has switched to broadcast mode since its read is notified only by prefix.
-            if self.trackers.get(&id).is_some_and(|tracker| !tracker.targets.broadcast) {
+            if self.trackers.get(&id).is_some_and(|tracker| !tracker.options.broadcast) {
                 self.notify(clients, id, Some(&[key]), author);
             }
         }
@@ -281,11 +281,11 @@ impl Table {
     /// Sends a client an invalidation for `keys`, or for all keys if `None`.
     fn notify(&mut self, clients: &Clients, id: u64, keys: Option<&[&[u8]]>, author: Option<u64>) {
         let Some(tracker) = self.trackers.get_mut(&id) else { return };
-        if tracker.targets.no_loop && author == Some(id) {
+        if tracker.options.no_loop && author == Some(id) {
             return;
         }
 
-        let redirect = tracker.targets.redirect;
+        let redirect = tracker.options.redirect;
         if redirect == 0 {
             return post(&tracker.client, keys, false);
         }
@@ -309,7 +309,7 @@ impl Table {
 
 /// Posts an invalidation for `keys` (all keys if `None`) to `target`. A RESP2 client only receives redirected
 /// invalidations, as pub/sub messages, and only while it has a subscription.
-fn post(target: &Client, keys: Option<&[&[u8]]>, for_others: bool) {
+fn post(target: &Client, keys: Option<&[&[u8]]>, is_redirected: bool) {
     target.post_as(|notes| {
         let mut out = Encoder::new(notes.protocol);
         match notes.protocol {
@@ -317,7 +317,7 @@ fn post(target: &Client, keys: Option<&[&[u8]]>, for_others: bool) {
                 out.push(2);
                 out.bulk(b"invalidate");
             }
-            Protocol::Resp2 if for_others && notes.listens() => {
+            Protocol::Resp2 if is_redirected && notes.listens() => {
                 out.array(3);
                 out.bulk(b"message");
                 out.bulk(b"__redis__:invalidate");

@@ -44,9 +44,9 @@ use crate::server::storage::{Replicated, TakeView};
 use crate::server::user::set::UserSet;
 
 /// How long a request waits for an election.
-const ELECTION_TIME: Duration = Duration::from_secs(2);
+const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The polling interval while waiting for a write to replicate.
-const COPY_PAUSE: Duration = Duration::from_millis(5);
+const REPLICATION_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The interval between cluster status checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The offset from the client port to the default node administration port.
@@ -134,9 +134,10 @@ pub(super) fn groups_in(dir: &NodeDir, config: &Config) -> Result<usize, ServerE
 
 /// Returns the initial nodes of the cluster that this node bootstraps or has bootstrapped.
 fn founders_in(dir: &NodeDir, config: &Config) -> Result<NodeList, ServerError> {
-    let lacks_list = || format!("{} belongs to an initial cluster member: start it with its --cluster-nodes", dir);
+    let missing_list_error =
+        || format!("{} belongs to an initial cluster member: start it with its --cluster-nodes", dir);
     let listed = config.find_own()?.map_or_else(|| join::founder(dir), |members| Ok(Some(members)))?;
-    let mut members = listed.ok_or_else(lacks_list)?;
+    let mut members = listed.ok_or_else(missing_list_error)?;
     members.groups = groups_in(dir, config)?;
     Ok(members)
 }
@@ -492,7 +493,7 @@ impl Cluster {
     /// Completes when `wanted` other nodes have everything in `written`.
     pub(crate) async fn copied(&self, written: &Copied, wanted: usize) {
         while self.copies(written) < wanted {
-            sleep(COPY_PAUSE).await;
+            sleep(REPLICATION_POLL_INTERVAL).await;
         }
     }
 
@@ -500,11 +501,13 @@ impl Cluster {
     /// majority.
     pub(crate) async fn wait_for_leaders(&self, groups: &[usize]) -> bool {
         let had_majority = self.has_majority();
-        let are_led = || groups.iter().all(|group| self.is_led(*group));
+        let have_leaders = || groups.iter().all(|group| self.is_led(*group));
         // Ignore the result: a leader that is reachable only indirectly is recognized after a delay, with no
         // notification.
-        let _ = timeout(ELECTION_TIME, self.changes.until(|| are_led() || had_majority && !self.has_majority())).await;
-        are_led()
+        let _ =
+            timeout(LEADER_WAIT_TIMEOUT, self.changes.until(|| have_leaders() || had_majority && !self.has_majority()))
+                .await;
+        have_leaders()
     }
 }
 
@@ -528,8 +531,9 @@ impl Replicated for Cluster {
 
     fn peers_have_free(&self, free_bytes: u64) -> bool {
         let reports = self.reports();
-        let roomy = reports.iter().filter(|(node, status)| **node != self.number && status.free_bytes > free_bytes);
-        2 * roomy.count() > self.links.members().len()
+        let peers_with_space =
+            reports.iter().filter(|(node, status)| **node != self.number && status.free_bytes > free_bytes);
+        2 * peers_with_space.count() > self.links.members().len()
     }
 
     fn await_replication(self: Arc<Self>, group: usize) -> crate::Result<()> {

@@ -80,7 +80,7 @@ fn subcommands(_: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
 }
 
 /// Refreshes this connection's client info for `CLIENT LIST`. It is otherwise updated only after each batch.
-fn note(server: &Server, state: &mut SessionState, command: &'static str) {
+fn refresh_client_info(server: &Server, state: &mut SessionState, command: &'static str) {
     state.client.notes(|notes| {
         notes.db = state.db;
         notes.protocol = state.out.protocol;
@@ -107,7 +107,7 @@ fn rename(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
 }
 
 fn unblock(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
-    let how = match args.get(3) {
+    let signal = match args.get(3) {
         None => call::UNBLOCK,
         Some(word) if word.eq_ignore_ascii_case(b"timeout") => call::UNBLOCK,
         Some(word) if word.eq_ignore_ascii_case(b"error") => call::UNBLOCK_ERROR,
@@ -115,11 +115,11 @@ fn unblock(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     };
 
     let Some(id) = integer(args[2]) else { return state.refuse("ERR value is not an integer or out of range") };
-    let waits =
+    let is_blocked_target =
         |client: &&Arc<Client>| Some(client.id) == u64::try_from(id).ok() && client.notes(|notes| notes.blocked);
-    let client = server.clients.all().iter().find(waits).cloned();
+    let client = server.clients.all().iter().find(is_blocked_target).cloned();
     if let Some(client) = &client {
-        client.call(how);
+        client.call(signal);
     }
     state.out.integer(i64::from(client.is_some()));
     Flow::Continue
@@ -130,7 +130,7 @@ fn pause(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
         return state.refuse("ERR timeout is not an integer or out of range");
     };
     let Ok(millis) = u64::try_from(millis) else { return state.refuse("ERR timeout is negative") };
-    let whom = match args.get(3) {
+    let pause_scope = match args.get(3) {
         None => PauseScope::All,
         Some(word) if word.eq_ignore_ascii_case(b"all") => PauseScope::All,
         Some(word) if word.eq_ignore_ascii_case(b"write") => PauseScope::Writers,
@@ -138,9 +138,9 @@ fn pause(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     };
 
     let until = Mono(server.env.now().0.saturating_add(millis.saturating_mul(1_000_000)));
-    server.pause.begin(PauseCause::Client, whom, until);
-    let rest = server.pause.rest(&server.env).as_millis() as u64;
-    server.backend.databases().pause_expiry(server.now_ms().saturating_add(rest));
+    server.pause.begin(PauseCause::Client, pause_scope, until);
+    let remaining_ms = server.pause.rest(&server.env).as_millis() as u64;
+    server.backend.databases().pause_expiry(server.now_ms().saturating_add(remaining_ms));
 
     // Do not drain inside a transaction, because other requests may be waiting for its locks.
     if state.messages.is_some() {
@@ -157,7 +157,7 @@ fn unpause(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
 }
 
 fn info(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
-    note(server, state, "client|info");
+    refresh_client_info(server, state, "client|info");
     let line = state.client.describe(server.env.now()) + "\n";
     state.out.verbatim("txt", line.as_bytes());
     Flow::Continue
@@ -165,7 +165,7 @@ fn info(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
 
 /// Sets the connection's name. If the name is invalid, replies with an error and returns false.
 pub(crate) fn set_name(state: &mut SessionState, name: &[u8]) -> bool {
-    let Some(name) = plain(name) else {
+    let Some(name) = valid_name(name) else {
         state.out.error("ERR Client names cannot contain spaces, newlines or special characters.");
         return false;
     };
@@ -174,7 +174,7 @@ pub(crate) fn set_name(state: &mut SessionState, name: &[u8]) -> bool {
 }
 
 /// Returns the text if it holds only printable ASCII without spaces, as client names require.
-fn plain(text: &[u8]) -> Option<&str> {
+fn valid_name(text: &[u8]) -> Option<&str> {
     let text = std::str::from_utf8(text).ok()?;
     text.bytes().all(|byte| byte.is_ascii_graphic()).then_some(text)
 }
@@ -186,7 +186,7 @@ fn set_info(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
         b"lib-ver" => (false, "lib-ver"),
         _ => return state.refuse([&b"ERR Unrecognized option '"[..], args[2], b"'"].concat()),
     };
-    let Some(value) = plain(args[3]) else {
+    let Some(value) = valid_name(args[3]) else {
         return state.refuse(format!("ERR {label} cannot contain spaces, newlines or special characters."));
     };
     state.client.notes(|notes| {
@@ -243,7 +243,7 @@ fn capa(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
 }
 
 /// Returns the clients that match the filter options, or an error reply.
-fn chosen(
+fn matching_clients(
     server: &Server,
     state: &SessionState,
     purpose: FilterPurpose,
@@ -260,8 +260,8 @@ fn chosen(
 }
 
 fn list(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
-    note(server, state, "client|list");
-    let clients = match chosen(server, state, FilterPurpose::List, args) {
+    refresh_client_info(server, state, "client|list");
+    let clients = match matching_clients(server, state, FilterPurpose::List, args) {
         Ok(clients) => clients,
         Err(text) => return state.refuse(text),
     };
@@ -280,8 +280,8 @@ fn kill(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
         return end(server, state, &[client]);
     }
 
-    note(server, state, "client|kill");
-    match chosen(server, state, FilterPurpose::Kill, args) {
+    refresh_client_info(server, state, "client|kill");
+    match matching_clients(server, state, FilterPurpose::Kill, args) {
         Ok(clients) => {
             state.out.integer(clients.len() as i64);
             end(server, state, &clients)

@@ -21,7 +21,7 @@ use crate::server::table::request::Request;
 /// Maximum `DEBUG SLEEP` duration.
 const SLEEP_MAX: Duration = Duration::from_secs(3600);
 /// Keys that `DEBUG POPULATE` writes in one batch.
-const POPULATE_KEYS: usize = 1000;
+const POPULATE_BATCH_KEYS: usize = 1000;
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
@@ -29,7 +29,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .docs(SERVER, "1.0.0", "", "Inspects and controls the server for tests.").arity(-2),
 ];
 
-const LINES: &[(&str, &str)] = &[
+const HELP_LINES: &[(&str, &str)] = &[
     ("DIGEST", "Returns a digest of all data."),
     ("DIGEST-VALUE [key ...]", "Returns a digest of each given key's value."),
     ("ERROR message", "Returns the message as an error."),
@@ -96,7 +96,7 @@ fn debug(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
             state.refuse("ERR the append-only file is only loaded at startup: restart the server, or use DEBUG RELOAD")
         }
         (b"help", []) => {
-            help_lines(&mut state.out, "debug", LINES.iter().copied());
+            help_lines(&mut state.out, "debug", HELP_LINES.iter().copied());
             Flow::Continue
         }
         (b"reload" | b"digest" | b"digest-value" | b"object" | b"populate", _) if state.messages.is_some() => {
@@ -107,12 +107,12 @@ fn debug(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
             let name = String::from_utf8_lossy(&name).to_uppercase();
             state.refuse(format!("ERR DEBUG {name} is not available in a cluster"))
         }
-        _ => on_data(server, state, args[1], &args[2..]),
+        _ => run_data_subcommand(server, state, args[1], &args[2..]),
     }
 }
 
 /// Executes subcommands that take their own locks.
-fn on_data(server: &Server, state: &mut SessionState, name: &[u8], args: &[&[u8]]) -> Flow {
+fn run_data_subcommand(server: &Server, state: &mut SessionState, name: &[u8], args: &[&[u8]]) -> Flow {
     match (name.to_ascii_lowercase().as_slice(), args) {
         (b"reload", options) => reload(state, options),
         (b"digest", []) => {
@@ -215,11 +215,11 @@ fn call(server: &Server, state: &mut SessionState, group: usize, requests: &[Vec
     let requests: Vec<Request> = requests
         .iter()
         .map(|request| {
-            let own = at..at + request.len();
-            at = own.end;
+            let arg_range = at..at + request.len();
+            at = arg_range.end;
             Request {
-                command: ALL.get(&request[0]).and_then(|command| command.called(&args[own.clone()]).ok()),
-                args: own,
+                command: ALL.get(&request[0]).and_then(|command| command.called(&args[arg_range.clone()]).ok()),
+                args: arg_range,
             }
         })
         .collect();
@@ -283,14 +283,14 @@ fn populate(server: &Server, state: &mut SessionState, count: &[u8], options: &[
         return state.refuse("ERR value is out of range, must be positive");
     };
     let prefix = options.first().copied().unwrap_or(b"key");
-    for first in (0..count).step_by(POPULATE_KEYS) {
+    for first in (0..count).step_by(POPULATE_BATCH_KEYS) {
         let set = |number: usize| {
             let mut value = format!("value:{number}").into_bytes();
             value.resize(if size == 0 { value.len() } else { size }, 0);
             let key = [prefix, format!(":{number}").as_bytes()].concat();
             vec![b"set".to_vec(), key, value, b"nx".to_vec()]
         };
-        let requests: Vec<_> = (first..count.min(first + POPULATE_KEYS)).map(set).collect();
+        let requests: Vec<_> = (first..count.min(first + POPULATE_BATCH_KEYS)).map(set).collect();
         call(server, state, 0, &requests);
     }
     state.ok()

@@ -27,7 +27,7 @@ mod memory;
 type Section = (&'static str, fn(&Server, &mut FigureList));
 
 /// The per-command sections, which `INFO` omits by default.
-const OF_COMMANDS: [&str; 2] = ["Commandstats", "Latencystats"];
+const PER_COMMAND_SECTIONS: [&str; 2] = ["Commandstats", "Latencystats"];
 
 const SECTIONS: &[Section] = &[
     ("Server", server_section),
@@ -72,7 +72,7 @@ fn text(server: &Server, wanted: &[&[u8]]) -> String {
     let mut text = String::with_capacity(4096);
     for (name, add) in SECTIONS {
         if all
-            || default && !OF_COMMANDS.contains(name)
+            || default && !PER_COMMAND_SECTIONS.contains(name)
             || wanted.iter().any(|wanted| wanted.eq_ignore_ascii_case(name.as_bytes()))
         {
             if !text.is_empty() {
@@ -89,7 +89,7 @@ fn text(server: &Server, wanted: &[&[u8]]) -> String {
 /// Returns the fields of all sections except the per-command ones.
 pub(crate) fn figures(server: &Server) -> FigureList {
     let mut list = FigureList::default();
-    for (_, add) in SECTIONS.iter().filter(|(name, _)| !OF_COMMANDS.contains(name)) {
+    for (_, add) in SECTIONS.iter().filter(|(name, _)| !PER_COMMAND_SECTIONS.contains(name)) {
         add(server, &mut list);
     }
     list
@@ -168,8 +168,8 @@ fn persistence_section(server: &Server, list: &mut FigureList) {
         list.field("loading_total_bytes", all);
         list.field("loading_loaded_bytes", read);
         list.field("loading_loaded_perc", Decimal(read as f64 * 100.0 / all.max(1) as f64, 2));
-        let left = server.uptime().as_secs_f64() * all.saturating_sub(read) as f64 / read.max(1) as f64;
-        list.field("loading_eta_seconds", Decimal(left, 0));
+        let eta_seconds = server.uptime().as_secs_f64() * all.saturating_sub(read) as f64 / read.max(1) as f64;
+        list.field("loading_eta_seconds", Decimal(eta_seconds, 0));
     }
 
     let saves = server.saves.progress();
@@ -287,9 +287,9 @@ fn stats_section(server: &Server, list: &mut FigureList) {
 fn command_section(server: &Server, list: &mut FigureList) {
     for (name, Calls { calls, rejected, failed, time, .. }) in server.stats.calls() {
         let micros = time.as_nanos() as f64 / 1000.0;
-        let each = micros / calls.max(1) as f64;
+        let per_call = micros / calls.max(1) as f64;
         let value = format!(
-            "calls={calls},usec={micros:.0},usec_per_call={each:.2},rejected_calls={rejected},failed_calls={failed}"
+            "calls={calls},usec={micros:.0},usec_per_call={per_call:.2},rejected_calls={rejected},failed_calls={failed}"
         );
         list.field(format!("cmdstat_{name}"), value);
     }

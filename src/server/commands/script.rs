@@ -78,16 +78,16 @@ fn exists(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
 }
 
 /// Checks the options of a flush. SYNC and ASYNC have the same effect: the flush is complete before the reply.
-fn is_flush(args: &[&[u8]]) -> bool {
+fn has_valid_flush_options(args: &[&[u8]]) -> bool {
     match args {
         [_, _] => true,
-        [_, _, how] => how.eq_ignore_ascii_case(b"sync") || how.eq_ignore_ascii_case(b"async"),
+        [_, _, mode] => mode.eq_ignore_ascii_case(b"sync") || mode.eq_ignore_ascii_case(b"async"),
         _ => false,
     }
 }
 
 fn flush_scripts(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
-    if !is_flush(args) {
+    if !has_valid_flush_options(args) {
         return state.refuse("ERR SCRIPT FLUSH only support SYNC|ASYNC option");
     }
     server.scripts.flush();
@@ -167,7 +167,7 @@ fn delete(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
 }
 
 fn flush_functions(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
-    if !is_flush(args) {
+    if !has_valid_flush_options(args) {
         return state.refuse("ERR FUNCTION FLUSH only supports SYNC|ASYNC option");
     }
     let flushed = change(server, state, &|libraries| {

@@ -13,13 +13,13 @@ fn add_health(server: &Server, list: &mut FigureList) {
     let health = server.health();
 let seconds_since = |seconds: u64| (server.env.wall().0 / 1_000_000).saturating_sub(seconds);
     list.field("aidb_health", health.state.to_string());
-    list.field("aidb_health_cause", one_field(&health.cause));
+    list.field("aidb_health_cause", sanitize(&health.cause));
     list.gauge("aidb_health_seconds", seconds_since(health.since_ms / 1000), "Seconds since the health state changed.");
     list.gauge("aidb_disk_failing", health.is_failing, "1 if corruption recurred within an hour of a repair.");
     let repairs = server.cluster.as_ref().map_or_else(|| server.replication.repair.count(), |cluster| cluster.repairs());
     list.counter("aidb_disk_repairs", repairs, "Completed repairs from other replicas.");
     let repair = server.repair_status();
-    list.field("aidb_repair_status", one_field(repair.map_or("", |repair| repair.words)));
+    list.field("aidb_repair_status", sanitize(repair.map_or("", |repair| repair.words)));
     list.gauge("aidb_repair_groups_left", repair.map_or(0, |repair| repair.groups_left), "Groups left to copy in the current repair.");
     list.gauge("aidb_repair_copied_bytes", repair.map_or(0, |repair| repair.copied_bytes), "Bytes received for the current repair.");
     let Some(engine) = server.backend.engine() else { return };
@@ -33,14 +33,15 @@ let seconds_since = |seconds: u64| (server.env.wall().0 / 1_000_000).saturating_
 }
 
 /// Sanitizes a field value. Clients split lines at colons, and some also at commas and equals signs.
-fn one_field(text: &str) -> String {
+fn sanitize(text: &str) -> String {
     text.replace(':', ";").replace(|letter: char| letter.is_control() || ",=".contains(letter), " ")
 }
 
 /// Returns the number of log syncs and their total duration.
 pub(crate) fn syncs(server: &Server) -> (u64, Duration) {
-    let own = || (server.syncer.counts().0, Duration::from_nanos(server.backend.sync_nanos.load(Ordering::Relaxed)));
-    server.cluster.as_ref().map_or_else(own, |cluster| cluster.syncs())
+    let standalone =
+        || (server.syncer.counts().0, Duration::from_nanos(server.backend.sync_nanos.load(Ordering::Relaxed)));
+    server.cluster.as_ref().map_or_else(standalone, |cluster| cluster.syncs())
 }
 
 #[rustfmt::skip]
@@ -92,7 +93,7 @@ fn add_compaction(server: &Server, list: &mut FigureList) {
     list.gauge("aidb_compact_left_bytes", progress.left_bytes, "Bytes that COMPACT has yet to rewrite.");
     list.counter("aidb_compact_completed", progress.completed, "Runs of COMPACT that have ended without an error.");
     if let Some(error) = progress.error {
-        list.field("aidb_compact_last_error", one_field(&error));
+        list.field("aidb_compact_last_error", sanitize(&error));
     }
 }
 
@@ -110,7 +111,7 @@ pub(super) fn backup_section(server: &Server, list: &mut FigureList) {
     list.gauge("aidb_backup_last_status", Status(status.error.is_none(), "ok", "err"),
         "0 if the last backup has failed or is lost, else 1.");
     if let Some(error) = status.error {
-        list.field("aidb_backup_last_error", one_field(&error.to_string()));
+        list.field("aidb_backup_last_error", sanitize(&error.to_string()));
     }
 
     list.gauge("aidb_backup_last_duration_seconds", Decimal(status.took.as_secs_f64(), 3),

@@ -52,16 +52,16 @@ let total = system_memory::memory_bytes(&server.env).unwrap_or(0);
     list.field("maxmemory_human", human(config.max_memory().bytes));
     let policy = Parameter::find("maxmemory-policy").map(|parameter| config.get(parameter).to_ascii_lowercase());
     list.field("maxmemory_policy", policy.unwrap_or_default());
-    let over = |a: u64, b: u64| a as i64 - b as i64;
+    let excess = |a: u64, b: u64| a as i64 - b as i64;
     list.gauge("allocator_frag_ratio", ratio(allocator.active, allocator.allocated), "Active bytes of the allocator per allocated byte.");
-    list.gauge("allocator_frag_bytes", over(allocator.active, allocator.allocated),
+    list.gauge("allocator_frag_bytes", excess(allocator.active, allocator.allocated),
         "Active bytes of the allocator that are not allocated.");
     list.gauge("allocator_rss_ratio", ratio(allocator.resident, allocator.active), "Resident bytes of the allocator per active byte.");
-    list.gauge("allocator_rss_bytes", over(allocator.resident, allocator.active), "Resident bytes of the allocator that are not active.");
+    list.gauge("allocator_rss_bytes", excess(allocator.resident, allocator.active), "Resident bytes of the allocator that are not active.");
     list.field("rss_overhead_ratio", ratio(resident, allocator.resident));
-    list.field("rss_overhead_bytes", over(resident, allocator.resident));
+    list.field("rss_overhead_bytes", excess(resident, allocator.resident));
     list.gauge("mem_fragmentation_ratio", ratio(resident, used.total()), "Resident bytes of the process per used byte.");
-    list.gauge("mem_fragmentation_bytes", over(resident, used.total()), "Resident bytes of the process beyond the used ones.");
+    list.gauge("mem_fragmentation_bytes", excess(resident, used.total()), "Resident bytes of the process beyond the used ones.");
     list.gauge("mem_clients_normal", used.buffers, "Bytes in client buffers.");
     list.field("mem_allocator", allocator::name());
     list.zeros(&["mem_not_counted_for_evict", "mem_replication_backlog", "mem_total_replication_buffers"]);
