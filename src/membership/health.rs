@@ -41,10 +41,10 @@ const SLOW_FACTOR: u32 = 8;
 /// samples.
 const SLOW_SAMPLES: u32 = 5;
 const IDLE_TIME: Duration = Duration::from_secs(60);
-/// A node that was slow leads again after this pause.
+/// How long a node avoids leadership after being slow.
 const SLOW_PAUSE: Duration = Duration::from_secs(300);
 
-/// The recent syncs of a node.
+/// Tracks this node's recent sync latency.
 #[derive(Default)]
 struct SyncWatch {
     /// The total sync count and duration at the last sample, and when it was taken.
@@ -52,13 +52,13 @@ struct SyncWatch {
     sampled: Mono,
     mean: Duration,
     is_slow: bool,
-    /// The samples in a row that contradict `is_slow`.
+    /// The number of consecutive samples that contradict `is_slow`.
     streak: u32,
     leads_from: Mono,
 }
 
 impl SyncWatch {
-    /// Takes a sample if one is due. `fastest` is the lowest mean of another node.
+    /// Takes a sample if one is due. `fastest` is the lowest mean latency among the peers.
     fn sample(&mut self, now: Mono, totals: (u64, Duration), fastest: Option<Duration>) {
         let count = totals.0 - self.totals.0;
         let age = now.since(self.sampled);
@@ -83,7 +83,7 @@ impl SyncWatch {
     }
 }
 
-/// The state of the task.
+/// State that the health task keeps between checks.
 #[derive(Default)]
 pub(super) struct HealthWatch {
     syncs: SyncWatch,
@@ -136,7 +136,7 @@ impl<P: Platform> Membership<P> {
         (0..self.node.groups()).all(|group| self.has_majority_elsewhere(group, counts))
     }
 
-    /// Returns whether a majority of a group's voters are other nodes whose state `counts`.
+    /// Returns whether the peers whose state satisfies `counts` form a majority of the group's voters.
     pub(super) fn has_majority_elsewhere(&self, group: usize, counts: impl Fn(HealthState) -> bool) -> bool {
         let voters = match self.reached_leader(group) {
             Some(leader) if leader == self.number => Some(self.own_voters(group)),
@@ -229,8 +229,8 @@ impl<P: Platform> Membership<P> {
         }
     }
 
-    /// Returns the index that the leader of a group has applied: 0 if this node need not reach it, and none if it is
-    /// unknown.
+    /// Returns the group leader's applied index, or `None` if it is unknown. Returns 0 if this node does not need to
+    /// catch up with it.
     fn applied_by_leader(&self, group: usize) -> Option<u64> {
         if !self.node.has_begun(group)
             || !self.node.members(group).votes(self.node.replica(group))
@@ -242,7 +242,7 @@ impl<P: Platform> Membership<P> {
         match self.reached_leader(group)? {
             leader if leader == self.number => Some(0),
             leader if let Some(vitals) = self.links.vitals(leader) => vitals.applied.get(group).copied(),
-            // An earlier release reports the first group at most.
+            // Older releases report an applied index only for the first group, if at all.
             leader => {
                 self.links.status(leader)?;
                 let reported = self.links.applied(leader);
@@ -318,7 +318,7 @@ mod tests {
         Mono::default().after(Duration::from_secs(number))
     }
 
-    /// Returns whether a node is slow after one sync a second with these times.
+    /// Returns whether a node counts as slow after syncing once per second with these latencies.
     fn is_slow(own_ms: &[u32], fastest_ms: u32) -> bool {
         let mut watch = SyncWatch::default();
         let mut time = Duration::ZERO;

@@ -37,13 +37,13 @@ use crate::runtime::tasks::{Changes, Instant, Latch, sleep, timeout, unblock};
 use crate::runtime::{Platform, Runtime};
 use crate::{failure, planted};
 
-/// After this time, the outcome of a write counts as unknown.
+/// How long to wait for a write before treating its outcome as unknown.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(5);
-/// That time grows by one second for this many bytes of pending writes.
+/// The timeout is extended by one second per this many bytes of pending writes.
 const OUTCOME_BYTES: u64 = 4 << 20;
-/// Interval between checks of whether a pending write still can commit.
+/// How often to check whether a pending write can still commit.
 const OUTCOME_PAUSE: Duration = Duration::from_millis(50);
-/// Interval between checks of whether a write stall has ended.
+/// How often to check whether a write stall has ended.
 pub(crate) const STALL_PAUSE: Duration = Duration::from_millis(10);
 /// Runtime threads per Raft worker, and the maximum number of workers. More workers mean smaller frames and packets.
 const THREADS_PER_WORKER: u64 = 4;
@@ -120,16 +120,16 @@ pub struct Membership<P: Platform> {
 }
 
 impl<P: Platform> Membership<P> {
-    /// Opens the data of a node in `dir`, whose log keeps `log_bytes`. It sets `stopping` when it has to stop.
+    /// Opens the node's data in `dir`, retaining `log_bytes` of log. The node sets `stopping` when it must stop.
     ///
-    /// If it fails and the directory has the file `LOST`, the caller begins again with [`Place::find`].
+    /// If this fails and the directory contains a `LOST` file, the caller should start over with [`Place::find`].
     pub fn open(
         Place { members, cluster, has_joined }: Place,
         (dir, options, log_bytes): (NodeDir<P>, Options, u64),
         (listener, guard): (Sockets<P>, Guard<P>),
         stopping: Arc<Latch>,
     ) -> crate::Result<Arc<Self>> {
-        // A node that joins gets the members of each group with its data.
+        // A joining node receives each group's membership along with the group's data.
         let nodes = if has_joined { 0 } else { members.founder_count() as u64 };
         let number = members.own;
         let groups = members.groups;
@@ -202,7 +202,7 @@ impl<P: Platform> Membership<P> {
         let known = PeerIdentities::open(&self.dir.0, node.identity(), is_new)?;
         self.links.set_owner(Arc::<Self>::downgrade(self));
 
-        // A node without a replica of a group learns its leader from the reports of others.
+        // A node that does not replicate a group learns who leads it from peer reports.
         self.links.start(listener, known, move |message| node.receive(message), changed);
         self.links.spawn("metadata", self.clone().reconcile());
         self.links.spawn("health", self.clone().watch_health(watch));
@@ -251,17 +251,17 @@ impl<P: Platform> Membership<P> {
         self.stopping.set();
     }
 
-    /// Returns the report of this node to the others.
+    /// Returns the status that this node reports to its peers.
     pub(crate) fn own_state(&self) -> Status {
         self.with_state(self.service().map(|service| service.status()).unwrap_or_default())
     }
 
-    /// Tells the other nodes the addresses of this one, and the groups that it leads.
+    /// Announces this node's addresses and the groups it leads to its peers.
     pub(crate) fn announce_state(&self) {
         self.links.announce(|| (self.own_state(), self.gossip()));
     }
 
-    /// Lists the leaders and the nodes that this one reaches.
+    /// Builds the gossip that lists the leaders and peers this node can reach.
     fn gossip(&self) -> Gossip {
         let view = |group: usize| {
             let id = GroupId::at(group);
@@ -296,7 +296,7 @@ impl<P: Platform> Membership<P> {
         let _ = unblock::<P, _, _>("leave", move || node.leave()).await;
     }
 
-    /// Ends the connections to the other nodes, and all tasks of this one. Call it after [`close`](Self::close).
+    /// Closes all peer connections and stops this node's tasks. Call it after [`close`](Self::close).
     pub async fn disconnect(&self) {
         self.links.close().await;
     }
@@ -333,7 +333,7 @@ impl<P: Platform> Membership<P> {
         voters.iter().filter(|node| self.answers(**node)).count() > voters.len() / 2
     }
 
-    /// Lists the nodes that vote in the meta group; all nodes while this one does not know them.
+    /// Lists the meta group's voters, or all nodes if the voters are not known yet.
     pub fn voting_nodes(&self) -> Vec<NodeId> {
         let [voters, _] = self.own_voters(self.meta_group());
         let is_known = !voters.is_empty() && !self.node.raft().lacks_data_of(GroupId::at(self.meta_group()));
@@ -377,7 +377,7 @@ impl<P: Platform> Membership<P> {
         self.leader(group).is_some()
     }
 
-    /// Returns the leader of a group, if this node or a connected one reaches it.
+    /// Returns a group's leader, if it is reachable directly or through a peer.
     pub fn leader(&self, group: usize) -> Option<NodeId> {
         let behind =
             || self.links.detour_to_leader(GroupId::at(group), self.node.term(group)).map(|(_, leader)| leader);
@@ -393,7 +393,8 @@ impl<P: Platform> Membership<P> {
         }
     }
 
-    /// Returns whether this node has the data of a group, and is to keep it. Its leader then sends it all entries.
+    /// Returns whether this node holds a replica that is still assigned to it, and so receives all of the group's
+    /// entries.
     pub fn has_replica(&self, group: usize) -> bool {
         let own = self.node.replica(group);
         self.metadata().is_none_or(|metadata| metadata.groups[group].replicas.contains(&own))
@@ -413,7 +414,7 @@ impl<P: Platform> Membership<P> {
         let ask = |(group, lead): &(usize, LeaderTerm)| {
             let (sender, outcome) = oneshot::channel();
             let answer = move |outcome| {
-                // The session may have ended meanwhile, and its receiver with it.
+                // The receiver is dropped if the session has already ended.
                 let _ = sender.send(outcome);
             };
             self.node.ask(*group, *lead, Box::new(answer));
@@ -445,7 +446,7 @@ impl<P: Platform> Membership<P> {
         self.confirm(&[(group, lead)]).await.is_empty()
     }
 
-    /// Returns why the node had to stop, if it had to. A node that was removed while it ran has not failed.
+    /// Returns the failure that stopped the node, if any. Being removed while running does not count as a failure.
     pub fn failure(&self) -> Option<Failure> {
         if self.is_replaced() {
             return Some("this node must reopen its directory: restart it, and it will rejoin the cluster".into());
@@ -465,7 +466,7 @@ impl<P: Platform> Membership<P> {
         }
         let error = self.node.failure()?;
 
-        // Before its first metadata, a node refuses only peers that begin with data too.
+        // Until it has metadata, a node only refuses peers that also have seed data.
         if *error.kind() == ErrorKind::InvalidArgument && self.links.cluster() == 0 && !self.former_clusters.is_empty()
         {
             return Some(recovery::several_have_recovered(&self.dir, &self.links.members().program.names()));

@@ -17,11 +17,11 @@ use crate::cluster::metadata::{ClusterMetadata, Member, NodeState};
 use crate::env::NodeId;
 use crate::runtime::Platform;
 
-/// A node of a cluster.
+/// An entry in the node list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct KnownNode {
     listed: ListedNode,
-    /// Its name for clients, if the metadata has one.
+    /// The node's client-visible name, if the metadata has one.
     name: Option<String>,
 }
 
@@ -40,7 +40,7 @@ pub struct NodeList {
     pub(crate) program: Program,
 }
 
-/// Returns the date of a time in milliseconds since 1970, such as `2027-01-31`.
+/// Formats a Unix timestamp in milliseconds as a date, such as `2027-01-31`.
 fn day_of(ms: u64) -> String {
     let is_leap = |year: u64| year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
     let mut day = ms / 86_400_000;
@@ -123,13 +123,13 @@ impl NodeList {
         u16::try_from(node.0).is_ok() && self.nodes.keys().chain(self.gone.keys()).all(|known| *known < node)
     }
 
-    /// Returns the nodes as the files of a node record them.
+    /// Converts the list to the form that is stored in a node's directory.
     pub fn admission(&self, own: NodeId, cluster: u64) -> Admission {
         let nodes = self.all().map(|node| (node, self.node(node).to_string(), self.name(node))).collect();
         Admission { own, cluster, groups: self.groups, list: self.founders(), nodes }
     }
 
-    /// Returns what to tell a node that the cluster has removed.
+    /// Returns the removal notice for `node`, if it was removed from the cluster.
     pub(crate) fn farewell(&self, node: NodeId) -> Option<String> {
         let day = day_of(*self.gone.get(&node)?);
         let dir = self.program.names().dir;
@@ -180,7 +180,7 @@ impl NodeList {
         &self.nodes[&node].listed
     }
 
-    /// Like [`node`](Self::node), for a node that may be gone.
+    /// Like [`node`](Self::node), but returns `None` if the node is not in the list.
     pub fn address(&self, node: NodeId) -> Option<&ListedNode> {
         self.nodes.get(&node).map(|known| &known.listed)
     }
@@ -229,7 +229,7 @@ impl NodeList {
 }
 
 impl ListedNode {
-    /// Returns what the entry says of the node's addresses.
+    /// Returns a status that contains only this entry's addresses.
     pub fn status(&self) -> Status {
         let (ip, hostname) = match self.ip() {
             Some(_) => (self.host.clone(), String::new()),
@@ -246,7 +246,7 @@ pub struct Admission {
     pub cluster: u64,
     pub groups: usize,
     pub list: String,
-    /// Each with its address and its name.
+    /// Each node's ID, address and name.
     pub nodes: Vec<(NodeId, String, String)>,
 }
 
@@ -286,7 +286,7 @@ impl Admission {
         dir.read(NodeFile::Member, Admission::parse)
     }
 
-    /// Writes the file, and creates `dir` first.
+    /// Writes the file, creating `dir` if necessary.
     pub fn write<P: Platform>(&self, dir: &NodeDir<P>) -> Result<(), Failure> {
         dir.create()?;
         dir.write(NodeFile::Member, self.text())?;

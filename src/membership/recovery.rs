@@ -66,7 +66,7 @@ pub struct Recovery<'r, P: Platform> {
     pub applicant: &'r Applicant<'r, P>,
 }
 
-/// The latest data of a group, and its last entry.
+/// A group's most up-to-date store and its last log index.
 type LatestCopy = (Arc<dyn Store>, u64);
 
 /// Adapts a group's recovered data, given its last index. May return the index at which the new log has to start.
@@ -111,7 +111,7 @@ pub fn tidy_up<P: Platform>(dir: &NodeDir<P>, is_ordered: bool) -> Result<(), Fa
     Ok(())
 }
 
-/// Explains how to undo the recoveries of several nodes, each of which has made a cluster of its own.
+/// Returns an error that explains what to do when several nodes have each recovered into a separate cluster.
 pub(super) fn several_have_recovered<P: Platform>(dir: &NodeDir<P>, names: &SettingNames) -> Failure {
     failure!(
         "several nodes have recovered, and their data may differ. Stop all nodes. On each recovered node, \
@@ -123,7 +123,7 @@ pub(super) fn several_have_recovered<P: Platform>(dir: &NodeDir<P>, names: &Sett
     )
 }
 
-/// Lists the clusters before a recovery in `dir`.
+/// Lists the predecessor cluster IDs that a recovery recorded in `dir`.
 pub(super) fn former_clusters<P: Platform>(dir: &NodeDir<P>) -> Vec<u64> {
     let bytes = read_file(P::current().disk(), &dir.0.join(RECOVERED)).unwrap_or_default();
     parse_numbers(&String::from_utf8_lossy(&bytes))
@@ -140,7 +140,7 @@ fn lineage(former: &ClusterMetadata) -> String {
     numbers.map(|number| format!("{number:016x}")).collect::<Vec<_>>().join(" ")
 }
 
-/// Gives the `first` metadata of a cluster the settings and users that a recovery has left in `store`.
+/// Copies the settings and users that a recovery saved in `store` into the new cluster's initial metadata.
 pub(super) fn inherit(first: &mut ClusterMetadata, store: &dyn Store) -> Result<(), Failure> {
     let mut entries = Vec::new();
     let mut walk = store.walk(FIRST_FORMER, &[FIRST_FORMER, KEYS_END].concat(), false)?;
@@ -220,7 +220,7 @@ impl<P: Platform> Recovery<'_, P> {
         let copies = self.latest_copies(&nodes)?;
 
         let new = beside(dir, ".recovering");
-        // The others may have returned during the copy.
+        // Check again, because the other nodes may have come back during the copy.
         let filled =
             self.fill(&new, &copies, &*meta, &former, reseed).and_then(|()| self.check_no_majority(&former, &*meta));
         if filled.is_err() {
@@ -281,7 +281,7 @@ impl<P: Platform> Recovery<'_, P> {
         }
     }
 
-    /// Refuses while the `former` cluster could serve with this node. Its meta group has the data `meta`.
+    /// Fails if the `former` cluster would still have a quorum with this node. `meta` is its meta group's store.
     fn check_no_majority(&self, former: &ClusterMetadata, meta: &dyn Store) -> Result<(), Failure> {
         let applied = meta.get(APPLIED)?.and_then(|stored| Applied::decode(&stored));
         let votes = |node| applied.as_ref().is_none_or(|of| of.members.voters().any(|voter| voter.node() == node));
@@ -318,7 +318,7 @@ impl<P: Platform> Recovery<'_, P> {
         Ok(())
     }
 
-    /// Writes the data of the new cluster to `new`, durably.
+    /// Durably writes the new cluster's data to `new`.
     fn fill(
         &self,
         new: &NodeDir<P>,
@@ -344,7 +344,7 @@ impl<P: Platform> Recovery<'_, P> {
             copy(&**store, &*new_store, is_obsolete).map_err(|error| self.with_remedy(error))?;
             first_index = first_index.max(reseed(&*new_store, *last)?);
             if is_server {
-                // `aidb repair` may have dropped keys of the survivor.
+                // Recount, because `aidb repair` may have dropped some of the survivor's keys.
                 recount_copy(&env, &*new_store)?;
             }
         }
@@ -377,7 +377,7 @@ impl<P: Platform> Recovery<'_, P> {
     }
 }
 
-/// Copies all keys of a store, except those that are `left_out`.
+/// Copies every key for which `is_excluded` returns false.
 fn copy(from: &dyn Store, to: &dyn Store, left_out: impl Fn(&[u8]) -> bool) -> crate::Result<()> {
     let mut batch = WriteBatch::new();
     let mut walk = from.walk(b"", KEYS_END, false)?;

@@ -17,7 +17,7 @@ use crate::env::NodeId;
 use crate::runtime::Platform;
 use crate::runtime::tasks::Instant;
 
-/// The future of a request.
+/// A future that resolves to a request's result.
 pub type Reply<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The application running on a node. The defaults suit one that has no clients and stores nothing in the metadata.
@@ -37,10 +37,10 @@ pub trait Service<P: Platform>: Send + Sync {
     /// Handles a change of leaders or connections.
     fn changed(&self) {}
 
-    /// Does its periodic work, once a second.
+    /// Called once per second for periodic work.
     fn tick(&self) {}
 
-    /// Returns its own part of the node's report: addresses and settings.
+    /// Returns the application's part of the status report: addresses and settings.
     fn status(&self) -> Status {
         Status::default()
     }
@@ -84,13 +84,13 @@ pub trait Service<P: Platform>: Send + Sync {
         Box::pin(async { false })
     }
 
-    /// Passes a message to the subscribers of this node.
+    /// Delivers a published message to local subscribers.
     fn receive_published(&self, _channel: &[u8], _message: &[u8]) {}
 
     /// Passes a shard channel's message to the subscribers on this node.
     fn receive_shard_published(&self, _channel: &[u8], _message: &[u8]) {}
 
-    /// Returns the function that serves a client of another node; `None` if this node cannot.
+    /// Returns a handler for a client forwarded by a peer, or `None` if this node cannot serve it.
     fn admit_client(&self, _from: NodeId, _client: PassedClient) -> Option<ServeClient> {
         None
     }

@@ -81,7 +81,7 @@ const SUSPENDED_TICKS_MAX: u64 = 200;
 /// Maximum number of entries by which a transfer target may lag.
 const LAG_ENTRIES_MAX: u64 = 1000;
 
-/// The replica of a group that a [`RaftCore`] runs.
+/// Configuration for the replica that a [`RaftCore`] runs.
 #[derive(Clone, Debug)]
 pub(super) struct ReplicaConfig {
     pub(super) replica: ReplicaId,
@@ -99,7 +99,7 @@ pub(super) struct RaftCore<E: Env> {
     is_preferred: bool,
     seed: u64,
     ticks: u64,
-    /// The tick of the last message of each replica.
+    /// The tick at which each replica was last heard from.
     contact_ticks: BTreeMap<ReplicaId, u64>,
     /// The replicas that have reported a full disk.
     full: BTreeSet<ReplicaId>,
@@ -113,7 +113,7 @@ pub(super) struct RaftCore<E: Env> {
     recovering: Option<RecoveringReplica>,
     /// Committed entries from a membership change onward, held until the durable commit index covers it (D8).
     committed: VecDeque<Entry>,
-    /// The highest past term reported by a recovering peer.
+    /// The highest term floor reported by a recovering peer.
     past_elsewhere: u64,
     /// Recovery requests and replies. They depend on no durable state.
     recovery_messages: Vec<Message>,
@@ -194,7 +194,7 @@ impl<E: Env> RaftCore<E> {
         let jitter = hash64(b"election", self.seed ^ raft.term.rotate_left(32) ^ raft.id);
 
         let extra_ticks = if !self.may_campaign() {
-            // This timeout never passes: `tick` holds the timer below it.
+            // This timeout never fires, because `tick` keeps the timer below it.
             ELECTION_TICKS as u64 - 1
         } else if self.is_preferred && self.fitness() == Fitness::Fit {
             jitter % PREFERRED_TICKS
@@ -214,7 +214,7 @@ impl<E: Env> RaftCore<E> {
         !self.is_paused() && self.recovering.is_none()
     }
 
-    /// Ends recovery: the replica takes part like the others.
+    /// Ends recovery, so that the replica can vote and campaign.
     fn join(&mut self) {
         self.recovering = None;
         self.log().join();
@@ -245,7 +245,7 @@ impl<E: Env> RaftCore<E> {
         self.recovering.as_ref().is_some_and(|recovering| !recovering.accepts(message))
     }
 
-    /// Replies to a recovering replica with the term of this one.
+    /// Replies to a recovering peer with this replica's term.
     fn handle_recovery_request(&mut self, request: &Message) {
         if self.has_changed_members() {
             // Newer members that the lost replica does not know about may rely on it, so it must be replaced.
@@ -353,7 +353,8 @@ impl<E: Env> RaftCore<E> {
         self.owes_commit = is_idle && self.node.raft.raft_log.committed > self.durable_commit();
     }
 
-    /// Sets whether the leader announces each commit at once, and not with the next entries or heartbeat.
+    /// Sets whether the leader broadcasts each commit immediately instead of piggybacking it on the next append or
+    /// heartbeat.
     pub(super) fn set_prompt(&mut self, is_prompt: bool) {
         if self.is_prompt != is_prompt {
             self.is_prompt = is_prompt;
@@ -400,7 +401,7 @@ impl<E: Env> RaftCore<E> {
         if leader.is_some() || failover.term != term || !is_voter {
             self.failover = None;
         } else if failover.has_turn() {
-            // raft-rs refuses only messages from other nodes.
+            // Ignore the result, because raft-rs only rejects messages from other nodes.
             let _ = self.node.campaign();
         }
     }
@@ -410,7 +411,7 @@ impl<E: Env> RaftCore<E> {
     /// # Errors
     /// This node has lost entries that it had acknowledged, and must stop.
     pub(super) fn step(&mut self, message: Message) -> Result<()> {
-        // raft-rs refuses only messages of other terms and of unknown nodes.
+        // Ignore the result, because raft-rs only rejects messages from other terms or unknown nodes.
         self.step_by(message, |node, message| drop(node.step(message)))
     }
 
@@ -476,7 +477,7 @@ impl<E: Env> RaftCore<E> {
         self.record_condition(message);
     }
 
-    /// Fails if a current leader has committed entries here that the log lacks. raft-rs would panic.
+    /// Fails if the current leader's heartbeat commits entries beyond the local log, which would make raft-rs panic.
     fn check_commit_index(&mut self, heartbeat: &Message) -> Result<()> {
         let last = self.last();
         let commit = heartbeat.commit;
@@ -501,7 +502,7 @@ impl<E: Env> RaftCore<E> {
         }
     }
 
-    /// Ignores the silence of other nodes for `ticks` ticks, since some node is writing a large entry.
+    /// Suspends election timeouts for `ticks` ticks, because a node is busy writing a large entry.
     pub(super) fn suspend_timeouts(&mut self, ticks: u64) {
         self.suspended_ticks = ticks.min(SUSPENDED_TICKS_MAX);
     }
@@ -560,7 +561,7 @@ impl<E: Env> RaftCore<E> {
         is_installed
     }
 
-    /// Returns whether the data ends before the log begins.
+    /// Returns whether there is a gap between the applied data and the start of the log.
     pub(super) fn lacks_data(&self) -> bool {
         self.node.store().lacks_data
     }
@@ -573,17 +574,18 @@ impl<E: Env> RaftCore<E> {
         }
     }
 
-    /// Returns the tick of the last message of `replica`.
+    /// Returns the tick at which `replica` was last heard from.
     fn contact_tick_of(&self, replica: ReplicaId) -> u64 {
         self.contact_ticks.get(&replica).copied().unwrap_or(0)
     }
 
-    /// Returns whether a message of `replica` arrived recently.
+    /// Returns whether `replica` was heard from recently.
     fn is_active(&self, replica: ReplicaId) -> bool {
         self.ticks - self.contact_tick_of(replica) <= SILENT_TICKS
     }
 
-    /// Returns whether `replicas` and this one are a majority of the voters; in a joint state, of both sets of voters.
+    /// Returns whether `replicas` plus this replica form a quorum. Joint consensus requires a majority of both voter
+    /// sets.
     fn is_majority(&self, replicas: impl Iterator<Item = ReplicaId>) -> bool {
         let own = std::iter::once(self.node.raft.id);
         self.node.raft.prs().has_quorum(&replicas.map(|replica| replica.0).chain(own).collect())
@@ -603,7 +605,7 @@ impl<E: Env> RaftCore<E> {
         is_blocked.then_some(full)
     }
 
-    /// Returns whether `replica` will soon have all entries.
+    /// Returns whether `replica` is active and nearly caught up.
     pub(super) fn is_close(&self, replica: ReplicaId) -> bool {
         let Some(progress) = self.node.raft.prs().get(replica.0) else { return false };
         if !self.is_active(replica) {
@@ -617,7 +619,7 @@ impl<E: Env> RaftCore<E> {
         }
     }
 
-    /// Lists the other replicas that can lead at once after a transfer.
+    /// Lists the peers that are ready to take over leadership.
     pub(super) fn successors(&self) -> impl Iterator<Item = ReplicaId> + '_ {
         let can_lead = |replica: &ReplicaId| {
             self.members().votes(*replica)
@@ -677,13 +679,13 @@ impl<E: Env> RaftCore<E> {
         others.map(|(_, progress)| progress.matched).min()
     }
 
-    /// Returns whether `replica` gets no entries until it has installed the snapshot that it was offered.
+    /// Returns whether replication to `replica` is paused until it installs the offered snapshot.
     pub(super) fn awaits_snapshot(&self, replica: ReplicaId) -> bool {
         let progress = self.node.raft.prs().get(replica.0);
         self.is_leader() && progress.is_some_and(|progress| progress.state == ProgressState::Snapshot)
     }
 
-    /// Gives up the snapshot that `replica` was offered.
+    /// Abandons the snapshot offered to `replica`, so that probing resumes.
     pub(super) fn report_snapshot_failure(&mut self, replica: ReplicaId) {
         self.node.report_snapshot(replica.0, SnapshotStatus::Failure);
     }

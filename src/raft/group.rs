@@ -55,7 +55,7 @@ const MATCH_INDEXES_MAX: usize = 32;
 /// Group state shared between threads. 0 means none.
 pub(super) struct GroupShared<E: Env> {
     pub(super) id: GroupId,
-    /// The number of this node's replica.
+    /// The local replica's ID.
     replica: AtomicU64,
     pub(super) env: E,
     pub(super) machine: Arc<dyn StateMachine>,
@@ -69,15 +69,15 @@ pub(super) struct GroupShared<E: Env> {
     /// The leadership is being transferred, so no thread starts new work.
     pub(super) is_transferring: AtomicBool,
     pub(super) pins: Pins,
-    /// The group has begun here; until then it neither sends nor receives.
+    /// Whether the group has started on this node. Until then it neither sends nor receives messages.
     pub(super) has_begun: AtomicBool,
     /// The replica is recovering.
     pub(super) is_new: AtomicBool,
     /// The node has no space for more entries.
     pub(super) is_full: AtomicBool,
-    /// This leader has no majority without a follower that has a write stall.
+    /// Whether this leader needs a write-stalled follower to reach a quorum.
     pub(super) awaits_stalled: AtomicBool,
-    /// The last index in the log of each other member, as the leader knows it.
+    /// Each peer's last log index, as known to the leader.
     pub(super) match_indexes: [AtomicU64; MATCH_INDEXES_MAX],
     pub(super) members: Mutex<E, Members>,
     /// The last target membership.
@@ -91,7 +91,7 @@ pub(super) struct GroupShared<E: Env> {
     pub(super) trims_log_when_full: AtomicBool,
     /// Bytes of log retained for local readers, unless the disk is full.
     pub(super) history_bytes: AtomicU64,
-    /// Readers wait at a follower. So the leader announces each commit, and followers apply it at once.
+    /// Set when readers are waiting on a follower, so that commits are broadcast and applied immediately.
     pub(super) is_prompt: AtomicBool,
     /// The term whose leadership the next tick tries to transfer.
     pub(super) unwanted_lead: AtomicU64,
@@ -169,7 +169,7 @@ impl<E: Env> GroupShared<E> {
     }
 }
 
-/// The part of a group that its rounds drive.
+/// Group state that is owned by the worker and advanced in each round.
 pub(super) struct GroupDriver<E: Env> {
     pub(super) group: Arc<GroupShared<E>>,
     pub(super) core: RaftCore<E>,
@@ -188,14 +188,14 @@ pub(super) struct GroupDriver<E: Env> {
     has_input: bool,
     /// Committed entries that are not applied yet.
     committed: Vec<Entry>,
-    /// The error of the last attempt to apply them, and the ticks until the next one.
+    /// The error from the last apply attempt, and the ticks until the next retry.
     apply_error: Option<Error>,
     apply_pause_ticks: u32,
-    /// The state machine knows that writes cannot commit for lack of space.
+    /// Whether the state machine has been told that a full disk is blocking commits.
     are_writes_blocked: bool,
-    /// The ticks that are left of [`LOW_SPACE_TICKS`].
+    /// Counts down from [`LOW_SPACE_TICKS`].
     low_space_ticks: u32,
-    /// Followers that were offered a snapshot and have not caught up since, with its index.
+    /// The snapshot index offered to each follower that has not caught up yet.
     catching_up: BTreeMap<ReplicaId, u64>,
     pub(super) transfer: Option<LeaderTransfer>,
     transfer_delay: TransferDelay,
@@ -231,7 +231,7 @@ impl<E: Env> GroupDriver<E> {
     /// durable, the caller [drops](Self::drop_previous_data) the data.
     ///
     /// # Errors
-    /// As [`RaftCore::new`].
+    /// Same as [`RaftCore::new`].
     pub(super) fn renew(&mut self, replica: ReplicaId, frame: &mut Vec<u8>) -> Result<()> {
         let group = self.group.clone();
         planted!(group.env, "raft_replica_number_reused" => let replica = self.core.own());
@@ -310,7 +310,7 @@ impl<E: Env> GroupDriver<E> {
         for entry in &message.entries {
             match self.group.machine.admit(entry) {
                 Ok(()) => {}
-                // The leader repeats a message that was lost.
+                // Drop the message, since the leader will retransmit it.
                 Err(error) if error.is_transient() => return Ok(()),
                 Err(error) => return Err(error),
             }
@@ -349,7 +349,7 @@ impl<E: Env> GroupDriver<E> {
         self.committed.iter().map(|entry| entry.data.len()).sum()
     }
 
-    /// Records whether the node has a `shortage` of space, and reports to the state machine whether writes can commit.
+    /// Records whether the disk is full, and tells the state machine whether writes can commit.
     pub(super) fn report_space(&mut self, shortage: Option<&Error>) {
         let is_full = shortage.is_some();
         self.group.is_full.store(is_full, Ordering::Relaxed);
@@ -357,7 +357,7 @@ impl<E: Env> GroupDriver<E> {
             self.low_space_ticks = LOW_SPACE_TICKS;
         }
 
-        // The state machine learns only of changes.
+        // Only notify the state machine when the status changes.
         let blocked_by = self.core.commits_blocked_by(is_full);
         if blocked_by.is_some() == self.are_writes_blocked {
             return;
@@ -446,7 +446,7 @@ impl<E: Env> GroupDriver<E> {
             self.confirms.fail_queued();
         }
 
-        // Requests that wait for an entry stay, since it may still commit.
+        // Keep the requests that are waiting for an entry, because it may still commit.
         self.confirms.fail_reads();
 
         self.lead = lead;
@@ -502,14 +502,14 @@ impl<E: Env> GroupDriver<E> {
             return Ok(());
         });
 
-        // The commit of a new entry proves the leadership. Without one, a read index has to.
+        // Committing a new entry confirms leadership. If nothing was proposed, use a read index instead.
         let read_context = if has_proposed { None } else { Some(self.core.read_index()) };
         let answers = requests.into_iter().map(|(_, answer)| answer).collect();
         self.confirms.add_in_flight(PendingConfirmations { lead, entry: self.proposed, read_context, answers });
         Ok(())
     }
 
-    /// Sends the messages that may leave at once, and adds to `frame` the state that must be durable first.
+    /// Sends the messages that need no sync, and appends the state that must be persisted to `frame`.
     pub(super) fn begin_round(&mut self, frame: &mut Vec<u8>, send: &mut dyn FnMut(GroupId, &Message)) -> PendingReady {
         let group = &self.group;
         let catching_up = &mut self.catching_up;
@@ -550,7 +550,8 @@ impl<E: Env> GroupDriver<E> {
         Ok(())
     }
 
-    /// Switches the state machine to the snapshot at `base`. The durable log names its `generation` by now (D6).
+    /// Switches the state machine to the snapshot at `base`. The log must already have recorded `generation` durably
+    /// (D6).
     fn switch_to_snapshot(&mut self, generation: Generation, base: EntryId) -> Result<()> {
         assert_eq!(self.core.log().generation(), generation, "the log must record a generation before it is used (D6)");
 
@@ -630,7 +631,7 @@ impl<E: Env> GroupDriver<E> {
         Ok(())
     }
 
-    /// Shows new members to all threads.
+    /// Publishes a membership change to other threads.
     fn publish_members(&mut self) {
         let members = self.core.members();
         if members.changed_at() != self.published_change {
@@ -641,7 +642,7 @@ impl<E: Env> GroupDriver<E> {
         }
     }
 
-    /// Answers the requests for confirmation whose outcome is known by now.
+    /// Answers the confirmation requests whose outcome is now known.
     fn answer_decided(&mut self) {
         let applied = self.core.applied_to();
         planted!(self.group.env, "raft_reply_with_earlier_entry" => let applied = applied + 1);
@@ -673,7 +674,7 @@ impl<E: Env> GroupDriver<E> {
     }
 }
 
-/// Explains why no write commits: this node has a `shortage` of space, or the disks of the `others` are full.
+/// Returns the error for writes blocked by a full disk, either locally (`shortage`) or on the peers in `others`.
 fn no_space_error(shortage: Option<&Error>, others: &[ReplicaId]) -> Error {
     if let Some(error) = shortage {
         return error.clone();

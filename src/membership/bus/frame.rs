@@ -45,7 +45,7 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
-    /// Adds a message, unless too many bytes wait. Returns whether it did.
+    /// Queues a message. Returns false, dropping the message, if the outbox is full.
     pub(super) fn push<P: Platform>(&mut self, kind: FrameKind, message: Bytes) -> bool {
         let has_room = self.bytes < OUTBOX_BYTES_MAX;
         planted!(P::current(), "link_outbox_unbounded" => let has_room = true);
@@ -63,7 +63,7 @@ impl Outbox {
         self.urgent.push_back(message);
     }
 
-    /// Returns some published messages, if no Raft messages wait.
+    /// Dequeues a batch of pub/sub messages, unless Raft messages are waiting.
     pub(super) fn take_published<P: Platform>(&mut self) -> Vec<Bytes> {
         let mut taken = Vec::new();
         let mut bytes = 0;
@@ -94,13 +94,13 @@ impl Meter {
         self.bytes.fetch_add((FRAME_HEAD_BYTES + body.len()) as u64, Ordering::Relaxed);
     }
 
-    /// Returns the counts of frames and of bytes.
+    /// Returns the frame count and the byte count.
     pub fn read(&self) -> (u64, u64) {
         (self.messages.load(Ordering::Relaxed), self.bytes.load(Ordering::Relaxed))
     }
 }
 
-/// Returns a whole frame.
+/// Encodes a frame, including its header.
 pub(super) fn frame(kind: FrameKind, body: &[u8]) -> Vec<u8> {
     [&frame_head(kind, body)[..], body].concat()
 }
@@ -110,7 +110,7 @@ pub async fn write_frame(writer: &mut (impl AsyncWriteExt + Unpin), kind: FrameK
     writer.write_all(body).await
 }
 
-/// Reads a frame into `body`, which is empty.
+/// Reads a frame into `body`, which must be empty.
 pub(super) async fn read_frame<P: Platform>(
     reader: &mut BufReader<impl AsyncRead + Unpin>,
     body: &mut Vec<u8>,
@@ -125,7 +125,7 @@ pub(super) async fn read_frame<P: Platform>(
     if is_intact(&head, body) { Ok(kind) } else { Err(broken("a message was corrupted in transit")) }
 }
 
-/// Appends the next `len` bytes to `body`. This may take any time, as long as some bytes arrive.
+/// Appends the next `len` bytes to `body`. There is no overall deadline as long as bytes keep arriving.
 pub(super) async fn read<P: Platform>(
     reader: &mut BufReader<impl AsyncRead + Unpin>,
     body: &mut Vec<u8>,
@@ -180,7 +180,7 @@ pub async fn read_hello<P: Platform>(reader: &mut BufReader<impl AsyncRead + Unp
     Ok(Handshake { hello, greeting, credentials: Credentials::decode(&body), replaces: decode_replaced(&body) })
 }
 
-/// Returns the protocol version that this node speaks. A simulated node may pose as one of an earlier release.
+/// Returns the protocol version that this node speaks. A simulated node may emulate an earlier release.
 pub(crate) fn own_version<P: Platform>() -> u32 {
     let latest = Greeting::PROTOCOL_VERSION.into();
     P::current().limit("cluster_version", latest).min(latest) as u32

@@ -64,8 +64,8 @@ use crate::runtime::{Network, Platform};
 
 /// Maximum bytes of pub/sub messages queued for a peer.
 const PUBLISHED_BYTES_MAX: usize = 8 << 20;
-/// The first version that has more than Raft messages: STATUS, published messages, clients, questions, requests, and
-/// metadata.
+/// The first protocol version that supports more than Raft messages: STATUS, pub/sub, forwarded clients, ASK and TOLD
+/// frames, requests and metadata.
 pub(crate) const VERSION_WITH_REQUESTS: u32 = 5;
 /// The first version that has gossip and leases.
 pub const VERSION_WITH_GOSSIP: u32 = 6;
@@ -80,16 +80,16 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 const DNS_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a node must be unreachable before gossip about it is trusted. If it is dead, peers have noticed by then.
 const GOSSIP_DELAY: Duration = Duration::from_secs(1);
-/// The longest wait for the tasks to end.
+/// How long `close` waits for the tasks to exit.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The interval of keep-alives on an idle connection.
+/// Keep-alive interval on an idle connection.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval at which a node renews its start; see `incarnations`.
 const RENEWAL_MS: u64 = 30_000;
 /// Maximum size of a STATUS or CLIENT frame.
 const STATUS_BYTES_MAX: usize = 16 << 10;
 
-/// The connections of a node to all others on its list.
+/// A node's connections to all of its peers.
 ///
 /// [`Net::send`] never blocks. Messages sent while disconnected are lost, and those sent just before a connection
 /// breaks may be. Messages arrive whole and in order within a connection. Each comes from the node that it names, and
@@ -111,7 +111,7 @@ pub struct Links<P: Platform> {
     identities: OnceLock<PeerIdentities<P>>,
     /// The warnings logged so far.
     reported: Mutex<P, BTreeSet<String>>,
-    /// The last reason for which a peer was refused.
+    /// Why a peer was most recently refused.
     refusal: Mutex<P, Option<String>>,
     /// The nodes that have sent a HELLO since startup, and the deadline for the rest.
     greeted: Mutex<P, BTreeSet<NodeId>>,
@@ -122,7 +122,7 @@ pub struct Links<P: Platform> {
     pub(super) is_outdated: AtomicBool,
     /// Another cluster has superseded this one, so all messages are blocked.
     is_silenced: AtomicBool,
-    /// The start that this node has renewed last, 0 for none.
+    /// This node's most recently renewed start, or 0 if it has not renewed one yet.
     renewed: AtomicU64,
 
     pub(super) guard: Guard<P>,
@@ -133,7 +133,7 @@ pub struct Links<P: Platform> {
     /// Triggers an immediate report, because peers are waiting for it.
     own_changed: Notify,
 
-    /// Count Raft messages, questions and published messages, without keep-alives.
+    /// Traffic counters for Raft, ASK, TOLD and pub/sub frames. Keep-alives are not counted.
     pub sent: Meter,
     pub received: Meter,
 }
@@ -152,20 +152,20 @@ struct Peer<P: Platform> {
     outbox: Mutex<P, Outbox>,
     filled: Notify,
     pub connected: AtomicBool,
-    /// The version of the messages that the node understands.
+    /// The protocol version negotiated with the peer.
     version: AtomicU32,
     pub since_ms: AtomicU64,
-    /// Its last report.
+    /// The peer's latest status report.
     status: Mutex<P, Option<Status>>,
-    /// Ends the connection, since the node is gone.
+    /// Notified when the peer is removed from the cluster, to close the connection.
     is_gone: Notify,
-    /// The gossip of its last report on the current connection, and the time of that report.
+    /// The latest gossip received on the current connection, and when it arrived.
     gossip: Mutex<P, Option<(Gossip, Instant<P>)>>,
     /// The health data in the last report. Older releases send none.
     vitals: Mutex<P, Option<Vitals>>,
     /// The time at which the last connection broke.
     lost_at: Mutex<P, Option<Instant<P>>>,
-    /// Ends the pause before the next attempt to connect.
+    /// Notified to cut the reconnect backoff short.
     retry: Notify,
     /// A task is maintaining the connection.
     has_task: AtomicBool,
@@ -233,7 +233,7 @@ impl<P: Platform> Net for Links<P> {
 }
 
 impl<P: Platform> Links<P> {
-    /// Puts a message into the outbox of a node.
+    /// Queues a message in a peer's outbox.
     fn post(&self, to: NodeId, kind: FrameKind, message: Bytes) {
         self.enqueue(to, |outbox| outbox.push::<P>(kind, message));
     }
@@ -243,7 +243,7 @@ impl<P: Platform> Links<P> {
         let Some(peer) = self.peer(to) else { return };
         let mut outbox = peer.outbox.lock();
         let is_there = peer.connected.load(Ordering::Relaxed) && self.may_talk();
-        // Since the peer's HELLO, the data may have started to need a newer release.
+        // The minimum release that the data requires may have risen since the peer's HELLO.
         let can_read = self.unmet_need(peer.version.load(Ordering::Relaxed)).is_none();
         if is_there && can_read && push(&mut outbox) {
             peer.filled.notify_one();
@@ -257,12 +257,12 @@ impl<P: Platform> Links<P> {
         }
     }
 
-    /// Creates the links of a node to the others on its list; [`start`](Self::start) connects them.
+    /// Creates links to the other nodes in `members`. Call [`start`](Self::start) to connect them.
     pub fn new(members: NodeList) -> Arc<Links<P>> {
         Links::guarded(members, Guard::default())
     }
 
-    /// Like [`new`](Self::new), for nodes that prove a secret to each other.
+    /// Like [`new`](Self::new), but authenticates connections with `guard`.
     pub(crate) fn guarded(members: NodeList, guard: Guard<P>) -> Arc<Links<P>> {
         let peers = members.others().map(|node| (node, Arc::default())).collect();
         Arc::new(Links {
@@ -330,7 +330,7 @@ impl<P: Platform> Links<P> {
         self.cluster.store(cluster, Ordering::Relaxed);
     }
 
-    /// Replaces the nodes of the cluster. The links connect to these, and no longer to others.
+    /// Updates the node list, connecting to added nodes and disconnecting from removed ones.
     pub(crate) fn change_members(&self, change: impl FnOnce(&NodeList) -> NodeList) {
         let mut members = self.members.write();
         *members = Arc::new(change(&members));
@@ -344,7 +344,7 @@ impl<P: Platform> Links<P> {
         self.members_changed.notify_one();
     }
 
-    /// Records where a node listens now.
+    /// Updates a node's address.
     pub(super) fn relocate(&self, node: NodeId, address: ListedNode) {
         let has_moved = |members: &NodeList| members.has(node) && *members.node(node) != address;
         if has_moved(&self.members()) {
@@ -356,7 +356,7 @@ impl<P: Platform> Links<P> {
         }
     }
 
-    /// Connects to a node without further pause, unless there is a connection.
+    /// Skips the reconnect backoff if `node` is disconnected.
     fn retry(&self, node: NodeId) {
         if let Some(peer) = self.peer(node)
             && !self.is_up(node)
@@ -393,8 +393,7 @@ impl<P: Platform> Links<P> {
         }
     }
 
-    /// Takes the running tasks, so that no further one starts. Returns them with the time by which they should have
-    /// ended.
+    /// Takes the running tasks and prevents new ones from starting. Also returns the deadline for them to exit.
     fn take_tasks(&self) -> (Vec<Task<P>>, Instant<P>) {
         let mut tasks = self.tasks.lock();
         let until = Instant::<P>::now() + CLOSE_TIMEOUT;
@@ -421,7 +420,7 @@ impl<P: Platform> Links<P> {
         }
     }
 
-    /// Returns the vitals of this node, or those that a connected one has reported.
+    /// Returns this node's own vitals, or the latest ones reported by a connected peer.
     pub fn vitals(&self, node: NodeId) -> Option<Vitals> {
         if node == self.members().own {
             Some(self.own_vitals.lock().clone())
@@ -430,7 +429,7 @@ impl<P: Platform> Links<P> {
         }
     }
 
-    /// Returns the first value that `find` takes from the gossip of a connected node.
+    /// Applies `find` to each connected peer's gossip and returns the first match.
     fn find_in_gossip<T>(&self, find: impl Fn(NodeId, &Gossip) -> Option<T>) -> Option<T> {
         self.peers.read().iter().find_map(|(node, peer)| find(*node, &peer.gossip.lock().as_ref()?.0))
     }
@@ -448,12 +447,12 @@ impl<P: Platform> Links<P> {
         reported.unwrap_or_else(|| self.is_up(node) && self.version(node) < VERSION_WITH_GOSSIP)
     }
 
-    /// Returns the last entry of the first group that a connected node has reported as applied.
+    /// Returns the applied index that a connected peer reported for the first group.
     pub(crate) fn applied(&self, node: NodeId) -> Option<u64> {
         Some(self.peer(node)?.gossip.lock().as_ref()?.0.applied)
     }
 
-    /// Lists the groups in which the replica of a connected node is recovering; `None` before its first report.
+    /// Lists the groups in which a connected peer is recovering. Returns `None` before its first report.
     pub(crate) fn recovering(&self, node: NodeId) -> Option<BTreeSet<GroupId>> {
         Some(self.peer(node)?.gossip.lock().as_ref()?.0.recovering.clone())
     }
@@ -467,7 +466,7 @@ impl<P: Platform> Links<P> {
         self.find_in_gossip(way).filter(|(_, leader)| self.is_out_of_reach(*leader))
     }
 
-    /// Returns whether only other nodes reach `node`.
+    /// Returns whether `node` is reachable from a peer but not from this node.
     pub fn is_behind_broken_link(&self, node: NodeId) -> bool {
         self.is_out_of_reach(node) && self.find_in_gossip(|_, gossip| gossip.addresses.get(&node).map(drop)).is_some()
     }
@@ -482,7 +481,7 @@ impl<P: Platform> Links<P> {
         self.peer(node).is_some_and(|peer| peer.gossip.lock().as_ref().is_some_and(|(_, at)| *at > time))
     }
 
-    /// Returns the connected node that reports to lead `group`, in the latest term.
+    /// Returns the connected peer that claims leadership of `group` with the highest term.
     pub(crate) fn reported_leader(&self, group: GroupId) -> Option<NodeId> {
         let term =
             |peer: &Peer<P>| Some(peer.status.lock().as_ref()?.leads.iter().find(|led| led.group == group)?.term);
@@ -491,7 +490,7 @@ impl<P: Platform> Links<P> {
         connected.filter_map(|(node, peer)| Some((term(peer)?, *node))).max().map(|(_, node)| node)
     }
 
-    /// Returns the last report of a node; `None` if it has sent none.
+    /// Returns a peer's latest status report, if any.
     pub fn status(&self, node: NodeId) -> Option<Status> {
         self.peer(node)?.status.lock().clone()
     }
@@ -550,7 +549,7 @@ impl<P: Platform> Links<P> {
     /// stop with it.
     ///
     /// # Panics
-    /// The links have started before.
+    /// Panics if the links were already started.
     pub fn start<N: Network>(
         self: &Arc<Self>,
         network: N,
@@ -621,7 +620,7 @@ impl<P: Platform> Links<P> {
         }
     }
 
-    /// Waits until all other nodes have sent their hello, or the time is over.
+    /// Waits until every peer has sent a HELLO or the greeting deadline passes.
     async fn wait_for_hellos(&self) {
         let until = *self.greeting_ends.get().expect("links have started");
         let all = async {
@@ -664,7 +663,7 @@ impl<P: Platform> Links<P> {
                 *peer.gossip.lock() = None;
                 *peer.vitals.lock() = None;
                 self.clocks.forget(node);
-                // The next attempt shows whether the process has ended.
+                // Reconnect quickly, because the next attempt reveals whether the peer process has exited.
                 pause = if began.elapsed() > PAUSE_MAX { Duration::ZERO } else { PAUSE_MIN };
                 changed();
             }
@@ -679,7 +678,7 @@ impl<P: Platform> Links<P> {
                 self.log_refusal(result, format!("cannot connect to the node at {}", members.node(node)));
             }
 
-            // Ignore the result: either is a reason to try again.
+            // Retry whether the backoff elapsed or was cut short.
             let _ = timeout::<P, _>(pause, peer.retry.notified()).await;
             pause = (pause * 2).clamp(PAUSE_MIN / 2, PAUSE_MAX);
         }
@@ -705,7 +704,7 @@ impl<P: Platform> Links<P> {
         }
     }
 
-    /// Returns the last reason for which a peer was refused.
+    /// Returns why a peer was most recently refused.
     pub(crate) fn refusal(&self) -> Option<String> {
         self.refusal.lock().clone()
     }
@@ -717,7 +716,7 @@ impl<P: Platform> Links<P> {
         }
     }
 
-    /// Connects, and sends the hello and then messages until the connection breaks.
+    /// Connects to a peer, exchanges HELLOs, and sends queued messages until the connection breaks.
     async fn run_outgoing<N: Network>(
         &self,
         network: &N,
@@ -755,8 +754,8 @@ impl<P: Platform> Links<P> {
         }
     }
 
-    /// Receives the reports from another node until the connection breaks. It sends messages on its own connection
-    /// only.
+    /// Receives a peer's status reports until the connection breaks. The peer's other messages arrive on the connection
+    /// that it opened.
     async fn receive_status(
         &self,
         node: NodeId,
@@ -819,7 +818,7 @@ impl<P: Platform> Links<P> {
         before.unwrap_or_default() != now || heard.unwrap_or_default() != groups
     }
 
-    /// Opens a connection to `node` that carries the bytes of a client. Returns `None` if that node does not lead.
+    /// Opens a connection that forwards a client to `node`. Returns `None` if that node is not the leader.
     ///
     /// # Errors
     /// The node cannot be reached, or refuses this one.
@@ -848,13 +847,13 @@ impl<P: Platform> Links<P> {
         Ok(is_admitted.then(|| -> Wire { Box::new(join(reader, writer)) }))
     }
 
-    /// Returns the version of messages that a connected node understands; 0 for any other.
+    /// Returns the protocol version negotiated with `node`, or 0 if it is not connected.
     pub fn version(&self, node: NodeId) -> u32 {
         let peer = self.peer(node).filter(|peer| peer.connected.load(Ordering::Acquire));
         peer.map_or(0, |peer| peer.version.load(Ordering::Relaxed))
     }
 
-    /// Returns the version that a node understood on its last connection, or `None` if it has had none since the start.
+    /// Returns the protocol version last negotiated with `node`, or `None` if it has not connected since startup.
     #[doc(hidden)]
     pub fn last_version(&self, node: NodeId) -> Option<u32> {
         Some(self.peer(node)?.version.load(Ordering::Relaxed)).filter(|version| *version != 0)

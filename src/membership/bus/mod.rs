@@ -53,7 +53,7 @@ pub trait LinkOwner: Send + Sync {
         false
     }
 
-    /// Records that the process of a node has ended.
+    /// Called when a peer's process has exited.
     fn node_ended(&self, node: NodeId);
 
     /// Handles a request. The sender is node 0 if it is outside the cluster, and `None` if it lacks the password.
@@ -68,12 +68,12 @@ pub trait LinkOwner: Send + Sync {
     /// Handles an ASK or TOLD frame from an older release. Returns false if it is not understood.
     fn receive_question(self: Arc<Self>, from: NodeId, kind: FrameKind, body: &[u8]) -> bool;
 
-    /// Passes a message to the subscribers of this node.
+    /// Delivers a published message to local subscribers.
     fn receive_published(&self, channel: &[u8], message: &[u8]);
 
     /// Passes a shard channel's message to the subscribers on this node.
     fn receive_shard_published(&self, _channel: &[u8], _message: &[u8]) {}
 
-    /// Returns the function that serves a client of another node; `None` if this node cannot.
+    /// Returns a handler for a client forwarded by a peer, or `None` if this node cannot serve it.
     fn admit_client(&self, from: NodeId, client: PassedClient) -> Option<ServeClient>;
 }

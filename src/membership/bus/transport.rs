@@ -26,12 +26,12 @@ use crate::runtime::{ListenOptions, Listener, Network, Platform, Replayed, Runti
 
 /// How long a handshake may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Connections that wait to be accepted.
+/// Maximum number of connections waiting to be accepted.
 const BACKLOG: u32 = 64;
 /// The first bytes of a TLS connection: the head of a handshake record.
 const TLS_HEAD: [u8; 3] = [0x16, 3, 1];
 
-/// Sockets that listen on one port at several addresses. Without any, it only connects.
+/// Listeners for one port on several addresses. An empty set can still make outgoing connections.
 pub struct Sockets<P: Platform>(Vec<<P::Runtime as Runtime>::Listener>);
 
 impl<P: Platform> Default for Sockets<P> {
@@ -41,7 +41,7 @@ impl<P: Platform> Default for Sockets<P> {
 }
 
 impl<P: Platform> Sockets<P> {
-    /// Binds `port` at the addresses of the setting `bind`.
+    /// Binds `port` on each address in the `bind` setting.
     ///
     /// # Errors
     /// An address cannot be bound, and is not marked as optional.
@@ -50,7 +50,7 @@ impl<P: Platform> Sockets<P> {
         for name in addresses {
             let address = SocketAddr::new(bind_ip(name)?, port);
             let is_optional = name.starts_with('-');
-            // The IPv4 addresses have sockets of their own.
+            // Disable dual-stack mode, because IPv4 addresses get separate sockets.
             match P::Runtime::listen(address, ListenOptions { backlog: BACKLOG, only_v6: address.is_ipv6() }) {
                 Ok(socket) => sockets.push(socket),
                 Err(_) if is_optional => {}
@@ -89,7 +89,7 @@ impl<P: Platform> Listener for Sockets<P> {
     }
 
     fn prepare(&self, stream: &Self::Stream, _: Duration) {
-        // Nodes send keep-alives of their own.
+        // TCP keep-alive is unnecessary because the bus protocol sends its own.
         self.0.first().inspect(|listener| listener.prepare(stream, Duration::ZERO));
     }
 
@@ -110,7 +110,7 @@ impl<P: Platform> Network for Sockets<P> {
     }
 }
 
-/// The bytes of a connection to another node, with or without TLS.
+/// A byte stream to another node, with or without TLS.
 pub trait Bytestream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Bytestream for S {}
 pub type Wire = Box<dyn Bytestream>;
@@ -159,14 +159,14 @@ impl<P: Platform> Guard<P> {
         last.clone()
     }
 
-    /// Proves the secret to a node that this one has connected to, and checks its proof.
+    /// Performs mutual authentication on an outgoing connection.
     pub(super) async fn connect(&self, stream: Wire) -> io::Result<Wire> {
         let Some(config) = self.secrets().and_then(|secrets| secrets.client_config()) else { return Ok(stream) };
         let handshake = TlsConnector::from(config).connect(ClusterSecrets::server_name(), stream);
         Ok(Box::new(timeout::<P, _>(HANDSHAKE_TIMEOUT, handshake).await??))
     }
 
-    /// Checks the proof of a node that has connected from `from`, and proves the secret to it.
+    /// Performs mutual authentication on an incoming connection.
     pub async fn accept(&self, mut stream: Wire, from: IpAddr) -> io::Result<Wire> {
         let Some(secrets) = self.secrets() else { return Ok(stream) };
         let mut head = [0; TLS_HEAD.len()];
@@ -186,7 +186,7 @@ impl<P: Platform> Guard<P> {
     }
 }
 
-/// Returns why a peer was refused, if that is worth a line in the log.
+/// Returns why a peer was refused, if the error is worth logging.
 pub fn reason(error: &io::Error) -> Option<String> {
     let is_secret = error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>());
     match error.kind() {
@@ -223,7 +223,7 @@ mod tests {
             write_file_atomic(crate::env::StdEnv.disk(), self.file.path(), secrets.as_bytes()).unwrap();
         }
 
-        /// Sends a message to another node, which sends it back. Returns whether it came.
+        /// Returns whether a message sent to `other` is echoed back.
         async fn reaches(&self, other: &Node, from: IpAddr) -> bool {
             const MESSAGE: &[u8] = &[9, 0, 0, 0, 7];
             let (near, far) = duplex(1 << 16);

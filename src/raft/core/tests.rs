@@ -11,12 +11,12 @@ use ::raft::eraftpb::MessageType;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
-/// Returns one of three initial members.
+/// Returns the configuration for the first of three initial members.
 fn replica() -> ReplicaConfig {
     ReplicaConfig { replica: ReplicaId(1), nodes: 3, members: Members::initial(3), preferred: NodeId(1) }
 }
 
-/// A group in which only one node runs.
+/// A single replica and its log. The test plays the part of its peers.
 struct Alone {
     log: NodeLog<TestEnv>,
     core: RaftCore<TestEnv>,

@@ -20,12 +20,12 @@ const BYTES_PER_TICK: usize = 1 << 20;
 #[derive(Default)]
 pub(super) struct LargeEntries {
     bytes: AtomicUsize,
-    /// The time until which nodes may be busy with them, in nanoseconds of the clock; 0 if there were none.
+    /// When all nodes should have finished writing, in monotonic nanoseconds, or 0 if there has been no large entry.
     until: AtomicU64,
 }
 
 impl LargeEntries {
-    /// Returns whether some node may still be writing them.
+    /// Returns whether any node may still be writing large entries.
     pub(super) fn are_in_flight(&self, now: Mono) -> bool {
         now.0 < self.until.load(Relaxed)
     }
@@ -48,8 +48,7 @@ impl LargeEntries {
 }
 
 impl<E: Env> Node<E> {
-    /// If entries of `bytes` bytes are large, announces to the followers that this leader will be silent while it
-    /// writes them.
+    /// Warns followers that this leader will be silent during the write, if `bytes` is large enough to need it.
     pub(super) fn announce_if_large(&self, bytes: usize) {
         if bytes >= LARGE_BYTES {
             self.large_entries.record(bytes, self.env.now());
@@ -74,7 +73,7 @@ impl<E: Env> Node<E> {
         state.receiving_large.extend(nodes.filter(|node| self.net.is_backlogged(*node)).map(|node| (node, bytes)));
     }
 
-    /// Repeats the last announcement while it holds, since any other heartbeat would cancel it at the receiver.
+    /// Repeats the announcement until it expires, because a regular heartbeat would cancel it at the receiver.
     pub(super) fn repeat_announcement(&self) {
         let Some(ticks) = self.large_entries.silent_ticks(&self.env) else { return };
 

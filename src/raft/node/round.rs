@@ -44,7 +44,7 @@ impl Round {
 }
 
 impl<E: Env> Node<E> {
-    /// Runs one round of a worker. Returns when the next one is due if no input arrives before.
+    /// Runs one worker round. Returns the time at which the next round is due, unless input arrives sooner.
     ///
     /// # Errors
     /// The device failed, or data was lost: the node must stop.
@@ -64,7 +64,7 @@ impl<E: Env> Node<E> {
             state.driver(group).confirms.queue(lead, answer);
         }
 
-        // A repair may restart raft-rs. That needs all state durable, so it comes before any message.
+        // Repair before handling messages, because it may restart raft-rs, which requires all state to be durable.
         if round.is_tick {
             for driver in &mut state.drivers {
                 driver.repair()?;
@@ -117,8 +117,8 @@ impl<E: Env> Node<E> {
         Ok(state.tick_at)
     }
 
-    /// Passes messages to their groups. Without space or memory, messages with entries are dropped, and their sender
-    /// repeats them.
+    /// Delivers messages to their groups. When disk space or memory is short, messages that carry entries are dropped,
+    /// and the sender retransmits them.
     fn step_messages(&self, state: &mut WorkerState<E>, messages: Vec<(GroupId, Message)>, round: Round) -> Result<()> {
         let entries = messages.iter().flat_map(|(_, message)| &message.entries);
         let bytes: usize = entries.map(|entry| ENTRY_HEAD_BYTES + entry.data.len()).sum();
@@ -170,7 +170,7 @@ impl<E: Env> Node<E> {
         Ok(())
     }
 
-    /// Advances the clocks of all groups of a worker by one tick.
+    /// Advances each of the worker's groups by one tick.
     fn tick(&self, state: &mut WorkerState<E>, round: Round) -> Result<()> {
         // Time in which the process was suspended does not count, since it received no messages.
         state.tick_at = round.now.after(TICK);
@@ -212,8 +212,8 @@ impl<E: Env> Node<E> {
         self.log.compact(worker, logs.zip(indexes).collect())
     }
 
-    /// Brings the groups up to date, and proposes their staged writes unless the worker `is_batching` more. Returns the
-    /// size of the largest entry.
+    /// Updates the groups and proposes their staged writes, unless the worker is still batching. Returns the size of
+    /// the largest entry.
     fn propose(&self, drivers: &mut [&mut GroupDriver<E>], round: Round, is_batching: bool) -> Result<usize> {
         let mut entry_bytes_max = 0;
         let mut shortage = None;
@@ -303,7 +303,7 @@ impl<E: Env> Node<E> {
         Ok(())
     }
 
-    /// Writes the frame that waits, if there is one. Returns false if the disk is full.
+    /// Writes the pending frame, if any. Returns false if the disk is full.
     fn write_pending_frame(&self, state: &mut WorkerState<E>) -> Result<bool> {
         if state.pending_frame.is_none() {
             return Ok(true);
@@ -335,7 +335,7 @@ impl<E: Env> Node<E> {
         // The tombstones are durable, so no crash brings back a log whose data is deleted (D7).
         for group in renewed {
             find_driver(drivers, group).drop_previous_data()?;
-            // The space is free once the deletion is in a table.
+            // The space is only reclaimed once the deletion has been flushed to a table.
             self.background.request_flush(group);
         }
         Ok(true)
@@ -354,7 +354,7 @@ fn active_drivers<E: Env>(drivers: &mut [GroupDriver<E>], round: Round) -> Vec<&
     active
 }
 
-/// Returns the driver of `group` among `drivers`, which are in order.
+/// Finds a group's driver in `drivers`, which must be sorted by group ID.
 fn find_driver<'a, E: Env>(drivers: &'a mut [&mut GroupDriver<E>], group: GroupId) -> &'a mut GroupDriver<E> {
     let at = drivers.binary_search_by_key(&group, |driver| driver.group.id).expect("the group is part of this round");
     &mut *drivers[at]

@@ -14,7 +14,7 @@ use crate::command::types::member_table::{Found, Ordered, Table};
 use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
 
-/// The operation.
+/// A way of combining sets.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::command::types) enum SetOperation {
     /// Members of all sets.
@@ -25,7 +25,7 @@ pub(in crate::command::types) enum SetOperation {
     Difference,
 }
 
-/// Receives a member of the result, and returns whether to continue.
+/// Called with each member of the result. Returns whether to continue.
 type OnMember<'a> = &'a mut dyn FnMut(&[u8]) -> bool;
 
 /// Visits the members of the result, until `visit` returns false.

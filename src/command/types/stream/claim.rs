@@ -29,7 +29,7 @@ pub(super) const COMMANDS: &[Command] = &[
 
 /// XAUTOCLAIM reads at most this many entries for each one that it may return.
 const ATTEMPTS: u64 = 10;
-/// The greatest `COUNT` of XAUTOCLAIM.
+/// Maximum `COUNT` that XAUTOCLAIM accepts.
 const COUNT_MAX: i64 = i64::MAX / 16;
 
 /// The parameters of a claim.
@@ -50,9 +50,9 @@ struct Claim<'a> {
 enum Claimed {
     /// The consumer owns the entry, and the reply includes it.
     Yes,
-    /// It is not pending, or not idle for long enough.
+    /// The entry is not pending, or has not been idle for long enough.
     No,
-    /// It was deleted from the stream, and stops being pending.
+    /// The entry was deleted from the stream, so it is no longer pending.
     Deleted,
 }
 
@@ -211,7 +211,7 @@ struct Candidates {
 }
 
 impl Candidates {
-    /// Returns the next entry to check. Reads up to `wanted` at once.
+    /// Returns the next entry to check, refilling the buffer with up to `batch_len` ids if necessary.
     fn take(&mut self, ctx: &Ctx<'_>, group: &Group<'_>, wanted: u64) -> Result<Option<Id>, Failure> {
         if self.attempts == 0 {
             return Ok(None);

@@ -37,7 +37,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .tips(&["nondeterministic_output"]),
 ];
 
-/// The id of a new entry.
+/// The id argument to `XADD`.
 #[derive(Clone, Copy)]
 enum NewId {
     /// `*`: generate the id from the current time.
@@ -149,13 +149,13 @@ fn xlen(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     Ok(())
 }
 
-/// Replies with an entry: its id, then the names and values of its fields in turn.
+/// Replies with an entry's id, followed by its alternating field names and values.
 pub(super) fn reply_entry(out: &mut Encoder, id: Id, value: &[u8]) -> Outcome {
     out.array(2);
     reply_id_and_fields(out, id, value)
 }
 
-/// Replies with the two parts of an entry, without an array around them.
+/// Replies with an entry's id and fields, without an enclosing array.
 pub(super) fn reply_id_and_fields(out: &mut Encoder, id: Id, value: &[u8]) -> Outcome {
     let (count, fields) = decode_entry(value).ok_or_else(|| damaged("malformed stream entry"))?;
     id.reply(out);
@@ -164,7 +164,7 @@ pub(super) fn reply_id_and_fields(out: &mut Encoder, id: Id, value: &[u8]) -> Ou
     if emitted == count * 2 { Ok(()) } else { Err(damaged("an entry is truncated").into()) }
 }
 
-/// Replies with an array of at most `count` entries of a range. Returns the count.
+/// Replies with an array of up to `count` entries from `range`, and returns its length.
 pub(super) fn reply_range(
     ctx: &Ctx<'_>,
     stream: &Stream<'_>,

@@ -27,7 +27,7 @@ const REWRITTEN_MAX: u64 = 4096;
 /// How many pending entries are listed at a time when their consumer is removed.
 const LISTED_MAX: usize = if cfg!(test) { 16 } else { 4096 };
 
-/// Receives the name and the state of a consumer.
+/// Called with each consumer's name and state.
 pub(super) type EachConsumer<'e> = &'e mut dyn FnMut(&[u8], &Consumer) -> Outcome;
 
 /// A handle to a consumer group. Changes must be saved with `store`.
@@ -42,7 +42,7 @@ pub(super) struct Group<'g> {
 }
 
 impl<'g> Group<'g> {
-    /// Opens a group, if there is one of this name.
+    /// Opens the named group, if it exists.
     ///
     /// # Errors
     /// Any storage error.
@@ -67,7 +67,7 @@ impl<'g> Group<'g> {
         Group { name, head, keys, consumers, done: GroupChanges::new(&head) }
     }
 
-    /// Logs the changes of the group since it was opened, instead of the command.
+    /// Propagates the changes made since the group was opened, in place of the original command.
     pub(super) fn log(&mut self, ctx: &mut Ctx<'_>, key: &[u8]) {
         ctx.propagate_nothing();
         if ctx.is_logged() {
@@ -128,7 +128,7 @@ impl<'g> Group<'g> {
 
     // --- consumers ---
 
-    /// Returns a consumer to read or change, if there is one with this name.
+    /// Returns a mutable reference to the named consumer, if it exists.
     ///
     /// # Errors
     /// Any storage error.
@@ -165,7 +165,8 @@ impl<'g> Group<'g> {
         self.consumers.insert(name.to_vec(), consumer);
     }
 
-    /// Removes a consumer with its pending entries. Returns their number, or `None` if there is no such consumer.
+    /// Removes a consumer and its pending entries. Returns how many were pending, or `None` if the consumer does not
+    /// exist.
     ///
     /// # Errors
     /// Any storage error.
@@ -211,7 +212,7 @@ impl<'g> Group<'g> {
         Ok(Some(consumer.pending))
     }
 
-    /// Visits name and state of every consumer, in the order of their names.
+    /// Visits every consumer in name order.
     ///
     /// # Errors
     /// Any error from the store or from `each`.
@@ -228,7 +229,7 @@ impl<'g> Group<'g> {
 
     // --- pending entries ---
 
-    /// Returns the state of a pending entry; `None` if it is not pending.
+    /// Returns an entry's delivery state, or `None` if the entry is not pending.
     ///
     /// # Errors
     /// Any storage error.
@@ -240,7 +241,7 @@ impl<'g> Group<'g> {
         value.map(|value| Pending::decode(&value).ok_or_else(malformed_pending)).transpose()
     }
 
-    /// Sets the state of a pending entry to `new`, whose owner must exist if it has one; `old` is its previous state.
+    /// Changes a pending entry's state from `old` to `new`. The new owner, if any, must already exist.
     ///
     /// # Errors
     /// Any storage error.
@@ -367,7 +368,7 @@ impl<'g> Group<'g> {
         Ok(())
     }
 
-    /// Lists the first `count` ids of [`walk_owned`](Self::walk_owned), or all.
+    /// Collects the ids from [`walk_owned`](Self::walk_owned), stopping after `count` if it is given.
     pub(super) fn owned(&self, ctx: &Ctx<'_>, by: &Consumer, from: Id, count: Option<u64>) -> Result<Vec<Id>, Failure> {
         let mut ids = Vec::new();
         self.walk_owned(ctx, by, from, &mut |id| {
@@ -378,7 +379,7 @@ impl<'g> Group<'g> {
     }
 }
 
-/// Opens a stream and one of its groups. `location` is appended to the text of an error.
+/// Opens a stream and one of its groups. `location` is appended to the `NOGROUP` error message.
 ///
 /// # Errors
 /// There is no such key or group, the key has another type, or the store fails.
@@ -401,7 +402,7 @@ pub(super) fn open<'k>(
     Err(Failure::Message(format!("NOGROUP No such key '{key}' or consumer group '{name}'{location}")))
 }
 
-/// Visits every group of a stream, in the order of their names.
+/// Visits the stream's groups in name order.
 ///
 /// # Errors
 /// Any error from the store or from `each`.
@@ -420,7 +421,7 @@ pub(super) fn walk_groups(ctx: &Ctx<'_>, stream: &Stream<'_>, each: &mut dyn FnM
     Ok(())
 }
 
-/// Estimates the bytes of the groups of the stream at `key`, with their consumers and pending entries.
+/// Estimates the size in bytes of the stream's groups, including their consumers and pending entries.
 ///
 /// # Errors
 /// Any storage error.

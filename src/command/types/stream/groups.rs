@@ -40,7 +40,7 @@ fn help_xgroup(_: &mut Ctx<'_>, _: &[&[u8]], out: &mut Encoder) -> Outcome {
     Ok(())
 }
 
-/// Returns the error for invalid arguments of a subcommand.
+/// Returns the error for invalid subcommand arguments.
 pub(super) fn malformed(args: &[&[u8]]) -> Failure {
     let container = String::from_utf8_lossy(args[0]).to_uppercase();
     let name = String::from_utf8_lossy(args[1]);
@@ -55,7 +55,7 @@ pub(super) fn no_group(key: &[u8], name: &[u8]) -> Failure {
     Failure::Message(format!("NOGROUP No such consumer group '{name}' for key name '{key}'"))
 }
 
-/// Opens the stream and the group that a subcommand names.
+/// Opens the stream and group given in a subcommand's arguments.
 fn open<'k>(ctx: &mut Ctx<'_>, args: &[&'k [u8]]) -> Result<(Stream<'k>, Group<'k>), Failure> {
     let stream = Stream::open(ctx, args[2])?.ok_or(data_errors::XGROUP_NO_KEY)?;
     let group = Group::open(ctx, &stream, args[3])?.ok_or_else(|| no_group(args[2], args[3]))?;

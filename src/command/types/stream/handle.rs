@@ -16,10 +16,10 @@ use crate::lsm::Value;
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
 
-/// Up to this many entries are deleted one by one by a trim; more are deleted as a range.
+/// A trim deletes up to this many entries individually. Larger trims use a range delete.
 const SINGLES_MAX: u64 = 256;
 
-/// Receives the id and the value of an entry, and returns whether to continue.
+/// Called with each entry's id and value. Returns whether to continue.
 pub(super) type OnEntry<'a> = &'a mut dyn FnMut(Id, &[u8]) -> ControlFlow<()>;
 
 /// Where a trim stops: after `number` entries or at the first entry with an id of at least `id`, whichever comes first.
@@ -43,7 +43,7 @@ impl TrimBoundary {
 pub(super) struct Stream<'k> {
     pub(super) key: &'k [u8],
     expiry: Option<u64>,
-    /// The id of its elements.
+    /// The collection id under which the stream's elements are stored.
     id: u64,
     /// The number of entries.
     pub(super) len: u64,
@@ -58,7 +58,7 @@ struct Cut {
     count: u64,
     /// The first remaining entry.
     first: Option<Id>,
-    /// The entries to remove, if they are few.
+    /// The ids to remove, if there are few enough to delete individually.
     singles: Option<Vec<Id>>,
 }
 
@@ -128,7 +128,7 @@ impl<'k> Stream<'k> {
         }
 
         let mut walk = ctx.elements(&self.keys.entry(from), &behind(self.keys.entry(to)), backward)?;
-        // Stop at the last entry, since a step beyond it might pass tombstones.
+        // Stop at the last entry, because advancing past it could scan over tombstones.
         let end = if backward { self.head.first } else { self.head.last };
         let mut buffer = Vec::new();
         while let Some((raw, value)) = walk.next()? {
@@ -169,7 +169,7 @@ impl<'k> Stream<'k> {
 
     // --- changing ---
 
-    /// Appends an entry; `fields` are names and values in turn.
+    /// Appends an entry. `fields` holds alternating names and values.
     pub(super) fn add(&mut self, ctx: &mut Ctx<'_>, id: Id, fields: &[&[u8]]) {
         assert!(id > self.head.last, "{id} must be greater than {}", self.head.last);
         self.add_value(ctx, id, encode_entry(fields));
@@ -241,7 +241,7 @@ impl<'k> Stream<'k> {
         Ok(cut.count)
     }
 
-    /// Counts the entries before the first one that stays.
+    /// Counts the entries that trimming to `boundary` would remove.
     ///
     /// # Errors
     /// Any storage error.

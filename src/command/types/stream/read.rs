@@ -70,7 +70,7 @@ struct ReadArgs<'a> {
     count: Option<u64>,
     timeout_ms: Option<u64>,
     no_ack: bool,
-    /// The idle time from which pending entries are claimed.
+    /// The minimum idle time for a pending entry to be claimed.
     min_idle: Option<u64>,
     /// The position of the first id.
     ids_at: usize,
@@ -127,7 +127,7 @@ impl<'a> ReadArgs<'a> {
     }
 }
 
-/// Parses a timeout in milliseconds; 0 means none.
+/// Parses a timeout in milliseconds. Zero means block forever.
 fn timeout(text: &[u8]) -> Result<u64, Failure> {
     let millis = parse_integer(text).ok_or(Failure::Text("ERR timeout is not an integer or out of range"))?;
     u64::try_from(millis).map_err(|_| Failure::Text("ERR timeout is negative"))
@@ -138,7 +138,7 @@ fn min_idle(text: &[u8]) -> Result<u64, Failure> {
     u64::try_from(millis).map_err(|_| Failure::Text("ERR min-idle-time must be a positive integer"))
 }
 
-/// Collects the replies for the streams of a request.
+/// Collects a request's per-stream replies.
 struct Replies<'o> {
     out: &'o mut Encoder,
     start: usize,
@@ -151,7 +151,7 @@ impl<'o> Replies<'o> {
         Replies { out, start, streams: 0 }
     }
 
-    /// Adds the reply that `write` produces for a stream, unless that returns false.
+    /// Appends the reply that `write` produces for a stream, or discards it if `write` returns false.
     fn add(&mut self, key: &[u8], write: impl FnOnce(&mut Encoder) -> Result<bool, Failure>) -> Outcome {
         let start = self.out.len();
         if self.out.protocol == Protocol::Resp2 {
@@ -211,17 +211,17 @@ fn xread(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if replies.finish() { Ok(()) } else { request.block_or_reply_null(ctx, block_options, out) }
 }
 
-/// The shortest pause before a blocked client looks for idle entries again.
+/// Minimum delay before a blocked client checks for idle entries again.
 const RETRY_MS_MIN: u64 = 100;
 
-/// The end of the error text for a missing group.
+/// Appended to the error message when the group does not exist.
 const WHERE: &str = " in XREADGROUP with GROUP option";
 
 /// The entries that a consumer requests from a stream.
 enum From {
     /// Entries that no consumer of the group has received.
     New,
-    /// Its own pending entries after an id.
+    /// The consumer's own pending entries after this id.
     Own(Id),
 }
 
@@ -404,7 +404,7 @@ impl GroupReader<'_> {
     }
 }
 
-/// Replies with an entry, its idle time and the number of its earlier deliveries.
+/// Replies with an entry, its idle time and its previous delivery count.
 fn reply_claimed(out: &mut Encoder, id: Id, value: &[u8], idle_ms: u64, deliveries: u64) -> Outcome {
     out.array(4);
     reply_id_and_fields(out, id, value)?;

@@ -23,9 +23,9 @@ const DELETED_AT_ONCE_MAX: usize = 1024;
 /// The part of a stream to keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Keep {
-    /// This many entries.
+    /// Keep this many of the newest entries.
     Length(u64),
-    /// Entries from this id on.
+    /// Keep the entries with this id or a greater one.
     From(Id),
 }
 
@@ -125,8 +125,8 @@ impl Trim {
         !self.approximate && self.limit.is_none() && self.references.is_none()
     }
 
-    /// Trims the stream, and logs the removals if `logs_effect`. `added` has the fields of a new entry. Returns the
-    /// number of removed entries.
+    /// Trims the stream and returns the number of entries removed. The removals are propagated if `logs_effect` is set.
+    /// `added` holds the fields of the entry that was just appended, if any.
     ///
     /// # Errors
     /// Any storage error.
@@ -201,7 +201,7 @@ impl Trim {
         let limit = self.removed_max(ctx);
         let removals = match keep {
             Keep::Length(length) => len.saturating_sub(length),
-            // Stop counting at the limit, since the entries beyond it stay in any case.
+            // Stop counting at the limit, because the entries beyond it are kept anyway.
             Keep::From(first) => {
                 stream.count_trimmed(ctx, TrimBoundary { number: limit.saturating_add(1), id: Some(first) })?
             }

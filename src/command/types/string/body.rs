@@ -16,7 +16,7 @@ use std::ops::ControlFlow;
 /// A handle for partial reads and writes of a string. Changes must be saved with `save`.
 pub(in crate::command) struct Body<'k> {
     key: &'k [u8],
-    /// The header of the key; `None` if there is no such key.
+    /// The key's header, or `None` if the key does not exist.
     stored: Option<Header>,
     repr: Repr,
 }
@@ -27,7 +27,7 @@ enum Repr {
 }
 
 impl<'k> Body<'k> {
-    /// Opens the string at a key; `None` if there is no such key.
+    /// Opens the string at `key`. Returns `None` if the key does not exist.
     ///
     /// # Errors
     /// `WRONGTYPE`, or any storage error.
@@ -65,7 +65,7 @@ impl<'k> Body<'k> {
         self.stored.is_some()
     }
 
-    /// Returns the expiry of the key.
+    /// Returns the key's expiry time.
     pub(in crate::command) fn expiry(&self) -> Option<u64> {
         self.stored.and_then(|stored| stored.expiry)
     }
@@ -147,7 +147,7 @@ impl<'k> Body<'k> {
         Ok(())
     }
 
-    /// Saves the string in its key, which keeps its expiry.
+    /// Saves the string, preserving the key's expiry.
     ///
     /// # Errors
     /// Fails if the key is too long, or on a storage error.
@@ -162,7 +162,7 @@ impl<'k> Body<'k> {
     /// Saves the string if its `OBJECT ENCODING` has changed. Redis updates the encoding before it changes a string.
     ///
     /// # Errors
-    /// As [`save`](Self::save).
+    /// Same as [`save`](Self::save).
     pub(in crate::command) fn save_encoding(&self, ctx: &mut Ctx<'_>) -> Outcome {
         let is_raw = self.stored.is_some_and(|stored| stored.encoding == Encoding::Raw || stored.split.is_some());
         if is_raw { Ok(()) } else { self.save(ctx) }

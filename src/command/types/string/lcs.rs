@@ -54,7 +54,7 @@ impl Options {
     }
 }
 
-/// Lengths of the longest common subsequences of all pairs of prefixes.
+/// The LCS length for every pair of prefixes.
 struct Table {
     lengths: Vec<u32>,
     row: usize,
@@ -90,7 +90,7 @@ impl Table {
 /// A common substring: its start in each string, and its length.
 type Match = (usize, usize, usize);
 
-/// Traces the table back. Returns the subsequence, and its substrings from the last to the first.
+/// Backtracks through the table. Returns the subsequence and its matching ranges, last range first.
 fn trace(table: &Table, a: &[u8], b: &[u8]) -> (Vec<u8>, Vec<Match>) {
     let mut i = a.len();
     let mut j = b.len();

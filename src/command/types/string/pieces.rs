@@ -1,4 +1,4 @@
-//! [`Pieces`]: a long string stored in chunks, of which commands access only those that they need.
+//! [`Pieces`]: a long string stored in chunks, so that commands access only the parts they need.
 //!
 //! [`put`] writes every string that is too long for its record. [`Ctx::put`] calls it for all commands.
 
@@ -17,7 +17,7 @@ use std::ops::ControlFlow;
 /// Receives the next bytes of a string, and returns whether to continue.
 pub(in crate::command) type OnPart<'a> = &'a mut dyn FnMut(&[u8]) -> ControlFlow<()>;
 
-/// Up to this many pieces are deleted one by one; more are deleted as a range.
+/// Up to this many chunks are deleted individually. Larger deletions use a range delete.
 const SINGLE_DELETES_MAX: u64 = 64;
 /// Strings up to this length never leave their record.
 const DETACH_BYTES_MIN: usize = 1024;
@@ -32,7 +32,7 @@ pub(in crate::command) enum Text<'o> {
 }
 
 impl<'o> Text<'o> {
-    /// Returns the string of a record.
+    /// Returns the string stored in a record.
     ///
     /// # Errors
     /// The key has another type.
@@ -41,7 +41,7 @@ impl<'o> Text<'o> {
         Text::of_kind(object, Kind::String)
     }
 
-    /// As [`of`](Self::of), for any type that is stored as a string.
+    /// Like [`of`](Self::of), but for any type that is stored as a string.
     #[inline]
     pub(in crate::command) fn of_kind(object: &'o Object<'_>, kind: Kind) -> Result<Text<'o>, Failure> {
         match object.header().split {
@@ -62,8 +62,7 @@ impl<'o> Text<'o> {
         }
     }
 
-    /// Returns the bytes of a short string, which may be a number. A long one is never a number, and gives an empty
-    /// slice.
+    /// Returns the bytes to parse as a number. A chunked string is never a number, so it yields an empty slice.
     #[inline]
     pub(super) fn digits(self) -> &'o [u8] {
         match self {
@@ -83,7 +82,7 @@ pub(in crate::command) struct Pieces {
 }
 
 impl Pieces {
-    /// Creates an empty string in pieces at `key`.
+    /// Creates an empty chunked string at `key`.
     pub(super) fn new(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Pieces, Failure> {
         Ok(Pieces { id: ctx.new_id(key)?, len: 0, width: 1 })
     }
@@ -286,7 +285,7 @@ fn zeros(at: u64, to: u64, each: OnPart<'_>) -> ControlFlow<()> {
     ControlFlow::Continue(())
 }
 
-/// Sets a key to a long string, given in parts. Its pieces replace those of the old value.
+/// Sets a key to the concatenation of `parts`, stored in chunks that replace the old value's.
 fn put_pieces(ctx: &mut Ctx<'_>, key: &[u8], header: Header, parts: &[&[u8]], len: usize) -> Outcome {
     let is_wide = len <= WIDE_STRING_BYTES_MAX && Feature::WIDE_PIECES.is_usable(ctx);
     if is_wide {
@@ -334,7 +333,7 @@ fn gather(ctx: &Ctx<'_>, id: u64, len: u64, payload: &[u8]) -> Result<Option<Rec
     Ok(Some(Pieces { id, len, width: WIDE }.to_vec(ctx)?.into()))
 }
 
-/// Deletes the pieces of a string of `len` bytes.
+/// Deletes all chunks of a `len`-byte string.
 fn delete_pieces(ctx: &mut Ctx<'_>, id: u64, len: u64) {
     // Width 1 covers every chunk number, so this also deletes wide chunks.
     let pieces = Pieces { id, len, width: 1 };

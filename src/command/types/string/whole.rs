@@ -110,7 +110,7 @@ struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
-    /// Parses options of `SET` if `set`, else of `GETEX`.
+    /// Parses `SET` options if `set` is true, and `GETEX` options otherwise.
     fn parse(args: &[&'a [u8]], set: bool) -> Result<Options<'a>, Failure> {
         let mut options = Options::default();
         let mut rest = args;
@@ -169,7 +169,7 @@ impl<'a> Options<'a> {
     }
 }
 
-/// Logs a `SET` without conditions instead of the running command.
+/// Propagates an unconditional `SET` in place of the running command.
 pub(super) fn log_set(ctx: &mut Ctx<'_>, key: &[u8], value: &[u8], expiry: NewExpiry) {
     match expiry {
         _ if !ctx.is_logged() => {}
@@ -179,7 +179,7 @@ pub(super) fn log_set(ctx: &mut Ctx<'_>, key: &[u8], value: &[u8], expiry: NewEx
     }
 }
 
-/// Sets a key, and its expiry as requested.
+/// Sets a key's value and applies `expiry`.
 #[inline]
 fn put(ctx: &mut Ctx<'_>, key: &[u8], value: &[u8], expiry: NewExpiry) -> Outcome {
     let is_given = matches!(expiry, NewExpiry::At(_));

@@ -1,7 +1,7 @@
 //! Blocking commands on the ends of sorted sets: BZPOPMIN, BZPOPMAX, BZMPOP.
 //!
-//! As for lists, a command returns [`Failure::Empty`] if there is nothing, and a change that fills a set serves the
-//! blocked clients.
+//! Like the blocking list commands, these return [`Failure::Empty`] if there is nothing to pop. A later write that adds
+//! members serves the blocked clients.
 
 use super::remove::{log_pop, pop, pop_many, reply_flat};
 use crate::command::db::{EmptyReply, WaitingLine};

@@ -62,7 +62,7 @@ pub(super) const COMMANDS: &[Command] = &[
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Aggregate {
     Sum,
-    /// The sum of the weights alone.
+    /// Sums the weights and ignores the scores.
     Count,
     Min,
     Max,
@@ -82,7 +82,7 @@ impl Aggregate {
     }
 }
 
-/// Replaces a result that is not a number, such as infinity minus infinity, with 0.
+/// Replaces NaN, such as the result of infinity minus infinity, with 0.
 fn number_or_zero(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
@@ -116,8 +116,8 @@ impl<'a> Input<'a> {
         if self.is_counted { self.weight } else { score * self.weight }
     }
 
-    /// Visits one step of its members with weighted scores, starting at a rank or hash. Returns where the next step
-    /// starts, if there is one.
+    /// Visits one batch of members with their weighted scores, starting at the rank or hash `from`. Returns the start
+    /// of the next batch, if any.
     fn visit_step(
         &self,
         ctx: &mut Ctx<'_>,
@@ -226,7 +226,7 @@ fn parse<'a>(ctx: &mut Ctx<'_>, args: &[&'a [u8]], allowed: Allowed) -> Result<R
     Ok(request)
 }
 
-/// Receives some entries of a result.
+/// Called with each batch of result entries.
 type OnEntries<'e> = &'e mut dyn FnMut(&mut Ctx<'_>, &[ScoredMember]) -> Outcome;
 
 /// Computes the result a step at a time, in no particular order.
@@ -337,7 +337,7 @@ fn is_count(option: &[u8], value: &[u8]) -> bool {
     option.eq_ignore_ascii_case(b"aggregate") && value.eq_ignore_ascii_case(b"count")
 }
 
-/// Logs the commands that add these entries to `key`, instead of the running command.
+/// Propagates `ZADD` commands for these entries in place of the running command.
 fn log_added(ctx: &mut Ctx<'_>, key: &[u8], entries: &[ScoredMember]) -> Outcome {
     const ENTRIES_MAX: usize = 1024;
     for entries in entries.chunks(ENTRIES_MAX) {

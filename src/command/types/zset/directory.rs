@@ -54,7 +54,7 @@ impl Companion for Directory {
 }
 
 impl Directory {
-    /// Creates a directory from fences in ascending order; `None` if they are out of order, or the last page is
+    /// Creates a directory from fences in ascending order. Returns `None` if they are out of order or the last page is
     /// missing.
     pub(super) fn new(fences: impl IntoIterator<Item = (Vec<u8>, Page)>) -> Option<Directory> {
         let mut directory = Directory { groups: Vec::new(), bytes: 0, open: [None, None] };
@@ -119,7 +119,7 @@ impl Directory {
         closed.filter_map(CachedPage::into_entries).last()
     }
 
-    /// Returns the outermost page with entries, seen from one end; the last page if all are empty.
+    /// Returns the non-empty page closest to the given end, or the last page if all are empty.
     pub(super) fn outermost(&self, from_end: bool) -> At {
         let first = At { group: 0, fence: 0 };
         if !from_end {
@@ -131,7 +131,7 @@ impl Directory {
         if self.get(last).1.live > 0 { last } else { self.previous(last).unwrap_or(last) }
     }
 
-    /// Returns the number of all entries.
+    /// Returns the total number of entries.
     pub(super) fn live(&self) -> u64 {
         self.groups.iter().map(|group| group.live).sum()
     }
@@ -150,7 +150,7 @@ impl Directory {
         At { group, fence: fences.partition_point(ends_before).min(fences.len() - 1) }
     }
 
-    /// Finds the page of an entry by rank, and the number of entries before it in the page. The entry must exist.
+    /// Returns the page that holds the entry at `rank`, and the entry's offset within it. The entry must exist.
     pub(super) fn select(&self, rank: u64) -> (At, u64) {
         let mut left = rank;
         for (number, group) in self.groups.iter().enumerate() {
@@ -182,7 +182,7 @@ impl Directory {
         (&fence.end, fence.page)
     }
 
-    /// Returns the first possible sort key of a page: the end of the previous one.
+    /// Returns a page's inclusive lower bound, which is the previous page's end.
     pub(super) fn start(&self, at: At) -> &[u8] {
         self.previous(at).map_or(FIRST, |before| self.get(before).0)
     }
@@ -204,7 +204,7 @@ impl Directory {
         Some(At { group, fence: self.groups[group].fences.len() - 1 })
     }
 
-    /// Replaces the data of a fence.
+    /// Replaces a fence's page metadata.
     pub(super) fn set(&mut self, at: At, page: Page) {
         let group = &mut self.groups[at.group];
         let old = std::mem::replace(&mut group.fences[at.fence].page, page);

@@ -54,7 +54,7 @@ impl Drop for Zset<'_, '_> {
 }
 
 impl<'a, 'c> Zset<'a, 'c> {
-    /// Opens the set at `key`; `None` if there is none.
+    /// Opens the set at `key`, if it exists.
     ///
     /// # Errors
     /// `WRONGTYPE`, or any storage error.
@@ -216,7 +216,7 @@ impl<'a, 'c> Zset<'a, 'c> {
         self.entries(Span::ranks(0, count, from_end))
     }
 
-    /// Sets the score of a member; `old` is its current score, if it exists.
+    /// Sets a member's score. `old` is its current score, or `None` for a new member.
     pub(super) fn set(&mut self, name: &[u8], old: Option<f64>, score: f64) -> Outcome {
         match &mut self.body {
             Body::Packed(packed) => {
@@ -264,7 +264,7 @@ impl<'a, 'c> Zset<'a, 'c> {
         packed::fits(self.ctx, encoding, bytes, || len)
     }
 
-    /// Replaces the content with these entries, which are in order, and chooses the encoding.
+    /// Replaces the contents with the sorted `entries`, choosing a suitable encoding.
     pub(super) fn fill(&mut self, entries: &[(f64, &[u8])]) -> Outcome {
         let lengths = || entries.iter().map(|(_, name)| name.len());
         let bytes = lengths().map(|len| varint_len(len as u64) + len + 9).sum();
@@ -277,7 +277,7 @@ impl<'a, 'c> Zset<'a, 'c> {
         self.split(entries)
     }
 
-    /// Replaces the content with an element for each of these entries, which are in order.
+    /// Replaces the contents with the sorted `entries`, storing each as a separate element.
     fn split(&mut self, entries: &[(f64, &[u8])]) -> Outcome {
         let id = self.ctx.new_id(self.key)?;
         let size = entries.len() as u64;
@@ -312,7 +312,7 @@ impl<'a, 'c> Zset<'a, 'c> {
         }
     }
 
-    /// Removes members, given with their scores in order.
+    /// Removes `entries`, which must be sorted and carry their current scores.
     pub(super) fn remove(&mut self, entries: &[ScoredMember]) -> Outcome {
         let left = self.len().checked_sub(entries.len() as u64).ok_or_else(|| damaged("more entries than members"))?;
         match &mut self.body {

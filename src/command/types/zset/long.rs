@@ -47,8 +47,8 @@ impl Zset<'_, '_> {
         }
     }
 
-    /// Visits the part of a span that lies in the current run. Returns the number of entries, or `None` if `visit`
-    /// broke off.
+    /// Visits the part of `span` that lies in the current run. Returns the number of entries visited, or `None` if
+    /// `visit` stopped early.
     fn visit_run(&mut self, span: Span<'_>, run: &[u8], visit: &mut Visit<'_>) -> Result<Option<u64>, Failure> {
         let entries = self.run(run)?;
         let start = self.count_before(run)?;

@@ -51,7 +51,7 @@ const NEEDS_REWRITE: Failure = Failure::Text("ERR the sorted set has changed too
 #[derive(Debug)]
 pub(super) struct Pages {
     pub(super) id: u64,
-    /// The number of the next new page, and its value in the stored record.
+    /// The next page number to allocate, and the value last saved in the record.
     pub(super) next_page: u32,
     pub(super) stored_next_page: u32,
     pub(super) keys: Keys,
@@ -127,7 +127,7 @@ impl Pages {
         Ok((Pages { directory: Some(Box::new(directory)), ..Pages::new(ctx, self.id, self.next_page) }, first_rank))
     }
 
-    /// Returns the memory of the directory, if it is loaded.
+    /// Returns the directory's memory usage, or 0 if it is not loaded.
     pub(super) fn held_bytes(&self) -> usize {
         self.directory.as_ref().map_or(0, |directory| directory.bytes())
     }
@@ -185,7 +185,7 @@ impl Pages {
         Ok(count)
     }
 
-    /// Finds the start of a span: a page, and the number of its entries to skip.
+    /// Returns the page in which `span` starts, and how many of its entries to skip.
     fn begin(&mut self, ctx: &mut Ctx<'_>, span: &Span<'_>) -> Result<Option<(At, u64)>, Failure> {
         if span.skip == 0 {
             let edge = if span.backward { span.high } else { span.low };
@@ -217,7 +217,7 @@ impl Pages {
         let mut is_first = true;
         while left > 0 {
             let (end, page) = directory.get(at);
-            // The number of entries to skip counts from the edge of the page, not of the span.
+            // The skip count is relative to the page boundary rather than the span boundary.
             let start = directory.start(at);
             let low = if by_rank && is_first && !span.backward { start } else { max(start, span.low) };
             let high = if by_rank && is_first && span.backward { end } else { min(end, span.high) };
@@ -258,8 +258,8 @@ impl Pages {
 
     /// Returns up to `count` entries from one end, the outermost first.
     ///
-    /// If entries of the page were removed before, more pops are likely. Then all of its entries are read and cached,
-    /// since opening a scan costs more than reading a few entries.
+    /// Earlier removals from the page suggest that more pops will follow. In that case the whole page is read and
+    /// cached, because opening a scan costs more than reading a few entries.
     pub(super) fn outermost(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -329,7 +329,7 @@ impl Pages {
         ctx.put_element(&self.keys.fence(directory.get(at).0), format::fence_value(page));
     }
 
-    /// Inserts a fence before another, whose range contains the new end.
+    /// Inserts a fence before the page at `at`, whose range must contain `end`.
     fn insert_fence(&mut self, ctx: &mut Ctx<'_>, at: At, end: &[u8], page: Page) {
         self.directory().insert(at, end, page);
         ctx.put_element(&self.keys.fence(end), format::fence_value(page));
@@ -423,7 +423,7 @@ impl Pages {
         Ok(())
     }
 
-    /// Removes entries of one page.
+    /// Removes entries from a single page.
     fn remove_from(&mut self, ctx: &mut Ctx<'_>, at: At, page: Page, sort_keys: &[Vec<u8>]) -> Outcome {
         let gone = sort_keys.len() as u32;
         let live =
@@ -460,7 +460,7 @@ impl Pages {
         Ok(())
     }
 
-    /// Moves the remaining entries of a page to the next one, if that has space.
+    /// Merges a page into the next one if there is room. Returns whether they were merged.
     fn join(&mut self, ctx: &mut Ctx<'_>, at: At, page: Page) -> Result<bool, Failure> {
         let directory = self.directory();
         let Some(next) = directory.next(at).map(|next| directory.get(next).1) else { return Ok(false) };
@@ -485,7 +485,7 @@ impl Pages {
         ctx.delete_elements(&self.keys.entry(number, from), &self.keys.entry(number + 1, FIRST));
     }
 
-    /// Removes the fence of an empty page. The last fence stays, with a new page.
+    /// Removes an empty page's fence. The last fence must always exist, so it is given a fresh page instead.
     fn empty(&mut self, ctx: &mut Ctx<'_>, at: At) -> Outcome {
         let directory = self.directory();
         if directory.next(at).is_none() {

@@ -45,7 +45,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .deprecated("6.2.0", "ZRANGE with REV and BYSCORE"),
 ];
 
-/// The meaning of a range's bounds.
+/// How to interpret a range's bounds.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum By {
     Rank,
@@ -138,7 +138,7 @@ fn parse<'a>(args: &[&'a [u8]], mut options: Options, stores: bool) -> Result<(Q
     Ok((query, options))
 }
 
-/// Runs every command that lists a range.
+/// Implements `ZRANGE` and its read-only variants.
 fn range(ctx: &mut Ctx<'_>, args: &[&[u8]], by: Option<By>, backward: Option<bool>, out: &mut Encoder) -> Outcome {
     let options = Options { by, backward, with_scores: false };
     let (query, options) = parse(&args[2..], options, false)?;

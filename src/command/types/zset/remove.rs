@@ -68,8 +68,8 @@ pub(super) fn reply_flat(score: f64, name: &[u8], out: &mut Encoder) {
     out.double(score);
 }
 
-/// Removes up to `count` entries, at least one, from one end of the set at a key, and replies with them. `header`
-/// receives their number. Returns false without a reply if there is no set.
+/// Pops up to `count` entries from one end of the set and replies with them. `count` must be at least 1, and `header`
+/// is called with the number popped. Returns false without replying if the set does not exist.
 pub(super) fn pop(
     ctx: &mut Ctx<'_>,
     key: &[u8],

@@ -23,8 +23,8 @@ use crate::runtime::Platform;
 use crate::runtime::tasks::timeout;
 
 impl<P: Platform> Links<P> {
-    /// Receives the messages from another node until the connection breaks or a message is malformed. `from` has
-    /// connected to `local`.
+    /// Receives a peer's messages until the connection breaks or a message is malformed. `from` and `local` are the
+    /// connection's remote and local addresses.
     pub(super) async fn run_incoming(
         self: Arc<Self>,
         stream: Wire,
@@ -103,7 +103,7 @@ impl<P: Platform> Links<P> {
         self.retry(node);
         self.wait_for_hellos().await;
         tokio::select! {
-            // Otherwise no keep-alive would be sent while there is always more to read.
+            // Poll keep-alives first, so that a steady stream of input cannot starve them.
             biased;
             end = self.send_keepalives(node, &mut writer, greeting.speaks.min(self.own_version())) => end,
             end = self.dispatch_frames(node, &mut reader, receive) => end,
@@ -137,7 +137,7 @@ impl<P: Platform> Links<P> {
             }
 
             writer.flush().await?;
-            // Ignore the result: either is a reason to send.
+            // Send again when the state changes or the interval elapses, whichever comes first.
             let _ = timeout::<P, _>(KEEPALIVE_INTERVAL, changed).await;
         }
     }
@@ -165,7 +165,7 @@ impl<P: Platform> Links<P> {
         Ok(())
     }
 
-    /// Passes messages of `node` to `receive`, and all others to their receivers.
+    /// Dispatches frames from `node`: Raft messages go to `receive`, and the rest to the link owner.
     async fn dispatch_frames(
         &self,
         node: NodeId,
@@ -199,7 +199,7 @@ impl<P: Platform> Links<P> {
         }
     }
 
-    /// Passes a published message to the subscribers of this node. Returns false if it is malformed.
+    /// Delivers a published message to local subscribers. Returns false if it is malformed.
     fn deliver_published(&self, body: &[u8]) -> bool {
         if let Some((channel, message)) = decode_shard_published(body) {
             if let Some(owner) = self.owner() {
